@@ -19,18 +19,19 @@ import (
 // CONNECT, and checks the client's operations against the [Rights] that it returns.
 //
 // The configuration still applies, also after a reload and when a cluster replicates it. A client
-// must pass both:
+// must pass both the configured checks and the custom ones:
 //
 //   - If a password file, JWT, HTTP or certificate authentication is configured, it must accept the
 //     client before a.Connect is called. Otherwise a.Connect alone authenticates clients, both
 //     local and remote. The built-in SCRAM authentication is not available.
 //   - An operation must be allowed by both the ACL rules (access.rules) and the Rights.
 //   - ACL rules, quotas, "access.anonymous: false" and a listener's "login: required" use the
-//     [Peer] as a.Connect leaves it.
+//     [Peer], including any changes that a.Connect has made to it.
 //   - Certificates revoked in access.crl are refused.
 //
-// a is not consulted for listeners with "login: off", connectors, the admin API, [Node.Publish] and
-// [Node.Subscribe]. In a cluster, a must implement [ClusterAccess], or [Start] returns an error.
+// The custom Access is not consulted for listeners with "login: off", connectors, the admin API,
+// [Node.Publish] and [Node.Subscribe]. In a cluster, the Access must implement [ClusterAccess], or
+// [Start] returns an error.
 func WithAccess(a Access) Option {
 	if a == nil {
 		return nodeOption(node.WithAccess(nil))
@@ -62,20 +63,21 @@ type Access interface {
 }
 
 // ClusterAccess is an [Access] for the nodes of a cluster. A client's session may be served by a
-// different node than the one that called Connect. That node receives the [Peer] but not the
+// different node than the one that called Connect. The serving node receives the [Peer] but not the
 // password. Use the same implementation on all nodes.
 type ClusterAccess interface {
 	Access
 
-	// Rights returns the rights of a client that Connect has accepted on another node. p is as
-	// Connect left it, so Connect can pass data in p.Groups and p.Attributes. An error closes the
-	// connection. Rights runs on an event loop and must not block or call the node.
+	// Rights returns the rights of a client that Connect has accepted on another node. p includes
+	// the changes that Connect made, so Connect can pass data to Rights in p.Groups and
+	// p.Attributes. An error closes the connection. Rights runs on an event loop and must not block
+	// or call the node.
 	Rights(p *Peer) (Rights, error)
 }
 
 // A Peer describes a connecting client to an [Access].
 type Peer struct {
-	// The node sets the following fields and does not read them back.
+	// The node sets the following fields. It ignores any changes that Connect makes to them.
 
 	Listener string       // a key of Config.Listeners, or InProcessListener
 	Remote   net.Addr     // the client's address, as reported by the proxy if there is one
@@ -84,8 +86,8 @@ type Peer struct {
 	// Certificates is the verified client certificate chain, leaf first, or nil. Do not modify it.
 	Certificates []*x509.Certificate
 	// Authenticated reports whether a configured authentication method has verified User. If so,
-	// changing User or Groups is an error that closes the connection. It is meaningful only in
-	// Connect.
+	// changing User or Groups is an error that closes the connection. Authenticated is meaningful
+	// only in Connect.
 	Authenticated bool
 
 	// Connect may change the following fields.
@@ -105,8 +107,9 @@ type Peer struct {
 // The node calls these methods for every message, on its event loops and with locks held. They must
 // return immediately, must not call the node, and must be safe for concurrent use.
 //
-// To deny an operation, return an error. The client receives Not authorized (0x87), or the code and
-// reason of an [*mqtt.Error], if its MQTT version supports that.
+// To deny an operation, return an error. If the client's MQTT version can report the denial, the
+// client receives Not authorized (0x87). To send a different reason code and reason, return an
+// [*mqtt.Error].
 //
 // An implementation can also implement [SharedRights] and [HistoryRights].
 type Rights interface {
@@ -127,9 +130,9 @@ type Rights interface {
 	// $queue/NAME or $stream/NAME, and group is the consumer group of a queue subscription.
 	AuthorizeConsume(filter, group string) error
 
-	// CanReceive reports whether the client may receive a message published to topic. It is also
-	// called for the queued messages of a session when it is resumed and after a reload, regardless
-	// of the result of AuthorizeSubscribe.
+	// CanReceive reports whether the client may receive a message published to topic. Regardless of
+	// the result of AuthorizeSubscribe, the node also calls CanReceive for a session's queued
+	// messages, both when the session is resumed and after a reload.
 	CanReceive(topic string) bool
 }
 
@@ -165,16 +168,16 @@ func (r *Redirect) Error() string { return "redirected to " + r.Reference }
 // A Mechanism is the server side of one MQTT 5.0 enhanced authentication exchange. See
 // [WithMechanisms].
 type Mechanism interface {
-	// Step processes the client's authentication data and returns the response. done reports that
-	// the client is authenticated; otherwise the node waits for more data. An error closes the
-	// connection, with Not authorized (0x87) unless it is an *mqtt.Error. data may be nil and must
-	// not be retained. Step runs on an event loop and must not block.
+	// Step processes the client's authentication data and returns the response. The done result is
+	// true once the client is authenticated. If it is false, the node waits for more data. An error
+	// closes the connection, with Not authorized (0x87) unless it is an *mqtt.Error. data may be
+	// nil and must not be retained. Step runs on an event loop and must not block.
 	Step(data []byte) (response []byte, done bool, err error)
 }
 
 // WithMechanisms enables custom enhanced authentication (MQTT 5.0, section 4.12) in place of the
-// built-in SCRAM. open starts an exchange for the named method, or returns an error if the method
-// is not supported. It runs on an event loop and must not block.
+// built-in SCRAM. The open function starts an exchange for the named method, or returns an error if
+// the method is not supported. It runs on an event loop and must not block.
 //
 // The exchange is an additional check for clients that request it. It runs after the configured
 // authentication and the [Access], if any, have accepted the client.
@@ -260,8 +263,8 @@ func (a rightsAdapter) ReceivePast(topic []byte) bool {
 
 var errNotAuthorized = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "denied by the application"}
 
-// denial converts a non-nil error to an *mqtt.Error with a failure code. The text of other errors
-// is not sent to the client, because it may be confidential.
+// denial converts a non-nil error to an *mqtt.Error with a failure code. If err is not an
+// *mqtt.Error, its text is not sent to the client, because the text may be confidential.
 func denial(err error) error {
 	if err == nil {
 		return nil

@@ -16,9 +16,9 @@ var ErrBackupRuns = storage.ErrBackupRunning
 var ErrIncomplete = storage.ErrIncomplete
 
 // Backup writes a backup of the node's data to w, in the format that [Restore] reads. The backup is
-// crash-consistent: it holds what a power loss would have left at one instant during the call.
-// Clients are served meanwhile and never wait for w. Backup returns early if ctx is done or w
-// fails.
+// crash-consistent: it holds what a power loss would have left at one instant during the call. The
+// node keeps serving clients during the backup, and a slow w never delays them. Backup returns
+// early if ctx is done or w fails.
 //
 // In a cluster, the backup includes messages acknowledged by any node. If this node lacks a replica
 // of some data, Backup fails unless partial is true. A partial backup must be restored together
@@ -34,12 +34,14 @@ type BackupInfo struct {
 	Time     time.Time `json:"time"`     // when the backup was made
 	Files    int       `json:"files"`    // number of files
 	Bytes    int64     `json:"bytes"`    // total size of the restored files
-	// Lacks is the number of the cluster's logs that are only in backups of other nodes.
+	// Lacks is the number of the cluster's logs that are missing from this backup. They must be
+	// restored from backups of other nodes.
 	Lacks int `json:"lacks,omitempty"`
 	// Unconfirmed is the number of logs that had no quorum, and may lack their latest writes.
 	Unconfirmed int `json:"unconfirmed,omitempty"`
-	// Access reports whether the backup includes the node's users and ACL rules, if it had any. A
-	// node restored from a backup without them refuses clients until a user is added.
+	// Access reports whether the backup includes the node's users and ACL rules, if the node had
+	// any. If Access is false, a node restored from the backup refuses clients until a user is
+	// added.
 	Access bool `json:"access"`
 }
 
@@ -50,22 +52,22 @@ func VerifyBackup(r io.Reader, progress func(done, total int64)) (*BackupInfo, e
 	return (*BackupInfo)(info), err
 }
 
-// Restore restores a backup to dir, which can then be used as Config.Node.DataDir. The directory
-// must be empty or not exist, and nothing is left in it after an error. progress is as for
-// [VerifyBackup].
+// Restore restores the backup in r to dir, which can then be used as Config.Node.DataDir. The
+// directory must be empty or not exist, and nothing is left in it after an error. The progress
+// callback works as in [VerifyBackup].
 //
-// The backup of a cluster node becomes the first node of a new cluster. Data that it lacks is read
-// from others, the backups of other nodes. Restore returns [ErrIncomplete] if some data is in none
-// of them.
+// Restoring the backup of a cluster node creates the first node of a new cluster. Pass backups of
+// other nodes as the final arguments to supply any data that is missing from r. Restore returns
+// [ErrIncomplete] if some data is in none of the backups.
 func Restore(r io.Reader, dir string, progress func(done, total int64), others ...io.Reader) (*BackupInfo, error) {
 	info, err := storage.Restore(r, dir, progress, others...)
 	return (*BackupInfo)(info), err
 }
 
-// Recover converts the data directory of a stopped node, whose peers are permanently lost, into
-// that of the first node of a new cluster. Acknowledged messages that had not been replicated to
-// this node are lost. If the node lacks a replica of some data, Recover returns [ErrIncomplete] and
-// changes nothing, unless incomplete is true.
+// Recover converts the data directory of a stopped node so that the node becomes the first node of
+// a new cluster. Use it when the node's peers are permanently lost. Acknowledged messages that had
+// not been replicated to this node are lost. If the node lacks a replica of some data, Recover
+// returns [ErrIncomplete] and changes nothing, unless the incomplete argument is true.
 func Recover(dir string, incomplete bool) error { return storage.Recover(dir, incomplete) }
 
 // A DataReport is the result of [CheckData].
@@ -101,8 +103,8 @@ type StateReport struct {
 // A DataProblem describes damage that [CheckData] found.
 type DataProblem struct {
 	File string `json:"file"` // path relative to DataReport.Dir
-	// Offset is the byte offset of the damage. It is nil if the whole file is affected or What
-	// includes the position.
+	// Offset is the byte offset of the damage. It is nil if the whole file is affected, or if the
+	// text in the What field already includes the position.
 	Offset *int64 `json:"offset,omitempty"`
 	What   string `json:"what"` // description of the damage
 }

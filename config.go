@@ -11,11 +11,13 @@ import (
 // Its fields mirror the YAML configuration file, with keys in Go case: limits.max_packet_size is
 // Limits.MaxPacketSize. The sections are Node, Listeners, Access, Limits, Quotas, MQTT, Queues,
 // History, Connectors, Cluster, Sessions, Storage, Sys, Log, Admin, Telemetry and Network.
-// docs/configuration.md lists every setting with its default. The arguments of [Start] and
-// [Node.Stop] take the place of Log and Node.DrainTimeout.
+// docs/configuration.md lists every setting with its default. An embedded node uses the logger
+// passed to [Start] instead of the Log section, and the context passed to [Node.Stop] instead of
+// the Node.DrainTimeout setting.
 //
-// Config and the types of its fields are aliases, all of which this package exports, so you never
-// import the package that declares them. To list the documented fields, run:
+// Config and the types of its fields are declared in an internal package. This package exports an
+// alias for each of them, so you never need to import the internal package. To list the documented
+// fields, run:
 //
 //	go doc github.com/millrace-mq/millrace/internal/config.Config
 //
@@ -52,8 +54,8 @@ func DefaultConnector() Connector { return config.DefaultConnector() }
 func LoadConfig(file string) (*Config, error) { return config.Load(config.Source{File: file}) }
 
 // Check reports the problems that would prevent a node from starting with cfg, joined into one
-// error. It changes nothing. Addresses and a data directory that are in use are not problems, so
-// Check can run next to a live node.
+// error. It changes nothing. Check does not report that an address or the data directory is already
+// in use, so you can call it while a node is running.
 func Check(cfg *Config) error { return node.Check(cfg) }
 
 // NodeConfig (Config.Node) configures the node name, data directory and memory limit. To list its
@@ -249,8 +251,8 @@ type ClientAuth = config.ClientAuth
 // or "drop_newest".
 type SessionOverflow = config.SessionOverflow
 
-// HistoryOverflow is a string that selects which messages a full history gives up: "omit_heaviest"
-// or "delete_oldest".
+// HistoryOverflow is a string that selects which messages are omitted or deleted when the message
+// history is nearly full: "omit_heaviest" or "delete_oldest".
 type HistoryOverflow = config.HistoryOverflow
 
 // SharedStrategy is a string that selects the member of a shared subscription that receives a

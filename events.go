@@ -36,10 +36,11 @@ type ClientEvent struct {
 // identifier on that node are in order: each connect is followed by its disconnect, and then by the
 // next connect. They are not ordered relative to message handlers.
 //
-// A callback may block and may call the methods of the node. It receives the node as an argument
-// because it can run before [Start] returns. Clients never wait for it: up to 1,048,576 events are
-// queued behind it. Further events are dropped, logged as an error, and reported to the
-// [OnEventsDropped] callback. [Node.Stop] waits for the queued events.
+// A callback may block and may call the methods of the node. The node is passed as an argument
+// because a callback can run before [Start] has returned the node. A slow callback never delays
+// clients: up to 1,048,576 events are queued while it runs. Further events are dropped, logged as
+// an error, and reported to the [OnEventsDropped] callback. [Node.Stop] waits for the queued
+// events.
 func OnConnect(f func(*Node, ClientEvent)) Option {
 	return func(o *options) { o.callbacks.connect = f }
 }
@@ -51,8 +52,8 @@ func OnDisconnect(f func(*Node, ClientEvent)) Option {
 }
 
 // OnEventsDropped sets a callback that reports how many events were dropped because the [OnConnect]
-// and [OnDisconnect] callbacks were too slow. It runs on the same goroutine, in place of the
-// dropped events.
+// and [OnDisconnect] callbacks were too slow. It runs on the same goroutine as those callbacks, at
+// the point where the dropped events would have been reported.
 func OnEventsDropped(f func(n *Node, count int)) Option {
 	return func(o *options) { o.callbacks.dropped = f }
 }

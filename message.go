@@ -47,8 +47,9 @@ func (m *Message) packet() (*mqtt.Publish, error) {
 	if err := topic.ValidateName(p.Topic, 0); err != nil {
 		return nil, fmt.Errorf("invalid topic %q: %w", m.Topic, err)
 	}
-	// Decode the packet as the broker will, because a malformed one would close the connection that
-	// all calls of Publish share. This also copies the properties.
+	// Validate the packet by decoding it as the broker will. A malformed packet would make the
+	// broker close the connection that all calls of Publish share. Decoding also copies the
+	// properties.
 	encoded := p.Append(nil, mqtt.V5)
 	head, body, err := mqtt.ReadPacket(bufio.NewReaderSize(bytes.NewReader(encoded), 16), 0)
 	if err == nil {

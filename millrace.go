@@ -36,9 +36,9 @@ func nodeOption(opts ...node.Option) Option {
 // sessions and retained messages are lost when the node stops.
 func InMemory() Option { return nodeOption(node.InMemory()) }
 
-// WithSettings sets the function that loads the configuration again for [Node.ReloadFiles] and for
-// a reload through the admin API. Without it, they reread only the files that the configuration
-// names.
+// WithSettings sets the function that reloads the configuration. The node calls it for
+// [Node.ReloadFiles] and for a reload through the admin API. Without this option, both kinds of
+// reload only reread the files that the configuration refers to.
 func WithSettings(load func() (*Config, error)) Option { return nodeOption(node.WithSettings(load)) }
 
 // A Node is a running broker, created by [Start]. Its methods are safe for concurrent use.
@@ -63,8 +63,8 @@ type Node struct {
 // Start does not modify cfg, but the node keeps references to its maps and slices, so do not modify
 // those afterwards. To change settings, pass a new Config to [Node.Reload].
 //
-// If log is nil, the node uses [slog.Default]. Clients never wait for log: records that it cannot
-// write fast enough are counted and dropped.
+// If log is nil, the node uses [slog.Default]. Logging never blocks clients: records that the
+// logger cannot write fast enough are counted and dropped.
 func Start(ctx context.Context, cfg *Config, log *slog.Logger, opts ...Option) (*Node, error) {
 	if cfg == nil {
 		return nil, errors.New("millrace: cfg is nil; use Defaults or LoadConfig")
@@ -92,9 +92,9 @@ func Start(ctx context.Context, cfg *Config, log *slog.Logger, opts ...Option) (
 }
 
 // Stop shuts the node down. It closes the listeners, disconnects all clients with Server shutting
-// down (0x8B), and closes the data directory. It then waits until message handlers have processed
-// the messages that their subscriptions had already received, and connection callbacks have
-// processed all events, including the disconnects caused by Stop.
+// down (0x8B), and closes the data directory. It then waits for message handlers to process the
+// messages that their subscriptions had already received. It also waits for connection callbacks to
+// process all events, including the disconnects caused by Stop.
 //
 // From the moment Stop is called, Publish, Subscribe and InProcessConn return [ErrStopped], also in
 // handlers and callbacks. Durable queues and persistent sessions keep their unacknowledged messages
@@ -103,7 +103,8 @@ func Start(ctx context.Context, cfg *Config, log *slog.Logger, opts ...Option) (
 //
 // If ctx is done first, Stop still closes everything, but no longer waits for clients, handlers or
 // callbacks, and returns an error that wraps the context's error. Handlers and callbacks then
-// finish in the background. Because Stop waits for them, they must call it on a new goroutine.
+// finish in the background. A handler or callback that wants to stop the node must call Stop on a
+// new goroutine, because Stop waits for it to return.
 //
 // Later calls wait for the first one and return the same error.
 func (n *Node) Stop(ctx context.Context) error {

@@ -31,9 +31,10 @@ import (
 // for example because of a rate limit or a slow disk; only ctx limits the wait. It copies m, so the
 // caller may reuse the slices as soon as it returns.
 //
-// An invalid or rejected message does not affect other calls, with two exceptions in which the
-// broker closes the shared connection: it cannot confirm whether a message was stored, or a reload
-// lowers Config.Limits.MaxTopicLevels below the depth of a message that is already being sent.
+// An invalid or rejected message does not affect other calls, except in two cases in which the
+// broker closes the shared connection. One is that the broker cannot confirm whether a message was
+// stored. The other is that a reload lowers Config.Limits.MaxTopicLevels below the depth of a
+// message that is already being sent.
 //
 // If the broker rejects the message, the error wraps an [*mqtt.Error] with the reason code. After
 // [Node.Stop], the error wraps [ErrStopped]. If ctx is done, the node stops or the connection is
@@ -60,7 +61,8 @@ type publisher struct {
 // publishFlushTimeout limits how long Stop waits for a publish that is blocked by back pressure.
 const publishFlushTimeout = 30 * time.Second
 
-// close disconnects after the publish that is being written, if any.
+// close waits until the publish that is being written, if any, has been written, and then
+// disconnects.
 func (p *publisher) close() {
 	p.sending <- struct{}{}
 	defer func() { <-p.sending }()
@@ -113,7 +115,7 @@ func (n *Node) sendPublish(ctx context.Context, p *mqtt.Publish) (*client.Token,
 		}
 		n.publisher.client = c
 	}
-	// The broker would close the shared connection for these.
+	// Reject these messages here. If they were sent, the broker would close the shared connection.
 	switch limits := &c.Connack().Properties; {
 	case limits.Has.Contains(mqtt.PropMaximumQoS) && p.QoS > limits.MaximumQoS:
 		return nil, &mqtt.Error{Code: mqtt.QoSNotSupported, Reason: "the QoS exceeds mqtt.max_qos"}
@@ -133,8 +135,9 @@ func (n *Node) publisherOptions() client.Options {
 	return o
 }
 
-// trustedOptions returns the options of a client that skips authentication and authorization.
-// purpose becomes part of its client identifier, which the node reserves for such clients.
+// trustedOptions returns the options of a client that skips authentication and authorization. The
+// argument becomes part of the client identifier. The node reserves that identifier for such
+// clients.
 func (n *Node) trustedOptions(purpose string) client.Options {
 	return client.Options{
 		URL: "mqtt://in-process", CleanStart: true, ManualAck: true, NoPingTimeout: true,

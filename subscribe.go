@@ -100,8 +100,9 @@ type receiver struct {
 }
 
 // subscribe subscribes to filter and waits for the SUBACK. In a cluster, any number of messages can
-// precede it, so subscribe collects them; otherwise they would block the client's reader. They are
-// not passed to the handler yet, because it may be waiting for Subscribe to return.
+// arrive before the SUBACK. subscribe collects them in r.early, because they would otherwise block
+// the client's reader goroutine. They are not passed to the handler yet, because the handler may
+// block until Subscribe returns.
 func (r *receiver) subscribe(ctx context.Context, filter string, qos byte) error {
 	waiting, cancel := context.WithCancel(ctx)
 	result := make(chan error, 1)
@@ -130,8 +131,8 @@ func (r *receiver) receive(ctx context.Context) (*mqtt.Publish, error) {
 	return p, nil
 }
 
-// runHandler passes the messages of in to handler. It returns nil when open is canceled, or the
-// error that ended the connection.
+// runHandler passes the receiver's messages to handler. It returns nil when the context is
+// canceled, or the error that ended the connection.
 func (n *Node) runHandler(open context.Context, in *receiver, handler func(Message) error) error {
 	c := in.client
 	for {
@@ -149,7 +150,8 @@ func (n *Node) runHandler(open context.Context, in *receiver, handler func(Messa
 			code = mqtt.UnspecifiedError
 			n.log.Warn("message handler failed", "topic", string(p.Topic), "error", err)
 		}
-		// After other errors, Receive returns the buffered messages and then the reason.
+		// Only a timeout ends the loop here. After any other error, Receive still returns the
+		// buffered messages, and then the error that ended the connection.
 		if err := c.Ack(p, code); errors.Is(err, os.ErrDeadlineExceeded) {
 			return err
 		}

@@ -208,8 +208,8 @@ type userPropertySpan struct {
 	joined   bool // the properties were not contiguous and were copied to Properties.joined
 }
 
-// addEncodedUser adds the user property all[at:end] to User. As long as the user properties are
-// contiguous, User aliases the input; otherwise they are copied.
+// addEncodedUser appends one encoded user property, all[at:end], to p.User. As long as the user
+// properties are contiguous in the input, p.User aliases the input; otherwise they are copied.
 func (p *Properties) addEncodedUser(run *userPropertySpan, all []byte, at, end int) {
 	switch {
 	case !run.found:
@@ -247,13 +247,13 @@ func (p *Properties) DecodeForward(b []byte) error {
 	return p.decode(b, forwardProperties)
 }
 
-// append appends size as the length prefix, followed by the properties that are present and in the
-// set allowed.
+// append appends size as the length prefix, followed by the properties that are both present and
+// allowed.
 func (p *Properties) append(dst []byte, allowed PropertySet, size int) []byte {
 	return p.appendSet(appendVarint(dst, uint32(size)), p.Has&allowed)
 }
 
-// size returns the encoded size in bytes of the properties that are present and in the set allowed,
+// size returns the encoded size in bytes of the properties that are both present and allowed,
 // excluding the length prefix.
 func (p *Properties) size(allowed PropertySet) int {
 	total := 0

@@ -6,8 +6,8 @@ import (
 	"slices"
 )
 
-// readStep is the most buffer space requested ahead of the data received, so that a forged length
-// cannot force a large allocation.
+// readStep is the maximum buffer space, in bytes, that is allocated for data that has not arrived
+// yet. A forged packet length therefore cannot force a large allocation.
 const readStep = 64 << 10
 
 // ReadPacket reads one packet from r, blocking until it is complete, and returns its fixed header

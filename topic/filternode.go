@@ -5,7 +5,8 @@ import "sync/atomic"
 // filterNode holds the subscribers of one filter. It represents either an exact filter (one without
 // wildcards) or a node of the wildcard trie.
 //
-// Rarely needed fields are in branch, so a node with a single subscriber takes only 48 bytes.
+// Rarely needed fields are in a separately allocated filterNodeChildren (the node's branch), so a
+// node with a single subscriber takes only 48 bytes.
 type filterNode[S any] struct {
 	key    string         // the whole exact filter, or one level in the trie
 	parent *filterNode[S] // nil for an exact filter
@@ -121,8 +122,8 @@ func (n *filterNode[S]) join(name, filter string, path uint64, s *S) (group *Gro
 }
 
 // leave removes a member from the named group and returns the group, or nil if s was not a member.
-// ended reports whether the group became empty and was removed. The caller must hold the node's
-// lock.
+// The second result reports whether the group became empty and was removed. The caller must hold
+// the node's lock.
 func (n *filterNode[S]) leave(name string, s *S) (group *Group[S], ended bool) {
 	b := n.branch.Load()
 	if b == nil {

@@ -118,8 +118,8 @@ func (s *nodeTableShard[S]) remove(hash uint64, e *filterNode[S]) {
 	slots[i].entry.Store(nil)
 	s.live--
 	if slots[(i+1)&mask].hash.Load() == 0 {
-		// Probes stop at the next slot, so this tombstone and any directly before it are not
-		// needed.
+		// The next slot is unused, so every probe stops there anyway. This tombstone, and any
+		// tombstones directly before it, can therefore be marked as unused.
 		for slots[i].hash.Load() != 0 && slots[i].entry.Load() == nil {
 			slots[i].hash.Store(0)
 			s.used--

@@ -16,9 +16,9 @@ import (
 // Matching takes no locks and, with a reused [Matches], does not allocate. It costs one hash table
 // lookup for all exact filters (filters without wildcards), plus one for each node of the wildcard
 // trie that matches a prefix of the name, regardless of the number of other filters. Subscribing
-// and unsubscribing cost one lookup per filter level. They contend with changes to the same hash
-// table shard. Unsubscribing from a wildcard filter also excludes changes to the wildcard filters
-// whose first level maps to the same lock.
+// and unsubscribing cost one lookup per filter level. Both contend with other changes to the same
+// hash table shard. Unsubscribing from a wildcard filter also blocks changes to all wildcard
+// filters that share its lock, which is selected by the hash of the filter's first level.
 //
 // Filters must be valid; see [ValidateFilter], which can also limit their depth. Each trie level
 // that no other filter shares uses about 150 bytes.
@@ -29,10 +29,10 @@ import (
 // children through the table and its "+" and "#" children through pointers. Nodes and groups are
 // removed with their last subscriber.
 //
-// An exact filter is guarded by the lock of its table shard. A trie node is guarded by the trie
-// lock selected by the hash of its first level. Subscribing never removes nodes, so it holds that
-// lock only for reading, together with the shard lock for the node's path. A trie lock is acquired
-// before a shard lock.
+// An exact filter is guarded by the lock of its table shard. A trie node is guarded by one of
+// several trie locks, selected by the hash of the first level of the node's path. Subscribing never
+// removes nodes, so it holds the trie lock only for reading. To modify a node, it also holds the
+// lock of the shard that the node's path hashes to. A trie lock is acquired before a shard lock.
 type Router[S any] struct {
 	seed  maphash.Seed
 	root  filterNode[S]
@@ -142,9 +142,10 @@ func (r *Router[S]) UnsubscribeShared(group, filter string, s *S) (found bool) {
 	return found
 }
 
-// Match replaces the contents of into with the subscriber sets and groups whose filters match name.
-// A filter that starts with a wildcard does not match a name that starts with '$' [MQTT-4.7.2-1].
-// name must be valid (see [ValidateName]) and is not retained.
+// Match finds the subscriber sets and groups whose filters match name, and stores them in the given
+// Matches, replacing its previous contents. A filter that starts with a wildcard does not match a
+// name that starts with '$' [MQTT-4.7.2-1]. name must be valid (see [ValidateName]) and is not
+// retained.
 func (r *Router[S]) Match(name []byte, into *Matches[S]) {
 	into.Reset()
 	hash := maphash.Bytes(r.seed, name)
@@ -166,8 +167,8 @@ func (r *Router[S]) Match(name []byte, into *Matches[S]) {
 	into.stack = stack
 }
 
-// descend adds the matches at one trie node to into and pushes the children that match the next
-// level onto the stack.
+// descend visits one trie node. It adds the node's matches to the result, and pushes the children
+// that match the next level onto the stack.
 func (r *Router[S]) descend(name []byte, here pendingMatchStep[S], stack []pendingMatchStep[S], into *Matches[S]) []pendingMatchStep[S] {
 	b := here.node.branch.Load()
 	wild := here.at > 0 || len(name) == 0 || name[0] != '$' // [MQTT-4.7.2-1]
@@ -201,9 +202,12 @@ func (r *Router[S]) descend(name []byte, here pendingMatchStep[S], stack []pendi
 	return stack
 }
 
-// updateFilter calls change on the node for filter with the node's lock held, then removes nodes
-// that have become unused. If the node does not exist, updateFilter creates it if create is set,
-// and otherwise does nothing. If create is set, change must leave the node in use.
+// updateFilter finds the node for filter and passes it to the callback, with the node's lock held.
+// It then removes nodes that have become unused.
+//
+// The create flag decides what happens if the node does not exist: if it is true, updateFilter
+// creates the node, and otherwise it does nothing. If the flag is true, the callback must leave the
+// node in use.
 func (r *Router[S]) updateFilter(filter string, create bool, change func(e *filterNode[S], path uint64)) {
 	if hasWildcard(filter) {
 		r.updateWildcardFilter(filter, create, change)
@@ -264,8 +268,8 @@ func (r *Router[S]) updateWildcardFilter(filter string, create bool, change func
 	lock.changes.Add(1)
 }
 
-// Version returns a value that changes whenever the subscribers of a filter that may match name
-// change. Unrelated changes can also affect it. To cache a result, call Version before
+// Version returns a value that changes whenever there is a change to the subscribers of any filter
+// that may match name. Unrelated changes can also affect it. To cache a result, call Version before
 // [Router.Match]; the result is valid as long as Version returns the same value. Version takes no
 // locks.
 func (r *Router[S]) Version(name []byte) uint64 {

@@ -192,8 +192,8 @@ const (
 	chunkMin  = 4    // slots in each of the first two chunks; later chunks double in size
 	chunkMax  = 1024 // maximum slots per chunk
 	indexFrom = 32   // number of subscribers at which a lookup index is built
-	// Sets of up to compactTo slots are compacted on every removal, which keeps round-robin
-	// selection even in small groups.
+	// Sets of up to compactTo slots are compacted on every removal. Small groups then have no empty
+	// slots, which would make round-robin selection uneven.
 	compactTo  = 32
 	sparseness = 8 // larger sets are compacted when fewer than 1 in this many slots is occupied
 )
@@ -319,8 +319,9 @@ func (c *subscriberChunks[S]) needsCompaction() bool {
 	return used <= compactTo || c.count.Load() < used/sparseness
 }
 
-// compacted returns a copy of the chunks without free slots. Its cost is amortized over the
-// removals that freed the slots, or bounded by compactTo.
+// compacted returns a copy of the chunks without free slots. For a large set, the cost of copying
+// is amortized over the removals that freed the slots. For a small set, at most compactTo slots are
+// copied.
 func (c *subscriberChunks[S]) compacted() *subscriberChunks[S] {
 	fresh := newSubscriberChunks[S]()
 	for _, slots := range *c.chunks.Load() {

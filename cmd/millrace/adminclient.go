@@ -144,7 +144,7 @@ func (e *apiError) Error() string {
 // decodePartialResult decodes the result of the work that was done before the request failed.
 func (e *apiError) decodePartialResult(into any) error { return json.Unmarshal(e.Done, into) }
 
-// jsonBody encodes in as a JSON request body. It returns nil if in is nil.
+// jsonBody encodes its argument as a JSON request body. It returns nil if the argument is nil.
 func jsonBody(in any) (io.Reader, error) {
 	if in == nil {
 		return nil, nil
@@ -153,8 +153,8 @@ func jsonBody(in any) (io.Reader, error) {
 	return bytes.NewReader(b), err
 }
 
-// call sends a request with in as its JSON body and decodes the JSON response into out. Both in and
-// out may be nil.
+// call sends a request to the admin API. It encodes the "in" argument as the JSON request body, and
+// decodes the JSON response into the "out" argument. Either may be nil.
 func (a *adminFlags) call(ctx context.Context, method, path string, in, out any) error {
 	body, err := jsonBody(in)
 	if err != nil {

@@ -290,8 +290,8 @@ four rounds in each file.`,
 	}
 }
 
-// benchWorkerCommand returns the hidden command that `millrace bench` runs in child processes. They
-// are needed when one process cannot open enough file descriptors for all clients.
+// benchWorkerCommand returns the hidden command that `millrace bench` runs in child processes.
+// Child processes are needed when one process cannot open enough file descriptors for all clients.
 func benchWorkerCommand() *cobra.Command {
 	return &cobra.Command{
 		Use: "worker", Hidden: true, Args: argRange(0, 0),

@@ -166,8 +166,8 @@ func (b *banTarget) resolve(args []string) (kind, value string, err error) {
 	return kind, value, nil
 }
 
-// formatLifetime formats d, the value of the flag --for, for the admin API. Only if the flag is
-// absent does it return an empty string, which means no limit.
+// formatLifetime formats d, the value of the --for flag, for the admin API. It returns an empty
+// string, which means no limit, only if the flag is not set.
 func formatLifetime(c *cobra.Command, d time.Duration) string {
 	if !c.Flags().Changed("for") {
 		return ""

@@ -79,7 +79,7 @@ func clusterStatusCommand() *cobra.Command {
 		var s admin.Cluster
 		err := q.call(q.ctx, http.MethodGet, clusterPath+"?fault_tolerance=true", nil, &s)
 		if e, ok := errors.AsType[*apiError](err); ok && e.Code == "invalid" {
-			// Earlier versions reject the parameter.
+			// Earlier versions reject the fault_tolerance parameter, so retry without it.
 			err = q.call(q.ctx, http.MethodGet, clusterPath, nil, &s)
 		}
 		if err != nil {
@@ -92,8 +92,8 @@ func clusterStatusCommand() *cobra.Command {
 	})
 }
 
-// printClusterStatus prints a table of the nodes and the cluster's fault tolerance. Zones appear
-// only if a node has one.
+// printClusterStatus prints a table of the nodes and the cluster's fault tolerance. Zones are shown
+// only if at least one node has a zone.
 func printClusterStatus(out io.Writer, s *admin.Cluster) error {
 	hasZones := slices.ContainsFunc(s.Nodes, func(n admin.ClusterNode) bool { return n.Zone != "" })
 	head := []string{"NODE", "NAME", "ADDRESS", "STATE", "REPLICAS", "LEADERS"}

@@ -25,8 +25,8 @@ func (a *adminCommand) findNode(word string) (*admin.ClusterNode, error) {
 	return a.lookUpNode(word, false)
 }
 
-// lookUpNode implements findNode. With preferDown, a name that a lost node shares with its running
-// replacement refers to the lost node.
+// lookUpNode implements findNode. A lost node and its running replacement can have the same name.
+// If preferDown is true, such a name selects the lost node.
 func (a *adminCommand) lookUpNode(word string, preferDown bool) (*admin.ClusterNode, error) {
 	var s admin.Cluster
 	if err := a.call(a.ctx, http.MethodGet, clusterPath, nil, &s); err != nil {
@@ -62,8 +62,9 @@ const movesPollInterval = 200 * time.Millisecond
 // movesReportInterval is how often waitForMoves prints its progress if there is no terminal.
 const movesReportInterval = 10 * time.Second
 
-// waitForMoves shows progress until no leadership transfers or replica moves are pending.
-// It fails if a move stays blocked and no other completes. The moves are never canceled.
+// waitForMoves shows progress until no leadership transfers or replica moves are pending. It fails
+// if a move stays blocked while no other move completes. It never cancels the moves, which continue
+// in the background if it fails.
 func (a *adminCommand) waitForMoves() error {
 	p := newProgressLine(a.errs, "")
 	defer p.erase()

@@ -66,9 +66,9 @@ conversion.`,
 }
 
 // checkMosquittoFiles validates the password file and the ACL file of an imported configuration. It
-// returns an error if a node would reject a file, or would grant more access than Mosquitto does. A
-// file that cannot be read only adds a note to r. That is safe because a node refuses to start
-// without the file.
+// returns an error if a node would reject a file, or would grant more access than Mosquitto does.
+// If a file cannot be read, checkMosquittoFiles only adds a note to r. Skipping the check is safe
+// because a node refuses to start without the file.
 func checkMosquittoFiles(r *imported.Result) error {
 	var problems []error
 	read := func(file, setting string) (text []byte, ok bool) {

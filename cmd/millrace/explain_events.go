@@ -17,8 +17,9 @@ import (
 const maxEvents = 50_000
 
 // fetchEvents returns the recorded client events that may have affected the delivery of m, in time
-// order. If clients is empty, it returns the subscription events of all clients and the drops whose
-// destination is not a client. The bool result is false if the list was truncated at maxEvents.
+// order. If the clients slice is empty, it returns the subscription events of all clients, and the
+// drop events for destinations other than clients, such as shared subscription groups. The bool
+// result is false if the list was truncated at maxEvents.
 func (a *adminCommand) fetchEvents(m *admin.PastMessage, clients []string) (list []admin.PastEvent, whole bool, err error) {
 	v := url.Values{"topic": {m.Topic}, "published": {m.Time}, "client": clients, "limit": {"1000"}}
 	err = eachPage(a.ctx, &a.adminFlags, "/api/v1/history/events", "after", v, func(page []admin.PastEvent) (bool, error) {
@@ -39,8 +40,9 @@ func happenedAfter(e *admin.PastEvent, m *admin.PastMessage) bool {
 // message was published.
 type matchingSubscription struct {
 	admin.Subscription
-	// began is the time of a subscribe after the message was published, and ended that of an
-	// unsubscribe. Only the first such event counts, so at most one is set.
+	// began is set if the client subscribed after the message was published, and ended is set if it
+	// unsubscribed after that time. Each holds the time of the event. Only the first such event
+	// counts, so at most one field is set.
 	began, ended string
 }
 

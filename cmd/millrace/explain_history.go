@@ -29,7 +29,8 @@ func (q *pastMessageQuery) isSet() bool {
 type deliveryOutcome struct {
 	Client string `json:"client"`
 	Filter string `json:"filter"`
-	// Outcome is a machine-readable value from one of three sources, which Detail names:
+	// Outcome is a machine-readable value that comes from one of three sources. Detail says which
+	// source was used:
 	//   - a recorded event: "later", "dropped", "unacknowledged" or "rejected"
 	//   - the client's session: "in_flight" or "waiting"
 	//   - inference: "acknowledged", "sent", "denied", "own", "away", "shared" or "unknown"
@@ -53,7 +54,8 @@ func (a *adminCommand) explainPast(x *deliveryExplanation, s *pastMessageQuery, 
 		v.Set("since", s.at.Add(-searchWindow).Format(time.RFC3339Nano))
 		v.Set("until", s.at.Add(searchWindow).Format(time.RFC3339Nano))
 	}
-	// Query the gaps first, because that request makes all nodes flush their buffered history.
+	// Query the history gaps before searching for the message, because the gap query makes all
+	// nodes flush their buffered history.
 	var gaps admin.Page[admin.Gap]
 	err := a.call(a.ctx, http.MethodGet, "/api/v1/history/gaps?"+v.Encode(), nil, &gaps)
 	if err == nil {

@@ -73,7 +73,8 @@ func (a *adminCommand) printLast(filter string, t *admin.PastTopic) error {
 	return a.printMessages(page.Items)
 }
 
-// retainedAt prints the retained messages that match filter, as of the given time if it is set.
+// retainedAt prints the retained messages that match filter. If the time flag is set, it prints the
+// messages that were retained at that time.
 func (a *adminCommand) retainedAt(filter string, at *pastTimeFlag) error {
 	v := url.Values{"filter": {filter}}
 	if !at.IsZero() {
@@ -92,8 +93,9 @@ func (a *adminCommand) retainedAt(filter string, at *pastTimeFlag) error {
 	return err
 }
 
-// printNoValue prints a topic whose value is unknown for the given cause, or has expired if cause
-// is empty. CSV has no column for that, so the topic goes to standard error instead.
+// printNoValue prints a topic that has no value to show. If cause is empty, the value has expired.
+// Otherwise the value is unknown, and cause says why. CSV output has no column for this status, so
+// with CSV the topic is printed to standard error instead.
 func (a *adminCommand) printNoValue(name string, cause history.GapCause) (err error) {
 	a.printed++
 	fields, text := map[string]any{"topic": name, "expired": true}, "(expired)"
@@ -114,8 +116,8 @@ func (a *adminCommand) printNoValue(name string, cause history.GapCause) (err er
 	return err
 }
 
-// warnAboutValues explains on standard error why printed values are unknown, and why topics may be
-// missing because of the given gaps.
+// warnAboutValues prints warnings to standard error. They explain why some of the printed values
+// are unknown, and which causes of the given history gaps may have left topics out of the output.
 func (a *adminCommand) warnAboutValues(gaps []admin.Gap) {
 	for _, cause := range a.unknown {
 		fmt.Fprintf(a.errs, "millrace: some values are unknown (%s): %s\n", printable(string(cause)), cause.Explain())

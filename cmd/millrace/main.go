@@ -98,7 +98,7 @@ To get started, run each of these commands in its own terminal:
 }
 
 // interruptible returns a context that is canceled on SIGINT or SIGTERM. A second signal terminates
-// the process if it arrives at least signalDebounce later.
+// the process if it arrives at least signalDebounce after the first.
 func interruptible(c *cobra.Command) (context.Context, context.CancelFunc) {
 	ctx, stop := signal.NotifyContext(c.Context(), os.Interrupt, syscall.SIGTERM)
 	context.AfterFunc(ctx, func() { time.AfterFunc(signalDebounce, stop) })

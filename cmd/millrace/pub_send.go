@@ -153,8 +153,9 @@ func (o *pubOptions) publish(ctx context.Context, conn *client.Client, template 
 	}
 }
 
-// resend retransmits the messages left unacknowledged by an earlier connection. QoS 2 messages that
-// the broker may already hold go first, so that no other message takes their packet identifiers.
+// resend retransmits the messages left unacknowledged by an earlier connection. It first resends
+// the QoS 2 messages that the broker may already hold, so that their packet identifiers are not
+// assigned to other messages.
 func (o *pubOptions) resend(ctx context.Context, conn *client.Client) (err error) {
 	var anew []*unackedPublish
 	for _, s := range o.unacked {
@@ -199,7 +200,7 @@ func (p *unackedPublish) done() <-chan struct{} {
 }
 
 // next waits for the next payload and processes acknowledgements in the meantime. At the end of the
-// input, it waits for all outstanding acknowledgements and returns with more set to false.
+// input, it waits for all outstanding acknowledgements and returns false as its bool result.
 func (o *pubOptions) next(ctx context.Context, conn *client.Client) (p []byte, more bool, err error) {
 	payloads := o.payloads
 	for {

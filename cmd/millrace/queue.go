@@ -55,7 +55,8 @@ With -o json, each command prints one JSON object per line.`,
 	return c
 }
 
-// bind adds the admin API and output flags to c, sets do as its action, and returns c.
+// bind adds the admin API and output flags to c, sets the given function as the command's action,
+// and returns c.
 func (a *adminCommand) bind(c *cobra.Command, do func(args []string) error) *cobra.Command {
 	a.addFlags(c.Flags())
 	formats := "text or json"
@@ -342,9 +343,9 @@ func parseLetters(texts []string) (letters []queues.MessageID, err error) {
 	return letters, nil
 }
 
-// redrive moves messages from the named dead-letter queue back to its source queue. If chosen is
-// not nil, it moves only these messages. Otherwise it moves up to limit of the existing dead
-// letters, or all of them if limit is 0.
+// redrive moves messages from the named dead-letter queue back to its source queue. If the chosen
+// slice is not nil, it moves only the messages listed there. Otherwise it moves up to limit of the
+// existing dead letters, or all of them if limit is 0.
 func (a *adminCommand) redrive(name string, limit int, chosen []queues.MessageID, p *progressLine) (total admin.Redriven, err error) {
 	var s admin.Queue
 	if err := a.callQueue(http.MethodGet, name, queuePath(name), nil, &s); err != nil {

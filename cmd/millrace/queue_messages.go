@@ -132,7 +132,7 @@ The table truncates long payloads. Use -o json for full payloads and all propert
 }
 
 // peek prints the messages of a partition, starting at offset, up to the given maximum (0 means no
-// limit). It calls shown with the number of messages in each page.
+// limit). It calls the shown callback with the number of messages in each page.
 func (a *adminCommand) peek(name string, partition int, offset uint64, most int, t *textTable, shown func(int)) error {
 	const page = 100
 	v := url.Values{"partition": {fmt.Sprint(partition)}, "offset": {fmt.Sprint(offset)}, "limit": {fmt.Sprint(page)}}

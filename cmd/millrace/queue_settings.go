@@ -20,8 +20,9 @@ type queueSettings struct {
 	given []string // keys of the settings that were set
 }
 
-// addFlags adds a flag for each queue setting. It adds --partitions only if fresh is true, because
-// the partition count is fixed when a queue is created.
+// addFlags adds a flag for each queue setting. The fresh argument is true for a new queue. Only
+// then does addFlags add --partitions, because the partition count is fixed when a queue is
+// created.
 func (s *queueSettings) addFlags(f *pflag.FlagSet, fresh bool) {
 	f.SortFlags = false
 	for _, setting := range config.QueueSettings() {

@@ -101,8 +101,9 @@ func serve(ctx context.Context, load func() (*config.Config, error), errs io.Wri
 // errRestart means that the node has stopped in order to be rebuilt from its peers.
 var errRestart = errors.New("the node must be restarted")
 
-// damagedStopTimeout is how long a node with damaged data may take to disconnect its clients. It is
-// short because the node cannot serve its sessions, and other nodes take over only afterwards.
+// damagedStopTimeout is how long a node with damaged data may take to disconnect its clients. The
+// timeout is short because the node cannot serve its sessions, and other nodes take over those
+// sessions only after it has stopped.
 const damagedStopTimeout = time.Second
 
 // stopForRebuild stops a node that has failed because of damaged data, and reports whether the next

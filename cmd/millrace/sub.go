@@ -108,7 +108,8 @@ func (o *subOptions) run(c *cobra.Command, filters []string) error {
 		return err
 	}
 	if o.count > 0 && o.receiveMaximum == 0 && o.protocol() == mqtt.V5 && slices.ContainsFunc(filters, isQueueTopic) {
-		// Do not prefetch: messages left unprocessed at exit would be delayed for other consumers.
+		// Do not prefetch queue messages. Any that are still unprocessed when the command exits
+		// would reach other consumers only after a delay.
 		o.receiveMaximum = 1
 	}
 	options, err := o.options(c.ErrOrStderr())
@@ -225,8 +226,8 @@ func (o *subOptions) receiveWithReconnect(ctx context.Context, options client.Op
 	}
 }
 
-// outputError is a failure to print a message or to acknowledge the last one. The command exits
-// instead of reconnecting.
+// outputError is a failure to print a message or to acknowledge the last message. After such an
+// error, the command exits instead of reconnecting.
 type outputError struct{ err error }
 
 func (o *outputError) Error() string { return o.err.Error() }
@@ -244,8 +245,9 @@ func (o *subOptions) next(ctx context.Context, conn *client.Client) (*mqtt.Publi
 	return conn.Receive(ctx)
 }
 
-// storedAfter reports whether the queue stored p after the given time. It reads the first
-// "timestamp" user property, because the queue puts its own properties before the publisher's.
+// storedAfter reports whether the queue stored p after the given time. The publisher may have set
+// its own "timestamp" user property. storedAfter reads the first property of that name, because the
+// queue puts its own properties before the publisher's.
 func storedAfter(p *mqtt.Publish, moment time.Time) bool {
 	if r := newMessageJSON(p, moment); r.Properties != nil {
 		for _, u := range r.Properties.User {

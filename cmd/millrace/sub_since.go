@@ -11,9 +11,9 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// withReplayStart returns a copy of s with the replay start for --since, or s itself if --since is
-// not set. The start is sent as a relative duration because the broker's clock may differ from the
-// local one.
+// withReplayStart returns a copy of s that requests a history replay from the time given by
+// --since. It returns s itself if --since is not set. The start time is sent as a relative duration
+// because the broker's clock may differ from the local one.
 func (o *subOptions) withReplayStart(s *mqtt.Subscribe) *mqtt.Subscribe {
 	if o.since.IsZero() {
 		return s

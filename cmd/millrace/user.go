@@ -55,7 +55,7 @@ node reloads it immediately. Use --config, --data or --file to edit a different 
 }
 
 // bind adds the shared flags to c and returns c. When c runs, it locates the password file and then
-// calls do.
+// calls the given function.
 func (u *userOptions) bind(c *cobra.Command, do func(args []string) error) *cobra.Command {
 	u.addLocationFlags(c.Flags())
 	u.node.addFlags(c.Flags())
@@ -196,8 +196,8 @@ func userPasswordCommand() *cobra.Command {
 	return c
 }
 
-// setPasswords reads or generates a password for each name and passes its hash to set. Prompting
-// and hashing, which are slow, finish before the file is edited.
+// setPasswords reads or generates a password for each name and passes the password's hash to the
+// set callback. Prompting and hashing, which are slow, finish before the file is edited.
 func (u *userOptions) setPasswords(names []string, set func(f *access.UserFile, name string, h access.PasswordHash) error) error {
 	if len(names) > 1 && !u.generate {
 		return errors.New("multiple usernames require --generate")

@@ -74,8 +74,8 @@ type loginMethods struct {
 // A loginMethod is one authentication method. A method that accepts a client fills in its
 // ClientIdentity. Any other method leaves the identity unchanged.
 type loginMethod interface {
-	// tryCached returns a verdict from memory, within microseconds. known is false if the caller
-	// must call authenticate instead.
+	// tryCached returns a verdict from memory, within microseconds. If the known result is false,
+	// there is no such verdict and the caller must call authenticate.
 	tryCached(p *ClientIdentity, password []byte) (a loginVerdict, known bool)
 	// authenticate performs the full check, and may block until ctx is done. An error means that no
 	// verdict is available at the moment.
@@ -153,8 +153,8 @@ func (aut *Authenticator) Reload(o LoginOptions) error {
 	return nil
 }
 
-// stopUnused stops the JWT key refresh, unless next uses the same JWT method. The receiver and next
-// may be nil.
+// stopUnused stops the JWT key refresh of m, unless the replacement snapshot, next, uses the same
+// JWT method. Both m and next may be nil.
 func (m *loginMethods) stopUnused(next *loginMethods) {
 	if m != nil && m.tokens != nil && (next == nil || next.tokens != m.tokens) {
 		m.tokens.stop()
@@ -228,8 +228,8 @@ func (aut *Authenticator) AccessSummary() string {
 	return who
 }
 
-// LoginCached is like Login but never blocks. known is false if the result cannot be determined
-// from memory, in which case the caller must call Login.
+// LoginCached is like Login but never blocks. If it cannot decide from memory, its known result is
+// false and the caller must call Login.
 func (aut *Authenticator) LoginCached(p *ClientIdentity, password []byte) (known bool, err error) {
 	return aut.tryMethods(p, password, nil)
 }
@@ -244,9 +244,9 @@ func (aut *Authenticator) Login(ctx context.Context, p *ClientIdentity, password
 	return err
 }
 
-// tryMethods tries the authentication methods in order. If a method has no cached verdict, the
-// callback ask runs its full check. If ask is nil, tryMethods instead returns with known set to
-// false.
+// tryMethods tries the authentication methods in order. If a method has no cached verdict,
+// tryMethods calls the ask callback to run that method's full check. If the callback is nil,
+// tryMethods stops there instead, and its known result is false.
 func (aut *Authenticator) tryMethods(p *ClientIdentity, password []byte, ask func(loginMethod, PasswordAttempt) (loginVerdict, error)) (known bool, err error) {
 	w := aut.current.Load()
 	if w.revoked.containsAny(p.Certificates) {
@@ -308,8 +308,8 @@ func (aut *Authenticator) authenticateThrottled(ctx context.Context, m loginMeth
 	}
 	var slot fairshare.Slot
 	var err error
-	// Other failed logins may throttle the address while this one waits for the semaphore. In that
-	// case, release the semaphore and wait again.
+	// While this login waits for the semaphore, other failed logins may cause its address to be
+	// throttled. In that case, release the semaphore and wait for the guess limiter again.
 	for exempt := aut.guesses.isExempt(try); ; slot.Release() {
 		if !exempt {
 			if err := aut.guesses.wait(ctx, try); err != nil {
@@ -339,9 +339,9 @@ func (aut *Authenticator) authenticateThrottled(ctx context.Context, m loginMeth
 	return m.authenticate(ctx, p, password)
 }
 
-// UseCPUSlots makes password hashing share a limit with other work, in addition to its own limit.
-// The other work yields while logins are overloaded. UseCPUSlots must be called before the first
-// login.
+// UseCPUSlots makes password hashing acquire the given semaphore in addition to its own. The given
+// semaphore is shared with other CPU-heavy work, such as TLS handshakes, and that work yields while
+// logins are overloaded. UseCPUSlots must be called before the first login.
 func (aut *Authenticator) UseCPUSlots(slots *fairshare.Semaphore) {
 	aut.cpuSlots = slots
 	slots.YieldTo(aut.isOverloaded)

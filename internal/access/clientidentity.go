@@ -10,7 +10,8 @@ import (
 )
 
 // ClientIdentity describes the client of a connection. One is created for each CONNECT. It is
-// immutable once the client is accepted, so later decisions may be cached by its pointer.
+// immutable once the client is accepted, so its pointer may be used as a cache key for later
+// decisions.
 type ClientIdentity struct {
 	Listener string   // name of the listener in the configuration
 	Remote   net.Addr // the client's address, as reported by the proxy if there is one

@@ -75,8 +75,8 @@ func RedactRules(text, file string) string {
 	})
 }
 
-// UnredactRules reverses RedactRules on an edited text: it replaces each placeholder with the
-// original value from old, the unredacted file.
+// UnredactRules reverses RedactRules on an edited text: it replaces each placeholder with its
+// original value. The old argument is the unredacted file from before the edit.
 func UnredactRules(text, old, file string) (string, error) {
 	if !isDynamicSecurity(file) {
 		return text, nil

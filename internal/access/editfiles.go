@@ -13,9 +13,9 @@ import (
 // editLockTimeout is how long EditFile waits for another process that is editing the same file.
 const editLockTimeout = 10 * time.Second
 
-// EditUsers atomically applies change to a password file. Concurrent edits, including edits by
-// other processes, are serialized. A missing file is created with mode 0600 and the owner of its
-// directory. If change or any other step fails, the file is not modified.
+// EditUsers atomically edits a password file with the change callback. Concurrent edits, including
+// edits by other processes, are serialized. A missing file is created with mode 0600 and the owner
+// of its directory. If the callback or any other step fails, the file is not modified.
 func EditUsers(path string, change func(*UserFile) error) error {
 	return EditFile(path, func(old []byte) ([]byte, error) {
 		if err := checkPlain(path); err != nil {
@@ -31,8 +31,10 @@ func EditUsers(path string, change func(*UserFile) error) error {
 
 func (f *UserFile) text() string { return strings.Join(f.lines, "\n") + "\n" }
 
-// MergeUsers performs a three-way merge of password files. Each user that was added, changed or
-// removed between base and mine is added, changed or removed in text.
+// MergeUsers performs a three-way merge of password files. The arguments are, in order, the
+// contents of the original file, of an edited copy, and of the file to merge into. Each user that
+// the edit added, changed or removed is also added, changed or removed in the third file.
+// MergeUsers returns the merged contents.
 func MergeUsers(base, mine, text string) string {
 	was, is, f := userFile([]byte(base)).byName(), userFile([]byte(mine)).byName(), userFile([]byte(text))
 	for name, u := range is {
@@ -51,8 +53,8 @@ func MergeUsers(base, mine, text string) string {
 	return f.text()
 }
 
-// EditFile atomically replaces the contents of any file with the result of change. It provides the
-// same guarantees as EditUsers.
+// EditFile atomically replaces the contents of any file with the result of the change callback. It
+// provides the same guarantees as EditUsers.
 func EditFile(path string, change func(old []byte) (text []byte, err error)) error {
 	if real, err := filepath.EvalSymlinks(path); err == nil {
 		path = real
@@ -71,8 +73,8 @@ func EditFile(path string, change func(old []byte) (text []byte, err error)) err
 	return fresh.Close()
 }
 
-// rewrite writes the changed contents of path to the temporary file fresh, syncs it and renames it
-// to path.
+// rewrite applies the change callback to the contents of path and writes the result to the given
+// temporary file. It then syncs the temporary file and renames it to path.
 func rewrite(path string, fresh *os.File, owner string, change func([]byte) ([]byte, error)) error {
 	old, err := os.ReadFile(path)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {

@@ -7,15 +7,17 @@ import (
 	"time"
 )
 
-// externalAuth marks a client that an embedding program has authenticated. It is never in the list
-// of configured methods, so the methods of the embedded interface are never called.
+// externalAuth marks a client that an embedding program has authenticated. An externalAuth is never
+// in the list of configured authentication methods, so nothing calls the nil loginMethod that it
+// embeds.
 type externalAuth struct{ loginMethod }
 
 var errIdentityChanged = errors.New("Access.Connect must not change Peer.User or Peer.Groups when Peer.Authenticated is true")
 
 // LoginExternal is like Login for a node whose embedding program also checks clients. The
-// configured methods, if any, must accept the client first. It then calls accept, which may modify
-// p. If no method is configured, accept alone verifies the username.
+// configured methods, if any, must accept the client first. LoginExternal then calls the accept
+// callback, which may modify p. If no method is configured, only the callback verifies the
+// username.
 func (aut *Authenticator) LoginExternal(ctx context.Context, p *ClientIdentity, password []byte, accept func() error) error {
 	w := aut.current.Load()
 	if w.revoked.containsAny(p.Certificates) {

@@ -7,8 +7,9 @@ import (
 	"syscall"
 )
 
-// keepOwner changes the owner of f to the owner of the file named by the second argument, unless
-// that is the current user. This keeps a file readable by the service after root has edited it.
+// keepOwner gives f the same owner as the file named by the second argument. It does nothing if
+// that owner is the current user. This keeps a file readable by the service after root has edited
+// it.
 func keepOwner(f *os.File, like string) error {
 	info, err := os.Stat(like)
 	if err != nil {

@@ -13,9 +13,9 @@ import (
 //
 // Each address may fail guessBurst times in a burst, and then once per guessEvery. While an address
 // is throttled, credentials that succeeded from it before are still checked. One device with a
-// wrong password therefore does not lock out other devices behind the same NAT. A user loses this
-// exemption after userGuessBurst attempts with other passwords, so that it cannot be used for
-// guessing.
+// wrong password therefore does not lock out other devices behind the same NAT. To keep attackers
+// from using this exemption to guess passwords, a user loses it after userGuessBurst attempts with
+// other passwords.
 type GuessLimiter struct {
 	seed  maphash.Seed
 	start time.Time
@@ -23,8 +23,8 @@ type GuessLimiter struct {
 	mu    sync.Mutex
 	spent map[uint64]guessAllowance // guarded by mu; keyed by address hash
 	known map[uint64]knownGoodLogin // guarded by mu; keyed by hash of address and user
-	// wrong holds the hashes of failed attempts, so that repeating one does not count as a new
-	// guess. It is guarded by mu.
+	// wrong is the set of hashes of failed attempts, kept so that repeating a failed attempt does
+	// not count as a new guess. It is guarded by mu.
 	wrong map[uint64]struct{}
 }
 
@@ -59,8 +59,8 @@ type knownGoodLogin struct {
 	spent    guessAllowance
 }
 
-// PasswordAttempt identifies a login attempt by secretly seeded hashes of its address, user and
-// password. The zero value means that no password was sent.
+// PasswordAttempt identifies a login attempt by hashes of its address, user and password. The
+// hashes use a secret seed. The zero value means that no password was sent.
 type PasswordAttempt struct{ from, user, password uint64 }
 
 // NewGuessLimiter returns a GuessLimiter with no recorded attempts.
@@ -71,8 +71,8 @@ func NewGuessLimiter() *GuessLimiter {
 	}
 }
 
-// Attempt returns the PasswordAttempt for a user and password. from is the client's address as
-// returned by fairshare.Origin.
+// Attempt returns the PasswordAttempt for a user and password. The first argument is the client's
+// address, as returned by fairshare.Origin.
 func (g *GuessLimiter) Attempt(from netip.Addr, user string, password []byte) (a PasswordAttempt) {
 	var h maphash.Hash
 	h.SetSeed(g.seed)
@@ -122,7 +122,7 @@ func (g *GuessLimiter) isExempt(a PasswordAttempt) bool {
 }
 
 // wait blocks until the address may try another password. If ctx is done first, it returns the
-// cause.
+// context's cause.
 func (g *GuessLimiter) wait(ctx context.Context, a PasswordAttempt) error {
 	for {
 		left := g.delay(a)

@@ -255,11 +255,12 @@ func (j *jwtAuth) authenticate(ctx context.Context, p *ClientIdentity, password 
 	return allow, nil
 }
 
-// devicePrefix keeps a device that is identified by its client ID from getting the rights of a user
-// with that name.
+// devicePrefix starts the username of a device that is identified by its client ID. Without the
+// prefix, the device would get the rights of a user whose name equals that client ID.
 const devicePrefix = "device:"
 
-// identifyUser returns the username for a token, or "" and the reason why it has none.
+// identifyUser returns the username for a token. If it cannot determine one, it returns an empty
+// username and a description of the problem.
 func (j *jwtAuth) identifyUser(claims jwt.MapClaims, clientID string) (user, problem string) {
 	for name := range strings.SplitSeq(j.o.UserClaim, ",") {
 		user = stringClaim(claims[strings.TrimSpace(name)])
@@ -305,7 +306,8 @@ func stringClaim(claim any) string {
 }
 
 // parseGroupsClaim parses a claim that is a list of group names, or one string of names separated
-// by spaces or commas. The name "superuser" is left out of names and sets super to true.
+// by spaces or commas. The name "superuser" is not returned as a group. Instead, it makes the bool
+// result true.
 func parseGroupsClaim(claim any) (names []string, super bool) {
 	switch c := claim.(type) {
 	case string:

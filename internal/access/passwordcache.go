@@ -7,12 +7,13 @@ import (
 	"sync"
 )
 
-// passwordCache caches the results of verifying passwords against hashes. Reconnecting clients,
-// which after a short outage means all clients, are accepted without hashing again.
+// passwordCache caches the results of verifying passwords against hashes. A client that reconnects
+// is accepted without hashing its password again. This matters after a short outage, when all
+// clients reconnect.
 //
-// The cache stores only HMAC digests, under a key that is private to this process. The digest
-// covers the stored hash, so changing a password never leaves a stale entry. Entries therefore do
-// not expire, which also helps clients that reconnect after weeks.
+// The cache stores only HMAC digests, under a key that is private to this process. The stored
+// password hash is an input to the digest, so an old entry no longer matches after the password has
+// changed. Entries therefore do not expire, which also helps clients that reconnect after weeks.
 type passwordCache struct {
 	key [32]byte
 
@@ -46,7 +47,7 @@ func (c *passwordCache) keyFor(h PasswordHash, password []byte) (v passwordCache
 	return v
 }
 
-// lookup returns the cached result of a password check. known is false on a cache miss.
+// lookup returns the cached result of a password check. The second result is false on a cache miss.
 func (c *passwordCache) lookup(v passwordCacheKey) (right, known bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -52,8 +52,8 @@ func HashPassword(password []byte) PasswordHash {
 }
 
 // HashSecret hashes a randomly generated password of at least 100 bits with one round of SHA-512.
-// Such a password cannot be guessed, so a slow hash would add no security and would delay thousands
-// of devices that log in at once.
+// Such a password cannot be guessed, so a slow hash would add no security. It would only cause
+// delays when thousands of devices log in at once.
 func HashSecret(password []byte) PasswordHash {
 	salt := newSalt(12) // the only salt size that all Mosquitto versions accept
 	std := base64.StdEncoding.EncodeToString

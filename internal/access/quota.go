@@ -40,8 +40,9 @@ type QuotaLimits struct {
 // QuotaLimitKind names one of the limits of a quota.
 type QuotaLimitKind int
 
-// The limits for which Quotas counts how often they were hit. Exceeding a session limit is counted
-// elsewhere, as a rejected or dropped message or subscription.
+// The kinds of limits. Quotas counts how often each of them is hit. Session limits are not listed
+// here, because exceeding one is counted elsewhere, as a rejected or dropped message or
+// subscription.
 const (
 	Connects QuotaLimitKind = iota // connection attempts per second
 	Messages

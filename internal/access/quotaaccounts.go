@@ -10,15 +10,16 @@ import (
 )
 
 // Quotas tracks the usage of clients against their quotas. It is safe for concurrent use. A nil
-// Quotas imposes no limits. All now parameters are monotonic times in milliseconds.
+// Quotas imposes no limits. In its methods, the parameter named "now" is the current monotonic time
+// in milliseconds.
 type Quotas struct {
 	list atomic.Pointer[[]*Quota] // in matching order
 
 	mu       sync.Mutex
 	accounts map[quotaSubject]*quotaAccount // guarded by mu
 	hits     map[string]*quotaHitCounts     // guarded by mu; keyed by quota name
-	// sweepAt is the number of accounts at which idle accounts are next deleted. It is guarded by
-	// mu.
+	// sweepAt is the threshold for the next sweep: when there are this many accounts, the idle ones
+	// are deleted. It is guarded by mu.
 	sweepAt int
 }
 
@@ -248,7 +249,8 @@ func (c *ConnectionQuota) count(n int) {
 }
 
 // Reassign moves an existing connection to the quota that applies to it now, without enforcing
-// connection limits. old is the connection's previous quota and may be nil.
+// connection limits. The first argument is the connection's previous ConnectionQuota, and may be
+// nil.
 func (q *Quotas) Reassign(old *ConnectionQuota, p *ClientIdentity, now int64) (s *ConnectionQuota) {
 	one := q.For(p)
 	if old != nil && old.quota == one {
@@ -345,8 +347,8 @@ type QuotaUsage struct {
 	Scope       QuotaScope
 	Name        string // client ID or username
 	Connections int
-	// Behind is how long the messages already published would take at the allowed rate. The node
-	// stops reading from the publishers while it exceeds one second.
+	// Behind is how long it would take, at the allowed rate, to send the messages that have already
+	// been published. While Behind exceeds one second, the node stops reading from the publishers.
 	Behind time.Duration
 }
 

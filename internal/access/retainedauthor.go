@@ -46,7 +46,8 @@ func (i *ClientIdentity) Author() string {
 
 // IsExempt reports whether the client's publishes bypass ACL checks. The node exempts connectors,
 // the admin API and clients of a listener with `login: off`. A JWT or an HTTP authentication server
-// cannot grant this exemption, because their rules must always name a topic.
+// cannot grant this exemption, because it requires a rule that allows every publish, and their
+// rules must always name a topic.
 func (i *ClientIdentity) IsExempt() bool {
 	return len(i.Rules) > 0 && i.Rules[0].AllowsEveryPublish()
 }

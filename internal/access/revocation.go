@@ -34,8 +34,9 @@ func (r revocationList) containsAny(shown []*x509.Certificate) bool {
 }
 
 // readRevoked reads a file that holds revocation lists, all in PEM or all in DER format. It
-// verifies each list whose issuer has a certificate in that file or in one of caFiles. A list that
-// has expired or cannot be verified is logged but still used, because it is better than none.
+// verifies a list's signature if the issuer's certificate is in the same file or in one of caFiles.
+// A list that has expired or cannot be verified is logged but still used, because such a list is
+// better than no list.
 func readRevoked(file string, caFiles []string, log *slog.Logger) (revocationList, error) {
 	if file == "" {
 		return nil, nil
@@ -72,8 +73,8 @@ func readRevoked(file string, caFiles []string, log *slog.Logger) (revocationLis
 	return all, nil
 }
 
-// splitRevocationLists returns the DER encoding of each list in a file. It fails if a part of the
-// file cannot be decoded, which pem.Decode would skip.
+// splitRevocationLists returns the DER encoding of each list in a file. Unlike pem.Decode, which
+// skips any part that it cannot decode, it returns an error for such a part.
 func splitRevocationLists(text []byte) (lists [][]byte, err error) {
 	if begun := bytes.Count(text, []byte("-----BEGIN ")); begun > 0 {
 		lists = decodeBlocks(text, "X509 CRL")
@@ -108,8 +109,8 @@ func decodeBlocks(text []byte, kind string) (all [][]byte) {
 	return all
 }
 
-// readCertificates returns the valid certificates in PEM files. The listeners report their own
-// unreadable files.
+// readCertificates returns the valid certificates in the given PEM files. It ignores files that it
+// cannot read, because the listeners that use those files report the error.
 func readCertificates(files []string) (all []*x509.Certificate) {
 	for _, file := range files {
 		text, _ := os.ReadFile(file)
@@ -122,9 +123,9 @@ func readCertificates(files []string) (all []*x509.Certificate) {
 	return all
 }
 
-// parseRevocationList is like x509.ParseRevocationList, but also accepts version 1, which differs
-// in omitting the version field (RFC 5280, section 5.1.2.1). OpenSSL writes version 1 unless the
-// list has extensions.
+// parseRevocationList is like x509.ParseRevocationList, but also accepts version 1 lists. Such a
+// list differs from version 2 in that it has no version field (RFC 5280, section 5.1.2.1). OpenSSL
+// writes version 1 unless the list has extensions.
 func parseRevocationList(der []byte) (*x509.RevocationList, error) {
 	var outer struct{ Signed, Algorithm, Signature asn1.RawValue }
 	if _, err := asn1.Unmarshal(der, &outer); err != nil || bytes.HasPrefix(outer.Signed.Bytes, []byte{asn1.TagInteger}) {
@@ -147,7 +148,8 @@ func parseRevocationList(der []byte) (*x509.RevocationList, error) {
 var errUnverifiable = errors.New("cannot verify the signature")
 
 // verifyRevocationList checks the signature of a list against the certificates of its issuer. The
-// error wraps errUnverifiable if there is none, or if Go does not support the algorithm.
+// error wraps errUnverifiable if no certificate of the issuer is available, or if Go does not
+// support the algorithm.
 func verifyRevocationList(list *x509.RevocationList, issuers []*x509.Certificate) error {
 	err := fmt.Errorf("%w: the issuer's certificate is in no client_ca file; append it to the CRL file", errUnverifiable)
 	for _, ca := range issuers {
@@ -155,7 +157,8 @@ func verifyRevocationList(list *x509.RevocationList, issuers []*x509.Certificate
 		if otherKey || !bytes.Equal(ca.RawSubject, list.RawIssuer) {
 			continue
 		}
-		// Unlike CheckSignatureFrom, this accepts a CA without the key usage for CRLs.
+		// Unlike CheckSignatureFrom, CheckSignature accepts a CA certificate whose key usage does
+		// not include CRL signing.
 		err = ca.CheckSignature(list.SignatureAlgorithm, list.RawTBSRevocationList, list.Signature)
 		if _, insecure := errors.AsType[x509.InsecureAlgorithmError](err); insecure || errors.Is(err, x509.ErrUnsupportedAlgorithm) {
 			return fmt.Errorf("%w: %w", errUnverifiable, err)

@@ -53,7 +53,8 @@ func (r *Rules) FirstUserRule() string {
 }
 
 // For returns the permissions of a client. It returns nil, which allows everything, for a superuser
-// or if there are no rules. In the latter case, call For again after rules are set.
+// or if neither the node nor the client has any rules. In the latter case, call For again after
+// rules are set.
 func (r *Rules) For(p *ClientIdentity) *Rights {
 	if p.Superuser || r.current.Load() == nil && p.Rules == nil {
 		return nil
@@ -165,8 +166,8 @@ func (r *Rights) Publish(topic []byte, qos byte, retain bool) error {
 	return nil
 }
 
-// Subscribe returns an error unless the client may subscribe to filter. whole is true if the client
-// may receive every matching message.
+// Subscribe returns an error unless the client may subscribe to filter. The bool result is true if
+// the client may receive every matching message.
 func (r *Rights) Subscribe(filter string, qos byte) (whole bool, err error) {
 	return r.SubscribeShared("", filter, qos)
 }

@@ -26,7 +26,8 @@ var errNoOwner = errors.New("the other end of the connection is closed")
 func CheckOwner(there, here net.Addr) error { return trusted(owner(there, here)) }
 
 // AwaitOwner is like CheckOwner for a connection that this process dialed. The remote end has no
-// owner until the server accepts it, so AwaitOwner polls until then or until ctx is done.
+// owner until the server accepts the connection, so AwaitOwner polls until then or until ctx is
+// done.
 func AwaitOwner(ctx context.Context, there, here net.Addr) error {
 	for {
 		user, err := owner(there, here)

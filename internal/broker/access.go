@@ -34,8 +34,8 @@ type Rights interface {
 	// once when the client connects and again when the will is due.
 	Publish(topic []byte, qos byte, retain bool) error
 	// Subscribe authorizes a topic filter. For a shared subscription, filter does not include the
-	// $share/<group>/ prefix. If whole is true, the client may receive every message that matches
-	// the filter. Otherwise the broker calls Receive for each message.
+	// $share/<group>/ prefix. If the bool result is true, the client may receive every message that
+	// matches the filter. Otherwise the broker calls Receive for each message.
 	Subscribe(filter string, qos byte) (whole bool, err error)
 	// Consume authorizes a subscription to a durable queue or a stream. filter has the form
 	// $queue/<name>/... or $stream/<name>/..., and group is the consumer group. A stream has no
@@ -80,10 +80,10 @@ type RetainedAuthorCheck interface {
 // immediately, from memory.
 type CachingAccess interface {
 	// Recall is the fast path of Connect. It runs on the event loop and must return within
-	// microseconds. If it cannot decide from memory, it returns false for known and leaves p
+	// microseconds. If it cannot decide from memory, its known result is false and it leaves p
 	// unchanged.
 	//
-	// The broker reuses p for another client if this client is anonymous and has nil rights. Recall
+	// If the client is anonymous and has nil rights, the broker reuses p for another client. Recall
 	// must therefore not keep a reference to p or p.Remote for such a client.
 	Recall(p *ClientIdentity, password []byte) (r Rights, known bool, err error)
 }

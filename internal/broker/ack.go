@@ -31,8 +31,8 @@ func (c *Connection) onAck(w *Worker, h mqtt.Header, body []byte) error {
 }
 
 // handleAckBatch handles the consecutive acknowledgements at the start of b under a single lock,
-// and returns the number of bytes consumed. It stops at the first packet whose body is more than
-// just a packet identifier.
+// and returns the number of bytes consumed. It stops at the first packet whose body contains
+// anything besides a packet identifier.
 func (c *Connection) handleAckBatch(w *Worker, b []byte) (used int) {
 	a := &w.ack
 	if w.traced() || !a.DecodeShort(b) {

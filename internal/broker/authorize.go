@@ -18,9 +18,9 @@ type IgnorableWillError interface {
 }
 
 // authorizeWill checks that the client may publish its will message, and returns an error if the
-// CONNECT must be refused. A denied will refuses the CONNECT except in two cases: the denial is an
-// IgnorableWillError whose Lenient method returns true, or the will's topic is reserved for the
-// server. In those cases the will is discarded and the CONNECT continues.
+// CONNECT must be refused. If the will is denied, the CONNECT is refused except in two cases: the
+// denial is an IgnorableWillError whose Lenient method returns true, or the will's topic is
+// reserved for the server. In those cases the will is discarded and the CONNECT continues.
 func (c *Connection) authorizeWill(pending *pendingConnect) error {
 	p := pending.packet
 	if pending.rights == nil || !p.HasWill {
@@ -126,8 +126,9 @@ func (c *Client) MayConsume(filter, group string) error {
 	return nil
 }
 
-// mayReceive reports whether the client may receive a message on topic through a subscription that
-// is not authorized for all matching messages. The caller must hold c.mu.
+// mayReceive reports whether the client may receive a message on topic. It is used for
+// subscriptions that are authorized for only some of their matching messages, or for none. The
+// caller must hold c.mu.
 func (c *Client) mayReceive(reach session.FilterPermission, topic []byte) bool {
 	granted := c.readRare().rights
 	return reach == session.ReachSome && (granted == nil || granted.Receive(topic))
@@ -194,8 +195,9 @@ func (b *Broker) mayPublishWill(c *Client, will *session.Will) bool {
 // applyRights replaces the client's rights and reauthorizes its subscriptions. It drops queued
 // messages that the client may no longer receive.
 //
-// It returns the queue consumers that have lost their permission. The caller must hold c.mu, and
-// must pass the result to reassignReturned after releasing the mutex.
+// If the client may no longer consume from a queue, the result contains entries that remove the
+// client's consumer from that queue. The caller must hold c.mu, and must pass the result to
+// reassignReturned after releasing the mutex.
 func (w *Worker) applyRights(c *Client, r Rights) (left []session.ReturnedMessage) {
 	if c.readRare().rights == nil && r == nil {
 		w.dropUnauthorized(c, nil)

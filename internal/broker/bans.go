@@ -29,8 +29,8 @@ type banList struct {
 	lengths        []int // distinct prefix lengths in networks
 }
 
-// SetBans replaces all bans, and disconnects the clients that the new ones match. It returns before
-// their connections have closed, and must not be called from an event loop.
+// SetBans replaces all bans, and disconnects the clients that match the new bans. It does not wait
+// for their connections to close, and must not be called from an event loop.
 func (b *Broker) SetBans(all []Ban) {
 	if len(all) == 0 {
 		b.bans.Store(nil)
@@ -82,8 +82,9 @@ func isInForce[K comparable](bans map[K]int64, key K, now int64) bool {
 	return ok && (until == 0 || now < until)
 }
 
-// checkBans returns an error if the connection's client ID, user or address is banned. user may be
-// empty. id is a function because the ID is needed only if there are bans.
+// checkBans returns an error if the connection's client ID, user or address is banned. The username
+// may be empty. The client ID is passed as a function so that it is computed only if there are
+// bans.
 func (c *Connection) checkBans(w *Worker, id func() string, user string) error {
 	l, now := c.b.bans.Load(), w.turn.Now()
 	if l == nil || c.b.isOwnClient(id()) {

@@ -18,8 +18,8 @@ var statePrefix, stateSuffix = []byte("$SYS/broker/connection/"), []byte("/state
 
 // isBridgeState reports whether a message is a Mosquitto-style bridge notification. The payload is
 // "1" when the bridge has connected, and "0" in the bridge's will message. This is the only message
-// that a client may publish under $SYS. It is allowed because clients cannot use it to exchange
-// messages ([MQTT-4.7.2-1]).
+// that a client may publish under $SYS. Allowing it is safe because its topic and payload are so
+// restricted that clients cannot use it to exchange messages ([MQTT-4.7.2-1]).
 func isBridgeState(clientID string, name, payload []byte) bool {
 	rest, ok := bytes.CutPrefix(name, statePrefix)
 	id, whole := bytes.CutSuffix(rest, stateSuffix)
@@ -39,8 +39,9 @@ func (c *Connection) isOwnBridgeState(p *mqtt.Publish) bool {
 }
 
 // checkWill validates the will topic of a CONNECT, and returns an error if the CONNECT must be
-// refused. A will under $SYS does not refuse the CONNECT, because every Mosquitto bridge has one.
-// Such a will is kept if it is the client's own bridge notification, and is discarded otherwise.
+// refused. A CONNECT is not refused for having a will under $SYS, because every Mosquitto bridge
+// sets such a will. The will is kept if it is the client's own bridge notification, and is
+// discarded otherwise.
 func (c *Connection) checkWill(p *mqtt.Connect) error {
 	name := p.Will.Topic
 	err := topic.ValidateName(name, c.b.limits.Load().MaxTopicLevels)

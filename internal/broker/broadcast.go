@@ -16,33 +16,35 @@ import (
 // message is numbered and added to a list, and the event loops then visit its subscribers in steps
 // (see broadcastPass).
 //
-// Each client records the broadcast number up to which it has been served. Code that delivers to a
-// client, or changes its subscriptions or its session, first calls Worker.deliverBroadcasts. Every
-// client therefore sees the same order as if the broadcast had been delivered at once. See
-// docs/design/turns.md.
+// Each Client records the number up to which broadcasts have been delivered to it. Code that
+// delivers to a client, or changes its subscriptions or its session, first calls
+// Worker.deliverBroadcasts. Every client therefore sees the same order as if the broadcast had been
+// delivered to all subscribers immediately. See docs/design/turns.md.
 
 const (
 	// defaultBroadcastFrom is the default of Options.BroadcastFrom.
 	defaultBroadcastFrom = 128
-	// Every delivery examines the unfinished broadcasts. To limit that cost, the minimum number of
-	// subscribers for a broadcast rises by Options.BroadcastFrom for every passesPerThreshold
-	// unfinished passes.
+	// Every delivery examines the unfinished broadcasts. To limit that cost, fewer messages become
+	// broadcasts as the backlog grows. Each time the number of unfinished passes grows by
+	// passesPerThreshold, the number of subscribers required for a broadcast rises by
+	// Options.BroadcastFrom.
 	passesPerThreshold = 16
 
 	// A pass is full at this many messages or bytes. A publisher that fills a pass is paused until
 	// the pass starts.
 	maxPassMessages, maxPassBytes = 256, 256 << 10
-	// With this many unfinished broadcasts or bytes, the publisher of a further broadcast is paused
-	// until that broadcast's pass ends.
+	// Once the unfinished broadcasts reach this count or this total size in bytes, a publisher that
+	// starts another broadcast is paused until that broadcast's pass ends.
 	busyBroadcasts, busyBroadcastBytes = 1024, 16 << 20
-	// With this many unfinished broadcasts or bytes, new messages are delivered immediately instead
-	// of as broadcasts. This bounds the backlog from sources that cannot be paused.
+	// Once the unfinished broadcasts reach this count or this total size in bytes, new messages are
+	// delivered immediately instead of as broadcasts. This bounds the backlog from sources that
+	// cannot be paused.
 	maxBroadcasts, maxBroadcastBytes = 4096, 64 << 20
 )
 
 // broadcastState holds the unfinished broadcasts of a node.
 type broadcastState struct {
-	// list is nil if there are none. It is replaced with mu held.
+	// list is nil if there are no unfinished broadcasts. It is replaced with mu held.
 	list atomic.Pointer[broadcastList]
 
 	mu     sync.Mutex // guards the following fields
@@ -83,7 +85,8 @@ type broadcastPass struct {
 	home    *netpoll.Loop // starts and finishes the pass
 	sets    []*topic.Set[subscription]
 	filters []string // the filters of sets, sorted
-	// refs counts the goroutines that are delivering, plus one while subscribers are unvisited.
+	// refs counts the goroutines that are delivering messages of this pass. One extra reference is
+	// held as long as some subscribers have not been visited.
 	refs atomic.Int32
 
 	// These fields are guarded by broadcastState.mu. messages is immutable once started is set.
@@ -107,7 +110,8 @@ func (p *Publication) countMatches() (n int) {
 }
 
 // startBroadcast schedules the delivery to the message's n non-shared subscriptions. It returns
-// false if the caller must deliver the message at once. Regardless of n, it returns false for:
+// false if the message does not become a broadcast, in which case the caller must deliver it
+// immediately. Regardless of n, it returns false for:
 //   - An outbox message, because it must enter each shard in a single log entry.
 //   - A message for a single shard's sessions, because that shard may still be opening.
 func (p *Publication) startBroadcast(n int) bool {
@@ -156,7 +160,8 @@ func (p *Publication) startBroadcast(n int) bool {
 	return true
 }
 
-// listMatchedFilters returns the sorted filters of the matching sets, valid until the next call.
+// listMatchedFilters returns the sorted filters of the subscription sets that match the message.
+// The result is valid until the next call.
 func (p *Publication) listMatchedFilters() []string {
 	p.filters = p.filters[:0]
 	for _, set := range p.matches.Sets {
@@ -170,8 +175,8 @@ func (p *Publication) listMatchedFilters() []string {
 	return p.filters
 }
 
-// choosePass returns a pass over the matching sets that can take another message, and creates one
-// if necessary. The caller must hold broadcastState.mu.
+// choosePass returns a pass that covers the message's matching subscription sets and has room for
+// another message. It creates such a pass if necessary. The caller must hold broadcastState.mu.
 func (p *Publication) choosePass(filters []string) *broadcastPass {
 	b, q := p.w.b, &p.w.b.broadcasts
 	var last *broadcastPass
@@ -200,8 +205,8 @@ func (p *broadcastPass) isFull() bool {
 	return len(p.messages) >= maxPassMessages || p.bytes >= maxPassBytes
 }
 
-// pausePublisher pauses the client or peer that sent the message, if any. It appends a function to
-// waiters that resumes this sender.
+// pausePublisher pauses the client or peer that sent the message, if any. It appends a function
+// that resumes this sender to the waiters slice.
 func (p *Publication) pausePublisher(waiters *[]func()) {
 	switch c := p.w.reading; {
 	case p.fromPeer:

@@ -76,9 +76,9 @@ func (w *Worker) flushBroadcastsTo(c *Client) {
 }
 
 // advanceClient delivers, in order, the broadcasts in list that match c's subscriptions and that c
-// has not received yet. broadcastPass.RunStep passes its own pass as step, and delivery then stops
-// after that pass's last message. Other callers pass nil to deliver the whole list. The caller must
-// lock c.mu before it loads list, and keep it locked during the call.
+// has not received yet. If step is nil, it goes through the whole list. Otherwise step is the pass
+// whose RunStep method is calling, and delivery stops after the last message of that pass. The
+// caller must lock c.mu before it loads list, and keep it locked during the call.
 func (w *Worker) advanceClient(c *Client, list *broadcastList, step *broadcastPass) {
 	served, until := c.lastBroadcast(list.last), list.last
 	if step != nil {
@@ -162,12 +162,12 @@ func (w *Worker) deliverBatch(c *Client, subs []*subscription, batch []*broadcas
 	w.turn.Spend(cost + len(batch)*len(subs)/4)
 }
 
-// minSharedEncoding is the message size in bytes from which a broadcast is encoded once for all
-// turns, instead of once per turn. Subscribers that cannot receive such a message immediately share
-// one copy of the encoded packet.
+// minSharedEncoding is a size threshold in bytes. A broadcast of at least this size is encoded once
+// for all turns, instead of once per turn. Subscribers that cannot receive such a message
+// immediately share one copy of the encoded packet.
 const minSharedEncoding = 4 << 10
 
-// sharedEncodings is the equivalent of encodedPublishCache across turns and event loops.
+// sharedEncodings is like encodedPublishCache, but is shared across turns and event loops.
 type sharedEncodings [4]atomic.Pointer[sharedEncoding]
 
 type sharedEncoding struct {

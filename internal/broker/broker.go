@@ -70,8 +70,8 @@ type Options struct {
 	Version        string
 	Node           string // name of the node
 	SharedStrategy ShareStrategy
-	// BroadcastFrom is the number of subscribers from which a message is delivered as a broadcast:
-	// in steps, by all event loops. A value of 0 means 128.
+	// BroadcastFrom is the minimum number of subscribers for a message to be delivered as a
+	// broadcast. A broadcast is delivered in steps, by all event loops. A value of 0 means 128.
 	BroadcastFrom int
 	// MemoryLimit is the memory limit of the process in bytes; 0 means no limit. MemoryInUse
 	// returns the heap in use as of the last garbage collection. When the heap in use exceeds three
@@ -133,8 +133,8 @@ type Broker struct {
 	topTalkers  topTalkers
 	logins      pendingLogins
 	sessions    *sessionstore.ShardSet // nil if sessions and retained messages are only in memory
-	// retainedState stores the retained messages. On a standalone node it is the same set as
-	// sessions. In a cluster it is a separate, unreplicated set of shards.
+	// retainedState stores the retained messages. On a standalone node it is the same ShardSet as
+	// the sessions field. In a cluster it is a separate, unreplicated set of shards.
 	retainedState *sessionstore.ShardSet
 	owners        SessionOwners            // nil if this node serves all sessions
 	allowsLevel   func(feature.Level) bool // see UseFeatureLevel; may be nil
@@ -156,8 +156,8 @@ type Broker struct {
 	memoryPressure atomic.Bool   // true while memory use is above the threshold
 	burstMemory    *atomic.Int64 // see session.Limits.BurstMemory; nil without a memory limit
 	recheckCount   atomic.Uint32
-	// hasRestrictedSubs is set once any subscription has been authorized for fewer messages than
-	// its filter matches.
+	// hasRestrictedSubs is set once any subscription has been restricted, which means that its
+	// client may not receive all of the messages that its filter matches.
 	hasRestrictedSubs atomic.Bool
 
 	drops      *drop.Reporter
@@ -272,9 +272,10 @@ func (b *Broker) Stop(ctx context.Context) error {
 	tick := time.NewTicker(5 * time.Millisecond)
 	defer tick.Stop()
 	var err error
-	// Limit the wait for messages that are being reassigned to other members of shared subscription
-	// groups. If such a member's durable session is on this node, no other node may take over that
-	// session until this node has exited.
+	// Some messages may still be in the process of being reassigned to other members of shared
+	// subscription groups. Wait for them only for a limited time. The receiving member's durable
+	// session may be on this node, and no other node may take over that session until this node has
+	// exited.
 	handover := time.Now().Add(drainTimeout)
 	for (b.connected.Load()+b.proxied.Load() > 0 || b.peers != nil && b.peers.IsReassigning() && time.Now().Before(handover)) && err == nil {
 		select {

@@ -65,9 +65,10 @@ const maxClientScan = 20_000
 // client.
 const maxAddressScan = maxClientScan / 4
 
-// Clients returns up to limit clients that match q, starting at cursor from. Pass 0 for the first
-// page. next is the cursor of the next page, or 0 after the last page. Each call scans only part of
-// the registry, so a page can be short or empty although more matches follow.
+// Clients returns up to limit clients that match q, starting at the given cursor. Pass 0 as the
+// cursor for the first page. The second result is the cursor of the next page, or 0 after the last
+// page. Each call scans only part of the registry, so a page can be short or empty although more
+// matches follow.
 func (b *Broker) Clients(q *ClientQuery, from uint64, limit int) (list []ClientInfo, next uint64) {
 	next = b.scanCandidates(q, from, func(c *Client) bool {
 		if len(list) == limit {
@@ -81,9 +82,10 @@ func (b *Broker) Clients(q *ClientQuery, from uint64, limit int) (list []ClientI
 	return list, next
 }
 
-// SortedClients returns the first limit clients that match q and whose IDs sort after the given
-// one, ordered bytewise by ID. It scans the whole registry, but locks only the clients that may
-// belong in the result, and yields the processor between the parts of the scan.
+// SortedClients returns up to limit clients that match q, ordered bytewise by ID. The list starts
+// with the first match whose ID sorts after the given ID. SortedClients scans the whole registry,
+// but locks only the clients that may belong in the result, and yields the processor between the
+// parts of the scan.
 func (b *Broker) SortedClients(ctx context.Context, q *ClientQuery, after string, limit int) (list []ClientInfo, err error) {
 	consider := func(c *Client) {
 		id := c.id()
@@ -116,8 +118,9 @@ type Backlog struct {
 	Settled  uint32 // see session.Session.Settled
 }
 
-// Backlogs returns up to limit connected clients that have a backlog of at least the given size, by
-// client ID. It scans the registry like SortedClients, so it must not run on an event loop.
+// Backlogs returns the backlogs of up to limit connected clients, keyed by client ID. The first
+// argument is the minimum number of messages that a backlog must have to be included. Backlogs
+// scans the registry like SortedClients, so it must not run on an event loop.
 func (b *Broker) Backlogs(least, limit int) map[string]Backlog {
 	found := map[string]Backlog{}
 	var batch []*Client
@@ -140,8 +143,9 @@ func (b *Broker) Backlogs(least, limit int) map[string]Backlog {
 	return found
 }
 
-// yieldAfterClients is the size of a registry shard from which Backlogs yields the processor after
-// scanning it. Yielding wakes other threads, which an idle node should avoid.
+// yieldAfterClients is a threshold for Backlogs, which yields the processor after scanning a
+// registry shard with at least this many clients. It does not yield after smaller shards, because
+// yielding wakes other threads, which an idle node should avoid.
 const yieldAfterClients = 100
 
 // appendShard appends the clients of one registry shard to list.
@@ -157,8 +161,8 @@ func (r *clientRegistry) appendShard(list []*Client, shard int) []*Client {
 	return list
 }
 
-// scanCandidates calls visit for the clients that may match q, starting at cursor from, until visit
-// returns false. It returns the cursor to continue from, or 0 at the end.
+// scanCandidates calls visit for the clients that may match q, until visit returns false. It starts
+// at the given cursor, and returns the cursor at which to continue, or 0 at the end.
 func (b *Broker) scanCandidates(q *ClientQuery, from uint64, visit func(*Client) bool) (next uint64) {
 	if q.ID != "" {
 		if c := b.clients.find(q.ID); c != nil && !visit(c) {
@@ -179,9 +183,9 @@ func (b *Broker) scanCandidates(q *ClientQuery, from uint64, visit func(*Client)
 // subscribers uses the router to find a superset of the clients that match the query's topic or
 // filter. A filter can be looked up like a topic because it matches itself.
 //
-// few is false if the caller must scan the registry instead, which is the case if:
+// The bool result is false if the caller must scan the registry instead, which is the case if:
 //   - the query has no topic or filter;
-//   - the name starts with "$", because queue subscriptions are not in the router; or
+//   - the topic or filter starts with "$", because queue subscriptions are not in the router; or
 //   - so many clients match that a scan finds them quickly.
 func (b *Broker) subscribers(q *ClientQuery) (list []*Client, few bool) {
 	name := q.Topic
@@ -281,7 +285,8 @@ type SubscriptionInfo struct {
 }
 
 // SubscriptionCursor is a position in a paginated list of subscriptions. Client is a cursor as
-// returned by Broker.Clients, and Skip is the number of that client's subscriptions to skip.
+// returned by Broker.Clients, and Skip is the number of subscriptions to skip for the client at
+// that cursor.
 type SubscriptionCursor struct {
 	Client uint64
 	Skip   int
@@ -314,9 +319,10 @@ func (b *Broker) Subscriptions(q *ClientQuery, from SubscriptionCursor, limit in
 	return list, next
 }
 
-// walk calls visit for each client that passes the prefilter, starting at cursor from. It stops
-// when visit returns false, or at the end of a registry shard once the scan limit is reached. It
-// returns the cursor of the first client not yet accepted by visit, or 0 at the end.
+// walk calls visit for each client that passes the mayBe prefilter, starting at the given cursor.
+// It stops when visit returns false, or at the end of a registry shard once the scan limit is
+// reached. It returns the cursor at which to continue, or 0 at the end. If visit returned false for
+// a client, the cursor points to that client.
 func (r *clientRegistry) walk(from uint64, most int, mayBe, visit func(*Client) bool) (next uint64) {
 	var batch []*Client
 	for i := from >> rankBits; i < registryShards; i++ {
@@ -369,8 +375,8 @@ type ClientDetail struct {
 	Messages      []MessageInfo
 	WaitingBytes  int // memory used by queued messages
 	// Window is the maximum number of in-flight messages, and MaxWaiting the maximum number of
-	// queued messages. Unacknowledged is the time since which the client has acknowledged no
-	// message, in milliseconds on the node's clock. Unacknowledged is 0 if no message is in flight.
+	// queued messages. Unacknowledged is a time in milliseconds on the node's clock; the client has
+	// not acknowledged any message since then. It is 0 if no message is in flight.
 	Window, MaxWaiting int
 	Unacknowledged     int64
 }
@@ -385,7 +391,8 @@ type MessageInfo struct {
 }
 
 // Client returns the details of the client with the given identifier, or nil if there is none. The
-// result lists up to most subscriptions and up to most messages.
+// second argument is the maximum number of subscriptions, and also of messages, that the result
+// lists.
 func (b *Broker) Client(id string, most int) *ClientDetail {
 	c := b.clients.find(id)
 	if c == nil {

@@ -63,8 +63,8 @@ var errLowMemory = &mqtt.Error{Code: mqtt.ServerBusy, Reason: "the server is low
 
 // exceedsUnauthenticatedLimit reports whether the node is under memory pressure and an
 // unauthenticated connection has buffered more than maxUnauthenticatedBytes. These connections need
-// their own limit because reclaim only finds registered clients. The CONNECT timeout bounds how
-// long they hold their memory.
+// their own limit because Broker.reclaim only finds registered clients. The CONNECT timeout bounds
+// how long they hold their memory.
 func (c *Connection) exceedsUnauthenticatedLimit(bytes int) bool {
 	return (c.state == connNew || c.state == connAuth) && bytes > maxUnauthenticatedBytes && c.b.memoryPressure.Load()
 }
@@ -78,8 +78,9 @@ type memoryUse struct {
 
 var memoryUseNames = [...]string{"outbound buffer", "partial inbound packet", "unacknowledged messages", "queued messages", "subscriptions"}
 
-// reclaim frees about excess bytes from the clients that use the most memory, by dropping their
-// queued messages or disconnecting them. It returns the number of clients affected.
+// reclaim frees memory from the clients that use the most, by dropping their queued messages or
+// disconnecting them. The argument is the approximate number of bytes to free. reclaim returns the
+// number of clients affected.
 func (b *Broker) reclaim(excess int64) (paid int) {
 	var all []memoryUse
 	b.clients.each(func(c *Client) {
@@ -118,9 +119,10 @@ func (b *Broker) reclaim(excess int64) (paid int) {
 	return paid
 }
 
-// shedBursts frees about excess bytes from session queues that have exceeded their limit in a
-// burst, and returns the number of clients affected. Broker.reclaim tries shedBursts first, so that
-// sessions within their limits are affected last.
+// shedBursts frees memory from session queues that have exceeded their limit in a burst. The excess
+// argument is the approximate number of bytes to free. shedBursts returns the number of clients
+// affected. Broker.reclaim tries shedBursts first, so that sessions within their limits are
+// affected last.
 func (b *Broker) shedBursts(all []memoryUse, excess int64) (clients int) {
 	for i := 0; i < len(all) && excess > 0; i++ {
 		b.poller.Turn(func(t *netpoll.Turn) {

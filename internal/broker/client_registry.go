@@ -42,8 +42,8 @@ func (r *clientRegistry) hash(c *Client) uint64 {
 	return maphash.String(r.seed, c.id()) / registryShards
 }
 
-// findOrCreate returns the client with the given identifier. If there is none, it registers the
-// result of create.
+// findOrCreate returns the client with the given identifier. If there is none, it calls the create
+// callback and registers the client that the callback returns.
 func (r *clientRegistry) findOrCreate(id string, create func() *Client) (c *Client, existed bool) {
 	s, h := r.shard(id)
 	s.mu.Lock()

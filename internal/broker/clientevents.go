@@ -25,8 +25,8 @@ func IsEventTopic(name []byte) bool {
 	return len(name) >= len(eventPrefix) && string(name[:len(eventPrefix)]) == eventPrefix
 }
 
-// imitatesCapturedEvent reports whether a topic has the form $queue/NAME/$events/..., under which a
-// queue's consumers receive the events that it has captured.
+// imitatesCapturedEvent reports whether a topic has the form $queue/NAME/$events/.... When a queue
+// captures an event, the queue's consumers receive the event under a topic of this form.
 func imitatesCapturedEvent(name []byte) bool {
 	rest, ok := bytes.CutPrefix(name, queuePrefix)
 	if !ok {
@@ -149,8 +149,8 @@ func (c *Connection) newEvent(client *Client, who *ClientIdentity, number uint64
 	return e
 }
 
-// announceConnect publishes the event for an accepted connection. moved is true if the connection
-// was already open and this node has just taken over the client's session.
+// announceConnect publishes the event for an accepted connection. The moved argument is true if the
+// connection was already open and this node has just taken over the client's session.
 func (c *Connection) announceConnect(w *Worker, client *Client, number uint64, resumed, moved bool) {
 	what := "connected"
 	if moved {
@@ -193,17 +193,18 @@ func (c *Connection) announceFilter(w *Worker, filter []byte, qos int) {
 	w.publishEvent(name, e)
 }
 
-// announceExpiry publishes the event for the end of an offline client's session. number must come
-// from a call to eventNumber that was made while the client was offline.
+// announceExpiry publishes the event for the end of an offline client's session. The caller must
+// have obtained the number argument from eventNumber while the client was offline.
 func (w *Worker) announceExpiry(c *Client, number uint64) {
 	if name := w.wantedClientEventTopic(c, "expired"); name != nil {
 		w.publishEvent(name, &event{Client: c.id(), Order: formatOrder(number, phaseExpired)})
 	}
 }
 
-// AnnounceNode publishes an event for the named node; what is "started" or "down". The event tells
-// consumers that the node's connections with a connection number below number have ended. A
-// standalone node passes 0 as number. AnnounceNode must not be called from an event loop.
+// AnnounceNode publishes a "started" or "down" event for the named node. The last argument is a
+// connection number, or 0 on a standalone node. The event tells consumers that all of the named
+// node's connections with a lower number have ended. AnnounceNode must not be called from an event
+// loop.
 func (b *Broker) AnnounceNode(node, what string, number uint64) {
 	b.poller.Turn(func(t *netpoll.Turn) {
 		w := b.worker(t)

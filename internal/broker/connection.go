@@ -26,15 +26,16 @@ type Connection struct {
 	// complete packet has arrived, or another partSize bytes of an incomplete packet. Incomplete
 	// packets count because a client cannot send PINGREQ in the middle of a large packet.
 	lastSeen uint32
-	// sinceSeconds and sinceFraction (in units of 4 ms) hold the time on the node's clock at which
-	// the CONNECT was accepted. An int64 would make a Connection a third larger.
+	// sinceSeconds and sinceFraction together hold the time on the node's clock at which the
+	// CONNECT was accepted. sinceFraction is the fraction of a second, in units of 4 ms. Storing
+	// the time as an int64 would make a Connection a third larger.
 	sinceSeconds  uint32
 	sinceFraction uint8
 	// The tracking field does not change while the connection is attached to a client. Any
 	// goroutine that holds the client's mutex may therefore read this field and rare.tracker.
 	tracking trackingMode
-	// parts is how much of an incomplete packet had arrived at lastSeen, in units of partSize
-	// bytes, modulo 65536.
+	// parts is how much of an incomplete packet had arrived at the time in lastSeen. It is counted
+	// in units of partSize bytes, modulo 65536.
 	parts        uint16
 	version      mqtt.Version
 	state        connectionState
@@ -91,7 +92,7 @@ func (c *Connection) Post(m netpoll.Task) { c.conn.Loop().Post(m) }
 func (c *Connection) do(f func(*netpoll.Turn)) { c.conn.Loop().Do(f) }
 
 // Data handles all complete packets in b and returns the number of bytes consumed. The
-// acknowledgements that they produce are buffered and sent together at the end.
+// acknowledgements for those packets are buffered and sent together at the end.
 func (c *Connection) Data(t *netpoll.Turn, b []byte) (int, error) {
 	w := c.b.worker(t)
 	w.reading = c
@@ -291,7 +292,7 @@ func (c *Connection) closeWithReason(w *Worker, code mqtt.ReasonCode, reason, se
 // DISCONNECT is omitted for a shutdown and for a publish with an unknown outcome, unless
 // Options.OutageReasonCodes is set or the client is a connector.
 //
-// In both situations the client must reconnect, and libmosquitto 2.0.11 never reconnects after a
+// In both situations the client must reconnect, but libmosquitto 2.0.11 never reconnects after a
 // DISCONNECT from the server. A connector does reconnect, and it needs the code to tell an outage
 // from a bad message.
 func (c *Connection) hidesReason(code mqtt.ReasonCode) bool {
@@ -324,10 +325,11 @@ func (c *Connection) encodeDisconnect(w *Worker, code mqtt.ReasonCode, reason, s
 
 // sendAck sends a PUBACK, PUBREC, PUBREL or PUBCOMP.
 //
-// While the worker is reading this connection, acknowledgements are buffered until the read has
-// been handled. Without the buffering, they would be interleaved with the forwarded messages in the
-// turn's arena, and a subscriber could not be sent those messages as one contiguous slice.
-// Acknowledgements keep their order, but a PUBLISH to the same client may overtake them.
+// While the worker is reading this connection, acknowledgements are buffered until all packets from
+// that read have been handled. This keeps the messages that are forwarded to subscribers adjacent
+// in the turn's arena, so that they can be sent as one contiguous slice. Unbuffered
+// acknowledgements would be interleaved with those messages. Acknowledgements keep their order, but
+// a PUBLISH to the same client may overtake them.
 func (c *Connection) sendAck(w *Worker, kind mqtt.Type, id uint16, code mqtt.ReasonCode) {
 	w.Count(PacketsSent, 1)
 	if w.reading == c {
@@ -557,8 +559,8 @@ func (c *Connection) isWaitingFor(pending *pendingConnect) bool {
 func milliseconds(ms int64) time.Duration { return time.Duration(ms) * time.Millisecond }
 
 // suspend pauses reading while the CONNECT waits for an asynchronous step. It returns a
-// pendingConnect that no longer points into the read buffer. Pass that result to isWaitingFor and
-// resumeWith.
+// pendingConnect that owns its bytes instead of pointing into the read buffer. Pass that result,
+// not the argument, to isWaitingFor and resumeWith.
 func (c *Connection) suspend(pending *pendingConnect) *pendingConnect {
 	own := pending.ensureOwned()
 	own.paused = true

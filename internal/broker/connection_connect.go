@@ -73,7 +73,7 @@ func (c *Connection) resumeWith(w *Worker, pending *pendingConnect) {
 // claimClient finds or creates the client and attaches the connection to it. A new client is
 // attached immediately.
 //
-// For an existing client, a sessionTakeover task first runs on the event loop of its last
+// For an existing client, a sessionTakeover task first runs on the event loop of that client's last
 // connection. This ensures that all input from the old connection has been read before the session
 // is taken over.
 func (c *Connection) claimClient(w *Worker, pending *pendingConnect) {
@@ -91,8 +91,8 @@ func (c *Connection) claimClient(w *Worker, pending *pendingConnect) {
 			c.claimClient(w, pending)
 			return
 		}
-		// Reading is still paused if an earlier attempt waited for a client that has since been
-		// removed.
+		// Reading may still be paused from an earlier attempt to attach. That happens if the
+		// attempt waited for a Client that has since been removed from the registry.
 		c.conn.Resume()
 		return
 	}
@@ -121,7 +121,8 @@ func (s *sessionTakeover) RunTask(t *netpoll.Turn) {
 		old := s.c.activeConn
 		s.c.mu.Unlock()
 		// If the old connection is on another event loop, the client has reconnected in the
-		// meantime, and attach will find it in use.
+		// meantime. Leave that connection open; the attach method will detect that the client
+		// already has a connection.
 		var wait time.Duration
 		if old != nil && !s.keepOld && old.conn.Loop() == t.Loop() {
 			wait = old.closeForTakeover(w, describeEndpoint(s.to.conn.RemoteAddr(), s.user))
@@ -160,8 +161,8 @@ func describeEndpoint(at net.Addr, user string) string {
 }
 
 // closeForTakeover closes the connection because a new connection uses the same client identifier.
-// The by argument describes the new connection for the log. The result is how long to delay the new
-// connection's CONNACK; the delay throttles repeated takeovers.
+// The string argument describes the new connection for the log. The result is how long to delay the
+// new connection's CONNACK; the delay throttles repeated takeovers.
 func (c *Connection) closeForTakeover(w *Worker, by string) (wait time.Duration) {
 	c.readLastPackets(w)
 	if c.state != connLive {
@@ -272,9 +273,9 @@ func (c *Connection) attach(w *Worker, client *Client, pending *pendingConnect) 
 	return true
 }
 
-// beginSupervision counts an attached connection and starts its timer. It also repeats the checks
-// for shutdown, changed rights and bans, which may have missed the connection while its CONNECT was
-// pending.
+// beginSupervision counts an attached connection and starts its timer. It also checks for a
+// shutdown, changed rights and new bans, because any of these may have happened while the CONNECT
+// was pending, without being applied to this connection.
 func (c *Connection) beginSupervision(w *Worker, pending *pendingConnect) {
 	c.b.connected.Add(1)
 	if c.b.closing.Load() {
@@ -307,8 +308,8 @@ func (c *Connection) logConnect(w *Worker, client *Client, resumed bool, accept 
 }
 
 // openSession applies the client's quota, and connects or reattaches the client's session. The
-// caller must hold the client's mutex, and must pass left to processLeftovers even if err is not
-// nil.
+// caller must hold the client's mutex, and must pass the returned leftovers to processLeftovers
+// even if err is not nil.
 func (c *Connection) openSession(w *Worker, client *Client, pending *pendingConnect, resumed bool) (accept session.ConnectResult, left disconnectLeftovers, err error) {
 	p, now := pending.packet, w.turn.Awake()
 	if err = c.acquireQuota(client, now); err != nil {

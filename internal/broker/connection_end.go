@@ -100,8 +100,8 @@ func (c *Connection) detachClient(w *Worker, interrupted bool) {
 	w.b.scheduleExpiry(client)
 }
 
-// closeSession takes the session offline. If peers hold a copy of the will, the guarded result is
-// the connection number; otherwise it is 0. The caller must hold the client's mutex.
+// closeSession takes the session offline. The second result is the client's connection number if
+// peers hold a copy of the will, and 0 otherwise. The caller must hold the client's mutex.
 func (c *Connection) closeSession(w *Worker, client *Client, interrupted bool) (end session.CloseResult, guarded uint64) {
 	grace := c.chooseWillGrace(client, interrupted)
 	if d := client.durable; d != nil {
@@ -139,11 +139,11 @@ func (w *Worker) endSession(c *Client) (left disconnectLeftovers) {
 	return left
 }
 
-// removeSharedMessages removes the messages that can be reassigned to other clients from the
-// session, and returns them. It also removes the client's queue consumers from their consumer
+// removeSharedMessages takes out of the session the messages that can be reassigned to other
+// clients, and returns them. It also removes the client's queue consumers from their consumer
 // groups. The caller must hold c.mu.
 //
-// In a cluster, a durable session that continues keeps its queued QoS 2 messages from shared
+// In a cluster, if a durable session is not ending, it keeps its queued QoS 2 messages from shared
 // subscriptions. Moving such a message to another session would take a write to each of two Raft
 // logs, and the leader of either log could change between the two writes.
 func (c *Client) removeSharedMessages(ends bool) []session.ReturnedMessage {

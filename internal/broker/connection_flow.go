@@ -57,8 +57,8 @@ func (c *Connection) ResumeReading(why uint8) {
 	}
 }
 
-// maxPending is the number of uncommitted bytes in the session store at which reading from
-// publishers is paused.
+// maxPending limits the uncommitted bytes in the session store. When the limit is reached, reading
+// from publishers is paused.
 const maxPending = 32 << 20
 
 // storePollInterval is how often an event loop with paused publishers checks whether the session

@@ -211,16 +211,17 @@ func (b *Broker) PendingLogins() int {
 	return b.logins.all
 }
 
-// UnfinishedLogins returns two counts. abandoned is the number of logins whose connection closed
-// before the result was known. shed is the number of logins that the broker gave up because too
-// many were pending or because they took too long.
+// UnfinishedLogins returns two counts. The first is the number of logins whose connection closed
+// before the result was known. The second is the number of logins that the broker gave up on
+// because too many were pending or because they took too long.
 func (b *Broker) UnfinishedLogins() (abandoned, shed uint64) {
 	return b.logins.abandoned.Load(), b.logins.shed.Load()
 }
 
 // watchLogin keeps reading during a login, so that the broker notices immediately if the client
-// disconnects, even over TLS and WebSocket. Reading stops if the client has sent further packets,
-// because those must be processed even if the client disconnects.
+// disconnects, even over TLS and WebSocket. If the client has sent further packets after CONNECT,
+// reading stops instead. Those packets must be processed even if the client disconnects, so a
+// disconnect must not be noticed before then.
 func (c *Connection) watchLogin(hasInput bool) {
 	switch {
 	case c.state != connWaiting || c.rare == nil || c.rare.login == nil:

@@ -14,9 +14,10 @@ import (
 // PINGREQs and answers them early.
 //
 // The broker buffers at most maxLookahead bytes, and cannot see pings beyond that buffer. Once half
-// the keep alive has passed since the buffer filled up, the broker rejects QoS 0 messages over the
-// rate limit until it has read all input. QoS 1 and 2 messages are not rejected, because the client
-// limits how many it has in flight.
+// the keep alive has passed since the buffer filled up, such a ping may be overdue. To reach it
+// sooner, the broker then rejects QoS 0 messages over the rate limit instead of delaying them,
+// until it has read all input. QoS 1 and 2 messages are not rejected, because the client limits how
+// many it has in flight.
 //
 // Other pauses, such as for a slow disk or peer, are usually short. If such a pause lasts for half
 // the keep alive, the broker scans ahead in the same way.
@@ -28,8 +29,8 @@ const maxLookahead = 1 << 20
 type pingLookahead struct {
 	scanned int // bytes scanned, counted from the first unconsumed byte
 	pings   int // PINGREQs answered early and not yet consumed
-	// since is the awake time at which the lookahead buffer filled up. It is reset to 0 once all
-	// input has been read.
+	// The since field is the awake time at which the lookahead buffer filled up. It is reset to 0
+	// once all input has been read.
 	since          int64
 	checkScheduled bool // a call to checkPause is scheduled
 	longPause      bool // reading has been paused for half the keep alive

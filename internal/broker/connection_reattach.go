@@ -15,7 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// This file keeps a client connected when its session gets a new owner. See
+// This file keeps a client connected when another node becomes the owner of its session. See
 // docs/design/reattach.md.
 
 // trackingMode describes whether and how a Connection is reattached when its session moves to
@@ -30,7 +30,8 @@ const (
 	replaced                           // another handler has taken over the socket
 )
 
-// reattachRequest is the part of a pendingConnect that continues an established connection.
+// reattachRequest is part of a pendingConnect. It is present if the request reattaches an
+// established connection instead of opening a new one.
 type reattachRequest struct {
 	attachment
 	state *session.ConnectionState
@@ -41,8 +42,8 @@ func (b *Broker) canTrack(pending *pendingConnect) bool {
 	return b.allows(feature.Reattach) && !pending.step.Done && b.limits.Load().Session.ExpiryOf(pending.packet) > 0
 }
 
-// newToken returns the token to store for a new connection, or 0 if the connection cannot be
-// reattached.
+// newToken returns the reattachment token to store with the session for a new connection. It
+// returns 0 if the connection cannot be reattached.
 func (b *Broker) newToken(pending *pendingConnect) uint64 {
 	if pending.proxyTracks || !pending.forwarded && b.canTrack(pending) {
 		return rand.Uint64() | 1
@@ -50,9 +51,9 @@ func (b *Broker) newToken(pending *pendingConnect) uint64 {
 	return 0
 }
 
-// expectReattach lets an offline session keep queuing messages up to its burst limit for as long as
-// its connection can still be reattached. Only a session with a reattachment token (see newToken)
-// can be reattached. The caller must hold the client's mutex.
+// expectReattach lets an offline session keep queuing messages up to its burst limit. This lasts
+// for as long as the session's connection can still be reattached. Only a session with a
+// reattachment token (see newToken) can be reattached. The caller must hold the client's mutex.
 func (d *durableSession) expectReattach(now int64) {
 	until := int64(0)
 	if d.token != 0 {
@@ -92,8 +93,9 @@ func (c *Connection) releaseConnack(token uint64) {
 }
 
 // isRepeated reports whether a previous owner of the session may already have delivered this QoS 1
-// message. If so, a temporary failure must not be reported as a rejection. The client has sent the
-// message only once, and would conclude from a rejection that the message had no effect.
+// message. If so, a temporary failure must not be reported as a rejection. The client does not know
+// that the message is being processed a second time, and would wrongly conclude from a rejection
+// that the message had no effect.
 func (c *Connection) isRepeated(p *mqtt.Publish) bool {
 	return p.Dup && p.QoS == 1 && c.version == mqtt.V5 && c.rare != nil && c.rare.reattached
 }
@@ -126,7 +128,8 @@ func (c *Connection) reportBuffering(t *netpoll.Turn, kind byte) {
 }
 
 const (
-	// pauseTimeout limits how long a planned move waits for the publishes of connected clients.
+	// pauseTimeout limits how long a planned shard move waits until the publishes already read from
+	// connected clients have been processed.
 	pauseTimeout = 250 * time.Millisecond
 	// receiptTimeout limits how long the move then waits for those clients' QoS 0 messages to reach
 	// the peers.
@@ -299,8 +302,8 @@ var (
 	errLimitsChanged = errors.New("the limits announced in CONNACK have changed")
 )
 
-// claimForReattach is the equivalent of claimClient for an established connection. It never creates
-// a session or closes another connection.
+// claimForReattach is like claimClient, but for an established connection that is being reattached.
+// It never creates a session or closes another connection.
 func (c *Connection) claimForReattach(w *Worker, pending *pendingConnect) {
 	if c.forwardToOwner(w, pending) {
 		return
@@ -314,8 +317,9 @@ func (c *Connection) claimForReattach(w *Worker, pending *pendingConnect) {
 	}
 }
 
-// check returns an error unless the request continues the last connection of the client's session.
-// It returns nil for a nil request. The caller must hold the client's mutex.
+// check returns an error unless the connection being reattached is the one that was last attached
+// to the client's session. It returns nil for a nil request. The caller must hold the client's
+// mutex.
 func (r *reattachRequest) check(c *Client, resumed bool) error {
 	switch d := c.durable; {
 	case r == nil:

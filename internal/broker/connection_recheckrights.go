@@ -18,8 +18,8 @@ type RightsRechecker interface {
 }
 
 // needsIdentity reports whether p holds data that later authorization checks depend on and that
-// Connection.newIdentity cannot rebuild. This includes the certificates of a client that another
-// node has forwarded, because the proxied connection to this node carries no certificates.
+// Connection.newIdentity cannot rebuild. If another node has forwarded the client, its certificates
+// count as such data, because the proxied connection to this node carries no certificates.
 func needsIdentity(p *ClientIdentity, forwarded bool) bool {
 	return p.User != "" || !p.Expires.IsZero() || p.Rules != nil || p.Superuser || p.ExternalRights != nil ||
 		len(p.Groups) > 0 || len(p.Attributes) > 0 || forwarded && len(p.Certificates) > 0
@@ -74,8 +74,8 @@ func (c *Connection) inUseByOtherUser(client *Client) bool {
 var errClientIDInUse = &mqtt.Error{Code: mqtt.ClientIdentifierNotValid, Reason: "another user is connected with this client identifier"}
 
 // resetTimer sets the connection's timer to the earliest of the keep alive timeout, the expiry of
-// the client's credentials and the next acknowledgement stall check. silence is the time until the
-// keep alive timeout in milliseconds, or 0 if there is none.
+// the client's credentials and the next acknowledgement stall check. The last argument is the time
+// until the keep alive timeout in milliseconds, or 0 if there is none.
 func (c *Connection) resetTimer(t *netpoll.Turn, silence int64) {
 	silence = c.nextCheckDelay(silence)
 	if who := c.client.readRare().identity; who != nil && !who.Expires.IsZero() {
@@ -123,7 +123,8 @@ func (c *Client) recheckRights(r RightsRechecker) {
 }
 
 // recheckIfStale reauthorizes a newly attached client if RecheckRights ran while the CONNECT was
-// pending, because that run may have missed the client. A reattached client is always reauthorized.
+// pending, because RecheckRights may then have missed the client. A reattached client is always
+// reauthorized.
 func (c *Connection) recheckIfStale(pending *pendingConnect) {
 	if r, ok := c.b.o.Access.(RightsRechecker); ok && (pending.reattach != nil || pending.reviewCount != c.b.recheckCount.Load()) {
 		go c.client.recheckRights(r) // returns after one call to Access

@@ -13,9 +13,10 @@ import (
 
 // A client identifier has at most one connection in the cluster. Before a CONNECT is answered, the
 // peers close any connection with that identifier, so that the old will message is published before
-// the client's new messages. If that connection belongs to another user, it stays open and the
-// CONNECT is refused. Nodes that could not reach each other compare their connections later, and
-// the newer connection wins under the same rules.
+// the client's new messages. If the existing connection belongs to another user, it stays open and
+// the CONNECT is refused. Nodes that could not reach each other compare their connections later.
+// The same rules then apply: the newer connection replaces the older one, unless the older one
+// belongs to another user.
 
 // user returns the client's authenticated username, or "" if it is anonymous. The caller must hold
 // c.mu.
@@ -78,9 +79,10 @@ func (a *clientIDClaimAnswer) RunTask(t *netpoll.Turn) {
 	l.refuseConnect(w, errClientIDInUse, a.connect.packet)
 }
 
-// ReleaseClientID closes the local connection of a client that is connecting to another node with
-// the given username. It calls the callback once the will message has been published. If the local
-// connection belongs to a different user, the connection stays open and the callback receives true.
+// ReleaseClientID is called when a client is connecting to another node with the given client ID
+// and username. It closes this node's connection with the same client ID. It calls the callback
+// once the will message has been published. If the local connection belongs to a different user,
+// the connection stays open and the callback receives true.
 func (b *Broker) ReleaseClientID(clientID, user string, then func(contested bool)) {
 	c := b.clients.find(clientID)
 	if c == nil {
@@ -97,10 +99,11 @@ func (b *Broker) ReleaseClientID(clientID, user string, then func(contested bool
 	l.do(func(t *netpoll.Turn) { l.closeForRemoteTakeover(b.worker(t), c, false, func() { then(false) }) })
 }
 
-// TakeOver is called when a client has connected to another node, with the given connection number.
-// If the client has an older connection to this node, TakeOver closes that connection without
-// publishing the will ([MQTT-3.1.4-3]). If the older connection belongs to another user, that
-// connection stays open and TakeOver returns false; the newer connection must then be closed.
+// TakeOver is called when a client has connected to another node. The last argument is the number
+// of that new connection. If the client has an older connection to this node, TakeOver closes that
+// connection without publishing the will ([MQTT-3.1.4-3]). If the older connection belongs to
+// another user, that connection stays open and TakeOver returns false; the newer connection must
+// then be closed.
 func (b *Broker) TakeOver(clientID, user string, number uint64) bool {
 	b.forgetHeldWill(clientID, user, number)
 	c := b.clients.find(clientID)
@@ -178,8 +181,8 @@ func (c *Connection) closeForIDConflict(t *netpoll.Turn) {
 const disconnectAllTimeout = 5 * time.Second
 
 // DisconnectNonDurable closes the connections of all clients without a durable session, and waits
-// until that is done. It is called after the peers have declared this node dead. The peers have
-// already published the wills of connections numbered up to lastPublished, so those wills are
+// until that is done. It is called after the peers have declared this node dead. If a connection's
+// number is at most lastPublished, the peers have already published its will, so that will is
 // discarded.
 func (b *Broker) DisconnectNonDurable(lastPublished uint64) {
 	b.dropHeldWills(func(h *heldWill) bool { return h.number <= lastPublished })

@@ -43,7 +43,8 @@ type attachment struct {
 	limits uint32 // see session.Limits.DigestAnnounced
 }
 
-// unansweredRequest is a packet from the client that the next owner must process again.
+// unansweredRequest is a packet from the client that has not been answered yet. If the session
+// moves, its next owner must process the packet again.
 type unansweredRequest struct {
 	packet []byte // nil if it was not copied
 	id     uint16
@@ -80,7 +81,8 @@ func readPacketID(h mqtt.Header, body []byte) uint16 {
 	return binary.BigEndian.Uint16(body[at:])
 }
 
-// observeInput records complete packets from the client, before the owner can respond to them.
+// observeInput records complete packets from the client. It must be called before the session's
+// owner can respond to those packets.
 func (k *connectionTracker) observeInput(w *Worker, b []byte) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -130,8 +132,8 @@ func (k *connectionTracker) recordInput(w *Worker, h mqtt.Header, packet []byte)
 }
 
 // resolveAlias records the topic alias of a PUBLISH, if it has one. For QoS 1 and 2, it returns the
-// packet with its full topic, because the alias may be remapped before the packet is read again.
-// p is scratch space.
+// packet with its full topic, because the client may remap the alias before the session's next
+// owner processes the packet again. p is scratch space.
 func (k *connectionTracker) resolveAlias(p *mqtt.Publish, h mqtt.Header, packet []byte) []byte {
 	if k.version != mqtt.V5 || p.Decode(k.version, h.Flags, packet[h.Size:]) != nil || !p.Properties.Has.Contains(mqtt.PropTopicAlias) {
 		return packet
@@ -171,7 +173,8 @@ func (k *connectionTracker) removeLastRequest() {
 }
 
 // removeRequest removes the request at index i, if i is not negative. It closes the gap by shifting
-// the earlier requests. There are usually none, because most requests are answered in order.
+// the earlier requests. Usually there are no earlier requests, because most requests are answered
+// in order.
 func (k *connectionTracker) removeRequest(i int) {
 	if i < 0 {
 		return
@@ -201,12 +204,13 @@ func (k *connectionTracker) observeDescription(d session.ObservedDelivery) {
 	k.next = d
 }
 
-// bufferingTime is how long a session owner can buffer a message for a node that the cluster
-// considers alive, in milliseconds. After that time, either the message has reached the destination
-// node through a third node, or the cluster has declared the destination node dead.
+// bufferingTime is how long, in milliseconds, a session owner can buffer a message for another node
+// while the cluster considers that node alive. After that time, either the message has reached the
+// destination node through a third node, or the cluster has declared the destination node dead.
 const bufferingTime = 5000
 
-// observeBuffering records a proxyBuffering or proxyFlushed frame. now is the current awake time.
+// observeBuffering records a proxyBuffering or proxyFlushed frame. The first argument is the
+// current awake time.
 func (k *connectionTracker) observeBuffering(now int64, kind byte) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -215,8 +219,8 @@ func (k *connectionTracker) observeBuffering(now int64, kind byte) {
 	}
 }
 
-// observeOutput records packets for the client, before the client can respond to them. The last
-// packet in b may be truncated after its packet identifier.
+// observeOutput records packets that are sent to the client. It must be called before the client
+// can respond to those packets. The last packet in b may be truncated after its packet identifier.
 func (k *connectionTracker) observeOutput(b []byte) {
 	k.mu.Lock()
 	defer k.mu.Unlock()

@@ -20,7 +20,8 @@ type DrainOptions struct {
 	// the clients whose wills are held in memory, all at once, so that AwaitHeldWills can wait for
 	// those wills.
 	Rate int
-	// Within, if positive, is a time limit. Drain raises the rate as far as necessary to meet it.
+	// The Within field, if positive, is a time limit for the drain. Drain raises the rate as far as
+	// necessary to meet that limit.
 	Within time.Duration
 }
 

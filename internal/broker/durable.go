@@ -19,15 +19,16 @@ import (
 //	durable_qos2.go       exactly-once routing of QoS 2 messages through the outbox
 //	durable_restore.go    restoring sessions at startup
 //
-// Each change to a session is appended to its shard while the client's lock is still held. The
-// session itself appends changes to its messages, through session.Journal. The shard's lock is
-// taken after the client's. At the end of a turn, the commands appended to all shards are proposed.
+// Each change to a session is appended as a command to the session's shard while the client's lock
+// is still held. The session itself appends changes to its messages, through session.Journal. The
+// shard's lock is taken after the client's. At the end of a turn, the commands appended to all
+// shards are proposed to their Raft logs.
 //
 // Event loops never wait for the disk. Actions that depend on a commit, such as sending PUBACK,
 // PUBREL or a QoS 2 PUBLISH, run later as a posted task, in their original order.
 
-// durableSession writes a client's session to its shard. It implements session.Journal, and
-// sessionstore.CommitWaiter for the commands that it appends. Its fields are guarded by the
+// durableSession writes a client's session to its shard. It implements session.Journal. It is also
+// the sessionstore.CommitWaiter for the commands that it appends. Its fields are guarded by the
 // client's mutex unless they are immutable or atomic.
 type durableSession struct {
 	// These fields are immutable.
@@ -58,8 +59,8 @@ type durableSession struct {
 	// token identifies the connection that is attached to the session or may be reattached to it
 	// (see newToken). It is 0 if there is no such connection.
 	token uint64
-	// restored is the sequence number of the last stored message at the time when the session was
-	// restored or last lost its connection.
+	// restored is the sequence number of the newest stored message, as recorded when the session
+	// was restored or last lost its connection.
 	restored uint64
 
 	// lane is the index of the event loop that routes the client's outbox messages. routing is the
@@ -80,8 +81,8 @@ type durableSession struct {
 	departure *deferredSessionCleanup
 }
 
-// afterCommitAction is an action to run once a generation (a numbered batch) of the shard's
-// commands is committed.
+// afterCommitAction is an action to run once a certain generation is committed. A generation is a
+// numbered batch of the shard's commands.
 type afterCommitAction struct {
 	kind   afterCommitKind
 	packet mqtt.Type // packet type, for actAck
@@ -123,8 +124,8 @@ func (d *durableSession) runAfterCommit(a afterCommitAction) {
 	}
 }
 
-// post posts the session as a task to the client's event loop. The task runs the due actions. post
-// does nothing if the task is already posted.
+// post posts the session as a task to the client's event loop. The task runs the actions whose
+// generation is committed. post does nothing if the task is already posted.
 func (d *durableSession) post() {
 	if !d.posted.Swap(true) {
 		d.b.loops[d.c.loopIndex()].Post(d)

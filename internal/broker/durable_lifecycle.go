@@ -9,11 +9,12 @@ import (
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 )
 
-// storeConnect stores the session of an accepted connection if it has an expiry interval. If the
-// session is new, it is created in the given shard. token is the result of newToken.
+// storeConnect stores the session of an accepted connection if the session has an expiry interval.
+// If the session is new, it is created in the given shard. token is the result of newToken.
 //
-// The CONNACK is delayed until the session and its will are committed, because this node may crash,
-// or may have lost the shard without noticing. The caller must hold c.mu.
+// The CONNACK is delayed until the session and its will are committed, because until then they
+// could be lost: this node may crash, or may no longer lead the shard without having noticed. The
+// caller must hold c.mu.
 func (w *Worker) storeConnect(c *Client, owned *sessionstore.Shard, expiry uint32, token uint64) {
 	if w.b.sessions == nil || expiry == 0 {
 		return
@@ -89,10 +90,10 @@ func (c *Client) clearDurable() {
 // durable session. If so, it suspends the CONNECT and schedules a retry. staysDurable is true if
 // the session is resumed and remains durable. The caller must hold the client's mutex.
 //
-// If the session is resumed and remains durable, the connection waits until the previous
-// connection's changes are committed, because the client may repeat the requests that made those
-// changes. Otherwise it waits until the stored session is deleted from disk, which must happen
-// before the client receives the CONNACK.
+// If staysDurable is true, the connection waits until the previous connection's changes are
+// committed, because the client may repeat the requests that made those changes. Otherwise it waits
+// until the stored session is deleted from disk, which must happen before the client receives the
+// CONNACK.
 func (c *Connection) deferConnect(w *Worker, client *Client, pending *pendingConnect, staysDurable bool) bool {
 	d := client.durable
 	switch {
@@ -139,7 +140,7 @@ func (c *Client) pendingMessageNumbers() []uint64 {
 // deferredSessionCleanup holds the session store updates for a client that disconnects or whose
 // session ends. The updates are written only after the client's shared subscription messages are
 // stored at their new destinations. If the session ends, the updates also wait until the will is
-// stored. A crash before then can duplicate those messages but cannot lose them.
+// stored. A crash before the updates are written can duplicate those messages but cannot lose them.
 type deferredSessionCleanup struct {
 	d       *durableSession
 	numbers []uint64 // messages to delete if the session ends
@@ -187,8 +188,8 @@ func (c *deferredSessionCleanup) store() {
 	d.c.mu.Unlock()
 }
 
-// continuingSession returns the durable session if it continues. It returns nil if the session ends
-// or the receiver is nil.
+// continuingSession returns the durable session that is being cleaned up. It returns nil if that
+// session is ending or the receiver is nil.
 func (c *deferredSessionCleanup) continuingSession() *durableSession {
 	if c == nil || c.ends {
 		return nil
@@ -196,8 +197,8 @@ func (c *deferredSessionCleanup) continuingSession() *durableSession {
 	return c.d
 }
 
-// begin stops collecting dropped messages. It returns a waiter that calls store once the reassigned
-// messages and the will are on disk, or nil if the receiver is nil.
+// begin stops collecting dropped messages. It returns a waiter that calls the store method once the
+// reassigned messages and the will are on disk. If the receiver is nil, begin returns nil.
 func (c *deferredSessionCleanup) begin() *pendingAck {
 	if c == nil {
 		return nil

@@ -73,8 +73,8 @@ func (b *Broker) UseShards(ctx context.Context, sessionShards, retainedShards *s
 }
 
 // UseFeatureLevel sets the function that reports whether all nodes of the cluster support a feature
-// level. allows runs on event loops and must not block. UseFeatureLevel must be called before
-// Start.
+// level. That function runs on event loops and must not block. UseFeatureLevel must be called
+// before Start.
 func (b *Broker) UseFeatureLevel(allows func(feature.Level) bool) { b.allowsLevel = allows }
 
 // allows reports whether this node is in a cluster that supports a feature level.
@@ -238,7 +238,7 @@ func (b *Broker) removeIfInShard(c *Client, s *sessionstore.Shard) {
 // removeOfflineClient removes the client with the given identifier from the registry, so that the
 // client's stored session can be loaded from a newly owned shard. A CONNECT in progress then looks
 // the client up again. If the client is connected, removeOfflineClient does nothing and returns
-// false; the session of such a client is not durable.
+// false; such a client is connected with a non-durable session.
 func (b *Broker) removeOfflineClient(id string) bool {
 	c := b.clients.find(id)
 	return c == nil || b.clients.remove(c, func(c *Client) bool { return c.activeConn == nil }) || c.hasFlag(dead)
@@ -246,7 +246,7 @@ func (b *Broker) removeOfflineClient(id string) bool {
 
 // releaseClient releases the subscriptions, queue consumers and connection of a client that was
 // removed from the registry. It leaves the session intact, so that a concurrent delivery still
-// reaches the closed shard and is reported as having an unknown outcome.
+// tries to write to the closed shard. That delivery is then reported as having an unknown outcome.
 func (b *Broker) releaseClient(c *Client) {
 	if b.PendingBroadcasts() > 0 {
 		b.poller.Turn(func(t *netpoll.Turn) { b.worker(t).flushBroadcastsTo(c) })
@@ -277,8 +277,8 @@ func (b *Broker) releaseClient(c *Client) {
 
 // ownedShard returns the shard that stores the client's session, or nil if the session is not
 // durable. ok is false if this node does not serve the shard. ok is also false during shutdown,
-// when leadership is being transferred and an accepted will might never be stored. The caller must
-// hold c.mu.
+// because leadership is then being transferred, and the will of a newly accepted client might never
+// be stored. The caller must hold c.mu.
 func (b *Broker) ownedShard(c *Client, expiry uint32) (s *sessionstore.Shard, ok bool) {
 	switch {
 	case b.sessions == nil:

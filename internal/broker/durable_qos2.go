@@ -15,9 +15,10 @@ import (
 )
 
 // qos2OutboxEntry is a QoS 2 message or a will message that is being written to the outbox. The
-// outbox has one lane (an ordered sequence of messages) per event loop. The entry is a
-// sessionstore.CommitWaiter that posts itself to its lane's event loop once it is committed. The
-// shard completes a lane's entries one at a time and in order, so they are also routed in order.
+// outbox has one lane (an ordered sequence of messages) per event loop. The entry implements
+// sessionstore.CommitWaiter: once the message is committed, the entry posts itself as a task to its
+// lane's event loop. The shard completes a lane's entries one at a time and in order, so they are
+// also routed in order.
 type qos2OutboxEntry struct {
 	d        *durableSession
 	m        *message.Message // holds a reference until the message is routed
@@ -61,8 +62,8 @@ func (c *Connection) publishOnce(p *Publication, id uint16, capture QueueCapture
 	return p.publish()
 }
 
-// SendViaOutbox routes a message for a queue through the outbox if exactly-once delivery requires
-// that, which is the case for a QoS 2 message from a durable session. It then returns true, and the
+// SendViaOutbox routes a queue message through the outbox if it is a QoS 2 message from a durable
+// session. Exactly-once delivery requires this. In that case SendViaOutbox returns true, and the
 // outcome is reported to the AckTarget. For any other message it does nothing and returns false.
 func (p *Publication) SendViaOutbox(l *Connection, to AckTarget) bool {
 	if p.m.QoS < 2 || !to.client.hasFlag(isDurable) {
@@ -104,8 +105,8 @@ func (p *Publication) appendToOutbox(c *Client, id uint16, resend *expectedResen
 }
 
 // newEntry returns an outbox entry for m, to be routed by the given event loop. If earlier messages
-// of the session are still being routed, their event loop is used instead. The caller must hold the
-// client's mutex.
+// of the session are still being routed, the event loop that routes those messages is used instead,
+// to preserve the order. The caller must hold the client's mutex.
 func (d *durableSession) newEntry(m *message.Message, loop int) *qos2OutboxEntry {
 	if d.routing.Load() == 0 { // switching loops while messages are being routed could reorder them
 		d.lane = loop
@@ -161,8 +162,9 @@ type qos2OutboxRouting struct {
 	sid    uint64 // the publisher's session
 	id     uint16
 	s      *pendingAck // the publisher's acknowledgement; nil for a will or a recovered message
-	// from is the publisher's session, or nil for a message recovered from disk. The session's
-	// later messages use the same event loop until the queues have responded.
+	// The from field is the publisher's session, or nil for a message recovered from disk. Until
+	// the queues have responded to this message, the session's later messages are routed by the
+	// same event loop.
 	from *durableSession
 	// restored is the publisher's session if the message was recovered from disk and that session
 	// still exists. Otherwise it is nil.
@@ -182,7 +184,7 @@ type qos2OutboxRouting struct {
 // recovered from disk (isRecovered is true) is still delivered.
 func (w *Worker) routeFromOutbox(o *qos2OutboxRouting, isRecovered bool) {
 	var r PublishResult
-	// The queues have reserved their own space by the time this runs.
+	// By the time this deferred call runs, the queues have reserved their own space.
 	defer o.reserved.release()
 	o.arrival = newPendingAck(w.b, nil) // held open until the finish method calls Done
 	o.arrival.then = o.onStored
@@ -227,8 +229,8 @@ func (w *Worker) routeFromOutbox(o *qos2OutboxRouting, isRecovered bool) {
 }
 
 // begin starts the publication to subscribers. In a cluster the message may reach a session more
-// than once, so the shards deduplicate the message. The outbox then also waits until all sessions
-// have stored the message.
+// than once, so the shards deduplicate the message. In a cluster, the message also stays in the
+// outbox until all sessions have stored it.
 func (o *qos2OutboxRouting) begin(w *Worker) *Publication {
 	p := w.Begin(o.m)
 	if p.origin = &o.origin; w.b.sessions.Shared() {
@@ -287,8 +289,8 @@ func (d *outboxShardDelivery) Done(generation uint64, err error) (again bool) {
 func (o *qos2OutboxRouting) RunTask(t *netpoll.Turn) { o.enqueue(o.b.worker(t), PublishResult{}) }
 
 // enqueue stores the message in the queue that it is addressed to, or in the queues that capture
-// its topic. Queues detect duplicates by the message's outbox position. r is the result to report
-// if there is no such queue.
+// its topic. Queues detect duplicates by the message's outbox position. If the message goes to no
+// queue, r is reported as the result.
 func (o *qos2OutboxRouting) enqueue(w *Worker, r PublishResult) {
 	from := partition.DedupOrigin{
 		Lane: uint32(o.origin.Shard)<<16 | uint32(o.origin.Lane), Seq: o.origin.Seq,

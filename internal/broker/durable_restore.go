@@ -23,7 +23,8 @@ import (
 // broker must not be used.
 //
 // clusterRetained is nil unless the node used to be in a cluster. In that case it holds the
-// retained messages from that time, and UseState moves them into store.
+// retained messages that the node stored as a cluster member, and UseState moves them into the main
+// store.
 func (b *Broker) UseState(ctx context.Context, store, clusterRetained *sessionstore.ShardSet) error {
 	b.sessions, b.retainedState = store, store
 	store.RetryRetained(b.currentRetained, b.stop)
@@ -178,9 +179,10 @@ const maxResumeWait = 30 * time.Second
 
 // resume routes the messages that were left in outboxes, and schedules the expiry of sessions.
 //
-// resume waits until the queues have stored those messages, because if a client resends one of
-// them, the broker acknowledges it immediately. The wait is limited to maxResumeWait, because on a
-// full disk a queue cannot store the messages until consumers have freed space.
+// If a client resends one of those messages, the broker acknowledges it immediately, so the message
+// must be stored by then. resume therefore waits until the queues have stored the messages. The
+// wait is limited to maxResumeWait, because on a full disk a queue cannot store the messages until
+// consumers have freed space.
 func (r *sessionRestorer) resume(ctx context.Context) error {
 	answered := make(chan struct{}, len(r.mu.posted))
 	r.routeRecovered(r.mu.posted, func() { answered <- struct{}{} })
@@ -405,9 +407,9 @@ func (r *shardRestorer) Retained(m *message.Message, version uint64) error {
 }
 
 // moveRetained moves misplaced retained messages to the shard of their topic. Messages can be
-// misplaced because earlier Millrace versions spread them over all shards, and because a standalone
-// node stores them in the session shards. If the topic's own shard already has a message, that
-// message is newer and is kept.
+// misplaced for two reasons: earlier Millrace versions spread them over all shards, and a
+// standalone node stores them in the session shards. If the topic's own shard already has a
+// message, that message is newer and is kept.
 func (r *sessionRestorer) moveRetained(ctx context.Context) error {
 	if len(r.mu.away) == 0 {
 		return nil
@@ -461,7 +463,8 @@ func errTooManyRetained(err error) error {
 // Posted implements sessionstore.LoadVisitor.
 func (r *shardRestorer) Posted(p sessionstore.OutboxOrigin, sid uint64, id uint16, m *message.Message) {
 	// Recovered messages are routed by event loop 0, and the session's new messages must follow
-	// them on the same loop. Incrementing d.routing keeps d.lane at its initial value of 0.
+	// them on the same loop. d.lane changes only while d.routing is 0, so incrementing d.routing
+	// keeps d.lane at its initial value of 0.
 	d := r.byNumber[sid]
 	if d != nil {
 		d.routing.Add(1)

@@ -43,15 +43,17 @@ type HistorySource interface {
 
 const (
 	// maxReaders is the maximum number of history pages that are requested for subscribers
-	// concurrently. The history.Scheduler of the node that serves them limits the actual work.
+	// concurrently. The work of reading the pages is limited separately, by the history.Scheduler
+	// of the node that serves the request.
 	maxReaders = 256
-	// replayPageBytes is the total size in bytes of the history pages of all replays. Each replay
-	// gets an equal share, but at least minReplayPage bytes.
+	// replayPageBytes is the budget in bytes for the history pages of all replays combined. Each
+	// replay gets an equal share, but at least minReplayPage bytes.
 	replayPageBytes, minReplayPage = 8 << 20, 64 << 10
 )
 
 // UseHistory enables the recording and replay of the message history. It must be called before any
-// message is published. node is this node's number in message timestamps.
+// message is published. The last argument is the number that identifies this node in message
+// timestamps.
 func (b *Broker) UseHistory(r *history.Recorder, all HistorySource, node uint16) {
 	b.history.recorder, b.history.source, b.history.node, b.history.readers = r, all, node, make(chan struct{}, maxReaders)
 }
@@ -65,7 +67,8 @@ func (w *Worker) setTimestamp(m *message.Message) {
 }
 
 // recordMessage adds an accepted message on an ordinary (non-queue) topic to the message history.
-// user is empty if the client is anonymous. It must be called in the same turn as setTimestamp.
+// The username is empty if the client is anonymous. recordMessage must be called in the same turn
+// as setTimestamp.
 func (w *Worker) recordMessage(client, user string, m *message.Message, receivers int) {
 	if r := w.b.history.recorder; r != nil {
 		r.AddFrom(w.index, w.turn.Now(), client, user, m, receivers)
@@ -80,8 +83,9 @@ func (w *Worker) recordBurst(client, user string, m *message.Message, payloads [
 }
 
 // TimeBarrier returns a time on the node's clock that is later than the start of the call.
-// TimeBarrier blocks until every event loop has finished the turns that began before that time. The
-// history recorder then has all older messages.
+// TimeBarrier blocks until every event loop has finished the turns that began before that time.
+// When it returns, the history recorder therefore has all messages published on this node before
+// that time.
 func (b *Broker) TimeBarrier(ctx context.Context) (int64, error) {
 	moment := b.clock.Now() + 1
 	for _, l := range b.loops {
@@ -142,8 +146,9 @@ func (w *Worker) parseReplayRequest(s *subscription, wishes mqtt.UserProperties)
 	return nil
 }
 
-// parseSince parses a duration before now, an RFC 3339 timestamp or Unix milliseconds, and returns
-// it as node time. A time in the future is clamped to now.
+// parseSince parses the start time of a replay and returns it as node time. The text is an RFC 3339
+// timestamp, Unix milliseconds, or a duration that is subtracted from the current time. A time in
+// the future is clamped to the current time.
 func (w *Worker) parseSince(text string) (since int64, ok bool) {
 	now := w.turn.Now()
 	if ms, err := strconv.ParseUint(text, 10, 47); err == nil {

@@ -17,12 +17,12 @@ import (
 )
 
 // bookmarkPrefix begins a bookmark, which is the stored progress of a replay from history. A
-// durable session stores it in the subscription's consumer group field. The prefix is followed by a
-// replayProgress as JSON.
+// durable session stores the bookmark in the subscription's consumer group field. The prefix is
+// followed by a replayProgress as JSON.
 //
 // Earlier Millrace versions wrote Unix milliseconds instead of JSON. Those versions treat a
-// subscription with a JSON bookmark as live and leave its record unchanged, so the replay continues
-// once this version owns the session again.
+// subscription with a JSON bookmark as a live subscription and leave its stored record unchanged.
+// The replay therefore continues once a node that runs this version owns the session again.
 //
 // JSON is deliberately written at every cluster feature level. Given a bookmark in milliseconds, an
 // earlier version would resume the replay with its own algorithm, which loses live messages and
@@ -32,8 +32,8 @@ const bookmarkPrefix = "history/"
 // replayProgress is the part of a replay that survives a restart or a change of the session's
 // owner. Times are node times.
 type replayProgress struct {
-	// Done is true if the replay has no more history to read. In that case only Boundary, Sent and
-	// Missed are stored with it.
+	// Done is true if the replay has no more history to read. In that case the only other fields
+	// that are stored are Boundary, Sent and Missed.
 	Done bool `json:"done,omitzero"`
 	// Since is the start time of the current round (one pass over the history). After is the
 	// position of the last message that the round has processed.
@@ -49,8 +49,8 @@ type replayProgress struct {
 	OnlyQoS0 bool `json:"only_qos0,omitzero"`
 	// Overflowed is true if the session's queue has dropped a message during the replay.
 	Overflowed bool `json:"overflowed,omitzero"`
-	// Missed is the time range that an interrupted replay skipped. It is cleared once the client
-	// has been notified again on a later connection.
+	// Missed is the time range that an interrupted replay skipped. It is cleared once the gap
+	// notice has been sent to the client a second time, on a later connection.
 	Missed *history.Gap `json:"missed,omitzero"`
 }
 
@@ -97,8 +97,8 @@ func (b *Broker) restoreRewind(s *subscription) bool {
 	} else if json.Unmarshal([]byte(text), &r.replayProgress) != nil {
 		r.replayProgress = replayProgress{Done: true, Missed: &history.Gap{Until: now, Why: history.Unreadable}}
 	}
-	// If no boundary was stored, the session has none of the subscription's live messages, so
-	// replay everything up to now.
+	// If no boundary was stored, the session holds no live messages for this subscription. The
+	// replay must then cover everything up to the current time.
 	if !r.Done && r.Boundary == nil {
 		r.Boundary = &history.Boundary{Default: now}
 	}
@@ -106,8 +106,9 @@ func (b *Broker) restoreRewind(s *subscription) bool {
 		r.Boundary = r.Boundary.Clone()
 		b.clock.NotBefore(max(r.Boundary.Default, r.Boundary.At(b.history.node)))
 		now = b.clock.Now()
-		// Enable the duplicate check only if the clock is past the boundary. Otherwise new messages
-		// would be mistaken for replayed ones.
+		// Live messages from before the boundary are discarded as duplicates of replayed ones.
+		// Enable that check only if the clock is past the boundary. Otherwise new messages would be
+		// mistaken for duplicates.
 		if age := now - r.Boundary.Default; age >= 0 && now >= r.Boundary.At(b.history.node) {
 			r.boundaryUntil = b.awake() + lateCopyWindow - age
 		}
@@ -135,8 +136,9 @@ func isReplayed(m *message.Message, retain bool) bool {
 // for its subscriptions.
 //
 // The journal lists messages in the order in which the session accepted them, so a replayed message
-// can be listed after live messages that must be sent after the replay. restoreSession moves the
-// replayed messages to the front, and defers the live messages of unfinished replays again.
+// can be listed after live messages that must be sent after the replay. To restore the sending
+// order, restoreSession moves the replayed messages to the front. It also marks the live messages
+// of unfinished replays as deferred again.
 func (c *Client) restoreSession(now int64, n *session.Snapshot) {
 	if !slices.ContainsFunc(n.Subscriptions, func(s *subscription) bool { return rewindOf(s) != nil }) {
 		c.sess.Restore(now, n)

@@ -9,9 +9,10 @@ import (
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 )
 
-// boundaryRequests collects the replays that wait for a boundary: the time on each node that
-// separates replayed messages from live ones. One query of the nodes runs at a time, and serves all
-// requests that were made before it began.
+// boundaryRequests collects the replays that are waiting for a boundary. A boundary consists of one
+// time for each node, which separates that node's replayed messages from its live ones. To obtain
+// the times, the nodes are queried. Only one query runs at a time, and its result answers all
+// requests that were made before the query began.
 type boundaryRequests struct {
 	mu      sync.Mutex
 	waiting []func(*history.LiveCutover)
@@ -116,8 +117,8 @@ func (r *historyRewind) setBoundary(w *Worker, b *history.Boundary) {
 type answerFunc func(c *Connection, w *Worker, suback encodablePacket, then func(*Connection, *Worker))
 
 // answerAfterBoundaries calls the answerFunc once every replay of the client has its boundary. That
-// call runs on the connection's event loop. As a result, every message that is published after the
-// SUBACK is delivered live.
+// call runs on the connection's event loop. Because the SUBACK is sent only after the boundaries
+// are set, every message that is published after the SUBACK is delivered live.
 func (c *Connection) answerAfterBoundaries(w *Worker, suback encodablePacket, answer answerFunc, then func(*Connection, *Worker)) {
 	client := c.client
 	client.mu.Lock()

@@ -16,12 +16,13 @@ import (
 const (
 	// maxHeld is the maximum size in bytes of the live messages that one replay buffers. While all
 	// replays on the node together buffer more than maxAllHeld bytes, that maximum drops to
-	// leastHeld. A session may also defer this many bytes of live messages, even if the session's
-	// own limits are lower.
+	// leastHeld. The same maximum is also how many bytes of live messages a session may defer
+	// during a replay, even if the session's own limits are lower.
 	maxHeld    = 4 << 20
 	maxAllHeld = 64 << 20
 	leastHeld  = 128 << 10
-	// heldOverhead is the approximate memory of a message in addition to its bytes.
+	// heldOverhead is the approximate memory that a buffered message uses in addition to its
+	// content, in bytes.
 	heldOverhead = 200
 	// maxOverlapSearch is the maximum number of a client's replays that are matched against one
 	// message.
@@ -33,8 +34,8 @@ const (
 type heldMessage struct {
 	m    *message.Message
 	opts session.SubOptions
-	// own is true if the message matches only the replaying subscription. The message's copy in the
-	// history can then be sent instead of this live copy.
+	// The own field is true if the message matches only the subscription that is being replayed.
+	// The message's copy in the history can then be sent instead of this live copy.
 	own bool
 }
 
@@ -46,7 +47,7 @@ func (b *Broker) holdLimit() int {
 	return maxHeld
 }
 
-// deliverWithReplay does the rest of deliverLocked's work if s requested a replay or c has an
+// deliverWithReplay takes over from deliverLocked in two cases: s requested a replay, or c has an
 // unfinished replay. The caller must hold c.mu.
 func (p *Publication) deliverWithReplay(c *Client, s *subscription) {
 	w, h := p.w, heldMessage{m: p.m, opts: s.SubOptions}
@@ -85,9 +86,10 @@ func (p *Publication) deliverWithReplay(c *Client, s *subscription) {
 	c.deliverLive(w, r, &h)
 }
 
-// findOverlappingReplay returns an unfinished replay that has no topic prefix and whose filter
-// matches the given topic name, or nil. To bound the publisher's work, replays beyond the first
-// maxOverlapSearch are assumed to match. The caller must hold c.mu.
+// findOverlappingReplay returns an unfinished replay whose filter matches the given topic name, or
+// nil if there is none. It considers only replays that have no topic prefix. To bound the
+// publisher's work, it tests at most maxOverlapSearch replays, and assumes that any further replay
+// matches. The caller must hold c.mu.
 func (c *Client) findOverlappingReplay(name []byte) (found *historyRewind) {
 	for i, r := range c.readRare().rewinding {
 		if r.prefix == "" && (i >= maxOverlapSearch || topic.Match([]byte(r.s.Filter), name)) {
@@ -147,8 +149,8 @@ func (r *historyRewind) intercept(w *Worker, h heldMessage) bool {
 // SUBACK. Such a message is delivered from the history.
 //
 // If a node did not report its time, its clock cannot be compared with Boundary.Default. That
-// node's boundary is then moved back to the time of the node's first live message, but never to
-// before a message from that node that has already been replayed.
+// node's boundary is then moved back to the time of the node's first live message. However, the
+// boundary always stays after the messages from that node that have already been replayed.
 func (r *historyRewind) precedesBoundary(w *Worker, stamp message.NodeTimestamp) bool {
 	b, node := r.Boundary, stamp.Node()
 	if b == nil || stamp == 0 || w.turn.Awake() > r.boundaryUntil {
@@ -164,7 +166,7 @@ func (r *historyRewind) precedesBoundary(w *Worker, stamp message.NodeTimestamp)
 }
 
 // limitDeferred interrupts a connected client's replays if too many live messages are queued behind
-// those replays. Too many means that the queue exceeds both the session's limits and
+// those replays. That is the case when the session's queue exceeds both the session's limits and
 // Broker.holdLimit. limitDeferred is called before a QoS 1 or 2 message is queued; r is the replay
 // that this message must wait for, or nil. The caller must hold c.mu.
 func (c *Client) limitDeferred(w *Worker, r *historyRewind) {
@@ -262,8 +264,8 @@ func (r *historyRewind) flushHeld(w *Worker) {
 	})
 }
 
-// stopHolding drops the buffered live QoS 0 messages, which the next pass reads from the history
-// instead. Buffered messages that also match another subscription are sent now.
+// stopHolding drops the buffered live QoS 0 messages, because the next pass over the history reads
+// them from there instead. Buffered messages that also match another subscription are sent now.
 func (r *historyRewind) stopHolding(w *Worker) {
 	r.holding = false
 	r.filterHeld(func(h *heldMessage) bool {

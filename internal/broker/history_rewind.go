@@ -16,16 +16,18 @@ import (
 
 // historyRewind replays the history to a subscription that starts in the past.
 //
-//  1. The subscription enters the router, and every node reports a time from which it routes
-//     messages to the subscription. These times form the history.Boundary. The SUBACK waits for
-//     the boundary (history_boundary.go).
+//  1. The subscription enters the router, and every node reports the time at which it started
+//     routing messages to the subscription. These times form the history.Boundary. The SUBACK waits
+//     for the boundary (history_boundary.go).
 //  2. Messages before the boundary are read from the history, a page at a time, and sent at the
 //     client's pace. Progress is stored with a persistent session (history_bookmark.go).
 //  3. Messages after the boundary are live (history_live.go). At QoS 1 and 2 they enter the session
-//     like those of any subscription, deferred until the replay ends; they never depend on the
-//     history. If too many wait, the replay is interrupted and the client is sent a gap notice.
+//     like those of any subscription, but are not sent until the replay ends. They never depend on
+//     the history. If too many of them are queued, the replay is interrupted and the client is sent
+//     a gap notice.
 //  4. Live QoS 0 messages are held in memory. If they do not fit, or the client is offline, they
-//     are dropped, and a further round reads the QoS 0 messages from the history.
+//     are dropped, and another round (a pass over the history) reads the QoS 0 messages from the
+//     history.
 //
 // A historyRewind is guarded by the mutex of its client.
 type historyRewind struct {
@@ -36,9 +38,9 @@ type historyRewind struct {
 	phase  historyRewindPhase
 	replayProgress
 
-	// replaced is true if the subscription replaced one with the same filter. The flow of live
-	// messages must then not be interrupted ([MQTT-3.8.4-4]), so a live message is delivered even
-	// if the history also has it.
+	// The replaced field is true if the subscription replaced one with the same filter. The flow of
+	// live messages must then not be interrupted ([MQTT-3.8.4-4]), so a live message is delivered
+	// even if the history also has it.
 	replaced  bool
 	requested int64    // when the SUBSCRIBE arrived, on the node's clock
 	subacks   []func() // send the waiting SUBACKs; called once the boundary is known
@@ -79,9 +81,10 @@ const (
 const (
 	// rewindStep is the maximum number of messages sent each time the client's mutex is locked.
 	rewindStep = 128
-	// lateCopyWindow is how long, in milliseconds, live copies of replayed messages can still
-	// arrive. A peer buffers messages for a minute while its link is down. The window is finite
-	// because a node's clock may go back after a power loss.
+	// lateCopyWindow is how long, in milliseconds, the live copy of a replayed message can still
+	// arrive. A copy can be this late because a peer buffers messages for a minute while its link
+	// is down. The check for such copies must end eventually, because a node's clock may go back
+	// after a power loss, and new messages would then be mistaken for copies.
 	lateCopyWindow = 70_000
 	// lowDiskPause is the retry interval of a replay that is waiting for free disk space.
 	lowDiskPause = 250 * time.Millisecond
@@ -102,8 +105,8 @@ func (r *historyRewind) attach(s *subscription) {
 }
 
 // beginReplay starts the replay r that a SUBSCRIBE asked for, and returns the replay that serves
-// the subscription. s is the subscription in the session; replaced is true if s replaces an
-// existing subscription. The caller holds c.mu.
+// the subscription. s is the subscription in the session. The bool argument is true if s replaces
+// an existing subscription. The caller holds c.mu.
 func (c *Client) beginReplay(w *Worker, r *historyRewind, s *subscription, replaced bool) *historyRewind {
 	if old := c.findReplay(s); old != nil && old.canRestart() {
 		old.restart(r.Since)
@@ -269,7 +272,8 @@ func (c *Client) catchUp(w *Worker) {
 	case r.page != nil:
 		r.sendPage(w)
 	case r.cancel == nil:
-		// Buffer live QoS 0 messages again, so that this pass over the history can be the last.
+		// Start buffering live QoS 0 messages again. If none of them is dropped during this pass
+		// over the history, no further pass is needed.
 		if r.phase == betweenRounds || r.b.history.source == nil {
 			r.phase, r.holding = inRound, true
 		}
@@ -313,7 +317,7 @@ func (r *historyRewind) readPage(ctx context.Context, cursor *history.Cursor) {
 }
 
 // schedule posts a task to the client's event loop. The task continues the replays and sends the
-// messages that the session no longer defers.
+// live messages that no longer have to wait for a replay.
 func (r *historyRewind) schedule() {
 	if !r.posted {
 		r.posted = true

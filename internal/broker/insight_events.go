@@ -69,7 +69,7 @@ func (c *Connection) publishConnectedEvent(w *Worker, client *Client, resumed bo
 }
 
 // publishDisconnectedEvent publishes the client's "disconnected" event if it has subscribers. The
-// who argument is the identity that the client authenticated as.
+// ClientIdentity is the identity that the client authenticated as.
 func (c *Connection) publishDisconnectedEvent(w *Worker, client *Client, who *ClientIdentity, why session.DisconnectCause) {
 	if name := c.subscribedEventTopic(w, client, "/disconnected"); name != nil {
 		c.publishClientEvent(w, client, name, who, &clientEvent{Reason: why.String()})

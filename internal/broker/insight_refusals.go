@@ -77,8 +77,8 @@ var (
 	addressRate = rateLimit{every: 50, burst: 1000}
 )
 
-// rateLimit is a token bucket. The every field is the refill interval in milliseconds, and burst is
-// the capacity.
+// rateLimit is a token bucket. Its fields are the interval at which a token is added, in
+// milliseconds, and the bucket's capacity.
 type rateLimit struct{ every, burst int64 }
 
 // rateLimitState is the state of a rateLimit: the time at which the whole burst is available again.
@@ -168,8 +168,8 @@ func (r *refusalTracker) address(at netip.Addr, now int64) *refusedAddress {
 	return o
 }
 
-// shouldLogRefusal reports whether a refusal that has occurred the given number of times is logged.
-// Only the 1st, 10th, 100th and so on occurrences are logged.
+// shouldLogRefusal reports whether to log a refusal, given how many times it has occurred. Only the
+// 1st, 10th and 100th occurrences are logged, and so on for each power of ten.
 func shouldLogRefusal(times uint64) bool {
 	for times >= 10 && times%10 == 0 {
 		times /= 10
@@ -197,8 +197,8 @@ type Refusal struct {
 	Times       uint64
 	First, Last int64 // times of the first and the last occurrence, on the node's clock
 
-	// Drop and To are the reason and the destination of dropped messages. They are set only if the
-	// What field is MessagesDropped. Client then holds the destination's name.
+	// Drop is the reason why messages were dropped, and To is their destination. Both fields are
+	// set only if the What field is MessagesDropped. Client then holds the destination's name.
 	Drop drop.Reason
 	To   drop.Destination
 }

@@ -10,9 +10,9 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// Sampled messages get OpenTelemetry spans (package telemetry): one from receipt until the
-// publisher is acknowledged, and one for each client that the message is sent to or queued for.
-// Spans are created only on a node that has a Tracer.
+// Sampled messages get OpenTelemetry spans (package telemetry): one span lasts from the receipt of
+// the message until the publisher is acknowledged, and there is another for each client that the
+// message is sent to or queued for. Spans are created only on a node that has a Tracer.
 
 // openSpan is the telemetry span of a message that has not been acknowledged to its publisher yet.
 type openSpan struct {

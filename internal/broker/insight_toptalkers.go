@@ -24,7 +24,7 @@ func (c *TrafficCount) messages() uint64 { return c.In + c.Out }
 // topTalkers measures traffic per client and topic. It is active only during a measurement
 // requested through Broker.Busiest.
 type topTalkers struct {
-	// running is the measurement in progress, or nil. It is read for every message.
+	// The running field is the measurement in progress, or nil. It is read for every message.
 	running atomic.Pointer[topTalkersRun]
 	mu      sync.Mutex // serializes the start of measurements
 }

@@ -180,7 +180,7 @@ func (t *Trace) State() (decisions, forgotten uint64, ended bool) {
 	return t.last, t.last - uint64(len(t.ring)), t.ended
 }
 
-// Events returns up to limit events with sequence numbers greater than afterSeq. The changed
+// Events returns up to limit events with sequence numbers greater than afterSeq. The returned
 // channel is closed when another event is recorded or the trace ends.
 func (t *Trace) Events(afterSeq uint64, limit int) (list []TraceEvent, changed <-chan struct{}, ended bool) {
 	t.mu.Lock()

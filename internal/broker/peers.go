@@ -21,7 +21,7 @@ type Peers interface {
 	// client's mutex held.
 	Subscribed(owner int, filter string, delta int)
 	// Opening announces that this node is about to serve the given shards. The broker then calls
-	// Subscribed for the subscriptions of those shards' sessions, and finally Opened.
+	// Subscribed for the subscriptions of those shards' sessions, and finally calls Opened.
 	Opening(shards []int)
 	// Opened delivers the messages that were held for a shard, calls Broker.SetServing, and
 	// announces to the peers that this node owns the shard in the given Raft term. It blocks until
@@ -37,29 +37,29 @@ type Peers interface {
 	// this node delivered to the shards in the bit mask.
 	Closed(shards uint64)
 	// Requeue sends a message to a shard's next owner, ahead of later messages. It is used for a
-	// message that may have been lost when this node lost the shard. The waiter s, if not nil, is
-	// notified when the message has arrived.
+	// message that may not have been stored because this node stopped leading the shard. The waiter
+	// s, if not nil, is notified when the message has arrived.
 	Requeue(shard int, m *message.Message, place sessionstore.OutboxOrigin, s sessionstore.CommitWaiter)
 	// FindMember delivers a message to a member of a shared subscription group. An outbox message
 	// is delivered only if no member has received it yet. On completion, the message is released
 	// and the waiter s, if not nil, is notified.
 	FindMember(m *message.Message, with SharedGroupKey, place sessionstore.OutboxOrigin, s sessionstore.CommitWaiter)
 	// Disconnected reports the end of a connection whose will message was registered with
-	// WorkerPeers.Connected. number is the connection number.
+	// WorkerPeers.Connected. The second argument is the connection number.
 	Disconnected(clientID string, number uint64)
-	// Retain calls set to store or clear a retained message, unless the topic already has a newer
-	// version. The newest version wins across the cluster. For a message published on this node,
-	// *version is 0 and Retain assigns it.
+	// Retain stores or clears a retained message by calling the given callback. If the topic
+	// already has a newer version, the callback is not called. The newest version wins across the
+	// cluster. For a message published on this node, *version is 0 and Retain assigns it.
 	Retain(m *message.Message, version *uint64, set func() error) error
-	// DeferRetained is called after a retained message from a peer has been stored in memory. A
-	// true result means that this node is low on disk space and must not write the message now. The
-	// implementation of Peers then calls Broker.SaveRetained once there is space.
+	// DeferRetained is called after a retained message from a peer has been stored in memory. It
+	// returns true if this node is low on disk space, in which case the message must not be written
+	// to disk now. The implementation of Peers then calls Broker.SaveRetained once there is space.
 	DeferRetained(version uint64) bool
 	// RetainedVersion returns the version of a topic's retained message, or 0 if it has none.
 	RetainedVersion(topic []byte) uint64
-	// Restored reports a retained message loaded from disk, with its stored version or 0 if it has
-	// none. An empty payload means that the topic was cleared. Restored returns false if a newer
-	// version is known.
+	// Restored is called for a retained message that was loaded from disk. The version argument is
+	// the version stored with the message, or 0 if none was stored. An empty payload means that the
+	// topic was cleared. Restored returns false if a newer version is known.
 	Restored(m *message.Message, version uint64) bool
 	// Expired reports that a topic's retained message has expired. It returns the message's
 	// version, which is needed to prevent an older message from reappearing.
@@ -70,11 +70,11 @@ type Peers interface {
 	// WillPublishedByPeer reports whether a local client's will message was already published by a
 	// peer that considered this node dead.
 	WillPublishedByPeer(will *message.Message) bool
-	// NewWillOrigin returns a unique substitute outbox position for a will message that does not go
-	// through an outbox; see sessionstore.NewWillOrigin.
+	// NewWillOrigin returns a unique value to use in place of an outbox position. It is for a will
+	// message that does not go through an outbox; see sessionstore.NewWillOrigin.
 	NewWillOrigin() sessionstore.OutboxOrigin
-	// IsReassigning reports whether messages left by departed members of shared subscription groups
-	// are still being reassigned.
+	// IsReassigning reports whether any messages are still being reassigned from members that have
+	// left a shared subscription group to other members.
 	IsReassigning() bool
 	// BuffersForLivePeer reports whether a live peer may still be missing acknowledged messages
 	// because the link to that peer was down. A peer is live if the cluster considers it alive. The
@@ -99,21 +99,22 @@ type WorkerPeers interface {
 	// Forward sends the message to the peers that have subscribers, and returns the number of those
 	// peers. The publication's waiter is notified when those peers have the message.
 	//
-	// groups lists the matching shared subscription groups that have local members. Forward returns
-	// as localGroups those of the groups that this node must deliver to. gainedShards is a bit mask
-	// of the session shards that this node began serving after the publication was matched. The
-	// caller must deliver to those shards locally.
+	// groups lists the matching shared subscription groups that have local members. The localGroups
+	// result is the subset of those groups that this node must deliver to. gainedShards is a bit
+	// mask of the session shards that this node began serving after the message was matched against
+	// the subscriptions. The caller must deliver to those shards locally.
 	Forward(p *Publication, groups []*SharedGroup) (nodes int, localGroups []*SharedGroup, gainedShards uint64)
 	// ForwardToMember handles a QoS 1 or 2 message for a shared subscription group that currently
-	// has no local member. The message goes to a member on another node, or to one that later
+	// has no local member. The message goes to a member on another node, or to a member that later
 	// appears on this node.
 	ForwardToMember(p *Publication, with SharedGroupKey)
 	// Pace applies back pressure: it pauses reading from the worker's current publisher while too
-	// many messages are held for shard owners.
+	// many messages are being held until their shards have an owner.
 	Pace()
-	// WhenKnown arranges for the callback to run, from any goroutine, once all live peers have
-	// learned of the subscriptions made on this node so far, or after a timeout. If the peers are
-	// already up to date, WhenKnown returns false and does not run the callback.
+	// WhenKnown arranges for the callback to run once all live peers have learned of the
+	// subscriptions made on this node so far, or after a timeout. The callback may run on any
+	// goroutine. If the peers are already up to date, WhenKnown returns false and does not run the
+	// callback.
 	WhenKnown(then func()) bool
 	// Claim requests that the peers close their connections for clientID before this node accepts
 	// the client with the given username. Once the peers have responded, the callback runs, from
@@ -126,7 +127,7 @@ type WorkerPeers interface {
 	Claim(clientID, user string, durable bool, then func(contested bool)) bool
 	// Connected reports that a client has connected to this node and returns a connection number. A
 	// later connection of the same client has a higher number, even if that connection is to
-	// another node. If the will message is not nil, a peer publishes it if this node fails.
+	// another node. If this node fails, a peer publishes the given will message, unless it is nil.
 	// Connected is called with the client's mutex held.
 	Connected(clientID, user string, will *message.Message) (number uint64)
 	// EndTurn sends the data buffered since the previous call.
@@ -145,8 +146,9 @@ func (b *Broker) UsePeers(p Peers) {
 	b.peers = p
 }
 
-// EachConnected calls visit for each connected client, with the values passed to
-// WorkerPeers.Connected and the connection number. visit runs with the client's mutex held.
+// EachConnected calls visit for each connected client. The arguments of visit are the client's
+// connection number and the values that were passed to WorkerPeers.Connected. visit runs with the
+// client's mutex held.
 func (b *Broker) EachConnected(visit func(clientID, user string, number uint64, will *message.Message)) {
 	b.clients.each(func(c *Client) {
 		c.mu.Lock()
@@ -213,10 +215,10 @@ func (p *Publication) setRetainedIfNewest(m *message.Message) (version uint64, e
 
 var errWriteDeferred = errors.New("broker: the retained message is written when there is disk space")
 
-// SaveRetained writes the retained message of a topic to disk; see Peers.DeferRetained.
-// currentVersion returns the topic's current version. done is called on any goroutine with the
-// result. The result is nil on success, and also if the message has been replaced or cleared in the
-// meantime.
+// SaveRetained writes the retained message of a topic to disk; see Peers.DeferRetained. The
+// currentVersion callback returns the topic's current version. The second callback receives the
+// result, and may run on any goroutine. The result is nil on success, and also if the message has
+// been replaced or cleared in the meantime.
 func (b *Broker) SaveRetained(topic []byte, currentVersion func() uint64, done func(error)) {
 	a := newPendingAck(b, nil)
 	a.then = done
@@ -275,8 +277,9 @@ func (b *Broker) Now() int64 { return b.clock.Now() }
 func (b *Broker) SharedStrategy() ShareStrategy { return b.o.SharedStrategy }
 
 // DeliverToGroup delivers a message to a local member of a shared subscription group. If there is
-// such a member, the waiter s is notified of the outcome and the message is released. place is the
-// message's outbox position; place.Seq is 0 if the message is not from an outbox.
+// such a member, the waiter s is notified of the outcome and the message is released. The
+// OutboxOrigin argument is the message's outbox position. Its Seq field is 0 if the message is not
+// from an outbox.
 func (b *Broker) DeliverToGroup(m *message.Message, with SharedGroupKey, place sessionstore.OutboxOrigin, s sessionstore.CommitWaiter) (found SharedMemberLookup) {
 	a := b.newMemberDeliveryAck(m, with, place, s)
 	b.poller.Turn(func(t *netpoll.Turn) {
@@ -360,9 +363,10 @@ func (m *disconnectAfterMessageLoss) RunTask(t *netpoll.Turn) {
 // newMemberDeliveryAck returns a pendingAck for the delivery of m to a member of a shared
 // subscription group. On completion it releases m and notifies the given waiter, which may be nil.
 //
-// If this node loses the member's shard, the outcome is unknown. An outbox message or a QoS 1
-// message is then passed to Peers.FindMember instead. An outbox message is redelivered only if no
-// member has it; a QoS 1 message is always redelivered.
+// If this node loses the member's shard, the outcome is unknown. For an outbox message or a QoS 1
+// message, the pendingAck then passes both m and the waiter to Peers.FindMember instead of
+// completing. An outbox message is redelivered only if no member has it; a QoS 1 message is always
+// redelivered.
 func (b *Broker) newMemberDeliveryAck(m *message.Message, with SharedGroupKey, place sessionstore.OutboxOrigin, to sessionstore.CommitWaiter) *pendingAck {
 	a := newPendingAck(b, nil)
 	a.then = func(err error) {
@@ -395,8 +399,9 @@ func (b *Broker) NewPeerReceiver(node uint64) *PeerReceiver {
 	return a
 }
 
-// Turn runs the callback, which may call Deliver, as one turn and flushes the resulting output. It
-// then waits if too many broadcasts are unfinished; see Publication.pausePublisher.
+// Turn runs the callback as one turn, and flushes the resulting output. The callback may call
+// Deliver. Afterwards, Turn waits if too many broadcasts are unfinished; see
+// Publication.pausePublisher.
 func (r *PeerReceiver) Turn(deliver func()) {
 	r.b.poller.TurnWith(&r.turn, func(*netpoll.Turn) { deliver() })
 	if resumed := r.w.peerResumed; resumed != nil {
@@ -465,10 +470,11 @@ type EmptySharedGroup struct {
 	Later bool // a member may become available shortly
 }
 
-// Deliver delivers m, whose bytes may be borrowed from a read buffer, to the given recipients. If
-// waits is false, o is the final result and the callback is not called. Otherwise the callback
-// receives the final result, from any goroutine, once the durable sessions have the message on disk
-// or the write has an unknown outcome.
+// Deliver delivers m to the given recipients. The bytes of m may be borrowed from a read buffer.
+//
+// If the bool result is false, the returned PeerDeliveryResult is final and the callback is not
+// called. Otherwise the callback receives the final result once the durable sessions have the
+// message on disk or the write has an unknown outcome. The callback may run on any goroutine.
 func (r *PeerReceiver) Deliver(m *message.Message, to *LocalRecipients, then func(PeerDeliveryResult)) (o PeerDeliveryResult, waits bool) {
 	m.Stamp = to.Stamp
 	p := r.w.Begin(m)
@@ -535,9 +541,9 @@ func (p *Publication) DurableOnly() bool { return p.durableOnly }
 // Origin returns the message's outbox position, or nil if it is not from an outbox.
 func (p *Publication) Origin() *sessionstore.OutboxOrigin { return p.origin }
 
-// DeliverHeld delivers a message that was buffered while a shard had no owner to the sessions of
-// that shard. It is called before this node starts serving the shard. The callback always runs,
-// once the message is on disk or the write has failed.
+// DeliverHeld delivers a message to the sessions of a shard. The message is one that was buffered
+// while the shard had no owner. DeliverHeld is called before this node starts serving the shard.
+// The callback is always called, either when the message is on disk or when the write has failed.
 func (b *Broker) DeliverHeld(m *message.Message, place sessionstore.OutboxOrigin, shard int, then func(error)) {
 	b.poller.Turn(func(t *netpoll.Turn) {
 		w := b.worker(t)

@@ -19,7 +19,8 @@ type Publication struct {
 
 	acknowledged bool // the publisher receives the outcome and can resend the message
 	// lastAttempt is set if no publisher would resend the message after a failure. That applies to
-	// a will, and to a message left by a departed member of a shared subscription group.
+	// a will, and to a message that is reassigned because its receiver has left a shared
+	// subscription group.
 	lastAttempt bool
 	ticket      session.AckTicket // 0 unless the publisher waits for an acknowledgement
 	waits       bool              // the acknowledgement waits until the message is on disk
@@ -38,8 +39,8 @@ type Publication struct {
 	// maybeDuplicate is set if the message may have been routed before. Shards detect a duplicate
 	// by its outbox position.
 	maybeDuplicate bool
-	// inherited is set if a previous shard owner may have routed the message, so members of shared
-	// subscription groups may already have it.
+	// inherited is set if a previous shard owner may already have routed the message. In that case,
+	// members of shared subscription groups may already have received it.
 	inherited bool
 	// shards is a bit mask of the shards whose durable sessions receive the message. It is usually
 	// allShards.
@@ -47,8 +48,8 @@ type Publication struct {
 	// durableOnly skips non-durable sessions, which have already received the message.
 	durableOnly bool
 	blob        *sessionstore.MessageBlob // stored copy shared by all sessions; usually nil
-	// avoid is a departed member of a shared subscription group, which must not be picked to
-	// receive the message.
+	// The avoid field is a client that has left a shared subscription group. That client must not
+	// be picked to receive the message.
 	avoid     *Client
 	delivered localDeliveryState   // cached result of wasDelivered
 	retries   *willShardDeliveries // per-shard waiters created by waiterIn
@@ -89,8 +90,8 @@ func (w *Worker) Begin(m *message.Message) *Publication {
 	return p
 }
 
-// Inherited reports whether a previous shard owner may have routed the message, so that members of
-// shared subscription groups may already have it.
+// Inherited reports whether a previous shard owner may already have routed the message. If so,
+// members of shared subscription groups may already have received it.
 func (p *Publication) Inherited() bool { return p.inherited }
 
 // LastAttempt reports whether the message has no publisher that would resend it after a failure.

@@ -142,9 +142,9 @@ func (c *Connection) beginPublication(w *Worker, packet *mqtt.Publish) *Publicat
 	return p
 }
 
-// accept publishes an admitted message and records it in the history. It returns an error if the
-// retained store is too full for a QoS 1 or 2 message. In that case no destination has received the
-// message.
+// accept publishes a message that has passed Publication.admit, and records it in the history. It
+// returns an error if the retained store is too full for a QoS 1 or 2 message. In that case no
+// destination has received the message.
 func (c *Connection) accept(p *Publication, id uint16, capture QueueCapture) (session.PublishAck, error) {
 	w, m := p.w, p.m
 	n, err := c.publishOnce(p, id, capture)
@@ -209,16 +209,18 @@ func (c *Connection) acknowledge(w *Worker, packet *mqtt.Publish, t session.AckT
 	w.endSpan(client, t, v)
 	err := client.sess.Acknowledge(t, v, w.emit)
 	w.resumeIfBelowReceiveMax(client)
-	// If the connection fails before a rejection is sent, the client resends that message. The
-	// resent message may be accepted, so later messages must wait until the rejection has been
+	// A temporary rejection may still be waiting behind earlier acknowledgements. If the connection
+	// fails before the rejection is sent, the client resends the rejected message, which may then
+	// be accepted. To preserve the order, later messages must wait until the rejection has been
 	// sent.
 	if c.version == mqtt.V5 && isTemporary(v.Code) && client.sess.AwaitAcks() {
 		c.PauseReading(stopQuota)
 	}
 	client.mu.Unlock()
 	if err == nil && v.Code.IsError() && c.version != mqtt.V5 {
-		// The connection closes when the earlier messages are acknowledged. The client will resend
-		// the later ones, so they must not be delivered now.
+		// The rejection closes the connection as soon as the earlier messages have been
+		// acknowledged. The client will then resend all later messages, so those must not be
+		// delivered now.
 		c.PauseReading(stopLeaving)
 	}
 	return explainRejection(err)

@@ -21,14 +21,15 @@ import (
 // for queues, or for both (multiStoreAck). Event loops never block on them. The code that learns
 // the outcome of a message reports it to the publisher with Worker.Acknowledge.
 
-// AckTarget identifies the recipient of a publish outcome. The zero value has no recipient.
+// AckTarget identifies who must be notified of the outcome of a publish. The zero value notifies
+// nobody.
 type AckTarget struct {
 	client *Client
 	ticket session.AckTicket
 	relay  *qos2OutboxRouting // set instead of client for an outbox message
 	joint  *multiStoreAck     // set if the message is stored in several destinations
-	// resend records whether a message from the publisher's connection has failed. It is nil if the
-	// message is never resent.
+	// resend records whether a message from the publisher's connection has failed. It is nil if no
+	// client would resend this message.
 	resend *expectedResend
 	// admitted is set when the message has passed Publication.admit and can no longer be rejected.
 	admitted       bool
@@ -40,8 +41,8 @@ type AckTarget struct {
 // even if the queue has become full.
 func (t AckTarget) Admitted() bool { return t.admitted }
 
-// Rejectable returns a copy of the target that can be rejected again. Use it when an admitted
-// message has reached no destination.
+// Rejectable returns a copy of the target that is no longer marked as admitted, so that the message
+// can be rejected after all. Use it when an admitted message has reached no destination.
 func (t AckTarget) Rejectable() AckTarget {
 	t.admitted = false
 	return t
@@ -92,8 +93,8 @@ func isTemporary(code mqtt.ReasonCode) bool {
 // its connection has failed. Such a message must not be stored; the client will resend both
 // messages.
 //
-// Overtakes also returns true for a QoS 0 message once its connection has moved to another owner,
-// because that owner may already have stored later messages.
+// Overtakes also returns true for a QoS 0 message once its connection has been reattached to the
+// session's next owner, because that owner may already have stored later messages.
 func (t AckTarget) Overtakes() bool {
 	if t.unacknowledged {
 		return t.resend.movedAt.Load() != 0
@@ -210,7 +211,7 @@ func reasonOf(v session.PublishAck) string {
 
 // pendingAck counts the outstanding writes caused by one message. When all writes have finished,
 // the pendingAck posts itself to the publisher's event loop to send the acknowledgement, or runs
-// its callback. It implements sessionstore.CommitWaiter.
+// its callback instead if it has one. It implements sessionstore.CommitWaiter.
 type pendingAck struct {
 	b      *Broker
 	loop   *netpoll.Loop // the publisher's event loop; nil if a callback is used instead
@@ -219,8 +220,8 @@ type pendingAck struct {
 	// The then field is an optional callback that replaces the acknowledgement to the publisher.
 	// The callback runs on a goroutine of the Raft log or on an event loop, and must not block.
 	then func(err error)
-	// sequence, if not nil, is marked as broken as soon as the message's outcome is unknown. The
-	// publisher's later messages are then withheld from the session shards.
+	// sequence, if not nil, is marked as broken as soon as it is clear that the message has an
+	// unknown outcome. The publisher's later messages are then not written to any session shard.
 	sequence *PublishSequence
 
 	left atomic.Int32 // outstanding writes, plus one until the message has been routed
@@ -320,8 +321,9 @@ func (w *Worker) Acknowledge(to AckTarget, r PublishResult) {
 	w.AcknowledgeAll([]AckTarget{to}, func(int) PublishResult { return r }, "")
 }
 
-// AcknowledgeAll is like Acknowledge for a batch of messages. result returns the outcome for to[i].
-// queue is the name of the queue that stored the batch, or "" if the batch was not for a queue.
+// AcknowledgeAll is like Acknowledge for a batch of messages. The callback returns the outcome for
+// the target at index i. The last argument is the name of the queue that stored the batch, or "" if
+// the batch was not for a queue.
 func (w *Worker) AcknowledgeAll(to []AckTarget, result func(i int) PublishResult, queue string) {
 	var held *Client // currently locked client; messages from one publisher are usually adjacent
 	release := func() {
@@ -382,7 +384,8 @@ func (w *Worker) answerPublisher(c *Client, t session.AckTicket, r PublishResult
 		if c.durable == nil { // a durable session's next owner recovers the state from the outbox
 			c.sess.Abandon(t)
 		}
-		// If the publisher's session is moving, the next owner receives the message again.
+		// If the publisher's session is moving to another node, the session's next owner will
+		// receive the message again.
 		if d := c.durable; c.activeConn == nil || d != nil && d.token != 0 && d.shard.Closed() {
 			return nil
 		}

@@ -14,10 +14,11 @@ import (
 // When two brokers bridge a topic in both directions, each can retain a message while the other's
 // message is in flight. Each broker would then end up retaining the other's value.
 //
-// To make both brokers converge, the order at the remote broker is authoritative. A retained
-// message sent to the remote broker comes back as an echo, after all messages that were published
-// there earlier. If the topic's latest local value came from the remote broker, the two messages
-// crossed, and the echo is published because it is the value that the remote broker now retains.
+// To make both brokers converge, the order of messages at the remote broker is authoritative. A
+// retained message sent to the remote broker comes back as an echo, after all messages that were
+// published there earlier. When the echo arrives, this node checks where the topic's latest local
+// value came from. If it came from the remote broker, that value and the local message crossed in
+// transit. The echo is then published, because it is the value that the remote broker now retains.
 // Otherwise the echo is redundant and is discarded.
 
 // connectorHops summarizes the path of a message through connectors (see message.ViaProperty).
@@ -33,10 +34,10 @@ func pathOf(m *message.Message) (p connectorHops) {
 	return p
 }
 
-// sanitizePath removes the record of traversed connectors (see message.ViaProperty) from props if
-// the client copied that record from a different message. sanitizePath modifies props in place and
-// returns the result. Properties from a connector are returned unchanged, because connectors verify
-// the record themselves.
+// sanitizePath checks the property that lists the connectors a message has passed through (see
+// message.ViaProperty). It removes that property from props if the client copied it from a
+// different message. sanitizePath modifies props in place and returns the result. Properties from a
+// connector are returned unchanged, because connectors verify the property themselves.
 func (c *Connection) sanitizePath(props []byte, m *message.Message) []byte {
 	if c.rare != nil && c.rare.connector {
 		return props
@@ -55,8 +56,9 @@ func (w *Worker) selectProps(m *message.Message, d *session.Delivery) []byte {
 }
 
 // isRedundantEcho reports whether a retained message must be discarded because it was published
-// here and has only come back through a two-way bridge. As a side effect, it records other bridged
-// QoS 2 messages as pending.
+// here and has only come back through a two-way bridge. As a side effect, it records any other
+// bridged QoS 2 message as pending, which means that the message has not reached the retained store
+// yet.
 func (b *Broker) isRedundantEcho(m *message.Message) bool {
 	p := pathOf(m)
 	echo := p.hops == 2 && len(p.first) > 0 && strings.HasPrefix(b.identity, string(p.first))
@@ -71,9 +73,10 @@ func (b *Broker) isRedundantEcho(m *message.Message) bool {
 	return false
 }
 
-// crossedInTransit reports whether a message that came back through a bridge (an echo) crossed a
-// message from the named remote broker. That is the case if the topic's latest value came from that
-// broker and differs from the echo.
+// crossedInTransit reports whether an echo crossed in transit with a message from the named remote
+// broker. An echo is a message that was published here and has come back through a bridge. The
+// messages crossed if the topic's latest value came from that remote broker and differs from the
+// echo.
 func (b *Broker) crossedInTransit(echo *message.Message, side []byte) bool {
 	last := b.bridgedRetained.get(echo.Topic)
 	if last.remote == string(side) && last.pending {
@@ -87,8 +90,9 @@ func (b *Broker) crossedInTransit(echo *message.Message, side []byte) bool {
 	return bytes.Equal(pathOf(held).last, side) && !bytes.Equal(held.Payload, echo.Payload)
 }
 
-// bridgedRetained describes a retained message from a remote broker that is not visible in the
-// retained store, because it either cleared its topic or is still pending.
+// bridgedRetained describes a retained message that came from a remote broker but is not visible in
+// the retained store. Either the message cleared its topic, or it is pending: it has not reached
+// the retained store yet.
 type bridgedRetained struct {
 	remote  string
 	pending bool

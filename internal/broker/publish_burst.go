@@ -22,8 +22,8 @@ const (
 
 // burstState holds the fields of a Publication that are used for bursts.
 type burstState struct {
-	// follows is set if the last packet processed was a PUBLISH that has been routed, so a burst
-	// may follow it.
+	// The follows field is true if the last packet processed was a PUBLISH that has been routed. A
+	// burst may follow such a packet.
 	follows bool
 	// The rest field holds the payloads that the current receiver gets after the current message.
 	// sendRest removes each payload that it sends.
@@ -58,8 +58,8 @@ func (c *Connection) mayLeadBurst(p *Publication) bool {
 	// delivered.
 	case m.QoS == 2 && c.client.hasFlag(isDurable):
 		return false
-	// The message waits for a write to a durable session, and in a cluster that session may move to
-	// another node during the burst.
+	// The message's acknowledgement waits for a write to a durable session. In a cluster, that
+	// session may move to another node during the burst, so do not start one.
 	case m.QoS > 0 && p.pending != nil && w.peers != nil:
 		return false
 	case len(groups) > 0:
@@ -76,7 +76,7 @@ func (c *Connection) publishBurst(w *Worker, body, b []byte) (used int) {
 	if p.m.QoS > 0 && len(p.matches.Sets) == 1 {
 		for s := range p.matches.Sets[0].Each {
 			if only != nil {
-				// With several receivers, each message is copied once for all of them. That
+				// With several receivers, all of them share one copy of each message. Sharing
 				// requires publishing the messages one at a time, so do not use a burst.
 				return 0
 			}
@@ -107,9 +107,10 @@ func (c *Connection) publishBurst(w *Worker, body, b []byte) (used int) {
 	return used
 }
 
-// readBurst parses the packets at the start of b that differ from body only in payload and packet
-// identifier, and returns their payloads and total size. For QoS 1 and 2, it registers each packet
-// with the session and stores its ticket in p.burst.
+// readBurst parses the packets at the start of b that differ from the preceding PUBLISH only in
+// payload and packet identifier. The body argument is the body of that PUBLISH. readBurst returns
+// the packets' payloads and total size. For QoS 1 and 2, it registers each packet with the session
+// and stores its ticket in p.burst.
 func (c *Connection) readBurst(p *Publication, body, b []byte) (payloads [][]byte, used int) {
 	qos, s := p.m.QoS, &c.client.sess
 	first, limit := byte(mqtt.PUBLISH)<<4|qos<<1, int(s.Limits().MaxPacketSize)
@@ -154,9 +155,10 @@ func totalLen(payloads [][]byte) (n int) {
 	return n
 }
 
-// routeAndAckBurst is routeBurst for QoS 1 and 2. Each message has at most one receiver: the only
-// subscriber, or a member of the only group. A message is acknowledged immediately, or once it is
-// on disk if the receiver's session is durable.
+// routeAndAckBurst is like routeBurst, but for QoS 1 and 2. Each message has at most one receiver:
+// either the single matching subscriber, or a member of the single matching shared subscription
+// group. A message is acknowledged immediately, or once it is on disk if the receiver's session is
+// durable.
 func (c *Connection) routeAndAckBurst(p *Publication, only *subscription, payloads [][]byte) (matches int) {
 	w, client, tickets := p.w, c.client, p.burst.tickets[:len(payloads)]
 	answer := session.PublishAck{Code: mqtt.NoMatchingSubscribers}
@@ -233,8 +235,8 @@ func (p *Publication) shareBurst(g *SharedGroup, payloads [][]byte) {
 	}
 }
 
-// deliverAll delivers one message per payload to s. The publication's message must hold the first
-// payload on entry, and holds it again on return.
+// deliverAll delivers one message per payload to s. When deliverAll is called, the payload of p.m
+// must be the first of these payloads. deliverAll restores that payload before it returns.
 func (p *Publication) deliverAll(s *subscription, payloads [][]byte) {
 	p.burst.rest = payloads[1:]
 	p.deliverTo(s)

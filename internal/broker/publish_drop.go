@@ -34,15 +34,17 @@ func clientDrop(c *Client, m *message.Message, reason drop.Reason) drop.Event {
 }
 
 // reportNotRetained reports that the message was delivered but did not fit in the retained store.
-// The broker's own topics are not reported, because they are republished periodically.
+// It does not report messages on topics that the broker itself publishes, because those are
+// republished periodically.
 func (p *Publication) reportNotRetained() {
 	if !message.Reserved(p.m.Topic) {
 		p.w.ReportDrop(drop.Event{Reason: drop.RetainedFull, To: drop.RetainedStore(), Message: p.m})
 	}
 }
 
-// ReportQueueFailure reports a drop if r is a failure to store a message in a queue and no
-// publisher will learn of it. That applies to QoS 0, to wills, and to admitted outbox messages.
+// ReportQueueFailure reports a message as dropped if r says that a queue failed to store it and no
+// publisher will be notified of that failure. No publisher is notified for QoS 0 messages, wills
+// and admitted outbox messages.
 func (w *Worker) ReportQueueFailure(to AckTarget, r PublishResult, queue string) {
 	if !r.Unknown && !r.Answer.Code.IsError() || to.reportsFailure() {
 		return
@@ -86,7 +88,8 @@ func (w *Worker) reportBacklog(c *Client) {
 	}
 }
 
-// reportStoredBacklog reports the messages of a stored session that ends instead of being restored.
+// reportStoredBacklog reports the messages of a stored session as dropped. It is used for a session
+// that ends instead of being restored.
 func (b *Broker) reportStoredBacklog(s *session.Snapshot) {
 	for m, reason := range backlogOf(s) {
 		b.drops.Report(drop.Event{Reason: reason, To: drop.Client(s.ClientID), Message: m})
@@ -97,7 +100,8 @@ func (b *Broker) reportStoredBacklog(s *session.Snapshot) {
 func backlogOf(s *session.Snapshot) iter.Seq2[*message.Message, drop.Reason] {
 	return func(yield func(*message.Message, drop.Reason) bool) {
 		for _, o := range s.Inflight {
-			// A nil Message means that the client has already confirmed it with PUBREC.
+			// A nil Message means that the client has already confirmed receipt of the message with
+			// PUBREC.
 			if o.Message != nil && !yield(o.Message, drop.Unacknowledged) {
 				return
 			}

@@ -13,8 +13,8 @@ import (
 // Cheap topics are not cached, and neither are topics seen only once.
 type matchCache struct {
 	seed maphash.Seed
-	// until is the time on the node's clock at which the cache is discarded, so that it does not
-	// keep departed clients in memory.
+	// The until field is the time on the node's clock at which the cache is discarded. Discarding
+	// it keeps the cache from holding removed clients in memory.
 	until int64
 	slots [matchSlots]matchCacheEntry
 }
@@ -34,8 +34,8 @@ const (
 	matchSlots           = 256
 	matchCacheLifetimeMs = 1000
 	minCachedSteps       = 24 // router nodes that a match must visit to be worth caching
-	// maxCachedReceivers is the largest result that is cached. With more receivers, delivery costs
-	// more than matching.
+	// maxCachedReceivers is the maximum number of receivers in a cached result. With more
+	// receivers, caching gains little, because delivery costs more than matching.
 	maxCachedReceivers = 64
 )
 
@@ -46,8 +46,9 @@ func (c *matchCache) slot(p *Publication) (r *matchCacheEntry, hash uint64) {
 }
 
 // loadCachedMatches fills the publication's matches from the cache and reports whether it
-// succeeded. On a miss, it selects a cache entry for cacheMatches to fill if the topic was
-// expensive to match before and the topic's subscriptions have not changed since.
+// succeeded. On a miss, it may select a cache entry for cacheMatches to fill. It does so if an
+// earlier match of the topic was expensive and the topic's subscriptions have not changed since
+// then.
 func (p *Publication) loadCachedMatches() bool {
 	p.cacheFill = nil
 	if p.w.turn.Now() >= p.cache.until {

@@ -26,8 +26,9 @@ func (s *PublishSequence) MarkBroken() {
 // Broken reports whether a message of the connection has failed. Once true, it stays true.
 func (s *PublishSequence) Broken() bool { return s != nil && s.due.Load() }
 
-// IsRoutedAgain reports whether the connection moved to another owner before the message with the
-// given ticket was acknowledged. That owner routes the message again, along with all later ones.
+// IsRoutedAgain reports whether the connection was reattached to the session's next owner before
+// the message with the given ticket was acknowledged. If so, that owner routes the message again,
+// along with all later ones.
 func (s *PublishSequence) IsRoutedAgain(ticket session.AckTicket) bool {
 	return s != nil && s.movedAt.Load() != 0 && uint64(ticket) >= s.movedAt.Load()
 }
@@ -57,8 +58,9 @@ func (p *Publication) publisher() *Connection {
 // keepOrder checks whether an earlier message from the same connection has failed. If so, it fails
 // the current message too and withholds that message from all session shards.
 //
-// It must be called after match, so that it cannot miss a failure: match determines which shards
-// this node serves, and a lost shard is served again only after its failures have been recorded.
+// keepOrder must be called after the match method, which determines the shards that this node
+// serves. If this node loses a shard, it serves that shard again only after the resulting failures
+// have been recorded. A check made after match therefore cannot miss such a failure.
 func (p *Publication) keepOrder() {
 	if c := p.publisher(); c == nil || c.rare == nil || !c.rare.resend.due.Load() {
 		return

@@ -21,8 +21,8 @@ type overlapMerger struct {
 	// sender is the publisher. Its own No Local subscriptions are skipped.
 	sender uint64
 
-	// client is the owner of the subscription that was added last, and the at field is that
-	// client's index in the list field, or -1. The merger holds this client's mutex, because
+	// client is the owner of the most recently added subscription. The "at" field is the index of
+	// that client in the "list" field, or -1. The merger holds this client's mutex, because
 	// subscription options can change. It keeps the mutex between calls to avoid repeated locking,
 	// since a client's subscriptions are usually adjacent.
 	client *Client

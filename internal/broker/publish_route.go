@@ -12,8 +12,8 @@ import (
 )
 
 // match finds the subscriptions that match the message's topic, unless it has already done so. It
-// also records which shards this node served during the lookup; the router is known to hold all
-// subscriptions of those shards.
+// also records which shards this node served during the lookup; the router is guaranteed to have
+// held all subscriptions of those shards, so the result is complete for them.
 func (p *Publication) match() {
 	if p.matched {
 		return
@@ -110,9 +110,9 @@ func (p *Publication) setRetained(m *message.Message) (version uint64, err error
 
 // By default, each shard writes its own copy of a message for durable sessions. The message is
 // instead written once, as a shared sessionstore.MessageBlob, if that saves at least blobGain
-// bytes. Payloads of blobSize bytes or more always use a blob, because blobs are written in pieces
-// and so do not delay other writes. Payloads smaller than blobLeast never use a blob, because the
-// saving would not justify an extra log entry.
+// bytes. Payloads of blobSize bytes or more always use a blob. A blob is written in pieces, so it
+// does not delay other writes. Payloads smaller than blobLeast never use a blob, because the saving
+// would not justify an extra log entry.
 const (
 	blobLeast = 1 << 10
 	blobGain  = 64 << 10
@@ -260,7 +260,7 @@ func (p *Publication) end() {
 }
 
 // deliverToMember delivers the message to the chosen member of a shared subscription group. The
-// publication's shard restrictions do not apply to it.
+// member receives the message even if the publication is restricted to other shards.
 func (p *Publication) deliverToMember(s *subscription) {
 	p.shards, p.localShards, p.durableOnly = allShards, allShards, false
 	from, ok := sharedSource(s)
@@ -373,8 +373,8 @@ func (w *Worker) Send(c *Client, m *message.Message, d *session.Delivery) { w.ap
 // caller must hold the client's mutex.
 func (w *Worker) Ready(c *Client) bool { return c.ready(w.b.limits.Load().MaxOutboundBuffer) }
 
-// apply carries out a session's delivery decision. cache holds the encoded packet for the other
-// receivers of the message; cache is nil if there is only one receiver. The caller must hold c.mu.
+// apply carries out a session's delivery decision. The cache lets the message's other receivers
+// reuse the encoded packet. It is nil if there is only one receiver. The caller must hold c.mu.
 func (w *Worker) apply(c *Client, m *message.Message, d *session.Delivery, cache *encodedPublishCache) {
 	if w.traced() && m != nil {
 		w.traceDelivery(c, m, d)

@@ -57,7 +57,7 @@ const memberSampleSize = 8
 
 // pick chooses the member of a shared subscription group that receives the message, preferring
 // connected members ([MQTT-4.8.2-4] leaves the choice to the server). It returns nil if no member
-// is eligible, for example if the only member is the departed client p.avoid.
+// is eligible, for example if the only member is p.avoid, the client that is leaving the group.
 func (p *Publication) pick(g *SharedGroup) *subscription {
 	if p.w.b.o.SharedStrategy == Sticky {
 		return p.pickSticky(g)
@@ -97,9 +97,10 @@ func (p *Publication) isOnlineMember(s *subscription) bool {
 	return owner(s).hasFlag(online) && p.isEligibleMember(s)
 }
 
-// pickSticky returns the member that received the previous message for as long as that member has
-// capacity, even if other members join or leave. Otherwise pickSticky switches to a member that has
-// capacity. If none is found, pickSticky prefers the previous member.
+// pickSticky picks the member that received the previous message, as long as that member has
+// capacity. It keeps this choice even if other members join or leave. If the previous member has no
+// capacity, pickSticky switches to a member that does. If it finds no such member, it prefers the
+// previous one.
 func (p *Publication) pickSticky(g *SharedGroup) *subscription {
 	last := g.Last.Load()
 	if last != nil {
@@ -169,7 +170,8 @@ type sharedSubscriptionSource struct {
 
 // reassignReturned reassigns the messages that a departing client's session handed back. Shared
 // subscription messages go to other group members, and queue messages go back to their queues.
-// reassignReturned releases the messages' references. s, if not nil, tracks the resulting writes.
+// reassignReturned releases the messages' references. The pendingAck s, if not nil, tracks the
+// resulting writes.
 func (w *Worker) reassignReturned(from *Client, left []session.ReturnedMessage, s *pendingAck) {
 	for _, t := range left {
 		switch source := t.Source.(type) {

@@ -30,9 +30,10 @@ type WorkerQueues interface {
 	// PUBLISH packet. An error rejects the message. Otherwise the outcome is reported to the
 	// AckTarget later.
 	Publish(l *Connection, p *Publication, props *mqtt.Properties, to AckTarget) error
-	// Capture prepares m for the queues that capture its topic, and returns nil if no queue does.
-	// The result is valid until the next call. The PUBLISH properties hold the publisher's queue
-	// options and may be nil. Capture returns an error if the options are invalid.
+	// Capture prepares m for the queues that capture its topic, and returns nil if there are none.
+	// The result is valid until the next call. The wishes parameter holds the properties of the
+	// PUBLISH packet, which contain the publisher's queue options, and may be nil. Capture returns
+	// an error if the options are invalid.
 	Capture(m *message.Message, by queues.Publisher, wishes *mqtt.Properties) (QueueCapture, error)
 	// Relay stores an outbox message in its destination queues, and returns false if it has none.
 	// Queues use the DedupOrigin to detect duplicates. m must remain valid until the outcome is
@@ -68,10 +69,11 @@ type QueueConsumers interface {
 	CapacityAvailable(w *Worker)
 	// Detach records why the client's connection ended. The caller must hold the client's mutex.
 	Detach(end session.DisconnectCause)
-	// Leave removes the consumers from their consumer groups: permanently if sessionEnds is true,
-	// and otherwise until the session resumes. list holds the messages that the session returns.
-	// Leave appends one entry per consumer to list and returns the extended list. The caller must
-	// hold the client's mutex, and must process the result after releasing the mutex.
+	// Leave removes the consumers from their consumer groups. The removal is permanent if
+	// sessionEnds is true, and otherwise lasts until the session resumes. The list parameter holds
+	// the messages that the session is returning to their sources. Leave appends one entry per
+	// consumer and returns the extended slice. The caller must hold the client's mutex, and must
+	// process the result after releasing the mutex.
 	Leave(list []session.ReturnedMessage, sessionEnds bool) []session.ReturnedMessage
 }
 

@@ -28,10 +28,11 @@ const replayBacklog = 256 << 10
 // Live messages are delivered concurrently. Three rules ensure that an older value of a topic never
 // follows a newer one and that no value is sent twice:
 //   - Each message found is rechecked against the store under the client's mutex, just before the
-//     session receives it. A later replacement is therefore delivered later.
-//   - A live message enters the store before it is routed. While any live message is between
-//     these two steps, the retained messages that were found are held back. Unfinished broadcasts
-//     are delivered before those retained messages.
+//     session receives it. If the topic gets a new value after that check, the new value is
+//     therefore delivered after the old one.
+//   - A live retained message is first stored and then routed. While any live message is stored but
+//     not yet routed, the replay holds back the messages that it has found. The replay also
+//     delivers unfinished broadcasts before it sends those messages.
 //   - A topic that the client has received live is skipped (topicsSentDuringReplay).
 //
 // While the client is connected, only its event loop may use the retainedReplay. Otherwise the
@@ -50,8 +51,8 @@ type retainedWalk struct {
 	number int // sequence number of the walk; see topicsSentDuringReplay
 	// found holds the messages that the cursor has returned but that are not sent yet.
 	found []retained.WalkResult
-	// The after field lists the publishes of retained messages that were in progress at the
-	// previous step. They must finish before the messages in the found field are sent.
+	// The after field lists the retained-message publishes that were in progress during the
+	// previous step. Those publishes must finish before the messages in the found field are sent.
 	after []retainedReplayBarrier
 	over  bool // whether the cursor has reached the end
 }
@@ -187,8 +188,8 @@ func (r *retainedReplay) advance(w *Worker, l *Connection) {
 	l.conn.Loop().Post((*resumeRetainedReplay)(l))
 }
 
-// step fetches retained messages, up to the given number, and sends as many as possible. It returns
-// false if the client cannot accept more for now.
+// step fetches up to room retained messages and sends as many as possible. It returns false if the
+// client cannot accept more for now.
 func (r *retainedWalk) step(w *Worker, l *Connection, room int) bool {
 	if slices.ContainsFunc(r.after, retainedReplayBarrier.underway) {
 		return true
@@ -201,8 +202,9 @@ func (r *retainedWalk) step(w *Worker, l *Connection, room int) bool {
 	}
 	ripe := found
 	if w.b.isPublishingRetained() {
-		// Only the messages found in an earlier step are safe to send: any live delivery that those
-		// messages could overtake was routed before this step.
+		// A live retained message is stored but not routed yet, so a message found in this step
+		// could overtake its delivery. Send only the messages found in an earlier step. The
+		// publishes that were in progress then have finished.
 		ripe = found[:len(r.found)]
 	}
 	r.found = r.found[:0]

@@ -45,8 +45,8 @@ const (
 	// forwardTimeout is how long a CONNECT waits for the owner of its session. After that the
 	// connection is closed without a CONNACK, because many clients never reconnect after a refusal.
 	forwardTimeout = 5 * time.Second
-	// probeTimeout is how long a Clean Start CONNECT with no session expiry waits to learn whether
-	// the shard owner has a stored session to discard.
+	// probeTimeout is how long a CONNECT waits to learn whether the shard's owner has a stored
+	// session to discard. It applies to a CONNECT with Clean Start and no session expiry.
 	probeTimeout = time.Second
 	// forwardPause is the delay before retrying after an owner did not accept a client.
 	forwardPause = 50 * time.Millisecond
@@ -141,9 +141,9 @@ func (f *forwardedConnect) serveHere(w *Worker) {
 	f.l.resumeWith(w, f.connect)
 }
 
-// giveUp handles the timeout of a forwarded CONNECT. If this node was only probing for a stored
-// session for a Clean Start, the client is served locally. Otherwise the client's connection is
-// closed.
+// giveUp handles the timeout of a forwarded CONNECT. If the CONNECT has Clean Start and was only
+// waiting to learn whether the owner has a stored session, the client is served locally. Otherwise
+// the client's connection is closed.
 func (f *forwardedConnect) giveUp(t *netpoll.Turn) {
 	if f.owner != nil {
 		f.owner.Abort() // the owner may never respond
@@ -170,8 +170,8 @@ func (c *Connection) closeForRetry(w *Worker) {
 	c.conn.Close(w.turn)
 }
 
-// discardSession ends the session of a client that the proxying node will serve itself, and closes
-// the stream to that node. The session must already be deleted from the session store. The caller
+// discardSession ends the session of a proxied client and closes its stream. The proxying node then
+// serves the client itself. The session must already be deleted from the session store. The caller
 // must hold the client's mutex, which discardSession releases.
 func (c *Connection) discardSession(w *Worker, client *Client) {
 	returned := client.hasFlag(willInGrace) && !c.ownedByOtherUser(client)

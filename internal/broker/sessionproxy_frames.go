@@ -7,8 +7,10 @@ import (
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 )
 
-// Proxy frames travel between the MQTT packets of a tracked connection's stream. The first byte is
-// the kind, which has the reserved MQTT packet type 0. Numbers are little-endian.
+// Proxy frames are control messages between a proxying node and a session's owner. They are sent on
+// the stream of a tracked connection, in between the MQTT packets. The first byte is the kind of
+// frame. Read as an MQTT header, that byte has the reserved packet type 0. Numbers are
+// little-endian.
 const (
 	// proxyAttached follows the CONNACK, or accepts a reattachment. Body: attachment | last
 	// restored message number u64.

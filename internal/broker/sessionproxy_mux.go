@@ -15,9 +15,9 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// muxClient is the proxying end of a multiplexed connection from one event loop to another node.
-// The mux carries those clients of the loop whose sessions are owned by the other node. A muxClient
-// is created on first use, and only its event loop may use it.
+// muxClient is the proxying end of a multiplexed connection (mux) from one event loop to another
+// node. If a client on that loop has a session that the other node owns, its traffic goes over this
+// mux. A muxClient is created on first use, and only its event loop may use it.
 type muxClient struct {
 	b         *Broker
 	loop      *netpoll.Loop
@@ -117,8 +117,8 @@ func (c *muxClient) HandleControl(t *netpoll.Turn, what []byte) {
 	w := c.b.worker(t)
 	switch what[0] {
 	case muxHasSession:
-		// Once the owner has discarded the session, the next probe finds none, and this node serves
-		// the client itself.
+		// For a Clean Start, the owner only has to discard the stored session. The next probe then
+		// finds no session, and this node serves the client itself.
 		j.probe = j.connect.packet.CleanStart && c.b.allows(feature.Reattach)
 		if !j.stored && j.probe {
 			j.timeout.Reset(forwardTimeout - probeTimeout)
@@ -140,7 +140,8 @@ func (c *muxClient) Closed(t *netpoll.Turn) {
 	c.retryPending(func(int) bool { return true })
 }
 
-// retryPending restarts the queued CONNECTs and unanswered probes whose shard the callback selects.
+// retryPending restarts queued CONNECTs and unanswered probes. It restarts only those for whose
+// shard the callback returns true.
 func (c *muxClient) retryPending(shard func(int) bool) {
 	anew := func(j *forwardedConnect) bool {
 		if shard(j.shard) {
@@ -278,8 +279,8 @@ type muxServer struct {
 	mux *netpoll.Mux
 }
 
-// forwardedClient is implemented by the handlers of proxied clients, both before and after
-// confirmation.
+// forwardedClient is implemented by both handlers that a proxied client can have on the session's
+// owner: Connection and unconfirmedConnection.
 type forwardedClient interface {
 	leaveWithNode(w *Worker, server string)
 }
@@ -377,8 +378,9 @@ func (s *muxServer) Opened(c *netpoll.Conn, hello []byte) netpoll.Handler {
 	return l
 }
 
-// resumeForwarded continues a proxied CONNECT once it is known whether this node serves the
-// session. proxyConfirms is true if the proxying node supports ownerRequestsConfirm.
+// resumeForwarded continues a proxied CONNECT on the node that it was forwarded to. The here
+// parameter reports whether this node serves the session. proxyConfirms is true if the proxying
+// node supports ownerRequestsConfirm.
 func (c *Connection) resumeForwarded(t *netpoll.Turn, pending *pendingConnect, here, proxyConfirms bool) {
 	if !c.isWaitingFor(pending) {
 		return // the client has disconnected

@@ -8,8 +8,8 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// proxiedConnection joins a client's connection to a stream to the node that owns its session. Both
-// belong to the same event loop.
+// proxiedConnection pairs a client's connection with a stream that leads to the owner of the
+// client's session. The connection and the stream belong to the same event loop.
 type proxiedConnection struct {
 	*ListenerInfo
 	client, upstream *netpoll.Conn // client is nil once it has closed
@@ -18,8 +18,9 @@ type proxiedConnection struct {
 	forwarded        *forwardedConnect  // nil once the owner has accepted the client
 	tracker          *connectionTracker // nil if the connection cannot be reattached
 
-	// partialInput is the number of forwarded bytes of the client's incomplete packet. Those bytes
-	// stay in the unconsumed input, because the next owner needs the whole packet.
+	// partialInput is the number of bytes of the client's incomplete packet that have already been
+	// forwarded. Those bytes are not consumed yet, because if the owner changes, the next owner
+	// needs the whole packet.
 	partialInput int
 	// streaming is the number of bytes of a large packet that still have to be passed to the
 	// client.
@@ -44,8 +45,8 @@ const (
 // proxyDownstream is the netpoll.Handler for the client side of a proxied connection.
 type proxyDownstream proxiedConnection
 
-// Data forwards input to the owner. That includes an incomplete packet, because the owner checks
-// its size and counts it as keep alive activity.
+// Data forwards the client's input to the owner. It forwards even an incomplete packet, because the
+// owner checks the packet's size and counts the bytes as keep alive activity.
 func (d *proxyDownstream) Data(t *netpoll.Turn, b []byte) (used int, err error) {
 	if d.tracker != nil && d.tracker.leaving && len(b) == 0 {
 		return 0, nil
@@ -115,9 +116,10 @@ type proxyUpstream proxiedConnection
 const (
 	ownerAccepted = 1 // accepted without confirmation; used if either node runs an older version
 	// ownerRequestsConfirm means that the owner accepts the client once the proxy sends this byte
-	// back. The confirmation guards against a stale CONNECT that a network partition has delayed
-	// and that has been resent since. The owner would treat the stale CONNECT as a second
-	// connection, disconnect the live client and publish the client's will message.
+	// back. The confirmation guards against a stale CONNECT: one that a network partition delayed,
+	// and that has been sent again in the meantime. Without the confirmation, the owner would treat
+	// the stale CONNECT as a second connection, disconnect the live client and publish its will
+	// message.
 	ownerRequestsConfirm = 2
 )
 
@@ -237,8 +239,8 @@ func (u *proxyUpstream) Drained(*netpoll.Turn) {
 	}
 }
 
-// Alarm aborts the stream when the owner has closed the stream but the client is not reading the
-// remaining data.
+// Alarm aborts the stream. It fires if the owner has closed the stream but the client is not
+// reading the remaining data.
 func (u *proxyUpstream) Alarm(*netpoll.Turn) { u.upstream.Abort() }
 
 var errPartialPacket = errors.New("the client has received only part of a large packet")

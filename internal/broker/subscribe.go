@@ -123,9 +123,9 @@ func (c *Connection) subscribe(w *Worker, s *subscription, wishes mqtt.UserPrope
 	return code, nil
 }
 
-// beginSubscription starts delivery for a subscription that the session has accepted. old is the
-// existing subscription with the same filter, already updated with the options of s, or nil. The
-// caller must hold c.mu.
+// beginSubscription starts delivery for subscription s, which the session has accepted. If the
+// client already had a subscription with the same filter, old is that subscription and has been
+// updated with the options of s. Otherwise old is nil. The caller must hold c.mu.
 func (c *Client) beginSubscription(w *Worker, s, old *subscription) {
 	if old == nil {
 		w.b.addRoute(s)
@@ -220,9 +220,9 @@ func (b *Broker) announceSubscription(s *subscription) {
 	b.updatePeerInterest(s, s.Shard, 1)
 }
 
-// updatePeerInterest announces to the peers that a subscription was added (by is 1) or removed (by
-// is -1). shard is the shard of the subscription's durable session, or sessionstore.Shards, which
-// stands for this node.
+// updatePeerInterest announces to the peers that a subscription was added (by == 1) or removed (by
+// == -1). For a durable session, the shard parameter is the session's shard. Otherwise it is
+// sessionstore.Shards, which stands for this node.
 //
 // A shared subscription is always attributed to this node, because this node picks among the
 // group's local members. If the session is durable, the subscription is also attributed to the

@@ -17,10 +17,11 @@ import (
 
 // publishWill publishes the will message of a client whose connection or session has ended.
 //
-// If the session is durable and continues, the will is moved atomically from the session to its
-// outbox, so that the session's next owner cannot publish the will again. A reconnecting client
-// waits for that move, so the client's new messages follow the will. Otherwise the will is
-// published directly, and s tracks the resulting writes.
+// If the session is durable and outlives the connection, the will is moved atomically from the
+// session to its outbox, so that the session's next owner cannot publish the will again. A
+// reconnecting client waits for that move, so the client's new messages follow the will.
+//
+// In all other cases the will is published directly, and s tracks the resulting writes.
 func (w *Worker) publishWill(c *Client, left *disconnectLeftovers, s *pendingAck) {
 	m, d := willOf(left.will, w.turn.Now(), c, left.guarded), left.departure.continuingSession()
 	// Skip a will that a peer has already published. This can happen on a stopping node, which does
@@ -44,8 +45,8 @@ func (w *Worker) publishWill(c *Client, left *disconnectLeftovers, s *pendingAck
 	w.MarkDirty()
 }
 
-// willOf converts a will to a message. connNumber is the connection number if peers also have the
-// will and could publish it on node failure. Otherwise connNumber is 0.
+// willOf converts a will to a message. If peers hold a copy of the will, so that they can publish
+// it when this node fails, connNumber must be the connection number. Otherwise it must be 0.
 func willOf(will *session.Will, now int64, c *Client, connNumber uint64) *message.Message {
 	m := will.Message(now, c.sess.Sender())
 	if connNumber != 0 {
@@ -62,8 +63,8 @@ func (w *Worker) countWill(client string, m *message.Message) {
 	w.recordMessage(client, "", m, -1)
 }
 
-// publishWillNow publishes a will message directly, bypassing the outbox. s, if not nil, tracks the
-// resulting writes. See Broker.PublishWill for the version.
+// publishWillNow publishes a will message directly, bypassing the outbox. If s is not nil, it
+// tracks the resulting writes. The version parameter is described at Broker.PublishWill.
 func (w *Worker) publishWillNow(clientID string, m *message.Message, s *pendingAck, version uint64) {
 	p := w.Begin(m)
 	p.waits, p.pending, p.lastAttempt, p.version = s != nil, s, true, version
@@ -79,8 +80,9 @@ func (w *Worker) publishWillNow(clientID string, m *message.Message, s *pendingA
 }
 
 // needsWillOrigin reports whether the message is a QoS 2 will that bypasses the outbox in a
-// cluster. Such a will needs a substitute outbox position. Without one, a shard's next owner could
-// not tell whether the shard already has the will.
+// cluster. Shards detect duplicates by a message's outbox position, so such a will needs a
+// substitute position. Without one, a shard's next owner could not tell whether the shard already
+// has the will.
 func (p *Publication) needsWillOrigin() bool {
 	b := p.w.b
 	return p.lastAttempt && p.m.QoS == 2 && b.peers != nil && b.sessions != nil && b.sessions.Shared() && b.allows(feature.WillOrigins)
@@ -142,14 +144,15 @@ type willShardDeliveries struct {
 
 // willShardDelivery is the sessionstore.CommitWaiter for a will message that is written to a
 // replicated shard. If this node loses the shard, the will is requeued for the next owner, because
-// there is no publisher to resend it. That may duplicate a will that has no origin.
+// there is no publisher to resend it. If the origin field is zero, the next owner cannot detect a
+// duplicate, so the will may be delivered twice.
 type willShardDelivery struct {
 	b     *Broker
 	shard *sessionstore.Shard
-	// The original message, possibly borrowed; valid whenever Expect is called.
+	// The original message, which may be borrowed. It is valid whenever Expect is called.
 	from   *message.Message
 	origin sessionstore.OutboxOrigin // zero unless set by routeWillOnce
-	// Owned copy of the original, with one reference per call to Expect.
+	// An owned copy of the original message. Each call to Expect takes one reference to it.
 	m  *message.Message
 	to sessionstore.CommitWaiter // notified of the outcome; may be nil
 	// sent is set once the will has been requeued. Once is enough, because the next owner delivers
@@ -178,10 +181,10 @@ func (d *willShardDelivery) Done(generation uint64, err error) (again bool) {
 	return false
 }
 
-// heldWills holds two kinds of deferred will messages. The first are the wills of clients that
-// disconnected while this node could not tell whether its peers had declared it dead; if they had,
-// the peers publish these wills themselves. The second are the wills of non-durable sessions whose
-// grace period has not ended.
+// heldWills holds will messages that are deferred for one of two reasons:
+//   - The client disconnected while this node could not tell whether its peers had declared it
+//     dead. If they have, the peers publish the will themselves.
+//   - The session is not durable, and the will's grace period has not ended.
 type heldWills struct {
 	// publishing is held by PublishHeldWills so that Stop cannot interrupt that method. It is
 	// acquired before other locks.
@@ -200,8 +203,9 @@ type heldWill struct {
 	m              *message.Message
 }
 
-// holdWill defers a will message until the awake time dueAt, and until this node is certain that no
-// peer will publish the message. The caller must hold c.mu.
+// holdWill defers a will message until two conditions hold: the time dueAt has been reached, and
+// this node is certain that no peer will publish the message. dueAt is in awake time (see
+// Broker.awake). The caller must hold c.mu.
 func (b *Broker) holdWill(c *Client, will *session.Will, dueAt int64) {
 	m := willOf(will, b.clock.Now()+max(0, dueAt-b.awake()), c, c.connNumber)
 	defer m.Return()
@@ -221,10 +225,12 @@ func (b *Broker) HasHeldWills() bool {
 	return len(b.wills.byClient) > 0
 }
 
-// PublishHeldWills publishes the will messages whose grace period has ended and that holdWill
-// deferred before the given time, in milliseconds on the node's clock. See PublishWill for the
-// version argument. Call PublishHeldWills periodically while this node is certain that no peer will
-// publish those wills. It does nothing once Stop has been called.
+// PublishHeldWills publishes the will messages that holdWill deferred and whose grace period has
+// ended. It considers only wills that were deferred earlier than the time in the before parameter,
+// which is in milliseconds on the node's clock. The version parameter is described at PublishWill.
+//
+// Call PublishHeldWills periodically while this node is certain that no peer will publish those
+// wills. It does nothing once Stop has been called.
 func (b *Broker) PublishHeldWills(before int64, version uint64) {
 	b.wills.publishing.Lock()
 	defer b.wills.publishing.Unlock()

@@ -10,8 +10,8 @@ import (
 // If the broker causes a disconnect, the client's will is published only if the client does not
 // return within Limits.WillGrace. See docs/design/reattach.md.
 
-// reattachGrace is the minimum time for which an owner postpones the will of a connection that may
-// still be open on another node.
+// reattachGrace is the minimum time for which a session's owner postpones a will if the client's
+// socket may still be open on another node.
 const reattachGrace = 2 * time.Second
 
 // chooseWillGrace returns the grace period in milliseconds for a connection that is ending.
@@ -27,9 +27,9 @@ func (c *Connection) chooseWillGrace(client *Client, interrupted bool) int64 {
 	return grace.Milliseconds()
 }
 
-// spareWillIfJustReattached applies the grace period to a connection that is taken over right after
-// its reattachment. The client has then reconnected during the failover, and its DISCONNECT may not
-// have been read yet.
+// spareWillIfJustReattached applies the will grace period to a connection that is taken over right
+// after its reattachment. Such a takeover means that the client reconnected during the failover.
+// The client may have sent a DISCONNECT on the old connection that has not been read yet.
 func (c *Connection) spareWillIfJustReattached(w *Worker) {
 	if c.rare != nil && c.rare.reattached && w.turn.Now()-int64(c.sinceSeconds)*1000 < reattachGrace.Milliseconds() {
 		c.client.mu.Lock()
@@ -38,10 +38,10 @@ func (c *Connection) spareWillIfJustReattached(w *Worker) {
 	}
 }
 
-// postponeEndingWill decides whether to postpone the due will of a non-durable session, either for
-// the grace period or because a peer might publish the will. grace is in milliseconds. The result
-// is nil if the will was postponed. Otherwise it is the will, to be published now. The caller must
-// hold c.mu.
+// postponeEndingWill decides whether to postpone the will of a non-durable session when the will is
+// due. A will is postponed for its grace period, which is given in milliseconds, or because a peer
+// might publish it. postponeEndingWill returns nil if it has postponed the will. Otherwise it
+// returns the will, to be published now. The caller must hold c.mu.
 func (w *Worker) postponeEndingWill(c *Client, will *session.Will, grace int64) *session.Will {
 	switch b := w.b; {
 	case will == nil || c.durable != nil:
@@ -49,7 +49,7 @@ func (w *Worker) postponeEndingWill(c *Client, will *session.Will, grace int64) 
 		b.holdWill(c, will, w.turn.Awake()+grace)
 		return nil
 	case grace > 0 && b.closing.Load() && b.peers == nil && b.sessions != nil && b.sessions.Grow(len(will.Topic)+len(will.Payload)):
-		// The next process publishes the will.
+		// This node is stopping. Store the will, so that the node publishes it after the restart.
 		shard := b.sessions.Shard(sessionstore.ShardOf(c.id()))
 		head := session.Snapshot{ClientID: c.id(), User: c.user(), Version: c.sess.Head().Version, Will: will}
 		shard.Head(sessionstore.CommitWaiters{}, shard.NewSession(), &head)
@@ -62,7 +62,7 @@ func (w *Worker) postponeEndingWill(c *Client, will *session.Will, grace int64) 
 	return will
 }
 
-// restoredWill is a restored client whose will is postponed by grace milliseconds.
+// restoredWill records a restored client whose will is postponed, and the delay in milliseconds.
 type restoredWill struct {
 	client *Client
 	grace  int64
@@ -76,8 +76,9 @@ func (r *sessionRestorer) postponeRestoredWill(c *Client, n *session.Snapshot) {
 		return
 	}
 	now, grace := r.b.awake(), time.Duration(0)
-	// If the client had already disconnected, a stored will without a Will Delay Interval must have
-	// been in its grace period. That period restarts if the client had no node to reconnect to.
+	// If the client had already disconnected, a will without a Will Delay Interval can still be
+	// stored only because it was in its grace period. The grace period starts again if the client
+	// had no node to reconnect to.
 	inGrace := n.EndsAt == 0 || n.Will.Delay == 0
 	if inGrace && (n.EndsAt == 0 || !r.b.sessions.Shared() || n.WillAt < now-reattachGrace.Milliseconds()) {
 		grace = r.b.limits.Load().WillGrace

@@ -64,7 +64,8 @@ func (c *Config) check(ps *errorCollector) {
 	}
 }
 
-// checkSyncInterval reports the features that would break if the node lost acknowledged writes.
+// checkSyncInterval reports the features that cannot be combined with storage.sync_interval,
+// because that setting lets a crash lose acknowledged writes.
 func (c *Config) checkSyncInterval(ps *errorCollector) {
 	if c.Storage.SyncInterval == 0 {
 		return

@@ -9,7 +9,7 @@ import (
 
 // ParseCipherSuites returns the IDs of the TLS 1.2 cipher suites with the given IANA names, or nil
 // for an empty list. It accepts the suites that crypto/tls disables by default, because old devices
-// may have no others, except for those with the broken ciphers RC4 and 3DES.
+// may support no others. It rejects suites that use the broken ciphers RC4 and 3DES.
 func ParseCipherSuites(names []string) (ids []uint16, err error) {
 	known := slices.Concat(tls.CipherSuites(), tls.InsecureCipherSuites())
 	for _, name := range names {

@@ -16,8 +16,9 @@ import (
 // Filter are published to Topic at the destination.
 type ConnectorRoute struct {
 	Filter string
-	// Destination topic, with the wildcards of Filter in the same order; or a Kafka topic, a
-	// PostgreSQL table or an InfluxDB measurement.
+	// Topic is the destination. An MQTT topic has the same wildcards as Filter, in the same order.
+	// Depending on the connector type, Topic can instead name a Kafka topic, a PostgreSQL table or
+	// an InfluxDB measurement.
 	Topic string
 	// Transform is nil if the route forwards all of its messages unchanged.
 	Transform *RouteTransform
@@ -164,8 +165,8 @@ func wildcards(filter string) (list []string, err error) {
 }
 
 // LoopingRoute returns an item of Out whose messages would come back through In and be forwarded
-// again, or "" if there is none. With MQTT 5.0, a message carries the brokers that it has passed
-// through, which breaks the loop. MQTT 3.1.1 cannot carry that list.
+// again, or "" if there is none. With MQTT 5.0, each message carries a list of the brokers that it
+// has passed through, which is used to break such a loop. MQTT 3.1.1 cannot carry that list.
 func (c *Connector) LoopingRoute() string {
 	in, _ := ParseInRoutes(c.In, c.Kafka()) // Connector.check reports invalid routes
 	out := c.OutRoutes()

@@ -208,8 +208,9 @@ func nameProblem(what, name string) string {
 	return ""
 }
 
-// unknownKeyReason returns the error text for a key that the section does not have. It suggests a
-// similar key, or the same key in another section, or else lists the valid keys.
+// unknownKeyReason returns the error text for a key that the section does not have. The text
+// suggests a similar key, or the same key in another section. If there is nothing to suggest, it
+// lists the valid keys.
 func unknownKeyReason(key, path string, section reflect.Value) string {
 	if near := closestMatch(key, keys(section)); near != "" {
 		return "unknown setting; closest match: " + near

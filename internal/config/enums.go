@@ -52,7 +52,7 @@ const (
 	DropNewest SessionOverflow = "drop_newest"
 )
 
-// HistoryOverflow selects the messages that a full history gives up.
+// HistoryOverflow selects which messages are dropped when the message history is full.
 type HistoryOverflow string
 
 // The values of when_full.

@@ -143,8 +143,9 @@ func (c *Config) set(key, value string, at settingOrigin, ps *errorCollector) {
 	store()
 }
 
-// find returns the setting with the dotted key. The caller must call store after modifying it,
-// because a setting inside a map entry is modified in a copy of the entry.
+// find returns the setting with the dotted key. After modifying the setting, the caller must call
+// the returned function. A setting inside a map entry belongs to a copy of that entry, and the
+// function writes the copy back to the map.
 func (c *Config) find(key string) (f schemaField, store func(), ok bool) {
 	parts := strings.Split(key, ".")
 	v, store := reflect.ValueOf(c).Elem(), func() {}

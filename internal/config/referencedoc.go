@@ -120,7 +120,8 @@ func reloadableSettings() string {
 	if len(except) > 0 {
 		words[0] += " (except " + strings.Join(except, ", ") + ")"
 	}
-	// forEachSetting skips the tags of maps, which are reloaded as a whole.
+	// Add the maps that are reloaded as a whole. forEachSetting does not report the reload tag of a
+	// map.
 	for _, f := range fields(reflect.ValueOf(Default()).Elem()) {
 		if f.value.Kind() == reflect.Map && f.tag.Get("reload") != "" {
 			words = append(words, "`"+f.key+"`")

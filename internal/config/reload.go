@@ -5,18 +5,21 @@ import (
 	"slices"
 )
 
-// Reloaded returns the settings in effect after a node that runs with c reloads the configuration
-// next. It does not modify c. The first list holds the changed keys that were applied, which are
-// the ones with the reload tag. The second holds the changed keys that keep their old value until
-// the node restarts.
+// Reloaded returns the settings in effect after a node that runs with c reloads the given
+// configuration. It does not modify c.
+//
+// It also returns two lists of changed keys. The first holds the keys that were applied, which are
+// the ones with the reload tag. The second holds the keys that keep their old value until the node
+// restarts.
 func (c *Config) Reloaded(next *Config) (now *Config, taken, restart []string) {
 	whole := *c
 	reloadSection(reflect.ValueOf(&whole).Elem(), reflect.ValueOf(next).Elem(), "", &taken, &restart)
 	return &whole, taken, restart
 }
 
-// reloadSection copies the changed, reloadable settings from next into section and appends their
-// keys to the first list. It appends the keys of all other changed settings to restart.
+// reloadSection compares a section with its new version (next). It copies each changed, reloadable
+// setting into section and appends its key to *taken. It appends the keys of all other changed
+// settings to *restart.
 func reloadSection(section, next reflect.Value, path string, taken, restart *[]string) {
 	after := fields(next)
 	for i, f := range fields(section) {

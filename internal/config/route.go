@@ -14,9 +14,10 @@ import (
 	"github.com/millrace-mq/millrace/internal/config/transform"
 )
 
-// An item of Connector.Out is a string or a YAML mapping. A mapping is kept as its text in flow
-// style, such as "{from: a/+, where: payload.on}", so that files, environment variables, flags and
-// Go programs all set a list of strings.
+// An item of Connector.Out is written as a string or as a YAML mapping. A mapping is stored as a
+// string too, in YAML flow style, such as "{from: a/+, where: payload.on}". The setting is thus a
+// plain list of strings, whether it comes from a file, an environment variable, a flag or a Go
+// program.
 
 // RouteTransform holds the settings of an outbound route that filter and reshape its messages.
 type RouteTransform struct {
@@ -175,7 +176,8 @@ func (c *Connector) parseOut(ps *errorCollector, key string) (all []ConnectorRou
 		} else if err := c.checkRoute(&r); err != nil {
 			ps.add(key, fmt.Sprintf("%q: %v", item, err))
 		}
-		// Earlier versions accept unreachable routes in string form.
+		// Earlier versions accept unreachable routes in string form, so skip the check for those,
+		// unless the connector writes tables.
 		if len(ps.all) == before && (mapping != nil || c.writesTables()) {
 			p.checkReachable(&r, all)
 		}
@@ -356,7 +358,8 @@ func (p *routeParser) compile(t *RouteTransform) {
 	}
 }
 
-// checkReachable reports a route whose messages are all taken by an earlier route.
+// checkReachable reports an error if r can never apply, because an earlier route matches all of its
+// messages.
 func (p *routeParser) checkReachable(r *ConnectorRoute, earlier []ConnectorRoute) {
 	for _, other := range earlier {
 		conditional := other.Transform != nil && (other.Transform.Where != "" || other.Transform.Each != "")

@@ -68,9 +68,10 @@ type Connector struct {
 	// mechanism, or PLAIN over TLS.
 	SASLMechanism string `yaml:"sasl_mechanism"`
 
-	// Client ID on the remote MQTT broker. Both directions share one connection with this ID.
-	// Connections for further queues, and for each of several partitions, append a suffix. Empty:
-	// IDs derived from the cluster ID and the connector name, with one connection per direction.
+	// Client ID on the remote MQTT broker. Both directions share one connection with this ID. A
+	// suffix is appended for each further queue, and for each partition if there are several.
+	// Empty: IDs derived from the cluster ID and the connector name, with one connection per
+	// direction.
 	ClientID string `yaml:"client_id"`
 
 	// Whether the inbound routes use their own connection, whose ID is client_id followed by -in.
@@ -97,15 +98,15 @@ type Connector struct {
 	Version string `yaml:"version" one:"5|3.1.1"`
 
 	// Whether to use exactly-once delivery. An MQTT bridge uses QoS 2 in both directions, and the
-	// guarantee holds as long as the remote broker keeps the session; the node logs it if that
-	// broker supports only QoS 1. A Kafka connector writes in transactions, so consumers that read
-	// only committed records see each message once. If false, messages can be duplicated after a
-	// lost connection. A PostgreSQL connector always writes each message exactly once.
+	// guarantee holds as long as the remote broker keeps the session. If that broker supports only
+	// QoS 1, the node logs a message. A Kafka connector writes in transactions, so consumers that
+	// read only committed records see each message once. If false, messages can be duplicated after
+	// a lost connection. A PostgreSQL connector always writes each message exactly once.
 	ExactlyOnce bool `yaml:"exactly_once"`
 
 	// TLS settings for mqtts, wss, https, kafkas and postgres URLs. The remote certificate is
-	// always verified, except for a postgres URL without this section, where its sslmode parameter
-	// applies.
+	// always verified, with one exception: for a postgres URL without this section, the URL's
+	// sslmode parameter applies.
 	TLS ConnectorTLS `yaml:"tls"`
 
 	// Number of parallel connections. Cannot be changed after the connector is created. Messages
@@ -127,8 +128,8 @@ type Connector struct {
 	Overflow string `yaml:"overflow" one:"drop_oldest|reject"`
 
 	// Whether existing retained messages are forwarded when the connector is created. A bridge also
-	// resends them after a change of url or out, and when the remote broker has lost its session,
-	// and fetches the remote ones again on each reconnect.
+	// resends them after a change of url or out, and when the remote broker has lost its session.
+	// On each reconnect, it fetches the remote broker's retained messages again.
 	Retained bool `yaml:"retained"`
 
 	// Rate limit for outbound messages per second, per connection. 0: no limit.

@@ -16,8 +16,8 @@ type Limits struct {
 	AcceptRate int `yaml:"accept_rate" min:"0" max:"10000000" reload:"yes"`
 
 	// Time within which a new connection must complete the TLS and WebSocket handshakes and send
-	// its whole CONNECT packet. Otherwise it is closed. Up to two minutes that a TLS handshake is
-	// queued for CPU time do not count.
+	// its whole CONNECT packet. Otherwise it is closed. Time that a TLS handshake spends waiting
+	// for the CPU does not count, up to two minutes.
 	ConnectTimeout time.Duration `yaml:"connect_timeout" min:"100ms" max:"10m" reload:"yes"`
 
 	// Maximum delay of the response to a client that is repeatedly refused, or repeatedly
@@ -27,9 +27,9 @@ type Limits struct {
 	// delay.
 	RefusalDelay time.Duration `yaml:"refusal_delay" min:"0" max:"1m"`
 
-	// Number of accepted connections of one client ID within flapping_window that bans the ID for
-	// flapping_ban. Each node counts the sessions that it serves. 0: flapping clients are not
-	// banned.
+	// Number of accepted connections within flapping_window at which a client ID is banned for the
+	// duration of flapping_ban. Each node counts only the sessions that it serves. 0: flapping
+	// clients are not banned.
 	FlappingConnects int `yaml:"flapping_connects" min:"0" max:"1000000" reload:"yes"`
 
 	// Period in which connections are counted for flapping_connects.
@@ -127,8 +127,9 @@ type Limits struct {
 	// is reduced to this value, which MQTT 5.0 clients receive in the CONNACK. 0: no limit.
 	MaxSessionExpiry time.Duration `yaml:"max_session_expiry" min:"0" max:"1193046h" reload:"yes"`
 
-	// Session expiry of MQTT 3.1.1 clients that connect with clean session off, which cannot
-	// request one. It is limited by max_session_expiry. 0: max_session_expiry.
+	// Session expiry for MQTT 3.1.1 clients that connect with clean session off. These clients
+	// cannot request an expiry interval. The value is limited by max_session_expiry. 0:
+	// max_session_expiry.
 	MQTT3SessionExpiry time.Duration `yaml:"mqtt3_session_expiry" min:"0" max:"1193046h" reload:"yes"`
 
 	// Maximum keep alive interval. An MQTT 5.0 client that requests a longer interval, or disables

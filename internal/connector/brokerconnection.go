@@ -33,7 +33,7 @@ type brokerConnection struct {
 	maxPacketSize  int  // largest packet that the broker accepts, in bytes
 	receiveMaximum int  // maximum number of unacknowledged messages
 	qos            byte // highest QoS that the broker supports
-	// Features that the broker has not declared unavailable in CONNACK.
+	// Each field is true unless the broker's CONNACK declared that feature unavailable.
 	retain, wildcards, subscriptionIDs bool
 	hasWill                            bool          // CONNECT carried a will
 	brokerID                           string        // identity of the broker; see connector.dial
@@ -256,7 +256,8 @@ func (c *brokerConnection) endSession() {
 
 func (c *brokerConnection) disconnectWith(d *mqtt.Disconnect) { c.end(d, c.conn.Close) }
 
-// end sends d and then calls closeConn. Only the first call has an effect.
+// end sends the DISCONNECT packet d, unless the connection has a will, and then calls closeConn.
+// Only the first call has an effect.
 func (c *brokerConnection) end(d *mqtt.Disconnect, closeConn func() error) {
 	c.closing.Do(func() {
 		timer := time.AfterFunc(time.Second, func() { _ = c.bottom().Close() })

@@ -85,7 +85,8 @@ func (c *connector) openBroker(ctx context.Context, w *partitionSender) (sink, e
 	b.running.Go(b.read) // this goroutine and the next exit when the connection closes
 	b.running.Go(func() { b.flushLoop(b.over) })
 	if b.resumed && len(c.in) == 0 && o.ClientID == c.o.ClientID {
-		// The session may have been shared with inbound routes.
+		// An earlier configuration may have had inbound routes that used this session, so remove
+		// their subscriptions.
 		c.unsubscribeRemoved(b.brokerConnection, c.firstControlID(w.p))
 	}
 	return b, nil
@@ -219,12 +220,12 @@ func (b *brokerSink) bufferPublish(m *outgoingMessage, now int64) (taken bool, e
 	return false, nil
 }
 
-// shouldEcho reports whether m must be sent back to the broker that it came from. sourceBroker is
-// that broker, the only hop in the path of m. Only retained messages are sent back, so that both
-// brokers end up with the same value after concurrent updates (see broker/publish_bridgeloop.go).
+// shouldEcho reports whether m must be sent back to sourceBroker, which is the broker that m came
+// from and the only hop in its path. Only retained messages are sent back, so that both brokers end
+// up with the same value after concurrent updates (see broker/publish_bridgeloop.go).
 //
-// Between two Millrace brokers, only one sends retained messages back. If this connector also
-// receives the topic, the remote broker is the one that sends them back.
+// Of two connected Millrace brokers, only one sends retained messages back. If this connector also
+// has an inbound route for the topic, that is left to the remote broker.
 func (b *brokerSink) shouldEcho(m *outgoingMessage, sourceBroker []byte) bool {
 	c := b.w.c
 	if !m.retain || !b.announcedID || string(sourceBroker) != b.brokerID || c.set.self < b.brokerID {
@@ -287,7 +288,8 @@ func (b *brokerSink) reportResults() {
 	b.results = b.results[:0]
 }
 
-// confirmByPing collects the results of the messages that precede the last answered PINGREQ.
+// confirmByPing collects results for the QoS 0 messages that were sent before the most recently
+// answered PINGREQ.
 func (b *brokerSink) confirmByPing() {
 	b.unconfirmedMu.Lock()
 	defer b.unconfirmedMu.Unlock()

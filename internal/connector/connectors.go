@@ -235,7 +235,8 @@ type connector struct {
 	receiver atomic.Pointer[connectionKeeper]
 	// shared is the inbound connection while it is open and the sender has not taken it yet.
 	shared atomic.Pointer[sharedConnection]
-	// keepsSeparate is set if the connector has a session from when it used two connections.
+	// keepsSeparate is set if the connector must keep using a separate inbound connection, because
+	// the remote broker still has a session from when the connector used two connections.
 	keepsSeparate atomic.Bool
 	spokeSCRAM256 atomic.Bool // Kafka accepted SCRAM-SHA-256 after it rejected SCRAM-SHA-512
 
@@ -245,8 +246,8 @@ type connector struct {
 	sessionsLost                 atomic.Int64 // see reportMissingSession
 	warnedExpiry                 atomic.Int64 // last interval logged by warnAboutExpiry, plus one
 	spokeMQTT5                   atomic.Bool  // the remote broker has accepted MQTT 5.0
-	// closesOnMQTT5 counts how often the remote broker closed an MQTT 5.0 connection just after
-	// accepting 3.1.1.
+	// closesOnMQTT5 counts how often the remote broker closed an MQTT 5.0 connection although it
+	// had just accepted an MQTT 3.1.1 connection; see negotiateVersion.
 	closesOnMQTT5 atomic.Int32
 }
 
@@ -295,8 +296,9 @@ func (c *connector) clientID(p *queues.Partition) string {
 			id = fmt.Sprintf("%s-q%d", id, q.ID)
 		}
 	}
-	// A connector that only forwards one queue needs no suffix. At QoS 2 the suffix stays, because
-	// the existing remote session may hold packet identifiers.
+	// If the connector has a configured client ID and does nothing but forward one queue, the queue
+	// name is not appended to the ID. With exactly_once it is still appended, because the remote
+	// session with the longer ID may hold unreleased packet identifiers.
 	sole := c.o.ClientID != "" && !c.o.ExactlyOnce && len(c.in) == 0 && len(c.sources) == 2 && len(c.sources[0].out) == 0
 	if q.Name != QueueOf(c.Name) && !sole {
 		id += "-" + q.Name

@@ -19,11 +19,11 @@ import (
 // settlement is on disk, when no node can resend the message.
 //
 // If an identifier were reused while the remote broker still holds it, the new message would be
-// discarded as a duplicate. Two rules prevent this. First, a message is not sent if it is a full
-// window ahead of an identifier that awaits PUBCOMP. Second, a new connection releases the window
-// of identifiers that precedes its first message, so the connection needs no state from the
-// previous leader. If the queue has dropped messages, the released range extends further back by
-// the number of dropped messages.
+// discarded as a duplicate. Two rules prevent this. First, a message is not sent if its offset is a
+// full window (maxWindow) ahead of a message that awaits PUBCOMP. Second, a new connection sends
+// PUBREL for the identifiers of the maxWindow offsets before its first message, so it needs no
+// state from the previous leader. If the queue has dropped messages, the released range extends
+// further back by the number of dropped messages.
 type exactlyOnceState struct {
 	settling atomic.Int64  // batches of settlements that are not on disk yet
 	wake     chan struct{} // signaled when due is not empty
@@ -35,8 +35,8 @@ type exactlyOnceState struct {
 	// upto is the offset below which all messages were sent or had their packet identifier
 	// released. mu guards it and the fields below.
 	upto uint64
-	// known is the offset below which o.open is complete. Below this offset, o.open has every
-	// packet identifier that earlier connections left unreleased.
+	// known is the offset below which o.open is complete, that is, lists every packet identifier
+	// that earlier connections left unreleased.
 	known    uint64
 	open     []qos2PacketID // identifiers that the remote broker may hold, sorted by offset
 	held     int            // number of entries in open at stepReceived or stepReleased
@@ -148,8 +148,8 @@ func (o *exactlyOnceState) bounds() (offset uint64, held int) {
 	return math.MaxUint64, o.held
 }
 
-// find returns the index in o.open of the packet identifier at the given step, or -1. The caller
-// must hold mu.
+// find returns the index in o.open of the entry that has the given packet identifier and is at the
+// given step, or -1. The caller must hold mu.
 func (o *exactlyOnceState) find(packet uint16, at qos2Step) int {
 	return slices.IndexFunc(o.open, func(id qos2PacketID) bool { return id.step == at && packetID(id.offset) == packet })
 }
@@ -207,9 +207,9 @@ func (o *exactlyOnceState) takeReleaseCallback() func() {
 	}
 }
 
-// waitForSettlements blocks until the settlements of this connection are on disk. The wait is
-// necessary because the next connection releases the packet identifiers of the settled messages.
-// After a leader change, the settlements may never commit, and the wait then ends when ctx is done.
+// waitForSettlements blocks until the settlements of this connection are on disk. The next
+// connection sends PUBREL for the settled messages, which is safe only after that point. After a
+// leader change, the settlements may never commit, and the wait then ends when ctx is done.
 func (o *exactlyOnceState) waitForSettlements(ctx context.Context) {
 	for o != nil && o.settling.Load() > 0 && sleepWithJitter(ctx, time.Millisecond) {
 	}

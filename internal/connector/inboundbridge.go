@@ -167,8 +167,9 @@ func (b *inboundBridge) open(ctx context.Context) (err error) {
 		requestPersistentSession(&o)
 	}
 	o.Properties.ReceiveMaximum, o.Properties.Has = uint16(min(b.local.receiveMaximum, maxWindow)), o.Properties.Has.With(mqtt.PropReceiveMaximum)
-	// The local session is kept only once the remote session exists. A resumed local session thus
-	// shows, even after a restart or a failover, that the remote broker should have a session.
+	// If the local session is new and the connection to the remote broker fails, the local session
+	// is deleted again. A resumed local session therefore implies that the remote broker should
+	// have a session too, even after a restart or a failover.
 	hadSession := b.local.resumed
 	if b.remote, err = b.dialAndAnnounce(ctx, &o); err != nil {
 		if hadSession {
@@ -290,15 +291,15 @@ var errNoRoute = errors.New(partition.NoRoute.String())
 var errReservedTopic = errors.New("the message maps to a reserved local topic")
 
 // verifyPath checks and returns the path of p, which is the list of brokers that p has passed
-// through. It copies the properties of p to b.props, and omits the path if the path belongs to
-// another message. b.topic must be the local topic of p.
+// through. It also copies the properties of p to b.props. The path is left out of the copy if it
+// belongs to another message. b.topic must be the local topic of p.
 func (b *inboundBridge) verifyPath(p *mqtt.Publish) (via [][]byte, hops int) {
 	var unsealed bool
 	b.props, unsealed = message.VerifyPath(p.Properties.AppendForward(b.props[:0]), p.Topic, b.topic, p.Payload)
 	via, hops = message.ReadPath(b.props)
-	// Earlier versions add no checksum (seal) to the path. If an unsealed path names the local
-	// broker, trust the path only if the local broker may have sent the message before an upgrade.
-	// That requires a resumed remote session and routes that form a loop.
+	// Earlier versions add no checksum (seal) to the path. An unsealed path that names the local
+	// broker is genuine only if the local broker sent the message before it was upgraded. So trust
+	// such a path only if the remote session was resumed and the routes form a loop.
 	if unsealed && hasBroker(via, b.c.set.self) && (!b.remote.resumed || b.c.o.LoopingRoute() == "") {
 		b.props = message.AppendWithoutPath(b.props[:0], b.props)
 		return nil, 0
@@ -352,9 +353,11 @@ func (b *inboundBridge) handlePublish(ctx context.Context, head mqtt.Header, bod
 // retained store alone.
 const maxRetainedTopics = 100_000
 
-// isRetained reports whether p must be retained on the local topic b.topic. If the remote broker
-// hides the retain flag of live messages, a topic that had a retained message is assumed to be
-// always retained. Otherwise the first value would be served forever.
+// isRetained reports whether p must be retained on the local topic b.topic.
+//
+// Some remote brokers clear the retain flag of live messages. With such a broker, once a topic has
+// had a retained message, all later messages on that topic are retained too. Otherwise the first
+// retained value would never be replaced.
 func (b *inboundBridge) isRetained(p *mqtt.Publish) bool {
 	if !b.remote.hidesRetain {
 		return p.Retain

@@ -18,14 +18,15 @@ import (
 const (
 	// maxFiltersPerSubscribe is the limit of AWS IoT Core.
 	maxFiltersPerSubscribe = 8
-	// refusedFilterRetry is the delay before a refused filter is requested again. A filter that
-	// ends the connection is retried ten times less often.
+	// refusedFilterRetry is the delay before a refused filter is requested again. The delay is ten
+	// times as long if requesting the filter makes the remote broker close the connection.
 	refusedFilterRetry = time.Minute
-	// maxRefreshDelay is the longest time that a two-way bridge waits for its outbound backlog
-	// before it fetches the retained messages.
+	// maxRefreshDelay is the longest time that a two-way bridge waits for its outbound backlog to
+	// be sent before it does a refresh. A refresh subscribes again to fetch the remote broker's
+	// retained messages.
 	maxRefreshDelay = time.Minute
-	// replayPeriod is the time after a refresh during which a retained message can count as
-	// replayed by that refresh.
+	// replayPeriod is how long after a refresh an incoming retained message can be treated as a
+	// response to that refresh; see isUnchangedReplay.
 	replayPeriod = time.Minute
 )
 
@@ -50,7 +51,8 @@ type subscriptions struct {
 	refreshed time.Time // when the last refresh was requested
 
 	// Only the reading goroutine uses the fields below while a connection is open. refreshIDs holds
-	// the latest values of refreshID, because a replay can continue on a later connection.
+	// the latest values of refreshID, because the retained messages that one refresh requested can
+	// still arrive on a later connection.
 	refreshIDs   []uint32
 	lastRetained map[uint64]relayedValue // by hash of the local topic
 }
@@ -82,9 +84,10 @@ func (b *inboundBridge) beginSubscriptions(awaitLocalAccept bool) {
 	tenure := b.p.Tenure()
 	known := remote.resumed && tenure == b.tenure
 	s.unsubscribe, b.tenure = remote.resumed && (s.unsubscribe || !known), tenure
-	// A session does not queue messages that were published at QoS 0, so retained values may have
-	// changed unnoticed. With exactly_once, a refresh needs Subscription Identifiers to recognize
-	// the values that are unchanged.
+	// Decide whether to refresh, that is, to fetch the remote retained messages again. A session
+	// does not queue messages that were published at QoS 0, so retained values may have changed
+	// while the bridge was offline. With exactly_once, a refresh requires Subscription Identifiers,
+	// which are used to recognize unchanged values.
 	refresh := remote.resumed && (remote.hidesRetain || b.c.o.Retained && remote.retain && (remote.subscriptionIDs || !b.c.o.ExactlyOnce))
 	for i := range s.routes {
 		r := &s.routes[i]
@@ -115,7 +118,8 @@ func (b *inboundBridge) endSubscriptions(why error) {
 		r := &s.routes[s.pending[0]]
 		if r.failures++; r.failures >= parkAfter {
 			r.refusal = fmt.Errorf("the subscription to %s fails repeatedly; check the permissions at the remote broker: %w", b.c.in[s.pending[0]].Filter, why)
-			// With no other traffic to protect, the connection's backoff is enough.
+			// Delay the retry only if the connection carries other traffic, which each failed
+			// attempt would interrupt. Otherwise the reconnect backoff is enough.
 			if len(s.routes) > 1 || b.shared != nil {
 				r.retryAt = time.Now().Add(10 * refusedFilterRetry)
 			}
@@ -156,7 +160,8 @@ func (b *inboundBridge) maintainSubscriptions() error {
 // subscriptions.mu.
 func (b *inboundBridge) subscribeNext() {
 	s, now := &b.subscriptions, time.Now()
-	// On a two-way bridge, the remote values are outdated until the outbound backlog has arrived.
+	// On a two-way bridge, the remote retained values are outdated until the remote broker has
+	// received the outbound backlog, so postpone the refresh.
 	mayRefresh := sync.OnceValue(func() bool {
 		return b.c.o.LoopingRoute() == "" || now.Sub(s.began) > maxRefreshDelay || !b.c.hasBacklog(b.p)
 	})
@@ -226,9 +231,9 @@ func (b *inboundBridge) handleSuback(head mqtt.Header, body []byte) error {
 	return b.maintainSubscriptions()
 }
 
-// firstControlID returns the start of the range of offsets from which SUBSCRIBE and UNSUBSCRIBE
-// derive their packet identifiers (see packetID). No in-flight outbound message of p uses those
-// identifiers.
+// firstControlID returns the first offset from which to derive packet identifiers for SUBSCRIBE and
+// UNSUBSCRIBE (see packetID). The offset is chosen so that these identifiers do not collide with
+// those of the in-flight outbound messages of p.
 func (c *connector) firstControlID(p *queues.Partition) uint64 {
 	if c.o.ExactlyOnce && !c.downgraded.Load() {
 		return groupStatus(p, c.sources[0].group).Floor + packetIDs/2
@@ -249,10 +254,11 @@ func (c *connector) unsubscribeRemoved(l *brokerConnection, firstOffset uint64) 
 
 var hashSeed = maphash.MakeSeed()
 
-// isUnchangedReplay reports whether p is a retained message that the refresh has fetched again,
-// with the value that the local topic b.topic already has. Subscribers need not receive such a
-// message twice. On each topic, the first message that carries the Subscription Identifier of a
-// refresh counts as the replay.
+// isUnchangedReplay reports whether p is a replay whose payload the local topic b.topic already
+// has. Subscribers need not receive such a message twice.
+//
+// A replay is a retained message that the remote broker sends in response to a refresh. On each
+// topic, the first message that carries the refresh's Subscription Identifier counts as the replay.
 func (b *inboundBridge) isUnchangedReplay(p *mqtt.Publish) bool {
 	s := &b.subscriptions
 	if !p.Retain || s.refreshID == 0 {

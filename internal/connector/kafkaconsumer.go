@@ -220,8 +220,8 @@ func propertiesOf(r *kgo.Record) []byte {
 	return p
 }
 
-// isPlainText reports whether s is UTF-8 without the code points that MQTT 5.0, 1.5.4, forbids or
-// advises against. Some clients disconnect if they receive one.
+// isPlainText reports whether s is valid UTF-8 and has none of the code points that MQTT forbids or
+// advises against (MQTT 5.0, 1.5.4). Some clients disconnect if they receive such a code point.
 func isPlainText(s string) bool {
 	return utf8.ValidString(s) && !strings.ContainsFunc(s, func(r rune) bool {
 		return unicode.IsControl(r) || unicode.Is(unicode.Noncharacter_Code_Point, r)

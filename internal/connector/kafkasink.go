@@ -133,8 +133,9 @@ func (k *kafkaSink) produceRecords(ctx context.Context, list []*outgoingMessage)
 // Names of the record headers that a connector sets. User properties cannot replace them.
 const idHeader, topicHeader = "millrace-id", "mqtt-topic"
 
-// encodeRecord returns the record for m. The record is nil in two cases: with a nil error if m has
-// already passed through the Kafka topic, and with an error if m must be dead-lettered.
+// encodeRecord returns the record for m. If m has already passed through the destination Kafka
+// topic, it returns a nil record and a nil error. If m must be dead-lettered, it returns a nil
+// record and the reason.
 func (k *kafkaSink) encodeRecord(m *outgoingMessage) (*kgo.Record, error) {
 	c := k.w.c
 	// Each Kafka topic is a separate hop in the message's path, so that a message can pass through

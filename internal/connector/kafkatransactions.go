@@ -27,8 +27,9 @@ const progressTopic = "millrace-progress"
 // records and a progress record in progressTopic. The progress record lists the offsets of all
 // messages that Kafka has but that the queue may not have settled yet. The next connection uses the
 // same transactional ID, which fences the previous producer. The new connection reads the offsets
-// and settles those messages without sending them again. The offsets are a set rather than a
-// high-water mark, because a delayed message is delivered after later ones.
+// and settles those messages without sending them again. The offsets are stored as a set rather
+// than a high-water mark, because the queue delivers a delayed message after messages with higher
+// offsets.
 type kafkaTransactions struct {
 	*kafkaSink
 	id string

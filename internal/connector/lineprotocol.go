@@ -28,9 +28,10 @@ type pointPosition struct {
 	offset    uint64
 }
 
-// nanoseconds returns the part below one millisecond of the timestamp of a row. InfluxDB keeps only
-// one point per series and timestamp, and arrival times are in milliseconds. The result is the same
-// on a retry, and differs between nearby messages and between the rows of a message.
+// nanoseconds returns the sub-millisecond part of a row's timestamp. InfluxDB keeps only one point
+// per series and timestamp, and arrival times have millisecond resolution, so rows would otherwise
+// overwrite each other. The result is the same on a retry. It differs between messages with nearby
+// offsets, and between the rows of one message.
 func (p pointPosition) nanoseconds(row int, hasEach bool) int64 {
 	stride := uint64(1)
 	if hasEach {

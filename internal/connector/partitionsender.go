@@ -63,8 +63,8 @@ type sendResult struct {
 // Limits and timing of a partitionSender.
 const (
 	maxWindow = 1000 // maximum number of buffered messages
-	// bridgeWindow replaces maxWindow for a bridge at QoS 1, whose throughput on a long link is
-	// limited only by the number of messages in flight.
+	// bridgeWindow replaces maxWindow for a bridge at QoS 1. On a high-latency link, the throughput
+	// of such a bridge is limited only by the number of messages in flight.
 	bridgeWindow = 4000
 	maxBytes     = 8 << 20 // buffered bytes above which no more messages are accepted
 	// minBytes is the number of bytes that a sender may buffer even if the connectors have used up
@@ -142,15 +142,16 @@ type partitionSender struct {
 	// tenure identifies the leadership period (Partition.Tenure) in which the buffered messages
 	// were delivered. Only the run goroutine writes it.
 	tenure uint64
-	// fullAt is the number of buffered bytes, plus one, when a delivery was last declined. It is 0
-	// once the queue has been notified of free space.
+	// fullAt is nonzero if a delivery was declined and the queue has not been notified of free
+	// space since. Its value is the number of bytes that were buffered at the last declined
+	// delivery, plus one.
 	fullAt       int
 	openedAt     time.Time // when the current connection was opened
 	lastActivity time.Time // time of the last response, or of the first send after it
 	// suspect is a ring position. Any message before it may be causing connection failures. Until
-	// all those messages have a final result, each connection starts with one message in flight and
-	// allows one more per accepted message. If the network was at fault, throughput recovers
-	// quickly.
+	// all those messages have a final result, each connection starts with one message in flight,
+	// and raises that limit by one for each accepted message. Throughput therefore recovers quickly
+	// if the failures were caused by the network instead.
 	suspect           uint64
 	isolation         isolation
 	accepted          int    // messages accepted on the current connection
@@ -158,7 +159,8 @@ type partitionSender struct {
 	failedConnections int    // connections that failed since a message was last accepted
 	rejections        int    // messages rejected since a message was last accepted
 	// doublings is the number of large transfers that timed out. Each one doubles the timeout for
-	// large transfers, because a proxy can hide a transfer's progress.
+	// large transfers. Such a transfer may have been making progress that was not visible because
+	// it went through a proxy.
 	doublings int
 	down      bool // the connection counts as down until a message is accepted
 	// Messages that were acknowledged or expired but are not settled yet.
@@ -289,8 +291,8 @@ func (ps *partitionSender) connect(ctx context.Context) error {
 		return err
 	}
 	// Confirm leadership after connecting. Otherwise a deposed leader would resend messages with
-	// packet identifiers that the new leader has already released. Any later leader connects after
-	// this check and takes over the session, and the takeover closes this connection.
+	// packet identifiers that the new leader has already released. Checking once is enough: any
+	// later leader connects after this check, and its session takeover closes this connection.
 	if ps.c.o.ExactlyOnce && !ps.c.downgraded.Load() {
 		if err := ps.p.ConfirmLeadership(); err != nil {
 			s.close()
@@ -412,8 +414,8 @@ func (ps *partitionSender) doubleTimeout() {
 	ps.doublings = min(ps.doublings+1, maxTimeoutDoublings)
 }
 
-// dropStale reports the leading messages of list that have expired, and returns the rest. A sink
-// calls it for messages that it has held back.
+// dropStale reports a result for each expired message at the start of list, and returns the
+// remaining messages. A sink calls it for messages whose sending it has delayed.
 func (ps *partitionSender) dropStale(list []*outgoingMessage) []*outgoingMessage {
 	now := ps.c.set.o.Queues.Clock().Now()
 	for len(list) > 0 && ps.c.isStale(list[0], now, ps.connectedAt.Load()) {
@@ -428,9 +430,10 @@ func (ps *partitionSender) hasInFlight() bool {
 	return ps.first < ps.sent || ps.isolation.alone != nil
 }
 
-// beginConnection rewinds the send position so that a new connection, started at the given node
-// time, resends all unacknowledged messages. After a failure, a connection with messages to send
-// counts as up only after a message is accepted.
+// beginConnection rewinds the send position so that a new connection resends all unacknowledged
+// messages. The argument is the node time at which the connection started. If the previous
+// connection failed and there are messages to send, the new one is marked as up only after the
+// endpoint has accepted a message.
 func (ps *partitionSender) beginConnection(began int64) {
 	failed := ps.currentState().Error != ""
 	ps.mu.Lock()
@@ -467,7 +470,8 @@ func (ps *partitionSender) inFlightLimit(window int) int {
 	return window
 }
 
-// isLimitedByBytes reports whether the buffer is full before it holds a whole window of messages.
+// isLimitedByBytes reports whether the buffer holds more than minBytes although it has less than
+// half of its capacity in messages.
 func (ps *partitionSender) isLimitedByBytes() bool {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
@@ -656,7 +660,8 @@ func (ps *partitionSender) resetBuffer(tenure uint64) {
 	ps.p.Wake()
 }
 
-// discardBuffer empties the buffer, and makes it accept the deliveries of the given tenure.
+// discardBuffer empties the buffer. From then on, the buffer accepts deliveries from the given
+// leadership period (see Partition.Tenure).
 func (ps *partitionSender) discardBuffer(tenure uint64) {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()

@@ -20,17 +20,20 @@ import (
 const (
 	// parkAfter is how often a message that is sent alone must fail before isolation starts.
 	parkAfter = 3
-	// maxStrikes is how often a parked message must fail in step 4 before it is dead-lettered.
+	// maxStrikes is how often a parked message must fail after another message was accepted (step 4
+	// above) before it is dead-lettered.
 	maxStrikes = 2
-	// maxOvertaken is how many parked messages a later message with the same key may overtake.
+	// maxOvertaken is the maximum number of parked messages with the same key that a later message
+	// may overtake.
 	maxOvertaken = 3
 	// maxOrderedFailures is how often a message must fail at QoS 2 before it is dead-lettered.
 	// Isolation is not possible at QoS 2, because packet identifiers must be used in order.
 	maxOrderedFailures = 5
 	maxQuietPeriod     = 2 * time.Second
-	// provenAge is how long a connection must have stayed open before a message ended it, for a
-	// later message with the same key to overtake that message. Connections to an endpoint that is
-	// down can also end just after a message is sent, if the endpoint is slow to fail.
+	// A parked message may be overtaken by a later message with the same key only if it made a
+	// connection fail that had been open for at least provenAge. A younger connection is weak
+	// evidence: an endpoint that is down but slow to fail can also close a connection just after a
+	// message was sent.
 	provenAge = time.Second
 )
 
@@ -55,7 +58,8 @@ type isolation struct {
 	nextRound time.Time
 }
 
-// quietPeriod returns how long a new connection must survive before it sends a message.
+// quietPeriod returns how long a new connection must stay open before the first message is sent on
+// it.
 func (ps *partitionSender) quietPeriod() time.Duration {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
@@ -66,7 +70,8 @@ func (ps *partitionSender) quietPeriod() time.Duration {
 // message is parked. The caller must hold mu.
 //
 // A message may overtake a parked message with the same key only immediately after the parked
-// message has failed. An outage is then unlikely to end between the two attempts.
+// message has failed. If an outage caused that failure, the outage is unlikely to have ended so
+// soon, so the later message fails too and the order is preserved.
 func (ps *partitionSender) pickIsolated() *outgoingMessage {
 	iso := &ps.isolation
 	if iso.alone != nil {

@@ -116,8 +116,9 @@ const (
 
 // tableColumn describes a column of an existing table.
 type tableColumn struct {
-	// sqlType has no modifiers and is not a domain, because a cast to varchar(3) would truncate a
-	// long value, whereas the assignment to the column rejects it.
+	// sqlType is the column's base type: it is not a domain and has no modifiers such as a length.
+	// Values are cast to this type. A cast to varchar(3) would silently truncate a long value,
+	// whereas assigning the value to the column rejects it.
 	sqlType string
 	isArray bool
 }
@@ -136,8 +137,9 @@ func (conn *postgresConn) describeTable(ctx context.Context, table string) (map[
 	return columns, err
 }
 
-// ensureTable is like describeTable, but first creates a missing table. If commit is false, it only
-// checks that it could, and leaves the table in an open transaction.
+// ensureTable is like describeTable, but first creates the table if it is missing. If commit is
+// false, the transaction that creates the table is left open, so that the caller can test the
+// creation and then roll it back.
 func (conn *postgresConn) ensureTable(ctx context.Context, table, definition string, commit bool) (map[string]tableColumn, error) {
 	columns, err := conn.describeTable(ctx, table)
 	if err != nil || len(columns) > 0 {
@@ -166,7 +168,7 @@ type insertStatement struct {
 }
 
 // prepareTables checks the server and the tables of the routes, creates the connector's own tables,
-// and returns a statement for each route. See ensureTable for commit.
+// and returns a statement for each route. The commit argument is passed to ensureTable.
 func (conn *postgresConn) prepareTables(ctx context.Context, o *config.Connector, routes []config.ConnectorRoute, commit bool) (map[*config.ConnectorRoute]*insertStatement, error) {
 	version, major := conn.ParameterStatus("server_version"), 0
 	if _, err := fmt.Sscanf(version, "%d", &major); err == nil && major < minPostgresVersion {

@@ -26,9 +26,10 @@ import (
 //  2. Insert the rows of the other messages, and add their offsets.
 //  3. Commit, and then report the messages as sent.
 //
-// The lock serializes an old and a new leader. If the result of a commit is unknown, step 1 of the
-// next attempt finds it out. The offsets are a set rather than a high-water mark, because a delayed
-// message is delivered after later ones.
+// The lock serializes an old and a new leader. If the result of a commit is unknown, the offsets
+// read in step 1 of the next attempt show whether it succeeded. The offsets are stored as a set
+// rather than a high-water mark, because the queue delivers a delayed message after messages with
+// higher offsets.
 type postgresSink struct {
 	conn       *postgresConn
 	w          *partitionSender
@@ -46,8 +47,9 @@ func (c *connector) openPostgres(ctx context.Context, w *partitionSender) (sink,
 	if err != nil {
 		return nil, err
 	}
-	// A sender that froze or lost its network in the middle of a statement would keep the lock. If
-	// ending its session is not permitted, the lock timeout reports the problem.
+	// End any database session in which an earlier sender froze or lost its network in the middle
+	// of a statement, because that session would keep the lock on the progress row. If this user
+	// may not end the session, a lock timeout reports the problem later.
 	_, _ = conn.query(ctx, `
 		SELECT pg_terminate_backend(pid) FROM pg_stat_activity
 		WHERE application_name = $1 AND usename = current_user AND xact_start < now() - $2::int * interval '1 ms'`,
@@ -122,7 +124,8 @@ func (s *postgresSink) writeSeparately(ctx context.Context, list []*outgoingMess
 	}
 	sendAndSync("SET CONSTRAINTS ALL IMMEDIATE", "SAVEPOINT message")
 	for _, m := range t.fresh {
-		// After an error, the server skips to the next sync, so the savepoint does not advance.
+		// If the insert fails, the server skips the statements up to the next sync. The savepoint
+		// then stays before this message, and ROLLBACK TO undoes only the failed insert.
 		g := rowGroup{s.statements[m.route], m.rows}
 		pipeline.SendQueryParams(g.statement.sql, g.encodeArrays(), nil, binaryFormat, nil)
 		sendAndSync("RELEASE message", "SAVEPOINT message")
@@ -148,7 +151,8 @@ func (s *postgresSink) writeSeparately(ctx context.Context, list []*outgoingMess
 	if closeErr := pipeline.Close(); err != nil || closeErr != nil {
 		return nil, cmp.Or(err, closeErr)
 	}
-	// A rejected message is not recorded as written, because its dead letter may still be lost.
+	// Do not record a rejected message as written. Dead-lettering it may still fail, and the next
+	// attempt would then skip the message.
 	t.fresh = slices.DeleteFunc(t.fresh, func(m *outgoingMessage) bool { return rejections[m.offset] != nil })
 	return rejections, s.commit(ctx, t, nil)
 }
@@ -171,8 +175,9 @@ func readUntilSync(pipeline *pgconn.Pipeline) (first error) {
 }
 
 const (
-	// configureTransactionSQL keeps a server setting from acknowledging a commit that is not on
-	// disk, and bounds the time for which a lock is awaited or held by an idle client.
+	// configureTransactionSQL overrides any server setting that would acknowledge a commit before
+	// it is on disk. It also limits how long the transaction waits for a lock, and how long an idle
+	// client can hold one.
 	configureTransactionSQL = `SELECT set_config('lock_timeout', $1, true), set_config('idle_in_transaction_session_timeout', $2, true),
 		set_config('synchronous_commit', replace(current_setting('synchronous_commit'), 'off', 'on'), true)`
 	lockProgressSQL    = "INSERT INTO " + progressTable + " (source) VALUES ($1) ON CONFLICT (source) DO UPDATE SET source = excluded.source RETURNING done, newest"
@@ -198,7 +203,8 @@ func (s *postgresSink) begin(ctx context.Context, list []*outgoingMessage) (*bat
 	if group.Name == "" {
 		return nil, errNotLeader
 	}
-	// A seek gives the group a new ID, so the messages are then written again.
+	// The key of the progress row includes the consumer group's ID. A seek gives the group a new
+	// ID, so messages that are delivered again after a seek are also written again.
 	t := &batchTransaction{source: fmt.Sprintf("%s/%d/%d/%d%s", c.set.self, s.w.p.Queue().ID, group.ID, s.w.p.Number, c.set.run), floor: group.Floor}
 	timeout := c.o.Timeout.Milliseconds()
 	begin := new(pgconn.Batch)
@@ -219,7 +225,8 @@ func (s *postgresSink) begin(ctx context.Context, list []*outgoingMessage) (*bat
 
 // commit records t.fresh as written, inserts the given rows and commits.
 func (s *postgresSink) commit(ctx context.Context, t *batchTransaction, groups []*rowGroup) error {
-	// Messages below the floor are settled, so including them keeps the set small.
+	// Also record all offsets below t.floor. Those messages are settled, and one range for all of
+	// them keeps the set of ranges small.
 	added := appendOffsetRanges(fmt.Appendf(nil, "{[0,%d)", t.floor), t.fresh)
 	write := new(pgconn.Batch)
 	write.ExecParams(saveProgressSQL, encodeParameters(t.source, fmt.Sprint(t.validBelow), string(added)+"}", fmt.Sprint(t.newest)), nil, nil, nil)
@@ -274,7 +281,8 @@ func classifyWriteError(err error, s *insertStatement) error {
 type writeProgress struct {
 	done   [][2]uint64 // half-open ranges of the offsets that are written or settled
 	newest int64       // latest node time at which a written message was stored
-	// validBelow is the offset from which done describes other messages than the queue now has.
+	// validBelow limits the done field, which is valid only for lower offsets. From this offset on,
+	// the queue has reused offsets for new messages; see selectFresh.
 	validBelow uint64
 }
 
@@ -296,9 +304,10 @@ func decodeProgress(rows [][][]byte) (p writeProgress, err error) {
 
 // selectFresh returns the messages that are not written yet, and updates p.newest for them.
 //
-// Times never decrease with offsets. A message that has a written offset but is newer than all
-// written messages therefore shows that the queue has reused offsets, as it does after its disk is
-// reverted to a snapshot. Such a message must not be skipped.
+// A message never has an earlier time than a message with a lower offset. So if a message's offset
+// is recorded as written, but the message is newer than all written messages, the queue must have
+// reused the offset. This happens after the queue's disk is reverted to a snapshot. Such a message
+// must not be skipped.
 func (p *writeProgress) selectFresh(list []*outgoingMessage) (fresh []*outgoingMessage) {
 	isDone := func(offset uint64) bool {
 		return offset < p.validBelow && slices.ContainsFunc(p.done, func(r [2]uint64) bool { return r[0] <= offset && offset < r[1] })
@@ -335,8 +344,8 @@ type rowGroup struct {
 	rows      []transform.Row
 }
 
-// groupRows groups the rows of the messages by statement. Rows never move ahead of an upsert into
-// the same table.
+// groupRows groups the rows of the messages by statement. Grouping can reorder rows, but it
+// preserves the order of two rows for the same table if either one is an upsert.
 func (s *postgresSink) groupRows(list []*outgoingMessage) (groups []*rowGroup) {
 	for _, m := range list {
 		statement, into := s.statements[m.route], (*rowGroup)(nil)

@@ -20,8 +20,8 @@ func (c *connector) negotiateVersion(ctx context.Context, o *client.Options) (l 
 		l, p, err = openConnection(ctx, o)
 		// Some brokers, such as ActiveMQ 5.17.2, close the connection instead of refusing the
 		// version. A broker that is starting also closes connections. The connector therefore
-		// downgrades only if MQTT 5.0 connections are closed repeatedly while MQTT 3.1.1 works. A
-		// wrong downgrade can make RabbitMQ 4.2 lose the session's subscriptions.
+		// downgrades only if MQTT 5.0 connections are closed repeatedly while MQTT 3.1.1 works.
+		// Downgrading by mistake can make RabbitMQ 4.2 lose the session's subscriptions.
 		const proofs = 2
 		unexplained := func() bool { return isClosedByPeer(err) && !c.spokeMQTT5.Load() }
 		for unexplained() && c.closesOnMQTT5.Load() < proofs {

@@ -25,8 +25,8 @@ type routeRecord struct {
 	Connector string `json:"connector"`
 	Filter    string `json:"filter"`
 	Inbound   bool   `json:"inbound,omitempty"`
-	// Summary marks the record of a whole connector. Its Filter is a digest of the URL and the
-	// outbound routes.
+	// Summary marks a record that describes a whole connector instead of one filter. Its Filter
+	// field holds a digest of the connector's URL and outbound routes.
 	Summary bool `json:"summary,omitempty"`
 	// Removed is when the filter was removed, in Unix milliseconds, or 0 while it is configured. If
 	// the filter was the connector's last one for a queue, Removed is updated when a new filter for
@@ -41,9 +41,10 @@ func (r routeRecord) sharesGroup(other routeRecord) bool {
 	return !r.Inbound && !other.Inbound && !r.Summary && !other.Summary && r.Connector == other.Connector && a.Queue() == b.Queue()
 }
 
-// isReplacedNow reports whether the current filters replace r. That is the case if a current filter
-// has the same connector and queue as r, and no previous filter for that queue stayed configured
-// longer than r. Messages accumulate for the connector's consumer group until such a replacement.
+// isReplacedNow reports whether the removed filter r is replaced by the current filters. Two
+// conditions must hold: a current filter has the same connector and queue as r, and no previous
+// filter for that queue was removed later than r or is still configured. Until such a replacement,
+// messages keep accumulating for the connector's consumer group.
 func isReplacedNow(r routeRecord, previous, current []routeRecord) bool {
 	outlasted := func(other routeRecord) bool {
 		return (other.Removed == 0 || other.Removed > r.Removed) && r.sharesGroup(other)

@@ -97,8 +97,8 @@ func listColumns(o *config.Connector, r *config.ConnectorRoute) []transform.Colu
 	return nil
 }
 
-// addDefaultColumns turns each item in out.rows, or else the payload, into a row with the default
-// columns.
+// addDefaultColumns turns each item in out.rows into a row with the default columns. If out.rows is
+// nil, it builds a single row from the payload.
 func (b *rowBuilder) addDefaultColumns(out *routedMessage, m *transform.Input) {
 	var raw any
 	if out.rows == nil {
@@ -144,8 +144,8 @@ func (b *rowBuilder) encodeRows(r *routedMessage, arrival time.Time, position po
 	return append(body, ']'), nil
 }
 
-// decodeUserProperties returns the user properties in props. Of two with the same name, the first
-// applies.
+// decodeUserProperties returns the user properties in props. If a name occurs more than once, its
+// first value is used.
 func decodeUserProperties(props []byte) map[string]any {
 	all := map[string]any{}
 	var p mqtt.Properties

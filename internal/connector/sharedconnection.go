@@ -17,10 +17,10 @@ const (
 	statusSuffix   = ".status"
 )
 
-// sharedConnection carries both directions of a bridge under exactly the configured client ID, as
-// cloud brokers require. The inbound bridge opens the connection and reads from it. If a sender has
-// the same client ID, that sender takes the connection once. A failure in either direction closes
-// the connection.
+// sharedConnection is a single connection that carries both directions of a bridge. It uses exactly
+// the configured client ID, as cloud brokers require. The inbound bridge opens the connection and
+// reads from it. A sender with the same client ID sends on this connection, and can acquire it only
+// once. A failure in either direction closes the connection.
 type sharedConnection struct {
 	*brokerConnection
 	sink   atomic.Pointer[brokerSink]
@@ -53,10 +53,10 @@ func (ps *partitionSender) waitForSharedConnection(ctx context.Context) bool {
 	return true
 }
 
-// checkSeparateSession sets keepsSeparate if the connector still has a session on the remote broker
-// from when it used a separate inbound connection. Abandoning that session would lose its queued
-// messages. The matching local session is replicated, so it shows on any node that the remote
-// session was created.
+// checkSeparateSession sets keepsSeparate if the remote broker still has a session from an earlier,
+// separate inbound connection. Abandoning that session would lose its queued messages. A separate
+// connection also has a session on the local broker. The local session is replicated, so any node
+// can use it to tell whether a remote session was ever created.
 func (c *connector) checkSeparateSession(ctx context.Context) error {
 	local, err := c.dialLocal(ctx, separateSuffix, false)
 	if err != nil {

@@ -154,7 +154,8 @@ func (s *sourceQueue) join(q *queues.Queue) error {
 	}
 }
 
-// serve sends and receives messages until the queue or group is deleted or the connector stops.
+// serve sends and receives messages until the queue or the consumer group is deleted, or the
+// connector stops.
 func (s *sourceQueue) serve(q *queues.Queue) {
 	c := s.c
 	ctx, cancel := context.WithCancel(c.stopped)
@@ -207,8 +208,8 @@ func (s *sourceQueue) Deliver(p *queues.Partition, d *partition.Delivery) partit
 	return s.handleUnrouted(p, d) // the connector has no outbound routes
 }
 
-// reloadGrace is how long a message without a route is held back in case this node has not reloaded
-// its configuration yet.
+// reloadGrace is how long a message that matches no route is held back. The route may be missing
+// only because this node has not reloaded its configuration yet.
 const reloadGrace = 30 * time.Second
 
 // handleUnrouted handles a message that matches no route. If the message was queued for this

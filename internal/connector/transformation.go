@@ -52,21 +52,22 @@ func usesVariable(routes []config.ConnectorRoute, name string) bool {
 	return false
 }
 
-// copyProperties copies the properties of a queued message to m, and moves the metadata that the
-// queue has added to them into fields.
+// copyProperties copies the properties of a queued message to m. The queue adds its own metadata to
+// the stored properties. copyProperties removes that metadata and stores it in fields of m.
 func (ps *partitionSender) copyProperties(m *outgoingMessage, stored partition.Message) {
 	m.transformState = transformState{qos: stored.QoS}
 	m.arrival, stored.Props = queues.CutArrival(&stored)
-	// The backlog can record publishers even after the setting was turned off.
+	// Queued messages may still contain the publisher's identity after recording it was turned off.
 	clientID, username, rest := queues.CutPublisher(stored.Props)
 	m.clientID, m.username, stored.Props = string(clientID), string(username), rest
 	props, retained := queues.CutRetainMarker(&stored)
 	m.props, m.retain = append(m.props[:0], props...), retained
 }
 
-// transformBatch transforms the messages of list that are new. It reports the results of those that
-// are filtered out or invalid, and returns the others. If the batch takes too much time or memory,
-// it leaves the remaining messages for the next one.
+// transformBatch transforms the messages in list that have not been transformed yet, and returns
+// the messages to send. Messages that are filtered out or invalid are reported to handleResults
+// instead. If the batch takes too much time or memory, the remaining messages are left for the next
+// batch.
 func (ps *partitionSender) transformBatch(list []*outgoingMessage) []*outgoingMessage {
 	if ps.builder == nil {
 		return list
@@ -89,8 +90,9 @@ func (ps *partitionSender) transformBatch(list []*outgoingMessage) []*outgoingMe
 	return kept
 }
 
-// deferFrom moves the send position back to m if late is true or the rows in the buffer take too
-// much memory, and reports whether it did.
+// deferFrom postpones m and all later messages by moving the send position back to m. It does so
+// only if the argument late is true or the buffered rows use too much memory. It reports whether it
+// postponed the messages.
 func (ps *partitionSender) deferFrom(m *outgoingMessage, late bool) bool {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
@@ -101,8 +103,8 @@ func (ps *partitionSender) deferFrom(m *outgoingMessage, late bool) bool {
 	return true
 }
 
-// hasTooManyRows reports whether no further message may be transformed until some are acknowledged.
-// The caller must hold mu.
+// hasTooManyRows reports whether the buffered rows use so much memory that transformation must
+// pause until some messages are acknowledged. The caller must hold mu.
 func (ps *partitionSender) hasTooManyRows() bool {
 	return ps.rowBytes > maxBytes || ps.rowBytes > 4*minBytes && ps.c.set.isOverBudget()
 }
@@ -154,14 +156,16 @@ func (ps *partitionSender) arrivalDate(m *outgoingMessage) time.Time {
 	if ps.c.o.Format != config.FormatInflux {
 		return date
 	}
-	// A repeated point overwrites the first only if its time is the same. The distance between node
-	// time and the date varies by a few milliseconds between nodes and runs, so it is rounded.
+	// A resent point overwrites the original in InfluxDB only if both have the same timestamp. The
+	// offset between node time and wall-clock time varies by a few milliseconds across nodes and
+	// restarts. Round the offset to keep the timestamp stable.
 	stored := time.UnixMilli(m.time).UTC()
 	return stored.Add(date.Sub(stored).Round(time.Second))
 }
 
-// awaitBatch waits until batchInterval has passed since the last batch began, or the buffer has
-// enough messages for an efficient one. Only connectors that write rows wait.
+// awaitBatch waits until batchInterval has passed since the previous batch began, or until enough
+// messages are buffered for an efficient batch. It returns immediately unless the connector writes
+// rows.
 func (ps *partitionSender) awaitBatch(ctx context.Context, last time.Time) {
 	wait := batchInterval - time.Since(last)
 	if wait <= 0 || !writesRows(&ps.c.o) {

@@ -186,7 +186,8 @@ func (c *connector) tryWebhook(ctx context.Context) (string, error) {
 	return fmt.Sprintf("the endpoint answered an OPTIONS request with status %d; no message was sent", r.status), nil
 }
 
-// tryInflux writes no points, which checks the credentials and the database.
+// tryInflux checks the credentials and the database by sending a write request that contains no
+// points.
 func (h *webhookClient) tryInflux(ctx context.Context) (string, error) {
 	r, err := h.do(ctx, http.MethodPost, http.Header{}, nil, h.c.o.Timeout)
 	if err != nil {

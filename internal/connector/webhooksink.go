@@ -20,9 +20,10 @@ const (
 	// maxUploadBytes is the payload size in flight above which no more requests start.
 	maxUploadBytes = 4 << 20
 	// maxLaneStrikes is the number of error responses after which a message is dead-lettered. An
-	// error counts only if another message was accepted since the previous error. After one message
-	// is dead-lettered, two such errors are enough for later messages with the same key, until a
-	// message with that key is accepted.
+	// error counts only if the endpoint has accepted another message since the previous error. Once
+	// a message has been dead-lettered, the limit drops to two errors for later messages with the
+	// same partition key. The full limit applies again when the endpoint accepts a message with
+	// that key.
 	maxLaneStrikes = 8
 )
 
@@ -53,8 +54,9 @@ type lane struct {
 	messages []*outgoingMessage
 	taken    int // number of messages in the request that is in flight
 
-	// split is the number of leading messages that were in a failed batch. limit is the maximum
-	// batch size for resending those messages.
+	// After a batch fails, its messages are resent in smaller batches. The split field counts those
+	// messages, which are at the front of the lane. The limit field is the maximum batch size for
+	// resending them.
 	split, limit int
 	retry        *time.Timer // not nil while the lane waits
 	backoff      time.Duration
@@ -208,7 +210,8 @@ func (r *webhookResponse) isPermanent() bool {
 	return false
 }
 
-// isOutage reports whether the status applies to all messages.
+// isOutage reports whether the status indicates a problem that affects all messages, not only the
+// ones in this request.
 func (r *webhookResponse) isOutage() bool {
 	switch r.status {
 	case http.StatusUnauthorized, http.StatusProxyAuthRequired, http.StatusRequestTimeout, http.StatusTooManyRequests:

@@ -16,8 +16,8 @@ import (
 
 // BlockLog provides read access to blocks in the order in which they were stored.
 type BlockLog interface {
-	// From returns the offset of the first block stored at or after time. If all blocks are older,
-	// it returns the offset that the next block will get.
+	// From returns the offset of the first block stored at or after the given time. If all blocks
+	// are older, it returns the offset that the next block will get.
 	From(time int64) uint64
 	// Read returns the blocks at offsets [from, to). Blocks that no longer exist are omitted.
 	Read(from, to uint64) ([]StoredBlock, error)
@@ -54,8 +54,9 @@ type Query struct {
 	// query also reports gaps, and fails unless the log contains all blocks stored before that
 	// point.
 	Cut *LiveCutover
-	// Spans asks whether the history is complete for single topics; see Page.Causes. The spans must
-	// lie within the query's time range. With spans, the query reports gaps even without Cut.
+	// Spans lists time ranges of individual topics to check for gaps. The results are in
+	// Page.Causes. The spans must lie within the query's time range. If Spans is not empty, the
+	// query reports gaps even if Cut is nil.
 	Spans []TopicSpan `json:",omitempty"`
 	// CompleteSince, if not 0, is a time since which retention is known to have deleted nothing.
 	CompleteSince int64 `json:"-"`
@@ -67,7 +68,8 @@ type Page struct {
 	More bool // more results may follow
 	Gaps []Gap
 	// Causes has, for each of Query.Spans, the cause of a gap in that span, or "" if there is none.
-	// TooOld is reported only if there is no other cause. Earlier versions leave it empty.
+	// TooOld is reported only if there is no other cause. Nodes that run an earlier version leave
+	// Causes empty.
 	Causes []GapCause `json:",omitempty"`
 }
 
@@ -98,7 +100,8 @@ type Archive struct {
 		// removalFree has one entry per stride (an aligned range of blocks), keyed by its first
 		// offset. The value is true if no block in the stride has the headRetainedRemoval flag.
 		removalFree map[uint64]bool
-		// strideFlags caches topicSummary.strideFlags by run; it is 0 for a run without a summary.
+		// strideFlags caches topicSummary.strideFlags for each run (an aligned range of runLength
+		// blocks). The value is 0 for a run without a summary.
 		strideFlags map[uint64]uint64
 	}
 }
@@ -190,8 +193,8 @@ func (a *Archive) scan(ctx context.Context, lo, hi uint64, backwards bool, visit
 }
 
 // scanRetainedRemovals is like scan, but skips block ranges in which no block has the
-// headRetainedRemoval flag. That information has its own cache because these queries cover the
-// whole log, whose headers may not fit in the header cache.
+// headRetainedRemoval flag. It finds those ranges in the removalFree cache. The header cache is not
+// enough, because these scans cover the whole log, whose headers may not fit in it.
 func (a *Archive) scanRetainedRemovals(ctx context.Context, lo, hi uint64, visit func(*block) (bool, error)) (err error) {
 	for at, more := lo-lo%stride, true; at < hi && more && err == nil; at += stride {
 		if at%runLength == 0 || at <= lo {
@@ -378,8 +381,9 @@ func (p *pageBuilder) order(x, y MessagePosition) int {
 	return c
 }
 
-// inRange reports whether a position is within the query's time range, after the previous page, and
-// before the current end of a full page.
+// inRange reports whether a position can belong to the page. The position must be within the
+// query's time range and after the previous page. If the page is already full, the position must
+// also come before the page's last message.
 func (p *pageBuilder) inRange(at MessagePosition) bool {
 	return at.Time >= p.q.Since && at.Time < p.q.Until && (p.q.After == MessagePosition{} || p.order(at, p.q.After) > 0) &&
 		(!p.full || p.order(at, p.edge) < 0)

@@ -14,8 +14,9 @@ type tokenBucket struct {
 	at    int64 // time at which spent was last updated, in milliseconds
 }
 
-// allow charges size bytes and returns true, unless more than burst bytes are already in use. rate
-// is the refill rate in bytes per second.
+// allow reports whether the bucket admits a message of the given size in bytes, and if so charges
+// that size to the bucket. It refuses the message if the bytes already in use exceed the burst
+// limit. The bucket refills at the given rate, in bytes per second.
 func (b *tokenBucket) allow(now int64, size, rate int, burst int64) bool {
 	if now > b.at {
 		b.spent, b.at = max(0, b.spent-min(now-b.at, 1<<30)*int64(rate)), now

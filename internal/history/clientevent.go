@@ -73,8 +73,8 @@ const (
 	// eventSize is the number of bytes charged against the rate limit per event, in addition to the
 	// client ID and the filter or topic.
 	eventSize = 24
-	// maxUnrecorded is the number of clients per event loop and UnrecordedTime that get their own
-	// Unrecorded event. Beyond that, a single event covers all clients.
+	// maxUnrecorded limits how many clients get their own Unrecorded event, per event loop, in each
+	// period of UnrecordedTime. Beyond that, a single event covers all clients.
 	maxUnrecorded = 1000
 )
 

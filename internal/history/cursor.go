@@ -12,9 +12,10 @@ import (
 )
 
 // LiveCutover is the point at which a subscriber switches from history to live messages. Each node
-// reports a time on its own clock, after it has received all subscriptions of the subscriber's
-// node. Messages that the node accepted before that time are in the log, and later messages are
-// delivered live. So clocks need not be synchronized, and publishing never pauses.
+// first receives all subscriptions from the subscriber's node, and then reports a time on its own
+// clock. Messages that the reporting node accepted before that time are in the log, and later
+// messages are delivered live. Because each node has its own cutover time, clocks need not be
+// synchronized, and publishing never pauses.
 type LiveCutover struct {
 	Times  NodeTimes
 	Silent []uint16 // nodes that did not report a time
@@ -35,8 +36,8 @@ func (t NodeTimes) Covers(s message.NodeTimestamp) bool { return s != 0 && s.Tim
 // read from the history, and all others are delivered live. It is stored with persistent sessions,
 // as JSON.
 type Boundary struct {
-	// Times has, for each node that answered, a time from which that node routes every matching
-	// message to the subscription.
+	// Times holds the boundary time of each node that responded. From that time on, the node routes
+	// every matching message to the subscription.
 	Times NodeTimes `json:"times"`
 	// Default is the boundary time for all nodes that are not in Times. It was read from the clock
 	// of the subscriber's node.
@@ -106,8 +107,8 @@ func NewCursor(filter string, since int64) *Cursor {
 // it before Next.
 func (c *Cursor) EndAt(b *Boundary) { c.boundary = b.Clone() }
 
-// ResumeAfter skips the messages up to and including the one at p. Gaps from the time of p on are
-// still reported. Call it before Next.
+// ResumeAfter skips the messages up to and including position p. Gaps at or after p.Time are still
+// reported. Call it before Next.
 func (c *Cursor) ResumeAfter(p MessagePosition) { c.q.Since, c.resume = max(c.q.Since, p.Time), p }
 
 // LimitPages limits the size in bytes of the following pages. A page has at least one message.

@@ -76,9 +76,11 @@ const (
 	// lossOfLog marks messages that could not be written to the log. Without it, the messages were
 	// omitted because they exceeded a limit.
 	lossOfLog
-	// lossOfFilter marks the period in which the node excluded a filter, which is in prefix.
+	// lossOfFilter marks a period in which the node did not record the topics that match a filter.
+	// The prefix field holds the filter.
 	lossOfFilter
-	// maxTopicLosses is the number of loss records in a block up to which each topic gets its own.
+	// maxTopicLosses limits per-topic loss records. Until a block has this many records, each topic
+	// gets its own. After that, topics can share a record with a common prefix.
 	maxTopicLosses = 32
 	// maxPrefix is the maximum length of a loss record's topic prefix, in bytes.
 	maxPrefix = 128

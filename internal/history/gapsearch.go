@@ -14,10 +14,10 @@ type TopicSpan struct {
 	Since, Until int64
 }
 
-// gaps returns the gaps to report with one page of q, and the result for each of its spans. since
-// is the time at which the page starts. The first page reports all gaps in the query's time range.
-// A later page reports a gap only if retention has deleted blocks from the log that the page would
-// otherwise have started with.
+// gaps returns the gaps to report with one page of q, and the gap cause for each of q.Spans. The
+// argument since is the time at which the page starts. The first page reports all gaps in the
+// query's time range. A later page reports a gap only if retention has deleted the blocks at the
+// start of that page.
 func (a *Archive) gaps(ctx context.Context, q *Query, since int64) ([]Gap, []GapCause, error) {
 	s := newGapSearch(q)
 	oldest, from, end := a.log.From(0), a.log.From(since), a.log.From(math.MaxInt64)
@@ -42,8 +42,9 @@ func (a *Archive) gaps(ctx context.Context, q *Query, since int64) ([]Gap, []Gap
 	return s.list, s.causes, err
 }
 
-// findStart returns the time before which the log, which has the offsets [oldest, end), lacks
-// messages. It returns 0 if the log has everything since the broker was set up.
+// findStart returns the time at which the recorded history starts. Earlier messages are missing
+// from the log. It returns 0 if the log has every message since the broker was set up. The log's
+// blocks are at the offsets [oldest, end).
 func (a *Archive) findStart(ctx context.Context, q *Query, oldest, end uint64) (start int64, err error) {
 	if oldest > 0 {
 		start = q.Until
@@ -87,8 +88,9 @@ func (a *Archive) scanForGaps(ctx context.Context, lo, hi uint64, backwards bool
 	return nil
 }
 
-// readStrideFlags returns topicSummary.strideFlags for a run, or 0 if the run has no summary. It
-// also returns 0 for the newest runs, whose summary may still be stored.
+// readStrideFlags returns topicSummary.strideFlags for a run of runLength blocks, or 0 if the run
+// has no summary. It also returns 0 for the newest runs, whose summaries may not have been stored
+// yet.
 func (a *Archive) readStrideFlags(ctx context.Context, run uint64) (uint64, error) {
 	a.mu.Lock()
 	flags, known := a.mu.strideFlags[run]
@@ -119,8 +121,8 @@ type gapSearch struct {
 	causes []GapCause               // the result for each of q.Spans
 	spans  map[string][]int         // indexes into q.Spans, by topic
 	last   map[uint16]*indexedBlock // latest block seen from each node
-	// opened holds blocks that are the first since a node started (headOpens), and for which that
-	// node's previous block has not been found yet.
+	// opened holds the blocks with the headOpens flag, each of which is a node's first block after
+	// it started. A block stays in the list until the scan finds the same node's previous block.
 	opened []*indexedBlock
 }
 
@@ -209,10 +211,10 @@ func (s *gapSearch) visitEarlier(b *block) (bool, error) {
 	return len(s.opened) > 0, nil
 }
 
-// checkCleanShutdown adds a NodeLost gap if a node did not shut down cleanly. last is the node's
-// final block before a restart or outage, and has the headCloses flag after a clean shutdown. The
-// gap starts flushInterval before that block, because other event loops may still have buffered
-// older messages.
+// checkCleanShutdown adds a NodeLost gap if a node did not shut down cleanly. The argument last is
+// the node's final block before a restart or outage. After a clean shutdown, that block has the
+// headCloses flag. The gap starts flushInterval before the block, because older messages may still
+// have been buffered on other event loops.
 func (s *gapSearch) checkCleanShutdown(last *indexedBlock, until int64) {
 	if last.flags&headCloses == 0 {
 		s.add(Gap{last.first - flushInterval.Milliseconds(), until, NodeLost}, nil)

@@ -33,8 +33,9 @@ type TopicValue struct {
 // without its topic.
 const maxSpanBytes, spanBytes = 512 << 10, 64
 
-// checkSpans returns the cause of a gap in each span, or "", along with the gaps of q. It adds the
-// spans to q, whose time range must include them.
+// checkSpans checks the spans for gaps by running q with them. It returns one cause per span, which
+// is "" if the span has no gap, and the gaps in the whole time range of q. That range must include
+// all spans.
 func checkSpans(ctx context.Context, from Source, q Query, spans []TopicSpan) (causes []GapCause, gaps []Gap, err error) {
 	for first := true; first || len(spans) > 0; first = false {
 		n := 0
@@ -67,13 +68,13 @@ func clipGaps(gaps []Gap, since, until int64) (list []Gap) {
 	return list
 }
 
-// LastValues returns the value of each branch of a page at the time at. The page must be the result
-// of q, and q.Until must be at+1. It also returns the gaps up to that time, which may hide further
-// topics.
+// LastValues returns the value of each branch in page at the time q.Until-1. The page must be the
+// result of q. LastValues also returns the gaps up to that time, because topics that were published
+// only during a gap are missing from the page.
 //
-// retained holds the messages of the topics in q.Retained. They must have been read before cut was
-// requested, and the page after that. If cut is nil, LastValues does not detect nodes that are
-// down, and returns no gaps.
+// The retained map holds the retained messages of the topics in q.Retained. The caller must first
+// read those messages, then request the cutover that it passes as cut, and then read the page. If
+// cut is nil, LastValues does not detect nodes that are down, and returns no gaps.
 func LastValues(ctx context.Context, from Source, q *TopicTreeQuery, page *TopicTreePage, retained map[string]*PastMessage, cut *LiveCutover) ([]TopicValue, []Gap, error) {
 	check := Query{Filter: q.Under + "#", Until: q.Until, Cut: cut}
 	if cut != nil {
@@ -140,12 +141,13 @@ type retainedTopic struct {
 	changed bool         // the history has a later retained message
 }
 
-// RetainedAt returns the retained messages that matched filter at the time at, and the topics whose
-// retained message is unknown, sorted by topic. It also returns the gaps since that time, in which
-// further retained messages may have been cleared.
+// RetainedAt returns the retained messages that matched filter at the given time, sorted by topic.
+// The result includes the topics whose retained message at that time is unknown. RetainedAt also
+// returns the gaps since that time. A retained message that was cleared during a gap may be missing
+// from the result.
 //
-// current holds the retained messages that match filter now, by topic. They must have been read
-// after the time at, and before cut was requested.
+// The current map holds the retained messages that match filter now, by topic. The caller must read
+// those messages after the given time, and before it requests the cutover that it passes as cut.
 func RetainedAt(ctx context.Context, from Source, filter string, at int64, current map[string]*PastMessage, cut *LiveCutover) ([]TopicValue, []Gap, error) {
 	_, now := cut.span()
 	now = max(now, at+1)
@@ -178,8 +180,9 @@ func RetainedAt(ctx context.Context, from Source, filter string, at int64, curre
 	return values, gaps, err
 }
 
-// valueAt returns the topic's retained message at the time at. current is its retained message now,
-// or nil. before and after are the causes of any gaps up to that time and since then.
+// valueAt returns the topic's retained message at the given time. The argument current is the
+// topic's retained message now, or nil. The arguments before and after are the causes of any gaps
+// before and after the given time.
 func (t *retainedTopic) valueAt(at int64, current *PastMessage, before, after GapCause) TopicValue {
 	m, steady := t.before, !t.changed && after == ""
 	switch {
@@ -190,15 +193,17 @@ func (t *retainedTopic) valueAt(at int64, current *PastMessage, before, after Ga
 	case m == nil || len(m.Payload) == 0 || m.Expired(at):
 		return TopicValue{}
 	case steady && current == nil && m.Expires == 0:
-		// The message is gone without a record, as after a restart without durable sessions.
+		// The retained message no longer exists, but the history does not record its removal. This
+		// happens, for example, after a restart without durable sessions.
 		return TopicValue{Unknown: NotStored}
 	}
 	return TopicValue{Message: m}
 }
 
-// findRetained searches the history for the topics that may have had a retained message at the time
-// at. These are the topics in current, and those whose message was cleared or may have expired.
-// Finding the latter is cheap, because few blocks contain such messages.
+// findRetained searches the history for the topics that may have had a retained message at the
+// given time. These are the topics in the current map, plus the topics whose retained message was
+// cleared or may have expired. Finding the second group is cheap, because few blocks contain such
+// messages.
 func findRetained(ctx context.Context, from Source, filter string, at, now int64, current map[string]*PastMessage) (map[string]*retainedTopic, error) {
 	topics, size := map[string]*retainedTopic{}, 0
 	charge := func(bytes int) error {

@@ -51,9 +51,10 @@ type Options struct {
 	// may exceed it.
 	MaxRate int
 	Budgets []*TopicByteBudget // a message is recorded only if every budget allows it
-	// Usage returns how full the log is. While it is nearly full, large messages and those of the
-	// heaviest publishers are omitted, so that all others stay for MaxAge. If Usage is nil, no
-	// message is omitted for lack of space. It is never called concurrently with itself or Store.
+	// Usage returns how full the log is. While the log is nearly full, the recorder omits large
+	// messages and messages from the heaviest publishers, so that all other messages can be kept
+	// for MaxAge. If Usage is nil, no message is omitted for lack of space. Usage is never called
+	// concurrently with itself or with Store.
 	Usage  func() Usage
 	MaxAge time.Duration
 	// HasRetained is true if the node has retained messages before it records any message.
@@ -62,9 +63,10 @@ type Options struct {
 	// than half of it are not recorded. It must be at least twice blockSize. The default and
 	// maximum is twice MaxMessage.
 	MaxBatch int
-	// Store appends blocks to the log and returns the offset after the last one. The blocks are
-	// numbered consecutively from seq. After an error they are retried with the same numbers, and
-	// Store must not store any of them twice. It is never called concurrently.
+	// Store appends blocks to the log and returns the offset after the last block. The blocks have
+	// consecutive sequence numbers, starting at seq. After an error, the recorder retries the
+	// blocks with the same numbers, and Store must not store any block twice. Store is never called
+	// concurrently.
 	Store func(ctx context.Context, seq uint64, blocks [][]byte) (end uint64, err error)
 }
 
@@ -205,10 +207,10 @@ func (r *Recorder) Counts() [2]uint64 {
 	return counts
 }
 
-// AddFrom records a copy of a message published by client, whose user is empty if it is anonymous.
-// A caller on an event loop passes its own loop index as loop. Any other caller must pass an index
-// outside the range of Options.Loops, such as -1. receivers is the number of receivers, or negative
-// if unknown.
+// AddFrom records a copy of a message published by client. The argument user is the client's user
+// name, or "" for an anonymous client. A caller on an event loop must pass the index of that loop.
+// Any other caller must pass an index outside the range of Options.Loops, such as -1. The argument
+// receivers is the number of receivers, or negative if unknown.
 func (r *Recorder) AddFrom(loop int, now int64, client, user string, m *message.Message, receivers int) {
 	if message.Reserved(m.Topic) || r.excludes(m.Topic) {
 		return
@@ -546,8 +548,8 @@ func (r *Recorder) finishBatch(blocks []sealedBlock, err error) {
 		switch {
 		case err == nil:
 			r.counts[stored].Add(uint64(b.messages))
-		// Requeue the first block since this node started, because readers need it to detect an
-		// earlier crash.
+		// Requeue the block that marks this node's start, because readers need that block to detect
+		// an earlier crash.
 		case b.opens:
 			r.mu.waiting = slices.Insert(r.mu.waiting, 0, b)
 			continue

@@ -17,7 +17,8 @@ type DeletionMark struct {
 	Until  int64  `json:"until"`
 	// All is true if the history was disabled. The mark then applies to all topics and events.
 	All bool `json:"all,omitempty"`
-	// End is set with All to the offset after the last block that the log had at that time.
+	// End is set only if All is true. It is the offset after the log's last block at the time the
+	// history was disabled.
 	End uint64 `json:"end,omitempty"`
 	// FromAgeLimit is true if the mark enforces a topic's maximum age, and false if a user
 	// requested the deletion. Messages hidden by an age limit are reported to readers as a gap.
@@ -29,8 +30,8 @@ func (m *DeletionMark) covers(time int64, name []byte) bool {
 	return time < m.Until && (m.All || topic.Match([]byte(m.Filter), name))
 }
 
-// IsObsolete reports whether log has no message that is older than the mark, and cannot receive one
-// after the time now.
+// IsObsolete reports whether the mark is no longer needed at the given time. That is the case if
+// the log has no message older than the mark, and no such message can still arrive.
 func (m *DeletionMark) IsObsolete(log BlockLog, now int64) bool {
 	return m.Until+maxStoreDelay < now && log.From(m.Until+maxStoreDelay) == log.From(0)
 }
@@ -46,13 +47,13 @@ func (q *Query) isDeleted(time int64, name []byte) bool {
 	return false
 }
 
-// erasedTopic is the topic of the placeholder for an erased message. No wildcard matches it, so
-// versions without placeholders do not replay them.
+// erasedTopic is the topic of the placeholder for an erased message. No wildcard matches this
+// topic, so older versions that do not recognize placeholders do not replay them.
 var erasedTopic = []byte("$")
 
-// RedactBlock returns a copy of block without the messages that marks cover, and without the events
-// that record a drop of these messages. The copy is not longer than block. RedactBlock returns nil
-// if there is nothing to erase or the block is invalid.
+// RedactBlock returns a copy of block without the messages that the deletion marks cover. It also
+// removes the drop events that refer to those messages. The copy is never longer than the original.
+// RedactBlock returns nil if there is nothing to erase or the block is invalid.
 func RedactBlock(block []byte, marks []DeletionMark) []byte {
 	h, messages, err := decodeHead(block)
 	if err != nil {
@@ -67,7 +68,8 @@ func RedactBlock(block []byte, marks []DeletionMark) []byte {
 	if len(q.Forgotten) == 0 {
 		return nil
 	}
-	// Placeholders preserve the positions of the other messages, at which replays resume.
+	// Placeholders keep the positions of the remaining messages unchanged. This matters because a
+	// replay resumes from a position.
 	padded, dense, erased := entryWriter{last: h.first}, entryWriter{last: h.first}, false
 	err = h.eachEntry(messages, func(_ int, time int64, e *blockEntry) {
 		if placeholder := e.flags&qosBits == qosBits; placeholder || q.mustErase(time, e) {
@@ -88,7 +90,8 @@ func RedactBlock(block []byte, marks []DeletionMark) []byte {
 	if b := s2.EncodeBest(nil, dense.data); len(b) <= len(messages) {
 		return append(head, b...)
 	}
-	// The remaining messages compress worse than all of them did, so they must go too.
+	// The remaining messages compress to more bytes than the original messages did. The block must
+	// not grow, so erase the remaining messages too.
 	lost := blockDraft{first: h.first, last: h.last, flags: h.flags, losses: append(h.losses, lossRecord{since: h.first, until: h.last + 1, flags: lossOfLog})}
 	if b := lost.encode(h.node); len(b) <= len(block) {
 		return b
@@ -96,7 +99,8 @@ func RedactBlock(block []byte, marks []DeletionMark) []byte {
 	return append(head, s2.Encode(nil, nil)...)
 }
 
-// mustErase reports whether e is a deleted message, or an event with the checksum of one.
+// mustErase reports whether e is a deleted message, or a drop event that contains the checksum of a
+// deleted message.
 func (q *Query) mustErase(time int64, e *blockEntry) bool {
 	if string(e.topic) == EventTopic {
 		if x, ok := DecodeEvent(e.payload); ok && x.Kind == Dropped && q.isDeleted(time, []byte(x.Topic)) {

@@ -9,9 +9,10 @@ import (
 )
 
 // Scheduler bounds the CPU time and memory that all queries on a node use together. Queries read
-// the log in steps of about maxRead bytes, and only a fixed number of steps run at a time. Every
-// other step goes to the query that has had the least time so far, so a short query does not wait
-// for long ones. The methods are safe for concurrent use.
+// the log in steps of about maxRead bytes. Each running step occupies one of a fixed number of
+// slots. A free slot goes alternately to the query that has waited longest and to the query that
+// has run for the least time, so a short query does not wait for long ones to finish. The methods
+// are safe for concurrent use.
 type Scheduler struct {
 	mu      sync.Mutex
 	free    int               // number of steps that can start now
@@ -29,10 +30,12 @@ type scheduledQuery struct {
 }
 
 const (
-	// maxRead is the size in bytes above which a step reads fewer blocks, but at least one.
+	// maxRead limits the number of bytes that one step reads. A step always reads at least one
+	// block.
 	maxRead = 1 << 20
-	// minPause is the time that a query runs before it pauses for as long. A pause keeps its slot,
-	// so that long queries use at most half of a CPU per slot.
+	// minPause is how long a query may run before it must pause. The pause lasts as long as the
+	// query ran. The query keeps its slot while it pauses, so that long queries use at most half of
+	// a CPU per slot.
 	minPause = 5 * time.Millisecond
 )
 
@@ -90,8 +93,8 @@ func (s *Scheduler) release() {
 	next.ready <- struct{}{}
 }
 
-// runStep runs one step of the query of ctx when its Scheduler, if any, allows it. Steps must not
-// be nested.
+// runStep calls step as one step of a query. If ctx comes from Scheduler.WithQuery, runStep first
+// waits for a free slot. Steps must not be nested.
 func runStep(ctx context.Context, step func() error) error {
 	if err := context.Cause(ctx); err != nil {
 		return err

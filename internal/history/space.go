@@ -13,15 +13,18 @@ import (
 type Usage struct {
 	Used     int64 // total size of the blocks, in bytes
 	Capacity int64 // size in bytes up to which no block is deleted for lack of space
-	// Shared is true if the log may have messages from other nodes or from before the start.
+	// Shared is true if the log may contain messages from other nodes, or from before this node
+	// started.
 	Shared bool
 }
 
 const (
-	// largeMessage is the size in bytes from which a message is the first to be omitted.
+	// largeMessage is the minimum size in bytes of a large message. Large messages are the first to
+	// be omitted when the log is nearly full.
 	largeMessage = 16 << 10
-	// accountSlots is the number of accounts of each kind. A hash selects the account, so several
-	// users, clients or topics can share one.
+	// accountSlots is the number of accounts of each kind. An account counts the bytes recorded for
+	// a user, a client or a topic. A hash selects the account, so several users, clients or topics
+	// can share one.
 	accountSlots = 2048
 	// reviewInterval is how often a recorder that omits messages checks whether space is free.
 	reviewInterval = 10 * time.Second
@@ -58,9 +61,10 @@ type omissions struct {
 	allowance  int64              // bytes per window for the quiet topics of heavy publishers
 }
 
-// spaceGuard keeps a few publishers from evicting the history of all others. The log can delete
-// only its oldest blocks, so the guard omits new messages instead. It omits nothing while the log
-// has space, or if no lighter publisher would benefit.
+// spaceGuard keeps a few heavy publishers from evicting the history of all other publishers. The
+// log can delete only its oldest blocks, so the guard omits new messages instead. It omits nothing
+// while the log has space, or if omitting messages would not benefit any publisher with less
+// traffic.
 type spaceGuard struct {
 	window    int64 // period in milliseconds for which messages should stay in the log
 	omissions atomic.Pointer[omissions]
@@ -70,13 +74,14 @@ type spaceGuard struct {
 	mu        sync.Mutex
 	allowance tokenBucket // guarded by mu
 
-	// These fields are owned by the recorder's run goroutine. The accounts cover the current and
-	// the previous window, and total is their sum.
+	// These fields are owned by the recorder's run goroutine. The field current counts the bytes of
+	// the current window, and total counts those of the current and the previous window together.
 	current, total accounts
 	windowEnd      int64
 }
 
-// admit reports whether to record m, and if so charges it to the accounts of an event loop.
+// admit reports whether to record m. If so, it adds the size of m to charges, the accounts of the
+// caller's event loop.
 func (g *spaceGuard) admit(charges *accounts, now int64, user string, m *message.Message) bool {
 	size := m.Size()
 	if size >= largeMessage {
@@ -104,7 +109,8 @@ func (g *spaceGuard) admit(charges *accounts, now int64, user string, m *message
 	return true
 }
 
-// spendAllowance reports whether a heavy publisher's message on a quiet topic can be recorded.
+// spendAllowance reports whether a heavy publisher's message on a low-traffic topic can be
+// recorded. Such messages share a byte allowance per window.
 func (g *spaceGuard) spendAllowance(now int64, size int, allowance int64) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -120,9 +126,11 @@ func (g *spaceGuard) review(now int64, u Usage) {
 	for kind := range g.total.small {
 		list := g.total.small[kind][:]
 		heaviest := slices.Max(list)
-		// Large messages go first, so an account is heavy only if it is comparable to their total.
+		// Large messages are omitted first. An account therefore counts as heavy only if it has at
+		// least half as many bytes as all large messages together.
 		limit := max(heaviest/2, g.total.large/2, u.Capacity/128)
-		// All clients may well be the same user, so only local evidence counts for users.
+		// A shared log is assumed to contain light clients and topics that this node has not
+		// counted. That is not assumed for users, because all clients may log in as the same user.
 		hasLight := u.Shared && kind != byUser || slices.ContainsFunc(list, func(bytes int64) bool { return bytes > 0 && bytes < limit })
 		for i, bytes := range list {
 			o.heavy[kind][i] = hasLight && bytes >= limit

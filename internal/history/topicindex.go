@@ -25,8 +25,9 @@ type TopicTreeQuery struct {
 	After     *string // last branch of the previous page; nil for the first page
 	Limit     int     // maximum number of branches; must be at least 1
 	Forgotten []DeletionMark
-	// Retained lists topics with a retained message. They are part of the tree even if the history
-	// has none of their messages, unless a deletion mark or one of the filters in Exclude matches.
+	// Retained lists the topics that have a retained message. Such a topic is part of the tree even
+	// if the history has no message on it. It is left out if it matches a deletion mark or a filter
+	// in Exclude.
 	Retained []string `json:",omitempty"`
 	Exclude  []string `json:"-"`
 }
@@ -270,7 +271,8 @@ func (ti *TopicIndex) branches(q *TopicTreeQuery) *TopicTreePage {
 			add(name, list.last(math.MaxInt64).time, false)
 		}
 	}
-	// An age limit or a disabled history does not delete the fact that a topic exists.
+	// Ignore the marks that come from an age limit or from disabling the history. They hide a
+	// topic's messages, but not the topic itself.
 	hidden.Forgotten = slices.DeleteFunc(slices.Clone(q.Forgotten), func(m DeletionMark) bool { return m.All || m.FromAgeLimit })
 	for _, name := range q.Retained {
 		list := ti.topics[name]
@@ -318,7 +320,7 @@ func compareTopics(a, b string) int {
 	return len(a) - len(b)
 }
 
-// last returns the latest occurrence before until, or the zero value if no occurrence is that old.
+// last returns the latest occurrence before the given time, or the zero value if there is none.
 func (o topicOccurrences) last(until int64) (last topicOccurrence) {
 	for _, s := range o {
 		if s.time < until && last.before(s) {
@@ -328,9 +330,9 @@ func (o topicOccurrences) last(until int64) (last topicOccurrence) {
 	return last
 }
 
-// locate finds the last message before until for each topic in the page. The index records only a
-// topic's last message per runLength blocks. If that message is not before until, locate scans the
-// blocks from newest to oldest to find an earlier one.
+// locate finds, for each topic in the page, the last message before the given time. The index
+// records only a topic's last message in each run of runLength blocks. If the recorded message is
+// too recent, locate scans the blocks from newest to oldest to find an earlier one.
 func (ti *TopicIndex) locate(ctx context.Context, t *TopicTreePage, until int64) (map[string]topicOccurrence, error) {
 	lo, hi := max(ti.first, ti.log.From(until)/runLength*runLength), min(ti.next, ti.log.From(until+maxStoreDelay))
 	last, open := map[string]topicOccurrence{}, map[string]bool{}
@@ -363,8 +365,8 @@ func (ti *TopicIndex) locate(ctx context.Context, t *TopicTreePage, until int64)
 	})
 }
 
-// smallMessage is the size in bytes of properties and payload up to which a message is included
-// even in a full page.
+// smallMessage is the maximum size in bytes of a small message, counting properties and payload. A
+// small message is included even if the page is full.
 const smallMessage = 256
 
 // load reads the messages found by locate into the page. It reads each block once.
@@ -393,8 +395,8 @@ func (ti *TopicIndex) load(ctx context.Context, t *TopicTreePage, last map[strin
 	return nil
 }
 
-// setLast sets the branch's last message. room is the number of bytes left in the page, and setLast
-// returns the new remainder.
+// setLast sets the branch's last message. It takes the number of bytes left in the page, and
+// returns the number left after adding the message.
 func (n *TopicTreeNode) setLast(at MessagePosition, e *blockEntry, room int) int {
 	if n.Last != nil { // replace an earlier message from the same millisecond
 		room += len(n.Last.Props) + len(n.Last.Payload)

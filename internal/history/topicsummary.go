@@ -24,9 +24,9 @@ const summaryTopic = "$history/summary"
 // during a flood.
 const minSummaryRunTime = 30_000
 
-// CompletedRun reports whether a write to the log completed a run, which is an aligned range of
-// runLength blocks. If so, it returns the run's number. The write consisted of the given number of
-// blocks and ended at offset end.
+// CompletedRun reports whether a write to the log completed a run, and if so returns the run's
+// number. A run is an aligned range of runLength blocks. The arguments are the offset after the
+// write and the number of blocks written.
 func CompletedRun(end uint64, blocks int) (run uint64, ok bool) {
 	return end/runLength - 1, end >= runLength && end%runLength < uint64(blocks)
 }
@@ -86,7 +86,7 @@ func (r *Recorder) Summarize(ctx context.Context, log BlockLog, run uint64) erro
 var errTooManyTopics = errors.New("history: too many topics for a summary")
 
 // appendOccurrences appends each topic's last occurrence to b, in the summary format. The index
-// must cover exactly one run, which starts at offset from.
+// must cover exactly one run, which starts at the given offset.
 func (ti *TopicIndex) appendOccurrences(b []byte, from uint64) []byte {
 	first := int64(math.MaxInt64)
 	for _, list := range ti.topics {
@@ -104,16 +104,19 @@ func (ti *TopicIndex) appendOccurrences(b []byte, from uint64) []byte {
 type topicSummary struct {
 	run uint64
 	// strideFlags has two bits per stride. Bit i is set if stride i has a headRetainedRemoval
-	// block. Bit gapFreeShift+i is set if a search for gaps can skip the stride: it has no losses,
-	// and neither the first nor the last block of a node's run or of the summarized blocks.
+	// block. Bit gapFreeShift+i is set if a search for gaps can skip stride i. A stride can be
+	// skipped if it has no loss records and none of these blocks:
+	//
+	//   - a node's first block after a start, or its last block before that start
+	//   - a node's last block among the summarized blocks
 	strideFlags uint64
 	occurrences wire.Decoder
 }
 
 const gapFreeShift = runLength / stride
 
-// summaryReach is the number of blocks that are searched for a summary, starting after the blocks
-// that it describes. The summary is usually in one of the first few.
+// summaryReach is how many blocks after the end of a run are searched for the run's summary. The
+// summary is usually in one of the first few.
 const summaryReach = 120
 
 // findSummary returns the summary of the given run of runLength blocks, or nil if no summary was

@@ -75,13 +75,13 @@ func absPath(path string) string {
 	return ""
 }
 
-// emptyUsersFile is the content of a password file with no users. Its presence makes a node refuse
-// every client that no other authentication method accepts.
+// emptyUsersFile is the content of a password file with no users. A node that has such a file
+// refuses a client unless another authentication method accepts it.
 const emptyUsersFile = "# The backed-up node had no users of its own and refused anonymous clients.\n"
 
 // accessFilesForBackup returns the password file and the ACL file for a backup, regardless of where
 // they are stored. If the node refuses anonymous clients but has no password file, the backup gets
-// an empty one, so that the restored node refuses them too.
+// an empty password file, so that the restored node also refuses anonymous clients.
 func (n *Node) accessFilesForBackup() ([]storage.BackupTextFile, error) {
 	n.reload.Lock()
 	defer n.reload.Unlock()

@@ -10,15 +10,17 @@ import (
 	"github.com/millrace-mq/millrace/internal/platform/clock"
 )
 
-// drainOptions selects the clients of the network listeners, at node.drain_rate.
+// drainOptions returns the options for disconnecting the clients of all network listeners, at the
+// rate set by node.drain_rate.
 func (n *Node) drainOptions(within time.Duration) broker.DrainOptions {
 	isNetwork := func(listener string) bool { return listener != InProcessListener && !isOwnListener(listener) }
 	return broker.DrainOptions{Includes: isNetwork, Rate: n.drainRate, Within: within}
 }
 
 // drainForStop moves clients to the other nodes while this node still serves its sessions and
-// queues. Of the time until the deadline of ctx, it spends at most half on disconnects, and leaves
-// a quarter for the rest of the shutdown. It does nothing if no other node could serve the clients.
+// queues. The deadline of ctx sets the time budget. drainForStop spends at most half of the budget
+// on disconnecting clients, and leaves a quarter for the rest of the shutdown. It does nothing if
+// no other node could serve the clients.
 func (n *Node) drainForStop(ctx context.Context) {
 	if n.listeners == nil || n.Err() != nil || !n.routing.HasLinkedMajority() {
 		return
@@ -62,7 +64,8 @@ func (n *Node) watchDrainedState() {
 	}
 }
 
-// awaitShedding blocks until shedsClients returns want. It returns false if the node stops first.
+// awaitShedding blocks until shedsClients returns the given value. It returns false if the node
+// stops first.
 func (n *Node) awaitShedding(want bool) bool {
 	for clock.Sleep(n.watchCtx, drainPollInterval) {
 		if n.shedsClients() == want {

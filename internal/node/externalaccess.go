@@ -70,8 +70,8 @@ func (a *externalAccess) StillMay(author string, topic []byte, qos byte, retain 
 	return a.builtin.StillMay(author, topic, qos, retain)
 }
 
-// withExternalRights restricts acl by the rights that the embedding program granted to p. Nil
-// rights allow everything.
+// withExternalRights restricts acl by the rights that the embedding program granted to p. A nil
+// Rights value allows everything.
 func withExternalRights(acl broker.Rights, p *broker.ClientIdentity) broker.Rights {
 	external, _ := p.ExternalRights.(broker.Rights)
 	switch {

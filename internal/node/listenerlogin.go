@@ -78,10 +78,11 @@ func isOwnListener(name string) bool {
 	return name == adminListenerName || name == trustedListenerName || strings.HasPrefix(name, connectorListenerName(""))
 }
 
-// isReservedClientID reports whether a client of the named listener must not use id, because it has
-// the form of an identifier of the node's own clients: go/publish/..., go/subscribe/...,
-// connector/NAME, or admin/NAME/ followed by six characters. Those clients are anonymous, so any
-// other client could otherwise take over their connections and sessions, on any node.
+// isReservedClientID reports whether a client of the named listener must not use id, because the ID
+// is reserved for the node's internal clients. Reserved IDs have the forms go/publish/...,
+// go/subscribe/..., connector/NAME, and admin/NAME/ followed by six characters. The internal
+// clients are anonymous, so without this check any client on any node could take over their
+// connections and sessions.
 func isReservedClientID(listener string, id []byte) bool {
 	reserved := false
 	switch kind, rest, _ := bytes.Cut(id, []byte("/")); string(kind) {
@@ -97,8 +98,8 @@ func isReservedClientID(listener string, id []byte) bool {
 }
 
 // acceptWithoutLogin reports whether the client's listener skips authentication. If so, it gives p
-// an allow rule: for all actions with `login: off` and on trusted connections, and for publishing
-// only on the connections of connectors and the admin API.
+// an allow rule. The rule allows all actions on trusted connections and on listeners with `login:
+// off`. It allows only publishing on the connections of connectors and of the admin API.
 func (l *listenerLogins) acceptWithoutLogin(p *broker.ClientIdentity) bool {
 	const all = rules.Publish | rules.Subscribe | rules.Receive | rules.History
 	actions, place := rules.Publish, p.Listener

@@ -83,8 +83,9 @@ func WithConnectionEvents(report func(broker.ConnectionEvent)) Option {
 	}
 }
 
-// WithMechanisms enables enhanced authentication (MQTT 5.0, section 4.12). open starts an exchange
-// for the named authentication method, or returns an error if the method is not supported.
+// WithMechanisms enables enhanced authentication (MQTT 5.0, section 4.12). The given function
+// starts an exchange for the named authentication method, or returns an error if the method is not
+// supported.
 func WithMechanisms(open func(method string) (session.Mechanism, error)) Option {
 	return func(o *options) { o.mechanisms = open }
 }
@@ -179,8 +180,8 @@ type Node struct {
 //
 // A cluster member with damaged data waits until it can be rebuilt from its peers.
 //
-// The node never blocks on log: a goroutine writes the records, and records that arrive too fast
-// are counted and dropped.
+// The node never blocks on the logger. A separate goroutine writes the log records, and records
+// that arrive too fast are counted and dropped.
 func Start(ctx context.Context, cfg *config.Config, log *slog.Logger, opts ...Option) (*Node, error) {
 	o := options{disk: storage.SystemDisk(), time: clock.System()}
 	for _, set := range opts {
@@ -314,8 +315,9 @@ func (n *Node) storageOptions(cfg *config.Config, o *options) *storage.Options {
 }
 
 // startRouting starts routing between nodes and waits for the subscriptions of the other nodes. It
-// gives up if the local disk fails. The wait might otherwise never end, because the peers may need
-// this node's vote to declare an unresponsive node dead.
+// stops waiting if the local disk fails, because the wait might then never end. An unresponsive
+// node blocks the wait until it is declared dead, and the peers may need this node's vote to
+// declare that.
 func (n *Node) startRouting(ctx context.Context) error {
 	if n.routing == nil {
 		return nil
@@ -388,8 +390,8 @@ func (n *Node) listen(ctx context.Context, cfg *config.Config) (*listener.Set, e
 	}, n.log)
 }
 
-// openTicketRing returns the secrets for TLS session tickets. The first call loads them, fetches
-// those of the peers and starts their rotation.
+// openTicketRing returns the secrets for TLS session tickets. The first call loads this node's
+// secrets, fetches the peers' secrets, and starts rotating them.
 func (n *Node) openTicketRing(ctx context.Context) *tickets.Ring {
 	if ring := n.tickets.Load(); ring != nil {
 		return ring
@@ -427,13 +429,14 @@ func (n *Node) Addr(name string) net.Addr {
 // is crash-consistent: it holds what a power loss would have left at one instant between the call
 // and the first byte written.
 //
-// Clients are served during the backup and never block on w. Disk space of the log segments and
-// tables in the backup is not reclaimed until Backup returns. It returns early if ctx is done or w
+// Clients are served during the backup and never block on w. The disk space of the log segments and
+// tables in the backup is not reclaimed while Backup runs. Backup returns early if ctx is done or w
 // fails.
 //
 // In a cluster, the backup includes messages acknowledged by any node. If this node lacks a replica
 // of some data, Backup fails unless partial is true; a partial backup must be restored together
-// with backups of other nodes. Backup returns ErrBackupRuns if another backup is in progress.
+// with backups of other nodes. Backup returns storage.ErrBackupRunning if another backup is in
+// progress.
 func (n *Node) Backup(ctx context.Context, w io.Writer, partial bool) error {
 	return n.store.Backup(ctx, w, storage.BackupOptions{Node: n.name, Version: Version, Partial: partial, Access: n.accessFilesForBackup, Redact: n.eraser.RedactBackup})
 }

@@ -66,16 +66,16 @@ func splitErrors(err error) []error {
 	return nil
 }
 
-// Reload applies the reloadable settings of cfg: access, limits, quotas, connectors, admin
-// tokens, the login mode of listeners, the replication factor and the log level. It does not modify
-// cfg. Limits that a client received when it connected apply until it reconnects. Other changed
-// settings require a restart and are logged. The files named in the access section are reread even
-// if no setting has changed.
+// Reload applies the reloadable settings of cfg: access, limits, quotas, connectors, admin tokens,
+// the login mode of listeners, the replication factor and the log level. It does not modify cfg.
+// Limits that a client received when it connected apply until it reconnects. Other changed settings
+// require a restart and are logged. The files named in the access section are reread even if no
+// setting has changed.
 //
 // If cfg or one of those files is invalid, Reload returns an error and applies nothing. The same is
-// true if a reloadable setting conflicts with one that stays in effect until a restart. If a
-// connector's queue cannot be created or updated, it returns an error and leaves all connectors
-// unchanged.
+// true if a reloadable setting conflicts with the current value of a setting that requires a
+// restart. If a connector's queue cannot be created or updated, Reload returns an error and leaves
+// all connectors unchanged.
 func (n *Node) Reload(cfg *config.Config) error {
 	_, err := n.applySettings(cfg)
 	return err

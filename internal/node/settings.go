@@ -151,6 +151,6 @@ func listenerOptions(name string, l *config.Listener, n *config.Network) listene
 	return o
 }
 
-// maxHandshakeQueueBytes limits the memory of queued TLS handshakes on a node without a memory
-// limit. Otherwise they may use an eighth of that limit.
+// maxHandshakeQueueBytes limits the memory of queued TLS handshakes on a node that has no memory
+// limit. On a node with a memory limit, queued handshakes may use an eighth of the node's limit.
 const maxHandshakeQueueBytes = 1 << 30

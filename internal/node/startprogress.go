@@ -131,8 +131,9 @@ func (n *Node) CheckReady() error {
 	return n.store.Member.CheckLag()
 }
 
-// awaitClusterReadiness marks a cluster node as not ready, and starts a goroutine that marks it
-// ready once its peers can rely on it. The goroutine exits then, or when the node stops.
+// awaitClusterReadiness marks a cluster node as not ready. It starts a goroutine that marks the
+// node as ready once its peers can rely on it. The goroutine exits after doing so, or when the node
+// stops.
 func (n *Node) awaitClusterReadiness() {
 	n.notReadyReason.Store(new("it has just started"))
 	n.watchers.Go(func() { n.store.Member.AwaitReady(n.watchCtx, func(why string) { n.notReadyReason.Store(&why) }) })

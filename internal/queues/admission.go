@@ -14,11 +14,13 @@ import (
 
 // A message that a queue captures from an ordinary topic is also delivered to subscribers. The
 // publisher's node must therefore decide whether the queue accepts the message before the message
-// reaches the partition's log. This decision is called admission. CheckRoom starts from the
-// partition's last known free capacity, and subtracts the messages that the node has sent to the
-// partition since. The free capacity comes from the local replica or from a query to the leader.
-// Because that value can be stale, a batch of admitted messages is exempt from the queue's limits
-// (see ProposeAdmitted).
+// reaches the partition's log. This decision is called admission.
+//
+// CheckRoom makes the decision. It starts from the partition's last known free capacity, which
+// comes from the local replica or from a query to the leader. It then subtracts the messages that
+// this node has sent to the partition since that value was recorded. The estimate can be stale, so
+// the partition may be full when an admitted message arrives. A batch of admitted messages is
+// therefore exempt from the queue's limits (see ProposeAdmitted).
 
 // Intervals at which a node asks a partition's leader for its free capacity, in milliseconds.
 const (
@@ -100,8 +102,8 @@ func (p *Partition) CheckRoom(m *partition.Message, now int64) error {
 	return partition.ErrFull
 }
 
-// fits reports whether one more message of size bytes fits, and whether reservations would then use
-// at least half of the free capacity.
+// fits reports whether the partition has room for one more message of size bytes. tight is true if
+// the reservations, including this message, would use more than half of the free capacity.
 func (a *admission) fits(limits *partition.Settings, size int64) (fits, tight bool) {
 	most := limits.Capacity()
 	if most == partition.Unlimited {
@@ -174,8 +176,9 @@ func (p *Partition) resetRoomAfterRepair(repairs uint64) {
 	}
 }
 
-// RecordRejection records that admitted messages were rejected with err. If the cause is likely to
-// persist, CheckRoom returns err until the remote leader reports that it accepts messages again.
+// RecordRejection records that admitted messages were rejected with err. If the leader is another
+// node and the cause is likely to persist, CheckRoom returns err from now on, until the leader
+// reports that the partition accepts messages again.
 func (p *Partition) RecordRejection(err error) {
 	for _, lasting := range [...]error{replog.ErrNotLeader, replog.ErrFull, replog.ErrTooFewInSync, partition.ErrFull} {
 		if errors.Is(err, lasting) && !p.Leads() {
@@ -189,8 +192,9 @@ func (p *Partition) RecordRejection(err error) {
 // limits (partition.Batch.ExemptFromLimits). During a rolling upgrade, some may not.
 func (p *Partition) ExemptsAdmitted() bool { return p.set.o.Replicas.Allows(feature.ExemptBatches) }
 
-// FencesOrigins reports whether batches of outbox messages need partition.Batch.FenceOrigins, and
-// all replicas support it.
+// FencesOrigins reports whether partition.Batch.FenceOrigins should be called for batches of
+// messages from a QoS 2 outbox. That is the case in a cluster in which all replicas support the
+// feature.
 func (p *Partition) FencesOrigins() bool {
 	return p.set.IsClustered() && p.set.o.Replicas.Allows(feature.FencedBatches)
 }

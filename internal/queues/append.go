@@ -87,8 +87,8 @@ func (p *Partition) DropBefore(ctx context.Context, index uint64) error {
 
 var errFull = errors.New("queue: partition is full")
 
-// Store stores one message and calls done with the result, immediately or later on any goroutine.
-// The caller must not modify m until then.
+// Store stores the message m and passes the result to the callback done. The callback runs either
+// immediately, or later on any goroutine. The caller must not modify m until the callback runs.
 func (p *Partition) Store(m *partition.Message, now int64, done func(partition.AppendOutcome, error)) {
 	var b partition.Batch
 	p.Begin(&b, nil, now)

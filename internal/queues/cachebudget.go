@@ -7,9 +7,9 @@ import (
 
 // cacheBudget limits the log data that all partitions of a node cache for consumers. Each partition
 // that has consumers gets an equal share of the budget: half for its tail cache and half for its
-// read cache. The tail cache never exceeds the budget. A chunk read from disk may exceed it,
-// because delivery would otherwise stall, but the reader first trims the caches of all partitions.
-// Memory use is therefore at most
+// read cache. Adding to a tail cache never exceeds the budget. A chunk that was read from disk is
+// cached even if it exceeds the budget, because delivery would otherwise stall. In that case, the
+// reader first trims the caches of all partitions. Memory use is therefore at most
 //
 //	budget + one chunk for each reader
 //

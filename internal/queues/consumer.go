@@ -14,7 +14,8 @@ type Consumer struct {
 	// Owner is the value that was passed to NewConsumer. It identifies the receiver of deliveries.
 	Owner any
 	// window is the maximum number of messages in flight to the consumer. explicitWindow is true if
-	// the consumer requested that number, so the prefetch setting does not cap it.
+	// the consumer requested that number itself. The prefetch setting caps window only if
+	// explicitWindow is false.
 	window         atomic.Int32
 	explicitWindow atomic.Bool
 	subscribed     atomic.Bool  // the consumer is included in its group's subscriber count
@@ -25,9 +26,9 @@ type Consumer struct {
 	slots []int
 }
 
-// SetWindow sets the maximum number of messages in flight to the consumer. Call it before Attach.
-// If own is true, the consumer requested n explicitly. Otherwise, the prefetch setting of the queue
-// or consumer group caps n.
+// SetWindow sets the maximum number of messages in flight to the consumer to n. Call it before
+// Attach. The parameter own is true if the consumer requested n explicitly. If it is false, the
+// prefetch setting of the queue or consumer group caps n.
 func (c *Consumer) SetWindow(n int, own bool) {
 	c.window.Store(int32(n))
 	c.explicitWindow.Store(own)
@@ -43,16 +44,18 @@ func (c *Consumer) Window() int {
 	return n
 }
 
-// RecordSettlement records that the consumer acknowledged or rejected a message at time now. If the
-// consumer is full but keeps settling messages, this node holds further messages for it longer
-// before returning them to a remote leader; see holdDeadline.
+// RecordSettlement records that the consumer acknowledged or rejected a message at the given time.
+// The time matters when a remote leader sends a message for which the consumer has no room. This
+// node holds such a message for a while before returning it to the leader, and holds it longer if
+// the consumer keeps settling messages; see holdDeadline.
 func (c *Consumer) RecordSettlement(now int64) { c.settledAt.Store(now) }
 
-// Attach starts delivery to the consumer, or resumes it after Detach(true), and schedules a Pump of
-// each partition. It returns false if a partition lacks the consumer's group (see
-// Queue.EnsureGroup); that partition delivers nothing. The caller should check Queue.IsDeleted
-// afterwards, because PumpScheduler.ConsumerLost may not be called for a queue that is already
-// deleted.
+// Attach starts delivery to the consumer, or resumes it after Detach(true). It also schedules a
+// Pump of each partition. It returns false if the consumer's group is missing from a partition (see
+// Queue.EnsureGroup); that partition then delivers nothing to the consumer.
+//
+// The caller should check Queue.IsDeleted afterwards. If the queue was deleted before Attach, there
+// is no guarantee that PumpScheduler.ConsumerLost is called.
 func (c *Consumer) Attach() (complete bool) {
 	parts := c.Queue.Partitions
 	if c.slots == nil {
@@ -104,9 +107,9 @@ func (c *Consumer) NotifyRoom(p *Partition) {
 	}
 }
 
-// attach adds c to the partition's consumers if i is negative, and otherwise resumes delivery to
-// the consumer at index i. It returns the index of the consumer's slot, and false if its consumer
-// group does not exist.
+// attach starts or resumes delivery to c. If c already has a slot in the partition, i is the index
+// of that slot. If i is negative, attach allocates a new slot. It returns the slot's index. ok is
+// false if the consumer's group does not exist.
 func (p *Partition) attach(c *Consumer, i int) (slotOf int, ok bool) {
 	p.mu.Lock()
 	switch n := len(p.mu.free); {
@@ -167,10 +170,12 @@ func (p *Partition) freeSlot(i int) {
 	}
 }
 
-// epochBits is the number of bits that hold the partition's delivery epoch in a token passed to a
-// consumer. They are above the bits of the dispatcher's lease token. The epoch is a counter that
-// advances when the leader, or the link to the leader, changes. A token from an earlier epoch
-// therefore cannot settle a message delivered in the current one.
+// epochBits is the number of bits that hold the partition's delivery epoch in a token that is
+// passed to a consumer. These bits are above the bits of the dispatcher's lease token.
+//
+// The delivery epoch is a counter that advances when the leader, or the link to the leader,
+// changes. Tokens from earlier epochs are ignored, so they cannot settle a message that was
+// delivered in the current epoch.
 const epochBits = 6
 
 const stampedBits = partition.TokenBits + epochBits

@@ -21,12 +21,13 @@ import (
 // EnsureGroup creates the consumer group in every partition that lacks it. It calls done
 // immediately or later, on any goroutine. The error is partition.ErrFilter if the group exists with
 // a different filter, partition.ErrTooManyGroups, or an error from the log. If several members
-// create a group with different filters concurrently, the first partition decides which one wins.
+// create a group with different filters concurrently, the first partition decides which filter the
+// group gets.
 //
 // The group is created even if the disk is full, because consuming frees disk space.
 //
-// For a stream cursor the command is always proposed, because a deletion that was proposed earlier
-// may be about to remove the existing cursor.
+// For a stream cursor, EnsureGroup proposes the creation even if the cursor exists, because a
+// deletion that was proposed earlier may be about to remove it.
 //
 // If a leader fails and the outcome is unknown, EnsureGroup retries, which is safe because creating
 // a group is idempotent.
@@ -51,8 +52,9 @@ const (
 	electionTime, creationTimeout = time.Second, 5 * time.Second
 )
 
-// ensureGroupWithoutLeaders implements EnsureGroup while some of the partitions that may lack the
-// group have no leader. It blocks for about creationTimeout at most.
+// ensureGroupWithoutLeaders implements EnsureGroup for the case in which a partition in missing has
+// no leader. missing lists the partitions that may lack the group. The call blocks for at most
+// about creationTimeout.
 func (q *Queue) ensureGroupWithoutLeaders(g *partition.GroupSpec, missing []*Partition, done func(error)) {
 	for waited := time.Duration(0); slices.ContainsFunc(missing, (*Partition).LacksLeader); waited += leaderPollInterval {
 		if waited > 0 && waited%electionTime == 0 {
@@ -122,7 +124,8 @@ func (q *Queue) createGroup(g *partition.GroupSpec, tries int, told func(error))
 		if errors.Is(err, partition.ErrTooManyGroups) {
 			if names, _ := first[0].idleGroups(); len(names) > 0 {
 				q.deleteUnusedGroup(names[0], "deleted an unused consumer group because the queue reached its limit of groups")
-				// The log applies this command after the deletion, so the new group fits.
+				// The log applies the creation after the deletion that was just proposed, so the
+				// new group does not exceed the limit on groups.
 				proposeToAll(missing, partition.AppendCreateGroup(nil, g), done)
 				return
 			}
@@ -186,9 +189,11 @@ func (q *Queue) seek(name string, to partition.StartPosition, tries int, done fu
 }
 
 // DeleteGroup deletes a consumer group from every partition. It fails with partition.ErrNoGroup if
-// HasGroup reports false; other partitions that lack the group are ignored. It fails with
-// partition.ErrGroupInUse while the group has members, because they would recreate it and receive
-// all messages again.
+// HasGroup, which checks only the first partition, reports false. It is not an error if another
+// partition lacks the group.
+//
+// DeleteGroup fails with partition.ErrGroupInUse while the group has members, because the members
+// would recreate the group and receive all messages again.
 func (q *Queue) DeleteGroup(name string, done func(error)) {
 	if q.IsDeleted() || !q.HasGroup(name) {
 		done(partition.ErrNoGroup)
@@ -249,9 +254,9 @@ func (q *Queue) Purge(done func(dropped uint64, err error)) {
 	}
 }
 
-// allPartitionsProposal proposes commands to several partitions and calls done once, when all have
-// completed. The commands are accepted even on a full disk, because they free disk space or allow
-// consumers to free it.
+// allPartitionsProposal proposes commands to several partitions, and calls its done callback once
+// all proposals have completed. The commands are accepted even on a full disk, because they free
+// disk space or allow consumers to free it.
 type allPartitionsProposal struct {
 	left atomic.Int32
 	sum  atomic.Uint64 // sum of the command results

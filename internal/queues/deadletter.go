@@ -23,9 +23,10 @@ const (
 	PropExpires = "source-expires"
 )
 
-// appendExpiry appends the PropExpires property if m has an expiry time. It also does so if the
-// publisher's own first property is named PropExpires, because a redrive would otherwise mistake
-// that property for dead-letter metadata.
+// appendExpiry appends the PropExpires property if m has an expiry time. It also appends the
+// property, with the value 0, if m does not expire but the publisher happened to name the first
+// property of m PropExpires. A redrive would otherwise mistake the publisher's property for
+// dead-letter metadata.
 func appendExpiry(props mqtt.UserProperties, m *partition.Message) mqtt.UserProperties {
 	if _, _, ambiguous := cutUserProperty(m.Props, PropExpires); m.Expires == 0 && !ambiguous {
 		return props
@@ -70,8 +71,8 @@ type deadLetter struct {
 	logFields []any // key-value pairs that identify the message in log records
 }
 
-// newDeadLetter copies the message of l. The dead letter does not expire, so that an operator can
-// inspect it, but it records the expiry for a redrive.
+// newDeadLetter copies the message of l. The copy never expires, so that an operator can inspect
+// it. The original expiry time is stored in a property, so that a redrive can restore it.
 func newDeadLetter(p *Partition, l *partition.DeadLetter) *deadLetter {
 	var props mqtt.UserProperties
 	reason := l.Reason.String()
@@ -121,7 +122,8 @@ func (qs *Set) storeDeadLetter(l *deadLetter) {
 	}
 }
 
-// storeAwaitingLetters stores the dead letters that have waited for the creation of q, in order.
+// storeAwaitingLetters stores, in order, the dead letters that were waiting for the dead-letter
+// queue q to be created.
 func (p *Partition) storeAwaitingLetters(q *Queue, err error) {
 	for {
 		p.mu.Lock()

@@ -42,8 +42,8 @@ func (qs *Set) Declare(ctx context.Context, name string, s catalog.QueueSettings
 }
 
 // catalogLimit converts a configured limit on queues or partitions into the limit that the catalog
-// enforces; 0 means no limit. The catalog counts the internal history queue, but the configured
-// limit does not.
+// enforces; 0 means no limit. The two differ because the catalog counts the internal history queue,
+// and the configured limit does not.
 func (qs *Set) catalogLimit(name string, most int) int {
 	switch {
 	case name == catalog.History || most == 0:

@@ -23,11 +23,11 @@
 // # Delivery
 //
 // Any event that may make a message deliverable wakes the partition: a message is stored, a
-// consumer attaches or has room again, or a lease expires. Waking calls PumpScheduler.Wake, at most
-// once until Pump runs. Pump runs the dispatcher, which reads messages and passes them to a
-// DeliverySink. Messages come from the tail cache, which holds recent batches while the partition
-// has consumers, or from chunks of the log that a background reader has loaded from disk. Pump
-// never waits for the disk.
+// consumer attaches or has room again, or a lease expires. Waking the partition calls
+// PumpScheduler.Wake, unless a Pump is already scheduled. Pump runs the dispatcher, which reads
+// messages and passes them to a DeliverySink. While the partition has consumers, recent batches are
+// kept in the tail cache. Older messages come from chunks of the log that a background reader loads
+// from disk. Pump never waits for the disk.
 //
 // A delivery is settled when the consumer acknowledges or rejects it; see Settlement.
 //

@@ -11,13 +11,13 @@ import (
 // deleted:
 //
 //   - after the queue's group_expiry;
-//   - immediately, if it has never settled a message and either keeps the queue full or prevents
-//     the creation of another group. Such a group usually comes from a mistyped name or from a
-//     client that subscribed only briefly.
+//   - immediately, if it has never settled a message and is in the way: its backlog keeps the queue
+//     full, or it prevents the creation of another group. Such a group usually comes from a
+//     mistyped name or from a client that subscribed only briefly.
 //
 // A node only tracks the subscriptions of its own clients. In a cluster, the leader of the first
 // partition therefore queries all other nodes before it expires a group, and no group expires while
-// a node does not respond. Immediate deletion is disabled in a cluster.
+// any node is unreachable. Immediate deletion is disabled in a cluster.
 
 // resubscribeGrace is the period after a node restart during which no consumer group expires, so
 // that subscribers have time to reconnect. If group_expiry is shorter, the period is group_expiry
@@ -197,8 +197,9 @@ func (p *Partition) idleGroups() (names []string, others bool) {
 	return names, others
 }
 
-// makeRoom deletes idle consumer groups, whose backlog may be filling the queue, and reports
-// whether there were any. The log orders later proposals after the deletions.
+// makeRoom deletes the consumer groups that idleGroups returns, because their backlog may be
+// filling the queue. It reports whether there were any. A batch that is proposed afterwards is
+// applied after the deletions.
 func (p *Partition) makeRoom() bool {
 	names, others := p.idleGroups()
 	if !others { // deleting the last consumer groups would free no messages

@@ -27,10 +27,10 @@ type DeliverySink interface {
 	Overdue(p *Partition, c *Consumer, o *partition.ExpiringLease, now int64) (until int64, begun bool)
 }
 
-// DeliveryHandler is implemented by the Owner of an in-process consumer, such as a connector. The
-// consumer receives messages only from partitions that this node leads, and its leases never
-// expire. Every node runs such a consumer, so after a failover the one on the new leader receives
-// the unsettled messages.
+// DeliveryHandler is implemented by the Owner of an in-process consumer, such as a connector. Such
+// a consumer receives messages only from partitions that this node leads, and its leases never
+// expire. Every node runs its own instance of the consumer. After a failover, the instance on the
+// new leader receives the unsettled messages.
 type DeliveryHandler interface {
 	// Deliver is like DeliverySink.Deliver, but must not return MessageExpired.
 	Deliver(p *Partition, d *partition.Delivery) partition.OfferResult

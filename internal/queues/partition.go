@@ -40,7 +40,8 @@ type Partition struct {
 		leads      replog.Leadership
 		began      bool // the ready channel has been closed
 		closed     bool // the queue was deleted
-		// awaitingQueue holds dead letters until their queue is created. It is not nil meanwhile.
+		// awaitingQueue holds dead letters while the dead-letter queue is being created. It is
+		// non-nil during that time.
 		awaitingQueue []*deadLetter
 		slots         []consumerSlot
 		free          []int // indexes of the unused entries in slots
@@ -72,9 +73,9 @@ type Partition struct {
 		lapsed      []partition.LeaseToken
 		deadLetters []*deadLetter
 
-		// predicted holds the number and size of the messages that Succeeds expects to be stored,
-		// but that may not have been applied yet. index is the last log entry that contains any of
-		// these messages.
+		// predicted describes the messages for which Succeeds has predicted success, and that may
+		// not have been applied yet. It holds their number, their total size, and the index of the
+		// last log entry that contains one of them.
 		predicted struct{ index, messages, bytes uint64 }
 		failure   error // last read error that was logged
 		gone      []uint64
@@ -315,7 +316,7 @@ func (p *Partition) resizeWindows() {
 
 // close shuts down the partition on this node after its queue was deleted, and returns the
 // consumers that were attached. Their messages can no longer be settled. The log may keep applying
-// entries until it is removed.
+// entries until the log itself is removed.
 func (p *Partition) close() (lost []*Consumer) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -349,8 +350,9 @@ func (p *Partition) Propose(batch []byte, to replog.Proposer) error {
 	return p.log.Propose(batch, false, to)
 }
 
-// Admit implements replicas.PartitionMachine. An essential command, which is accepted even on a
-// full disk, is rejected only if it deletes a consumer group that has members.
+// Admit implements replicas.PartitionMachine. Essential commands are the ones that are accepted
+// even on a full disk. Admit rejects an essential command only if it would delete a consumer group
+// that has members.
 func (p *Partition) Admit(command []byte, essential bool) error {
 	if !essential {
 		return p.checkBatch(command)
@@ -417,9 +419,10 @@ func (p *Partition) Begin(b *partition.Batch, buf []byte, now int64) {
 	b.Begin(buf, s, now)
 }
 
-// Pump passes the messages that are ready for delivery to the sink out. The broker calls Pump after
-// PumpScheduler.Wake, after settling messages, and after calling Consumer.NotifyRoom. If more is
-// true, the caller should serve other partitions and then call Pump again.
+// Pump passes the messages that are ready for delivery to the given DeliverySink. The broker calls
+// Pump after PumpScheduler.Wake, after settling messages, and after calling Consumer.NotifyRoom.
+// Pump returns true if work remains. The caller should then serve other partitions and call Pump
+// again.
 func (p *Partition) Pump(now int64, out DeliverySink) (more bool) {
 	p.woken.Store(false)
 	p.mu.Lock()
@@ -556,9 +559,10 @@ func (p *Partition) canDeferSettles(now int64) bool {
 // takeDeferredSettles returns a command with the deferred settlements, or nil if there is none to
 // propose. The caller must hold p.mu.
 //
-// Apply calls takeDeferredSettles after storing messages. More messages are likely to follow, so
-// the command can share their disk sync. The command then also precedes, in the log, any message
-// that is published in response to an acknowledgement.
+// Apply calls takeDeferredSettles after storing messages. That is a good time to propose the
+// settlements, for two reasons. More messages are likely to follow, and the command can share a
+// disk sync with them. The command also enters the log ahead of any message that is published in
+// response to an acknowledgement.
 func (p *Partition) takeDeferredSettles() []byte {
 	p.mu.nextSettleAt = 0
 	if d := p.mu.dispatcher; d == nil || p.log == nil || p.mu.retrySettle != nil || !d.Unproposed() {
@@ -678,8 +682,8 @@ func (p *Partition) Settle(t partition.LeaseToken, s Settlement, now int64) {
 }
 
 // SettleAll ends several deliveries to a DeliveryHandler with the same settlement and wakes the
-// partition. If then is not nil, it is called on any goroutine once the settlements are committed.
-// It is not called if this node loses leadership first.
+// partition. The last parameter is an optional callback, which runs on any goroutine once the
+// settlements are committed. The callback is not called if this node loses leadership first.
 func (p *Partition) SettleAll(list []partition.LeaseToken, s Settlement, now int64, then func()) {
 	p.mu.Lock()
 	if then != nil {

@@ -36,8 +36,9 @@ const (
 	// as uvarints, followed by a byte that is 1 if this was the last delivery attempt.
 	msgLeaseExpired = 33
 	msgGroupMissing = 34 // reports that the consumer group does not exist
-	// Sent in response to a consumer's registration or its noRoom settlement. The barrier arrives
-	// after all earlier deliveries to that consumer, so none of them is still in transit.
+	// The leader sends a barrier in response to a consumer's registration or to a noRoom
+	// settlement. The barrier arrives after all earlier deliveries to that consumer, so its arrival
+	// shows that no such delivery is still in transit.
 	msgBarrier = 35
 )
 
@@ -177,10 +178,10 @@ func (qs *Set) isLocalLeader(l *replog.Leadership) bool {
 	return qs.peers == nil || l.Node == qs.peers.Node()
 }
 
-// leaderConfirmed reports whether this node may deliver messages of the partition. After a process
-// pause, the node may have missed a leader change and would deliver stale messages. In that case
-// leaderConfirmed returns false and starts confirmLeader, which wakes the partition when it is
-// done. The caller must hold p.mu.
+// leaderConfirmed reports whether this node may deliver messages of the partition. If the process
+// was paused, the node may have missed a leader change, and could deliver stale messages. After a
+// pause, leaderConfirmed therefore returns false and starts confirmLeader, which checks the leader
+// and then wakes the partition. The caller must hold p.mu.
 func (p *Partition) leaderConfirmed() bool {
 	x := p.peers()
 	if x == nil || p.log == nil || p.mu.used == 0 && len(p.mu.remote.inbox) == 0 {

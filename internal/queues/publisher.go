@@ -20,8 +20,8 @@ const (
 	propUsername = "publisher-username"
 )
 
-// AppendPublisher appends the properties that record p to dst, followed by the encoded properties
-// of the message.
+// AppendPublisher appends to dst the two user properties that identify the publisher p. It then
+// appends props, the encoded properties of the message.
 func AppendPublisher(dst []byte, p Publisher, props []byte) []byte {
 	// A username from a token or certificate may not be a valid MQTT string.
 	if len(p.Username) > math.MaxUint16 || !utf8.ValidString(p.Username) || strings.Contains(p.Username, "\x00") {
@@ -30,8 +30,9 @@ func AppendPublisher(dst []byte, p Publisher, props []byte) []byte {
 	return append(mqtt.UserProperties(dst).Append(propClientID, p.ClientID).Append(propUsername, p.Username), props...)
 }
 
-// CutPublisher splits the properties that AppendPublisher wrote. If they do not record a publisher,
-// rest is all of props. The results alias props.
+// CutPublisher splits the output of AppendPublisher into the publisher's identity and the message's
+// own properties. If props does not identify a publisher, all of props is returned as rest. The
+// results alias props.
 func CutPublisher(props []byte) (clientID, username, rest []byte) {
 	clientID, rest, hasID := cutUserProperty(props, propClientID)
 	if username, rest, ok := cutUserProperty(rest, propUsername); hasID && ok {
@@ -44,11 +45,12 @@ func CutPublisher(props []byte) (clientID, username, rest []byte) {
 // is prepended to the properties of a connector's dead letter, and stays there during a redrive.
 const propArrival = "source-time"
 
-// ConnectorGroup is the consumer group of a connector in its own queue. In other queues, the name
-// of its group is ConnectorGroup, a period and the name of the connector.
+// ConnectorGroup is the name of the consumer group that a connector uses in its own queue. In any
+// other queue, the connector's group is named ConnectorGroup + "." + the connector's name.
 const ConnectorGroup = "connector"
 
-// appendArrival appends propArrival for a dead letter of a connector, unless it already has one.
+// appendArrival appends the propArrival property if l is a dead letter of a connector and does not
+// have that property yet.
 func (p *Partition) appendArrival(props mqtt.UserProperties, l *partition.DeadLetter) mqtt.UserProperties {
 	kind, _, _ := strings.Cut(l.Group, ".")
 	if arrival, _ := CutArrival(&l.Message); kind != ConnectorGroup || arrival != 0 {

@@ -51,9 +51,9 @@ func (q *Queue) storeSettings(s *catalog.QueueSettings, maxCommand int) {
 	q.limits.Store(&limits)
 }
 
-// PartitionKey extracts the partition key from a message. The parameter by names the user property
-// or topic level that holds the key. If the message lacks that property or level, the key is the
-// whole topic.
+// PartitionKey extracts the partition key from a message. The first parameter specifies the user
+// property or topic level that holds the key. If the message lacks that property or level, the key
+// is the whole topic.
 func PartitionKey(by *config.PartitionKey, topic, props []byte) []byte {
 	switch {
 	case by.Property != "":
@@ -100,7 +100,7 @@ func DeletedQueue(name string) *Queue {
 
 // Messages without a key are assigned to partitions round-robin. Several consecutive messages go to
 // the same partition, so that batches stay large when there are many partitions. With n partitions,
-// each turn takes min(max(n/spreadPer, 1), spreadRun) messages.
+// the number of consecutive messages is min(max(n/spreadPer, 1), spreadRun).
 const (
 	spreadPer = 16
 	spreadRun = 64

@@ -249,8 +249,8 @@ func (qs *Set) reconcile(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// openQueues opens the queues in records and returns them by name. fresh lists the queues that are
-// new or still have to apply their settings.
+// openQueues opens the queues in records and returns them in a map, keyed by name. It also returns
+// a list of the queues that are new or still have to apply their settings.
 func (qs *Set) openQueues(records []*catalog.QueueRecord, old map[string]*Queue) (now map[string]*Queue, fresh []*Queue, errs []error) {
 	now = make(map[string]*Queue, len(records))
 	for _, r := range records {
@@ -399,10 +399,12 @@ func (q *Queue) updatePlacement(r *catalog.QueueRecord) error {
 	return errors.Join(errs...)
 }
 
-// configure waits until the partitions of q have leaders, then proposes the queue's settings to
-// each locally led partition whose settings differ. Other nodes configure the partitions that they
-// lead. During the startup of a cluster node, configure does not wait for leaders; each later
-// proposal waits for its own partition's leader instead.
+// configure waits until the partitions of q have leaders. It then proposes the queue's settings to
+// each partition that this node leads, unless the partition already has those settings. Other nodes
+// configure the partitions that they lead.
+//
+// While a cluster node is starting, configure skips the initial wait. Instead, each later proposal
+// waits until its own partition has a leader.
 func (qs *Set) configure(ctx context.Context, q *Queue) error {
 	answers := make(chan error, len(q.Partitions))
 	proposed := 0
@@ -454,8 +456,8 @@ func (qs *Set) rebuildCaptures(queues map[string]*Queue) {
 	qs.captures.Store(r)
 }
 
-// Captures appends to dst each queue that captures the topic name, without duplicates. into is
-// scratch space that the caller can reuse between calls.
+// Captures appends to dst each queue that captures the given topic name, without duplicates. The
+// parameter into is scratch space that the caller can reuse between calls.
 func (qs *Set) Captures(name []byte, into *topic.Matches[Queue], dst []*Queue) []*Queue {
 	r := qs.captures.Load()
 	if r == nil {
@@ -472,8 +474,8 @@ func (qs *Set) Captures(name []byte, into *topic.Matches[Queue], dst []*Queue) [
 	return dst
 }
 
-// notifyWaiters runs the callbacks of the waiters whose queue is in now, the map of usable queues.
-// If failure is not nil, all other waiters receive it as their error.
+// notifyWaiters runs the callback of each waiter whose queue has become usable. The parameter now
+// holds the usable queues. If failure is not nil, all other waiters receive it as their error.
 func (qs *Set) notifyWaiters(now map[string]*Queue, failure error) {
 	byID := make(map[uint64]*Queue, len(now))
 	for _, q := range now {
@@ -558,10 +560,11 @@ type AutoCreator struct {
 	Refused  error  // if not nil, creating a queue fails with this error
 }
 
-// FindOrCreate passes the named queue to done, creating it first if it does not exist and automatic
-// creation is allowed. done is called immediately or later, on any goroutine. The error is one of
-// the catalog errors ErrNotFound, ErrName, ErrTooMany and ErrTooManyMade, by.Refused, or an error
-// from opening the queue.
+// FindOrCreate passes the named queue to the callback done. If the queue does not exist and
+// automatic creation is allowed, FindOrCreate creates it first. The callback runs immediately or
+// later, on any goroutine. Its error can be catalog.ErrNotFound, catalog.ErrName,
+// catalog.ErrTooMany, catalog.ErrTooManyMade, the error in AutoCreator.Refused, or an error from
+// opening the queue.
 func (qs *Set) FindOrCreate(name string, by AutoCreator, done func(*Queue, error)) {
 	if q := qs.Find([]byte(name)); q != nil {
 		done(q, nil)
@@ -595,7 +598,8 @@ func (qs *Set) Create(ctx context.Context, name string, s catalog.QueueSettings)
 	return qs.await(ctx, func(done func(*Queue, error)) { qs.create(name, s, AutoCreator{}, false, done) })
 }
 
-// await calls begin and blocks until begin invokes its callback or ctx is done.
+// await runs an asynchronous operation and waits for its result. It starts the operation by calling
+// the function begin with a callback, and blocks until that callback is called or ctx is done.
 func (qs *Set) await(ctx context.Context, begin func(func(*Queue, error))) (*Queue, error) {
 	type answer struct {
 		q   *Queue
@@ -661,11 +665,12 @@ func (qs *Set) whenOpen(name string, id uint64, done func(*Queue, error)) {
 	done(q, nil)
 }
 
-// Alter changes the settings of a queue. It waits until they take effect, or until a partition
-// turns out to have too few in-sync replicas to apply them yet. If a partition rejects them for
-// another reason, Alter returns that error; the settings are then retried on the next call to Alter
-// or the next change to any queue. If several changes are made concurrently, the last one in the
-// catalog's log takes effect.
+// Alter changes the settings of a queue and waits until they take effect. It stops waiting if a
+// partition cannot apply the settings yet because it has too few in-sync replicas.
+//
+// If a partition rejects the settings for another reason, Alter returns that error. The settings
+// are then retried on the next call to Alter or the next change to any queue. If several changes
+// are made concurrently, the last one in the catalog's log takes effect.
 func (qs *Set) Alter(ctx context.Context, name string, s catalog.QueueSettings) error {
 	if err := s.Check(); err != nil {
 		return err
@@ -696,7 +701,8 @@ func (qs *Set) alter(ctx context.Context, name string, s catalog.QueueSettings) 
 			return err
 		}
 		// reconcile stores the settings and configures the partitions before it notifies waiters.
-		// So if the new settings were already stored before the wait, settingsError refers to them.
+		// If the new settings were already stored before the wait above, reconcile has tried to
+		// apply them by now, and settingsError holds the result.
 		if set {
 			if refusal := q.settingsError.Load(); refusal != nil {
 				return *refusal

@@ -56,11 +56,11 @@ const (
 )
 
 // Redrive moves dead letters back to their source queue. Each is delivered only to the consumer
-// group that failed to process it. Dead letters that every consumer group of the dead-letter queue
-// has already settled are dropped instead.
+// group that failed to process it. The dead-letter queue can have consumer groups of its own. If
+// all of them have already settled a dead letter, it is dropped instead of moved.
 //
-// The source queue is derived from the name of the dead-letter queue, and the consumer group from a
-// user property of the dead letter. A message without that property, such as one published directly
+// The name of the dead-letter queue determines the source queue. A user property of each dead
+// letter names its consumer group. A message without that property, such as one published directly
 // to the dead-letter queue, goes to all consumer groups.
 //
 // A dead letter is stored in the source queue before it is removed from the dead-letter queue. A
@@ -135,9 +135,10 @@ func (q *Queue) deadLetterRanges(chosen []MessageID) (list []offsetRange, err er
 	return list, nil
 }
 
-// redriveBatch stores the dead letters in list in their source queue, which is the parameter to. It
-// then removes them from this partition and adds the counts to r. Dead letters that could not be
-// stored stay in this partition, and their errors are returned.
+// redriveBatch moves the dead letters in list from this partition back to their source queue, which
+// is the given Queue. It stores them there first, then removes them from this partition, and adds
+// the counts to r. Dead letters that could not be stored stay in this partition, and their errors
+// are returned.
 func (p *Partition) redriveBatch(ctx context.Context, to *Queue, list []StoredMessage, r *RedriveResult) (err error) {
 	type target struct {
 		p     *Partition
@@ -274,8 +275,9 @@ func cutDeadLetterProperties(props []byte) (rest []byte, group string, expires i
 	return props, string(value), expires
 }
 
-// cutUserProperty returns the value of the first encoded property and the properties after it, if
-// it is a user property with the given key. Otherwise it returns props unchanged and false.
+// cutUserProperty checks whether the first encoded property in props is a user property with the
+// given key. If so, it returns the property's value and the remaining properties. Otherwise it
+// returns props unchanged and false.
 func cutUserProperty(props []byte, key string) (value, rest []byte, ok bool) {
 	if len(props) == 0 || props[0] != byte(mqtt.PropUser) {
 		return nil, props, false

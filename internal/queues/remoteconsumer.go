@@ -26,8 +26,9 @@ type remoteConsumer struct {
 	// settledAt is the time at which the consumer last settled a message, in milliseconds on the
 	// lease clock; see partition.Dispatcher.SetLag.
 	settledAt int64
-	// stuck is offset+1 for the message that the consumer was processing when the message's lease
-	// expired. It is 0 if there has been no such message since the consumer last settled one.
+	// stuck identifies the message that the consumer was processing when its lease on that message
+	// expired. The value is the message's offset plus 1, or 0 if there has been no such message
+	// since the consumer last settled one.
 	stuck          uint64
 	window         int
 	full           bool // the consumer has no room, and no msgJoin has resumed delivery yet
@@ -72,8 +73,8 @@ func (p *Partition) joinRemote(at remoteConsumerID, window int, group string) {
 		joined := p.join(i)
 		p.mu.Unlock()
 		if p.Wake(); !joined {
-			// The leader lacks the consumer group, possibly because it applies the group's creation
-			// later than the consumer's node.
+			// The consumer group does not exist on the leader. The leader may apply the command
+			// that creates the group later than the consumer's node does.
 			g.sendGroupLost()
 		}
 		return
@@ -187,9 +188,9 @@ func (c *remoteConsumer) sendBarrier(p *Partition) {
 }
 
 // overdue handles an expiring lease with the same policy that the broker uses for local clients. If
-// the consumer is still settling messages, the lease is extended. Otherwise it expires, and only
-// the message that the consumer was processing counts as a delivery attempt. The caller must hold
-// p.mu.
+// the consumer is still settling messages, the lease is extended. Otherwise the lease expires. The
+// delivery then counts as an attempt only if the consumer was processing this message. The caller
+// must hold p.mu.
 func (c *remoteConsumer) overdue(p *Partition, o *partition.ExpiringLease, now int64) (until int64, begun bool) {
 	if until = c.settledAt + o.Lease; until > now {
 		return until, false

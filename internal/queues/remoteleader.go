@@ -16,10 +16,10 @@ import (
 //
 // The local partition registers each of its consumers with the leader under a slot number. The
 // leader treats each of them like a local consumer (see remoteconsumer.go) and sends as many
-// messages as the consumer's window allows. The next Pump delivers them locally, and their
-// settlements are sent back to the leader. When the leader changes or the link to it is lost, this
-// state is discarded and the consumers register again. The leader then redelivers the unsettled
-// messages.
+// messages as the consumer's window allows. On this node, the next Pump passes those messages to
+// the consumer, and their settlements are sent back to the leader. When the leader changes or the
+// link to it is lost, this node discards its state for that leader, and the consumers register
+// again. The leader then redelivers the unsettled messages.
 
 // remoteLeader is the state of a partition whose leader is another node.
 type remoteLeader struct {
@@ -66,8 +66,9 @@ const (
 	slotNumberBits = 20 // number of low bits in a slot number that hold the index into slots
 
 	// These values limit how long this node holds a message for a consumer that has no room, in
-	// milliseconds. After that, the message is returned to the leader. Holding is preferred because
-	// it preserves order: another consumer may already have received later messages.
+	// milliseconds. After that, the message is returned to the leader. Holding a message is better
+	// than returning it, because a returned message can be delivered out of order: another consumer
+	// may already have received later messages.
 	//
 	// While the consumer keeps settling messages, the limit is min(maxHoldTime, lease/2). A
 	// consumer that has settled nothing for stalledHoldTime may be stuck, so the message is then
@@ -104,7 +105,7 @@ type shortBuffer [mesh.ShortPost]byte
 var shortBuffers = sync.Pool{New: func() any { return new(shortBuffer) }}
 
 // handleLeaderChange updates the remote leader after a leadership change. The caller must hold
-// p.mu, as for the functions below.
+// p.mu. The same applies to the functions below.
 func (p *Partition) handleLeaderChange(l *replog.Leadership) {
 	x, f := p.peers(), &p.mu.remote
 	if x == nil {
@@ -122,8 +123,8 @@ func (p *Partition) handleLeaderChange(l *replog.Leadership) {
 }
 
 // resetRemoteLeader discards the state for the previous remote leader and registers the local
-// consumers with the new one, whose node number is leader. If leader is 0, there is no remote
-// leader.
+// consumers with the new one. The parameter leader is the node number of the new leader, or 0 if
+// there is no remote leader.
 func (p *Partition) resetRemoteLeader(leader, term uint64) {
 	f := &p.mu.remote
 	if f.leader != 0 {
@@ -231,8 +232,9 @@ func (p *Partition) slotByNumber(number uint64) (i int, ok bool) {
 	return i, number != 0 && i < len(p.mu.slots) && p.mu.slots[i].remote.number == number && p.mu.slots[i].consumer != nil
 }
 
-// processInboxMessage processes a message from the leader for the consumer whose slot index is at.
-// It returns true if the message must stay in the inbox until the consumer has room.
+// processInboxMessage processes a message that the leader sent to a local consumer. The first
+// parameter is the consumer's slot index. It returns true if the message must stay in the inbox
+// until the consumer has room.
 func (p *Partition) processInboxMessage(at int, a *messageFromLeader, now int64, out DeliverySink) (stays bool) {
 	s, f := &p.mu.slots[at], &p.mu.remote
 	turn := &s.remote

@@ -14,10 +14,10 @@ var (
 	markerNotRetained = mqtt.UserProperties(nil).Append("retain", "0")
 )
 
-// RetainMarker returns the bytes to append to the encoded properties of a captured message to
-// record its retain flag, or nil if none are needed. A message that is not retained needs a marker
-// only if the publisher's own properties end with bytes that look like a marker. The caller must
-// not modify the result.
+// RetainMarker returns a marker that records the retain flag of a captured message, or nil if no
+// marker is needed. The caller appends the marker to the message's encoded properties, and must not
+// modify it. A message that is not retained needs a marker only if the publisher's own properties
+// end with bytes that look like one.
 func RetainMarker(props []byte, retain bool) []byte {
 	switch {
 	case retain:

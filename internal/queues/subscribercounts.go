@@ -9,8 +9,8 @@ type groupSubscriberCounts struct {
 	groups map[string]subscriberCount
 }
 
-// subscriberCount holds n, the number of subscribers of a consumer group. If n is 0, the field
-// since is the node time, in milliseconds, at which the last subscriber left. Both fields are 0 if
+// subscriberCount counts the subscribers of a consumer group. When the count drops to 0, it also
+// records the node time, in milliseconds, at which the last subscriber left. Both fields are 0 if
 // the group has had no subscriber since the node started.
 type subscriberCount struct {
 	n      int

@@ -15,11 +15,12 @@
 // # When a settled message may be redelivered
 //
 // The broker does not respond to a consumer's PUBACK, so the client is not notified when the
-// settlement reaches the disk. A crash before that point causes a redelivery. The client can infer
-// it, however (settled_test.go). After two pings on the consumer's connection, the broker has
-// either started to store the settlement or will do so when the write in progress completes. After
-// two further sequential publishes to the same partition are acknowledged, the settlement is
-// stored, because a partition's log is ordered. From then on the message must not be redelivered.
+// settlement reaches the disk. A crash before that point causes a redelivery. The client can,
+// however, infer that a settlement is on disk (settled_test.go). Once the broker has answered two
+// pings on the consumer's connection, it has either started to store the settlement or will do so
+// when the write in progress completes. After two further sequential publishes to the same
+// partition are acknowledged, the settlement is stored, because a partition's log is ordered. From
+// then on the message must not be redelivered.
 //
 // # Power loss
 //

@@ -34,7 +34,7 @@ type Device struct {
 	Will    string // payload of a will message on topic "w"; "" means no will
 	// Window is the Receive Maximum sent in CONNECT; 0 omits it. MQTT 5.0 only.
 	Window uint16
-	// Message is called for every received PUBLISH. The again argument is true for a QoS 2
+	// Message is called for every received PUBLISH. Its second argument is true for a QoS 2
 	// duplicate. If Message is nil, every message is acknowledged.
 	Message func(m *mqtt.Publish, again bool) Answer
 	// Done is called with the packet identifier when the PUBREL for a received QoS 2 message

@@ -37,8 +37,8 @@ func (w *Witness) recordMessage(m *mqtt.Publish, again bool) Answer {
 	return Answer{Never: w.Mute}
 }
 
-// MustConnect connects to a running node. It fails the test unless the Session Present flag equals
-// present.
+// MustConnect connects to a running node. It fails the test unless the Session Present flag of the
+// CONNACK equals the last argument.
 func (w *Witness) MustConnect(addr string, clean, present bool) {
 	w.t.Helper()
 	if err := w.Connect(addr, clean); err != nil {

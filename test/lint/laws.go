@@ -96,8 +96,9 @@ var sharedNames = map[string]int{
 	"Subscription": 3,
 }
 
-// oneImplementation lists the interfaces that may have a single implementation even though they are
-// not needed to call a higher-level package. Each value is the reason.
+// oneImplementation lists exceptions to the rule that an interface with a single implementation is
+// allowed only if it is needed to call a higher-level package. Each value is the reason for the
+// exception.
 var oneImplementation = map[string]string{
 	"internal/broker.IgnorableWillError": "programs that embed a node can implement it in their own errors",
 	"internal/cluster/mesh.Network":      "the simulator provides a second implementation",

@@ -53,8 +53,8 @@ func Missing(t testing.TB, format string, args ...any) {
 	skip(t, reason)
 }
 
-// skip skips the test, and makes its cached result depend on the list of installed programs that
-// scripts/deps maintains.
+// skip skips the test. It makes go test's cached result depend on the list of installed programs
+// that scripts/deps maintains, so that the test runs again when that list changes.
 func skip(t testing.TB, reason string) {
 	t.Helper()
 	_, _ = os.Stat(filepath.Join(bin, "deps/found"))
@@ -122,7 +122,8 @@ var findPahoPython = sync.OnceValue(func() string {
 	return ""
 })
 
-// Root skips the test unless it runs as root. The purpose completes the sentence "needs root to".
+// Root skips the test unless it runs as root. The skip message is "needs root to", followed by the
+// purpose argument.
 func Root(t testing.TB, purpose string) {
 	t.Helper()
 	if os.Geteuid() != 0 {

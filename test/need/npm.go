@@ -25,9 +25,9 @@ func NodeModules(t testing.TB, dir string) {
 	}
 }
 
-// installModules runs npm in a temporary directory and moves the result into dir, because the tests
-// of several packages may install the same modules concurrently. The directory must contain
-// package.json, package-lock.json and .npmrc.
+// installModules installs the npm packages of dir, which must contain package.json,
+// package-lock.json and .npmrc. It runs npm in a temporary directory and then moves the result into
+// dir, because the tests of several packages may install the same modules concurrently.
 func installModules(dir string) error {
 	lock, err := os.ReadFile(filepath.Join(dir, "package-lock.json"))
 	if err != nil {

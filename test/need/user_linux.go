@@ -7,9 +7,9 @@ import (
 	"testing"
 )
 
-// OrdinaryUser returns the attributes with which to start a program that refuses to run as root,
-// and makes dir writable for it. The result is nil if the test does not run as root. The program
-// must accept --version.
+// OrdinaryUser is for programs that refuse to run as root. It returns the process attributes that
+// start the program as an ordinary user, and makes dir writable for that user. The result is nil if
+// the test does not run as root. The program must accept --version.
 func OrdinaryUser(t testing.TB, program, dir string) *syscall.SysProcAttr {
 	t.Helper()
 	if os.Geteuid() != 0 {
@@ -17,7 +17,8 @@ func OrdinaryUser(t testing.TB, program, dir string) *syscall.SysProcAttr {
 	}
 	const nobody = 65534
 	asRoot := []syscall.SysProcIDMap{{ContainerID: nobody, HostID: 0, Size: 1}}
-	// A user namespace is the fallback for a checkout that only root can read.
+	// First try to run as the user nobody. That fails if only root can read the checkout, so fall
+	// back to a user namespace.
 	for _, user := range []*syscall.SysProcAttr{
 		{Credential: &syscall.Credential{Uid: nobody, Gid: nobody}},
 		{Cloneflags: syscall.CLONE_NEWUSER, UidMappings: asRoot, GidMappings: asRoot},

@@ -43,7 +43,8 @@ func Binary() (string, error) {
 		}
 		args := []string{"build", "-o", filepath.Join(b.dir, "millrace")}
 		if race {
-			// With the tag of `make race`, the dependencies are already compiled.
+			// Use the same build tag as `make race`, so that the dependencies are already in the
+			// build cache.
 			args = append(args, "-race", "-tags", "pebblegozstd")
 		}
 		out, err := exec.Command("go", append(args, "github.com/millrace-mq/millrace/cmd/millrace")...).CombinedOutput()
@@ -209,8 +210,8 @@ func (n *Node) readLog(cmd *exec.Cmd, out interface{ Read([]byte) (int, error) }
 	close(gone)
 }
 
-// exitError returns the exit status of the process as a non-nil error. It must be called after gone
-// is closed.
+// exitError returns the exit status of the process as a non-nil error. It must be called only after
+// the channel n.gone has been closed.
 func (n *Node) exitError() error {
 	if n.ended == nil {
 		return errors.New("exit status 0")

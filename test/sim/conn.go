@@ -53,8 +53,8 @@ func (c *conn) abort() {
 	c.out.closeWrite(syscall.ECONNRESET, true)
 }
 
-// Progress implements cluster.TCPProgressReporter. Delivered bytes only count once the return path
-// is open, because the peer's TCP acknowledgement must get through.
+// Progress implements mesh.TCPProgressReporter. Delivered bytes are reported as arrived only once
+// the path back from the peer is open, because the peer's TCP acknowledgement must get through.
 func (c *conn) Progress() (arrived uint64, more bool) {
 	_, heard := c.process.net.transitTime(c.in.path, 0)
 	w := c.out
@@ -66,7 +66,7 @@ func (c *conn) Progress() (arrived uint64, more bool) {
 	return w.acked, (len(w.inFlight) > 0 || w.acked < w.delivered) && w.size < bufferSize
 }
 
-// GiveUpAfter implements cluster.TCPProgressReporter.
+// GiveUpAfter implements mesh.TCPProgressReporter.
 func (c *conn) GiveUpAfter(d time.Duration) {
 	c.out.mu.Lock()
 	c.out.timeout = d
@@ -358,7 +358,8 @@ func (c *connDirection) closeRead() {
 }
 
 // closeWrite closes the writer's end. After the remaining data, the reader receives the given
-// error. If gone is set, the writer has also stopped reading from the opposite direction.
+// error. The boolean argument is true if the writer has also stopped reading from the opposite
+// direction.
 func (c *connDirection) closeWrite(why error, gone bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

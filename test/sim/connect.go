@@ -57,8 +57,9 @@ func (w *World) recordLostConnection(p *PlannedClient, node int, err error) {
 // checkStayConnected checks ruleStay. The caller holds mu.
 func (w *World) checkStayConnected() {
 	for _, l := range w.lost {
-		// MQTT 3.1.1 rejects a publish by closing the connection. A reload changes the announced
-		// limits, which a connection cannot take to another node.
+		// Two kinds of closed connection are expected. MQTT 3.1.1 rejects a publish by closing the
+		// connection. And a reload changes the limits that nodes announce in CONNACK, so a
+		// connection with the old limits cannot move to another node.
 		rejected := l.client.Role == publisher && l.client.V311 && len(w.plan.Queues) > 0
 		from := l.at.Add(-settleTime)
 		if l.client.Role == subscriber && l.client.Interval > 0 {
@@ -70,9 +71,10 @@ func (w *World) checkStayConnected() {
 	}
 }
 
-// mayHaveUnknownOutcome reports whether the client publishes to a queue and a node has just lost
-// power. A message that was in flight to that node has an unknown outcome, which closes the
-// connection. The caller holds mu.
+// mayHaveUnknownOutcome reports whether a publish with an unknown outcome can explain the lost
+// connection. That is the case if the client publishes to a queue and a node has just lost power. A
+// message that was in flight to that node then has an unknown outcome, and the broker closes the
+// publisher's connection. The caller holds mu.
 func (w *World) mayHaveUnknownOutcome(l lostConnection) bool {
 	stores := func(q PlannedQueue) bool { return q.stores(l.client.Topic) }
 	killed := func(t *injectedFault) bool {
@@ -82,8 +84,9 @@ func (w *World) mayHaveUnknownOutcome(l lostConnection) bool {
 	return publishes && slices.ContainsFunc(w.plan.Queues, stores) && slices.ContainsFunc(w.injected, killed)
 }
 
-// wasHealthy reports whether the only faults in a period were stops of other nodes, and all groups
-// kept their quorum. The caller holds mu.
+// wasHealthy reports whether the given node was healthy throughout a period. That is true if the
+// only faults in the period were stops of other nodes, and all Raft groups kept their quorum. The
+// caller holds mu.
 func (w *World) wasHealthy(node int, from, until time.Time) bool {
 	down := map[int]bool{}
 	other := w.hasFault(from, until, func(f *Fault) bool {

@@ -1,6 +1,6 @@
 package sim
 
-// cost holds numbers of frames between nodes, log records and syncs, in that order.
+// cost holds three counts: frames sent between nodes, log records and syncs, in that order.
 type cost [3]float64
 
 // readCost returns the totals of all nodes since they started. All nodes must be running.

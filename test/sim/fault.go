@@ -232,8 +232,8 @@ func (w *World) injectFault(f *Fault) {
 	}
 }
 
-// restartMajorityFirst cuts the power of all nodes and restarts them. The machine passed as last
-// starts only after all the others have started.
+// restartMajorityFirst cuts the power of all nodes and restarts them. The given machine starts only
+// after all the others have started.
 func (w *World) restartMajorityFirst(last *Machine, pause time.Duration) {
 	var others sync.WaitGroup
 	for _, m := range w.nodes {

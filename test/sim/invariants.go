@@ -190,8 +190,8 @@ func (w *World) mayDieWithNode(m *publishedMessage) bool {
 }
 
 // mayBeLostSilently reports whether m may have been lost without its subscribers being
-// disconnected. That happens if the node that buffered m stopped, and a disk fault kept it from
-// recording that it had buffered messages. The caller holds mu.
+// disconnected. That happens if the node that buffered m stopped, and a disk fault had prevented
+// that node from recording that it held buffered messages. The caller holds mu.
 func (w *World) mayBeLostSilently(m *publishedMessage) bool {
 	return w.mayDieWithNode(m) && w.hasFault(m.sent.Add(-holdTime), m.ended.Add(holdTime), (*Fault).affectsWrites)
 }
@@ -260,9 +260,9 @@ func (w *World) checkCleanSession(v *subscriberConnection, all []*publishedMessa
 	w.reportLost(ruleLost, p.Name, lost, fmt.Sprintf("%s, connected to %s", p.Name, nameOf(v.node)))
 }
 
-// reportLost reports a violation if the list of lost messages is not empty. The who argument
-// describes the receiver that missed them. The names argument lists the clients whose events the
-// report should include.
+// reportLost reports a violation if the list of lost messages is not empty. The second argument
+// lists the clients whose events the report should include. The last argument describes the
+// receiver that missed the messages.
 func (w *World) reportLost(rule, names string, lost []*publishedMessage, who string) {
 	if len(lost) == 0 {
 		return
@@ -444,8 +444,8 @@ func (w *World) checkWill(s *presenceConnection, v *subscriberConnection, earlie
 	}
 }
 
-// returnsWithinGrace reports whether all nodes stopped, and the client returned within
-// mqtt.will_grace_period of the first start. The caller holds mu.
+// returnsWithinGrace reports whether all nodes stopped, and the client then reconnected within
+// mqtt.will_grace_period after the first node started again. The caller holds mu.
 func (w *World) returnsWithinGrace(s *presenceConnection) bool {
 	started := slices.IndexFunc(w.starts, s.until.Before)
 	allStopped := len(w.nodes) == 1 || w.hasFault(s.until, s.until, func(f *Fault) bool { return f.Kind == killAll })

@@ -113,7 +113,7 @@ func (n *Net) transitTime(w networkPath, size int) (time.Duration, bool) {
 	return d, true
 }
 
-// Process is the network endpoint of a simulated process. It implements cluster.Network. After Kill
+// Process is the network endpoint of a simulated process. It implements mesh.Network. After Kill
 // its connections are reset, and goroutines that still use it cannot listen or dial.
 type Process struct {
 	net  *Net
@@ -163,7 +163,7 @@ func (p *Process) removeConn(c *conn) {
 	delete(p.conns, c)
 }
 
-// Listen implements cluster.Network.
+// Listen implements mesh.Network.
 func (p *Process) Listen(_, address string) (net.Listener, error) {
 	at, err := netip.ParseAddrPort(address)
 	if err != nil {
@@ -185,7 +185,7 @@ func (p *Process) Listen(_, address string) (net.Listener, error) {
 // errNoAnswer is returned by a dial whose handshake packets are blocked.
 var errNoAnswer = errors.New("no answer")
 
-// DialContext implements cluster.Network.
+// DialContext implements mesh.Network.
 func (p *Process) DialContext(ctx context.Context, _, address string) (net.Conn, error) {
 	to, err := netip.ParseAddrPort(address)
 	if err != nil {

@@ -10,8 +10,9 @@ import (
 // by message number. It is used to check the order of first deliveries.
 type firstCopies map[*PlannedClient][]*publishedMessage
 
-// add records the first delivery of m. If a later message was delivered earlier and mustPrecede
-// forbids that, add returns the later message. Otherwise it returns nil.
+// add records the first delivery of m. It then looks for an ordering violation: a message that was
+// published after m but has already been delivered, although the mustPrecede callback requires m to
+// come first. It returns that message, or nil if there is none.
 func (f firstCopies) add(m *publishedMessage, mustPrecede func(m, later *publishedMessage) bool) *publishedMessage {
 	list := f[m.by]
 	at, _ := slices.BinarySearchFunc(list, m.number, func(one *publishedMessage, n int) int { return one.number - n })

@@ -153,8 +153,9 @@ const (
 	firstDamageSeed          = 80_000_000
 )
 
-// addBadLinkRestart restarts a node while both links of one node, possibly the same one, are
-// faulty. The restarted node then has no information about the peers that it cannot reach.
+// addBadLinkRestart adds faults on both links of one node, and restarts a node at about the same
+// time. The two nodes may be the same. The restarted node then has no information about the peers
+// that it cannot reach.
 //
 // It also gives more publishers a persistent session, so that their sessions can move to the
 // restarted node, and raises will messages to QoS 2.
@@ -202,8 +203,9 @@ func (p *Plan) addMajorityRestart(r *rand.Rand) {
 }
 
 // slowPublishers slows the publishers down in seven of eight plans, so that faults also hit idle
-// logs. Messages dominate the cost of a run, so this allows twice as many faults in the same time.
-// It also makes half of the presence clients persistent.
+// logs. Messages dominate the cost of a run, so slower publishers also let the simulation test
+// twice as many faults in the same time. slowPublishers also makes half of the presence clients
+// persistent.
 func (p *Plan) slowPublishers(r *rand.Rand) {
 	slower := []time.Duration{1, 4, 8, 16, 16, 16, 32, 32}[r.IntN(8)]
 	for i := range p.Clients {
@@ -242,8 +244,8 @@ func qos(r *rand.Rand) byte { return []byte{0, 1, 1, 1, 2, 2}[r.IntN(6)] }
 
 func filter(r *rand.Rand) string { return []string{"t/#", "t/0", "t/1"}[r.IntN(3)] }
 
-// withReconnects returns a copy of p. With a probability of one in the given number, the copy
-// disconnects and reconnects periodically.
+// withReconnects returns a copy of p. With a probability of 1/n, where n is the second argument,
+// the copy disconnects and reconnects periodically.
 func withReconnects(r *rand.Rand, of int, p PlannedClient) PlannedClient {
 	if r.IntN(of) == 0 {
 		p.OnlineFor, p.OfflineFor, p.Abrupt = time.Duration(100+r.IntN(8000))*time.Millisecond, time.Duration(r.IntN(3000))*time.Millisecond, r.IntN(2) == 0

@@ -153,7 +153,8 @@ func (s *publisherState) resendUnanswered() {
 	}
 }
 
-// recordAttempt records that m is about to be sent after the unanswered messages in earlier.
+// recordAttempt records that m is about to be sent. The last argument lists the unanswered messages
+// that were sent before it.
 func (s *publisherState) recordAttempt(m *publishedMessage, earlier []*unackedPublish) {
 	behind := slices.ContainsFunc(earlier, func(one *unackedPublish) bool { return one.oversized })
 	s.w.mu.Lock()

@@ -46,8 +46,8 @@ type injectedFault struct {
 const (
 	// warmupTime is the time before the first fault.
 	warmupTime = 2 * time.Second
-	// answerTime is how long after the last fault the broker may take to acknowledge or reject a
-	// publish.
+	// answerTime is the time limit for the broker to acknowledge or reject a publish, measured from
+	// the last fault.
 	answerTime = 5 * time.Second
 	// settleTime is how long the cluster has to converge between the last publish and the final
 	// checks.
@@ -93,7 +93,8 @@ func (p *Plan) Run(log *slog.Logger) *RunReport {
 	w.sleep(answerTime)
 	w.checkAnswers()
 	hush()
-	// With up to three nodes, each node replicates all shards and learns their owners from Raft.
+	// Check connects only in larger clusters. With up to three nodes, each node replicates all
+	// shards and learns their owners directly from Raft.
 	if p.Nodes > 3 {
 		faults.Go(func() {
 			w.sleep(recoveryTime - answerTime)
@@ -176,8 +177,8 @@ func (w *World) stop(m *Machine) {
 	_ = m.Stop(ctx) // undelivered messages or a failed disk are not violations here
 }
 
-// restartNode stops a node by calling end, and starts it again after pause. It does nothing if the
-// node is already being restarted.
+// restartNode stops a node with the given function, waits for the given duration, and starts the
+// node again. It does nothing if the node is already being restarted.
 func (w *World) restartNode(m *Machine, pause time.Duration, end func(*Machine)) {
 	select {
 	case m.busy <- struct{}{}:
@@ -223,9 +224,9 @@ func (w *World) isQuiet(at time.Time) bool {
 	return !w.hasFault(at.Add(-answerTime), at.Add(time.Second), (*Fault).disrupts)
 }
 
-// findPropagation returns the time by which a subscription must have reached every node, given the
-// time of its SUBACK. The two times are equal unless other nodes may have been unreachable at the
-// time of the SUBACK. The caller holds mu.
+// findPropagation takes the time of a subscription's SUBACK, and returns the time by which the
+// subscription must have reached every node. The two times are equal unless other nodes may have
+// been unreachable at the time of the SUBACK. The caller holds mu.
 func (w *World) findPropagation(since time.Time) time.Time {
 	// If links only slow down gradually and none fails, the SUBACK waits until all nodes have the
 	// subscription.
@@ -269,7 +270,7 @@ func wait(ctx context.Context, d time.Duration) {
 	}
 }
 
-// logEvent adds an event to the report. The who argument names the client, or is "" if the event
+// logEvent adds an event to the report. The first argument names the client, or is "" if the event
 // concerns all clients.
 func (w *World) logEvent(who, format string, args ...any) {
 	w.mu.Lock()
@@ -277,7 +278,7 @@ func (w *World) logEvent(who, format string, args ...any) {
 	w.report.add(who, fmt.Sprintf(format, args...))
 }
 
-// reportViolation adds a violation to the report. The who argument lists the clients involved,
+// reportViolation adds a violation to the report. The second argument lists the clients involved,
 // separated by spaces.
 func (w *World) reportViolation(rule, who, format string, args ...any) {
 	w.mu.Lock()

@@ -6,9 +6,10 @@ import (
 	"github.com/millrace-mq/millrace"
 )
 
-// Echo is the enhanced authentication method that every test node offers. If the client sends Right
-// as its authentication data, it is accepted. If it sends Ask, the server responds once with the
-// challenge Question, which the client must answer with Right. Any other data fails.
+// Echo is the enhanced authentication method that every test node offers. The other constants are
+// values of the authentication data. A client that sends the value Right is accepted. If it sends
+// the value Ask, the server responds once with the challenge Question, which the client must answer
+// with Right. Any other data fails.
 const (
 	Echo     = "ECHO"
 	Right    = "right"

@@ -43,8 +43,8 @@ var shared struct {
 	nodes map[string]*Node
 }
 
-// Shared returns the node for a back end that all tests in the process share. The first call starts
-// the node, and StopAll stops it.
+// Shared returns the shared node for the given back end. All tests in the process use the same
+// node. The first call starts it, and StopAll stops it.
 func Shared(tb testing.TB, backend string) *Node {
 	tb.Helper()
 	if n := external(); n != nil {

@@ -1,8 +1,9 @@
-// Package tier assigns tests to the gate or to the full suite, and supplies their random input.
+// Package tier assigns tests to one of two tiers, the gate or the full suite, and supplies their
+// random input.
 //
-// The gate is what "make test" and a plain "go test" run. It is fast and draws no fresh random
-// input. The full suite, "make test-full", also runs the slow tests, uses larger sizes and picks
-// new seeds.
+// The gate is the set of tests that "make test" and a plain "go test" run. It is fast and uses a
+// fixed random seed. The full suite, "make test-full", also runs the slow tests, uses larger sizes
+// and picks new seeds.
 //
 // Two environment variables control the package:
 //

@@ -6,8 +6,8 @@ import (
 )
 
 // FreeAddress returns an unused loopback address and reserves its port until the test ends, so a
-// process can listen on it later, and again after a restart. An accepted connection holds the port;
-// this does not block a listener that sets SO_REUSEADDR.
+// process can listen on it later, and again after a restart. It reserves the port by keeping an
+// accepted connection open on it. That connection does not block a listener that sets SO_REUSEADDR.
 func FreeAddress(t testing.TB) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")

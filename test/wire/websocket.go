@@ -36,9 +36,10 @@ type WebSocket struct {
 	OnControl func(op byte, payload []byte)
 }
 
-// Upgrade performs the WebSocket handshake on a new connection. offer holds the values of the
-// Sec-WebSocket-Protocol header, one per header line; extra holds additional header lines. If the
-// status is not 101, Upgrade returns an error and a WebSocket with Response set.
+// Upgrade performs the WebSocket handshake on a new connection. The argument offer holds the values
+// of the Sec-WebSocket-Protocol header, one per header line. The last argument holds additional
+// header lines. If the status is not 101, Upgrade returns an error and a WebSocket with Response
+// set.
 func Upgrade(c net.Conn, host, path string, offer, extra []string) (*WebSocket, error) {
 	var nonce [16]byte
 	rand.Read(nonce[:])
@@ -73,8 +74,8 @@ func Upgrade(c net.Conn, host, path string, offer, extra []string) (*WebSocket, 
 	return ws, nil
 }
 
-// Frame builds a raw frame. first is the complete first byte: FIN (0x80), the reserved bits (0x70)
-// and the opcode.
+// Frame builds a raw frame. The first argument is the frame's complete first byte: FIN (0x80), the
+// reserved bits (0x70) and the opcode.
 func (ws *WebSocket) Frame(first byte, masked bool, payload []byte) []byte {
 	b := []byte{first, 0}
 	switch n := len(payload); {

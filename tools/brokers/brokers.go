@@ -30,7 +30,7 @@ type Builder struct {
 	dir  string
 	// Binary, if set, is the Millrace binary to run instead of one built from the working tree.
 	Binary string
-	// Before is the path of an older Millrace binary to compare against. See Earlier.
+	// Before is the path of an older Millrace binary to compare against. See Builder.Earlier.
 	Before string
 	// Args holds extra arguments for millrace serve, and lines holds extra lines for
 	// mosquitto.conf.
@@ -152,7 +152,7 @@ func (b *Builder) With(args ...string) *Builder {
 	return &other
 }
 
-// Earlier returns a copy of the Builder that runs the Before binary as Millrace.
+// Earlier returns a copy of the Builder that runs the older binary in b.Before as Millrace.
 func (b *Builder) Earlier() *Builder {
 	other := *b
 	other.Binary = b.Before

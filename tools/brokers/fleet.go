@@ -24,8 +24,8 @@ func (b *Builder) WithTLS(certFile, keyFile string) *Builder {
 	return other
 }
 
-// WithDefaultLimits returns a copy of the Builder whose Mosquitto has its default limits on queued
-// and in-flight messages, as Millrace always does.
+// WithDefaultLimits returns a copy of the Builder that runs Mosquitto with Mosquitto's default
+// limits on queued and in-flight messages. Millrace always runs with its own default limits.
 func (b *Builder) WithDefaultLimits() *Builder {
 	other := b.With()
 	other.lines += "max_queued_messages 1000\nmax_inflight_messages 20\n"

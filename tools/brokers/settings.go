@@ -69,7 +69,8 @@ func secureMillrace(h *Builder, dir string, port int, others map[string]string) 
 }
 
 // mosquitto returns the command for Mosquitto. Persistence is off, because Mosquitto is faster
-// without it. "user root" applies only if root starts it: another user could not read its files.
+// without it. The setting "user root" has an effect only if root starts Mosquitto. It keeps
+// Mosquitto from switching to another user, who could not read its files.
 func mosquitto(h *Builder, dir string, port int) (*exec.Cmd, error) {
 	conf := fmt.Sprintf(`listener %d 127.0.0.1
 allow_anonymous true

@@ -84,7 +84,7 @@ func compareBrokers(ctx context.Context) error {
 	began := time.Now()
 	chosen := slices.DeleteFunc(slices.Clone(workloads), func(w workload) bool { return !slices.Contains(selected, w.name) })
 	if len(chosen) > 1 && chosen[0].name == "broadcast" && chosen[1].name == "disconnect" {
-		// Connecting the devices takes most of the time, so one run serves both.
+		// Connecting the devices takes most of the time, so merge the two workloads into one run.
 		a, b := &chosen[0], chosen[1]
 		a.name, a.events, a.rows = a.name+","+b.name, a.events+","+b.events, slices.Concat(a.rows, b.rows)
 		chosen = slices.Delete(chosen, 1, 2)

@@ -16,7 +16,8 @@ const (
 )
 
 // measureResumption counts how many of n clients resume their TLS session after the broker was
-// killed and, for Millrace, on another node of a cluster.
+// killed and restarted. For Millrace, it also counts how many resume their session on another node
+// of a cluster.
 func (c *comparison) measureResumption(ctx context.Context, b *brokers.Builder, program, broker string, n int) error {
 	p, err := b.Start(ctx, program)
 	if err != nil {

@@ -65,7 +65,8 @@ func (c *comparison) formatTable(chosen []workload) string {
 	return b.String()
 }
 
-// formatCells returns the value of each broker, and the ratios of the first to the others.
+// formatCells returns the value of each broker, and the ratio of the first broker's value to that
+// of each other broker.
 func (c *comparison) formatCells(r row) []string {
 	var values, ratios []string
 	first, _ := c.findMedian(r.title, c.brokers[0])

@@ -175,9 +175,9 @@ func (c *comparison) runWorkload(ctx context.Context, w *workload, broker string
 
 const password = "fleet-benchmark"
 
-// writeUsers writes a password file with n users, unless it exists, and returns its path. The
-// hashes are PBKDF2, as in mosquitto_passwd 2.0. Their salts differ, so a broker must check each
-// one.
+// writeUsers writes a password file with n users, unless the file exists, and returns its path. The
+// hashes are PBKDF2, as in mosquitto_passwd 2.0. Each hash has a different salt, so a broker must
+// compute a separate hash for each user.
 func writeUsers(b *brokers.Builder, n, iterations int) (string, error) {
 	file := filepath.Join(b.Dir(), fmt.Sprint("users-", n, "-", iterations))
 	if _, err := os.Stat(file); err == nil {

@@ -106,7 +106,8 @@ func run(ctx context.Context, name string, seconds int, dir string) error {
 	return t.summarize(s, r)
 }
 
-// load runs the scenario against the broker. It closes started when the measured phase begins.
+// load runs the scenario against the broker. It closes the given channel when the measured phase
+// begins.
 func load(ctx context.Context, s bench.Scenario, b *brokers.Process, started chan struct{}) (*bench.Result, error) {
 	target, err := bench.ParseTarget(b.Addr)
 	if err != nil {

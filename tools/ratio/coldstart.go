@@ -96,8 +96,8 @@ func publishToEach(ctx context.Context, addr, queue string, partitions int) erro
 	}
 }
 
-// publishKeys publishes one message per partition key, and deletes from keys each partition that
-// acknowledges a message.
+// publishKeys publishes one message for each partition key in the given map. It deletes a partition
+// from the map when that partition acknowledges its message.
 func publishKeys(ctx context.Context, addr, queue string, keys map[int]string) error {
 	c, err := client.Dial(ctx, client.Options{URL: addr, CleanStart: true})
 	if err != nil {

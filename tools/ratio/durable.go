@@ -27,7 +27,7 @@ const (
 var nominalRate = map[string]float64{"millrace": 160_000, "quorum": 24_000, "jetstream": 4_000}
 
 // messages returns how many messages each publisher must send for a run to last about the
-// configured duration. share scales the broker's nominal rate.
+// configured duration. The last argument is a factor that is applied to the broker's nominalRate.
 func (o options) messages(broker string, share float64) int {
 	return max(20, int(nominalRate[broker]*o.seconds*share/queuePublishers))
 }

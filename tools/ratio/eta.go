@@ -34,15 +34,16 @@ func newETA(chosen []workload, o options) *eta {
 	return p
 }
 
-// record stores the duration of a finished turn, and whether it lost too many messages to be
-// repeated.
+// record stores the duration of a finished turn. It also records whether the turn lost too many
+// messages, in which case later rounds skip it.
 func (e *eta) record(t turn, began time.Time, r *bench.Result) {
 	e.took[t] = time.Since(began)
 	e.lost[t] = r.Check.Lost*10 > r.Check.Expected
 }
 
-// remaining estimates the time from turn next of the given round to the end of round last. Turns
-// and rounds count from 0. A turn that has not run yet is assumed to take the average time.
+// remaining estimates how long a range of turns will take. The first two arguments are the round
+// and the turn at which the range starts. The third is the final round, which is included in full.
+// Turns and rounds count from 0. A turn that has not run yet is assumed to take the average time.
 func (e *eta) remaining(round, next, last int) time.Duration {
 	var known, all time.Duration
 	for _, d := range e.took {

@@ -150,7 +150,8 @@ func run(ctx context.Context, o options) error {
 	finish := func() error {
 		if o.report != "" {
 			r := &report{table: t, dir: o.report, runs: before.Runs}
-			// Without new results, the existing report is only regenerated.
+			// Record this invocation only if it produced new results. Otherwise the existing report
+			// is only regenerated.
 			if len(t.rows) > len(before.Rows) || this.Rounds > 0 {
 				r.runs = append(r.runs, this)
 			}

@@ -186,8 +186,8 @@ func print(t *table, o options) error {
 	return err
 }
 
-// write formats the table with aligned columns. If rule is true, a Markdown separator follows the
-// header.
+// write formats the table with aligned columns. If the last argument is true, a Markdown separator
+// line follows the header.
 func (t *table) write(b *strings.Builder, format, between string, rule bool) {
 	head := []string{"workload", "unit", "target"}
 	for _, b := range t.brokers {

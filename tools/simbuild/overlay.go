@@ -23,7 +23,7 @@ type edit struct{ file, before, anchor, after string }
 var edits = []edit{
 	// Use a constant seed, so that hash keys and the heap's base address are the same in every run.
 	{file: "rand.go", before: "\t*seed = [32]byte{1}\n", anchor: "\tglobalRand.state.Init(*seed)\n"},
-	// Fix map seeds, the order of map iteration, hash/maphash and math/rand.
+	// Make map seeds, the order of map iteration, hash/maphash and math/rand deterministic.
 	{file: "rand.go", anchor: "\nfunc rand() uint64 {\n", after: `
 	if gp := getg(); gp.bubble != nil {
 		return simNext(&simulation.inside)
@@ -31,26 +31,27 @@ var edits = []edit{
 		return simNext(&simulation.outside)
 	}
 `},
-	// Fix the choice among the ready cases of a select statement.
+	// Make the choice among the ready cases of a select statement deterministic.
 	{file: "select.go", anchor: "\t\tj := cheaprandn(uint32(norder + 1))\n", after: `
 		if getg().bubble != nil {
 			j = uint32(simNext(&simulation.inside) % uint64(norder+1))
 		}
 `},
-	// Fix the order of timers that expire at the same instant.
+	// Make the order of timers that expire at the same instant deterministic.
 	{file: "time.go", anchor: "\t\t\tt.rand = cheaprand()\n", after: "\t\t\tt.rand = uint32(simNext(&simulation.inside))\n"},
 	// Never preempt a goroutine because of elapsed real time.
 	{file: "proc.go", anchor: "\nfunc retake(now int64) uint32 {\n", after: "\tif now != 0 {\n\t\treturn 0\n\t}\n"},
 	// Background goroutines must not affect when the global run queue is polled.
 	{file: "proc.go", before: "false && ", anchor: "pp.schedtick%61 == 0"},
-	// Background goroutines never run ahead of the queue. Simulated ones do so at random, which
-	// varies the schedule.
+	// Goroutines outside the simulation never skip to the front of the run queue. Simulated
+	// goroutines do so at random, which varies the schedule.
 	{file: "proc.go", anchor: "\nfunc runqput(pp *p, gp *g, next bool) {\n",
 		after: "\tnext = next && gp.bubble != nil && simNext(&simulation.inside)&1 == 0\n"},
-	// A sync.Mutex enters starvation mode by simulated time.
+	// Use simulated time to decide when a sync.Mutex enters starvation mode.
 	{file: "sema.go", anchor: "\nfunc internal_sync_nanotime() int64 {\n",
 		after: "\tif b := getg().bubble; b != nil {\n\t\treturn b.now\n\t}\n"},
-	// A collection does not empty a sync.Pool, because the time of a collection varies.
+	// Do not let a garbage collection empty a sync.Pool, because collections happen at different
+	// times in each run.
 	{file: "mgc.go", before: "false && ", anchor: "poolcleanup != nil"},
 }
 

@@ -101,7 +101,8 @@ func (t *toolchain) listTags() []string {
 }
 
 // prepare checks that the runtime can be modified. The go command rejects overlays for files in the
-// module cache, so a toolchain that it downloaded is used through a link in dir.
+// module cache, which is where it stores downloaded toolchains. Such a toolchain is therefore used
+// through a link in dir.
 func (t *toolchain) prepare(dir string) error {
 	release, _, _ := strings.Cut(t.GOVERSION, " ")
 	if version.Lang(release) != supportedGo {

@@ -68,7 +68,7 @@ func main() {
 	}
 }
 
-// build compiles the simulation, with new contents for the source files in replace.
+// build compiles the simulation. The map holds replacement contents for source files.
 func build(dir string, replace map[string]string) (*simbuild.Binary, error) {
 	notice := time.AfterFunc(15*time.Second, func() {
 		fmt.Fprintln(os.Stderr, "Building the simulation. The first build compiles all dependencies again and takes a few minutes.")
@@ -95,8 +95,8 @@ func replayCase(dir string, c simbuild.Case, trace string, shrink time.Duration)
 	return nil
 }
 
-// run runs cases in parallel and passes their results to report, one at a time. It starts no more
-// cases once report has returned false.
+// run runs cases in parallel and passes their results to the callback, one at a time. It starts no
+// more cases once the callback has returned false.
 func (s search) run(binary *simbuild.Binary, report func(simbuild.Result) bool) {
 	var (
 		mu      sync.Mutex
@@ -121,8 +121,9 @@ func (s search) run(binary *simbuild.Binary, report func(simbuild.Result) bool) 
 	workers.Wait()
 }
 
-// findViolations runs the search for the given simulated time, or for all of its seeds if their
-// number is limited. It prints the events of the first violation of each invariant.
+// findViolations runs the search until it has simulated the given number of minutes. If the search
+// has a fixed number of seeds, it runs all of them instead. It prints the events of the first
+// violation of each invariant.
 func findViolations(dir string, s search, minutes float64) error {
 	binary, err := build(dir, nil)
 	if err != nil {
@@ -157,7 +158,8 @@ func findViolations(dir string, s search, minutes float64) error {
 		if cases++; cases%50 == 0 {
 			printProgress()
 		}
-		// A crash adds no simulated time, so the number of failures needs a limit too.
+		// A case that crashes adds no simulated time, so the time limit alone might never end the
+		// search. Limit the number of failures too.
 		return (s.seeds > 0 || simulated.Minutes() < minutes) && len(failed) < 100
 	})
 	fmt.Println()

@@ -11,8 +11,8 @@ import (
 	"github.com/millrace-mq/millrace/tools/simbuild"
 )
 
-// plantedFault is a deliberate bug. In one source file, it replaces the code in the field right
-// with the code in the field wrong.
+// plantedFault is a deliberate bug. It replaces a piece of correct code (the "right" field) with
+// faulty code (the "wrong" field) in one source file.
 type plantedFault struct{ name, file, right, wrong string }
 
 const broker, routing, cluster = "internal/broker/", "internal/broker/routing/", "internal/cluster/mesh/"
@@ -63,8 +63,8 @@ func (f plantedFault) source(root string) (string, error) {
 }
 
 // findPlanted injects one fault at a time and prints a table of how many seeds it took to detect
-// each. It skips faults whose name does not contain only, and returns an error if any other fault
-// goes undetected. The repository is not modified.
+// each. It injects only the faults whose name contains the second argument, and returns an error if
+// any of them goes undetected. The repository is not modified.
 func findPlanted(dir, only string, s search) (missed error) {
 	s.seeds, s.schedules = cmp.Or(s.seeds, plantedSeeds), 1
 	fmt.Println("| Planted bug | Seeds until detection | Seed | Detecting rule |\n| --- | --- | --- | --- |")

@@ -24,8 +24,9 @@ type costs struct {
 
 	// message is the CPU time per message in microseconds, summed over all nodes.
 	message map[load]float64
-	// These are the CPU microseconds per message to a durable session. They differ in whether the
-	// client is connected to the node that owns the session's shard.
+	// These are the CPU microseconds per message to a durable session. onShardOwner applies if the
+	// client is connected to the node that owns the session's shard, and onOtherNode if it is
+	// connected to another node.
 	onShardOwner, onOtherNode float64
 }
 
@@ -117,7 +118,7 @@ type sample struct {
 }
 
 // sample measures several kinds of traffic in alternation, so that background load affects all of
-// them equally. It passes the median of each to its result callback.
+// them equally. For each kind, it passes the median measurement to that kind's result callback.
 func (tc *testCluster) sample(ctx context.Context, all []sample) error {
 	for range tc.o.rounds {
 		for i := range all {
@@ -178,8 +179,8 @@ func measureMixture(ctx context.Context, o *options, nodes int) (*mixture, error
 	})
 }
 
-// withCluster starts a cluster, calls use, and stops the cluster. gogc is the GOGC value for its
-// nodes.
+// withCluster starts a cluster, passes it to the callback, and then stops it. gogc is the GOGC
+// value for the cluster's nodes.
 func withCluster(ctx context.Context, o *options, nodes int, gogc string, use func(*testCluster) error) error {
 	if err := os.Setenv("GOGC", gogc); err != nil { // inherited by the node processes
 		return err

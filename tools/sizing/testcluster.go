@@ -27,8 +27,8 @@ type testCluster struct {
 	clients []*client.Client
 }
 
-// subscribe creates the subscriptions numbered first to end-1 on a node. Their topics receive no
-// messages.
+// subscribe creates the subscriptions whose numbers are in the range [first, end) on a node. Their
+// topics receive no messages.
 func (tc *testCluster) subscribe(ctx context.Context, node, first, end int) error {
 	const packet, most = 500, 50_000 // filters per SUBSCRIBE packet, and per client
 	var c *client.Client

@@ -53,8 +53,8 @@ func parseLevelPattern(level string, d placeholderSyntax) (f levelPattern, ok bo
 	return f, ok
 }
 
-// placeholder returns the name and byte range of the first placeholder in text. name is "" if there
-// is none.
+// placeholder returns the name and byte range of the first placeholder in text. The name is "" if
+// text has no placeholder.
 func placeholder(text string) (name string, at, end int) {
 	for i := 0; i+1 < len(text); i++ {
 		if text[i] != '%' {
@@ -122,8 +122,8 @@ func expand(filter string, c *Client) (text string, ok bool) {
 	}
 }
 
-// cutLevel splits off the first level of a topic or filter. more reports whether another level
-// follows.
+// cutLevel splits off the first level of a topic or filter. The bool result reports whether another
+// level follows.
 func cutLevel(rest []byte) (level, after []byte, more bool) {
 	if i := bytes.IndexByte(rest, '/'); i >= 0 {
 		return rest[:i], rest[i+1:], true

@@ -56,9 +56,10 @@ func ParseLoginRules(text []byte, c *Client) ([]*Rule, error) {
 	return all, nil
 }
 
-// splitLiteral returns the rules that implement a JWT or HTTP authentication rule. Its literal
-// filters (those with the prefix "eq ", stored in Filters) become separate rules for subscribing
-// and publishing. Its Topics stay in the original rule.
+// splitLiteral converts r, a rule from a JWT or an HTTP authentication response, into the rules
+// that implement it. The literal filters of r become separate rules for subscribing and publishing.
+// A literal filter is one that had the prefix "eq ", and is stored in r.Filters. The filters in
+// r.Topics stay in the original rule.
 func (r *Rule) splitLiteral() (all []*Rule) {
 	if len(r.Filters) == 0 {
 		return []*Rule{r}

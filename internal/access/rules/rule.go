@@ -16,7 +16,7 @@ const (
 	Receive                         // receive a message through a subscription
 	// History is the permission to replay messages that were published before the subscription. It
 	// is not part of allOperations, because the client may not have been allowed to receive those
-	// messages at the time.
+	// messages when they were published.
 	History
 )
 
@@ -54,8 +54,8 @@ func (r *Rule) AllowsEveryPublish() bool {
 	return r.Allow && r.Actions&Publish != 0 && limits == 0 && r.Retain == Either && r.MatchesAll()
 }
 
-// withImpliedReceive returns the rule and, if it allows literal Filters, a second rule that allows
-// receiving the topics that those filters match.
+// withImpliedReceive returns a list that contains r. If r allows subscribing to literal Filters,
+// the list also contains a rule that allows receiving the topics that those filters match.
 func (r *Rule) withImpliedReceive() []*Rule {
 	if len(r.Filters) == 0 || !r.Allow {
 		return []*Rule{r}

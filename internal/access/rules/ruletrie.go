@@ -11,7 +11,8 @@ type ruleTrie struct {
 	plain, dollar trieNode
 	exact         map[string][]indexedRule // keyed by the entries of Rule.Filters
 	personal      bool                     // verdicts depend on the client, as with placeholders
-	// memo caches verdicts for all clients that use this trie. It is not used if personal is set.
+	// memo caches verdicts for all clients that use this trie. It is not used if the personal field
+	// is set.
 	memo verdictCache
 }
 
@@ -122,8 +123,9 @@ func (n *trieNode) child(level string, d placeholderSyntax) *trieNode {
 	return c
 }
 
-// firstMatch returns the first rule that matches the topic and request. best is the earliest match
-// found so far, and is returned unless this trie has an earlier one.
+// firstMatch returns the first rule, in evaluation order, that matches the topic and request. The
+// best argument is the earliest match that the caller has found so far. firstMatch returns that
+// match unless this trie has an earlier one.
 func (t *ruleTrie) firstMatch(topic []byte, q *accessRequest, best indexedRule) indexedRule {
 	n := &t.plain
 	if len(topic) > 0 && topic[0] == '$' {
@@ -132,8 +134,8 @@ func (t *ruleTrie) firstMatch(topic []byte, q *accessRequest, best indexedRule) 
 	return n.firstMatch(topic, true, q, best)
 }
 
-// firstMatch searches the subtree for the remaining topic levels in rest. more is false if no
-// levels remain.
+// firstMatch searches the subtree for the remaining topic levels, which are in rest. The bool
+// argument is false if no levels remain.
 func (n *trieNode) firstMatch(rest []byte, more bool, q *accessRequest, best indexedRule) indexedRule {
 	best = earliest(n.below, q, best)
 	if !more {
@@ -188,8 +190,9 @@ func (t *ruleTrie) overlapping(filter string, q *accessRequest, to []ruleMatch) 
 	return n.overlapping([]byte(filter), true, true, q, to)
 }
 
-// overlapping searches the subtree for the filter levels that remain in rest. covers is true if, in
-// the levels visited so far, the rules match every topic that the filter matches.
+// overlapping searches the subtree for the remaining filter levels, which are in rest. The covers
+// argument describes the levels visited so far: it is true if, at each of them, the rules in this
+// subtree match everything that the filter matches.
 func (n *trieNode) overlapping(rest []byte, more, covers bool, q *accessRequest, to []ruleMatch) []ruleMatch {
 	to = appendApplicable(n.below, covers, q, to)
 	if !more {
@@ -221,8 +224,8 @@ func (n *trieNode) overlapping(rest []byte, more, covers bool, q *accessRequest,
 	return to
 }
 
-// appendSubtree appends the rules of this node and its descendants. It skips this node's own #
-// rules (the field below), which the caller has already appended.
+// appendSubtree appends the rules of this node and its descendants. It skips n.below, this node's
+// own # rules, because the caller has already appended them.
 func (n *trieNode) appendSubtree(q *accessRequest, to []ruleMatch) []ruleMatch {
 	to = appendApplicable(n.here, false, q, to)
 	each := func(c *trieNode) { to = c.appendSubtree(q, appendApplicable(c.below, false, q, to)) }

@@ -21,7 +21,8 @@ type Set struct {
 
 	// literalSubstitution selects the semantics of Mosquitto's ACL files: placeholder values are
 	// substituted into the filter as text and may contain /. A client whose username or ID contains
-	// + or # is excluded from pattern rules, and uses withoutPatterns instead of common.
+	// + or # is excluded from pattern rules, so it is checked against the withoutPatterns trie
+	// instead of the common trie.
 	literalSubstitution bool
 	withoutPatterns     ruleTrie
 
@@ -31,8 +32,8 @@ type Set struct {
 
 	mu struct {
 		sync.Mutex
-		// trees caches the tries that are shared by clients with the same rules. The key encodes
-		// the indexes of those rules.
+		// trees caches tries so that clients with the same rules can share one. The key encodes the
+		// indexes of those rules.
 		trees map[string]*ruleTrie
 	}
 }
@@ -41,8 +42,8 @@ type Set struct {
 // tries that they use.
 const maxTrees = 4096
 
-// New returns a Set that checks the rules in the given order. groups maps usernames to groups in
-// addition to Client.Groups, and may be nil.
+// New returns a Set that checks the rules in the given order. The groups argument, which may be
+// nil, maps a username to groups that the user belongs to in addition to those in Client.Groups.
 func New(list []*Rule, groups map[string][]string) *Set {
 	s := &Set{rules: list, groups: groups, byUser: map[string][]int{}}
 	s.mu.trees = map[string]*ruleTrie{}
@@ -90,13 +91,13 @@ type ClientRules struct {
 	seesGroups bool
 }
 
-// newClientRules combines the tries that apply to a client and selects its verdict cache. own may
-// be nil.
+// newClientRules combines the tries that apply to a client and selects its verdict cache. The last
+// argument, the client's own trie, may be nil.
 func newClientRules(c *Client, common, own *ruleTrie) *ClientRules {
 	v := &ClientRules{client: c, common: common, own: own, memo: common.memo}
 	switch {
 	case common.memo == nil || common.personal || own != nil && own.personal:
-		// The verdicts depend on the client, so it needs a private cache.
+		// The verdicts depend on the client, so the client needs a private cache.
 		v.memo = make(verdictCache, ownSlots)
 	case own != nil:
 		v.memo = own.memo
@@ -271,7 +272,8 @@ func (r *ClientRules) overlapping(filter string, q *accessRequest) []ruleMatch {
 		if a.order != b.order {
 			return a.order - b.order
 		}
-		// For one rule, put a filter that matches all requested topics first.
+		// A rule can appear once for each of its filters. Among the entries of one rule, sort first
+		// any whose filter matches all requested topics.
 		if a.covers && !b.covers {
 			return -1
 		}
@@ -280,16 +282,17 @@ func (r *ClientRules) overlapping(filter string, q *accessRequest) []ruleMatch {
 	return list
 }
 
-// Subscribe checks whether the client may subscribe to filter. A rule that allows part of the
-// filter is sufficient. whole is true if the client may receive every matching topic, so that
-// Receive need not be called for each message.
+// Subscribe checks whether the client may subscribe to filter. It is sufficient that a rule allows
+// some of the matching topics. The bool result is true if the client may receive every matching
+// topic, so that Receive need not be called for each message.
 func (r *ClientRules) Subscribe(filter string, qos byte) (answer Verdict, whole bool) {
 	return r.SubscribeShared("", filter, qos)
 }
 
-// SubscribeShared is Subscribe for $share/<group>/<filter>, or for an ordinary subscription if
-// group is empty. Dynamic security ACLs are matched against that whole text, as in Mosquitto. All
-// other rules are matched against filter alone.
+// SubscribeShared is like Subscribe for the shared subscription $share/<group>/<filter>. If group
+// is empty, it checks an ordinary subscription. As in Mosquitto, dynamic security ACLs are matched
+// against the full filter, including the $share/<group>/ prefix. All other rules are matched
+// against the filter without that prefix.
 func (r *ClientRules) SubscribeShared(group, filter string, qos byte) (answer Verdict, whole bool) {
 	q := &accessRequest{action: Subscribe, qos: qos, wild: strings.ContainsAny(filter, "+#"), sharedGroup: group}
 	for _, t := range r.overlapping(filter, q) {

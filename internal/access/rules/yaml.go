@@ -253,8 +253,8 @@ func (p *yamlParser) addresses(n *yaml.Node) (all []netip.Prefix) {
 	return all
 }
 
-// ParseNetwork parses an IP address or a network in CIDR notation. It converts the IPv4-mapped form
-// to IPv4, in which the addresses of clients are compared.
+// ParseNetwork parses an IP address or a network in CIDR notation. It converts an IPv4-mapped IPv6
+// address to plain IPv4, because client addresses are compared in that form.
 func ParseNetwork(text string) (netip.Prefix, error) {
 	if a, err := netip.ParseAddr(text); err == nil {
 		a = a.Unmap()

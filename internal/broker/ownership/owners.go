@@ -57,8 +57,8 @@ type ownedShard struct {
 	term uint64              // Raft term in which the shard was opened
 }
 
-// New returns the Owners for the given node. connect opens a connection to a peer, over which this
-// node proxies clients whose sessions the peer owns.
+// New returns the Owners for the given node. The connect callback opens a connection to a peer.
+// This node uses that connection to proxy the clients whose sessions the peer owns.
 func New(log *slog.Logger, store *sessionstore.Store, node uint64, connect func(uint64) (net.Conn, error)) *Owners {
 	o := &Owners{log: log, node: node, connect: connect, work: make(chan struct{}, 1), news: make(chan struct{})}
 	o.ending, o.end = context.WithCancel(context.Background())
@@ -68,11 +68,12 @@ func New(log *slog.Logger, store *sessionstore.Store, node uint64, connect func(
 	return o
 }
 
-// Use sets the host of the shards' Raft groups. It must be called before any of them is opened.
+// Use sets the host of the shards' Raft groups. It must be called before any of the groups is
+// opened.
 func (o *Owners) Use(host *replog.Host) { o.host = host }
 
-// NewSet returns the set through which the broker accesses the shards of store. It must be called
-// once, before Begin.
+// NewSet returns the ShardSet that the broker uses to access the shards of the given store. It must
+// be called once, before Begin.
 func (o *Owners) NewSet(store *sessionstore.Store) *sessionstore.ShardSet {
 	set := sessionstore.NewShared(store, o.log, func(i int) sessionstore.ShardLog { return o.shards[i] }, o.handleShardLost)
 	o.set.Store(set)
@@ -116,8 +117,8 @@ type ownerWaiter struct {
 // waitTime is the age after which an unresolved ownerWaiter may be discarded.
 const waitTime = 10 * time.Second
 
-// wait calls the callback now, and again after each state change until it returns true. The
-// callback runs with Owners.mu held and must not block.
+// wait calls the callback immediately, and again after each state change, until the callback
+// returns true. The callback runs with Owners.mu held and must not block.
 func (s *ownedShard) wait(told func(*ownedShard) bool) {
 	s.in.mu.Lock()
 	defer s.in.mu.Unlock()
@@ -208,8 +209,9 @@ func (s *ownedShard) Lead(l replog.Leadership) {
 }
 
 // Export implements replog.DurableMachine. It syncs the store first, so that the export covers all
-// applied entries. Entries written while the node was standalone may refer to blobs that other
-// nodes do not have, so the receiver must not need to replay them.
+// applied entries. The receiving node then does not have to replay any of those entries. Replaying
+// them could fail, because entries written while this node was standalone may refer to blobs that
+// other nodes do not have.
 func (s *ownedShard) Export() (io.ReadCloser, error) {
 	if err := s.store.Sync(); err != nil {
 		return nil, err
@@ -240,8 +242,8 @@ func (s *ownedShard) Resume() {
 	s.in.notifyChanged()
 }
 
-// await blocks until done returns true, calling it after each state change. It returns false if ctx
-// is done first.
+// await blocks until the given condition function returns true. It calls the function again after
+// each state change. await returns false if ctx is done first.
 func (o *Owners) await(ctx context.Context, done func() bool) bool {
 	for {
 		o.mu.Lock()

@@ -87,7 +87,7 @@ func (s *ShardMachine) Apply(entries []replog.Entry) error {
 
 // snapshotHere is the first byte of a snapshot whose state is in this node's own store. It is
 // followed by a uvarint: the index of the last entry that the store must contain. Earlier versions
-// omit the index, which then defaults to the index of the snapshot.
+// omit the index, in which case the snapshot's own log index is used.
 const snapshotHere = 1
 
 // Snapshot implements replog.StateMachine. The state is already in the store, so the snapshot

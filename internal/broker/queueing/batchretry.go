@@ -12,10 +12,13 @@ import (
 	"github.com/millrace-mq/millrace/internal/store/partition"
 )
 
-// Outbox messages must be stored even if a partition's leader fails. Partitions deduplicate them,
-// so a batch of them whose outcome is unknown is proposed again. No later batch may overtake it, so
-// each event loop keeps a FIFO list of these ordered batches per partition. Only the first batch is
-// in flight, and only the last accepts new messages.
+// Outbox messages must be stored even if a partition's leader fails. A batch of outbox messages is
+// therefore proposed again if its outcome is unknown. That is safe because partitions deduplicate
+// outbox messages.
+//
+// A later batch must not overtake a batch that is being retried. Each event loop therefore keeps
+// the outbox batches of each partition in a FIFO list, and they are called ordered batches. Only
+// the first batch in the list is in flight, and only the last accepts new messages.
 
 // batchRetryDelay is the delay before an ordered batch is proposed again.
 const batchRetryDelay = 20 * time.Millisecond
@@ -50,8 +53,8 @@ func (w *worker) closeOrdered(t *publishBatch) {
 	}
 }
 
-// begin proposes an ordered batch for the first time. It leaves out the messages whose publishers
-// must resend an earlier message.
+// begin proposes an ordered batch for the first time. It leaves out a message if an earlier message
+// from the same publisher has failed and must be resent.
 func (b *publishBatch) begin() {
 	b.closed = true
 	if b.findDropped(); len(b.dropped) == len(b.publishers) {
@@ -71,8 +74,8 @@ func (b *publishBatch) send() {
 }
 
 // shouldRetry reports whether an ordered batch must be proposed again. A temporary failure is
-// retried rather than reported if the batch may already be stored, was admitted, or contains a
-// message that no publisher would resend.
+// retried instead of reported in three cases: the batch may already be stored, its messages have
+// already passed the admission checks, or it contains a message that no publisher would resend.
 func (b *publishBatch) shouldRetry() bool {
 	if b.admitted {
 		err := b.refusal()
@@ -109,8 +112,8 @@ func (w *worker) concludeOrdered(t *publishBatch) {
 	t.complete(w)
 }
 
-// markRejected marks the publishers of an ordered batch's rejected messages as failed, before the
-// next batch is proposed.
+// markRejected marks a publisher as failed if its message in this ordered batch was rejected. It is
+// called before the next batch is proposed.
 func (b *publishBatch) markRejected() {
 	switch err := b.refusal(); {
 	case b.outcome.Err != nil:

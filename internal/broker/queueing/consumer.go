@@ -22,12 +22,13 @@ type consumer struct {
 	sub    *session.Subscription // the session's entry for this subscription
 	leased int                   // number of messages delivered and not yet settled
 	// waiting lists, in FIFO order, the partitions that had messages while the consumer's window
-	// was full. They are served one after another, each for a limited number of messages (see
+	// was full. The partitions take turns, and each may deliver a limited number of messages (see
 	// remainingQuota).
 	//
-	// Without this fairness, the same partitions would refill the window until they were empty.
-	// Meanwhile, messages fetched for a consumer on another node would be returned and redelivered
-	// out of order, and a message on which the client is stuck might never be retried.
+	// Without turns, the same partitions would refill the window until they had no messages left,
+	// and the others would starve. Messages that were fetched for a consumer on another node would
+	// then be returned and redelivered out of order. A message on which the client is stuck might
+	// never be retried.
 	waiting        []*queues.Partition
 	serving        *queues.Partition
 	remainingQuota int // number of messages that the partition being served may still deliver
@@ -61,9 +62,9 @@ type clientConsumers struct {
 	blocked       []blockedConsumer
 	feedScheduled bool // a worker will call feed at the end of its turn
 
-	// since is when the client last settled its oldest in-flight message, in awake time (see
-	// package clock). The lease of the next message runs from then. If since is 0, the lease runs
-	// from the delivery.
+	// since is the time at which the client last settled its oldest in-flight message, measured in
+	// awake time (see package clock). The lease of the next message starts at that time. If since
+	// is 0, a lease starts when its message is delivered.
 	since int64
 	// stuck is the message that the client was processing when a lease expired. It is cleared when
 	// the client settles any message.

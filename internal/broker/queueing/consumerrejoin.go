@@ -13,15 +13,17 @@ import (
 )
 
 // A subscription refers to a queue by name. When the queue is deleted, its consumers wait until a
-// queue with that name exists again, and then rejoin their group in it. They do not create the
-// queue, because a queue with consumers could then never be deleted.
+// queue with that name exists again, and then join their consumer group in the new queue. The
+// consumers do not recreate the queue themselves. If they did, a queue that has consumers could
+// never be deleted.
 //
 // Queues.join runs when a consumer loses its queue or group (Lost), when a queue is opened
 // (Opened), and when a client reconnects. If the queue does not exist, the consumer waits in
 // Queues.absent for the next Opened. Otherwise its group is created if necessary, and the consumer
 // attaches to it.
 
-// consumersAwaitingQueue holds the consumers that wait for a queue of their name to exist.
+// consumersAwaitingQueue holds the consumers whose queue does not exist. They wait until a queue
+// with that name is created.
 type consumersAwaitingQueue struct {
 	mu      sync.Mutex
 	waiting map[string][]*consumer // keyed by queue name
@@ -64,9 +66,10 @@ func (a *consumersAwaitingQueue) popAll(name string) []*consumer {
 // ConsumerLost implements queues.PumpScheduler.
 func (q *Queues) ConsumerLost(c *queues.Consumer) { q.joinSoon(c.Owner.(*consumer)) }
 
-// QueueOpened implements queues.PumpScheduler. It starts creating the consumer groups of waiting
-// consumers immediately, before publishers can find the queue. A message is deleted once all
-// existing groups have settled it, so a group that is created later would miss it.
+// QueueOpened implements queues.PumpScheduler. If consumers are waiting for the queue, it starts
+// creating their consumer groups immediately, before publishers can find the queue. A group that is
+// created later could miss messages, because a message is deleted once all existing groups have
+// settled it.
 func (q *Queues) QueueOpened(made *queues.Queue) {
 	for _, cs := range q.absent.popAll(made.Name) {
 		q.join(cs)

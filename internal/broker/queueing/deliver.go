@@ -84,8 +84,8 @@ func (q *Queues) appendDeliveryProps(dst []byte, p *queues.Partition, d *partiti
 	case m.Captured:
 		dst = broker.AppendUser(dst, propSource, m.Topic)
 	case len(m.Topic) > 0 && len(queues.Prefix)+len(name)+1+len(m.Topic) <= math.MaxUint16:
-		// A dead-letter queue has a longer name than the original queue, so the topic could exceed
-		// the size limit of a property. Hence the check above.
+		// The case condition checks that the topic fits in a property. The topic can be too long in
+		// a dead-letter queue, whose name is longer than that of the original queue.
 		dst = broker.AppendUser(dst, propSource, nil)
 		at := len(dst)
 		dst = append(append(append(dst, queues.Prefix...), name...), '/')
@@ -98,11 +98,13 @@ func (q *Queues) appendDeliveryProps(dst []byte, p *queues.Partition, d *partiti
 // propSource is the user property with the topic that a message was published to.
 const propSource = "source-topic"
 
-// Overdue implements queues.DeliverySink. A client is assumed to process messages one at a time, in
-// the order in which it must acknowledge them ([MQTT-4.6.0-2]). A message's lease therefore starts
-// when the previous message is settled. If the client stalls, only the message that it was
-// processing counts as a failed delivery. Until the client settles a message, further failures
-// count against that same message, until it is dead-lettered.
+// Overdue implements queues.DeliverySink.
+//
+// A client is assumed to process messages one at a time, in the order in which it must acknowledge
+// them ([MQTT-4.6.0-2]). A message's lease therefore starts when the previous message is settled.
+// If the client stalls, a failed delivery is counted only for the message that the client was
+// processing. Further failures count against that same message until the client settles any message
+// or that message is dead-lettered.
 func (w *worker) Overdue(p *queues.Partition, dc *queues.Consumer, o *partition.ExpiringLease, now int64) (until int64, begun bool) {
 	cs := dc.Owner.(*consumer)
 	c := cs.client

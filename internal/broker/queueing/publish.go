@@ -74,7 +74,7 @@ func (c *capturedMessage) Reserve() (release func()) {
 	}
 }
 
-// partitionIn returns the partition of q that stores the captured message.
+// partitionIn returns the partition of queue q in which the captured message belongs.
 func (c *capturedMessage) partitionIn(q *queues.Queue) *queues.Partition {
 	if c.m.Key != 0 || len(q.Partitions) == 1 {
 		return q.Partition(c.m.Key)
@@ -99,10 +99,12 @@ func (w *worker) Capture(m *message.Message, by queues.Publisher, wishes *mqtt.P
 	return c, w.convertMessage(m, by, wishes)
 }
 
-// convertMessage converts m to the form that queues store, and puts the result in w.capture. If m
-// is addressed to a queue, it reads the queue options from the given properties, which may be nil,
-// and returns an error if they are invalid. For a captured message it never fails, because the
-// properties belong to the application and are not read as queue options.
+// convertMessage converts m to the form that queues store, and puts the result in w.capture.
+//
+// The wishes parameter holds the properties of the PUBLISH packet and may be nil. If m is addressed
+// to a queue, convertMessage reads the queue options from these properties and returns an error if
+// the options are invalid. If m is only captured by a queue, the properties belong to the
+// application and are not read, so convertMessage cannot fail.
 func (w *worker) convertMessage(m *message.Message, by queues.Publisher, wishes *mqtt.Properties) (err error) {
 	w.capture.w, w.capture.by = w, by
 	q := &w.capture.m

@@ -17,8 +17,8 @@ import (
 // maxBatch is the size in bytes beyond which a batch is proposed before the turn ends.
 const maxBatch = 256 << 10
 
-// publishBatch holds the messages that one turn publishes to a partition as a single command, and
-// the publishers to acknowledge.
+// publishBatch collects the messages that are published to a partition during one turn into a
+// single command. It also records the publishers that must be acknowledged.
 type publishBatch struct {
 	all        *Queues
 	loop       *netpoll.Loop
@@ -94,8 +94,8 @@ func (w *worker) failMessage(to broker.AckTarget, queue string, err error) {
 	w.Acknowledge(to, r)
 }
 
-// batch returns the open batch for a partition, creating one if necessary. Admitted and
-// non-admitted messages never share a batch.
+// batch returns the open batch for a partition, creating one if necessary. Messages that have
+// already passed the admission checks never share a batch with messages that have not.
 func (w *worker) batch(p *queues.Partition, admitted bool) *publishBatch {
 	t := w.last
 	if t == nil || t.p != p {
@@ -268,8 +268,9 @@ func (p *pipelinedBatch) Proposed(o replog.Outcome) {
 	(*publishBatch)(p).Proposed(o)
 }
 
-// Filter returns command without the messages whose publishers must resend an earlier message.
-// Storing them would break the publish order.
+// Filter returns a command without the messages that must not be stored yet. A message is removed
+// if an earlier message from the same publisher has failed and must be resent, because storing the
+// later message first would break the publish order.
 func (p *pipelinedBatch) Filter(command []byte) []byte {
 	(*publishBatch)(p).findDropped()
 	if len(p.dropped) == 0 {
@@ -281,11 +282,13 @@ func (p *pipelinedBatch) Filter(command []byte) []byte {
 // minRepeatWindow is the shortest deduplication window that safely outlasts a failover.
 const minRepeatWindow = time.Minute
 
-// repeatableBatch is a pipelinedBatch with messages that the queue deduplicates. After an unknown
-// outcome these messages are proposed again, so that their publishers stay connected.
+// repeatableBatch is a pipelinedBatch that contains messages that the queue deduplicates. If the
+// batch's outcome is unknown, these messages are proposed again, so that their publishers need not
+// be disconnected.
 type repeatableBatch struct{ *pipelinedBatch }
 
-// PrepareRepeat implements replicas.RepeatableProposer. It fails the other messages of the batch.
+// PrepareRepeat implements replicas.RepeatableProposer. It marks the messages that cannot be
+// proposed again as failed.
 func (r repeatableBatch) PrepareRepeat() {
 	b := (*publishBatch)(r.pipelinedBatch)
 	b.doubtful = true
@@ -296,8 +299,9 @@ func (r repeatableBatch) PrepareRepeat() {
 	}
 }
 
-// findDropped sets b.dropped to the messages whose publishers must resend an earlier message,
-// and to those that cannot be repeated.
+// findDropped sets b.dropped to the indexes of the messages to leave out of the batch. A message is
+// left out if its publisher must first resend an earlier message. It is also left out if the batch
+// may already be stored and the message is not safe to propose twice.
 func (b *publishBatch) findDropped() {
 	b.dropped = b.dropped[:0]
 	for i := range b.publishers {
@@ -313,8 +317,8 @@ func (b *publishBatch) isRepeatable(i int) bool {
 	return found
 }
 
-// fail records that the batch has failed and marks its publishers as failed, so that their messages
-// in later batches cannot overtake it.
+// fail records that the batch has failed. It also marks the batch's publishers as failed, so that
+// their messages in later batches cannot overtake the failed messages.
 func (b *publishBatch) fail(err error) {
 	if b.outcome.Err = err; b.p.Queue().IsDeleted() {
 		return
@@ -325,8 +329,9 @@ func (b *publishBatch) fail(err error) {
 	}
 }
 
-// failure returns the publish result for a message that failed with err. A message of a repeated
-// batch is never rejected, because an earlier attempt may have stored it.
+// failure returns the publish result for a message that failed with err. If a pipelined batch was
+// proposed again, the result is an unknown outcome instead of a rejection, because an earlier
+// attempt may have stored the message.
 func (b *publishBatch) failure(err error) broker.PublishResult {
 	if errors.Is(err, replog.ErrUnknown) {
 		return broker.PublishResult{Unknown: true}
@@ -371,9 +376,9 @@ func (b *publishBatch) refusal() error {
 	return nil
 }
 
-// recordRejection records in the partition why admitted messages were not stored. When the
-// publishers resend them, they are then rejected up front, so subscribers do not receive them
-// again.
+// recordRejection records in the partition why a batch of admitted messages was not stored. If a
+// publisher resends such a message, the admission check then rejects it before any delivery, so
+// subscribers do not receive a duplicate.
 func (b *publishBatch) recordRejection() {
 	if err := b.refusal(); b.admitted && err != nil && err != replicas.ErrOvertakes {
 		b.p.RecordRejection(err)
@@ -386,7 +391,7 @@ func (b *publishBatch) result(i int) broker.PublishResult {
 	to, i := &b.publishers[i], i-before
 	switch err := b.outcome.Err; {
 	// Report that the queue was deleted, unless an earlier message from the publisher has failed.
-	// That publisher must be disconnected instead.
+	// In that case the publisher must be disconnected instead.
 	case err != nil && b.p.Queue().IsDeleted() && !to.Overtakes():
 		if b.admitted { // treat the message as stored and then deleted with the queue
 			return broker.PublishResult{}

@@ -15,8 +15,9 @@ type queueFilter struct {
 	group  string // consumer group from the $share prefix; "" if there is no such prefix
 	stream bool
 	// topic is the topic on which messages are delivered: $queue/<name>. The message's own subtopic
-	// is appended unless omitSubtopic is set. That is the case for the plain filter $queue/<name>,
-	// which does not match subtopics, because client libraries dispatch messages by filter.
+	// is appended unless omitSubtopic is set. omitSubtopic is set for the plain filter
+	// $queue/<name>. That filter does not match subtopics, and client libraries dispatch a message
+	// only to a filter that matches its topic.
 	topic        string
 	omitSubtopic bool
 }

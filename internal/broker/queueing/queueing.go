@@ -12,13 +12,14 @@
 //	consumerrejoin.go  rejoining after a queue or group is deleted
 //	streamcursor.go    stream cursors, which are deleted with their sessions
 //
-// The package implements broker.Queues and queues.PumpScheduler. An event loop passes its work to
-// each partition once, at the end of a turn: one batch for all messages, and one Pump call for all
-// acknowledgements.
+// The package implements broker.Queues and queues.PumpScheduler. An event loop collects its work
+// for each partition and submits it at the end of the turn. It proposes one batch for all published
+// messages, and makes one Pump call for all acknowledgements.
 //
 // Lock order: a partition delivers messages with its own mutex held, and then acquires the client's
-// mutex. Code that holds a client's mutex must therefore not call a partition. Methods that the
-// broker calls with that mutex held only record the work, which is done at the end of the turn.
+// mutex. Code that holds a client's mutex must therefore not call a partition. If the broker calls
+// a method of this package with a client's mutex held, the method only records what to do. The work
+// is done at the end of the turn.
 package queueing
 
 import (
@@ -47,8 +48,8 @@ type Options struct {
 	// MaxUnderWay is the maximum number of bytes that one event loop may have in flight to queues.
 	// Above it, publishers are paused.
 	MaxUnderWay int
-	// Open lets any client create a queue by using it. If it is false, anonymous clients can do so
-	// only from the local machine.
+	// Open lets any client create a queue by using it. If Open is false, an anonymous client can
+	// create a queue only if it connects from the local machine.
 	Open bool
 }
 

@@ -154,8 +154,8 @@ func (s *pendingSubscribe) begin() {
 	by := s.l.QueueCreator(s.w.all.o.Open)
 	for _, j := range s.jobs {
 		if j.f.stream && j.err == nil && !s.w.all.set.Known(j.f.name) {
-			// Reading a stream does not create its queue: it would be empty, and the name may be a
-			// typo.
+			// Subscribing to a stream does not create the underlying queue. A new queue would have
+			// nothing to read, and the name may be a typo.
 			j.err = catalog.ErrNotFound
 		}
 		if j.err != nil {

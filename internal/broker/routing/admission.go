@@ -10,23 +10,24 @@ import (
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 )
 
-// Only the publisher's node rejects a message, and it does so before any delivery. Once a message
-// is admitted, a receiving node stores it even if that node is low on disk space. The receiving
-// node reports its low disk space (frameDiskState), so that its peers stop admitting messages for
-// it to store.
+// Only the publisher's node rejects a message, and it does so before any delivery. Once that node
+// has admitted a message, a receiving node stores the message even if its own disk space is low. A
+// node with low disk space reports this to its peers (frameDiskState), so that they stop admitting
+// messages that it would have to store.
 //
-// If a node still fails to store a message, the outcome is unknown and the client resends it. Each
-// attempt would deliver another copy to the other subscribers, so publishes to the topic are then
-// rejected for backoffTime. This backoff is also the only protection against low disk space on a
-// node whose protocol is older than mesh.DiskStateProtocol.
+// If a node still fails to store a message, the outcome of the publish is unknown and the client
+// resends the message. Each attempt would deliver another copy to the other subscribers. To prevent
+// that, publishes to the topic are rejected for backoffTime. A node whose protocol is older than
+// mesh.DiskStateProtocol cannot report low disk space, so for such a node this backoff is the only
+// protection.
 
 const (
 	// diskCheckInterval is how often a node checks whether its disk state has changed.
 	diskCheckInterval = 100 * time.Millisecond
 	// backoffTime is how long a topic is rejected after a node has failed to store a message.
 	backoffTime = 2 * time.Second
-	// maxBackoffTopics limits the topics that are rejected at one time. Publishes to further topics
-	// keep ending with an unknown outcome.
+	// maxBackoffTopics limits the number of topics that are rejected at one time. Beyond the limit,
+	// a topic gets no backoff, so failed publishes to it keep ending with an unknown outcome.
 	maxBackoffTopics = 1 << 16
 )
 

@@ -10,11 +10,13 @@ import (
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 )
 
-// Every connection to a durable session is served by the owner of the session's shard. The owner
-// therefore needs a claim (see clienttakeover.go) only if a non-durable session elsewhere may use
-// the client identifier. The node of such a session sent a claim to every peer before the CONNACK.
-// To detect this case, each node keeps a Bloom filter of each peer's claims. A false positive only
-// causes an unnecessary claim.
+// Every connection to a durable session is served by the node that owns the session's shard. When
+// such a client connects, the owner needs to claim the client identifier (see clienttakeover.go)
+// only if a non-durable session on another node may be using the same identifier.
+//
+// A node with such a non-durable session has sent its own claim to every peer before the CONNACK.
+// Each node records the claims of each peer in a Bloom filter, and so can tell whether an
+// identifier may be in use there. A false positive only causes an unnecessary claim.
 //
 // A node sends its complete filter on each new link. It also rebuilds the filter from time to time,
 // to remove the clients that have left.
@@ -24,14 +26,15 @@ const (
 	// per 10,000 identifiers.
 	claimFilterBits = 1 << 20
 	// claimRebuildInterval is the minimum time between rebuilds. A claim stays in the filter for at
-	// least this long. That is enough for the client to finish connecting, after which a rebuild
-	// finds its identifier in use.
+	// least this long, which is enough for the client to finish connecting. From then on, a rebuild
+	// keeps the identifier because it is in use.
 	claimRebuildInterval = time.Minute
 	// claimRebuildFrom is the number of bits that must have been added to justify a rebuild.
 	claimRebuildFrom = 1000
-	// newOwnerClaimTime is the period after a node takes over a shard in which it ignores the
-	// filters and sends a claim for every CONNECT. Waiting for the response preserves order: the
-	// previous owner responds only after the messages and wills that it published for the client.
+	// newOwnerClaimTime is how long a node ignores the claim filters after it takes over a shard.
+	// During that time it sends a claim for every CONNECT and waits for the responses. This
+	// preserves message order, because the previous owner sends its response after the messages and
+	// wills that it published for the client.
 	newOwnerClaimTime = 3 * claimTime
 )
 
@@ -105,8 +108,9 @@ func (c *localClaims) sendFilter(peers ...*peerNode) {
 	}
 }
 
-// rebuildIfDue reduces the filter to the recent claims and the identifiers that eachInUse visits.
-// It returns false if no rebuild is due.
+// rebuildIfDue rebuilds the filter so that it contains only the recent claims and the client
+// identifiers that are in use. It calls eachInUse to enumerate those identifiers. It returns false
+// if no rebuild is due.
 func (c *localClaims) rebuildIfDue(now time.Time, eachInUse func(visit func(clientID string))) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -144,6 +148,7 @@ func (n *PeerNodes) needsClaim(clientID string) bool {
 			return true
 		}
 	}
-	// Peers hold the will of a non-durable session of this node, or of a node that has failed.
+	// Peers may also hold a will for this client identifier. The will can belong to a non-durable
+	// session on this node, or to one on a node that has failed.
 	return n.claimed.all.hasBit(bit) || n.wills.hasWill(clientID)
 }

@@ -16,9 +16,9 @@ import (
 // number, and any node that has a connection with a lower number closes it. This second step covers
 // peers that the claim did not reach. Most durable sessions need no claim; see claimfilter.go.
 //
-// A connection number is a time in microseconds on the fastest clock that this node has observed in
-// the cluster, so the later connection wins regardless of clock skew. The lowest nodeBits bits hold
-// the node number, to break ties.
+// A connection number is a timestamp in microseconds. Each node follows the clock that is furthest
+// ahead among those it has observed in the cluster, so the later connection wins regardless of
+// clock skew. The lowest nodeBits bits hold the node number, to break ties.
 
 const (
 	nodeBits   = 8
@@ -171,7 +171,7 @@ type pendingClientIDClaim struct {
 	asked []*peerNode // peers that have not responded yet
 	then  func(contested bool)
 	timer *time.Timer
-	// needsAll makes a missing response count as contested.
+	// If needsAll is set, the claim counts as contested when any peer fails to respond.
 	needsAll bool
 }
 
@@ -242,7 +242,7 @@ func (c *pendingClientIDClaims) recordResponse(by *peerNode, question uint64, co
 	}
 }
 
-// removePeer stops all open claims from waiting for o.
+// removePeer removes o from the peers whose responses the pending claims are waiting for.
 func (c *pendingClientIDClaims) removePeer(o *peerNode) {
 	c.mu.Lock()
 	failed := map[uint64]bool{} // by claim ID

@@ -25,15 +25,17 @@ const nodeItself = sessionstore.Shards
 // itself.
 type localFilters struct {
 	mu sync.Mutex
-	// counts maps each filter, as sent by clients, to its number of subscriptions. It is nil if
-	// this node does not serve the owner. It and the fields below are guarded by mu.
+	// counts maps each filter, in the form in which clients sent it, to its number of
+	// subscriptions. It is nil if the owner is a shard that this node does not serve. mu guards
+	// counts and the fields below.
 	counts    map[string]int
 	announced bool   // peers have been sent the filters and receive updates
 	term      uint64 // for a shard, the Raft term in which this node leads it
 	digest    uint64 // XOR of filterHash over all filters
 }
 
-// filterHash returns the value that a filter contributes to a digest by XOR.
+// filterHash returns the hash of a filter. A digest is the XOR of the hashes of all filters in a
+// set.
 func filterHash(filter string) uint64 { return hashOf([]byte(filter)) }
 
 // Subscribed implements broker.Peers.

@@ -41,7 +41,8 @@ type remoteRecipients struct {
 	// Raft term of the outbox's owner, or 0 if not needed; see isStaleOrigin.
 	term      uint64
 	timestamp message.NodeTimestamp // 0 means that no timestamp is sent
-	// The message only queries whether a shard has received it; see findMember.
+	// The message is a delivery query, which only asks whether a shard has already received a
+	// message; see findMember.
 	isQuery bool
 	resent  bool // the message is being resent and may have arrived before
 }
@@ -85,9 +86,9 @@ func (w *forwardingWorker) Forward(p *broker.Publication, groups []*broker.Share
 	}
 	shards, single := w.remoteShards(p), uint64(0)
 	if m.Will && m.QoS > 0 {
-		// Send the will to each shard separately. A peer that loses one shard reports failure for
-		// all shards that the message was addressed to, so the retry would duplicate the will in
-		// the other shards.
+		// Send the will to each shard separately. If a peer loses one of a message's shards, it
+		// reports a failure for all of that message's shards. The retry would then duplicate the
+		// will in the shards that had stored it.
 		shards, single = 0, shards
 	}
 	w.choice.unreachable = w.choice.unreachable[:0]
@@ -141,9 +142,9 @@ func (w *forwardingWorker) Forward(p *broker.Publication, groups []*broker.Share
 				w.n.queueForGroup(p, with, o.number)
 			}
 		}
-		// Count the peer as a receiver even if the message was dropped. With a count of zero, the
-		// broker would publish the following messages as a local burst. A burst bypasses Forward,
-		// so drops of those messages would not be reported.
+		// Count the peer as a receiver even if the message was dropped. If the count were zero, the
+		// broker would publish the following messages as a local burst, which bypasses Forward. It
+		// would then go unreported that the peer missed those messages too.
 		if to.shards != 0 {
 			nodes++
 		}
@@ -173,8 +174,8 @@ func (w *forwardingWorker) addCandidates(o *peerNode, at int) (linked bool) {
 func (w *forwardingWorker) Pace() { w.n.throttle(w) }
 
 // remoteShards returns a bit mask of the session shards that must receive the message and that this
-// node does not serve. At QoS 1 and 2 it also includes each shard whose filters are still unknown,
-// because no node has served that shard since this node started.
+// node does not serve. At QoS 1 and 2, the mask also includes the shards whose filters are still
+// unknown. A shard's filters are unknown if no node has served the shard since this node started.
 func (w *forwardingWorker) remoteShards(p *broker.Publication) uint64 {
 	elsewhere := p.RemoteShards()
 	if elsewhere == 0 {
@@ -220,8 +221,9 @@ func (w *forwardingWorker) holdForShards(p *broker.Publication, shards uint64) (
 	return moved
 }
 
-// send adds the message to the stream for peer o, which is flushed at the end of the turn. sent
-// reports whether the message was added. left is a bit mask of the shards that o no longer serves.
+// send adds the message to the stream for peer o, which is flushed at the end of the turn. It
+// returns whether the message was added, and a bit mask of the message's shards that o no longer
+// serves.
 func (w *forwardingWorker) send(o *peerNode, p *broker.Publication, to *remoteRecipients) (sent bool, left uint64) {
 	m := p.Message()
 	if len(w.head) == 0 {
@@ -275,7 +277,8 @@ const (
 	toClean    = 1 << iota // see remoteRecipients.clean
 	toShards               // a shard mask follows
 	fromOutbox             // an outbox position follows
-	// The message only queries whether a shard has received it; see findMember.
+	// The message is a delivery query, which only asks whether a shard has already received a
+	// message; see findMember.
 	deliveryQuery
 	hasTerm   // a Raft term follows
 	stamped   // a timestamp follows

@@ -25,13 +25,13 @@ type inboundPeerStream struct {
 	link    *mesh.Stream
 	arrived uint64 // number of QoS 1 and 2 messages received on this link
 	acked   uint64 // value of arrived that was last acknowledged to the peer
-	// clean counts the QoS 1 and 2 messages for non-durable sessions received from the peer's
-	// current process, across all links.
+	// clean counts the QoS 1 and 2 messages that the peer's current process has sent to this node's
+	// non-durable sessions. The count includes messages received on earlier links.
 	clean uint64
 
-	// refusing is a bit mask of the shards that have rejected a message or have left this node. To
-	// preserve order, later messages for these shards are rejected too, until the peer sends
-	// frameResume and restarts from the first rejected message.
+	// refusing is a bit mask of the shards that have rejected a message or that this node no longer
+	// serves. To preserve order, later messages for these shards are rejected too. That ends when
+	// the peer sends frameResume and resends its messages, starting with the first rejected one.
 	refusing atomic.Uint64
 }
 
@@ -102,8 +102,9 @@ func (s *inboundPeerStream) handlePublishFrame(r *frameReader, counted bool) {
 	}
 }
 
-// isForgedEvent reports whether a client has published the current message under $events/. A node
-// with an older protocol publishes no events, and does not reserve their topics.
+// isForgedEvent reports whether the current message was published under $events/ by a client
+// instead of the broker. That can happen on a peer with an older protocol, which publishes no
+// events itself and does not reserve the event topics.
 func (s *inboundPeerStream) isForgedEvent() bool {
 	return s.from.legacy && broker.IsEventTopic(s.m.Topic)
 }
@@ -154,8 +155,8 @@ type ackOwedToPeer struct {
 	// shards and refused are bit masks of the message's destination shards and of the shards that
 	// rejected it.
 	shards, refused uint64
-	// forSharedGroups is set if the message is addressed to shared subscription groups. stored is
-	// set if the peer expects an individual result (frameDone).
+	// forSharedGroups is set if the message is addressed to shared subscription groups. The stored
+	// field is set if the peer expects an individual result (frameDone).
 	forSharedGroups, stored bool
 	legacy                  bool // see peerNode.legacy
 	// wills is notified of the outcome if the message is a will for session shards. Otherwise it is

@@ -27,13 +27,15 @@ type unackedForward struct {
 // forwardResult is the result of a message on the node that it was forwarded to. The zero value
 // means success.
 type forwardResult struct {
-	// left is a bit mask of the shards that did not store the message, or may not have.
+	// The left field is a bit mask of the shards that did not store the message, or may not have
+	// stored it.
 	left uint64
-	// unknown is set if a destination other than the shards in left may have missed the message.
+	// The unknown field is set if some other destination, apart from the shards in the left field,
+	// may have missed the message.
 	unknown bool
 	missed  []broker.EmptySharedGroup // shared subscription groups that have no member on the peer
-	// refused is set along with unknown if the peer's storage rejected the message. An immediate
-	// retry on that peer would fail again.
+	// The refused field is set if the peer's storage rejected the message. The unknown field is
+	// then set too. An immediate retry on that peer would fail again.
 	refused     bool
 	notRetained bool // the peer's retained message store was full
 }
@@ -93,13 +95,14 @@ func (r *frameReader) readResult() (a forwardResult) {
 	return a
 }
 
-// inferRefusal sets a.refused for a result from a node with an older protocol, which does not
-// report whether its storage rejected the message.
+// inferRefusal sets a.refused for a result from a node with an older protocol. Such a node does not
+// report whether its storage rejected the message, so this must be inferred.
 //
-// If such a node loses a shard, it lists all of the message's shards in a.left. If a.left omits one
-// of the message's shards, the failure is therefore a rejection. For a shared subscription the two
-// cases look alike, so the first failure is treated as a lost shard and any further one as a
-// rejection. Outbox messages are never rejected.
+// If such a node loses a shard, it lists all of the message's shards in a.left. A failure in which
+// a.left omits one of the message's shards must therefore be a rejection. For a shared
+// subscription, a lost shard and a rejection look alike. The first failure is then treated as a
+// lost shard, and any further failure as a rejection. A failure of a retained message always counts
+// as a rejection. Outbox messages are never rejected.
 func (f *unackedForward) inferRefusal(a *forwardResult) {
 	if a.unknown && f.origin.Seq == 0 {
 		a.refused = f.shards&^a.left != 0 || f.retained || f.failedBefore
@@ -115,8 +118,8 @@ type inflightForwards struct {
 	from      int    // index of the first live entry in all
 	number    uint64 // message number of all[from]
 	confirmed uint64 // highest message number that the peer has confirmed receiving
-	// leaving counts, for each shard that the peer no longer serves, the messages that still await
-	// a result from the peer.
+	// The leaving field has one counter per shard. For a shard that the peer no longer serves, it
+	// counts the messages that still await a result from the peer.
 	leaving [sessionstore.Shards]int32
 }
 

@@ -12,7 +12,7 @@ import (
 
 // clientListFreshTime is how long this node's copy of a peer's client list counts as current after
 // the link closes. Within that time, no other node can have a much newer copy. The value is twice
-// the time after which an unreachable node is declared dead.
+// as long as it takes to declare an unreachable node dead.
 const clientListFreshTime = 6 * time.Second
 
 // Process implements replicas.DeadNodeHandler.
@@ -47,15 +47,16 @@ func (n *PeerNodes) NextConnectionNumber() uint64 { return n.connects.next(n.sel
 
 // SetLiveNodes implements replicas.DeadNodeHandler.
 func (n *PeerNodes) SetLiveNodes(nodes []uint64, last uint64) {
-	// Advance the sequencer well past the given connection number, because message.SenderOf ignores
-	// the low bits of a connection number.
+	// Advance the sequencer well past the given connection number. message.SenderOf ignores the low
+	// bits of a connection number, so a number that is only slightly higher could yield the same
+	// Sender.
 	n.connects.observe(last + 1<<(64-message.SenderBits))
 	n.living.Store(&nodes)
 }
 
-// returnTime is how long a node may be unreachable before its members of shared subscriptions are
-// considered lost. It applies only if the catalog cannot declare the node dead, as in a cluster of
-// two nodes.
+// returnTime is how long a node may be unreachable before the shared subscription members on that
+// node are considered lost. It applies only if the catalog cannot declare the node dead, as in a
+// cluster of two nodes.
 const returnTime = 3 * time.Second
 
 // mayReturn reports whether o is unreachable but may still have live clients. The network partition
@@ -138,9 +139,11 @@ const confirmedAliveTime = 2 * time.Second
 // awaitsClientLists reports whether some live peer has not yet sent its list of connected clients.
 //
 // Until all lists have arrived, this node must not publish deferred wills or the wills of a dead
-// node's clients. Those clients may have reconnected to that peer, and a will would then follow the
-// client's newer messages. No timeout is needed, because a node that cannot be reached, even
-// through a third node, is soon declared dead.
+// node's clients. A client may have reconnected to a peer whose list is missing, and its old will
+// would then be published after its newer messages.
+//
+// The wait needs no timeout. A peer that cannot be reached, even through a third node, is soon
+// declared dead.
 func (n *PeerNodes) awaitsClientLists() bool {
 	unheard := func(node uint64) bool { return node != n.self && !n.wills.knowsClientsOf(n.findPeer(node)) }
 	return slices.ContainsFunc(*n.living.Load(), unheard)

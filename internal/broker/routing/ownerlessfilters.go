@@ -13,19 +13,21 @@ import (
 	"github.com/millrace-mq/millrace/topic"
 )
 
-// A node learns a shard's filters from the shard's owner. Until then, every QoS 1 and 2 message
-// must wait for the shard. A shard without a quorum has no owner, so a node that starts at such a
-// time requests the filters that its peers last received. The peers' copies are complete for two
-// reasons: a shard without an owner accepts no subscriptions, and each earlier SUBACK waited until
-// the peers had the filter.
+// A node normally learns a shard's filters from the shard's owner. Until the node knows the
+// filters, any topic could match, so every QoS 1 and 2 message must wait for the shard.
 //
-// A peer can have missed a subscription during a network partition. The node therefore uses the
-// union of the copies of all live peers. The node never reads the filters from a replica of the
-// shard, because a replica may lack committed subscriptions. If no live peer has a copy, messages
-// keep waiting.
+// A shard without a quorum has no owner. If a node starts while a shard has no owner, it asks its
+// peers for their copies of the shard's filters instead. These copies are complete for two reasons:
+// a shard without an owner accepts no subscriptions, and each earlier SUBACK waited until the peers
+// had the filter.
+//
+// A single peer may still have missed a subscription during a network partition. The node therefore
+// uses the union of the copies of all live peers. The node never reads the filters from a replica
+// of the shard, because a replica may lack committed subscriptions. If no live peer has a copy,
+// messages keep waiting.
 
-// filterRequestInterval is how long a node waits for a shard's owner before it requests the filters
-// from its peers, and the interval between further requests.
+// filterRequestInterval is how long a node waits for a shard to get an owner before it requests the
+// shard's filters from its peers. It is also the interval between further requests.
 const filterRequestInterval = 2 * time.Second
 
 // filterCopies collects the peers' responses to frameAskCopies.
@@ -42,7 +44,8 @@ type filterCopy struct {
 	filters [sessionstore.Shards][]string
 }
 
-// forgetPeer discards the request to a peer whose link has closed, and any response.
+// forgetPeer is called when the link to a peer has closed. It discards the request to that peer,
+// along with the peer's response if there is one.
 func (c *filterCopies) forgetPeer(number uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -125,7 +128,8 @@ func (n *PeerNodes) handleCopies(o *peerNode, r *frameReader) {
 	go n.adoptCopies() // exits when done; messages must not be completed during a peer's turn
 }
 
-// takeCopies ends the round and returns its responses if all live peers have responded.
+// takeCopies ends the current round of requests and returns the responses, provided that all live
+// peers have responded.
 func (n *PeerNodes) takeCopies() (responses []*filterCopy) {
 	c, living := &n.copies, n.living.Load()
 	c.mu.Lock()
@@ -142,7 +146,7 @@ func (n *PeerNodes) takeCopies() (responses []*filterCopy) {
 	return responses
 }
 
-// adoptCopies applies the peers' responses once they are complete.
+// adoptCopies applies the peers' copies of the filters once all live peers have responded.
 func (n *PeerNodes) adoptCopies() {
 	responses, shards := n.takeCopies(), uint64(0)
 	for _, response := range responses {

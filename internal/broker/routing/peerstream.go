@@ -17,9 +17,11 @@ import (
 )
 
 // peerStream is the stream of messages from this node to one process of a peer. It outlives
-// individual links. While the link is down, messages for non-durable sessions are buffered in order
-// for the next link, and their publishers are acknowledged. Messages for session shards wait for
-// the shard's next owner, and messages for shared subscription groups go to members on other nodes.
+// individual links. While the link is down, messages are handled according to their recipients:
+//   - Messages for non-durable sessions are buffered in order for the next link, and their
+//     publishers are acknowledged.
+//   - Messages for a session shard wait for the shard's next owner.
+//   - Messages for a shared subscription group go to members on other nodes.
 type peerStream struct {
 	// serves is a bit mask of the shards whose messages are sent directly to this peer. It is
 	// written under mu.
@@ -28,7 +30,8 @@ type peerStream struct {
 	// buffering is set while the link is down and all QoS 1 and 2 messages are buffered, whatever
 	// their topic.
 	buffering atomic.Bool
-	// resendReceipt is the outstanding receipt number for the resend buffer's messages, or 0. It is
+	// resendReceipt is the receipt number (see requestReceipt) with which the peer will confirm the
+	// messages sent from the resend buffer. It is 0 if no confirmation is outstanding. It is
 	// written under mu.
 	resendReceipt atomic.Uint64
 	// declaredDead is set if the cluster declared the peer dead during the latest link outage.
@@ -39,10 +42,10 @@ type peerStream struct {
 	lost   time.Time    // when the last link closed
 	sent   inflightForwards
 	resend resendBuffer // messages waiting for the next link
-	// received counts the messages for non-durable sessions that the peer's process has confirmed
-	// receiving.
+	// received is the number of messages for non-durable sessions that the peer's current process
+	// has confirmed.
 	received uint64
-	// direct is set once the resend buffer has drained, so that new messages are sent without
+	// direct is set once the resend buffer has drained. New messages are then sent without
 	// buffering.
 	direct    bool
 	slow      []*broker.Connection // publishers that are paused until the backlog shrinks
@@ -56,8 +59,9 @@ type peerStream struct {
 	greeted uint64
 }
 
-// maxUnsent is the maximum backlog for a peer, in bytes. Above it, QoS 0 messages are dropped and
-// publishers of other messages to that peer are paused.
+// maxUnsent is the maximum backlog for a peer, in bytes. While the backlog is larger, QoS 0
+// messages for that peer are dropped, and clients that publish other messages for that peer are
+// paused.
 const maxUnsent = 16 << 20
 
 func (ps *peerStream) link(s *mesh.Stream) {
@@ -89,9 +93,10 @@ func (ps *peerStream) hasPending() bool {
 	return ps.stream != nil && (len(ps.sent.list()) > 0 || ps.stream.QueuedBytes() > 0)
 }
 
-// requestReceipt returns a receipt number: the value that the known field will reach once the peer
-// has processed all frames sent on this link so far. It sends a no-op filter change, because nodes
-// of every version acknowledge filter changes. The caller must hold mu and flush the stream.
+// requestReceipt asks the peer to confirm all frames sent on this link so far, and returns a
+// receipt number. The peer has processed those frames once ps.known reaches that number. The
+// request is sent as a no-op filter change, because nodes of every version acknowledge filter
+// changes. The caller must hold mu and flush the stream.
 func (ps *peerStream) requestReceipt() uint64 {
 	ps.stream.Add(frameFilter, appendFilter([]byte{nodeItself}, "$share/", 0))
 	ps.changes++
@@ -106,10 +111,11 @@ func (ps *peerStream) endGreeting() {
 	ps.stream.Flush()
 }
 
-// handleLinkLoss resolves the messages and waiters that depend on a closed link, so that none
-// remains blocked on the peer. A link may close before it was used, or before any frame was
-// received on it. In that case, all data that was pending for the peer before the link opened
-// remains pending.
+// handleLinkLoss is called when a link closes. It completes or requeues the messages and waiters
+// that depend on the link, so that none remains blocked on the peer.
+//
+// A link may close before it was used, or before any frame was received on it. In that case, the
+// data that was pending for the peer before the link opened remains pending.
 func (n *PeerNodes) handleLinkLoss(node *peerNode) {
 	o := &node.out
 	o.mu.Lock()
@@ -118,8 +124,8 @@ func (n *PeerNodes) handleLinkLoss(node *peerNode) {
 		o.buffering.Store(resumed)
 	}
 	if node.lost == 0 || o.greeted != 0 && o.known >= o.greeted {
-		// The peer may have missed the last client announcements, so the next link also repeats the
-		// connections of the last second.
+		// The peer may have missed the most recent client announcements. Backdate the link loss by
+		// one second, so that those connections are announced again on the next link.
 		node.lost = n.connects.next(n.self) - uint64(time.Second.Microseconds())<<nodeBits
 	}
 	o.greeted = 0
@@ -154,12 +160,14 @@ func (n *PeerNodes) handleLinkLoss(node *peerNode) {
 // this node's process ID as the peer last saw it, and the number of messages that the peer received
 // from that process of this node.
 //
-// If the peer's process is unchanged, messages that already arrived are removed from the resend
-// buffer. Otherwise the buffer is discarded, because its recipients no longer exist. The peer's new
-// process may still lack two kinds of message: messages that this node published before its first
-// link to that process, and messages that an earlier process of this node had buffered. The peer
-// may have had clients at that time, for example during a network partition. Those clients must
-// learn of the gap, so all topics are marked as missed.
+// If the peer's process is unchanged, the messages that have already arrived are removed from the
+// resend buffer. If the peer has a new process, the whole buffer is discarded, because the
+// recipients of its messages no longer exist.
+//
+// The peer's new process may already have had clients before this link opened, for example during a
+// network partition. Those clients may have missed two kinds of message: messages that this node
+// published before its first link to that process, and messages that an earlier process of this
+// node had buffered. If so, all topics are marked as missed, so that the clients learn of the gap.
 func (n *PeerNodes) handleProcessFrame(node *peerNode, process uint64, r *frameReader) {
 	o, same := &node.out, node.process == process
 	node.process = process
@@ -195,8 +203,8 @@ func (n *PeerNodes) catchUp(node *peerNode) {
 		o.mu.Lock()
 		if more = o.stream != nil && !o.direct; more {
 			for _, h := range o.resend.popFront(batch) {
-				// Discard a message that another node routes again. The buffered copy could
-				// overtake the publisher's earlier messages, which may not be in this buffer.
+				// Discard the message if another node routes it again. Sending the buffered copy
+				// could overtake the publisher's earlier messages, which may not be in this buffer.
 				if f.router.Match(h.m.Topic, &node.matches); len(node.matches.Sets) > 0 && !h.from.IsRoutedAgain(h.ticket) {
 					n.sendBuffered(o, h)
 				} else {
@@ -266,7 +274,8 @@ func (ps *peerStream) removeShard(shard int) (owes bool) {
 }
 
 // resumeShard sends the messages that were held for a shard, and lets later messages go to the peer
-// directly. The shard is given as a mask with one bit set. It returns false if the link is down.
+// directly. The shard parameter is a bit mask with one bit set. resumeShard returns false if the
+// link is down.
 func (ps *peerStream) resumeShard(shard uint64, now int64, waits ...[]outgoingMessage) bool {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
@@ -292,17 +301,20 @@ func (ps *peerStream) resumeShard(shard uint64, now int64, waits ...[]outgoingMe
 	return true
 }
 
-// publish adds a message to the stream and returns the stream, which the caller must flush. s is
-// nil if the message was not added, for example because the link is down or congested. The result
-// full is true if the stream is congested. In that case a nil s means that the message was dropped,
-// and a non-nil s means that the publisher should be paused. Shards that the peer no longer serves
-// are removed from recipients.shards, and the result left is their bit mask.
+// publish adds a message to the stream. It has three results:
+//   - s is the stream, which the caller must flush. It is nil if the message was not added, for
+//     example because the link is down or congested.
+//   - full reports whether the stream is congested. If so, a nil s means that the message was
+//     dropped, and a non-nil s means that the publisher should be paused.
+//   - left is a bit mask of the message's shards that the peer no longer serves. These shards are
+//     removed from recipients.shards.
 func (ps *peerStream) publish(head []byte, p *broker.Publication, recipients *remoteRecipients) (s *mesh.Stream, full bool, left uint64) {
 	m := p.Message()
 	ps.mu.Lock()
 	defer ps.unlock()
-	// Check under mu whether an earlier message of the publisher has failed. resumeShard holds mu
-	// too, so this message cannot overtake a failed message that resumeShard skipped.
+	// Check whether an earlier message of the publisher has failed. The check is made under mu,
+	// which resumeShard also holds. If resumeShard has skipped a failed message, the check
+	// therefore sees the failure, and this message cannot overtake the failed one.
 	if left = recipients.shards; left != 0 && ps.stream != nil && !p.Sequence().Broken() {
 		left &^= ps.serves.Load()
 	}
@@ -420,7 +432,8 @@ func (n *PeerNodes) handleResult(node *peerNode, number uint64, a forwardResult)
 	n.handleShardsDrained(node, gone)
 }
 
-// errPeerRefused is the unknown outcome of a message that another node could not store.
+// errPeerRefused indicates that another node could not store a message. The outcome of the publish
+// is unknown.
 var errPeerRefused = fmt.Errorf("%w: peer failed to store the message: %w", sessionstore.ErrLost, sessionstore.ErrRefused)
 
 // completeForward completes a forwarded message with the peer's result. Each destination that may
@@ -454,13 +467,14 @@ func (f *unackedForward) failure(a *forwardResult) error {
 	case f.isResent() && (a.refused || a.notRetained):
 		return errPeerRefused
 	case !a.unknown:
-		// This counts as success even if notRetained is set. A message that gets here with
-		// notRetained is a will or comes from an outbox, so it cannot be rejected. The peer has
-		// reported the drop, and receives the retained message again on the next link.
+		// This counts as success even if notRetained is set. In that case the message is a will or
+		// comes from an outbox, and neither can be rejected. The peer has reported that it dropped
+		// the retained message, and receives the message again on the next link.
 		return nil
 	case f.shards&^a.left != 0:
 		return sessionstore.ErrLost
-	// With no shard or shared subscription left, the failure was in the peer's retained store.
+	// The failure was not in a shard or a shared subscription, so it was in the peer's retained
+	// store.
 	case len(f.sharedGroups) == 0 && f.origin.Seq == 0:
 		return sessionstore.ErrLost
 	}

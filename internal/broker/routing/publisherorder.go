@@ -5,13 +5,14 @@ import (
 	"slices"
 )
 
-// After a connection is reattached, another node routes its messages. These messages must not
-// overtake the ones that the previous node still buffers for a peer's non-durable sessions. See
-// "Message order" in docs/design/reattach.md.
+// After a connection is reattached, another node routes the messages that its client publishes. The
+// previous node may still be buffering earlier messages from that client for a peer's non-durable
+// sessions. The new messages must not overtake the buffered ones. See "Message order" in
+// docs/design/reattach.md.
 
-// isAlive returns false if the cluster has declared o stopped or dead. A peer that has returned
-// since then still counts as dead for the messages buffered during its outage, because the peer has
-// disconnected the recipients of those messages.
+// isAlive returns false if the cluster has declared o stopped or dead. If o has come back since
+// then, it still counts as dead as far as the messages buffered during its outage are concerned,
+// because o has disconnected their recipients.
 func (n *PeerNodes) isAlive(o *peerNode) bool {
 	living := n.living.Load()
 	return !o.out.declaredDead.Load() && (living == nil || slices.Contains(*living, o.number))
@@ -24,10 +25,12 @@ func (n *PeerNodes) BuffersForLivePeer() bool {
 	})
 }
 
-// dropBuffersOfDeadPeers is called when a shard moves to or from this node. It makes the resend
-// buffers for dead peers record only topics. When a dead peer returns, its clients are
-// disconnected. Until then, those clients must not receive one publisher's messages from the
-// buffers of two nodes.
+// dropBuffersOfDeadPeers drops the messages that are buffered for dead peers, and makes those
+// buffers record only topics from now on. It is called when a shard moves to or from this node.
+//
+// After such a move, one publisher's messages could be split across the resend buffers of two
+// nodes. A dead peer that comes back disconnects its clients, but until it has done so, they must
+// not receive messages from both buffers.
 func (n *PeerNodes) dropBuffersOfDeadPeers() {
 	for _, o := range *n.all.Load() {
 		o.out.mu.Lock()

@@ -17,12 +17,14 @@ import (
 // [MQTT-4.8.2-5]).
 //
 // A delivery query is sent to each shard that has durable members, as soon as the shard has an
-// owner. Shards recognize a message by its outbox position. Nodes with non-durable members
-// recognize it in the same way. Each such node is queried through one of the shards that it serves.
+// owner. Shards recognize a message by its outbox position. A node with non-durable members
+// recognizes the message in the same way. To query such a node, the query is addressed to one of
+// the shards that the node serves.
 //
-// A query is routed like a message for the shard, so it waits for the next owner and is ordered
-// after the messages sent to the previous one. The query's topic has no subscribers, so an older
-// node that does not support queries responds that the message was not delivered.
+// A query is routed like any other message for the shard. It therefore waits for the shard's next
+// owner, and is ordered after the messages that were sent to the previous owner. An older node that
+// does not support queries treats a query as an ordinary message. Because the query's topic has no
+// subscribers, such a node responds that the message was not delivered.
 type qos2RecipientSearch struct {
 	n     *PeerNodes
 	m     *unassignedShareMessage
@@ -59,8 +61,8 @@ func (n *PeerNodes) findMember(m *unassignedShareMessage) {
 	s.recordResponse()
 }
 
-// recordResponse counts one response. After the last one, it queues the message for delivery unless
-// a member already has it.
+// recordResponse counts one response to a delivery query. After the last response, it queues the
+// message for delivery, unless a group member has already received the message.
 func (s *qos2RecipientSearch) recordResponse() {
 	if s.left.Add(-1) > 0 {
 		return

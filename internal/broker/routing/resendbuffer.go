@@ -11,20 +11,21 @@ import (
 // during that time. On overflow it keeps only the topics. When the link is restored, the peer
 // disconnects the subscribers of those topics, so no client misses a message without noticing.
 //
-// Publishers are acknowledged without waiting for the buffer. Outboxes do wait, because a message
-// that is removed from an outbox is assumed to have reached all destinations.
+// Publishers are acknowledged without waiting for the buffer. An outbox, however, waits until its
+// message has left the buffer, because a message that is removed from an outbox is assumed to have
+// reached all destinations.
 type resendBuffer struct {
 	list  []outgoingMessage
 	bytes int
 	since time.Time // when the first message was buffered
-	// unconfirmed is the number of leading messages in list that were sent on the previous link and
-	// may have arrived.
+	// unconfirmed is the number of messages at the front of the list field that were already sent
+	// on the previous link. The peer may have received them.
 	unconfirmed int
 	missed      map[string]struct{} // topics of dropped messages; nil if there are none
 	missedBytes int                 // approximate size of missed, in bytes
 	discarded   []outgoingMessage   // removed messages, which peerStream.unlock completes
-	// reported holds the missed topics that were sent on the current link, and receipt is their
-	// receipt number (see peerStream.requestReceipt).
+	// The reported field holds the missed topics that were reported to the peer on the current
+	// link. The receipt field is the receipt number of that report (see peerStream.requestReceipt).
 	reported map[string]struct{}
 	receipt  uint64
 }
@@ -56,7 +57,8 @@ func (b *resendBuffer) add(one outgoingMessage) {
 	b.recordMissed(one)
 }
 
-// dropMessages replaces the buffered messages, and any later ones, with their topics.
+// dropMessages discards the buffered messages and records their topics as missed. For messages that
+// are added later, the buffer also records only the topic.
 func (b *resendBuffer) dropMessages() {
 	if b.missed == nil {
 		b.missed, b.missedBytes = map[string]struct{}{}, 0
@@ -81,7 +83,8 @@ func (b *resendBuffer) recordMissed(one outgoingMessage) {
 	b.missed[string(one.m.Topic)] = struct{}{}
 }
 
-// putBack inserts the messages that were in flight when the link closed at the front of the buffer.
+// putBack is called with the messages that were in flight when the link closed. It inserts those
+// that are for non-durable sessions at the front of the buffer.
 func (b *resendBuffer) putBack(list []unackedForward) {
 	rest, n := b.list, 0
 	b.list, b.bytes = nil, 0
@@ -125,9 +128,9 @@ func (b *resendBuffer) discardAll() {
 	*b = resendBuffer{discarded: append(b.discarded, b.list...)}
 }
 
-// restoreMissed is called when a link closes, with the last receipt number that the peer
-// acknowledged. If the peer did not acknowledge the report of missed topics, the report is sent
-// again on the next link.
+// restoreMissed is called when a link closes. If the peer has not acknowledged the report of missed
+// topics, restoreMissed arranges for the report to be sent again on the next link. The known
+// parameter is the last receipt number that the peer acknowledged.
 func (b *resendBuffer) restoreMissed(known uint64) {
 	if b.reported != nil && known < b.receipt {
 		b.missed = b.reported

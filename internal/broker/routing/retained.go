@@ -15,8 +15,9 @@ import (
 // retained message a version, from the same sequence as connection numbers, and sends it to all
 // peers. The highest version wins, regardless of arrival order. The version is stored on disk with
 // the message. A version is also stored for a cleared topic, so that a node that was down cannot
-// bring back an old value; see tombstones.go. When two nodes link, they compare digests and
-// exchange the contents of the buckets that differ.
+// bring back an old value; see tombstones.go. The versions are grouped into buckets by the hash of
+// the topic, and each bucket has a digest. When two nodes link, they compare digests and exchange
+// the contents of the buckets that differ.
 
 const (
 	buckets = 256

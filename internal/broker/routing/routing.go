@@ -58,12 +58,12 @@ type PeerNodes struct {
 	all   atomic.Pointer[[]*peerNode] // copy-on-write list of peers, sorted by node number
 	mu    sync.Mutex                  // serializes updates to all
 	ready chan struct{}               // closed by Start
-	// serves is set when Start completes. From then on, this node may have published messages that
-	// were not buffered for peers that link later.
+	// The serves field is set when Start completes. From then on, this node may publish messages,
+	// and it does not buffer them for peers that it has not linked to yet.
 	serves atomic.Bool
 
-	// willFences holds the fences in progress. The key is the node whose clients' wills wait for
-	// the fence. The map is owned by the epoch tracker's goroutine.
+	// willFences holds the will fences that are in progress, by node number. The wills of that
+	// node's clients wait for the fence. Only the epoch tracker's goroutine accesses the map.
 	willFences map[uint64]*willFence
 
 	self       uint64 // this node's number; constant after Use
@@ -101,7 +101,7 @@ type PeerNodes struct {
 // peerNode holds the state for one peer. It persists when the link to the peer closes.
 type peerNode struct {
 	number uint64
-	// synced is closed by markSynced when the initial sync with the peer is done or is not
+	// synced is closed by markSynced when the initial sync with the peer has finished or is not
 	// possible.
 	synced     chan struct{}
 	markSynced func()
@@ -110,15 +110,16 @@ type peerNode struct {
 	isStarting atomic.Bool
 	diskLow    atomic.Bool // the peer has reported low disk space on the current link
 	// lost is the time at which the link to the peer last closed, expressed as a connection number.
-	// It is 0 if no link has closed yet. Links whose initial frames the peer did not confirm are
-	// ignored. The field is accessed only by the link's goroutine.
+	// It is 0 if no link has closed yet. Once set, it is not updated for a link that closed before
+	// the peer confirmed the link's initial frames. The field is accessed only by the link's
+	// goroutine.
 	lost uint64
 	peerFilterReport
 	// claimed holds the identifiers that the peer has claimed. It is nil until the peer has sent
 	// its claim filter on the current link.
 	claimed atomic.Pointer[claimFilter]
-	// settled is set after the peer was declared dead. Another node has published the wills of the
-	// peer's connections up to this connection number.
+	// The settled field is a connection number that is set after the peer was declared dead.
+	// Another node has published the wills of the peer's connections up to that number.
 	settled atomic.Uint64
 	out     peerStream
 	inbound inboundPeerStream
@@ -206,8 +207,9 @@ func (n *PeerNodes) Start(ctx context.Context) error {
 	}
 }
 
-// unsyncedPeers reports whether the subscriptions of any live peer are still unknown. It also
-// returns a live or linked peer that has not finished its initial sync, or nil if there is none.
+// unsyncedPeers reports whether the subscriptions of any live peer are still unknown. The second
+// result is a peer that is live or linked but has not finished its initial sync, or nil if there is
+// none.
 func (n *PeerNodes) unsyncedPeers() (unknown bool, unmet *peerNode) {
 	var living []uint64
 	if l := n.living.Load(); l != nil {
@@ -263,8 +265,8 @@ const (
 	// frameCleared carries tombstone digests (see tombstones.go). Body: version uvarint | one u64
 	// digest per bucket, covering the topics cleared up to that version.
 	frameCleared = 24
-	// frameResume restarts delivery to shards: the messages that the receiver rejected follow, and
-	// then newer ones. Body: shard bit mask uvarint.
+	// frameResume restarts delivery to shards. After this frame, the sender resends the messages
+	// that the receiver rejected, followed by newer messages. Body: shard bit mask uvarint.
 	frameResume = 14
 	// frameReceived acknowledges QoS 1 and 2 messages. Body: total count received on this link
 	// uvarint. Some messages also get an individual result in a frameDone.
@@ -279,8 +281,8 @@ const (
 	// frameAskCopies requests the last known filters of shards that have no owner. Body: shard bit
 	// mask uvarint. It requires mesh.DiskStateProtocol or later.
 	frameAskCopies = 30
-	// frameCopies is the response. Body: bit mask uvarint of the shards that it covers | for each
-	// filter: shard u8 | length uvarint | filter.
+	// frameCopies is the response to frameAskCopies. Body: bit mask uvarint of the shards that it
+	// covers | for each filter: shard u8 | length uvarint | filter.
 	frameCopies = 31
 )
 
@@ -338,7 +340,8 @@ func (n *PeerNodes) Lost(number uint64) {
 	o.diskLow.Store(false)
 	n.handleShardsLeft(o, allShards)
 	if o.process != 0 {
-		// Must be on disk before any buffered message is acknowledged.
+		// The peer's entry must be on disk before any buffered message is acknowledged to its
+		// publisher.
 		n.unsent.add(number, o.process)
 	}
 	o.caughtUp = 0

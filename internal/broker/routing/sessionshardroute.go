@@ -69,8 +69,8 @@ func (s *sessionShardRoute) applyRemoteChange(from *peerNode, filter string, sub
 }
 
 // applyFilterSet replaces the shard's filters with those from a peer that announces itself as the
-// owner. It ignores the peer's filters and returns false if the shard has had another owner in a
-// later term.
+// owner in the given term. If the shard is known to have had another owner in a later term,
+// applyFilterSet ignores the announcement and returns false.
 func (s *sessionShardRoute) applyFilterSet(from *peerNode, term, digest uint64, r *frameReader) bool {
 	s.filterMu.Lock()
 	defer s.filterMu.Unlock()
@@ -205,7 +205,8 @@ func (n *PeerNodes) Closing(shards uint64) {
 	}
 	b := binary.AppendUvarint(nil, shards)
 	for _, to := range *n.all.Load() {
-		// Reject messages that are in flight now, even if the shards return to this node.
+		// Reject the messages that are now in flight to these shards, even if this node becomes
+		// their owner again.
 		to.inbound.refusing.Or(shards)
 		to.out.sendFrame(frameLeft, b)
 	}
@@ -214,8 +215,8 @@ func (n *PeerNodes) Closing(shards uint64) {
 // Closed implements broker.Peers.
 func (n *PeerNodes) Closed(shards uint64) {
 	for _, from := range *n.all.Load() {
-		// Set the bits again. They may have been cleared by a frameResume that was in flight when
-		// Closing sent frameLeft.
+		// Set the bits that Closing has set once more. A frameResume that was in flight when
+		// Closing sent frameLeft may have cleared them.
 		from.inbound.refusing.Or(shards)
 	}
 	for ; shards != 0; shards &= shards - 1 {
@@ -297,9 +298,9 @@ func (n *PeerNodes) handleShardsDrained(o *peerNode, shards uint64) {
 	}
 }
 
-// requeue queues a message that a node did not accept, or may not have accepted, for another
-// attempt. A peer's results can arrive in any order, so the messages that were sent to that peer
-// are sorted back into their original order.
+// requeue queues a message for another attempt after a node did not accept it, or may not have. A
+// peer's results can arrive in any order, so requeue inserts the message at its original position
+// among the messages that were sent to the same peer.
 func (s *sessionShardRoute) requeue(l outgoingMessage) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -316,10 +317,10 @@ func (s *sessionShardRoute) requeue(l outgoingMessage) {
 	s.flushBacklog()
 }
 
-// ownerRecheckDelay is the delay before a peer that rejected a message is asked whether it still
-// owns the shard. The peer may have rejected the message only because it lost another of the
-// message's shards. If the peer is no longer the owner, it does not respond, and the next owner
-// announces itself.
+// ownerRecheckDelay is how long to wait after a peer has rejected a message before asking whether
+// it still owns the shard. It may still be the owner, because a peer also rejects a message if it
+// has lost another of the message's shards. If the peer is no longer the owner, it does not
+// respond, and the next owner announces itself.
 const ownerRecheckDelay = 20 * time.Millisecond
 
 // enqueue holds a message that was published while the shard had no available owner. It returns

@@ -35,14 +35,16 @@ type shareNodeChoice struct {
 
 // nodeRotation is a worker's round-robin position among the members of a group.
 //
-// Spreading a busy group's messages one by one costs a write, a read and an acknowledgement on
-// every node for each small batch. A busy group therefore stays at each position for several
-// consecutive messages (a run). Each member still receives the same share of the messages.
+// If the position advanced with every message, a busy group's messages would be split into many
+// small batches, and each batch costs a write, a read and an acknowledgement on every node. A busy
+// group therefore stays at each position for several consecutive messages, called a run. Each
+// member still receives the same share of the messages.
 type nodeRotation struct {
 	position uint32
 	repeats  uint32 // remaining messages of the current run
 	second   uint32 // time of the last message, in seconds
-	// current and previous count the messages in that second and in the one before.
+	// The current field counts the messages in the second of the last message. The previous field
+	// counts those in the second before.
 	current, previous uint32
 }
 

@@ -8,9 +8,9 @@ import (
 )
 
 // subscriptionSyncTimeout is the maximum time that a SUBACK waits for peers to learn of the
-// subscription. The client misses messages published on a peer that does not have the subscription
-// yet. The timeout matters only for a slow peer, because the wait ends when a link closes. The
-// value is shorter than common client timeouts.
+// subscription. Until a peer has learned of it, the client misses the messages that are published
+// on that peer. The timeout matters only if a peer is slow, because the wait for a peer also ends
+// when its link closes. The value is shorter than common client timeouts.
 const subscriptionSyncTimeout = 3 * time.Second
 
 // subscriptionSyncWaiter waits until other nodes know this node's filters.

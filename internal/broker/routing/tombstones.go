@@ -9,11 +9,13 @@ import (
 )
 
 // A tombstone records that a retained topic was cleared. The tombstone must be kept as long as any
-// node may have an older value for the topic, however long that node is down. In periodic rounds,
-// all nodes exchange per-bucket digests of their tombstones up to a common version. If all digests
-// of a bucket match, no older value can still be in flight on any link, so all nodes delete the
-// bucket's tombstones up to that version. Otherwise the nodes send each other their tombstones for
-// that bucket.
+// node may have an older value for the topic, however long that node is down.
+//
+// Tombstones are deleted in periodic rounds. Each round covers the tombstones up to a version that
+// is the same on all nodes, and the nodes exchange one digest of those tombstones per bucket. If
+// all nodes have the same digest for a bucket, no older value can still be in flight on any link,
+// so all nodes delete the tombstones that the digest covers. Otherwise the nodes send each other
+// their tombstones for that bucket.
 
 const (
 	// tombstoneSyncTime is the interval between rounds. settleTime is the minimum age of the
@@ -27,7 +29,8 @@ const (
 type tombstoneDigests struct {
 	upTo    uint64 // highest version covered
 	digests [buckets]uint64
-	// on is the link on which a peer's report arrived. The report is valid only for that link.
+	// The on field is the link on which a peer's report arrived. The report is valid only for that
+	// link.
 	on *mesh.Stream
 }
 
@@ -60,9 +63,9 @@ func (c *connectionSequencer) round() uint64 {
 	return uint64(now/tombstoneSyncTime.Microseconds()*tombstoneSyncTime.Microseconds()) << nodeBits
 }
 
-// sendTombstones sends a peer the digests of this node's tombstones up to version upTo. lastSent is
-// the version that the previous report to this peer covered. Nothing is sent unless the new report
-// covers a higher version. The caller passes the result as lastSent in the next call.
+// sendTombstones sends a peer the digests of this node's tombstones up to version upTo. It sends
+// nothing unless upTo is higher than lastSent, the version that the previous report to this peer
+// covered. The result is the value to pass as lastSent in the next call.
 func (n *PeerNodes) sendTombstones(to *peerNode, lastSent, upTo uint64) uint64 {
 	a := &n.tombstones
 	a.mu.Lock()

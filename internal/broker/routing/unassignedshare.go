@@ -21,14 +21,15 @@ import (
 type unassignedShareMessage struct {
 	outgoingMessage
 	group broker.SharedGroupKey
-	// exceptGroups is used only if the group field has no name. The message is then for all
-	// matching shared subscription groups except these. Such a message waits until the filters of
-	// all shards are known.
+	// exceptGroups is used only if the group field has no name. The message is then for every
+	// matching shared subscription group that is not in exceptGroups. Such a message waits until
+	// the filters of all shards are known.
 	exceptGroups []broker.SharedGroupKey
 	search       bool     // a member may already have the message; see findMember
 	asked        []uint64 // nodes that were tried and had no member
 	later        bool     // one of the tried nodes may have a member shortly
-	// Hash of the shard owners at the time those nodes were tried; see locateMembers.
+	// owners is a hash of the shard owners at the time when the nodes in the asked field were
+	// tried; see locateMembers.
 	owners    uint64
 	notBefore time.Time // earliest time to retry, after a node failed to store the message
 }
@@ -46,8 +47,8 @@ type unassignedShareQueue struct {
 // memberRetryInterval is the minimum interval between timed attempts to find a group member.
 const memberRetryInterval = 10 * time.Millisecond
 
-// stallThreshold is the delay between attempts above which this process is assumed to have been
-// suspended.
+// stallThreshold detects a stall. If the delay between two attempts is longer than this, the
+// process is assumed to have been suspended.
 const stallThreshold = 500 * time.Millisecond
 
 func (q *unassignedShareQueue) add(m *unassignedShareMessage) {
@@ -206,8 +207,9 @@ func (n *PeerNodes) queueForNewGroups(m *unassignedShareMessage) bool {
 	return true
 }
 
-// locateMembers returns the peers that may have members of m's group. sure reports whether the list
-// is known to be complete. owners is a hash that changes when a shard with members changes owner.
+// locateMembers returns the peers that may have members of m's group. The owners result is a hash
+// that changes whenever a shard with members gets a new owner. The sure result reports whether the
+// list of peers is known to be complete.
 func (n *PeerNodes) locateMembers(m *unassignedShareMessage) (nodes []*peerNode, owners uint64, sure bool) {
 	var matches topic.Matches[remoteSubscriber]
 	owners, sure = 1, true

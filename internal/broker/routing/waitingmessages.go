@@ -20,8 +20,8 @@ type outgoingMessage struct {
 	to sessionstore.CommitWaiter // notified of the outcome; may be nil
 	// origin is the message's outbox position. Its Seq is 0 if the message is not from an outbox.
 	origin sessionstore.OutboxOrigin
-	// from tracks failures on the publisher's connection. It is nil if no client would resend the
-	// message.
+	// The from field tracks failures on the publisher's connection. It is nil if no client would
+	// resend the message.
 	from    *broker.PublishSequence
 	ticket  session.AckTicket // position of the message on that connection
 	isQuery bool              // the message is a delivery query; see findMember
@@ -35,8 +35,8 @@ type outgoingMessage struct {
 	number    uint64
 }
 
-// newOutgoingMessage takes a reference to the publication's message, and makes its waiter expect
-// one more result.
+// newOutgoingMessage returns an outgoingMessage for p. It takes a reference to p's message, and
+// tells p's waiter to expect one more result.
 func newOutgoingMessage(p *broker.Publication) outgoingMessage {
 	l := published(p)
 	return l.clone()
@@ -93,8 +93,8 @@ const (
 	// ownerTimeout is the maximum time that a message waits. After that, the publish fails with an
 	// unknown outcome.
 	ownerTimeout = 5 * time.Second
-	// maxWaiting is the total size of waiting messages, in bytes, above which publishers that add
-	// more are paused.
+	// maxWaiting limits the total size of waiting messages, in bytes. While the limit is exceeded,
+	// a publisher that adds another waiting message is paused.
 	maxWaiting = 64 << 20
 	// expiryCheckInterval is how often waiting messages are checked for expiry.
 	expiryCheckInterval = 250 * time.Millisecond
@@ -180,8 +180,8 @@ func failAll(list []outgoingMessage) {
 func (n *PeerNodes) expireWaits() {
 	n.waiting.expiryScheduled.Store(false)
 	var over []outgoingMessage
-	// An expired message also expires the other messages of its connection, which may already have
-	// been visited. Repeat until a pass finds no more.
+	// When a message expires, the other messages of its connection expire too, and the pass may
+	// already have checked them. Repeat until a pass finds no more expired messages.
 	for found := -1; found < len(over); {
 		found = len(over)
 		for i := range n.shards {

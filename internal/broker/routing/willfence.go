@@ -7,15 +7,16 @@ import (
 	"github.com/millrace-mq/millrace/internal/platform/wire"
 )
 
-// A will is published late if it was held back, or if another node publishes it for a dead node.
-// Such a will races with the client's next connection, whose announcement may still be in transit.
-// If the will got its retained version at the time of publishing, the will would replace the
-// client's newer retained status message.
+// A will is published late if it was held back, or if another node publishes it for a dead node. By
+// then the client may have reconnected to a node whose announcement of the new connection has not
+// arrived yet. If a retained will got its version at the time of publishing, it could then replace
+// the client's newer retained status message.
 //
-// The will therefore takes the version of a fence: a number that every live node has confirmed.
-// Before a node confirms, it announces the connections that it has accepted so far, and each
-// announcement cancels that client's old will. Retained messages that the node publishes after
-// confirming get versions above the fence, and so win over the will.
+// A late will therefore gets its version from a fence. A fence is a version number that every live
+// node has confirmed. Before a node confirms, it announces the connections that it has accepted so
+// far, and each announcement cancels that client's old will. Retained messages that the node
+// publishes after confirming get higher versions than the fence, and so take precedence over the
+// will.
 
 const (
 	// fenceTime is how long a fence waits for confirmations before a new one replaces it.

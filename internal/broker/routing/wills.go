@@ -22,8 +22,8 @@ type remoteWills struct {
 
 	own       recentWills // wills that this node published for its own clients
 	delivered recentWills // wills from peers that were delivered to local non-durable sessions
-	// inherited holds the wills that a peer published on behalf of a dead node and that were
-	// delivered to local non-durable sessions.
+	// The inherited field holds the wills that a peer published on behalf of a dead node and that
+	// were delivered to this node's non-durable sessions.
 	inherited recentWills
 	stored    storedWills
 }
@@ -231,16 +231,16 @@ func (n *PeerNodes) Disconnected(clientID string, number uint64) {
 	}
 }
 
-// willAlreadyPublished reports whether the will message m, which this peer sent, has already been
-// published by another node. That happens if the peer lost the client's connection during a network
-// partition and the cluster declared the peer dead.
+// willAlreadyPublished reports whether another node has already published the will message m, which
+// peer n has sent. That happens after a network partition in which n lost the client's connection
+// and the cluster declared n dead.
 func (n *peerNode) willAlreadyPublished(m *message.Message) bool {
 	return m.Sender <= message.SenderOf(n.settled.Load())
 }
 
-// WillPublishedByPeer implements broker.Peers. It returns false while this node is confirmed to be
-// alive. No peer publishes wills for a live node, so a matching will from a peer must belong to a
-// different client.
+// WillPublishedByPeer implements broker.Peers. It always returns false while this node is confirmed
+// to be alive, because peers publish a node's wills only after declaring it dead. If a peer has
+// published an identical will during that time, the will must belong to a different client.
 func (n *PeerNodes) WillPublishedByPeer(will *message.Message) bool {
 	return !n.IsConfirmedAlive() && n.wills.inherited.has(willKey(will))
 }
@@ -266,8 +266,8 @@ type recentWills struct {
 	keys [2]map[uint64]struct{} // guarded by mu; current and previous generation
 }
 
-// maxRecentWills is the size of one generation of recentWills, and so the minimum number of wills
-// that it remembers.
+// maxRecentWills is the size of one generation of recentWills. The set therefore holds at least
+// this many of the most recent wills.
 const maxRecentWills = 50_000
 
 // record adds a will message to the set if it was published by the client's own node.
@@ -293,8 +293,8 @@ func willKey(m *message.Message) uint64 {
 	return hash(hash(hashOf(m.Topic)^m.Sender&^inherited) ^ hashOf(m.Payload))
 }
 
-// isDuplicate reports whether m was published on behalf of a dead node although the set already has
-// the original will from that node.
+// isDuplicate reports whether m duplicates a will in the set. That is the case if m was published
+// on behalf of a dead node, and that node had already published the will itself.
 func (w *recentWills) isDuplicate(m *message.Message) bool {
 	return m.Sender&inherited != 0 && w.has(willKey(m))
 }

@@ -176,9 +176,10 @@ func mannWhitney(x, y []float64) float64 {
 // rankCounts returns, for each value of the U statistic, the number of orderings of two samples of
 // sizes n and m that produce it.
 func rankCounts(n, m int) []float64 {
-	// The count for u is the number of ways to write u as a sum of at most n parts, each at most m.
-	// These are the coefficients of the Gaussian binomial, computed by multiplying by (1 - q^(m+i))
-	// and dividing by (1 - q^i) for i = 1 to n.
+	// The number of orderings with U = u is the number of ways to write u as a sum of at most n
+	// parts, each at most m. These numbers are the coefficients of the Gaussian binomial, a
+	// polynomial in q. Compute it by multiplying by (1 - q^(m+i)) and dividing by (1 - q^i) for i =
+	// 1 to n.
 	c := make([]float64, n*m+1)
 	c[0] = 1
 	for i := 1; i <= n; i++ {

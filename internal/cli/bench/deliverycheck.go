@@ -31,8 +31,9 @@ type deliveryChecker struct {
 	sharedOrUnordered bool
 	members           int // subscribers per shared subscription group; 1 if not shared
 	publishers        int // number of publishers across all workers
-	// A subscriber receives from a publisher if their two numbers are equal modulo stride. With a
-	// stride of 1, each subscriber receives from all publishers.
+	// A subscriber receives a publisher's messages if the subscriber's number and the publisher's
+	// number are equal modulo stride. With a stride of 1, each subscriber receives from all
+	// publishers.
 	stride  int
 	sources int // maximum number of publishers that one subscriber receives from
 	first   int // number of the first subscriber

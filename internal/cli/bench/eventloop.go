@@ -94,8 +94,8 @@ type eventLoop struct {
 	lastActivity int64 // time of the last message, acknowledgement or new connection
 	pinged       int   // number of PINGREQs scheduled so far
 	pingFrom     int64
-	// sent is the number of messages that each publisher, across all workers, has sent up to and
-	// including this stage. It is nil until the coordinator has sent the totals.
+	// sent holds, for each publisher on any worker, the number of messages that it has sent in this
+	// and all earlier stages. It is nil until the coordinator has provided these totals.
 	sent []uint32
 	// announce reports to the coordinator how many messages this worker's publishers have sent. The
 	// coordinator replies with the totals, which are stored in eventLoop.sent.
@@ -217,7 +217,8 @@ func (e *eventLoop) run(index int, start int64, stop func() bool, report func(in
 		e.to = e.from + int64(e.stage.Duration)
 	}
 	if e.stage.Op == opEvent {
-		// Another worker may trigger the event first. Leave its messages for the driver.
+		// Another worker may trigger the event first. Sleep instead of reading from the sockets, so
+		// that the event's messages stay unread until the stage driver has started.
 		time.Sleep(time.Duration(start - e.clock.now()))
 	}
 	for now := e.clock.now(); now < start; now = e.clock.now() {

@@ -8,9 +8,9 @@ import (
 	"time"
 )
 
-// Events of a fleet scenario. Every run begins with EventConnect and EventRest, and Scenario.Events
-// lists the events that follow. If Scenario.Events begins with EventStorm, the storm replaces
-// EventConnect.
+// Events of a fleet scenario. Every run begins with EventConnect and EventRest. The events that
+// come after those two are listed in Scenario.Events. If that list begins with EventStorm, the
+// storm replaces EventConnect.
 const (
 	EventConnect    = "connect"    // the devices connect for the first time, a few at a time
 	EventRest       = "rest"       // the devices only send pings
@@ -25,8 +25,9 @@ var eventUnits = map[string]string{
 	EventDisconnect: "wills", EventReconnect: "connections", EventStorm: "connections",
 }
 
-// Workers of a fleet scenario. The bystanders and the back end each have their own process, so that
-// they never wait for the event loop that simulates the devices.
+// Workers of a fleet scenario. The back end and the bystanders (the clients whose latency is
+// measured during an event) each have their own process, so that they never wait for the event loop
+// that simulates the devices.
 const (
 	bystanderWorker = iota
 	backEndWorker

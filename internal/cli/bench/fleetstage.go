@@ -155,9 +155,11 @@ func (s *eventStage) progress(now int64) float64 {
 }
 
 // takeEventLatency returns the latencies of the bystander messages that were scheduled before the
-// event ended, and discards all samples. The samples cannot be filtered earlier, because the
-// event's end is known only afterward: time spent waiting for a message that never arrives is not
-// part of the event.
+// event ended, and discards all samples.
+//
+// The samples cannot be filtered as they arrive, because the end of the event is known only in
+// hindsight. A worker may keep waiting for a message that never arrives, and that time does not
+// count as part of the event.
 func (e *eventLoop) takeEventLatency() histogram {
 	if len(e.samples) == 0 {
 		return histogram{}

@@ -120,8 +120,8 @@ type Stage struct {
 	// Interval is the time between a publisher's messages. 0 means as fast as Window allows.
 	Interval time.Duration `json:"interval,omitempty"`
 	// Window is the maximum number of unconfirmed messages per publisher. A message is unconfirmed
-	// until it has been acknowledged and received by all of this worker's subscribers. 0 means only
-	// the protocol limit applies.
+	// until the broker has acknowledged it and all of this worker's subscribers have received it. 0
+	// means only the protocol limit applies.
 	Window   uint32        `json:"window,omitempty"`
 	WarmUp   time.Duration `json:"warm_up,omitempty"`
 	Duration time.Duration `json:"duration,omitempty"`

@@ -56,7 +56,7 @@ func ownMemory() int64 {
 }
 
 // statusField returns a numeric field from the contents of /proc/PID/status or /proc/PID/io, or 0
-// if the field is missing. It does not match the first line.
+// if the field is missing. A field on the first line is never found.
 func statusField(status []byte, name string) int64 {
 	_, rest, ok := bytes.Cut(status, []byte("\n"+name))
 	if !ok {

@@ -137,8 +137,8 @@ func (e *eventLoop) appendEmpty(dst []byte, g *clientGroupState, p *publisher) [
 // packetID returns the packet identifier of the most recent message.
 func (p *publisher) packetID() uint16 { return uint16((p.seq-1)%packetIDs + 1) }
 
-// keyOf returns the key of a publisher's message seq. Publishers start at different keys, so that
-// few of them use the same key at the same time.
+// keyOf returns the key of a publisher's message with sequence number seq. Publishers start at
+// different keys, so that few publishers use the same key at the same time.
 func keyOf(publisher int, seq uint32, publishers, keys int) uint32 {
 	return uint32((publisher*keys/max(1, publishers) + int(seq)) % keys)
 }

@@ -48,8 +48,8 @@ type StageResult struct {
 	Units   uint64   `json:"units"`
 	Counts  counters `json:"counts"`
 	// Event is the fleet event of the stage, if any. For such a stage, Seconds is the length of the
-	// event, and Latency is the bystanders' latency during the event. Expected is the value that
-	// Units has if nothing failed.
+	// event, and Latency is the bystanders' latency during the event. The Expected field is the
+	// value that the Units field would have if nothing failed.
 	Event    string `json:"event,omitempty"`
 	Expected uint64 `json:"expected,omitempty"`
 	// The next four fields are the CPU seconds used by the broker and by the load generator, in

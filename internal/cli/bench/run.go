@@ -181,7 +181,8 @@ func (c *coordinator) startWorker(w int) error {
 		cmd := exec.Command(c.options.Command[0], c.options.Command[1:]...)
 		cmd.Stderr = os.Stderr
 		if c.options.Scenario.Kind == KindFleet && w >= firstDeviceWorker {
-			// Keep the devices' garbage collector off the cores of a local broker.
+			// Limit a device worker to one core, so that its garbage collector does not compete for
+			// cores with a local broker.
 			cmd.Env = append(os.Environ(), "GOMAXPROCS=1")
 		}
 		var err error

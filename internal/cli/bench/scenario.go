@@ -34,15 +34,17 @@ type Scenario struct {
 	Kind  string `yaml:"kind" json:"kind"`
 	// Version is the MQTT version: "3.1.1" (the default) or "5".
 	Version string `yaml:"version,omitempty" json:"version,omitempty"`
-	// Clients is the number of clients that neither publish nor receive messages. It applies to the
-	// kinds "idle", "connect", "churn" and "storm". For "connect", Clients is the number of
-	// concurrent connections. For "fleet", Clients is the number of devices. Publishers and
-	// Subscribers then count the bystanders: other clients whose latency is measured during each
-	// event.
+	// Clients is a number of clients. Its meaning depends on the kind of scenario:
+	//   - For "idle", "churn" and "storm", it is the number of clients that neither publish nor
+	//     receive messages.
+	//   - For "connect", it is the number of concurrent connections. These clients neither publish
+	//     nor receive messages.
+	//   - For "fleet", it is the number of devices. Publishers and Subscribers then count the
+	//     bystanders: other clients whose latency is measured during each event.
 	Clients int `yaml:"clients,omitempty" json:"clients,omitempty"`
 	// Events is the comma-separated sequence of events in a fleet scenario: "broadcast",
 	// "disconnect", "reconnect" and "storm". The events begin after the devices have been idle for
-	// Duration. Only a storm at the start of the sequence comes before that idle period.
+	// Duration. As an exception, a storm at the start of the sequence runs before that idle period.
 	Events string `yaml:"events,omitempty" json:"events,omitempty"`
 	// StormLimit is the time after which the devices of a storm stop retrying. 0 means 2 minutes.
 	StormLimit time.Duration `yaml:"storm_limit,omitempty" json:"storm_limit,omitempty"`

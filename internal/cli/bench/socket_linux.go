@@ -179,10 +179,11 @@ func sysWrite(fd int32, b []byte) (int, errno) {
 }
 
 // delayAcks enables delayed TCP ACKs, so that the kernel acknowledges only every second segment.
-// The kernel does this automatically for clients that send data while receiving. A receive-only
-// client would otherwise acknowledge every read until its first ping, which would cost a sixth of
-// the load generator's CPU time and skew the first minute of a run. The kernel may reset the option
-// after an idle period.
+//
+// The kernel does this automatically for a client that both sends and receives. For a client that
+// only receives, it would acknowledge every read until the client's first ping. That would cost a
+// sixth of the load generator's CPU time and skew the first minute of a run. The kernel may reset
+// the option after an idle period.
 func delayAcks(fd int32) { _ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_QUICKACK, 0) }
 
 // setBlocking switches fd between blocking and non-blocking mode and sets its read and write

@@ -59,8 +59,8 @@ func newDialler(e *eventLoop, groups []int, rate float64, start int64) dialler {
 	return d
 }
 
-// dialsPerTurn limits the connections that one turn starts. A turn that started thousands would
-// delay the handshakes of the first ones until they time out.
+// dialsPerTurn limits the number of connections that one turn of the event loop starts. If a turn
+// started thousands, the first ones would time out before the loop handled their handshakes.
 const dialsPerTurn = 64
 
 // step starts the connections that are due and returns the time at which the next one is due.

@@ -148,7 +148,7 @@ type intervalSample struct {
 	Progress  float64           `json:"progress"` // 0 to 1
 	Errors    map[string]uint64 `json:"errors,omitempty"`
 	CPU       time.Duration     `json:"cpu"` // worker CPU time in this interval
-	// Memory is the worker's anonymous resident memory at time To, in bytes.
+	// Memory is the worker's anonymous resident memory at the end of the interval, in bytes.
 	Memory int64         `json:"memory"`
 	Broker *ProcessUsage `json:"broker,omitempty"`
 }

@@ -4,8 +4,8 @@
 // topics are checked too; see deliveryGuarantee.
 //
 // Each message is named LANE/NUMBER. A lane is a sequence of messages that have the same key and
-// are sent one at a time, so they must be stored in order. Each message carries its name as
-// dedup-id and is resent until it is acknowledged, so it must be stored exactly once. The broker
-// reports the partition and offset in the PUBACK and in each delivery, and the checker verifies
-// that they agree.
+// are sent one at a time, so they must be stored in order. Each message is resent until it is
+// acknowledged. It carries its name as dedup-id, so the broker must still store it exactly once.
+// The broker reports the partition and offset in the PUBACK and in each delivery, and the checker
+// verifies that these reports agree.
 package chaos

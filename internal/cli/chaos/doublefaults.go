@@ -24,8 +24,8 @@ func killAndPause(s *Run, ctx context.Context) error {
 	return s.failPair(ctx, "kill+pause", (*Node).Pause)
 }
 
-// failPair kills one node and makes another one fail. It returns an error unless the load recovers
-// without both nodes.
+// failPair kills one node and calls failSecond to make another node fail. It returns an error
+// unless the load recovers while both nodes are unavailable.
 func (run *Run) failPair(ctx context.Context, cause string, failSecond func(*Node) error) error {
 	a, b := run.pickPair()
 	o := run.Load.Outage(cause)

@@ -73,8 +73,8 @@ func newFaultyLinks(addresses, nodes []string) (*FaultyLinks, error) {
 	return w, nil
 }
 
-// Delay delays traffic in the given directions by d, or until Heal is called. It replaces all
-// earlier delays.
+// Delay delays all data in the given directions by d. Calling Heal ends the delay early. Delay
+// replaces all earlier delays.
 func (fl *FaultyLinks) Delay(d time.Duration, ways ...LinkDirection) {
 	held := map[LinkDirection]time.Duration{}
 	for _, way := range ways {
@@ -138,7 +138,7 @@ func (fl *FaultyLinks) applyDelay(way LinkDirection) bool {
 	}
 }
 
-// serve proxies an accepted connection to the node with index to.
+// serve proxies an accepted connection to the node with the given index.
 func (fl *FaultyLinks) serve(c net.Conn, to int) {
 	if !fl.track(c) {
 		return
@@ -169,8 +169,9 @@ func (fl *FaultyLinks) serve(c net.Conn, to int) {
 }
 
 // identifyDialer returns the index of the node that opened a connection, or unknownNode. For a
-// relayed connection it returns the index of the relaying node. That index is known only if an
-// earlier hello message was addressed to the relaying node.
+// relayed connection it returns the index of the relaying node. The hello identifies that node only
+// by its node number, which can be mapped to an index only if an earlier hello was addressed to
+// that node.
 func (fl *FaultyLinks) identifyDialer(i mesh.HelloInfo, to int) int {
 	fl.mu.Lock()
 	defer fl.mu.Unlock()

@@ -56,8 +56,9 @@ type MessageCounts struct {
 	Refused      int `json:"refused"`      // publish attempts that the broker rejected
 	Delivered    int `json:"delivered"`    // distinct messages delivered
 	Redelivered  int `json:"redelivered"`  // repeated deliveries
-	// Ended counts how often subscribers with a clean session lost their connection. This is not a
-	// violation, because the disconnect signals to the subscriber that it may have missed messages.
+	// Ended counts how often subscribers with a clean session lost their connection. A lost
+	// connection is not a violation, because it signals to the subscriber that it may have missed
+	// messages.
 	Ended int `json:"ended"`
 }
 
@@ -107,8 +108,8 @@ type Outage struct {
 	Cause string // such as "kill node 2"
 	At    time.Time
 
-	// recovery holds, per partition, the time from At to the first acknowledgement of a message
-	// that was sent after At.
+	// recovery holds, for each partition, the time from the start of the outage (the At field)
+	// until the partition first acknowledged a message that was sent after that start.
 	recovery map[int]time.Duration
 	over     chan struct{} // closed when all partitions have recovered
 }
@@ -336,8 +337,8 @@ func (ledger *Ledger) notifyProgress() {
 	}
 }
 
-// WaitUntil blocks until enough returns true for the current counts. It returns an error if ctx is
-// done first.
+// WaitUntil blocks until the callback returns true for the current counts. It returns an error if
+// ctx is done first.
 func (ledger *Ledger) WaitUntil(ctx context.Context, enough func(MessageCounts) bool) error {
 	for {
 		ledger.mu.Lock()

@@ -41,8 +41,9 @@ type LoadOptions struct {
 	// Shared adds messages to shared subscription groups of durable sessions.
 	Shared bool
 	// Bridged, if not empty, adds QoS 1 and QoS 2 workloads whose subscribers have durable sessions
-	// on a second broker. Its value names the workloads and must differ between the two directions
-	// of a bridge. Far connects to the second broker, which has FarNodes nodes.
+	// on a second broker. The value is used in the names of the workloads, and must differ between
+	// the two directions of a bridge. The Far function connects to the second broker, and FarNodes
+	// is that broker's number of nodes.
 	Bridged  string
 	Far      func(ctx context.Context, node int, as client.Options) (*client.Client, error)
 	FarNodes int
@@ -132,8 +133,9 @@ type workload interface {
 	Check() *Result
 }
 
-// newPinnedClient returns a client that prefers the given node, its home node. RebalanceClients
-// moves the client back there after a failover. It may only be called during StartLoad.
+// newPinnedClient returns a client that prefers the given node, called its home node. After a
+// failover, RebalanceClients moves the client back to that node. newPinnedClient may only be called
+// during StartLoad.
 func (l *Load) newPinnedClient(node int, as client.Options) *reconnectingClient {
 	c := &reconnectingClient{load: l, node: node, opts: as}
 	l.connections = append(l.connections, c)
@@ -351,8 +353,9 @@ func (l *Load) publishLane(c *reconnectingClient, lane int) {
 	}
 }
 
-// pace advances due and sleeps until then, so that the given number of senders together publish at
-// the workload's rate. It returns false once publishing has stopped.
+// pace advances *due to the next send time and sleeps until then. The interval is chosen so that
+// the given number of senders together publish at the workload's rate. It returns false once
+// publishing has stopped.
 func (l *Load) pace(due *time.Time, senders int) bool {
 	if rate := l.rate.Load(); rate > 0 {
 		*due = due.Add(time.Duration(l.kinds*senders) * time.Second / time.Duration(rate))
@@ -369,7 +372,7 @@ func (l *Load) pace(due *time.Time, senders int) bool {
 }
 
 // send publishes the next message of the given lane (message sequence) and retries until it is
-// acknowledged. It returns ok false if the load ends first.
+// acknowledged. The ok result is false if the load ends first.
 func (l *Load) send(c *reconnectingClient, lane int) (partition int, ok bool) {
 	number := l.next(lane)
 	name := nameOf(lane, number)

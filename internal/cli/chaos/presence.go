@@ -40,12 +40,12 @@ type connectionRecord struct {
 	changedAt time.Duration // time of the last state change since ledger start
 	beganAt   time.Duration // start of the attempt since ledger start
 	wills     uint8         // bit i is set once watcher i has received the will
-	// twice has a bit for each watcher that received the will a second time. One watcher may do so
-	// while its session moves to another node. If all bits are set, the broker published the will
-	// twice.
+	// The twice field has a bit for each watcher that received the will a second time. A single
+	// watcher may receive a duplicate while its session moves to another node. If the bits of all
+	// watchers are set, the broker published the will twice.
 	twice uint8
-	// undisturbed is set if the client closed the connection itself with no outage around that
-	// time. Its will is then required no matter how soon it reconnects.
+	// undisturbed is set if the client closed the connection itself and there was no outage around
+	// that time. The will must then be published, no matter how soon the client reconnects.
 	undisturbed bool
 }
 
@@ -67,8 +67,8 @@ const (
 
 const (
 	presenceClientsPerNode = 6
-	// willTimeout is the maximum time for a will to arrive. No will is required if a client
-	// reconnects sooner after a fault.
+	// willTimeout is the maximum time for a will to arrive. If a fault ends a connection and the
+	// client reconnects within this time, no will is required.
 	willTimeout = 10 * time.Second
 )
 
@@ -132,9 +132,9 @@ func (p *presenceLoad) runClient(i int) {
 	}
 }
 
-// beginAttempt prepares a connection attempt of client i and returns its number. Each attempt has a
-// distinct will, because a node may accept an attempt that the client has abandoned and later
-// publish its will.
+// beginAttempt prepares a connection attempt of client i and returns the attempt's number. Each
+// attempt has a distinct will, because a node may accept an attempt after the client has abandoned
+// it, and later publish that attempt's will.
 func (p *presenceLoad) beginAttempt(i int) (number int) {
 	one := p.clients[i]
 	number = p.recordAttempt(one)
@@ -221,8 +221,9 @@ func (p *presenceLoad) setState(one *presenceClient, number int, state presenceS
 	p.waiveWill(one, l)
 }
 
-// waiveWill marks the will of a connection as optional if its session was clean and it ended when
-// all nodes were killed. Such a will exists only in memory. It must be called with mu held.
+// waiveWill marks the will of a connection as optional if the connection had a clean session and
+// ended when all nodes were killed. The nodes keep such a will only in memory. waiveWill must be
+// called with mu held.
 func (p *presenceLoad) waiveWill(one *presenceClient, l *connectionRecord) {
 	if l.state == connectionLost && !one.persistent && p.killAllAt > 0 && (l.changedAt-p.killAllAt).Abs() < willTimeout {
 		l.state = willWaived
@@ -335,7 +336,7 @@ func (p *presenceLoad) allWillsReceived() bool {
 	return true
 }
 
-// compare checks the retained statuses on one node. It adds an entry to the map wrong for each
+// compare checks the retained statuses on one node. It adds an entry to the given map for each
 // client that is offline or whose status is out of date.
 func (p *presenceLoad) compare(ctx context.Context, node int, wrong map[int]string) {
 	has, err := p.load.fetchRetained(ctx, node, "presence/+")

@@ -126,8 +126,8 @@ func (r *retainedLoad) checkNode(ctx context.Context, node int) {
 		if err != nil || len(old) == 0 {
 			return
 		}
-		// Do not recheck a topic that was up to date once. If its message is replaced during a
-		// later fetch, the topic can be missing from that fetch.
+		// Do not recheck a topic that has already been seen up to date. A later fetch can miss the
+		// topic if its message is replaced during that fetch.
 		for topic := range want {
 			if _, wrong := old[topic]; !wrong {
 				want[topic] = -1
@@ -160,8 +160,9 @@ func (r *retainedLoad) recordLost(name string, node, has int) {
 	}
 }
 
-// compare returns the topics on which the node's retained message is older than the one in want.
-// Each topic maps to the number of the message that the node has, or to -1 if it has none.
+// compare fetches a node's retained messages and returns the topics on which they are outdated. The
+// want slice holds the lowest acceptable message number for each topic. The result maps each
+// outdated topic to the number of the message that the node has, or to -1 if it has none.
 func (r *retainedLoad) compare(ctx context.Context, node int, want []int) (old map[int]int, err error) {
 	has, err := r.load.fetchRetained(ctx, node, "retained/+")
 	if err != nil {
@@ -186,8 +187,9 @@ func (r *retainedLoad) compare(ctx context.Context, node int, want []int) (old m
 // retained message.
 func clears(number int) bool { return number%4 == 3 }
 
-// mayBeCleared reports whether it is valid for a topic to have no retained message. That is the
-// case if the message numbered last, or a later one, has an empty payload.
+// mayBeCleared reports whether it is valid for a topic to have no retained message. The last
+// parameter is the number of the topic's last acknowledged message. The topic may have no retained
+// message if that message or a later one has an empty payload.
 func (r *retainedLoad) mayBeCleared(topic, last int) bool {
 	r.Ledger.mu.Lock()
 	defer r.Ledger.mu.Unlock()

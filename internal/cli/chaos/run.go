@@ -16,7 +16,8 @@ import (
 )
 
 // Run injects faults into a cluster under load, one at a time. Before each fault it waits until all
-// replicas are in sync, because a fault may use up all the failures that the cluster tolerates.
+// replicas are in sync, because a single fault may already take down as many nodes as the cluster
+// can tolerate.
 type Run struct {
 	Cluster    *Cluster
 	Load       *Load

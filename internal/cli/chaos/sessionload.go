@@ -32,16 +32,17 @@ type sessionLoad struct {
 
 const (
 	boxes = 6
-	// maxBacklog is the number of undelivered messages at which publishers that send bursts pause.
-	// Without this limit, most messages would be delivered after the faults have ended.
+	// maxBacklog limits the number of undelivered messages. Publishers that send bursts pause when
+	// it is reached. Without this limit, most messages would be delivered after the faults have
+	// ended.
 	maxBacklog = 50_000
 	// stayTime is the maximum time that a subscriber stays connected, and awayTime is the maximum
 	// time that it stays offline.
 	stayTime, awayTime = 20 * time.Second, 5 * time.Second
 )
 
-// subscriberFunc runs a subscriber of the topic with index box until the load ends. It calls
-// subscribed once it has subscribed.
+// subscriberFunc runs a subscriber of the topic with index box until the load ends. It calls the
+// callback once the subscription is in place.
 type subscriberFunc func(m *sessionLoad, c *reconnectingClient, box, reader int, subscribed func())
 
 // startSessionLoad starts the subscribers and publishers of a sessionLoad. Publishing begins once

@@ -23,11 +23,12 @@ type subscriberConnection struct {
 	// begun is set once delivery checks apply to this connection. If the client subscribed during a
 	// fault, the checks start when the cluster has recovered.
 	begun bool
-	// since is the number of the first message expected from each publisher, keyed by its index in
-	// Ledger.lanes. It is 0 for publishers that started later.
+	// The since field maps each publisher's index in Ledger.lanes to the number of the first
+	// message expected from that publisher. The number is 0 for a publisher that started after the
+	// checks began.
 	since map[int]int
-	// next is the number of the next message expected from each publisher. It starts at the value
-	// in since.
+	// The next field holds the number of the next message expected from each publisher. Each number
+	// starts at the value in the since field.
 	next  map[int]int
 	holes map[[2]int]struct{} // skipped messages, as publisher index and message number
 }
@@ -134,8 +135,9 @@ func (s *sessionLoad) recordOnConnection(v *subscriberConnection, name string) {
 	}
 }
 
-// overtakenBy returns the number of a later message from the same publisher connection that arrived
-// before the given message, or 0 if there is none. It must be called with mu held.
+// overtakenBy returns the number of a message that overtook the given message, or 0 if there is
+// none. That is a message that was sent later on the same publisher connection but arrived earlier.
+// It must be called with mu held.
 func (s *sessionLoad) overtakenBy(v *subscriberConnection, lane, number int) int {
 	all := s.lanes[lane].messages
 	for n := v.next[lane] - 1; n > number; n-- {

@@ -32,8 +32,8 @@ func (d *Demo) View(ctx context.Context) error {
 	return err
 }
 
-// dashboard is the screen.Page of the demo. The drawing goroutine owns the UI state that mu does
-// not guard.
+// dashboard is the screen.Page of the demo. UI state that is not guarded by mu may be accessed only
+// by the drawing goroutine.
 type dashboard struct {
 	d       *Demo
 	ctx     context.Context // canceled when the view closes
@@ -130,8 +130,8 @@ func (d *dashboard) Key(key string) bool {
 	return true
 }
 
-// injectFault kills or pauses n by calling how, and adds the event to the log. It does nothing if n
-// is down, or if a paused node would be paused again.
+// injectFault calls the given function to kill or pause n, and adds the event to the log. It does
+// nothing if n is down, or if a paused node would be paused again.
 func (d *dashboard) injectFault(n *chaos.Node, what string, how func() error) {
 	d.mu.Lock()
 	led := countLedBy(d.replicas, n.Name)

@@ -28,8 +28,8 @@ func View(ctx context.Context, node AdminClient, every time.Duration) error {
 	return err
 }
 
-// dashboard is the screen.Page of `millrace top`. The drawing goroutine owns the UI state that mu
-// does not guard.
+// dashboard is the screen.Page of `millrace top`. UI state that is not guarded by mu may be
+// accessed only by the drawing goroutine.
 type dashboard struct {
 	ctx      context.Context // canceled when the view closes
 	interval time.Duration

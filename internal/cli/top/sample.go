@@ -46,8 +46,8 @@ type Sample struct {
 	Nodes  []admin.ClusterNode `json:"nodes,omitempty"`
 	TopTalkers
 
-	// In a cluster, Load lists the nodes that the sample covers, and Missing those that did not
-	// respond.
+	// In a cluster, the Load field lists the nodes that the sample covers, and the Missing field
+	// lists the nodes that did not respond.
 	Load    []admin.NodeSummary `json:"load,omitempty"`
 	Missing []string            `json:"missing,omitempty"`
 }
@@ -130,8 +130,8 @@ func (s *Sampler) Sample(ctx context.Context) (*Sample, error) {
 	return x, nil
 }
 
-// measure returns the counts and rates of a standalone node from its metrics, and those of a
-// cluster from its overview.
+// measure returns a sample with the current counts and rates. It reads them from the metrics on a
+// standalone node, and from the overview in a cluster.
 func (s *Sampler) measure(ctx context.Context, o *admin.Overview) (*Sample, error) {
 	if len(o.Nodes) > 0 {
 		return s.measureCluster(o), nil
@@ -218,7 +218,8 @@ func ratesOf(a, b *metricTotals) Rates {
 	}
 }
 
-// queues returns all queues, largest backlog first. since is the time since the previous sample.
+// queues returns all queues, largest backlog first. The duration is the time elapsed since the
+// previous sample.
 func (s *Sampler) queues(ctx context.Context, since time.Duration) ([]QueueSample, error) {
 	all, depths := []QueueSample{}, map[string]uint64{}
 	for path := "/api/v1/queues?limit=1000"; ; {

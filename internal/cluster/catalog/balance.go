@@ -45,11 +45,12 @@ func (t *Table) rebalance() {
 type TransferLeader struct {
 	Queue     string `json:"queue,omitempty"`
 	Partition int    `json:"partition,omitempty"`
-	// From is the node to move all leadership away from. If it is 0, only the given partition is
-	// affected.
+	// The From field is the node that gives up all its leadership. If it is 0, only the given
+	// partition is affected.
 	From uint64 `json:"from,omitempty"`
-	// Node is the new preferred leader. With From set, it takes over only the logs of which it has
-	// a voting replica, and 0 means that leadership is spread over all other nodes.
+	// Node is the new preferred leader. If the From field is set, Node takes over only the logs for
+	// which it has a voting replica. In that case Node may be 0, which spreads the leadership over
+	// all other nodes.
 	Node uint64 `json:"node,omitempty"`
 }
 
@@ -83,8 +84,9 @@ func (t *Table) transfer(c *TransferLeader) (uint64, error) {
 	return c.Node, nil
 }
 
-// moveLeaders changes the preferred leader from one node to another, for each log of which the
-// target has a voting replica. If to is 0, it spreads the leadership over all other nodes.
+// moveLeaders makes a target node the preferred leader in place of a source node. It changes only
+// the logs for which the target has a voting replica. If the target is 0, it spreads the leadership
+// over all other nodes.
 func (t *Table) moveLeaders(from, to uint64) {
 	if to == 0 {
 		drained := t.Drained
@@ -106,9 +108,9 @@ func (t *Table) moveLeaders(from, to uint64) {
 	t.applyToSessions(func(o *Table) { o.moveLeaders(from, to) })
 }
 
-// updatePlacements calls change on a copy of each partition's placement, and reports whether any
-// call returned true. If so, it replaces the queue's record with a new one, because readers may
-// still hold the old record.
+// updatePlacements calls the callback with a copy of each partition's placement, and reports
+// whether any call returned true. If one did, updatePlacements stores the placements in a new queue
+// record. It does not modify the old record, because readers may still hold it.
 func (t *Table) updatePlacements(queue int, change func(partition int, p *Placement) bool) (changed bool) {
 	old := t.Queues[queue]
 	fresh := *old
@@ -123,8 +125,9 @@ func (t *Table) updatePlacements(queue int, change func(partition int, p *Placem
 	return changed
 }
 
-// leaderCounts holds, for each node, the number of partitions whose preferred leader it is. The
-// field own counts the partitions of one queue, and the field all counts those of all queues.
+// leaderCounts counts, for each node, the partitions that have this node as their preferred leader.
+// The "own" field counts the partitions of one queue, and the "all" field counts those of all
+// queues.
 type leaderCounts struct{ own, all replicaCounts }
 
 func (t *Table) countLeaders() leaderCounts {
@@ -173,8 +176,8 @@ func (l *leaderCounts) pickLeader(p *Placement, drained []uint64, rebalance bool
 	return least
 }
 
-// assignLeaders chooses the preferred leader of every partition and session shard. If its argument
-// is true, it also replaces eligible leaders to even out the load.
+// assignLeaders chooses the preferred leader of every partition and session shard. If rebalance is
+// true, it may also replace leaders that are still eligible, to even out the load.
 func (t *Table) assignLeaders(rebalance bool) {
 	l := t.countLeaders()
 	for again := true; again; {
@@ -233,9 +236,12 @@ func (c replicaPlacer) moveReplica(p *Placement, nodes []Node) bool {
 	return true
 }
 
-// findMove returns the index of a replica in list and a better node for it, or node 0 if there is
-// none. A node is better if its zone has fewer of the other replicas, or if it has equally many and
-// the move evens out the load. Repeated moves therefore end.
+// findMove looks for a replica in list that would be better placed on another node. It returns the
+// replica's index and that node, or node 0 if there is no such move.
+//
+// A node is better if its zone holds fewer of the Raft group's other replicas. If both zones hold
+// equally many, the node is better if the move evens out the load. Every move is a strict
+// improvement, so repeated moves eventually end.
 func (c replicaPlacer) findMove(list []Replica, nodes []Node) (index int, to uint64) {
 	worstFirst := slices.Clone(list)
 	slices.SortStableFunc(worstFirst, func(a, b Replica) int { return c.compareNodes(list, b.Node, a.Node) })

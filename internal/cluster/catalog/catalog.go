@@ -124,8 +124,8 @@ type Table struct {
 	NextGroup uint64         `json:"next_group"`
 	Queues    []*QueueRecord `json:"queues"` // sorted by name
 	// Nodes lists the cluster's nodes, sorted by number; it is empty on a standalone node. NextNode
-	// is the number for the next node that joins. It is 0 until the first node joins, which gets
-	// number 1.
+	// is the number for the next node that joins. NextNode is 0 until the first node joins; that
+	// node gets number 1.
 	Nodes    []Node `json:"nodes,omitempty"`
 	NextNode uint64 `json:"next_node,omitempty"`
 	// NodeSettings holds the settings that affect placement, keyed by node number. Nodes with
@@ -197,7 +197,8 @@ func (t *Table) Standalone() *Table {
 
 // Apply applies a committed command and returns the ID of the affected queue or the number of the
 // affected node. If the error wraps feature.ErrUnsupported, the caller must not apply any later
-// command. Any other error means that the command was rejected, on every replica alike.
+// command. Any other error means that the command was rejected. Every replica rejects it in the
+// same way.
 func (t *Table) Apply(data []byte) (uint64, error) {
 	c, err := decodeChange(data)
 	if err != nil {

@@ -18,9 +18,11 @@ import (
 type RaiseLevel struct {
 	Level feature.Level `json:"level"`
 	// Nodes lists the nodes that are known to support Level. The change is rejected if the cluster
-	// has any other node, such as one that joined after the change was proposed. So while a node
-	// runs a version that predates feature levels, every RaiseLevel is rejected, and that node can
-	// safely skip it.
+	// has any other node, such as one that joined after the change was proposed.
+	//
+	// A node whose version predates feature levels is never listed. While the cluster has such a
+	// node, every RaiseLevel is therefore rejected, which makes it safe for that node to skip the
+	// change.
 	Nodes []uint64 `json:"nodes"`
 }
 
@@ -38,8 +40,8 @@ func (t *Table) raiseLevel(c *RaiseLevel) error {
 	return nil
 }
 
-// CheckNodeLevel returns ErrNodeTooOld if supported, the highest feature level of the named node,
-// is below the cluster's level.
+// CheckNodeLevel returns ErrNodeTooOld if the named node does not support the cluster's feature
+// level. The supported parameter is the highest level that the node supports.
 func (t *Table) CheckNodeLevel(name string, supported feature.Level) error {
 	if supported >= t.Level {
 		return nil

@@ -46,8 +46,9 @@ func (t *Table) storeNodeSettings(node uint64, s NodeSettings) {
 }
 
 // ReplicationFactor returns the cluster's replication factor, which is the highest value that any
-// node requests. The factor therefore changes only once while a new configuration is rolled out,
-// and a node with an outdated configuration cannot cause replicas to be deleted.
+// node requests. Using the highest value has two effects. The factor changes only once while a new
+// configuration is rolled out node by node. And a node with an outdated configuration cannot cause
+// replicas to be deleted.
 func (t *Table) ReplicationFactor() int {
 	factor := DefaultReplicationFactor
 	for _, s := range t.NodeSettings {
@@ -56,8 +57,8 @@ func (t *Table) ReplicationFactor() int {
 	return factor
 }
 
-// countZoneReplicas returns the number of replicas in list that are on other nodes in the zone of
-// the given node.
+// countZoneReplicas returns how many replicas in list are in the same zone as the given node. A
+// replica on that node itself is not counted.
 func (t *Table) countZoneReplicas(list []Replica, node uint64) (n int) {
 	zone := t.NodeSettings[node].Zone
 	if zone == "" {

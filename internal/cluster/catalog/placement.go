@@ -76,17 +76,20 @@ func (p *Placement) Equal(o *Placement) bool {
 	return p.PreferredLeader == o.PreferredLeader && slices.Equal(p.Replicas(), o.Replicas())
 }
 
-// oddCount returns the largest odd number that exceeds neither argument, and at least 1. Voter
-// counts and default replica counts are odd because the next even number needs a larger quorum
-// without tolerating more failures.
+// oddCount returns the largest odd number that is not greater than either argument. The result is
+// at least 1. Voter counts and default replica counts are odd because adding one more needs a
+// larger quorum but tolerates no more failures.
 func oddCount(n, most int) int {
 	n = min(n, most)
 	return max(1, n-1+n%2)
 }
 
 // replicaRange returns the minimum and maximum number of replicas per partition of a queue, in a
-// cluster with the given number of nodes. They differ if the cluster has fewer nodes than its
-// replication factor, so that the removal of a node never deletes a second replica.
+// cluster with the given number of nodes.
+//
+// The two values differ if the cluster has fewer nodes than its replication factor. Existing
+// replicas are kept up to the maximum, so removing a node deletes only the replica on that node,
+// and never a second one to make the count odd.
 func (t *Table) replicaRange(q *QueueSettings, nodes int) (least, most int) {
 	nodes = max(1, nodes)
 	switch factor := t.ReplicationFactor(); {
@@ -118,9 +121,9 @@ func (t *Table) Members() (list []Replica) {
 	return list
 }
 
-// assignVoters adds catalog voters until there are as many as oddCount allows, and spreads them
-// over the zones. It never demotes a voter without a replacement, even if that leaves an even
-// number of voters, because a demotion would reduce redundancy.
+// assignVoters adds catalog voters until their number reaches the target that oddCount computes,
+// and spreads them over the zones. It never demotes a voter without a replacement, because that
+// would reduce redundancy. The number of voters can therefore be even.
 func (t *Table) assignVoters() {
 	nodes, l := t.activeNodes(), replicaPlacer{t, replicaCounts{}}
 	var voters []Replica
@@ -152,7 +155,8 @@ type JoinNode struct {
 	Supports feature.Level `json:"supports,omitempty"`
 	// Settings holds the initial settings of a new node. An existing node uses ConfigureNode.
 	Settings NodeSettings `json:"settings,omitzero"`
-	// Replaces lists the nodes whose data a new node has given up in a rebuild.
+	// Replaces is set if a new node is the result of a rebuild. It lists the nodes whose data the
+	// rebuild has given up.
 	Replaces []uint64 `json:"replaces,omitempty"`
 }
 
@@ -179,9 +183,12 @@ func (t *Table) join(c *JoinNode) uint64 {
 	return n.Number
 }
 
-// replaceNodes starts removing the active nodes in the list in favor of a node that has just
-// joined, and reports whether there were any. As a separate change, the join would first place
-// replicas of one Raft group on both nodes, so that its quorum depended on one machine.
+// replaceNodes starts removing the active nodes in list, and assigns their replicas to the
+// successor, a node that has just joined. It reports whether list contained any active node.
+//
+// The join and the removal must be a single change. A separate join would first place replicas of
+// one Raft group on both the old node and its successor, and the group's quorum would then depend
+// on one machine.
 func (t *Table) replaceNodes(list []uint64, successor uint64) (replaced bool) {
 	for _, node := range list {
 		if node == successor || !t.isActiveNode(node) {
@@ -197,7 +204,7 @@ func (t *Table) replaceNodes(list []uint64, successor uint64) (replaced bool) {
 }
 
 // LeaveNode is the change that starts removing a node, by reassigning its replicas to other nodes.
-// With Done set, it deletes the node's record.
+// If the Done field is set, the change deletes the node's record.
 type LeaveNode struct {
 	Node uint64 `json:"node"`
 	Done bool   `json:"done,omitempty"`
@@ -258,8 +265,9 @@ type replicaPlacer struct {
 	load  replicaCounts
 }
 
-// compareNodes returns a negative number if node a is a better place than node b for a replica of
-// the Raft group whose replicas are in list, and a positive number if it is a worse place.
+// compareNodes compares nodes a and b as places for a replica. The list parameter holds the
+// existing replicas of the Raft group. The result is negative if a is the better place, and
+// positive if b is.
 func (c replicaPlacer) compareNodes(list []Replica, a, b uint64) int {
 	return cmp.Or(cmp.Compare(c.table.countZoneReplicas(list, a), c.table.countZoneReplicas(list, b)), cmp.Compare(c.load[a], c.load[b]))
 }
@@ -293,8 +301,9 @@ func (c replicaPlacer) dropReplica(list []Replica) []Replica {
 	return slices.DeleteFunc(list, func(r Replica) bool { return r == worst })
 }
 
-// dropCrowdedReplicas removes replicas from list until it can be extended to count replicas that
-// are spread evenly over the zones.
+// dropCrowdedReplicas removes replicas from zones that have too many. The goal is a list of count
+// replicas that are spread evenly over the zones, so it removes replicas until adding new ones can
+// reach that goal.
 func (c replicaPlacer) dropCrowdedReplicas(list []Replica, nodes []Node, count int) []Replica {
 	zonesOnly := replicaPlacer{c.table, replicaCounts{}}
 	for len(list) > 1 {
@@ -329,9 +338,9 @@ func (t *Table) newPlacer(successor uint64) replicaPlacer {
 	return replicaPlacer{t, l}
 }
 
-// placeNewQueue returns the placement of each partition of a new queue. Package replog picks a Raft
-// group's first leader by its position among the replicas, computed from the group number. The
-// replicas are therefore ordered so that the preferred leader is at that position.
+// placeNewQueue returns the placement of each partition of a new queue. Package replog computes an
+// index into the replica list from the Raft group number, and makes that replica the first leader.
+// placeNewQueue therefore orders the replicas so that the preferred leader is at that index.
 func (t *Table) placeNewQueue(q *QueueSettings) []Placement {
 	nodes := t.activeNodes()
 	if len(nodes) == 0 {
@@ -370,8 +379,9 @@ func (t *Table) adjustReplicas(successor uint64) {
 }
 
 // adjust adds or removes replicas of one partition to match its queue's settings, and reports
-// whether the placement changed. Existing replicas stay unless they are surplus, their node is
-// being removed, or a removal has left another zone with too few.
+// whether the placement changed. An existing replica is removed only if the partition has too many,
+// if its node is being removed, or if it must move because a removal has left another zone with too
+// few replicas.
 func (c replicaPlacer) adjust(p *Placement, nodes []Node, q *QueueSettings) bool {
 	least, most := c.table.replicaRange(q, len(nodes))
 	old := p.Replicas()
@@ -382,7 +392,8 @@ func (c replicaPlacer) adjust(p *Placement, nodes []Node, q *QueueSettings) bool
 		list = c.dropReplica(list)
 	}
 	if len(list) < len(old) {
-		// A removal may have emptied a zone. Replace the replicas that belong there now.
+		// A removal may have left a zone without replicas. Drop replicas from crowded zones, so
+		// that the loop below can recreate them in that zone.
 		least = max(least, len(list))
 		list = c.dropCrowdedReplicas(list, nodes, least)
 	}
@@ -411,8 +422,8 @@ func (t *Table) addSessions() {
 	}
 }
 
-// applyToSessions runs a placement function on a temporary table whose only queue is the session
-// shards, so that they are balanced independently of real queues.
+// applyToSessions runs a placement function on a temporary table that contains the session shards
+// as its only queue. The shards are thus balanced independently of real queues.
 func (t *Table) applyToSessions(do func(*Table)) {
 	if t.Sessions == nil {
 		return

@@ -56,7 +56,7 @@ func (s *QueueSettings) Check() error {
 var ErrReplicas = errors.New("the cluster has too few nodes")
 
 // CheckReplicas returns ErrReplicas if ReplicationFactor or MinISR exceeds the number of nodes. A
-// value that is unchanged from old is always accepted.
+// value that is the same as in the old settings is always accepted.
 func (s *QueueSettings) CheckReplicas(nodes int, old *QueueSettings) error {
 	for _, n := range []struct {
 		setting   string
@@ -94,13 +94,14 @@ func cutPrefetch(text string) (group string, n int) {
 }
 
 // ForDeadLetters returns the settings for this queue's dead-letter queue. It inherits only the
-// replication settings and the maximum message size. Retention limits are not inherited, because
-// dead letters must stay until an operator handles them.
+// replication settings, the maximum message size and RecordPublisher. Retention limits are not
+// inherited, because dead letters must stay until an operator handles them.
 func (s *QueueSettings) ForDeadLetters() QueueSettings {
 	d := DefaultSettings()
 	d.ReplicationFactor, d.MinISR, d.ReplicaSync = s.ReplicationFactor, s.MinISR, s.ReplicaSync
 	d.MaxMessageSize = s.MaxMessageSize
-	// A redrive must not carry a publisher that a client has claimed.
+	// Record the publisher in the dead-letter queue too. Otherwise a client could publish there
+	// with forged publisher properties, and a redrive would carry them into this queue.
 	d.RecordPublisher = s.RecordPublisher
 	return d
 }

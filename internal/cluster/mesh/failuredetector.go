@@ -9,8 +9,8 @@ import (
 // interval in which this node was running but received no data from that peer.
 const (
 	heartbeatInterval = 25 * time.Millisecond
-	// minMissedBeats and maxMissedBeats bound the adaptive number of heartbeats that a peer may
-	// miss before it is considered dead.
+	// minMissedBeats and maxMissedBeats are the bounds of the adaptive timeout: the number of
+	// heartbeats that a peer may miss before it is considered dead.
 	minMissedBeats = 6
 	maxMissedBeats = 20
 	// gapRetention is how long a late heartbeat continues to raise the timeout.
@@ -24,8 +24,9 @@ const (
 type failureDetector struct {
 	mu     sync.Mutex
 	maxGap int32 // longest recent gap between heartbeats, in heartbeat intervals
-	// reportedGap is the longest recent gap between heartbeats as measured by the peer itself. The
-	// peer can measure its own delays before those delays cause a timeout on this node.
+	// reportedGap is the longest recent gap between the peer's heartbeats, as measured by the peer
+	// when sending them. This lets the peer report that it is running late before its delays cause
+	// a timeout on this node.
 	reportedGap int32
 	maxGapTime  time.Time // when maxGap was recorded
 	lastBeat    time.Time // time of the last heartbeat
@@ -77,9 +78,9 @@ func (d *failureDetector) recordReconnect() {
 	}
 }
 
-// recordSent measures how regularly this node sends its own heartbeats. beats is the total number
-// sent so far. It returns the longest recent gap between two sent heartbeats, measured in heartbeat
-// intervals. That value is reported to peers.
+// recordSent measures how regularly this node sends its own heartbeats. The beats parameter is the
+// total number of heartbeats sent so far. recordSent returns the longest recent gap between two
+// sent heartbeats, measured in heartbeat intervals. That value is reported to peers.
 func (d *failureDetector) recordSent(now time.Time, beats uint32) (late byte) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -18,9 +18,9 @@ func raiseThreadPriority() {
 // sleep sleeps in the kernel instead of on a Go timer, because timers depend on runtime threads
 // that have normal priority.
 //
-// It first releases its P (the Go scheduler's processor). After an ordinary system call, the
-// runtime's monitor thread would poll for 10 ms to retake the P. That polling would account for
-// half of an idle node's CPU time.
+// It releases its P (the Go scheduler's processor) before it sleeps. With an ordinary system call,
+// it would keep the P, and the runtime's monitor thread would poll for 10 ms to take the P away.
+// That polling would account for half of an idle node's CPU time.
 //
 //go:norace
 //go:nosplit
@@ -44,8 +44,8 @@ func exitSyscall()
 
 // tcpProgress returns the number of bytes that the peer's kernel has acknowledged on a connection,
 // and whether more data is in flight. Data does not count as in flight while the peer's receive
-// window is zero, because a node that is not reading is slow, not unreachable. TCP_USER_TIMEOUT
-// does not make this distinction.
+// window is zero, because a peer that has stopped reading is slow but still reachable. The
+// TCP_USER_TIMEOUT socket option cannot tell these two cases apart.
 func tcpProgress(c net.Conn) (arrived uint64, more bool) {
 	s := socketOf(c)
 	if w, ok := s.Conn.(TCPProgressReporter); ok {

@@ -16,8 +16,8 @@ import (
 // Heartbeats are therefore encoded in advance and sent by a thread that does not need the Go
 // scheduler; see heartbeatThread.
 
-// beatQueueSize is the number of heartbeats encoded in advance. The number determines how long a
-// running process still appears alive while none of its Go code is scheduled.
+// beatQueueSize is the number of heartbeats that are encoded in advance. If none of the process's
+// Go code gets scheduled, the process still appears alive until these heartbeats are used up.
 const beatQueueSize = maxMissedBeats
 
 // heartbeatQueue is a ring buffer of heartbeats for one peer, already encoded for the wire. One

@@ -20,7 +20,8 @@ type heartbeatThread struct {
 	// queues points to an immutable []*heartbeatQueue. It is accessed atomically, and replaced with
 	// mu held.
 	queues unsafe.Pointer
-	// busy is 1 while the thread reads the queues. busy, count and ended are accessed atomically.
+	// busy is 1 while the thread reads the queues. The fields busy, count and ended are accessed
+	// atomically.
 	busy  uint32
 	count uint32
 	ended uint32
@@ -79,9 +80,9 @@ func (q *heartbeatQueue) send() {
 	atomic.StoreUint32(&q.sent, sent+1)
 }
 
-// register redirects all further writes on a connection to a new heartbeatQueue, which the thread
-// sends from until unregister is called. If the connection has no usable file descriptor, it
-// returns nil and leaves the connection unchanged.
+// register returns a new heartbeatQueue and redirects all further writes on the connection to it.
+// The thread sends heartbeats from that queue until unregister is called. If the connection has no
+// usable file descriptor, register returns nil and leaves the connection unchanged.
 func (t *heartbeatThread) register(c *rawSocket) *heartbeatQueue {
 	s := &heartbeatQueue{fd: -1}
 	raw, err := syscallConn(c)

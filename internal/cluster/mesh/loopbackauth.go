@@ -10,10 +10,10 @@ import (
 	"github.com/millrace-mq/millrace/internal/access"
 )
 
-// needsOwnerCheck reports whether peers must be authenticated by the OS user that owns their
+// needsOwnerCheck reports whether peers must be authenticated by checking which OS user owns their
 // socket. That is the case if neither TLS nor a token is configured. Nodes then communicate only
-// over loopback, where any local user could connect, or listen on the port of a node that is down.
-// Simulated networks have no OS users.
+// over loopback, where any local user could otherwise connect to a node, or listen on the port of a
+// node that is down. The check does not apply to simulated networks, which have no OS users.
 func needsOwnerCheck(n Network, conf *tls.Config, token string) bool {
 	return n == nil && conf == nil && token == ""
 }

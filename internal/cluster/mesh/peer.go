@@ -38,7 +38,8 @@ type peer struct {
 	mu        sync.Mutex
 	listed    string // address from the latest node list; guarded by mu
 	address   string // most recent known address; guarded by mu
-	// Source IP of the peer's last incoming connection, with its listening port; guarded by mu.
+	// observedAddress combines the source IP of the peer's last incoming connection with the port
+	// on which the peer listens. It is guarded by mu.
 	observedAddress string
 	// pendingLinks holds incoming links that still lack some of their connections, oldest first. It
 	// is guarded by mu.
@@ -109,7 +110,7 @@ func (p *peer) dialLoop() {
 		case !errors.Is(err, errRefused): // the peer is unreachable, which linkDown has reported
 		case since.IsZero():
 			since = now
-		// After the grace period, a refusal can no longer be explained by a stale node list.
+		// The refusals have lasted too long to be caused by a stale node list.
 		case now.Sub(since) > refusalGracePeriod:
 			since = now
 			p.mesh.o.Log.Warn("another node keeps refusing connections from this node", "node", p.number, "address", p.currentAddress(), "error", err)
@@ -163,8 +164,8 @@ func (p *peer) openVia(ctx context.Context, relayNode *peer, w connectRequest) (
 }
 
 // recordObservedAddress records the source IP of an incoming connection as a fallback address for
-// the peer. The host name of a node that has just started may not resolve yet, for example because
-// of DNS caching.
+// the peer. A fallback is needed because the host name of a node that has just started may not
+// resolve yet, for example because of DNS caching.
 func (p *peer) recordObservedAddress(from net.Addr, h *hello) {
 	host, _, err := net.SplitHostPort(from.String())
 	_, port, wrong := net.SplitHostPort(h.Address)

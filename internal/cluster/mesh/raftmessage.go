@@ -10,8 +10,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Raft messages are sent as raftpb.Message in protobuf encoding. This file encodes and decodes
-// their integer fields and entries by hand, since these make up nearly all traffic. That lets the
+// Raft messages are sent as raftpb.Message in protobuf encoding. Integer fields and log entries
+// make up nearly all of this traffic, so this file encodes and decodes them by hand. That lets the
 // sender share entry data between followers without copying it, and saves the receiver one
 // allocation per integer field.
 
@@ -126,8 +126,9 @@ type messageAllocation struct {
 	first   [1]*raftpb.Entry
 }
 
-// parseMessage decodes a Raft group number and a Raft message. If the message has entries, their
-// data points into keep(body), so keep must return memory that is not reused.
+// parseMessage decodes a Raft group number and a Raft message from body. If the message has
+// entries, parseMessage calls keep(body), and the entries' data points into the result. The keep
+// function must therefore return memory that is not reused.
 func parseMessage(body []byte, keep func([]byte) []byte) (group uint64, _ *raftpb.Message, err error) {
 	group, at := binary.Uvarint(body)
 	if at <= 0 {

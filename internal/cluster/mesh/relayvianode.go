@@ -25,7 +25,7 @@ const (
 	// directRetryInterval is how often a relayed link tries to switch to a direct connection.
 	directRetryInterval = 3 * time.Second
 	// relayTimeout is how long either end of a relayed connection may be unresponsive or stop
-	// reading before the relay closes it.
+	// reading. After that time, the relay closes the connection.
 	relayTimeout = time.Minute
 	// maxRelayAttempts is the number of relays tried per round. They are chosen at random for each
 	// round.

@@ -1,14 +1,16 @@
 package mesh
 
-// A node that was removed while it was unreachable still considers itself a member. The real
-// members refuse such a node, but several such nodes could form the quorum of a Raft group and
-// acknowledge writes that the cluster never sees. A refusal therefore reports the removal, and the
-// removed node then closes all its links.
+// A node that was removed while it was unreachable still considers itself a member. The remaining
+// members refuse its connections, but that is not enough: several removed nodes could form the
+// quorum of a Raft group among themselves, and acknowledge writes that the cluster never sees. A
+// member that refuses such a node therefore also reports that the node was removed. The removed
+// node then closes all its links.
 
 const removedReason = "the node was removed from the cluster"
 
-// ReportRemovals makes the mesh report to a connecting node that it was removed from the cluster,
-// if isRemoved returns true for that node. isRemoved may be called by any goroutine.
+// ReportRemovals sets the function that reports whether a node was removed from the cluster. When a
+// removed node connects, the mesh notifies it of its removal. isRemoved may be called by any
+// goroutine.
 func (m *Mesh) ReportRemovals(isRemoved func(node uint64) bool) { m.isRemoved.Store(&isRemoved) }
 
 // isFromRemovedNode reports whether the sender of a hello was removed from this cluster.

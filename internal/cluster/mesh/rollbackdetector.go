@@ -19,9 +19,10 @@ type LogEnd struct {
 	Offset  int64  `json:"offset"`
 }
 
-// rolledBackFrom reports whether a node has lost data. The receiver is the end of the node's log
-// when its process started, and r is the end that a peer saw from an earlier process. If data was
-// lost, the node's data directory is an outdated copy, or its disk lost synced writes.
+// rolledBackFrom reports whether a node has lost data. It compares e, the end of the node's log
+// when its process started, with r, the end that an earlier process of that node reported to a
+// peer. Lost data means that the node's data directory is an outdated copy, or that its disk lost
+// synced writes.
 func (e *LogEnd) rolledBackFrom(r *LogEnd) bool {
 	switch {
 	case e.Run == 0 || r.Run == 0 || e.Run == r.Run:
@@ -57,8 +58,9 @@ func readLogEnd(b []byte) (r LogEnd, err error) {
 // on, and could cause acknowledged data to be overwritten. The peers therefore refuse the outdated
 // node, and the outdated node closes its own links.
 //
-// Each node sends the end of its log before any message that might acknowledge data in that log, so
-// even a very recent copy is detected. The methods are safe for concurrent use.
+// Each node sends the end of its log before any message that might acknowledge data in that log.
+// Peers therefore know a position that covers all the data that the node has acknowledged to them,
+// and even a very recent copy is detected. The methods are safe for concurrent use.
 type RollbackDetector struct {
 	// SyncedEnd returns the position up to which this node's log is on disk. It need not set the
 	// Run field, which the detector fills in.
@@ -102,8 +104,8 @@ func (d *RollbackDetector) save() {
 	}
 }
 
-// NewRollbackDetector returns a detector for a node whose log ends at start when its process
-// starts. It assigns a random Run.
+// NewRollbackDetector returns a detector for this node. The start parameter is the end of the
+// node's log at process start. The detector chooses a random value for LogEnd.Run.
 func NewRollbackDetector(start LogEnd) *RollbackDetector {
 	start.Run = rand.Uint64() | 1
 	return &RollbackDetector{start: start, peerEnds: map[uint64]LogEnd{}}
@@ -132,8 +134,9 @@ func (d *RollbackDetector) recordPeerEnd(node uint64, b []byte) error {
 	return nil
 }
 
-// checkHello compares this node's starting position with the position that a peer last saw, and
-// reports whether this node's data directory is outdated. Once true, the result stays true.
+// checkHello reports whether this node's data directory is outdated. It compares the end of this
+// node's log at process start with the end that the hello's sender last saw. Once true, the result
+// stays true.
 func (d *RollbackDetector) checkHello(by *hello) bool {
 	d.mu.Lock()
 	first := !d.rolledBack && d.start.rolledBackFrom(&by.ReceiverEnd)

@@ -12,9 +12,9 @@ import (
 )
 
 // directSocket reads and writes a non-blocking TCP socket without notifying the Go scheduler of
-// each system call. The notification wakes the runtime's monitor thread, which then polls every
-// 20 µs and moves the caller's processor to another thread. Waiting, deadlines and Close work as
-// for a net.Conn. It is safe for concurrent use.
+// each system call. Such a notification is costly: it wakes the runtime's monitor thread, which
+// then polls every 20 µs and moves the caller's P (the scheduler's processor) to another thread.
+// Blocking, deadlines and Close work as for a net.Conn. A directSocket is safe for concurrent use.
 type directSocket struct {
 	raw     syscall.RawConn
 	in, out socketTransfer

@@ -44,7 +44,8 @@ func (f *TLSFiles) TLS() (*tls.Config, error) {
 		MinVersion: tls.VersionTLS13, ServerName: PeerName, RootCAs: pool, ClientCAs: pool, ClientAuth: tls.RequireAndVerifyClientCert,
 		GetCertificate:       func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return cert() },
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return cert() },
-		// Small initial records help browsers, but cost one system call each.
+		// By default, crypto/tls starts a connection with small records. That helps browsers, but
+		// each record costs a system call.
 		DynamicRecordSizingDisabled: true,
 		// crypto/tls does not verify the name in a client certificate, so check it here.
 		VerifyConnection: func(s tls.ConnectionState) error {

@@ -38,7 +38,8 @@ type writeQueue struct {
 type writeChunks struct {
 	pieces net.Buffers
 	chunks []*[chunkSize]byte // the last chunk is being filled
-	// from and to delimit the bytes of the last chunk that are not yet in pieces.
+	// The range [from, to) of the last chunk holds the bytes that have not been added to the pieces
+	// field yet.
 	from   int
 	to     int
 	size   int    // total size, in bytes
@@ -99,7 +100,8 @@ func (w *writeChunks) appendShared(b []byte) {
 	w.size += len(b)
 }
 
-// seal appends the bytes copied since the last seal to pieces.
+// seal adds a new piece to w.pieces. The piece holds the bytes that were copied since seal was last
+// called.
 func (w *writeChunks) seal() {
 	if w.to > w.from {
 		w.pieces = append(w.pieces, w.chunks[len(w.chunks)-1][w.from:w.to:w.to])
@@ -107,9 +109,9 @@ func (w *writeChunks) seal() {
 	}
 }
 
-// prependBytes puts b before the sealed pieces. TLS needs one record and one system call per piece,
-// so a small first piece is joined with b in buf. The function returns buf for reuse after the
-// write.
+// prependBytes inserts b at the front of w.pieces. With TLS, each piece costs one record and one
+// system call. If the first piece is small, b and that piece are therefore copied into buf to form
+// a single piece. prependBytes returns buf, which can be reused after the write.
 func (w *writeChunks) prependBytes(buf, b []byte) []byte {
 	if len(w.pieces) == 0 || len(w.pieces[0]) > readSize {
 		w.pieces = slices.Insert(w.pieces, 0, b)

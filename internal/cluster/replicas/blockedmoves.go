@@ -27,8 +27,8 @@ func (t *BlockTimer) HasExpired(reason string) bool {
 	return reason != "" && time.Since(t.since) >= BlockedTimeout
 }
 
-// explainBlock returns why a log with the status s cannot reach its placement, and the fix. It
-// returns "" if the log needs only time, or is nil.
+// explainBlock returns a message that explains why log l, whose status is s, cannot reach its
+// desired placement, and how to fix that. It returns "" if l is nil or only needs more time.
 func (con *Controller) explainBlock(l *ClusterLog, s *LogStatus) string {
 	if l == nil {
 		return ""
@@ -65,7 +65,8 @@ func (con *Controller) explainBlock(l *ClusterLog, s *LogStatus) string {
 	return ""
 }
 
-// describeFailures lists those of the nodes that cannot store entries, or returns "".
+// describeFailures describes which of the given nodes are down or low on disk space. It returns ""
+// if none are.
 func (peers *Peers) describeFailures(nodes []uint64) string {
 	var list []string
 	for _, node := range nodes {

@@ -23,9 +23,10 @@ func (con *Controller) DocumentsChanged() <-chan struct{} { return con.documents
 // unknown outcome.
 const documentRetryDelay = 10 * time.Millisecond
 
-// UpdateDocument changes a document with compare-and-swap. It calls edit with the current version
-// to compute the next one, and calls it again if another node changed the document first. It
-// returns the resulting document, which Document on this node may reflect only a moment later.
+// UpdateDocument changes a document with compare-and-swap. It calls the edit function with the
+// current version to compute the next one. If another node changed the document first, it calls
+// edit again. UpdateDocument returns the resulting document. The Document method on this node may
+// still return the old version for a moment.
 //
 // If edit returns the same form and text for an existing document, nothing is written. If edit
 // returns an error, UpdateDocument returns that error.

@@ -18,8 +18,9 @@ import (
 // node. Proposals are forwarded to the leader. While there is no leader, they are queued in arrival
 // order.
 //
-// After a leader change, proposals are held back until all proposals sent to the previous leader
-// have an outcome, because the previous leader may still forward them.
+// After a leader change, new proposals are held back until all proposals that were sent to the
+// previous leader have an outcome. The previous leader may still forward those earlier proposals,
+// and the new ones must not overtake them.
 type ClusterLog struct {
 	peers          *Peers
 	host           *replog.Host
@@ -303,8 +304,9 @@ func (l *ClusterLog) handleLocalLeadership(by replog.Leadership) {
 // group has no leader.
 const successorTimeout = time.Second
 
-// announceVacancy notifies the nodes without a replica if the group has no leader. They would
-// otherwise keep treating this node as the leader of a group that has lost its quorum.
+// announceVacancy is called on a former leader. If the Raft group has no leader, it reports that to
+// the nodes that have no replica. Those nodes would otherwise keep treating this node as the
+// leader, although the group has lost its quorum.
 func (l *ClusterLog) announceVacancy() {
 	l.mu.Lock()
 	vacant, term, replicas := l.local != nil && l.leader == 0, l.term, l.placement.Replicas()
@@ -317,8 +319,8 @@ func (l *ClusterLog) announceVacancy() {
 // handleRemoteLeadership records the leader reported by another node. It has no effect if this node
 // has a replica. Reports from different nodes can arrive in any order, so the highest term wins.
 //
-// The same leader in a new term counts as a change, because a re-elected leader has dropped its
-// state for consumers on other nodes.
+// A new term counts as a leader change even if the same node leads, because a re-elected leader has
+// discarded its state for consumers on other nodes.
 func (l *ClusterLog) handleRemoteLeadership(by replog.Leadership) {
 	if by.Node == l.peers.node { // stale report from before this node deleted its replica
 		by.Node = 0

@@ -97,9 +97,10 @@ func (r *ReplicationSettings) settings() replog.GroupSettings {
 	return replog.GroupSettings{Mode: r.Mode, MinInSync: r.MinInSync}
 }
 
-// openReplica opens the replica that the placement assigns to this node, if any. A replica that is
-// already on disk is opened instead, even if it is no longer assigned, because it may still count
-// towards the quorum. It must be called with replicaMu held.
+// openReplica opens the replica that the placement assigns to this node, if any. If this node
+// already has a replica on disk, that one is opened instead. This applies even if the replica is no
+// longer assigned, because it may still count towards the quorum. openReplica must be called with
+// replicaMu held.
 func (l *ClusterLog) openReplica() error {
 	l.mu.Lock()
 	at, how := l.placement, l.settings
@@ -118,8 +119,8 @@ func (l *ClusterLog) openReplica() error {
 		return nil
 	}
 	c := replog.GroupConfig{ID: l.group, Replica: mine.ID, Machine: leaderAwareMachine{l.machine, l}, Settings: how.settings(), ReserveShare: l.chooseReserveShare}
-	// Exempt the catalog from pacing. Every node acts on it, so followers must apply its entries
-	// without delay.
+	// Exempt the catalog from pacing. Every node acts on the catalog's contents, so followers must
+	// apply its entries without delay.
 	c.Unpaced = l.group == catalog.Group
 	_, c.BorrowsData = l.machine.(PartitionMachine)
 	if m, ok := l.machine.(sessionMachine); ok {
@@ -192,9 +193,9 @@ const (
 	reconcileStepWait = 500 * time.Millisecond
 )
 
-// reconcileLoop moves the replicas and leadership of the logs that this node leads towards their
-// desired placement, until stop is closed. It handles one log at a time, but lets a slow step
-// continue in the background.
+// reconcileLoop runs until the stop channel is closed. For each log that this node leads, it moves
+// the replicas and the leadership towards the desired placement. It handles one log at a time, but
+// lets a slow step continue in the background.
 func (peers *Peers) reconcileLoop(stop <-chan struct{}) {
 	peers.runReconciler(stop, (*ClusterLog).reconcile)
 }
@@ -210,8 +211,8 @@ func (peers *Peers) runReconciler(stop <-chan struct{}, arrange func(*ClusterLog
 		work := slices.Collect(maps.Keys(peers.mu.arrange))
 		peers.mu.arrange = map[*ClusterLog]bool{}
 		peers.mu.Unlock()
-		// Reconcile the catalog first. While it has only one replica, losing that node would make
-		// it impossible to reconcile any other log.
+		// Reconcile the catalog first. While the catalog has only one replica, losing that
+		// replica's node would make it impossible to reconcile any other log.
 		slices.SortFunc(work, func(a, b *ClusterLog) int { return cmp.Compare(min(a.group, 1), min(b.group, 1)) })
 		for _, l := range work {
 			if l.reconciling.Swap(true) { // an earlier pass is still reconciling this log
@@ -297,9 +298,10 @@ func (l *ClusterLog) retryHandover() {
 	})
 }
 
-// isSafeChange reports whether membership changes may be proposed now. They must wait if they would
-// leave fewer spare voters while keeping a voter that is down or low on disk space, because the
-// catalog places replicas without regard to health.
+// isSafeChange reports whether the given membership changes may be proposed now. The catalog places
+// replicas without regard to node health, so a change could remove a healthy voter and keep one
+// that is down or low on disk space. Such a change must wait if it would reduce the number of
+// further node failures that the Raft group can tolerate.
 func (peers *Peers) isSafeChange(have []replog.ReplicaProgress, changes []replog.MemberChange) bool {
 	var before, after []uint64
 	for _, h := range have {
@@ -328,12 +330,13 @@ func (l *ClusterLog) assignedReplica() (r catalog.Replica, ok bool) {
 	return l.placement.ReplicaOn(l.peers.node)
 }
 
-// nextChange returns the next membership changes that move a Raft group from the replicas in have
-// towards the replicas in want. done reports that no work remains.
+// nextChange returns the next membership changes that move a Raft group from its current replicas
+// (have) towards its desired replicas (want). The done result is true if no work remains. The self
+// parameter is the number of the leader's node.
 //
 // New replicas are added as learners. Once they have caught up, all promotions and removals happen
-// in a single change, so that the number of voters stays odd. The leader, on node self, never
-// removes or demotes itself: it transfers leadership after the new replicas have become voters.
+// in a single change, so that the number of voters stays odd. The leader never removes or demotes
+// itself. Instead it transfers leadership after the new replicas have become voters.
 func nextChange(have []replog.ReplicaProgress, want []catalog.Replica, self uint64) (changes []replog.MemberChange, done bool) {
 	find := func(node uint64) *replog.ReplicaProgress {
 		for i := range have {
@@ -348,8 +351,9 @@ func nextChange(have []replog.ReplicaProgress, want []catalog.Replica, self uint
 		case h == nil:
 			changes = append(changes, replog.MemberChange{Member: replog.Member{Replica: w.ID, Node: w.Node, Learner: true}})
 		case h.Learner && h.Replica < w.ID:
-			// The learner is from an earlier placement. Its node may have created only the newer
-			// replica, in which case the learner would never catch up.
+			// Remove the learner, which is left over from an earlier placement. Its node may have
+			// created only the replica of the newer placement, in which case this learner would
+			// never catch up.
 			return []replog.MemberChange{{Member: h.Member, Remove: true}}, false
 		}
 	}

@@ -63,11 +63,12 @@ func parseLogPosition(s string) (p logPosition, err error) {
 	return p, nil
 }
 
-// Compare checks that the replicas of each log are identical, and returns one page of results. Pass
-// "" as after for the first page, then the returned next value, until next is "".
+// Compare checks that the replicas of each log are identical, and returns one page of results. To
+// get the first page, pass "" as the after parameter. To get each further page, pass the next
+// result of the previous call. That result is "" on the last page.
 //
-// since lists positions at which earlier comparisons stopped. The logs that they refer to are
-// compared only from that position on.
+// The since parameter lists positions at which earlier comparisons stopped. A log that has such a
+// position is compared only from that position on.
 func (con *Controller) Compare(ctx context.Context, after string, since []string) (list []ReplicaComparison, next string, err error) {
 	x := con.o.Peers
 	if x == nil {
@@ -123,7 +124,8 @@ func (l *ClusterLog) name() string {
 }
 
 // replicaDigest is a replica's response to a digest query: the checksum of a range of its log. If
-// the query names no range, only From and End are set, to the range that the replica stores.
+// the query names no range, the response has no checksum. Only the From and End fields are then
+// set, and they give the range of entries that the replica stores.
 type replicaDigest struct {
 	From  uint64 `json:"from"`
 	End   uint64 `json:"end"`
@@ -170,8 +172,8 @@ func (l *ClusterLog) fetchDigest(node, lo, hi uint64, maxBytes int64) (h replica
 // errCompacted means that entries were compacted while they were being compared.
 var errCompacted = errors.New("the log was compacted during the comparison")
 
-// compare compares the replicas, starting at entry from, until it reaches the end of the log or the
-// deadline. It retries if compaction interferes.
+// compare compares the replicas, starting at the given entry index, until it reaches the end of the
+// log or the deadline. It retries if compaction interferes.
 func (l *ClusterLog) compare(from uint64, until time.Time) (c ReplicaComparison) {
 	const attempts = 5
 	for range attempts {

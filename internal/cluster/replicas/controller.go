@@ -60,8 +60,8 @@ type Controller struct {
 
 	// The next two fields are owned by the goroutine that calls Reconcile.
 	nodes []catalog.Node // the list last passed to Options.Nodes
-	// sessions holds the logs of the session shards and their placement. Its record is nil until
-	// the logs are open.
+	// sessions holds the logs of the session shards and their placement. The field record is nil
+	// until the logs are open.
 	sessions struct {
 		record *catalog.QueueRecord
 		logs   [catalog.SessionShards]ReplicatedLog
@@ -181,8 +181,9 @@ func (con *Controller) awaitCatalog(ctx context.Context) error {
 }
 
 // awaitClusterCatalog implements awaitCatalog for a cluster node, and then starts reconcileLoop,
-// which exits on Stop. The loop must not start before the catalog's real placement is known:
-// initialCatalogPlacement omits nodes, and a leader that acted on it would remove their replicas.
+// which exits on Stop. The loop must not start before the catalog's real placement is known: the
+// provisional one from initialCatalogPlacement omits the other nodes, so a leader that used it
+// would remove their replicas.
 func (con *Controller) awaitClusterCatalog(ctx context.Context) error {
 	if err := con.register(ctx); err != nil {
 		return err
@@ -227,9 +228,9 @@ func (con *Controller) commit(ctx context.Context, change *catalog.Change) (id, 
 	}
 }
 
-// Propose is like Change but does not wait. done is called at once or later, on any goroutine, with
-// the number of the affected queue or node and the index of the entry. A change above the cluster's
-// feature level fails with feature.ErrNotEnabled.
+// Propose is like Change but does not wait. It calls the callback done, at once or later and on any
+// goroutine, with the number of the affected queue or node and the index of the entry. A change
+// above the cluster's feature level fails with feature.ErrNotEnabled.
 func (con *Controller) Propose(change *catalog.Change, done func(id, index uint64, err error)) {
 	command := change.Encode()
 	if err := cmp.Or(con.requireLevel(change.RequiredLevel()), catalog.CheckCommand(command)); err != nil {

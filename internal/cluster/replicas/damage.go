@@ -28,8 +28,9 @@ func (con *Controller) LogName(group uint64) string {
 	return fmt.Sprint("Raft group ", group)
 }
 
-// RequestAdvance asks another node that leads a Raft group to call replog.Group.AdvancePast. It
-// blocks for at most two seconds. The request can be lost, and earlier versions ignore it.
+// RequestAdvance asks the leader of a Raft group to call replog.Group.AdvancePast. It does nothing
+// unless the leader is another node, and blocks for at most two seconds. The request can be lost,
+// and earlier versions ignore it.
 func (peers *Peers) RequestAdvance(group, index uint64) {
 	if l := peers.log(group); l != nil {
 		if leader := l.leaderNode(); leader != 0 && leader != peers.node {
@@ -38,9 +39,12 @@ func (peers *Peers) RequestAdvance(group, index uint64) {
 	}
 }
 
-// CheckDispensable returns nil if the cluster does not need the replicas of a node that is down:
-// the leader of every log confirms its quorum during the call. Such a leader has all committed
-// entries, and can replace the node's replica. This node must be part of a cluster.
+// CheckDispensable returns nil if the cluster does not need the replicas of the given node, which
+// must be down. It checks this by having the leader of every log confirm that it has a quorum. A
+// leader with a quorum has all committed entries, so it can rebuild the replica of the node that is
+// down.
+//
+// CheckDispensable must not be called on a standalone node.
 func (con *Controller) CheckDispensable(ctx context.Context, node uint64) error {
 	x := con.o.Peers
 	if !x.log(catalog.Group).confirmQuorum() { // this also brings the table up to date

@@ -52,9 +52,11 @@ func (con *Controller) nodesBelow(level feature.Level) (names []string) {
 	return names
 }
 
-// RequireSupport returns feature.ErrNotEnabled if a node may not support the needed level. It is
-// for data that all versions can store, but that earlier ones ignore, so it does not wait for the
-// cluster's level to rise. The string argument names the feature in the error message.
+// RequireSupport returns feature.ErrNotEnabled unless all nodes are known to support the given
+// feature level. The string argument names the feature in the error message.
+//
+// Unlike requireLevel, it can succeed before the cluster's level has been raised. Use it for data
+// that earlier versions can store but would ignore.
 func (con *Controller) RequireSupport(needed feature.Level, what string) error {
 	behind := con.nodesBelow(needed)
 	if con.Allows(needed) || len(behind) == 0 {

@@ -22,17 +22,19 @@ const (
 const (
 	// healthInterval is the time between two health checks.
 	healthInterval = 500 * time.Millisecond
-	// lagChecks and unavailableChecks are the numbers of consecutive health checks for which a log
-	// must lag or be unavailable before that is reported. They hide bursts and elections.
+	// A log is reported as lagging after it has lagged for lagChecks consecutive health checks, and
+	// as unavailable after unavailableChecks. These delays keep short bursts of writes and normal
+	// elections from being reported.
 	lagChecks         = 3
 	unavailableChecks = 6
-	// leaderlessChecks replaces unavailableChecks in LogsWithoutQuorum for a log that has no
-	// reachable leader although most of its replicas are up. A leader that stalls repeatedly can
-	// delay an election.
+	// leaderlessChecks is the number of consecutive health checks after which LogsWithoutQuorum
+	// reports a log that has no reachable leader although most of its replicas are up. It is higher
+	// than unavailableChecks because a leader that stalls repeatedly can delay an election.
 	leaderlessChecks = 30
-	// shedChecks is the number of checks for which the disk must stay low or slow before this
-	// node gives up its leaderships. Equal disks fill up together, and a new leader cannot take
-	// over if most of them are low, so the peers get time to report their state.
+	// shedChecks is the number of health checks for which the disk must stay slow or low on space
+	// before this node gives up its leaderships. The delay gives the peers time to report the state
+	// of their own disks. Disks of equal size fill up at about the same time, and a new leader
+	// cannot take over if most nodes are low on space.
 	shedChecks = 3
 )
 
@@ -100,8 +102,9 @@ func (s *logStreaks) update(logs []*ClusterLog, condition func(*ClusterLog) bool
 	return names
 }
 
-// namesWithoutQuorum returns the result of LogsWithoutQuorum, given the streaks of the logs that
-// are unavailable and of those that are short of voters.
+// namesWithoutQuorum computes the result of LogsWithoutQuorum. Both arguments count consecutive
+// health checks per log: the first counts checks in which the log was unavailable, and the second
+// those in which it also had too few usable voters for a quorum.
 func namesWithoutQuorum(unavailable, short logStreaks) (names []string) {
 	for l, checks := range unavailable {
 		if checks >= leaderlessChecks || short[l] >= unavailableChecks {
@@ -216,8 +219,8 @@ func (con *Controller) UnavailableLogs() []string {
 	return nil
 }
 
-// LogsWithoutQuorum is like UnavailableLogs, but allows about 15 seconds for the election in a log
-// that has a majority of its voters.
+// LogsWithoutQuorum is like UnavailableLogs, but allows more time for elections. If a majority of a
+// log's voters is available, the log is listed only after about 15 seconds without a leader.
 func (con *Controller) LogsWithoutQuorum() []string {
 	if names := con.withoutQuorum.Load(); names != nil {
 		return *names

@@ -54,8 +54,9 @@ func (l *ClusterLog) preferredLeader(have []replog.ReplicaProgress) (replica uin
 	return 0, false
 }
 
-// mustShedLeadership reports whether this node should hand the log to any better node: its disk is
-// low or slow, or it is drained and the preferred leader cannot take over.
+// mustShedLeadership reports whether this node should transfer the log's leadership to any node
+// that is better suited to lead. This is the case if this node's disk is slow or low on space, or
+// if this node is drained and the preferred leader cannot take over.
 func (l *ClusterLog) mustShedLeadership() bool {
 	l.mu.Lock()
 	x, preferred := l.peers, l.placement.PreferredLeader
@@ -64,7 +65,7 @@ func (l *ClusterLog) mustShedLeadership() bool {
 }
 
 // findRelief returns a follower on a node that is better suited to lead than this one. It returns 0
-// if there is none, or if the Raft group could not accept writes under it.
+// if there is no such follower, or if the Raft group has too few healthy voters to accept writes.
 func (l *ClusterLog) findRelief(have []replog.ReplicaProgress) uint64 {
 	best, x := l.bestFollower(), l.peers
 	for _, r := range have {

@@ -12,8 +12,8 @@ import (
 // This file decides what a node replicates while it is low on disk space. See "Low disks" in
 // docs/design/replication.md.
 
-// needsLowVoter reports whether a Raft group has a quorum only with voters that are low on disk
-// space. While no node is low, it costs one atomic load.
+// needsLowVoter reports whether a Raft group can reach a quorum only by counting voters that are
+// low on disk space. If no node is low on disk space, the call costs one atomic load.
 func (peers *Peers) needsLowVoter(g *replog.Group) bool {
 	if !peers.anyDiskLow.Load() || !peers.allows(feature.ReserveReplication) {
 		return false
@@ -67,9 +67,12 @@ func (con *Controller) keepReclaimingSpace() {
 	}
 }
 
-// catchUpShrunkLogs lets a replica catch up if its leader's log is less than half as large, as it
-// is after a backlog was consumed. The replica can then discard the same entries. Together, the
-// missing entries must fit in half of the free space.
+// catchUpShrunkLogs frees disk space by letting local replicas catch up with leaders whose logs
+// have shrunk, for example because a backlog was consumed. A replica that has caught up can discard
+// the same entries as its leader.
+//
+// A replica qualifies if the leader's log is less than half the size of its own. The entries that
+// all these replicas must fetch have to fit in half of the free disk space.
 func (con *Controller) catchUpShrunkLogs() {
 	x, budget := con.o.Peers, con.o.Disk.FreeBytes()/2
 	for _, l := range x.allLogs() {

@@ -18,9 +18,9 @@ import (
 // the successor, then settles the epoch: it publishes the will messages of the clients that were
 // lost. Only then may the node's next epoch begin.
 //
-// This ensures that only one node publishes these will messages. It also ensures that none is
-// published for a client that stays connected: a node that finds its epoch ended disconnects its
-// clients before it starts the next one.
+// This ensures that only one node publishes these will messages. It also ensures that no client
+// stays connected after its will message was published: a node that learns that its epoch has ended
+// disconnects its clients before it starts a new epoch.
 type NodeEpoch struct {
 	Number  uint64 `json:"number"`
 	Process uint64 `json:"process"` // identifies the node's process; differs for each start
@@ -56,8 +56,8 @@ type DeadNodeHandler interface {
 	// since seen a newer process of that node.
 	ProcessReplaced(node, process uint64) bool
 	// SettleNode publishes the will messages of a dead node's clients, and returns the highest
-	// connection number known for that node. It may postpone the work by returning done as false;
-	// it is then called again.
+	// connection number known for that node. It may postpone the work by returning false, and is
+	// then called again later.
 	SettleNode(node uint64) (last uint64, done bool)
 	// NodeSettled is called when the catalog records that the will messages of another node's
 	// clients have been published. This covers the connections numbered up to last.
@@ -65,12 +65,12 @@ type DeadNodeHandler interface {
 	// ConfirmAlive is called periodically while this node's epoch is known to be active.
 	ConfirmAlive()
 	// FlushForShutdown is called after this node's clients have disconnected. It waits until the
-	// other nodes have received all messages published for these clients, and reports whether they
-	// have. last is higher than all of this node's connection numbers.
+	// other nodes have received all messages published for these clients. It returns a number that
+	// is higher than all of this node's connection numbers, and whether the messages were received.
 	FlushForShutdown() (last uint64, done bool)
 	// DisconnectClients closes the connections of this node's clients and waits until they are
 	// closed. It is called after the cluster has declared this node dead and has published the will
-	// messages of its connections numbered up to last.
+	// messages. The argument is the highest connection number that those will messages cover.
 	DisconnectClients(last uint64)
 }
 
@@ -160,8 +160,8 @@ func (e *nodeEpochTracker) run() {
 		for node, is := range e.all {
 			switch {
 			case is.Up && e.controller.o.Successor.ProcessReplaced(node, is.Process):
-				// The node has restarted. End its old epoch now, because the new process can do so
-				// only after it has replayed its log.
+				// The other node has restarted. End its old epoch now, because its new process
+				// could do so only after replaying its log.
 				e.end(node, is)
 			case !is.Up && !is.Settled:
 				e.claimOrSettle(node, is)
@@ -258,9 +258,9 @@ func parseEpochs(doc *catalog.ConfigDocument) map[uint64]NodeEpoch {
 	return all
 }
 
-// set is a compare-and-swap on a node's epoch: it stores next only if the record in the catalog
-// still equals was. It reports whether it stored next. If the outcome is unknown it returns false,
-// and a later refresh shows the result.
+// set is a compare-and-swap on a node's epoch. It stores the new value (next) only if the catalog
+// still holds the old value (was), and reports whether it did. If the outcome is unknown it returns
+// false, and a later refresh shows the result.
 func (e *nodeEpochTracker) set(node uint64, was, next NodeEpoch) bool {
 	return e.setWithin(nodeDeathTimeout, node, was, next)
 }

@@ -30,7 +30,8 @@ func (con *Controller) IsRemoved(node uint64) bool {
 
 // AddNode adds a node to the cluster, or updates its address, and returns its number. A node is
 // identified by its data directory. The error is catalog.ErrNodeTooOld if the highest feature level
-// that the node supports is below the cluster's. For replaces, see catalog.JoinNode.
+// that the node supports is below the cluster's. The last argument is described at
+// catalog.JoinNode.Replaces.
 func (con *Controller) AddNode(ctx context.Context, n *catalog.Node, supports feature.Level, settings catalog.NodeSettings, replaces ...uint64) (uint64, error) {
 	number, _, err := con.addNode(ctx, n, supports, settings, replaces...)
 	return number, err
@@ -236,8 +237,8 @@ func (con *Controller) RemoveNode(ctx context.Context, number, successor uint64)
 // ErrNodeInUse means that a node cannot be removed yet because it may still hold replicas.
 var ErrNodeInUse = errors.New("queue: the node cannot be removed yet")
 
-// removalBlocker describes the first log that prevents the removal of a node. It returns "" if the
-// node can be removed. blocked is the result of explainBlock for that log.
+// removalBlocker returns a description of the first log that prevents the removal of a node, and
+// the result of explainBlock for that log. Both strings are empty if the node can be removed.
 func (con *Controller) removalBlocker(node uint64) (left, blocked string) {
 	has := func(r ReplicaStatus) bool { return r.Node == node }
 	for _, p := range con.partitions() {

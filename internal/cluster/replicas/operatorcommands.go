@@ -196,9 +196,10 @@ func (con *Controller) PrepareShutdown() {
 	x.awaitRelayedProposals()
 }
 
-// awaitRelayedProposals waits up to a second until this node has relayed no proposal for 30 ms.
-// Peers keep sending proposals here until they learn of a handover. Closing the links earlier would
-// make their outcomes unknown, which disconnects the publishers.
+// awaitRelayedProposals waits until this node has relayed no proposal for 30 ms, but for at most
+// one second. Peers keep sending proposals to this node until they learn that leadership has moved.
+// If the links were closed earlier, the outcomes of those proposals would be unknown, and their
+// publishers would be disconnected.
 func (peers *Peers) awaitRelayedProposals() {
 	relays := func(l *ClusterLog) bool {
 		l.mu.Lock()

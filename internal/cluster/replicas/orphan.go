@@ -58,8 +58,8 @@ func (l *ClusterLog) checkMembership(pause time.Duration) {
 	})
 }
 
-// sendMembershipCheck requests a dismissal of the local replica if it is no longer a member of its
-// Raft group. It must be called with mu held.
+// sendMembershipCheck asks a node whether the local replica is still a member of its Raft group. If
+// the replica was removed, the leader responds with msgDismiss. It must be called with mu held.
 func (l *ClusterLog) sendMembershipCheck(node uint64) {
 	l.peers.post(node, binary.AppendUvarint(binary.AppendUvarint([]byte{msgCheckMembership}, l.group), l.local.Replica()))
 }

@@ -31,8 +31,8 @@ func (con *Controller) RoundTrips() map[uint64]NodeRoundTrip {
 	return all
 }
 
-// pingLoop sends a time request and repeats this node's announcements to every peer each
-// pingInterval, until Stop is called.
+// pingLoop runs until Stop is called. Every pingInterval, it sends each peer a time request and
+// repeats this node's announcements; see repeatAnnouncements.
 func (con *Controller) pingLoop() {
 	tick := time.NewTicker(pingInterval)
 	defer tick.Stop()
@@ -51,7 +51,8 @@ func (con *Controller) pingLoop() {
 	}
 }
 
-// requestTime sends a time request to a node, and returns its time relative to Peers.began.
+// requestTime asks a node for its clock reading. It returns the time at which the request was sent,
+// relative to Peers.began.
 func (peers *Peers) requestTime(node uint64) time.Duration {
 	sent := time.Since(peers.began)
 	peers.post(node, binary.AppendUvarint([]byte{msgTimeRequest}, uint64(sent)))

@@ -312,9 +312,9 @@ func (peers *Peers) announceLeader(group uint64, by replog.Leadership, replicas 
 }
 
 // repeatAnnouncements sends a node the state that is otherwise announced only when it changes: this
-// node's health and its leaderships. It also repeats the membership checks of orphans, which do not
-// learn of new leaders. A message is lost if the link is down or congested, so this is called for
-// each new link and every pingInterval.
+// node's health and its leaderships. It also repeats the membership checks of orphans (see
+// orphan.go), because an orphan does not learn of new leaders. A message is lost if the link is
+// down or congested, so this is called for each new link and every pingInterval.
 func (peers *Peers) repeatAnnouncements(node uint64) {
 	peers.sendHealth(node)
 	for _, l := range peers.allLogs() {
@@ -329,9 +329,9 @@ func (peers *Peers) repeatAnnouncements(node uint64) {
 	}
 }
 
-// forwardProposal sends a proposal to the node that leads its Raft group. follows is true if
-// earlier proposals are still in flight. It returns false if the link is down or its send queue is
-// full.
+// forwardProposal sends a proposal to the node that leads its Raft group. The boolean argument must
+// be true if earlier proposals are still in flight. forwardProposal returns false if the link is
+// down or its send queue is full.
 func (peers *Peers) forwardProposal(node, group uint64, p *proposal, follows bool) bool {
 	peers.mu.Lock()
 	peers.mu.last++

@@ -98,8 +98,8 @@ type inflightProposer struct {
 	original proposal
 }
 
-// prepareRepeat reports whether the proposal is repeated after it failed with err, and if so
-// notifies its proposer.
+// prepareRepeat reports whether a proposal that failed with err should be proposed again. If so, it
+// calls the proposer's PrepareRepeat method.
 func (p *inflightProposer) prepareRepeat(err error) bool {
 	to, repeatable := p.original.to.(RepeatableProposer)
 	if !repeatable || !errors.Is(err, replog.ErrUnknown) {
@@ -183,8 +183,8 @@ func (f *orderingFence) failure() error {
 }
 
 // fenceFor returns the orderingFence that tracks failures for a proposal received from another
-// node. follows is true if the sender had earlier proposals in flight. If it had none, the proposal
-// starts a new sequence, and any earlier failure is discarded.
+// node. The boolean argument is true if the sender had earlier proposals in flight. If the sender
+// had none, the proposal starts a new sequence, and any earlier failure is discarded.
 func (l *ClusterLog) fenceFor(from orderingFenceKey, follows bool) *orderingFence {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -40,7 +40,8 @@ type GroupRepair struct {
 type survivorState struct {
 	replog.ReplicaState
 	Node uint64 `json:"node"`
-	// Members lists the nodes that the responding node accepts, and Linked those that it reaches.
+	// Members lists the nodes that the responding node accepts as cluster members, and Linked lists
+	// the nodes to which it has a link.
 	Members []uint64 `json:"members"`
 	Linked  []uint64 `json:"linked"`
 }
@@ -52,7 +53,8 @@ func (l *ClusterLog) inspectSurvivor() (s survivorState, ok bool) {
 	if !x.started.Load() {
 		return s, false
 	}
-	// Read the links first. If they exclude the lost nodes, the log can no longer change.
+	// Read the members and links before the replica's state. If they exclude the lost nodes, the
+	// log can no longer change, so the state read afterwards is final.
 	for _, n := range x.Nodes() {
 		s.Members = append(s.Members, n.Number)
 	}
@@ -100,8 +102,8 @@ type groupSurvey struct {
 	states []survivorState // in the order of nodes
 }
 
-// surveyGroups queries all nodes except the lost ones about all logs except the catalog. It fails
-// unless they all respond, because any of them may have the newest replica.
+// surveyGroups asks every surviving node for the state of its replica of each log, except the
+// catalog. It fails unless all survivors respond, because any of them may have the newest replica.
 func (con *Controller) surveyGroups(ctx context.Context, lost []uint64) ([]groupSurvey, error) {
 	x := con.o.Peers
 	var nodes []uint64
@@ -170,8 +172,9 @@ func (s *groupSurvey) needsRepair() bool {
 	return source.LastIndex == 0
 }
 
-// checkSource returns an error unless the source is complete and has every entry that any survivor
-// has applied. Otherwise the state machines would diverge.
+// checkSource verifies the replica from which the log would be rebuilt; see findSource. It returns
+// an error unless that replica is complete and has every entry that any survivor has applied.
+// Otherwise the state machines would diverge.
 func (s *groupSurvey) checkSource() error {
 	source := s.findSource()
 	if source.Failed {
@@ -200,8 +203,9 @@ func (s *groupSurvey) planRepair() (GroupRepair, error) {
 	return plan, nil
 }
 
-// rebuildGroup makes the source the only voter, provided that every survivor refuses the lost
-// nodes. Its leader then restores the other replicas; see ClusterLog.reconcile.
+// rebuildGroup makes the replica chosen by findSource the only voter of the Raft group. That
+// replica then becomes the leader and restores the other replicas; see ClusterLog.reconcile.
+// rebuildGroup fails unless every survivor has applied the removal of the lost nodes.
 func (s *groupSurvey) rebuildGroup() error {
 	source, x := s.findSource(), s.log.peers
 	repair := replog.QuorumRepair{Source: source.ReplicaState, Survivors: s.nodes}
@@ -227,9 +231,9 @@ func (s *groupSurvey) rebuildGroup() error {
 
 // PlanRepair returns the Raft groups that Repair would rebuild, and changes nothing.
 //
-// It returns ErrCannotRepair if the catalog has no quorum, a lost node is running, another node is
-// not, or a group cannot be rebuilt. Other errors are ErrNoCluster, catalog.ErrNoNode and
-// feature.ErrNotEnabled.
+// It returns ErrCannotRepair if the catalog has no quorum, a node listed as lost is running, a node
+// not listed as lost is down, or a group cannot be rebuilt. Other errors are ErrNoCluster,
+// catalog.ErrNoNode and feature.ErrNotEnabled.
 func (con *Controller) PlanRepair(ctx context.Context, lost []uint64) ([]GroupRepair, error) {
 	if err := con.checkRepairable(lost); err != nil {
 		return nil, err
@@ -300,8 +304,9 @@ func (con *Controller) Repair(ctx context.Context, lost []uint64) ([]GroupRepair
 	}
 }
 
-// rebuildGroups rebuilds the groups that need it, and appends them to rebuilt. It returns an error
-// unless all groups already had a leader.
+// rebuildGroups rebuilds the Raft groups that cannot elect a leader on their own, and returns the
+// given slice with their repairs appended. It returns an error unless all groups already had a
+// leader.
 func rebuildGroups(surveys []groupSurvey, rebuilt []GroupRepair) (_ []GroupRepair, unfinished error) {
 	for _, s := range surveys {
 		if !s.hasLeader() && unfinished == nil {

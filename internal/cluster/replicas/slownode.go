@@ -7,11 +7,13 @@ import (
 )
 
 // This file detects that this node's disk, or a link to this node, is too slow. Both detectors are
-// owned by monitorHealth. They count checks instead of time, so a process pause counts only once.
+// owned by monitorHealth. They count health checks instead of elapsed time, so even a long process
+// pause counts as only one slow check.
 
 const (
-	// The disk is slow once writes have taken at least slowWrite for slowChecks consecutive checks.
-	// It stays so for slowHoldChecks, because a node without leaderships may write little.
+	// The disk counts as slow once writes have taken at least slowWrite for slowChecks consecutive
+	// checks. It then counts as slow for another slowHoldChecks checks. This hold is needed because
+	// a node that has given up its leaderships may write so little that its disk appears fast.
 	slowWrite      = 500 * time.Millisecond
 	slowChecks     = 10
 	slowHoldChecks = 60
@@ -30,12 +32,14 @@ func (d *slowDiskDetector) recordLatency(latency time.Duration) bool {
 	return d.hold > 0
 }
 
-// busyLinkBytes is the amount of Raft data per health check from which a link is probed.
+// A link is probed for delay only if it has delivered at least busyLinkBytes of Raft data since the
+// previous health check.
 const busyLinkBytes = 256 << 10
 
-// linkProbe measures the delay of one node's Raft messages. A replica cannot see that it lags while
-// the messages that would show it are still queued. The response to a time request waits in the
-// same queue, so a late response on a busy link reveals the backlog.
+// linkProbe detects that the Raft messages from one node are queuing up on the link. A replica
+// cannot detect such lag by itself, because the messages with the leader's newer entries have not
+// arrived yet. So this node sends a time request over a busy link. The response waits in the same
+// queue as the Raft messages, and a late response reveals the backlog.
 type linkProbe struct {
 	received   int64         // bytes received until the last check
 	sent       time.Duration // time of the last check's request since Peers.began; 0 if none

@@ -96,8 +96,8 @@ func (l *ClusterLog) HasReplica() bool { return l.replica() != nil }
 
 // ConfirmLeader checks that this node's view of the leader is still valid, and takes at most two
 // seconds. Pass 0 if this node is the leader; a quorum must then confirm its leadership. Otherwise
-// pass the leader's node number; that node must then answer a query. The answer proves that the
-// leader has not considered this node dead, because it would have closed the link.
+// pass the leader's node number; that node must then answer a query. A leader closes the link to a
+// node that it considers dead, so an answer proves that it has not considered this node dead.
 func (l *ClusterLog) ConfirmLeader(leader uint64) (err error) {
 	if leader != 0 {
 		return l.peers.Query(leader, l.group, new(LogStatus), queryLogStatus, nil)

@@ -50,7 +50,8 @@ func (l *ClusterLog) findQuorum(have []replog.ReplicaProgress) quorumState {
 	return q
 }
 
-// canAcceptWrites reports whether the status from a log's leader has enough healthy voters.
+// canAcceptWrites reports whether the log has enough healthy voters to accept writes, according to
+// the status s that its leader reported.
 func (l *ClusterLog) canAcceptWrites(s *LogStatus) bool {
 	var have []replog.ReplicaProgress
 	for _, r := range s.Replicas {
@@ -93,8 +94,9 @@ func (q quorumState) countSpareZones(settings map[uint64]catalog.NodeSettings) (
 	return zones
 }
 
-// listQuorums returns the distinct states of the logs that this node leads. Of several logs in the
-// same state it lists only the first by name, so the result does not grow with their number.
+// listQuorums returns the distinct quorum states of the logs that this node leads. If several logs
+// have the same state, only the one whose name sorts first is listed. This keeps the result small
+// regardless of the number of logs.
 func (peers *Peers) listQuorums() (list []quorumState) {
 	for _, l := range peers.allLogs() {
 		local := l.replica()

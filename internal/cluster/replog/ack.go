@@ -154,8 +154,8 @@ func (g *Group) canAcknowledge(index uint64) bool {
 }
 
 // acknowledge reports success for the pending entries that enough replicas have stored. If fewer
-// than MinInSync replicas remain in sync, the remaining entries fail with ErrUnknown. They cannot
-// be reported as rejected, because they are already committed.
+// than MinInSync replicas remain in sync, the remaining entries fail with ErrUnknown. These entries
+// are already committed, so they must not be reported as rejected.
 func (g *Group) acknowledge() {
 	if !g.leads() {
 		return

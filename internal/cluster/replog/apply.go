@@ -192,9 +192,9 @@ const (
 )
 
 // These ratios limit the space that snapshots add to the log. A snapshot is due only when the bytes
-// applied since the previous snapshot reach tailRatio times that snapshot's size. While the tails
-// of all groups exceed maxTotalTailBytes, shortTailRatio is used instead. A partition with a large
-// backlog has large snapshots, and therefore takes them less often.
+// applied since the previous snapshot reach tailRatio times that snapshot's size. A partition with
+// a large backlog has large snapshots, and therefore takes them less often. shortTailRatio replaces
+// tailRatio while the tails of all groups total more than maxTotalTailBytes.
 const (
 	tailRatio      = 32
 	shortTailRatio = 8
@@ -321,8 +321,8 @@ func (g *Group) takeSnapshot() bool {
 }
 
 // reapplyFrom returns the index from which Raft must reapply the log after a restart, or 0 if
-// nothing needs to be reapplied. Reapplying is needed if the state machine is already past a
-// membership change that has not taken effect in Raft.
+// nothing needs to be reapplied. Reapplying is needed if the state machine's applied index is
+// beyond a membership change that has not taken effect in Raft yet.
 func (g *Group) reapplyFrom() uint64 {
 	if g.leaving != nil {
 		return g.leaving.GetIndex()
@@ -333,9 +333,9 @@ func (g *Group) reapplyFrom() uint64 {
 	return 0
 }
 
-// snapshotIndex returns the index for a snapshot taken now. For a DurableMachine this can be lower
-// than the applied index. It returns false if the durable index does not yet satisfy maySnapshotAt,
-// and then calls Persist so that a later attempt can succeed.
+// snapshotIndex returns the index for a snapshot taken now. For a DurableMachine this can be the
+// index returned by Durable, which may be lower than the applied index. If maySnapshotAt rejects
+// that index, snapshotIndex returns false and calls Persist so that a later attempt can succeed.
 func (g *Group) snapshotIndex() (uint64, bool) {
 	m, ok := g.machine.(DurableMachine)
 	if !ok {

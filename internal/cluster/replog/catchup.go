@@ -57,9 +57,9 @@ func (s *raftStorage) entriesToSend(lo, hi, maxSize uint64) []*raftpb.Entry {
 	return es
 }
 
-// window returns the catchUpWindow that starts at index first, if it has been read from disk.
-// Otherwise it returns nil and calls the function read in the background, unless a read is in
-// progress or the read-ahead limits are reached.
+// window returns the catchUpWindow that starts at the given index, if it has been read from disk.
+// Otherwise it returns nil and runs the given function in the background to read the window. No
+// read is started if one is already in progress or the read-ahead limits are reached.
 func (s *raftStorage) window(first uint64, read func(*catchUpWindow) error) *catchUpWindow {
 	for _, w := range s.windows {
 		if w.first != first {
@@ -104,8 +104,8 @@ func (s *raftStorage) finishWindowRead(w, got *catchUpWindow, err error) {
 	s.g.sendFrom(w.first)
 }
 
-// sendFrom prompts Raft to retry sending to the followers whose next index is first. If first is 0,
-// it retries for the followers that need a snapshot.
+// sendFrom prompts Raft to retry sending to the followers whose next entry has the given index. If
+// the index is 0, it retries for the followers that need a snapshot.
 func (g *Group) sendFrom(first uint64) {
 	if !g.leads() {
 		return

@@ -21,16 +21,19 @@ func (g *Group) AwaitTurn() {
 	}
 }
 
-// AdvancePast makes a leader append an empty entry, unless its log already extends beyond index.
-// The WAL stores one snapshot per index, so a replica of an idle group needs such an entry to
-// replace a damaged snapshot. AdvancePast does not block, and does nothing on a follower.
+// AdvancePast makes a leader append an empty entry, unless its log already extends beyond index. It
+// does not block, and does nothing on a follower.
+//
+// This lets a replica of an idle group replace a damaged snapshot. The WAL stores only one snapshot
+// per index, so the replacement needs a new index.
 func (g *Group) AdvancePast(index uint64) {
 	g.control(func() {
 		if g.leads() && g.store.last <= index {
 			g.catchUpRaft(g.store.last)
 			// Raft drops the proposal during a leadership transfer. The caller then retries.
 			_ = g.raft.Step(&raftpb.Message{Type: raftpb.MsgProp.Enum(), From: new(g.replica), Entries: []*raftpb.Entry{{}}})
-			// Append the entry now, before a sole replica can assign its index to a proposal.
+			// Append the entry now. A leader that is the only replica writes proposals without Raft
+			// (see singlereplica.go), and could otherwise give the same index to one of them.
 			for g.err == nil && g.processReady() {
 			}
 		}

@@ -34,9 +34,10 @@ type recoveredReplica struct {
 }
 
 // PrepareRecovery restores every Raft group in log from its snapshot, without modifying the log.
-// machineOf must return a new state machine for each Raft group. first is the ID of the catalog's
-// Raft group. For that group, the entries after the snapshot are applied too, because the catalog
-// defines which other Raft groups should exist.
+// machineOf must return a new state machine for each Raft group.
+//
+// The second argument is the ID of the catalog's Raft group. For that group, the entries after the
+// snapshot are applied too, because the catalog defines which other Raft groups should exist.
 func PrepareRecovery(log *wal.Log, first uint64, machineOf func(group uint64) StateMachine) (*DisasterRecovery, error) {
 	a := &DisasterRecovery{log: log, groups: map[uint64]*recoveredReplica{}}
 	for _, id := range log.Groups() {

@@ -13,8 +13,8 @@ const spaceRetryDelay = 50 * time.Millisecond
 
 // admit reserves disk space for frames before they are assigned an index. It returns the admitted
 // frames and the bytes reserved. If space is short, non-essential commands are rejected and
-// essential commands are deferred. The worker must not block for space, because it also runs other
-// groups, which may free some.
+// essential commands are deferred. The worker must not block until space is available, because it
+// also runs the other groups that could free space.
 func (g *Group) admit(frames []commandFrame) (rest []commandFrame, room int64) {
 	others := func(f commandFrame) bool { return bits.OnesCount64(f.essential) < len(f.proposers) }
 	ask := func(essential bool) (room int64, ok bool) {

@@ -40,9 +40,9 @@ type electionState struct {
 	rounds int             // rounds that ended without a leader
 }
 
-// campaignOrder returns the live voters in the order in which they campaign. former is the replica
-// ID of the previous leader, or 0 for a new group. The order of a new group depends on its ID, so
-// that leaders are spread across the nodes.
+// campaignOrder returns the live voters in the order in which they campaign. The argument is the
+// replica ID of the previous leader, or 0 for a new group. In a new group the order depends on the
+// group ID, so that leaders are spread across the nodes.
 func (g *Group) campaignOrder(former uint64) []uint64 {
 	voters := g.conf().voters()
 	if len(voters) == 0 {
@@ -110,9 +110,11 @@ func (g *Group) tickLeaderless() {
 // gap returns the number of ticks that each candidate has in the current round.
 func (s *electionState) gap() int { return campaignGapTicks << min(s.rounds, 5) }
 
-// votedRecently reports whether this replica voted for a different candidate so recently that the
-// election may still succeed. It returns false if this replica does not yet consider itself a
-// voter, because such a replica receives no ticks and cannot tell how long ago it voted.
+// votedRecently reports whether this replica has just voted for someone other than the given
+// candidate, in an election that may still succeed.
+//
+// It returns false if this replica is not yet a voter in its own view of the membership. Such a
+// replica receives no ticks, so it cannot tell how long ago it voted.
 func (g *Group) votedRecently(s *raft.BasicStatus, candidate uint64) bool {
 	v := &g.election
 	return g.conf().isVoter(g.replica) && s.Lead == raft.None && s.GetVote() != raft.None && s.GetVote() != candidate &&
@@ -152,8 +154,9 @@ func (g *Group) stepVote(m *raftpb.Message) {
 	s := g.raft.BasicStatus()
 	switch {
 	case s.Lead == m.GetFrom() && m.GetTerm() > s.GetTerm():
-		// A replica that requests votes is no longer the leader. Idle followers are not ticked, so
-		// they would otherwise keep following a leader that has stepped down.
+		// If the leader itself requests votes, it has stepped down. Forget it explicitly: an idle
+		// follower is not ticked, so it would never time out and would keep following the former
+		// leader.
 		_ = g.raft.ForgetLeader() // cannot fail
 	case s.Lead != raft.None && s.Lead != g.replica:
 		g.election.early = m

@@ -371,7 +371,8 @@ func (g *Group) turn(in *groupInbox) {
 }
 
 // learnNode records which node hosts a replica that is not in the local membership. This is needed
-// while either replica is joining or leaving, and the two have different views of the membership.
+// while that replica or the local one is joining or leaving the group, because the two then have
+// different views of the membership.
 func (g *Group) learnNode(replica, node uint64) {
 	const most = 16
 	if g.otherNodes == nil || len(g.otherNodes) >= most {

@@ -43,8 +43,8 @@ type Options struct {
 	//
 	// Large snapshots are taken less often, so that they make up at most about 1/30 of the log. The
 	// limit rises to 1/8 while a restart would have many entries to replay; see maxTotalTailBytes.
-	// A group with a DurableMachine takes snapshots more often but retains the same amount of log;
-	// see earlySnapshotDue.
+	// A group with a DurableMachine takes snapshots more often, but does not discard log entries
+	// any sooner; see earlySnapshotDue.
 	SnapshotBytes int
 	// PaceFrom is the number of busy groups at which the host starts to run healthy groups less
 	// often, to save CPU time; see pace.go. The default is 128.
@@ -320,9 +320,11 @@ func (h *Host) Remove(id uint64) error {
 }
 
 // Receive delivers a Raft message from another node. The message is dropped if the group is not
-// running here or the sending node is marked down, so that a delayed message from a dead leader
-// cannot make the replica follow that leader again. Call NodeUp before delivering messages from a
-// node that has returned.
+// running here.
+//
+// It is also dropped if the sending node is marked down. This keeps a delayed message from a dead
+// leader from making the replica follow that leader again. Call NodeUp before delivering messages
+// from a node that has returned.
 func (h *Host) Receive(node, group uint64, m *raftpb.Message) {
 	h.mu.RLock()
 	g, down, from := h.mu.groups[group], h.mu.down[node], h.mu.inbound[node]
@@ -402,8 +404,9 @@ func (h *Host) ReportSnapshot(group, replica uint64, ok bool) {
 	}
 }
 
-// NodeDown marks a node as dead. In each group that the node led, the next replica on a live node
-// campaigns immediately. Local leaders that no longer have a quorum step down.
+// NodeDown marks a node as dead. In each group that the node led, the first live voter in campaign
+// order starts an election immediately; see election.go. Local leaders that no longer have a quorum
+// step down.
 func (h *Host) NodeDown(node uint64) {
 	h.setDown(node, true)
 	for _, g := range h.Groups() {

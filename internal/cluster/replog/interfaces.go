@@ -71,8 +71,9 @@ type StateMachine interface {
 }
 
 // DurableMachine is a StateMachine that persists its own state because the state is too large for a
-// single snapshot. Its Snapshot records only how far the persisted state reaches, which is at least
-// the index last returned by Durable. Its Restore verifies that this state is present.
+// single snapshot. Its Snapshot method records only the index up to which the state is persisted,
+// which is at least the index last returned by Durable. Its Restore method verifies that the state
+// up to that index is present.
 //
 // The state itself is streamed between replicas along with the snapshot message. The sending
 // Transport reads from Group.Export. The receiving Transport calls Group.Import and then passes the
@@ -94,8 +95,8 @@ type DurableMachine interface {
 
 	// Import replaces the state with a stream produced by Export. It blocks until the state is on
 	// disk and Durable reflects it. A stream that is not newer than the current state is ignored.
-	// Apply may be called concurrently, and entries already included in the imported state must
-	// have no effect, during or after the import.
+	// Apply may be called concurrently with Import. Applying an entry that the imported state
+	// already includes must have no effect, either during or after the import.
 	Import(from io.Reader) error
 }
 

@@ -35,8 +35,8 @@ func (h *Host) StoredReplica(group uint64) (replica uint64, known bool, err erro
 }
 
 // WaitCaughtUp blocks until the local log contains every entry committed before the call, or until
-// ctx is done. ReadIndex alone does not ensure this, because the state machine is ahead of the log
-// for a while after a snapshot from the leader.
+// ctx is done. ReadIndex alone does not ensure this, because it waits only for the state machine.
+// After the leader has sent a snapshot, the state machine is ahead of the local log for a while.
 func (g *Group) WaitCaughtUp(ctx context.Context) error {
 	applied, err := g.ReadIndex(ctx)
 	for err == nil {
@@ -53,9 +53,9 @@ func (g *Group) WaitCaughtUp(ctx context.Context) error {
 	return err
 }
 
-// IsCatchingUp reports whether this replica is a voter that is still missing entries that were
-// committed before the leader could send them to this replica. It returns false if the group has no
-// leader. Any goroutine may call it.
+// IsCatchingUp reports whether this replica is a voter that has fallen behind: the group committed
+// entries before the leader could send them to this replica, and some of them are still missing. It
+// returns false if the group has no leader. Any goroutine may call it.
 func (g *Group) IsCatchingUp() bool {
 	return g.commit.Load() < g.missed.Load() && g.Leadership().Node != 0
 }

@@ -31,8 +31,8 @@ import (
 //
 // A replica does not apply its own removal until the change is sealed. Until then, the replica
 // being removed may be the only one that has the current commit index, so it must remain able to
-// lead. A removed leader transfers leadership after the seal, and correctness does not depend on
-// the delivery of that last message.
+// lead. A removed leader transfers leadership after the seal. Correctness does not depend on the
+// delivery of the message that starts this transfer.
 
 // MemberChange adds a replica, promotes a learner or removes a replica.
 type MemberChange struct {
@@ -275,8 +275,8 @@ func (g *Group) setMembers(index uint64, cc *raftpb.ConfChangeV2) {
 
 // encodeWithOwnRemoval encodes the snapshot env as if this replica's deferred removal were already
 // applied, so that the snapshot's membership matches that of the other replicas. A follower must
-// not receive the old membership: the WAL stores only one snapshot per index, so the next leader
-// could not correct it.
+// not receive a snapshot with the old membership. The WAL stores only one snapshot per index, so
+// the next leader could not replace that snapshot with a correct one.
 func (g *Group) encodeWithOwnRemoval(env *snapshotEnvelope) ([]byte, error) {
 	cc, err := decodeChange(g.leaving)
 	if err != nil {
@@ -331,7 +331,8 @@ func decodeChange(e *raftpb.Entry) (*raftpb.ConfChangeV2, error) {
 // removesSelf reports whether cc removes this replica from the voters.
 func (g *Group) removesSelf(cc *raftpb.ConfChangeV2) bool {
 	if cc.LeaveJoint() {
-		// With AutoLeave the change cannot be deferred, or Raft would propose leaving again.
+		// With AutoLeave, Raft proposes leaving the joint configuration by itself. The change must
+		// then not be deferred, or Raft would propose it a second time.
 		return !slices.Contains(g.conf().state.Voters, g.replica) && !g.conf().state.GetAutoLeave()
 	}
 	if _, joint := cc.EnterJoint(); joint {

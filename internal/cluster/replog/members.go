@@ -129,13 +129,14 @@ func (c *memberConfig) next(index uint64, state *raftpb.ConfState, added map[uin
 //	length uvarint, raftpb.ConfState | n uvarint, n times: replica uvarint, node uvarint |
 //	state machine snapshot
 //
-// Replica ID 0 is never assigned, so a (replica, node) pair with replica 0 is used to store
-// reapplyFrom in place of the node ID.
+// The reapplyFrom field is stored as an extra (replica, node) pair, with 0 as the replica and
+// reapplyFrom as the node. This is unambiguous because replica ID 0 is never assigned.
 type snapshotEnvelope struct {
 	applied uint64
 	conf    memberConfig
-	// reapplyFrom is the index from which Raft must reapply the log, because conf lacks a
-	// membership change at or below the applied index. It is 0 if conf is up to date.
+	// reapplyFrom is 0 if conf is up to date. If conf lacks a membership change at or below the
+	// applied index, reapplyFrom is the index from which Raft must reapply the log to obtain that
+	// change.
 	reapplyFrom uint64
 	data        []byte
 }

@@ -16,8 +16,8 @@ import (
 // ones are paced and get fewer turns:
 //
 //   - Input that does not by itself let the group make progress waits for the next turn. Examples
-//     are a completed write that only the leader has, a response for an entry that is already
-//     applied, and a completed write whose response was already sent.
+//     are the leader's completed write of an entry that no follower has stored yet, a response for
+//     an entry that is already applied, and a completed write whose response was already sent.
 //   - A paced group receives one in every paceTicks ticks, and handles it in a turn that it would
 //     run anyway.
 //   - A leader that is committing entries sends no heartbeats or commit index announcements.
@@ -25,10 +25,10 @@ import (
 //     the batch is full.
 //
 // Raft receives the same input as without pacing, only later, as if the network and the clock were
-// slow. Raft's safety does not depend on the speed of either. Pacing stops if a group makes no
-// progress for stallTicks of the ticks that it receives, or has any work other than appending. As a
-// result, faults detected by timers (a stuck disk, a silent leader, a slow replica) are detected
-// about half a second later. Detection of node failures is not delayed.
+// slow. Raft's safety does not depend on the speed of either. Pacing stops if a group receives
+// stallTicks ticks without making progress, or has any work other than appending. As a result,
+// faults detected by timers (a stuck disk, a silent leader, a slow replica) are detected about half
+// a second later. Detection of node failures is not delayed.
 
 const (
 	paceTicks     = 8

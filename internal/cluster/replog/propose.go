@@ -95,8 +95,8 @@ func (g *Group) CheckWritable() error {
 	return nil
 }
 
-// proposeAll proposes the deferred frames followed by frames. It uses a single Raft message if Raft
-// accepts them all.
+// proposeAll proposes the frames that were deferred earlier, followed by the given frames. It uses
+// a single Raft message if Raft accepts them all.
 func (g *Group) proposeAll(frames []commandFrame) {
 	if len(g.deferred) > 0 {
 		frames = append(g.deferred, frames...)
@@ -235,8 +235,9 @@ func (g *Group) rejectFrames(frames []commandFrame, err error) {
 	}
 }
 
-// failPending fails all pending proposals. Deferred proposals never reached the log, and fail with
-// the error refused. All other proposals may still be committed, and fail with the error unknown.
+// failPending fails all pending proposals. Deferred proposals never reached the log, so they fail
+// with the first error, a rejection. All other proposals may still be committed, so they fail with
+// the second error, which reports an unknown outcome.
 func (g *Group) failPending(refused, unknown error) {
 	for i := range g.inFlight {
 		g.inFlight[i].notifyProposers(Outcome{Err: unknown})

@@ -12,13 +12,14 @@ import (
 // Quorum repair.
 //
 // A group that has permanently lost a majority of its voters cannot commit the change that would
-// remove them. ForceQuorum gives one survivor the message that a leader of a much later term would
-// have sent: a committed membership change that makes the survivor the only voter. The entries are
-// ordinary ones, so they are stored, replayed and replicated like any other change.
+// remove them. ForceQuorum therefore passes one surviving replica a synthetic append message that
+// appears to come from a leader of a much later term. The message contains a committed membership
+// change that makes this replica the only voter. The change consists of ordinary entries, so it is
+// stored, replayed and replicated like any other.
 
-// repairShift splits a Raft term in two: term>>repairShift is the number of quorum repairs of the
-// group. Elections never raise a term far enough to change that number, so the term of a repair
-// exceeds every term of the lost replicas.
+// repairShift splits a Raft term in two. The high bits, term>>repairShift, count the group's quorum
+// repairs, and the low bits count elections. The low bits never overflow, so the term that a repair
+// starts is higher than any term that the lost replicas can reach.
 const repairShift = 32
 
 // CountRepairs returns the number of times that ForceQuorum was applied to a group up to the given

@@ -44,9 +44,9 @@ func (c *raftCore) Step(m *raftpb.Message) error {
 	return c.callSending(m.GetType() != raftpb.MsgTimeoutNow, func() error { return c.RawNode.Step(m) })
 }
 
-// callSending is like call. If the argument only is true, the caller guarantees that Raft reads
-// entries during f solely to send them to followers. The storage may then read them in the
-// background instead of blocking.
+// callSending is like call. By passing true, the caller guarantees that Raft reads entries during f
+// only to send them to followers. The storage may then read the entries in the background instead
+// of blocking.
 func (c *raftCore) callSending(only bool, f func() error) error {
 	c.store.sending = only
 	defer func() { c.store.sending = false }()

@@ -16,8 +16,9 @@ import (
 // pendingLogWrite is a WAL update that is waiting to be synced.
 type pendingLogWrite struct {
 	g *Group
-	// index and term identify the last entry of the write, or the log's new base if it installs a
-	// snapshot. They are 0 if the write has neither entries nor a snapshot.
+	// index and term identify the last entry of the write. If the write installs a snapshot, they
+	// identify the log's new base instead. They are 0 if the write has neither entries nor a
+	// snapshot.
 	index, term    uint64
 	responses      []*raftpb.Message // delivered after the sync
 	awaited        bool              // some responses are addressed to other replicas
@@ -97,8 +98,8 @@ func (g *Group) persist(es []*raftpb.Entry, st *wal.HardState, snap *raftpb.Snap
 }
 
 // hardState returns the current hard state, or nil if its commit index was already written. The
-// hard state is stored with any entries that follow a membership change, because a replica that has
-// such entries must also record that the change is committed.
+// result is written together with any entries that follow a membership change. A replica that
+// stores such entries must also record that the change is committed; see memberchanges.go.
 func (g *Group) hardState() *wal.HardState {
 	s := g.raft.BasicStatus()
 	if s.GetCommit() <= g.store.state.Commit {

@@ -159,8 +159,9 @@ func (g *Group) replay(e *wal.Entry) (more bool) {
 func (g *Group) startRaft() error {
 	s := g.store
 	if g.onlyVoter() {
-		// This commit index is written with the term of the next election. It is capped at s.last,
-		// because the log can end before the snapshot if creation of the group was interrupted.
+		// The updated commit index reaches the disk when the next election writes its term. The
+		// index is capped at s.last, because the log can end before the snapshot's index if
+		// creation of the group was interrupted.
 		s.state.Commit = max(s.state.Commit, min(g.appliedIndex, s.last))
 	}
 	s.state.Commit = max(s.state.Commit, s.decided)

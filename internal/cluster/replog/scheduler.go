@@ -13,9 +13,10 @@ import (
 // if more input has arrived. So only one worker runs a group at a time, busy groups are served
 // round-robin, and idle groups are not in any list.
 //
-// Raft's cost per entry is independent of the entry's size. So while many groups are waiting for a
-// worker, a group with an entry in flight batches new proposals until that entry completes. Busy
-// groups then put several commands in each entry instead of one.
+// Raft's cost per entry is independent of the entry's size, so fewer and larger entries save CPU
+// time. While many groups are waiting for a worker, a group with an entry in flight batches new
+// proposals until that entry completes. Busy groups then put several commands in each entry instead
+// of one.
 
 // groupRunState is a group's scheduling state. It is guarded by Group.mu.
 type groupRunState byte

@@ -23,8 +23,9 @@ import (
 
 // bypassesRaft reports whether the leader may write proposals without Raft. The leader may do so if
 // it is the only replica, no membership change is in progress, and all entries proposed through
-// Raft are applied. The last condition is needed because Raft counts uncommitted bytes, and
-// applying an empty placeholder would not release them.
+// Raft are applied. The last condition is needed because Raft limits the uncommitted bytes, and
+// subtracts an entry's size when it applies the entry. If Raft applied an empty placeholder instead
+// of the real entry, those bytes would stay counted.
 func (g *Group) bypassesRaft() bool {
 	return g.ready && g.leads() && !g.change.running && len(g.conf().nodes) == 1 && g.store.reported() <= g.appliedIndex
 }
@@ -65,16 +66,16 @@ func (g *Group) mayDeferSync(frames []commandFrame) bool {
 	return !slices.ContainsFunc(frames, func(f commandFrame) bool { return f.deferring < len(f.proposers) })
 }
 
-// applyDirectly applies the entries up to last, which were written by writeDirectly and are now on
-// disk.
+// applyDirectly applies the entries up to the given index. They were written by writeDirectly and
+// are now on disk.
 func (g *Group) applyDirectly(last uint64) {
 	g.store.appliedEarly = last
 	g.commit.Store(last)
 	g.apply(g.store.newest(g.appliedIndex+1, last))
 }
 
-// catchUpRaft informs Raft of the entries up to last that writeDirectly has written, by proposing
-// one empty placeholder for each.
+// catchUpRaft informs Raft of the entries that writeDirectly has written, up to the given index. It
+// proposes one empty placeholder for each entry.
 func (g *Group) catchUpRaft(last uint64) {
 	if last <= g.store.reported() || g.err != nil {
 		return

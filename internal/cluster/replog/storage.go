@@ -64,9 +64,11 @@ type raftStorage struct {
 
 var _ raft.Storage = (*raftStorage)(nil)
 
-// openStorage loads a group's log state and newest snapshot from the WAL. The snapshot argument is
-// the function that reads the snapshot: pass log.ReadSnapshot, or log.SnapshotStart if the state
-// machine's data is not needed. The returned snapshot data is valid until the next use of r.
+// openStorage loads a group's log state and newest snapshot from the WAL. The returned snapshot
+// data is valid until the next use of r.
+//
+// The last argument is the function that reads the snapshot. Pass log.ReadSnapshot, or
+// log.SnapshotStart if the state machine's data is not needed.
 func openStorage(log *wal.Log, group uint64, r *wal.Reader, snapshot func(*wal.Reader, uint64) (wal.Snapshot, error)) (*raftStorage, snapshotEnvelope, error) {
 	info, err := log.Info(group)
 	if err != nil {
@@ -182,9 +184,10 @@ func limitSize(es []*raftpb.Entry, maxSize uint64) []*raftpb.Entry {
 	return es
 }
 
-// Snapshot implements raft.Storage. The metadata carries the index of the log's base, although the
-// state machine's data may be from a later index. The follower therefore receives the whole log
-// after the base, and skips applying the entries that the data already includes.
+// Snapshot implements raft.Storage. The returned metadata carries the index of the log's base (the
+// last discarded entry), even if the state machine's snapshot was taken at a later index. Raft
+// therefore sends the follower every entry that this replica still stores. The follower stores all
+// of these entries, but applies only those that are newer than the state machine's snapshot.
 func (s *raftStorage) Snapshot() (*raftpb.Snapshot, error) {
 	if s.snapshotRequested {
 		return nil, raft.ErrSnapshotTemporarilyUnavailable

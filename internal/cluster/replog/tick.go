@@ -186,9 +186,11 @@ func (g *Group) nodeDown(node uint64) {
 	g.replaceLeader(leader)
 }
 
-// nodeUp handles the return of a node. A leader sends heartbeats, because the node may have
-// restarted without being detected as down, and its replicas would then not know their leader. Any
-// other replica resets its election backoff, so that a group that was waiting for a quorum elects a
+// nodeUp handles the return of a node.
+//
+// If this replica is the leader, it sends heartbeats. The node may have restarted without being
+// detected as down, and its replicas would then not know their leader. If this replica is not the
+// leader, it resets its election backoff, so that a group that was waiting for a quorum elects a
 // leader immediately.
 func (g *Group) nodeUp() {
 	switch {

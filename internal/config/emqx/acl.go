@@ -40,8 +40,9 @@ func IsACL(text string) bool { return aclStart.MatchString(text) }
 var aclStart = regexp.MustCompile(`^(?:\s|%[^\n]*\n)*\{(?:\s|%[^\n]*\n)*'?\w+'?\s*,`)
 
 // Rules converts the text of an acl.conf to a YAML rules file. name identifies the input in errors.
-// The bool result is true if there is no catch-all rule. EMQX then applies its no_match setting to
-// unmatched requests, whereas Millrace denies them.
+// The bool result is true if there is no catch-all rule. The two brokers may then treat a request
+// that matches no rule differently: EMQX applies its no_match setting, whereas Millrace denies the
+// request.
 func Rules(text, name string) (file string, open bool, err error) {
 	terms, err := parseTerms(text, name)
 	if err != nil {

@@ -108,7 +108,8 @@ func (c *converter) translateLogins(open, closed []importedListener, hasRules bo
 }
 
 // translateCertificateUser translates mqtt.peer_cert_as_username. In EMQX the certificate only
-// supplies the user name; in Millrace it also replaces the password.
+// supplies the user name. In Millrace it also authenticates the client, which then needs no
+// password.
 func (c *converter) translateCertificateUser(listeners []importedListener, hasChain bool) {
 	switch o := c.find("mqtt.peer_cert_as_username"); {
 	case o.Take("disabled") == "disabled":

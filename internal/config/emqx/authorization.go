@@ -10,8 +10,8 @@ import (
 )
 
 // translateAuthorization sets access.rules if the EMQX configuration restricts clients with ACL
-// rules, and reports whether it did. The node then does not start until the rules have been
-// imported.
+// rules, and reports whether it did. A node with this setting refuses to start until the rules have
+// been imported too.
 func (c *converter) translateAuthorization() (hasRules bool) {
 	const instruction = "the node will not start until you convert the ACL rules: millrace config import %s > rules.yaml"
 	var file *imported.Option

@@ -75,9 +75,9 @@ func refuseVersion4(text, file string) error {
 	return nil
 }
 
-// readFiles returns the entries of the main file, preceded by the entries of the lower-priority
-// files that EMQX merges with it: base.hocon, and cluster.hocon, which holds changes made on the
-// EMQX dashboard.
+// readFiles returns the entries of the main file, preceded by the entries of the two lower-priority
+// files that EMQX merges with it. These are base.hocon and cluster.hocon. The latter holds changes
+// made on the EMQX dashboard.
 func (c *converter) readFiles(text string) ([]hoconEntry, error) {
 	var main, all hoconDocument
 	if err := main.parse(text, c.file, ""); err != nil || filepath.Ext(c.file) == ".hocon" {

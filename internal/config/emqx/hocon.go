@@ -147,7 +147,7 @@ func (p *hoconParser) object(path, end string) {
 var includeDirective = regexp.MustCompile(`^include[ \t]*(required[ \t]*\([ \t]*)?"([^"\n]*)"([ \t]*\))?`)
 
 // include reads the file of an include directive. A missing file is an error even if EMQX would
-// skip it, because it may exist where EMQX runs.
+// skip it, because the file may exist on the machine that runs EMQX.
 func (p *hoconParser) include(path string) {
 	match := includeDirective.FindStringSubmatch(p.rest)
 	name := match[2]

@@ -187,8 +187,8 @@ func replaceValue(word, other string) func(string) string {
 	}
 }
 
-// mapValues returns a converter that translates values by the given from, to pairs. The converter
-// returns "" for any other value.
+// mapValues returns a function that translates option values. The arguments are pairs of an EMQX
+// value and its translation. The function returns "" for any other value.
 func mapValues(pairs ...string) func(string) string {
 	return func(value string) string {
 		for i := 0; i < len(pairs); i += 2 {

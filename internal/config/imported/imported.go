@@ -2,9 +2,8 @@
 // and writes it as YAML.
 //
 // It also makes the converters fail closed. A converter registers every option of its input with
-// Result.Add, and then handles it: it translates it, reports it in a note or refuses it.
-// Result.Finish refuses each option that is left unhandled, so an unknown option cannot be lost
-// silently.
+// Result.Add. Each option must then be translated, reported in a note or refused. Result.Finish
+// refuses each option that is left unhandled, so an unknown option cannot be lost silently.
 package imported
 
 import (
@@ -121,8 +120,8 @@ func (r *Result) Note(place, subject, format string, a ...any) {
 	}
 }
 
-// Set sets key to a value in YAML syntax, replacing an earlier value. from is the option that an
-// invalid value is attributed to; it may be nil.
+// Set sets key to a value in YAML syntax, replacing an earlier value. If the value is invalid, the
+// error is attributed to the given option, which may be nil.
 func (r *Result) Set(from *Option, key, value string) {
 	if i := slices.IndexFunc(r.settings, func(s setting) bool { return s.key == key }); i >= 0 {
 		r.settings[i] = setting{key, value, from}
@@ -131,7 +130,7 @@ func (r *Result) Set(from *Option, key, value string) {
 	r.settings = append(r.settings, setting{key, value, from})
 }
 
-// SetString translates an option to a string setting with the same value. from may be nil.
+// SetString translates an option to a string setting with the same value. The option may be nil.
 func (r *Result) SetString(from *Option, key string) {
 	if from != nil {
 		r.Set(from, key, strconv.Quote(from.Take("")))
@@ -147,8 +146,9 @@ func (r *Result) SetList(from *Option, key string, values []string) {
 	r.Set(from, key, "["+strings.Join(quoted, ", ")+"]")
 }
 
-// UniqueName returns a valid entry name, derived from wanted, that is not yet used in the section.
-// Two listeners or connectors with the same name would be merged, including their credentials.
+// UniqueName returns a valid entry name that is based on the given name and not yet used in the
+// section. Names must be unique because two listeners or connectors with the same name would be
+// merged, including their credentials.
 func (r *Result) UniqueName(section, wanted string) string {
 	base := strings.Map(func(c rune) rune {
 		if c >= 'a' && c <= 'z' || c >= '0' && c <= '9' || c == '_' {

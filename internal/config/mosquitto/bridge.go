@@ -58,9 +58,9 @@ func (c *converter) translateBridge(b *block) {
 	}
 }
 
-// translateRoutes writes the routes of a connector. Mosquitto queues nothing for a topic with QoS 0
-// or in a clean session, so such topics become live_only. It reports whether the routes form a
-// loop.
+// translateRoutes writes the routes of a connector, and reports whether they form a loop. Mosquitto
+// queues no messages for a topic with QoS 0 or in a clean session, so such topics are added to the
+// live_only setting.
 func (c *converter) translateRoutes(b *block, key string) (loops bool) {
 	remoteSession := b.find("cleansession")
 	clean := remoteSession.TakeBool(false)
@@ -85,7 +85,8 @@ func (c *converter) translateRoutes(b *block, key string) (loops bool) {
 			live = append(live, t.local)
 		}
 	}
-	// A topic that matches both kinds of filter is queued, as in Mosquitto.
+	// If a live_only filter overlaps a filter whose messages are queued, omit it from live_only.
+	// Topics that match both are then queued, as in Mosquitto.
 	live = slices.DeleteFunc(live, func(filter string) bool {
 		overlaps := slices.ContainsFunc(queued, func(other string) bool { return config.FiltersOverlap(filter, other) })
 		if overlaps {

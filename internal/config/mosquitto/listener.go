@@ -23,8 +23,9 @@ type listener struct {
 	crl       *imported.Option // the crlfile option; nil if the listener checks no CRL
 }
 
-// inertOnDefaultListener lists the options that do not cause Mosquitto to open the default
-// listener. Each option maps to the values that do not open it; nil means any value.
+// inertOnDefaultListener lists the options that can be set without making Mosquitto open its
+// default listener. Each option maps to the values for which this is true, or to nil if it is true
+// for all values.
 var inertOnDefaultListener = map[string][]string{
 	"acl_file": nil, "allow_anonymous": nil, "auto_id_prefix": nil, "http_dir": nil, "max_topic_alias": nil, "tls_version": nil,
 	"allow_zero_length_clientid": whenTrue, "max_connections": {"-1"}, "max_qos": {"2"}, "protocol": {"mqtt"}, "tls_keyform": {"pem"},

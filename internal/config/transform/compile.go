@@ -60,8 +60,9 @@ type expression struct {
 
 const maxExpressionBytes = 4096
 
-// compileExpression compiles text twice: first as written, to check its types, and then with the
-// changes of rewriter, which hide those types.
+// compileExpression compiles text twice. The first pass compiles it as written, to check its types.
+// The second pass applies rewriter and produces the code that runs. That pass cannot check the
+// types, because the rewritten expression no longer has them.
 func (p *Program) compileExpression(text, setting string, hasItem bool) (*expression, error) {
 	if strings.TrimSpace(text) == "" || len(text) > maxExpressionBytes {
 		return nil, fmt.Errorf("an expression must have 1 to %d bytes", maxExpressionBytes)
@@ -188,7 +189,8 @@ func (r *rewriter) rewriteOperator(node *ast.Node, n *ast.BinaryNode) {
 		if !constant {
 			r.err = errors.New("the pattern of matches must be a string literal")
 		} else if parsed, err := syntax.Parse(pattern.Value, syntax.Perl); err == nil {
-			// A match cannot be interrupted, so its worst case is charged in advance.
+			// A regular expression match cannot be interrupted, so its worst-case cost is counted
+			// against the limits in advance.
 			code, _ := syntax.Compile(parsed.Simplify()) // never fails
 			n.Left = newCall("$chargeMatch", &ast.IdentifierNode{Value: "$env"}, n.Left, &ast.IntegerNode{Value: len(code.Inst)})
 		}

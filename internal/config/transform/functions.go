@@ -37,8 +37,8 @@ var publicFunctions = map[string]function{
 	"floatLE":   newNumberReader(true, convertFloat),
 }
 
-// internalFunctions are the functions that rewriter inserts. $NAME replaces a built-in function
-// NAME of Expr, if there is one.
+// internalFunctions are the functions that rewriter inserts into expressions. If Expr has a
+// built-in function NAME, the entry $NAME replaces it.
 var internalFunctions = map[string]function{
 	"$read": {call: func(a ...any) (any, error) { return a[0].(*Evaluator).readInput(a[1].(int)) }},
 	"$charge": {call: func(a ...any) (any, error) {
@@ -91,8 +91,8 @@ func readMember(a ...any) (any, error) {
 	return nil, nil
 }
 
-// trimString is like trim in Expr, but limits the set of characters, because the time grows with
-// the product of both lengths.
+// trimString is like trim in Expr, but limits the size of the set of characters to remove. The
+// running time grows with the length of the string multiplied by the size of that set.
 func trimString(a ...any) (any, error) {
 	text, isText := a[0].(string)
 	set, isSet := a[len(a)-1].(string)
@@ -156,8 +156,9 @@ func formatValue(a ...any) (any, error) {
 
 var epochUnits = map[string]int64{"s": 1, "ms": 1e3, "us": 1e6, "ns": 1e9} // units per second
 
-// parseTime converts a Unix time with a unit, or an ISO 8601 string with an optional time zone for
-// strings that have no offset.
+// parseTime converts its first argument, a Unix time or an ISO 8601 string, to a time. For a Unix
+// time, the second argument is the unit. For an ISO 8601 string, the second argument is optional
+// and names the time zone to use if the string has no offset.
 func parseTime(a ...any) (any, error) {
 	option := ""
 	if len(a) > 1 {
@@ -204,7 +205,7 @@ func parseEpoch(value any, perSecond int64) (any, error) {
 	return nil, fmt.Errorf("parseTime: %s is not a Unix time in this unit", Describe(value))
 }
 
-// zones caches time zones by name. It holds only valid names, which are finite.
+// zones caches time zones by name. Its size is bounded, because only valid names are cached.
 var zones sync.Map
 
 func loadZone(name string) (*time.Location, error) {

@@ -95,8 +95,8 @@ const (
 	maxRows = 10_000
 	// The rows of a message may have baseOutputBytes plus outputFactor times its payload size.
 	baseOutputBytes, outputFactor = 4 << 20, 4
-	// maxWork limits the values that an evaluation creates or visits, in addition to one for each
-	// byte of the payload. Sixteen bytes of a string count as one value.
+	// maxWork limits the number of values that an evaluation creates or visits. The limit is raised
+	// by one for each byte of the payload. Sixteen bytes of a string count as one value.
 	maxWork = 1_000_000
 	// maxDuration limits expressions that are slow without creating values.
 	maxDuration = 500 * time.Millisecond
@@ -110,12 +110,15 @@ var (
 )
 
 // Evaluate returns the rows for m and their approximate size in bytes. There are no rows if the
-// message is filtered out. A program without columns returns rows that hold only the item, or one
-// empty row if it has no each expression either. The rows do not alias m.Payload. An Evaluator must
-// not be used concurrently.
+// message is filtered out. The rows do not alias m.Payload. An Evaluator must not be used
+// concurrently.
+//
+// If the program has no columns, every row holds only one item of the "each" expression. If it has
+// no "each" expression either, the result is one empty row.
 func (e *Evaluator) Evaluate(p *Program, m *Input) (rows []Row, size int, err error) {
 	defer e.begin(nil, nil) // releases the message
-	// A timeout can also be caused by a paused process, so it takes two to reject the message.
+	// A timeout can also be caused by a process pause, so the message is rejected only if a second
+	// attempt times out too.
 	for range 2 {
 		e.begin(p, m)
 		if rows, err = e.evaluateRows(); !errors.Is(err, errTooSlow) {

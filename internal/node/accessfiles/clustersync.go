@@ -51,8 +51,9 @@ type syncedFile struct {
 	text   string
 	exists bool
 	check  func(text, path string) error
-	// merge performs a three-way merge: it applies the local changes, from base to mine, to the
-	// cluster's text. It is nil if conflicts must be resolved by hand.
+	// merge performs a three-way merge. It takes the last synchronized text (base), the local text
+	// (mine) and the cluster's text, and applies the local changes to the cluster's text. It is nil
+	// if conflicts must be resolved by hand.
 	merge func(base, mine, text string) string
 }
 
@@ -260,8 +261,8 @@ func (c *ClusterSync) UpdateFiles(cfg *config.Config) error {
 			c.seen[p.path] = p.text
 			continue
 		case c.documents[p.name].Version == 0:
-			// Record an empty merge base, so that the first users added on two different nodes can
-			// be merged.
+			// Record an empty file as the base for later merges. If two nodes each add their first
+			// user, both changes can then be merged.
 			c.seen[p.path] = ""
 			continue
 		}
@@ -291,7 +292,7 @@ func (c *ClusterSync) UpdateFiles(cfg *config.Config) error {
 }
 
 // write replaces the contents of a file with text. It returns errEdited if the file is not empty
-// and no longer contains old.
+// and its contents differ from the argument old.
 func (c *ClusterSync) write(path, old, text string) error {
 	err := access.EditFile(path, func(now []byte) ([]byte, error) {
 		if len(now) > 0 && string(now) != old {
@@ -317,8 +318,8 @@ func (c *ClusterSync) Text(name string) (text *string, path string) {
 }
 
 // ForBackup returns a document and its file name in the data directory, for inclusion in a backup.
-// It uses the cluster's version if there is one, and otherwise the file at path. file is "" if
-// there is neither. It may be called on a nil ClusterSync.
+// It uses the cluster's version of the document if there is one, and otherwise the file at path. If
+// neither exists, the returned file name is "". ForBackup may be called on a nil ClusterSync.
 func (c *ClusterSync) ForBackup(name, path string) (file, text string, err error) {
 	if text, _ := c.Text(name); text != nil {
 		return name + c.documents[name].Form, *text, nil

@@ -54,8 +54,8 @@ func (nc *NodeComponents) localReload(context.Context, *struct{}) (*ReloadReport
 	return &report, nil
 }
 
-// reload makes nodes reload their files. It responds with status 422 if a single node was asked and
-// failed.
+// reload makes nodes reload their files. It responds with status 422 if the request addressed only
+// one node and the reload failed there.
 func (a *api) reload(ctx context.Context, in *struct {
 	Node string `query:"node" doc:"Node to reload. The default is the node that receives the request."`
 	All  bool   `query:"all" doc:"Whether to reload all nodes of a cluster. Each reads its own files."`

@@ -166,8 +166,9 @@ func Start(o Options) (*Server, error) {
 	return s, nil
 }
 
-// serverErrorWriter logs the errors of an http.Server with a constant message. The log is
-// rate-limited by message, and the error text includes the peer's port.
+// serverErrorWriter logs the errors of an http.Server with a constant log message. The error text
+// cannot serve as the message: it includes the peer's port, so every error would differ and bypass
+// the log's per-message rate limit.
 type serverErrorWriter struct{ log *slog.Logger }
 
 // Write implements io.Writer.

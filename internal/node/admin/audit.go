@@ -56,7 +56,8 @@ type sortedDeed struct {
 	Deed
 }
 
-// auditQuery requests the newest entries whose keys sort before Before, if that is set.
+// auditQuery requests the newest audit log entries. If Before is set, it selects only entries whose
+// keys sort before that value.
 type auditQuery struct {
 	Before string
 	Limit  int

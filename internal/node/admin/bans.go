@@ -67,7 +67,8 @@ func (p *BanParams) canonicalValue() (string, error) {
 	return network.Masked().String(), nil
 }
 
-// parseExpiry returns the node time at which a duration from now ends, or 0 if text is empty.
+// parseExpiry parses text as a duration and returns the current node time plus that duration. It
+// returns 0 if text is empty.
 func (a *api) parseExpiry(text string) (int64, error) {
 	if text == "" {
 		return 0, nil

@@ -52,8 +52,8 @@ func (c *caller) address() net.Addr {
 	return net.TCPAddrFromAddrPort(at)
 }
 
-// host returns the IP address that the request is counted against for limits. For IPv6, that is the
-// /64 prefix; see fairshare.Origin.
+// host returns the caller's IP address as used for per-address limits. For IPv6, that is the /64
+// prefix; see fairshare.Origin.
 func (c *caller) host() string { return fairshare.Origin(c.address()).String() }
 
 // addAuditField adds a key-value pair to the audit log line of the request.

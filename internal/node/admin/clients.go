@@ -159,8 +159,8 @@ func parseNetworkParam(text string) (netip.Prefix, error) {
 	return p, nil
 }
 
-// errNoClient returns the error for a client that no responding node has. missing lists the other
-// nodes.
+// errNoClient returns the error for a client that was not found. The optional arguments name the
+// nodes that did not respond.
 func errNoClient(id string, missing ...string) error {
 	f := &Failure{Message: fmt.Sprintf("client %q not found", id), Code: "not_found", Missing: missing, status: http.StatusNotFound}
 	if len(missing) > 0 {

@@ -159,8 +159,8 @@ func (nc *NodeComponents) findSubscriptions(ctx context.Context, q *subscription
 	})
 }
 
-// disconnectClient disconnects a client on any node, and also deletes its session if ends is true.
-// It reports whether the client was found.
+// disconnectClient disconnects a client on any node. If the bool argument is true, it also deletes
+// the client's session. It reports whether the client was found.
 func (nc *NodeComponents) disconnectClient(ctx context.Context, id string, ends bool) (found bool, err error) {
 	if nc.Member == nil {
 		return nc.Broker.Disconnect(ctx, id, ends)

@@ -20,8 +20,8 @@ import (
 // maxDetailItems is the maximum length of each list in a ClientDetail.
 const maxDetailItems = 100
 
-// localSortedClients returns the first limit clients of this node whose IDs sort after the given
-// one.
+// localSortedClients returns a page of this node's clients, sorted by ID. The page starts after the
+// given ID and has at most the given number of clients.
 func (nc *NodeComponents) localSortedClients(ctx context.Context, q *ClientQuery, after string, limit int) (page Page[Client], err error) {
 	list, err := nc.Broker.SortedClients(ctx, q.forBroker(), after, limit)
 	for i := range list {
@@ -38,10 +38,9 @@ func (q *ClientQuery) forBroker() *broker.ClientQuery {
 	return look
 }
 
-// localClients returns an unsorted page of this node's clients, as nodes of earlier versions
-// request it. A page may be short and still have a next
-// page, because each call scans only a bounded part of a registry that may hold millions of
-// clients.
+// localClients returns an unsorted page of this node's clients. It serves requests from nodes that
+// run an earlier version. A short page is not necessarily the last, because each call scans only a
+// bounded part of the client registry, which may hold millions of clients.
 func (nc *NodeComponents) localClients(q *ClientQuery, after string, limit int) (page Page[Client], err error) {
 	from, err := parseCursor(after)
 	if err != nil {

@@ -18,7 +18,7 @@ type Cluster struct {
 	Leaderless int           `json:"leaderless"`
 	Nodes      []ClusterNode `json:"nodes"`
 	// FeatureLevel is the feature level of the cluster. It rises when all nodes support a higher
-	// one.
+	// level.
 	FeatureLevel      int                      `json:"feature_level"`
 	ReplicationFactor int                      `json:"replication_factor" doc:"Replication factor in effect: the highest cluster.replication_factor of any node."`
 	WithoutQuorum     int                      `json:"groups_without_quorum" doc:"Number of Raft groups that have had no leader or no quorum for about three seconds."`
@@ -34,14 +34,14 @@ type ClusterNode struct {
 	Zone    string `json:"zone,omitempty"`
 	// Up reports whether the responding node has a link to this node.
 	Up bool `json:"up"`
-	// Replicas is the number of partition replicas on the node, and Leads is how many of them it
-	// leads.
+	// Replicas is the number of partition replicas on the node, and Leads is the number of
+	// partitions that the node leads.
 	Replicas int `json:"replicas"`
 	Leads    int `json:"leads"`
 	// Drained reports whether the node is excluded from leadership.
 	Drained bool `json:"drained,omitempty"`
-	// DiskLow reports whether the node is below storage.min_free, and Lagging whether its replicas
-	// have fallen behind their leaders.
+	// DiskLow reports whether the node's free disk space is below storage.min_free. Lagging reports
+	// whether the node's replicas have fallen behind their leaders.
 	DiskLow bool `json:"disk_low,omitempty"`
 	Lagging bool `json:"lagging,omitempty"`
 	// DiskSlow reports whether the node avoids leaderships because its disk is very slow.

@@ -132,7 +132,7 @@ func (a *api) connectors(ctx context.Context, in *Paging) (page Page[ConnectorSt
 }
 
 // describeConnector returns a ConnectorState with the statistics of the connector's queue. The
-// caller merges each node's status into it with add.
+// caller then calls ConnectorState.add to merge in each node's status.
 func (a *api) describeConnector(s *connector.ConnectorStatus) ConnectorState {
 	c := ConnectorState{Name: s.Name, To: s.Address, State: "starting", Nodes: []string{}}
 	q := a.Queues.Find([]byte(connector.QueueOf(s.Name)))
@@ -228,8 +228,8 @@ func (a *api) connectorDetail(ctx context.Context, in *ConnectorParams) (d Conne
 // recoveryWait is how long a test waits for a failing connector to deliver a message.
 const recoveryWait = 3 * time.Second
 
-// testConnector opens a test connection. Because that sends no message, the test also fails if the
-// running connector cannot deliver.
+// testConnector opens a test connection. The test sends no message, so it cannot detect delivery
+// problems by itself. It therefore also fails if the running connector cannot deliver messages.
 func (a *api) testConnector(ctx context.Context, in *ConnectorParams) (out Tried, err error) {
 	out.Answer, err = a.Connectors.Try(ctx, in.Connector)
 	if errors.Is(err, connector.ErrNotFound) {

@@ -31,8 +31,8 @@ const (
 // bodyResponse wraps the body of a response for huma.
 type bodyResponse[T any] struct{ Body T }
 
-// registerJSON registers an endpoint that responds with the result of do as JSON. The input is
-// decoded from the path, query and body according to the struct tags of I.
+// registerJSON registers an endpoint that responds with the handler's result as JSON. The handler's
+// input is decoded from the path, query and body according to the struct tags of the type I.
 func registerJSON[I, O any](a *api, e endpoint, do func(context.Context, *I) (O, error)) {
 	huma.Register(a.huma, a.operation(e), func(ctx context.Context, in *I) (*bodyResponse[O], error) {
 		out, err := do(ctx, in)
@@ -53,8 +53,8 @@ func registerAction[I any](a *api, e endpoint, do func(context.Context, *I) erro
 	})
 }
 
-// registerStream registers an endpoint whose response is streamed by write. kind is the media type
-// of the response.
+// registerStream registers an endpoint whose handler streams the response. The argument kind is the
+// media type of the response.
 func registerStream[I any](a *api, e endpoint, kind string, write func(http.ResponseWriter, *http.Request, *I)) {
 	op := a.operation(e)
 	op.Responses = map[string]*huma.Response{"200": {Description: "OK", Content: map[string]*huma.MediaType{kind: {}}}}
@@ -147,7 +147,8 @@ func (a *api) limitMiddleware(e *endpoint) func(huma.Context, func(huma.Context)
 }
 
 // validateRequest rejects empty or repeated query parameters, a missing required body, and a body
-// sent to an endpoint that takes none. An empty JSON object is accepted in place of no body.
+// sent to an endpoint that takes none. An empty JSON object is allowed even if the endpoint takes
+// no body.
 func validateRequest(o *huma.Operation, r *http.Request) error {
 	given, err := url.ParseQuery(r.URL.RawQuery)
 	if err != nil {

@@ -6,9 +6,10 @@ import (
 	"github.com/millrace-mq/millrace/internal/platform/fairshare"
 )
 
-// fairShareList is a bounded list that untrusted callers can add to. Each role has its own
-// capacity. When a role is at capacity, adding an entry evicts one from the owner that has the most
-// entries in that role. A flood of failed logins therefore cannot evict the entries of admins.
+// fairShareList is a bounded list that untrusted callers can add to. Each entry has a role and an
+// owner, and each role has its own capacity. When a role is at capacity, adding an entry evicts an
+// entry of the owner that has the most entries in that role. A flood of failed logins therefore
+// cannot evict the entries of admins.
 type fairShareList[T any] struct {
 	list []fairShareEntry[T] // oldest first
 	last int                 // sequence number of the newest entry

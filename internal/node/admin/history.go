@@ -133,8 +133,8 @@ func (a *api) listHistoryMessages(ctx context.Context, in *struct {
 	return page, nil
 }
 
-// historyQuery builds a query for the time range from since to until. A zero time leaves that end
-// of the range open.
+// historyQuery builds a query for the given time range. A zero time leaves that end of the range
+// open.
 func (a *api) historyQuery(filter string, since, until time.Time) *history.Query {
 	q := &history.Query{Filter: filter, Until: a.Clock.Now() + 1}
 	if !until.IsZero() {

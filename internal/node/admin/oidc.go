@@ -42,7 +42,7 @@ const (
 	providerTimeout = 10 * time.Second // for requests to the provider
 )
 
-// oidcProofPrefix marks the proof of a single sign-on login, as opposed to a password login.
+// oidcProofPrefix distinguishes an encoded oidcLoginProof from an encoded passwordLoginProof.
 const oidcProofPrefix = "oidc:"
 
 type oidcLoginProof struct {
@@ -126,9 +126,9 @@ func (s *SingleSignOn) discover(ctx context.Context) (*oidc.Provider, *oauth2.Co
 	}, nil
 }
 
-// chooseScopes returns the scopes to request. By default they include groups only if the provider
-// advertises it: Dex issues no groups without that scope, and others reject it as unknown. The
-// caller must hold mu.
+// chooseScopes returns the scopes to request. The default scopes include "groups" only if the
+// provider advertises that scope. Dex returns no groups unless the scope is requested, but other
+// providers reject it as unknown. The caller must hold mu.
 func (s *SingleSignOn) chooseScopes() []string {
 	scopes := slices.DeleteFunc(slices.Clone(s.Scopes), func(scope string) bool { return scope == oidc.ScopeOpenID })
 	if len(s.Scopes) == 0 {
@@ -236,7 +236,8 @@ func (s *SingleSignOn) exchangeCode(ctx context.Context, code, nonce, verifier s
 		return "", nil, fmt.Errorf("failed to parse the claims of the ID token: %w", err)
 	}
 	// A provider may return the claims of a scope only from its UserInfo endpoint (OpenID Connect
-	// Core 1.0, section 5.4). Without them the user gets no role, so an error is not fatal.
+	// Core 1.0, section 5.4). It is safe to continue if that request fails, because a user without
+	// these claims gets no role.
 	if claims[s.GroupsClaim] == nil && provider.UserInfoEndpoint() != "" {
 		if info, err := provider.UserInfo(ctx, oauth2.StaticTokenSource(answer)); err == nil && info.Subject == id.Subject {
 			_ = errors.Join(info.Claims(&who), info.Claims(&claims))

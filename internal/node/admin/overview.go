@@ -156,7 +156,7 @@ func (nc *NodeComponents) localOverview(context.Context, *struct{}) (*nodeOvervi
 	return &nodeOverview{o, nc.Zone, digestSharedSettings(nc.Settings())}, nil
 }
 
-// timeRanges maps the allowed values of the last parameter to durations.
+// timeRanges maps the allowed values of the query parameter "last" to durations.
 var timeRanges = map[string]time.Duration{"10m": 10 * time.Minute, "1h": time.Hour, "6h": 6 * time.Hour, "24h": 24 * time.Hour, "7d": 7 * 24 * time.Hour}
 
 // TimeSeriesParams selects the range and resolution of the time series.

@@ -119,9 +119,9 @@ func (o *Overview) addAlarm(node string, alarm Alarm) {
 	merged.Nodes, merged.Since = append(merged.Nodes, node), min(merged.Since, alarm.Since)
 }
 
-// dropMinorityQuorumAlarms removes the no_quorum alarms if most responding nodes have none. A node
-// that was paused or partitioned raises the alarm for a moment after it returns, although the other
-// nodes had a quorum all the time.
+// dropMinorityQuorumAlarms removes the no_quorum alarms if most responding nodes do not report that
+// alarm. A node that was paused or partitioned raises the alarm briefly after it rejoins, even
+// though the other nodes never lost their quorum.
 func (o *Overview) dropMinorityQuorumAlarms() {
 	isQuorumAlarm := func(a Alarm) bool { return a.Code == "no_quorum" }
 	reporting := 0
@@ -135,8 +135,9 @@ func (o *Overview) dropMinorityQuorumAlarms() {
 	}
 }
 
-// checkSettings raises an alarm if nodes of the same version differ in settings that they should
-// share. It names the nodes outside the largest group with equal settings.
+// checkSettings raises an alarm if nodes that run the same version differ in settings that should
+// be identical. It groups the nodes by their settings, and the alarm names the nodes outside the
+// largest group.
 func (o *Overview) checkSettings(all []nodeResponse[nodeOverview]) {
 	count, usual := map[string]int{}, all[0].value
 	for _, r := range all {

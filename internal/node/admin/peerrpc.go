@@ -68,9 +68,9 @@ type peerCall struct {
 	timeout time.Duration // in addition to peerRPCTimeout
 }
 
-// callNodes sends an RPC to the nodes concurrently, and calls local for this node. It returns the
-// responses in the order of the nodes, and the names of the nodes that gave none. It returns an
-// error if no node responded.
+// callNodes sends an RPC to the nodes concurrently. For this node, it calls the given function
+// directly instead. It returns the responses in node order, and the names of the nodes that did not
+// respond. It returns an error if no node responded.
 func callNodes[A, Q any](ctx context.Context, nc *NodeComponents, call peerCall, q *Q, local func(context.Context, *Q) (*A, error)) (all []nodeResponse[A], missing []string, err error) {
 	nodes := []catalog.Node{{Name: nc.Name}}
 	if nc.Member != nil {

@@ -155,9 +155,9 @@ func (a *api) publish(ctx context.Context, in *struct {
 	return Stored{number, o.Offset, o.Status == partition.Duplicate}, err
 }
 
-// message converts the request to a queue message. Expiry and delay are relative to now, which is a
-// reading of the node's clock in milliseconds. The user properties "partition-key", "dedup-id" and
-// "delay" have the same meaning as over MQTT.
+// message converts the request to a queue message. The argument now is the current time on the
+// node's clock, in milliseconds. Expiry and delay are relative to that time. The user properties
+// "partition-key", "dedup-id" and "delay" have the same meaning as over MQTT.
 func (publish *Publish) message(name string, now int64) (*partition.Message, error) {
 	m := &partition.Message{Topic: []byte(publish.Levels), Payload: publish.PayloadBase64, QoS: 1}
 	if publish.Payload != nil {

@@ -29,7 +29,8 @@ type Queue struct {
 	Depth        uint64 `json:"depth"`
 	Bytes        uint64 `json:"bytes"`
 	PendingBytes uint64 `json:"pending_bytes" doc:"Size of the messages that count against the max_bytes limit, in bytes."`
-	// Delivered and not settled, summed over all consumer groups.
+	// InFlight is the number of messages that are delivered but not settled, summed over all
+	// consumer groups.
 	InFlight    int    `json:"in_flight"`
 	DeadLetters uint64 `json:"dead_letters"`
 	Dropped     uint64 `json:"dropped"` // messages removed by limits and purges

@@ -20,8 +20,9 @@ const MaxComparedBuckets = 16
 
 // RetainedCheck is the result of comparing retained messages across nodes.
 type RetainedCheck struct {
-	// DifferingBuckets is the number of buckets that differ between nodes. Topics are divided into
-	// 256 buckets. Differ lists the differing topics from at most MaxComparedBuckets of them.
+	// DifferingBuckets is the number of buckets that differ between nodes, out of the 256 buckets
+	// into which topics are divided. Differ lists the differing topics from at most
+	// MaxComparedBuckets of those buckets.
 	DifferingBuckets int                  `json:"parts"`
 	Differ           []RetainedDifference `json:"differ"`
 	Problems         []string             `json:"problems" doc:"Errors for nodes that could not be compared."`
@@ -129,8 +130,8 @@ func (nc *NodeComponents) callRetainedRPC(ctx context.Context, n *catalog.Node, 
 	return a, err
 }
 
-// retainedDifferences returns each node's version, by topic and node number, for the topics whose
-// retained message differs between nodes.
+// retainedDifferences finds the topics whose retained message differs between nodes. It returns
+// each node's version of those messages, keyed by topic and then by node number.
 func retainedDifferences(all map[uint64]*retainedRPCResponse) map[string]map[uint64]routing.RetainedVersion {
 	by := map[string]map[uint64]routing.RetainedVersion{}
 	for node, a := range all {

@@ -65,13 +65,13 @@ func (nc *NodeComponents) findRetained(ctx context.Context, filter string, at ti
 	return nc.Past.RetainedAt(ctx, filter, nc.pastTime(at), current)
 }
 
-// pastTime converts a date to node time, limited to the range from the earliest time until now.
+// pastTime converts a date to node time, and clamps the result between 0 and the current node time.
 func (nc *NodeComponents) pastTime(at time.Time) int64 {
 	return max(0, min(nc.Clock.FromDate(at), nc.Clock.Now()))
 }
 
 // eachRetained calls visit for each current retained message that matches filter. The messages have
-// no time, and may be kept.
+// no timestamp. The callback may keep them after it returns.
 func (nc *NodeComponents) eachRetained(filter string, visit func(*history.PastMessage) error) error {
 	found, now := make([]retained.WalkResult, 256), nc.Clock.Now()
 	for c, done := nc.Broker.RetainedStore().Walk(filter), false; !done; {

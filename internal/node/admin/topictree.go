@@ -90,13 +90,14 @@ func (a *api) topicTree(ctx context.Context, in *struct {
 	return out, nil
 }
 
-// maxRetainedNames limits the total size, in bytes, of the retained topics that are added to a
-// topic tree. maxRetainedPayloads limits their payloads in one page.
+// maxRetainedNames limits the total size, in bytes, of the names of the retained topics that are
+// added to a topic tree. maxRetainedPayloads limits the total size of their payloads in one page.
 const maxRetainedNames, maxRetainedPayloads = 512 << 10, 1 << 20
 
-// addRetainedTopics adds the topics with a retained message to q, so that the tree includes topics
-// whose last message is older than the history. It returns their messages. If there are too many,
-// it adds none, and the gap at the start of the history indicates that topics may be missing.
+// addRetainedTopics adds the topics that have a retained message to q, and returns those messages.
+// The tree then also includes topics whose last message is older than the history. If there are too
+// many such topics, it adds none. In that case, the gap reported at the start of the history tells
+// the caller that topics may be missing.
 func (nc *NodeComponents) addRetainedTopics(q *history.TopicTreeQuery) map[string]*history.PastMessage {
 	all, size, filter := map[string]*history.PastMessage{}, 0, q.Under+"#"
 	if topic.ValidateFilter([]byte(filter), 0) != nil || message.Reserved([]byte(filter)) {

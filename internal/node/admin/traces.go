@@ -81,8 +81,8 @@ func (a *api) registerTraceEndpoints() {
 	registerAction(a, endpoint{request: "DELETE " + t + "/{trace}", role: Operator, summary: "Stop and delete a trace"}, a.endTrace)
 }
 
-// tracesRPCRequest lists a node's traces, after it starts one if Start is set. If ID is set, it
-// instead reads or deletes that trace.
+// tracesRPCRequest requests the list of a node's traces. If Start is set, the node starts a new
+// trace first. If ID is set, the request instead reads or deletes the trace with that ID.
 type tracesRPCRequest struct {
 	Start    *broker.TraceQuery
 	Duration time.Duration
@@ -145,7 +145,7 @@ func (a *api) callTraces(ctx context.Context, node string, q *tracesRPCRequest) 
 	return callNodes(ctx, &a.NodeComponents, peerCall{method: "Traces", node: node, timeout: q.Wait}, q, a.handleTracesRPC)
 }
 
-// mergeTraces combines the parts that the nodes have of each trace.
+// mergeTraces combines the nodes' responses into one entry per trace.
 func mergeTraces(responses []nodeResponse[tracesRPCResponse]) []Trace {
 	all := []Trace{}
 	for _, r := range responses {
@@ -202,8 +202,9 @@ func (a *api) startTrace(ctx context.Context, in *struct{ Body NewTrace }) (out 
 	return out, nil
 }
 
-// clusterTraceWait is how long one RPC waits for records in a cluster. The response of a node that
-// has records is delayed by at most this time.
+// clusterTraceWait is how long one RPC waits for trace records in a cluster. The API collects the
+// responses of all nodes before it returns, so a node without records delays the records of other
+// nodes by at most this time.
 const clusterTraceWait = 250 * time.Millisecond
 
 func (a *api) traceRecords(ctx context.Context, in *struct {

@@ -38,8 +38,9 @@ func (e *Record) Key() string { return e.Kind + "/" + e.Value }
 
 const (
 	document = catalog.Bans // holds a JSON array of Record
-	// maxBytes limits the document, which is rewritten on each change. Bans for flapping may use
-	// half of it, so that they cannot crowd out those of operators.
+	// maxBytes limits the size of the catalog document that holds the bans, because the whole
+	// document is rewritten on each change. Automatic bans for flapping may use only half of this
+	// size, so that they cannot crowd out the bans that operators create.
 	maxBytes = 1 << 20
 )
 
@@ -143,15 +144,16 @@ func (e *Record) hasKeyOf(other Record) bool { return e.Kind == other.Kind && e.
 func (l *List) Remove(ctx context.Context, kind, value string) (found bool, err error) {
 	e := Record{Kind: kind, Value: value}
 	err = l.update(ctx, maxBytes, func(all []Record) []Record {
-		// An earlier attempt may have succeeded.
+		// The edit can be retried, and an earlier attempt may already have removed the ban.
 		found = found || slices.ContainsFunc(all, e.hasKeyOf)
 		return slices.DeleteFunc(all, e.hasKeyOf)
 	})
 	return found, err
 }
 
-// FlappingPolicy bans a client ID for the duration Ban once it has connected Connects times within
-// Window. A Connects of 0 disables the policy.
+// FlappingPolicy bans client IDs that reconnect too often. If a client ID connects Connects times
+// within Window, it is banned for the duration in the Ban field. The policy is disabled if Connects
+// is 0.
 type FlappingPolicy struct {
 	Connects    int
 	Window, Ban time.Duration

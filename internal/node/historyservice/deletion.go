@@ -49,9 +49,10 @@ const maxDeletionMarks = 1000
 // ErrTooMany is returned by Forget when the limit on deletion marks has been reached.
 var ErrTooMany = fmt.Errorf("the limit of %d history deletion filters has been reached; use fewer, broader filters", maxDeletionMarks)
 
-// Forget deletes all messages published so far to topics that match filter. When it returns, they
-// are in no query result and in no new backup. Each node's Eraser then removes them from its disk.
-// Forget returns ErrTooMany if there are too many such filters already.
+// Forget deletes all messages published so far to topics that match filter. Once Forget returns,
+// those messages no longer appear in query results or new backups. Each node's Eraser then removes
+// them from the node's disk. Forget returns ErrTooMany if there are already too many deletion
+// filters.
 func (h *History) Forget(ctx context.Context, filter string) error {
 	mark := history.DeletionMark{Filter: filter, Until: h.queues.Clock().Now() + 1}
 	if h.member.Mesh() != nil {
@@ -67,9 +68,10 @@ func (h *History) Forget(ctx context.Context, filter string) error {
 	return err
 }
 
-// addDeletionMark adds a mark to the catalog. Marks outlive their messages, because a node that was
-// down must still erase its copies. Only at the limit does the new mark replace the oldest one, and
-// only if that one is obsolete.
+// addDeletionMark adds a mark to the catalog. A mark is kept even after its messages have been
+// erased, because a node that was down must still erase its own copies. When the number of marks
+// reaches the limit, the new mark replaces the oldest one, provided that the oldest mark is
+// obsolete.
 func addDeletionMark(ctx context.Context, con *replicas.Controller, mark history.DeletionMark, isObsolete func(history.DeletionMark) bool) error {
 	_, err := con.UpdateDocument(ctx, catalog.HistoryDeletions, func(now catalog.ConfigDocument) (catalog.ConfigDocument, error) {
 		list, err := decodeDeletionMarks(now)

@@ -20,10 +20,12 @@ import (
 )
 
 const (
-	// eraseDelay is the time from a deletion to the start of the erasure. Further deletions in that
-	// time share the erasure, and the recorders store their buffered messages.
+	// eraseDelay is the time from a deletion to the start of the erasure. The delay lets one
+	// erasure handle several deletions, and gives the recorders time to store their buffered
+	// messages.
 	eraseDelay = 2 * time.Second
-	// obsoleteAfter is the time after a deletion in which deleted messages can still reach the log.
+	// obsoleteAfter is how long after a deletion the deleted messages can still be written to the
+	// log.
 	obsoleteAfter = 70 * time.Second
 	// retryInterval is the delay before an unfinished erasure or purge is repeated.
 	retryInterval = 10 * time.Second
@@ -36,7 +38,7 @@ type Eraser struct {
 	stop    context.CancelFunc
 	running sync.WaitGroup
 
-	// These fields are owned by the goroutine of run.
+	// These fields are owned by the goroutine that executes the run method.
 	marks   string       // text of the deletion marks that erasure applies
 	erasure *wal.Erasure // nil if there is nothing to erase
 	settled time.Time    // when all messages that the marks cover have reached the log
@@ -77,15 +79,16 @@ func (e *Eraser) RedactBackup(image *wal.BackupImage) error {
 	return err
 }
 
-// newRedactor returns a function that erases the messages that marks cover from a log entry.
+// newRedactor returns a function that takes a log entry and erases the messages covered by the
+// given deletion marks.
 func newRedactor(marks []history.DeletionMark) wal.Redactor {
 	return replog.RedactCommands(func(command []byte) bool {
 		return partition.RedactPayloads(command, func(block []byte) []byte { return history.RedactBlock(block, marks) })
 	})
 }
 
-// run follows the deletion marks in the catalog until ctx is done. It sleeps while nothing is to be
-// erased.
+// run watches the deletion marks in the catalog until ctx is done. It sleeps while there is nothing
+// to erase.
 func (e *Eraser) run(ctx context.Context) {
 	var erase, purge <-chan time.Time
 	for changed := e.o.Replicas.Changed(); ; {
@@ -130,7 +133,8 @@ func (e *Eraser) updateMarks() bool {
 // checksum returns the contents of datadir.ErasedFile for the current marks.
 func (e *Eraser) checksum() string { return fmt.Sprintf("%x\n", sha256.Sum256([]byte(e.marks))) }
 
-// erase erases the deleted messages that are in the log, and reports whether that is final.
+// erase erases the deleted messages that are currently in the log. It reports whether the erasure
+// is finished, meaning that it succeeded and no more deleted messages can reach the log.
 func (e *Eraser) erase(ctx context.Context) bool {
 	final := !time.Now().Before(e.settled)
 	done, err := e.erasure.Run(ctx)
@@ -154,8 +158,8 @@ func (e *Eraser) purgeIfDisabled(ctx context.Context) bool {
 	if e.o.Config.Enabled || q == nil {
 		return true
 	}
-	// Blocks that retention has dropped can still be on disk, so they need a mark too. An invalid
-	// list of marks is reported by updateMarks.
+	// Blocks that retention has dropped can still be on disk, so even a log without messages may
+	// need a deletion mark. The decoding error is ignored here because updateMarks reports it.
 	local := q.Partitions[0].LocalStatus()
 	marks, _ := decodeDeletionMarks(e.o.Replicas.Document(catalog.HistoryDeletions))
 	if local.End == 0 || local.Messages == 0 && slices.ContainsFunc(marks, func(m history.DeletionMark) bool { return m.End >= local.End }) {

@@ -96,8 +96,8 @@ func Open(o Options) *History {
 			budgets = append(budgets, history.NewTopicByteBudget(t.Filters, int64(t.MaxBytes), h.MaxAge))
 		}
 	}
-	// completed receives the number of each finished run (a fixed-length sequence of history
-	// blocks) that needs a topic summary. If the channel is full, the run gets no summary.
+	// A run is a fixed-length sequence of history blocks. This channel receives the number of each
+	// finished run that needs a topic summary. If the channel is full, the run gets no summary.
 	completed := make(chan uint64, 1)
 	opened := false // whether the first block of this run is synced
 	p.Recorder = history.NewRecorder(history.Options{
@@ -154,9 +154,8 @@ func (h *History) enforceQuota(ctx context.Context) {
 	}
 }
 
-// summarize stores a topic summary for each run number received from completed. A run is a
-// fixed-length sequence of history blocks, and its summary speeds up indexing. It returns when ctx
-// is done.
+// summarize stores a topic summary for each run number that it receives on the channel, until ctx
+// is done. A run is a fixed-length sequence of history blocks, and its summary speeds up indexing.
 func (h *History) summarize(ctx context.Context, completed <-chan uint64) {
 	for {
 		select {
@@ -183,8 +182,8 @@ func (h *History) trim(ctx context.Context) {
 var ErrOff = errors.New("message history is not available on this node: set history.enabled to true, or check the node's log for the cause")
 
 // Answers returns the RPC methods that serve history requests from peers. Each call uses the
-// History that p holds at that time, and fails with ErrOff if it is nil. enabled is the value of
-// history.enabled.
+// History that p points to at that time, and fails with ErrOff if there is none. The bool argument
+// is the value of history.enabled.
 func Answers(p *atomic.Pointer[History], enabled bool) []mesh.RPCMethod {
 	return []mesh.RPCMethod{
 		mesh.NewRPCMethod("HistoryEnabled", func(context.Context, *struct{}) (*bool, error) { return &enabled, nil }),
@@ -256,7 +255,8 @@ func queryLeader[A, Q any](ctx context.Context, p *History, method string, q *Q,
 				ctx, cancel := context.WithCancel(ctx)
 				defer cancel()
 				go func() { // exits when the call returns
-					// A search can be slow, so only a failover shows that the leader is stuck.
+					// A search can be slow, so a timeout cannot tell whether the leader is stuck.
+					// Cancel the call only if the leader changes.
 					for clock.Sleep(ctx, time.Second) && p.partition.Leader() == leader {
 					}
 					cancel()
@@ -268,9 +268,9 @@ func queryLeader[A, Q any](ctx context.Context, p *History, method string, q *Q,
 	return own(ctx, q)
 }
 
-// RetainedAt returns the retained messages that matched filter at the time at; see
-// history.RetainedAt. current must return the retained messages that match it now. Calls run one at
-// a time.
+// RetainedAt returns the retained messages that matched filter at the given time; see
+// history.RetainedAt. The callback must return the retained messages that match filter now. Calls
+// to RetainedAt run one at a time.
 func (h *History) RetainedAt(ctx context.Context, filter string, at int64, current func() (map[string]*history.PastMessage, error)) ([]history.TopicValue, []history.Gap, error) {
 	select {
 	case h.retainedQueries <- struct{}{}:

@@ -19,12 +19,13 @@ const cutTimeout = 15 * time.Second
 // cutTimesTimeout is how long CutTimes, and therefore a SUBACK, waits for an unresponsive node.
 const cutTimesTimeout = 5 * time.Second
 
-// cutResponseTime is how long before the requester's deadline a node stops waiting for the history
-// log, so that the requester learns the cause of the failure.
+// cutResponseTime is the time that a node reserves for sending its response. The node stops waiting
+// for the history log this long before the requester's deadline, so that the requester receives the
+// cause of the failure.
 const cutResponseTime = 250 * time.Millisecond
 
-// errDiskFull is returned by localCutover if messages cannot be stored because a disk is low. Peers
-// recognize it by its text, because an RPC does not preserve the identity of an error.
+// errDiskFull is returned by localCutover if messages cannot be stored because disk space is low.
+// Peers recognize the error by its text, because an RPC does not preserve the identity of an error.
 var errDiskFull = errors.New("no disk space for the message history")
 
 // nodeCutover is one node's part of a history.LiveCutover, the point at which a subscriber switches

@@ -5,15 +5,16 @@ import (
 	"github.com/millrace-mq/millrace/internal/store/wal"
 )
 
-// usageEstimate tracks the size of the history on a node without a current replica. It is owned by
-// the recorder's goroutine.
+// usageEstimate tracks the size of the history on a node that has no up-to-date replica of it. The
+// estimate is owned by the recorder's goroutine.
 type usageEstimate struct {
 	end   uint64 // offset after the last block that this node stored
 	bytes int64  // size as last reported by the leader, plus the blocks stored since
 	asked int64  // node time of that report
 }
 
-// add accounts for an attempt to store blocks, which ended at the given offset.
+// add updates the estimate after an attempt to store blocks. The first argument is the log offset
+// after those blocks.
 func (u *usageEstimate) add(end uint64, blocks [][]byte) {
 	u.end = max(u.end, end)
 	for _, b := range blocks {
@@ -29,8 +30,9 @@ const (
 	usageInterval = 1000
 )
 
-// capacity returns the total size of the blocks that history.max_bytes is certain to hold. The rest
-// of the limit goes to partly filled and spare log files.
+// capacity returns the total size of the blocks that are guaranteed to fit within
+// history.max_bytes. It is less than that limit, because partly filled and spare log files also
+// count against the limit.
 func (h *History) capacity() int64 {
 	limit := int64(h.partition.Queue().Settings().MaxBytes)
 	return max(limit/2, min(limit, wal.MinQuota/2))
@@ -49,8 +51,10 @@ func (h *History) measureUsage() history.Usage {
 	return history.Usage{Used: used, Capacity: h.capacity(), Shared: h.member.Mesh() != nil || h.partition.From(h.began) > local.Start}
 }
 
-// completeSince returns a time since which retention has deleted no block, or 0 if none is known.
-// While the log is far from full, only history.max_age has deleted blocks since the node started.
+// completeSince returns a time since which retention has deleted no block, or 0 if no such time is
+// known. If the log is far from full, no block has been deleted for lack of space since the node
+// started. The result is then the node's start time or the cutoff of history.max_age, whichever is
+// later.
 func (h *History) completeSince() int64 {
 	if int64(h.partition.LocalStatus().Bytes) > h.capacity()/4 {
 		return 0

@@ -47,8 +47,8 @@ var errOtherCluster = errors.New("the node belongs to a different cluster")
 // returned.
 func (m *LocalMember) RepairEntry(ctx context.Context, damaged wal.DamagedRecord) error {
 	errs := []error{errors.New("no connected node has an intact copy")}
-	// The Raft groups that are numbered after the session shards and before the queues have
-	// different contents on each node.
+	// The Raft groups numbered between the session shards and the queues have different contents on
+	// each node, so no peer has a copy of their entries.
 	if g := damaged.Group; m.mesh == nil || catalog.FirstShard+catalog.SessionShards <= g && g < catalog.FirstGroup {
 		return errs[0]
 	}

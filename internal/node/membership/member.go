@@ -30,8 +30,8 @@ type Options struct {
 	Network mesh.Network // nil means TCP
 	// Answers are the RPC methods that this node serves, in addition to the methods for joining.
 	Answers []mesh.RPCMethod
-	// Step is called with the current startup phase. Halt is called with the reason if the node
-	// cannot become ready without operator action.
+	// Step is a callback that receives the current startup phase. Halt is a callback that receives
+	// the reason if the node cannot become ready without operator action.
 	Step, Halt func(text string)
 }
 
@@ -121,8 +121,9 @@ func Open(ctx context.Context, o *Options, dir *datadir.Dir, id datadir.Identity
 // PlacementSettings returns the settings of cfg that affect the placement of replicas.
 func PlacementSettings(cfg *config.Config) catalog.NodeSettings {
 	s := catalog.NodeSettings{Zone: cfg.Node.Zone}
-	// The default replication factor of queues is rounded up to an odd number. A low factor is
-	// ignored, because it must not reduce the number of session replicas.
+	// The default replication factor of queues is rounded up to an odd number. A factor below
+	// catalog.DefaultReplicationFactor is ignored, because it must not reduce the number of session
+	// replicas.
 	if factor := cmp.Or(cfg.Cluster.ReplicationFactor, cfg.Queues.Defaults.ReplicationFactor|1); factor > catalog.DefaultReplicationFactor {
 		s.ReplicationFactor = factor
 	}

@@ -20,8 +20,9 @@ import (
 // replicated. Otherwise each restart without a persistent volume would lose a replica, and the
 // second restart would lose the quorum.
 //
-// An unreachable member with this node's name and address is its predecessor: the same node before
-// it lost its data. This node replaces the predecessor, and waits for replication in that case too.
+// A node that lost its data rejoins as a new member. Its old entry remains in the cluster as an
+// unreachable member with the same name and address, called the predecessor. The node replaces its
+// predecessor, and also waits for full replication in that case.
 type readinessCheck struct {
 	m          *LocalMember
 	fresh      bool // the node must also wait for full replication
@@ -81,7 +82,8 @@ func (c *readinessCheck) run(ctx context.Context, waits func(why string)) {
 
 const catchingUp = "its replicas are catching up with their leaders"
 
-// isBehind reports whether any replica on this node lacks committed entries when ctx is done.
+// isBehind waits for this node's replicas to catch up, at most until ctx is done. It reports
+// whether any of them still lacks committed entries.
 func (c *readinessCheck) isBehind(ctx context.Context) bool {
 	all := c.m.replicas.Load()
 	if all.CountStaleReplicas(ctx) > 0 {
@@ -92,8 +94,8 @@ func (c *readinessCheck) isBehind(ctx context.Context) bool {
 }
 
 // CheckLag returns an error if this node has fallen behind while running and must report that it is
-// not ready. If several nodes lag, only the one with the lowest number reports that. Under overload
-// all nodes can lag at once, and a load balancer must not take all of them out of service.
+// not ready. If several nodes lag, only the one with the lowest node number returns an error. Under
+// overload all nodes can lag at once, and a load balancer must not take all of them out of service.
 func (m *LocalMember) CheckLag() error {
 	all := m.replicas.Load()
 	for _, n := range all.Nodes() {

@@ -13,8 +13,8 @@ type TimeSeries struct {
 	rings []timeSeriesRing // guarded by mu
 }
 
-// timeSeriesRing is the ring buffer for one resolution. Time t, in seconds, is stored at index (t /
-// step) % steps.
+// timeSeriesRing is the ring buffer for one resolution. The values for time t, in seconds, are
+// stored at index (t/step)%steps.
 type timeSeriesRing struct {
 	step   int64 // length of a step, in seconds
 	steps  int64
@@ -38,8 +38,8 @@ func NewTimeSeries(values int) *TimeSeries {
 	return h
 }
 
-// Add records one measurement for each series. now is in seconds and must not decrease between
-// calls.
+// Add records one measurement for each series at the given time. The time is in seconds and must
+// not decrease between calls.
 func (s *TimeSeries) Add(now int64, values []float64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -62,8 +62,8 @@ func (r *timeSeriesRing) add(now int64, values []float64) {
 	r.n++
 }
 
-// finish stores the means of the current step and advances to step next. Skipped steps are set to
-// NaN.
+// finish stores the means of the current step and advances to the given step. Skipped steps are set
+// to NaN.
 func (r *timeSeriesRing) finish(next int64) {
 	for k := range r.values {
 		r.values[k][r.last%r.steps] = float32(r.sums[k] / float64(r.n))
@@ -75,9 +75,10 @@ func (r *timeSeriesRing) finish(next int64) {
 	r.last, r.n = next, 0
 }
 
-// Last returns each series over the last given number of seconds, oldest first, merging steps so
-// that there are at most points values. start is the time of the first value and step is the
-// interval, both in seconds. Values that were not measured are NaN.
+// Last returns the most recent values of each series, oldest first. The arguments are the length of
+// the period in seconds and the maximum number of values per series. Steps are merged to stay
+// within that maximum. Last also returns the time of the first value and the interval between
+// values, both in seconds. Values that were not measured are NaN.
 func (s *TimeSeries) Last(seconds int64, points int) (start, step int64, values [][]float32) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -46,9 +46,9 @@ const (
 	certificateWarningPeriod = 21 * 24 * time.Hour
 	// Repeats of one client error that raise an alarm.
 	repeatMinCount = 5
-	// How long a client alarm lasts after the last error.
+	// How long a client alarm lasts after the last error, in milliseconds.
 	repeatAlarmMillis = 120_000
-	// Errors that are further apart on average raise no alarm.
+	// Repeated errors raise no alarm if their average interval exceeds this many milliseconds.
 	repeatMaxIntervalMillis = 60_000
 	// maxClientsPerCode limits the individual client alarms with one code. Further clients are
 	// counted in a summary alarm.

@@ -7,9 +7,9 @@ import (
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 )
 
-// Latency is estimated without reading the clock for each message. A message waits for its event
-// loop, which is measured by posting a probe task once a second. A stored message also waits for
-// the disk, which is measured by timing the syncs.
+// Latency is estimated without reading the clock for each message. Every message waits for its
+// event loop, and that delay is measured by posting a probe task once a second. A stored message
+// also waits for the disk, and that delay is measured by timing the syncs.
 
 // measureLoops posts a probe task to every event loop and returns the longest delay until it ran.
 // It returns 0 if stop is closed first.

@@ -167,9 +167,9 @@ func (m *Monitor) refreshSample(now int64) {
 	m.mu.alarms.update(&m.sources, &m.mu.sample, now)
 }
 
-// Series returns each time series by name, covering the given period up to now with at most points
-// values. start is the node time of the first value, and step is the interval in seconds. Values
-// that were not measured are NaN.
+// Series returns each time series by name. The arguments are the length of the period, which ends
+// now, and the maximum number of values per series. Series also returns the node time of the first
+// value, and the interval between values in seconds. Values that were not measured are NaN.
 func (m *Monitor) Series(last time.Duration, points int) (start, step int64, series map[string][]float32) {
 	start, step, values := m.series.Last(int64(last/time.Second), points)
 	series = make(map[string][]float32, len(seriesNames))

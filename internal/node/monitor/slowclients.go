@@ -10,8 +10,8 @@ import (
 const (
 	slowMinBacklog = 100  // smaller backlogs never raise an alarm
 	maxSlowClients = 1000 // limits the number of clients that are tracked
-	// slowIntervals is the number of consecutive measurement intervals in which a client must have
-	// been slow to raise an alarm.
+	// slowIntervals is the number of consecutive measurement intervals in which a client must be
+	// slow before an alarm is raised.
 	slowIntervals = 2
 )
 
@@ -21,9 +21,10 @@ type slowClient struct {
 	intervals int // consecutive measurement intervals in which the client was slow
 }
 
-// trackBacklogs records the backlogs at the end of a measurement interval. A client was slow if its
-// backlog has not shrunk, and it has acknowledged fewer messages than it had pending at the start.
-// That excludes clients that are catching up, and fast clients with many messages in flight.
+// trackBacklogs records the clients' backlogs at the end of a measurement interval. A client counts
+// as slow if, during the interval, its backlog did not shrink and it acknowledged fewer messages
+// than were pending at the start. The first condition excludes clients that are catching up. The
+// second excludes fast clients with many messages in flight.
 func (a *alarms) trackBacklogs(now map[string]broker.Backlog) {
 	next := make(map[string]slowClient, len(now))
 	for id, b := range now {

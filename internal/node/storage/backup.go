@@ -116,9 +116,9 @@ type backupImage struct {
 }
 
 // captureImage captures a consistent set of files for a backup. It checkpoints the session tables,
-// and pins the write-ahead log before any entry newer than the checkpoint can be dropped. The
-// captured log therefore has every entry that the tables lack. The tables are never ahead of the
-// log either, because the log is synced before tables are written.
+// and then pins the write-ahead log before any entry newer than the checkpoint can be dropped. The
+// captured log therefore has every entry that is missing from the tables. The tables are also never
+// ahead of the log, because the log is synced before tables are written.
 func (s *Storage) captureImage() (i *backupImage, err error) {
 	if s.WAL.Full() {
 		return nil, ErrBackupFull

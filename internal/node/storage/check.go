@@ -86,8 +86,8 @@ func Check(dir string) (*DataReport, error) {
 type dataChecker struct {
 	DataReport
 	groups map[uint64]wal.GroupCheckReport
-	// stored maps each Raft group to the log index that the session store must have reached,
-	// according to the group's snapshot.
+	// The stored field maps each Raft group to the log index that the session store must have
+	// reached, according to the group's snapshot.
 	stored map[uint64]uint64
 }
 

@@ -17,8 +17,8 @@ type checkingMachine struct {
 	Apply func(index uint64, n int, data []byte) error
 }
 
-// newCheckingMachine returns a checkingMachine for the catalog or a queue partition. known is false
-// for a session shard.
+// newCheckingMachine returns a checkingMachine for the catalog or a queue partition. It returns
+// false if the group is a session shard.
 func newCheckingMachine(group uint64) (t checkingMachine, known bool) {
 	switch {
 	case group == catalog.Group:

@@ -21,8 +21,8 @@ type clockFileWriter struct {
 	failing bool // the last write failed, and that was logged
 }
 
-// continueTime resumes the clock from the time saved in the data directory. rejoins is true if the
-// node is restarting as a member of a multi-node cluster.
+// continueTime resumes the clock from the time saved in the data directory. The bool argument is
+// true if the node is restarting as a member of a multi-node cluster.
 func continueTime(c *clock.Clock, dir *datadir.Dir, log *slog.Logger, rejoins bool) {
 	var m clock.SavedTime
 	if err := dir.ReadJSON(datadir.ClockFile, &m); err != nil {

@@ -18,8 +18,9 @@ const (
 	// The delay between repair attempts doubles from minRepairDelay up to maxRepairDelay.
 	minRepairDelay = 50 * time.Millisecond
 	maxRepairDelay = 30 * time.Second
-	// firstScrubDelay is the longest time from startup to the first scrub, so that a node that
-	// restarts daily is scrubbed too.
+	// firstScrubDelay is the longest time from startup to the first scrub, which is a pass that
+	// verifies all stored data. The limit ensures that a node that restarts daily is still
+	// scrubbed.
 	firstScrubDelay = 10 * time.Minute
 	// scrubBurst is the number of bytes that a scrub reads between two pauses.
 	scrubBurst = 1 << 20
@@ -146,8 +147,8 @@ func (s *Storage) keepScrubbing(log *slog.Logger, cfg config.Storage) {
 			log.Error("session store is damaged", "error", err)
 			h.scrubs.Add(1)
 			h.tableDamage.Store(&err)
-			// The node still works, so it stops for a rebuild only when no Raft group would lose
-			// its quorum.
+			// The node still works despite the damage. Stop it for a rebuild only when no Raft
+			// group would lose its quorum as a result.
 			for ok := s.clustered; ok; ok = time.Until(next) > maxRepairDelay && clock.Sleep(h.ctx, maxRepairDelay) {
 				if s.canSpareNode() {
 					s.fail(err)

@@ -29,13 +29,14 @@ import (
 var ErrRebuildRequested = errors.New("the node will be rebuilt from its peers when it starts again")
 
 const (
-	// rebuildPatience is how long a damaged node waits for its peers to allow a rebuild, before it
-	// tries to start with its damaged data. The wait is limited because the peers may need the
-	// node's votes.
+	// rebuildPatience is how long a damaged node waits for its peers to allow a rebuild. After
+	// that, the node tries to start with its damaged data. The wait is limited because the peers
+	// may need the node's votes.
 	rebuildPatience   = 10 * time.Second
 	rebuildRetryDelay = 500 * time.Millisecond
-	// maxQuarantined is the number of quarantined directories at which rebuilds stop. Each rebuild
-	// adds two. Without this limit, a failing disk would cause endless rebuilds.
+	// maxQuarantined is the number of quarantined directories at which the node stops rebuilding
+	// itself. Each rebuild quarantines two directories. Without this limit, a failing disk would
+	// cause endless rebuilds.
 	maxQuarantined = 6
 )
 
@@ -102,9 +103,9 @@ func (s *Storage) quarantineIfRequested(ctx context.Context, o *Options, tables 
 	return nil
 }
 
-// awaitRebuildApproval blocks until the node may give up its data. If ctx is done first, it returns
-// the last refusal. Unless Options.MustRebuild is set, it also returns that refusal after
-// rebuildPatience.
+// awaitRebuildApproval blocks until a peer confirms that the node may discard its data. If ctx is
+// done first, it returns the error from the last refused request. Unless Options.MustRebuild is
+// set, it also gives up with that error after rebuildPatience.
 func (s *Storage) awaitRebuildApproval(ctx context.Context, o *Options) error {
 	const step = "the data is damaged; waiting to rebuild it from peers"
 	o.Step(step)
@@ -125,8 +126,8 @@ func (s *Storage) awaitRebuildApproval(ctx context.Context, o *Options) error {
 	}
 }
 
-// explainLowDisk returns a suffix for a startup step if quarantined data leaves no space for the
-// rebuild, and "" otherwise.
+// explainLowDisk returns an explanation to append to the startup progress text if quarantined data
+// leaves no disk space for the rebuild. Otherwise it returns "".
 func (s *Storage) explainLowDisk() string {
 	if names, _ := s.Dir.ListQuarantined(); len(names) > 0 && s.WAL.Full() {
 		return "; the rebuild needs disk space: move " + strings.Join(names, ", ") + " out of node.data_dir"

@@ -10,9 +10,11 @@ import (
 
 const (
 	// reclaimDelay is how long the session store must go without a large flush before its obsolete
-	// data is freed. Under a higher load, the stores free space by themselves.
+	// data is freed. If large flushes are more frequent than that, space is freed during normal
+	// operation.
 	reclaimDelay = 2 * time.Second
-	// minReclaimedLog is the size in bytes below which a shard's log is left as it is.
+	// minReclaimedLog is the minimum size in bytes that a shard's log must have for its space to be
+	// reclaimed.
 	minReclaimedLog = 64 << 10
 )
 
@@ -35,9 +37,9 @@ func (s *Storage) keepReclaiming(log *slog.Logger) {
 	}
 }
 
-// reclaimSessions writes the session store's buffered commands to tables, discards them from the
-// logs of the unreplicated shards, and compacts the tables. Replicated shards keep their logs for
-// lagging followers.
+// reclaimSessions writes the session store's buffered commands to tables, discards those commands
+// from the logs of the unreplicated shards, and compacts the tables. Replicated shards keep their
+// logs, because lagging followers may need the entries.
 func (s *Storage) reclaimSessions(ctx context.Context) error {
 	tables := s.Sessions.Tables
 	// Do not wait for the flush after ctx is done, because it blocks while the disk is full.

@@ -27,7 +27,7 @@ type Sessions struct {
 	Owners *ownership.Owners // nil on a standalone node, which owns all sessions
 
 	// shards holds the state machines of the unreplicated session shards, by shard number. The
-	// entries of replicated shards are nil.
+	// elements for replicated shards are nil.
 	shards [sessionstore.Machines]*ownership.ShardMachine
 }
 

@@ -67,9 +67,9 @@ type Storage struct {
 	backup   sync.Mutex // held during a backup
 	// failed is closed on a fatal storage error. stopped is closed by Close.
 	failed, stopped chan struct{}
-	// fatal is canceled by calling fail. Its cause is a reason to stop that neither the log nor the
-	// session store reports: data that this version cannot apply, damage found by a scrub, or a
-	// failed startup.
+	// fatal is a context that the fail function cancels. Its cause is a reason to stop the node
+	// that neither the log nor the session store reports: data that this version cannot apply,
+	// damage found by a scrub, or a failed startup.
 	fatal context.Context
 	fail  context.CancelCauseFunc
 

@@ -9,18 +9,21 @@ import (
 	"github.com/millrace-mq/millrace/internal/platform/vfs"
 )
 
-// unacknowledgedSyncDelay is how long a standalone node may leave writes unsynced that no
-// acknowledgement waits for.
+// unacknowledgedSyncDelay is how long a standalone node may delay syncing a write if no
+// acknowledgement depends on that write.
 const unacknowledgedSyncDelay = 10 * time.Second
 
-// journalInterval is how often a typical file system commits its journal while a file is written.
-// Syncs that are further apart each cause a commit, whether or not their blocks were zeroed.
+// journalInterval is how often a typical file system commits its journal while a file is being
+// written. If syncs are further apart than this, every sync causes a journal commit, even if the
+// file's blocks were zeroed in advance.
 const journalInterval = 5 * time.Second
 
-// chooseSyncPolicy returns the file system of the write-ahead log and its wal.Options.SyncDelay.
+// chooseSyncPolicy returns the file system and the wal.Options.SyncDelay to use for the write-ahead
+// log.
 //
-// A cluster node syncs every write, because even a group with one replica can gain a second one
-// that would then have entries which the first has lost.
+// A cluster node syncs every write, even for a Raft group with only one replica. The group can gain
+// a second replica. If the first replica then lost unsynced entries, the second would have entries
+// that the first no longer has.
 func (s *Storage) chooseSyncPolicy(c *config.Storage) (vfs.FS, time.Duration) {
 	switch {
 	case s.clustered:
@@ -34,8 +37,9 @@ func (s *Storage) chooseSyncPolicy(c *config.Storage) (vfs.FS, time.Duration) {
 // storeHeldTimeout limits how long storeHeld waits for a slow disk.
 const storeHeldTimeout = 3 * time.Second
 
-// storeHeld writes the retained messages that the session store is coalescing or retrying to the
-// log. These have no guarantee, so a timeout is not an error.
+// storeHeld writes to the log the retained messages that the session store is still holding in
+// memory to coalesce or retry them. Those messages have no durability guarantee, so a timeout is
+// not an error.
 func (s *Storage) storeHeld(ctx context.Context) error {
 	if s.Sessions == nil || s.Sessions.Set == nil || s.Err() != nil || s.WAL.Full() {
 		return nil

@@ -17,8 +17,9 @@ const (
 	refreshInterval = time.Second
 )
 
-// NewRPCMethod returns the method with which peers exchange secrets with the Ring that p holds. A
-// node without a Ring ignores the request. If it opens one later, it starts its own exchange.
+// NewRPCMethod returns the RPC method that peers call to exchange secrets with the Ring that p
+// points to. A node without a Ring ignores the request. If the node opens a Ring later, it starts
+// an exchange itself.
 func NewRPCMethod(p *atomic.Pointer[Ring]) mesh.RPCMethod {
 	return mesh.NewRPCMethod(exchangeMethod, func(_ context.Context, theirs *secretSet) (*secretSet, error) {
 		var ours secretSet
@@ -29,8 +30,9 @@ func NewRPCMethod(p *atomic.Pointer[Ring]) mesh.RPCMethod {
 	})
 }
 
-// Refresh rotates the secrets, exchanges them with the connected peers that may lack one, and saves
-// them. It waits at most two seconds for peers. peers is nil on a standalone node.
+// Refresh rotates the secrets, exchanges them with each connected peer that may be missing a
+// secret, and saves them. It waits at most two seconds for the peers. The mesh is nil on a
+// standalone node.
 func (r *Ring) Refresh(ctx context.Context, peers *mesh.Mesh) {
 	if peers != nil {
 		r.exchangeSecrets(ctx, peers)

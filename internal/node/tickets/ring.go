@@ -2,8 +2,9 @@
 // their session ticket keys. Clients can therefore resume TLS sessions after a restart and on other
 // nodes.
 //
-// The secrets are not in the catalog, because its log outlives them and is part of backups. They
-// also need no consensus: nodes exchange their sets and keep the union.
+// The secrets are not stored in the catalog, because the catalog's log would keep expired secrets
+// and is included in backups. The secrets also need no consensus: nodes exchange their sets and
+// keep the union.
 package tickets
 
 import (
@@ -21,15 +22,18 @@ import (
 
 const (
 	rotationInterval = 24 * time.Hour
-	// sharingTime is how long a secret stays in use after its successor was generated, so that all
-	// nodes have the successor before a client presents a ticket for it.
+	// sharingTime is how long a secret stays in use after the next secret was generated. The delay
+	// lets the new secret reach all nodes before a client presents a ticket that was encrypted with
+	// it.
 	sharingTime = time.Minute
-	// lifetime covers a secret's last ticket, which crypto/tls accepts for seven days.
+	// lifetime is how long a secret is kept. A secret must outlive the last ticket that it
+	// encrypted, and crypto/tls accepts a ticket for seven days.
 	lifetime = rotationInterval + sharingTime + 7*24*time.Hour
-	// maxClockSkew is how far in the future a secret may be dated. Later ones are discarded,
-	// because they would suspend rotation.
+	// maxClockSkew is how far in the future a secret's creation time may be. Secrets with a later
+	// time are discarded, because they would suspend rotation.
 	maxClockSkew = time.Hour
-	// maxSecrets limits the work to reject a ticket. Above it, the oldest secrets are discarded.
+	// maxSecrets limits the number of secrets, and with it the work needed to reject an invalid
+	// ticket. Above the limit, the oldest secrets are discarded.
 	maxSecrets = 64
 	secretSize = 32
 )
@@ -49,8 +53,8 @@ type secretSet struct {
 	Secrets []secret `json:"secrets"` // newest first; immutable
 }
 
-// Ring holds the secrets of a node. Secrets is safe for concurrent use. Refresh and Run must not
-// overlap.
+// Ring holds the secrets of a node. The Secrets method is safe for concurrent use. Calls to Refresh
+// and Run must not overlap.
 type Ring struct {
 	dir *datadir.Dir
 	log *slog.Logger
@@ -67,8 +71,8 @@ type Ring struct {
 	ordered [][32]byte // guarded by mu; the result of Secrets
 }
 
-// Open loads the secrets in dir. now returns the date. An unreadable file is logged and replaced,
-// because its loss only causes full handshakes.
+// Open loads the secrets in dir. The given function returns the system date. An unreadable file is
+// logged and replaced, because losing the secrets only forces clients to do full handshakes.
 func Open(dir *datadir.Dir, now func() time.Time, log *slog.Logger) *Ring {
 	r := &Ring{dir: dir, log: log, now: now, sharedVersions: make(map[uint64]int)}
 	var stored secretSet
@@ -88,8 +92,8 @@ func (r *Ring) Secrets() [][32]byte {
 	return r.ordered
 }
 
-// mergeSecrets adds other to the ring, discards expired secrets and generates one if it is due. It
-// returns the resulting set and its version.
+// mergeSecrets adds the given secrets to the ring, discards expired secrets, and generates a new
+// secret if rotation is due. It returns the resulting set and its version.
 func (r *Ring) mergeSecrets(other secretSet) (secretSet, int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -108,7 +112,8 @@ func (r *Ring) mergeSecrets(other secretSet) (secretSet, int) {
 		r.set = secretSet{all}
 		r.version++
 	}
-	// Of the secrets that may still encrypt, the oldest is the most likely to be on every node.
+	// Put first the oldest secret that may still encrypt new tickets, because it is the most likely
+	// to have reached every node.
 	r.ordered = make([][32]byte, len(all))
 	for i, s := range all {
 		if r.ordered[i] = [32]byte(s.Value); age(s) < rotationInterval+sharingTime {

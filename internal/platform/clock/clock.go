@@ -13,7 +13,8 @@ type Clock struct {
 	start   time.Time // monotonic reference point for all elapsed times
 	offsets atomic.Pointer[clockOffsets]
 	// lastPoll is when the process was last seen running, in milliseconds since start. It is 0
-	// while Run is not polling, and is ahead by the longer wait for a poll while the node is idle.
+	// while Run is not polling. While the node is idle, the value is advanced by idlePollInterval
+	// minus pollInterval, so that the longer wait between polls is not mistaken for a pause.
 	lastPoll   atomic.Int64
 	idle       idleState
 	dateOffset atomic.Int64 // system date minus node time, in milliseconds
@@ -54,12 +55,12 @@ const (
 	pollInterval = 500 * time.Millisecond
 	// pollsPerSave is the number of polls between periodic saves of the time.
 	pollsPerSave = int(10 * time.Minute / pollInterval)
-	// pauseThreshold is the time without a poll, in milliseconds, above which the process is
+	// pauseThreshold is how long the process may go without a poll, in milliseconds, before it is
 	// considered to have been paused.
 	pauseThreshold = 1000
-	// maxGrace limits the extra time that timeouts get after the process was paused, in
-	// milliseconds. Below this limit, the extra time equals the length of the pause. Data sent
-	// during a pause is retransmitted after about that long.
+	// maxGrace limits the extra time, in milliseconds, that timeouts get after the process was
+	// paused. Up to this limit, the extra time equals the length of the pause, because data sent
+	// during a pause takes about that long again to be retransmitted.
 	maxGrace = 10_000
 	// dateStepThreshold is the smallest jump of the system date, in milliseconds, that is treated
 	// as a clock change rather than measurement jitter.
@@ -98,8 +99,8 @@ func (c *Clock) Lag() int64 {
 	return n.node - n.awake
 }
 
-// recordPause adjusts awake time for a pause that lasted from the last poll until the elapsed time
-// ms.
+// recordPause adjusts awake time for a pause that began at the last poll. The argument is the end
+// of the pause, in milliseconds since c.start.
 func (c *Clock) recordPause(ms int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -109,8 +110,8 @@ func (c *Clock) recordPause(ms int64) {
 	}
 }
 
-// updateOffsets atomically applies change to the offsets, at the elapsed time ms. The caller must
-// hold mu.
+// updateOffsets atomically updates the offsets with the given function. The argument ms is the time
+// of the update, in milliseconds since c.start. The caller must hold mu.
 func (c *Clock) updateOffsets(ms int64, change func(*clockOffsets)) {
 	n := *c.offsets.Load()
 	n.since = ms
@@ -121,10 +122,11 @@ func (c *Clock) updateOffsets(ms int64, change func(*clockOffsets)) {
 // Run detects process pauses and changes of the system date until stop is closed. Pauses are
 // detected only while Run is running.
 //
-// Run calls save every ten minutes and whenever the system date changes. The callback receives the
-// size of the change, must store the result of Mark, and reports whether it succeeded. A failed
-// save is retried twice a second, because an outdated saved time can make node time go back after a
-// power loss. Pass false for saved if the last save before Run failed.
+// Run calls the save callback every ten minutes and whenever the system date changes. The callback
+// receives the amount by which the date changed. It must store the result of Mark, and report
+// whether it succeeded. A failed save is retried twice a second, because an outdated saved time can
+// make node time go back after a power loss. The bool argument must be false if the last save
+// before Run failed.
 func (c *Clock) Run(stop <-chan struct{}, saved bool, save func(set time.Duration) bool) {
 	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()

@@ -5,16 +5,18 @@ import (
 	"time"
 )
 
-// Era is a finished period of node time. It keeps its dates when the system date changes later. A
-// reboot ends an era, because the next boot's date says nothing about the previous one's.
+// Era is a finished period of node time, with its own offset between node time and dates.
+// Timestamps in an era keep their dates when the system date changes later. A reboot ends an era,
+// because the system date after a reboot does not show whether the date before it was correct.
 type Era struct {
 	Until  int64 `json:"until"`  // node time at which the era ends; exclusive
 	Next   int64 `json:"next"`   // node time at which the next era begins; at least Until
 	Offset int64 `json:"offset"` // date minus node time, in milliseconds
 }
 
-// Outage describes a reboot after which the system date showed almost no downtime. That is how a
-// board without a real-time clock starts, so a later step of the date reveals the real downtime.
+// Outage describes a reboot after which the system date showed almost no downtime. This is typical
+// of a board without a real-time clock, which boots with an old date. When the date is corrected
+// later, the size of the jump reveals the real downtime.
 type Outage struct {
 	Offset int64 `json:"offset"` // date minus node time before the reboot, in milliseconds
 	Until  int64 `json:"until"`  // node time after which a step no longer counts as downtime
@@ -23,11 +25,11 @@ type Outage struct {
 const (
 	// maxEras is the number of eras that a Clock keeps. The oldest one covers all earlier times.
 	maxEras = 32
-	// outageWindow is how long after a reboot a step of the date counts as downtime, in
-	// milliseconds.
+	// outageWindow is how long after a reboot a jump of the system date still counts as downtime,
+	// in milliseconds.
 	outageWindow = 24 * 3600_000
-	// maxOutage is the longest downtime that a step can reveal, in milliseconds. A larger step
-	// means that the date was wrong before the reboot too.
+	// maxOutage is the largest jump of the system date that counts as downtime, in milliseconds. A
+	// larger jump means that the date was already wrong before the reboot.
 	maxOutage = 365 * 24 * 3600_000
 )
 
@@ -42,9 +44,9 @@ func (c *Clock) Date(node int64) time.Time {
 	return time.UnixMilli(node + c.dateOffset.Load()).UTC()
 }
 
-// FromDate converts a date, such as one entered by a user, to node time. A date between two eras
-// yields the end of the first. If the date has gone back, so that it occurred twice, FromDate
-// returns the later time.
+// FromDate converts a date, such as one entered by a user, to node time. For a date between two
+// eras, it returns the end of the earlier era. A date can occur twice if the system date was set
+// back. In that case, FromDate returns the later node time.
 func (c *Clock) FromDate(t time.Time) int64 {
 	node := t.UnixMilli() - c.dateOffset.Load()
 	for _, e := range slices.Backward(c.listEras()) {
@@ -64,8 +66,8 @@ func (c *Clock) listEras() []Era {
 	return nil
 }
 
-// addEra appends e to the finished eras. It extends the last era if that has the same dates. The
-// caller must hold mu.
+// addEra appends e to the finished eras. If the last era has the same date offset and no gap after
+// it, that era is extended instead. The caller must hold mu.
 func (c *Clock) addEra(e Era) {
 	list := slices.Clone(c.listEras())
 	if n := len(list); n > 0 && list[n-1].Offset == e.Offset && list[n-1].Next == list[n-1].Until {
@@ -79,28 +81,31 @@ func (c *Clock) addEra(e Era) {
 // The caller must hold mu.
 func (c *Clock) restoreEras(m SavedTime) {
 	c.eras.Store(&m.Eras)
-	// With an outage pending, the last run's date was never confirmed and is not worth keeping.
+	// If an outage is pending, the system date during the previous run was never confirmed. Do not
+	// preserve that date in an era.
 	if c.endsEra = c.rebooted(m) && m.Outage == nil; c.endsEra {
 		c.addEra(Era{Until: m.Node, Next: m.Node, Offset: m.Date - m.Node})
 	}
 }
 
-// extendEra moves the end of the era that restoreEras ended to now, the node time at which this run
-// resumes. The caller must hold mu.
+// extendEra applies if restoreEras ended an era because of a reboot. It moves the end of that era
+// forward to the given node time, at which this run resumes. The caller must hold mu.
 func (c *Clock) extendEra(now int64) {
 	if list := c.listEras(); c.endsEra && now > list[len(list)-1].Until {
 		c.addEra(Era{Until: now, Next: now, Offset: list[len(list)-1].Offset})
 	}
 }
 
-// suspectOutage sets the pending outage, if any, of a node that resumes from m. The caller must
-// hold mu.
+// suspectOutage sets c.outage for a node that resumes from the saved time m. After a reboot, it
+// records a new Outage if the system date shows almost no downtime. Without a reboot, it keeps the
+// outage saved in m, if any. The caller must hold mu.
 func (c *Clock) suspectOutage(m SavedTime) {
 	if !c.rebooted(m) {
 		c.outage = m.Outage
 		return
 	}
-	// The saved time can be maxMarkAge old, and booting takes time too.
+	// Even an immediate reboot shows some downtime: the saved time can be up to maxMarkAge old, and
+	// booting takes time too.
 	if now := c.estimateNodeTime(m); now-m.Node < 2*maxMarkAge {
 		c.outage = &Outage{Offset: m.trustedDate() - m.Node, Until: now + outageWindow}
 	}
@@ -127,7 +132,8 @@ func (c *Clock) countOutage() {
 		c.addEra(Era{Until: now + 1, Next: now + missed, Offset: ahead})
 		c.updateOffsets(ms, func(n *clockOffsets) { n.node += missed })
 		c.dateOffset.Store(o.Offset)
-		// A short step can come from a date that the system saved, before NTP corrects it.
+		// A small jump may only mean that the operating system restored its own saved date. Keep
+		// the outage pending in that case, because NTP may still correct the date.
 		if c.endsEra = false; missed > maxMarkAge {
 			c.outage = nil
 		}

@@ -7,12 +7,14 @@ import (
 	"time"
 )
 
-// Each timer that fires in a sleeping process wakes several threads. A node is therefore idle while
-// it receives no input, and its periodic checks then run less often and at the same instant.
+// Each timer that fires in a sleeping process wakes several threads. To reduce these wakeups, a
+// node that receives no input enters an idle state. In that state, its periodic checks run less
+// often, and all run at the same instant.
 const (
-	// idleAfter is the time without activity after which the node is idle. A client with a shorter
-	// keep alive interval prevents that, and one with a longer interval tolerates the pauses of up
-	// to idlePollInterval that an idle node cannot detect.
+	// idleAfter is the time without activity after which the node is idle. An idle node cannot
+	// detect process pauses of up to idlePollInterval. That is harmless: a client with a keep alive
+	// interval shorter than idleAfter keeps the node from becoming idle, and a client with a longer
+	// interval tolerates such a pause.
 	idleAfter = 10 * time.Second
 	// idlePollInterval replaces pollInterval while the node is idle.
 	idlePollInterval = 5 * time.Second
@@ -82,7 +84,8 @@ func (c *Clock) Refresh() {
 }
 
 // SlowWhenIdle lengthens the period of t to 10 seconds whenever the node is idle, and restores the
-// given period afterwards. It does so until release is called. A nil receiver is never idle.
+// given period afterwards. It does so until the returned function is called. A nil Clock is never
+// idle.
 func (c *Clock) SlowWhenIdle(t *time.Ticker, period time.Duration) (release func()) {
 	if c == nil {
 		return func() {}
@@ -90,7 +93,8 @@ func (c *Clock) SlowWhenIdle(t *time.Ticker, period time.Duration) (release func
 	return c.pace(&pacedTicker{t, period, idleTickInterval})
 }
 
-// pace switches the period of t with the node's state until release is called.
+// pace switches t between its busy and idle periods as the node's state changes, until the returned
+// function is called.
 func (c *Clock) pace(t *pacedTicker) (release func()) {
 	s := &c.idle
 	s.mu.Lock()

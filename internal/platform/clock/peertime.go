@@ -15,9 +15,10 @@ type Reading struct {
 const tolerance = 30_000
 
 // ContinueAmongPeers is like Continue, for a cluster node. After a reboot, the downtime can only be
-// derived from the system date. A date in the future would expire data on all nodes, so the
-// downtime is not added until SyncWithPeer or Settle is called. If m is zero, the clock uses the
-// system date until then. For the same reason, a later step of the date never counts as downtime.
+// derived from the system date, and a wrong date in the future would expire data on all nodes. The
+// downtime is therefore not added until SyncWithPeer or Settle is called. If m is zero, the clock
+// uses the system date until one of those calls. Because of the same risk, a later jump of the
+// system date never counts as downtime on a cluster node.
 func (c *Clock) ContinueAmongPeers(m SavedTime) {
 	m.Outage = nil
 	if c.sameBoot(m) {
@@ -33,10 +34,11 @@ func (c *Clock) ContinueAmongPeers(m SavedTime) {
 	}
 }
 
-// Adopt aligns node time with peer, the node time in a peer's response. sent is the local node time
-// at which the request was sent. The peer read its clock at an unknown instant since then, so Adopt
-// makes the smallest correction that is consistent with the response. Clocks that already agree are
-// not changed, however long the response took. Adopt must be called before node time is used.
+// Adopt aligns node time with a peer's. The first argument is the node time in the peer's response,
+// and the second is the local node time at which the request was sent. The peer read its clock at
+// an unknown instant between the request and the response, so Adopt makes the smallest correction
+// that is consistent with the response. Clocks that already agree are not changed, however long the
+// response took. Adopt must be called before node time is used.
 func (c *Clock) Adopt(peer, sent int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

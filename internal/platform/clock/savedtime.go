@@ -13,8 +13,9 @@ type SavedTime struct {
 	Outage *Outage `json:"outage,omitempty"` // set while the last downtime may be too short
 }
 
-// trustedDate returns the saved date, unless it may predate the correction of the system date after
-// a reboot. It then derives the date from the one before that reboot.
+// trustedDate returns the date of m. That is normally m.Date. If an outage is pending, m.Date may
+// have been read before the system date was corrected. trustedDate then computes the date from
+// m.Node and the date offset from before the reboot.
 func (m SavedTime) trustedDate() int64 {
 	if m.Outage != nil {
 		return m.Node + m.Outage.Offset
@@ -50,15 +51,15 @@ func (c *Clock) Continue(m SavedTime) {
 // milliseconds.
 const maxMarkAge = int64(pollsPerSave)*int64(pollInterval/time.Millisecond) + 60_000
 
-// allowFloor enables NotBefore if the machine may have rebooted since m was saved. The downtime is
-// then known only from the system date.
+// allowFloor enables NotBefore if the machine may have rebooted since m was saved. After a reboot,
+// the downtime is known only from the system date, which may be wrong.
 func (c *Clock) allowFloor(m SavedTime) {
 	if m.Node != 0 && !c.sameBoot(m) {
 		c.floorLimit.Store(m.Node + maxMarkAge)
 	}
 }
 
-// NotBefore advances node time past stored, a timestamp that was found in stored data.
+// NotBefore advances node time past the given timestamp, which the caller found in stored data.
 //
 // After a power loss, a machine that boots with a date in the past resumes at its last saved time.
 // New messages would then get earlier timestamps than messages stored after that save.
@@ -96,9 +97,9 @@ func (c *Clock) estimateNodeTime(m SavedTime) int64 {
 	return m.Node + max(0, passed)
 }
 
-// moveTo sets node time to now, but not earlier than c.floor. It keeps the offset between date and
-// node time that m recorded, unless the system date has been changed since. The caller must hold
-// mu.
+// moveTo sets node time to the given value, but not earlier than c.floor. It keeps the offset
+// between date and node time that is recorded in m, unless the system date has been changed since m
+// was saved. The caller must hold mu.
 func (c *Clock) moveTo(now int64, m SavedTime) {
 	now = max(now, c.floor)
 	ms := time.Since(c.start).Milliseconds()

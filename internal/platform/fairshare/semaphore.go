@@ -18,13 +18,14 @@ const (
 	// seconds, the shortest connect timeout of common MQTT clients.
 	OverloadDelay = time.Second
 
-	// maxPhaseLead limits how much unused time one Phase can save up at the expense of the other.
+	// maxPhaseLead limits how much unused slot time one Phase can accumulate as credit against the
+	// other.
 	maxPhaseLead = 100 * time.Millisecond
-	// yieldFactor is how many times longer than it has held a slot the Starting phase pauses while
-	// a later stage is overloaded.
+	// yieldFactor sets how long the Starting phase pauses while a later stage is overloaded; see
+	// YieldTo. The pause is yieldFactor times as long as the phase has just held a slot.
 	yieldFactor = 9
-	// yieldInterval is how long holders of slots run before Slot.Begin lets other goroutines go
-	// first. A shorter one makes the event loops work in smaller, less efficient batches.
+	// yieldInterval is how long slot holders may run before Slot.Begin yields to other goroutines.
+	// A shorter interval would make the event loops work in smaller, less efficient batches.
 	yieldInterval = 5 * time.Millisecond
 )
 
@@ -35,9 +36,10 @@ var ErrShed = errors.New("too many clients are waiting to connect")
 type Phase int
 
 const (
-	// Starting is the first expensive step of a client.
+	// Starting is the phase for a connecting client's first expensive operation.
 	Starting Phase = iota
-	// Continuing is a later step. It does not wait behind all the clients that are Starting.
+	// Continuing is the phase for a client's later operations. These do not have to wait behind all
+	// the clients in the Starting phase.
 	Continuing
 )
 
@@ -46,9 +48,9 @@ const (
 // Waiters are served round-robin by address, so an address that floods the semaphore mainly delays
 // itself. While both phases have waiters, each gets half of the time.
 //
-// The oldest waiter is normally served first. An overloaded queue serves the newest first instead,
-// because clients time out: the oldest would leave before its connection is complete, and the work
-// would be wasted.
+// The oldest waiter is normally served first. An overloaded queue serves the newest waiter first
+// instead. The oldest client would time out before its connection is complete, and the work would
+// be wasted.
 //
 // All operations take constant time per waiter and are safe for concurrent use.
 type Semaphore struct {
@@ -86,8 +88,9 @@ func (s *Semaphore) LimitBytes(limit int64) {
 }
 
 // YieldTo limits the Starting phase to a tenth of the time while isOverloaded returns true. The
-// function reports on a later stage, for which more admitted clients would only wait and time out.
-// The remaining tenth serves the clients that do not need that stage.
+// function must report whether a later stage of connecting is overloaded. Admitting more clients
+// would then only make them wait for that stage and time out. The tenth that remains lets in the
+// clients that do not need that stage.
 func (s *Semaphore) YieldTo(isOverloaded func() bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -114,8 +117,9 @@ func (s *Semaphore) mustYield() bool { return s.isLaterOverloaded != nil && s.is
 
 // Enqueue requests a slot without blocking. The waiter holds the given number of bytes of memory.
 //
-// Unless the waiter is canceled, done is called once, with a slot that it must release or with
-// ErrShed. It can be called on any goroutine, even before Enqueue returns, and must not block.
+// Unless the waiter is canceled, the callback is called exactly once. It receives either ErrShed or
+// a slot, which it must release. The callback can be called on any goroutine, even before Enqueue
+// returns, and must not block.
 func (s *Semaphore) Enqueue(from netip.Addr, phase Phase, bytes int, done func(Slot, error)) *Waiter {
 	w := &Waiter{from: from, phase: phase, since: time.Now(), bytes: int64(bytes), done: done}
 	s.mu.Lock()
@@ -166,11 +170,13 @@ func (s *Semaphore) Acquire(ctx context.Context, from netip.Addr, phase Phase) (
 	return slot, err
 }
 
-// Begin occasionally lets other goroutines go first. Call it before using a slot from Enqueue.
+// Begin occasionally yields the processor to other goroutines. Call it before using a slot from
+// Enqueue.
 //
-// Each holder of a slot wakes the next one on the same processor. The Go scheduler prefers such a
-// chain, and looks at an event loop that has returned from a system call only every 61st turn. On
-// a single CPU, that delays established clients by about 200 ms.
+// Each slot holder wakes the next holder on the same processor. The Go scheduler prefers such a
+// chain of goroutines. It checks for an event loop that has returned from a system call only on
+// every 61st scheduling turn. On a single CPU, that would delay established clients by about 200
+// ms.
 func (slot *Slot) Begin() {
 	if s := slot.semaphore; s != nil && slot.since.Sub(s.created)-time.Duration(s.yielded.Load()) >= yieldInterval {
 		runtime.Gosched()
@@ -193,7 +199,7 @@ func (slot *Slot) Release() {
 	if slot.phase == Starting {
 		if !s.paused && s.mustYield() {
 			s.paused = true
-			// One pause covers the work of all slots, which end at about the same time.
+			// Pause only once for all slots, because their operations end at about the same time.
 			time.AfterFunc(held*yieldFactor, s.endPause)
 		}
 		held = -held
@@ -212,8 +218,9 @@ func (s *Semaphore) endPause() {
 	s.unlockAndDispatch()
 }
 
-// unlockAndDispatch grants the free slots and sheds the waiters above the memory limit. The caller
-// must hold mu, which is released so that the callbacks run without it.
+// unlockAndDispatch grants the free slots to waiters, and sheds waiters while the memory limit is
+// exceeded. The caller must hold mu. unlockAndDispatch releases mu, and runs the waiters' callbacks
+// without holding it.
 func (s *Semaphore) unlockAndDispatch() {
 	for {
 		var slot Slot

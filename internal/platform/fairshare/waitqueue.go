@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// Waiter is a request for a slot of a Semaphore, whose mutex guards it.
+// Waiter is a request for a slot of a Semaphore. It is guarded by the Semaphore's mutex.
 type Waiter struct {
 	from  netip.Addr
 	phase Phase
@@ -46,8 +46,8 @@ func (q *waitQueue) isOverloaded() bool {
 	return q.length() > 0 && time.Since(q.findOldest().since) > OverloadDelay
 }
 
-// chooseNext returns the waiter to serve, and gives the other addresses their turns before its
-// address has another one. The queue must not be empty.
+// chooseNext returns the next waiter to serve. It moves that waiter's address to the end of the
+// round-robin order, so that all other addresses are served first. The queue must not be empty.
 func (q *waitQueue) chooseNext() *Waiter {
 	if q.isOverloaded() {
 		address := q.order.Back()

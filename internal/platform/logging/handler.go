@@ -8,7 +8,7 @@ import (
 	"unicode/utf8"
 )
 
-// handler is the slog.Handler of a Log. next carries the logger's attributes and groups.
+// handler is the slog.Handler of a Log. Its next field carries the logger's attributes and groups.
 type handler struct {
 	log  *Log
 	next slog.Handler

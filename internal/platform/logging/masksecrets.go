@@ -20,7 +20,8 @@ func Masked(s string) string {
 		for end < len(s) && isTokenChar(s[end]) {
 			end++
 		}
-		// A token is header.claims.signature. One dot is enough, to match truncated tokens too.
+		// A token has the form header.claims.signature. Require only one dot, so that truncated
+		// tokens match too.
 		if strings.Contains(s[at:end], ".") && end-at > shown {
 			b.WriteString(s[done:at] + s[at:at+shown] + "...")
 		} else {

@@ -27,7 +27,8 @@ func available() int64 {
 
 // groupLimit returns the smallest memory limit among the process's cgroups and their ancestors.
 // root is the cgroup mount point, and groups is the contents of /proc/self/cgroup. In a container,
-// that file may list the host's path, which is only partly visible.
+// that file may give the cgroup's path on the host, and only some directories of that path exist
+// under root.
 func groupLimit(root string, groups []byte) int64 {
 	limit := int64(math.MaxInt64)
 	for line := range bytes.Lines(groups) {

@@ -11,23 +11,25 @@ import (
 // connections. Releasing that memory later recovers only part of it, because the surviving objects
 // are spread over all pages. Long-lived memory therefore gets less headroom from the start.
 const (
-	// Headroom in percent of long-lived memory, and of the rest of the live heap.
+	// The headroom as a percentage of long-lived memory, and as a percentage of the rest of the
+	// live heap.
 	longLivedPercent = 15
 	defaultPercent   = 100
 	// minHeadroom, in bytes, keeps a small heap from being collected very often.
 	minHeadroom = 8 << 20
 )
 
-// longLived is the sum of the arguments of AddLongLived. Like the heap, it belongs to the process.
+// longLived is the sum of all values passed to AddLongLived. It is a global variable because the
+// heap is shared by the whole process.
 var longLived atomic.Int64
 
 // AddLongLived adds bytes, which may be negative, to the estimate of the heap memory that rarely
 // becomes garbage; see LimitHeadroom. It is safe for concurrent use.
 func AddLongLived(bytes int64) { longLived.Add(bytes) }
 
-// LimitHeadroom makes the garbage collector run earlier while much of the heap is long-lived, until
-// stop is closed. It affects the whole process, so only a main program should call it. It does
-// nothing if the environment variable GOGC is set.
+// LimitHeadroom makes the garbage collector run earlier while much of the heap is long-lived. It
+// runs until stop is closed. It affects the whole process, so only a main program should call it.
+// It does nothing if the environment variable GOGC is set.
 func LimitHeadroom(stop <-chan struct{}) {
 	if os.Getenv("GOGC") != "" {
 		return
@@ -47,8 +49,9 @@ func LimitHeadroom(stop <-chan struct{}) {
 	}
 }
 
-// chooseGCPercent returns the GOGC value for a heap of live bytes, of which about lasting bytes are
-// long-lived. It rounds to a multiple of 5, because each change briefly stops all goroutines.
+// chooseGCPercent returns the GOGC value to use. The arguments are the size of the live heap and
+// the estimated size of its long-lived part, in bytes. The result is rounded to a multiple of 5 to
+// avoid frequent changes, because each change briefly stops all goroutines.
 func chooseGCPercent(live, lasting int64) int {
 	if live <= minHeadroom {
 		return defaultPercent

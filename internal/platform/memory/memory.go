@@ -30,8 +30,9 @@ func InUse() int64 {
 	return int64(sample[0].Value.Uint64())
 }
 
-// Collections returns a channel that is signaled after each garbage collection, when InUse changes,
-// until stop is closed. It does not trigger collections, so an idle process sends no signals.
+// Collections returns a channel that is signaled after each garbage collection until stop is
+// closed. The result of InUse changes only at those times. Collections does not trigger garbage
+// collections, so an idle process sends no signals.
 func Collections(stop <-chan struct{}) <-chan struct{} {
 	c := make(chan struct{}, 1)
 	watch(c, stop)

@@ -47,8 +47,8 @@ func (t *Tracer) run() {
 	_ = t.out.Stop(ctx) // the OTLP client buffers no spans, so an error loses nothing
 }
 
-// nextBatch removes and returns the oldest batch that is ready to send. If all is true, the current
-// partial batch is queued first.
+// nextBatch removes and returns the oldest batch that is ready to send. If the argument is true,
+// the current partial batch is queued first.
 func (t *Tracer) nextBatch(all bool) (b spanBatch, ok bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -71,8 +71,8 @@ func (t *Tracer) reuse(b spanBatch) {
 	t.spare = append(t.spare, spanBatch{b.spans[:0], b.topics[:0]})
 }
 
-// send uploads encoded spans and reports whether the upload failed. failed is the result of the
-// previous call, so that only the first failure and the recovery are logged.
+// send uploads encoded spans and reports whether the upload failed. The bool argument is the result
+// of the previous call. It lets send log only the first failure and the recovery.
 func (t *Tracer) send(ctx context.Context, spans []byte, failed bool) bool {
 	of := &otlp.ScopeSpans{Scope: &common.InstrumentationScope{Name: "millrace"}}
 	of.ProtoReflect().SetUnknown(spans) // already encoded; unknown fields are sent verbatim

@@ -5,9 +5,9 @@
 // never blocks the broker.
 //
 // A finished span is copied into a batch without allocating. The exporter goroutine encodes whole
-// batches, which is four times faster than encoding each span between messages with cold CPU
-// caches. The OpenTelemetry SDK is not used because one span costs as much as fifty messages with
-// it.
+// batches. That is four times faster than encoding each span as it finishes, when the CPU caches
+// are cold. The OpenTelemetry SDK is not used, because recording one span with the SDK costs as
+// much as handling fifty messages.
 package telemetry
 
 import (
@@ -111,9 +111,9 @@ func (t *Tracer) Stop() {
 	}
 }
 
-// NextSampleGap returns a random number n with a mean of Options.OneIn. Of the messages without a
-// trace context, the caller should skip n-1 and trace the next. It returns math.MaxInt if sampling
-// is disabled.
+// NextSampleGap returns the distance n to the next message to trace, counting only messages without
+// a trace context. The caller should skip n-1 such messages and trace the next one. The result is
+// random, with a mean of Options.OneIn. It is math.MaxInt if sampling is disabled.
 func (t *Tracer) NextSampleGap() int {
 	if t.o.OneIn == 0 {
 		return math.MaxInt

@@ -101,8 +101,8 @@ func (f *bufferedFile) flush() error {
 	return f.flushLocked()
 }
 
-// flushLocked writes the buffered data. It keeps the data after an error, so that a later Sync
-// cannot succeed without it. The caller must hold mu.
+// flushLocked writes the buffered data. After an error, the data stays in the buffer, so that a
+// later Sync cannot succeed without writing it. The caller must hold mu.
 func (f *bufferedFile) flushLocked() error {
 	if len(f.buf) == 0 {
 		return nil

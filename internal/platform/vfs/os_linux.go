@@ -27,9 +27,10 @@ func reserve(f *os.File, size int64) error {
 	return control(f, "fallocate", func(fd int) error { return syscall.Fallocate(fd, 0, 0, size) })
 }
 
-// DataEnd returns an offset after which the file has never been written, without reading the file.
-// known is false unless f was opened by OS. Preallocated blocks count as holes until they are read.
-// A file system that does not support holes reports the whole file as data.
+// DataEnd returns an offset beyond which nothing has ever been written to the file. It does not
+// read the file. The second result is false unless f was opened through the OS type. Preallocated
+// blocks count as holes until they are read. A file system that does not support holes reports the
+// whole file as data.
 func DataEnd(f File) (end int64, known bool) {
 	o, ok := f.(*osFile)
 	if !ok {

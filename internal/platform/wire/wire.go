@@ -57,7 +57,7 @@ func (d *Decoder) Uvarint() uint64 {
 	return v
 }
 
-// Limited reads a uvarint, and fails if it is greater than most.
+// Limited reads a uvarint, and fails if the value exceeds the given maximum.
 func (d *Decoder) Limited(most uint64) uint64 {
 	v := d.Uvarint()
 	if v > most {

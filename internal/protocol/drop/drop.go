@@ -2,7 +2,8 @@
 //
 // Every code path that discards such a message calls Reporter.Report with a Reason. Report is the
 // only function that changes millrace_messages_dropped_total. It also passes each drop to an
-// Observer, the broker, which feeds "millrace trace", "millrace explain" and the log.
+// Observer. The broker is that Observer, and makes the drops available to "millrace trace",
+// "millrace explain" and the log.
 //
 // A rejected publish is not a drop, because the publisher is notified. Neither is a message that
 // stays in a queue for redelivery or moves to a dead-letter queue.
@@ -79,8 +80,9 @@ func (d Destination) String() string { return d.prefix + d.name }
 
 // Observer receives every drop that a Reporter counts.
 type Observer interface {
-	// ObserveDrop is called on the goroutine that called Report, with e.Count at least 1. It must
-	// not block, and may acquire only leaf locks, under which no other lock is ever acquired.
+	// ObserveDrop is called on the goroutine that called Report. The value of e.Count is at least
+	// 1. ObserveDrop must not block, and may acquire only leaf locks. A leaf lock is one under
+	// which no other lock is ever acquired.
 	ObserveDrop(e Event)
 }
 

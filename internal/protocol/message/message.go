@@ -45,16 +45,16 @@ type Message struct {
 	QoS uint8
 	// Retain is the retain flag as the publisher set it.
 	Retain bool
-	// Will reports that this is the will message of a client whose session ended together with its
-	// connection. Sender then identifies that connection; see SenderOf.
+	// Will reports that this is the will message of a client whose session ended when its
+	// connection closed. Sender then identifies that connection; see SenderOf.
 	Will bool
 
 	// class is the size class of buf, or noClass if buf is too large to be pooled.
 	class int8
 	// refs is the reference count if the message owns its bytes, and 0 if it is borrowed.
 	refs atomic.Int32
-	// kept is the copy that Keep made of this borrowed message. It is accessed only during the turn
-	// in which the message is borrowed.
+	// The kept field is the copy that Keep made of this borrowed message. It is accessed only
+	// during the event loop turn in which the message is borrowed.
 	kept *Message
 	buf  []byte
 }
@@ -143,11 +143,12 @@ func (m *Message) Share() int { return (messageBytes + cap(m.buf)) / max(1, int(
 // messageBytes is the size of a Message, excluding its buffer.
 const messageBytes = int(unsafe.Sizeof(Message{}))
 
-// Expired reports whether the message has expired at now, in Unix milliseconds.
+// Expired reports whether the message has expired at the given time, in Unix milliseconds.
 func (m *Message) Expired(now int64) bool { return m.Expires != 0 && now >= m.Expires }
 
-// Remaining returns the message expiry interval to send to a subscriber at now: the remaining
-// lifetime in seconds, rounded up, or -1 if the message does not expire ([MQTT-3.3.2-6]).
+// Remaining returns the message expiry interval to send to a subscriber at the given time. This is
+// the remaining lifetime in seconds, rounded up, or -1 if the message does not expire
+// ([MQTT-3.3.2-6]).
 func (m *Message) Remaining(now int64) int64 {
 	if m.Expires == 0 {
 		return -1

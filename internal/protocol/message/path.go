@@ -11,19 +11,21 @@ import (
 )
 
 // A message's path records the brokers that it has passed through, so that connectors can detect
-// loops. It consists of two user properties per hop, because other brokers forward only user
+// loops. The path consists of two user properties per hop, because other brokers forward only user
 // properties.
 //
-// Clients of those brokers can see the path, and some copy all user properties of a request into
-// the reply. Each hop therefore has a seal, a checksum that ties the path to the original message.
-// A seal is not a signature, but forging one affects only the forger's own message.
+// Clients of those brokers can see the path. Some clients copy all user properties of a request
+// into the reply, so the reply would appear to have taken the same path. Each hop therefore has a
+// seal, a checksum that ties the path to the original message. A seal is not a signature, but
+// forging one affects only the forger's own message.
 const (
 	// ViaProperty names a broker from which a connector forwarded the message. Its value is a
 	// prefix of the broker's identity, or a name if the broker reports no identity. The properties
 	// are in hop order.
 	ViaProperty = pathPrefix + "via"
-	// SealProperty holds the CRC-32C of the payload and of the topic before and after a hop, as 24
-	// hexadecimal digits. Earlier versions add no seal and forward it like any user property.
+	// SealProperty holds the seal of one hop: three CRC-32C checksums, written as 24 hexadecimal
+	// digits. They cover the payload, the topic before the hop and the topic after the hop. Earlier
+	// versions add no seal, and forward an existing seal like any user property.
 	SealProperty = pathPrefix + "seal"
 
 	pathPrefix = "millrace-"
@@ -131,8 +133,8 @@ func appendWithoutVia(dst, props []byte, keepSeals bool) []byte {
 	return dst
 }
 
-// AppendHop appends one hop to the path in props. broker is the broker that the message is leaving,
-// and from and to are its topics before and after the hop.
+// AppendHop appends one hop to the path in props. The remaining arguments are the broker that the
+// message is leaving, the message's topics before and after the hop, and its payload.
 func AppendHop(props []byte, broker string, from, to, payload []byte) []byte {
 	return appendSeal(mqtt.UserProperties(props).Append(ViaProperty, broker), from, to, payload)
 }
@@ -153,15 +155,16 @@ func computeSum(b []byte) (digits [sumDigits]byte) {
 	return digits
 }
 
-// VerifyPath checks the path in props against a message that was received on topic from and is
-// published on topic to. It modifies props in place and returns the result:
+// VerifyPath checks whether the path in props belongs to a message. The remaining arguments are the
+// topic on which the message was received, the topic on which it is published, and its payload.
+// VerifyPath modifies props in place and returns the result:
 //   - If a seal matches the payload and either topic, the path is kept.
 //   - If seals match only the payload, the message is a reply or another broker has rewritten its
 //     topic. The broker names are removed so that the message is forwarded. The seals are kept so
 //     that a real loop is detected on its next round or reaches the hop limit.
 //   - If no seal matches the payload, the message is new and the path is removed.
 //
-// A path without any seal is returned unchanged, with unsealed set.
+// A path without any seal is returned unchanged, and the second result is then true.
 func VerifyPath(props, from, to, payload []byte) (verified []byte, unsealed bool) {
 	if PathSize(props) == 0 {
 		return props, false

@@ -2,10 +2,10 @@ package message
 
 import "github.com/millrace-mq/millrace/mqtt"
 
-// The reason strings for a message that is rejected as too large. A PUBACK cannot carry Packet too
-// large (MQTT 5.0, 3.4.2.1), so the code is Quota exceeded (0x97), which normally indicates a
-// temporary condition. Connectors of other Millrace versions compare these strings, so they must
-// not change.
+// The reason strings for a message that is rejected as too large. A PUBACK cannot carry the reason
+// code Packet too large (MQTT 5.0, 3.4.2.1). The broker sends Quota exceeded (0x97) instead, which
+// normally indicates a temporary condition. Connectors, including those of other Millrace versions,
+// recognize a permanent rejection by these strings, so the strings must not change.
 const (
 	TooLargeForQueue = "the message is larger than the queue's max_message_size"
 	TooLargeToStore  = "the message is larger than can be stored"

@@ -12,9 +12,9 @@ import (
 // Comparing full topics would cause a cache miss per comparison. Each node therefore stores a head
 // for each topic: the eight bytes that follow the prefix shared by all topics in the node. Heads
 // decide most comparisons. The shared prefix is derived from the node's bounds, which are the
-// separators to its left and right. It need not be compared, because any key that reaches the node
-// lies within the same bounds. The leftmost and rightmost nodes have only one bound and so no
-// shared prefix.
+// separators to its left and right. A lookup need not compare the prefix, because any key that
+// reaches the node lies within those bounds and so has the same prefix. The leftmost and rightmost
+// nodes have only one bound and so no shared prefix.
 //
 // A full node is split in two, and a small node is merged with a sibling. The depth is logarithmic,
 // so recursion is bounded.
@@ -43,7 +43,7 @@ type btreeNode struct {
 // means unbounded.
 type btreeNodeBounds struct{ low, high string }
 
-// childBounds returns the bounds of child i of n, where the receiver is the bounds of n.
+// childBounds returns the bounds of child i of n. The receiver must be the bounds of n itself.
 func (b btreeNodeBounds) childBounds(n *btreeNode, i int) btreeNodeBounds {
 	if i > 0 {
 		b.low = n.keys[i-1]
@@ -82,8 +82,8 @@ func (n *btreeNode) setBounds(f btreeNodeBounds) {
 	}
 }
 
-// search returns the index of the first record in a leaf whose topic is at or after topic, and
-// reports whether it is an exact match.
+// search returns the index of the first record in a leaf that sorts at or after the given topic,
+// and reports whether it is an exact match.
 func (n *btreeNode) search(topic []byte) (i int, same bool) {
 	h := headOf(topic, n.skip)
 	i = lowerBound(n.heads, h)
@@ -122,8 +122,8 @@ func (n *btreeNode) child(topic []byte) int {
 	return i + sort.Search(end-i, func(k int) bool { return compare(n.keys[i+k], topic) > 0 })
 }
 
-// seek returns the leaf and index of the first record whose topic is at or after topic. The index
-// equals the leaf's length if that record is in a later leaf or does not exist.
+// seek returns the leaf and index of the first record that sorts at or after the given topic. The
+// index equals the leaf's length if that record is in a later leaf or does not exist.
 func (b *btree) seek(topic []byte) (*btreeNode, int) {
 	n := b.root
 	if n == nil {
@@ -136,8 +136,9 @@ func (b *btree) seek(topic []byte) (*btreeNode, int) {
 	return n, i
 }
 
-// seekFrom is like seek for a topic that is known not to precede index i of leaf. It avoids
-// descending from the root if the topic is in the same leaf.
+// seekFrom is like seek, but starts from a known position, index i of the given leaf. The topic
+// must not sort before that position. If the topic is in the same leaf, seekFrom avoids descending
+// from the root.
 func (b *btree) seekFrom(leaf *btreeNode, i int, topic []byte) (*btreeNode, int) {
 	last := len(leaf.records) - 1
 	switch {
@@ -182,8 +183,8 @@ func (b *btree) set(r record) record {
 	return old
 }
 
-// set stores a record in the node's subtree. If the node had to be split, right is the new right
-// sibling and key is the separator.
+// set stores a record in the node's subtree, and returns the record that it replaced, if any. If
+// the node had to be split, set also returns the new right sibling and the separator key.
 func (n *btreeNode) set(r record, topic []byte, f btreeNodeBounds) (old record, right *btreeNode, key string) {
 	if n.leaf() {
 		i, same := n.search(topic)
@@ -311,9 +312,13 @@ func (n *btreeNode) remove(topic []byte, f btreeNodeBounds) record {
 	return old
 }
 
-// merge joins children i and i+1 if together they fill at most half a node, or if they fit in one
-// node and one is an empty leaf or an inner node with a single child. An empty leaf can still
-// remain in rare cases, so code that iterates over leaves must handle it.
+// merge joins children i and i+1 in either of these cases:
+//
+//   - Together they fill at most half a node.
+//   - They fit in one node, and one of them is an empty leaf or an inner node with a single child.
+//
+// An empty leaf can still remain in rare cases, so code that iterates over leaves must handle empty
+// leaves.
 func (n *btreeNode) merge(i int, f btreeNodeBounds) {
 	left, right := n.children[i], n.children[i+1]
 	l, r, few := len(left.records), len(right.records), 0

@@ -15,10 +15,10 @@ const (
 	noMoreMatches // neither this topic nor any later one matches
 )
 
-// matchOrSkip matches filter against topic. If the result is skip, it appends to next the first
-// position in topic order at which a match is possible. Skipping lets a walk examine few records
-// besides the matching ones. Positions are plain keys, so a walk can resume from one regardless of
-// later changes to the store.
+// matchOrSkip matches filter against topic. If the result is skip, it also returns the first
+// position in topic order at which a match is possible, appended to the buffer in its last
+// argument. Skipping lets a walk avoid most records that do not match. Positions are plain keys, so
+// a walk can resume from a position regardless of later changes to the store.
 func matchOrSkip(filter string, topic, next []byte) (matchResult, []byte) {
 	if topic[0] == '$' && (filter[0] == '+' || filter[0] == '#') {
 		return skip, append(next, '$'+1) // [MQTT-4.7.2-1]
@@ -56,9 +56,10 @@ func matchOrSkip(filter string, topic, next []byte) (matchResult, []byte) {
 	}
 }
 
-// skipSubtree skips all topics below the level that the last "+" matched, which ends at offset
-// plus. Only a different value of that level can produce another match. Without a "+", there are no
-// more matches.
+// skipSubtree skips all topics below the level that the filter's last "+" matched, because only a
+// different value of that level can produce another match. The argument plus is the offset in topic
+// at which that level ends. It is negative if no "+" has matched, in which case there are no more
+// matches.
 func skipSubtree(topic []byte, plus int, next []byte) (matchResult, []byte) {
 	if plus < 0 {
 		return noMoreMatches, next
@@ -66,8 +67,8 @@ func skipSubtree(topic []byte, plus int, next []byte) (matchResult, []byte) {
 	return skip, append(append(next, topic[:plus]...), 1)
 }
 
-// appendStartKey appends to next the first position in topic order at which filter can match: the
-// filter's levels before its first wildcard.
+// appendStartKey appends to the given buffer the first position in topic order at which filter can
+// match. That position consists of the filter's levels before its first wildcard.
 func appendStartKey(filter string, next []byte) []byte {
 	if i := strings.IndexAny(filter, "+#"); i >= 0 {
 		filter = strings.TrimSuffix(filter[:i], "/")

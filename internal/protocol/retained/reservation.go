@@ -10,8 +10,8 @@ type Reservation struct {
 	messages, bytes int64
 }
 
-// Reserve reserves the space that m needs beyond the size of the message that it would currently
-// replace. It returns [ErrFull] if that would exceed a limit. The caller must call
+// Reserve reserves the additional space that storing m would need, compared with the topic's
+// current retained message. It returns [ErrFull] if that would exceed a limit. The caller must call
 // [Reservation.Release].
 func (s *Store) Reserve(m *message.Message) (Reservation, error) {
 	held := Reservation{store: s}

@@ -89,7 +89,7 @@ func (s *Store) Bytes() int64 { return s.bytes.Load() }
 // error is [ErrFull].
 func (s *Store) Set(m *message.Message) error { return s.set(m, &Reservation{}) }
 
-// set implements Set. On success, it uses up the space reserved in held.
+// set implements Set. On success, it uses up the space of the given reservation.
 func (s *Store) set(m *message.Message, held *Reservation) error {
 	sh := s.shard(m.Topic)
 	if len(m.Payload) == 0 {
@@ -118,10 +118,10 @@ func (s *Store) set(m *message.Message, held *Reservation) error {
 	return nil
 }
 
-// accountReplacement updates the usage counters for replacing old, which may be nil, with r. It
-// uses up the space reserved in held, and returns false if a limit would be exceeded. The counters
-// are incremented before they are checked, so concurrent calls never exceed a limit. Close to the
-// limit, they may cause each other to fail.
+// accountReplacement updates the usage counters when r replaces the record old, which may be nil.
+// It uses up the space of the given reservation, and returns false if a limit would be exceeded.
+// The counters are incremented before they are checked, so concurrent calls never exceed a limit.
+// Close to the limit, concurrent calls may cause each other to fail.
 func (s *Store) accountReplacement(old, r record, held *Reservation) bool {
 	more, size := r.usage()
 	more, size = more-held.messages, size-held.bytes
@@ -164,8 +164,8 @@ func (s *Store) Has(topic string) bool {
 	return sh.tree.get([]byte(topic)) != nil
 }
 
-// Get returns the retained message of topic, or nil if there is none or it has expired at now (Unix
-// milliseconds). The caller must release the message.
+// Get returns the retained message of topic, or nil if there is none or it has expired at the given
+// time (Unix milliseconds). The caller must release the message.
 func (s *Store) Get(topic []byte, now int64) *message.Message {
 	sh := s.shard(topic)
 	sh.mu.RLock()

@@ -16,9 +16,9 @@ type expirySweep struct {
 // of the store except Sweep. f may retain the topic.
 func (s *Store) OnSweep(f func(topic []byte)) { s.sweep.onRemove = f }
 
-// Sweep removes messages that have expired at now (Unix milliseconds) and returns how many it
-// removed. It examines at most limit records, resuming where the previous call stopped, so a full
-// pass takes about Len()/limit calls. Shards with no expiring messages are skipped.
+// Sweep removes messages that have expired at the given time (Unix milliseconds) and returns how
+// many it removed. It examines at most limit records, resuming where the previous call stopped, so
+// a full pass takes about Len()/limit calls. Shards with no expiring messages are skipped.
 //
 // Get and WalkResult.Lend never return expired messages, so sweeping only reclaims space.
 func (s *Store) Sweep(now int64, limit int) (removed int) {
@@ -48,8 +48,9 @@ func (s *Store) Sweep(now int64, limit int) (removed int) {
 	return removed
 }
 
-// sweepShard locks one shard and removes the expired messages among its next limit records. done
-// reports whether it reached the end of the shard.
+// sweepShard locks one shard, examines at most limit of its next records, and removes the expired
+// messages among them. It returns the number of records examined and whether it reached the end of
+// the shard.
 func (s *Store) sweepShard(sh *shard, now int64, limit int) (looked int, done bool) {
 	sh.mu.Lock()
 	defer sh.mu.Unlock()

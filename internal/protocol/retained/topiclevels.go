@@ -15,9 +15,9 @@ type TopicLevel struct {
 	Below    bool // deeper topics under this level have messages
 }
 
-// Levels returns up to limit topic levels directly below the prefix given in under, sorted by name.
-// The prefix must be empty or end with '/'. If after is not nil, only names greater than *after are
-// returned. The cost does not depend on the number of topics below each level.
+// Levels returns up to limit topic levels directly below the given prefix, sorted by name. The
+// prefix must be empty or end with '/'. If the second argument is not nil, only names that sort
+// after it are returned. The cost does not depend on the number of topics below each level.
 func (s *Store) Levels(under string, after *string, limit int) []TopicLevel {
 	from := under
 	if after != nil {
@@ -44,8 +44,9 @@ func (s *Store) Levels(under string, after *string, limit int) []TopicLevel {
 // compare.
 const subtreeEnd = "\x01"
 
-// levels appends up to limit child levels from this shard to all, starting at the key from. It
-// locks the shard separately for each level.
+// levels appends up to limit child levels from this shard to the given slice. The string arguments
+// are the parent prefix and the key at which the search starts. The shard is locked separately for
+// each level.
 func (sh *shard) levels(all []TopicLevel, under, from string, limit int) []TopicLevel {
 	for range limit {
 		l, found := sh.level(under, from)
@@ -58,8 +59,8 @@ func (sh *shard) levels(all []TopicLevel, under, from string, limit int) []Topic
 	return all
 }
 
-// level returns the first topic level directly below the prefix under, starting the search at the
-// key from.
+// level returns the first topic level directly below a prefix. The arguments are the prefix and the
+// key at which the search starts.
 func (sh *shard) level(under, from string) (l TopicLevel, found bool) {
 	sh.mu.RLock()
 	defer sh.mu.RUnlock()
@@ -75,7 +76,7 @@ func (sh *shard) level(under, from string) (l TopicLevel, found bool) {
 	return l, true
 }
 
-// first returns the first topic at or after from, or nil if there is none.
+// first returns the first topic at or after the given key, or nil if there is none.
 func (b *btree) first(from []byte) []byte {
 	leaf, i := b.seek(from)
 	for leaf != nil && i == len(leaf.records) {
@@ -90,8 +91,8 @@ func (b *btree) first(from []byte) []byte {
 // Position returns the cursor's position as an opaque string for Store.Resume.
 func (c *Cursor) Position() string { return strconv.Itoa(c.shard) + ":" + string(c.from) }
 
-// Resume is like Walk but continues from place, which must be the Position of an earlier cursor
-// with the same filter. ok is false if place is not a valid position for the filter.
+// Resume is like Walk but continues from the given position, which must come from Cursor.Position
+// for the same filter. It returns false if the position is not valid for the filter.
 func (s *Store) Resume(filter, place string) (c *Cursor, ok bool) {
 	shard, from, ok := strings.Cut(place, ":")
 	c = s.Walk(filter)

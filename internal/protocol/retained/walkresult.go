@@ -26,7 +26,7 @@ func (r *WalkResult) Refresh() (changed bool) {
 }
 
 // Lend fills in m as a borrowed message. It returns false if Refresh found that the message was
-// removed, or if the message has expired at now (Unix milliseconds).
+// removed, or if the message has expired at the given time (Unix milliseconds).
 func (r *WalkResult) Lend(now int64, m *message.Message) bool {
 	if r.record == nil {
 		return false

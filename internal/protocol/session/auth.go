@@ -9,10 +9,10 @@ import (
 // Mechanism is the server side of one enhanced authentication exchange (4.12), for example
 // SCRAM-SHA-256.
 type Mechanism interface {
-	// Step processes the client's authentication data and returns the server's response. done
-	// reports that the client is authenticated; otherwise another message from the client is
-	// expected. An error closes the connection, with Not authorized (0x87) unless it is a
-	// *mqtt.Error. data may be nil and must not be retained.
+	// Step processes the client's authentication data and returns the server's response. The bool
+	// result is true if the client is now authenticated. Otherwise another message from the client
+	// is expected. An error closes the connection. The reason code is Not authorized (0x87) unless
+	// the error is a *mqtt.Error. The data may be nil and must not be retained.
 	Step(data []byte) (answer []byte, done bool, err error)
 }
 
@@ -53,8 +53,9 @@ var (
 	errRefused     = newMQTTError(mqtt.NotAuthorized, "authentication failed")
 )
 
-// Begin starts the exchange requested by a CONNECT. used is false if the CONNECT has no
-// authentication method. An error is always a *mqtt.Error, whose code is to be sent in CONNACK.
+// Begin starts the exchange requested by a CONNECT. The bool result is false if the CONNECT has no
+// authentication method. An error is always a *mqtt.Error, and the caller must send its code in
+// CONNACK.
 func (e *AuthExchange) Begin(c *mqtt.Connect, open MechanismOpener) (step AuthStep, used bool, err error) {
 	p := &c.Properties
 	if c.Version != mqtt.V5 || !p.Has.Contains(mqtt.PropAuthMethod) {
@@ -139,8 +140,8 @@ func (s AuthStep) Fill(p *mqtt.Properties) {
 	}
 }
 
-// asError returns the *mqtt.Error in the chain of err. If there is none, it returns the fallback
-// error otherwise.
+// asError returns the *mqtt.Error in the chain of err, or the given fallback error if there is
+// none.
 func asError(err error, otherwise *mqtt.Error) error {
 	if e, ok := errors.AsType[*mqtt.Error](err); ok {
 		return e

@@ -2,18 +2,21 @@ package session
 
 import "math/bits"
 
-// A burst begins when the queue of a connected client reaches Limits.MaxQueued, and ends when the
-// queue is empty. The times are in milliseconds.
+// During a burst, the queue of a connected client may exceed Limits.MaxQueued. A burst begins when
+// the queue reaches that limit, and ends when the queue is empty. The times below are in
+// milliseconds.
 const (
-	// maxBurstTime is how long a burst may grow. A client that is always too slow therefore returns
-	// to the ordinary limit, and does not receive ever older messages.
+	// maxBurstTime is how long the queue may keep growing in one burst. After that, the queue
+	// returns to the ordinary limit, so that a client that is always too slow does not receive
+	// older and older messages.
 	maxBurstTime = 60_000
-	// maxBurstSilence is how long the client may go without acknowledging a message.
+	// maxBurstSilence is how long the client may go without acknowledging a message before the
+	// queue stops growing.
 	maxBurstSilence = 5_000
 )
 
-// chooseQueueLimit returns the number of queued messages at which a new one overflows the queue.
-// queued is the current number.
+// chooseQueueLimit returns the queue length at which a new message overflows the queue. The last
+// argument is the current number of queued messages.
 func (s *Session) chooseQueueLimit(now int64, queued int) int {
 	l, q := s.limits, &s.out.queue
 	if q.n == 0 {
@@ -30,13 +33,15 @@ func (s *Session) chooseQueueLimit(now int64, queued int) int {
 			return l.MaxQueued + l.MaxBurst
 		}
 	}
-	// Shrink gradually, so that a brief disconnect does not cost the whole burst.
+	// Shrink the queue gradually, so that a brief disconnect does not drop all messages of the
+	// burst.
 	return max(l.MaxQueued, queued-1)
 }
 
 // ExpectReattach records that the client's connection may still be open, although the session is
 // offline. Until the given time, in milliseconds, the queue may grow in a burst as if the client
-// were connected. A time of 0 ends the expectation. It does nothing if the session has no Journal.
+// were connected. Passing 0 cancels an earlier call. ExpectReattach does nothing if the session has
+// no Journal.
 func (s *Session) ExpectReattach(until int64) {
 	if j := s.readRare().journal; j != nil {
 		j.reattachBy = until
@@ -50,16 +55,17 @@ func (s *Session) hasConnection(now int64) bool {
 }
 
 // reserveBurstMemory subtracts n bytes from BurstMemory, and reports whether they were available.
-// Queues with the same subscription all double at the same message, which is too fast for a check
-// after each garbage collection.
+// The memory must be reserved in advance, because the queues of clients with the same subscription
+// all double in size on the same message. A memory check after each garbage collection would notice
+// that too late.
 func (l *Limits) reserveBurstMemory(n int) bool {
 	left := l.BurstMemory
 	return left == nil || left.Load() >= int64(n) && left.Add(-int64(n)) >= 0
 }
 
-// ShedBurst drops the oldest messages above Limits.MaxQueued, and keeps the queue from exceeding
-// that limit again until it has been empty. It returns the approximate number of bytes freed, or 0
-// if the queue has not grown in a burst.
+// ShedBurst drops the oldest queued messages until the queue is down to Limits.MaxQueued. The queue
+// cannot exceed that limit again until it has been empty. ShedBurst returns the approximate number
+// of bytes freed, or 0 if the queue has not grown in a burst.
 func (s *Session) ShedBurst() (freed int) {
 	if s.out == nil || s.out.queue.burstUntil == 0 || s.out.queue.n <= s.limits.MaxQueued {
 		return 0

@@ -59,8 +59,9 @@ var errExpiryFromZero = newMQTTError(mqtt.ProtocolError, "DISCONNECT cannot set 
 
 // Disconnect processes the client's DISCONNECT. It discards the will if the reason code is Normal
 // disconnection, and applies a new session expiry interval if the packet has one. The caller must
-// then close the connection and call Close. An error is to be sent to the client in a DISCONNECT,
-// and leaves the will to be published (3.14.2.2.2, [MQTT-3.14.4-3]).
+// then close the connection and call Close. If Disconnect returns an error, the caller must send
+// that error to the client in a DISCONNECT, and the will message is still published (3.14.2.2.2,
+// [MQTT-3.14.4-3]).
 func (s *Session) Disconnect(d *mqtt.Disconnect) error {
 	if s.version == mqtt.V5 && d.Properties.Has.Contains(mqtt.PropSessionExpiry) {
 		expiry := d.Properties.SessionExpiry
@@ -95,10 +96,10 @@ type CloseResult struct {
 	Ends bool
 }
 
-// Close records that the connection has ended, whichever side closed it. Unless Disconnect
-// discarded it, the will message is due when its delay has passed or the session ends, whichever
-// comes first (3.1.3.2.2). If the session is not connected, Close does nothing and returns the zero
-// result.
+// Close records that the connection has ended, whichever side closed it. The will message is due
+// when its delay has passed or the session ends, whichever comes first (3.1.3.2.2). That does not
+// apply if Disconnect has discarded the will. If the session is not connected, Close does nothing
+// and returns the zero result.
 func (s *Session) Close(now int64, cause DisconnectCause) CloseResult {
 	return s.CloseWithGrace(now, cause, 0)
 }
@@ -125,8 +126,9 @@ func (s *Session) CloseWithGrace(now int64, cause DisconnectCause, grace int64) 
 // Persistent reports whether the session has an expiry interval.
 func (s *Session) Persistent() bool { return s.readRare().expiry != 0 }
 
-// PostponeWill keeps the will of an offline session from being due before until, unless the session
-// expires first. A session that is not persistent lasts until then, only to hold the will.
+// PostponeWill delays the will message of an offline session until at least the given time. The
+// will is still due earlier if the session expires first. A session that is not persistent is kept
+// until the given time, only to hold the will.
 func (s *Session) PostponeWill(until int64) {
 	if w := s.Will(); w != nil && s.state == offline {
 		if !s.Persistent() {
@@ -182,9 +184,9 @@ func (s *Session) Due() (at int64, ok bool) {
 	return at, at != noDeadline
 }
 
-// Schedule is like Due for a caller that is about to set a timer, and records that timer. ok is
-// also false if a timer is already set for the same or an earlier time, so a client that reconnects
-// repeatedly needs only one timer.
+// Schedule is like Due, but also records that the caller is about to set a timer for the returned
+// time. It also returns false if a timer is already set for the same or an earlier time, so a
+// client that reconnects repeatedly needs only one timer.
 func (s *Session) Schedule() (at int64, ok bool) {
 	at, ok = s.Due()
 	if set := s.readRare().scheduled; !ok || set != 0 && set <= at {
@@ -194,7 +196,8 @@ func (s *Session) Schedule() (at int64, ok bool) {
 	return at, true
 }
 
-// TimerFired records that the timer for at, a time returned by Schedule, has fired.
+// TimerFired records that a timer has fired. The argument is the time that Schedule returned for
+// that timer.
 func (s *Session) TimerFired(at int64) {
 	if r := s.rare; r != nil && r.scheduled == at {
 		r.scheduled = 0
@@ -216,15 +219,15 @@ func (s *Session) Expire(now int64) (will *Will, ends bool) {
 // Expires reports whether an offline session has an expiry time. Head returns that time as EndsAt.
 func (s *Session) Expires() bool { return s.readRare().endsAt != noDeadline }
 
-// ForceExpiry makes an offline session expire at now, regardless of its expiry interval.
+// ForceExpiry makes an offline session expire at the given time, regardless of its expiry interval.
 func (s *Session) ForceExpiry(now int64) {
 	if s.state == offline {
 		s.mutableRare().endsAt = now
 	}
 }
 
-// Ended reports whether the session has ended by now and so cannot be resumed. A session that was
-// never connected counts as ended.
+// Ended reports whether the session has ended by the given time and so cannot be resumed. A session
+// that was never connected counts as ended.
 func (s *Session) Ended(now int64) bool {
 	switch s.state {
 	case online:

@@ -30,15 +30,16 @@ var (
 	errRetain    = newMQTTError(mqtt.RetainNotSupported, "retained messages are disabled on this server")
 )
 
-// Connect attaches a new connection to the session. now is in Unix milliseconds. If the session is
-// still connected, the caller must first call Close with the cause TakenOver.
+// Connect attaches a new connection to the session. The time is in Unix milliseconds. If the
+// session is still connected, the caller must first call Close with the cause TakenOver.
 //
-// resumed specifies whether the client resumes this session; the caller derives it from Clean Start
-// and Ended. If it is false, the session's state is discarded as by End. A caller that needs the
-// old will or subscriptions must call End itself. An MQTT 5.0 client that sent an empty client
-// identifier is assigned the session's identifier.
+// The bool argument specifies whether the client resumes this session. The caller derives it from
+// the Clean Start flag and the result of Ended. If it is false, the session's state is discarded as
+// by End. A caller that needs the old will or subscriptions must call End itself. An MQTT 5.0
+// client that sent an empty client identifier is assigned the session's identifier.
 //
-// An error is a *mqtt.Error whose code is to be sent in CONNACK. It leaves the session unchanged.
+// An error is always a *mqtt.Error, and the caller must send its code in CONNACK. After an error,
+// the session is unchanged.
 func (s *Session) Connect(now int64, c *mqtt.Connect, resumed bool) (ConnectResult, error) {
 	if s.state == online {
 		return ConnectResult{}, errConnected
@@ -143,10 +144,11 @@ func (s *Session) resume() {
 	}
 }
 
-// IdentityProperty is the user property with which another broker's connector requests this
-// broker's identity in CONNECT and receives it in CONNACK. The connector uses the identity to avoid
-// sending messages back to the broker they came from. The property also marks the client as a
-// connector, which reconnects and resends a message that is rejected temporarily.
+// IdentityProperty is the user property that carries this broker's identity. Another broker's
+// connector sets it in CONNECT to request the identity, and receives the identity in CONNACK. The
+// connector uses the identity to avoid sending messages back to the broker they came from. The
+// property also marks the client as a connector. When a message is rejected temporarily, a
+// connector reconnects and resends it.
 const IdentityProperty = "millrace-identity"
 
 // Fill overwrites ack with the CONNACK that accepts the connection. Properties that have their

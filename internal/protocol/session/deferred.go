@@ -67,9 +67,9 @@ func (s *Session) DeliverAhead(now int64, m *message.Message, o *SubOptions, rea
 }
 
 // RestoreDeferred must be called after Restore for a session that used Defer, because the journal
-// does not record which messages were deferred. It defers the queued messages for which deferred
-// returns true, and raises the queue limits so that the next message does not evict a backlog that
-// Defer accepted.
+// does not record which messages were deferred. It defers the queued messages for which the
+// callback returns true. It also raises the queue limits, because Defer may have queued more than
+// the limits allow, and the next message would otherwise evict that backlog.
 func (s *Session) RestoreDeferred(deferred func(m *message.Message, retain bool) bool) {
 	if s.out == nil {
 		return
@@ -81,8 +81,8 @@ func (s *Session) RestoreDeferred(deferred func(m *message.Message, retain bool)
 			q.deferred++
 		}
 	}
-	// Raise the limits by at least one in-flight window: had these messages not been deferred, that
-	// many would have been in flight instead of queued.
+	// Raise the limits by at least one in-flight window. Without deferral, a full window of these
+	// messages would be in flight and would not count against the queue limits.
 	q.extra.n = max(q.n-l.MaxQueued, int(l.MaxInflight))
 	q.extra.bytes = max(q.bytes-l.MaxQueuedBytes, l.MaxQueuedBytes)
 }

@@ -108,9 +108,9 @@ const (
 	SendPath                 // include the path, because the client is a connector or a bridge
 )
 
-// Plain reports whether the PUBLISH has no client-specific fields. Its encoding can then be shared
-// by all ordinary clients that use the same protocol version and receive the message at the same
-// time with the same retain flag.
+// Plain reports whether the PUBLISH has no client-specific fields. If so, the packet can be encoded
+// once and shared among ordinary clients. Those clients must use the same protocol version, and
+// receive the message at the same time with the same retain flag.
 func (d *Delivery) Plain() bool {
 	return d.QoS == 0 && d.Alias == 0 && len(d.SubscriptionIDs) == 0 && d.Path != SendPath
 }
@@ -126,9 +126,9 @@ func (d *Delivery) Head() mqtt.PublishHead {
 // Deliver decides whether to send, queue or drop a message for the client. m may be borrowed: the
 // session holds its own reference (message.Message.Keep) while the message is in flight or queued.
 //
-// ready specifies whether the connection can accept more data. If it is false, QoS 0 messages are
-// dropped and other messages are queued. A message that expires in the queue is dropped when it
-// reaches the front.
+// The bool argument specifies whether the connection can accept more data. If it is false, QoS 0
+// messages are dropped and other messages are queued. A message that expires in the queue is
+// dropped when it reaches the front.
 func (s *Session) Deliver(now int64, m *message.Message, o *SubOptions, ready bool) (d Delivery) {
 	switch {
 	case o.NoLocal && m.Sender == s.sender:
@@ -169,10 +169,11 @@ func (s *Session) DeliverLike(m *message.Message, o *SubOptions, payloads [][]by
 	return ids
 }
 
-// Lease is like Deliver for a message that its source, such as a durable queue, stores until it is
-// acknowledged. The message is never queued in the session: if it cannot be sent immediately, the
-// reason is NoRoom. token is returned to the caller with the client's acknowledgement or by
-// TakeShared. A QoS 0 message is not acknowledged and is complete once it has been sent.
+// Lease is like Deliver, for a message that stays stored in its source, such as a durable queue,
+// until the client acknowledges it. The message is never queued in the session: if it cannot be
+// sent immediately, the reason is NoRoom. The caller gets the token back when the client
+// acknowledges the message, or from TakeShared. A QoS 0 message is not acknowledged and is complete
+// once it has been sent.
 func (s *Session) Lease(now int64, m *message.Message, o *SubOptions, token uint64) (d Delivery) {
 	switch {
 	case m.Expires != 0 && m.Expired(now):
@@ -299,8 +300,8 @@ func mayExceedPacketLimit(m *message.Message) bool {
 	return len(m.Topic) > math.MaxUint16 || m.Size() > mqtt.MaxRemaining-1<<20
 }
 
-// enqueue appends a message to the queue, subject to the queue limits. See Defer for the meaning of
-// deferred.
+// enqueue appends a message to the queue, subject to the queue limits. The bool argument marks the
+// message as deferred; see Defer.
 func (s *Session) enqueue(now int64, m *message.Message, o *SubOptions, deferred bool, d *Delivery) {
 	if s.state != online && s.state != offline {
 		d.Reason = ClientOffline

@@ -75,8 +75,9 @@ func (s *Session) trackInbound(p *mqtt.Publish) (PublishVerdict, error) {
 	var in PublishVerdict
 	switch {
 	case !qos2 && known && f&(idPending|idSeen) == 0:
-		// A device without persistent storage that lost power before sending PUBREL restarts its
-		// identifiers at 1. It will never release the old identifier.
+		// The client has abandoned the old message. For example, a device without persistent
+		// storage loses power before sending PUBREL, and then restarts its identifiers at 1. It
+		// will never release the old identifier.
 		i.ids.remove(p.PacketID)
 		in.Freed = true
 	case !qos2 && known:
@@ -106,9 +107,9 @@ func (s *Session) PublishLike(qos byte, id uint16) (AckTicket, bool) {
 }
 
 // ErrQuota is returned by Publish if the client exceeds Receive Maximum while the server still has
-// acknowledgements to send. Some clients ignore Receive Maximum (4.9), and they are not
-// disconnected if the delay is on the server's side. The caller must hold the packet and stop
-// reading until QuotaRestored returns true.
+// acknowledgements to send. Some clients ignore Receive Maximum (4.9). The server does not
+// disconnect such a client while its own acknowledgements are the cause of the delay. The caller
+// must hold the packet and stop reading until QuotaRestored returns true.
 var ErrQuota = errors.New("session: Receive Maximum reached, waiting for acknowledgements to be sent")
 
 // handleQuotaExceeded returns the error for a PUBLISH that exceeds Receive Maximum. If the error is
@@ -135,7 +136,8 @@ func (s *Session) QuotaRestored() bool {
 }
 
 // AwaitAcks reports whether any acknowledgement has yet to be sent. If so, the caller must stop
-// reading as after ErrQuota, and QuotaRestored returns true once all of them have been sent.
+// reading, as it does after ErrQuota. QuotaRestored then returns true once all acknowledgements
+// have been sent.
 func (s *Session) AwaitAcks() bool {
 	if s.Unanswered() == 0 {
 		return false
@@ -152,8 +154,9 @@ func (s *Session) Unanswered() int {
 	return s.in.n
 }
 
-// FirstUnanswered returns a lower bound, never 0, for the tickets whose PUBACK or PUBREC has not
-// been sent. The tickets of all answered packets are below it.
+// FirstUnanswered returns a value that separates answered from unanswered tickets. A ticket is
+// answered once its PUBACK or PUBREC has been sent. All answered tickets are below the result, and
+// all unanswered tickets are at or above it. The result is never 0.
 func (s *Session) FirstUnanswered() AckTicket {
 	if s.Unanswered() == 0 {
 		return math.MaxUint64

@@ -57,8 +57,8 @@ type inboundWindow struct {
 	awaited     uint64 // value that first must reach before reading resumes; see Session.AwaitAcks
 
 	ids packetIDSet
-	// held is the number of identifiers whose PUBREC was sent on this connection and that await
-	// PUBREL. They count against the server's Receive Maximum.
+	// The held field counts the identifiers for which PUBREC was sent on this connection and PUBREL
+	// has not arrived yet. They count against the server's Receive Maximum.
 	held int
 }
 

@@ -23,8 +23,8 @@ type Journal interface {
 	// longer needed, because only PUBREL is sent from now on.
 	Received(number uint64, id uint16)
 	// Drop records that a message was acknowledged, expired, evicted or returned to its source. id
-	// is the packet identifier of an in-flight QoS 2 message, and 0 for all other messages.
-	// received reports whether Received was called for it.
+	// is the packet identifier of an in-flight QoS 2 message, and 0 for all other messages. The
+	// bool argument is true if Received was called for the message.
 	Drop(number uint64, id uint16, received bool)
 }
 
@@ -49,9 +49,10 @@ type journalState struct {
 	reattachBy int64 // see Session.ExpectReattach
 }
 
-// Release returns the delivery for a Held message, identified by the PacketID and Number of its
-// original Delivery. It returns false if the message is no longer held on the current connection.
-// If it is still in flight, Next sends it on the next connection.
+// Release returns the delivery for a Held message. The message is identified by the PacketID and
+// Number of its original Delivery. Release returns false if the message is no longer held on the
+// current connection. In that case, if the message is still in flight, Next sends it on the next
+// connection.
 func (s *Session) Release(now int64, id uint16, number uint64) (Delivery, *message.Message, bool) {
 	sl := s.out.at(id)
 	if sl == nil || sl.number != number || sl.state != sent || !sl.held || s.state != online {

@@ -55,8 +55,9 @@ type Limits struct {
 	// MaxBurst is the number of messages by which the queue may briefly exceed MaxQueued while the
 	// client is connected and keeps acknowledging.
 	MaxBurst int
-	// BurstMemory holds the number of bytes that all queues together may still allocate to exceed
-	// MaxQueued. Sessions subtract from it, and the caller replenishes it. Nil means no limit.
+	// BurstMemory holds the number of bytes that all queues together may still allocate in order to
+	// grow beyond MaxQueued. Sessions subtract what they allocate, and the caller replenishes the
+	// value. Nil means no limit.
 	BurstMemory *atomic.Int64
 	// MaxQueuedBytes limits the total size of the topics, properties and payloads in the queue; 0
 	// means no limit. The same limit applies separately to in-flight messages, which may exceed it

@@ -22,8 +22,9 @@ const (
 	free     inflightState = iota
 	sent                   // PUBLISH was sent
 	received               // PUBREC was received and PUBREL sent; waiting for PUBCOMP
-	// reserved marks an identifier that the client has yet to acknowledge, for a message that the
-	// session does not have; see Session.Reattach. The slot is in neither list.
+	// The reserved state marks an identifier that the client has yet to acknowledge, although the
+	// session no longer has the message; see Session.Reattach. The slot is in neither the in-flight
+	// list nor the free list.
 	reserved
 )
 
@@ -57,8 +58,8 @@ type outboundWindow struct {
 	stored      uint16 // in-flight retained messages for new subscriptions
 	resend      uint16 // next identifier to retransmit after a reconnect; 0 if none
 	// leaseScanFrom is the packet identifier at which oldestLease starts to search the in-flight
-	// list. No earlier message has an active lease from a durable queue. It is 0 if no message has
-	// one.
+	// list. No earlier message in the list has an active lease from a durable queue. The value is 0
+	// if no message has an active lease.
 	leaseScanFrom uint16
 	reattached    bool // the connection has not seen the messages from resend on
 	bytes         int  // total size of the in-flight messages
@@ -69,9 +70,9 @@ type outboundWindow struct {
 	queue        queue
 }
 
-// full reports whether the in-flight messages have reached a limit: window limits the number sent
-// on this connection, and bytes limits their total size. The size limit never blocks the first
-// message, however large it is.
+// full reports whether the in-flight messages have reached either of two limits. The first argument
+// limits the number of messages sent on this connection, and the second limits their total size in
+// bytes. The size limit never blocks the first message, however large it is.
 func (o *outboundWindow) full(window uint16, bytes int) bool {
 	return o.used >= window || o.used > 0 && bytes > 0 && o.bytes >= bytes
 }
@@ -214,8 +215,8 @@ func (o *outboundWindow) markSent(id uint16, sl *inflightSlot) {
 	}
 }
 
-// advance moves resend to the next in-flight message that has not been sent on this connection. It
-// skips messages whose PUBREL was already sent in response to a PUBREC.
+// advance moves o.resend to the next in-flight message that has not been sent on this connection.
+// It skips messages whose PUBREL was already sent in response to a PUBREC.
 func (o *outboundWindow) advance() {
 	for o.resend = o.slots[o.resend-1].next; o.resend != 0 && o.slots[o.resend-1].live; {
 		o.resend = o.slots[o.resend-1].next

@@ -9,16 +9,16 @@ type queue struct {
 	head  int
 	n     int
 	bytes int // total size of topics, properties and payloads
-	// stored is the part of n and bytes used by retained messages for new subscriptions, which have
-	// separate limits.
+	// The stored field counts the queued retained messages for new subscriptions, which have
+	// separate limits. These messages are also included in the queue's totals n and bytes.
 	stored struct{ n, bytes int }
 	// deferred is the number of entries that wait for Session.Resume.
 	deferred int
 	// extra is the amount by which the queue limits are raised while a backlog of deferred messages
 	// drains; see Session.Defer.
 	extra struct{ n, bytes int }
-	// expires is a lower bound on the earliest expiry time of a queued message, or 0 if no message
-	// expires. purged is the time of the last scan for expired messages.
+	// The expires field is a lower bound on the earliest expiry time of a queued message, or 0 if
+	// no message expires. The purged field is the time of the last scan for expired messages.
 	expires, purged int64
 	// burstUntil is when the current burst must stop growing, or 0; see Session.chooseQueueLimit.
 	burstUntil int64
@@ -102,8 +102,9 @@ func (q *queue) shrink() {
 	}
 }
 
-// filter removes the entries for which keep returns false, preserving the order of the rest. keep
-// must release or transfer the message references of the entries that it rejects.
+// filter removes the entries for which the callback returns false, preserving the order of the
+// rest. The callback must release or transfer the message references of the entries that it
+// rejects.
 func (q *queue) filter(keep func(*outboundMessage) bool) {
 	kept := 0
 	for i := range q.n {

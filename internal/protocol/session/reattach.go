@@ -34,7 +34,8 @@ type ConnectionState struct {
 	Aliases    [][]byte           // inbound topics, indexed by alias minus one; nil if unmapped
 }
 
-// ForgetNumbersAbove clears the journal numbers above last, which were never committed.
+// ForgetNumbersAbove clears the journal numbers that are greater than the given number. Those
+// numbers were never committed.
 func (c *ConnectionState) ForgetNumbersAbove(last uint64) {
 	for i := range c.Deliveries {
 		if d := &c.Deliveries[i]; d.Number > last {
@@ -66,8 +67,8 @@ func checksumMessage(m *message.Message) uint32 {
 	return hash(m.Topic) + 3*hash(m.Payload[:n]) + 5*hash(m.Payload[len(m.Payload)-n:]) + uint32(len(m.Payload))
 }
 
-// DigestAnnounced returns a checksum of the limits that CONNACK announces to a client of version
-// v. They must not change during a connection.
+// DigestAnnounced returns a checksum of the limits that CONNACK announces to a client with protocol
+// version v. Those limits must not change during a connection.
 func (l *Limits) DigestAnnounced(v mqtt.Version) uint32 {
 	if v != mqtt.V5 {
 		return 0
@@ -90,9 +91,10 @@ var (
 	errDeliveryConflict = errors.New("the connection's deliveries contradict the stored session")
 )
 
-// Reattach is like Connect for a connection that is already established. c is its CONNECT without
-// Clean Start and without a will; the session keeps its will. Next then returns only the packets
-// that the client has not seen ([MQTT-4.4.0-1]). See docs/design/reattach.md.
+// Reattach is like Connect for a connection that is already established. c is the connection's
+// original CONNECT, with Clean Start and the will removed. The session keeps the will that it
+// already has. Next then returns only the packets that the client has not seen ([MQTT-4.4.0-1]).
+// See docs/design/reattach.md.
 //
 // An error means that the connection cannot continue safely. It leaves the session unchanged.
 func (s *Session) Reattach(now int64, c *mqtt.Connect, seen *ConnectionState) (ConnectResult, error) {
@@ -128,8 +130,9 @@ func (s *Session) Reattach(now int64, c *mqtt.Connect, seen *ConnectionState) (C
 	return result, nil
 }
 
-// contradicts reports whether the window, which may be nil, cannot be combined with the deliveries
-// of a connection. The identifier of a QoS 2 message is stored and must not change.
+// contradicts reports whether the window conflicts with the deliveries observed on a connection, so
+// that the two cannot be combined. For example, combining them must not change the packet
+// identifier of a QoS 2 message, because that identifier is stored. The receiver may be nil.
 func (o *outboundWindow) contradicts(seen *ConnectionState) bool {
 	needed := 0
 	if o != nil {
@@ -154,9 +157,11 @@ type numberedSlot struct {
 	packetID uint16
 }
 
-// matchDeliveries deletes the messages that the client has completed. It returns the messages that
-// the client has received, including queued ones, and the remaining in-flight messages. The caller
-// must pass both lists to rebuild.
+// matchDeliveries compares the session's messages with the deliveries observed on a connection, and
+// deletes the messages whose delivery is complete. It returns two lists. The first has the messages
+// that were sent to the client and are not fully acknowledged, including any that the session still
+// has in its queue. The second has the remaining in-flight messages. The caller must pass both
+// lists to outboundWindow.rebuild.
 func (s *Session) matchDeliveries(seen *ConnectionState) (open, unsent []numberedSlot) {
 	o, ids := s.out, map[uint64]uint16{}
 	for i, d := range seen.Deliveries {

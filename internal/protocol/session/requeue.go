@@ -19,10 +19,10 @@ type ReturnedMessage struct {
 
 // TakeShared removes and returns, in order, the messages that can be redelivered to another client
 // now that this client has disconnected. Only messages from a shared subscription group or durable
-// queue (RareSubOptions.Source) qualify. ended specifies whether the session has ended; otherwise
-// the client may reconnect.
-//   - Queued messages are removed. The exception is a QoS 2 message if the optional callback stays
-//     returns true for its source.
+// queue (RareSubOptions.Source) qualify. The bool argument is true if the session has ended, and
+// false if the client may still reconnect.
+//   - Queued messages are removed. However, a QoS 2 message stays queued if the optional callback
+//     returns true for the message's source.
 //   - In-flight QoS 1 messages are removed if they are leased or the session has ended
 //     ([MQTT-4.8.2-3]).
 //   - In-flight QoS 2 messages must be completed by this client and are never passed to another
@@ -79,9 +79,9 @@ func (sl *inflightSlot) lease() uint64 {
 }
 
 // ExpireLease records that the lease of a message has expired. The message stays in flight, but its
-// acknowledgement no longer returns the token. oldest reports whether it was the client's oldest
-// leased message. known is false if no in-flight message has an active lease with this source and
-// token.
+// acknowledgement no longer returns the token. The first result reports whether the message was the
+// client's oldest leased message. The second result is false if no in-flight message has an active
+// lease with this source and token.
 func (s *Session) ExpireLease(source any, token uint64) (oldest, known bool) {
 	if s.out == nil {
 		return false, false

@@ -24,13 +24,13 @@ func (s *Session) canQueueRetained(size int) bool {
 // RetainedCapacity returns how many retained messages for new subscriptions the session can accept
 // now.
 //
-// Without other traffic, only the in-flight window limits them. Each batch has a fixed cost, so
-// while earlier retained messages are unacknowledged, the result is 0 until half the window is
-// free.
+// If there is no other traffic, the only limit is the in-flight window. Each batch of retained
+// messages has a fixed cost, so small batches are avoided: while earlier retained messages are
+// unacknowledged, the result is 0 until half the window is free.
 //
-// With other traffic, at most half a window of retained messages is queued. Retained and live
-// messages therefore alternate under any load, and a retained message never follows a newer message
-// on its topic.
+// If there is other traffic, retained messages share the session's queue with live messages, and at
+// most half a window of retained messages is queued at a time. The two kinds therefore alternate
+// under any load, and a retained message never follows a newer message on its topic.
 func (s *Session) RetainedCapacity() int {
 	if s.state != online {
 		return 0

@@ -14,8 +14,8 @@ import (
 // queued messages until the window is full.
 //
 // A message that expired in the queue or is too large for the client is reported to the
-// DropObserver and returned as Dropped with a nil message. For Send, the session owns the message,
-// which stays valid until the client acknowledges it.
+// DropObserver and returned as Dropped with a nil message. If the result is Send, the session owns
+// the returned message, which stays valid until the client acknowledges it.
 func (s *Session) Next(now int64) (Delivery, *message.Message, bool) {
 	o := s.out
 	if o == nil || s.state != online {

@@ -43,8 +43,9 @@ type Session struct {
 	flags     flags
 }
 
-// rareFields holds optional session state. A connected client does not need it if it has no session
-// expiry interval, will, topic aliases or subscription identifiers, and only a few subscriptions.
+// rareFields holds the session state that most clients do not use. A connected client needs it only
+// if the client has a session expiry interval, a will, topic aliases, subscription identifiers or
+// many subscriptions.
 type rareFields struct {
 	aliases *topicAliases      // for the current connection
 	journal *journalState      // set for durable sessions
@@ -157,8 +158,8 @@ func (s *Session) Settled() uint32 {
 	return s.out.settled
 }
 
-// UnacknowledgedSince returns the time since which the client has had messages in flight without
-// acknowledging any, or 0 if no message is in flight.
+// UnacknowledgedSince returns the start of the current period in which the client has had messages
+// in flight and has acknowledged none of them. It returns 0 if no message is in flight.
 func (s *Session) UnacknowledgedSince() int64 {
 	if s.out == nil || s.out.count == 0 {
 		return 0

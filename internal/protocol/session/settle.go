@@ -5,9 +5,9 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// SettledDelivery is the result of an acknowledgement, which the caller passes on to the message's
-// source (RareSubOptions.Source). It is limited to four fields and four words so that the compiler
-// keeps it in registers.
+// SettledDelivery is the result of an acknowledgement. The caller passes it on to the message's
+// source (RareSubOptions.Source). The struct is limited to four fields and four machine words so
+// that the compiler keeps it in registers.
 type SettledDelivery struct {
 	Outcome
 	Token  uint64 // token passed to Lease; 0 if not leased or the lease expired
@@ -18,8 +18,8 @@ type SettledDelivery struct {
 type Outcome struct {
 	Done bool // the acknowledgement completed the delivery
 	Code mqtt.ReasonCode
-	// Oldest reports that this was the client's oldest leased message, so the client is assumed to
-	// start on the next one now.
+	// Oldest reports that the acknowledged message was the client's oldest leased message. The
+	// client is then assumed to start processing its next message now.
 	Oldest bool
 }
 
@@ -65,9 +65,9 @@ type Pubrel struct {
 }
 
 // Pubrec processes a PUBREC from the client. A failure code ends the delivery without a PUBREL
-// (4.3.3, [MQTT-4.3.3-4]). Otherwise the message is released and a PUBREL must be sent; it is
-// retransmitted after each reconnect until PUBCOMP arrives. For an identifier that is not in
-// flight, the PUBREL has the code Packet Identifier not found (0x92).
+// (4.3.3, [MQTT-4.3.3-4]). Otherwise the session releases the message, and the caller must send a
+// PUBREL. The PUBREL is retransmitted after each reconnect until PUBCOMP arrives. For an identifier
+// that is not in flight, the PUBREL has the code Packet Identifier not found (0x92).
 func (s *Session) Pubrec(id uint16, code mqtt.ReasonCode) (Pubrel, SettledDelivery, error) {
 	sl := s.out.at(id)
 	if sl == nil {

@@ -37,8 +37,8 @@ type SubOptions struct {
 	Shard uint8
 	// ID is the subscription identifier, or 0 for none.
 	ID uint32
-	// More holds rarely used options and is usually nil. Queued and in-flight messages refer to it,
-	// so it must not be modified until the session has ended.
+	// More holds rarely used options and is usually nil. Queued and in-flight messages share the
+	// value that it points to, so that value must not be modified until the session has ended.
 	More *RareSubOptions
 }
 
@@ -95,8 +95,9 @@ var (
 	errSubscription  = newMQTTError(mqtt.SubscriptionIdentifiersNotSupported, "subscription identifiers are disabled on this server")
 )
 
-// subIndexFrom is the number of subscriptions beyond which a session builds an index. For fewer, a
-// linked list is faster and needs no extra memory.
+// subIndexFrom is the threshold for indexing subscriptions: a session builds an index when it has
+// more subscriptions than this. Below the threshold, a linked list is faster and needs no extra
+// memory.
 const subIndexFrom = 16
 
 // subscriptionIndex provides lookup by filter, and the totals needed to enforce limits, for a
@@ -114,9 +115,9 @@ type subscriptionIndex struct {
 // returns it as old ([MQTT-3.8.4-3]). The router then needs no update, so no message is lost or
 // duplicated ([MQTT-3.8.4-4]).
 //
-// code is the reason code for SUBACK. It is either the granted QoS, to which sub.QoS is lowered, or
-// a failure code, in which case the session is unchanged. For MQTT 3.1.1, the codec converts
-// failure codes to 0x80. If err is not nil, the caller must close the connection.
+// code is the reason code for SUBACK. On success, it is the granted QoS, and sub.QoS is lowered to
+// that value. On failure, the session is unchanged. For MQTT 3.1.1, the codec converts failure
+// codes to 0x80. If err is not nil, the caller must close the connection.
 func (s *Session) Subscribe(sub *Subscription) (code mqtt.ReasonCode, old *Subscription, err error) {
 	l := s.limits
 	shared := sub.Shared()

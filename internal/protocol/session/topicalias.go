@@ -12,9 +12,10 @@ import (
 type topicAliases struct {
 	in [][]byte // in[n-1] is the topic of inbound alias n; grown on demand
 
-	// out is a set-associative cache of outbound aliases with aliasWays entries per set. A topic
-	// takes a free entry immediately, but evicts an occupied entry only on its second consecutive
-	// miss in the set. This keeps one-off topics from evicting frequent ones.
+	// out is a set-associative cache of outbound aliases, with aliasWays entries per set. If a
+	// topic's set has a free entry, the topic gets it immediately. If the set is full, the topic
+	// evicts another one only when it causes two consecutive misses in that set. This keeps one-off
+	// topics from evicting frequent ones.
 	out    []topicAliasEntry
 	outMax uint16
 	clock  uint32 // incremented on each lookup, for LRU eviction
@@ -69,7 +70,8 @@ func (s *Session) resolveAlias(p *mqtt.Publish) error {
 	for int(n) > len(a.in) {
 		a.in = append(a.in, nil)
 	}
-	// Do not overwrite the old topic in place: a message from this turn may still refer to it.
+	// Do not overwrite the old topic in place: a message from the current event loop turn may still
+	// refer to it.
 	if !bytes.Equal(a.in[n-1], p.Topic) {
 		a.in[n-1] = bytes.Clone(p.Topic)
 	}

@@ -10,19 +10,22 @@ import (
 // limit the matching cost that the session imposes on publishers.
 //
 // The pattern, or form, of a filter records which levels are wildcards, so a/+/c and b/+/d have the
-// same pattern. A topic matches at most one filter per pattern. The router therefore visits at most
-// one node per pattern prefix, regardless of the number of filters. Without a limit, a client could
-// subscribe to all 65,536 filters that have + or w at each of 16 levels, and a publish to w/w/w/...
-// would visit every one.
+// same pattern. A topic matches at most one filter per pattern, and the same holds for each prefix
+// of a pattern (its first few levels). To match a topic, the router therefore visits at most one
+// tree node per pattern prefix, regardless of the number of filters. Without a limit, a client
+// could subscribe to all 65,536 filters that have + or w at each of 16 levels, and a publish to
+// w/w/w/... would visit every one.
 //
 // The keys are pattern prefixes, with 'x' for a literal level and '+' or '#' for a wildcard; the
 // values are reference counts. A shared filter has an additional key for each group, because each
 // group receives a copy of the message.
 type wildcardPatternCounts map[string]*int32
 
-// eachForm returns an iterator over the pattern keys of filter, which is empty if the filter has no
-// wildcard. group is the 1-based position of a shared subscription among the session's groups on
-// this filter, or 0 if it is not shared. Each key is valid only until the next iteration.
+// eachForm returns an iterator over the keys that filter has in a wildcardPatternCounts. A filter
+// without wildcards has no keys. Each key is valid only until the next iteration.
+//
+// A session can join several shared subscription groups on the same filter. The parameter group
+// numbers them, starting at 1. It is 0 for a subscription that is not shared.
 func eachForm(filter string, group int) iter.Seq[[]byte] {
 	return func(yield func([]byte) bool) {
 		if !strings.ContainsAny(filter, "+#") {

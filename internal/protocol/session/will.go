@@ -29,8 +29,8 @@ type Will struct {
 	at int64
 }
 
-// newWill copies the will out of a CONNECT packet. A will is a new message, so it has no
-// loop-detection path.
+// newWill copies the will out of a CONNECT packet. A will is a new message that has not passed
+// through any broker, so newWill removes any loop-detection path from its properties.
 func newWill(w *mqtt.Will) *Will {
 	b := make([]byte, 0, len(w.Topic)+len(w.Payload))
 	b = append(append(b, w.Topic...), w.Payload...)
@@ -52,8 +52,9 @@ func willDelay(p *mqtt.Properties) uint32 {
 	return 0
 }
 
-// Message returns the will as a message published at now by sender (see SenderOf). The result is a
-// borrowed message that aliases the will's bytes, so it stays valid beyond the current turn.
+// Message returns the will as a message. now is the publish time, and sender identifies the
+// publisher (see SenderOf). The result is a borrowed message, but its bytes belong to the will, so
+// it stays valid after the current event loop turn.
 func (w *Will) Message(now int64, sender uint64) *message.Message {
 	m := &message.Message{
 		Topic: w.Topic, Props: w.Props, Payload: w.Payload, QoS: w.QoS, Retain: w.Retain, Sender: sender, Author: w.Author,

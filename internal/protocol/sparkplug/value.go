@@ -30,9 +30,10 @@ const (
 // widths maps an element type to its size in an array, in bytes.
 var widths = map[uint64]int{1: 1, 2: 2, 3: 4, 4: 8, 5: 1, 6: 2, 7: 4, 8: 8, typeFloat: 4, typeDouble: 8, typeDateTime: 8}
 
-// scalar decodes one of the six scalar value fields, which are numbered from first: two integer
-// fields, then float, double, boolean and string. The two integer fields are treated alike, because
-// encoders disagree on which one to use for a given type.
+// scalar decodes f, which is one of the six scalar value fields: two integer fields, then float,
+// double, boolean and string. They have consecutive field numbers, and the parameter first is the
+// lowest. The two integer fields are treated alike, because encoders disagree on which one to use
+// for a given type.
 func scalar(kind uint64, f protobufField, first protowire.Number) any {
 	switch f.number - first {
 	case 0, 1:

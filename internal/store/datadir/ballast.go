@@ -11,8 +11,9 @@ import (
 // BallastFile is the name of the file that holds the reserved disk space. It contains no data.
 const BallastFile = "BALLAST"
 
-// Ballast is disk space that a node reserves in advance and releases when the disk is full, because
-// even deleting data requires a write. It is safe for concurrent use.
+// Ballast is disk space that a node reserves in advance and releases when the disk is full. Without
+// it, the node could not free any space, because even deleting data requires a write. A Ballast is
+// safe for concurrent use.
 type Ballast struct {
 	dir  *Dir
 	size int64

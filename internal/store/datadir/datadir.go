@@ -31,8 +31,8 @@ const (
 
 	// PeersFile records the last known log position of each peer.
 	PeersFile = "PEERS"
-	// UnsentFile lists peer nodes. This node may hold undelivered messages in memory for the
-	// clients of these peers.
+	// UnsentFile lists the peer nodes for whose clients this node may be holding undelivered
+	// messages in memory.
 	UnsentFile = "UNSENT"
 	// RoutesFile lists current and removed topic filters of connectors.
 	RoutesFile = "ROUTES"
@@ -58,9 +58,10 @@ const (
 // Increase it whenever this version writes data that an earlier version cannot read, so that the
 // earlier version refuses to start before it changes anything.
 //
-// A new feature level needs no new format: FORMAT also records the highest level that the node has
-// supported, and a version with a lower level refuses the directory. Other nodes rely on that when
-// they raise the level of the cluster.
+// A new feature level does not need a new format. The FORMAT file also records the highest feature
+// level that the node has ever supported, and a version that supports only a lower level refuses to
+// open the directory. A node therefore never goes back to a lower level. Other nodes rely on this
+// when they raise the level of the cluster.
 const Format = 5
 
 // FileNames returns the possible names of the Users or Rules file, one for each file format.
@@ -104,8 +105,8 @@ func Open(fs vfs.FS, dir string) (*Dir, error) {
 }
 
 // OpenReadOnly locks an existing data directory without upgrading it. It creates only the lock
-// file. found is the directory's format, or 0 if it predates the FORMAT file. The errors are the
-// same as for Open, plus vfs.ErrNotExist if the directory does not exist.
+// file. It also returns the directory's format, or 0 if the directory predates the FORMAT file. The
+// errors are the same as for Open, plus vfs.ErrNotExist if the directory does not exist.
 func OpenReadOnly(fs vfs.FS, dir string) (d *Dir, found int, err error) {
 	names, err := fs.List(dir)
 	if err != nil {

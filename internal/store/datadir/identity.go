@@ -26,8 +26,9 @@ type Identity struct {
 	// empty until the node bootstraps or joins a cluster.
 	Cluster string
 	Node    uint64 // node number in the cluster; never reused
-	// Folder is the ID of the data directory: 32 hexadecimal digits, generated when it is created.
-	// It distinguishes a node that has lost its disk from its earlier instance.
+	// Folder is the ID of the data directory: 32 hexadecimal digits, generated when the directory
+	// is created. A node that has lost its disk gets a new ID, so it can be distinguished from the
+	// instance that had the old disk.
 	Folder string
 }
 

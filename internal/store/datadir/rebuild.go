@@ -16,21 +16,23 @@ const (
 	quarantineInfix = ".damaged-"
 )
 
-// Rebuild records that a cluster member found damaged data and replaces itself with a new, empty
-// member. The zero value means that this has never happened.
+// Rebuild records that this node has found damaged data, and must therefore rejoin its cluster as a
+// new, empty member. The zero value means that this has never happened.
 type Rebuild struct {
 	Cluster string `json:"cluster"` // ID of the cluster that the node must rejoin
-	// Folder is the Identity.Folder of the damaged data. The quarantine is pending for as long as
-	// the directory has this ID.
+	// Folder is the Identity.Folder that the directory had when the damage was found. As long as
+	// the directory still has this ID, the damaged data has not been quarantined; see
+	// QuarantineLog.
 	Folder string `json:"folder"`
 	Cause  string `json:"cause"`
-	// Predecessors lists the node numbers that this directory has given up. Adding a number commits
-	// the node to the rebuild.
+	// Predecessors lists the node numbers that this directory used to have and has given up. Once
+	// the current node number is added to the list, the rebuild can no longer be canceled.
 	Predecessors []uint64 `json:"predecessors,omitempty"`
 }
 
-// ReadRebuild returns the stored Rebuild. It returns the zero value if there is none, or if the
-// directory, whose identity is id, has since become part of another cluster.
+// ReadRebuild returns the stored Rebuild. id is the directory's current identity. ReadRebuild
+// returns the zero value if no Rebuild is stored, or if the directory has since joined another
+// cluster.
 func (d *Dir) ReadRebuild(id Identity) (r Rebuild, err error) {
 	if err = d.ReadJSON(rebuildFile, &r); id.IsMember() && id.Cluster != r.Cluster {
 		r = Rebuild{}

@@ -29,23 +29,27 @@ const (
 	// OutboxStamps allows a message in the QoS 2 outbox of a session shard to carry its publish
 	// time.
 	OutboxStamps Level = 1
-	// FencedBatches allows batches with which a partition detects late copies of outbox messages.
+	// FencedBatches allows batches that make a partition detect late duplicates of QoS 2 outbox
+	// messages; see partition.Batch.FenceOrigins.
 	FencedBatches Level = 2
-	// Reattach allows a connection token in a session's header, with which the connection follows
-	// the session to its next owner.
+	// Reattach allows a session's header to store a connection token. The token lets the client's
+	// connection be reattached to the session when another node becomes the session's owner.
 	Reattach Level = 2
-	// ReserveReplication allows followers to use their disk reserve. It requires leaders that then
-	// reject new messages, and that report the size of their logs.
+	// ReserveReplication allows followers to use their reserved disk space for replication. This
+	// needs support from the leaders, which must reject new messages in that situation and must
+	// report the size of their logs.
 	ReserveReplication Level = 2
 	// QuorumRepair allows the queries that rebuild a Raft group from one of its replicas.
 	QuorumRepair Level = 2
 	// NodeSettings allows zones and a replication factor for the whole cluster in the catalog.
 	NodeSettings Level = 2
-	// NodeRebuild allows a damaged node to give up its data, and to replace itself as it joins.
+	// NodeRebuild allows a node with damaged data to discard that data and rejoin the cluster as a
+	// new member that replaces the old one.
 	NodeRebuild Level = 2
 	// TicketSecrets allows the exchange of TLS session ticket secrets with a peer.
 	TicketSecrets Level = 2
-	// WillOrigins allows a session shard to record the arrival of a will that is in no outbox.
+	// WillOrigins allows a session shard to record that it has received a will message, even if
+	// that will is not stored in a QoS 2 outbox.
 	WillOrigins Level = 2
 	// ClusterAdmin allows bans and API keys, which earlier versions store but ignore. A node that
 	// supports it also serves the admin API's requests for the whole cluster.

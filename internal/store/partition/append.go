@@ -66,9 +66,9 @@ func (m *Machine) withinLimits(depth, bytes uint64) bool {
 	return (s.MaxDepth == 0 || depth <= uint64(s.MaxDepth)) && int64(bytes) <= m.freeBytes()
 }
 
-// HalfFull reports whether the pending messages use about half of MaxDepth or MaxBytes, or more. In
-// other words, twice the backlog would cause messages to be rejected or dropped. It is always false
-// under RetainLog.
+// HalfFull reports whether the pending messages use at least about half of MaxDepth or MaxBytes. In
+// other words, a backlog of twice the size would cause messages to be rejected or dropped. The
+// result is always false under RetainLog.
 func (m *Machine) HalfFull() bool {
 	return m.settings.Retention == RetainWork && !m.withinLimits(2*m.depth()+1, m.PendingBytes())
 }
@@ -114,9 +114,9 @@ func (m *Machine) RejectsAll(batch []byte) bool {
 // before the command is applied. It also returns the number and total size of the messages that the
 // command stores.
 //
-// Succeeds assumes that only settle and append commands will be applied ahead of command. The
-// parameter before is the number of messages in those appends, and size is their total size in
-// bytes.
+// Other commands may precede this one in the log without having been applied yet. Succeeds assumes
+// that they are all settle or append commands. The last two parameters are the number of messages
+// that those commands append, and the total size of those messages in bytes.
 func (m *Machine) Succeeds(command []byte, before, size uint64) (messages, bytes uint64, ok bool) {
 	if len(command) < 2 || command[0] != commandVersion {
 		return 0, 0, false

@@ -18,7 +18,7 @@ type Message struct {
 	// mqtt.Properties.AppendForward).
 	Props   []byte
 	Payload []byte
-	// Expires is the time from which the message is no longer delivered, and NotBefore is the
+	// Expires is the time at which the message expires and is no longer delivered. NotBefore is the
 	// earliest delivery time. Both are Unix milliseconds; 0 means not set.
 	Expires   int64
 	NotBefore int64
@@ -83,9 +83,9 @@ type Batch struct {
 	origins []batchDedupOrigin
 }
 
-// Begin starts a new batch with the timestamp now, reusing the memory of buf, which may be nil.
-// Time in the log never decreases: if now is earlier than the previous batch's time, the Machine
-// uses the previous time.
+// Begin starts a new batch. It reuses the memory of buf, which may be nil. The parameter now is the
+// batch's timestamp. Timestamps in the log never decrease: if this one is earlier than that of the
+// previous batch, the Machine uses the previous timestamp instead.
 func (b *Batch) Begin(buf []byte, s *Settings, now int64) {
 	b.b = append(buf[:0], commandVersion, kindAppend, 0, 0, 0, 0, 0, 0)
 	b.b = binary.LittleEndian.AppendUint64(b.b, uint64(now))
@@ -308,9 +308,9 @@ func (m *Message) decode(b []byte, time int64) (int, bool) {
 	return n, m.Key != 0 || flags&(messageKey|messageTopicKey) == 0
 }
 
-// MessageAt decodes into m the message at the given position of a batch, as returned by
-// Machine.Locate. The slices of m point into command. It returns ErrMalformed if the batch or the
-// position is invalid.
+// MessageAt decodes one message of the batch in command and stores it in m. position is the
+// message's position in the batch, as returned by Machine.Locate. The slices of m point into
+// command. MessageAt returns ErrMalformed if the batch or the position is invalid.
 func MessageAt(command []byte, position int, m *Message) error {
 	info, ok := parseBatch(command)
 	if !ok || position < 0 || position >= int(info.count) {

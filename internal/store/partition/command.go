@@ -9,9 +9,10 @@ import (
 	"github.com/millrace-mq/millrace/topic"
 )
 
-// commandVersion is the first byte of every command; the second byte is its kind. A replica rejects
-// an unknown command without changing its state, so a new kind may be proposed only after every
-// replica supports it.
+// commandVersion is the first byte of every command. The second byte is the command's kind. A
+// replica rejects a command of an unknown kind without changing its state, and would then differ
+// from the replicas that applied it. A new kind may therefore be proposed only after every replica
+// supports it.
 const commandVersion = 1
 
 const (
@@ -115,8 +116,8 @@ func AppendSeek(dst []byte, name string, to StartPosition) []byte {
 	return to.append(wire.AppendBytes(append(dst, commandVersion, kindSeek), name))
 }
 
-// AppendPurge appends a command that drops all messages below the offset before; pass
-// math.MaxUint64 to drop every message. CommandResult.Value is the number of messages dropped.
+// AppendPurge appends a command that drops all messages below the given offset; pass math.MaxUint64
+// to drop every message. CommandResult.Value is the number of messages dropped.
 func AppendPurge(dst []byte, before uint64) []byte {
 	return binary.AppendUvarint(append(dst, commandVersion, kindPurge), before)
 }

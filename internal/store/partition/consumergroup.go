@@ -14,7 +14,7 @@ type consumerGroup struct {
 	// active is the Machine's time, in Unix milliseconds, when the group was last created, moved by
 	// a seek, or named in a settle command.
 	active int64
-	// done counts the settled messages by cause.
+	// done holds the number of settled messages for each settleCause.
 	done [causes]uint64
 	// excluded holds the offsets of messages that this group skipped and that no other group
 	// accepts; see recordExcluded. It may be nil. It is not replicated and affects only Losses.

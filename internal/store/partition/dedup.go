@@ -48,8 +48,8 @@ func (d *dedupWindow) add(id DedupID, offset uint64, time int64) {
 	d.by[id] = d.first + uint64(d.n) - 1
 }
 
-// expire removes the entries whose time is at or below before. If the window becomes empty, a large
-// buffer is freed.
+// expire removes the entries whose time is at or before the given time. If the window becomes empty
+// and its buffer is large, expire frees the buffer.
 func (d *dedupWindow) expire(before int64) {
 	for d.n > 0 && d.at(0).time <= before {
 		delete(d.by, d.at(0).id)

@@ -9,10 +9,10 @@ import (
 	"github.com/millrace-mq/millrace/internal/platform/wire"
 )
 
-// DedupOrigin identifies a message that its sender retries when the outcome of storing it is
-// unknown, such as a QoS 2 message from a session shard's outbox. The partition stores such a
-// message only once, regardless of Settings.DedupWindow. The zero value means that the message has
-// no origin.
+// DedupOrigin identifies a message that may be sent more than once, such as a QoS 2 message from a
+// session shard's outbox. The sender retries such a message if it does not know whether the message
+// was stored. The partition stores the message only once, regardless of Settings.DedupWindow. The
+// zero value means that the message has no origin.
 type DedupOrigin struct {
 	// Lane identifies the sender, for example one event loop of a session shard. Seq is the
 	// sender's sequence number for the message, starting at 1. Lane and Seq together identify a
@@ -23,8 +23,8 @@ type DedupOrigin struct {
 	Floor uint64
 }
 
-// key derives a partition key from the origin, so that retries of a message without a key go to the
-// same partition.
+// key derives a partition key from the origin. It is used for a message that has no key of its own,
+// so that all retries of the message go to the same partition.
 func (o *DedupOrigin) key() KeyHash {
 	b := binary.AppendUvarint(binary.AppendUvarint(nil, uint64(o.Lane)), o.Seq)
 	return KeyOf(b)
@@ -128,10 +128,11 @@ func (o dedupOriginTable) add(g *DedupOrigin, offset uint64) {
 	o[g.Lane] = slices.Insert(lane, i, storedDedupOrigin{g.Seq, offset})
 }
 
-// FenceOrigins protects against late retries from a stalled sender, which can arrive after the
-// sender's successor has finished with the message. For batches marked this way, the partition
-// remembers the highest DedupOrigin.Floor of each sender. It treats a message with a lower sequence
-// number as a duplicate.
+// FenceOrigins marks the batch so that the partition detects late retries. If a sender stalls and
+// another node takes over, a retry from the stalled sender can arrive after the new sender has
+// finished with the message. For marked batches, the partition therefore remembers the highest
+// DedupOrigin.Floor of each sender, and treats a message with a sequence number below that floor as
+// a duplicate.
 //
 // The sender must never reuse a sequence number, and its DedupOrigin.Lane values must be below
 // 2^30. FenceOrigins requires feature.FencedBatches.

@@ -20,8 +20,8 @@ const (
 	// message is dead-lettered.
 	Unfit
 	// Unroutable means that the member is a connector with no route for the message. The message is
-	// dead-lettered. If maxPendingDeadLetters dead letters are already being stored, it is offered
-	// again later instead.
+	// dead-lettered. If the number of dead letters in progress has reached maxPendingDeadLetters,
+	// the message is instead offered again later.
 	Unroutable
 	// Excluded means that the member applies the group's filter itself and the message does not
 	// match. The message is settled, and counts as lost if no other group accepts it.
@@ -83,8 +83,8 @@ type ExpiringLease struct {
 	Member uint64
 	Token  LeaseToken
 	Offset uint64
-	// Lease is the configured lease duration in milliseconds. Last is true if counting this
-	// delivery would dead-letter the message.
+	// Lease is the configured lease duration in milliseconds. Last is true if this is the last
+	// allowed attempt: if the delivery counts toward MaxDeliveries, the message is dead-lettered.
 	Lease int64
 	Last  bool
 }
@@ -94,20 +94,24 @@ type ExpiringLease struct {
 // valid only during the call.
 type DispatchSink interface {
 	Deliver(d *Delivery) OfferResult
-	// Overdue is called when a lease reaches its deadline. To extend the lease, for example because
-	// the member was busy with earlier messages, Overdue returns a new deadline, until, that is
-	// later than now. Otherwise the lease ends, and begun reports whether the member had started
-	// processing the message. The delivery counts toward MaxDeliveries only if begun is true. Both
-	// now and until are on the lease clock; see Dispatcher.SetLag.
+	// Overdue is called when a lease reaches its deadline. It can extend the lease, for example
+	// because the member was busy with earlier messages. To do so, it returns a new deadline that
+	// is later than the current time.
+	//
+	// Otherwise the lease ends, and the second result reports whether the member had started
+	// processing the message. Only then does the delivery count toward MaxDeliveries.
+	//
+	// The current time (now) and the new deadline (until) are both on the lease clock; see
+	// Dispatcher.SetLag.
 	Overdue(o *ExpiringLease, now int64) (until int64, begun bool)
 	// DeadLetter publishes l to the dead-letter queue. The caller must later report the outcome
 	// with Dispatcher.DeadLetterStored, which settles the message, or Dispatcher.DeadLetterFailed.
 	DeadLetter(l *DeadLetter)
 }
 
-// pumpBudget is the maximum number of messages that one Pump call examines. readAhead is the
-// maximum number of blocked messages per consumer group that key-ordered dispatch skips while it
-// searches for a deliverable message.
+// pumpBudget is the maximum number of messages that one Pump call examines. readAhead limits how
+// far key-ordered dispatch searches for a deliverable message: it skips at most this many blocked
+// messages per consumer group.
 const (
 	pumpBudget = 4096
 	readAhead  = 8192
@@ -148,13 +152,13 @@ func NewDispatcher(m *Machine, log BatchSource, sink DispatchSink) *Dispatcher {
 	return d
 }
 
-// SetLag sets the lag of the lease clock, in milliseconds. The lease clock measures lease
-// deadlines; its time is the time passed to the Dispatcher's methods, minus the lag. The lag grows
-// with every pause during which the node could not receive acknowledgements, so all leases are
-// extended by the length of the pause.
+// SetLag sets the lag of the lease clock, in milliseconds. Lease deadlines are measured on the
+// lease clock, which shows the time passed to the Dispatcher's methods minus the lag. Whenever the
+// node was paused and could not receive acknowledgements, the lag grows by the length of the pause.
+// This extends all leases by the same amount.
 func (d *Dispatcher) SetLag(ms int64) { d.lag = ms }
 
-// Hold suspends deliveries if on is true, and resumes them if it is false.
+// Hold(true) suspends deliveries, and Hold(false) resumes them.
 func (d *Dispatcher) Hold(on bool) { d.held = on }
 
 // Held reports whether deliveries are suspended by Hold.

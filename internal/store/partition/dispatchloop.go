@@ -6,9 +6,10 @@ import "errors"
 // member joins, leaves or gains capacity, after a message is settled or released, and at the time
 // returned by NextDue.
 //
-// Each call does a bounded amount of work, so that one partition cannot starve the others; more is
-// true if Pump must be called again. err reports a message that could not be read. Delivery to that
-// message's group stops there, and other groups continue.
+// Each call does a bounded amount of work, so that one partition cannot starve the others. Pump
+// returns true if work remains and it must be called again. It returns an error if a message could
+// not be read for a consumer group. Delivery to that group stops at the unreadable message, and
+// other groups continue.
 func (d *Dispatcher) Pump(now int64) (more bool, err error) {
 	d.sync()
 	budget := d.budget
@@ -99,7 +100,7 @@ func (d *Dispatcher) serveNext(c *groupDispatchState, it pendingDelivery, fresh 
 }
 
 // isExpired reports whether a message must no longer be delivered, because it has passed its expiry
-// time or is older than MaxAge. stored is the time at which it was stored.
+// time or is older than MaxAge. The parameter stored is the time at which the message was stored.
 func (d *Dispatcher) isExpired(msg *Message, stored, now int64) bool {
 	most := d.m.settings.MaxAge
 	return msg.Expires != 0 && now >= msg.Expires || most > 0 && stored < now-most
@@ -125,8 +126,8 @@ func (d *Dispatcher) serveKey(c *groupDispatchState, it pendingDelivery, fresh b
 	k.makeRunnable(n)
 }
 
-// serveRunQueues delivers the messages that key ordering had blocked and that are now deliverable,
-// to each member that has capacity.
+// serveRunQueues delivers messages that were blocked by key ordering and have become deliverable.
+// It serves each member that has capacity.
 func (d *Dispatcher) serveRunQueues(c *groupDispatchState, now int64, budget *int) error {
 	for i := 0; i < len(c.open); {
 		m := c.open[i]
@@ -174,8 +175,8 @@ func (d *Dispatcher) serveRunnableKey(c *groupDispatchState, m *GroupMember, now
 	return nil
 }
 
-// offer passes the message in Dispatcher.delivery to the sink for member m and handles the result.
-// It returns false, and blocks the member, if the member has no capacity.
+// offer offers the message in Dispatcher.delivery to member m through the sink, and handles the
+// result. If the member has no capacity, offer marks it as blocked and returns false.
 func (d *Dispatcher) offer(c *groupDispatchState, m *GroupMember, it pendingDelivery, time, now int64, key uint32) bool {
 	n := d.leases.allocate()
 	l := &d.delivery

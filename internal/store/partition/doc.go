@@ -88,7 +88,8 @@
 //   - A message that does not match a group's filter is settled for that group when it is stored,
 //     so a slow group does not retain messages that it will never receive. Non-matching messages
 //     that predate the group, and expired messages, are settled when the dispatcher reaches them.
-//     A work queue with a size limit also removes expired messages that no member asks for.
+//     In a work queue with a size limit, expired messages are removed even if the dispatcher never
+//     reaches them.
 //   - A stream cursor (GroupSpec.Stream) does not delay retention or log compaction. Its leases do
 //     not expire, and any acknowledgement settles the message.
 //   - A settle command affects only the offsets that it lists. A seek gives the group a new ID, so
@@ -99,8 +100,8 @@
 // At most MaxLeases messages of a partition are in flight at once. At most about one million
 // messages per group can wait for a backoff or a delay; at the limit, deliveries to the group pause
 // until one of them is due. Under KeyOrdered, the dispatcher parks at most 8192 messages per group
-// while it searches for a deliverable one. A batch holds at most MaxBatch messages. Settings limits
-// the number of groups and deduplication IDs.
+// while it searches for a deliverable one. A batch holds at most MaxBatch messages. The limits on
+// groups and deduplication IDs are part of Settings.
 //
 // # Memory use
 //

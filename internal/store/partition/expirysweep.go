@@ -17,8 +17,9 @@ import (
 
 const (
 	sweepBlockSize = 64
-	// sweepDelay is how long the sweep waits before it reads a new message, in milliseconds. A
-	// queue whose consumers keep up with its publishers is therefore never swept.
+	// sweepDelay is how long the sweep waits before it reads a new message, in milliseconds. If
+	// consumers keep up with publishers, messages are settled within this time, so the sweep never
+	// reads them.
 	sweepDelay = 1000
 	// sweepPause is the minimum time between two reads of a block, in milliseconds.
 	sweepPause = 250
@@ -34,9 +35,9 @@ func (b expiryBlock) before(o *expiryBlock) bool { return b.due < o.due }
 
 // expirySweep is the state of a Dispatcher's sweep.
 type expirySweep struct {
-	// These fields track the first read of the backlog. Offsets below scanned have been read, and
-	// offsets in [scanned, target) are read next. At the time advanceAt, target is raised to
-	// nextTarget.
+	// These fields track the sweep's first read of the backlog. The field scanned is the offset up
+	// to which the backlog has been read. The offsets in [scanned, target) are read next. At the
+	// time in advanceAt, target is raised to nextTarget.
 	scanned, target, nextTarget uint64
 	advanceAt                   int64
 
@@ -51,8 +52,8 @@ type expirySweep struct {
 	retryAt int64    // time at which a paused sweep resumes, in Unix milliseconds
 }
 
-// noteExpiry updates expiringEnd if any of the count messages that were just stored has an expiry
-// time. b holds the encoded messages.
+// noteExpiry updates expiringEnd if any of the messages that were just stored has an expiry time. b
+// holds the encoded messages, and count is their number.
 func (m *Machine) noteExpiry(b []byte, count uint32) {
 	for range count {
 		flags, _, n, ok := frame(b)
@@ -68,8 +69,8 @@ func (m *Machine) noteExpiry(b []byte, count uint32) {
 }
 
 // findSweepEnd returns the offset at which the sweep can stop, or 0 if the queue needs no sweep. A
-// snapshot does not record whether its messages have expiry times, so messages restored from a
-// snapshot are swept only once the partition is half full.
+// snapshot does not record whether its messages have expiry times, so the sweep would have to read
+// every restored message. It does that only once the partition is half full.
 func (m *Machine) findSweepEnd() uint64 {
 	s := &m.settings
 	switch {
@@ -187,9 +188,9 @@ func (d *Dispatcher) listLeasedOffsets() map[uint64]bool {
 	return leased
 }
 
-// appendExpiredRemoval appends a command that removes the messages that the sweep has collected,
-// and counts them as lost. It does not use a settle command, which would mark the consumer groups
-// as active and so keep an abandoned group from expiring.
+// appendExpiredRemoval appends a command that removes the expired messages that the sweep has
+// collected, and counts them as lost. It does not use a settle command, because that would mark the
+// consumer groups as active, and an abandoned group would then not expire.
 func (d *Dispatcher) appendExpiredRemoval(dst []byte) []byte {
 	s := &d.sweep
 	slices.Sort(s.expired)

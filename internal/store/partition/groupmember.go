@@ -42,7 +42,8 @@ type groupDispatchState struct {
 	done [causes][]offsetRange // settled offsets, by cause, that Proposal has not returned yet
 }
 
-// update adds m to the open list if it can accept another message, and removes it otherwise.
+// update adds m to s.open, the list of members with capacity, if m can accept another message.
+// Otherwise it removes m from that list.
 func (s *groupDispatchState) update(m *GroupMember) {
 	open := !m.blocked && m.leased < m.window
 	switch {

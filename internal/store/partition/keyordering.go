@@ -5,10 +5,13 @@ package partition
 const keySlots = 1024
 
 // keyOrderedDispatch is the state of key-ordered dispatch for one consumer group. It tracks a key
-// while one of its messages is in flight, awaits redelivery, or could not be delivered yet. Later
-// messages with that key are parked: they wait in a list, in delivery order. A key is runnable if
-// it has a parked message and none in flight. Runnable keys wait in the run queue of the member
-// that owns the key's hash slot.
+// while one of the key's messages is in flight, awaits redelivery, or could not be delivered yet.
+// It uses these terms:
+//
+//   - A message is parked while it waits in its key's list, which is in delivery order. Later
+//     messages with a tracked key are parked.
+//   - A key is runnable if it has a parked message and no message in flight.
+//   - A member's run queue holds the runnable keys whose hash slots the member owns.
 type keyOrderedDispatch struct {
 	byKey  map[KeyHash]uint32
 	states []keyState // key number n is at index n-1

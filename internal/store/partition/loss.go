@@ -24,8 +24,9 @@ type Losses [LossCauses]uint64
 
 // TakeLosses returns and resets the counts of discarded pending messages. Every replica counts the
 // same losses, including while it replays its log, so the caller reports them only on the leader.
-// The exception is LostToFilter, which only the replica that dispatched the message counts. Losses
-// are not part of a snapshot.
+// There are two exceptions. LostToFilter is counted only on the replica that dispatched the
+// message, and expired messages that the sweep removes are counted only on the replica that ran the
+// sweep. Losses are not part of a snapshot.
 func (m *Machine) TakeLosses() Losses {
 	l := m.losses
 	m.losses = Losses{}
@@ -60,9 +61,9 @@ func (m *Machine) recordExcluded(g *consumerGroup, offset uint64, msg *Message) 
 	g.excluded.set(offsetRange{offset, offset + 1}, &m.pool)
 }
 
-// countExcluded counts as lost the messages in s that g has skipped and that no other consumer
-// group still needs. The caller calls it before g settles s. Each message is therefore counted
-// once, by the last group to settle the message.
+// countExcluded counts as lost the messages in the range s that g has skipped and that no other
+// consumer group still needs. It must be called before g settles the range. Each message is then
+// counted only once, by the last group that settles it.
 func (m *Machine) countExcluded(g *consumerGroup, s offsetRange) {
 	x := g.excluded
 	if x == nil {

@@ -46,8 +46,8 @@ type Machine struct {
 	pool          bitmapBlockPool
 	losses        Losses
 	// These offsets tell the expiry sweep where to stop. restoredEnd is the end offset of the last
-	// restored snapshot; any message below it may have an expiry time. Of the messages stored
-	// since, only those below expiringEnd may have one.
+	// restored snapshot; any message below it may have an expiry time. A message that was stored
+	// after the restore can have an expiry time only if its offset is below expiringEnd.
 	expiringEnd, restoredEnd uint64
 }
 
@@ -193,8 +193,8 @@ type LogPosition struct {
 	Time    int64  // when the message was stored, in Unix milliseconds
 }
 
-// Next returns the offset of the first stored message at or after from, or the end offset if there
-// is no such message.
+// Next returns the offset of the first stored message at or after the given offset. If there is no
+// such message, it returns the end offset.
 func (m *Machine) Next(from uint64) uint64 { return min(m.removed.next(from, m.end, false), m.end) }
 
 // Locate returns the log position of the message at offset. It returns false if that message is not
@@ -212,8 +212,8 @@ func (m *Machine) Locate(offset uint64) (LogPosition, bool) {
 }
 
 // BytesBetween returns the encoded size of the stored messages at the offsets [from, to). The
-// result can be too high, because it may include messages outside the range that were stored by the
-// same commands.
+// result can be too high: if a command stored messages both inside and outside the range, all of
+// them may be counted.
 func (m *Machine) BytesBetween(from, to uint64) (bytes uint64) {
 	if from = max(from, m.start); from >= min(to, m.end) {
 		return 0

@@ -33,8 +33,8 @@ const (
 	maxRun   = 1 + 5 + 10 + 5 + 5 + 10 + 10
 
 	runMany = 1 << 0 // count is present; the default is 1
-	// runApart means that the index delta and command are present. The default is the first command
-	// of the next entry.
+	// runApart means that the index delta and the command number are encoded. Without this flag,
+	// the run is in the first command of the log entry after the previous run's entry.
 	runApart = 1 << 1
 	runInner = 1 << 2 // pos is present; the default is 0
 )
@@ -50,8 +50,8 @@ type indexPage struct {
 }
 
 // offsetIndex maps the offsets of all stored messages to log positions, as a sequence of offsetRun
-// values, oldest first. Pages are numbered consecutively; the oldest page, pages[head], has the
-// page number front.
+// values, oldest first. Pages are numbered consecutively. The oldest page is pages[head], and its
+// page number is in the field front.
 type offsetIndex struct {
 	pages []*indexPage
 	head  int
@@ -122,7 +122,7 @@ func (r *offsetRun) decode(b []byte, prev offsetRun) int {
 	return at
 }
 
-// reset empties the index. The next message that is added must have the offset first.
+// reset empties the index. The parameter first is the offset that the next added message must have.
 func (o *offsetIndex) reset(first uint64) { *o = offsetIndex{last: offsetRun{first: first}} }
 
 func (o *offsetIndex) tail() *indexPage {

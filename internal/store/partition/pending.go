@@ -56,9 +56,9 @@ func (m *Machine) freeBytes() int64 {
 	return min(limit-int64(m.PendingBytes()), limit+max(settledFactor*limit, minSettledBytes)-int64(m.bytes))
 }
 
-// holds reports whether messages stay pending until g settles them. The result is always true for a
-// consumer group. For a stream cursor, it is true only under RetainLog, where streams are the usual
-// way to read.
+// holds reports whether g keeps messages pending until it has settled them. A consumer group always
+// does. A stream cursor does so only under RetainLog, where streams are the usual way to read
+// messages.
 func (m *Machine) holds(g *consumerGroup) bool { return !g.stream || m.settings.Retention == RetainLog }
 
 // hasHolder reports whether any group keeps messages pending; see holds.
@@ -172,16 +172,16 @@ func (r *offsetRun) bytesBefore(offset uint64) uint64 {
 	return r.bytes/count*n + min(n, r.bytes%count)
 }
 
-// trim removes the offsets below first from the offsetRun, which must contain that offset. It does
-// not change the bytes field.
+// trim removes the start of the run, so that the run begins at the given offset. The run must
+// contain that offset. trim does not change the bytes field.
 func (r *offsetRun) trim(first uint64) {
 	gone := uint32(first - r.first)
 	r.first, r.count, r.pos = first, r.count-gone, r.pos+gone
 }
 
-// The sizes of the messages in one offsetRun may differ by at most min(MaxBytes>>sizeSpreadShift,
-// maxSizeSpread) bytes. One offsetRun per message would give exact sizes, but would cost 8 bytes of
-// memory per message.
+// These constants keep size estimates accurate; see storeBySize. The sizes of the messages in one
+// offsetRun may differ by at most min(MaxBytes>>sizeSpreadShift, maxSizeSpread) bytes. One
+// offsetRun per message would give exact sizes, but would cost 8 bytes of memory per message.
 const (
 	sizeSpreadShift = 20
 	maxSizeSpread   = 256

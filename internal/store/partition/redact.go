@@ -5,9 +5,10 @@ import "encoding/binary"
 // RedactPayloads replaces payloads in a batch in place, and reports whether it replaced any. It
 // ignores other commands, and messages that have a topic or any optional field.
 //
-// redact returns the new payload, or nil to keep the old one. The new payload must not be longer
-// than the old one, and must not alias it. The message is padded to its previous size with a topic
-// and properties that consist of zeros, so the batch has the same effect on a Machine.
+// The callback redact returns the new payload, or nil to keep the old one. The new payload must not
+// be longer than the old one, and must not alias it. Each changed message is padded to its previous
+// size with a zero-filled topic and properties. Because the sizes do not change, the batch has the
+// same effect on a Machine as before.
 func RedactPayloads(command []byte, redact func(payload []byte) []byte) (changed bool) {
 	info, ok := parseBatch(command)
 	if !ok {

@@ -2,8 +2,9 @@ package partition
 
 import "math"
 
-// advance sets the start offset to the first message at or after the offset to that has not been
-// removed. It drops the earlier messages from the index, and never lowers the start offset.
+// advance raises the start offset to the given offset or, if that message was removed, to the next
+// message that was not. It drops the earlier messages from the index. It never lowers the start
+// offset.
 func (m *Machine) advance(to uint64) {
 	m.removed.raise(to, &m.pool)
 	if to = m.removed.floor; to <= m.start {
@@ -31,8 +32,8 @@ func (m *Machine) advance(to uint64) {
 	}
 }
 
-// discard drops all messages below the offset before, for every group, and counts the pending ones
-// as lost.
+// discard drops all messages below the given offset, for every group. It counts the dropped
+// messages that were still pending as lost.
 func (m *Machine) discard(before uint64, why LossCause) {
 	if before <= m.start {
 		return
@@ -126,8 +127,8 @@ func (m *Machine) enforceLimits() {
 	}
 }
 
-// startForDepth returns the lowest start offset that leaves the partition with a depth no greater
-// than the parameter most.
+// startForDepth returns the lowest start offset at which the partition's depth does not exceed the
+// given limit.
 func (m *Machine) startForDepth(most uint64) uint64 {
 	start, any := m.start, false
 	if m.settings.Retention == RetainWork {

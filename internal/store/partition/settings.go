@@ -135,9 +135,10 @@ func (s *Settings) numbers() []*int64 {
 	}
 }
 
-// firstNumbers is the count of leading numeric settings that are always encoded, in order. Later
-// settings are encoded as (position, value) pairs and omitted if 0, so data written by earlier
-// versions stays valid.
+// firstNumbers is how many of the settings returned by numbers are always encoded, in order,
+// starting with the first. Any further settings are encoded as (position, value) pairs, and are
+// omitted if they are 0. Data written by earlier versions therefore stays valid when a setting is
+// added.
 const firstNumbers = 11
 
 const (
@@ -160,8 +161,8 @@ func (s *Settings) append(dst []byte) []byte {
 	return dst
 }
 
-// appendMore encodes the numeric settings after the first firstNumbers. It complements append, and
-// its output must be the last part of the command or snapshot.
+// appendMore encodes the numeric settings that Settings.append leaves out; see firstNumbers. Its
+// output must be the last part of the command or snapshot.
 func (s *Settings) appendMore(dst []byte) []byte {
 	for i, n := range s.numbers()[firstNumbers:] {
 		if *n != 0 {

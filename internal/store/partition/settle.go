@@ -106,9 +106,9 @@ func (d *Dispatcher) settleLease(c *groupDispatchState, n uint32, why settleCaus
 	d.free(c, n)
 }
 
-// free ends lease n and updates the capacity of its member. Members that were blocked by
-// maxPendingDeadLetters are unblocked once the pending dead letters have fallen to half of that
-// limit.
+// free ends lease n and updates the capacity of its member. Members can be blocked because the
+// number of pending dead letters has reached maxPendingDeadLetters. They are unblocked here once
+// that number has fallen to half of the limit.
 func (d *Dispatcher) free(c *groupDispatchState, n uint32) {
 	m := d.leases.at(n).member
 	d.leases.clearDeadline(n)
@@ -129,8 +129,9 @@ func (d *Dispatcher) free(c *groupDispatchState, n uint32) {
 // copy of its message, and a whole backlog can become unroutable at once.
 const maxPendingDeadLetters = 128
 
-// release ends lease n without settling the message. If begun is true, the delivery counts toward
-// MaxDeliveries, which may dead-letter the message.
+// release ends lease n without settling the message. The parameter begun is true if the member had
+// started processing the message. In that case the delivery counts toward MaxDeliveries, and the
+// message is dead-lettered if it reaches that limit.
 func (d *Dispatcher) release(c *groupDispatchState, n uint32, begun bool) {
 	switch s := d.leases.at(n); {
 	case !begun:
@@ -253,15 +254,15 @@ const (
 	// maxSpans is the maximum number of offset ranges in a settle command. Further ranges go into
 	// the next command.
 	maxSpans = 8192
-	// trimPause is the minimum time, in milliseconds, between two proposals that only trigger
-	// MaxAge retention.
+	// trimPause is the minimum time, in milliseconds, between two proposals whose only purpose is
+	// to make the Machine drop messages that are older than MaxAge.
 	trimPause = 1000
 )
 
 // Proposal appends to dst a settle command for the messages settled since the previous call. It
-// returns nil if there is nothing to propose. more is true if further settlements remain for
-// another call. If the sweep has found expired messages, Proposal instead appends a command that
-// removes them, and leaves the settlements for the next call.
+// returns nil if there is nothing to propose. The second result is true if further settlements
+// remain for another call. If the expiry sweep has found expired messages, Proposal instead appends
+// a command that removes them, and leaves the settlements for the next call.
 //
 // The Dispatcher already treats these messages as settled, so the caller must retry the command
 // until it is committed or leadership ends. The command is idempotent.

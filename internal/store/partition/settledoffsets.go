@@ -55,8 +55,8 @@ func (p *bitmapBlockPool) put(b *settledBitmapBlock) {
 	p.free = append(p.free, b)
 }
 
-// slot returns the address of the pointer to the given block, growing blocks if needed. number must
-// not be below front.
+// slot returns the address of the element of s.blocks for the given block number, and grows
+// s.blocks if needed. The number must not be below s.front.
 func (s *settledOffsets) slot(number uint64) **settledBitmapBlock {
 	if s.head == len(s.blocks) {
 		s.blocks, s.head, s.front = s.blocks[:0], 0, s.floor/blockBits
@@ -177,7 +177,7 @@ func (s *settledOffsets) releaseBlocks(p *bitmapBlockPool) {
 	}
 }
 
-// raise marks every offset below to as settled.
+// raise marks all offsets below the given one as settled.
 func (s *settledOffsets) raise(to uint64, p *bitmapBlockPool) {
 	if to <= s.floor {
 		return
@@ -225,8 +225,8 @@ func (s *settledOffsets) contains(offset uint64) bool {
 	return b != nil && b.words[offset%blockBits/64]>>(offset%64)&1 != 0
 }
 
-// next returns the first offset in [offset, limit) that is settled if want is true, or unsettled if
-// want is false. It returns limit if there is none.
+// next returns the first offset in [offset, limit) that has the requested state, or limit if there
+// is none. If want is true, it looks for a settled offset; otherwise it looks for an unsettled one.
 func (s *settledOffsets) next(offset, limit uint64, want bool) uint64 {
 	if offset < s.floor {
 		if want {

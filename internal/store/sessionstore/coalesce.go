@@ -17,8 +17,8 @@ import (
 const (
 	// coalesceWindow is the longest time that a message is held.
 	coalesceWindow = 30 * time.Second
-	// promptBytes is how many bytes of messages at the start of each window are stored without
-	// being held. Holding so little data would save less than one disk page.
+	// promptBytes is the amount of message data, at the start of each window, that is stored right
+	// away instead of being held. Holding so little data would save less than one disk page.
 	promptBytes = 4 << 10
 	// Messages that would exceed these limits are not held. maxHeldTopics applies to each shard,
 	// and maxHeldBytes to all shards together.
@@ -37,8 +37,9 @@ type retainedWindow struct {
 // be called before the set is used, and only for the shards of a standalone node.
 func (ss *ShardSet) CoalesceRetained() { ss.window.enabled = true }
 
-// coalesce holds the retained message m, or appends it as a command that may be delayed. It returns
-// false if m must be stored in the ordinary way. The caller must hold mu.
+// coalesce handles a retained message that may be coalesced. It holds m in memory or, within the
+// first promptBytes of a window, appends m as a command that may be delayed. It returns false if it
+// did neither, so m must be stored in the ordinary way. The caller must hold mu.
 func (s *Shard) coalesce(m *message.Message) bool {
 	w, size := &s.set.window, int64(m.Size())
 	if !w.enabled || len(s.mu.held) >= maxHeldTopics || w.held.Load()+size > maxHeldBytes {
@@ -76,9 +77,9 @@ func (s *Shard) appendRetained(command []byte) {
 	s.afterAppend(s.mu.open, CommitWaiters{MayDelay: true})
 }
 
-// releaseHeld appends the held messages to the open proposal. If there are held messages but the
-// proposal is pinned, releaseHeld does nothing and returns false: a pinned proposal cannot be
-// sealed, so it could outgrow the log's size limit.
+// releaseHeld appends the held messages to the open proposal. It does nothing and returns false if
+// there are held messages but the proposal is pinned (see Shard.pin). A pinned proposal cannot be
+// sealed, so adding the messages could make it exceed the log's size limit.
 func (s *Shard) releaseHeld() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -5,8 +5,8 @@ import (
 	"fmt"
 )
 
-// largeFlush is the minimum size of a flush, in bytes of commands, that signals the channel
-// returned by Flushed.
+// largeFlush is the threshold for signaling the channel that Flushed returns. A flush signals the
+// channel if it writes at least this many bytes of commands.
 const largeFlush = 1 << 20
 
 // Flushed returns a channel that is signaled after each flush that writes at least largeFlush bytes
@@ -17,8 +17,9 @@ func (s *Store) Flushed() <-chan struct{} { return s.flushes }
 // itself only after many flushes, which leaves a small store with many copies of its data.
 //
 // Compact does nothing unless the recently flushed (level 0) tables make up at least half of the
-// store. Compactions therefore write at most twice as much as flushes do. Compact also does nothing
-// if it might need more disk space than free, which is in bytes.
+// store and half of flushThreshold. Compactions therefore write at most twice as much as flushes
+// do. The parameter free is the available disk space in bytes. Compact also does nothing if it
+// might need more space than that.
 func (s *Store) Compact(ctx context.Context, free int64) error {
 	m := s.db.Metrics()
 	recent, total := m.Levels[0].TablesSize, int64(0)

@@ -27,8 +27,8 @@
 //     entries that it has already applied.
 //   - If the log rejects a proposal, for example because the disk is full, none of its new messages
 //     are stored. Commands that free space or let a client connect and consume (Drop,
-//     DeleteSession, Subscribe and others) are retried until they succeed. So are messages that the
-//     broker has already admitted (see ShardSet.Full), within the limit of ShardSet.Grow.
+//     DeleteSession, Subscribe and others) are retried until they succeed. Messages that the broker
+//     has already admitted (see ShardSet.Full) are retried too, within the limit of ShardSet.Grow.
 //   - Any other failure of the log or of Pebble is fatal: the ShardSet.Failed channel is closed,
 //     and nothing more is acknowledged.
 //
@@ -57,23 +57,25 @@
 //     shard. The message gets a position there (OutboxOrigin), which consists of a lane (one per
 //     event loop) and a sequence number. From then on, the node is responsible for delivering it.
 //   - The message is routed. Each subscriber's shard records the position in the same proposal as
-//     the message itself. Capturing queues also receive the position, and deduplicate by it with
-//     the help of Shard.Floor.
+//     the message itself. Queues that capture the message also receive the position, and use it
+//     together with Shard.Floor to detect duplicates.
 //   - Shard.Sent removes the message from the outbox.
 //
 // After a crash, messages that are still in the outbox are routed again, but not to shards that
 // have recorded their position. On a single node, a shard needs to record only the highest sequence
-// number of each lane. A lane belongs to one event loop, which routes its messages in sequence
-// order, because a shard notifies its waiters in command order.
+// number of each lane. That is enough because the messages of a lane arrive in sequence order: one
+// event loop routes all of them, in the order in which the publisher's shard notifies its waiters,
+// which is command order.
 //
 // A delivery through a shared subscription uses a separate position; see OutboxOrigin.OfGroup. The
 // broker can therefore check with Shard.Delivered whether any member of the group already has the
 // message before it picks another member.
 //
 // In a cluster, the messages of one lane can arrive from two nodes at once: a failed or stalled
-// node and its successor. A shard therefore records every position at or above the lane's floor,
-// which is the lowest sequence number that may be sent again. The first copy of a message to arrive
-// claims the position, and the shard's proposal stays open until that copy has been added.
+// node and its successor. The highest sequence number is then not enough. Each lane has a floor,
+// the lowest sequence number that may be sent again, and a shard records every position that it has
+// seen at or above the floor. The first copy of a message to arrive claims the position, and the
+// shard's proposal stays open until that copy has been added.
 //
 // The stored format is described in docs/format-state.md.
 //

@@ -97,8 +97,8 @@ func (s *Store) Sync() error {
 	}
 	w := tableWriter{store: s}
 	s.machines[blobShard].unreferenced = s.blobs.drainUnreferenced()
-	// The state machine for blobs comes after the shards in this list, so every blob that a shard
-	// refers to is written too.
+	// In this list, the state machine for blobs comes after the shards. A blob is applied before
+	// any reference to it, so writing the blobs last includes every blob that the shards refer to.
 	for _, m := range s.machines {
 		if err := w.add(m); err != nil {
 			return w.abort(err)

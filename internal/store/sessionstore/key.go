@@ -50,9 +50,12 @@ func appendSessionKey(dst []byte, shard int, session uint64, part byte) []byte {
 func ShardOf[T ~string | ~[]byte](name T) int { return int(hashOf(name) % Shards) }
 
 // topicShards is the number of shards, starting at shard 0, that hold retained messages. It is part
-// of the on-disk format. A proposal costs about the same for one message as for fifty. With fewer
-// shards, more of a publisher's in-flight messages share a proposal, so 16 shards need a quarter of
-// the Raft work of 64. Sixteen shards are still enough to spread over the nodes of a cluster.
+// of the on-disk format.
+//
+// It is lower than Shards because a proposal costs about the same for one message as for fifty.
+// With fewer shards, more of a publisher's in-flight messages share a proposal: 16 shards need a
+// quarter of the Raft work that 64 would need. Sixteen shards are still enough to spread over the
+// nodes of a cluster.
 const topicShards = 16
 
 // TopicShard returns the shard that holds the retained message of a topic.

@@ -27,8 +27,9 @@ type LoadVisitor interface {
 	Posted(p OutboxOrigin, sid uint64, id uint16, m *message.Message)
 }
 
-// Load passes the whole contents of the shard to v. It must be called once, before any caller other
-// than v appends to the shard. Call ShardSet.Loaded after loading the last shard.
+// Load passes the whole contents of the shard to the visitor v. Load must be called once. Until it
+// returns, only the visitor may append commands to the shard. Call ShardSet.Loaded after loading
+// the last shard.
 func (s *Shard) Load(v LoadVisitor) error {
 	l := &loader{shard: s, store: s.set.store, v: v}
 	steps := []struct {
@@ -212,10 +213,13 @@ func (l *loader) finish() error {
 	return nil
 }
 
-// splitMessages sorts the session's messages into n.Inflight and n.Waiting. Stored QoS 2 packet
-// identifiers are always kept. A QoS 1 message has a stored identifier only if it was sent without
-// being queued first. If an earlier QoS 1 message is still queued, or another message uses the same
-// identifier, the identifier is discarded and the message is queued.
+// splitMessages divides the session's messages between n.Inflight and n.Waiting. A message is in
+// flight if it has a packet identifier.
+//
+// The stored identifier of a QoS 2 message is always kept. A QoS 1 message has a stored identifier
+// only if it was sent without being queued first. That identifier is discarded, and the message is
+// queued, if an earlier QoS 1 message is still queued or if another message uses the same
+// identifier.
 func (l *loader) splitMessages(n *session.Snapshot) {
 	var used [1 << 10]uint64
 	taken := func(id uint16) bool { return used[id>>6]&(1<<(id&63)) != 0 }

@@ -261,8 +261,9 @@ func appendOutboxPosition(dst []byte, c *command) []byte {
 	return appendNumber(binary.BigEndian.AppendUint16(dst, c.lane), c.number)
 }
 
-// applyMessage applies opMessage, which sets the message for the opKeep commands that follow. A
-// message for several sessions, or a blob reference, is stored under its own key.
+// applyMessage applies opMessage, which sets the message for the opKeep commands that follow. If
+// several sessions share the message, or if it is a blob reference, applyMessage stores it under
+// its own key.
 func (m *Machine) applyMessage(c *command, buf []byte) {
 	m.highest = max(m.highest, c.number)
 	blob, ok := blobOf(c.body)

@@ -18,14 +18,14 @@ import (
 //
 //   - A reference is proposed only after the blob is on disk, so a crash never leaves a dangling
 //     reference in a log or a table.
-//   - References are counted in memory. Each copy of the reference in a shard counts until no
-//     session of that shard has the message. Each holder of a MessageBlob also counts, because it
-//     may store further references. The blob is deleted from the tables when the count reaches
-//     zero.
+//   - References are counted in memory. A reference that is stored in a shard is counted until no
+//     session of that shard has the message. Code that holds a MessageBlob also counts as a
+//     reference, because it may store further references. The blob is deleted from the tables when
+//     the count reaches zero.
 //   - A blob is proposed in chunks, one or two at a time, so that a large message does not delay
 //     other writes.
-//   - Blobs are local to one node. Export inlines them, and any code that sends a shard's log to
-//     another node must do the same.
+//   - Blobs are local to one node. Export replaces each reference with the message itself, and any
+//     code that sends a shard's log to another node must do the same.
 
 // Logs is the number of logs on a standalone node: one per shard, followed by the blob log.
 const Logs = Shards + 1

@@ -12,12 +12,12 @@ type CommitWaiter interface {
 	// Expect is called when the waiter is added to a proposal. Each call is followed by one call to
 	// Done. Expect runs under the shard's lock and must only update a counter.
 	Expect()
-	// Done reports the outcome of a proposal: nil, ErrFull or another error. generation is the
+	// Done receives the outcome of a proposal: nil, ErrFull or another error. generation is the
 	// proposal's sequence number in its shard. Done is called once per Expect on a goroutine of the
 	// log, and must not block.
 	//
-	// Essential commands, such as deletions, are retried after a rejection. To be notified of the
-	// retry's outcome, return true; Done is then called again without another Expect.
+	// Essential commands, such as deletions, are retried after a rejection. If Done returns true,
+	// it is called again with the outcome of the retry, without another call to Expect.
 	Done(generation uint64, err error) (again bool)
 }
 
@@ -47,8 +47,8 @@ type proposal struct {
 	waiters    []CommitWaiter
 	essential  bool // if true, accepted on a full disk and retried after a rejection
 	urgent     bool // a command was appended without CommitWaiters.MayDelay
-	// blobGeneration is the generation of the blob log's proposal that must be on disk before this
-	// proposal is submitted, or 0 if there is none.
+	// If this proposal refers to a blob, it must wait until the blob is on disk. blobGeneration is
+	// the generation of the blob log proposal to wait for, or 0 if there is none.
 	blobGeneration uint64
 
 	last        storedMessage // the most recently appended message

@@ -46,10 +46,13 @@ func (o *OutboxOrigin) Copy() OutboxOrigin {
 	return OutboxOrigin{Shard: o.Shard, Lane: o.Lane, Seq: o.Seq, Floor: o.Floor, Term: o.Term, outbox: o.outbox}
 }
 
-// OfGroup returns the position that deduplicates the message's delivery to a shared subscription
-// group, identified by its full filter. It differs from the original position because a session can
-// receive the message both directly and through the group. The new Lane is a hash of the filter and
-// the original Lane. The original Lane is included because Floor is only valid within one lane.
+// OfGroup returns the outbox position that is used to deduplicate the message's delivery to a
+// shared subscription group. filter is the group's full filter.
+//
+// The group needs its own position because a session can receive the message both directly and
+// through the group. The result has a different Lane, which is a hash of the filter and the
+// original Lane. The hash includes the original Lane so that different lanes stay separate, because
+// Floor is valid only within one lane.
 func (o *OutboxOrigin) OfGroup(filter string) OutboxOrigin {
 	h := fnv.New32a()
 	_, _ = h.Write([]byte{byte(o.Lane), byte(o.Lane >> 8)})
@@ -68,9 +71,11 @@ const groupLanes = 1 << 15
 const willLane = groupLanes - 1
 
 // NewWillOrigin returns a position for a will message that is not stored in an outbox. The position
-// lets each shard accept the will only once, even if the shard's owner changes. number must be
-// nonzero and unique in the cluster. Shards may discard their records of wills with numbers below
-// floor. Unlike an outbox message, a will whose number is below the floor is still accepted.
+// lets each shard accept the will only once, even if the shard's owner changes.
+//
+// The parameter number identifies the will, and must be nonzero and unique in the cluster. Shards
+// may discard their records of wills whose numbers are below floor. A will with such a number is
+// still accepted, whereas an outbox message below the floor counts as a duplicate.
 //
 // The position requires feature.WillOrigins.
 func NewWillOrigin(number, floor uint64) OutboxOrigin {
@@ -116,20 +121,22 @@ func (s *Shard) post(sid uint64, id uint16, lane uint16, m *message.Message) (se
 	return seq
 }
 
-// SkipLostSequences advances the outbox's sequence counter to at least repairs<<48, where repairs
-// is the number of quorum repairs of the shard. Each repair thus starts a new range of sequence
-// numbers. A repair can lose messages that destinations have already seen. If the numbers of those
-// messages were reused, new messages would be discarded as duplicates.
+// SkipLostSequences avoids reusing outbox sequence numbers after a quorum repair. A repair can lose
+// messages that destinations have already seen. If the numbers of those messages were reused, the
+// destinations would discard new messages as duplicates.
+//
+// The parameter repairs is the number of quorum repairs that the shard has had. The sequence
+// counter is advanced to at least repairs<<48, so each repair starts a new range of numbers.
 func (s *Shard) SkipLostSequences(repairs uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.mu.posted = max(s.mu.posted, repairs<<48)
 }
 
-// AllowStamps makes outboxes store each message's publish time (Message.Stamp) whenever allowed
-// returns true. Without that time, a message recovered from the outbox would be delivered again to
-// a subscription that has already replayed it from the history. AllowStamps must be called before
-// the set is used.
+// AllowStamps makes outboxes store each message's publish time (Message.Stamp) whenever the given
+// callback returns true. Without the publish time, a message recovered from the outbox would be
+// delivered again to a subscription that has already received it in a history replay. AllowStamps
+// must be called before the ShardSet is used.
 func (ss *ShardSet) AllowStamps(allowed func() bool) { ss.stampsAllowed = allowed }
 
 // appendOutboxRecord encodes an outbox message, preceded by its publish time (Message.Stamp) if
@@ -163,9 +170,11 @@ func decodeOutboxRecord(b []byte) (*message.Message, error) {
 const WillID = 1
 
 // PostWill atomically moves a session's will message to the outbox, so the next shard owner finds
-// it either in the session or in the outbox. head is the session header without the will. An outbox
-// entry needs a session and a packet identifier, so PostWill uses WillID and a new, otherwise
-// unused session number, which it returns as from.
+// the will either in the session or in the outbox. head is the session header without the will.
+//
+// An outbox entry needs a packet identifier and a session number. PostWill uses WillID as the
+// packet identifier, and allocates a session number that is used for nothing else. That session
+// number is the first result.
 func (s *Shard) PostWill(w CommitWaiters, sid uint64, head *session.Snapshot, lane uint16, m *message.Message) (from, seq, generation uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -184,7 +193,7 @@ func (s *Shard) PostWill(w CommitWaiters, sid uint64, head *session.Snapshot, la
 type outboxLane struct {
 	last uint64 // last sequence number used in this lane
 	// open lists, in ascending order, the sequence numbers of the messages that may still be in the
-	// outbox and so may be routed again.
+	// outbox. These messages may be routed again.
 	open []uint64
 }
 
@@ -200,12 +209,13 @@ func (s *Shard) lane(number uint16) *outboxLane {
 }
 
 // SkipEarlierSequences advances the outbox's sequence counter past any number that may have been
-// used before now, which is in Unix milliseconds. A shard that was recovered or restored from a
-// backup may not know all the numbers it has used, and destinations would discard a message with a
-// reused number as a duplicate.
+// used in the past. A shard that was recovered or restored from a backup may not know all the
+// numbers it has used, and destinations would discard a message with a reused number as a
+// duplicate.
 //
-// Assuming at most 64 messages per millisecond, the low 48 bits of the counter are raised to
-// now*64. The top 16 bits are unchanged.
+// The parameter now is the current time in Unix milliseconds. The low 48 bits of the counter are
+// raised to now*64, which assumes that the shard has used at most 64 numbers per millisecond. The
+// top 16 bits are unchanged.
 func (s *Shard) SkipEarlierSequences(now int64) {
 	const low = 1<<48 - 1
 	s.mu.Lock()
@@ -270,8 +280,9 @@ func (s *Shard) Floor(lane uint16) uint64 {
 	return l.last + 1
 }
 
-// pin keeps the open proposal from being sealed until at.Arrive is called, and records that the
-// message is written to this shard. It does nothing if at is nil. The caller must hold mu.
+// pin keeps the open proposal from being sealed until OutboxOrigin.Arrive is called on the given
+// position. It also records that the message is written to this shard. It does nothing if the
+// position is nil. The caller must hold mu.
 func (s *Shard) pin(at *OutboxOrigin) {
 	if at != nil {
 		at.pin(s).written = true
@@ -306,7 +317,7 @@ type laneDedupState struct {
 	pruned int      // number of entries pruned from seqs but not yet from the tables
 }
 
-// pruneBatchSize is the number of pruned sequence numbers that triggers their deletion from the
+// pruneBatchSize is how many pruned sequence numbers accumulate before they are deleted from the
 // tables.
 const pruneBatchSize = 256
 
@@ -337,11 +348,12 @@ func (l dedupByLane) containsLater(at *OutboxOrigin) bool {
 	return a != nil && len(a.seqs) > 0 && at.Seq < a.seqs[len(a.seqs)-1]
 }
 
-// contains reports whether the message at the given position has been seen. Messages below the
-// highest OutboxOrigin.Floor received count as seen, because they have reached all destinations.
-// Such a message can still arrive from a failed or stalled node after the new shard owner has sent
-// it. The floor is ignored for will messages from NewWillOrigin, because their floor is only an
-// estimate.
+// contains reports whether the message at the given position has been seen.
+//
+// A message also counts as seen if its sequence number is below the highest OutboxOrigin.Floor
+// received, because it has then reached all its destinations. A late copy of such a message can
+// still arrive from a failed or stalled node after the new shard owner has sent it. This rule does
+// not apply to will messages from NewWillOrigin, because their floor is only an estimate.
 func (s *laneDedupState) contains(at *OutboxOrigin) bool {
 	_, here := slices.BinarySearch(s.seqs, at.Seq)
 	return here || at.Seq <= s.upTo && at.InOutbox()
@@ -398,9 +410,9 @@ func (s *Shard) Repeated(at *OutboxOrigin) bool {
 	return false
 }
 
-// QoS2DedupCache records in memory which outbox messages were delivered, for as long as they may be
-// sent again. It serves subscribers whose state does not survive a restart. It is safe for
-// concurrent use.
+// QoS2DedupCache records in memory which outbox messages were delivered, and keeps each record for
+// as long as the message may be sent again. It is used for subscribers whose state does not survive
+// a restart. It is safe for concurrent use.
 type QoS2DedupCache struct {
 	mu    sync.Mutex
 	lanes dedupByLane // guarded by mu
@@ -409,9 +421,9 @@ type QoS2DedupCache struct {
 // Add records a message. It returns false if the message is a duplicate or is stale.
 //
 // A message is stale if a later message with the same Shard and Lane has been recorded. Every shard
-// owner sends such messages in order, starting with the oldest one that may be undelivered. A
-// message that arrives after a later one was therefore published before the current subscribers
-// subscribed.
+// owner sends the messages of a lane in order, starting with the oldest one that may be
+// undelivered. If a message was not recorded although a later one was, it must have been published
+// before the current subscribers subscribed.
 func (s *QoS2DedupCache) Add(at *OutboxOrigin) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -453,8 +465,10 @@ func (s *Shard) deliveredLocked(at *OutboxOrigin) bool {
 
 // Arrive finishes routing the message and releases the proposals that were held open for it. Each
 // shard that received the message records the outbox position in the same proposal as the message.
-// Arrive calls waiter once for each such shard. The CommitWaiter that it returns is notified when
-// the shard's proposal is on disk, and must not be in use elsewhere yet.
+//
+// Arrive calls the function waiter once for each such shard, to obtain a CommitWaiter. That
+// CommitWaiter is notified when the shard's proposal is on disk. It must not be in use elsewhere
+// yet.
 func (o *OutboxOrigin) Arrive(waiter func(*Shard) CommitWaiter) {
 	for _, p := range o.pinned {
 		s := p.s

@@ -27,9 +27,10 @@ const (
 	recordAuthor  = 0x80 // an author follows; valid only with recordSender
 )
 
-// appendRecord encodes a message. Pass m.Sender as sender if the message has yet to be routed or
-// may be delivered to new subscriptions, because the No Local option needs the sender. Otherwise
-// pass 0. A message with an author is always stored with its sender.
+// appendRecord encodes a message. The No Local option needs the sender when a message is matched
+// against subscriptions. Pass m.Sender as sender if that can still happen, because the message has
+// yet to be routed or may be delivered to new subscriptions. Otherwise pass 0. A message with an
+// author is always stored with its sender.
 func appendRecord(dst []byte, m *message.Message, sender uint64) []byte {
 	if sender == 0 && m.Author != "" {
 		sender = m.Sender
@@ -98,9 +99,9 @@ func decodeRecord(b []byte, m *message.Message) error {
 	return nil
 }
 
-// versioned is the marker byte before the version of a retained message or the publish time of an
-// outbox message. It cannot be confused with the start of a record, because it encodes the invalid
-// QoS 3.
+// versioned is a marker byte. It precedes the version of a retained message, or the publish time of
+// an outbox message. It cannot be confused with the first byte of a message record, where this
+// value would mean the invalid QoS 3.
 const versioned = recordQoS
 
 // versionHead returns the version prefix for a retained message's record. A prefix without a record
@@ -173,8 +174,9 @@ func appendItem(dst []byte, o *session.SnapshotMessage, source string) []byte {
 	return dst
 }
 
-// decodeItem decodes the delivery options of an item into o and returns the remaining bytes. These
-// are the message record, unless shared is true.
+// decodeItem decodes the delivery options of an item into o and returns the remaining bytes. If
+// shared is false, those bytes are the message record. If it is true, the message is stored under
+// its own key.
 func decodeItem(b []byte, o *session.SnapshotMessage) (rest []byte, shared bool, err error) {
 	r := recordDecoder{wire.Decoder{Rest: b}}
 	flags := r.Byte()

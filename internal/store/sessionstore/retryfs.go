@@ -12,13 +12,13 @@ import (
 )
 
 // retryFS retries file operations that fail because disk space or file descriptors are exhausted,
-// where Pebble would otherwise exit the process. Use it through a pointer, because Pebble compares
-// vfs.FS values and the struct is not comparable.
+// in the cases in which Pebble would otherwise exit the process. Use it through a pointer, because
+// Pebble compares vfs.FS values and the struct is not comparable.
 //
 // Pebble handles a failed table write itself: it deletes the table, which frees its space, and
 // retries later. But it treats any error on the manifest (the list of live tables) or on the
 // manifest's marker file as fatal, although a full disk is a temporary condition. These files are
-// tiny, so retryFS retries them until they succeed.
+// tiny, so retryFS retries operations on them until they succeed.
 type retryFS struct {
 	vfs.FS
 	onFull func() error // StoreOptions.OnFull

@@ -17,8 +17,8 @@ import (
 )
 
 // newCorruptionHandler returns Pebble's callback for a table that is missing or has a bad checksum.
-// The callback marks the store as failed. Because Pebble retries a failed compaction immediately,
-// the callback sleeps briefly if the store has already failed.
+// The callback marks the store as failed. If the store has already failed, the callback sleeps
+// briefly. This avoids a busy loop, because Pebble retries a failed compaction immediately.
 func (s *Store) newCorruptionHandler(report func(*CorruptError)) func(pebble.DataCorruptionInfo) {
 	var once sync.Once
 	return func(info pebble.DataCorruptionInfo) {
@@ -44,9 +44,9 @@ func classifyOpenError(err error) error {
 }
 
 // Scrub verifies the checksums of all tables, bypassing the block cache. It returns a CorruptError
-// for the first damaged table, but does not fail the store. pace is called with the size in bytes
-// of each read; it may block, and aborts the scrub by returning an error. Scrub must return before
-// Close is called.
+// for the first damaged table, but does not fail the store. The callback pace receives the size in
+// bytes of each read. It may block to slow the scrub down, or return an error to abort it. Scrub
+// must return before Close is called.
 func (s *Store) Scrub(pace func(bytes int64) error) error {
 	levels, err := s.db.SSTables()
 	if err != nil {

@@ -30,13 +30,14 @@ var (
 // ShardLog is the replicated log of a shard.
 type ShardLog interface {
 	// Propose submits commands to the log without blocking. If it returns an error, the proposal
-	// was rejected and done is not called.
+	// was rejected and the ProposalWaiter is not notified.
 	//
-	// Otherwise done is called exactly once, in proposal order, and never from within Propose. It
-	// receives nil when the commands are on disk and applied to the Machine, or an error that
-	// matches ErrFull, ErrRefused or ErrLost. The log may use data until done is called. The caller
-	// must not modify data. An essential proposal is accepted even when the disk is full, because
-	// it typically frees space.
+	// Otherwise the waiter is notified exactly once, in proposal order, and never from within
+	// Propose. It receives nil when the commands are on disk and applied to the Machine, or an
+	// error that matches ErrFull, ErrRefused or ErrLost.
+	//
+	// The log may use data until it notifies the waiter. The caller must not modify data. An
+	// essential proposal is accepted even when the disk is full, because it typically frees space.
 	Propose(data []byte, essential bool, done ProposalWaiter) error
 }
 
@@ -55,8 +56,9 @@ const maxSealSize = 512 << 10
 // Shard batches the commands of one session shard into proposals for its log. It is safe for
 // concurrent use, and its methods do not block.
 //
-// The methods that change state append a command to the open proposal, register the waiters w, and
-// return the proposal's generation.
+// The proposal that is currently being filled is called the open proposal. Each method that changes
+// state appends a command to it, registers the CommitWaiters passed as w, and returns the
+// proposal's generation (its sequence number in the shard).
 type Shard struct {
 	// Term is the Raft term in which this node leads the shard. It is used to detect stale outbox
 	// messages from a previous owner. Term must be set before Load, and is 0 if no other node can
@@ -152,8 +154,9 @@ func (s *Shard) afterAppend(p *proposal, w CommitWaiters) {
 	}
 }
 
-// sealIfNoSpace seals the open proposal if adding m would exceed the log's size limit. It must be
-// called before the proposal is pinned for m. The caller must hold mu.
+// sealIfNoSpace seals the open proposal if adding m would exceed the log's size limit. Call it
+// before pinning the proposal for m, because a pinned proposal cannot be sealed. The caller must
+// hold mu.
 func (s *Shard) sealIfNoSpace(m *message.Message) { s.sealIfNoSpaceFor(m.Size()) }
 
 // sealIfNoSpaceFor is like sealIfNoSpace for the given number of bytes.
@@ -197,7 +200,7 @@ func (s *Shard) discard() {
 	if len(s.mu.ready) > 0 && s.mu.flying == nil && !s.mu.losing {
 		s.mu.losing = true
 		// Notify the waiters on a separate goroutine, because they take locks that the caller may
-		// hold. It exits when the ready list is empty.
+		// hold. The goroutine exits when the ready list is empty.
 		go s.failUnproposed()
 	}
 }
@@ -262,9 +265,9 @@ func (s *Shard) advance() {
 	}
 }
 
-// advanceAndUnlock is like advance, but releases mu before it calls the log, because the log may
-// spend time waking a thread while the event loops wait for mu. Unlocking early cannot reorder
-// proposals, because only one is in flight at a time.
+// advanceAndUnlock is like advance, but releases mu before it calls the log. The log may spend time
+// waking a thread, and holding mu during that time would block the event loops. Unlocking early
+// cannot reorder proposals, because only one is in flight at a time.
 func (s *Shard) advanceAndUnlock() {
 	p := s.takeDueProposal()
 	s.mu.Unlock()
@@ -323,7 +326,8 @@ func (s *Shard) proposalForBlob(b *MessageBlob) *proposal {
 // propose submits p, the proposal in flight, to the log. The caller may hold mu.
 func (s *Shard) propose(p *proposal) {
 	if err := s.log.Propose(p.data, p.essential, p); err != nil {
-		// Report the error on a timer goroutine, which does not hold mu and then exits.
+		// Report the error on a separate goroutine, because the caller may hold mu. The goroutine
+		// exits after this call.
 		time.AfterFunc(0, func() { p.Proposed(err) })
 	}
 }
@@ -431,8 +435,8 @@ func appendHeadOf(dst []byte, sid uint64, n *session.Snapshot) []byte {
 	return appendSized(appendOp(dst, opHead, sid), func(b []byte) []byte { return appendHead(b, n) })
 }
 
-// DeleteSession deletes a session. numbers must list all of its messages that have not been passed
-// to Drop or Received.
+// DeleteSession deletes a session. The slice numbers must list the message numbers of all the
+// session's messages, except those that were passed to Drop or Received.
 func (s *Shard) DeleteSession(w CommitWaiters, sid uint64, numbers []uint64) uint64 {
 	return s.appendCommand(w, func(p *proposal) {
 		p.data = appendOp(p.data, opEnd, sid)
@@ -462,10 +466,15 @@ func (s *Shard) Unsubscribe(w CommitWaiters, sid uint64, filter string) uint64 {
 // Keep stores a message that is queued for a session or in flight to it. It returns the message
 // number and the proposal's generation.
 //
-// o.Message must be a reference-counted copy from Message.Keep. last is the number of the session's
-// previous message; the returned number is always higher. source is the filter of the shared
-// subscription through which the message was delivered, or "". If at is not nil, the proposal stays
-// open until at.Arrive is called. blob is nil unless the message is already stored as a blob.
+// Parameters:
+//
+//   - o.Message must be a reference-counted copy from Message.Keep.
+//   - last is the number of the session's previous message. The returned number is always higher.
+//   - source is the filter of the shared subscription through which the message was delivered, or
+//     "".
+//   - at is the message's outbox position, or nil. If it is set, the proposal stays open until its
+//     Arrive method is called.
+//   - blob is nil unless the message is already stored as a blob.
 func (s *Shard) Keep(w CommitWaiters, sid, last uint64, o *session.SnapshotMessage, source string, at *OutboxOrigin, blob *MessageBlob) (number, generation uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -506,9 +515,10 @@ func (s *Shard) storeMessage(p *proposal, w CommitWaiters, m *message.Message, b
 	s.markEssential(p, m, w.First != nil)
 }
 
-// Atomically puts all commands that f appends into one proposal, so that either all or none of them
-// survive a crash. Apart from storing m, f may append only small commands, and it must not wait for
-// the log. f returns true if it stored m; the proposal is then retried after a rejection.
+// Atomically calls f and puts all commands that f appends into one proposal, so that either all or
+// none of them survive a crash. f may store the message m. Any other commands that f appends must
+// be small, and f must not wait for the log. f returns true if it stored m. In that case, the
+// proposal is retried if the log rejects it.
 func (s *Shard) Atomically(m *message.Message, f func() bool) {
 	s.mu.Lock()
 	s.sealIfNoSpace(m)
@@ -572,12 +582,14 @@ func (s *Shard) ReleasePacketID(w CommitWaiters, sid uint64, id uint16) uint64 {
 	return s.appendCommand(w, func(p *proposal) { p.data = appendOp(p.data, opReleasePacketID, sid, uint64(id)) })
 }
 
-// Retain calls the callback set to update the in-memory retained store, and persists m if set
-// succeeds. Both steps run under the shard's lock, so memory and log see changes in the same order.
-// A message without a payload clears its topic.
+// Retain stores a retained message. A message without a payload clears its topic.
 //
-// set returns the message's cluster-wide version for its topic, or 0 on a standalone node. Retain
-// returns the proposal's generation (0 if m is coalesced), or the error from set.
+// Retain first calls the given callback, which updates the in-memory retained store. The callback
+// returns the message's cluster-wide version for its topic, or 0 on a standalone node. If the
+// callback succeeds, Retain persists m. Both steps run under the shard's lock, so memory and log
+// see changes in the same order.
+//
+// Retain returns the proposal's generation (0 if m is coalesced), or the callback's error.
 func (s *Shard) Retain(w CommitWaiters, m *message.Message, at *OutboxOrigin, set func(*message.Message) (version uint64, err error)) (uint64, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -601,9 +613,9 @@ func (s *Shard) Retain(w CommitWaiters, m *message.Message, at *OutboxOrigin, se
 	return p.generation, nil
 }
 
-// Clear deletes the stored retained message of a topic if the callback gone returns true. The
-// callback runs under the shard's lock. If it returns a nonzero version, that version is stored as
-// a tombstone. Version 0 deletes the record entirely, including any tombstone.
+// Clear deletes the stored retained message of a topic if the given callback returns true. The
+// callback runs under the shard's lock. If the callback returns a nonzero version, that version is
+// stored as a tombstone. Version 0 deletes the record entirely, including any tombstone.
 func (s *Shard) Clear(topic []byte, gone func() (version uint64, yes bool)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

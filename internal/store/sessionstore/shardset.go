@@ -45,7 +45,8 @@ type ShardSet struct {
 }
 
 // NewShardSet returns the shards of a standalone node. All logs must have been applied, and the
-// store must have been synced. logs returns the log of a shard; logs(Shards) returns the blob log.
+// store must have been synced. The function logs must return the log of the given shard, or the
+// blob log if its argument is Shards.
 func NewShardSet(store *Store, log *slog.Logger, logs func(shard int) ShardLog) *ShardSet {
 	t := &ShardSet{store: store, log: log, logs: logs, sealSize: maxSealSize}
 	store.countBlobs()
@@ -66,19 +67,21 @@ func NewLocal(store *Store, log *slog.Logger, logs func(shard int) ShardLog) *Sh
 	return t
 }
 
-// NewShared returns the shard set of a cluster node. No shard is open initially; each is served by
-// the node that leads its log. The callback lost is called when a shard is closed because a
-// proposal's outcome is unknown. It runs before that proposal's waiters are notified, and must not
-// block.
+// NewShared returns the shard set of a cluster node. No shard is open initially, because a shard is
+// served only by the node that leads its log. If the outcome of a proposal is unknown, its shard is
+// closed and the callback in the last parameter is called. The callback runs before that proposal's
+// waiters are notified, and must not block.
 func NewShared(store *Store, log *slog.Logger, logs func(shard int) ShardLog, lost func(shard int)) *ShardSet {
 	return &ShardSet{store: store, log: log, logs: logs, shared: true, exact: true, lost: lost, sealSize: maxSealSize}
 }
 
-// Prepare creates the given shards in a set from NewShared. This node must lead their logs and have
-// applied them. The caller then calls Shard.Load and Shard.Open on each.
+// Prepare creates the shards with the given numbers. The ShardSet must have been created by
+// NewShared. This node must be the leader of each shard's log, and must have applied the log's
+// entries. The caller then calls Shard.Load and Shard.Open on each shard.
 //
-// If one of the shards was closed recently, its log may still commit proposals that Load must see,
-// so Prepare waits for them to complete. Prepare must not be called concurrently.
+// If one of the shards was closed recently, its log may still commit proposals from before it was
+// closed. Load must see their effects, so Prepare waits until those proposals have completed.
+// Prepare must not be called concurrently.
 func (ss *ShardSet) Prepare(ctx context.Context, numbers []int) ([]*Shard, error) {
 	tick := time.NewTicker(time.Millisecond)
 	defer tick.Stop()
@@ -100,8 +103,8 @@ func (ss *ShardSet) Prepare(ctx context.Context, numbers []int) ([]*Shard, error
 	return shards, nil
 }
 
-// Open makes a shard from Prepare available through ShardSet.Shard. It returns false if the shard
-// has been closed in the meantime.
+// Open makes a shard that Prepare created available through ShardSet.Shard. It returns false if the
+// shard has been closed in the meantime.
 func (s *Shard) Open() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -129,8 +132,8 @@ func (ss *ShardSet) newShard(i int) *Shard {
 // compute the number.
 func (ss *ShardSet) Shard(i int) *Shard { return ss.shards[i].Load() }
 
-// Latest returns the most recent instance of shard i from Prepare, whether it is loading, open or
-// closed. It returns nil if the shard was never prepared.
+// Latest returns the instance of shard i that Prepare created most recently, whether it is loading,
+// open or closed. It returns nil if the shard was never prepared.
 func (ss *ShardSet) Latest(i int) *Shard { return ss.latest[i].Load() }
 
 // Shards returns the shards that are open on this node.
@@ -163,8 +166,9 @@ func (ss *ShardSet) Shared() bool { return ss.shared }
 // instead of three.
 const lingerTime = 50 * time.Millisecond
 
-// markDirty records that a shard has commands to propose. If rests is true, the commands may be
-// delayed and are flushed within lingerTime. Otherwise the next FlushDue flushes them.
+// markDirty records that a shard has commands to propose. The parameter rests is true if the
+// commands may be delayed; they are then flushed within lingerTime. Otherwise the next FlushDue
+// flushes them.
 func (ss *ShardSet) markDirty(shard int, rests bool) {
 	bit := uint64(1) << shard
 	if ss.dirty.Load()&bit == 0 {
@@ -191,8 +195,9 @@ func (ss *ShardSet) startLingerTimer() {
 	}
 }
 
-// flushAged proposes the commands of the shards that have stayed dirty since the previous call. A
-// shard with regular traffic thus needs no extra proposals for its delayed commands.
+// flushAged proposes the commands of the shards that were already dirty at the previous call and
+// have not been flushed since. A shard with regular traffic is flushed between two calls anyway, so
+// its delayed commands need no extra proposals.
 func (ss *ShardSet) flushAged() {
 	mask := ss.aged.Load()
 	ss.aged.Store(ss.dirty.And(^mask) &^ mask)
@@ -248,18 +253,18 @@ func (ss *ShardSet) Fits(size int) bool {
 	return ss.longest == 0 || size <= ss.longest
 }
 
-// LimitGrowth limits how much new data Grow allows while disk space is low. The parameter most is
-// the total limit in bytes. The callback scarce reports whether disk space is low, meaning that the
-// remaining space is reserved for operations that free space. LimitGrowth must be called before the
-// set is used.
+// LimitGrowth limits the new data that Grow allows while disk space is low. Disk space is low when
+// the remaining space is reserved for operations that free space. The first parameter is a callback
+// that reports this condition, and the second is the total limit in bytes. LimitGrowth must be
+// called before the ShardSet is used.
 func (ss *ShardSet) LimitGrowth(scarce func() bool, most int) {
 	ss.scarce, ss.growth = scarce, int64(most)
 }
 
 // Grow reports whether a new session, subscription or admitted message may be stored. bytes is its
-// approximate size, which Grow counts against the limit from LimitGrowth. Some growth is allowed on
-// a full disk, because consumers must connect in order to free space. The limit leaves enough space
-// for acknowledgements and deletions.
+// approximate size, which Grow counts against the limit set by LimitGrowth. Some growth is allowed
+// even on a full disk, because consumers must be able to connect in order to consume messages and
+// so free space. The limit leaves enough space for acknowledgements and deletions.
 func (ss *ShardSet) Grow(bytes int) bool {
 	if ss.scarce == nil || !ss.scarce() {
 		if ss.grown.Load() != 0 {

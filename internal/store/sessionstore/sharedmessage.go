@@ -28,10 +28,11 @@ type byteRange struct{ from, to int }
 // interleaved. That happens when the broker delivers several messages to one session before it
 // moves on to the next session, as it does for broadcasts.
 //
-// An opKeep command refers to the nearest opMessage before it. When the proposal is sealed, each
-// opKeep for an earlier message is therefore moved to follow that message's opMessage. Moving does
-// not change the proposal's effect: the proposal is applied atomically, and no earlier command
-// affects the key that an opKeep writes.
+// An opKeep command refers to the nearest opMessage before it. With interleaved deliveries, an
+// opKeep may be appended after the opMessage of a different message. When the proposal is sealed,
+// each such opKeep is therefore moved to follow its own opMessage. Moving does not change the
+// proposal's effect: the proposal is applied atomically, and no earlier command affects the key
+// that an opKeep writes.
 type interleavedMessages struct {
 	all    []*interleavedMessage // in the order of their commands
 	newest map[*message.Message]*interleavedMessage

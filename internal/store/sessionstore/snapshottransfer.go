@@ -140,8 +140,9 @@ const importTable = 16 << 20
 // and blocks until the new state is on disk. The replacement is atomic: after an error or a crash,
 // the shard has its previous state. A snapshot that is not newer than the shard's state is ignored.
 //
-// The shard's log may be applied concurrently. Import holds no lock while it reads, because a link
-// to a peer can stall for a minute. Import must return before Close is called.
+// The shard's log may be applied concurrently. Import holds no lock while it reads the stream,
+// because the stream can come from a peer connection that stalls for a minute. Import must return
+// before Close is called.
 func (s *Store) Import(shard int, from io.Reader) error {
 	if err := s.Err(); err != nil {
 		return err
@@ -199,7 +200,7 @@ func (i *snapshotImport) read(from *bufio.Reader) error {
 	return i.endTable()
 }
 
-// readRecord copies one record from the stream to the tables. again is false at the end of the
+// readRecord copies one record from the stream to the tables. It returns false if there are no more
 // records.
 func (i *snapshotImport) readRecord(b *checksumReader) (again bool, err error) {
 	n, err := binary.ReadUvarint(b)

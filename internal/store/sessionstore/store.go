@@ -73,8 +73,8 @@ type StoreOptions struct {
 	// OnFull, if not nil, is called to free disk space when the disk is full. It may be called from
 	// any goroutine, and is called repeatedly while the disk stays full.
 	OnFull func() error
-	// OnCorruption, if not nil, is called once, before the first read of a corrupt table returns.
-	// It may block, but must not use the store.
+	// OnCorruption, if not nil, is called once, when a read first finds a corrupt table. That read
+	// does not return until the callback does. The callback may block, but must not use the store.
 	OnCorruption func(*CorruptError)
 }
 

@@ -34,8 +34,9 @@ type retainedRetry struct {
 	running atomic.Bool  // a goroutine is running retryUnsaved
 }
 
-// RetryRetained makes the shards retry the retained messages that the log rejects, until stop is
-// closed. It must be called before the set is used, and not for a set from NewShared.
+// RetryRetained makes the shards retry the retained messages that the log rejects. The retries end
+// when the channel stop is closed. RetryRetained must be called before the ShardSet is used. Do not
+// call it on a ShardSet that NewShared created.
 func (ss *ShardSet) RetryRetained(current CurrentRetained, stop <-chan struct{}) {
 	ss.retry.current, ss.retry.stop = current, stop
 }
@@ -63,8 +64,9 @@ func (s *Shard) markUnsaved(p *proposal) {
 	}
 }
 
-// markTopicUnsaved adds a topic to the unsaved ones, unless it has been cleared in the meantime.
-// The limits of the retained store therefore also limit the number of unsaved topics.
+// markTopicUnsaved adds a topic to the shard's unsaved topics, unless the topic's retained message
+// has been cleared in the meantime. Every unsaved topic thus has a message in the retained store,
+// so the store's limits also bound the number of unsaved topics.
 func (s *Shard) markTopicUnsaved(topic []byte) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -106,7 +108,8 @@ func (ss *ShardSet) retryUnsaved() {
 			}
 		}
 		if r.topics.Load() == 0 {
-			// Check again, because markUnsaved may have seen this goroutine as running.
+			// Check again after clearing the running flag. markUnsaved may have added a topic while
+			// the flag was set, and would then not have started another goroutine.
 			if r.running.Store(false); r.topics.Load() == 0 || r.running.Swap(true) {
 				return
 			}

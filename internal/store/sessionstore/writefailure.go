@@ -23,9 +23,9 @@ type tableWriteFailure struct {
 	lastErr [2]atomic.Pointer[error]
 	errors  atomic.Int64 // total number of failures
 
-	// The following fields are guarded by Pebble's lock, which is held during its callbacks. last
-	// is the kind of operation that ended most recently. pause is the delay before the next
-	// attempt, and loggedAt is when a failure was last logged.
+	// The following fields are guarded by Pebble's lock, which Pebble holds during its callbacks.
+	// The field last is the kind of the operation that ended most recently. The field pause is the
+	// delay before the next attempt, and loggedAt is when a failure was last logged.
 	last     int
 	pause    time.Duration
 	loggedAt time.Time
@@ -59,8 +59,8 @@ func (t *tableWriteFailure) eventListener() *pebble.EventListener {
 }
 
 // recordResult records the end of a flush or compaction, and clears the error state after a
-// success. It ignores failures: Pebble passes real failures to backOff next, and omits harmless
-// errors such as a canceled compaction.
+// success. It does not record failures, because err may be harmless, for example for a canceled
+// compaction. If the failure is real, Pebble calls backOff next, which records it.
 func (t *tableWriteFailure) recordResult(kind int, err error) {
 	t.last = kind
 	if err == nil && t.lastErr[kind].Swap(nil) != nil && !t.isFailing() {

@@ -53,8 +53,8 @@ func (b *writeBatch) reset() {
 // Append adds an update to the log. If w is not nil, the update is written and synced immediately,
 // in one batch with concurrent appends, and then w is notified. If w is nil, the update goes to
 // disk with the next write. A crash can then lose the update, in which case all later updates are
-// lost too. While the disk is full, an update with only a hard state or compaction point may be
-// delayed by several more writes.
+// lost too. While the disk is full, such an update may be postponed for several more writes if it
+// has only a hard state or compaction point.
 //
 // Append blocks while more than Options.MaxPending bytes are unwritten. If u has entries, it also
 // blocks while the disk is out of space. It fails without effect if the log is closed or has
@@ -259,8 +259,8 @@ func (l *Log) putEntries(g *groupLog, k recordKind, es []Entry) error {
 			return err
 		}
 		b := l.mu.cur
-		// If put had to wait for space, the current batch may have been swapped, reused or extended
-		// by other goroutines. o is then no longer valid.
+		// If put had to wait for space, other goroutines may have swapped, reused or extended the
+		// current batch. The index update that o points to is then no longer valid.
 		if o == nil || l.mu.waits != waits || o.seg != seg || o.term != e.Term {
 			b.ops = append(b.ops, groupIndexUpdate{g: g, kind: k, seg: seg, index: e.Index, term: e.Term, from: len(b.offs), to: len(b.offs)})
 			o = &b.ops[len(b.ops)-1]
@@ -327,8 +327,8 @@ func (l *Log) putHorizon(g *groupLog) error {
 }
 
 // closeCold stops copying into the open cold segment, so that later copies go to a segment with a
-// higher epoch. It returns the highest epoch that an existing cold segment can have. The reclaimer
-// seals the segment that was open.
+// higher epoch. It returns the highest epoch that an existing cold segment can have. It does not
+// seal the segment; the reclaimer does that later.
 func (l *Log) closeCold() uint64 {
 	l.mu.coldOpen = nil
 	return l.mu.epoch
@@ -345,8 +345,8 @@ func (l *Log) put(r *record, bulk bool) (*segment, int64, error) {
 	for {
 		s := l.mu.active
 		free := s.size - endSize - s.off - n
-		// A payload that is too large for this segment needs a larger one, unless no further
-		// segment can be created.
+		// If the payload is too large for this segment, move on to a larger segment. Skip this rule
+		// if no further segment can be created.
 		if !l.fitsPayload(s, len(r.payload)) && !(l.mu.next == nil && l.mu.stuck) {
 			free = -1
 		}

@@ -13,11 +13,12 @@ import (
 // copying them: a pinned segment is not reused until Release is called. Appends continue, so the
 // only cost is the disk space of segments that would otherwise have been freed.
 //
-// Creating an image does not stop the writer. Records never change once they are on disk, and a
-// batch is published segment by segment after it is synced. So the segment end offsets, read from
-// newest to oldest, describe a prefix of the log. Only the reclaimer changes the oldest segments,
-// and it is locked out while the list is built. Headers are copied because the reclaimer may change
-// them later.
+// Creating an image does not stop the writer. Records never change once they are on disk, so the
+// image needs only the end offset of each segment. After syncing a batch, the writer advances these
+// offsets one segment at a time, oldest first. The image reads them in the opposite order, so they
+// always describe a prefix of the log. Only the reclaimer changes the oldest segments, and it
+// cannot run while the image builds its list of segments. Segment headers are copied because the
+// reclaimer may change them later.
 type BackupImage struct {
 	log  *Log
 	segs []backupSegment
@@ -25,8 +26,8 @@ type BackupImage struct {
 	redactor *groupRedactor // nil if the records are copied unchanged
 }
 
-// Redact arranges for the entries of the given Raft group to be passed through redact when the
-// image's files are read.
+// Redact makes the image apply the given Redactor to the entries of a Raft group when the image's
+// files are read.
 func (i *BackupImage) Redact(group uint64, redact Redactor) {
 	i.redactor = &groupRedactor{group, redact}
 }

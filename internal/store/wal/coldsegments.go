@@ -70,7 +70,8 @@ func (l *Log) copyToCold(s *segment, hs []groupSegmentUsage) (ok bool, err error
 	return true, nil
 }
 
-// cloneRuns returns copies of the group's runs in segment s, and the group's on-disk horizon.
+// cloneRuns returns copies of the group's entryRun values in segment s, and the group's on-disk
+// staleSegmentHorizon.
 func (g *groupLog) cloneRuns(s *segment) (runs []entryRun, horizon staleSegmentHorizon) {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
@@ -165,8 +166,9 @@ func (c *coldSegmentWriter) put(r *record) (recordLocation, error) {
 }
 
 // open ensures that there is an open cold segment with space for the payload. It returns
-// errGroupReset if the group was reset or removed since the copy began, because the group's old
-// entries must not be written to a segment that is newer than the reset.
+// errGroupReset if the group was reset or removed since the copy began. The group's old entries
+// must not be written to a segment that is newer than the reset, because recovery would treat them
+// as current.
 func (c *coldSegmentWriter) open(payload int, id uint64) error {
 	l := c.l
 	g := l.lookup(id)
@@ -291,9 +293,10 @@ func (l *Log) compactCold() error {
 			return l.evacuateCold(s) // end the pass: copying makes the live map stale
 		}
 		if isMostlyLive(s, ofQuota) {
-			// Skip a segment that mostly holds live data of the Raft group with the quota. Counting
-			// that segment would allow as much obsolete data as live data to accumulate, which
-			// would exceed the quota.
+			// Leave out a segment that mostly holds live data of the Raft group with the quota.
+			// Compaction starts only when the counted segments hold more obsolete than live data.
+			// If this segment were counted, its live data would let as much obsolete data
+			// accumulate, and the quota would be exceeded.
 			continue
 		}
 		used += s.size
@@ -343,8 +346,8 @@ func (g *groupLog) addLiveBytes(live map[*segment]int64) {
 }
 
 // freeCold frees a cold segment. If the segment is still pinned by a reader or a backup image, it
-// is left for a later pass. The header is overwritten first, so that recovery cannot restore the
-// segment's entries to a group that has since been removed.
+// is left for a later pass. The segment's header is overwritten first. Otherwise recovery could
+// restore the segment's entries to a group that has since been removed.
 func (l *Log) freeCold(s *segment) error {
 	if s.refs.Load() > 0 {
 		return nil

@@ -195,8 +195,9 @@ func (g *groupLog) findEntry(index uint64) (run entryRun, found bool) {
 	return run, false
 }
 
-// rebuildRecord encodes e as the record at off, and takes the remaining header fields from the
-// damaged record. It returns nil if the damaged record evidently held different data.
+// rebuildRecord returns a replacement for the damaged record at offset off. It encodes e, and takes
+// the header fields that e does not determine from the damaged record. It returns nil if the
+// damaged record evidently held different data.
 func (l *Log) rebuildRecord(s *segment, off int64, group uint64, e *Entry) []byte {
 	old := make([]byte, padded(len(e.Data)))
 	if off+int64(len(old)) > s.end.Load() {

@@ -4,8 +4,8 @@
 //
 // # Terms
 //
-//   - Hot segments form the chain: the ordered sequence of files that is appended to at its end and
-//     replayed during recovery.
+//   - The log is stored in files called segments. Hot segments form an ordered sequence, called the
+//     chain. New records are appended at its end, and recovery replays it.
 //   - Cold segments hold long-lived entries and snapshots that were moved out of the chain.
 //   - A segment's epoch is a unique number that is assigned each time a segment file is used or
 //     reused.
@@ -17,23 +17,23 @@
 //
 //   - Log.Append accepts a GroupUpdate for one group: entries, hard state, base and snapshot. A
 //     SyncWaiter is notified when the update is on disk. The writer (writer.go) batches concurrent
-//     updates into one write and one sync. Updates that nothing depends on can leave the sync to
-//     a later batch (deferredsync.go).
+//     updates into one write and one sync. Updates that nothing depends on can leave the sync to a
+//     later batch (deferredsync.go).
 //   - Segment files are preallocated and reused (preallocate.go), and their size grows with the
 //     load (segmentsize.go) and shrinks when the load falls (shrink.go). Every record carries its
 //     segment's epoch, so data from an earlier use is never mistaken for current data.
 //   - The in-memory index (group.go) takes 4 bytes per entry. Log.Read uses it to read ranges of
 //     entries, and verifies each checksum.
 //   - The reclaimer (reclaim.go, coldsegments.go) frees the oldest segments. Data that a slow group
-//     still needs is moved to cold segments. The slow group therefore does not keep the obsolete
-//     data of other groups on disk.
+//     still needs is first moved to cold segments. Otherwise the slow group would keep whole
+//     segments on disk, including the obsolete data of other groups.
 //   - One group may have a quota (quota.go), which limits the disk space used on its behalf.
 //   - Recovery (recover.go, open.go) reads the index file of each full segment (segmentindex.go),
 //     scans the other segments, and verifies everything it reads. It truncates an interrupted
 //     write, and reports any other damage as an error with the file and offset. Check does the same
 //     without using index files and without writing.
-//   - Log.Scrub (scrub.go) looks for damage in an open log. Damaged entries can be rewritten from
-//     a copy, and a segment with any other damage is replaced (damage.go).
+//   - Log.Scrub (scrub.go) looks for damage in an open log. Damaged entries can be rewritten from a
+//     copy, and a segment with any other damage is replaced (damage.go).
 //   - An Erasure (erase.go) removes parts of one group's entries from all files.
 //   - A BackupImage (backupimage.go) is a point-in-time view of the log. It prevents segments from
 //     being reused while a backup copies them.
@@ -47,10 +47,11 @@
 //
 // Batches. A batch is written only after the previous batch is on disk. If the write is
 // interrupted, the first missing or torn record fails its checksum, and the rest of the batch is
-// dropped even if it is intact. None of it was acknowledged. If a later batch is found after a bad
-// record, the bad record had been synced, so the log is corrupt (scan.go). Recovery starts a new
-// segment rather than append to an old one, because leftover records after the truncation point
-// could line up with a new record. On a full disk it zeroes the rest of the old segment instead.
+// dropped even if it is intact. None of it was acknowledged. If a later batch follows a bad record,
+// that record must have been synced before it was damaged, so the log is corrupt (scan.go).
+// Recovery starts a new segment rather than append to an old one, because a leftover record after
+// the truncation point could start exactly where a new record ends, and would then look valid. On a
+// full disk it zeroes the rest of the old segment instead.
 //
 // Segment ends. The End record and all records before it are synced before the first write to the
 // next segment. So any bad record in a segment that has a successor is corruption. The End record
@@ -61,8 +62,8 @@
 // slots. The new header goes into the slot that does not hold the current one, so an interrupted
 // write leaves the segment in its previous state: free or still valid.
 //
-// Snapshots. The chunks are written before the record that completes the snapshot, which is written
-// before the base that depends on it. An incomplete snapshot is ignored.
+// Snapshots. The chunks are written first, then the record that completes the snapshot, and then
+// the base that depends on the snapshot. An incomplete snapshot is ignored.
 //
 // Bases and resets. Each is a single record, and so takes effect atomically.
 //
@@ -71,7 +72,8 @@
 // segment. Once that record is on disk, the old segment is free. Until then, recovery replays the
 // old segment and finds identical copies. Only entries that are committed according to a synced
 // hard state move to cold segments, because they never change. Uncommitted entries are appended
-// again as carry records, which do not replace later entries if only some of them reach the disk.
+// again as carry records. Unlike an ordinary entry, a carry record does not replace later entries,
+// so nothing is lost if only some of the carry records reach the disk.
 //
 // Removals and resets. Both leave obsolete entries in cold segments. The removal or reset record
 // holds the highest epoch that a cold segment could have when the record was written. Recovery

@@ -21,8 +21,9 @@ import (
 //   - Free segments, and the space after the last record of a segment, are overwritten with zeros.
 
 // Redactor overwrites the parts of an entry's data that must be erased, and reports whether it
-// changed anything. The result must have the same effect on the group's state machine, because
-// replicas redact at different times. A Redactor must be idempotent and safe for concurrent use.
+// changed anything. The redacted entry must have the same effect on the group's state machine as
+// the original, because replicas redact at different times. A Redactor must be idempotent and safe
+// for concurrent use.
 type Redactor func(tag byte, data []byte) bool
 
 // groupRedactor is a Redactor with the Raft group that it applies to.
@@ -44,12 +45,13 @@ func (l *Log) Redact(group uint64, e *Entry) { l.redactor.Load().apply(group, e.
 type Erasure struct {
 	log      *Log
 	redactor *groupRedactor
-	// checked maps a segment's epoch to the offset up to which its records need no redaction.
+	// checked maps a segment's epoch to an offset in that segment. The records before that offset
+	// are known to need no redaction.
 	checked map[uint64]int64
 }
 
-// NewErasure makes redact the Redactor of the given Raft group, and returns an Erasure for it. It
-// replaces any earlier Erasure, which must no longer be used.
+// NewErasure sets the Redactor of the given Raft group, and returns an Erasure that applies it to
+// the log's files. The result replaces any earlier Erasure, which must no longer be used.
 func (l *Log) NewErasure(group uint64, redact Redactor) *Erasure {
 	e := &Erasure{log: l, redactor: &groupRedactor{group, redact}, checked: map[uint64]int64{}}
 	l.redactor.Store(e.redactor)
@@ -62,9 +64,9 @@ func (l *Log) NewErasure(group uint64, redact Redactor) *Erasure {
 const erasureRounds = 8
 
 // Run erases the data from all records that were appended before the call. It reads the whole log
-// the first time, and afterwards only new records. done is false if some data must stay for now,
-// because the disk is low on space, a backup is running or a segment is damaged. The caller must
-// then repeat the call later.
+// the first time, and afterwards only new records. It returns false if some data cannot be erased
+// yet, because the disk is low on space, a backup is running or a segment is damaged. The caller
+// must then repeat the call later.
 func (e *Erasure) Run(ctx context.Context) (done bool, err error) {
 	l := e.log
 	l.erasing.Store(true)
@@ -90,8 +92,8 @@ func (e *Erasure) Run(ctx context.Context) (done bool, err error) {
 }
 
 // listAllSegments returns the free segments followed by all others. If the next hot segment is
-// still being prepared, it waits up to about a second. complete is false if that segment is still
-// missing from the list.
+// still being prepared, listAllSegments waits for it for up to about a second. It returns false if
+// that segment is still missing from the list.
 func (l *Log) listAllSegments() (list []*segment, complete bool) {
 	for range 100 {
 		l.mu.Lock()

@@ -26,8 +26,8 @@ import (
 //
 // crc is the CRC32C of the log's salt and the bytes from len to the end of the payload. epoch is
 // the low 32 bits of the segment's epoch. Segments are reused without being cleared, and the epoch
-// identifies records left over from an earlier use. batch numbers the writes to the segment. The
-// first record of each write has the firstOfBatch bit set in kind.
+// identifies records left over from an earlier use. The batch field is a counter of the writes to
+// the segment. The first record of each write has the firstOfBatch bit set in kind.
 const (
 	recordHeader = 40
 	headerPage   = 4096 // offset of the first record
@@ -52,11 +52,11 @@ const (
 	kindState recordKind = 2 // hard state: term, index = commit, payload = vote
 	kindBase  recordKind = 3 // compaction point: drops entries up to index; resetTag drops all
 	kindChunk recordKind = 4 // chunk of the snapshot at index; term = chunk number
-	// kindSnapshot completes the snapshot at index. term holds the number of chunks, and the
-	// payload holds the snapshot's length.
+	// kindSnapshot completes a snapshot. The record's index field holds the snapshot's log index,
+	// its term field holds the number of chunks, and its payload holds the snapshot's length.
 	kindSnapshot recordKind = 5
-	// kindRemove removes the Raft group. term holds the highest epoch that a cold segment could
-	// have at the time of the removal.
+	// kindRemove removes the Raft group. The record's term field holds the highest epoch that a
+	// cold segment could have at the time of the removal.
 	kindRemove recordKind = 6
 	// kindHorizon stores a Raft group's two staleSegmentHorizon values. The index and term fields
 	// hold the horizon for entries, and the payload holds the horizon for snapshots.
@@ -77,8 +77,8 @@ const (
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// saltOf returns the initial CRC value for all records of a log. Clients do not have the salt, so
-// they cannot craft a message payload that looks like a valid record.
+// saltOf derives from a log's salt the initial CRC value for all its records. MQTT clients do not
+// know the salt, so they cannot craft a message payload that looks like a valid record.
 func saltOf(salt uint64) uint32 {
 	var b [8]byte
 	binary.LittleEndian.PutUint64(b[:], salt)

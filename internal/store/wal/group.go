@@ -22,8 +22,9 @@ type groupLog struct {
 }
 
 // groupAppendState is the state of a Raft group after all appends so far, including unsynced ones.
-// stateSeg, baseSeg and horizonSeg point to the segment with the newest record of each kind, so
-// that the reclaimer can rewrite these records before it frees the segment.
+// stateSeg, baseSeg and horizonSeg point to the segments that hold the group's newest hard state,
+// compaction point and horizon records. The reclaimer uses them to rewrite these records before it
+// frees such a segment.
 type groupAppendState struct {
 	exists      bool
 	last        uint64
@@ -42,9 +43,12 @@ type groupAppendState struct {
 }
 
 // staleSegmentHorizon identifies the cold segments that may hold obsolete data of a Raft group,
-// written before the group's last reset or removal. It has two epoch limits, because copies are not
-// made in log order. hot applies to segments that were converted from hot to cold in place. cold
-// applies to segments that were created to hold copies.
+// that is, data written before the group's last reset or removal. Segments are identified by an
+// upper limit on their epoch.
+//
+// Copies are not made in log order, so the two kinds of cold segment need separate limits. The
+// field hot is the limit for segments that were converted from hot to cold in place. The field cold
+// is the limit for segments that were created to hold copies.
 type staleSegmentHorizon struct{ hot, cold uint64 }
 
 func (h staleSegmentHorizon) append(b []byte) []byte {
@@ -164,8 +168,9 @@ func (g *groupIndex) last() uint64 {
 	return g.base.Index
 }
 
-// add appends entries of one term that are stored in seg, starting at index. They replace the
-// group's existing entries from index on. It returns the segments that hold the replaced entries.
+// add appends entries that all have the same term and are stored in seg. index is the log index of
+// the first one. They replace any existing entries of the group at that index or later. add returns
+// the segments that hold the replaced entries.
 func (g *groupIndex) add(seg *segment, index, term uint64, offs []uint32, bytes int64) (stale []*segment) {
 	g.exists = true
 	stale = g.cut(index)
@@ -173,8 +178,8 @@ func (g *groupIndex) add(seg *segment, index, term uint64, offs []uint32, bytes 
 	return stale
 }
 
-// appendEntries adds entries to runs. It extends the last entryRun if they directly follow it in
-// the same segment, and otherwise starts a new entryRun.
+// appendEntries adds entries to the slice runs. If the new entries directly follow the last
+// entryRun and are in the same segment, it extends that entryRun. Otherwise it starts a new one.
 func appendEntries(runs []entryRun, seg *segment, index, term uint64, offs []uint32, bytes int64) []entryRun {
 	if n := len(runs); n > 0 {
 		if r := &runs[n-1]; r.seg == seg && r.end() == index {
@@ -228,7 +233,7 @@ func (g *groupIndex) setBase(b CompactionPoint) (stale []*segment) {
 	return nil
 }
 
-// relocate points the index at the new entry locations in to, which must be in index order. Entries
+// relocate points the index at the given new entry locations, which must be in index order. Entries
 // that are no longer in the index are not added.
 func (g *groupIndex) relocate(to []entryRun) {
 	var runs []entryRun

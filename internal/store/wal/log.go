@@ -76,8 +76,8 @@ type Options struct {
 	// quarter of a segment holds a 16 MiB packet plus overhead. FirstSegment is the initial segment
 	// size; the default is 128 KiB.
 	SegmentSize, FirstSegment int64
-	// BusySegment is the maximum size, in bytes, to which write load can grow segments. Only a
-	// large entry makes them grow further. The default is SegmentSize.
+	// BusySegment limits how large segments become under a high write load, in bytes. Segments
+	// exceed this size only to hold a large entry. The default is SegmentSize.
 	BusySegment int64
 	// HotSegments limits the number of hot segments, which are the segments replayed during
 	// recovery. Above this limit, live entries are moved out of the oldest hot segment. The default
@@ -94,8 +94,9 @@ type Options struct {
 	// SyncDelay is the longest time that an update with DeferSync stays unsynced. With 0, DeferSync
 	// has no effect.
 	SyncDelay time.Duration
-	// CommitInterval is the shortest time between the starts of two small batches. It makes more
-	// updates share a sync, and delays them by up to this long. It has no effect in manual mode.
+	// CommitInterval is the shortest time between the starts of two small batches. A longer
+	// interval lets more updates share a sync, but delays each update by up to the interval. It has
+	// no effect if Manual is set.
 	CommitInterval time.Duration
 	// SkipZeroing disables filling new segments with zeros. Zeroing makes syncs faster but writes
 	// every block twice, which is not worthwhile for a log whose syncs are seconds apart.
@@ -118,8 +119,9 @@ type Options struct {
 	// Progress, if not nil, is called about once per MiB while Open or Replay reads the log, with
 	// the number of bytes read so far and the total. Returning an error aborts the operation.
 	Progress func(done, total int64) error
-	// Repairable declares that the caller can repair damaged entries; see DamageFound. Damage then
-	// does not stop the log, and does not make the next Open scan the segment.
+	// Repairable declares that the caller can repair damaged entries; see DamageFound. If it is
+	// set, damage does not stop the log, and the next Open does not scan a segment merely because
+	// it was found damaged.
 	Repairable bool
 	// Manual disables the log's background goroutines, so that Flush does all the work. It is used
 	// by the simulator and by tests that count disk operations.
@@ -391,9 +393,10 @@ func (l *Log) Close() error {
 	return errors.Join(err, l.closeFiles(), l.lock.Close())
 }
 
-// End returns a position that the log is known to have reached on disk: the recovered end after
-// Open, and the final end after Close. Store it outside of the log directory and pass it in
-// Options.ExpectedEnd to detect that the log has lost data.
+// End returns a position that the log is known to have reached on disk. After Open, this is the end
+// of the recovered log. After Close, it is the final end. To detect that the log has lost data,
+// store the position outside of the log directory and pass it to the next Open in
+// Options.ExpectedEnd.
 func (l *Log) End() Position {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -128,9 +128,10 @@ func (l *Log) initFromRecovery(r *recovery) error {
 			prev.batch--
 		}
 		l.mu.end.Epoch, l.mu.end.Offset = prev.epoch, prev.off
-		// Write the last batch again unless the log was closed cleanly. Its sync may have failed,
-		// even if it ends with an End record that points to a next segment. Earlier batches are
-		// safe, because the writer starts a batch only after the previous one is synced.
+		// Unless the log was closed cleanly, write the last batch again, because its sync may have
+		// failed. That is possible even if the batch ends with an End record that points to a next
+		// segment. Earlier batches are safe, because the writer starts a batch only after the
+		// previous one is synced.
 		if !r.tail.sealed || r.tail.next != 0 {
 			if err := prev.rewrite(r.tail.written); err != nil {
 				return err

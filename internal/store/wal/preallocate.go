@@ -92,16 +92,17 @@ func (l *Log) prepareNext() error {
 }
 
 // acquireHotSegment returns a segment for the log to continue in, or errNoSegmentSpace. It never
-// uses the last free segment, which cannot be replaced on a full disk. The reclaimer needs that
-// segment for copies, which free more space than they use.
+// uses the last free segment, because a full disk has no space to create another. The reclaimer
+// needs that segment to copy live data into, which lets it free more space than the copies use.
 func (l *Log) acquireHotSegment(h segmentHeader) (*segment, error) { return l.acquireSegment(h, 1) }
 
 // acquireAnySegment returns a reused or new segment with the header h, and may use the last free
 // segment. It returns errNoSegmentSpace if none is available.
 func (l *Log) acquireAnySegment(h segmentHeader) (*segment, error) { return l.acquireSegment(h, 0) }
 
-// acquireSegment assigns a new epoch and writes the header h to a segment. It reuses a free segment
-// if at least spare other segments would remain free, and otherwise creates a file.
+// acquireSegment obtains a segment, assigns it a new epoch and writes the header h to it. It reuses
+// a free segment if enough others would remain free, and otherwise creates a file. The parameter
+// spare is the number of segments that must remain free.
 func (l *Log) acquireSegment(h segmentHeader, spare int) (*segment, error) {
 	l.mu.Lock()
 	l.mu.epoch++
@@ -132,8 +133,8 @@ func (l *Log) acquireSegment(h segmentHeader, spare int) (*segment, error) {
 }
 
 // popFree removes and returns a free segment of at least size bytes that no reader or backup is
-// using. It returns nil if there is no such segment, or if taking one would leave fewer than spare
-// free segments. l.mu must be held.
+// using. The parameter spare is the number of segments that must remain free. popFree returns nil
+// if there is no suitable segment, or if too few would remain. l.mu must be held.
 func (l *Log) popFree(size int64, spare int) *segment {
 	if len(l.mu.free) <= spare {
 		return nil
@@ -159,9 +160,9 @@ func (l *Log) popLargestFree(spare int) *segment {
 // shortSegment is the maximum size of a segment created in the space freed by Options.OnFull.
 const shortSegment = 4 << 20
 
-// newSegment creates a segment file. Its size in bytes is the current segment size or most,
-// whichever is smaller. It returns errNoSegmentSpace if disk space or file descriptors are
-// exhausted, so that callers retry in both cases.
+// newSegment creates a segment file of the current segment size, but no larger than the given
+// number of bytes. It returns errNoSegmentSpace if disk space or file descriptors are exhausted, so
+// that callers retry in both cases.
 func (l *Log) newSegment(most int64) (*segment, error) {
 	l.mu.Lock()
 	l.mu.num++

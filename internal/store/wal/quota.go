@@ -6,16 +6,16 @@ import (
 	"time"
 )
 
-// One group may have a quota, which limits the size of the segment files and not only of the
-// group's entries. The log never drops live entries by itself, so four mechanisms enforce the
-// quota:
+// One Raft group may have a quota. The quota limits the size of the segment files, not just the
+// total size of the group's entries. The log never drops live entries by itself, so four mechanisms
+// enforce the quota:
 //
 //   - The group's writes cannot grow segments beyond a small fraction of the quota.
 //   - QuotaTrimIndex returns the entries that the group must drop. It takes into account the
 //     segments that are partly filled, spare or about to be freed.
-//   - Reclaim lets a writer wait until the space of dropped entries is freed.
-//   - QuotaAvailable provides back pressure for entries from other nodes, whose writers cannot
-//     block.
+//   - Reclaim lets a caller that appends entries wait until the space of dropped entries is freed.
+//   - QuotaAvailable provides back pressure for entries from other nodes, because the code that
+//     appends those entries cannot block.
 //
 // Data of other groups does not count toward the quota. If writes by other groups grow segments
 // beyond the size that the quota allows, the quota is not enforced and QuotaTrimIndex returns 0.
@@ -27,8 +27,8 @@ const (
 	// entries.
 	quotaSegments, manySegments = 32, 128
 	longSegment                 = 8 << 20
-	// slackSegments is the number of segments in a quota that are not available for entries, not
-	// counting spare segments. It covers:
+	// slackSegments is the number of segments that count toward a quota but are not available for
+	// entries. Spare segments are counted separately. slackSegments covers:
 	//   - the active and the next segment;
 	//   - four cold segments that are mostly dead or still being filled;
 	//   - four segments that are written while the oldest entries are dropped and freed.
@@ -76,9 +76,9 @@ func (l *Log) QuotaMaxEntry() int {
 // QuotaTrimIndex may have changed. It supports only one receiver.
 func (l *Log) SegmentFilled() <-chan struct{} { return l.rotated }
 
-// maxSegmentSize returns the size that segments may currently grow to. That is the size that the
-// quota allows, unless the write load of the Raft groups without a quota needs larger segments.
-// l.mu must be held.
+// maxSegmentSize returns the size to which segments may currently grow. Normally this is the size
+// that the quota allows. It is larger if the write load of the Raft groups without a quota needs
+// larger segments. l.mu must be held.
 func (l *Log) maxSegmentSize() int64 {
 	q := &l.mu.quota
 	if q.bytes == 0 {
@@ -186,9 +186,9 @@ func (l *Log) requestReclaim() <-chan struct{} {
 // QuotaAvailable returns the number of entry bytes that the group can currently append within its
 // quota. While the result is positive, the caller may append up to 1 MiB at once.
 //
-// When the quota is used up, QuotaAvailable requests a reclaim pass and returns 0 only until that
-// pass has run, even if it frees no space. The next entries may be the commands that drop older
-// entries, so they must not be blocked forever.
+// When the quota is used up, QuotaAvailable requests a reclaim pass and returns 0. Once that pass
+// has run, the result is positive again, even if the pass freed no space. Appends must not be
+// blocked forever, because the next entries may be the commands that drop older entries.
 func (l *Log) QuotaAvailable(group uint64) int64 {
 	if !l.HasQuota(group) || l.opt.Manual {
 		return math.MaxInt64

@@ -95,7 +95,8 @@ type recordToRead struct {
 
 const (
 	// readAhead is the maximum size of one read that covers several nearby entries. readGap is the
-	// largest gap between two entries that is read through instead of skipped.
+	// largest gap between two entries that one read may span. Entries that are farther apart are
+	// read separately.
 	readAhead = 256 << 10
 	readGap   = 16 << 10
 	// readFirst is the margin, in bytes, added to a group's average record size when a record's
@@ -148,9 +149,9 @@ func (g *groupLog) locate(r *Reader, lo, hi uint64, maxBytes int) error {
 	return nil
 }
 
-// planReads adds the locations of the entries of s in [lo, hi) to the planned reads, up to about
-// budget bytes. It pins their segment, so that it is not reused. It returns the next index to read
-// and the remaining budget.
+// planReads adds the locations of the entries of s in [lo, hi) to the planned reads. It stops after
+// about as many bytes as the parameter budget allows. It pins the entries' segment, so that the
+// segment is not reused. It returns the next index to read and the remaining budget.
 func (r *Reader) planReads(s *entryRun, lo, hi uint64, budget int64) (next uint64, left int64) {
 	for ; lo < min(hi, s.end()); lo++ {
 		likely, safe := s.estimateLength(lo)
@@ -165,9 +166,10 @@ func (r *Reader) planReads(s *entryRun, lo, hi uint64, budget int64) (next uint6
 }
 
 // estimateLength returns the likely size of an entry's record, and a read size that usually covers
-// the whole record. Both are estimates, because the index stores only offsets. If little other data
-// lies between the entries, the record is assumed to end where the group's next record starts.
-// Otherwise the estimate is the average record size, limited by the distance to that next record.
+// the whole record. Both are estimates, because the index stores only offsets. If the entries of
+// the run have little other data between them, the record is assumed to end where the group's next
+// record starts. Otherwise the estimate is the average record size, limited by the distance to that
+// next record.
 func (r *entryRun) estimateLength(index uint64) (likely, safe int64) {
 	likely = r.bytes / int64(len(r.offs))
 	safe = likely + likely/4 + readFirst

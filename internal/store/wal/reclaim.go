@@ -13,16 +13,17 @@ import (
 // removes segments only from the old end, so the remainder is always a complete history from some
 // point on. It frees a segment in three steps:
 //
-//   - Move the live data and sync it. Committed entries are copied to cold segments or, if most of
-//     the segment is live, the segment becomes a cold segment in place. Uncommitted entries are
-//     appended again.
+//   - Move the live data and sync it. Committed entries are copied to cold segments. If most of the
+//     segment is live, they are not copied; the segment itself becomes a cold segment instead.
+//     Uncommitted entries are appended again.
 //   - Append again the current hard states, bases and horizons that are stored in the segment,
 //     followed by a record that marks the next segment as the oldest.
 //   - Free the segment once that record is on disk.
 //
 // A crash between any two steps leaves the chain unchanged. Recovery replays the segment, with the
-// same result whether or not copies of its entries exist. Committed entries never change, so cold
-// segments need no order: they only supply entries that are older than the chain.
+// same result whether or not copies of its entries exist. The order of cold segments does not
+// matter: they hold only committed entries, which never change, and recovery takes from them only
+// the entries that are older than the chain.
 
 // runReclaimer frees segments and writes index files. It is stopped by Close or by a disk error.
 func (l *Log) runReclaimer() {
@@ -124,8 +125,9 @@ func (l *Log) segmentUsage(s *segment) (hs []groupSegmentUsage, bytes int64) {
 	return hs, bytes
 }
 
-// shortenChain removes the oldest hot segment from the chain if it has no live data, or if the
-// chain is too long or has a segment to evacuate. more reports whether a segment was removed.
+// shortenChain removes the oldest hot segment from the chain, and reports whether it did. It
+// removes the segment if the segment has no live data, if the chain is too long, or if any segment
+// in the chain must be evacuated.
 func (l *Log) shortenChain() (more bool, err error) {
 	l.mu.Lock()
 	if len(l.mu.hot) < 2 || l.mu.err != nil || l.mu.closed {
@@ -178,9 +180,9 @@ func (l *Log) shortenChain() (more bool, err error) {
 }
 
 // isWorthShortening reports whether moving the live data out of the filled hot segments would free
-// more space than the copies need. Without this check, a full disk could stay full: the log stops
-// growing, so its chain would never become too long, and a few live records in the oldest segment
-// would pin all later segments.
+// more space than the copies need. Without this check, a full disk could stay full. The log does
+// not grow on a full disk, so its chain would never become long enough to be shortened. A few live
+// records in the oldest segment would then keep all later segments from being freed.
 func (l *Log) isWorthShortening() bool {
 	live, gain := l.liveBytes(), -2*l.uncommittedBytes()
 	l.mu.Lock()
@@ -197,9 +199,9 @@ func (l *Log) isWorthShortening() bool {
 }
 
 // uncommittedBytes returns the size of all entries that are not known to be committed. The hot
-// segments may exceed their size limit by twice this amount. Uncommitted entries are appended again
-// whenever they reach the oldest segment, so without this allowance each rewrite would trigger
-// another.
+// segments may exceed their size limit by twice this amount. The allowance is needed because the
+// reclaimer appends uncommitted entries again when it frees their segment. Without the allowance,
+// these copies would exceed the limit again and trigger the next rewrite.
 func (l *Log) uncommittedBytes() (bytes int64) {
 	for _, g := range l.allGroups() {
 		g.mu.RLock()
@@ -338,8 +340,9 @@ func (l *Log) retire(s *segment, toCold bool) error {
 }
 
 // rewriteMetadata appends a new copy of every current horizon, compaction point and hard state
-// record that is stored in s. l.mu must be held, but may be released during the call. A Raft group
-// that changes in the meantime already has newer records in another segment.
+// record that is stored in s. l.mu must be held, but may be released during the call. That is safe:
+// if a Raft group changes while the lock is released, its newer records go to another segment and
+// need no copy.
 func (l *Log) rewriteMetadata(s *segment) error {
 	for _, g := range l.allGroups() {
 		if g.app.horizonSeg == s {

@@ -31,8 +31,9 @@ type recovery struct {
 	tail            scanResult
 	coldEnd         map[*segment]scanResult
 
-	// hotParts and coldParts locate the snapshot chunks in hot and cold segments. ends holds the
-	// final records of snapshots whose first chunks are no longer in a hot segment.
+	// hotParts and coldParts locate the snapshot chunks in hot and cold segments. The field ends
+	// lists the snapshots whose final record was found, but whose first chunks are no longer in a
+	// hot segment.
 	hotParts, coldParts map[snapshotPartKey]recordLocation
 	ends                []unverifiedSnapshot
 
@@ -200,8 +201,9 @@ func (r *recovery) findNewest(used []*segment) (*segment, error) {
 	followed := make(map[uint64]bool) // epochs whose successor segment exists but is empty
 	for _, s := range slices.Backward(used) {
 		if s.class == classCold && s.prev == 0 {
-			// Skip segments that were created as cold. The first segment of a log also has no
-			// predecessor, but it is never marked as cold while it is the newest.
+			// Skip segments that were created as cold. They are recognized by being cold and having
+			// no predecessor. The first segment of a log has no predecessor either, but it is never
+			// marked as cold while it is the newest, so it is not skipped by mistake.
 			continue
 		}
 		if err := r.view.setSegment(s); err != nil {
@@ -343,9 +345,10 @@ func (g *groupIndex) carry(s *segment, p *recordSpan) {
 	}
 }
 
-// reserveHorizonEpochs advances the epoch counter past the segment epochs that the group's horizons
-// mark as stale, even if those segments were deleted. Otherwise a new segment could reuse such an
-// epoch, and the next recovery would discard the group's data in it as obsolete.
+// reserveHorizonEpochs advances the epoch counter past all epochs that the group's
+// staleSegmentHorizon values mark as stale, even if the segments with those epochs were deleted.
+// Otherwise a new segment could reuse such an epoch, and the next recovery would discard the
+// group's data in that segment as obsolete.
 func (r *recovery) reserveHorizonEpochs(g *groupLog) {
 	r.epoch = max(r.epoch, g.app.horizon.cold, g.app.snapHorizon.cold)
 }
@@ -453,8 +456,9 @@ func (r *recovery) assembleSnapshot(e unverifiedSnapshot) {
 	d.snap = s
 }
 
-// prepend inserts older entries before the indexed ones. runs may be unordered and may overlap. If
-// an entry is already indexed, its existing location is kept.
+// prepend inserts older entries before the ones that are already in the index. The given entryRun
+// values may be unordered and may overlap. If an entry is already indexed, its existing location is
+// kept.
 func (g *groupIndex) prepend(runs []entryRun) {
 	slices.SortFunc(runs, func(a, b entryRun) int {
 		return cmp.Or(cmp.Compare(a.first, b.first), cmp.Compare(b.end(), a.end()))
@@ -515,8 +519,8 @@ func (r *recovery) checkGroups() error {
 	return nil
 }
 
-// gapError returns an error for the missing entries [from, to). It includes the first unsealed cold
-// segment, if any, as their likely location.
+// gapError returns an error for the missing entries [from, to). If a cold segment is unsealed, the
+// error names the first such segment as the likely location of the entries.
 func (r *recovery) gapError(g *groupLog, from, to uint64) error {
 	e := &CorruptError{What: fmt.Sprintf("Raft group %d is missing entries %d to %d", g.id, from, to-1)}
 	for _, s := range r.cold {

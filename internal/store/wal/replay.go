@@ -11,13 +11,13 @@ import (
 // EntryRange identifies the entries [First, End) of a Raft group.
 type EntryRange struct{ Group, First, End uint64 }
 
-// Replay passes the entries in the given ranges to the callback each, in index order within a Raft
-// group. It reads the log in a single pass. The groups' entries are interleaved, so reading one
-// group at a time would read the log once per group.
+// Replay passes the entries in the given ranges to a callback. The entries of each Raft group are
+// passed in index order. Replay reads the log in a single pass. The groups' entries are
+// interleaved, so reading one group at a time would read the log once per group.
 //
-// All entries in the ranges must be on disk. e is valid only during the call. If the callback
-// returns false, the rest of that group's range is skipped. The possible errors are CorruptError,
-// ErrCompacted, ErrUnavailable and any error from Options.Progress.
+// All entries in the ranges must be on disk. An entry is valid only until the callback returns. If
+// the callback returns false, the rest of that group's range is skipped. The possible errors are
+// CorruptError, ErrCompacted, ErrUnavailable and any error from Options.Progress.
 func (l *Log) Replay(spans []EntryRange, each func(group uint64, e *Entry) (more bool)) error {
 	r := replayState{l: l, open: make(map[uint64]*replayProgress, len(spans)), each: each}
 	for _, s := range spans {
@@ -67,9 +67,9 @@ type segmentRange struct {
 // whole range.
 func (r *segmentRange) isSparse() bool { return r.to-r.from > 4*r.wanted }
 
-// scanLog scans the log once, and skips segments in which the requested entries are sparse.
-// Typically a few quiet groups have entries spread across the whole log, while the busy groups have
-// theirs at the end.
+// scanLog scans the log once, and skips segments in which the requested entries are sparse. Such
+// segments are common: typically a few quiet groups have requested entries spread across the whole
+// log, while the requested entries of the busy groups are all near its end.
 func (r *replayState) scanLog() error {
 	todo, err := r.planScan()
 	defer func() {
@@ -188,8 +188,9 @@ func (r *replayState) scan(t *segmentRange) error {
 	return nil
 }
 
-// nextRun reads and delivers the entries that precede the next run in s.runs, which the scan will
-// not find. If no run is left, it delivers the rest of the range.
+// nextRun delivers the entries that precede the next entryRun in s.runs. The scan will not find
+// these entries, so nextRun reads them directly. If s.runs is empty, it delivers the rest of the
+// range.
 func (r *replayState) nextRun(s *replayProgress) error {
 	if len(s.runs) == 0 {
 		return r.readUpTo(s, s.End)

@@ -5,10 +5,11 @@ package wal
 // space even if the disk fills up, so a goroutine that appends for many groups is not blocked by
 // one of them. ok is false if there is not enough space.
 //
-// Non-essential entries must leave half of the last available segment free. Essential entries,
-// which free space, must leave a quarter free for the log's own records. Admit blocks while the
-// next segment is being created. It returns ok without a reservation if the log is closed or has
-// failed, or if the entries need more than two segments; Append handles these cases.
+// Entries are essential if they free space. Essential entries must leave a quarter of the last
+// available segment free, for the log's own records. Other entries must leave half of that segment
+// free. Admit blocks while the next segment is being created. It returns true without reserving
+// anything if the log is closed or has failed, or if the entries need more than two segments of the
+// largest size that the group may use; Append handles these cases.
 func (l *Log) Admit(group uint64, entries, bytes int, essential bool) (room int64, ok bool) {
 	room = int64(bytes) + int64(entries)*(recordHeader+align)
 	left := int64(2)

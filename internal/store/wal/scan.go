@@ -25,9 +25,10 @@ type scanResult struct {
 	writes  int64 // number of writes; unlike batch, it does not wrap at 65536
 }
 
-// scan passes the records of the current segment of v to the callback each. It starts at offset
-// from, and stops at the End record or the first invalid record. r is valid only during the call.
-// scan returns an error only if the callback fails or the file cannot be read.
+// scan passes each record of the current segment of v to the callback. The parameter from is the
+// offset at which to start. The scan stops at the End record or at the first invalid record. A
+// record is valid only until the callback returns. scan returns an error only if the callback fails
+// or the file cannot be read.
 func (sc segmentScanner) scan(v *segmentReadBuffer, from int64, each func(off int64, r *record) error) (scanResult, error) {
 	res := scanResult{end: from}
 	var r record
@@ -59,14 +60,16 @@ func (sc segmentScanner) scan(v *segmentReadBuffer, from int64, each func(off in
 	}
 }
 
-// checkTail returns a CorruptError unless a power loss explains the invalid record that ended the
-// scan of the newest segment. The writer starts a batch only after the previous batch is on disk,
-// so a power loss can damage only the last batch. The log is therefore corrupt if one of these
-// follows the invalid record:
+// checkTail is called when the scan of the newest segment has ended at an invalid record. It
+// returns a CorruptError unless a power loss can explain that record.
 //
-//   - a valid record whose batch number is at least two higher than that of the last valid record;
-//   - the first record of the next batch, which proves that the invalid record belongs to the batch
-//     before it.
+// The writer starts a batch only after the previous batch is on disk, so a power loss can damage
+// only the last batch. Let N be the batch number of the last valid record before the invalid one.
+// The invalid record belongs to batch N or N+1. It is not in the last batch, and the log is
+// therefore corrupt, if it is followed by one of these:
+//
+//   - a valid record of batch N+2 or later;
+//   - the first record of batch N+1, which proves that the invalid record belongs to batch N.
 func (sc segmentScanner) checkTail(v *segmentReadBuffer, res scanResult) error {
 	epoch := v.seg.epoch32()
 	for at, end := res.end+align, v.dataEnd(); at < end; {

@@ -39,7 +39,8 @@ type segment struct {
 	// refs counts the readers and backup images that pin the segment. A free segment is reused only
 	// when refs is 0.
 	refs atomic.Int32
-	// end is the offset up to which the segment's records are synced, or have a deferred sync.
+	// end is the offset up to which every record of the segment has either been synced, or been
+	// written with its sync deferred.
 	end atomic.Int64
 	// damage is the first damage found in the segment, or nil. evacuating is true if the reclaimer
 	// must move the live data out of the segment. See damage.go.
@@ -119,9 +120,10 @@ func createSegment(fs vfs.FS, dir string, num uint64, size int64, zeroPiece func
 	return s, nil
 }
 
-// zeroTail zeroes the segment after its last record, so that the log can append to it after a
-// restart. Otherwise, the remains of an interrupted write would become part of the log if a new
-// record happened to end where they begin. It needs no additional disk space.
+// zeroTail zeroes the part of the segment after its last record, so that the log can append to the
+// segment after a restart. An interrupted write may have left old records there. Without zeroing,
+// they would become part of the log if a new record happened to end exactly where one of them
+// begins. zeroTail needs no additional disk space.
 func (s *segment) zeroTail() error {
 	return zeroFile(s.file, s.off, s.size, func() int { return len(zeros) })
 }
@@ -170,8 +172,9 @@ func (s *segment) stamp() error {
 	return s.overwrite(appendStamp(make([]byte, 0, stampLen), s.epoch), s.slot*slotSize+stampAt)
 }
 
-// unstamp removes the cold marker. It is used after a crash between marking a segment and removing
-// it from the hot list, because the next reclaim pass may decide to copy the segment instead.
+// unstamp removes the cold marker that stamp wrote. It is needed if the process crashed after it
+// marked the segment, but before it removed the segment from the hot list. The next reclaim pass
+// may then decide to copy the segment instead of converting it in place.
 func (s *segment) unstamp() error {
 	s.stamped = false
 	return s.overwrite(make([]byte, stampLen), s.slot*slotSize+stampAt)
@@ -184,9 +187,10 @@ func (s *segment) overwrite(b []byte, off int64) error {
 	return s.file.Sync()
 }
 
-// rewrite writes the segment's data from the given offset on again, and syncs it. The previous
-// process may have exited because a sync failed. The page cache then holds pages that are marked
-// clean but are not on disk, and a sync alone would not write them.
+// rewrite reads the segment's data, starting at the given offset, writes it back to the same place
+// and syncs it. This is needed because the previous process may have exited after a failed sync.
+// The page cache then holds pages that are marked clean but are not on disk, and a sync alone would
+// not write them.
 func (s *segment) rewrite(from int64) error {
 	b := make([]byte, min(s.off-from, 1<<20))
 	for off := from; off < s.off; off += int64(len(b)) {

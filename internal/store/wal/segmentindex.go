@@ -35,8 +35,9 @@ const (
 
 func (s *segment) indexName() string { return strings.TrimSuffix(s.name, segmentSuffix) + indexSuffix }
 
-// recordSpan is a single record, or consecutive entries with the same Raft group and term. In the
-// second case, record is the first entry. Entry and snapshot payloads may be omitted.
+// recordSpan is either a single record, or a run of consecutive entries with the same Raft group
+// and term. For a run, the embedded record is the first entry. Entry and snapshot payloads may be
+// omitted.
 type recordSpan struct {
 	record
 	offs  []uint32 // offset of each record, in units of align
@@ -78,10 +79,13 @@ func (r *recordSpan) decode(d *wire.Decoder) {
 	}
 }
 
-// segmentSummary condenses the records of a segment into a few spans from which recovery builds the
-// same state. Raft groups are independent of each other, and so are the entries and hard states
-// within a group. Consecutive entries can therefore be merged, and a hard state can replace the
-// previous one. Neither is done across a record of any other kind in the same group.
+// segmentSummary condenses the records of a segment into a few spans. Recovery builds the same
+// state from the spans as it would from the records.
+//
+// The order of records does not matter between different Raft groups, nor between the entries and
+// the hard states of one group. The summary can therefore merge a group's consecutive entries into
+// one span, and replace the group's previous hard state with a newer one. It does neither if the
+// group has a record of any other kind in between.
 type segmentSummary struct {
 	spans   []*recordSpan
 	entries map[uint64]*recordSpan // by group ID: the span that the next entry may extend
@@ -220,8 +224,9 @@ func (l *Log) handleReadError(err error) error {
 	return err
 }
 
-// eachSpan passes the spans in a segment's index file to the callback each. If there is no usable
-// index file, it passes every record of the segment instead. p is valid only during the call.
+// eachSpan calls the callback for every span in a segment's index file. If there is no usable index
+// file, it calls the callback for every record of the segment instead. The span p is valid only
+// during the call.
 func (r *recovery) eachSpan(s *segment, each func(p *recordSpan) error) (scanResult, error) {
 	if err := r.view.setSegment(s); err != nil {
 		return scanResult{}, err
@@ -246,9 +251,9 @@ func (r *recovery) eachSpan(s *segment, each func(p *recordSpan) error) (scanRes
 	return res, nil
 }
 
-// readIndex returns the encoded spans from a segment's index file, and the result that a scan of
-// the segment would have. spans is valid until the next call. It is nil if there is no index file
-// that matches the segment's contents.
+// readIndex reads a segment's index file. It returns the encoded spans, and the scanResult that
+// scanning the segment would produce. The spans are valid until the next call. They are nil if
+// there is no index file that matches the segment's contents.
 func (r *recovery) readIndex(s *segment) (spans []byte, res scanResult) {
 	if !r.write { // Check always scans the segment itself
 		return nil, res

@@ -30,9 +30,10 @@ const (
 	targetMaxSegments = 32
 )
 
-// initSegmentSize sets the size of new segments after recovery. They are at least as large as the
-// segments in use, whose records may have to be copied into them. Zeroing delays startup, so new
-// segments are zeroed only if the recovered writes were small on average.
+// initSegmentSize sets the size of new segments after recovery. New segments are at least as large
+// as the segments in use, because they may have to receive copies of those segments' records.
+// Zeroing delays startup, so new segments are zeroed only if the recovered writes were small on
+// average.
 func (l *Log) initSegmentSize(writes int64) {
 	l.mu.size = l.opt.FirstSegment
 	for _, s := range slices.Concat(l.mu.hot, l.mu.cold) {
@@ -125,8 +126,9 @@ func (l *Log) fitsPayload(s *segment, payload int) bool {
 	return false
 }
 
-// replaceOddSpares replaces free segments that do not have the current segment size. Once the disk
-// is full, the free segments are the only ones available.
+// replaceOddSpares replaces free segments that do not have the current segment size. This must be
+// done in advance: once the disk is full, no segment can be created, and the log can use only the
+// free segments that it already has.
 func (l *Log) replaceOddSpares() error {
 	isOdd := func(s *segment) bool { return s.size != l.mu.size && s.refs.Load() == 0 }
 	for {

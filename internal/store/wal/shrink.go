@@ -11,8 +11,9 @@ import (
 // short-lived writes therefore leaves hundreds of megabytes of files behind. When the load has
 // fallen, the reclaimer therefore lowers the segment size and replaces the oversized segments.
 const (
-	// firstShrinkWindow is the period over which the load is measured. It doubles whenever segments
-	// grow again after shrinking, so that a recurring load eventually keeps its segments.
+	// firstShrinkWindow is the initial length of the period over which the load is measured. The
+	// period doubles whenever segments grow again after shrinking. Under a recurring load, the log
+	// therefore eventually stops shrinking its segments.
 	firstShrinkWindow = 8 * time.Second
 	// minShrunkSegment is the size, in bytes, below which segments do not shrink.
 	minShrunkSegment = 1 << 20
@@ -135,8 +136,8 @@ func (l *Log) hasOversized() bool {
 	return slices.ContainsFunc(l.mu.hot, l.isOversized) || slices.ContainsFunc(l.mu.cold, l.isOversized)
 }
 
-// leaveOversized rotates until neither the active nor the next segment is oversized, or until no
-// next segment can be created.
+// leaveOversized switches the log to new segments until neither the active nor the next segment is
+// oversized, or until no next segment can be created.
 func (l *Log) leaveOversized() {
 	l.mu.Lock()
 	defer l.mu.Unlock()

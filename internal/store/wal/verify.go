@@ -35,12 +35,13 @@ type GroupCheckReport struct {
 // after a problem. It acquires the directory lock, so it fails with vfs.ErrLocked while the log is
 // open. An error means that the check could not run; damage is listed in the report.
 //
-// known is the expected end of the log, as in Options.ExpectedEnd.
+// The argument known is the expected end of the log, as in Options.ExpectedEnd.
 //
-// The optional callback each is called in ID order for every Raft group that has a snapshot. It
-// receives the newest snapshot and an iterator over the entries after it. Entry.Data is valid until
-// the next iteration. An error from the callback is added to the problems. Once a problem has been
-// found, the iterators are empty, because the entries may be incomplete.
+// If the callback is not nil, it is called for every Raft group that has a snapshot, in the order
+// of group IDs. It receives the newest snapshot and an iterator over the entries after it.
+// Entry.Data is valid until the next iteration. An error from the callback is added to the
+// problems. Once a problem has been found, the iterators are empty, because the entries may be
+// incomplete.
 func Check(fs vfs.FS, dir string, known ExpectedEnd, each func(group uint64, s Snapshot, after iter.Seq2[Entry, error]) error) (rep CheckReport, err error) {
 	r := &recovery{fs: fs, dir: dir, groups: make(map[uint64]*groupLog)}
 	r.problem = func(err error) error {
@@ -88,8 +89,8 @@ func Check(fs vfs.FS, dir string, known ExpectedEnd, each func(group uint64, s S
 	return rep, nil
 }
 
-// entries returns an iterator over a group's entries, starting at index from. Iteration stops after
-// the first error.
+// entries returns an iterator over a group's entries, starting at the given index. Iteration stops
+// after the first error.
 func (r *recovery) entries(g *groupLog, from uint64) iter.Seq2[Entry, error] {
 	return func(yield func(Entry, error) bool) {
 		// MaxEntry can be generous, because reads never extend past the end of a segment.

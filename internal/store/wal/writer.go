@@ -58,8 +58,8 @@ func (l *Log) runWriter() {
 	}
 }
 
-// largeBatchBytes is the size from which a batch is efficient enough for the next one to start
-// without waiting for Options.CommitInterval.
+// largeBatchBytes is the minimum size of a large batch. Such a batch is already efficient, so the
+// writer starts the next one without waiting for Options.CommitInterval.
 const largeBatchBytes = 1 << 20
 
 // runNotifier calls the waiters of written batches. It exits when the writer closes the notify

@@ -44,14 +44,14 @@ type Options struct {
 	// NoWriteTimeout lets a write block until the broker reads it or the connection is closed.
 	NoWriteTimeout bool
 
-	// NoPingTimeout keeps the connection open if a ping is not answered. The client cannot read the
-	// response while its receive buffer is full. Set it only for in-process connections, which
-	// cannot fail silently.
+	// NoPingTimeout keeps the connection open if a ping is not answered. It is useful because the
+	// client cannot read a PINGRESP while its receive buffer is full. Set it only for in-process
+	// connections, which cannot fail silently.
 	NoPingTimeout bool
 
 	// Buffer is the number of received messages that are queued for Receive before the client stops
-	// reading; 0 means 1024. A caller that publishes and receives in one goroutine must not let it
-	// fill up.
+	// reading; 0 means 1024. A caller that publishes and receives in one goroutine must not let
+	// this queue fill up.
 	Buffer int
 
 	// ManualAck requires the caller to acknowledge messages with Ack. By default, Receive

@@ -11,8 +11,8 @@ type connectionAdmission struct {
 
 	limits atomic.Pointer[acceptRate]
 	start  time.Time
-	// full is the time at which the token bucket (of size AcceptBurst) will be full again, in
-	// nanoseconds since start.
+	// full represents the token bucket that limits the accept rate. It is the time at which the
+	// bucket will again hold AcceptBurst tokens, in nanoseconds since the time in the start field.
 	full atomic.Int64
 }
 
@@ -54,8 +54,8 @@ func (a *connectionAdmission) pace(now time.Time) time.Duration {
 }
 
 // admit counts a new connection and consumes a token, or returns false if MaxConnections is
-// reached. Several loops may have seen the same free token in pace. Each still consumes one here,
-// and later accepts are delayed to make up for it.
+// reached. Several loops may call pace at the same time and see the same last token. Each of them
+// still consumes a token here, and later accepts are delayed to make up for the excess.
 func (a *connectionAdmission) admit() bool {
 	p := a.limits.Load()
 	if n := a.conns.Add(1); p.MaxConnections > 0 && n > int64(p.MaxConnections) {

@@ -9,14 +9,18 @@ import (
 	"slices"
 )
 
-// ticketBinding holds the inputs, other than the secrets, from which a listener derives its session
-// ticket keys. A ticket asserts a client's verified certificate, so it must be valid only where the
-// same verification applies, and a copy of the secrets alone must not suffice to forge one.
+// ticketBinding holds the inputs from which a listener derives its session ticket keys, in addition
+// to the secrets from TLS.TicketSecrets.
+//
+// A ticket asserts that the client's certificate was verified. It must therefore be valid only on
+// listeners that verify certificates in the same way, which clientAuth ensures. A copy of the
+// secrets alone must also not be enough to forge a ticket, which privateKeys ensures.
 type ticketBinding struct {
 	// clientAuth is a digest of the listener's name, its client certificate mode and its CAs.
 	clientAuth [32]byte
-	// privateKeys holds digests of the current private key and of the one that it replaced in this
-	// process, if any. Renewing a certificate therefore does not cause full handshakes.
+	// privateKeys holds the digest of the current private key. If the key was replaced while this
+	// process was running, it also holds the digest of the previous key. Existing tickets thus stay
+	// valid when a certificate is renewed, and their clients need no full handshake.
 	privateKeys [][32]byte
 }
 
@@ -35,7 +39,8 @@ func (b *ticketBinding) updateBinding(scope string, cfg *tls.Config, clientCAs [
 	return nil
 }
 
-// deriveKeys returns the session ticket keys for the given secrets. The first one encrypts.
+// deriveKeys returns the session ticket keys for the given secrets. The first key is used to
+// encrypt new tickets.
 func (b *ticketBinding) deriveKeys(secrets [][32]byte) (keys [][32]byte) {
 	for _, privateKey := range b.privateKeys {
 		for _, secret := range secrets {

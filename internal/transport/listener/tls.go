@@ -34,11 +34,12 @@ type TLS struct {
 	// MaxRecord is the maximum size in bytes of TLS records sent after the handshake; 0 means the
 	// protocol maximum of 16 KiB.
 	MaxRecord int
-	// TicketSecrets returns the secrets from which session ticket keys are derived: at least one,
-	// beginning with the one for new tickets. It is called for each handshake and must not block.
-	// If it is nil, the keys are random and exist only in memory.
+	// TicketSecrets returns the secrets from which session ticket keys are derived. It must return
+	// at least one, and the first is used for new tickets. It is called for each handshake and must
+	// not block. If TicketSecrets is nil, the keys are random and exist only in memory.
 	TicketSecrets func() [][32]byte
-	// TicketScope keeps the tickets of listeners with the same secrets apart.
+	// TicketScope is an additional input to the session ticket keys. Listeners with different
+	// scopes do not accept each other's tickets, even if they have the same secrets.
 	TicketScope string
 }
 

@@ -29,8 +29,8 @@ type unauthenticatedConn struct {
 }
 
 // NewUnauthenticatedConns returns a limiter. The first argument is the maximum number of
-// unauthenticated connections. Up to reserve authenticated connections are exempt from that limit;
-// any more are treated as unauthenticated.
+// unauthenticated connections. The second is the maximum number of authenticated connections that
+// are exempt from that limit. Any further authenticated connections are treated as unauthenticated.
 func NewUnauthenticatedConns(most, reserve int) *UnauthenticatedConns {
 	return &UnauthenticatedConns{limit: most, reserve: reserve, authenticated: make(map[net.Conn]struct{})}
 }

@@ -276,9 +276,10 @@ func moveToLowestFD(fd int32) int32 {
 	return fd
 }
 
-// maxImbalance controls when a loop passes a new connection to the least loaded loop. It does so if
-// it has more connections than that loop by over maxImbalance plus 1/16 of that loop's count. The
-// kernel distributes connections at random, which evens out only when there are many.
+// maxImbalance controls when a loop passes a new connection to the least loaded loop. If the least
+// loaded loop has n connections, the accepting loop does so when it has more than n + n/16 +
+// maxImbalance. This balancing is needed because the kernel distributes connections at random,
+// which evens out only when there are many.
 const maxImbalance = 4
 
 // connHandover is a task that passes a descriptor to a loop. The sender has already added the

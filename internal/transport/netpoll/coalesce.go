@@ -8,10 +8,11 @@ import "time"
 // When many devices each send an occasional packet, a wake-up costs about as much as the packet
 // that caused it. Such devices do not wait for each other, so a short delay lets their packets
 // share a wake-up and a disk sync without slowing them down. A client that waits for each response
-// would lose throughput instead. The packet rate does not distinguish the two, so the coalescer
-// also counts the connections that the packets come from.
+// would lose throughput instead. The packet rate does not distinguish these two kinds of traffic,
+// so the coalescer also counts the connections that the packets come from.
 //
-// It is owned by the loop's own goroutine, and covers the guests that this goroutine drives.
+// The coalescer is owned by the loop's own goroutine. If that goroutine also drives other loops
+// (see loopSharing), the coalescer counts their events too.
 type wakeupCoalescer struct {
 	since   time.Time  // start of the current window
 	seen    [64]uint64 // bit set of the descriptors with events in this window, modulo its size
@@ -29,14 +30,16 @@ const (
 	sparseConns         = 112
 	sparseEventsPerConn = 4
 	// Coalescing starts after sparseWindows consecutive windows with sparse traffic, and ends after
-	// one without. This limits the cost for a program that uses many connections one at a time.
+	// the first window whose traffic is not sparse. This limits the delay that coalescing causes
+	// for a program that uses many connections one at a time.
 	sparseWindows = 5
 	// After a turn with fullBatch events the loop does not pause. A larger batch would save little,
 	// and more events may be waiting.
 	fullBatch = 64
 )
 
-// countEvent records an event of the connection with descriptor fd for the goroutine that drives l.
+// countEvent records an event of the connection with descriptor fd. The event is counted in the
+// coalescer of the goroutine that currently drives l.
 func (l *Loop) countEvent(fd int32) {
 	if l.sharing.hosted.Load() {
 		l = l.poller.loops.all[0]
@@ -50,8 +53,8 @@ func (l *Loop) countEvent(fd int32) {
 	}
 }
 
-// recordTurn updates the coalescer after the turns that started at begin. interval is
-// Options.CoalesceInterval.
+// recordTurn updates the coalescer after its goroutine has run one round of turns. The argument
+// begin is the time at which the round started, and interval is Options.CoalesceInterval.
 func (c *wakeupCoalescer) recordTurn(begin time.Time, interval time.Duration) {
 	c.nextRun = begin
 	if c.isActive() && c.batch < fullBatch {

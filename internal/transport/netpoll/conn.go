@@ -190,8 +190,8 @@ func (c *Conn) SetAlarm(d time.Duration) {
 	c.loop.wheel.move(c, due)
 }
 
-// Pause stops reading, so that incoming data queues in the kernel. Input events are disarmed only
-// when the next one arrives, because most pauses end before then.
+// Pause stops reading, so that incoming data queues in the kernel. The connection's input events
+// are not disarmed until another input event arrives, because most pauses end before then.
 func (c *Conn) Pause() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -204,7 +204,7 @@ func (c *Conn) Pause() {
 // LookAhead starts a pause during which reading continues. Handler.Data receives the unconsumed
 // input plus any new data, and may inspect it without consuming it. The handler must call Pause to
 // limit the amount of buffered input. If the peer closes its side, the handler is notified only
-// after Resume, once it has received all the data.
+// after Resume has been called and all the data has been passed to the handler.
 func (c *Conn) LookAhead() { c.beginLookAhead(flagLookAhead) }
 
 // WatchForClose is like LookAhead, but the handler is notified of a close at once if it has

@@ -6,18 +6,18 @@ import (
 	"time"
 )
 
-// cpuContention detects whether a second CPU is actually available to the loops. Another process
-// may be using it, such as a load generator on the same machine. Two loops on two threads then only
-// wait for each other's time slices. With 50 saturated publisher/subscriber pairs on two cores,
-// that raised p99 latency from 2 ms to 8 ms. Under contention, one goroutine therefore drives all
-// loops; see loopSharing.
+// cpuContention detects whether a second CPU is actually available to the loops. Another process,
+// such as a load generator on the same machine, may be using that CPU. Two loops on two threads
+// then only wait for each other's time slices. With 50 saturated publisher/subscriber pairs on two
+// cores, that raised p99 latency from 2 ms to 8 ms. Under contention, one goroutine therefore
+// drives all loops; see loopSharing.
 //
 // Available CPU time is the time used by this process plus the system's idle time. Both are read
 // from the kernel five times per second, and only while a loop is busy.
 //
 // While one goroutine drives all loops, the process uses at most one CPU, even if more are
-// available. Contention can therefore be detected only while the loops run on separate threads,
-// which is retried every minute.
+// available. Contention can therefore be detected only while the loops run on separate threads. To
+// measure it again, the loops return to separate threads every minute.
 type cpuContention struct {
 	contended atomic.Bool // true if no second CPU is available
 

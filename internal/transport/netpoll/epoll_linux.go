@@ -81,8 +81,10 @@ func (e *epoll) poll() bool {
 }
 
 // wait fetches ready events, and parks the goroutine if there are none. It reports whether it
-// slept. Parking includes one poll, so wait makes an additional poll first only if events are
-// likely. Under light load, each empty poll has a measurable cost.
+// slept.
+//
+// Parking always starts with one poll. wait polls separately before that only if events are likely
+// to be ready, because under light load each empty poll has a measurable cost.
 func (e *epoll) wait(now time.Time, timeout int64) bool {
 	e.found, e.pollCalls = 0, 0
 	if (e.busy || timeout == 0) && e.poll() || timeout == 0 {
@@ -105,7 +107,9 @@ func (e *epoll) wait(now time.Time, timeout int64) bool {
 // busyEvents is the number of events in one poll at or above which the loop expects more soon.
 const busyEvents = 4
 
-// addGuest adds the guest's set only at the first call, which New makes while the set is empty.
+// addGuest implements pollBackend. Only the first call for a guest adds the guest's epoll set to e;
+// later calls just change the event mask. New makes the first call while the guest's set is still
+// empty, because adding a set with many sockets is slow.
 func (e *epoll) addGuest(guest pollBackend, index int) error {
 	fd, id := guest.(*epoll).fd, guestEvents|uint64(index)
 	if e.control(unix.EPOLL_CTL_MOD, fd, unix.EPOLLIN, id) == nil {
@@ -119,8 +123,9 @@ func (e *epoll) removeGuest(guest pollBackend) {
 	_ = e.control(unix.EPOLL_CTL_MOD, guest.(*epoll).fd, 0, wakeEvent)
 }
 
-// setAlarm ensures that wait returns within timeout milliseconds of now. An earlier deadline is
-// left in place: one extra wakeup is cheaper than resetting the deadline for every wait.
+// setAlarm ensures that wait returns at the latest timeout milliseconds after the given time. An
+// earlier deadline is left in place: one extra wakeup is cheaper than resetting the deadline for
+// every wait.
 func (e *epoll) setAlarm(now time.Time, timeout int64) {
 	if timeout < 0 {
 		return
@@ -155,8 +160,9 @@ func (e *epoll) dispatch(l *Loop) {
 	}
 }
 
-// postponeHangup handles the events of a connection whose peer has closed in a bulk task. Until
-// then the connection is out of the epoll set, so that it does not hide the events of others.
+// postponeHangup posts a bulk task that handles the events of a connection whose peer has closed.
+// It removes the connection from the epoll set until the task runs. Otherwise epoll would keep
+// reporting the connection, which could crowd out the events of other connections.
 func (e *epoll) postponeHangup(c *Conn, events uint32) {
 	l := c.loop
 	l.hangups++
@@ -262,7 +268,9 @@ func (c *Conn) register() error {
 
 // sysWatch updates the connection's epoll event mask to match its flags. The caller must hold mu.
 func sysWatch(c *Conn) {
-	// Only adding a descriptor can fail for lack of memory; this call modifies an existing one.
-	// It has no effect during a postponed hangup, which registers the current flags when it ends.
+	// The error can be ignored: only adding a descriptor can fail for lack of memory, and this call
+	// modifies an existing one. If postponeHangup has removed the connection from the epoll set,
+	// the call has no effect. postponeHangup later registers the connection again with its current
+	// flags.
 	_ = c.loop.poll.(*epoll).control(unix.EPOLL_CTL_MOD, c.fd, interest(c.flags.Load()), c.eventID())
 }

@@ -7,13 +7,15 @@ import (
 )
 
 // Work that grows with the number of connections runs as jobs, which share a budget in each turn.
-// The budget is counted, not timed. One unit stands for about 100 ns. See docs/design/turns.md.
+// The budget is measured in units of work, not in elapsed time. One unit corresponds to about 100
+// ns. See docs/design/turns.md.
 const (
 	// ConnCost is the cost of serving one connection: a write, a close, an alarm or a bulk task.
 	ConnCost = 128
 	// DefaultTurnBudget is the default of Options.TurnBudget.
 	DefaultTurnBudget = 32 * ConnCost
-	// inputBytesPerUnit is the amount of input that a handler processes for one unit.
+	// inputBytesPerUnit is the number of input bytes whose processing by a handler counts as one
+	// unit of work.
 	inputBytesPerUnit = 16
 )
 
@@ -30,11 +32,12 @@ func (t *Turn) Budget() int { return t.budget }
 // Spend subtracts units from the turn's budget.
 func (t *Turn) Spend(units int) { t.budget -= units }
 
-// StartJob adds j to the loop's jobs, which take turns. It does nothing if the loop has stopped. It
-// may be called from any goroutine.
+// StartJob adds j to the loop's jobs, which run their steps in round-robin order. It does nothing
+// if the loop has stopped. It may be called from any goroutine.
 func (l *Loop) StartJob(j Job) { l.Do(func(*Turn) { l.jobs = append(l.jobs, j) }) }
 
-// runJobs runs steps of the jobs until the turn's budget is spent, and at least one step.
+// runJobs runs steps of the jobs until the turn's budget is spent. It always runs at least one
+// step.
 func (l *Loop) runJobs() {
 	// On a saturated loop, jobs get about a third of the time, so that they cannot starve.
 	l.turn.budget += max(0, l.inputWork/2-l.poller.options.TurnBudget)
@@ -59,9 +62,9 @@ type bulkQueue struct {
 
 const bulkChunkSize = 256
 
-// PostBulk is like Post for a task that is posted for many connections at once. Bulk tasks run in
-// order, within the budget of each turn, so tasks from Post may overtake them. PostBulk may be
-// called from any goroutine.
+// PostBulk is like Post, but is meant for tasks that are posted for many connections at once. Such
+// bulk tasks run in order, but each turn runs only as many as its budget allows. Tasks from Post
+// may therefore overtake them. PostBulk may be called from any goroutine.
 func (l *Loop) PostBulk(m Task) {
 	q := &l.bulk
 	q.mu.Lock()

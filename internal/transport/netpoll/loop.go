@@ -12,12 +12,12 @@ import (
 // pollBackend is the mechanism that a loop uses to wait for events. Each back end has its own
 // implementation.
 type pollBackend interface {
-	// wait blocks until there are events or until timeout milliseconds after now, which must be a
-	// recent time. A negative timeout means no limit, and 0 means do not block. It reports whether
-	// it slept.
+	// wait blocks until there are events or until the timeout, in milliseconds, expires. The
+	// timeout is measured from the argument now, which must be a recent time. A negative timeout
+	// means no limit, and 0 means do not block. wait reports whether it slept.
 	wait(now time.Time, timeout int64) bool
-	// pause sleeps for d, which may be 0. From then until the next wait that blocks, events wake no
-	// thread.
+	// pause sleeps for d, which may be 0. It also stops events from waking any thread, until the
+	// next call of wait that blocks.
 	pause(d time.Duration)
 	// dispatch handles the events found by the last wait.
 	dispatch(l *Loop)
@@ -53,8 +53,8 @@ type Loop struct {
 	flaggedConns    []*Conn            // connections with changed flags, taken from the queue
 	std             map[*Conn]struct{} // connections of the portable back end
 	silent          []silentConn       // connections that have not sent a request yet, oldest first
-	// silentStart is the number of entries at the start of silent that have since become active or
-	// closed.
+	// silentStart is the number of entries at the start of l.silent whose connections have since
+	// become active or closed.
 	silentStart int
 	gens        uint32
 	ended       bool
@@ -109,8 +109,9 @@ func (l *Loop) run() {
 	l.queue.shutdown(l.poll)
 }
 
-// sleep blocks until the loop, or another loop that its goroutine drives (a guest), has work. It
-// reports whether it actually slept. The argument now is the time at which the last turn ended.
+// sleep blocks until there is work for this loop, or for any other loop that its goroutine drives
+// (see loopSharing). It reports whether it actually slept. The argument is the time at which the
+// last turn ended.
 func (l *Loop) sleep(now time.Time) (rested bool) {
 	guests := l.guests()
 	timeout := l.timeout(now)
@@ -168,7 +169,8 @@ func (l *Loop) runTurn(now time.Time) {
 	}
 	if len(l.jobs) > 0 && l.hangups < hangupFlood {
 		l.turn.Flush() // responses do not wait for the jobs
-		// Closes must keep up with accepts.
+		// Extend the budget by the net number of connections added in this turn, so that the loop
+		// can close connections as fast as it accepts them.
 		l.turn.budget += max(0, l.Connections()-conns) * ConnCost
 		l.runJobs()
 	}
@@ -183,8 +185,9 @@ func (l *Loop) runTurn(now time.Time) {
 	}
 }
 
-// hangupFlood is the number of postponed hangups from which a turn skips its jobs. More hangups are
-// then likely to be waiting in the kernel, ahead of the events of live connections.
+// hangupFlood is a threshold: a turn that has postponed at least this many hangups skips its jobs.
+// More hangups are then likely to be waiting in the kernel, ahead of the events of live
+// connections, so the loop should poll again soon.
 const hangupFlood = 192
 
 // runQueued runs the queued tasks and then handles the connections whose flags have changed.
@@ -388,8 +391,8 @@ func (l *Loop) fail(c *Conn, err error) {
 }
 
 // readBuffer returns a buffer for the next read from c. The buffer starts with the connection's
-// unconsumed input, whose length is the second result, and has space for at least want more bytes.
-// want must not exceed readSize.
+// unconsumed input, and the second result is the length of that input. The argument want is the
+// minimum free space after it, in bytes, and must not exceed readSize.
 //
 // A small amount of unconsumed input is copied to the loop's buffer, and the connection's buffer is
 // freed. A large amount stays in the connection's buffer, which grows geometrically.

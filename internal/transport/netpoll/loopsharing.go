@@ -10,15 +10,15 @@ import (
 //
 // A lightly loaded node wakes up for every packet, and a second thread then costs more than it
 // gains, because each packet wakes a thread on another CPU. At 5,000 messages/s over 50
-// publisher/subscriber pairs, two loops cost 1.4 times the baseline of tools/floor, and one loop
-// 1.26 times. Lightly loaded loops therefore become guests of loop 0, the host, whose goroutine
-// drives them. Each guest keeps its own connections, tasks, alarms and turns, so handlers see no
-// difference.
+// publisher/subscriber pairs, two loops cost 1.4 times as much as the baseline in tools/floor, and
+// one loop costs 1.26 times as much. Lightly loaded loops therefore become guests of loop 0, the
+// host, whose goroutine drives them. Each guest keeps its own connections, tasks, alarms and turns,
+// so handlers see no difference.
 //
 // When the load rises and a CPU is available, the host releases its guests to their own goroutines.
-// They rejoin if other processes take that CPU; see cpuContention. The exception is when single
-// turns last as long as a scheduler time slice, as in a large fan-out. Sharing then does not reduce
-// latency, and a second thread costs nothing extra.
+// If other processes then take that CPU (see cpuContention), the loops become guests again, unless
+// single turns last as long as a scheduler time slice, as in a large fan-out. With turns that long,
+// sharing a goroutine does not reduce latency, and a second thread costs nothing extra.
 //
 //	guest's goroutine                          host's goroutine (loop 0)
 //	joinHost: set hosted, add epoll set   ->   wake, run own turns and the turns of
@@ -43,15 +43,16 @@ type loopSharing struct {
 	releasing bool          // true if the loop has become too busy to share a goroutine
 
 	utilization atomic.Int32 // utilization in the last window, in thousandths
-	// Loops driven by this one; nil except on loop 0; replaced with Poller.sharing held.
+	// guests lists the other loops that this loop's goroutine drives. It is nil except on loop 0.
+	// Poller.sharing must be held to replace it.
 	guests atomic.Pointer[[]*Loop]
 }
 
 const (
 	// utilizationWindow is the interval over which a loop's utilization is measured.
 	utilizationWindow = 20 * time.Millisecond
-	// A loop joins the goroutine of loop 0 (the host) if the sum of their utilizations is below
-	// hostBelow, in thousandths.
+	// A loop joins the goroutine of loop 0 (the host) if its own utilization plus the host's is
+	// below hostBelow, in thousandths.
 	hostBelow = 300
 	// The host (loop 0) returns its guests to their own goroutines if its utilization exceeds
 	// releaseAbove, in thousandths. It also does so after one turn longer than releaseTurn, or
@@ -60,8 +61,9 @@ const (
 	releaseTurn   = 2 * time.Millisecond
 	releaseStreak = 64
 	// timeSlice approximates the kernel scheduler's time slice. It matters only under CPU
-	// contention. The host then releases its guests if its mean turn is longer than timeSlice. A
-	// loop joins the host if its mean turn is shorter than a third of timeSlice.
+	// contention. In that case, the host releases its guests if the host's mean turn duration
+	// exceeds timeSlice, and a loop joins the host if its own mean turn duration is less than a
+	// third of timeSlice.
 	timeSlice = 3 * time.Millisecond
 	// cooldownTime is the minimum time that a loop runs on its own goroutine after the host has
 	// released it.
@@ -139,8 +141,8 @@ func (l *Loop) joinHost() {
 		return
 	}
 	l.poll.pause(0) // only the host needs to wake up for this loop's events
-	// Mark the loop as sleeping, so that posting a task signals its epoll set, which wakes the
-	// host.
+	// Mark the loop as sleeping. Posting a task to it then raises an event in its epoll set, and
+	// that event wakes the host.
 	l.queue.sleeping.Store(true)
 	l.sharing.hosted.Store(true)
 	more := append(slices.Clone(host.guests()), l)
@@ -182,10 +184,10 @@ func (l *Loop) stopHosting() {
 	}
 }
 
-// guestReady runs a turn of a guest, a loop that this loop's goroutine drives, when the guest's
-// epoll set has events. The turn runs immediately, among this loop's own events, so that packets
-// are handled in arrival order across loops. A PUBLISH that arrives just after another client's
-// SUBSCRIBE therefore reaches that client.
+// guestReady is called when the epoll set of a guest has events, and runs one turn of that guest. A
+// guest is another loop that this loop's goroutine drives. The turn runs immediately, among this
+// loop's own events, so that packets are handled in arrival order across loops. A PUBLISH that
+// arrives just after another client's SUBSCRIBE therefore reaches that client.
 func (l *Loop) guestReady(index int) {
 	if g := l.poller.loops.all[index]; g.sharing.hosted.Load() {
 		g.runTurnAsGuest()

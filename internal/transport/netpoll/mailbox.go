@@ -17,8 +17,8 @@ type taskQueue struct {
 	conns  []*Conn // guarded by mu; connections whose flags have changed
 	closed bool    // guarded by mu; new tasks are rejected
 
-	// waking keeps the poll back end open during a wake-up. It is separate from mu, which the woken
-	// loop needs at once.
+	// waking prevents the poll back end from being closed while a goroutine wakes the loop. It is
+	// separate from mu, because the loop needs mu as soon as it wakes up.
 	waking sync.RWMutex
 	ended  bool // guarded by waking; the poll back end is closed
 }

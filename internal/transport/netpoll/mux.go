@@ -60,8 +60,8 @@ type muxStream struct {
 	window  int // guarded by c.mu; remaining send window, in bytes
 }
 
-// Multiplex turns conn into one end of a Mux owned by the loop. It calls begin on the loop to
-// create the handler. It may be called from any goroutine.
+// Multiplex turns conn into one end of a Mux owned by the loop. The callback runs on the loop and
+// returns the handler for the new Mux. Multiplex may be called from any goroutine.
 func (l *Loop) Multiplex(conn net.Conn, begin func(k *Mux) MuxHandler) error {
 	return l.Adopt(&AdoptedConn{Conn: conn, Open: func(c *Conn) Handler {
 		k := &Mux{conn: c, streams: map[uint32]*muxStream{}}
@@ -70,8 +70,8 @@ func (l *Loop) Multiplex(conn net.Conn, begin func(k *Mux) MuxHandler) error {
 	}})
 }
 
-// Open opens a stream and calls begin to create its handler. The hello message, at most MaxMuxFrame
-// bytes, is passed to the peer's MuxHandler.Opened.
+// Open opens a stream, and uses the callback to create the stream's handler. The hello message, at
+// most MaxMuxFrame bytes, is passed to the peer's MuxHandler.Opened.
 func (m *Mux) Open(t *Turn, hello []byte, begin func(c *Conn) Handler) {
 	m.last++
 	c := m.newStream(m.last)

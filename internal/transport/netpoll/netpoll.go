@@ -73,8 +73,9 @@ type Options struct {
 	// Listen, if not nil, replaces net.Listen for the portable back end.
 	Listen func(network, address string) (net.Listener, error)
 	// MaxDescriptor reserves file descriptors for files: a connection whose descriptor number is
-	// this or higher is closed immediately. The kernel assigns the lowest free number, so at least
-	// this many descriptors are in use at that point. 0 means no limit.
+	// MaxDescriptor or higher is closed immediately. The kernel always assigns the lowest free
+	// number, so such a number means that at least MaxDescriptor descriptors are in use. 0 means no
+	// limit.
 	MaxDescriptor int
 	// Logger receives operational events, such as descriptor exhaustion and refused connections;
 	// nil means slog.Default().

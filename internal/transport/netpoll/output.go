@@ -5,13 +5,13 @@ import "slices"
 // outputBuffer holds the pending output of one connection. A connection has one only while output
 // is pending.
 //
-// Output passes through two stages. The backlog (the field left) is always written before the
-// segments (the field segs).
+// Pending output has two forms: segments (o.segs) and the backlog (o.left). The backlog is always
+// written before the segments.
 //
 //   - Segments refer to bytes in the arenas of turns. The turn that adds a segment flushes the
-//     connection before it ends, so no segment outlives its arena. Segments from several turns may
-//     be mixed. The first turn to flush then copies all of them to the backlog, because only its
-//     own arena is guaranteed to stay valid once mu is released.
+//     connection before the turn ends, so no segment outlives its arena. Segments from several
+//     turns may be mixed. The first turn to flush then copies all of them to the backlog, because
+//     only its own arena is guaranteed to stay valid once mu is released.
 //   - The backlog holds copies of bytes that could not be written by the end of their turn. If the
 //     send buffer was full (flagFull), the loop writes them on EPOLLOUT. If another goroutine was
 //     writing (flagBusy), that goroutine writes them next. Connections with identical unwritten
@@ -103,8 +103,8 @@ func (o *outputBuffer) hasForeignSegments(t *Turn) bool {
 
 // fragmented reports whether there are many segments and all are short. This is typical for a
 // member of a shared subscription group, whose messages are interleaved with other members'
-// messages in the arena. Copying such segments is cheaper than a vectored write, which needs a
-// second system call beyond maxGather buffers.
+// messages in the arena. Copying such segments is cheaper than a vectored write, because a vectored
+// write of more than maxGather buffers needs a second system call.
 func (o *outputBuffer) fragmented() bool {
 	const many = 16
 	return len(o.segs) > many && !slices.ContainsFunc(o.segs, func(s ArenaSlice) bool { return s.Len() >= minSharedSize })

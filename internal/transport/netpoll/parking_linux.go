@@ -12,14 +12,16 @@ import (
 
 // A loop sleeps by parking its goroutine in the Go runtime's poller, on one of two descriptors:
 //
-//   - The gate is an epoll set that contains only the loop's own set. The runtime wakes a thread
-//     for each event of a registered descriptor, even if no goroutine waits for it. The gate lets
-//     the loop mute these events during pauses.
-//   - The timer ends a pause. The runtime's own timers round short sleeps up to a millisecond.
+//   - The gate is a second epoll set, whose only member is the loop's own epoll set. The runtime
+//     wakes a thread for each event of a descriptor registered with it, even if no goroutine waits
+//     for that descriptor. Registering the gate instead of the loop's own set lets the loop mute
+//     these events during pauses.
+//   - The timer is a timerfd that ends a pause. It is needed because the runtime's own timers round
+//     short sleeps up to a millisecond.
 //
-// When one epoll set is added to another, the kernel visits all of its sockets, which takes
-// milliseconds for a few thousand. Sets are therefore nested only while they are empty. Afterwards
-// only their event masks change.
+// When one epoll set is added to another, the kernel visits all sockets in the added set, which
+// takes milliseconds for a few thousand. A set is therefore added only while it is empty.
+// Afterwards only its event mask changes.
 
 // registerWithRuntime creates the gate and the timer and registers them with the runtime's poller.
 func (e *epoll) registerWithRuntime() error {
@@ -80,8 +82,9 @@ func (e *epoll) pause(d time.Duration) {
 	}
 }
 
-// startTimer is the callback of RawConn.Read for a pause. The first call starts the timer, and the
-// second ends the pause. Starting a timer resets its counter, which therefore need not be read.
+// startTimer is the callback that pause passes to RawConn.Read. The first call starts the timer.
+// The second call, made when the timer expires, ends the pause. The timer's expiration counter is
+// never read, because starting the timer resets it.
 func (e *epoll) startTimer(fd uintptr) (done bool) {
 	if e.pauseFor == 0 {
 		return true

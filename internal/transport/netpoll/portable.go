@@ -18,16 +18,19 @@ type portableConn struct {
 	next chan struct{} // signals the reader that the loop has processed the last read
 
 	// These fields hold the result of the last read. The reader goroutine owns them until it posts
-	// the result. The loop then owns them until it signals the channel next.
+	// the result to the loop. The loop then owns them until it signals the reader goroutine through
+	// the channel in the field named next.
 	buf []byte
 	n   int
 	err error
 
-	// pending wakes the permanent writer goroutine of an adopted connection. Such connections are
-	// few and busy, and a new goroutine would have to grow its stack for each write. It is nil for
-	// other connections and after close, and is guarded by Conn.mu.
+	// pending wakes the permanent writer goroutine that an adopted connection has. Adopted
+	// connections are few and busy, and a goroutine started for each write would have to grow its
+	// stack each time. pending is nil for other connections and after close. It is guarded by
+	// Conn.mu.
 	pending chan struct{}
-	// multiplexes is set if the handler is a Mux, which ignores Drained and need not be woken.
+	// multiplexes is set if the handler is a Mux. A Mux ignores Drained, so the writer goroutine
+	// need not wake the loop to call that method.
 	multiplexes atomic.Bool
 
 	held bool // owned by the loop; the last read is on hold until Resume
@@ -52,7 +55,7 @@ func (p *portableConn) read() {
 	putBuffer(p.buf)
 }
 
-// RunTask processes the result of the last read on the loop.
+// RunTask runs on the loop and processes the result of the reader goroutine's last read.
 func (p *portableConn) RunTask(t *Turn) {
 	if p.n == 0 && p.err != nil && !t.loop.admitBulkWork() {
 		t.loop.DoBulk(p.processRead)

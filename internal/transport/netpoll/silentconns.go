@@ -11,9 +11,9 @@ import (
 )
 
 // An attacker could reach the connection limit with connections that never send a request. Such
-// connections are called silent. At the limit, the loop therefore evicts the oldest silent
-// connection of the source address that has the most. A flood thus evicts its own connections and
-// not slow clients from other addresses.
+// connections are called silent. At the limit, the loop therefore finds the source address with the
+// most silent connections and evicts the oldest of them. During a flood, the attacker's own
+// connections are thus evicted, and slow clients from other addresses are not.
 
 // silentGrace is how long a new connection has to send its first request before it can normally be
 // evicted.
@@ -41,9 +41,9 @@ func (c *Conn) MarkActive() {
 	c.loop.trimSilent()
 }
 
-// trimSilent removes connections that have become active or closed from the start of l.silent, once
-// they make up half of the list. It compacts the list in place, so that accepting connections does
-// not allocate.
+// trimSilent removes the leading entries of l.silent whose connections have become active or
+// closed. It does so only when these entries make up half of the list. It compacts the list in
+// place, so that accepting connections does not allocate.
 func (l *Loop) trimSilent() {
 	for l.silentStart < len(l.silent) && l.silent[l.silentStart].c.flags.Load()&(flagSilent|flagClosed) != flagSilent {
 		l.silentStart++
@@ -68,8 +68,8 @@ type evictionCandidate struct {
 
 // evictSilent makes space for a new connection from the given address by closing one that has not
 // sent a request yet (a silent connection). It reports whether it closed one. A connection younger
-// than silentGrace is closed only if its address has more than twice as many silent connections as
-// the new connection's address.
+// than silentGrace is closed only if its address has at least 2n+2 silent connections, where n is
+// the number of silent connections from the new connection's address.
 func (l *Loop) evictSilent(from net.Addr) bool {
 	for comes := fairshare.Origin(from); len(l.evictNext) > 0 || l.chooseEvictions(); {
 		y := l.evictNext[0]

@@ -15,7 +15,8 @@ const (
 
 // timingWheel is a hashed timing wheel. Its lists are linked through fields of Conn, so setting an
 // alarm does not allocate. Postponing an alarm, as keep-alive does for every packet, only updates
-// Conn.due. The connection moves to its new slot when the wheel reaches the old one.
+// Conn.due. The connection stays in its old slot until the wheel reaches that slot, and only then
+// moves to the new one.
 type timingWheel struct {
 	now    uint32 // last tick whose slot has been processed
 	tick   uint32 // current tick
@@ -80,8 +81,9 @@ func (w *timingWheel) unlink(c *Conn) {
 	c.slot, c.prev, c.next = 0, nil, nil
 }
 
-// setTime sets the current tick from the awake time, in milliseconds since the poller started. That
-// time can step back slightly after the process was suspended; the tick never moves backward.
+// setTime sets the current tick. The argument is the awake time (see Turn.Awake), in milliseconds
+// since the poller started. Awake time can step back slightly after the process was suspended, but
+// the tick never moves backward.
 func (w *timingWheel) setTime(millis int64) {
 	if tick := uint32(max(0, millis)/tickMillis) + 1; int32(tick-w.tick) > 0 {
 		w.tick = tick

@@ -31,8 +31,8 @@ type tlsLayer struct {
 
 	mu   sync.Mutex
 	conn *tls.Conn // guarded by mu once active
-	// src is the input not yet decrypted. It points into saved or, during decrypt, into a buffer of
-	// the loop. Guarded by mu.
+	// src is the input not yet decrypted. It points into the layer's own buffer (tl.saved) or,
+	// while Loop.decrypt runs, into a buffer of the loop. It is guarded by mu.
 	src   []byte
 	saved []byte // guarded by mu; pooled buffer that backs src
 	// whole is the number of bytes at the start of src that are known to form complete TLS records.
@@ -51,8 +51,9 @@ type tlsHandshakeState struct {
 	config     *tls.Config
 	peer       net.Addr
 	from       netip.Addr
-	// waiter is the request for the first slot, which starts the goroutine. It is owned by the
-	// loop, and nil until the first record has arrived.
+	// waiter is the handshake's request for its first CPU slot; see tlsqueue.go. The handshake
+	// goroutine starts when the request is granted. waiter is owned by the loop, and is nil until
+	// the first TLS record has arrived.
 	waiter   *fairshare.Waiter
 	deadline uint32 // tick of the connect timeout, without the time spent queued
 
@@ -69,9 +70,10 @@ type tlsHandshakeState struct {
 // reading pauses. A client may send its first packets immediately after its last handshake message.
 const maxHandshake = 64 << 10
 
-// tlsClientBytes estimates what the collector finds live per TLS connection: 3.3 KB for the
-// connection and its ciphers, 2.8 KB for a typical device's identity, session and subscriptions,
-// and a margin for handshake garbage that is allocated during a collection.
+// tlsClientBytes estimates the live heap per TLS connection, as the garbage collector measures it.
+// It is the sum of 3.3 KB for the connection and its ciphers, 2.8 KB for a typical device's
+// identity, session and subscriptions, and a margin for the garbage that handshakes allocate during
+// a collection.
 const tlsClientBytes = 7000
 
 // errWouldBlock is a temporary net.Error, so crypto/tls does not treat it as fatal for the
@@ -124,11 +126,12 @@ func (h *tlsHandshakeHandler) Data(_ *Turn, b []byte) (int, error) {
 	return len(b), nil
 }
 
-// Closed does nothing. The refusal is logged by tlsHandshakeResult, which has the real cause: a
-// peer that rejects the certificate sends an alert before it disconnects.
+// Closed does nothing. The refusal is logged by tlsHandshakeResult instead, because only the
+// handshake's error has the real cause. For example, a peer that rejects the certificate sends an
+// alert before it disconnects.
 func (*tlsHandshakeHandler) Closed(*Turn, error) {}
 
-// handshake runs the handshake, for which it has been given a first slot.
+// handshake performs the TLS handshake. It starts out holding the given CPU slot; see tlsqueue.go.
 func (tl *tlsLayer) handshake(h *tlsHandshakeState, slot fairshare.Slot) {
 	slot.Begin()
 	tl.mu.Lock()
@@ -322,8 +325,9 @@ func (tl *tlsLayer) sendRecords(t *Turn) {
 	}
 }
 
-// flush encrypts and writes the pending segments. Segments of other turns stay valid while mu is
-// held, because those turns must acquire mu to flush this connection before they can end.
+// flush encrypts and writes the pending segments. Segments that other turns added stay valid while
+// mu is held: such a turn cannot end until it has flushed this connection, and flushing requires
+// mu.
 func (tl *tlsLayer) flush(t *Turn) {
 	tl.mu.Lock()
 	defer tl.mu.Unlock()

@@ -10,17 +10,18 @@ import (
 )
 
 // A tls.Conn keeps two buffers for its lifetime: rawInput, for the records being read, and hand,
-// for the current handshake message. Both have grown to the size of the ClientHello by the end of
-// the handshake, which accounts for 2.8 KB of an idle connection's 6.9 KB, and rawInput grows
+// for the current handshake message. By the end of the handshake, both have grown to the size of
+// the ClientHello. They then account for 2.8 KB of an idle connection's 6.9 KB, and rawInput grows
 // further with large reads. Both are empty between reads, but crypto/tls has no API to free them.
-// The loop therefore accesses them directly: it lends rawInput one of its own buffers while reading
-// records, and frees hand.
+// The loop therefore accesses them directly: while it reads records, it installs one of its own
+// buffers as rawInput, and afterwards it frees the hand buffer.
 //
-// The fields are found by name and type, which cannot detect a change in buffer ownership. So this
-// file is built only with Go versions whose crypto/tls has been reviewed; later ones use
-// tlsbuffers_fallback.go, and TestIdleBytes reports the extra memory. Before you raise the build
-// constraint of both files, check that tls.Conn still uses the two buffers only while it reads, and
-// neither pools them nor keeps a reference to their contents once they are empty.
+// The fields are found by name and type. That lookup would still succeed if crypto/tls changed the
+// way it uses the buffers. So this file is built only with Go versions whose crypto/tls has been
+// reviewed; later ones use tlsbuffers_fallback.go, and TestIdleBytes reports the extra memory.
+// Before you raise the build constraint of both files, check that tls.Conn still uses the two
+// buffers only while it reads, and neither pools them nor keeps a reference to their contents once
+// they are empty.
 var tlsBuffers = findTLSBuffers()
 
 // tlsFieldOffsets locates the two buffers inside a tls.Conn.
@@ -63,9 +64,9 @@ func (tl *tlsLayer) lend(l *Loop) {
 	}
 }
 
-// takeBack undoes lend. If more is true, crypto/tls may still have plaintext in the lent buffer. In
-// that case, or if unread records remain, the connection keeps the buffer and the loop allocates a
-// new one. The caller must hold mu.
+// takeBack undoes lend. The boolean argument is true if crypto/tls may still have plaintext in the
+// lent buffer. In that case, or if unread records remain, the connection keeps the buffer and the
+// loop allocates a new one. The caller must hold mu.
 func (tl *tlsLayer) takeBack(l *Loop, more bool) {
 	if !tlsBuffers.found {
 		return

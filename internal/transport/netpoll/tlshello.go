@@ -2,10 +2,11 @@ package netpoll
 
 import "encoding/binary"
 
-// A client with a small buffer announces the largest record that it can receive in its ClientHello.
-// Package crypto/tls neither applies that limit nor exposes it, so the layer reads it from the
-// input of the handshake. The server cannot confirm the extension, and it limits only application
-// records: Mbed TLS 2.28 cannot reassemble a handshake message that spans several records.
+// A client with a small buffer uses a ClientHello extension to announce the largest record that it
+// can receive. Package crypto/tls neither applies that limit nor exposes it, so the TLS layer
+// parses the ClientHello itself. The server cannot confirm the extension in its response. It
+// applies the limit only to application records, because Mbed TLS 2.28 cannot reassemble a
+// handshake message that spans several records.
 const (
 	extMaxFragmentLength = 1  // RFC 6066, section 4
 	extRecordSizeLimit   = 28 // RFC 8449
@@ -24,8 +25,8 @@ type clientHelloReader struct {
 	done    bool
 }
 
-// consume processes the next bytes of input. It returns the client's record size limit when they
-// complete a ClientHello that has one, and 0 otherwise.
+// consume processes the next bytes of input. If these bytes complete the ClientHello and it
+// announces a record size limit, consume returns that limit. Otherwise it returns 0.
 func (r *clientHelloReader) consume(b []byte) (limit int) {
 	for len(b) > 0 && !r.done {
 		if r.left == 0 {
@@ -53,8 +54,9 @@ func (r *clientHelloReader) consume(b []byte) (limit int) {
 	return limit
 }
 
-// findRecordLimit returns the lowest limit for the plaintext of a record that the body of a
-// ClientHello announces, or 0 if there is none. It ignores invalid values.
+// findRecordLimit parses the body of a ClientHello and returns the lowest record size limit that it
+// announces, or 0 if there is none. The limit applies to the plaintext of a record. Invalid values
+// are ignored.
 func findRecordLimit(hello []byte) (limit int) {
 	const versionAndRandom = 2 + 32
 	rest := hello[min(len(hello), versionAndRandom):]

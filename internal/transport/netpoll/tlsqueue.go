@@ -9,9 +9,10 @@ import (
 	"github.com/millrace-mq/millrace/internal/platform/fairshare"
 )
 
-// The Go scheduler has no priorities, so a loop would wait behind every runnable handshake
-// goroutine. A handshake therefore computes only while it holds one of Poller.CPUSlots. It releases
-// the slot whenever it waits for the client, so slow clients cannot block other handshakes.
+// The Go scheduler has no priorities, so an event loop would have to wait behind every runnable
+// handshake goroutine. To prevent that, a handshake runs only while it holds a CPU slot from the
+// semaphore Poller.CPUSlots. It releases the slot whenever it waits for the client, so slow clients
+// cannot block other handshakes.
 
 // CPUSlots returns the semaphore that keeps one CPU free for the loops. TLS handshakes use it, and
 // so should other expensive work for connecting clients.
@@ -26,15 +27,17 @@ func (p *Poller) Handshakes() (full, resumed uint64) {
 // queued. No CPU time was spent on those handshakes.
 func (p *Poller) AbandonedHandshakes() uint64 { return p.abandonedHandshakes.Load() }
 
-// queuedConnBytes is the memory of a queued connection, without its buffered input.
+// queuedConnBytes is the memory, in bytes, that a connection uses while its handshake is queued,
+// not counting its buffered input.
 const queuedConnBytes = 1000
 
 // enqueueHandshake starts the handshake as soon as a slot is free. Until then, the connection has
 // no goroutine and no state in crypto/tls. The caller must not hold mu.
 func (tl *tlsLayer) enqueueHandshake(h *tlsHandshakeState, buffered int) {
 	h.waiter = tl.c.loop.poller.cpuSlots.Enqueue(h.from, fairshare.Starting, queuedConnBytes+buffered, func(slot fairshare.Slot, err error) {
-		// The goroutines keep this callback from locking another connection while its caller
-		// holds a lock. A handshake ends at the latest when the loop releases the connection.
+		// The caller of this callback may hold another connection's lock. Continue on a new
+		// goroutine, so that this connection is not locked at the same time. A handshake ends at
+		// the latest when the loop releases the connection.
 		if err != nil {
 			go tl.finishHandshake(h, err) // exits at once
 		} else {
@@ -64,8 +67,9 @@ func (s *tlsSocket) awaitHandshakeInput() error {
 	if h.slot.Held() {
 		return nil
 	}
-	// The ClientHello of a closed connection leaves the queue. Later input is processed regardless,
-	// because it may be the alert that explains why the client left.
+	// If the server has not responded to the ClientHello yet, stop waiting for a slot when the
+	// connection closes. Later input is processed even after a close, because it may be the alert
+	// that explains why the client disconnected.
 	ctx := h.open
 	if h.phase == fairshare.Continuing {
 		ctx = context.Background()
@@ -100,7 +104,8 @@ func (tl *tlsLayer) extendDeadline(h *tlsHandshakeState) bool {
 	return true
 }
 
-// Alarm closes the connection unless it is late only because it was queued.
+// Alarm handles the connect timeout. It closes the connection, unless the timeout has expired only
+// because of the time that the handshake waited for a CPU slot.
 func (h *tlsHandshakeHandler) Alarm(t *Turn) {
 	if !h.c.ext.tls.extendDeadline(h.state) {
 		h.setupStepHandler.Alarm(t)

@@ -8,9 +8,9 @@ const (
 )
 
 // wholeRecords returns the number of bytes at the start of b that form complete TLS records. Only
-// complete records are passed to crypto/tls, so that the lent buffer is empty once it has read them
-// all. For a malformed record header it returns len(b), so that crypto/tls rejects the input
-// immediately.
+// complete records are passed to crypto/tls, so that no partial record remains in its input buffer
+// and the loop can take that buffer back (see tlsbuffers.go). For a malformed record header,
+// wholeRecords returns len(b), so that crypto/tls rejects the input immediately.
 func wholeRecords(b []byte) int {
 	n := 0
 	for len(b)-n >= recordHeader {

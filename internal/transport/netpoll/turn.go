@@ -192,9 +192,10 @@ type unwrittenArenaRange struct {
 // minSharedSize is the minimum segment size, in bytes, for which connections share one copy.
 const minSharedSize = 512
 
-// sharedCopy returns a garbage-collected copy of s that is shared by all connections that could not
-// write it. It returns nil for the first such connection, because usually there is no second one.
-// It also returns nil if s is in another turn's arena, which could be reused at any time.
+// sharedCopy returns a garbage-collected copy of s. All connections that could not write s share
+// this copy. For the first such connection, sharedCopy returns nil, because usually there is no
+// second one to share with. It also returns nil if s is in another turn's arena, which could be
+// reused at any time.
 func (t *Turn) sharedCopy(s ArenaSlice) []byte {
 	if s.chunk.turn == nil {
 		return s.Bytes()

@@ -7,9 +7,9 @@ import "time"
 // sends WebSocket pings.
 //
 // A connection with pings has two deadlines: the alarm that its handler set, and the next ping. The
-// timing wheel holds only the earlier one, so connections without pings need no second entry.
-// Pongs are discarded. They do not reset the MQTT keep alive timer, because only an MQTT packet may
-// do that [MQTT-3.1.2-24].
+// timing wheel holds only the earlier of the two. A Conn thus needs no second wheel entry, which
+// would be wasted on connections without pings. Pongs are discarded. They do not reset the MQTT
+// keep alive timer, because only an MQTT packet may do that [MQTT-3.1.2-24].
 
 // pingFrame is a ping with an empty payload, which every client can answer.
 var pingFrame = frameHeader(nil, opPing, 0)
@@ -26,8 +26,8 @@ func (c *Conn) beginPings(every time.Duration) {
 	}
 }
 
-// setAlarm records the tick of the handler's alarm and returns that tick or the tick of the next
-// ping, whichever is earlier.
+// setAlarm records the given tick as the time of the handler's alarm. It returns that tick or the
+// tick of the next ping, whichever is earlier.
 func (w *wsLayer) setAlarm(tick uint32) uint32 {
 	w.alarm = tick
 	if tick == 0 || int32(tick-w.ping) > 0 {

@@ -74,8 +74,8 @@ func (f *memFile) Sync() error {
 	defer n.Unlock()
 	switch {
 	case errors.Is(err, ErrSyncFailed):
-		// As in real kernels: the pages are marked clean, and no later Sync
-		// will write them.
+		// Discard the pending writes, as real kernels do after a failed sync: they mark the pages
+		// clean, so no later Sync will write them.
 		n.pending = nil
 		return fmt.Errorf("sync %s: %w", f.name, err)
 	case err != nil:

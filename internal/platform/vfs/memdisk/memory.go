@@ -3,8 +3,8 @@
 //   - Memory never fails.
 //   - Faulty can simulate a power loss. Unsynced data is then lost entirely, lost by sector or torn
 //     within a sector, and changes to unsynced directories may be lost. It can also fail syncs, run
-//     out of space and flip bits, and it can ignore syncs to verify that a test detects this. All
-//     faults are determined by one seed.
+//     out of space and flip bits, and it can ignore syncs, to verify that a test would detect a
+//     missing sync. All faults are determined by one seed.
 //
 // One conformance suite (vfs_test.go) runs against both, and against the real file system.
 package memdisk
@@ -38,7 +38,7 @@ type fileTree struct {
 	rules *faultRules
 }
 
-// dir is a directory. Only Faulty maintains journal and synced.
+// dir is a directory. The journal and synced fields are used only by Faulty.
 type dir struct {
 	entries map[string]any // *dir or *inode
 	synced  map[string]any // entries as of the last SyncDir
@@ -53,7 +53,7 @@ type dirOp struct {
 	node   any
 }
 
-// inode holds a file's contents. Only Faulty maintains synced and pending.
+// inode holds a file's contents. The synced and pending fields are used only by Faulty.
 type inode struct {
 	mu struct {
 		sync.RWMutex
@@ -63,8 +63,8 @@ type inode struct {
 	}
 }
 
-// unsyncedWrite is one write that no Sync has covered. size is the length of the
-// file after it; data is nil for a Truncate.
+// unsyncedWrite is one write that no Sync has covered. Its size field is the length of the file
+// after the write. Its data field is nil for a Truncate.
 type unsyncedWrite struct {
 	off  int64
 	data []byte

@@ -88,9 +88,12 @@ func NewDeliveries(r DeliverySettings, groups ...string) *DeliveryChecker {
 	return d
 }
 
-// Published records that a message was acknowledged at a position. key is "" if the message has no
-// key. The delivery of an unacknowledged message is not a violation, because its outcome may have
-// been unknown. LogChecker detects messages that were never sent.
+// Published records that the broker acknowledged a message to its producer, with the given
+// position. key is "" if the message has no key.
+//
+// Delivering a message for which Published was not called is not a violation, because the broker
+// may have stored the message without the producer learning the outcome. Messages that were never
+// sent are detected by LogChecker.
 func (d *DeliveryChecker) Published(id uint64, at MessagePosition, key string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -236,7 +239,8 @@ func (d *DeliveryChecker) Failover(partition int) {
 	d.mu.term[partition]++
 }
 
-// Dropped records that retention or a purge dropped a partition's messages below the offset before.
+// Dropped records that retention or a purge dropped all messages of a partition below the given
+// offset.
 func (d *DeliveryChecker) Dropped(partition int, before uint64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
