@@ -168,5 +168,5 @@ func (n *Node) publicError(err error) error {
 }
 
 func reasonError(code mqtt.ReasonCode, p *mqtt.Properties) error {
-	return &mqtt.Error{Code: code, Reason: cmp.Or(string(p.ReasonString), "reported by the broker")}
+	return &mqtt.Error{Code: code, Reason: cmp.Or(string(p.ReasonString), "the broker gave no further details")}
 }

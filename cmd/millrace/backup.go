@@ -49,7 +49,7 @@ once it is complete and synced to disk.`,
 	o.addFlags(c.Flags())
 	c.Flags().StringVarP(&file, "file", "f", "", "output `file`, which must not exist; use - for standard output")
 	_ = c.MarkFlagRequired("file") // cannot fail: the flag is defined above
-	c.Flags().BoolVar(&partial, "partial", false, "allow a backup from a node that lacks replicas of some queues or sessions, or while some have no quorum")
+	c.Flags().BoolVar(&partial, "partial", false, "back up the node even if some queues or sessions have no replica on it, or have no quorum")
 	return c
 }
 
@@ -79,7 +79,7 @@ func backup(ctx context.Context, o *adminFlags, file string, partial bool, out i
 		p.printLine("partial backup: %d Raft groups have no quorum; their latest writes may be missing", info.Unconfirmed)
 	}
 	if info.Lacks > 0 {
-		p.printLine("partial backup: this node has no replica of %d Raft groups; a restore also needs backups of other nodes", info.Lacks)
+		p.printLine("partial backup: %d Raft groups have no replica on this node; a restore also needs backups of other nodes", info.Lacks)
 	}
 	return nil
 }

@@ -92,7 +92,7 @@ func clientListCommand() *cobra.Command {
 	f.StringVar(&user, "user", "", "list only the clients of this `user`")
 	f.StringVar(&address, "address", "", "list only clients from this IP `address` or CIDR range")
 	f.StringVar(&topic, "topic", "", "list only clients that subscribe to this `topic`")
-	f.StringVar(&node, "node", "", "list only the clients whose sessions this `node` serves")
+	f.StringVar(&node, "node", "", "list only the clients whose sessions are on this `node`")
 	f.IntVar(&queued, "min-queued", 0, "list only clients with at least this `number` of queued messages")
 	f.IntVarP(&limit, "limit", "n", 0, "stop after this `number` of clients (default: list all)")
 	return c

@@ -82,7 +82,7 @@ func (a *adminCommand) waitForMoves() error {
 			previous, timer = m, replicas.BlockTimer{}
 		}
 		if timer.HasExpired(m.Blocked) {
-			return fmt.Errorf("%s. The operation then continues in the background", m.Blocked)
+			return fmt.Errorf("%s. Once this is fixed, the operation continues in the background", m.Blocked)
 		}
 		const pending = "pending: %d leadership transfers, %d replica moves"
 		if p.showText(pending, m.Leaderships, m.Replicas); !p.terminal && time.Since(reported) >= movesReportInterval {
@@ -204,7 +204,7 @@ graceful shutdown, and takes it back after it has caught up.`,
 		}
 		left := ""
 		if n.Leads > 0 {
-			left = fmt.Sprintf(", but still leads %d partitions that no other node can take over; they will be unavailable while it is down", n.Leads)
+			left = fmt.Sprintf(", but still leads %d partitions that no other node can take over; these partitions will be unavailable while the node is down", n.Leads)
 		}
 		return q.printResult(n, "node %s is drained%s", n.Name, left)
 	})

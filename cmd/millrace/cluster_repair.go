@@ -39,7 +39,7 @@ the nodes or more are lost, use "millrace cluster recover".`,
 		for _, word := range args {
 			n, err := q.lookUpNode(word, true)
 			if errors.Is(err, errNoNode) {
-				return fmt.Errorf("%w; to continue an interrupted repair, omit the nodes that it has removed", err)
+				return fmt.Errorf("%w; to continue an interrupted repair, omit the nodes that were already removed", err)
 			} else if err != nil {
 				return err
 			}

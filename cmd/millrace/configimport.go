@@ -91,7 +91,7 @@ func checkMosquittoFiles(r *imported.Result) error {
 		problems = append(problems, err)
 		for _, name := range slices.Sorted(maps.Keys(users)) {
 			if users[name].Superuser && files.Rules != "" {
-				problems = append(problems, fmt.Errorf("%s: user %s would bypass the ACL file; remove \"superuser\" from the end of the line (Mosquitto ignores it)", files.Users, name))
+				problems = append(problems, fmt.Errorf("%s: user %s would bypass the ACL file; remove \"superuser\" from the end of the user's line (Mosquitto ignores that word)", files.Users, name))
 			}
 		}
 	}

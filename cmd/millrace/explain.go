@@ -142,10 +142,10 @@ func (e *deliveryExplanation) describeMissingSession(name string, refusals []adm
 	case strings.HasPrefix(name, "$"):
 	case len(e.Missing) > 0:
 		e.addFinding("%s was not found on the nodes that responded. It may be connected to another node, or have a session there.", printable(name))
-		none = "The nodes that responded rejected no requests from it in the last hour."
+		none = "On the nodes that responded, no requests from this client were rejected in the last hour."
 	default:
 		e.addFinding("%s is not connected and has no session, so no messages are queued for it.", printable(name))
-		none = "No requests from it were rejected in the last hour. If it is trying to connect, it is not reaching the broker or is using a different client ID."
+		none = "No requests from this client were rejected in the last hour. If the client is trying to connect, it is not reaching the broker or is using a different client ID."
 	}
 	if e.describeRefusals(refusals); len(refusals) == 0 {
 		e.addFinding("%s", none)
@@ -158,7 +158,7 @@ func (e *deliveryExplanation) describeSession(c *admin.ClientDetail) {
 	if c.Connected {
 		e.addFinding("%s has been connected from %s since %s.", name, c.Address, formatLocalTime(c.Since))
 	} else {
-		e.addFinding("%s is offline. Its session expires at %s. Until then, QoS 1 and 2 messages are queued for it and QoS 0 messages are dropped.", name, formatLocalTime(c.Ends))
+		e.addFinding("%s is offline. Its session expires at %s. Until then, QoS 1 and 2 messages are queued for the client, and QoS 0 messages are dropped.", name, formatLocalTime(c.Ends))
 	}
 	switch {
 	case c.Waiting > 0 && c.Connected && c.InFlight > 0:

@@ -236,7 +236,7 @@ func findInSession(m *admin.PastMessage, c *admin.ClientDetail) (outcome, detail
 		switch same := o.Topic == m.Topic || strings.HasPrefix(o.Topic, "$history/") && strings.HasSuffix(o.Topic, "/"+m.Topic); {
 		case !same:
 		case o.Published == "":
-			outcome, detail = "unknown", "unknown: the session holds a message on this topic, but it has no timestamp, so it may be a different message"
+			outcome, detail = "unknown", "unknown: the session holds a message on this topic, but that message has no timestamp and may be a different one"
 		case parseAPITime(o.Published).Sub(parseAPITime(m.Time)).Abs() > time.Millisecond:
 		case o.State == "in_flight":
 			return o.State, "observed: sent, but not yet acknowledged"
@@ -271,7 +271,7 @@ func inferOutcome(m *admin.PastMessage, s *matchingSubscription, c *admin.Client
 		return "shared", "inferred: delivered to one member of the shared subscription group " + printable(s.Group) + "; the member was not recorded"
 	case !r.complete && dropped >= 0:
 		r := &c.Refusals[dropped]
-		return "dropped", fmt.Sprintf("inferred: possibly one of %d messages dropped from %s to %s: %s", r.Times, formatLocalTime(r.First), formatLocalTime(r.Last), r.Detail)
+		return "dropped", fmt.Sprintf("inferred: possibly one of %d messages dropped between %s and %s: %s", r.Times, formatLocalTime(r.First), formatLocalTime(r.Last), r.Detail)
 	case !r.complete:
 		return "unknown", "unknown: the message is not in the session and no drop was recorded, but the event history is incomplete"
 	case qos == 0 && r.wasOffline(c):

@@ -71,7 +71,7 @@ previous settings.`,
 		}
 		return nil
 	})
-	c.Flags().StringVar(&node, "node", "", "reload this `node` instead of the one that --admin names")
+	c.Flags().StringVar(&node, "node", "", "reload this `node` instead of the node at the --admin address")
 	c.Flags().BoolVar(&all, "all", false, "reload all nodes of the cluster")
 	return c
 }
@@ -183,7 +183,7 @@ func statusCommand() *cobra.Command {
 			return err
 		}
 		if len(o.Outdated) > 0 {
-			fmt.Fprintf(q.errs, "warning: the result is partial; these nodes run an older version and report only to their own admin API: %s\n", strings.Join(o.Outdated, ", "))
+			fmt.Fprintf(q.errs, "warning: the result is partial; these nodes run an older version and must be queried through their own admin API: %s\n", strings.Join(o.Outdated, ", "))
 		}
 		silent := slices.DeleteFunc(slices.Clone(o.Missing), func(name string) bool { return slices.Contains(o.Outdated, name) })
 		if q.warnIfPartial(silent); q.json() {

@@ -200,7 +200,7 @@ func userPasswordCommand() *cobra.Command {
 // set callback. Prompting and hashing, which are slow, finish before the file is edited.
 func (u *userOptions) setPasswords(names []string, set func(f *access.UserFile, name string, h access.PasswordHash) error) error {
 	if len(names) > 1 && !u.generate {
-		return errors.New("multiple usernames require --generate")
+		return errors.New("more than one username was given; pass a single username, or use --generate to generate a password for each")
 	}
 	hashes, drawn := make([]access.PasswordHash, len(names)), make([]string, len(names))
 	for i, name := range names {

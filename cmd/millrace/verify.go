@@ -132,7 +132,7 @@ func (o *verifyOptions) check() error {
 	case o.kills < 0:
 		return fmt.Errorf("invalid --kills %d: must not be negative", o.kills)
 	case o.messages < 0 || o.messages > 0 && !o.connectors:
-		return fmt.Errorf("invalid --messages %d: must not be negative, and requires --connectors", o.messages)
+		return fmt.Errorf("invalid --messages %d: the value must not be negative, and the flag requires --connectors", o.messages)
 	case o.connectors && (len(o.targets) > 0 || o.kills > 0 || len(o.only) > 0 || o.maxFailover > 0):
 		return errors.New("--connectors cannot be combined with --target, --kills, --only or --max-failover")
 	case len(o.targets) > 0 && (o.kills > 0 || len(o.only) > 0 || o.maxFailover > 0):

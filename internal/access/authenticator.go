@@ -400,7 +400,7 @@ func (aut *Authenticator) logNoUsersHint(p *ClientIdentity) {
 	if last != 0 && now-last < int64(time.Minute) || !aut.lastHint.CompareAndSwap(last, now) {
 		return
 	}
-	aut.log.Warn("refused a remote client because this node has no users: add one with `millrace user add NAME`,"+
+	aut.log.Warn("refused a remote client because this node has no users: add a user with `millrace user add NAME`,"+
 		" or allow anonymous clients with access.anonymous: true", "peer", p.Remote, "client", p.ClientID, "listener", p.Listener)
 }
 

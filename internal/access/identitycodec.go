@@ -73,7 +73,7 @@ func (i *encodedIdentity) appendPlain(b []byte) []byte {
 	return b
 }
 
-var errMalformedIdentity = errors.New("malformed client identity received from a peer")
+var errMalformedIdentity = errors.New("malformed client identity received from another node")
 
 func (i *encodedIdentity) decode(b []byte) error {
 	switch {

@@ -265,7 +265,7 @@ func (j *jwtAuth) identifyUser(claims jwt.MapClaims, clientID string) (user, pro
 	for name := range strings.SplitSeq(j.o.UserClaim, ",") {
 		user = stringClaim(claims[strings.TrimSpace(name)])
 		if j.o.DeviceClaim != "" && strings.HasPrefix(user, devicePrefix) {
-			return "", "the username prefix " + devicePrefix + " is reserved for access.jwt.device_claim"
+			return "", "the username prefix " + devicePrefix + " is reserved for devices identified by access.jwt.device_claim"
 		} else if user != "" {
 			return user, ""
 		}

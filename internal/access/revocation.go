@@ -61,7 +61,7 @@ func readRevoked(file string, caFiles []string, log *slog.Logger) (revocationLis
 		case errors.Is(err, errUnverifiable):
 			log.Warn("certificate revocation list is used without checking its signature", "file", file, "authority", list.Issuer.String(), "error", err)
 		case err != nil:
-			return nil, fmt.Errorf("crl: %s: the list of %s is not signed by that CA: %w; generate it again with the CA's current key", file, list.Issuer, err)
+			return nil, fmt.Errorf("crl: %s: the revocation list names %s as its issuer, but is not signed by that CA: %w; generate the list again with the CA's current key", file, list.Issuer, err)
 		}
 		if !list.NextUpdate.IsZero() && list.NextUpdate.Before(time.Now()) {
 			log.Warn("certificate revocation list has expired; using it anyway", "file", file, "authority", list.Issuer.String(), "due", list.NextUpdate)
@@ -151,7 +151,7 @@ var errUnverifiable = errors.New("cannot verify the signature")
 // error wraps errUnverifiable if no certificate of the issuer is available, or if Go does not
 // support the algorithm.
 func verifyRevocationList(list *x509.RevocationList, issuers []*x509.Certificate) error {
-	err := fmt.Errorf("%w: the issuer's certificate is in no client_ca file; append it to the CRL file", errUnverifiable)
+	err := fmt.Errorf("%w: the issuer's certificate is not in any client_ca file; append that certificate to the CRL file", errUnverifiable)
 	for _, ca := range issuers {
 		otherKey := len(list.AuthorityKeyId) > 0 && len(ca.SubjectKeyId) > 0 && !bytes.Equal(list.AuthorityKeyId, ca.SubjectKeyId)
 		if otherKey || !bytes.Equal(ca.RawSubject, list.RawIssuer) {

@@ -265,7 +265,7 @@ func (w *Worker) finishReattach(c *Connection) {
 
 var (
 	errNodeStopping = errors.New("the node is shutting down")
-	errMayReorder   = errors.New("the previous owner may still have the client's messages for an unreachable node")
+	errMayReorder   = errors.New("messages could be reordered: the session's previous owner may still be buffering this client's messages for an unreachable node")
 )
 
 // prepareReattach puts the unanswered packets back into the socket's input, and returns the CONNECT
@@ -297,8 +297,8 @@ func (c *Connection) prepareReattach(k *connectionTracker) (*pendingConnect, err
 }
 
 var (
-	errSessionTaken  = errors.New("the session has ended or has had another connection, or its will has been published")
-	errStaleOwner    = errors.New("the session has a newer owner")
+	errSessionTaken  = errors.New("the session has ended, another connection has used the session, or the will message has been published")
+	errStaleOwner    = errors.New("the session's owner node has changed again")
 	errLimitsChanged = errors.New("the limits announced in CONNACK have changed")
 )
 

@@ -264,7 +264,7 @@ func (k *connectionTracker) openDelivery(id uint16, d session.ObservedDelivery) 
 
 var (
 	errConnectionEnding = errors.New("the connection was already closing")
-	errRequestNotCopied = errors.New("the client's unanswered packets were too large to keep")
+	errRequestNotCopied = errors.New("the client's packets that were awaiting a response were too large to keep for resending")
 )
 
 // takeRequests removes the unanswered packets and returns them as input for the next owner.

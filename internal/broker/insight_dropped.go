@@ -215,7 +215,7 @@ func (d *observedDrop) explain() string {
 		if c.activeConn == nil {
 			return text + ", and the client is offline"
 		}
-		return fmt.Sprintf("%s, with %d unacknowledged in flight", text, inflight)
+		return fmt.Sprintf("%s, with %d unacknowledged messages in flight", text, inflight)
 	}
 	if d.Detail != "" {
 		return d.Reason.Clause() + ": " + d.Detail

@@ -198,7 +198,7 @@ func (b *Broker) PublishWill(clientID string, m *message.Message, version uint64
 }
 
 // ErrOlder indicates that the topic already has a newer retained message.
-var ErrOlder = errors.New("broker: a newer message is retained")
+var ErrOlder = errors.New("broker: the topic already has a newer retained message")
 
 // setRetainedIfNewest is the cluster variant of setRetained. It stores m only if the topic has no
 // newer version. It returns errWriteDeferred if m was stored but must not be written to disk yet.
@@ -213,7 +213,7 @@ func (p *Publication) setRetainedIfNewest(m *message.Message) (version uint64, e
 	return p.version, err
 }
 
-var errWriteDeferred = errors.New("broker: the retained message is written when there is disk space")
+var errWriteDeferred = errors.New("broker: the retained message will be written to disk once space is available")
 
 // SaveRetained writes the retained message of a topic to disk; see Peers.DeferRetained. The
 // currentVersion callback returns the topic's current version. The second callback receives the

@@ -50,7 +50,7 @@ func (c *Config) check(ps *errorCollector) {
 		ps.add("node.name", "missing value, and the host name is not available as a default; set a node name")
 	}
 	if free := c.Storage.MinFree; free > 0 && free < 4*MiB {
-		ps.add("storage.min_free", fmt.Sprintf("%s leaves too little space for deleting data; use at least 4MiB, or 0 for a value that fits the disk", free))
+		ps.add("storage.min_free", fmt.Sprintf("%s leaves too little space for deleting data; use at least 4MiB, or 0 to choose the value automatically from the disk size", free))
 	}
 	if s := &c.Storage; s.ResumeFree > 0 && s.ResumeFree < s.MinFree {
 		ps.add("storage.resume_free", fmt.Sprintf("%s must not be less than min_free (%s)", s.ResumeFree, s.MinFree))
@@ -71,7 +71,7 @@ func (c *Config) checkSyncInterval(ps *errorCollector) {
 		return
 	}
 	if c.Cluster.Address != "" {
-		ps.add("storage.sync_interval", "not supported in a cluster, where a replica must not lose what it has confirmed; set it to 0")
+		ps.add("storage.sync_interval", "not supported in a cluster, because a replica must not lose writes that it has acknowledged; set sync_interval to 0")
 	}
 	for _, name := range entryNames(reflect.ValueOf(c.Connectors)) {
 		if c.Connectors[name].ExactlyOnce {
@@ -120,7 +120,7 @@ func (c *Config) checkQuotas(ps *errorCollector) {
 		}
 		if q.IsDefault() {
 			if general != "" {
-				ps.add(key, fmt.Sprintf("only one quota can be the default, and quotas.%s is already the default; restrict one of the two with users, groups, clients, listeners or anonymous", general))
+				ps.add(key, fmt.Sprintf("only one quota can be the default, and quotas.%s is already the default; restrict one of the two by setting 'users', 'groups', 'clients', 'listeners' or 'anonymous'", general))
 			}
 			general = name
 		}
@@ -234,7 +234,7 @@ func (l *Listener) checkTLS(ps *errorCollector, key string) {
 		ps.add(key+".client_ca", fmt.Sprintf("missing value; client_auth: %s needs a CA file to verify client certificates", t.ClientAuth))
 	}
 	if t.ClientAuth == ClientAuthNone && t.ClientCA != "" {
-		ps.add(key+".client_auth", "client_ca has no effect while client_auth is none; set client_auth to optional or require")
+		ps.add(key+".client_auth", "client_ca has no effect while client_auth is 'none'; set client_auth to 'optional' or 'require'")
 	}
 }
 

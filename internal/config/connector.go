@@ -271,7 +271,7 @@ func (c *Config) checkConnectors(ps *errorCollector) {
 func (c *Connector) check(ps *errorCollector, key string) {
 	c.parseOut(ps, key+".out")
 	if len(c.Out)+len(c.In) == 0 {
-		ps.add(key+".out", "the connector has no routes; set out or in, for example out: ['#'] to forward all topics")
+		ps.add(key+".out", "the connector has no routes; set 'out' or 'in', for example out: ['#'] to forward all topics")
 	}
 	if _, err := ParseInRoutes(c.In, c.Kafka()); err != nil {
 		ps.add(key+".in", err.Error())
@@ -388,7 +388,7 @@ func (c *Connector) checkHeaders(ps *errorCollector, key string) {
 		case !httpguts.ValidHeaderFieldValue(value):
 			ps.add(at, "the value of "+name+" contains a line break or another control character")
 		case strings.EqualFold(name, "Authorization") && c.Username != "":
-			ps.add(at, "username also sets the Authorization header; remove one of the two")
+			ps.add(at, "the 'username' setting also sets the Authorization header; remove either the header or 'username'")
 		}
 	}
 }

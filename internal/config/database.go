@@ -26,7 +26,7 @@ func (c *Connector) checkPostgres(ps *errorCollector, key string) {
 		return
 	}
 	if _, hasPassword := u.User.Password(); u.User != nil && c.Username != "" || hasPassword && c.PasswordFile != "" {
-		ps.add(key+".url", "the URL and the username or password_file settings both have credentials; remove one of them")
+		ps.add(key+".url", "the URL and the username or password_file setting both provide credentials; set the credentials in only one place")
 	}
 	if mode := u.Query().Get("sslmode"); c.TLS != (ConnectorTLS{}) && mode != "" && mode != "verify-full" {
 		ps.add(key+".tls", "the tls section always verifies the server, which contradicts sslmode="+mode+" in the URL; remove one of the two")

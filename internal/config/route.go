@@ -199,7 +199,7 @@ func (c *Connector) checkRoute(r *ConnectorRoute) error {
 	case c.Kafka():
 		return r.checkKafkaOut()
 	case c.Format == FormatNDJSON && r.Topic != r.Filter && r.Transform != nil && len(r.Transform.Columns) > 0:
-		return errors.New("to has no effect on NDJSON rows with columns; remove it, or add a column for the topic")
+		return errors.New("'to' has no effect on an NDJSON route that has 'columns'; remove 'to', or add a column for the topic")
 	case !c.writesTables():
 		return r.checkOut()
 	}
@@ -209,12 +209,12 @@ func (c *Connector) checkRoute(r *ConnectorRoute) error {
 	}
 	switch {
 	case c.Postgres() && !tableName.MatchString(r.Topic):
-		return errors.New("missing or invalid table; use FILTER -> TABLE, or to: TABLE, where TABLE or SCHEMA.TABLE is made of A-Z a-z 0-9 _")
+		return errors.New("missing or invalid table; write the route as 'FILTER -> TABLE', or set 'to: TABLE'. The name can be TABLE or SCHEMA.TABLE, with the characters A-Z a-z 0-9 _")
 	case c.Postgres():
 	case r.Transform == nil || len(r.Transform.Columns) == r.Transform.Tags:
 		return errors.New("an InfluxDB route needs columns, as in {from: sensors/+, to: climate, columns: {celsius: payload.temperature}}")
 	case !isValidName(r.Topic, true) || strings.ContainsAny(r.Topic, "+#"):
-		return errors.New("missing or invalid measurement; set to: NAME")
+		return errors.New("missing or invalid measurement; add 'to: NAME' to the route")
 	}
 	return nil
 }
@@ -261,7 +261,7 @@ func (p *routeParser) parseString(n *yaml.Node, setting string) string {
 func (p *routeParser) parseColumns(n *yaml.Node, setting string) (list []transform.Column) {
 	p.forEachPair(n, setting, func(name string, value *yaml.Node) {
 		if !isValidName(name, p.c.Format == FormatInflux) {
-			p.addError(joinKey(setting, name), `invalid name; a name has 1 to 63 bytes, and for InfluxDB no leading _ and no \ or "`)
+			p.addError(joinKey(setting, name), `invalid name; a name must be 1 to 63 bytes long. For InfluxDB, it must not start with _ or contain \ or "`)
 		}
 		list = append(list, transform.Column{Name: name, Expression: p.parseString(value, joinKey(setting, name))})
 	})
@@ -329,14 +329,14 @@ func (p *routeParser) checkColumnNames(t *RouteTransform, types []transform.Colu
 	}
 	for _, tag := range t.Columns[:t.Tags] {
 		if tag.Name == "time" || isColumn(tag.Name) {
-			p.addError("tags."+tag.Name, "a tag cannot be named time, or have the name of a column")
+			p.addError("tags."+tag.Name, "a tag cannot be named 'time' or have the same name as a column")
 		}
 	}
 	t.Types = map[string]string{}
 	for _, declared := range types {
 		t.Types[declared.Name] = declared.Expression
 		if !isColumn(declared.Name) || declared.Name == "time" {
-			p.addError("types."+declared.Name, "not one of the route's columns, other than time")
+			p.addError("types."+declared.Name, "a type can be declared only for a column of the route, and not for the column 'time'")
 		} else if !slices.Contains(fieldTypes, declared.Expression) {
 			p.addError("types."+declared.Name, fmt.Sprintf("%q is not valid (accepted: %s)", declared.Expression, strings.Join(fieldTypes, ", ")))
 		}

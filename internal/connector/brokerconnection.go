@@ -153,7 +153,7 @@ func (c *connector) dial(ctx context.Context, o *client.Options) (l *brokerConne
 	case l.brokerID == c.set.self:
 		err = errors.New("the connector URL points to this broker; set it to the address of a remote broker")
 	case l.version != mqtt.V5 && c.o.LoopingRoute() != "":
-		err = fmt.Errorf("messages sent by %q would loop forever, because the remote broker supports only MQTT 3.1.1 (no loop detection); use a separate topic prefix for one direction", c.o.LoopingRoute())
+		err = fmt.Errorf("messages sent by the route %q would loop forever, because the remote broker supports only MQTT 3.1.1 (no loop detection); use a separate topic prefix for one direction", c.o.LoopingRoute())
 	}
 	if err != nil {
 		return nil, errors.Join(err, l.conn.Close())

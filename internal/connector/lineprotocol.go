@@ -80,7 +80,7 @@ func appendPoints(dst []byte, r *config.ConnectorRoute, rows []transform.Row, ar
 func appendTag(dst []byte, name string, v any) ([]byte, error) {
 	text := string(transform.AppendText(nil, v))
 	if strings.ContainsAny(text, "\\\r\n") { // InfluxDB has no unambiguous escape for these
-		return nil, fmt.Errorf("a tag cannot contain a backslash or a line break, but is %s", transform.Describe(v))
+		return nil, fmt.Errorf("a tag cannot contain a backslash or a line break, but its value is %s", transform.Describe(v))
 	} else if text == "" {
 		return dst, nil
 	}
@@ -115,7 +115,7 @@ func appendField(dst []byte, fieldType string, value any) ([]byte, error) {
 	case fieldType == "integer" && isInteger:
 		return append(transform.AppendText(dst, value), 'i'), nil
 	}
-	return nil, fmt.Errorf("%s does not have the field's type, %s; convert it, or declare another type in the route's types", transform.Describe(value), fieldType)
+	return nil, fmt.Errorf("%s does not match the field's type (%s); convert the value, or declare another type in the route's 'types' setting", transform.Describe(value), fieldType)
 }
 
 func convertTimestamp(v any) (time.Time, error) {

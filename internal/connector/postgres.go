@@ -257,5 +257,5 @@ func (c *connector) tryPostgres(ctx context.Context) (string, error) {
 			return "", fmt.Errorf("table %s: %w", s.table, err)
 		}
 	}
-	return fmt.Sprintf("PostgreSQL %s accepts writes to the tables of all routes; no row was written", conn.ParameterStatus("server_version")), nil
+	return fmt.Sprintf("PostgreSQL %s accepts writes to the tables of all routes; the test wrote no rows", conn.ParameterStatus("server_version")), nil
 }

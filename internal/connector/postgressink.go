@@ -297,7 +297,7 @@ func decodeProgress(rows [][][]byte) (p writeProgress, err error) {
 		p.newest, err = strconv.ParseInt(string(rows[0][1]), 10, 64)
 	}
 	if err != nil {
-		return p, fmt.Errorf("table %s: the connector's row is not in Millrace format; delete it: %w", progressTable, err)
+		return p, fmt.Errorf("table %s: the connector's row is not in Millrace format; delete that row: %w", progressTable, err)
 	}
 	return p, nil
 }

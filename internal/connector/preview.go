@@ -17,7 +17,7 @@ type RoutePreview struct {
 	To   string `json:"to" doc:"Destination topic, table or measurement."`
 
 	Messages int `json:"messages" doc:"Number of recorded messages that were examined."`
-	Filtered int `json:"filtered" doc:"Number of those messages that this route does not send, because of its where or each, or because an earlier route takes them."`
+	Filtered int `json:"filtered" doc:"Number of examined messages that this route does not send, because its 'where' or 'each' expression filters them out or an earlier route takes them."`
 
 	Columns     []string       `json:"columns" doc:"Names of the values in each row."`
 	Rows        []PreviewRow   `json:"rows" doc:"Rows that the route would write, newest message first. At most 200."`

@@ -44,7 +44,7 @@ func (c *connector) trySession(ctx context.Context) (findings string) {
 		requestPersistentSession(&o)
 		l, err := c.dial(ctx, &o)
 		if err != nil {
-			findings = fmt.Sprintf("; a persistent session failed: %v", err)
+			findings = fmt.Sprintf("; the test connection with a persistent session failed: %v", err)
 			break
 		}
 		if l.disconnect(); attempt == 0 && l.grantedExpiry >= 0 {

@@ -17,7 +17,7 @@ func (c *connector) tryBroker(ctx context.Context) (string, error) {
 	// would take over the connector's session.
 	if _, refused := errors.AsType[*client.ConnectRefusedError](err); c.o.ClientID != "" && (refused || isClosedByPeer(err)) {
 		if slices.ContainsFunc(c.keepers(), func(k *connectionKeeper) bool { return k.currentState().Up }) {
-			return fmt.Sprintf("the connector is connected; the remote broker does not admit the test's client ID %s", c.probeID()), nil
+			return fmt.Sprintf("the connector is connected; the remote broker refused the separate test connection, which uses the client ID %s", c.probeID()), nil
 		}
 		err = fmt.Errorf("client ID %s: %w", c.probeID(), err)
 	}
@@ -38,7 +38,7 @@ func (c *connector) tryBroker(ctx context.Context) (string, error) {
 		says += ", QoS 0 only"
 	}
 	if !l.retain {
-		says += ", no retained messages"
+		says += ", retained messages not supported"
 	}
 	if l.disconnect(); len(c.in) > 0 && !c.o.CleanSession || c.o.ExactlyOnce {
 		says += c.trySession(ctx)

@@ -41,7 +41,7 @@ func (c GapCause) Explain() string {
 		Excluded:    "some matching topics are excluded from the history (history.exclude)",
 		LeftOut:     "messages were not recorded because the history was full (history.max_bytes), or because they exceeded history.max_rate, a topic quota (history.topics) or the maximum message size",
 		Deleted:     "messages were deleted with millrace history forget",
-		NotStored:   "messages could not be written to the history in time",
+		NotStored:   "messages could not be written to the history fast enough",
 		NodeLost:    "a node failed before it stored its latest messages, or is not responding",
 		Unreadable:  "the history cannot be read",
 		Skewed:      "the nodes' clocks differ by more than 30 seconds",

@@ -75,7 +75,7 @@ func (f *aclFile) parseLine(text string, n int) error {
 		return nil
 	case "topic", "pattern":
 	default:
-		return fmt.Errorf("%q is not one of user, topic, pattern", word)
+		return fmt.Errorf("%q is not a valid keyword: a line must begin with 'user', 'topic' or 'pattern'", word)
 	}
 	if rest == "" {
 		return fmt.Errorf("%s: missing topic", word)
@@ -83,7 +83,7 @@ func (f *aclFile) parseLine(text string, n int) error {
 	r := &Rule{Allow: true, Actions: Receive | Publish, Place: fmt.Sprintf("%s:%d", f.name, n)}
 	if access, filter, ok := strings.Cut(rest, " "); ok {
 		if r.Actions = aclAccess[access]; r.Actions == 0 {
-			return fmt.Errorf("%q is not one of read, write, readwrite, deny", access)
+			return fmt.Errorf("%q is not a valid access type: expected read, write, readwrite or deny", access)
 		}
 		r.Allow = access != "deny"
 		rest = strings.TrimSpace(filter)

@@ -76,10 +76,10 @@ func (w *worker) validateSubscription(l *broker.Connection, j *pendingQueueFilte
 	// Reject a filter on a dead-letter queue, because dead letters that did not match it would be
 	// dropped.
 	if !j.f.stream && catalog.IsDeadLetterQueue(j.f.name) && j.f.levels != "" && j.f.levels != "#" {
-		return invalid("a dead-letter queue cannot be consumed with a topic filter; to read a subset, use $stream/" + j.f.name)
+		return invalid("a dead-letter queue cannot be consumed with a topic filter; to read only some of its messages, use $stream/" + j.f.name)
 	}
 	if j.f.stream && j.f.group != "" {
-		return invalid("a stream cannot be a shared subscription; remove the $share prefix, or use it with $queue/" + j.f.name)
+		return invalid("a stream cannot be a shared subscription; remove the $share prefix, or keep the prefix and use $queue/" + j.f.name)
 	}
 	g := &j.group
 	g.Name, g.Filter, g.Stream = j.f.group, j.f.levels, j.f.stream

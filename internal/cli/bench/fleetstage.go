@@ -115,7 +115,7 @@ func (s *eventStage) step(now int64) (int64, bool) {
 // recordMessage counts a broadcast or a will, unless it is a duplicate or from an earlier event.
 func (s *eventStage) recordMessage(c *client, payload []byte) {
 	if len(payload) < stampSize || !bytes.Equal(payload[stampSize:], s.group.filler) {
-		s.e.errors["corrupt broadcast or will"]++
+		s.e.errors["received a corrupt broadcast message or will message"]++
 		return
 	}
 	device, _, due := stamp(payload)

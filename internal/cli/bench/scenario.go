@@ -167,7 +167,7 @@ func (s *Scenario) Validate() error {
 	bad(s.Name == "", "name", `"name" is required`)
 	bad(!slices.Contains(kinds, s.Kind), "kind", "kind is %q, but must be one of %s", s.Kind, strings.Join(kinds, ", "))
 	bad(!slices.Contains([]string{"", "3.1.1", "5"}, s.Version), "version", "version is %q, but must be 3.1.1 or 5", s.Version)
-	bad(!slices.Contains([]string{"", "own", "each", "all"}, s.Subscribe), "subscribe", "subscribe is %q, but must be one of own, each, all", s.Subscribe)
+	bad(!slices.Contains([]string{"", "own", "each", "all"}, s.Subscribe), "subscribe", "subscribe is %q, but must be one of 'own', 'each' or 'all'", s.Subscribe)
 	bad(s.QoS > 2, "qos", "qos is %d, but must be 0, 1 or 2", s.QoS)
 	bad(s.Payload != 0 && s.Payload < stampSize, "payload", "payload is %d bytes, but must be at least %d to hold the message ID and timestamp", s.Payload, stampSize)
 	bad(s.Members > 0 && s.Subscribers%s.Members != 0, "members", `%d subscribers cannot be split into groups of %d; "subscribers" must be a multiple of "members"`, s.Subscribers, s.Members)

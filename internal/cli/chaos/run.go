@@ -59,7 +59,7 @@ func SelectFaults(nodes int, names ...string) (list []Fault, err error) {
 		case i < 0:
 			return nil, fmt.Errorf("unknown fault %q; valid faults are: %s", name, FaultNames())
 		case i >= len(available):
-			return nil, fmt.Errorf("fault %q would leave %d nodes without a quorum; add --nodes 5", name, nodes)
+			return nil, fmt.Errorf("fault %q would leave a cluster of %d nodes without a quorum; add --nodes 5", name, nodes)
 		default:
 			list = append(list, Faults[i])
 		}

@@ -23,8 +23,8 @@ type ReplicaComparison struct {
 	// More is true if the comparison of this log continues on the next page.
 	More     bool              `json:"more,omitempty" doc:"True if the comparison of this log continues on the next page."`
 	Replicas []ComparedReplica `json:"replicas"`
-	Problem  string            `json:"problem,omitempty" doc:"Error that prevented the comparison of all replicas."`
-	Position string            `json:"place,omitempty" doc:"Log position at which the comparison stopped. Pass it as the since parameter to compare only newer entries."`
+	Problem  string            `json:"problem,omitempty" doc:"Reason why one or more replicas could not be compared."`
+	Position string            `json:"place,omitempty" doc:"Log position at which the comparison stopped. Pass it as the 'since' parameter to compare only newer entries."`
 }
 
 // ComparedReplica is the comparison result for one replica.

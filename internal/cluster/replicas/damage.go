@@ -72,7 +72,7 @@ func (con *Controller) CheckDispensable(ctx context.Context, node uint64) error 
 		for i, group := range batch {
 			queries.Go(func() {
 				if !x.queryQuorum(group) {
-					errs[i] = fmt.Errorf("%s has no quorum without node %d, which may hold its last copy", con.LogName(group), node)
+					errs[i] = fmt.Errorf("%s has no quorum without node %d, which may hold the last copy of that data", con.LogName(group), node)
 				}
 			})
 		}

@@ -74,7 +74,7 @@ func (con *Controller) requireLevel(needed feature.Level, what string) error {
 	behind := con.nodesBelow(needed)
 	fix := "all nodes are upgraded, so the cluster will raise its feature level automatically; retry in a few seconds"
 	if len(behind) > 0 {
-		fix = "leave it unset, or first upgrade, start or remove these nodes: " + strings.Join(behind, ", ")
+		fix = "to use this feature, first upgrade, start or remove these nodes: " + strings.Join(behind, ", ")
 	}
 	return fmt.Errorf("%w: %s needs feature level %d, and the cluster is at level %d; %s", feature.ErrNotEnabled, what, needed, con.Level(), fix)
 }

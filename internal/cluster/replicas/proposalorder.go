@@ -47,7 +47,7 @@ type RepeatableProposer interface {
 
 // ErrOvertakes means that a proposal was rejected because OrderedProposer.Filter removed all of its
 // messages. It wraps replog.ErrNotLeader.
-var ErrOvertakes = fmt.Errorf("%w: an earlier proposal failed", replog.ErrNotLeader)
+var ErrOvertakes = fmt.Errorf("%w: an earlier write failed", replog.ErrNotLeader)
 
 // filterCommand applies the proposer's Filter to a command if it is an OrderedProposer. It returns
 // ErrOvertakes if the result is empty.

@@ -29,11 +29,11 @@ const (
 
 // GroupRepair describes how one Raft group without a quorum is rebuilt.
 type GroupRepair struct {
-	Log       string `json:"log" doc:"Name of the Raft group: sessions N or QUEUE/PARTITION."`
+	Log       string `json:"log" doc:"Name of the Raft group: 'sessions N' for a session shard, or QUEUE/PARTITION for a queue partition."`
 	Survivors int    `json:"survivors" doc:"Number of surviving replicas that have data."`
 	Source    string `json:"source,omitempty" doc:"Name of the node with the newest surviving replica."`
 	LastIndex uint64 `json:"last_index" doc:"Index of the last log entry that is kept."`
-	Loss      string `json:"loss" doc:"recent_writes: entries after last_index, if the lost nodes had any. all_data: no replica survives, and the group restarts empty."`
+	Loss      string `json:"loss" doc:"Data that the repair loses. 'recent_writes' means any log entries after 'last_index' that the lost nodes had. 'all_data' means that no replica survives, so the group restarts empty."`
 }
 
 // survivorState is one node's response to querySurvivor. Replica is 0 if it has no replica.
@@ -126,9 +126,9 @@ func (con *Controller) surveyGroups(ctx context.Context, lost []uint64) ([]group
 			for j := 0; j < len(nodes) && ctx.Err() == nil; j++ {
 				s := &surveys[i].states[j]
 				if l.queryNode(nodes[j], s, querySurvivor, nil) != nil {
-					fail(fmt.Errorf("node %s did not respond; wait until it has started, or name it as a lost node", x.findName(nodes[j])))
+					fail(fmt.Errorf("node %s did not respond; wait until it has started, or include it in the list of lost nodes", x.findName(nodes[j])))
 				} else if at := slices.IndexFunc(s.Linked, func(n uint64) bool { return !slices.Contains(nodes, n) }); at >= 0 {
-					fail(fmt.Errorf("node %s is running; name only nodes that are lost permanently", x.findName(s.Linked[at])))
+					fail(fmt.Errorf("node %s is running; specify only nodes that are lost permanently", x.findName(s.Linked[at])))
 				}
 			}
 		})
@@ -182,7 +182,7 @@ func (s *groupSurvey) checkSource() error {
 	}
 	for _, r := range s.states {
 		if r.Commit > source.LastIndex || r.Commit > r.LastIndex && r.Commit > source.Commit {
-			return errors.New("its newest state is in an incomplete replica")
+			return errors.New("the group's newest data is in an incomplete replica")
 		}
 	}
 	return nil
@@ -193,7 +193,7 @@ func (s *groupSurvey) planRepair() (GroupRepair, error) {
 	source := s.findSource()
 	plan := GroupRepair{Log: s.log.name(), LastIndex: source.LastIndex, Loss: LossAll}
 	if err := s.checkSource(); err != nil {
-		return plan, fmt.Errorf("%s cannot be rebuilt: %w; delete it if it is a queue, or use millrace cluster recover", plan.Log, err)
+		return plan, fmt.Errorf("%s cannot be rebuilt: %w; if this Raft group belongs to a queue, delete the queue, or else use millrace cluster recover", plan.Log, err)
 	}
 	for _, r := range s.states {
 		if r.LastIndex > 0 {
@@ -262,7 +262,7 @@ func (con *Controller) checkRepairable(lost []uint64) error {
 			return catalog.ErrNoNode
 		}
 		if con.o.Peers.isUp(node) {
-			return fmt.Errorf("%w: node %s is running; name only nodes that are lost permanently", ErrCannotRepair, con.o.Peers.findName(node))
+			return fmt.Errorf("%w: node %s is running; specify only nodes that are lost permanently", ErrCannotRepair, con.o.Peers.findName(node))
 		}
 	}
 	if con.catalog.log.(*ClusterLog).leaderNode() == 0 {
@@ -298,7 +298,7 @@ func (con *Controller) Repair(ctx context.Context, lost []uint64) ([]GroupRepair
 		}
 		select {
 		case <-ctx.Done():
-			return nil, fmt.Errorf("%w: the lost nodes are removed, but %w; run millrace cluster repair without nodes to continue", ErrCannotRepair, unfinished)
+			return nil, fmt.Errorf("%w: the lost nodes are removed, but %w; to continue, run millrace cluster repair with no node arguments", ErrCannotRepair, unfinished)
 		case <-time.After(removePollInterval):
 		}
 	}

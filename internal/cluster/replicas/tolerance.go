@@ -18,10 +18,10 @@ import (
 // FaultTolerance is the number of further failures after which every log still accepts writes. It
 // is based on the replicas that are in sync now, not on the desired placement.
 type FaultTolerance struct {
-	Nodes int `json:"nodes" doc:"Number of nodes that can fail, whichever they are."`
-	Zones int `json:"zones" doc:"Number of zones that can fail, whichever they are. A node without node.zone is a zone of its own."`
+	Nodes int `json:"nodes" doc:"Number of additional node failures that the cluster can tolerate now, regardless of which nodes fail."`
+	Zones int `json:"zones" doc:"Number of additional zone failures that the cluster can tolerate now, regardless of which zones fail. A node without node.zone counts as a separate zone."`
 	// LimitedBy is formatted like ReplicaComparison.Log.
-	LimitedBy string `json:"limited_by" doc:"A Raft group that tolerates the fewest node failures: catalog, sessions N or QUEUE/PARTITION."`
+	LimitedBy string `json:"limited_by" doc:"Name of a Raft group that tolerates the fewest node failures: 'catalog', 'sessions N' for a session shard, or QUEUE/PARTITION for a queue partition."`
 }
 
 // quorumState is a leader's view of the voters of one log.

@@ -114,7 +114,7 @@ func convertClients(t erlangTerm) ([]aclClientMatch, error) {
 		return []aclClientMatch{{}}, nil
 	}
 	if t.kind != tuple || len(t.items) < 2 {
-		return nil, errors.New("invalid client condition; expected all, or a tuple such as {username, \"NAME\"}")
+		return nil, errors.New("invalid client condition; expected 'all', or a tuple such as {username, \"NAME\"}")
 	}
 	kind, value := t.items[0].text, t.items[1]
 	if length := map[bool]int{false: 2, true: 3}[kind == "client_attr"]; len(t.items) != length {
@@ -270,7 +270,7 @@ func convertAction(action, topics erlangTerm) ([]aclRule, error) {
 		r.Allow = "all"
 	}
 	if r.Allow != "publish" && r.Allow != "subscribe" && r.Allow != "all" {
-		return nil, fmt.Errorf("%s is not one of publish, subscribe, all", action)
+		return nil, fmt.Errorf("the action %s is not one of publish, subscribe, all", action)
 	}
 	if topics.kind == word && topics.text == "all" {
 		return []aclRule{r}, nil

@@ -97,7 +97,7 @@ func (c *converter) translateLogins(open, closed []importedListener, hasRules bo
 		if !anonymous {
 			c.Set(nil, l.key+"login", "off")
 		} else if hasRules {
-			c.Note(place, l.path, "ACL rules for a user name apply only to clients that authenticate; a client that does not is treated as anonymous or refused")
+			c.Note(place, l.path, "ACL rules for a user name apply only to clients that authenticate; other clients are treated as anonymous or are refused")
 		}
 	}
 	for _, l := range closed {
@@ -273,7 +273,7 @@ func (c *converter) translateJWT(from string) {
 	c.Set(nil, "access.jwt.groups_claim", `""`)
 	c.find(from + "from").Note("a token is accepted as the password or as the user name")
 	if o := c.find(from + "acl_claim_name"); o.Take("acl") != "acl" {
-		o.Refuse("ACL rules are read only from the claim acl; rename the claim")
+		o.Refuse("ACL rules are read only from the claim 'acl'; rename your claim to 'acl'")
 	}
 	if o := c.find(from + "disconnect_after_expire"); !o.TakeBool(true) {
 		o.Note("a client is always disconnected when its token expires")
@@ -304,7 +304,7 @@ func (c *converter) translateClaims(path string) {
 			key, value = map[string]string{"iss": "issuer", "aud": "audience"}[claim], expected
 		}
 		if key == "" || slices.Contains(used, key) {
-			cmp.Or(o, c.findFirst(path)).Refuse("this claim cannot be verified, so tokens without it would be accepted; Millrace verifies only iss, aud, one ${username} claim and one ${clientid} claim")
+			cmp.Or(o, c.findFirst(path)).Refuse("this claim cannot be verified, so tokens without it would be accepted; Millrace verifies only 'iss', 'aud', one claim that must equal ${username} and one that must equal ${clientid}")
 			continue
 		}
 		used = append(used, key)
@@ -319,6 +319,6 @@ func (c *converter) translateClaims(path string) {
 	if !slices.Contains(used, "user_claim") {
 		c.Set(nil, "access.jwt.user_claim", `"sub,username"`)
 		c.Set(nil, "access.jwt.device_claim", strconv.Quote(deviceClaim))
-		c.find(strings.TrimSuffix(path, "verify_claims")+"mechanism").Note("a token must have the claim sub or username, which replaces the user name in CONNECT, or the claim %s; otherwise it is refused", deviceClaim)
+		c.find(strings.TrimSuffix(path, "verify_claims")+"mechanism").Note("a token is refused unless it has one of the claims 'sub', 'username' or '%s'; the value of 'sub' or 'username' replaces the user name in CONNECT", deviceClaim)
 	}
 }

@@ -48,7 +48,7 @@ func Conf(text, file string) (*imported.Result, error) {
 	for _, e := range entries {
 		o := c.Add(e.place, e.path, e.value)
 		if e.replacedBy != "" {
-			o.Note("replaced by %s", e.replacedBy)
+			o.Note("replaced by the value at %s", e.replacedBy)
 		} else {
 			c.active = append(c.active, o)
 		}
@@ -97,7 +97,7 @@ func (c *converter) readFiles(text string) ([]hoconEntry, error) {
 	for _, name := range []string{"cluster-override.conf", "local-override.conf"} {
 		name = filepath.Join(data, "configs", name)
 		if _, err := os.Stat(name); err == nil {
-			return nil, fmt.Errorf("%s overrides %s, and override files cannot be imported; merge both into a new file with the overrides last, set a different node.data_dir in it, and import that file", name, c.file)
+			return nil, fmt.Errorf("%s overrides %s, and override files cannot be imported; merge the two files into a new file, with the overrides at the end; then set a different node.data_dir in the new file, and import that file", name, c.file)
 		}
 	}
 	cluster := filepath.Join(data, "configs", "cluster.hocon")

@@ -101,7 +101,7 @@ var optionRules = []optionRule{
 
 	{paths: "listeners.*.*.zone", same: []string{"default"}, refuse: "zones are not supported; remove this option"},
 	{paths: "listeners.*.*.mountpoint", same: []string{""}, refuse: "mount points are not supported, so this listener's clients would share topics with all other clients; isolate them with ACL rules, and remove this option"},
-	{paths: "listeners.*.*.access_rules", same: []string{"allow all", emptyList}, refuse: "listeners do not filter addresses; use a firewall or ACL rules with addresses, and remove this option"},
+	{paths: "listeners.*.*.access_rules", same: []string{"allow all", emptyList}, refuse: "Millrace listeners do not filter clients by IP address; use a firewall or ACL rules that match addresses, and remove this option"},
 	{paths: "listeners.*.*.authorization", refuse: "a node has one set of ACL rules; move this section to the top level, or write rules with `listeners: [NAME]`"},
 	{paths: "listeners.*.*.ssl_options.ciphers", same: []string{emptyList, ""}, refuse: "OpenSSL cipher lists are not imported; remove this option, and list the IANA names of the TLS 1.2 suites in the listener's tls.cipher_suites"},
 	{paths: "listeners.*.*.ssl_options.enable_crl_check", same: []string{"false"}, refuse: "CRLs are not fetched, so revoked certificates would be accepted; remove this option, and set access.crl after the import"},
@@ -113,7 +113,7 @@ var optionRules = []optionRule{
 	{paths: within("listeners.*.*.ssl_options", "secure_renegotiate client_renegotiation"), note: "not needed: TLS renegotiation is always rejected"},
 	{paths: within("listeners.*.*.ssl_options", "reuse_sessions honor_cipher_order log_level hibernate_after handshake_timeout gc_after_handshake"), ignore: noTuning},
 	{paths: within("listeners.*.*.websocket", "proxy_address_header proxy_port_header"),
-		note: "forwarded addresses are trusted only from the proxies in the listener's forwarded_by setting; set it if your ACL rules match addresses"},
+		note: "forwarded addresses are trusted only from the proxies in the listener's forwarded_by setting; set forwarded_by if your ACL rules match addresses"},
 	{paths: within("listeners.*.*.websocket", "mqtt_piggyback compress deflate_opts idle_timeout max_frame_size fail_if_no_subprotocol supported_subprotocols validate_utf8"), ignore: noTuning},
 	{paths: within("listeners.*.*", "acceptors tcp_options proxy_protocol_timeout parse_unit"), ignore: noTuning},
 	{paths: "limiter mqtt.limiter " + within("listeners.*.*", "limiter max_conn_rate max_conn_burst messages_rate messages_burst bytes_rate bytes_burst"),

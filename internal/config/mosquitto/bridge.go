@@ -90,13 +90,13 @@ func (c *converter) translateRoutes(b *block, key string) (loops bool) {
 	live = slices.DeleteFunc(live, func(filter string) bool {
 		overlaps := slices.ContainsFunc(queued, func(other string) bool { return config.FiltersOverlap(filter, other) })
 		if overlaps {
-			b.start.Note("messages on %s are queued during an outage, because that filter overlaps one with QoS 1 or 2; list the topics that must not arrive late in live_only", filter)
+			b.start.Note("messages on %s are queued during an outage, because that filter overlaps another filter with QoS 1 or 2; if some topics must not be delivered late, list them in live_only", filter)
 		}
 		return overlaps
 	})
 	if len(live) > 0 {
 		c.SetList(b.start, key+"live_only", live)
-		b.start.Note("topics with QoS 0 or in a clean session are not queued during an outage, as in Mosquitto; remove live_only to store and forward them")
+		b.start.Note("as in Mosquitto, messages bridged with QoS 0 or with a clean session are not queued during an outage; remove live_only to store and forward them")
 	}
 	return (&config.Connector{Out: out, In: in}).LoopingRoute() != ""
 }
@@ -179,7 +179,7 @@ func translateTopic(o *imported.Option) bridgeTopic {
 		return from + pattern + " -> " + to + pattern
 	}
 	if pattern == "" && (local == "" || remote == "") {
-		o.Refuse("an empty pattern needs a local and a remote prefix")
+		o.Refuse("an empty topic pattern needs both a local prefix and a remote prefix")
 	}
 	if words[2] == "2" {
 		o.Note("QoS 2 is not imported; set exactly_once on the connector if you need it")

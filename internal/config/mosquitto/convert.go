@@ -105,7 +105,7 @@ func (c *converter) assignOption(at *cursor, o *imported.Option) {
 	case name == "per_listener_settings":
 		value := o.TakeBool(false)
 		if value != c.perListener && c.securitySeen != nil {
-			o.Refuse("this option affects %s, which is set earlier at %s; move it before all security options", c.securitySeen.Name, c.securitySeen.Place)
+			o.Refuse("this option affects %s, which is set earlier at %s; move per_listener_settings before all security options", c.securitySeen.Name, c.securitySeen.Place)
 		}
 		c.perListener = value
 	case name == "listener":
@@ -118,13 +118,13 @@ func (c *converter) assignOption(at *cursor, o *imported.Option) {
 		c.assignPlugin(at, o)
 	case scope == pluginScope || isPluginOption(name):
 		if at.plugin == nil {
-			o.Refuse("no plugin line precedes this option in this file; move it below its plugin line")
+			o.Refuse("no plugin line precedes this option in this file; move the option below its 'plugin' line")
 			return
 		}
 		to = &at.plugin.block
 	case scope == bridgeScope:
 		if to = at.bridge; to == nil {
-			o.Refuse("no connection line precedes this option in this file; move it below its connection line")
+			o.Refuse("no connection line precedes this option in this file; move the option below its 'connection' line")
 		}
 	case scope == globalScope:
 		to = &c.global
@@ -206,7 +206,7 @@ func (b *block) find(name string) *imported.Option {
 		case o.Value != last.Value && (specs[name].text || isPluginOption(name)):
 			o.Refuse("this option is set again at %s; remove one of the two", last.Place)
 		default:
-			o.Note("replaced by %s", last.Place)
+			o.Note("replaced by the value at %s", last.Place)
 		}
 	}
 	return last

@@ -92,7 +92,7 @@ func (l *listener) reportUnopened() {
 		switch name := canonicalName(o.Name); {
 		case name == "acl_file", name == "tls_version" && o.Value == "tlsv1.3", name == "listener_allow_anonymous",
 			name == "accept_protocol_versions", name == "enable_proxy_protocol", name == "websockets_origin":
-			o.Refuse("no listener line precedes this option in this file, so Mosquitto ignores it; move it below its listener line")
+			o.Refuse("no listener line precedes this option in this file, so Mosquitto ignores the option; move the option below its listener line")
 		default:
 			o.Note("has no effect: no listener line precedes this option in this file, so Mosquitto ignores it")
 		}
@@ -123,7 +123,7 @@ func (c *converter) translateListener(l *listener) {
 	}
 	if port == "0" {
 		if kind != "mqtt" || host == "" {
-			l.start.Refuse("a Unix socket needs a path, and supports neither TLS nor WebSocket; use a TCP port")
+			l.start.Refuse("port 0 means a Unix socket, which needs a path and supports neither TLS nor WebSocket; use a TCP port")
 		}
 		kind, address = "unix", host
 	}

@@ -85,7 +85,7 @@ var specs = map[string]optionSpec{
 	"clientid_prefixes":            {scope: globalScope, refuse: "connections cannot be refused by client ID prefix; use ACL rules with `clients: PREFIX*`, and remove this line"},
 	"connection_messages":          {scope: globalScope, ignore: noLogSetting},
 	"enable_control_api":           {scope: globalScope, ignore: "there are no $CONTROL topics; use the admin API"},
-	"global_max_clients":           {scope: globalScope, ignore: "see limits.max_connections and limits.max_session_expiry"},
+	"global_max_clients":           {scope: globalScope, ignore: "Millrace has no such setting; see limits.max_connections and limits.max_session_expiry"},
 	"log_dest":                     {scope: globalScope, ignore: noLogSetting},
 	"log_facility":                 {scope: globalScope, ignore: noLogSetting},
 	"log_timestamp":                {scope: globalScope, ignore: noLogSetting},
@@ -300,7 +300,7 @@ func (c *converter) translateExpiration() {
 	seconds := map[byte]int64{'s': 1, 'h': 3600, 'd': 86400, 'w': 7 * 86400, 'm': 30 * 86400, 'y': 365 * 86400}[value[len(value)-1]]
 	n, err := strconv.ParseInt(value[:len(value)-1], 10, 32)
 	if err != nil || seconds == 0 {
-		o.Refuse("%q is not a period such as 14d", value)
+		o.Refuse("%q is not a valid period; use an integer with a unit, such as 14d", value)
 	}
 	if total := n * seconds; total > 0 && total%3600 == 0 {
 		c.Set(o, "limits.max_session_expiry", fmt.Sprintf("%dh", total/3600))

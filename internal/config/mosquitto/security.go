@@ -41,7 +41,7 @@ func (c *converter) assignPlugin(at *cursor, o *imported.Option) {
 	case "plugin_use":
 		i := slices.IndexFunc(c.plugins, func(p *plugin) bool { return p.name == o.Value })
 		if i < 0 || at.listener == c.listeners[0] {
-			o.Refuse("this option must follow both a plugin_load line with this name and a listener line")
+			o.Refuse("this option must come after the plugin_load line that defines this plugin name, and after a listener line")
 			return
 		}
 		at.plugin = c.plugins[i]
@@ -190,7 +190,7 @@ func (c *converter) translateFiles(all []*policy) (users, rules *imported.Option
 	users, rules = cmp.Or(withPasswords, all[0]).users, all[0].rules
 	for _, p := range all {
 		if p.identity && p.users.Take("") != users.Take("") {
-			p.users.Note("has no effect: with use_identity_as_username, Mosquitto checks no password either")
+			p.users.Note("has no effect: with use_identity_as_username, neither Mosquitto nor Millrace checks passwords")
 		}
 	}
 	checkExtension(users, ".json")

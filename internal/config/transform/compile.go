@@ -87,7 +87,7 @@ func (p *Program) compileExpression(text, setting string, hasItem bool) (*expres
 	case err != nil:
 		return nil, explainCompileError(err)
 	case r.usesItem && !hasItem:
-		return nil, errors.New("item and index exist only in the where and columns of a route that has each")
+		return nil, errors.New("the variables 'item' and 'index' are available only in 'where' and 'columns', and only if the route sets 'each'")
 	}
 	e := &expression{code: code, input: -1, usesItem: r.usesItem}
 	if at, ok := r.reads[code.Node()]; ok {
@@ -113,7 +113,7 @@ func explainCompileError(err error) error {
 	text := fmt.Sprintf("%s, at character %d of the expression", e.Message, e.From+1)
 	switch {
 	case e.Message == "unknown name now":
-		text += "; a retry must produce the same rows, so use the variable time, which is the time of arrival"
+		text += "; 'now' is not available, because a retry must produce the same rows. Use the variable 'time', which is the arrival time of the message"
 	case strings.HasPrefix(e.Message, "unknown name"):
 		text += "; write payload.NAME for a field of the payload, or quote a string (variables: " + strings.Join(variableNames(), ", ") + ")"
 	}
@@ -187,7 +187,7 @@ func (r *rewriter) rewriteOperator(node *ast.Node, n *ast.BinaryNode) {
 	case "matches":
 		pattern, constant := n.Right.(*ast.StringNode)
 		if !constant {
-			r.err = errors.New("the pattern of matches must be a string literal")
+			r.err = errors.New("the pattern after 'matches' must be a string literal")
 		} else if parsed, err := syntax.Parse(pattern.Value, syntax.Perl); err == nil {
 			// A regular expression match cannot be interrupted, so its worst-case cost is counted
 			// against the limits in advance.

@@ -298,7 +298,7 @@ func (e *Evaluator) convertResult(result any) (any, error) {
 		e.size += len(v)
 	}
 	if limit := baseOutputBytes + outputFactor*len(e.message.Payload); e.size > limit {
-		return nil, fmt.Errorf("the rows of the message exceed the limit of %d bytes", limit)
+		return nil, fmt.Errorf("the rows produced from this message exceed the limit of %d bytes", limit)
 	}
 	return v, nil
 }

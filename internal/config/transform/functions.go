@@ -256,7 +256,7 @@ func newNumberReader(littleEndian bool, convert func(bits uint64, size int) (any
 		}
 		offset, size := runtime.ToInt(a[1]), runtime.ToInt(a[2])
 		if size < 1 || size > 8 || offset < 0 || offset > len(b)-size {
-			return nil, fmt.Errorf("cannot read a number of %d bytes at offset %d of %d bytes", size, offset, len(b))
+			return nil, fmt.Errorf("cannot read a %d-byte number at offset %d; the data is %d bytes long", size, offset, len(b))
 		}
 		if b = slices.Clone(b[offset : offset+size]); littleEndian {
 			slices.Reverse(b)

@@ -138,8 +138,8 @@ func TestErrorsNameTheCause(t *testing.T) {
 		{"temperature", "", "compile: columns: unknown name temperature, at character 1 of the expression; write payload.NAME"},
 		{"payload.a +", "", "compile: columns: unexpected token"},
 		{"topic * 2", "", "compile: columns: invalid operation"},
-		{"now()", "", "use the variable time"},
-		{"item.a", "", "only in the where and columns of a route that has each"},
+		{"now()", "", "Use the variable 'time'"},
+		{"item.a", "", "only in 'where' and 'columns', and only if the route sets 'each'"},
 		{"$env", "", "$env is not available"},
 		{"topic matches payload.a", "", "must be a string literal"},
 		{"uintBE(bytes)", "", "compile: columns: not enough arguments"},
@@ -152,7 +152,7 @@ func TestErrorsNameTheCause(t *testing.T) {
 		{`parseTime(payload.Time, "Mars")`, `{"Time":"2026-07-01T12:00:00"}`, "unknown time zone"},
 		{"parseTime(payload)", "17", "needs a unit"},
 		{`parseTime(payload, "s")`, "1773480600250", "not a Unix time in this unit"},
-		{"uintBE(bytes, 1, 2)", "ab", "2 bytes at offset 1 of 2 bytes"},
+		{"uintBE(bytes, 1, 2)", "ab", "2-byte number at offset 1; the data is 2 bytes long"},
 	} {
 		if got := evaluateColumn(c.expression, c.payload); !strings.Contains(got, c.want) || strings.Contains(got, "\n") {
 			t.Errorf("%s on %q: got %s, want one line with %q", c.expression, c.payload, got, c.want)

@@ -27,7 +27,7 @@ type ReloadReport struct {
 
 // Reloaded is the response to a reload request.
 type Reloaded struct {
-	Status  string         `json:"status" enum:"reloaded,restart_required,incomplete" doc:"'restart_required': some changed settings are not in effect. 'incomplete': a node failed to reload or did not respond."`
+	Status  string         `json:"status" enum:"reloaded,restart_required,incomplete" doc:"Result of the reload. 'restart_required': some changed settings take effect only after a restart. 'incomplete': a node failed to reload or did not respond."`
 	Nodes   []ReloadReport `json:"nodes"`
 	Missing []string       `json:"missing,omitempty" doc:"Cluster nodes that did not respond. They may not have reloaded."`
 }

@@ -78,7 +78,7 @@ func (a *api) registerAccountEndpoints() {
 	registerJSON(a, endpoint{request: "GET " + r, role: Viewer, summary: "Get the ACL file"}, a.getRules)
 	registerJSON(a, endpoint{request: "PUT " + r, role: Admin, summary: "Validate, save and apply new ACL rules", maxBodyBytes: 1 << 20}, a.setRules)
 	registerJSON(a, endpoint{request: "GET " + prefix + "access/test", role: Viewer, summary: "Test a client's permissions and show the deciding ACL rule"}, a.testPermissions)
-	registerJSON(a, endpoint{request: "GET " + prefix + "audit", role: Admin, summary: "List the audit log of admin API changes on all nodes since each started, newest first"}, a.listAudit)
+	registerJSON(a, endpoint{request: "GET " + prefix + "audit", role: Admin, summary: "List the audit log: changes made through the admin API on all nodes, newest first. Each node reports the changes since it started"}, a.listAudit)
 }
 
 var (
@@ -198,7 +198,7 @@ func (a *api) setRules(ctx context.Context, in *struct{ Body RuleChange }) (f Ru
 
 func (a *api) testPermissions(_ context.Context, q *Question) (v Verdict, err error) {
 	if given := slices.DeleteFunc([]string{q.Publish, q.Subscribe, q.Receive}, func(s string) bool { return s == "" }); len(given) != 1 {
-		return v, Invalid("set exactly one of the parameters publish, subscribe and receive")
+		return v, Invalid("set exactly one of the parameters 'publish', 'subscribe' and 'receive'")
 	}
 	at, err := netip.ParseAddr(q.Address)
 	if err != nil {

@@ -145,7 +145,7 @@ func decode(b []byte, v any) error {
 		}
 	}
 	if kind, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
-		return Invalid("field %q cannot be a JSON %s", kind.Field, kind.Value)
+		return Invalid("field %q has the wrong type: it cannot be a JSON %s", kind.Field, kind.Value)
 	}
 	return Invalid("invalid request body: %s", stripPackagePrefixes(strings.TrimPrefix(err.Error(), "json: ")))
 }

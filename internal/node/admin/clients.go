@@ -74,10 +74,10 @@ type Subscription struct {
 type Refusal struct {
 	Client  string `json:"client,omitempty" doc:"Client ID. Omitted if the connection had not sent one."`
 	Address string `json:"address,omitempty" doc:"IP address. For IPv6, only the first 64 bits."`
-	What    string `json:"what" example:"publish refused" doc:"Type of event: connection refused, connect refused, publish refused, subscribe refused, session taken over, messages dropped, messages rejected or nothing acknowledged."`
+	What    string `json:"what" example:"publish refused" doc:"Type of event: 'connection refused', 'connect refused', 'publish refused', 'subscribe refused', 'session taken over', 'messages dropped', 'messages rejected' (by a queue consumer) or 'nothing acknowledged' (the client has stopped acknowledging messages)."`
 	Code    int    `json:"code" doc:"MQTT 5.0 reason code."`
 	Reason  string `json:"reason" doc:"Name of the reason code."`
-	Drop    string `json:"drop_reason,omitempty" doc:"Reason why messages were dropped. The values match the 'reason' label of millrace_messages_dropped_total. For a drop, the 'client' field holds the intended destination: a client ID, or a name such as $queue/jobs."`
+	Drop    string `json:"drop_reason,omitempty" doc:"Reason why messages were dropped. The values match the 'reason' label of millrace_messages_dropped_total. For dropped messages, the 'client' field holds their intended destination: a client ID, or a name such as $queue/jobs."`
 	About   string `json:"about,omitempty" doc:"Topic or topic filter of the most recent occurrence."`
 	Detail  string `json:"detail,omitempty" doc:"Additional details that were not sent to the client."`
 	Times   uint64 `json:"times"`

@@ -75,7 +75,7 @@ func (a *api) registerClusterEndpoints() {
 		request: "DELETE " + c + "/nodes/{node}", role: Admin, summary: "Remove a node from the cluster and wait until its replicas have moved. Use the `heir` parameter to choose a preferred node for them", timeout: longTimeout,
 	}, a.removeNode)
 	registerJSON(a, endpoint{
-		request: "POST " + c + "/repair", role: Admin, summary: "List the Raft groups that lost their quorum with the given nodes. With `apply`, remove the nodes and rebuild these groups, which can lose data", timeout: longTimeout,
+		request: "POST " + c + "/repair", role: Admin, summary: "List the Raft groups that have no quorum because the given nodes are lost. If `apply` is set, also remove those nodes and rebuild these groups, which can lose data", timeout: longTimeout,
 	}, a.repairCluster)
 }
 

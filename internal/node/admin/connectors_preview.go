@@ -16,14 +16,14 @@ import (
 // PreviewRequest selects the routes and the messages of a preview.
 type PreviewRequest struct {
 	Routes string `json:"routes,omitempty" maxLength:"65536" doc:"Outbound routes as a YAML list, to use instead of the configured ones."`
-	Scheme string `json:"scheme,omitempty" pattern:"^[a-z]+$" doc:"URL scheme of the connector, such as postgres. With routes, it allows a preview of a connector that the node does not have."`
-	Format string `json:"format,omitempty" enum:"influx,ndjson" doc:"Format of the connector. It applies only together with scheme."`
+	Scheme string `json:"scheme,omitempty" pattern:"^[a-z]+$" doc:"URL scheme of the connector, such as postgres. Set it together with 'routes' to preview a connector that is not configured on the node."`
+	Format string `json:"format,omitempty" enum:"influx,ndjson" doc:"Format of the connector. Applies only if 'scheme' is set."`
 	Limit  int    `json:"limit,omitempty" minimum:"0" maximum:"1000" doc:"Number of recent messages to examine for each route. The default is 100."`
 }
 
 // ConnectorPreview shows what the outbound routes of a connector would send.
 type ConnectorPreview struct {
-	YAML   string                   `json:"yaml" doc:"The routes as a YAML list, for the connector's out setting."`
+	YAML   string                   `json:"yaml" doc:"The routes as a YAML list, for use in the connector's 'out' setting."`
 	Routes []connector.RoutePreview `json:"routes"`
 }
 

@@ -17,13 +17,13 @@ type PastMessage struct {
 	Client        string      `json:"client,omitempty" doc:"Client ID of the publisher."`
 	QoS           int         `json:"qos"`
 	Retain        bool        `json:"retain,omitempty"`
-	Receivers     *int        `json:"receivers,omitempty" doc:"Number of destinations that the message was routed to. Each subscriber and each shared subscription group on the publisher's node counts as one, and so does each other node. The count is capped at 14. Omitted if unknown."`
+	Receivers     *int        `json:"receivers,omitempty" doc:"Number of destinations that the message was routed to. On the publisher's node, each subscriber and each shared subscription group counts as one destination. Every other node that the message was routed to also counts as one. The count is capped at 14. Omitted if unknown."`
 	Payload       *string     `json:"payload,omitempty" doc:"Payload as text. If it is not valid UTF-8, payload_base64 is set instead."`
 	PayloadBase64 []byte      `json:"payload_base64,omitempty"`
 	Properties    *Properties `json:"properties,omitempty"`
 
 	Expires string           `json:"expires,omitempty" format:"date-time" doc:"Time at which the message expires. Omitted if it has no Message Expiry Interval."`
-	Unknown history.GapCause `json:"unknown,omitempty" doc:"Set only in a list of retained messages, if the topic's message at the requested time is unknown. The value is the cause; see docs/history.md. The item then has no payload."`
+	Unknown history.GapCause `json:"unknown,omitempty" doc:"Reason why the topic's retained message at the requested time is unknown; see docs/history.md for the values. Only used in lists of retained messages. If this field is set, the item has no payload."`
 
 	Sparkplug *sparkplug.Payload `json:"sparkplug,omitempty" doc:"Decoded payload, for Sparkplug B messages."`
 }
@@ -43,7 +43,7 @@ func (a *api) registerHistoryEndpoints() {
 	registerJSON(a, endpoint{request: "GET " + prefix + "history/gaps", role: Viewer, summary: "List gaps in the message history with their causes. Before the response is sent, all nodes flush their buffered history"}, a.listHistoryGaps)
 	registerJSON(a, endpoint{request: "GET " + prefix + "history/events", role: Viewer, summary: "List events that may have affected the delivery of a message: subscriptions, disconnects, reconnects and drops. The list starts ten seconds before the message was published"}, a.listHistoryEvents)
 	registerAction(a, endpoint{request: "DELETE " + prefix + "history/messages", role: Operator, summary: "Delete the existing messages that match a topic filter from the message history"}, a.deleteHistory)
-	registerJSON(a, endpoint{request: "GET " + prefix + "history/retained", role: Viewer, summary: "List the retained messages at a point in time, sorted by topic. A message has no timestamp if the history does not have its publication"}, a.retainedAt)
+	registerJSON(a, endpoint{request: "GET " + prefix + "history/retained", role: Viewer, summary: "List the retained messages at a point in time, sorted by topic. A message has no timestamp if the history has no record of it being published"}, a.retainedAt)
 }
 
 // Gap is a time range in which messages may be missing from the history.

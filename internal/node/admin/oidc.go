@@ -71,7 +71,7 @@ func (o *Options) loginRole(proof []byte) Role {
 
 // LoginWays lists the available login methods.
 type LoginWays struct {
-	SingleSignOn bool `json:"single_sign_on" doc:"Whether single sign-on is available. If so, send the browser to /api/v1/sign-on; it returns to the dashboard logged in."`
+	SingleSignOn bool `json:"single_sign_on" doc:"Whether single sign-on is available. If so, send the browser to /api/v1/sign-on; after the user logs in, the browser is redirected to the dashboard."`
 }
 
 func (a *api) loginWays(context.Context, *struct{}) (LoginWays, error) {

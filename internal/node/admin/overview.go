@@ -29,7 +29,7 @@ type Overview struct {
 
 	Queues  QueueTotals        `json:"queues"`
 	Rates   map[string]float64 `json:"rates" doc:"Rates per second over the last 10 seconds: messages_in, messages_out, bytes_in, bytes_out, connects, queue_in, queue_out, dropped, refused."`
-	Totals  map[string]uint64  `json:"totals" doc:"Totals since the node started, with the same keys as rates. Use them to compute rates over other intervals."`
+	Totals  map[string]uint64  `json:"totals" doc:"Totals since the node started, with the same keys as the 'rates' field. Use the totals to compute rates over other intervals."`
 	Latency Latency            `json:"latency"`
 	Memory  Memory             `json:"memory"`
 	Disk    Disk               `json:"disk"`
@@ -39,9 +39,9 @@ type Overview struct {
 	Listeners []Listener `json:"listeners"`
 	Alarms    []Alarm    `json:"alarms"`
 
-	Nodes    []NodeSummary `json:"nodes,omitempty" doc:"The nodes that the overview covers. Only set in a cluster. Counts, rates and memory are then sums, latencies are the highest, and disk is that of the node with the least free space. The fields node, version, started and ready describe the responding node."`
+	Nodes    []NodeSummary `json:"nodes,omitempty" doc:"The nodes that the overview covers. Only set in a cluster. The overview then adds up the counts, rates and memory use of these nodes, and reports the highest latency of any node. The 'disk' field describes the node with the least free space. The fields 'node', 'version', 'started' and 'ready' describe the responding node."`
 	Missing  []string      `json:"missing,omitempty" doc:"Cluster nodes that did not respond. The overview is partial."`
-	Outdated []string      `json:"outdated,omitempty" doc:"Nodes in missing that are running, but whose version is too old to report to other nodes."`
+	Outdated []string      `json:"outdated,omitempty" doc:"Nodes listed in 'missing' that are running, but whose Millrace version is too old to send its overview to other nodes."`
 }
 
 // QueueTotals holds totals over the durable queues on this node.
@@ -94,7 +94,7 @@ type Alarm struct {
 type History struct {
 	Start   string             `json:"start" format:"date-time"`
 	Step    int64              `json:"step" doc:"Interval between points, in seconds."`
-	Series  map[string][]Point `json:"series" doc:"Time series by name: the rates from the overview, plus connections, clients, memory_used, disk_free, queue_messages, loop_latency and disk_latency. A null point was not measured."`
+	Series  map[string][]Point `json:"series" doc:"Time series by name: the rates from the overview, plus connections, clients, memory_used, disk_free, queue_messages, loop_latency and disk_latency. A point is null if no measurement was taken."`
 	Missing []string           `json:"missing,omitempty" doc:"Cluster nodes that did not respond. Their values are missing from the series."`
 }
 

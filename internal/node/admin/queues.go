@@ -35,7 +35,7 @@ type Queue struct {
 	DeadLetters uint64 `json:"dead_letters"`
 	Dropped     uint64 `json:"dropped"` // messages removed by limits and purges
 	Paused      bool   `json:"paused"`
-	Leaderless  int    `json:"leaderless_partitions,omitempty" doc:"Number of partitions without a leader. The other fields may omit their messages."`
+	Leaderless  int    `json:"leaderless_partitions,omitempty" doc:"Number of partitions without a leader. Messages in these partitions may not be counted in the other fields."`
 	// Oldest is the time when the oldest remaining message was stored.
 	Oldest string `json:"oldest,omitempty"`
 	// Settings is set only in responses about a single queue. It is nil in lists.
@@ -256,7 +256,7 @@ func (a *api) deleteQueue(ctx context.Context, in *QueueParams) error {
 	}
 	if name, ok := strings.CutPrefix(q.Name, connector.QueueOf("")); ok {
 		if _, err := a.Connectors.Settings(name); err == nil {
-			return Conflict(fmt.Errorf("connector %s needs this queue to capture messages; purge the queue, or remove the connector and reload first", name))
+			return Conflict(fmt.Errorf("cannot delete the queue, because connector %s needs it to capture messages; purge the queue instead, or first remove the connector and reload", name))
 		}
 	}
 	if err := a.Queues.Delete(ctx, q.Name); err != nil {

@@ -60,7 +60,7 @@ func (a *api) listRetainedLevels(_ context.Context, in *struct {
 	Paging
 }) (page Page[Level], err error) {
 	if in.Under != "" && !strings.HasSuffix(in.Under, "/") {
-		return page, Invalid("parameter under: %q does not end with /", in.Under)
+		return page, Invalid("parameter 'under': %q does not end with /", in.Under)
 	}
 	var after *string
 	if in.After != "" {

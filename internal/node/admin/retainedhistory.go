@@ -28,7 +28,7 @@ func (a *api) retainedAt(ctx context.Context, in *struct {
 	}
 	values, gaps, err := a.findRetained(ctx, in.Filter, in.At)
 	if errors.Is(err, history.ErrTooManyRetained) {
-		return out, Invalid("parameter filter: matches more than %d MiB of retained messages; use a narrower filter", history.MaxRetainedAtBytes>>20)
+		return out, Invalid("parameter 'filter' matches more than %d MiB of retained messages; use a narrower filter", history.MaxRetainedAtBytes>>20)
 	}
 	out.Items, out.Gaps = make([]PastMessage, len(values)), a.describeGaps(gaps)
 	for i, v := range values {

@@ -27,12 +27,12 @@ type TopicTree struct {
 // PastTopic is a node of the history's topic tree: a topic, a prefix of other topics, or both.
 type PastTopic struct {
 	Topic        string           `json:"topic"`
-	Known        bool             `json:"known" doc:"Whether this is a topic, and not only a prefix of other topics."`
+	Known        bool             `json:"known" doc:"Whether this entry is itself a topic. If false, it is only a prefix of other topics."`
 	Below        int              `json:"below,omitempty" doc:"Number of subtopics that are not listed because they are deeper than the requested depth."`
 	Message      *PastMessage     `json:"message,omitempty" doc:"Last message on the topic at the requested time. Omitted if there was none yet, if it had expired, or if it is unknown. A retained message that is older than the history has no timestamp."`
-	Unknown      history.GapCause `json:"unknown,omitempty" doc:"Set if the last message at the requested time is unknown. The value is the cause; see docs/history.md."`
+	Unknown      history.GapCause `json:"unknown,omitempty" doc:"Reason why the topic's last message at the requested time is unknown; see docs/history.md for the values. Omitted if the message is known."`
 	Expired      bool             `json:"expired,omitempty" doc:"Whether the last message had expired at the requested time."`
-	LastRecorded *PastMessage     `json:"last_recorded,omitempty" doc:"Last message that the history has before the requested time. Set only with 'unknown' or 'expired'; it is not the topic's value at that time."`
+	LastRecorded *PastMessage     `json:"last_recorded,omitempty" doc:"Last message recorded in the history before the requested time. Present only if 'unknown' or 'expired' is set. This message is not the topic's value at the requested time."`
 	Omitted      int              `json:"omitted,omitempty" doc:"Size of the omitted payload, in bytes. Payloads are omitted once a page holds 1 MiB of them."`
 }
 
@@ -49,7 +49,7 @@ func (a *api) topicTree(ctx context.Context, in *struct {
 	Paging
 }) (out TopicTree, err error) {
 	if in.Under != "" && !strings.HasSuffix(in.Under, "/") {
-		return out, Invalid("parameter under: %q does not end with /", in.Under)
+		return out, Invalid("parameter 'under': %q does not end with /", in.Under)
 	}
 	clock := a.Queues.Clock()
 	now := clock.Now()

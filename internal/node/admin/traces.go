@@ -38,7 +38,7 @@ type Trace struct {
 	Ended   bool     `json:"ended"`
 	Records uint64   `json:"records"`
 	Lost    uint64   `json:"lost" doc:"Number of records discarded because the trace buffer was full. The oldest records are discarded first."`
-	Missing []string `json:"missing,omitempty" doc:"Cluster nodes on which the trace did not start. Only set in the response to a start."`
+	Missing []string `json:"missing,omitempty" doc:"Cluster nodes on which the trace did not start. Only set in the response to the request that starts the trace."`
 }
 
 // TraceRecord is one event in a trace.
@@ -60,9 +60,9 @@ type TraceRecord struct {
 // TraceRecords is a page of the records of a trace.
 type TraceRecords struct {
 	Items   []TraceRecord `json:"items"`
-	Next    uint64        `json:"next" doc:"Value to pass as the after parameter of the next request, if the trace runs on one node."`
-	Cursor  string        `json:"cursor" doc:"Value to pass as the cursor parameter of the next request."`
-	Skipped uint64        `json:"skipped,omitempty" doc:"Number of records before these that were discarded unread."`
+	Next    uint64        `json:"next" doc:"Value to pass as the 'after' parameter of the next request, if the trace runs on one node."`
+	Cursor  string        `json:"cursor" doc:"Value to pass as the 'cursor' parameter of the next request."`
+	Skipped uint64        `json:"skipped,omitempty" doc:"Number of earlier records that were discarded before you could read them."`
 	Missing []string      `json:"missing,omitempty" doc:"Cluster nodes that did not respond."`
 	Ended   bool          `json:"ended" doc:"Whether the trace has ended and all its records have been returned."`
 }
@@ -168,7 +168,7 @@ func (a *api) listTraces(ctx context.Context, in *NodeParam) (Page[Trace], error
 func (a *api) startTrace(ctx context.Context, in *struct{ Body NewTrace }) (out Trace, err error) {
 	q, lasting := &in.Body, 5*time.Minute
 	if q.Client == "" && q.Topic == "" && q.Address == "" {
-		return out, Invalid("set at least one of client, topic and address")
+		return out, Invalid("set at least one of the fields 'client', 'topic' and 'address'")
 	}
 	if q.Duration != "" {
 		if lasting, err = config.ParseDuration(q.Duration); err != nil {
@@ -210,7 +210,7 @@ const clusterTraceWait = 250 * time.Millisecond
 func (a *api) traceRecords(ctx context.Context, in *struct {
 	TraceParams
 	Cursor string `query:"cursor" doc:"The value of 'cursor' in the previous response."`
-	After  uint64 `query:"after" doc:"Alternative to cursor for a trace that runs only on the responding node: the value of 'next' in the previous response."`
+	After  uint64 `query:"after" doc:"The value of 'next' in the previous response. You can use this parameter instead of 'cursor' if the trace runs only on the responding node."`
 	LimitParam
 	Wait int `query:"wait" minimum:"0" maximum:"15" default:"0" doc:"Seconds to wait for a record if none is available yet (long polling)."`
 }) (out TraceRecords, err error) {

@@ -93,7 +93,7 @@ func (m *LocalMember) handleReadEntry(_ context.Context, q *entryRequest) (*entr
 		return nil, err
 	}
 	if len(entries) == 0 || entries[0].Term != q.Term || q.Offset > uint64(len(entries[0].Data)) {
-		return nil, errors.New("the node has a different entry at this index")
+		return nil, errors.New("the node has a different log entry at the requested index")
 	}
 	rest := entries[0].Data[q.Offset:]
 	return &entryResponse{entries[0].Tag, rest[:min(len(rest), entryChunkSize)]}, nil
@@ -108,7 +108,7 @@ func CheckRebuild(ctx context.Context, o *Options, dir *datadir.Dir, id datadir.
 		return err
 	}
 	nodes = slices.DeleteFunc(nodes, func(n catalog.Node) bool { return n.Number == id.Node })
-	errs := []error{errors.New("no peer has confirmed that the cluster has all data")}
+	errs := []error{errors.New("no peer has confirmed that the cluster can do without this node's data")}
 	for _, address := range listContacts(nodes, o.Config.Cluster.Join) {
 		_, err := callWithTimeout[struct{}](ctx, &client, address, "CheckRebuild", &rebuildRequest{id.Cluster, id.Node})
 		if err == nil {

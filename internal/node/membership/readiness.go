@@ -124,7 +124,7 @@ func (c *readinessCheck) notReadyReason(ctx context.Context) string {
 	for _, o := range all.Nodes() {
 		if m.isPredecessor(o) && !m.mesh.Up(o.Number) {
 			if err := all.RemoveNode(ctx, o.Number, m.id.Node); err != nil {
-				return fmt.Sprintf("replacing node %d, which had the same name and address: %v", o.Number, err)
+				return fmt.Sprintf("it has not yet replaced node %d, which had the same name and address as this node: %v", o.Number, err)
 			}
 		}
 	}

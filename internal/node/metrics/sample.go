@@ -49,12 +49,12 @@ type Sample struct {
 	PublishUnmatched  uint64    `metric:"publishes_unmatched_total" help:"Published messages that matched no subscription."`
 	PublishRefused    uint64    `metric:"publishes_refused_total" help:"Publishes rejected by the broker, for example because of an ACL rule, a quota or an invalid topic."`
 
-	Dropped [drop.Reasons]uint64 `metric:"messages_dropped_total" label:"reason" help:"Accepted messages that were discarded, counted once for each destination that lost them. The section Drop reasons of the metrics reference explains each reason."`
+	Dropped [drop.Reasons]uint64 `metric:"messages_dropped_total" label:"reason" help:"Accepted messages that were discarded, counted once for each destination that lost them. See 'Drop reasons' in the metrics reference."`
 
 	AwaitingOwner uint64 `metric:"messages_awaiting_home" help:"QoS 1 and 2 messages published on this node that are waiting for a persistent session to fail over. They are delivered once a cluster node takes over the session. If that takes more than five seconds, the publisher is disconnected without an acknowledgement."`
 
 	MemoryLimit   uint64    `metric:"memory_limit_bytes" help:"Memory limit of the process (node.memory_limit); 0 means no limit."`
-	MemoryInUse   uint64    `metric:"memory_in_use_bytes" help:"Heap in use at the last garbage collection. Above three quarters of the limit, the broker reclaims memory from the clients that use the most."`
+	MemoryInUse   uint64    `metric:"memory_in_use_bytes" help:"Heap in use at the last garbage collection. When it exceeds three quarters of node.memory_limit, the broker reclaims memory from the clients that use the most."`
 	MemoryReclaim [5]uint64 `metric:"memory_reclaimed_total" label:"from" values:"unread_output,unfinished_packets,unacknowledged_messages,waiting_messages,subscriptions" help:"Times that memory was reclaimed from a client under memory pressure. The label names the client's largest category of memory use. The log names the affected clients."`
 
 	Subscriptions  uint64 `metric:"subscriptions" help:"Current subscriptions across all sessions."`
@@ -84,7 +84,7 @@ type Sample struct {
 	GroupMembers        map[[2]string]uint64 `metric:"queue_group_members" label:"queue,group" help:"Connected consumers in a consumer group."`
 	GroupDeadLetters    map[[2]string]uint64 `metric:"queue_group_dead_letters_total" label:"queue,group" help:"Messages that a consumer group has dead-lettered since it was created or its position was last moved."`
 
-	HistoryMessages [2]uint64 `metric:"history_messages_total" label:"result" values:"stored,dropped" help:"Messages published on this node that were stored in the message history or dropped from it. A message is dropped if the disk cannot keep up, if history.when_full, history.max_rate or history.topics omits it, or if it is too large."`
+	HistoryMessages [2]uint64 `metric:"history_messages_total" label:"result" values:"stored,dropped" help:"Messages published on this node that were stored in the message history or dropped from it. A message is dropped if the disk cannot keep up, if the message is too large, or because of history.when_full, history.max_rate or history.topics."`
 
 	QueueStored    uint64 `metric:"queue_stored_total" help:"Messages stored in durable queues, including duplicates detected by dedup-id."`
 	QueueDelivered uint64 `metric:"queue_delivered_total" help:"Messages delivered from durable queues to consumers, including redeliveries."`
@@ -95,9 +95,9 @@ type Sample struct {
 	ConnectorFiltered     map[string]uint64 `metric:"connector_filtered_total" label:"connector" help:"Messages that this node did not send through a connector because its routes filtered them out."`
 	ConnectorReceived     map[string]uint64 `metric:"connector_received_total" label:"connector" help:"Messages that this node received through a connector and published locally."`
 	ConnectorSetAside     map[string]uint64 `metric:"connector_set_aside_total" label:"connector" help:"Messages that the remote endpoint rejected permanently (moved to connector.NAME.dlq), plus inbound messages that could not be published locally (moved to connector.NAME.refused)."`
-	ConnectorSessionsLost map[string]uint64 `metric:"connector_sessions_lost_total" label:"connector" help:"Connections on which the remote broker reported no session for the connector, although it had one before. Inbound messages may have been lost, and exactly_once messages duplicated. Some brokers never report a session."`
+	ConnectorSessionsLost map[string]uint64 `metric:"connector_sessions_lost_total" label:"connector" help:"Connections on which the remote broker reported no session for the connector, although a session existed before. Inbound messages may have been lost, and messages sent with exactly_once may have been duplicated. Some brokers never report a session."`
 
-	ClusterNodes         [2]uint64            `metric:"cluster_nodes" label:"state" values:"up,down" help:"Cluster nodes, by whether this node has a link to them. This node counts as up. All cluster metrics are 0 or absent on a standalone node. In cluster metrics that have a node label, it holds the peer's number as shown by millrace cluster status."`
+	ClusterNodes         [2]uint64            `metric:"cluster_nodes" label:"state" values:"up,down" help:"Cluster nodes, by whether this node has a link to them. This node counts as up. All cluster metrics are 0 or absent on a standalone node. The 'node' label of other cluster metrics holds the peer's number, as shown by 'millrace cluster status'."`
 	PartitionsLed        uint64               `metric:"cluster_partitions_led" help:"Partitions of durable queues that this node leads."`
 	PartitionsLeaderless uint64               `metric:"cluster_partitions_without_leader" help:"Partitions of durable queues with no leader known to this node. Publishes to them wait for up to five seconds and are then rejected."`
 	GroupsWithoutQuorum  uint64               `metric:"cluster_groups_without_quorum" help:"Raft groups (queue partitions, session shards and the catalog) that have had no leader or no quorum for about three seconds, as seen by this node."`
@@ -105,7 +105,7 @@ type Sample struct {
 	ReplicasOutOfSync    map[string]uint64    `metric:"cluster_replicas_out_of_sync" label:"node" help:"Out-of-sync replicas on a peer, among the partitions that this node leads."`
 	ReplicaLag           map[string]uint64    `metric:"cluster_replica_lag_entries" label:"node" help:"Replication lag of the slowest replica on a peer, in log entries."`
 	ReplicaLagBytes      map[string]uint64    `metric:"cluster_replica_lag_bytes" label:"node" help:"Replication lag of the slowest replica on a peer, in bytes."`
-	ReplicaLagTime       map[string]uint64    `metric:"cluster_replica_lag_milliseconds" label:"node" help:"Replication lag of the slowest replica on a peer, as the age of the oldest entry that it is missing."`
+	ReplicaLagTime       map[string]uint64    `metric:"cluster_replica_lag_milliseconds" label:"node" help:"Replication lag of the slowest replica on a peer, measured as the age of the oldest log entry that the replica is missing."`
 	NodeBytes            map[[2]string]uint64 `metric:"cluster_bytes_total" label:"node,direction" help:"Bytes sent to and received from a peer, excluding heartbeats and snapshots."`
 	NodeFrames           uint64               `metric:"cluster_frames_total" help:"Frames sent to peers for replication and routing, excluding heartbeats, snapshots and proxied client connections."`
 	NodeRoundTrip        map[string]uint64    `metric:"cluster_round_trip_microseconds" label:"node" help:"Round-trip time to a peer, including time in the send queue. Measured every five seconds."`
@@ -132,6 +132,6 @@ type Sample struct {
 
 	Loops       uint64 `metric:"loops" help:"Number of event loops."`
 	LoopWait    uint64 `metric:"loop_wait_microseconds" help:"Event loop lag: the time that a packet waits for the slowest event loop, averaged over the last 10 seconds."`
-	LongestTurn uint64 `metric:"loop_longest_turn_microseconds" help:"Elapsed time of the longest event loop turn in the last minute, updated every second. A loop reads no new packets during a turn."`
+	LongestTurn uint64 `metric:"loop_longest_turn_microseconds" help:"Elapsed time of the longest event loop iteration (turn) in the last minute, updated every second. A loop reads no new packets until the iteration ends."`
 	Broadcasts  uint64 `metric:"broadcasts_pending" help:"Messages with 128 or more subscribers whose delivery is in progress."`
 }

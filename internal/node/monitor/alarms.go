@@ -162,7 +162,7 @@ func (a *alarms) checkDamage(r storage.DamageReport) {
 		a.add("data_repaired", "warning", "", "corrupt data was repaired without loss; check the disk")
 	}
 	if len(r.Quarantined) > 0 {
-		a.add("data_quarantined", "warning", "", "corrupt data was quarantined to rebuild the node from its peers; check the disk, and once the node is ready, delete %s from node.data_dir; if the disk is low, move them elsewhere now", strings.Join(r.Quarantined, ", "))
+		a.add("data_quarantined", "warning", "", "corrupt data was quarantined to rebuild the node from its peers; check the disk. Once the node is ready, delete %s from node.data_dir. If disk space is low, move these directories elsewhere now", strings.Join(r.Quarantined, ", "))
 	}
 }
 
@@ -328,7 +328,7 @@ func (a *alarms) checkConnectors(all []connector.ConnectorStatus) {
 	for _, c := range all {
 		for _, p := range c.Connections() {
 			if p.Sends && !p.Up && time.Since(p.Since) > connectorDownThreshold {
-				a.add("connector_waits", "warning", c.Name, "cannot exchange messages with %s for %s: %s", c.Address, time.Since(p.Since).Round(time.Second), p.Error)
+				a.add("connector_waits", "warning", c.Name, "cannot exchange messages with %s (down for %s): %s", c.Address, time.Since(p.Since).Round(time.Second), p.Error)
 				break
 			}
 		}

@@ -138,7 +138,7 @@ func (s *Storage) explainLowDisk() string {
 func (s *Storage) checkQuarantineLimit() error {
 	names, err := s.Dir.ListQuarantined()
 	if len(names) >= maxQuarantined {
-		return fmt.Errorf("the data was damaged repeatedly; replace the disk, or delete %s from node.data_dir", strings.Join(names, ", "))
+		return fmt.Errorf("cannot rebuild the node again, because its data has been damaged repeatedly; replace the disk, or delete %s from node.data_dir", strings.Join(names, ", "))
 	}
 	return err
 }

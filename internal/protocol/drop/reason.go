@@ -81,7 +81,7 @@ var reasons = [Reasons]struct {
 	QueueExpired: {"queue_expired", "expired in queue", true,
 		"A pending message in a durable queue reached max_age or its Message Expiry Interval."},
 	QueuePurged: {"queue_purged", "queue purged", true,
-		"The message was discarded before it was consumed: its durable queue was purged or deleted, or its consumer group was deleted or skipped it."},
+		"The message was discarded before it was consumed: its durable queue was purged or deleted, its consumer group was deleted, or the group's position was moved past the message."},
 	Undeliverable: {"undeliverable", "undeliverable", false,
 		"The message was already in a dead-letter queue, and a consumer rejected it or could not receive it. It cannot be dead-lettered again."},
 	QueueFiltered: {"queue_filtered", "excluded by filter", true,

@@ -144,7 +144,7 @@ func BeginRestore(fs vfs.FS, dir string) (*Dir, error) {
 		err = ErrNotEmpty
 	}
 	if err == nil {
-		err = d.Write(restoring, "A backup is being restored to this directory. If no restore is running, it was interrupted: empty the directory.\n")
+		err = d.Write(restoring, "A backup is being restored to this directory. If no restore process is running, the restore was interrupted: empty this directory.\n")
 	}
 	return d.closeOnError(err)
 }

@@ -16,7 +16,7 @@ var Contents = []KnownFile{
 	{State + "/", "session store ([format](format-state.md)): sessions with their subscriptions and messages, and retained messages", true},
 	{Users, "password file, managed with `millrace user`, the dashboard or the admin API; `access.users` can set another location", true},
 	{Rules, "ACL rules; `access.rules` can set another location. Named `" + Rules + ".yaml` or `" + Rules + ".json` in those formats", true},
-	{ClockFile, "last saved node time, from which the clock resumes after a restart", true},
+	{ClockFile, "last saved value of the node's clock; the clock resumes from this value after a restart", true},
 	{FormatFile, "format version and feature level of the data directory", true},
 	{IdentityFile, "cluster ID, node number and data directory ID", false},
 	{NodesFile, "last known list of cluster members", false},
@@ -31,6 +31,6 @@ var Contents = []KnownFile{
 	{"*" + quarantineInfix + "N/", "quarantined log and session store from before a rebuild; N is the former node number", false},
 	{BallastFile, "reserved disk space that is released when the disk is full", false},
 	{LockFile, "lock file, held by the process that uses the data directory", false},
-	{restoring, "marker of an unfinished restore; a node cannot start while it exists", false},
+	{restoring, "marker of an unfinished restore; a node cannot start while this file exists", false},
 	{Checkpoint + "/", "temporary copy of the session store while a backup is running", false},
 }

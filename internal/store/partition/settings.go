@@ -100,7 +100,7 @@ const (
 
 var (
 	errSettingRange    = errors.New("queue: a setting is out of range")
-	errSettingOverflow = errors.New("queue: an overflow policy cannot be combined with log retention, which always drops the oldest messages")
+	errSettingOverflow = errors.New("queue: an overflow policy cannot be combined with 'retention: log', which always drops the oldest messages")
 	errSettingBackoff  = errors.New("queue: the maximum backoff must not be shorter than the initial backoff")
 )
 

@@ -35,9 +35,9 @@ func (r *recovery) checkExpectedEnd(k *ExpectedEnd) error {
 	case k.End.Log != 0 && k.End.Log != end.Log:
 		return r.problem(s.corrupt(0, "the segment belongs to a different log than the one previously in this directory"))
 	case end.Epoch < k.End.Epoch:
-		return r.problem(s.corrupt(end.Offset, "the log ends here, but previously continued in a later segment: files are missing or were replaced by older copies"))
+		return r.problem(s.corrupt(end.Offset, "the log ends here, but it previously extended into a later segment: files are missing or were replaced by older copies"))
 	case end.Epoch == k.End.Epoch && end.Offset < k.End.Offset:
-		return r.problem(s.corrupt(end.Offset, fmt.Sprintf("the log ends here, but had reached offset %d: the file was truncated or replaced by an older copy", k.End.Offset)))
+		return r.problem(s.corrupt(end.Offset, fmt.Sprintf("the log ends here, but it previously extended to offset %d: the file was truncated or replaced by an older copy", k.End.Offset)))
 	}
 	ahead, example := 0, ""
 	for _, id := range slices.Sorted(maps.Keys(k.Applied)) {
@@ -65,7 +65,7 @@ func (r *recovery) checkExpectedEmpty(k *ExpectedEnd) error {
 	}
 	switch {
 	case len(r.segs) > 0 && (r.formatFileFound || len(r.cold) > 0 || k.End.Log != 0 || applied):
-		return r.problem(r.segs[0].corrupt(0, "no valid header in this or any other segment: the start of the log is lost"))
+		return r.problem(r.segs[0].corrupt(0, "no log segment has a valid header: the start of the log is lost"))
 	case r.formatFileFound || k.End.Log != 0 || applied:
 		return r.problem(&CorruptError{What: fmt.Sprintf("%s contains no segment, but previously held a log: the log files are missing", r.dir)})
 	}

@@ -215,7 +215,7 @@ func (r *recovery) findNewest(used []*segment) (*segment, error) {
 				return nil
 			}
 			if rec.index > s.epoch {
-				return r.problem(s.corrupt(off, "the recorded start of the log is after its last segment"))
+				return r.problem(s.corrupt(off, "the log's recorded start position is beyond the last log segment"))
 			}
 			oldest = max(oldest, rec.index)
 			return nil

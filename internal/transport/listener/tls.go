@@ -69,7 +69,7 @@ func (t *TLS) load() (*tls.Config, []byte, error) {
 	}
 	if t.ClientCAFile == "" {
 		if t.ClientOptional {
-			return nil, nil, errors.New("optional client certificates require a client CA file")
+			return nil, nil, errors.New("client certificates are configured as optional, but no client CA file is set to verify them")
 		}
 		return cfg, nil, nil
 	}
