@@ -140,7 +140,19 @@ const (
 // reattachable connections whose sessions are in those shards, and waits up to 1.25 s until the
 // packets read so far are processed. The caller must then close the shards. PauseShards must not be
 // called on an event loop.
-func (b *Broker) PauseShards(shards []*sessionstore.Shard) { b.pauseShards(shards, true) }
+func (b *Broker) PauseShards(shards []*sessionstore.Shard) {
+	for _, s := range shards {
+		s.Leaving.Store(true)
+	}
+	b.pauseShards(shards, true)
+}
+
+// isLeaving reports whether this node serves a shard but is about to hand it over. A new CONNECT
+// then waits for the next owner, because the move could end its connection before the CONNACK.
+func (b *Broker) isLeaving(shard int) bool {
+	s := b.sessions.Shard(shard)
+	return s != nil && s.Leaving.Load()
+}
 
 // pauseShards implements PauseShards. Unless includeLocal is true, it pauses only proxied
 // connections.
@@ -176,12 +188,15 @@ func (c *Client) isReadyToMove() bool {
 	return c.activeConn == nil || d == nil || d.shard.Closed() || d.inputPaused && c.sess.Unanswered() == 0 && d.shard.Passed(d.gen)
 }
 
-// pauseForMove stops the connection's input at a packet boundary.
+// pauseForMove stops the connection's input at a packet boundary. If the client then closes its
+// socket, the close is reported to the next owner. This node could no longer commit the will, and
+// the next owner would discard it if the client returned within the grace period.
 func (c *Connection) pauseForMove(t *netpoll.Turn) {
 	switch {
 	case c.state != connLive:
 	case c.tracking == trackedHere:
 		c.PauseReading(stopLeaving)
+		c.conn.HoldClose()
 		c.markInputPaused()
 	case c.tracking == trackedByProxy:
 		c.ensureRare().pauseRequested = true

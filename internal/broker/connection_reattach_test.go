@@ -9,6 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/store/feature"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
@@ -152,4 +153,66 @@ func TestDisconnectOfClosedSocketReachesNextOwner(t *testing.T) {
 	c.moveSession(func() {})
 	c.edge.until("the connection is reattached", func() bool { return c.edge.Count(Reattached) == 1 })
 	c.edge.until("the socket is closed", func() bool { return c.edge.proxied.Load() == 0 })
+}
+
+// localOwners is a SessionOwners for which this node owns every shard.
+type localOwners struct{ gatedOwners }
+
+func (*localOwners) Owner(_ int, then func(uint64)) { then(0) }
+
+// forEachSocketLocation runs test with a client whose socket is on the owner of its session, and
+// with one whose socket is on another node.
+func forEachSocketLocation(t *testing.T, test func(t *testing.T, edge, owner *sessionOwner)) {
+	t.Run("local", func(t *testing.T) {
+		owner := newOwnerWith(t, func(b *Broker) SessionOwners {
+			b.UseFeatureLevel(func(feature.Level) bool { return true })
+			return new(localOwners)
+		})
+		owner.dial(t, mqtt.V5, "camera", keep)
+		test(t, owner, owner)
+	})
+	t.Run("proxied", func(t *testing.T) {
+		c := newProxiedClient(t)
+		test(t, c.edge, c.owner)
+	})
+}
+
+func (o *sessionOwner) pauseShardOf(id string) {
+	o.PauseShards([]*sessionstore.Shard{o.sessions.Shard(sessionstore.ShardOf(id))})
+}
+
+// The client, not the broker, ends the connection, so its will has no grace period.
+func TestWillOfClientThatClosesDuringPlannedMoveIsPublished(t *testing.T) {
+	forEachSocketLocation(t, func(t *testing.T, edge, owner *sessionOwner) {
+		c := edge.dial(t, mqtt.V5, "camera", func(c *mqtt.Connect) {
+			keep(c)
+			c.HasWill, c.Will = true, mqtt.Will{Topic: []byte("status"), Payload: []byte("off")}
+		})
+		owner.pauseShardOf("camera")
+		// From here on, the old owner cannot commit the will.
+		owner.logs[sessionstore.ShardOf("camera")].set(lost)
+		c.c.Close()
+		time.Sleep(100 * time.Millisecond) // a shorter wait can only hide a failure
+		if n := owner.Count(WillsPublished); n != 0 {
+			t.Fatal("the old owner handled the close")
+		}
+		owner.open(owner.shut("camera"))
+		edge.until("the connection is reattached", func() bool { return edge.Count(Reattached) == 1 })
+		owner.until("the will is published", func() bool { return owner.Count(WillsPublished) == 1 })
+	})
+}
+
+func TestConnectDuringPlannedMoveWaitsForNextOwner(t *testing.T) {
+	forEachSocketLocation(t, func(t *testing.T, edge, owner *sessionOwner) {
+		owner.pauseShardOf("camera")
+		owner.logs[sessionstore.ShardOf("camera")].set(lost)
+		c, connect := edge.rig.open(t, mqtt.V5), mqtt.Connect{Version: mqtt.V5, ClientID: []byte("camera")}
+		keep(&connect)
+		c.write(connect.Append(nil, mqtt.V5))
+		time.Sleep(100 * time.Millisecond) // a shorter wait can only hide a failure
+		owner.open(owner.shut("camera"))
+		if c.read(mqtt.CONNACK, c.ack.Decode); c.ack.Code != mqtt.Success {
+			t.Errorf("got CONNACK %v", c.ack.Code)
+		}
+	})
 }

@@ -84,8 +84,9 @@ func (c *Connection) forwardToOwner(w *Worker, pending *pendingConnect) bool {
 	}
 	probe := pending.reattach == nil && b.limits.Load().Session.ExpiryOf(p) == 0
 	shard := sessionstore.ShardOf(pending.id())
+	waitsForMove := !probe && !pending.forwarded && b.isLeaving(shard)
 	switch {
-	case b.sessions.Shard(shard) != nil, probe && pending.assigned != "":
+	case !waitsForMove && b.sessions.Shard(shard) != nil, probe && pending.assigned != "":
 		return false
 	case pending.forwarded:
 		c.closeForRetry(w)
@@ -128,6 +129,8 @@ func (f *forwardedConnect) RunTask(t *netpoll.Turn) {
 	switch w := f.l.b.worker(t); {
 	case !f.isPending():
 		f.timeout.Stop()
+	case f.node == 0 && w.b.isLeaving(f.shard):
+		f.retry()
 	case f.node == 0:
 		f.serveHere(w)
 	default:

@@ -385,9 +385,10 @@ func (c *Connection) resumeForwarded(t *netpoll.Turn, pending *pendingConnect, h
 	if !c.isWaitingFor(pending) {
 		return // the client has disconnected
 	}
+	shard := c.b.sessions.Shard(sessionstore.ShardOf(pending.id())) // nil if it has just closed
 	switch w := c.b.worker(t); {
-	case !here || c.b.closing.Load(): // the proxying node retries until it finds the next owner
-		c.closeForRetry(w)
+	case !here || c.b.closing.Load() || shard == nil || shard.Leaving.Load():
+		c.closeForRetry(w) // the proxying node retries until it finds the next owner
 	case proxyConfirms:
 		sendBytes(t, c.conn, []byte{ownerRequestsConfirm})
 		c.conn.SetHandler(unconfirmedConnection{c})

@@ -97,6 +97,7 @@ func (d *proxyDownstream) trackInput(w *Worker, b []byte) (used int) {
 // confirmPause stops reading from the client and notifies the owner.
 func (d *proxyDownstream) confirmPause(t *netpoll.Turn) {
 	d.client.Pause()
+	d.client.HoldClose() // see Connection.pauseForMove
 	sendBytes(t, d.upstream, []byte{proxyPause})
 }
 

@@ -64,6 +64,8 @@ type Shard struct {
 	// messages from a previous owner. Term must be set before Load, and is 0 if no other node can
 	// lead the shard.
 	Term uint64
+	// Leaving is set by the broker when a planned move of the shard to another node begins.
+	Leaving atomic.Bool
 
 	set     *ShardSet
 	index   int

@@ -58,6 +58,7 @@ const (
 	flagWatching     // with flagLookAhead, a close is not postponed; see WatchForClose
 	flagSilent       // the peer has not sent a request yet; see MarkActive
 	flagCorked       // output is held back in memory; see Cork
+	flagHoldClose    // the peer's close does not end a pause; see HoldClose
 	listenerShift    = iota
 
 	flagsNoRead = flagClosing | flagAborting | flagClosed // no more input is read
@@ -201,6 +202,10 @@ func (c *Conn) Pause() {
 	}
 }
 
+// HoldClose keeps a paused connection open if the peer closes its side. The handler is notified of
+// the close after the next call to Resume. A reset still closes the connection at once.
+func (c *Conn) HoldClose() { c.flags.Or(flagHoldClose) }
+
 // LookAhead starts a pause during which reading continues. Handler.Data receives the unconsumed
 // input plus any new data, and may inspect it without consuming it. The handler must call Pause to
 // limit the amount of buffered input. If the peer closes its side, the handler is notified only
@@ -253,7 +258,7 @@ func (c *Conn) Resume() {
 	attend := false
 	if flags := c.flags.Load(); flags&flagClosed == 0 && flags&(flagPaused|flagLookAhead) != 0 {
 		c.flags.Or(flagHeld)
-		c.flags.And(^(flagPaused | flagLookAhead))
+		c.flags.And(^(flagPaused | flagLookAhead | flagHoldClose))
 		attend = c.setFlags(flagQueued)
 	}
 	c.mu.Unlock()
