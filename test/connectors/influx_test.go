@@ -32,17 +32,18 @@ func startInfluxEndpoint(t *testing.T, e *endpoint) {
 	go func() { // exits when the test ends
 		for seen := map[string]bool{}; t.Context().Err() == nil; time.Sleep(100 * time.Millisecond) {
 			all, _ := db.TryQuery("SELECT n FROM ok")
-			for i, point := range all {
-				if seen[point[0]] {
-					continue
+			all = slices.DeleteFunc(all, func(point []string) bool { return seen[point[0]] })
+			// Read few points at a time, because InfluxDB builds each response in memory.
+			for points := range slices.Chunk(all, 40) {
+				rows, err := db.TryQuery(fmt.Sprintf("SELECT topic, body FROM ok WHERE time >= %s AND time <= %s", points[0][0], points[len(points)-1][0]))
+				if err != nil {
+					break
 				}
-				rows, _ := db.TryQuery(fmt.Sprintf("SELECT topic, body FROM ok WHERE time >= %s AND time <= %s", point[0], all[len(all)-1][0]))
 				for _, row := range rows {
-					if !seen[row[0]] && slices.ContainsFunc(all[i:], func(p []string) bool { return p[0] == row[0] }) {
+					if !seen[row[0]] && slices.ContainsFunc(points, func(p []string) bool { return p[0] == row[0] }) {
 						seen[row[0]] = e.record(row[1], row[2])
 					}
 				}
-				break
 			}
 		}
 	}()
