@@ -56,7 +56,6 @@ func (i *ClientIdentity) Encode() ([]byte, error) {
 
 // names returns the string fields of the binary form, in wire order. The layout is: password flag
 // u8 (0 or 1) | version u8 | each name, prefixed with its length as a uvarint.
-
 func (i *encodedIdentity) names() [4]*string {
 	return [...]*string{&i.Listener, &i.Remote, &i.ClientID, &i.User}
 }

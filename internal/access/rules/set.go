@@ -274,10 +274,13 @@ func (r *ClientRules) overlapping(filter string, q *accessRequest) []ruleMatch {
 		}
 		// A rule can appear once for each of its filters. Among the entries of one rule, sort first
 		// any whose filter matches all requested topics.
-		if a.covers && !b.covers {
+		switch {
+		case a.covers == b.covers:
+			return 0
+		case a.covers:
 			return -1
 		}
-		return 0
+		return 1
 	})
 	return list
 }
