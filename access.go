@@ -116,9 +116,9 @@ type Rights interface {
 	// AuthorizePublish authorizes a message, including one for a queue ($queue/NAME). It is also
 	// called for a will message, when the client connects and again when the will is due.
 	//
-	// Rights exist only in the memory of the node that serves the client. If the will becomes due
-	// after that node has restarted or failed, or after the session has moved to another node, the
-	// second call is omitted and only the ACL rules are checked again.
+	// Rights exist only in the memory of the node that serves the client. They are lost if that
+	// node restarts or fails, or if the session moves to another node. A will that becomes due
+	// after that is checked only against the ACL rules, without a second call to AuthorizePublish.
 	AuthorizePublish(topic string, qos byte, retain bool) error
 
 	// AuthorizeSubscribe authorizes a topic filter. For a shared subscription, filter has no
@@ -130,9 +130,9 @@ type Rights interface {
 	// $queue/NAME or $stream/NAME, and group is the consumer group of a queue subscription.
 	AuthorizeConsume(filter, group string) error
 
-	// CanReceive reports whether the client may receive a message published to topic. Regardless of
-	// the result of AuthorizeSubscribe, the node also calls CanReceive for a session's queued
-	// messages, both when the session is resumed and after a reload.
+	// CanReceive reports whether the client may receive a message published to topic. The node also
+	// calls it for a session's queued messages when the session is resumed and after a reload. It
+	// makes these calls even if AuthorizeSubscribe has allowed every matching message.
 	CanReceive(topic string) bool
 }
 

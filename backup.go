@@ -34,14 +34,15 @@ type BackupInfo struct {
 	Time     time.Time `json:"time"`     // when the backup was made
 	Files    int       `json:"files"`    // number of files
 	Bytes    int64     `json:"bytes"`    // total size of the restored files
-	// Lacks is the number of the cluster's logs that are missing from this backup. They must be
-	// restored from backups of other nodes.
+	// Lacks is the number of the cluster's Raft logs that are missing from this backup. The missing
+	// logs must be restored from backups of other nodes.
 	Lacks int `json:"lacks,omitempty"`
-	// Unconfirmed is the number of logs that had no quorum, and may lack their latest writes.
+	// Unconfirmed is the number of Raft logs that had no quorum during the backup. The backup may
+	// lack the latest writes to these logs.
 	Unconfirmed int `json:"unconfirmed,omitempty"`
-	// Access reports whether the backup includes the node's users and ACL rules, if the node had
-	// any. If Access is false, a node restored from the backup refuses clients until a user is
-	// added.
+	// Access reports whether the backup includes any users and ACL rules that the node had. It is
+	// false for a backup from a version that did not save them. A node restored from such a backup
+	// refuses clients until a user is added.
 	Access bool `json:"access"`
 }
 

@@ -117,7 +117,9 @@ func (q *eventQueue) close() {
 	q.changed.Signal()
 }
 
-// drain waits for events and removes all of them. It returns none if the queue is closed and empty.
+// drain waits until the queue has events, then removes and returns all of them. The lost result is
+// the number of events dropped since the previous call. drain returns no events if the queue is
+// closed and empty.
 func (q *eventQueue) drain() (events []broker.ConnectionEvent, lost int) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

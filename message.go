@@ -47,9 +47,9 @@ func (m *Message) packet() (*mqtt.Publish, error) {
 	if err := topic.ValidateName(p.Topic, 0); err != nil {
 		return nil, fmt.Errorf("invalid topic %q: %w", m.Topic, err)
 	}
-	// Validate the packet by decoding it as the broker will. A malformed packet would make the
-	// broker close the connection that all calls of Publish share. Decoding also copies the
-	// properties.
+	// Validate the packet by encoding it and then decoding it as the broker will. All calls of
+	// Publish share one connection, and a malformed packet would make the broker close it. The
+	// round trip also copies the properties.
 	encoded := p.Append(nil, mqtt.V5)
 	head, body, err := mqtt.ReadPacket(bufio.NewReaderSize(bytes.NewReader(encoded), 16), 0)
 	if err == nil {

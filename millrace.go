@@ -112,7 +112,8 @@ func (n *Node) Stop(ctx context.Context) error {
 		n.mu.Lock()
 		n.stopping = true
 		n.mu.Unlock()
-		// Disconnect first, so that the broker reads the QoS 0 messages that Publish has written.
+		// Close the connection that Publish uses before stopping the broker, so that the broker
+		// still reads the QoS 0 messages that were written to it.
 		if n.publisher.used.Load() {
 			flush, cancel := context.WithTimeout(ctx, publishFlushTimeout)
 			n.stopErr = wait(flush, "in-process publishes", n.publisher.close)

@@ -81,8 +81,8 @@ func (n *Node) publish(ctx context.Context, p *mqtt.Publish) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	// A write cannot be interrupted without breaking the connection for other callers, so it runs
-	// on its own goroutine.
+	// Write on a separate goroutine, so that this call can return as soon as ctx is done. The write
+	// itself cannot be interrupted without breaking the connection for other callers.
 	var token *client.Token
 	sent := make(chan error, 1)
 	go func() { // exits when the write completes or the connection is closed
@@ -115,7 +115,8 @@ func (n *Node) sendPublish(ctx context.Context, p *mqtt.Publish) (*client.Token,
 		}
 		n.publisher.client = c
 	}
-	// Reject these messages here. If they were sent, the broker would close the shared connection.
+	// Reject a message that exceeds the broker's limits without sending it. The broker would
+	// respond by closing the connection that all calls of Publish share.
 	switch limits := &c.Connack().Properties; {
 	case limits.Has.Contains(mqtt.PropMaximumQoS) && p.QoS > limits.MaximumQoS:
 		return nil, &mqtt.Error{Code: mqtt.QoSNotSupported, Reason: "the QoS exceeds mqtt.max_qos"}
@@ -136,12 +137,13 @@ func (n *Node) publisherOptions() client.Options {
 }
 
 // trustedOptions returns the options of a client that skips authentication and authorization. The
-// argument becomes part of the client identifier. The node reserves that identifier for such
-// clients.
+// purpose string becomes part of the client identifier. The node reserves the resulting identifier
+// for trusted clients.
 func (n *Node) trustedOptions(purpose string) client.Options {
 	return client.Options{
 		URL: "mqtt://in-process", CleanStart: true, ManualAck: true, NoPingTimeout: true,
-		// At most 23 bytes, the smallest allowed value of limits.max_client_id.
+		// The identifier is at most 23 bytes long, so it is accepted even with the lowest allowed
+		// value of limits.max_client_id.
 		ClientID: "go/" + purpose + "/" + strings.ToLower(rand.Text()[:10]),
 		Dial:     func(context.Context, string, string) (net.Conn, error) { return n.inner.TrustedConn() },
 	}

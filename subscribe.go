@@ -100,9 +100,9 @@ type receiver struct {
 }
 
 // subscribe subscribes to filter and waits for the SUBACK. In a cluster, any number of messages can
-// arrive before the SUBACK. subscribe collects them in r.early, because they would otherwise block
-// the client's reader goroutine. They are not passed to the handler yet, because the handler may
-// block until Subscribe returns.
+// arrive before the SUBACK. Left unread, they would block the client's reader goroutine before it
+// reaches the SUBACK, so subscribe collects them in r.early. They cannot be passed to the handler
+// yet, because the handler might itself be waiting for Subscribe to return.
 func (r *receiver) subscribe(ctx context.Context, filter string, qos byte) error {
 	waiting, cancel := context.WithCancel(ctx)
 	result := make(chan error, 1)
@@ -150,8 +150,8 @@ func (n *Node) runHandler(open context.Context, in *receiver, handler func(Messa
 			code = mqtt.UnspecifiedError
 			n.log.Warn("message handler failed", "topic", string(p.Topic), "error", err)
 		}
-		// Only a timeout ends the loop here. After any other error, Receive still returns the
-		// buffered messages, and then the error that ended the connection.
+		// Return only if the acknowledgement timed out. After any other error, keep going: Receive
+		// first returns the buffered messages, and then the error that ended the connection.
 		if err := c.Ack(p, code); errors.Is(err, os.ErrDeadlineExceeded) {
 			return err
 		}

@@ -49,9 +49,9 @@ const (
 )
 
 // bridgeMark is the bit of the protocol level that marks the client as a bridge, a convention
-// introduced by Mosquitto. Before MQTT 5.0 it replaces the No Local and Retain As Published
-// subscription options: the bridge does not receive its own messages, and the retain flag is
-// forwarded unchanged.
+// introduced by Mosquitto. Versions before MQTT 5.0 lack the No Local and Retain As Published
+// subscription options, and this bit has the effect of both: the bridge does not receive its own
+// messages, and the retain flag is forwarded unchanged.
 const bridgeMark = 1 << 7
 
 // The protocol names, including their two-byte length prefixes.
@@ -166,8 +166,8 @@ func (c *Connect) applyFlags(flags byte) error {
 }
 
 // decodePayload parses, in order, the payload fields that the connect flags announce
-// [MQTT-3.1.3-1]. For compatibility with its predecessor, MQTT 3.1 allows the username and password
-// to be missing even if their flags are set.
+// [MQTT-3.1.3-1]. In MQTT 3.1, the username and password may be missing even if their flags are
+// set. That version allows this for compatibility with the protocol version before it.
 func (c *Connect) decodePayload(rest []byte) (err error) {
 	if c.ClientID, rest, err = consumeString(rest); err != nil { // [MQTT-3.1.3-3] [MQTT-3.1.3-4]
 		return err
@@ -197,7 +197,8 @@ func (c *Connect) decodePayload(rest []byte) (err error) {
 	if len(rest) > 0 {
 		return errTrailing
 	}
-	// 3.1.1: [MQTT-3.1.3-7] [MQTT-3.1.3-8]
+	// Before MQTT 5.0, an empty client identifier requires a clean session. 3.1.1: [MQTT-3.1.3-7]
+	// [MQTT-3.1.3-8]
 	if c.Version != V5 && len(c.ClientID) == 0 && !c.CleanStart {
 		return errClientIDV311
 	}

@@ -97,8 +97,8 @@ func (p *Properties) consume(b []byte, allowed PropertySet) (rest []byte, err er
 // decode parses a sequence of properties that has no length prefix.
 func (p *Properties) decode(all []byte, allowed PropertySet) error {
 	repeatable := PropertySet(0).With(PropUser)
-	// A PUBLISH can match several subscriptions, so it may repeat the identifier (3.3.2.3.8). A
-	// SUBSCRIBE may not.
+	// A PUBLISH can match several subscriptions, so it may contain more than one Subscription
+	// Identifier (3.3.2.3.8). A SUBSCRIBE may contain only one.
 	if allowed == publishProperties {
 		repeatable = repeatable.With(PropSubscriptionID)
 	}
@@ -131,8 +131,8 @@ func (p *Properties) decode(all []byte, allowed PropertySet) error {
 	return nil
 }
 
-// consumeValue decodes the value of property id from the start of b and checks its range. Strings
-// are decoded with the given function.
+// consumeValue decodes the value of property id from the start of b and checks its range. If the
+// value is a string, it is decoded by calling the function take.
 func (p *Properties) consumeValue(id Property, b []byte, take func([]byte) (value, rest []byte, err error)) (rest []byte, err error) {
 	var number uint32 // value of a numeric property
 	ok := true

@@ -79,8 +79,8 @@ func isPlainText(word uint64) bool {
 	return (word|(word-spaces)|(word+lowBits))&highBits == 0
 }
 
-// isPlainName is like isPlainText but also rejects '#' and '+'. It maps both wildcards to zero
-// bytes and then tests for a zero byte.
+// isPlainName is like isPlainText but also rejects '#' and '+'. It detects them by turning both
+// characters into zero bytes and then testing the word for a zero byte.
 func isPlainName(word uint64) bool {
 	wildcards := word&^plusBit ^ hashSigns
 	return (word|(word-spaces)|(word+lowBits)|(wildcards-lowBits))&highBits == 0

@@ -63,8 +63,8 @@ type Group[S any] struct {
 	Last  atomic.Pointer[S]
 }
 
-// sharedGroups holds the shared subscription groups of one filter: a set that Match reads without
-// locking and, if there are many groups, an index by name.
+// sharedGroups holds the shared subscription groups of one filter. They are stored in a set, which
+// Match reads without locking. If there are many groups, they are also indexed by name.
 type sharedGroups[S any] struct {
 	set    Set[Group[S]]
 	byName map[string]*Group[S] // built once there are indexFrom groups; guarded by the node's lock

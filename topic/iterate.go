@@ -50,8 +50,8 @@ func (r *Router[S]) eachNode(visit func(string, *filterNode[S])) {
 	}
 }
 
-// eachBelow recursively visits the "+" and "#" children of a node, which are not stored in the
-// table.
+// eachBelow recursively visits the "+" and "#" children of a node. A scan of the nodeTable does not
+// find these children, because they are reachable only through their parent.
 func (r *Router[S]) eachBelow(e *filterNode[S], visit func(string, *filterNode[S])) {
 	b := e.branch.Load()
 	if b == nil {

@@ -15,9 +15,10 @@ import (
 // A reader loads the shard's slots once and probes from the hash position until it reaches an
 // unused slot. A writer holds the shard's mutex. It stores the entry before the hash, so a reader
 // that sees the hash also sees the entry. Removing an entry leaves its hash as a tombstone, unless
-// the next slot is unused. A tombstone can be reused for another entry; a reader that sees a
-// mismatched hash and entry compares keys and continues probing. A shard that is too full or too
-// sparse is copied to a new array, and the old array is left unchanged for concurrent readers.
+// the next slot is unused. A tombstone can be reused for another entry, so a reader may see the old
+// hash together with the new entry. That is harmless: the reader also compares the keys, finds that
+// they differ, and continues probing. A shard that is too full or too sparse is copied to a new
+// array, and the old array is left unchanged for concurrent readers.
 type nodeTable[S any] struct {
 	shards [shardCount]nodeTableShard[S]
 }
@@ -118,8 +119,9 @@ func (s *nodeTableShard[S]) remove(hash uint64, e *filterNode[S]) {
 	slots[i].entry.Store(nil)
 	s.live--
 	if slots[(i+1)&mask].hash.Load() == 0 {
-		// The next slot is unused, so every probe stops there anyway. This tombstone, and any
-		// tombstones directly before it, can therefore be marked as unused.
+		// A lookup stops at the first unused slot, and a tombstone exists only to keep lookups from
+		// stopping too early. The next slot is unused, so no lookup needs to get past this
+		// tombstone. Mark it as unused, along with any tombstones directly before it.
 		for slots[i].hash.Load() != 0 && slots[i].entry.Load() == nil {
 			slots[i].hash.Store(0)
 			s.used--

@@ -13,12 +13,13 @@ import (
 // the caller's subscription type; subscribers are identified by pointer. Create a Router with
 // [NewRouter]. All methods are safe for concurrent use.
 //
-// Matching takes no locks and, with a reused [Matches], does not allocate. It costs one hash table
-// lookup for all exact filters (filters without wildcards), plus one for each node of the wildcard
-// trie that matches a prefix of the name, regardless of the number of other filters. Subscribing
-// and unsubscribing cost one lookup per filter level. Both contend with other changes to the same
-// hash table shard. Unsubscribing from a wildcard filter also blocks changes to all wildcard
-// filters that share its lock, which is selected by the hash of the filter's first level.
+// Matching takes no locks and, with a reused [Matches], does not allocate. A single hash table
+// lookup covers all exact filters (filters without wildcards). Wildcard filters are stored in a
+// trie, and cost one more lookup for each trie node that matches a prefix of the name. The number
+// of other filters does not matter. Subscribing and unsubscribing cost one lookup per filter level.
+// Both contend with other changes to the same hash table shard. Unsubscribing from a wildcard
+// filter also blocks changes to all wildcard filters that use the same lock. The hash of a filter's
+// first level selects its lock.
 //
 // Filters must be valid; see [ValidateFilter], which can also limit their depth. Each trie level
 // that no other filter shares uses about 150 bytes.
@@ -202,12 +203,12 @@ func (r *Router[S]) descend(name []byte, here pendingMatchStep[S], stack []pendi
 	return stack
 }
 
-// updateFilter finds the node for filter and passes it to the callback, with the node's lock held.
+// updateFilter finds the node for filter and calls the function change with the node's lock held.
 // It then removes nodes that have become unused.
 //
-// The create flag decides what happens if the node does not exist: if it is true, updateFilter
-// creates the node, and otherwise it does nothing. If the flag is true, the callback must leave the
-// node in use.
+// If the node does not exist, updateFilter creates it if the create flag is true, and otherwise
+// does nothing. When the flag is true, the node must still have a subscriber, group or child after
+// the call of change.
 func (r *Router[S]) updateFilter(filter string, create bool, change func(e *filterNode[S], path uint64)) {
 	if hasWildcard(filter) {
 		r.updateWildcardFilter(filter, create, change)
@@ -268,10 +269,10 @@ func (r *Router[S]) updateWildcardFilter(filter string, create bool, change func
 	lock.changes.Add(1)
 }
 
-// Version returns a value that changes whenever there is a change to the subscribers of any filter
-// that may match name. Unrelated changes can also affect it. To cache a result, call Version before
-// [Router.Match]; the result is valid as long as Version returns the same value. Version takes no
-// locks.
+// Version returns a value that changes whenever the subscribers of a filter that may match name
+// change. The value can also change because of unrelated filters. To cache a match result, call
+// Version before [Router.Match]; the result is valid as long as Version returns the same value.
+// Version takes no locks.
 func (r *Router[S]) Version(name []byte) uint64 {
 	first, _, _ := bytes.Cut(name, []byte{'/'})
 	version := r.table.shard(maphash.Bytes(r.seed, name)).changes.Load()
@@ -288,8 +289,8 @@ func (r *Router[S]) Touch(filter string) {
 	r.updateFilter(filter, false, func(*filterNode[S], uint64) {})
 }
 
-// child returns the node's child for level, or nil, and the hash of the path to that child. The
-// caller must hold the trie lock.
+// child returns the node's child for the given level, or nil if there is none. In both cases it
+// also returns the hash of the child's path. The caller must hold the trie lock.
 func (r *Router[S]) child(node *filterNode[S], path uint64, level string) (*filterNode[S], uint64) {
 	hash := extendHash(path, maphash.String(r.seed, level))
 	b := node.branch.Load()
@@ -351,8 +352,8 @@ func (r *Router[S]) prune(node *filterNode[S]) {
 	}
 }
 
-// extendHash combines the hash of a path with the hash of one more level. Both use a secret seed,
-// so clients cannot force collisions.
+// extendHash combines the hash of a path with the hash of one more level. Both input hashes are
+// computed with a secret seed, so clients cannot force collisions.
 func extendHash(path, level uint64) uint64 {
 	hi, lo := bits.Mul64(path^0x9e3779b97f4a7c15, level^0xd1b54a32d192ed03)
 	return hi ^ lo

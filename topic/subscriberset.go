@@ -93,10 +93,10 @@ func (c *SetCursor[S]) Next() (next *S) {
 	return next
 }
 
-// Pick returns the first subscriber for which accept returns true, or nil if there is none. The
-// search starts directly at position n, modulo the number of positions, and wraps around.
-// Incrementing n on each call therefore selects subscribers round-robin. accept may be called twice
-// for the same subscriber.
+// Pick returns the first subscriber for which accept returns true, or nil if there is none. Each
+// subscriber has a position in the set. The search jumps to position n, modulo the number of
+// positions, and wraps around at the end. Incrementing n on each call therefore selects subscribers
+// round-robin. accept may be called twice for the same subscriber.
 func (s *Set[S]) Pick(n uint64, accept func(*S) bool) *S {
 	first, c := s.first.Load(), s.rest.Load()
 	if c == nil {
@@ -175,7 +175,8 @@ type subscriberSlot[S any] = atomic.Pointer[S]
 // subscriberChunks holds all subscribers of a Set except the first. Slots are allocated in chunks,
 // so adding a subscriber never copies existing slots.
 type subscriberChunks[S any] struct {
-	// chunks are sized by chunkSize. The outer slice is replaced when a chunk is added.
+	// chunks points to the list of chunks, in which chunk i has chunkSize(i) slots. The list is
+	// replaced when a chunk is added.
 	chunks atomic.Pointer[[][]subscriberSlot[S]]
 	count  atomic.Uint32 // number of subscribers
 	// used is the number of slots allocated so far, including slots that have been freed again.
@@ -183,8 +184,9 @@ type subscriberChunks[S any] struct {
 
 	// The remaining fields are accessed only by writers, with the filter's lock held.
 	free []*subscriberSlot[S]
-	// index maps each subscriber to its slot. It is built once there are indexFrom subscribers. A
-	// Go map grows one 1024-entry table at a time, so inserts stay cheap.
+	// index maps each subscriber to its slot. It is built once the number of subscribers reaches
+	// indexFrom. Inserts stay cheap even in a huge set, because a Go map grows one 1024-entry table
+	// at a time.
 	index map[*S]*subscriberSlot[S]
 }
 
@@ -192,8 +194,8 @@ const (
 	chunkMin  = 4    // slots in each of the first two chunks; later chunks double in size
 	chunkMax  = 1024 // maximum slots per chunk
 	indexFrom = 32   // number of subscribers at which a lookup index is built
-	// Sets of up to compactTo slots are compacted on every removal. Small groups then have no empty
-	// slots, which would make round-robin selection uneven.
+	// Sets of up to compactTo slots are compacted on every removal, so that small groups have no
+	// empty slots. Empty slots would make round-robin selection uneven.
 	compactTo  = 32
 	sparseness = 8 // larger sets are compacted when fewer than 1 in this many slots is occupied
 )

@@ -115,12 +115,14 @@ func scan(b []byte) (levels int, plain bool) {
 // scanWord counts the slashes in eight bytes. odd is nonzero if any of the bytes is non-ASCII, zero
 // or a wildcard.
 func scanWord(w uint64) (slashes int, odd uint64) {
-	// Each slash in w becomes a zero byte in x. Adding 0x7f to the low seven bits of each byte and
-	// ORing with x sets the high bit of every nonzero byte.
+	// Each slash in w becomes a zero byte in x. The second statement sets the high bit of every
+	// nonzero byte of x, by adding 0x7f to its low seven bits and ORing with x. The bytes whose
+	// high bit stays clear are the slashes.
 	x := w ^ ones*'/'
 	slashes = 8 - bits.OnesCount64(((x&^tops)+(tops-ones)|x)&tops)
-	// '#' and '+' differ in one bit, so setting that bit lets one XOR turn both into zero bytes.
-	// (y-ones)&^y&tops is nonzero if any byte of y is zero.
+	// '#' and '+' differ in only one bit. Setting that bit in every byte turns '#' into '+', and
+	// the XOR then turns both wildcards into zero bytes in y. The expression (y-ones)&^y&tops is
+	// nonzero if any byte of y is zero.
 	y := (w | ones*('+'^'#')) ^ ones*'+'
 	odd = w | (w-ones)&^w | (y-ones)&^y
 	return slashes, odd & tops

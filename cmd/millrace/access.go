@@ -87,7 +87,7 @@ type deniedError string
 func (d deniedError) Error() string { return "denied: " + string(d) }
 
 // evaluate tests the operation against the ACL rules. It returns the text to print if the operation
-// is allowed, and a deniedError if it is denied. The bool argument is true if the user selected a
+// is allowed, and a deniedError if it is denied. The told parameter is true if the user selected a
 // node with --admin.
 func (t *accessTestOptions) evaluate(ctx context.Context, told bool) (string, error) {
 	var err error

@@ -174,9 +174,9 @@ func (a *adminFlags) call(ctx context.Context, method, path string, in, out any)
 	return nil
 }
 
-// eachPage fetches a paginated list and passes every page to the callback, until the list ends or
-// the callback returns false or an error. cursor is the name of the query parameter that selects
-// the next page.
+// eachPage fetches a paginated list and calls the function named each with every page. It stops at
+// the end of the list, or when that function returns false or an error. cursor is the name of the
+// query parameter that selects the next page.
 func eachPage[T any](ctx context.Context, o *adminFlags, path, cursor string, parameters url.Values, each func([]T) (more bool, err error)) error {
 	v := url.Values{}
 	for key, values := range parameters {

@@ -194,8 +194,8 @@ nodes of the same cluster. Data missing from the first backup is taken from the 
 }
 
 // reportRestore returns a function that handles the result of a restore or verification. On
-// success, that function prints a summary of the backup, followed by the given status text, such as
-// "verified". On failure, it returns the error unchanged.
+// success, that function prints a summary of the backup, followed by the status text in the "how"
+// argument, such as "verified". On failure, it returns the error unchanged.
 func reportRestore(p *progressLine, how string) func(info *millrace.BackupInfo, err error) error {
 	return func(info *millrace.BackupInfo, err error) error {
 		if err != nil {

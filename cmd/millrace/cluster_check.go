@@ -91,8 +91,9 @@ func (a *adminCommand) checkReplicas() (*clusterCheckResult, error) {
 	return r, a.call(a.ctx, http.MethodGet, clusterPath+"/check/retained", nil, &r.Retained)
 }
 
-// add appends the comparison of one log. If the log continues from the previous page, add merges
-// the two comparisons.
+// add appends c, the result of comparing the replicas of one Raft log. The comparison of a log can
+// span pages of the admin API's response. If the previous result is for the same log, add merges c
+// into it instead.
 func (r *clusterCheckResult) add(c *replicas.ReplicaComparison) {
 	r.Entries, r.Bytes = r.Entries+c.Entries, r.Bytes+c.Bytes
 	if last := len(r.Logs) - 1; last >= 0 && r.Logs[last].Log == c.Log {

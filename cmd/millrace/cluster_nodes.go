@@ -25,8 +25,9 @@ func (a *adminCommand) findNode(word string) (*admin.ClusterNode, error) {
 	return a.lookUpNode(word, false)
 }
 
-// lookUpNode implements findNode. A lost node and its running replacement can have the same name.
-// If preferDown is true, such a name selects the lost node.
+// lookUpNode returns the cluster node with the given number or name. A node that is down can have
+// the same name as its running replacement. In that case, lookUpNode returns the node that is down
+// if preferDown is true, and an error otherwise.
 func (a *adminCommand) lookUpNode(word string, preferDown bool) (*admin.ClusterNode, error) {
 	var s admin.Cluster
 	if err := a.call(a.ctx, http.MethodGet, clusterPath, nil, &s); err != nil {

@@ -259,8 +259,8 @@ func (cf *connectFlags) setPassword(c *client.Options) error {
 	return nil
 }
 
-// loadCertPool reads PEM CA certificates from file. The first argument names the source of the
-// path, such as a flag, for error messages.
+// loadCertPool reads PEM CA certificates from file. The "what" argument is used in error messages
+// to say where the path came from, such as the name of a flag.
 func loadCertPool(what, file string) (*x509.CertPool, error) {
 	text, err := os.ReadFile(file)
 	if err != nil {

@@ -83,8 +83,9 @@ func (o *demoOptions) run(c *cobra.Command) error {
 	} else {
 		report, err = d.Script(ctx, o.duration, told)
 	}
-	// A signal cancels ctx. In the interactive view, Ctrl-C is read as a key and returns
-	// context.Canceled instead.
+	// Both conditions mean that the user interrupted the demo. A signal cancels ctx. The
+	// interactive view reads Ctrl-C as a key press instead of a signal, and then returns
+	// context.Canceled.
 	if ctx.Err() != nil || errors.Is(err, context.Canceled) {
 		err = errInterrupted
 	}

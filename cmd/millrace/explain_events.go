@@ -40,9 +40,9 @@ func happenedAfter(e *admin.PastEvent, m *admin.PastMessage) bool {
 // message was published.
 type matchingSubscription struct {
 	admin.Subscription
-	// began is set if the client subscribed after the message was published, and ended is set if it
-	// unsubscribed after that time. Each holds the time of the event. Only the first such event
-	// counts, so at most one field is set.
+	// began and ended are the times at which the client subscribed and unsubscribed. They describe
+	// only the first of these events after the message was published, so at most one of them is
+	// set.
 	began, ended string
 }
 

@@ -54,8 +54,8 @@ func (a *adminCommand) explainPast(x *deliveryExplanation, s *pastMessageQuery, 
 		v.Set("since", s.at.Add(-searchWindow).Format(time.RFC3339Nano))
 		v.Set("until", s.at.Add(searchWindow).Format(time.RFC3339Nano))
 	}
-	// Query the history gaps before searching for the message, because the gap query makes all
-	// nodes flush their buffered history.
+	// The query for history gaps makes all nodes flush their buffered history. Run it first, so
+	// that the search below can also find a message that was still buffered.
 	var gaps admin.Page[admin.Gap]
 	err := a.call(a.ctx, http.MethodGet, "/api/v1/history/gaps?"+v.Encode(), nil, &gaps)
 	if err == nil {

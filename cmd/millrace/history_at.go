@@ -20,8 +20,9 @@ func (a *adminCommand) historyAt(filter string, at *pastTimeFlag) error {
 		return fmt.Errorf("filter %q: %w", filter, err)
 	}
 	v := url.Values{"at": {at.String()}, "limit": {"1000"}}
-	// Narrow the query to the filter's literal prefix. "a/#" also matches "a", so the prefix must
-	// not include the level before "#".
+	// Query only the topics under the filter's leading levels that have no wildcard. The filter
+	// "a/#" also matches the topic "a", which is not under "a/". The last level before "#" is
+	// therefore left out of the prefix.
 	fixed, _, _ := strings.Cut(strings.TrimSuffix(filter, "/#"), "+")
 	if under := fixed[:strings.LastIndex(fixed, "/")+1]; under != "" {
 		v.Set("under", under)
@@ -116,8 +117,9 @@ func (a *adminCommand) printNoValue(name string, cause history.GapCause) (err er
 	return err
 }
 
-// warnAboutValues prints warnings to standard error. They explain why some of the printed values
-// are unknown, and which causes of the given history gaps may have left topics out of the output.
+// warnAboutValues prints warnings to standard error. It first explains why some of the printed
+// values are unknown. Then, for each distinct cause in gaps, it warns that topics may be missing
+// from the output.
 func (a *adminCommand) warnAboutValues(gaps []admin.Gap) {
 	for _, cause := range a.unknown {
 		fmt.Fprintf(a.errs, "millrace: some values are unknown (%s): %s\n", printable(string(cause)), cause.Explain())

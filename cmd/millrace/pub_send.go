@@ -87,8 +87,8 @@ func requestPersistentSession(o *client.Options) {
 	}
 }
 
-// disconnect closes the connection. If pub created a persistent session only to resume after
-// reconnects, it also deletes that session.
+// disconnect closes the connection. If pub requested a persistent session only so that it could
+// resume after a reconnect, disconnect also deletes that session.
 func (o *pubOptions) disconnect(ctx context.Context, conn *client.Client, options client.Options, at *brokerAddresses, kept bool) error {
 	if !kept || o.flags.Changed("session-expiry") || o.flags.Changed("clean-start") || ctx.Err() != nil {
 		return conn.Disconnect(nil)
@@ -117,7 +117,8 @@ func wrapIfConnectionLost(conn *client.Client, err error) error {
 	if err == nil || errors.As(err, new(*client.PublishError)) {
 		return err
 	}
-	// A write can fail before the reader detects the disconnect and sets conn.Err.
+	// A write can fail before the client's reader detects the disconnect and sets conn.Err. A
+	// network error therefore also counts as a lost connection.
 	if ended := conn.Err(); ended != nil || errors.As(err, new(net.Error)) {
 		return &connectionLostError{cmp.Or(ended, err)}
 	}
@@ -153,9 +154,9 @@ func (o *pubOptions) publish(ctx context.Context, conn *client.Client, template 
 	}
 }
 
-// resend retransmits the messages left unacknowledged by an earlier connection. It first resends
-// the QoS 2 messages that the broker may already hold, so that their packet identifiers are not
-// assigned to other messages.
+// resend retransmits the messages left unacknowledged by an earlier connection. QoS 2 messages that
+// the broker may already hold must keep their packet identifiers. These messages are sent first,
+// before another message can be assigned one of their identifiers.
 func (o *pubOptions) resend(ctx context.Context, conn *client.Client) (err error) {
 	var anew []*unackedPublish
 	for _, s := range o.unacked {

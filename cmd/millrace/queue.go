@@ -55,8 +55,8 @@ With -o json, each command prints one JSON object per line.`,
 	return c
 }
 
-// bind adds the admin API and output flags to c, sets the given function as the command's action,
-// and returns c.
+// bind adds the admin API and output flags to c and returns c. When c runs, it calls the "do"
+// function with the command's arguments.
 func (a *adminCommand) bind(c *cobra.Command, do func(args []string) error) *cobra.Command {
 	a.addFlags(c.Flags())
 	formats := "text or json"

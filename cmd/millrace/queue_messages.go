@@ -131,8 +131,9 @@ The table truncates long payloads. Use -o json for full payloads and all propert
 	})
 }
 
-// peek prints the messages of a partition, starting at offset, up to the given maximum (0 means no
-// limit). It calls the shown callback with the number of messages in each page.
+// peek prints the messages of a partition, starting at offset. The "most" argument limits the
+// number of messages; 0 means no limit. For each page that it fetches, peek calls the "shown"
+// function with the number of messages in the page.
 func (a *adminCommand) peek(name string, partition int, offset uint64, most int, t *textTable, shown func(int)) error {
 	const page = 100
 	v := url.Values{"partition": {fmt.Sprint(partition)}, "offset": {fmt.Sprint(offset)}, "limit": {fmt.Sprint(page)}}

@@ -182,9 +182,9 @@ func runNode(ctx context.Context, conf *config.Config, load func() (*config.Conf
 	return err
 }
 
-// signalDebounce is how long further stop signals are ignored after the first one. One stop request
-// can arrive as two signals: supervisors and terminals signal the whole process group, and a parent
-// process may also forward the signal. Tests shorten this period.
+// signalDebounce is the period after the first stop signal during which further stop signals are
+// ignored. One stop request can arrive as two signals: supervisors and terminals signal the whole
+// process group, and a parent process may also forward the signal. Tests shorten this period.
 var signalDebounce = 500 * time.Millisecond
 
 // debounceSignals forwards signals until ended is closed, dropping stop signals that arrive within
@@ -242,8 +242,8 @@ func launch(ctx context.Context, conf *config.Config, load func() (*config.Confi
 		case o := <-started:
 			return o.node, o.err
 		case sig := <-signals:
-			// Ignore SIGHUP; startup has yet to load the certificates, so there is nothing to
-			// reload.
+			// Keep waiting if the signal is SIGHUP. Startup has yet to load the certificates, so
+			// there is nothing to reload.
 			waits = sig == syscall.SIGHUP
 		}
 	}

@@ -108,8 +108,9 @@ func (o *subOptions) run(c *cobra.Command, filters []string) error {
 		return err
 	}
 	if o.count > 0 && o.receiveMaximum == 0 && o.protocol() == mqtt.V5 && slices.ContainsFunc(filters, isQueueTopic) {
-		// Do not prefetch queue messages. Any that are still unprocessed when the command exits
-		// would reach other consumers only after a delay.
+		// Receive one unacknowledged message at a time. With --count, the command could otherwise
+		// exit with prefetched queue messages that it has not processed. Those messages would reach
+		// other consumers only after a delay.
 		o.receiveMaximum = 1
 	}
 	options, err := o.options(c.ErrOrStderr())
@@ -159,8 +160,8 @@ func (o *subOptions) buildSubscribe(filters []string) (*mqtt.Subscribe, error) {
 	}
 	handling := o.retainHandling
 	if o.noRetained {
-		// Do not send retained messages. MQTT 3.1.1 lacks this option, so the receive method also
-		// filters them out.
+		// Retain Handling 2 tells the broker not to send retained messages. MQTT 3.1.1 lacks this
+		// option, so the receive method also filters them out.
 		handling = 2
 	}
 	for _, f := range filters {

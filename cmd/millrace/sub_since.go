@@ -28,7 +28,8 @@ func (o *subOptions) withReplayStart(s *mqtt.Subscribe) *mqtt.Subscribe {
 // before the last printed message.
 const replayOverlap = 2 * time.Second
 
-// advanceReplayStart moves the replay start for the next connection forward to just before p.
+// advanceReplayStart records that p has been received. If --since is set, the replay after the next
+// reconnect starts replayOverlap before the time of p. The start time never moves backward.
 func (o *subOptions) advanceReplayStart(p *mqtt.Publish) {
 	if o.since.IsZero() {
 		return

@@ -55,7 +55,7 @@ node reloads it immediately. Use --config, --data or --file to edit a different 
 }
 
 // bind adds the shared flags to c and returns c. When c runs, it locates the password file and then
-// calls the given function.
+// calls the "do" function with the command's arguments.
 func (u *userOptions) bind(c *cobra.Command, do func(args []string) error) *cobra.Command {
 	u.addLocationFlags(c.Flags())
 	u.node.addFlags(c.Flags())

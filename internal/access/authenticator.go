@@ -153,8 +153,8 @@ func (aut *Authenticator) Reload(o LoginOptions) error {
 	return nil
 }
 
-// stopUnused stops the JWT key refresh of m, unless the replacement snapshot, next, uses the same
-// JWT method. Both m and next may be nil.
+// stopUnused is called when the snapshot next replaces m. It stops the JWT key refresh of m, unless
+// next uses the same JWT method. Both m and next may be nil.
 func (m *loginMethods) stopUnused(next *loginMethods) {
 	if m != nil && m.tokens != nil && (next == nil || next.tokens != m.tokens) {
 		m.tokens.stop()
@@ -324,8 +324,8 @@ func (aut *Authenticator) authenticateThrottled(ctx context.Context, m loginMeth
 		}
 	}
 	defer slot.Release()
-	// Thousands of devices may share one user, so another login may have cached the result during
-	// the wait.
+	// Check the cache again. Thousands of devices may share one user, so another login may have
+	// cached the result while this one was waiting.
 	if a, known := m.tryCached(p, password); known {
 		return a, nil
 	}
@@ -339,9 +339,9 @@ func (aut *Authenticator) authenticateThrottled(ctx context.Context, m loginMeth
 	return m.authenticate(ctx, p, password)
 }
 
-// UseCPUSlots makes password hashing acquire the given semaphore in addition to its own. The given
-// semaphore is shared with other CPU-heavy work, such as TLS handshakes, and that work yields while
-// logins are overloaded. UseCPUSlots must be called before the first login.
+// UseCPUSlots makes password hashing acquire the semaphore slots in addition to its own semaphore.
+// Other CPU-heavy work, such as TLS handshakes, also uses slots, and yields to logins while logins
+// are overloaded. UseCPUSlots must be called before the first login.
 func (aut *Authenticator) UseCPUSlots(slots *fairshare.Semaphore) {
 	aut.cpuSlots = slots
 	slots.YieldTo(aut.isOverloaded)

@@ -31,10 +31,10 @@ func EditUsers(path string, change func(*UserFile) error) error {
 
 func (f *UserFile) text() string { return strings.Join(f.lines, "\n") + "\n" }
 
-// MergeUsers performs a three-way merge of password files. The arguments are, in order, the
-// contents of the original file, of an edited copy, and of the file to merge into. Each user that
-// the edit added, changed or removed is also added, changed or removed in the third file.
-// MergeUsers returns the merged contents.
+// MergeUsers performs a three-way merge of password files and returns the merged contents. Each
+// argument holds the contents of one file: "base" is the original, "mine" is an edited copy of it,
+// and "text" is the file to merge into. Each user that the edit added, changed or removed is also
+// added, changed or removed in the merged file.
 func MergeUsers(base, mine, text string) string {
 	was, is, f := userFile([]byte(base)).byName(), userFile([]byte(mine)).byName(), userFile([]byte(text))
 	for name, u := range is {
@@ -73,8 +73,8 @@ func EditFile(path string, change func(old []byte) (text []byte, err error)) err
 	return fresh.Close()
 }
 
-// rewrite applies the change callback to the contents of path and writes the result to the given
-// temporary file. It then syncs the temporary file and renames it to path.
+// rewrite passes the contents of the file at path to the "change" function, and writes the result
+// to the temporary file "fresh". It then syncs the temporary file and renames it to path.
 func rewrite(path string, fresh *os.File, owner string, change func([]byte) ([]byte, error)) error {
 	old, err := os.ReadFile(path)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {

@@ -35,8 +35,8 @@ func (aut *Authenticator) LoginExternal(ctx context.Context, p *ClientIdentity, 
 	p.Expires = earlierExpiry(expires, p.Expires)
 	switch {
 	case p.IsAuthenticated():
-		// The application's accept callback must not change p.User or p.Groups, because a reload
-		// checks them against the password file.
+		// A configured method has authenticated the client. The accept callback must then not
+		// change p.User or p.Groups, because a reload compares these fields with the password file.
 		if p.User != user || !slices.Equal(p.Groups, groups) {
 			return errIdentityChanged
 		}

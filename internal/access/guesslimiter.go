@@ -13,9 +13,9 @@ import (
 //
 // Each address may fail guessBurst times in a burst, and then once per guessEvery. While an address
 // is throttled, credentials that succeeded from it before are still checked. One device with a
-// wrong password therefore does not lock out other devices behind the same NAT. To keep attackers
-// from using this exemption to guess passwords, a user loses it after userGuessBurst attempts with
-// other passwords.
+// wrong password therefore does not lock out other devices behind the same NAT. An attacker could
+// use this exemption to keep guessing a user's password. The user therefore loses the exemption
+// after userGuessBurst attempts with other passwords.
 type GuessLimiter struct {
 	seed  maphash.Seed
 	start time.Time
@@ -44,7 +44,7 @@ const (
 type guessAllowance time.Duration
 
 // delay returns the time until the next guess is allowed, or a value of zero or less if it is
-// allowed now. The second argument is the burst size.
+// allowed now. atOnce is the burst size.
 func (a guessAllowance) delay(now time.Duration, atOnce int) time.Duration {
 	return time.Duration(a) - now - time.Duration(atOnce-1)*guessEvery
 }
@@ -102,8 +102,9 @@ func (g *GuessLimiter) delay(a PasswordAttempt) time.Duration {
 }
 
 // isExempt reports whether the attempt bypasses throttling because the same credentials succeeded
-// from this address before. While the address is throttled, an attempt with any other password
-// counts toward the user's limit of userGuessBurst.
+// from this address before. While the address is throttled, isExempt also counts the user's
+// attempts with any other password. The user loses the exemption after userGuessBurst such
+// attempts.
 func (g *GuessLimiter) isExempt(a PasswordAttempt) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -174,8 +175,8 @@ func (g *GuessLimiter) FailedBefore(a PasswordAttempt) bool {
 	return ok
 }
 
-// putBounded stores a value in a size-limited map. The last argument is the maximum number of
-// entries. If the map is full, an arbitrary entry is evicted.
+// putBounded stores a value in a map whose size is limited to the number of entries given by
+// "most". If the map is full, an arbitrary entry is evicted.
 func putBounded[K comparable, V any](in map[K]V, key K, value V, most int) {
 	if _, ok := in[key]; !ok && len(in) >= most {
 		for old := range in {

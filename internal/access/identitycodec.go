@@ -54,8 +54,9 @@ func (i *ClientIdentity) Encode() ([]byte, error) {
 	return json.Marshal(&t)
 }
 
-// names returns the string fields of the binary form, in wire order. The layout is: password flag
-// u8 (0 or 1) | version u8 | each name, prefixed with its length as a uvarint.
+// names returns the string fields of the binary form, in wire order. The binary form starts with
+// one byte for the Password flag (0 or 1) and one byte for the MQTT version. Each string follows,
+// prefixed with its length as a uvarint.
 func (i *encodedIdentity) names() [4]*string {
 	return [...]*string{&i.Listener, &i.Remote, &i.ClientID, &i.User}
 }

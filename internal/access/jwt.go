@@ -39,8 +39,9 @@ type JWTOptions struct {
 	// UserClaim may list alternatives, separated by commas.
 	UserClaim, ClientClaim, GroupsClaim string
 
-	// DeviceClaim, if not empty, names the claim that must hold the client ID in a token without a
-	// username. The username is then devicePrefix followed by the client ID.
+	// DeviceClaim, if not empty, allows tokens that have no username. In such a token, the claim
+	// named by DeviceClaim must hold the client ID. The username is then devicePrefix followed by
+	// the client ID.
 	DeviceClaim string
 
 	// MatchUser rejects a client whose username differs from the claim named by UserClaim.

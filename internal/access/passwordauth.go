@@ -22,7 +22,8 @@ import (
 type passwordAuth struct {
 	users atomic.Pointer[map[string]*User]
 	// costs holds one sample hash for each combination of algorithm and parameters in the password
-	// file, sorted by PasswordHash.cost. unknownUserAuth derives its decoy hashes from them.
+	// file, sorted by PasswordHash.cost. unknownUserAuth derives fake hashes from these samples, so
+	// that checking an unknown user takes as long as checking a real one.
 	costs atomic.Pointer[[]PasswordHash]
 	cache *passwordCache
 	// hashing limits password hashing to half of the CPU cores, so that the rest can serve clients.

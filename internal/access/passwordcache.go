@@ -19,7 +19,8 @@ type passwordCache struct {
 
 	mu    sync.Mutex
 	right map[passwordCacheKey]struct{} // guarded by mu
-	// guarded by mu; a separate map, so that guesses cannot evict correct passwords
+	// wrong holds the failed checks. It is a separate map so that guesses cannot evict correct
+	// passwords. It is guarded by mu.
 	wrong map[passwordCacheKey]struct{}
 }
 

@@ -169,7 +169,8 @@ func (h PasswordHash) cost() string {
 // length of the old one.
 func (h PasswordHash) withSalt(salt []byte) PasswordHash {
 	before, old, after := h.splitSalt()
-	// Encode a multiple of 3 bytes, for which padded and unpadded base64 are identical.
+	// Some hash formats pad their base64 and others do not. Encode a multiple of 3 bytes, for which
+	// both encodings are identical.
 	text := base64.RawStdEncoding.EncodeToString(salt[:len(salt)/3*3])
 	return PasswordHash(before + text[:min(len(text), len(old)+3)/4*4] + after)
 }

@@ -36,8 +36,8 @@ type Decision struct {
 
 // LoadUser adds the user's groups and superuser flag from the password file at path to the query.
 func (q *PermissionQuery) LoadUser(path string) error {
-	// A dynamic security file assigns roles to users, and the rules parsed from it already include
-	// them.
+	// There is nothing to load from a dynamic security file: the rules parsed from that file
+	// already include the roles of each user.
 	if path == "" || q.Client.User == "" || isDynamicSecurity(path) {
 		return nil
 	}

@@ -87,7 +87,7 @@ func (c *rateCredit) preview(now, n, rate int64) (old, paid int64, wait time.Dur
 	return old, paid, time.Duration(paid-now) - burst
 }
 
-// charge consumes n units and returns the required delay, which is at most maxDebt.
+// charge consumes n tokens and returns the required delay, which is at most maxDebt.
 func (c *rateCredit) charge(now, n, rate int64) time.Duration {
 	for {
 		old, paid, wait := c.preview(now, n, rate)
@@ -347,8 +347,9 @@ type QuotaUsage struct {
 	Scope       QuotaScope
 	Name        string // client ID or username
 	Connections int
-	// Behind is how long it would take, at the allowed rate, to send the messages that have already
-	// been published. While Behind exceeds one second, the node stops reading from the publishers.
+	// Behind is the time that the account needs to earn back the rate allowance that its published
+	// messages have used. While Behind exceeds one second, the node stops reading from the
+	// account's publishers.
 	Behind time.Duration
 }
 

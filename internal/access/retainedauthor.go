@@ -45,9 +45,9 @@ func (i *ClientIdentity) Author() string {
 }
 
 // IsExempt reports whether the client's publishes bypass ACL checks. The node exempts connectors,
-// the admin API and clients of a listener with `login: off`. A JWT or an HTTP authentication server
-// cannot grant this exemption, because it requires a rule that allows every publish, and their
-// rules must always name a topic.
+// the admin API and clients of a listener with `login: off`. An exempt client is recognized by its
+// first rule, which allows every publish without naming a topic. Rules from a JWT or an HTTP
+// authentication server must always name a topic, so they cannot make a client exempt.
 func (i *ClientIdentity) IsExempt() bool {
 	return len(i.Rules) > 0 && i.Rules[0].AllowsEveryPublish()
 }

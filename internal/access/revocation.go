@@ -157,8 +157,8 @@ func verifyRevocationList(list *x509.RevocationList, issuers []*x509.Certificate
 		if otherKey || !bytes.Equal(ca.RawSubject, list.RawIssuer) {
 			continue
 		}
-		// Unlike CheckSignatureFrom, CheckSignature accepts a CA certificate whose key usage does
-		// not include CRL signing.
+		// Use CheckSignature because CheckSignatureFrom would reject a CA certificate whose key
+		// usage does not include CRL signing.
 		err = ca.CheckSignature(list.SignatureAlgorithm, list.RawTBSRevocationList, list.Signature)
 		if _, insecure := errors.AsType[x509.InsecureAlgorithmError](err); insecure || errors.Is(err, x509.ErrUnsupportedAlgorithm) {
 			return fmt.Errorf("%w: %w", errUnverifiable, err)

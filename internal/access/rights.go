@@ -52,9 +52,9 @@ func (r *Rules) FirstUserRule() string {
 	return ""
 }
 
-// For returns the permissions of a client. It returns nil, which allows everything, for a superuser
-// or if neither the node nor the client has any rules. In the latter case, call For again after
-// rules are set.
+// For returns the permissions of a client. A nil result allows everything. For returns nil if the
+// client is a superuser, or if neither the node nor the client has any rules. A nil result does not
+// track later changes, so call For again once rules are set.
 func (r *Rules) For(p *ClientIdentity) *Rights {
 	if p.Superuser || r.current.Load() == nil && p.Rules == nil {
 		return nil

@@ -83,7 +83,8 @@ type scramExchange struct {
 
 // Step implements session.Mechanism.
 func (e *scramExchange) Step(data []byte) (answer []byte, done bool, err error) {
-	// The client's proof differs in every exchange, so each failure counts as a new guess.
+	// Use the client's message in place of a password. The proof in that message differs in every
+	// exchange, so the guess limiter counts each failure as a new guess.
 	try := e.l.guesses.Attempt(fairshare.Origin(e.p.Remote), e.Username(), data)
 	if e.l.guesses.delay(try) > 0 {
 		return nil, false, errTooManyGuesses

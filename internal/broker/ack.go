@@ -8,8 +8,8 @@ import (
 func isAck(t mqtt.Type) bool { return mqtt.PUBACK <= t && t <= mqtt.PUBCOMP }
 
 // onAck handles a PUBACK, PUBREC, PUBREL or PUBCOMP. A completed delivery frees space in the
-// client's in-flight window. Queued messages are sent later, after the acknowledgements from the
-// same read have also been handled.
+// client's in-flight window. onAck does not fill that space with queued messages. pumpAfterAcks
+// does so later, after the other acknowledgements from the same network read have been handled.
 func (c *Connection) onAck(w *Worker, h mqtt.Header, body []byte) error {
 	a := &w.ack
 	a.Type = h.Type
@@ -53,8 +53,9 @@ func (c *Connection) handleAckBatch(w *Worker, b []byte) (used int) {
 	return used
 }
 
-// afterAcks does the follow-up work for acknowledgements that have been handled, such as settling
-// queue leases. The caller must not hold the client's mutex.
+// afterAcks does the follow-up work for acknowledgements that have been handled, such as reporting
+// acknowledged messages to the durable queues that they came from. The caller must not hold the
+// client's mutex.
 func (w *Worker) afterAcks() {
 	if w.b.sessions != nil {
 		w.MarkDirty()

@@ -127,8 +127,8 @@ func (c *Client) MayConsume(filter, group string) error {
 }
 
 // mayReceive reports whether the client may receive a message on topic. It is used for
-// subscriptions that are authorized for only some of their matching messages, or for none. The
-// caller must hold c.mu.
+// subscriptions that are not authorized for all of their matching messages. reach is the
+// subscription's permission. The caller must hold c.mu.
 func (c *Client) mayReceive(reach session.FilterPermission, topic []byte) bool {
 	granted := c.readRare().rights
 	return reach == session.ReachSome && (granted == nil || granted.Receive(topic))
@@ -181,9 +181,9 @@ func (b *Broker) filterDueWill(c *Client, will *session.Will) *session.Will {
 	return will
 }
 
-// mayPublishWill reports whether the client is still authorized to publish its will. It checks both
-// the client's rights and the author stored with the will, because only the author is known after a
-// restart. The caller must hold c.mu.
+// mayPublishWill reports whether the client is still authorized to publish its will. It checks the
+// client's rights, but those do not survive a restart. It therefore also checks the will's author,
+// which is the client's identity as stored with the will. The caller must hold c.mu.
 func (b *Broker) mayPublishWill(c *Client, will *session.Will) bool {
 	if IsEventTopic(will.Topic) { // accepted by an earlier version
 		return false

@@ -13,10 +13,11 @@ import (
 )
 
 // A broadcast is a message with too many subscribers to serve in one turn of an event loop. The
-// message is numbered and added to a list, and the event loops then visit its subscribers in steps
-// (see broadcastPass).
+// message gets a sequence number and is added to the list of unfinished broadcasts. The event loops
+// then visit its subscribers in steps. One such traversal of the subscribers is called a pass (see
+// broadcastPass).
 //
-// Each Client records the number up to which broadcasts have been delivered to it. Code that
+// Each Client records the sequence number up to which it has received broadcasts. Code that
 // delivers to a client, or changes its subscriptions or its session, first calls
 // Worker.deliverBroadcasts. Every client therefore sees the same order as if the broadcast had been
 // delivered to all subscribers immediately. See docs/design/turns.md.
@@ -25,9 +26,9 @@ const (
 	// defaultBroadcastFrom is the default of Options.BroadcastFrom.
 	defaultBroadcastFrom = 128
 	// Every delivery examines the unfinished broadcasts. To limit that cost, fewer messages become
-	// broadcasts as the backlog grows. Each time the number of unfinished passes grows by
-	// passesPerThreshold, the number of subscribers required for a broadcast rises by
-	// Options.BroadcastFrom.
+	// broadcasts as the backlog grows. The minimum number of subscribers for a broadcast is
+	// Options.BroadcastFrom * (1 + n/passesPerThreshold), where n is the number of unfinished
+	// passes.
 	passesPerThreshold = 16
 
 	// A pass is full at this many messages or bytes. A publisher that fills a pass is paused until
@@ -112,7 +113,8 @@ func (p *Publication) countMatches() (n int) {
 // startBroadcast schedules the delivery to the message's n non-shared subscriptions. It returns
 // false if the message does not become a broadcast, in which case the caller must deliver it
 // immediately. Regardless of n, it returns false for:
-//   - An outbox message, because it must enter each shard in a single log entry.
+//   - A message from the outbox, where messages are stored for exactly-once routing. Such a message
+//     must be written to each session shard in a single log entry.
 //   - A message for a single shard's sessions, because that shard may still be opening.
 func (p *Publication) startBroadcast(n int) bool {
 	b, q := p.w.b, &p.w.b.broadcasts
@@ -205,8 +207,8 @@ func (p *broadcastPass) isFull() bool {
 	return len(p.messages) >= maxPassMessages || p.bytes >= maxPassBytes
 }
 
-// pausePublisher pauses the client or peer that sent the message, if any. It appends a function
-// that resumes this sender to the waiters slice.
+// pausePublisher pauses the client or peer that sent the message, if any. It also appends to
+// *waiters a function that resumes that sender.
 func (p *Publication) pausePublisher(waiters *[]func()) {
 	switch c := p.w.reading; {
 	case p.fromPeer:

@@ -23,8 +23,9 @@ const (
 
 // broadcastScratch is a worker's reusable state for delivering broadcasts.
 type broadcastScratch struct {
-	// p is separate from Worker.current, because broadcasts are delivered in the middle of other
-	// publications.
+	// p is the Publication used to deliver a broadcast. Worker.current cannot be used for this,
+	// because a broadcast may be delivered while the worker is in the middle of publishing another
+	// message.
 	p       *Publication
 	subs    []*subscription
 	encoded []encodedPublishCache // by broadcast.index, for the current step
@@ -76,9 +77,9 @@ func (w *Worker) flushBroadcastsTo(c *Client) {
 }
 
 // advanceClient delivers, in order, the broadcasts in list that match c's subscriptions and that c
-// has not received yet. If step is nil, it goes through the whole list. Otherwise step is the pass
-// whose RunStep method is calling, and delivery stops after the last message of that pass. The
-// caller must lock c.mu before it loads list, and keep it locked during the call.
+// has not received yet. When called from broadcastPass.RunStep, step is that pass, and delivery
+// stops after the pass's last message. Otherwise step is nil, and advanceClient goes through the
+// whole list. The caller must lock c.mu before it loads list, and keep it locked during the call.
 func (w *Worker) advanceClient(c *Client, list *broadcastList, step *broadcastPass) {
 	served, until := c.lastBroadcast(list.last), list.last
 	if step != nil {
@@ -162,9 +163,9 @@ func (w *Worker) deliverBatch(c *Client, subs []*subscription, batch []*broadcas
 	w.turn.Spend(cost + len(batch)*len(subs)/4)
 }
 
-// minSharedEncoding is a size threshold in bytes. A broadcast of at least this size is encoded once
-// for all turns, instead of once per turn. Subscribers that cannot receive such a message
-// immediately share one copy of the encoded packet.
+// minSharedEncoding is the size in bytes at which a broadcast is encoded only once, instead of once
+// per event loop turn. Subscribers that cannot receive such a message immediately share one copy of
+// the encoded packet.
 const minSharedEncoding = 4 << 10
 
 // sharedEncodings is like encodedPublishCache, but is shared across turns and event loops.
@@ -175,8 +176,8 @@ type sharedEncoding struct {
 	expiry int64 // see session.Delivery
 }
 
-// encodeVariant returns the encoded packet at index i. It encodes m first if that packet is missing
-// or has a stale expiry interval.
+// encodeVariant returns the encoding of m that is cached in s[i]. It first encodes m if s[i] is
+// empty or was encoded with a different message expiry interval.
 func (s *sharedEncodings) encodeVariant(i int, w *Worker, v mqtt.Version, m *message.Message, d *session.Delivery) netpoll.ArenaSlice {
 	e := s[i].Load()
 	if e == nil || e.expiry != d.Expiry {

@@ -119,8 +119,8 @@ type Broker struct {
 	router   *topic.Router[subscription]
 	retained *retained.Store
 	clock    *clock.Clock
-	// expiry is the timer for session expiry and delayed wills. It runs on the clock of
-	// Broker.awake.
+	// expiry is the timer for session expiry and delayed wills. It uses the time from Broker.awake,
+	// which stops while the process is suspended.
 	expiry  *clock.Timer[*Client]
 	seed    maphash.Seed
 	queues  Queues // nil if the node has no durable queues
@@ -272,8 +272,8 @@ func (b *Broker) Stop(ctx context.Context) error {
 	tick := time.NewTicker(5 * time.Millisecond)
 	defer tick.Stop()
 	var err error
-	// Some messages may still be in the process of being reassigned to other members of shared
-	// subscription groups. Wait for them only for a limited time. The receiving member's durable
+	// Messages may still be on their way to other members of their shared subscription groups.
+	// Limit the wait for them, because they may be unable to arrive: the receiving member's durable
 	// session may be on this node, and no other node may take over that session until this node has
 	// exited.
 	handover := time.Now().Add(drainTimeout)

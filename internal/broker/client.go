@@ -69,9 +69,9 @@ func (c *Client) loopIndex() int { return int(c.state.Load() & loopMask >> loopS
 // setLoopIndex records the index of the client's event loop. The caller must hold c.mu.
 func (c *Client) setLoopIndex(i int) { c.state.Store(c.state.Load()&^loopMask | uint64(i)<<loopShift) }
 
-// lastBroadcast returns the number up to which broadcasts have been delivered to the client. The
-// argument is the number of the node's newest broadcast. It supplies the high bits of the result,
-// because Client.state stores only the low bits.
+// lastBroadcast returns the sequence number up to which broadcasts have been delivered to the
+// client. Client.state stores only the low bits of that number. The high bits are derived from
+// newest, the number of the node's newest broadcast.
 func (c *Client) lastBroadcast(newest uint64) uint64 {
 	return newest - (newest-c.state.Load()>>broadcastShift)&(1<<(64-broadcastShift)-1)
 }

@@ -65,10 +65,10 @@ const maxClientScan = 20_000
 // client.
 const maxAddressScan = maxClientScan / 4
 
-// Clients returns up to limit clients that match q, starting at the given cursor. Pass 0 as the
-// cursor for the first page. The second result is the cursor of the next page, or 0 after the last
-// page. Each call scans only part of the registry, so a page can be short or empty although more
-// matches follow.
+// Clients returns up to limit clients that match q, starting at the cursor "from", which is 0 for
+// the first page. The second result is the cursor of the next page, or 0 after the last page. Each
+// call scans only part of the registry, so a page can be short or empty although more matches
+// follow.
 func (b *Broker) Clients(q *ClientQuery, from uint64, limit int) (list []ClientInfo, next uint64) {
 	next = b.scanCandidates(q, from, func(c *Client) bool {
 		if len(list) == limit {
@@ -118,9 +118,9 @@ type Backlog struct {
 	Settled  uint32 // see session.Session.Settled
 }
 
-// Backlogs returns the backlogs of up to limit connected clients, keyed by client ID. The first
-// argument is the minimum number of messages that a backlog must have to be included. Backlogs
-// scans the registry like SortedClients, so it must not run on an event loop.
+// Backlogs returns the backlogs of up to limit connected clients, keyed by client ID. It omits
+// backlogs with fewer messages than the "least" argument. Backlogs scans the registry like
+// SortedClients, so it must not run on an event loop.
 func (b *Broker) Backlogs(least, limit int) map[string]Backlog {
 	found := map[string]Backlog{}
 	var batch []*Client
@@ -319,10 +319,10 @@ func (b *Broker) Subscriptions(q *ClientQuery, from SubscriptionCursor, limit in
 	return list, next
 }
 
-// walk calls visit for each client that passes the mayBe prefilter, starting at the given cursor.
-// It stops when visit returns false, or at the end of a registry shard once the scan limit is
-// reached. It returns the cursor at which to continue, or 0 at the end. If visit returned false for
-// a client, the cursor points to that client.
+// walk calls visit for each client for which mayBe returns true, starting at the cursor "from". It
+// stops when visit returns false. It also stops at the end of a registry shard once it has scanned
+// the number of clients given by "most". It returns the cursor at which to continue, or 0 at the
+// end. If visit returned false for a client, the cursor points to that client.
 func (r *clientRegistry) walk(from uint64, most int, mayBe, visit func(*Client) bool) (next uint64) {
 	var batch []*Client
 	for i := from >> rankBits; i < registryShards; i++ {
@@ -391,8 +391,7 @@ type MessageInfo struct {
 }
 
 // Client returns the details of the client with the given identifier, or nil if there is none. The
-// second argument is the maximum number of subscriptions, and also of messages, that the result
-// lists.
+// "most" argument limits both the number of subscriptions and the number of messages in the result.
 func (b *Broker) Client(id string, most int) *ClientDetail {
 	c := b.clients.find(id)
 	if c == nil {

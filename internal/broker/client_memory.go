@@ -55,8 +55,8 @@ func (b *Broker) watchMemory(stop <-chan struct{}) {
 	}
 }
 
-// maxUnauthenticatedBytes is how much input an unauthenticated connection may buffer under memory
-// pressure. It is enough for a typical CONNECT.
+// maxUnauthenticatedBytes is the maximum input that an unauthenticated connection may buffer while
+// the node is under memory pressure. It is enough for a typical CONNECT.
 const maxUnauthenticatedBytes = 4 << 10
 
 var errLowMemory = &mqtt.Error{Code: mqtt.ServerBusy, Reason: "the server is low on memory"}
@@ -119,10 +119,10 @@ func (b *Broker) reclaim(excess int64) (paid int) {
 	return paid
 }
 
-// shedBursts frees memory from session queues that have exceeded their limit in a burst. The excess
-// argument is the approximate number of bytes to free. shedBursts returns the number of clients
-// affected. Broker.reclaim tries shedBursts first, so that sessions within their limits are
-// affected last.
+// shedBursts frees memory by dropping messages from session queues that a burst of messages has
+// pushed over their normal limit. The excess argument is the approximate number of bytes to free.
+// shedBursts returns the number of clients affected. Broker.reclaim tries shedBursts first, so that
+// sessions within their limits are affected last.
 func (b *Broker) shedBursts(all []memoryUse, excess int64) (clients int) {
 	for i := 0; i < len(all) && excess > 0; i++ {
 		b.poller.Turn(func(t *netpoll.Turn) {

@@ -61,7 +61,9 @@ func (t *clientTable) remove(c *Client, hash uint64, hashOf func(*Client) uint64
 		gap = (gap + 1) & mask
 	}
 	for i := (gap + 1) & mask; t.slots[i] != nil; i = (i + 1) & mask {
-		// The client at i may move into the gap unless its home slot lies between the gap and i.
+		// A lookup for the client in slot i starts at its home slot, which its hash selects. Move
+		// the client into the gap unless the home slot lies between the gap and i, because a lookup
+		// would then start past the gap and miss the client.
 		if home := hashOf(t.slots[i]) & mask; (i-home)&mask >= (i-gap)&mask {
 			t.slots[gap], gap = t.slots[i], i
 		}

@@ -130,7 +130,8 @@ func (w *Worker) publishEvent(name []byte, e *event) {
 	text, _ := json.Marshal(e) // cannot fail for these field types
 	m := &message.Message{Topic: name, Payload: text, QoS: 1}
 	w.setTimestamp(m)
-	// Like a will, an event has no publisher that could resend it.
+	// Publish the event in the same way as a will message, because neither has a publisher that
+	// could resend it after a failure.
 	w.publishWillNow(e.Client, m, nil, 0)
 }
 
@@ -201,9 +202,9 @@ func (w *Worker) announceExpiry(c *Client, number uint64) {
 	}
 }
 
-// AnnounceNode publishes a "started" or "down" event for the named node. The last argument is a
-// connection number, or 0 on a standalone node. The event tells consumers that all of the named
-// node's connections with a lower number have ended. AnnounceNode must not be called from an event
+// AnnounceNode publishes a "started" or "down" event for the named node. The event tells consumers
+// that all of that node's connections with a connection number below the "number" argument have
+// ended. On a standalone node, that argument is 0. AnnounceNode must not be called from an event
 // loop.
 func (b *Broker) AnnounceNode(node, what string, number uint64) {
 	b.poller.Turn(func(t *netpoll.Turn) {

@@ -21,10 +21,11 @@ type Connection struct {
 	conn   *netpoll.Conn
 	client *Client // set when the CONNECT is accepted
 	rare   *rareConnectionFields
-	// lastSeen is the time of the client's last activity, in milliseconds of awake time (see
-	// package clock). The value wraps around at 2^32, that is, every 49 days. Activity means that a
-	// complete packet has arrived, or another partSize bytes of an incomplete packet. Incomplete
-	// packets count because a client cannot send PINGREQ in the middle of a large packet.
+	// lastSeen is the time of the client's last activity, in milliseconds of awake time (a clock
+	// that stops while the process is suspended; see package clock). The value wraps around at
+	// 2^32, that is, every 49 days. Activity means that a complete packet has arrived, or another
+	// partSize bytes of an incomplete packet. Incomplete packets count because a client cannot send
+	// PINGREQ in the middle of a large packet.
 	lastSeen uint32
 	// sinceSeconds and sinceFraction together hold the time on the node's clock at which the
 	// CONNECT was accepted. sinceFraction is the fraction of a second, in units of 4 ms. Storing
@@ -34,8 +35,8 @@ type Connection struct {
 	// The tracking field does not change while the connection is attached to a client. Any
 	// goroutine that holds the client's mutex may therefore read this field and rare.tracker.
 	tracking trackingMode
-	// parts is how much of an incomplete packet had arrived at the time in lastSeen. It is counted
-	// in units of partSize bytes, modulo 65536.
+	// parts is the number of bytes of an incomplete packet that had arrived when lastSeen was last
+	// updated, divided by partSize. The value wraps around at 65536.
 	parts        uint16
 	version      mqtt.Version
 	state        connectionState
@@ -326,10 +327,10 @@ func (c *Connection) encodeDisconnect(w *Worker, code mqtt.ReasonCode, reason, s
 // sendAck sends a PUBACK, PUBREC, PUBREL or PUBCOMP.
 //
 // While the worker is reading this connection, acknowledgements are buffered until all packets from
-// that read have been handled. This keeps the messages that are forwarded to subscribers adjacent
-// in the turn's arena, so that they can be sent as one contiguous slice. Unbuffered
-// acknowledgements would be interleaved with those messages. Acknowledgements keep their order, but
-// a PUBLISH to the same client may overtake them.
+// that read have been handled. Otherwise the acknowledgements would be interleaved with the
+// messages for subscribers in the turn's arena, the buffer in which outgoing packets are encoded.
+// With buffering, those messages stay adjacent and can be sent as one contiguous slice.
+// Acknowledgements keep their order, but a PUBLISH to the same client may overtake them.
 func (c *Connection) sendAck(w *Worker, kind mqtt.Type, id uint16, code mqtt.ReasonCode) {
 	w.Count(PacketsSent, 1)
 	if w.reading == c {
@@ -438,8 +439,9 @@ func (c *Connection) Drained(t *netpoll.Turn) {
 
 // Alarm is called when the connection's timer fires. It closes a connection that has not sent
 // CONNECT in time, or has been silent for 1.5 times its keep alive ([MQTT-3.1.2-22] of 5.0,
-// [MQTT-3.1.2-24] of 3.1.1). It first reads any pending input, because a stalled event loop would
-// otherwise time out hundreds of healthy clients.
+// [MQTT-3.1.2-24] of 3.1.1). It first reads any pending input, because a client's packets may have
+// arrived while the event loop was stalled. A stall would otherwise time out hundreds of healthy
+// clients.
 func (c *Connection) Alarm(t *netpoll.Turn) {
 	w := c.b.worker(t)
 	if c.state == connClosing {

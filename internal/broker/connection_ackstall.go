@@ -58,8 +58,8 @@ func (c *Connection) checkAckStall(w *Worker) bool {
 }
 
 // nextCheckDelay returns the milliseconds until the connection's timer should fire, for either the
-// keep alive or the acknowledgement stall check. The argument is the time until the keep alive
-// timeout in milliseconds, or 0 if there is none.
+// keep alive or the acknowledgement stall check. The "silence" argument is the time until the keep
+// alive timeout in milliseconds, or 0 if there is none.
 func (c *Connection) nextCheckDelay(silence int64) int64 {
 	if silence > 0 && c.client.sess.Load() == 0 {
 		return silence

@@ -120,9 +120,9 @@ func (s *sessionTakeover) RunTask(t *netpoll.Turn) {
 		s.c.mu.Lock()
 		old := s.c.activeConn
 		s.c.mu.Unlock()
-		// If the old connection is on another event loop, the client has reconnected in the
-		// meantime. Leave that connection open; the attach method will detect that the client
-		// already has a connection.
+		// This task was posted to the event loop of the client's last connection. If the client's
+		// connection is now on another loop, the client has reconnected in the meantime. Leave that
+		// connection open; the attach method will detect that the client already has a connection.
 		var wait time.Duration
 		if old != nil && !s.keepOld && old.conn.Loop() == t.Loop() {
 			wait = old.closeForTakeover(w, describeEndpoint(s.to.conn.RemoteAddr(), s.user))
@@ -161,7 +161,7 @@ func describeEndpoint(at net.Addr, user string) string {
 }
 
 // closeForTakeover closes the connection because a new connection uses the same client identifier.
-// The string argument describes the new connection for the log. The result is how long to delay the
+// The "by" argument describes the new connection for the log. The result is how long to delay the
 // new connection's CONNACK; the delay throttles repeated takeovers.
 func (c *Connection) closeForTakeover(w *Worker, by string) (wait time.Duration) {
 	c.readLastPackets(w)
@@ -274,8 +274,8 @@ func (c *Connection) attach(w *Worker, client *Client, pending *pendingConnect) 
 }
 
 // beginSupervision counts an attached connection and starts its timer. It also checks for a
-// shutdown, changed rights and new bans, because any of these may have happened while the CONNECT
-// was pending, without being applied to this connection.
+// shutdown, changed rights and new bans. If one of these happened while the CONNECT was pending, it
+// has not been applied to this connection yet.
 func (c *Connection) beginSupervision(w *Worker, pending *pendingConnect) {
 	c.b.connected.Add(1)
 	if c.b.closing.Load() {
@@ -380,7 +380,8 @@ func (c *Connection) sendConnack(w *Worker, pending *pendingConnect, accept *ses
 		ack.Properties.Has = ack.Properties.Has.With(mqtt.PropUser)
 	}
 	s := w.turn.End(ack.Append(w.turn.Begin(smallPacket), c.version))
-	// Close silently: DISCONNECT is not allowed before CONNACK ([MQTT-3.14.0-1]).
+	// If the CONNACK is too large for the client, close the connection without sending anything.
+	// DISCONNECT is not allowed before CONNACK ([MQTT-3.14.0-1]).
 	if !c.fits(s.Len()) {
 		c.Log(slog.LevelInfo, "CONNACK exceeds the client's maximum packet size", "bytes", s.Len())
 		c.state, c.end = connClosing, session.OverLimit

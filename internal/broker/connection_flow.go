@@ -78,8 +78,8 @@ func (w *Worker) throttleStored(l *Connection) {
 }
 
 // resumeStored resumes reading from the event loop's paused publishers once the uncommitted bytes
-// in the session store have fallen to half of maxPending. It has to poll, because the uncommitted
-// bytes may come from other publishers.
+// in the session store have fallen to half of maxPending. It polls instead of waiting for the
+// paused publishers' own commits, because the uncommitted bytes may belong to other publishers.
 func (b *Broker) resumeStored(t *netpoll.Turn) {
 	if b.sessions.Pending() > maxPending/2 {
 		loop := t.Loop()
@@ -135,8 +135,9 @@ func (c *Connection) yield(w *Worker) {
 	}
 }
 
-// readLastPackets processes the pending input of a connection that is about to be taken over. It
-// does not wait for broadcasts, because waiting would lose the unread messages and any DISCONNECT.
+// readLastPackets processes the pending input of a connection that is about to be taken over.
+// Reading is not paused for broadcasts during this call. The connection closes next, so a pause
+// would lose the unread messages and any DISCONNECT.
 func (c *Connection) readLastPackets(w *Worker) {
 	w.closing = c
 	c.ResumeReading(stopQuantum)

@@ -219,9 +219,11 @@ func (b *Broker) UnfinishedLogins() (abandoned, shed uint64) {
 }
 
 // watchLogin keeps reading during a login, so that the broker notices immediately if the client
-// disconnects, even over TLS and WebSocket. If the client has sent further packets after CONNECT,
-// reading stops instead. Those packets must be processed even if the client disconnects, so a
-// disconnect must not be noticed before then.
+// disconnects, even over TLS and WebSocket.
+//
+// If hasInput is true, the client has sent further packets after CONNECT, and watchLogin pauses
+// reading instead. Those packets must be processed even if the client has disconnected, so the
+// broker must not notice a disconnect until it has processed them.
 func (c *Connection) watchLogin(hasInput bool) {
 	switch {
 	case c.state != connWaiting || c.rare == nil || c.rare.login == nil:

@@ -29,8 +29,9 @@ type pendingConnect struct {
 	proxyTracks bool                // the forwarding node can reattach the connection
 	discards    bool                // see forwardedConnectHeader.Discards
 	reattach    *reattachRequest    // nil for a CONNECT from the client
-	// local means that this node serves the client itself instead of forwarding it. It is set once
-	// it is known that no peer has a stored session for the client that would need to be discarded.
+	// local means that this node serves the client itself instead of forwarding the connection to
+	// another node. Before local is set, the broker makes sure that no peer has a stored session
+	// for the client that must be discarded.
 	local bool
 	// claimed means that the peers have been asked to close their connections with this client
 	// identifier.

@@ -13,11 +13,11 @@ import (
 // delayed messages would be lost. To prevent this, the broker keeps reading, scans ahead for
 // PINGREQs and answers them early.
 //
-// The broker buffers at most maxLookahead bytes, and cannot see pings beyond that buffer. Once half
-// the keep alive has passed since the buffer filled up, such a ping may be overdue. To reach it
-// sooner, the broker then rejects QoS 0 messages over the rate limit instead of delaying them,
-// until it has read all input. QoS 1 and 2 messages are not rejected, because the client limits how
-// many it has in flight.
+// The broker buffers at most maxLookahead bytes, and cannot see pings beyond that buffer. If the
+// buffer filled up at least half the keep alive ago, the response to such a ping may be overdue. To
+// reach the ping sooner, the broker then stops delaying QoS 0 messages that exceed the rate limit,
+// and rejects them instead. It does so until it has read all input. QoS 1 and 2 messages are not
+// rejected, because the client limits how many it has in flight.
 //
 // Other pauses, such as for a slow disk or peer, are usually short. If such a pause lasts for half
 // the keep alive, the broker scans ahead in the same way.

@@ -51,9 +51,10 @@ func (b *Broker) newToken(pending *pendingConnect) uint64 {
 	return 0
 }
 
-// expectReattach lets an offline session keep queuing messages up to its burst limit. This lasts
-// for as long as the session's connection can still be reattached. Only a session with a
-// reattachment token (see newToken) can be reattached. The caller must hold the client's mutex.
+// expectReattach lets an offline session queue more messages than its normal limit, up to the limit
+// for bursts. The higher limit applies for as long as the session's connection can still be
+// reattached. Only a session with a reattachment token (see newToken) can be reattached. The caller
+// must hold the client's mutex.
 func (d *durableSession) expectReattach(now int64) {
 	until := int64(0)
 	if d.token != 0 {
@@ -118,7 +119,9 @@ func (c *Connection) describeDelivery(w *Worker, d session.ObservedDelivery) {
 	}
 }
 
-// reportBuffering passes proxyBuffering or proxyFlushed to the connection's tracker.
+// reportBuffering tells the connection's tracker whether this node may still have to send some of
+// the client's acknowledged messages to another node. kind is proxyBuffering if so, and
+// proxyFlushed otherwise.
 func (c *Connection) reportBuffering(t *netpoll.Turn, kind byte) {
 	if c.tracking == trackedHere {
 		c.rare.tracker.observeBuffering(t.Awake(), kind)
@@ -128,11 +131,11 @@ func (c *Connection) reportBuffering(t *netpoll.Turn, kind byte) {
 }
 
 const (
-	// pauseTimeout limits how long a planned shard move waits until the publishes already read from
-	// connected clients have been processed.
+	// pauseTimeout limits how long a planned shard move waits for the broker to process the
+	// publishes that it has already read from connected clients.
 	pauseTimeout = 250 * time.Millisecond
-	// receiptTimeout limits how long the move then waits for those clients' QoS 0 messages to reach
-	// the peers.
+	// receiptTimeout limits the next wait in a planned shard move, which lasts until the QoS 0
+	// messages from the paused clients have reached the peers.
 	receiptTimeout = time.Second
 )
 
@@ -204,7 +207,8 @@ func (c *Connection) pauseForMove(t *netpoll.Turn) {
 	}
 }
 
-// acceptPause reports whether b starts with the proxy's response to pauseForMove.
+// acceptPause reports whether b starts with the proxying node's confirmation of the pause that
+// pauseForMove requested. If so, it marks the session's input as paused.
 func (c *Connection) acceptPause(b []byte) bool {
 	if b[0] != proxyPause || c.rare == nil || !c.rare.pauseRequested {
 		return false

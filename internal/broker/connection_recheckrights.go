@@ -18,8 +18,9 @@ type RightsRechecker interface {
 }
 
 // needsIdentity reports whether p holds data that later authorization checks depend on and that
-// Connection.newIdentity cannot rebuild. If another node has forwarded the client, its certificates
-// count as such data, because the proxied connection to this node carries no certificates.
+// Connection.newIdentity cannot rebuild. The forwarded argument is true if another node proxies the
+// client's connection. The client's certificates then cannot be rebuilt either, because a proxied
+// connection does not carry them.
 func needsIdentity(p *ClientIdentity, forwarded bool) bool {
 	return p.User != "" || !p.Expires.IsZero() || p.Rules != nil || p.Superuser || p.ExternalRights != nil ||
 		len(p.Groups) > 0 || len(p.Attributes) > 0 || forwarded && len(p.Certificates) > 0
@@ -74,8 +75,8 @@ func (c *Connection) inUseByOtherUser(client *Client) bool {
 var errClientIDInUse = &mqtt.Error{Code: mqtt.ClientIdentifierNotValid, Reason: "another user is connected with this client identifier"}
 
 // resetTimer sets the connection's timer to the earliest of the keep alive timeout, the expiry of
-// the client's credentials and the next acknowledgement stall check. The last argument is the time
-// until the keep alive timeout in milliseconds, or 0 if there is none.
+// the client's credentials and the next acknowledgement stall check. The "silence" argument is the
+// time until the keep alive timeout in milliseconds, or 0 if there is none.
 func (c *Connection) resetTimer(t *netpoll.Turn, silence int64) {
 	silence = c.nextCheckDelay(silence)
 	if who := c.client.readRare().identity; who != nil && !who.Expires.IsZero() {

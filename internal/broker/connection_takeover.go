@@ -14,9 +14,11 @@ import (
 // A client identifier has at most one connection in the cluster. Before a CONNECT is answered, the
 // peers close any connection with that identifier, so that the old will message is published before
 // the client's new messages. If the existing connection belongs to another user, it stays open and
-// the CONNECT is refused. Nodes that could not reach each other compare their connections later.
-// The same rules then apply: the newer connection replaces the older one, unless the older one
-// belongs to another user.
+// the CONNECT is refused.
+//
+// During a network partition, two nodes may each accept a connection with the same identifier. They
+// compare their connections once they can reach each other again. The newer connection then
+// replaces the older one, unless the older one belongs to another user.
 
 // user returns the client's authenticated username, or "" if it is anonymous. The caller must hold
 // c.mu.
@@ -42,7 +44,9 @@ func (c *Connection) claimFromPeers(w *Worker, pending *pendingConnect) bool {
 		return false
 	}
 	m := &clientIDClaimAnswer{l: c}
-	// A peer may use a server-assigned identifier without having claimed it.
+	// For a durable session, Claim skips asking the peers if none of them is known to have claimed
+	// the identifier. That shortcut is not safe for an identifier with assignedPrefix, because a
+	// peer that assigns an identifier does not claim it.
 	id := pending.id()
 	durable := c.b.owners != nil && c.b.limits.Load().Session.ExpiryOf(pending.packet) > 0 && !strings.HasPrefix(id, assignedPrefix)
 	if !w.peers.Claim(id, c.loginUser(), durable, m.answered) {
@@ -80,9 +84,9 @@ func (a *clientIDClaimAnswer) RunTask(t *netpoll.Turn) {
 }
 
 // ReleaseClientID is called when a client is connecting to another node with the given client ID
-// and username. It closes this node's connection with the same client ID. It calls the callback
-// once the will message has been published. If the local connection belongs to a different user,
-// the connection stays open and the callback receives true.
+// and username. It closes this node's connection with the same client ID. It calls the "then"
+// callback once that connection's will message has been published. If the local connection belongs
+// to a different user, the connection stays open and the callback receives true.
 func (b *Broker) ReleaseClientID(clientID, user string, then func(contested bool)) {
 	c := b.clients.find(clientID)
 	if c == nil {
@@ -99,11 +103,11 @@ func (b *Broker) ReleaseClientID(clientID, user string, then func(contested bool
 	l.do(func(t *netpoll.Turn) { l.closeForRemoteTakeover(b.worker(t), c, false, func() { then(false) }) })
 }
 
-// TakeOver is called when a client has connected to another node. The last argument is the number
-// of that new connection. If the client has an older connection to this node, TakeOver closes that
-// connection without publishing the will ([MQTT-3.1.4-3]). If the older connection belongs to
-// another user, that connection stays open and TakeOver returns false; the newer connection must
-// then be closed.
+// TakeOver is called when a client has connected to another node. The "number" argument is the
+// connection number of the new connection. If the client has an older connection to this node,
+// TakeOver closes that connection without publishing the will ([MQTT-3.1.4-3]). If the older
+// connection belongs to another user, that connection stays open and TakeOver returns false; the
+// newer connection must then be closed.
 func (b *Broker) TakeOver(clientID, user string, number uint64) bool {
 	b.forgetHeldWill(clientID, user, number)
 	c := b.clients.find(clientID)
@@ -125,8 +129,8 @@ func (b *Broker) TakeOver(clientID, user string, number uint64) bool {
 }
 
 // closeForRemoteTakeover closes the connection of a client that has connected to another node. If
-// discardWill is true, the will message is discarded. The callback, if not nil, is called when the
-// new connection may proceed.
+// discardWill is true, the will message is discarded. The "then" callback, if not nil, is called
+// when the new connection may proceed.
 func (c *Connection) closeForRemoteTakeover(w *Worker, client *Client, discardWill bool, then func()) {
 	wait := time.Duration(0)
 	if c.client == client { // false if the connection has closed in the meantime
@@ -150,9 +154,10 @@ func (c *Client) dropWill() {
 	c.sess.DropWill()
 }
 
-// Evict closes the client's connection if it has the given connection number. It resolves a
-// conflict in which another user connected earlier with the same client identifier, on a node that
-// was unreachable at the time.
+// Evict closes the client's connection if it has the given connection number. It is used when two
+// users turn out to be connected with the same client identifier. This can happen if the first
+// user's node was unreachable when the second user connected. The second user's connection is
+// evicted.
 func (b *Broker) Evict(clientID string, number uint64) {
 	c := b.clients.find(clientID)
 	if c == nil {
@@ -173,7 +178,8 @@ func (c *Connection) closeForIDConflict(t *netpoll.Turn) {
 	}
 	c.Log(slog.LevelInfo, "connection closed: client identifier conflict", "detail", errClientIDInUse.Reason)
 	c.end = session.Kicked
-	// Client Identifier not valid (0x85) is not allowed in DISCONNECT.
+	// Send Not authorized (0x87), because Client Identifier not valid (0x85) is not allowed in
+	// DISCONNECT.
 	c.closeWithReason(c.b.worker(t), mqtt.NotAuthorized, errClientIDInUse.Reason, "")
 }
 

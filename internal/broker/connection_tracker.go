@@ -165,7 +165,8 @@ func (k *connectionTracker) addRequest(packet []byte, id uint16, answer mqtt.Typ
 	k.requests = append(k.requests, r)
 }
 
-// removeLastRequest undoes observeInput for a QoS 1 or 2 PUBLISH that stays in the unread input.
+// removeLastRequest undoes observeInput for the most recent QoS 1 or 2 PUBLISH. It is called if
+// that packet is left in the input, to be parsed again later.
 func (k *connectionTracker) removeLastRequest() {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -197,20 +198,23 @@ func (k *connectionTracker) completeDelivery(id uint16, from session.DeliverySta
 	}
 }
 
-// observeDescription records the description of the next outbound QoS 1 PUBLISH.
+// observeDescription records d, which identifies the message in the next QoS 1 PUBLISH that is sent
+// to the client.
 func (k *connectionTracker) observeDescription(d session.ObservedDelivery) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.next = d
 }
 
-// bufferingTime is how long, in milliseconds, a session owner can buffer a message for another node
-// while the cluster considers that node alive. After that time, either the message has reached the
-// destination node through a third node, or the cluster has declared the destination node dead.
+// bufferingTime is the longest time, in milliseconds, for which a session's owner may buffer a
+// message for a destination node that is still considered alive. After that time, either the
+// message has reached the destination through a third node, or the cluster has declared the
+// destination dead.
 const bufferingTime = 5000
 
-// observeBuffering records a proxyBuffering or proxyFlushed frame. The first argument is the
-// current awake time.
+// observeBuffering records a frame of the given kind from the session's owner. A proxyBuffering
+// frame prevents reattachment for bufferingTime, because reattaching could reorder messages. A
+// proxyFlushed frame allows it again. The "now" argument is the current awake time.
 func (k *connectionTracker) observeBuffering(now int64, kind byte) {
 	k.mu.Lock()
 	defer k.mu.Unlock()

@@ -63,8 +63,9 @@ type durableSession struct {
 	// was restored or last lost its connection.
 	restored uint64
 
-	// lane is the index of the event loop that routes the client's outbox messages. routing is the
-	// number of those messages that the loop has not finished routing.
+	// lane is the index of the event loop that routes the client's messages from the outbox, where
+	// they are stored for exactly-once routing. The routing field counts the messages that this
+	// loop has not finished routing.
 	lane    int
 	routing atomic.Int32
 	// unroutedWills counts the session's wills that are in the outbox and not yet published.
@@ -76,8 +77,8 @@ type durableSession struct {
 	origin *sessionstore.OutboxOrigin
 	blob   *sessionstore.MessageBlob
 	// departure collects the messages that are being reassigned to other clients, so that their
-	// removal from this session is stored only after the reassignment. departure is nil except
-	// during that cleanup.
+	// removal from this session is stored only after the reassignment. It is nil except while a
+	// disconnected or ending session is being cleaned up.
 	departure *deferredSessionCleanup
 }
 
@@ -360,8 +361,8 @@ type encodedPacket []byte
 
 func (e encodedPacket) Append(dst []byte, _ mqtt.Version) []byte { return append(dst, e...) }
 
-// replyAfterCommit sends a SUBACK or UNSUBACK once the subscription changes are committed. It then
-// calls the callback, which may be nil.
+// replyAfterCommit sends a SUBACK or UNSUBACK once the subscription changes are committed. After
+// that it calls the "then" callback, which may be nil.
 func (c *Connection) replyAfterCommit(w *Worker, p encodablePacket, then func(*Connection, *Worker)) {
 	client := c.client
 	if client.hasFlag(isDurable) {

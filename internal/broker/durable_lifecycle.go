@@ -98,8 +98,9 @@ func (c *Connection) deferConnect(w *Worker, client *Client, pending *pendingCon
 	d := client.durable
 	switch {
 	case d.unroutedWills.Load() > 0 && d.isCommitted():
-		// The will must precede the new connection's messages, so queue the CONNECT behind the
-		// will, on the event loop that routes the will.
+		// The previous connection's will must be published before the new connection's messages.
+		// Retry the CONNECT through a task on the event loop that routes the will, so that the
+		// retry runs after the will is routed.
 		c.suspend(pending)
 		w.b.loops[d.lane].Post(&sessionTakeover{c: client, to: c, keepOld: true})
 		return true

@@ -108,8 +108,9 @@ func (b *Broker) OpenShards(ctx context.Context, numbers []int, onOpen func()) (
 	lost := make([]*sessionstore.Shard, len(shards))
 	var wg sync.WaitGroup
 	for i, s := range shards {
-		// Open the shards concurrently, because one shard may wait for responses that arrive only
-		// once another shard is served. Each goroutine exits when its shard is open or lost.
+		// Open the shards concurrently, because opening one shard may wait for responses that
+		// arrive only once another shard is served. Each goroutine exits when its shard is open or
+		// this node no longer leads the shard.
 		wg.Go(func() {
 			if b.allows(feature.FencedBatches) {
 				s.SkipEarlierSequences(r.now)
@@ -237,8 +238,8 @@ func (b *Broker) removeIfInShard(c *Client, s *sessionstore.Shard) {
 
 // removeOfflineClient removes the client with the given identifier from the registry, so that the
 // client's stored session can be loaded from a newly owned shard. A CONNECT in progress then looks
-// the client up again. If the client is connected, removeOfflineClient does nothing and returns
-// false; such a client is connected with a non-durable session.
+// the client up again. If the client is connected, it must be using a non-durable session. In that
+// case removeOfflineClient does nothing and returns false.
 func (b *Broker) removeOfflineClient(id string) bool {
 	c := b.clients.find(id)
 	return c == nil || b.clients.remove(c, func(c *Client) bool { return c.activeConn == nil }) || c.hasFlag(dead)

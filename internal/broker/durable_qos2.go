@@ -15,10 +15,12 @@ import (
 )
 
 // qos2OutboxEntry is a QoS 2 message or a will message that is being written to the outbox. The
-// outbox has one lane (an ordered sequence of messages) per event loop. The entry implements
-// sessionstore.CommitWaiter: once the message is committed, the entry posts itself as a task to its
-// lane's event loop. The shard completes a lane's entries one at a time and in order, so they are
-// also routed in order.
+// outbox stores such messages on disk until they have been routed. It has one lane (an ordered
+// sequence of messages) per event loop.
+//
+// The entry implements sessionstore.CommitWaiter: once the message is committed, the entry posts
+// itself as a task to its lane's event loop. The shard reports the commits of a lane's entries one
+// at a time and in order, so the entries are also routed in order.
 type qos2OutboxEntry struct {
 	d        *durableSession
 	m        *message.Message // holds a reference until the message is routed
@@ -184,7 +186,8 @@ type qos2OutboxRouting struct {
 // recovered from disk (isRecovered is true) is still delivered.
 func (w *Worker) routeFromOutbox(o *qos2OutboxRouting, isRecovered bool) {
 	var r PublishResult
-	// By the time this deferred call runs, the queues have reserved their own space.
+	// Space was reserved for the message when it entered the outbox. Release that space only on
+	// return, by which time the queues have reserved their own.
 	defer o.reserved.release()
 	o.arrival = newPendingAck(w.b, nil) // held open until the finish method calls Done
 	o.arrival.then = o.onStored
@@ -210,8 +213,8 @@ func (w *Worker) routeFromOutbox(o *qos2OutboxRouting, isRecovered bool) {
 			user := c.user()
 			c.mu.Unlock()
 			w.recordMessage(c.id(), user, o.m, n)
-			// The shard's previous owner may not have recorded a recovered message in the history,
-			// so record a gap.
+			// A message recovered from disk is not added to the history, and the shard's previous
+			// owner may not have added it either. Record a gap in that case.
 		} else if h := w.b.history.recorder; isRecovered && h != nil {
 			h.AddGap(w.turn.Now(), o.m.Topic)
 		}
@@ -228,9 +231,9 @@ func (w *Worker) routeFromOutbox(o *qos2OutboxRouting, isRecovered bool) {
 	}
 }
 
-// begin starts the publication to subscribers. In a cluster the message may reach a session more
-// than once, so the shards deduplicate the message. In a cluster, the message also stays in the
-// outbox until all sessions have stored it.
+// begin starts the publication to subscribers. In a cluster, the message stays in the outbox until
+// all sessions have stored it. It may then reach a session more than once, so the shards
+// deduplicate it.
 func (o *qos2OutboxRouting) begin(w *Worker) *Publication {
 	p := w.Begin(o.m)
 	if p.origin = &o.origin; w.b.sessions.Shared() {
@@ -316,7 +319,8 @@ func (o *qos2OutboxRouting) findPublisher() queues.Publisher {
 func (o *qos2OutboxRouting) rejectable() bool {
 	recovered := o.from == nil
 	if !bytes.HasPrefix(o.m.Topic, queuePrefix) {
-		// Only a will can be rejected; other messages have already reached subscribers.
+		// The message is on an ordinary topic that a queue captures. The queue may reject it only
+		// if it is a will (o.s is nil); other messages have already reached subscribers.
 		return !recovered && o.s == nil
 	}
 	// In a cluster, a recovered message cannot be rejected: the publisher may already have resent

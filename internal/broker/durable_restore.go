@@ -239,7 +239,8 @@ type shardRestorer struct {
 func (r *shardRestorer) Session(sid uint64, n *session.Snapshot) error {
 	b, shard := r.b, r.shard
 	if n.Expiry == 0 && n.Will == nil {
-		// The session ended with its connection.
+		// Delete a session that has neither an expiry interval nor a will. It ended when its
+		// connection closed.
 		shard.DeleteSession(sessionstore.CommitWaiters{}, sid, undeliveredNumbers(n))
 		return nil
 	}
@@ -462,9 +463,9 @@ func errTooManyRetained(err error) error {
 
 // Posted implements sessionstore.LoadVisitor.
 func (r *shardRestorer) Posted(p sessionstore.OutboxOrigin, sid uint64, id uint16, m *message.Message) {
-	// Recovered messages are routed by event loop 0, and the session's new messages must follow
-	// them on the same loop. d.lane changes only while d.routing is 0, so incrementing d.routing
-	// keeps d.lane at its initial value of 0.
+	// Recovered messages are routed by event loop 0. To preserve order, the session's new messages
+	// must use the same loop, so d.lane must keep its initial value of 0. Incrementing d.routing
+	// ensures this, because d.lane changes only while d.routing is 0.
 	d := r.byNumber[sid]
 	if d != nil {
 		d.routing.Add(1)

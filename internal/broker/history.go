@@ -35,9 +35,10 @@ type historyState struct {
 // concurrent use.
 type HistorySource interface {
 	history.Source
-	// CutTimes is like Cut but does not wait for the history log, so the result's End field is not
-	// set. Because a SUBACK waits for the call, CutTimes gives up on an unresponsive node after a
-	// few seconds.
+	// CutTimes queries the nodes for their current times. It is like the Cut method of
+	// history.Source but does not wait for the history log, so the result's End field is not set.
+	// Because a SUBACK waits for the call, CutTimes gives up on an unresponsive node after a few
+	// seconds.
 	CutTimes(ctx context.Context) *history.LiveCutover
 }
 
@@ -52,7 +53,7 @@ const (
 )
 
 // UseHistory enables the recording and replay of the message history. It must be called before any
-// message is published. The last argument is the number that identifies this node in message
+// message is published. The node argument is the number that identifies this node in message
 // timestamps.
 func (b *Broker) UseHistory(r *history.Recorder, all HistorySource, node uint16) {
 	b.history.recorder, b.history.source, b.history.node, b.history.readers = r, all, node, make(chan struct{}, maxReaders)
@@ -82,10 +83,9 @@ func (w *Worker) recordBurst(client, user string, m *message.Message, payloads [
 	}
 }
 
-// TimeBarrier returns a time on the node's clock that is later than the start of the call.
-// TimeBarrier blocks until every event loop has finished the turns that began before that time.
-// When it returns, the history recorder therefore has all messages published on this node before
-// that time.
+// TimeBarrier returns a time T on the node's clock that is later than the start of the call. It
+// blocks until every event loop has finished the turns that began before T. When it returns, the
+// history recorder therefore has all messages published on this node before T.
 func (b *Broker) TimeBarrier(ctx context.Context) (int64, error) {
 	moment := b.clock.Now() + 1
 	for _, l := range b.loops {

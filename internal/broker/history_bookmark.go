@@ -20,13 +20,14 @@ import (
 // durable session stores the bookmark in the subscription's consumer group field. The prefix is
 // followed by a replayProgress as JSON.
 //
-// Earlier Millrace versions wrote Unix milliseconds instead of JSON. Those versions treat a
-// subscription with a JSON bookmark as a live subscription and leave its stored record unchanged.
-// The replay therefore continues once a node that runs this version owns the session again.
+// Earlier Millrace versions wrote Unix milliseconds instead of JSON. If such a version finds a JSON
+// bookmark, it delivers only live messages to the subscription and leaves the stored record
+// unchanged. The replay therefore continues once a node that runs this version owns the session
+// again.
 //
-// JSON is deliberately written at every cluster feature level. Given a bookmark in milliseconds, an
-// earlier version would resume the replay with its own algorithm, which loses live messages and
-// repeats queued ones.
+// JSON is deliberately written even while the cluster's feature level still allows nodes with an
+// earlier version. Given a bookmark in milliseconds, an earlier version would resume the replay
+// with its own algorithm, which loses live messages and repeats queued ones.
 const bookmarkPrefix = "history/"
 
 // replayProgress is the part of a replay that survives a restart or a change of the session's
@@ -49,8 +50,9 @@ type replayProgress struct {
 	OnlyQoS0 bool `json:"only_qos0,omitzero"`
 	// Overflowed is true if the session's queue has dropped a message during the replay.
 	Overflowed bool `json:"overflowed,omitzero"`
-	// Missed is the time range that an interrupted replay skipped. It is cleared once the gap
-	// notice has been sent to the client a second time, on a later connection.
+	// Missed is the time range that an interrupted replay skipped. The client is sent a gap notice
+	// for this range at the interruption, and once more on a later connection. Missed is cleared
+	// after the second notice.
 	Missed *history.Gap `json:"missed,omitzero"`
 }
 
@@ -83,8 +85,8 @@ func (r *historyRewind) storeBookmark() {
 func (b *Broker) restoreRewind(s *subscription) bool {
 	name, _ := sourceName(s.More)
 	text, marked := strings.CutPrefix(name, bookmarkPrefix)
-	// A queue subscription stores its consumer group in the same field. A consumer group is never a
-	// bookmark.
+	// A queue subscription stores its consumer group in the same field as a bookmark. Do not
+	// mistake a group whose name starts with bookmarkPrefix for a bookmark.
 	marked = marked && !message.Reserved([]byte(routingFilter(s.Filter)))
 	if !marked && routingFilter(s.Filter) == s.Filter {
 		return false
@@ -106,9 +108,9 @@ func (b *Broker) restoreRewind(s *subscription) bool {
 		r.Boundary = r.Boundary.Clone()
 		b.clock.NotBefore(max(r.Boundary.Default, r.Boundary.At(b.history.node)))
 		now = b.clock.Now()
-		// Live messages from before the boundary are discarded as duplicates of replayed ones.
-		// Enable that check only if the clock is past the boundary. Otherwise new messages would be
-		// mistaken for duplicates.
+		// Until r.boundaryUntil, live messages from before the boundary are discarded as duplicates
+		// of replayed ones. Set that deadline only if the clock is past the boundary. Otherwise new
+		// messages would get timestamps before the boundary and be mistaken for duplicates.
 		if age := now - r.Boundary.Default; age >= 0 && now >= r.Boundary.At(b.history.node) {
 			r.boundaryUntil = b.awake() + lateCopyWindow - age
 		}
@@ -120,8 +122,7 @@ func (b *Broker) restoreRewind(s *subscription) bool {
 	return true
 }
 
-// replayedPrefix is the encoded prefix of the properties of every message replayed from the
-// history.
+// replayedPrefix holds the bytes with which the encoded properties of every replayed message begin.
 var replayedPrefix = func() []byte {
 	props := mqtt.UserProperties(nil).Append(history.TimeProperty, "")
 	return props[:len(props)-2] // without the length of the value

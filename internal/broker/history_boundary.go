@@ -19,9 +19,9 @@ type boundaryRequests struct {
 	running bool
 }
 
-// requestCutTimes queries the nodes for their current times, and passes the result to the callback
-// on another goroutine. The nodes read their clocks only after requestCutTimes is called. Callbacks
-// run in the order of the requests.
+// requestCutTimes queries the nodes for their current times, and passes the result to the "answer"
+// callback on another goroutine. The nodes read their clocks only after requestCutTimes is called.
+// Callbacks run in the order of the requests.
 func (h *historyState) requestCutTimes(answer func(*history.LiveCutover)) {
 	q := &h.boundaries
 	q.mu.Lock()
@@ -113,7 +113,7 @@ func (r *historyRewind) setBoundary(w *Worker, b *history.Boundary) {
 	}
 }
 
-// answerFunc sends a SUBACK, possibly after a wait, and then calls the callback.
+// answerFunc sends a SUBACK, possibly after a wait. After that it calls the "then" callback.
 type answerFunc func(c *Connection, w *Worker, suback encodablePacket, then func(*Connection, *Worker))
 
 // answerAfterBoundaries calls the answerFunc once every replay of the client has its boundary. That

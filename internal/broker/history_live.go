@@ -14,10 +14,10 @@ import (
 // for the overall design.
 
 const (
-	// maxHeld is the maximum size in bytes of the live messages that one replay buffers. While all
-	// replays on the node together buffer more than maxAllHeld bytes, that maximum drops to
-	// leastHeld. The same maximum is also how many bytes of live messages a session may defer
-	// during a replay, even if the session's own limits are lower.
+	// maxHeld is the maximum size in bytes of the live messages that one replay buffers. The limit
+	// drops to leastHeld while all replays on the node together buffer more than maxAllHeld bytes.
+	// During a replay, a session may also queue live messages up to this limit, even if the
+	// session's own limits are lower.
 	maxHeld    = 4 << 20
 	maxAllHeld = 64 << 20
 	leastHeld  = 128 << 10
@@ -47,8 +47,8 @@ func (b *Broker) holdLimit() int {
 	return maxHeld
 }
 
-// deliverWithReplay takes over from deliverLocked in two cases: s requested a replay, or c has an
-// unfinished replay. The caller must hold c.mu.
+// deliverWithReplay delivers the message to c in place of deliverLocked. It is used if s requested
+// a replay, or if c has an unfinished replay. The caller must hold c.mu.
 func (p *Publication) deliverWithReplay(c *Client, s *subscription) {
 	w, h := p.w, heldMessage{m: p.m, opts: s.SubOptions}
 	r := rewindOf(s)
@@ -59,8 +59,9 @@ func (p *Publication) deliverWithReplay(c *Client, s *subscription) {
 	} else if _, shared := sharedSource(s); !shared {
 		r = c.findOverlappingReplay(p.m.Topic)
 	}
-	// The durable session's waiter, outbox position and blob describe the current message. Clear
-	// them for now, because the calls below may store older, buffered messages.
+	// The fields d.waiter, d.origin and d.blob describe the current message, but the calls below
+	// may store older, buffered messages. Clear the fields for those calls, and restore them before
+	// delivering the current message.
 	var (
 		waiter sessionstore.CommitWaiter
 		place  *sessionstore.OutboxOrigin
@@ -133,7 +134,8 @@ func (r *historyRewind) intercept(w *Worker, h heldMessage) bool {
 	case r.holding && c.activeConn != nil && r.bytes < r.b.holdLimit():
 		r.hold(h)
 		return true
-	// The client is too slow, so end the replay and apply the session's limits.
+	// The buffered messages are being sent, but the client cannot keep up and this message cannot
+	// be buffered. End the replay, so that the session's normal limits apply.
 	case r.phase == draining:
 		r.goLive(w)
 		return false
@@ -148,9 +150,10 @@ func (r *historyRewind) intercept(w *Worker, h heldMessage) bool {
 // precedesBoundary reports whether a message was published before the boundary, and so before the
 // SUBACK. Such a message is delivered from the history.
 //
-// If a node did not report its time, its clock cannot be compared with Boundary.Default. That
-// node's boundary is then moved back to the time of the node's first live message. However, the
-// boundary always stays after the messages from that node that have already been replayed.
+// A node that did not report its time gets Boundary.Default as its boundary, but that node's clock
+// cannot be compared with this value. That node's boundary is then moved back to the time of the
+// node's first live message. However, the boundary always stays after the messages from that node
+// that have already been replayed.
 func (r *historyRewind) precedesBoundary(w *Worker, stamp message.NodeTimestamp) bool {
 	b, node := r.Boundary, stamp.Node()
 	if b == nil || stamp == 0 || w.turn.Awake() > r.boundaryUntil {
@@ -264,8 +267,9 @@ func (r *historyRewind) flushHeld(w *Worker) {
 	})
 }
 
-// stopHolding drops the buffered live QoS 0 messages, because the next pass over the history reads
-// them from there instead. Buffered messages that also match another subscription are sent now.
+// stopHolding drops the buffered live QoS 0 messages, because the next pass over the history will
+// read the same messages from the history. Buffered messages that also match another subscription
+// are sent now instead of being dropped.
 func (r *historyRewind) stopHolding(w *Worker) {
 	r.holding = false
 	r.filterHeld(func(h *heldMessage) bool {

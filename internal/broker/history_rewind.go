@@ -105,8 +105,8 @@ func (r *historyRewind) attach(s *subscription) {
 }
 
 // beginReplay starts the replay r that a SUBSCRIBE asked for, and returns the replay that serves
-// the subscription. s is the subscription in the session. The bool argument is true if s replaces
-// an existing subscription. The caller holds c.mu.
+// the subscription. s is the subscription in the session. The "replaced" argument is true if s
+// replaces an existing subscription. The caller holds c.mu.
 func (c *Client) beginReplay(w *Worker, r *historyRewind, s *subscription, replaced bool) *historyRewind {
 	if old := c.findReplay(s); old != nil && old.canRestart() {
 		old.restart(r.Since)
@@ -121,8 +121,8 @@ func (c *Client) beginReplay(w *Worker, r *historyRewind, s *subscription, repla
 }
 
 // canRestart reports whether a repeated SUBSCRIBE can restart this replay with its existing
-// boundary. All QoS 1 and 2 messages after the boundary must still be in the session, so that the
-// client receives none of them twice.
+// boundary. That is possible only if all QoS 1 and 2 messages after the boundary are still in the
+// session, so that the client receives none of them twice.
 func (r *historyRewind) canRestart() bool {
 	return r.phase < draining && !r.OnlyQoS0 && !r.Overflowed && r.qos == r.s.QoS
 }
@@ -272,8 +272,8 @@ func (c *Client) catchUp(w *Worker) {
 	case r.page != nil:
 		r.sendPage(w)
 	case r.cancel == nil:
-		// Start buffering live QoS 0 messages again. If none of them is dropped during this pass
-		// over the history, no further pass is needed.
+		// When a new pass over the history begins, start buffering live QoS 0 messages again. If
+		// none of them is dropped during this pass, no further pass is needed.
 		if r.phase == betweenRounds || r.b.history.source == nil {
 			r.phase, r.holding = inRound, true
 		}
@@ -391,7 +391,8 @@ func (r *historyRewind) endRound(w *Worker) {
 	r.Since, r.After = r.cursor.Position(), history.MessagePosition{}
 	c := owner(r.s)
 	c.resumeDeferred()
-	// Move this replay to the end, so that it cannot starve the others.
+	// Only the first replay in the client's list is active. Move this one to the end, so that its
+	// repeated passes cannot starve the others.
 	list := c.readRare().rewinding
 	copy(list, list[1:])
 	list[len(list)-1] = r

@@ -30,9 +30,9 @@ type observedDrop struct {
 func (o *dropObserver) ObserveDrop(e drop.Event) {
 	b, d := (*Broker)(o), observedDrop{Event: e, loop: noLoop}
 	traces := b.traces.active.Load()
-	// Drops for offline clients are traced but not recorded, because one publish can match any
-	// number of such clients. "millrace explain" infers these drops from the disconnect times in
-	// the history.
+	// A drop for an offline client goes only to the active traces, because one publish can match
+	// any number of offline clients. With no trace running, there is nothing to do. "millrace
+	// explain" infers these drops from the disconnect times in the message history.
 	if e.Reason == drop.Offline && traces == nil {
 		return
 	}
@@ -107,8 +107,9 @@ func (b *Broker) logDrop(d *observedDrop) {
 	b.o.Log.Warn("messages dropped", fields...)
 }
 
-// dropTable aggregates recent drops by destination and reason. Routine drops have their own shards
-// so that they do not evict entries for more serious reasons.
+// dropTable aggregates recent drops by destination and reason. Routine drops (see
+// drop.Reason.Routine) are expected, such as the expiry of a message. They are kept in the second
+// half of the shards, so that they do not evict entries for more serious reasons.
 type dropTable [2 * dropShards]dropShard
 
 const (

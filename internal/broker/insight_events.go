@@ -68,8 +68,8 @@ func (c *Connection) publishConnectedEvent(w *Worker, client *Client, resumed bo
 	}
 }
 
-// publishDisconnectedEvent publishes the client's "disconnected" event if it has subscribers. The
-// ClientIdentity is the identity that the client authenticated as.
+// publishDisconnectedEvent publishes the client's "disconnected" event if the event has
+// subscribers. The who parameter is the identity that the client authenticated as.
 func (c *Connection) publishDisconnectedEvent(w *Worker, client *Client, who *ClientIdentity, why session.DisconnectCause) {
 	if name := c.subscribedEventTopic(w, client, "/disconnected"); name != nil {
 		c.publishClientEvent(w, client, name, who, &clientEvent{Reason: why.String()})
@@ -77,8 +77,9 @@ func (c *Connection) publishDisconnectedEvent(w *Worker, client *Client, who *Cl
 }
 
 // subscribedEventTopic returns the topic for a client event, or nil if the topic has no subscribers
-// or $SYS is disabled. It does not allocate when it returns nil. An allocation per CONNECT would
-// raise the memory use of idle clients by a third until the next garbage collection.
+// or $SYS is disabled. It runs for every CONNECT, so it does not allocate when it returns nil. Such
+// allocations would raise the memory use per idle client by a third until the next garbage
+// collection.
 func (c *Connection) subscribedEventTopic(w *Worker, client *Client, what string) []byte {
 	if c.b.o.SysInterval == 0 {
 		return nil

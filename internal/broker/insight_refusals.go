@@ -77,15 +77,16 @@ var (
 	addressRate = rateLimit{every: 50, burst: 1000}
 )
 
-// rateLimit is a token bucket. Its fields are the interval at which a token is added, in
-// milliseconds, and the bucket's capacity.
+// rateLimit configures a token bucket. The every field is the interval at which a token is added,
+// in milliseconds. The burst field is the bucket's capacity.
 type rateLimit struct{ every, burst int64 }
 
-// rateLimitState is the state of a rateLimit: the time at which the whole burst is available again.
+// rateLimitState is the state of a token bucket (see rateLimit). It is stored as the time at which
+// the bucket will be full again.
 type rateLimitState int64
 
-// spend consumes one token and returns the number of milliseconds until that token is available.
-// The result is at most maxWait.
+// spend takes one token from the bucket and returns how long the caller must wait for that token,
+// in milliseconds. The result is 0 if a token was available, and is at most maxWait.
 func (s *rateLimitState) spend(now int64, a rateLimit, maxWait int64) int64 {
 	*s = min(max(*s, rateLimitState(now))+rateLimitState(a.every), rateLimitState(now+a.burst*a.every+maxWait))
 	return max(0, int64(*s)-now-a.burst*a.every)
@@ -109,7 +110,8 @@ func newRefusalTracker(patience time.Duration) *refusalTracker {
 func (r *refusalTracker) record(peer net.Addr, who refusalKey, subject, detail string, closesConn bool, t nodeAndAwakeTime) (times uint64, wait time.Duration) {
 	now := t.awake
 	if strings.HasPrefix(who.client, assignedPrefix) {
-		// Assigned identifiers differ on every connect, so count them together.
+		// A client identifier that the broker assigns differs on every connect, so count all such
+		// clients under one key.
 		who.client = assignedPrefix
 	}
 	r.mu.Lock()
@@ -185,8 +187,8 @@ const (
 	NotAcknowledged  = "nothing acknowledged"
 )
 
-// Refusal summarizes repeated occurrences of one problem for a client, or for connections from one
-// address that sent no valid CONNECT.
+// Refusal summarizes repeated occurrences of one problem for one client. Connections that sent no
+// valid CONNECT are summarized by their address instead.
 type Refusal struct {
 	Client      string
 	Address     netip.Addr // first 64 bits only for IPv6; invalid for a Unix socket

@@ -10,9 +10,10 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// Sampled messages get OpenTelemetry spans (package telemetry): one span lasts from the receipt of
-// the message until the publisher is acknowledged, and there is another for each client that the
-// message is sent to or queued for. Spans are created only on a node that has a Tracer.
+// This file creates OpenTelemetry spans (package telemetry) for sampled messages. One span lasts
+// from the receipt of a message until its acknowledgement to the publisher. The message gets one
+// more span for each client that it is sent to or queued for. Spans are created only on a node that
+// has a Tracer.
 
 // openSpan is the telemetry span of a message that has not been acknowledged to its publisher yet.
 type openSpan struct {

@@ -45,7 +45,7 @@ const (
 	RetainedSent
 	RetainedRefused // messages not retained because the retained store was full
 	// ReclaimedOutput and the next four counters count the clients whose memory was reclaimed. Each
-	// client is counted under its largest use of memory.
+	// client is counted in one of them, according to what it used the most memory for.
 	ReclaimedOutput
 	ReclaimedInput
 	ReclaimedInflight

@@ -11,7 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// Disconnect closes a client's connection with Administrative action (0x98). If the bool argument
+// Disconnect closes a client's connection with Administrative action (0x98). If the ends parameter
 // is true, it also deletes the session. It reports whether it found a connection to close or a
 // session to delete.
 //
@@ -50,8 +50,8 @@ func (b *Broker) Disconnect(ctx context.Context, id string, ends bool) (found bo
 	return found, nil
 }
 
-// disconnectByOperator closes the connection at an operator's request. If the bool argument is
-// true, it also ends the session.
+// disconnectByOperator closes the connection at an operator's request. If the ends parameter is
+// true, it also deletes the session.
 func (c *Connection) disconnectByOperator(w *Worker, ends bool) {
 	if c.state != connLive {
 		return
@@ -72,9 +72,9 @@ func (b *Broker) RetainedStore() *retained.Store { return b.retained }
 // clearRetainedBatch is the number of retained messages that ClearRetained clears per turn.
 const clearRetainedBatch = 100
 
-// ClearRetained clears retained messages that match filter, and stops after the given maximum
-// number. It clears a topic as a client would, by publishing an empty retained message, which
-// subscribers also receive. The bool result is true if no matching messages remain.
+// ClearRetained clears retained messages that match filter. The "most" parameter is the maximum
+// number of messages to clear. It clears a topic as a client would, by publishing an empty retained
+// message, which subscribers also receive. The done result is true if no matching messages remain.
 //
 // ClearRetained can be slow and must not be called from an event loop.
 func (b *Broker) ClearRetained(ctx context.Context, filter string, most int) (cleared int, done bool, err error) {

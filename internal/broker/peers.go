@@ -16,16 +16,16 @@ import (
 // the other nodes of a cluster. Package routing implements it. A standalone node has no Peers.
 type Peers interface {
 	// Subscribed reports that a subscription to filter was added (delta is 1) or removed (delta is
-	// -1). For a durable session, owner is the index of the session's shard. For any other session,
-	// owner is sessionstore.Shards, which stands for this node. Subscribed is called with the
-	// client's mutex held.
+	// -1). For a durable session, the owner parameter is the index of the session's shard. For any
+	// other session, it is sessionstore.Shards, a special value that stands for this node.
+	// Subscribed is called with the client's mutex held.
 	Subscribed(owner int, filter string, delta int)
 	// Opening announces that this node is about to serve the given shards. The broker then calls
 	// Subscribed for the subscriptions of those shards' sessions, and finally calls Opened.
 	Opening(shards []int)
-	// Opened delivers the messages that were held for a shard, calls Broker.SetServing, and
-	// announces to the peers that this node owns the shard in the given Raft term. It blocks until
-	// that is complete or ctx is done.
+	// Opened completes the opening of a shard. It delivers the messages that were held while the
+	// shard had no owner, calls Broker.SetServing, and announces to the peers that this node owns
+	// the shard in the given Raft term. It blocks until those steps are complete or ctx is done.
 	Opened(ctx context.Context, shard int, term uint64)
 	// Leaving reports that this node can no longer serve a shard. From then on, messages for the
 	// shard's sessions are held for the next owner. The broker calls Closing afterwards.
@@ -33,8 +33,8 @@ type Peers interface {
 	// Closing announces to the peers that this node no longer serves the shards in the bit mask.
 	// New messages for their sessions are held for the next owner.
 	Closing(shards uint64)
-	// Closed is called after Closing, once the outcome has been reported for every message that
-	// this node delivered to the shards in the bit mask.
+	// Closed reports that the shards in the bit mask have finished closing: every message that this
+	// node delivered to them has had its outcome reported. It is called after Closing.
 	Closed(shards uint64)
 	// Requeue sends a message to a shard's next owner, ahead of later messages. It is used for a
 	// message that may not have been stored because this node stopped leading the shard. The waiter
@@ -45,11 +45,12 @@ type Peers interface {
 	// and the waiter s, if not nil, is notified.
 	FindMember(m *message.Message, with SharedGroupKey, place sessionstore.OutboxOrigin, s sessionstore.CommitWaiter)
 	// Disconnected reports the end of a connection whose will message was registered with
-	// WorkerPeers.Connected. The second argument is the connection number.
+	// WorkerPeers.Connected. The number parameter is the connection number that Connected returned.
 	Disconnected(clientID string, number uint64)
-	// Retain stores or clears a retained message by calling the given callback. If the topic
-	// already has a newer version, the callback is not called. The newest version wins across the
-	// cluster. For a message published on this node, *version is 0 and Retain assigns it.
+	// Retain stores or clears a retained message by calling the set function. Each retained message
+	// has a version, and the newest version of a topic wins across the cluster. If the topic
+	// already has a newer version than *version, Retain does not call set. For a message published
+	// on this node, *version is 0 and Retain assigns the version.
 	Retain(m *message.Message, version *uint64, set func() error) error
 	// DeferRetained is called after a retained message from a peer has been stored in memory. It
 	// returns true if this node is low on disk space, in which case the message must not be written
@@ -76,8 +77,9 @@ type Peers interface {
 	// IsReassigning reports whether any messages are still being reassigned from members that have
 	// left a shared subscription group to other members.
 	IsReassigning() bool
-	// BuffersForLivePeer reports whether a live peer may still be missing acknowledged messages
-	// because the link to that peer was down. A peer is live if the cluster considers it alive. The
+	// BuffersForLivePeer reports whether a live peer may still be missing messages that this node
+	// has already acknowledged to their publishers. That happens when messages were buffered
+	// because the link to the peer was down. A peer is live if the cluster considers it alive. The
 	// method takes no lock.
 	BuffersForLivePeer() bool
 	// AwaitReceipts blocks until the linked peers have received all messages routed so far, or ctx
@@ -116,19 +118,19 @@ type WorkerPeers interface {
 	// goroutine. If the peers are already up to date, WhenKnown returns false and does not run the
 	// callback.
 	WhenKnown(then func()) bool
-	// Claim requests that the peers close their connections for clientID before this node accepts
-	// the client with the given username. Once the peers have responded, the callback runs, from
-	// any goroutine. The callback's contested argument is true if a connection belongs to a
-	// different user and remains open. If there are no peers to contact, Claim returns false and
-	// does not run the callback.
+	// Claim asks the peers to close their connections for clientID, so that this node can accept
+	// the client. The user parameter is the client's username. Once the peers have responded, the
+	// callback runs, on any goroutine. The callback's contested argument is true if a peer keeps
+	// its connection open because that connection belongs to a different user. If there are no
+	// peers to contact, Claim returns false and does not run the callback.
 	//
-	// durable means that the session will be durable and is owned by this node. The peers are then
-	// contacted only if one of them may have claimed clientID.
+	// The durable parameter is true if the session will be durable and is owned by this node. In
+	// that case, Claim contacts the peers only if one of them may have claimed clientID.
 	Claim(clientID, user string, durable bool, then func(contested bool)) bool
 	// Connected reports that a client has connected to this node and returns a connection number. A
 	// later connection of the same client has a higher number, even if that connection is to
-	// another node. If this node fails, a peer publishes the given will message, unless it is nil.
-	// Connected is called with the client's mutex held.
+	// another node. The will parameter, if not nil, is the will message that a peer publishes if
+	// this node fails. Connected is called with the client's mutex held.
 	Connected(clientID, user string, will *message.Message) (number uint64)
 	// EndTurn sends the data buffered since the previous call.
 	EndTurn()
@@ -215,10 +217,10 @@ func (p *Publication) setRetainedIfNewest(m *message.Message) (version uint64, e
 
 var errWriteDeferred = errors.New("broker: the retained message will be written to disk once space is available")
 
-// SaveRetained writes the retained message of a topic to disk; see Peers.DeferRetained. The
-// currentVersion callback returns the topic's current version. The second callback receives the
-// result, and may run on any goroutine. The result is nil on success, and also if the message has
-// been replaced or cleared in the meantime.
+// SaveRetained writes the retained message of a topic to disk after the write was deferred for lack
+// of space (see Peers.DeferRetained). The currentVersion callback must return the topic's current
+// version. The done callback receives the result, and may run on any goroutine. The result is nil
+// on success, and also if the message has been replaced or cleared in the meantime.
 func (b *Broker) SaveRetained(topic []byte, currentVersion func() uint64, done func(error)) {
 	a := newPendingAck(b, nil)
 	a.then = done
@@ -229,7 +231,8 @@ func (b *Broker) SaveRetained(topic []byte, currentVersion func() uint64, done f
 		return
 	}
 	defer m.Release()
-	// The only possible error is ErrOlder.
+	// The only possible error is ErrOlder, which means that the message has been replaced or
+	// cleared and no longer needs to be written.
 	_, _ = b.retainedState.Shard(sessionstore.TopicShard(topic)).Retain(sessionstore.CommitWaiters{First: a}, m, nil, func(*message.Message) (uint64, error) {
 		if currentVersion() != v {
 			return 0, ErrOlder
@@ -260,7 +263,8 @@ func (b *Broker) FitsSessionStore(m *message.Message) bool {
 	return b.sessions == nil || b.sessions.Fits(m.Size())
 }
 
-// ForgetCleared deletes the on-disk tombstone of a cleared retained topic if the callback returns
+// ForgetCleared deletes a topic's tombstone, the on-disk record that its retained message was
+// cleared. It calls the gone callback first, and deletes the tombstone only if the callback returns
 // true.
 func (b *Broker) ForgetCleared(topic []byte, gone func() bool) {
 	if b.retainedState == nil {
@@ -276,10 +280,9 @@ func (b *Broker) Now() int64 { return b.clock.Now() }
 // SharedStrategy returns the configured load balancing strategy for shared subscriptions.
 func (b *Broker) SharedStrategy() ShareStrategy { return b.o.SharedStrategy }
 
-// DeliverToGroup delivers a message to a local member of a shared subscription group. If there is
-// such a member, the waiter s is notified of the outcome and the message is released. The
-// OutboxOrigin argument is the message's outbox position. Its Seq field is 0 if the message is not
-// from an outbox.
+// DeliverToGroup delivers m to a local member of a shared subscription group. If there is such a
+// member, the waiter s is notified of the outcome and m is released. The place parameter is the
+// message's position in its outbox; place.Seq is 0 if the message is not from an outbox.
 func (b *Broker) DeliverToGroup(m *message.Message, with SharedGroupKey, place sessionstore.OutboxOrigin, s sessionstore.CommitWaiter) (found SharedMemberLookup) {
 	a := b.newMemberDeliveryAck(m, with, place, s)
 	b.poller.Turn(func(t *netpoll.Turn) {
@@ -361,12 +364,13 @@ func (m *disconnectAfterMessageLoss) RunTask(t *netpoll.Turn) {
 }
 
 // newMemberDeliveryAck returns a pendingAck for the delivery of m to a member of a shared
-// subscription group. On completion it releases m and notifies the given waiter, which may be nil.
+// subscription group. On completion, the pendingAck releases m and notifies the waiter in the "to"
+// parameter, which may be nil.
 //
-// If this node loses the member's shard, the outcome is unknown. For an outbox message or a QoS 1
-// message, the pendingAck then passes both m and the waiter to Peers.FindMember instead of
-// completing. An outbox message is redelivered only if no member has it; a QoS 1 message is always
-// redelivered.
+// If this node loses the member's shard, it is unknown whether the member has m. For an outbox
+// message or a QoS 1 message, the pendingAck then does not complete. It passes m and the waiter to
+// Peers.FindMember, which delivers m again. An outbox message is redelivered only if no member has
+// it; a QoS 1 message is always redelivered.
 func (b *Broker) newMemberDeliveryAck(m *message.Message, with SharedGroupKey, place sessionstore.OutboxOrigin, to sessionstore.CommitWaiter) *pendingAck {
 	a := newPendingAck(b, nil)
 	a.then = func(err error) {
@@ -383,8 +387,9 @@ func (b *Broker) newMemberDeliveryAck(m *message.Message, with SharedGroupKey, p
 }
 
 // PeerReceiver delivers the messages received from one peer. It is used by a single goroutine,
-// which writes to clients directly, as an event loop does. This preserves the order of the peer's
-// messages and applies back pressure to the peer when the event loops or the disk fall behind.
+// which writes to clients directly, as an event loop does. Delivering on that goroutine preserves
+// the order of the peer's messages. It also applies back pressure to the peer when the event loops
+// or the disk fall behind.
 type PeerReceiver struct {
 	b    *Broker
 	turn netpoll.Turn
@@ -399,9 +404,9 @@ func (b *Broker) NewPeerReceiver(node uint64) *PeerReceiver {
 	return a
 }
 
-// Turn runs the callback as one turn, and flushes the resulting output. The callback may call
-// Deliver. Afterwards, Turn waits if too many broadcasts are unfinished; see
-// Publication.pausePublisher.
+// Turn runs the deliver callback as one turn, and flushes the resulting output. The callback may
+// call PeerReceiver.Deliver. If too many broadcasts are unfinished afterwards, Turn blocks to slow
+// the peer down; see Publication.pausePublisher.
 func (r *PeerReceiver) Turn(deliver func()) {
 	r.b.poller.TurnWith(&r.turn, func(*netpoll.Turn) { deliver() })
 	if resumed := r.w.peerResumed; resumed != nil {
@@ -457,7 +462,8 @@ type PeerDeliveryResult struct {
 	UnservedShards uint64 // bit mask of the requested shards that this node does not serve
 	// Requested shared subscription groups that have no member on this node.
 	Missed []EmptySharedGroup
-	// Err is non-nil if it is unknown whether the remaining recipients have the message on disk.
+	// Err is non-nil if it is unknown whether the message was stored on disk. It applies to the
+	// recipients that are not listed in UnservedShards or Missed.
 	Err error
 	// NotRetained reports that the retained store was full.
 	NotRetained bool
@@ -472,9 +478,10 @@ type EmptySharedGroup struct {
 
 // Deliver delivers m to the given recipients. The bytes of m may be borrowed from a read buffer.
 //
-// If the bool result is false, the returned PeerDeliveryResult is final and the callback is not
-// called. Otherwise the callback receives the final result once the durable sessions have the
-// message on disk or the write has an unknown outcome. The callback may run on any goroutine.
+// The waits result reports whether the outcome is still pending. If it is false, the returned
+// PeerDeliveryResult is final and the callback is not called. If it is true, the callback receives
+// the final result later: when the durable sessions have the message on disk, or when the write
+// ends with an unknown outcome. The callback may run on any goroutine.
 func (r *PeerReceiver) Deliver(m *message.Message, to *LocalRecipients, then func(PeerDeliveryResult)) (o PeerDeliveryResult, waits bool) {
 	m.Stamp = to.Stamp
 	p := r.w.Begin(m)
@@ -541,9 +548,9 @@ func (p *Publication) DurableOnly() bool { return p.durableOnly }
 // Origin returns the message's outbox position, or nil if it is not from an outbox.
 func (p *Publication) Origin() *sessionstore.OutboxOrigin { return p.origin }
 
-// DeliverHeld delivers a message to the sessions of a shard. The message is one that was buffered
-// while the shard had no owner. DeliverHeld is called before this node starts serving the shard.
-// The callback is always called, either when the message is on disk or when the write has failed.
+// DeliverHeld delivers a message that was held while a shard had no owner to the sessions of that
+// shard. It is called before this node starts serving the shard. The callback is always called,
+// either when the message is on disk or when the write has failed.
 func (b *Broker) DeliverHeld(m *message.Message, place sessionstore.OutboxOrigin, shard int, then func(error)) {
 	b.poller.Turn(func(t *netpoll.Turn) {
 		w := b.worker(t)
@@ -629,8 +636,8 @@ func (c *Connection) subackAfterPropagation(w *Worker, p encodablePacket, then f
 	if w.peers != nil {
 		m := &subackTask{l: c}
 		if w.peers.WhenKnown(func() { c.Post(m) }) {
-			// Setting the fields here is safe: the posted task runs on this loop, after the current
-			// handler returns.
+			// WhenKnown's callback may already have posted m, but setting its fields here is safe:
+			// m runs on this event loop, and so only after the current handler returns.
 			m.packet, m.then = p.Append(nil, c.version), then
 			return
 		}

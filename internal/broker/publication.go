@@ -11,16 +11,17 @@ import (
 // from Worker.Begin and sets any options. Each stage (retain, route, deliver, capture) then reads
 // the fields it needs.
 //
-// A worker publishes one message at a time and reuses a single Publication. The callbacks are bound
-// once to avoid allocating closures per message.
+// A worker publishes one message at a time and reuses a single Publication. The method values that
+// serve as callbacks, such as the deliver field, are created only once, to avoid allocating
+// closures per message.
 type Publication struct {
 	w *Worker
 	m *message.Message // its bytes may be borrowed from a read buffer
 
 	acknowledged bool // the publisher receives the outcome and can resend the message
-	// lastAttempt is set if no publisher would resend the message after a failure. That applies to
-	// a will, and to a message that is reassigned because its receiver has left a shared
-	// subscription group.
+	// lastAttempt is set if no publisher would resend the message after a failure. That is the case
+	// for a will message. It is also the case for a shared subscription message that is reassigned
+	// because the member it was meant for has left the group.
 	lastAttempt bool
 	ticket      session.AckTicket // 0 unless the publisher waits for an acknowledgement
 	waits       bool              // the acknowledgement waits until the message is on disk
@@ -39,8 +40,9 @@ type Publication struct {
 	// maybeDuplicate is set if the message may have been routed before. Shards detect a duplicate
 	// by its outbox position.
 	maybeDuplicate bool
-	// inherited is set if a previous shard owner may already have routed the message. In that case,
-	// members of shared subscription groups may already have received it.
+	// inherited is set if the message may already have been routed by a previous owner of the
+	// publisher's shard. In that case, members of shared subscription groups may already have
+	// received the message.
 	inherited bool
 	// shards is a bit mask of the shards whose durable sessions receive the message. It is usually
 	// allShards.
@@ -90,8 +92,9 @@ func (w *Worker) Begin(m *message.Message) *Publication {
 	return p
 }
 
-// Inherited reports whether a previous shard owner may already have routed the message. If so,
-// members of shared subscription groups may already have received it.
+// Inherited reports whether the message may already have been routed by a previous owner of the
+// publisher's shard. If so, members of shared subscription groups may already have received the
+// message.
 func (p *Publication) Inherited() bool { return p.inherited }
 
 // LastAttempt reports whether the message has no publisher that would resend it after a failure.

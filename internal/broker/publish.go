@@ -125,7 +125,8 @@ func (c *Connection) beginPublication(w *Worker, packet *mqtt.Publish) *Publicat
 	m.Topic, m.Payload, m.QoS, m.Retain = packet.Topic, packet.Payload, packet.QoS, packet.Retain
 	m.Sender, m.Expires, m.Props, m.Author = c.client.sess.Sender(), 0, nil, ""
 	w.setTimestamp(m)
-	// The message may be stored, so record its author for later ACL checks.
+	// A retained message or a QoS 1 or 2 message may be stored, so record its author for later ACL
+	// checks.
 	if m.Retain || m.QoS > 0 {
 		m.Author = c.client.author(w.b, c)
 	}
@@ -181,9 +182,9 @@ func (c *Connection) rejectPublish(w *Worker, packet *mqtt.Publish, t session.Ac
 		why = denialDetail(err)
 	}
 	c.recordRefusal(w, "publish refused", c.clientID(), answer.Code, false, "topic", string(packet.Topic), "detail", why)
-	// After a temporary rejection, a connector reconnects and resends the message. Mark the
-	// connection as failed, so that queues do not store the connection's later messages before the
-	// resent one.
+	// After a temporary rejection, a connector reconnects and resends the message. Record the
+	// failure on the connection, so that queues do not store its later messages ahead of the resent
+	// one. A message that is too large would never be accepted, so its rejection is not temporary.
 	if c.rare != nil && c.rare.connector && why != message.TooLargeForQueue && why != message.TooLargeToStore {
 		AckTarget{ticket: t}.withConnection(c).Failed(PublishResult{Answer: answer})
 	}
@@ -209,18 +210,18 @@ func (c *Connection) acknowledge(w *Worker, packet *mqtt.Publish, t session.AckT
 	w.endSpan(client, t, v)
 	err := client.sess.Acknowledge(t, v, w.emit)
 	w.resumeIfBelowReceiveMax(client)
-	// A temporary rejection may still be waiting behind earlier acknowledgements. If the connection
-	// fails before the rejection is sent, the client resends the rejected message, which may then
-	// be accepted. To preserve the order, later messages must wait until the rejection has been
-	// sent.
+	// Acknowledgements are sent in order, so a temporary rejection may have to wait behind earlier
+	// ones. If the connection fails during that wait, the client resends the rejected message,
+	// which may then be accepted. Later messages must not get ahead of it, so pause reading until
+	// the rejection has been sent.
 	if c.version == mqtt.V5 && isTemporary(v.Code) && client.sess.AwaitAcks() {
 		c.PauseReading(stopQuota)
 	}
 	client.mu.Unlock()
 	if err == nil && v.Code.IsError() && c.version != mqtt.V5 {
-		// The rejection closes the connection as soon as the earlier messages have been
-		// acknowledged. The client will then resend all later messages, so those must not be
-		// delivered now.
+		// MQTT 3.1.1 cannot report a rejection, so the connection will be closed once the earlier
+		// messages have been acknowledged. The client will then resend all later messages. Stop
+		// reading, so that those messages are not also delivered now.
 		c.PauseReading(stopLeaving)
 	}
 	return explainRejection(err)

@@ -17,9 +17,10 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// This file implements deferred acknowledgements, which wait for the session store (pendingAck),
-// for queues, or for both (multiStoreAck). Event loops never block on them. The code that learns
-// the outcome of a message reports it to the publisher with Worker.Acknowledge.
+// This file implements deferred acknowledgements. A PUBLISH may have to be stored before it is
+// acknowledged: in the session store (see pendingAck), in queues, or in both (see multiStoreAck).
+// Event loops never block on these writes. The code that learns the outcome of a message reports it
+// to the publisher with Worker.Acknowledge.
 
 // AckTarget identifies who must be notified of the outcome of a publish. The zero value notifies
 // nobody.
@@ -48,8 +49,9 @@ func (t AckTarget) Rejectable() AckTarget {
 	return t
 }
 
-// expectedResend records that a client will reconnect and resend a failed message, along with every
-// message it sent after that one. Queues must not store the later messages first.
+// expectedResend records whether a message from a connection has failed. If so, the client will
+// reconnect and resend that message, along with every message it sent after that one. Queues must
+// not store the later messages ahead of the resent one.
 type expectedResend struct {
 	// movedAt is 0 until the connection moves from this node to the session's next owner. After the
 	// move, movedAt is the session.AckTicket of the first message that this node did not
@@ -58,7 +60,7 @@ type expectedResend struct {
 	due     atomic.Bool
 	// onRefusal is set if a temporary rejection also closes the connection. That applies to MQTT
 	// 3.1.1, which has no negative acknowledgement, and to connectors, which reconnect on their
-	// own. onRefusal is set before any AckTarget refers to this value.
+	// own. onRefusal is written before any AckTarget refers to this expectedResend.
 	onRefusal bool
 }
 
@@ -75,8 +77,9 @@ func (t AckTarget) withConnection(c *Connection) AckTarget {
 	return t
 }
 
-// Failed records a failure before the publisher is notified, so that Overtakes returns true for
-// later messages from the same connection. Failed and Overtakes may be called from any goroutine.
+// Failed records that the message has failed, so that Overtakes returns true for later messages
+// from the same connection. It is called before the publisher is notified of the failure. Failed
+// and Overtakes may be called from any goroutine.
 func (t AckTarget) Failed(r PublishResult) {
 	r = t.outcome(r)
 	if t.resend != nil && !t.unacknowledged && (r.Unknown || isTemporary(r.Answer.Code) && t.resend.onRefusal) {
@@ -137,9 +140,9 @@ func (a *multiStoreAck) add(r PublishResult) bool {
 // further details.
 type PublishResult struct {
 	Answer session.PublishAck
-	// Unknown reports that the message may or may not have been stored. The connection closes
-	// without an acknowledgement, and the client resends the message. Answer then holds the cause,
-	// if there is one.
+	// Unknown reports that the message may or may not have been stored. In that case the connection
+	// closes without an acknowledgement, and the client resends the message. The Answer field holds
+	// the cause of the failure, if one is known.
 	Unknown bool
 }
 
@@ -298,8 +301,9 @@ func (p *Publication) unsaved() *pendingAck {
 	return nil
 }
 
-// ackWhenSaved arranges for a PUBLISH to be acknowledged when the writes tracked by the pendingAck
-// have finished. If the pendingAck is nil, it does nothing and returns false.
+// ackWhenSaved arranges for a PUBLISH to be acknowledged when the writes tracked by the given
+// pendingAck have finished, and returns true. If that pendingAck is nil, there is nothing to wait
+// for, so ackWhenSaved does nothing and returns false.
 func (c *Connection) ackWhenSaved(p *Publication, a *pendingAck, to AckTarget, answer session.PublishAck) bool {
 	if a == nil {
 		return false
@@ -321,9 +325,9 @@ func (w *Worker) Acknowledge(to AckTarget, r PublishResult) {
 	w.AcknowledgeAll([]AckTarget{to}, func(int) PublishResult { return r }, "")
 }
 
-// AcknowledgeAll is like Acknowledge for a batch of messages. The callback returns the outcome for
-// the target at index i. The last argument is the name of the queue that stored the batch, or "" if
-// the batch was not for a queue.
+// AcknowledgeAll is like Acknowledge for a batch of messages. The result callback returns the
+// outcome for the target at index i. The queue parameter is the name of the queue that stored the
+// batch, or "" if the batch was not for a queue.
 func (w *Worker) AcknowledgeAll(to []AckTarget, result func(i int) PublishResult, queue string) {
 	var held *Client // currently locked client; messages from one publisher are usually adjacent
 	release := func() {
@@ -384,8 +388,9 @@ func (w *Worker) answerPublisher(c *Client, t session.AckTicket, r PublishResult
 		if c.durable == nil { // a durable session's next owner recovers the state from the outbox
 			c.sess.Abandon(t)
 		}
-		// If the publisher's session is moving to another node, the session's next owner will
-		// receive the message again.
+		// There is no connection to close if the publisher is offline. Also leave the connection
+		// open if the publisher's session is moving to another node, because the session's next
+		// owner will receive the message again.
 		if d := c.durable; c.activeConn == nil || d != nil && d.token != 0 && d.shard.Closed() {
 			return nil
 		}

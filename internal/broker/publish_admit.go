@@ -46,7 +46,9 @@ func (p *Publication) checkSessionStore(publisher *Client) error {
 	if store == nil || m.Retain && len(m.Payload) == 0 { // clearing a retained message frees space
 		return nil
 	}
-	// A standalone node stores a large message for its subscribers in pieces, so any size fits.
+	// A retained message or an outbox message must fit in a log entry. In a cluster, so must a
+	// message for durable subscribers. A standalone node can store such a message in pieces, so any
+	// size fits there.
 	if !store.Fits(m.Size()) && (m.Retain || p.needsOutbox(publisher) || store.Shared() && p.matchesDurable(1)) {
 		return sessionstore.ErrTooLarge
 	}

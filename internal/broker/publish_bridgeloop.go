@@ -15,11 +15,14 @@ import (
 // message is in flight. Each broker would then end up retaining the other's value.
 //
 // To make both brokers converge, the order of messages at the remote broker is authoritative. A
-// retained message sent to the remote broker comes back as an echo, after all messages that were
-// published there earlier. When the echo arrives, this node checks where the topic's latest local
-// value came from. If it came from the remote broker, that value and the local message crossed in
-// transit. The echo is then published, because it is the value that the remote broker now retains.
-// Otherwise the echo is redundant and is discarded.
+// retained message that this node sends to the remote broker comes back through the bridge, and is
+// then called an echo. The echo arrives after all messages that the remote broker published before
+// it.
+//
+// When the echo arrives, this node checks where its own latest value for the topic came from. If
+// that value came from the remote broker, the two messages crossed in transit. This node then
+// publishes the echo, because the echo is the value that the remote broker now retains. Otherwise
+// the echo is redundant and is discarded.
 
 // connectorHops summarizes the path of a message through connectors (see message.ViaProperty).
 type connectorHops struct {
@@ -56,9 +59,10 @@ func (w *Worker) selectProps(m *message.Message, d *session.Delivery) []byte {
 }
 
 // isRedundantEcho reports whether a retained message must be discarded because it was published
-// here and has only come back through a two-way bridge. As a side effect, it records any other
-// bridged QoS 2 message as pending, which means that the message has not reached the retained store
-// yet.
+// here and has only come back through a two-way bridge.
+//
+// If m is a bridged QoS 2 message that is not discarded, isRedundantEcho also records it in
+// b.bridgedRetained as pending, that is, as not yet in the retained store.
 func (b *Broker) isRedundantEcho(m *message.Message) bool {
 	p := pathOf(m)
 	echo := p.hops == 2 && len(p.first) > 0 && strings.HasPrefix(b.identity, string(p.first))
@@ -115,8 +119,9 @@ const (
 
 var arrivalSeed = maphash.MakeSeed()
 
-// onRetained updates the table after this node has retained m. It records a bridged message that
-// clears its topic; any other message removes the topic's entry.
+// onRetained updates the table after this node has retained m. If m came through a bridge and
+// clears its topic, onRetained records it. For any other message, onRetained removes the topic's
+// entry.
 func (t *bridgedRetainedTable) onRetained(m *message.Message) {
 	if len(m.Payload) == 0 {
 		if p := pathOf(m); p.hops > 0 {

@@ -10,11 +10,11 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// A burst is a sequence of PUBLISH packets from one read that differ from the preceding PUBLISH
-// only in payload and packet identifier. The packets of the burst reuse that PUBLISH's topic
-// validation, authorization and matched subscribers. Each receiver gets its part of the burst under
-// one lock acquisition, as one contiguous arena slice. The observable result is the same as
-// publishing the messages one by one.
+// A burst is a run of PUBLISH packets that arrive in one read and differ from the PUBLISH before
+// them only in payload and packet identifier. The topic validation, authorization and subscriber
+// lookup of that first PUBLISH are reused for the whole burst. Each receiver is locked only once,
+// and gets its messages from the burst as one contiguous buffer (a netpoll.ArenaSlice). The
+// observable result is the same as publishing the messages one by one.
 const (
 	burstMessages = 64
 	burstBytes    = 32 << 10 // maximum total packet size of a burst
@@ -25,13 +25,13 @@ type burstState struct {
 	// The follows field is true if the last packet processed was a PUBLISH that has been routed. A
 	// burst may follow such a packet.
 	follows bool
-	// The rest field holds the payloads that the current receiver gets after the current message.
-	// sendRest removes each payload that it sends.
+	// The rest field holds the payloads that are still to be sent to the current receiver, after
+	// the message that is being delivered. sendRest removes each payload that it sends.
 	rest    [][]byte
 	encoded [2]netpoll.ArenaSlice // cached encodings of rest for MQTT 3.1.1 and 5.0
 
-	// The all field holds every payload of the burst. The share field holds the payloads that go to
-	// one member of a shared subscription group.
+	// The "all" field holds every payload of the burst. The "share" field holds the subset of those
+	// payloads that goes to one member of a shared subscription group.
 	all, share [burstMessages][]byte
 	members    [burstMessages]*subscription
 
@@ -76,8 +76,9 @@ func (c *Connection) publishBurst(w *Worker, body, b []byte) (used int) {
 	if p.m.QoS > 0 && len(p.matches.Sets) == 1 {
 		for s := range p.matches.Sets[0].Each {
 			if only != nil {
-				// With several receivers, all of them share one copy of each message. Sharing
-				// requires publishing the messages one at a time, so do not use a burst.
+				// There is more than one receiver. Receivers share one copy of each QoS 1 or 2
+				// message, which is possible only if the messages are published one at a time. So
+				// do not use a burst.
 				return 0
 			}
 			only = s
@@ -114,7 +115,8 @@ func (c *Connection) publishBurst(w *Worker, body, b []byte) (used int) {
 func (c *Connection) readBurst(p *Publication, body, b []byte) (payloads [][]byte, used int) {
 	qos, s := p.m.QoS, &c.client.sess
 	first, limit := byte(mqtt.PUBLISH)<<4|qos<<1, int(s.Limits().MaxPacketSize)
-	// The header bytes before and after the packet identifier must be identical.
+	// Split the preceding PUBLISH's variable header into the bytes before the packet identifier and
+	// the bytes after it. Each packet of the burst must have the same bytes in both places.
 	before, behind, idSize := body[:len(body)-len(p.m.Payload)], []byte(nil), 0
 	if qos > 0 {
 		at := 2 + int(binary.BigEndian.Uint16(body))
@@ -123,11 +125,13 @@ func (c *Connection) readBurst(p *Publication, body, b []byte) (payloads [][]byt
 		defer c.client.mu.Unlock()
 	}
 	payloads = p.burst.all[:0]
-	// Limit the burst by topic length too. If the publisher uses a topic alias, outgoing packets
-	// can be much larger than incoming ones.
+	// Limit the number of messages by the topic's length too. If the publisher uses a topic alias,
+	// the incoming packets omit the topic but the outgoing packets may contain it, and so can be
+	// much larger.
 	most := min(burstMessages, burstBytes/len(p.m.Topic))
 	for len(payloads) < most && used < len(b) && b[used] == first {
-		// A malformed header is rejected later by the normal path.
+		// The error can be ignored: a malformed header ends the burst, and the normal packet
+		// handling then rejects it.
 		h, ok, _ := mqtt.ParseHeader(b[used:])
 		end := used + int(h.Len())
 		if !ok || end > len(b) || end-used > limit || h.Size > 2 && h.Check(c.version) != nil {
@@ -173,8 +177,8 @@ func (c *Connection) routeAndAckBurst(p *Publication, only *subscription, payloa
 			p.burst.rest = payloads[i+1:]
 			p.deliverTo(only)
 			i, p.burst.rest = len(payloads)-len(p.burst.rest)-1, nil
-			// Pick a group member for each message, because each delivery changes the members'
-			// load.
+			// Otherwise the receiver is a shared subscription group. Pick a member for each
+			// message, because each delivery changes the members' load.
 		} else if s := p.pick(p.matches.Groups[0]); s != nil {
 			p.deliverTo(s)
 		}

@@ -27,7 +27,7 @@ func (w *Worker) reportClientDrop(c *Client, m *message.Message, reason drop.Rea
 	w.ReportDrop(clientDrop(c, m, reason))
 }
 
-// clientDrop returns the event for a message that client c will not receive. The event must be
+// clientDrop returns the drop event for a message that client c will not receive. The event must be
 // reported while c.mu is held.
 func clientDrop(c *Client, m *message.Message, reason drop.Reason) drop.Event {
 	return drop.Event{Reason: reason, To: drop.Client(c.id()), Message: m, Source: drop.BrokerContext{Client: c}}
@@ -114,9 +114,10 @@ func backlogOf(s *session.Snapshot) iter.Seq2[*message.Message, drop.Reason] {
 	}
 }
 
-// SendLeased is like Send, for a message that stays in its queue until it is settled. If the
-// message is too large for the client, the queue dead-letters the message. SendLeased therefore
-// traces such a message but does not report it as dropped. The caller must hold the client's mutex.
+// SendLeased is like Send, for a leased message: one that stays in its queue until the client
+// acknowledges or rejects it. If the message is too large for the client, the queue dead-letters
+// it, so the message is not lost. SendLeased therefore records that case in traces but does not
+// report a drop. The caller must hold the client's mutex.
 func (w *Worker) SendLeased(c *Client, m *message.Message, d *session.Delivery) {
 	if d.Reason != session.TooLarge {
 		w.Send(c, m, d)
@@ -134,9 +135,9 @@ func (o *sessionDropObserver) Dropped(s *session.Session, m *message.Message, re
 	o.drops.Report(clientDrop(clientOf(s), m, reason))
 }
 
-// clientOf returns the Client that contains s. This is valid because every session that uses the
-// broker's limits is a field of a Client. Pointer arithmetic is used because a back pointer would
-// push Client into the next allocation size class.
+// clientOf returns the Client that has s as a field. Every session that uses the broker's limits is
+// such a field. clientOf computes the address with pointer arithmetic, because storing a pointer to
+// the Client in the session would push Client into the next allocation size class.
 func clientOf(s *session.Session) *Client {
 	return (*Client)(unsafe.Add(unsafe.Pointer(s), -int(unsafe.Offsetof(Client{}.sess))))
 }

@@ -13,8 +13,8 @@ import (
 // Cheap topics are not cached, and neither are topics seen only once.
 type matchCache struct {
 	seed maphash.Seed
-	// The until field is the time on the node's clock at which the cache is discarded. Discarding
-	// it keeps the cache from holding removed clients in memory.
+	// The "until" field is the time on the node's clock at which the cache is discarded. The cache
+	// refers to clients, so without this limit it would keep removed clients in memory.
 	until int64
 	slots [matchSlots]matchCacheEntry
 }
@@ -46,9 +46,11 @@ func (c *matchCache) slot(p *Publication) (r *matchCacheEntry, hash uint64) {
 }
 
 // loadCachedMatches fills the publication's matches from the cache and reports whether it
-// succeeded. On a miss, it may select a cache entry for cacheMatches to fill. It does so if an
-// earlier match of the topic was expensive and the topic's subscriptions have not changed since
-// then.
+// succeeded.
+//
+// On a miss, the topic may have an entry that cacheMatches reserved after an earlier expensive
+// match. If so, and the topic's subscriptions have not changed since then, loadCachedMatches sets
+// p.cacheFill to that entry, so that cacheMatches fills it.
 func (p *Publication) loadCachedMatches() bool {
 	p.cacheFill = nil
 	if p.w.turn.Now() >= p.cache.until {
@@ -77,8 +79,8 @@ func (p *Publication) loadCachedMatches() bool {
 }
 
 // cacheMatches is called after an expensive match. The first call for a topic only reserves a cache
-// entry. If loadCachedMatches selected an entry, cacheMatches stores the matches in it, with each
-// client's overlapping subscriptions merged.
+// entry. A later call fills the entry, once loadCachedMatches has selected it by setting
+// p.cacheFill. Each client's overlapping subscriptions are merged before they are stored.
 func (p *Publication) cacheMatches() {
 	if p.cache == nil {
 		p.cache = &matchCache{seed: maphash.MakeSeed(), until: p.w.turn.Now() + matchCacheLifetimeMs}

@@ -7,8 +7,9 @@ import (
 
 // In a cluster, a persistent session receives the QoS 1 and QoS 2 messages of one connection in
 // order and without a gap ([MQTT-4.6.0-5]). If a message fails on its way to a session shard, the
-// connection closes and the client resends every unacknowledged message. Until then no later
-// message of the connection may enter a shard, because it would arrive before the resent one.
+// connection closes and the client resends every unacknowledged message. After the failure, no
+// later message from that connection may be written to a shard, because it would arrive ahead of
+// the resent one.
 
 // PublishSequence records whether any message from a connection has failed. It is shared by the
 // connection's messages and outlives the connection. Its methods are safe for concurrent use and
@@ -59,8 +60,9 @@ func (p *Publication) publisher() *Connection {
 // the current message too and withholds that message from all session shards.
 //
 // keepOrder must be called after the match method, which determines the shards that this node
-// serves. If this node loses a shard, it serves that shard again only after the resulting failures
-// have been recorded. A check made after match therefore cannot miss such a failure.
+// serves. Earlier messages can fail because this node loses a shard, and the node records those
+// failures before it serves that shard again. So if match finds that the shard is served, keepOrder
+// is certain to see the failures.
 func (p *Publication) keepOrder() {
 	if c := p.publisher(); c == nil || c.rare == nil || !c.rare.resend.due.Load() {
 		return

@@ -11,9 +11,10 @@ import (
 //
 // If the subscriptions have different subscription identifiers, the client gets one copy per
 // subscription instead ([MQTT-3.3.4-5]). Clients look up their handler by identifier, and some,
-// such as Node-RED, drop a message that carries several identifiers. With more than
-// maxOverlapCopies subscriptions, the client gets one copy with all identifiers ([MQTT-3.3.4-4]).
-// This limits how much a subscriber can amplify another client's message.
+// such as Node-RED, drop a message that carries several identifiers. If more than maxOverlapCopies
+// such subscriptions match, the client gets a single copy with all identifiers ([MQTT-3.3.4-4]).
+// This limit keeps a subscriber from making the broker send any number of copies of another
+// client's message.
 type overlapMerger struct {
 	index map[*Client]int // maps a client to its index in list
 	list  []matchedClient
@@ -22,9 +23,11 @@ type overlapMerger struct {
 	sender uint64
 
 	// client is the owner of the most recently added subscription. The "at" field is the index of
-	// that client in the "list" field, or -1. The merger holds this client's mutex, because
-	// subscription options can change. It keeps the mutex between calls to avoid repeated locking,
-	// since a client's subscriptions are usually adjacent.
+	// that client in the "list" field, or -1 if it is not listed yet.
+	//
+	// The merger holds this client's mutex, because the client's subscription options could
+	// otherwise change while they are read. A client's subscriptions are usually added one after
+	// another, so the mutex stays locked between calls to add.
 	client *Client
 	at     int
 }
@@ -54,8 +57,8 @@ func (m *overlapMerger) add(s *subscription) bool {
 	switch {
 	case s.NoLocal && m.client.sess.Sender() == m.sender:
 		return true
-	// This replay delivers messages under a prefixed topic, so it cannot be merged with the
-	// client's other subscriptions.
+	// The subscription replays message history under a prefixed topic, so it cannot be merged with
+	// the client's other subscriptions. Give it its own entry.
 	case rewindOf(s) != nil && rewindOf(s).prefix != "":
 		m.list = append(m.list, matchedClient{one: s, count: 1})
 		return true
@@ -104,9 +107,9 @@ func (m *overlapMerger) reset() {
 }
 
 // mergeSubscriptions returns a subscription that covers both a and b, which must not have different
-// identifiers. It does not modify its arguments, because they belong to the router. The result has
-// no history replay attached. The missing replay signals to deliverWithReplay that more than one
-// subscription matched.
+// identifiers. It does not modify its arguments, because they belong to the router. The result
+// never has a history replay attached, even if a or b has one. That is how deliverWithReplay can
+// tell that more than one subscription matched.
 func mergeSubscriptions(a, b *subscription) *subscription {
 	if a.QoS >= b.QoS && a.ID >= b.ID && a.Reach <= b.Reach && !a.NoLocal && (a.RetainAsPublished || !b.RetainAsPublished) && rewindOf(a) == nil {
 		return a

@@ -12,8 +12,8 @@ import (
 )
 
 // match finds the subscriptions that match the message's topic, unless it has already done so. It
-// also records which shards this node served during the lookup; the router is guaranteed to have
-// held all subscriptions of those shards, so the result is complete for them.
+// also records in p.localShards which shards this node served throughout the lookup. The router
+// holds all subscriptions of a served shard, so the result is complete for those shards.
 func (p *Publication) match() {
 	if p.matched {
 		return
@@ -90,8 +90,9 @@ func (p *Publication) retain() error {
 	if waiter == nil && p.lastAttempt { // a will cannot be rejected, so it may use the disk reserve
 		waiter = absentWaiter{}
 	}
-	// Only a QoS 0 message that is not a will may be written late. A will must be written promptly,
-	// because its session deletes the will as soon as it is published.
+	// Replaceable lets the store skip the write if a later message replaces this one. Allow that
+	// only for a QoS 0 message that is not a will. A will must be written promptly, because its
+	// session deletes the will as soon as it is published.
 	_, err := shard.Retain(sessionstore.CommitWaiters{First: waiter, Replaceable: m.QoS == 0 && !p.lastAttempt}, m, p.origin, set)
 	p.w.MarkDirty()
 	if err == errWriteDeferred {
@@ -108,17 +109,20 @@ func (p *Publication) setRetained(m *message.Message) (version uint64, err error
 	return p.w.b.setRetained(m)
 }
 
-// By default, each shard writes its own copy of a message for durable sessions. The message is
-// instead written once, as a shared sessionstore.MessageBlob, if that saves at least blobGain
-// bytes. Payloads of blobSize bytes or more always use a blob. A blob is written in pieces, so it
-// does not delay other writes. Payloads smaller than blobLeast never use a blob, because the saving
-// would not justify an extra log entry.
+// These constants determine when a message for durable sessions is stored as a blob
+// (sessionstore.MessageBlob), a single copy that all shards share. Without a blob, each shard
+// writes its own copy. The choice depends on the size of the payload:
+//   - Below blobLeast bytes, a blob is never used, because the saving would not justify an extra
+//     log entry.
+//   - From blobSize bytes, a blob is always used. A blob is written in pieces, so it does not delay
+//     other writes.
+//   - In between, a blob is used if it saves at least blobGain bytes.
 const (
 	blobLeast = 1 << 10
 	blobGain  = 64 << 10
 	blobSize  = 256 << 10
-	// With more receivers than this, a blob is written without checking for durable sessions,
-	// because that check would take too long for one turn.
+	// blobReceivers is the number of receivers above which a blob is written without checking
+	// whether any of them has a durable session. That check would take too long for one turn.
 	blobReceivers = 16 << 10
 )
 
@@ -138,8 +142,8 @@ func (p *Publication) storeBlob() {
 	}
 }
 
-// matchesDurable reports whether at least the given number of QoS 1 or 2 subscriptions of durable
-// sessions match the message.
+// matchesDurable reports whether the message matches enough QoS 1 or 2 subscriptions of durable
+// sessions. The "many" parameter is the minimum number of such subscriptions.
 func (p *Publication) matchesDurable(many int) bool {
 	p.match()
 	p.missing = many
@@ -199,8 +203,9 @@ func (p *Publication) wasDelivered() bool {
 // route delivers the message to all subscribers of its topic and returns the number of matching
 // subscriptions.
 //
-// Messages from one publisher reach each subscriber in publish order, because each message is
-// either delivered or numbered as a broadcast before the next message is routed.
+// Messages from one publisher reach each subscriber in publish order. Before the next message is
+// routed, this one has either been delivered or become a broadcast. A broadcast is delivered later,
+// but has a sequence number that fixes its place in the order.
 func (p *Publication) route() int {
 	p.match()
 	p.keepOrder()
@@ -328,7 +333,8 @@ func (p *Publication) deliverLocked(c *Client, s *subscription, same *encodedPub
 		return
 	case kept != nil:
 		if p.m.QoS > 0 && s.QoS > 0 {
-			// For an outbox message, recordOutboxArrival registers the waiter instead.
+			// Set the waiter that is notified when the session has stored the message. An outbox
+			// message needs none here, because recordOutboxArrival registers its waiter.
 			if kept.origin, kept.blob = p.origin, p.blob; p.origin == nil {
 				kept.waiter = p.waiterIn(kept.shard)
 			}
@@ -373,8 +379,9 @@ func (w *Worker) Send(c *Client, m *message.Message, d *session.Delivery) { w.ap
 // caller must hold the client's mutex.
 func (w *Worker) Ready(c *Client) bool { return c.ready(w.b.limits.Load().MaxOutboundBuffer) }
 
-// apply carries out a session's delivery decision. The cache lets the message's other receivers
-// reuse the encoded packet. It is nil if there is only one receiver. The caller must hold c.mu.
+// apply carries out a session's delivery decision. The cache parameter lets the message's other
+// receivers reuse the encoded packet, and is nil if there is only one receiver. The caller must
+// hold c.mu.
 func (w *Worker) apply(c *Client, m *message.Message, d *session.Delivery, cache *encodedPublishCache) {
 	if w.traced() && m != nil {
 		w.traceDelivery(c, m, d)

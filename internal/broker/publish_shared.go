@@ -99,8 +99,8 @@ func (p *Publication) isOnlineMember(s *subscription) bool {
 
 // pickSticky picks the member that received the previous message, as long as that member has
 // capacity. It keeps this choice even if other members join or leave. If the previous member has no
-// capacity, pickSticky switches to a member that does. If it finds no such member, it prefers the
-// previous one.
+// capacity, pickSticky switches to a member that has capacity. If it finds none, it prefers the
+// previous member.
 func (p *Publication) pickSticky(g *SharedGroup) *subscription {
 	last := g.Last.Load()
 	if last != nil {
@@ -168,10 +168,10 @@ type sharedSubscriptionSource struct {
 	left                 bool // whether the subscription has been removed; guarded by Client.mu
 }
 
-// reassignReturned reassigns the messages that a departing client's session handed back. Shared
+// reassignReturned reassigns the messages that a departing client's session has returned. Shared
 // subscription messages go to other group members, and queue messages go back to their queues.
-// reassignReturned releases the messages' references. The pendingAck s, if not nil, tracks the
-// resulting writes.
+// reassignReturned releases each message. If s is not nil, it tracks the disk writes that the
+// reassignment causes.
 func (w *Worker) reassignReturned(from *Client, left []session.ReturnedMessage, s *pendingAck) {
 	for _, t := range left {
 		switch source := t.Source.(type) {

@@ -30,14 +30,14 @@ type WorkerQueues interface {
 	// PUBLISH packet. An error rejects the message. Otherwise the outcome is reported to the
 	// AckTarget later.
 	Publish(l *Connection, p *Publication, props *mqtt.Properties, to AckTarget) error
-	// Capture prepares m for the queues that capture its topic, and returns nil if there are none.
-	// The result is valid until the next call. The wishes parameter holds the properties of the
-	// PUBLISH packet, which contain the publisher's queue options, and may be nil. Capture returns
-	// an error if the options are invalid.
+	// Capture prepares m for storage in the queues that capture its topic. It returns nil if no
+	// queue captures the topic. The result is valid until the next call. The wishes parameter holds
+	// the properties of the PUBLISH packet, which contain the publisher's queue options, and may be
+	// nil. Capture returns an error if the options are invalid.
 	Capture(m *message.Message, by queues.Publisher, wishes *mqtt.Properties) (QueueCapture, error)
-	// Relay stores an outbox message in its destination queues, and returns false if it has none.
-	// Queues use the DedupOrigin to detect duplicates. m must remain valid until the outcome is
-	// reported to the AckTarget.
+	// Relay stores an outbox message in its destination queues. It returns false if the message has
+	// no such queue. The queues use the "from" parameter to detect duplicates. m must remain valid
+	// until the outcome is reported to the AckTarget.
 	Relay(m *message.Message, by queues.Publisher, from partition.DedupOrigin, to AckTarget) bool
 	// Throttle pauses reading from a publisher while too many queue writes are pending.
 	Throttle(l *Connection)
@@ -69,11 +69,13 @@ type QueueConsumers interface {
 	CapacityAvailable(w *Worker)
 	// Detach records why the client's connection ended. The caller must hold the client's mutex.
 	Detach(end session.DisconnectCause)
-	// Leave removes the consumers from their consumer groups. The removal is permanent if
-	// sessionEnds is true, and otherwise lasts until the session resumes. The list parameter holds
-	// the messages that the session is returning to their sources. Leave appends one entry per
-	// consumer and returns the extended slice. The caller must hold the client's mutex, and must
-	// process the result after releasing the mutex.
+	// Leave removes the client's consumers from their consumer groups. The removal is permanent if
+	// sessionEnds is true, and otherwise lasts until the session resumes.
+	//
+	// The list parameter holds the messages that the session is returning to their sources. For
+	// each consumer, Leave appends an entry that carries out the removal when it is passed to
+	// RequeueTarget.Return. Leave returns the extended list. The caller must hold the client's
+	// mutex, and must process the list after releasing the mutex.
 	Leave(list []session.ReturnedMessage, sessionEnds bool) []session.ReturnedMessage
 }
 
@@ -88,12 +90,12 @@ type QueueLeaseSource interface {
 	// client's mutex.
 	Settled(w *Worker, s session.SettledDelivery)
 	// Review checks that the client is still authorized to consume. If it is not, Review returns
-	// entries that remove the consumer from its queue. The subscription remains, and delivery
-	// resumes if authorization is restored. The caller must hold the client's mutex, and must pass
-	// the entries to Return after releasing the mutex.
+	// entries that remove the consumer from its queue when they are passed to RequeueTarget.Return.
+	// The subscription remains, and delivery resumes if authorization is restored. The caller must
+	// hold the client's mutex, and must release the mutex before it calls Return.
 	Review() []session.ReturnedMessage
 	// Unsubscribe cancels the subscription. The caller must hold the client's mutex, and must pass
-	// the result to Return after releasing the mutex.
+	// the result to RequeueTarget.Return after releasing the mutex.
 	Unsubscribe() session.ReturnedMessage
 }
 

@@ -30,9 +30,9 @@ const replayBacklog = 256 << 10
 //   - Each message found is rechecked against the store under the client's mutex, just before the
 //     session receives it. If the topic gets a new value after that check, the new value is
 //     therefore delivered after the old one.
-//   - A live retained message is first stored and then routed. While any live message is stored but
-//     not yet routed, the replay holds back the messages that it has found. The replay also
-//     delivers unfinished broadcasts before it sends those messages.
+//   - A live retained message is first stored and then routed. While any live message is between
+//     these two steps, the replay holds back the messages that it has found in the store. Before it
+//     sends a found message, the replay also delivers any unfinished broadcasts to the client.
 //   - A topic that the client has received live is skipped (topicsSentDuringReplay).
 //
 // While the client is connected, only its event loop may use the retainedReplay. Otherwise the
@@ -51,8 +51,9 @@ type retainedWalk struct {
 	number int // sequence number of the walk; see topicsSentDuringReplay
 	// found holds the messages that the cursor has returned but that are not sent yet.
 	found []retained.WalkResult
-	// The after field lists the retained-message publishes that were in progress during the
-	// previous step. Those publishes must finish before the messages in the found field are sent.
+	// The "after" field lists the publishes of live retained messages that were in progress at the
+	// end of the previous step. The messages in the "found" field may be sent only after those
+	// publishes have finished.
 	after []retainedReplayBarrier
 	over  bool // whether the cursor has reached the end
 }
@@ -202,9 +203,10 @@ func (r *retainedWalk) step(w *Worker, l *Connection, room int) bool {
 	}
 	ripe := found
 	if w.b.isPublishingRetained() {
-		// A live retained message is stored but not routed yet, so a message found in this step
-		// could overtake its delivery. Send only the messages found in an earlier step. The
-		// publishes that were in progress then have finished.
+		// A live retained message has been stored but not routed yet. A message found in this step
+		// could therefore reach the client ahead of that live delivery. Send only the messages that
+		// were found in earlier steps. They are safe, because the check of r.after above showed
+		// that the publishes in progress at that time have finished.
 		ripe = found[:len(r.found)]
 	}
 	r.found = r.found[:0]

@@ -20,8 +20,8 @@ import (
 // SessionOwners locates and connects to the node that serves a durable session. Callbacks are
 // invoked at most once, from any goroutine, and must not block.
 type SessionOwners interface {
-	// Owner passes the owning node to the callback as soon as the shard has an owner. Node 0 means
-	// that this node is serving the shard.
+	// Owner calls the callback with the number of the node that owns the shard, as soon as there is
+	// an owner. The number 0 means that this node serves the shard.
 	Owner(shard int, then func(node uint64))
 	// Serves passes true to the callback once this node serves the shard, or false once the shard
 	// is assigned to another node.
@@ -42,8 +42,9 @@ type IdentityCodec interface {
 }
 
 const (
-	// forwardTimeout is how long a CONNECT waits for the owner of its session. After that the
-	// connection is closed without a CONNACK, because many clients never reconnect after a refusal.
+	// forwardTimeout is how long a CONNECT waits for the owner of its session. After that, the
+	// connection is closed. No CONNACK is sent, because many clients never reconnect after a
+	// CONNACK that refuses them.
 	forwardTimeout = 5 * time.Second
 	// probeTimeout is how long a CONNECT waits to learn whether the shard's owner has a stored
 	// session to discard. It applies to a CONNECT with Clean Start and no session expiry.
@@ -64,8 +65,9 @@ type forwardedConnect struct {
 	l       *Connection
 	connect *pendingConnect
 	shard   int
-	// probe is set for a CONNECT with no session expiry. Such a client is forwarded only if the
-	// owner has a session to resume or discard.
+	// probe is set for a CONNECT with no session expiry. This node can serve such a client itself,
+	// unless the owner has a stored session to resume or discard. It therefore first asks the owner
+	// (see muxProbeSession), and forwards the CONNECT only if there is such a session.
 	probe   bool
 	stored  bool               // a probe has found a stored session
 	timeout *time.Timer        // calls giveUp
@@ -173,9 +175,10 @@ func (c *Connection) closeForRetry(w *Worker) {
 	c.conn.Close(w.turn)
 }
 
-// discardSession ends the session of a proxied client and closes its stream. The proxying node then
-// serves the client itself. The session must already be deleted from the session store. The caller
-// must hold the client's mutex, which discardSession releases.
+// discardSession runs on the session's owner. It ends the session of a proxied client and closes
+// the client's stream, after which the proxying node serves the client itself. The session must
+// already be deleted from the session store. The caller must hold the client's mutex, which
+// discardSession releases.
 func (c *Connection) discardSession(w *Worker, client *Client) {
 	returned := client.hasFlag(willInGrace) && !c.ownedByOtherUser(client)
 	left := w.endSession(client)

@@ -7,23 +7,29 @@ import (
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 )
 
-// Proxy frames are control messages between a proxying node and a session's owner. They are sent on
-// the stream of a tracked connection, in between the MQTT packets. The first byte is the kind of
-// frame. Read as an MQTT header, that byte has the reserved packet type 0. Numbers are
-// little-endian.
+// Proxy frames are control messages between a proxying node and a session's owner. They are used
+// only for a tracked connection, one whose state the proxy records so that it can reattach the
+// connection to a new owner (see connectionTracker). The frames are sent on the connection's
+// stream, in between the MQTT packets.
+//
+// The first byte is the kind of frame. It cannot be mistaken for the start of an MQTT packet,
+// because it would have the reserved packet type 0. Numbers are little-endian.
 const (
-	// proxyAttached follows the CONNACK, or accepts a reattachment. Body: attachment | last
-	// restored message number u64.
+	// proxyAttached is sent by the owner after the CONNACK, or to accept a reattachment. The body
+	// holds an encoded attachment (see attachmentSize), followed by the number of the last restored
+	// message as a u64.
 	proxyAttached = 1
-	// proxyDescription describes the next QoS 1 PUBLISH. Body: message number u64 | checksum u32.
+	// proxyDescription describes the QoS 1 PUBLISH that follows it. The body holds the message's
+	// number as a u64 and its checksum as a u32.
 	proxyDescription = 2
 	// proxyPause tells the proxy to stop forwarding input. The proxy sends the same frame back once
 	// it has stopped.
 	proxyPause   = 3
 	proxyMoved   = 4 // the owner no longer serves the session
 	proxyRefused = 5 // the connection cannot be reattached
-	// proxyBuffering precedes the acknowledgement of a message that the owner may still have to
-	// send to another node. proxyFlushed reports that the owner has no such messages.
+	// proxyBuffering tells the proxy that the owner is about to acknowledge a message that it may
+	// still have to send to another node. proxyFlushed reports that the owner has no such messages
+	// left.
 	proxyBuffering = 6
 	proxyFlushed   = 7
 )

@@ -82,9 +82,12 @@ func (h *forwardedConnectHeader) decode(b []byte) error {
 	return nil
 }
 
-// appendReattachRequest appends a request in the following format. The numbers are uvarints.
+// appendReattachRequest appends a request in the following format. The numbers are uvarints, except
+// for the one-byte stage.
 //
-//	attachment | count | (stage | message number | checksum)... | count | alias topic...
+//	attachment
+//	number of deliveries | for each: stage | message number | checksum
+//	number of topic aliases | for each: length-prefixed topic
 func appendReattachRequest(b []byte, r *reattachRequest) []byte {
 	b = binary.AppendUvarint(appendAttachment(b, r.attachment), uint64(len(r.state.Deliveries)))
 	for _, d := range r.state.Deliveries {

@@ -32,16 +32,17 @@ type muxClient struct {
 // Control messages on a mux. Each begins with a type byte. Replies contain the number (uint32) of
 // the request.
 const (
-	// muxProbeSession queries whether the node has a durable session for a client. Body: request
-	// number (uint32) | client identifier.
+	// muxProbeSession asks whether the node has a durable session for a client. The body holds the
+	// request number as a uint32, followed by the client identifier.
 	muxProbeSession = 1
 	muxNoSession    = 2 // reply: there is no such session
 	muxHasSession   = 3 // reply: the session exists
 	muxNotOwner     = 4 // reply: another node owns the shard
 	muxHeaderSize   = 5 // not a message type: size of the type byte plus the request number
 	muxNodeStopping = 5 // the proxying node is shutting down; body: server reference
-	// muxDrainClient is like muxNodeStopping for one client. Body: client identifier, with a
-	// uvarint length prefix | server reference. Earlier versions ignore it.
+	// muxDrainClient is like muxNodeStopping, but for one client. The body holds the client
+	// identifier, with a uvarint length prefix, followed by the server reference. Earlier versions
+	// ignore this message.
 	muxDrainClient = 6
 )
 
@@ -117,8 +118,10 @@ func (c *muxClient) HandleControl(t *netpoll.Turn, what []byte) {
 	w := c.b.worker(t)
 	switch what[0] {
 	case muxHasSession:
-		// For a Clean Start, the owner only has to discard the stored session. The next probe then
-		// finds no session, and this node serves the client itself.
+		// A client that requests a Clean Start does not need to be proxied: the owner only has to
+		// discard the stored session. In that case j.probe stays set, which makes send request only
+		// the discard. The owner then closes the stream, and the CONNECT is retried with another
+		// probe. That probe finds no session, so this node serves the client itself.
 		j.probe = j.connect.packet.CleanStart && c.b.allows(feature.Reattach)
 		if !j.stored && j.probe {
 			j.timeout.Reset(forwardTimeout - probeTimeout)
@@ -140,8 +143,8 @@ func (c *muxClient) Closed(t *netpoll.Turn) {
 	c.retryPending(func(int) bool { return true })
 }
 
-// retryPending restarts queued CONNECTs and unanswered probes. It restarts only those for whose
-// shard the callback returns true.
+// retryPending restarts queued CONNECTs and unanswered probes. It calls the callback with the shard
+// of each one, and restarts it only if the callback returns true.
 func (c *muxClient) retryPending(shard func(int) bool) {
 	anew := func(j *forwardedConnect) bool {
 		if shard(j.shard) {
@@ -154,8 +157,9 @@ func (c *muxClient) retryPending(shard func(int) bool) {
 	maps.DeleteFunc(c.probes, func(_ uint32, j *forwardedConnect) bool { return anew(j) })
 }
 
-// Unlinked notifies the broker that the link to a node is down. It retires the muxes to that node,
-// because their TCP connections could take minutes to recover after the link returns.
+// Unlinked notifies the broker that the link to a node is down. The broker stops using its existing
+// muxes to that node for new clients (see retireMuxes), because their TCP connections could take
+// minutes to recover after the link returns.
 func (b *Broker) Unlinked(node uint64) {
 	for _, l := range b.loops {
 		l.Do(func(t *netpoll.Turn) { b.worker(t).retireMuxes(t, node) })
@@ -250,8 +254,8 @@ func (d *proxyDownstream) requestDisconnect(t *netpoll.Turn) {
 	d.upstream.Mux().SendControl(t, append(wire.AppendBytes([]byte{muxDrainClient}, d.clientID), d.b.o.ServerReference...))
 }
 
-// eachForwardedSocket calls visit with the socket and the listener of each established connection
-// of this event loop that is proxied or is being reattached.
+// eachForwardedSocket calls visit for each established connection on this event loop that is
+// proxied or is being reattached. It passes the connection's socket and the name of its listener.
 func (w *Worker) eachForwardedSocket(visit func(socket *netpoll.Conn, listener string)) {
 	for c := range w.reattaching {
 		visit(c.conn, c.listener)
@@ -279,8 +283,8 @@ type muxServer struct {
 	mux *netpoll.Mux
 }
 
-// forwardedClient is implemented by both handlers that a proxied client can have on the session's
-// owner: Connection and unconfirmedConnection.
+// forwardedClient is a proxied client as seen by the session's owner. It is implemented by
+// Connection and by unconfirmedConnection, the two handlers that the client's stream can have.
 type forwardedClient interface {
 	leaveWithNode(w *Worker, server string)
 }
@@ -378,9 +382,9 @@ func (s *muxServer) Opened(c *netpoll.Conn, hello []byte) netpoll.Handler {
 	return l
 }
 
-// resumeForwarded continues a proxied CONNECT on the node that it was forwarded to. The here
-// parameter reports whether this node serves the session. proxyConfirms is true if the proxying
-// node supports ownerRequestsConfirm.
+// resumeForwarded continues a proxied CONNECT on the node that it was forwarded to. The "here"
+// parameter is true if this node serves the session. proxyConfirms is true if the proxying node
+// supports ownerRequestsConfirm.
 func (c *Connection) resumeForwarded(t *netpoll.Turn, pending *pendingConnect, here, proxyConfirms bool) {
 	if !c.isWaitingFor(pending) {
 		return // the client has disconnected
@@ -399,8 +403,8 @@ func (c *Connection) resumeForwarded(t *netpoll.Turn, pending *pendingConnect, h
 	}
 }
 
-// unconfirmedConnection is the handler of a proxied client until the proxy sends
-// ownerRequestsConfirm back.
+// unconfirmedConnection handles a proxied client's stream on the session's owner, while the owner
+// waits for the proxy to send the ownerRequestsConfirm byte back.
 type unconfirmedConnection struct{ *Connection }
 
 // Data implements netpoll.Handler.

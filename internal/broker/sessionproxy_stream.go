@@ -19,8 +19,8 @@ type proxiedConnection struct {
 	tracker          *connectionTracker // nil if the connection cannot be reattached
 
 	// partialInput is the number of bytes of the client's incomplete packet that have already been
-	// forwarded. Those bytes are not consumed yet, because if the owner changes, the next owner
-	// needs the whole packet.
+	// forwarded. Those bytes stay in the input buffer until the packet is complete, because a new
+	// owner would need the whole packet.
 	partialInput int
 	// streaming is the number of bytes of a large packet that still have to be passed to the
 	// client.
@@ -57,9 +57,9 @@ func (d *proxyDownstream) Data(t *netpoll.Turn, b []byte) (used int, err error) 
 	}
 	used = d.trackInput(d.b.worker(t), b)
 	if d.tracker != nil && d.tracker.leaving {
-		// Keep the socket open until a session owner has received the DISCONNECT, because otherwise
-		// the will would be published. Unlike Pause, LookAhead keeps the socket open even if the
-		// client closes its side.
+		// The client has sent DISCONNECT. Keep the socket open until a session owner has received
+		// that packet, because otherwise the will would be published. Call LookAhead rather than
+		// Pause, because LookAhead keeps the socket open even if the client closes its side.
 		defer d.client.LookAhead()
 		d.client.SetAlarm(forwardTimeout)
 	}
@@ -74,8 +74,8 @@ func (d *proxyDownstream) Data(t *netpoll.Turn, b []byte) (used int, err error) 
 	return used, nil
 }
 
-// trackInput passes the complete packets in b to the tracker and returns their size. It returns
-// len(b) if packet boundaries do not matter.
+// trackInput passes the complete packets in b to the connection's tracker and returns their total
+// size. If the proxy does not need to know the packet boundaries, it returns len(b).
 func (d *proxyDownstream) trackInput(w *Worker, b []byte) (used int) {
 	if d.tracker == nil || d.tracker.ended {
 		return len(b)
@@ -124,9 +124,9 @@ const (
 	ownerRequestsConfirm = 2
 )
 
-// Data implements netpoll.Handler. Once the owner's first byte has arrived, the client's own
-// CONNECT is never forwarded again. A reattachment is retried until the owner accepts or refuses
-// it.
+// Data implements netpoll.Handler. It passes the owner's output to the client. The owner's first
+// byte confirms that it has the CONNECT, so from then on the CONNECT of a new connection is never
+// forwarded again. A reattachment, in contrast, is retried until the owner accepts or refuses it.
 func (u *proxyUpstream) Data(t *netpoll.Turn, b []byte) (used int, err error) {
 	if j := u.forwarded; j != nil && (!j.isPending() || u.b.closing.Load()) {
 		u.endForwarding()

@@ -220,9 +220,9 @@ func (b *Broker) announceSubscription(s *subscription) {
 	b.updatePeerInterest(s, s.Shard, 1)
 }
 
-// updatePeerInterest announces to the peers that a subscription was added (by == 1) or removed (by
-// == -1). For a durable session, the shard parameter is the session's shard. Otherwise it is
-// sessionstore.Shards, which stands for this node.
+// updatePeerInterest announces to the peers that a subscription was added or removed. The "by"
+// parameter is 1 for an addition and -1 for a removal. For a durable session, the shard parameter
+// is the session's shard. Otherwise it is sessionstore.Shards, which stands for this node.
 //
 // A shared subscription is always attributed to this node, because this node picks among the
 // group's local members. If the session is durable, the subscription is also attributed to the

@@ -24,8 +24,9 @@ import (
 // In all other cases the will is published directly, and s tracks the resulting writes.
 func (w *Worker) publishWill(c *Client, left *disconnectLeftovers, s *pendingAck) {
 	m, d := willOf(left.will, w.turn.Now(), c, left.guarded), left.departure.continuingSession()
-	// Skip a will that a peer has already published. This can happen on a stopping node, which does
-	// not defer wills with holdWill.
+	// Skip the will if a peer has already published it because the peer considered this node dead.
+	// Normally holdWill defers a will until that is ruled out, but a stopping node does not defer
+	// wills.
 	if left.guarded != 0 && w.b.peers.WillPublishedByPeer(m) {
 		return
 	}
@@ -45,8 +46,9 @@ func (w *Worker) publishWill(c *Client, left *disconnectLeftovers, s *pendingAck
 	w.MarkDirty()
 }
 
-// willOf converts a will to a message. If peers hold a copy of the will, so that they can publish
-// it when this node fails, connNumber must be the connection number. Otherwise it must be 0.
+// willOf converts a will to a message. connNumber must be the number of the client's connection if
+// peers hold a copy of the will, and 0 otherwise. Peers hold such a copy in order to publish the
+// will if this node fails.
 func willOf(will *session.Will, now int64, c *Client, connNumber uint64) *message.Message {
 	m := will.Message(now, c.sess.Sender())
 	if connNumber != 0 {
@@ -64,7 +66,8 @@ func (w *Worker) countWill(client string, m *message.Message) {
 }
 
 // publishWillNow publishes a will message directly, bypassing the outbox. If s is not nil, it
-// tracks the resulting writes. The version parameter is described at Broker.PublishWill.
+// tracks the resulting writes. A retained will is stored with the given version, or as the newest
+// version if that is 0; see Broker.PublishWill.
 func (w *Worker) publishWillNow(clientID string, m *message.Message, s *pendingAck, version uint64) {
 	p := w.Begin(m)
 	p.waits, p.pending, p.lastAttempt, p.version = s != nil, s, true, version
@@ -88,10 +91,12 @@ func (p *Publication) needsWillOrigin() bool {
 	return p.lastAttempt && p.m.QoS == 2 && b.peers != nil && b.sessions != nil && b.sessions.Shared() && b.allows(feature.WillOrigins)
 }
 
-// routeWillOnce is like route, but gives the deliveries to durable sessions a substitute outbox
-// position. Each shard replicates that position along with the will. Deliveries to other receivers
-// get no position, because duplicate detection for those receivers relies on the order of messages
-// in an outbox lane.
+// routeWillOnce is like route, but gives the will a substitute outbox position for its deliveries
+// to durable sessions (see needsWillOrigin). Each shard replicates that position along with the
+// will.
+//
+// Other receivers get the will first, without a position. Their duplicate detection relies on the
+// order of messages within a real outbox, so it cannot use a substitute position.
 func (p *Publication) routeWillOnce() int {
 	p.shards = 0
 	n := p.route()
@@ -149,7 +154,8 @@ type willShardDeliveries struct {
 type willShardDelivery struct {
 	b     *Broker
 	shard *sessionstore.Shard
-	// The original message, which may be borrowed. It is valid whenever Expect is called.
+	// The "from" field is the original message, whose bytes may be borrowed. It is valid whenever
+	// Expect is called.
 	from   *message.Message
 	origin sessionstore.OutboxOrigin // zero unless set by routeWillOnce
 	// An owned copy of the original message. Each call to Expect takes one reference to it.
@@ -183,7 +189,7 @@ func (d *willShardDelivery) Done(generation uint64, err error) (again bool) {
 
 // heldWills holds will messages that are deferred for one of two reasons:
 //   - The client disconnected while this node could not tell whether its peers had declared it
-//     dead. If they have, the peers publish the will themselves.
+//     dead. If the peers have done so, they publish the will themselves.
 //   - The session is not durable, and the will's grace period has not ended.
 type heldWills struct {
 	// publishing is held by PublishHeldWills so that Stop cannot interrupt that method. It is
@@ -226,8 +232,9 @@ func (b *Broker) HasHeldWills() bool {
 }
 
 // PublishHeldWills publishes the will messages that holdWill deferred and whose grace period has
-// ended. It considers only wills that were deferred earlier than the time in the before parameter,
-// which is in milliseconds on the node's clock. The version parameter is described at PublishWill.
+// ended. The "before" parameter is a time in milliseconds on the node's clock; wills that were
+// deferred at or after that time stay deferred. Retained wills are stored with the given version,
+// as in PublishWill.
 //
 // Call PublishHeldWills periodically while this node is certain that no peer will publish those
 // wills. It does nothing once Stop has been called.

@@ -29,7 +29,8 @@ func (c *Connection) chooseWillGrace(client *Client, interrupted bool) int64 {
 
 // spareWillIfJustReattached applies the will grace period to a connection that is taken over right
 // after its reattachment. Such a takeover means that the client reconnected during the failover.
-// The client may have sent a DISCONNECT on the old connection that has not been read yet.
+// The client may first have sent a DISCONNECT on the old connection, which would cancel the will,
+// but that packet may not have been read yet.
 func (c *Connection) spareWillIfJustReattached(w *Worker) {
 	if c.rare != nil && c.rare.reattached && w.turn.Now()-int64(c.sinceSeconds)*1000 < reattachGrace.Milliseconds() {
 		c.client.mu.Lock()
@@ -38,10 +39,12 @@ func (c *Connection) spareWillIfJustReattached(w *Worker) {
 	}
 }
 
-// postponeEndingWill decides whether to postpone the will of a non-durable session when the will is
-// due. A will is postponed for its grace period, which is given in milliseconds, or because a peer
-// might publish it. postponeEndingWill returns nil if it has postponed the will. Otherwise it
-// returns the will, to be published now. The caller must hold c.mu.
+// postponeEndingWill is called when the will of a non-durable session is due. It postpones the will
+// if there is a grace period, or if a peer might publish the will too. The grace parameter is the
+// grace period in milliseconds.
+//
+// postponeEndingWill returns nil if it has postponed the will. Otherwise it returns the will, to be
+// published now. The caller must hold c.mu.
 func (w *Worker) postponeEndingWill(c *Client, will *session.Will, grace int64) *session.Will {
 	switch b := w.b; {
 	case will == nil || c.durable != nil:
@@ -76,9 +79,10 @@ func (r *sessionRestorer) postponeRestoredWill(c *Client, n *session.Snapshot) {
 		return
 	}
 	now, grace := r.b.awake(), time.Duration(0)
-	// If the client had already disconnected, a will without a Will Delay Interval can still be
-	// stored only because it was in its grace period. The grace period starts again if the client
-	// had no node to reconnect to.
+	// The will is subject to a grace period in two cases. In the first, the client was still
+	// connected (n.EndsAt is 0). In the second, the client had disconnected, but its will has no
+	// Will Delay Interval. Such a will would have been published at once, so it must have been in
+	// its grace period. That period starts again only if the client had no node to reconnect to.
 	inGrace := n.EndsAt == 0 || n.Will.Delay == 0
 	if inGrace && (n.EndsAt == 0 || !r.b.sessions.Shared() || n.WillAt < now-reattachGrace.Milliseconds()) {
 		grace = r.b.limits.Load().WillGrace

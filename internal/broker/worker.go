@@ -77,7 +77,8 @@ type Worker struct {
 
 	detailedAck mqtt.Ack
 	events      eventSubscriberScratch
-	// spare holds connection fields and an identity to reuse for the next CONNECT. It may be nil.
+	// spare is a rareConnectionFields value, including its identity, that the next CONNECT can
+	// reuse instead of allocating one. It may be nil.
 	spare *rareConnectionFields
 	// spareAddress is reusable storage for the next client's address. It may be nil.
 	spareAddress *netpoll.AddrBuffer

@@ -85,8 +85,8 @@ func isURL(text string) bool {
 	return err == nil && u.Host != "" && (u.Scheme == "https" || u.Scheme == "http")
 }
 
-// check validates the entries of history.topics. Each needs a filter and a limit that has an
-// effect.
+// check validates the entries of history.topics. Each entry needs a filter and at least one limit,
+// and its max_age must not exceed history.max_age.
 func (h *PublishHistory) check(ps *errorCollector) {
 	for _, name := range entryNames(reflect.ValueOf(h.Topics)) {
 		t, key := h.Topics[name], "history.topics."+name
@@ -127,8 +127,8 @@ func (c *Config) checkQuotas(ps *errorCollector) {
 	}
 }
 
-// IsDefault reports whether the quota has no selectors. The default quota applies to clients that
-// match no other quota.
+// IsDefault reports whether q is the default quota, that is, whether it has no selectors such as
+// users or listeners. The default quota applies to clients that match no other quota.
 func (q *Quota) IsDefault() bool {
 	return len(q.Users)+len(q.Groups)+len(q.Clients)+len(q.Listeners) == 0 && !q.Anonymous
 }
@@ -317,8 +317,9 @@ func (c *Config) checkAddresses(ps *errorCollector, names []string) {
 	}
 }
 
-// addressesOverlap reports whether two listeners cannot bind a and b at the same time. An empty
-// host or :: covers every local address, and 0.0.0.0 covers every local IPv4 address.
+// addressesOverlap reports whether the listen addresses a and b conflict, so that they cannot both
+// be bound. An empty host or :: covers every local address, and 0.0.0.0 covers every local IPv4
+// address.
 func addressesOverlap(a, b string) bool {
 	hostA, portA, errA := net.SplitHostPort(a)
 	hostB, portB, errB := net.SplitHostPort(b)

@@ -164,9 +164,10 @@ func wildcards(filter string) (list []string, err error) {
 	return list, nil
 }
 
-// LoopingRoute returns an item of Out whose messages would come back through In and be forwarded
-// again, or "" if there is none. With MQTT 5.0, each message carries a list of the brokers that it
-// has passed through, which is used to break such a loop. MQTT 3.1.1 cannot carry that list.
+// LoopingRoute returns an item of c.Out whose messages would come back through c.In and be
+// forwarded again, or "" if there is none. With MQTT 5.0, such a loop can be broken, because each
+// message carries a list of the brokers that it has passed through. MQTT 3.1.1 cannot carry that
+// list.
 func (c *Connector) LoopingRoute() string {
 	in, _ := ParseInRoutes(c.In, c.Kafka()) // Connector.check reports invalid routes
 	out := c.OutRoutes()
@@ -184,8 +185,8 @@ func (c *Connector) LoopingRoute() string {
 	return ""
 }
 
-// kafkaLoopingRoute returns an item of In that reads a Kafka topic that Out writes to, or "" if
-// there is none.
+// kafkaLoopingRoute returns an inbound route whose Kafka topic is also the destination of an
+// outbound route, or "" if there is none.
 func (c *Connector) kafkaLoopingRoute() string {
 	out := c.OutRoutes()
 	in, _ := ParseInRoutes(c.In, true)

@@ -99,8 +99,9 @@ func (d *decoder) forEachPair(n *yaml.Node, path string, visit func(key string, 
 func (d *decoder) decodeSection(n *yaml.Node, v reflect.Value, path string) {
 	d.setOrigin(path, d.originOf(n))
 	known := fields(v)
-	// Named entries are decoded last, because declared queues inherit from queues.defaults in the
-	// same section.
+	// Postpone the maps of named entries, such as queues.declared, until the other keys are
+	// decoded. Declared queues inherit from queues.defaults, which may come later in the same
+	// section.
 	var entries []func()
 	d.forEachPair(n, path, func(key string, at, value *yaml.Node) {
 		for _, f := range known {

@@ -14,8 +14,8 @@ import (
 type Setting struct {
 	Key   string // full name, such as limits.max_inflight
 	Value string // with secrets masked
-	// Digest is equal for equal values, including secret ones. It must not be shown, because it
-	// allows guessing a weak secret.
+	// Digest is a hash of the value, which allows secret values to be compared too. It must not be
+	// shown, because a weak secret could be guessed from it.
 	Digest string
 }
 
@@ -39,8 +39,8 @@ func appendSettings(list []Setting, section reflect.Value, above string) []Setti
 	return list
 }
 
-// maskValue formats a setting without secrets. The path and query of an HTTP URL and the values of
-// HTTP headers often contain one, so they are masked too.
+// maskValue formats a setting with its secrets masked. It also masks the path and query of an HTTP
+// URL and the values of HTTP headers, because they often contain secrets.
 func maskValue(f schemaField) string {
 	text := format(f.value)
 	switch {

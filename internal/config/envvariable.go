@@ -6,9 +6,9 @@ import (
 	"strings"
 )
 
-// These MILLRACE_ variables are not settings and must not be reported as misspelled ones. Some are
-// read directly by the CLI commands. Kubernetes injects the rest for a Service whose name begins
-// with millrace.
+// These variables begin with MILLRACE_ but are not settings, so they must not be reported as
+// misspelled settings. Some are read directly by the CLI commands. Kubernetes injects the rest for
+// a Service whose name begins with millrace.
 var (
 	commandVariables          = []string{"CONFIG", "BROKER", "PASSWORD", "ADMIN_URL", "ADMIN_TOKEN"}
 	kubernetesServiceVariable = regexp.MustCompile(`(^|_)(SERVICE_(HOST|PORT(_.+)?)|PORT(_\d+_[A-Z]+(_(PROTO|PORT|ADDR))?)?)$`)
@@ -26,12 +26,14 @@ func suggestSetting(name string) string {
 		return ""
 	}
 	word := strings.ToLower(name)
-	// Index the keys by their spelling with single underscores, both with and without the section.
+	// Index each key under two spellings: the full key with its dots replaced by underscores, and
+	// its last component alone.
 	byName := map[string]string{}
 	var names []string
 	forEachSetting(func(key string, f schemaField) {
 		flat := strings.ReplaceAll(key, ".", "_")
-		// The * stands for a user-chosen entry name.
+		// A * in the key stands for a user-chosen entry name. If word matches the text before and
+		// after the *, use the middle of word as that name.
 		if before, after, ok := strings.Cut(flat, "*"); ok {
 			if middle, ok := strings.CutPrefix(word, before); ok && strings.HasSuffix(middle, after) && len(middle) > len(after) {
 				flat, key = word, strings.Replace(key, "*", strings.TrimSuffix(middle, after), 1)

@@ -222,8 +222,8 @@ func (f schemaField) bound(tag string) int64 {
 	return v.Int()
 }
 
-// rangeProblem returns the reason why the setting's value violates its one, min or max tag, or ""
-// if the value is valid.
+// rangeProblem checks the setting's value against the struct tags "one", "min" and "max". It
+// returns the reason why the value is invalid, or "" if it is valid.
 func (f schemaField) rangeProblem() string {
 	if one := f.tag.Get("one"); one != "" {
 		for word := range strings.SplitSeq(one, "|") {

@@ -88,8 +88,9 @@ func (c *Config) complete() {
 
 const envPrefix = "MILLRACE_"
 
-// applyEnvironment applies the MILLRACE_SECTION__KEY variables to c, sorted by name. It reports a
-// variable that resembles a setting but has no double underscore.
+// applyEnvironment applies the MILLRACE_SECTION__KEY variables to c, in the order of their names.
+// It adds an error to ps for each variable whose name resembles a setting but has no double
+// underscore.
 func (c *Config) applyEnvironment(env []string, ps *errorCollector) {
 	env = slices.Clone(env)
 	slices.Sort(env)
@@ -144,8 +145,8 @@ func (c *Config) set(key, value string, at settingOrigin, ps *errorCollector) {
 }
 
 // find returns the setting with the dotted key. After modifying the setting, the caller must call
-// the returned function. A setting inside a map entry belongs to a copy of that entry, and the
-// function writes the copy back to the map.
+// store. If the setting is inside a map entry, find returns a field of a copy of that entry, and
+// store writes the copy back to the map.
 func (c *Config) find(key string) (f schemaField, store func(), ok bool) {
 	parts := strings.Split(key, ".")
 	v, store := reflect.ValueOf(c).Elem(), func() {}

@@ -6,8 +6,9 @@ import (
 	"strings"
 )
 
-// A PartitionKey specifies the part of a message that selects its partition. The zero value selects
-// the whole topic, which is also the fallback for a message that lacks the level or property.
+// A PartitionKey specifies which part of a message determines the message's partition: the whole
+// topic, one topic level or a user property. The zero value specifies the whole topic. The whole
+// topic is also used for a message that lacks the specified level or property.
 type PartitionKey struct {
 	Level    int    // topic level, counted from 1; 0 if unused
 	Property string // name of a user property; empty if unused

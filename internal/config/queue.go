@@ -34,9 +34,9 @@ func QueueSettings() []QueueSetting {
 	return all
 }
 
-// help returns a one-line description of the setting. It consists of the first sentence of the
-// field comment, followed by the accepted values or by the meaning of 0 (the sentence that begins
-// with "0: ").
+// help returns a one-line description of the setting. The description starts with the first
+// sentence of the field comment. It continues with either the accepted values or the comment's
+// sentence about the value 0, which begins with "0: ".
 func (f schemaField) help() string {
 	sentences := strings.Split(strings.TrimSuffix(f.doc, "."), ". ")
 	help := strings.ToLower(sentences[0][:1]) + sentences[0][1:]
@@ -117,8 +117,8 @@ func (q *Queue) Check() error {
 }
 
 // MarshalJSON encodes the settings as an object, with durations as strings and sizes in bytes. A
-// setting that was added after feature level 0 is omitted if its value is zero, because earlier
-// versions reject unknown keys.
+// setting that was added after feature level 0 (see queueSettingLevels) is omitted if its value is
+// zero, because earlier versions reject unknown keys.
 func (q Queue) MarshalJSON() ([]byte, error) {
 	return q.marshalFields(func(f schemaField) bool {
 		level, ok := QueueSettingLevel(f.key)

@@ -3,8 +3,8 @@ package config
 import "reflect"
 
 // queueSettingLevels maps every queue setting to the feature level that introduced it (see package
-// feature). A new setting gets a level that no release has shipped. Its zero value must be its
-// default and must mean the behavior of earlier versions.
+// feature). When you add a setting, give it a level that has not been released yet. The zero value
+// of the new setting must be its default, and must select the behavior of earlier versions.
 var queueSettingLevels = map[string]int{
 	"partitions": 0, "partition_key": 0, "replication_factor": 0, "min_isr": 0, "replica_sync": 0, "capture": 0,
 	"retention": 0, "max_age": 0, "max_bytes": 0, "max_depth": 0, "overflow": 0, "prefetch": 0, "group_prefetch": 0,
@@ -23,8 +23,8 @@ func QueueSettingLevel(key string) (level int, ok bool) {
 // QueueKeys returns the keys of all queue settings.
 func QueueKeys() []string {
 	var list []string
-	// Use reflection directly, because the fields function is slow on first use: it parses the
-	// schema source.
+	// Use reflection directly instead of calling fields(), whose first call is slow because it
+	// parses the schema source.
 	for f := range reflect.TypeFor[Queue]().Fields() {
 		list = append(list, f.Tag.Get("yaml"))
 	}

@@ -17,9 +17,9 @@ func (c *Config) Reloaded(next *Config) (now *Config, taken, restart []string) {
 	return &whole, taken, restart
 }
 
-// reloadSection compares a section with its new version (next). It copies each changed, reloadable
-// setting into section and appends its key to *taken. It appends the keys of all other changed
-// settings to *restart.
+// reloadSection compares a section with its new version, the argument next. For each changed
+// setting that is reloadable, it copies the new value into section and appends the key to *taken.
+// It appends the keys of all other changed settings to *restart.
 func reloadSection(section, next reflect.Value, path string, taken, restart *[]string) {
 	after := fields(next)
 	for i, f := range fields(section) {

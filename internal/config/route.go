@@ -14,14 +14,15 @@ import (
 	"github.com/millrace-mq/millrace/internal/config/transform"
 )
 
-// An item of Connector.Out is written as a string or as a YAML mapping. A mapping is stored as a
-// string too, in YAML flow style, such as "{from: a/+, where: payload.on}". The setting is thus a
-// plain list of strings, whether it comes from a file, an environment variable, a flag or a Go
+// An item of Connector.Out is written as a string or as a YAML mapping. A mapping is converted to a
+// string in YAML flow style, such as "{from: a/+, where: payload.on}". Connector.Out can therefore
+// be a plain list of strings, whether it comes from a file, an environment variable, a flag or a Go
 // program.
 
 // RouteTransform holds the settings of an outbound route that filter and reshape its messages.
 type RouteTransform struct {
-	// Spec.Columns holds the tags first, and then the columns.
+	// The embedded Spec holds the route's expressions. Spec.Columns lists the entries of the
+	// route's "tags" setting first, followed by those of its "columns" setting.
 	transform.Spec
 	Tags    int               // number of InfluxDB tags in Spec.Columns
 	Types   map[string]string // InfluxDB field types by column name; the default is float
@@ -51,8 +52,8 @@ func parseRouteMapping(item string) *yaml.Node {
 // looksLikeRouteMapping matches an item that was meant as a mapping, even if its YAML is invalid.
 var looksLikeRouteMapping = regexp.MustCompile(`^\{.*\bfrom"?:`)
 
-// restyleYAML returns a copy of n in the given style, without aliases and comments. Nodes more than
-// depth levels down become empty, because aliases can form a cycle.
+// restyleYAML returns a copy of n in the given style, with aliases expanded and comments removed.
+// Aliases can form a cycle, so the copy is limited to depth levels. Deeper nodes become empty.
 func restyleYAML(n *yaml.Node, style yaml.Style, depth int) *yaml.Node {
 	n = resolveAlias(n)
 	c := &yaml.Node{Kind: n.Kind, Value: n.Value}
@@ -137,8 +138,8 @@ func (d *decoder) recordOrigins(n *yaml.Node, path string, depth int) {
 	}
 }
 
-// splitRoutes returns the routes in the value of a flag or an environment variable, if it is a
-// route mapping or a YAML list that contains one.
+// splitRoutes splits text, the value of a flag or an environment variable, into routes. ok is true
+// only if text is a single route mapping, or a YAML list that contains at least one mapping.
 func splitRoutes(text string) (list []string, ok bool) {
 	if text = strings.TrimSpace(text); looksLikeRouteMapping.MatchString(text) {
 		return []string{text}, true
@@ -176,8 +177,9 @@ func (c *Connector) parseOut(ps *errorCollector, key string) (all []ConnectorRou
 		} else if err := c.checkRoute(&r); err != nil {
 			ps.add(key, fmt.Sprintf("%q: %v", item, err))
 		}
-		// Earlier versions accept unreachable routes in string form, so skip the check for those,
-		// unless the connector writes tables.
+		// Check that no earlier route makes this one unreachable. Skip the check for a route in
+		// string form, because earlier versions accept such routes even if they are unreachable.
+		// The routes of a connector that writes tables are always checked.
 		if len(ps.all) == before && (mapping != nil || c.writesTables()) {
 			p.checkReachable(&r, all)
 		}
@@ -219,7 +221,8 @@ func (c *Connector) checkRoute(r *ConnectorRoute) error {
 	return nil
 }
 
-// isValidName reports whether name is valid for a column, and for InfluxDB if influx is true.
+// isValidName reports whether name is a valid column name. If influx is true, the name must also be
+// valid in InfluxDB.
 func isValidName(name string, influx bool) bool {
 	return name != "" && len(name) < 64 && !strings.ContainsFunc(name, unicode.IsControl) &&
 		!(influx && (name[0] == '_' || strings.ContainsAny(name, `\"`)))

@@ -9,8 +9,8 @@ import (
 
 // batchedReadConn is a connection that delays reads until many bytes have arrived. A broker may
 // send each acknowledgement in its own TCP segment, and waking up for each one costs more than
-// processing it. The connection sits below TLS and WebSocket, which consume the received data one
-// record at a time.
+// processing it. The batching must happen below the TLS and WebSocket layers, because they consume
+// the received data one record at a time.
 type batchedReadConn struct {
 	net.Conn
 	r *bufio.Reader // reads from Conn

@@ -20,8 +20,9 @@ import (
 type brokerConnection struct {
 	conn net.Conn
 	r    *bufio.Reader
-	// The tcp field is the connection below TLS and WebSocket, and the batched field is the layer
-	// below that. Both are nil for the local broker.
+	// The connection has these layers: TLS and WebSocket, if used, run on top of the tcp field,
+	// which runs on top of the batched field. Both fields are nil for a connection to the local
+	// broker.
 	tcp     *progressConn
 	batched *batchedReadConn
 	version mqtt.Version
@@ -46,8 +47,8 @@ type brokerConnection struct {
 	writeErr error  // error of the last write
 	pings    uint64 // number of PINGREQ packets sent
 
-	// Packets from the reading goroutine have their own buffer, so that reading never waits for a
-	// long write.
+	// Packets that the reading goroutine sends, such as acknowledgements, go to a separate buffer,
+	// the control field. Reading therefore never has to wait for a long write.
 	controlMu    sync.Mutex
 	control      []byte        // guarded by controlMu
 	flushRequest chan struct{} // asks flushLoop to write control
@@ -291,8 +292,9 @@ func (c *brokerConnection) closeAfter(done <-chan struct{}) {
 	_ = c.bottom().Close()
 }
 
-// flushLoop writes control packets on request until the given channel is closed. It also sends
-// PINGREQ periodically, which keeps the connection alive and lets the reader detect a dead peer.
+// flushLoop writes the buffered control packets each time requestFlush is called, until the given
+// channel is closed. It also sends PINGREQ periodically, which keeps the connection alive and lets
+// the reader detect a dead peer.
 func (c *brokerConnection) flushLoop(over <-chan struct{}) {
 	var ticks <-chan time.Time
 	if c.keepAlive > 0 {

@@ -16,7 +16,8 @@ import (
 )
 
 // brokerSink sends messages to a remote broker at QoS 1, or at QoS 2 with exactly_once. If the
-// broker supports only QoS 0, a PINGRESP confirms the messages that were sent before its PINGREQ.
+// broker supports only QoS 0, the sink sends a PINGREQ after the messages and treats the PINGRESP
+// as their acknowledgement.
 type brokerSink struct {
 	*brokerConnection
 	shared   *sharedConnection // nil if the sink has a connection of its own
@@ -36,7 +37,8 @@ type brokerSink struct {
 	unconfirmed   []unconfirmedMessage // messages sent at QoS 0; guarded by unconfirmedMu
 }
 
-// unconfirmedMessage is a message that was sent at QoS 0 before the PINGREQ with the given number.
+// unconfirmedMessage is a message that was sent at QoS 0. It counts as delivered once the broker
+// answers the PINGREQ whose sequence number is in the ping field.
 type unconfirmedMessage struct {
 	at   uint16
 	ping uint64
@@ -85,8 +87,8 @@ func (c *connector) openBroker(ctx context.Context, w *partitionSender) (sink, e
 	b.running.Go(b.read) // this goroutine and the next exit when the connection closes
 	b.running.Go(func() { b.flushLoop(b.over) })
 	if b.resumed && len(c.in) == 0 && o.ClientID == c.o.ClientID {
-		// An earlier configuration may have had inbound routes that used this session, so remove
-		// their subscriptions.
+		// The connector has no inbound routes now, but an earlier configuration may have had some
+		// that used this session. Remove their subscriptions.
 		c.unsubscribeRemoved(b.brokerConnection, c.firstControlID(w.p))
 	}
 	return b, nil
@@ -118,7 +120,8 @@ func (b *brokerSink) err() error {
 	return b.closeErr
 }
 
-// meter implements sink. On a shared connection, inbound messages can delay an acknowledgement.
+// meter implements sink. On a connection that is shared with the inbound routes, received bytes
+// also count as progress, because an acknowledgement can be queued behind inbound messages.
 func (b *brokerSink) meter() trafficFunc {
 	if b.shared != nil {
 		return b.tcp.traffic
@@ -177,7 +180,8 @@ func (b *brokerSink) explainWriteError(err error) error {
 	}
 }
 
-// classifyTimeout marks a timeout as such, so that it is not attributed to a message.
+// classifyTimeout wraps a timeout error in errNoResponse, so that the failure is not attributed to
+// a message. It returns other errors unchanged.
 func classifyTimeout(err error) error {
 	if errors.Is(err, os.ErrDeadlineExceeded) {
 		return fmt.Errorf("%w: %w", errNoResponse, err)
@@ -220,12 +224,14 @@ func (b *brokerSink) bufferPublish(m *outgoingMessage, now int64) (taken bool, e
 	return false, nil
 }
 
-// shouldEcho reports whether m must be sent back to sourceBroker, which is the broker that m came
-// from and the only hop in its path. Only retained messages are sent back, so that both brokers end
-// up with the same value after concurrent updates (see broker/publish_bridgeloop.go).
+// shouldEcho reports whether m must be sent back to sourceBroker, the broker that m came from. It
+// is called if sourceBroker is the only broker that m has passed through. Only retained messages
+// are sent back, so that both brokers end up with the same value after concurrent updates (see
+// broker/publish_bridgeloop.go).
 //
-// Of two connected Millrace brokers, only one sends retained messages back. If this connector also
-// has an inbound route for the topic, that is left to the remote broker.
+// Of two connected Millrace brokers, only the one with the greater identity sends retained messages
+// back. If this connector also has an inbound route for the topic, it does not send m back, and
+// leaves the echo to the remote broker.
 func (b *brokerSink) shouldEcho(m *outgoingMessage, sourceBroker []byte) bool {
 	c := b.w.c
 	if !m.retain || !b.announcedID || string(sourceBroker) != b.brokerID || c.set.self < b.brokerID {
@@ -256,8 +262,8 @@ const ackSize = 4
 const minBatchedWindow = 100
 
 // read reads acknowledgements and reports them to the sender in batches, until the connection
-// closes. A batch covers at most half of the in-flight limit, so that the remote broker still has
-// messages to process while read waits.
+// closes. It waits for at most half of the in-flight limit to be acknowledged, so that the remote
+// broker still has messages to process during the wait.
 func (b *brokerSink) read() {
 	defer close(b.over)
 	var body []byte
@@ -305,8 +311,8 @@ func (b *brokerSink) handlePacket(head mqtt.Header, body []byte) (err error) {
 	case mqtt.PUBACK, mqtt.PUBREC, mqtt.PUBCOMP:
 		b.results, err = b.handleAck(b.results, head, body)
 	case mqtt.PUBLISH, mqtt.PUBREL, mqtt.UNSUBACK:
-		// These packets belong to inbound routes that were removed. The messages stay in the remote
-		// session.
+		// Ignore these packets, which belong to inbound routes that were removed. The messages are
+		// not acknowledged, so they stay in the remote session.
 	default:
 		err = b.handleControlPacket(head, body)
 		b.confirmByPing()

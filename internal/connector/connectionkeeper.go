@@ -69,8 +69,9 @@ func (k *connectionKeeper) run(ctx context.Context, shouldConnect func() bool, c
 		if ctx.Err() != nil {
 			return
 		}
-		// Reset the backoff after a useful or long-lived connection. The threshold includes the
-		// timeout, so that an attempt that timed out does not count as long-lived.
+		// Reset the backoff if the connection transferred messages or was long-lived. The threshold
+		// for long-lived is higher than the connector's timeout, so that an attempt that merely
+		// timed out does not qualify.
 		_, atOnce := errors.AsType[*retryAtOnceError](err)
 		if atOnce || countTransferred() != before || time.Since(began) > maxBackoff+2*k.c.o.Timeout {
 			pause = 0
@@ -143,8 +144,8 @@ func (k *connectionKeeper) recordConnected() {
 	}
 }
 
-// recordFailure marks the connection as down, which includes a connection that is open but cannot
-// transfer messages. It logs only the first of consecutive failures.
+// recordFailure marks the connection as down. A connection also counts as down if it is open but
+// cannot transfer messages. Of several consecutive failures, only the first is logged.
 func (k *connectionKeeper) recordFailure(err error) {
 	k.stateMu.Lock()
 	first := k.state.Error == ""

@@ -64,8 +64,8 @@ type Options struct {
 	// MemoryLimit is the node's memory limit in bytes, or 0 if it is unknown. All connectors
 	// together use up to a sixteenth of this limit to buffer outbound messages.
 	MemoryLimit int64
-	// DefersSyncs is true if a power loss can discard the newest messages of a queue, whose offsets
-	// are then used again.
+	// DefersSyncs is true if queues acknowledge messages before syncing them to disk. A power loss
+	// can then discard the newest messages of a queue, and new messages reuse their offsets.
 	DefersSyncs bool
 }
 
@@ -233,7 +233,8 @@ type connector struct {
 	// receiver manages the inbound connection. It is nil if the connector has no inbound routes or
 	// its queue is not open yet.
 	receiver atomic.Pointer[connectionKeeper]
-	// shared is the inbound connection while it is open and the sender has not taken it yet.
+	// shared holds an open inbound connection that also carries the outbound messages (see
+	// sharedConnection). It becomes nil when the sender takes the connection.
 	shared atomic.Pointer[sharedConnection]
 	// keepsSeparate is set if the connector must keep using a separate inbound connection, because
 	// the remote broker still has a session from when the connector used two connections.
@@ -246,8 +247,9 @@ type connector struct {
 	sessionsLost                 atomic.Int64 // see reportMissingSession
 	warnedExpiry                 atomic.Int64 // last interval logged by warnAboutExpiry, plus one
 	spokeMQTT5                   atomic.Bool  // the remote broker has accepted MQTT 5.0
-	// closesOnMQTT5 counts how often the remote broker closed an MQTT 5.0 connection although it
-	// had just accepted an MQTT 3.1.1 connection; see negotiateVersion.
+	// closesOnMQTT5 counts the times that the remote broker closed an MQTT 5.0 connection right
+	// after accepting an MQTT 3.1.1 connection. This is evidence that the broker lacks MQTT 5.0;
+	// see negotiateVersion.
 	closesOnMQTT5 atomic.Int32
 }
 
@@ -261,7 +263,8 @@ func (c *connector) countSettled() int64 {
 	return c.sent.Load() + c.filtered.Load() + c.deadLettered.Load()
 }
 
-// countTransfers returns the number of messages that the inbound connection may have carried.
+// countTransfers returns the number of messages transferred on the inbound connection. If the
+// connection also carries outbound messages, the count includes all settled outbound messages.
 func (c *connector) countTransfers() int64 {
 	if c.sharesConnection() {
 		return c.received.Load() + c.countSettled()
@@ -291,14 +294,17 @@ func (c *connector) clientID(p *queues.Partition) string {
 	id := c.o.ClientID
 	if id == "" {
 		id = fmt.Sprintf("millrace-%s-%s", c.set.self, c.Name)
-		// A recreated queue reuses packet identifiers, so it needs a new session.
+		// With exactly_once, packet identifiers are derived from queue offsets, so a queue that is
+		// deleted and recreated reuses them. Add the queue ID, so that such a queue gets a new
+		// remote session.
 		if c.o.ExactlyOnce {
 			id = fmt.Sprintf("%s-q%d", id, q.ID)
 		}
 	}
-	// If the connector has a configured client ID and does nothing but forward one queue, the queue
-	// name is not appended to the ID. With exactly_once it is still appended, because the remote
-	// session with the longer ID may hold unreleased packet identifiers.
+	// The ID for a queue other than the connector's own normally ends with the queue name. The name
+	// is omitted if the connector has a configured client ID and does nothing but forward this one
+	// queue. With exactly_once the name is never omitted, because a remote session under the longer
+	// ID may still hold unreleased packet identifiers.
 	sole := c.o.ClientID != "" && !c.o.ExactlyOnce && len(c.in) == 0 && len(c.sources) == 2 && len(c.sources[0].out) == 0
 	if q.Name != QueueOf(c.Name) && !sole {
 		id += "-" + q.Name

@@ -14,16 +14,17 @@ import (
 
 // exactlyOnceState tracks the packet identifiers of a QoS 2 connection. The identifier of a message
 // is derived from its offset, so the next leader of the partition resends the message with the same
-// identifier and the remote broker discards the duplicate. A message is settled when its PUBREC
-// arrives. PUBREL, which lets the remote broker release the identifier, is sent only after the
-// settlement is on disk, when no node can resend the message.
+// identifier and the remote broker discards the duplicate. A message is settled in the queue when
+// its PUBREC arrives. Once the settlement is on disk, no node can resend the message. Only then is
+// PUBREL sent, which lets the remote broker release the identifier.
 //
 // If an identifier were reused while the remote broker still holds it, the new message would be
-// discarded as a duplicate. Two rules prevent this. First, a message is not sent if its offset is a
-// full window (maxWindow) ahead of a message that awaits PUBCOMP. Second, a new connection sends
-// PUBREL for the identifiers of the maxWindow offsets before its first message, so it needs no
-// state from the previous leader. If the queue has dropped messages, the released range extends
-// further back by the number of dropped messages.
+// discarded as a duplicate. Two rules prevent this. First, a message is not sent while its offset
+// is maxWindow or more ahead of a message that awaits PUBCOMP. Second, a new connection sends
+// PUBREL for the identifiers of the maxWindow offsets before its first message. Because of the
+// first rule, that range includes every identifier that the previous leader may have left
+// unreleased, so no state from that leader is needed. If the queue has dropped messages, the
+// released range extends further back by the number of dropped messages.
 type exactlyOnceState struct {
 	settling atomic.Int64  // batches of settlements that are not on disk yet
 	wake     chan struct{} // signaled when due is not empty
@@ -35,8 +36,8 @@ type exactlyOnceState struct {
 	// upto is the offset below which all messages were sent or had their packet identifier
 	// released. mu guards it and the fields below.
 	upto uint64
-	// known is the offset below which o.open is complete, that is, lists every packet identifier
-	// that earlier connections left unreleased.
+	// known is an offset. For all lower offsets, the open field lists every packet identifier that
+	// earlier connections left unreleased.
 	known    uint64
 	open     []qos2PacketID // identifiers that the remote broker may hold, sorted by offset
 	held     int            // number of entries in open at stepReceived or stepReleased
@@ -59,9 +60,10 @@ const (
 	stepReleased // the settlement is on disk; PUBREL is due or sent
 )
 
-// forNextConnection returns the initial state for the next connection. The receiver may be nil. The
-// open identifiers are carried over instead of being inferred from offsets, because the queue may
-// drop more than a window of messages while the connector is disconnected.
+// forNextConnection returns the initial state for the next connection. o may be nil. The unreleased
+// identifiers in o.open are copied to the new state. The next connection could not infer them from
+// the offset of its first message, because the queue may drop more than maxWindow messages while
+// the connector is disconnected.
 func (o *exactlyOnceState) forNextConnection() *exactlyOnceState {
 	n := &exactlyOnceState{wake: make(chan struct{}, 1)}
 	if o == nil {
@@ -105,9 +107,9 @@ func (o *exactlyOnceState) advance(buf []byte, offset uint64, willSend bool) []b
 	defer o.mu.Unlock()
 	if offset > o.upto {
 		back := uint64(maxWindow)
-		// Nothing is known about earlier connections, so also release the packet identifiers of
-		// messages that the queue dropped. Stop short of wrapping around into the identifiers of
-		// the next window.
+		// If nothing is known about earlier connections, go back further, to also release the
+		// packet identifiers of messages that the queue dropped. Identifiers wrap around, so limit
+		// the range to keep it from including the identifiers of the next maxWindow messages.
 		if o.upto == 0 && o.known == 0 {
 			back = min(back+o.dropped, packetIDs-maxWindow)
 		}
@@ -207,9 +209,9 @@ func (o *exactlyOnceState) takeReleaseCallback() func() {
 	}
 }
 
-// waitForSettlements blocks until the settlements of this connection are on disk. The next
-// connection sends PUBREL for the settled messages, which is safe only after that point. After a
-// leader change, the settlements may never commit, and the wait then ends when ctx is done.
+// waitForSettlements blocks until the settlements of this connection are on disk, or until ctx is
+// done. The next connection must not start earlier, because it sends PUBREL for the settled
+// messages. After a leader change, the settlements may never commit, so only ctx ends the wait.
 func (o *exactlyOnceState) waitForSettlements(ctx context.Context) {
 	for o != nil && o.settling.Load() > 0 && sleepWithJitter(ctx, time.Millisecond) {
 	}

@@ -46,9 +46,9 @@ type inboundBridge struct {
 	serialResults   chan error // closed when the local connection ends
 }
 
-// serialMessageCount is the number of messages to publish one at a time after a rejection. It
-// exceeds the number of messages that can be in flight, so the rejected message is among those
-// published one at a time.
+// serialMessageCount is the number of messages to publish one at a time after a rejection. The
+// rejected message can be any of those that were in flight. The count exceeds the in-flight limit,
+// so that it is certain to include that message.
 const serialMessageCount = 2 * maxWindow
 
 func (c *connector) newInboundBridge(p *queues.Partition) *inboundBridge {
@@ -144,9 +144,9 @@ func (b *inboundBridge) supervise(ctx context.Context, fromLocal, fromRemote <-c
 	return false, err
 }
 
-// open connects to both brokers. If the remote broker has no session, the local session is reset
-// too, because a packet identifier that the local session still holds would make a new message look
-// like a duplicate.
+// open connects to both brokers. If the remote broker has no session, open resets the local session
+// too. The remote broker then reuses packet identifiers, and if the local session still held one of
+// them, a new message would look like a duplicate.
 func (b *inboundBridge) open(ctx context.Context) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, b.c.o.Timeout)
 	defer cancel()
@@ -167,9 +167,9 @@ func (b *inboundBridge) open(ctx context.Context) (err error) {
 		requestPersistentSession(&o)
 	}
 	o.Properties.ReceiveMaximum, o.Properties.Has = uint16(min(b.local.receiveMaximum, maxWindow)), o.Properties.Has.With(mqtt.PropReceiveMaximum)
-	// If the local session is new and the connection to the remote broker fails, the local session
-	// is deleted again. A resumed local session therefore implies that the remote broker should
-	// have a session too, even after a restart or a failover.
+	// The local session serves as a record that a remote session was created, and this record
+	// survives a restart or a failover. To keep the record accurate, delete a new local session if
+	// the connection to the remote broker fails.
 	hadSession := b.local.resumed
 	if b.remote, err = b.dialAndAnnounce(ctx, &o); err != nil {
 		if hadSession {
@@ -291,15 +291,17 @@ var errNoRoute = errors.New(partition.NoRoute.String())
 var errReservedTopic = errors.New("the message maps to a reserved local topic")
 
 // verifyPath checks and returns the path of p, which is the list of brokers that p has passed
-// through. It also copies the properties of p to b.props. The path is left out of the copy if it
-// belongs to another message. b.topic must be the local topic of p.
+// through. It also copies the properties of p to b.props. If the path's checksum shows that the
+// path was written for a different message, the path is left out of the copy. b.topic must be the
+// local topic of p.
 func (b *inboundBridge) verifyPath(p *mqtt.Publish) (via [][]byte, hops int) {
 	var unsealed bool
 	b.props, unsealed = message.VerifyPath(p.Properties.AppendForward(b.props[:0]), p.Topic, b.topic, p.Payload)
 	via, hops = message.ReadPath(b.props)
-	// Earlier versions add no checksum (seal) to the path. An unsealed path that names the local
-	// broker is genuine only if the local broker sent the message before it was upgraded. So trust
-	// such a path only if the remote session was resumed and the routes form a loop.
+	// A path from an earlier version has no checksum (it is unsealed), so it cannot be verified. If
+	// such a path names the local broker, it is genuine only if the local broker sent the message
+	// before it was upgraded. That message can come back only if the remote session was resumed and
+	// the routes form a loop. In all other cases, remove the path.
 	if unsealed && hasBroker(via, b.c.set.self) && (!b.remote.resumed || b.c.o.LoopingRoute() == "") {
 		b.props = message.AppendWithoutPath(b.props[:0], b.props)
 		return nil, 0
@@ -325,9 +327,10 @@ func (b *inboundBridge) handlePublish(ctx context.Context, head mqtt.Header, bod
 		return b.ackRemote(&p)
 	}
 	via, hops := b.verifyPath(&p)
-	// Drop a message that has already passed through the local broker, to prevent a loop. A
-	// retained message that comes straight back is passed on instead: the local broker may need it
-	// to resolve concurrent updates (see broker/publish_bridgeloop.go).
+	// Drop a message that has already passed through the local broker, to prevent a loop. The
+	// exception is a retained message whose path names only the local broker. It is published,
+	// because the local broker may need it to resolve concurrent updates (see
+	// broker/publish_bridgeloop.go).
 	if hasBroker(via, b.c.set.self) && (len(via) > 1 || !p.Retain) {
 		b.c.reportDrop(drop.BridgeLoop, b.topic, "")
 		return b.ackRemote(&p)
@@ -349,15 +352,16 @@ func (b *inboundBridge) handlePublish(ctx context.Context, head mqtt.Header, bod
 	return b.publish(ctx, &p, h)
 }
 
-// maxRetainedTopics limits inboundBridge.retainedTopics. Beyond it, the bridge relies on the local
-// retained store alone.
+// maxRetainedTopics limits the size of inboundBridge.retainedTopics. For further topics, isRetained
+// only checks the local broker's retained messages.
 const maxRetainedTopics = 100_000
 
 // isRetained reports whether p must be retained on the local topic b.topic.
 //
-// Some remote brokers clear the retain flag of live messages. With such a broker, once a topic has
-// had a retained message, all later messages on that topic are retained too. Otherwise the first
-// retained value would never be replaced.
+// Some remote brokers clear the retain flag of live messages. With such a broker, the bridge cannot
+// see which messages update a retained value. So once a topic has had a retained message, the
+// bridge retains all later messages on that topic. Otherwise the first retained value would never
+// be replaced.
 func (b *inboundBridge) isRetained(p *mqtt.Publish) bool {
 	if !b.remote.hidesRetain {
 		return p.Retain
@@ -377,7 +381,8 @@ func (b *inboundBridge) publish(ctx context.Context, p *mqtt.Publish, h mqtt.Pub
 	b.local.writing.Lock()
 	b.local.buf = mqtt.AppendPublish(b.local.buf, mqtt.V5, h, b.topic, b.props, p.Payload)
 	if careful && p.QoS == 0 {
-		// QoS 0 has no acknowledgement, so wait for PINGRESP instead.
+		// A QoS 0 message gets no acknowledgement. Send a PINGREQ after it, and wait for the
+		// PINGRESP instead.
 		b.local.buf = new(mqtt.Pingreq).Append(b.local.buf, mqtt.V5)
 	}
 	var err error
@@ -449,8 +454,9 @@ func (b *inboundBridge) relayFromLocal() error {
 	}
 }
 
-// handleLocalAck handles an acknowledgement from the local broker. A rejection is never relayed,
-// because other brokers treat any PUBACK as a successful delivery regardless of its reason code.
+// handleLocalAck handles an acknowledgement from the local broker. A rejection is never relayed to
+// the remote broker, because brokers other than Millrace treat any PUBACK as a successful delivery,
+// regardless of its reason code.
 func (b *inboundBridge) handleLocalAck(ack *mqtt.Ack) error {
 	if ack.Code.IsError() && ack.Type != mqtt.PUBCOMP {
 		why := &client.PublishError{Code: ack.Code, Properties: ack.Properties}
@@ -519,7 +525,8 @@ func (c *connector) storeRefused(ctx context.Context, of *queues.Partition, m *p
 	if q == nil {
 		var err error
 		s := of.Queue().Settings().ForDeadLetters()
-		// Limit the size, because a stale remote subscription could fill the queue indefinitely.
+		// Limit the size of the queue. Otherwise a remote subscription left over from earlier
+		// settings could make it grow indefinitely.
 		s.MaxBytes, s.Overflow = c.o.MaxBytes, c.o.Overflow
 		if q, err = c.set.o.Queues.Create(ctx, name, s); err != nil {
 			return fmt.Errorf("queue %s: %w", name, err)

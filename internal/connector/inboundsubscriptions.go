@@ -16,7 +16,8 @@ import (
 )
 
 const (
-	// maxFiltersPerSubscribe is the limit of AWS IoT Core.
+	// maxFiltersPerSubscribe is the maximum number of filters in one SUBSCRIBE. The value is the
+	// limit of AWS IoT Core.
 	maxFiltersPerSubscribe = 8
 	// refusedFilterRetry is the delay before a refused filter is requested again. The delay is ten
 	// times as long if requesting the filter makes the remote broker close the connection.
@@ -25,8 +26,8 @@ const (
 	// be sent before it does a refresh. A refresh subscribes again to fetch the remote broker's
 	// retained messages.
 	maxRefreshDelay = time.Minute
-	// replayPeriod is how long after a refresh an incoming retained message can be treated as a
-	// response to that refresh; see isUnchangedReplay.
+	// replayPeriod limits the time in which an incoming retained message can count as a response to
+	// a refresh. The period starts when the refresh is requested; see isUnchangedReplay.
 	replayPeriod = time.Minute
 )
 
@@ -35,8 +36,9 @@ const (
 type subscriptions struct {
 	mu     sync.Mutex          // guards the fields below
 	routes []routeSubscription // parallel to connector.in
-	// unanswered counts the consecutive connections that ended before a SUBACK. After two, filters
-	// are requested one at a time, because some brokers disconnect to refuse a filter.
+	// unanswered counts the consecutive connections that ended while a SUBACK was pending. Some
+	// brokers refuse a filter by disconnecting. So after two such connections, filters are
+	// requested one at a time to find the refused one.
 	unanswered  int
 	unsubscribe bool // the remote session may have filters that were removed from the settings
 
@@ -50,9 +52,10 @@ type subscriptions struct {
 	refreshID uint32    // Subscription Identifier that marks messages after the refresh; 0 if none
 	refreshed time.Time // when the last refresh was requested
 
-	// Only the reading goroutine uses the fields below while a connection is open. refreshIDs holds
-	// the latest values of refreshID, because the retained messages that one refresh requested can
-	// still arrive on a later connection.
+	// While a connection is open, only the reading goroutine uses the fields below.
+	//
+	// refreshIDs holds the values of refreshID from recent connections, because the retained
+	// messages that a refresh requested can still arrive on a later connection.
 	refreshIDs   []uint32
 	lastRetained map[uint64]relayedValue // by hash of the local topic
 }
@@ -80,14 +83,16 @@ func (b *inboundBridge) beginSubscriptions(awaitLocalAccept bool) {
 	s, remote := &b.subscriptions, b.remote
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	// If another node was the leader in the meantime, it may have changed the subscriptions.
+	// The recorded state of the subscriptions is valid only if the session was resumed and this
+	// node has been the leader since the last connection. Another leader may have changed the
+	// subscriptions.
 	tenure := b.p.Tenure()
 	known := remote.resumed && tenure == b.tenure
 	s.unsubscribe, b.tenure = remote.resumed && (s.unsubscribe || !known), tenure
-	// Decide whether to refresh, that is, to fetch the remote retained messages again. A session
-	// does not queue messages that were published at QoS 0, so retained values may have changed
-	// while the bridge was offline. With exactly_once, a refresh requires Subscription Identifiers,
-	// which are used to recognize unchanged values.
+	// Decide whether to refresh, that is, to fetch the remote retained messages again. The bridge
+	// may have missed changes to them while it was offline, because a session does not queue
+	// messages that were published at QoS 0. With exactly_once, a refresh requires Subscription
+	// Identifiers, which let the bridge recognize unchanged values and avoid publishing them twice.
 	refresh := remote.resumed && (remote.hidesRetain || b.c.o.Retained && remote.retain && (remote.subscriptionIDs || !b.c.o.ExactlyOnce))
 	for i := range s.routes {
 		r := &s.routes[i]
@@ -118,8 +123,9 @@ func (b *inboundBridge) endSubscriptions(why error) {
 		r := &s.routes[s.pending[0]]
 		if r.failures++; r.failures >= parkAfter {
 			r.refusal = fmt.Errorf("the subscription to %s fails repeatedly; check the permissions at the remote broker: %w", b.c.in[s.pending[0]].Filter, why)
-			// Delay the retry only if the connection carries other traffic, which each failed
-			// attempt would interrupt. Otherwise the reconnect backoff is enough.
+			// Each failed attempt to subscribe ends the connection. If the connection also carries
+			// other routes or outbound messages, delay the next attempt so that they are
+			// interrupted less often. Otherwise the reconnect backoff is enough.
 			if len(s.routes) > 1 || b.shared != nil {
 				r.retryAt = time.Now().Add(10 * refusedFilterRetry)
 			}
@@ -160,8 +166,9 @@ func (b *inboundBridge) maintainSubscriptions() error {
 // subscriptions.mu.
 func (b *inboundBridge) subscribeNext() {
 	s, now := &b.subscriptions, time.Now()
-	// On a two-way bridge, the remote retained values are outdated until the remote broker has
-	// received the outbound backlog, so postpone the refresh.
+	// On a two-way bridge, postpone the refresh while there is an outbound backlog, for at most
+	// maxRefreshDelay. The remote broker's retained values are outdated until it has received that
+	// backlog.
 	mayRefresh := sync.OnceValue(func() bool {
 		return b.c.o.LoopingRoute() == "" || now.Sub(s.began) > maxRefreshDelay || !b.c.hasBacklog(b.p)
 	})
@@ -231,9 +238,9 @@ func (b *inboundBridge) handleSuback(head mqtt.Header, body []byte) error {
 	return b.maintainSubscriptions()
 }
 
-// firstControlID returns the first offset from which to derive packet identifiers for SUBSCRIBE and
-// UNSUBSCRIBE (see packetID). The offset is chosen so that these identifiers do not collide with
-// those of the in-flight outbound messages of p.
+// firstControlID returns a queue offset that packetID converts to a packet identifier for SUBSCRIBE
+// or UNSUBSCRIBE. Further identifiers come from the following offsets. The offset is chosen so that
+// these identifiers do not collide with those of the in-flight outbound messages of p.
 func (c *connector) firstControlID(p *queues.Partition) uint64 {
 	if c.o.ExactlyOnce && !c.downgraded.Load() {
 		return groupStatus(p, c.sources[0].group).Floor + packetIDs/2
@@ -257,8 +264,9 @@ var hashSeed = maphash.MakeSeed()
 // isUnchangedReplay reports whether p is a replay whose payload the local topic b.topic already
 // has. Subscribers need not receive such a message twice.
 //
-// A replay is a retained message that the remote broker sends in response to a refresh. On each
-// topic, the first message that carries the refresh's Subscription Identifier counts as the replay.
+// A replay is a retained message that the remote broker sends in response to a refresh, that is,
+// when the bridge subscribes again. On each topic, the first message that carries the Subscription
+// Identifier of that SUBSCRIBE counts as the replay.
 func (b *inboundBridge) isUnchangedReplay(p *mqtt.Publish) bool {
 	s := &b.subscriptions
 	if !p.Retain || s.refreshID == 0 {

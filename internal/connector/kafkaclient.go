@@ -69,7 +69,8 @@ func (c *connector) kafkaOptions(meter *trafficMeter, prefer256 bool) ([]kgo.Opt
 	o := []kgo.Opt{
 		kgo.SeedBrokers(c.o.Seeds()...), kgo.ClientID("millrace-" + c.Name), kgo.Dialer(dial), kgo.AllowAutoTopicCreation(),
 		kgo.RequestTimeoutOverhead(max(c.o.Timeout, time.Second)), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
-		// Keep this short: the client must refresh its metadata to resume after a lost connection.
+		// Allow frequent metadata refreshes, because the client must refresh its metadata before it
+		// can resume after a lost connection.
 		kgo.MetadataMinAge(250 * time.Millisecond),
 	}
 	if c.o.Username == "" {

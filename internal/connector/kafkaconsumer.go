@@ -114,8 +114,8 @@ func (k *kafkaConsumer) importRecords(ctx context.Context, there *kgo.Client, al
 			k.serialRemaining = n
 		}
 		if _, bad := errors.AsType[*messageRefusedError](err); bad && n == 1 {
-			// The rejection ends the connection, but first dead-letter the record and commit its
-			// offset.
+			// The local broker rejected this record. Dead-letter it and go on to commit its offset.
+			// Only then does the rejection end the connection.
 			if e := k.deadLetter(ctx, all[0], err); e != nil {
 				return e
 			}

@@ -19,10 +19,11 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// kafkaSink produces records to Kafka, using the message's partition key as the record key. Each
-// round produces one batch per Kafka partition and waits for all responses before the next round
-// starts. This preserves the order per key: the client library would otherwise continue with later
-// batches, which would overtake a rejected one.
+// kafkaSink produces records to Kafka, using the message's partition key as the record key. It
+// works in rounds. Each round produces one batch per Kafka partition, and the next round starts
+// only after all responses have arrived. This preserves the order per key. Without rounds, the
+// client library would continue with later batches after a batch is rejected, and they would
+// overtake the rejected batch.
 type kafkaSink struct {
 	w      *partitionSender
 	client *kgo.Client
@@ -138,8 +139,9 @@ const idHeader, topicHeader = "millrace-id", "mqtt-topic"
 // record and the reason.
 func (k *kafkaSink) encodeRecord(m *outgoingMessage) (*kgo.Record, error) {
 	c := k.w.c
-	// Each Kafka topic is a separate hop in the message's path, so that a message can pass through
-	// several Kafka topics.
+	// Record the destination in the message's path, which is used to detect loops. The hop ID
+	// depends on the Kafka topic, so that a message can pass through several different Kafka topics
+	// without being dropped as a loop.
 	sum := sha256.Sum256(append([]byte(c.set.self), m.topic...))
 	hop := hex.EncodeToString(sum[:6])
 	if via, hops := message.ReadPath(m.props); hasBroker(via, hop) {

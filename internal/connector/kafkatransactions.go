@@ -27,9 +27,9 @@ const progressTopic = "millrace-progress"
 // records and a progress record in progressTopic. The progress record lists the offsets of all
 // messages that Kafka has but that the queue may not have settled yet. The next connection uses the
 // same transactional ID, which fences the previous producer. The new connection reads the offsets
-// and settles those messages without sending them again. The offsets are stored as a set rather
-// than a high-water mark, because the queue delivers a delayed message after messages with higher
-// offsets.
+// and settles those messages without sending them again. The offsets are stored as a set, not as a
+// single highest offset, because messages can arrive out of order: the queue delivers a delayed
+// message after messages with higher offsets.
 type kafkaTransactions struct {
 	*kafkaSink
 	id string
@@ -61,7 +61,8 @@ func (p kafkaPartitioner) ForTopic(topic string) kgo.TopicPartitioner {
 // committed progress. It writes a marker record and reads progressTopic up to that marker, using a
 // client with the given options.
 func (t *kafkaTransactions) recover(ctx context.Context, options []kgo.Opt) error {
-	// A failure is not fatal: the topic may already exist even if this user may not create topics.
+	// Continue even if the topic cannot be created. This user may lack the permission to create
+	// topics, while the topic already exists.
 	made := t.createProgressTopic(ctx)
 	mark := &kgo.Record{Topic: progressTopic, Key: []byte(t.id + " began"), Value: []byte(rand.Text())}
 	if err := t.client.BeginTransaction(); err != nil {
@@ -92,8 +93,9 @@ func (t *kafkaTransactions) recover(ctx context.Context, options []kgo.Opt) erro
 	}
 }
 
-// createProgressTopic creates progressTopic unless it exists. The topic uses small segments,
-// because Kafka does not compact the active segment, and every new connection reads that segment.
+// createProgressTopic creates progressTopic unless it exists. The topic uses small segments to
+// limit how much each new connection must read. Kafka does not compact the segment that it is
+// currently writing, so outdated records remain there.
 func (t *kafkaTransactions) createProgressTopic(ctx context.Context) error {
 	topic := kmsg.NewCreateTopicsRequestTopic()
 	topic.Topic, topic.NumPartitions, topic.ReplicationFactor = progressTopic, 1, -1
@@ -135,8 +137,8 @@ func (t *kafkaTransactions) produce(ctx context.Context, list []*outgoingMessage
 		if err != nil {
 			return err
 		}
-		// A rejection by Kafka fails the transaction, so the next connection resends the messages
-		// that were not rejected.
+		// If Kafka rejected any record, the whole transaction fails. Report only the rejected
+		// messages and end the connection. The next connection resends the others.
 		if refused := slices.DeleteFunc(each, func(r sendResult) bool { return r.err == nil }); len(refused) > 0 {
 			t.w.handleResults(refused, nil)
 			return &retryAfterError{refused[0].err, 0}

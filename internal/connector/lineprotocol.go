@@ -18,7 +18,8 @@ import (
 var (
 	measurementEscaper = strings.NewReplacer(",", `\,`, " ", `\ `)
 	keyEscaper         = strings.NewReplacer(",", `\,`, " ", `\ `, "=", `\=`)
-	// The protocol has no escape for a line break, and some servers split lines inside strings.
+	// stringEscaper writes a line break as a backslash and a letter. The protocol has no escape for
+	// a line break, and some servers end the line at one even inside a string.
 	stringEscaper = strings.NewReplacer(`\`, `\\`, `"`, `\"`, "\n", `\\n`, "\r", `\\r`)
 )
 
@@ -28,8 +29,9 @@ type pointPosition struct {
 	offset    uint64
 }
 
-// nanoseconds returns the sub-millisecond part of a row's timestamp. InfluxDB keeps only one point
-// per series and timestamp, and arrival times have millisecond resolution, so rows would otherwise
+// nanoseconds returns the sub-millisecond part of a row's timestamp, derived from the message's
+// position and the row number. InfluxDB keeps only one point per series and timestamp, and arrival
+// times have millisecond resolution. Without this part, rows from the same millisecond would
 // overwrite each other. The result is the same on a retry. It differs between messages with nearby
 // offsets, and between the rows of one message.
 func (p pointPosition) nanoseconds(row int, hasEach bool) int64 {
@@ -87,8 +89,9 @@ func appendTag(dst []byte, name string, v any) ([]byte, error) {
 	return append(append(append(append(dst, ','), keyEscaper.Replace(name)...), '='), keyEscaper.Replace(text)...), nil
 }
 
-// appendField appends a field value with its declared type. The first value of a field fixes its
-// type in InfluxDB, so one value of another type could cause all later ones to be rejected.
+// appendField appends a field value with its declared type. InfluxDB fixes the type of a field when
+// it receives the first value. If that value had the wrong type, all later values could be
+// rejected.
 func appendField(dst []byte, fieldType string, value any) ([]byte, error) {
 	if fieldType == "string" {
 		return append(append(append(dst, '"'), stringEscaper.Replace(string(transform.AppendText(nil, value)))...), '"'), nil

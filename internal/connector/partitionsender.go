@@ -23,8 +23,8 @@ type sink interface {
 	// returns an error or the ended() channel is closed. The next connection resends the
 	// unacknowledged messages. send must return soon after ctx is done.
 	send(ctx context.Context, list []*outgoingMessage) error
-	// meter returns the function whose byte counts the sender uses to detect a timeout, or nil if
-	// the sink detects timeouts itself.
+	// meter returns a function that reports the bytes transferred on the connection. The sender
+	// uses these counts to detect a timeout. meter returns nil if the sink detects timeouts itself.
 	meter() trafficFunc
 	window() int // maximum number of unacknowledged messages
 	ended() <-chan struct{}
@@ -76,14 +76,17 @@ const (
 	// alarmingRejections is the number of consecutive rejections that marks a connection as down.
 	// The likely cause is then the connector's settings or permissions, not the messages.
 	alarmingRejections = 20
-	// maxTimeoutDoublings limits how often the timeout for large transfers is doubled.
+	// maxTimeoutDoublings is the maximum number of times that the timeout for large transfers is
+	// doubled.
 	maxTimeoutDoublings = 4
 
 	// ackBatchDelay is the longest time that acknowledgements stay unread, and also the longest
-	// time that acknowledged messages stay unsettled. Handling a batch costs little more than
-	// handling one message. If the node fails during the delay, the messages are resent. The delay
-	// ends early once half a window is acknowledged, because the queue delivers at most one window
-	// of unsettled messages.
+	// time that acknowledged messages stay unsettled. The delay lets the sender handle them in
+	// batches, and a batch costs little more than one message. If the node fails during the delay,
+	// the messages are resent.
+	//
+	// The queue delivers no more messages once a full in-flight window is unsettled. To avoid that
+	// stall, the delay ends early once half a window is acknowledged.
 	ackBatchDelay = 50 * time.Millisecond
 
 	minBackoff, maxBackoff = 50 * time.Millisecond, time.Minute
@@ -92,7 +95,8 @@ const (
 var (
 	errNotLeader  = errors.New("the connector is paused or has moved to another node")
 	errNoResponse = errors.New("no response")
-	// errClosedBySender ends a shared connection. The sender reports the cause.
+	// errClosedBySender is the error of a sharedConnection that the sender closed. The sender
+	// itself reports the underlying cause.
 	errClosedBySender = errors.New("the connection was closed after a failure to send")
 )
 
@@ -142,16 +146,16 @@ type partitionSender struct {
 	// tenure identifies the leadership period (Partition.Tenure) in which the buffered messages
 	// were delivered. Only the run goroutine writes it.
 	tenure uint64
-	// fullAt is nonzero if a delivery was declined and the queue has not been notified of free
-	// space since. Its value is the number of bytes that were buffered at the last declined
-	// delivery, plus one.
+	// fullAt is nonzero while the queue is waiting for free space in the buffer: the sender
+	// declined a delivery and has not yet notified the queue to continue. The value is one more
+	// than the number of bytes that were buffered when the last delivery was declined.
 	fullAt       int
 	openedAt     time.Time // when the current connection was opened
 	lastActivity time.Time // time of the last response, or of the first send after it
-	// suspect is a ring position. Any message before it may be causing connection failures. Until
-	// all those messages have a final result, each connection starts with one message in flight,
-	// and raises that limit by one for each accepted message. Throughput therefore recovers quickly
-	// if the failures were caused by the network instead.
+	// suspect is a position in the ring buffer. Any message before that position may be causing
+	// connection failures. Until all those messages have a final result, each connection starts
+	// with a limit of one message in flight. The limit rises by one for each accepted message, so
+	// throughput recovers quickly if the failures were caused by the network instead.
 	suspect           uint64
 	isolation         isolation
 	accepted          int    // messages accepted on the current connection
@@ -159,8 +163,8 @@ type partitionSender struct {
 	failedConnections int    // connections that failed since a message was last accepted
 	rejections        int    // messages rejected since a message was last accepted
 	// doublings is the number of large transfers that timed out. Each one doubles the timeout for
-	// large transfers. Such a transfer may have been making progress that was not visible because
-	// it went through a proxy.
+	// large transfers, because the transfer may only have been slow: a proxy can hide its progress
+	// from the sender.
 	doublings int
 	down      bool // the connection counts as down until a message is accepted
 	// Messages that were acknowledged or expired but are not settled yet.
@@ -290,9 +294,10 @@ func (ps *partitionSender) connect(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// Confirm leadership after connecting. Otherwise a deposed leader would resend messages with
-	// packet identifiers that the new leader has already released. Checking once is enough: any
-	// later leader connects after this check, and its session takeover closes this connection.
+	// With exactly_once, confirm leadership after connecting. Otherwise a deposed leader would
+	// resend messages with packet identifiers that the new leader has already released. One check
+	// is enough. Any later leader connects after this check with the same client ID, and the remote
+	// broker then closes this connection.
 	if ps.c.o.ExactlyOnce && !ps.c.downgraded.Load() {
 		if err := ps.p.ConfirmLeadership(); err != nil {
 			s.close()
@@ -470,8 +475,9 @@ func (ps *partitionSender) inFlightLimit(window int) int {
 	return window
 }
 
-// isLimitedByBytes reports whether the buffer holds more than minBytes although it has less than
-// half of its capacity in messages.
+// isLimitedByBytes reports whether the size of the buffered messages, rather than their number, is
+// what limits the buffer. That is the case if the buffer holds more than minBytes while less than
+// half of its slots are in use.
 func (ps *partitionSender) isLimitedByBytes() bool {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
@@ -535,7 +541,7 @@ func (ps *partitionSender) recordActivity() {
 	ps.mu.Unlock()
 }
 
-// handlePubcomp wakes the sender after a PUBCOMP, which may have opened the window.
+// handlePubcomp wakes the sender after a PUBCOMP, which may allow more messages to be sent.
 func (ps *partitionSender) handlePubcomp() {
 	ps.recordActivity()
 	ps.signalWake()
@@ -569,8 +575,9 @@ func (ps *partitionSender) handleResults(list []sendResult, onSettled func()) {
 	if room {
 		ps.fullAt = 0
 	}
-	// If the whole backlog has expired, no message is left to confirm the connection, so mark the
-	// connection as up.
+	// A connection that counts as down is normally marked as up when the endpoint accepts a
+	// message. If the buffer is empty, for example because the whole backlog has expired, there is
+	// no message to accept, so mark the connection as up now.
 	if ps.down && ps.first == ps.next && ps.rejections < alarmingRejections {
 		ps.down = false
 		ps.recordConnected()

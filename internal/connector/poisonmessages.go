@@ -14,26 +14,30 @@ import (
 //  1. After several failed connections, it sends one message at a time.
 //  2. It sends nothing on a new connection for a while. If that connection fails too, the endpoint
 //     is down, and no message is blamed.
-//  3. It parks a message that keeps failing, and tries later ones. This is called isolation.
+//  3. It sets aside (parks) a message that keeps failing, and tries later ones. This phase is
+//     called isolation.
 //  4. It dead-letters a parked message that fails again after another message was accepted.
 
 const (
-	// parkAfter is how often a message that is sent alone must fail before isolation starts.
+	// parkAfter is the number of times that a message must fail while sent alone before it is
+	// parked and isolation starts.
 	parkAfter = 3
-	// maxStrikes is how often a parked message must fail after another message was accepted (step 4
-	// above) before it is dead-lettered.
+	// maxStrikes is the number of failures after which a parked message is dead-lettered. Only
+	// failures that occur after another message was accepted count (step 4 above).
 	maxStrikes = 2
 	// maxOvertaken is the maximum number of parked messages with the same key that a later message
 	// may overtake.
 	maxOvertaken = 3
-	// maxOrderedFailures is how often a message must fail at QoS 2 before it is dead-lettered.
-	// Isolation is not possible at QoS 2, because packet identifiers must be used in order.
+	// maxOrderedFailures is the number of times that a message must fail at QoS 2 before it is
+	// dead-lettered. Isolation is not possible at QoS 2, because packet identifiers must be used in
+	// order.
 	maxOrderedFailures = 5
 	maxQuietPeriod     = 2 * time.Second
-	// A parked message may be overtaken by a later message with the same key only if it made a
-	// connection fail that had been open for at least provenAge. A younger connection is weak
-	// evidence: an endpoint that is down but slow to fail can also close a connection just after a
-	// message was sent.
+	// provenAge is the minimum time that a connection must have been open for its failure to be
+	// strong evidence against a message. Only after such a failure may a later message with the
+	// same key overtake a parked message. The failure of a younger connection is weak evidence: an
+	// endpoint that is down but slow to fail can also close a connection just after a message was
+	// sent.
 	provenAge = time.Second
 )
 
@@ -53,7 +57,9 @@ type isolation struct {
 	lastKey    uint64
 	proven     bool          // in this round, a message ended a connection of provenAge
 	quiet      time.Duration // how long the next connection sends nothing
-	// When every eligible message is parked, the next round starts after a growing pause.
+	// When no message is left to try because all are parked or must wait for a parked one, the
+	// sender pauses until nextRound and then retries the parked messages. The pause grows with each
+	// round.
 	pause     time.Duration
 	nextRound time.Time
 }
@@ -70,8 +76,8 @@ func (ps *partitionSender) quietPeriod() time.Duration {
 // message is parked. The caller must hold mu.
 //
 // A message may overtake a parked message with the same key only immediately after the parked
-// message has failed. If an outage caused that failure, the outage is unlikely to have ended so
-// soon, so the later message fails too and the order is preserved.
+// message has failed. This protects the order if the real cause was an outage. The outage is
+// unlikely to have ended so soon, so the later message fails too.
 func (ps *partitionSender) pickIsolated() *outgoingMessage {
 	iso := &ps.isolation
 	if iso.alone != nil {

@@ -14,8 +14,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/config"
 )
 
-// postgresConn is a connection to PostgreSQL. It uses only unnamed statements and settings that end
-// with the transaction.
+// postgresConn is a connection to PostgreSQL. It uses only unnamed prepared statements, and any
+// setting that it changes lasts only until the end of the transaction.
 type postgresConn struct {
 	*pgconn.PgConn
 	traffic trafficMeter
@@ -116,9 +116,9 @@ const (
 
 // tableColumn describes a column of an existing table.
 type tableColumn struct {
-	// sqlType is the column's base type: it is not a domain and has no modifiers such as a length.
-	// Values are cast to this type. A cast to varchar(3) would silently truncate a long value,
-	// whereas assigning the value to the column rejects it.
+	// sqlType is the type to which values are cast. It is the column's base type, without any SQL
+	// domain or modifier such as a length. Modifiers are removed because a cast to varchar(3) would
+	// silently truncate a long value, whereas assigning that value to the column causes an error.
 	sqlType string
 	isArray bool
 }
@@ -146,7 +146,8 @@ func (conn *postgresConn) ensureTable(ctx context.Context, table, definition str
 		return columns, err
 	}
 	create := "CREATE TABLE IF NOT EXISTS " + quoteTable(table) + " " + definition
-	// Without the lock, concurrent connections could fail with a unique violation.
+	// Take an advisory lock first. Otherwise connections that create the table at the same time
+	// could fail with a unique violation, despite IF NOT EXISTS.
 	sql := "BEGIN; SELECT pg_advisory_xact_lock(" + createTableLockValue + "); " + create
 	if commit {
 		sql += "; COMMIT"
@@ -230,7 +231,8 @@ func (s *insertStatement) buildSQL(key []string) string {
 	if len(updates) > 0 {
 		action = "UPDATE SET " + join(updates)
 	}
-	// One statement cannot update a row twice, so only the last row for each key is kept.
+	// An upsert cannot update the same row twice in one statement, so DISTINCT ON keeps only the
+	// last row for each key.
 	return fmt.Sprintf("%s DISTINCT ON (%s) %s ORDER BY %[2]s, u.n DESC ON CONFLICT (%[4]s) DO %s", insert, join(keyValues), source, join(keyNames), action)
 }
 

@@ -23,18 +23,19 @@ import (
 // postgresSink writes each message to PostgreSQL exactly once. Each batch is one transaction:
 //
 //  1. Lock the partition's row in progressTable, and read the offsets that are already written.
-//  2. Insert the rows of the other messages, and add their offsets.
+//  2. Insert the rows of the messages that are not written yet, and record their offsets.
 //  3. Commit, and then report the messages as sent.
 //
 // The lock serializes an old and a new leader. If the result of a commit is unknown, the offsets
-// read in step 1 of the next attempt show whether it succeeded. The offsets are stored as a set
-// rather than a high-water mark, because the queue delivers a delayed message after messages with
-// higher offsets.
+// read in step 1 of the next attempt show whether it succeeded. The offsets are stored as a set,
+// not as a single highest offset, because messages can arrive out of order: the queue delivers a
+// delayed message after messages with higher offsets.
 type postgresSink struct {
 	conn       *postgresConn
 	w          *partitionSender
 	statements map[*config.ConnectorRoute]*insertStatement
-	// The encoding of a value depends on the type of its column, so each batch checks the types.
+	// The encoding of a value depends on the type of its column. Each batch uses these fields to
+	// check that the column types have not changed.
 	tables      string // quoted names, separated by commas
 	columnTypes string // result of listColumnTypesSQL when the statements were built
 }
@@ -47,9 +48,10 @@ func (c *connector) openPostgres(ctx context.Context, w *partitionSender) (sink,
 	if err != nil {
 		return nil, err
 	}
-	// End any database session in which an earlier sender froze or lost its network in the middle
-	// of a statement, because that session would keep the lock on the progress row. If this user
-	// may not end the session, a lock timeout reports the problem later.
+	// End any database session that an earlier sender of this partition left in a transaction, for
+	// example because it froze or lost its network in the middle of a statement. That session would
+	// keep the lock on the partition's row in progressTable. If this user may not end the session,
+	// a lock timeout reports the problem later.
 	_, _ = conn.query(ctx, `
 		SELECT pg_terminate_backend(pid) FROM pg_stat_activity
 		WHERE application_name = $1 AND usename = current_user AND xact_start < now() - $2::int * interval '1 ms'`,
@@ -81,8 +83,8 @@ func (s *postgresSink) close()                 { s.conn.close() }
 // rowRejectedError means that the database rejected a value or a row of a transaction.
 type rowRejectedError struct{ error }
 
-// send implements sink. If the database rejects a row, it writes the batch again message by
-// message.
+// send implements sink. If the database rejects a row, send writes the batch again, one message at
+// a time.
 func (s *postgresSink) send(ctx context.Context, list []*outgoingMessage) error {
 	var rejections map[uint64]error
 	t, err := s.begin(ctx, list)
@@ -124,8 +126,10 @@ func (s *postgresSink) writeSeparately(ctx context.Context, list []*outgoingMess
 	}
 	sendAndSync("SET CONSTRAINTS ALL IMMEDIATE", "SAVEPOINT message")
 	for _, m := range t.fresh {
-		// If the insert fails, the server skips the statements up to the next sync. The savepoint
-		// then stays before this message, and ROLLBACK TO undoes only the failed insert.
+		// If the insert succeeds, the savepoint moves to after it, and the ROLLBACK TO has no
+		// effect. If the insert fails, the server skips all statements up to the next pipeline
+		// sync. The savepoint then stays before this message, and ROLLBACK TO undoes only the
+		// failed insert.
 		g := rowGroup{s.statements[m.route], m.rows}
 		pipeline.SendQueryParams(g.statement.sql, g.encodeArrays(), nil, binaryFormat, nil)
 		sendAndSync("RELEASE message", "SAVEPOINT message")
@@ -151,13 +155,14 @@ func (s *postgresSink) writeSeparately(ctx context.Context, list []*outgoingMess
 	if closeErr := pipeline.Close(); err != nil || closeErr != nil {
 		return nil, cmp.Or(err, closeErr)
 	}
-	// Do not record a rejected message as written. Dead-lettering it may still fail, and the next
-	// attempt would then skip the message.
+	// Do not record a rejected message as written. If dead-lettering it fails, the queue delivers
+	// the message again, and it would then be skipped as a duplicate.
 	t.fresh = slices.DeleteFunc(t.fresh, func(m *outgoingMessage) bool { return rejections[m.offset] != nil })
 	return rejections, s.commit(ctx, t, nil)
 }
 
-// readUntilSync discards the results up to the next sync, and returns the first error.
+// readUntilSync discards the pipeline's results up to the next sync point, and returns the first
+// error.
 func readUntilSync(pipeline *pgconn.Pipeline) (first error) {
 	for {
 		result, err := pipeline.GetResults()
@@ -203,8 +208,9 @@ func (s *postgresSink) begin(ctx context.Context, list []*outgoingMessage) (*bat
 	if group.Name == "" {
 		return nil, errNotLeader
 	}
-	// The key of the progress row includes the consumer group's ID. A seek gives the group a new
-	// ID, so messages that are delivered again after a seek are also written again.
+	// Include the consumer group's ID in the key of the row in progressTable. A seek gives the
+	// group a new ID and therefore a new row, so messages that are delivered again after a seek are
+	// also written again.
 	t := &batchTransaction{source: fmt.Sprintf("%s/%d/%d/%d%s", c.set.self, s.w.p.Queue().ID, group.ID, s.w.p.Number, c.set.run), floor: group.Floor}
 	timeout := c.o.Timeout.Milliseconds()
 	begin := new(pgconn.Batch)
@@ -268,9 +274,11 @@ func classifyWriteError(err error, s *insertStatement) error {
 	if e.Code == notNullViolation && s != nil && !slices.Contains(s.names, e.ColumnName) {
 		return fmt.Errorf("the route has no value for a required column: %w", err)
 	}
-	// A policy rejects a single row with the same code as a missing privilege.
+	// A row-level security policy rejects a single row with the same error code as a missing
+	// privilege. The name of the server routine distinguishes the two.
 	violatesPolicy := e.Code == insufficientPrivilege && e.Routine == "ExecWithCheckOptions"
-	// Data exception, integrity constraint violation, WITH CHECK OPTION violation, limit exceeded.
+	// These SQLSTATE classes are data exception (22), integrity constraint violation (23), WITH
+	// CHECK OPTION violation (44) and limit exceeded (54).
 	if slices.Contains([]string{"22", "23", "44", "54"}, e.Code[:2]) || e.Code == raiseException || violatesPolicy {
 		return &rowRejectedError{err}
 	}
@@ -281,8 +289,8 @@ func classifyWriteError(err error, s *insertStatement) error {
 type writeProgress struct {
 	done   [][2]uint64 // half-open ranges of the offsets that are written or settled
 	newest int64       // latest node time at which a written message was stored
-	// validBelow limits the done field, which is valid only for lower offsets. From this offset on,
-	// the queue has reused offsets for new messages; see selectFresh.
+	// The ranges in the done field are valid only for offsets below validBelow. From that offset
+	// on, the queue has reused offsets for new messages; see selectFresh.
 	validBelow uint64
 }
 
@@ -291,7 +299,8 @@ func decodeProgress(rows [][][]byte) (p writeProgress, err error) {
 		return p, fmt.Errorf("table %s: a trigger or policy hides the connector's row", progressTable)
 	}
 	p.validBelow = math.MaxInt64
-	// The canonical text of a multirange, such as {[0,7),[9,12)}, is JSON except for its brackets.
+	// Convert the text of the PostgreSQL multirange, such as {[0,7),[9,12)}, to a JSON array by
+	// replacing its brackets.
 	ranges := strings.NewReplacer("{", "[", "}", "]", ")", "]").Replace(string(rows[0][0]))
 	if err = json.Unmarshal([]byte(ranges), &p.done); err == nil {
 		p.newest, err = strconv.ParseInt(string(rows[0][1]), 10, 64)
@@ -373,7 +382,8 @@ func (g *rowGroup) encodeArrays() [][]byte {
 	arrays := make([][]byte, len(g.statement.columns))
 	for i, column := range g.statement.columns {
 		b := make([]byte, 0, 20+32*len(g.rows))
-		// Dimensions, whether there may be nulls, element type, length and lower bound.
+		// Write the array header: the number of dimensions, a flag that allows nulls, the element
+		// type, the length and the lower bound.
 		for _, field := range []uint32{1, 1, textOID, uint32(len(g.rows)), 1} {
 			b = binary.BigEndian.AppendUint32(b, field)
 		}

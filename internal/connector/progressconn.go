@@ -41,7 +41,8 @@ type slidingDeadline struct {
 // a Write is in progress, so only the difference between two results is meaningful.
 func (c *progressConn) delivered() int64 { return c.written.Load() - countUnsent(c.socket) }
 
-// traffic is a trafficFunc.
+// traffic returns the number of bytes delivered and received on the connection. It is a
+// trafficFunc.
 func (c *progressConn) traffic() (delivered, received int64) { return c.delivered(), c.read.Load() }
 
 // hasAdvanced reports whether a byte count has changed enough to count as progress.
@@ -88,7 +89,8 @@ func (c *progressConn) SetWriteDeadline(t time.Time) error {
 	return c.writes.set(c, t, c.Conn.SetWriteDeadline)
 }
 
-// Read implements net.Conn. It does not time out while a request is still being uploaded.
+// Read implements net.Conn. It does not time out while the peer is still receiving data that was
+// written earlier.
 func (c *progressConn) Read(b []byte) (int, error) {
 	for {
 		n, err := c.Conn.Read(b)
@@ -103,7 +105,8 @@ func (c *progressConn) Read(b []byte) (int, error) {
 	}
 }
 
-// Write implements net.Conn. It writes in pieces, so that the byte count follows the transfer.
+// Write implements net.Conn. It splits b into smaller writes, so that the count of written bytes
+// advances during a large transfer.
 func (c *progressConn) Write(b []byte) (total int, err error) {
 	for total < len(b) {
 		n, err := c.Conn.Write(b[total:min(len(b), total+2*writeSize)])
@@ -145,7 +148,8 @@ func (m *trafficMeter) dial(ctx context.Context, network, address string) (net.C
 	return c, nil
 }
 
-// traffic is a trafficFunc for the open connections.
+// traffic returns the total number of bytes delivered and received on the open connections. It is a
+// trafficFunc.
 func (m *trafficMeter) traffic() (delivered, received int64) {
 	for key := range m.conns.Range {
 		d, r := key.(*progressConn).traffic()
@@ -154,8 +158,8 @@ func (m *trafficMeter) traffic() (delivered, received int64) {
 	return delivered, received
 }
 
-// maxInboundDelay is the longest time for which incoming data postpones a timeout. The awaited
-// response may be queued behind that data.
+// maxInboundDelay is the longest time for which incoming data can postpone a timeout. Incoming data
+// counts as progress because the awaited response may be queued behind it.
 const maxInboundDelay = 10 * time.Minute
 
 // stallDetector decides whether a wait for a response has timed out. Time during which the request
@@ -187,9 +191,9 @@ func (s *stallDetector) stalledFor(began time.Time, size int) time.Duration {
 	}
 	now := time.Now()
 	delivered, received := s.traffic()
-	// Limit the uploaded bytes that count as progress, so that other traffic and endless
-	// retransmissions cannot hide a stall. The factor 8 allows for payloads that grow when they are
-	// escaped.
+	// Uploaded bytes count as progress only up to a limit based on the request size. Otherwise
+	// other traffic or endless retransmissions could hide a stall. The factor 8 allows for payloads
+	// that grow when they are escaped.
 	if hasAdvanced(s.delivered, delivered) && s.uploaded < 8*int64(size)+writeSize {
 		s.progressed, s.uploaded = now, s.uploaded+max(minProgress, delivered-s.delivered)
 	}

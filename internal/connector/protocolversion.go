@@ -18,10 +18,12 @@ func (c *connector) negotiateVersion(ctx context.Context, o *client.Options) (l 
 	if c.o.Version != "3.1.1" {
 		o.Version = mqtt.V5
 		l, p, err = openConnection(ctx, o)
-		// Some brokers, such as ActiveMQ 5.17.2, close the connection instead of refusing the
-		// version. A broker that is starting also closes connections. The connector therefore
-		// downgrades only if MQTT 5.0 connections are closed repeatedly while MQTT 3.1.1 works.
-		// Downgrading by mistake can make RabbitMQ 4.2 lose the session's subscriptions.
+		// Some brokers without MQTT 5.0, such as ActiveMQ 5.17.2, close the connection instead of
+		// refusing the version. But a broker that is starting also closes connections, and
+		// downgrading by mistake is harmful: it can make RabbitMQ 4.2 lose the session's
+		// subscriptions. So downgrade only after the broker has repeatedly accepted an MQTT 3.1.1
+		// connection and then closed an MQTT 5.0 connection. proofs is the required number of
+		// repetitions.
 		const proofs = 2
 		unexplained := func() bool { return isClosedByPeer(err) && !c.spokeMQTT5.Load() }
 		for unexplained() && c.closesOnMQTT5.Load() < proofs {

@@ -10,9 +10,9 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// This file reports what a remote broker does with the persistent sessions of a connector. Session
-// Present 0 is not proof of a loss: ActiveMQ 5.17.2 always sends it, and aedes 1.2.0 sends it for a
-// session without subscriptions.
+// This file reports what a remote broker does with the persistent sessions of a connector. A
+// CONNACK with Session Present 0 does not prove that the session was lost. The broker ActiveMQ
+// 5.17.2 always sends 0, and the broker aedes 1.2.0 sends 0 for a session without subscriptions.
 
 // requestPersistentSession makes o ask for a session that never expires.
 func requestPersistentSession(o *client.Options) {

@@ -44,10 +44,11 @@ type retainedToSync struct {
 	topic []byte
 }
 
-// sync appends the matching retained messages to q. If a retained message is updated concurrently,
-// the queue captures the new value, and may store it before the old value that sync has read. sync
-// therefore rechecks all topics until none has changed, so that the last queued message for a topic
-// is never stale.
+// sync appends the matching retained messages to q, and returns their number.
+//
+// If a retained message is updated concurrently, the queue captures the new value, and sync may
+// then append the old value after it. sync therefore rechecks all topics until none has changed, so
+// that the last queued message for a topic is never stale.
 func (c *connector) sync(ctx context.Context, q *queues.Queue) (count int, err error) {
 	var all []retainedToSync
 	for _, r := range c.sources[0].out {

@@ -28,9 +28,11 @@ type routeRecord struct {
 	// Summary marks a record that describes a whole connector instead of one filter. Its Filter
 	// field holds a digest of the connector's URL and outbound routes.
 	Summary bool `json:"summary,omitempty"`
-	// Removed is when the filter was removed, in Unix milliseconds, or 0 while it is configured. If
-	// the filter was the connector's last one for a queue, Removed is updated when a new filter for
-	// that queue is added.
+	// Removed is when the filter was removed, in Unix milliseconds, or 0 while it is configured.
+	//
+	// If the filter was the connector's last one for a queue, messages keep accumulating in that
+	// queue after the removal. Removed is then moved forward to the time at which a new filter for
+	// that queue is added; see isReplacedNow.
 	Removed int64 `json:"removed,omitempty"`
 }
 
@@ -41,10 +43,12 @@ func (r routeRecord) sharesGroup(other routeRecord) bool {
 	return !r.Inbound && !other.Inbound && !r.Summary && !other.Summary && r.Connector == other.Connector && a.Queue() == b.Queue()
 }
 
-// isReplacedNow reports whether the removed filter r is replaced by the current filters. Two
-// conditions must hold: a current filter has the same connector and queue as r, and no previous
-// filter for that queue was removed later than r or is still configured. Until such a replacement,
-// messages keep accumulating for the connector's consumer group.
+// isReplacedNow reports whether the change from the previous to the current records adds a
+// replacement for the removed filter r. Until a replacement is added, messages keep accumulating
+// for the connector's consumer group. Two conditions must hold:
+//   - A current filter has the same connector and queue as r.
+//   - r was the last filter for that queue: every other such filter in previous was removed no
+//     later than r.
 func isReplacedNow(r routeRecord, previous, current []routeRecord) bool {
 	outlasted := func(other routeRecord) bool {
 		return (other.Removed == 0 || other.Removed > r.Removed) && r.sharesGroup(other)

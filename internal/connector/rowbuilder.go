@@ -29,7 +29,8 @@ func hasFixedDestinations(o *config.Connector) bool {
 	return o.Kafka() || o.Postgres() || o.Format == config.FormatInflux
 }
 
-// writesRows reports whether the connector sends rows even for a route without columns.
+// writesRows reports whether the connector always converts messages to rows, even if a route
+// defines no columns.
 func writesRows(o *config.Connector) bool { return o.Postgres() || o.Format != "" }
 
 // routedMessage is the result of applying the routes to a message.
@@ -51,7 +52,8 @@ func (b *rowBuilder) applyRoutes(m *transform.Input) (out routedMessage, err err
 		}
 		out = routedMessage{route: &b.routes[i], destination: destination}
 		t := out.route.Transform
-		// An empty retained message deletes the remote retained message, so it passes unchanged.
+		// On a bridge, an empty retained message deletes the remote retained message. Forward it
+		// without applying the route's filter or transformation.
 		if m.Retain && len(m.Payload) == 0 && b.o.Bridge() {
 			return out, nil
 		}
@@ -84,7 +86,7 @@ var (
 )
 
 // listColumns returns the columns of the rows that a route produces. It returns nil if the route
-// forwards payloads or the items of an array.
+// produces no named columns, because it sends whole payloads or the individual items of an array.
 func listColumns(o *config.Connector, r *config.ConnectorRoute) []transform.Column {
 	switch {
 	case hasColumns(r):

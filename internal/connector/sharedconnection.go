@@ -9,8 +9,8 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// Suffixes of the client IDs that a connector uses on the local broker. A connector's name contains
-// no dot.
+// Suffixes that follow the connector's name in the client IDs that a connector uses on the local
+// broker. A connector's name contains no dot, so the IDs of different connectors cannot collide.
 const (
 	separateSuffix = ""        // relays for an inbound connection with its own client ID
 	sharedSuffix   = ".shared" // relays for a sharedConnection
@@ -54,9 +54,11 @@ func (ps *partitionSender) waitForSharedConnection(ctx context.Context) bool {
 }
 
 // checkSeparateSession sets keepsSeparate if the remote broker still has a session from an earlier,
-// separate inbound connection. Abandoning that session would lose its queued messages. A separate
-// connection also has a session on the local broker. The local session is replicated, so any node
-// can use it to tell whether a remote session was ever created.
+// separate inbound connection. Abandoning that session would lose its queued messages.
+//
+// A separate inbound connection also has a session on the local broker, so the remote broker is
+// checked only if that local session exists. The local session is replicated, so the check works on
+// any node.
 func (c *connector) checkSeparateSession(ctx context.Context) error {
 	local, err := c.dialLocal(ctx, separateSuffix, false)
 	if err != nil {

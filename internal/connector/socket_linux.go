@@ -57,6 +57,7 @@ func (c *batchedReadConn) waitForBatch() {
 		return err != nil || n >= c.minBytes
 	})
 	setOption(unix.SOL_SOCKET, unix.SO_RCVLOWAT, 1)
-	// If this fails, the next Read returns the error.
+	// Restore the read deadline that was in effect before the wait. If this fails, the next Read
+	// returns the error.
 	_ = c.Conn.SetReadDeadline(*cmp.Or(c.deadline.Load(), new(time.Time)))
 }

@@ -66,8 +66,9 @@ func (c *connector) firstSource() *sourceQueue {
 // isOwnQueue reports whether this is the connector's own queue.
 func (s *sourceQueue) isOwnQueue() bool { return s == s.c.sources[0] }
 
-// paused reports whether sending must stop because the connector is paused. It is always false for
-// the connector's own queue, which stops delivering by itself when paused.
+// paused reports whether sending from this queue must stop because the connector is paused. It is
+// always false for the connector's own queue: pausing a connector pauses that queue, which then
+// delivers no messages.
 func (s *sourceQueue) paused() bool {
 	if s.isOwnQueue() {
 		return false
@@ -190,7 +191,8 @@ func (s *sourceQueue) serve(q *queues.Queue) {
 	}
 }
 
-// newReceiver returns the connection keeper and the connect function for inbound messages.
+// newReceiver creates the component that receives inbound messages: a Kafka consumer or an MQTT
+// bridge. It returns the component's connectionKeeper and connect function.
 func (c *connector) newReceiver(p *queues.Partition) (*connectionKeeper, func(context.Context) error) {
 	if c.o.Kafka() {
 		k := c.newKafkaConsumer(p)
@@ -222,11 +224,13 @@ func (s *sourceQueue) handleUnrouted(p *queues.Partition, d *partition.Delivery)
 		if redriven := len(d.Message.Group) > 0; redriven || slices.ContainsFunc(s.c.removed, wasRouted) {
 			return partition.Unroutable
 		}
-		// No removed route matches either, so the message is not for this connector.
+		// The message matches neither a current route nor a route that was removed after the
+		// message was stored. It is therefore not meant for this connector.
 		return partition.Excluded
 	}
-	// A reload updates the queue for the whole cluster before it updates the routes of each node.
-	// Hold the message for a while in case this node's routes are outdated.
+	// The queue captures this topic, but this node has no route for it. The node's routes may be
+	// outdated, because a reload updates the queue for the whole cluster before it updates the
+	// routes of each node. Hold the message back for up to reloadGrace.
 	if slices.ContainsFunc(p.Queue().Settings().Capture, matches) {
 		s.heldSince.CompareAndSwap(nil, new(time.Now()))
 		if time.Since(*s.heldSince.Load()) < reloadGrace {
@@ -237,8 +241,8 @@ func (s *sourceQueue) handleUnrouted(p *queues.Partition, d *partition.Delivery)
 	return partition.Unroutable
 }
 
-// retryHeld periodically retries the messages that handleUnrouted has held back, until the queue is
-// lost or ctx is done.
+// retryHeld periodically retries the messages that handleUnrouted has held back. It runs until the
+// queue or the consumer group is deleted, or ctx is done.
 func (s *sourceQueue) retryHeld(ctx context.Context, consumer *queues.Consumer) {
 	for {
 		select {

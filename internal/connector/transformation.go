@@ -57,7 +57,8 @@ func usesVariable(routes []config.ConnectorRoute, name string) bool {
 func (ps *partitionSender) copyProperties(m *outgoingMessage, stored partition.Message) {
 	m.transformState = transformState{qos: stored.QoS}
 	m.arrival, stored.Props = queues.CutArrival(&stored)
-	// Queued messages may still contain the publisher's identity after recording it was turned off.
+	// Always remove the publisher's identity from the properties. Even if identities are no longer
+	// recorded, a message that was queued earlier may contain one.
 	clientID, username, rest := queues.CutPublisher(stored.Props)
 	m.clientID, m.username, stored.Props = string(clientID), string(username), rest
 	props, retained := queues.CutRetainMarker(&stored)
@@ -157,8 +158,9 @@ func (ps *partitionSender) arrivalDate(m *outgoingMessage) time.Time {
 		return date
 	}
 	// A resent point overwrites the original in InfluxDB only if both have the same timestamp. The
-	// offset between node time and wall-clock time varies by a few milliseconds across nodes and
-	// restarts. Round the offset to keep the timestamp stable.
+	// date is computed from node time plus an offset to wall-clock time, and that offset varies by
+	// a few milliseconds across nodes and restarts. Round the offset to whole seconds to keep the
+	// timestamp stable.
 	stored := time.UnixMilli(m.time).UTC()
 	return stored.Add(date.Sub(stored).Round(time.Second))
 }

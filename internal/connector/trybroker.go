@@ -13,8 +13,9 @@ import (
 // tryBroker opens a test connection and returns a description of the remote broker's capabilities.
 func (c *connector) tryBroker(ctx context.Context) (string, error) {
 	l, err := c.dial(ctx, &client.Options{ClientID: c.probeID(), CleanStart: true})
-	// A broker may accept only the configured client ID. A test must not use that ID, because it
-	// would take over the connector's session.
+	// The test uses a separate client ID, because the configured ID would take over the connector's
+	// session. Some brokers accept only the configured ID. A refused test therefore counts as a
+	// success if the connector itself is connected.
 	if _, refused := errors.AsType[*client.ConnectRefusedError](err); c.o.ClientID != "" && (refused || isClosedByPeer(err)) {
 		if slices.ContainsFunc(c.keepers(), func(k *connectionKeeper) bool { return k.currentState().Up }) {
 			return fmt.Sprintf("the connector is connected; the remote broker refused the separate test connection, which uses the client ID %s", c.probeID()), nil

@@ -198,8 +198,9 @@ func (h *webhookClient) tryInflux(ctx context.Context) (string, error) {
 	return fmt.Sprintf("the endpoint answered an empty write with status %d; no point was written", r.status), nil
 }
 
-// isInfluxOutage reports whether an error response of InfluxDB applies to all points. InfluxDB also
-// uses status 400 if the URL does not name a database, a bucket or an organization.
+// isInfluxOutage reports whether an error response from InfluxDB indicates a problem that affects
+// all points, not only the ones in this request. Status 400 can mean either: InfluxDB returns it
+// for invalid points, and also if the URL does not name a database, a bucket or an organization.
 func (r *webhookResponse) isInfluxOutage() bool {
 	aboutPoints := strings.Contains(r.excerpt, "partial write") || strings.Contains(r.excerpt, "unable to parse")
 	aboutURL := slices.ContainsFunc([]string{"database is required", "bucket", "orgID"}, func(s string) bool { return strings.Contains(r.excerpt, s) })
@@ -216,8 +217,9 @@ func (r *webhookResponse) retryDelay() (pause time.Duration) {
 	return min(max(pause, 0), time.Hour)
 }
 
-// encodeRequest returns the headers and the body of a request for the given messages. The body does
-// not alias a buffer that the sender reuses, because the transport may read it after the response.
+// encodeRequest returns the headers and the body of a request for the given messages. The HTTP
+// transport may still read the body after the response has arrived, so the body never aliases a
+// buffer that the sender reuses.
 func (s *webhookSink) encodeRequest(list []*outgoingMessage) (header http.Header, body []byte) {
 	id := s.w.messageID(list[0])
 	if s.c.o.Batch == 0 && s.c.o.Format == "" {

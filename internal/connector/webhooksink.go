@@ -54,9 +54,9 @@ type lane struct {
 	messages []*outgoingMessage
 	taken    int // number of messages in the request that is in flight
 
-	// After a batch fails, its messages are resent in smaller batches. The split field counts those
-	// messages, which are at the front of the lane. The limit field is the maximum batch size for
-	// resending them.
+	// After a batch fails, its messages are resent in smaller batches. The field split is the
+	// number of messages at the front of the lane that are resent in this way. The field limit is
+	// the maximum size of those smaller batches.
 	split, limit int
 	retry        *time.Timer // not nil while the lane waits
 	backoff      time.Duration
@@ -240,9 +240,9 @@ func (s *webhookSink) finish(lanes []*lane, list []*outgoingMessage, rejection e
 	s.w.handleResults(results, nil)
 }
 
-// retryLater makes a lane wait after its first message failed. If blameMessage is true and the
-// endpoint keeps accepting other messages, the message is eventually dead-lettered. The caller must
-// hold mu.
+// retryLater schedules a retry of lane l after the message at its front has failed. If blameMessage
+// is true and the endpoint keeps accepting other messages, the failing message is eventually
+// dead-lettered. The caller must hold mu.
 func (s *webhookSink) retryLater(l *lane, why error, blameMessage bool) {
 	switch l.idle = l.backoff > 0 && s.accepted == l.accepted; {
 	case l.backoff == 0: // one failure proves nothing

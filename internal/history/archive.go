@@ -17,7 +17,7 @@ import (
 // BlockLog provides read access to blocks in the order in which they were stored.
 type BlockLog interface {
 	// From returns the offset of the first block stored at or after the given time. If all blocks
-	// are older, it returns the offset that the next block will get.
+	// are older, it returns the offset at which the next block will be stored.
 	From(time int64) uint64
 	// Read returns the blocks at offsets [from, to). Blocks that no longer exist are omitted.
 	Read(from, to uint64) ([]StoredBlock, error)
@@ -37,8 +37,8 @@ type Query struct {
 	Filter       string
 	Since, Until int64 // time range in milliseconds on the nodes' clocks; Until is exclusive
 	Retained     bool  // match only messages published with the retain flag
-	// Fleeting restricts the search to blocks in which a retained message is cleared or has an
-	// expiry time.
+	// Fleeting restricts the search to blocks that clear a retained message or contain a retained
+	// message with an expiry time.
 	Fleeting  bool
 	Names     []string        // if not empty, match only these topics
 	Contains  []byte          // match only payloads that contain these bytes
@@ -50,15 +50,16 @@ type Query struct {
 	Exclude   []string // same as Options.Exclude; used to report gaps
 	// If set, return client events instead of messages; Filter must be EventTopic.
 	Events *ClientEventQuery
-	// Cut is the point at which the reader switches to live messages, or nil. If it is set, the
-	// query also reports gaps, and fails unless the log contains all blocks stored before that
-	// point.
+	// Cut is the point at which the reader switches to live messages, or nil. If Cut is set, the
+	// query also reports gaps. The query then fails if the queried replica does not have all the
+	// blocks that were stored before that point.
 	Cut *LiveCutover
 	// Spans lists time ranges of individual topics to check for gaps. The results are in
 	// Page.Causes. The spans must lie within the query's time range. If Spans is not empty, the
 	// query reports gaps even if Cut is nil.
 	Spans []TopicSpan `json:",omitempty"`
-	// CompleteSince, if not 0, is a time since which retention is known to have deleted nothing.
+	// CompleteSince, if not 0, is a time. Retention is known not to have deleted any message from
+	// that time on.
 	CompleteSince int64 `json:"-"`
 }
 
@@ -100,8 +101,8 @@ type Archive struct {
 		// removalFree has one entry per stride (an aligned range of blocks), keyed by its first
 		// offset. The value is true if no block in the stride has the headRetainedRemoval flag.
 		removalFree map[uint64]bool
-		// strideFlags caches topicSummary.strideFlags for each run (an aligned range of runLength
-		// blocks). The value is 0 for a run without a summary.
+		// strideFlags caches topicSummary.strideFlags by run number. A run is an aligned range of
+		// runLength blocks. The value is 0 if no summary is stored for the run.
 		strideFlags map[uint64]uint64
 	}
 }
@@ -192,9 +193,10 @@ func (a *Archive) scan(ctx context.Context, lo, hi uint64, backwards bool, visit
 	})
 }
 
-// scanRetainedRemovals is like scan, but skips block ranges in which no block has the
-// headRetainedRemoval flag. It finds those ranges in the removalFree cache. The header cache is not
-// enough, because these scans cover the whole log, whose headers may not fit in it.
+// scanRetainedRemovals is like scan, but skips the strides in which no block has the
+// headRetainedRemoval flag. It looks those strides up in the removalFree cache. It cannot rely on
+// the header cache instead, because it scans the whole log, and the header cache may be too small
+// for that.
 func (a *Archive) scanRetainedRemovals(ctx context.Context, lo, hi uint64, visit func(*block) (bool, error)) (err error) {
 	for at, more := lo-lo%stride, true; at < hi && more && err == nil; at += stride {
 		if at%runLength == 0 || at <= lo {
@@ -241,8 +243,9 @@ func (a *Archive) loadStrideFlags(ctx context.Context, at uint64) error {
 	return err
 }
 
-// setRemovalFree caches whether the stride at the given offset is free of headRetainedRemoval
-// blocks. It must be called with mu held.
+// setRemovalFree updates the removalFree cache for the stride at the given offset. The argument
+// lasting is true if no block in the stride has the headRetainedRemoval flag. The caller must hold
+// mu.
 func (a *Archive) setRemovalFree(at uint64, lasting bool) {
 	if len(a.mu.removalFree) > maxHeaderCache>>9 {
 		clear(a.mu.removalFree)
@@ -308,9 +311,9 @@ func (a *Archive) blocks(from, to uint64) ([]block, error) {
 	return list, nil
 }
 
-// load reads the data of b and of the directly following blocks that may also match the query.
-// Adjacent blocks may have been stored in one batch, and then reading one costs as much as reading
-// all of them.
+// load reads the data of b. It also reads the blocks that directly follow b, as long as they may
+// match the query. Adjacent blocks may have been stored in one batch, and reading one block of a
+// batch costs as much as reading all of them.
 func (a *Archive) load(p *pageBuilder, b *block) error {
 	if b.data != nil {
 		return nil
@@ -356,8 +359,8 @@ func (a *Archive) search(p *pageBuilder, b *block) error {
 	return err
 }
 
-// pageBuilder accumulates the results of a search. It keeps the first page of messages in the
-// requested order.
+// pageBuilder accumulates the results of a search. It sorts the matching messages in the requested
+// order, and keeps only as many as fit in one page.
 type pageBuilder struct {
 	q            *Query
 	since, until int64           // the query's time range, minus the part covered by earlier pages
@@ -413,8 +416,8 @@ func (p *pageBuilder) mayMatchBlock(b *indexedBlock) bool {
 	return !p.full || b.first <= p.edge.Time
 }
 
-// canStopAt reports whether the scan can stop because neither b nor any block after it in scan
-// order can contribute to the page.
+// canStopAt reports whether a scan can stop at b. It can if neither b nor any block that would be
+// scanned after b can contain a message for the page.
 func (p *pageBuilder) canStopAt(b *indexedBlock) bool {
 	if p.q.Newest {
 		return p.full && b.stored < p.edge.Time

@@ -44,8 +44,8 @@ const (
 	qosBits      = 3      // the QoS, or all set in the placeholder of an erased message
 	flagRetain   = 1 << 2 // the message has the retain flag
 	flagNew      = 1 << 3 // the client or topic differs from the previous message
-	// The flag bits from receiversShift up hold the number of receivers plus one, or 0 if it is
-	// unknown.
+	// The bits of a message's flags from bit receiversShift upward hold the number of receivers
+	// plus one. They are 0 if the number is unknown.
 	receiversShift = 4
 	// ManyReceivers is the highest receiver count that can be stored. It means this many or more.
 	ManyReceivers = 14
@@ -59,7 +59,8 @@ const (
 	// headRetainedRemoval marks a block that clears a retained message or contains a retained
 	// message that expires.
 	headRetainedRemoval
-	// headRetainedBefore is set with headOpens if the node already had retained messages.
+	// headRetainedBefore marks a node's first block after a start (see headOpens) if the node
+	// already had retained messages when it started.
 	headRetainedBefore
 )
 
@@ -105,8 +106,8 @@ type blockDraft struct {
 	authors        []blockAuthor   // publishers in message order
 }
 
-// blockAuthor is the publisher of one or more consecutive messages in a draft, with the time of the
-// last of them.
+// blockAuthor describes one or more consecutive messages from the same publisher in a blockDraft.
+// It holds the publisher and the time of the last message.
 type blockAuthor struct {
 	client string
 	last   int64
@@ -277,8 +278,8 @@ func (h *blockHeader) each(messages []byte, visit func(index int, time int64, e 
 	})
 }
 
-// decodeBuffers holds buffers for decompressed blocks. Without them, a search would keep the
-// garbage collector busy.
+// decodeBuffers holds reusable buffers for decompressed blocks, to reduce garbage collection during
+// a search.
 var decodeBuffers = sync.Pool{New: func() any { return new([2 * blockSize]byte) }}
 
 // eachEntry is like each, but also visits the placeholders of erased messages.
@@ -321,8 +322,8 @@ func buildBloomFilter(keys map[uint32]bool) []byte {
 	return bits
 }
 
-// eachProbe calls visit for each of a key's bits in a filter of size bytes. It stops and returns
-// false as soon as visit returns false.
+// eachProbe calls visit for each bit that represents key in a Bloom filter of the given size in
+// bytes. It stops and returns false as soon as visit returns false.
 func eachProbe(key uint32, size int, visit func(at int, bit byte) bool) bool {
 	x := uint64(key) * 0x9E3779B97F4A7C15
 	step := x>>32 | 1

@@ -14,9 +14,9 @@ type tokenBucket struct {
 	at    int64 // time at which spent was last updated, in milliseconds
 }
 
-// allow reports whether the bucket admits a message of the given size in bytes, and if so charges
-// that size to the bucket. It refuses the message if the bytes already in use exceed the burst
-// limit. The bucket refills at the given rate, in bytes per second.
+// allow reports whether the bucket admits a message of the given size in bytes. If so, it adds the
+// size to the bytes spent. The bytes spent decrease over time at the given rate, in bytes per
+// second. A message is refused if the bytes already spent exceed the given burst size.
 func (b *tokenBucket) allow(now int64, size, rate int, burst int64) bool {
 	if now > b.at {
 		b.spent, b.at = max(0, b.spent-min(now-b.at, 1<<30)*int64(rate)), now
@@ -44,8 +44,8 @@ type TopicByteBudget struct {
 // duration, it admits at most the given number of bytes, measured before compression. The duration
 // must be at least one second. One eighth of the budget is available as a burst.
 func NewTopicByteBudget(filters []string, bytes int64, within time.Duration) *TopicByteBudget {
-	// The rate covers 3/4 of the budget and the burst 1/8. The last 1/8 is for the message that
-	// overshoots the burst.
+	// The steady rate gets 3/4 of the budget, and the burst gets 1/8. The last 1/8 is a reserve,
+	// because the bucket admits one message that takes it over the burst limit.
 	b := &TopicByteBudget{rate: int(min(bytes/4*3/int64(within/time.Second), 1<<30)), burst: bytes / 8}
 	for _, f := range filters {
 		b.filters = append(b.filters, []byte(f))

@@ -64,9 +64,10 @@ func (k ClientEventKind) String() string {
 // time.
 func Checksum(payload []byte) uint32 { return crc32.Checksum(payload, castagnoli) }
 
-// Rate limits for recording client events, per event loop, in bytes per second, with their burst
-// sizes in bytes. Session events get a large burst because many clients may connect at once. Drop
-// events have a separate limit because one slow subscriber can cause any number of them.
+// Each event loop limits the rate at which it records client events. The rates are in bytes per
+// second, and the burst sizes are in bytes. Session events get a large burst because many clients
+// may connect at once. Drop events have a separate limit because one slow subscriber can cause any
+// number of them.
 const (
 	sessionRate, sessionBurst = 64 << 10, 4 << 20
 	dropRate, dropBurst       = 16 << 10, 256 << 10
@@ -86,7 +87,8 @@ type eventLane struct {
 	payload         []byte
 }
 
-// RecordEvent records a client event other than a drop. See AddFrom for the meaning of loop.
+// RecordEvent records a client event other than a dropped message. The argument loop is the index
+// of the caller's event loop, or -1 if the caller is not on one; see AddFrom.
 func (r *Recorder) RecordEvent(loop int, now int64, client string, e *ClientEvent) {
 	l := r.lane(loop)
 	l.mu.Lock()

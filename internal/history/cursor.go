@@ -11,16 +11,16 @@ import (
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 )
 
-// LiveCutover is the point at which a subscriber switches from history to live messages. Each node
-// first receives all subscriptions from the subscriber's node, and then reports a time on its own
-// clock. Messages that the reporting node accepted before that time are in the log, and later
-// messages are delivered live. Because each node has its own cutover time, clocks need not be
-// synchronized, and publishing never pauses.
+// LiveCutover is the point at which a subscriber switches from history to live messages. To
+// establish it, the subscriber's node sends all its subscriptions to every node. Each node then
+// reports a cutover time from its own clock. Messages that a node accepted before its cutover time
+// are in the log, and later messages are delivered live. Because each node has its own cutover
+// time, clocks need not be synchronized, and publishing never pauses.
 type LiveCutover struct {
 	Times  NodeTimes
 	Silent []uint16 // nodes that did not report a time
-	// DiskFull lists the nodes in Silent that responded, but lack the disk space to store their
-	// messages.
+	// DiskFull lists the nodes that responded but reported no time, because they lack the disk
+	// space to store their messages. These nodes are also listed in Silent.
 	DiskFull []uint16 `json:",omitempty"`
 	Asked    int64    // time of the request, on the requesting node's clock
 	End      uint64   // all messages before the cutover are stored below this log offset
@@ -32,9 +32,9 @@ type NodeTimes map[uint16]int64
 // Covers reports whether the timestamp s is earlier than the time listed for its node.
 func (t NodeTimes) Covers(s message.NodeTimestamp) bool { return s != 0 && s.Time() < t[s.Node()] }
 
-// Boundary divides the messages of one subscription by their publish times. Earlier messages are
-// read from the history, and all others are delivered live. It is stored with persistent sessions,
-// as JSON.
+// Boundary splits the messages of one subscription by publish time. Messages published before the
+// boundary are read from the history, and all others are delivered live. A Boundary is stored as
+// JSON with a persistent session.
 type Boundary struct {
 	// Times holds the boundary time of each node that responded. From that time on, the node routes
 	// every matching message to the subscription.
@@ -93,7 +93,8 @@ const (
 	pageSize = 1000
 	// findTimeout is how long a cursor retries a failing query before it reports a gap.
 	findTimeout = 30 * time.Second
-	// searchTimeout limits one attempt, which shares the Scheduler with all other queries.
+	// searchTimeout limits one attempt to run a query. An attempt can be slow because it shares the
+	// Scheduler with all other queries.
 	searchTimeout = 10 * time.Minute
 )
 
@@ -169,10 +170,10 @@ func (c *LiveCutover) span() (first, last int64) {
 	return first, last
 }
 
-// acceptMessage reports whether the current round of reading should return m, and if so records it
+// acceptMessage reports whether the current round of reading should return m, and if so records m
 // as returned. It rejects messages that were already returned or that are past the end of the
-// round. If the round has no Boundary and m's node reported no cutover time, m is never past the
-// end.
+// round. The round ends at the cursor's Boundary if there is one, and otherwise at the cutover time
+// of m's node. If there is neither, no message from that node is past the end.
 func (c *Cursor) acceptMessage(m *PastMessage) bool {
 	end, bounded := c.q.Cut.Times[m.Node]
 	if c.boundary != nil {

@@ -73,8 +73,8 @@ type lossRecord struct {
 
 const (
 	lossOfTopic = 1 << iota // prefix is the complete topic
-	// lossOfLog marks messages that could not be written to the log. Without it, the messages were
-	// omitted because they exceeded a limit.
+	// lossOfLog marks messages that could not be written to the log. If this flag is not set, the
+	// messages were omitted because they exceeded a limit.
 	lossOfLog
 	// lossOfFilter marks a period in which the node did not record the topics that match a filter.
 	// The prefix field holds the filter.
@@ -86,10 +86,12 @@ const (
 	maxPrefix = 128
 )
 
-// recordOmitted records that a message from sender was not recorded because it exceeded a limit. It
-// returns the index of the lossRecord that covers the message. The caller passes that index back as
-// the last argument for the sender's next message. This avoids a search, which matters because most
-// messages of a flood take this path.
+// recordOmitted notes in the block header that a message from sender was omitted because it
+// exceeded a limit. It returns the index of the lossRecord that covers the message.
+//
+// For the sender's next omitted message, the caller passes that index as the last argument, so that
+// recordOmitted need not search for the lossRecord. This matters because most messages of a flood
+// are omitted.
 func (d *blockDraft) recordOmitted(now int64, name []byte, sender, at int) int {
 	d.omitted++
 	own := at < len(d.losses) && d.losses[at].sender == sender

@@ -57,14 +57,16 @@ func (a *Archive) findStart(ctx context.Context, q *Query, oldest, end uint64) (
 		}
 		return false, nil
 	})
-	// CompleteSince does not account for blocks that are deleted during the query.
+	// CompleteSince was determined before the query started. Use it only if the oldest block has
+	// not been deleted in the meantime.
 	if q.CompleteSince > 0 && a.log.From(0) == oldest {
 		start = min(start, q.CompleteSince)
 	}
 	return start, err
 }
 
-// scanForGaps is like scan, but skips the strides that a summary lists as irrelevant for gaps.
+// scanForGaps is like scan, but skips the strides that cannot reveal a gap according to
+// topicSummary.strideFlags.
 func (a *Archive) scanForGaps(ctx context.Context, lo, hi uint64, backwards bool, visit func(*block) (bool, error)) error {
 	for more := true; more && lo < hi; {
 		from, to := lo, min(lo-lo%stride+stride, hi)
@@ -160,7 +162,7 @@ func (s *gapSearch) addToSpan(i int, g Gap) {
 	}
 }
 
-// addFilterGaps adds the gaps that follow from the excluded topics and the deletion marks.
+// addFilterGaps adds the gaps that are caused by the query's excluded topics and deletion marks.
 func (s *gapSearch) addFilterGaps() {
 	q := s.q
 	if slices.ContainsFunc(q.Exclude, func(f string) bool { return overlap(f, q.Filter) }) {
@@ -201,8 +203,9 @@ func (s *gapSearch) visit(b *block) (bool, error) {
 	return true, nil
 }
 
-// visitEarlier is the callback for a backward scan. For each block in opened, it finds the same
-// node's previous block and checks whether the node shut down cleanly.
+// visitEarlier is the callback for a backward scan. Each block in s.opened is a node's first block
+// after a start. visitEarlier finds the last block that the node stored before that start, and
+// checks whether the node shut down cleanly.
 func (s *gapSearch) visitEarlier(b *block) (bool, error) {
 	if i := slices.IndexFunc(s.opened, func(x *indexedBlock) bool { return x.node == b.node }); i >= 0 {
 		s.checkCleanShutdown(b.indexedBlock, s.opened[i].first)

@@ -11,7 +11,8 @@ import (
 
 // A topic's value at a past time is known in one of two ways:
 //
-//   - Forward: the history has a message before that time, and no gap from the message until then.
+//   - Forward: the history has a message before that time, and no gap between the message and that
+//     time.
 //   - Backward: the topic has a retained message now, and the history has neither a message nor a
 //     gap from that time until now.
 //
@@ -29,13 +30,13 @@ type TopicValue struct {
 	Expired bool
 }
 
-// maxSpanBytes limits the size of the spans in one query, and spanBytes is the size of a span
-// without its topic.
+// maxSpanBytes limits the total size in bytes of the TopicSpan values in one query. Each span
+// counts as spanBytes plus the length of its topic.
 const maxSpanBytes, spanBytes = 512 << 10, 64
 
-// checkSpans checks the spans for gaps by running q with them. It returns one cause per span, which
-// is "" if the span has no gap, and the gaps in the whole time range of q. That range must include
-// all spans.
+// checkSpans checks the given spans for gaps by running q with q.Spans set to them. The time range
+// of q must include all spans. The result causes has one element per span, which is "" if the span
+// has no gap. The result gaps lists the gaps in the whole time range of q.
 func checkSpans(ctx context.Context, from Source, q Query, spans []TopicSpan) (causes []GapCause, gaps []Gap, err error) {
 	for first := true; first || len(spans) > 0; first = false {
 		n := 0
@@ -72,9 +73,9 @@ func clipGaps(gaps []Gap, since, until int64) (list []Gap) {
 // result of q. LastValues also returns the gaps up to that time, because topics that were published
 // only during a gap are missing from the page.
 //
-// The retained map holds the retained messages of the topics in q.Retained. The caller must first
-// read those messages, then request the cutover that it passes as cut, and then read the page. If
-// cut is nil, LastValues does not detect nodes that are down, and returns no gaps.
+// The retained map holds the retained messages of the topics in q.Retained. The caller must obtain
+// the arguments in this order: read the retained messages, request the cutover (cut), and read the
+// page. If cut is nil, LastValues does not detect nodes that are down, and returns no gaps.
 func LastValues(ctx context.Context, from Source, q *TopicTreeQuery, page *TopicTreePage, retained map[string]*PastMessage, cut *LiveCutover) ([]TopicValue, []Gap, error) {
 	check := Query{Filter: q.Under + "#", Until: q.Until, Cut: cut}
 	if cut != nil {
@@ -146,8 +147,8 @@ type retainedTopic struct {
 // returns the gaps since that time. A retained message that was cleared during a gap may be missing
 // from the result.
 //
-// The current map holds the retained messages that match filter now, by topic. The caller must read
-// those messages after the given time, and before it requests the cutover that it passes as cut.
+// The argument current holds the retained messages that match filter now, by topic. The caller must
+// read those messages after the given time, and only then request the cutover (cut).
 func RetainedAt(ctx context.Context, from Source, filter string, at int64, current map[string]*PastMessage, cut *LiveCutover) ([]TopicValue, []Gap, error) {
 	_, now := cut.span()
 	now = max(now, at+1)
@@ -201,9 +202,9 @@ func (t *retainedTopic) valueAt(at int64, current *PastMessage, before, after Ga
 }
 
 // findRetained searches the history for the topics that may have had a retained message at the
-// given time. These are the topics in the current map, plus the topics whose retained message was
-// cleared or may have expired. Finding the second group is cheap, because few blocks contain such
-// messages.
+// given time. These are the topics that have one now (the keys of the argument current), plus the
+// topics whose retained message was cleared or may have expired. Finding the second group is cheap,
+// because few blocks contain such messages.
 func findRetained(ctx context.Context, from Source, filter string, at, now int64, current map[string]*PastMessage) (map[string]*retainedTopic, error) {
 	topics, size := map[string]*retainedTopic{}, 0
 	charge := func(bytes int) error {

@@ -33,8 +33,9 @@ const (
 	batchThreshold = maxBatch - 2*blockSize
 	// logOverhead is an upper bound on the bytes that the log adds to each block and to each batch.
 	logOverhead = 64
-	// retryPause is the delay before a failed write is retried. After retryTime the blocks are
-	// dropped, because readers search only up to maxStoreDelay past a message's time.
+	// retryPause is the delay before a failed write is retried. If the write still fails after
+	// retryTime, its blocks are dropped. Storing them much later would be useless, because readers
+	// look for a message only in the blocks stored within maxStoreDelay of its publish time.
 	retryPause = 100 * time.Millisecond
 	retryTime  = maxStoreDelay * time.Millisecond / 3
 	// stopTime is how long Stop waits for the log.
@@ -52,9 +53,9 @@ type Options struct {
 	MaxRate int
 	Budgets []*TopicByteBudget // a message is recorded only if every budget allows it
 	// Usage returns how full the log is. While the log is nearly full, the recorder omits large
-	// messages and messages from the heaviest publishers, so that all other messages can be kept
-	// for MaxAge. If Usage is nil, no message is omitted for lack of space. Usage is never called
-	// concurrently with itself or with Store.
+	// messages and messages from the heaviest publishers, so that all other messages can stay in
+	// the log for MaxAge. If Usage is nil, no message is omitted for lack of space. Usage is never
+	// called concurrently with itself or with Store.
 	Usage  func() Usage
 	MaxAge time.Duration
 	// HasRetained is true if the node has retained messages before it records any message.
@@ -137,10 +138,11 @@ type publisherBudget struct {
 	tokenBucket     // enforces Options.MaxRate
 	loss        int // index of this publisher's lossRecord in the current block, if it has one
 
-	// mutedUntil and mutedTopic let AddFrom drop a flood without locking. They are set
-	// when a message exceeds the rate limit. For the rest of that millisecond, further messages to
-	// mutedTopic are already covered by a lossRecord and are only counted as dropped. Only the
-	// owning event loop accesses these fields.
+	// mutedUntil and mutedTopic let AddFrom drop a flood of messages without locking. AddFrom sets
+	// them when a message exceeds the rate limit, and creates a lossRecord that covers the
+	// message's topic and the current millisecond. Further messages to that topic in the same
+	// millisecond need no new record, and are only counted as dropped. Only the owning event loop
+	// accesses these fields.
 	mutedUntil int64
 	mutedTopic []byte
 }
@@ -231,8 +233,9 @@ func (r *Recorder) AddFrom(loop int, now int64, client, user string, m *message.
 	}
 	keep = keep && (r.space == nil || r.space.admit(l.charges, now, user, m))
 	d := l.draft
-	// Times within a block must not decrease, but callers outside the event loops can arrive out of
-	// order.
+	// Start a new block if the current one is full or the message is older than the previous one.
+	// Times within a block must not decrease, but calls from outside the event loops can arrive out
+	// of order.
 	if d == nil || now < d.last || keep && d.count > 0 && len(d.data)+size+len(client) > blockSize {
 		d = r.nextDraft(l, now)
 	}
@@ -273,8 +276,9 @@ func (r *Recorder) AddAll(loop int, now int64, client, user string, m *message.M
 
 // Connected preserves the order of a client's messages when the client connects on the given event
 // loop. Messages with the same millisecond timestamp are ordered by block. Another event loop may
-// still buffer a message from this client in the current millisecond, such as its will message.
-// Connected queues that block at once, so that it is stored first.
+// still buffer a message that this client published in the current millisecond, such as its will
+// message. Connected immediately queues the block with that message, so that it is stored before
+// the client's new messages.
 func (r *Recorder) Connected(loop int, now int64, client string) {
 	for i := range r.lanes {
 		if l := &r.lanes[i]; l != r.lane(loop) {
@@ -548,8 +552,8 @@ func (r *Recorder) finishBatch(blocks []sealedBlock, err error) {
 		switch {
 		case err == nil:
 			r.counts[stored].Add(uint64(b.messages))
-		// Requeue the block that marks this node's start, because readers need that block to detect
-		// an earlier crash.
+		// Do not drop the first block after this node's start; queue it again. Readers need that
+		// block to detect whether the node crashed before the start.
 		case b.opens:
 			r.mu.waiting = slices.Insert(r.mu.waiting, 0, b)
 			continue

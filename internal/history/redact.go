@@ -90,8 +90,8 @@ func RedactBlock(block []byte, marks []DeletionMark) []byte {
 	if b := s2.EncodeBest(nil, dense.data); len(b) <= len(messages) {
 		return append(head, b...)
 	}
-	// The remaining messages compress to more bytes than the original messages did. The block must
-	// not grow, so erase the remaining messages too.
+	// The rewritten block is larger than the original, because it compresses less well. A block
+	// must not grow, so erase the remaining messages too.
 	lost := blockDraft{first: h.first, last: h.last, flags: h.flags, losses: append(h.losses, lossRecord{since: h.first, until: h.last + 1, flags: lossOfLog})}
 	if b := lost.encode(h.node); len(b) <= len(block) {
 		return b

@@ -34,8 +34,8 @@ const (
 	// block.
 	maxRead = 1 << 20
 	// minPause is how long a query may run before it must pause. The pause lasts as long as the
-	// query ran. The query keeps its slot while it pauses, so that long queries use at most half of
-	// a CPU per slot.
+	// query ran. The query keeps its slot during the pause, so no other query runs in its place.
+	// Long queries therefore use at most half of a CPU per slot.
 	minPause = 5 * time.Millisecond
 )
 
@@ -44,8 +44,8 @@ func NewScheduler(slots int) *Scheduler { return &Scheduler{free: slots} }
 
 type scheduledQueryKey struct{}
 
-// WithQuery returns a context for one query, whose steps s then schedules. The context must be used
-// by one goroutine at a time.
+// WithQuery returns a context for one query. The steps that run with this context are scheduled by
+// s. The context must be used by one goroutine at a time.
 func (s *Scheduler) WithQuery(ctx context.Context) context.Context {
 	return context.WithValue(ctx, scheduledQueryKey{}, &scheduledQuery{s: s, ready: make(chan struct{}, 1)})
 }

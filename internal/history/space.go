@@ -62,9 +62,9 @@ type omissions struct {
 }
 
 // spaceGuard keeps a few heavy publishers from evicting the history of all other publishers. The
-// log can delete only its oldest blocks, so the guard omits new messages instead. It omits nothing
-// while the log has space, or if omitting messages would not benefit any publisher with less
-// traffic.
+// log can delete only its oldest blocks, whoever published them, so the guard omits new messages of
+// the heavy publishers instead. It omits messages only if the log is nearly full and a publisher
+// with less traffic would benefit.
 type spaceGuard struct {
 	window    int64 // period in milliseconds for which messages should stay in the log
 	omissions atomic.Pointer[omissions]
@@ -74,8 +74,9 @@ type spaceGuard struct {
 	mu        sync.Mutex
 	allowance tokenBucket // guarded by mu
 
-	// These fields are owned by the recorder's run goroutine. The field current counts the bytes of
-	// the current window, and total counts those of the current and the previous window together.
+	// These fields are owned by the recorder's run goroutine. Bytes are counted in consecutive
+	// periods whose length is the field window. The field current covers the current period, and
+	// total covers the current and the previous period together.
 	current, total accounts
 	windowEnd      int64
 }
@@ -110,7 +111,7 @@ func (g *spaceGuard) admit(charges *accounts, now int64, user string, m *message
 }
 
 // spendAllowance reports whether a heavy publisher's message on a low-traffic topic can be
-// recorded. Such messages share a byte allowance per window.
+// recorded. Together, all such messages may use the given allowance, in bytes per g.window.
 func (g *spaceGuard) spendAllowance(now int64, size int, allowance int64) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -126,11 +127,12 @@ func (g *spaceGuard) review(now int64, u Usage) {
 	for kind := range g.total.small {
 		list := g.total.small[kind][:]
 		heaviest := slices.Max(list)
-		// Large messages are omitted first. An account therefore counts as heavy only if it has at
-		// least half as many bytes as all large messages together.
+		// An account counts as heavy if it has at least limit bytes. The limit is at least half the
+		// total size of all large messages, so that large messages are omitted first.
 		limit := max(heaviest/2, g.total.large/2, u.Capacity/128)
-		// A shared log is assumed to contain light clients and topics that this node has not
-		// counted. That is not assumed for users, because all clients may log in as the same user.
+		// Messages are omitted only if a light account (one below the limit) benefits. If u.Shared
+		// is true, assume that the log contains light clients and topics that this node has not
+		// counted. Do not assume this for users, because all clients may log in as the same user.
 		hasLight := u.Shared && kind != byUser || slices.ContainsFunc(list, func(bytes int64) bool { return bytes > 0 && bytes < limit })
 		for i, bytes := range list {
 			o.heavy[kind][i] = hasLight && bytes >= limit

@@ -32,8 +32,8 @@ type TopicTreeQuery struct {
 	Exclude  []string `json:"-"`
 }
 
-// TopicTreePage is a page of the topics in the history, sorted level by level. The set of branches
-// does not depend on TopicTreeQuery.Until.
+// TopicTreePage is a page of the topics in the history, sorted level by level. TopicTreeQuery.Until
+// affects only the last message of each branch, not which branches are listed.
 type TopicTreePage struct {
 	Branches []TopicTreeNode
 	More     bool
@@ -54,15 +54,15 @@ type TopicTreeNode struct {
 	Below        int  // number of topics under this branch that are deeper than the query's Depth
 	// Last message before the query's Until; nil if the topic had no message by then.
 	Last *PastMessage
-	// Omitted is the payload size in bytes if the payload and properties of Last were omitted
-	// because the page is full.
+	// Omitted is set if the payload and properties of Last were left out because the page is full.
+	// It holds the size of that payload in bytes.
 	Omitted int
 }
 
 // TopicIndex indexes the topics in a log. The log is divided into runs of runLength blocks, and the
-// index records each topic's last message in every run. To find the last message of all topics at a
-// given time, a query reads one or two runs. It also reads one block for each topic that has no
-// message in those runs.
+// index records each topic's last message in every run. To find each topic's last message as of a
+// given time, a query scans the one or two runs around that time. For a topic that has no message
+// in those runs, the query reads the one block that the index points to.
 //
 // Each query first brings the index up to date, using the stored summaries of runs where they
 // exist. The methods are safe for concurrent use, and queries execute one at a time.
@@ -99,9 +99,9 @@ const (
 	topicBytes, occurrenceBytes = 96, 24
 )
 
-// NewTopicIndex returns an index of log. It uses at most 32 MiB, which is enough for one day of
-// 10,000 topics. Beyond that it evicts the oldest blocks, and TopicTreePage.Since shows where the
-// index starts.
+// NewTopicIndex returns an index of log. The index uses at most 32 MiB, which is enough for one day
+// of history on 10,000 topics. If the index needs more, it stops covering the oldest blocks.
+// TopicTreePage.Since shows where the index starts.
 func NewTopicIndex(log BlockLog) *TopicIndex {
 	return &TopicIndex{log: log, maxBytes: 32 << 20, updateTimeout: 3 * time.Second, lock: make(chan struct{}, 1), topics: map[string]*topicOccurrences{}}
 }
@@ -190,7 +190,7 @@ func (ti *TopicIndex) readMessages(ctx context.Context, from, to uint64, visit f
 	return readBlocks(ctx, ti.log, from, to, func(blocks []StoredBlock) error { return forEachMessage(blocks, visit) })
 }
 
-// findBeginning sets since to the time of the oldest indexed message. It may need several reads,
+// findBeginning sets ti.since to the time of the oldest indexed message. It may need several reads,
 // because some blocks contain no messages.
 func (ti *TopicIndex) findBeginning(ctx context.Context) error {
 	for from := ti.first; ti.since == 0 && len(ti.topics) > 0 && from < ti.next; from += stride {
@@ -271,8 +271,8 @@ func (ti *TopicIndex) branches(q *TopicTreeQuery) *TopicTreePage {
 			add(name, list.last(math.MaxInt64).time, false)
 		}
 	}
-	// Ignore the marks that come from an age limit or from disabling the history. They hide a
-	// topic's messages, but not the topic itself.
+	// Ignore the deletion marks that come from an age limit or from disabling the history. Such
+	// marks hide a topic's messages, but the topic itself stays in the tree.
 	hidden.Forgotten = slices.DeleteFunc(slices.Clone(q.Forgotten), func(m DeletionMark) bool { return m.All || m.FromAgeLimit })
 	for _, name := range q.Retained {
 		list := ti.topics[name]
@@ -331,8 +331,9 @@ func (o topicOccurrences) last(until int64) (last topicOccurrence) {
 }
 
 // locate finds, for each topic in the page, the last message before the given time. The index
-// records only a topic's last message in each run of runLength blocks. If the recorded message is
-// too recent, locate scans the blocks from newest to oldest to find an earlier one.
+// records only a topic's last message in each run of runLength blocks. If that message is not
+// before the given time, the same run may still contain one that is. locate then searches for it by
+// scanning the blocks from newest to oldest.
 func (ti *TopicIndex) locate(ctx context.Context, t *TopicTreePage, until int64) (map[string]topicOccurrence, error) {
 	lo, hi := max(ti.first, ti.log.From(until)/runLength*runLength), min(ti.next, ti.log.From(until+maxStoreDelay))
 	last, open := map[string]topicOccurrence{}, map[string]bool{}

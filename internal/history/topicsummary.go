@@ -11,17 +11,21 @@ import (
 	"github.com/millrace-mq/millrace/internal/platform/wire"
 )
 
-// summaryTopic is the internal topic for run summaries. A summary is stored after each run of
-// runLength blocks, so that indexing one day reads a few hundred blocks instead of all of them. A
-// run without a summary is read in full. The payload is:
+// summaryTopic is the internal topic on which summaries are stored. A run is an aligned range of
+// runLength blocks, and its summary lists each topic's last message in the run. With summaries,
+// indexing one day reads a few hundred blocks instead of all of them. A run without a summary is
+// read in full. The payload of a summary is:
 //
 //	run number; stride flags (see topicSummary); base time
-//	for each topic: name, and its last message's time and block as relative offsets
+//	for each topic:
+//	  topic name
+//	  time of its last message, relative to the base time
+//	  block offset of that message, relative to the start of the run
 const summaryTopic = "$history/summary"
 
-// minSummaryRunTime is the minimum time, in milliseconds, that runLength consecutive blocks must
-// span to get a summary. A summary requires rereading every block, which would be too expensive
-// during a flood.
+// minSummaryRunTime is the minimum time, in milliseconds, that a run of runLength blocks must span
+// to get a summary. Building a summary rereads every block of the run, which would be too expensive
+// during a flood of messages.
 const minSummaryRunTime = 30_000
 
 // CompletedRun reports whether a write to the log completed a run, and if so returns the run's
@@ -105,7 +109,7 @@ type topicSummary struct {
 	run uint64
 	// strideFlags has two bits per stride. Bit i is set if stride i has a headRetainedRemoval
 	// block. Bit gapFreeShift+i is set if a search for gaps can skip stride i. A stride can be
-	// skipped if it has no loss records and none of these blocks:
+	// skipped if it contains no loss records and none of the following blocks:
 	//
 	//   - a node's first block after a start, or its last block before that start
 	//   - a node's last block among the summarized blocks

@@ -21,8 +21,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/store/datadir"
 )
 
-// loginOptions converts the access settings to access.LoginOptions. The bool argument specifies
-// whether the node has a data directory; without one, there is no default password file.
+// loginOptions converts the access settings to access.LoginOptions. The argument keeps is true if
+// the node has a data directory. Without a data directory, there is no default password file.
 func loginOptions(cfg *config.Config, keeps bool) access.LoginOptions {
 	a, t, c := &cfg.Access, &cfg.Access.JWT, &cfg.Access.HTTP
 	o := access.LoginOptions{
@@ -110,8 +110,8 @@ func (n *Node) Admits() string {
 	return "clients that the embedding program accepts"
 }
 
-// openAccess creates the built-in authentication and ACL and stores it in o, combined with the
-// Access from WithAccess if there is one.
+// openAccess creates and returns the built-in authentication and ACL. It also sets o.access, either
+// to the built-in implementation alone or, if WithAccess was used, to a combination of both.
 func openAccess(cfg *config.Config, log *slog.Logger, o *options) (defaultAccess, error) {
 	if o.access != nil && o.forwarded == nil && cfg.Cluster.Address != "" {
 		return defaultAccess{}, errNoForwardedRights
@@ -214,7 +214,7 @@ func (a defaultAccess) StillMay(author string, topic []byte, qos byte, retain bo
 }
 
 // reload applies new access settings and rereads the password and ACL files. On error, the previous
-// configuration stays in effect.
+// configuration stays in effect. The argument keeps is true if the node has a data directory.
 func (a defaultAccess) reload(cfg *config.Config, keeps bool, shared *accessfiles.ClusterSync) error {
 	set, err := readRules(cfg, keeps, shared)
 	if err != nil {

@@ -38,8 +38,8 @@ func (n *Node) adminOptions(cfg *config.Config) admin.Options {
 	return o
 }
 
-// serveAdmin connects the fully started node to the admin API. The node then handles admin RPCs
-// from peers, and requests on its own admin listener if it has one.
+// serveAdmin connects the fully started node to the admin API. From then on, the node handles admin
+// RPCs from peers. If it has an admin listener, it also serves API requests there.
 func (n *Node) serveAdmin(cfg *config.Config) {
 	n.settings.Store(new(cfg.ListSettings()))
 	parts := admin.NodeComponents{

@@ -17,10 +17,10 @@ func (n *Node) drainOptions(within time.Duration) broker.DrainOptions {
 	return broker.DrainOptions{Includes: isNetwork, Rate: n.drainRate, Within: within}
 }
 
-// drainForStop moves clients to the other nodes while this node still serves its sessions and
-// queues. The deadline of ctx sets the time budget. drainForStop spends at most half of the budget
-// on disconnecting clients, and leaves a quarter for the rest of the shutdown. It does nothing if
-// no other node could serve the clients.
+// drainForStop moves clients to the other nodes before a shutdown, while this node still serves its
+// sessions and queues. Of the time until the deadline of ctx, it spends at most half on
+// disconnecting clients, and leaves the last quarter for the rest of the shutdown. It does nothing
+// if no other node could serve the clients.
 func (n *Node) drainForStop(ctx context.Context) {
 	if n.listeners == nil || n.Err() != nil || !n.routing.HasLinkedMajority() {
 		return
@@ -42,7 +42,8 @@ func (n *Node) shedsClients() bool {
 
 const (
 	drainPollInterval = time.Second
-	// drainDelay gives load balancers time to notice that a drained node is not ready.
+	// drainDelay is how long a drained node waits before it disconnects clients. It gives load
+	// balancers time to notice that the node is not ready.
 	drainDelay = 3 * time.Second
 	// drainRepeat is the pause before clients that have returned to a drained node are disconnected
 	// again.

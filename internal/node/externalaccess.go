@@ -14,8 +14,9 @@ var errNoForwardedRights = errors.New("cluster.address is set, but the Access pa
 // Both must accept a client and allow each operation. The program is not consulted for listeners
 // that skip authentication.
 //
-// It does not implement broker.EnhancedAuthAccess, because the built-in SCRAM exchange completes on
-// an event loop, where the program's Connect must not run.
+// externalAccess does not implement broker.EnhancedAuthAccess. It would have to call the program's
+// Connect method at the end of the built-in SCRAM exchange. That exchange completes on an event
+// loop, where Connect must not run.
 type externalAccess struct {
 	builtin   defaultAccess
 	program   broker.Access
@@ -34,13 +35,14 @@ func (a *externalAccess) Connect(ctx context.Context, p *broker.ClientIdentity, 
 	return withExternalRights(a.builtin.rights(p), p), a.builtin.listeners.check(p)
 }
 
-// Recall implements broker.CachingAccess. It accepts the clients that skip authentication, so the
-// broker never calls Connect for them.
+// Recall implements broker.CachingAccess. It accepts the clients of listeners that skip
+// authentication, so the broker never calls Connect for those clients.
 func (a *externalAccess) Recall(p *broker.ClientIdentity, _ []byte) (r broker.Rights, known bool, err error) {
 	return a.builtin.skipLogin(p)
 }
 
-// Review implements broker.RightsRechecker. The program's rights stay in effect.
+// Review implements broker.RightsRechecker. It rechecks only the built-in authentication and ACL.
+// The rights that the embedding program granted stay in effect.
 func (a *externalAccess) Review(p *broker.ClientIdentity) (broker.Rights, error) {
 	r, err := a.builtin.Review(p)
 	return withExternalRights(r, p), err
@@ -64,8 +66,9 @@ func (a *externalAccess) Decode(peer []byte) (*broker.ClientIdentity, broker.Rig
 // Author implements broker.RetainedAuthorCheck.
 func (a *externalAccess) Author(p *broker.ClientIdentity) string { return a.builtin.Author(p) }
 
-// StillMay implements broker.RetainedAuthorCheck. It checks only the ACL rules, because the
-// program's rights cannot be derived from a stored author.
+// StillMay implements broker.RetainedAuthorCheck. It checks only the ACL rules. The author that is
+// stored with a retained message is not enough to determine the rights that the embedding program
+// would grant.
 func (a *externalAccess) StillMay(author string, topic []byte, qos byte, retain bool) bool {
 	return a.builtin.StillMay(author, topic, qos, retain)
 }

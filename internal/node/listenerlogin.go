@@ -39,13 +39,14 @@ func (l *listenerLogins) set(cfg *config.Config) {
 	l.modes.Store(&all)
 }
 
-// modeOf returns the login mode of a listener, or "" for a pseudo-listener without one.
+// modeOf returns the login mode of a listener. It returns "" for a pseudo-listener that has no
+// login mode. A pseudo-listener is the listener name given to a kind of in-process connection.
 func (l *listenerLogins) modeOf(listener string) string { return (*l.modes.Load())[listener].mode }
 
 var errLoginModeChanged = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "the listener now requires authentication"}
 
-// recheck returns an error for a connected client that skipped authentication, if a reload has
-// since made its listener stricter.
+// recheck checks a connected client that skipped authentication. It returns an error if a reload
+// has since changed the client's listener to a stricter login mode.
 func (l *listenerLogins) recheck(p *broker.ClientIdentity) error {
 	login := (*l.modes.Load())[p.Listener]
 	if !login.changed || login.mode == "off" || p.User != "" {
@@ -81,8 +82,8 @@ func isOwnListener(name string) bool {
 // isReservedClientID reports whether a client of the named listener must not use id, because the ID
 // is reserved for the node's internal clients. Reserved IDs have the forms go/publish/...,
 // go/subscribe/..., connector/NAME, and admin/NAME/ followed by six characters. The internal
-// clients are anonymous, so without this check any client on any node could take over their
-// connections and sessions.
+// clients are anonymous. Without this check, any client on any node could take over their
+// connections and sessions by using the same ID.
 func isReservedClientID(listener string, id []byte) bool {
 	reserved := false
 	switch kind, rest, _ := bytes.Cut(id, []byte("/")); string(kind) {

@@ -65,8 +65,8 @@ type options struct {
 func WithAccess(a broker.Access) Option { return func(o *options) { o.access = a } }
 
 // WithForwardedRights sets the function that returns the embedding program's rights for a client
-// that another node has authenticated. It runs on an event loop. A cluster node that uses
-// WithAccess requires it.
+// that another node has authenticated. The function runs on an event loop. This option is required
+// on a cluster node that uses WithAccess.
 func WithForwardedRights(f func(*broker.ClientIdentity) (broker.Rights, error)) Option {
 	return func(o *options) { o.forwarded = f }
 }
@@ -102,9 +102,9 @@ func WithNetworkAndClock(n mesh.Network, c clock.TimeSource) Option {
 	return func(o *options) { o.network, o.time = n, c }
 }
 
-// WithSmallTurns makes the node treat every message with several subscribers as a broadcast, and
-// run long jobs one client at a time with pauses in between. It lets a simulation with few clients
-// interleave these jobs with other events.
+// WithSmallTurns is an option for simulations. It makes the node treat every message with several
+// subscribers as a broadcast, and run long jobs one client at a time with pauses in between. Other
+// events can then interleave with these jobs even if the simulation has only a few clients.
 func WithSmallTurns() Option {
 	return func(o *options) { o.smallTurns = true }
 }
@@ -168,7 +168,8 @@ type Node struct {
 	stop         sync.Once
 	stopErr      error
 
-	// staleCRL holds the error of the last reload if it failed while access.crl was set.
+	// staleCRL holds the error of the last reload, if that reload failed and access.crl is set. The
+	// certificate revocation lists may then be outdated.
 	staleCRL atomic.Pointer[error]
 
 	bans     *bans.List
@@ -314,10 +315,11 @@ func (n *Node) storageOptions(cfg *config.Config, o *options) *storage.Options {
 	}
 }
 
-// startRouting starts routing between nodes and waits for the subscriptions of the other nodes. It
-// stops waiting if the local disk fails, because the wait might then never end. An unresponsive
-// node blocks the wait until it is declared dead, and the peers may need this node's vote to
-// declare that.
+// startRouting starts routing between nodes and waits for the subscriptions of the other nodes.
+//
+// It stops waiting if the local disk fails, because the wait might then never end. An unresponsive
+// node blocks the wait until the cluster declares that node dead. That decision may need this
+// node's vote, which this node cannot cast without a working disk.
 func (n *Node) startRouting(ctx context.Context) error {
 	if n.routing == nil {
 		return nil

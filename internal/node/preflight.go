@@ -37,7 +37,8 @@ func Warnings(cfg *config.Config) (all []string) {
 	cfg = cfg.Completed()
 	a := &cfg.Access
 	_, err := os.Stat(accessfiles.Users(cfg, true))
-	// A cluster node may get its users from other nodes.
+	// Determine whether any authentication method is configured. Assume so on a cluster node, which
+	// may get its users from other nodes.
 	knows := err == nil || a.JWT.Secret+a.JWT.Keys+a.HTTP.URL != "" || a.CertificateUser != "none" || cfg.Cluster.Address != ""
 	if set, err := readRules(cfg, true, nil); err == nil && set != nil && !knows && set.FirstUserRule() != "" {
 		all = append(all, fmt.Sprintf(noUsersWarning, set.FirstUserRule()))

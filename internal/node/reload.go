@@ -67,10 +67,10 @@ func splitErrors(err error) []error {
 }
 
 // Reload applies the reloadable settings of cfg: access, limits, quotas, connectors, admin tokens,
-// the login mode of listeners, the replication factor and the log level. It does not modify cfg.
-// Limits that a client received when it connected apply until it reconnects. Other changed settings
-// require a restart and are logged. The files named in the access section are reread even if no
-// setting has changed.
+// the login mode of listeners, the replication factor and the log level. It does not modify cfg. A
+// connected client keeps the limits that it received when it connected, until it reconnects.
+// Changes to all other settings require a restart, and are only logged. The files named in the
+// access section are reread even if no setting has changed.
 //
 // If cfg or one of those files is invalid, Reload returns an error and applies nothing. The same is
 // true if a reloadable setting conflicts with the current value of a setting that requires a
@@ -163,9 +163,11 @@ func (n *Node) setConnectors(cfg *config.Config) error {
 }
 
 // reloadAccess rereads the users and ACL rules, replicates local changes to the cluster, and
-// rechecks the rights of existing clients. The first result describes changes that did not take
-// effect because they could not be replicated. If err is not nil, the whole previous configuration
-// stays in effect. The caller must hold n.reload.
+// rechecks the rights of existing clients. The caller must hold n.reload.
+//
+// It returns two errors. The first describes local changes that did not take effect because they
+// could not be replicated. If the second (err) is not nil, the whole previous configuration stays
+// in effect.
 func (n *Node) reloadAccess(cfg *config.Config) (untold, err error) {
 	if n.accessSync != nil {
 		if err = n.accessSync.Check(cfg); err != nil {
@@ -259,8 +261,9 @@ func (n *Node) applyAccessChanges() {
 	n.log.Info("users, ACL rules or quotas changed on another node", "clients", n.Admits())
 }
 
-// recordAccessReload records the result of a reload for the alarm about stale revocation lists. cfg
-// holds the new settings, and is nil if they could not be read.
+// recordAccessReload updates n.staleCRL after a reload. That field triggers the alarm about
+// outdated certificate revocation lists. The argument err is the result of the reload, and cfg
+// holds the new settings, or is nil if they could not be read.
 func (n *Node) recordAccessReload(cfg *config.Config, err error) {
 	if err == nil {
 		n.staleCRL.Store(nil)

@@ -12,9 +12,10 @@ import (
 	"github.com/millrace-mq/millrace/internal/store/partition"
 )
 
-// A message that a queue captures from an ordinary topic is also delivered to subscribers. The
-// publisher's node must therefore decide whether the queue accepts the message before the message
-// reaches the partition's log. This decision is called admission.
+// A message that a queue captures from an ordinary topic is also delivered to subscribers, and that
+// delivery cannot be undone if the queue rejects the message later. The publisher's node must
+// therefore decide whether the queue accepts the message before the message reaches the partition's
+// log. This decision is called admission.
 //
 // CheckRoom makes the decision. It starts from the partition's last known free capacity, which
 // comes from the local replica or from a query to the leader. It then subtracts the messages that
@@ -50,7 +51,8 @@ type admission struct {
 
 type atomicRoom struct{ messages, bytes atomic.Int64 }
 
-// committedMessages is a reservation whose messages were committed in the log entry at index.
+// committedMessages is the capacity reserved for messages that have since been committed. Its field
+// index identifies the log entry that contains them.
 type committedMessages struct {
 	index           uint64
 	messages, bytes int64
@@ -102,15 +104,16 @@ func (p *Partition) CheckRoom(m *partition.Message, now int64) error {
 	return partition.ErrFull
 }
 
-// fits reports whether the partition has room for one more message of size bytes. tight is true if
-// the reservations, including this message, would use more than half of the free capacity.
+// fits reports whether the partition has room for one more message of size bytes. The second result
+// is true if the reserved capacity plus this message would be more than half of the free capacity.
 func (a *admission) fits(limits *partition.Settings, size int64) (fits, tight bool) {
 	most := limits.Capacity()
 	if most == partition.Unlimited {
 		return true, false
 	}
-	// Read the reservations before the free capacity. setRoom updates them in the opposite order,
-	// so every message is counted in at least one of the two.
+	// Read the reservations before the free capacity. setRoom works in the opposite order: it
+	// updates the free capacity and then releases reservations. Even during a concurrent setRoom,
+	// every message is therefore counted in at least one of the two values.
 	messages, bytes := a.reserved.messages.Load()+1, a.reserved.bytes.Load()+size
 	most.Messages, most.Bytes = min(most.Messages, a.room.messages.Load()), min(most.Bytes, a.room.bytes.Load())
 	return messages <= most.Messages && bytes <= most.Bytes, messages > most.Messages/2 || bytes > most.Bytes/2
@@ -161,8 +164,9 @@ func (p *Partition) setRoom(index uint64, room partition.Room) {
 	})
 }
 
-// resetRoomAfterRepair resets the recorded log index if the number of quorum repairs has risen. A
-// repair can shorten the log, so setRoom must then accept lower indexes.
+// resetRoomAfterRepair resets the log index that setRoom has recorded, if the number of quorum
+// repairs has risen. A quorum repair rebuilds the Raft group from one replica and can shorten the
+// log. Without the reset, setRoom would ignore later updates because their indexes are lower.
 func (p *Partition) resetRoomAfterRepair(repairs uint64) {
 	a := &p.admission
 	a.mu.Lock()
@@ -192,9 +196,9 @@ func (p *Partition) RecordRejection(err error) {
 // limits (partition.Batch.ExemptFromLimits). During a rolling upgrade, some may not.
 func (p *Partition) ExemptsAdmitted() bool { return p.set.o.Replicas.Allows(feature.ExemptBatches) }
 
-// FencesOrigins reports whether partition.Batch.FenceOrigins should be called for batches of
-// messages from a QoS 2 outbox. That is the case in a cluster in which all replicas support the
-// feature.
+// FencesOrigins reports whether the caller should call partition.Batch.FenceOrigins on batches of
+// messages from a QoS 2 outbox, so that late retries are detected as duplicates. It returns true if
+// the node is in a cluster and all replicas support that feature.
 func (p *Partition) FencesOrigins() bool {
 	return p.set.IsClustered() && p.set.o.Replicas.Allows(feature.FencedBatches)
 }
@@ -245,9 +249,11 @@ func (p *Partition) watchLeader() {
 	}
 }
 
-// isCurrent reports whether this node's view of the partition needs no refresh. No refresh is
-// needed if the view shows that the partition accepts messages, and accounts for all committed
-// messages that this node proposed.
+// isCurrent reports whether this node's view of the partition needs no refresh. That is the case if
+// both of these conditions hold:
+//
+//   - The view shows that the partition accepts messages.
+//   - The view accounts for all committed messages that this node proposed.
 func (p *Partition) isCurrent() bool {
 	p.admission.mu.Lock()
 	defer p.admission.mu.Unlock()

@@ -13,11 +13,12 @@ import (
 	"github.com/millrace-mq/millrace/internal/store/partition"
 )
 
-// Append stores payloads as messages and returns the offset after the last one. The messages get
-// consecutive deduplication sequence numbers, starting at first; duplicates are not stored again.
-// Append blocks until the result is known. After an error, the messages may or may not be stored.
-// On a standalone node, the messages may not be synced to disk yet when Append returns, so a power
-// loss can lose them; see replog.DeferringProposer.
+// Append stores payloads as messages and returns the offset after the last one. The parameter first
+// identifies the first message for deduplication, and the other messages get the sequence numbers
+// that follow. Duplicates are not stored again. Append blocks until the result is known. After an
+// error, the messages may or may not be stored. On a standalone node, the messages may not be
+// synced to disk yet when Append returns, so a power loss can lose them; see
+// replog.DeferringProposer.
 func (p *Partition) Append(ctx context.Context, first partition.DedupOrigin, payloads [][]byte) (end uint64, err error) {
 	size := 0
 	for _, payload := range payloads {

@@ -14,8 +14,8 @@ type Consumer struct {
 	// Owner is the value that was passed to NewConsumer. It identifies the receiver of deliveries.
 	Owner any
 	// window is the maximum number of messages in flight to the consumer. explicitWindow is true if
-	// the consumer requested that number itself. The prefetch setting caps window only if
-	// explicitWindow is false.
+	// the consumer requested that number itself. If explicitWindow is false, the number is also
+	// capped by the prefetch setting.
 	window         atomic.Int32
 	explicitWindow atomic.Bool
 	subscribed     atomic.Bool  // the consumer is included in its group's subscriber count
@@ -45,9 +45,11 @@ func (c *Consumer) Window() int {
 }
 
 // RecordSettlement records that the consumer acknowledged or rejected a message at the given time.
-// The time matters when a remote leader sends a message for which the consumer has no room. This
-// node holds such a message for a while before returning it to the leader, and holds it longer if
-// the consumer keeps settling messages; see holdDeadline.
+//
+// The time is used when the partition's leader is another node and sends a message for which the
+// consumer has no room. This node holds such a message for a while before returning it to the
+// leader. It holds the message longer if the consumer has settled a message recently; see
+// holdDeadline.
 func (c *Consumer) RecordSettlement(now int64) { c.settledAt.Store(now) }
 
 // Attach starts delivery to the consumer, or resumes it after Detach(true). It also schedules a
@@ -170,8 +172,9 @@ func (p *Partition) freeSlot(i int) {
 	}
 }
 
-// epochBits is the number of bits that hold the partition's delivery epoch in a token that is
-// passed to a consumer. These bits are above the bits of the dispatcher's lease token.
+// epochBits is the width of the delivery epoch in the tokens that are passed to consumers. Such a
+// token consists of the dispatcher's lease token in the low bits, and the partition's delivery
+// epoch in the bits above.
 //
 // The delivery epoch is a counter that advances when the leader, or the link to the leader,
 // changes. Tokens from earlier epochs are ignored, so they cannot settle a message that was

@@ -18,11 +18,11 @@ import (
 	"github.com/millrace-mq/millrace/internal/store/partition"
 )
 
-// EnsureGroup creates the consumer group in every partition that lacks it. It calls done
-// immediately or later, on any goroutine. The error is partition.ErrFilter if the group exists with
-// a different filter, partition.ErrTooManyGroups, or an error from the log. If several members
-// create a group with different filters concurrently, the first partition decides which filter the
-// group gets.
+// EnsureGroup creates the consumer group in every partition that lacks it. It passes the result to
+// the callback done, either immediately or later on any goroutine. The error is partition.ErrFilter
+// if the group exists with a different filter, partition.ErrTooManyGroups, or an error from the
+// log. If several members create a group with different filters concurrently, the first partition
+// decides which filter the group gets.
 //
 // The group is created even if the disk is full, because consuming frees disk space.
 //
@@ -52,9 +52,9 @@ const (
 	electionTime, creationTimeout = time.Second, 5 * time.Second
 )
 
-// ensureGroupWithoutLeaders implements EnsureGroup for the case in which a partition in missing has
-// no leader. missing lists the partitions that may lack the group. The call blocks for at most
-// about creationTimeout.
+// ensureGroupWithoutLeaders implements EnsureGroup when a partition has no leader. The parameter
+// missing lists the partitions that may lack the group, and at least one of those has no leader.
+// The call blocks for at most about creationTimeout.
 func (q *Queue) ensureGroupWithoutLeaders(g *partition.GroupSpec, missing []*Partition, done func(error)) {
 	for waited := time.Duration(0); slices.ContainsFunc(missing, (*Partition).LacksLeader); waited += leaderPollInterval {
 		if waited > 0 && waited%electionTime == 0 {
@@ -71,9 +71,9 @@ func (q *Queue) ensureGroupWithoutLeaders(g *partition.GroupSpec, missing []*Par
 	q.createGroup(g, maxAttempts, done)
 }
 
-// findGroupOnLeaders reports whether the group exists in every partition that has a leader. found
-// is false if no partition has a leader. The error is partition.ErrFilter if the existing group's
-// filter or kind differs from g. findGroupOnLeaders blocks while it queries the leaders.
+// findGroupOnLeaders reports whether the group exists in every partition that has a leader. It
+// returns false if no partition has a leader. The error is partition.ErrFilter if the existing
+// group's filter or kind differs from g. findGroupOnLeaders blocks while it queries the leaders.
 func (q *Queue) findGroupOnLeaders(g *partition.GroupSpec) (found bool, err error) {
 	for _, p := range q.Partitions {
 		if p.LacksLeader() {
@@ -124,8 +124,8 @@ func (q *Queue) createGroup(g *partition.GroupSpec, tries int, told func(error))
 		if errors.Is(err, partition.ErrTooManyGroups) {
 			if names, _ := first[0].idleGroups(); len(names) > 0 {
 				q.deleteUnusedGroup(names[0], "deleted an unused consumer group because the queue reached its limit of groups")
-				// The log applies the creation after the deletion that was just proposed, so the
-				// new group does not exceed the limit on groups.
+				// Propose the new group again. The log applies this command after the deletion that
+				// was just proposed, so the new group no longer exceeds the limit on groups.
 				proposeToAll(missing, partition.AppendCreateGroup(nil, g), done)
 				return
 			}
@@ -226,7 +226,7 @@ func (p *Partition) memberCount(group string) int {
 }
 
 // DeleteCursors deletes from every partition the stream cursors for which keep returns false. It
-// calls done immediately or later, on any goroutine.
+// passes the result to the callback done, either immediately or later on any goroutine.
 func (q *Queue) DeleteCursors(keep func(name string) bool, done func(error)) {
 	a := &allPartitionsProposal{done: done}
 	a.left.Store(1)

@@ -9,8 +9,9 @@ import (
 // canCountPending reports whether every node can apply partition.AppendCountPending.
 func (qs *Set) canCountPending() bool { return qs.o.Replicas.Allows(feature.PendingBytes) }
 
-// followFeatureLevel makes the partitions that this node leads, including idle ones, start counting
-// pending bytes once the cluster's feature level has risen. Only reconcile calls it.
+// followFeatureLevel handles a rise in the cluster's feature level. It switches the partitions that
+// this node leads, including idle ones, to counting pending bytes; see needsCountPending. Only
+// reconcile calls it.
 func (qs *Set) followFeatureLevel(level feature.Level) {
 	if level == qs.level {
 		return
@@ -23,10 +24,13 @@ func (qs *Set) followFeatureLevel(level feature.Level) {
 	}
 }
 
-// needsCountPending reports whether the partition must be switched to counting pending bytes. The
+// needsCountPending reports whether the partition must be switched to counting pending bytes. After
+// the switch, only messages that a consumer group has yet to settle count against max_bytes. The
 // leader switches each partition of a work queue once, as soon as all nodes support
-// partition.AppendCountPending. The caller must hold p.mu and, if the result is true, call
-// proposeCountPending after unlocking.
+// partition.AppendCountPending.
+//
+// The caller must hold p.mu. If the result is true, the caller must call proposeCountPending after
+// unlocking.
 func (p *Partition) needsCountPending() bool {
 	if p.mu.machine.CountsPending() || p.mu.proposingCount || p.mu.dispatcher == nil || p.log == nil ||
 		p.queue.limits.Load().Retention != partition.RetainWork || !p.set.canCountPending() {

@@ -23,10 +23,11 @@ const (
 	PropExpires = "source-expires"
 )
 
-// appendExpiry appends the PropExpires property if m has an expiry time. It also appends the
-// property, with the value 0, if m does not expire but the publisher happened to name the first
-// property of m PropExpires. A redrive would otherwise mistake the publisher's property for
-// dead-letter metadata.
+// appendExpiry appends the PropExpires property if m has an expiry time.
+//
+// If m does not expire, the property is normally omitted. The exception is a message whose own
+// first property happens to have the same name as PropExpires. A redrive would mistake that
+// property for dead-letter metadata, so appendExpiry appends a real PropExpires with the value 0.
 func appendExpiry(props mqtt.UserProperties, m *partition.Message) mqtt.UserProperties {
 	if _, _, ambiguous := cutUserProperty(m.Props, PropExpires); m.Expires == 0 && !ambiguous {
 		return props
@@ -51,7 +52,8 @@ type Rejection struct {
 	Detail string
 }
 
-// RejectAll dead-letters several deliveries to a DeliveryHandler and wakes the partition.
+// RejectAll dead-letters several messages that were delivered to a DeliveryHandler, and wakes the
+// partition.
 func (p *Partition) RejectAll(list []Rejection) {
 	p.mu.Lock()
 	for _, r := range list {

@@ -29,7 +29,8 @@ func (qs *Set) Declare(ctx context.Context, name string, s catalog.QueueSettings
 	case q == nil:
 		// Unlike Create, do not check the replica count: more nodes may join later.
 		_, err := qs.await(ctx, func(done func(*Queue, error)) {
-			// Other nodes may declare it too.
+			// In a cluster, other nodes may declare the same queue at the same time, so it is not
+			// an error if the queue already exists.
 			qs.create(name, s, AutoCreator{}, qs.peers != nil, done)
 		})
 		return err

@@ -15,10 +15,11 @@
 //
 // # Publishing
 //
-// The broker collects the messages that one event loop turn publishes to a partition in one
-// partition.Batch and proposes it. Once the batch is on disk on the replicas that the queue's
-// settings require, the log applies it to the state machine and notifies the proposer, which
-// acknowledges the messages. No step waits for a timer.
+// During each event loop turn, the broker collects the messages for a partition in one
+// partition.Batch. It then proposes the batch to the partition's log. The queue's settings specify
+// which replicas must write the batch to disk. Once they have done so, the log applies the batch to
+// the state machine and notifies the proposer, which acknowledges the messages. No step waits for a
+// timer.
 //
 // # Delivery
 //

@@ -11,9 +11,9 @@ import (
 // deleted:
 //
 //   - after the queue's group_expiry;
-//   - immediately, if it has never settled a message and is in the way: its backlog keeps the queue
-//     full, or it prevents the creation of another group. Such a group usually comes from a
-//     mistyped name or from a client that subscribed only briefly.
+//   - immediately, if it has never settled a message, and it either keeps the queue full with its
+//     backlog or prevents the creation of another group. Such a group usually comes from a mistyped
+//     name or from a client that subscribed only briefly.
 //
 // A node only tracks the subscriptions of its own clients. In a cluster, the leader of the first
 // partition therefore queries all other nodes before it expires a group, and no group expires while
@@ -47,8 +47,8 @@ func (q *Queue) localExpiryInfo(group string) groupExpiryInfo {
 	return groupExpiryInfo{Now: f.n > 0, Since: f.since, Began: q.Partitions[0].set.startedAt}
 }
 
-// expires returns the time at which consumer group g expires, considering only the subscribers on
-// one node, as described by f. ok is false if the group does not expire.
+// expires returns the time at which consumer group g expires. It considers only the subscribers on
+// the node that f describes. ok is false if the group does not expire.
 func (q *Queue) expires(g *partition.GroupInfo, f groupExpiryInfo) (at int64, ok bool) {
 	expiry := q.Settings().GroupExpiry.Milliseconds()
 	switch {
@@ -127,7 +127,8 @@ func (q *Queue) expireGroups(now int64) {
 		if !over(&g) {
 			continue
 		}
-		// Keep the consumer group if it was active more recently in another partition.
+		// So far, only the first partition was checked. Keep the consumer group if it has not
+		// expired according to its most recent activity in any partition.
 		if all := q.groupTotals(g.Name); !over(&all) {
 			continue
 		}
@@ -137,8 +138,8 @@ func (q *Queue) expireGroups(now int64) {
 	}
 }
 
-// deleteUnusedGroup deletes the named consumer group if it has no subscribers. why is the message
-// to log on success.
+// deleteUnusedGroup deletes the named consumer group if it has no subscribers. The parameter why is
+// the text to log on success.
 func (q *Queue) deleteUnusedGroup(name, why string) {
 	if !q.subscribers.beginDelete(name) {
 		return
@@ -180,7 +181,8 @@ func (p *Partition) groups() []partition.GroupInfo {
 }
 
 // idleGroups returns the consumer groups that have no subscribers and have never settled a message.
-// others reports whether any other consumer groups exist. In a cluster, no group counts as idle.
+// The second result reports whether any other consumer groups exist. In a cluster, no group counts
+// as idle.
 func (p *Partition) idleGroups() (names []string, others bool) {
 	if p.set.IsClustered() {
 		return nil, true
@@ -199,7 +201,7 @@ func (p *Partition) idleGroups() (names []string, others bool) {
 
 // makeRoom deletes the consumer groups that idleGroups returns, because their backlog may be
 // filling the queue. It reports whether there were any. A batch that is proposed afterwards is
-// applied after the deletions.
+// applied after the deletions, and so can use the space that they free.
 func (p *Partition) makeRoom() bool {
 	names, others := p.idleGroups()
 	if !others { // deleting the last consumer groups would free no messages

@@ -22,8 +22,10 @@ type DeliverySink interface {
 	// Deliver returns one of the partition.OfferResult values, or MessageExpired if the message has
 	// just expired.
 	Deliver(p *Partition, c *Consumer, d *partition.Delivery) partition.OfferResult
-	// Overdue is called when the lease of a message delivered to c is about to expire. See
-	// partition.DispatchSink for the results.
+	// Overdue is called when the lease of a message delivered to c is about to expire. It can
+	// extend the lease by returning a deadline later than the current time. Otherwise the lease
+	// ends, and the second result reports whether c had started processing the message. See
+	// partition.DispatchSink for details.
 	Overdue(p *Partition, c *Consumer, o *partition.ExpiringLease, now int64) (until int64, begun bool)
 }
 

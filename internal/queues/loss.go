@@ -27,9 +27,9 @@ func (p *Partition) reportLosses() {
 }
 
 // reportDrop reports n discarded messages if this replica is the leader. A replica becomes the
-// leader only after it has applied all entries of earlier terms, so replaying the log never reports
-// a message twice. The history queue is skipped because it has no pending messages. The caller must
-// hold p.mu.
+// leader only after it has applied all entries of earlier terms. It therefore reports nothing while
+// it replays its log, and no message is reported twice. The history queue is skipped because it has
+// no pending messages. The caller must hold p.mu.
 func (p *Partition) reportDrop(e drop.Event, n uint64) {
 	if n == 0 || p.mu.dispatcher == nil || p.queue.Name == catalog.History {
 		return

@@ -73,9 +73,9 @@ type Partition struct {
 		lapsed      []partition.LeaseToken
 		deadLetters []*deadLetter
 
-		// predicted describes the messages for which Succeeds has predicted success, and that may
-		// not have been applied yet. It holds their number, their total size, and the index of the
-		// last log entry that contains one of them.
+		// predicted describes the messages of log entries for which the method Succeeds has
+		// returned true, and that may not have been applied yet. It holds the number of these
+		// messages, their total size, and the index of the last such entry.
 		predicted struct{ index, messages, bytes uint64 }
 		failure   error // last read error that was logged
 		gone      []uint64
@@ -136,7 +136,8 @@ func (p *Partition) Apply(entries []replog.Entry) error {
 					p.mu.Unlock()
 					return fmt.Errorf("queue %s, partition %d, entry %d: %w", p.queue.Name, p.Number, e.Index, feature.Unsupported(feature.Base, r.Err))
 				}
-				// Copy r so that it does not escape to the heap for every command.
+				// Store a pointer to a copy of r. Taking the address of r itself would make it
+				// escape to the heap for every command.
 				c.Result.Detail = new(r)
 			}
 			if _, end := m.Offsets(); end != had {
@@ -187,8 +188,8 @@ func (p *Partition) Succeeds(e *replog.Entry) bool {
 	return true
 }
 
-// entrySize returns the total size of the commands of e. Caching any one of them keeps the whole
-// entry in memory.
+// entrySize returns the total size of the commands of e. That is the memory cost of caching any one
+// command, because a cached command keeps the whole entry in memory.
 func entrySize(e *replog.Entry) (bytes int) {
 	for i := range e.Commands {
 		bytes += len(e.Commands[i].Data)
@@ -383,8 +384,9 @@ func (p *Partition) checkBatch(batch []byte) error {
 	return nil
 }
 
-// settleAhead proposes deferred settlements immediately, so that a batch proposed next can use the
-// capacity that they free.
+// settleAhead immediately proposes the settlements that are waiting to be batched (see
+// canDeferSettles). A batch of messages that is proposed next can then use the capacity that the
+// settlements free.
 func (p *Partition) settleAhead() {
 	p.mu.Lock()
 	command := p.takeDeferredSettles()
@@ -449,7 +451,8 @@ func (p *Partition) Pump(now int64, out DeliverySink) (more bool) {
 	letters := p.mu.deadLetters
 	p.mu.deadLetters = nil
 	wanted := p.mu.read.beginRead()
-	// Without consumers, the read cache is needed only to copy dead letters, so free it.
+	// A partition without consumers uses the read cache only to copy messages to the dead-letter
+	// queue. Free the cache unless a read is in progress.
 	if p.mu.used == 0 && !p.mu.read.reading {
 		p.mu.read.clear(p.set.caches)
 	}
@@ -509,7 +512,8 @@ func (p *Partition) wakeAt(due int64) {
 	}
 }
 
-// handleTimer wakes the partition when its timer fires, unless the alarm has been rescheduled.
+// handleTimer is called when a timer fires, with the time for which that timer was set. It wakes
+// the partition, unless the wakeup has since been rescheduled to another time.
 func (p *Partition) handleTimer(at int64) {
 	p.mu.Lock()
 	mine := p.mu.alarm == at
@@ -561,8 +565,8 @@ func (p *Partition) canDeferSettles(now int64) bool {
 //
 // Apply calls takeDeferredSettles after storing messages. That is a good time to propose the
 // settlements, for two reasons. More messages are likely to follow, and the command can share a
-// disk sync with them. The command also enters the log ahead of any message that is published in
-// response to an acknowledgement.
+// disk sync with them. The command also enters the log before any message that a publisher sends
+// after it receives the acknowledgement for the stored messages.
 func (p *Partition) takeDeferredSettles() []byte {
 	p.mu.nextSettleAt = 0
 	if d := p.mu.dispatcher; d == nil || p.log == nil || p.mu.retrySettle != nil || !d.Unproposed() {
@@ -613,7 +617,8 @@ type pendingSettle struct {
 	awaited bool // callbacks are waiting until the command is on disk
 }
 
-// MayDeferSync implements replog.DeferringProposer. A lost settlement only causes a redelivery.
+// MayDeferSync implements replog.DeferringProposer. The disk sync may be deferred unless a callback
+// is waiting for it, because a settlement that is lost in a crash only causes a redelivery.
 func (s *pendingSettle) MayDeferSync() bool { return !s.awaited }
 
 // Proposed implements replog.Proposer.
@@ -681,9 +686,10 @@ func (p *Partition) Settle(t partition.LeaseToken, s Settlement, now int64) {
 	p.settleLocal(t, s, now)
 }
 
-// SettleAll ends several deliveries to a DeliveryHandler with the same settlement and wakes the
-// partition. The last parameter is an optional callback, which runs on any goroutine once the
-// settlements are committed. The callback is not called if this node loses leadership first.
+// SettleAll applies the same settlement to several messages that were delivered to a
+// DeliveryHandler, and wakes the partition. The last parameter is an optional callback, which runs
+// on any goroutine once the settlements are committed. The callback is not called if this node
+// loses leadership first.
 func (p *Partition) SettleAll(list []partition.LeaseToken, s Settlement, now int64, then func()) {
 	p.mu.Lock()
 	if then != nil {

@@ -19,8 +19,9 @@ type StoredMessage struct {
 
 // Peek returns stored messages without consuming them. The parameter from is the offset at which to
 // start. The parameter most limits the number of messages. Peek also stops once their total size
-// reaches maxBytes, so the last message may take the total above that limit. next is the offset to
-// continue from. Messages that are dropped during the call are skipped.
+// reaches maxBytes, so the last message may take the total above that limit. The second result is
+// the offset at which a later call can continue. Messages that are dropped during the call are
+// skipped.
 //
 // Peek blocks while it reads from disk, or while it queries the leader on another node.
 func (p *Partition) Peek(from uint64, most, maxBytes int) (list []StoredMessage, next uint64, err error) {

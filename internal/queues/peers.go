@@ -36,9 +36,10 @@ const (
 	// as uvarints, followed by a byte that is 1 if this was the last delivery attempt.
 	msgLeaseExpired = 33
 	msgGroupMissing = 34 // reports that the consumer group does not exist
-	// The leader sends a barrier in response to a consumer's registration or to a noRoom
-	// settlement. The barrier arrives after all earlier deliveries to that consumer, so its arrival
-	// shows that no such delivery is still in transit.
+	// The leader sends a barrier when a consumer registers, or when a consumer's node returns a
+	// message because the consumer has no room (noRoom). The barrier arrives after all earlier
+	// deliveries to that consumer. Once it has arrived, none of those deliveries is still in
+	// transit.
 	msgBarrier = 35
 )
 
@@ -202,7 +203,8 @@ func (p *Partition) leaderConfirmed() bool {
 const confirmPause = 20 * time.Millisecond
 
 // confirmLeader checks that the partition's leader has not changed, and then wakes the partition.
-// stops is the number of process pauses that the node had detected when the check began.
+// The parameter stops is the number of process pauses that the node had detected when the check
+// began.
 func (p *Partition) confirmLeader(stops, leader uint64) {
 	err := p.log.(*replicas.ClusterLog).ConfirmLeader(leader)
 	p.mu.Lock()

@@ -41,8 +41,9 @@ func CutPublisher(props []byte) (clientID, username, rest []byte) {
 	return nil, nil, props
 }
 
-// propArrival holds the time at which the broker first received a message, in Unix milliseconds. It
-// is prepended to the properties of a connector's dead letter, and stays there during a redrive.
+// propArrival is the name of the user property that holds the time at which the broker first
+// received a message, in Unix milliseconds. It is prepended to the properties of a message that a
+// connector dead-letters. A redrive does not remove it.
 const propArrival = "source-time"
 
 // ConnectorGroup is the name of the consumer group that a connector uses in its own queue. In any

@@ -51,9 +51,9 @@ func (q *Queue) storeSettings(s *catalog.QueueSettings, maxCommand int) {
 	q.limits.Store(&limits)
 }
 
-// PartitionKey extracts the partition key from a message. The first parameter specifies the user
-// property or topic level that holds the key. If the message lacks that property or level, the key
-// is the whole topic.
+// PartitionKey extracts the partition key from a message. The key is in the user property or topic
+// level that the given config.PartitionKey specifies. If the message lacks that property or level,
+// the key is the whole topic.
 func PartitionKey(by *config.PartitionKey, topic, props []byte) []byte {
 	switch {
 	case by.Property != "":

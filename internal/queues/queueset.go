@@ -220,7 +220,8 @@ func (qs *Set) reconcile(ctx context.Context) error {
 	for _, q := range fresh {
 		if err := qs.applySettings(ctx, q); err != nil {
 			errs = append(errs, err)
-			// A queue that is already in use keeps running with its old settings.
+			// The settings could not be applied. A queue that is already in use keeps running with
+			// its old settings. A new queue stays unusable until a later retry succeeds.
 			if old[q.Name] != q {
 				delete(now, q.Name)
 				qs.settingsPending = true
@@ -403,8 +404,8 @@ func (q *Queue) updatePlacement(r *catalog.QueueRecord) error {
 // each partition that this node leads, unless the partition already has those settings. Other nodes
 // configure the partitions that they lead.
 //
-// While a cluster node is starting, configure skips the initial wait. Instead, each later proposal
-// waits until its own partition has a leader.
+// While a cluster node is starting, configure does not wait for the leaders. Instead, any command
+// that is proposed to a partition later waits until that partition has a leader.
 func (qs *Set) configure(ctx context.Context, q *Queue) error {
 	answers := make(chan error, len(q.Partitions))
 	proposed := 0
@@ -474,8 +475,8 @@ func (qs *Set) Captures(name []byte, into *topic.Matches[Queue], dst []*Queue) [
 	return dst
 }
 
-// notifyWaiters runs the callback of each waiter whose queue has become usable. The parameter now
-// holds the usable queues. If failure is not nil, all other waiters receive it as their error.
+// notifyWaiters runs the callback of each waiter whose queue has become usable. The given map holds
+// the usable queues by name. If failure is not nil, all other waiters receive it as their error.
 func (qs *Set) notifyWaiters(now map[string]*Queue, failure error) {
 	byID := make(map[uint64]*Queue, len(now))
 	for _, q := range now {
@@ -653,7 +654,8 @@ func (qs *Set) whenOpen(name string, id uint64, done func(*Queue, error)) {
 	if !stopped && (q == nil || q.ID != id) {
 		qs.mu.waiting = append(qs.mu.waiting, queueReadyWaiter{id, done})
 		qs.mu.Unlock()
-		// Force a reconcile in case the last one just missed this waiter.
+		// The last reconcile may have notified the waiters just before this one was added. Trigger
+		// another reconcile, so that this waiter is not left waiting.
 		qs.o.Replicas.NotifyWatchers()
 		return
 	}
@@ -695,14 +697,16 @@ func (qs *Set) alter(ctx context.Context, name string, s catalog.QueueSettings) 
 		if q == nil || r == nil {
 			return catalog.ErrNotFound
 		}
-		// Compare with the catalog, because a later change may already have replaced s.
+		// Check whether the queue has the catalog's current settings. Do not compare with s,
+		// because a later change may already have replaced s in the catalog.
 		set := applied && r.Settings.Equal(q.Settings())
 		if _, err := qs.await(ctx, func(done func(*Queue, error)) { qs.afterReconcile(q.ID, done) }); err != nil {
 			return err
 		}
 		// reconcile stores the settings and configures the partitions before it notifies waiters.
-		// If the new settings were already stored before the wait above, reconcile has tried to
-		// apply them by now, and settingsError holds the result.
+		// If the queue already had the new settings before the wait above, reconcile has therefore
+		// tried to apply them by now, and settingsError holds the result. Otherwise, wait for
+		// another reconcile.
 		if set {
 			if refusal := q.settingsError.Load(); refusal != nil {
 				return *refusal
@@ -712,8 +716,9 @@ func (qs *Set) alter(ctx context.Context, name string, s catalog.QueueSettings) 
 	}
 }
 
-// afterReconcile calls done with the queue that has the given ID after the next reconcile. If that
-// queue has been deleted, done is not called until the Set stops.
+// afterReconcile arranges for the callback done to run after the next reconcile. The callback
+// receives the queue with the given ID. If that queue has been deleted, the callback is not called
+// until the Set stops.
 func (qs *Set) afterReconcile(id uint64, done func(*Queue, error)) {
 	qs.mu.Lock()
 	stopped := qs.mu.stopped

@@ -179,7 +179,8 @@ func (c *readCache) add(m *cacheBudget, p *logChunk) {
 	c.list = append(c.list, p)
 	c.bytes += p.bytes
 	m.charge(p.bytes)
-	// A Pump during the read may have requested this chunk again.
+	// While the chunk was being read, a Pump may have requested its entries again. Remove those
+	// requests, so that the chunk is not read twice.
 	c.wanted = slices.DeleteFunc(c.wanted, p.contains)
 }
 
@@ -251,7 +252,8 @@ func (r *logReaderPool) read(p *Partition, wanted []uint64) {
 }
 
 func (r *logReaderPool) run() {
-	// Reuse the reader's buffers, which would otherwise dominate the node's allocations.
+	// Use one replog.Reader for all jobs, so that its buffers are reused. Allocating them for each
+	// read would account for most of the node's allocations.
 	var from replog.Reader
 	for {
 		r.mu.Lock()

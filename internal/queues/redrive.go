@@ -55,9 +55,9 @@ const (
 	redriveBytes    = 256 << 10
 )
 
-// Redrive moves dead letters back to their source queue. Each is delivered only to the consumer
-// group that failed to process it. The dead-letter queue can have consumer groups of its own. If
-// all of them have already settled a dead letter, it is dropped instead of moved.
+// Redrive moves dead letters back to their source queue. Each message is delivered only to the
+// consumer group that failed to process it. The dead-letter queue can have consumer groups of its
+// own. A dead letter that all of those groups have already settled is dropped instead of moved.
 //
 // The name of the dead-letter queue determines the source queue. A user property of each dead
 // letter names its consumer group. A message without that property, such as one published directly
@@ -135,10 +135,10 @@ func (q *Queue) deadLetterRanges(chosen []MessageID) (list []offsetRange, err er
 	return list, nil
 }
 
-// redriveBatch moves the dead letters in list from this partition back to their source queue, which
-// is the given Queue. It stores them there first, then removes them from this partition, and adds
-// the counts to r. Dead letters that could not be stored stay in this partition, and their errors
-// are returned.
+// redriveBatch moves the dead letters in list from this partition back to their source queue. The
+// parameter to is the source queue. redriveBatch first stores the messages in that queue, then
+// removes them from this partition, and adds the counts to r. Dead letters that could not be stored
+// stay in this partition, and their errors are returned.
 func (p *Partition) redriveBatch(ctx context.Context, to *Queue, list []StoredMessage, r *RedriveResult) (err error) {
 	type target struct {
 		p     *Partition

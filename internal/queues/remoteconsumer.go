@@ -23,20 +23,21 @@ type remoteConsumer struct {
 	remoteConsumerID
 	p   *Partition
 	out []partition.LeaseToken // unsettled deliveries, oldest first
-	// settledAt is the time at which the consumer last settled a message, in milliseconds on the
-	// lease clock; see partition.Dispatcher.SetLag.
+	// settledAt is the time at which the consumer last settled a message, in milliseconds. It is
+	// measured on the lease clock, which excludes the time during which the node was paused; see
+	// partition.Dispatcher.SetLag.
 	settledAt int64
-	// stuck identifies the message that the consumer was processing when its lease on that message
-	// expired. The value is the message's offset plus 1, or 0 if there has been no such message
-	// since the consumer last settled one.
+	// stuck identifies a message whose lease expired while the consumer was processing it. The
+	// value is the message's offset plus 1. It is 0 if no lease has expired in this way since the
+	// consumer last settled a message.
 	stuck          uint64
 	window         int
 	full           bool // the consumer has no room, and no msgJoin has resumed delivery yet
 	barrierPending bool // msgBarrier could not be sent and must be retried
 }
 
-// isRemote reports whether the slot's consumer is on another node. That node sets the consumer's
-// window.
+// isRemote reports whether the slot's consumer is on another node. The window of such a consumer is
+// set by its own node.
 func (s *consumerSlot) isRemote() bool {
 	_, ok := s.consumer.Owner.(*remoteConsumer)
 	return ok
@@ -73,8 +74,9 @@ func (p *Partition) joinRemote(at remoteConsumerID, window int, group string) {
 		joined := p.join(i)
 		p.mu.Unlock()
 		if p.Wake(); !joined {
-			// The consumer group does not exist on the leader. The leader may apply the command
-			// that creates the group later than the consumer's node does.
+			// The consumer group does not exist on the leader. This can also happen to a new group,
+			// if the consumer's node has applied the command that creates the group and the leader
+			// has not yet.
 			g.sendGroupLost()
 		}
 		return

@@ -38,10 +38,10 @@ type remoteLease struct {
 	term uint64 // Raft term in which the leader sent the message
 }
 
-// remoteFlowControl is the flow control state between a local consumer and a remote leader. A
-// message that the consumer has no room for is held briefly and then returned to the leader, so
-// that other consumers can receive it. Later messages that are already in flight from the leader
-// are returned too, because they would otherwise overtake the first one.
+// remoteFlowControl is the flow control state between a local consumer and a remote leader. If the
+// consumer has no room for a message, this node holds the message briefly. It then returns the
+// message to the leader, so that other consumers can receive it. Later messages that the leader has
+// already sent are returned too, because they would otherwise overtake the returned message.
 type remoteFlowControl struct {
 	number          uint64 // identifies the consumer to the leader; 0 if not registered
 	sendsBarriers   bool   // the leader sends msgBarrier; older versions do not
@@ -104,8 +104,8 @@ type shortBuffer [mesh.ShortPost]byte
 
 var shortBuffers = sync.Pool{New: func() any { return new(shortBuffer) }}
 
-// handleLeaderChange updates the remote leader after a leadership change. The caller must hold
-// p.mu. The same applies to the functions below.
+// handleLeaderChange updates the remoteLeader state after a leadership change. The caller must hold
+// p.mu, as must the callers of the functions below.
 func (p *Partition) handleLeaderChange(l *replog.Leadership) {
 	x, f := p.peers(), &p.mu.remote
 	if x == nil {
@@ -115,7 +115,8 @@ func (p *Partition) handleLeaderChange(l *replog.Leadership) {
 	if node == x.Node() {
 		node = 0
 	}
-	// Keep the state while there is no leader, because the previous one may return.
+	// Keep the current state if the leader and the term are unchanged. Also keep it while there is
+	// no leader, because the previous leader may return.
 	if node == 0 && !l.Mine || node == f.leader && l.Term == f.term {
 		return
 	}
@@ -214,7 +215,8 @@ func (p *Partition) remotePump(now int64, out DeliverySink) (lost []*Consumer) {
 	f := &p.mu.remote
 	f.inbox = slices.DeleteFunc(f.inbox, func(a messageFromLeader) bool {
 		at, ok := p.slotByNumber(a.number)
-		// If ok is false, the consumer has left and the leader has already been notified.
+		// If ok is false, the consumer has left. The leader has already been notified of that, so
+		// the message can be discarded.
 		done := !ok || !p.processInboxMessage(at, &a, now, out)
 		if done && a.buf != nil {
 			shortBuffers.Put(a.buf)
@@ -232,9 +234,9 @@ func (p *Partition) slotByNumber(number uint64) (i int, ok bool) {
 	return i, number != 0 && i < len(p.mu.slots) && p.mu.slots[i].remote.number == number && p.mu.slots[i].consumer != nil
 }
 
-// processInboxMessage processes a message that the leader sent to a local consumer. The first
-// parameter is the consumer's slot index. It returns true if the message must stay in the inbox
-// until the consumer has room.
+// processInboxMessage processes a message that the leader sent to a local consumer. The parameter
+// at is the consumer's slot index. processInboxMessage returns true if the message must stay in the
+// inbox until the consumer has room.
 func (p *Partition) processInboxMessage(at int, a *messageFromLeader, now int64, out DeliverySink) (stays bool) {
 	s, f := &p.mu.slots[at], &p.mu.remote
 	turn := &s.remote
@@ -320,8 +322,9 @@ func (p *Partition) handleLeaderMessage(node uint64, kind byte, r *wire.Decoder)
 		if r.Bad {
 			return
 		}
-		// If the lease expired while the message waited in the inbox, discard the message. The
-		// leader may already have delivered it to another consumer.
+		// If the leader reports an expired lease and the leased message is still waiting in the
+		// inbox, discard both the message and the report. The leader may already have delivered the
+		// message to another consumer.
 		here := len(f.inbox)
 		if kind == msgLeaseExpired {
 			f.inbox = slices.DeleteFunc(f.inbox, func(o messageFromLeader) bool {
@@ -343,10 +346,14 @@ func (p *Partition) handleLeaderMessage(node uint64, kind byte, r *wire.Decoder)
 	p.Wake()
 }
 
-// appendDelivery appends the encoded delivery that follows the offset in a msgMessage:
+// appendDelivery appends the encoding of d, which follows the offset in a msgMessage. The fields
+// are:
 //
-//	time uvarint | count uvarint | expires uvarint | QoS and 0x80 if captured u8
-//	| topic, properties: length uvarint and bytes | payload
+//   - the time at which the message was stored, the delivery count and the expiry time, as
+//     uvarints;
+//   - one byte that holds the QoS, with the bit 0x80 set if the message was captured;
+//   - the topic and the properties, each preceded by its length as a uvarint;
+//   - the payload.
 func appendDelivery(b []byte, d *partition.Delivery) []byte {
 	m := &d.Message
 	b = binary.AppendUvarint(b, uint64(d.Time))

@@ -16,8 +16,8 @@ var (
 
 // RetainMarker returns a marker that records the retain flag of a captured message, or nil if no
 // marker is needed. The caller appends the marker to the message's encoded properties, and must not
-// modify it. A message that is not retained needs a marker only if the publisher's own properties
-// end with bytes that look like one.
+// modify it. A message that is not retained normally needs no marker. It needs one only if the
+// publisher's own properties end with bytes that could be mistaken for a marker.
 func RetainMarker(props []byte, retain bool) []byte {
 	switch {
 	case retain:

@@ -52,8 +52,8 @@ func (p *Partition) Status() PartitionStatus {
 	return p.statusAsLeader()
 }
 
-// statusAsLeader returns LocalStatus, and adds the replica status if this node is the leader. It
-// blocks until the log responds.
+// statusAsLeader returns the result of LocalStatus, and adds the status of the replicas if this
+// node is the leader. It blocks until the log has returned that status.
 func (p *Partition) statusAsLeader() PartitionStatus {
 	s := p.LocalStatus()
 	if l, ok := p.log.(*replicas.ClusterLog); ok && s.Leads {

@@ -14,13 +14,14 @@
 //
 // # When a settled message may be redelivered
 //
-// The broker does not respond to a consumer's PUBACK, so the client is not notified when the
-// settlement reaches the disk. A crash before that point causes a redelivery. The client can,
-// however, infer that a settlement is on disk (settled_test.go). Once the broker has answered two
-// pings on the consumer's connection, it has either started to store the settlement or will do so
-// when the write in progress completes. After two further sequential publishes to the same
-// partition are acknowledged, the settlement is stored, because a partition's log is ordered. From
-// then on the message must not be redelivered.
+// A consumer settles a message with a PUBACK. The broker does not respond to a PUBACK, so the
+// client is not notified when the settlement reaches the disk. A crash before that point causes a
+// redelivery. The client can, however, infer that a settlement is on disk (settled_test.go). Once
+// the broker has answered two pings on the consumer's connection, it has either started to store
+// the settlement or will do so when the write in progress completes. The test then waits until two
+// more publishes to the same partition, sent one after the other, are acknowledged. By then the
+// settlement is stored too, because a partition's log is written in order. From then on the message
+// must not be redelivered.
 //
 // # Power loss
 //

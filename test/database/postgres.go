@@ -37,7 +37,8 @@ type Postgres struct {
 func NewPostgres(tb testing.TB) *Postgres {
 	tb.Helper()
 	initdb := need.Program(tb, "initdb")
-	// The server's user may not be allowed to enter the test's own directory.
+	// Do not use the test's own temporary directory. The server may run as a different user who
+	// cannot access it.
 	dir, err := os.MkdirTemp("", "postgres")
 	if err != nil {
 		tb.Fatal(err)

@@ -353,9 +353,9 @@ func (d *Device) AnswerHeld(qos byte, id uint16, code mqtt.ReasonCode) {
 
 // Send publishes a message, or queues it for the next connection if the device is offline.
 //
-// The first callback, if not nil, runs just before the message is written. The second receives each
-// acknowledgement of the message. If the second is nil, a negative acknowledgement closes the
-// connection.
+// The callback sent, if not nil, runs just before the message is written. The callback told
+// receives each acknowledgement of the message. If that callback is nil, a negative acknowledgement
+// closes the connection.
 func (d *Device) Send(m *mqtt.Publish, sent func(), told func(*mqtt.Ack)) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -37,8 +37,8 @@ func (w *Witness) recordMessage(m *mqtt.Publish, again bool) Answer {
 	return Answer{Never: w.Mute}
 }
 
-// MustConnect connects to a running node. It fails the test unless the Session Present flag of the
-// CONNACK equals the last argument.
+// MustConnect connects to a running node. The argument named present is the expected Session
+// Present flag of the CONNACK. The test fails if the flag differs.
 func (w *Witness) MustConnect(addr string, clean, present bool) {
 	w.t.Helper()
 	if err := w.Connect(addr, clean); err != nil {
@@ -58,7 +58,8 @@ func (w *Witness) Post(topic, payload string, qos byte, retain bool, done func()
 		return
 	}
 	w.Send(m, nil, func(a *mqtt.Ack) {
-		// Packet Identifier not found (0x92) is not an error during recovery (section 3.7.2.1).
+		// A PUBCOMP with Packet Identifier not found (0x92) is not an error when a session recovers
+		// from a lost connection (section 3.7.2.1).
 		if a.Code.IsError() && (a.Type != mqtt.PUBCOMP || a.Code != mqtt.PacketIdentifierNotFound) {
 			w.t.Errorf("%s: %v: %v", w.ID, a.Type, a.Code)
 		} else if a.Type != mqtt.PUBREC {

@@ -48,8 +48,8 @@ var impureImports = []string{"net", "net/http", "os", "syscall", "log", "log/slo
 // forbiddenNames lists package names that are too generic to describe their contents.
 var forbiddenNames = []string{"util", "utils", "common", "types", "helpers", "helper", "manager", "misc", "shared", "base"}
 
-// Length limits, in lines. The percentiles and functionMax exclude test files; fileMax includes
-// them.
+// Length limits, in lines. fileP95 and functionP95 limit the 95th percentile, and fileMax and
+// functionMax limit the longest file and function. Only fileMax also applies to test files.
 const (
 	fileP95     = 600
 	fileMax     = 1000
@@ -82,8 +82,8 @@ var mustUseResults = map[string]string{
 	"queues.Partition.join":   "a consumer whose group is missing receives no messages from the partition until it is notified",
 }
 
-// sharedNames lists the exported type names that three or more packages declare, with the number of
-// packages. Do not add entries.
+// sharedNames lists the exported type names that are declared in three or more packages. Each value
+// is the number of those packages. Do not add entries.
 var sharedNames = map[string]int{
 	"Client":       4,
 	"Group":        3,
@@ -96,9 +96,9 @@ var sharedNames = map[string]int{
 	"Subscription": 3,
 }
 
-// oneImplementation lists exceptions to the rule that an interface with a single implementation is
-// allowed only if it is needed to call a higher-level package. Each value is the reason for the
-// exception.
+// oneImplementation lists the interfaces that are exempt from the following rule: an interface may
+// have a single implementation only if it is needed to call a higher-level package. Each value is
+// the reason for the exemption.
 var oneImplementation = map[string]string{
 	"internal/broker.IgnorableWillError": "programs that embed a node can implement it in their own errors",
 	"internal/cluster/mesh.Network":      "the simulator provides a second implementation",

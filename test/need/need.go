@@ -53,8 +53,9 @@ func Missing(t testing.TB, format string, args ...any) {
 	skip(t, reason)
 }
 
-// skip skips the test. It makes go test's cached result depend on the list of installed programs
-// that scripts/deps maintains, so that the test runs again when that list changes.
+// skip skips the test. go test caches that result, so skip makes the cache entry depend on the list
+// of installed programs that scripts/deps maintains. The test then runs again when the list
+// changes.
 func skip(t testing.TB, reason string) {
 	t.Helper()
 	_, _ = os.Stat(filepath.Join(bin, "deps/found"))
@@ -85,9 +86,9 @@ func OptionalProgram(t testing.TB, name string) string {
 	return path
 }
 
-// File returns the path of a file from a package. The patterns are absolute paths in the syntax of
-// filepath.Match. Packages that scripts/deps unpacked take precedence over installed ones. File
-// calls Missing if no pattern matches.
+// File returns the path of a file that a system package provides. The patterns are absolute paths
+// in the syntax of filepath.Match. A file that scripts/deps unpacked takes precedence over one that
+// is installed on the system. File calls Missing if no pattern matches.
 func File(t testing.TB, patterns ...string) string {
 	t.Helper()
 	for _, root := range []string{filepath.Join(bin, "deps/root"), ""} {

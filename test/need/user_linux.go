@@ -17,8 +17,8 @@ func OrdinaryUser(t testing.TB, program, dir string) *syscall.SysProcAttr {
 	}
 	const nobody = 65534
 	asRoot := []syscall.SysProcIDMap{{ContainerID: nobody, HostID: 0, Size: 1}}
-	// First try to run as the user nobody. That fails if only root can read the checkout, so fall
-	// back to a user namespace.
+	// First try to run as the unprivileged user "nobody". That fails if only root can read the
+	// repository. In that case, fall back to a user namespace.
 	for _, user := range []*syscall.SysProcAttr{
 		{Credential: &syscall.Credential{Uid: nobody, Gid: nobody}},
 		{Cloneflags: syscall.CLONE_NEWUSER, UidMappings: asRoot, GidMappings: asRoot},

@@ -105,7 +105,8 @@ func (h *Host) createNamespace() error {
 	if err := unix.IoctlIfreq(fd, unix.TUNSETIFF, card); err != nil {
 		return errors.Join(fmt.Errorf("failed to create a TUN device: %w", err), unix.Close(fd))
 	}
-	// The runtime's poller only accepts the descriptor after TUNSETIFF.
+	// Create the os.File only now, because the runtime's poller does not accept the descriptor
+	// before TUNSETIFF.
 	h.tun = os.NewFile(uintptr(fd), "tun")
 	return h.configure()
 }

@@ -156,8 +156,9 @@ func (w *World) recordDelivery(v *subscriberConnection, m *mqtt.Publish) {
 	switch known := w.messages[text]; {
 	case string(m.Topic) == history.GapTopic:
 		var notice history.GapNotice
-		// Every replay requests a start time before the first message, so a "too_old" notice is
-		// normal. It explains a missing message only if a node's wall clock has jumped.
+		// Every replay asks to start before the first message was published, so a "too_old" notice
+		// is normal and is ignored. The exception is a plan in which a node's wall clock jumps:
+		// only then can such a notice explain a missing message.
 		jumped := slices.ContainsFunc(w.plan.Faults, func(f Fault) bool { return f.Kind == setDate })
 		if json.Unmarshal(m.Payload, &notice) == nil && (notice.Cause != history.TooOld || jumped) {
 			v.gap = true
@@ -270,8 +271,9 @@ func (c *presenceConnection) willPayload() string {
 // whose will message marks it as offline.
 func (w *World) runPresenceClient(p *PlannedClient) {
 	for s := new(presenceConnection); w.runCtx.Err() == nil; {
-		// Each connection attempt uses a different will payload. The broker may accept an attempt
-		// that the client has abandoned, and later publish its will.
+		// Give each connection attempt its own will payload, so that the checks can tell the wills
+		// apart. The broker may accept an attempt that the client has already abandoned, and later
+		// publish that attempt's will.
 		c, node := w.dialEach(p, w.runCtx, func() client.Options {
 			s = &presenceConnection{client: p, number: s.number + 1}
 			return p.session(client.Options{Will: &mqtt.Will{QoS: p.QoS, Retain: true, Topic: []byte(p.Topic), Payload: []byte(s.willPayload())}})

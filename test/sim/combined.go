@@ -153,9 +153,9 @@ func (c combiner) newFault(kind faultKind, duration time.Duration) Fault {
 	return f
 }
 
-// addQueues adds one or both of two queues: one that fills up while its consumers stall, and one
-// without a depth limit. Both capture the topic t/0, so one queue can reject a message that the
-// other has space for.
+// addQueues adds one or both of the following queues: a queue that fills up while its consumers
+// stall, and a queue without a depth limit. Both store the topic t/0, so one queue can reject a
+// message that the other has space for.
 func (c combiner) addQueues() {
 	which := c.r.IntN(4)
 	if which > 0 {
@@ -333,7 +333,8 @@ func (p *Plan) isStored(topic string) bool {
 
 // listSettings returns the settings that the plan applies to every node, as KEY=VALUE.
 func (p *Plan) listSettings() []string {
-	// The default of history.max_bytes depends on the capacity of the disk, which faults change.
+	// Set history.max_bytes explicitly. Its default depends on the capacity of the disk, and some
+	// faults change that capacity.
 	settings := []string{fmt.Sprint("history.enabled=", p.History), "history.max_bytes=1GiB"}
 	if p.Replicas > 0 {
 		settings = append(settings, fmt.Sprint("cluster.replication_factor=", p.Replicas))

@@ -53,8 +53,9 @@ func (c *conn) abort() {
 	c.out.closeWrite(syscall.ECONNRESET, true)
 }
 
-// Progress implements mesh.TCPProgressReporter. Delivered bytes are reported as arrived only once
-// the path back from the peer is open, because the peer's TCP acknowledgement must get through.
+// Progress implements mesh.TCPProgressReporter. Bytes that reached the peer count as arrived only
+// once the return path is open too, because a real sender learns of their arrival from the peer's
+// TCP acknowledgement.
 func (c *conn) Progress() (arrived uint64, more bool) {
 	_, heard := c.process.net.transitTime(c.in.path, 0)
 	w := c.out
@@ -74,8 +75,8 @@ func (c *conn) GiveUpAfter(d time.Duration) {
 	c.checkKeepAlive()
 }
 
-// checkKeepAlive simulates TCP keepalive. It closes the connection if the peer has been unreachable
-// for the timeout or has dropped the connection. Otherwise it runs again in one second.
+// checkKeepAlive simulates TCP keepalive. It closes the connection if the peer has dropped it, or
+// has been unreachable for the timeout set by GiveUpAfter. Otherwise it runs again in one second.
 func (c *conn) checkKeepAlive() {
 	c.out.mu.Lock()
 	d, closed := c.out.timeout, c.out.closed
@@ -358,8 +359,8 @@ func (c *connDirection) closeRead() {
 }
 
 // closeWrite closes the writer's end. After the remaining data, the reader receives the given
-// error. The boolean argument is true if the writer has also stopped reading from the opposite
-// direction.
+// error. The flag named gone is true if the writing side has also stopped reading from the
+// connection.
 func (c *connDirection) closeWrite(why error, gone bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

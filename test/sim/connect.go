@@ -57,9 +57,10 @@ func (w *World) recordLostConnection(p *PlannedClient, node int, err error) {
 // checkStayConnected checks ruleStay. The caller holds mu.
 func (w *World) checkStayConnected() {
 	for _, l := range w.lost {
-		// Two kinds of closed connection are expected. MQTT 3.1.1 rejects a publish by closing the
-		// connection. And a reload changes the limits that nodes announce in CONNACK, so a
-		// connection with the old limits cannot move to another node.
+		// Two causes of a closed connection are not violations. First, in MQTT 3.1.1 the broker
+		// rejects a publish by closing the connection. Second, a reload changes the limits that
+		// nodes announce in CONNACK. A connection that was given the old limits can then no longer
+		// move to another node, and is closed instead.
 		rejected := l.client.Role == publisher && l.client.V311 && len(w.plan.Queues) > 0
 		from := l.at.Add(-settleTime)
 		if l.client.Role == subscriber && l.client.Interval > 0 {

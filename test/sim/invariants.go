@@ -32,20 +32,21 @@ const (
 	ruleTwice = "twice"
 	// ruleRejected: a rejected publish reaches no subscriber, retained store, queue or history.
 	ruleRejected = "rejected"
-	// ruleRepeated: resending a rejected publish does not duplicate it. This matters when the
-	// broker rejects it by closing the connection, because of low disk space, a full queue or an
-	// oversized payload.
+	// ruleRepeated: resending a rejected publish does not duplicate it. A publisher resends when
+	// the broker rejects the publish by closing the connection. The cause can be low disk space, a
+	// full queue or an oversized payload.
 	ruleRepeated = "repeated"
 	// ruleSession: a durable session still exists when its client reconnects.
 	ruleSession = "session"
 	// ruleRetained: at the end of the run, every node has the newest acknowledged value of each
 	// retained topic.
 	ruleRetained = "retained"
-	// ruleWill: the will message of a lost connection is published once, and that of a connected
-	// client is not published.
+	// ruleWill: the will message of a lost connection is published once. The will message of a
+	// client that is still connected is not published.
 	ruleWill = "will"
-	// ruleDamage: at the end of the run, all damaged data is repaired and its node is ready. No
-	// node finds damage that was not injected, so a rebuild cannot hide a bug in crash recovery.
+	// ruleDamage: at the end of the run, all damaged data is repaired and the affected node is
+	// ready. In addition, no node may find damage that was not injected. Otherwise a rebuild could
+	// repair, and thereby hide, damage caused by a bug in crash recovery.
 	ruleDamage = "damage"
 	// ruleStart: a node can start after any fault.
 	ruleStart = "start"
@@ -182,8 +183,9 @@ func (p *PlannedClient) subscribesTo(m *publishedMessage) bool {
 // node.
 const holdTime = time.Minute
 
-// mayDieWithNode reports whether the only copy of m may have been on a node that stopped while
-// another node was unreachable. The caller holds mu.
+// mayDieWithNode reports whether m may have been lost together with a node. A node buffers messages
+// for an unreachable peer, and may then hold the only copy of m. If the node stops during that
+// time, m is lost. The caller holds mu.
 func (w *World) mayDieWithNode(m *publishedMessage) bool {
 	until := m.lastAttempt().sent.Add(holdTime)
 	return w.hasFault(m.sent.Add(-answerTime), m.ended, (*Fault).affectsLinks) && w.hasFault(m.sent, until, (*Fault).stopsNodes)
@@ -230,8 +232,8 @@ func (w *World) checkCleanSession(v *subscriberConnection, all []*publishedMessa
 		connection int
 	}
 	had := map[*publishedMessage]bool{}
-	// These are the lowest and highest message numbers received from each publisher connection.
-	// Resent messages are ignored.
+	// The maps first and last hold the lowest and highest message number received from each
+	// publisher connection. Resent messages are ignored.
 	first, last := map[stream]int{}, map[stream]int{}
 	for _, m := range v.received {
 		if had[m] && w.forbidsDuplicate(p, m) {
@@ -260,9 +262,9 @@ func (w *World) checkCleanSession(v *subscriberConnection, all []*publishedMessa
 	w.reportLost(ruleLost, p.Name, lost, fmt.Sprintf("%s, connected to %s", p.Name, nameOf(v.node)))
 }
 
-// reportLost reports a violation if the list of lost messages is not empty. The second argument
-// lists the clients whose events the report should include. The last argument describes the
-// receiver that missed the messages.
+// reportLost reports a violation of rule if any messages were lost. The string names lists the
+// clients whose events the report should include. The string who describes the receiver that missed
+// the messages.
 func (w *World) reportLost(rule, names string, lost []*publishedMessage, who string) {
 	if len(lost) == 0 {
 		return
@@ -289,7 +291,8 @@ func (w *World) checkPersistentSession(p *PlannedClient, all []*publishedMessage
 		}
 	}
 	if since.IsZero() {
-		// A plan that was shortened by Smaller may end before the client connects.
+		// A missing SUBACK is a violation only if the client had time to connect. A plan that was
+		// shortened by Smaller may end before then.
 		if time.Since(w.epoch) > p.ConnectDelay+answerTime {
 			w.report.addViolation(ruleAnswer, p.Name, p.Name+" never receives a SUBACK")
 		}
@@ -415,8 +418,8 @@ func (w *World) checkPresence(p *PlannedClient) {
 	}
 }
 
-// checkWill checks how often the subscriber connection v received the will message of s. For a
-// persistent session, it also considers the subscriber's later connections.
+// checkWill checks how often the subscriber connection v received the will message of the presence
+// connection s. For a persistent session, it also considers the subscriber's later connections.
 func (w *World) checkWill(s *presenceConnection, v *subscriberConnection, earlier, later []*subscriberConnection) {
 	p, n := s.client, 0
 	for _, text := range v.status {
@@ -428,7 +431,8 @@ func (w *World) checkWill(s *presenceConnection, v *subscriberConnection, earlie
 	afterwards := func(l *subscriberConnection) bool {
 		return l.client == v.client && slices.Contains(l.status, s.willPayload())
 	}
-	// A session that has reconnected may receive a will again if the will's node was declared down.
+	// A persistent subscriber that has reconnected may receive the same will twice, if the node of
+	// the will's client was declared down.
 	moved := v.client.Persistent && w.hasFault(s.until.Add(-willTimeout), s.until.Add(willTimeout), (*Fault).disrupts) && slices.ContainsFunc(earlier, func(e *subscriberConnection) bool { return e.client == v.client })
 	switch {
 	case s.until.IsZero() && n > 0:

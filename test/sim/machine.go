@@ -177,8 +177,8 @@ func (m *Machine) failNextSync() {
 // storage.min_free, but larger than the data that a simulation writes.
 const lowCapacity = 200 << 20
 
-// limitSpace starts a lowDisk or fullDisk fault if the last argument is 1, and ends it if that
-// argument is -1. The fault persists across restarts.
+// limitSpace starts or ends a lowDisk or fullDisk fault. Pass 1 to start the fault and -1 to end
+// it. The fault persists across restarts.
 func (m *Machine) limitSpace(kind faultKind, by int) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -10,9 +10,9 @@ import (
 // by message number. It is used to check the order of first deliveries.
 type firstCopies map[*PlannedClient][]*publishedMessage
 
-// add records the first delivery of m. It then looks for an ordering violation: a message that was
-// published after m but has already been delivered, although the mustPrecede callback requires m to
-// come first. It returns that message, or nil if there is none.
+// add records the first delivery of m and checks its order. The order is violated if a message that
+// was published after m has already been delivered, and mustPrecede reports that m had to arrive
+// first. add returns that later message, or nil if there is no violation.
 func (f firstCopies) add(m *publishedMessage, mustPrecede func(m, later *publishedMessage) bool) *publishedMessage {
 	list := f[m.by]
 	at, _ := slices.BinarySearchFunc(list, m.number, func(one *publishedMessage, n int) int { return one.number - n })

@@ -17,9 +17,9 @@ const (
 )
 
 // mustHaveNoEffect reports whether m was definitely rejected and so must never be delivered. A
-// rejection normally applies to one send attempt only, so an earlier attempt with an unknown
-// outcome may have been delivered. At QoS 2, a rejection applies to all attempts, because the
-// broker recognizes them as one message by their packet identifier.
+// rejection normally applies to one send attempt only. If an earlier attempt had an unknown
+// outcome, m may therefore still be delivered. At QoS 2, a rejection applies to all attempts,
+// because the broker recognizes them as one message by their packet identifier.
 func (m *publishedMessage) mustHaveNoEffect() bool {
 	return m.oversized && !m.acked || m.rejected && (!m.wasResent() || m.qos == 2)
 }

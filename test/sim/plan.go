@@ -140,8 +140,9 @@ func Make(seed uint64) *Plan {
 	return p
 }
 
-// Each of these is the first seed whose plan includes an additional feature. Plans for lower seeds
-// must not change, because some of them are regression tests.
+// Each constant is the lowest seed whose plan can include the feature that the constant names. A
+// new feature must not change the plans of lower seeds, because some of those plans are regression
+// tests.
 const (
 	firstExtraClientsSeed    = 10_000_000
 	firstSlowPublisherSeed   = 20_000_000
@@ -181,8 +182,9 @@ func (p *Plan) addBadLinkRestart(r *rand.Rand) {
 	}
 }
 
-// addLongLinkFaults adds two or three long, overlapping link faults. Only several simultaneous
-// faults make a link fail right after it is established, and random faults rarely overlap.
+// addLongLinkFaults adds two or three long, overlapping link faults. They test links that fail
+// right after they are established. That takes several simultaneous faults, and randomly timed
+// faults rarely overlap.
 func (p *Plan) addLongLinkFaults(r *rand.Rand) {
 	for range 2 + r.IntN(2) {
 		f := randomFaultOf(r, p, lossy, lossy, slow, slow, flapping, cutLink, oneWay, smallOnly)
@@ -202,10 +204,12 @@ func (p *Plan) addMajorityRestart(r *rand.Rand) {
 	}
 }
 
-// slowPublishers slows the publishers down in seven of eight plans, so that faults also hit idle
-// logs. Messages dominate the cost of a run, so slower publishers also let the simulation test
-// twice as many faults in the same time. slowPublishers also makes half of the presence clients
-// persistent.
+// slowPublishers makes two changes to the plan:
+//
+//   - In seven of eight plans, it slows the publishers down, so that faults also hit idle logs.
+//     This also doubles the number of faults that can be tested in a given time, because messages
+//     dominate the cost of a run.
+//   - It gives each presence client a persistent session with a probability of one half.
 func (p *Plan) slowPublishers(r *rand.Rand) {
 	slower := []time.Duration{1, 4, 8, 16, 16, 16, 32, 32}[r.IntN(8)]
 	for i := range p.Clients {
@@ -213,7 +217,8 @@ func (p *Plan) slowPublishers(r *rand.Rand) {
 		case presenceClient:
 			one.Persistent = r.IntN(2) == 0
 		case publisher:
-			// A slower publisher would appear to violate ruleAnswer.
+			// Cap the interval. checkAnswers reports a violation of ruleAnswer if a publisher has
+			// received no acknowledgement for answerTime, even if it sent nothing.
 			one.Interval = min(one.Interval*slower, answerTime/2)
 		}
 	}
@@ -244,8 +249,8 @@ func qos(r *rand.Rand) byte { return []byte{0, 1, 1, 1, 2, 2}[r.IntN(6)] }
 
 func filter(r *rand.Rand) string { return []string{"t/#", "t/0", "t/1"}[r.IntN(3)] }
 
-// withReconnects returns a copy of p. With a probability of 1/n, where n is the second argument,
-// the copy disconnects and reconnects periodically.
+// withReconnects returns a copy of p that may disconnect and reconnect periodically. The integer
+// argument sets the odds: for example, 4 means that one copy in four does so.
 func withReconnects(r *rand.Rand, of int, p PlannedClient) PlannedClient {
 	if r.IntN(of) == 0 {
 		p.OnlineFor, p.OfflineFor, p.Abrupt = time.Duration(100+r.IntN(8000))*time.Millisecond, time.Duration(r.IntN(3000))*time.Millisecond, r.IntN(2) == 0

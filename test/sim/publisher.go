@@ -106,7 +106,8 @@ func (w *World) runPublisher(p *PlannedClient) {
 		w.recordLostConnection(p, s.node, s.conn.Err())
 		s.conn.Close()
 		if s.collectAnswers(); p.V311 {
-			// Back off, because MQTT 3.1.1 rejects by closing the connection.
+			// In MQTT 3.1.1, a closed connection may mean that a publish was rejected. Back off
+			// before reconnecting and resending it.
 			wait(w.publishCtx, retryPause)
 		}
 	}
@@ -164,7 +165,7 @@ func (s *publisherState) recordAttempt(m *publishedMessage, earlier []*unackedPu
 }
 
 // collectAnswers records the acknowledgements and rejections that have arrived. A message stays in
-// the open list if it is still in flight or will be resent on the next connection.
+// s.open if it is still in flight or will be resent on the next connection.
 func (s *publisherState) collectAnswers() {
 	s.w.mu.Lock()
 	defer s.w.mu.Unlock()
@@ -186,7 +187,8 @@ func (s *publisherState) collectAnswers() {
 		if err != nil && !one.rejected && resends {
 			return false
 		}
-		// PUBREC accepts a message, even if the connection closes before PUBCOMP.
+		// A QoS 2 message counts as acknowledged once its PUBREC has arrived, even if the
+		// connection closes before PUBCOMP.
 		one.ended, one.acked = time.Now(), (err == nil || one.released && !one.rejected) && one.qos > 0
 		return true
 	})

@@ -93,8 +93,8 @@ func (p *Plan) Run(log *slog.Logger) *RunReport {
 	w.sleep(answerTime)
 	w.checkAnswers()
 	hush()
-	// Check connects only in larger clusters. With up to three nodes, each node replicates all
-	// shards and learns their owners directly from Raft.
+	// Check ruleConnect only in clusters of more than three nodes. In smaller ones, every node
+	// replicates all session shards, and learns directly from Raft which node owns each shard.
 	if p.Nodes > 3 {
 		faults.Go(func() {
 			w.sleep(recoveryTime - answerTime)
@@ -158,8 +158,8 @@ func (w *World) restartOnFailure(m *Machine, n interface{ Failed() <-chan struct
 	case <-n.Failed():
 		if w.runCtx.Err() == nil {
 			over := func() {}
-			// Record the restart as a separate fault, because it happens some time after the disk
-			// fault.
+			// Record the restart as a fault of its own. It happens some time after the disk fault
+			// that made the node fail.
 			w.restartNode(m, time.Second, func(m *Machine) {
 				over = w.recordFault(&Fault{Kind: restart, From: slices.Index(w.nodes, m), For: time.Second})
 				w.stop(m)
@@ -177,8 +177,8 @@ func (w *World) stop(m *Machine) {
 	_ = m.Stop(ctx) // undelivered messages or a failed disk are not violations here
 }
 
-// restartNode stops a node with the given function, waits for the given duration, and starts the
-// node again. It does nothing if the node is already being restarted.
+// restartNode stops a node by calling the function end, waits for the duration pause, and starts
+// the node again. It does nothing if the node is already being restarted.
 func (w *World) restartNode(m *Machine, pause time.Duration, end func(*Machine)) {
 	select {
 	case m.busy <- struct{}{}:
@@ -228,8 +228,8 @@ func (w *World) isQuiet(at time.Time) bool {
 // subscription must have reached every node. The two times are equal unless other nodes may have
 // been unreachable at the time of the SUBACK. The caller holds mu.
 func (w *World) findPropagation(since time.Time) time.Time {
-	// If links only slow down gradually and none fails, the SUBACK waits until all nodes have the
-	// subscription.
+	// If the plan has no outage other than slightly slower links, no extra time is needed. The
+	// broker then sends the SUBACK only after all nodes have the subscription.
 	sudden := func(f Fault) bool { return f.disrupts() && (f.Kind != slow || f.By > 25*time.Millisecond) }
 	if len(w.nodes) == 1 || !slices.ContainsFunc(w.plan.Faults, sudden) {
 		return since

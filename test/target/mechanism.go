@@ -6,10 +6,13 @@ import (
 	"github.com/millrace-mq/millrace"
 )
 
-// Echo is the enhanced authentication method that every test node offers. The other constants are
-// values of the authentication data. A client that sends the value Right is accepted. If it sends
-// the value Ask, the server responds once with the challenge Question, which the client must answer
-// with Right. Any other data fails.
+// Echo is the name of the enhanced authentication method that every test node offers. The other
+// constants are values of the authentication data:
+//
+//   - If the client sends the value Right, it is accepted.
+//   - If the client sends the value Ask, the server responds once with the value Question. The
+//     client must then send the value Right.
+//   - Any other data fails the authentication.
 const (
 	Echo     = "ECHO"
 	Right    = "right"

@@ -43,8 +43,8 @@ func IsFull() bool {
 	}
 }
 
-// SkipInGate moves a test to the full suite. The reason states what makes the test slow or
-// unrepeatable.
+// SkipInGate skips the test in the gate, so that it runs only in the full suite. The reason states
+// what makes the test slow or unrepeatable.
 func SkipInGate(t testing.TB, reason string) {
 	t.Helper()
 	if !IsFull() {

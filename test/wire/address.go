@@ -5,9 +5,10 @@ import (
 	"testing"
 )
 
-// FreeAddress returns an unused loopback address and reserves its port until the test ends, so a
-// process can listen on it later, and again after a restart. It reserves the port by keeping an
-// accepted connection open on it. That connection does not block a listener that sets SO_REUSEADDR.
+// FreeAddress returns an unused loopback address and reserves its port until the test ends. A
+// process can therefore listen on the address later, and again after a restart. The port is
+// reserved by keeping an accepted connection open on it. That connection does not block a listener
+// that sets SO_REUSEADDR.
 func FreeAddress(t testing.TB) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")

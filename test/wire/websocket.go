@@ -36,10 +36,9 @@ type WebSocket struct {
 	OnControl func(op byte, payload []byte)
 }
 
-// Upgrade performs the WebSocket handshake on a new connection. The argument offer holds the values
-// of the Sec-WebSocket-Protocol header, one per header line. The last argument holds additional
-// header lines. If the status is not 101, Upgrade returns an error and a WebSocket with Response
-// set.
+// Upgrade performs the WebSocket handshake on a new connection. Each element of the slice offer is
+// sent as one Sec-WebSocket-Protocol header line. The slice extra holds additional header lines. If
+// the status is not 101, Upgrade returns an error and a WebSocket with Response set.
 func Upgrade(c net.Conn, host, path string, offer, extra []string) (*WebSocket, error) {
 	var nonce [16]byte
 	rand.Read(nonce[:])

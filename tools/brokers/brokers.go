@@ -32,7 +32,7 @@ type Builder struct {
 	Binary string
 	// Before is the path of an older Millrace binary to compare against. See Builder.Earlier.
 	Before string
-	// Args holds extra arguments for millrace serve, and lines holds extra lines for
+	// Args holds extra arguments for millrace serve. The next field, lines, holds extra text for
 	// mosquitto.conf.
 	Args   []string
 	lines  string
@@ -264,8 +264,9 @@ func (process *Process) waitReady(ctx context.Context, p brokerSpec) error {
 		c, err := net.Dial("tcp", process.Addr)
 		if err == nil {
 			_ = c.Close()
-			// If the broker is not listening yet, the kernel can pick its port as the source port,
-			// and the socket connects to itself. Retry in that case.
+			// If the broker is not listening yet, the kernel can pick the broker's port as the
+			// source port of this connection. The socket then connects to itself. Retry in that
+			// case.
 			if c.LocalAddr().String() == process.Addr {
 				continue
 			}

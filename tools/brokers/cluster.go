@@ -96,8 +96,8 @@ func (c *Cluster) Kill() {
 	killing.Wait()
 }
 
-// waitReady waits until the node that RunCLI talks to reports, through its admin API, that it is
-// ready. The node may become ready only shortly after it starts to accept clients.
+// waitReady waits until the admin API that RunCLI uses reports that its node is ready. A node can
+// start to accept clients shortly before it is ready.
 func (c *Cluster) waitReady(ctx context.Context) error {
 	for ctx.Err() == nil {
 		r, err := http.Get("http://" + c.admin + "/readyz")

@@ -3,7 +3,8 @@
 // Expr looks up methods with reflection, by names and indexes that are not constants. If such a
 // lookup is reachable, the linker keeps every exported method of every type in the program. In the
 // copy, each lookup is a switch over constant names, so the linker keeps only the methods with
-// those names. The names cover all types that an expression can hold, so its results do not change.
+// those names. The switch lists the methods of all types that an expression can hold, so every
+// expression gives the same result as before.
 //
 // Run it from the root of the repository. It writes the copy to bin/patched, with a go.mod file
 // that selects it:
@@ -75,8 +76,9 @@ func writePatchedModule(dir string) error {
 	if err := replaceLookups(files); err != nil {
 		return fmt.Errorf("%s %s: %w", exprModule, module.Version, err)
 	}
-	// The path appears in the build information of the binary. It has the version for that reason,
-	// and so that files of another version are never mixed in.
+	// Include the module's version in the directory name. The name appears in the build information
+	// of the binary, which then shows the version. It also keeps the files of different versions
+	// apart.
 	copyDir := path.Join(dir, exprModule+"-"+module.Version)
 	for name, text := range files {
 		if err := writeIfChanged(path.Join(copyDir, name), text); err != nil {

@@ -75,7 +75,8 @@ func countResumed(ctx context.Context, clients []tls.Dialer, address string) (re
 		if conn.(*tls.Conn).ConnectionState().DidResume {
 			resumed++
 		}
-		// A TLS 1.3 client processes its ticket while it reads the CONNACK.
+		// Send a CONNECT and read the CONNACK, because a TLS 1.3 client stores its session ticket
+		// only when it reads from the connection after the handshake.
 		_ = conn.SetDeadline(time.Now().Add(time.Minute))
 		if _, err = conn.Write((&mqtt.Connect{CleanStart: true}).Append(nil, mqtt.V311)); err == nil {
 			_, err = io.ReadFull(conn, make([]byte, 4))

@@ -92,7 +92,8 @@ func formatBroker(name string) string {
 	return map[string]string{"millrace": "Millrace", "before": filepath.Base(*before), "mosquitto": "Mosquitto"}[name]
 }
 
-// formatNumber formats v with thousands separators, and with one decimal if it is a small fraction.
+// formatNumber formats v with thousands separators. A value below 100 that is not an integer gets
+// one decimal place.
 func formatNumber(v float64) string {
 	if v < 100 && v != float64(int(v)) {
 		return strconv.FormatFloat(v, 'f', 1, 64)

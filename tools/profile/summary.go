@@ -138,8 +138,8 @@ func (pf *profileFetcher) writePackageShares(b *bytes.Buffer) error {
 			kernel += e.cumPercent
 		}
 	}
-	// The time in this package includes the system calls that were listed separately above, so
-	// subtract them.
+	// pprof attributes the time of all system calls to the runtime package named below. Subtract
+	// the system calls that already have their own entries, and list the remainder as one entry.
 	const raw = "internal/runtime/syscall/linux"
 	share["kernel: other system calls"] = max(0, share[raw]-kernel)
 	delete(share, raw)

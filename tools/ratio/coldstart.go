@@ -96,8 +96,9 @@ func publishToEach(ctx context.Context, addr, queue string, partitions int) erro
 	}
 }
 
-// publishKeys publishes one message for each partition key in the given map. It deletes a partition
-// from the map when that partition acknowledges its message.
+// publishKeys publishes one message to each partition in keys, which maps a partition to a
+// partition key that selects it. When a partition acknowledges its message, publishKeys deletes
+// that partition from the map.
 func publishKeys(ctx context.Context, addr, queue string, keys map[int]string) error {
 	c, err := client.Dial(ctx, client.Options{URL: addr, CleanStart: true})
 	if err != nil {

@@ -27,7 +27,8 @@ const (
 var nominalRate = map[string]float64{"millrace": 160_000, "quorum": 24_000, "jetstream": 4_000}
 
 // messages returns how many messages each publisher must send for a run to last about the
-// configured duration. The last argument is a factor that is applied to the broker's nominalRate.
+// configured duration. It assumes a throughput of the broker's nominalRate multiplied by the factor
+// share.
 func (o options) messages(broker string, share float64) int {
 	return max(20, int(nominalRate[broker]*o.seconds*share/queuePublishers))
 }
@@ -118,8 +119,8 @@ func (q queueVariant) scenario(o options, broker string) bench.Scenario {
 	case q.single:
 		s.Publishers, s.Subscribers, s.Members, s.Window, s.WarmUp, s.Duration = 1, 0, 0, 1, span/4, span
 	case q.both && broker == "jetstream" && !q.cluster:
-		// A single JetStream node syncs each message separately. With a larger window, it delivers
-		// no messages until all of them are stored.
+		// Use a smaller in-flight window. A single JetStream node syncs each message separately,
+		// and with a larger window it delivers no messages until it has stored all of them.
 		s.Window, s.WarmUp, s.Duration = queueWindow/16, span/2, span
 	case q.both:
 		s.WarmUp, s.Duration = span/4, span

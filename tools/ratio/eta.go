@@ -41,9 +41,9 @@ func (e *eta) record(t turn, began time.Time, r *bench.Result) {
 	e.lost[t] = r.Check.Lost*10 > r.Check.Expected
 }
 
-// remaining estimates how long a range of turns will take. The first two arguments are the round
-// and the turn at which the range starts. The third is the final round, which is included in full.
-// Turns and rounds count from 0. A turn that has not run yet is assumed to take the average time.
+// remaining estimates how long a range of turns will take. The arguments are, in order, the first
+// round, the first turn within that round, and the last round, which is included in full. Turns and
+// rounds count from 0. A turn that has not run yet is assumed to take the average time.
 func (e *eta) remaining(round, next, last int) time.Duration {
 	var known, all time.Duration
 	for _, d := range e.took {

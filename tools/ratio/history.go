@@ -42,9 +42,9 @@ func historyOverhead(name string, target float64, of func(*bench.StageResult) fl
 	return figure{name: name, unit: "x off", target: target, of: func(r *bench.Result) float64 { return of(stage(r, "on")) / of(stage(r, "off")) }}
 }
 
-// measureWithAndWithoutHistory runs a workload on two nodes at the same time and returns the
-// results as the stages "on" and "off". Sequential runs would differ more because of background
-// load than because of the history.
+// measureWithAndWithoutHistory runs a workload on two nodes at the same time, one with message
+// history and one without. It returns the results as the stages "on" and "off". If the two runs
+// were sequential, changes in background load would affect the results more than the history does.
 func measureWithAndWithoutHistory(ctx context.Context, h *brokers.Builder, broker string, w workload) (*bench.Result, error) {
 	var on, off *bench.Result
 	var errOn, errOff error

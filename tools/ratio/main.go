@@ -195,7 +195,8 @@ func run(ctx context.Context, o options) error {
 func (w *workload) appliesTo(broker string) bool {
 	switch {
 	case broker == "before":
-		// The log benchmark always uses the working tree.
+		// The log benchmark always compiles the working tree, so it cannot measure the older
+		// binary.
 		return w.name != logAlone().name && w.appliesTo("millrace")
 	case w.only != nil:
 		return slices.Contains(w.only, broker)

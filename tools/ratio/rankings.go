@@ -16,7 +16,8 @@ func rankings() []workload {
 		enterprise("fanout-5-1000-5-250K", "5 topics to 100", 10, all),
 		// NATS and RabbitMQ do not support shared subscriptions.
 		enterprise("sharedsub-50K-500-50K-50K", "5,000 to a group of 50", 10, all[:2]),
-		// These 1/100 scale runs produce a result for brokers that are overloaded at 1/10 scale.
+		// Repeat two workloads at 1/100 scale, to get a result for brokers that are overloaded at
+		// 1/10 scale.
 		enterprise("p2p-50K-50K-50K-50K", "500 pairs", 100, all),
 		enterprise("fanout-5-1000-5-250K", "5 topics to ten", 100, all),
 		mqperf(),

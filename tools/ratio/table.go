@@ -56,8 +56,10 @@ func (t *table) find(name string) *row {
 	return nil
 }
 
-// divisor returns the number by which a broker's values are divided for display: the median of the
-// reference row, the median of the floor, or 1. It returns NaN if the reference row has no values.
+// divisor returns the number by which a broker's values are divided for display. If r is shown
+// relative to a reference row, that is the broker's median in the reference row, or NaN if that row
+// has no values. If r is shown relative to the floor, it is the median of the floor. Otherwise it
+// is 1.
 func (r *row) divisor(broker string) float64 {
 	by := 1.0
 	switch {

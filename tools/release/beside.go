@@ -71,14 +71,15 @@ func (r *release) writeSBOM(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// List the copy from tools/exprpatch under its upstream name and version, so that vulnerability
-	// scanners recognize it.
+	// The binary contains a patched copy of a module, made by tools/exprpatch. List that copy under
+	// its upstream name and version, so that vulnerability scanners recognize it.
 	sbom = patchedURL.ReplaceAll(sbom, []byte("$1@$2"))
 	sbom = patchedName.ReplaceAll(sbom, []byte(`$1"$3$2", "description": "modified by tools/exprpatch"`))
 	return os.WriteFile(path, sbom, 0o644)
 }
 
-// patchedURL and patchedName match the package URL and the name and version of a patched module.
+// patchedURL matches the package URL of a patched module in the bill of materials. patchedName
+// matches the module's name and version fields.
 var (
 	patchedURL  = regexp.MustCompile(`\./bin/patched/([^"]+)-(v[^"@]+)@\(devel\)`)
 	patchedName = regexp.MustCompile(`\./bin/patched/([^"]+)-(v[^"]+)"(,\s*"version": ")\(devel\)"`)

@@ -44,7 +44,8 @@ func (r *release) binary(p platform) string {
 
 // buildBinaries compiles Millrace for each platform.
 func (r *release) buildBinaries(ctx context.Context) error {
-	// exprpatch and grpcnotrace let the linker remove unused methods; see TAGS in the Makefile.
+	// Create the patched copy of the Expr module. That copy and the grpcnotrace build tag below let
+	// the linker remove unused methods; see TAGS in the Makefile.
 	if err := run(ctx, nil, "go", "run", "-trimpath", "./tools/exprpatch"); err != nil {
 		return err
 	}

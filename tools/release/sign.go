@@ -134,8 +134,8 @@ func (r *release) checksums(context.Context) error {
 //go:embed install.sh
 var installer string
 
-// installer writes install.sh, with this release's version, download URL and checksum and the
-// public signing key filled in.
+// installer writes install.sh. It fills in the public signing key and this release's version,
+// download URL and checksum.
 func (r *release) installer(context.Context) error {
 	sums, err := os.ReadFile(filepath.Join(r.out, checksums))
 	if err != nil {

@@ -41,7 +41,8 @@ var edits = []edit{
 	{file: "time.go", anchor: "\t\t\tt.rand = cheaprand()\n", after: "\t\t\tt.rand = uint32(simNext(&simulation.inside))\n"},
 	// Never preempt a goroutine because of elapsed real time.
 	{file: "proc.go", anchor: "\nfunc retake(now int64) uint32 {\n", after: "\tif now != 0 {\n\t\treturn 0\n\t}\n"},
-	// Background goroutines must not affect when the global run queue is polled.
+	// Disable the check of the global run queue on every 61st scheduler tick. Background goroutines
+	// also advance the tick count, so they would affect when the check happens.
 	{file: "proc.go", before: "false && ", anchor: "pp.schedtick%61 == 0"},
 	// Goroutines outside the simulation never skip to the front of the run queue. Simulated
 	// goroutines do so at random, which varies the schedule.

@@ -23,7 +23,8 @@ import (
 	"github.com/millrace-mq/millrace/tools/simbuild"
 )
 
-// A search runs consecutive cases: all schedules of the first seed, then those of the next.
+// A search runs cases in order: first every schedule of one seed, then every schedule of the next
+// seed, and so on.
 type search struct {
 	first     simbuild.Case
 	schedules uint64 // per seed
@@ -177,8 +178,8 @@ func printFailure(r simbuild.Result) {
 	fmt.Printf("violated %s; to repeat: %s\n", strings.Join(r.Rules, ", "), r.ReplayCommand())
 }
 
-// abbreviate keeps the start of an output, which has the plan or the cause of a crash, and its end,
-// which has the violations.
+// abbreviate shortens the output of a case by removing the middle. The start shows the plan or the
+// cause of a crash, and the end shows the violations.
 func abbreviate(out string) string {
 	const keep = 10_000
 	if len(out) <= 2*keep {

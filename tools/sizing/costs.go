@@ -138,7 +138,8 @@ func (tc *testCluster) sample(ctx context.Context, all []sample) error {
 // mixture is a mixed workload and its measured costs. It is used to validate the model's
 // predictions.
 type mixture struct {
-	// The clients and subscriptions counts are per node. Only the first and the last node have any.
+	// The fields clients and subscriptions are counts per node. Only the first and the last node
+	// have clients and subscriptions.
 	nodes, clients, subscriptions, retained int
 	remotePercent                           int // percentage of messages that go to another node
 	memory, message                         float64

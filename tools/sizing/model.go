@@ -16,8 +16,8 @@ type model struct {
 	subscriptions int // largest number of subscriptions at which messages were measured
 }
 
-// model builds the model from the median of each cost across the measured cluster sizes. Costs that
-// depend on clustering exclude the single-node measurement.
+// model builds the model from the median of each cost across the measured cluster sizes. For costs
+// that depend on clustering, the median leaves out the single-node measurement.
 func (r *report) model() *model {
 	m := &model{costs: costs{message: map[load]float64{}}, subscriptions: r.o.subscriptions}
 	mid := func(of func(*costs) float64, from int) float64 {

@@ -216,7 +216,7 @@ func (tc *testCluster) createDurableSessions(ctx context.Context) (list []client
 // measureMessageCost returns the CPU microseconds per message, summed over all nodes. Each message
 // is 64 bytes at QoS 1 and goes from a publisher on the first node to one receiver.
 func (tc *testCluster) measureMessageCost(ctx context.Context, to []receiver) (micros float64, err error) {
-	// Only the first two nodes handle messages to clean sessions.
+	// Measure only the first two nodes, because no other node handles messages to clean sessions.
 	n, topic, nodes := tc.o.messages, "pairs/", tc.Nodes[:min(2, len(tc.Nodes))]
 	if to[0].as.ClientID != "" {
 		// Messages to durable sessions cost more and are written to disk on other nodes too, so

@@ -6,8 +6,8 @@ import (
 )
 
 // levelPattern is a filter level made of literal text and client-specific placeholders. It is
-// compared with exactly one topic level, so a client's value can never widen the match: a level
-// cannot contain /, and a topic cannot contain + or #.
+// compared with exactly one topic level, and a topic level never contains /, + or #. A client
+// therefore cannot widen the match by putting these characters in a value such as its username.
 type levelPattern struct {
 	parts []patternPart
 	open  bool // the pattern ends in *, which matches any suffix

@@ -57,9 +57,9 @@ func ParseLoginRules(text []byte, c *Client) ([]*Rule, error) {
 }
 
 // splitLiteral converts r, a rule from a JWT or an HTTP authentication response, into the rules
-// that implement it. The literal filters of r become separate rules for subscribing and publishing.
-// A literal filter is one that had the prefix "eq ", and is stored in r.Filters. The filters in
-// r.Topics stay in the original rule.
+// that implement it. r.Filters holds the literal filters, which are those that had the prefix "eq
+// ". They become separate rules for subscribing and publishing. The filters in r.Topics stay in the
+// original rule.
 func (r *Rule) splitLiteral() (all []*Rule) {
 	if len(r.Filters) == 0 {
 		return []*Rule{r}

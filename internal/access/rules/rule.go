@@ -14,9 +14,9 @@ const (
 	Publish   Operation = 1 << iota // publish to a topic or queue
 	Subscribe                       // subscribe to a filter, queue or stream
 	Receive                         // receive a message through a subscription
-	// History is the permission to replay messages that were published before the subscription. It
-	// is not part of allOperations, because the client may not have been allowed to receive those
-	// messages when they were published.
+	// History is the permission to replay messages that were published before the subscription. A
+	// client may not have been allowed to receive those messages when they were published. History
+	// is therefore not part of allOperations, and must be granted separately.
 	History
 )
 
@@ -167,7 +167,8 @@ func matchStars(pattern, name string) bool {
 		if !more {
 			return strings.HasSuffix(name, piece)
 		}
-		// The earliest occurrence leaves the most input for the rest of the pattern.
+		// Match the text between two stars at its earliest occurrence, which leaves as much of name
+		// as possible for the rest of the pattern.
 		at := strings.Index(name, piece)
 		if at < 0 {
 			return false

@@ -134,8 +134,8 @@ func (t *ruleTrie) firstMatch(topic []byte, q *accessRequest, best indexedRule) 
 	return n.firstMatch(topic, true, q, best)
 }
 
-// firstMatch searches the subtree for the remaining topic levels, which are in rest. The bool
-// argument is false if no levels remain.
+// firstMatch is like ruleTrie.firstMatch, but searches only the subtree of n. The "rest" argument
+// holds the remaining topic levels, and "more" is false if no levels remain.
 func (n *trieNode) firstMatch(rest []byte, more bool, q *accessRequest, best indexedRule) indexedRule {
 	best = earliest(n.below, q, best)
 	if !more {
@@ -190,9 +190,9 @@ func (t *ruleTrie) overlapping(filter string, q *accessRequest, to []ruleMatch) 
 	return n.overlapping([]byte(filter), true, true, q, to)
 }
 
-// overlapping searches the subtree for the remaining filter levels, which are in rest. The covers
-// argument describes the levels visited so far: it is true if, at each of them, the rules in this
-// subtree match everything that the filter matches.
+// overlapping is like ruleTrie.overlapping, but searches only the subtree of n. The "rest" argument
+// holds the remaining filter levels. The "covers" argument is true if, at each level visited so
+// far, the rules in this subtree match everything that the filter matches.
 func (n *trieNode) overlapping(rest []byte, more, covers bool, q *accessRequest, to []ruleMatch) []ruleMatch {
 	to = appendApplicable(n.below, covers, q, to)
 	if !more {

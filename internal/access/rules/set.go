@@ -91,8 +91,8 @@ type ClientRules struct {
 	seesGroups bool
 }
 
-// newClientRules combines the tries that apply to a client and selects its verdict cache. The last
-// argument, the client's own trie, may be nil.
+// newClientRules combines the tries that apply to a client and selects its verdict cache. The "own"
+// argument is the client's own trie, and may be nil.
 func newClientRules(c *Client, common, own *ruleTrie) *ClientRules {
 	v := &ClientRules{client: c, common: common, own: own, memo: common.memo}
 	switch {
@@ -272,8 +272,8 @@ func (r *ClientRules) overlapping(filter string, q *accessRequest) []ruleMatch {
 		if a.order != b.order {
 			return a.order - b.order
 		}
-		// A rule can appear once for each of its filters. Among the entries of one rule, sort first
-		// any whose filter matches all requested topics.
+		// A rule can appear in the list once for each of its filters. Among the entries of the same
+		// rule, those that cover the whole requested filter come first.
 		switch {
 		case a.covers == b.covers:
 			return 0

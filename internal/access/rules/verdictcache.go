@@ -5,10 +5,10 @@ import (
 	"sync/atomic"
 )
 
-// verdictCache is a direct-mapped cache of verdicts by topic. It is effective because devices
-// publish to the same few topics, and a fan-out repeats one check for every subscriber. A verdict
-// is stored only after the same lookup has missed twice in a row, so topics that occur once cause
-// no allocation.
+// verdictCache is a direct-mapped cache of verdicts by topic. Caching is effective because devices
+// publish to the same few topics, and because delivering a message repeats the same check for every
+// subscriber. A verdict is stored only after the same lookup has missed twice in a row, so topics
+// that occur once cause no allocation.
 type verdictCache []verdictCacheSlot
 
 type verdictCacheSlot struct {

@@ -113,7 +113,7 @@ func (p *yamlParser) stringList(n *yaml.Node) []string {
 		}
 		all = append(all, item.Value)
 	}
-	// An empty list would mean no restriction and match everything.
+	// Reject an empty list, which would mean no restriction and therefore match everything.
 	if len(all) == 0 && n.Kind == yaml.SequenceNode {
 		p.errorf(n, "an empty list is not allowed: omit the key instead")
 	}

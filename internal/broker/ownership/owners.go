@@ -209,9 +209,9 @@ func (s *ownedShard) Lead(l replog.Leadership) {
 }
 
 // Export implements replog.DurableMachine. It syncs the store first, so that the export covers all
-// applied entries. The receiving node then does not have to replay any of those entries. Replaying
-// them could fail, because entries written while this node was standalone may refer to blobs that
-// other nodes do not have.
+// applied entries and the receiving node does not have to replay any of them. A replay could fail:
+// an entry that was written while this node was standalone may refer to a blob (a separately stored
+// large message) that other nodes do not have.
 func (s *ownedShard) Export() (io.ReadCloser, error) {
 	if err := s.store.Sync(); err != nil {
 		return nil, err
@@ -413,8 +413,9 @@ func (o *Owners) serveMux(c net.Conn) {
 		return // this node is starting
 	}
 	var over chan struct{}
-	// The broker takes over the socket of a plain TCP connection. Any other connection is served by
-	// goroutines that keep using c, so this call must not return until c is closed.
+	// If c is a plain TCP connection, the broker takes over its socket and no longer needs c. For
+	// any other kind of connection, the broker's goroutines keep using c, so serveMux must not
+	// return until c is closed. Wrap c to find out when that happens.
 	if _, plain := c.(*net.TCPConn); !plain {
 		over = make(chan struct{})
 		c = &closeNotifyingConn{Conn: c, over: sync.OnceFunc(func() { close(over) })}

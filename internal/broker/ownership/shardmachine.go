@@ -85,13 +85,15 @@ func (s *ShardMachine) Apply(entries []replog.Entry) error {
 	return nil
 }
 
-// snapshotHere is the first byte of a snapshot whose state is in this node's own store. It is
-// followed by a uvarint: the index of the last entry that the store must contain. Earlier versions
-// omit the index, in which case the snapshot's own log index is used.
+// snapshotHere is the first byte of a snapshot that does not contain the shard's state, because
+// that state is in this node's own store. The byte is followed by a uvarint: the index of the last
+// log entry that the store must contain. Snapshots written by earlier versions have no such index.
+// For those, the log index at which the snapshot was taken is used.
 const snapshotHere = 1
 
 // Snapshot implements replog.StateMachine. The state is already in the store, so the snapshot
-// records only the durable index. The log up to that index is no longer needed.
+// records only the log index up to which the store has the state on disk (see Durable). The log up
+// to that index is no longer needed.
 func (s *ShardMachine) Snapshot(dst []byte) ([]byte, error) {
 	return binary.AppendUvarint(append(dst, snapshotHere), s.Durable()), nil
 }

@@ -17,8 +17,9 @@ import (
 // outbox messages.
 //
 // A later batch must not overtake a batch that is being retried. Each event loop therefore keeps
-// the outbox batches of each partition in a FIFO list, and they are called ordered batches. Only
-// the first batch in the list is in flight, and only the last accepts new messages.
+// the outbox batches of each partition in a FIFO list. The batches in these lists are called
+// ordered batches. Only the first batch in the list is in flight, and only the last accepts new
+// messages.
 
 // batchRetryDelay is the delay before an ordered batch is proposed again.
 const batchRetryDelay = 20 * time.Millisecond
@@ -74,8 +75,11 @@ func (b *publishBatch) send() {
 }
 
 // shouldRetry reports whether an ordered batch must be proposed again. A temporary failure is
-// retried instead of reported in three cases: the batch may already be stored, its messages have
-// already passed the admission checks, or it contains a message that no publisher would resend.
+// retried, instead of being reported to the publishers, in three cases:
+//   - The batch may already be stored.
+//   - The batch's messages have already passed the admission checks, and so can no longer be
+//     rejected.
+//   - The batch contains a message that no publisher would resend.
 func (b *publishBatch) shouldRetry() bool {
 	if b.admitted {
 		err := b.refusal()
@@ -112,8 +116,9 @@ func (w *worker) concludeOrdered(t *publishBatch) {
 	t.complete(w)
 }
 
-// markRejected marks a publisher as failed if its message in this ordered batch was rejected. It is
-// called before the next batch is proposed.
+// markRejected records a failure for each publisher whose message in this ordered batch was
+// rejected (see broker.AckTarget.Failed). It is called before the next batch is proposed, so that
+// the next batch can leave out those publishers' later messages.
 func (b *publishBatch) markRejected() {
 	switch err := b.refusal(); {
 	case b.outcome.Err != nil:

@@ -22,21 +22,22 @@ type consumer struct {
 	sub    *session.Subscription // the session's entry for this subscription
 	leased int                   // number of messages delivered and not yet settled
 	// waiting lists, in FIFO order, the partitions that had messages while the consumer's window
-	// was full. The partitions take turns, and each may deliver a limited number of messages (see
-	// remainingQuota).
+	// (its limit of unsettled messages) was full. The partitions are served in rotation, and each
+	// may deliver a limited number of messages at a time (see remainingQuota).
 	//
-	// Without turns, the same partitions would refill the window until they had no messages left,
-	// and the others would starve. Messages that were fetched for a consumer on another node would
-	// then be returned and redelivered out of order. A message on which the client is stuck might
-	// never be retried.
+	// Without this rotation, the same partitions would refill the window until they had no messages
+	// left, and the others would starve. Starvation has two effects. If the consumer and a starved
+	// partition's leader are on different nodes, the messages already fetched from that partition
+	// would be returned and redelivered out of order. Also, a message on which the client is stuck
+	// might never be retried.
 	waiting        []*queues.Partition
 	serving        *queues.Partition
 	remainingQuota int // number of messages that the partition being served may still deliver
 }
 
-// resize updates the consumer's window, the number of unsettled messages that the client accepts.
-// The queue's prefetch limit does not apply to a stream, because no other consumer competes for its
-// messages. The caller must hold the client's mutex.
+// resize updates the consumer's window, which is the maximum number of unsettled messages that the
+// client accepts. For a stream, the window is not capped by the queue's prefetch limit, because no
+// other consumer competes for the stream's messages. The caller must hold the client's mutex.
 func (c *consumer) resize() {
 	s := c.client.Session()
 	c.member.SetWindow(s.Window(), c.stream || s.HasReceiveMaximum())
@@ -62,9 +63,10 @@ type clientConsumers struct {
 	blocked       []blockedConsumer
 	feedScheduled bool // a worker will call feed at the end of its turn
 
-	// since is the time at which the client last settled its oldest in-flight message, measured in
-	// awake time (see package clock). The lease of the next message starts at that time. If since
-	// is 0, a lease starts when its message is delivered.
+	// The "since" field is the time at which the client last settled its oldest in-flight message,
+	// measured in awake time (see package clock). The client is assumed to start processing the
+	// next message then, so that message's lease starts at the same time. If the field is 0, a
+	// lease starts when its message is delivered.
 	since int64
 	// stuck is the message that the client was processing when a lease expired. It is cleared when
 	// the client settles any message.

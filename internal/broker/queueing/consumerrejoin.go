@@ -17,10 +17,10 @@ import (
 // consumers do not recreate the queue themselves. If they did, a queue that has consumers could
 // never be deleted.
 //
-// Queues.join runs when a consumer loses its queue or group (Lost), when a queue is opened
-// (Opened), and when a client reconnects. If the queue does not exist, the consumer waits in
-// Queues.absent for the next Opened. Otherwise its group is created if necessary, and the consumer
-// attaches to it.
+// Queues.join runs when a consumer loses its queue or group (ConsumerLost), when a queue is opened
+// (QueueOpened), and when a client reconnects. If the queue does not exist, the consumer waits in
+// Queues.absent until QueueOpened is called for that name. Otherwise its group is created if
+// necessary, and the consumer attaches to it.
 
 // consumersAwaitingQueue holds the consumers whose queue does not exist. They wait until a queue
 // with that name is created.

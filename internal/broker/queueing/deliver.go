@@ -84,8 +84,10 @@ func (q *Queues) appendDeliveryProps(dst []byte, p *queues.Partition, d *partiti
 	case m.Captured:
 		dst = broker.AppendUser(dst, propSource, m.Topic)
 	case len(m.Topic) > 0 && len(queues.Prefix)+len(name)+1+len(m.Topic) <= math.MaxUint16:
-		// The case condition checks that the topic fits in a property. The topic can be too long in
-		// a dead-letter queue, whose name is longer than that of the original queue.
+		// The full topic is $queue/<name>/<subtopic>, and the condition above checks that it fits
+		// in a property. In a dead-letter queue it may not fit, because that queue's name is longer
+		// than the original queue's. Append the property with an empty value, then append the topic
+		// and correct the value's length.
 		dst = broker.AppendUser(dst, propSource, nil)
 		at := len(dst)
 		dst = append(append(append(dst, queues.Prefix...), name...), '/')
@@ -101,10 +103,12 @@ const propSource = "source-topic"
 // Overdue implements queues.DeliverySink.
 //
 // A client is assumed to process messages one at a time, in the order in which it must acknowledge
-// them ([MQTT-4.6.0-2]). A message's lease therefore starts when the previous message is settled.
-// If the client stalls, a failed delivery is counted only for the message that the client was
-// processing. Further failures count against that same message until the client settles any message
-// or that message is dead-lettered.
+// them ([MQTT-4.6.0-2]). A message's lease therefore starts only when the previous message is
+// settled.
+//
+// If the client stalls, the leases of all its messages expire, but only the message that it was
+// processing is counted as a failed delivery. Further failures count against that same message,
+// until the message is dead-lettered or the client settles any message.
 func (w *worker) Overdue(p *queues.Partition, dc *queues.Consumer, o *partition.ExpiringLease, now int64) (until int64, begun bool) {
 	cs := dc.Owner.(*consumer)
 	c := cs.client
@@ -135,9 +139,10 @@ func (w *worker) Overdue(p *queues.Partition, dc *queues.Consumer, o *partition.
 }
 
 // serveFirst moves p ahead of all waiting partitions, because the client is stuck on one of p's
-// messages. That message must be redelivered until it reaches its delivery limit. A hung client
-// never frees space in its window, so messages from other partitions would otherwise fill the
-// window first. The caller must hold the client's mutex.
+// messages. That message must be redelivered until it reaches its delivery limit, and each
+// redelivery needs a free slot in the consumer's window. A hung client frees no slots by
+// acknowledging, so the message must get its slot before other partitions fill the window. The
+// caller must hold the client's mutex.
 func (c *consumer) serveFirst(g *clientConsumers, p *queues.Partition) {
 	c.waiting = slices.DeleteFunc(c.waiting, func(o *queues.Partition) bool { return o == p })
 	g.blocked = slices.Insert(g.blocked, 0, blockedConsumer{c, p})
@@ -162,8 +167,9 @@ func (c *consumer) releaseSlot(g *clientConsumers) {
 	c.promoteWaiting(g)
 }
 
-// promoteWaiting moves the first waiting partition, if any, to the client's blocked list when the
-// consumer's window has space. The caller must hold the client's mutex.
+// promoteWaiting moves the first waiting partition, if any, to g.blocked, the list of partitions
+// that feed serves. It does so only if the consumer's window has space. The caller must hold the
+// client's mutex.
 func (c *consumer) promoteWaiting(g *clientConsumers) {
 	if len(c.waiting) > 0 && c.leased < c.member.Window() {
 		g.blocked = append(g.blocked, blockedConsumer{c, c.waiting[0]})
@@ -244,7 +250,8 @@ func (w *worker) feed(g *clientConsumers) {
 	c.Lock()
 	defer c.Unlock()
 	g.feedScheduled = false
-	// If the client cannot accept more, its next acknowledgement or Drained call resumes delivery.
+	// The loop stops when the client cannot accept more. Delivery resumes when the client next
+	// acknowledges a message, or when its connection's outbound buffer has drained.
 	for len(g.blocked) > 0 && w.Ready(c) && c.Session().FreeWindow() > 0 {
 		b := g.blocked[0]
 		g.blocked = g.blocked[1:]

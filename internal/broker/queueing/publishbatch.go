@@ -50,7 +50,8 @@ func (w *worker) store(q *queues.Queue, m *partition.Message, to broker.AckTarge
 		defer func() { m.Key = 0 }() // the next queue may derive a different key
 	}
 	p, admitted := q.Partition(m.PartitionKey()), to.Admitted()
-	// QoS 0 skips Publication.admit's checks, so check this queue's capacity here.
+	// Publication.admit admits every QoS 0 message without checking it, so check this queue's
+	// capacity here.
 	if admitted && m.QoS == 0 {
 		if err := p.CheckRoom(m, w.Turn().Now()); err != nil {
 			w.failMessage(to, q.Name, err)
@@ -144,9 +145,10 @@ func (b *publishBatch) endReservation(o *replog.Outcome) {
 	}
 }
 
-// Limits for the per-worker pools. The batch pool covers the batches in flight for about a thousand
-// partitions. The buffer pool needs to cover only one turn: the log copies a command when it is
-// proposed, so its buffer can be reused before the outcome is known.
+// Limits for each worker's pools of batches and command buffers. The batch pool is large enough for
+// the batches in flight to about a thousand partitions. The buffer pool needs only enough buffers
+// for one turn, because the log copies a command when it is proposed. The command's buffer can
+// therefore be reused before the outcome is known.
 const (
 	spareBatches  = 1024
 	maxPublishers = 4096
@@ -287,8 +289,8 @@ const minRepeatWindow = time.Minute
 // be disconnected.
 type repeatableBatch struct{ *pipelinedBatch }
 
-// PrepareRepeat implements replicas.RepeatableProposer. It marks the messages that cannot be
-// proposed again as failed.
+// PrepareRepeat implements replicas.RepeatableProposer. Some of the batch's messages may not be
+// safe to propose twice; PrepareRepeat marks those as failed, with an unknown outcome.
 func (r repeatableBatch) PrepareRepeat() {
 	b := (*publishBatch)(r.pipelinedBatch)
 	b.doubtful = true
@@ -376,9 +378,10 @@ func (b *publishBatch) refusal() error {
 	return nil
 }
 
-// recordRejection records in the partition why a batch of admitted messages was not stored. If a
-// publisher resends such a message, the admission check then rejects it before any delivery, so
-// subscribers do not receive a duplicate.
+// recordRejection records in the partition why a batch of admitted messages was not stored.
+// Subscribers have already received these messages, and their publishers may resend them. With the
+// error recorded, the admission check rejects a resent message before any delivery, so subscribers
+// do not receive a duplicate.
 func (b *publishBatch) recordRejection() {
 	if err := b.refusal(); b.admitted && err != nil && err != replicas.ErrOvertakes {
 		b.p.RecordRejection(err)
@@ -390,8 +393,8 @@ func (b *publishBatch) result(i int) broker.PublishResult {
 	before, dropped := slices.BinarySearch(b.dropped, i)
 	to, i := &b.publishers[i], i-before
 	switch err := b.outcome.Err; {
-	// Report that the queue was deleted, unless an earlier message from the publisher has failed.
-	// In that case the publisher must be disconnected instead.
+	// The batch failed because the queue was deleted. This case excludes a message that follows a
+	// failed message from the same publisher, because that publisher must be disconnected instead.
 	case err != nil && b.p.Queue().IsDeleted() && !to.Overtakes():
 		if b.admitted { // treat the message as stored and then deleted with the queue
 			return broker.PublishResult{}

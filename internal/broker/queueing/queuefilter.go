@@ -15,9 +15,11 @@ type queueFilter struct {
 	group  string // consumer group from the $share prefix; "" if there is no such prefix
 	stream bool
 	// topic is the topic on which messages are delivered: $queue/<name>. The message's own subtopic
-	// is appended unless omitSubtopic is set. omitSubtopic is set for the plain filter
-	// $queue/<name>. That filter does not match subtopics, and client libraries dispatch a message
-	// only to a filter that matches its topic.
+	// is appended unless omitSubtopic is set.
+	//
+	// omitSubtopic is set if the client subscribed to exactly $queue/<name>. That filter would not
+	// match a topic with a subtopic, and client libraries pass a message to a subscription only if
+	// the filter matches the message's topic.
 	topic        string
 	omitSubtopic bool
 }

@@ -61,8 +61,8 @@ func New(b *broker.Broker, o Options) *Queues {
 	return q
 }
 
-// Use supplies the queue set. It must be called before clients connect. The set may call the
-// queues.PumpScheduler methods before Use is called.
+// Use supplies the queue set. It must be called before clients connect. It is safe for the set to
+// call the queues.PumpScheduler methods of q before then.
 func (q *Queues) Use(set *queues.Set) { q.set = set }
 
 // Has implements broker.Queues.
@@ -81,7 +81,7 @@ type worker struct {
 	*broker.Worker
 	all *Queues
 
-	// Publishing state.
+	// The following fields are used for publishing.
 	open map[*queues.Partition]*publishBatch // batches that have not been proposed yet
 	last *publishBatch                       // most recently used open batch
 	// order lists the batches to propose at the end of the turn, oldest first.
@@ -96,8 +96,9 @@ type worker struct {
 	capture     capturedMessage      // the message being published
 	matches     topic.Matches[queues.Queue]
 
-	// Delivery state.
-	// Partitions that must deliver their messages at the end of the turn.
+	// The following fields are used for delivery.
+	//
+	// pump lists the partitions that must deliver their messages at the end of the turn.
 	pump         []*queues.Partition
 	readyClients []*clientConsumers // clients with free capacity and blocked partitions
 	leased       message.Message

@@ -12,7 +12,7 @@ import (
 
 // Only the publisher's node rejects a message, and it does so before any delivery. Once that node
 // has admitted a message, a receiving node stores the message even if its own disk space is low. A
-// node with low disk space reports this to its peers (frameDiskState), so that they stop admitting
+// node that is low on disk space notifies its peers (frameDiskState), so that they stop admitting
 // messages that it would have to store.
 //
 // If a node still fails to store a message, the outcome of the publish is unknown and the client
@@ -24,7 +24,8 @@ import (
 const (
 	// diskCheckInterval is how often a node checks whether its disk state has changed.
 	diskCheckInterval = 100 * time.Millisecond
-	// backoffTime is how long a topic is rejected after a node has failed to store a message.
+	// backoffTime is how long publishes to a topic are rejected after a node has failed to store a
+	// message on that topic.
 	backoffTime = 2 * time.Second
 	// maxBackoffTopics limits the number of topics that are rejected at one time. Beyond the limit,
 	// a topic gets no backoff, so failed publishes to it keep ending with an unknown outcome.
@@ -82,10 +83,10 @@ func (w *forwardingWorker) CheckPeers(m *message.Message) error {
 		lowShards, anyLow = lowShards|o.out.serves.Load(), true
 	}
 	if anyLow {
-		// Treat shards without an owner as full too. A node with low disk space may reject Raft
-		// entries, so such a shard may have no quorum until space is freed. A message that waited
-		// for the shard would time out, and every resend would deliver another copy to the other
-		// subscribers.
+		// Treat shards without an owner as low on disk space too. A node with low disk space may
+		// reject Raft entries, so a shard may lack a quorum, and therefore an owner, until space is
+		// freed. A message that waited for that shard would time out, and every resend would
+		// deliver another copy to the other subscribers.
 		lowShards |= ^(peerShards | w.n.localShards())
 	}
 	if tooLarge := !w.n.b.FitsSessionStore(m); tooLarge || lowShards != 0 {

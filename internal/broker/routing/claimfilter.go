@@ -14,27 +14,31 @@ import (
 // such a client connects, the owner needs to claim the client identifier (see clienttakeover.go)
 // only if a non-durable session on another node may be using the same identifier.
 //
-// A node with such a non-durable session has sent its own claim to every peer before the CONNACK.
-// Each node records the claims of each peer in a Bloom filter, and so can tell whether an
-// identifier may be in use there. A false positive only causes an unnecessary claim.
+// The owner can check this locally. Before a node accepts a client with a non-durable session, it
+// sends a claim to every peer. Each node records the claims that it receives in one Bloom filter
+// per peer, and so can tell whether an identifier may be in use on that peer. A false positive only
+// causes an unnecessary claim.
 //
 // A node sends its complete filter on each new link. It also rebuilds the filter from time to time,
 // to remove the clients that have left.
 
 const (
-	// claimFilterBits is the size of a claimFilter. It takes 128 KiB, and has 1% false positives
-	// per 10,000 identifiers.
+	// claimFilterBits is the number of bits in a claimFilter. The filter takes 128 KiB. Its false
+	// positive rate grows by about 1% for every 10,000 identifiers.
 	claimFilterBits = 1 << 20
-	// claimRebuildInterval is the minimum time between rebuilds. A claim stays in the filter for at
-	// least this long, which is enough for the client to finish connecting. From then on, a rebuild
-	// keeps the identifier because it is in use.
+	// claimRebuildInterval is the minimum time between rebuilds of the claim filter. A claimed
+	// identifier stays in the filter for at least this long, which is enough for the client to
+	// finish connecting. Once the client has connected, its identifier is in use, so later rebuilds
+	// keep it.
 	claimRebuildInterval = time.Minute
-	// claimRebuildFrom is the number of bits that must have been added to justify a rebuild.
+	// claimRebuildFrom is the minimum number of bits that must have been newly set in the filter
+	// before it is rebuilt.
 	claimRebuildFrom = 1000
 	// newOwnerClaimTime is how long a node ignores the claim filters after it takes over a shard.
-	// During that time it sends a claim for every CONNECT and waits for the responses. This
-	// preserves message order, because the previous owner sends its response after the messages and
-	// wills that it published for the client.
+	// During that time it sends a claim for every CONNECT to that shard and waits for the
+	// responses. The wait preserves message order: the previous owner's response arrives after the
+	// messages and wills that it published for the client, so the client's new messages cannot
+	// overtake them.
 	newOwnerClaimTime = 3 * claimTime
 )
 
@@ -148,7 +152,8 @@ func (n *PeerNodes) needsClaim(clientID string) bool {
 			return true
 		}
 	}
-	// Peers may also hold a will for this client identifier. The will can belong to a non-durable
-	// session on this node, or to one on a node that has failed.
+	// No peer has claimed the identifier, but peers may still hold a will for it. That will can
+	// belong to a non-durable session on this node (the first check), or to one on a node that has
+	// failed (the second check).
 	return n.claimed.all.hasBit(bit) || n.wills.hasWill(clientID)
 }

@@ -10,15 +10,16 @@ import (
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 )
 
-// A client identifier has at most one connection in the cluster. On CONNECT, the node first claims
-// the identifier: each peer closes its own connection for that client, or responds that the
-// identifier belongs to another user. The node then announces the new connection with a connection
-// number, and any node that has a connection with a lower number closes it. This second step covers
-// peers that the claim did not reach. Most durable sessions need no claim; see claimfilter.go.
+// A client identifier has at most one connection in the cluster. On CONNECT, the node first sends
+// its peers a claim for the identifier. Each peer either closes its own connection for that client,
+// or responds that the identifier belongs to another user. The node then announces the new
+// connection with a connection number, and any node that has a connection with a lower number
+// closes it. This second step covers peers that the claim did not reach. Most durable sessions need
+// no claim; see claimfilter.go.
 //
-// A connection number is a timestamp in microseconds. Each node follows the clock that is furthest
-// ahead among those it has observed in the cluster, so the later connection wins regardless of
-// clock skew. The lowest nodeBits bits hold the node number, to break ties.
+// A connection number is a timestamp in microseconds. When a node sees a number that is ahead of
+// its own clock, it continues from that number. A later connection therefore gets the higher number
+// regardless of clock skew. The lowest nodeBits bits hold the node number, to break ties.
 
 const (
 	nodeBits   = 8
@@ -27,19 +28,21 @@ const (
 
 // Frame kinds about clients. Client identifiers and usernames have a uvarint length prefix.
 const (
-	// frameConnected announces a connection. Body: connection number uvarint | client ID | username
-	// | optional will message (see appendWill), to be published if the client's node fails.
+	// frameConnected announces a connection. The body holds the connection number as a uvarint, the
+	// client ID and the username. They may be followed by a will message (see appendWill), which is
+	// published if the client's node fails.
 	frameConnected       = 40
 	frameClientsComplete = 41 // all connected clients have been announced
 	frameClaim           = 42 // claim ID uvarint | client ID | username
-	// frameClaimed is the response to frameClaim. Body: claim ID uvarint | u8, which is 1 if
-	// another user holds the client ID and 0 otherwise.
+	// frameClaimed is the response to frameClaim. The body holds the claim ID as a uvarint,
+	// followed by one byte: 1 if another user holds the client ID, and 0 otherwise.
 	frameClaimed = 43
 	// frameEvict closes a connection because another user holds its client ID. See appendClient for
 	// the body.
 	frameEvict = 44
-	// frameClaimFilter replaces the filter of the sender's claims; see claimFilter.encodeBits. It
-	// requires mesh.DiskStateProtocol or later.
+	// frameClaimFilter carries the Bloom filter of the sender's claims, which replaces the
+	// receiver's copy. See claimFilter.encodeBits for the body. The frame requires
+	// mesh.DiskStateProtocol or later.
 	frameClaimFilter = 48
 )
 

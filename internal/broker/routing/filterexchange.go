@@ -71,14 +71,15 @@ func (n *PeerNodes) Subscribed(owner int, filter string, by int) {
 	}
 }
 
-// appendFilter appends one filter entry to b: subscription count uvarint | filter length uvarint |
-// filter.
+// appendFilter appends one filter entry to b. The entry holds the number of subscriptions and the
+// length of the filter, both as uvarints, followed by the filter.
 func appendFilter(b []byte, filter string, subscriptions int) []byte {
 	return wire.AppendBytes(binary.AppendUvarint(b, uint64(subscriptions)), filter)
 }
 
-// appendAll appends the owner's complete filter set to b: owner u8 | term uvarint | digest u64 |
-// one entry per filter (see appendFilter). The caller must hold f.mu.
+// appendAll appends the owner's complete filter set to b. It writes the owner index (u8), the Raft
+// term (uvarint), the digest (u64), and then one entry per filter (see appendFilter). The caller
+// must hold f.mu.
 func (f *localFilters) appendAll(b []byte, owner int) []byte {
 	b = binary.LittleEndian.AppendUint64(binary.AppendUvarint(append(b, byte(owner)), f.term), f.digest)
 	for filter, count := range f.counts {
@@ -98,8 +99,8 @@ func (n *PeerNodes) sendFilters(to *peerNode) {
 const digestInterval = 10 * time.Second
 
 // sendDigests periodically sends a peer this node's filter digests and tombstone digests. If a
-// filter digest does not match, the peer requests the complete filter set. It returns when the link
-// closes.
+// filter digest does not match, the peer requests the complete filter set. sendDigests returns when
+// the link closes.
 func (n *PeerNodes) sendDigests(to *peerNode, s *mesh.Stream) {
 	pause := time.NewTicker(digestInterval)
 	defer pause.Stop()
@@ -229,8 +230,9 @@ func (f *remoteFilters) replace(all map[string]int) {
 				filter = "$share/" + group + "/" + filter
 			}
 			if _, there := all[filter]; !there {
-				// The filter may belong to another owner in the same router. In that case, removing
-				// the filter for this owner does nothing.
+				// The router can be shared by several owners, so this filter may belong to a
+				// different one. Listing it is harmless, because removing a filter that this owner
+				// does not have does nothing.
 				gone = append(gone, filter)
 			}
 		})
@@ -248,8 +250,8 @@ type peerFilterReport struct {
 	// filters holds the peer's own filters, or its last known filters while the link is down. It is
 	// nil if they are unknown.
 	filters atomic.Pointer[remoteFilters]
-	// seen counts the filter changes received on the current link. It and acked are accessed only
-	// by the link's goroutine.
+	// The "seen" field counts the filter changes received on the current link. The "seen" and
+	// "acked" fields are accessed only by the link's goroutine.
 	seen  uint64
 	acked uint64 // value of seen that was last acknowledged to the peer
 }

@@ -32,17 +32,19 @@ type forwardingWorker struct {
 
 // remoteRecipients describes the recipients of a message on one peer.
 type remoteRecipients struct {
-	// Deliver to all non-durable sessions with a matching non-shared subscription.
+	// The clean field is set if the peer must deliver the message to its non-durable sessions that
+	// have a matching non-shared subscription.
 	clean        bool
 	shards       uint64 // bit mask of the shards whose durable sessions receive the message
 	version      uint64 // version to retain the message with; 0 if it is not retained
 	sharedGroups []broker.SharedGroupKey
 	origin       sessionstore.OutboxOrigin // outbox position; see broker.LocalRecipients
-	// Raft term of the outbox's owner, or 0 if not needed; see isStaleOrigin.
+	// term is the Raft term of the node that owns the message's outbox. The peer uses it to detect
+	// a message from a former owner (see isStaleOrigin). It is 0 if that check is not needed.
 	term      uint64
 	timestamp message.NodeTimestamp // 0 means that no timestamp is sent
-	// The message is a delivery query, which only asks whether a shard has already received a
-	// message; see findMember.
+	// isQuery is set if the message is a delivery query. A query is not delivered: it only asks
+	// whether a shard has already received a certain outbox message. See findMember.
 	isQuery bool
 	resent  bool // the message is being resent and may have arrived before
 }
@@ -86,9 +88,9 @@ func (w *forwardingWorker) Forward(p *broker.Publication, groups []*broker.Share
 	}
 	shards, single := w.remoteShards(p), uint64(0)
 	if m.Will && m.QoS > 0 {
-		// Send the will to each shard separately. If a peer loses one of a message's shards, it
-		// reports a failure for all of that message's shards. The retry would then duplicate the
-		// will in the shards that had stored it.
+		// Send a will to each shard in a separate message. If one message covers several shards and
+		// the peer loses one of them, the peer reports a failure for all of them. The retry would
+		// then duplicate the will in the shards that had stored it.
 		shards, single = 0, shards
 	}
 	w.choice.unreachable = w.choice.unreachable[:0]
@@ -142,9 +144,10 @@ func (w *forwardingWorker) Forward(p *broker.Publication, groups []*broker.Share
 				w.n.queueForGroup(p, with, o.number)
 			}
 		}
-		// Count the peer as a receiver even if the message was dropped. If the count were zero, the
-		// broker would publish the following messages as a local burst, which bypasses Forward. It
-		// would then go unreported that the peer missed those messages too.
+		// Count the peer as a receiver even if the message to it was dropped. With a count of zero,
+		// the broker would assume that the topic has only local subscribers. It would then publish
+		// the following messages as a burst, which bypasses Forward, and nothing would report that
+		// the peer missed them too.
 		if to.shards != 0 {
 			nodes++
 		}
@@ -265,20 +268,21 @@ func (w *forwardingWorker) EndTurn() {
 	w.touched = w.touched[:0]
 }
 
-// Destination flags. The destination of a forwarded message is encoded as follows:
+// Destination flags. The destination of a forwarded message is encoded as follows, with the type of
+// each field in parentheses:
 //
-//	flags u8 | 0 u8 | retained version uvarint
-//	if toShards:   shard mask u64
-//	if fromOutbox: shard u8 | lane, sequence and floor uvarints
-//	if hasTerm:    term uvarint
-//	if stamped:    timestamp u64
-//	group count uvarint | length-prefixed name and filter of each group
+//	flags (u8) | 0 (u8) | version of a retained message (uvarint)
+//	if toShards:   bit mask of the shards (u64)
+//	if fromOutbox: shard (u8) | lane, sequence and floor (uvarint each)
+//	if hasTerm:    Raft term (uvarint)
+//	if stamped:    timestamp (u64)
+//	number of groups (uvarint) | length-prefixed name and filter of each group
 const (
 	toClean    = 1 << iota // see remoteRecipients.clean
 	toShards               // a shard mask follows
 	fromOutbox             // an outbox position follows
-	// The message is a delivery query, which only asks whether a shard has already received a
-	// message; see findMember.
+	// deliveryQuery marks a message that is not delivered, but only asks whether a shard has
+	// already received a certain outbox message. See findMember.
 	deliveryQuery
 	hasTerm   // a Raft term follows
 	stamped   // a timestamp follows
@@ -329,12 +333,13 @@ func appendDestination(b []byte, to *remoteRecipients) []byte {
 	return b
 }
 
-// Message flags. The message follows its destination and is encoded as follows:
+// Message flags. The message follows its destination and is encoded as follows, with the type of
+// each field in parentheses:
 //
-//	flags u8 | sender uvarint
-//	if flagAuthor:  author length uvarint | author
-//	if flagExpires: milliseconds until expiry uvarint
-//	topic length uvarint | properties length uvarint
+//	flags (u8) | sender (uvarint)
+//	if flagAuthor:  length of the author (uvarint) | author
+//	if flagExpires: milliseconds until expiry (uvarint)
+//	length of the topic (uvarint) | length of the properties (uvarint)
 //	topic | properties | payload
 const (
 	flagQoS     = 3 // mask of the two QoS bits

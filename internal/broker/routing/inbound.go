@@ -30,8 +30,9 @@ type inboundPeerStream struct {
 	clean uint64
 
 	// refusing is a bit mask of the shards that have rejected a message or that this node no longer
-	// serves. To preserve order, later messages for these shards are rejected too. That ends when
-	// the peer sends frameResume and resends its messages, starting with the first rejected one.
+	// serves. To preserve order, later messages for these shards are rejected too. A shard's bit is
+	// cleared when the peer sends frameResume. The peer then resends its messages, starting with
+	// the first rejected one.
 	refusing atomic.Uint64
 }
 
@@ -44,8 +45,8 @@ func (s *inboundPeerStream) begin(link *mesh.Stream) {
 	s.link, s.arrived, s.acked = link, 0, 0
 }
 
-// runTurn runs the callback as one turn to process a batch of frames, and then acknowledges the
-// number of messages received so far.
+// runTurn runs the callback, which processes a batch of frames, as one turn. It then reports to the
+// peer how many messages have been received so far.
 func (s *inboundPeerStream) runTurn(take func()) {
 	s.Turn(take)
 	if s.acked != s.arrived {
@@ -110,16 +111,16 @@ func (s *inboundPeerStream) isForgedEvent() bool {
 }
 
 // mustDefer reports whether the current message must wait on the sending node because this node's
-// disk space is low. This applies only to a sender with an older protocol, because that protocol
-// has no frame to report low disk space. Such a sender retries a message that a shard did not
-// accept, and closes the publisher's connection after ownerTimeout.
+// disk space is low. This applies only to a sender with an older protocol, which has no frame to
+// report low disk space and so keeps sending. If a shard does not accept a message, such a sender
+// retries it for ownerTimeout and then closes the publisher's connection.
 func (s *inboundPeerStream) mustDefer() bool {
 	return s.from.legacy && s.to.Origin.Seq == 0 && !s.m.Will && !clearsRetained(&s.m) && s.n.diskLow()
 }
 
-// isDuplicateWill reports whether the current will message must be skipped because its shard has
-// already received it. If the earlier copy is not yet on disk, this copy is also marked as
-// rejected, so that the peer sends it again.
+// isDuplicateWill reports whether the current message is a will that its shard has already
+// received, and so must be skipped. If the shard has not yet written the first copy to disk, the
+// current copy is also marked as rejected, so that the peer sends the will again.
 func (s *inboundPeerStream) isDuplicateWill(done *ackOwedToPeer, again bool) bool {
 	wills, key := &s.n.wills.stored, storedKey(&s.m, done.shards)
 	switch wills.admit(key, again) {
@@ -152,11 +153,12 @@ type ackOwedToPeer struct {
 	link     *mesh.Stream // link the message arrived on; message numbers are per link
 	number   uint64
 	refusing *atomic.Uint64
-	// shards and refused are bit masks of the message's destination shards and of the shards that
-	// rejected it.
+	// The shards field is a bit mask of the message's destination shards. The refused field is a
+	// bit mask of the shards that rejected the message.
 	shards, refused uint64
-	// forSharedGroups is set if the message is addressed to shared subscription groups. The stored
-	// field is set if the peer expects an individual result (frameDone).
+	// forSharedGroups is set if the message is addressed to shared subscription groups. The
+	// "stored" field is set if the peer expects a result for this particular message (frameDone),
+	// in addition to the count of received messages.
 	forSharedGroups, stored bool
 	legacy                  bool // see peerNode.legacy
 	// wills is notified of the outcome if the message is a will for session shards. Otherwise it is

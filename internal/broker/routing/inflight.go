@@ -11,11 +11,12 @@ import (
 // acknowledged yet.
 type unackedForward struct {
 	outgoingMessage // its m field is nil once the peer has acknowledged the message
-	// clean is set if the message is for non-durable sessions and the peer has not confirmed
-	// receipt.
+	// The clean field is set if the message is for the peer's non-durable sessions. It is cleared
+	// once the peer has confirmed receipt.
 	clean bool
-	// needsResult is set if the peer sends an individual result, because it must store the message
-	// or find a group member.
+	// needsResult is set if the peer will send a result for this particular message (frameDone).
+	// The peer does so if it must store the message or find a member of a shared subscription group
+	// for it.
 	needsResult bool
 	retained    bool   // the peer must store the message as retained
 	shards      uint64 // bit mask of the destination session shards
@@ -48,11 +49,11 @@ const (
 	resultNotRetained
 )
 
-// append appends the encoded result to b. Success is encoded as zero bytes. Any other result is
+// append appends the encoded result to b. For success it appends nothing. Any other result is
 // encoded as follows:
 //
-//	shard mask uvarint | flags u8
-//	per group without a member: index uvarint | u8, 1 if it may have one shortly
+//	bit mask of the shards in r.left (uvarint) | flags (u8)
+//	for each group without a member: index (uvarint) | member expected soon (u8, 0 or 1)
 func (r *forwardResult) append(b []byte) []byte {
 	flags := byte(0)
 	if r.unknown {
@@ -95,14 +96,15 @@ func (r *frameReader) readResult() (a forwardResult) {
 	return a
 }
 
-// inferRefusal sets a.refused for a result from a node with an older protocol. Such a node does not
-// report whether its storage rejected the message, so this must be inferred.
-//
-// If such a node loses a shard, it lists all of the message's shards in a.left. A failure in which
-// a.left omits one of the message's shards must therefore be a rejection. For a shared
-// subscription, a lost shard and a rejection look alike. The first failure is then treated as a
-// lost shard, and any further failure as a rejection. A failure of a retained message always counts
-// as a rejection. Outbox messages are never rejected.
+// inferRefusal sets a.refused for a result from a node with an older protocol. Such a node reports
+// a failure without saying whether it lost a shard or its storage rejected the message.
+// inferRefusal uses these rules:
+//   - If such a node loses a shard, it lists all of the message's shards in a.left. So if a.left
+//     omits one of them, the failure is a rejection.
+//   - For a shared subscription, the two causes look alike. The first failure is treated as a lost
+//     shard, and any further failure as a rejection.
+//   - A failure of a retained message always counts as a rejection.
+//   - Outbox messages are never rejected.
 func (f *unackedForward) inferRefusal(a *forwardResult) {
 	if a.unknown && f.origin.Seq == 0 {
 		a.refused = f.shards&^a.left != 0 || f.retained || f.failedBefore

@@ -7,20 +7,22 @@ import (
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 )
 
-// This file implements replicas.DeadNodeHandler, through which PeerNodes is notified when the
-// catalog records that a node's epoch has ended.
+// This file implements replicas.DeadNodeHandler. Through that interface, PeerNodes is notified when
+// the catalog records that a node's epoch has ended, which means that the node has stopped or has
+// been declared dead.
 
 // clientListFreshTime is how long this node's copy of a peer's client list counts as current after
 // the link closes. Within that time, no other node can have a much newer copy. The value is twice
-// as long as it takes to declare an unreachable node dead.
+// the time that the cluster takes to declare an unreachable node dead.
 const clientListFreshTime = 6 * time.Second
 
 // Process implements replicas.DeadNodeHandler.
 func (n *PeerNodes) Process() uint64 { return n.process }
 
-// EpochEnded implements replicas.DeadNodeHandler. It is called when a peer's epoch has ended.
-// Messages buffered for the peer's clients are kept: if the clients are still alive, they receive
-// the messages before they are disconnected, and so see no gap.
+// EpochEnded implements replicas.DeadNodeHandler. It is called when a peer has stopped or has been
+// declared dead. The messages buffered for the peer's clients are kept, because the peer may in
+// fact still be running. If it comes back, its clients receive those messages before they are
+// disconnected, and so see no gap.
 func (n *PeerNodes) EpochEnded(node uint64) {
 	n.log.Info("cluster declared a node stopped or dead", "node", node)
 	o := n.findPeer(node)
@@ -47,9 +49,9 @@ func (n *PeerNodes) NextConnectionNumber() uint64 { return n.connects.next(n.sel
 
 // SetLiveNodes implements replicas.DeadNodeHandler.
 func (n *PeerNodes) SetLiveNodes(nodes []uint64, last uint64) {
-	// Advance the sequencer well past the given connection number. message.SenderOf ignores the low
-	// bits of a connection number, so a number that is only slightly higher could yield the same
-	// Sender.
+	// Make sure that future connection numbers are well above the number in the "last" parameter.
+	// Being slightly higher is not enough: message.SenderOf ignores the low bits of a connection
+	// number, so two close numbers could yield the same Sender.
 	n.connects.observe(last + 1<<(64-message.SenderBits))
 	n.living.Store(&nodes)
 }
@@ -59,9 +61,9 @@ func (n *PeerNodes) SetLiveNodes(nodes []uint64, last uint64) {
 // cluster of two nodes.
 const returnTime = 3 * time.Second
 
-// mayReturn reports whether o is unreachable but may still have live clients. The network partition
-// may have isolated this node instead of o, so mayReturn relies on the catalog's list of live nodes
-// where possible.
+// mayReturn reports whether peer o is unreachable but may still have live clients. A broken link
+// does not show which of the two nodes a network partition has isolated. Where possible, mayReturn
+// therefore relies on the catalog's list of live nodes.
 func (n *PeerNodes) mayReturn(o *peerNode) bool {
 	away, since := o.out.downSince()
 	others, living := n.tombstones.others, n.living.Load()
@@ -165,8 +167,9 @@ func (n *PeerNodes) IsConfirmedAlive() bool {
 	return at != 0 && time.Since(n.connects.began)-time.Duration(at) < confirmedAliveTime
 }
 
-// finishTime is how long a stopping node waits for its published messages to reach its peers. By
-// then, a peer whose link is down has been reached through a third node or declared dead.
+// finishTime is how long a stopping node waits for its published messages to reach its peers. It is
+// long enough for a peer whose link is down to be either reached through a third node or declared
+// dead.
 const finishTime = 3 * time.Second
 
 // FlushForShutdown implements replicas.DeadNodeHandler.

@@ -68,7 +68,8 @@ func (n *PeerNodes) learnOwnerlessShards(link *mesh.Stream) {
 	}
 }
 
-// requestCopies sends a request to each linked peer that has not received one in this round.
+// requestCopies asks the linked peers for their copies of the unknown shards' filters. It skips a
+// peer that has already been asked in the current round of requests (see takeCopies).
 func (n *PeerNodes) requestCopies() {
 	c, unknown := &n.copies, ^n.knownShards.Load()
 	c.mu.Lock()
@@ -176,8 +177,9 @@ func (s *sessionShardRoute) adoptFilters(copies []*filterCopy) bool {
 	return true
 }
 
-// releaseUnmatched completes the messages that waited for the shard only because its filters were
-// unknown. Shared subscriptions wait separately; see queueForNewGroups.
+// releaseUnmatched is called once the shard's filters are known. It completes the waiting messages
+// that match none of the filters, because those messages waited only in case they would match.
+// Messages for shared subscriptions wait separately; see queueForNewGroups.
 func (s *sessionShardRoute) releaseUnmatched() {
 	var matches topic.Matches[remoteSubscriber]
 	var released []outgoingMessage

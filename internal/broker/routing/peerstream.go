@@ -30,9 +30,9 @@ type peerStream struct {
 	// buffering is set while the link is down and all QoS 1 and 2 messages are buffered, whatever
 	// their topic.
 	buffering atomic.Bool
-	// resendReceipt is the receipt number (see requestReceipt) with which the peer will confirm the
-	// messages sent from the resend buffer. It is 0 if no confirmation is outstanding. It is
-	// written under mu.
+	// resendReceipt is the receipt number (see requestReceipt) that the peer must acknowledge to
+	// confirm the messages sent from the resend buffer. It is 0 if no confirmation is outstanding.
+	// It is written under mu.
 	resendReceipt atomic.Uint64
 	// declaredDead is set if the cluster declared the peer dead during the latest link outage.
 	declaredDead atomic.Bool
@@ -42,8 +42,8 @@ type peerStream struct {
 	lost   time.Time    // when the last link closed
 	sent   inflightForwards
 	resend resendBuffer // messages waiting for the next link
-	// received is the number of messages for non-durable sessions that the peer's current process
-	// has confirmed.
+	// The received field counts the messages for non-durable sessions whose receipt the peer has
+	// confirmed since the peer last started.
 	received uint64
 	// direct is set once the resend buffer has drained. New messages are then sent without
 	// buffering.
@@ -94,9 +94,9 @@ func (ps *peerStream) hasPending() bool {
 }
 
 // requestReceipt asks the peer to confirm all frames sent on this link so far, and returns a
-// receipt number. The peer has processed those frames once ps.known reaches that number. The
-// request is sent as a no-op filter change, because nodes of every version acknowledge filter
-// changes. The caller must hold mu and flush the stream.
+// receipt number. The peer has processed those frames once ps.known reaches that number. There is
+// no frame kind for this request. It is sent as a filter change that has no effect, because nodes
+// of every version acknowledge filter changes. The caller must hold mu and flush the stream.
 func (ps *peerStream) requestReceipt() uint64 {
 	ps.stream.Add(frameFilter, appendFilter([]byte{nodeItself}, "$share/", 0))
 	ps.changes++
@@ -124,8 +124,9 @@ func (n *PeerNodes) handleLinkLoss(node *peerNode) {
 		o.buffering.Store(resumed)
 	}
 	if node.lost == 0 || o.greeted != 0 && o.known >= o.greeted {
-		// The peer may have missed the most recent client announcements. Backdate the link loss by
-		// one second, so that those connections are announced again on the next link.
+		// The next link announces the clients that connected after node.lost. The peer may also
+		// have missed the last announcements on this link, so set node.lost to one second before
+		// now.
 		node.lost = n.connects.next(n.self) - uint64(time.Second.Microseconds())<<nodeBits
 	}
 	o.greeted = 0
@@ -133,8 +134,8 @@ func (n *PeerNodes) handleLinkLoss(node *peerNode) {
 		o.declaredDead.Store(false)
 	}
 	o.resend.restoreMissed(o.known)
-	// The waiters and the in-flight list are safe to use after unlocking. Without a link, no
-	// entries are added and no other goroutine completes them.
+	// The "asking" and "list" slices are safe to use after mu is unlocked. While there is no link,
+	// no other goroutine adds entries to them or completes their entries.
 	asking, list, number := o.syncWaiters, o.sent.list(), o.sent.number
 	o.stream, o.lost, o.syncWaiters, o.congested, o.direct = nil, time.Now(), nil, false, false
 	o.linked.Store(false)
@@ -156,18 +157,20 @@ func (n *PeerNodes) handleLinkLoss(node *peerNode) {
 	n.handleShardsDrained(node, allShards)
 }
 
-// handleProcessFrame handles a frameProcess, which contains three values: the peer's process ID,
-// this node's process ID as the peer last saw it, and the number of messages that the peer received
-// from that process of this node.
+// handleProcessFrame handles a frameProcess, which tells this node whether the peer has restarted.
+// A process ID identifies one run of a node. The frame contains three values:
+//   - the peer's process ID
+//   - this node's process ID, as the peer last saw it
+//   - the number of messages that the peer has received from the process with that second ID
 //
-// If the peer's process is unchanged, the messages that have already arrived are removed from the
-// resend buffer. If the peer has a new process, the whole buffer is discarded, because the
-// recipients of its messages no longer exist.
+// If the peer has not restarted, the messages that have already arrived are removed from the resend
+// buffer. If the peer has restarted, the whole buffer is discarded, because the recipients of its
+// messages no longer exist.
 //
-// The peer's new process may already have had clients before this link opened, for example during a
-// network partition. Those clients may have missed two kinds of message: messages that this node
-// published before its first link to that process, and messages that an earlier process of this
-// node had buffered. If so, all topics are marked as missed, so that the clients learn of the gap.
+// A restarted peer may already have had clients before this link opened, for example during a
+// network partition. Those clients may have missed messages that this node published before the
+// link opened, or messages that this node had buffered and then lost in its own restart. If either
+// is possible, all topics are marked as missed, so that the clients learn of the gap.
 func (n *PeerNodes) handleProcessFrame(node *peerNode, process uint64, r *frameReader) {
 	o, same := &node.out, node.process == process
 	node.process = process
@@ -203,8 +206,10 @@ func (n *PeerNodes) catchUp(node *peerNode) {
 		o.mu.Lock()
 		if more = o.stream != nil && !o.direct; more {
 			for _, h := range o.resend.popFront(batch) {
-				// Discard the message if another node routes it again. Sending the buffered copy
-				// could overtake the publisher's earlier messages, which may not be in this buffer.
+				// Discard a message that matches none of the peer's filters. Also discard a message
+				// that another node routes again because the publisher's connection has moved
+				// there. The buffered copy of such a message could overtake the publisher's earlier
+				// messages, which may not be in this buffer.
 				if f.router.Match(h.m.Topic, &node.matches); len(node.matches.Sets) > 0 && !h.from.IsRoutedAgain(h.ticket) {
 					n.sendBuffered(o, h)
 				} else {
@@ -312,9 +317,10 @@ func (ps *peerStream) publish(head []byte, p *broker.Publication, recipients *re
 	m := p.Message()
 	ps.mu.Lock()
 	defer ps.unlock()
-	// Check whether an earlier message of the publisher has failed. The check is made under mu,
-	// which resumeShard also holds. If resumeShard has skipped a failed message, the check
-	// therefore sees the failure, and this message cannot overtake the failed one.
+	// If an earlier message of the publisher has failed, return all shards in the "left" result, so
+	// that this message is not sent to them. The check must be made under mu, because resumeShard
+	// also holds mu. If resumeShard has just resumed a shard without the failed message, this check
+	// is certain to see the failure, so this message cannot overtake the failed one.
 	if left = recipients.shards; left != 0 && ps.stream != nil && !p.Sequence().Broken() {
 		left &^= ps.serves.Load()
 	}
@@ -467,14 +473,15 @@ func (f *unackedForward) failure(a *forwardResult) error {
 	case f.isResent() && (a.refused || a.notRetained):
 		return errPeerRefused
 	case !a.unknown:
-		// This counts as success even if notRetained is set. In that case the message is a will or
-		// comes from an outbox, and neither can be rejected. The peer has reported that it dropped
-		// the retained message, and receives the message again on the next link.
+		// This counts as success even if a.notRetained is set. The previous case has handled the
+		// messages that a publisher can resend, so the message is then a will or comes from an
+		// outbox, and cannot be rejected. The peer has itself reported the retained message as
+		// dropped, and receives it again when the next link opens.
 		return nil
 	case f.shards&^a.left != 0:
 		return sessionstore.ErrLost
-	// The failure was not in a shard or a shared subscription, so it was in the peer's retained
-	// store.
+	// The message has no remaining shard and no shared subscription group that could have failed,
+	// so the failure must have been in the peer's retained store.
 	case len(f.sharedGroups) == 0 && f.origin.Seq == 0:
 		return sessionstore.ErrLost
 	}
@@ -512,8 +519,8 @@ func (n *PeerNodes) retryGroups(by *peerNode, s *unackedForward, a *forwardResul
 // backlogPollInterval is how often a peer's backlog is checked while waiting for it to drain.
 const backlogPollInterval = 5 * time.Millisecond
 
-// throttle registers a paused connection to be resumed when the peer's backlog has shrunk. It does
-// nothing if l is nil.
+// throttle registers the paused connection l, so that reading from it resumes once the peer's
+// backlog has shrunk. It does nothing if l is nil.
 func (ps *peerStream) throttle(l *broker.Connection) {
 	if l == nil {
 		return

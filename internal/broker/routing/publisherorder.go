@@ -5,14 +5,16 @@ import (
 	"slices"
 )
 
-// After a connection is reattached, another node routes the messages that its client publishes. The
-// previous node may still be buffering earlier messages from that client for a peer's non-durable
+// This file keeps a publisher's messages in order when its connection is reattached, that is, moved
+// to the next owner of its session. From then on, the new owner routes the client's messages. The
+// previous owner may still be buffering earlier messages from that client for a peer's non-durable
 // sessions. The new messages must not overtake the buffered ones. See "Message order" in
 // docs/design/reattach.md.
 
-// isAlive returns false if the cluster has declared o stopped or dead. If o has come back since
-// then, it still counts as dead as far as the messages buffered during its outage are concerned,
-// because o has disconnected their recipients.
+// isAlive reports whether peer o counts as alive for the purpose of message order. It returns false
+// if the cluster has declared o stopped or dead during the latest link outage, even if o has come
+// back since. In that case o has disconnected the clients for which messages were buffered during
+// the outage.
 func (n *PeerNodes) isAlive(o *peerNode) bool {
 	living := n.living.Load()
 	return !o.out.declaredDead.Load() && (living == nil || slices.Contains(*living, o.number))
@@ -25,12 +27,13 @@ func (n *PeerNodes) BuffersForLivePeer() bool {
 	})
 }
 
-// dropBuffersOfDeadPeers drops the messages that are buffered for dead peers, and makes those
-// buffers record only topics from now on. It is called when a shard moves to or from this node.
+// dropBuffersOfDeadPeers drops the messages that are buffered for dead peers. From then on, those
+// buffers record only the topics of new messages. It is called when a shard moves to or from this
+// node.
 //
 // After such a move, one publisher's messages could be split across the resend buffers of two
-// nodes. A dead peer that comes back disconnects its clients, but until it has done so, they must
-// not receive messages from both buffers.
+// nodes. If the dead peer came back, its clients could receive messages from both buffers, out of
+// order. The peer does disconnect those clients, but the messages could arrive first.
 func (n *PeerNodes) dropBuffersOfDeadPeers() {
 	for _, o := range *n.all.Load() {
 		o.out.mu.Lock()

@@ -17,9 +17,9 @@ import (
 // [MQTT-4.8.2-5]).
 //
 // A delivery query is sent to each shard that has durable members, as soon as the shard has an
-// owner. Shards recognize a message by its outbox position. A node with non-durable members
-// recognizes the message in the same way. To query such a node, the query is addressed to one of
-// the shards that the node serves.
+// owner. Shards recognize a message by its outbox position. A node also remembers the outbox
+// positions of the messages that its non-durable members have received. A query can only be
+// addressed to a shard, so such a node is queried through any one of the shards that it serves.
 //
 // A query is routed like any other message for the shard. It therefore waits for the shard's next
 // owner, and is ordered after the messages that were sent to the previous owner. An older node that

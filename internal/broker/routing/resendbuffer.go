@@ -11,9 +11,9 @@ import (
 // during that time. On overflow it keeps only the topics. When the link is restored, the peer
 // disconnects the subscribers of those topics, so no client misses a message without noticing.
 //
-// Publishers are acknowledged without waiting for the buffer. An outbox, however, waits until its
-// message has left the buffer, because a message that is removed from an outbox is assumed to have
-// reached all destinations.
+// Publishers are acknowledged without waiting for the buffer. An outbox message, however, stays in
+// its outbox until it has left the buffer, because removal from the outbox means that the message
+// has reached all destinations.
 type resendBuffer struct {
 	list  []outgoingMessage
 	bytes int
@@ -31,8 +31,8 @@ type resendBuffer struct {
 }
 
 const (
-	// maxBuffered limits the buffered messages per peer, and maxMissed limits the recorded topics
-	// of dropped messages. Both are in bytes.
+	// maxBuffered limits the total size of the messages buffered for one peer. maxMissed limits the
+	// total size of the topic names that are recorded for dropped messages. Both are in bytes.
 	maxBuffered = 16 << 20
 	maxMissed   = 1 << 20
 	// bufferTime is the maximum time for which messages are buffered for a peer.
@@ -102,8 +102,8 @@ func (b *resendBuffer) putBack(list []unackedForward) {
 	}
 }
 
-// dropArrived discards the leading messages that the peer had already received on the previous
-// link.
+// dropArrived discards messages that the peer had already received on the previous link. The
+// "arrived" parameter is the number of such messages, which are at the front of the buffer.
 func (b *resendBuffer) dropArrived(arrived uint64) {
 	b.discarded = append(b.discarded, b.popFront(int(min(arrived, uint64(b.unconfirmed))))...)
 	b.unconfirmed = 0

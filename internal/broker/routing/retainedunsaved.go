@@ -14,12 +14,13 @@ import (
 const (
 	// saveRetryDelay is the time between two attempts to write the unsaved retained messages.
 	saveRetryDelay = time.Second
-	// saveWindow limits the retained messages that are being written at one time.
+	// saveWindow is the maximum number of retained messages that are written concurrently.
 	saveWindow = 64
 )
 
-// unsavedRetained tracks the retained messages that are not on this node's disk. It records only
-// the lowest unsaved version, so its size is constant.
+// unsavedRetained tracks the retained messages that are not on this node's disk. To keep its size
+// constant, it records only the lowest unsaved version. Every message with that version or a higher
+// one is treated as unsaved.
 type unsavedRetained struct {
 	mu     sync.Mutex
 	from   uint64 // guarded by mu; lowest version that may be unsaved, or 0 if there is none

@@ -58,12 +58,14 @@ type PeerNodes struct {
 	all   atomic.Pointer[[]*peerNode] // copy-on-write list of peers, sorted by node number
 	mu    sync.Mutex                  // serializes updates to all
 	ready chan struct{}               // closed by Start
-	// The serves field is set when Start completes. From then on, this node may publish messages,
-	// and it does not buffer them for peers that it has not linked to yet.
+	// The "serves" field is set when Start completes. From then on, this node may publish messages.
+	// It does not buffer them for a peer that it has never had a link to, so such a peer may miss
+	// them (see handleProcessFrame).
 	serves atomic.Bool
 
-	// willFences holds the will fences that are in progress, by node number. The wills of that
-	// node's clients wait for the fence. Only the epoch tracker's goroutine accesses the map.
+	// willFences holds, by node number, the willFence that must be confirmed before this node
+	// publishes the wills of that node's clients. Only the goroutine of the epoch tracker, which
+	// calls the replicas.DeadNodeHandler methods, accesses the map.
 	willFences map[uint64]*willFence
 
 	self       uint64 // this node's number; constant after Use
@@ -109,17 +111,21 @@ type peerNode struct {
 	// before this node was running.
 	isStarting atomic.Bool
 	diskLow    atomic.Bool // the peer has reported low disk space on the current link
-	// lost is the time at which the link to the peer last closed, expressed as a connection number.
-	// It is 0 if no link has closed yet. Once set, it is not updated for a link that closed before
-	// the peer confirmed the link's initial frames. The field is accessed only by the link's
-	// goroutine.
+	// The "lost" field is the time at which the link to the peer last closed, expressed as a
+	// connection number. The clients that connected after that time are announced on the next link.
+	// The field is 0 if no link has closed yet.
+	//
+	// If a link closes before the peer has confirmed its initial frames, the peer may have missed
+	// those announcements, so a nonzero value is left unchanged. The field is accessed only by the
+	// link's goroutine.
 	lost uint64
 	peerFilterReport
 	// claimed holds the identifiers that the peer has claimed. It is nil until the peer has sent
 	// its claim filter on the current link.
 	claimed atomic.Pointer[claimFilter]
-	// The settled field is a connection number that is set after the peer was declared dead.
-	// Another node has published the wills of the peer's connections up to that number.
+	// The "settled" field is a connection number. The peer was declared dead, and another node has
+	// published the wills of the peer's connections up to this number. The field is 0 if that has
+	// never happened.
 	settled atomic.Uint64
 	out     peerStream
 	inbound inboundPeerStream
@@ -240,7 +246,8 @@ const (
 	syncPollInterval = 50 * time.Millisecond
 )
 
-// Frame kinds. Never reuse a number: 5 and 6 belonged to protocol versions before 6.
+// Frame kinds. Never reuse a number. The numbers 5 and 6 are taken: they were used before protocol
+// version 6.
 const (
 	frameFilter   = 1 // one filter change: owner u8 | entry (see appendFilter)
 	frameFilters  = 2 // complete filter set; see localFilters.appendAll
@@ -249,12 +256,14 @@ const (
 	frameRetained = 7 // a retained message that the receiver may lack; encoded like framePublish
 	frameDigest   = 8 // see retainedVersions.digest
 	frameComplete = 9 // all retained messages that the receiver may lack have been sent
-	// frameStarting reports that the sender is starting and has no state to send yet. Body: process
-	// ID uvarint.
+	// frameStarting reports that the sender is starting and has no state to send yet. The body is
+	// the sender's process ID as a uvarint.
 	frameStarting = 10
-	// frameProcess begins each link once the sender has started. Body: the sender's process ID
-	// uvarint | the receiver's process ID as last seen uvarint | number of messages for non-durable
-	// sessions received from that process uvarint.
+	// frameProcess begins each link once the sender has started. The body holds three uvarints:
+	//   - the sender's process ID
+	//   - the receiver's process ID, as the sender last saw it
+	//   - the number of messages for non-durable sessions that the sender has received from the
+	//     process with that second ID
 	frameProcess = 11
 	// frameWill reports that a connection has closed and its will message must be deleted. See
 	// appendClient for the body.
@@ -262,27 +271,32 @@ const (
 	frameLeft          = 13 // bit mask uvarint of the shards that the sender no longer serves
 	frameFiltersDigest = 15 // owner u8 | digest u64 of its filters (see filterHash)
 	frameAskFilters    = 16 // requests a complete filter set: owner u8
-	// frameCleared carries tombstone digests (see tombstones.go). Body: version uvarint | one u64
-	// digest per bucket, covering the topics cleared up to that version.
+	// frameCleared carries tombstone digests (see tombstones.go). The body holds a version as a
+	// uvarint, followed by one u64 digest per bucket. The digests cover the topics cleared up to
+	// that version.
 	frameCleared = 24
-	// frameResume restarts delivery to shards. After this frame, the sender resends the messages
-	// that the receiver rejected, followed by newer messages. Body: shard bit mask uvarint.
+	// frameResume restarts delivery to shards that have rejected messages. After this frame, the
+	// sender resends the rejected messages, followed by newer ones. The body is a bit mask of the
+	// shards, encoded as a uvarint.
 	frameResume = 14
-	// frameReceived acknowledges QoS 1 and 2 messages. Body: total count received on this link
-	// uvarint. Some messages also get an individual result in a frameDone.
+	// frameReceived acknowledges QoS 1 and 2 messages. The body is a uvarint: the total number of
+	// such messages received on this link. Some messages also get an individual result in a
+	// frameDone.
 	frameReceived = 20
 	frameDone     = 21 // message number uvarint | result (see forwardResult.append)
 	// frameMissed reports that messages for non-durable sessions were dropped. Body: a topic name
 	// or broker.AllTopics.
 	frameMissed = 22
-	// frameDiskState reports the sender's free disk space. Body: u8, 1 if it is low. It requires
-	// mesh.DiskStateProtocol or later.
+	// frameDiskState reports whether the sender is low on disk space. The body is one byte, which
+	// is 1 if space is low. The frame requires mesh.DiskStateProtocol or later.
 	frameDiskState = 25
-	// frameAskCopies requests the last known filters of shards that have no owner. Body: shard bit
-	// mask uvarint. It requires mesh.DiskStateProtocol or later.
+	// frameAskCopies requests the receiver's copies of the filters of shards that have no owner.
+	// The body is a bit mask of those shards, encoded as a uvarint. The frame requires
+	// mesh.DiskStateProtocol or later.
 	frameAskCopies = 30
-	// frameCopies is the response to frameAskCopies. Body: bit mask uvarint of the shards that it
-	// covers | for each filter: shard u8 | length uvarint | filter.
+	// frameCopies is the response to frameAskCopies. The body starts with a bit mask of the shards
+	// that the response covers, encoded as a uvarint. One entry per filter follows: the shard (u8),
+	// the filter's length (uvarint) and the filter.
 	frameCopies = 31
 )
 
@@ -340,8 +354,9 @@ func (n *PeerNodes) Lost(number uint64) {
 	o.diskLow.Store(false)
 	n.handleShardsLeft(o, allShards)
 	if o.process != 0 {
-		// The peer's entry must be on disk before any buffered message is acknowledged to its
-		// publisher.
+		// From now on, messages for this peer are buffered in memory and acknowledged to their
+		// publishers. Record the peer on disk first, so that the loss of those messages is detected
+		// if this node restarts (see unsentFile).
 		n.unsent.add(number, o.process)
 	}
 	o.caughtUp = 0

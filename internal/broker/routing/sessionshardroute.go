@@ -39,8 +39,8 @@ type sessionShardRoute struct {
 	here   bool       // this node is the owner
 	direct bool       // new messages go directly to the owner instead of waiting here
 	former *peerNode  // previous owner while its results are outstanding; otherwise nil
-	// ending is set if this node was the owner and the outcome of some of its local deliveries is
-	// still unknown.
+	// The "ending" field is set while this node is a former owner of the shard and is still waiting
+	// for the outcome of some messages that it delivered locally.
 	ending     bool
 	retries    []outgoingMessage // messages that previous owners did not accept, in order
 	backlog    []outgoingMessage // messages published while the shard was unavailable, in order
@@ -57,9 +57,9 @@ func (s *sessionShardRoute) applyLocalChange(filter string, subscriptions int) {
 	s.change(filter, subscriptions)
 }
 
-// applyRemoteChange applies a filter change from a peer. A change from a former owner may be stale,
-// so it can add a filter but not remove one. The current owner's complete filter set later removes
-// any extra filters.
+// applyRemoteChange applies a filter change from a peer. If the peer is a former owner of the
+// shard, the change may be stale, so it is allowed to add a filter but not to remove one. Any extra
+// filters are removed later, when the current owner sends its complete filter set.
 func (s *sessionShardRoute) applyRemoteChange(from *peerNode, filter string, subscriptions int) {
 	s.filterMu.Lock()
 	defer s.filterMu.Unlock()
@@ -121,8 +121,9 @@ func (n *PeerNodes) Opened(ctx context.Context, number int, term uint64) {
 	}
 }
 
-// claim makes this node the source of the shard's filters as of term, so that announcements from
-// earlier owners are ignored. It returns false if a peer has announced ownership in a later term.
+// claim records that the shard's filters come from this node as of the given Raft term, so that
+// announcements from earlier owners are ignored. It returns false if a peer has announced ownership
+// in a later term.
 func (s *sessionShardRoute) claim(term uint64) bool {
 	s.filterMu.Lock()
 	defer s.filterMu.Unlock()
@@ -164,8 +165,8 @@ func (n *PeerNodes) announceOwnership(s *sessionShardRoute) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	s.filterMu.Lock()
-	// Keep the current filters if filterSource is set, because a peer has then just announced that
-	// it owns the shard.
+	// Copy this node's filters into the shard's route, unless filterSource is set. If it is set, a
+	// peer has just announced that it owns the shard, and that peer's filters must be kept.
 	if s.filterSource == nil && s.digest != o.digest {
 		s.replace(o.counts)
 	}
@@ -215,8 +216,8 @@ func (n *PeerNodes) Closing(shards uint64) {
 // Closed implements broker.Peers.
 func (n *PeerNodes) Closed(shards uint64) {
 	for _, from := range *n.all.Load() {
-		// Set the bits that Closing has set once more. A frameResume that was in flight when
-		// Closing sent frameLeft may have cleared them.
+		// Closing has already set these bits, but set them again. The peer may have sent a
+		// frameResume before it received Closing's frameLeft, and that frameResume clears them.
 		from.inbound.refusing.Or(shards)
 	}
 	for ; shards != 0; shards &= shards - 1 {
@@ -306,7 +307,9 @@ func (s *sessionShardRoute) requeue(l outgoingMessage) {
 	defer s.mu.Unlock()
 	if by := l.refusedBy; by != nil && s.direct && s.owner == by {
 		s.clearOwner()
-		// After a delay, ask the peer whether it still owns the shard. The timer fires once.
+		// After a delay, check whether the peer still owns the shard by requesting the shard's
+		// filters. Only an owner responds, and its response announces its ownership again. The
+		// timer fires once.
 		time.AfterFunc(ownerRecheckDelay, func() { by.out.sendFrame(frameAskFilters, []byte{byte(s.number)}) })
 	}
 	at := len(s.retries)
@@ -317,10 +320,10 @@ func (s *sessionShardRoute) requeue(l outgoingMessage) {
 	s.flushBacklog()
 }
 
-// ownerRecheckDelay is how long to wait after a peer has rejected a message before asking whether
-// it still owns the shard. It may still be the owner, because a peer also rejects a message if it
-// has lost another of the message's shards. If the peer is no longer the owner, it does not
-// respond, and the next owner announces itself.
+// ownerRecheckDelay is how long to wait after a peer has rejected a message for a shard before
+// asking whether the peer still owns that shard. The peer may still own it, because a message is
+// also rejected if the peer has lost one of the message's other shards. If the peer is no longer
+// the owner, it does not respond, and the next owner announces itself.
 const ownerRecheckDelay = 20 * time.Millisecond
 
 // enqueue holds a message that was published while the shard had no available owner. It returns
@@ -433,7 +436,8 @@ func (s *sessionShardRoute) deliverLocally(l outgoingMessage, opening chan struc
 		s.requeue(l)
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		// The shard was lost before it finished opening.
+		// If the shard is still opening, this node has lost it before it could serve it. Clear the
+		// owner, so that messages wait for the next one.
 		if opening != nil && opening == s.served && s.here {
 			s.clearOwner()
 		}

@@ -43,8 +43,9 @@ type nodeRotation struct {
 	position uint32
 	repeats  uint32 // remaining messages of the current run
 	second   uint32 // time of the last message, in seconds
-	// The current field counts the messages in the second of the last message. The previous field
-	// counts those in the second before.
+	// The "current" and "previous" fields measure the group's message rate. They count the messages
+	// in two consecutive one-second intervals: the interval that contains the last message, and the
+	// one before it.
 	current, previous uint32
 }
 
@@ -146,8 +147,9 @@ func hash(x uint64) uint64 {
 	return x ^ x>>32
 }
 
-// queueUnservedGroups queues the message for each matching shared subscription group whose members
-// are all in unserved shards or on unreachable nodes. It returns the number of such groups.
+// queueUnservedGroups queues the message for each matching shared subscription group that has no
+// reachable member now. A member is unreachable if no node serves its shard, or if the link to its
+// node is down. It returns the number of such groups.
 func (w *forwardingWorker) queueUnservedGroups(p *broker.Publication, groups []*broker.SharedGroup) (n int) {
 	for _, g := range w.shardMatches.Groups {
 		if with := broker.KeyOf(g); !w.isServed(with, groups) {

@@ -11,15 +11,16 @@ import (
 // A tombstone records that a retained topic was cleared. The tombstone must be kept as long as any
 // node may have an older value for the topic, however long that node is down.
 //
-// Tombstones are deleted in periodic rounds. Each round covers the tombstones up to a version that
-// is the same on all nodes, and the nodes exchange one digest of those tombstones per bucket. If
-// all nodes have the same digest for a bucket, no older value can still be in flight on any link,
-// so all nodes delete the tombstones that the digest covers. Otherwise the nodes send each other
-// their tombstones for that bucket.
+// Tombstones are deleted in periodic rounds. For each round, all nodes compute the same cutoff
+// version. They then exchange digests of their tombstones up to that version, one digest per hash
+// bucket. If all nodes have the same digest for a bucket, no older value can still be in flight on
+// any link, so all nodes delete the tombstones that the digest covers. Otherwise the nodes send
+// each other their tombstones for that bucket.
 
 const (
-	// tombstoneSyncTime is the interval between rounds. settleTime is the minimum age of the
-	// versions that a round covers. A version of that age has reached all nodes.
+	// tombstoneSyncTime is the interval between rounds. A round covers only versions that were
+	// assigned at least settleTime ago, which is long enough for a version to have reached all
+	// nodes.
 	tombstoneSyncTime = 30 * time.Second
 	settleTime        = 10 * time.Second
 )
@@ -29,8 +30,8 @@ const (
 type tombstoneDigests struct {
 	upTo    uint64 // highest version covered
 	digests [buckets]uint64
-	// The on field is the link on which a peer's report arrived. The report is valid only for that
-	// link.
+	// The "on" field is the link that delivered this report, if the report is from a peer. The
+	// report is valid only for that link.
 	on *mesh.Stream
 }
 

@@ -21,15 +21,16 @@ import (
 type unassignedShareMessage struct {
 	outgoingMessage
 	group broker.SharedGroupKey
-	// exceptGroups is used only if the group field has no name. The message is then for every
-	// matching shared subscription group that is not in exceptGroups. Such a message waits until
-	// the filters of all shards are known.
+	// exceptGroups is used if the message has no specific group, that is, if group.Group is empty.
+	// The message is then for every matching shared subscription group that is not in exceptGroups.
+	// Such a message waits until the filters of all shards are known.
 	exceptGroups []broker.SharedGroupKey
 	search       bool     // a member may already have the message; see findMember
 	asked        []uint64 // nodes that were tried and had no member
 	later        bool     // one of the tried nodes may have a member shortly
-	// owners is a hash of the shard owners at the time when the nodes in the asked field were
-	// tried; see locateMembers.
+	// owners is the hash of the shard owners that locateMembers returned when the nodes in the
+	// "asked" field were tried. A different hash means that members may have moved to other nodes
+	// since then.
 	owners    uint64
 	notBefore time.Time // earliest time to retry, after a node failed to store the message
 }
@@ -96,12 +97,14 @@ func (q *unassignedShareQueue) run() {
 			case <-q.more:
 			case <-q.n.b.Stopped(): // the publishers have already been given an unknown outcome
 				return
-			// Wait longer when there are many messages, because each pass takes longer.
+			// Wait longer when there are many messages, because each pass over the waiting messages
+			// then takes longer.
 			case <-time.After(memberRetryInterval + time.Duration(len(left))*memberRetryInterval/1000):
 			}
 			if time.Since(began) > stallThreshold {
-				// Peers may have taken over this node's shards during the stall. Allow time to
-				// learn of that.
+				// The process was probably suspended, and peers may have taken over this node's
+				// shards in the meantime. Sleep, so that this node can learn of any new owners
+				// before the next attempt.
 				time.Sleep(stallThreshold)
 			}
 		}
@@ -109,7 +112,8 @@ func (q *unassignedShareQueue) run() {
 }
 
 // queueForGroup queues the message for delivery to a member of a shared subscription group. The
-// first attempt skips the given nodes. A QoS 0 message is dropped instead of queued.
+// first attempt skips the nodes listed in the "but" parameter. A QoS 0 message is dropped instead
+// of queued.
 func (n *PeerNodes) queueForGroup(p *broker.Publication, with broker.SharedGroupKey, but ...uint64) {
 	if p.Message().QoS == 0 {
 		n.reportNoMember(p.Message(), with)

@@ -23,8 +23,8 @@ type unsentFile struct {
 	written chan struct{}     // closed when the latest write has succeeded or failed
 }
 
-// unsentTime is the maximum time that publishers wait for the file to be written when a link
-// closes. Ordinary messages must keep flowing even if the disk hangs.
+// unsentTime is the maximum time that publishers wait for the unsentFile to be written when a link
+// closes. The wait is limited because ordinary messages must keep flowing even if the disk hangs.
 const unsentTime = 250 * time.Millisecond
 
 // UseDataDir loads the list of peers for which this node's previous process had unsent messages.

@@ -29,8 +29,8 @@ type outgoingMessage struct {
 	lastAttempt  bool
 	failedBefore bool      // see unackedForward.inferRefusal
 	since        time.Time // when the message began to wait for a shard owner or a group member
-	// refusedBy is the peer that did not accept the message, or nil for this node. number is the
-	// message's number on the link to that peer.
+	// refusedBy is the peer that did not accept the message, or nil if it was this node that did
+	// not accept it. The number field is the message's sequence number on the link to that peer.
 	refusedBy *peerNode
 	number    uint64
 }
@@ -114,7 +114,7 @@ func (n *PeerNodes) beginWait(l outgoingMessage) outgoingMessage {
 	n.waiting.messages.Add(1)
 	n.waiting.bytes.Add(int64(l.m.Size()))
 	if !n.waiting.expiryScheduled.Swap(true) {
-		// Reschedules itself until no messages are waiting.
+		// expireWaits reschedules itself until no messages are waiting.
 		time.AfterFunc(expiryCheckInterval, n.expireWaits)
 	}
 	return l
@@ -180,8 +180,8 @@ func failAll(list []outgoingMessage) {
 func (n *PeerNodes) expireWaits() {
 	n.waiting.expiryScheduled.Store(false)
 	var over []outgoingMessage
-	// When a message expires, the other messages of its connection expire too, and the pass may
-	// already have checked them. Repeat until a pass finds no more expired messages.
+	// When a message expires, the other messages of its connection expire too, including those that
+	// this pass has already checked. So repeat until a pass finds no more expired messages.
 	for found := -1; found < len(over); {
 		found = len(over)
 		for i := range n.shards {

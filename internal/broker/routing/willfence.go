@@ -8,9 +8,10 @@ import (
 )
 
 // A will is published late if it was held back, or if another node publishes it for a dead node. By
-// then the client may have reconnected to a node whose announcement of the new connection has not
-// arrived yet. If a retained will got its version at the time of publishing, it could then replace
-// the client's newer retained status message.
+// then the client may have reconnected to a different node and published a retained status message
+// there, before the news of that connection has reached this node. If a retained will got its
+// version at the time of publishing, it would have the higher version and replace that status
+// message.
 //
 // A late will therefore gets its version from a fence. A fence is a version number that every live
 // node has confirmed. Before a node confirms, it announces the connections that it has accepted so
@@ -21,8 +22,9 @@ import (
 const (
 	// fenceTime is how long a fence waits for confirmations before a new one replaces it.
 	fenceTime = 10 * time.Second
-	// fenceWait is how long the epoch tracker blocks on a new fence. The confirmations normally
-	// arrive within this time, so the wills need not wait for the tracker's next round.
+	// fenceWait is how long passWillFence blocks its caller, the epoch tracker, while it waits for
+	// a new fence to be confirmed. The confirmations normally arrive within this time, so the wills
+	// can be published without waiting for the tracker's next periodic call.
 	fenceWait = 50 * time.Millisecond
 )
 
@@ -62,9 +64,10 @@ func (n *PeerNodes) passWillFence(node uint64) *willFence {
 	return f
 }
 
-// beginWillFence sends a new version to the live peers. It uses frames that all protocol versions
-// support: a frameConnected followed by a frameClaim. Both name the empty client identifier, which
-// no client has.
+// beginWillFence starts a fence: it sends a new version to the live peers and asks them to confirm
+// it. It uses only frames that all protocol versions support. A frameConnected carries the version
+// as its connection number, and the response to a following frameClaim serves as the confirmation.
+// Both frames name the empty client identifier, which no client has.
 func (n *PeerNodes) beginWillFence() *willFence {
 	f := &willFence{began: n.b.Now(), version: n.connects.next(n.self), nodes: *n.living.Load(), result: make(chan bool, 1)}
 	var asked []*peerNode

@@ -231,16 +231,18 @@ func (n *PeerNodes) Disconnected(clientID string, number uint64) {
 	}
 }
 
-// willAlreadyPublished reports whether another node has already published the will message m, which
-// peer n has sent. That happens after a network partition in which n lost the client's connection
-// and the cluster declared n dead.
+// willAlreadyPublished reports whether the will message m, which peer n has sent, was already
+// published by another node. That happens after a network partition in which the client
+// disconnected from n. The cluster declared n dead, so another node published the will on its
+// behalf.
 func (n *peerNode) willAlreadyPublished(m *message.Message) bool {
 	return m.Sender <= message.SenderOf(n.settled.Load())
 }
 
 // WillPublishedByPeer implements broker.Peers. It always returns false while this node is confirmed
-// to be alive, because peers publish a node's wills only after declaring it dead. If a peer has
-// published an identical will during that time, the will must belong to a different client.
+// to be alive, because peers publish a node's wills only after declaring it dead. Even if a peer
+// has published an identical will in that situation, the peer's will must belong to a different
+// client.
 func (n *PeerNodes) WillPublishedByPeer(will *message.Message) bool {
 	return !n.IsConfirmedAlive() && n.wills.inherited.has(willKey(will))
 }
@@ -266,8 +268,9 @@ type recentWills struct {
 	keys [2]map[uint64]struct{} // guarded by mu; current and previous generation
 }
 
-// maxRecentWills is the size of one generation of recentWills. The set therefore holds at least
-// this many of the most recent wills.
+// maxRecentWills is the number of entries after which recentWills starts a new generation and
+// discards the generation before the previous one. The set therefore holds at least this many of
+// the most recent wills.
 const maxRecentWills = 50_000
 
 // record adds a will message to the set if it was published by the client's own node.
@@ -332,8 +335,9 @@ const (
 // admit returns the state of the will message with the given key. A new will stays pending until
 // recordResult is called.
 //
-// admit checks for an earlier copy only if isResend is true or the will was published on behalf of
-// a dead node. In any other case, an earlier will with the same key belongs to a different client.
+// The will can be a duplicate only if isResend is true or if it was published on behalf of a dead
+// node, so admit checks for an earlier copy only then. In any other case, an earlier will with the
+// same key must belong to a different client.
 func (w *storedWills) admit(key uint64, isResend bool) willProgress {
 	var same []uint64
 	if isResend {

@@ -2,9 +2,10 @@ package bench
 
 import "time"
 
-// clock returns the system's monotonic time in nanoseconds, derived from Go's cheaper monotonic
-// clock. All workers of a run use the same epoch, so a timestamp that one worker puts in a message
-// is valid in the worker that receives it.
+// clock measures the time since the run's epoch, in nanoseconds. It reads the system's monotonic
+// clock only once, and then advances with Go's monotonic clock, which is cheaper to read. All
+// workers of a run use the same epoch, so a timestamp that one worker puts in a message is valid in
+// the worker that receives it.
 type clock struct {
 	base   time.Time
 	offset int64

@@ -177,9 +177,9 @@ func mannWhitney(x, y []float64) float64 {
 // sizes n and m that produce it.
 func rankCounts(n, m int) []float64 {
 	// The number of orderings with U = u is the number of ways to write u as a sum of at most n
-	// parts, each at most m. These numbers are the coefficients of the Gaussian binomial, a
-	// polynomial in q. Compute it by multiplying by (1 - q^(m+i)) and dividing by (1 - q^i) for i =
-	// 1 to n.
+	// parts, each at most m. That number is the coefficient of q^u in the Gaussian binomial, which
+	// is a polynomial in q. The slice c holds the coefficients. Starting from the polynomial 1,
+	// multiply by (1 - q^(m+i)) and divide by (1 - q^i), for each i from 1 to n.
 	c := make([]float64, n*m+1)
 	c[0] = 1
 	for i := 1; i <= n; i++ {

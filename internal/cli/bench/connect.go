@@ -204,7 +204,8 @@ func (e *eventLoop) filters(g *clientGroupState, n int) []string {
 	return nil
 }
 
-// topic returns the name of topic n under base. The number wraps around at the plan's topic count.
+// topic returns the name of topic number n under base. n is taken modulo the number of topics in
+// the plan.
 func (e *eventLoop) topic(base string, n int) string {
 	return base + "/" + strconv.Itoa(n%max(1, e.plan.Topics))
 }

@@ -31,8 +31,8 @@ type deliveryChecker struct {
 	sharedOrUnordered bool
 	members           int // subscribers per shared subscription group; 1 if not shared
 	publishers        int // number of publishers across all workers
-	// A subscriber receives a publisher's messages if the subscriber's number and the publisher's
-	// number are equal modulo stride. With a stride of 1, each subscriber receives from all
+	// stride determines which publishers a subscriber receives from: those whose number equals the
+	// subscriber's number modulo stride. With a stride of 1, each subscriber receives from all
 	// publishers.
 	stride  int
 	sources int // maximum number of publishers that one subscriber receives from
@@ -186,8 +186,8 @@ func (m *missingRanges) remove(n uint32) bool {
 	return false
 }
 
-// setSpan is how far a sequence number may be ahead of the first missing one. It limits a bitset to
-// 16 MiB.
+// setSpan is the maximum distance between a received sequence number and the lowest one that is
+// still missing. It limits the size of a bitset to 16 MiB.
 const setSpan = 1 << 27
 
 // bitset is a set of numbers that are added in mostly ascending order. All numbers below base are

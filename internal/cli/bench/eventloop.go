@@ -100,8 +100,8 @@ type eventLoop struct {
 	// announce reports to the coordinator how many messages this worker's publishers have sent. The
 	// coordinator replies with the totals, which are stored in eventLoop.sent.
 	announce func(sent []uint32)
-	// reportEvent reports this worker's part of a fleet event to the coordinator, which ends the
-	// event once it has all parts.
+	// reportEvent sends this worker's outcome of a fleet event (such as EventBroadcast) to the
+	// coordinator. The coordinator ends the event once all outcomes have arrived.
 	reportEvent func(eventOutcome)
 	eventEnded  bool
 	samples     []latencySample // bystander messages of the current event
@@ -217,8 +217,9 @@ func (e *eventLoop) run(index int, start int64, stop func() bool, report func(in
 		e.to = e.from + int64(e.stage.Duration)
 	}
 	if e.stage.Op == opEvent {
-		// Another worker may trigger the event first. Sleep instead of reading from the sockets, so
-		// that the event's messages stay unread until the stage driver has started.
+		// Another worker may trigger the event slightly before this worker starts the stage. Wait
+		// for the start by sleeping instead of running the event loop. Any messages that the event
+		// causes then stay in the sockets until the stage driver exists and can count them.
 		time.Sleep(time.Duration(start - e.clock.now()))
 	}
 	for now := e.clock.now(); now < start; now = e.clock.now() {

@@ -8,9 +8,9 @@ import (
 	"time"
 )
 
-// Events of a fleet scenario. Every run begins with EventConnect and EventRest. The events that
-// come after those two are listed in Scenario.Events. If that list begins with EventStorm, the
-// storm replaces EventConnect.
+// Events of a fleet scenario, which simulates many devices and a back end. Every run begins with
+// EventConnect and EventRest, followed by the events in Scenario.Events. As an exception, if
+// Scenario.Events begins with EventStorm, the storm takes the place of EventConnect.
 const (
 	EventConnect    = "connect"    // the devices connect for the first time, a few at a time
 	EventRest       = "rest"       // the devices only send pings
@@ -25,9 +25,9 @@ var eventUnits = map[string]string{
 	EventDisconnect: "wills", EventReconnect: "connections", EventStorm: "connections",
 }
 
-// Workers of a fleet scenario. The back end and the bystanders (the clients whose latency is
-// measured during an event) each have their own process, so that they never wait for the event loop
-// that simulates the devices.
+// Worker indexes in a fleet scenario. Bystanders are the clients whose latency is measured during
+// an event. The bystanders and the back end each have their own worker process, so that they never
+// wait for an event loop that simulates the devices.
 const (
 	bystanderWorker = iota
 	backEndWorker

@@ -10,7 +10,7 @@ import (
 // stormPending is the number of concurrent connection attempts per worker in EventReconnect.
 const stormPending = 5000
 
-// eventOutcome is one worker's part of a fleet event.
+// eventOutcome is the result of a fleet event on one worker.
 type eventOutcome struct {
 	Completed uint64 `json:"completed"` // connections, broadcast deliveries or wills
 	End       int64  `json:"end"`       // time of the last one
@@ -158,8 +158,8 @@ func (s *eventStage) progress(now int64) float64 {
 // event ended, and discards all samples.
 //
 // The samples cannot be filtered as they arrive, because the end of the event is known only in
-// hindsight. A worker may keep waiting for a message that never arrives, and that time does not
-// count as part of the event.
+// hindsight. The event ends with its last completed connection or delivery, but a worker may keep
+// waiting after that for a message that never arrives.
 func (e *eventLoop) takeEventLatency() histogram {
 	if len(e.samples) == 0 {
 		return histogram{}

@@ -8,7 +8,8 @@ import (
 const (
 	// stormRetryDelay is the time between a failed attempt and the next one in EventStorm.
 	stormRetryDelay = time.Second
-	// expiryInterval is the precision of connect timeouts while many attempts are pending.
+	// expiryInterval is how often the pending connection attempts are checked for a timeout while
+	// there are many of them.
 	expiryInterval = 10 * time.Millisecond
 )
 

@@ -22,7 +22,8 @@ func stamp(b []byte) (publisher, seq uint32, due int64) {
 }
 
 // filler returns the part of the payload that follows the 16-byte header. The bytes are
-// pseudorandom, so they compress poorly and a shifted payload is detected.
+// pseudorandom for two reasons: they compress poorly, and the payload check fails if the broker
+// delivers them at the wrong offset.
 func filler(payload int) []byte {
 	b := make([]byte, max(0, payload-stampSize))
 	x := uint32(2463534242)
@@ -73,7 +74,8 @@ func publishParts(version mqtt.Version, flags byte, body []byte) (id uint16, pay
 		if len(body) < at+1 {
 			return 0, nil, false
 		}
-		// A uvarint of up to four bytes is the same as an MQTT variable byte integer.
+		// Read the property length. It is an MQTT variable byte integer, which has the same
+		// encoding as a uvarint of up to four bytes.
 		size, n := binary.Uvarint(body[at:])
 		if n <= 0 || n > 4 {
 			return 0, nil, false

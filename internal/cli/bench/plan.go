@@ -62,8 +62,9 @@ type ClientGroup struct {
 	Publisher bool `json:"publisher,omitempty"`
 	// PerMessage publishes each message to its own subtopic of the publisher's topic.
 	PerMessage bool `json:"per_message,omitempty"`
-	// Keys is the number of topics under Base that each publisher cycles through; see keyOf.
-	// Consumers need it to check per-key order. 0 means one topic per publisher.
+	// Keys is the number of topics under Base that each publisher cycles through. Each of these
+	// topics is one key; see keyOf. Consumers need the number to check the order of the messages
+	// per key. 0 means one topic per publisher.
 	Keys    int    `json:"keys,omitempty"`
 	Retain  bool   `json:"retain,omitempty"`
 	Payload int    `json:"payload,omitempty"`
@@ -112,8 +113,8 @@ type Stage struct {
 	Unit string `json:"unit,omitempty"`
 	// Measured includes the stage in the result.
 	Measured bool `json:"measured,omitempty"`
-	// Rate is this worker's connection rate per second. It applies to open and cycle stages and to
-	// the background connections of a flow stage. 0 means as fast as possible.
+	// Rate is the number of connections that this worker opens per second. It applies to opOpen and
+	// opCycle stages, and to the BackgroundGroups of an opFlow stage. 0 means as fast as possible.
 	Rate float64 `json:"rate,omitempty"`
 	// Messages is the number of messages per publisher. 0 means publish until Duration has elapsed.
 	Messages uint32 `json:"messages,omitempty"`
@@ -133,8 +134,8 @@ type Stage struct {
 	// Purge connects with a clean session and no subscriptions, which removes the clients' session
 	// state from the broker.
 	Purge bool `json:"purge,omitempty"`
-	// StayConnected keeps the background clients connected, instead of disconnecting each one as
-	// soon as it has subscribed.
+	// StayConnected keeps the clients of BackgroundGroups connected. Otherwise each one disconnects
+	// as soon as it has subscribed.
 	StayConnected bool `json:"stay,omitempty"`
 	Abrupt        bool `json:"abrupt,omitempty"` // opClose only: reset without sending DISCONNECT
 	// Clear makes an opFlow stage send empty payloads, which delete retained messages.

@@ -13,8 +13,8 @@ const (
 	allowAll  = ^uint32(0)
 )
 
-// publisher is the publishing state of one client. Messages with sequence numbers in [done, seq)
-// are unconfirmed.
+// publisher is the publishing state of one client. A message is unconfirmed if its sequence number
+// is at least the done field and less than the seq field.
 type publisher struct {
 	head    []byte // fixed header and topic, the same in every message
 	seq     uint32 // sequence number of the next message
@@ -143,7 +143,8 @@ func keyOf(publisher int, seq uint32, publishers, keys int) uint32 {
 	return uint32((publisher*keys/max(1, publishers) + int(seq)) % keys)
 }
 
-// numberTopic overwrites the last digits of head with n, which is a message number or a key.
+// numberTopic writes n in decimal over the last perMessageDigits bytes of head, which must end with
+// the topic. The value n is a message number or a key.
 func (p *publisher) numberTopic(head []byte, n uint32) {
 	digits := head[len(head)-perMessageDigits:]
 	for i := perMessageDigits - 1; i >= 0; i, n = i-1, n/10 {
@@ -183,8 +184,8 @@ func (p *publisher) addInflight(due int64) {
 	p.slots[int(p.seq)&(len(p.slots)-1)] = inflightSlot{p.confirm, due}
 }
 
-// confirmMessage records one acknowledgement or delivery of message n. If the publisher can then
-// send again without exceeding its window, it is scheduled to send.
+// confirmMessage records one acknowledgement or delivery of message n. If that frees space in the
+// publisher's in-flight window, confirmMessage schedules the publisher to send more messages.
 func (e *eventLoop) confirmMessage(g *clientGroupState, index int, n uint32) {
 	p := &g.pubs[index]
 	if n-p.done >= p.seq-p.done || len(p.slots) == 0 {

@@ -125,8 +125,8 @@ func (s *publishStage) untilEnd(now int64) int64 {
 	return s.e.to
 }
 
-// release allows publishers to send the fixed-rate messages that are due, and returns when the next
-// one is due.
+// release allows publishers to send the fixed-rate messages that are due. It returns the time at
+// which the next message is due.
 func (s *publishStage) release(now int64) int64 {
 	if len(s.pubs) == 0 {
 		return farFuture
@@ -235,8 +235,9 @@ func (s *publishStage) finished(now int64) bool {
 	if s.e.sent == nil {
 		return false // other workers are still publishing
 	}
-	// Restart the drain timeout. The last messages of other workers may still be in flight, no
-	// matter how long this worker has been idle.
+	// The sent counts of all workers have just arrived, so restart the drain timeout. This worker
+	// may have been idle for a long time, but the last messages from other workers may still be in
+	// flight.
 	if !s.totalsKnown {
 		s.totalsKnown = true
 		s.e.lastActivity = now

@@ -71,8 +71,9 @@ func newStageRecorder(c *coordinator, index int, start int64) *stageRecorder {
 	return r
 }
 
-// isMeasured reports whether an interval is within the measurement period. It tests the interval's
-// start, because an interval can end a few microseconds after the period's boundary.
+// isMeasured reports whether a sampling interval lies within the measurement period. Only the start
+// of the interval is checked, because the last measured interval can end a few microseconds after
+// the period does.
 func (r *stageRecorder) isMeasured(s *intervalSample) bool {
 	return s.From >= r.from && s.From < r.to
 }
@@ -114,8 +115,8 @@ func (r *stageRecorder) sample(w int, s intervalSample) {
 	r.advance(w, second)
 }
 
-// addEventOutcome adds one worker's part of a fleet event and reports whether all parts have now
-// arrived.
+// addEventOutcome adds one worker's outcome of a fleet event to the total. It reports whether all
+// workers that take part in the event have now sent their outcomes.
 func (r *stageRecorder) addEventOutcome(o eventOutcome) bool {
 	r.event = eventOutcome{r.event.Completed + o.Completed, max(r.event.End, o.End)}
 	r.eventParts++
@@ -191,7 +192,7 @@ func (r *stageRecorder) point(m *mergedInterval) TimeSeriesPoint {
 	return p
 }
 
-// finish adds the stage to the result, if it is measured.
+// finish adds the stage to the result of the run, unless it is an unmeasured stage.
 func (r *stageRecorder) finish() {
 	if !r.stage.Measured {
 		if len(r.c.result.Stages) == 0 {

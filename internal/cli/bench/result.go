@@ -47,9 +47,11 @@ type StageResult struct {
 	Seconds float64  `json:"seconds"`
 	Units   uint64   `json:"units"`
 	Counts  counters `json:"counts"`
-	// Event is the fleet event of the stage, if any. For such a stage, Seconds is the length of the
-	// event, and Latency is the bystanders' latency during the event. The Expected field is the
-	// value that the Units field would have if nothing failed.
+	// Event names the event that this stage of a fleet scenario runs (see Scenario.Events). It is
+	// empty for other stages. If Event is set:
+	//   - Seconds is the length of the event.
+	//   - Latency is the latency of the bystanders, the clients that take no part in the event.
+	//   - Expected is the value that the Units field would have if nothing failed.
 	Event    string `json:"event,omitempty"`
 	Expected uint64 `json:"expected,omitempty"`
 	// The next four fields are the CPU seconds used by the broker and by the load generator, in

@@ -21,7 +21,8 @@ type Options struct {
 	Target   Target
 	// Workers is the number of worker processes. If it is 0, the number is derived from the open
 	// file limit. A single worker runs inside the calling process. A fleet scenario starts two more
-	// processes, for the bystanders and the back end.
+	// processes: one for the bystander clients (see Scenario.Clients) and one for the back-end
+	// client.
 	Workers int
 	// Command is the command line of a worker process, which must call Work with its standard input
 	// and output.
@@ -181,8 +182,8 @@ func (c *coordinator) startWorker(w int) error {
 		cmd := exec.Command(c.options.Command[0], c.options.Command[1:]...)
 		cmd.Stderr = os.Stderr
 		if c.options.Scenario.Kind == KindFleet && w >= firstDeviceWorker {
-			// Limit a device worker to one core, so that its garbage collector does not compete for
-			// cores with a local broker.
+			// Limit a worker that simulates devices to one core, so that its garbage collector does
+			// not compete for cores with a broker on the same machine.
 			cmd.Env = append(os.Environ(), "GOMAXPROCS=1")
 		}
 		var err error

@@ -34,7 +34,7 @@ type Scenario struct {
 	Kind  string `yaml:"kind" json:"kind"`
 	// Version is the MQTT version: "3.1.1" (the default) or "5".
 	Version string `yaml:"version,omitempty" json:"version,omitempty"`
-	// Clients is a number of clients. Its meaning depends on the kind of scenario:
+	// Clients is a client count whose meaning depends on the Kind field:
 	//   - For "idle", "churn" and "storm", it is the number of clients that neither publish nor
 	//     receive messages.
 	//   - For "connect", it is the number of concurrent connections. These clients neither publish
@@ -51,7 +51,7 @@ type Scenario struct {
 	// Persistent gives persistent sessions to the devices of a fleet scenario, or to all clients of
 	// a flow scenario.
 	Persistent bool `yaml:"persistent,omitempty" json:"persistent,omitempty"`
-	// Subscribed makes each of the Clients subscribe to its own topic.
+	// Subscribed makes each client counted in the Clients field subscribe to its own topic.
 	Subscribed  bool `yaml:"subscribed,omitempty" json:"subscribed,omitempty"`
 	Publishers  int  `yaml:"publishers,omitempty" json:"publishers,omitempty"`
 	Subscribers int  `yaml:"subscribers,omitempty" json:"subscribers,omitempty"`

@@ -109,8 +109,9 @@ func (p *poller) event(i int) pollEvent {
 	return pollEvent{uint32(e.Fd), e.Events&^unix.EPOLLOUT != 0, e.Events&unix.EPOLLOUT != 0}
 }
 
-// dial starts a non-blocking connect from the given local address, or from any address if that is
-// the zero value. It returns inProgress if the connection is not established yet.
+// dial starts a non-blocking connect to the remote address. It binds the socket to the local
+// address, unless that address is the zero value. It returns inProgress if the connection is not
+// established yet.
 func dial(local netip.Addr, remote netip.AddrPort) (int32, errno) {
 	domain := unix.AF_INET
 	if remote.Addr().Is6() {
@@ -180,10 +181,10 @@ func sysWrite(fd int32, b []byte) (int, errno) {
 
 // delayAcks enables delayed TCP ACKs, so that the kernel acknowledges only every second segment.
 //
-// The kernel does this automatically for a client that both sends and receives. For a client that
-// only receives, it would acknowledge every read until the client's first ping. That would cost a
-// sixth of the load generator's CPU time and skew the first minute of a run. The kernel may reset
-// the option after an idle period.
+// The kernel enables delayed ACKs automatically for a client that both sends and receives. For a
+// client that only receives, the kernel would send an ACK for every read until the client sends its
+// first ping. Those ACKs would cost a sixth of the load generator's CPU time and skew the first
+// minute of a run. The kernel may disable delayed ACKs again after an idle period.
 func delayAcks(fd int32) { _ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_QUICKACK, 0) }
 
 // setBlocking switches fd between blocking and non-blocking mode and sets its read and write

@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// The event loop requires epoll, so the functions in this file are stubs. The first one to be
-// called, newPoller, returns a descriptive error.
+// The event loop requires epoll, which only Linux has. On other systems, the stubs in this file are
+// used instead. newPoller is called before the other stubs and returns a descriptive error.
 
 const (
 	readable = 1

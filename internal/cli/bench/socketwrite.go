@@ -1,7 +1,8 @@
 package bench
 
-// backlogMax limits the unwritten bytes buffered for one client. A publisher at the limit stops
-// sending, and the delay counts toward the latency of its scheduled messages.
+// backlogMax limits the unwritten bytes buffered for one client. A publisher that reaches the limit
+// stops sending. If that makes it send a scheduled message late, the delay counts toward the
+// message's latency.
 const backlogMax = 256 << 10
 
 // write encodes packets for the client's transport and writes them, buffering any bytes that the

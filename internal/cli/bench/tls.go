@@ -67,8 +67,8 @@ func (h *tlsHandshaker) init(e *eventLoop) error {
 	return nil
 }
 
-// secure starts the TLS handshake of c. Unless the handshake runs inline, the socket is removed
-// from the poller until the handshake ends.
+// secure starts the TLS handshake of c. If the handshake runs on a separate goroutine rather than
+// as an inlineHandshake, the socket is removed from the poller until the handshake ends.
 func (h *tlsHandshaker) secure(e *eventLoop, c *client) {
 	if e.groups[c.group].Role == roleDevice {
 		h.startInline(e, c)
@@ -120,8 +120,9 @@ func (e *eventLoop) finishHandshake(c *client, codec *tlsCodec, err error) {
 }
 
 // inlineHandshake is a TLS handshake that runs as a coroutine of the event loop. It needs no
-// thread, so thousands can wait for the broker at once, as in a real reconnect storm. The handshake
-// delays the event loop, and so suits only workers that measure no message latency.
+// thread, so thousands of handshakes can wait for the broker at once, as in a real reconnect storm.
+// An inline handshake delays the event loop, so it is suitable only for workers that do not measure
+// message latency.
 type inlineHandshake struct {
 	codec  *tlsCodec
 	err    error
@@ -189,15 +190,16 @@ func (t *tlsCodec) unwrap(b []byte) (plain, replies []byte, err error) {
 }
 
 func (t *tlsCodec) wrap(dst, plain []byte) []byte {
-	// Writes to the shim cannot fail. A broken connection is detected on the next read.
+	// Writes go to the in-memory buffer of the tlsSocketShim and cannot fail. A broken connection
+	// is detected on the next read.
 	_, _ = t.conn.Write(plain)
 	dst = append(dst, t.shim.out...)
 	t.shim.out = nil
 	return dst
 }
 
-// errWait is returned by the shim when no input is available. It is marked as temporary so that
-// crypto/tls keeps the connection usable.
+// errWait is returned by tlsSocketShim when no input is available. It is marked as temporary so
+// that crypto/tls keeps the connection usable.
 var errWait net.Error = wouldBlockError{}
 
 type wouldBlockError struct{}

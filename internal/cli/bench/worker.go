@@ -29,7 +29,8 @@ type workerReport struct {
 	Check  *DeliveryCheck  `json:"check,omitempty"`
 	Error  string          `json:"error,omitempty"`
 	Event  *eventOutcome   `json:"event,omitempty"`
-	// EventLatency is the latency of the bystanders during a fleet event. It accompanies Done.
+	// EventLatency is the message latency that the bystander clients measured during a fleet event.
+	// It is sent in the report in which the Done field is set.
 	EventLatency histogram `json:"event_latency,omitzero"`
 }
 

@@ -141,8 +141,8 @@ func (b *Bridge) kill(ctx context.Context, nodes ...*Node) error {
 }
 
 // Run injects random faults one at a time, with a pause between them, until the given number of
-// messages has been acknowledged or ctx is done. It calls say after each fault, once both brokers
-// accept messages again.
+// messages has been acknowledged or ctx is done. After each fault, it waits until both brokers
+// accept messages again and then calls the say function.
 func (b *Bridge) Run(ctx context.Context, messages int, pause time.Duration, say func(fault string)) error {
 	for b.Acknowledged() < messages {
 		if clock.Sleep(ctx, pause); ctx.Err() != nil {

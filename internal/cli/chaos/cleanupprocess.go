@@ -57,8 +57,9 @@ func (p *cleanupProcess) close() error {
 }
 
 // Supervise is the main function of the cleanup process that a Cluster starts. It creates a
-// temporary directory and writes its path to the writer. It then reads the PIDs of started and
-// exited nodes from the reader. At EOF it kills the remaining nodes and removes the directory.
+// temporary directory and writes the directory's path to its output. From its input, it then reads
+// the PIDs of nodes as they start and exit. At EOF it kills the remaining nodes and removes the
+// directory.
 func Supervise(in io.Reader, out io.Writer) error {
 	dir, err := os.MkdirTemp("", "millrace-")
 	if err != nil {

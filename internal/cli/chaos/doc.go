@@ -5,7 +5,7 @@
 //
 // Each message is named LANE/NUMBER. A lane is a sequence of messages that have the same key and
 // are sent one at a time, so they must be stored in order. Each message is resent until it is
-// acknowledged. It carries its name as dedup-id, so the broker must still store it exactly once.
-// The broker reports the partition and offset in the PUBACK and in each delivery, and the checker
-// verifies that these reports agree.
+// acknowledged. The message's name is also its dedup-id, so the broker must store the message
+// exactly once even if it is resent. The broker reports the partition and offset in the PUBACK and
+// in each delivery, and the checker verifies that these reports agree.
 package chaos

@@ -14,9 +14,10 @@ import (
 )
 
 // FaultyLinks is a set of TCP proxies between the nodes of a cluster. It can block and delay
-// traffic without special privileges. Each node advertises the address of its proxy, and the proxy
-// identifies the dialing node from its hello message. Connections for gRPC requests have no such
-// message, so they are blocked only when the target node is fully isolated.
+// traffic without special privileges. Each node advertises the address of its proxy instead of its
+// own. The proxy identifies the dialing node from the hello message that starts the connection. A
+// gRPC connection has no hello, so the proxy cannot tell which node dialed it. Such a connection is
+// blocked only when the target node is isolated from all other nodes.
 //
 // A blocked direction holds back both data and the closing of the connection, like a network that
 // drops all packets.
@@ -26,8 +27,8 @@ type FaultyLinks struct {
 	running   sync.WaitGroup
 
 	mu sync.Mutex
-	// delays is the delay for each affected direction; all other directions pass immediately. It
-	// and the following fields are guarded by mu.
+	// delays holds the delay for each link direction that has one. Data in all other directions is
+	// forwarded immediately. This field and the following ones are guarded by mu.
 	delays  map[LinkDirection]time.Duration
 	changed chan struct{}         // closed and replaced when delays changes
 	open    map[net.Conn]struct{} // open connections; nil after close
@@ -168,10 +169,12 @@ func (fl *FaultyLinks) serve(c net.Conn, to int) {
 	<-done
 }
 
-// identifyDialer returns the index of the node that opened a connection, or unknownNode. For a
-// relayed connection it returns the index of the relaying node. The hello identifies that node only
-// by its node number, which can be mapped to an index only if an earlier hello was addressed to
-// that node.
+// identifyDialer returns the index of the node that opened a connection, or unknownNode.
+//
+// For a relayed connection, it returns the index of the relaying node. The hello gives only the
+// relay's node number in the cluster, not its index. identifyDialer learns which index belongs to a
+// node number from hellos that are addressed to that node. If it has not seen such a hello yet, it
+// returns unknownNode.
 func (fl *FaultyLinks) identifyDialer(i mesh.HelloInfo, to int) int {
 	fl.mu.Lock()
 	defer fl.mu.Unlock()

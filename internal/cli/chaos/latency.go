@@ -35,8 +35,8 @@ func (ledger *Ledger) Latency() (p50, p99 time.Duration) {
 	return all[len(all)/2], all[len(all)*99/100]
 }
 
-// overdue is the longest time by which a message may arrive late, measured from the delivery of a
-// later message with the same key. A message can be late if it was in flight to a consumer that
+// overdue is how long a message may remain undelivered after a later message with the same key was
+// delivered. A message can arrive late like this if it was in flight to a consumer that
 // disconnected.
 const overdue = 30 * time.Second
 

@@ -108,8 +108,9 @@ type Outage struct {
 	Cause string // such as "kill node 2"
 	At    time.Time
 
-	// recovery holds, for each partition, the time from the start of the outage (the At field)
-	// until the partition first acknowledged a message that was sent after that start.
+	// recovery holds the recovery time of each partition. The time starts when the fault is
+	// injected (the At field). It ends when the partition first acknowledges a message that was
+	// sent after the fault was injected.
 	recovery map[int]time.Duration
 	over     chan struct{} // closed when all partitions have recovered
 }
@@ -313,8 +314,9 @@ const settleTime = 5 * time.Second
 // messages whose acknowledgements never reach the new leader.
 const noticeTime = 500 * time.Millisecond
 
-// explainedByOutage reports whether an outage can explain a redelivery. The arguments are the times
-// of the first and the repeated delivery, measured from the start of the ledger.
+// explainedByOutage reports whether an outage can explain the redelivery of a message. The two
+// arguments are the time of the first delivery and the time of the redelivery. Both are measured
+// from the creation of the ledger.
 func (ledger *Ledger) explainedByOutage(first, again time.Duration) bool {
 	return slices.ContainsFunc(ledger.outages, func(o *Outage) bool {
 		at := o.At.Sub(ledger.began)
@@ -337,8 +339,8 @@ func (ledger *Ledger) notifyProgress() {
 	}
 }
 
-// WaitUntil blocks until the callback returns true for the current counts. It returns an error if
-// ctx is done first.
+// WaitUntil blocks until enough(counts) returns true for the ledger's current message counts. It
+// returns an error if ctx is done first.
 func (ledger *Ledger) WaitUntil(ctx context.Context, enough func(MessageCounts) bool) error {
 	for {
 		ledger.mu.Lock()

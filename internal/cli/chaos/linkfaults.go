@@ -7,9 +7,9 @@ import (
 	"github.com/millrace-mq/millrace/internal/platform/clock"
 )
 
-// cutTime is the maximum duration of a network fault. Half of the faults last less than a tenth of
-// this time. The nodes may not notice a short fault, while a long one makes them declare a peer
-// dead.
+// cutTime is the maximum duration of a network fault. Half of the faults are limited to a tenth of
+// this time, so that both short and long faults are tested. The nodes may not notice a short fault,
+// while a long fault makes them declare a peer dead.
 const cutTime = 8 * time.Second
 
 // cutPair blocks traffic between two nodes in both directions. Other nodes can still reach both.

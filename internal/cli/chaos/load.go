@@ -41,9 +41,11 @@ type LoadOptions struct {
 	// Shared adds messages to shared subscription groups of durable sessions.
 	Shared bool
 	// Bridged, if not empty, adds QoS 1 and QoS 2 workloads whose subscribers have durable sessions
-	// on a second broker. The value is used in the names of the workloads, and must differ between
-	// the two directions of a bridge. The Far function connects to the second broker, and FarNodes
-	// is that broker's number of nodes.
+	// on a second broker. The value of Bridged becomes part of the workloads' names, so each
+	// direction of a bridge must use a different value.
+	//
+	// The Far field is the function that connects to the second broker, and FarNodes is the number
+	// of nodes of that broker.
 	Bridged  string
 	Far      func(ctx context.Context, node int, as client.Options) (*client.Client, error)
 	FarNodes int
@@ -247,8 +249,9 @@ const (
 	// longer than the time a node holds a message while waiting for a leader.
 	ackTimeout = 8 * time.Second
 	retryTime  = 2 * time.Millisecond
-	// lateSend is how far a publisher may fall behind its schedule and still catch up. Any further
-	// delay is not made up.
+	// lateSend is the maximum time by which a publisher may lag behind its schedule. The publisher
+	// catches up on a shorter lag by sending faster. If the lag is longer, the schedule is shifted
+	// to reduce the lag to lateSend.
 	lateSend = 50 * time.Millisecond
 )
 
@@ -320,9 +323,12 @@ func (c *reconnectingClient) discard(conn *client.Client) {
 	}
 }
 
-// publish finds a key for each partition and publishes with each key on a separate connection.
-// Acknowledgements arrive in publish order, so on a shared connection one unavailable partition
-// would block the others.
+// publish runs one queue publisher, which sends to every partition. It tries new keys until it has
+// found one key for each partition, and then publishes with each of those keys on a separate
+// connection.
+//
+// Separate connections are needed because acknowledgements arrive in publish order. On a shared
+// connection, one unavailable partition would block the acknowledgements for all other partitions.
 func (l *Load) publish(own []*reconnectingClient) {
 	defer func() {
 		for _, c := range own {
@@ -360,7 +366,8 @@ func (l *Load) pace(due *time.Time, senders int) bool {
 	if rate := l.rate.Load(); rate > 0 {
 		*due = due.Add(time.Duration(l.kinds*senders) * time.Second / time.Duration(rate))
 		if late := time.Since(*due); late > lateSend {
-			// Do not catch up on messages that were skipped during an outage.
+			// The sender is far behind, for example after an outage. Shift its schedule forward, so
+			// that it does not send all the missed messages in a burst.
 			*due = due.Add(late - lateSend)
 		}
 		select {

@@ -40,9 +40,9 @@ type connectionRecord struct {
 	changedAt time.Duration // time of the last state change since ledger start
 	beganAt   time.Duration // start of the attempt since ledger start
 	wills     uint8         // bit i is set once watcher i has received the will
-	// The twice field has a bit for each watcher that received the will a second time. A single
-	// watcher may receive a duplicate while its session moves to another node. If the bits of all
-	// watchers are set, the broker published the will twice.
+	// In the twice field, bit i is set once watcher i has received the will a second time. One
+	// watcher may receive a duplicate while its session moves to another node. Only if all watchers
+	// received a duplicate is the broker considered to have published the will twice.
 	twice uint8
 	// undisturbed is set if the client closed the connection itself and there was no outage around
 	// that time. The will must then be published, no matter how soon the client reconnects.
@@ -133,8 +133,9 @@ func (p *presenceLoad) runClient(i int) {
 }
 
 // beginAttempt prepares a connection attempt of client i and returns the attempt's number. Each
-// attempt has a distinct will, because a node may accept an attempt after the client has abandoned
-// it, and later publish that attempt's will.
+// attempt gets a distinct will, so that a received will can be matched to its attempt. That is
+// needed because a node may accept an attempt that the client has already abandoned, and later
+// publish its will.
 func (p *presenceLoad) beginAttempt(i int) (number int) {
 	one := p.clients[i]
 	number = p.recordAttempt(one)
@@ -336,8 +337,9 @@ func (p *presenceLoad) allWillsReceived() bool {
 	return true
 }
 
-// compare checks the retained statuses on one node. It adds an entry to the given map for each
-// client that is offline or whose status is out of date.
+// compare checks the retained statuses on one node. For each client that is offline or whose status
+// is out of date, it stores a description of the problem in wrong[i], where i is the client's
+// index.
 func (p *presenceLoad) compare(ctx context.Context, node int, wrong map[int]string) {
 	has, err := p.load.fetchRetained(ctx, node, "presence/+")
 	if err != nil {
@@ -373,7 +375,8 @@ func (p *presenceLoad) Check() *Result {
 	return p.Ledger.Check()
 }
 
-// describeLoss returns the circumstances of a lost connection that determine when its will is due.
+// describeLoss returns a description of a lost connection, for an error message. It names the
+// circumstances that determine when the connection's will is due.
 func (c *presenceClient) describeLoss(number int) string {
 	l, text := &c.attempts[number], "clean session"
 	if c.persistent {

@@ -53,8 +53,9 @@ func startRetainedLoad(l *Load) *retainedLoad {
 func (r *retainedLoad) topic(i int) string { return fmt.Sprintf("%s/retained/%d", r.load.o.Queue, i) }
 
 // write keeps replacing the retained messages on the topics assigned to a node. It writes to one
-// subset of the topics at a time. The other topics stay unchanged, so that the reappearance of a
-// replaced message can be detected.
+// subset of the topics at a time and leaves the others unchanged for a while. If an old retained
+// message reappears on an unchanged topic, checkNode then has time to detect it before it is
+// overwritten.
 func (r *retainedLoad) write(c *reconnectingClient, node int) {
 	const parts = 10
 	l := r.load
@@ -126,8 +127,9 @@ func (r *retainedLoad) checkNode(ctx context.Context, node int) {
 		if err != nil || len(old) == 0 {
 			return
 		}
-		// Do not recheck a topic that has already been seen up to date. A later fetch can miss the
-		// topic if its message is replaced during that fetch.
+		// Exclude the topics that were up to date from the next comparison, by setting their wanted
+		// number to -1. The next fetch could miss a topic whose message is replaced during that
+		// fetch, and the topic would then wrongly appear outdated.
 		for topic := range want {
 			if _, wrong := old[topic]; !wrong {
 				want[topic] = -1
@@ -136,8 +138,8 @@ func (r *retainedLoad) checkNode(ctx context.Context, node int) {
 		if !r.load.pause(retryTime) {
 			return
 		}
-		// Fetch at least twice before reporting a loss, because a fetch ends early if the machine
-		// stalls for quietTime.
+		// Fetch at least twice before reporting a loss. A single fetch can be incomplete: if the
+		// machine stalls for quietTime, the fetch assumes that all retained messages have arrived.
 		if looks > 1 && time.Now().After(limit) {
 			for topic, has := range old {
 				r.recordLost(nameOf(topic, want[topic]), node, has)
@@ -173,7 +175,7 @@ func (r *retainedLoad) compare(ctx context.Context, node int, want []int) (old m
 		got := -1
 		if name, ok := has[r.topic(topic)]; ok {
 			r.recordDelivery(name, 0)
-			// recordDelivery has already reported an invalid name.
+			// Ignore a parse error, because recordDelivery has already reported an invalid name.
 			_, _ = fmt.Sscanf(name, strconv.Itoa(topic)+"/%d", &got)
 		}
 		if number >= 0 && got < number && (got >= 0 || !r.mayBeCleared(topic, number)) {
@@ -187,9 +189,9 @@ func (r *retainedLoad) compare(ctx context.Context, node int, want []int) (old m
 // retained message.
 func clears(number int) bool { return number%4 == 3 }
 
-// mayBeCleared reports whether it is valid for a topic to have no retained message. The last
-// parameter is the number of the topic's last acknowledged message. The topic may have no retained
-// message if that message or a later one has an empty payload.
+// mayBeCleared reports whether it is valid for a topic to have no retained message. That is the
+// case if the topic's last acknowledged message, or any later message, has an empty payload. The
+// parameter named "last" is the number of the last acknowledged message.
 func (r *retainedLoad) mayBeCleared(topic, last int) bool {
 	r.Ledger.mu.Lock()
 	defer r.Ledger.mu.Unlock()

@@ -211,8 +211,8 @@ func (run *Run) waitHealthy(ctx context.Context) error {
 }
 
 // openTime is how long isSettled must keep returning true before sessions are assumed to be
-// available. The delay is needed because no API reports when a node starts serving its session
-// shards. A node that has just started does not have its shard assignments yet.
+// available. No API reports when a node starts serving its session shards. A node that has just
+// started can appear settled although it does not have its shard assignments yet.
 const openTime = 3 * time.Second
 
 // waitSettled waits until isSettled returns true. If the load uses sessions, the cluster must also

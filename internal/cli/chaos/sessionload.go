@@ -41,8 +41,8 @@ const (
 	stayTime, awayTime = 20 * time.Second, 5 * time.Second
 )
 
-// subscriberFunc runs a subscriber of the topic with index box until the load ends. It calls the
-// callback once the subscription is in place.
+// subscriberFunc runs a subscriber until the load ends. The box parameter is the index of the topic
+// to subscribe to. The function calls subscribed() once the subscription is in place.
 type subscriberFunc func(m *sessionLoad, c *reconnectingClient, box, reader int, subscribed func())
 
 // startSessionLoad starts the subscribers and publishers of a sessionLoad. Publishing begins once
@@ -153,9 +153,10 @@ func (p *publisher) send(burst int) bool {
 	return false
 }
 
-// recordConnection records the connection on which a message is sent. Order is only guaranteed per
-// connection: messages held by a partitioned node may be overtaken by messages that the publisher
-// sends through another node.
+// recordConnection records the connection on which a message is sent. The order check needs this
+// information, because order is guaranteed only within one connection. For example, a publisher may
+// reconnect to another node during a network partition. Its new messages can then overtake the ones
+// that the first node still holds.
 func (s *sessionLoad) recordConnection(lane, number int, via uint8) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -20,12 +20,13 @@ import (
 // subscriber.
 type subscriberConnection struct {
 	box int
-	// begun is set once delivery checks apply to this connection. If the client subscribed during a
-	// fault, the checks start when the cluster has recovered.
+	// begun is true once the messages on this connection are checked for gaps, reordering and
+	// duplicates. If the client subscribed during a fault, these checks start only when the cluster
+	// has recovered.
 	begun bool
-	// The since field maps each publisher's index in Ledger.lanes to the number of the first
-	// message expected from that publisher. The number is 0 for a publisher that started after the
-	// checks began.
+	// The since field holds, for each publisher, the number of the first message that this
+	// connection must receive. The key is the publisher's index in Ledger.lanes. The number is 0
+	// for a publisher that started after the checks on this connection began.
 	since map[int]int
 	// The next field holds the number of the next message expected from each publisher. Each number
 	// starts at the value in the since field.
@@ -136,8 +137,8 @@ func (s *sessionLoad) recordOnConnection(v *subscriberConnection, name string) {
 }
 
 // overtakenBy returns the number of a message that overtook the given message, or 0 if there is
-// none. That is a message that was sent later on the same publisher connection but arrived earlier.
-// It must be called with mu held.
+// none. A message overtakes another if it was sent later on the same publisher connection but
+// arrived earlier. overtakenBy must be called with mu held.
 func (s *sessionLoad) overtakenBy(v *subscriberConnection, lane, number int) int {
 	all := s.lanes[lane].messages
 	for n := v.next[lane] - 1; n > number; n-- {
@@ -148,8 +149,8 @@ func (s *sessionLoad) overtakenBy(v *subscriberConnection, lane, number int) int
 	return 0
 }
 
-// endConnection records that a connection has ended. The own argument is true if the subscriber
-// closed it.
+// endConnection records that a connection has ended. The parameter named "own" is true if the
+// subscriber itself closed the connection.
 func (s *sessionLoad) endConnection(v *subscriberConnection, own bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -69,8 +69,10 @@ func (ledger *Ledger) Check() *Result {
 		last := -1
 		for n := range l.messages {
 			m := &l.messages[n]
-			// A replaced retained message need not be delivered. Clean-session subscribers are
-			// checked per connection; see subscriberConnection.
+			// An acknowledged message that was never delivered counts as lost, with two exceptions.
+			// A retained message may have been replaced before anyone received it. Messages for
+			// clean-session subscribers are checked separately for each connection; see
+			// subscriberConnection.
 			if m.acked && m.delivered == 0 && ledger.guarantee != newest && ledger.guarantee != connected {
 				w.record(&w.Lost, "message %s, acknowledged at %.1f s%s, was never delivered%s", nameOf(i, n), float64(m.ackedAt)/1000, l.describePosition(m), ledger.missedBy(m))
 			}

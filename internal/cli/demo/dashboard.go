@@ -130,8 +130,8 @@ func (d *dashboard) Key(key string) bool {
 	return true
 }
 
-// injectFault calls the given function to kill or pause n, and adds the event to the log. It does
-// nothing if n is down, or if a paused node would be paused again.
+// injectFault kills or pauses n by calling how(), and adds the event to the on-screen log. It does
+// nothing if n is down, or if the fault is a pause and n is already paused.
 func (d *dashboard) injectFault(n *chaos.Node, what string, how func() error) {
 	d.mu.Lock()
 	led := countLedBy(d.replicas, n.Name)

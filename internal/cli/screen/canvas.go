@@ -99,8 +99,8 @@ type Column struct {
 	Right   bool // right-align; for ASCII text such as numbers
 }
 
-// Table draws a heading line followed by rows, which have one cell per column. chosen is the index
-// of the row to mark as selected, or -1 for none.
+// Table draws a heading line followed by rows, which have one cell per column. The row whose index
+// equals the "chosen" parameter is marked as selected. Pass -1 to select no row.
 func (c *Canvas) Table(columns []Column, rows [][]StyledText, chosen int) {
 	free := c.Width - 1
 	for _, col := range columns {

@@ -157,7 +157,8 @@ func (s *Sampler) measureCluster(o *admin.Overview) *Sample {
 	}
 	x.Memory.Used, x.Memory.Limit = o.Memory.Used, o.Memory.Limit
 	x.Disk.Free, x.Disk.MinFree, x.Disk.Full = o.Disk.Free, o.Disk.MinFree, o.Disk.Full
-	// The totals are comparable only if they come from the same processes.
+	// Rates are computed from the difference between two samples' totals. That difference is
+	// meaningful only if both samples cover the same nodes and none of them has restarted.
 	sameProcess := func(a, b admin.NodeSummary) bool { return a.Name == b.Name && a.Started == b.Started }
 	if before := s.overview; before != nil && slices.EqualFunc(before.Nodes, o.Nodes, sameProcess) {
 		rate := func(name string) float64 {
@@ -218,8 +219,8 @@ func ratesOf(a, b *metricTotals) Rates {
 	}
 }
 
-// queues returns all queues, largest backlog first. The duration is the time elapsed since the
-// previous sample.
+// queues returns all queues, largest backlog first. The "since" parameter is the time elapsed after
+// the previous sample, and is used to compute each queue's Growth.
 func (s *Sampler) queues(ctx context.Context, since time.Duration) ([]QueueSample, error) {
 	all, depths := []QueueSample{}, map[string]uint64{}
 	for path := "/api/v1/queues?limit=1000"; ; {

@@ -45,12 +45,12 @@ func (t *Table) rebalance() {
 type TransferLeader struct {
 	Queue     string `json:"queue,omitempty"`
 	Partition int    `json:"partition,omitempty"`
-	// The From field is the node that gives up all its leadership. If it is 0, only the given
-	// partition is affected.
+	// From is the number of the node that gives up the leadership of all its logs. If From is 0,
+	// only the partition named by the Queue and Partition fields is affected.
 	From uint64 `json:"from,omitempty"`
-	// Node is the new preferred leader. If the From field is set, Node takes over only the logs for
-	// which it has a voting replica. In that case Node may be 0, which spreads the leadership over
-	// all other nodes.
+	// Node is the new preferred leader. If the From field is set, this node takes over only the
+	// logs for which it has a voting replica. If From is set and Node is 0, the leadership is
+	// spread over all other nodes.
 	Node uint64 `json:"node,omitempty"`
 }
 
@@ -108,9 +108,10 @@ func (t *Table) moveLeaders(from, to uint64) {
 	t.applyToSessions(func(o *Table) { o.moveLeaders(from, to) })
 }
 
-// updatePlacements calls the callback with a copy of each partition's placement, and reports
-// whether any call returned true. If one did, updatePlacements stores the placements in a new queue
-// record. It does not modify the old record, because readers may still hold it.
+// updatePlacements lets the "change" function edit a copy of each partition's placement. That
+// function returns true if it modified the placement. If any placement was modified,
+// updatePlacements stores the placements in a new queue record and returns true. It does not modify
+// the old record, because readers may still hold it.
 func (t *Table) updatePlacements(queue int, change func(partition int, p *Placement) bool) (changed bool) {
 	old := t.Queues[queue]
 	fresh := *old
@@ -203,8 +204,8 @@ func (t *Table) assignLeaders(rebalance bool) {
 }
 
 // balanceReplicas spreads the replicas of each Raft group over the zones, and moves replicas from
-// the most loaded nodes to the least loaded. It does nothing with fewer than three eligible nodes,
-// where a queue has a single replica by default.
+// the most loaded nodes to the least loaded. It does nothing if fewer than three nodes are
+// eligible, because a queue then has only one replica by default.
 func (t *Table) balanceReplicas() {
 	nodes := slices.DeleteFunc(t.activeNodes(), func(n Node) bool { return slices.Contains(t.Drained, n.Number) })
 	if len(nodes) < 3 {

@@ -123,9 +123,10 @@ type Table struct {
 	NextID    uint64         `json:"next_id"`
 	NextGroup uint64         `json:"next_group"`
 	Queues    []*QueueRecord `json:"queues"` // sorted by name
-	// Nodes lists the cluster's nodes, sorted by number; it is empty on a standalone node. NextNode
-	// is the number for the next node that joins. NextNode is 0 until the first node joins; that
-	// node gets number 1.
+	// Nodes lists the cluster's nodes, sorted by number. It is empty on a standalone node.
+	//
+	// NextNode is the number for the next node that joins. As an exception, it is 0 before the
+	// first node joins, although that node gets number 1.
 	Nodes    []Node `json:"nodes,omitempty"`
 	NextNode uint64 `json:"next_node,omitempty"`
 	// NodeSettings holds the settings that affect placement, keyed by node number. Nodes with

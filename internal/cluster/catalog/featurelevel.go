@@ -12,9 +12,9 @@ import (
 
 // RaiseLevel is the change that raises the feature level of the cluster.
 //
-// The table deliberately does not store the level that each node supports. Versions that predate
-// feature levels would drop such a field, and replicas would then disagree about the result of this
-// change.
+// The table deliberately does not store the level that each node supports. A node whose version
+// predates feature levels would drop such a field from its copy of the table. The nodes would then
+// disagree about whether a RaiseLevel change is accepted.
 type RaiseLevel struct {
 	Level feature.Level `json:"level"`
 	// Nodes lists the nodes that are known to support Level. The change is rejected if the cluster
@@ -41,7 +41,7 @@ func (t *Table) raiseLevel(c *RaiseLevel) error {
 }
 
 // CheckNodeLevel returns ErrNodeTooOld if the named node does not support the cluster's feature
-// level. The supported parameter is the highest level that the node supports.
+// level. The second argument is the highest level that the node supports.
 func (t *Table) CheckNodeLevel(name string, supported feature.Level) error {
 	if supported >= t.Level {
 		return nil

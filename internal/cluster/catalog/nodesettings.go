@@ -9,8 +9,8 @@ const DefaultReplicationFactor = 3
 type NodeSettings struct {
 	// Zone is the node's failure domain. If it is empty, the node shares a zone with no other node.
 	Zone string `json:"zone,omitempty"`
-	// ReplicationFactor is the node's value of the cluster's replication factor; 0 means the
-	// default. See Table.ReplicationFactor.
+	// ReplicationFactor is the replication factor that this node's configuration requests for the
+	// cluster; 0 means the default. Table.ReplicationFactor combines the values of all nodes.
 	ReplicationFactor int `json:"replication_factor,omitempty"`
 }
 

@@ -77,8 +77,8 @@ func (p *Placement) Equal(o *Placement) bool {
 }
 
 // oddCount returns the largest odd number that is not greater than either argument. The result is
-// at least 1. Voter counts and default replica counts are odd because adding one more needs a
-// larger quorum but tolerates no more failures.
+// at least 1. Voter counts and default replica counts are odd because the next higher even count
+// needs a larger quorum, but does not tolerate any more failures.
 func oddCount(n, most int) int {
 	n = min(n, most)
 	return max(1, n-1+n%2)
@@ -87,9 +87,9 @@ func oddCount(n, most int) int {
 // replicaRange returns the minimum and maximum number of replicas per partition of a queue, in a
 // cluster with the given number of nodes.
 //
-// The two values differ if the cluster has fewer nodes than its replication factor. Existing
-// replicas are kept up to the maximum, so removing a node deletes only the replica on that node,
-// and never a second one to make the count odd.
+// The two values differ if the cluster has fewer nodes than its replication factor. A partition
+// keeps its existing replicas as long as their number does not exceed the maximum. Removing a node
+// therefore deletes only the replica on that node, even if that leaves an even number of replicas.
 func (t *Table) replicaRange(q *QueueSettings, nodes int) (least, most int) {
 	nodes = max(1, nodes)
 	switch factor := t.ReplicationFactor(); {
@@ -98,13 +98,15 @@ func (t *Table) replicaRange(q *QueueSettings, nodes int) (least, most int) {
 	case t.Level < feature.NodeSettings:
 		return oddCount(nodes, factor), nodes // must match the placement of earlier versions
 	default:
-		// With fewer replicas than min_isr, the queue would reject every publish.
+		// Raise both bounds to min_isr, as far as there are enough nodes. With fewer replicas than
+		// min_isr, the queue would reject every publish.
 		return max(oddCount(nodes, factor), min(q.MinISR, nodes)), max(factor, q.MinISR)
 	}
 }
 
-// defaultVoters is the number of voters in the catalog's Raft group if the cluster has enough
-// nodes, unless the replication factor is higher. All other nodes are learners.
+// defaultVoters is the number of voters in the catalog's Raft group, provided that the cluster has
+// that many nodes. If the replication factor is higher, it determines the number of voters instead.
+// All other nodes are learners.
 const defaultVoters = 5
 
 // activeNodes returns the nodes that are not being removed.
@@ -155,8 +157,9 @@ type JoinNode struct {
 	Supports feature.Level `json:"supports,omitempty"`
 	// Settings holds the initial settings of a new node. An existing node uses ConfigureNode.
 	Settings NodeSettings `json:"settings,omitzero"`
-	// Replaces is set if a new node is the result of a rebuild. It lists the nodes whose data the
-	// rebuild has given up.
+	// Replaces is set if the joining node was created by a rebuild of an existing node's data
+	// directory. It lists the old nodes whose data the rebuild discarded. The change starts
+	// removing those nodes; see replaceNodes.
 	Replaces []uint64 `json:"replaces,omitempty"`
 }
 
@@ -186,9 +189,9 @@ func (t *Table) join(c *JoinNode) uint64 {
 // replaceNodes starts removing the active nodes in list, and assigns their replicas to the
 // successor, a node that has just joined. It reports whether list contained any active node.
 //
-// The join and the removal must be a single change. A separate join would first place replicas of
-// one Raft group on both the old node and its successor, and the group's quorum would then depend
-// on one machine.
+// The join and the removal must be a single change. If the successor joined first, a Raft group
+// could get replicas on both the old node and the successor. Those two nodes are the same machine,
+// so the group's quorum would then depend on that machine.
 func (t *Table) replaceNodes(list []uint64, successor uint64) (replaced bool) {
 	for _, node := range list {
 		if node == successor || !t.isActiveNode(node) {
@@ -203,8 +206,9 @@ func (t *Table) replaceNodes(list []uint64, successor uint64) (replaced bool) {
 	return replaced
 }
 
-// LeaveNode is the change that starts removing a node, by reassigning its replicas to other nodes.
-// If the Done field is set, the change deletes the node's record.
+// LeaveNode is the change that removes a node, in two steps. Without the Done field set, it starts
+// the removal by reassigning the node's replicas to other nodes. With Done set, it deletes the
+// node's record.
 type LeaveNode struct {
 	Node uint64 `json:"node"`
 	Done bool   `json:"done,omitempty"`
@@ -301,9 +305,9 @@ func (c replicaPlacer) dropReplica(list []Replica) []Replica {
 	return slices.DeleteFunc(list, func(r Replica) bool { return r == worst })
 }
 
-// dropCrowdedReplicas removes replicas from zones that have too many. The goal is a list of count
-// replicas that are spread evenly over the zones, so it removes replicas until adding new ones can
-// reach that goal.
+// dropCrowdedReplicas removes replicas from zones that have too many. The caller is expected to
+// refill the list until its length equals count. dropCrowdedReplicas removes replicas until that
+// refill can produce an even spread over the zones.
 func (c replicaPlacer) dropCrowdedReplicas(list []Replica, nodes []Node, count int) []Replica {
 	zonesOnly := replicaPlacer{c.table, replicaCounts{}}
 	for len(list) > 1 {
@@ -321,12 +325,12 @@ func (c replicaPlacer) dropCrowdedReplicas(list []Replica, nodes []Node, count i
 	return list
 }
 
-// placementBias is added to a node's replica count to make it the last choice for new replicas, or
-// subtracted to make it the first.
+// placementBias is a large offset for a node's replica count. Adding it makes the node the last
+// choice for new replicas, and subtracting it makes the node the first choice.
 const placementBias = 1 << 30
 
-// newPlacer returns a placer for new replicas. Among nodes in equally good zones, it chooses the
-// successor first and drained nodes last.
+// newPlacer returns a placer for new replicas. Among nodes in equally good zones, the placer
+// chooses the successor node first (see LeaveNode.Successor) and drained nodes last.
 func (t *Table) newPlacer(successor uint64) replicaPlacer {
 	l := t.countReplicas()
 	for _, n := range t.Drained {
@@ -338,9 +342,11 @@ func (t *Table) newPlacer(successor uint64) replicaPlacer {
 	return replicaPlacer{t, l}
 }
 
-// placeNewQueue returns the placement of each partition of a new queue. Package replog computes an
-// index into the replica list from the Raft group number, and makes that replica the first leader.
-// placeNewQueue therefore orders the replicas so that the preferred leader is at that index.
+// placeNewQueue returns the placement of each partition of a new queue.
+//
+// Package replog chooses the first leader of a Raft group by its index in the replica list: the
+// group number modulo the number of replicas. placeNewQueue therefore orders the replicas so that
+// the preferred leader is at that index.
 func (t *Table) placeNewQueue(q *QueueSettings) []Placement {
 	nodes := t.activeNodes()
 	if len(nodes) == 0 {
@@ -379,9 +385,11 @@ func (t *Table) adjustReplicas(successor uint64) {
 }
 
 // adjust adds or removes replicas of one partition to match its queue's settings, and reports
-// whether the placement changed. An existing replica is removed only if the partition has too many,
-// if its node is being removed, or if it must move because a removal has left another zone with too
-// few replicas.
+// whether the placement changed. An existing replica is removed only in these cases:
+//   - The partition has too many replicas.
+//   - The replica's node is being removed.
+//   - One of these removals has left a zone with too few replicas, and the replica must move to
+//     that zone.
 func (c replicaPlacer) adjust(p *Placement, nodes []Node, q *QueueSettings) bool {
 	least, most := c.table.replicaRange(q, len(nodes))
 	old := p.Replicas()

@@ -113,7 +113,8 @@ func readCA(dir string) (*x509.Certificate, crypto.Signer, error) {
 		return nil, nil, fmt.Errorf("%s: %w", FileCA, err)
 	}
 	if der, err = readPEM(filepath.Join(dir, FileCAKey)); err != nil {
-		// Do not wrap the error: on ErrNotExist the caller would overwrite the existing CA.
+		// Do not wrap the error. If it matched ErrNotExist, the caller would conclude that there is
+		// no CA and overwrite the existing one.
 		return nil, nil, fmt.Errorf("failed to read the private key of the existing CA: %s", err)
 	}
 	key, err := x509.ParsePKCS8PrivateKey(der)

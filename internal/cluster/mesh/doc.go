@@ -16,9 +16,9 @@
 // the logs. Snapshots use dedicated connections, and requests use gRPC.
 //
 // Every connection except gRPC starts with an exchange of hello messages, which carry the supported
-// protocol versions and the IDs of the cluster, the node and its data directory. A node is refused,
-// and is sent the reason, if it belongs to another cluster, has an unknown number, or has a
-// different data directory than the one recorded for its number.
+// protocol versions and the IDs of the cluster, the node and its data directory. A node is refused
+// if it belongs to another cluster, has an unknown number, or has a different data directory than
+// the one recorded for its number. The refused node is sent the reason.
 //
 // If two nodes cannot connect directly, all connections between them are relayed through a third
 // node (relayvianode.go). A node that cannot reach a peer announces its own address to every

@@ -18,9 +18,9 @@ const (
 )
 
 // failureDetector adapts a peer's timeout to how regularly its heartbeats arrive. A live node on an
-// overloaded machine sends heartbeats late and needs a longer timeout, because every false positive
-// causes elections. A gap longer than maxMissedBeats counts as a real failure and does not raise
-// the timeout, even if the node returns.
+// overloaded machine sends heartbeats late. It needs a longer timeout, because wrongly declaring it
+// dead causes elections. A gap between heartbeats that is longer than maxMissedBeats intervals
+// counts as a real failure. Such a gap does not raise the timeout, even if the peer comes back.
 type failureDetector struct {
 	mu     sync.Mutex
 	maxGap int32 // longest recent gap between heartbeats, in heartbeat intervals
@@ -30,7 +30,8 @@ type failureDetector struct {
 	reportedGap int32
 	maxGapTime  time.Time // when maxGap was recorded
 	lastBeat    time.Time // time of the last heartbeat
-	// Number of heartbeats this node had sent at lastBeat; used only by recordSent.
+	// beats is the total number of heartbeats that this node had sent at time lastBeat. Only
+	// recordSent uses it.
 	beats    uint32
 	timedOut bool // true if the last link was closed because of missed heartbeats
 }
@@ -85,7 +86,9 @@ func (d *failureDetector) recordSent(now time.Time, beats uint32) (late byte) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if !d.lastBeat.IsZero() {
-		// Heartbeats sent since the last call, apart from the latest.
+		// The heartbeat thread may have sent several heartbeats since lastBeat. Each of them except
+		// the latest accounts for one interval of the elapsed time. Subtract those intervals to get
+		// the gap.
 		others := max(beats-d.beats, 1) - 1
 		d.recordGap(int32(now.Sub(d.lastBeat)/heartbeatInterval) - int32(others))
 	}

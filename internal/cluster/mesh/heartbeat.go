@@ -80,7 +80,8 @@ func (l *link) tick(late byte) {
 func (l *link) sendHeartbeat(late byte) error {
 	c := l.conns[forBeats]
 	if l.beats == nil {
-		// A full socket buffer must not block the heartbeats of other links.
+		// Set a write deadline, so that a full socket buffer cannot block the heartbeats of other
+		// links.
 		_ = c.SetWriteDeadline(time.Now().Add(heartbeatInterval))
 		_, err := c.Write([]byte{late})
 		return err

@@ -18,9 +18,9 @@ func raiseThreadPriority() {
 // sleep sleeps in the kernel instead of on a Go timer, because timers depend on runtime threads
 // that have normal priority.
 //
-// It releases its P (the Go scheduler's processor) before it sleeps. With an ordinary system call,
-// it would keep the P, and the runtime's monitor thread would poll for 10 ms to take the P away.
-// That polling would account for half of an idle node's CPU time.
+// The thread releases its P (the Go scheduler's processor) before it sleeps. With an ordinary
+// system call, the thread would keep the P, and the runtime's monitor thread would poll for 10 ms
+// to take the P away. That polling would account for half of an idle node's CPU time.
 //
 //go:norace
 //go:nosplit
@@ -33,8 +33,9 @@ func sleep(d time.Duration) {
 	exitSyscall()
 }
 
-// The runtime keeps these two functions available to linkname (go.dev/issue/67401). Code that runs
-// between the two calls must not grow the stack.
+// The next two functions are internal to the Go runtime, which keeps them accessible through
+// go:linkname (go.dev/issue/67401). Code that runs between enterSyscallBlock and exitSyscall must
+// not grow the stack.
 
 //go:linkname enterSyscallBlock runtime.entersyscallblock
 func enterSyscallBlock()
@@ -45,7 +46,8 @@ func exitSyscall()
 // tcpProgress returns the number of bytes that the peer's kernel has acknowledged on a connection,
 // and whether more data is in flight. Data does not count as in flight while the peer's receive
 // window is zero, because a peer that has stopped reading is slow but still reachable. The
-// TCP_USER_TIMEOUT socket option cannot tell these two cases apart.
+// TCP_USER_TIMEOUT socket option is no substitute for this check, because it cannot tell such a
+// peer from an unreachable one.
 func tcpProgress(c net.Conn) (arrived uint64, more bool) {
 	s := socketOf(c)
 	if w, ok := s.Conn.(TCPProgressReporter); ok {

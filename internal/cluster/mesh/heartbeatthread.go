@@ -47,8 +47,8 @@ func (q *heartbeatQueue) err() error {
 	return nil
 }
 
-// Write queues one encoded heartbeat. The ring is larger than beatQueueSize because TLS may write
-// records of its own.
+// Write queues one encoded heartbeat. The ring buffer has more than beatQueueSize slots, because
+// TLS may also write records that are not heartbeats.
 func (q *heartbeatQueue) Write(b []byte) (int, error) {
 	put := atomic.LoadUint32(&q.put)
 	at := &q.beats[put%uint32(len(q.beats))]

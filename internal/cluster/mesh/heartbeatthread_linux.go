@@ -39,10 +39,13 @@ func (t *heartbeatThread) end() { atomic.StoreUint32(&t.ended, 1) }
 // beats returns the number of heartbeat rounds completed so far.
 func (t *heartbeatThread) beats() uint32 { return atomic.LoadUint32(&t.count) }
 
-// beat is the send loop. To the Go runtime, the whole loop is a single system call; see sleep. The
-// loop therefore must not allocate, write pointers or grow the stack. The garbage collector does
-// not see the pointers that the loop loads, so updateQueues keeps a replaced list alive until busy
-// is 0.
+// beat is the loop that sends the heartbeats. Like sleep, it calls enterSyscallBlock, so the Go
+// runtime treats the whole loop as a single system call. The loop therefore must not allocate,
+// write pointers or grow the stack.
+//
+// The garbage collector does not see the pointers that the loop loads, and could free a list of
+// queues that the loop is still reading. To prevent that, updateQueues keeps the old list alive
+// until t.busy is 0.
 //
 //go:norace
 //go:nosplit

@@ -16,8 +16,9 @@ import (
 	"github.com/millrace-mq/millrace/internal/store/feature"
 )
 
-// The range of peer protocol versions that this build supports. A release supports the versions of
-// the release before it. Versions 3 to 6 were used before the first release.
+// The range of peer protocol versions that this build supports. Each release also supports the
+// protocol versions of the previous release. Versions 3 to 6 were used only before the first
+// release.
 const (
 	oldestProtocol = 7
 	newestProtocol = DiskStateProtocol
@@ -73,11 +74,12 @@ type hello struct {
 	Start         LogEnd `json:"start"` // end of the sender's log when its process started
 	ReceiverEnd   LogEnd `json:"known"` // end of the receiver's log, as last seen by the sender
 	LacksMajority bool   `json:"waits"` // true if the sender is not linked to a majority
-	// Removed is true in a response if the receiver is no longer a member of the cluster.
+	// Removed is set in a hello response to notify the dialing node that it is no longer a member
+	// of the cluster.
 	Removed bool `json:"removed,omitempty"`
 	// Time is the sender's clock reading. Earlier versions omit it.
 	Time clock.Reading `json:"time,omitzero"`
-	// Supports is the highest feature level of the sender's version.
+	// Supports is the highest feature level that the sender's binary supports.
 	Supports feature.Level `json:"supports,omitempty"`
 	Padding  string        `json:"fill"`
 }
@@ -185,9 +187,9 @@ func (m *Mesh) clientHandshake(c net.Conn, p *peer, w connectRequest) error {
 }
 
 // serverHandshake reads and answers the hello on an accepted connection, and returns the peer and
-// its hello. ownerErr is the error from the socket owner check; if it is not nil, the connection is
-// refused with that error. A peer that fails authentication receives no information about the
-// cluster.
+// the hello that the peer sent. ownerErr is the error from the socket owner check; if it is not
+// nil, the connection is refused with that error. A peer that fails authentication receives no
+// information about the cluster.
 func (m *Mesh) serverHandshake(c net.Conn, r io.Reader, ownerErr error) (*peer, *hello, error) {
 	theirs, err := readHello(r)
 	if err != nil {

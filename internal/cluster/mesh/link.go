@@ -43,9 +43,9 @@ func newLink(p *peer, id, over uint64) *link {
 	return l
 }
 
-// logEndFrame returns a frame with the current end of this node's log, or nil if the end has not
-// changed since the last such frame. The frame is written before any message that might acknowledge
-// the new data; see RollbackDetector.
+// logEndFrame returns a frame that carries the current end of this node's write-ahead log (see
+// LogEnd). It returns nil if the end has not changed since the last such frame. The frame must be
+// written before any message that might acknowledge data up to that end; see RollbackDetector.
 func (l *link) logEndFrame() []byte {
 	now := l.peer.mesh.o.RollbackDetector.localEnd()
 	if now == l.sentLogEnd {
@@ -176,8 +176,8 @@ func (l *link) handleFrame(f *frameReader, kind byte, body []byte) error {
 	defer p.receiveMu.Unlock()
 	select {
 	case <-l.ended:
-		// The handlers may already have been notified that the link is down. A late frame must not
-		// undo what the handlers did in response.
+		// Drop the frame. The handlers may already have been notified that the link is down, and a
+		// late frame must not undo their cleanup.
 		return net.ErrClosed
 	default:
 	}

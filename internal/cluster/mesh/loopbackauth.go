@@ -12,14 +12,15 @@ import (
 
 // needsOwnerCheck reports whether peers must be authenticated by checking which OS user owns their
 // socket. That is the case if neither TLS nor a token is configured. Nodes then communicate only
-// over loopback, where any local user could otherwise connect to a node, or listen on the port of a
-// node that is down. The check does not apply to simulated networks, which have no OS users.
+// over loopback. Without the check, any local user could connect to a node, or impersonate a node
+// that is down by listening on its port. The check does not apply to simulated networks, which have
+// no OS users.
 func needsOwnerCheck(n Network, conf *tls.Config, token string) bool {
 	return n == nil && conf == nil && token == ""
 }
 
-// ownerCheckError adds the remedy to an error from the socket owner check. The text is also sent to
-// the refused peer.
+// ownerCheckError appends advice on how to fix the problem to an error from the socket owner check
+// (see needsOwnerCheck). The resulting text is also sent to the refused peer.
 func ownerCheckError(err error) error {
 	if errors.Is(err, access.ErrOtherUser) {
 		return fmt.Errorf("%w; to run nodes as different OS users, set the same cluster.token on all of them", err)

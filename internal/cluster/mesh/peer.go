@@ -38,8 +38,8 @@ type peer struct {
 	mu        sync.Mutex
 	listed    string // address from the latest node list; guarded by mu
 	address   string // most recent known address; guarded by mu
-	// observedAddress combines the source IP of the peer's last incoming connection with the port
-	// on which the peer listens. It is guarded by mu.
+	// observedAddress is a fallback address for the peer. It consists of the source IP of the
+	// peer's last incoming connection and the port on which the peer listens. It is guarded by mu.
 	observedAddress string
 	// pendingLinks holds incoming links that still lack some of their connections, oldest first. It
 	// is guarded by mu.
@@ -65,9 +65,9 @@ func (p *peer) setAddress(a string) {
 	}
 }
 
-// setListedAddress records the peer's address from the node list. The list may be older than the
-// address that the peer advertised, so the listed address replaces the advertised one only when the
-// listed address has changed.
+// setListedAddress records the peer's address from the cluster's node list. That list may be
+// outdated, so the address from the peer's own hello normally takes precedence. The listed address
+// replaces it only when the peer's entry in the list has changed.
 func (p *peer) setListedAddress(a string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -269,8 +269,9 @@ func (p *peer) linkUp(l *link) {
 	defer p.notifyMu.Unlock()
 	if old := p.link.Load(); old != nil {
 		old.end("replaced")
-		// Detach the old link before reporting its loss. Otherwise a message sent on it after the
-		// report would be lost without notice.
+		// Detach the old link before notifying the handlers of its loss. Otherwise a message could
+		// still be sent on the old link after the notification, and its loss would never be
+		// reported.
 		p.setLink(nil)
 		p.notifyDown()
 	}

@@ -91,7 +91,8 @@ func (p *PeerListener) accept() {
 			defer p.untrack(c)
 			switch err := p.serve(c); {
 			case err == nil, errors.Is(err, io.EOF), errors.Is(err, net.ErrClosed):
-			// The dialing node logs a warning if the refusals persist.
+			// Log a refusal only at debug level. If the refusals persist, the dialing node logs a
+			// warning.
 			case errors.Is(err, errRefused):
 				p.log.Debug("refused a handshake from another node", "from", c.RemoteAddr().String(), "error", err)
 			default:

@@ -127,8 +127,8 @@ type messageAllocation struct {
 }
 
 // parseMessage decodes a Raft group number and a Raft message from body. If the message has
-// entries, parseMessage calls keep(body), and the entries' data points into the result. The keep
-// function must therefore return memory that is not reused.
+// entries, parseMessage calls keep(body) and decodes from the slice that this call returns. The
+// entries' data points into that slice, so the function must return memory that is not reused.
 func parseMessage(body []byte, keep func([]byte) []byte) (group uint64, _ *raftpb.Message, err error) {
 	group, at := binary.Uvarint(body)
 	if at <= 0 {

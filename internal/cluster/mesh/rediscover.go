@@ -14,13 +14,13 @@ import (
 // requires a quorum, and the address changes may have broken the quorum.
 //
 // A node that has no link to a peer therefore probes every address at which a node might be. If a
-// cluster member answers, both sides learn each other's current address. A starting node probes
-// immediately, because its peers may have cached a failed DNS lookup of the starting node's host
-// name.
+// cluster member answers, both sides learn each other's current address. A node also probes
+// immediately when it starts. Its peers may be unable to dial it, because they have cached a failed
+// DNS lookup of its host name.
 
 const (
-	// probeInterval is the time between two rounds of probes, and also how long a peer must be down
-	// before it is probed.
+	// probeInterval is the time between two rounds of probes for unreachable peers. It is also how
+	// long a peer must be down before it is probed.
 	probeInterval = time.Second
 	// After a peer has been down for probeBackoffAfter, it is probed only once every
 	// probeBackoffRounds rounds.

@@ -64,10 +64,12 @@ type dialResult[T any] struct {
 	err error
 }
 
-// dialAnyRoute connects to a peer by calling the try callback for one or more routes, and returns
-// the first successful result. If the current link is relayed, dialAnyRoute tries that relay first.
-// Then it tries the direct route. If the direct route has not worked for relayDelay, it also tries
-// other relays in parallel.
+// dialAnyRoute connects to a peer directly or through a relay, and returns the first successful
+// result. Each attempt is a call of the function try, whose second argument is the relay node, or
+// nil for the direct route.
+//
+// If the current link is relayed, dialAnyRoute tries that relay first. Then it tries the direct
+// route. If the direct route has not worked for relayDelay, it also tries other relays in parallel.
 func dialAnyRoute[T io.Closer](p *peer, try func(ctx context.Context, over *peer) (T, error)) (none T, err error) {
 	ctx, cancel := context.WithCancel(p.ctx)
 	defer cancel()
@@ -198,8 +200,9 @@ func (m *Mesh) relay(near net.Conn, to uint64) error {
 		return fmt.Errorf("%w: %w", errRefused, err)
 	}
 	defer closeOnStall(near, far)()
-	// One end may vanish without closing its connection. The other end cannot detect that, because
-	// this relay keeps acknowledging the data that it receives.
+	// One of the two nodes may vanish without closing its connection. The other node cannot detect
+	// that, because this relay's kernel keeps acknowledging its data. So set TCP timeouts here,
+	// which make the relay close the connections.
 	setTCPTimeout(near, relayTimeout)
 	setTCPTimeout(far, relayTimeout)
 	var both sync.WaitGroup

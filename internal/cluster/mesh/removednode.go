@@ -2,9 +2,9 @@ package mesh
 
 // A node that was removed while it was unreachable still considers itself a member. The remaining
 // members refuse its connections, but that is not enough: several removed nodes could form the
-// quorum of a Raft group among themselves, and acknowledge writes that the cluster never sees. A
-// member that refuses such a node therefore also reports that the node was removed. The removed
-// node then closes all its links.
+// quorum of a Raft group among themselves, and acknowledge writes that the cluster never sees. When
+// a member refuses a removed node, its hello response therefore also states that the node was
+// removed. The removed node then closes all its links.
 
 const removedReason = "the node was removed from the cluster"
 

@@ -19,10 +19,10 @@ type LogEnd struct {
 	Offset  int64  `json:"offset"`
 }
 
-// rolledBackFrom reports whether a node has lost data. It compares e, the end of the node's log
-// when its process started, with r, the end that an earlier process of that node reported to a
-// peer. Lost data means that the node's data directory is an outdated copy, or that its disk lost
-// synced writes.
+// rolledBackFrom reports whether a node has lost data, because its data directory is an outdated
+// copy or its disk lost synced writes. The receiver e is the end of the node's log when its current
+// process started. The argument r is the end that an earlier process of the same node reported to a
+// peer.
 func (e *LogEnd) rolledBackFrom(r *LogEnd) bool {
 	switch {
 	case e.Run == 0 || r.Run == 0 || e.Run == r.Run:
@@ -53,14 +53,15 @@ func readLogEnd(b []byte) (r LogEnd, err error) {
 	return LogEnd{Run: n[0], Log: n[1], Segment: n[2], Offset: int64(n[3])}, nil
 }
 
-// RollbackDetector detects a node that was started from an outdated copy of its data directory, by
-// tracking the end of every node's log. Such a node has lost entries and votes that its peers rely
-// on, and could cause acknowledged data to be overwritten. The peers therefore refuse the outdated
-// node, and the outdated node closes its own links.
+// RollbackDetector tracks the end of every node's log, in order to detect a node that was started
+// from an outdated copy of its data directory. Such a node has lost entries and votes that its
+// peers rely on, and could cause acknowledged data to be overwritten. The peers therefore refuse
+// the outdated node, and the outdated node closes its own links.
 //
-// Each node sends the end of its log before any message that might acknowledge data in that log.
-// Peers therefore know a position that covers all the data that the node has acknowledged to them,
-// and even a very recent copy is detected. The methods are safe for concurrent use.
+// Before a node sends a message that might acknowledge data, it sends the current end of its log.
+// Each peer therefore knows a log position that covers all the data that the node has acknowledged
+// to that peer. A copy that lacks any of this data ends before that position, so it is detected
+// even if it is very recent. The methods are safe for concurrent use.
 type RollbackDetector struct {
 	// SyncedEnd returns the position up to which this node's log is on disk. It need not set the
 	// Run field, which the detector fills in.
@@ -134,9 +135,9 @@ func (d *RollbackDetector) recordPeerEnd(node uint64, b []byte) error {
 	return nil
 }
 
-// checkHello reports whether this node's data directory is outdated. It compares the end of this
-// node's log at process start with the end that the hello's sender last saw. Once true, the result
-// stays true.
+// checkHello reports whether this node's data directory is outdated. The hello contains the last
+// end of this node's log that its sender has recorded. checkHello compares that position with the
+// end of this node's log at process start. Once true, the result stays true.
 func (d *RollbackDetector) checkHello(by *hello) bool {
 	d.mu.Lock()
 	first := !d.rolledBack && d.start.rolledBackFrom(&by.ReceiverEnd)

@@ -47,9 +47,9 @@ func NewRPCMethod[Q, A any](name string, answer func(context.Context, *Q) (*A, e
 	}}}
 }
 
-// NewLateBoundRPCMethod is like NewRPCMethod, for a handler whose receiver is created after the
-// listener has started. Each call loads the receiver from receiverPtr. While the receiver is nil,
-// calls fail with errNotReady.
+// NewLateBoundRPCMethod is like NewRPCMethod, but the handler is a method of an object that is
+// created only after the listener has started. Each call loads that object from receiverPtr. While
+// the object is nil, calls fail with errNotReady.
 func NewLateBoundRPCMethod[P, Q, A any](receiverPtr *atomic.Pointer[P], errNotReady error, name string, answer func(*P, context.Context, *Q) (*A, error)) RPCMethod {
 	return NewRPCMethod(name, func(ctx context.Context, q *Q) (*A, error) {
 		p := receiverPtr.Load()
@@ -99,8 +99,8 @@ type RPCClient struct {
 	node    *peer       // the peer to call; if nil, the address passed to Call is dialed
 }
 
-// RPCClientFor returns a client that calls the given node, directly or through a relay. If the node
-// is a known peer, the address passed to Call is not dialed.
+// RPCClientFor returns a client that calls the given node. If the node is a known peer, the client
+// dials it like the mesh does, directly or through a relay, and not at the address passed to Call.
 func (m *Mesh) RPCClientFor(node uint64) *RPCClient {
 	return &RPCClient{Token: m.o.Token, TLS: m.o.TLS, node: m.peer(node)}
 }

@@ -31,8 +31,8 @@ const (
 var errSnapshotRejected = errors.New("the receiving node rejected the snapshot")
 
 // sendSnapshot sends a snapshot message on a dedicated connection, so that it does not delay other
-// traffic. It reports the outcome to the Raft group, whether success or failure, because the group
-// pauses replication to the receiving replica until it has the report.
+// traffic. It always reports the success or failure of the transfer to the Raft group, because the
+// group pauses replication to the receiving replica until it has that report.
 func (p *peer) sendSnapshot(group uint64, m *raftpb.Message) {
 	select {
 	case p.snapshots <- struct{}{}: // at most two concurrent transfers per peer
@@ -161,7 +161,8 @@ func (p *peer) readSnapshot(c net.Conn, r io.Reader) error {
 	contents := bufio.NewReader(&chunkReader{c: c, r: r})
 	if _, err = contents.Peek(1); err == nil {
 		if err = p.mesh.groups.Import(group, contents); err != nil {
-			// The usual cause is that the Raft group is not open on this node yet.
+			// Treat the failure as a refusal, which is logged only at debug level. The usual cause
+			// is that the Raft group is not open on this node yet.
 			err = fmt.Errorf("%w: %w", errRefused, err)
 		}
 	} else if errors.Is(err, io.EOF) {

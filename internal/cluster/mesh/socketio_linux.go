@@ -74,7 +74,8 @@ func (t *socketTransfer) callKernel(call, fd uintptr) bool {
 	}
 }
 
-// transferBytes runs one read or write. whenReady is the matching method of syscall.RawConn.
+// transferBytes runs one read or write. The whenReady parameter is the Read or Write method of the
+// socket's syscall.RawConn.
 func (t *socketTransfer) transferBytes(op string, b []byte, whenReady func(func(uintptr) bool) error) (int, error) {
 	if len(b) == 0 {
 		return 0, nil

@@ -29,8 +29,8 @@ var errStalled = errors.New("connection stalled: the peer is not acknowledging s
 func watchForStall(done <-chan struct{}, conns ...net.Conn) error {
 	type progress struct {
 		arrived uint64
-		// The time at which the arrived field was first seen with its current value. It is zero if
-		// no data was in flight at the last check.
+		// The time of the check that first saw the current value of the "arrived" byte count. It is
+		// zero if no data was in flight at the last check.
 		when time.Time
 	}
 	last := make([]progress, len(conns))

@@ -31,9 +31,9 @@ type streamSet struct {
 	name    connectionPurpose
 	handler StreamHandler
 	mu      sync.Mutex
-	// busy holds one semaphore per node, acquired while a link to that node is served. The
-	// semaphores are channels instead of mutexes because the handler may block. The map is guarded
-	// by mu.
+	// busy holds one semaphore per node. streamSet.serve holds a node's semaphore while it serves a
+	// link to that node. The semaphores are channels instead of mutexes because the handler may
+	// block. The map is guarded by mu.
 	busy map[uint64]chan struct{}
 }
 

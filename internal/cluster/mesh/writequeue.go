@@ -38,8 +38,8 @@ type writeQueue struct {
 type writeChunks struct {
 	pieces net.Buffers
 	chunks []*[chunkSize]byte // the last chunk is being filled
-	// The range [from, to) of the last chunk holds the bytes that have not been added to the pieces
-	// field yet.
+	// The next two fields are offsets into the last chunk. The bytes in the range [from, to) have
+	// been copied there, but have not been added to w.pieces yet; see seal.
 	from   int
 	to     int
 	size   int    // total size, in bytes

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// BlockedTimeout is how long an operator command waits for a move that cannot proceed. It allows
-// for the restart of a node.
+// BlockedTimeout is how long an operator command waits for a replica or leader move that cannot
+// proceed. It is long enough for a node to restart.
 const BlockedTimeout = 15 * time.Second
 
 // BlockTimer measures how long an operation has been blocked for the same reason. The zero value is

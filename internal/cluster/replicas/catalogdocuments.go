@@ -28,7 +28,7 @@ const documentRetryDelay = 10 * time.Millisecond
 // edit again. UpdateDocument returns the resulting document. The Document method on this node may
 // still return the old version for a moment.
 //
-// If edit returns the same form and text for an existing document, nothing is written. If edit
+// If the document exists and edit leaves its Form and Text unchanged, nothing is written. If edit
 // returns an error, UpdateDocument returns that error.
 func (con *Controller) UpdateDocument(ctx context.Context, name string, edit func(now catalog.ConfigDocument) (catalog.ConfigDocument, error)) (catalog.ConfigDocument, error) {
 	for {

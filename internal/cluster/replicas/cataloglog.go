@@ -132,7 +132,8 @@ func (c *catalogLog) Restore(index uint64, data []byte) error {
 		return err
 	}
 	c.mu.state, c.mu.applied = s, index
-	// The level never decreases, even when a removed replica is reset to an empty table.
+	// The feature level must never decrease, so keep the higher value. The restored table can have
+	// a lower level, because a replica that was removed is reset to an empty table.
 	c.level.Store(max(c.level.Load(), int64(s.Level)))
 	return nil
 }

@@ -68,7 +68,8 @@ type proposal struct {
 	ordered   bool      // true if the proposer is an OrderedProposer
 	repeated  bool      // true if an earlier attempt had an unknown outcome; see RepeatableProposer
 	number    uint64    // position in the order of arrival, from 1
-	// Tracks failures of earlier proposals; set only for an ordered proposal from another node.
+	// fence makes this proposal fail if an earlier proposal from the same sender has failed. It is
+	// set only for an ordered proposal from another node.
 	fence *orderingFence
 }
 
@@ -132,8 +133,9 @@ func (l *ClusterLog) send(p *proposal) error {
 	case p.repeated && p.number < l.localInflight.applied:
 		return replog.ErrUnknown // a second copy would follow newer messages
 	case p.fromRemote() && p.ordered && !l.remoteInflight.canSendTo(l.leader):
-		// Fail the proposal instead of queueing it. Queueing could deadlock two nodes that forward
-		// proposals to each other.
+		// Earlier proposals that this node relayed are still in flight, and this one must not
+		// overtake them. Fail it instead of queueing it, because queueing could deadlock two nodes
+		// that forward proposals to each other.
 		return replog.ErrLeadershipLost
 	}
 	out, r := *p, l.inflightFor(p, l.leader)
@@ -214,7 +216,8 @@ func (l *ClusterLog) scheduleFlush() {
 	}
 	l.flushScheduled = true
 	pause := leaderRetryDelay
-	// If no proposal is queued, the timer only looks for the leader, so use exponential backoff.
+	// If no proposal is queued, the only purpose of the flush is to ask other nodes for the leader.
+	// Use exponential backoff for these requests.
 	if len(l.localQueue)+len(l.remoteQueue) == 0 {
 		pause <<= min(l.leaderLookups, 6)
 	}
@@ -264,7 +267,10 @@ func (l *ClusterLog) drain(line *[]proposal) (refused []rejectedProposal) {
 			err = replog.ErrNotLeader
 		}
 		if err != nil {
-			// Record the failure so that later ordered proposals cannot overtake this one.
+			// Record the failure so that later ordered proposals cannot overtake this one. For a
+			// proposal from another node, close its fence. Count a local ordered proposal as failed
+			// and in flight, which holds back later proposals until its proposer has received the
+			// error.
 			if p.fence.close(err); p.ordered && !p.fromRemote() {
 				p.to, l.localInflight.open, l.localInflight.failed = &inflightProposer{log: l, route: &l.localInflight, to: p.to}, l.localInflight.open+1, true
 			}
@@ -304,9 +310,9 @@ func (l *ClusterLog) handleLocalLeadership(by replog.Leadership) {
 // group has no leader.
 const successorTimeout = time.Second
 
-// announceVacancy is called on a former leader. If the Raft group has no leader, it reports that to
-// the nodes that have no replica. Those nodes would otherwise keep treating this node as the
-// leader, although the group has lost its quorum.
+// announceVacancy is called on a node that has lost the leadership. If the Raft group still has no
+// leader, announceVacancy notifies the nodes that have no replica of the log. Those nodes would
+// otherwise keep treating this node as the leader, although the group has lost its quorum.
 func (l *ClusterLog) announceVacancy() {
 	l.mu.Lock()
 	vacant, term, replicas := l.local != nil && l.leader == 0, l.term, l.placement.Replicas()
@@ -319,8 +325,9 @@ func (l *ClusterLog) announceVacancy() {
 // handleRemoteLeadership records the leader reported by another node. It has no effect if this node
 // has a replica. Reports from different nodes can arrive in any order, so the highest term wins.
 //
-// A new term counts as a leader change even if the same node leads, because a re-elected leader has
-// discarded its state for consumers on other nodes.
+// A new term counts as a leader change even if the same node leads. A re-elected leader has
+// discarded its state for consumers on other nodes, so the state machine on this node must be
+// notified.
 func (l *ClusterLog) handleRemoteLeadership(by replog.Leadership) {
 	if by.Node == l.peers.node { // stale report from before this node deleted its replica
 		by.Node = 0

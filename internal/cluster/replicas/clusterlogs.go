@@ -97,10 +97,10 @@ func (r *ReplicationSettings) settings() replog.GroupSettings {
 	return replog.GroupSettings{Mode: r.Mode, MinInSync: r.MinInSync}
 }
 
-// openReplica opens the replica that the placement assigns to this node, if any. If this node
-// already has a replica on disk, that one is opened instead. This applies even if the replica is no
-// longer assigned, because it may still count towards the quorum. openReplica must be called with
-// replicaMu held.
+// openReplica opens this node's replica of the log. If a replica already exists on disk, that one
+// is opened even if the placement no longer assigns it, because it may still count towards the
+// quorum. Otherwise, and always for the catalog's log, openReplica opens the replica that the
+// placement assigns to this node, if any. It must be called with replicaMu held.
 func (l *ClusterLog) openReplica() error {
 	l.mu.Lock()
 	at, how := l.placement, l.settings
@@ -119,8 +119,9 @@ func (l *ClusterLog) openReplica() error {
 		return nil
 	}
 	c := replog.GroupConfig{ID: l.group, Replica: mine.ID, Machine: leaderAwareMachine{l.machine, l}, Settings: how.settings(), ReserveShare: l.chooseReserveShare}
-	// Exempt the catalog from pacing. Every node acts on the catalog's contents, so followers must
-	// apply its entries without delay.
+	// Exempt the catalog from pacing, which runs Raft groups less often on a busy node (see
+	// replog/pace.go). Every node acts on the catalog's contents, so followers must apply its
+	// entries without delay.
 	c.Unpaced = l.group == catalog.Group
 	_, c.BorrowsData = l.machine.(PartitionMachine)
 	if m, ok := l.machine.(sessionMachine); ok {
@@ -254,7 +255,8 @@ func (l *ClusterLog) reconcile() (done bool) {
 	}
 	have := local.Status().Replicas
 	if l.mustShedLeadership() {
-		// Check again later, in case the transfer fails or another replica becomes eligible.
+		// This node should give up the leadership. Schedule another attempt in advance, in case the
+		// transfer below fails or no replica is eligible yet.
 		l.retryHandover()
 		if successor := l.findRelief(have); successor != 0 {
 			l.handOver(successor)
@@ -300,8 +302,8 @@ func (l *ClusterLog) retryHandover() {
 
 // isSafeChange reports whether the given membership changes may be proposed now. The catalog places
 // replicas without regard to node health, so a change could remove a healthy voter and keep one
-// that is down or low on disk space. Such a change must wait if it would reduce the number of
-// further node failures that the Raft group can tolerate.
+// that is down or low on disk space. Such a change must wait if the Raft group would tolerate fewer
+// node failures afterwards than it does now.
 func (peers *Peers) isSafeChange(have []replog.ReplicaProgress, changes []replog.MemberChange) bool {
 	var before, after []uint64
 	for _, h := range have {
@@ -351,9 +353,9 @@ func nextChange(have []replog.ReplicaProgress, want []catalog.Replica, self uint
 		case h == nil:
 			changes = append(changes, replog.MemberChange{Member: replog.Member{Replica: w.ID, Node: w.Node, Learner: true}})
 		case h.Learner && h.Replica < w.ID:
-			// Remove the learner, which is left over from an earlier placement. Its node may have
-			// created only the replica of the newer placement, in which case this learner would
-			// never catch up.
+			// The node has a learner with an older replica ID, left over from an earlier placement.
+			// Remove that learner. The node may have skipped the earlier placement and created only
+			// the replica with the newer ID, and the old learner would then never catch up.
 			return []replog.MemberChange{{Member: h.Member, Remove: true}}, false
 		}
 	}

@@ -63,12 +63,12 @@ func parseLogPosition(s string) (p logPosition, err error) {
 	return p, nil
 }
 
-// Compare checks that the replicas of each log are identical, and returns one page of results. To
-// get the first page, pass "" as the after parameter. To get each further page, pass the next
-// result of the previous call. That result is "" on the last page.
+// Compare checks that the replicas of each log are identical, and returns one page of results. The
+// parameter named "after" is a page cursor, which is empty for the first page. The result named
+// "next" is the cursor for the following page, or is empty on the last page.
 //
-// The since parameter lists positions at which earlier comparisons stopped. A log that has such a
-// position is compared only from that position on.
+// The parameter named "since" lists positions at which earlier comparisons stopped. A log that has
+// such a position is compared only from that position on.
 func (con *Controller) Compare(ctx context.Context, after string, since []string) (list []ReplicaComparison, next string, err error) {
 	x := con.o.Peers
 	if x == nil {

@@ -60,8 +60,8 @@ type Controller struct {
 
 	// The next two fields are owned by the goroutine that calls Reconcile.
 	nodes []catalog.Node // the list last passed to Options.Nodes
-	// sessions holds the logs of the session shards and their placement. The field record is nil
-	// until the logs are open.
+	// sessions holds the logs of the session shards, and the catalog record with their placement.
+	// sessions.record is nil until the logs are open.
 	sessions struct {
 		record *catalog.QueueRecord
 		logs   [catalog.SessionShards]ReplicatedLog
@@ -84,7 +84,8 @@ func Open(ctx context.Context, o Options) (*Controller, error) {
 	}
 	var err error
 	if d.catalog.log, err = o.Logs.Open(catalog.Group, d.catalog, ReplicationSettings{}, d.initialCatalogPlacement()); err == nil {
-		// Start the catalog first, because it lists the other logs.
+		// Start the catalog's log first, because the catalog lists the other logs that must be
+		// opened.
 		err = o.Logs.Begin(catalog.Group)
 	}
 	if err == nil {
@@ -180,10 +181,12 @@ func (con *Controller) awaitCatalog(ctx context.Context) error {
 	return nil
 }
 
-// awaitClusterCatalog implements awaitCatalog for a cluster node, and then starts reconcileLoop,
-// which exits on Stop. The loop must not start before the catalog's real placement is known: the
-// provisional one from initialCatalogPlacement omits the other nodes, so a leader that used it
-// would remove their replicas.
+// awaitClusterCatalog implements awaitCatalog for a cluster node. It then starts reconcileLoop,
+// which exits on Stop.
+//
+// The loop must not start before the catalog is up to date. Until then, the catalog's own log uses
+// the provisional placement from initialCatalogPlacement, which omits the other nodes. A leader
+// that reconciled that placement would remove the other nodes' replicas.
 func (con *Controller) awaitClusterCatalog(ctx context.Context) error {
 	if err := con.register(ctx); err != nil {
 		return err
@@ -228,9 +231,10 @@ func (con *Controller) commit(ctx context.Context, change *catalog.Change) (id, 
 	}
 }
 
-// Propose is like Change but does not wait. It calls the callback done, at once or later and on any
-// goroutine, with the number of the affected queue or node and the index of the entry. A change
-// above the cluster's feature level fails with feature.ErrNotEnabled.
+// Propose is like Change but does not wait for the outcome. Instead it calls done(id, index, err),
+// where id is the number of the affected queue or node and index is the index of the catalog entry.
+// That call may happen at once or later, on any goroutine. A change that needs a higher feature
+// level than the cluster's fails with feature.ErrNotEnabled.
 func (con *Controller) Propose(change *catalog.Change, done func(id, index uint64, err error)) {
 	command := change.Encode()
 	if err := cmp.Or(con.requireLevel(change.RequiredLevel()), catalog.CheckCommand(command)); err != nil {

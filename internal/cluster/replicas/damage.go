@@ -12,7 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/store/feature"
 )
 
-// LogName returns the display name of a Raft group's log; see ReplicaComparison.Log.
+// LogName returns the display name of a Raft group's log, in the format of ReplicaComparison.Log.
 func (con *Controller) LogName(group uint64) string {
 	for _, r := range con.Table().Queues {
 		if i := slices.Index(r.Groups, group); i >= 0 {
@@ -28,9 +28,9 @@ func (con *Controller) LogName(group uint64) string {
 	return fmt.Sprint("Raft group ", group)
 }
 
-// RequestAdvance asks the leader of a Raft group to call replog.Group.AdvancePast. It does nothing
-// unless the leader is another node, and blocks for at most two seconds. The request can be lost,
-// and earlier versions ignore it.
+// RequestAdvance asks the leader of a Raft group to extend its log beyond index, by calling
+// replog.Group.AdvancePast. It does nothing unless the leader is another node, and blocks for at
+// most two seconds. The request can be lost, and nodes that run an earlier version ignore it.
 func (peers *Peers) RequestAdvance(group, index uint64) {
 	if l := peers.log(group); l != nil {
 		if leader := l.leaderNode(); leader != 0 && leader != peers.node {

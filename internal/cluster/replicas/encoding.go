@@ -21,8 +21,9 @@ var wireErrors = [...]error{
 	catalog.ErrOutdated, catalog.ErrNodeTooOld, catalog.ErrDrained, catalog.ErrNoReplica, catalog.ErrNoPartition,
 }
 
-// baseWireErrors is the number of wireErrors that every supported version knows. Later entries are
-// sent with their text, so that an earlier version can still report them.
+// baseWireErrors is the number of wireErrors that every supported version knows. An error with a
+// higher index is sent together with its text, so that a node with an earlier version can still
+// report it.
 const baseWireErrors = 27
 
 // remoteError is an error received from another node.
@@ -69,13 +70,14 @@ const (
 	outcomePerMessage             // one status per message of the batch is included
 )
 
-// appendOutcome appends the encoded outcome of a proposal to b. The format is:
+// appendOutcome appends the encoded outcome of a proposal to b. The first byte holds flags, which
+// determine the fields that follow:
 //
 //	flags u8
-//	if failed:      error
-//	otherwise:      index uvarint, term uvarint, command uvarint, value uvarint
-//	if rejected:    error
-//	if per message: n uvarint, then n times: status u8, offset uvarint
+//	if outcomeFailed:     error
+//	otherwise:            index uvarint, term uvarint, command uvarint, value uvarint
+//	if outcomeRejected:   error
+//	if outcomePerMessage: n uvarint, then n times: status u8, offset uvarint
 func appendOutcome(b []byte, o *replog.Outcome) []byte {
 	if o.Err != nil {
 		return appendError(append(b, outcomeFailed), o.Err)

@@ -29,9 +29,9 @@ func (con *Controller) Allows(level feature.Level) bool { return con.Level() >= 
 // SupportedLevel returns the highest feature level that a node is known to support. It returns
 // feature.Base for a node that has not connected since this node started.
 //
-// A downgrade cannot make the result too high. A node records its level in its data directory
-// before it connects to any other node, and a version with a lower level refuses to open that
-// directory.
+// The result cannot be too high, because a node cannot be downgraded below a level that it has
+// reported. A node records its level in its data directory before it connects to any other node,
+// and a binary with a lower level refuses to open that directory.
 func (con *Controller) SupportedLevel(node uint64) feature.Level {
 	switch {
 	case con.o.Peers == nil || node == con.o.Peers.node: // a node without peers is the only member

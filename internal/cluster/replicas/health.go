@@ -22,9 +22,9 @@ const (
 const (
 	// healthInterval is the time between two health checks.
 	healthInterval = 500 * time.Millisecond
-	// A log is reported as lagging after it has lagged for lagChecks consecutive health checks, and
-	// as unavailable after unavailableChecks. These delays keep short bursts of writes and normal
-	// elections from being reported.
+	// A log is reported as lagging after it has lagged for lagChecks consecutive health checks. It
+	// is reported as unavailable after it has been unavailable for unavailableChecks consecutive
+	// checks. These delays keep short bursts of writes and normal elections from being reported.
 	lagChecks         = 3
 	unavailableChecks = 6
 	// leaderlessChecks is the number of consecutive health checks after which LogsWithoutQuorum
@@ -32,9 +32,9 @@ const (
 	// than unavailableChecks because a leader that stalls repeatedly can delay an election.
 	leaderlessChecks = 30
 	// shedChecks is the number of health checks for which the disk must stay slow or low on space
-	// before this node gives up its leaderships. The delay gives the peers time to report the state
-	// of their own disks. Disks of equal size fill up at about the same time, and a new leader
-	// cannot take over if most nodes are low on space.
+	// before this node gives up its leaderships. The delay gives the peers time to report whether
+	// their own disks are low on space too. That is likely, because disks of equal size fill up at
+	// about the same time. If most nodes are low on space, a new leader cannot take over.
 	shedChecks = 3
 )
 
@@ -102,9 +102,9 @@ func (s *logStreaks) update(logs []*ClusterLog, condition func(*ClusterLog) bool
 	return names
 }
 
-// namesWithoutQuorum computes the result of LogsWithoutQuorum. Both arguments count consecutive
-// health checks per log: the first counts checks in which the log was unavailable, and the second
-// those in which it also had too few usable voters for a quorum.
+// namesWithoutQuorum computes the result of LogsWithoutQuorum. The first argument holds, for each
+// log, the number of consecutive health checks in which the log was unavailable. The second
+// argument counts only the checks in which the log also had too few usable voters for a quorum.
 func namesWithoutQuorum(unavailable, short logStreaks) (names []string) {
 	for l, checks := range unavailable {
 		if checks >= leaderlessChecks || short[l] >= unavailableChecks {
@@ -116,7 +116,8 @@ func namesWithoutQuorum(unavailable, short logStreaks) (names []string) {
 }
 
 // setHealth records the health of a node, which may be this node, and reports whether it changed.
-// If the node's disk state has changed, the leaderships of this node are reconsidered.
+// If the state of that node's disk has changed, this node checks again whether it should hand over
+// the logs that it leads.
 func (peers *Peers) setHealth(node uint64, flags healthFlags) (changed bool) {
 	peers.mu.Lock()
 	difference := peers.mu.health[node] ^ flags
@@ -170,8 +171,9 @@ func (peers *Peers) canStore(node uint64) bool {
 	return peers.isUp(node) && !peers.hasFlag(node, flagDiskLow)
 }
 
-// canReachQuorum reports whether a majority of the log's voters can store entries. A node without a
-// replica knows only the desired voters, which differ from the actual ones while replicas move.
+// canReachQuorum reports whether a majority of the log's voters can store entries. If this node has
+// no replica, it uses the voters from the catalog's placement. Those differ from the actual voters
+// while replicas move.
 func (l *ClusterLog) canReachQuorum() bool {
 	l.mu.Lock()
 	local, place := l.local, l.placement

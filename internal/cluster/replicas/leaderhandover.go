@@ -104,7 +104,8 @@ func (peers *Peers) rateLeader(node uint64) leaderRating {
 // canLead reports whether a node is up and has a healthy disk.
 func (peers *Peers) canLead(node uint64) bool { return peers.rateLeader(node) < slowLeader }
 
-// setDrained records the drained nodes, and reconsiders this node's leaderships after a change.
+// setDrained records the list of drained nodes. If the list has changed, this node checks again
+// whether it should hand over the logs that it leads.
 func (peers *Peers) setDrained(nodes []uint64) {
 	peers.mu.Lock()
 	changed := !slices.Equal(peers.mu.drained, nodes)

@@ -28,8 +28,9 @@ func (peers *Peers) needsLowVoter(g *replog.Group) bool {
 	return q.countSpareNodes() < 0 && up >= q.Needed
 }
 
-// checkQuorumSpace returns replog.ErrFull if a partition's new messages would use the disk reserve
-// of its followers.
+// checkQuorumSpace returns replog.ErrFull if the log is a queue partition that can reach a quorum
+// only with voters that are low on disk space. New messages would then use up the disk reserve of
+// those voters.
 func (l *ClusterLog) checkQuorumSpace(local *replog.Group) error {
 	if l.group >= catalog.FirstGroup && l.peers.needsLowVoter(local) {
 		return replog.ErrFull
@@ -37,7 +38,8 @@ func (l *ClusterLog) checkQuorumSpace(local *replog.Group) error {
 	return nil
 }
 
-// chooseReserveShare implements replog.GroupConfig.ReserveShare.
+// chooseReserveShare returns how much of the disk reserve this node's follower may use for new
+// entries. It implements replog.GroupConfig.ReserveShare.
 func (l *ClusterLog) chooseReserveShare(local *replog.Group, catchingUp bool) replog.ReserveShare {
 	switch {
 	case l.group == catalog.Group: // it is small, and carries epochs and the deletion of queues
@@ -71,8 +73,8 @@ func (con *Controller) keepReclaimingSpace() {
 // have shrunk, for example because a backlog was consumed. A replica that has caught up can discard
 // the same entries as its leader.
 //
-// A replica qualifies if the leader's log is less than half the size of its own. The entries that
-// all these replicas must fetch have to fit in half of the free disk space.
+// A replica qualifies if the leader's log is less than half the size of the replica's log. In
+// total, the chosen replicas may fetch only as many entries as fit in half of the free disk space.
 func (con *Controller) catchUpShrunkLogs() {
 	x, budget := con.o.Peers, con.o.Disk.FreeBytes()/2
 	for _, l := range x.allLogs() {

@@ -14,9 +14,10 @@ import (
 )
 
 // NodeEpoch is one period during which a node is alive, as recorded in the catalog. An epoch ends
-// when the node restarts, or when no node has had contact with it for nodeDeathTimeout. One node,
-// the successor, then settles the epoch: it publishes the will messages of the clients that were
-// lost. Only then may the node's next epoch begin.
+// when the node restarts, or when no node has had contact with it for nodeDeathTimeout. One node is
+// then chosen as the successor. It publishes the will messages of the clients whose connections
+// were lost, which is called settling the epoch. A node's next epoch may begin only after its
+// previous epoch is settled.
 //
 // This ensures that only one node publishes these will messages. It also ensures that no client
 // stays connected after its will message was published: a node that learns that its epoch has ended
@@ -29,9 +30,10 @@ type NodeEpoch struct {
 	// SuccessorProcess identifies that node's process. Both are 0 until a node claims the task.
 	Successor        uint64 `json:"heir,omitempty"`
 	SuccessorProcess uint64 `json:"heir_process,omitempty"`
-	// Settled is true once the will messages of the ended epoch have been published. Last is the
-	// highest connection number of the node's clients, as returned by DeadNodeHandler.SettleNode.
-	// It is carried over to later epochs.
+	// Settled is true once the will messages of the ended epoch have been published.
+	//
+	// Last is the highest number that any client connection on the node had, as returned by
+	// DeadNodeHandler.SettleNode. Its value is carried over to later epochs.
 	Settled bool   `json:"settled,omitempty"`
 	Last    uint64 `json:"last,omitempty"`
 }
@@ -43,14 +45,14 @@ type DeadNodeHandler interface {
 	Process() uint64
 	// EpochEnded is called when the epoch of another node has ended.
 	EpochEnded(node uint64)
-	// SetLiveNodes is called whenever the epoch of any node changes. nodes lists the nodes whose
-	// epoch is active, and last is the highest NodeEpoch.Last of all nodes. New client connections
-	// must get numbers above last.
+	// SetLiveNodes is called whenever the epoch of any node changes. The first argument lists the
+	// nodes whose epoch is active. The second is the highest NodeEpoch.Last of all nodes. New
+	// client connections must get numbers above that value.
 	SetLiveNodes(nodes []uint64, last uint64)
-	// HasClientState reports whether this node has the client state needed to publish the will
-	// messages for the given process of another node. The first result is true if that state is
-	// complete and current. The second is true if it was complete at the last contact with that
-	// process.
+	// HasClientState reports whether this node has a copy of the client state of another node's
+	// process. That state is needed to publish the will messages of the process's clients. The
+	// first result is true if the copy is complete and current. The second is true if the copy was
+	// complete at the last contact with that process.
 	HasClientState(node, process uint64) (now, once bool)
 	// ProcessReplaced reports whether this node has seen the given process of another node, and has
 	// since seen a newer process of that node.
@@ -60,7 +62,8 @@ type DeadNodeHandler interface {
 	// then called again later.
 	SettleNode(node uint64) (last uint64, done bool)
 	// NodeSettled is called when the catalog records that the will messages of another node's
-	// clients have been published. This covers the connections numbered up to last.
+	// clients have been published. The second argument is the highest connection number that those
+	// will messages cover.
 	NodeSettled(node, last uint64)
 	// ConfirmAlive is called periodically while this node's epoch is known to be active.
 	ConfirmAlive()
@@ -83,8 +86,9 @@ const (
 	nodeDeathTimeout = 3 * time.Second
 	// These delays decide which node becomes the successor of a dead node. A node that has current
 	// state for the dead node's clients claims the role at once. A node with stale state waits
-	// staleStateClaimDelay, and a node with no state waits noStateClaimDelay. The best-informed
-	// node therefore wins, and a successor is found even if no node has the state.
+	// staleStateClaimDelay, and a node with no state waits noStateClaimDelay. The node with the
+	// most recent state therefore claims the role first, and a successor is found even if no node
+	// has the state.
 	noStateClaimDelay    = 3 * time.Second
 	staleStateClaimDelay = 300 * time.Millisecond
 	// candidateTimeout is how long a node may be out of contact and still count as a possible
@@ -160,8 +164,8 @@ func (e *nodeEpochTracker) run() {
 		for node, is := range e.all {
 			switch {
 			case is.Up && e.controller.o.Successor.ProcessReplaced(node, is.Process):
-				// The other node has restarted. End its old epoch now, because its new process
-				// could do so only after replaying its log.
+				// The other node has restarted, so end its old epoch now. Its new process would
+				// also end that epoch, but only after it has replayed its log.
 				e.end(node, is)
 			case !is.Up && !is.Settled:
 				e.claimOrSettle(node, is)
@@ -193,10 +197,10 @@ func (e *nodeEpochTracker) finish() {
 	}
 }
 
-// confirmAlive calls DeadNodeHandler.ConfirmAlive if this node's epoch is certainly active. This is
-// the case if, for the last confirmDelay, the process was not paused and had links to a majority of
-// the nodes. A node that had been declared dead would have learned of it in that time. Link outages
-// shorter than linkGracePeriod are ignored.
+// confirmAlive calls DeadNodeHandler.ConfirmAlive if this node's epoch is certainly active. That
+// requires two conditions to have held for the last confirmDelay: the process was not paused, and
+// it had links to a majority of the nodes. Link outages shorter than linkGracePeriod are ignored.
+// If this node had been declared dead, it would have received that catalog change during this time.
 func (e *nodeEpochTracker) confirmAlive() {
 	now, there := time.Now(), 1
 	for node, is := range e.all {
@@ -314,9 +318,10 @@ func (e *nodeEpochTracker) advanceOwnEpoch() {
 	}
 }
 
-// claimOrSettle handles an epoch that has ended. If this node is its successor, it publishes the
-// will messages and marks the epoch settled. If the epoch has no live successor, this node claims
-// that role, after a delay that favors better-informed nodes.
+// claimOrSettle handles an epoch that has ended. If this node is the epoch's successor, it
+// publishes the will messages and marks the epoch settled. If the epoch has no live successor, this
+// node claims that role. It may wait before claiming, so that a node with more recent client state
+// can claim first; see noStateClaimDelay.
 func (e *nodeEpochTracker) claimOrSettle(node uint64, is NodeEpoch) {
 	if is.Successor == e.self && is.SuccessorProcess == e.process {
 		settled := is
@@ -369,7 +374,9 @@ func (e *nodeEpochTracker) detectDeadNodes() {
 	case e.leaderSince.IsZero() || stops != e.pauses:
 		e.leaderSince = now
 	}
-	// A new leader first gives its peers time to report which nodes they can reach.
+	// A node that has just become the catalog leader, or has just resumed from a process pause,
+	// does not declare any node dead yet. It first gives its peers time to report which nodes they
+	// can reach.
 	if e.pauses = stops; !leads || now.Sub(e.leaderSince) < 4*epochCheckInterval {
 		return
 	}
@@ -400,8 +407,9 @@ func (peers *Peers) timeSinceContact(node uint64, now time.Time) time.Duration {
 	return now.Sub(at)
 }
 
-// reportReachable sends the catalog leader the list of nodes that this node has links to. This
-// keeps the leader from declaring a node dead only because its own link to that node is down.
+// reportReachable sends the catalog leader the list of nodes that this node has links to. The
+// leader then does not declare a listed node dead, even if the leader's own link to that node is
+// down.
 func (peers *Peers) reportReachable(leader uint64) {
 	if leader == 0 || leader == peers.node {
 		return

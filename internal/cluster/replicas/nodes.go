@@ -30,8 +30,8 @@ func (con *Controller) IsRemoved(node uint64) bool {
 
 // AddNode adds a node to the cluster, or updates its address, and returns its number. A node is
 // identified by its data directory. The error is catalog.ErrNodeTooOld if the highest feature level
-// that the node supports is below the cluster's. The last argument is described at
-// catalog.JoinNode.Replaces.
+// that the node supports is below the cluster's. If the new node results from a rebuild, the last
+// argument lists the old nodes that it replaces; see catalog.JoinNode.Replaces.
 func (con *Controller) AddNode(ctx context.Context, n *catalog.Node, supports feature.Level, settings catalog.NodeSettings, replaces ...uint64) (uint64, error) {
 	number, _, err := con.addNode(ctx, n, supports, settings, replaces...)
 	return number, err
@@ -42,8 +42,9 @@ func (con *Controller) addNode(ctx context.Context, n *catalog.Node, supports fe
 	if con.o.Peers == nil {
 		return 0, 0, ErrNoCluster
 	}
-	// Apply checks this too. Checking here keeps the log free of entries from a rejected node,
-	// which retries several times a second.
+	// Table.Apply checks the level too, but only after the change is in the catalog's log. A
+	// rejected node retries several times a second, so check here first to keep those attempts out
+	// of the log.
 	if err := con.Table().CheckNodeLevel(n.Name, supports); err != nil {
 		return 0, 0, err
 	}

@@ -196,9 +196,11 @@ func (con *Controller) PrepareShutdown() {
 	x.awaitRelayedProposals()
 }
 
-// awaitRelayedProposals waits until this node has relayed no proposal for 30 ms, but for at most
-// one second. Peers keep sending proposals to this node until they learn that leadership has moved.
-// If the links were closed earlier, the outcomes of those proposals would be unknown, and their
+// awaitRelayedProposals delays shutdown until this node has had no proposals from other nodes to
+// relay, either queued or in flight, for 30 ms. It waits for at most one second.
+//
+// Peers keep sending proposals to this node until they learn that leadership has moved. If this
+// node closed its links before then, the outcomes of those proposals would be unknown, and their
 // publishers would be disconnected.
 func (peers *Peers) awaitRelayedProposals() {
 	relays := func(l *ClusterLog) bool {

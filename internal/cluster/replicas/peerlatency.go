@@ -59,8 +59,8 @@ func (peers *Peers) requestTime(node uint64) time.Duration {
 	return sent
 }
 
-// recordRoundTrip records the response to a time request. The duration is the time at which the
-// request was sent, relative to Peers.began. The last argument is the peer's clock reading, in
+// recordRoundTrip records a node's response to a time request. The second argument is the time at
+// which the request was sent, relative to Peers.began. The third is the peer's clock reading, in
 // milliseconds.
 func (peers *Peers) recordRoundTrip(node uint64, sent time.Duration, there int64) {
 	now := peers.clock.Load()

@@ -23,16 +23,19 @@ type pendingQuery struct {
 // Query types that every log supports. Other values are passed to the log's PartitionMachine.
 const (
 	queryLogStatus = 3 // the response is a LogStatus
-	// Sent to any replica with an index as a uvarint; the response is a replog.LogSize.
+	// queryLogSize may be sent to any replica. Its argument is a log index, encoded as a uvarint.
+	// The response is a replog.LogSize.
 	queryLogSize = 11
 	// Sent to any node; the response is a survivorState.
 	querySurvivor = 9
-	// Sent to any replica with a replog.QuorumRepair as JSON; the response is an error text or "".
+	// queryForceQuorum may be sent to any replica. Its argument is a replog.QuorumRepair, encoded
+	// as JSON. The response is an error text, or "" on success.
 	queryForceQuorum = 10
 	// Sent to any replica with three uvarints (first index, end index, byte limit); the response is
 	// a replicaDigest.
 	queryDigest = 5
-	// Sent to any node, for the catalog's group; the response is a list of quorumState.
+	// queryQuorums may be sent to any node, and is addressed to the catalog's Raft group. The
+	// response lists the quorumState of the logs that the node leads; see listQuorums.
 	queryQuorums       = 8
 	queryConfirmQuorum = 20 // the response is the result of confirmQuorum
 	queryAdvance       = 21 // takes an index as a uvarint; see RequestAdvance

@@ -120,7 +120,8 @@ const (
 	msgPropose    = 1 // request ID uvarint | group uvarint | flags u8 | command
 	msgOutcome    = 2 // request ID uvarint | outcome (see appendOutcome)
 	msgFindLeader = 3 // group uvarint; requests a msgLeader
-	// group uvarint | leader node uvarint (0 if unknown) | term uvarint (omitted by older versions)
+	// msgLeader announces the leader of a Raft group. Its body is three uvarints: the group, the
+	// leader's node number (0 if unknown) and the term. Older versions omit the term.
 	msgLeader          = 4
 	msgQuery           = 5  // request ID uvarint | group uvarint | query type u8 | arguments
 	msgAnswer          = 6  // request ID uvarint | JSON response
@@ -129,8 +130,9 @@ const (
 	msgCheckMembership = 9  // group uvarint | replica uvarint; an orphan's membership check
 	msgTimeRequest     = 10 // send time uvarint; requests a msgTimeReply
 	msgTimeReply       = 11 // send time copied from the request uvarint | responder's clock uvarint
-	// catalog group uvarint (older versions expect a group here) | node numbers as uvarints; see
-	// reportReachable
+	// msgReachable lists the nodes to which the sender has a link; see reportReachable. Its body is
+	// a sequence of uvarints: the catalog's group number, followed by the node numbers. The group
+	// number is present only because older versions expect one there.
 	msgReachable = 12
 	msgHealth    = 13 // catalog group uvarint, as in msgReachable | healthFlags u8
 )
@@ -311,10 +313,12 @@ func (peers *Peers) announceLeader(group uint64, by replog.Leadership, replicas 
 	}
 }
 
-// repeatAnnouncements sends a node the state that is otherwise announced only when it changes: this
-// node's health and its leaderships. It also repeats the membership checks of orphans (see
-// orphan.go), because an orphan does not learn of new leaders. A message is lost if the link is
-// down or congested, so this is called for each new link and every pingInterval.
+// repeatAnnouncements resends to a node the state that is otherwise announced only when it changes:
+// this node's health, and which logs this node leads. Such announcements are lost if the link is
+// down or congested, so repeatAnnouncements is called for each new link and every pingInterval.
+//
+// It also sends the node a membership check for each local orphan replica (see orphan.go). An
+// orphan does not learn of new leaders, so it must ask every node that has a replica.
 func (peers *Peers) repeatAnnouncements(node uint64) {
 	peers.sendHealth(node)
 	for _, l := range peers.allLogs() {
@@ -356,7 +360,9 @@ func (peers *Peers) forwardProposal(node, group uint64, p *proposal, follows boo
 	}
 	peers.mu.Lock()
 	defer peers.mu.Unlock()
-	// If the proposal is no longer pending, Lost has already reported its outcome.
+	// The proposal was not sent, so remove it from the pending proposals. If it is already gone,
+	// Peers.Lost has reported its outcome. In that case return true, so that the caller does not
+	// retry it or report a second outcome.
 	_, mine := peers.mu.forwarded[id]
 	delete(peers.mu.forwarded, id)
 	return !mine

@@ -40,8 +40,9 @@ type OrderedProposer interface {
 // leaderTimeout. Proposed receives only the outcome of the last attempt.
 type RepeatableProposer interface {
 	OrderedProposer
-	// PrepareRepeat is called after each attempt that will be repeated. From then on, no error
-	// proves that the command was not applied. It may be called from any goroutine.
+	// PrepareRepeat is called after each attempt that will be repeated. That attempt may have
+	// applied the command, so the proposer must not treat any later error as proof that the command
+	// was not applied. PrepareRepeat may be called from any goroutine.
 	PrepareRepeat()
 }
 
@@ -115,8 +116,9 @@ func (p *inflightProposer) prepareRepeat(err error) bool {
 	return true
 }
 
-// requeueProposal returns a local proposal to its original position in the queue. Outcomes can
-// arrive in any order. It must be called with mu held.
+// requeueProposal puts a local proposal back into the queue, to be sent again. Outcomes can arrive
+// in any order, so it inserts the proposal at its original position instead of appending it. It
+// must be called with mu held.
 func (l *ClusterLog) requeueProposal(p proposal) {
 	i, _ := slices.BinarySearchFunc(l.localQueue, p, func(a, b proposal) int { return cmp.Compare(a.number, b.number) })
 	l.localQueue = slices.Insert(l.localQueue, i, p)
@@ -126,9 +128,9 @@ func (l *ClusterLog) requeueProposal(p proposal) {
 
 // Proposed implements replog.Proposer.
 func (p *inflightProposer) Proposed(o replog.Outcome) {
-	// Report the outcome as unknown instead of rejected. After a rejection a publisher continues
-	// with later messages, whereas after an unknown outcome it resends from this one, which
-	// preserves the order.
+	// If the node was not the leader, report the outcome as unknown (ErrLeadershipLost) instead of
+	// rejected. After a rejection, a publisher would continue with later messages. After an unknown
+	// outcome, it resends starting with this message, which preserves the order.
 	if _, lost := errors.AsType[*replog.NotLeaderError](o.Err); lost {
 		o.Err = replog.ErrLeadershipLost
 	}
@@ -190,9 +192,9 @@ func (l *ClusterLog) fenceFor(from orderingFenceKey, follows bool) *orderingFenc
 	defer l.mu.Unlock()
 	f := l.fences[from]
 	if f == nil || !follows && f.failure() != nil {
-		// If follows is true, the sender has earlier proposals in flight that this node has no
-		// record of: they were lost, or arrived on an earlier link. Fail this proposal so that it
-		// cannot overtake them.
+		// If the sender has earlier proposals in flight (follows is true), this node has no record
+		// of them: they were lost, or arrived on an earlier link. Close the new fence at once, so
+		// that this proposal fails and cannot overtake them.
 		if f = new(orderingFence); follows {
 			f.close(replog.ErrUnknown)
 		}

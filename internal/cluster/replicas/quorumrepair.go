@@ -46,15 +46,16 @@ type survivorState struct {
 	Linked  []uint64 `json:"linked"`
 }
 
-// inspectSurvivor returns this node's state for the log. It returns false while the node starts,
-// because a replica may then be on disk but not open.
+// inspectSurvivor returns this node's response to querySurvivor for the log. It returns false while
+// the node is starting, because a replica may then be on disk but not open.
 func (l *ClusterLog) inspectSurvivor() (s survivorState, ok bool) {
 	x := l.peers
 	if !x.started.Load() {
 		return s, false
 	}
-	// Read the members and links before the replica's state. If they exclude the lost nodes, the
-	// log can no longer change, so the state read afterwards is final.
+	// Read the lists of members and links before the replica's state. If neither list contains a
+	// lost node, no lost node can change this replica's log any more. The state that is read
+	// afterwards is then final.
 	for _, n := range x.Nodes() {
 		s.Members = append(s.Members, n.Number)
 	}
@@ -137,8 +138,9 @@ func (con *Controller) surveyGroups(ctx context.Context, lost []uint64) ([]group
 	return surveys, context.Cause(ctx)
 }
 
-// findSource returns the survivor with the newest log, by Raft's rule for elections. Among equals
-// it prefers a running replica, and then the lowest node number.
+// findSource returns the survivor whose log is most up to date, as defined by Raft's rule for
+// elections. If several logs are equally up to date, it prefers a running replica, and then the
+// lowest node number.
 func (s *groupSurvey) findSource() survivorState {
 	rank := func(r survivorState) int {
 		if r.Replica == 0 || r.Failed {
@@ -304,9 +306,9 @@ func (con *Controller) Repair(ctx context.Context, lost []uint64) ([]GroupRepair
 	}
 }
 
-// rebuildGroups rebuilds the Raft groups that cannot elect a leader on their own, and returns the
-// given slice with their repairs appended. It returns an error unless all groups already had a
-// leader.
+// rebuildGroups rebuilds the Raft groups that cannot elect a leader on their own. It appends their
+// repairs to the slice in its second argument and returns the result. The error is nil only if
+// every group already had a leader when it was surveyed, which means that the repair is finished.
 func rebuildGroups(surveys []groupSurvey, rebuilt []GroupRepair) (_ []GroupRepair, unfinished error) {
 	for _, s := range surveys {
 		if !s.hasLeader() && unfinished == nil {

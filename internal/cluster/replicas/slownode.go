@@ -37,9 +37,9 @@ func (d *slowDiskDetector) recordLatency(latency time.Duration) bool {
 const busyLinkBytes = 256 << 10
 
 // linkProbe detects that the Raft messages from one node are queuing up on the link. A replica
-// cannot detect such lag by itself, because the messages with the leader's newer entries have not
-// arrived yet. So this node sends a time request over a busy link. The response waits in the same
-// queue as the Raft messages, and a late response reveals the backlog.
+// cannot detect such lag by itself: it learns of the leader's newer entries only from the messages
+// that are still queued. So this node sends a time request (msgTimeRequest) over a busy link. The
+// response waits in the same queue as the Raft messages, and a late response reveals the backlog.
 type linkProbe struct {
 	received   int64         // bytes received until the last check
 	sent       time.Duration // time of the last check's request since Peers.began; 0 if none

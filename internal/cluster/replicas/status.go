@@ -14,7 +14,8 @@ type LogStatus struct {
 	Replicas []ReplicaStatus
 }
 
-// hasReplica reports whether the log has a replica with the node and the role of r.
+// hasReplica reports whether the log has a replica on the node of r, with the same role (voter or
+// learner) as r.
 func (s *LogStatus) hasReplica(r catalog.Replica) bool {
 	return slices.ContainsFunc(s.Replicas, func(o ReplicaStatus) bool { return o.Node == r.Node && o.Learner == r.Learner })
 }
@@ -47,8 +48,9 @@ func (l *ClusterLog) StatusAsLeader() LogStatus {
 	log := l.replica().Status()
 	s := LogStatus{Leader: l.peers.node, Replicas: replicaStatuses(log.Replicas)}
 	for i := range s.Replicas {
-		// During a membership change the old replicas are still required and the new ones do not
-		// count yet, so report every follower as a learner.
+		// During a membership change, the Raft group still needs its old replicas, and the new ones
+		// do not count yet. Until the change is complete, report every follower as a learner that
+		// is not in sync.
 		if r := &s.Replicas[i]; log.Changing && r.Node != s.Leader {
 			r.Learner, r.InSync = true, false
 		}
@@ -94,10 +96,14 @@ func (l *ClusterLog) status() (p LogStatus) {
 // HasReplica reports whether this node has a replica of the log.
 func (l *ClusterLog) HasReplica() bool { return l.replica() != nil }
 
-// ConfirmLeader checks that this node's view of the leader is still valid, and takes at most two
-// seconds. Pass 0 if this node is the leader; a quorum must then confirm its leadership. Otherwise
-// pass the leader's node number; that node must then answer a query. A leader closes the link to a
-// node that it considers dead, so an answer proves that it has not considered this node dead.
+// ConfirmLeader checks that this node's view of the leader is still valid. It takes at most two
+// seconds.
+//
+// If this node is the leader, pass 0. A quorum must then confirm this node's leadership.
+//
+// Otherwise pass the leader's node number. The leader must then answer a query. A leader closes its
+// link to any node that it considers dead, so an answer proves that the leader has not considered
+// this node dead.
 func (l *ClusterLog) ConfirmLeader(leader uint64) (err error) {
 	if leader != 0 {
 		return l.peers.Query(leader, l.group, new(LogStatus), queryLogStatus, nil)

@@ -15,12 +15,14 @@ import (
 	"github.com/millrace-mq/millrace/internal/store/feature"
 )
 
-// FaultTolerance is the number of further failures after which every log still accepts writes. It
-// is based on the replicas that are in sync now, not on the desired placement.
+// FaultTolerance is the number of further failures that the cluster can survive with every log
+// still accepting writes. It is based on the replicas that are in sync now, not on the desired
+// placement.
 type FaultTolerance struct {
 	Nodes int `json:"nodes" doc:"Number of additional node failures that the cluster can tolerate now, regardless of which nodes fail."`
 	Zones int `json:"zones" doc:"Number of additional zone failures that the cluster can tolerate now, regardless of which zones fail. A node without node.zone counts as a separate zone."`
-	// LimitedBy is formatted like ReplicaComparison.Log.
+	// LimitedBy is the name of a log that tolerates the fewest node failures, in the format of
+	// ReplicaComparison.Log.
 	LimitedBy string `json:"limited_by" doc:"Name of a Raft group that tolerates the fewest node failures: 'catalog', 'sessions N' for a session shard, or QUEUE/PARTITION for a queue partition."`
 }
 

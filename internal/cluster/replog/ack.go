@@ -178,9 +178,10 @@ func (g *Group) acknowledge() {
 	}
 }
 
-// acknowledgeLocal implements ModeLeader. It reports success for the proposals up to index, which
-// are on the local disk but not yet applied. It stops at the first entry for which the state
-// machine cannot guarantee success.
+// acknowledgeLocal implements ModeLeader, in which a proposal is acknowledged as soon as it is on
+// the leader's disk. It reports success for the proposals up to index, which are on the local disk
+// but not yet applied. It stops at the first entry for which the state machine cannot guarantee
+// success.
 func (g *Group) acknowledgeLocal(index uint64) {
 	for i := 0; i < g.numbered && g.inFlight[i].index <= index; i++ {
 		p := &g.inFlight[i]

@@ -75,7 +75,8 @@ func (g *Group) addEntry(index, term uint64, data []byte) bool {
 		g.fail(fmt.Errorf("replog: Raft group %d, entry %d: %w", g.id, index, err))
 		return false
 	}
-	// g.commands may still be reallocated, so cutCommands sets the final slices later.
+	// The Commands slice is provisional, because a later append may reallocate g.commands.
+	// applyToMachine calls cutCommands to set the final slices once the batch is complete.
 	g.entries = append(g.entries, Entry{Index: index, Term: term, Commands: g.commands[from:]})
 	return true
 }
@@ -145,7 +146,8 @@ func (g *Group) installSnapshot(snap *raftpb.Snapshot, u *wal.GroupUpdate) bool 
 	u.Snapshot = &wal.Snapshot{Index: env.applied, Data: snap.GetData()}
 	u.Base = &wal.CompactionPoint{Index: meta.GetIndex(), Term: meta.GetTerm(), Reset: true}
 	g.store.reset(wal.CompactionPoint{Index: meta.GetIndex(), Term: meta.GetTerm()})
-	// Raft now uses the snapshot's membership. Later changes are reapplied from the log.
+	// Switch to the membership stored in the snapshot, which Raft now uses. Any later membership
+	// changes are applied again from the log.
 	g.store.conf, g.leaving = env.conf, nil
 	if env.reapplyFrom > 0 || env.applied < g.appliedIndex {
 		g.store.redoTo = max(env.applied, g.appliedIndex)
@@ -182,10 +184,10 @@ func (g *Group) recordSnapshot(e *snapshotEnvelope, size int) {
 	g.snap = snapshotter{index: e.applied, reapplyFrom: e.reapplyFrom, size: size, persisting: g.snap.persisting}
 }
 
-// A group's tail is the part of its log applied since its last snapshot, which must be replayed at
-// startup. Many short tails take as long to replay as one long tail. So once the tails of all
-// groups total more than maxTotalTailBytes, a group may take a snapshot as soon as its own tail
-// reaches minTailBytes.
+// A group's tail is the part of its log that was applied since its last snapshot. The tail must be
+// replayed at startup, and the startup time depends on the total size of all groups' tails. So once
+// that total exceeds maxTotalTailBytes, a group may take a snapshot as soon as its own tail reaches
+// minTailBytes.
 const (
 	maxTotalTailBytes = 32 << 20
 	minTailBytes      = 64 << 10
@@ -212,9 +214,9 @@ func (g *Group) snapshotDue() bool {
 	return g.snap.bytes >= max(least, times*g.snap.size) || g.snap.due || g.store.snapshotRequested
 }
 
-// earlySnapshotDivisor limits how often a group takes an early snapshot (see earlySnapshotDue). The
-// group must first apply Options.SnapshotBytes/earlySnapshotDivisor bytes after its last snapshot,
-// which is 64 KiB by default.
+// earlySnapshotDivisor limits how often a group takes an early snapshot (see earlySnapshotDue).
+// After its last snapshot, the group must first apply a minimum number of bytes. That minimum is
+// Options.SnapshotBytes divided by earlySnapshotDivisor, or 64 KiB by default.
 const earlySnapshotDivisor = 128
 
 // earlySnapshotDue reports whether a DurableMachine has persisted entries beyond the last snapshot.
@@ -249,8 +251,9 @@ func (g *Group) snapshotAndCompact() {
 		g.compact()
 	}
 	keep := 0
-	// Keep recent entries in memory for followers. A paced group (see pace.go) does not need them,
-	// because it has already sent all its entries.
+	// Keep recent entries in memory, so that they can be sent to followers. A paced group (one that
+	// runs less often because the host is busy; see pace.go) does not need to, because it has
+	// already sent all its entries.
 	if len(g.conf().nodes) > 1 && !g.pace.on {
 		keep = recentBytes
 	}
@@ -321,8 +324,9 @@ func (g *Group) takeSnapshot() bool {
 }
 
 // reapplyFrom returns the index from which Raft must reapply the log after a restart, or 0 if
-// nothing needs to be reapplied. Reapplying is needed if the state machine's applied index is
-// beyond a membership change that has not taken effect in Raft yet.
+// nothing needs to be reapplied. The state machine can have applied entries that follow a
+// membership change before that change takes effect in Raft. A restart must then reapply the log,
+// so that Raft does not miss the change.
 func (g *Group) reapplyFrom() uint64 {
 	if g.leaving != nil {
 		return g.leaving.GetIndex()
@@ -333,9 +337,10 @@ func (g *Group) reapplyFrom() uint64 {
 	return 0
 }
 
-// snapshotIndex returns the index for a snapshot taken now. For a DurableMachine this can be the
-// index returned by Durable, which may be lower than the applied index. If maySnapshotAt rejects
-// that index, snapshotIndex returns false and calls Persist so that a later attempt can succeed.
+// snapshotIndex returns the log index that a snapshot taken now would cover. That is normally the
+// applied index. For a DurableMachine that has not persisted all applied commands, it is the lower
+// index that Durable returns. If maySnapshotAt rejects that lower index, snapshotIndex returns
+// false and calls Persist so that a later attempt can succeed.
 func (g *Group) snapshotIndex() (uint64, bool) {
 	m, ok := g.machine.(DurableMachine)
 	if !ok {

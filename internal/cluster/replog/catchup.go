@@ -58,8 +58,8 @@ func (s *raftStorage) entriesToSend(lo, hi, maxSize uint64) []*raftpb.Entry {
 }
 
 // window returns the catchUpWindow that starts at the given index, if it has been read from disk.
-// Otherwise it returns nil and runs the given function in the background to read the window. No
-// read is started if one is already in progress or the read-ahead limits are reached.
+// Otherwise it returns nil and calls read() in the background to fill the window. No read is
+// started if one is already in progress or the read-ahead limits are reached.
 func (s *raftStorage) window(first uint64, read func(*catchUpWindow) error) *catchUpWindow {
 	for _, w := range s.windows {
 		if w.first != first {
@@ -160,8 +160,8 @@ func (s *raftStorage) readSnapshot() *wal.Snapshot {
 	return w.snap
 }
 
-// runInBackground runs the disk read f on a goroutine that exits when f returns. A Manual host
-// queues f for Run instead.
+// runInBackground runs the disk read f on a goroutine that exits when f returns. If Options.Manual
+// is set, it instead queues f to be executed by Host.Run.
 func (h *Host) runInBackground(f func()) {
 	if h.opt.Manual {
 		h.jobs = append(h.jobs, f)

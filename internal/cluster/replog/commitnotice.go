@@ -30,9 +30,9 @@ func (g *Group) suppressCommitNotices() bool {
 	return told && !g.change.running
 }
 
-// isCommitNotice reports whether m only announces the commit index: it has no entries and its
-// recipient is replicating normally. Empty appends to other followers are probes of their log
-// position.
+// isCommitNotice reports whether m only announces the commit index. That is the case if m is an
+// append without entries and its recipient is replicating normally. If the recipient is not
+// replicating normally, Raft uses an empty append to probe where the recipient's log ends.
 func (g *Group) isCommitNotice(m *raftpb.Message) (only bool) {
 	if m.GetType() != raftpb.MsgApp || len(m.GetEntries()) > 0 {
 		return false

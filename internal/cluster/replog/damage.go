@@ -30,10 +30,12 @@ func (g *Group) AdvancePast(index uint64) {
 	g.control(func() {
 		if g.leads() && g.store.last <= index {
 			g.catchUpRaft(g.store.last)
-			// Raft drops the proposal during a leadership transfer. The caller then retries.
+			// Ignore the error. Raft drops the proposal during a leadership transfer, and the
+			// caller of AdvancePast then retries.
 			_ = g.raft.Step(&raftpb.Message{Type: raftpb.MsgProp.Enum(), From: new(g.replica), Entries: []*raftpb.Entry{{}}})
-			// Append the entry now. A leader that is the only replica writes proposals without Raft
-			// (see singlereplica.go), and could otherwise give the same index to one of them.
+			// Process Raft's output now, so that the empty entry is appended at once. A leader that
+			// is the only replica writes proposals without Raft (see singlereplica.go), and could
+			// otherwise assign the empty entry's index to a proposal.
 			for g.err == nil && g.processReady() {
 			}
 		}

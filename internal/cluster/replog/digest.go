@@ -26,9 +26,9 @@ func (g *Group) Span() (from, end uint64, err error) {
 	return from, max(from, g.Applied()+1), nil
 }
 
-// digestChunkBytes is how many bytes of entries Digest reads at a time. It is small because short
-// entries are interleaved with entries of other groups, so the disk read can be about 50 times
-// larger.
+// digestChunkBytes is how many bytes of entries Digest reads at a time. It is small because the WAL
+// interleaves a group's entries with those of other groups. If the entries are short, the amount
+// read from disk can be about 50 times this value.
 const digestChunkBytes = 64 << 10
 
 // Digest returns the checksum of the entries in [lo, hi), including Raft's internal entries. It

@@ -102,8 +102,9 @@ const (
 )
 
 // admitAppend reports whether there is disk space for an append message. While disk space is low,
-// it reserves the space until the end of the group's turn, so that the worker does not block in the
-// WAL.
+// it also reserves the space, so that the worker does not block when it writes the entries to the
+// WAL. The reservation lasts until the worker has finished its current run of the group; see
+// releaseAdmitted.
 func (g *Group) admitAppend(m *raftpb.Message, catchingUp bool) bool {
 	log, share := g.host.opt.Log, NoReserve
 	switch {
@@ -140,7 +141,8 @@ type LogSize struct {
 	BytesAfter int64  `json:"bytes_after"` // size of the entries after MeasureLog's index
 }
 
-// MeasureLog returns the size of the local log, or the zero value if the replica was deleted.
+// MeasureLog returns the size of the local log, or the zero value if the replica was deleted. The
+// argument is a log index: LogSize.BytesAfter counts only the entries that follow it.
 func (g *Group) MeasureLog(after uint64) LogSize {
 	log := g.host.opt.Log
 	info, err := log.Info(g.id)

@@ -27,16 +27,17 @@
 // # Guarantees
 //
 //   - An Outcome without an error means that the command is on disk on as many replicas as the
-//     group's AckMode requires. Except after a failover under ModeLeader, every replica will apply
-//     it.
+//     group's AckMode requires. Every replica will apply the command, except that under ModeLeader
+//     a failover can lose it.
 //   - If Refused reports true for an Outcome's error, the command was not stored and never will be.
 //   - ErrUnknown means that the command may be applied once or not at all.
 //   - Between two calls to Restore, Apply receives each entry once, in order and without gaps.
 //   - The term, the vote and entries are on disk before they are acknowledged to another replica or
 //     a proposer.
 //   - A replica never guesses or skips an entry that it cannot read. It stops, and fails the node's
-//     WAL with an error that identifies the location. In a repairable WAL, a leader instead
-//     retries the reads for a lagging follower until the entry is repaired.
+//     WAL with an error that identifies the location. The exception is a leader that reads the
+//     entry for a lagging follower from a repairable WAL: it retries the read until the entry is
+//     repaired.
 //
 // # Concurrency
 //

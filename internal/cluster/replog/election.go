@@ -19,16 +19,18 @@ import (
 //     candidates do not disrupt each other. The delay doubles with each round. After the first
 //     round the order is pseudo-random, because replicas may disagree about whose turn it is.
 //   - A voter rejects a candidate whose log is behind, and the next voter in order then campaigns
-//     immediately. So a successor that missed the leader's last message costs one round trip, not a
-//     timeout.
-//   - A vote request that arrives while the leader is still considered alive is saved until
-//     NodeDown is called, because nodes detect the failure at different times.
+//     immediately. So if the first candidate missed the former leader's last entries, the election
+//     is delayed by one round trip, not by a timeout.
+//   - Nodes detect the failure at different times, so a vote request can reach a follower that
+//     still considers the leader alive. The follower saves the request and handles it when NodeDown
+//     is called.
 //
-// A leader that receives a vote request sends heartbeats. The candidate has either restarted or
-// received no message from the leader for a long time.
+// If a leader receives a vote request, the candidate has either restarted or received no message
+// from the leader for a long time. The leader responds with heartbeats, which show the candidate
+// that the group has a leader.
 
-// campaignGapTicks is the number of ticks that a candidate has to win before the next voter
-// campaigns.
+// campaignGapTicks is the time, in ticks, that a candidate is given to win the election before the
+// next voter campaigns.
 const campaignGapTicks = 3
 
 // electionState tracks a replica's election progress while its group has no leader.
@@ -107,7 +109,8 @@ func (g *Group) tickLeaderless() {
 	}
 }
 
-// gap returns the number of ticks that each candidate has in the current round.
+// gap returns the number of ticks between the campaigns of two consecutive candidates in the
+// current round.
 func (s *electionState) gap() int { return campaignGapTicks << min(s.rounds, 5) }
 
 // votedRecently reports whether this replica has just voted for someone other than the given
@@ -148,15 +151,16 @@ func (g *Group) replaceLeader(leader uint64) {
 	}
 }
 
-// stepVote passes a vote request to Raft. A leader then responds with heartbeats. If the
-// candidate's log is behind and this replica is next in order, this replica campaigns.
+// stepVote passes a vote request to Raft. If this replica is the leader, it then responds with
+// heartbeats. If the candidate's log is behind and this replica follows the candidate in campaign
+// order, this replica starts its own campaign.
 func (g *Group) stepVote(m *raftpb.Message) {
 	s := g.raft.BasicStatus()
 	switch {
 	case s.Lead == m.GetFrom() && m.GetTerm() > s.GetTerm():
-		// If the leader itself requests votes, it has stepped down. Forget it explicitly: an idle
-		// follower is not ticked, so it would never time out and would keep following the former
-		// leader.
+		// The request comes from this follower's own leader, which must therefore have stepped
+		// down. Make Raft forget that leader. An idle follower receives no ticks, so it would
+		// otherwise never time out and would keep following the former leader.
 		_ = g.raft.ForgetLeader() // cannot fail
 	case s.Lead != raft.None && s.Lead != g.replica:
 		g.election.early = m

@@ -27,7 +27,8 @@ type Group struct {
 	borrows    bool
 	ended      chan struct{} // closed when the group has stopped
 
-	// These fields control the use of the disk reserve; see admitAppend.
+	// These fields control how the replica uses the disk reserve, the space that is set aside for
+	// when the disk is full; see admitAppend.
 	reserveShare func(*Group, bool) ReserveShare // immutable
 	catchUpTo    atomic.Uint64
 	admitted     int64 // bytes reserved in this turn; owned by the worker
@@ -175,8 +176,8 @@ func (g *Group) onlyVoter() bool {
 // campaignIfOnlyVoter elects this replica immediately if it is the only voter.
 func (g *Group) campaignIfOnlyVoter() {
 	if g.onlyVoter() {
-		// This has no effect while a membership change is pending. A later tick then starts the
-		// election.
+		// Campaign has no effect while a membership change is pending. In that case, a later tick
+		// starts the election.
 		_ = g.raft.Campaign()
 	}
 }
@@ -242,7 +243,8 @@ func (g *Group) Import(from io.Reader) error {
 	return fmt.Errorf("replog: Raft group %d does not support streamed snapshots", g.id)
 }
 
-// receive queues a message from another replica for the group's next turn.
+// receive queues a message from another replica. The message is processed the next time a worker
+// runs the group.
 func (g *Group) receive(r receivedMessage) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -260,8 +262,8 @@ func (g *Group) receive(r receivedMessage) {
 	g.wakeIfNeeded()
 }
 
-// control schedules f to run on the group's worker in its next turn. If the group has stopped, f is
-// discarded.
+// control schedules f to be called the next time a worker runs the group. If the group has stopped,
+// f is discarded.
 func (g *Group) control(f func()) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -320,7 +322,8 @@ func (g *Group) recycleInbox(in *groupInbox) {
 	}
 }
 
-// turn processes one batch of input and then handles Raft's resulting output.
+// turn runs the group once on a worker. It processes one batch of input and then handles Raft's
+// resulting output.
 func (g *Group) turn(in *groupInbox) {
 	g.dirty = in.ticked || len(in.messages)+len(in.controls) > 0 || !g.bypassesRaft()
 	if g.err == nil {
@@ -429,9 +432,10 @@ func (g *Group) fail(err error) {
 	g.host.opt.Broken(err)
 }
 
-// failUnreadable handles an entry or snapshot that cannot be read. It stops the group and fails the
-// WAL, which stops the whole node. A sole replica must not continue with a gap in its log. If there
-// are other replicas, they take over once this node is down.
+// failUnreadable handles an entry or snapshot that cannot be read. It stops the group and marks the
+// WAL as failed, which stops the whole node. If this is the group's only replica, it must not
+// continue with a gap in its log. If there are other replicas, they take over once this node is
+// down.
 func (g *Group) failUnreadable(err error) {
 	g.fail(err)
 	g.host.opt.Log.Fail(err)

@@ -41,16 +41,16 @@ type Options struct {
 	// SnapshotBytes is the minimum number of log bytes applied between two snapshots. The default
 	// is 8 MiB.
 	//
-	// Large snapshots are taken less often, so that they make up at most about 1/30 of the log. The
-	// limit rises to 1/8 while a restart would have many entries to replay; see maxTotalTailBytes.
-	// A group with a DurableMachine takes snapshots more often, but does not discard log entries
-	// any sooner; see earlySnapshotDue.
+	// Large snapshots are taken less often, so that they make up at most about 1/30 of the log.
+	// While a restart would have many entries to replay, snapshots may make up as much as 1/8 of
+	// the log; see maxTotalTailBytes. A group with a DurableMachine takes snapshots more often, but
+	// does not discard log entries any sooner; see earlySnapshotDue.
 	SnapshotBytes int
 	// PaceFrom is the number of busy groups at which the host starts to run healthy groups less
 	// often, to save CPU time; see pace.go. The default is 128.
 	PaceFrom int
 	// DeferSyncs, if not nil, reports whether all proposals of a group may be acknowledged before
-	// they are synced, as described for DeferringProposer.
+	// they are synced to disk. DeferringProposer describes when this applies and what can be lost.
 	DeferSyncs func(group uint64) bool
 	// Logger receives log messages for operators. If it is nil, they are discarded.
 	Logger *slog.Logger
@@ -110,8 +110,9 @@ type Host struct {
 	// active holds the set of groups that receive ticks.
 	active struct {
 		sync.Mutex
-		// groups maps each group to its phase. A group with phase everyTick receives every tick. A
-		// paced group receives the ticks for which total % paceTicks equals its phase.
+		// groups maps each group to its phase, a number that selects the ticks that the group
+		// receives. A group with phase everyTick receives every tick. A paced group (see pace.go)
+		// receives a tick only when the total field modulo paceTicks equals its phase.
 		groups map[*Group]int64
 		ticks  int           // ticks since the last quorum check
 		total  int64         // ticks since the host started
@@ -161,20 +162,22 @@ type GroupConfig struct {
 	Members  []Member
 	Machine  StateMachine
 	Settings GroupSettings
-	// Unpaced disables pacing for the group (see pace.go), so that followers apply an entry at most
-	// two ticks after the leader even on a busy host.
+	// Unpaced exempts the group from pacing, which makes a busy host run groups less often (see
+	// pace.go). Followers then apply an entry at most two ticks after the leader, even on a busy
+	// host.
 	Unpaced bool
 	// PacedEarly starts pacing the group (see pace.go) as soon as the host has earlyPaceFrom busy
 	// groups, instead of waiting for Options.PaceFrom. It suits a group that has one proposal in
 	// flight at a time and whose followers serve no reads.
 	PacedEarly bool
-	// BorrowsData declares that the state machine does not retain Command.Data until this replica
-	// becomes the leader. Replay at startup then does not need to copy the data.
+	// BorrowsData declares that the state machine keeps no reference to Command.Data after Apply
+	// returns, at least before this replica becomes the leader. Replay at startup then does not
+	// need to copy the data.
 	BorrowsData bool
-	// ReserveShare returns how much of the disk reserve the replica may use for entries from its
-	// leader. catchingUp is true if later entries are already committed. A worker calls the
-	// function while disk space is low, so the function must not block. If ReserveShare is nil, the
-	// share is NoReserve.
+	// ReserveShare returns how much of the reserved disk space the replica may use to store entries
+	// received from its leader. catchingUp is true if entries after the received ones are already
+	// committed. A worker calls the function while disk space is low, and the function must not
+	// block the worker. If ReserveShare is nil, the share is NoReserve.
 	ReserveShare func(g *Group, catchingUp bool) ReserveShare
 }
 

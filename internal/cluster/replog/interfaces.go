@@ -52,7 +52,8 @@ type StateMachine interface {
 	Apply(entries []Entry) error
 
 	// Snapshot appends the encoded state to dst and returns the extended slice. The state covers
-	// all entries applied so far. It does not include messages that Floor keeps in the log.
+	// all entries applied so far. It does not include messages that the state machine leaves in the
+	// log to read later; see Floor.
 	Snapshot(dst []byte) ([]byte, error)
 
 	// Restore replaces the state with a snapshot taken at index. The next Apply starts after that
@@ -71,9 +72,9 @@ type StateMachine interface {
 }
 
 // DurableMachine is a StateMachine that persists its own state because the state is too large for a
-// single snapshot. Its Snapshot method records only the index up to which the state is persisted,
-// which is at least the index last returned by Durable. Its Restore method verifies that the state
-// up to that index is present.
+// single snapshot. Its Snapshot method records only the index up to which the state is persisted.
+// That index is at least the one last returned by Durable. Its Restore method verifies that the
+// state up to the recorded index is present.
 //
 // The state itself is streamed between replicas along with the snapshot message. The sending
 // Transport reads from Group.Export. The receiving Transport calls Group.Import and then passes the
@@ -85,8 +86,9 @@ type DurableMachine interface {
 	// must never decrease.
 	Durable() uint64
 
-	// Persist starts writing all state applied so far to disk. It calls done, from any goroutine,
-	// once Durable covers that state. If the disk fails, done is never called.
+	// Persist starts writing all state applied so far to disk. It calls the done callback, from any
+	// goroutine, once the index returned by Durable includes that state. If the disk fails, the
+	// callback is never called.
 	Persist(done func())
 
 	// Export opens a stream of the state at the Durable index or later. It may be called at any
@@ -139,10 +141,10 @@ type Proposer interface {
 	Proposed(o Outcome)
 }
 
-// DeferringProposer is a Proposer that may not need its command to be synced. If MayDeferSync
-// returns true, a group with one replica reports success as soon as the command is written, and
-// syncs the command later; see wal.GroupUpdate.DeferSync. A power loss can undo such a command,
-// along with all later ones.
+// DeferringProposer is a Proposer that can accept an outcome before its command is synced to disk.
+// If MayDeferSync returns true, a group with one replica reports success as soon as the command is
+// written, and syncs the command later; see wal.GroupUpdate.DeferSync. A power loss can undo such a
+// command, along with all later ones.
 type DeferringProposer interface {
 	Proposer
 	// MayDeferSync reports whether the outcome may be delivered before the command is synced. It is
@@ -163,8 +165,8 @@ type Outcome struct {
 	Index, Term uint64
 	Command     int
 	// Result is the state machine's result. If Early is true, the command was acknowledged as
-	// successful before it was applied, and Result is empty. This happens under ModeLeader unless
-	// the leader is the only replica; see SuccessPredictor.
+	// successful before it was applied, and Result is empty. Commands are acknowledged early only
+	// under ModeLeader, and only in a group with more than one replica; see SuccessPredictor.
 	Result CommandResult
 	Early  bool
 	// Err is nil, ErrUnknown or a rejection; see Refused.

@@ -53,9 +53,10 @@ func (g *Group) WaitCaughtUp(ctx context.Context) error {
 	return err
 }
 
-// IsCatchingUp reports whether this replica is a voter that has fallen behind: the group committed
-// entries before the leader could send them to this replica, and some of them are still missing. It
-// returns false if the group has no leader. Any goroutine may call it.
+// IsCatchingUp reports whether this replica is a voter that has fallen behind. That is the case if
+// the group committed entries before the leader could send them to this replica, and the replica
+// still lacks some of those entries. It returns false if the group has no leader. Any goroutine may
+// call it.
 func (g *Group) IsCatchingUp() bool {
 	return g.commit.Load() < g.missed.Load() && g.Leadership().Node != 0
 }

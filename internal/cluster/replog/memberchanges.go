@@ -29,10 +29,10 @@ import (
 //     writes the commit index together with that entry. The change is complete only when the seal
 //     is committed. Only then may the removed replicas be deleted.
 //
-// A replica does not apply its own removal until the change is sealed. Until then, the replica
-// being removed may be the only one that has the current commit index, so it must remain able to
-// lead. A removed leader transfers leadership after the seal. Correctness does not depend on the
-// delivery of the message that starts this transfer.
+// A replica does not apply its own removal until the change is sealed. The replica must remain able
+// to lead until then, because it may be the only one that has the current commit index. A removed
+// leader transfers leadership after the seal. Correctness does not depend on the delivery of the
+// message that starts this transfer.
 
 // MemberChange adds a replica, promotes a learner or removes a replica.
 type MemberChange struct {
@@ -118,8 +118,8 @@ func (g *Group) proposeChange(cc *raftpb.ConfChangeV2, p Proposer) error {
 		return err
 	}
 	if len(cc.Changes) > 1 || !slices.Contains(next.Voters, g.replica) {
-		// Leave the joint configuration explicitly, because Raft does not leave it automatically
-		// during a leadership transfer.
+		// Use a joint configuration that the leader must leave with an explicit proposal. Raft's
+		// automatic exit does not happen during a leadership transfer.
 		cc.Transition = raftpb.ConfChangeTransitionJointExplicit.Enum()
 	}
 	data, err := proto.Marshal(cc)
@@ -221,8 +221,9 @@ func (g *Group) applyOwnRemoval() bool {
 }
 
 // applyConfChange applies a membership change, unless the replica's snapshot already includes it.
-// Raft was initialized with the snapshot's membership, but may still deliver older entries from the
-// log.
+// Such a change can reach this method because Raft may still deliver log entries that are older
+// than the snapshot. Raft does not need it, because it was initialized with the snapshot's
+// membership.
 func (g *Group) applyConfChange(e *raftpb.Entry) bool {
 	g.appliedIndex = max(g.appliedIndex, e.GetIndex())
 	if e.GetIndex() <= g.conf().index {
@@ -274,9 +275,11 @@ func (g *Group) setMembers(index uint64, cc *raftpb.ConfChangeV2) {
 }
 
 // encodeWithOwnRemoval encodes the snapshot env as if this replica's deferred removal were already
-// applied, so that the snapshot's membership matches that of the other replicas. A follower must
-// not receive a snapshot with the old membership. The WAL stores only one snapshot per index, so
-// the next leader could not replace that snapshot with a correct one.
+// applied, so that the snapshot's membership matches that of the other replicas.
+//
+// A follower must not receive a snapshot with the old membership, because the mistake could not be
+// corrected. The WAL stores only one snapshot per index, so the next leader could not replace that
+// snapshot.
 func (g *Group) encodeWithOwnRemoval(env *snapshotEnvelope) ([]byte, error) {
 	cc, err := decodeChange(g.leaving)
 	if err != nil {
@@ -331,8 +334,9 @@ func decodeChange(e *raftpb.Entry) (*raftpb.ConfChangeV2, error) {
 // removesSelf reports whether cc removes this replica from the voters.
 func (g *Group) removesSelf(cc *raftpb.ConfChangeV2) bool {
 	if cc.LeaveJoint() {
-		// With AutoLeave, Raft proposes leaving the joint configuration by itself. The change must
-		// then not be deferred, or Raft would propose it a second time.
+		// cc leaves the joint configuration. If AutoLeave is set, return false so that the caller
+		// applies cc at once. Raft proposes such an exit by itself, and would propose it a second
+		// time if cc were deferred.
 		return !slices.Contains(g.conf().state.Voters, g.replica) && !g.conf().state.GetAutoLeave()
 	}
 	if _, joint := cc.EnterJoint(); joint {

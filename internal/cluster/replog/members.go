@@ -58,8 +58,8 @@ func (c *memberConfig) voters() []uint64 {
 	return slices.Compact(all)
 }
 
-// isVoter reports whether replica is an incoming or outgoing voter. It is called in every turn and
-// does not allocate.
+// isVoter reports whether replica is a voter. In a joint configuration, both the old and the new
+// voters count. It is called each time the group runs, and does not allocate.
 func (c *memberConfig) isVoter(replica uint64) bool {
 	return slices.Contains(c.state.Voters, replica) || slices.Contains(c.state.VotersOutgoing, replica)
 }
@@ -79,7 +79,7 @@ func (c *memberConfig) members() []Member {
 	return ms
 }
 
-// publishedVoters is an immutable list of the nodes of the voters in one configuration.
+// publishedVoters lists the nodes that host the voters of one configuration. It is immutable.
 type publishedVoters struct {
 	state *raftpb.ConfState
 	nodes []uint64
@@ -134,9 +134,9 @@ func (c *memberConfig) next(index uint64, state *raftpb.ConfState, added map[uin
 type snapshotEnvelope struct {
 	applied uint64
 	conf    memberConfig
-	// reapplyFrom is 0 if conf is up to date. If conf lacks a membership change at or below the
-	// applied index, reapplyFrom is the index from which Raft must reapply the log to obtain that
-	// change.
+	// reapplyFrom is 0 if conf is up to date. Otherwise conf lacks a membership change whose index
+	// is at or below the snapshot's applied index. Raft must then reapply the log, starting at
+	// index reapplyFrom, to obtain that change.
 	reapplyFrom uint64
 	data        []byte
 }

@@ -11,24 +11,25 @@ import (
 
 // Pacing.
 //
-// With a thousand busy groups, the cost of a turn is dominated by CPU cache misses and barely
-// depends on the work done. So while a host has at least Options.PaceFrom busy groups, the healthy
-// ones are paced and get fewer turns:
+// A turn is one run of a group on a worker. With a thousand busy groups, the cost of a turn is
+// dominated by CPU cache misses and barely depends on the work done. So while a host has at least
+// Options.PaceFrom busy groups, the healthy ones are paced and get fewer turns:
 //
-//   - Input that does not by itself let the group make progress waits for the next turn. Examples
-//     are the leader's completed write of an entry that no follower has stored yet, a response for
-//     an entry that is already applied, and a completed write whose response was already sent.
-//   - A paced group receives one in every paceTicks ticks, and handles it in a turn that it would
-//     run anyway.
+//   - Input that does not by itself let the group make progress waits for the next turn. For
+//     example, a leader gets no turn for syncing an entry that no follower has stored yet, or for a
+//     response about an entry that is already applied. A follower gets no turn for a completed
+//     write whose response was already sent.
+//   - A paced group receives only one tick out of every paceTicks, and handles that tick during a
+//     turn that the group would run anyway.
 //   - A leader that is committing entries sends no heartbeats or commit index announcements.
-//   - A leader keeps one entry in flight. It batches the next entry until the first is applied or
-//     the batch is full.
+//   - A leader keeps one entry in flight. It collects new proposals in a batch until that entry is
+//     applied or the batch is full.
 //
 // Raft receives the same input as without pacing, only later, as if the network and the clock were
 // slow. Raft's safety does not depend on the speed of either. Pacing stops if a group receives
-// stallTicks ticks without making progress, or has any work other than appending. As a result,
-// faults detected by timers (a stuck disk, a silent leader, a slow replica) are detected about half
-// a second later. Detection of node failures is not delayed.
+// stallTicks ticks without making progress, or has any work other than appending. Timers therefore
+// still detect a stuck disk, a silent leader or a slow replica, but about half a second later than
+// without pacing. Detection of node failures is not delayed.
 
 const (
 	paceTicks     = 8
@@ -59,7 +60,8 @@ type paceState struct {
 }
 
 // mayPace reports whether the group can be paced, that is, run less often. The group must be
-// healthy, so that pacing only adds a short delay, and it must be certain to receive another tick.
+// healthy, so that pacing adds only a short delay. The group must also be certain to receive
+// another tick, so that postponed input is eventually processed.
 func (g *Group) mayPace() bool {
 	if g.host.busyGroups.Load() < g.paceFrom || !g.ticking || g.err != nil || g.pace.stalled >= stallTicks || len(g.reads) > 0 {
 		return false
@@ -99,9 +101,9 @@ func (g *Group) needsTurn() bool {
 	return len(in.messages) > 0 || slices.ContainsFunc(in.written, (*pendingLogWrite).urgent)
 }
 
-// pacedLeaderNeedsTurn implements needsTurn for a paced leader. An entry can be applied only when
-// it is on the leader's disk and on a follower's, so only the later of these two events needs a
-// turn.
+// pacedLeaderNeedsTurn implements needsTurn for a paced leader. An entry can be applied only after
+// two events: the leader has synced it, and a follower has acknowledged it. The group therefore
+// needs to run only after the later of the two.
 func (g *Group) pacedLeaderNeedsTurn(in *groupInbox) bool {
 	switch {
 	case len(in.messages)+len(in.written) == 0:

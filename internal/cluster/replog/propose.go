@@ -58,7 +58,7 @@ func (g *Group) Propose(p Proposal) error {
 	case g.mu.ended:
 		return ErrStopped
 	case g.mu.waiting > 0 && g.mu.waiting+len(p.Data) > g.host.opt.MaxUncommitted:
-		// The limit does not apply to a command that is the only one pending.
+		// The limit applies only if other proposals are pending, so a single command may exceed it.
 		return ErrBusy
 	}
 	in := &g.mu.in
@@ -95,8 +95,8 @@ func (g *Group) CheckWritable() error {
 	return nil
 }
 
-// proposeAll proposes the frames that were deferred earlier, followed by the given frames. It uses
-// a single Raft message if Raft accepts them all.
+// proposeAll proposes the frames in g.deferred, followed by the given frames. It uses a single Raft
+// message if Raft accepts them all.
 func (g *Group) proposeAll(frames []commandFrame) {
 	if len(g.deferred) > 0 {
 		frames = append(g.deferred, frames...)
@@ -109,8 +109,9 @@ func (g *Group) proposeAll(frames []commandFrame) {
 		g.rejectFrames(frames, &NotLeaderError{Group: g.id, Leader: g.lead.Leader, Node: g.lead.Node})
 		return
 	}
-	// The group's disk quota on this node is used up. Defer the proposals here, because nodes that
-	// forward proposals cannot check this quota.
+	// If the group has used up its disk quota on this node, defer the proposals until there is
+	// space. The check must be made on the leader, because the nodes that forward proposals to it
+	// cannot check its quota.
 	if g.host.opt.Log.QuotaAvailable(g.id) == 0 {
 		g.deferUntilSpace(frames)
 		return
@@ -122,8 +123,9 @@ func (g *Group) proposeAll(frames []commandFrame) {
 	if err := g.proposeFrames(frames); err == nil {
 		return
 	}
-	// Raft dropped the batch, so propose the frames one by one. Frames that do not fit are deferred
-	// until earlier ones commit. During a leadership transfer all are deferred.
+	// Raft dropped the batch, so propose the frames one by one. Frames that exceed Raft's limit on
+	// uncommitted bytes are deferred until earlier ones commit. During a leadership transfer, all
+	// frames are deferred.
 	transfers := g.raft.BasicStatus().LeadTransferee != raft.None
 	for i := range frames {
 		err := g.proposeFrames(frames[i : i+1])
@@ -235,9 +237,9 @@ func (g *Group) rejectFrames(frames []commandFrame, err error) {
 	}
 }
 
-// failPending fails all pending proposals. Deferred proposals never reached the log, so they fail
-// with the first error, a rejection. All other proposals may still be committed, so they fail with
-// the second error, which reports an unknown outcome.
+// failPending fails all pending proposals. The proposals in g.deferred never reached the log, so
+// they fail with the first argument, which is a rejection. All other proposals may still be
+// committed, so they fail with the second argument, which reports an unknown outcome.
 func (g *Group) failPending(refused, unknown error) {
 	for i := range g.inFlight {
 		g.inFlight[i].notifyProposers(Outcome{Err: unknown})

@@ -42,8 +42,9 @@ type ReplicaState struct {
 	Voters [][]Member `json:"voters"`
 }
 
-// ErrReplicaChanged means that ForceQuorum did nothing, because the replica has a leader, is
-// incomplete, or no longer has the state on which the request was based.
+// ErrReplicaChanged means that ForceQuorum did nothing, for one of three reasons: the replica has a
+// leader, it lacks entries that are known to be committed, or its state has changed since
+// InspectReplica returned it.
 var ErrReplicaChanged = errors.New("replog: the replica has changed since it was inspected")
 
 // runOnWorker runs f in the group's next turn and returns its result, or ErrStopped.

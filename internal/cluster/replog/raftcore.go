@@ -7,9 +7,10 @@ import (
 
 // raftCore wraps a group's raft.RawNode to recover from read errors. Raft panics when its Storage
 // cannot read an entry. Millrace treats this like a failed sync: the node stops and reports the
-// location of the unreadable data. Every Raft call that may read entries must therefore go through
-// the call method. The interrupted operation has no external effect, because messages and entries
-// leave Raft only in a Ready, and no further Ready is produced.
+// location of the unreadable data. Every Raft operation that may read entries must therefore be
+// wrapped in raftCore.call, which recovers from the panic. The interrupted operation has no
+// external effect: messages and entries leave Raft only in a raft.Ready, and none is produced after
+// the error.
 type raftCore struct {
 	*raft.RawNode
 	store  *raftStorage // must serve every read synchronously, except reads for sending
@@ -39,8 +40,8 @@ func (c *raftCore) Step(m *raftpb.Message) error {
 			return nil // this replica was removed while campaigning; Raft would panic if it won
 		}
 	}
-	// MsgTimeoutNow starts an election, before which Raft reads the log to check for membership
-	// changes.
+	// Step normally reads entries only to send them to followers. MsgTimeoutNow is the exception:
+	// it starts an election, and Raft first reads the log to check for membership changes.
 	return c.callSending(m.GetType() != raftpb.MsgTimeoutNow, func() error { return c.RawNode.Step(m) })
 }
 

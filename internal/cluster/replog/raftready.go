@@ -17,8 +17,8 @@ import (
 type pendingLogWrite struct {
 	g *Group
 	// index and term identify the last entry of the write. If the write installs a snapshot, they
-	// identify the log's new base instead. They are 0 if the write has neither entries nor a
-	// snapshot.
+	// instead identify the log's new base, the entry after which the log now starts. They are 0 if
+	// the write has neither entries nor a snapshot.
 	index, term    uint64
 	responses      []*raftpb.Message // delivered after the sync
 	awaited        bool              // some responses are addressed to other replicas
@@ -97,9 +97,9 @@ func (g *Group) persist(es []*raftpb.Entry, st *wal.HardState, snap *raftpb.Snap
 	return g.check(g.host.opt.Log.Append(&u, w))
 }
 
-// hardState returns the current hard state, or nil if its commit index was already written. The
-// result is written together with any entries that follow a membership change. A replica that
-// stores such entries must also record that the change is committed; see memberchanges.go.
+// hardState returns the current hard state, or nil if its commit index was already written. persist
+// writes the result together with any entries that follow a membership change, because a replica
+// that stores such entries must also record that the change is committed; see memberchanges.go.
 func (g *Group) hardState() *wal.HardState {
 	s := g.raft.BasicStatus()
 	if s.GetCommit() <= g.store.state.Commit {
@@ -128,7 +128,8 @@ func (g *Group) markSynced(w *pendingLogWrite) bool {
 	}
 	if w.index > 0 {
 		g.store.markDurable(w.index, w.term)
-		// A sole replica applies the entry immediately and needs no early acknowledgement.
+		// ModeLeader acknowledges proposals now, before they are applied. That is unnecessary in a
+		// group with one replica, which applies the entries immediately.
 		if g.Settings().Mode == ModeLeader && len(g.conf().nodes) > 1 {
 			g.acknowledgeLocal(w.index)
 		}
@@ -188,7 +189,8 @@ func (g *Group) handleStorageAppend(m *raftpb.Message) bool {
 		return g.persist(es, st, m.GetSnapshot(), g.newWrite(rs))
 	case st != nil && !g.persist(nil, st, nil, nil):
 		return false
-	// Nothing new to sync, but the responses must follow the write in progress.
+	// The message has nothing new to sync, but an earlier write is still in progress. Attach the
+	// responses to that write, so that they are delivered only after it is synced.
 	case g.writing != nil:
 		g.writing.responses = append(g.writing.responses, rs...)
 		g.writing.awaited = g.writing.awaited || slices.ContainsFunc(rs, g.isForOther)

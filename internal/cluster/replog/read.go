@@ -45,8 +45,9 @@ func (g *Group) Read(r *Reader, lo, hi uint64, maxBytes int) (es []Entry, next u
 	return r.entries, raw[len(raw)-1].Index + 1, nil
 }
 
-// cutCommands points each entry's Commands at its part of cs. This is needed because cs may have
-// been reallocated while the commands were appended.
+// cutCommands sets the Commands field of each entry to that entry's subslice of cs, which holds the
+// commands of all entries. The fields must be set again because cs may have been reallocated while
+// the commands were appended.
 func cutCommands(es []Entry, cs []Command) {
 	at := 0
 	for i := range es {

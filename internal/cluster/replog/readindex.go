@@ -96,7 +96,8 @@ func (g *Group) recordReadStates(states []raft.ReadState) {
 	}
 }
 
-// endReads finds the pending ReadIndex calls that match the predicate, and makes them return err.
+// endReads ends each pending ReadIndex call for which the function over returns true. Those calls
+// return err.
 func (g *Group) endReads(over func(*pendingReadIndex) bool, err error) {
 	g.reads = slices.DeleteFunc(g.reads, func(r *pendingReadIndex) bool {
 		if !over(r) {
@@ -116,7 +117,8 @@ func (g *Group) isReadApplied(r *pendingReadIndex) bool {
 }
 
 // acceptsMessage reports whether m may be passed to Raft. It returns false only for a read index
-// request that is malformed or arrives while this replica is not a ready leader.
+// request, in two cases: the request is malformed, or this replica is not a leader that has applied
+// the first entry of its term.
 func (g *Group) acceptsMessage(m *raftpb.Message) bool {
 	return m.GetType() != raftpb.MsgReadIndex || g.ready && len(m.GetEntries()) == 1 && len(m.GetEntries()[0].GetData()) == 8
 }

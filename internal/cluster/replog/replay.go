@@ -135,8 +135,8 @@ func (g *Group) replay(e *wal.Entry) (more bool) {
 	s := g.store
 	switch change := raftpb.EntryType(e.Tag) != raftpb.EntryNormal && e.Index > g.conf().index; {
 	case change:
-		// A leader proposes a membership change only after it has applied the previous one, so the
-		// previous change is committed.
+		// A leader proposes a membership change only after it has applied the previous one. Finding
+		// this change therefore proves that the previous one, at index s.changed, is committed.
 		s.decided, s.changed = s.changed, e.Index
 		return true
 	case s.changed > 0 || e.Index > g.committed():
@@ -159,9 +159,10 @@ func (g *Group) replay(e *wal.Entry) (more bool) {
 func (g *Group) startRaft() error {
 	s := g.store
 	if g.onlyVoter() {
-		// The updated commit index reaches the disk when the next election writes its term. The
-		// index is capped at s.last, because the log can end before the snapshot's index if
-		// creation of the group was interrupted.
+		// This replica is the only voter, so all applied entries are committed. Raise the commit
+		// index in memory; it reaches the disk when the next election writes its term. The index is
+		// capped at s.last, because the log can end before the snapshot's index if creation of the
+		// group was interrupted.
 		s.state.Commit = max(s.state.Commit, min(g.appliedIndex, s.last))
 	}
 	s.state.Commit = max(s.state.Commit, s.decided)

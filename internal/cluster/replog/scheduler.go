@@ -146,8 +146,8 @@ func (h *Host) runTurn(g *Group) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	again := g.takeTurn()
-	// A paced group runs its next turn at once, to propose the batched commands while its state is
-	// still in the CPU cache.
+	// If a paced group needs another turn, run it now instead of requeuing the group. The group
+	// then proposes its batched commands while its state is still in the CPU cache.
 	if again && g.pace.on {
 		again = g.takeTurn()
 	}
@@ -201,8 +201,8 @@ func (h *Host) tick() {
 
 // Every quorumCheckTicks ticks, the host runs a round of checks in which some of the idle leaders
 // confirm that they still have a quorum. It takes quorumCheckRounds rounds to cover all leaders. A
-// host with very many groups uses more rounds, of about quorumCheckGroups groups each, so that the
-// checks do not keep the host busy.
+// host with very many groups uses more rounds and checks about quorumCheckGroups groups in each, so
+// that the checks do not keep the host busy.
 //
 // Network partitions are normally reported through NodeDown. These checks catch the cases that
 // failure detection misses.
@@ -227,9 +227,9 @@ func (h *Host) checkQuorum() {
 	}
 }
 
-// Advance delivers one tick to the groups that have pending work. Ticks do not accumulate while a
-// group waits for a worker. Otherwise scheduling delay would count toward Raft's timeouts, and
-// leaders would be deposed on a busy node.
+// Advance delivers one tick to the groups that have pending work. A group that is waiting for a
+// worker keeps at most one pending tick. If ticks accumulated, the waiting time would count toward
+// Raft's timeouts, and leaders would be deposed on a busy node.
 func (h *Host) Advance() { h.advance() }
 
 // now returns the time since the host was created. A Manual host derives it from the tick count.

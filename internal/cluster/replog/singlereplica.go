@@ -13,25 +13,27 @@ import (
 // So its leader writes proposals directly to the WAL, with the next index and the current term, and
 // applies them after the sync. Raft would write the same entries at several times the cost.
 //
-// Raft is updated afterwards, in batches. It receives one empty placeholder proposal per entry and
-// assigns the indexes that the log already uses. Its requests to write and apply these placeholders
-// are skipped. Raft is always brought up to date before it receives a message or a real proposal,
-// so it never acts on a stale log, and a second replica can join without an election.
+// Raft is informed of these entries afterwards, in batches. For each entry, the group proposes an
+// empty placeholder, to which Raft assigns the same index as the real entry. The group ignores
+// Raft's requests to write and apply the placeholders. Raft is always brought up to date before it
+// receives a message or a real proposal, so it never acts on a stale log, and a second replica can
+// join without an election.
 //
 // Placeholders never reach another replica. Raft starts replicating to a new member only after the
 // membership change is applied, and by then it reads the real entries from storage.
 
 // bypassesRaft reports whether the leader may write proposals without Raft. The leader may do so if
 // it is the only replica, no membership change is in progress, and all entries proposed through
-// Raft are applied. The last condition is needed because Raft limits the uncommitted bytes, and
-// subtracts an entry's size when it applies the entry. If Raft applied an empty placeholder instead
-// of the real entry, those bytes would stay counted.
+// Raft are applied. The last condition protects Raft's count of uncommitted bytes. Raft adds an
+// entry's size to the count when the entry is proposed, and subtracts the size when the entry is
+// applied. If Raft applied an empty placeholder instead of the real entry, the real entry's size
+// would never be subtracted.
 func (g *Group) bypassesRaft() bool {
 	return g.ready && g.leads() && !g.change.running && len(g.conf().nodes) == 1 && g.store.reported() <= g.appliedIndex
 }
 
-// entryAllocation holds an entry together with the values that it points to, so that they take one
-// allocation.
+// entryAllocation holds a Raft entry together with the values that its Index and Term fields point
+// to, so that all three take one allocation.
 type entryAllocation struct {
 	raftpb.Entry
 	index, term uint64

@@ -13,9 +13,9 @@ import (
 )
 
 // raftStorage implements raft.Storage for one group on top of the shared WAL. It includes all
-// entries appended to the WAL, synced or not, because Raft tracks stability itself. Entries stay in
-// memory until they are both synced and applied, and are read from the WAL after that. It is owned
-// by the worker that is running the group.
+// entries appended to the WAL, synced or not, because Raft itself tracks which entries are synced.
+// Entries stay in memory until they are both synced and applied, and are read from the WAL after
+// that. A raftStorage is owned by the worker that is running the group.
 type raftStorage struct {
 	g     *Group // the group that owns this storage
 	log   *wal.Log
@@ -26,7 +26,8 @@ type raftStorage struct {
 	state wal.HardState // the hard state last appended to the WAL
 	conf  memberConfig  // the latest applied membership; see Group.applyConfChange
 
-	// lastTerm is the term of all entries from index termFrom to last, or 0 if unknown.
+	// lastTerm caches the term of the newest entries: those from index termFrom to the end of the
+	// log. It is 0 if unknown.
 	lastTerm, termFrom uint64
 
 	recent            []*raftpb.Entry // the newest entries, contiguous and ending at last
@@ -51,8 +52,9 @@ type raftStorage struct {
 	// voted is true if a new term or vote was appended to the WAL, but no sync has been requested
 	// for it yet.
 	voted bool
-	// redoFrom and redoTo bound the entries that Raft reapplies only for their membership changes.
-	// redoFrom is used only at startup.
+	// redoFrom and redoTo are the first and last index of a range of entries that the state machine
+	// has already applied. Raft applies these entries again, only to pick up the membership changes
+	// among them. redoFrom is used only at startup.
 	redoFrom, redoTo uint64
 	// decided is the index of the newest membership change that replay proved to be committed. It
 	// can exceed state.Commit.
@@ -301,7 +303,7 @@ func dataSize(es []*raftpb.Entry) (bytes int) {
 	return bytes
 }
 
-// compact advances the log's base to index, which must be in the log.
+// compact advances the log's base (the last discarded entry) to index, which must be in the log.
 func (s *raftStorage) compact(index uint64) error {
 	t, err := s.Term(index)
 	if err != nil {
@@ -314,9 +316,9 @@ func (s *raftStorage) compact(index uint64) error {
 	return nil
 }
 
-// A new commit index or log base is written only after this many entries or bytes. Each write costs
-// a WAL record, and a stale value is harmless: Raft rediscovers the commit index after a restart,
-// and advancing the base only frees disk space.
+// A new commit index or log base (the last discarded entry) is written to the WAL only after this
+// many entries or bytes, because each write costs a WAL record. A stale value is harmless: Raft
+// rediscovers the commit index after a restart, and a stale base only delays freeing disk space.
 const (
 	lazyWriteEntries = 64
 	lazyWriteBytes   = 64 << 10
@@ -327,8 +329,8 @@ const (
 	commitBytes = 8 << 10
 )
 
-// worthWriting reports whether st differs enough from the stored hard state to be written even
-// though no response depends on it.
+// worthWriting reports whether st differs enough from the stored hard state to justify a WAL
+// record. It is used when no Raft response is waiting for st to be written.
 func (s *raftStorage) worthWriting(st *wal.HardState) bool {
 	return st.Term != s.state.Term || st.Vote != s.state.Vote ||
 		st.Commit >= s.state.Commit+lazyWriteEntries || s.unwritten >= commitBytes

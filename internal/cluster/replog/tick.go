@@ -9,10 +9,10 @@ import (
 
 // Liveness.
 //
-// Raft's timers run only for groups with pending work, so idle groups use no CPU time. Every
-// condition that a group waits for must therefore either count as pending work (see busy) or be
-// signaled from outside. NodeDown and NodeUp signal node failures and recoveries; election.go
-// describes how groups react.
+// Raft's timers run only for groups with pending work, so idle groups use no CPU time. An idle
+// group therefore never times out. Anything that a group waits for must either count as pending
+// work (see Group.busy) or wake the group when it happens. NodeDown and NodeUp signal node failures
+// and recoveries; election.go describes how groups react.
 
 const (
 	// transferTicks is the timeout for a leadership transfer. Proposals are blocked until the
@@ -23,8 +23,9 @@ const (
 	noQuorumTicks = 2
 	// leaveTicks is the interval between attempts to leave a joint configuration.
 	leaveTicks = 3
-	// stuckTicks is the number of ticks that a leader waits for its own disk before it transfers
-	// leadership to a follower that has synced more entries. No entries are applied while it waits.
+	// stuckTicks is the number of ticks that a leader waits for a write to its own disk. After
+	// that, it transfers leadership to a follower that has synced more entries. No entries are
+	// applied while the leader waits.
 	stuckTicks = 15
 )
 
@@ -91,8 +92,9 @@ func (g *Group) transferToFasterVoter() {
 	})
 	if successor != raft.None {
 		g.host.opt.Logger.Warn("leader's disk is slow, transferring leadership to another replica", "group", g.id, "replica", successor, "node", g.nodeOf(successor))
-		// Bypass TransferLeader, which would wait until the successor has every entry, including
-		// the ones stuck on this disk.
+		// Make the successor campaign immediately. Raft's TransferLeader would first wait until the
+		// successor has every entry, including the ones that are stuck waiting for this node's
+		// disk.
 		g.send(g.timeoutNow(successor))
 	}
 }
@@ -138,8 +140,8 @@ func (g *Group) anyLaggingReplicaUp() bool {
 	return false
 }
 
-// quiesce runs at the end of a turn. It decides whether the group needs further ticks and whether
-// it is paced.
+// quiesce runs each time a worker has processed the group's input. It decides whether the group
+// needs further ticks and whether it is paced, that is, run less often (see pace.go).
 func (g *Group) quiesce(in *groupInbox) {
 	g.publishVoters()
 	busy := g.busy()
@@ -188,10 +190,10 @@ func (g *Group) nodeDown(node uint64) {
 
 // nodeUp handles the return of a node.
 //
-// If this replica is the leader, it sends heartbeats. The node may have restarted without being
-// detected as down, and its replicas would then not know their leader. If this replica is not the
-// leader, it resets its election backoff, so that a group that was waiting for a quorum elects a
-// leader immediately.
+// If this replica is the leader, it sends heartbeats, so that the replicas on the returning node
+// learn who the leader is. They do not know if their node restarted without being detected as down.
+// If this replica is not the leader, it resets its election backoff, so that a group that was
+// waiting for a quorum elects a leader immediately.
 func (g *Group) nodeUp() {
 	switch {
 	case g.err != nil:
@@ -224,8 +226,8 @@ type Status struct {
 	// Replicas lists all members, sorted by ID. Match, InSync and the lag fields are set only on
 	// the leader.
 	Replicas []ReplicaProgress
-	// Changing is true if a membership change may still be in progress. While it is set, a replica
-	// that is no longer listed must not be deleted.
+	// Changing is true if a membership change may still be in progress. While it is true, a replica
+	// that is no longer listed in Replicas may still be needed and must not be deleted.
 	Changing bool
 }
 

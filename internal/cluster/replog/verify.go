@@ -9,9 +9,9 @@ import (
 	"github.com/millrace-mq/millrace/internal/store/wal"
 )
 
-// CheckSnapshot verifies a group's stored snapshot. It decodes the envelope and passes the state
-// machine's data to restore, which is StateMachine.Restore or an equivalent. index is the index
-// under which the WAL stores the snapshot.
+// CheckSnapshot verifies a group's stored snapshot. index is the index under which the WAL stores
+// the snapshot. CheckSnapshot decodes data as a snapshotEnvelope and passes the state machine's
+// part to restore, which is StateMachine.Restore or an equivalent.
 func CheckSnapshot(index uint64, data []byte, restore func(index uint64, data []byte) error) error {
 	e, err := decodeEnvelope(data)
 	if err != nil {

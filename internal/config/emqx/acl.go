@@ -40,9 +40,9 @@ func IsACL(text string) bool { return aclStart.MatchString(text) }
 var aclStart = regexp.MustCompile(`^(?:\s|%[^\n]*\n)*\{(?:\s|%[^\n]*\n)*'?\w+'?\s*,`)
 
 // Rules converts the text of an acl.conf to a YAML rules file. name identifies the input in errors.
-// The bool result is true if there is no catch-all rule. The two brokers may then treat a request
-// that matches no rule differently: EMQX applies its no_match setting, whereas Millrace denies the
-// request.
+// The bool result is true if there is no catch-all rule. A request can then match no rule, and the
+// two brokers may handle it differently: EMQX applies its no_match setting, whereas Millrace denies
+// the request.
 func Rules(text, name string) (file string, open bool, err error) {
 	terms, err := parseTerms(text, name)
 	if err != nil {
@@ -214,7 +214,9 @@ func convertName(t erlangTerm) ([]string, error) {
 		expression := pending[0]
 		if at := alternativeGroup.FindStringSubmatchIndex(expression); at != nil {
 			before, after := expression[:at[0]], expression[at[1]:]
-			// Removing the parentheses would change the meaning of a repeated or escaped group.
+			// The group is expanded below into one expression per alternative, without the
+			// parentheses. That would change the meaning if the group is repeated or its
+			// parenthesis is escaped.
 			if strings.HasPrefix(after, "*") || strings.HasSuffix(before, `\`) || strings.HasPrefix(expression[at[2]:], "*") {
 				return nil, unsupported
 			}

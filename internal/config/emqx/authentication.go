@@ -9,8 +9,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/config/imported"
 )
 
-// findChain returns the paths of the enabled authenticators at path, which holds either a list or a
-// single object.
+// findChain returns the authenticator chain at path, as the paths of its enabled authenticators.
+// The value at path is either a list of authenticators or a single one.
 func (c *converter) findChain(path string) (chain []string) {
 	if o := c.find(path); o != nil && o.Value == emptyList {
 		o.Take("")
@@ -64,8 +64,8 @@ func (c *converter) translateAuthentication(listeners []importedListener, hasRul
 			cmp.Or(c.findFirst(l.path+".authentication"), c.findFirst("authentication"), enable).Refuse(
 				"%s authenticates differently from %s; Millrace requires the same authenticators on all listeners", l.path, chain[0])
 			fallthrough
-		// These authenticators duplicate the translated chain, so only mark their options as
-		// handled.
+		// This listener's authenticators are a copy of the chain that was already translated. Only
+		// mark their options as handled.
 		case !slices.Equal(own, chain):
 			for _, path := range own {
 				c.takeList(path)
@@ -84,8 +84,9 @@ func (c *converter) translateAuthentication(listeners []importedListener, hasRul
 
 // translateLogins sets which listeners accept anonymous clients.
 func (c *converter) translateLogins(open, closed []importedListener, hasRules bool) {
-	// With ACL rules, allow anonymous clients instead of using `login: off`. That setting would
-	// also disable the ACL rules, which EMQX still applies.
+	// There are two ways to accept clients without authentication: access.anonymous and `login:
+	// off`. If there are ACL rules, use access.anonymous, because `login: off` would also disable
+	// the rules, which EMQX applies to such clients too.
 	anonymous := len(open) > 0 && (hasRules || len(closed) == 0)
 	c.Set(nil, "access.anonymous", strconv.FormatBool(anonymous))
 	for _, l := range open {
@@ -169,8 +170,8 @@ func (c *converter) translateDatabase(from string) {
 	}
 }
 
-// httpPlaceholders strips the placeholders that access.http.fields supports, so that any remaining
-// placeholder can be reported as unsupported.
+// httpPlaceholders removes the placeholders that access.http.fields supports from a string. Any
+// placeholder that remains can then be reported as unsupported.
 var httpPlaceholders = strings.NewReplacer("${username}", "", "${password}", "", "${clientid}", "", "${peerhost}", "", "${cert_subject}", "", "${cert_common_name}", "")
 
 // translateHTTP translates an HTTP authenticator so that the service receives the same request.
@@ -269,7 +270,7 @@ func (c *converter) translateJWT(from string) {
 		c.find(from + "mechanism").Refuse("the authenticator has no key; add endpoint, public_key or secret")
 	}
 	// Disable the groups claim. Otherwise a token with the group "superuser" would bypass the ACL
-	// rules, which it does not do in EMQX.
+	// rules, whereas EMQX applies the rules to such a token.
 	c.Set(nil, "access.jwt.groups_claim", `""`)
 	c.find(from + "from").Note("a token is accepted as the password or as the user name")
 	if o := c.find(from + "acl_claim_name"); o.Take("acl") != "acl" {
@@ -315,7 +316,9 @@ func (c *converter) translateClaims(path string) {
 			deviceClaim = claim
 		}
 	}
-	// EMQX needs no claim that identifies the client. It trusts the user name in CONNECT instead.
+	// EMQX accepts a token in which no claim identifies the client, and trusts the user name in
+	// CONNECT. Millrace requires such a claim. So if verify_claims names no user claim, fall back
+	// to common claim names and add a note.
 	if !slices.Contains(used, "user_claim") {
 		c.Set(nil, "access.jwt.user_claim", `"sub,username"`)
 		c.Set(nil, "access.jwt.device_claim", strconv.Quote(deviceClaim))

@@ -89,8 +89,8 @@ func (c *converter) readFiles(text string) ([]hoconEntry, error) {
 			data = e.value
 		}
 	}
-	// A relative data directory is relative to the EMQX installation, which is the parent of the
-	// etc directory that holds the file.
+	// EMQX resolves a relative data directory against its installation directory. The configuration
+	// file is in the etc subdirectory of the installation.
 	if !filepath.IsAbs(data) {
 		data = filepath.Join(filepath.Dir(c.file), "..", data)
 	}

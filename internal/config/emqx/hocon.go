@@ -14,7 +14,8 @@ import (
 type hoconEntry struct {
 	path, value string
 	place       string // FILE:LINE
-	// FILE:LINE of the later value that overrides this one; empty if this one is in effect.
+	// replacedBy is the position (FILE:LINE) of the later value that overrides this one. It is
+	// empty if this value is in effect.
 	replacedBy string
 }
 
@@ -66,8 +67,8 @@ type hoconParser struct {
 	depth int
 }
 
-// atEnd reports whether the current object or list ends here, and consumes its closing token if so.
-// An empty token stands for the top level, which ends with the file.
+// atEnd reports whether the current object or list ends here, and if so consumes sign, its closing
+// token. For the top level, which ends at the end of the file, sign is empty.
 func (p *hoconParser) atEnd(sign string) bool {
 	p.skipChars(" \t\r\n,")
 	if p.rest == "" && sign != "" {
@@ -146,8 +147,9 @@ func (p *hoconParser) object(path, end string) {
 
 var includeDirective = regexp.MustCompile(`^include[ \t]*(required[ \t]*\([ \t]*)?"([^"\n]*)"([ \t]*\))?`)
 
-// include reads the file of an include directive. A missing file is an error even if EMQX would
-// skip it, because the file may exist on the machine that runs EMQX.
+// include reads the file of an include directive. A missing file is an error even where EMQX would
+// skip it. The file may exist on the machine that runs EMQX, and its options would then be lost in
+// the conversion.
 func (p *hoconParser) include(path string) {
 	match := includeDirective.FindStringSubmatch(p.rest)
 	name := match[2]
@@ -211,8 +213,8 @@ func (p *hoconParser) scalar(path string) string {
 	return value
 }
 
-// replace marks the earlier entries that e overrides: entries with the same path, and its ancestors
-// and descendants.
+// replace marks the earlier entries that e overrides. These are the entries whose path is the same
+// as e's, or is an ancestor or a descendant of it.
 func (p *hoconParser) replace(e hoconEntry) {
 	for i := range p.entries {
 		old := &p.entries[i]

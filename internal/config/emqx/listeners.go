@@ -26,7 +26,8 @@ type importedListener struct {
 func (c *converter) translateListeners() (open []importedListener) {
 	for _, k := range listenerKinds {
 		names := c.listKeys("listeners." + k.emqxType)
-		// EMQX opens the default listener unless it is disabled.
+		// EMQX opens a listener named "default" even if the file does not mention it, unless the
+		// file disables it.
 		if !slices.Contains(names, "default") {
 			names = append([]string{"default"}, names...)
 		}

@@ -35,7 +35,8 @@ var directOptions = []struct {
 
 // translateDirectOptions translates the options that do not depend on other options.
 func (c *converter) translateDirectOptions() {
-	// EMQX grants any session expiry interval that an MQTT 5.0 client requests.
+	// Remove the limit on session expiry, because EMQX grants any interval that an MQTT 5.0 client
+	// requests.
 	c.Set(nil, "limits.max_session_expiry", "0")
 	for _, p := range directOptions {
 		o := c.find(p.path)
@@ -61,8 +62,8 @@ func (c *converter) translateDirectOptions() {
 	}
 }
 
-// optionRule specifies whether options that were not translated are accepted, ignored, noted or
-// refused.
+// optionRule specifies how to handle a set of options that were not translated: accept them, ignore
+// them, add a note or refuse them.
 type optionRule struct {
 	// paths lists patterns, separated by spaces. A pattern also matches everything below it, and a
 	// * matches one key.
@@ -84,7 +85,7 @@ func within(prefix, keys string) string {
 
 // optionRules is searched in order, and the first match applies. An option that matches no rule is
 // refused. Sections that can control client access (mqtt, listeners, authentication, authorization)
-// have no catch-all rule.
+// have no catch-all rule, so unknown options in them are always refused.
 var optionRules = []optionRule{
 	{paths: "mqtt.use_username_as_clientid mqtt.peer_cert_as_clientid mqtt.clientid_override", same: []string{"false", "disabled"},
 		refuse: "this option is not supported, so clients could choose any client ID; base your ACL rules on users or certificates instead of client IDs, and remove this option"},

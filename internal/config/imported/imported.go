@@ -1,9 +1,10 @@
 // Package imported holds a configuration that was converted from another broker's configuration,
 // and writes it as YAML.
 //
-// It also makes the converters fail closed. A converter registers every option of its input with
-// Result.Add. Each option must then be translated, reported in a note or refused. Result.Finish
-// refuses each option that is left unhandled, so an unknown option cannot be lost silently.
+// It also ensures that a converter fails instead of dropping an option. A converter registers every
+// option of its input with Result.Add. Each option must then be translated, reported in a note or
+// refused. Result.Finish refuses each option that is left unhandled, so an unknown option cannot be
+// lost silently.
 package imported
 
 import (
@@ -147,8 +148,8 @@ func (r *Result) SetList(from *Option, key string, values []string) {
 }
 
 // UniqueName returns a valid entry name that is based on the given name and not yet used in the
-// section. Names must be unique because two listeners or connectors with the same name would be
-// merged, including their credentials.
+// section. Two listeners or connectors with the same name would be merged into one, which would mix
+// their settings and credentials.
 func (r *Result) UniqueName(section, wanted string) string {
 	base := strings.Map(func(c rune) rune {
 		if c >= 'a' && c <= 'z' || c >= '0' && c <= '9' || c == '_' {
@@ -210,7 +211,8 @@ func (r *Result) YAML() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "# Converted from %s by `millrace config import`. See docs/configuration.md for all settings.\n", r.From)
 	for _, n := range r.Notes {
-		// A line break in a note would end the comment.
+		// Replace unprintable characters with spaces, because a line break in a note would end the
+		// YAML comment.
 		fmt.Fprintf(&b, "#   %s\n", strings.Map(func(c rune) rune {
 			if !strconv.IsPrint(c) {
 				return ' '

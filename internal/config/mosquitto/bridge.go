@@ -59,8 +59,8 @@ func (c *converter) translateBridge(b *block) {
 }
 
 // translateRoutes writes the routes of a connector, and reports whether they form a loop. Mosquitto
-// queues no messages for a topic with QoS 0 or in a clean session, so such topics are added to the
-// live_only setting.
+// queues no messages for a topic that is bridged with QoS 0 or with a clean session. Such topics
+// are added to the live_only setting, which disables queuing for them.
 func (c *converter) translateRoutes(b *block, key string) (loops bool) {
 	remoteSession := b.find("cleansession")
 	clean := remoteSession.TakeBool(false)
@@ -85,8 +85,8 @@ func (c *converter) translateRoutes(b *block, key string) (loops bool) {
 			live = append(live, t.local)
 		}
 	}
-	// If a live_only filter overlaps a filter whose messages are queued, omit it from live_only.
-	// Topics that match both are then queued, as in Mosquitto.
+	// Remove each live_only filter that overlaps a filter whose messages are queued. Messages that
+	// match both filters are then queued, as in Mosquitto.
 	live = slices.DeleteFunc(live, func(filter string) bool {
 		overlaps := slices.ContainsFunc(queued, func(other string) bool { return config.FiltersOverlap(filter, other) })
 		if overlaps {

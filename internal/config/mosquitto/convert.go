@@ -86,7 +86,8 @@ func (c *converter) readFile(file string, included bool) error {
 // withoutComment removes a trailing comment from the words of a value.
 func withoutComment(words []string, name string) []string {
 	for i, w := range words {
-		// The pattern of a bridge's topic option may begin with #.
+		// A word that begins with # starts a comment. The exception is the first word of a bridge's
+		// topic option, where # is an MQTT wildcard.
 		if w[0] == '#' && (i > 0 || name != "topic") {
 			return words[:i]
 		}
@@ -192,8 +193,8 @@ func (b *block) findAll(name string) (all []*imported.Option) {
 }
 
 // find returns the effective option with the given name, or nil. If the option is repeated, the
-// last one applies. For plugin options and options with a free-text value, a repeat with a
-// different value is refused, because Mosquitto would not start with it.
+// last one applies. Plugin options and options with a free-text value are an exception: repeating
+// one with a different value is refused, because Mosquitto would not start with such a file.
 func (b *block) find(name string) *imported.Option {
 	all := b.findAll(name)
 	if len(all) == 0 {

@@ -24,8 +24,8 @@ type listener struct {
 }
 
 // inertOnDefaultListener lists the options that can be set without making Mosquitto open its
-// default listener. Each option maps to the values for which this is true, or to nil if it is true
-// for all values.
+// default listener. If this holds only for certain values of an option, the option maps to those
+// values. Otherwise it maps to nil.
 var inertOnDefaultListener = map[string][]string{
 	"acl_file": nil, "allow_anonymous": nil, "auto_id_prefix": nil, "http_dir": nil, "max_topic_alias": nil, "tls_version": nil,
 	"allow_zero_length_clientid": whenTrue, "max_connections": {"-1"}, "max_qos": {"2"}, "protocol": {"mqtt"}, "tls_keyform": {"pem"},

@@ -256,7 +256,8 @@ func (c *converter) translateGlobal() {
 	}
 	if o := c.global.find("persistence_location"); o != nil {
 		dir := path.Clean(o.Take(""))
-		// Avoid this directory, which belongs to Mosquitto's package.
+		// /var/lib/mosquitto belongs to the Mosquitto package, so use Millrace's own directory
+		// instead.
 		if dir == "/var/lib/mosquitto" {
 			dir = "/var/lib/millrace"
 		}

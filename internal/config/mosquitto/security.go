@@ -17,7 +17,8 @@ type plugin struct {
 	file   string
 	global bool // whether the plugin applies to all listeners
 
-	// Options that name the plugin's password and ACL files; nil if it has none.
+	// users and rules are the options that name the plugin's password file and ACL file. Each is
+	// nil if the plugin has no such file.
 	users, rules *imported.Option
 }
 
@@ -60,8 +61,9 @@ func (c *converter) assignPlugin(at *cursor, o *imported.Option) {
 	c.plugins = append(c.plugins, p)
 }
 
-// translateOptions finds the files that one of Mosquitto's own plugins reads. Any other plugin may
-// authenticate or authorize clients, and is refused.
+// translateOptions handles the options of a plugin. If the plugin ships with Mosquitto, it finds
+// the files that the plugin reads. Any other plugin is refused, because it may authenticate or
+// authorize clients.
 func (p *plugin) translateOptions() {
 	base := path.Base(strings.ReplaceAll(strings.TrimSpace(p.file), `\`, "/"))
 	var required string

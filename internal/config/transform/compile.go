@@ -44,8 +44,8 @@ func variableNames() (names []string) {
 	return names
 }
 
-// operand is a variable, or a field of the payload with a constant path. Reading such a field is
-// several times faster than decoding the payload.
+// operand is an input that an expression reads: either a variable, or a field of the payload with a
+// constant path. Reading one such field is several times faster than decoding the whole payload.
 type operand struct {
 	name string
 	path string // in gjson syntax; empty for the variable itself
@@ -60,9 +60,9 @@ type expression struct {
 
 const maxExpressionBytes = 4096
 
-// compileExpression compiles text twice. The first pass compiles it as written, to check its types.
-// The second pass applies rewriter and produces the code that runs. That pass cannot check the
-// types, because the rewritten expression no longer has them.
+// compileExpression compiles text twice. The first pass compiles the expression as written, to
+// check its types. The second pass applies rewriter and produces the code that runs. The second
+// pass cannot check the types, because rewriting loses the type information.
 func (p *Program) compileExpression(text, setting string, hasItem bool) (*expression, error) {
 	if strings.TrimSpace(text) == "" || len(text) > maxExpressionBytes {
 		return nil, fmt.Errorf("an expression must have 1 to %d bytes", maxExpressionBytes)
@@ -120,11 +120,13 @@ func explainCompileError(err error) error {
 	return errors.New(text)
 }
 
-// rewriter changes the syntax tree of an expression, from the leaves to the root:
-//   - Variables and constant payload paths are read on demand.
-//   - A missing field or item is nil, at any depth.
-//   - Everything that loops or builds a value counts against the limits.
-//   - Operations whose results would surprise, or would differ on a retry, are replaced.
+// rewriter changes the syntax tree of an expression, from the leaves to the root, so that:
+//   - Variables and payload fields with a constant path are read on demand.
+//   - A missing field or array item evaluates to nil, at any depth.
+//   - Every operation that loops or builds a value counts against the evaluation limits, such as
+//     maxWork.
+//   - Operations whose results would be unexpected, or would differ on a retry, are replaced with
+//     functions from internalFunctions.
 type rewriter struct {
 	program   *Program
 	variables []string
@@ -203,12 +205,13 @@ func newCall(name string, arguments ...ast.Node) ast.Node {
 	return &ast.CallNode{Callee: &ast.IdentifierNode{Value: name}, Arguments: arguments}
 }
 
-// newCharge returns a call that evaluates to the value of n, and counts it against the limits.
+// newCharge wraps n in a call that returns the value of n and counts that value against the
+// evaluation limits.
 func newCharge(n ast.Node) ast.Node {
 	return newCall("$charge", &ast.IdentifierNode{Value: "$env"}, n)
 }
 
-// newRead returns a call that evaluates to an input.
+// newRead returns a call that reads the given operand when the expression runs.
 func (r *rewriter) newRead(in operand) ast.Node {
 	at := slices.Index(r.program.inputs, in)
 	if at < 0 {

@@ -61,7 +61,7 @@ func AppendJSON(dst []byte, value any) []byte {
 	return AppendText(dst, value)
 }
 
-// AppendObject appends a row as a JSON object with the names of the columns. If there are no
+// AppendObject appends a row as a JSON object whose keys are the column names. If there are no
 // columns, it appends the row's only value.
 func AppendObject(dst []byte, columns []Column, row Row) []byte {
 	if len(columns) == 0 {

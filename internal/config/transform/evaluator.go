@@ -69,7 +69,9 @@ func (e *Evaluator) run(x *expression) (any, error) {
 	return v, err
 }
 
-// runColumn is like run, but returns a part of the payload as JSON text, without decoding it.
+// runColumn is like run, except when x only selects a part of a JSON payload. If that part is an
+// object, an array or an integer too large for an int, runColumn returns it as JSON text without
+// decoding it.
 func (e *Evaluator) runColumn(x *expression) (any, error) {
 	if x.input < 0 || e.program.inputs[x.input].name != "payload" {
 		return e.run(x)
@@ -183,8 +185,9 @@ func nilIfEmpty(s string) any {
 	return s
 }
 
-// decodeJSON converts JSON to the values of Expr. An integer becomes an int, so that it prints
-// without an exponent. Of two fields with the same name, the first applies.
+// decodeJSON converts JSON to the Go values that Expr works with. An integer becomes an int, so
+// that it prints without an exponent. If an object has two fields with the same name, the first is
+// used.
 func (e *Evaluator) decodeJSON(r gjson.Result, depth int) (v any, err error) {
 	switch r.Type {
 	case gjson.Null:
@@ -234,8 +237,9 @@ func (e *Evaluator) charge(work int) error {
 	return nil
 }
 
-// measureValue returns the number of values in v, or a number above limit. A value that v refers to
-// several times counts each time, as it would when v is printed or compared.
+// measureValue returns the number of values in v. If there are more than limit, it may stop
+// counting and return any number above limit. A value that v refers to several times counts each
+// time, as it would when v is printed or compared.
 func measureValue(v any, limit, depth int) int {
 	n := 1
 	switch v := v.(type) {

@@ -142,7 +142,8 @@ func removeDuplicates(a ...any) (any, error) {
 	return unique, nil
 }
 
-// formatValue is like string in Expr, but uses the format of AppendText and keeps nil.
+// formatValue is like the Expr function "string", but uses the format of AppendText and returns nil
+// for nil.
 func formatValue(a ...any) (any, error) {
 	v, err := normalizeValue(a[0])
 	if err != nil || v == nil {
@@ -247,7 +248,8 @@ func encodeHex(a ...any) (any, error) {
 	return hex.EncodeToString(b), err
 }
 
-// newNumberReader returns a function of (bytes, offset, size) that reads a binary number.
+// newNumberReader returns an Expr function that reads a binary number from a byte string. The
+// function's arguments are the byte string, an offset and the size of the number in bytes.
 func newNumberReader(littleEndian bool, convert func(bits uint64, size int) (any, error)) function {
 	return function{signatures: []any{new(func(any, int, int) any)}, call: func(a ...any) (any, error) {
 		b, err := asBytes(a[0])

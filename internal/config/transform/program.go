@@ -93,7 +93,8 @@ func (p *Program) UsesVariable(name string) bool {
 // Limits for the evaluation of one message.
 const (
 	maxRows = 10_000
-	// The rows of a message may have baseOutputBytes plus outputFactor times its payload size.
+	// The total size of a message's rows is limited to baseOutputBytes plus outputFactor times the
+	// size of its payload.
 	baseOutputBytes, outputFactor = 4 << 20, 4
 	// maxWork limits the number of values that an evaluation creates or visits. The limit is raised
 	// by one for each byte of the payload. Sixteen bytes of a string count as one value.
@@ -113,12 +114,13 @@ var (
 // message is filtered out. The rows do not alias m.Payload. An Evaluator must not be used
 // concurrently.
 //
-// If the program has no columns, every row holds only one item of the "each" expression. If it has
-// no "each" expression either, the result is one empty row.
+// If the program has no columns, each row holds a single value: one item of the array that the
+// "each" expression returns. If the program has no "each" expression either, the result is one
+// empty row.
 func (e *Evaluator) Evaluate(p *Program, m *Input) (rows []Row, size int, err error) {
 	defer e.begin(nil, nil) // releases the message
-	// A timeout can also be caused by a process pause, so the message is rejected only if a second
-	// attempt times out too.
+	// Try twice. A timeout can be caused by a pause of the whole process rather than by the
+	// expressions, so the message is rejected only if the second attempt times out too.
 	for range 2 {
 		e.begin(p, m)
 		if rows, err = e.evaluateRows(); !errors.Is(err, errTooSlow) {

@@ -51,9 +51,9 @@ type syncedFile struct {
 	text   string
 	exists bool
 	check  func(text, path string) error
-	// merge performs a three-way merge. It takes the last synchronized text (base), the local text
-	// (mine) and the cluster's text, and applies the local changes to the cluster's text. It is nil
-	// if conflicts must be resolved by hand.
+	// merge performs a three-way merge. Its arguments are the last synchronized text (base), the
+	// local text (mine) and the cluster's text. It applies the local changes to the cluster's text.
+	// The field is nil if conflicts in this file must be resolved by hand.
 	merge func(base, mine, text string) string
 }
 
@@ -88,7 +88,8 @@ func (c *ClusterSync) PullChanges() (changed bool) {
 }
 
 func (c *ClusterSync) storeIfNewer(name string, d catalog.ConfigDocument) bool {
-	// The local catalog replica may lag behind a change made by this node.
+	// Skip documents that are not newer. The local catalog replica can even return an older
+	// version, because it may lag behind a change that this node has made.
 	if d.Version <= c.documents[name].Version {
 		return false
 	}
@@ -139,8 +140,9 @@ func (c *ClusterSync) fallbackPath(name string) string {
 	return filepath.Join(c.root, name+c.documents[name].Form)
 }
 
-// selectFile loads either the configured file or the fallback file into p. It prefers a file that
-// was edited. Otherwise it takes the first one whose format matches the cluster's document.
+// selectFile loads either the configured file or the file at fallbackPath into p. It prefers a file
+// that has been edited since it was last synchronized. If neither has been edited, it takes the
+// first of the two whose format matches the cluster's document.
 func (c *ClusterSync) selectFile(p *syncedFile) error {
 	d, paths := c.documents[p.name], []string{p.path}
 	if d.Version > 0 {
@@ -187,9 +189,9 @@ func (c *ClusterSync) Check(cfg *config.Config) error {
 // PushChanges replicates local edits to the cluster, then updates the local files to match the
 // cluster. The error lists the edits that were not applied.
 //
-// The bool argument decides what happens to a local file that was never synchronized. If it is
-// true, as when an operator requests a reload, the file replaces the cluster's document. If it is
-// false, as at startup, the cluster's document wins.
+// The argument asked is true if an operator requested a reload, and false at startup. It decides
+// what happens to a local file that was never synchronized. If it is true, the file replaces the
+// cluster's document. Otherwise the cluster's document wins.
 func (c *ClusterSync) PushChanges(ctx context.Context, cfg *config.Config, asked bool) error {
 	own, err := c.readLocalCopies(cfg)
 	if err != nil {
@@ -261,8 +263,9 @@ func (c *ClusterSync) UpdateFiles(cfg *config.Config) error {
 			c.seen[p.path] = p.text
 			continue
 		case c.documents[p.name].Version == 0:
-			// Record an empty file as the base for later merges. If two nodes each add their first
-			// user, both changes can then be merged.
+			// The cluster has no such document yet. Record the empty text as the base for later
+			// three-way merges. If two nodes then each add their first user, both changes can be
+			// merged.
 			c.seen[p.path] = ""
 			continue
 		}
@@ -306,9 +309,9 @@ func (c *ClusterSync) write(path, old, text string) error {
 	return err
 }
 
-// Text returns the cluster's version of a document and the path of the file that mirrors it. text
-// is nil if the cluster has no such document, in which case the local file applies. It may be
-// called on a nil ClusterSync.
+// Text returns the cluster's version of a document and the path of the file that mirrors it. If the
+// cluster has no such document, the returned text is nil and the local file applies. The method may
+// be called on a nil ClusterSync.
 func (c *ClusterSync) Text(name string) (text *string, path string) {
 	if c == nil || c.documents[name].Version == 0 {
 		return nil, ""

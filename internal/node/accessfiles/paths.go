@@ -8,8 +8,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/store/datadir"
 )
 
-// Users returns the path of the password file. The bool argument specifies whether the node has a
-// data directory. Without one, the result is "" unless access.users is set.
+// Users returns the path of the password file. The argument keeps is true if the node has a data
+// directory. Without a data directory, the result is "" unless access.users is set.
 func Users(cfg *config.Config, keeps bool) string {
 	if cfg.Access.Users != "" || !keeps {
 		return cfg.Access.Users
@@ -20,8 +20,8 @@ func Users(cfg *config.Config, keeps bool) string {
 	return filepath.Join(cfg.Node.DataDir, datadir.Users)
 }
 
-// Rules returns the path of the ACL rules file, or "" if there is no such file. The bool argument
-// specifies whether the node has a data directory.
+// Rules returns the path of the ACL rules file, or "" if there is no such file. The argument keeps
+// is true if the node has a data directory.
 func Rules(cfg *config.Config, keeps bool) string {
 	if cfg.Access.Rules != "" || !keeps {
 		return cfg.Access.Rules

@@ -60,8 +60,8 @@ type Options struct {
 	Reload func() error
 	// Access returns the paths of the password and ACL files. It must be set if Reload is set.
 	Access func() AccessInfo
-	// Enter opens an in-process broker connection that may publish to any topic without
-	// authenticating.
+	// Enter opens an in-process connection to the broker. The connection may publish to any topic
+	// without authenticating.
 	Enter func() (net.Conn, error)
 	Log   *slog.Logger
 	NodeComponents
@@ -166,9 +166,9 @@ func Start(o Options) (*Server, error) {
 	return s, nil
 }
 
-// serverErrorWriter logs the errors of an http.Server with a constant log message. The error text
-// cannot serve as the message: it includes the peer's port, so every error would differ and bypass
-// the log's per-message rate limit.
+// serverErrorWriter logs the errors of an http.Server. It uses the same log message for all errors,
+// so that the log's rate limit, which applies per message, covers them together. The error text
+// cannot serve as the message, because it includes the peer's port and so differs every time.
 type serverErrorWriter struct{ log *slog.Logger }
 
 // Write implements io.Writer.

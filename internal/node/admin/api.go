@@ -164,7 +164,7 @@ func Date(t time.Time) string { return t.UTC().Format("2006-01-02T15:04:05.000Z0
 // date formats a reading of the node's clock, in milliseconds, as an API timestamp.
 func (nc *NodeComponents) date(ms int64) string { return Date(nc.Clock.Date(ms)) }
 
-// PathOf appends each name to a base path as a percent-encoded path segment.
+// PathOf appends each name to the base path (the first argument) as a percent-encoded path segment.
 func PathOf(above string, names ...string) string {
 	for _, n := range names {
 		// Escape dots too, because a name may be "..".

@@ -95,7 +95,8 @@ func (o *Options) applyKey(c *caller, token string) bool {
 	return false
 }
 
-// updateKeys replicates an edit of the keys, and waits until this node applies it.
+// updateKeys calls edit to change the list of API keys, and replicates the result. It waits until
+// this node has applied the change.
 func (a *api) updateKeys(ctx context.Context, edit func([]storedKey) ([]storedKey, error)) error {
 	d, err := a.Replicas.UpdateDocument(ctx, keysDocument, func(now catalog.ConfigDocument) (catalog.ConfigDocument, error) {
 		all, err := decodeKeys(now)

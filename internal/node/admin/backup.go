@@ -10,16 +10,16 @@ import (
 	"github.com/millrace-mq/millrace/internal/node/storage"
 )
 
-// backupWriteTimeout is how long a client may stop reading a backup before it is aborted. The node
-// cannot reclaim disk space while a backup is running.
+// backupWriteTimeout is how long a client may stop reading before its backup is aborted. The limit
+// is needed because the node cannot reclaim disk space while a backup is running.
 const backupWriteTimeout = time.Minute
 
 // backupConflictErrors are the errors that mean this node cannot make the backup now. They result
 // in status 409.
 var backupConflictErrors = []error{storage.ErrBackupRunning, storage.ErrBackupFull, storage.ErrBackupTables, replicas.ErrBehind}
 
-// CodePartialBackup is the Failure.Code of a backup request to a node that stores only part of the
-// cluster's data.
+// CodePartialBackup is the Failure.Code returned when a backup is requested from a node that stores
+// only part of the cluster's data.
 const CodePartialBackup = "partial"
 
 // backup streams a backup. A failure after the first byte aborts the connection; the backup format

@@ -119,8 +119,9 @@ func (o *Options) applyLogin(c *caller, token string, in *loginSession) bool {
 	return role > Anyone
 }
 
-// authenticateToken checks a bearer token against the configured tokens, and then against the login
-// sessions of other nodes. Failed attempts are rate-limited to prevent guessing.
+// authenticateToken checks a bearer token against the configured tokens. If none matches, it looks
+// for a login session with that token on the other nodes. Failed attempts are rate-limited to
+// prevent guessing.
 func (o *Options) authenticateToken(ctx context.Context, c *caller, given string) error {
 	from, held := fairshare.Origin(c.address()), false
 	for _, t := range []struct {
@@ -164,8 +165,8 @@ func checkCrossOrigin(r *http.Request) error {
 	return nil
 }
 
-// authMiddleware returns middleware that requires at least the given role, and audits all requests
-// except GET. It does not read the body of an unauthorized request.
+// authMiddleware returns middleware that requires at least the given role, and records all requests
+// except GET in the audit log. The middleware does not read the body of an unauthorized request.
 func (a *api) authMiddleware(least Role) func(huma.Context, func(huma.Context)) {
 	return func(ctx huma.Context, next func(huma.Context)) {
 		r, w := humago.Unwrap(ctx)

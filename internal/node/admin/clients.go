@@ -69,8 +69,8 @@ type Subscription struct {
 	Identifier        uint32 `json:"id,omitempty"`
 }
 
-// Refusal describes a client problem and how often it has occurred: a refused request, a session
-// takeover, or messages that were dropped or that the client rejected.
+// Refusal describes a problem with a client and how often it has occurred. The problem is a refused
+// request, a session takeover, dropped messages, or messages that the client rejected.
 type Refusal struct {
 	Client  string `json:"client,omitempty" doc:"Client ID. Omitted if the connection had not sent one."`
 	Address string `json:"address,omitempty" doc:"IP address. For IPv6, only the first 64 bits."`

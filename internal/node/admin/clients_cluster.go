@@ -64,8 +64,9 @@ func (nc *NodeComponents) callClientsRPC(ctx context.Context, n *catalog.Node, q
 	return membership.Call(limited, nc.Member, n, "Clients", q, func() (*clientsRPCResponse, error) { return nc.handleClientsRPC(ctx, q) })
 }
 
-// paginateCluster builds a page by calling get for each node in turn. Its cursors have the form
-// NODE:CURSOR. Nodes that fail are listed in Page.Missing.
+// paginateCluster builds one page of a cluster-wide list by calling get for each node in turn. The
+// page cursors have the form NODE:CURSOR, where NODE is a node number and CURSOR is a position in
+// that node's list. Nodes that fail are listed in Page.Missing.
 func paginateCluster[T any](p *NodeComponents, after string, limit int, get func(n *catalog.Node, after string, limit int) (Page[T], error)) (page Page[T], err error) {
 	first, place, _ := strings.Cut(after, ":")
 	from := uint64(0)
@@ -115,7 +116,8 @@ func (nc *NodeComponents) findClients(ctx context.Context, q *ClientQuery, after
 			missing = append(missing, r.node)
 		}
 	}
-	// During a takeover, two nodes can list a client. The newer connection sorts first.
+	// During a session takeover, two nodes can list the same client ID. Sort the newer connection
+	// first.
 	slices.SortFunc(all, func(a, b Client) int { return cmp.Or(cmp.Compare(a.ID, b.ID), cmp.Compare(b.Since, a.Since)) })
 	if all = slices.CompactFunc(all, func(a, b Client) bool { return a.ID == b.ID }); len(all) > limit {
 		all, page.Next = all[:limit], all[limit-1].ID
@@ -159,7 +161,7 @@ func (nc *NodeComponents) findSubscriptions(ctx context.Context, q *subscription
 	})
 }
 
-// disconnectClient disconnects a client on any node. If the bool argument is true, it also deletes
+// disconnectClient disconnects a client on any node. If the argument ends is true, it also deletes
 // the client's session. It reports whether the client was found.
 func (nc *NodeComponents) disconnectClient(ctx context.Context, id string, ends bool) (found bool, err error) {
 	if nc.Member == nil {

@@ -39,8 +39,9 @@ func (q *ClientQuery) forBroker() *broker.ClientQuery {
 }
 
 // localClients returns an unsorted page of this node's clients. It serves requests from nodes that
-// run an earlier version. A short page is not necessarily the last, because each call scans only a
-// bounded part of the client registry, which may hold millions of clients.
+// run an earlier version. The client registry may hold millions of clients, so each call scans only
+// a bounded part of it. A page with fewer clients than the limit is therefore not necessarily the
+// last one.
 func (nc *NodeComponents) localClients(q *ClientQuery, after string, limit int) (page Page[Client], err error) {
 	from, err := parseCursor(after)
 	if err != nil {

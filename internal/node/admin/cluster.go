@@ -32,7 +32,7 @@ type ClusterNode struct {
 	Name    string `json:"name"`
 	Address string `json:"address"`
 	Zone    string `json:"zone,omitempty"`
-	// Up reports whether the responding node has a link to this node.
+	// Up reports whether the responding node has a link to the node described here.
 	Up bool `json:"up"`
 	// Replicas is the number of partition replicas on the node, and Leads is the number of
 	// partitions that the node leads.
@@ -44,7 +44,7 @@ type ClusterNode struct {
 	// whether the node's replicas have fallen behind their leaders.
 	DiskLow bool `json:"disk_low,omitempty"`
 	Lagging bool `json:"lagging,omitempty"`
-	// DiskSlow reports whether the node avoids leaderships because its disk is very slow.
+	// DiskSlow reports whether the node avoids leading partitions because its disk is very slow.
 	DiskSlow bool `json:"disk_slow,omitempty"`
 	// OutOfSync is the number of the node's replicas that are out of sync, and Lag is the lag of
 	// the slowest one in milliseconds. Both cover only partitions that the responding node leads.

@@ -154,8 +154,8 @@ func (a *api) describeConnector(s *connector.ConnectorStatus) ConnectorState {
 }
 
 // secondsUntilFull estimates the time until a backlog reaches its size limit, assuming that it
-// keeps growing at the same average rate. The arguments are the backlog's age, size and limit. It
-// returns 0 if the backlog is empty or less than a second old.
+// keeps growing at the same average rate. The arguments are, in order, the backlog's age, its size
+// in bytes and its size limit. The result is 0 if the backlog is empty or less than a second old.
 func secondsUntilFull(grown time.Duration, bytes, most float64) int64 {
 	if grown < time.Second || bytes == 0 {
 		return 0
@@ -228,8 +228,9 @@ func (a *api) connectorDetail(ctx context.Context, in *ConnectorParams) (d Conne
 // recoveryWait is how long a test waits for a failing connector to deliver a message.
 const recoveryWait = 3 * time.Second
 
-// testConnector opens a test connection. The test sends no message, so it cannot detect delivery
-// problems by itself. It therefore also fails if the running connector cannot deliver messages.
+// testConnector opens a test connection for a connector. The test connection sends no message, so
+// its success does not prove that deliveries work. testConnector therefore also checks the running
+// connector, and fails if the connector still cannot deliver messages after recoveryWait.
 func (a *api) testConnector(ctx context.Context, in *ConnectorParams) (out Tried, err error) {
 	out.Answer, err = a.Connectors.Try(ctx, in.Connector)
 	if errors.Is(err, connector.ErrNotFound) {

@@ -89,8 +89,9 @@ func (a *api) groups(_ context.Context, in *struct {
 	return paginate(a.describeGroups(q), &in.Paging, func(g Group) string { return g.Name }), nil
 }
 
-// waitFor starts an asynchronous operation by calling the given function with a completion
-// callback. It blocks until the callback runs or ctx is done.
+// waitFor runs an asynchronous operation and waits for its result. It calls the function begin,
+// which must start the operation and call its own argument on completion. waitFor blocks until that
+// happens or ctx is done.
 func waitFor(ctx context.Context, begin func(func(error))) error {
 	errs := make(chan error, 1)
 	begin(func(err error) { errs <- err })

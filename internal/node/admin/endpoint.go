@@ -116,8 +116,9 @@ func (a *api) limitMiddleware(e *endpoint) func(huma.Context, func(huma.Context)
 		}
 		control := http.NewResponseController(w)
 		if e.timeout == noTimeout {
-			// Clear the server's read deadline, which would cancel the request context. The error
-			// is ignored because it means that the connection has no deadline.
+			// This endpoint has no timeout. Clear the server's read deadline, because its expiry
+			// would cancel the request context. An error here only means that the connection has no
+			// deadline.
 			_ = control.SetReadDeadline(time.Time{})
 			next(ctx)
 			return

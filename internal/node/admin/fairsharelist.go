@@ -7,9 +7,9 @@ import (
 )
 
 // fairShareList is a bounded list that untrusted callers can add to. Each entry has a role and an
-// owner, and each role has its own capacity. When a role is at capacity, adding an entry evicts an
-// entry of the owner that has the most entries in that role. A flood of failed logins therefore
-// cannot evict the entries of admins.
+// owner, and each role has its own capacity. When a role is at capacity, adding an entry evicts one
+// from the owner that has the most entries in that role. Entries of other roles are never evicted,
+// so a flood of failed logins cannot displace the entries of admins.
 type fairShareList[T any] struct {
 	list []fairShareEntry[T] // oldest first
 	last int                 // sequence number of the newest entry
@@ -41,8 +41,8 @@ func (s *fairShareList[T]) add(role Role, from string, what T) {
 	s.list = append(s.list, fairShareEntry[T]{s.last, role, from, what})
 }
 
-// remove deletes the entries for which the callback returns true, and reports whether there were
-// any.
+// remove deletes the entries for which the function goes returns true, and reports whether there
+// were any.
 func (s *fairShareList[T]) remove(goes func(T) bool) bool {
 	before := len(s.list)
 	s.list = slices.DeleteFunc(s.list, func(e fairShareEntry[T]) bool { return goes(e.value) })

@@ -73,8 +73,8 @@ type clusterLogin struct {
 	Left  time.Duration // remaining lifetime
 }
 
-// loginRPCRequest looks up a login on another node, or deletes it if Ends is set. Key is the hash
-// of the token, so it is not secret.
+// loginRPCRequest looks up a login on another node, or deletes it if Ends is set. Key is only the
+// hash of the login token, so the request contains no secret.
 type loginRPCRequest struct {
 	Key  []byte
 	Ends bool
@@ -121,8 +121,9 @@ func (nc *NodeComponents) broadcastLoginRPC(ctx context.Context, q *loginRPCRequ
 	return nil
 }
 
-// fetchPeerLogin looks up a token on the other nodes and caches the login. It returns nil if no
-// node has it. A token that has already failed is not looked up again.
+// fetchPeerLogin asks the other nodes for the login that belongs to token, and caches the login. It
+// returns nil if no node has such a login. A token that has already failed authentication is not
+// looked up again.
 func (o *Options) fetchPeerLogin(ctx context.Context, c *caller, token string) *loginSession {
 	if o.Member == nil || len(token) != len(rand.Text()) || o.guesses.FailedBefore(o.guesses.Attempt(fairshare.Origin(c.address()), "", []byte(token))) {
 		return nil

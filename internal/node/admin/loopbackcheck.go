@@ -10,10 +10,10 @@ import (
 	"github.com/millrace-mq/millrace/internal/access"
 )
 
-// Only the node's operating system user can read the data directory, and the API exposes all of its
-// contents. Without admin.token, the API therefore accepts unauthenticated requests only from that
-// user or root on the same machine. The kernel reports which user owns the other end of a loopback
-// connection.
+// The API exposes all contents of the data directory, which only the operating system user that
+// runs the node can read. If admin.token is not set, the API therefore accepts unauthenticated
+// requests only from that user or root on the same machine. To identify the user, the node asks the
+// kernel who owns the other end of the loopback connection.
 
 // errOtherLocalUser is returned if a local request comes from an operating system user other than
 // root or the user that runs the node.

@@ -60,7 +60,8 @@ func (a *api) overview(ctx context.Context, in *NodeParam) (o Overview, err erro
 	}
 	o.dropMinorityQuorumAlarms()
 	o.checkSettings(all)
-	// The word critical sorts before warning.
+	// Put critical alarms first. Alphabetical order achieves that, because "critical" sorts before
+	// "warning".
 	slices.SortStableFunc(o.Alarms, func(x, y Alarm) int { return strings.Compare(x.Severity, y.Severity) })
 	return o, nil
 }
@@ -72,7 +73,7 @@ func (o *Overview) addNode(n *nodeOverview) {
 		MessagesIn: n.Rates["messages_in"], MessagesOut: n.Rates["messages_out"], Latency: n.Latency, Memory: n.Memory, Disk: n.Disk,
 	})
 	o.Connections, o.Clients, o.Sessions, o.Subscriptions = o.Connections+n.Connections, o.Clients+n.Clients, o.Sessions+n.Sessions, o.Subscriptions+n.Subscriptions
-	// Every node has a copy of the retained messages.
+	// Use the maximum and not the sum, because every node has a copy of the retained messages.
 	o.RetainedMessages, o.RetainedBytes = max(o.RetainedMessages, n.RetainedMessages), max(o.RetainedBytes, n.RetainedBytes)
 	o.Latency = Latency{max(o.Latency.Loops, n.Latency.Loops), max(o.Latency.Disk, n.Latency.Disk)}
 	o.Memory = Memory{o.Memory.Used + n.Memory.Used, o.Memory.Resident + n.Memory.Resident, o.Memory.Limit + n.Memory.Limit}
@@ -163,7 +164,8 @@ func (a *api) timeSeries(ctx context.Context, in *struct {
 	if err != nil {
 		return h, err
 	}
-	// The node that has run longest has the earliest start.
+	// Merge all series into the one that starts earliest, which comes from the node that has run
+	// longest.
 	slices.SortStableFunc(all, func(x, y nodeResponse[History]) int { return cmp.Compare(x.value.Start, y.value.Start) })
 	h = *all[0].value
 	for _, r := range all[1:] {
@@ -173,7 +175,8 @@ func (a *api) timeSeries(ctx context.Context, in *struct {
 	return h, nil
 }
 
-// addNode merges one node's series into h, using the node's point that is nearest in time.
+// addNode merges the time series of one node into h. Each point of h is combined with the point of
+// n that is nearest in time.
 func (h *History) addNode(n *History) {
 	own, _ := time.Parse(time.RFC3339, h.Start) // both were formatted by Date
 	other, _ := time.Parse(time.RFC3339, n.Start)

@@ -14,9 +14,9 @@ import (
 	"github.com/millrace-mq/millrace/internal/node/membership"
 )
 
-// PeerRPCHandlers serves the RPCs that the admin API of other nodes sends to this node, even if
-// this node has no admin listener. The handlers are registered before the node's components exist,
-// because the cluster port opens early during startup.
+// PeerRPCHandlers serves the RPCs that other nodes send to this node for their admin API. It does
+// so even if this node has no admin listener. The handlers are registered before the node's
+// components exist, because the cluster port opens early during startup.
 type PeerRPCHandlers struct {
 	server     *Server                        // nil if the admin listener is disabled
 	components atomic.Pointer[NodeComponents] // nil while the node is starting
@@ -68,9 +68,9 @@ type peerCall struct {
 	timeout time.Duration // in addition to peerRPCTimeout
 }
 
-// callNodes sends an RPC to the nodes concurrently. For this node, it calls the given function
-// directly instead. It returns the responses in node order, and the names of the nodes that did not
-// respond. It returns an error if no node responded.
+// callNodes sends an RPC to the nodes concurrently. For this node, it calls the function local
+// instead of sending an RPC. It returns the responses in node order, and the names of the nodes
+// that did not respond. It returns an error if no node responded.
 func callNodes[A, Q any](ctx context.Context, nc *NodeComponents, call peerCall, q *Q, local func(context.Context, *Q) (*A, error)) (all []nodeResponse[A], missing []string, err error) {
 	nodes := []catalog.Node{{Name: nc.Name}}
 	if nc.Member != nil {

@@ -24,9 +24,11 @@ type TopicMessage struct {
 	Properties    *Properties `json:"properties,omitempty"`
 }
 
-// publishToTopic publishes through an in-process MQTT client, so that the message takes the normal
-// path to other nodes, capturing queues and the history. The client ID names the caller, which
-// makes the caller visible in the history. The node reserves client IDs of this form.
+// publishToTopic publishes a message through an in-process MQTT client. Like any other published
+// message, it then reaches other nodes, the history, and the queues that capture its topic.
+//
+// The client ID is admin/NAME/ followed by six random characters, where NAME identifies the caller.
+// The history therefore shows who published the message. The node reserves client IDs of this form.
 func (a *api) publishToTopic(ctx context.Context, in *struct{ Body TopicMessage }) error {
 	p, err := in.Body.packet()
 	if err != nil {

@@ -226,7 +226,7 @@ func (publish *Publish) properties() (*mqtt.Properties, error) {
 type Redriven struct {
 	Moved int `json:"moved"`
 	// Dropped counts dead letters that were discarded instead of redriven, because every consumer
-	// group of the dead-letter queue had already settled them.
+	// group of the dead-letter queue had already finished processing them.
 	Dropped int `json:"dropped"`
 	// Stuck counts dead letters that remain because their original consumer group no longer exists.
 	Stuck int    `json:"stuck"`

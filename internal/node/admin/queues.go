@@ -24,8 +24,8 @@ type Queue struct {
 	Partitions int    `json:"partitions"`
 	Groups     int    `json:"groups"`   // consumer groups, excluding stream cursors
 	Messages   uint64 `json:"messages"` // messages currently stored
-	// Depth is the number of messages that the slowest consumer group has not settled. The setting
-	// max_depth limits it.
+	// Depth is the number of messages that the slowest consumer group has not settled (finished
+	// processing). The setting max_depth limits it.
 	Depth        uint64 `json:"depth"`
 	Bytes        uint64 `json:"bytes"`
 	PendingBytes uint64 `json:"pending_bytes" doc:"Size of the messages that count against the max_bytes limit, in bytes."`
@@ -224,8 +224,8 @@ func (a *api) pause(paused bool) func(context.Context, *QueueParams) (Queue, err
 	}
 }
 
-// updateQueueSettings passes a copy of the queue's settings to the callback for modification. It
-// then validates and applies the result.
+// updateQueueSettings calls the function lay to modify a copy of the queue's settings. It then
+// validates and applies the result.
 func (a *api) updateQueueSettings(ctx context.Context, name string, lay func(*catalog.QueueSettings) error) (out Queue, err error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -64,7 +64,8 @@ func (a *api) listRetainedLevels(_ context.Context, in *struct {
 	}
 	var after *string
 	if in.After != "" {
-		// Cursors begin with "/" to distinguish an empty topic level from no cursor.
+		// A cursor is "/" followed by a topic level. The prefix is needed because a topic level can
+		// be empty, and an empty parameter means that there is no cursor.
 		name, ok := strings.CutPrefix(in.After, "/")
 		if !ok {
 			return page, Invalid(`invalid cursor %q in parameter "after"; use the value of "next" from the previous page`, in.After)

@@ -14,14 +14,15 @@ import (
 	"github.com/millrace-mq/millrace/internal/node/membership"
 )
 
-// MaxComparedBuckets limits how many differing buckets of retained messages are compared topic by
-// topic.
+// MaxComparedBuckets limits how many buckets of retained messages are compared topic by topic.
+// Topics are divided into buckets, and only the buckets that differ between nodes need this
+// comparison.
 const MaxComparedBuckets = 16
 
 // RetainedCheck is the result of comparing retained messages across nodes.
 type RetainedCheck struct {
-	// DifferingBuckets is the number of buckets that differ between nodes, out of the 256 buckets
-	// into which topics are divided. Differ lists the differing topics from at most
+	// Topics are divided into 256 buckets. DifferingBuckets is the number of buckets whose retained
+	// messages differ between nodes. Differ lists the differing topics from at most
 	// MaxComparedBuckets of those buckets.
 	DifferingBuckets int                  `json:"parts"`
 	Differ           []RetainedDifference `json:"differ"`
@@ -66,8 +67,8 @@ func (nc *NodeComponents) handleRetainedRPC(_ context.Context, q *retainedRPCReq
 	return a, nil
 }
 
-// recheckDelay is how long a difference must persist unchanged before it is reported. A newly
-// published message does not reach all nodes at once.
+// recheckDelay is how long a difference between nodes must persist unchanged before it is reported.
+// Brief differences are normal, because a newly published message does not reach all nodes at once.
 const recheckDelay = 2 * time.Second
 
 // checkRetained compares the retained messages of all nodes: first by bucket digest, then topic by

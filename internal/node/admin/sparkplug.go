@@ -11,8 +11,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/protocol/sparkplug"
 )
 
-// maxBirthQueries limits the history queries for birth certificates per page. A page needs one
-// query, plus one for each rebirth of a device.
+// maxBirthQueries limits the number of history queries that look up Sparkplug birth certificates
+// for one page of messages. A page needs one query, plus one for each rebirth of a device.
 const maxBirthQueries = 16
 
 // decodeSparkplug sets the Sparkplug field of each Sparkplug B message. It resolves metric aliases
@@ -45,8 +45,8 @@ func (m *PastMessage) bytes() []byte {
 	return m.PayloadBase64
 }
 
-// sparkplugBirth is a birth certificate with its API timestamp. These timestamps sort
-// chronologically as strings.
+// sparkplugBirth is a birth certificate with its time in the API's timestamp format. Comparing two
+// such timestamps as strings gives their chronological order.
 type sparkplugBirth struct {
 	sparkplug.Birth
 	time string

@@ -58,7 +58,8 @@ func (a *api) topicTree(ctx context.Context, in *struct {
 		q.Until = a.pastTime(in.At) + 1
 	}
 	if in.After != "" {
-		// Cursors begin with "/" to distinguish an empty topic level from no cursor.
+		// A cursor is "/" followed by a name. The prefix is needed because a topic level can be
+		// empty, and an empty parameter means that there is no cursor.
 		name, ok := strings.CutPrefix(in.After, "/")
 		if !ok {
 			return out, Invalid(`invalid cursor %q in parameter "after"; use the value of "next" from the previous page`, in.After)
@@ -90,14 +91,17 @@ func (a *api) topicTree(ctx context.Context, in *struct {
 	return out, nil
 }
 
-// maxRetainedNames limits the total size, in bytes, of the names of the retained topics that are
-// added to a topic tree. maxRetainedPayloads limits the total size of their payloads in one page.
+// maxRetainedNames limits the total size, in bytes, of the topic names that addRetainedTopics adds
+// to a query. maxRetainedPayloads limits the total size of the retained payloads in one page of the
+// topic tree.
 const maxRetainedNames, maxRetainedPayloads = 512 << 10, 1 << 20
 
 // addRetainedTopics adds the topics that have a retained message to q, and returns those messages.
-// The tree then also includes topics whose last message is older than the history. If there are too
-// many such topics, it adds none. In that case, the gap reported at the start of the history tells
-// the caller that topics may be missing.
+// The topic tree then includes these topics even if their last message is older than the history.
+//
+// If the topic names exceed maxRetainedNames, addRetainedTopics adds none of them. The API client
+// can still tell that topics may be missing, because the time before the start of the history is
+// reported as a gap.
 func (nc *NodeComponents) addRetainedTopics(q *history.TopicTreeQuery) map[string]*history.PastMessage {
 	all, size, filter := map[string]*history.PastMessage{}, 0, q.Under+"#"
 	if topic.ValidateFilter([]byte(filter), 0) != nil || message.Reserved([]byte(filter)) {

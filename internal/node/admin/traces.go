@@ -202,9 +202,9 @@ func (a *api) startTrace(ctx context.Context, in *struct{ Body NewTrace }) (out 
 	return out, nil
 }
 
-// clusterTraceWait is how long one RPC waits for trace records in a cluster. The API collects the
-// responses of all nodes before it returns, so a node without records delays the records of other
-// nodes by at most this time.
+// clusterTraceWait is how long a cluster node waits for new trace records before it responds to an
+// RPC. The API returns only after all nodes have responded. This limit therefore bounds how long a
+// node without records can delay the records of the other nodes.
 const clusterTraceWait = 250 * time.Millisecond
 
 func (a *api) traceRecords(ctx context.Context, in *struct {
@@ -234,7 +234,8 @@ func (a *api) traceRecords(ctx context.Context, in *struct {
 	}
 }
 
-// mergeRecords returns the oldest q.Limit records of the nodes, and advances q.After past them.
+// mergeRecords merges the records of all nodes and returns the oldest q.Limit of them. It advances
+// q.After past the returned records.
 func mergeRecords(responses []nodeResponse[tracesRPCResponse], q *tracesRPCRequest) TraceRecords {
 	out := TraceRecords{Items: []TraceRecord{}, Ended: true}
 	for len(out.Items) < q.Limit {

@@ -110,7 +110,8 @@ func (l *List) Entries() []Record {
 	return slices.DeleteFunc(slices.Clone(l.entries), l.hasEnded)
 }
 
-// update replicates an edit of the entries and applies the result. It also removes ended bans.
+// update calls edit to change the list of bans, replicates the result and applies it on this node.
+// It also removes expired bans.
 func (l *List) update(ctx context.Context, limit int, edit func([]Record) []Record) error {
 	d, err := l.replicas.UpdateDocument(ctx, document, func(now catalog.ConfigDocument) (catalog.ConfigDocument, error) {
 		entries, err := decode(now)
@@ -144,7 +145,8 @@ func (e *Record) hasKeyOf(other Record) bool { return e.Kind == other.Kind && e.
 func (l *List) Remove(ctx context.Context, kind, value string) (found bool, err error) {
 	e := Record{Kind: kind, Value: value}
 	err = l.update(ctx, maxBytes, func(all []Record) []Record {
-		// The edit can be retried, and an earlier attempt may already have removed the ban.
+		// Never reset found. This function can be retried, and an earlier attempt may already have
+		// removed the ban.
 		found = found || slices.ContainsFunc(all, e.hasKeyOf)
 		return slices.DeleteFunc(all, e.hasKeyOf)
 	})

@@ -24,8 +24,8 @@ const (
 	// erasure handle several deletions, and gives the recorders time to store their buffered
 	// messages.
 	eraseDelay = 2 * time.Second
-	// obsoleteAfter is how long after a deletion the deleted messages can still be written to the
-	// log.
+	// obsoleteAfter is the time after a deletion during which deleted messages can still arrive in
+	// the log.
 	obsoleteAfter = 70 * time.Second
 	// retryInterval is the delay before an unfinished erasure or purge is repeated.
 	retryInterval = 10 * time.Second
@@ -112,7 +112,9 @@ func (e *Eraser) run(ctx context.Context) {
 	}
 }
 
-// updateMarks passes changed deletion marks to the log, and reports whether they need an erasure.
+// updateMarks checks whether the deletion marks in the catalog have changed, and if so passes them
+// to the log. It returns true if they have changed and this node has not yet erased the messages
+// that they cover.
 func (e *Eraser) updateMarks() bool {
 	d, q := e.o.Replicas.Document(catalog.HistoryDeletions), e.o.Queues.History()
 	if d.Text == e.marks || q == nil {
@@ -158,8 +160,10 @@ func (e *Eraser) purgeIfDisabled(ctx context.Context) bool {
 	if e.o.Config.Enabled || q == nil {
 		return true
 	}
-	// Blocks that retention has dropped can still be on disk, so even a log without messages may
-	// need a deletion mark. The decoding error is ignored here because updateMarks reports it.
+	// Nothing remains to do if the log was never written, or if it is empty and a deletion mark
+	// covers all of it. An empty log alone is not enough, because blocks that retention has dropped
+	// can still be on disk. The error from decoding the marks is ignored here, because updateMarks
+	// reports it.
 	local := q.Partitions[0].LocalStatus()
 	marks, _ := decodeDeletionMarks(e.o.Replicas.Document(catalog.HistoryDeletions))
 	if local.End == 0 || local.Messages == 0 && slices.ContainsFunc(marks, func(m history.DeletionMark) bool { return m.End >= local.End }) {

@@ -96,8 +96,9 @@ func Open(o Options) *History {
 			budgets = append(budgets, history.NewTopicByteBudget(t.Filters, int64(t.MaxBytes), h.MaxAge))
 		}
 	}
-	// A run is a fixed-length sequence of history blocks. This channel receives the number of each
-	// finished run that needs a topic summary. If the channel is full, the run gets no summary.
+	// A run is a fixed-length sequence of history blocks. The channel completed receives the number
+	// of each finished run, so that its topic summary gets written. If the channel is full, the run
+	// gets no summary.
 	completed := make(chan uint64, 1)
 	opened := false // whether the first block of this run is synced
 	p.Recorder = history.NewRecorder(history.Options{
@@ -110,8 +111,8 @@ func Open(o Options) *History {
 			if ctx.Err() == nil {
 				p.diskFull.Store(errors.Is(err, replog.ErrFull))
 			}
-			// The first block must survive a power loss, or readers could not detect that later
-			// blocks are missing.
+			// Sync the first block that the node stores after it starts. If a power loss destroyed
+			// that block too, readers could not detect that the later blocks are missing.
 			if err == nil && !opened {
 				err = o.Log.Sync()
 				opened = err == nil
@@ -140,9 +141,9 @@ func (h *History) Stop() {
 	}
 }
 
-// enforceQuota trims the history whenever a segment of the write-ahead log fills up. Trimming only
-// before this node's own writes is not enough, because blocks replicated from peers also use disk
-// space. It returns when ctx is done.
+// enforceQuota trims the history whenever a segment of the write-ahead log fills up, until ctx is
+// done. The node also trims before each of its own writes. That alone is not enough, because blocks
+// replicated from peers use disk space too.
 func (h *History) enforceQuota(ctx context.Context) {
 	for {
 		select {
@@ -173,7 +174,8 @@ func (h *History) summarize(ctx context.Context, completed <-chan uint64) {
 func (h *History) trim(ctx context.Context) {
 	h.log.Reclaim(ctx)
 	if index := h.log.QuotaTrimIndex(); index > 0 {
-		// Ignore the error: if the queue cannot drop blocks, it cannot accept new ones either.
+		// The error can be ignored. A queue that cannot drop blocks cannot accept new ones either,
+		// so the history does not grow.
 		_ = h.partition.DropBefore(ctx, index)
 	}
 }
@@ -181,9 +183,9 @@ func (h *History) trim(ctx context.Context) {
 // ErrOff is returned by a node on which the message history is disabled or unavailable.
 var ErrOff = errors.New("message history is not available on this node: set history.enabled to true, or check the node's log for the cause")
 
-// Answers returns the RPC methods that serve history requests from peers. Each call uses the
-// History that p points to at that time, and fails with ErrOff if there is none. The bool argument
-// is the value of history.enabled.
+// Answers returns the RPC methods that serve history requests from peers. Each RPC loads the
+// current History from p, and fails with ErrOff if there is none. The argument enabled is the value
+// of the setting history.enabled.
 func Answers(p *atomic.Pointer[History], enabled bool) []mesh.RPCMethod {
 	return []mesh.RPCMethod{
 		mesh.NewRPCMethod("HistoryEnabled", func(context.Context, *struct{}) (*bool, error) { return &enabled, nil }),
@@ -244,8 +246,8 @@ func (h *History) Find(ctx context.Context, q *history.Query) (*history.Page, er
 	return queryLeader(ctx, h, "History", q, h.runLocalQuery)
 }
 
-// queryLeader runs a query on the leader of the history queue. If the leader is a peer, it calls
-// the named RPC method. Otherwise it calls the given function locally.
+// queryLeader runs a query on the leader of the history queue. If the leader is a peer, queryLeader
+// calls the named RPC method on that peer. Otherwise it calls the function own on this node.
 func queryLeader[A, Q any](ctx context.Context, p *History, method string, q *Q, own func(context.Context, *Q) (*A, error)) (*A, error) {
 	leader := p.partition.Leader()
 	if p.member.Mesh() != nil && leader != p.member.ID().Node {
@@ -255,8 +257,8 @@ func queryLeader[A, Q any](ctx context.Context, p *History, method string, q *Q,
 				ctx, cancel := context.WithCancel(ctx)
 				defer cancel()
 				go func() { // exits when the call returns
-					// A search can be slow, so a timeout cannot tell whether the leader is stuck.
-					// Cancel the call only if the leader changes.
+					// The call has no timeout, because a slow search cannot be distinguished from a
+					// stuck leader. Instead, cancel the call if another node becomes the leader.
 					for clock.Sleep(ctx, time.Second) && p.partition.Leader() == leader {
 					}
 					cancel()
@@ -269,8 +271,8 @@ func queryLeader[A, Q any](ctx context.Context, p *History, method string, q *Q,
 }
 
 // RetainedAt returns the retained messages that matched filter at the given time; see
-// history.RetainedAt. The callback must return the retained messages that match filter now. Calls
-// to RetainedAt run one at a time.
+// history.RetainedAt. The function current must return the retained messages that match filter now.
+// Calls to RetainedAt run one at a time.
 func (h *History) RetainedAt(ctx context.Context, filter string, at int64, current func() (map[string]*history.PastMessage, error)) ([]history.TopicValue, []history.Gap, error) {
 	select {
 	case h.retainedQueries <- struct{}{}:

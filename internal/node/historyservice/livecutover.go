@@ -19,9 +19,9 @@ const cutTimeout = 15 * time.Second
 // cutTimesTimeout is how long CutTimes, and therefore a SUBACK, waits for an unresponsive node.
 const cutTimesTimeout = 5 * time.Second
 
-// cutResponseTime is the time that a node reserves for sending its response. The node stops waiting
-// for the history log this long before the requester's deadline, so that the requester receives the
-// cause of the failure.
+// cutResponseTime is the time that a node reserves for sending its response to a cutRequest. If the
+// history log is slow, the node gives up this long before the requester's deadline. The requester
+// then receives the cause of the failure instead of timing out.
 const cutResponseTime = 250 * time.Millisecond
 
 // errDiskFull is returned by localCutover if messages cannot be stored because disk space is low.

@@ -30,9 +30,9 @@ const (
 	usageInterval = 1000
 )
 
-// capacity returns the total size of the blocks that are guaranteed to fit within
-// history.max_bytes. It is less than that limit, because partly filled and spare log files also
-// count against the limit.
+// capacity returns how many bytes of blocks are guaranteed to fit within history.max_bytes. The
+// result is less than that limit, because partly filled and spare log files also count against the
+// limit.
 func (h *History) capacity() int64 {
 	limit := int64(h.partition.Queue().Settings().MaxBytes)
 	return max(limit/2, min(limit, wal.MinQuota/2))
@@ -51,9 +51,11 @@ func (h *History) measureUsage() history.Usage {
 	return history.Usage{Used: used, Capacity: h.capacity(), Shared: h.member.Mesh() != nil || h.partition.From(h.began) > local.Start}
 }
 
-// completeSince returns a time since which retention has deleted no block, or 0 if no such time is
-// known. If the log is far from full, no block has been deleted for lack of space since the node
-// started. The result is then the node's start time or the cutoff of history.max_age, whichever is
+// completeSince returns a time from which the history is complete, meaning that retention has
+// deleted no newer block. It returns 0 if no such time is known.
+//
+// If the log is far from full, no block has been deleted for lack of space since the node started.
+// The result is then the node's start time or the current time minus history.max_age, whichever is
 // later.
 func (h *History) completeSince() int64 {
 	if int64(h.partition.LocalStatus().Bytes) > h.capacity()/4 {

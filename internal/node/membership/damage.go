@@ -41,14 +41,14 @@ const (
 
 var errOtherCluster = errors.New("the node belongs to a different cluster")
 
-// RepairEntry replaces a damaged log entry with the copy of any connected peer. By Raft's log
-// matching property, entries with the same index and term are identical, so the peer need not be
-// the leader. The error lists why each peer failed. RepairEntry may be called once Connect has
-// returned.
+// RepairEntry replaces a damaged log entry with an intact copy from any connected peer. The peer
+// need not be the leader: by Raft's log matching property, entries with the same index and term are
+// identical. If the repair fails, the error lists the reason for each peer. RepairEntry must not be
+// called before Connect has returned.
 func (m *LocalMember) RepairEntry(ctx context.Context, damaged wal.DamagedRecord) error {
 	errs := []error{errors.New("no connected node has an intact copy")}
-	// The Raft groups numbered between the session shards and the queues have different contents on
-	// each node, so no peer has a copy of their entries.
+	// Some Raft groups are local to each node, so no peer has a copy of their entries. Their group
+	// numbers come after those of the session shards and before those of the queues.
 	if g := damaged.Group; m.mesh == nil || catalog.FirstShard+catalog.SessionShards <= g && g < catalog.FirstGroup {
 		return errs[0]
 	}

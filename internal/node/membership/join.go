@@ -19,7 +19,7 @@ type (
 	}
 	joinRequest struct {
 		Node catalog.Node `json:"node"`
-		// Supports is the highest feature level of the node's version.
+		// Supports is the highest feature level that the node's version supports.
 		Supports feature.Level        `json:"supports,omitempty"`
 		Settings catalog.NodeSettings `json:"settings,omitzero"`
 		Replaces []uint64             `json:"replaces,omitempty"` // see catalog.JoinNode

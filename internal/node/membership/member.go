@@ -30,8 +30,8 @@ type Options struct {
 	Network mesh.Network // nil means TCP
 	// Answers are the RPC methods that this node serves, in addition to the methods for joining.
 	Answers []mesh.RPCMethod
-	// Step is a callback that receives the current startup phase. Halt is a callback that receives
-	// the reason if the node cannot become ready without operator action.
+	// Step is called with the current startup phase. Halt is called if the node cannot become ready
+	// without operator action, and receives the reason.
 	Step, Halt func(text string)
 }
 
@@ -121,9 +121,9 @@ func Open(ctx context.Context, o *Options, dir *datadir.Dir, id datadir.Identity
 // PlacementSettings returns the settings of cfg that affect the placement of replicas.
 func PlacementSettings(cfg *config.Config) catalog.NodeSettings {
 	s := catalog.NodeSettings{Zone: cfg.Node.Zone}
-	// The default replication factor of queues is rounded up to an odd number. A factor below
-	// catalog.DefaultReplicationFactor is ignored, because it must not reduce the number of session
-	// replicas.
+	// If no replication factor is set for the cluster, use the default factor of queues, rounded up
+	// to an odd number. Ignore a result below catalog.DefaultReplicationFactor, so that it cannot
+	// reduce the number of session replicas.
 	if factor := cmp.Or(cfg.Cluster.ReplicationFactor, cfg.Queues.Defaults.ReplicationFactor|1); factor > catalog.DefaultReplicationFactor {
 		s.ReplicationFactor = factor
 	}
@@ -294,8 +294,8 @@ func (m *LocalMember) Close() error {
 	return m.listener.Close()
 }
 
-// errRemoveSelf is returned when a node is told to remove itself. The departing node cannot verify
-// that the remaining nodes have all data.
+// errRemoveSelf is returned when a node is told to remove itself. This is not allowed, because the
+// departing node cannot verify that the remaining nodes have all data.
 var errRemoveSelf = fmt.Errorf("%w: a node cannot remove itself; send the request to another node", replicas.ErrNodeInUse)
 
 // Remove removes a node from the cluster. The removed node's replicas move to the given successor

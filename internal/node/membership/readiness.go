@@ -11,10 +11,12 @@ import (
 )
 
 // readinessCheck decides when a started node is ready. In a rolling restart, readiness is the
-// signal to stop the next node. The node serves clients immediately, but is not ready until it has
-// a link to every live peer. If the node were linked to only one of two peers, stopping that peer
-// would isolate the node. The node's replicas must also have caught up, because writes depend on
-// these replicas once the next node stops.
+// signal to stop the next node. A started node serves clients immediately, but it is not ready
+// until these conditions hold:
+//
+//   - It has a link to every live peer. If it were linked to only one of two peers, stopping that
+//     peer would isolate it.
+//   - Its replicas have caught up. Writes depend on these replicas once the next node stops.
 //
 // A node that joined with an empty data directory also waits until all Raft logs are fully
 // replicated. Otherwise each restart without a persistent volume would lose a replica, and the
@@ -30,9 +32,9 @@ type readinessCheck struct {
 	lastReason string
 }
 
-// AwaitReady blocks until the node is ready or ctx is done. After each check, it calls the callback
-// with the reason why the node is not ready, or with "" once the node is ready. The node must have
-// a Mesh.
+// AwaitReady blocks until the node is ready or ctx is done. After each check, it calls the function
+// waits with the reason why the node is not ready, or with "" once the node is ready. The node must
+// have a Mesh.
 func (m *LocalMember) AwaitReady(ctx context.Context, waits func(why string)) {
 	s := &readinessCheck{m: m, fresh: m.justJoined || slices.ContainsFunc(m.replicas.Load().Nodes(), m.isPredecessor), began: time.Now()}
 	s.run(ctx, waits)
@@ -94,8 +96,9 @@ func (c *readinessCheck) isBehind(ctx context.Context) bool {
 }
 
 // CheckLag returns an error if this node has fallen behind while running and must report that it is
-// not ready. If several nodes lag, only the one with the lowest node number returns an error. Under
-// overload all nodes can lag at once, and a load balancer must not take all of them out of service.
+// not ready. If several nodes lag, only the one with the lowest node number returns an error. This
+// keeps a load balancer from taking all nodes out of service when overload makes them all lag at
+// once.
 func (m *LocalMember) CheckLag() error {
 	all := m.replicas.Load()
 	for _, n := range all.Nodes() {
@@ -108,8 +111,9 @@ func (m *LocalMember) CheckLag() error {
 	return nil
 }
 
-// notReadyReason returns the link or replica that the node is waiting for, or "" if there is none.
-// It also removes this node's predecessor from the cluster, if there is one.
+// notReadyReason returns a message that names the link or replica that the node is waiting for, or
+// "" if there is none. As a side effect, it removes an earlier instance of this node from the
+// cluster; see isPredecessor.
 func (c *readinessCheck) notReadyReason(ctx context.Context) string {
 	m := c.m
 	all := m.replicas.Load()
@@ -153,8 +157,9 @@ func missingLink(nodes []catalog.Node, up, lives func(node uint64) bool) string 
 	return ""
 }
 
-// isPredecessor reports whether o is an earlier instance of this node: either o has the same name
-// and address but a different node number, or this node gave up o's number in a rebuild.
+// isPredecessor reports whether o is an earlier instance of this node. That is the case if o has
+// the same name and address but a different node number. It is also the case if this node had o's
+// number before it was rebuilt from its peers.
 func (m *LocalMember) isPredecessor(o catalog.Node) bool {
 	return o.Number != m.id.Node && o.Name == m.self.Name && o.Address == m.self.Address || slices.Contains(m.rebuild.Predecessors, o.Number)
 }

@@ -95,8 +95,8 @@ func (c *collector) Collect(to chan<- prometheus.Metric) {
 	}
 }
 
-// labelValues returns the label values in a map key, which is a string for one label or an array of
-// strings for several.
+// labelValues returns the label values that are stored in a map key. The key is a string if the
+// metric has one label, and an array of strings if it has several.
 func labelValues(key reflect.Value) (values []string) {
 	if key.Kind() == reflect.String {
 		return []string{key.String()}
@@ -107,8 +107,8 @@ func labelValues(key reflect.Value) (values []string) {
 	return values
 }
 
-// Handler serves the metrics of a node in the Prometheus format. read fills in a Sample at each
-// scrape; scrapes may overlap.
+// Handler serves the metrics of a node in the Prometheus format. At each scrape, it calls the
+// function read to fill in a Sample. Those calls may be concurrent.
 func Handler(version, node string, read func(*Sample), log *slog.Logger) http.Handler {
 	registry := prometheus.NewRegistry()
 	info := prometheus.NewGauge(prometheus.GaugeOpts{

@@ -3,8 +3,9 @@ package metrics
 import "github.com/millrace-mq/millrace/internal/protocol/drop"
 
 // Sample holds the state of a node at one moment and its totals since startup. Each field is one
-// metric. The struct tags give the metric's name and help text and, for arrays and maps, its labels
-// and their values. A name that ends in _total is a counter; any other is a gauge.
+// metric. The struct tags give the metric's name and help text. For arrays and maps, they also give
+// the labels and label values. A metric whose name ends in _total is a counter; any other is a
+// gauge.
 type Sample struct {
 	Connections uint64 `metric:"connections" help:"Open connections, including those that have not sent CONNECT yet."`
 	Clients     uint64 `metric:"clients_connected" help:"Connected clients."`

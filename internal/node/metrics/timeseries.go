@@ -75,10 +75,12 @@ func (r *timeSeriesRing) finish(next int64) {
 	r.last, r.n = next, 0
 }
 
-// Last returns the most recent values of each series, oldest first. The arguments are the length of
-// the period in seconds and the maximum number of values per series. Steps are merged to stay
-// within that maximum. Last also returns the time of the first value and the interval between
-// values, both in seconds. Values that were not measured are NaN.
+// Last returns the values of each series for the most recent period, oldest first. The argument
+// seconds is the length of that period, and points is the maximum number of values per series.
+// Steps are merged to stay within that maximum. Values that were not measured are NaN.
+//
+// The result start is the time of the first value, and step is the interval between values. Both
+// are in seconds.
 func (s *TimeSeries) Last(seconds int64, points int) (start, step int64, values [][]float32) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

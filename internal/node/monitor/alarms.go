@@ -44,14 +44,14 @@ const (
 	growthMinutes = 5
 	// How long before a certificate expires its alarm is raised.
 	certificateWarningPeriod = 21 * 24 * time.Hour
-	// Repeats of one client error that raise an alarm.
+	// Number of times that the same client error must occur to raise an alarm.
 	repeatMinCount = 5
 	// How long a client alarm lasts after the last error, in milliseconds.
 	repeatAlarmMillis = 120_000
 	// Repeated errors raise no alarm if their average interval exceeds this many milliseconds.
 	repeatMaxIntervalMillis = 60_000
-	// maxClientsPerCode limits the individual client alarms with one code. Further clients are
-	// counted in a summary alarm.
+	// maxClientsPerCode limits how many clients get an alarm of their own for each alarm code.
+	// Further clients are counted in a summary alarm.
 	maxClientsPerCode = 10
 	maxAlarms         = 100
 )
@@ -189,8 +189,8 @@ func (a *alarms) checkQueues(p *Sources, s *metrics.Sample, now int64, troubles 
 	}
 	for group, members := range s.GroupMembers {
 		q := p.Store.Queues.Find([]byte(group[0]))
-		// Only a node that leads one of the queue's partitions has the consumer group's member
-		// count.
+		// Only a node that leads one of the queue's partitions knows how many members the consumer
+		// group has. Other nodes must not raise the alarm.
 		leads := q != nil && slices.ContainsFunc(q.Partitions, (*queues.Partition).Leads)
 		if lag := s.GroupLag[group]; members == 0 && lag > 0 && leads && !catalog.IsDeadLetterQueue(group[0]) {
 			a.add("no_members", "warning", group[0], "consumer group %s has no consumers and a backlog of %d messages", group[1], lag)

@@ -11,8 +11,8 @@ import (
 // event loop, and that delay is measured by posting a probe task once a second. A stored message
 // also waits for the disk, and that delay is measured by timing the syncs.
 
-// measureLoops posts a probe task to every event loop and returns the longest delay until it ran.
-// It returns 0 if stop is closed first.
+// measureLoops posts a probe task to every event loop, and returns the longest time that one of
+// these tasks waited before it ran. It returns 0 if stop is closed first.
 func (m *Monitor) measureLoops(stop <-chan struct{}) (slowest time.Duration) {
 	loops := m.sources.Poller.Loops()
 	took := make(chan time.Duration, len(loops))
@@ -37,8 +37,9 @@ type latencyMeans struct {
 	log         wal.Stats // WAL counters at the last measurement
 }
 
-// measure computes the mean probe delay and sync time since the previous call. If there were no
-// syncs, the disk latency keeps its previous value.
+// measure updates the means for the interval since the previous call: the mean of the event loop
+// delays in probes, and the mean duration of a disk sync. If there were no syncs, the disk latency
+// keeps its previous value.
 func (l *latencyMeans) measure(probes []time.Duration, log wal.Stats) {
 	sum := time.Duration(0)
 	for _, p := range probes {

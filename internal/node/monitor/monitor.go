@@ -167,9 +167,12 @@ func (m *Monitor) refreshSample(now int64) {
 	m.mu.alarms.update(&m.sources, &m.mu.sample, now)
 }
 
-// Series returns each time series by name. The arguments are the length of the period, which ends
-// now, and the maximum number of values per series. Series also returns the node time of the first
-// value, and the interval between values in seconds. Values that were not measured are NaN.
+// Series returns each time series by name, for a period that ends now. The argument last is the
+// length of that period, and points is the maximum number of values per series. Values that were
+// not measured are NaN.
+//
+// The result start is the node time of the first value, and step is the interval between values in
+// seconds.
 func (m *Monitor) Series(last time.Duration, points int) (start, step int64, series map[string][]float32) {
 	start, step, values := m.series.Last(int64(last/time.Second), points)
 	series = make(map[string][]float32, len(seriesNames))

@@ -88,7 +88,9 @@ func (s *Storage) Backup(ctx context.Context, w io.Writer, o BackupOptions) erro
 }
 
 // awaitCatchUp blocks until the local replicas have everything that the cluster has acknowledged.
-// Its results are those of replicas.Controller.AwaitLocalReplicas.
+// The result lacks is the number of Raft logs without a replica on this node, and unconfirmed is
+// the number of replicas that were skipped because their logs have no quorum. For the errors, see
+// replicas.Controller.AwaitLocalReplicas.
 func (s *Storage) awaitCatchUp(ctx context.Context) (lacks, unconfirmed int, err error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, catchUpTimeout, errors.New("timed out catching up with the cluster: this node is lagging, or other nodes are unreachable"))
 	defer cancel()
@@ -115,10 +117,11 @@ type backupImage struct {
 	tables  *sessionstore.Checkpoint // nil if sessions are not durable
 }
 
-// captureImage captures a consistent set of files for a backup. It checkpoints the session tables,
-// and then pins the write-ahead log before any entry newer than the checkpoint can be dropped. The
-// captured log therefore has every entry that is missing from the tables. The tables are also never
-// ahead of the log, because the log is synced before tables are written.
+// captureImage captures a consistent set of files for a backup. It takes a checkpoint of the
+// session tables. It then pins the write-ahead log, which keeps the log's entries from being
+// dropped. The pin is in place before any entry newer than the checkpoint can be dropped, so the
+// captured log has every entry that is missing from the tables. The tables are also never ahead of
+// the log, because the log is synced before tables are written.
 func (s *Storage) captureImage() (i *backupImage, err error) {
 	if s.WAL.Full() {
 		return nil, ErrBackupFull
@@ -171,8 +174,8 @@ func (i *backupImage) addTables() error {
 	return err
 }
 
-// addDir adds the files of a session store that is not open because sessions.durable was turned
-// off. The directory need not exist.
+// addDir adds the files in dir to the image. It is used for a session store that still exists on
+// disk, but is not open because sessions.durable was turned off. The directory need not exist.
 func (i *backupImage) addDir(fs vfs.FS, dir string) error {
 	names, err := fs.List(dir)
 	if errors.Is(err, vfs.ErrNotExist) {

@@ -86,8 +86,8 @@ func Check(dir string) (*DataReport, error) {
 type dataChecker struct {
 	DataReport
 	groups map[uint64]wal.GroupCheckReport
-	// The stored field maps each Raft group to the log index that the session store must have
-	// reached, according to the group's snapshot.
+	// For each Raft group, the log index that the session store must have reached according to the
+	// group's snapshot.
 	stored map[uint64]uint64
 }
 
@@ -157,9 +157,9 @@ func (c *dataChecker) checkState() (applied [sessionstore.Machines]uint64) {
 	return rep.Applied
 }
 
-// checkStateReachesLog reports a problem if entries are missing between the session store's last
-// applied entry and the start of the log. checkLog covers the opposite case, in which the session
-// store is ahead of the log.
+// checkStateReachesLog reports a problem if the log starts too late, so that entries are missing
+// between the session store's last applied entry and the log's first entry. The opposite problem, a
+// log that ends before the session store's last applied entry, is detected by checkLog.
 func (c *dataChecker) checkStateReachesLog(applied *[sessionstore.Machines]uint64) {
 	for i, index := range applied {
 		id := catalog.FirstShard + uint64(i)

@@ -21,7 +21,7 @@ type clockFileWriter struct {
 	failing bool // the last write failed, and that was logged
 }
 
-// continueTime resumes the clock from the time saved in the data directory. The bool argument is
+// continueTime resumes the clock from the time saved in the data directory. The argument rejoins is
 // true if the node is restarting as a member of a multi-node cluster.
 func continueTime(c *clock.Clock, dir *datadir.Dir, log *slog.Logger, rejoins bool) {
 	var m clock.SavedTime
@@ -36,8 +36,9 @@ func continueTime(c *clock.Clock, dir *datadir.Dir, log *slog.Logger, rejoins bo
 	}
 }
 
-// startClockWriter starts a goroutine that saves the node's time until stop is called. It must be
-// called only after the node has contacted a quorum, so that a wrong time is never saved.
+// startClockWriter starts a goroutine that saves the node's time until stop is called. It must not
+// be called before the node has contacted a quorum. Until then, the node's time may be wrong, and a
+// wrong time must never be saved.
 func startClockWriter(c *clock.Clock, dir *datadir.Dir, log *slog.Logger) *clockFileWriter {
 	if by := c.Settle(); by != 0 {
 		log.Warn("system clock disagrees with a peer's time, so this node is using the peer's time; check the clocks of all nodes", "ahead", by.Round(time.Second).String())

@@ -18,8 +18,8 @@ const (
 	// The delay between repair attempts doubles from minRepairDelay up to maxRepairDelay.
 	minRepairDelay = 50 * time.Millisecond
 	maxRepairDelay = 30 * time.Second
-	// firstScrubDelay is the longest time from startup to the first scrub, which is a pass that
-	// verifies all stored data. The limit ensures that a node that restarts daily is still
+	// firstScrubDelay is the longest time from startup to the first scrub. A scrub reads and
+	// verifies all stored data. Without this limit, a node that restarts daily might never be
 	// scrubbed.
 	firstScrubDelay = 10 * time.Minute
 	// scrubBurst is the number of bytes that a scrub reads between two pauses.
@@ -97,9 +97,9 @@ func (s *Storage) keepRepairingLog(log *slog.Logger, peers *replicas.Peers) {
 	}
 }
 
-// repairRecords fetches damaged entries from peers, and returns how many it repaired. For each
-// record that it cannot repair, it starts a snapshot and a compaction, after which the record may
-// no longer be needed.
+// repairRecords fetches intact copies of the damaged records from peers, and returns how many
+// records it repaired. For each record that it cannot repair, it starts a snapshot and a log
+// compaction. These may make the damaged record unnecessary.
 func (s *Storage) repairRecords(log *slog.Logger, peers *replicas.Peers, records []wal.DamagedRecord) (repaired int) {
 	var blocked []uint64
 	for _, r := range records {
@@ -147,8 +147,9 @@ func (s *Storage) keepScrubbing(log *slog.Logger, cfg config.Storage) {
 			log.Error("session store is damaged", "error", err)
 			h.scrubs.Add(1)
 			h.tableDamage.Store(&err)
-			// The node still works despite the damage. Stop it for a rebuild only when no Raft
-			// group would lose its quorum as a result.
+			// A cluster node must stop so that it can be rebuilt from its peers. That is not
+			// urgent, because the node still works despite the damage. Keep checking until the next
+			// scrub, and stop the node only when no Raft group would lose its quorum as a result.
 			for ok := s.clustered; ok; ok = time.Until(next) > maxRepairDelay && clock.Sleep(h.ctx, maxRepairDelay) {
 				if s.canSpareNode() {
 					s.fail(err)

@@ -24,8 +24,8 @@ var ErrIncomplete = errors.New("the data is incomplete")
 // it when the node's peers are permanently lost. Writes that the peers acknowledged but this node
 // had not received are lost.
 //
-// If the node lacks any queues or sessions, Recover returns ErrIncomplete and changes nothing,
-// unless allowIncomplete is true, which accepts the loss of those queues and sessions.
+// If the node lacks any queues or sessions, Recover returns ErrIncomplete and changes nothing. Set
+// allowIncomplete to recover the node anyway and accept the loss of those queues and sessions.
 func Recover(dir string, allowIncomplete bool) error {
 	folder, _, err := datadir.OpenReadOnly(vfs.OS{}, dir)
 	if err != nil {
@@ -34,8 +34,9 @@ func Recover(dir string, allowIncomplete bool) error {
 	id, err := folder.Identity()
 	var known wal.ExpectedEnd
 	if err == nil {
-		// Do not compare the log with the session store: state copied from a peer can be ahead of
-		// the local log.
+		// Pass 0 as every shard's applied index, so that the log is not compared with the session
+		// store. The store may legitimately be ahead of the local log if its state was copied from
+		// a peer.
 		known, err = expectedLogEnd(folder, func(int) uint64 { return 0 })
 	}
 	if err == nil {

@@ -15,14 +15,15 @@ import (
 // offset of its end.
 const logEndText = "log %016x reached segment %d, offset %d\n"
 
-// expectedLogEnd returns how far the log must reach, so that truncation can be detected. It
-// combines the position in the LOG-END file with the applied index of each session shard.
+// expectedLogEnd returns how far the write-ahead log must extend, so that a truncated log can be
+// detected. The log must reach the position saved in the LOG-END file. It must also contain the
+// last entry that each session shard has applied, whose index the function applied returns.
 func expectedLogEnd(d *datadir.Dir, applied func(shard int) uint64) (wal.ExpectedEnd, error) {
 	known := wal.ExpectedEnd{Applied: make(map[uint64]uint64, sessionstore.Machines)}
 	first := 0
 	if _, err := d.Read(datadir.NodesFile); err == nil {
-		// In a cluster, skip the replicated session shards: state copied from a peer can be ahead
-		// of the local log.
+		// In a cluster, do not check the replicated session shards. Such a shard may legitimately
+		// be ahead of the local log if its state was copied from a peer.
 		first = sessionstore.Shards
 	}
 	for i := first; i < sessionstore.Machines; i++ {

@@ -19,10 +19,11 @@ import (
 
 // Rebuilding a node.
 //
-// Damage that cannot be repaired in place may have destroyed votes or acknowledged entries, so the
-// node must not take part in any Raft group under its old identity. It quarantines its data, joins
-// the cluster as a new member and replaces its predecessor. The rebuild begins only after a peer
-// has confirmed that every group has a quorum without the damaged node.
+// Damage that cannot be repaired in place may have destroyed Raft votes or acknowledged entries, so
+// the node must not take part in any Raft group under its old identity. The node therefore
+// quarantines its data (moves it aside), and joins the cluster as a new member that replaces the
+// old one. The rebuild begins only after a peer has confirmed that every group has a quorum without
+// the damaged node.
 
 // ErrRebuildRequested is returned by Open and Close when a cluster member has failed because of
 // damaged data. The next Open tries to rebuild the node from its peers.
@@ -34,9 +35,9 @@ const (
 	// may need the node's votes.
 	rebuildPatience   = 10 * time.Second
 	rebuildRetryDelay = 500 * time.Millisecond
-	// maxQuarantined is the number of quarantined directories at which the node stops rebuilding
-	// itself. Each rebuild quarantines two directories. Without this limit, a failing disk would
-	// cause endless rebuilds.
+	// maxQuarantined limits automatic rebuilds: a node with this many quarantined directories no
+	// longer rebuilds itself. Each rebuild quarantines two directories. Without this limit, a
+	// failing disk would cause endless rebuilds.
 	maxQuarantined = 6
 )
 
@@ -71,8 +72,9 @@ func (s *Storage) requestRebuild(cause error) error {
 	return ErrRebuildRequested
 }
 
-// quarantineIfRequested performs or resumes a requested quarantine. If the peers do not allow it,
-// the request is withdrawn and the data stays in place. The stores must not be open.
+// quarantineIfRequested moves the node's data into quarantine if a rebuild was requested, or
+// resumes an interrupted quarantine. If the peers do not allow the rebuild, the request is
+// withdrawn and the data stays in place. The stores must not be open.
 func (s *Storage) quarantineIfRequested(ctx context.Context, o *Options, tables sessionstore.StoreOptions) error {
 	r, err := s.Dir.ReadRebuild(s.identity)
 	if err != nil || r.Folder != s.identity.Folder {
@@ -126,8 +128,8 @@ func (s *Storage) awaitRebuildApproval(ctx context.Context, o *Options) error {
 	}
 }
 
-// explainLowDisk returns an explanation to append to the startup progress text if quarantined data
-// leaves no disk space for the rebuild. Otherwise it returns "".
+// explainLowDisk checks whether quarantined data leaves no disk space for the rebuild. If so, it
+// returns an explanation to append to the startup progress text. Otherwise it returns "".
 func (s *Storage) explainLowDisk() string {
 	if names, _ := s.Dir.ListQuarantined(); len(names) > 0 && s.WAL.Full() {
 		return "; the rebuild needs disk space: move " + strings.Join(names, ", ") + " out of node.data_dir"

@@ -9,9 +9,9 @@ import (
 )
 
 const (
-	// reclaimDelay is how long the session store must go without a large flush before its obsolete
-	// data is freed. If large flushes are more frequent than that, space is freed during normal
-	// operation.
+	// reclaimDelay is the time from the session store's last large flush until its obsolete data is
+	// freed. Each large flush restarts the delay. While large flushes keep occurring, the store
+	// frees space as part of its normal operation.
 	reclaimDelay = 2 * time.Second
 	// minReclaimedLog is the minimum size in bytes that a shard's log must have for its space to be
 	// reclaimed.
@@ -42,7 +42,8 @@ func (s *Storage) keepReclaiming(log *slog.Logger) {
 // logs, because lagging followers may need the entries.
 func (s *Storage) reclaimSessions(ctx context.Context) error {
 	tables := s.Sessions.Tables
-	// Do not wait for the flush after ctx is done, because it blocks while the disk is full.
+	// The flush blocks while the disk is full. Run it on a separate goroutine, so that this
+	// function can return when ctx is done.
 	flushed := make(chan error, 1)
 	go func() { flushed <- tables.Sync() }() // exits when the flush completes or the store fails
 	select {

@@ -31,9 +31,9 @@ type Sessions struct {
 	shards [sessionstore.Machines]*ownership.ShardMachine
 }
 
-// open opens the Raft groups of the unreplicated session shards. The groups start together at the
-// next call of the host's Begin method. In a cluster, the replicated shards are opened later, with
-// the queues. open does nothing on a nil receiver.
+// open opens the Raft groups of the unreplicated session shards. The groups do not start until the
+// next call to host.Begin, which starts them together. In a cluster, the replicated shards are
+// opened later, with the queues. The method does nothing on a nil receiver.
 func (ses *Sessions) open(host *replog.Host, node uint64) error {
 	if ses == nil {
 		return nil
@@ -43,7 +43,8 @@ func (ses *Sessions) open(host *replog.Host, node uint64) error {
 		ses.Owners.Use(host)
 		first, end = sessionstore.Shards, sessionstore.Machines
 	} else if slices.Contains(host.StoredGroups(), catalog.FirstShard+sessionstore.LocalMachine) {
-		// A former cluster member keeps its retained messages in the local shards.
+		// The node was once in a cluster, and its retained messages are still in the local shards.
+		// Open those shards too.
 		end = sessionstore.Machines
 	}
 	for i := first; i < end; i++ {

@@ -67,9 +67,9 @@ type Storage struct {
 	backup   sync.Mutex // held during a backup
 	// failed is closed on a fatal storage error. stopped is closed by Close.
 	failed, stopped chan struct{}
-	// fatal is a context that the fail function cancels. Its cause is a reason to stop the node
+	// fatal is a context that the function fail cancels to stop the node. It covers the failures
 	// that neither the log nor the session store reports: data that this version cannot apply,
-	// damage found by a scrub, or a failed startup.
+	// damage found by a scrub, and a failed startup. The context's cause is the failure.
 	fatal context.Context
 	fail  context.CancelCauseFunc
 
@@ -140,8 +140,8 @@ func (s *Storage) openFiles(ctx context.Context, o *Options) (err error) {
 	if !s.clustered {
 		so.SyncLog = func() error { return s.WAL.Sync() }
 	}
-	// Request the rebuild at once, in case the process crashes. Close repeats the request and
-	// reports errors.
+	// Record the rebuild request as soon as corruption is found, in case the process crashes before
+	// Close. Errors can be ignored here, because Close repeats the request and reports them.
 	so.OnCorruption = func(err *sessionstore.CorruptError) { _ = s.requestRebuild(err) }
 	if err := sessionstore.RemoveCheckpoint(so, filepath.Join(s.root, datadir.Checkpoint)); err != nil {
 		return err
@@ -219,7 +219,8 @@ func (s *Storage) openLogs(ctx context.Context, o *Options) error {
 	if s.Member.Connect(s.logs, o.Routing, visit, &ro); ro.Peers != nil {
 		o.Step(majority)
 	}
-	// Repair during startup too: a quorum may depend on a follower that needs a damaged entry.
+	// Start repairing the log before startup completes. Reaching a quorum may require sending an
+	// entry to a follower, and that entry may be damaged.
 	s.healer.running.Go(func() { s.keepRepairingLog(o.Log, ro.Peers) })
 	if s.Replicas, err = replicas.Open(ctx, ro); err != nil {
 		return err
@@ -297,8 +298,9 @@ func (s *Storage) Err() error {
 	return errors.Join(err, s.Sessions.Tables.Err())
 }
 
-// Degraded returns the error that temporarily prevents the session store from working, or nil. A
-// full disk is not reported, because consumers must still reach the node to free up space.
+// Degraded returns the error that temporarily prevents the session store from working, or nil. An
+// error makes the node report that it is not ready. A full disk is therefore not reported, because
+// consumers must still reach the node to free up space.
 func (s *Storage) Degraded() error {
 	if s.Sessions == nil {
 		return nil
@@ -374,8 +376,8 @@ func (s *Storage) queuesOptions(from *Options) (queues.Options, error) {
 	return o, err
 }
 
-// Upper limits for the default size of the message history, on disk and on an in-memory Disk. They
-// apply if history.max_bytes is not set.
+// If history.max_bytes is not set, the size of the message history is at most one of these values:
+// the first on a real disk, the second on an in-memory Disk.
 const (
 	maxHistory         = config.GiB
 	maxHistoryInMemory = 16 * config.MiB

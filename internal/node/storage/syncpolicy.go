@@ -21,9 +21,9 @@ const journalInterval = 5 * time.Second
 // chooseSyncPolicy returns the file system and the wal.Options.SyncDelay to use for the write-ahead
 // log.
 //
-// A cluster node syncs every write, even for a Raft group with only one replica. The group can gain
-// a second replica. If the first replica then lost unsynced entries, the second would have entries
-// that the first no longer has.
+// A cluster node syncs every write, even for a Raft group with only one replica. Such a group can
+// gain a second replica later. If the first replica then lost unsynced entries that it had already
+// sent to the second, the two replicas would diverge.
 func (s *Storage) chooseSyncPolicy(c *config.Storage) (vfs.FS, time.Duration) {
 	switch {
 	case s.clustered:
@@ -37,9 +37,9 @@ func (s *Storage) chooseSyncPolicy(c *config.Storage) (vfs.FS, time.Duration) {
 // storeHeldTimeout limits how long storeHeld waits for a slow disk.
 const storeHeldTimeout = 3 * time.Second
 
-// storeHeld writes to the log the retained messages that the session store is still holding in
-// memory to coalesce or retry them. Those messages have no durability guarantee, so a timeout is
-// not an error.
+// storeHeld writes pending retained messages to the log. The session store holds such messages in
+// memory in order to coalesce updates or to retry a write. They have no durability guarantee, so a
+// timeout is not an error.
 func (s *Storage) storeHeld(ctx context.Context) error {
 	if s.Sessions == nil || s.Sessions.Set == nil || s.Err() != nil || s.WAL.Full() {
 		return nil

@@ -17,9 +17,9 @@ const (
 	refreshInterval = time.Second
 )
 
-// NewRPCMethod returns the RPC method that peers call to exchange secrets with the Ring that p
-// points to. A node without a Ring ignores the request. If the node opens a Ring later, it starts
-// an exchange itself.
+// NewRPCMethod returns the RPC method that peers call to exchange secrets with this node. Each call
+// loads the node's current Ring from p. If there is none yet, the request is ignored; the node
+// starts an exchange itself if it opens a Ring later.
 func NewRPCMethod(p *atomic.Pointer[Ring]) mesh.RPCMethod {
 	return mesh.NewRPCMethod(exchangeMethod, func(_ context.Context, theirs *secretSet) (*secretSet, error) {
 		var ours secretSet
@@ -31,8 +31,8 @@ func NewRPCMethod(p *atomic.Pointer[Ring]) mesh.RPCMethod {
 }
 
 // Refresh rotates the secrets, exchanges them with each connected peer that may be missing a
-// secret, and saves them. It waits at most two seconds for the peers. The mesh is nil on a
-// standalone node.
+// secret, and saves them. It waits at most two seconds for the peers. The argument peers is nil on
+// a standalone node.
 func (r *Ring) Refresh(ctx context.Context, peers *mesh.Mesh) {
 	if peers != nil {
 		r.exchangeSecrets(ctx, peers)

@@ -22,15 +22,15 @@ import (
 
 const (
 	rotationInterval = 24 * time.Hour
-	// sharingTime is how long a secret stays in use after the next secret was generated. The delay
-	// lets the new secret reach all nodes before a client presents a ticket that was encrypted with
-	// it.
+	// sharingTime is how long a secret keeps encrypting new tickets after the next secret was
+	// generated. The delay lets the new secret reach all nodes before any ticket depends on it.
 	sharingTime = time.Minute
 	// lifetime is how long a secret is kept. A secret must outlive the last ticket that it
 	// encrypted, and crypto/tls accepts a ticket for seven days.
 	lifetime = rotationInterval + sharingTime + 7*24*time.Hour
 	// maxClockSkew is how far in the future a secret's creation time may be. Secrets with a later
-	// time are discarded, because they would suspend rotation.
+	// time are discarded. Such a secret would count as recent for too long, and no new secret would
+	// be generated in the meantime.
 	maxClockSkew = time.Hour
 	// maxSecrets limits the number of secrets, and with it the work needed to reject an invalid
 	// ticket. Above the limit, the oldest secrets are discarded.
@@ -71,8 +71,9 @@ type Ring struct {
 	ordered [][32]byte // guarded by mu; the result of Secrets
 }
 
-// Open loads the secrets in dir. The given function returns the system date. An unreadable file is
-// logged and replaced, because losing the secrets only forces clients to do full handshakes.
+// Open loads the secrets in dir. The function now returns the system date. If the file with the
+// secrets is unreadable, Open logs the error and the file is replaced. That is safe, because losing
+// the secrets only forces clients to do full handshakes.
 func Open(dir *datadir.Dir, now func() time.Time, log *slog.Logger) *Ring {
 	r := &Ring{dir: dir, log: log, now: now, sharedVersions: make(map[uint64]int)}
 	var stored secretSet
@@ -112,8 +113,8 @@ func (r *Ring) mergeSecrets(other secretSet) (secretSet, int) {
 		r.set = secretSet{all}
 		r.version++
 	}
-	// Put first the oldest secret that may still encrypt new tickets, because it is the most likely
-	// to have reached every node.
+	// The first secret encrypts new tickets. Among the secrets that are recent enough for that,
+	// choose the oldest, because it is the most likely to have reached every node.
 	r.ordered = make([][32]byte, len(all))
 	for i, s := range all {
 		if r.ordered[i] = [32]byte(s.Value); age(s) < rotationInterval+sharingTime {

@@ -6,20 +6,22 @@ import (
 	"time"
 )
 
-// Clock provides a node's two clocks: node time, which ignores changes of the system date, and
-// awake time, which also stops while the process is paused. It is safe for concurrent use.
+// Clock provides a node's two clocks, node time and awake time. Both ignore changes of the system
+// date. Node time keeps running while the process is paused, and awake time does not. A Clock is
+// safe for concurrent use.
 type Clock struct {
 	source  TimeSource
 	start   time.Time // monotonic reference point for all elapsed times
 	offsets atomic.Pointer[clockOffsets]
-	// lastPoll is when the process was last seen running, in milliseconds since start. It is 0
-	// while Run is not polling. While the node is idle, the value is advanced by idlePollInterval
-	// minus pollInterval, so that the longer wait between polls is not mistaken for a pause.
+	// lastPoll is when the process was last seen running, in milliseconds since c.start. It is 0
+	// while Run is not polling. An idle node polls less often, and the longer wait must not be
+	// mistaken for a pause. While the node is idle, the value therefore includes an extra
+	// idlePollInterval minus pollInterval.
 	lastPoll   atomic.Int64
 	idle       idleState
 	dateOffset atomic.Int64 // system date minus node time, in milliseconds
-	// floorLimit is the latest node time that NotBefore accepts. It is 0 unless the machine has
-	// rebooted since the time was saved.
+	// floorLimit is the latest node time that NotBefore accepts. It is 0 unless the machine may
+	// have rebooted since the time was saved.
 	floorLimit atomic.Int64
 	eras       atomic.Pointer[[]Era] // finished eras, oldest first; replaced under mu
 
@@ -58,9 +60,9 @@ const (
 	// pauseThreshold is how long the process may go without a poll, in milliseconds, before it is
 	// considered to have been paused.
 	pauseThreshold = 1000
-	// maxGrace limits the extra time, in milliseconds, that timeouts get after the process was
-	// paused. Up to this limit, the extra time equals the length of the pause, because data sent
-	// during a pause takes about that long again to be retransmitted.
+	// maxGrace limits the grace period, in milliseconds, by which timeouts are extended after a
+	// pause of the process. Up to this limit, the grace period is as long as the pause. Data that
+	// was sent during a pause needs about that much more time to be retransmitted.
 	maxGrace = 10_000
 	// dateStepThreshold is the smallest jump of the system date, in milliseconds, that is treated
 	// as a clock change rather than measurement jitter.
@@ -110,8 +112,9 @@ func (c *Clock) recordPause(ms int64) {
 	}
 }
 
-// updateOffsets atomically updates the offsets with the given function. The argument ms is the time
-// of the update, in milliseconds since c.start. The caller must hold mu.
+// updateOffsets calls the function change to modify a copy of the offsets, and then stores the copy
+// atomically. The argument ms is the time of the update, in milliseconds since c.start. The caller
+// must hold mu.
 func (c *Clock) updateOffsets(ms int64, change func(*clockOffsets)) {
 	n := *c.offsets.Load()
 	n.since = ms
@@ -125,7 +128,7 @@ func (c *Clock) updateOffsets(ms int64, change func(*clockOffsets)) {
 // Run calls the save callback every ten minutes and whenever the system date changes. The callback
 // receives the amount by which the date changed. It must store the result of Mark, and report
 // whether it succeeded. A failed save is retried twice a second, because an outdated saved time can
-// make node time go back after a power loss. The bool argument must be false if the last save
+// make node time go back after a power loss. The argument saved must be false if the last save
 // before Run failed.
 func (c *Clock) Run(stop <-chan struct{}, saved bool, save func(set time.Duration) bool) {
 	tick := time.NewTicker(pollInterval)

@@ -6,8 +6,9 @@ import (
 )
 
 // Era is a finished period of node time, with its own offset between node time and dates.
-// Timestamps in an era keep their dates when the system date changes later. A reboot ends an era,
-// because the system date after a reboot does not show whether the date before it was correct.
+// Timestamps in an era keep their dates when the system date changes later. A reboot ends an era:
+// if the date is corrected after a reboot, that does not show that the date was also wrong before
+// the reboot.
 type Era struct {
 	Until  int64 `json:"until"`  // node time at which the era ends; exclusive
 	Next   int64 `json:"next"`   // node time at which the next era begins; at least Until
@@ -23,7 +24,8 @@ type Outage struct {
 }
 
 const (
-	// maxEras is the number of eras that a Clock keeps. The oldest one covers all earlier times.
+	// maxEras is the number of eras that a Clock keeps. The oldest era that is kept also applies to
+	// all times before it.
 	maxEras = 32
 	// outageWindow is how long after a reboot a jump of the system date still counts as downtime,
 	// in milliseconds.
@@ -81,15 +83,16 @@ func (c *Clock) addEra(e Era) {
 // The caller must hold mu.
 func (c *Clock) restoreEras(m SavedTime) {
 	c.eras.Store(&m.Eras)
-	// If an outage is pending, the system date during the previous run was never confirmed. Do not
-	// preserve that date in an era.
+	// Do not end the era if m has a pending Outage. The previous run then never confirmed its
+	// system date, and a new era would preserve that possibly wrong date.
 	if c.endsEra = c.rebooted(m) && m.Outage == nil; c.endsEra {
 		c.addEra(Era{Until: m.Node, Next: m.Node, Offset: m.Date - m.Node})
 	}
 }
 
-// extendEra applies if restoreEras ended an era because of a reboot. It moves the end of that era
-// forward to the given node time, at which this run resumes. The caller must hold mu.
+// extendEra moves the end of the last era forward to the given node time, at which this run
+// resumes. It does nothing unless restoreEras ended that era because of a reboot. The caller must
+// hold mu.
 func (c *Clock) extendEra(now int64) {
 	if list := c.listEras(); c.endsEra && now > list[len(list)-1].Until {
 		c.addEra(Era{Until: now, Next: now, Offset: list[len(list)-1].Offset})
@@ -104,16 +107,17 @@ func (c *Clock) suspectOutage(m SavedTime) {
 		c.outage = m.Outage
 		return
 	}
-	// Even an immediate reboot shows some downtime: the saved time can be up to maxMarkAge old, and
-	// booting takes time too.
+	// Treat anything below 2*maxMarkAge as almost no downtime. Even an immediate reboot shows some,
+	// because the saved time can be up to maxMarkAge old and booting takes time too.
 	if now := c.estimateNodeTime(m); now-m.Node < 2*maxMarkAge {
 		c.outage = &Outage{Offset: m.trustedDate() - m.Node, Until: now + outageWindow}
 	}
 }
 
-// countOutage advances node time by the downtime that the system date reveals, if an outage is
-// pending. Stored data then expires as if the date had been correct at startup. The caller must
-// hold mu, and must have updated dateOffset.
+// countOutage handles a correction of the system date while c.outage is pending. The correction
+// reveals how long the node was really down, and countOutage advances node time by that amount.
+// Stored data then expires as if the date had been correct at startup. The caller must hold mu, and
+// must have updated dateOffset.
 func (c *Clock) countOutage() {
 	o := c.outage
 	if o == nil {

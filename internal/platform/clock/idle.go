@@ -12,9 +12,9 @@ import (
 // often, and all run at the same instant.
 const (
 	// idleAfter is the time without activity after which the node is idle. An idle node cannot
-	// detect process pauses of up to idlePollInterval. That is harmless: a client with a keep alive
-	// interval shorter than idleAfter keeps the node from becoming idle, and a client with a longer
-	// interval tolerates such a pause.
+	// detect process pauses of up to idlePollInterval. That is harmless for keep alive timeouts. A
+	// client with a keep alive interval shorter than idleAfter sends packets so often that the node
+	// never becomes idle. A client with a longer interval tolerates such a pause.
 	idleAfter = 10 * time.Second
 	// idlePollInterval replaces pollInterval while the node is idle.
 	idlePollInterval = 5 * time.Second
@@ -69,9 +69,9 @@ func (c *Clock) wakeRun() {
 	}
 }
 
-// Refresh accounts for a change of the system date, or a suspension, that an idle node has not
-// noticed yet. Call it before using the time for a request that may be the first in a while. It
-// does nothing on a nil receiver.
+// Refresh brings the clock up to date after a change of the system date or a suspension of the
+// machine. An idle node polls rarely, and may not have noticed either yet. Call Refresh before
+// using the time for a request that may be the first in a while. It does nothing on a nil receiver.
 func (c *Clock) Refresh() {
 	if c == nil || !c.idle.on.Load() {
 		return

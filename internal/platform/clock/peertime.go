@@ -14,11 +14,12 @@ type Reading struct {
 // confirm it, in milliseconds. It is far larger than the network delay.
 const tolerance = 30_000
 
-// ContinueAmongPeers is like Continue, for a cluster node. After a reboot, the downtime can only be
-// derived from the system date, and a wrong date in the future would expire data on all nodes. The
-// downtime is therefore not added until SyncWithPeer or Settle is called. If m is zero, the clock
-// uses the system date until one of those calls. Because of the same risk, a later jump of the
-// system date never counts as downtime on a cluster node.
+// ContinueAmongPeers is like Continue, but for a cluster node. After a reboot, the downtime can
+// only be derived from the system date, and a wrong date in the future would expire data on all
+// nodes. The downtime is therefore not added until SyncWithPeer or Settle is called. For the same
+// reason, a later jump of the system date never counts as downtime on a cluster node.
+//
+// If m is zero, the clock uses the system date until SyncWithPeer or Settle is called.
 func (c *Clock) ContinueAmongPeers(m SavedTime) {
 	m.Outage = nil
 	if c.sameBoot(m) {
@@ -86,9 +87,10 @@ func (c *Clock) SyncWithPeer(r Reading) {
 	c.unconfirmed, c.overruled = nil, own-now
 }
 
-// Settle stops waiting for a peer's time, and accepts the system date if no peer has reported one.
-// It returns how far the local estimate was ahead of the peer's time, or 0 if the estimate was
-// used.
+// Settle stops waiting for a peer to report its time. If none has, Settle accepts the local
+// estimate of node time, which is based on the system date. If SyncWithPeer has replaced that
+// estimate with the time of a peer, the result is how far the estimate was ahead. Otherwise the
+// result is 0.
 func (c *Clock) Settle() time.Duration {
 	c.SyncWithPeer(Reading{})
 	c.mu.Lock()

@@ -13,9 +13,10 @@ type SavedTime struct {
 	Outage *Outage `json:"outage,omitempty"` // set while the last downtime may be too short
 }
 
-// trustedDate returns the date of m. That is normally m.Date. If an outage is pending, m.Date may
-// have been read before the system date was corrected. trustedDate then computes the date from
-// m.Node and the date offset from before the reboot.
+// trustedDate returns the date at which m was saved. That is normally m.Date. If m has a pending
+// Outage, m.Date may have been read before the system date was corrected. In that case, trustedDate
+// computes the date from m.Node, using the offset between date and node time from before the
+// reboot.
 func (m SavedTime) trustedDate() int64 {
 	if m.Outage != nil {
 		return m.Node + m.Outage.Offset
@@ -47,12 +48,13 @@ func (c *Clock) Continue(m SavedTime) {
 	c.countOutage() // the date may have been set while the process was not running
 }
 
-// maxMarkAge is the longest that a process can have run after it last saved its time, in
-// milliseconds.
+// maxMarkAge is the longest time, in milliseconds, that a process can keep running after it last
+// saved its time.
 const maxMarkAge = int64(pollsPerSave)*int64(pollInterval/time.Millisecond) + 60_000
 
-// allowFloor enables NotBefore if the machine may have rebooted since m was saved. After a reboot,
-// the downtime is known only from the system date, which may be wrong.
+// allowFloor enables NotBefore if the machine may have rebooted since m was saved. NotBefore is
+// needed only then: after a reboot, node time is estimated from the system date, which may be
+// wrong.
 func (c *Clock) allowFloor(m SavedTime) {
 	if m.Node != 0 && !c.sameBoot(m) {
 		c.floorLimit.Store(m.Node + maxMarkAge)
@@ -61,8 +63,9 @@ func (c *Clock) allowFloor(m SavedTime) {
 
 // NotBefore advances node time past the given timestamp, which the caller found in stored data.
 //
-// After a power loss, a machine that boots with a date in the past resumes at its last saved time.
-// New messages would then get earlier timestamps than messages stored after that save.
+// If a machine boots with a date in the past after a power loss, node time resumes at the last
+// saved time. Messages that were stored between that save and the power loss have later timestamps.
+// Without NotBefore, new messages would appear older than those messages.
 //
 // NotBefore has no effect if the machine was not rebooted. It also ignores a timestamp that is too
 // far after the saved time, because such a timestamp comes from a wrong clock.
@@ -97,9 +100,9 @@ func (c *Clock) estimateNodeTime(m SavedTime) int64 {
 	return m.Node + max(0, passed)
 }
 
-// moveTo sets node time to the given value, but not earlier than c.floor. It keeps the offset
-// between date and node time that is recorded in m, unless the system date has been changed since m
-// was saved. The caller must hold mu.
+// moveTo sets node time to the given value, but not earlier than c.floor. The offset between date
+// and node time stays as recorded in m, unless the system date has been changed since m was saved.
+// The caller must hold mu.
 func (c *Clock) moveTo(now int64, m SavedTime) {
 	now = max(now, c.floor)
 	ms := time.Since(c.start).Milliseconds()

@@ -18,8 +18,8 @@ type Timer[T any] struct {
 	}
 }
 
-// NewTimer returns a Timer that reads the current time from the first function, and calls the
-// second function for each entry that is due. The calls are made on the goroutine that runs Run.
+// NewTimer returns a Timer. The function now returns the current time, and the function do is
+// called for each entry that is due. The calls are made on the goroutine that executes Run.
 func NewTimer[T any](now func() int64, do func(at int64, what T)) *Timer[T] {
 	return &Timer[T]{now: now, do: do, wake: make(chan struct{}, 1)}
 }

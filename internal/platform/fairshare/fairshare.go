@@ -33,9 +33,9 @@ func AddressOf(remote net.Addr) netip.Addr {
 }
 
 // EvictionOrder returns the indexes of list in the order in which the entries should be evicted.
-// list must be sorted oldest first, and the callback returns the owner of an entry. Each step
-// evicts the oldest entry of the owner with the most entries, so a client that floods the list
-// evicts its own entries first.
+// The list must be sorted oldest first, and the function who returns the owner of an entry. The
+// next entry in the order is always the oldest one of the owner with the most remaining entries. A
+// client that floods the list therefore evicts its own entries first.
 func EvictionOrder[T any, K comparable](list []T, who func(T) K) []int {
 	holds := make(map[K]int)
 	for _, e := range list {

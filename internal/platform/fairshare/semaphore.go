@@ -18,11 +18,12 @@ const (
 	// seconds, the shortest connect timeout of common MQTT clients.
 	OverloadDelay = time.Second
 
-	// maxPhaseLead limits how much unused slot time one Phase can accumulate as credit against the
-	// other.
+	// maxPhaseLead limits Semaphore.lead in both directions. A Phase that has used less slot time
+	// than the other can therefore build up only this much credit.
 	maxPhaseLead = 100 * time.Millisecond
-	// yieldFactor sets how long the Starting phase pauses while a later stage is overloaded; see
-	// YieldTo. The pause is yieldFactor times as long as the phase has just held a slot.
+	// yieldFactor sets how long the Starting phase pauses while a later stage of connecting is
+	// overloaded; see YieldTo. When a Starting operation releases its slot, the phase pauses for
+	// yieldFactor times the duration of that operation.
 	yieldFactor = 9
 	// yieldInterval is how long slot holders may run before Slot.Begin yields to other goroutines.
 	// A shorter interval would make the event loops work in smaller, less efficient batches.
@@ -49,8 +50,8 @@ const (
 // itself. While both phases have waiters, each gets half of the time.
 //
 // The oldest waiter is normally served first. An overloaded queue serves the newest waiter first
-// instead. The oldest client would time out before its connection is complete, and the work would
-// be wasted.
+// instead. Serving the oldest would waste the work, because that client would time out before its
+// connection is complete.
 //
 // All operations take constant time per waiter and are safe for concurrent use.
 type Semaphore struct {
@@ -87,10 +88,10 @@ func (s *Semaphore) LimitBytes(limit int64) {
 	s.maxBytes = limit
 }
 
-// YieldTo limits the Starting phase to a tenth of the time while isOverloaded returns true. The
-// function must report whether a later stage of connecting is overloaded. Admitting more clients
-// would then only make them wait for that stage and time out. The tenth that remains lets in the
-// clients that do not need that stage.
+// YieldTo throttles the Starting phase while a later stage of connecting is overloaded, as reported
+// by isOverloaded. Admitting more clients would then only make them wait for that stage and time
+// out. The Starting phase still runs a tenth of the time, so that clients that do not need the
+// later stage can connect.
 func (s *Semaphore) YieldTo(isOverloaded func() bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -115,10 +116,11 @@ func (s *Semaphore) Overloaded() bool {
 // mustYield reports whether the later stage is overloaded. The caller must hold mu.
 func (s *Semaphore) mustYield() bool { return s.isLaterOverloaded != nil && s.isLaterOverloaded() }
 
-// Enqueue requests a slot without blocking. The waiter holds the given number of bytes of memory.
+// Enqueue requests a slot without blocking. The argument bytes is the memory that the client
+// occupies while it waits; see LimitBytes.
 //
-// Unless the waiter is canceled, the callback is called exactly once. It receives either ErrShed or
-// a slot, which it must release. The callback can be called on any goroutine, even before Enqueue
+// Unless the waiter is canceled, the function done is called exactly once. It receives either
+// ErrShed or a slot, which it must release. It can be called on any goroutine, even before Enqueue
 // returns, and must not block.
 func (s *Semaphore) Enqueue(from netip.Addr, phase Phase, bytes int, done func(Slot, error)) *Waiter {
 	w := &Waiter{from: from, phase: phase, since: time.Now(), bytes: int64(bytes), done: done}
@@ -129,7 +131,8 @@ func (s *Semaphore) Enqueue(from netip.Addr, phase Phase, bytes int, done func(S
 	return w
 }
 
-// Grow adds to the memory of a waiter, if it is still queued.
+// Grow adds the given number of bytes to the memory that is charged to w. It does nothing if w is
+// no longer queued.
 func (s *Semaphore) Grow(w *Waiter, bytes int) {
 	s.mu.Lock()
 	if w.isQueued() {
@@ -173,10 +176,10 @@ func (s *Semaphore) Acquire(ctx context.Context, from netip.Addr, phase Phase) (
 // Begin occasionally yields the processor to other goroutines. Call it before using a slot from
 // Enqueue.
 //
-// Each slot holder wakes the next holder on the same processor. The Go scheduler prefers such a
-// chain of goroutines. It checks for an event loop that has returned from a system call only on
-// every 61st scheduling turn. On a single CPU, that would delay established clients by about 200
-// ms.
+// Without this, slot holders could starve the event loops. Each holder wakes the next holder on the
+// same processor, and the Go scheduler prefers such a chain of goroutines. Only on every 61st
+// scheduling turn does the scheduler check for an event loop that has returned from a system call.
+// On a single CPU, that would delay established clients by about 200 ms.
 func (slot *Slot) Begin() {
 	if s := slot.semaphore; s != nil && slot.since.Sub(s.created)-time.Duration(s.yielded.Load()) >= yieldInterval {
 		runtime.Gosched()
@@ -199,7 +202,8 @@ func (slot *Slot) Release() {
 	if slot.phase == Starting {
 		if !s.paused && s.mustYield() {
 			s.paused = true
-			// Pause only once for all slots, because their operations end at about the same time.
+			// The first slot to be released starts the pause, and the other slots do not extend it.
+			// One pause is enough, because the operations in all slots end at about the same time.
 			time.AfterFunc(held*yieldFactor, s.endPause)
 		}
 		held = -held

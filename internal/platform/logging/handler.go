@@ -83,8 +83,8 @@ func formatValue(v any) string {
 	return fmt.Sprintf("%+v", v)
 }
 
-// truncate masks tokens in s and shortens it to limit bytes. A shortened string ends with its
-// original length.
+// truncate masks the JSON Web Tokens in s, and shortens s to the given limit in bytes. A shortened
+// string ends with a note that gives its original length.
 func truncate(s string, limit int) string {
 	s = Masked(s)
 	if len(s) <= limit {

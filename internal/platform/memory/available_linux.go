@@ -25,10 +25,10 @@ func available() int64 {
 	return min(int64(info.Totalram)*int64(info.Unit), groupLimit("/sys/fs/cgroup", groups))
 }
 
-// groupLimit returns the smallest memory limit among the process's cgroups and their ancestors.
-// root is the cgroup mount point, and groups is the contents of /proc/self/cgroup. In a container,
-// that file may give the cgroup's path on the host, and only some directories of that path exist
-// under root.
+// groupLimit returns the smallest memory limit among the process's cgroups and their ancestors. The
+// argument root is the cgroup mount point, and groups is the contents of /proc/self/cgroup. In a
+// container, that file may give the cgroup's path on the host. Some directories of that path then
+// do not exist under root.
 func groupLimit(root string, groups []byte) int64 {
 	limit := int64(math.MaxInt64)
 	for line := range bytes.Lines(groups) {

@@ -7,12 +7,13 @@ import (
 )
 
 // The headroom is the amount by which the heap may grow between garbage collections. By default it
-// equals the live heap, which doubles the memory of a node whose heap is mostly the state of quiet
-// connections. Releasing that memory later recovers only part of it, because the surviving objects
-// are spread over all pages. Long-lived memory therefore gets less headroom from the start.
+// equals the size of the live heap. That doubles a node's memory use, even if the heap is mostly
+// the long-lived state of quiet connections. Returning memory to the operating system later
+// recovers only part of the headroom, because the surviving objects are spread over all pages.
+// Long-lived memory therefore gets less headroom from the start.
 const (
-	// The headroom as a percentage of long-lived memory, and as a percentage of the rest of the
-	// live heap.
+	// The headroom is longLivedPercent of the long-lived memory plus defaultPercent of the rest of
+	// the live heap.
 	longLivedPercent = 15
 	defaultPercent   = 100
 	// minHeadroom, in bytes, keeps a small heap from being collected very often.

@@ -9,10 +9,13 @@ import (
 	"runtime/metrics"
 )
 
-// Limit returns the process's memory limit in bytes, or 0 if none is known. It returns the argument
-// if that is positive, and otherwise GOMEMLIMIT. If neither is set, it returns three quarters of
-// the machine's memory or of the cgroup limit. The remaining quarter is left for kernel buffers and
-// the page cache.
+// Limit returns the process's memory limit in bytes, or 0 if none is known. It uses the first of
+// these that is available:
+//
+//   - the argument, if it is positive
+//   - GOMEMLIMIT
+//   - three quarters of the machine's memory or of the cgroup limit, which leaves a quarter for
+//     kernel buffers and the page cache
 func Limit(set int64) int64 {
 	if set > 0 {
 		return set

@@ -22,8 +22,9 @@ const (
 	// releasePause is the minimum time between releases, so that a process with a bursty load does
 	// not have to reacquire its memory for each burst.
 	releasePause = time.Minute
-	// restInterval is how long an idle process with nothing to release sleeps between checks,
-	// unless a garbage collection shows that it is allocating again.
+	// restInterval is how long an idle process with nothing to release sleeps between checks. A
+	// garbage collection ends the sleep early, because it shows that the process is allocating
+	// again.
 	restInterval = 30 * time.Second
 )
 

@@ -71,8 +71,9 @@ func (t *Tracer) reuse(b spanBatch) {
 	t.spare = append(t.spare, spanBatch{b.spans[:0], b.topics[:0]})
 }
 
-// send uploads encoded spans and reports whether the upload failed. The bool argument is the result
-// of the previous call. It lets send log only the first failure and the recovery.
+// send uploads encoded spans and reports whether the upload failed. The argument failed is the
+// result of the previous call. It lets send log only the first of a series of failures, and the
+// first success after them.
 func (t *Tracer) send(ctx context.Context, spans []byte, failed bool) bool {
 	of := &otlp.ScopeSpans{Scope: &common.InstrumentationScope{Name: "millrace"}}
 	of.ProtoReflect().SetUnknown(spans) // already encoded; unknown fields are sent verbatim

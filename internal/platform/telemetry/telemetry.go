@@ -5,9 +5,9 @@
 // never blocks the broker.
 //
 // A finished span is copied into a batch without allocating. The exporter goroutine encodes whole
-// batches. That is four times faster than encoding each span as it finishes, when the CPU caches
-// are cold. The OpenTelemetry SDK is not used, because recording one span with the SDK costs as
-// much as handling fifty messages.
+// batches. With cold CPU caches, that is four times faster than encoding each span as it finishes.
+// The OpenTelemetry SDK is not used, because recording one span with the SDK costs as much as
+// handling fifty messages.
 package telemetry
 
 import (
@@ -36,8 +36,8 @@ const ContextSize = 55
 // Options configures a Tracer.
 type Options struct {
 	Endpoint string // collector URL, such as http://collector:4318
-	// OneIn is the sampling rate for messages that arrive without a trace context: one in OneIn is
-	// traced. 0 traces none of them.
+	// OneIn is the sampling rate for messages that arrive without a trace context. On average, one
+	// out of every OneIn such messages is traced. If OneIn is 0, none of them is traced.
 	OneIn   int
 	Node    string // name of the node
 	Version string
@@ -111,9 +111,9 @@ func (t *Tracer) Stop() {
 	}
 }
 
-// NextSampleGap returns the distance n to the next message to trace, counting only messages without
-// a trace context. The caller should skip n-1 such messages and trace the next one. The result is
-// random, with a mean of Options.OneIn. It is math.MaxInt if sampling is disabled.
+// NextSampleGap chooses the next message to trace among the messages without a trace context. For a
+// result n, the caller should skip n-1 such messages and trace the next one. The result is random,
+// with a mean of Options.OneIn. It is math.MaxInt if sampling is disabled.
 func (t *Tracer) NextSampleGap() int {
 	if t.o.OneIn == 0 {
 		return math.MaxInt
@@ -149,9 +149,12 @@ type MessageAttributes struct {
 func (s *Span) Keep() { s.attrs.Topic = bytes.Clone(s.attrs.Topic) }
 
 // Begin starts the publish span of a message. The first argument holds the message's trace context,
-// and is overwritten with the context of the new span. If root is true, Begin ignores the old
-// context and starts a new trace. Otherwise ok is false if the old context is invalid or not
-// sampled. m.Topic must remain unchanged until End or Span.Keep is called.
+// and Begin overwrites it with the context of the new span.
+//
+// If root is true, Begin ignores the old context and starts a new trace. If root is false and the
+// old context is invalid or not sampled, Begin starts no span and returns false.
+//
+// m.Topic must remain unchanged until End or Span.Keep is called.
 func (t *Tracer) Begin(its []byte, root bool, m MessageAttributes) (s Span, ok bool) {
 	var parent spanContext
 	if root {
@@ -169,9 +172,9 @@ func (t *Tracer) Begin(its []byte, root bool, m MessageAttributes) (s Span, ok b
 	return s, true
 }
 
-// Delivered records a zero-length span for the delivery of a message to one client. The arguments
-// are the message's trace context, the span name, and an error message that is empty on success. It
-// does nothing if the trace is not sampled.
+// Delivered records a zero-length span for the delivery of a message to one client. The first three
+// arguments are the message's trace context, the span name, and an error message that is empty on
+// success. Delivered does nothing if the trace is not sampled.
 func (t *Tracer) Delivered(its []byte, what, why string, m MessageAttributes) {
 	if parent, sampled := parse(its); sampled {
 		s := Span{name: what, from: time.Now(), attrs: m}

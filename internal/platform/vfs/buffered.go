@@ -5,8 +5,9 @@ import "sync"
 // BufferWrites returns a file system whose files keep small consecutive writes in memory until Sync
 // or Close. Reads see the buffered data, but it is lost if the process crashes.
 //
-// Every write changes the file's modification time. A journaling file system commits that change
-// every few seconds, which can write more to the disk than the data itself.
+// The purpose is to reduce disk writes. Every unbuffered write changes the file's modification
+// time. A journaling file system commits that change every few seconds, which can write more to the
+// disk than the data itself.
 func BufferWrites(fs FS) FS { return bufferedFS{fs} }
 
 // maxBuffered is the number of bytes that one file buffers.
@@ -24,7 +25,7 @@ func bufferFile(f File, err error) (File, error) {
 	return &bufferedFile{File: f}, nil
 }
 
-// bufferedFile is a File from BufferWrites.
+// bufferedFile is the File implementation of the file system that BufferWrites returns.
 type bufferedFile struct {
 	File
 	mu  sync.RWMutex

@@ -10,9 +10,9 @@ import (
 // exhausted.
 const exhaustedRetryTime = time.Second
 
-// RetryIfExhausted calls open, and retries for about a second while it fails for lack of file
-// descriptors or memory. Usually another goroutine closes a descriptor in the meantime. If the
-// condition persists, the returned error matches ErrExhausted.
+// RetryIfExhausted calls the function open. If that fails for lack of file descriptors or memory,
+// it retries for about a second, because another goroutine usually closes a descriptor in the
+// meantime. If the condition persists, the returned error matches ErrExhausted.
 func RetryIfExhausted(open func() error) error {
 	for pause := time.Millisecond; ; pause *= 2 {
 		err := open()

@@ -28,9 +28,10 @@ func reserve(f *os.File, size int64) error {
 }
 
 // DataEnd returns an offset beyond which nothing has ever been written to the file. It does not
-// read the file. The second result is false unless f was opened through the OS type. Preallocated
-// blocks count as holes until they are read. A file system that does not support holes reports the
-// whole file as data.
+// read the file. The second result is false unless f was opened through the OS type. The offset
+// comes from the file system's record of holes, which are ranges that hold no data. Preallocated
+// blocks count as holes until they are read. On a file system that does not support holes, the
+// whole file counts as data.
 func DataEnd(f File) (end int64, known bool) {
 	o, ok := f.(*osFile)
 	if !ok {

@@ -36,8 +36,8 @@ type Event struct {
 	// error.
 	Detail string
 
-	// Source is passed through to the Observer. The broker sets it to the worker and the client;
-	// other callers leave it zero.
+	// Source is passed to the Observer unchanged. The broker sets it to the worker and the client
+	// that were involved in the drop. Other callers leave it zero.
 	Source BrokerContext
 }
 
@@ -81,8 +81,8 @@ func (d Destination) String() string { return d.prefix + d.name }
 // Observer receives every drop that a Reporter counts.
 type Observer interface {
 	// ObserveDrop is called on the goroutine that called Report. The value of e.Count is at least
-	// 1. ObserveDrop must not block, and may acquire only leaf locks. A leaf lock is one under
-	// which no other lock is ever acquired.
+	// 1. ObserveDrop must not block, and may acquire only leaf locks. A lock is a leaf lock if no
+	// code acquires another lock while holding it.
 	ObserveDrop(e Event)
 }
 

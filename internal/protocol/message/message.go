@@ -46,7 +46,8 @@ type Message struct {
 	// Retain is the retain flag as the publisher set it.
 	Retain bool
 	// Will reports that this is the will message of a client whose session ended when its
-	// connection closed. Sender then identifies that connection; see SenderOf.
+	// connection closed. For such a message, Sender identifies the closed connection instead of the
+	// client; see SenderOf.
 	Will bool
 
 	// class is the size class of buf, or noClass if buf is too large to be pooled.
@@ -77,9 +78,9 @@ func (t NodeTimestamp) Time() int64 { return int64(t >> 16) }
 // SenderBits is the maximum number of significant bits in Message.Sender.
 const SenderBits = 48
 
-// SenderOf returns the Sender value for the will message of a connection, given its cluster-wide
-// connection number. A later connection has a higher value, although connections made within one
-// millisecond may have the same value.
+// SenderOf returns the Message.Sender value for the will message of a connection. The argument is
+// the cluster-wide number of that connection. A later connection gets a higher value, although
+// connections made within one millisecond may get the same value.
 func SenderOf(connection uint64) uint64 { return connection >> (64 - SenderBits) }
 
 // Keep returns a reference to the message that stays valid until the caller releases it. For a
@@ -95,7 +96,8 @@ func (m *Message) Keep() *Message {
 		return k
 	}
 	k := m.copyWith(m.Payload)
-	// One reference is for the caller. The borrowed message holds the other until Return.
+	// The copy starts with two references. One is for the caller. The borrowed message holds the
+	// other until Return is called.
 	k.refs.Store(2)
 	m.kept = k
 	return k
@@ -136,8 +138,8 @@ func (m *Message) Kept() bool { return m.refs.Load() > 0 }
 // Size returns the total length of the topic, properties and payload in bytes.
 func (m *Message) Size() int { return len(m.Topic) + len(m.Props) + len(m.Payload) }
 
-// Share returns the memory used by a reference-counted message divided by its number of references,
-// in bytes.
+// Share returns the memory, in bytes, that is attributed to each holder of a reference-counted
+// message. That is the memory used by the message, divided by its number of references.
 func (m *Message) Share() int { return (messageBytes + cap(m.buf)) / max(1, int(m.refs.Load())) }
 
 // messageBytes is the size of a Message, excluding its buffer.

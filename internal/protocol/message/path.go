@@ -11,17 +11,17 @@ import (
 )
 
 // A message's path records the brokers that it has passed through, so that connectors can detect
-// loops. The path consists of two user properties per hop, because other brokers forward only user
-// properties.
+// loops. The path is stored in user properties, two per hop, because other brokers would not
+// forward it in any other form.
 //
 // Clients of those brokers can see the path. Some clients copy all user properties of a request
 // into the reply, so the reply would appear to have taken the same path. Each hop therefore has a
 // seal, a checksum that ties the path to the original message. A seal is not a signature, but
 // forging one affects only the forger's own message.
 const (
-	// ViaProperty names a broker from which a connector forwarded the message. Its value is a
-	// prefix of the broker's identity, or a name if the broker reports no identity. The properties
-	// are in hop order.
+	// ViaProperty names a broker from which a connector forwarded the message. Its value is the
+	// first part of that broker's identity, or a name if the broker reports no identity. A message
+	// has one such property per hop, in the order of the hops.
 	ViaProperty = pathPrefix + "via"
 	// SealProperty holds the seal of one hop: three CRC-32C checksums, written as 24 hexadecimal
 	// digits. They cover the payload, the topic before the hop and the topic after the hop. Earlier
@@ -91,8 +91,10 @@ func PathSize(props []byte) (size int) {
 	return size
 }
 
-// ReadPath returns the brokers listed in the path in props, in order, and the number of hops. The
-// count includes hops for which only the seal remains. The returned slices alias props.
+// ReadPath reads the loop-detection path in the encoded properties. It returns the brokers that the
+// path lists, in order, and the number of hops. There can be more hops than brokers, because a hop
+// still counts if its broker name was removed and only its seal (SealProperty) remains. The
+// returned slices alias props.
 func ReadPath(props []byte) (brokers [][]byte, hops int) {
 	if !bytes.Contains(props, []byte(pathPrefix)) {
 		return nil, 0
@@ -133,8 +135,9 @@ func appendWithoutVia(dst, props []byte, keepSeals bool) []byte {
 	return dst
 }
 
-// AppendHop appends one hop to the path in props. The remaining arguments are the broker that the
-// message is leaving, the message's topics before and after the hop, and its payload.
+// AppendHop adds one hop to the loop-detection path in the encoded properties. The message is
+// leaving the given broker. The parameter from is the message's topic before the hop, and the
+// parameter to is its topic after the hop. The hop's seal covers both topics and the payload.
 func AppendHop(props []byte, broker string, from, to, payload []byte) []byte {
 	return appendSeal(mqtt.UserProperties(props).Append(ViaProperty, broker), from, to, payload)
 }
@@ -155,9 +158,10 @@ func computeSum(b []byte) (digits [sumDigits]byte) {
 	return digits
 }
 
-// VerifyPath checks whether the path in props belongs to a message. The remaining arguments are the
-// topic on which the message was received, the topic on which it is published, and its payload.
-// VerifyPath modifies props in place and returns the result:
+// VerifyPath checks whether the loop-detection path in props really belongs to the message that
+// carries it. The parameter from is the topic on which the message was received, and the parameter
+// to is the topic on which it is published. VerifyPath modifies props in place and returns the
+// result:
 //   - If a seal matches the payload and either topic, the path is kept.
 //   - If seals match only the payload, the message is a reply or another broker has rewritten its
 //     topic. The broker names are removed so that the message is forwarded. The seals are kept so

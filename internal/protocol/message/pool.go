@@ -2,9 +2,9 @@ package message
 
 import "sync"
 
-// classes lists the sizes of the pooled buffers. Each size fits a common payload size (64 B, 256 B,
-// 1 KiB, 4 KiB, 16 KiB, 64 KiB) plus a topic and properties. Each is also a size that the Go
-// allocator provides without waste.
+// classes lists the sizes of the pooled buffers. Each buffer has room for a payload of a common
+// size (64 B, 256 B, 1 KiB, 4 KiB, 16 KiB, 64 KiB) plus a topic and properties. The Go allocator
+// provides buffers of exactly these sizes, so no memory is lost to rounding.
 var classes = [...]int{128, 384, 1280, 4864, 18432, 73728}
 
 const noClass = -1

@@ -9,12 +9,13 @@ import (
 // linked leaves. Inner nodes own copies of their separator keys, so they never keep a removed
 // record alive. The caller provides locking.
 //
-// Comparing full topics would cause a cache miss per comparison. Each node therefore stores a head
-// for each topic: the eight bytes that follow the prefix shared by all topics in the node. Heads
-// decide most comparisons. The shared prefix is derived from the node's bounds, which are the
-// separators to its left and right. A lookup need not compare the prefix, because any key that
-// reaches the node lies within those bounds and so has the same prefix. The leftmost and rightmost
-// nodes have only one bound and so no shared prefix.
+// Comparing full topics would cause a cache miss per comparison. Each node therefore stores a short
+// comparison key, called a head, for each topic. All topics in a node share a prefix, and the head
+// is the eight bytes that follow this prefix. Most comparisons need only the heads. The separator
+// keys to the left and right of a node are its bounds, and the shared prefix is the common prefix
+// of these two bounds. A lookup need not compare the prefix, because any key that reaches the node
+// lies within those bounds and so has the same prefix. The leftmost and rightmost nodes have only
+// one bound and so no shared prefix.
 //
 // A full node is split in two, and a small node is merged with a sibling. The depth is logarithmic,
 // so recursion is bounded.

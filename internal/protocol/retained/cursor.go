@@ -40,9 +40,9 @@ func matchesSingleShard(filter string) bool {
 	return i < 0 || strings.Count(filter[:i], "/") >= 2
 }
 
-// Find continues the walk. It examines at most limit records, stores the matching ones in the given
-// slice, and stops early if the slice is full. It returns the number of results and whether the
-// walk is finished. The results may include expired messages.
+// Find continues the walk. It examines at most limit records, and stores the matching ones in the
+// slice named found. It stops early if that slice is full. It returns the number of results and
+// whether the walk is finished. The results may include expired messages.
 func (c *Cursor) Find(limit int, found []WalkResult) (n int, done bool) {
 	for limit > 0 && n < len(found) && c.shard < shardCount {
 		looked, more, end := c.collect(found[n:min(len(found), n+limit, n+recordsPerLock)])

@@ -15,10 +15,12 @@ const (
 	noMoreMatches // neither this topic nor any later one matches
 )
 
-// matchOrSkip matches filter against topic. If the result is skip, it also returns the first
-// position in topic order at which a match is possible, appended to the buffer in its last
-// argument. Skipping lets a walk avoid most records that do not match. Positions are plain keys, so
-// a walk can resume from a position regardless of later changes to the store.
+// matchOrSkip matches filter against topic. If the result is skip, it also returns the position at
+// which the walk should continue: the first position in topic order at which a match is possible.
+// The position is appended to the buffer named next.
+//
+// Skipping lets a walk avoid most records that do not match. A position is a plain key that refers
+// to no record, so it stays valid when the store changes.
 func matchOrSkip(filter string, topic, next []byte) (matchResult, []byte) {
 	if topic[0] == '$' && (filter[0] == '+' || filter[0] == '#') {
 		return skip, append(next, '$'+1) // [MQTT-4.7.2-1]
@@ -56,10 +58,12 @@ func matchOrSkip(filter string, topic, next []byte) (matchResult, []byte) {
 	}
 }
 
-// skipSubtree skips all topics below the level that the filter's last "+" matched, because only a
-// different value of that level can produce another match. The argument plus is the offset in topic
-// at which that level ends. It is negative if no "+" has matched, in which case there are no more
-// matches.
+// skipSubtree returns the result of matchOrSkip for a topic that failed to match after a "+" in the
+// filter. Another match is possible only if the level that the most recent "+" matched has a
+// different value. skipSubtree therefore skips all topics below that level.
+//
+// The parameter plus is the offset in topic at which that level ends. It is negative if no "+" has
+// matched, in which case there are no more matches.
 func skipSubtree(topic []byte, plus int, next []byte) (matchResult, []byte) {
 	if plus < 0 {
 		return noMoreMatches, next

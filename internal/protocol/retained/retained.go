@@ -120,8 +120,10 @@ func (s *Store) set(m *message.Message, held *Reservation) error {
 
 // accountReplacement updates the usage counters when r replaces the record old, which may be nil.
 // It uses up the space of the given reservation, and returns false if a limit would be exceeded.
+//
 // The counters are incremented before they are checked, so concurrent calls never exceed a limit.
-// Close to the limit, concurrent calls may cause each other to fail.
+// Close to the limit, a call may fail because a concurrent call has temporarily incremented the
+// counters.
 func (s *Store) accountReplacement(old, r record, held *Reservation) bool {
 	more, size := r.usage()
 	more, size = more-held.messages, size-held.bytes
@@ -148,7 +150,8 @@ func (s *Store) addUsage(more, size int64) bool {
 	return true
 }
 
-// exceeds reports whether an increase has taken count past limit.
+// exceeds reports whether an increase has taken count past limit. The parameter grown is the amount
+// that was just added to count. A limit of 0 means no limit.
 func exceeds(count, limit, grown int64) bool {
 	return limit > 0 && grown > 0 && count > limit
 }

@@ -25,7 +25,9 @@ func (s *Store) Sweep(now int64, limit int) (removed int) {
 	w := &s.sweep
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	// Visit the starting shard twice, because this call may have resumed in the middle of it.
+	// Iterate once more than there are shards, so that the starting shard is visited twice. This
+	// call may have resumed in the middle of that shard, and the second visit covers its first
+	// part.
 	for range shardCount + 1 {
 		sh := &s.shards[w.shard]
 		for done := sh.expiring.Load() == 0; !done; {

@@ -15,9 +15,10 @@ type TopicLevel struct {
 	Below    bool // deeper topics under this level have messages
 }
 
-// Levels returns up to limit topic levels directly below the given prefix, sorted by name. The
-// prefix must be empty or end with '/'. If the second argument is not nil, only names that sort
-// after it are returned. The cost does not depend on the number of topics below each level.
+// Levels returns up to limit topic levels directly below a prefix, sorted by name. The parameter
+// under is the prefix, which must be empty or end with '/'. If the parameter after is not nil,
+// Levels returns only names that sort later than *after. The cost does not depend on the number of
+// topics below each level.
 func (s *Store) Levels(under string, after *string, limit int) []TopicLevel {
 	from := under
 	if after != nil {
@@ -44,9 +45,9 @@ func (s *Store) Levels(under string, after *string, limit int) []TopicLevel {
 // compare.
 const subtreeEnd = "\x01"
 
-// levels appends up to limit child levels from this shard to the given slice. The string arguments
-// are the parent prefix and the key at which the search starts. The shard is locked separately for
-// each level.
+// levels appends to the given slice up to limit topic levels that this shard has directly below a
+// prefix. The parameter under is the prefix, and the parameter from is the key at which the search
+// starts. The shard is locked separately for each level.
 func (sh *shard) levels(all []TopicLevel, under, from string, limit int) []TopicLevel {
 	for range limit {
 		l, found := sh.level(under, from)
@@ -59,8 +60,8 @@ func (sh *shard) levels(all []TopicLevel, under, from string, limit int) []Topic
 	return all
 }
 
-// level returns the first topic level directly below a prefix. The arguments are the prefix and the
-// key at which the search starts.
+// level returns the first topic level directly below a prefix. The parameter under is the prefix,
+// and the parameter from is the key at which the search starts.
 func (sh *shard) level(under, from string) (l TopicLevel, found bool) {
 	sh.mu.RLock()
 	defer sh.mu.RUnlock()

@@ -41,8 +41,9 @@ func word[T []byte | string](s T) uint64 {
 		uint64(s[4])<<32 | uint64(s[5])<<40 | uint64(s[6])<<48 | uint64(s[7])<<56
 }
 
-// packedTopicPrefix is the head of a topic: eight of its bytes, mapped by rank and packed into an
-// integer. If two heads differ, they compare in the same order as their topics.
+// packedTopicPrefix is a short comparison key for a topic, called its head; see btree. It consists
+// of eight bytes of the topic, each converted by the function rank, packed into an integer. If two
+// heads differ, they compare in the same order as their topics.
 type packedTopicPrefix uint64
 
 // headOf packs the eight bytes of topic that start at offset skip into a comparison key, padded

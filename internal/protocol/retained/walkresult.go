@@ -2,8 +2,8 @@ package retained
 
 import "github.com/millrace-mq/millrace/internal/protocol/message"
 
-// WalkResult refers to a message found by a Cursor. It can be held and refreshed later. It is not
-// safe for concurrent use.
+// WalkResult refers to a message found by a Cursor. The caller can keep a WalkResult, and later
+// call Refresh to get the topic's current message. A WalkResult is not safe for concurrent use.
 type WalkResult struct {
 	shard   *shard
 	changes uint64 // the shard's change counter when record was last known to be current

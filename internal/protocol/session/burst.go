@@ -15,8 +15,8 @@ const (
 	maxBurstSilence = 5_000
 )
 
-// chooseQueueLimit returns the queue length at which a new message overflows the queue. The last
-// argument is the current number of queued messages.
+// chooseQueueLimit returns the queue length at which a new message overflows the queue. The
+// parameter queued is the current number of queued messages.
 func (s *Session) chooseQueueLimit(now int64, queued int) int {
 	l, q := s.limits, &s.out.queue
 	if q.n == 0 {
@@ -33,15 +33,16 @@ func (s *Session) chooseQueueLimit(now int64, queued int) int {
 			return l.MaxQueued + l.MaxBurst
 		}
 	}
-	// Shrink the queue gradually, so that a brief disconnect does not drop all messages of the
-	// burst.
+	// The queue may not grow any further. If it is still above MaxQueued, lower the limit by only
+	// one for each new message. The queue then shrinks gradually, so a brief disconnect does not
+	// drop all messages of the burst.
 	return max(l.MaxQueued, queued-1)
 }
 
 // ExpectReattach records that the client's connection may still be open, although the session is
-// offline. Until the given time, in milliseconds, the queue may grow in a burst as if the client
-// were connected. Passing 0 cancels an earlier call. ExpectReattach does nothing if the session has
-// no Journal.
+// offline; see Reattach. Until the given time, in milliseconds, the queue may grow in a burst as if
+// the client were connected. Passing 0 cancels an earlier call. ExpectReattach does nothing if the
+// session has no Journal.
 func (s *Session) ExpectReattach(until int64) {
 	if j := s.readRare().journal; j != nil {
 		j.reattachBy = until
@@ -55,9 +56,10 @@ func (s *Session) hasConnection(now int64) bool {
 }
 
 // reserveBurstMemory subtracts n bytes from BurstMemory, and reports whether they were available.
-// The memory must be reserved in advance, because the queues of clients with the same subscription
-// all double in size on the same message. A memory check after each garbage collection would notice
-// that too late.
+//
+// The memory must be reserved before it is allocated. Clients with the same subscription receive
+// the same messages, so a single message can make all their queues double in size at once. Checking
+// memory use only after each garbage collection would detect that growth too late.
 func (l *Limits) reserveBurstMemory(n int) bool {
 	left := l.BurstMemory
 	return left == nil || left.Load() >= int64(n) && left.Add(-int64(n)) >= 0

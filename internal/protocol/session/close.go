@@ -185,8 +185,8 @@ func (s *Session) Due() (at int64, ok bool) {
 }
 
 // Schedule is like Due, but also records that the caller is about to set a timer for the returned
-// time. It also returns false if a timer is already set for the same or an earlier time, so a
-// client that reconnects repeatedly needs only one timer.
+// time. Unlike Due, it returns false if a timer is already set for the same or an earlier time. As
+// a result, a client that reconnects repeatedly needs only one timer.
 func (s *Session) Schedule() (at int64, ok bool) {
 	at, ok = s.Due()
 	if set := s.readRare().scheduled; !ok || set != 0 && set <= at {
@@ -216,7 +216,8 @@ func (s *Session) Expire(now int64) (will *Will, ends bool) {
 	return will, now >= s.readRare().endsAt
 }
 
-// Expires reports whether an offline session has an expiry time. Head returns that time as EndsAt.
+// Expires reports whether an offline session has an expiry time. The time itself is in the EndsAt
+// field of the snapshot that Head returns.
 func (s *Session) Expires() bool { return s.readRare().endsAt != noDeadline }
 
 // ForceExpiry makes an offline session expire at the given time, regardless of its expiry interval.

@@ -33,10 +33,10 @@ var (
 // Connect attaches a new connection to the session. The time is in Unix milliseconds. If the
 // session is still connected, the caller must first call Close with the cause TakenOver.
 //
-// The bool argument specifies whether the client resumes this session. The caller derives it from
-// the Clean Start flag and the result of Ended. If it is false, the session's state is discarded as
-// by End. A caller that needs the old will or subscriptions must call End itself. An MQTT 5.0
-// client that sent an empty client identifier is assigned the session's identifier.
+// The parameter resumed specifies whether the client resumes this session. The caller derives it
+// from the Clean Start flag and the result of Ended. If resumed is false, the session's state is
+// discarded as by End. A caller that needs the old will or subscriptions must call End itself. An
+// MQTT 5.0 client that sent an empty client identifier is assigned the session's identifier.
 //
 // An error is always a *mqtt.Error, and the caller must send its code in CONNACK. After an error,
 // the session is unchanged.
@@ -146,9 +146,10 @@ func (s *Session) resume() {
 
 // IdentityProperty is the user property that carries this broker's identity. Another broker's
 // connector sets it in CONNECT to request the identity, and receives the identity in CONNACK. The
-// connector uses the identity to avoid sending messages back to the broker they came from. The
-// property also marks the client as a connector. When a message is rejected temporarily, a
-// connector reconnects and resends it.
+// connector uses the identity to avoid sending messages back to the broker they came from.
+//
+// Setting the property also identifies the client as a connector. The broker can then expect the
+// client to reconnect and resend a message that was rejected temporarily.
 const IdentityProperty = "millrace-identity"
 
 // Fill overwrites ack with the CONNACK that accepts the connection. Properties that have their

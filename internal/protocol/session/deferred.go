@@ -51,8 +51,8 @@ func (s *Session) Backlog() (messages, bytes int) {
 
 // DeliverAhead is like Deliver for a message that must precede the deferred messages. It never
 // queues: if a QoS 1 or 2 message cannot be sent now, the reason is NoRoom and the caller must
-// retry later. Retransmissions, and messages queued before the first deferred message, are sent
-// first.
+// retry later. The message does not overtake retransmissions, or messages that were queued before
+// the first deferred message.
 func (s *Session) DeliverAhead(now int64, m *message.Message, o *SubOptions, ready bool) (d Delivery) {
 	if m.QoS == 0 || o.QoS == 0 || ready && s.canSend() {
 		return s.Deliver(now, m, o, ready)
@@ -67,9 +67,11 @@ func (s *Session) DeliverAhead(now int64, m *message.Message, o *SubOptions, rea
 }
 
 // RestoreDeferred must be called after Restore for a session that used Defer, because the journal
-// does not record which messages were deferred. It defers the queued messages for which the
-// callback returns true. It also raises the queue limits, because Defer may have queued more than
-// the limits allow, and the next message would otherwise evict that backlog.
+// does not record which messages were deferred. It calls the function named deferred for the queued
+// messages, and defers those for which the function returns true.
+//
+// RestoreDeferred also raises the queue limits. Defer may have queued more than the limits allow,
+// and the next message would otherwise evict the excess.
 func (s *Session) RestoreDeferred(deferred func(m *message.Message, retain bool) bool) {
 	if s.out == nil {
 		return
@@ -81,8 +83,9 @@ func (s *Session) RestoreDeferred(deferred func(m *message.Message, retain bool)
 			q.deferred++
 		}
 	}
-	// Raise the limits by at least one in-flight window. Without deferral, a full window of these
-	// messages would be in flight and would not count against the queue limits.
+	// Raise the limits by at least the size of one in-flight window. If these messages had not been
+	// deferred, a full window of them would be in flight, and in-flight messages do not count
+	// against the queue limits.
 	q.extra.n = max(q.n-l.MaxQueued, int(l.MaxInflight))
 	q.extra.bytes = max(q.bytes-l.MaxQueuedBytes, l.MaxQueuedBytes)
 }

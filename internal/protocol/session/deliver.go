@@ -126,7 +126,7 @@ func (d *Delivery) Head() mqtt.PublishHead {
 // Deliver decides whether to send, queue or drop a message for the client. m may be borrowed: the
 // session holds its own reference (message.Message.Keep) while the message is in flight or queued.
 //
-// The bool argument specifies whether the connection can accept more data. If it is false, QoS 0
+// The parameter ready specifies whether the connection can accept more data. If it is false, QoS 0
 // messages are dropped and other messages are queued. A message that expires in the queue is
 // dropped when it reaches the front.
 func (s *Session) Deliver(now int64, m *message.Message, o *SubOptions, ready bool) (d Delivery) {
@@ -152,10 +152,12 @@ func (s *Session) Deliver(now int64, m *message.Message, o *SubOptions, ready bo
 	return d
 }
 
-// DeliverLike puts in flight a burst of messages that differ from m only in their payloads, and
-// appends their packet identifiers to ids. It stops when the window is full. Deliver must have just
-// sent m at QoS 1 or 2, the session must have no journal, and the caller must have checked that the
-// packets fit the client's Maximum Packet Size.
+// DeliverLike is a fast path of Deliver for a burst of messages that differ from m only in their
+// payloads. It adds one message per payload to the in-flight window, and appends the packet
+// identifiers to ids. It stops when the window is full.
+//
+// Deliver must have just sent m at QoS 1 or 2, and the session must have no journal. The caller
+// must have checked that the packets fit the client's Maximum Packet Size.
 func (s *Session) DeliverLike(m *message.Message, o *SubOptions, payloads [][]byte, ids []uint16) []uint16 {
 	e := s.entry(m, o)
 	for _, payload := range payloads {
@@ -171,9 +173,9 @@ func (s *Session) DeliverLike(m *message.Message, o *SubOptions, payloads [][]by
 
 // Lease is like Deliver, for a message that stays stored in its source, such as a durable queue,
 // until the client acknowledges it. The message is never queued in the session: if it cannot be
-// sent immediately, the reason is NoRoom. The caller gets the token back when the client
-// acknowledges the message, or from TakeShared. A QoS 0 message is not acknowledged and is complete
-// once it has been sent.
+// sent immediately, the reason is NoRoom. The parameter token identifies the delivery to the
+// source. The session returns it to the caller when the client acknowledges the message, or in the
+// result of TakeShared. A QoS 0 message is not acknowledged and is complete once it has been sent.
 func (s *Session) Lease(now int64, m *message.Message, o *SubOptions, token uint64) (d Delivery) {
 	switch {
 	case m.Expires != 0 && m.Expired(now):
@@ -300,8 +302,8 @@ func mayExceedPacketLimit(m *message.Message) bool {
 	return len(m.Topic) > math.MaxUint16 || m.Size() > mqtt.MaxRemaining-1<<20
 }
 
-// enqueue appends a message to the queue, subject to the queue limits. The bool argument marks the
-// message as deferred; see Defer.
+// enqueue appends a message to the queue, subject to the queue limits. If the parameter deferred is
+// true, the message is not sent before Resume; see Defer.
 func (s *Session) enqueue(now int64, m *message.Message, o *SubOptions, deferred bool, d *Delivery) {
 	if s.state != online && s.state != offline {
 		d.Reason = ClientOffline

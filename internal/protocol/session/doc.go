@@ -3,13 +3,13 @@
 // makes decisions; the caller, which is the broker, encodes and sends the packets.
 //
 // The package performs no I/O, starts no goroutines and reads no clock. Time is passed as an
-// argument, in milliseconds. Connect, Close, Expire, Ended and Restore use a clock that pauses
-// while the broker is unable to receive from clients. All other methods use the clock on which
-// messages expire.
+// argument, in milliseconds. The time comes from one of two clocks. For Connect, Close, Expire,
+// Ended and Restore, the caller uses a clock that pauses while the broker is unable to receive from
+// clients. For all other methods, it uses the clock against which message expiry is measured.
 //
 // The caller guards each Session with a mutex. It must hold that mutex while it passes packets to
 // the connection, so that they are sent in the order of the decisions. Only Load and Sender may be
-// called without it.
+// called without the mutex.
 //
 // The files in testdata/scenarios show example exchanges, packet by packet.
 //

@@ -62,7 +62,8 @@ func (s *Session) trackInbound(p *mqtt.Publish) (PublishVerdict, error) {
 	if s.version == mqtt.V5 {
 		unacknowledged := i.n + i.held
 		if f&idLive != 0 && p.QoS == 2 {
-			// This is a duplicate, and its original is already included in the count.
+			// This PUBLISH is a duplicate of a message that is already counted. Subtract that
+			// message, so that the duplicate does not count against Receive Maximum a second time.
 			unacknowledged--
 		}
 		if unacknowledged >= s.limits.receiveMaximum() {
@@ -75,9 +76,10 @@ func (s *Session) trackInbound(p *mqtt.Publish) (PublishVerdict, error) {
 	var in PublishVerdict
 	switch {
 	case !qos2 && known && f&(idPending|idSeen) == 0:
-		// The client has abandoned the old message. For example, a device without persistent
+		// A QoS 1 message reuses the identifier of a QoS 2 message from an earlier connection, so
+		// the client has abandoned the QoS 2 message. For example, a device without persistent
 		// storage loses power before sending PUBREL, and then restarts its identifiers at 1. It
-		// will never release the old identifier.
+		// will never send that PUBREL, so free the identifier now.
 		i.ids.remove(p.PacketID)
 		in.Freed = true
 	case !qos2 && known:
@@ -108,8 +110,8 @@ func (s *Session) PublishLike(qos byte, id uint16) (AckTicket, bool) {
 
 // ErrQuota is returned by Publish if the client exceeds Receive Maximum while the server still has
 // acknowledgements to send. Some clients ignore Receive Maximum (4.9). The server does not
-// disconnect such a client while its own acknowledgements are the cause of the delay. The caller
-// must hold the packet and stop reading until QuotaRestored returns true.
+// disconnect such a client as long as the server itself is behind with its acknowledgements.
+// Instead, the caller must keep the packet and stop reading until QuotaRestored returns true.
 var ErrQuota = errors.New("session: Receive Maximum reached, waiting for acknowledgements to be sent")
 
 // handleQuotaExceeded returns the error for a PUBLISH that exceeds Receive Maximum. If the error is
@@ -180,8 +182,8 @@ type SendAckFunc func(t mqtt.Type, id uint16, v PublishAck)
 // It calls emit for each PUBACK or PUBREC that can now be sent. Acknowledgements are sent in the
 // order in which the messages arrived, even if processing completes in a different order
 // ([MQTT-4.6.0-2], [MQTT-4.6.0-3]). No acknowledgement is sent for a ticket from an earlier
-// connection, because the client will resend the message; a stored QoS 2 message is then recognized
-// as a duplicate.
+// connection, because the client will resend the message. If it is a QoS 2 message that was already
+// stored, the resent copy is recognized as a duplicate.
 //
 // MQTT 3.1.1 has no negative acknowledgement. When a rejected message is next in order, Acknowledge
 // returns a *RejectedError, and the caller must close the connection. All earlier messages have

@@ -5,8 +5,9 @@ package session
 // QoS 0 message has the zero ticket.
 type AckTicket uint64
 
-// A ticket encodes the data that Acknowledge needs even after a disconnect has discarded the window
-// entry.
+// A ticket encodes the data that Acknowledge needs, so that the data is available even after a
+// disconnect has discarded the message's entry in the inbound window. The "repeats" bit is set if
+// the PUBLISH is a duplicate of a QoS 2 message.
 //
 //	| sequence number, 46 bits | repeats, 1 bit | QoS 2, 1 bit | packet identifier, 16 bits |
 const (

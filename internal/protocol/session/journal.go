@@ -24,7 +24,7 @@ type Journal interface {
 	Received(number uint64, id uint16)
 	// Drop records that a message was acknowledged, expired, evicted or returned to its source. id
 	// is the packet identifier of an in-flight QoS 2 message, and 0 for all other messages. The
-	// bool argument is true if Received was called for the message.
+	// parameter received is true if the method Received was called for the message.
 	Drop(number uint64, id uint16, received bool)
 }
 
@@ -32,9 +32,10 @@ type Journal interface {
 // after Restore, or after Connect while the session holds no messages.
 //
 // With a journal, QoS 2 messages are not sent immediately. Deliver, Lease and Next return Held, and
-// the caller must call Release, in delivery order, once the journal entry is durable. Otherwise a
-// crash could lose the packet identifier and assign it to another message, which the client would
-// discard as a duplicate. QoS 1 messages that would overtake a held message are held too.
+// the caller must call Release, in delivery order, once the journal entry is durable. Otherwise,
+// after a crash, the session could assign the same packet identifier to another message, and the
+// client would discard that message as a duplicate. QoS 1 messages that would overtake a held
+// message are held too.
 func (s *Session) SetJournal(j Journal) {
 	if j != nil {
 		s.mutableRare().journal = &journalState{Journal: j}
@@ -100,9 +101,9 @@ func (s *Session) mustHold(e *outboundMessage) bool {
 	return s.readRare().journal != nil && (e.qos == 2 || s.out != nil && s.out.held > 0)
 }
 
-// journalMessage records in the journal that e is queued (id is 0) or in flight. A leased message
-// (token is not 0) is stored by its source, so it is journaled only at QoS 2, where the packet
-// identifier must survive a restart.
+// journalMessage records in the journal that e is queued (id is 0) or in flight. A nonzero token
+// means that the message is leased, and so is already stored by its source. A leased message is
+// journaled only at QoS 2, where the packet identifier must survive a restart.
 func (s *Session) journalMessage(e *outboundMessage, id uint16, token uint64) {
 	j := s.readRare().journal
 	switch {

@@ -87,16 +87,18 @@ type Limits struct {
 	// same filter; 0 means no limit. Each group can deliver its own copy of a message.
 	MaxGroups int
 	// MaxFilterForms limits the number of distinct wildcard patterns among a session's filters; 0
-	// means no limit. Each prefix of a pattern counts too (see wildcardPatternCounts). The limit is
-	// enforced only for sessions with more than subIndexFrom subscriptions.
+	// means no limit. The pattern of a filter records which of its levels are wildcards. Each
+	// prefix of a pattern counts too (see wildcardPatternCounts). The limit is enforced only for
+	// sessions with more than subIndexFrom subscriptions.
 	MaxFilterForms int
 
 	// Observer, if not nil, is notified of discarded messages.
 	Observer DropObserver
 }
 
-// DropObserver is notified of each message that a session accepts and later discards, except in
-// End. Messages that Deliver or Lease do not accept must be reported by their caller.
+// DropObserver is notified of each message that a session accepts and later discards. It is not
+// notified of the messages that Session.End discards. If Deliver or Lease does not accept a
+// message, the caller of that method must report the message.
 type DropObserver interface {
 	// Dropped is called from a method of s. It may read s, but must not modify it or retain m.
 	Dropped(s *Session, m *message.Message, reason drop.Reason)

@@ -63,16 +63,18 @@ type outboundWindow struct {
 	leaseScanFrom uint16
 	reattached    bool // the connection has not seen the messages from resend on
 	bytes         int  // total size of the in-flight messages
-	// unackedSince is the time since which the client has had messages in flight without
-	// acknowledging any. If it is 0, the following call to Next sets it.
+	// unackedSince is the start of the current period in which the client has had messages in
+	// flight and has acknowledged none of them. If it is 0, Session.Next sets it the next time it
+	// is called.
 	unackedSince int64
 	settled      uint32 // number of completed deliveries; wraps around
 	queue        queue
 }
 
-// full reports whether the in-flight messages have reached either of two limits. The first argument
-// limits the number of messages sent on this connection, and the second limits their total size in
-// bytes. The size limit never blocks the first message, however large it is.
+// full reports whether the in-flight messages have reached either of two limits. The parameter
+// window limits the number of in-flight messages that were sent on this connection. The parameter
+// bytes limits the total size of the in-flight messages. The size limit never blocks the first
+// message, however large it is.
 func (o *outboundWindow) full(window uint16, bytes int) bool {
 	return o.used >= window || o.used > 0 && bytes > 0 && o.bytes >= bytes
 }
@@ -93,8 +95,8 @@ func (o *outboundWindow) at(id uint16) *inflightSlot {
 func (o *outboundWindow) push(e *outboundMessage, token uint64) uint16 {
 	id := o.takeFreeID()
 	sl := &o.slots[id-1]
-	// Copy field by field into the zeroed slot. Copying the whole struct would stall the CPU on the
-	// stores that just initialized e.
+	// Copy field by field into the zeroed slot. The fields of e were written just before this call,
+	// and copying the whole struct at once would stall the CPU until those writes complete.
 	sl.m, sl.more, sl.number, sl.id, sl.qos, sl.retain, sl.stored = e.m, e.more, e.number, e.id, e.qos, e.retain, e.stored
 	sl.token, sl.next, sl.state, sl.live = token, 0, sent, true
 	o.append(id, sl)
@@ -215,8 +217,9 @@ func (o *outboundWindow) markSent(id uint16, sl *inflightSlot) {
 	}
 }
 
-// advance moves o.resend to the next in-flight message that has not been sent on this connection.
-// It skips messages whose PUBREL was already sent in response to a PUBREC.
+// advance moves o.resend to the next in-flight message that has not been sent on this connection. A
+// later message can already count as sent: if the client sent a PUBREC for it on this connection,
+// the PUBREL was sent in response. advance skips such messages.
 func (o *outboundWindow) advance() {
 	for o.resend = o.slots[o.resend-1].next; o.resend != 0 && o.slots[o.resend-1].live; {
 		o.resend = o.slots[o.resend-1].next

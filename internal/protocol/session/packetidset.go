@@ -85,7 +85,8 @@ func (s *packetIDSet) remove(id uint16) {
 	}
 	mask := len(s.table) - 1
 	for q := (p + 1) & mask; s.table[q] != 0; q = (q + 1) & mask {
-		// The entry at q can move to the gap at p unless its home slot is after the gap.
+		// Move the entry at q into the gap at p, unless its home slot is after the gap. Lookups
+		// start at the home slot, so in that case they would no longer find the entry.
 		home := s.homeSlot(uint16(s.table[q] >> 16))
 		if (q-home)&mask >= (q-p)&mask {
 			s.table[p] = s.table[q]

@@ -9,8 +9,9 @@ type queue struct {
 	head  int
 	n     int
 	bytes int // total size of topics, properties and payloads
-	// The stored field counts the queued retained messages for new subscriptions, which have
-	// separate limits. These messages are also included in the queue's totals n and bytes.
+	// The stored field counts the retained messages that are queued for new subscriptions. They are
+	// counted separately because they have their own limits. They are also included in the queue's
+	// totals, queue.n and queue.bytes.
 	stored struct{ n, bytes int }
 	// deferred is the number of entries that wait for Session.Resume.
 	deferred int
@@ -20,7 +21,8 @@ type queue struct {
 	// The expires field is a lower bound on the earliest expiry time of a queued message, or 0 if
 	// no message expires. The purged field is the time of the last scan for expired messages.
 	expires, purged int64
-	// burstUntil is when the current burst must stop growing, or 0; see Session.chooseQueueLimit.
+	// burstUntil is the time at which the queue must stop growing beyond Limits.MaxQueued, or 0 if
+	// no burst is in progress; see Session.chooseQueueLimit.
 	burstUntil int64
 }
 
@@ -102,9 +104,8 @@ func (q *queue) shrink() {
 	}
 }
 
-// filter removes the entries for which the callback returns false, preserving the order of the
-// rest. The callback must release or transfer the message references of the entries that it
-// rejects.
+// filter removes the entries for which keep returns false, preserving the order of the rest. Before
+// keep returns false, it must release or transfer the entry's reference to its message.
 func (q *queue) filter(keep func(*outboundMessage) bool) {
 	kept := 0
 	for i := range q.n {

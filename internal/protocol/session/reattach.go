@@ -34,8 +34,9 @@ type ConnectionState struct {
 	Aliases    [][]byte           // inbound topics, indexed by alias minus one; nil if unmapped
 }
 
-// ForgetNumbersAbove clears the journal numbers that are greater than the given number. Those
-// numbers were never committed.
+// ForgetNumbersAbove sets the journal number of each observed delivery to 0 (unknown) if it is
+// greater than the given number. The caller uses it to discard journal numbers that were never
+// committed.
 func (c *ConnectionState) ForgetNumbersAbove(last uint64) {
 	for i := range c.Deliveries {
 		if d := &c.Deliveries[i]; d.Number > last {
@@ -131,8 +132,9 @@ func (s *Session) Reattach(now int64, c *mqtt.Connect, seen *ConnectionState) (C
 }
 
 // contradicts reports whether the window conflicts with the deliveries observed on a connection, so
-// that the two cannot be combined. For example, combining them must not change the packet
-// identifier of a QoS 2 message, because that identifier is stored. The receiver may be nil.
+// that the two cannot be combined. For example, they conflict if combining them would change the
+// packet identifier of a QoS 2 message. That identifier is stored, so it must stay the same. The
+// receiver may be nil.
 func (o *outboundWindow) contradicts(seen *ConnectionState) bool {
 	needed := 0
 	if o != nil {
@@ -200,8 +202,9 @@ func (s *Session) matchDeliveries(seen *ConnectionState) (open, unsent []numbere
 	return open, unsent
 }
 
-// rebuild replaces the in-flight messages with the results of matchDeliveries, and reserves the
-// other identifiers that the client has yet to acknowledge.
+// rebuild replaces the in-flight messages with the two lists that matchDeliveries returned. The
+// client may also have to acknowledge packet identifiers that belong to none of those messages.
+// rebuild marks these identifiers as reserved, so that they are not reused yet.
 func (o *outboundWindow) rebuild(open, unsent []numberedSlot, seen *ConnectionState) {
 	*o = outboundWindow{slots: make([]inflightSlot, max(len(o.slots), len(seen.Deliveries))), queue: o.queue, reattached: true}
 	all := slices.Concat(open, unsent)

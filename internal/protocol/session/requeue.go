@@ -19,16 +19,17 @@ type ReturnedMessage struct {
 
 // TakeShared removes and returns, in order, the messages that can be redelivered to another client
 // now that this client has disconnected. Only messages from a shared subscription group or durable
-// queue (RareSubOptions.Source) qualify. The bool argument is true if the session has ended, and
+// queue (RareSubOptions.Source) qualify. The parameter ended is true if the session has ended, and
 // false if the client may still reconnect.
-//   - Queued messages are removed. However, a QoS 2 message stays queued if the optional callback
-//     returns true for the message's source.
+//   - Queued messages are removed. However, a QoS 2 message remains queued if the optional
+//     callback, named stays, returns true for the message's source.
 //   - In-flight QoS 1 messages are removed if they are leased or the session has ended
 //     ([MQTT-4.8.2-3]).
 //   - In-flight QoS 2 messages must be completed by this client and are never passed to another
-//     member of a shared subscription group ([MQTT-4.8.2-4], [MQTT-4.8.2-5]). A leased message is
-//     removed, but only once the session has ended. Until then, the client may have stored the
-//     packet identifier and would treat another message with that identifier as a duplicate.
+//     member of a shared subscription group ([MQTT-4.8.2-4], [MQTT-4.8.2-5]). A leased QoS 2
+//     message is the exception: it is removed, but only once the session has ended. Until then, the
+//     client may have stored the packet identifier and would treat another message with that
+//     identifier as a duplicate.
 func (s *Session) TakeShared(ended bool, stays func(source any) bool) []ReturnedMessage {
 	o := s.out
 	if o == nil {

@@ -29,8 +29,9 @@ func (s *Session) canQueueRetained(size int) bool {
 // unacknowledged, the result is 0 until half the window is free.
 //
 // If there is other traffic, retained messages share the session's queue with live messages, and at
-// most half a window of retained messages is queued at a time. The two kinds therefore alternate
-// under any load, and a retained message never follows a newer message on its topic.
+// most half a window of retained messages is queued at a time. Retained and live messages therefore
+// alternate under any load. Because they share one queue, a retained message is never sent after a
+// newer message on the same topic.
 func (s *Session) RetainedCapacity() int {
 	if s.state != online {
 		return 0

@@ -93,8 +93,9 @@ func (s *Session) purge(now int64) (n int) {
 	})
 }
 
-// DropUnauthorized drops each queued message that the callback rejects by returning false, with the
-// reason drop.NotAuthorized. It returns the number of messages dropped.
+// DropUnauthorized calls the given function for each queued message, and drops the message if the
+// function returns false. Each drop is reported with the reason drop.NotAuthorized.
+// DropUnauthorized returns the number of messages dropped.
 func (s *Session) DropUnauthorized(may func(*message.Message) bool) int {
 	if s.out == nil || s.out.queue.n == 0 {
 		return 0

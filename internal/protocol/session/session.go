@@ -56,7 +56,8 @@ type rareFields struct {
 	endsAt int64
 	// scheduled is the time of the caller's pending timer, or 0 if there is none. See Schedule.
 	scheduled int64
-	// arrivals preserves the next inbound sequence number while Session.in is nil.
+	// arrivals holds the sequence number for the next AckTicket while the session has no inbound
+	// window (Session.in is nil).
 	arrivals uint64
 
 	expiry   uint32    // granted session expiry interval in seconds

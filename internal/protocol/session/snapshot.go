@@ -12,8 +12,8 @@ import (
 type Snapshot struct {
 	ClientID string
 	User     string // user that owns the session; set by the caller and ignored by Restore
-	// Token identifies a connection that may be reattached to the session, or is 0. Like User, it
-	// is set by the caller.
+	// Token identifies a connection that may be reattached to the session, or is 0. The session
+	// does not fill in Token or User; the caller sets both.
 	Token   uint64
 	Version mqtt.Version // protocol version of the last connection
 	Bridge  bool         // the last connection was from a bridge; see mqtt.Connect

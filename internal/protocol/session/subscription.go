@@ -8,8 +8,8 @@ import (
 )
 
 // FilterPermission specifies whether the client is authorized to receive all, some or none of the
-// messages that match a subscription's filter. The session ignores it; the broker checks it before
-// calling Deliver.
+// messages that match a subscription's filter. The session does not use this value. The broker
+// checks it before calling Deliver.
 type FilterPermission uint8
 
 // The filter permissions, from widest to narrowest.
@@ -63,11 +63,13 @@ func (o *RareSubOptions) source() any {
 }
 
 // Subscription is one client's subscription to one topic filter. The caller allocates it and may
-// also add it to a router, so that the session and the router share one 64-byte value. After
-// Subscribe, Filter must not change, and SubOptions may change only with the session's lock held.
+// also add it to a router, so that the session and the router share one 64-byte value. Once it has
+// been passed to Subscribe, its Filter must not change, and its SubOptions may change only with the
+// session's lock held.
 type Subscription struct {
 	Filter string // as sent by the client, including any $share/<group>/ prefix
-	// Owner lets the caller get from a subscription found by the router to its client.
+	// Owner is for the caller's use. When the router finds the subscription, Owner leads to the
+	// client that it belongs to.
 	Owner any
 	SubOptions
 
@@ -84,8 +86,8 @@ func (s *Subscription) sharedFilter() string {
 }
 
 // WantsRetained reports whether retained messages must be sent for the subscription
-// ([MQTT-3.3.1-9], [MQTT-3.3.1-10], [MQTT-3.3.1-11]; 4.8.2 for shared subscriptions). existed
-// specifies whether the client already had a subscription with the same filter.
+// ([MQTT-3.3.1-9], [MQTT-3.3.1-10], [MQTT-3.3.1-11]; 4.8.2 for shared subscriptions). The parameter
+// existed specifies whether the client already had a subscription with the same filter.
 func (s *Subscription) WantsRetained(existed bool) bool {
 	return !s.Shared() && (s.RetainHandling == 0 || s.RetainHandling == 1 && !existed)
 }
@@ -111,9 +113,9 @@ type subscriptionIndex struct {
 }
 
 // Subscribe adds a subscription, whose filter must be valid (see package topic). If the session
-// already has a subscription with the same filter, Subscribe updates its options in place and
-// returns it as old ([MQTT-3.8.4-3]). The router then needs no update, so no message is lost or
-// duplicated ([MQTT-3.8.4-4]).
+// already has a subscription with the same filter, Subscribe updates the options of that existing
+// subscription in place, and returns it as the second result ([MQTT-3.8.4-3]). The router then
+// needs no update, so no message is lost or duplicated ([MQTT-3.8.4-4]).
 //
 // code is the reason code for SUBACK. On success, it is the granted QoS, and sub.QoS is lowered to
 // that value. On failure, the session is unchanged. For MQTT 3.1.1, the codec converts failure

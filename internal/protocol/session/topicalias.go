@@ -12,10 +12,10 @@ import (
 type topicAliases struct {
 	in [][]byte // in[n-1] is the topic of inbound alias n; grown on demand
 
-	// out is a set-associative cache of outbound aliases, with aliasWays entries per set. If a
-	// topic's set has a free entry, the topic gets it immediately. If the set is full, the topic
-	// evicts another one only when it causes two consecutive misses in that set. This keeps one-off
-	// topics from evicting frequent ones.
+	// out is a set-associative cache of outbound aliases. A topic's hash selects one set of
+	// aliasWays entries. If that set has a free entry, the topic gets it immediately. If the set is
+	// full, the topic evicts an entry only if the previous miss in that set was for the same topic.
+	// This keeps one-off topics from evicting frequent ones.
 	out    []topicAliasEntry
 	outMax uint16
 	clock  uint32 // incremented on each lookup, for LRU eviction
@@ -78,8 +78,8 @@ func (s *Session) resolveAlias(p *mqtt.Publish) error {
 	return nil
 }
 
-// assign returns the outbound alias for topic, or 0 for none. known reports whether the client
-// already has the mapping, so that the topic can be omitted.
+// assign returns the outbound alias for topic, or 0 for none. The second result reports whether the
+// client already knows the alias, in which case the PUBLISH can omit the topic.
 func (a *topicAliases) assign(topic []byte) (n uint16, known bool) {
 	if a == nil || a.outMax == 0 || len(topic) < minAliasTopicLen {
 		return 0, false

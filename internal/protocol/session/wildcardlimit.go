@@ -10,11 +10,11 @@ import (
 // limit the matching cost that the session imposes on publishers.
 //
 // The pattern, or form, of a filter records which levels are wildcards, so a/+/c and b/+/d have the
-// same pattern. A topic matches at most one filter per pattern, and the same holds for each prefix
-// of a pattern (its first few levels). To match a topic, the router therefore visits at most one
-// tree node per pattern prefix, regardless of the number of filters. Without a limit, a client
-// could subscribe to all 65,536 filters that have + or w at each of 16 levels, and a publish to
-// w/w/w/... would visit every one.
+// same pattern. Among filters with the same pattern, at most one can match a given topic. The same
+// is true if only the first few levels are compared; these levels form a pattern prefix. To match a
+// topic, the router therefore visits at most one tree node per pattern prefix, regardless of the
+// number of filters. Without a limit, a client could subscribe to all 65,536 filters that have + or
+// w at each of 16 levels, and a publish to w/w/w/... would visit every one.
 //
 // The keys are pattern prefixes, with 'x' for a literal level and '+' or '#' for a wildcard; the
 // values are reference counts. A shared filter has an additional key for each group, because each

@@ -92,8 +92,8 @@ func (p *Payload) Birth() Birth {
 	return b
 }
 
-// complete fills in the metric's name, and its unit and type if missing, from the birth
-// certificate.
+// complete fills in the metric's name from the birth certificate. It also fills in the unit and the
+// type if the metric lacks them.
 func (b Birth) complete(m *Metric) {
 	declared := b.byName[m.Name]
 	if m.Name == "" && m.Alias != nil {
@@ -302,7 +302,8 @@ func (d *Decoder) dataSet(b []byte) []map[string]any {
 			names = append(names, string(f.bytes))
 		case f.number == 3 && f.bytes == nil && d.countValues(1):
 			kinds = append(kinds, f.bits)
-		// Packed varints, one byte each because types are below 128.
+		// The column types are packed varints. Each takes one byte, because type numbers are below
+		// 128.
 		case f.number == 3 && d.countValues(len(f.bytes)):
 			for _, kind := range f.bytes {
 				kinds = append(kinds, uint64(kind))

@@ -31,9 +31,9 @@ const (
 var widths = map[uint64]int{1: 1, 2: 2, 3: 4, 4: 8, 5: 1, 6: 2, 7: 4, 8: 8, typeFloat: 4, typeDouble: 8, typeDateTime: 8}
 
 // scalar decodes f, which is one of the six scalar value fields: two integer fields, then float,
-// double, boolean and string. They have consecutive field numbers, and the parameter first is the
-// lowest. The two integer fields are treated alike, because encoders disagree on which one to use
-// for a given type.
+// double, boolean and string. These fields have consecutive field numbers, starting at the value of
+// the parameter first. The two integer fields are treated alike, because encoders disagree on which
+// one to use for a given type.
 func scalar(kind uint64, f protobufField, first protowire.Number) any {
 	switch f.number - first {
 	case 0, 1:

@@ -39,8 +39,8 @@ func Write(w io.Writer, m Manifest, sources []SourceFile) error {
 		err = a.add(sumsName, int64(sums.Len()), bytes.NewReader(sums.Bytes()))
 	}
 	if err != nil {
-		// Close the encoder to free its memory. Without SHA256SUMS, the partial output is not a
-		// valid archive.
+		// Writing failed, but close the encoder anyway to free its memory. The partial output
+		// cannot be mistaken for a valid archive, because it lacks SHA256SUMS.
 		return errors.Join(err, z.Close())
 	}
 	return errors.Join(a.tar.Close(), z.Close())

@@ -31,8 +31,8 @@ const (
 
 	// PeersFile records the last known log position of each peer.
 	PeersFile = "PEERS"
-	// UnsentFile lists the peer nodes for whose clients this node may be holding undelivered
-	// messages in memory.
+	// UnsentFile lists peer nodes. For each of them, this node may be holding messages in memory
+	// that have not been delivered to the peer's clients.
 	UnsentFile = "UNSENT"
 	// RoutesFile lists current and removed topic filters of connectors.
 	RoutesFile = "ROUTES"
@@ -58,10 +58,10 @@ const (
 // Increase it whenever this version writes data that an earlier version cannot read, so that the
 // earlier version refuses to start before it changes anything.
 //
-// A new feature level does not need a new format. The FORMAT file also records the highest feature
-// level that the node has ever supported, and a version that supports only a lower level refuses to
-// open the directory. A node therefore never goes back to a lower level. Other nodes rely on this
-// when they raise the level of the cluster.
+// A new feature level does not need a new format. Besides the format, the FORMAT file records the
+// highest feature level that the node has ever supported. A version that supports only a lower
+// level refuses to open the directory. A node therefore never goes back to a lower level. Other
+// nodes rely on this when they raise the level of the cluster.
 const Format = 5
 
 // FileNames returns the possible names of the Users or Rules file, one for each file format.
@@ -156,7 +156,7 @@ func countsAsContent(name string) bool { return name != LockFile && name != "los
 // FinishRestore removes the restore marker, so that a node can start on the directory. All restored
 // files must already be synced.
 func (d *Dir) FinishRestore() error {
-	// BeginRestore may have created the parent directories too.
+	// Sync the directory and all its ancestors, because BeginRestore may have created them too.
 	for at := d.path; ; at = path.Dir(at) {
 		if err := d.fs.SyncDir(at); err != nil {
 			return err

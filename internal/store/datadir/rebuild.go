@@ -20,12 +20,12 @@ const (
 // new, empty member. The zero value means that this has never happened.
 type Rebuild struct {
 	Cluster string `json:"cluster"` // ID of the cluster that the node must rejoin
-	// Folder is the Identity.Folder that the directory had when the damage was found. As long as
-	// the directory still has this ID, the damaged data has not been quarantined; see
-	// QuarantineLog.
+	// Folder is the directory's ID (Identity.Folder) at the time when the damage was found.
+	// QuarantineLog assigns a new ID. If the directory still has this ID, the damaged data has
+	// therefore not been quarantined yet.
 	Folder string `json:"folder"`
 	Cause  string `json:"cause"`
-	// Predecessors lists the node numbers that this directory used to have and has given up. Once
+	// Predecessors lists the former node numbers of this directory, which it no longer uses. Once
 	// the current node number is added to the list, the rebuild can no longer be canceled.
 	Predecessors []uint64 `json:"predecessors,omitempty"`
 }
@@ -46,11 +46,13 @@ func (d *Dir) WriteRebuild(r Rebuild) error {
 	return d.Write(rebuildFile, string(b)+"\n")
 }
 
-// QuarantineName returns the name under which the Log or State directory of a former node is kept.
+// QuarantineName returns the name to which the Log or State directory is renamed when it is
+// quarantined. The parameter node is the node number that the data belonged to.
 func QuarantineName(name string, node uint64) string { return fmt.Sprint(name, quarantineInfix, node) }
 
-// QuarantineLog renames the log of the given node, and then gives the directory a new identity that
-// belongs to no cluster. An interrupted call must be repeated before the log is opened.
+// QuarantineLog sets the log directory aside by renaming it; see QuarantineName. It then gives the
+// data directory a new identity that belongs to no cluster. An interrupted call must be repeated
+// before the log is opened.
 func (d *Dir) QuarantineLog(node uint64) (Identity, error) {
 	err := d.fs.Rename(path.Join(d.path, Log), path.Join(d.path, QuarantineName(Log, node)))
 	if err == nil || errors.Is(err, vfs.ErrNotExist) {

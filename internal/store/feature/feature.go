@@ -1,5 +1,5 @@
-// Package feature defines feature levels, which keep nodes of different versions from writing
-// replicated commands that some of them cannot apply.
+// Package feature defines feature levels. In a cluster whose nodes run different versions, feature
+// levels prevent a node from writing a replicated command that another node cannot apply.
 //
 // Every binary supports the levels up to Supported. The catalog stores the level of the cluster,
 // which rises when every node supports a higher one and never falls. Code that proposes a new kind
@@ -17,7 +17,8 @@ import (
 // The numbers are stored, so their meaning never changes.
 type Level int
 
-// The levels. Several features may share a level until a release has shipped it.
+// The feature levels. New features may be added to a level until that level has been included in a
+// release.
 const (
 	// Base is the level of versions that have no feature levels.
 	Base Level = 0
@@ -41,7 +42,8 @@ const (
 	ReserveReplication Level = 2
 	// QuorumRepair allows the queries that rebuild a Raft group from one of its replicas.
 	QuorumRepair Level = 2
-	// NodeSettings allows zones and a replication factor for the whole cluster in the catalog.
+	// NodeSettings allows the catalog to store the zone of each node and a cluster-wide replication
+	// factor.
 	NodeSettings Level = 2
 	// NodeRebuild allows a node with damaged data to discard that data and rejoin the cluster as a
 	// new member that replaces the old one.
@@ -52,7 +54,7 @@ const (
 	// that will is not stored in a QoS 2 outbox.
 	WillOrigins Level = 2
 	// ClusterAdmin allows bans and API keys, which earlier versions store but ignore. A node that
-	// supports it also serves the admin API's requests for the whole cluster.
+	// supports this level also serves cluster-wide requests to the admin API.
 	ClusterAdmin Level = 2
 	// RecordPublisher allows the queue setting record_publisher.
 	RecordPublisher Level = 3
@@ -74,8 +76,8 @@ var supported = func() Level {
 func Supported() Level { return supported }
 
 // ofQueueSetting returns the level that introduced a queue setting. If no level was assigned to the
-// setting, it returns a level above latest, so that the setting is never sent to a node that does
-// not support it.
+// setting, it returns a level that is higher than any defined level. The setting is then never sent
+// to a node that does not support it.
 func ofQueueSetting(key string) Level {
 	if level, ok := config.QueueSettingLevel(key); ok {
 		return Level(level)
@@ -102,8 +104,8 @@ var (
 	ErrUnsupported = errors.New("unsupported replicated data")
 )
 
-// Unsupported returns an ErrUnsupported that wraps cause and names the version to run. needed is
-// the level that the data declares, or Base if it declares none.
+// Unsupported returns an ErrUnsupported that wraps cause. Its text tells the operator which version
+// to run. The parameter needed is the level that the data declares, or Base if it declares none.
 func Unsupported(needed Level, cause error) error {
 	return fmt.Errorf("%w: %w: this version supports feature level %d; run a version of Millrace that supports level %d or higher (see millrace version)",
 		ErrUnsupported, cause, supported, max(needed, supported+1))

@@ -32,7 +32,7 @@ func (m *Machine) appendBatch(index uint64, command uint32, data []byte) Command
 }
 
 // validateBatch checks the framing of the messages in b, the body of a batch. It returns the
-// origins of the messages that have one, and false if the batch is malformed.
+// DedupOrigin of each message that has one. ok is false if the batch is malformed.
 func validateBatch(b []byte, info decodedBatchHeader) (origins []batchDedupOrigin, ok bool) {
 	for range info.count {
 		flags, body, n, ok := frame(b)
@@ -115,8 +115,8 @@ func (m *Machine) RejectsAll(batch []byte) bool {
 // command stores.
 //
 // Other commands may precede this one in the log without having been applied yet. Succeeds assumes
-// that they are all settle or append commands. The last two parameters are the number of messages
-// that those commands append, and the total size of those messages in bytes.
+// that they are all settle or append commands. The parameter before is the number of messages that
+// those commands append, and size is the total size of those messages in bytes.
 func (m *Machine) Succeeds(command []byte, before, size uint64) (messages, bytes uint64, ok bool) {
 	if len(command) < 2 || command[0] != commandVersion {
 		return 0, 0, false
@@ -222,9 +222,10 @@ func (m *Machine) appendEach(index uint64, command uint32, info decodedBatchHead
 	return result
 }
 
-// admit decides whether one message is stored, is a duplicate, or is rejected as Full. depth is the
-// partition's depth without this message. bytes is the size of the accepted messages that are not
-// in the index yet, including this one.
+// admit decides whether one message is stored, is a duplicate, or is rejected as Full. The
+// parameter depth is the number of messages that count against MaxDepth, excluding this one. The
+// parameter bytes is the size of this message plus that of the accepted messages that are not in
+// the offset index yet.
 func (m *Machine) admit(id DedupID, origin *DedupOrigin, depth, bytes uint64) AppendOutcome {
 	s := &m.settings
 	if origin.Seq != 0 {
@@ -256,10 +257,10 @@ func (m *Machine) store(r *offsetRun) {
 	m.bytes += r.bytes
 }
 
-// applyFilters settles the newly stored messages in r for every consumer group that will never
-// receive them. A group never receives a message that targets another group or does not match its
-// filter. As a result, a slow or offline group does not retain such messages. b starts at the first
-// message of r.
+// applyFilters marks each newly stored message in r as settled for the consumer groups that will
+// never receive it. A group never receives a message that targets another group or does not match
+// the group's filter. Settling such messages now keeps a slow or offline group from retaining them.
+// b holds the encoded messages, starting with the first message of r.
 func (m *Machine) applyFilters(r *offsetRun, b []byte, info *decodedBatchHeader) {
 	if info.group == nil && m.filters == 0 {
 		return

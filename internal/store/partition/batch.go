@@ -183,7 +183,8 @@ func (b *Batch) Remove(positions []int) {
 }
 
 // Without returns a copy of batch with the messages at the given ascending positions removed, or
-// nil if no message remains. batch must come from Batch.Command and must not contain origins.
+// nil if no message remains. The batch must come from Batch.Command, and none of its messages may
+// have a DedupOrigin.
 func Without(batch []byte, positions []int) []byte {
 	info, _ := parseBatch(batch)
 	left := int(info.count) - len(positions)
@@ -231,7 +232,7 @@ func parseBatch(b []byte) (i decodedBatchHeader, ok bool) {
 		i.group = b[i.begin : i.begin+int(n)]
 		i.begin += int(n)
 	}
-	// A message takes at least four bytes.
+	// A message takes at least four bytes, which limits how many messages the rest of b can hold.
 	return i, i.count > 0 && i.count <= MaxBatch && int(i.count) <= (len(b)-i.begin)/4 && i.time >= 0 && i.time < maxTime
 }
 

@@ -159,11 +159,13 @@ const (
 // offsetRange is the half-open range of offsets [lo, hi).
 type offsetRange struct{ lo, hi uint64 }
 
-// appendSettleHead appends the header of a settle command. The whole command has this layout:
+// appendSettleHead appends the header of a settle command. The header is followed by sections. Each
+// section lists the offset ranges, in ascending order, that one consumer group has settled for one
+// cause. The layout is:
 //
-//	version, kind, time, number of sections, then per section:
-//	group ID, cause, number of spans, then per span in ascending order:
-//	distance from the end of the previous span, length
+//	header:  version, kind, time, number of sections
+//	section: group ID, cause, number of ranges
+//	range:   distance from the end of the previous range, length
 //
 // The version, kind and cause are single bytes. All other fields are uvarints.
 func appendSettleHead(dst []byte, now int64, sections int) []byte {

@@ -128,11 +128,12 @@ func (o dedupOriginTable) add(g *DedupOrigin, offset uint64) {
 	o[g.Lane] = slices.Insert(lane, i, storedDedupOrigin{g.Seq, offset})
 }
 
-// FenceOrigins marks the batch so that the partition detects late retries. If a sender stalls and
-// another node takes over, a retry from the stalled sender can arrive after the new sender has
-// finished with the message. For marked batches, the partition therefore remembers the highest
-// DedupOrigin.Floor of each sender, and treats a message with a sequence number below that floor as
-// a duplicate.
+// FenceOrigins marks the batch so that the partition detects late retries. A retry can be late if
+// the node that runs a sender stalls and another node takes over. The stalled node's retry may then
+// arrive after the partition has discarded its record of the message.
+//
+// For marked batches, the partition therefore stores the highest DedupOrigin.Floor of each sender.
+// It treats a message with a sequence number below that floor as a duplicate.
 //
 // The sender must never reuse a sequence number, and its DedupOrigin.Lane values must be below
 // 2^30. FenceOrigins requires feature.FencedBatches.

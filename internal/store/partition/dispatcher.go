@@ -20,8 +20,8 @@ const (
 	// message is dead-lettered.
 	Unfit
 	// Unroutable means that the member is a connector with no route for the message. The message is
-	// dead-lettered. If the number of dead letters in progress has reached maxPendingDeadLetters,
-	// the message is instead offered again later.
+	// dead-lettered. If maxPendingDeadLetters messages are already being dead-lettered, the message
+	// is instead offered again later.
 	Unroutable
 	// Excluded means that the member applies the group's filter itself and the message does not
 	// match. The message is settled, and counts as lost if no other group accepts it.
@@ -104,8 +104,9 @@ type DispatchSink interface {
 	// The current time (now) and the new deadline (until) are both on the lease clock; see
 	// Dispatcher.SetLag.
 	Overdue(o *ExpiringLease, now int64) (until int64, begun bool)
-	// DeadLetter publishes l to the dead-letter queue. The caller must later report the outcome
-	// with Dispatcher.DeadLetterStored, which settles the message, or Dispatcher.DeadLetterFailed.
+	// DeadLetter publishes l to the dead-letter queue. The implementation must report the outcome
+	// later. On success, it calls Dispatcher.DeadLetterStored, which settles the message. Otherwise
+	// it calls Dispatcher.DeadLetterFailed.
 	DeadLetter(l *DeadLetter)
 }
 
@@ -153,9 +154,10 @@ func NewDispatcher(m *Machine, log BatchSource, sink DispatchSink) *Dispatcher {
 }
 
 // SetLag sets the lag of the lease clock, in milliseconds. Lease deadlines are measured on the
-// lease clock, which shows the time passed to the Dispatcher's methods minus the lag. Whenever the
-// node was paused and could not receive acknowledgements, the lag grows by the length of the pause.
-// This extends all leases by the same amount.
+// lease clock. Its time is the current time, as given to the Dispatcher's methods, minus the lag.
+//
+// A node cannot receive acknowledgements while it is paused. After each pause, the caller therefore
+// increases the lag by the length of the pause, which extends all leases by that amount.
 func (d *Dispatcher) SetLag(ms int64) { d.lag = ms }
 
 // Hold(true) suspends deliveries, and Hold(false) resumes them.
@@ -263,7 +265,8 @@ func (d *Dispatcher) sync() {
 	hint := 0
 	for _, g := range d.m.groups {
 		var c *groupDispatchState
-		// Most groups keep their order, so start the search after the previous match.
+		// Search old for the existing state of g. The groups are mostly in the same order as
+		// before, so start after the position at which the previous group was found.
 		for n := range old {
 			if i := (hint + n) % len(old); old[i] != nil && old[i].consumerGroup == g {
 				c, old[i], hint = old[i], nil, i+1
@@ -326,8 +329,8 @@ func (d *Dispatcher) isKeyOrdered(g *consumerGroup) bool {
 	return d.m.settings.Dispatch == KeyOrdered && !g.stream
 }
 
-// toggleKeyOrdering switches a group between shared and key-ordered dispatch. Existing leases stay
-// valid, but are not subject to key ordering.
+// toggleKeyOrdering turns key-ordered dispatch on or off for a group. Existing leases stay valid,
+// but are not subject to key ordering.
 func (d *Dispatcher) toggleKeyOrdering(c *groupDispatchState) {
 	if c.keys == nil {
 		c.keys = newKeys()

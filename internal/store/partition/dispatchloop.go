@@ -64,8 +64,9 @@ func (d *Dispatcher) deliver(c *groupDispatchState, now int64, budget *int) erro
 	return nil
 }
 
-// serveNext delivers, defers or skips one message. fresh is true if the consumer group examines the
-// message for the first time, and false for a redelivery or a delayed message that is now due.
+// serveNext delivers, defers or skips one message. The parameter fresh is true if the message is
+// being considered for this consumer group for the first time. It is false for a redelivery, and
+// for a delayed message that is now due.
 func (d *Dispatcher) serveNext(c *groupDispatchState, it pendingDelivery, fresh bool, now int64) error {
 	p := &c.retryLocation
 	if fresh {
@@ -106,9 +107,9 @@ func (d *Dispatcher) isExpired(msg *Message, stored, now int64) bool {
 	return msg.Expires != 0 && now >= msg.Expires || most > 0 && stored < now-most
 }
 
-// serveKey delivers a message that has a partition key. If an earlier message with that key is
-// unsettled, or the member that owns the key has no capacity, the message is instead parked in the
-// key's waiting list.
+// serveKey delivers a message that has a partition key. The message must wait if an earlier message
+// with that key is unsettled, or if the member that owns the key has no capacity. In that case,
+// serveKey adds it to the key's list of parked messages; see keyOrderedDispatch.
 func (d *Dispatcher) serveKey(c *groupDispatchState, it pendingDelivery, fresh bool, time, now int64) {
 	k := c.keys
 	key := d.delivery.Message.Key

@@ -66,9 +66,9 @@
 //
 // Proposal returns the settlements since the previous call as one command. The Dispatcher already
 // treats them as final, so the caller must retry the command until it is committed or leadership
-// ends. Settlements may be batched for a while; the only cost is that the queue depth falls later
-// and the log is compacted later. If the leader fails, the next leader redelivers the messages
-// whose settlement was not committed.
+// ends. Settlements may be batched for a while; batching only delays the decrease in queue depth
+// and the compaction of the log. If the leader fails, the next leader redelivers the messages whose
+// settlement was not committed.
 //
 // # Delivery rules
 //
@@ -99,9 +99,9 @@
 //
 // At most MaxLeases messages of a partition are in flight at once. At most about one million
 // messages per group can wait for a backoff or a delay; at the limit, deliveries to the group pause
-// until one of them is due. Under KeyOrdered, the dispatcher parks at most 8192 messages per group
-// while it searches for a deliverable one. A batch holds at most MaxBatch messages. The limits on
-// groups and deduplication IDs are part of Settings.
+// until one of them is due. Under KeyOrdered, the dispatcher sets aside at most 8192 blocked
+// messages per group while it searches for a deliverable one. A batch holds at most MaxBatch
+// messages. The limits on groups and deduplication IDs are part of Settings.
 //
 // # Memory use
 //

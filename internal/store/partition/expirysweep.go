@@ -36,8 +36,9 @@ func (b expiryBlock) before(o *expiryBlock) bool { return b.due < o.due }
 // expirySweep is the state of a Dispatcher's sweep.
 type expirySweep struct {
 	// These fields track the sweep's first read of the backlog. The field scanned is the offset up
-	// to which the backlog has been read. The offsets in [scanned, target) are read next. At the
-	// time in advanceAt, target is raised to nextTarget.
+	// to which the backlog has been read. The offsets in [scanned, target) are read next. Newer
+	// messages, up to nextTarget, must first wait for sweepDelay: the field target is raised to
+	// nextTarget only at the time in advanceAt.
 	scanned, target, nextTarget uint64
 	advanceAt                   int64
 
@@ -68,9 +69,11 @@ func (m *Machine) noteExpiry(b []byte, count uint32) {
 	}
 }
 
-// findSweepEnd returns the offset at which the sweep can stop, or 0 if the queue needs no sweep. A
-// snapshot does not record whether its messages have expiry times, so the sweep would have to read
-// every restored message. It does that only once the partition is half full.
+// findSweepEnd returns the offset at which the sweep can stop, or 0 if the queue needs no sweep.
+//
+// A snapshot does not record whether its messages have expiry times, so the sweep can find out only
+// by reading every restored message. findSweepEnd therefore extends the sweep to the restored
+// messages only once the partition is half full.
 func (m *Machine) findSweepEnd() uint64 {
 	s := &m.settings
 	switch {
@@ -170,7 +173,8 @@ func (s *expirySweep) finishBlock(start uint64, now int64) {
 		return
 	}
 	s.blocks = slices.DeleteFunc(s.blocks, func(b expiryBlock) bool { return b.to <= start })
-	// A sorted slice is a valid heap.
+	// Deleting blocks broke the heap order. Restore it by sorting, because a sorted slice is a
+	// valid heap.
 	slices.SortFunc(s.blocks, func(a, b expiryBlock) int { return cmp.Compare(a.due, b.due) })
 	s.pruneAt = 2 * len(s.blocks)
 }

@@ -84,8 +84,9 @@ func (s *groupDispatchState) recordSettled(offset uint64, why settleCause) {
 	s.done[why] = append(spans, offsetRange{offset, offset + 1})
 }
 
-// peekNext returns the next message to deliver without consuming it. fresh is true if the group has
-// not examined the message before. ok is false if there is no message.
+// peekNext returns the next message to deliver without consuming it. The result named fresh is true
+// if the message is being considered for this group for the first time. ok is false if there is no
+// message.
 func (s *groupDispatchState) peekNext(end uint64) (it pendingDelivery, fresh, ok bool) {
 	for len(s.ready) > 0 {
 		if it = s.ready[0]; !s.contains(it.offset) {

@@ -8,8 +8,8 @@ const keySlots = 1024
 // while one of the key's messages is in flight, awaits redelivery, or could not be delivered yet.
 // It uses these terms:
 //
-//   - A message is parked while it waits in its key's list, which is in delivery order. Later
-//     messages with a tracked key are parked.
+//   - Each tracked key has a list of waiting messages, in delivery order. A message in that list is
+//     parked. While a key is tracked, every later message with that key is parked.
 //   - A key is runnable if it has a parked message and no message in flight.
 //   - A member's run queue holds the runnable keys whose hash slots the member owns.
 type keyOrderedDispatch struct {

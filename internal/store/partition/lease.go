@@ -55,8 +55,9 @@ type leaseTable struct {
 	deadlineSeq uint32 // sequence number of the latest deadline
 }
 
-// leaseExpiryHeapEntry is an entry of leaseTable.due: the deadline of lease number n. Its sequence
-// number orders equal deadlines and identifies stale entries.
+// leaseExpiryHeapEntry is an entry of leaseTable.due. It holds the deadline of lease number n, and
+// a sequence number. The sequence number breaks ties between equal deadlines, and is used to detect
+// that the entry is stale.
 type leaseExpiryHeapEntry struct {
 	deadline int64
 	n        uint32

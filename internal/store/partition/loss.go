@@ -24,9 +24,9 @@ type Losses [LossCauses]uint64
 
 // TakeLosses returns and resets the counts of discarded pending messages. Every replica counts the
 // same losses, including while it replays its log, so the caller reports them only on the leader.
-// There are two exceptions. LostToFilter is counted only on the replica that dispatched the
-// message, and expired messages that the sweep removes are counted only on the replica that ran the
-// sweep. Losses are not part of a snapshot.
+// Two kinds of loss are not counted on every replica. LostToFilter is counted only on the replica
+// that dispatched the message, and expired messages that the sweep removes are counted only on the
+// replica that ran the sweep. Losses are not part of a snapshot.
 func (m *Machine) TakeLosses() Losses {
 	l := m.losses
 	m.losses = Losses{}
@@ -61,9 +61,10 @@ func (m *Machine) recordExcluded(g *consumerGroup, offset uint64, msg *Message) 
 	g.excluded.set(offsetRange{offset, offset + 1}, &m.pool)
 }
 
-// countExcluded counts as lost the messages in the range s that g has skipped and that no other
-// consumer group still needs. It must be called before g settles the range. Each message is then
-// counted only once, by the last group that settles it.
+// countExcluded counts the messages in the range s that are lost because no consumer group accepted
+// them. A message counts if g has skipped it and no other group still needs it. countExcluded must
+// be called before g settles the range. Each message is then counted only once, by the last group
+// that settles it.
 func (m *Machine) countExcluded(g *consumerGroup, s offsetRange) {
 	x := g.excluded
 	if x == nil {

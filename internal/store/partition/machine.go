@@ -25,8 +25,9 @@ type Machine struct {
 	// groups are in ascending order of their ids.
 	groups []*consumerGroup
 	names  map[string]*consumerGroup
-	// removed holds the offsets that were dropped individually by AppendRemove. Its floor equals
-	// start. Every group treats these offsets as settled.
+	// removed holds the offsets that were dropped individually by AppendRemove. Every group treats
+	// these offsets as settled. The value of removed.floor always equals the partition's start
+	// offset.
 	removed settledOffsets
 	nextID  uint64
 	dedup   dedupWindow
@@ -322,7 +323,8 @@ func (m *Machine) createGroup(d *wire.Decoder) CommandResult {
 	}
 	g.floor = m.Resolve(from)
 	if !g.stream && m.settings.Retention == RetainWork && !m.hasHolder() {
-		// The queue's first consumer group starts after these pending messages, so they are lost.
+		// This is the queue's first consumer group. No group will receive the pending messages
+		// before its start position, so they are lost.
 		m.losses[LostToSeek] += m.countPending(m.start, g.floor)
 	}
 	m.registerGroup(g)
@@ -382,7 +384,8 @@ func (m *Machine) deleteGroup(d *wire.Decoder) CommandResult {
 		return CommandResult{Err: ErrNoGroup}
 	}
 	m.unregisterGroup(g)
-	// If no other group exists, the backlog is not lost: it is retained for the next group.
+	// Count the deleted group's backlog as lost only if another consumer group exists. Otherwise
+	// the backlog is retained for the next group that is created.
 	if !g.stream && m.settings.Retention == RetainWork && m.hasHolder() {
 		m.losses[LostToGroupDeletion] += g.unsettled(m.end)
 	}

@@ -22,19 +22,24 @@ type offsetRun struct {
 
 func (r *offsetRun) end() uint64 { return r.first + uint64(r.count) }
 
-// The index maps offsets to log positions. Random lookups are rare, so it favors compactness: each
-// run is delta-encoded against the previous run, typically in 4 to 6 bytes. Runs are stored in
-// pages that record their starting values. A lookup is a binary search over the pages, followed by
-// a scan of one page. A run is encoded as:
+// The offset index maps offsets to log positions. It is a sequence of runs (offsetRun). Random
+// lookups are rare, so the index favors compactness: each run is delta-encoded against the previous
+// run, typically in 4 to 6 bytes. Runs are stored in pages, and each page records the values needed
+// to decode its first run. A lookup is a binary search over the pages, followed by a scan of one
+// page.
 //
-//	flags  count?  index? command?  pos?  time  bytes   (uvarints; ? depends on a flag)
+// A run is encoded as the following uvarints. A field marked with "?" is present only if the
+// corresponding flag is set.
+//
+//	flags  count?  index?  command?  pos?  time  bytes
 const (
 	pageSize = 480
 	maxRun   = 1 + 5 + 10 + 5 + 5 + 10 + 10
 
 	runMany = 1 << 0 // count is present; the default is 1
-	// runApart means that the index delta and the command number are encoded. Without this flag,
-	// the run is in the first command of the log entry after the previous run's entry.
+	// runApart means that the encoding includes the log index, as a delta, and the command number.
+	// Without this flag, the log index is one more than that of the previous run, and the command
+	// number is 0.
 	runApart = 1 << 1
 	runInner = 1 << 2 // pos is present; the default is 0
 )

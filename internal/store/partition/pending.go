@@ -6,9 +6,9 @@ import "math"
 // to the oldest pending message, so settled messages stay in the log while an older message is
 // delayed, leased or retried. The code in this file excludes such settled messages from MaxBytes.
 //
-// Excluding them changes which messages a partition rejects or drops, so all replicas must start
-// doing so at the same log entry: the one with the AppendCountPending command. Before that entry,
-// all stored messages count against MaxBytes.
+// This exclusion changes which messages a partition rejects or drops, so it must take effect at the
+// same log entry on all replicas. That entry is the one with the AppendCountPending command. Before
+// that entry, all stored messages count against MaxBytes.
 
 // pendingState tracks the messages that are stored but no longer pending. It is derived from the
 // groups and the index, so a snapshot contains only the enabled flag.
@@ -33,13 +33,14 @@ const (
 // CountsPending reports whether the machine has applied AppendCountPending.
 func (m *Machine) CountsPending() bool { return m.pending.enabled }
 
-// tracksPending reports whether settled messages are exempt from MaxBytes now.
+// tracksPending reports whether only pending messages count against MaxBytes. That is the case
+// under RetainWork, once AppendCountPending has been applied.
 func (m *Machine) tracksPending() bool {
 	return m.pending.enabled && m.settings.Retention == RetainWork
 }
 
-// PendingBytes returns the size that counts against MaxBytes. Under RetainLog, and before
-// AppendCountPending, it equals Bytes.
+// PendingBytes returns the size in bytes that counts against MaxBytes. It equals Bytes under
+// RetainLog, and also until AppendCountPending has been applied.
 func (m *Machine) PendingBytes() uint64 { return m.bytes - m.pending.settledBytes }
 
 // Pending returns the number of pending messages. Its cost is proportional to the number of stored
@@ -47,7 +48,7 @@ func (m *Machine) PendingBytes() uint64 { return m.bytes - m.pending.settledByte
 func (m *Machine) Pending() uint64 { return m.countPending(m.start, m.end) }
 
 // freeBytes returns how many more bytes fit under MaxBytes. The result is negative if the limit is
-// exceeded. Succeeds relies on the fact that settling a message never reduces the result.
+// exceeded. Settling a message never reduces the result; Machine.Succeeds relies on this.
 func (m *Machine) freeBytes() int64 {
 	limit := m.settings.MaxBytes
 	if limit == 0 {
@@ -128,8 +129,8 @@ func (m *Machine) markSettled(lo, hi uint64) {
 	}
 }
 
-// forgetSettled removes the offsets in [m.start, to) from the pending state. Call it before
-// advancing m.start.
+// forgetSettled updates m.pending when the messages at the start of the partition are about to be
+// dropped. The parameter to is the new start offset. Call forgetSettled before advancing m.start.
 func (m *Machine) forgetSettled(to uint64) {
 	p := &m.pending
 	for at := m.start; at < to && p.settledBytes > 0; {
@@ -187,9 +188,9 @@ const (
 	maxSizeSpread   = 256
 )
 
-// storeBySize adds the messages in r to the index; b starts at the first of them. If pending bytes
-// count against MaxBytes, it splits r into ranges of similarly sized messages, so that size
-// estimates stay accurate.
+// storeBySize adds the messages of the run r to the index. b holds the encoded messages, starting
+// with the first message of r. If only pending messages count against MaxBytes, storeBySize splits
+// r into runs of similarly sized messages. This keeps the estimates of bytesBefore accurate.
 func (m *Machine) storeBySize(r offsetRun, b []byte) {
 	if m.tracksPending() && m.settings.MaxBytes > 0 && r.count > 1 {
 		spread := int(min(m.settings.MaxBytes>>sizeSpreadShift, maxSizeSpread))

@@ -2,9 +2,9 @@ package partition
 
 import "math"
 
-// advance raises the start offset to the given offset or, if that message was removed, to the next
-// message that was not. It drops the earlier messages from the index. It never lowers the start
-// offset.
+// advance raises the start offset to the given offset, and drops the earlier messages from the
+// index. If the message at that offset has been removed, the start offset moves on to the next
+// message that has not been removed. advance never lowers the start offset.
 func (m *Machine) advance(to uint64) {
 	m.removed.raise(to, &m.pool)
 	if to = m.removed.floor; to <= m.start {

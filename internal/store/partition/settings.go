@@ -135,10 +135,10 @@ func (s *Settings) numbers() []*int64 {
 	}
 }
 
-// firstNumbers is how many of the settings returned by numbers are always encoded, in order,
-// starting with the first. Any further settings are encoded as (position, value) pairs, and are
-// omitted if they are 0. Data written by earlier versions therefore stays valid when a setting is
-// added.
+// firstNumbers divides the list that Settings.numbers returns into two parts. The first
+// firstNumbers settings are always encoded, in order. Each later setting is encoded as a (position,
+// value) pair, or omitted if it is 0. When a setting is added, data written by earlier versions
+// therefore stays valid: the new setting is read as 0.
 const firstNumbers = 11
 
 const (

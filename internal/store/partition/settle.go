@@ -15,7 +15,8 @@ func (d *Dispatcher) Ack(t LeaseToken) bool {
 }
 
 // Nack ends a lease and schedules the message for redelivery after the backoff. If the message has
-// reached MaxDeliveries, it is dead-lettered instead. For a stream cursor, it is settled.
+// reached MaxDeliveries, it is dead-lettered instead. If the lease belongs to a stream cursor, Nack
+// only settles the message.
 func (d *Dispatcher) Nack(t LeaseToken, now int64) bool {
 	n := d.lookup(t, leaseInFlight)
 	if n == 0 {
@@ -106,9 +107,10 @@ func (d *Dispatcher) settleLease(c *groupDispatchState, n uint32, why settleCaus
 	d.free(c, n)
 }
 
-// free ends lease n and updates the capacity of its member. Members can be blocked because the
-// number of pending dead letters has reached maxPendingDeadLetters. They are unblocked here once
-// that number has fallen to half of the limit.
+// free ends lease n and updates the capacity of the member that held it. If the lease belonged to a
+// pending dead letter, free may also unblock the group's members. Members can be blocked when the
+// number of pending dead letters reaches maxPendingDeadLetters. free unblocks them once that number
+// has fallen to half of the limit.
 func (d *Dispatcher) free(c *groupDispatchState, n uint32) {
 	m := d.leases.at(n).member
 	d.leases.clearDeadline(n)
@@ -155,7 +157,9 @@ func (d *Dispatcher) requeue(c *groupDispatchState, n uint32) {
 	d.free(c, n)
 }
 
-// expireLeases releases the leases that have passed their deadline, unless the sink extends them.
+// expireLeases releases the leases that have passed their deadline. It first calls the sink's
+// Overdue method for each such lease, and keeps the lease if that method returns a deadline in the
+// future.
 func (d *Dispatcher) expireLeases(now int64, budget *int) {
 	now -= d.lag
 	for n := d.leases.first(); n != 0 && *budget > 0; n = d.leases.first() {
@@ -264,8 +268,8 @@ const (
 // remain for another call. If the expiry sweep has found expired messages, Proposal instead appends
 // a command that removes them, and leaves the settlements for the next call.
 //
-// The Dispatcher already treats these messages as settled, so the caller must retry the command
-// until it is committed or leadership ends. The command is idempotent.
+// The Dispatcher already treats the messages in the returned command as settled, so the caller must
+// retry the command until it is committed or leadership ends. The command is idempotent.
 func (d *Dispatcher) Proposal(dst []byte, now int64) (command []byte, more bool) {
 	d.sync()
 	if len(d.sweep.expired) > 0 {

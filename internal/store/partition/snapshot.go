@@ -62,8 +62,9 @@ func (m *Machine) Snapshot(dst []byte) []byte {
 	return m.settings.appendMore(dst)
 }
 
-// appendRuns encodes the offset index from the start offset on. It writes no count of offsetRun
-// values, because the decoder reads them until they cover all messages.
+// appendRuns encodes the runs of the offset index, beginning at the start offset. It does not
+// encode the number of runs, because the decoder keeps reading runs until all stored messages are
+// covered.
 func (m *Machine) appendRuns(dst []byte) []byte {
 	if m.start == m.end {
 		return dst
@@ -219,14 +220,16 @@ func (m *Machine) decodeRuns(d *wire.Decoder, messages uint64) {
 	}
 }
 
-// readNext is like decode, but validates b. It replaces the run with its successor and returns the
-// encoded length, or 0 if b does not start with a valid run.
+// readNext decodes the run at the start of b, which is the run that follows r, and stores the
+// result in r. Unlike decode, it validates b. It returns the encoded length, or 0 if b does not
+// start with a valid run.
 func (r *offsetRun) readNext(b []byte) int {
 	if len(b) == 0 || b[0]&^(runMany|runApart|runInner) != 0 {
 		return 0
 	}
 	flags, at, bad := b[0], 1, false
-	// Called often at startup, so one- and two-byte values are decoded inline.
+	// next reads one uvarint. It is called often at startup, so it decodes one- and two-byte values
+	// inline.
 	next := func() uint64 {
 		if at+1 < len(b) {
 			if v := uint64(b[at]); v < 0x80 {

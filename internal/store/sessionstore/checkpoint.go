@@ -18,10 +18,11 @@ type Checkpoint struct {
 
 // Checkpoint creates a checkpoint in dir, which must be on the same file system and must not exist.
 //
-// It then calls the given callback. The callback should capture the write-ahead log, including all
-// entries that were appended before the call. Until the callback returns, neither Store.Durable nor
-// any snapshot advances past the checkpoint, so later entries cannot be deleted from the log. The
-// captured log therefore has every entry that the checkpoint lacks.
+// It then calls the function passed as log. That function should capture the write-ahead log,
+// including all entries that were appended before the call. Until the function returns, neither
+// Store.Durable nor any snapshot advances past the checkpoint, so entries that are newer than the
+// checkpoint cannot be deleted from the write-ahead log. The captured log therefore has every entry
+// that the checkpoint lacks.
 //
 // No tables are written during the call. Applying entries blocks only if the buffer limit is
 // reached; see StoreOptions.FlushThreshold.

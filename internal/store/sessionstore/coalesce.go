@@ -17,8 +17,9 @@ import (
 const (
 	// coalesceWindow is the longest time that a message is held.
 	coalesceWindow = 30 * time.Second
-	// promptBytes is the amount of message data, at the start of each window, that is stored right
-	// away instead of being held. Holding so little data would save less than one disk page.
+	// promptBytes is the amount of message data that is not held at the start of each window. The
+	// first promptBytes bytes are stored right away, because holding so little data would save less
+	// than one disk page.
 	promptBytes = 4 << 10
 	// Messages that would exceed these limits are not held. maxHeldTopics applies to each shard,
 	// and maxHeldBytes to all shards together.
@@ -37,9 +38,10 @@ type retainedWindow struct {
 // be called before the set is used, and only for the shards of a standalone node.
 func (ss *ShardSet) CoalesceRetained() { ss.window.enabled = true }
 
-// coalesce handles a retained message that may be coalesced. It holds m in memory or, within the
-// first promptBytes of a window, appends m as a command that may be delayed. It returns false if it
-// did neither, so m must be stored in the ordinary way. The caller must hold mu.
+// coalesce handles a retained message that may be coalesced. Normally it holds m in memory. If the
+// current window has seen at most promptBytes of messages, including m, coalesce instead appends m
+// as a command that may be delayed. It returns false if it did neither; the caller must then store
+// m in the ordinary way. The caller must hold mu.
 func (s *Shard) coalesce(m *message.Message) bool {
 	w, size := &s.set.window, int64(m.Size())
 	if !w.enabled || len(s.mu.held) >= maxHeldTopics || w.held.Load()+size > maxHeldBytes {
@@ -77,9 +79,10 @@ func (s *Shard) appendRetained(command []byte) {
 	s.afterAppend(s.mu.open, CommitWaiters{MayDelay: true})
 }
 
-// releaseHeld appends the held messages to the open proposal. It does nothing and returns false if
-// there are held messages but the proposal is pinned (see Shard.pin). A pinned proposal cannot be
-// sealed, so adding the messages could make it exceed the log's size limit.
+// releaseHeld appends the held messages to the open proposal and returns true. If there are held
+// messages but the proposal is pinned (see Shard.pin), it does nothing and returns false. A pinned
+// proposal cannot be sealed to start a new one, so adding the messages could make it exceed the
+// log's size limit.
 func (s *Shard) releaseHeld() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -105,8 +108,9 @@ func (ss *ShardSet) endWindow() {
 	}
 }
 
-// StoreHeld stores the retained messages that are held for coalescing, and those that the log has
-// rejected earlier. It blocks until the log has written or rejected them, or until ctx is done.
+// StoreHeld stores the retained messages that are held for coalescing, and the retained messages
+// that the log rejected earlier. It blocks until the log has written or rejected all of these
+// messages, or until ctx is done.
 func (ss *ShardSet) StoreHeld(ctx context.Context) error {
 	if !ss.window.enabled && ss.retry.topics.Load() == 0 {
 		return nil

@@ -44,8 +44,8 @@ const (
 	// will not be sent again.
 	opPassed
 	opRetainAs // store a retained message in a cluster: version, record
-	// opCleared stores a tombstone for a retained message, so that older versions cannot reappear.
-	// Operands: version, topic.
+	// opCleared stores a tombstone for a retained message, so that older versions of the message
+	// cannot reappear. Operands: version, topic.
 	opCleared
 	opCount // one more than the highest opcode
 )

@@ -16,10 +16,11 @@ func (s *Store) Flushed() <-chan struct{} { return s.flushes }
 // Compact merges the tables to free the space of replaced and deleted records. Pebble does so by
 // itself only after many flushes, which leaves a small store with many copies of its data.
 //
-// Compact does nothing unless the recently flushed (level 0) tables make up at least half of the
-// store and half of flushThreshold. Compactions therefore write at most twice as much as flushes
-// do. The parameter free is the available disk space in bytes. Compact also does nothing if it
-// might need more space than that.
+// Compact does nothing unless the size of the recently flushed (level 0) tables is at least half
+// the size of the store, and also at least half of flushThreshold. A compaction rewrites the whole
+// store, so this rule ensures that compactions write at most twice as much as flushes do. The
+// parameter free is the available disk space in bytes. Compact also does nothing if it might need
+// more space than that.
 func (s *Store) Compact(ctx context.Context, free int64) error {
 	m := s.db.Metrics()
 	recent, total := m.Levels[0].TablesSize, int64(0)

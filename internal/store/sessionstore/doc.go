@@ -50,7 +50,7 @@
 //
 // # Exactly once
 //
-// A QoS 2 message from a durable session involves several shards: the publisher's shard, which
+// A QoS 2 message from a durable session is stored in several shards: the publisher's shard, which
 // stores the packet identifier, and the shards of the subscribers. It is processed in three steps:
 //
 //   - Shard.Post stores the packet identifier and the message in the outbox of the publisher's
@@ -63,19 +63,19 @@
 //
 // After a crash, messages that are still in the outbox are routed again, but not to shards that
 // have recorded their position. On a single node, a shard needs to record only the highest sequence
-// number of each lane. That is enough because the messages of a lane arrive in sequence order: one
-// event loop routes all of them, in the order in which the publisher's shard notifies its waiters,
-// which is command order.
+// number of each lane. That is enough because the messages of a lane arrive in sequence order. One
+// event loop routes all of them, each when the publisher's shard reports that it is on disk, and
+// the shard makes these reports in command order.
 //
 // A delivery through a shared subscription uses a separate position; see OutboxOrigin.OfGroup. The
 // broker can therefore check with Shard.Delivered whether any member of the group already has the
-// message before it picks another member.
+// message, and pick another member only if none does.
 //
 // In a cluster, the messages of one lane can arrive from two nodes at once: a failed or stalled
 // node and its successor. The highest sequence number is then not enough. Each lane has a floor,
 // the lowest sequence number that may be sent again, and a shard records every position that it has
-// seen at or above the floor. The first copy of a message to arrive claims the position, and the
-// shard's proposal stays open until that copy has been added.
+// seen at or above the floor. When the first copy of a message arrives, the shard marks its
+// position as seen, and keeps the current proposal open until that copy has been added to it.
 //
 // The stored format is described in docs/format-state.md.
 //

@@ -97,8 +97,9 @@ func (s *Store) Sync() error {
 	}
 	w := tableWriter{store: s}
 	s.machines[blobShard].unreferenced = s.blobs.drainUnreferenced()
-	// In this list, the state machine for blobs comes after the shards. A blob is applied before
-	// any reference to it, so writing the blobs last includes every blob that the shards refer to.
+	// s.machines lists the state machine for blobs after those of the shards, so the blobs are
+	// written after the shards. A blob is always applied before any reference to it. By the time
+	// the blobs are written, they therefore include every blob that the written shards refer to.
 	for _, m := range s.machines {
 		if err := w.add(m); err != nil {
 			return w.abort(err)

@@ -217,9 +217,9 @@ func (l *loader) finish() error {
 // flight if it has a packet identifier.
 //
 // The stored identifier of a QoS 2 message is always kept. A QoS 1 message has a stored identifier
-// only if it was sent without being queued first. That identifier is discarded, and the message is
-// queued, if an earlier QoS 1 message is still queued or if another message uses the same
-// identifier.
+// only if it was sent without being queued first. If an earlier QoS 1 message is still queued, or
+// if another message uses the same identifier, splitMessages discards the QoS 1 message's
+// identifier and queues the message.
 func (l *loader) splitMessages(n *session.Snapshot) {
 	var used [1 << 10]uint64
 	taken := func(id uint16) bool { return used[id>>6]&(1<<(id&63)) != 0 }

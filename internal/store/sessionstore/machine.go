@@ -66,7 +66,8 @@ type appliedProposal struct {
 func (m *Machine) Index() uint64 { return m.index }
 
 // Add buffers one proposal of the log entry at index. It retains data, which the caller must not
-// modify. The entry is not written to tables before Commit. Entries up to Index are ignored.
+// modify. The proposal is not written to tables until Commit has been called. Add does nothing if
+// the entry has already been applied; see Index.
 func (m *Machine) Add(index uint64, data []byte) {
 	if index > m.index {
 		m.adding = append(m.adding, appliedProposal{index, data})

@@ -19,9 +19,9 @@ import (
 //   - A reference is proposed only after the blob is on disk, so a crash never leaves a dangling
 //     reference in a log or a table.
 //   - References are counted in memory. A reference that is stored in a shard is counted until no
-//     session of that shard has the message. Code that holds a MessageBlob also counts as a
-//     reference, because it may store further references. The blob is deleted from the tables when
-//     the count reaches zero.
+//     session of that shard has the message. Holding a MessageBlob also adds one to the count,
+//     because the holder may still store references in shards. The blob is deleted from the tables
+//     when the count reaches zero.
 //   - A blob is proposed in chunks, one or two at a time, so that a large message does not delay
 //     other writes.
 //   - Blobs are local to one node. Export replaces each reference with the message itself, and any
@@ -124,7 +124,9 @@ func blobOf(record []byte) (blob uint64, ok bool) {
 // messageBlobRefCounts holds the reference count of each blob.
 type messageBlobRefCounts struct {
 	mu sync.Mutex
-	// count is nil until startup has found all references, so that no blob is deleted too early.
+	// count maps each blob number to the blob's reference count. It is nil until all stored
+	// references have been counted at startup. While it is nil, release does nothing, so that no
+	// blob is deleted too early.
 	count        map[uint64]int32
 	unreferenced map[uint64]struct{} // blobs with no references that may still be in tables
 }
@@ -160,8 +162,8 @@ func (r *messageBlobRefCounts) releaseAll(proposal []byte) {
 	}
 }
 
-// drainUnreferenced removes and returns the set of blobs that can be deleted. All of their chunks
-// have been applied.
+// drainUnreferenced returns the set of blobs that can be deleted, and empties that set. Every chunk
+// of the returned blobs has been applied.
 func (r *messageBlobRefCounts) drainUnreferenced() map[uint64]struct{} {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -47,8 +47,9 @@ type proposal struct {
 	waiters    []CommitWaiter
 	essential  bool // if true, accepted on a full disk and retried after a rejection
 	urgent     bool // a command was appended without CommitWaiters.MayDelay
-	// If this proposal refers to a blob, it must wait until the blob is on disk. blobGeneration is
-	// the generation of the blob log proposal to wait for, or 0 if there is none.
+	// blobGeneration is the generation of the blob log's proposal that must be on disk before this
+	// proposal is submitted, or 0 if there is none. It is set if this proposal refers to a blob
+	// that is still being written.
 	blobGeneration uint64
 
 	last        storedMessage // the most recently appended message

@@ -32,13 +32,13 @@ func (s *Shard) Origin(lane uint16, seq uint64) OutboxOrigin {
 	return OutboxOrigin{Shard: s.index, Lane: lane, Seq: seq, Term: s.Term, outbox: s}
 }
 
-// Closed reports whether the message's outbox is in a local shard that has been closed. The next
-// node to open the shard routes the message again. The next node may be this one, even in the same
-// Raft term, for example after a failed handover.
+// Closed reports whether the message's outbox is in a shard on this node, and that shard has been
+// closed. The message is then routed again by the next node that opens the shard. This node may
+// itself reopen the shard, even in the same Raft term, for example after a failed handover.
 func (o *OutboxOrigin) Closed() bool { return o.outbox != nil && o.outbox.Closed() }
 
-// Copy returns the same outbox position, without the proposals that the original holds open. It
-// returns the zero value for a nil receiver.
+// Copy returns a copy of the outbox position. The original may hold proposals open until Arrive is
+// called, but the copy holds none. Copy returns the zero value for a nil receiver.
 func (o *OutboxOrigin) Copy() OutboxOrigin {
 	if o == nil {
 		return OutboxOrigin{}
@@ -86,7 +86,8 @@ func NewWillOrigin(number, floor uint64) OutboxOrigin {
 // a failure. It returns false for the zero value and for a result of NewWillOrigin.
 func (o *OutboxOrigin) InOutbox() bool { return o.Seq != 0 && o.Lane != willLane }
 
-// heldProposal is a shard whose proposal is held open while a message is being added to it.
+// heldProposal records that a shard's proposal is held open while a message is being added to the
+// proposal.
 type heldProposal struct {
 	s         *Shard
 	written   bool // the message is written to this shard, now or earlier
@@ -133,10 +134,10 @@ func (s *Shard) SkipLostSequences(repairs uint64) {
 	s.mu.posted = max(s.mu.posted, repairs<<48)
 }
 
-// AllowStamps makes outboxes store each message's publish time (Message.Stamp) whenever the given
-// callback returns true. Without the publish time, a message recovered from the outbox would be
-// delivered again to a subscription that has already received it in a history replay. AllowStamps
-// must be called before the ShardSet is used.
+// AllowStamps makes outboxes store each message's publish time (Message.Stamp) whenever the
+// function allowed returns true. Without the publish time, a message recovered from the outbox
+// would be delivered again to a subscription that has already received it in a history replay.
+// AllowStamps must be called before the ShardSet is used.
 func (ss *ShardSet) AllowStamps(allowed func() bool) { ss.stampsAllowed = allowed }
 
 // appendOutboxRecord encodes an outbox message, preceded by its publish time (Message.Stamp) if
@@ -230,9 +231,9 @@ func (s *Shard) Sent(p *OutboxOrigin) {
 	s.appendCommand(CommitWaiters{First: w}, func(q *proposal) { q.data = appendOp(q.data, opSent, uint64(p.Lane), p.Seq) })
 }
 
-// Reject removes a message from the outbox and frees its packet identifier atomically. This
-// prevents a later shard owner from routing a message that its publisher may consider rejected. The
-// caller must call Sent afterward.
+// Reject atomically removes a message from the outbox and frees its packet identifier. The
+// publisher may consider the message rejected, so a later shard owner must not find it in the
+// outbox and route it. The caller must call Sent afterward.
 func (s *Shard) Reject(w CommitWaiters, at *OutboxOrigin, sid uint64, id uint16) {
 	s.appendCommand(w, func(p *proposal) {
 		p.data = appendOp(appendOp(p.data, opSent, uint64(at.Lane), at.Seq), opReleasePacketID, sid, uint64(id))
@@ -309,8 +310,9 @@ type outboxLaneID struct {
 	lane  uint16
 }
 
-// laneDedupState records which messages of one outboxLaneID a shard has already seen or does not
-// need.
+// laneDedupState records which messages of one outbox lane count as duplicates in a shard. These
+// are the messages that the shard has already seen, and those that have reached all their
+// destinations.
 type laneDedupState struct {
 	upTo   uint64   // all sequence numbers up to and including this one are seen
 	seqs   []uint64 // further sequence numbers seen, in ascending order
@@ -351,9 +353,10 @@ func (l dedupByLane) containsLater(at *OutboxOrigin) bool {
 // contains reports whether the message at the given position has been seen.
 //
 // A message also counts as seen if its sequence number is below the highest OutboxOrigin.Floor
-// received, because it has then reached all its destinations. A late copy of such a message can
-// still arrive from a failed or stalled node after the new shard owner has sent it. This rule does
-// not apply to will messages from NewWillOrigin, because their floor is only an estimate.
+// received so far. Such a message has already reached all its destinations. It can arrive only as a
+// late copy, which a failed or stalled node sends after the new shard owner has sent the message.
+// This rule does not apply to will messages from NewWillOrigin, because their floor is only an
+// estimate.
 func (s *laneDedupState) contains(at *OutboxOrigin) bool {
 	_, here := slices.BinarySearch(s.seqs, at.Seq)
 	return here || at.Seq <= s.upTo && at.InOutbox()
@@ -390,9 +393,11 @@ func (s *Shard) appendSeen(at *OutboxOrigin) {
 	p.data = appendOp(p.data, opPassed, uint64(at.Shard), uint64(at.Lane), at.Seq, floor)
 }
 
-// Repeated reports whether the shard has already seen the message, or is currently receiving
-// another copy. If so, the waiter passed to Arrive is notified once the other copy is on disk.
-// Otherwise, in a cluster, Repeated marks the message as seen, so that concurrent copies count as
+// Repeated reports whether the message is a duplicate: the shard has already seen it, or is
+// currently receiving another copy of it. For a duplicate, the waiter that the caller later
+// provides to Arrive is notified once the other copy is on disk.
+//
+// In a cluster, Repeated also marks a new message as seen, so that concurrent copies count as
 // duplicates.
 func (s *Shard) Repeated(at *OutboxOrigin) bool {
 	s.mu.Lock()
@@ -422,8 +427,9 @@ type QoS2DedupCache struct {
 //
 // A message is stale if a later message with the same Shard and Lane has been recorded. Every shard
 // owner sends the messages of a lane in order, starting with the oldest one that may be
-// undelivered. If a message was not recorded although a later one was, it must have been published
-// before the current subscribers subscribed.
+// undelivered. A stale message must therefore have been published before the current subscribers
+// subscribed; otherwise it would have been recorded before the later one. This rule does not apply
+// to positions from OutboxOrigin.OfGroup.
 func (s *QoS2DedupCache) Add(at *OutboxOrigin) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -445,8 +451,8 @@ func (s *QoS2DedupCache) Has(at *OutboxOrigin) bool {
 }
 
 // Delivered reports whether the shard has already seen the message. Unlike Repeated, it never marks
-// the message as seen. If it returns true, the waiter passed to Arrive is notified once the earlier
-// copy is on disk.
+// the message as seen. If Delivered returns true, the waiter that the caller later provides to
+// Arrive is notified once the earlier copy is on disk.
 func (s *Shard) Delivered(at *OutboxOrigin) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -466,9 +472,9 @@ func (s *Shard) deliveredLocked(at *OutboxOrigin) bool {
 // Arrive finishes routing the message and releases the proposals that were held open for it. Each
 // shard that received the message records the outbox position in the same proposal as the message.
 //
-// Arrive calls the function waiter once for each such shard, to obtain a CommitWaiter. That
-// CommitWaiter is notified when the shard's proposal is on disk. It must not be in use elsewhere
-// yet.
+// Arrive calls the function waiter once for each such shard. The function must return a
+// CommitWaiter that is not yet in use elsewhere. That CommitWaiter is notified when the shard's
+// proposal is on disk.
 func (o *OutboxOrigin) Arrive(waiter func(*Shard) CommitWaiter) {
 	for _, p := range o.pinned {
 		s := p.s
@@ -478,7 +484,8 @@ func (o *OutboxOrigin) Arrive(waiter func(*Shard) CommitWaiter) {
 			s.appendSeen(o)
 			s.afterAppend(s.mu.open, CommitWaiters{First: waiter(s)})
 		} else {
-			// Holding the proposal open may have delayed other commands.
+			// Nothing was written to this shard, but other commands may have been delayed while its
+			// proposal was held open. Schedule a flush for those commands.
 			s.set.markDirty(s.index, false)
 		}
 		s.mu.Unlock()

@@ -27,10 +27,10 @@ const (
 	recordAuthor  = 0x80 // an author follows; valid only with recordSender
 )
 
-// appendRecord encodes a message. The No Local option needs the sender when a message is matched
-// against subscriptions. Pass m.Sender as sender if that can still happen, because the message has
-// yet to be routed or may be delivered to new subscriptions. Otherwise pass 0. A message with an
-// author is always stored with its sender.
+// appendRecord encodes a message. The parameter sender is stored for the No Local option, which is
+// checked whenever the message is matched against subscriptions. Pass m.Sender if the message has
+// yet to be routed or may be delivered to new subscriptions. Otherwise pass 0. If m.Author is set,
+// the sender is always stored.
 func appendRecord(dst []byte, m *message.Message, sender uint64) []byte {
 	if sender == 0 && m.Author != "" {
 		sender = m.Sender
@@ -99,9 +99,9 @@ func decodeRecord(b []byte, m *message.Message) error {
 	return nil
 }
 
-// versioned is a marker byte. It precedes the version of a retained message, or the publish time of
-// an outbox message. It cannot be confused with the first byte of a message record, where this
-// value would mean the invalid QoS 3.
+// versioned is a marker byte that can start a stored value. The marker is followed by the version
+// of a retained message, or by the publish time of an outbox message. A message record never starts
+// with this byte, because in a record it would mean QoS 3, which is invalid.
 const versioned = recordQoS
 
 // versionHead returns the version prefix for a retained message's record. A prefix without a record

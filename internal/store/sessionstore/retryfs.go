@@ -11,9 +11,9 @@ import (
 	disk "github.com/millrace-mq/millrace/internal/platform/vfs"
 )
 
-// retryFS retries file operations that fail because disk space or file descriptors are exhausted,
-// in the cases in which Pebble would otherwise exit the process. Use it through a pointer, because
-// Pebble compares vfs.FS values and the struct is not comparable.
+// retryFS keeps Pebble from exiting the process when disk space or file descriptors are exhausted.
+// It does so by retrying the file operations whose failure Pebble treats as fatal. Use retryFS
+// through a pointer, because Pebble compares vfs.FS values and the struct is not comparable.
 //
 // Pebble handles a failed table write itself: it deletes the table, which frees its space, and
 // retries later. But it treats any error on the manifest (the list of live tables) or on the

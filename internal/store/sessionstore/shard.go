@@ -305,13 +305,15 @@ func (s *Shard) blocked(p *proposal) bool {
 		return false
 	}
 	s.set.blocked.Or(1 << s.index)
-	// Check again, because the blob may have been committed before the bit was set.
+	// Check again. The blob may have reached the disk just before this shard's bit in
+	// ShardSet.blocked was set, and ShardSet.unblock would then have missed this shard.
 	return !s.set.Shard(blobShard).Passed(p.blobGeneration)
 }
 
 // proposalForBlob returns the open proposal, and records that it must not be submitted until the
-// blob b is on disk. b may be nil. If the open proposal already waits for an earlier blob, it is
-// sealed first so that b does not delay it. The caller must hold mu.
+// blob b is on disk. b may be nil. If the open proposal already waits for an earlier blob and is
+// not pinned, proposalForBlob first seals it and opens a new one, so that the earlier commands need
+// not wait for b as well. The caller must hold mu.
 func (s *Shard) proposalForBlob(b *MessageBlob) *proposal {
 	p, log := s.mu.open, s.set.Shard(blobShard)
 	if b == nil || log.Passed(b.generation) || p.blobGeneration >= b.generation {
@@ -437,8 +439,8 @@ func appendHeadOf(dst []byte, sid uint64, n *session.Snapshot) []byte {
 	return appendSized(appendOp(dst, opHead, sid), func(b []byte) []byte { return appendHead(b, n) })
 }
 
-// DeleteSession deletes a session. The slice numbers must list the message numbers of all the
-// session's messages, except those that were passed to Drop or Received.
+// DeleteSession deletes a session. The caller must pass the numbers that Keep returned for the
+// session's messages. Messages for which Drop or Received has been called must be left out.
 func (s *Shard) DeleteSession(w CommitWaiters, sid uint64, numbers []uint64) uint64 {
 	return s.appendCommand(w, func(p *proposal) {
 		p.data = appendOp(p.data, opEnd, sid)
@@ -474,8 +476,8 @@ func (s *Shard) Unsubscribe(w CommitWaiters, sid uint64, filter string) uint64 {
 //   - last is the number of the session's previous message. The returned number is always higher.
 //   - source is the filter of the shared subscription through which the message was delivered, or
 //     "".
-//   - at is the message's outbox position, or nil. If it is set, the proposal stays open until its
-//     Arrive method is called.
+//   - at is the message's outbox position, or nil. If it is not nil, the proposal stays open until
+//     at.Arrive is called.
 //   - blob is nil unless the message is already stored as a blob.
 func (s *Shard) Keep(w CommitWaiters, sid, last uint64, o *session.SnapshotMessage, source string, at *OutboxOrigin, blob *MessageBlob) (number, generation uint64) {
 	s.mu.Lock()
@@ -518,9 +520,11 @@ func (s *Shard) storeMessage(p *proposal, w CommitWaiters, m *message.Message, b
 }
 
 // Atomically calls f and puts all commands that f appends into one proposal, so that either all or
-// none of them survive a crash. f may store the message m. Any other commands that f appends must
-// be small, and f must not wait for the log. f returns true if it stored m. In that case, the
-// proposal is retried if the log rejects it.
+// none of the commands survive a crash.
+//
+// The function f may store the message m, and must return true if it did. In that case, the
+// proposal is retried if the log rejects it. Any other commands that f appends must be small, and f
+// must not wait for the log.
 func (s *Shard) Atomically(m *message.Message, f func() bool) {
 	s.mu.Lock()
 	s.sealIfNoSpace(m)
@@ -536,11 +540,12 @@ func (s *Shard) Atomically(m *message.Message, f func() bool) {
 	s.afterAppend(s.mu.open, CommitWaiters{})
 }
 
-// markEssential marks p as essential if m can no longer be rejected, so that p is stored when disk
-// space is low and retried after a rejection. That is the case if m:
-//   - was admitted and its publisher is waiting;
-//   - clears a retained message; or
-//   - is a will message, which no node sends again.
+// markEssential marks p as essential if it is too late to reject the message m. An essential
+// proposal is stored even when disk space is low, and is retried after a rejection. It is too late
+// to reject m in these cases:
+//   - The broker has admitted m, and its publisher is waiting (the parameter admitted is true).
+//   - m clears a retained message.
+//   - m is a will message, which no node sends again.
 //
 // ShardSet.Grow limits the space used this way. The caller must hold mu.
 func (s *Shard) markEssential(p *proposal, m *message.Message, admitted bool) {
@@ -586,10 +591,10 @@ func (s *Shard) ReleasePacketID(w CommitWaiters, sid uint64, id uint16) uint64 {
 
 // Retain stores a retained message. A message without a payload clears its topic.
 //
-// Retain first calls the given callback, which updates the in-memory retained store. The callback
+// Retain first calls the callback set, which must update the in-memory retained store. The callback
 // returns the message's cluster-wide version for its topic, or 0 on a standalone node. If the
-// callback succeeds, Retain persists m. Both steps run under the shard's lock, so memory and log
-// see changes in the same order.
+// callback succeeds, Retain persists m. Both steps run under the shard's lock, so changes are made
+// in the same order in memory and in the log.
 //
 // Retain returns the proposal's generation (0 if m is coalesced), or the callback's error.
 func (s *Shard) Retain(w CommitWaiters, m *message.Message, at *OutboxOrigin, set func(*message.Message) (version uint64, err error)) (uint64, error) {
@@ -615,7 +620,7 @@ func (s *Shard) Retain(w CommitWaiters, m *message.Message, at *OutboxOrigin, se
 	return p.generation, nil
 }
 
-// Clear deletes the stored retained message of a topic if the given callback returns true. The
+// Clear deletes the stored retained message of a topic if the callback, gone, returns true. The
 // callback runs under the shard's lock. If the callback returns a nonzero version, that version is
 // stored as a tombstone. Version 0 deletes the record entirely, including any tombstone.
 func (s *Shard) Clear(topic []byte, gone func() (version uint64, yes bool)) {

@@ -69,8 +69,8 @@ func NewLocal(store *Store, log *slog.Logger, logs func(shard int) ShardLog) *Sh
 
 // NewShared returns the shard set of a cluster node. No shard is open initially, because a shard is
 // served only by the node that leads its log. If the outcome of a proposal is unknown, its shard is
-// closed and the callback in the last parameter is called. The callback runs before that proposal's
-// waiters are notified, and must not block.
+// closed, and the callback named lost is called with the shard's number. The callback runs before
+// that proposal's waiters are notified, and must not block.
 func NewShared(store *Store, log *slog.Logger, logs func(shard int) ShardLog, lost func(shard int)) *ShardSet {
 	return &ShardSet{store: store, log: log, logs: logs, shared: true, exact: true, lost: lost, sealSize: maxSealSize}
 }
@@ -79,9 +79,9 @@ func NewShared(store *Store, log *slog.Logger, logs func(shard int) ShardLog, lo
 // NewShared. This node must be the leader of each shard's log, and must have applied the log's
 // entries. The caller then calls Shard.Load and Shard.Open on each shard.
 //
-// If one of the shards was closed recently, its log may still commit proposals from before it was
-// closed. Load must see their effects, so Prepare waits until those proposals have completed.
-// Prepare must not be called concurrently.
+// If one of the shards was closed recently, its log may still commit proposals that were submitted
+// before the shard was closed. Shard.Load must see the effects of those proposals, so Prepare waits
+// until they have completed. Prepare must not be called concurrently.
 func (ss *ShardSet) Prepare(ctx context.Context, numbers []int) ([]*Shard, error) {
 	tick := time.NewTicker(time.Millisecond)
 	defer tick.Stop()
@@ -195,9 +195,10 @@ func (ss *ShardSet) startLingerTimer() {
 	}
 }
 
-// flushAged proposes the commands of the shards that were already dirty at the previous call and
-// have not been flushed since. A shard with regular traffic is flushed between two calls anyway, so
-// its delayed commands need no extra proposals.
+// flushAged flushes the shards that already had commands to propose at the previous call of
+// flushAged, and have not been flushed since. Shards that got their commands more recently are left
+// for the next call. A shard with regular traffic is flushed before then anyway, so its delayed
+// commands need no proposal of their own.
 func (ss *ShardSet) flushAged() {
 	mask := ss.aged.Load()
 	ss.aged.Store(ss.dirty.And(^mask) &^ mask)
@@ -253,18 +254,20 @@ func (ss *ShardSet) Fits(size int) bool {
 	return ss.longest == 0 || size <= ss.longest
 }
 
-// LimitGrowth limits the new data that Grow allows while disk space is low. Disk space is low when
-// the remaining space is reserved for operations that free space. The first parameter is a callback
-// that reports this condition, and the second is the total limit in bytes. LimitGrowth must be
+// LimitGrowth limits the new data that Grow allows while disk space is low, that is, while the
+// remaining space is reserved for operations that free space. The callback scarce must report
+// whether disk space is low. The parameter most is the total limit in bytes. LimitGrowth must be
 // called before the ShardSet is used.
 func (ss *ShardSet) LimitGrowth(scarce func() bool, most int) {
 	ss.scarce, ss.growth = scarce, int64(most)
 }
 
-// Grow reports whether a new session, subscription or admitted message may be stored. bytes is its
-// approximate size, which Grow counts against the limit set by LimitGrowth. Some growth is allowed
-// even on a full disk, because consumers must be able to connect in order to consume messages and
-// so free space. The limit leaves enough space for acknowledgements and deletions.
+// Grow reports whether a new session, subscription or admitted message may be stored. bytes is the
+// approximate size of the new data. While disk space is low, Grow counts that size against the
+// limit set by LimitGrowth.
+//
+// Some growth is allowed even on a full disk, because space is freed only if consumers can connect
+// and consume messages. The limit leaves enough space for acknowledgements and deletions.
 func (ss *ShardSet) Grow(bytes int) bool {
 	if ss.scarce == nil || !ss.scarce() {
 		if ss.grown.Load() != 0 {

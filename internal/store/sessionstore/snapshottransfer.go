@@ -282,8 +282,9 @@ func (i *snapshotImport) ingest() error {
 	if _, err := s.db.IngestAndExcise(context.Background(), i.names, nil, nil, span); err != nil {
 		return err
 	}
-	// If the tables overlap the memtable, Pebble records the ingestion only in its write-ahead log,
-	// which is disabled. Flush to make the ingestion durable.
+	// If the imported tables overlap the memtable, Pebble records the ingestion only in its own
+	// write-ahead log. This store disables that log, so a flush is needed to make the ingestion
+	// durable.
 	if err := s.db.Flush(); err != nil {
 		return err
 	}
@@ -304,7 +305,8 @@ func (i *snapshotImport) remove() {
 		_ = i.table.Close() // the table is being discarded
 	}
 	for _, name := range i.names {
-		// Pebble has usually moved the file; leftovers are deleted at startup.
+		// Ignore the error. Usually the file no longer exists, because Pebble has moved it. Any
+		// file that remains is deleted at the next startup.
 		_ = i.store.fs.Remove(name)
 	}
 }

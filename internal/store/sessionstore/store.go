@@ -354,7 +354,8 @@ func (q quietLogger) Errorf(format string, args ...any) {
 // Fatalf logs the error and exits the process. Pebble calls it on an unrecoverable error, such as a
 // failed fsync, and requires that it does not return.
 func (q quietLogger) Fatalf(format string, args ...any) {
-	// At this level (logging.Fatal), Log returns only after the record has been written.
+	// The level used here is logging.Fatal. At that level, Log returns only after the record has
+	// been written, so the record is not lost when the process exits.
 	q.log.Log(context.Background(), slog.LevelError+4, "session store failed permanently", "error", fmt.Sprintf(format, args...))
 	os.Exit(1)
 }

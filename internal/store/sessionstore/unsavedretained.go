@@ -36,7 +36,7 @@ type retainedRetry struct {
 
 // RetryRetained makes the shards retry the retained messages that the log rejects. The retries end
 // when the channel stop is closed. RetryRetained must be called before the ShardSet is used. Do not
-// call it on a ShardSet that NewShared created.
+// call it on the replicated shards of a cluster; see NewShared.
 func (ss *ShardSet) RetryRetained(current CurrentRetained, stop <-chan struct{}) {
 	ss.retry.current, ss.retry.stop = current, stop
 }
@@ -65,8 +65,9 @@ func (s *Shard) markUnsaved(p *proposal) {
 }
 
 // markTopicUnsaved adds a topic to the shard's unsaved topics, unless the topic's retained message
-// has been cleared in the meantime. Every unsaved topic thus has a message in the retained store,
-// so the store's limits also bound the number of unsaved topics.
+// has been cleared in the meantime. Because of this exception, every unsaved topic has a message in
+// the in-memory retained store. The limits of that store therefore also bound the number of unsaved
+// topics.
 func (s *Shard) markTopicUnsaved(topic []byte) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -12,8 +12,8 @@ import (
 
 // tableWriteFailure tracks errors that prevent tables from being written, such as a full disk,
 // exhausted file descriptors or a missing directory. Pebble retries immediately and indefinitely,
-// so this type adds backoff and logging. The errors are ignored when the store closes, because the
-// log has all unwritten commands.
+// so this type adds backoff and logging. When the store closes, it ignores these errors, because
+// the unwritten commands are still in the shards' logs.
 type tableWriteFailure struct {
 	log    *slog.Logger
 	onFull func() error

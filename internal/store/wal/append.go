@@ -51,13 +51,14 @@ func (b *writeBatch) reset() {
 }
 
 // Append adds an update to the log. If w is not nil, the update is written and synced immediately,
-// in one batch with concurrent appends, and then w is notified. If w is nil, the update goes to
-// disk with the next write. A crash can then lose the update, in which case all later updates are
-// lost too. While the disk is full, such an update may be postponed for several more writes if it
-// has only a hard state or compaction point.
+// in one batch with concurrent appends, and then w is notified.
 //
-// Append blocks while more than Options.MaxPending bytes are unwritten. If u has entries, it also
-// blocks while the disk is out of space. It fails without effect if the log is closed or has
+// If w is nil, the update goes to disk with the next write. A crash can then lose the update, in
+// which case all later updates are lost too. While the disk is full, an update that has no waiter
+// and contains only a hard state or compaction point may be postponed for several more writes.
+//
+// Append blocks while more than Options.MaxPending bytes are unwritten. If u has entries, Append
+// also blocks while the disk is out of space. It fails without effect if the log is closed or has
 // failed, or if u would leave a gap in the Raft group's log.
 func (l *Log) Append(u *GroupUpdate, w SyncWaiter) error {
 	g := l.lookupOrCreate(u.Group)
@@ -259,8 +260,9 @@ func (l *Log) putEntries(g *groupLog, k recordKind, es []Entry) error {
 			return err
 		}
 		b := l.mu.cur
-		// If put had to wait for space, other goroutines may have swapped, reused or extended the
-		// current batch. The index update that o points to is then no longer valid.
+		// Start a new index update unless this entry can extend the previous one, o. That is not
+		// possible if put had to wait for space: put releases l.mu while it waits, so other
+		// goroutines may have swapped, reused or extended the batch that o points into.
 		if o == nil || l.mu.waits != waits || o.seg != seg || o.term != e.Term {
 			b.ops = append(b.ops, groupIndexUpdate{g: g, kind: k, seg: seg, index: e.Index, term: e.Term, from: len(b.offs), to: len(b.offs)})
 			o = &b.ops[len(b.ops)-1]
@@ -326,9 +328,10 @@ func (l *Log) putHorizon(g *groupLog) error {
 	return err
 }
 
-// closeCold stops copying into the open cold segment, so that later copies go to a segment with a
-// higher epoch. It returns the highest epoch that an existing cold segment can have. It does not
-// seal the segment; the reclaimer does that later.
+// closeCold ensures that the reclaimer copies no more data into the open cold segment. Data that
+// the reclaimer copies later goes to a new cold segment, which has a higher epoch. closeCold
+// returns the highest epoch that an existing cold segment can have. It does not seal the open
+// segment; the reclaimer does that later.
 func (l *Log) closeCold() uint64 {
 	l.mu.coldOpen = nil
 	return l.mu.epoch
@@ -345,8 +348,9 @@ func (l *Log) put(r *record, bulk bool) (*segment, int64, error) {
 	for {
 		s := l.mu.active
 		free := s.size - endSize - s.off - n
-		// If the payload is too large for this segment, move on to a larger segment. Skip this rule
-		// if no further segment can be created.
+		// If the payload is too large for a segment of this size, treat the segment as full, so
+		// that the log rotates to a larger one. Skip this rule if no further segment can be
+		// created.
 		if !l.fitsPayload(s, len(r.payload)) && !(l.mu.next == nil && l.mu.stuck) {
 			free = -1
 		}
@@ -400,7 +404,8 @@ func (l *Log) write(s *segment, r *record) (off int64) {
 	b := l.mu.cur
 	if n := len(b.parts); n == 0 || b.parts[n-1].seg != s {
 		b.parts = append(b.parts, segmentWrite{seg: s, off: s.off, from: len(b.buf), to: len(b.buf)})
-		// If the previous write is still unsynced, this write keeps the same batch number.
+		// Start a new batch number, unless the previous write to this segment is still unsynced.
+		// Writes that are synced together share one batch number.
 		if r.first = l.mu.deferred.seg != s; r.first {
 			s.batch++
 		}

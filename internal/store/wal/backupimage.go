@@ -15,10 +15,11 @@ import (
 //
 // Creating an image does not stop the writer. Records never change once they are on disk, so the
 // image needs only the end offset of each segment. After syncing a batch, the writer advances these
-// offsets one segment at a time, oldest first. The image reads them in the opposite order, so they
-// always describe a prefix of the log. Only the reclaimer changes the oldest segments, and it
-// cannot run while the image builds its list of segments. Segment headers are copied because the
-// reclaimer may change them later.
+// offsets one segment at a time, oldest first. NewBackupImage reads the offsets newest first. If it
+// sees part of a batch in one segment, it therefore also sees the parts in older segments, so the
+// image is always a prefix of the log. Only the reclaimer changes the oldest segments, and it
+// cannot run while NewBackupImage builds the list of segments. Segment headers are copied because
+// the reclaimer may change them later.
 type BackupImage struct {
 	log  *Log
 	segs []backupSegment

@@ -32,9 +32,9 @@ type relocatedEntries struct {
 	snap snapshotLocation
 }
 
-// copyToCold copies the live data of segment s to cold segments, syncs the copies and points the
-// index at them. hs lists the Raft groups that have live data in s. ok is false if there is no
-// space for the copies, or if s must be repaired first.
+// copyToCold copies the live data of segment s to cold segments, syncs the copies, and updates the
+// index to refer to the copies. hs lists the Raft groups that have live data in s. ok is false if
+// there is no space for the copies, or if s must be repaired first.
 func (l *Log) copyToCold(s *segment, hs []groupSegmentUsage) (ok bool, err error) {
 	if s.isAwaitingRepair() {
 		return false, nil
@@ -225,8 +225,9 @@ func (c *coldSegmentWriter) write() error {
 	return nil
 }
 
-// close seals the open cold segment. The records are synced before the End record is written: if a
-// single sync covered both and failed, recovery could not detect the failure.
+// close seals the open cold segment by writing its End record. It first syncs the other records
+// separately. If one sync covered both those records and the End record, and that sync failed,
+// recovery could not detect the failure.
 func (c *coldSegmentWriter) close() error {
 	if err := c.finish(); err != nil {
 		return err
@@ -258,8 +259,8 @@ func (c *coldSegmentWriter) finish() error {
 	return nil
 }
 
-// install points the group's index at the copies. Entries that were dropped during the copy are not
-// restored.
+// install updates the group's index to refer to the new locations in e. Entries that the group
+// dropped while they were being copied are not added back.
 func (e *relocatedEntries) install() {
 	e.g.mu.Lock()
 	defer e.g.mu.Unlock()
@@ -293,10 +294,10 @@ func (l *Log) compactCold() error {
 			return l.evacuateCold(s) // end the pass: copying makes the live map stale
 		}
 		if isMostlyLive(s, ofQuota) {
-			// Leave out a segment that mostly holds live data of the Raft group with the quota.
-			// Compaction starts only when the counted segments hold more obsolete than live data.
-			// If this segment were counted, its live data would let as much obsolete data
-			// accumulate, and the quota would be exceeded.
+			// This segment mostly holds live data of the Raft group that has a quota, so leave it
+			// out of the totals used and needed. Compaction starts only when those totals show more
+			// obsolete than live data. Counting this segment's live data would therefore let the
+			// same amount of obsolete data accumulate, and the quota would be exceeded.
 			continue
 		}
 		used += s.size
@@ -345,9 +346,11 @@ func (g *groupLog) addLiveBytes(live map[*segment]int64) {
 	}
 }
 
-// freeCold frees a cold segment. If the segment is still pinned by a reader or a backup image, it
-// is left for a later pass. The segment's header is overwritten first. Otherwise recovery could
-// restore the segment's entries to a group that has since been removed.
+// freeCold frees a cold segment. If a reader or a backup image still pins the segment, freeCold
+// does nothing, and a later pass frees it.
+//
+// Before the segment is released, freeCold overwrites its header to mark it as free. Otherwise
+// recovery could restore the segment's entries to a group that has since been removed.
 func (l *Log) freeCold(s *segment) error {
 	if s.refs.Load() > 0 {
 		return nil

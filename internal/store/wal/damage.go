@@ -10,14 +10,14 @@ import (
 
 // Damage in an open log.
 //
-// A read or a scrub that finds damage marks the segment. The mark is removed in one of two ways:
+// A read or a scrub that finds damage marks the segment. The mark is removed in one of two cases:
 //
 //   - RepairEntry has rewritten the damaged entries, and the whole segment is valid again.
 //   - All live entries and snapshots in the segment are readable, and the reclaimer evacuates the
 //     segment: it copies the live data elsewhere, rewrites the segment's hard states and compaction
 //     points from memory, and deletes the segment.
 //
-// Neither way drops any state, so a replica's votes and acknowledgements remain valid.
+// No state is lost in either case, so a replica's votes and acknowledgements remain valid.
 
 // DamagedRecord identifies live data that cannot be read.
 type DamagedRecord struct {
@@ -103,8 +103,9 @@ func (l *Log) findUnreadable(s *segment) (list []DamagedRecord) {
 		for i := range runs {
 			run := &runs[i]
 			for index := run.first; index < run.end() && len(list) < limit; index += uint64(max(1, len(r.entries))) {
-				// An I/O error fails a whole read, so retry with only this entry to find out
-				// whether the entry itself is unreadable.
+				// Read as many entries as possible at once. If that read fails and yields no
+				// entries, the cause may be an I/O error at a later entry. Retry with only the
+				// entry at index to find out whether this entry is itself unreadable.
 				if l.readRun(&r, u.g.id, run, index, run.end()) != nil && len(r.entries) == 0 && l.readRun(&r, u.g.id, run, index, index+1) != nil {
 					list = append(list, DamagedRecord{Group: u.g.id, Index: index, Term: run.termAt(index)})
 				}
@@ -195,9 +196,10 @@ func (g *groupLog) findEntry(index uint64) (run entryRun, found bool) {
 	return run, false
 }
 
-// rebuildRecord returns a replacement for the damaged record at offset off. It encodes e, and takes
-// the header fields that e does not determine from the damaged record. It returns nil if the
-// damaged record evidently held different data.
+// rebuildRecord returns a replacement for the damaged record at offset off. The replacement
+// contains the entry e. Header fields that cannot be derived from e, such as the batch number, are
+// copied from the damaged record. rebuildRecord returns nil if the damaged record evidently held
+// different data.
 func (l *Log) rebuildRecord(s *segment, off int64, group uint64, e *Entry) []byte {
 	old := make([]byte, padded(len(e.Data)))
 	if off+int64(len(old)) > s.end.Load() {
@@ -215,7 +217,9 @@ func (l *Log) rebuildRecord(s *segment, off int64, group uint64, e *Entry) []byt
 	}
 	b := appendRecord(nil, l.salt, &rec)
 	sameChecksum, samePayload := bytes.Equal(old[:4], b[:4]), bytes.Equal(old[recordHeader:], b[recordHeader:])
-	// Replicas of a redacted entry can differ in their contents, but not in their length.
+	// Replicas redact entries at different times, so e may differ from the stored entry in its
+	// contents, but not in its length. If the group has a Redactor, an equal length therefore
+	// counts as a match.
 	r := l.redactor.Load()
 	redacted := r != nil && r.group == group && bytes.Equal(old[4:8], b[4:8])
 	if headerIntact := bytes.Equal(old[8:recordHeader], b[8:recordHeader]); headerIntact && !sameChecksum && !samePayload && !redacted {

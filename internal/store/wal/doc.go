@@ -5,7 +5,7 @@
 // # Terms
 //
 //   - The log is stored in files called segments. Hot segments form an ordered sequence, called the
-//     chain. New records are appended at its end, and recovery replays it.
+//     chain. New records are appended at the end of the chain, and recovery replays the chain.
 //   - Cold segments hold long-lived entries and snapshots that were moved out of the chain.
 //   - A segment's epoch is a unique number that is assigned each time a segment file is used or
 //     reused.
@@ -17,8 +17,8 @@
 //
 //   - Log.Append accepts a GroupUpdate for one group: entries, hard state, base and snapshot. A
 //     SyncWaiter is notified when the update is on disk. The writer (writer.go) batches concurrent
-//     updates into one write and one sync. Updates that nothing depends on can leave the sync to a
-//     later batch (deferredsync.go).
+//     updates into one write and one sync. If nothing depends on an update being on disk, its sync
+//     can be deferred to a later batch (deferredsync.go).
 //   - Segment files are preallocated and reused (preallocate.go), and their size grows with the
 //     load (segmentsize.go) and shrinks when the load falls (shrink.go). Every record carries its
 //     segment's epoch, so data from an earlier use is never mistaken for current data.
@@ -67,13 +67,14 @@
 //
 // Bases and resets. Each is a single record, and so takes effect atomically.
 //
-// Reclaiming. First the copies are synced. Then the metadata records that exist only in the old
-// segment are appended again, followed by a record that moves the start of the chain to the next
-// segment. Once that record is on disk, the old segment is free. Until then, recovery replays the
-// old segment and finds identical copies. Only entries that are committed according to a synced
-// hard state move to cold segments, because they never change. Uncommitted entries are appended
-// again as carry records. Unlike an ordinary entry, a carry record does not replace later entries,
-// so nothing is lost if only some of the carry records reach the disk.
+// Reclaiming. First the live data of the old segment is copied, and the copies are synced. Then the
+// metadata records that exist only in the old segment are appended again, followed by a record that
+// moves the start of the chain to the next segment. Once that record is on disk, the old segment is
+// free. Until then, recovery replays the old segment and finds identical copies. Only entries that
+// are committed according to a synced hard state move to cold segments, because they never change.
+// Uncommitted entries are appended again as carry records. Unlike an ordinary entry, a carry record
+// does not replace later entries, so nothing is lost if only some of the carry records reach the
+// disk.
 //
 // Removals and resets. Both leave obsolete entries in cold segments. The removal or reset record
 // holds the highest epoch that a cold segment could have when the record was written. Recovery
@@ -84,8 +85,8 @@
 // so a directory that has FORMAT but no segments has lost its segment files.
 //
 // crash_test.go simulates a power loss at every write, sync and directory change of random
-// workloads, and compares the recovered log with a model. Planted bugs verify that the test detects
-// errors.
+// workloads, and compares the recovered log with a model. To verify that the test detects errors,
+// it is also run against deliberately planted bugs.
 //
 // # Errors
 //

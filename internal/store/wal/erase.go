@@ -11,9 +11,10 @@ import (
 
 // Erasing data.
 //
-// An entry can exist several times in the log's files: as the live record, as the old record that
-// the reclaimer has since copied, and as a leftover in a free or reused segment. An Erasure removes
-// parts of one group's entries from all of these places, without writing to a valid record:
+// An entry can exist several times in the log's files: as the live record, as an older record from
+// which the reclaimer copied the entry, and as a leftover in a free or reused segment. An Erasure
+// removes parts of one group's entries from all of these places. It never overwrites a valid
+// record, and works as follows:
 //
 //   - If a segment has a record to redact, its live data is moved out and the segment is freed, as
 //     for a damaged segment. The reclaimer passes each entry that it copies through the group's
@@ -38,7 +39,7 @@ func (r *groupRedactor) apply(group uint64, tag byte, data []byte) bool {
 }
 
 // Redact applies the Redactor of the latest Erasure to an entry that was read from the log. The
-// result does not depend on the progress of the Erasure.
+// resulting entry is the same whether or not the Erasure has already redacted it on disk.
 func (l *Log) Redact(group uint64, e *Entry) { l.redactor.Load().apply(group, e.Tag, e.Data) }
 
 // Erasure is the progress of erasing data from the log's files. It is not safe for concurrent use.
@@ -58,9 +59,9 @@ func (l *Log) NewErasure(group uint64, redact Redactor) *Erasure {
 	return e
 }
 
-// erasureRounds limits how many times Run visits each segment. Run needs one round to replace the
-// active segment, one to replace the next segment, and a final round to confirm that nothing is
-// left to erase.
+// erasureRounds limits how many times Erasure.Run visits each segment. Run needs one round to
+// replace the active segment, one to replace the prepared segment that follows it, and a final
+// round to confirm that nothing is left to erase.
 const erasureRounds = 8
 
 // Run erases the data from all records that were appended before the call. It reads the whole log
@@ -121,7 +122,9 @@ func (e *Erasure) visit(s *segment) (clean bool, err error) {
 		defer s.refs.Add(-1)
 	}
 	used := slices.Contains(l.mu.hot, s) || slices.Contains(l.mu.cold, s)
-	// Only the writer may touch the unused part of the active and the next segment.
+	// Only the writer may write to the unused part of the active segment or of the next segment, so
+	// visit cannot zero that part. If it may hold old data, rotate early so that the writer moves
+	// on.
 	writable := s == l.mu.active || s == l.mu.next
 	if writable && !s.wiped.Load() {
 		l.rotateEarly()

@@ -14,8 +14,9 @@ import (
 //	+---------+---------+--------+--------+-----+--------+-----+--------+
 //
 // A slot holds a header and, at offset 512, an optional stamp that marks the segment as cold. The
-// valid header with the higher epoch is the current one. Each reuse of the segment writes the other
-// slot, so an interrupted write leaves the previous header intact.
+// valid header with the higher epoch is the current one. When the segment is reused, the new header
+// goes into the slot that does not hold the current header, so an interrupted write leaves the
+// current header intact.
 //
 // Record, aligned to 8 bytes:
 //

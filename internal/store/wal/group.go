@@ -23,8 +23,8 @@ type groupLog struct {
 
 // groupAppendState is the state of a Raft group after all appends so far, including unsynced ones.
 // stateSeg, baseSeg and horizonSeg point to the segments that hold the group's newest hard state,
-// compaction point and horizon records. The reclaimer uses them to rewrite these records before it
-// frees such a segment.
+// compaction point and horizon records. Before the reclaimer frees a segment, it uses these fields
+// to find out which records it must append again.
 type groupAppendState struct {
 	exists      bool
 	last        uint64
@@ -46,9 +46,10 @@ type groupAppendState struct {
 // that is, data written before the group's last reset or removal. Segments are identified by an
 // upper limit on their epoch.
 //
-// Copies are not made in log order, so the two kinds of cold segment need separate limits. The
-// field hot is the limit for segments that were converted from hot to cold in place. The field cold
-// is the limit for segments that were created to hold copies.
+// There are two kinds of cold segment, each with its own limit. The field hot is the limit for
+// segments that were converted from hot to cold in place. The field cold is the limit for segments
+// that the reclaimer created to hold copies of live data. One limit is not enough, because those
+// copies are not made in log order.
 type staleSegmentHorizon struct{ hot, cold uint64 }
 
 func (h staleSegmentHorizon) append(b []byte) []byte {
@@ -233,8 +234,9 @@ func (g *groupIndex) setBase(b CompactionPoint) (stale []*segment) {
 	return nil
 }
 
-// relocate points the index at the given new entry locations, which must be in index order. Entries
-// that are no longer in the index are not added.
+// relocate updates the index after entries have been copied. The given runs hold the entries' new
+// locations, and must be in index order. Entries that are no longer in the index are not added
+// back.
 func (g *groupIndex) relocate(to []entryRun) {
 	var runs []entryRun
 	for _, r := range g.runs {

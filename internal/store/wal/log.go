@@ -84,8 +84,8 @@ type Options struct {
 	// is 8.
 	HotSegments int
 	// SpareSegments is the number of free segments that are preallocated for a new log and kept
-	// while the log is idle. Excess free segments are deleted. The default and minimum is 2: one
-	// for the log to continue in, and one reserved for the reclaimer on a full disk.
+	// while the log is idle. Excess free segments are deleted. The default and minimum is 2: one to
+	// become the next active segment, and one reserved for the reclaimer on a full disk.
 	SpareSegments int
 	// MaxEntry limits Entry.Data, in bytes. The default and maximum is a quarter of SegmentSize.
 	MaxEntry int
@@ -113,20 +113,21 @@ type Options struct {
 	// disk is full. The log then retries with a small segment. It may be called from any goroutine,
 	// and is called repeatedly while the disk stays full.
 	OnFull func() error
-	// ExpectedEnd describes how far the log must reach, as recorded outside of it. Open fails if
-	// the log is shorter.
+	// ExpectedEnd describes how far the log must reach, according to data stored outside of the
+	// log. Open fails if the log is shorter.
 	ExpectedEnd ExpectedEnd
 	// Progress, if not nil, is called about once per MiB while Open or Replay reads the log, with
 	// the number of bytes read so far and the total. Returning an error aborts the operation.
 	Progress func(done, total int64) error
-	// Repairable declares that the caller can repair damaged entries; see DamageFound. If it is
-	// set, damage does not stop the log, and the next Open does not scan a segment merely because
-	// it was found damaged.
+	// Repairable declares that the caller can repair damaged entries; see DamageFound. If
+	// Repairable is set, damage does not stop the log. A damaged segment then also keeps its index
+	// file, which would otherwise be deleted to make the next Open scan the segment.
 	Repairable bool
 	// Manual disables the log's background goroutines, so that Flush does all the work. It is used
 	// by the simulator and by tests that count disk operations.
 	Manual bool
-	// indexFrom lets tests override the indexFrom constant.
+	// indexFrom is the minimum size in bytes of a segment that gets an index file. It defaults to
+	// the constant of the same name; only tests set it.
 	indexFrom int64
 	// Salt seeds the record checksums; 0 selects a random salt. It is set by the simulator.
 	Salt uint64

@@ -129,9 +129,9 @@ func (l *Log) initFromRecovery(r *recovery) error {
 		}
 		l.mu.end.Epoch, l.mu.end.Offset = prev.epoch, prev.off
 		// Unless the log was closed cleanly, write the last batch again, because its sync may have
-		// failed. That is possible even if the batch ends with an End record that points to a next
-		// segment. Earlier batches are safe, because the writer starts a batch only after the
-		// previous one is synced.
+		// failed. Earlier batches are safe, because the writer starts a batch only after the
+		// previous one is synced. An End record that points to a next segment does not indicate a
+		// clean close, so the last batch is written again in that case too.
 		if !r.tail.sealed || r.tail.next != 0 {
 			if err := prev.rewrite(r.tail.written); err != nil {
 				return err
@@ -159,9 +159,10 @@ func (l *Log) initFromRecovery(r *recovery) error {
 	return l.prepareNext()
 }
 
-// startActiveSegment starts a new active segment and seals prev, the last recovered segment, which
-// may be nil. If there is no space for a new segment, the log continues in prev. The spare segment
-// reserved for the reclaimer is used only if prev is nil or more than half full.
+// startActiveSegment starts a new active segment and seals prev, which is the last recovered
+// segment or nil. If there is no space for a new segment, the log continues in prev. However, if
+// prev is nil or more than half full, startActiveSegment first tries the spare segment that is
+// reserved for the reclaimer.
 func (l *Log) startActiveSegment(prev *segment, h segmentHeader) error {
 	s, err := l.acquireHotSegment(h)
 	if errors.Is(err, errNoSegmentSpace) && (prev == nil || prev.off > prev.size/2) {

@@ -92,8 +92,9 @@ func (l *Log) prepareNext() error {
 }
 
 // acquireHotSegment returns a segment for the log to continue in, or errNoSegmentSpace. It never
-// uses the last free segment, because a full disk has no space to create another. The reclaimer
-// needs that segment to copy live data into, which lets it free more space than the copies use.
+// uses the last free segment, which is reserved for the reclaimer. The reclaimer copies live data
+// into that segment, and can then free more space than the copies use. On a full disk, the
+// reclaimer could not create a new segment for this purpose.
 func (l *Log) acquireHotSegment(h segmentHeader) (*segment, error) { return l.acquireSegment(h, 1) }
 
 // acquireAnySegment returns a reused or new segment with the header h, and may use the last free

@@ -11,7 +11,7 @@ import (
 // enforce the quota:
 //
 //   - The group's writes cannot grow segments beyond a small fraction of the quota.
-//   - QuotaTrimIndex returns the entries that the group must drop. It takes into account the
+//   - QuotaTrimIndex determines which entries the group must drop. It takes into account the
 //     segments that are partly filled, spare or about to be freed.
 //   - Reclaim lets a caller that appends entries wait until the space of dropped entries is freed.
 //   - QuotaAvailable provides back pressure for entries from other nodes, because the code that
@@ -30,7 +30,7 @@ const (
 	// slackSegments is the number of segments that count toward a quota but are not available for
 	// entries. Spare segments are counted separately. slackSegments covers:
 	//   - the active and the next segment;
-	//   - four cold segments that are mostly dead or still being filled;
+	//   - four cold segments that hold mostly obsolete data or are still being filled;
 	//   - four segments that are written while the oldest entries are dropped and freed.
 	slackSegments = 10
 )
@@ -146,9 +146,10 @@ func (l *Log) quotaLiveBytes() map[*segment]int64 {
 	return live
 }
 
-// Reclaim blocks until the reclaimer has freed all the space it can, ctx is done or the log stops.
-// It waits only if the segment files are near the quota and a segment has been filled since the
-// last requested reclaim pass. It must not be used with Options.Manual.
+// Reclaim blocks until the reclaimer has freed all the space it can, until ctx is done, or until
+// the log stops. It returns immediately unless the total size of the segment files is near the
+// quota, and a segment has been filled since the last requested reclaim pass. It must not be used
+// with Options.Manual.
 func (l *Log) Reclaim(ctx context.Context) {
 	l.mu.Lock()
 	q := &l.mu.quota
@@ -198,7 +199,8 @@ func (l *Log) QuotaAvailable(group uint64) int64 {
 	if !l.canEnforceQuota() {
 		return math.MaxInt64
 	}
-	// Reserve three segments for the next hot segment and the reclaimer's copies.
+	// Count free segments as available space, except for three that are reserved for the next hot
+	// segment and for the reclaimer's copies of live data.
 	room := l.mu.quota.bytes - l.usedBytes() + int64(len(l.mu.free)-3)*l.mu.size - 1<<20
 	if room <= 0 && l.requestReclaim() != nil {
 		return 0

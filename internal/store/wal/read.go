@@ -149,9 +149,9 @@ func (g *groupLog) locate(r *Reader, lo, hi uint64, maxBytes int) error {
 	return nil
 }
 
-// planReads adds the locations of the entries of s in [lo, hi) to the planned reads. It stops after
-// about as many bytes as the parameter budget allows. It pins the entries' segment, so that the
-// segment is not reused. It returns the next index to read and the remaining budget.
+// planReads adds the locations of the entries of s in [lo, hi) to r.planned. The parameter budget
+// is the approximate number of bytes after which it stops. planReads pins the entries' segment, so
+// that the segment is not reused. It returns the next index to read and the remaining budget.
 func (r *Reader) planReads(s *entryRun, lo, hi uint64, budget int64) (next uint64, left int64) {
 	for ; lo < min(hi, s.end()); lo++ {
 		likely, safe := s.estimateLength(lo)
@@ -166,10 +166,11 @@ func (r *Reader) planReads(s *entryRun, lo, hi uint64, budget int64) (next uint6
 }
 
 // estimateLength returns the likely size of an entry's record, and a read size that usually covers
-// the whole record. Both are estimates, because the index stores only offsets. If the entries of
-// the run have little other data between them, the record is assumed to end where the group's next
-// record starts. Otherwise the estimate is the average record size, limited by the distance to that
-// next record.
+// the whole record. Both are estimates, because the index stores only offsets.
+//
+// If there is little other data between the entries of the run, the likely size is the distance to
+// the group's next record. Otherwise it is the run's average record size, but at most that
+// distance.
 func (r *entryRun) estimateLength(index uint64) (likely, safe int64) {
 	likely = r.bytes / int64(len(r.offs))
 	safe = likely + likely/4 + readFirst

@@ -29,8 +29,9 @@ func (srb *segmentReadBuffer) setSegment(s *segment) (err error) {
 	return err
 }
 
-// dataEnd returns an offset from which the segment contains only zeros. Most of a new segment is
-// unwritten, and reading that part would make the kernel allocate and clear pages for it.
+// dataEnd returns an offset from which the segment contains only zeros, so that callers need not
+// read further. Most of a new segment is unwritten, and reading that part would make the kernel
+// allocate and clear pages for it.
 func (srb *segmentReadBuffer) dataEnd() int64 {
 	if end, known := vfs.DataEnd(srb.seg.file); known {
 		return end
@@ -71,8 +72,9 @@ func (srb *segmentReadBuffer) record(off int64, salt, epoch uint32) (r record, n
 	if err != nil || len(b) < recordHeader {
 		return r, 0, faultShort, err
 	}
-	// A valid payload is at most a quarter of its segment. A larger length means that the record is
-	// invalid, so it need not be read.
+	// If the buffer holds only part of the record, the rest is read below. Skip that read if the
+	// header claims a payload larger than a quarter of the segment, because no valid record is that
+	// large.
 	if r, n, f = decodeRecord(b, salt, epoch); f != faultShort || int64(leUint32(b[4:])) > srb.seg.size/4 {
 		return r, n, f, nil
 	}

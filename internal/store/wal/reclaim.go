@@ -10,20 +10,20 @@ import (
 // The reclaimer.
 //
 // The hot segments form a chain, which recovery replays from the oldest segment. The reclaimer
-// removes segments only from the old end, so the remainder is always a complete history from some
-// point on. It frees a segment in three steps:
+// always removes the oldest segment of the chain, so the remainder is always a complete history
+// from some point on. It frees a segment in three steps:
 //
 //   - Move the live data and sync it. Committed entries are copied to cold segments. If most of the
-//     segment is live, they are not copied; the segment itself becomes a cold segment instead.
-//     Uncommitted entries are appended again.
+//     segment is live, the committed entries are not copied; the segment itself becomes a cold
+//     segment instead. Uncommitted entries are appended again.
 //   - Append again the current hard states, bases and horizons that are stored in the segment,
 //     followed by a record that marks the next segment as the oldest.
 //   - Free the segment once that record is on disk.
 //
 // A crash between any two steps leaves the chain unchanged. Recovery replays the segment, with the
 // same result whether or not copies of its entries exist. The order of cold segments does not
-// matter: they hold only committed entries, which never change, and recovery takes from them only
-// the entries that are older than the chain.
+// matter, because they hold only committed entries, which never change. Recovery uses a cold
+// segment only for entries that are older than those in the chain.
 
 // runReclaimer frees segments and writes index files. It is stopped by Close or by a disk error.
 func (l *Log) runReclaimer() {
@@ -62,8 +62,8 @@ func (l *Log) runReclaimer() {
 // reclaimSegments runs one reclaim pass: it shortens the chain, compacts cold segments and deletes
 // excess free segments.
 func (l *Log) reclaimSegments() error {
-	// A compaction point takes effect only when it is written. While the disk is full there may be
-	// no further write, so force one.
+	// A new compaction point frees space only once it has been written, which normally happens with
+	// the next write. While the disk is full there may be no next write, so force one.
 	if l.Full() {
 		if err := l.sync(); err != nil {
 			return err
@@ -180,9 +180,12 @@ func (l *Log) shortenChain() (more bool, err error) {
 }
 
 // isWorthShortening reports whether moving the live data out of the filled hot segments would free
-// more space than the copies need. Without this check, a full disk could stay full. The log does
-// not grow on a full disk, so its chain would never become long enough to be shortened. A few live
-// records in the oldest segment would then keep all later segments from being freed.
+// more space than the copies need. On a full disk, shortenChain uses it to shorten a chain that is
+// not too long yet.
+//
+// Without this rule, a full disk could stay full. The log does not grow on a full disk, so its
+// chain would never become long enough to be shortened. A few live records in the oldest segment
+// would then keep all later segments from being freed.
 func (l *Log) isWorthShortening() bool {
 	live, gain := l.liveBytes(), -2*l.uncommittedBytes()
 	l.mu.Lock()
@@ -198,10 +201,12 @@ func (l *Log) isWorthShortening() bool {
 	return gain > 0
 }
 
-// uncommittedBytes returns the size of all entries that are not known to be committed. The hot
-// segments may exceed their size limit by twice this amount. The allowance is needed because the
-// reclaimer appends uncommitted entries again when it frees their segment. Without the allowance,
-// these copies would exceed the limit again and trigger the next rewrite.
+// uncommittedBytes returns the size of all entries that are not known to be committed.
+//
+// shortenChain lets the hot segments exceed their size limit by twice this amount. When the
+// reclaimer frees a segment, it appends the segment's uncommitted entries to the hot segments
+// again. Without the allowance, those entries would keep the hot segments above the limit, and the
+// reclaimer would copy them over and over.
 func (l *Log) uncommittedBytes() (bytes int64) {
 	for _, g := range l.allGroups() {
 		g.mu.RLock()
@@ -315,8 +320,9 @@ func (l *Log) retire(s *segment, toCold bool) error {
 		_, _, err = l.put(&record{kind: kindOldest, index: next}, false)
 	}
 	if err == nil {
-		// Update oldest before the sync. Recovery reads this value from the newest segment, so a
-		// segment that is started during the sync must have the new value.
+		// Update l.mu.oldest before the sync. Each new segment records this value, and recovery
+		// reads it from the newest segment. A segment that is started during the sync must
+		// therefore record the new value.
 		l.mu.oldest = next
 	}
 	l.mu.Unlock()

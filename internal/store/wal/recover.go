@@ -31,9 +31,9 @@ type recovery struct {
 	tail            scanResult
 	coldEnd         map[*segment]scanResult
 
-	// hotParts and coldParts locate the snapshot chunks in hot and cold segments. The field ends
-	// lists the snapshots whose final record was found, but whose first chunks are no longer in a
-	// hot segment.
+	// hotParts and coldParts hold the locations of the snapshot chunks found in hot and in cold
+	// segments. The list r.ends holds the snapshots whose final record was found, but whose first
+	// chunks are no longer in a hot segment.
 	hotParts, coldParts map[snapshotPartKey]recordLocation
 	ends                []unverifiedSnapshot
 
@@ -201,9 +201,10 @@ func (r *recovery) findNewest(used []*segment) (*segment, error) {
 	followed := make(map[uint64]bool) // epochs whose successor segment exists but is empty
 	for _, s := range slices.Backward(used) {
 		if s.class == classCold && s.prev == 0 {
-			// Skip segments that were created as cold. They are recognized by being cold and having
-			// no predecessor. The first segment of a log has no predecessor either, but it is never
-			// marked as cold while it is the newest, so it is not skipped by mistake.
+			// Skip segments that were created as cold; such a segment has no predecessor. A segment
+			// that became cold in place keeps its predecessor, unless it is the log's very first
+			// segment. That segment is never marked as cold while it is the newest, so the newest
+			// segment is not skipped by mistake.
 			continue
 		}
 		if err := r.view.setSegment(s); err != nil {
@@ -359,7 +360,8 @@ func (r *recovery) endSnapshot(s *segment, off int64, d *groupIndex, rec *record
 	}
 	if !d.endSnapshot(s, rec.index, int(rec.term), binary.LittleEndian.Uint64(rec.payload)) {
 		// The first chunks of the snapshot are no longer in a hot segment. Cold segments hold
-		// either those chunks or a copy of the whole snapshot.
+		// either those chunks or a copy of the whole snapshot. Remember the snapshot, so that
+		// assembleSnapshot can locate its chunks later.
 		r.ends = append(r.ends, unverifiedSnapshot{g: r.group(rec.group), seg: s, index: rec.index, parts: rec.term})
 	}
 	return nil

@@ -11,8 +11,8 @@ import (
 // EntryRange identifies the entries [First, End) of a Raft group.
 type EntryRange struct{ Group, First, End uint64 }
 
-// Replay passes the entries in the given ranges to a callback. The entries of each Raft group are
-// passed in index order. Replay reads the log in a single pass. The groups' entries are
+// Replay calls the function each for the entries in the given ranges. The entries of each Raft
+// group are passed in index order. Replay reads the log in a single pass. The groups' entries are
 // interleaved, so reading one group at a time would read the log once per group.
 //
 // All entries in the ranges must be on disk. An entry is valid only until the callback returns. If
@@ -135,10 +135,11 @@ func (r *replayState) planScan() ([]*segmentRange, error) {
 	return todo, nil
 }
 
-// runsInOrder returns the runs of p's range that a sequential scan of the log encounters in index
-// order. It omits entries that the reclaimer has copied to cold segments or appended again after
-// later entries. The omitted entries are contiguous on disk, and are read directly when they are
-// needed. The caller must hold the group's mutex.
+// runsInOrder returns the runs of p's range that a sequential scan of the log can deliver in index
+// order. It omits entries that the reclaimer has moved out of order, either by copying them to a
+// cold segment or by appending them again behind entries with higher indexes. The omitted entries
+// are contiguous on disk, and are read directly when they are needed. The caller must hold the
+// group's mutex.
 func (p *replayProgress) runsInOrder() (runs []entryRun) {
 	d := &p.g.mu.groupIndex
 	epoch, next := uint64(math.MaxUint64), int64(0) // log position of the following entryRun

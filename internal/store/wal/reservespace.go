@@ -3,13 +3,17 @@ package wal
 // Admit reserves space for the given number of entries and total bytes before they are appended.
 // Pass the returned amount to Append as GroupUpdate.Admitted. That Append then does not wait for
 // space even if the disk fills up, so a goroutine that appends for many groups is not blocked by
-// one of them. ok is false if there is not enough space.
+// one of them. ok is false if there is not enough space. Admit blocks while the next segment is
+// being created.
 //
-// Entries are essential if they free space. Essential entries must leave a quarter of the last
+// Set essential if the entries free space. Essential entries must leave a quarter of the last
 // available segment free, for the log's own records. Other entries must leave half of that segment
-// free. Admit blocks while the next segment is being created. It returns true without reserving
-// anything if the log is closed or has failed, or if the entries need more than two segments of the
-// largest size that the group may use; Append handles these cases.
+// free.
+//
+// In the following cases, Admit returns true without reserving anything, and leaves it to Append to
+// handle the situation:
+//   - The log is closed or has failed.
+//   - The entries need more than two segments of the largest size that the group may use.
 func (l *Log) Admit(group uint64, entries, bytes int, essential bool) (room int64, ok bool) {
 	room = int64(bytes) + int64(entries)*(recordHeader+align)
 	left := int64(2)
@@ -29,8 +33,9 @@ func (l *Log) Admit(group uint64, entries, bytes int, essential bool) (room int6
 		case !essential && l.full.Load():
 			return 0, false
 		case free >= 2*room+last.size/left:
-			// Require twice the size, because a record that does not fit leaves the rest of a
-			// segment unused.
+			// The condition above requires twice the size of the entries, because space can be
+			// wasted: a record that does not fit in a segment leaves the rest of that segment
+			// unused.
 			l.mu.admitted += room
 			return room, true
 		case l.mu.next == nil && l.mu.stuck, l.mu.next != nil && grown > 0 && l.full.Load():

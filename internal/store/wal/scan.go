@@ -25,10 +25,10 @@ type scanResult struct {
 	writes  int64 // number of writes; unlike batch, it does not wrap at 65536
 }
 
-// scan passes each record of the current segment of v to the callback. The parameter from is the
-// offset at which to start. The scan stops at the End record or at the first invalid record. A
-// record is valid only until the callback returns. scan returns an error only if the callback fails
-// or the file cannot be read.
+// scan reads the segment that v is set to, and calls the function each for every record. The
+// parameter from is the offset at which to start. The scan stops at the End record or at the first
+// invalid record. A record is valid only until the callback returns. scan returns an error only if
+// the callback fails or the file cannot be read.
 func (sc segmentScanner) scan(v *segmentReadBuffer, from int64, each func(off int64, r *record) error) (scanResult, error) {
 	res := scanResult{end: from}
 	var r record
@@ -65,8 +65,8 @@ func (sc segmentScanner) scan(v *segmentReadBuffer, from int64, each func(off in
 //
 // The writer starts a batch only after the previous batch is on disk, so a power loss can damage
 // only the last batch. Let N be the batch number of the last valid record before the invalid one.
-// The invalid record belongs to batch N or N+1. It is not in the last batch, and the log is
-// therefore corrupt, if it is followed by one of these:
+// The invalid record belongs to batch N or N+1. If one of the following comes after the invalid
+// record, that record cannot be in the last batch, so the log is corrupt:
 //
 //   - a valid record of batch N+2 or later;
 //   - the first record of batch N+1, which proves that the invalid record belongs to batch N.
@@ -80,7 +80,9 @@ func (sc segmentScanner) checkTail(v *segmentReadBuffer, res scanResult) error {
 		if len(b) < recordHeader {
 			return nil
 		}
-		// Most of the remaining data has a different epoch. Skip it quickly within the buffer.
+		// Only a record with this segment's epoch can be valid, and most of the remaining data does
+		// not match. Skip ahead in the buffer to the next position whose epoch field matches,
+		// without decoding any records.
 		next := at
 		for ; len(b) >= recordHeader; b = b[align:] {
 			if leUint32(b[8:]) == epoch {

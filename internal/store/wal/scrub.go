@@ -34,7 +34,8 @@ func (l *Log) Scrub(c *ScrubCursor) (bytes int64, err error) {
 			c.epoch, c.offset = next.epoch, 0
 		}
 		end := next.end.Load()
-		// Stop a little before the end of the buffer, so that one read usually suffices.
+		// Verify slightly less than one read buffer of data. The last record extends past that
+		// limit, but then usually still fits in the buffer, so one read suffices.
 		reached, damage := l.verifyRange(&c.view, next, c.offset, min(end, c.offset+readBufferSize*15/16))
 		bytes, c.offset = max(reached-c.offset, headerPage), reached
 		if l.recordDamage(damage) != nil || reached >= end {

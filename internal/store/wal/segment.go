@@ -31,8 +31,9 @@ type segment struct {
 	indexed bool
 	// slot is the header slot (0 or 1) that holds the current header.
 	slot int64
-	// stamped is true if recovery found the marker that makes a hot segment cold. missing is the
-	// number of bytes by which the file was shorter than the size in its header.
+	// stamped is true if recovery found the marker that makes a hot segment cold; see stamp. The
+	// field missing is the number of bytes by which the file was shorter than the size in its
+	// header.
 	stamped bool
 	missing int64
 
@@ -59,8 +60,8 @@ type segment struct {
 	// guarded by Log.mu in a hot segment, and owned by the reclaimer in a cold segment.
 	off   int64
 	batch uint16
-	// stale is true if the segment holds an entry that was later replaced, so it cannot become a
-	// cold segment in place. It is guarded by Log.mu.
+	// stale is true if the segment holds an entry that was later replaced. Such a segment cannot be
+	// converted to a cold segment in place. stale is guarded by Log.mu.
 	stale bool
 }
 
@@ -87,8 +88,8 @@ func segmentNumber(name string) (num uint64, ok bool) {
 // file survives a power loss.
 //
 // If zeroPiece is not nil, the file is also filled with zeros, in writes of the size that zeroPiece
-// returns. The first write to an allocated block causes a file system journal commit, and zeroing
-// in advance keeps that cost out of the fdatasync of a batch.
+// returns. The first write to an allocated block makes the file system commit its journal. Zeroing
+// incurs that cost in advance, so that it does not slow down the fdatasync of a batch.
 func createSegment(fs vfs.FS, dir string, num uint64, size int64, zeroPiece func() int) (s *segment, err error) {
 	name := segmentName(num)
 	f, err := fs.Create(path.Join(dir, name))
@@ -151,7 +152,8 @@ func zeroFile(f vfs.File, off, size int64, piece func() int) error {
 // written.
 func (s *segment) startUse(h segmentHeader) error {
 	h.size = s.size
-	// Do not assign size, which other goroutines may be reading.
+	// Copy the header field by field, leaving out size, because other goroutines may be reading
+	// s.size.
 	s.class, s.epoch, s.prev, s.oldest, s.salt = h.class, h.epoch, h.prev, h.oldest, h.salt
 	s.copies = h.class == classCold
 	s.off = headerPage
@@ -172,9 +174,10 @@ func (s *segment) stamp() error {
 	return s.overwrite(appendStamp(make([]byte, 0, stampLen), s.epoch), s.slot*slotSize+stampAt)
 }
 
-// unstamp removes the cold marker that stamp wrote. It is needed if the process crashed after it
-// marked the segment, but before it removed the segment from the hot list. The next reclaim pass
-// may then decide to copy the segment instead of converting it in place.
+// unstamp removes the cold marker that stamp wrote. Open calls it if the process crashed after
+// marking the segment, but before removing the segment from the hot list. The marker must not
+// remain, because the next reclaim pass may decide to copy the segment instead of converting it in
+// place.
 func (s *segment) unstamp() error {
 	s.stamped = false
 	return s.overwrite(make([]byte, stampLen), s.slot*slotSize+stampAt)

@@ -14,10 +14,10 @@ import (
 	"github.com/millrace-mq/millrace/internal/platform/wire"
 )
 
-// Each large, full segment has an index file with the information that recovery needs: for each
-// group, the last hard state and the runs of entries with their offsets, in the same form as in
-// memory. Recovery therefore scans only the newest segment. For the other segments, recovery takes
-// a few steps per group, regardless of the number of entries.
+// Each large, full segment has an index file with the information that recovery needs. For each
+// group, the file holds the last hard state and the runs of entries with their offsets, in the same
+// form as in memory. Recovery therefore scans only the newest segment. For the other segments,
+// recovery takes a few steps per group, regardless of the number of entries.
 //
 // An index file may be missing, torn, of a different version, or left over from an earlier use of
 // its segment. In all these cases the segment is scanned instead. docs/format-wal.md describes the
@@ -82,10 +82,11 @@ func (r *recordSpan) decode(d *wire.Decoder) {
 // segmentSummary condenses the records of a segment into a few spans. Recovery builds the same
 // state from the spans as it would from the records.
 //
-// The order of records does not matter between different Raft groups, nor between the entries and
-// the hard states of one group. The summary can therefore merge a group's consecutive entries into
-// one span, and replace the group's previous hard state with a newer one. It does neither if the
-// group has a record of any other kind in between.
+// Records of different Raft groups can be reordered without changing the recovered state. The same
+// is true for a group's hard states relative to its entries. The summary can therefore merge a
+// group's consecutive entries into one span, and replace the group's previous hard state with a
+// newer one. Records are never merged or replaced across a record of any other kind from the same
+// group.
 type segmentSummary struct {
 	spans   []*recordSpan
 	entries map[uint64]*recordSpan // by group ID: the span that the next entry may extend

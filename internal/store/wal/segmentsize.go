@@ -14,16 +14,18 @@ import (
 const (
 	growthFactor = 2
 	fillTime     = 10 * time.Second
-	// smallWrite is the mean write size, in bytes, below which new segments are zeroed before use.
-	// The extra cost of the first write to a block is significant for many small writes, but not
-	// for a few large ones.
+	// smallWrite is a threshold in bytes: new segments are zeroed before use if the mean size of
+	// the log's writes is below it. Zeroing avoids the extra cost of the first write to each disk
+	// block; see createSegment. That cost is significant for many small writes, but not for a few
+	// large ones.
 	smallWrite = 4 << 10
 	// shortZeroPiece is the size in bytes of each write that zeroes a new segment under light load.
 	// A write of this size takes only slightly longer than a small append.
 	shortZeroPiece = 32 << 10
-	// lightLoadBytes defines light load: the log writes at most this many bytes during one zeroing
-	// write of shortZeroPiece bytes. At a higher rate, the next segment and a spare would not be
-	// ready before the active segment is full.
+	// lightLoadBytes is the threshold for light load. The load is light if the log writes at most
+	// this many bytes in the time that it takes to zero shortZeroPiece bytes of a new segment.
+	// Under a higher load, zeroing in such short writes would be too slow: the next segment and a
+	// spare would not be ready before the active segment is full.
 	lightLoadBytes = shortZeroPiece / (2 * growthFactor)
 	// targetMaxSegments limits the number of files in a large log. However slowly the log fills,
 	// the segment size grows to at least usedBytes()/targetMaxSegments.
@@ -81,8 +83,9 @@ func (l *Log) recordSegmentFilled() {
 //
 // A concurrent batch sync has to wait for the zeroing write in progress, and that wait determines
 // the tail latency of a single publisher. So zeroing writes are short while the log is under light
-// load. Otherwise they become longer, to finish sooner: a busy log needs the segment soon, and an
-// idle log may be waiting for the segment, as it does during startup.
+// load. If the log is busy or completely idle, the zeroing writes become longer, so that the
+// segment is ready sooner. A busy log needs the segment soon. A log that writes nothing may be
+// waiting for the segment, as it does during startup.
 //
 // l.mu must be held, but the returned function does not need it.
 func (l *Log) zeroPieces() func() int {
@@ -127,8 +130,8 @@ func (l *Log) fitsPayload(s *segment, payload int) bool {
 }
 
 // replaceOddSpares replaces free segments that do not have the current segment size. This must be
-// done in advance: once the disk is full, no segment can be created, and the log can use only the
-// free segments that it already has.
+// done before the segments are needed: once the disk is full, no segment can be created, and the
+// log can use only the free segments that it already has.
 func (l *Log) replaceOddSpares() error {
 	isOdd := func(s *segment) bool { return s.size != l.mu.size && s.refs.Load() == 0 }
 	for {

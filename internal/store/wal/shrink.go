@@ -8,8 +8,9 @@ import (
 // Shrinking.
 //
 // The log keeps about a dozen segments, even if little of their data is live. A burst of
-// short-lived writes therefore leaves hundreds of megabytes of files behind. When the load has
-// fallen, the reclaimer therefore lowers the segment size and replaces the oversized segments.
+// short-lived writes therefore leaves hundreds of megabytes of files behind. To free that space
+// once the load has fallen, the reclaimer lowers the segment size and replaces the oversized
+// segments.
 const (
 	// firstShrinkWindow is the initial length of the period over which the load is measured. The
 	// period doubles whenever segments grow again after shrinking. Under a recurring load, the log
@@ -38,8 +39,9 @@ type shrinkState struct {
 	wanted int64
 }
 
-// measureLoad ends the current window if it is over at the time now. It reports whether the
-// reclaimer should try to shrink the log.
+// measureLoad measures the write load over consecutive time windows. The parameter now is the
+// current time. If the current window is over, measureLoad evaluates it and starts the next one. It
+// reports whether the reclaimer should try to shrink the log.
 func (l *Log) measureLoad(now time.Time) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -93,7 +93,8 @@ func Check(fs vfs.FS, dir string, known ExpectedEnd, each func(group uint64, s S
 // after the first error.
 func (r *recovery) entries(g *groupLog, from uint64) iter.Seq2[Entry, error] {
 	return func(yield func(Entry, error) bool) {
-		// MaxEntry can be generous, because reads never extend past the end of a segment.
+		// The MaxEntry that the log was written with is not known here. A generous limit is safe,
+		// because reads never extend past the end of a segment.
 		l := &Log{salt: r.sc.salt, opt: Options{MaxEntry: 1 << 30}}
 		d := &g.mu.groupIndex
 		reader := &Reader{}

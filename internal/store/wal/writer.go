@@ -266,9 +266,10 @@ func (g *groupIndex) apply(o *groupIndexUpdate, offs []uint32) (stale []*segment
 	return stale
 }
 
-// remove clears the index and returns the segments that held its entries. The caller must also mark
-// the segment with the removal record as stale, because that segment may hold entries with the same
-// indexes from before and after the removal.
+// remove clears the index and returns the segments that held its entries, which the caller must
+// mark as stale (see segment.stale). The caller must also mark the segment that holds the removal
+// record. That segment may hold two entries with the same index: one from before the removal and
+// one from after it.
 func (g *groupIndex) remove() (stale []*segment) {
 	stale = g.cut(0)
 	*g = groupIndex{}

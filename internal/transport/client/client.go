@@ -133,8 +133,9 @@ func (c *Client) Close() error {
 	return nil
 }
 
-// Disconnect sends d, or a normal DISCONNECT if d is nil, and closes the connection. It first waits
-// up to one second for the broker to close its side, so that no sent data is lost.
+// Disconnect sends d, or a normal DISCONNECT if d is nil, and closes the connection. Before
+// closing, it waits up to one second for the broker to close its side, so that no sent data is
+// lost.
 func (c *Client) Disconnect(d *mqtt.Disconnect) error {
 	if d == nil {
 		d = new(mqtt.Disconnect)

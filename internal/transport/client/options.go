@@ -44,9 +44,9 @@ type Options struct {
 	// NoWriteTimeout lets a write block until the broker reads it or the connection is closed.
 	NoWriteTimeout bool
 
-	// NoPingTimeout keeps the connection open if a ping is not answered. It is useful because the
-	// client cannot read a PINGRESP while its receive buffer is full. Set it only for in-process
-	// connections, which cannot fail silently.
+	// NoPingTimeout keeps the connection open if a ping is not answered. Without it, a full receive
+	// buffer can cause a ping timeout, because the client then cannot read the PINGRESP. Set it
+	// only for in-process connections, which cannot fail silently.
 	NoPingTimeout bool
 
 	// Buffer is the number of received messages that are queued for Receive before the client stops

@@ -118,9 +118,10 @@ func (c *Client) Start(ctx context.Context, p *mqtt.Publish) (*Token, error) {
 }
 
 // Resume retransmits a QoS 1 or 2 publish that was left incomplete by an earlier connection of the
-// same session. It sends a duplicate with the original packet identifier, or only PUBREL if
-// released is true (MQTT section 4.4). Call it before publishing anything else on this connection,
-// because a new publish could take the same identifier.
+// same session. It sends a duplicate PUBLISH with the original packet identifier. If the parameter
+// released is true (see Token.Released), it sends only PUBREL instead (MQTT section 4.4). Call
+// Resume before publishing anything else on this connection, because a new publish could take the
+// same identifier.
 func (c *Client) Resume(ctx context.Context, p *mqtt.Publish, released bool) (*Token, error) {
 	t := &Token{id: p.PacketID, kind: mqtt.PUBLISH, qos: p.QoS, resumedAtPubrel: released, released: released, done: make(chan struct{})}
 	if err := c.acquireWindow(ctx); err != nil {

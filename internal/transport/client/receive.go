@@ -87,8 +87,8 @@ func (c *Client) Ack(p *mqtt.Publish, code mqtt.ReasonCode) error {
 	return nil
 }
 
-// AckLast acknowledges p and disconnects in a single write, so that the broker does not send
-// another message in between that the client would never process.
+// AckLast acknowledges p and disconnects. Both packets go out in a single write. Otherwise the
+// broker could send another message between the two, which the client would never process.
 func (c *Client) AckLast(p *mqtt.Publish, code mqtt.ReasonCode) error {
 	if a := c.encodeAck(p, code); a != nil {
 		return c.sendAndClose(a, new(mqtt.Disconnect).Append(nil, c.o.Version))

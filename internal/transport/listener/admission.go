@@ -11,8 +11,9 @@ type connectionAdmission struct {
 
 	limits atomic.Pointer[acceptRate]
 	start  time.Time
-	// full represents the token bucket that limits the accept rate. It is the time at which the
-	// bucket will again hold AcceptBurst tokens, in nanoseconds since the time in the start field.
+	// full is the state of the token bucket that limits the accept rate. Instead of a token count,
+	// it stores the time at which the bucket will again hold AcceptBurst tokens. That time is in
+	// nanoseconds since the time in the start field.
 	full atomic.Int64
 }
 
@@ -54,8 +55,11 @@ func (a *connectionAdmission) pace(now time.Time) time.Duration {
 }
 
 // admit counts a new connection and consumes a token, or returns false if MaxConnections is
-// reached. Several loops may call pace at the same time and see the same last token. Each of them
-// still consumes a token here, and later accepts are delayed to make up for the excess.
+// reached.
+//
+// admit does not check that a token is available; callers do that first with pace. Several loops
+// may call pace at the same time and all see the same last token. Each of them still consumes a
+// token here, and later accepts are delayed to make up for the excess.
 func (a *connectionAdmission) admit() bool {
 	p := a.limits.Load()
 	if n := a.conns.Add(1); p.MaxConnections > 0 && n > int64(p.MaxConnections) {

@@ -12,9 +12,9 @@ import (
 // ticketBinding holds the inputs from which a listener derives its session ticket keys, in addition
 // to the secrets from TLS.TicketSecrets.
 //
-// A ticket asserts that the client's certificate was verified. It must therefore be valid only on
-// listeners that verify certificates in the same way, which clientAuth ensures. A copy of the
-// secrets alone must also not be enough to forge a ticket, which privateKeys ensures.
+// A ticket asserts that the client's certificate was verified. The input clientAuth therefore makes
+// a ticket valid only on listeners that verify certificates in the same way. The input privateKeys
+// ensures that a copy of the secrets alone is not enough to forge a ticket.
 type ticketBinding struct {
 	// clientAuth is a digest of the listener's name, its client certificate mode and its CAs.
 	clientAuth [32]byte

@@ -10,10 +10,10 @@ import (
 )
 
 // UnauthenticatedConns limits the number of connections on a port that have not authenticated yet,
-// like MaxStartups in sshd. A new connection is always admitted: at the limit, the oldest
-// connection from the source address with the most connections is closed. A flood of idle
-// connections therefore cannot lock clients out or exhaust memory and descriptors. It is safe for
-// concurrent use.
+// like MaxStartups in sshd. A new connection is always admitted. At the limit, UnauthenticatedConns
+// makes room by finding the source address with the most connections and closing its oldest one. A
+// flood of idle connections therefore cannot lock clients out or exhaust memory and descriptors. It
+// is safe for concurrent use.
 type UnauthenticatedConns struct {
 	limit   int // maximum number of unauthenticated connections
 	reserve int // maximum number of authenticated connections exempt from eviction
@@ -28,9 +28,10 @@ type unauthenticatedConn struct {
 	from netip.Addr
 }
 
-// NewUnauthenticatedConns returns a limiter. The first argument is the maximum number of
-// unauthenticated connections. The second is the maximum number of authenticated connections that
-// are exempt from that limit. Any further authenticated connections are treated as unauthenticated.
+// NewUnauthenticatedConns returns a limiter. The parameter most is the maximum number of
+// unauthenticated connections. The parameter reserve is the maximum number of authenticated
+// connections that are exempt from that limit. Any further authenticated connections are treated as
+// unauthenticated.
 func NewUnauthenticatedConns(most, reserve int) *UnauthenticatedConns {
 	return &UnauthenticatedConns{limit: most, reserve: reserve, authenticated: make(map[net.Conn]struct{})}
 }

@@ -51,9 +51,11 @@ func (l *Listener) bind() error {
 		l.sockets, l.addr = []int32{fd}, addr
 		return os.Chmod(l.cfg.Address, l.cfg.UnixMode)
 	}
-	// Bind the first socket without SO_REUSEPORT and set the option afterwards. Otherwise a second
-	// process of the same user could silently share the address. The first socket is not closed and
-	// reopened, because that would reset clients that have already connected.
+	// Bind the first socket without SO_REUSEPORT, so that binding fails if the address is in use.
+	// With the option, a second process of the same user could silently share the address. Then set
+	// the option on the open socket, so that the other loops' sockets can bind too. Closing the
+	// first socket and reopening it with the option would reset clients that have already
+	// connected.
 	address, control := l.cfg.Address, (func(string, string, syscall.RawConn) error)(nil)
 	for i := range l.poller.loops.all {
 		fd, addr, err := listenSocket(l.cfg.Network, address, control)
@@ -179,9 +181,9 @@ func (l *Loop) acceptAll(index int) {
 	}
 }
 
-// handleExhaustion handles an accept that failed because descriptors or memory ran out. It uses the
-// spare descriptor to accept and close one connection, so that this client does not hang, and then
-// pauses the listener.
+// handleExhaustion handles an accept that failed because descriptors or memory ran out. It frees
+// the reserve descriptor (see epoll.spare) to accept one connection and close it, so that this
+// client does not hang. It then pauses the listener.
 func (l *Loop) handleExhaustion(ln *Listener, err error) {
 	ln.logExhaustion(err)
 	e := l.poll.(*epoll)
@@ -276,10 +278,10 @@ func moveToLowestFD(fd int32) int32 {
 	return fd
 }
 
-// maxImbalance controls when a loop passes a new connection to the least loaded loop. If the least
-// loaded loop has n connections, the accepting loop does so when it has more than n + n/16 +
-// maxImbalance. This balancing is needed because the kernel distributes connections at random,
-// which evens out only when there are many.
+// maxImbalance controls when the loop that accepted a connection passes it to the least loaded
+// loop. If the least loaded loop has n connections, this happens when the accepting loop has more
+// than n + n/16 + maxImbalance. This balancing is needed because the kernel distributes connections
+// at random, which gives an even result only for many connections.
 const maxImbalance = 4
 
 // connHandover is a task that passes a descriptor to a loop. The sender has already added the

@@ -11,8 +11,9 @@ var errNoDescriptors = errors.New("netpoll: too many open file descriptors; rais
 // AdoptedConn describes a connection that was accepted or dialed outside this package and is passed
 // to Loop.Adopt.
 type AdoptedConn struct {
-	// Conn is the connection. The poller closes it: immediately if its descriptor can be
-	// duplicated, and otherwise when the connection ends.
+	// Conn is the connection, which the poller takes over. If its descriptor can be duplicated, the
+	// poller uses the duplicate and closes Conn immediately. Otherwise the poller closes Conn when
+	// the connection ends.
 	Conn net.Conn
 	// Remote overrides the result of Conn.RemoteAddr. If nil, the socket's peer address is used.
 	Remote net.Addr
@@ -39,8 +40,8 @@ func (l *Loop) Adopt(a *AdoptedConn) error {
 }
 
 // Connect creates an in-process connection and returns its client end. The loop serves the other
-// end with the handler that open returns, which sees remote as the peer address. Connect may be
-// called from any goroutine.
+// end: it calls the function open to create the handler, and reports remote as the peer address.
+// Connect may be called from any goroutine.
 func (l *Loop) Connect(remote net.Addr, open func(c *Conn) Handler) (net.Conn, error) {
 	near, far, err := l.pipe()
 	if err != nil {
@@ -76,8 +77,8 @@ func (l *Loop) initHandler(c *Conn, a *AdoptedConn) {
 	c.handler = a.Open(c)
 }
 
-// SetHandler replaces the connection's handler. The new handler receives any unconsumed input. It
-// must be called from a task on the connection's loop while the connection is paused.
+// SetHandler replaces the connection's handler. The new handler receives any unconsumed input.
+// SetHandler must be called from a task on the connection's loop while the connection is paused.
 func (c *Conn) SetHandler(h Handler) {
 	if c.handler != nil {
 		c.handler = h

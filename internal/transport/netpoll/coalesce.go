@@ -30,11 +30,12 @@ const (
 	sparseConns         = 112
 	sparseEventsPerConn = 4
 	// Coalescing starts after sparseWindows consecutive windows with sparse traffic, and ends after
-	// the first window whose traffic is not sparse. This limits the delay that coalescing causes
-	// for a program that uses many connections one at a time.
+	// the first window whose traffic is not sparse. A program that uses many connections one at a
+	// time can look like sparse traffic, but is slowed down by coalescing. Starting late and ending
+	// early limits the delay for such a program.
 	sparseWindows = 5
-	// After a turn with fullBatch events the loop does not pause. A larger batch would save little,
-	// and more events may be waiting.
+	// After a turn with at least fullBatch events, the loop polls again without pausing. Collecting
+	// a larger batch would save little, and more events may be waiting.
 	fullBatch = 64
 )
 
@@ -58,7 +59,8 @@ func (l *Loop) countEvent(fd int32) {
 func (c *wakeupCoalescer) recordTurn(begin time.Time, interval time.Duration) {
 	c.nextRun = begin
 	if c.isActive() && c.batch < fullBatch {
-		// All loops run at multiples of the interval, so that their writes share a disk sync.
+		// Schedule the next run at the next multiple of the interval. All loops then run at the
+		// same times, so their writes share a disk sync.
 		c.nextRun = begin.Add(interval - time.Duration(begin.Nanosecond())%interval)
 	}
 	c.events, c.batch = c.events+c.batch, 0

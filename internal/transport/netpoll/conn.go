@@ -191,8 +191,9 @@ func (c *Conn) SetAlarm(d time.Duration) {
 	c.loop.wheel.move(c, due)
 }
 
-// Pause stops reading, so that incoming data queues in the kernel. The connection's input events
-// are not disarmed until another input event arrives, because most pauses end before then.
+// Pause stops reading, so that incoming data queues in the kernel. Pause does not disable the
+// connection's input events itself. The loop does that only if another input event arrives, because
+// most pauses end before then.
 func (c *Conn) Pause() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -206,10 +207,11 @@ func (c *Conn) Pause() {
 // the close after the next call to Resume. A reset still closes the connection at once.
 func (c *Conn) HoldClose() { c.flags.Or(flagHoldClose) }
 
-// LookAhead starts a pause during which reading continues. Handler.Data receives the unconsumed
-// input plus any new data, and may inspect it without consuming it. The handler must call Pause to
-// limit the amount of buffered input. If the peer closes its side, the handler is notified only
-// after Resume has been called and all the data has been passed to the handler.
+// LookAhead starts a kind of pause in which reading continues, so that the handler can inspect
+// input before consuming it. Handler.Data receives the unconsumed input plus any new data. The
+// handler must call Pause to limit the amount of buffered input. If the peer closes its side, the
+// handler is notified only after Resume has been called and all the data has been passed to the
+// handler.
 func (c *Conn) LookAhead() { c.beginLookAhead(flagLookAhead) }
 
 // WatchForClose is like LookAhead, but the handler is notified of a close at once if it has

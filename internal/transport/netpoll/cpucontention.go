@@ -42,8 +42,9 @@ const (
 )
 
 // isContended takes a new sample if one is due and reports whether the CPUs are contended. A busy
-// loop calls it at the end of a measurement window. The alone argument is true if the caller's
-// goroutine also drives other loops.
+// loop calls it each time that the loop has measured its utilization; see utilizationWindow. The
+// parameter alone is true if the caller's goroutine also drives other loops, so that the loops are
+// not on separate threads.
 func (c *cpuContention) isContended(now time.Time, alone bool) bool {
 	if !c.mu.TryLock() {
 		return c.contended.Load()

@@ -6,11 +6,11 @@
 //
 // # Output
 //
-// A Turn is one iteration of a loop. Output is encoded once, directly into the turn's arena
-// (Turn.Begin, Turn.End). The resulting ArenaSlice, also called a segment, can be sent to any
-// number of connections. A connection records only which segments it must write, and adjacent
-// segments are merged. A batch of messages for a thousand subscribers is therefore one contiguous
-// write per subscriber, with no copying.
+// A Turn is one iteration of a loop. Output is encoded once, directly into the turn's output
+// buffer, called the arena (Turn.Begin, Turn.End). The resulting ArenaSlice, also called a segment,
+// can be sent to any number of connections. A connection records only which segments it must write,
+// and adjacent segments are merged. A batch of messages for a thousand subscribers is therefore one
+// contiguous write per subscriber, with no copying.
 //
 // At the end of the turn, each connection with pending output is written once. Bytes that the
 // kernel does not accept are copied to the connection's buffers and written when the socket becomes
@@ -35,7 +35,7 @@
 // Each loop's epoll descriptor is registered with the Go runtime's poller. An idle loop parks
 // there, so it occupies neither a thread nor a CPU. Lightly loaded loops are driven by the
 // goroutine of the first loop; see loopSharing. docs/design/event-loops.md has the measurements
-// behind both decisions.
+// that led to this design.
 //
 // # Layers
 //

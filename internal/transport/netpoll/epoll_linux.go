@@ -41,8 +41,9 @@ type epoll struct {
 	rawTimer  syscall.RawConn
 	timerFunc func(uintptr) bool // startTimer; created once to avoid allocations
 	pauseFor  time.Duration      // argument of startTimer
-	// spare is a reserve descriptor. When descriptors run out, closing it allows one connection to
-	// be accepted and closed, so that the peer does not hang until its own timeout.
+	// spare is a reserve descriptor. When descriptors run out, the loop closes spare, which frees
+	// one descriptor. The loop can then accept a connection and close it, so that the peer does not
+	// hang until its own timeout.
 	spare int32
 }
 
@@ -83,8 +84,9 @@ func (e *epoll) poll() bool {
 // wait fetches ready events, and parks the goroutine if there are none. It reports whether it
 // slept.
 //
-// Parking always starts with one poll. wait polls separately before that only if events are likely
-// to be ready, because under light load each empty poll has a measurable cost.
+// The Go runtime always polls once before it parks the goroutine. wait makes an additional poll of
+// its own first, but only if events are likely to be ready. Under light load that poll would
+// usually find nothing, and each empty poll has a measurable cost.
 func (e *epoll) wait(now time.Time, timeout int64) bool {
 	e.found, e.pollCalls = 0, 0
 	if (e.busy || timeout == 0) && e.poll() || timeout == 0 {
@@ -108,8 +110,8 @@ func (e *epoll) wait(now time.Time, timeout int64) bool {
 const busyEvents = 4
 
 // addGuest implements pollBackend. Only the first call for a guest adds the guest's epoll set to e;
-// later calls just change the event mask. New makes the first call while the guest's set is still
-// empty, because adding a set with many sockets is slow.
+// later calls just change the event mask. Adding a set with many sockets is slow, so the function
+// New makes the first call while the guest's set is still empty.
 func (e *epoll) addGuest(guest pollBackend, index int) error {
 	fd, id := guest.(*epoll).fd, guestEvents|uint64(index)
 	if e.control(unix.EPOLL_CTL_MOD, fd, unix.EPOLLIN, id) == nil {
@@ -123,9 +125,9 @@ func (e *epoll) removeGuest(guest pollBackend) {
 	_ = e.control(unix.EPOLL_CTL_MOD, guest.(*epoll).fd, 0, wakeEvent)
 }
 
-// setAlarm ensures that wait returns at the latest timeout milliseconds after the given time. An
-// earlier deadline is left in place: one extra wakeup is cheaper than resetting the deadline for
-// every wait.
+// setAlarm sets a deadline for wait. The deadline is timeout milliseconds after the given time. If
+// an earlier deadline is already set, setAlarm keeps it, because one extra wakeup is cheaper than
+// resetting the deadline for every wait.
 func (e *epoll) setAlarm(now time.Time, timeout int64) {
 	if timeout < 0 {
 		return
@@ -270,7 +272,7 @@ func (c *Conn) register() error {
 func sysWatch(c *Conn) {
 	// The error can be ignored: only adding a descriptor can fail for lack of memory, and this call
 	// modifies an existing one. If postponeHangup has removed the connection from the epoll set,
-	// the call has no effect. postponeHangup later registers the connection again with its current
-	// flags.
+	// the call has no effect. That is harmless, because postponeHangup later registers the
+	// connection again with its current flags.
 	_ = c.loop.poll.(*epoll).control(unix.EPOLL_CTL_MOD, c.fd, interest(c.flags.Load()), c.eventID())
 }

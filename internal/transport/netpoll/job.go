@@ -39,7 +39,8 @@ func (l *Loop) StartJob(j Job) { l.Do(func(*Turn) { l.jobs = append(l.jobs, j) }
 // runJobs runs steps of the jobs until the turn's budget is spent. It always runs at least one
 // step.
 func (l *Loop) runJobs() {
-	// On a saturated loop, jobs get about a third of the time, so that they cannot starve.
+	// If this turn handled a lot of input, extend the budget to about half the cost of that input.
+	// On a saturated loop, jobs thus get about a third of the time and cannot starve.
 	l.turn.budget += max(0, l.inputWork/2-l.poller.options.TurnBudget)
 	for more := true; more; more = len(l.jobs) > 0 && l.turn.budget > 0 {
 		j := l.jobs[0]
@@ -55,8 +56,8 @@ func (l *Loop) runJobs() {
 type bulkQueue struct {
 	active atomic.Bool // the job has been started; written with mu held
 	mu     sync.Mutex
-	// chunks holds the tasks, oldest first. It is guarded by mu. A single slice would have to copy
-	// all tasks when it grows.
+	// chunks holds the tasks, oldest first. It is guarded by mu. The tasks are split into chunks
+	// because growing a single slice would copy all of them.
 	chunks [][]Task
 }
 
@@ -110,8 +111,9 @@ func (q *bulkQueue) RunStep(t *Turn) bool {
 	return true
 }
 
-// admitBulkWork reports whether a hangup or an alarm may be handled at once, and if so charges the
-// turn for it. Otherwise the caller must post a bulk task.
+// admitBulkWork reports whether the loop may handle a hangup or an alarm immediately. That is the
+// case if the turn has budget left and no bulk tasks are waiting; admitBulkWork then subtracts
+// ConnCost from the budget. If it returns false, the caller must post the work as a bulk task.
 func (l *Loop) admitBulkWork() bool {
 	if l.turn.budget <= 0 || l.bulk.active.Load() {
 		return false

@@ -169,13 +169,14 @@ func (l *Loop) runTurn(now time.Time) {
 	}
 	if len(l.jobs) > 0 && l.hangups < hangupFlood {
 		l.turn.Flush() // responses do not wait for the jobs
-		// Extend the budget by the net number of connections added in this turn, so that the loop
-		// can close connections as fast as it accepts them.
+		// Extend the budget by ConnCost for each connection that the loop gained in this turn.
+		// Closing connections counts against the budget, and the loop must be able to close them as
+		// fast as it accepts them.
 		l.turn.budget += max(0, l.Connections()-conns) * ConnCost
 		l.runJobs()
 	}
-	// Tasks and closing connections can queue more work. Run a few rounds of it in this turn, so
-	// that the resulting packets are written together.
+	// Running tasks and closing connections can both queue more work. Run a few rounds of that work
+	// in this turn, so that the resulting packets are written together.
 	for round := 0; round < 2 && l.queue.filled.Load(); round++ {
 		l.runQueued()
 	}
@@ -185,9 +186,9 @@ func (l *Loop) runTurn(now time.Time) {
 	}
 }
 
-// hangupFlood is a threshold: a turn that has postponed at least this many hangups skips its jobs.
-// More hangups are then likely to be waiting in the kernel, ahead of the events of live
-// connections, so the loop should poll again soon.
+// hangupFlood is the number of postponed hangups (see epoll.postponeHangup) at which a turn skips
+// its jobs. After that many hangups in one turn, more are likely to be waiting in the kernel, ahead
+// of the events of live connections. Skipping the jobs lets the loop poll again sooner.
 const hangupFlood = 192
 
 // runQueued runs the queued tasks and then handles the connections whose flags have changed.
@@ -391,8 +392,8 @@ func (l *Loop) fail(c *Conn, err error) {
 }
 
 // readBuffer returns a buffer for the next read from c. The buffer starts with the connection's
-// unconsumed input, and the second result is the length of that input. The argument want is the
-// minimum free space after it, in bytes, and must not exceed readSize.
+// unconsumed input, and the second result is the length of that input. The parameter want is the
+// minimum number of free bytes that must follow that input, and must not exceed readSize.
 //
 // A small amount of unconsumed input is copied to the loop's buffer, and the connection's buffer is
 // freed. A large amount stays in the connection's buffer, which grows geometrically.
@@ -416,8 +417,8 @@ func (l *Loop) readBuffer(c *Conn, want int) (b []byte, have int) {
 }
 
 // deliverInput passes b to the handler and saves any part that the handler does not consume. The
-// slice holds all unconsumed input, either in the loop's buffer or in c.in. If a setup step
-// replaces the handler, the new handler receives the remainder.
+// slice holds all unconsumed input, either in the loop's buffer or in c.in. If a setup step, such
+// as the WebSocket upgrade, replaces the handler, the new handler receives the remainder.
 func (l *Loop) deliverInput(c *Conn, b []byte) {
 	for {
 		l.handlerReplaced = false
@@ -521,7 +522,8 @@ func (l *Loop) handleEmptyRead(c *Conn, err error) {
 	case nil:
 		l.abort(c, io.EOF)
 	default:
-		// If the close is deferred, the next read reports the end of the stream.
+		// The close is deferred if the handler still has input to consume. In that case err is
+		// dropped: the next read reports the end of the stream, which closes the connection.
 		if !c.deferClose() {
 			l.abort(c, err)
 		}

@@ -8,17 +8,19 @@ import (
 
 // loopSharing holds the state that lets several loops share one goroutine.
 //
-// A lightly loaded node wakes up for every packet, and a second thread then costs more than it
-// gains, because each packet wakes a thread on another CPU. At 5,000 messages/s over 50
+// A lightly loaded node wakes up for every packet. A second thread then costs more than it gains,
+// because each packet wakes a thread on another CPU. At 5,000 messages/s over 50
 // publisher/subscriber pairs, two loops cost 1.4 times as much as the baseline in tools/floor, and
-// one loop costs 1.26 times as much. Lightly loaded loops therefore become guests of loop 0, the
-// host, whose goroutine drives them. Each guest keeps its own connections, tasks, alarms and turns,
-// so handlers see no difference.
+// one loop costs 1.26 times as much. The goroutine of loop 0 therefore also drives the other loops
+// while they are lightly loaded. Loop 0 is called the host, and the loops that it drives are its
+// guests. Each guest keeps its own connections, tasks, alarms and turns, so handlers see no
+// difference.
 //
 // When the load rises and a CPU is available, the host releases its guests to their own goroutines.
-// If other processes then take that CPU (see cpuContention), the loops become guests again, unless
-// single turns last as long as a scheduler time slice, as in a large fan-out. With turns that long,
-// sharing a goroutine does not reduce latency, and a second thread costs nothing extra.
+// If other processes then take that CPU (see cpuContention), the loops become guests again. The
+// exception is a load under which a single turn lasts as long as a scheduler time slice, such as a
+// large fan-out. With turns that long, sharing a goroutine does not reduce latency, and a second
+// thread costs nothing extra.
 //
 //	guest's goroutine                          host's goroutine (loop 0)
 //	joinHost: set hosted, add epoll set   ->   wake, run own turns and the turns of

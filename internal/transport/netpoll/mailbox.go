@@ -5,9 +5,9 @@ import (
 	"sync/atomic"
 )
 
-// taskQueue holds the work that other goroutines have posted to a loop. Posting holds a mutex only
-// for an append. The loop is woken only if it is asleep, by the one goroutine that clears the
-// sleeping flag.
+// taskQueue holds the work that other goroutines have posted to a loop. A goroutine that posts work
+// holds the mutex only while it appends to the queue. It wakes the loop only if the loop is asleep.
+// If several goroutines post at once, only the one that clears the sleeping flag wakes the loop.
 type taskQueue struct {
 	filled   atomic.Bool
 	sleeping atomic.Bool

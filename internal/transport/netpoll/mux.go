@@ -60,8 +60,8 @@ type muxStream struct {
 	window  int // guarded by c.mu; remaining send window, in bytes
 }
 
-// Multiplex turns conn into one end of a Mux owned by the loop. The callback runs on the loop and
-// returns the handler for the new Mux. Multiplex may be called from any goroutine.
+// Multiplex turns conn into one end of a Mux owned by the loop. The callback begin runs on the loop
+// and must return the handler for the new Mux. Multiplex may be called from any goroutine.
 func (l *Loop) Multiplex(conn net.Conn, begin func(k *Mux) MuxHandler) error {
 	return l.Adopt(&AdoptedConn{Conn: conn, Open: func(c *Conn) Handler {
 		k := &Mux{conn: c, streams: map[uint32]*muxStream{}}
@@ -70,8 +70,8 @@ func (l *Loop) Multiplex(conn net.Conn, begin func(k *Mux) MuxHandler) error {
 	}})
 }
 
-// Open opens a stream, and uses the callback to create the stream's handler. The hello message, at
-// most MaxMuxFrame bytes, is passed to the peer's MuxHandler.Opened.
+// Open opens a stream, and calls the function begin to create the stream's handler. The hello
+// message, at most MaxMuxFrame bytes, is passed to the peer's MuxHandler.Opened.
 func (m *Mux) Open(t *Turn, hello []byte, begin func(c *Conn) Handler) {
 	m.last++
 	c := m.newStream(m.last)
@@ -176,7 +176,8 @@ func (m *Mux) handleFrame(t *Turn, kind byte, number uint32, body []byte) {
 	case kind == muxEnd:
 		v.ended = true
 		if v.closeIfEnded(); v.c.handler != nil {
-			// The stream is paused and might never resume. Set an alarm, so that its handler can
+			// The peer has closed the stream, but the stream is still open here because it is
+			// paused. It might never resume, so set an alarm that gives its handler a chance to
 			// close it.
 			l.wheel.set(v.c, l.poller.options.Linger)
 		}
@@ -224,8 +225,9 @@ func (m *muxStream) handleData(t *Turn, b []byte) {
 	m.sendWindowUpdate(t)
 }
 
-// sendWindowUpdate sends a window update once half of the window has been used, unless the stream
-// is paused or closed. It then closes the stream if the peer has closed it and no input remains.
+// sendWindowUpdate confirms the received bytes to the peer once they take up half of the flow
+// control window. It sends nothing if the stream is paused or closed. Afterwards, it closes the
+// stream if the peer has closed its end and no input remains.
 func (m *muxStream) sendWindowUpdate(t *Turn) {
 	if m.unacked >= muxWindowSize/2 && m.c.flags.Load()&(flagHeld|flagClosed) == 0 {
 		m.mux.send(t, muxWindow, m.number, binary.LittleEndian.AppendUint32(nil, uint32(m.unacked)))

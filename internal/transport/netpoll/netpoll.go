@@ -23,8 +23,9 @@ type Handler interface {
 	Data(t *Turn, b []byte) (n int, err error)
 	// Drained is called when the connection's backlog falls to zero.
 	Drained(t *Turn)
-	// Alarm is called once when the time set by Conn.SetAlarm expires. It is also called if the
-	// peer closes a Mux stream and the stream stays paused for Options.Linger.
+	// Alarm is called once when the time set by Conn.SetAlarm expires. For a Mux stream, it is also
+	// called if the peer has closed the stream and reading is still paused Options.Linger later.
+	// The handler can then close a stream that might never resume.
 	Alarm(t *Turn)
 	// Closed is the final call, made exactly once for every connection that has a handler. The
 	// error is io.EOF if the peer closed the connection, ErrClosed after Conn.Close or Conn.Abort,
@@ -59,9 +60,9 @@ type Options struct {
 	// Linger limits how long a closing connection waits for the peer to read the remaining output
 	// and close its side; 0 means 2 s.
 	Linger time.Duration
-	// CoalesceInterval is the interval at which a loop of the epoll back end polls while many
-	// connections each send few packets. Input and tasks then wait up to this long. 0 means that
-	// loops always wake up immediately.
+	// CoalesceInterval applies to the epoll back end while many connections each send few packets.
+	// A loop then polls at this interval instead of waking up for every event, so input and tasks
+	// may wait up to this long. 0 means that loops always wake up immediately.
 	CoalesceInterval time.Duration
 	// TurnBudget is the work that jobs may do in one turn; 0 means DefaultTurnBudget.
 	TurnBudget int
@@ -72,10 +73,10 @@ type Options struct {
 	Clock *clock.Clock
 	// Listen, if not nil, replaces net.Listen for the portable back end.
 	Listen func(network, address string) (net.Listener, error)
-	// MaxDescriptor reserves file descriptors for files: a connection whose descriptor number is
-	// MaxDescriptor or higher is closed immediately. The kernel always assigns the lowest free
-	// number, so such a number means that at least MaxDescriptor descriptors are in use. 0 means no
-	// limit.
+	// MaxDescriptor keeps connections from using up the descriptors that are needed to open files.
+	// A connection whose descriptor number is MaxDescriptor or higher is closed immediately. The
+	// kernel always assigns the lowest free number, so such a number means that at least
+	// MaxDescriptor descriptors are in use. 0 means no limit.
 	MaxDescriptor int
 	// Logger receives operational events, such as descriptor exhaustion and refused connections;
 	// nil means slog.Default().
@@ -95,11 +96,13 @@ const (
 	// readSize is the size of a loop's read buffer, and thus the most that is read from one
 	// connection before the loop moves on to the next.
 	readSize = 64 << 10
-	// maxMoved is the largest amount of unconsumed input that is copied to the loop's read buffer.
-	// Larger amounts stay in the connection's own buffer, and reads append to that.
+	// maxMoved is the maximum number of bytes of a connection's unconsumed input that are copied to
+	// the loop's read buffer before the next read. If there are more, they stay in the connection's
+	// own buffer, and the read appends to that buffer instead.
 	maxMoved = 4 << 10
-	// chunkSize is the size of an arena chunk. A turn normally needs only one, so consecutive sends
-	// to a connection are contiguous in memory.
+	// chunkSize is the size of one chunk of the arena, the memory that a turn encodes its output
+	// into. A turn normally needs only one chunk, so consecutive sends to a connection are
+	// contiguous in memory.
 	chunkSize = 256 << 10
 	// firstChunkSize is the size of an arena's initial chunk, which is used until a turn needs
 	// more. It is enough for a loop whose clients only connect and ping.

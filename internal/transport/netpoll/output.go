@@ -103,8 +103,8 @@ func (o *outputBuffer) hasForeignSegments(t *Turn) bool {
 
 // fragmented reports whether there are many segments and all are short. This is typical for a
 // member of a shared subscription group, whose messages are interleaved with other members'
-// messages in the arena. Copying such segments is cheaper than a vectored write, because a vectored
-// write of more than maxGather buffers needs a second system call.
+// messages in the arena. It is cheaper to copy such segments into one buffer than to use a vectored
+// write, which needs a second system call for more than maxGather buffers.
 func (o *outputBuffer) fragmented() bool {
 	const many = 16
 	return len(o.segs) > many && !slices.ContainsFunc(o.segs, func(s ArenaSlice) bool { return s.Len() >= minSharedSize })
@@ -345,8 +345,8 @@ func (c *Conn) requeueUnwritten(t *Turn, o *outputBuffer, err error) {
 func (c *Conn) writeBacklogAndUnlock(t *Turn, err error) {
 	for err == nil && c.out != nil && c.out.size > 0 && c.flags.Load()&(flagAborting|flagCorked) == 0 {
 		o, fd := c.out, c.fd
-		// Other goroutines may append to the backlog during the write. That does not move these
-		// buffers or change their contents.
+		// Other goroutines may append to the backlog during the write. That is safe, because
+		// appending neither moves nor changes the bytes that bufs refers to.
 		bufs := o.gather(t.bufs[:0])
 		c.mu.Unlock()
 		var n int

@@ -14,8 +14,9 @@ import (
 //
 //   - The gate is a second epoll set, whose only member is the loop's own epoll set. The runtime
 //     wakes a thread for each event of a descriptor registered with it, even if no goroutine waits
-//     for that descriptor. Registering the gate instead of the loop's own set lets the loop mute
-//     these events during pauses.
+//     for that descriptor. The loop therefore registers the gate instead of its own set. It can
+//     then mute the gate while it pauses for Options.CoalesceInterval, so that socket events wake
+//     no thread.
 //   - The timer is a timerfd that ends a pause. It is needed because the runtime's own timers round
 //     short sleeps up to a millisecond.
 //
@@ -71,7 +72,7 @@ func (e *epoll) setMuted(muted bool) {
 	if !muted {
 		ev.Events = unix.EPOLLIN
 	}
-	// The descriptor is registered, so modifying it cannot fail.
+	// The loop's epoll set is already a member of the gate, so changing its event mask cannot fail.
 	_ = unix.EpollCtl(e.gate, unix.EPOLL_CTL_MOD, int(e.fd), &ev)
 }
 

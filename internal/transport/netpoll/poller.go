@@ -73,7 +73,9 @@ func New(o Options) (*Poller, error) {
 			return nil, fmt.Errorf("netpoll: loop %d: %w", i, err)
 		}
 		p.loops.all = append(p.loops.all, newLoop(p, i, poll))
-		// The first addGuest takes time in proportion to the guest's connections, so do it now.
+		// Loop 0 may later host this loop as a guest, that is, poll on its behalf. The first
+		// addGuest call for a guest takes longer the more connections the guest has. Make that call
+		// now, while there are none, and undo it. Later calls are cheap.
 		if host := p.loops.all[0].poll; i > 0 && host.addGuest(poll, i) == nil {
 			host.removeGuest(poll)
 		}

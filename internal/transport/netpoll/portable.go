@@ -18,16 +18,15 @@ type portableConn struct {
 	next chan struct{} // signals the reader that the loop has processed the last read
 
 	// These fields hold the result of the last read. The reader goroutine owns them until it posts
-	// the result to the loop. The loop then owns them until it signals the reader goroutine through
-	// the channel in the field named next.
+	// the result to the loop. The loop then owns them until it sends on the channel p.next.
 	buf []byte
 	n   int
 	err error
 
-	// pending wakes the permanent writer goroutine that an adopted connection has. Adopted
-	// connections are few and busy, and a goroutine started for each write would have to grow its
-	// stack each time. pending is nil for other connections and after close. It is guarded by
-	// Conn.mu.
+	// pending wakes the writer goroutine of a connection that was added with Loop.Adopt. Such
+	// connections are few and busy, so each keeps one permanent writer goroutine. A goroutine
+	// started for each write would have to grow its stack each time. pending is nil for other
+	// connections and after close. It is guarded by Conn.mu.
 	pending chan struct{}
 	// multiplexes is set if the handler is a Mux. A Mux ignores Drained, so the writer goroutine
 	// need not wake the loop to call that method.
@@ -94,7 +93,7 @@ func (p *portableConn) ingest(l *Loop) {
 	}
 }
 
-// resume processes a read that was put on hold during a pause.
+// resume processes the last read, if it was put on hold because the connection was paused.
 func (p *portableConn) resume(t *Turn) {
 	if p.held {
 		p.held = false

@@ -43,7 +43,8 @@ func (h setupStepHandler) Closed(_ *Turn, err error) {
 }
 
 // Alarm closes a connection that has not completed its setup within ListenConfig.ConnectTimeout. It
-// first reads any pending input, in case the loop rather than the peer was slow.
+// first reads any pending input, because the peer may have sent its data in time while the loop was
+// too busy to read it.
 func (h setupStepHandler) Alarm(t *Turn) {
 	late := h.c.handler
 	h.c.ReadNow()
@@ -84,8 +85,8 @@ func (c *Conn) extend() *rareConnFields {
 	return c.ext
 }
 
-// extendWebSocket adds the WebSocket layer to c. Without other layers, all the extra state is
-// allocated as one object, which matters with a million connections.
+// extendWebSocket adds the WebSocket layer to c. If c.ext does not exist yet, it is allocated
+// together with the layer as one object. The saving matters with a million connections.
 func (c *Conn) extendWebSocket(limit uint32) {
 	if c.ext != nil {
 		c.ext.ws = &wsLayer{limit: limit}
@@ -138,8 +139,9 @@ func (l *Loop) processInput(c *Conn, b []byte, have, n int) {
 	}
 }
 
-// restoreInput saves the unconsumed input that readBuffer moved to the loop's buffer. It is called
-// when a read added no data.
+// restoreInput is called after a read that added no data. Before the read, readBuffer may have
+// moved the connection's unconsumed input, b[:have], to the loop's buffer. If so, restoreInput
+// saves that input in the connection again.
 func (l *Loop) restoreInput(c *Conn, b []byte, have int) {
 	if c.in.Load() == nil && have > 0 {
 		c.keepInput(b[:have])

@@ -42,8 +42,8 @@ func (c *Conn) MarkActive() {
 }
 
 // trimSilent removes the leading entries of l.silent whose connections have become active or
-// closed. It does so only when these entries make up half of the list. It compacts the list in
-// place, so that accepting connections does not allocate.
+// closed. It does so only when these entries make up at least half of the list. It compacts the
+// list in place, so that later appends for new connections need not allocate.
 func (l *Loop) trimSilent() {
 	for l.silentStart < len(l.silent) && l.silent[l.silentStart].c.flags.Load()&(flagSilent|flagClosed) != flagSilent {
 		l.silentStart++
@@ -66,10 +66,13 @@ type evictionCandidate struct {
 	from netip.Addr
 }
 
-// evictSilent makes space for a new connection from the given address by closing one that has not
-// sent a request yet (a silent connection). It reports whether it closed one. A connection younger
-// than silentGrace is closed only if its address has at least 2n+2 silent connections, where n is
-// the number of silent connections from the new connection's address.
+// evictSilent makes space for a new connection by closing a silent connection, one that has not
+// sent a request yet. The argument is the new connection's source address. evictSilent reports
+// whether it closed a connection.
+//
+// A connection younger than silentGrace is closed only if its source address has far more silent
+// connections than the new connection's address: at least 2n+2, if the new connection's address has
+// n.
 func (l *Loop) evictSilent(from net.Addr) bool {
 	for comes := fairshare.Origin(from); len(l.evictNext) > 0 || l.chooseEvictions(); {
 		y := l.evictNext[0]

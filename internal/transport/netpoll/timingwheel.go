@@ -14,9 +14,9 @@ const (
 )
 
 // timingWheel is a hashed timing wheel. Its lists are linked through fields of Conn, so setting an
-// alarm does not allocate. Postponing an alarm, as keep-alive does for every packet, only updates
-// Conn.due. The connection stays in its old slot until the wheel reaches that slot, and only then
-// moves to the new one.
+// alarm does not allocate. The keep alive alarm is postponed for every packet, so postponing is
+// cheap: it only updates Conn.due. The connection stays in its old slot until the wheel reaches
+// that slot, and only then moves to the new one.
 type timingWheel struct {
 	now    uint32 // last tick whose slot has been processed
 	tick   uint32 // current tick

@@ -255,7 +255,8 @@ func (tl *tlsLayer) saveInput(raw []byte) {
 	if tl.saved == nil {
 		tl.saved = getBuffer(len(tl.src) + len(raw))
 	}
-	// The input in src fits, because it either points into this buffer or was used to size it.
+	// The copy is never truncated. Either tl.src already points into tl.saved, or tl.saved was just
+	// allocated with enough space for it.
 	n := copy(tl.saved[:cap(tl.saved)], tl.src)
 	tl.saved = append(growBuffer(tl.saved[:n], len(raw)), raw...)
 	tl.src = tl.saved
@@ -325,9 +326,9 @@ func (tl *tlsLayer) sendRecords(t *Turn) {
 	}
 }
 
-// flush encrypts and writes the pending segments. Segments that other turns added stay valid while
-// mu is held: such a turn cannot end until it has flushed this connection, and flushing requires
-// mu.
+// flush encrypts and writes the pending segments. Some may point into the arena of another turn.
+// They stay valid while mu is held, because that turn cannot end until it has flushed this
+// connection, and flushing requires mu.
 func (tl *tlsLayer) flush(t *Turn) {
 	tl.mu.Lock()
 	defer tl.mu.Unlock()

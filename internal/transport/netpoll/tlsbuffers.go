@@ -13,8 +13,8 @@ import (
 // for the current handshake message. By the end of the handshake, both have grown to the size of
 // the ClientHello. They then account for 2.8 KB of an idle connection's 6.9 KB, and rawInput grows
 // further with large reads. Both are empty between reads, but crypto/tls has no API to free them.
-// The loop therefore accesses them directly: while it reads records, it installs one of its own
-// buffers as rawInput, and afterwards it frees the hand buffer.
+// The loop therefore accesses the two fields directly. While it reads records, it installs one of
+// its own buffers as rawInput. Afterwards it takes that buffer back and frees the handshake buffer.
 //
 // The fields are found by name and type. That lookup would still succeed if crypto/tls changed the
 // way it uses the buffers. So this file is built only with Go versions whose crypto/tls has been
@@ -64,9 +64,9 @@ func (tl *tlsLayer) lend(l *Loop) {
 	}
 }
 
-// takeBack undoes lend. The boolean argument is true if crypto/tls may still have plaintext in the
-// lent buffer. In that case, or if unread records remain, the connection keeps the buffer and the
-// loop allocates a new one. The caller must hold mu.
+// takeBack undoes lend. The caller sets the flag named more if the lent buffer may still hold
+// plaintext that crypto/tls has not returned yet. In that case, or if unread records remain, the
+// connection keeps the buffer and the loop allocates a new one. The caller must hold mu.
 func (tl *tlsLayer) takeBack(l *Loop, more bool) {
 	if !tlsBuffers.found {
 		return

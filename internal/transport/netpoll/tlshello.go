@@ -4,9 +4,9 @@ import "encoding/binary"
 
 // A client with a small buffer uses a ClientHello extension to announce the largest record that it
 // can receive. Package crypto/tls neither applies that limit nor exposes it, so the TLS layer
-// parses the ClientHello itself. The server cannot confirm the extension in its response. It
-// applies the limit only to application records, because Mbed TLS 2.28 cannot reassemble a
-// handshake message that spans several records.
+// parses the ClientHello itself. However, the server cannot confirm the extension in its response.
+// The limit is applied only to application data and not to handshake records, because Mbed TLS 2.28
+// cannot reassemble a handshake message that spans several records.
 const (
 	extMaxFragmentLength = 1  // RFC 6066, section 4
 	extRecordSizeLimit   = 28 // RFC 8449
@@ -97,8 +97,9 @@ func cutVector(b []byte, width int) (vector, rest []byte) {
 	return b[:n], b[n:]
 }
 
-// applyClientLimit lowers the record size to the limit in the ClientHello, if the handshake input b
-// completes that message. The caller must hold mu.
+// applyClientLimit passes the handshake input b to the ClientHello parser. Once the ClientHello is
+// complete, it lowers the record size to the limit that the client announced, if any. The caller
+// must hold mu.
 func (s *tlsSocket) applyClientLimit(b []byte) {
 	if n := int32(s.handshakeState.hello.consume(b)); n > 0 && (s.record == 0 || n < s.record) {
 		s.record = n

@@ -36,8 +36,8 @@ const queuedConnBytes = 1000
 func (tl *tlsLayer) enqueueHandshake(h *tlsHandshakeState, buffered int) {
 	h.waiter = tl.c.loop.poller.cpuSlots.Enqueue(h.from, fairshare.Starting, queuedConnBytes+buffered, func(slot fairshare.Slot, err error) {
 		// The caller of this callback may hold another connection's lock. Continue on a new
-		// goroutine, so that this connection is not locked at the same time. A handshake ends at
-		// the latest when the loop releases the connection.
+		// goroutine, so that this connection is not locked at the same time. That goroutine exits
+		// no later than when the loop releases the connection.
 		if err != nil {
 			go tl.finishHandshake(h, err) // exits at once
 		} else {
@@ -68,8 +68,8 @@ func (s *tlsSocket) awaitHandshakeInput() error {
 		return nil
 	}
 	// If the server has not responded to the ClientHello yet, stop waiting for a slot when the
-	// connection closes. Later input is processed even after a close, because it may be the alert
-	// that explains why the client disconnected.
+	// connection closes. In later phases, keep waiting even after a close, because the buffered
+	// input may be a TLS alert that explains why the client disconnected.
 	ctx := h.open
 	if h.phase == fairshare.Continuing {
 		ctx = context.Background()

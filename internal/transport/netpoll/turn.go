@@ -25,7 +25,8 @@ type Turn struct {
 
 	budget int // see Budget
 
-	// unwritten holds the most recent segments that a connection could not write; see sharedCopy.
+	// unwritten holds the most recent segments that a connection could not write. It lets
+	// sharedCopy detect that a second connection needs a copy of the same segment.
 	unwritten      [4]unwrittenArenaRange
 	unwrittenCount int
 
@@ -192,10 +193,11 @@ type unwrittenArenaRange struct {
 // minSharedSize is the minimum segment size, in bytes, for which connections share one copy.
 const minSharedSize = 512
 
-// sharedCopy returns a garbage-collected copy of s. All connections that could not write s share
-// this copy. For the first such connection, sharedCopy returns nil, because usually there is no
-// second one to share with. It also returns nil if s is in another turn's arena, which could be
-// reused at any time.
+// sharedCopy returns a garbage-collected copy of s, to be shared by all connections that could not
+// write s. It returns nil in two cases, and the caller must then make its own copy:
+//
+//   - This is the first connection that could not write s. Usually no second one follows.
+//   - s is in another turn's arena, which could be reused at any time.
 func (t *Turn) sharedCopy(s ArenaSlice) []byte {
 	if s.chunk.turn == nil {
 		return s.Bytes()

@@ -112,8 +112,9 @@ func (w *wsLayer) readHeader(in []byte) (int, *wsError) {
 		if need > 2 {
 			break
 		}
-		// Paho for Python 1.6.1 does not mask its pongs, although RFC 6455, section 5.1, requires
-		// it. An empty pong has no payload that a mask could protect.
+		// Accept an unmasked pong if it is empty. Paho for Python 1.6.1 does not mask its pongs,
+		// although RFC 6455, section 5.1, requires it. This is harmless, because an empty pong has
+		// no payload to mask.
 		if w.head[0] == 128|opPong && w.head[1] == 0 {
 			w.headLen = 0
 			return used, nil

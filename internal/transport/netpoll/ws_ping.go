@@ -7,9 +7,9 @@ import "time"
 // sends WebSocket pings.
 //
 // A connection with pings has two deadlines: the alarm that its handler set, and the next ping. The
-// timing wheel holds only the earlier of the two. A Conn thus needs no second wheel entry, which
-// would be wasted on connections without pings. Pongs are discarded. They do not reset the MQTT
-// keep alive timer, because only an MQTT packet may do that [MQTT-3.1.2-24].
+// timing wheel holds only the earlier of the two, because a second wheel entry in every Conn would
+// waste memory on connections without pings. The client's pongs are discarded. They do not reset
+// the MQTT keep alive timer, because only an MQTT packet may do that [MQTT-3.1.2-24].
 
 // pingFrame is a ping with an empty payload, which every client can answer.
 var pingFrame = frameHeader(nil, opPing, 0)

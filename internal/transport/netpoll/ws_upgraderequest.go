@@ -10,8 +10,9 @@ import (
 
 // upgradeRequest is a parsed WebSocket upgrade request (RFC 9112, sections 2 to 5). Its slices
 // point into the loop's buffer. Parsing with net/http would allocate 5 KB per client, ten times the
-// memory that a connected client uses. Malformed requests are rejected, so that a proxy in front of
-// the node cannot interpret a request differently. FuzzRequest compares the parser with net/http.
+// memory that a connected client uses. Malformed requests are rejected, because a proxy in front of
+// the node might interpret them differently than the node does. FuzzRequest compares the parser
+// with net/http.
 type upgradeRequest struct {
 	method, target, version []byte
 	key                     []byte // Sec-WebSocket-Key header

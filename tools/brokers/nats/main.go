@@ -26,11 +26,12 @@ func main() {
 		MaxConn: 1 << 20, MaxPending: 256 << 20, WriteDeadline: time.Minute,
 		JetStream: true, StoreDir: *dir, JetStreamMaxMemory: 4 << 30, JetStreamMaxStore: 8 << 30,
 		// NATS limits the sum of MaxAckPending over a session's subscriptions to 65,535, and counts
-		// QoS 2 subscriptions twice. This value allows the five subscriptions per subscriber that
-		// the benchmarks use.
+		// QoS 2 subscriptions twice. A MaxAckPending of 8192 leaves enough for the five
+		// subscriptions per subscriber that the benchmarks use.
 		MQTT: server.MQTTOpts{Host: "127.0.0.1", Port: *port, MaxAckPending: 8192, AckWait: time.Minute},
 	}
-	// Each QoS 1 subscription uses a consumer, and the default limit is 1,000.
+	// Raise the default limit of 1,000 JetStream consumers, because each QoS 1 subscription uses
+	// one.
 	o.JetStreamLimits.DefaultMaxConsumers = 1 << 20
 	if *cluster != 0 {
 		o.Cluster = server.ClusterOpts{Name: "peers", Host: "127.0.0.1", Port: *cluster}

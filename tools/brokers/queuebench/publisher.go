@@ -11,8 +11,8 @@ import (
 // number and send time, as in millrace bench.
 const stampSize = 16
 
-// dueSlots is the size of the ring of send times. It must exceed the largest in-flight window,
-// because confirmations can arrive out of order.
+// dueSlots is the size of publisher.due, the ring buffer that holds the send time of each message.
+// It must exceed the largest in-flight window, because confirmations can arrive out of order.
 const dueSlots = 1 << 16
 
 // flushEvery is the maximum number of messages that a publisher buffers before it flushes.
@@ -52,8 +52,8 @@ func (p *publisher) confirmed(n uint64, err error) {
 	if r.measured.Load() {
 		took := int64(time.Since(r.start)) - p.due[n%dueSlots].Load()
 		r.mu.Lock()
-		// RecordValue fails only for latencies above a minute, and the stall timeout ends the run
-		// before that.
+		// RecordValue fails only for latencies above a minute. Such a latency cannot occur, because
+		// a run that makes no progress is aborted sooner.
 		_ = r.acks.RecordValue(took)
 		r.mu.Unlock()
 	}

@@ -27,9 +27,9 @@ type Broker interface {
 	// Create creates empty durable queues, each with the given number of consumer groups. Queues
 	// and groups are numbered from 0.
 	Create(queues, groups int) error
-	// Publisher opens a publishing connection. The connection calls the callback once per message,
-	// from a single goroutine. The callback's argument n is the zero-based index of the Publish
-	// call, and err is nil if the message is on disk.
+	// Publisher opens a publishing connection. The connection calls the function confirmed once per
+	// message, from a single goroutine. In that call, n is the zero-based index of the message's
+	// Publish call, and err is nil if the message is on disk.
 	Publisher(confirmed func(n uint64, err error)) (Publisher, error)
 	// Consumer opens a connection that consumes from all queues as a member of the given group. The
 	// callback may be called concurrently. Each message is acknowledged when the callback returns.

@@ -183,8 +183,8 @@ func (r *run) consume() error {
 	return nil
 }
 
-// await polls until done returns true. It returns an error if the run fails, or if the progress
-// counter does not change within the stall timeout.
+// await calls the function done repeatedly until it returns true. await returns an error if the run
+// fails, or if the value that progress returns does not change for r.stall.
 func (r *run) await(done func() (bool, error), progress func() uint64) error {
 	seen, since := progress(), time.Now()
 	for {

@@ -114,7 +114,8 @@ func (f *Faulty) SetCapacity(n int64) {
 	f.r.mu.capacity = n
 }
 
-// Exhaust sets whether opening a file or directory fails with ErrExhausted.
+// Exhaust turns the simulation of file descriptor exhaustion on or off. While it is on, opening a
+// file or directory fails with ErrExhausted.
 func (f *Faulty) Exhaust(on bool) {
 	f.r.mu.Lock()
 	defer f.r.mu.Unlock()

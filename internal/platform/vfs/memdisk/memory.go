@@ -2,9 +2,9 @@
 //
 //   - Memory never fails.
 //   - Faulty can simulate a power loss. Unsynced data is then lost entirely, lost by sector or torn
-//     within a sector, and changes to unsynced directories may be lost. It can also fail syncs, run
-//     out of space and flip bits, and it can ignore syncs, to verify that a test would detect a
-//     missing sync. All faults are determined by one seed.
+//     within a sector, and changes to unsynced directories may be lost. Faulty can also fail syncs,
+//     run out of space and flip bits. Finally, it can ignore syncs, to verify that a test would
+//     detect a missing sync. All faults are determined by one seed.
 //
 // One conformance suite (vfs_test.go) runs against both, and against the real file system.
 package memdisk

@@ -263,8 +263,8 @@ func (d *DeliveryChecker) Left() (n int) {
 	return n
 }
 
-// Done returns the violations found, or nil if there are none. Call it after all messages should
-// have been consumed.
+// Done returns the violations found, or nil if there are none. Call it at the end of the test, when
+// all messages are expected to have been consumed.
 func (d *DeliveryChecker) Done() []string {
 	d.mu.Lock()
 	defer d.mu.Unlock()

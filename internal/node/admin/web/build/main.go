@@ -33,14 +33,15 @@ func bundle(dir string) (map[string][]byte, error) {
 		EntryPoints:   []string{"src/app.tsx", "src/app.css"},
 		Outdir:        "dist",
 		Bundle:        true,
-		// Dynamic imports go into separate files whose names contain a content hash. A dashboard
-		// that stays open during an upgrade therefore cannot load incompatible code.
+		// Put dynamic imports into separate files, whose names contain a hash of their content. A
+		// dashboard that stays open during an upgrade requests the old names, so it cannot load
+		// incompatible code from the new version.
 		Splitting:  true,
 		ChunkNames: "[name]-[hash]",
 		Format:     api.FormatESModule,
 		Target:     api.ES2022,
-		// Target browsers from 2024 onward. Otherwise esbuild would expand the nested light and
-		// dark color rules for older browsers.
+		// Keep CSS nesting in the output, which requires a browser from 2024 or later. Otherwise
+		// esbuild would expand the nested rules for the light and dark colors.
 		Supported:         map[string]bool{"nesting": true},
 		MinifyWhitespace:  true,
 		MinifyIdentifiers: true,
