@@ -150,7 +150,7 @@ func wait(ctx context.Context, what string, f func()) error {
 	case <-done:
 		return nil
 	case <-ctx.Done():
-		return fmt.Errorf("millrace: waiting for %s: %w", what, ctx.Err())
+		return fmt.Errorf("millrace: waiting for %s to finish: %w", what, ctx.Err())
 	}
 }
 

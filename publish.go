@@ -124,7 +124,7 @@ func (n *Node) sendPublish(ctx context.Context, p *mqtt.Publish) (*client.Token,
 		return nil, &mqtt.Error{Code: mqtt.RetainNotSupported, Reason: "retained messages are disabled (mqtt.retain_available is false)"}
 	}
 	if err := topic.ValidateName(p.Topic, n.inner.MaxTopicLevels()); err != nil {
-		return nil, &mqtt.Error{Code: mqtt.TopicNameInvalid, Reason: "the topic exceeds limits.max_topic_levels"}
+		return nil, &mqtt.Error{Code: mqtt.TopicNameInvalid, Reason: "the topic has more levels than limits.max_topic_levels allows"}
 	}
 	return c.Start(ctx, p) // checks the maximum packet size and Receive Maximum
 }

@@ -158,7 +158,7 @@ func (c *Connect) applyFlags(flags byte) error {
 	case c.Will.QoS == 3:
 		return malformed("will QoS must be 0, 1 or 2")
 	case !c.HasWill && (c.Will.QoS != 0 || c.Will.Retain):
-		return malformed("will QoS or will retain is set without a will")
+		return malformed("Will QoS or Will Retain is set, but the Will Flag is not set")
 	case c.HasPassword && !c.HasUsername && c.Version != V5:
 		return malformed("password is set without a username")
 	}

@@ -74,9 +74,9 @@ func (s *Subscription) consume(v Version, b []byte) (rest []byte, err error) {
 	s.RetainHandling = options >> 4 & 3
 	switch {
 	case v != V5 && options > 2: // 3.1.1: [MQTT-3.8.3-4]
-		return nil, malformed("reserved subscription option is set or QoS is 3")
+		return nil, malformed("invalid subscription options: a reserved bit is set, or the requested QoS is 3")
 	case options>>6 != 0: // [MQTT-3.8.3-5]
-		return nil, malformed("reserved subscription option is set")
+		return nil, malformed("invalid subscription options: a reserved bit is set")
 	case s.QoS == 3:
 		return nil, protocolError("subscription QoS must be 0, 1 or 2")
 	case s.RetainHandling == 3:

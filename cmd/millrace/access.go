@@ -58,7 +58,7 @@ The exit status is 1 if the operation is denied.`,
 	f.StringVar(&t.rules, "rules", "", "ACL rules `file` to test instead of the node's rules")
 	f.StringVarP(&t.Client.User, "user", "u", "", "`username` of the client (default: an anonymous client)")
 	f.StringVarP(&t.Client.ID, "client", "i", "client", "client `ID`")
-	f.StringSliceVarP(&t.Client.Groups, "group", "g", nil, "`groups` of the user, in addition to its groups in the password file")
+	f.StringSliceVarP(&t.Client.Groups, "group", "g", nil, "treat the user as a member of these `groups`, in addition to those in the password file")
 	f.StringSliceVar(&t.Client.Names, "certificate", nil, "`names` in the client's TLS certificate")
 	f.StringVar(&t.from, "address", "127.0.0.1", "IP `address` that the client connects from")
 	f.StringVar(&t.Client.Listener, "listener", "mqtt", "`name` of the listener that the client connects to")

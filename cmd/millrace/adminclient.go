@@ -89,7 +89,7 @@ func (a *adminFlags) request(ctx context.Context, method, path string, body io.R
 		return nil, fmt.Errorf("%s: server certificate is signed by an unknown CA; pass the CA certificate with --admin-ca FILE", a.url)
 	}
 	if errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) {
-		return nil, fmt.Errorf("%s closed the connection without a response: if the node has stopped, the outcome of the command is unknown; if the node is running, set --admin to its admin.address (port 18083 by default)", a.url)
+		return nil, fmt.Errorf("%s closed the connection without a response. If the node has stopped, the command may or may not have taken effect. Otherwise, check that --admin matches the node's admin.address setting (port 18083 by default)", a.url)
 	}
 	if err != nil {
 		return nil, err

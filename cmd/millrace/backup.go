@@ -49,7 +49,7 @@ once it is complete and synced to disk.`,
 	o.addFlags(c.Flags())
 	c.Flags().StringVarP(&file, "file", "f", "", "output `file`, which must not exist; use - for standard output")
 	_ = c.MarkFlagRequired("file") // cannot fail: the flag is defined above
-	c.Flags().BoolVar(&partial, "partial", false, "back up the node even if some queues or sessions have no replica on it, or have no quorum")
+	c.Flags().BoolVar(&partial, "partial", false, "allow an incomplete backup if some queues or sessions have no replica on this node or have no quorum")
 	return c
 }
 
@@ -203,7 +203,7 @@ func reportRestore(p *progressLine, how string) func(info *millrace.BackupInfo, 
 		}
 		p.printLine("backup of node %s taken at %s, %d files, %s: %s", info.Node, info.Time.Format(time.RFC3339), info.Files, formatBytes(info.Bytes), how)
 		if !info.Access {
-			p.printLine("this backup is from a version that did not save users or ACL rules; clients cannot connect until you add a user with `millrace user add NAME`")
+			p.printLine("this backup contains no users or ACL rules because an older Millrace version created it; clients cannot connect until you add a user with `millrace user add NAME`")
 		}
 		return nil
 	}

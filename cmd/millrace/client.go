@@ -161,7 +161,7 @@ func (b *banTarget) resolve(args []string) (kind, value string, err error) {
 		}
 	}
 	if given != 1 {
-		return "", "", errors.New("specify exactly one of a client ID, --user and --address")
+		return "", "", errors.New("specify exactly one of the following: a client ID, --user or --address")
 	}
 	return kind, value, nil
 }

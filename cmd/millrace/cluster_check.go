@@ -118,7 +118,7 @@ func (r *clusterCheckResult) write(q *adminCommand) {
 		}
 		for _, c := range l.Replicas {
 			if c.Differs > 0 {
-				fmt.Fprintf(q.out, "%s: node %d differs from the leader starting at entry %d\n", l.Log, c.Node, c.Differs)
+				fmt.Fprintf(q.out, "%s: the replica on node %d differs from the leader starting at Raft log entry %d\n", l.Log, c.Node, c.Differs)
 			} else if c.Lag > 0 {
 				unit := "entries"
 				if c.Lag == 1 {

@@ -83,7 +83,7 @@ func (a *adminCommand) waitForMoves() error {
 			previous, timer = m, replicas.BlockTimer{}
 		}
 		if timer.HasExpired(m.Blocked) {
-			return fmt.Errorf("%s. Once this is fixed, the operation continues in the background", m.Blocked)
+			return fmt.Errorf("%s. The operation will continue in the background once you fix this problem", m.Blocked)
 		}
 		const pending = "pending: %d leadership transfers, %d replica moves"
 		if p.showText(pending, m.Leaderships, m.Replicas); !p.terminal && time.Since(reported) >= movesReportInterval {
@@ -92,7 +92,7 @@ func (a *adminCommand) waitForMoves() error {
 		}
 		select {
 		case <-a.ctx.Done():
-			return errors.New("interrupted; the operation continues in the background")
+			return errors.New("the command was interrupted, but the operation continues in the background")
 		case <-time.After(movesPollInterval):
 		}
 	}
@@ -162,7 +162,7 @@ until you run "millrace cluster rebalance", or until a node joins or leaves.`,
 				return err
 			}
 			if !to.Up || to.DiskLow || to.DiskSlow {
-				return fmt.Errorf("node %s cannot take over (state: %s); choose another node", to.Name, describeNodeState(to))
+				return fmt.Errorf("node %s cannot take over leadership (state: %s); choose another node", to.Name, describeNodeState(to))
 			}
 			body["node"], heir = to.Number, to.Name
 		}

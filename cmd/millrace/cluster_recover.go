@@ -39,7 +39,7 @@ Run this command on only one node, and copy its data directory first.`,
 			if err != nil {
 				return dataDirError(dir, err)
 			}
-			fmt.Fprintf(c.OutOrStdout(), "recovered %s as the first node of a new cluster; start this node first. Then start the other nodes with empty data directories and with cluster.join set to this node's address\n", dir)
+			fmt.Fprintf(c.OutOrStdout(), "recovered %s as the first node of a new cluster; start this node first. Then start each other node with an empty data directory, and set its cluster.join to the recovered node's address\n", dir)
 			return nil
 		},
 	}

@@ -39,7 +39,7 @@ the nodes or more are lost, use "millrace cluster recover".`,
 		for _, word := range args {
 			n, err := q.lookUpNode(word, true)
 			if errors.Is(err, errNoNode) {
-				return fmt.Errorf("%w; to continue an interrupted repair, omit the nodes that were already removed", err)
+				return fmt.Errorf("%w; to continue an interrupted repair, run the command again without the nodes that were already removed", err)
 			} else if err != nil {
 				return err
 			}
@@ -53,7 +53,7 @@ the nodes or more are lost, use "millrace cluster recover".`,
 			return err
 		}
 		nodes := pluralize(len(args), "node")
-		if err := confirm(c, yes, "this permanently removes %s and any data that no other node has", nodes); err != nil {
+		if err := confirm(c, yes, "this permanently removes %s from the cluster, along with any data that has no replica on the remaining nodes", nodes); err != nil {
 			return err
 		}
 		request.Apply = true

@@ -77,7 +77,7 @@ func checkMosquittoFiles(r *imported.Result) error {
 		}
 		text, err := os.ReadFile(file)
 		if e, failed := errors.AsType[*fs.PathError](err); failed {
-			r.Note(file, setting, "not checked (%v); the node starts only if it can read the file", e.Err)
+			r.Note(file, setting, "the file could not be read (%v), so it was not checked. The node will not start unless it can read this file", e.Err)
 		}
 		return text, err == nil
 	}
@@ -91,7 +91,7 @@ func checkMosquittoFiles(r *imported.Result) error {
 		problems = append(problems, err)
 		for _, name := range slices.Sorted(maps.Keys(users)) {
 			if users[name].Superuser && files.Rules != "" {
-				problems = append(problems, fmt.Errorf("%s: user %s would bypass the ACL file; remove \"superuser\" from the end of the user's line (Mosquitto ignores that word)", files.Users, name))
+				problems = append(problems, fmt.Errorf("%s: user %s would bypass the ACL file because the user's line ends in \"superuser\". Mosquitto ignores that word, but Millrace grants the user full access. Remove the word from the line", files.Users, name))
 			}
 		}
 	}

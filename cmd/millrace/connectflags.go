@@ -92,7 +92,7 @@ func (cf *connectFlags) defineFlags(f *pflag.FlagSet) {
 	f.StringVarP(&cf.version, "mqtt-version", "V", "5", "MQTT protocol version: 5 or 3.1.1")
 	f.StringVarP(&cf.clientID, "client-id", "i", "", "client `ID` (default: assigned by the broker)")
 	f.StringVarP(&cf.username, "username", "u", "", "`username` for authentication; if no password is set, the command prompts for one on a terminal")
-	f.StringVarP(&cf.password, "password", "P", "", "password; visible to other local users, so prefer MILLRACE_PASSWORD or --password-file")
+	f.StringVarP(&cf.password, "password", "P", "", "password for authentication. Other local users can see command-line arguments, so prefer MILLRACE_PASSWORD or --password-file")
 	f.StringVar(&cf.passwordFile, "password-file", "", "read the password from the first line of this `file`")
 	f.StringVar(&cf.ca, "ca", "", "PEM `file` with CA certificates to verify the broker (default: system CAs)")
 	f.StringVar(&cf.cert, "cert", "", "PEM `file` with the client certificate for mutual TLS (mTLS)")

@@ -64,8 +64,8 @@ is written, and the remote endpoint is not contacted. See docs/transformations.m
 		}
 		return nil
 	})
-	c.Flags().StringVar(&file, "file", "", "use the connector in the configuration `FILE` instead of the running one")
-	c.Flags().StringArrayVar(&routes, "route", nil, "use this `ROUTE` instead of the configured ones; repeatable")
+	c.Flags().StringVar(&file, "file", "", "read the connector's settings from this configuration `FILE` instead of from the running node")
+	c.Flags().StringArrayVar(&routes, "route", nil, "use this `ROUTE` instead of the connector's configured routes (repeatable)")
 	c.Flags().IntVar(&request.Limit, "limit", 100, "number of recent messages to examine for each route, up to 1000")
 	c.Flags().IntVar(&rows, "rows", 10, "number of rows and errors to print for each route")
 	return c
@@ -75,7 +75,7 @@ is written, and the remote endpoint is not contacted. See docs/transformations.m
 func printRoutePreview(out io.Writer, p *connector.RoutePreview, limit int) error {
 	fmt.Fprintf(out, "%s -> %s: %s, %d filtered out, %s\n", p.From, p.To, pluralize(uint64(p.Messages), "message"), p.Filtered, pluralize(uint64(len(p.Errors)), "error"))
 	if p.Messages == 0 {
-		fmt.Fprintln(out, "the history has no message for this filter; publish one and try again")
+		fmt.Fprintln(out, "no message in the message history matches this route's topic filter; publish a matching message and try again")
 	}
 	heads, rows := append([]string{"MESSAGE TOPIC"}, p.Columns...), [][]string(nil)
 	for _, r := range p.Rows[:min(len(p.Rows), limit)] {

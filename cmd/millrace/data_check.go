@@ -94,10 +94,10 @@ func printData(w io.Writer, rep *millrace.DataReport) error {
 		pluralize(l.Records, "record"), pluralize(l.Groups, "Raft group"), formatBytes(l.Bytes),
 		pluralize(l.Segments-l.FreeSegments, "segment"), pluralize(l.FreeSegments, "free segment"))
 	if l.Interrupted {
-		fmt.Fprintln(t, "\tthe log was not closed cleanly (crash or backup); any incomplete write is discarded at startup")
+		fmt.Fprintln(t, "\tthe log was not closed cleanly because the node crashed or the data comes from a backup; any incomplete write is discarded at startup")
 	}
 	if s := rep.State; s != nil {
-		fmt.Fprintf(t, "state\t%d sessions, %d subscriptions, %d queued messages, %d retained; %s in %d tables (excludes changes that are only in the log)\n",
+		fmt.Fprintf(t, "state\t%d sessions, %d subscriptions, %d queued messages, %d retained messages; %s in %d tables. These counts exclude changes that are so far stored only in the Raft log\n",
 			s.Sessions, s.Subscriptions, s.Messages, s.Retained, formatBytes(s.Bytes), s.Tables)
 	}
 	if err := t.Flush(); err != nil {

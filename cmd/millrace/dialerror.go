@@ -48,8 +48,8 @@ func describeDialError(url string, err error) error {
 	case errors.As(err, &plain), closed && errors.Is(err, client.ErrTLS):
 		return fmt.Errorf("%s: the server does not use TLS on this port; try mqtt:// or ws://", url)
 	case closed:
-		return fmt.Errorf("%s: the server closed the connection without a response; the port may require TLS (use mqtts://) or serve another protocol, "+
-			"or the broker may be unable to authenticate the client right now (check its log)", url)
+		return fmt.Errorf("%s: the server closed the connection without a response. The port may require TLS (use mqtts://) or serve another protocol. "+
+			"The broker may also be temporarily unable to authenticate clients; check the broker's log", url)
 	}
 	return err
 }

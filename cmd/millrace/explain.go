@@ -64,7 +64,7 @@ $retained or $subscribers.`,
 	c.Flags().StringVarP(&past.filter, "topic", "t", "", "explain the latest message that matches this topic `filter`")
 	c.Flags().Var(&past.at, "at", "explain the message published closest to this time: "+timeFlagHelp)
 	c.Flags().StringVar(&past.payloadText, "payload", "", "explain the latest message whose payload contains this `text`")
-	c.Flags().StringVar(&node, "node", "", "list only the refusals and drops on this `node`")
+	c.Flags().StringVar(&node, "node", "", "list only the rejected requests and dropped messages recorded on this `node`")
 	return q.bind(c, func(args []string) error {
 		x := deliveryExplanation{node: node}
 		var err error
@@ -72,7 +72,7 @@ $retained or $subscribers.`,
 			err = q.explainPast(&x, &past, strings.Join(args, ""))
 		} else if _, notAddress := netip.ParseAddr(args[0]); notAddress == nil {
 			if len(args) > 1 {
-				return errors.New("TOPIC requires a client ID as the first argument, not an IP address")
+				return errors.New("a TOPIC argument cannot be combined with an IP address; pass a client ID as the first argument")
 			}
 			err = q.explainAddress(&x, args[0])
 		} else {
@@ -141,7 +141,7 @@ func (e *deliveryExplanation) describeMissingSession(name string, refusals []adm
 	switch {
 	case strings.HasPrefix(name, "$"):
 	case len(e.Missing) > 0:
-		e.addFinding("%s was not found on the nodes that responded. It may be connected to another node, or have a session there.", printable(name))
+		e.addFinding("%s was not found on the nodes that responded. The client may be connected to another node that did not respond, or have a session on such a node.", printable(name))
 		none = "On the nodes that responded, no requests from this client were rejected in the last hour."
 	default:
 		e.addFinding("%s is not connected and has no session, so no messages are queued for it.", printable(name))
@@ -228,7 +228,7 @@ func (a *adminCommand) explainMessage(x *deliveryExplanation, topic string) erro
 	}
 	switch {
 	case s.Group != "":
-		x.addFinding("Each message on %s goes to one member of the shared subscription group %s (subscription %s), which may be another client.", printable(topic), printable(s.Group), printable(s.Filter))
+		x.addFinding("Each message on %s goes to one member of the shared subscription group %s (subscription %s). Another member may receive the message instead of this client.", printable(topic), printable(s.Group), printable(s.Filter))
 	case !c.Connected && s.QoS == 0:
 		x.addFinding("Messages on %s match the QoS 0 subscription %s, so they are dropped while the client is offline.", printable(topic), printable(s.Filter))
 	default:

@@ -118,7 +118,7 @@ func (e *deliveryExplanation) describeNotFound(s *pastMessageQuery, gaps []admin
 	for _, g := range gaps {
 		e.addFinding("The history may be incomplete from %s to %s: %s.", parseAPITime(g.Since).Local().Format(time.DateTime), parseAPITime(g.Until).Local().Format(time.DateTime), g.Detail)
 	}
-	e.addFinding("The history does not include rejected messages, removed messages or messages published to queues. To see a publisher's rejections, run: millrace explain CLIENT")
+	e.addFinding("The history does not include rejected messages, removed messages or messages published to queues. To see which of a publisher's messages were rejected, run: millrace explain CLIENT")
 }
 
 // describePublish adds findings on when m was published, by which client, and to how many
@@ -136,9 +136,9 @@ func (e *deliveryExplanation) describePublish(m *admin.PastMessage) {
 	case *n == 0:
 		e.addFinding("Recorded: no subscription matched, so the message was not delivered.")
 	case *n == history.ManyReceivers:
-		e.addFinding("Recorded: routed to %d or more destinations (local subscribers, shared subscription groups and other nodes).", *n)
+		e.addFinding("Recorded: the message was routed to %d or more destinations. A destination is a local subscriber, a shared subscription group or another node.", *n)
 	default:
-		e.addFinding("Recorded: routed to %d destinations (local subscribers, shared subscription groups and other nodes).", *n)
+		e.addFinding("Recorded: the message was routed to %d destinations. A destination is a local subscriber, a shared subscription group or another node.", *n)
 	}
 	if m.Retain {
 		e.addFinding("Recorded: the retain flag was set, so later subscribers may also have received the message.")
@@ -236,7 +236,7 @@ func findInSession(m *admin.PastMessage, c *admin.ClientDetail) (outcome, detail
 		switch same := o.Topic == m.Topic || strings.HasPrefix(o.Topic, "$history/") && strings.HasSuffix(o.Topic, "/"+m.Topic); {
 		case !same:
 		case o.Published == "":
-			outcome, detail = "unknown", "unknown: the session holds a message on this topic, but that message has no timestamp and may be a different one"
+			outcome, detail = "unknown", "unknown: the session holds a message on this topic, but that message has no timestamp, so it may not be the one you asked about"
 		case parseAPITime(o.Published).Sub(parseAPITime(m.Time)).Abs() > time.Millisecond:
 		case o.State == "in_flight":
 			return o.State, "observed: sent, but not yet acknowledged"
@@ -247,7 +247,7 @@ func findInSession(m *admin.PastMessage, c *admin.ClientDetail) (outcome, detail
 		}
 	}
 	if n := len(c.Messages); outcome == "" && n > 0 && n < c.InFlight+c.Waiting && !parseAPITime(c.Messages[n-1].Published).After(parseAPITime(m.Time)) {
-		return "unknown", fmt.Sprintf("unknown: possibly among the %d queued messages; only the oldest ones were checked", c.Waiting)
+		return "unknown", fmt.Sprintf("unknown: the message may be among the client's %d queued messages; only the oldest of them were checked", c.Waiting)
 	}
 	return outcome, detail
 }
@@ -273,7 +273,7 @@ func inferOutcome(m *admin.PastMessage, s *matchingSubscription, c *admin.Client
 		r := &c.Refusals[dropped]
 		return "dropped", fmt.Sprintf("inferred: possibly one of %d messages dropped between %s and %s: %s", r.Times, formatLocalTime(r.First), formatLocalTime(r.Last), r.Detail)
 	case !r.complete:
-		return "unknown", "unknown: the message is not in the session and no drop was recorded, but the event history is incomplete"
+		return "unknown", "unknown: the message is not in the client's session. No drop was recorded, but some events are missing from the history"
 	case qos == 0 && r.wasOffline(c):
 		return "away", "inferred: the client was offline, and QoS 0 messages are not queued"
 	case qos == 0:

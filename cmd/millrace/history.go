@@ -84,7 +84,7 @@ Specify a time as ` + timeFlagHelp + `.`,
   millrace history '+/temperature' --since 7d -o csv > temperatures.csv`,
 	}
 	f := c.Flags()
-	f.Var(&since, "since", "start of the time range (default: one hour before the end of the range; with --last, the start of the history)")
+	f.Var(&since, "since", "start of the time range (default: one hour before its end). With --last, the default is the start of the history")
 	f.Var(&until, "until", "end of the time range (exclusive)")
 	f.IntVarP(&last, "last", "n", 0, "show only this many of the newest messages (0 means all)")
 	f.Var(&at, "at", "show the last message on each topic as of this time")

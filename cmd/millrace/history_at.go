@@ -128,7 +128,7 @@ func (a *adminCommand) warnAboutValues(gaps []admin.Gap) {
 	for _, g := range gaps {
 		if !seen[g.Cause] {
 			seen[g.Cause] = true
-			fmt.Fprintf(a.errs, "millrace: topics may be missing (%s): %s\n", printable(string(g.Cause)), printable(g.Detail))
+			fmt.Fprintf(a.errs, "millrace: topics may be missing from the output (%s): %s\n", printable(string(g.Cause)), printable(g.Detail))
 		}
 	}
 }

@@ -65,9 +65,9 @@ previous settings.`,
 		}
 		switch r.Status {
 		case "restart_required":
-			return errors.New("some changed settings are not in effect until you restart the node")
+			return errors.New("some changed settings take effect only after you restart the node")
 		case "incomplete":
-			return errors.New("not all nodes have reloaded")
+			return errors.New("not all nodes have reloaded their configuration")
 		}
 		return nil
 	})
@@ -128,7 +128,7 @@ respond.`,
 			return fmt.Errorf("the nodes differ in %s", pluralize(uint64(count), "setting"))
 		}
 		if err == nil && q.warnedPartial {
-			return errors.New("not all nodes were compared; those that responded have the same settings")
+			return errors.New("not all nodes were compared because some did not respond; the nodes that responded have the same settings")
 		}
 		if err == nil && !q.json() {
 			fmt.Fprintln(q.out, "the nodes have the same settings")

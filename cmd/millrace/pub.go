@@ -70,7 +70,7 @@ messages.`,
 	}
 	f := c.Flags()
 	f.SortFlags = false
-	f.Uint8VarP(&o.qos, "qos", "q", 0, "QoS level: 0, 1 or 2 (default 0, or 1 for queues and with --lines)")
+	f.Uint8VarP(&o.qos, "qos", "q", 0, "QoS level: 0, 1 or 2 (default 0; the default is 1 when you publish to a queue or use --lines)")
 	f.BoolVarP(&o.retain, "retain", "r", false, "publish as a retained message")
 	f.BoolVarP(&o.lines, "lines", "l", false, "publish each line of standard input as a message")
 	f.StringVarP(&o.file, "file", "f", "", "publish the contents of a `file`; use - for standard input")

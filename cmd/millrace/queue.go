@@ -267,7 +267,7 @@ func queuePurgeCommand() *cobra.Command {
 
 func queuePauseCommand(pause bool) *cobra.Command {
 	var q adminCommand
-	verb, done, short := "resume", "open", "Resume delivery from a paused queue"
+	verb, done, short := "resume", "no longer paused", "Resume delivery from a paused queue"
 	if pause {
 		verb, done, short = "pause", "paused", "Pause delivery from a queue; publishing continues"
 	}
@@ -313,7 +313,7 @@ is redelivered only to the consumer group that failed to process it.`,
 		total, err := q.redrive(source+catalog.DeadLetterSuffix, limit, letters, p)
 		p.erase()
 		if total.Stuck > 0 {
-			fmt.Fprintf(c.ErrOrStderr(), "skipped %s whose consumer group no longer exists; subscribe with that group again, or purge the dead-letter queue\n", pluralize(total.Stuck, "dead letter"))
+			fmt.Fprintf(c.ErrOrStderr(), "skipped %s whose consumer group no longer exists; subscribe with that group name to recreate the group, or purge the dead-letter queue\n", pluralize(total.Stuck, "dead letter"))
 		}
 		if total.Moved+total.Dropped > 0 || err == nil {
 			text := "moved %s back to %s; %s left"

@@ -33,7 +33,7 @@ offset. To publish many messages, "millrace pub" is faster.`,
 	f.StringVarP(&file, "file", "f", "", "read the payload from this `file`; use - for standard input")
 	f.StringVar(&m.Levels, "levels", "", "topic `levels` to append to the queue name, such as eu/paris")
 	f.StringVar(&m.PartitionKey, "key", "", "partition `key`; messages with the same key go to the same partition, in order")
-	f.StringVar(&m.DedupID, "dedup-id", "", "deduplication `ID`; messages with the same ID are stored only once within dedup_window")
+	f.StringVar(&m.DedupID, "dedup-id", "", "deduplication `ID`; messages with the same ID are stored only once within the queue's dedup_window")
 	f.StringVar(&m.Delay, "delay", "", "delay delivery by this `duration`, such as 5s or 2h")
 	durationVar(f, &expiry, "expiry", "e", 0, "message expiry interval (TTL)")
 	f.StringVar(&contentType, "content-type", "", "MIME `type` of the payload")

@@ -147,7 +147,7 @@ func queueShowCommand() *cobra.Command {
 // printQueue prints the details of a queue as text.
 func (a *adminCommand) printQueue(d *queueDetail) error {
 	fmt.Fprintf(a.out, "queue %s, %s\n", d.Name, stateOf(&d.Queue))
-	fmt.Fprintf(a.out, "%s in %s, %d in flight, %s, %d dropped\n\n",
+	fmt.Fprintf(a.out, "%s (%s), %d in flight, %s, %d dropped\n\n",
 		pluralize(d.Messages, "message"), formatBytes(int64(d.Bytes)), d.InFlight, pluralize(d.DeadLetters, "dead letter"), d.Dropped)
 	var rows [][]string
 	for _, setting := range config.QueueSettings() {

@@ -128,7 +128,7 @@ func TestQueueCommands(t *testing.T) {
 	}
 	q.does("audit is paused", "pause", "audit")
 	q.does("(?s).*audit .*paused.*", "list")
-	q.does("audit is open", "resume", "audit")
+	q.does("audit is no longer paused", "resume", "audit")
 	q.refuses("--yes", "groups", "audit", "--delete", "g")
 	q.does("deleted consumer group g of queue audit", "groups", "audit", "--delete", "g", "--yes")
 	q.refuses("pass --yes to confirm", "purge", "audit")

@@ -66,7 +66,7 @@ that require a restart.`,
 }
 
 // errForcedShutdown is returned when a second signal cuts a graceful shutdown short.
-var errForcedShutdown = errors.New("shutdown forced by a second signal before all clients were notified")
+var errForcedShutdown = errors.New("a second signal forced the node to exit before all clients were notified of the shutdown")
 
 // serve runs a node until a stop signal arrives or ctx is canceled. It calls load for the
 // configuration at startup and on each reload.
@@ -131,7 +131,7 @@ func runNode(ctx context.Context, conf *config.Config, load func() (*config.Conf
 		return nil
 	}
 	if errors.Is(err, syscall.EADDRINUSE) || errors.Is(err, vfs.ErrLocked) {
-		return fmt.Errorf("%w\nStop the process that is using the port or data directory, or choose another with --mqtt, --admin or --data", err)
+		return fmt.Errorf("%w\nStop the process that is using the port or data directory, or choose a different port or directory with --mqtt, --admin or --data", err)
 	}
 	if err != nil {
 		return err
@@ -320,7 +320,7 @@ func describeHistory(h *config.PublishHistory) string {
 	if !h.Enabled {
 		return "disabled"
 	}
-	return fmt.Sprintf("message payloads are recorded on disk for up to %s; see history.exclude and history.enabled", config.FormatDuration(h.MaxAge))
+	return fmt.Sprintf("message payloads are recorded on disk for up to %s; to change this, set history.exclude or history.enabled", config.FormatDuration(h.MaxAge))
 }
 
 // dashboardURL returns a URL that opens the dashboard from this machine, given the address of the

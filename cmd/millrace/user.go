@@ -73,8 +73,8 @@ func (u *userOptions) bind(c *cobra.Command, do func(args []string) error) *cobr
 // addPasswordFlags adds the flags that select how passwords are read and hashed.
 func (u *userOptions) addPasswordFlags(c *cobra.Command) {
 	c.Flags().BoolVar(&u.fromStdin, "stdin", false, "read the password from the first line of standard input")
-	c.Flags().BoolVar(&u.generate, "generate", false, "generate a random password for each user and print it as NAME PASSWORD. The broker checks generated passwords in microseconds, which suits large device fleets")
-	c.Flags().BoolVar(&u.scram, "scram", false, "store the password for SCRAM-SHA-256 authentication, so that MQTT 5 clients do not have to send it")
+	c.Flags().BoolVar(&u.generate, "generate", false, "generate a random password for each user and print it as NAME PASSWORD. Recommended for large device fleets, because the broker verifies generated passwords in microseconds")
+	c.Flags().BoolVar(&u.scram, "scram", false, "store the password for SCRAM-SHA-256 authentication, which lets MQTT 5 clients authenticate without sending the password")
 	c.MarkFlagsMutuallyExclusive("stdin", "generate")
 }
 
@@ -138,7 +138,7 @@ func (u *userOptions) editAndReload(edit func(*access.UserFile) error) error {
 		return err
 	}
 	if !u.running {
-		fmt.Fprintf(u.c.ErrOrStderr(), "updated %s; no running node was found using this file, so the change takes effect at the next start or after millrace reload\n", u.path)
+		fmt.Fprintf(u.c.ErrOrStderr(), "updated %s; found no running node that uses this file. The change takes effect when you start the node or run millrace reload\n", u.path)
 		return nil
 	}
 	if err := u.node.call(u.c.Context(), http.MethodPost, "/api/v1/reload", nil, nil); err != nil {

@@ -102,7 +102,7 @@ connectors. The workloads "out" and "in" are the two directions. The faults are:
 	}
 	f := c.Flags()
 	f.Float64Var(&o.minutes, "minutes", 1, "test duration in `minutes`")
-	f.IntVar(&o.nodes, "nodes", verifyNodes, "`number` of nodes and replicas: 3, or 5 to test two failures at once")
+	f.IntVar(&o.nodes, "nodes", verifyNodes, "`number` of nodes, also used as the replication factor: 3 or 5. Use 5 to test two simultaneous failures")
 	f.IntVar(&o.kills, "kills", 0, "kill nodes this many `times` instead of running for --minutes. In this mode, only the queue is tested and no other faults are injected")
 	f.BoolVar(&o.connectors, "connectors", false, "test connectors to and from a second local broker")
 	f.IntVar(&o.messages, "messages", 0, "with --connectors, ignore --minutes and run until this many `messages` are acknowledged")
@@ -111,7 +111,7 @@ connectors. The workloads "out" and "in" are the two directions. The faults are:
 	f.StringSliceVar(&o.only, "only", nil, "inject only these faults: "+chaos.FaultNames())
 	f.Uint64Var(&o.seed, "seed", 0, "random `seed` that determines the faults, their order and duration (0 picks one and reports it)")
 	durationVar(f, &o.rest, "rest", "", time.Second, "recovery time between faults")
-	durationVar(f, &o.maxFailover, "max-failover", "", 0, "fail if the queue is unavailable for longer than this after a kill or pause (0 means no limit)")
+	durationVar(f, &o.maxFailover, "max-failover", "", 0, "fail if the queue is unavailable for longer than this after a node is killed or paused (0 means no limit)")
 	f.StringVarP(&o.output, "output", "o", "text", "report `format`: text or json")
 	return c
 }
@@ -132,7 +132,7 @@ func (o *verifyOptions) check() error {
 	case o.kills < 0:
 		return fmt.Errorf("invalid --kills %d: must not be negative", o.kills)
 	case o.messages < 0 || o.messages > 0 && !o.connectors:
-		return fmt.Errorf("invalid --messages %d: the value must not be negative, and the flag requires --connectors", o.messages)
+		return fmt.Errorf("invalid --messages %d: must not be negative, and can only be used with --connectors", o.messages)
 	case o.connectors && (len(o.targets) > 0 || o.kills > 0 || len(o.only) > 0 || o.maxFailover > 0):
 		return errors.New("--connectors cannot be combined with --target, --kills, --only or --max-failover")
 	case len(o.targets) > 0 && (o.kills > 0 || len(o.only) > 0 || o.maxFailover > 0):
@@ -257,7 +257,7 @@ func (o *verifyOptions) runExternalBroker(ctx context.Context, told io.Writer) (
 	for tick := time.NewTicker(10 * time.Second); limit.Err() == nil; {
 		select {
 		case <-tick.C:
-			fmt.Fprintf(told, "%7.1f s  %d acknowledged so far\n", time.Since(began).Seconds(), load.Acknowledged())
+			fmt.Fprintf(told, "%7.1f s  %d messages acknowledged so far\n", time.Since(began).Seconds(), load.Acknowledged())
 		case <-limit.Done():
 			tick.Stop()
 		}
@@ -265,7 +265,7 @@ func (o *verifyOptions) runExternalBroker(ctx context.Context, told io.Writer) (
 	end, cancel := context.WithTimeout(context.WithoutCancel(ctx), settleTimeout)
 	defer cancel()
 	r := load.Drain(end)
-	r.SkippedChecks = []string{"node and network fault injection", "queues and replica consistency checks"}
+	r.SkippedChecks = []string{"node and network fault injection", "durable queues and replica consistency"}
 	if !t.SupportsShared {
 		r.SkippedChecks = append(r.SkippedChecks, "shared subscriptions, which this broker does not support")
 	}

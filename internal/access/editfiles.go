@@ -108,7 +108,7 @@ func createTempExclusive(name string, mode fs.FileMode) (*os.File, error) {
 			return nil, err
 		}
 		if time.Now().After(end) {
-			return nil, fmt.Errorf("temporary file %s exists: another process is editing the file or was interrupted; if no edit is in progress, remove the temporary file", name)
+			return nil, fmt.Errorf("temporary file %s exists because another edit is in progress or was interrupted; if no edit is in progress, remove the temporary file", name)
 		}
 	}
 }

@@ -234,9 +234,9 @@ func (j *jwtAuth) authenticate(ctx context.Context, p *ClientIdentity, password 
 	case user == "":
 		return j.rejectToken(p, problem)
 	case j.o.ClientClaim != "" && client != p.ClientID:
-		return j.rejectToken(p, "claim "+j.o.ClientClaim+" does not match the client ID")
+		return j.rejectToken(p, "token claim "+j.o.ClientClaim+" does not match the client ID")
 	case j.o.MatchUser && p.User != user:
-		return j.rejectToken(p, "claim "+j.o.UserClaim+" does not match the username")
+		return j.rejectToken(p, "token claim "+j.o.UserClaim+" does not match the username")
 	}
 	p.User = user
 	p.Groups, p.Superuser = parseGroupsClaim(claims[j.o.GroupsClaim])
@@ -273,9 +273,9 @@ func (j *jwtAuth) identifyUser(claims jwt.MapClaims, clientID string) (user, pro
 	}
 	switch device := stringClaim(claims[j.o.DeviceClaim]); {
 	case j.o.DeviceClaim == "" || j.o.MatchUser || device == "":
-		return "", "claim " + j.o.UserClaim + " is missing or not a string; see access.jwt.user_claim and access.jwt.device_claim"
+		return "", "token claim " + j.o.UserClaim + " is missing or not a string; see access.jwt.user_claim and access.jwt.device_claim"
 	case device != clientID:
-		return "", "claim " + j.o.DeviceClaim + " does not match the client ID"
+		return "", "token claim " + j.o.DeviceClaim + " does not match the client ID"
 	}
 	return devicePrefix + clientID, ""
 }

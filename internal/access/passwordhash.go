@@ -136,7 +136,7 @@ func (p *parsedHash) parseArgonParams(version, text string) error {
 		return fmt.Errorf("invalid Argon2id parameters %s$%s: expected v=19$m=KIB,t=PASSES,p=LANES", version, text)
 	}
 	if m < 8*n || m > maxArgonMemory || t < 1 || t > maxArgonPasses || n < 1 || n > 64 {
-		return fmt.Errorf("Argon2id parameters %s are out of range: m may be at most %d, t at most %d and p at most 64", text, maxArgonMemory, maxArgonPasses)
+		return fmt.Errorf("Argon2id parameters %s are out of range: the maximums are m=%d, t=%d and p=64", text, maxArgonMemory, maxArgonPasses)
 	}
 	p.memory, p.passes, p.lanes = m, t, uint8(n)
 	return nil

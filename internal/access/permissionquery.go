@@ -43,7 +43,7 @@ func (q *PermissionQuery) LoadUser(path string) error {
 	}
 	f, err := OpenUsers(path)
 	if errors.Is(err, os.ErrPermission) {
-		return fmt.Errorf("%w: the file is needed to look up the groups of user %s; run the command as the OS user that runs the node", err, q.Client.User)
+		return fmt.Errorf("%w: the password file is needed to look up the groups of user %s; run the command as the OS user that runs the node", err, q.Client.User)
 	}
 	if err != nil {
 		return err

@@ -85,14 +85,14 @@ func splitRevocationLists(text []byte) (lists [][]byte, err error) {
 			return nil, errors.New("a PEM block is truncated or damaged; copy the file again")
 		}
 		if bytes.IndexByte(text, asn1.TagBitString) >= 0 { // in every DER list, and in no text
-			return nil, errors.New("the file mixes PEM and DER; convert each list with openssl crl -outform PEM")
+			return nil, errors.New("the file mixes PEM and DER formats; convert each revocation list to PEM with openssl crl -outform PEM")
 		}
 		return lists, nil
 	}
 	for len(bytes.TrimSpace(text)) > 0 {
 		var list asn1.RawValue
 		if text, err = asn1.Unmarshal(text, &list); err != nil {
-			return nil, fmt.Errorf("list %d is neither PEM nor complete DER: %w", len(lists)+1, err)
+			return nil, fmt.Errorf("revocation list %d in the file is truncated or is not in PEM or DER format: %w", len(lists)+1, err)
 		}
 		lists = append(lists, list.FullBytes)
 	}

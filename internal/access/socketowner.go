@@ -14,7 +14,7 @@ import (
 
 // ErrOtherUser means that a local connection is not trusted because a different operating system
 // user owns its other end.
-var ErrOtherUser = errors.New("the other end of the connection belongs to another user of this machine")
+var ErrOtherUser = errors.New("the other end of the connection belongs to another OS user on this machine")
 
 // errNoOwner means that no process has the other end open. The kernel may report such a socket as
 // owned by root.

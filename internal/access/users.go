@@ -45,7 +45,7 @@ func (u *User) Check() error {
 	}
 	for _, g := range u.Groups {
 		if err := checkName(g); err != nil || strings.Contains(g, ",") {
-			return fmt.Errorf("invalid group name %q: must be a valid name without colons or commas", g)
+			return fmt.Errorf("invalid group name %q: must follow the same rules as a username, and must not contain colons or commas", g)
 		}
 	}
 	if err := u.Hash.Check(); err != nil {

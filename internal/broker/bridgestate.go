@@ -49,7 +49,7 @@ func (c *Connection) checkWill(p *mqtt.Connect) error {
 	case err != nil:
 		return c.invalidWillError("invalid will topic: " + c.b.limits.Load().DescribeTopicError(err))
 	case bytes.HasPrefix(name, queuePrefix):
-		return c.invalidWillError("a will message cannot be published directly to a queue: use a topic that the queue captures")
+		return c.invalidWillError("a will message cannot be published directly to a queue: use a topic that matches the queue's 'capture' setting")
 	case bytes.HasPrefix(name, sysPrefix):
 		if !isBridgeState(string(p.ClientID), name, p.Will.Payload) {
 			c.discardWill(p, "the will topic is reserved for the server")

@@ -138,7 +138,7 @@ func (b *Broker) shedBursts(all []memoryUse, excess int64) (clients int) {
 		})
 	}
 	if clients > 0 {
-		b.o.Log.Warn("memory usage is high; dropping queued messages above limits.max_queued_messages", "clients", clients)
+		b.o.Log.Warn("memory usage is high; dropping messages from client queues that exceed limits.max_queued_messages", "clients", clients)
 	}
 	return clients
 }

@@ -52,7 +52,7 @@ func (c *Connection) checkAckStall(w *Worker) bool {
 		c.recordRefusal(w, NotAcknowledged, client.id(), mqtt.ReceiveMaximumExceeded, false, "detail", why)
 	}
 	if ends {
-		c.closeWithReason(w, mqtt.QuotaExceeded, nameSetting("no acknowledgement received in time while messages are queued", "limits.ack_timeout", most), "")
+		c.closeWithReason(w, mqtt.QuotaExceeded, nameSetting("the client did not acknowledge its in-flight messages in time while more messages were queued", "limits.ack_timeout", most), "")
 	}
 	return ends
 }

@@ -256,7 +256,7 @@ func (w *Worker) reattach(socket *netpoll.Conn, k *connectionTracker, err error)
 	c := &Connection{ListenerInfo: k.ListenerInfo, conn: socket, version: k.version, tracking: reattaching}
 	c.rare = &rareConnectionFields{user: k.user, tracker: k}
 	socket.SetHandler(c)
-	c.Log(slog.LevelDebug, "reattaching connection to a new session owner", "client", k.clientID, "unanswered", len(k.requests))
+	c.Log(slog.LevelDebug, "reattaching connection to the node that now owns its session", "client", k.clientID, "unanswered", len(k.requests))
 	var pending *pendingConnect
 	if err == nil {
 		pending, err = c.prepareReattach(k)
@@ -284,7 +284,7 @@ func (w *Worker) finishReattach(c *Connection) {
 
 var (
 	errNodeStopping = errors.New("the node is shutting down")
-	errMayReorder   = errors.New("messages could be reordered: the session's previous owner may still be buffering this client's messages for an unreachable node")
+	errMayReorder   = errors.New("messages could be reordered: the node that previously owned the session may still be waiting to forward this client's messages to an unreachable node")
 )
 
 // prepareReattach puts the unanswered packets back into the socket's input, and returns the CONNECT
@@ -316,9 +316,9 @@ func (c *Connection) prepareReattach(k *connectionTracker) (*pendingConnect, err
 }
 
 var (
-	errSessionTaken  = errors.New("the session has ended, another connection has used the session, or the will message has been published")
-	errStaleOwner    = errors.New("the session's owner node has changed again")
-	errLimitsChanged = errors.New("the limits announced in CONNACK have changed")
+	errSessionTaken  = errors.New("in the meantime, either the session ended, another connection used the session, or the client's will message was published")
+	errStaleOwner    = errors.New("the session has moved to yet another node in the meantime")
+	errLimitsChanged = errors.New("the broker's limits have changed since they were sent to the client in CONNACK")
 )
 
 // claimForReattach is like claimClient, but for an established connection that is being reattached.

@@ -137,7 +137,7 @@ func (c *Connection) closeForRemoteTakeover(w *Worker, client *Client, discardWi
 		if discardWill {
 			client.dropWill()
 		}
-		wait = c.closeForTakeover(w, "a connection to another node")
+		wait = c.closeForTakeover(w, "a new client connection on another node")
 	}
 	switch {
 	case then == nil:

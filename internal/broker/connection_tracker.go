@@ -268,7 +268,7 @@ func (k *connectionTracker) openDelivery(id uint16, d session.ObservedDelivery) 
 
 var (
 	errConnectionEnding = errors.New("the connection was already closing")
-	errRequestNotCopied = errors.New("the client's packets that were awaiting a response were too large to keep for resending")
+	errRequestNotCopied = errors.New("the client's unanswered packets could not be resent to the session's new node because they were too large to buffer")
 )
 
 // takeRequests removes the unanswered packets and returns them as input for the next owner.

@@ -112,7 +112,7 @@ func (b *Broker) AwaitHeldWills(ctx context.Context, maxGrace time.Duration) {
 		return
 	}
 	maxGrace = min(maxGrace, b.limits.Load().WillGrace)
-	b.o.Log.Info("waiting for clients with wills to reconnect to other nodes", "at_most", maxGrace.Round(time.Millisecond).String())
+	b.o.Log.Info("waiting for clients with will messages to reconnect to other nodes", "at_most", maxGrace.Round(time.Millisecond).String())
 	b.wills.deadline.Store(b.awake() + maxGrace.Milliseconds())
 	for b.HasHeldWills() && b.peers.IsConfirmedAlive() {
 		select {

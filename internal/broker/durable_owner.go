@@ -134,7 +134,7 @@ func (b *Broker) OpenShards(ctx context.Context, numbers []int, onOpen func()) (
 		b.CloseShards(lost)
 	}
 	r.startTimers()
-	r.report("sessions loaded from newly owned shards")
+	r.report("loaded the sessions that were reassigned to this node")
 	return shards, nil
 }
 

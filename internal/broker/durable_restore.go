@@ -191,7 +191,7 @@ func (r *sessionRestorer) resume(ctx context.Context) error {
 		select {
 		case <-answered:
 		case <-timeout:
-			r.b.o.Log.Warn("queues have not stored all recovered QoS 2 messages; retrying in the background", "messages", left)
+			r.b.o.Log.Warn("some recovered QoS 2 messages are not yet stored in their queues; retrying in the background", "messages", left)
 			left = 0
 		case <-ctx.Done():
 			return context.Cause(ctx)

@@ -135,7 +135,7 @@ func (w *Worker) parseReplayRequest(s *subscription, wishes mqtt.UserProperties)
 	switch {
 	case !ok:
 		return &mqtt.Error{Code: mqtt.TopicFilterInvalid, Reason: fmt.Sprintf(
-			"invalid replay start time %q: use a duration (10m), a timestamp (2026-12-24T14:32:00Z) or Unix milliseconds, in the user property %s or in %s<since>/<filter>", truncateCopy(text, maxRecordedTopic), history.SinceProperty, history.FilterPrefix)}
+			"invalid replay start time %q: use a duration (10m), a timestamp (2026-12-24T14:32:00Z) or Unix milliseconds. Set the time in the user property '%s', or subscribe to %s<since>/<filter>", truncateCopy(text, maxRecordedTopic), history.SinceProperty, history.FilterPrefix)}
 	case message.Reserved([]byte(rest)):
 		return &mqtt.Error{Code: mqtt.TopicFilterInvalid, Reason: "replay from history is not available for reserved topics or shared subscriptions"}
 	case w.b.history.recorder == nil:

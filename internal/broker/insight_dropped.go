@@ -211,7 +211,7 @@ func (d *observedDrop) explain() string {
 			text = fmt.Sprintf("%d messages are queued, and their size has reached the limit (max_queued_bytes)", waiting)
 		}
 		if waiting > limit {
-			text = fmt.Sprintf("%d messages are queued after a burst, which is above the limit (max_queued_messages, max_burst_messages)", waiting)
+			text = fmt.Sprintf("%d messages are queued after a burst, more than the limits allow (max_queued_messages, max_burst_messages)", waiting)
 		}
 		if c.activeConn == nil {
 			return text + ", and the client is offline"

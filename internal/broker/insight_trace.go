@@ -56,7 +56,7 @@ const (
 )
 
 // ErrTraces is returned by StartTrace when the maximum number of traces is already running.
-var ErrTraces = errors.New("the maximum of 16 traces is already running; stop one first")
+var ErrTraces = errors.New("16 traces are already running, which is the maximum; stop one first")
 
 // Trace records the events that match a query for a limited time. It is safe for concurrent use.
 type Trace struct {

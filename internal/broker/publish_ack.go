@@ -170,7 +170,7 @@ var publishRefusals = [...]struct {
 	{partition.ErrFull, mqtt.QuotaExceeded, "the queue is full"},
 	{partition.ErrTooLarge, mqtt.QuotaExceeded, message.TooLargeForQueue},
 	{ErrNotUTF8, mqtt.PayloadFormatInvalid, "the payload is declared as UTF-8 but is not valid UTF-8"},
-	{ErrDelay, mqtt.ImplementationSpecificError, "delay must be a duration such as 5s or 2h"},
+	{ErrDelay, mqtt.ImplementationSpecificError, "the user property 'delay' must be a duration such as 5s or 2h"},
 	{replog.ErrFull, mqtt.QuotaExceeded, "the disk is full"},
 	{replog.ErrBusy, mqtt.QuotaExceeded, "too many writes are pending; retry later"},
 	{replog.ErrTooFewInSync, mqtt.ImplementationSpecificError, "too few replicas in sync"},

@@ -73,7 +73,7 @@ func (t AckTarget) reportsFailure() bool {
 // reportDeniedWill reports a will message that was dropped because its client is no longer
 // authorized to publish it.
 func (b *Broker) reportDeniedWill(clientID string, topic []byte) {
-	b.drops.Report(drop.Event{Reason: drop.NotAuthorized, To: drop.Subscribers(), Topic: string(topic), Detail: "will message of " + clientID})
+	b.drops.Report(drop.Event{Reason: drop.NotAuthorized, To: drop.Subscribers(), Topic: string(topic), Detail: "will message of client " + clientID})
 }
 
 // reportBacklog reports the messages left in an ending session as dropped. The caller must hold

@@ -39,7 +39,7 @@ var strategies = map[string]ShareStrategy{
 func ParseStrategy(name string) (ShareStrategy, error) {
 	s, ok := strategies[name]
 	if !ok {
-		return 0, fmt.Errorf("shared strategy %q is not one of least_inflight, round_robin, sticky, hash_client, hash_topic, random", name)
+		return 0, fmt.Errorf("unknown shared subscription strategy %q; use one of: least_inflight, round_robin, sticky, hash_client, hash_topic, random", name)
 	}
 	return s, nil
 }

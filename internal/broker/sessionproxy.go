@@ -55,7 +55,7 @@ const (
 
 // errPeerCodec indicates that the configured Access does not implement IdentityCodec, so clients
 // cannot be proxied.
-var errPeerCodec = errors.New("the authentication provider cannot pass client identities between nodes")
+var errPeerCodec = errors.New("the authentication provider does not support passing client identities between nodes")
 
 // errLongConnect can occur only if limits.max_connect_size is set far above its default.
 var errLongConnect = errors.New("cannot forward a CONNECT of 16 MiB or more to another node; use a smaller will message")

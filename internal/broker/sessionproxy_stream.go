@@ -244,7 +244,7 @@ func (u *proxyUpstream) Drained(*netpoll.Turn) {
 // reading the remaining data.
 func (u *proxyUpstream) Alarm(*netpoll.Turn) { u.upstream.Abort() }
 
-var errPartialPacket = errors.New("the client has received only part of a large packet")
+var errPartialPacket = errors.New("forwarding was interrupted after the client had received only part of a large packet")
 
 // Closed implements netpoll.Handler. If the owner has failed or changed, the client's connection is
 // reattached. Otherwise the client's connection is closed along with the stream.

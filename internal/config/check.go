@@ -50,7 +50,7 @@ func (c *Config) check(ps *errorCollector) {
 		ps.add("node.name", "missing value, and the host name is not available as a default; set a node name")
 	}
 	if free := c.Storage.MinFree; free > 0 && free < 4*MiB {
-		ps.add("storage.min_free", fmt.Sprintf("%s leaves too little space for deleting data; use at least 4MiB, or 0 to choose the value automatically from the disk size", free))
+		ps.add("storage.min_free", fmt.Sprintf("%s is too low, because the broker needs free space even to delete data; use at least 4MiB, or 0 for an automatic value based on the disk size", free))
 	}
 	if s := &c.Storage; s.ResumeFree > 0 && s.ResumeFree < s.MinFree {
 		ps.add("storage.resume_free", fmt.Sprintf("%s must not be less than min_free (%s)", s.ResumeFree, s.MinFree))
@@ -120,7 +120,7 @@ func (c *Config) checkQuotas(ps *errorCollector) {
 		}
 		if q.IsDefault() {
 			if general != "" {
-				ps.add(key, fmt.Sprintf("only one quota can be the default, and quotas.%s is already the default; restrict one of the two by setting 'users', 'groups', 'clients', 'listeners' or 'anonymous'", general))
+				ps.add(key, fmt.Sprintf("this quota and quotas.%s are both default quotas, but only one default is allowed; restrict one of the two by setting 'users', 'groups', 'clients', 'listeners' or 'anonymous'", general))
 			}
 			general = name
 		}
@@ -228,10 +228,10 @@ func (l *Listener) checkTLS(ps *errorCollector, key string) {
 	if _, err := ParseCipherSuites(t.CipherSuites); err != nil {
 		ps.add(key+".cipher_suites", err.Error())
 	} else if len(t.CipherSuites) > 0 && t.MinVersion == "1.3" {
-		ps.add(key+".cipher_suites", "applies only to TLS 1.2, which min_version disables; remove one of the two settings")
+		ps.add(key+".cipher_suites", "applies only to TLS 1.2, but your min_version setting disables TLS 1.2; remove one of the two settings")
 	}
 	if t.ClientAuth != ClientAuthNone && t.ClientCA == "" {
-		ps.add(key+".client_ca", fmt.Sprintf("missing value; client_auth: %s needs a CA file to verify client certificates", t.ClientAuth))
+		ps.add(key+".client_ca", fmt.Sprintf("missing value; a CA file is needed to verify client certificates when client_auth is '%s'", t.ClientAuth))
 	}
 	if t.ClientAuth == ClientAuthNone && t.ClientCA != "" {
 		ps.add(key+".client_auth", "client_ca has no effect while client_auth is 'none'; set client_auth to 'optional' or 'require'")
@@ -246,7 +246,7 @@ func (a *Admin) check(ps *errorCollector) {
 		}
 	}
 	if (a.TLS.Cert == "") != (a.TLS.Key == "") {
-		ps.add("admin.tls", "cert and key must be set together")
+		ps.add("admin.tls", "'cert' and 'key' must be set together")
 	}
 	o := &a.OIDC
 	if o.Issuer == "" {
@@ -285,7 +285,7 @@ func (c *Cluster) check(ps *errorCollector) {
 	switch host, _, _ := net.SplitHostPort(c.Address); {
 	case t.Cert != "" && t.Key != "" && t.CA != "":
 	case *t != (ClusterTLS{}):
-		ps.add("cluster.tls", "cert, key and ca must be set together")
+		ps.add("cluster.tls", "'cert', 'key' and 'ca' must be set together")
 	case host != "localhost" && !net.ParseIP(host).IsLoopback():
 		ps.add("cluster.tls", fmt.Sprintf("TLS certificates are required because %s is not a loopback address; create them with `millrace cluster init`", c.Address))
 	}

@@ -113,7 +113,7 @@ func (r *ConnectorRoute) checkOut() error {
 			err = errors.New(reason)
 		}
 	case IsReservedTopic(r.Filter):
-		err = errors.New("the broker's own topics, such as $SYS, cannot be forwarded, except for durable queues ($queue/NAME)")
+		err = errors.New("reserved topics such as $SYS cannot be forwarded; the only exception is a durable queue ($queue/NAME)")
 	}
 	return err
 }
@@ -125,7 +125,7 @@ func (r *ConnectorRoute) checkIn() error {
 	case strings.HasPrefix(r.Filter, "$share/"):
 		err = errors.New("connectors do not support shared subscriptions; remove $share/GROUP/ from the filter")
 	case IsReservedTopic(r.Topic):
-		err = errors.New("the broker's own topics, such as $SYS, are reserved; use FILTER -> TOPIC to map the messages to another topic")
+		err = errors.New("a connector cannot publish to reserved topics such as $SYS; use FILTER -> TOPIC to map the messages to another topic")
 	}
 	return err
 }
@@ -139,7 +139,7 @@ func (r *ConnectorRoute) checkWildcards() error {
 	}
 	to, err := wildcards(r.Topic)
 	if err == nil && !slices.Equal(from, to) {
-		err = errors.New("the filter and the topic must have the same wildcards in the same order")
+		err = errors.New("the source filter and the destination topic must have the same wildcards in the same order")
 	}
 	return err
 }
@@ -282,7 +282,7 @@ func (c *Connector) check(ps *errorCollector, key string) {
 		ps.add(key+".in", fmt.Sprintf("%q reads a Kafka topic that this connector also writes to, so messages would loop forever; use a different Kafka topic", item))
 	} else if item := c.LoopingRoute(); item != "" && c.Version == "3.1.1" {
 		ps.add(key+".in", fmt.Sprintf("messages sent by %q would come back and loop forever, because loop detection requires MQTT 5.0; "+
-			"remove the version setting, or use a separate topic prefix for one direction", item))
+			"remove the 'version' setting, or use a separate topic prefix for one direction", item))
 	}
 	first := c.URL
 	if !c.Webhook() {
@@ -303,7 +303,7 @@ func (c *Connector) check(ps *errorCollector, key string) {
 		ps.add(key+".url", fmt.Sprintf("%q is not a valid URL with a host, such as mqtts://broker.example.com", c.URL))
 		return
 	case u.User != nil && !c.Webhook():
-		ps.add(key+".url", "the URL must not contain credentials; use username and password_file")
+		ps.add(key+".url", "the URL must not contain credentials; use the 'username' and 'password_file' settings")
 	case !slices.Contains(schemes, u.Scheme):
 		text := u.Scheme + " is not a supported URL scheme"
 		if near := closestMatch(u.Scheme, schemes); near != "" {
@@ -317,7 +317,7 @@ func (c *Connector) check(ps *errorCollector, key string) {
 		ps.add(key+".tls", fmt.Sprintf("applies only to mqtts, wss, https, kafkas and postgres URLs, not to %s", scheme))
 	}
 	if (c.TLS.Cert == "") != (c.TLS.Key == "") {
-		ps.add(key+".tls", "cert and key must be set together")
+		ps.add(key+".tls", "'cert' and 'key' must be set together")
 	}
 	c.checkApplicable(ps, key)
 	c.checkFormat(ps, key)
@@ -337,7 +337,7 @@ func (c *Connector) check(ps *errorCollector, key string) {
 		ps.add(key+".exactly_once", "not supported for messages read from Kafka; move the `in` routes to a separate connector without exactly_once")
 	}
 	if c.ExactlyOnce && c.CleanSession {
-		ps.add(key+".clean_session", "exactly_once needs a persistent session; remove one of the two settings")
+		ps.add(key+".clean_session", "cannot be combined with exactly_once, which needs a persistent session; remove one of the two settings")
 	}
 	if c.PasswordFile != "" && c.Username == "" {
 		ps.add(key+".username", "missing value; password_file requires a username")
@@ -402,7 +402,7 @@ func (c *Connector) checkTopics(ps *errorCollector, key string) {
 		}
 	}
 	if strings.ContainsAny(c.StatusTopic, "+#") || IsReservedTopic(c.StatusTopic) {
-		ps.add(key+".status_topic", "must be a topic without wildcards, outside the broker's own topics such as $SYS")
+		ps.add(key+".status_topic", "must be a topic without wildcards, and must not be a reserved topic such as $SYS")
 	}
 	if strings.ContainsAny(c.RemoteStatusTopic, "+#") {
 		ps.add(key+".remote_status_topic", "must be a topic without wildcards")

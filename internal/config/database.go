@@ -22,14 +22,14 @@ func (c *Connector) Postgres() bool {
 func (c *Connector) checkPostgres(ps *errorCollector, key string) {
 	u, err := url.Parse(c.URL)
 	if err != nil || u.Host == "" && !u.Query().Has("host") {
-		ps.add(key+".url", "not a valid URL such as postgres://HOST:5432/DATABASE; special characters in it must be percent-encoded")
+		ps.add(key+".url", "not a valid URL; use the form postgres://HOST:5432/DATABASE, and percent-encode special characters")
 		return
 	}
 	if _, hasPassword := u.User.Password(); u.User != nil && c.Username != "" || hasPassword && c.PasswordFile != "" {
-		ps.add(key+".url", "the URL and the username or password_file setting both provide credentials; set the credentials in only one place")
+		ps.add(key+".url", "credentials are set both in the URL and in the 'username' or 'password_file' setting; set them in only one place")
 	}
 	if mode := u.Query().Get("sslmode"); c.TLS != (ConnectorTLS{}) && mode != "" && mode != "verify-full" {
-		ps.add(key+".tls", "the tls section always verifies the server, which contradicts sslmode="+mode+" in the URL; remove one of the two")
+		ps.add(key+".tls", "the 'tls' section always enables server certificate verification, which conflicts with sslmode="+mode+" in the URL; remove one of the two")
 	}
 }
 
@@ -44,7 +44,7 @@ func (c *Connector) checkFormat(ps *errorCollector, key string) {
 	}
 	switch precision := u.Query().Get("precision"); {
 	case precision != "" && precision != "n" && precision != "ns" && precision != "nanosecond":
-		ps.add(key+".url", "timestamps are written in nanoseconds; remove the precision parameter")
+		ps.add(key+".url", "the connector always writes timestamps in nanoseconds; remove the 'precision' parameter from the URL")
 	case len(u.Path) <= 1:
 		ps.add(key+".url", "the URL needs the path of the write endpoint, such as /write?db=NAME or /api/v2/write?org=ORG&bucket=NAME")
 	}

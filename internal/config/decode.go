@@ -224,7 +224,7 @@ func unknownKeyReason(key, path string, section reflect.Value) string {
 			}
 		}
 		if len(scopes) > 0 {
-			return "unknown setting in this scope; move it to " + strings.Join(scopes, " or ")
+			return "this setting is not valid in this section of the quota; move it to " + strings.Join(scopes, " or ")
 		}
 	}
 	for _, s := range fields(reflect.ValueOf(Default()).Elem()) {

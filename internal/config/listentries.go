@@ -95,10 +95,10 @@ func (q *Queue) checkReplicas(ps *errorCollector, key string) {
 
 func (q *Queue) check(ps *errorCollector, key string) {
 	if q.Retention == "log" && q.Overflow == "drop_oldest" {
-		ps.add(joinKey(key, "overflow"), "does not apply with retention: log, which always drops the oldest messages; remove this setting")
+		ps.add(joinKey(key, "overflow"), "does not apply when 'retention' is 'log', because such a queue always drops the oldest messages; remove this setting")
 	}
 	if q.MaxBackoff > 0 && q.MaxBackoff < q.Backoff {
-		ps.add(joinKey(key, "max_backoff"), "must not be shorter than backoff")
+		ps.add(joinKey(key, "max_backoff"), "must not be shorter than the 'backoff' setting")
 	}
 	if q.ReplicationFactor > 0 && q.MinISR > q.ReplicationFactor {
 		ps.add(joinKey(key, "min_isr"), fmt.Sprintf("%d must not exceed replication_factor (%d)", q.MinISR, q.ReplicationFactor))

@@ -102,7 +102,7 @@ func (c *Config) applyEnvironment(env []string, ps *errorCollector) {
 		}
 		if !strings.Contains(rest, "__") {
 			if key := suggestSetting(rest); key != "" {
-				ps.addAt(settingOrigin{source: name}, "", "unknown setting; closest match: "+envVariable(key)+", with two underscores for each dot in "+key)
+				ps.addAt(settingOrigin{source: name}, "", "unknown setting; closest match: "+envVariable(key)+"; write two underscores for each dot in "+key)
 			}
 			continue
 		}

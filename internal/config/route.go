@@ -172,7 +172,7 @@ func (c *Connector) parseOut(ps *errorCollector, key string) (all []ConnectorRou
 		if mapping != nil {
 			r = p.parseMapping(mapping)
 		} else if looksLikeRouteMapping.MatchString(item) {
-			ps.add(p.key, "invalid YAML in the route; quote each value that contains one of , [ ] { } ? or starts with #")
+			ps.add(p.key, "invalid YAML in the route; quote each value that starts with '#' or contains any of these characters: , [ ] { } ?")
 			continue
 		} else if err := c.checkRoute(&r); err != nil {
 			ps.add(key, fmt.Sprintf("%q: %v", item, err))
@@ -256,7 +256,7 @@ func (p *routeParser) forEachPair(n *yaml.Node, setting string, visit func(key s
 
 func (p *routeParser) parseString(n *yaml.Node, setting string) string {
 	if n.Kind != yaml.ScalarNode || strings.TrimSpace(n.Value) == "" {
-		p.addError(setting, "expected a string; quote a value that contains a comma or starts with one of # [ {")
+		p.addError(setting, "expected a string; put the value in quotes if it contains a comma or starts with '#', '[' or '{'")
 	}
 	return strings.TrimSpace(n.Value)
 }
@@ -279,7 +279,7 @@ func (p *routeParser) parseMapping(n *yaml.Node) (r ConnectorRoute) {
 		lists := map[string]*[]transform.Column{"columns": &t.Columns, "tags": &tags, "types": &types}
 		switch {
 		case (key == "tags" || key == "types") && p.c.Format != FormatInflux:
-			p.addError(key, "applies only to format: influx")
+			p.addError(key, "applies only to connectors with 'format: influx'")
 		case key == "key" && !p.c.Postgres():
 			p.addError(key, "applies only to PostgreSQL connectors")
 		case texts[key] != nil:
@@ -339,7 +339,7 @@ func (p *routeParser) checkColumnNames(t *RouteTransform, types []transform.Colu
 	for _, declared := range types {
 		t.Types[declared.Name] = declared.Expression
 		if !isColumn(declared.Name) || declared.Name == "time" {
-			p.addError("types."+declared.Name, "a type can be declared only for a column of the route, and not for the column 'time'")
+			p.addError("types."+declared.Name, "cannot declare a type for this name; it must be one of the route's columns other than 'time'")
 		} else if !slices.Contains(fieldTypes, declared.Expression) {
 			p.addError("types."+declared.Name, fmt.Sprintf("%q is not valid (accepted: %s)", declared.Expression, strings.Join(fieldTypes, ", ")))
 		}

@@ -142,7 +142,7 @@ func (b *inboundBridge) maintainSubscriptions() error {
 	if len(s.pending) == 0 {
 		b.subscribeNext()
 	} else if s.timedOut = s.stall.stalledFor(s.sentAt, maxBytes) > b.c.o.Timeout; s.timedOut {
-		return fmt.Errorf("%w to the subscription to %s within %s", errNoResponse, b.c.in[s.pending[0]].Filter, b.c.o.Timeout)
+		return fmt.Errorf("%w to the SUBSCRIBE for %s within %s", errNoResponse, b.c.in[s.pending[0]].Filter, b.c.o.Timeout)
 	}
 	var refusal error
 	complete := true

@@ -611,7 +611,7 @@ func (ps *partitionSender) recordResult(m *outgoingMessage, a sendResult) {
 	case a.expired:
 		detail := ""
 		if m.liveOnly {
-			detail = "the topic matches the connector's live_only setting"
+			detail = "the message is not kept for later delivery, because its topic matches the connector's live_only setting"
 		}
 		ps.unsettled = append(ps.unsettled, m.token)
 		ps.c.reportDrop(drop.QueueExpired, m.from, detail)

@@ -296,7 +296,7 @@ type writeProgress struct {
 
 func decodeProgress(rows [][][]byte) (p writeProgress, err error) {
 	if len(rows) != 1 {
-		return p, fmt.Errorf("table %s: a trigger or policy hides the connector's row", progressTable)
+		return p, fmt.Errorf("table %s: cannot read the row that records the connector's progress, because a trigger or row-level security policy hides that row", progressTable)
 	}
 	p.validBelow = math.MaxInt64
 	// Convert the text of the PostgreSQL multirange, such as {[0,7),[9,12)}, to a JSON array by

@@ -21,14 +21,14 @@ type RoutePreview struct {
 
 	Columns     []string       `json:"columns" doc:"Names of the values in each row."`
 	Rows        []PreviewRow   `json:"rows" doc:"Rows that the route would write, newest message first. At most 200."`
-	Errors      []PreviewError `json:"errors" doc:"Messages that would become dead letters. Values that only the remote endpoint rejects are not detected."`
+	Errors      []PreviewError `json:"errors" doc:"Messages that would become dead letters. The preview cannot detect values that the remote endpoint would reject."`
 	CreateTable string         `json:"create_table,omitempty" doc:"For PostgreSQL, a statement that creates a table for these rows."`
 }
 
 // PreviewRow is a row that a route would write, or a message that it would send.
 type PreviewRow struct {
 	Topic  string `json:"topic" doc:"Topic of the recorded message."`
-	Values []any  `json:"values" doc:"One value per column. A value of more than 4 KiB is cut short and becomes a string."`
+	Values []any  `json:"values" doc:"One value per column. A value larger than 4 KiB is truncated and returned as a string."`
 	Line   string `json:"line,omitempty" doc:"For InfluxDB, the row in line protocol."`
 }
 
@@ -211,7 +211,7 @@ func (p *routePreviewer) suggestTable() string {
 	var lines, key []string
 	for i, name := range p.Columns {
 		if p.types[i] == "" {
-			p.types[i] = "text /* no recorded value; choose a type */"
+			p.types[i] = "text /* no sample value to infer the type from; choose a type */"
 		}
 		lines = append(lines, quoteIdentifier(name)+" "+p.types[i])
 	}

@@ -127,7 +127,7 @@ func (p *programSink) read(r *bufio.Reader) {
 func (p *programSink) parseResponse(list []sendResult, line string) ([]sendResult, error) {
 	verdict, why, _ := strings.Cut(line, " ")
 	if verdict != "ok" && verdict != "no" {
-		return list, fmt.Errorf("invalid response %.100q from the program: the line must start with ok or no", line)
+		return list, fmt.Errorf("invalid response %.100q from the program: the line must start with 'ok' or 'no'", line)
 	}
 	select {
 	case at := <-p.sent:

@@ -33,7 +33,7 @@ func (c *connector) warnAboutExpiry(l *brokerConnection) {
 func (c *connector) reportMissingSession(consequence string) {
 	c.sessionsLost.Add(1)
 	c.set.o.Log.Warn("remote broker reports no session for the connector; "+consequence,
-		"connector", c.Name, "at", c.address(), "detail", "the broker has discarded the session, or it never sets Session Present")
+		"connector", c.Name, "at", c.address(), "detail", "the remote broker either discarded the session or never sets the Session Present flag")
 }
 
 // trySession checks whether the remote broker keeps a persistent session, and returns a description
@@ -50,7 +50,7 @@ func (c *connector) trySession(ctx context.Context) (findings string) {
 		if l.disconnect(); attempt == 0 && l.grantedExpiry >= 0 {
 			findings = fmt.Sprintf("; the broker expires sessions after %v, so a longer outage can lose or duplicate messages", time.Duration(l.grantedExpiry)*time.Second)
 		} else if attempt == 1 && !l.resumed {
-			findings += "; the broker did not report a test session as resumed, so a reconnect may lose or duplicate messages"
+			findings += "; the broker did not set Session Present when the test client reconnected, so a reconnect may lose or duplicate messages"
 		}
 	}
 	if l, err := c.dial(ctx, &client.Options{ClientID: c.probeID(), CleanStart: true}); err == nil {

@@ -144,7 +144,7 @@ func (con *Connectors) stopCapturing(name string) bool {
 		con.o.Log.Error("the queue of a removed connector still captures messages; delete the queue, or restart the node to retry", "queue", q.Name, "error", err)
 		return false
 	}
-	con.o.Log.Info("connector removed; its queue keeps the backlog until you delete it or restore the connector", "queue", q.Name)
+	con.o.Log.Info("connector removed; its queue keeps the backlog until you delete the queue or restore the connector", "queue", q.Name)
 	return true
 }
 

@@ -77,7 +77,7 @@ func (c *connector) checkSeparateSession(ctx context.Context) error {
 		return err
 	case err == nil && remote.resumed:
 		c.keepsSeparate.Store(true)
-		c.set.o.Log.Info("connector keeps its separate inbound connection, because the remote broker has a session for it", "connector", c.Name, "client_id", o.ClientID)
+		c.set.o.Log.Info("connector keeps its separate inbound connection, because the remote broker has a session for that connection's client ID", "connector", c.Name, "client_id", o.ClientID)
 		remote.disconnect()
 		local.disconnect()
 		return nil

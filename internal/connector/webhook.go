@@ -195,7 +195,7 @@ func (h *webhookClient) tryInflux(ctx context.Context) (string, error) {
 	} else if r.status/100 != 2 && r.isInfluxOutage() { // some servers reject an empty body
 		return "", fmt.Errorf("empty write: %w", r)
 	}
-	return fmt.Sprintf("the endpoint answered an empty write with status %d; no point was written", r.status), nil
+	return fmt.Sprintf("the endpoint answered an empty write request with status %d; no data was written", r.status), nil
 }
 
 // isInfluxOutage reports whether an error response from InfluxDB indicates a problem that affects

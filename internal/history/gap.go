@@ -40,7 +40,7 @@ func (c GapCause) Explain() string {
 		TooOld:      "the requested time is older than the history's retention limits (history.max_age, history.max_bytes, history.topics)",
 		Excluded:    "some matching topics are excluded from the history (history.exclude)",
 		LeftOut:     "messages were not recorded because the history was full (history.max_bytes), or because they exceeded history.max_rate, a topic quota (history.topics) or the maximum message size",
-		Deleted:     "messages were deleted with millrace history forget",
+		Deleted:     "messages were deleted with the command 'millrace history forget'",
 		NotStored:   "messages could not be written to the history fast enough",
 		NodeLost:    "a node failed before it stored its latest messages, or is not responding",
 		Unreadable:  "the history cannot be read",

@@ -8,7 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-var errNoForwardedRights = errors.New("cluster.address is set, but the Access passed to WithAccess cannot authorize clients that were authenticated on other nodes; implement millrace.ClusterAccess")
+var errNoForwardedRights = errors.New("the Access passed to WithAccess must implement millrace.ClusterAccess when cluster.address is set, so that this node can authorize clients that were authenticated on other nodes")
 
 // externalAccess combines the configured authentication and ACL with those of an embedding program.
 // Both must accept a client and allow each operation. The program is not consulted for listeners

@@ -333,7 +333,7 @@ func (n *Node) startRouting(ctx context.Context) error {
 		}
 	})
 	n.routing.WatchDisk(n.store.WAL.Full)
-	n.starting.setStep("waiting for subscriptions from all live nodes")
+	n.starting.setStep("waiting for all other running nodes to send their subscription lists")
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	go func() { // exits when startRouting returns

@@ -91,7 +91,7 @@ func (n *Node) applySettings(cfg *config.Config) (report admin.ReloadReport, err
 	defer n.reload.Unlock()
 	now, taken, restart := n.config.Reloaded(cfg.Completed())
 	if err := now.Validate(); err != nil {
-		err = fmt.Errorf("the new settings conflict with settings that stay in effect until you restart the node (%s): %w", strings.Join(restart, ", "), err)
+		err = fmt.Errorf("some changed settings need a restart (%s), and their current values conflict with the other new settings: %w", strings.Join(restart, ", "), err)
 		n.recordAccessReload(cfg, err)
 		return report, err
 	}

@@ -72,7 +72,7 @@ func TestSlowStartReportsProgressAndCanBeCanceled(t *testing.T) {
 		ended <- err
 	}()
 	<-slow.reading
-	for path, want := range map[string]string{"/livez": "200 live", "/readyz": "503 starting: reading the log: ", "/metrics": "503 starting"} {
+	for path, want := range map[string]string{"/livez": "200 live", "/readyz": "503 starting: reading the write-ahead log: ", "/metrics": "503 starting"} {
 		answer, err := http.Get("http://" + cfg.Admin.Address + path)
 		if err != nil {
 			t.Fatal(err)

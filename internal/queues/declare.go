@@ -14,7 +14,7 @@ func (qs *Set) declare(ctx context.Context) error {
 	for name, s := range qs.o.Declared {
 		err := qs.Declare(ctx, name, s)
 		if err != nil && name == catalog.History && ctx.Err() == nil {
-			qs.log.Warn("failed to create or update the message history queue, retrying at the next start", "error", err)
+			qs.log.Warn("failed to create or update the message history queue; the node will try again when it next starts", "error", err)
 		} else if err != nil {
 			return fmt.Errorf("queue %s: %w", name, err)
 		}
@@ -35,7 +35,7 @@ func (qs *Set) Declare(ctx context.Context, name string, s catalog.QueueSettings
 		})
 		return err
 	case s.Partitions != len(q.Partitions):
-		return fmt.Errorf("%w: the queue has %d, but the configuration declares %d", catalog.ErrPartitions, len(q.Partitions), s.Partitions)
+		return fmt.Errorf("%w: the queue's partition count is %d, but the configuration declares %d", catalog.ErrPartitions, len(q.Partitions), s.Partitions)
 	case !s.Equal(q.Settings()):
 		return qs.alter(ctx, name, s)
 	}

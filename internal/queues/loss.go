@@ -13,7 +13,7 @@ var lossEvents = [partition.LossCauses]drop.Event{
 	partition.LostToExpiry:        {Reason: drop.QueueExpired},
 	partition.LostToPurge:         {Reason: drop.QueuePurged, Detail: "the queue was purged"},
 	partition.LostToGroupDeletion: {Reason: drop.QueuePurged, Detail: "a consumer group was deleted or expired"},
-	partition.LostToSeek:          {Reason: drop.QueuePurged, Detail: "a consumer group skipped the messages"},
+	partition.LostToSeek:          {Reason: drop.QueuePurged, Detail: "a consumer group's position was moved past the messages"},
 	partition.LostUndeliverable:   {Reason: drop.Undeliverable},
 	partition.LostToFilter:        {Reason: drop.QueueFiltered},
 }

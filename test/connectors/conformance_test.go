@@ -242,13 +242,15 @@ func TestConformanceMemoryLimit(t *testing.T) {
 		for range count {
 			publisher.Publish(wire.Publish{Topic: "ok/door", Payload: picture, QoS: 1})
 		}
-		arrived := 0
-		waitUntil(t, "all pictures have arrived", func() bool {
-			e.mu.Lock()
-			defer e.mu.Unlock()
-			arrived, e.received["ok/door"] = arrived+len(e.received["ok/door"]), nil
-			return arrived >= count
-		})
+		for arrived := 0; arrived < count; { // the total time depends on the load of the machine
+			waitUntil(t, "another picture has arrived", func() bool {
+				e.mu.Lock()
+				defer e.mu.Unlock()
+				more := len(e.received["ok/door"])
+				arrived, e.received["ok/door"] = arrived+more, nil
+				return more > 0
+			})
+		}
 		status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", n.PID()))
 		if err != nil {
 			t.Skip("this system has no /proc")

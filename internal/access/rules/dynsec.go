@@ -183,7 +183,7 @@ func (d *dynsec) rulesOf(role *dynsecRole) ([]*Rule, error) {
 	for _, a := range acls {
 		r := &Rule{Allow: a.Allow, Topics: []string{a.Topic}, Place: fmt.Sprintf("%s, %s %s", place, a.Type, a.Topic)}
 		if a.Topic == "" {
-			return nil, fmt.Errorf("%s: %s ACL has no topic", place, a.Type)
+			return nil, fmt.Errorf("%s: an ACL entry of type %s has no topic", place, a.Type)
 		}
 		switch strings.ToLower(a.Type) {
 		case "publishclientsend":

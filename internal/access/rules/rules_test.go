@@ -247,7 +247,7 @@ func TestParseYAMLErrors(t *testing.T) {
 		"rules:\n  - allow: publish\n    topcs: a":           `r.yaml:3: unknown key "topcs": expected one of addresses, allow,`,
 		"rules:\n  - topics: a":                              "r.yaml:2: a rule must have exactly one of the keys \"allow\" and \"deny\"",
 		"rules:\n  - allow: publish\n    deny: publish":      "r.yaml:2: a rule must have exactly one of the keys \"allow\" and \"deny\"",
-		"rules:\n  - allow: write":                           `r.yaml:2: "write" is not one of publish, subscribe, receive, all`,
+		"rules:\n  - allow: write":                           `r.yaml:2: unknown operation "write": expected publish, subscribe, receive, all`,
 		"rules:\n  - allow: all\n    topics: [a, 'b/#/c']":   `r.yaml:3: invalid topic filter "b/#/c"`,
 		"rules:\n  - allow: all\n    topics: []":             "r.yaml:3: an empty list is not allowed",
 		"rules:\n  - deny: all\n    topics: ['a/*']":         `r.yaml:3: "a/*": * is not a wildcard in a topic filter`,

@@ -39,7 +39,7 @@ type ruleFile struct {
 }
 
 func (f *ruleFile) readGroups(p *yamlParser, n *yaml.Node) {
-	p.entries(n, "groups (group name to list of users)", func(group string, users *yaml.Node) {
+	p.entries(n, "groups (each group name maps to a list of users)", func(group string, users *yaml.Node) {
 		for _, u := range p.stringList(users) {
 			f.groups[u] = append(f.groups[u], group)
 		}
@@ -184,7 +184,7 @@ func (p *yamlParser) actions(n *yaml.Node) (a Operation) {
 		case "all":
 			a |= allOperations
 		default:
-			p.errorf(n, "%q is not one of publish, subscribe, receive, all, history", word)
+			p.errorf(n, "unknown operation %q: expected publish, subscribe, receive, all or history", word)
 		}
 	}
 	return a
@@ -200,10 +200,10 @@ func (p *yamlParser) filters(n *yaml.Node) []string {
 			p.errorf(n, "%q: * is not a wildcard in a topic filter: use + for one level or # for all remaining levels", f)
 		}
 		if strings.HasPrefix(f, "$share/") {
-			p.errorf(n, "%q: remove the $share/GROUP/ prefix: shared subscriptions are checked like ordinary ones", f)
+			p.errorf(n, "%q: remove the $share/GROUP/ prefix, because ACL rules match a shared subscription by its topic filter only", f)
 		}
 		if strings.HasPrefix(f, "$stream/") {
-			p.errorf(n, "%q: a stream uses the ACL rules of its queue: replace $stream/ with $queue/, or use the key \"queues\"", f)
+			p.errorf(n, "%q: a stream uses the ACL rules of its queue. Replace $stream/ with $queue/, or list the queue under the key \"queues\"", f)
 		}
 	}
 	return all

@@ -357,7 +357,7 @@ func (o *Owners) closeLost() {
 	}
 	o.broker.PauseShards(planned)
 	if sessions := o.broker.CloseShards(lost); sessions > 0 {
-		o.log.Info("sessions moved to a new shard owner", "sessions", sessions, "shards", len(lost))
+		o.log.Info("sessions were reassigned to another node", "sessions", sessions, "shards", len(lost))
 	}
 	o.notifyWaiters()
 }

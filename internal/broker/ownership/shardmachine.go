@@ -120,7 +120,7 @@ func (s *ShardMachine) Import(from io.Reader) error { return s.store.Import(s.sh
 func (s *ShardMachine) Restore(index uint64, data []byte) error {
 	need, err := StoredUpTo(index, data)
 	if err == nil && s.Durable() < need {
-		err = &sessionstore.CorruptError{What: fmt.Sprintf("session state in %s ends at log entry %d but must reach entry %d: files are missing", datadir.State, s.Durable(), need)}
+		err = &sessionstore.CorruptError{What: fmt.Sprintf("session state files are missing from %s: the stored state ends at log entry %d, but must reach entry %d", datadir.State, s.Durable(), need)}
 	}
 	return err
 }

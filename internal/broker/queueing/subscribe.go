@@ -79,7 +79,7 @@ func (w *worker) validateSubscription(l *broker.Connection, j *pendingQueueFilte
 		return invalid("a dead-letter queue cannot be consumed with a topic filter; to read only some of its messages, use $stream/" + j.f.name)
 	}
 	if j.f.stream && j.f.group != "" {
-		return invalid("a stream cannot be a shared subscription; remove the $share prefix, or keep the prefix and use $queue/" + j.f.name)
+		return invalid("$stream/ cannot be used in a shared subscription; remove the $share prefix, or keep the prefix and use $queue/" + j.f.name)
 	}
 	g := &j.group
 	g.Name, g.Filter, g.Stream = j.f.group, j.f.levels, j.f.stream
@@ -96,7 +96,7 @@ func (w *worker) validateSubscription(l *broker.Connection, j *pendingQueueFilte
 	case g.Stream && n > math.MaxUint16:
 		return invalid("the combined length of the stream filter and the client ID is too long")
 	case !g.Stream && (g.Name == "." || g.Name == ".."):
-		return invalid("invalid consumer group name '" + g.Name + "': the name is reserved in URL paths")
+		return invalid("invalid consumer group name '" + g.Name + "': a group cannot be named '.' or '..', because these have a special meaning in URL paths")
 	case !g.Stream && n > queues.MaxGroupName:
 		return invalid("consumer group name is longer than " + strconv.Itoa(queues.MaxGroupName) + " bytes")
 	}

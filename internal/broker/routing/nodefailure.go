@@ -24,7 +24,7 @@ func (n *PeerNodes) Process() uint64 { return n.process }
 // fact still be running. If it comes back, its clients receive those messages before they are
 // disconnected, and so see no gap.
 func (n *PeerNodes) EpochEnded(node uint64) {
-	n.log.Info("cluster declared a node stopped or dead", "node", node)
+	n.log.Info("the cluster marked a node as stopped or dead", "node", node)
 	o := n.findPeer(node)
 	if o == nil {
 		return

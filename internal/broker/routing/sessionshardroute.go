@@ -144,7 +144,7 @@ func (s *sessionShardRoute) observeTerm(term uint64) {
 
 // errStaleOrigin indicates that a message comes from an outbox that now has a different owner. The
 // new owner routes the message again.
-var errStaleOrigin = errors.New("routing: the message's outbox has moved to a new owner")
+var errStaleOrigin = errors.New("routing: the publisher's session has moved to a new owner node")
 
 // isStaleOrigin reports whether a message was sent by an earlier owner of its outbox. Such a
 // message must not be delivered to a shared subscription group, because the new owner may already

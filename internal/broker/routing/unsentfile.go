@@ -38,7 +38,7 @@ func (n *PeerNodes) UseDataDir(dir *datadir.Dir) {
 	close(f.written)
 	var noted map[uint64]uint64
 	if err := dir.ReadJSON(datadir.UnsentFile, &noted); err != nil {
-		n.log.Warn("failed to read the list of nodes for which this node had unsent messages; clients of other nodes may have missed messages", "error", err)
+		n.log.Warn("failed to read the file that tracks unsent messages; clients on other nodes may have missed messages", "error", err)
 	}
 	maps.Copy(f.process, noted)
 }
@@ -99,7 +99,7 @@ func (f *unsentFile) set(node, process uint64) <-chan struct{} {
 		defer close(written)
 		<-before
 		if err := dir.Write(datadir.UnsentFile, string(text)+"\n"); err != nil {
-			log.Warn("failed to write the list of nodes for which this node has unsent messages", "file", datadir.UnsentFile, "error", err)
+			log.Warn("failed to write the file that tracks unsent messages for other nodes", "file", datadir.UnsentFile, "error", err)
 		}
 	}()
 	return written

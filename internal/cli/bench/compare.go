@@ -205,11 +205,11 @@ func WriteComparison(w io.Writer, nameA, nameB string, all []Comparison, skipped
 		return err
 	}
 	if skipped > 0 {
-		fmt.Fprintf(w, "%d results were excluded because they reported problems\n", skipped)
+		fmt.Fprintf(w, "%d results were excluded because their benchmark runs reported problems\n", skipped)
 	}
 	for _, c := range all {
 		if c.Verdict == "unknown" {
-			_, err := fmt.Fprintln(w, "unknown: too few rounds to detect a difference; run both benchmarks alternately, at least four rounds each")
+			_, err := fmt.Fprintln(w, "verdict 'unknown' means too few rounds to detect a difference; alternate between the two benchmarks for at least four rounds each")
 			return err
 		}
 	}

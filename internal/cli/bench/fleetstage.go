@@ -193,7 +193,7 @@ func (s *clearWillsStage) step(now int64) (int64, bool) {
 		e.publishFromBackEnd(mqtt.PublishHead{QoS: g.QoS, Retain: true, PacketID: e.nextPacketID()}, formatStatusTopic(g.Base, s.next), nil)
 	}
 	if now-e.lastActivity > int64(e.stage.Drain) {
-		e.errors["the broker did not acknowledge the deletion of the retained wills"]++
+		e.errors["the broker did not acknowledge the deletion of the retained will messages"]++
 		return now, true
 	}
 	return farFuture, e.counters.Sent == e.counters.Acked

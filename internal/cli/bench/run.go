@@ -78,7 +78,7 @@ func Run(ctx context.Context, o Options) (*Result, error) {
 		o.Workers = (o.Scenario.Sockets() + sparePerWorker) / max(1, DescriptorLimit()-2*sparePerWorker)
 		o.Workers = max(1, o.Workers+1)
 		if o.Workers > maxAutoWorkers {
-			return nil, fmt.Errorf("%d connections require %d worker processes, because each process can open only %d files; pass --workers to start that many",
+			return nil, fmt.Errorf("%d connections require %d worker processes, because each process can open only %d files; set --workers to the required number of processes",
 				o.Scenario.Sockets(), o.Workers, DescriptorLimit())
 		}
 	}

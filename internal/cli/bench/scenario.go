@@ -194,7 +194,7 @@ func (s *Scenario) Validate() error {
 		bad(s.QoS == 0, "qos", `kind "fleet" requires "qos" to be 1 or 2, because the scenario checks that every will message arrives`)
 		bad(s.Messages > 0, "messages", `"messages" cannot be used with kind "fleet", because the publishers keep publishing until each event ends`)
 		event := s.findInvalidEvent()
-		bad(event != "", "events", `event %q is unknown or out of order; "broadcast" and "disconnect" require connected devices, "reconnect" must follow "disconnect", and "storm" must come first or follow "disconnect"`, event)
+		bad(event != "", "events", `event %q is unknown or out of order; the first event must be "storm", "broadcast" or "disconnect". After "disconnect", use "reconnect" or "storm". After any other event, use "broadcast" or "disconnect"`, event)
 	case KindIdle, KindConnect:
 		bad(s.Clients == 0, "kind", `kind %q requires "clients" to be set`, s.Kind)
 	case KindChurn, KindStorm:

@@ -46,7 +46,7 @@ func ParseTarget(s string) (Target, error) {
 		case "ws", "wss":
 			t.Transport = u.Scheme
 		default:
-			return t, fmt.Errorf("broker %q: unknown scheme %q", s, u.Scheme)
+			return t, fmt.Errorf("broker %q: unknown scheme %q; use mqtt, mqtts, ws or wss", s, u.Scheme)
 		}
 	}
 	hosts[0] = t.Host

@@ -365,9 +365,9 @@ func (p *presenceLoad) Check() *Result {
 		for number, l := range one.attempts {
 			switch {
 			case l.state == connectionLost && l.wills != 1<<p.receivers-1:
-				p.violations.record(&p.violations.Lost, "client %d lost connection %d at %.1f s, but its will message reached only %d of %d subscribers (%s)", i, number, l.changedAt.Seconds(), bits.OnesCount8(l.wills), p.receivers, one.describeLoss(number))
+				p.violations.record(&p.violations.Lost, "client %d lost its connection #%d at %.1f s, but its will message reached only %d of %d subscribers (%s)", i, number, l.changedAt.Seconds(), bits.OnesCount8(l.wills), p.receivers, one.describeLoss(number))
 			case (l.state == online || l.state == disconnected) && l.wills > 0:
-				p.violations.record(&p.violations.Unsent, "the will message of client %d was published, although its connection %d was not lost (last state change at %.1f s)", i, number, l.changedAt.Seconds())
+				p.violations.record(&p.violations.Unsent, "the will message of client %d was published, although the client's connection #%d was not lost (last state change at %.1f s)", i, number, l.changedAt.Seconds())
 			}
 		}
 	}
@@ -383,10 +383,10 @@ func (c *presenceClient) describeLoss(number int) string {
 		text = "persistent session"
 	}
 	if l.undisturbed {
-		text += ", closed by the client while there was no fault"
+		text += ", connection closed by the client while no fault was active"
 	}
 	if number+1 < len(c.attempts) {
-		text += fmt.Sprintf(", next attempt %.1f s later", (c.attempts[number+1].beganAt - l.changedAt).Seconds())
+		text += fmt.Sprintf(", next connection attempt %.1f s later", (c.attempts[number+1].beganAt - l.changedAt).Seconds())
 	}
 	return text
 }

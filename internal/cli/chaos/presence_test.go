@@ -21,11 +21,11 @@ func TestCheckPresence(t *testing.T) {
 		{"a will for the living", func(p *presenceLoad, one *presenceClient) {
 			p.setState(one, p.recordAttempt(one), online)
 			p.recordStatus("off 0 0", 1)
-		}, "0 lost, 0 duplicated, 0 reordered, 1 never sent"},
+		}, "0 lost, 0 duplicated, 0 reordered, 1 received but never sent"},
 		{"one for who left in order", func(p *presenceLoad, one *presenceClient) {
 			p.setState(one, p.recordAttempt(one), disconnected)
 			p.recordStatus("off 0 0", 0)
-		}, "0 lost, 0 duplicated, 0 reordered, 1 never sent"},
+		}, "0 lost, 0 duplicated, 0 reordered, 1 received but never sent"},
 		{"dead", func(p *presenceLoad, one *presenceClient) {
 			p.setState(one, p.recordAttempt(one), connectionLost)
 			p.recordStatus("off 0 0", 0)

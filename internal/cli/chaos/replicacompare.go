@@ -37,7 +37,7 @@ func (run *Run) compareReplicas(ctx context.Context) error {
 			}
 			for _, r := range l.Replicas {
 				if r.Differs > 0 {
-					run.unequal = append(run.unequal, fmt.Sprintf("log %s: the replica on node %d differs from the leader's, starting at entry %d", l.Log, r.Node, r.Differs))
+					run.unequal = append(run.unequal, fmt.Sprintf("Raft log %s: the replica on node %d differs from the leader's, starting at entry %d", l.Log, r.Node, r.Differs))
 				}
 			}
 		}

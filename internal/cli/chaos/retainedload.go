@@ -158,7 +158,7 @@ func (r *retainedLoad) recordLost(name string, node, has int) {
 	if !known {
 		r.Ledger.mu.Lock()
 		defer r.Ledger.mu.Unlock()
-		r.violations.record(&r.violations.Lost, "retained update %s was acknowledged, but node %d still has update %d of that topic (-1 means no retained message)", name, node+1, has)
+		r.violations.record(&r.violations.Lost, "retained message %s was acknowledged, but node %d still has message number %d for that topic (-1 means no retained message)", name, node+1, has)
 	}
 }
 

@@ -109,7 +109,7 @@ func (ledger *Ledger) Check() *Result {
 func (r *Result) Err() error {
 	var errs []error
 	if r.Lost+r.Duplicated+r.Reordered+r.Unsent+r.SessionsLost > 0 {
-		errs = append(errs, fmt.Errorf("%d lost, %d duplicated, %d reordered, %d never sent, %d sessions lost:\n  %s",
+		errs = append(errs, fmt.Errorf("%d lost, %d duplicated, %d reordered, %d received but never sent, %d sessions lost:\n  %s",
 			r.Lost, r.Duplicated, r.Reordered, r.Unsent, r.SessionsLost, strings.Join(r.Examples, "\n  ")))
 	}
 	if r.Unacknowledged > 0 {

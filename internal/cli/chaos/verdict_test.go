@@ -25,17 +25,17 @@ func TestCheckQueue(t *testing.T) {
 		want  string // prefix of the error; "" means no error
 	}{
 		{"nothing", func(*Ledger, int) {}, ""},
-		{"lost", func(r *Ledger, lane int) { play(r, lane, 10, -1) }, "1 lost, 0 duplicated, 0 reordered, 0 never sent"},
-		{"stored twice", func(r *Ledger, lane int) { play(r, lane, 10, 11) }, "0 lost, 1 duplicated, 0 reordered, 0 never sent"},
+		{"lost", func(r *Ledger, lane int) { play(r, lane, 10, -1) }, "1 lost, 0 duplicated, 0 reordered, 0 received but never sent"},
+		{"stored twice", func(r *Ledger, lane int) { play(r, lane, 10, 11) }, "0 lost, 1 duplicated, 0 reordered, 0 received but never sent"},
 		{"delivered again after a failover", func(r *Ledger, lane int) {
 			n := play(r, lane, 10, 10)
 			r.Outage("kill")
 			time.Sleep(time.Millisecond)
 			r.recordQueueDelivery(nameOf(lane, n), 0, 10)
 		}, ""},
-		{"out of order", func(r *Ledger, lane int) { play(r, lane, 11, 11); play(r, lane, 10, 10) }, "0 lost, 0 duplicated, 1 reordered, 0 never sent"},
-		{"two logs", func(r *Ledger, _ int) { play(r, r.newLane(), 1, 1) }, "0 lost, 0 duplicated, 1 reordered, 0 never sent"},
-		{"from nowhere", func(r *Ledger, _ int) { r.recordQueueDelivery("0/99", 0, 99) }, "0 lost, 0 duplicated, 0 reordered, 1 never sent"},
+		{"out of order", func(r *Ledger, lane int) { play(r, lane, 11, 11); play(r, lane, 10, 10) }, "0 lost, 0 duplicated, 1 reordered, 0 received but never sent"},
+		{"two logs", func(r *Ledger, _ int) { play(r, r.newLane(), 1, 1) }, "0 lost, 0 duplicated, 1 reordered, 0 received but never sent"},
+		{"from nowhere", func(r *Ledger, _ int) { r.recordQueueDelivery("0/99", 0, 99) }, "0 lost, 0 duplicated, 0 reordered, 1 received but never sent"},
 		{"no answer, and stored", func(r *Ledger, lane int) { r.recordQueueDelivery(nameOf(lane, r.next(lane)), 0, 12) }, ""},
 		{"no answer, and not stored", func(r *Ledger, lane int) { r.next(lane) }, ""},
 	} {

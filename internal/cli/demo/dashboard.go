@@ -292,7 +292,7 @@ func (e *faultEvent) texts() []screen.StyledText {
 var helpText = []string{
 	"Six publishers and three consumers use a queue with three partitions. Each",
 	"partition has a replica on every node and one leader. A message is acknowledged",
-	"once a majority has it on disk, so any one node can fail without data loss.",
+	"once two nodes have it on disk, so any one node can fail without data loss.",
 	"",
 	"1 2 3, Up, Down   select a node",
 	"k                 kill the node with SIGKILL, like a crash",

@@ -23,7 +23,7 @@ func readTotals(r io.Reader) (*metricTotals, error) {
 		return nil, fmt.Errorf("metrics: %w", err)
 	}
 	if families["millrace_info"] == nil {
-		return nil, fmt.Errorf("the /metrics endpoint does not belong to a Millrace node: millrace_info is missing")
+		return nil, fmt.Errorf("the /metrics endpoint does not belong to a Millrace node: the metric millrace_info is missing")
 	}
 	return &metricTotals{time.Now(), families}, nil
 }

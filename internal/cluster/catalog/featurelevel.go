@@ -58,7 +58,7 @@ func (c *Change) RequiredLevel() (level feature.Level, what string) {
 	case c.Configure != nil, c.Join != nil && c.Join.Settings != NodeSettings{}:
 		return feature.NodeSettings, "node.zone or cluster.replication_factor"
 	case c.Join != nil && len(c.Join.Replaces) > 0:
-		return feature.NodeRebuild, "the rebuild of a node"
+		return feature.NodeRebuild, "rebuilding a node"
 	case c.Create != nil:
 		level, key = feature.OfQueue(&c.Create.Settings.Queue)
 	case c.Alter != nil:
@@ -89,7 +89,7 @@ func decodeChange(data []byte) (*Change, error) {
 // replicas may act on that field, so ignoring it could make the replicas diverge.
 func decodeStrictly(data []byte, v any) error {
 	if len(data) == 0 || data[0] != catalogVersion {
-		return fmt.Errorf("the encoding is not version %d", catalogVersion)
+		return fmt.Errorf("unsupported catalog data format; expected format version %d", catalogVersion)
 	}
 	d := json.NewDecoder(bytes.NewReader(data[1:]))
 	d.DisallowUnknownFields()

@@ -63,7 +63,7 @@ func (s *QueueSettings) CheckReplicas(nodes int, old *QueueSettings) error {
 		want, had int
 	}{{"replication_factor", s.ReplicationFactor, old.ReplicationFactor}, {"min_isr", s.MinISR, old.MinISR}} {
 		if n.want > nodes && n.want != n.had {
-			return fmt.Errorf("%s is %d, but %w; omit the setting or set it to 0 to choose the value automatically", n.setting, n.want, ErrReplicas)
+			return fmt.Errorf("%s is %d, but %w; to have the value chosen automatically, omit the setting or set it to 0", n.setting, n.want, ErrReplicas)
 		}
 	}
 	return nil

@@ -244,7 +244,7 @@ func (m *Mesh) validateHello(h *hello) (p *peer, why string) {
 	}
 	if before := m.o.RollbackDetector.peerEnd(h.Node); h.Start.rolledBackFrom(&before) {
 		if !p.rollbackLogged.Swap(true) {
-			m.o.Log.Warn("refused a peer whose data directory is an outdated copy; the local node has newer data, so do not delete the local data directory", "node", h.Node, "name", p.name)
+			m.o.Log.Warn("refused a connection from another node whose data directory is an outdated copy; do not delete the local node's data directory, which has the newer data", "node", h.Node, "name", p.name)
 		}
 		return nil, fmt.Sprintf("the data directory of node %d is an outdated copy; start that node with an empty data directory to join as a new node", h.Node)
 	}

@@ -108,7 +108,7 @@ func (l *link) run() {
 	_ = l.Close()
 	all.Wait()
 	if p.ctx.Err() == nil {
-		p.mesh.o.Log.Warn("lost the link to another node", "node", p.number, "name", p.name, "reason", l.endReason)
+		p.mesh.o.Log.Warn("lost the connection to another node", "node", p.number, "name", p.name, "reason", l.endReason)
 	}
 }
 

@@ -287,7 +287,7 @@ func (p *peer) linkUp(l *link) {
 	if l.via != 0 {
 		way = append(way, "over", l.via)
 	}
-	p.mesh.o.Log.Info("linked to another node", way...)
+	p.mesh.o.Log.Info("connected to another node", way...)
 	p.mesh.groups.NodeUp(p.number)
 	p.mesh.messages.Linked(p.number)
 }

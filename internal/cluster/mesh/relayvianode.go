@@ -193,7 +193,7 @@ func (p *peer) retryDirect(ctx context.Context, l *link) *link {
 func (m *Mesh) relay(near net.Conn, to uint64) error {
 	p := m.peer(to)
 	if p == nil || !p.hasDirectLink() {
-		return fmt.Errorf("%w: the relay has no direct link to node %d", errRefused, to)
+		return fmt.Errorf("%w: the relay node has no direct connection to node %d", errRefused, to)
 	}
 	far, err := p.dialDirect(p.ctx, nil)
 	if err != nil {

@@ -43,7 +43,7 @@ func (con *Controller) explainBlock(l *ClusterLog, s *LogStatus) string {
 			return fmt.Sprintf("%s has no quorum: %s; restore these nodes, or run millrace cluster repair if they are lost permanently", l.name(), failed)
 		}
 		if slices.Contains(con.UnavailableLogs(), l.name()) {
-			return l.name() + " has no leader; check the nodes' logs, and run millrace cluster repair --dry-run"
+			return l.name() + " has no leader; check the log output of the nodes, and run millrace cluster repair --dry-run"
 		}
 		return ""
 	}
@@ -60,7 +60,7 @@ func (con *Controller) explainBlock(l *ClusterLog, s *LogStatus) string {
 		awaited = wanted // see isSafeChange
 	}
 	if failed := x.describeFailures(awaited); failed != "" {
-		return fmt.Sprintf("the replicas of %s cannot move: %s; restore or remove these nodes", l.name(), failed)
+		return fmt.Sprintf("the replicas of %s cannot be moved because %s; restore or remove these nodes", l.name(), failed)
 	}
 	return ""
 }

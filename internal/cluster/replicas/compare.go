@@ -17,7 +17,7 @@ import (
 // ReplicaComparison is the result of checking that the replicas of a log hold identical bytes. It
 // covers the range of entries that all replicas have applied and still store.
 type ReplicaComparison struct {
-	Log     string `json:"log" doc:"Name of the log: QUEUE/NUMBER for a partition, \"sessions NUMBER\" for a session shard, or \"catalog\"."`
+	Log     string `json:"log" doc:"Name of the Raft log: QUEUE/PARTITION for a queue partition, \"sessions NUMBER\" for a session shard, or \"catalog\"."`
 	Entries uint64 `json:"entries" doc:"Number of log entries compared."`
 	Bytes   int64  `json:"bytes"`
 	// More is true if the comparison of this log continues on the next page.
@@ -30,9 +30,9 @@ type ReplicaComparison struct {
 // ComparedReplica is the comparison result for one replica.
 type ComparedReplica struct {
 	Node uint64 `json:"node"`
-	Lag  uint64 `json:"lacks,omitempty" doc:"Number of entries by which this replica is behind the most up-to-date replica."`
+	Lag  uint64 `json:"lacks,omitempty" doc:"Replication lag: how many log entries this replica is behind the most up-to-date replica."`
 	// Differs is the index of the first entry that differs from the leader's, or 0 if none does.
-	Differs uint64 `json:"differs,omitempty" doc:"Index of the first entry that differs from the leader's. A difference means corrupt data and indicates a bug."`
+	Differs uint64 `json:"differs,omitempty" doc:"Index of the first log entry that differs between this replica and the leader. A difference means that data is corrupt, and indicates a bug."`
 }
 
 // Same reports whether all replicas were compared and found identical.
@@ -141,7 +141,7 @@ type replicaDigest struct {
 func (l *ClusterLog) localDigest(lo, hi uint64, maxBytes int64) (h replicaDigest) {
 	local := l.replica()
 	if local == nil {
-		return replicaDigest{Error: "the node has no replica of this log"}
+		return replicaDigest{Error: "the node has no replica of this Raft log"}
 	}
 	var err error
 	if hi == 0 {
@@ -192,7 +192,7 @@ func (l *ClusterLog) compareOnce(lo uint64, until time.Time) (c ReplicaCompariso
 	c = ReplicaComparison{Log: l.name(), Replicas: []ComparedReplica{}}
 	s, err := l.peers.logStatus(l.group)
 	if err != nil {
-		return c, errors.New("the log has no leader, or its replicas are being changed")
+		return c, errors.New("the Raft log has no leader, or its replicas are being changed")
 	}
 	hi, furthest := uint64(0), uint64(0)
 	nodes := []uint64{s.Leader}
@@ -264,7 +264,7 @@ func (d *replicaDigest) err(node uint64) error {
 	case d.Error != "":
 		return fmt.Errorf("node %d: %s", node, d.Error)
 	case len(d.Sum) == 0:
-		return fmt.Errorf("node %d runs a version that cannot compare replicas; upgrade it", node)
+		return fmt.Errorf("node %d runs a version that cannot compare replicas; upgrade that node", node)
 	}
 	return nil
 }

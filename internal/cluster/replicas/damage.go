@@ -53,7 +53,7 @@ func (con *Controller) CheckDispensable(ctx context.Context, node uint64) error 
 	table := con.Table()
 	switch {
 	case !con.Allows(feature.NodeRebuild):
-		return fmt.Errorf("%w: the cluster is not fully upgraded; replace node %d manually", feature.ErrNotEnabled, node)
+		return fmt.Errorf("%w: the cluster cannot rebuild a node automatically until all nodes are upgraded; replace node %d manually", feature.ErrNotEnabled, node)
 	case !slices.ContainsFunc(table.Nodes, func(n catalog.Node) bool { return n.Number == node }):
 		return fmt.Errorf("node %d was removed from the cluster; to rejoin, start it with an empty data directory", node)
 	case x.isUp(node):
@@ -72,7 +72,7 @@ func (con *Controller) CheckDispensable(ctx context.Context, node uint64) error 
 		for i, group := range batch {
 			queries.Go(func() {
 				if !x.queryQuorum(group) {
-					errs[i] = fmt.Errorf("%s has no quorum without node %d, which may hold the last copy of that data", con.LogName(group), node)
+					errs[i] = fmt.Errorf("%s has no quorum without node %d, so that node may hold the only remaining copy of some data", con.LogName(group), node)
 				}
 			})
 		}

@@ -62,7 +62,7 @@ func (con *Controller) RequireSupport(needed feature.Level, what string) error {
 	if con.Allows(needed) || len(behind) == 0 {
 		return nil
 	}
-	return fmt.Errorf("%w: %s needs feature level %d on all nodes; first upgrade, start or remove these nodes: %s", feature.ErrNotEnabled, what, needed, strings.Join(behind, ", "))
+	return fmt.Errorf("%w: %s needs feature level %d on all nodes; these nodes must first be upgraded, started or removed: %s", feature.ErrNotEnabled, what, needed, strings.Join(behind, ", "))
 }
 
 // requireLevel returns feature.ErrNotEnabled if the cluster's feature level is below needed. The
@@ -74,7 +74,7 @@ func (con *Controller) requireLevel(needed feature.Level, what string) error {
 	behind := con.nodesBelow(needed)
 	fix := "all nodes are upgraded, so the cluster will raise its feature level automatically; retry in a few seconds"
 	if len(behind) > 0 {
-		fix = "to use this feature, first upgrade, start or remove these nodes: " + strings.Join(behind, ", ")
+		fix = "these nodes must first be upgraded, started or removed: " + strings.Join(behind, ", ")
 	}
 	return fmt.Errorf("%w: %s needs feature level %d, and the cluster is at level %d; %s", feature.ErrNotEnabled, what, needed, con.Level(), fix)
 }

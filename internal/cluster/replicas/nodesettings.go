@@ -21,7 +21,7 @@ const (
 func (con *Controller) Configure(s catalog.NodeSettings) {
 	con.settings.Store(&s)
 	if s != (catalog.NodeSettings{}) && con.o.Peers != nil && !con.Allows(feature.NodeSettings) {
-		con.log.Warn("node.zone and cluster.replication_factor take effect when all nodes are upgraded", "feature_level", int(con.Level()))
+		con.log.Warn("node.zone and cluster.replication_factor will not take effect until all nodes are upgraded", "feature_level", int(con.Level()))
 	}
 	con.NotifyWatchers()
 }

@@ -67,7 +67,7 @@ func (con *Controller) Drained() []uint64 {
 type PendingMoves struct {
 	Leaderships int    `json:"leaderships" doc:"Number of partitions and session shards whose leadership has yet to be transferred."`
 	Replicas    int    `json:"replicas" doc:"Number of partition and session shard replicas that are still being created."`
-	Blocked     string `json:"blocked,omitempty" doc:"Reason why one of the pending moves cannot proceed, and the fix."`
+	Blocked     string `json:"blocked,omitempty" doc:"Explains why a pending leadership transfer or replica move is blocked, and how to fix the problem."`
 }
 
 // maxConcurrentQueries limits the number of status queries that Moves runs at once.

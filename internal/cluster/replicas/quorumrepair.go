@@ -32,8 +32,8 @@ type GroupRepair struct {
 	Log       string `json:"log" doc:"Name of the Raft group: 'sessions N' for a session shard, or QUEUE/PARTITION for a queue partition."`
 	Survivors int    `json:"survivors" doc:"Number of surviving replicas that have data."`
 	Source    string `json:"source,omitempty" doc:"Name of the node with the newest surviving replica."`
-	LastIndex uint64 `json:"last_index" doc:"Index of the last log entry that is kept."`
-	Loss      string `json:"loss" doc:"Data that the repair loses. 'recent_writes' means any log entries after 'last_index' that the lost nodes had. 'all_data' means that no replica survives, so the group restarts empty."`
+	LastIndex uint64 `json:"last_index" doc:"Index of the last Raft log entry that the repair keeps."`
+	Loss      string `json:"loss" doc:"Extent of the data loss. 'recent_writes': if the lost nodes had log entries after 'last_index', those entries are lost. 'all_data': no replica survives, so the Raft group restarts empty."`
 }
 
 // survivorState is one node's response to querySurvivor. Replica is 0 if it has no replica.
@@ -92,7 +92,7 @@ func (l *ClusterLog) forceQuorum(request []byte) string {
 	if err != nil {
 		return err.Error()
 	}
-	l.peers.logger.Warn("rebuilding a Raft group from this node's replica; later entries on the lost nodes are discarded", "log", l.name(), "last_index", r.Source.LastIndex)
+	l.peers.logger.Warn("rebuilding a Raft group from this node's replica; any newer entries that the lost nodes had are discarded", "log", l.name(), "last_index", r.Source.LastIndex)
 	return ""
 }
 
@@ -180,11 +180,11 @@ func (s *groupSurvey) needsRepair() bool {
 func (s *groupSurvey) checkSource() error {
 	source := s.findSource()
 	if source.Failed {
-		return errors.New("its newest replica has stopped after an error")
+		return errors.New("its most up-to-date replica has stopped after an error")
 	}
 	for _, r := range s.states {
 		if r.Commit > source.LastIndex || r.Commit > r.LastIndex && r.Commit > source.Commit {
-			return errors.New("the group's newest data is in an incomplete replica")
+			return errors.New("the replica that has the newest data is incomplete")
 		}
 	}
 	return nil
@@ -195,7 +195,7 @@ func (s *groupSurvey) planRepair() (GroupRepair, error) {
 	source := s.findSource()
 	plan := GroupRepair{Log: s.log.name(), LastIndex: source.LastIndex, Loss: LossAll}
 	if err := s.checkSource(); err != nil {
-		return plan, fmt.Errorf("%s cannot be rebuilt: %w; if this Raft group belongs to a queue, delete the queue, or else use millrace cluster recover", plan.Log, err)
+		return plan, fmt.Errorf("%s cannot be rebuilt: %w; if this Raft group belongs to a queue, delete the queue; otherwise, run millrace cluster recover", plan.Log, err)
 	}
 	for _, r := range s.states {
 		if r.LastIndex > 0 {
@@ -300,7 +300,7 @@ func (con *Controller) Repair(ctx context.Context, lost []uint64) ([]GroupRepair
 		}
 		select {
 		case <-ctx.Done():
-			return nil, fmt.Errorf("%w: the lost nodes are removed, but %w; to continue, run millrace cluster repair with no node arguments", ErrCannotRepair, unfinished)
+			return nil, fmt.Errorf("%w: the lost nodes were removed from the cluster, but %w; to continue, run millrace cluster repair with no node arguments", ErrCannotRepair, unfinished)
 		case <-time.After(removePollInterval):
 		}
 	}

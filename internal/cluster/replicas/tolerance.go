@@ -23,7 +23,7 @@ type FaultTolerance struct {
 	Zones int `json:"zones" doc:"Number of additional zone failures that the cluster can tolerate now, regardless of which zones fail. A node without node.zone counts as a separate zone."`
 	// LimitedBy is the name of a log that tolerates the fewest node failures, in the format of
 	// ReplicaComparison.Log.
-	LimitedBy string `json:"limited_by" doc:"Name of a Raft group that tolerates the fewest node failures: 'catalog', 'sessions N' for a session shard, or QUEUE/PARTITION for a queue partition."`
+	LimitedBy string `json:"limited_by" doc:"Name of the Raft group that limits fault tolerance, because it tolerates the fewest node failures: 'catalog', 'sessions N' for a session shard, or QUEUE/PARTITION for a queue partition."`
 }
 
 // quorumState is a leader's view of the voters of one log.
@@ -133,7 +133,7 @@ func (con *Controller) FaultTolerance() (FaultTolerance, error) {
 				lists[i] = x.listQuorums()
 			case !x.isUp(n.Number):
 			case con.SupportedLevel(n.Number) < feature.NodeSettings:
-				errs[i] = fmt.Errorf("node %s runs an earlier version", n.Name)
+				errs[i] = fmt.Errorf("node %s runs an earlier version that cannot report fault tolerance", n.Name)
 			case x.Query(n.Number, catalog.Group, &lists[i], queryQuorums, nil) != nil:
 				errs[i] = fmt.Errorf("node %s did not respond", n.Name)
 			}

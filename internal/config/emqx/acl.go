@@ -118,7 +118,7 @@ func convertClients(t erlangTerm) ([]aclClientMatch, error) {
 	}
 	kind, value := t.items[0].text, t.items[1]
 	if length := map[bool]int{false: 2, true: 3}[kind == "client_attr"]; len(t.items) != length {
-		return nil, fmt.Errorf("the condition %q needs %d elements", kind, length)
+		return nil, fmt.Errorf("the condition %q must be a tuple of %d elements", kind, length)
 	}
 	// Reject an empty list: it would become a rule without a condition, which matches every client.
 	if (kind == "and" || kind == "or" || kind == "ipaddrs") && (value.kind != list || len(value.items) == 0) {
@@ -297,7 +297,7 @@ func convertAction(action, topics erlangTerm) ([]aclRule, error) {
 		case strings.ContainsAny(text, "+#"):
 			literal.Filters = append(literal.Filters, text)
 		case strings.Contains(text, "%"):
-			return nil, fmt.Errorf("%s: a literal %% is not supported", t)
+			return nil, fmt.Errorf("%s: the character '%%' is not supported in an 'eq' topic", t)
 		default: // without wildcards, an "eq" filter is a topic name and also applies to publishes
 			r.Topics = append(r.Topics, text)
 		}

@@ -98,7 +98,7 @@ func (c *converter) translateLogins(open, closed []importedListener, hasRules bo
 		if !anonymous {
 			c.Set(nil, l.key+"login", "off")
 		} else if hasRules {
-			c.Note(place, l.path, "ACL rules for a user name apply only to clients that authenticate; other clients are treated as anonymous or are refused")
+			c.Note(place, l.path, "in Millrace, ACL rules that match a user name apply only to authenticated clients; unauthenticated clients are either treated as anonymous or refused")
 		}
 	}
 	for _, l := range closed {
@@ -117,7 +117,7 @@ func (c *converter) translateCertificateUser(listeners []importedListener, hasCh
 	case o.Value != "cn":
 		o.Refuse("only the value cn (common name) is supported; use cn, and adapt the ACL rules")
 	case hasChain && slices.ContainsFunc(listeners, func(l importedListener) bool { return l.verifiesPeer && !c.skipsAuthentication(l) }):
-		o.Refuse("a client with a certificate would skip the authenticators; remove this option, or set enable_authn = false on the listeners that request certificates")
+		o.Refuse("Millrace would accept a client with a certificate without checking the authenticators; remove this option, or set enable_authn = false on the listeners that request certificates")
 	default:
 		c.Set(o, "access.certificate_user", "common_name")
 	}
@@ -166,7 +166,7 @@ func (c *converter) translateDatabase(from string) {
 		c.noteRest(from+key, "not needed: you set the passwords again with `millrace user add NAME`")
 	}
 	if o := c.find(from + "user_id_type"); o.Take("username") != "username" {
-		o.Refuse("users are identified by user name only; remove this option")
+		o.Refuse("Millrace identifies users only by user name; remove this option")
 	}
 }
 
@@ -178,7 +178,7 @@ var httpPlaceholders = strings.NewReplacer("${username}", "", "${password}", "",
 func (c *converter) translateHTTP(from string) {
 	url, method := c.find(from+"url"), c.find(from+"method")
 	if url.Take("") == "" || strings.Contains(url.Value, "${") {
-		cmp.Or(url, c.find(from+"backend")).Refuse("url must be set and must not contain placeholders; put placeholders in the body option")
+		cmp.Or(url, c.find(from+"backend")).Refuse("'url' must be set and must not contain placeholders; put placeholders in the 'body' option")
 		return
 	}
 	c.SetString(url, "access.http.url")
@@ -203,7 +203,7 @@ func (c *converter) translateHTTP(from string) {
 		case name == "cache-control", name == "connection", name == "keep-alive":
 			o.Ignore(noTuning)
 		default:
-			o.Refuse("this header is not supported; remove it (only an Authorization header without placeholders can be set)")
+			o.Refuse("Millrace supports only an Authorization header without placeholders; remove this header")
 		}
 	}
 	c.ignoreTuning(from, "request_timeout connect_timeout pool_size pool_type enable_pipelining max_retries retry_interval max_inactive")
@@ -233,10 +233,10 @@ func (c *converter) translateClientTLS(path string, url *imported.Option, caKey 
 		c.setPath(c.find(path+".cacertfile"), caKey)
 	}
 	if o := c.find(path + ".verify"); o.Take("verify_peer") != "verify_peer" {
-		o.Note("the server's certificate is always verified")
+		o.Note("Millrace always verifies the server's certificate")
 	}
 	if versions := c.takeList(path + ".versions"); len(versions) > 0 && !slices.Contains(versions, "tlsv1.2") {
-		c.findFirst(path + ".versions").Refuse("Millrace uses TLS 1.2 or 1.3 for these requests; remove this option if that is acceptable")
+		c.findFirst(path + ".versions").Refuse("Millrace always uses TLS 1.2 or 1.3 for authentication requests; remove this option if that is acceptable")
 	}
 	for key, same := range map[string]string{"ciphers": emptyList, "depth": "10", "secure_renegotiate": "true"} {
 		if o := c.find(path + "." + key); o != nil && o.Value == same {
@@ -267,17 +267,17 @@ func (c *converter) translateJWT(from string) {
 		}
 		c.SetString(secret, "access.jwt.secret")
 	default:
-		c.find(from + "mechanism").Refuse("the authenticator has no key; add endpoint, public_key or secret")
+		c.find(from + "mechanism").Refuse("the authenticator has no key for verifying tokens; set 'endpoint', 'public_key' or 'secret'")
 	}
 	// Disable the groups claim. Otherwise a token with the group "superuser" would bypass the ACL
 	// rules, whereas EMQX applies the rules to such a token.
 	c.Set(nil, "access.jwt.groups_claim", `""`)
-	c.find(from + "from").Note("a token is accepted as the password or as the user name")
+	c.find(from + "from").Note("Millrace accepts the token in either the password or the user name field")
 	if o := c.find(from + "acl_claim_name"); o.Take("acl") != "acl" {
 		o.Refuse("ACL rules are read only from the claim 'acl'; rename your claim to 'acl'")
 	}
 	if o := c.find(from + "disconnect_after_expire"); !o.TakeBool(true) {
-		o.Note("a client is always disconnected when its token expires")
+		o.Note("Millrace always disconnects a client when its token expires")
 	}
 	c.translateClaims(from + "verify_claims")
 }
@@ -305,7 +305,7 @@ func (c *converter) translateClaims(path string) {
 			key, value = map[string]string{"iss": "issuer", "aud": "audience"}[claim], expected
 		}
 		if key == "" || slices.Contains(used, key) {
-			cmp.Or(o, c.findFirst(path)).Refuse("this claim cannot be verified, so tokens without it would be accepted; Millrace verifies only 'iss', 'aud', one claim that must equal ${username} and one that must equal ${clientid}")
+			cmp.Or(o, c.findFirst(path)).Refuse("this claim cannot be verified, so tokens without it would be accepted. Millrace can verify only these claims: 'iss', 'aud', one claim compared with ${username}, and one claim compared with ${clientid}")
 			continue
 		}
 		used = append(used, key)
@@ -322,6 +322,6 @@ func (c *converter) translateClaims(path string) {
 	if !slices.Contains(used, "user_claim") {
 		c.Set(nil, "access.jwt.user_claim", `"sub,username"`)
 		c.Set(nil, "access.jwt.device_claim", strconv.Quote(deviceClaim))
-		c.find(strings.TrimSuffix(path, "verify_claims")+"mechanism").Note("a token is refused unless it has one of the claims 'sub', 'username' or '%s'; the value of 'sub' or 'username' replaces the user name in CONNECT", deviceClaim)
+		c.find(strings.TrimSuffix(path, "verify_claims")+"mechanism").Note("Millrace refuses a token unless it has one of the claims 'sub', 'username' or '%s'. If the token has 'sub' or 'username', Millrace uses that value instead of the user name in CONNECT", deviceClaim)
 	}
 }

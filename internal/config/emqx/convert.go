@@ -69,7 +69,7 @@ func refuseVersion4(text, file string) error {
 	for i, line := range strings.Split(text, "\n") {
 		if match := version4Option.FindStringSubmatch(line); match != nil {
 			return fmt.Errorf("%s:%d: %s: this is an EMQX 4 configuration, which cannot be imported because its authentication plugins are configured in other files; "+
-				"write the listeners and access sections by hand (docs/migration.md), and import acl.conf separately", file, i+1, match[1])
+				"write the 'listeners' and 'access' sections by hand (docs/migration.md), and import acl.conf separately", file, i+1, match[1])
 		}
 	}
 	return nil
@@ -97,7 +97,7 @@ func (c *converter) readFiles(text string) ([]hoconEntry, error) {
 	for _, name := range []string{"cluster-override.conf", "local-override.conf"} {
 		name = filepath.Join(data, "configs", name)
 		if _, err := os.Stat(name); err == nil {
-			return nil, fmt.Errorf("%s overrides %s, and override files cannot be imported; merge the two files into a new file, with the overrides at the end; then set a different node.data_dir in the new file, and import that file", name, c.file)
+			return nil, fmt.Errorf("%s overrides %s, and override files cannot be imported. Merge the two files into a new file, with the overrides at the end. In the new file, change node.data_dir so that the import no longer finds the override file. Then import the new file", name, c.file)
 		}
 	}
 	cluster := filepath.Join(data, "configs", "cluster.hocon")

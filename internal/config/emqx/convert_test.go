@@ -97,7 +97,7 @@ func TestConf(t *testing.T) {
 	}
 	for _, want := range []string{
 		"emqx.conf:7: cluster.discovery_strategy: the imported configuration is for a single node", "emqx.conf:9: dashboard.listeners.http.bind: ", "mqtt.exclusive_subscription: ignored: $exclusive/",
-		"authentication.1.backend: users in the EMQX database are not imported", "listeners.wss.default: not opened", "emqx.conf:28: mqtt.max_inflight: replaced by",
+		"authentication.1.backend: users in the EMQX database are not imported", "listeners.wss.default: listener not imported", "emqx.conf:28: mqtt.max_inflight: replaced by",
 		"emqx.conf:46: sysmon.os.cpu_check_interval: ignored",
 	} {
 		if !slices.ContainsFunc(r.Notes, func(n string) bool { return strings.Contains(n, want) }) {

@@ -67,13 +67,13 @@ func (c *converter) opensListener(path string, k listenerKind) bool {
 		return false
 	}
 	if (k.millraceType == "mqtts" || k.millraceType == "wss") && c.find(path+".ssl_options.certfile") == nil {
-		const text = "not opened: the listener would use the EMQX example certificate, whose private key is public"
+		const text = "listener not imported: it would use the EMQX example certificate, whose private key is public"
 		c.Note(c.file, path, text)
 		c.noteRest(path, text)
 		return false
 	}
 	if c.findFirst(path) == nil {
-		c.Note(c.file, path, "opened on port %s, because EMQX opens it by default", k.port)
+		c.Note(c.file, path, "this listener is added on port %s, because EMQX enables it by default", k.port)
 	}
 	return true
 }
@@ -125,7 +125,7 @@ func (c *converter) translateWebSocket(from, to string) {
 	}
 	origins := c.takeList(from + "check_origins")
 	if len(origins) == 0 || slices.Contains(origins, "*") {
-		check.Refuse("every origin would be allowed; list the origins in check_origins")
+		check.Refuse("check_origins is empty or contains *, so Millrace would allow every origin; list the allowed origins in check_origins")
 	}
 	c.SetList(check, to+"allowed_origins", origins)
 }
@@ -146,7 +146,7 @@ func (c *converter) translateTLS(from, to string) (verifiesPeer bool) {
 	verify, required, ca := c.find(from+"verify"), c.find(from+"fail_if_no_peer_cert"), c.find(from+"cacertfile")
 	switch verify.Take("verify_none") {
 	case "verify_none":
-		ca.Note("not needed: without verify_peer, EMQX requests no client certificate either")
+		ca.Note("not needed: without verify_peer, neither EMQX nor Millrace requests a client certificate")
 		if required.TakeBool(false) {
 			required.Refuse("requires verify = verify_peer; add that option")
 		}

@@ -17,7 +17,7 @@ func (c *converter) translateBridge(b *block) {
 	key := "connectors." + name + "."
 	address, topics := b.find("address"), b.findAll("topic")
 	if address == nil || topics == nil {
-		b.start.Refuse("the bridge needs an address and a topic in the same file; add them, or remove the bridge")
+		b.start.Refuse("the bridge needs an 'address' line and a 'topic' line in the same file as its 'connection' line; add them, or remove the bridge")
 	}
 	addresses := strings.Fields(address.Take("missing"))
 	if len(addresses) > 1 {
@@ -90,13 +90,13 @@ func (c *converter) translateRoutes(b *block, key string) (loops bool) {
 	live = slices.DeleteFunc(live, func(filter string) bool {
 		overlaps := slices.ContainsFunc(queued, func(other string) bool { return config.FiltersOverlap(filter, other) })
 		if overlaps {
-			b.start.Note("messages on %s are queued during an outage, because that filter overlaps another filter with QoS 1 or 2; if some topics must not be delivered late, list them in live_only", filter)
+			b.start.Note("messages that match %s will be queued during an outage, because that filter overlaps another filter with QoS 1 or 2. To prevent late delivery on specific topics, list those topics in live_only", filter)
 		}
 		return overlaps
 	})
 	if len(live) > 0 {
 		c.SetList(b.start, key+"live_only", live)
-		b.start.Note("as in Mosquitto, messages bridged with QoS 0 or with a clean session are not queued during an outage; remove live_only to store and forward them")
+		b.start.Note("as in Mosquitto, messages bridged with QoS 0 or with a clean session are not queued during an outage; to queue these messages, remove the connector's live_only setting")
 	}
 	return (&config.Connector{Out: out, In: in}).LoopingRoute() != ""
 }
@@ -110,7 +110,7 @@ func (c *converter) translateNotifications(b *block, key string) {
 		name.Take("")
 		return
 	case name == nil:
-		enabled.Note("the bridge's state is not published under $SYS; set status_topic and remote_status_topic on the connector")
+		enabled.Note("Millrace does not publish the bridge's state under $SYS; to publish the state, set status_topic and remote_status_topic on the connector")
 		return
 	case config.IsReservedTopic(name.Value):
 		name.Note("the bridge's state cannot be published locally on a reserved topic; set status_topic on the connector")
@@ -170,7 +170,7 @@ func translateTopic(o *imported.Option) bridgeTopic {
 	}
 	pattern, local, remote := words[0], words[3], words[4]
 	if strings.Contains(o.Value, "->") {
-		o.Refuse("a connector route cannot contain ->; use a wildcard for that level")
+		o.Refuse("a connector route cannot contain '->' in a topic; replace that topic level with a wildcard")
 	}
 	route := func(from, to string) string {
 		if from == to {
@@ -182,7 +182,7 @@ func translateTopic(o *imported.Option) bridgeTopic {
 		o.Refuse("an empty topic pattern needs both a local prefix and a remote prefix")
 	}
 	if words[2] == "2" {
-		o.Note("QoS 2 is not imported; set exactly_once on the connector if you need it")
+		o.Note("the QoS 2 setting is not imported; if you need exactly-once delivery, set exactly_once on the connector")
 	}
 	t := bridgeTopic{local: local + pattern, atMostOnce: cmp.Or(words[2], "0") == "0"}
 	switch strings.ToLower(words[1]) {

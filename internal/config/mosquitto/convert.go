@@ -158,13 +158,13 @@ func (c *converter) readDirectory(at *cursor, o *imported.Option) {
 	}
 	entries, err := os.ReadDir(o.Take(""))
 	if err != nil {
-		o.Refuse("%v; run the import on a machine and as a user that can read the included files", err)
+		o.Refuse("%v; make sure that the included files exist on this machine and that your user can read them", err)
 	}
 	slices.SortFunc(entries, func(a, b os.DirEntry) int { return compareFileNames(a.Name(), b.Name()) })
 	for _, e := range entries {
 		if name := e.Name(); strings.HasSuffix(name, ".conf") && name != ".conf" {
 			if err := c.readFile(filepath.Join(o.Value, name), true); err != nil {
-				o.Refuse("%v; run the import on a machine and as a user that can read the included files", err)
+				o.Refuse("%v; make sure that the included files exist on this machine and that your user can read them", err)
 			}
 		}
 	}

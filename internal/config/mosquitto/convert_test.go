@@ -86,7 +86,7 @@ topic # both
 		}
 	}
 	notes := strings.Join(r.Notes, "\n")
-	if len(r.Notes) != 3 || !strings.Contains(notes, "remove live_only") || !strings.Contains(notes, "m.conf:23: pid_file: ignored") || !strings.Contains(notes, "a.conf:1: max_queued_messages: replaced by") {
+	if len(r.Notes) != 3 || !strings.Contains(notes, "remove the connector's live_only setting") || !strings.Contains(notes, "m.conf:23: pid_file: ignored") || !strings.Contains(notes, "a.conf:1: max_queued_messages: replaced by") {
 		t.Errorf("%d notes:\n%s", len(r.Notes), notes)
 	}
 }
@@ -202,12 +202,12 @@ func TestConvertRefuses(t *testing.T) {
 	for text, want := range map[string]string{
 		"per_listener_settings true\nlistener 1\npassword_file /a\nlistener 2\npassword_file /b\n":              ":4: listener: this listener has different users or ACL rules",
 		"per_listener_settings true\nlistener 1\npassword_file /a\nacl_file /r\nlistener 2\npassword_file /a\n": ":5: listener: this listener has different users or ACL rules",
-		"listener 1\n" + mutual + "listener 2\n" + mutual + "use_identity_as_username 1\n":                      ":6: listener: use_identity_as_username differs",
+		"listener 1\n" + mutual + "listener 2\n" + mutual + "use_identity_as_username 1\n":                      ":6: listener: this listener and the listener at",
 
 		"per_listener_settings true\nacl_file /r\nlistener 1\n":      ":2: acl_file: no listener line precedes this option",
 		"listener 1\nacl_file /r\nper_listener_settings true\n":      ":3: per_listener_settings: this option affects acl_file, which is set earlier",
 		"listener 1\nacl_file /r\nacl_file /s\n":                     ":2: acl_file: this option is set again",
-		"listener 1\nacl_file /r.yaml\n":                             ":2: acl_file: Millrace expects a different format in files with the extension .yaml",
+		"listener 1\nacl_file /r.yaml\n":                             ":2: acl_file: Millrace would parse this file in the wrong format because of its extension .yaml",
 		"listener 1\nacl_file\n":                                     ":2: acl_file: the value is missing",
 		"listener 1\nallow_anonymous no\n":                           ":2: allow_anonymous: \"no\" is not a boolean",
 		"listener 1\nfrobnicate 7\n":                                 ":2: frobnicate: unknown",
@@ -225,7 +225,7 @@ func TestConvertRefuses(t *testing.T) {
 		bridge + "bridge_psk 00\nbridge_identity a\n":                ":4: bridge_psk: ",
 		bridge + "bridge_certfile /c\nbridge_keyfile /k\n":           ":4: bridge_certfile: without bridge_cafile",
 		bridge + "bridge_cafile /a\nbridge_tls_version tlsv1.3\n":    ":5: bridge_tls_version: ",
-		"connection a\naddress a\n":                                  ":1: connection: the bridge needs an address and a topic",
+		"connection a\naddress a\n":                                  ":1: connection: the bridge needs an 'address' line and a 'topic' line",
 	} {
 		file := filepath.Join(t.TempDir(), "m.conf")
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {

@@ -54,7 +54,7 @@ func (c *converter) translateListeners() (open []*listener) {
 	if first := all[0]; first.findOpeningOption() != nil {
 		first.start = first.findOpeningOption()
 		if first.findAll("port") == nil && len(all) > 1 {
-			c.Note(first.start.Place, first.start.Name, "the default listener is opened on port 1883, as in Mosquitto, because no listener line precedes this option in this file")
+			c.Note(first.start.Place, first.start.Name, "no listener line precedes this option in this file, so Millrace opens an additional default listener on port 1883, as Mosquitto does")
 		}
 	} else if first.localOnly = len(all) == 1; !first.localOnly {
 		first.reportUnopened()
@@ -75,7 +75,7 @@ func (c *converter) translateListeners() (open []*listener) {
 	first := open[0].find("max_qos")
 	for _, l := range open {
 		if o := l.find("max_qos"); o.TakeInt(2) != first.TakeInt(2) {
-			cmp.Or(o, first).Refuse("the value differs between listeners, but mqtt.max_qos applies to all of them; use the same value on every listener")
+			cmp.Or(o, first).Refuse("the value differs between listeners, but Millrace has a single mqtt.max_qos setting for all listeners; use the same value on every listener")
 		}
 	}
 	if first != nil {
@@ -123,7 +123,7 @@ func (c *converter) translateListener(l *listener) {
 	}
 	if port == "0" {
 		if kind != "mqtt" || host == "" {
-			l.start.Refuse("port 0 means a Unix socket, which needs a path and supports neither TLS nor WebSocket; use a TCP port")
+			l.start.Refuse("port 0 means a Unix socket, which needs a path and supports neither TLS nor WebSocket; specify a socket path on a plain MQTT listener, or use a TCP port")
 		}
 		kind, address = "unix", host
 	}
@@ -135,7 +135,7 @@ func (c *converter) translateListener(l *listener) {
 	c.Set(l.start, l.key+"type", kind)
 	c.Set(l.start, l.key+"address", strconv.Quote(address))
 	if host == "0.0.0.0" {
-		c.Note(l.start.Place, l.start.Name, "with 0.0.0.0 Millrace also accepts IPv6 connections; check your firewall")
+		c.Note(l.start.Place, l.start.Name, "Millrace also accepts IPv6 connections when it listens on 0.0.0.0; check your firewall")
 	}
 	if websocket {
 		c.Set(l.start, l.key+"path", `"/*"`) // Mosquitto accepts any path
@@ -216,10 +216,10 @@ func (c *converter) translateTLS(l *listener) {
 	require, identity := l.find("require_certificate"), l.find("use_identity_as_username")
 	if !require.TakeBool(false) {
 		if identity.TakeBool(false) {
-			identity.Refuse("without require_certificate, Mosquitto rejects every client; add require_certificate true")
+			identity.Refuse("Mosquitto rejects every client if this option is set without require_certificate; add the line 'require_certificate true'")
 		}
 		for _, name := range []string{"cafile", "capath", "crlfile"} {
-			l.find(name).Note("not needed: without require_certificate, Mosquitto requests no client certificate either")
+			l.find(name).Note("not needed: without require_certificate, neither Mosquitto nor Millrace requests a client certificate")
 		}
 		return
 	}
@@ -231,7 +231,7 @@ func (c *converter) translateTLS(l *listener) {
 
 // refuseTLSOptions refuses the TLS options of a listener that lacks a certificate or key.
 func (l *listener) refuseTLSOptions() {
-	const reason = "this listener lacks certfile or keyfile, and would accept plaintext connections; set both below the listener line, in the same file"
+	const reason = "this listener lacks certfile or keyfile, and would accept plaintext connections; set both options below the 'listener' line, in the same file"
 	for _, name := range []string{"certfile", "keyfile", "cafile", "capath", "crlfile", "tls_version"} {
 		l.find(name).Refuse(reason)
 	}

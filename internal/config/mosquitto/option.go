@@ -90,7 +90,7 @@ var specs = map[string]optionSpec{
 	"log_facility":                 {scope: globalScope, ignore: noLogSetting},
 	"log_timestamp":                {scope: globalScope, ignore: noLogSetting},
 	"log_timestamp_format":         {scope: globalScope, ignore: noLogSetting},
-	"max_inflight_bytes":           {scope: globalScope, ignore: "limits.max_queued_bytes also limits the bytes in flight"},
+	"max_inflight_bytes":           {scope: globalScope, ignore: "Millrace has no separate limit for in-flight bytes; they count toward limits.max_queued_bytes"},
 	"packet_buffer_size":           {scope: globalScope, ignore: noTuning},
 	"persistence_file":             {scope: globalScope, ignore: noStoreSetting},
 	"pid_file":                     {scope: globalScope, ignore: "Millrace writes no PID file"},
@@ -131,15 +131,15 @@ var specs = map[string]optionSpec{
 	"tls_version":                     {scope: listenerScope},
 	"use_identity_as_username":        {scope: listenerScope},
 	"websockets_origin":               {scope: listenerScope, text: true},
-	"bind_interface":                  {scope: listenerScope, refuse: "this option is not supported, so the listener would be open on all interfaces; give the interface's address in the listener line, and remove this line"},
-	"ciphers":                         {scope: listenerScope, refuse: "OpenSSL cipher lists are not imported; remove this line, and list the IANA names in the listener's tls.cipher_suites"},
+	"bind_interface":                  {scope: listenerScope, refuse: "this option is not supported, so the listener would be open on all interfaces; add the interface's IP address to the 'listener' line, and remove this line"},
+	"ciphers":                         {scope: listenerScope, refuse: "OpenSSL cipher lists are not imported; remove this line, and after the import, list the cipher suites by their IANA names in the listener's tls.cipher_suites setting"},
 	"ciphers_tls1.3":                  {scope: listenerScope, refuse: noCiphers},
 	"dhparamfile":                     {scope: listenerScope, refuse: "finite-field Diffie-Hellman is not supported; remove this line if your clients support elliptic curves"},
 	"disable_client_cert_date_checks": {scope: listenerScope, same: whenFalse, note: "expired client certificates are always rejected"},
 	"http_dir":                        {scope: listenerScope, ignore: "listeners do not serve files"},
 	"listener_auto_id_prefix":         {scope: listenerScope, ignore: "the format of assigned client IDs is not configurable"},
-	"max_topic_alias":                 {scope: listenerScope, ignore: "limits.topic_alias_maximum applies to all listeners"},
-	"max_topic_alias_broker":          {scope: listenerScope, ignore: "limits.topic_alias_maximum applies to all listeners"},
+	"max_topic_alias":                 {scope: listenerScope, ignore: "Millrace has no per-listener limit; use limits.topic_alias_maximum, which applies to all listeners"},
+	"max_topic_alias_broker":          {scope: listenerScope, ignore: "Millrace has no per-listener limit; use limits.topic_alias_maximum, which applies to all listeners"},
 	"mount_point":                     {scope: listenerScope, refuse: "mount points are not supported, so this listener's clients would share topics with all other clients; isolate them with ACL rules, and remove this line"},
 	"proxy_protocol_v2_require_tls":   {scope: listenerScope, same: whenFalse, refuse: "this option is not supported, so plaintext connections to the proxy would be accepted; enforce TLS at the proxy, and remove this line"},
 	"psk_hint":                        {scope: listenerScope, refuse: noPSK},
@@ -160,7 +160,7 @@ var specs = map[string]optionSpec{
 	"remote_password":                {scope: bridgeScope, text: true},
 	"remote_username":                {scope: bridgeScope, text: true},
 	"topic":                          {scope: bridgeScope},
-	"bridge_alpn":                    {scope: bridgeScope, refuse: "connectors do not send ALPN; use a port that does not need it, and remove this line"},
+	"bridge_alpn":                    {scope: bridgeScope, refuse: "connectors do not support ALPN; use a port on the remote broker that does not require ALPN, and remove this line"},
 	"bridge_attempt_unsubscribe":     {scope: bridgeScope, ignore: noBridgeSetting},
 	"bridge_bind_address":            {scope: bridgeScope, refuse: "this option is not supported, so the connection could use a different network interface; select the interface with an IP route, and remove this line"},
 	"bridge_ciphers":                 {scope: bridgeScope, refuse: noCiphers},
@@ -241,7 +241,7 @@ func (c *converter) translateGlobal() {
 		case n.unlimited != "":
 			c.Set(o, n.key, n.unlimited)
 		default:
-			o.Ignore(n.key + " keeps its default")
+			o.Ignore(n.key + " stays at its default value")
 		}
 	}
 	if o := c.global.find("retain_available"); o != nil {
@@ -284,13 +284,13 @@ func (c *converter) translatePacketSize() {
 	switch {
 	case payloadBytes > 0 && (packetBytes <= 0 || payloadBytes < packetBytes):
 		c.Set(payload, key, strconv.Itoa(payloadBytes))
-		payload.Note("translated to %s, which also counts the topic and properties", key)
+		payload.Note("translated to %s, which limits the whole packet (including the topic and properties), not only the payload", key)
 	case packetBytes > 0:
 		c.Set(packet, key, strconv.Itoa(packetBytes))
 	case packet != nil:
 		c.Set(packet, key, "256MiB")
 	default:
-		payload.Ignore(key + " keeps its default")
+		payload.Ignore(key + " stays at its default value")
 	}
 }
 

@@ -42,7 +42,7 @@ func (c *converter) assignPlugin(at *cursor, o *imported.Option) {
 	case "plugin_use":
 		i := slices.IndexFunc(c.plugins, func(p *plugin) bool { return p.name == o.Value })
 		if i < 0 || at.listener == c.listeners[0] {
-			o.Refuse("this option must come after the plugin_load line that defines this plugin name, and after a listener line")
+			o.Refuse("this option must come after both a 'listener' line and the 'plugin_load' line that defines this plugin name")
 			return
 		}
 		at.plugin = c.plugins[i]
@@ -85,7 +85,7 @@ func (p *plugin) translateOptions() {
 		}
 		return
 	default:
-		p.start.Refuse("plugins are not supported, and this one may control access; remove it with its options, and configure access.http, access.jwt or access.rules instead")
+		p.start.Refuse("plugins are not supported, and this one may control access; remove the plugin and its options, and configure access.http, access.jwt or access.rules instead")
 		for _, o := range p.options {
 			o.Refuse("this option belongs to an unsupported plugin")
 		}
@@ -127,7 +127,7 @@ func addSource(source **imported.Option, o *imported.Option) {
 	if o.Take(""); *source == nil {
 		*source = o
 	} else if (*source).Value != o.Value {
-		o.Refuse("%s at %s names a different file, but Millrace supports only one such file; merge the files", (*source).Name, (*source).Place)
+		o.Refuse("%s at %s names a different file than this line does, but Millrace supports only one file of this kind; merge the two files", (*source).Name, (*source).Place)
 	}
 }
 
@@ -200,7 +200,7 @@ func (c *converter) translateFiles(all []*policy) (users, rules *imported.Option
 	c.SetString(users, "access.users")
 	c.SetString(rules, "access.rules")
 	c.SetString(crl, "access.crl")
-	crl.Note("revoked certificates are rejected on all listeners; unlike Mosquitto, Millrace does not reject a certificate because the CRL of its CA is missing or expired")
+	crl.Note("revoked certificates are rejected on all listeners; if the CRL of a CA is missing or expired, Mosquitto rejects that CA's certificates, but Millrace does not")
 	return users, rules
 }
 
@@ -215,7 +215,7 @@ func checkExtension(o *imported.Option, reserved ...string) {
 			o.Refuse("a dynamic security file must have the extension .json; rename the file")
 		}
 	} else if slices.Contains(reserved, extension) {
-		o.Refuse("Millrace expects a different format in files with the extension %s; rename the file", extension)
+		o.Refuse("Millrace would parse this file in the wrong format because of its extension %s; give the file a different extension", extension)
 	}
 }
 
@@ -229,7 +229,7 @@ func checkCertificateUsers(all []*policy) {
 			continue
 		}
 		if first = cmp.Or(first, p); first.identity != p.identity {
-			p.start.Refuse("use_identity_as_username differs from the listener at %s, but access.certificate_user applies to all listeners; use the same value on both", first.start.Place)
+			p.start.Refuse("this listener and the listener at %s have different values for use_identity_as_username; use the same value on both, because the Millrace equivalent (access.certificate_user) applies to all listeners", first.start.Place)
 		}
 	}
 }

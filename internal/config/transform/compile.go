@@ -65,7 +65,7 @@ const maxExpressionBytes = 4096
 // pass cannot check the types, because rewriting loses the type information.
 func (p *Program) compileExpression(text, setting string, hasItem bool) (*expression, error) {
 	if strings.TrimSpace(text) == "" || len(text) > maxExpressionBytes {
-		return nil, fmt.Errorf("an expression must have 1 to %d bytes", maxExpressionBytes)
+		return nil, fmt.Errorf("an expression must be 1 to %d bytes long", maxExpressionBytes)
 	}
 	options := declareFunctions(publicFunctions, expr.DisableBuiltin("now"), expr.Optimize(false))
 	checked, err := expr.Compile(text, append(slices.Clone(options), expr.Env(variableTypes{}))...)
@@ -115,7 +115,7 @@ func explainCompileError(err error) error {
 	case e.Message == "unknown name now":
 		text += "; 'now' is not available, because a retry must produce the same rows. Use the variable 'time', which is the arrival time of the message"
 	case strings.HasPrefix(e.Message, "unknown name"):
-		text += "; write payload.NAME for a field of the payload, or quote a string (variables: " + strings.Join(variableNames(), ", ") + ")"
+		text += "; to read a payload field, write payload.NAME. To use literal text, put it in quotes (available variables: " + strings.Join(variableNames(), ", ") + ")"
 	}
 	return errors.New(text)
 }

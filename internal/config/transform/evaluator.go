@@ -62,7 +62,7 @@ func (e *Evaluator) run(x *expression) (any, error) {
 		case errors.Is(err, errTooSlow):
 			return nil, errTooSlow
 		case strings.Contains(located.Message, "<nil>") || strings.Contains(located.Message, "is nil"):
-			return nil, errors.New(located.Message + "; a field is missing or null: test it with != nil, or give a default with ??")
+			return nil, errors.New(located.Message + "; a field is missing or null. Check the field with '!= nil', or set a default value with the '??' operator")
 		}
 		return nil, errors.New(located.Message)
 	}
@@ -323,7 +323,7 @@ func normalizeValue(value any) (any, error) {
 		return value, nil
 	case time.Time:
 		if year := v.UTC().Year(); year < 1 || year > 9999 {
-			return nil, fmt.Errorf("the time is in the year %d; check its unit", year)
+			return nil, fmt.Errorf("the resulting time is out of range (year %d); check the unit of the timestamp", year)
 		}
 		return value, nil
 	case time.Duration:

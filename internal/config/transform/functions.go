@@ -185,7 +185,7 @@ func parseTime(a ...any) (any, error) {
 	}
 	const withoutOffset = "2006-01-02T15:04:05"
 	if _, err := time.Parse(withoutOffset, text); err != nil {
-		return nil, fmt.Errorf("parseTime: %s is not a time such as 2026-03-14T09:30:00", Describe(a[0]))
+		return nil, fmt.Errorf("parseTime: %s is not a valid time; expected a format such as 2026-03-14T09:30:00", Describe(a[0]))
 	}
 	zone, err := loadZone(option)
 	if err != nil {
@@ -203,7 +203,7 @@ func parseEpoch(value any, perSecond int64) (any, error) {
 	if seconds := n / float64(perSecond); err == nil && math.Abs(seconds) < 1<<40 {
 		return time.UnixMicro(int64(math.Round(seconds * 1e6))).UTC(), nil
 	}
-	return nil, fmt.Errorf("parseTime: %s is not a Unix time in this unit", Describe(value))
+	return nil, fmt.Errorf("parseTime: %s is not a valid Unix time in the specified unit", Describe(value))
 }
 
 // zones caches time zones by name. Its size is bounded, because only valid names are cached.
@@ -214,7 +214,7 @@ func loadZone(name string) (*time.Location, error) {
 		return zone.(*time.Location), nil
 	}
 	if name == "" || name == "Local" { // the nodes of a cluster may have different local zones
-		return nil, errors.New(`parseTime: the time has no offset; pass its time zone, such as "Europe/Berlin" or "UTC"`)
+		return nil, errors.New(`parseTime: the time has no UTC offset; pass its time zone as the second argument, such as "Europe/Berlin" or "UTC"`)
 	}
 	zone, err := time.LoadLocation(name)
 	if err != nil || path.Clean(name) != name {
@@ -293,5 +293,5 @@ func convertFloat(bits uint64, size int) (any, error) {
 	case 8:
 		return math.Float64frombits(bits), nil
 	}
-	return nil, fmt.Errorf("a floating-point number has 4 or 8 bytes, not %d", size)
+	return nil, fmt.Errorf("the size of a floating-point number must be 4 or 8 bytes, not %d", size)
 }

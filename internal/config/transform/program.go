@@ -105,7 +105,7 @@ const (
 )
 
 var (
-	errTooMuchWork = errors.New("the expression exceeds the limit of one million values per message")
+	errTooMuchWork = errors.New("the expression processes more than the limit of one million values per message")
 	errTooSlow     = fmt.Errorf("the expressions exceed the time limit of %s per message", maxDuration)
 	errTooDeep     = fmt.Errorf("the value is nested more than %d levels deep", maxDepth)
 )

@@ -135,7 +135,7 @@ func TestAllMethodsOfTimesCanBeCalled(t *testing.T) {
 
 func TestErrorsNameTheCause(t *testing.T) {
 	for _, c := range []struct{ expression, payload, want string }{
-		{"temperature", "", "compile: columns: unknown name temperature, at character 1 of the expression; write payload.NAME"},
+		{"temperature", "", "compile: columns: unknown name temperature, at character 1 of the expression; to read a payload field, write payload.NAME"},
 		{"payload.a +", "", "compile: columns: unexpected token"},
 		{"topic * 2", "", "compile: columns: invalid operation"},
 		{"now()", "", "Use the variable 'time'"},
@@ -151,7 +151,7 @@ func TestErrorsNameTheCause(t *testing.T) {
 		{"parseTime(payload.Time)", `{"Time":"2026-07-01T12:00:00"}`, "pass its time zone"},
 		{`parseTime(payload.Time, "Mars")`, `{"Time":"2026-07-01T12:00:00"}`, "unknown time zone"},
 		{"parseTime(payload)", "17", "needs a unit"},
-		{`parseTime(payload, "s")`, "1773480600250", "not a Unix time in this unit"},
+		{`parseTime(payload, "s")`, "1773480600250", "not a valid Unix time in the specified unit"},
 		{"uintBE(bytes, 1, 2)", "ab", "2-byte number at offset 1; the data is 2 bytes long"},
 	} {
 		if got := evaluateColumn(c.expression, c.payload); !strings.Contains(got, c.want) || strings.Contains(got, "\n") {

@@ -237,7 +237,7 @@ func (c *ClusterSync) pushFile(ctx context.Context, p *syncedFile, asked bool) e
 	}
 	aside := p.path + ".mine"
 	err = access.EditFile(aside, func([]byte) ([]byte, error) { return []byte(p.text), nil })
-	return errors.Join(fmt.Errorf("%s conflicts with the cluster's %s, so the cluster's version is used. The local version was saved as %s. Merge it into %s and reload", p.path, p.name, aside, p.path), err)
+	return errors.Join(fmt.Errorf("%s conflicts with the cluster's %s, so the cluster's version is used. The local version was saved as %s. Merge your changes from that file into %s and reload", p.path, p.name, aside, p.path), err)
 }
 
 // errEdited means that a file was edited after the node read it and before the node could update

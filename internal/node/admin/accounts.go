@@ -60,7 +60,7 @@ type Question struct {
 // Verdict is the result of a permission test.
 type Verdict struct {
 	Allowed bool   `json:"allowed"`
-	Partial bool   `json:"part" doc:"Whether the client may receive only some of the topics that the filter matches."`
+	Partial bool   `json:"part" doc:"True if the client is allowed to receive messages on some, but not all, of the topics that the filter matches."`
 	Rule    string `json:"rule,omitempty" doc:"Location of the deciding rule, as FILE:LINE."`
 	Why     string `json:"why"`
 }
@@ -78,7 +78,7 @@ func (a *api) registerAccountEndpoints() {
 	registerJSON(a, endpoint{request: "GET " + r, role: Viewer, summary: "Get the ACL file"}, a.getRules)
 	registerJSON(a, endpoint{request: "PUT " + r, role: Admin, summary: "Validate, save and apply new ACL rules", maxBodyBytes: 1 << 20}, a.setRules)
 	registerJSON(a, endpoint{request: "GET " + prefix + "access/test", role: Viewer, summary: "Test a client's permissions and show the deciding ACL rule"}, a.testPermissions)
-	registerJSON(a, endpoint{request: "GET " + prefix + "audit", role: Admin, summary: "List the audit log: changes made through the admin API on all nodes, newest first. Each node reports the changes since it started"}, a.listAudit)
+	registerJSON(a, endpoint{request: "GET " + prefix + "audit", role: Admin, summary: "List the audit log: changes made through the admin API on all nodes, newest first. Each node reports only the changes made since its last start"}, a.listAudit)
 }
 
 var (

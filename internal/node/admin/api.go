@@ -42,7 +42,7 @@ type Page[T any] struct {
 	Items []T    `json:"items"`
 	Next  string `json:"next,omitempty" doc:"Cursor for the next page. Pass it as the 'after' parameter, or as 'offset' when you list queue messages. Omitted on the last page."`
 	// Missing is set only for lists that span all nodes of a cluster.
-	Missing []string `json:"missing,omitempty" doc:"Cluster nodes that did not respond. Their items are missing from the list."`
+	Missing []string `json:"missing,omitempty" doc:"Cluster nodes that did not respond. The list omits the items on these nodes."`
 }
 
 // Paging holds the query parameters of a paginated list.

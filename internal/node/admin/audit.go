@@ -13,7 +13,7 @@ import (
 // Deed is an audit log entry. It records a request that made or attempted a change.
 type Deed struct {
 	Time    string `json:"time" format:"date-time"`
-	Who     string `json:"who" doc:"Identity of the caller. After a login, it is the user name. For a configured token, it is the name of the setting, such as admin.token. The value 'local' means a request without a token from the node's own machine."`
+	Who     string `json:"who" doc:"Identity of the caller: the name of a logged-in user, 'key NAME' for an API key, or the name of the setting that holds the token, such as admin.token. The value 'local' means that the request came from the node's own machine and had no token."`
 	Role    string `json:"role"`
 	Address string `json:"address"`
 	Method  string `json:"method"`

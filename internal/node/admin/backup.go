@@ -25,7 +25,7 @@ const CodePartialBackup = "partial"
 // backup streams a backup. A failure after the first byte aborts the connection; the backup format
 // lets readers detect the truncation.
 func (a *api) backup(w http.ResponseWriter, r *http.Request, in *struct {
-	Partial bool `query:"partial" doc:"Allow a backup from a node that has replicas of only some queues and sessions. Restoring it also requires backups of other nodes."`
+	Partial bool `query:"partial" doc:"Allow a backup from a node that has replicas of only some queues and sessions. To restore such a backup, you also need backups of other nodes."`
 }) {
 	s := &backupResponseWriter{w: w, c: http.NewResponseController(w)}
 	a.Log.Info("backup started", "peer", r.RemoteAddr)

@@ -18,7 +18,7 @@ type Ban struct {
 	Kind    string `json:"kind" enum:"client,user,address"`
 	Value   string `json:"value" doc:"Client ID, user name, or network in CIDR notation."`
 	Reason  string `json:"reason,omitempty"`
-	By      string `json:"by" doc:"Caller who created the ban, or limits.flapping_connects for an automatic ban."`
+	By      string `json:"by" doc:"Caller who created the ban. For an automatic ban, the value is 'limits.flapping_connects'."`
 	Created string `json:"created" format:"date-time"`
 	Expires string `json:"expires,omitempty" format:"date-time" doc:"Time when the ban ends. Omitted for a permanent ban."`
 }

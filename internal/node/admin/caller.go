@@ -63,9 +63,9 @@ func (c *caller) addAuditField(key string, value any) {
 
 // Me is the caller's own identity and role.
 type Me struct {
-	Name string `json:"name,omitempty" doc:"User name, or name of the token setting. Omitted for a local caller."`
+	Name string `json:"name,omitempty" doc:"Name of the caller: a user name, 'key NAME' for an API key, or the name of the setting that holds the token, such as admin.token. Omitted if the 'by' field is 'local'."`
 	Role string `json:"role" enum:"viewer,operator,admin"`
-	By   string `json:"by" enum:"token,key,login,local" doc:"How the caller was authenticated. The value 'local' means that the request came from the node's own machine, from root or the user that runs the node."`
+	By   string `json:"by" enum:"token,key,login,local" doc:"How the caller was authenticated. The value 'local' means that the request was sent on the node's own machine by root or by the operating system user that runs the node."`
 }
 
 func (a *api) me(ctx context.Context, _ *struct{}) (Me, error) {

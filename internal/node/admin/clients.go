@@ -37,14 +37,14 @@ type Client struct {
 type ClientDetail struct {
 	Client
 	WaitingBytes        int             `json:"waiting_bytes" doc:"Memory used by the queued messages, in bytes."`
-	MaxInFlight         int             `json:"max_in_flight" doc:"Maximum number of unacknowledged messages: the client's Receive Maximum or limits.max_inflight."`
-	MaxWaiting          int             `json:"max_waiting" doc:"Maximum number of queued messages: limits.max_queued_messages or the client's quota."`
-	UnacknowledgedSince string          `json:"silent,omitempty" format:"date-time" doc:"Start of the current period in which the client has acknowledged none of its in-flight messages."`
+	MaxInFlight         int             `json:"max_in_flight" doc:"Maximum number of unacknowledged messages. It is the lower of the client's Receive Maximum and limits.max_inflight."`
+	MaxWaiting          int             `json:"max_waiting" doc:"Maximum number of queued messages, as set by limits.max_queued_messages or by the client's quota."`
+	UnacknowledgedSince string          `json:"silent,omitempty" format:"date-time" doc:"Time since which the client has had messages in flight without acknowledging any of them."`
 	Will                *ClientMessage  `json:"will,omitempty"`
 	Filters             []Subscription  `json:"filters" doc:"The first 100 subscriptions. Use /subscriptions to list all of them."`
 	Messages            []ClientMessage `json:"messages" doc:"The first 100 in-flight and queued messages, oldest first."`
 	Refusals            []Refusal       `json:"refusals" doc:"Recent errors and refusals for this client, on all nodes."`
-	Missing             []string        `json:"missing,omitempty" doc:"Cluster nodes that did not respond. Their refusals are missing."`
+	Missing             []string        `json:"missing,omitempty" doc:"Cluster nodes that did not respond. The 'refusals' list omits events recorded on these nodes."`
 }
 
 // ClientMessage describes an in-flight or queued message of a client, or its will message.
@@ -74,11 +74,11 @@ type Subscription struct {
 type Refusal struct {
 	Client  string `json:"client,omitempty" doc:"Client ID. Omitted if the connection had not sent one."`
 	Address string `json:"address,omitempty" doc:"IP address. For IPv6, only the first 64 bits."`
-	What    string `json:"what" example:"publish refused" doc:"Type of event: 'connection refused', 'connect refused', 'publish refused', 'subscribe refused', 'session taken over', 'messages dropped', 'messages rejected' (by a queue consumer) or 'nothing acknowledged' (the client has stopped acknowledging messages)."`
+	What    string `json:"what" example:"publish refused" doc:"Type of event. 'connect refused', 'publish refused' and 'subscribe refused': the broker rejected a CONNECT, PUBLISH or SUBSCRIBE packet. 'connection refused': the broker closed the connection because of a client error. 'session taken over': another connection used the same client ID. 'messages dropped': the broker discarded messages. 'messages rejected': a queue consumer rejected messages. 'nothing acknowledged': the client has stopped acknowledging messages."`
 	Code    int    `json:"code" doc:"MQTT 5.0 reason code."`
 	Reason  string `json:"reason" doc:"Name of the reason code."`
 	Drop    string `json:"drop_reason,omitempty" doc:"Reason why messages were dropped. The values match the 'reason' label of millrace_messages_dropped_total. For dropped messages, the 'client' field holds their intended destination: a client ID, or a name such as $queue/jobs."`
-	About   string `json:"about,omitempty" doc:"Topic or topic filter of the most recent occurrence."`
+	About   string `json:"about,omitempty" doc:"Topic or topic filter involved the last time that this event occurred."`
 	Detail  string `json:"detail,omitempty" doc:"Additional details that were not sent to the client."`
 	Times   uint64 `json:"times"`
 	First   string `json:"first" format:"date-time"`
@@ -89,11 +89,11 @@ type Refusal struct {
 // Usage is the quota usage of a client, a user, or all clients that a quota matches.
 type Usage struct {
 	Key         string `json:"key" doc:"Sort key of the entry, used for pagination."`
-	Quota       string `json:"quota" doc:"Name of the quota in the quotas section."`
+	Quota       string `json:"quota" doc:"Name of the quota, as defined in the 'quotas' section of the configuration."`
 	Scope       string `json:"scope" enum:"client,user,together" doc:"Whether the entry covers one client, one user, or all clients of the quota together."`
 	Name        string `json:"name,omitempty" doc:"Client ID or user name. Omitted for anonymous clients."`
 	Connections int    `json:"connections"`
-	Behind      int64  `json:"behind" doc:"Time in milliseconds that publishing would have to pause to get back within the rate limit. While it is above 1000, the broker stops reading from the affected connections."`
+	Behind      int64  `json:"behind" doc:"How far publishing exceeds the rate limit, expressed as the pause (in milliseconds) needed to get back within the limit. While this value is above 1000, the broker stops reading from the affected connections."`
 }
 
 // ClientQuery holds the filters of a client list.
@@ -128,7 +128,7 @@ func (a *api) registerClientEndpoints() {
 	registerJSON(a, endpoint{request: "GET " + s, role: Viewer, summary: "List clients with a persistent session"}, a.clients(true))
 	registerAction(a, endpoint{request: "DELETE " + s + "/{client}", role: Operator, summary: "Delete a session with its queued messages, and disconnect the client"}, a.disconnect(true))
 	registerJSON(a, endpoint{request: "GET " + prefix + "subscriptions", role: Viewer, summary: "List subscriptions by client, topic filter or matching topic"}, a.subscriptions)
-	registerJSON(a, endpoint{request: "GET " + prefix + "usage", role: Viewer, summary: "List quota usage by client, by user and in total; entries with no usage are omitted"}, a.usage)
+	registerJSON(a, endpoint{request: "GET " + prefix + "usage", role: Viewer, summary: "List quota usage per client, per user and per quota; entries with no usage are omitted"}, a.usage)
 	registerJSON(a, endpoint{request: "GET " + prefix + "refusals", role: Viewer, summary: "List recent client errors and refusals with their reasons, newest first"}, a.refusals)
 }
 

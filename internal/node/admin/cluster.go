@@ -22,8 +22,8 @@ type Cluster struct {
 	FeatureLevel      int                      `json:"feature_level"`
 	ReplicationFactor int                      `json:"replication_factor" doc:"Replication factor in effect: the highest cluster.replication_factor of any node."`
 	WithoutQuorum     int                      `json:"groups_without_quorum" doc:"Number of Raft groups that have had no leader or no quorum for about three seconds."`
-	Tolerance         *replicas.FaultTolerance `json:"fault_tolerance,omitempty" doc:"Further failures that the cluster tolerates now. It is computed only on request."`
-	ToleranceError    string                   `json:"fault_tolerance_error,omitempty" doc:"Reason why the requested fault tolerance is unknown."`
+	Tolerance         *replicas.FaultTolerance `json:"fault_tolerance,omitempty" doc:"Additional failures that the cluster can tolerate in its current state. Computed only if the request sets the 'fault_tolerance' parameter."`
+	ToleranceError    string                   `json:"fault_tolerance_error,omitempty" doc:"Reason why the 'fault_tolerance' field could not be computed."`
 }
 
 // ClusterNode is a node of a cluster.
@@ -68,11 +68,11 @@ func (a *api) registerClusterEndpoints() {
 		request: "GET " + c + "/check/retained", role: Operator, summary: "Compare retained messages across all nodes and list the topics that differ", timeout: longTimeout,
 	}, a.compareRetained)
 	registerAction(a, endpoint{request: "POST " + c + "/rebalance", role: Admin, summary: "Rebalance replicas and leaders across nodes; poll `/api/v1/cluster/moves` for progress"}, a.rebalance)
-	registerAction(a, endpoint{request: "POST " + c + "/transfer", role: Admin, summary: "Transfer leadership of one partition, or of all partitions that a node leads, until the next rebalance"}, a.transfer)
+	registerAction(a, endpoint{request: "POST " + c + "/transfer", role: Admin, summary: "Transfer leadership of one partition, or of all partitions that a node leads. The transfer lasts until the next rebalance"}, a.transfer)
 	registerAction(a, endpoint{request: "PUT " + c + "/nodes/{node}/drain", role: Admin, summary: "Drain a node: move its leaderships away and assign it no new replicas"}, a.drain)
 	registerAction(a, endpoint{request: "DELETE " + c + "/nodes/{node}/drain", role: Admin, summary: "Undrain a node"}, a.undrain)
 	registerAction(a, endpoint{
-		request: "DELETE " + c + "/nodes/{node}", role: Admin, summary: "Remove a node from the cluster and wait until its replicas have moved. Use the `heir` parameter to choose a preferred node for them", timeout: longTimeout,
+		request: "DELETE " + c + "/nodes/{node}", role: Admin, summary: "Remove a node from the cluster and wait until its replicas have moved. Use the `heir` parameter to name the preferred node to take over these replicas", timeout: longTimeout,
 	}, a.removeNode)
 	registerJSON(a, endpoint{
 		request: "POST " + c + "/repair", role: Admin, summary: "List the Raft groups that have no quorum because the given nodes are lost. If `apply` is set, also remove those nodes and rebuild these groups, which can lose data", timeout: longTimeout,
@@ -121,7 +121,7 @@ func (a *api) moves(context.Context, *struct{}) (out replicas.PendingMoves, err 
 
 func (a *api) compareReplicas(ctx context.Context, in *struct {
 	After string   `query:"after" doc:"Pagination cursor: the value of 'next' in the previous page."`
-	Since []string `query:"since" doc:"Positions where an earlier check stopped, one per Raft log. Only later entries are compared."`
+	Since []string `query:"since" doc:"Positions where an earlier check stopped: pass the 'place' value that it returned for each Raft log. Only the log entries after these positions are compared."`
 }) (page Page[replicas.ReplicaComparison], err error) {
 	if a.Member == nil {
 		return page, errNotClustered
@@ -134,10 +134,10 @@ func (a *api) rebalance(ctx context.Context, _ *struct{}) error { return a.Repli
 
 // transfer is the body of a leadership transfer request.
 type transfer struct {
-	Queue     string `json:"queue,omitempty" doc:"Queue of the partition to transfer. Use it together with the 'partition' field."`
+	Queue     string `json:"queue,omitempty" doc:"Name of the queue that contains the partition whose leadership is transferred. Use it together with the 'partition' field."`
 	Partition int    `json:"partition,omitempty"`
 	From      uint64 `json:"from,omitempty" doc:"Number of the source node. Leadership of all partitions that it leads is transferred. Set either this field or 'queue'."`
-	Node      uint64 `json:"node,omitempty" doc:"Number of the target node. If 'from' is set, you can omit it to spread the leaderships over all other nodes."`
+	Node      uint64 `json:"node,omitempty" doc:"Number of the target node. If 'from' is set, you can omit 'node' to spread the leaderships over all other nodes."`
 }
 
 func (a *api) transfer(ctx context.Context, in *struct{ Body transfer }) error {
@@ -183,7 +183,7 @@ type RepairRequest struct {
 // RepairResult is the plan or the result of a quorum repair.
 type RepairResult struct {
 	Applied bool                   `json:"applied" doc:"Whether the repair was carried out."`
-	Groups  []replicas.GroupRepair `json:"groups" doc:"Raft groups that are rebuilt."`
+	Groups  []replicas.GroupRepair `json:"groups" doc:"Raft groups that the repair rebuilt, or would rebuild if 'apply' were set."`
 }
 
 func (a *api) repairCluster(ctx context.Context, in *struct{ Body RepairRequest }) (out RepairResult, err error) {

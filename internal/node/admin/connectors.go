@@ -27,8 +27,8 @@ type ConnectorState struct {
 	Waiting          uint64 `json:"waiting"`
 	Oldest           string `json:"oldest,omitempty" format:"date-time" doc:"Time when the oldest queued message was stored."`
 	SecondsUntilFull int64  `json:"room_seconds,omitempty" doc:"Estimated seconds until the connector's queue is full, if the backlog keeps growing at its average rate. Omitted if the backlog is empty or less than a second old."`
-	SetAside         uint64 `json:"set_aside" doc:"Number of messages that an expression or the remote endpoint rejected permanently (dead letters), plus inbound messages that could not be published locally."`
-	Dropped          uint64 `json:"dropped" doc:"Number of messages dropped because of max_bytes or max_age."`
+	SetAside         uint64 `json:"set_aside" doc:"Number of dead letters. These are outbound messages that a route expression or the remote endpoint rejected permanently, and inbound messages that could not be published locally."`
+	Dropped          uint64 `json:"dropped" doc:"Number of messages dropped from the connector's queue because of its 'max_bytes' or 'max_age' limit."`
 	Sent             int64  `json:"sent" doc:"Number of messages sent since the nodes started."`
 	Filtered         int64  `json:"filtered" doc:"Number of messages that the routes filtered out since the nodes started."`
 	Received         int64  `json:"received" doc:"Number of messages received since the nodes started."`
@@ -47,11 +47,11 @@ type ConnectorDetail struct {
 type ConnectorLink struct {
 	Node      string `json:"node"`
 	Direction string `json:"direction" enum:"out,in"`
-	Partition int    `json:"partition" doc:"Queue partition that the connection serves. The partition's leader owns the connection."`
+	Partition int    `json:"partition" doc:"Queue partition that the connection serves. The connection runs on the node that leads this partition."`
 	Up        bool   `json:"up"`
 	Since     string `json:"since" format:"date-time" doc:"Time when the connection last went up or down."`
 	Error     string `json:"error,omitempty" doc:"Reason why the connection is down."`
-	Retries   int    `json:"retries" doc:"Number of connection retries since the state last changed."`
+	Retries   int    `json:"retries" doc:"Number of connection retries since the connection last went up or down."`
 }
 
 // ConnectorParams holds the path parameter that identifies a connector.

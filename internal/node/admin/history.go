@@ -17,7 +17,7 @@ type PastMessage struct {
 	Client        string      `json:"client,omitempty" doc:"Client ID of the publisher."`
 	QoS           int         `json:"qos"`
 	Retain        bool        `json:"retain,omitempty"`
-	Receivers     *int        `json:"receivers,omitempty" doc:"Number of destinations that the message was routed to. On the publisher's node, each subscriber and each shared subscription group counts as one destination. Every other node that the message was routed to also counts as one. The count is capped at 14. Omitted if unknown."`
+	Receivers     *int        `json:"receivers,omitempty" doc:"Number of destinations that the message was routed to. On the publisher's node, each subscriber and each shared subscription group counts as one destination. Each remote node that the message was routed to counts as one destination, regardless of its number of subscribers. The count is capped at 14. Omitted if unknown."`
 	Payload       *string     `json:"payload,omitempty" doc:"Payload as text. If it is not valid UTF-8, payload_base64 is set instead."`
 	PayloadBase64 []byte      `json:"payload_base64,omitempty"`
 	Properties    *Properties `json:"properties,omitempty"`
@@ -43,7 +43,7 @@ func (a *api) registerHistoryEndpoints() {
 	registerJSON(a, endpoint{request: "GET " + prefix + "history/gaps", role: Viewer, summary: "List gaps in the message history with their causes. Before the response is sent, all nodes flush their buffered history"}, a.listHistoryGaps)
 	registerJSON(a, endpoint{request: "GET " + prefix + "history/events", role: Viewer, summary: "List events that may have affected the delivery of a message: subscriptions, disconnects, reconnects and drops. The list starts ten seconds before the message was published"}, a.listHistoryEvents)
 	registerAction(a, endpoint{request: "DELETE " + prefix + "history/messages", role: Operator, summary: "Delete the existing messages that match a topic filter from the message history"}, a.deleteHistory)
-	registerJSON(a, endpoint{request: "GET " + prefix + "history/retained", role: Viewer, summary: "List the retained messages at a point in time, sorted by topic. A message has no timestamp if the history has no record of it being published"}, a.retainedAt)
+	registerJSON(a, endpoint{request: "GET " + prefix + "history/retained", role: Viewer, summary: "List the retained messages at a point in time, sorted by topic. A message has no timestamp if the history did not record when it was published"}, a.retainedAt)
 }
 
 // Gap is a time range in which messages may be missing from the history.

@@ -13,7 +13,7 @@ import (
 type PastEvent struct {
 	Time     string `json:"time" format:"date-time"`
 	Client   string `json:"client,omitempty" doc:"Client ID. Omitted if the event applies to all clients. In a 'dropped' event, this field holds the message's intended destination: a client ID, or a name such as $share/workers."`
-	Kind     string `json:"kind" enum:"subscribed,unsubscribed,disconnected,resumed,dropped,unrecorded" doc:"Type of event. The value 'unrecorded' means that the client had too many events, so they were not recorded for ten seconds."`
+	Kind     string `json:"kind" enum:"subscribed,unsubscribed,disconnected,resumed,dropped,unrecorded" doc:"Type of event. 'resumed' means that the client resumed its session. 'unrecorded' means that the client caused too many events, so its events in the next ten seconds may be missing."`
 	Filter   string `json:"filter,omitempty" doc:"Topic filter of the subscription, as sent by the client."`
 	QoS      int    `json:"qos,omitempty" doc:"QoS of the subscription."`
 	NoLocal  bool   `json:"no_local,omitempty"`

@@ -153,7 +153,7 @@ type LoggedIn struct {
 
 func (a *api) registerLoginEndpoints() {
 	registerJSON(a, endpoint{request: "GET " + prefix + "login", role: Anyone, summary: "Get the available login methods"}, a.loginWays)
-	registerJSON(a, endpoint{request: "POST " + prefix + "login", role: Anyone, summary: "Log in as a user in the group millrace-viewer, millrace-operator or millrace-admin"}, a.login)
+	registerJSON(a, endpoint{request: "POST " + prefix + "login", role: Anyone, summary: "Log in. The user must be in the group millrace-viewer, millrace-operator or millrace-admin"}, a.login)
 	registerAction(a, endpoint{request: "DELETE " + prefix + "login", role: Viewer, summary: "Log out and invalidate the login token"}, a.logout)
 }
 

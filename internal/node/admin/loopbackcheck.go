@@ -17,7 +17,7 @@ import (
 
 // errOtherLocalUser is returned if a local request comes from an operating system user other than
 // root or the user that runs the node.
-var errOtherLocalUser = errors.New("without admin.token, only root and the user that runs the node are allowed")
+var errOtherLocalUser = errors.New("admin.token is not set, so only root and the user that runs the node are allowed")
 
 // errUnknownUser is returned if the operating system cannot report the owner of a connection.
 var errUnknownUser = errors.New("cannot identify the local user on this system; set admin.token")
@@ -26,7 +26,7 @@ var errUnknownUser = errors.New("cannot identify the local user on this system; 
 // system user or root.
 func checkLocal(r *http.Request) error {
 	if !isLoopback(r.RemoteAddr) || !isLoopback(r.Host) {
-		return errors.New("without admin.token, only requests from the same machine to localhost or a loopback address are allowed")
+		return errors.New("admin.token is not set, so requests must come from the same machine and be addressed to localhost or a loopback address")
 	}
 	here, _ := r.Context().Value(http.LocalAddrContextKey).(net.Addr)
 	there := (&caller{remote: r.RemoteAddr}).address()

@@ -200,7 +200,7 @@ func (a *api) finishSignOn(w http.ResponseWriter, r *http.Request) (token string
 	c := &caller{name: user, authMethod: "login", role: a.loginRole(proof), method: r.Method, path: r.URL.Path, remote: r.RemoteAddr}
 	if c.role == Anyone {
 		a.recordAudit(c, http.StatusForbidden)
-		return "", fmt.Errorf("%s is not in any group that admin.oidc maps to a role; the provider sent the groups %q (see admin.oidc.scopes and groups_claim)", user, groups)
+		return "", fmt.Errorf("%s is not in any group that admin.oidc maps to a role; the provider sent the groups %q (see admin.oidc.scopes and admin.oidc.groups_claim)", user, groups)
 	}
 	a.recordAudit(c, http.StatusOK)
 	token = rand.Text()

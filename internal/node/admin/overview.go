@@ -28,19 +28,19 @@ type Overview struct {
 	RetainedBytes    uint64 `json:"retained_bytes"`
 
 	Queues  QueueTotals        `json:"queues"`
-	Rates   map[string]float64 `json:"rates" doc:"Rates per second over the last 10 seconds: messages_in, messages_out, bytes_in, bytes_out, connects, queue_in, queue_out, dropped, refused."`
+	Rates   map[string]float64 `json:"rates" doc:"Rates per second over the last 10 seconds. The keys are messages_in, messages_out, bytes_in, bytes_out, connects, queue_in, queue_out, dropped, refused."`
 	Totals  map[string]uint64  `json:"totals" doc:"Totals since the node started, with the same keys as the 'rates' field. Use the totals to compute rates over other intervals."`
 	Latency Latency            `json:"latency"`
 	Memory  Memory             `json:"memory"`
 	Disk    Disk               `json:"disk"`
 	Dropped map[string]uint64  `json:"dropped" doc:"Accepted messages that were discarded since the node started, by reason."`
-	Refused map[string]uint64  `json:"refused" doc:"Counts since the node started: refused connection attempts (by reason) and rejected publishes."`
+	Refused map[string]uint64  `json:"refused" doc:"Number of refused connection attempts and rejected publishes since the node started. Connection attempts are counted by reason."`
 
 	Listeners []Listener `json:"listeners"`
 	Alarms    []Alarm    `json:"alarms"`
 
-	Nodes    []NodeSummary `json:"nodes,omitempty" doc:"The nodes that the overview covers. Only set in a cluster. The overview then adds up the counts, rates and memory use of these nodes, and reports the highest latency of any node. The 'disk' field describes the node with the least free space. The fields 'node', 'version', 'started' and 'ready' describe the responding node."`
-	Missing  []string      `json:"missing,omitempty" doc:"Cluster nodes that did not respond. The overview is partial."`
+	Nodes    []NodeSummary `json:"nodes,omitempty" doc:"The nodes that the overview covers. Only set in a cluster. In a cluster, the overview adds up the counts, rates and memory use of these nodes, and reports the highest latency of any node. The 'disk' field describes the node with the least free space. The fields 'node', 'version', 'started' and 'ready' describe the responding node."`
+	Missing  []string      `json:"missing,omitempty" doc:"Cluster nodes that did not respond. The overview does not include their data."`
 	Outdated []string      `json:"outdated,omitempty" doc:"Nodes listed in 'missing' that are running, but whose Millrace version is too old to send its overview to other nodes."`
 }
 
@@ -68,7 +68,7 @@ type Memory struct {
 type Disk struct {
 	Free    uint64 `json:"free"`
 	MinFree uint64 `json:"min_free" doc:"Minimum free disk space (storage.min_free), in bytes."`
-	Full    bool   `json:"full" doc:"Whether the disk counts as full. Messages that need to be stored are then rejected."`
+	Full    bool   `json:"full" doc:"Whether the node treats the disk as full. While this is true, the node rejects messages that need to be stored."`
 }
 
 // Listener is an address that clients connect to.
@@ -94,7 +94,7 @@ type Alarm struct {
 type History struct {
 	Start   string             `json:"start" format:"date-time"`
 	Step    int64              `json:"step" doc:"Interval between points, in seconds."`
-	Series  map[string][]Point `json:"series" doc:"Time series by name: the rates from the overview, plus connections, clients, memory_used, disk_free, queue_messages, loop_latency and disk_latency. A point is null if no measurement was taken."`
+	Series  map[string][]Point `json:"series" doc:"Time series, keyed by name. The names are the keys of the overview's 'rates' field, plus connections, clients, memory_used, disk_free, queue_messages, loop_latency and disk_latency. A point is null if no measurement was taken."`
 	Missing []string           `json:"missing,omitempty" doc:"Cluster nodes that did not respond. Their values are missing from the series."`
 }
 

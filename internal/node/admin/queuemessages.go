@@ -271,7 +271,7 @@ func (a *api) redrive(ctx context.Context, in *struct {
 	if err != nil {
 		f := a.toFailure(ctx, err)
 		if errors.Is(err, partition.ErrFull) {
-			f.Message = "the source queue of the dead letters is full"
+			f.Message = "cannot redrive the dead letters, because their source queue is full"
 		}
 		f.Done = out
 		return out, f

@@ -299,7 +299,7 @@ func (a *api) purge(ctx context.Context, in *QueueParams) (out Purged, err error
 
 func (a *api) partitions(_ context.Context, in *struct {
 	QueueParams
-	After int `query:"after" minimum:"-1" maximum:"2147483647" default:"-1" doc:"Pagination cursor: the last partition of the previous page."`
+	After int `query:"after" minimum:"-1" maximum:"2147483647" default:"-1" doc:"Pagination cursor: the number of the last partition on the previous page."`
 	LimitParam
 }) (page Page[Partition], err error) {
 	q, err := a.findQueue(in.Queue)

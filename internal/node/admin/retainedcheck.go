@@ -26,13 +26,13 @@ type RetainedCheck struct {
 	// MaxComparedBuckets of those buckets.
 	DifferingBuckets int                  `json:"parts"`
 	Differ           []RetainedDifference `json:"differ"`
-	Problems         []string             `json:"problems" doc:"Errors for nodes that could not be compared."`
+	Problems         []string             `json:"problems" doc:"Error messages for the nodes whose retained messages could not be compared."`
 }
 
 // RetainedDifference is a topic whose retained message differs between nodes.
 type RetainedDifference struct {
 	Topic string   `json:"topic"`
-	Nodes []uint64 `json:"nodes" doc:"Numbers of the nodes that do not have the newest message."`
+	Nodes []uint64 `json:"nodes" doc:"Numbers of the nodes that do not have the newest retained message for this topic."`
 }
 
 func (a *api) compareRetained(ctx context.Context, _ *struct{}) (out RetainedCheck, err error) {

@@ -13,8 +13,8 @@ import (
 type Setting struct {
 	Key     string            `json:"key"`
 	Values  map[string]string `json:"values" doc:"Value in effect, by node name. Secrets are masked. A node that does not have the setting is omitted."`
-	Differs bool              `json:"differs" doc:"Whether the nodes have different values, including masked ones."`
-	PerNode bool              `json:"per_node" doc:"Whether the setting normally differs between nodes, such as a name, an address or a file location."`
+	Differs bool              `json:"differs" doc:"Whether the value differs between nodes. Differences in masked secrets are also detected."`
+	PerNode bool              `json:"per_node" doc:"Whether the setting is expected to differ between nodes. Examples are names, addresses and file locations."`
 }
 
 // Settings lists the settings in effect.

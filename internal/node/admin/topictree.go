@@ -29,11 +29,11 @@ type PastTopic struct {
 	Topic        string           `json:"topic"`
 	Known        bool             `json:"known" doc:"Whether this entry is itself a topic. If false, it is only a prefix of other topics."`
 	Below        int              `json:"below,omitempty" doc:"Number of subtopics that are not listed because they are deeper than the requested depth."`
-	Message      *PastMessage     `json:"message,omitempty" doc:"Last message on the topic at the requested time. Omitted if there was none yet, if it had expired, or if it is unknown. A retained message that is older than the history has no timestamp."`
+	Message      *PastMessage     `json:"message,omitempty" doc:"Last message on the topic at the requested time. Omitted if the topic had no message yet, or if the message had expired or is unknown. A retained message that is older than the history has no timestamp."`
 	Unknown      history.GapCause `json:"unknown,omitempty" doc:"Reason why the topic's last message at the requested time is unknown; see docs/history.md for the values. Omitted if the message is known."`
 	Expired      bool             `json:"expired,omitempty" doc:"Whether the last message had expired at the requested time."`
-	LastRecorded *PastMessage     `json:"last_recorded,omitempty" doc:"Last message recorded in the history before the requested time. Present only if 'unknown' or 'expired' is set. This message is not the topic's value at the requested time."`
-	Omitted      int              `json:"omitted,omitempty" doc:"Size of the omitted payload, in bytes. Payloads are omitted once a page holds 1 MiB of them."`
+	LastRecorded *PastMessage     `json:"last_recorded,omitempty" doc:"Last message recorded in the history before the requested time. Present only if 'unknown' or 'expired' is set, so do not treat this message as the topic's value at the requested time."`
+	Omitted      int              `json:"omitted,omitempty" doc:"Payload size in bytes, if the payload was omitted from the response. Once a page holds 1 MiB of payloads, further payloads are omitted."`
 }
 
 func (a *api) registerTopicEndpoints() {
@@ -43,8 +43,8 @@ func (a *api) registerTopicEndpoints() {
 
 func (a *api) topicTree(ctx context.Context, in *struct {
 	Under    string    `query:"under" doc:"Topic prefix with a trailing slash. If omitted, lists all topics."`
-	Contains string    `query:"contains" doc:"Only topics that contain this text after the prefix. Case-insensitive."`
-	Depth    int       `query:"depth" minimum:"0" default:"0" doc:"Number of topic levels to list below the prefix. 0 lists all levels."`
+	Contains string    `query:"contains" doc:"Only topics that contain this text after the prefix given in 'under'. Case-insensitive."`
+	Depth    int       `query:"depth" minimum:"0" default:"0" doc:"Number of topic levels to list below the prefix given in 'under'. 0 lists all levels."`
 	At       time.Time `query:"at" doc:"Point in time to query. Defaults to now."`
 	Paging
 }) (out TopicTree, err error) {

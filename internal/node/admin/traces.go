@@ -26,7 +26,7 @@ type TraceQuery struct {
 // NewTrace is the body of a request to start a trace.
 type NewTrace struct {
 	TraceQuery
-	Node     string `json:"node,omitempty" doc:"Only trace on this node. By default, the trace covers all nodes of a cluster that are running when it starts."`
+	Node     string `json:"node,omitempty" doc:"Node on which to run the trace. By default, the trace covers all cluster nodes that are running when the trace starts."`
 	Duration string `json:"lasting,omitempty" doc:"Duration of the trace. The default is 5m and the maximum is 1h."`
 }
 
@@ -45,10 +45,10 @@ type Trace struct {
 type TraceRecord struct {
 	Seq      uint64 `json:"seq"`
 	Time     string `json:"time" format:"date-time"`
-	Event    string `json:"event" doc:"Type of event. For clients: connected, disconnected, connect_refused, connection_refused, subscribed, subscribe_refused. For messages: publish, publish_refused, matched, denied, sent, queued, dropped, acknowledged (by the subscriber) and answered (acknowledged to the publisher)."`
+	Event    string `json:"event" doc:"Type of event. Client events: 'connected', 'disconnected', 'connect_refused' (the broker refused a CONNECT), 'connection_refused' (the broker closed the connection because of a client error), 'subscribed' and 'subscribe_refused'. Message events: 'publish' (the broker received the message), 'publish_refused', 'matched' (the broker looked up matching subscriptions), 'denied' (a subscriber is not authorized to receive the message), 'sent', 'queued', 'dropped', 'acknowledged' (a subscriber acknowledged the message) and 'answered' (the broker responded to the publisher)."`
 	Client   string `json:"client,omitempty"`
 	Address  string `json:"address,omitempty"`
-	Topic    string `json:"topic,omitempty" doc:"Topic, or topic filter of a subscription. Long values are truncated."`
+	Topic    string `json:"topic,omitempty" doc:"Topic of the message, or topic filter of the subscription. Long values are truncated."`
 	QoS      int    `json:"qos"`
 	PacketID int    `json:"packet_id,omitempty"`
 	Code     int    `json:"code" doc:"MQTT 5.0 reason code."`
@@ -60,7 +60,7 @@ type TraceRecord struct {
 // TraceRecords is a page of the records of a trace.
 type TraceRecords struct {
 	Items   []TraceRecord `json:"items"`
-	Next    uint64        `json:"next" doc:"Value to pass as the 'after' parameter of the next request, if the trace runs on one node."`
+	Next    uint64        `json:"next" doc:"Value to pass as the 'after' parameter of the next request. If the trace runs on several nodes, use 'cursor' instead."`
 	Cursor  string        `json:"cursor" doc:"Value to pass as the 'cursor' parameter of the next request."`
 	Skipped uint64        `json:"skipped,omitempty" doc:"Number of earlier records that were discarded before you could read them."`
 	Missing []string      `json:"missing,omitempty" doc:"Cluster nodes that did not respond."`
@@ -77,7 +77,7 @@ func (a *api) registerTraceEndpoints() {
 	registerJSON(a, endpoint{request: "GET " + t, role: Viewer, summary: "List active and recently ended traces"}, a.listTraces)
 	registerJSON(a, endpoint{request: "POST " + t, role: Operator, status: 201, summary: "Start a time-limited trace of a client, topic or address"}, a.startTrace)
 	registerJSON(a, endpoint{request: "GET " + t + "/{trace}/records", role: Viewer, summary: "Get the records of a trace, to find out why a message was not delivered or a client was refused"}, a.traceRecords)
-	registerJSON(a, endpoint{request: "GET " + prefix + "busiest", role: Viewer, summary: "List the clients or topics with the most messages; traffic is measured only during the request"}, a.busiest)
+	registerJSON(a, endpoint{request: "GET " + prefix + "busiest", role: Viewer, summary: "List the clients or topics with the highest message rates, measured while the request runs"}, a.busiest)
 	registerAction(a, endpoint{request: "DELETE " + t + "/{trace}", role: Operator, summary: "Stop and delete a trace"}, a.endTrace)
 }
 
@@ -308,7 +308,7 @@ type Busy struct {
 // BusiestParams selects what is measured for the list of the busiest clients or topics.
 type BusiestParams struct {
 	By      string `query:"by" enum:"clients,topics" required:"true"`
-	Seconds int    `query:"seconds" minimum:"1" maximum:"10" default:"2" doc:"Seconds to measure traffic. The response is sent after this time."`
+	Seconds int    `query:"seconds" minimum:"1" maximum:"10" default:"2" doc:"How long to measure traffic, in seconds. The response is sent after this time."`
 	LimitParam
 }
 

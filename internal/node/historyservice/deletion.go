@@ -47,7 +47,7 @@ func (h *History) deletionMarks() ([]history.DeletionMark, error) {
 const maxDeletionMarks = 1000
 
 // ErrTooMany is returned by Forget when the limit on deletion marks has been reached.
-var ErrTooMany = fmt.Errorf("the limit of %d history deletion filters has been reached; use fewer, broader filters", maxDeletionMarks)
+var ErrTooMany = fmt.Errorf("cannot delete messages from the history: the limit of %d topic filters for deletions has been reached; use fewer, broader filters", maxDeletionMarks)
 
 // Forget deletes all messages published so far to topics that match filter. Once Forget returns,
 // those messages no longer appear in query results or new backups. Each node's Eraser then removes

@@ -46,7 +46,7 @@ var errOtherCluster = errors.New("the node belongs to a different cluster")
 // identical. If the repair fails, the error lists the reason for each peer. RepairEntry must not be
 // called before Connect has returned.
 func (m *LocalMember) RepairEntry(ctx context.Context, damaged wal.DamagedRecord) error {
-	errs := []error{errors.New("no connected node has an intact copy")}
+	errs := []error{errors.New("no connected node has an intact copy of the damaged log entry")}
 	// Some Raft groups are local to each node, so no peer has a copy of their entries. Their group
 	// numbers come after those of the session shards and before those of the queues.
 	if g := damaged.Group; m.mesh == nil || catalog.FirstShard+catalog.SessionShards <= g && g < catalog.FirstGroup {
@@ -108,7 +108,7 @@ func CheckRebuild(ctx context.Context, o *Options, dir *datadir.Dir, id datadir.
 		return err
 	}
 	nodes = slices.DeleteFunc(nodes, func(n catalog.Node) bool { return n.Number == id.Node })
-	errs := []error{errors.New("no peer has confirmed that the cluster can do without this node's data")}
+	errs := []error{errors.New("no peer has confirmed that the cluster does not need this node's data")}
 	for _, address := range listContacts(nodes, o.Config.Cluster.Join) {
 		_, err := callWithTimeout[struct{}](ctx, &client, address, "CheckRebuild", &rebuildRequest{id.Cluster, id.Node})
 		if err == nil {

@@ -120,7 +120,7 @@ func (c *readinessCheck) notReadyReason(ctx context.Context) string {
 	if !c.fresh {
 		alone := missingLink(all.Nodes(), m.mesh.Up, all.IsAlive)
 		if alone != "" && time.Since(c.began) > linkTimeout {
-			c.m.log.Warn("timed out waiting for a peer link; reporting ready anyway", "reason", alone)
+			c.m.log.Warn("timed out waiting for a connection to another node; this node reports that it is ready anyway", "reason", alone)
 			return ""
 		}
 		return alone
@@ -128,13 +128,13 @@ func (c *readinessCheck) notReadyReason(ctx context.Context) string {
 	for _, o := range all.Nodes() {
 		if m.isPredecessor(o) && !m.mesh.Up(o.Number) {
 			if err := all.RemoveNode(ctx, o.Number, m.id.Node); err != nil {
-				return fmt.Sprintf("it has not yet replaced node %d, which had the same name and address as this node: %v", o.Number, err)
+				return fmt.Sprintf("this node has not yet replaced its predecessor, node %d, which had the same name and address: %v", o.Number, err)
 			}
 		}
 	}
 	for _, o := range all.Nodes() {
 		if !m.isPredecessor(o) && !m.mesh.Up(o.Number) {
-			return fmt.Sprintf("node %s is down, so its data is under-replicated: start that node, or replace it with the local node (millrace cluster replace %d %d)", o.Name, o.Number, m.id.Node)
+			return fmt.Sprintf("node %s is down, so its data is under-replicated: start that node, or run 'millrace cluster replace %d %d' to let the local node take its place", o.Name, o.Number, m.id.Node)
 		}
 	}
 	switch left, err := all.Moves(); {

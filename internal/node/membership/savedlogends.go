@@ -14,7 +14,7 @@ import (
 // Instructions for the operator when the data directory is an outdated copy. See
 // mesh.RollbackDetector.
 const (
-	outdated = "node.data_dir is an old copy of this node's data: peers have seen a newer state, and using the copy could lose acknowledged writes. "
+	outdated = "node.data_dir is an old copy of this node's data: other nodes have seen this node with newer data. Starting from the old copy could lose acknowledged writes. "
 	// startEmpty applies when the other nodes have a quorum without this node.
 	startEmpty = outdated + "Start the node with an empty data directory. If the node's name and address are unchanged, the node automatically takes its former place in the cluster. If either has changed, also run `millrace cluster replace OLD NEW`, where OLD is the former node and NEW is the restarted node"
 	// keepNewest applies when there is no quorum, for example because all nodes were rolled back to

@@ -152,7 +152,7 @@ that stays in a durable queue for redelivery, or that moves to a dead-letter que
 
 Each drop is counted in ` + "`millrace_messages_dropped_total`" + ` and appears in ` + "`millrace trace` and `millrace explain`" + `. The node that
 discards the message reports it, so add up the metric over all nodes of a cluster. The log has at most one warning per reason every
-10 seconds. Pass ` + "`millrace explain`" + ` a client ID, or a destination such as ` + "`'$queue/jobs'` or `'$share/workers'`" + `.
+10 seconds. Pass ` + "`millrace explain`" + ` a client ID, or the name of a queue or shared subscription group, such as ` + "`'$queue/jobs'` or `'$share/workers'`" + `.
 
 These losses are not counted:
 

@@ -68,7 +68,7 @@ func (a *alarms) update(p *Sources, s *metrics.Sample, now int64) {
 	a.checkQueues(p, s, now, troubles)
 	a.checkCertificates(p, p.Poller.Clock().Date(now))
 	if err := p.StaleCRL(); err != nil {
-		a.add("crl_stale", "critical", "", "the last reload failed, so newly revoked certificates are still accepted; fix the error and reload: %v", *err)
+		a.add("crl_stale", "critical", "", "the certificate revocation lists (CRLs) could not be reloaded, so newly revoked certificates are still accepted; fix the error and reload: %v", *err)
 	}
 	a.checkClients(now, troubles)
 	a.checkSlowClients()
@@ -106,14 +106,14 @@ func (a *alarms) checkCluster(p *Sources) {
 			a.add("disk_full", "critical", n.Name, "free disk space is below storage.min_free; the node has stopped replicating")
 		}
 		if p.Store.Replicas.HasSlowDisk(n.Number) {
-			a.add("disk_slow", "warning", n.Name, "disk writes are very slow; the node transfers its leaderships to other nodes")
+			a.add("disk_slow", "warning", n.Name, "disk writes are very slow; the node is transferring leadership of its Raft groups to other nodes")
 		}
 		if lagging {
 			a.add("node_lagging", "warning", n.Name, "the node's replicas are behind their leaders; do not stop another node until they have caught up")
 		}
 	}
 	if logs := p.Store.Replicas.LogsWithoutQuorum(); len(logs) > 0 {
-		a.add("no_quorum", "critical", "", "Raft groups without a quorum: %d, including %s; start the nodes that are down, or free their disk space", len(logs), logs[0])
+		a.add("no_quorum", "critical", "", "Raft groups without a quorum: %d (for example, %s); start any nodes that are down, or free disk space on nodes whose disks are full", len(logs), logs[0])
 	}
 }
 
@@ -145,7 +145,7 @@ func (a *alarms) checkLoopLag(s *metrics.Sample) {
 
 func (a *alarms) checkConnectQueue(p *Sources, s *metrics.Sample) {
 	if p.Poller.CPUSlots().Overloaded() {
-		a.add("connect_overload", "warning", "", "clients connect faster than the node can accept them; %d are queued for a CPU core and %d for authentication", s.ConnectQueue, s.LoginsPending)
+		a.add("connect_overload", "warning", "", "clients connect faster than the node can accept them; %d are waiting for a free CPU core, and %d are waiting for authentication", s.ConnectQueue, s.LoginsPending)
 	}
 }
 
@@ -162,7 +162,7 @@ func (a *alarms) checkDamage(r storage.DamageReport) {
 		a.add("data_repaired", "warning", "", "corrupt data was repaired without loss; check the disk")
 	}
 	if len(r.Quarantined) > 0 {
-		a.add("data_quarantined", "warning", "", "corrupt data was quarantined to rebuild the node from its peers; check the disk. Once the node is ready, delete %s from node.data_dir. If disk space is low, move these directories elsewhere now", strings.Join(r.Quarantined, ", "))
+		a.add("data_quarantined", "warning", "", "corrupt data was quarantined so that the node could be rebuilt from its peers; check the disk. Once the node is ready, delete the quarantined directories (%s) from node.data_dir. If disk space is low, move them elsewhere now", strings.Join(r.Quarantined, ", "))
 	}
 }
 
@@ -211,7 +211,7 @@ func describeFullQueue(q *queues.Queue, s *metrics.Sample, depth uint64) string 
 		then = "new messages displace the oldest ones"
 	}
 	if depth < uint64(settings.MaxDepth) {
-		then = "at the limit, " + then
+		then = "once the queue is full, " + then
 	}
 	text := fmt.Sprintf("the queue holds %d of at most %d messages; %s", depth, settings.MaxDepth, then)
 	if members == 0 {
@@ -296,9 +296,9 @@ func (a *alarms) checkClients(now int64, troubles []broker.Refusal) {
 func clientAlarm(r *broker.Refusal) (code, text string) {
 	switch {
 	case r.What == broker.TakenOver:
-		return "contested_client", fmt.Sprintf("two clients share this client ID and have disconnected each other %d times; most recently, %s", r.Times, r.Why)
+		return "contested_client", fmt.Sprintf("two clients share this client ID and have disconnected each other %d times; latest takeover: %s", r.Times, r.Why)
 	case r.What == broker.NotAcknowledged:
-		return "stuck_client", fmt.Sprintf("the client is connected but has stopped acknowledging messages (%s); it must reconnect. Set limits.ack_timeout to disconnect such clients automatically", r.Why)
+		return "stuck_client", fmt.Sprintf("the client is connected but has stopped acknowledging messages (%s). The client must reconnect. Set limits.ack_timeout to disconnect such clients automatically", r.Why)
 	case r.What == broker.MessagesDropped && (r.Drop.Routine() || !r.To.IsClient()):
 		return "", ""
 	case r.What == broker.MessagesDropped:

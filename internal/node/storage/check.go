@@ -166,10 +166,10 @@ func (c *dataChecker) checkStateReachesLog(applied *[sessionstore.Machines]uint6
 		g, ok := c.groups[id]
 		switch {
 		case c.State == nil && ok && g.Snapshot > 0:
-			c.addProblem(datadir.State, "the directory is missing, but the write-ahead log shows that this directory existed")
+			c.addProblem(datadir.State, "the directory is missing, although the write-ahead log shows that the node stored data there")
 			return
 		case c.State != nil && ok && index < c.stored[id]:
-			c.addProblem(datadir.State, "log entries are missing: session shard %d has applied entries only up to %d, but its log begins after entry %d", i, index, c.stored[id])
+			c.addProblem(datadir.State, "log entries are missing: shard %d of the session store has data only up to entry %d, but the write-ahead log for that shard begins after entry %d", i, index, c.stored[id])
 		}
 	}
 }

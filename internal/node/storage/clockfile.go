@@ -26,7 +26,7 @@ type clockFileWriter struct {
 func continueTime(c *clock.Clock, dir *datadir.Dir, log *slog.Logger, rejoins bool) {
 	var m clock.SavedTime
 	if err := dir.ReadJSON(datadir.ClockFile, &m); err != nil {
-		log.Warn("failed to read the saved node time; using the system clock", "error", err)
+		log.Warn("failed to read the clock value saved in the data directory; using the system clock", "error", err)
 		m = clock.SavedTime{}
 	}
 	if rejoins {
@@ -58,7 +58,7 @@ func (w *clockFileWriter) save(set time.Duration) bool {
 	}
 	err := w.dir.Write(datadir.ClockFile, w.text())
 	if err != nil && !w.failing {
-		w.log.Warn("failed to save the node's time; retrying", "file", datadir.ClockFile, "error", err)
+		w.log.Warn("failed to save the node's clock value in the data directory; retrying", "file", datadir.ClockFile, "error", err)
 	}
 	w.failing = err != nil
 	return err == nil

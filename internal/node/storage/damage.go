@@ -142,7 +142,7 @@ func (s *Storage) keepScrubbing(log *slog.Logger, cfg config.Storage) {
 			h.scrubs.Add(1)
 			h.tableDamage.Store(nil)
 		case !IsDamage(err) || s.WAL.Err() != nil:
-			log.Warn("failed to scrub the data directory", "error", err)
+			log.Warn("failed to complete the background check (scrub) of the data directory", "error", err)
 		default:
 			log.Error("session store is damaged", "error", err)
 			h.scrubs.Add(1)

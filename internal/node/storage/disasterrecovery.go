@@ -68,7 +68,7 @@ func convertToSingleNode(fs vfs.FS, dir string, others []string, known wal.Expec
 		}
 	}
 	if err == nil && len(e.missing) > 0 && (!incomplete || e.missing[0].Group == catalog.Group) {
-		err = fmt.Errorf("%w: %d logs were stored only on other nodes, for example the log of %s", ErrIncomplete, len(e.missing), e.missing[0].Name)
+		err = fmt.Errorf("%w: %d Raft groups had replicas only on other nodes (for example, %s)", ErrIncomplete, len(e.missing), e.missing[0].Name)
 	}
 	if err == nil {
 		err = begin()

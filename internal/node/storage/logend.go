@@ -58,7 +58,7 @@ func saveLogEnd(d *datadir.Dir, end wal.Position) error {
 func WithRecoveryHint(err error) error {
 	if errors.Is(err, wal.ErrCorrupt) {
 		return fmt.Errorf("%w\nThe node cannot start because its data is damaged. No data has been changed. Do not modify the data directory; run `millrace data check` to list all damage. "+
-			"Replace the missing or outdated file if you have a copy, or restore a backup to a new directory", err)
+			"If you have an intact copy of the missing or outdated file, put that copy back. Otherwise, restore a backup to a new directory", err)
 	}
 	return err
 }

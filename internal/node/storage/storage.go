@@ -162,7 +162,7 @@ func (s *Storage) openFiles(ctx context.Context, o *Options) (err error) {
 	if err != nil {
 		return err
 	}
-	o.Step("reading the log")
+	o.Step("reading the write-ahead log")
 	logFS, syncDelay := s.chooseSyncPolicy(&cfg.Storage)
 	s.WAL, err = wal.Open(wal.Options{
 		FS: logFS, SyncDelay: syncDelay, SkipZeroing: cfg.Storage.SyncInterval >= journalInterval,
@@ -201,7 +201,7 @@ func (s *Storage) openLogs(ctx context.Context, o *Options) error {
 			}
 		},
 	})
-	o.Step("applying the log")
+	o.Step("replaying the write-ahead log")
 	// Open the session shards first, so that all Raft groups start together.
 	if err := s.Sessions.open(s.logs, node); err != nil {
 		return err
@@ -226,7 +226,7 @@ func (s *Storage) openLogs(ctx context.Context, o *Options) error {
 		return err
 	}
 	qo.Replicas = s.Replicas
-	o.Step("applying the log")
+	o.Step("replaying the write-ahead log")
 	if s.Queues, err = queues.Open(ctx, qo); err != nil {
 		return err
 	}

@@ -43,7 +43,7 @@ var reasons = [Reasons]struct {
 	description string
 }{
 	SlowConsumer: {"slow_consumer", "slow consumer", false,
-		"The subscriber did not read fast enough to receive a QoS 0 message (limits.max_outbound_buffer)."},
+		"The subscriber read too slowly, so a QoS 0 message did not fit in its outbound buffer (limits.max_outbound_buffer)."},
 	SessionQueueFull: {"queue_full", "queue full", false,
 		"The subscriber's session queue was full (limits.max_queued_messages, limits.max_queued_bytes)."},
 	Expired: {"expired", "expired", true,
@@ -51,7 +51,7 @@ var reasons = [Reasons]struct {
 	TooLarge: {"too_large", "too large", false,
 		"The message is larger than the subscriber's Maximum Packet Size or a queue's max_message_size."},
 	SlowNode: {"slow_node", "slow node", false,
-		"Another node did not read fast enough to receive a QoS 0 message."},
+		"A QoS 0 message could not be forwarded to another node, because that node was reading too slowly."},
 	Offline: {"offline", "offline", true,
 		"The subscriber was offline, and QoS 0 messages are not queued."},
 	MemoryPressure: {"memory_pressure", "no room", false,
@@ -67,7 +67,7 @@ var reasons = [Reasons]struct {
 	ReplayOverflow: {"replay_overflow", "replay overflow", true,
 		"A live QoS 0 message could not be buffered during a history replay. If the message is in the history, the subscriber receives it from there instead."},
 	NoGroupMember: {"no_group_member", "no group member", true,
-		"No member of the shared subscription was left to receive the message."},
+		"The shared subscription group had no remaining member that could receive the message."},
 	RetainedFull: {"retained_full", "retained store full", false,
 		"The retained store was full. The message was delivered to current subscribers but not retained."},
 	StorageError: {"storage_error", "refused", false,
@@ -83,7 +83,7 @@ var reasons = [Reasons]struct {
 	QueuePurged: {"queue_purged", "queue purged", true,
 		"The message was discarded before it was consumed: its durable queue was purged or deleted, its consumer group was deleted, or the group's position was moved past the message."},
 	Undeliverable: {"undeliverable", "undeliverable", false,
-		"The message was already in a dead-letter queue, and a consumer rejected it or could not receive it. It cannot be dead-lettered again."},
+		"The message was already in a dead-letter queue, and a consumer rejected it or could not receive it. A message cannot be dead-lettered twice."},
 	QueueFiltered: {"queue_filtered", "excluded by filter", true,
 		"A pending message in a work queue did not match the filter of any consumer group."},
 }

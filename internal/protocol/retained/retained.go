@@ -32,7 +32,7 @@ import (
 // ErrFull is returned by [Store.Set] if storing the message would exceed a limit. The topic's
 // previous message is left in place. An MQTT 5.0 publisher that expects an acknowledgement receives
 // Quota exceeded (0x97).
-var ErrFull = errors.New("retained: store limit reached")
+var ErrFull = errors.New("retained: the limit on the number or total size of retained messages has been reached")
 
 // Limits sets the capacity of a Store; 0 means no limit. An expired message counts until Sweep
 // removes it. The server's own messages on reserved topics such as $SYS do not count.

@@ -55,7 +55,7 @@ func CauseOf(code mqtt.ReasonCode) DisconnectCause {
 	return ProtocolViolation
 }
 
-var errExpiryFromZero = newMQTTError(mqtt.ProtocolError, "DISCONNECT cannot set a Session Expiry Interval if it was zero in CONNECT")
+var errExpiryFromZero = newMQTTError(mqtt.ProtocolError, "DISCONNECT cannot set a Session Expiry Interval when CONNECT specified an interval of zero")
 
 // Disconnect processes the client's DISCONNECT. It discards the will if the reason code is Normal
 // disconnection, and applies a new session expiry interval if the packet has one. The caller must

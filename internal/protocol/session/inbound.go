@@ -216,7 +216,7 @@ type RejectedError struct {
 }
 
 func (*RejectedError) Error() string {
-	return "the message was rejected, and MQTT 3.1.1 has no negative acknowledgement"
+	return "the message was rejected; MQTT 3.1.1 can report a rejection only by closing the connection"
 }
 
 // Unwrap returns an *mqtt.Error with the reason code of the rejection.

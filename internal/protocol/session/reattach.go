@@ -89,7 +89,7 @@ func (l *Limits) DigestAnnounced(v mqtt.Version) uint32 {
 
 var (
 	errNotResumable     = errors.New("the session has ended or is in use")
-	errDeliveryConflict = errors.New("the connection's deliveries contradict the stored session")
+	errDeliveryConflict = errors.New("the in-flight messages on the connection do not match the stored session")
 )
 
 // Reattach is like Connect for a connection that is already established. c is the connection's

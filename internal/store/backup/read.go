@@ -61,7 +61,7 @@ func Read(r io.Reader, to RestoreTarget) (*Manifest, error) {
 	return m, nil
 }
 
-var errBadEnd = fmt.Errorf("%w: the archive does not end after the checksum file", ErrDamaged)
+var errBadEnd = fmt.Errorf("%w: the archive has unexpected or invalid data after the checksum file, which must be the last entry", ErrDamaged)
 
 // damaged wraps an error from the tar or zstd reader in ErrDamaged.
 func damaged(err error) error {

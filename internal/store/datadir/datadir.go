@@ -249,7 +249,7 @@ func checkFormat(format int, level feature.Level) error {
 	case format < 1 || format > Format:
 		return fmt.Errorf("%w: the data directory has format %d, and this version supports formats up to %d: use the version that wrote it, or a newer one", ErrFormat, format, Format)
 	case level > feature.Supported():
-		return fmt.Errorf("%w: the data directory needs feature level %d, and this version supports level %d: use the version that wrote it, or a newer one",
+		return fmt.Errorf("%w: the data directory needs feature level %d, but this version of Millrace supports only up to level %d: use the version that wrote it, or a newer one",
 			ErrFormat, level, feature.Supported())
 	}
 	return nil

@@ -84,7 +84,7 @@ func (d *Dir) SetIdentity(id Identity) error {
 
 func parseIdentity(text string) (id Identity, err error) {
 	if _, err := fmt.Sscanf(text, identityText, &id.Cluster, &id.Node, &id.Folder); err != nil {
-		return id, fmt.Errorf("%w: %s is malformed: use the version of Millrace that wrote it, or a newer one", ErrIdentity, IdentityFile)
+		return id, fmt.Errorf("%w: %s is malformed: use the version of Millrace that wrote this file, or a newer version", ErrIdentity, IdentityFile)
 	}
 	if id.Cluster == "-" {
 		id.Cluster = ""

@@ -23,7 +23,7 @@ var ErrSnapshot = errors.New("queue: malformed snapshot")
 
 // ErrNewerSnapshot is returned by Restore for a snapshot that a newer version wrote. It wraps
 // ErrSnapshot.
-var ErrNewerSnapshot = fmt.Errorf("%w: it was written by a newer version of Millrace", ErrSnapshot)
+var ErrNewerSnapshot = fmt.Errorf("%w: the snapshot was written by a newer version of Millrace", ErrSnapshot)
 
 // Snapshot appends the encoded state to dst. The encoding is deterministic: machines that applied
 // the same commands produce the same bytes, even if one of them was restored from a snapshot along

@@ -19,7 +19,7 @@ var (
 	ErrFull = errors.New("session store: the disk is full")
 	// ErrRefused means that the log rejected the proposal for a reason other than disk space or
 	// size. Nothing was stored.
-	ErrRefused = errors.New("session store: the log rejected the write")
+	ErrRefused = errors.New("session store: the write was rejected by the replicated log, and nothing was stored")
 	// ErrTooLarge means that the proposal exceeds the log's size limit. Nothing was stored.
 	ErrTooLarge = errors.New("session store: the write exceeds the maximum size of a log entry")
 	// ErrLost means that the proposal may or may not have been stored. The shard stops accepting

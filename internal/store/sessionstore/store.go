@@ -335,7 +335,7 @@ func (s *Store) Close() error {
 			return err
 		case <-time.After(closeTimeout):
 			if err := s.WriteError(); err != nil {
-				s.log.Warn("session store closed without its final flush; the next start will recover the data from the log", "error", err.Error())
+				s.log.Warn("session store closed before all data was flushed to disk; the node will recover the data from the write-ahead log when it next starts", "error", err.Error())
 				return nil
 			}
 		}

@@ -65,7 +65,7 @@ func (t *tableWriteFailure) recordResult(kind int, err error) {
 	t.last = kind
 	if err == nil && t.lastErr[kind].Swap(nil) != nil && !t.isFailing() {
 		t.pause, t.loggedAt = firstPause, time.Time{}
-		t.log.Info("session store can write tables again")
+		t.log.Info("session store can write to disk again")
 	}
 }
 
@@ -80,7 +80,7 @@ func (t *tableWriteFailure) backOff(err error) {
 	if now := time.Now(); now.Sub(t.loggedAt) >= logInterval {
 		t.loggedAt = now
 		// Log the error as a string, because logging the error value would print a stack trace.
-		t.log.Error("session store failed to write tables, retrying", "error", err.Error(), "failures", t.errors.Load())
+		t.log.Error("session store failed to write to disk, retrying", "error", err.Error(), "failures", t.errors.Load())
 	}
 	if DiskFull(err) {
 		if err := t.onFull(); err != nil {
@@ -99,7 +99,7 @@ func (t *tableWriteFailure) backOff(err error) {
 func (t *tableWriteFailure) err() error {
 	for kind := range t.lastErr {
 		if f := t.lastErr[kind].Load(); f != nil {
-			return fmt.Errorf("session store: failed to write tables: %w", *f)
+			return fmt.Errorf("session store: failed to write to disk: %w", *f)
 		}
 	}
 	return nil

@@ -113,7 +113,7 @@ func TestFailedTableWritesAreRetried(t *testing.T) {
 	}
 	log.Lock()
 	defer log.Unlock()
-	if text := log.text.String(); len(text) > 10_000 || !strings.Contains(text, "can write tables again") {
+	if text := log.text.String(); len(text) > 10_000 || !strings.Contains(text, "can write to disk again") {
 		t.Errorf("%d bytes of log: %.2000s", len(text), text)
 	}
 }

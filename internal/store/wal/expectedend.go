@@ -33,11 +33,11 @@ func (r *recovery) checkExpectedEnd(k *ExpectedEnd) error {
 	end := Position{Log: r.seed, Epoch: s.epoch, Offset: r.tail.end}
 	switch {
 	case k.End.Log != 0 && k.End.Log != end.Log:
-		return r.problem(s.corrupt(0, "the segment belongs to a different log than the one previously in this directory"))
+		return r.problem(s.corrupt(0, "this segment file does not belong to the write-ahead log that was previously stored in this directory"))
 	case end.Epoch < k.End.Epoch:
-		return r.problem(s.corrupt(end.Offset, "the log ends here, but it previously extended into a later segment: files are missing or were replaced by older copies"))
+		return r.problem(s.corrupt(end.Offset, "the log ends at this offset, but previously continued in a later segment file: files are missing or were replaced by older copies"))
 	case end.Epoch == k.End.Epoch && end.Offset < k.End.Offset:
-		return r.problem(s.corrupt(end.Offset, fmt.Sprintf("the log ends here, but it previously extended to offset %d: the file was truncated or replaced by an older copy", k.End.Offset)))
+		return r.problem(s.corrupt(end.Offset, fmt.Sprintf("the log ends at this offset, but previously extended to offset %d: the file was truncated or replaced by an older copy", k.End.Offset)))
 	}
 	ahead, example := 0, ""
 	for _, id := range slices.Sorted(maps.Keys(k.Applied)) {
@@ -54,7 +54,7 @@ func (r *recovery) checkExpectedEnd(k *ExpectedEnd) error {
 	if ahead == 0 {
 		return nil
 	}
-	return r.problem(s.corrupt(end.Offset, fmt.Sprintf("the log ends here, but %d Raft groups have already applied later entries (%s): the log was truncated or replaced by an older copy", ahead, example)))
+	return r.problem(s.corrupt(end.Offset, fmt.Sprintf("the log ends at this offset, but %d Raft groups have already applied later entries (%s): the log was truncated or replaced by an older copy", ahead, example)))
 }
 
 // checkExpectedEmpty reports a problem if the log is empty but is expected to contain data.
@@ -67,7 +67,7 @@ func (r *recovery) checkExpectedEmpty(k *ExpectedEnd) error {
 	case len(r.segs) > 0 && (r.formatFileFound || len(r.cold) > 0 || k.End.Log != 0 || applied):
 		return r.problem(r.segs[0].corrupt(0, "no log segment has a valid header: the start of the log is lost"))
 	case r.formatFileFound || k.End.Log != 0 || applied:
-		return r.problem(&CorruptError{What: fmt.Sprintf("%s contains no segment, but previously held a log: the log files are missing", r.dir)})
+		return r.problem(&CorruptError{What: fmt.Sprintf("the write-ahead log files are missing: %s previously held a log, but now contains no segment files", r.dir)})
 	}
 	return nil
 }

@@ -99,7 +99,7 @@ func (sc segmentScanner) checkTail(v *segmentReadBuffer, res scanResult) error {
 			return err
 		}
 		if ahead := r.batch - res.batch; f == decodeOK && (ahead >= 2 || ahead == 1 && r.first) {
-			return v.seg.corrupt(res.end, fmt.Sprintf("%s; this is not an interrupted write, because valid data follows at offset %d", res.fault, next))
+			return v.seg.corrupt(res.end, fmt.Sprintf("%s; an interrupted write cannot explain this damage, because valid data follows at offset %d", res.fault, next))
 		}
 		at = next + align
 	}

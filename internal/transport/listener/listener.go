@@ -163,7 +163,7 @@ func (o Options) Check() error {
 	case !secure && o.TLS != nil:
 		return fmt.Errorf("listener type %s does not use TLS; remove the TLS settings or use mqtts or wss", o.Type)
 	case !web && (o.Path != "" || len(o.Origins) > 0):
-		return fmt.Errorf("listener type %s does not support a path or origins; these apply only to ws and wss", o.Type)
+		return fmt.Errorf("listener type %s does not support the 'path' and 'allowed_origins' settings, which apply only to ws and wss listeners", o.Type)
 	case o.Path != "" && o.Path[0] != '/':
 		return fmt.Errorf("path %q must start with /", o.Path)
 	case o.MaxConnections < 0:

@@ -136,7 +136,7 @@ func (l *Listener) admit(fd int) (why RefusalCause, ok bool) {
 func (l *Listener) recordNotAdmitted(why RefusalCause) {
 	if why == OutOfFiles {
 		l.refused[OutOfFiles].Add(1)
-		l.logExhaustion(fmt.Errorf("%d file descriptors are in use, and the rest are reserved for disk files", l.poller.options.MaxDescriptor))
+		l.logExhaustion(fmt.Errorf("%d file descriptors are in use; the remaining ones are reserved for files on disk and cannot be used for connections", l.poller.options.MaxDescriptor))
 		return
 	}
 	l.refuse(why, nil, nil)
