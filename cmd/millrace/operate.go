@@ -128,7 +128,7 @@ respond.`,
 			return fmt.Errorf("the nodes differ in %s", pluralize(uint64(count), "setting"))
 		}
 		if err == nil && q.warnedPartial {
-			return errors.New("not all nodes were compared because some did not respond; the nodes that responded have the same settings")
+			return errors.New("some nodes did not respond; the nodes that responded have the same settings")
 		}
 		if err == nil && !q.json() {
 			fmt.Fprintln(q.out, "the nodes have the same settings")

@@ -53,7 +53,7 @@ func TestRouteErrorsHaveLineNumbers(t *testing.T) {
 		{"key:", "tags:", "a.yaml:10: connectors.db.out[0].tags: applies only to connectors with 'format: influx'"},
 		{"where:", "were:", "a.yaml:7: connectors.db.out[0].were: unknown setting; closest match: where"},
 		{"to: climate", "to: a b", "a.yaml:5: connectors.db.out[0]: missing or invalid table"},
-		{"from: zigbee2mqtt/+", "from: #", "a.yaml:5: connectors.db.out[0].from: expected a string; quote"},
+		{"from: zigbee2mqtt/+", "from: #", "a.yaml:5: connectors.db.out[0].from: expected a string; put the value in quotes"},
 		{"# -> messages", "#", "a.yaml:4: connectors.db.out: \"#\": missing or invalid table"},
 		{"    out:\n", "    out:\n      - zigbee2mqtt/# -> all\n", "a.yaml:6: connectors.db.out[1]: this route never applies"},
 		{"db/iot", "u:secret@db/iot\n    username: u", "a.yaml:3: connectors.db.url: credentials are set both in the URL"},

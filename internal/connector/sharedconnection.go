@@ -29,7 +29,8 @@ type sharedConnection struct {
 	err    error         // why the connection ended; set before over is closed
 }
 
-// sharesConnection reports whether the inbound connection uses exactly the configured client ID.
+// sharesConnection reports whether the inbound connection can also carry outbound messages. Such a
+// connection uses the configured client ID without a suffix.
 func (c *connector) sharesConnection() bool {
 	return c.o.ClientID != "" && len(c.in) > 0 && !c.o.SeparateInbound && !c.keepsSeparate.Load()
 }

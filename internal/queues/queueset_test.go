@@ -300,8 +300,9 @@ func TestFullQueueRejectsPublishes(t *testing.T) {
 	for _, sync := range []string{"quorum", "all", "leader"} {
 		r := newRig(t, func(o *queues.Options) { o.Defaults.MaxDepth, o.Defaults.ReplicaSync = 2, sync })
 		q := r.use("orders")
+		const size = 4096 // larger than the entries that the node writes in the background
 		publish := func(id string) string {
-			m := &partition.Message{Payload: []byte("m"), Dedup: partition.DedupOf([]byte(id))}
+			m := &partition.Message{Payload: make([]byte, size), Dedup: partition.DedupOf([]byte(id))}
 			_, o, err := q.Publish(t.Context(), m)
 			return fmt.Sprint(o, err)
 		}
@@ -312,14 +313,14 @@ func TestFullQueueRejectsPublishes(t *testing.T) {
 		if fmt.Sprint(list) != "[{0 0} <nil> {0 1} <nil> {1 1} <nil>]" {
 			t.Errorf("%s: %v", sync, list)
 		}
-		had := r.wal.Stats().Records
+		before := r.wal.Stats().Payload
 		for range 20 {
 			if got := publish(""); got != fmt.Sprint(partition.AppendOutcome{}, partition.ErrFull) {
 				t.Errorf("%s: one too many: %s", sync, got)
 			}
 		}
-		if now := r.wal.Stats().Records; now != had {
-			t.Errorf("%s: %d records were written for refused messages", sync, now-had)
+		if written := r.wal.Stats().Payload - before; written >= size {
+			t.Errorf("%s: %d bytes were written for rejected messages", sync, written)
 		}
 	}
 }

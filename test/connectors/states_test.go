@@ -69,7 +69,7 @@ while read -r line; do
 	n=$((n+1))
 	[ $n = 7 ] && exit 3
 	case "$line" in
-	*bad*) echo no such thing ;;
+	*'"payload":"bad"'*) echo no such thing ;;
 	*) echo "$line" >> ` + had + ` && echo ok ;;
 	esac
 done

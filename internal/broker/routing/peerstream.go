@@ -473,10 +473,10 @@ func (f *unackedForward) failure(a *forwardResult) error {
 	case f.isResent() && (a.refused || a.notRetained):
 		return errPeerRefused
 	case !a.unknown:
-		// This counts as success even if a.notRetained is set. The previous case has handled the
-		// messages that a publisher can resend, so the message is then a will or comes from an
-		// outbox, and cannot be rejected. The peer has itself reported the retained message as
-		// dropped, and receives it again when the next link opens.
+		// Report success even if the peer did not retain the message (a.notRetained). Only wills
+		// and outbox messages get here with that flag, and they have no publisher that could resend
+		// them. The peer reports the drop. This node sends the retained message to the peer again
+		// when the next link opens.
 		return nil
 	case f.shards&^a.left != 0:
 		return sessionstore.ErrLost

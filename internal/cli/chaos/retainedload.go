@@ -127,9 +127,9 @@ func (r *retainedLoad) checkNode(ctx context.Context, node int) {
 		if err != nil || len(old) == 0 {
 			return
 		}
-		// Exclude the topics that were up to date from the next comparison, by setting their wanted
-		// number to -1. The next fetch could miss a topic whose message is replaced during that
-		// fetch, and the topic would then wrongly appear outdated.
+		// Once a topic is up to date, set its entry in want to -1 so that later comparisons skip
+		// it. Otherwise the topic could wrongly appear outdated, because a fetch can miss a message
+		// that is being replaced.
 		for topic := range want {
 			if _, wrong := old[topic]; !wrong {
 				want[topic] = -1

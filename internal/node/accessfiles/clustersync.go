@@ -277,10 +277,11 @@ func (c *ClusterSync) UpdateFiles(cfg *config.Config) error {
 		if err == nil || errors.Is(err, errEdited) {
 			continue
 		}
-		c.log.Warn("failed to update a local file with the cluster's version", "file", p.path, "error", err, "instead", spare)
 		if p.path == spare {
+			c.log.Warn("failed to update a local file with the cluster's version", "file", p.path, "error", err)
 			continue
 		}
+		c.log.Warn("failed to update a local file with the cluster's version; using a file in the data directory instead", "file", p.path, "error", err, "instead", spare)
 		old, _ := os.ReadFile(spare) // the file may not exist
 		if err := c.write(spare, string(old), text); err != nil {
 			return err
