@@ -320,7 +320,7 @@ func describeHistory(h *config.PublishHistory) string {
 	if !h.Enabled {
 		return "disabled"
 	}
-	return fmt.Sprintf("message payloads are recorded on disk for up to %s; to change this, set history.exclude or history.enabled", config.FormatDuration(h.MaxAge))
+	return fmt.Sprintf("message payloads are recorded on disk for up to %s; see history.exclude and history.enabled", config.FormatDuration(h.MaxAge))
 }
 
 // dashboardURL returns a URL that opens the dashboard from this machine, given the address of the

@@ -57,7 +57,7 @@ func TestRouteErrorsHaveLineNumbers(t *testing.T) {
 		{"# -> messages", "#", "a.yaml:4: connectors.db.out: \"#\": missing or invalid table"},
 		{"    out:\n", "    out:\n      - zigbee2mqtt/# -> all\n", "a.yaml:6: connectors.db.out[1]: this route never applies"},
 		{"db/iot", "u:secret@db/iot\n    username: u", "a.yaml:3: connectors.db.url: credentials are set both in the URL"},
-		{"db/iot", "db/iot?sslmode=disable\n    tls: {ca: ca.pem}", "contradicts sslmode=disable"},
+		{"db/iot", "db/iot?sslmode=disable\n    tls: {ca: ca.pem}", "conflicts with sslmode=disable"},
 		{"db/iot", "db/iot\n    format: influx", "connectors.db.format: applies only to webhooks"},
 		{"postgres://db/iot", "http://db/write?precision=s\n    format: influx", "remove the 'precision' parameter"},
 		{"postgres://db/iot", "http://db/write\n    format: influx", "an InfluxDB route needs columns"},

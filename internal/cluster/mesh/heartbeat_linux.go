@@ -33,9 +33,9 @@ func sleep(d time.Duration) {
 	exitSyscall()
 }
 
-// The next two functions are internal to the Go runtime, which keeps them accessible through
-// go:linkname (go.dev/issue/67401). Code that runs between enterSyscallBlock and exitSyscall must
-// not grow the stack.
+// The next two functions are internal to the Go runtime, which keeps them accessible through the
+// linkname directive (go.dev/issue/67401). Code that runs between enterSyscallBlock and exitSyscall
+// must not grow the stack.
 
 //go:linkname enterSyscallBlock runtime.entersyscallblock
 func enterSyscallBlock()

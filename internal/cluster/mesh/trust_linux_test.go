@@ -58,7 +58,7 @@ func TestOtherOSUsersAreRefused(t *testing.T) {
 	if err := ask(&RPCClient{}); err != nil {
 		t.Errorf("the node's own user: %v", err)
 	}
-	if err := ask(&RPCClient{Network: otherUserNetwork{t}}); err == nil || !strings.Contains(err.Error(), "belongs to another user") || !strings.Contains(err.Error(), "cluster.token") {
+	if err := ask(&RPCClient{Network: otherUserNetwork{t}}); err == nil || !strings.Contains(err.Error(), "belongs to another OS user") || !strings.Contains(err.Error(), "cluster.token") {
 		t.Errorf("a question of another user: %v", err)
 	}
 	o := b.o
@@ -66,7 +66,7 @@ func TestOtherOSUsersAreRefused(t *testing.T) {
 	evil := New(o)
 	defer evil.Close()
 	p := newPeer(evil, &a.o.Self)
-	if _, err := p.connect(t.Context(), nil); err == nil || !strings.Contains(err.Error(), "belongs to another user") {
+	if _, err := p.connect(t.Context(), nil); err == nil || !strings.Contains(err.Error(), "belongs to another OS user") {
 		t.Errorf("a link of another user: %v", err)
 	}
 }
@@ -102,7 +102,7 @@ func TestOtherOSUsersCannotImpersonatePeer(t *testing.T) {
 	}()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	if _, err := Call[int](ctx, &RPCClient{}, l.Addr().String(), "Double", new(21)); err == nil || !strings.Contains(err.Error(), "belongs to another user") {
+	if _, err := Call[int](ctx, &RPCClient{}, l.Addr().String(), "Double", new(21)); err == nil || !strings.Contains(err.Error(), "belongs to another OS user") {
 		t.Errorf("%v", err)
 	}
 	_ = unix.Shutdown(socket, unix.SHUT_RDWR)

@@ -40,11 +40,11 @@ func TestLevelRisesWhenAllNodesSupportIt(t *testing.T) {
 
 	d.raiseLevel(t.Context())
 	err := d.requireLevel(1, "the setting")
-	if d.Allows(1) || !errors.Is(err, feature.ErrNotEnabled) || !strings.HasSuffix(err.Error(), "nodes: c") {
+	if d.Allows(1) || !errors.Is(err, feature.ErrNotEnabled) || !strings.HasSuffix(err.Error(), "removed: c") {
 		t.Fatalf("with one old node: level %d, %v", d.Level(), err)
 	}
 
-	if err := d.RequireSupport(feature.ClusterAdmin, "a ban"); !errors.Is(err, feature.ErrNotEnabled) || !strings.HasSuffix(err.Error(), "nodes: c") {
+	if err := d.RequireSupport(feature.ClusterAdmin, "a ban"); !errors.Is(err, feature.ErrNotEnabled) || !strings.HasSuffix(err.Error(), "removed: c") {
 		t.Errorf("a ban with one old node: %v", err)
 	}
 

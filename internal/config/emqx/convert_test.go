@@ -159,7 +159,7 @@ func TestConfAccess(t *testing.T) {
 func TestConfRefused(t *testing.T) {
 	for text, want := range map[string]string{
 		"listeners.tcp.default {\n mountpoint = \"a/\"\n}":                                                                "c:2: listeners.tcp.default.mountpoint: mount points are not supported",
-		"listeners.tcp.default.access_rules = [\"deny 10.0.0.0/8\", \"allow all\"]":                                       "c:1: listeners.tcp.default.access_rules.1: listeners do not filter addresses",
+		"listeners.tcp.default.access_rules = [\"deny 10.0.0.0/8\", \"allow all\"]":                                       "c:1: listeners.tcp.default.access_rules.1: Millrace listeners do not filter clients by IP address",
 		"authentication = [{mechanism = password_based, backend = mysql}]":                                                "c:1: authentication.1.mechanism: this authenticator is not supported",
 		"authentication = [{mechanism = jwt, secret = a, precondition = b}]":                                              "c:1: authentication.1.precondition: unknown",
 		"authentication {mechanism = jwt, secret = a}\nlisteners.ws.default.authentication {mechanism = jwt, secret = b}": "c:2: listeners.ws.default.authentication.mechanism: listeners.ws.default authenticates differently",
