@@ -68,7 +68,7 @@ func (p *Program) compileExpression(text, setting string, hasItem bool) (*expres
 		return nil, fmt.Errorf("an expression must be 1 to %d bytes long", maxExpressionBytes)
 	}
 	options := declareFunctions(publicFunctions, expr.DisableBuiltin("now"), expr.Optimize(false))
-	checked, err := expr.Compile(text, append(slices.Clone(options), expr.Env(variableTypes{}))...)
+	checked, err := expr.Compile(text, append(slices.Clone(options), expr.Env(variableTypes{}), expr.Patch(calendarOperands{}))...)
 	if err != nil {
 		return nil, explainCompileError(err)
 	}
@@ -80,6 +80,7 @@ func (p *Program) compileExpression(text, setting string, hasItem bool) (*expres
 		}
 	}
 	r := &rewriter{program: p, variables: variableNames(), reads: map[ast.Node]int{}}
+	r.usesCalendar = strings.Contains(text, "Weekday") || strings.Contains(text, "Month")
 	code, err := expr.Compile(text, declareFunctions(internalFunctions, append(options, expr.Patch(r))...)...)
 	switch {
 	case r.err != nil:
@@ -120,6 +121,25 @@ func explainCompileError(err error) error {
 	return errors.New(text)
 }
 
+// numericOperators are the operators that treat a weekday or a month as a number. Without a
+// conversion, Expr would consider Tuesday and 2 to be different.
+var numericOperators = []string{"==", "!=", "<", "<=", ">", ">=", "+", "-", "*", "/", "%", "in", ".."}
+
+// calendarOperands makes the type checker accept weekdays and months as operands of
+// numericOperators.
+type calendarOperands struct{}
+
+// Visit implements ast.Visitor.
+func (calendarOperands) Visit(node *ast.Node) {
+	if n, ok := (*node).(*ast.BinaryNode); ok && slices.Contains(numericOperators, n.Operator) {
+		for _, side := range []*ast.Node{&n.Left, &n.Right} {
+			if t := (*side).Type(); t == reflect.TypeFor[time.Weekday]() || t == reflect.TypeFor[time.Month]() {
+				ast.Patch(side, &ast.BuiltinNode{Name: "int", Arguments: []ast.Node{*side}})
+			}
+		}
+	}
+}
+
 // rewriter changes the syntax tree of an expression, from the leaves to the root, so that:
 //   - Variables and payload fields with a constant path are read on demand.
 //   - A missing field or array item evaluates to nil, at any depth.
@@ -132,11 +152,14 @@ type rewriter struct {
 	variables []string
 	reads     map[ast.Node]int // calls that read an input, with its index in Program.inputs
 	usesItem  bool
-	err       error
+	// usesCalendar is true if the expression may produce a weekday or a month.
+	usesCalendar bool
+	err          error
 }
 
 // Visit implements ast.Visitor.
 func (r *rewriter) Visit(node *ast.Node) {
+	(*node).SetType(nil) // Expr would keep a type that it inferred before the children changed
 	switch n := (*node).(type) {
 	case *ast.IdentifierNode:
 		if n.Value == "$env" {
@@ -181,6 +204,12 @@ func (r *rewriter) rewriteMember(n *ast.MemberNode) ast.Node {
 }
 
 func (r *rewriter) rewriteOperator(node *ast.Node, n *ast.BinaryNode) {
+	if r.usesCalendar && slices.Contains(numericOperators, n.Operator) {
+		n.Left = newCall("$calendarToInt", n.Left)
+		if bounds, ok := n.Right.(*ast.BinaryNode); !ok || bounds.Operator != ".." {
+			n.Right = newCall("$calendarToInt", n.Right)
+		}
+	}
 	switch n.Operator {
 	case "in": // in Expr, a range contains only integers
 		if bounds, ok := n.Right.(*ast.BinaryNode); ok && bounds.Operator == ".." {

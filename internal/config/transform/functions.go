@@ -50,9 +50,10 @@ var internalFunctions = map[string]function{
 		const stepsPerValue = 32
 		return a[1], a[0].(*Evaluator).charge(int(min(int64(len(text))*int64(a[2].(int))/stepsPerValue, 1<<30)))
 	}},
-	"$trim":   {call: trimString},
-	"$int":    {call: convertToInt},
-	"$member": {call: readMember},
+	"$trim":          {call: trimString},
+	"$int":           {call: convertToInt},
+	"$member":        {call: readMember},
+	"$calendarToInt": {call: func(a ...any) (any, error) { return convertCalendarValue(a[0], true), nil }},
 	"$between": {call: func(a ...any) (any, error) {
 		return a[0] != nil && runtime.MoreOrEqual(a[0], a[1]) && runtime.LessOrEqual(a[0], a[2]), nil
 	}},
@@ -113,6 +114,26 @@ func convertToInt(a ...any) (any, error) {
 		return nil, fmt.Errorf("int: %s is out of range", Describe(n))
 	}
 	return builtin.Int(a[0]), nil
+}
+
+// convertCalendarValue returns a weekday or a month as an int, and any other value unchanged. If
+// includeItems is true, it also converts the items of an array.
+func convertCalendarValue(value any, includeItems bool) any {
+	switch v := value.(type) {
+	case time.Weekday:
+		return int(v)
+	case time.Month:
+		return int(v)
+	case []any:
+		if includeItems {
+			items := make([]any, len(v))
+			for i, item := range v {
+				items[i] = convertCalendarValue(item, false)
+			}
+			return items
+		}
+	}
+	return value
 }
 
 func listPairs(a ...any) (any, error) {

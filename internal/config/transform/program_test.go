@@ -80,6 +80,11 @@ func TestColumnValues(t *testing.T) {
 		{"toPairs(payload)", `{"c":1,"b":2,"a":3}`, `[["a",3],["b",2],["c",1]]`},
 		{"uniq(payload)", `[1,1.0,"1",[2],[2]]`, `[1,"1",[2]]`},
 
+		// Weekdays and months are numbers to operators, and keep their methods.
+		{"[time.Weekday() == 6, time.Month() != 3, time.Weekday() in 1..5, time.Month() + 1]", "", "[true,false,false,4]"},
+		{`let d = parseTime(payload, "s").Weekday(); [d == 2, d in [1, 2], 2 in [d], d in 1..5, d > 1, d.String()]`, "1700000000", `[true,true,true,true,true,"Tuesday"]`},
+		{`[duration("-90m").Abs(), duration("90m").Hours(), date("2026-01-02").Year(), timezone("UTC").String()]`, "", `[5400,1.5,2026,"UTC"]`},
+
 		// Tasmota sends local times without an offset.
 		{`parseTime(payload.Time, "Europe/Berlin")`, `{"Time":"2026-07-01T12:00:00"}`, `"2026-07-01T10:00:00Z"`},
 		{`parseTime(payload.Time, "Europe/Berlin")`, `{"Time":"2026-07-01 12:00:00.5-04:00"}`, `"2026-07-01T16:00:00.5Z"`},
@@ -138,6 +143,7 @@ func TestErrorsNameTheCause(t *testing.T) {
 		{"temperature", "", "compile: columns: unknown name temperature, at character 1 of the expression; to read a payload field, write payload.NAME"},
 		{"payload.a +", "", "compile: columns: unexpected token"},
 		{"topic * 2", "", "compile: columns: invalid operation"},
+		{`time.Weekday() == "Monday"`, "", "compile: columns: invalid operation"},
 		{"now()", "", "Use the variable 'time'"},
 		{"item.a", "", "only in 'where' and 'columns', and only if the route sets 'each'"},
 		{"$env", "", "$env is not available"},
