@@ -139,7 +139,7 @@ func (w *Worker) parseReplayRequest(s *subscription, wishes mqtt.UserProperties)
 	case message.Reserved([]byte(rest)):
 		return &mqtt.Error{Code: mqtt.TopicFilterInvalid, Reason: "replay from history is not available for reserved topics or shared subscriptions"}
 	case w.b.history.recorder == nil:
-		return &mqtt.Error{Code: mqtt.ImplementationSpecificError, Reason: "message history is disabled on this node (history.enabled is false)"}
+		return &mqtt.Error{Code: mqtt.ImplementationSpecificError, Reason: "message history is not available on this node; check history.enabled and the node's log"}
 	}
 	r := newHistoryRewind(w.b, s)
 	r.phase, r.Since, r.holding = awaitingBoundary, since, true

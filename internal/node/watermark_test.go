@@ -39,11 +39,17 @@ type tight struct {
 
 func newTight(t *testing.T) *tight {
 	t.Helper()
+	return newTightWith(t, 4<<30)
+}
+
+// newTightWith starts a node on a disk with the given number of free bytes.
+func newTightWith(t *testing.T, free int64) *tight {
+	t.Helper()
 	n := &tight{T: t, dir: t.TempDir(), disk: &limited{}}
 	cfg := testConfig(n.dir)
 	cfg.Admin.Address = "127.0.0.1:0"
 	cfg.Storage.MinFree, cfg.Storage.ResumeFree = 1<<30, 2<<30
-	n.disk.free.Store(4 << 30)
+	n.disk.free.Store(free)
 	var err error
 	n.node, err = Start(t.Context(), cfg, slog.New(slog.NewTextHandler(&n.log, nil)), OnDisk(storage.Disk{Log: n.disk}))
 	if err != nil {
@@ -199,7 +205,7 @@ func TestWatermarks(t *testing.T) {
 	}
 	n.log.mu.Lock()
 	defer n.log.mu.Unlock()
-	for _, line := range []string{"free disk space is below the reserve", "free disk space recovered"} {
+	for _, line := range []string{"free disk space is below storage.min_free, rejecting new data", "free disk space recovered"} {
 		if c := strings.Count(n.log.text.String(), `msg="`+line); c != 1 {
 			t.Errorf("the log says %d times that %s", c, line)
 		}
@@ -236,4 +242,44 @@ func (t *tight) get(path string) (int, string) {
 	text, err := io.ReadAll(answer.Body)
 	t.must(err)
 	return answer.StatusCode, string(text)
+}
+
+// The history cannot start later than the node, so its queue is created even if the disk is low.
+func TestHistoryWorksAfterFirstStartOnLowDisk(t *testing.T) {
+	n := newTightWith(t, 1<<29)
+	if n.node.history.Load() == nil {
+		t.Fatalf("the history is unavailable:\n%s", &n.log)
+	}
+	n.setFreeSpace(4<<30, false)
+	c, err := client.Dial(t.Context(), client.Options{URL: "mqtt://" + n.node.Addr("mqtt").String(), CleanStart: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	n.waitUntil("a message is recorded", func() bool {
+		if err := c.Publish(t.Context(), &mqtt.Publish{Topic: []byte("a"), Payload: []byte("1"), QoS: 1}); err != nil {
+			t.Fatal(err)
+		}
+		response, err := http.Get(fmt.Sprintf("http://%s/api/v1/history/messages?filter=a", n.node.AdminAddr()))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer response.Body.Close()
+		body, _ := io.ReadAll(response.Body)
+		return strings.Contains(string(body), `"topic":"a"`)
+	})
+}
+
+func TestRefusedBackupIsLoggedAsFailure(t *testing.T) {
+	n := newTight(t)
+	n.setFreeSpace(1<<29, true)
+	response, err := http.Post(fmt.Sprintf("http://%s/api/v1/backup", n.node.AdminAddr()), "", nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, _ = io.Copy(io.Discard, response.Body) // the audit entry is written before the response ends
+	response.Body.Close()
+	if log := n.log.String(); !strings.Contains(log, "status=409") || !strings.Contains(log, "backup refused") {
+		t.Errorf("got status %d and this log:\n%s", response.StatusCode, log)
+	}
 }

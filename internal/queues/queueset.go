@@ -425,7 +425,7 @@ func (qs *Set) configure(ctx context.Context, q *Queue) error {
 		if skip {
 			continue
 		}
-		if err := p.log.Propose(partition.AppendConfigure(nil, &want), false, replicas.OutcomeChannel(answers)); err != nil {
+		if err := p.log.Propose(partition.AppendConfigure(nil, &want), q.Name == catalog.History, replicas.OutcomeChannel(answers)); err != nil {
 			return err
 		}
 		proposed++

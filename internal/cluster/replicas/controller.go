@@ -245,7 +245,9 @@ func (con *Controller) Propose(change *catalog.Change, done func(id, index uint6
 		r := ResultOf(&o)
 		done(r.Value, o.Index, con.explainNoLeader(errors.Join(o.Err, r.Err)))
 	})
-	essential := change.Delete != nil || change.Join != nil || change.Raise != nil || change.Configure != nil ||
+	// The message history cannot be enabled while a node runs, so its queue must be created even if
+	// the disk is low.
+	essential := change.Create != nil && change.Create.Name == catalog.History || change.Delete != nil || change.Join != nil || change.Raise != nil || change.Configure != nil ||
 		change.Leave != nil || change.Write != nil && (change.Write.Name == epochsDocument || change.Write.Name == catalog.HistoryDeletions)
 	if err := con.catalog.log.Propose(command, essential, ended); err != nil {
 		done(0, 0, con.explainNoLeader(err))

@@ -197,10 +197,10 @@ func (con *Controller) AwaitLocalReplicas(ctx context.Context) (lacks, unconfirm
 			return 0, 0, fmt.Errorf("%w: %s: %w", ErrBehind, l.name(), errs[i])
 		}
 		unconfirmed++
-		err = fmt.Errorf("%w: %d Raft logs have no quorum and may be outdated on this node (for example %s)", ErrPartial, unconfirmed, l.name())
+		err = fmt.Errorf("%w: %d Raft groups have no quorum and may be outdated on this node (for example %s)", ErrPartial, unconfirmed, l.name())
 	}
 	if len(missing) > 0 {
-		err = fmt.Errorf("%w: %d of %d Raft logs have no replica on this node (for example %s)", ErrPartial, len(missing), len(logs), slices.Min(missing))
+		err = fmt.Errorf("%w: %d of %d Raft groups have no replica on this node (for example %s)", ErrPartial, len(missing), len(logs), slices.Min(missing))
 	}
 	return len(missing), unconfirmed, err
 }

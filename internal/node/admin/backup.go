@@ -36,9 +36,11 @@ func (a *api) backup(w http.ResponseWriter, r *http.Request, in *struct {
 		a.Log.Info("backup completed", "peer", r.RemoteAddr, "bytes", s.bytes, "took", time.Since(began).Round(time.Millisecond).String())
 		return
 	case errors.Is(err, replicas.ErrPartial):
+		a.Log.Warn("backup refused", "peer", r.RemoteAddr, "error", err)
 		writeJSON(w, http.StatusConflict, &Failure{Message: err.Error(), Code: CodePartialBackup})
 		return
 	case slices.ContainsFunc(backupConflictErrors, func(r error) bool { return errors.Is(err, r) }):
+		a.Log.Warn("backup refused", "peer", r.RemoteAddr, "error", err)
 		writeJSONField(w, http.StatusConflict, "error", err.Error())
 		return
 	}

@@ -61,10 +61,22 @@ func registerStream[I any](a *api, e endpoint, kind string, write func(http.Resp
 	huma.Register(a.huma, op, func(_ context.Context, in *I) (*huma.StreamResponse, error) {
 		return &huma.StreamResponse{Body: func(ctx huma.Context) {
 			r, w := humago.Unwrap(ctx)
-			write(w, r, in)
+			write(statusRecorder{w, ctx}, r, in)
 		}}, nil
 	})
 }
+
+// statusRecorder sets the response status through ctx, where the audit log reads it.
+type statusRecorder struct {
+	http.ResponseWriter
+	ctx huma.Context
+}
+
+// WriteHeader implements http.ResponseWriter.
+func (w statusRecorder) WriteHeader(status int) { w.ctx.SetStatus(status) }
+
+// Unwrap returns the underlying writer, for http.ResponseController.
+func (w statusRecorder) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
 // noTimeout, as an endpoint's timeout, lets requests run for any length of time.
 const noTimeout = -1

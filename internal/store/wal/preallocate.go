@@ -226,7 +226,7 @@ func (l *Log) updateFreeSpace(cause error) error {
 		if cause != nil {
 			log = log.With("err", cause)
 		}
-		log.Warn("free disk space is below the reserve, rejecting new data", "free", room, "reserve", l.opt.Reserve, "until", l.opt.Resume)
+		log.Warn("free disk space is below storage.min_free, rejecting new data", "free", room, "reserve", l.opt.Reserve, "until", l.opt.Resume)
 		notify(l.reclaimWanted)
 	case was && !is:
 		l.opt.Logger.Info("free disk space recovered, accepting new data", "free", room)
