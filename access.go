@@ -96,9 +96,9 @@ type Peer struct {
 	// it for ACL rules, quotas and session ownership. Clear it to accept the client as anonymous.
 	User       string
 	Groups     []string          // matched by ACL rules and quotas
-	Attributes map[string]string // available to ACL rules as %{name}
+	Attributes map[string]string // available to ACL rules as %{name}; never nil
 	// Expires is when the node disconnects the client. Zero means never. It cannot extend the
-	// lifetime of a JWT.
+	// lifetime of a JWT. The disconnect is reported with the reason "kicked".
 	Expires time.Time
 }
 
@@ -203,16 +203,21 @@ func (a accessAdapter) Connect(ctx context.Context, id *broker.ClientIdentity, p
 	if err != nil {
 		return nil, err
 	}
-	id.User, id.Groups, id.Attributes, id.Expires = p.User, slices.Clone(p.Groups), maps.Clone(p.Attributes), p.Expires
+	id.User, id.Groups, id.Attributes, id.Expires = p.User, slices.Clone(p.Groups), nil, p.Expires
+	if len(p.Attributes) > 0 { // do not keep an empty map for each client
+		id.Attributes = maps.Clone(p.Attributes)
+	}
 	return adaptRights(r), nil
 }
 
 func newPeer(id *broker.ClientIdentity) *Peer {
-	return &Peer{
+	p := &Peer{
 		Listener: id.Listener, Remote: id.Remote, Version: id.Version, ClientID: id.ClientID,
 		Certificates: id.Certificates, Authenticated: id.IsAuthenticated(),
-		User: id.User, Groups: slices.Clone(id.Groups), Attributes: maps.Clone(id.Attributes), Expires: id.Expires,
+		User: id.User, Groups: slices.Clone(id.Groups), Attributes: map[string]string{}, Expires: id.Expires,
 	}
+	maps.Copy(p.Attributes, id.Attributes)
+	return p
 }
 
 // rightsAdapter implements broker.Rights and its optional interfaces with a Rights.

@@ -8,8 +8,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/node/storage"
 )
 
-// ErrBackupRuns is returned by [Node.Backup] while another backup of the node is in progress.
-var ErrBackupRuns = storage.ErrBackupRunning
+// ErrBackupInProgress is returned by [Node.Backup] while another backup of the node is running.
+var ErrBackupInProgress = storage.ErrBackupRunning
 
 // ErrIncomplete is returned by [Restore] and [Recover] if some queues or sessions existed only on
 // nodes whose data is not available.

@@ -148,9 +148,9 @@ type HistoryConfig = config.PublishHistory
 //	go doc github.com/millrace-mq/millrace/internal/config.HistoryTopics
 type HistoryTopics = config.HistoryTopics
 
-// Connector (an entry of Config.Connectors) configures an MQTT bridge, Kafka connector, webhook or
-// local program. The zero value is not valid; start from [DefaultConnector]. To list its fields,
-// run:
+// Connector (an entry of Config.Connectors) configures an MQTT bridge, Kafka connector, webhook,
+// PostgreSQL or InfluxDB writer, or local program. The zero value is not valid; start from
+// [DefaultConnector]. To list its fields, run:
 //
 //	go doc github.com/millrace-mq/millrace/internal/config.Connector
 type Connector = config.Connector

@@ -279,3 +279,17 @@ func TestOwnClientIDsAreReserved(t *testing.T) {
 	}
 	must(t, n.publisher.client.Err())
 }
+
+func TestNodeNeedsNoListener(t *testing.T) {
+	cfg := testConfig(t)
+	cfg.Listeners = nil
+	n := start(t, cfg)
+	_, messages := collect(t, n, "a")
+	must(t, n.Reload(cfg))
+	c, err := dial(t, n, client.Options{CleanStart: true})
+	must(t, err)
+	must(t, c.Publish(t.Context(), &mqtt.Publish{Topic: []byte("a"), Payload: []byte("1"), QoS: 1}))
+	if m := <-messages; string(m.Payload) != "1" {
+		t.Errorf("got %q", m.Payload)
+	}
+}

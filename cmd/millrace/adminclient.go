@@ -25,7 +25,8 @@ import (
 // adminFlags holds the flags that select a node's admin API and authenticate to it.
 type adminFlags struct {
 	url, tokenFile, ca string
-	token              string // fallback if --token-file and MILLRACE_ADMIN_TOKEN are unset
+	token              string      // fallback if --token-file and MILLRACE_ADMIN_TOKEN are unset
+	caFlag             *pflag.Flag // --admin-ca; nil if the command does not have the flag
 	// client returns an HTTP client, created once, that trusts the CA certificates in the
 	// --admin-ca file. If client is nil, http.DefaultClient is used.
 	client func() (*http.Client, error)
@@ -41,13 +42,13 @@ func (a *adminFlags) addFlags(f *pflag.FlagSet) {
 	}
 	f.StringVarP(&a.url, "admin", "a", address, "`URL` or HOST:PORT of the node's admin API (env: MILLRACE_ADMIN_URL)")
 	f.StringVar(&a.ca, "admin-ca", os.Getenv("MILLRACE_ADMIN_CA"), "PEM `file` with CA certificates to verify the admin API (env: MILLRACE_ADMIN_CA; default: system CAs)")
+	a.caFlag = f.Lookup("admin-ca")
 	a.client = sync.OnceValues(func() (*http.Client, error) { return newHTTPClient(a.ca) })
 	f.StringVar(&a.tokenFile, "token-file", "", "read the admin token from the first line of this `file` (or set MILLRACE_ADMIN_TOKEN to the token)")
 }
 
-// request sends a request to the admin API. It returns the response if the status is 2xx, and an
-// error otherwise. The caller must close the response body.
-func (a *adminFlags) request(ctx context.Context, method, path string, body io.Reader) (*http.Response, error) {
+// baseURL returns the URL of the admin API. An empty or unspecified host means localhost.
+func (a *adminFlags) baseURL() (*url.URL, error) {
 	address := a.url
 	if !strings.Contains(address, "://") { // accept HOST:PORT, the form of admin.address
 		address = "http://" + address
@@ -55,6 +56,23 @@ func (a *adminFlags) request(ctx context.Context, method, path string, body io.R
 	base, err := url.Parse(address)
 	if err != nil || base.Scheme != "http" && base.Scheme != "https" || base.Host == "" {
 		return nil, fmt.Errorf("invalid --admin %s: must be HOST:PORT or http://HOST:PORT", a.url)
+	}
+	base.Host = dialAddress(base.Host)
+	// MILLRACE_ADMIN_CA does not require TLS, because it may be set for other nodes.
+	if base.Scheme == "http" && a.ca != "" && a.caFlag != nil && a.caFlag.Changed {
+		return nil, fmt.Errorf("%w, but the admin address uses http://, which is not encrypted; use --admin https://%s, or remove --admin-ca", errAdminCAWithoutTLS, base.Host)
+	}
+	return base, nil
+}
+
+var errAdminCAWithoutTLS = errors.New("--admin-ca requires TLS")
+
+// request sends a request to the admin API. It returns the response if the status is 2xx, and an
+// error otherwise. The caller must close the response body.
+func (a *adminFlags) request(ctx context.Context, method, path string, body io.Reader) (*http.Response, error) {
+	base, err := a.baseURL()
+	if err != nil {
+		return nil, err
 	}
 	token := cmp.Or(os.Getenv("MILLRACE_ADMIN_TOKEN"), a.token)
 	if a.tokenFile != "" {
@@ -86,7 +104,13 @@ func (a *adminFlags) request(ctx context.Context, method, path string, body io.R
 		return nil, fmt.Errorf("connection refused by %s: check that the node is running, or pass its admin address with --admin", a.url)
 	}
 	if _, ok := errors.AsType[x509.UnknownAuthorityError](err); ok {
+		if a.ca != "" {
+			return nil, fmt.Errorf("%s: server certificate is not signed by a CA in %s; set --admin-ca to the certificate of the CA that signed the node's admin certificate", a.url, a.ca)
+		}
 		return nil, fmt.Errorf("%s: server certificate is signed by an unknown CA; pass the CA certificate with --admin-ca FILE", a.url)
+	}
+	if errors.Is(err, http.ErrSchemeMismatch) {
+		return nil, fmt.Errorf("the admin API does not use HTTPS on this port: use --admin http://%s, or configure admin.tls on the node", base.Host)
 	}
 	if errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) {
 		return nil, fmt.Errorf("%s closed the connection without a response. If the node has stopped, the command may or may not have taken effect. Otherwise, check that --admin matches the node's admin.address setting (port 18083 by default)", a.url)
@@ -107,9 +131,22 @@ func (a *adminFlags) request(ctx context.Context, method, path string, body io.R
 		return nil, fmt.Errorf("the admin API requires HTTPS: use --admin https://%s", base.Host)
 	}
 	if answer.StatusCode == http.StatusUnauthorized {
-		f.Message += "; pass the admin token with --token-file or MILLRACE_ADMIN_TOKEN"
+		f.Message = describeUnauthorized(f.Message)
 	}
 	return nil, f
+}
+
+// describeUnauthorized adds a fix to the message of a 401 response. It matches the text because the
+// error code is the same whether or not the node has an admin token.
+func describeUnauthorized(message string) string {
+	reason := strings.TrimSuffix(message, "; log in or send a bearer token")
+	switch {
+	case strings.HasPrefix(reason, "admin.token is not set"):
+		return reason + "; run the command on the node's machine with --admin localhost:PORT, as root or the user that runs the node, or set admin.token on the node"
+	case strings.Contains(reason, "; set admin.token"):
+		return reason
+	}
+	return message + "; pass the admin token with --token-file or MILLRACE_ADMIN_TOKEN"
 }
 
 // newHTTPClient returns an HTTP client that trusts the CA certificates in the file ca, or the

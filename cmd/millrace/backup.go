@@ -179,7 +179,7 @@ nodes of the same cluster. Data missing from the first backup is taken from the 
 				err = fmt.Errorf("%w; also pass the backups of the other nodes", err)
 			}
 			if errors.Is(err, vfs.ErrLocked) {
-				err = dataDirError(conf.Node.DataDir, err)
+				err = fmt.Errorf("%w, or choose another directory with --data", dataDirError(conf.Node.DataDir, err))
 			}
 			err = reportRestore(p, "restored to "+conf.Node.DataDir)(info, err)
 			if err == nil {

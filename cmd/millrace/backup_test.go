@@ -45,7 +45,7 @@ func TestBackupAndRestore(t *testing.T) {
 		t.Error("a cut one was restored")
 	}
 	running := regexp.MustCompile(`data +(/\S+)`).FindStringSubmatch(b.screen.await(t, "msg=ready"))[1]
-	if _, err := command(t, "", "restore", file, "--data", running); err == nil || !strings.Contains(err.Error(), "in use by another process") {
+	if _, err := command(t, "", "restore", file, "--data", running); err == nil || !strings.Contains(err.Error(), "in use by another process; stop the node first, or choose another directory") {
 		t.Errorf("to the folder of a running node: %v", err)
 	}
 	b.signals <- syscall.SIGTERM

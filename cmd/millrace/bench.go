@@ -162,6 +162,13 @@ func (o *benchOptions) run(c *cobra.Command, name string) error {
 	if err != nil {
 		return err
 	}
+	scheme := target.Transport
+	if scheme == "tcp" {
+		scheme = "mqtt"
+	}
+	if err := rejectUnusedTLSFlags(o.flags, "the broker address", scheme); err != nil {
+		return err
+	}
 	user, password := target.Username, target.Password
 	address := target
 	target = o.target

@@ -171,10 +171,8 @@ func (cf *connectFlags) options(errs io.Writer) (client.Options, error) {
 			return c, err
 		}
 	}
-	for _, url := range cf.urls {
-		if err := client.CheckURL(url); err != nil {
-			return c, err
-		}
+	if err := cf.checkURLs(); err != nil {
+		return c, err
 	}
 	if err := cf.setPassword(&c); err != nil {
 		return c, err
@@ -194,6 +192,40 @@ func (cf *connectFlags) options(errs io.Writer) (client.Options, error) {
 		c.Trace = func(sent bool, packet []byte) { tracePacket(errs, sent, packet) }
 	}
 	return c, cf.setWill(&c)
+}
+
+// checkURLs validates the broker URLs. If a TLS flag is set, every URL must use TLS, so that a
+// failover cannot fall back to plaintext.
+func (cf *connectFlags) checkURLs() error {
+	source := "the broker address"
+	if os.Getenv("MILLRACE_BROKER") != "" && !cf.flags.Changed("broker") && cf.host == "" && cf.port == 0 {
+		source = "MILLRACE_BROKER"
+	}
+	for _, url := range cf.urls {
+		scheme, err := client.Scheme(url)
+		if err == nil {
+			err = rejectUnusedTLSFlags(cf.flags, source, scheme)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// rejectUnusedTLSFlags returns an error if a TLS flag is set in f although the URL scheme does not
+// use TLS. The source argument names the origin of the URL.
+func rejectUnusedTLSFlags(f *pflag.FlagSet, source, scheme string) error {
+	secure, plain := map[string]string{"mqtt": "mqtts", "ws": "wss", "unix": "mqtts"}[scheme]
+	if !plain {
+		return nil
+	}
+	for _, name := range []string{"ca", "cert", "key", "server-name", "insecure"} {
+		if flag := f.Lookup(name); flag != nil && flag.Value.String() != flag.DefValue {
+			return fmt.Errorf("--%s requires TLS, but %s uses %s://, which is not encrypted; use --broker %s://HOST:PORT with the broker's TLS port, or remove --%[1]s", name, source, scheme, secure)
+		}
+	}
+	return nil
 }
 
 // isQueueTopic reports whether a topic or filter addresses a durable queue or a stream.
@@ -287,7 +319,7 @@ func (cf *connectFlags) tlsConfig() (*tls.Config, error) {
 	if cf.cert != "" {
 		pair, err := tls.LoadX509KeyPair(cf.cert, cf.key)
 		if err != nil {
-			return nil, err
+			return nil, fmt.Errorf("cannot load --cert %s with --key %s: %w; pass a PEM certificate and its matching private key", cf.cert, cf.key, err)
 		}
 		conf.Certificates = []tls.Certificate{pair}
 	}

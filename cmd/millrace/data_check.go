@@ -78,7 +78,7 @@ func dataCheck(w io.Writer, dir string, asJSON bool) error {
 // dataDirError adds the data directory to err. If the directory is locked, it suggests a fix.
 func dataDirError(dir string, err error) error {
 	if errors.Is(err, vfs.ErrLocked) {
-		return fmt.Errorf("data directory %s is in use by another process; stop the node first, or choose another directory with --data", dir)
+		return fmt.Errorf("data directory %s is in use by another process; stop the node first", dir)
 	}
 	return fmt.Errorf("%s: %w", dir, err)
 }

@@ -42,7 +42,7 @@ automatically and prints a report. The exit status is 1 if an acknowledged messa
 		RunE: func(c *cobra.Command, _ []string) error { return o.run(c) },
 	}
 	f := c.Flags()
-	durationVar(f, &o.duration, "seconds", "", 10*time.Second, "run non-interactively for this long")
+	durationVar(f, &o.duration, "seconds", "", 10*time.Second, "run non-interactively for this `number` of seconds, or for a duration such as 2m")
 	f.IntVar(&o.rate, "rate", 1000, "`number` of messages to publish per second")
 	f.StringVarP(&o.output, "output", "o", "text", "report `format`: text or json")
 	c.AddCommand(demoKeeperCommand())

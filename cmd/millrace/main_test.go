@@ -362,6 +362,7 @@ func TestClientFlagsAreChecked(t *testing.T) {
 		{"pub", "t", "m", "-e", "1.5s"}, {"pub", "t", "m", "-o", "xml"}, {"pub", "t", "m", "-b", "ftp://h"},
 		{"pub", "t", "m", "--will-qos", "1"}, {"pub", "t", "m", "--cert", "c"}, {"pub", "t", "m", "--ca", "/none"},
 		{"pub", "t", "m", "-V", "3.1.1", "-P", "p"}, {"pub", "t", "-f", "/none"}, {"pub", "t", "m", "--header", "x"},
+		{"pub", "t", "m", "-b", "mqtts://localhost", "--cert", "c"}, {"pub", "t", "m", "-b", "mqtts://localhost", "--ca", "/none"},
 		{"sub"}, {"sub", "a/#/b"}, {"sub", "a", "-q", "3"}, {"sub", "a", "-V", "3.1.1", "--no-local"}, {"sub", "a", "-F", "%z"},
 		{"sub", "a", "-F", "%t", "-o", "json"}, {"sub", "a", "-o", "xml"}, {"sub", "$share/g"}, {"sub", "a", "--subscription-id", "300000000"},
 	} {
@@ -413,8 +414,11 @@ func TestDataCheck(t *testing.T) {
 	if _, err := command(t, "", "pub", "-b", b.url, "-q", "1", "-r", "lamp", "on"); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := command(t, "", "data", "check", "--data", dir); err == nil || !strings.Contains(err.Error(), "stop the node first") {
+	if _, err := command(t, "", "data", "check", "--data", dir); err == nil || !strings.HasSuffix(err.Error(), "stop the node first") {
 		t.Errorf("of a running node: %v", err)
+	}
+	if _, err := command(t, "", "serve", "--mqtt", "127.0.0.1:0", "--admin", "off", "--data", dir); err == nil || !strings.Contains(err.Error(), "node.data_dir: locked by") {
+		t.Errorf("second node: %v", err)
 	}
 	b.signals <- syscall.SIGTERM
 	<-b.ended

@@ -120,6 +120,8 @@ func (a *adminCommand) queueError(name string, err error) error {
 		return fmt.Errorf("queue %s: %w; run millrace queue list to list the queues", name, err)
 	case f.Message == "no such group":
 		return fmt.Errorf("queue %s: %w; run millrace queue groups %s to list its groups", name, err, name)
+	case strings.HasPrefix(f.Message, catalog.ErrReplicas.Error()+": replication_factor"):
+		return fmt.Errorf("queue %s: invalid --replicas: %w", name, err)
 	}
 	return fmt.Errorf("queue %s: %w", name, err)
 }

@@ -22,10 +22,14 @@ type queueSettings struct {
 
 // addFlags adds a flag for each queue setting. The fresh argument is true for a new queue. Only
 // then does addFlags add --partitions, because the partition count is fixed when a queue is
-// created.
+// created. The help for a new queue also shows the built-in defaults.
 func (s *queueSettings) addFlags(f *pflag.FlagSet, fresh bool) {
 	f.SortFlags = false
+	defaults := config.Default().Queues.Defaults
 	for _, setting := range config.QueueSettings() {
+		if value := defaults.Get(setting.Key); fresh && !slices.Contains([]string{"", "0", "0s", "false"}, value) {
+			setting.Help += " (built-in default: " + value + ")"
+		}
 		if setting.Flag != "" && (fresh || setting.Key != "partitions") {
 			f.Var(settingFlag{s, setting}, setting.Flag, setting.Help)
 		}
@@ -58,7 +62,9 @@ func queueCreateCommand() *cobra.Command {
 	var s queueSettings
 	c := &cobra.Command{
 		Use: "create NAME", Short: "Create a queue", Args: argRange(1, 1),
-		Long: "Create a durable queue. Settings that you omit come from queues.defaults in the node's configuration.",
+		Long: `Create a durable queue. Settings that you omit come from queues.defaults in the node's
+configuration. The built-in defaults below apply unless the node overrides them there. If a
+setting shows no default, its built-in default is 0, false or empty.`,
 		Example: `  millrace queue create orders --partitions 10 --max-deliveries 3
   millrace queue create audit --retention log --max-age 30d --capture 'orders/#' --capture 'payments/#'`,
 	}

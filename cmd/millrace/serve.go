@@ -42,8 +42,10 @@ SIGINT or SIGTERM starts a graceful shutdown: the broker finishes sending to its
 disconnects them, waiting up to node.drain_timeout. A second signal, at least half a second
 later, stops the process immediately.
 
-SIGHUP reloads certificates, limits and the log level, and logs any other changed settings
-that require a restart.`,
+SIGHUP reloads the configuration, like "millrace reload". It applies changes to certificates,
+users, ACL rules, other access settings, limits, quotas, connectors, admin tokens, the login
+mode of listeners, the replication factor and the log level. It logs any other changed
+settings, which require a restart.`,
 		Example: `  millrace serve
   millrace serve --ws :8083
   millrace serve -c /etc/millrace/millrace.yaml

@@ -34,7 +34,11 @@ func argRange(least, most int) cobra.PositionalArgs {
 		}
 		if n > 0 && c.HasSubCommands() {
 			c.SuggestionsMinimumDistance = 2
-			return fmt.Errorf("%s has no command %q; %s", c.CommandPath(), words[0], suggestion(c, c.SuggestionsFor(words[0])))
+			subject := "there is" // the error is printed after "millrace:"
+			if c.HasParent() {
+				subject = strings.TrimPrefix(c.CommandPath(), "millrace ") + " has"
+			}
+			return fmt.Errorf("%s no command %q; %s", subject, words[0], suggestion(c, c.SuggestionsFor(words[0])))
 		}
 		if most == 0 && c.Flags().Lookup("config") != nil {
 			if _, err := os.Stat(words[0]); err == nil || filepath.Ext(words[0]) != "" {
@@ -93,7 +97,7 @@ func describeFlagError(c *cobra.Command, err error) error {
 		return fmt.Errorf("%s requires a value: %s", flag, appendHint(missing.GetFlag().Usage, c.Annotations[flag]))
 	case errors.As(err, &wrong):
 		f := wrong.GetFlag()
-		return fmt.Errorf("invalid --%s %q: %s", f.Name, wrong.GetValue(), appendHint(expectedValue(f, wrong.Unwrap()), c.Annotations["-"+f.Shorthand]))
+		return invalidValueError(f.Name, wrong.GetValue(), appendHint(expectedValue(f, wrong.Unwrap()), c.Annotations["-"+f.Shorthand]))
 	case errors.As(err, &unknown):
 		flag := flagAsTyped(unknown)
 		if instead := c.Annotations[flag]; instead != "" {
@@ -106,6 +110,19 @@ func describeFlagError(c *cobra.Command, err error) error {
 		return fmt.Errorf("unknown flag %s; %s", flag, suggestion(c, similarNames(flag, names)))
 	}
 	return err
+}
+
+// invalidValueError returns the error for a flag value. The error quotes the value only once, even
+// if the reason begins with it, as the reasons from package config do.
+func invalidValueError(flag, value, reason string) error {
+	quoted := strconv.Quote(value)
+	if accepted, ok := strings.CutPrefix(reason, quoted+" is not valid (accepted: "); ok {
+		reason = "must be one of " + strings.Replace(accepted, ")", "", 1)
+	}
+	if strings.HasPrefix(reason, quoted) {
+		return fmt.Errorf("invalid --%s: %s", flag, reason)
+	}
+	return fmt.Errorf("invalid --%s %s: %s", flag, quoted, reason)
 }
 
 // appendHint appends a hint to a message, unless the hint is empty.

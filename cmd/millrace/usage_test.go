@@ -44,6 +44,15 @@ func TestUsageErrorsSuggestFix(t *testing.T) {
 		"pub -t lamp -s":                  "use --file -",
 		"sub -t lamp -c -i me":            "use --clean-start=false",
 		"queue create a --partitions few": `"few" is not an integer`,
+		"pubb":                            `there is no command "pubb"`,
+
+		"queue create a --retention forever": `invalid --retention "forever": must be one of work, log`,
+		"queue create a --max-depth many":    `invalid --max-depth: "many" is not an integer`,
+		"restore usage_test.go --verify":     "usage_test.go: unsupported backup format: the file is not a Millrace backup",
+
+		"config check --set access.users=nope":    "access.users: nope: no such file; ",
+		"config check --set access.crl=nope":      "access.crl: open nope",
+		"config check --set access.jwt.keys=nope": "access.jwt: ",
 	} {
 		if got := runExpectingError(t, line); !strings.Contains(got, want) {
 			t.Errorf("millrace %s: %q, want %q", line, got, want)
@@ -126,6 +135,24 @@ func TestMosquittoFlags(t *testing.T) {
 		}
 		if want := "millrace version " + versionText() + "\n"; args[len(args)-1] == "--version" && out != want {
 			t.Errorf("%v: got %q, want %q", args, out, want)
+		}
+	}
+}
+
+// The help states the facts that users need, and has meaningful placeholders.
+func TestHelpTexts(t *testing.T) {
+	for _, c := range []struct{ command, want string }{
+		{"serve", "users, ACL rules"},
+		{"user", "pending changes"},
+		{"verify", "--minutes number"},
+		{"verify", "--messages number"},
+		{"verify", "--kills number"},
+		{"demo", "--seconds number"},
+		{"queue create", "work, log (built-in default: work)"},
+		{"queue create", "(built-in default: 30s)"},
+	} {
+		if out, err := command(t, "", words(c.command+" --help")...); err != nil || !strings.Contains(out, c.want) {
+			t.Errorf("millrace %s --help lacks %q (error: %v)", c.command, c.want, err)
 		}
 	}
 }

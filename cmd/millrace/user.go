@@ -43,7 +43,10 @@ func userCommand() *cobra.Command {
 		Long: `Manage the usernames and passwords that MQTT clients authenticate with.
 
 By default, the commands edit the password file of the node running on this machine, and the
-node reloads it immediately. Use --config, --data or --file to edit a different file.`,
+node reloads it immediately. Use --config, --data or --file to edit a different file.
+
+The reload is the same as "millrace reload", so it also applies any pending changes to the
+node's configuration file, ACL rules and certificates.`,
 		Example: `  millrace user add anna
   millrace pub -u anna greetings/world hello        # prompts for the password
   millrace user add --generate sensor-1 sensor-2    # prints NAME PASSWORD`,
@@ -96,6 +99,9 @@ func (u *userOptions) locate(ctx context.Context) error {
 		defer cancel()
 		var info admin.AccessInfo
 		err = u.node.call(ctx, http.MethodGet, "/api/v1/access", nil, &info)
+		if errors.Is(err, errAdminCAWithoutTLS) {
+			return err
+		}
 		if err == nil && info.Users != "" && (chosen == "" || sameFile(chosen, info.Users)) {
 			u.path, u.running = info.Users, true
 			return nil

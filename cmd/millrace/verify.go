@@ -101,11 +101,11 @@ connectors. The workloads "out" and "in" are the two directions. The faults are:
 		RunE: func(c *cobra.Command, _ []string) error { return o.run(c) },
 	}
 	f := c.Flags()
-	f.Float64Var(&o.minutes, "minutes", 1, "test duration in `minutes`")
+	f.Float64Var(&o.minutes, "minutes", 1, "`number` of minutes to run the test")
 	f.IntVar(&o.nodes, "nodes", verifyNodes, "`number` of nodes, also used as the replication factor: 3 or 5. Use 5 to test two simultaneous failures")
-	f.IntVar(&o.kills, "kills", 0, "kill nodes this many `times` instead of running for --minutes. In this mode, only the queue is tested and no other faults are injected")
+	f.IntVar(&o.kills, "kills", 0, "kill nodes this `number` of times instead of running for --minutes. In this mode, only the queue is tested and no other faults are injected")
 	f.BoolVar(&o.connectors, "connectors", false, "test connectors to and from a second local broker")
-	f.IntVar(&o.messages, "messages", 0, "with --connectors, ignore --minutes and run until this many `messages` are acknowledged")
+	f.IntVar(&o.messages, "messages", 0, "with --connectors, ignore --minutes and run until this `number` of messages is acknowledged")
 	f.IntVar(&o.rate, "rate", 3000, "`number` of messages per second for each workload")
 	f.StringSliceVar(&o.targets, "target", nil, "test an existing MQTT broker at these `addresses`, one per node, without injecting faults")
 	f.StringSliceVar(&o.only, "only", nil, "inject only these faults: "+chaos.FaultNames())

@@ -127,7 +127,7 @@ func (aut *Authenticator) Reload(o LoginOptions) error {
 	// A password file that was loaded before must still exist. Otherwise losing the file would open
 	// the node to anonymous clients.
 	if err != nil && (!o.MayLack || !errors.Is(err, errNoFile) || aut.hasUsers()) {
-		return err
+		return fmt.Errorf("access.users: %w", err)
 	}
 	w := &loginMethods{o: o}
 	if w.revoked, err = readRevoked(o.Revoked, o.ClientCAs, aut.log); err != nil {
@@ -179,7 +179,7 @@ func (aut *Authenticator) newMethod(name string, w *loginMethods, users bool) (m
 	case name == "http" && w.o.Callout.URL != "":
 		return newHTTPAuth(w.o.Callout)
 	case !slices.Contains(DefaultOrder(), name):
-		return nil, fmt.Errorf("order: unknown authentication method %q: expected one of %s", name, strings.Join(DefaultOrder(), ", "))
+		return nil, fmt.Errorf("access.order: unknown authentication method %q: expected one of %s", name, strings.Join(DefaultOrder(), ", "))
 	}
 	return nil, nil
 }

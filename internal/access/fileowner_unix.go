@@ -7,8 +7,9 @@ import (
 	"syscall"
 )
 
-// keepOwner gives f the same owner as the file at the path "like". It does nothing if that owner is
-// the current user. As a result, the service can still read a file after root has edited it.
+// keepOwner sets the owner of f to that of the file at the path "like". It does nothing if that
+// owner is the current user. As a result, the service can still read a file after root has edited
+// it.
 func keepOwner(f *os.File, like string) error {
 	info, err := os.Stat(like)
 	if err != nil {

@@ -50,11 +50,11 @@ const (
 func newHTTPAuth(o HTTPAuthOptions) (*httpAuth, error) {
 	u, err := url.Parse(o.URL)
 	if err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
-		return nil, fmt.Errorf("http: invalid url %q: expected http://HOST/PATH or https://HOST/PATH", o.URL)
+		return nil, fmt.Errorf("access.http: invalid url %q: expected http://HOST/PATH or https://HOST/PATH", o.URL)
 	}
 	for _, f := range o.Fields {
 		if name, _, ok := strings.Cut(f, "="); !ok || name == "" {
-			return nil, fmt.Errorf("http: invalid field %q: expected NAME=TEXT", f)
+			return nil, fmt.Errorf("access.http: invalid field %q: expected NAME=TEXT", f)
 		}
 	}
 	t := http.DefaultTransport.(*http.Transport).Clone()
@@ -62,11 +62,11 @@ func newHTTPAuth(o HTTPAuthOptions) (*httpAuth, error) {
 	if o.CA != "" {
 		text, err := os.ReadFile(o.CA)
 		if err != nil {
-			return nil, fmt.Errorf("http: ca: %w", err)
+			return nil, fmt.Errorf("access.http.ca: %w", err)
 		}
 		t.TLSClientConfig = &tls.Config{RootCAs: x509.NewCertPool()}
 		if !t.TLSClientConfig.RootCAs.AppendCertsFromPEM(text) {
-			return nil, fmt.Errorf("http: ca: %s contains no PEM certificate", o.CA)
+			return nil, fmt.Errorf("access.http.ca: %s contains no PEM certificate", o.CA)
 		}
 	}
 	// Do not follow redirects, which could send the password to another server.

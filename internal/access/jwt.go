@@ -81,7 +81,7 @@ func newJWTAuth(o JWTOptions, log *slog.Logger) (*jwtAuth, error) {
 	var err error
 	switch {
 	case o.Secret != "" && o.Keys != "":
-		return nil, errors.New("jwt: secret and keys are mutually exclusive: set only one of them")
+		return nil, errors.New("access.jwt: secret and keys are mutually exclusive: set only one of them")
 	case o.Secret != "":
 		algorithms = symmetric
 		m.key = staticKey([]byte(o.Secret))
@@ -92,7 +92,7 @@ func newJWTAuth(o JWTOptions, log *slog.Logger) (*jwtAuth, error) {
 	}
 	if err != nil {
 		m.stop()
-		return nil, fmt.Errorf("jwt: %w", err)
+		return nil, fmt.Errorf("access.jwt: %w", err)
 	}
 	options := []jwt.ParserOption{jwt.WithValidMethods(algorithms), jwt.WithLeeway(clockSkew)}
 	if o.Issuer != "" {

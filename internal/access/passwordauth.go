@@ -60,10 +60,10 @@ func loadUsers(file string, text *string) (map[string]*User, error) {
 	}
 	read, err := os.ReadFile(file)
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) {
-		return nil, fmt.Errorf("users: %s: %w", file, errNoFile)
+		return nil, fmt.Errorf("%s: %w; correct the path, or create the file with `millrace user add NAME --file %[1]s`", file, errNoFile)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("users: %w", err)
+		return nil, err
 	}
 	return ParseUsers(string(read), file)
 }

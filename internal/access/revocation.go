@@ -43,25 +43,25 @@ func readRevoked(file string, caFiles []string, log *slog.Logger) (revocationLis
 	}
 	text, err := os.ReadFile(file)
 	if err != nil {
-		return nil, fmt.Errorf("crl: %w", err)
+		return nil, fmt.Errorf("access.crl: %w", err)
 	}
 	lists, err := splitRevocationLists(text)
 	if err != nil {
-		return nil, fmt.Errorf("crl: %s: %w", file, err)
+		return nil, fmt.Errorf("access.crl: %s: %w", file, err)
 	} else if len(lists) == 0 {
-		return nil, errors.New("crl: " + file + " contains no certificate revocation list")
+		return nil, errors.New("access.crl: " + file + " contains no certificate revocation list")
 	}
 	issuers, all := readCertificates(append(slices.Clone(caFiles), file)), make(revocationList)
 	for _, der := range lists {
 		list, err := parseRevocationList(der)
 		if err != nil {
-			return nil, fmt.Errorf("crl: %s: %w", file, err)
+			return nil, fmt.Errorf("access.crl: %s: %w", file, err)
 		}
 		switch err := verifyRevocationList(list, issuers); {
 		case errors.Is(err, errUnverifiable):
 			log.Warn("certificate revocation list is used without checking its signature", "file", file, "authority", list.Issuer.String(), "error", err)
 		case err != nil:
-			return nil, fmt.Errorf("crl: %s: the revocation list names %s as its issuer, but is not signed by that CA: %w; generate the list again with the CA's current key", file, list.Issuer, err)
+			return nil, fmt.Errorf("access.crl: %s: the revocation list names %s as its issuer, but is not signed by that CA: %w; generate the list again with the CA's current key", file, list.Issuer, err)
 		}
 		if !list.NextUpdate.IsZero() && list.NextUpdate.Before(time.Now()) {
 			log.Warn("certificate revocation list has expired; using it anyway", "file", file, "authority", list.Issuer.String(), "due", list.NextUpdate)

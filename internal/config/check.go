@@ -12,12 +12,21 @@ import (
 	"strings"
 )
 
-// Validate applies the checks of Load to a configuration that a program built or modified. It does
-// not modify c. The error joins one *Error for each problem.
+// Validate applies the checks of Load to a configuration that a program built or modified. Unlike
+// Load, it allows a node without listeners, because the program can connect in process. It does not
+// modify c. The error joins one *Error for each problem.
 func (c *Config) Validate() error {
 	ps := &errorCollector{origins: map[string]settingOrigin{}}
 	c.Completed().check(ps)
 	return ps.err()
+}
+
+// requireListener reports a configuration that has no listener.
+func (c *Config) requireListener(ps *errorCollector) {
+	// If the section is malformed, the missing listeners are only a consequence of that error.
+	if len(c.Listeners) == 0 && !slices.ContainsFunc(ps.all, func(e *Error) bool { return e.Key == "listeners" }) {
+		ps.add("listeners", "no listener is configured; add at least one so that clients can connect")
+	}
 }
 
 // check reports out-of-range values and settings that contradict each other.
@@ -43,9 +52,6 @@ func (c *Config) check(ps *errorCollector) {
 	c.History.check(ps)
 	c.Cluster.check(ps)
 	c.checkSyncInterval(ps)
-	if len(names) == 0 {
-		ps.add("listeners", "no listener is configured; add at least one so that clients can connect")
-	}
 	if c.Node.Name == "" {
 		ps.add("node.name", "missing value, and the host name is not available as a default; set a node name")
 	}

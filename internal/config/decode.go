@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"reflect"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -29,14 +30,14 @@ func decode(c *Config, source string, text []byte, ps *errorCollector) {
 	case errors.Is(err, io.EOF):
 		return // an empty file sets nothing
 	case err != nil:
-		d.addSyntaxError(err)
+		d.addSyntaxError(err, text)
 		return
 	}
 	var second yaml.Node
 	if err := reader.Decode(&second); err == nil {
 		d.addAt(d.originOf(&second), "", "found a second YAML document; the file must contain only one")
 	} else if !errors.Is(err, io.EOF) {
-		d.addSyntaxError(err)
+		d.addSyntaxError(err, text)
 	}
 	if n := resolveAlias(document.Content[0]); n.Kind != yaml.MappingNode && !isNull(n) {
 		d.addAt(d.originOf(n), "", "not a Millrace configuration: expected YAML sections such as \"limits:\"; run `millrace config print --defaults` for an example")
@@ -46,7 +47,7 @@ func decode(c *Config, source string, text []byte, ps *errorCollector) {
 }
 
 // addSyntaxError records an error of the YAML parser, extracting the line number from its message.
-func (d *decoder) addSyntaxError(err error) {
+func (d *decoder) addSyntaxError(err error, text []byte) {
 	reason := strings.TrimPrefix(err.Error(), "yaml: ")
 	line := 0
 	if rest, ok := strings.CutPrefix(reason, "line "); ok {
@@ -56,7 +57,24 @@ func (d *decoder) addSyntaxError(err error) {
 			}
 		}
 	}
-	d.addAt(settingOrigin{d.source, line}, "", "invalid YAML: "+reason)
+	d.addAt(settingOrigin{d.source, line}, "", "invalid YAML: "+reason+syntaxHint(reason, text))
+}
+
+var (
+	tabIndent    = regexp.MustCompile(`(?m)^ *\t`)
+	unquotedHash = regexp.MustCompile(`(?m)^[^#\n]*[\[,] *# *[\],]`)
+)
+
+// syntaxHint returns the fix for a common YAML mistake that explains the parser's reason, or "". It
+// searches the whole text, because the parser often reports a different line.
+func syntaxHint(reason string, text []byte) string {
+	switch {
+	case (strings.Contains(reason, "cannot start any token") || strings.Contains(reason, "tab character")) && tabIndent.Match(text):
+		return "; indent with spaces, because YAML does not allow tabs for indentation"
+	case strings.HasPrefix(reason, "did not find expected") && unquotedHash.Match(text):
+		return `; an unquoted # starts a comment, so put the topic filter in quotes, as in ["#"]`
+	}
+	return ""
 }
 
 func (d *decoder) originOf(n *yaml.Node) settingOrigin { return settingOrigin{d.source, n.Line} }
@@ -175,6 +193,10 @@ func (d *decoder) decodeScalar(n *yaml.Node, f schemaField, path string) {
 // all existing entries.
 func (d *decoder) decodeEntries(n *yaml.Node, into reflect.Value, path string) {
 	into.Set(reflect.MakeMap(into.Type()))
+	if resolveAlias(n).Kind == yaml.SequenceNode {
+		d.addAt(d.originOf(n), path, `expected named entries, not a list; write each entry as "NAME:" followed by its indented settings, without a leading "-"`)
+		return
+	}
 	t := into.Type().Elem()
 	d.forEachPair(n, path, func(name string, at, value *yaml.Node) {
 		if v := resolveAlias(value); v.Kind == yaml.ScalarNode && v.Value == off {

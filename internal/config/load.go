@@ -44,6 +44,7 @@ func Load(src Source) (*Config, error) {
 	}
 	c.complete()
 	c.check(ps)
+	c.requireListener(ps)
 	if err := ps.err(); err != nil {
 		return nil, err
 	}
@@ -58,6 +59,7 @@ func Parse(name string, text []byte) (*Config, error) {
 	decode(c, name, text, ps)
 	c.complete()
 	c.check(ps)
+	c.requireListener(ps)
 	if err := ps.err(); err != nil {
 		return nil, err
 	}

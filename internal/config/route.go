@@ -99,7 +99,7 @@ func (c *Connector) WithRoutes(source, text string) (*Connector, error) {
 	changed, d := *c, &decoder{source: source, errorCollector: &errorCollector{origins: map[string]settingOrigin{}}}
 	var document yaml.Node
 	if err := yaml.Unmarshal([]byte(text), &document); err != nil {
-		d.addSyntaxError(err)
+		d.addSyntaxError(err, []byte(text))
 	} else if len(document.Content) == 0 || document.Content[0].Kind != yaml.SequenceNode {
 		d.addAt(settingOrigin{source: source}, "", "expected a YAML list of routes, such as: - {from: sensors/+, where: payload.alarm == true}")
 	} else {

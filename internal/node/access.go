@@ -118,7 +118,7 @@ func openAccess(cfg *config.Config, log *slog.Logger, o *options) (defaultAccess
 	}
 	l, err := access.OpenLogins(loginOptions(cfg, o.disk.IsOnOS()), log)
 	if err != nil {
-		return defaultAccess{}, fmt.Errorf("access: %w", err)
+		return defaultAccess{}, err
 	}
 	set, err := readRules(cfg, o.disk.IsOnOS(), nil)
 	if err != nil {

@@ -108,7 +108,7 @@ func checkSettings(cfg *config.Config) error {
 		}
 	}
 	if err := loginOptions(cfg, true).Check(); err != nil {
-		errs = append(errs, fmt.Errorf("access: %w", err))
+		errs = append(errs, err)
 	}
 	if _, err := readRules(cfg, true, nil); err != nil {
 		errs = append(errs, err)

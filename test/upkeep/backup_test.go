@@ -256,7 +256,7 @@ func TestAbortedBackupLeavesNoFiles(t *testing.T) {
 	if _, err := io.ReadFull(r, one[:]); err != nil {
 		t.Fatal(err)
 	}
-	if err := node.Backup(t.Context(), io.Discard, false); !errors.Is(err, millrace.ErrBackupRuns) {
+	if err := node.Backup(t.Context(), io.Discard, false); !errors.Is(err, millrace.ErrBackupInProgress) {
 		t.Errorf("beside another: %v", err)
 	}
 	publish(t, c, "lamp", "off", 1, true) // a stalled backup does not block publishing

@@ -4,7 +4,7 @@
 // lookup is reachable, the linker keeps every exported method of every type in the program. In the
 // copy, each lookup is a switch over constant names, so the linker keeps only the methods with
 // those names. The switch lists the methods of all types that an expression can hold, so every
-// expression gives the same result as before.
+// expression has the same result as before.
 //
 // Run it from the root of the repository. It writes the copy to bin/patched, with a go.mod file
 // that selects it:

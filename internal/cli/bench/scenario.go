@@ -48,8 +48,8 @@ type Scenario struct {
 	Events string `yaml:"events,omitempty" json:"events,omitempty"`
 	// StormLimit is the time after which the devices of a storm stop retrying. 0 means 2 minutes.
 	StormLimit time.Duration `yaml:"storm_limit,omitempty" json:"storm_limit,omitempty"`
-	// Persistent gives persistent sessions to the devices of a fleet scenario, or to all clients of
-	// a flow scenario.
+	// Persistent enables persistent sessions for the devices of a fleet scenario, or for all
+	// clients of a flow scenario.
 	Persistent bool `yaml:"persistent,omitempty" json:"persistent,omitempty"`
 	// Subscribed makes each client counted in the Clients field subscribe to its own topic.
 	Subscribed  bool `yaml:"subscribed,omitempty" json:"subscribed,omitempty"`

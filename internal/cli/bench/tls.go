@@ -60,7 +60,7 @@ func (h *tlsHandshaker) init(e *eventLoop) error {
 	if t.Cert != "" {
 		pair, err := tls.LoadX509KeyPair(t.Cert, t.Key)
 		if err != nil {
-			return err
+			return fmt.Errorf("cannot load --cert %s with --key %s: %w; pass a PEM certificate and its matching private key", t.Cert, t.Key, err)
 		}
 		h.config.Certificates = []tls.Certificate{pair}
 	}

@@ -63,13 +63,13 @@ func TestPlantedBugsAreCaught(t *testing.T) {
 				return nil, acknowledge(p)
 			}
 			return keep(p), nil
-		}, "but node 1 still has update 0"},
+		}, "but node 1 still has message number 0"},
 		{"the retained message of a topic is not cleared", func(p *mqtt.Publish) ([]byte, []byte) {
 			if string(p.Topic) == "load/retained/7" && string(p.Payload) != "7/0" && string(p.Payload) != "7/1" && string(p.Payload) != "7/2" {
 				return nil, acknowledge(p)
 			}
 			return keep(p), nil
-		}, "but node 1 still has update 2"},
+		}, "but node 1 still has message number 2"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()

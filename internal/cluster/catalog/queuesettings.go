@@ -53,7 +53,7 @@ func (s *QueueSettings) Check() error {
 }
 
 // ErrReplicas means that a queue's settings require more replicas than there are nodes.
-var ErrReplicas = errors.New("the cluster has too few nodes")
+var ErrReplicas = errors.New("not enough nodes")
 
 // CheckReplicas returns ErrReplicas if ReplicationFactor or MinISR exceeds the number of nodes. A
 // value that is the same as in the old settings is always accepted.
@@ -63,7 +63,11 @@ func (s *QueueSettings) CheckReplicas(nodes int, old *QueueSettings) error {
 		want, had int
 	}{{"replication_factor", s.ReplicationFactor, old.ReplicationFactor}, {"min_isr", s.MinISR, old.MinISR}} {
 		if n.want > nodes && n.want != n.had {
-			return fmt.Errorf("%s is %d, but %w; to have the value chosen automatically, omit the setting or set it to 0", n.setting, n.want, ErrReplicas)
+			have := fmt.Sprintf("the cluster has only %d nodes", nodes)
+			if nodes == 1 {
+				have = "the broker has only 1 node"
+			}
+			return fmt.Errorf("%w: %s is %d, but %s; add nodes, lower the value, or set it to 0 to have it chosen automatically", ErrReplicas, n.setting, n.want, have)
 		}
 	}
 	return nil

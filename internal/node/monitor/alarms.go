@@ -193,9 +193,17 @@ func (a *alarms) checkQueues(p *Sources, s *metrics.Sample, now int64, troubles 
 		// group has. Other nodes must not raise the alarm.
 		leads := q != nil && slices.ContainsFunc(q.Partitions, (*queues.Partition).Leads)
 		if lag := s.GroupLag[group]; members == 0 && lag > 0 && leads && !catalog.IsDeadLetterQueue(group[0]) {
-			a.add("no_members", "warning", group[0], "consumer group %s has no consumers and a backlog of %d messages", group[1], lag)
+			a.add("no_members", "warning", group[0], "%s", describeNoMembers(group[1], lag))
 		}
 	}
+}
+
+// describeNoMembers returns the text of the no_members alarm.
+func describeNoMembers(group string, backlog uint64) string {
+	if backlog == 1 {
+		return fmt.Sprintf("consumer group %s has no consumers and a backlog of 1 message", group)
+	}
+	return fmt.Sprintf("consumer group %s has no consumers and a backlog of %d messages", group, backlog)
 }
 
 // describeFullQueue returns the alarm text for a queue that is at or near max_depth.

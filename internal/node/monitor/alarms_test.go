@@ -49,3 +49,11 @@ func TestAlarmOfASlowClient(t *testing.T) {
 		}
 	}
 }
+
+func TestAlarmOfAGroupWithoutConsumers(t *testing.T) {
+	for backlog, want := range map[uint64]string{1: "1 message", 2: "2 messages"} {
+		if got := describeNoMembers("g", backlog); got != "consumer group g has no consumers and a backlog of "+want {
+			t.Errorf("with a backlog of %d: %s", backlog, got)
+		}
+	}
+}

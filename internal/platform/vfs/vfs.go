@@ -21,7 +21,7 @@ import (
 
 var (
 	// ErrLocked means that the lock file is already held, by this or another process.
-	ErrLocked = errors.New("vfs: locked by another process")
+	ErrLocked = errors.New("locked by another process")
 	// ErrNoSpace means that the disk is full or the disk quota is exceeded. Implementations wrap
 	// it, so compare with errors.Is.
 	ErrNoSpace = errors.New("vfs: no space left on device")

@@ -79,7 +79,7 @@ type archiveReader struct {
 func (a *archiveReader) readManifest() (*Manifest, error) {
 	b, err := a.readSmallFile(manifestName)
 	if errors.Is(err, zstd.ErrMagicMismatch) || errors.Is(err, tar.ErrHeader) || errors.Is(err, errUnexpectedEntry) {
-		return nil, fmt.Errorf("%w: %w", ErrFormat, err)
+		return nil, fmt.Errorf("%w: the file is not a Millrace backup, or its header is damaged; use a file that `millrace backup` created", ErrFormat)
 	}
 	if err != nil {
 		return nil, err

@@ -82,6 +82,12 @@ func CheckURL(s string) error {
 	return err
 }
 
+// Scheme validates a broker URL and returns its canonical scheme: mqtt, mqtts, ws, wss or unix.
+func Scheme(s string) (string, error) {
+	a, err := parseURL(s)
+	return a.scheme, err
+}
+
 // Dial connects, sends CONNECT and waits for the CONNACK. If the broker refuses the connection, the
 // error is a *ConnectRefusedError. The context applies only to connecting, not to the returned
 // Client.
