@@ -50,7 +50,7 @@ func (t AckTarget) Rejectable() AckTarget {
 }
 
 // expectedResend records whether a message from a connection has failed. If so, the client will
-// reconnect and resend that message, along with every message it sent after that one. Queues must
+// reconnect and resend the failed message and all later messages. Queues must
 // not store the later messages ahead of the resent one.
 type expectedResend struct {
 	// movedAt is 0 until the connection moves from this node to the session's next owner. After the

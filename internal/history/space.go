@@ -62,9 +62,9 @@ type omissions struct {
 }
 
 // spaceGuard keeps a few heavy publishers from evicting the history of all other publishers. The
-// log can delete only its oldest blocks, whoever published them, so the guard omits new messages of
-// the heavy publishers instead. It omits messages only if the log is nearly full and a publisher
-// with less traffic would benefit.
+// log can delete only its oldest blocks, regardless of their publishers, so the guard omits new
+// messages of the heavy publishers instead. It omits messages only if the log is nearly full and a
+// publisher with less traffic would benefit.
 type spaceGuard struct {
 	window    int64 // period in milliseconds for which messages should stay in the log
 	omissions atomic.Pointer[omissions]
