@@ -119,11 +119,11 @@ func TestAccessAndLoginSettingsBothApply(t *testing.T) {
 		{"no anonymous", "tcp", "", func(a *AccessConfig) { a.Anonymous = "false" }, "0x87"},
 		{"no anonymous, user", "tcp", "anna", func(a *AccessConfig) { a.Anonymous = "false" }, ""},
 		{"password file", "tcp", "anna", func(a *AccessConfig) { a.Users = users }, "0x86"},
-		{"JWT", "tcp", "anna", func(a *AccessConfig) { a.JWT.Secret = strings.Repeat("s", 32) }, "0x86"},
-		{"HTTP denies", "tcp", "anna", func(a *AccessConfig) { a.HTTP.URL = service.URL + "/deny" }, "0x86"},
-		{"HTTP allows", "tcp", "bert", func(a *AccessConfig) { a.HTTP.URL = service.URL + "/allow" }, ""},
-		{"only HTTP allows", "tcp", "mallory", func(a *AccessConfig) { a.HTTP.URL = service.URL + "/allow" }, "0x8A"},
-		{"verified user renamed", "tcp", "renamed", func(a *AccessConfig) { a.HTTP.URL = service.URL + "/allow" }, "CONNACK"},
+		{"JWT", "tcp", "anna", func(a *AccessConfig) { a.JWT.Secret = Secret(strings.Repeat("s", 32)) }, "0x86"},
+		{"HTTP denies", "tcp", "anna", func(a *AccessConfig) { a.HTTP.URL = URL(service.URL + "/deny") }, "0x86"},
+		{"HTTP allows", "tcp", "bert", func(a *AccessConfig) { a.HTTP.URL = URL(service.URL + "/allow") }, ""},
+		{"only HTTP allows", "tcp", "mallory", func(a *AccessConfig) { a.HTTP.URL = URL(service.URL + "/allow") }, "0x8A"},
+		{"verified user renamed", "tcp", "renamed", func(a *AccessConfig) { a.HTTP.URL = URL(service.URL + "/allow") }, "CONNACK"},
 	} {
 		next := *cfg
 		c.set(&next.Access)
@@ -166,7 +166,7 @@ func TestAccessInCluster(t *testing.T) {
 	must(t, err)
 	must(t, l.Close())
 	first, second := testConfig(t), testConfig(t)
-	first.Node.Name, first.Cluster = "a", ClusterConfig{Address: l.Addr().String(), Token: strings.Repeat("t", 32)}
+	first.Node.Name, first.Cluster = "a", ClusterConfig{Address: l.Addr().String(), Token: Secret(strings.Repeat("t", 32))}
 	second.Node.Name, second.Cluster = "b", ClusterConfig{Address: "127.0.0.1:0", Token: first.Cluster.Token, Join: []string{first.Cluster.Address}}
 	denyTopic(t, first, "one")
 	if _, err := Start(t.Context(), first, slog.New(slog.DiscardHandler), WithAccess(testAccess{})); !strings.Contains(fmt.Sprint(err), "ClusterAccess") {

@@ -243,6 +243,18 @@ const (
 	TiB Size = config.TiB
 )
 
+// Secret is a string that holds a token, password or key. It is masked when it is printed, logged
+// or encoded. Convert it to a string to use its value.
+type Secret = config.Secret
+
+// URL is a string that holds a location. Like a [Secret], it is masked in output, except for its
+// scheme and host.
+type URL = config.URL
+
+// SecretPairs is a list of strings that hold HTTP headers or request fields. Like a [Secret], their
+// values are masked in output.
+type SecretPairs = config.SecretPairs
+
 // ClientAuth is a string that selects whether a TLS listener requests client certificates: "none",
 // "optional" or "require".
 type ClientAuth = config.ClientAuth

@@ -128,7 +128,7 @@ func (t *accessTestOptions) locateFiles(ctx context.Context, told bool) (users, 
 		return users, file, nil
 	}
 	if !told && os.Getenv("MILLRACE_ADMIN_URL") == "" {
-		t.node.url, t.node.token = dialAddress(conf.Admin.Address), conf.Admin.Token
+		t.node.url, t.node.token = dialAddress(conf.Admin.Address), string(conf.Admin.Token)
 	}
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()

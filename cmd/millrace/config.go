@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"strings"
+	"sync/atomic"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -17,6 +18,8 @@ import (
 type configFlags struct {
 	file, mqtt, ws, admin, data, cluster, join string
 	set                                        []string
+
+	hadContent atomic.Bool // an earlier load found content
 }
 
 func (c *configFlags) addFlags(f *pflag.FlagSet) {
@@ -43,6 +46,12 @@ func (c *configFlags) addLocationFlags(f *pflag.FlagSet) {
 
 // load returns the effective configuration from the file, the environment and the flags.
 func (c *configFlags) load() (*config.Config, error) {
+	// A file that a failed command has truncated would reset every setting, including the tokens.
+	if info, err := os.Stat(c.file); err == nil && info.Size() > 0 {
+		c.hadContent.Store(true)
+	} else if err == nil && c.hadContent.Load() {
+		return nil, fmt.Errorf("%s is empty; restore its content, or restart the node to use the default settings", c.file)
+	}
 	var flags []config.Flag
 	listener := func(flag, address string) {
 		switch address {

@@ -38,7 +38,7 @@ is written, and the remote endpoint is not contacted. See docs/transformations.m
 			if !ok {
 				return fmt.Errorf("%s has no connector named %s", file, args[0])
 			}
-			scheme, _, _ := strings.Cut(k.URL, ":")
+			scheme, _, _ := strings.Cut(string(k.URL), ":")
 			request.Routes, request.Scheme, request.Format = config.FormatRoutes(k.Out), strings.ToLower(scheme), k.Format
 		}
 		if len(routes) > 0 {

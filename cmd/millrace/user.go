@@ -93,7 +93,7 @@ func (u *userOptions) locate(ctx context.Context) error {
 	}
 	if told := u.c.Flags().Changed("admin") || os.Getenv("MILLRACE_ADMIN_URL") != ""; told || conf.Admin.Address != "" {
 		if !told {
-			u.node.url, u.node.token = dialAddress(conf.Admin.Address), conf.Admin.Token
+			u.node.url, u.node.token = dialAddress(conf.Admin.Address), string(conf.Admin.Token)
 		}
 		ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 		defer cancel()

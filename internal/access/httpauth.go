@@ -50,11 +50,11 @@ const (
 func newHTTPAuth(o HTTPAuthOptions) (*httpAuth, error) {
 	u, err := url.Parse(o.URL)
 	if err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
-		return nil, fmt.Errorf("access.http: invalid url %q: expected http://HOST/PATH or https://HOST/PATH", o.URL)
+		return nil, errors.New("access.http: invalid url: expected http://HOST/PATH or https://HOST/PATH")
 	}
-	for _, f := range o.Fields {
+	for i, f := range o.Fields {
 		if name, _, ok := strings.Cut(f, "="); !ok || name == "" {
-			return nil, fmt.Errorf("access.http: invalid field %q: expected NAME=TEXT", f)
+			return nil, fmt.Errorf("access.http: invalid field number %d: expected NAME=TEXT", i+1)
 		}
 	}
 	t := http.DefaultTransport.(*http.Transport).Clone()

@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net/url"
 	"os"
 	"slices"
 	"strings"
@@ -21,6 +22,7 @@ import (
 	"github.com/golang-jwt/jwt/v5"
 	"golang.org/x/time/rate"
 
+	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/platform/fairshare"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -116,15 +118,22 @@ func staticKey(key any) func(context.Context) jwt.Keyfunc {
 // startKeyRefresh fetches the JWK Set and keeps refreshing it until stop is called. A failed first
 // fetch is not an error, because a later one may succeed.
 func (j *jwtAuth) startKeyRefresh(log *slog.Logger) error {
+	// The errors of keyfunc quote the URL, which may contain a secret.
+	if u, err := url.ParseRequestURI(j.o.Keys); err != nil || u.Host == "" {
+		return errors.New("invalid URL in keys: expected https://HOST/PATH")
+	}
 	ctx, stop := context.WithCancel(context.Background())
 	j.stop, j.fetches = stop, true
 	set, err := keyfunc.NewDefaultOverrideCtx(ctx, []string{j.o.Keys}, keyfunc.Override{
 		HTTPTimeout: keysTimeout, RefreshInterval: keysRefresh, RateLimitWaitMax: keysTimeout, RefreshUnknownKID: rate.NewLimiter(rate.Every(keysPause), 1),
-		RefreshErrorHandlerFunc: func(url string) func(context.Context, error) {
+		RefreshErrorHandlerFunc: func(string) func(context.Context, error) {
 			return func(_ context.Context, err error) {
 				now := time.Now()
 				j.failed.Store(&now)
-				log.Error("failed to fetch JWT signing keys", "url", url, "error", err)
+				if e, ok := errors.AsType[*url.Error](err); ok {
+					err = e.Err
+				}
+				log.Error("failed to fetch JWT signing keys", "url", config.URL(j.o.Keys), "error", err)
 			}
 		},
 	})

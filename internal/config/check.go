@@ -65,7 +65,7 @@ func (c *Config) check(ps *errorCollector) {
 		ps.add("node.data_dir", "missing value; set the path of the data directory")
 	}
 	c.Admin.check(ps)
-	if e := c.Telemetry.Endpoint; e != "" && !isURL(e) {
+	if e := c.Telemetry.Endpoint; e != "" && !isURL(string(e)) {
 		ps.add("telemetry.endpoint", fmt.Sprintf("%q is not an HTTP or HTTPS URL, such as http://collector:4318", e))
 	}
 }
@@ -263,7 +263,9 @@ func (a *Admin) check(ps *errorCollector) {
 	}
 	for key, text := range map[string]string{"issuer": o.Issuer, "url": o.URL} {
 		if !isURL(text) {
-			ps.add("admin.oidc."+key, fmt.Sprintf("%q is not an HTTP or HTTPS URL, such as https://mqtt.example.com:18083", text))
+			ps.add("admin.oidc."+key, fmt.Sprintf("%q is not an HTTP or HTTPS URL, such as https://mqtt.example.com:18083", URL(text)))
+		} else if strings.ContainsAny(text, "@?") {
+			ps.add("admin.oidc."+key, "the URL must not contain credentials or a query; remove them")
 		}
 	}
 }

@@ -218,7 +218,7 @@ func FiltersOverlap(a, b string) bool {
 
 // Webhook reports whether the connector sends messages over HTTP or HTTPS.
 func (c *Connector) Webhook() bool {
-	scheme, _, _ := strings.Cut(c.URL, "://")
+	scheme, _, _ := strings.Cut(string(c.URL), "://")
 	return strings.EqualFold(scheme, "http") || strings.EqualFold(scheme, "https")
 }
 
@@ -230,7 +230,7 @@ func (c *Connector) Bridge() bool {
 // Program returns the path of the program that receives the messages of an exec:// connector, or ""
 // for other connector types.
 func (c *Connector) Program() string {
-	path, ok := strings.CutPrefix(c.URL, "exec://")
+	path, ok := strings.CutPrefix(string(c.URL), "exec://")
 	if !ok {
 		return ""
 	}
@@ -239,12 +239,12 @@ func (c *Connector) Program() string {
 
 // Kafka reports whether the connector's remote endpoint is Kafka.
 func (c *Connector) Kafka() bool {
-	return strings.HasPrefix(c.URL, "kafka://") || strings.HasPrefix(c.URL, "kafkas://")
+	return strings.HasPrefix(string(c.URL), "kafka://") || strings.HasPrefix(string(c.URL), "kafkas://")
 }
 
 // Seeds returns the Kafka bootstrap brokers in the URL, as HOST:PORT. The default port is 9092.
 func (c *Connector) Seeds() (list []string) {
-	_, hosts, _ := strings.Cut(c.URL, "://")
+	_, hosts, _ := strings.Cut(string(c.URL), "://")
 	for host := range strings.SplitSeq(hosts, ",") {
 		if host = strings.TrimSpace(host); !strings.Contains(host, ":") {
 			host += ":9092"
@@ -284,9 +284,9 @@ func (c *Connector) check(ps *errorCollector, key string) {
 		ps.add(key+".in", fmt.Sprintf("messages sent by %q would come back and loop forever, because loop detection requires MQTT 5.0; "+
 			"remove the 'version' setting, or use a separate topic prefix for one direction", item))
 	}
-	first := c.URL
+	first := string(c.URL)
 	if !c.Webhook() {
-		first, _, _ = strings.Cut(c.URL, ",") // a Kafka URL can list several brokers
+		first, _, _ = strings.Cut(string(c.URL), ",") // a Kafka URL can list several brokers
 	}
 	u, err := url.Parse(first)
 	switch {
@@ -302,7 +302,7 @@ func (c *Connector) check(ps *errorCollector, key string) {
 	case err != nil || u.Host == "":
 		ps.add(key+".url", fmt.Sprintf("%q is not a valid URL with a host, such as mqtts://broker.example.com", c.URL))
 		return
-	case u.User != nil && !c.Webhook():
+	case u.User != nil && !c.Webhook(), c.Kafka() && strings.ContainsAny(string(c.URL), "@?"):
 		ps.add(key+".url", "the URL must not contain credentials; use the 'username' and 'password_file' settings")
 	case !slices.Contains(schemes, u.Scheme):
 		text := u.Scheme + " is not a supported URL scheme"
@@ -312,7 +312,7 @@ func (c *Connector) check(ps *errorCollector, key string) {
 		ps.add(key+".url", text)
 		return
 	}
-	scheme, _, _ := strings.Cut(strings.ToLower(c.URL), ":")
+	scheme, _, _ := strings.Cut(strings.ToLower(string(c.URL)), ":")
 	if secure := slices.Contains([]string{"mqtts", "wss", "https", "kafkas"}, scheme) || c.Postgres(); !secure && c.TLS != (ConnectorTLS{}) {
 		ps.add(key+".tls", fmt.Sprintf("applies only to mqtts, wss, https, kafkas and postgres URLs, not to %s", scheme))
 	}
@@ -326,7 +326,7 @@ func (c *Connector) check(ps *errorCollector, key string) {
 	if _, err := ParsePartitionKey(c.PartitionKey); err != nil {
 		ps.add(key+".partition_key", err.Error())
 	}
-	if strings.Contains(c.URL, ",") && c.Bridge() {
+	if strings.Contains(string(c.URL), ",") && c.Bridge() {
 		ps.add(key+".url", "only a Kafka URL can list several addresses")
 	}
 	if c.ExactlyOnce && c.Webhook() {
@@ -378,7 +378,7 @@ func SplitPair(item string) (name, value string) {
 
 // checkHeaders validates the HTTP headers. Its errors do not quote values, which may be secret.
 func (c *Connector) checkHeaders(ps *errorCollector, key string) {
-	for i, item := range slices.Concat(c.Headers, c.HeaderFiles) {
+	for i, item := range slices.Concat([]string(c.Headers), c.HeaderFiles) {
 		at := key + ".headers"
 		if i >= len(c.Headers) {
 			at = key + ".header_files"

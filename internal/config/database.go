@@ -14,13 +14,13 @@ const (
 
 // Postgres reports whether the connector writes to PostgreSQL.
 func (c *Connector) Postgres() bool {
-	return strings.HasPrefix(c.URL, "postgres://") || strings.HasPrefix(c.URL, "postgresql://")
+	return strings.HasPrefix(string(c.URL), "postgres://") || strings.HasPrefix(string(c.URL), "postgresql://")
 }
 
 // checkPostgres validates the URL and the settings of a PostgreSQL connector. Its errors do not
 // quote the URL, which may contain a password.
 func (c *Connector) checkPostgres(ps *errorCollector, key string) {
-	u, err := url.Parse(c.URL)
+	u, err := url.Parse(string(c.URL))
 	if err != nil || u.Host == "" && !u.Query().Has("host") {
 		ps.add(key+".url", "not a valid URL; use the form postgres://HOST:5432/DATABASE, and percent-encode special characters")
 		return
@@ -38,7 +38,7 @@ func (c *Connector) checkFormat(ps *errorCollector, key string) {
 	if c.Format != "" && c.Format != FormatInflux && c.Format != FormatNDJSON {
 		ps.add(key+".format", fmt.Sprintf("%q is not valid (accepted: %s, %s)", c.Format, FormatInflux, FormatNDJSON))
 	}
-	u, err := url.Parse(c.URL)
+	u, err := url.Parse(string(c.URL))
 	if err != nil || c.Format != FormatInflux {
 		return
 	}

@@ -129,7 +129,11 @@ func (d *decoder) decodeSection(n *yaml.Node, v reflect.Value, path string) {
 					entries = append(entries, func() { d.decodeEntries(value, f.value, joinKey(path, key)) })
 					return
 				}
+				before := len(d.all)
 				d.decodeField(value, f, joinKey(path, key))
+				if reason := f.secretProblem(); reason != "" && len(d.all) == before {
+					d.addAt(d.originOf(at), joinKey(path, key), reason)
+				}
 				return
 			}
 		}

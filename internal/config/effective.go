@@ -3,11 +3,10 @@ package config
 import (
 	"crypto/sha256"
 	"encoding/hex"
-	"net/url"
+	"fmt"
 	"path"
 	"reflect"
 	"slices"
-	"strings"
 )
 
 // Setting is one setting of a configuration, prepared for display and comparison.
@@ -39,24 +38,13 @@ func appendSettings(list []Setting, section reflect.Value, above string) []Setti
 	return list
 }
 
-// maskValue formats a setting with its secrets masked. It also masks the path and query of an HTTP
-// URL and the values of HTTP headers, because they often contain secrets.
+// maskValue formats a setting with its secrets masked.
 func maskValue(f schemaField) string {
-	text := format(f.value)
-	switch {
-	case f.tag.Get("secret") != "" && text != "":
-		return hidden
-	case f.key == "headers" || f.key == "fields":
-		var names []string
-		for _, item := range f.value.Interface().([]string) {
-			names = append(names, item[:max(0, strings.IndexAny(item, ":="))]+": "+hidden)
-		}
-		return "[" + strings.Join(names, ", ") + "]"
+	switch x := f.value.Interface().(type) {
+	case Secret, URL, SecretPairs:
+		return fmt.Sprint(x)
 	}
-	if u, err := url.Parse(text); err == nil && u.Host != "" && (u.User != nil || u.RawQuery != "" || len(u.Path) > 1 && f.key == "url") {
-		return u.Scheme + "://" + u.Host + "/" + hidden
-	}
-	return text
+	return format(f.value)
 }
 
 // perNodeSettings holds patterns for the settings that normally differ between the nodes of a

@@ -191,7 +191,7 @@ func assign(v reflect.Value, text string) error {
 	return nil
 }
 
-// format returns the value of a setting in the form that assign parses.
+// format returns the value of a setting in the form that assign parses. It does not mask secrets.
 func format(v reflect.Value) string {
 	switch x := v.Interface().(type) {
 	case time.Duration:
@@ -200,6 +200,10 @@ func format(v reflect.Value) string {
 		return x.String()
 	case []string:
 		return "[" + strings.Join(x, ", ") + "]"
+	case SecretPairs:
+		return format(reflect.ValueOf([]string(x)))
+	case Secret, URL:
+		return v.String()
 	}
 	return fmt.Sprint(v.Interface())
 }

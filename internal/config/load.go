@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"maps"
 	"os"
-	"path/filepath"
 	"reflect"
 	"slices"
 	"strings"
@@ -111,13 +110,13 @@ func (c *Config) applyEnvironment(env []string, ps *errorCollector) {
 		key := strings.ToLower(strings.ReplaceAll(rest, "__", "."))
 		at := settingOrigin{source: name}
 		if secret, ok := strings.CutSuffix(key, "_file"); ok {
-			if f, _, found := c.find(secret); found && f.tag.Get("secret") != "" {
-				text, err := os.ReadFile(filepath.Clean(value))
+			if f, _, found := c.find(secret); found && (f.value.Type() == typeSecret || f.value.Type() == typeURL) {
+				text, err := readSecretFile(value)
 				if err != nil {
 					ps.addAt(at, secret, err.Error())
 					continue
 				}
-				key, value = secret, strings.TrimRight(string(text), "\r\n")
+				key, value = secret, text
 			}
 		}
 		c.set(key, value, at, ps)
@@ -141,6 +140,9 @@ func (c *Config) set(key, value string, at settingOrigin, ps *errorCollector) {
 	} else if err := assign(f.value, value); err != nil {
 		ps.addAt(at, key, fmt.Sprintf("%v (accepted: %s)", err, f.accepted()))
 		return
+	}
+	if reason := f.secretProblem(); reason != "" {
+		ps.addAt(at, key, reason)
 	}
 	ps.setOrigin(key, at)
 	store()

@@ -10,11 +10,8 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// hidden is printed in place of a secret's value.
-const hidden = "<hidden>"
-
 // WriteYAML writes all settings in the format that Load reads. If comments is true, each setting is
-// preceded by its documentation. Secrets are redacted.
+// preceded by its documentation. Secrets are masked, or omitted if they are not set.
 func (c *Config) WriteYAML(w io.Writer, comments bool) error {
 	p := &yamlPrinter{bufio.NewWriter(w), comments}
 	p.section(reflect.ValueOf(c).Elem(), 0)
@@ -43,7 +40,11 @@ func (p *yamlPrinter) section(v reflect.Value, depth int) {
 			fmt.Fprintf(p.w, "%s%s:\n", indent, f.key)
 			p.entries(f.value, depth+1)
 		default:
-			fmt.Fprintf(p.w, "%s%s: %s\n", indent, f.key, scalar(f))
+			if f.value.Type() != typeSecret || !f.value.IsZero() {
+				fmt.Fprintf(p.w, "%s%s: %s\n", indent, f.key, scalar(f))
+			} else if p.comments { // Load rejects an empty secret
+				fmt.Fprintf(p.w, "%s# %s:\n", indent, f.key)
+			}
 		}
 	}
 }
@@ -66,10 +67,8 @@ func (p *yamlPrinter) comment(f schemaField, indent string) {
 
 // scalar formats the value of a setting as YAML, quoting it where necessary. Secrets are redacted.
 func scalar(f schemaField) string {
-	var value any = format(f.value)
+	var value any = maskValue(f)
 	switch {
-	case f.tag.Get("secret") != "" && f.value.String() != "":
-		value = hidden
 	case f.value.Kind() == reflect.Slice:
 		text, err := yaml.Marshal(&yaml.Node{Kind: yaml.SequenceNode, Style: yaml.FlowStyle, Content: items(f)})
 		if err != nil {
@@ -89,7 +88,11 @@ func scalar(f schemaField) string {
 
 func items(list schemaField) []*yaml.Node {
 	nodes := []*yaml.Node{}
-	for _, s := range list.value.Interface().([]string) {
+	all, _ := list.value.Interface().([]string)
+	if pairs, ok := list.value.Interface().(SecretPairs); ok {
+		all = pairs.masked()
+	}
+	for _, s := range all {
 		n := &yaml.Node{Kind: yaml.ScalarNode, Style: yaml.DoubleQuotedStyle, Value: s}
 		if mapping := parseRouteMapping(s); mapping != nil && list.tag.Get("routes") != "" {
 			n = mapping

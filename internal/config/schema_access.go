@@ -49,12 +49,12 @@ type Access struct {
 // JWT holds the settings of the access.jwt section.
 type JWT struct {
 	// Shared secret that verifies JWTs signed with HS256, HS384 or HS512.
-	Secret string `yaml:"secret" secret:"true" reload:"yes"`
+	Secret Secret `yaml:"secret" reload:"yes"`
 
 	// Public keys that verify JWTs signed with RS, PS, ES or EdDSA algorithms: a file with PEM
 	// blocks or a JWK Set (JWKS), or a JWKS URL. The URL is fetched every five minutes, and when a
 	// token uses an unknown key. Set either keys or secret.
-	Keys string `yaml:"keys" reload:"yes"`
+	Keys URL `yaml:"keys" reload:"yes"`
 
 	// Required issuer (iss claim) of a token. Empty: any issuer.
 	Issuer string `yaml:"issuer" reload:"yes"`
@@ -92,7 +92,7 @@ type HTTPAuth struct {
 	// expire_at. Any other status below 500, except 429, is treated as ignore. If the service is
 	// unavailable, the client is refused with a temporary error so that it retries. Empty: HTTP
 	// authentication is disabled.
-	URL string `yaml:"url" reload:"yes"`
+	URL URL `yaml:"url" reload:"yes"`
 
 	// HTTP method of the request. POST sends the fields as a JSON object, and GET sends them as
 	// query parameters.
@@ -101,11 +101,11 @@ type HTTPAuth struct {
 	// Request fields, each as NAME=TEXT. In TEXT, the placeholders ${username}, ${password},
 	// ${clientid}, ${peerhost}, ${listener}, ${cert_common_name} and ${cert_subject} are replaced
 	// with the values of the connecting client.
-	Fields []string `yaml:"fields" reload:"yes"`
+	Fields SecretPairs `yaml:"fields" reload:"yes"`
 
 	// Value of the Authorization header, which authenticates the node to the service. Empty: the
 	// header is not sent.
-	Authorization string `yaml:"authorization" secret:"true" reload:"yes"`
+	Authorization Secret `yaml:"authorization" reload:"yes"`
 
 	// Timeout of an authentication request.
 	Timeout time.Duration `yaml:"timeout" min:"100ms" max:"5s" reload:"yes"`

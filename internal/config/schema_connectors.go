@@ -9,7 +9,7 @@ type Connector struct {
 	// URL. Kafka: kafka://HOST:PORT,HOST:PORT, or kafkas for TLS. PostgreSQL:
 	// postgres://HOST:PORT/DATABASE. InfluxDB: the URL of its write endpoint, with format: influx.
 	// Local program, which receives one line per message: exec:///PATH.
-	URL string `yaml:"url"`
+	URL URL `yaml:"url"`
 
 	// Outbound routes. Each is a topic filter, or FILTER -> TOPIC to remap topics, with the same
 	// wildcards in the same order on both sides ("sensors/# -> site7/sensors/#"). For Kafka, TOPIC
@@ -46,7 +46,7 @@ type Connector struct {
 
 	// HTTP headers for webhook requests, as a mapping from names to values. They replace the
 	// default headers of the same name.
-	Headers []string `yaml:"headers" pairs:"yes"`
+	Headers SecretPairs `yaml:"headers" pairs:"yes"`
 
 	// HTTP headers with secret values, as a mapping from names to files, such as {Authorization:
 	// hook.token}. The first line of the file is the value. It is read on each connection attempt.

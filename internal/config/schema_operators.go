@@ -6,21 +6,21 @@ type Admin struct {
 	// and /metrics. Empty: the admin listener is disabled.
 	Address string `yaml:"address"`
 
-	// Whether Go profiles, including mutex and block profiles, are served under /debug/pprof/. This
-	// adds a small overhead even when no profile is being requested.
+	// Whether Go profiles, including mutex and block profiles, are served under /debug/pprof/. They
+	// require the admin role. This adds a small overhead even when no profile is being requested.
 	Pprof bool `yaml:"pprof"`
 
 	// Bearer token with the admin role. If it is set, every request except /livez and /readyz must
 	// be authenticated. Empty: no token is required, and /api/ grants the admin role to local
 	// requests from root and from the operating system user that runs the node.
-	Token string `yaml:"token" secret:"true" reload:"yes"`
+	Token Secret `yaml:"token" reload:"yes"`
 
 	// Bearer token with the operator role, which can view, disconnect, pause, purge and redrive,
 	// but cannot create or delete resources. Empty: no operator token.
-	OperatorToken string `yaml:"operator_token" secret:"true" reload:"yes"`
+	OperatorToken Secret `yaml:"operator_token" reload:"yes"`
 
 	// Bearer token with the read-only viewer role. Empty: no viewer token.
-	ViewerToken string `yaml:"viewer_token" secret:"true" reload:"yes"`
+	ViewerToken Secret `yaml:"viewer_token" reload:"yes"`
 
 	// Whether /metrics is served without authentication, for Prometheus scrapers that have no
 	// token. The metrics reveal the names of listeners, queues and connectors.
@@ -54,7 +54,7 @@ type OIDC struct {
 	ClientID string `yaml:"client_id"`
 
 	// OAuth client secret. Leave it empty if the provider does not require one.
-	ClientSecret string `yaml:"client_secret" secret:"true"`
+	ClientSecret Secret `yaml:"client_secret"`
 
 	// External URL of the dashboard, such as https://mqtt.example.com:18083. At the provider,
 	// register this URL followed by /api/v1/sign-on/done as the redirect URI.
@@ -82,7 +82,7 @@ type Telemetry struct {
 	// URL of an OpenTelemetry collector that accepts OTLP over HTTP, such as http://collector:4318.
 	// The node exports spans for messages whose publisher requests tracing with the traceparent
 	// user property, and for a sample of other messages (see one_in). Empty: tracing is disabled.
-	Endpoint string `yaml:"endpoint"`
+	Endpoint URL `yaml:"endpoint"`
 
 	// Sampling rate for messages without a traceparent property: on average, one in this many is
 	// traced. 0: none of them are traced.

@@ -129,7 +129,7 @@ func (c *connector) addIdentity(o *client.Options) {
 // dial connects to the remote broker. The caller sets the client ID and session options in o, and
 // dial fills in the rest from the connector's settings.
 func (c *connector) dial(ctx context.Context, o *client.Options) (l *brokerConnection, err error) {
-	o.URL, o.Username, o.KeepAlive, o.Timeout = c.o.URL, c.o.Username, keepAlive, c.o.Timeout
+	o.URL, o.Username, o.KeepAlive, o.Timeout = string(c.o.URL), c.o.Username, keepAlive, c.o.Timeout
 	c.addIdentity(o)
 	if o.TLS, err = c.tlsConfig(); err != nil {
 		return nil, err

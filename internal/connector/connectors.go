@@ -326,11 +326,11 @@ func (c *connector) separateReceiverID() string {
 // address returns the address of the remote endpoint, without the parts of the URL that may contain
 // secrets.
 func (c *connector) address() string {
-	if c.o.Kafka() || c.o.Program() != "" {
-		return c.o.URL
-	}
-	u, _ := url.Parse(c.o.URL) // already validated
-	if c.o.Postgres() {
+	u, err := url.Parse(string(c.o.URL))
+	switch {
+	case err != nil || c.o.Kafka() || c.o.Program() != "" || strings.Contains(u.Path+u.Fragment, "@"):
+		return c.o.URL.String()
+	case c.o.Postgres() && !strings.Contains(u.Path, "="):
 		return u.Scheme + "://" + u.Host + u.Path
 	}
 	return u.Scheme + "://" + u.Host
@@ -376,10 +376,37 @@ func (c *connector) status() ConnectorStatus {
 func readSecret(file string) (string, error) {
 	text, err := os.ReadFile(file)
 	line, _, _ := strings.Cut(string(text), "\n")
-	if line = strings.TrimSuffix(line, "\r"); err == nil && line == "" {
+	if line = strings.TrimSuffix(line, "\r"); err == nil && strings.TrimSpace(line) == "" {
 		err = fmt.Errorf("%s: the first line is empty; it must contain the password or secret", file)
 	}
 	return line, err
+}
+
+// CheckFiles returns an error for each secret or certificate file of the connectors that is
+// missing, unreadable or empty.
+func CheckFiles(all map[string]config.Connector) error {
+	var errs []error
+	for _, name := range slices.Sorted(maps.Keys(all)) {
+		c := &connector{o: all[name]}
+		check := func(setting, file string) {
+			if file == "" {
+				return
+			}
+			if _, err := readSecret(file); err != nil {
+				errs = append(errs, fmt.Errorf("connectors.%s.%s: %w", name, setting, err))
+			}
+		}
+		check("password_file", c.o.PasswordFile)
+		check("secret_file", c.o.SecretFile)
+		for _, item := range c.o.HeaderFiles {
+			_, file := config.SplitPair(item)
+			check("header_files", file)
+		}
+		if _, err := c.tlsConfig(); err != nil {
+			errs = append(errs, fmt.Errorf("connectors.%s.tls: %w", name, err))
+		}
+	}
+	return errors.Join(errs...)
 }
 
 // readPassword returns the connector's password, or "" if it has no password file.

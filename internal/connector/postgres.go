@@ -24,14 +24,17 @@ type postgresConn struct {
 // connectPostgres connects to the connector's database. name identifies the connection in
 // pg_stat_activity.
 func (c *connector) connectPostgres(ctx context.Context, name string) (*postgresConn, error) {
-	address := c.o.URL
+	address := string(c.o.URL)
 	if u, err := url.Parse(address); err == nil && c.o.Username != "" {
 		u.User = url.User(c.o.Username) // the default database and the password file depend on it
 		address = u.String()
 	}
 	o, err := pgconn.ParseConfig(address)
 	if err != nil {
-		return nil, err // the error hides the password
+		if e, ok := errors.AsType[*pgconn.ParseConfigError](err); ok {
+			e.ConnString = c.o.URL.String() // pgconn does not mask every secret in a query
+		}
+		return nil, err
 	}
 	if c.o.PasswordFile != "" {
 		if o.Password, err = c.readPassword(); err != nil {

@@ -62,7 +62,7 @@ const maxRemovedRoutes = 1000
 // listRoutes returns the records for the configured filters.
 func listRoutes(all map[string]config.Connector) (list []routeRecord) {
 	for name, k := range all {
-		digest := sha256.Sum256(fmt.Appendf(nil, "%q %q", k.URL, k.Out))
+		digest := sha256.Sum256(fmt.Appendf(nil, "%q %q", string(k.URL), k.Out))
 		list = append(list, routeRecord{Connector: name, Filter: hex.EncodeToString(digest[:8]), Summary: true})
 		for _, r := range k.OutRoutes() {
 			if r.Queue() != "" {

@@ -129,7 +129,7 @@ func (h *webhookClient) do(ctx context.Context, method string, header http.Heade
 		tcp, _ := got.Conn.(*progressConn)
 		conn.Store(tcp)
 	}})
-	r, err := http.NewRequestWithContext(ctx, method, h.c.o.URL, bytes.NewReader(body))
+	r, err := http.NewRequestWithContext(ctx, method, string(h.c.o.URL), bytes.NewReader(body))
 	if err != nil {
 		return nil, err
 	}

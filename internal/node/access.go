@@ -28,11 +28,11 @@ func loginOptions(cfg *config.Config, keeps bool) access.LoginOptions {
 	o := access.LoginOptions{
 		Anonymous: access.AnonymousPolicy(a.Anonymous), Users: a.Users, Revoked: a.CRL, Order: a.Order,
 		Token: access.JWTOptions{
-			Secret: t.Secret, Keys: t.Keys, Issuer: t.Issuer, Audience: t.Audience,
+			Secret: string(t.Secret), Keys: string(t.Keys), Issuer: t.Issuer, Audience: t.Audience,
 			UserClaim: t.UserClaim, ClientClaim: t.ClientClaim, GroupsClaim: t.GroupsClaim,
 			MatchUser: t.MatchUser, DeviceClaim: t.DeviceClaim,
 		},
-		Callout: access.HTTPAuthOptions{URL: c.URL, Method: c.Method, Fields: c.Fields, Authorization: c.Authorization, Timeout: c.Timeout, CA: c.CA},
+		Callout: access.HTTPAuthOptions{URL: string(c.URL), Method: c.Method, Fields: c.Fields, Authorization: string(c.Authorization), Timeout: c.Timeout, CA: c.CA},
 	}
 	for _, l := range cfg.Listeners {
 		if l.TLS.ClientCA != "" {

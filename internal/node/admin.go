@@ -25,13 +25,13 @@ func (n *Node) openAdmin(cfg *config.Config) (err error) {
 
 func (n *Node) adminOptions(cfg *config.Config) admin.Options {
 	a := &cfg.Admin
-	o := admin.Options{Address: a.Address, Token: a.Token, OperatorToken: a.OperatorToken, ViewerToken: a.ViewerToken, Pprof: a.Pprof, PublicMetrics: a.PublicMetrics, Ready: n.CheckReady, Log: n.log}
+	o := admin.Options{Address: a.Address, Token: string(a.Token), OperatorToken: string(a.OperatorToken), ViewerToken: string(a.ViewerToken), Pprof: a.Pprof, PublicMetrics: a.PublicMetrics, Ready: n.CheckReady, Log: n.log}
 	if a.TLS.Cert != "" {
 		o.TLS = &listener.TLS{CertFile: a.TLS.Cert, KeyFile: a.TLS.Key}
 	}
 	if p := &a.OIDC; p.Issuer != "" {
 		o.SignOn = &admin.SingleSignOn{
-			Issuer: p.Issuer, ClientID: p.ClientID, ClientSecret: p.ClientSecret, URL: p.URL, GroupsClaim: p.GroupsClaim, Scopes: p.Scopes,
+			Issuer: p.Issuer, ClientID: p.ClientID, ClientSecret: string(p.ClientSecret), URL: p.URL, GroupsClaim: p.GroupsClaim, Scopes: p.Scopes,
 			Groups: map[admin.Role][]string{admin.Admin: p.Admins, admin.Operator: p.Operators, admin.Viewer: p.Viewers},
 		}
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/connector"
 	"github.com/millrace-mq/millrace/internal/node/accessfiles"
 	"github.com/millrace-mq/millrace/internal/node/storage"
 	"github.com/millrace-mq/millrace/internal/platform/vfs"
@@ -39,7 +40,7 @@ func Warnings(cfg *config.Config) (all []string) {
 	_, err := os.Stat(accessfiles.Users(cfg, true))
 	// Determine whether any authentication method is configured. Assume so on a cluster node, which
 	// may get its users from other nodes.
-	knows := err == nil || a.JWT.Secret+a.JWT.Keys+a.HTTP.URL != "" || a.CertificateUser != "none" || cfg.Cluster.Address != ""
+	knows := err == nil || a.JWT.Secret != "" || a.JWT.Keys+a.HTTP.URL != "" || a.CertificateUser != "none" || cfg.Cluster.Address != ""
 	if set, err := readRules(cfg, true, nil); err == nil && set != nil && !knows && set.FirstUserRule() != "" {
 		all = append(all, fmt.Sprintf(noUsersWarning, set.FirstUserRule()))
 	}
@@ -100,7 +101,7 @@ func checkSettings(cfg *config.Config) error {
 		return err
 	}
 	cfg = cfg.Completed()
-	var errs []error
+	errs := []error{connector.CheckFiles(cfg.Connectors)}
 	for _, name := range cfg.ListenerNames() {
 		l := cfg.Listeners[name]
 		if err := listenerOptions(name, &l, &cfg.Network).Check(); err != nil {

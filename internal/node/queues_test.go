@@ -40,7 +40,7 @@ func adminNode(t *testing.T, change func(*millrace.Config)) *adminRig {
 			t.Error(err)
 		}
 	})
-	return &adminRig{t, "http://" + node.AdminAddr().String(), cfg.Admin.Token, node.Addr("tcp").String()}
+	return &adminRig{t, "http://" + node.AdminAddr().String(), string(cfg.Admin.Token), node.Addr("tcp").String()}
 }
 
 // do sends a request and returns the status and the decoded response. A body that is not a string

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/connector"
@@ -95,6 +96,10 @@ func (n *Node) applySettings(cfg *config.Config) (report admin.ReloadReport, err
 		n.recordAccessReload(cfg, err)
 		return report, err
 	}
+	if err := errors.Join(connector.CheckFiles(now.Connectors), n.checkRulesRemain(now)); err != nil {
+		n.recordAccessReload(cfg, err)
+		return report, err
+	}
 	untold, err := n.reloadAccess(now)
 	if n.recordAccessReload(cfg, err); err != nil {
 		return report, err
@@ -108,7 +113,7 @@ func (n *Node) applySettings(cfg *config.Config) (report admin.ReloadReport, err
 	n.config, report.Applied, report.RestartRequired = now, taken, restart
 	n.settings.Store(new(now.ListSettings()))
 	if n.admin != nil {
-		n.admin.SetTokens(now.Admin.Token, now.Admin.OperatorToken, now.Admin.ViewerToken)
+		n.admin.SetTokens(string(now.Admin.Token), string(now.Admin.OperatorToken), string(now.Admin.ViewerToken))
 	}
 	n.bans.SetFlappingPolicy(flappingPolicy(now))
 	if slices.Contains(taken, "cluster.replication_factor") {
@@ -135,6 +140,18 @@ func (n *Node) applySettings(cfg *config.Config) (report admin.ReloadReport, err
 		n.log.Info("no settings changed")
 	}
 	return report, untold
+}
+
+// checkRulesRemain returns an error if the ACL file in the data directory was loaded and has since
+// disappeared, because a node without rules allows everything. The caller must hold n.reload.
+func (n *Node) checkRulesRemain(next *config.Config) error {
+	if n.config.Access.Rules != "" || n.access.rules.For(new(access.ClientIdentity)) == nil {
+		return nil
+	}
+	if set, err := readRules(next, n.hasDataDir, n.accessSync); set != nil || err != nil {
+		return nil // reloadAccess reports the error
+	}
+	return fmt.Errorf("access.rules: the rules file in %s is missing; restore it, or restart the node to run without ACL rules", next.Node.DataDir)
 }
 
 // declareTimeout is how long a reload waits for connector queues to be created or updated.

@@ -145,7 +145,7 @@ func TestConnectorsAreReloaded(t *testing.T) {
 	reload := func(path string, partitions int) error {
 		next := *cfg
 		next.Connectors = map[string]config.Connector{"hook": {
-			URL: hook.URL + path, Out: []string{"a"}, Version: "5", Partitions: partitions, MaxBytes: config.GiB, Overflow: "drop_oldest", Timeout: time.Minute,
+			URL: config.URL(hook.URL + path), Out: []string{"a"}, Version: "5", Partitions: partitions, MaxBytes: config.GiB, Overflow: "drop_oldest", Timeout: time.Minute,
 		}}
 		return n.Reload(&next)
 	}

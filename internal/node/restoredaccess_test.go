@@ -23,7 +23,7 @@ func withRunningNode(t *testing.T, cfg *millrace.Config, do func(r *adminRig, n 
 	if err != nil {
 		t.Fatal(err)
 	}
-	do(&adminRig{t, "http://" + n.AdminAddr().String(), cfg.Admin.Token, n.Addr("tcp").String()}, n)
+	do(&adminRig{t, "http://" + n.AdminAddr().String(), string(cfg.Admin.Token), n.Addr("tcp").String()}, n)
 	http.DefaultClient.CloseIdleConnections()
 	if err := n.Stop(t.Context()); err != nil {
 		t.Error(err)
@@ -79,7 +79,7 @@ func TestRestoredNodeKeepsAccessControl(t *testing.T) {
 		"a cluster": {func(c *millrace.Config) {
 			c.Access.Users, c.Access.Rules, c.Cluster.Address = write("passwd", anna), write("r.yaml", "rules:\n  - allow: publish\n    topics: [a]\n"), "127.0.0.1:0"
 		}, "refused", "obeys", "obeys"},
-		"users elsewhere": {func(c *millrace.Config) { c.Access.JWT.Secret = strings.Repeat("s", 32) }, "refused", "refused", "may all"},
+		"users elsewhere": {func(c *millrace.Config) { c.Access.JWT.Secret = millrace.Secret(strings.Repeat("s", 32)) }, "refused", "refused", "may all"},
 		"no users":        {func(*millrace.Config) {}, "may all", "may all", ""},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -79,7 +79,7 @@ func TestVersion1RevocationList(t *testing.T) {
 	}
 	defer n.Stop(context.Background())
 	defer http.DefaultClient.CloseIdleConnections()
-	admin, device := &adminRig{t: t, base: "http://" + n.AdminAddr().String(), token: cfg.Admin.Token}, a.issue("device")
+	admin, device := &adminRig{t: t, base: "http://" + n.AdminAddr().String(), token: string(cfg.Admin.Token)}, a.issue("device")
 	check := func(step string, wantAccepted, wantAlarm bool) {
 		t.Helper()
 		c, err := client.Dial(t.Context(), client.Options{

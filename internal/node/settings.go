@@ -48,7 +48,7 @@ func brokerOptions(cfg *config.Config, log *slog.Logger, o *options) (broker.Opt
 		b.SysInterval = cfg.Sys.Interval
 	}
 	if t := &cfg.Telemetry; t.Endpoint != "" {
-		b.Tracer, err = telemetry.Start(context.Background(), telemetry.Options{Endpoint: t.Endpoint, OneIn: t.OneIn, Node: cfg.Node.Name, Version: Version, Log: log})
+		b.Tracer, err = telemetry.Start(context.Background(), telemetry.Options{Endpoint: string(t.Endpoint), OneIn: t.OneIn, Node: cfg.Node.Name, Version: Version, Log: log})
 	}
 	return b, err
 }

@@ -40,7 +40,7 @@ func TestSpansOfAMessage(t *testing.T) {
 		}
 	}))
 	defer s.Close()
-	n := start(t, t.TempDir(), func(c *config.Config) { c.Telemetry.Endpoint = s.URL })
+	n := start(t, t.TempDir(), func(c *config.Config) { c.Telemetry.Endpoint = config.URL(s.URL) })
 	const trace, parent = "0af7651916cd43dd8448eb211c80319c", "b7ad6b7169203331"
 	for _, topic := range []string{"a", "$queue/a"} {
 		sub, pub := join(t, n, "sub", false), join(t, n, "pub", false)
@@ -90,7 +90,7 @@ func TestSilentCollector(t *testing.T) {
 	}))
 	defer s.Close()
 	defer close(over)
-	n := start(t, t.TempDir(), func(c *config.Config) { c.Telemetry.Endpoint, c.Telemetry.OneIn = s.URL, 1 })
+	n := start(t, t.TempDir(), func(c *config.Config) { c.Telemetry.Endpoint, c.Telemetry.OneIn = config.URL(s.URL), 1 })
 	c := join(t, n, "c", false)
 	c.Subscribe("a", 0)
 	for i := range 5000 { // more than the export queue holds

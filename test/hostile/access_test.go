@@ -176,7 +176,7 @@ func TestRow24HTTPAuthWithoutCredentials(t *testing.T) {
 	service := httptest.NewServer(http.NotFoundHandler()) // rejects every user
 	defer service.Close()
 	h := newHouse(t, houseRules, "rules.yaml", func(c *millrace.Config) {
-		c.Access.HTTP.URL, c.Access.Anonymous = service.URL, "false"
+		c.Access.HTTP.URL, c.Access.Anonymous = millrace.URL(service.URL), "false"
 	})
 	for _, user := range []string{"", "mallory"} {
 		if _, code := h.connect(user, "m", nil); code < 0x80 {

@@ -104,7 +104,7 @@ type Server struct {
 	logins       *loginSessions
 	audit        auditLog
 	guesses      *access.GuessLimiter
-	handler      atomic.Pointer[http.Handler]
+	handler      atomic.Pointer[router]
 	servingMu    sync.Mutex
 	serving      Options // the options of handler; guarded by servingMu
 	listener     net.Listener
@@ -139,7 +139,7 @@ func Start(o Options) (*Server, error) {
 	s := &Server{listener: l, certificates: secure, conns: listener.NewUnauthenticatedConns(maxUnauthenticatedConns, maxAuthenticatedConns), logins: new(loginSessions), guesses: access.NewGuessLimiter(), profiles: o.Pprof, done: make(chan struct{})}
 	s.Serve(o)
 	s.http = http.Server{
-		Handler:           http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { (*s.handler.Load()).ServeHTTP(w, r) }),
+		Handler:           http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { s.handler.Load().ServeHTTP(w, r) }),
 		ReadHeaderTimeout: 5 * time.Second,
 		ReadTimeout:       10 * time.Second,
 		WriteTimeout:      30 * time.Second, // the pprof handlers extend this deadline
@@ -189,7 +189,7 @@ func (s *Server) Serve(o Options) {
 func (s *Server) replaceHandler() {
 	o := s.serving
 	o.conns, o.logins, o.audit, o.guesses = s.conns, s.logins, &s.audit, s.guesses
-	s.handler.Store(new(handler(o)))
+	s.handler.Store(routes(o))
 }
 
 // SetTokens replaces the configured tokens for all later requests.
@@ -245,47 +245,34 @@ func (s *Server) Stop(ctx context.Context) error {
 	return err
 }
 
-func handler(o Options) http.Handler {
-	mux := http.NewServeMux()
-	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) { writeJSONField(w, http.StatusOK, "status", "live") })
-	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) {
+// routes returns the router for all requests of the admin listener.
+func routes(o Options) *router {
+	mux := newRouter(&o)
+	mux.handle("GET /livez", Anyone, func(w http.ResponseWriter, _ *http.Request) { writeJSONField(w, http.StatusOK, "status", "live") })
+	mux.handle("GET /readyz", Anyone, func(w http.ResponseWriter, _ *http.Request) {
 		if err := o.Ready(); err != nil {
 			writeJSONField(w, http.StatusServiceUnavailable, "error", err.Error())
 			return
 		}
 		writeJSONField(w, http.StatusOK, "status", "ready")
 	})
-	web.Register(mux)
+	web.Register(func(pattern string, h http.HandlerFunc) { mux.handle(pattern, Anyone, h) })
 	if o.Pprof {
-		mux.Handle("/debug/pprof/", o.requireRole(Admin, pprofHandler()))
+		mux.handle("/debug/pprof/", Admin, pprofHandler().ServeHTTP)
 	}
 	if o.Metrics == nil {
-		mux.HandleFunc("/", func(w http.ResponseWriter, _ *http.Request) {
+		mux.handle("/", Anyone, func(w http.ResponseWriter, _ *http.Request) {
 			writeJSONField(w, http.StatusServiceUnavailable, "error", "the node is starting; see /readyz for progress")
 		})
-		return jsonErrors(mux)
+		return mux
 	}
-	if o.PublicMetrics {
-		mux.Handle("GET /metrics", o.Metrics)
-	} else {
-		mux.Handle("GET /metrics", o.requireRole(Viewer, o.Metrics))
+	scraper := Viewer
+	if o.PublicMetrics || o.Token == "" { // a scraper usually runs as another operating system user
+		scraper = Anyone
 	}
+	mux.handle("GET /metrics", scraper, o.Metrics.ServeHTTP)
 	newAPI(o, mux)
-	return jsonErrors(mux)
-}
-
-// requireRole protects a handler outside the API, such as /metrics. If admin.token is set, the
-// caller must have at least the given role.
-func (o *Options) requireRole(least Role, next http.Handler) http.Handler {
-	return http.MaxBytesHandler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if o.Token != "" {
-			if _, err := o.authorize(r, least); err != nil {
-				err.(*Failure).write(w)
-				return
-			}
-		}
-		next.ServeHTTP(w, r)
-	}), maxBody)
+	return mux
 }
 
 // jsonErrors wraps mux so that its 404 and 405 responses are JSON instead of plain text.

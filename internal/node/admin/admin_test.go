@@ -106,7 +106,7 @@ func TestHealthAndErrors(t *testing.T) {
 
 func TestToken(t *testing.T) {
 	base := start(t, Options{Token: "t0ken", Pprof: true})
-	for _, path := range []string{"/metrics", "/debug/pprof/heap?debug=1", "/debug/pprof/cmdline"} {
+	for _, path := range []string{"/metrics", "/debug/pprof/heap?debug=1", "/debug/pprof/symbol"} {
 		for token, want := range map[string]int{"": 401, "other": 401, "t0ke": 401, "t0ken": 200} {
 			if code, text := call(t, "GET", base+path, token, ""); code != want {
 				t.Errorf("%s with token %q: %d %s", path, token, code, text)
@@ -119,7 +119,7 @@ func TestToken(t *testing.T) {
 		}
 	}
 	base = start(t, Options{Token: "t0ken", Pprof: true, PublicMetrics: true})
-	for path, want := range map[string]int{"/metrics": 200, "/debug/pprof/cmdline": 401} {
+	for path, want := range map[string]int{"/metrics": 200, "/debug/pprof/symbol": 401} {
 		if code, text := call(t, "GET", base+path, "", ""); code != want {
 			t.Errorf("%s without token where metrics are public: %d %s", path, code, text)
 		}

@@ -27,6 +27,7 @@ const prefix = "/api/v1/"
 type api struct {
 	Options
 	huma           huma.API
+	router         *router
 	largeBodySlots [Admin + 1]chan struct{} // per-role semaphore for requests with large bodies
 	mu             sync.Mutex               // serializes read-modify-write updates
 }
@@ -68,8 +69,8 @@ func paginate[T any](all []T, in *Paging, name func(T) string) Page[T] {
 }
 
 // newAPI creates the API and registers all its endpoints with mux.
-func newAPI(o Options, mux *http.ServeMux) *api {
-	a := &api{Options: o}
+func newAPI(o Options, mux *router) *api {
+	a := &api{Options: o, router: mux}
 	for role := range a.largeBodySlots {
 		a.largeBodySlots[role] = make(chan struct{}, maxConcurrentLarge)
 	}
@@ -89,7 +90,7 @@ func newAPI(o Options, mux *http.ServeMux) *api {
 	a.huma.OpenAPI().Components.Schemas.RegisterTypeAlias(reflect.TypeFor[catalog.QueueSettings](), reflect.TypeFor[settings]())
 	a.registerNodeEndpoints()
 	a.registerLoginEndpoints()
-	a.registerSignOnEndpoints(mux)
+	a.registerSignOnEndpoints()
 	a.registerMonitorEndpoints()
 	a.registerClientEndpoints()
 	a.registerBanEndpoints()
@@ -104,7 +105,7 @@ func newAPI(o Options, mux *http.ServeMux) *api {
 	a.registerQueueMessageEndpoints()
 	a.registerGroupEndpoints()
 	a.registerClusterEndpoints()
-	mux.HandleFunc("GET "+prefix+"openapi.json", a.openAPIHandler())
+	mux.handle("GET "+prefix+"openapi.json", Anyone, a.openAPIHandler())
 	return a
 }
 

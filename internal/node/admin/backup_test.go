@@ -19,7 +19,7 @@ import (
 func backups(t *testing.T, token string, backup func(ctx context.Context, w io.Writer) error) string {
 	t.Helper()
 	o := Options{Token: token, audit: new(auditLog), Backup: func(ctx context.Context, w io.Writer, _ bool) error { return backup(ctx, w) }, Log: slog.New(slog.DiscardHandler), Metrics: http.NotFoundHandler(), Ready: func() error { return nil }}
-	s := httptest.NewUnstartedServer(handler(o))
+	s := httptest.NewUnstartedServer(routes(o))
 	s.Config.ReadTimeout, s.Config.WriteTimeout = 50*time.Millisecond, 50*time.Millisecond
 	s.Config.ErrorLog = slog.NewLogLogger(slog.DiscardHandler, slog.LevelError)
 	s.Start()

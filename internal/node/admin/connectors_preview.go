@@ -68,7 +68,7 @@ func (a *api) previewConnector(ctx context.Context, in *struct {
 func (a *api) selectPreviewSettings(name string, r *PreviewRequest) (*config.Connector, error) {
 	o, err := a.Connectors.Settings(name)
 	if r.Scheme != "" {
-		o, err = config.Connector{URL: r.Scheme + ":///preview", Format: r.Format}, nil
+		o, err = config.Connector{URL: config.URL(r.Scheme + ":///preview"), Format: r.Format}, nil
 	}
 	if err != nil || r.Routes == "" {
 		return &o, err

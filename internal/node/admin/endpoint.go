@@ -85,6 +85,7 @@ const noTimeout = -1
 // role and limits.
 func (a *api) operation(e endpoint) huma.Operation {
 	method, path, _ := strings.Cut(e.request, " ")
+	a.router.roles[e.request] = e.role
 	if e.maxBodyBytes == 0 {
 		e.maxBodyBytes = maxBody
 	}

@@ -80,18 +80,18 @@ func (a *api) loginWays(context.Context, *struct{}) (LoginWays, error) {
 
 // registerSignOnEndpoints registers the browser redirect endpoints, if single sign-on is
 // configured.
-func (a *api) registerSignOnEndpoints(mux *http.ServeMux) {
+func (a *api) registerSignOnEndpoints() {
 	if a.SignOn == nil {
 		return
 	}
-	mux.HandleFunc("GET "+signOnPath, func(w http.ResponseWriter, r *http.Request) {
+	a.router.handle("GET "+signOnPath, Anyone, func(w http.ResponseWriter, r *http.Request) {
 		if to, err := a.SignOn.startSignOn(w, r); err != nil {
 			a.redirectToDashboard(w, r, "error", err.Error())
 		} else {
 			http.Redirect(w, r, to, http.StatusFound)
 		}
 	})
-	mux.HandleFunc("GET "+signOnPath+"/done", func(w http.ResponseWriter, r *http.Request) {
+	a.router.handle("GET "+signOnPath+"/done", Anyone, func(w http.ResponseWriter, r *http.Request) {
 		if token, err := a.finishSignOn(w, r); err != nil {
 			a.Log.Warn("single sign-on failed", "remote", r.RemoteAddr, "error", err)
 			a.redirectToDashboard(w, r, "error", err.Error())

@@ -26,11 +26,10 @@ func setContentionProfiling(on bool) {
 }
 
 // pprofHandler serves the Go profiles: profile (CPU), heap, allocs, mutex, block, goroutine,
-// threadcreate and trace.
+// threadcreate and trace. It does not serve the command line, which can contain secrets.
 func pprofHandler() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /debug/pprof/", pprof.Index)
-	mux.HandleFunc("GET /debug/pprof/cmdline", pprof.Cmdline)
 	mux.HandleFunc("GET /debug/pprof/profile", pprof.Profile)
 	mux.HandleFunc("GET /debug/pprof/symbol", pprof.Symbol)
 	mux.HandleFunc("POST /debug/pprof/symbol", pprof.Symbol)

@@ -3,7 +3,6 @@ package admin
 import (
 	"flag"
 	"fmt"
-	"net/http"
 	"os"
 	"slices"
 	"strings"
@@ -18,7 +17,7 @@ var update = flag.Bool("update", false, "write docs/admin-api.md")
 // operations returns all API operations, sorted by path and method.
 func operations() []*huma.Operation {
 	var all []*huma.Operation
-	for path, item := range newAPI(Options{}, http.NewServeMux()).huma.OpenAPI().Paths {
+	for path, item := range newAPI(Options{}, newRouter(nil)).huma.OpenAPI().Paths {
 		for method, o := range map[string]*huma.Operation{"GET": item.Get, "POST": item.Post, "PUT": item.Put, "PATCH": item.Patch, "DELETE": item.Delete} {
 			if o != nil {
 				o.Method, o.Path = method, path

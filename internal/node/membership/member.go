@@ -105,7 +105,7 @@ func Open(ctx context.Context, o *Options, dir *datadir.Dir, id datadir.Identity
 		return m, err
 	}
 	m.mesh = mesh.New(mesh.Options{
-		Cluster: m.id.Cluster, Self: mesh.Node(m.self), Token: m.cfg.Token, TLS: m.caller.TLS, Network: m.network, Log: m.log, RollbackDetector: m.logEnds.RollbackDetector, Contacts: m.cfg.Join, AdvertisedAddress: m.advertisedAddress,
+		Cluster: m.id.Cluster, Self: mesh.Node(m.self), Token: string(m.cfg.Token), TLS: m.caller.TLS, Network: m.network, Log: m.log, RollbackDetector: m.logEnds.RollbackDetector, Contacts: m.cfg.Join, AdvertisedAddress: m.advertisedAddress,
 		OnRemoved: func() {
 			o.Halt("this node was removed from the cluster; stop it, or start it with an empty data directory to join as a new node")
 		},
@@ -163,7 +163,7 @@ func (m *LocalMember) saveIdentity() error {
 }
 
 func newRPCClient(cfg *config.Cluster, network mesh.Network) (c mesh.RPCClient, err error) {
-	c = mesh.RPCClient{Token: cfg.Token, Network: network}
+	c = mesh.RPCClient{Token: string(cfg.Token), Network: network}
 	if t := &cfg.TLS; t.Cert != "" {
 		c.TLS, err = (&mesh.TLSFiles{Cert: t.Cert, Key: t.Key, CA: t.CA}).TLS()
 	}
@@ -183,7 +183,7 @@ func (m *LocalMember) listen(name string, answers []mesh.RPCMethod) (err error) 
 	})
 	answers = append([]mesh.RPCMethod{who, mesh.NewRPCMethod("Join", m.handleJoin)}, answers...)
 	answers = append(answers, mesh.NewRPCMethod("ReadEntry", m.handleReadEntry), mesh.NewRPCMethod("CheckRebuild", m.handleCheckRebuild))
-	m.listener, err = mesh.Listen(m.network, m.cfg.Address, m.caller.TLS, m.cfg.Token, m.log, answers...)
+	m.listener, err = mesh.Listen(m.network, m.cfg.Address, m.caller.TLS, string(m.cfg.Token), m.log, answers...)
 	if err != nil {
 		return err
 	}

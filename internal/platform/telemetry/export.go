@@ -2,6 +2,7 @@ package telemetry
 
 import (
 	"context"
+	"net/url"
 	"slices"
 	"strings"
 	"time"
@@ -83,7 +84,11 @@ func (t *Tracer) send(ctx context.Context, spans []byte, failed bool) bool {
 	}})
 	switch {
 	case err != nil && !failed:
-		t.o.Log.Warn("failed to export spans to the OpenTelemetry collector, dropping them", "error", err)
+		text := err.Error()
+		if u, err := url.Parse(t.o.Endpoint); err == nil && len(u.Path) > 1 {
+			text = strings.ReplaceAll(text, u.EscapedPath(), "/<hidden>") // the path may be secret
+		}
+		t.o.Log.Warn("failed to export spans to the OpenTelemetry collector, dropping them", "error", text)
 	case err == nil && failed:
 		t.o.Log.Info("span export to the OpenTelemetry collector resumed")
 	}

@@ -61,10 +61,10 @@ var load = sync.OnceValue(func() map[string]staticFile {
 	return files
 })
 
-// Register serves the dashboard at / and its assets under /assets/.
-func Register(mux *http.ServeMux) {
-	mux.HandleFunc("GET /{$}", func(w http.ResponseWriter, r *http.Request) { serve(w, r, "index.html") })
-	mux.HandleFunc("GET /assets/{name}", func(w http.ResponseWriter, r *http.Request) { serve(w, r, r.PathValue("name")) })
+// Register calls handle with the routes of the dashboard at / and of its assets under /assets/.
+func Register(handle func(pattern string, h http.HandlerFunc)) {
+	handle("GET /{$}", func(w http.ResponseWriter, r *http.Request) { serve(w, r, "index.html") })
+	handle("GET /assets/{name}", func(w http.ResponseWriter, r *http.Request) { serve(w, r, r.PathValue("name")) })
 }
 
 func serve(w http.ResponseWriter, r *http.Request, name string) {

@@ -12,7 +12,7 @@ import (
 func get(t *testing.T, path, host string, header map[string]string) *http.Response {
 	t.Helper()
 	mux := http.NewServeMux()
-	Register(mux)
+	Register(func(pattern string, h http.HandlerFunc) { mux.Handle(pattern, h) })
 	r := httptest.NewRequest("GET", path, nil)
 	r.Host = host
 	for k, v := range header {
