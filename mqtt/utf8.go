@@ -28,6 +28,10 @@ func ValidUTF8(b []byte) bool {
 	return plainASCII(b) || utf8.Valid(b) && bytes.IndexByte(b, 0) < 0
 }
 
+// ValidText is like [ValidUTF8], but also rejects control characters and non-characters, for which
+// a receiver may close its connection (1.5.4).
+func ValidText(b []byte) bool { return checkText(b) == nil }
+
 // plainASCII reports whether all bytes are in the range 0x01 to 0x7F.
 func plainASCII(b []byte) bool {
 	if len(b) < 8 {

@@ -90,7 +90,7 @@ func (w *Worker) eventNumber(c *Client) uint64 {
 func (w *Worker) wantedEventTopic(kind, name, what string) []byte {
 	e := &w.events
 	e.name = append(append(append(e.name[:0], eventPrefix...), kind...), '/')
-	e.name = append(append(append(e.name, topicLevelEscaper.Replace(name)...), '/'), what...)
+	e.name = append(append(message.AppendTopicLevel(e.name, name), '/'), what...)
 	if len(e.name) > 0xFFFF {
 		return nil
 	}

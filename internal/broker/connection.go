@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -309,11 +310,11 @@ func (c *Connection) sendDisconnect(w *Worker, code mqtt.ReasonCode, reason, ser
 func (c *Connection) encodeDisconnect(w *Worker, code mqtt.ReasonCode, reason, server string) netpoll.ArenaSlice {
 	d := mqtt.Disconnect{Code: code}
 	if reason != "" {
-		d.Properties.ReasonString = []byte(reason)
+		d.Properties.ReasonString = message.TextProperty(reason)
 		d.Properties.Has = d.Properties.Has.With(mqtt.PropReasonString)
 	}
 	if server != "" {
-		d.Properties.ServerReference = []byte(server)
+		d.Properties.ServerReference = message.TextProperty(server)
 		d.Properties.Has = d.Properties.Has.With(mqtt.PropServerReference)
 	}
 	s := w.turn.End(d.Append(w.turn.Begin(smallPacket), c.version))

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/history"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
@@ -372,7 +373,7 @@ func (c *Connection) sendConnack(w *Worker, pending *pendingConnect, accept *ses
 		pending.step.Fill(&ack.Properties)
 	}
 	if info := w.b.o.ResponseInfo; accept.ResponseInformation && info != "" {
-		ack.Properties.ResponseInfo = []byte(info)
+		ack.Properties.ResponseInfo = message.TextProperty(info)
 		ack.Properties.Has = ack.Properties.Has.With(mqtt.PropResponseInfo)
 	}
 	if accept.Identity {

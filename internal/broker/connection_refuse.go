@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -165,7 +166,7 @@ func refusalConnack(v mqtt.Version, code mqtt.ReasonCode, reason string) (*mqtt.
 		return nil, false
 	}
 	if reason != "" {
-		ack.Properties.ReasonString = []byte(reason)
+		ack.Properties.ReasonString = message.TextProperty(reason)
 		ack.Properties.Has = ack.Properties.Has.With(mqtt.PropReasonString)
 	}
 	return ack, true

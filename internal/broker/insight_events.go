@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"encoding/json"
 	"net"
-	"strings"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/platform/logging"
@@ -58,9 +57,6 @@ type clientEvent struct {
 	Reason   string `json:"reason,omitempty"`  // cause of the disconnect
 }
 
-// topicLevelEscaper escapes a client identifier so that it forms exactly one topic level.
-var topicLevelEscaper = strings.NewReplacer("%", "%25", "/", "%2F", "+", "%2B", "#", "%23")
-
 // publishConnectedEvent publishes the client's "connected" event if it has subscribers.
 func (c *Connection) publishConnectedEvent(w *Worker, client *Client, resumed bool) {
 	if name := c.subscribedEventTopic(w, client, "/connected"); name != nil {
@@ -85,7 +81,10 @@ func (c *Connection) subscribedEventTopic(w *Worker, client *Client, what string
 		return nil
 	}
 	e := &w.events
-	e.name = append(append(append(e.name[:0], "$SYS/broker/clients/"...), topicLevelEscaper.Replace(client.id())...), what...)
+	e.name = append(message.AppendTopicLevel(append(e.name[:0], "$SYS/broker/clients/"...), client.id()), what...)
+	if len(e.name) > topic.MaxLength {
+		return nil
+	}
 	w.b.router.Match(e.name, &e.to)
 	heard := len(e.to.Sets)+len(e.to.Groups) > 0
 	e.to.Reset()
@@ -112,8 +111,8 @@ func (c *Connection) publishClientEvent(w *Worker, client *Client, name []byte, 
 		e.Address = at.String()
 	}
 	e.Time = c.b.clock.Date(w.turn.Now()).UTC().Format(time.RFC3339Nano)
-	if c.rare != nil {
-		e.User = logging.Masked(c.rare.user)
+	if who != nil {
+		e.User = logging.Masked(who.User)
 	}
 	text, err := json.Marshal(e)
 	if err != nil {

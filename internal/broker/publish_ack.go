@@ -464,7 +464,7 @@ func (c *Connection) answerPublish(w *Worker, kind mqtt.Type, id uint16, v sessi
 	a.Type, a.PacketID, a.Code = kind, id, v.Code
 	a.Properties.Reset()
 	if v.Code.IsError() {
-		a.Properties.ReasonString = []byte(reasonOf(v))
+		a.Properties.ReasonString = message.TextProperty(reasonOf(v))
 		a.Properties.Has = a.Properties.Has.With(mqtt.PropReasonString)
 	} else {
 		u := AppendNumber(w.user[:0], "partition", v.Note>>offsetBits-1)

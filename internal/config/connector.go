@@ -8,6 +8,7 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"unicode"
 
 	"golang.org/x/net/http/httpguts"
 )
@@ -403,6 +404,9 @@ func (c *Connector) checkTopics(ps *errorCollector, key string) {
 	}
 	if strings.ContainsAny(c.StatusTopic, "+#") || IsReservedTopic(c.StatusTopic) {
 		ps.add(key+".status_topic", "must be a topic without wildcards, and must not be a reserved topic such as $SYS")
+	}
+	if strings.ContainsFunc(c.StatusTopic+c.RemoteStatusTopic, unicode.IsControl) {
+		ps.add(key, "'status_topic' and 'remote_status_topic' must not contain control characters")
 	}
 	if strings.ContainsAny(c.RemoteStatusTopic, "+#") {
 		ps.add(key+".remote_status_topic", "must be a topic without wildcards")

@@ -211,6 +211,9 @@ func (b *brokerSink) bufferPublish(m *outgoingMessage, now int64) (taken bool, e
 	if size := mqtt.PublishSize(b.version, h, len(m.topic), len(b.props), len(m.payload)); size > b.maxPacketSize {
 		return false, fmt.Errorf("the packet size of %d bytes exceeds the remote broker's limit of %d bytes", size, b.maxPacketSize)
 	}
+	if err := message.ValidateTopic(m.topic); err != nil {
+		return false, fmt.Errorf("the route maps the message to an invalid remote topic: %w", err)
+	}
 	if b.once != nil {
 		h.QoS, h.PacketID = 2, packetID(m.offset)
 		b.buf = b.once.advance(b.buf, m.offset, true)

@@ -346,6 +346,9 @@ func (b *inboundBridge) handlePublish(ctx context.Context, head mqtt.Header, bod
 	if size := mqtt.PublishSize(mqtt.V5, h, len(b.topic), len(b.props), len(p.Payload)); size > b.local.maxPacketSize {
 		return b.deadLetter(ctx, &p, fmt.Errorf("the packet size of %d bytes exceeds the local broker's limit of %d bytes", size, b.local.maxPacketSize))
 	}
+	if err := message.ValidateTopic(b.topic); err != nil {
+		return b.deadLetter(ctx, &p, fmt.Errorf("the route maps the message to an invalid local topic: %w", err))
+	}
 	if message.Reserved(b.topic) {
 		return b.deadLetter(ctx, &p, errReservedTopic)
 	}

@@ -8,8 +8,6 @@ import (
 	"slices"
 	"strings"
 	"time"
-	"unicode"
-	"unicode/utf8"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
@@ -18,7 +16,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/store/partition"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
-	"github.com/millrace-mq/millrace/topic"
 )
 
 // kafkaConsumer publishes Kafka records on the local broker. It commits the Kafka offsets only
@@ -150,7 +147,7 @@ func (k *kafkaConsumer) publish(ctx context.Context, all []*kgo.Record) error {
 			props = message.AppendHop(props, k.c.set.self+"@"+k.c.Name, []byte(r.Topic), []byte(name), r.Value)
 		}
 		h := mqtt.PublishHead{QoS: 1, PacketID: uint16(wait + 1), Expiry: -1}
-		err := topic.ValidateName([]byte(name), 0)
+		err := message.ValidateTopic([]byte(name))
 		if size := mqtt.PublishSize(mqtt.V5, h, len(name), len(props), len(r.Value)); err == nil && size > k.local.maxPacketSize {
 			err = fmt.Errorf("the packet size of %d bytes exceeds the local broker's limit of %d bytes", size, k.local.maxPacketSize)
 		}
@@ -213,17 +210,9 @@ func (k *kafkaConsumer) deadLetter(ctx context.Context, r *kgo.Record, why error
 func propertiesOf(r *kgo.Record) []byte {
 	var p mqtt.UserProperties
 	for _, h := range r.Headers {
-		if len(h.Key)+len(h.Value) < 1<<15 && isPlainText(h.Key) && isPlainText(string(h.Value)) {
+		if len(h.Key)+len(h.Value) < 1<<15 && mqtt.ValidText([]byte(h.Key)) && mqtt.ValidText(h.Value) {
 			p = p.Append(h.Key, string(h.Value))
 		}
 	}
 	return p
-}
-
-// isPlainText reports whether s is valid UTF-8 and has none of the code points that MQTT forbids or
-// advises against (MQTT 5.0, 1.5.4). Some clients disconnect if they receive such a code point.
-func isPlainText(s string) bool {
-	return utf8.ValidString(s) && !strings.ContainsFunc(s, func(r rune) bool {
-		return unicode.IsControl(r) || unicode.Is(unicode.Noncharacter_Code_Point, r)
-	})
 }

@@ -60,7 +60,7 @@ func (ps *partitionSender) copyProperties(m *outgoingMessage, stored partition.M
 	// Always remove the publisher's identity from the properties. Even if identities are no longer
 	// recorded, a message that was queued earlier may contain one.
 	clientID, username, rest := queues.CutPublisher(stored.Props)
-	m.clientID, m.username, stored.Props = string(clientID), string(username), rest
+	m.clientID, m.username, stored.Props = message.UnescapeText(string(clientID)), message.UnescapeText(string(username)), rest
 	props, retained := queues.CutRetainMarker(&stored)
 	m.props, m.retain = append(m.props[:0], props...), retained
 }

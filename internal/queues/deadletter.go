@@ -6,6 +6,7 @@ import (
 	"unicode"
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/store/partition"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -85,7 +86,7 @@ func newDeadLetter(p *Partition, l *partition.DeadLetter) *deadLetter {
 	props = props.Append(PropQueue, p.queue.Name)
 	props = props.Append(PropPartition, strconv.Itoa(p.Number))
 	props = props.Append(PropOffset, strconv.FormatUint(l.Offset, 10))
-	props = props.Append(PropGroup, l.Group)
+	props = props.Append(PropGroup, message.EscapeText(l.Group))
 	m := l.Message
 	m.Topic = append([]byte(nil), m.Topic...)
 	m.Props = append(p.appendArrival(appendExpiry(props, &m), l), m.Props...)

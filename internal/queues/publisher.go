@@ -6,6 +6,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/store/partition"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -27,12 +28,12 @@ func AppendPublisher(dst []byte, p Publisher, props []byte) []byte {
 	if len(p.Username) > math.MaxUint16 || !utf8.ValidString(p.Username) || strings.Contains(p.Username, "\x00") {
 		p.Username = ""
 	}
-	return append(mqtt.UserProperties(dst).Append(propClientID, p.ClientID).Append(propUsername, p.Username), props...)
+	return append(mqtt.UserProperties(dst).Append(propClientID, message.EscapeText(p.ClientID)).Append(propUsername, message.EscapeText(p.Username)), props...)
 }
 
 // CutPublisher splits the output of AppendPublisher into the publisher's identity and the message's
 // own properties. If props does not identify a publisher, all of props is returned as rest. The
-// results alias props.
+// results alias props. The client ID and username are escaped; see message.UnescapeText.
 func CutPublisher(props []byte) (clientID, username, rest []byte) {
 	clientID, rest, hasID := cutUserProperty(props, propClientID)
 	if username, rest, ok := cutUserProperty(rest, propUsername); hasID && ok {

@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
 	"github.com/millrace-mq/millrace/internal/cluster/replog"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/store/partition"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -272,7 +273,7 @@ func cutDeadLetterProperties(props []byte) (rest []byte, group string, expires i
 			props, expires = after, n
 		}
 	}
-	return props, string(value), expires
+	return props, message.UnescapeText(string(value)), expires
 }
 
 // cutUserProperty checks whether the first encoded property in props is a user property with the

@@ -8,8 +8,12 @@ import (
 	"testing"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kgo"
+
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/process"
+	"github.com/millrace-mq/millrace/test/wire"
 )
 
 // acceptConnector plays the remote broker until the connector has subscribed. The function that it
@@ -74,4 +78,44 @@ func TestInvalidInboundMessageIsRefused(t *testing.T) {
 	}
 	send("a/2", nil, "valid")
 	near.Deliver("a/2", "valid")
+}
+
+// A route can map a valid topic to an empty one, which must not be sent to either broker.
+func TestTopicThatMapsToNothingIsDeadLettered(t *testing.T) {
+	far := process.New(t, "")
+	far.Start()
+	n := startEditableNode(t, []string{"connectors.far.url=" + process.URL(far.Addr)}, "connectors.far.out=a/+ -> +")
+	remote, near := returned(t, far.Addr, "remote"), n.join("near")
+	remote.Subscribe("valid", 1)
+	near.Publish(wire.Publish{Topic: "a/", QoS: 1, ID: 1})
+	near.Publish(wire.Publish{Topic: "a/valid", QoS: 1, ID: 2})
+	remote.Deliver("valid", "")
+	near.Subscribe("$queue/connector.far.dlq/#", 1)
+	if reason := findUserProperty(near.Message(), "dlq-reason"); !strings.Contains(reason, "invalid remote topic") {
+		t.Errorf("the reason is %q", reason)
+	}
+}
+
+func TestKafkaKeyWithControlCharacterIsRefused(t *testing.T) {
+	fake, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(1, "commands"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer fake.Close()
+	producer, err := kgo.NewClient(kgo.SeedBrokers(fake.ListenAddrs()...), kgo.DefaultProduceTopic("commands"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer producer.Close()
+	n := startEditableNode(t, []string{"connectors.lake.url=kafka://" + fake.ListenAddrs()[0]}, "connectors.lake.in=commands -> cmd/%{key}")
+	near := n.join("near")
+	near.Subscribe("cmd/+", 1)
+	if err := producer.ProduceSync(t.Context(), kgo.KeyStringRecord("a\tb", ""), kgo.KeyStringRecord("valid", "")).FirstErr(); err != nil {
+		t.Fatal(err)
+	}
+	near.Deliver("cmd/valid", "")
+	near.Subscribe("$queue/connector.lake.refused", 1)
+	if reason := findUserProperty(near.Message(), "dlq-reason"); !strings.Contains(reason, "not allowed in a topic name") {
+		t.Errorf("the reason is %q", reason)
+	}
 }

@@ -4,6 +4,8 @@ import (
 	"encoding/hex"
 	"fmt"
 	"strings"
+	"unicode"
+	"unicode/utf8"
 )
 
 // The control packet types of both versions.
@@ -88,7 +90,7 @@ func (p Packet) String() string {
 }
 
 // Parse decodes one complete packet of a type that a server may send. It is strict: missing or
-// trailing bytes are an error.
+// trailing bytes and invalid strings are an error.
 func Parse(version byte, raw []byte) (p Packet, err error) {
 	defer func() {
 		if r := recover(); r != nil {
@@ -107,7 +109,27 @@ func Parse(version byte, raw []byte) (p Packet, err error) {
 	if len(r.b) != 0 {
 		return p, fmt.Errorf("%d trailing bytes in %s: %s", len(r.b), TypeName(p.Type), hex.EncodeToString(raw))
 	}
-	return p, nil
+	return p, p.checkText()
+}
+
+// checkText returns an error if the topic or a string property contains invalid UTF-8, a control
+// character or a non-character. A receiver may treat such a packet as malformed (1.5.4).
+func (p *Packet) checkText() error {
+	if p.Type == PUBLISH && (strings.ContainsAny(p.Topic, "+#") || p.Topic == "" && !p.Props.Has(TopicAlias)) {
+		return fmt.Errorf("PUBLISH with the invalid topic %q", p.Topic)
+	}
+	all := []string{p.Topic}
+	for _, prop := range p.Props {
+		if prop.ID != CorrelationData && prop.ID != AuthData {
+			all = append(all, prop.Key, prop.Text)
+		}
+	}
+	for _, s := range all {
+		if !utf8.ValidString(s) || strings.ContainsFunc(s, func(r rune) bool { return unicode.In(r, unicode.Cc, unicode.Noncharacter_Code_Point) }) {
+			return fmt.Errorf("%s with the invalid string %.200q", TypeName(p.Type), s)
+		}
+	}
+	return nil
 }
 
 func (p *Packet) body(r *reader, version byte) {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/internal/store/partition"
@@ -220,7 +221,7 @@ func (s *pendingSubscribe) finish() {
 	}
 	ack := mqtt.Suback{PacketID: s.id, Codes: s.codes}
 	if s.reason != "" && l.Version() == mqtt.V5 && l.Client().Session().ProblemInformation() {
-		ack.Properties.ReasonString = []byte(s.reason)
+		ack.Properties.ReasonString = message.TextProperty(s.reason)
 		ack.Properties.Has = ack.Properties.Has.With(mqtt.PropReasonString)
 	}
 	l.Suback(w.Worker, &ack, func() { l.ResumeReading(broker.StopAnswer) })

@@ -11,7 +11,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
-	"github.com/millrace-mq/millrace/topic"
 )
 
 // TopicMessage is a message to be published to an ordinary topic.
@@ -37,7 +36,7 @@ func (a *api) publishToTopic(ctx context.Context, in *struct{ Body TopicMessage 
 	who := callerFromContext(ctx)
 	who.addAuditField("topic", in.Body.Topic)
 	c, err := client.Dial(ctx, client.Options{
-		URL: "mqtt://this", CleanStart: true, ClientID: "admin/" + cmp.Or(who.name, "local") + "/" + strings.ToLower(rand.Text()[:6]),
+		URL: "mqtt://this", CleanStart: true, ClientID: "admin/" + message.EscapeText(cmp.Or(who.name, "local")) + "/" + strings.ToLower(rand.Text()[:6]),
 		Dial: func(context.Context, string, string) (net.Conn, error) { return a.Enter() },
 	})
 	if err == nil {
@@ -52,7 +51,7 @@ func (a *api) publishToTopic(ctx context.Context, in *struct{ Body TopicMessage 
 
 func (m *TopicMessage) packet() (*mqtt.Publish, error) {
 	p := &mqtt.Publish{Topic: []byte(m.Topic), Payload: m.PayloadBase64, QoS: *cmp.Or(m.QoS, new(byte(1))), Retain: m.Retain}
-	switch err := topic.ValidateName(p.Topic, 0); {
+	switch err := message.ValidateTopic(p.Topic); {
 	case err != nil:
 		return nil, Invalid(`invalid field "topic": %v`, err)
 	case message.Reserved(p.Topic):

@@ -13,7 +13,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/internal/store/partition"
 	"github.com/millrace-mq/millrace/mqtt"
-	"github.com/millrace-mq/millrace/topic"
 )
 
 // Message is a message stored in a queue.
@@ -167,7 +166,7 @@ func (publish *Publish) message(name string, now int64) (*partition.Message, err
 		m.Payload = []byte(*publish.Payload)
 	}
 	if publish.Levels != "" {
-		if err := topic.ValidateName([]byte(queues.Prefix+name+"/"+publish.Levels), 0); err != nil {
+		if err := message.ValidateTopic([]byte(queues.Prefix + name + "/" + publish.Levels)); err != nil {
 			return nil, Invalid(`invalid topic levels in field "levels": %v`, err)
 		}
 	}

@@ -1,6 +1,9 @@
 package session
 
-import "github.com/millrace-mq/millrace/mqtt"
+import (
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/mqtt"
+)
 
 // Redirect is an error that refuses a CONNECT and directs the client to another server (4.11,
 // 3.2.2.3.16). MQTT 3.1.1 has no Server Reference, so its clients receive Server unavailable.
@@ -26,7 +29,7 @@ func (r *Redirect) Error() string { return r.Code().String() + ": " + r.Referenc
 func (r *Redirect) Connack() *mqtt.Connack {
 	ack := &mqtt.Connack{Code: r.Code()}
 	if r.Reference != "" {
-		ack.Properties.ServerReference = []byte(r.Reference)
+		ack.Properties.ServerReference = message.TextProperty(r.Reference)
 		ack.Properties.Has = ack.Properties.Has.With(mqtt.PropServerReference)
 	}
 	return ack
