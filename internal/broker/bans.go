@@ -4,9 +4,6 @@ import (
 	"cmp"
 	"net/netip"
 	"slices"
-	"sync"
-	"sync/atomic"
-	"time"
 
 	"github.com/millrace-mq/millrace/internal/platform/fairshare"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
@@ -128,44 +125,5 @@ func (r *banRecheck) RunTask(t *netpoll.Turn) {
 			c.conn.Abort() // the client is not reading, so a graceful close would stall
 		}
 		c.detach(w)
-	}
-}
-
-// FlappingLimit defines when a client reconnects too often.
-type FlappingLimit struct {
-	Connects int // accepted connections of one client ID that count as flapping; 0 disables this
-	Window   time.Duration
-	// Report is called once per window for a client that reaches the limit. It runs on an event
-	// loop and must not block.
-	Report func(clientID string)
-}
-
-// SetFlappingLimit replaces the limit. It is safe for concurrent use.
-func (b *Broker) SetFlappingLimit(l FlappingLimit) { b.flapping.limit.Store(&l) }
-
-// maxFlappingClients is the maximum number of client IDs that are counted in one window.
-const maxFlappingClients = 200_000
-
-// flappingDetector counts the connections of each client ID in fixed windows.
-type flappingDetector struct {
-	limit atomic.Pointer[FlappingLimit]
-
-	mu       sync.Mutex
-	connects map[string]int // guarded by mu, like began
-	began    int64          // node time at which the window began
-}
-
-func (d *flappingDetector) count(w *Worker, id string) {
-	l := d.limit.Load()
-	if l == nil || l.Connects == 0 || w.b.isOwnClient(id) {
-		return
-	}
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if now := w.turn.Now(); now-d.began > l.Window.Milliseconds() || len(d.connects) == maxFlappingClients {
-		d.connects, d.began = map[string]int{}, now
-	}
-	if d.connects[id]++; d.connects[id] == l.Connects {
-		l.Report(id)
 	}
 }

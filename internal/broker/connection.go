@@ -50,6 +50,7 @@ type rareConnectionFields struct {
 	connector      bool // the client is a Millrace connector (see session.IdentityProperty)
 	reattached     bool // another session owner served it earlier; see isRepeated
 	pauseRequested bool // proxyPause was sent to the proxy
+	loginFailed    bool // logFailedLogin has logged the refusal
 
 	tracker     *connectionTracker // nil unless this node can reattach the connection
 	connect     *pendingConnect    // set between CONNECT and CONNACK

@@ -16,6 +16,7 @@ func (c *Connection) beginExchange(w *Worker, pending *pendingConnect) (waits bo
 	x := &session.AuthExchange{}
 	step, used, err := x.Begin(pending.packet, c.mechanismOpener())
 	if err != nil || !used {
+		c.logFailedLogin(pending.id(), err)
 		return false, err
 	}
 	c.ensureRare().exchange = x
@@ -85,9 +86,11 @@ func (c *Connection) onAuth(w *Worker, h mqtt.Header, body []byte) error {
 	step, err := x.Continue(p, c.mechanismOpener())
 	switch {
 	case err != nil && c.state == connAuth:
+		c.logFailedLogin(c.rare.connect.id(), err)
 		c.refuseConnect(w, err, c.rare.connect.packet)
 		return nil
 	case err != nil:
+		c.logFailedLogin(c.clientID(), err)
 		return err
 	case c.state == connAuth && step.Done:
 		pending := c.rare.connect

@@ -82,7 +82,7 @@ func (c *Connection) claimClient(w *Worker, pending *pendingConnect) {
 		c.claimForReattach(w, pending)
 		return
 	}
-	if c.forwardToOwner(w, pending) || c.claimFromPeers(w, pending) {
+	if c.forwardToOwner(w, pending) || c.refuseIfFlapping(w, pending) || c.claimFromPeers(w, pending) {
 		return
 	}
 	id := pending.id()
@@ -289,7 +289,7 @@ func (c *Connection) beginSupervision(w *Worker, pending *pendingConnect) {
 		c.Post((*banRecheck)(c))
 	}
 	if pending.reattach == nil {
-		c.b.flapping.count(w, c.client.id())
+		c.b.flapping.countConnect(w, c)
 	}
 }
 

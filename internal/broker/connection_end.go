@@ -82,6 +82,9 @@ func (c *Connection) detachClient(w *Worker, interrupted bool) {
 	client.mu.Unlock()
 	w.b.connected.Add(-1)
 	w.Count(Disconnects+Counter(c.end), 1)
+	if !interrupted {
+		w.b.flapping.countDisconnect(w, client.id(), c.end)
+	}
 	if w.traced() {
 		w.traceEvent(c, TraceEvent{What: "disconnected", Client: client.id(), Detail: c.end.String()})
 	}

@@ -174,6 +174,7 @@ func (p *pendingLogin) RunTask(t *netpoll.Turn) {
 // handleLoginResult continues a CONNECT with the rights or the error that Access returned.
 func (c *Connection) handleLoginResult(w *Worker, pending *pendingConnect, rights Rights, err error) error {
 	if err != nil {
+		c.logFailedLogin(pending.id(), err)
 		return classifyLoginError(err)
 	}
 	if user := c.rare.peer.User; user != "" {

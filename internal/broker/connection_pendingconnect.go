@@ -36,6 +36,8 @@ type pendingConnect struct {
 	// claimed means that the peers have been asked to close their connections with this client
 	// identifier.
 	claimed bool
+
+	flappingChecked bool // refuseIfFlapping has accepted the CONNECT
 }
 
 // ensureOwned returns p if it owns its bytes, and otherwise a copy that does.

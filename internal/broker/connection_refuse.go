@@ -23,7 +23,7 @@ func (c *Connection) recordRefusal(w *Worker, what, clientID string, code mqtt.R
 		w.traceEvent(c, TraceEvent{What: traceEventName(what), Client: clientID, Topic: subject, Code: code, Detail: why})
 	}
 	times, wait := c.b.refusals.record(c.conn.RemoteAddr(), refusalKey{clientID, what, code}, subject, why, closesConn, nodeAndAwakeTime{w.turn.Now(), w.turn.Awake()})
-	if !shouldLogRefusal(times) {
+	if !shouldLogRefusal(times) || c.rare != nil && c.rare.loginFailed {
 		return wait
 	}
 	if c.client == nil && clientID != "" {
@@ -34,6 +34,24 @@ func (c *Connection) recordRefusal(w *Worker, what, clientID string, code mqtt.R
 	}
 	c.Log(slog.LevelInfo, what, append([]any{"reason", code.String()}, logFields...)...)
 	return wait
+}
+
+// logFailedLogin logs err, which authentication returned, if it means that the credentials were
+// rejected. Unlike other refusals, every failed login is logged.
+func (c *Connection) logFailedLogin(clientID string, err error) {
+	code, detail := codeAndReason(err)
+	if code != mqtt.BadUserNameOrPassword && code != mqtt.NotAuthorized && code != mqtt.BadAuthenticationMethod {
+		return
+	}
+	if refusal, ok := errors.AsType[*access.RefusalError](err); ok {
+		detail = refusal.Cause
+	}
+	m, from := c.ensureRare(), c.conn.RemoteAddr()
+	if from == nil && m.peer != nil { // the client has already disconnected
+		from = m.peer.Remote
+	}
+	m.loginFailed = true
+	access.LogFailedLogin(c.b.o.Log, from, c.listener, clientID, m.user, detail)
 }
 
 // refusalDetails extracts the topic or filter, and the "detail" value, from the log fields of a

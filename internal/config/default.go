@@ -35,6 +35,7 @@ func Default() *Config {
 			MaxSubscriptionBytes: 16 * MiB,
 			MaxGroupsPerFilter:   16,
 			MaxFilterForms:       256,
+			FlappingBy:           "user_and_address",
 			FlappingWindow:       time.Minute,
 			FlappingBan:          5 * time.Minute,
 			MaxSessionExpiry:     7 * 24 * time.Hour,

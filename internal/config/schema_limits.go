@@ -32,6 +32,12 @@ type Limits struct {
 	// clients are not banned.
 	FlappingConnects int `yaml:"flapping_connects" min:"0" max:"1000000" reload:"yes"`
 
+	// What identifies a flapping client that changes its client ID. After flapping_connects
+	// connections with different IDs that each lasted less than five seconds, the node refuses new
+	// sessions of that user, that IP address, or that user from that address. Connected clients and
+	// existing sessions are not affected. client_id: only client IDs are counted.
+	FlappingBy string `yaml:"flapping_by" one:"user_and_address|user|address|client_id" reload:"yes"`
+
 	// Period in which connections are counted for flapping_connects.
 	FlappingWindow time.Duration `yaml:"flapping_window" min:"1s" max:"24h" reload:"yes"`
 

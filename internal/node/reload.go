@@ -290,5 +290,9 @@ func (n *Node) recordAccessReload(cfg *config.Config, err error) {
 }
 
 func flappingPolicy(cfg *config.Config) bans.FlappingPolicy {
-	return bans.FlappingPolicy{Connects: cfg.Limits.FlappingConnects, Window: cfg.Limits.FlappingWindow, Ban: cfg.Limits.FlappingBan}
+	l := &cfg.Limits
+	return bans.FlappingPolicy{
+		Connects: l.FlappingConnects, Window: l.FlappingWindow, Ban: l.FlappingBan,
+		ByUser: strings.Contains(l.FlappingBy, "user"), ByAddress: strings.Contains(l.FlappingBy, "address"),
+	}
 }

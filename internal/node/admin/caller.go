@@ -12,6 +12,7 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
 
+	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/platform/fairshare"
 )
 
@@ -146,6 +147,7 @@ func (o *Options) authenticateToken(ctx context.Context, c *caller, given string
 		return nil
 	}
 	o.guesses.RecordFailure(o.guesses.Attempt(from, "", []byte(given)))
+	access.LogFailedLogin(o.Log, c.address(), "admin", "", "", "the token is invalid or has expired")
 	return &Failure{Message: "the token is invalid or has expired", Code: "login", status: http.StatusUnauthorized}
 }
 

@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/node/membership"
 	"github.com/millrace-mq/millrace/internal/platform/fairshare"
@@ -165,6 +166,7 @@ func (a *api) login(ctx context.Context, in *struct{ Body Credentials }) (out Lo
 	c.name = in.Body.User
 	proof, err := a.verifyPassword(ctx, c.address(), in.Body.User, []byte(in.Body.Password))
 	if errors.Is(err, errBadCredentials) {
+		access.LogFailedLogin(a.Log, c.address(), "admin", "", in.Body.User, err.Error())
 		return out, &Failure{Message: err.Error(), Code: "login", status: http.StatusUnauthorized}
 	}
 	if err != nil {

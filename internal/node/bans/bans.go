@@ -155,16 +155,17 @@ func (l *List) Remove(ctx context.Context, kind, value string) (found bool, err 
 
 // FlappingPolicy bans client IDs that reconnect too often. If a client ID connects Connects times
 // within Window, it is banned for the duration in the Ban field. The policy is disabled if Connects
-// is 0.
+// is 0. ByUser and ByAddress are described at broker.FlappingLimit.
 type FlappingPolicy struct {
-	Connects    int
-	Window, Ban time.Duration
+	Connects          int
+	Window, Ban       time.Duration
+	ByUser, ByAddress bool
 }
 
 // SetFlappingPolicy replaces the node's policy.
 func (l *List) SetFlappingPolicy(p FlappingPolicy) {
 	reason := fmt.Sprintf("connected %d times within %v", p.Connects, p.Window)
-	l.broker.SetFlappingLimit(broker.FlappingLimit{Connects: p.Connects, Window: p.Window, Report: func(id string) {
+	l.broker.SetFlappingLimit(broker.FlappingLimit{Connects: p.Connects, Window: p.Window, ByUser: p.ByUser, ByAddress: p.ByAddress, Ban: p.Ban, Report: func(id string) {
 		now := l.clock.Now()
 		select {
 		case l.flapping <- Record{Kind: Client, Value: id, Reason: reason, By: "limits.flapping_connects", Created: now, Until: now + p.Ban.Milliseconds()}:
