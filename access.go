@@ -83,7 +83,8 @@ type Peer struct {
 	Remote   net.Addr     // the client's address, as reported by the proxy if there is one
 	Version  mqtt.Version // the MQTT version
 	ClientID string       // the assigned identifier if the client sent none
-	// Certificates is the verified client certificate chain, leaf first, or nil. Do not modify it.
+	// Certificates is the verified client certificate chain, from the client's certificate to a
+	// trusted CA, or nil. Do not modify it.
 	Certificates []*x509.Certificate
 	// Authenticated reports whether a configured authentication method has verified User. If so,
 	// changing User or Groups is an error that closes the connection. Authenticated is meaningful
@@ -213,10 +214,13 @@ func (a accessAdapter) Connect(ctx context.Context, id *broker.ClientIdentity, p
 func newPeer(id *broker.ClientIdentity) *Peer {
 	p := &Peer{
 		Listener: id.Listener, Remote: id.Remote, Version: id.Version, ClientID: id.ClientID,
-		Certificates: id.Certificates, Authenticated: id.IsAuthenticated(),
-		User: id.User, Groups: slices.Clone(id.Groups), Attributes: map[string]string{}, Expires: id.Expires,
+		Authenticated: id.IsAuthenticated(),
+		User:          id.User, Groups: slices.Clone(id.Groups), Attributes: map[string]string{}, Expires: id.Expires,
 	}
 	maps.Copy(p.Attributes, id.Attributes)
+	if len(id.Chains) > 0 {
+		p.Certificates = id.Chains[0]
+	}
 	return p
 }
 

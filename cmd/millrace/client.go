@@ -180,17 +180,23 @@ func clientBanCommand() *cobra.Command {
 	var target banTarget
 	var duration time.Duration
 	var reason string
+	var purge bool
 	var c *cobra.Command
 	c = q.bind(&cobra.Command{
 		Use: "ban [CLIENT]", Short: "Ban a client ID, user or address range, and disconnect its clients", Args: argRange(0, 1),
 		Long: `Ban a client ID, a user or an address range. Matching clients are disconnected, and refused with
-Banned (0x8A). The ban applies to all nodes and survives restarts. Sessions are kept.`,
-		Example: "  millrace client ban sensor-7 --for 1h --reason 'floods the broker'\n  millrace client ban --address 203.0.113.0/24",
+Banned (0x8A). The ban applies to all nodes and survives restarts. Sessions are kept, and will
+messages are not published.
+
+Messages that the clients have already published are still delivered. With --purge, their retained
+messages and their messages queued in sessions are deleted permanently. Messages in durable queues
+and in the history always stay.`,
+		Example: "  millrace client ban sensor-7 --for 1h --reason 'floods the broker'\n  millrace client ban --user anna --purge\n  millrace client ban --address 203.0.113.0/24",
 	}, func(args []string) error {
 		kind, value, err := target.resolve(args)
 		var b admin.Ban
 		if err == nil {
-			err = q.call(q.ctx, http.MethodPut, admin.PathOf(bansPath, kind, value), admin.NewBan{Duration: formatLifetime(c, duration), Reason: reason}, &b)
+			err = q.call(q.ctx, http.MethodPut, admin.PathOf(bansPath, kind, value), admin.NewBan{Duration: formatLifetime(c, duration), Reason: reason, Purge: purge}, &b)
 		}
 		if err != nil {
 			return err
@@ -200,6 +206,7 @@ Banned (0x8A). The ban applies to all nodes and survives restarts. Sessions are 
 	target.addFlags(c)
 	durationVar(c.Flags(), &duration, "for", "", 0, "end the ban after this duration (default: never)")
 	c.Flags().StringVar(&reason, "reason", "", "a `note` for other operators")
+	c.Flags().BoolVar(&purge, "purge", false, "also delete the clients' retained and undelivered messages")
 	return c
 }
 

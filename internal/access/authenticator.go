@@ -49,6 +49,8 @@ type LoginOptions struct {
 	// Order lists the authentication methods in the order in which they are tried. The names are
 	// certificate, jwt, users and http.
 	Order []string
+	// External reports that an embedding program also checks clients; see LoginExternal.
+	External bool
 }
 
 // Authenticator authenticates clients. It is safe for concurrent use.
@@ -57,6 +59,7 @@ type Authenticator struct {
 	passwords *passwordAuth
 	cpuSlots  *fairshare.Semaphore // may be nil
 	guesses   *GuessLimiter
+	issuers   issuerCache
 	reload    sync.Mutex // serializes Reload
 	current   atomic.Pointer[loginMethods]
 	lastHint  atomic.Int64 // time of the last logNoUsersHint message, in nanoseconds since start
@@ -68,12 +71,15 @@ type loginMethods struct {
 	o       LoginOptions
 	methods []loginMethod // tried in this order
 	revoked revocationList
-	tokens  *jwtAuth // the JWT method, which is also in methods; nil if not configured
+	tokens  *jwtAuth  // the JWT method, which is also in methods; nil if not configured
+	service *httpAuth // the HTTP method, likewise
 }
 
 // A loginMethod is one authentication method. A method that accepts a client fills in its
 // ClientIdentity. Any other method leaves the identity unchanged.
 type loginMethod interface {
+	// method returns the ClientIdentity.Method of the clients that this method accepts.
+	method() Method
 	// tryCached returns a verdict from memory, within microseconds. If the known result is false,
 	// there is no such verdict and the caller must call authenticate.
 	tryCached(p *ClientIdentity, password []byte) (a loginVerdict, known bool)
@@ -98,7 +104,6 @@ var (
 	errBadCredentials = &mqtt.Error{Code: mqtt.BadUserNameOrPassword, Reason: "unknown user or wrong password"}
 	errTooManyGuesses = &mqtt.Error{Code: mqtt.ServerBusy, Reason: "too many wrong passwords from this address: try again later"}
 	errAnonymous      = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "a username and password are required"}
-	errUserRemoved    = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "the user was removed"}
 	errRevoked        = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "the certificate was revoked"}
 	errNoUsers        = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "this node accepts only local clients until a user is created"}
 )
@@ -122,16 +127,33 @@ func (aut *Authenticator) Close() {
 func (aut *Authenticator) Reload(o LoginOptions) error {
 	aut.reload.Lock()
 	defer aut.reload.Unlock()
+	w, err := &loginMethods{o: o}, error(nil)
+	if w.revoked, err = readRevoked(o.Revoked, o.ClientCAs, aut.log); err != nil {
+		return err
+	}
+	return aut.install(w)
+}
+
+// SetUsers replaces the users with those in the text of a password file. Unlike Reload, it reads no
+// file, so a damaged file on one node cannot keep a removed user valid there.
+func (aut *Authenticator) SetUsers(file, text string) error {
+	aut.reload.Lock()
+	defer aut.reload.Unlock()
+	w := *aut.current.Load()
+	w.o.Users, w.o.UsersText, w.methods = file, &text, nil
+	return aut.install(&w)
+}
+
+// install loads the users, creates the methods of w that do not exist yet, and puts w into effect.
+// The caller must hold aut.reload.
+func (aut *Authenticator) install(w *loginMethods) error {
+	o := &w.o
 	users, err := loadUsers(o.Users, o.UsersText)
 	there := err == nil && o.Users != ""
 	// A password file that was loaded before must still exist. Otherwise losing the file would open
 	// the node to anonymous clients.
 	if err != nil && (!o.MayLack || !errors.Is(err, errNoFile) || aut.hasUsers()) {
 		return fmt.Errorf("access.users: %w", err)
-	}
-	w := &loginMethods{o: o}
-	if w.revoked, err = readRevoked(o.Revoked, o.ClientCAs, aut.log); err != nil {
-		return err
 	}
 	old := aut.current.Load()
 	for _, name := range o.Order {
@@ -170,14 +192,17 @@ func (aut *Authenticator) newMethod(name string, w *loginMethods, users bool) (m
 	case name == "certificate" && w.o.CertificateUser != "":
 		return &certificateAuth{certificateFields[w.o.CertificateUser]}, nil
 	case name == "jwt" && (w.o.Token.Secret != "" || w.o.Token.Keys != ""):
-		if old != nil && old.tokens != nil && old.tokens.fetches && old.o.Token == w.o.Token {
-			w.tokens = old.tokens // reuse the keys that were already fetched
-		} else if w.tokens, err = newJWTAuth(w.o.Token, aut.log); err != nil {
-			return nil, err
+		if w.tokens == nil && old != nil && old.tokens.renew(w.o.Token) {
+			w.tokens = old.tokens
+		} else if w.tokens == nil {
+			w.tokens, err = newJWTAuth(w.o.Token, aut.log)
 		}
-		return w.tokens, nil
+		return w.tokens, err
 	case name == "http" && w.o.Callout.URL != "":
-		return newHTTPAuth(w.o.Callout)
+		if w.service == nil {
+			w.service, err = newHTTPAuth(w.o.Callout)
+		}
+		return w.service, err
 	case !slices.Contains(DefaultOrder(), name):
 		return nil, fmt.Errorf("access.order: unknown authentication method %q: expected one of %s", name, strings.Join(DefaultOrder(), ", "))
 	}
@@ -249,7 +274,7 @@ func (aut *Authenticator) Login(ctx context.Context, p *ClientIdentity, password
 // tryMethods stops there instead, and its known result is false.
 func (aut *Authenticator) tryMethods(p *ClientIdentity, password []byte, ask func(loginMethod, PasswordAttempt) (loginVerdict, error)) (known bool, err error) {
 	w := aut.current.Load()
-	if w.revoked.containsAny(p.Certificates) {
+	if w.revoked.coversAll(p.Chains) {
 		return true, errRevoked
 	}
 	var try PasswordAttempt
@@ -274,7 +299,13 @@ func (aut *Authenticator) tryMethods(p *ClientIdentity, password []byte, ask fun
 			return true, aut.applyVerdict(m, a, p, try)
 		}
 	}
-	return true, aut.checkAnonymous(w, p)
+	if err = w.checkAnonymous(p); err == errNoUsers {
+		aut.logNoUsersHint(p)
+	} else if err == nil {
+		p.User = "" // the username was not verified
+		p.limitToChains()
+	}
+	return true, err
 }
 
 // applyVerdict records a method's allow or deny verdict in p and in the guess limiter. It returns
@@ -286,7 +317,8 @@ func (aut *Authenticator) applyVerdict(m loginMethod, a loginVerdict, p *ClientI
 		aut.guesses.RecordSuccess(try)
 		fallthrough
 	case a == allow:
-		p.method = m
+		p.Method = m.method()
+		p.limitToChains()
 		return nil
 	case guessed:
 		aut.guesses.RecordFailure(try)
@@ -353,18 +385,6 @@ func (aut *Authenticator) isOverloaded() bool {
 	return w != nil && slices.ContainsFunc(w.methods, func(m loginMethod) bool { return m.semaphore() != nil && m.semaphore().Overloaded() })
 }
 
-// CheckStillValid returns an *mqtt.Error if a connected client's user has been removed or its
-// certificate has been revoked. A changed password does not invalidate the client.
-func (aut *Authenticator) CheckStillValid(p *ClientIdentity) error {
-	if aut.current.Load().revoked.containsAny(p.Certificates) {
-		return errRevoked
-	}
-	if p.method == loginMethod(aut.passwords) && (*aut.passwords.users.Load())[p.User] == nil {
-		return errUserRemoved
-	}
-	return nil
-}
-
 // PasswordFingerprint returns a digest of the user's password hash, or "" if the password file has
 // no such user. The digest changes when the password changes or the user is recreated.
 func (aut *Authenticator) PasswordFingerprint(user string) string {
@@ -378,18 +398,18 @@ func (aut *Authenticator) PasswordFingerprint(user string) string {
 
 // checkAnonymous applies the anonymous policy to a client that no method accepted or denied. If any
 // method is configured, only clients without a username and password get this far.
-func (aut *Authenticator) checkAnonymous(w *loginMethods, p *ClientIdentity) error {
+func (m *loginMethods) checkAnonymous(p *ClientIdentity) error {
 	switch {
-	case len(w.methods) == 0 && (w.o.Anonymous == AnonymousEverybody || w.o.Anonymous == AnonymousAuto && IsLocal(p.Remote)):
-		p.User = "" // the username was not verified
+	case m.o.Anonymous == AnonymousEverybody:
 		return nil
-	case len(w.methods) == 0:
-		aut.logNoUsersHint(p)
-		return errNoUsers
-	case w.o.Anonymous == AnonymousEverybody:
+	case len(m.methods) > 0:
+		return errAnonymous
+	case m.o.External && m.o.Anonymous == AnonymousNobody && p.User == "":
+		return errAnonymous
+	case m.o.External, m.o.Anonymous == AnonymousAuto && IsLocal(p.Remote):
 		return nil
 	}
-	return errAnonymous
+	return errNoUsers
 }
 
 // logNoUsersHint logs why a node without users refuses remote clients and how to fix that. It logs

@@ -34,11 +34,18 @@ func first(list []string) string {
 	return list[0]
 }
 
-func (c *certificateAuth) tryCached(p *ClientIdentity, _ []byte) (a loginVerdict, known bool) {
-	if len(p.Certificates) == 0 {
-		return pass, true
+func (c *certificateAuth) method() Method { return ByCertificate }
+
+// userOf returns the username in the client's certificate, or "" if there is none.
+func (c *certificateAuth) userOf(p *ClientIdentity) string {
+	if leaf := p.Certificate(); leaf != nil {
+		return c.name(leaf)
 	}
-	user := c.name(p.Certificates[0])
+	return ""
+}
+
+func (c *certificateAuth) tryCached(p *ClientIdentity, _ []byte) (a loginVerdict, known bool) {
+	user := c.userOf(p)
 	if user == "" {
 		return pass, true
 	}

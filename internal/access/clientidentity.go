@@ -21,33 +21,56 @@ type ClientIdentity struct {
 	// User is the username from CONNECT. Authentication may replace it with the name in a
 	// certificate or token.
 	User string
-	// Certificates is the client's certificate chain, leaf first, as verified by the listener. It
-	// is nil if the client presented none.
-	Certificates []*x509.Certificate
+	// Chains holds the certificate chains that the listener verified, each from the client's
+	// certificate to a trusted CA. It is nil if the client presented no certificate.
+	Chains [][]*x509.Certificate
+	// Forwarded reports that another node authenticated the client and has its socket.
+	Forwarded bool
 
 	// The following fields are set by authentication.
 
+	Method     Method
 	Groups     []string
 	Superuser  bool              // bypasses all ACL rules
 	Attributes map[string]string // additional client properties, such as JWT claims
 	// Rules are the ACL rules from the client's JWT or HTTP authentication response, or nil. They
 	// are checked before the node's rules.
 	Rules []*rules.Rule
-	// Expires is when the credentials expire and the connection is closed. Zero means never.
+	// Expires is when the credentials or the certificate chain expire and the connection is closed.
+	// Zero means never.
 	Expires time.Time
 	// ExternalRights holds the rights that an embedding program granted to the client, or nil. They
 	// are not encoded for other nodes.
 	ExternalRights any
 
-	method loginMethod // the method that authenticated the client; nil if none did
+	token *verifiedToken // nil unless Method is ByJWT; not encoded for other nodes
 }
+
+// Method is the way in which a client was authenticated. Its values are sent to other nodes.
+type Method uint8
+
+// The authentication methods.
+const (
+	Anonymous     Method = iota // no method verified the client
+	ByPassword                  // a password in CONNECT that matches the password file
+	BySCRAM                     // enhanced authentication against the password file
+	ByCertificate               // a name in the client certificate
+	ByJWT                       // a JSON Web Token
+	ByHTTP                      // the HTTP authentication service
+	ByProgram                   // only the embedding program
+)
+
+// usesPasswordFile reports whether the client's user, with its groups, is in the password file.
+func (m Method) usesPasswordFile() bool { return m == ByPassword || m == BySCRAM }
 
 // IsAuthenticated reports whether an authentication method verified the client. It is false for
 // anonymous clients.
-func (i *ClientIdentity) IsAuthenticated() bool { return i.method != nil }
+func (i *ClientIdentity) IsAuthenticated() bool { return i.Method != Anonymous }
 
-// AuthenticatedByCertificate reports whether the user name was taken from a client certificate.
-func (i *ClientIdentity) AuthenticatedByCertificate() bool {
-	_, ok := i.method.(*certificateAuth)
-	return ok
+// Certificate returns the client's certificate, or nil if it presented none.
+func (i *ClientIdentity) Certificate() *x509.Certificate {
+	if len(i.Chains) == 0 {
+		return nil
+	}
+	return i.Chains[0][0]
 }

@@ -18,8 +18,8 @@ func isDynamicSecurity(file string) bool { return strings.EqualFold(filepath.Ext
 var errDynamicSecurity = errors.New("cannot edit a Mosquitto dynamic security file: change it with mosquitto_ctrl on a Mosquitto broker, or set access.users to a password file")
 
 // readDynamicSecurity returns the users in a dynamic security file. It supports the formats of
-// Mosquitto 2.0 (separate salt and hash) and 2.1 (one encoded field). Users that are disabled or
-// have no password are omitted.
+// Mosquitto 2.0 (separate salt and hash) and 2.1 (one encoded field). A user that is disabled or
+// has no password has an empty Hash.
 func readDynamicSecurity(r io.Reader, file string) (map[string]*User, error) {
 	var f struct {
 		Clients []struct {
@@ -43,6 +43,7 @@ func readDynamicSecurity(r io.Reader, file string) (map[string]*User, error) {
 			hash = fmt.Sprintf("$7$%d$%s$%s", c.Rounds, c.Salt, c.Password)
 		}
 		if c.Disabled || hash == "" {
+			users[c.Name] = &User{Name: c.Name, clientID: c.ClientID, disabled: c.Disabled}
 			continue
 		}
 		u := &User{Name: c.Name, Hash: PasswordHash(hash), clientID: c.ClientID}

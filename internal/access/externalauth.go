@@ -7,20 +7,15 @@ import (
 	"time"
 )
 
-// externalAuth marks a client that an embedding program has authenticated. An externalAuth is never
-// in the list of configured authentication methods, so nothing calls the nil loginMethod that it
-// embeds.
-type externalAuth struct{ loginMethod }
-
 var errIdentityChanged = errors.New("Access.Connect must not change Peer.User or Peer.Groups when Peer.Authenticated is true")
 
 // LoginExternal is like Login for a node whose embedding program also checks clients. The
 // configured methods, if any, must accept the client first. LoginExternal then calls the accept
 // callback, which may modify p. If no method is configured, only the callback verifies the
-// username.
+// username. LoginOptions.External must be set.
 func (aut *Authenticator) LoginExternal(ctx context.Context, p *ClientIdentity, password []byte, accept func() error) error {
 	w := aut.current.Load()
-	if w.revoked.containsAny(p.Certificates) {
+	if w.revoked.coversAll(p.Chains) {
 		return errRevoked
 	}
 	if len(w.methods) > 0 {
@@ -41,10 +36,9 @@ func (aut *Authenticator) LoginExternal(ctx context.Context, p *ClientIdentity, 
 			return errIdentityChanged
 		}
 	case p.User != "":
-		p.method = externalAuth{}
-	case w.o.Anonymous == AnonymousNobody:
-		return errAnonymous
+		p.Method = ByProgram
 	}
+	p.limitToChains()
 	return nil
 }
 

@@ -90,6 +90,8 @@ type httpAuthResponse struct {
 	ExpireAt   int64           `json:"expire_at"` // Unix time, in seconds
 }
 
+func (h *httpAuth) method() Method { return ByHTTP }
+
 func (h *httpAuth) authenticate(ctx context.Context, p *ClientIdentity, password []byte) (loginVerdict, error) {
 	if !utf8.Valid(password) {
 		return deny, nil // the password cannot be encoded as JSON
@@ -159,8 +161,8 @@ func (h *httpAuth) parseResponse(kind string, body []byte, p *ClientIdentity) (l
 // placeholders in the fields.
 func (h *httpAuth) newRequest(ctx context.Context, p *ClientIdentity, password []byte) (*http.Request, error) {
 	subject, name := "", ""
-	if len(p.Certificates) > 0 {
-		subject, name = p.Certificates[0].Subject.String(), p.Certificates[0].Subject.CommonName
+	if leaf := p.Certificate(); leaf != nil {
+		subject, name = leaf.Subject.String(), leaf.Subject.CommonName
 	}
 	host := ""
 	if a := fairshare.AddressOf(p.Remote); a.IsValid() {

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"sync"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/access/rules"
@@ -19,54 +20,52 @@ import (
 // password.
 
 // encodedIdentity is the wire form of a ClientIdentity. It is encoded in a compact binary form if
-// none of the fields from Certificates to Expires is set, and as JSON otherwise.
+// none of the fields from Chains to Expires is set, and as JSON otherwise.
 type encodedIdentity struct {
 	Listener, Remote string
 	Version          mqtt.Version
 	ClientID         string
 	User             string            `json:",omitzero"`
-	Certificates     [][]byte          `json:",omitzero"`
+	Method           Method            `json:",omitzero"`
+	Chains           [][][]byte        `json:",omitzero"` // DER
 	Groups           []string          `json:",omitzero"`
 	Superuser        bool              `json:",omitzero"`
 	Attributes       map[string]string `json:",omitzero"`
 	Rules            []*rules.Rule     `json:",omitzero"`
 	Expires          time.Time         `json:",omitzero"`
-	// Password is set if the client was authenticated against the password file.
-	Password bool `json:",omitzero"`
 }
 
 // Encode encodes the identity of an authenticated client for another node.
 func (i *ClientIdentity) Encode() ([]byte, error) {
 	t := encodedIdentity{
-		Listener: i.Listener, Version: i.Version, ClientID: i.ClientID, User: i.User,
+		Listener: i.Listener, Version: i.Version, ClientID: i.ClientID, User: i.User, Method: i.Method,
 		Groups: i.Groups, Superuser: i.Superuser, Attributes: i.Attributes, Rules: i.Rules, Expires: i.Expires,
 	}
 	if i.Remote != nil {
 		t.Remote = i.Remote.String()
 	}
-	for _, c := range i.Certificates {
-		t.Certificates = append(t.Certificates, c.Raw)
+	for _, chain := range i.Chains {
+		var raw [][]byte
+		for _, c := range chain {
+			raw = append(raw, c.Raw)
+		}
+		t.Chains = append(t.Chains, raw)
 	}
-	_, t.Password = i.method.(*passwordAuth)
-	if t.Certificates == nil && t.Groups == nil && !t.Superuser && t.Attributes == nil && t.Rules == nil && t.Expires.IsZero() {
+	if t.Chains == nil && t.Groups == nil && !t.Superuser && t.Attributes == nil && t.Rules == nil && t.Expires.IsZero() {
 		return t.appendPlain(nil), nil
 	}
 	return json.Marshal(&t)
 }
 
 // names returns the string fields of the binary form, in wire order. The binary form starts with
-// one byte for the Password flag (0 or 1) and one byte for the MQTT version. Each string follows,
+// one byte for the Method and one byte for the MQTT version. Each string follows,
 // prefixed with its length as a uvarint.
 func (i *encodedIdentity) names() [4]*string {
 	return [...]*string{&i.Listener, &i.Remote, &i.ClientID, &i.User}
 }
 
 func (i *encodedIdentity) appendPlain(b []byte) []byte {
-	password := byte(0)
-	if i.Password {
-		password = 1
-	}
-	b = append(b, password, byte(i.Version))
+	b = append(b, byte(i.Method), byte(i.Version))
 	for _, s := range i.names() {
 		b = wire.AppendBytes(b, *s)
 	}
@@ -82,7 +81,7 @@ func (i *encodedIdentity) decode(b []byte) error {
 	case b[0] == '{':
 		return json.Unmarshal(b, i)
 	}
-	i.Password, i.Version = b[0] == 1, mqtt.Version(b[1])
+	i.Method, i.Version = Method(b[0]), mqtt.Version(b[1])
 	r := wire.Decoder{Rest: b[2:]}
 	for _, s := range i.names() {
 		*s = r.Text()
@@ -94,14 +93,14 @@ func (i *encodedIdentity) decode(b []byte) error {
 }
 
 // DecodeIdentity decodes the identity of a client that another node has authenticated. It reverses
-// ClientIdentity.Encode.
+// ClientIdentity.Encode, and sets Forwarded. Pass the result to Review before using it.
 func (aut *Authenticator) DecodeIdentity(b []byte) (*ClientIdentity, error) {
 	var t encodedIdentity
 	if err := t.decode(b); err != nil {
 		return nil, err
 	}
 	p := &ClientIdentity{
-		Listener: t.Listener, Version: t.Version, ClientID: t.ClientID, User: t.User,
+		Listener: t.Listener, Version: t.Version, ClientID: t.ClientID, User: t.User, Method: t.Method, Forwarded: true,
 		Groups: t.Groups, Superuser: t.Superuser, Attributes: t.Attributes, Rules: t.Rules, Expires: t.Expires,
 	}
 	if at, err := netip.ParseAddrPort(t.Remote); err == nil {
@@ -109,15 +108,48 @@ func (aut *Authenticator) DecodeIdentity(b []byte) (*ClientIdentity, error) {
 	} else {
 		p.Remote = &net.UnixAddr{Name: t.Remote, Net: "unix"}
 	}
-	for _, raw := range t.Certificates {
-		c, err := x509.ParseCertificate(raw)
+	for _, raw := range t.Chains {
+		chain, err := aut.issuers.parseChain(raw)
 		if err != nil {
 			return nil, fmt.Errorf("invalid client certificate: %w", err)
 		}
-		p.Certificates = append(p.Certificates, c)
-	}
-	if t.Password {
-		p.method = aut.passwords
+		p.Chains = append(p.Chains, chain)
 	}
 	return p, nil
+}
+
+// issuerCache lets the chains of forwarded clients share their CA certificates, which take several
+// KiB each once parsed. It is safe for concurrent use.
+type issuerCache struct {
+	mu    sync.Mutex
+	byDER map[string]*x509.Certificate // guarded by mu; emptied when it reaches maxIssuers
+}
+
+const maxIssuers = 256
+
+// parseChain parses a chain of DER certificates, leaf first.
+func (c *issuerCache) parseChain(raw [][]byte) (chain []*x509.Certificate, err error) {
+	if len(raw) == 0 {
+		return nil, errMalformedIdentity
+	}
+	chain = make([]*x509.Certificate, len(raw))
+	chain[0], err = x509.ParseCertificate(raw[0])
+	for i := 1; i < len(raw) && err == nil; i++ {
+		chain[i], err = c.parse(raw[i])
+	}
+	return chain, err
+}
+
+func (c *issuerCache) parse(der []byte) (*x509.Certificate, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if known := c.byDER[string(der)]; known != nil {
+		return known, nil
+	}
+	if c.byDER == nil || len(c.byDER) == maxIssuers {
+		c.byDER = map[string]*x509.Certificate{}
+	}
+	parsed, err := x509.ParseCertificate(der)
+	c.byDER[string(der)] = parsed
+	return parsed, err
 }

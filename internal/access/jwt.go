@@ -14,6 +14,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -58,9 +59,25 @@ type jwtAuth struct {
 	parser *jwt.Parser
 	log    *slog.Logger
 
-	fetches bool                      // keys are refreshed from a URL until stop is called
-	failed  atomic.Pointer[time.Time] // time of the last failed key fetch; nil if none has failed
-	stop    context.CancelFunc        // never nil
+	keyFile string // contents of the file that o.Keys names, if any
+	// generation differs between jwtAuth values, and changes when a key is withdrawn from a remote
+	// JWK Set. A token that was verified in the current generation need not be verified again.
+	generation atomic.Uint64
+	remoteKeys keyfunc.Keyfunc // nil unless the keys are fetched from a URL
+	usedKeys   sync.Map        // set of the IDs of remote keys that tokens have named
+
+	failed atomic.Pointer[time.Time] // time of the last failed key fetch; nil if none has failed
+	stop   context.CancelFunc        // ends the refresh of remoteKeys; never nil
+}
+
+// jwtGenerations is the source of the values of jwtAuth.generation.
+var jwtGenerations atomic.Uint64
+
+// verifiedToken holds what is needed to repeat a login with a JWT.
+type verifiedToken struct {
+	text       string
+	username   string        // from CONNECT
+	generation atomic.Uint64 // the jwtAuth.generation in which the token was last verified
 }
 
 var (
@@ -79,6 +96,7 @@ const (
 
 func newJWTAuth(o JWTOptions, log *slog.Logger) (*jwtAuth, error) {
 	m := &jwtAuth{o: o, log: log, stop: func() {}}
+	m.generation.Store(jwtGenerations.Add(1))
 	algorithms := asymmetric
 	var err error
 	switch {
@@ -90,7 +108,7 @@ func newJWTAuth(o JWTOptions, log *slog.Logger) (*jwtAuth, error) {
 	case strings.HasPrefix(o.Keys, "https://"), strings.HasPrefix(o.Keys, "http://"):
 		err = m.startKeyRefresh(log)
 	default:
-		m.key, err = readKeys(o.Keys)
+		m.key, err = m.readKeys(o.Keys)
 	}
 	if err != nil {
 		m.stop()
@@ -123,7 +141,7 @@ func (j *jwtAuth) startKeyRefresh(log *slog.Logger) error {
 		return errors.New("invalid URL in keys: expected https://HOST/PATH")
 	}
 	ctx, stop := context.WithCancel(context.Background())
-	j.stop, j.fetches = stop, true
+	j.stop = stop
 	set, err := keyfunc.NewDefaultOverrideCtx(ctx, []string{j.o.Keys}, keyfunc.Override{
 		HTTPTimeout: keysTimeout, RefreshInterval: keysRefresh, RateLimitWaitMax: keysTimeout, RefreshUnknownKID: rate.NewLimiter(rate.Every(keysPause), 1),
 		RefreshErrorHandlerFunc: func(string) func(context.Context, error) {
@@ -137,10 +155,61 @@ func (j *jwtAuth) startKeyRefresh(log *slog.Logger) error {
 			}
 		},
 	})
+	j.remoteKeys = set
 	j.key = func(ctx context.Context) jwt.Keyfunc {
 		return func(t *jwt.Token) (any, error) { return j.lookupKey(ctx, set, t) }
 	}
 	return err
+}
+
+// renew reports whether j can stay in use after a reload with the options o. If a remote key has
+// been withdrawn, it starts a new generation. j may be nil.
+func (j *jwtAuth) renew(o JWTOptions) bool {
+	switch {
+	case j == nil || j.o != o:
+		return false
+	case j.remoteKeys != nil:
+		keys, _ := j.remoteKeys.Storage().KeyReadAll(context.Background()) // reads only memory
+		for id := range j.usedKeys.Range {
+			if !slices.ContainsFunc(keys, func(k jwkset.JWK) bool { return k.Marshal().KID == id }) {
+				j.usedKeys.Delete(id)
+				j.generation.Store(jwtGenerations.Add(1))
+			}
+		}
+	case o.Keys != "":
+		text, err := os.ReadFile(o.Keys)
+		return err == nil && string(text) == j.keyFile
+	}
+	return true
+}
+
+// storedKeys returns the keys that are in memory. Unlike the function in the key field, it never
+// fetches a JWK Set.
+func (j *jwtAuth) storedKeys(t *jwt.Token) (any, error) {
+	if j.remoteKeys == nil {
+		return j.key(context.Background())(t)
+	}
+	keys, err := j.remoteKeys.VerificationKeySet(context.Background())
+	if err != nil || len(keys.Keys) == 0 {
+		return nil, errKeysUnavailable
+	}
+	return keys, nil
+}
+
+// stillAccepts reports whether a new login with the token of p would result in the same identity.
+// It returns true if that cannot be decided because the keys are unavailable.
+func (j *jwtAuth) stillAccepts(p *ClientIdentity) bool {
+	generation := j.generation.Load()
+	if p.token.generation.Load() == generation {
+		return true
+	}
+	again := ClientIdentity{Listener: p.Listener, Remote: p.Remote, ClientID: p.ClientID, User: p.token.username, Chains: p.Chains}
+	verdict, err := j.verify(&again, p.token.text, j.storedKeys)
+	if verdict != allow || again.User != p.User || again.Superuser != p.Superuser || !slices.Equal(again.Groups, p.Groups) {
+		return errors.Is(err, errKeysUnavailable)
+	}
+	p.token.generation.Store(generation)
+	return true
 }
 
 // errKeysUnavailable means that a token may be valid but its signing key cannot be fetched at the
@@ -159,6 +228,7 @@ func (j *jwtAuth) lookupKey(ctx context.Context, set keyfunc.Keyfunc, t *jwt.Tok
 		} else if err != nil {
 			return nil, errKeysUnavailable
 		}
+		j.usedKeys.LoadOrStore(id, nil)
 	} else if all, err := set.VerificationKeySet(ctx); err != nil || len(all.Keys) == 0 {
 		return nil, errKeysUnavailable
 	}
@@ -166,12 +236,12 @@ func (j *jwtAuth) lookupKey(ctx context.Context, set keyfunc.Keyfunc, t *jwt.Tok
 }
 
 // readKeys reads public keys from a PEM or JWK Set file.
-func readKeys(file string) (func(context.Context) jwt.Keyfunc, error) {
+func (j *jwtAuth) readKeys(file string) (func(context.Context) jwt.Keyfunc, error) {
 	text, err := os.ReadFile(file)
 	if err != nil {
 		return nil, err
 	}
-	if bytes.HasPrefix(bytes.TrimSpace(text), []byte("{")) {
+	if j.keyFile = string(text); bytes.HasPrefix(bytes.TrimSpace(text), []byte("{")) {
 		set, err := keyfunc.NewJWKSetJSON(json.RawMessage(text))
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", file, err)
@@ -219,6 +289,8 @@ func tokenOf(p *ClientIdentity, password []byte) string {
 	return ""
 }
 
+func (j *jwtAuth) method() Method { return ByJWT }
+
 func (j *jwtAuth) semaphore() *fairshare.Semaphore { return nil } // signatures cannot be guessed
 
 func (j *jwtAuth) tryCached(p *ClientIdentity, password []byte) (a loginVerdict, known bool) {
@@ -226,8 +298,19 @@ func (j *jwtAuth) tryCached(p *ClientIdentity, password []byte) (a loginVerdict,
 }
 
 func (j *jwtAuth) authenticate(ctx context.Context, p *ClientIdentity, password []byte) (loginVerdict, error) {
+	token := &verifiedToken{text: tokenOf(p, password), username: p.User}
+	token.generation.Store(j.generation.Load())
+	verdict, err := j.verify(p, token.text, j.key(ctx))
+	if verdict == allow {
+		p.token = token
+	}
+	return verdict, err
+}
+
+// verify checks a token with the given keys. If the token is valid, it fills in p.
+func (j *jwtAuth) verify(p *ClientIdentity, token string, keys jwt.Keyfunc) (loginVerdict, error) {
 	claims := jwt.MapClaims{}
-	_, err := j.parser.ParseWithClaims(tokenOf(p, password), claims, j.key(ctx))
+	_, err := j.parser.ParseWithClaims(token, claims, keys)
 	if errors.Is(err, errKeysUnavailable) {
 		return pass, errKeysUnavailable
 	}

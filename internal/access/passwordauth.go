@@ -20,7 +20,11 @@ import (
 
 // passwordAuth authenticates clients against a password file.
 type passwordAuth struct {
+	// users holds the users that can log in with a password.
 	users atomic.Pointer[map[string]*User]
+	// restricted holds the users that are disabled or bound to a client ID, with or without a
+	// password. Only a dynamic security file has such users.
+	restricted atomic.Pointer[map[string]*User]
 	// costs holds one sample hash for each combination of algorithm and parameters in the password
 	// file, sorted by PasswordHash.cost. unknownUserAuth derives fake hashes from these samples, so
 	// that checking an unknown user takes as long as checking a real one.
@@ -34,11 +38,20 @@ func newPasswordAuth() *passwordAuth {
 	return &passwordAuth{cache: newPasswordCache(), hashing: fairshare.NewSemaphore(max(1, runtime.GOMAXPROCS(0)/2))}
 }
 
+// set replaces the users, and takes ownership of the map.
 func (pa *passwordAuth) set(users map[string]*User) {
-	costs := make(map[string]PasswordHash)
-	for _, u := range users {
-		costs[u.Hash.cost()] = u.Hash
+	costs, restricted := make(map[string]PasswordHash), make(map[string]*User)
+	for name, u := range users {
+		if u.disabled || u.clientID != "" {
+			restricted[name] = u
+		}
+		if u.Hash == "" {
+			delete(users, name)
+		} else {
+			costs[u.Hash.cost()] = u.Hash
+		}
 	}
+	pa.restricted.Store(&restricted)
 	var all []PasswordHash
 	for _, cost := range slices.Sorted(maps.Keys(costs)) {
 		all = append(all, costs[cost])
@@ -76,6 +89,8 @@ func ParseUsers(text, file string) (map[string]*User, error) {
 	}
 	return readUsers(strings.NewReader(text), file)
 }
+
+func (pa *passwordAuth) method() Method { return ByPassword }
 
 func (pa *passwordAuth) semaphore() *fairshare.Semaphore { return pa.hashing }
 
@@ -128,6 +143,8 @@ func (pa *passwordAuth) decide(u *User, p *ClientIdentity, right bool) loginVerd
 // It takes as long as passwordAuth takes for a wrong password, so that timing does not reveal which
 // users exist.
 type unknownUserAuth struct{ *passwordAuth }
+
+func (uua unknownUserAuth) method() Method { return Anonymous }
 
 func (uua unknownUserAuth) tryCached(p *ClientIdentity, password []byte) (a loginVerdict, known bool) {
 	if p.User == "" && password == nil {

@@ -3,6 +3,7 @@ package access
 import (
 	"encoding/json"
 	"net/netip"
+	"slices"
 	"sync"
 
 	"github.com/millrace-mq/millrace/internal/access/rules"
@@ -23,25 +24,70 @@ type retainedAuthor struct {
 	// Password is true for a user from the password file. That user's groups are not stored here,
 	// but looked up for each check.
 	Password bool `json:"password,omitempty"`
+	// Superuser is true for a superuser that is not in the password file.
+	Superuser bool `json:"superuser,omitempty"`
+	// Chains holds the concatenated certificateID values of each certificate chain. It is stored
+	// only with a will message.
+	Chains [][]byte `json:"chains,omitempty"`
 }
 
-// Author encodes an authenticated client for RetainedAuthorChecker.CanPublish. It returns "" if the
-// client's right to publish can never be revoked. That is the case for a client that is exempt from
-// ACL checks, and for a superuser that is not in the password file.
-func (i *ClientIdentity) Author() string {
-	if _, ours := i.method.(*passwordAuth); !ours && (i.Superuser || i.IsExempt()) {
+// Author encodes a client for a RetainedAuthorChecker. The will parameter is true if the result is
+// stored with a will message. Author returns "" for a client that is exempt from ACL checks and has
+// no certificate to revoke.
+func (i *ClientIdentity) Author(will bool) string {
+	if i.IsExempt() && (!will || i.Chains == nil) {
 		return ""
 	}
 	c := i.client()
 	a := retainedAuthor{ID: c.ID, User: c.User, Groups: c.Groups, Names: c.Names, Address: c.Address, Listener: c.Listener, Attributes: c.Attributes, Rules: c.Rules}
-	if _, a.Password = i.method.(*passwordAuth); a.Password {
+	if a.Password = i.Method.usesPasswordFile(); a.Password {
 		a.Groups = nil
+	} else {
+		a.Superuser = i.Superuser
+	}
+	for n := 0; will && n < len(i.Chains); n++ {
+		var ids []byte
+		for _, certificate := range i.Chains[n] {
+			id := idOf(certificate)
+			ids = append(ids, id[:]...)
+		}
+		a.Chains = append(a.Chains, ids)
 	}
 	b, err := json.Marshal(&a)
 	if err != nil {
 		return "" // not reached: the struct holds only strings and numbers
 	}
 	return string(b)
+}
+
+// DescribeAuthor returns the client ID, the authenticated username and the address in the result of
+// ClientIdentity.Author. All are zero for an empty or malformed author.
+func DescribeAuthor(author string) (clientID, user string, address netip.Addr) {
+	var a retainedAuthor
+	if author == "" || json.Unmarshal([]byte(author), &a) != nil {
+		return "", "", netip.Addr{}
+	}
+	return a.ID, a.User, a.Address
+}
+
+// ReviewAuthor reports whether the author of a will message could still log in: its user is neither
+// removed nor disabled, and its certificate is not revoked.
+func (aut *Authenticator) ReviewAuthor(author string) bool {
+	var a retainedAuthor
+	if json.Unmarshal([]byte(author), &a) != nil {
+		return false
+	}
+	revoked := aut.current.Load().revoked
+	isValid := func(chain []byte) bool {
+		for id := range slices.Chunk(chain, len(certificateID{})) {
+			if len(id) != len(certificateID{}) || revoked[certificateID(id)] {
+				return false
+			}
+		}
+		return true
+	}
+	_, err := aut.passwords.review(a.User, a.ID, a.Password)
+	return err == nil && (a.Chains == nil || slices.ContainsFunc(a.Chains, isValid))
 }
 
 // IsExempt reports whether the client's publishes bypass ACL checks. The node exempts connectors,
@@ -102,7 +148,7 @@ func rulesForAuthor(who string, users map[string]*User, set *rules.Set) *rules.C
 		return nil
 	}
 	c := &rules.Client{ID: a.ID, User: a.User, Groups: a.Groups, Names: a.Names, Address: a.Address, Listener: a.Listener, Attributes: a.Attributes, Rules: a.Rules}
-	if set == nil && a.Rules == nil { // without any rules, no permission can be revoked
+	if a.Superuser || set == nil && a.Rules == nil { // no permission can be revoked
 		return allowAllPublishes.For(c)
 	}
 	if a.Password {

@@ -2,35 +2,61 @@ package access
 
 import (
 	"bytes"
+	"crypto/sha256"
 	"crypto/x509"
 	"encoding/asn1"
 	"encoding/pem"
 	"errors"
 	"fmt"
 	"log/slog"
+	"math/big"
 	"os"
 	"slices"
 	"time"
 )
 
-// revocationList is the set of revoked certificates, keyed by issuer and serial number.
-type revocationList map[string]bool
+// revocationList is the set of revoked certificates.
+type revocationList map[certificateID]bool
 
-func revokedKey(issuer []byte, serial interface{ Bytes() []byte }) string {
-	return string(issuer) + "\x00" + string(serial.Bytes())
+// certificateID is a digest of a certificate's issuer and serial number, which together identify it
+// in a revocation list (RFC 5280, section 4.1.2.2).
+type certificateID [16]byte
+
+func newCertificateID(issuer []byte, serial *big.Int) certificateID {
+	sum := sha256.Sum256(append(slices.Clip(issuer), serial.Bytes()...))
+	return certificateID(sum[:])
 }
 
-// containsAny reports whether any certificate in a client's chain is revoked.
-func (r revocationList) containsAny(shown []*x509.Certificate) bool {
-	if len(r) == 0 {
-		return false
-	}
-	for _, c := range shown {
-		if r[revokedKey(c.RawIssuer, c.SerialNumber)] {
-			return true
+func idOf(c *x509.Certificate) certificateID { return newCertificateID(c.RawIssuer, c.SerialNumber) }
+
+// coversAll reports whether a client has certificate chains, and each of them contains a revoked
+// certificate. One valid path to a trusted CA is enough (RFC 5280, section 6.1).
+func (r revocationList) coversAll(chains [][]*x509.Certificate) bool {
+	return len(r) > 0 && len(chains) > 0 && !slices.ContainsFunc(chains, r.isValid)
+}
+
+// isValid reports whether no certificate of a chain is revoked.
+func (r revocationList) isValid(chain []*x509.Certificate) bool {
+	return !slices.ContainsFunc(chain, func(c *x509.Certificate) bool { return r[idOf(c)] })
+}
+
+// addSubordinates adds those of the given CA certificates that have only revoked issuers among
+// them. A verified chain ends at its first trusted CA, so it may not include the revoked one.
+func (r revocationList) addSubordinates(cas []*x509.Certificate) {
+	for added := true; added; {
+		added = false
+		for _, c := range cas {
+			var issuers [][]*x509.Certificate
+			for _, parent := range cas {
+				if bytes.Equal(c.RawIssuer, parent.RawSubject) && c.CheckSignatureFrom(parent) == nil {
+					issuers = append(issuers, []*x509.Certificate{parent})
+				}
+			}
+			if !r[idOf(c)] && r.coversAll(issuers) {
+				r[idOf(c)], added = true, true
+			}
 		}
 	}
-	return false
 }
 
 // readRevoked reads a file that holds revocation lists, all in PEM or all in DER format. It
@@ -67,9 +93,10 @@ func readRevoked(file string, caFiles []string, log *slog.Logger) (revocationLis
 			log.Warn("certificate revocation list has expired; using it anyway", "file", file, "authority", list.Issuer.String(), "due", list.NextUpdate)
 		}
 		for _, e := range list.RevokedCertificateEntries {
-			all[revokedKey(list.RawIssuer, e.SerialNumber)] = true
+			all[newCertificateID(list.RawIssuer, e.SerialNumber)] = true
 		}
 	}
+	all.addSubordinates(issuers)
 	return all, nil
 }
 

@@ -3,7 +3,6 @@ package access
 import (
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync/atomic"
 
@@ -62,18 +61,6 @@ func (r *Rules) For(p *ClientIdentity) *Rights {
 	return &Rights{rules: r, client: p.client()}
 }
 
-// WithCurrentGroups returns the identity with the groups and superuser flag that its user now has
-// in the password file. It returns p itself if nothing has changed, and a copy otherwise.
-func (aut *Authenticator) WithCurrentGroups(p *ClientIdentity) *ClientIdentity {
-	u := (*aut.passwords.users.Load())[p.User]
-	if p.method != loginMethod(aut.passwords) || u == nil || u.Superuser == p.Superuser && slices.Equal(u.Groups, p.Groups) {
-		return p
-	}
-	now := *p
-	now.Groups, now.Superuser = u.Groups, u.Superuser
-	return &now
-}
-
 // setLoginRules parses the ACL rules from a JWT or HTTP authentication response into the identity.
 // An empty list restricts the client to the operations that the node's rules explicitly allow.
 func (i *ClientIdentity) setLoginRules(text []byte) (err error) {
@@ -84,8 +71,7 @@ func (i *ClientIdentity) setLoginRules(text []byte) (err error) {
 // client converts the identity to the form that ACL rules are matched against.
 func (i *ClientIdentity) client() *rules.Client {
 	c := &rules.Client{ID: i.ClientID, User: i.User, Groups: i.Groups, Listener: i.Listener, Attributes: i.Attributes, Address: fairshare.AddressOf(i.Remote), Rules: i.Rules}
-	if len(i.Certificates) > 0 {
-		leaf := i.Certificates[0]
+	if leaf := i.Certificate(); leaf != nil {
 		c.Names = append(append([]string{leaf.Subject.CommonName}, leaf.DNSNames...), leaf.EmailAddresses...)
 		for _, u := range leaf.URIs {
 			c.Names = append(c.Names, u.String())

@@ -48,7 +48,7 @@ func (aut *Authenticator) BeginEnhancedAuth(p *ClientIdentity, method string) (s
 	switch {
 	case method != scramMethod || !aut.hasUsers():
 		return nil, &mqtt.Error{Code: mqtt.BadAuthenticationMethod, Reason: "unsupported authentication method"}
-	case w.revoked.containsAny(p.Certificates):
+	case w.revoked.coversAll(p.Chains):
 		return nil, errRevoked
 	}
 	s, err := scram.SHA256.NewServer(aut.passwords.scram)
@@ -102,6 +102,7 @@ func (e *scramExchange) Step(data []byte) (answer []byte, done bool, err error) 
 	if u == nil || users.decide(u, e.p, e.Valid()) != allow {
 		return nil, false, errBadCredentials
 	}
-	e.p.User, e.p.method = u.Name, users
+	e.p.User, e.p.Method = u.Name, BySCRAM
+	e.p.limitToChains()
 	return []byte(text), true, nil
 }

@@ -21,6 +21,7 @@ type User struct {
 	Superuser bool
 
 	clientID string // the only client ID that the user may connect with; "" allows any
+	disabled bool   // the user may not connect, whichever method authenticates it
 }
 
 const superuser = "superuser"

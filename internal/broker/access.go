@@ -69,8 +69,10 @@ type HistoryRights interface {
 // publish it.
 type RetainedAuthorCheck interface {
 	// Author encodes the identity of an authenticated client as a string, which is stored with the
-	// messages that the client publishes.
-	Author(p *ClientIdentity) string
+	// messages that the client publishes, or with its will message if will is true.
+	Author(p *ClientIdentity, will bool) string
+	// ReviewAuthor reports whether the author of a will message could still log in.
+	ReviewAuthor(author string) bool
 	// StillMay reports whether author is currently allowed to publish the message. Like the methods
 	// of Rights, it must not block and must be safe for concurrent use.
 	StillMay(author string, topic []byte, qos byte, retain bool) bool
@@ -95,7 +97,7 @@ type EnhancedAuthAccess interface {
 	// Prove starts an authentication exchange with the named method. It returns an error if the
 	// method is not supported. A successful exchange fills in p.
 	Prove(p *ClientIdentity, method string) (session.Mechanism, error)
-	// Proven returns the rights of a client after a successful exchange. Nil rights allow
-	// everything.
-	Proven(p *ClientIdentity) Rights
+	// Proven returns the rights of a client after a successful exchange, or a *mqtt.Error that
+	// refuses it. Nil rights allow everything.
+	Proven(p *ClientIdentity) (Rights, error)
 }

@@ -3,6 +3,7 @@ package broker
 import (
 	"errors"
 
+	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -71,15 +72,27 @@ func (c *Client) author(b *Broker, l *Connection) string {
 	if who == nil { // the client is offline, so its address, which ACL rules may need, is unknown
 		return ""
 	}
-	text := b.authorCheck.Author(who)
+	text := b.authorCheck.Author(who, false)
 	x.cachedAuthor.Store(&text)
 	return text
+}
+
+// setWillAuthor stores the client's identity with its will message, if it has one, and reports
+// whether that changed the will. l is the client's connection. The caller must hold c.mu.
+func (c *Client) setWillAuthor(b *Broker, l *Connection) bool {
+	switch who := c.readRare().identity; {
+	case c.sess.Will() == nil:
+		return false
+	case b.authorCheck != nil && who != nil && who.Chains != nil:
+		return c.sess.SetWillAuthor(b.authorCheck.Author(who, true))
+	}
+	return c.sess.SetWillAuthor(c.author(b, l))
 }
 
 // isStillAuthorized reports whether the publisher of a stored message (retained, will or queued in
 // a session) is still allowed to publish it. If not, the message must not be delivered.
 func (b *Broker) isStillAuthorized(m *message.Message) bool {
-	return b.authorMayPublish(m.Author, m.Topic, m.QoS, m.Retain)
+	return b.authorMayPublish(m.Author, m.Topic, m.QoS, m.Retain) && !b.isPurged(m)
 }
 
 func (b *Broker) authorMayPublish(author string, topic []byte, qos byte, retain bool) bool {
@@ -174,7 +187,7 @@ func (p *Publication) memberMayReceive(s *subscription) bool {
 // still authorized to publish it. Otherwise filterDueWill reports the will as dropped and returns
 // nil. The caller must hold c.mu.
 func (b *Broker) filterDueWill(c *Client, will *session.Will) *session.Will {
-	if will != nil && !b.mayPublishWill(c, will) {
+	if will != nil && (!b.mayPublishWill(c, will) || b.isWillRevoked(c.id(), will.Author)) {
 		b.reportDeniedWill(c.id(), will.Topic)
 		return nil
 	}
@@ -189,7 +202,19 @@ func (b *Broker) mayPublishWill(c *Client, will *session.Will) bool {
 		return false
 	}
 	granted := c.readRare().rights
-	return (granted == nil || granted.Publish(will.Topic, will.QoS, will.Retain) == nil) && b.authorMayPublish(will.Author, will.Topic, will.QoS, will.Retain)
+	return (granted == nil || granted.Publish(will.Topic, will.QoS, will.Retain) == nil) &&
+		b.authorMayPublish(will.Author, will.Topic, will.QoS, will.Retain)
+}
+
+// isWillRevoked reports whether the client of a due will message has been banned or could no longer
+// log in. The client may have disconnected before that change.
+func (b *Broker) isWillRevoked(clientID, author string) bool {
+	if bans := b.bans.Load(); bans != nil {
+		if _, user, address := access.DescribeAuthor(author); bans.check(b, b.clock.Now(), clientID, user, address) != nil {
+			return true
+		}
+	}
+	return author != "" && b.authorCheck != nil && !b.authorCheck.ReviewAuthor(author)
 }
 
 // applyRights replaces the client's rights and reauthorizes its subscriptions. It drops queued
@@ -229,7 +254,7 @@ func (w *Worker) applyRights(c *Client, r Rights) (left []session.ReturnedMessag
 // dropUnauthorized drops each queued message that the rights r do not allow the client to receive.
 // It also drops each one whose publisher is no longer authorized. The caller must hold c.mu.
 func (w *Worker) dropUnauthorized(c *Client, r Rights) {
-	if r == nil && w.b.authorCheck == nil {
+	if r == nil && w.b.authorCheck == nil && w.b.bans.Load() == nil {
 		return
 	}
 	if c.sess.DropUnauthorized(func(m *message.Message) bool {

@@ -7,7 +7,6 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/platform/fairshare"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
-	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
@@ -17,6 +16,9 @@ type Ban struct {
 	User    string // an authenticated user name
 	Network netip.Prefix
 	Until   int64 // node time at which the ban ends, in milliseconds; 0 means never
+	// Purge deletes the retained messages and the messages queued in sessions that the matching
+	// clients have published.
+	Purge bool
 }
 
 // banList indexes bans. The values of its maps are Ban.Until. It is immutable.
@@ -24,20 +26,22 @@ type banList struct {
 	clients, users map[string]int64
 	networks       map[netip.Prefix]int64
 	lengths        []int // distinct prefix lengths in networks
+	// senders is like clients, keyed by session.SenderOf. It identifies the messages of anonymous
+	// clients, which have no author.
+	senders map[uint64]int64
+	purging *banList // the bans that have Purge set; nil if there are none
 }
 
-// SetBans replaces all bans, and disconnects the clients that match the new bans. It does not wait
-// for their connections to close, and must not be called from an event loop.
-func (b *Broker) SetBans(all []Ban) {
+// newBanList indexes the bans. It returns nil if there are none.
+func newBanList(all []Ban) *banList {
 	if len(all) == 0 {
-		b.bans.Store(nil)
-		return
+		return nil
 	}
-	l := &banList{clients: map[string]int64{}, users: map[string]int64{}, networks: map[netip.Prefix]int64{}}
+	l := &banList{clients: map[string]int64{}, users: map[string]int64{}, networks: map[netip.Prefix]int64{}, senders: map[uint64]int64{}}
 	for _, ban := range all {
 		switch {
 		case ban.Client != "":
-			l.clients[ban.Client] = ban.Until
+			l.clients[ban.Client], l.senders[session.SenderOf(ban.Client)] = ban.Until, ban.Until
 		case ban.User != "":
 			l.users[ban.User] = ban.Until
 		default:
@@ -46,20 +50,34 @@ func (b *Broker) SetBans(all []Ban) {
 			}
 		}
 	}
-	old := cmp.Or(b.bans.Swap(l), new(banList))
-	recheck := func(c *Client) {
-		if conn := c.connection(); conn != nil {
-			conn.conn.Loop().PostBulk((*banRecheck)(conn))
-		}
-	}
-	if hasNewEntry(l.users, old.users) || hasNewEntry(l.networks, old.networks) {
-		b.clients.each(recheck)
+	return l
+}
+
+// SetBans replaces all bans. It disconnects the clients that match new bans, and carries out new
+// purges on this node. It must not be called from an event loop, and calls must not overlap.
+func (b *Broker) SetBans(all []Ban) {
+	l := newBanList(all)
+	if l == nil {
+		b.bans.Store(nil)
 		return
 	}
-	for id := range l.clients {
-		if c := b.clients.find(id); c != nil {
-			recheck(c)
-		}
+	l.purging = newBanList(slices.DeleteFunc(slices.Clone(all), func(ban Ban) bool { return !ban.Purge }))
+	old := cmp.Or(b.bans.Swap(l), new(banList))
+	if hasNewEntry(l.users, old.users) || hasNewEntry(l.networks, old.networks) {
+		b.RecheckRights()
+	} else if hasNewEntry(l.clients, old.clients) {
+		b.recheck(func(visit func(*Client)) {
+			for id := range l.clients {
+				if c := b.clients.find(id); c != nil {
+					visit(c)
+				}
+			}
+		}, func(id string) bool { _, banned := l.clients[id]; return banned })
+	}
+	if now, before := l.purging, cmp.Or(old.purging, new(banList)); now != nil &&
+		(hasNewEntry(now.clients, before.clients) || hasNewEntry(now.users, before.users) || hasNewEntry(now.networks, before.networks)) {
+		b.purgeRetained()
+		b.purgeSessions()
 	}
 }
 
@@ -83,47 +101,28 @@ func isInForce[K comparable](bans map[K]int64, key K, now int64) bool {
 // may be empty. The client ID is passed as a function so that it is computed only if there are
 // bans.
 func (c *Connection) checkBans(w *Worker, id func() string, user string) error {
-	l, now := c.b.bans.Load(), w.turn.Now()
-	if l == nil || c.b.isOwnClient(id()) {
+	l := c.b.bans.Load()
+	if l == nil {
 		return nil
 	}
-	if isInForce(l.clients, id(), now) {
+	return l.check(c.b, w.turn.Now(), id(), user, fairshare.AddressOf(c.conn.RemoteAddr()))
+}
+
+// check returns an error if a ban of the client ID, user or address is in force at the given node
+// time. The node's own clients are never banned. l may be nil, and the address may be invalid.
+func (l *banList) check(b *Broker, now int64, id, user string, address netip.Addr) error {
+	switch {
+	case l == nil || b.isOwnClient(id):
+		return nil
+	case isInForce(l.clients, id, now):
 		return &mqtt.Error{Code: mqtt.Banned, Reason: "the client ID is banned"}
-	}
-	if isInForce(l.users, user, now) {
+	case isInForce(l.users, user, now):
 		return &mqtt.Error{Code: mqtt.Banned, Reason: "the user is banned"}
 	}
-	if len(l.lengths) == 0 {
-		return nil
-	}
-	address := fairshare.AddressOf(c.conn.RemoteAddr())
 	for _, bits := range l.lengths {
 		if network, err := address.Prefix(bits); err == nil && address.IsValid() && isInForce(l.networks, network, now) {
 			return &mqtt.Error{Code: mqtt.Banned, Reason: "the address is banned"}
 		}
 	}
 	return nil
-}
-
-// banRecheck is a task that closes a connection if its client is banned.
-type banRecheck Connection
-
-func (r *banRecheck) RunTask(t *netpoll.Turn) {
-	c := (*Connection)(r)
-	if c.state != connLive {
-		return
-	}
-	w, client := c.b.worker(t), c.client
-	client.mu.Lock()
-	user := client.user()
-	client.mu.Unlock()
-	if err := c.checkBans(w, client.id, user); err != nil {
-		_, reason := codeAndReason(err)
-		c.end = session.Kicked
-		c.closeWithReason(w, mqtt.AdministrativeAction, reason, "") // DISCONNECT has no Banned code
-		if c.conn.Backlog() > 0 {
-			c.conn.Abort() // the client is not reading, so a graceful close would stall
-		}
-		c.detach(w)
-	}
 }

@@ -127,7 +127,8 @@ type Broker struct {
 	history historyState
 	// authorCheck is Options.Access if that implements RetainedAuthorCheck, or nil.
 	authorCheck RetainedAuthorCheck
-	peers       Peers // nil on a standalone node
+	rechecker   RightsRechecker // likewise
+	peers       Peers           // nil on a standalone node
 	refusals    *refusalTracker
 	traces      traces
 	topTalkers  topTalkers
@@ -155,7 +156,8 @@ type Broker struct {
 	wills          heldWills
 	memoryPressure atomic.Bool   // true while memory use is above the threshold
 	burstMemory    *atomic.Int64 // see session.Limits.BurstMemory; nil without a memory limit
-	recheckCount   atomic.Uint32
+	recheckCount   atomic.Uint32 // starts at 1, and increases with each change of access
+	accessVersions accessVersions
 	// hasRestrictedSubs is set once any subscription has been restricted, which means that its
 	// client may not receive all of the messages that its filter matches.
 	hasRestrictedSubs atomic.Bool
@@ -192,6 +194,8 @@ func New(o Options, poller *netpoll.Poller) *Broker {
 	}
 	b.drops = drop.NewReporter((*dropObserver)(b))
 	b.authorCheck, _ = o.Access.(RetainedAuthorCheck)
+	b.rechecker, _ = o.Access.(RightsRechecker)
+	b.recheckCount.Store(1)
 	b.history.ctx, b.history.end = context.WithCancel(context.Background())
 	b.logins.from = make(map[netip.Addr]int)
 	b.expiry = clock.NewTimer(b.awake, b.onExpiry)

@@ -465,8 +465,8 @@ func (c *Connection) Alarm(t *netpoll.Turn) {
 		c.state = connClosing
 		c.conn.Abort()
 	case connLive:
-		if c.loginExpired(t) {
-			c.closeExpiredLogin(w)
+		if err := c.b.checkExpiry(t, c.client.readRare().identity); err != nil {
+			c.revoke(w, err)
 			return
 		}
 		if c.checkAckStall(w) {

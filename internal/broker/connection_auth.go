@@ -56,8 +56,11 @@ func (c *Connection) usesEnhancedAuth(p *mqtt.Connect) bool {
 func (c *Connection) finishAuthentication(w *Worker, pending *pendingConnect) error {
 	if c.usesEnhancedAuth(pending.packet) {
 		c.rare.user = c.rare.peer.User
-		pending.rights = c.b.o.Access.(EnhancedAuthAccess).Proven(c.rare.peer)
-		if err := c.authorizeWill(pending); err != nil {
+		var err error
+		if pending.rights, err = c.b.o.Access.(EnhancedAuthAccess).Proven(c.rare.peer); err == nil {
+			err = c.authorizeWill(pending)
+		}
+		if err != nil {
 			return err
 		}
 	}

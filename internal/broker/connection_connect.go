@@ -45,6 +45,7 @@ func (c *Connection) validateConnect(w *Worker, pending *pendingConnect) error {
 	if reserved := w.b.o.IsReservedClientID; reserved != nil && reserved(c.listener, p.ClientID) {
 		return &mqtt.Error{Code: mqtt.ClientIdentifierNotValid, Reason: "the client identifier is reserved for the server's own clients; use another one"}
 	}
+	pending.reviewCount = w.b.recheckCount.Load()
 	if err := c.checkBans(w, pending.id, ""); err != nil { // before the costly password check
 		return err
 	}
@@ -78,8 +79,12 @@ func (c *Connection) resumeWith(w *Worker, pending *pendingConnect) {
 // connection. This ensures that all input from the old connection has been read before the session
 // is taken over.
 func (c *Connection) claimClient(w *Worker, pending *pendingConnect) {
-	if pending.reattach != nil {
+	// A refused reattachment continues, because only the session's owner can withhold the will.
+	if err := c.reviewPending(w, pending); pending.reattach != nil {
 		c.claimForReattach(w, pending)
+		return
+	} else if err != nil {
+		c.refuseConnect(w, err, pending.packet)
 		return
 	}
 	if c.forwardToOwner(w, pending) || c.refuseIfFlapping(w, pending) || c.claimFromPeers(w, pending) {
@@ -185,10 +190,14 @@ func (c *Connection) closeForTakeover(w *Worker, by string) (wait time.Duration)
 }
 
 // attach makes c the connection of client and responds to the CONNECT. It returns false if the
-// client was removed in the meantime or another connection attached first. The caller must then
-// call claimClient again.
+// client was refused or removed in the meantime, or if another connection attached first. The
+// caller must then call claimClient again.
 func (c *Connection) attach(w *Worker, client *Client, pending *pendingConnect) bool {
 	p := pending.packet
+	if c.reviewPending(w, pending) != nil && pending.reattach == nil {
+		w.expire(client, w.turn.Awake()) // in case claimClient has just created it
+		return false
+	}
 	client.mu.Lock()
 	if client.hasFlag(dead) || client.activeConn != nil {
 		client.mu.Unlock()
@@ -213,6 +222,10 @@ func (c *Connection) attach(w *Worker, client *Client, pending *pendingConnect) 
 		client.mu.Unlock()
 		return true
 	}
+	if err == nil && pending.refusal != nil {
+		c.revokeReattaching(w, client, pending)
+		return true
+	}
 	if pending.discards {
 		c.discardSession(w, client)
 		return true
@@ -230,7 +243,14 @@ func (c *Connection) attach(w *Worker, client *Client, pending *pendingConnect) 
 		w.expire(client, now)
 		return true
 	}
-	c.client, c.state, c.lastSeen = client, connLive, uint32(now)
+	c.completeAttach(w, client, pending, owned, &accept, left, resumed)
+	return true
+}
+
+// completeAttach is the second half of attach, for a connection whose session is open. The caller
+// must hold the client's mutex, which completeAttach releases.
+func (c *Connection) completeAttach(w *Worker, client *Client, pending *pendingConnect, owned *sessionstore.Shard, accept *session.ConnectResult, left disconnectLeftovers, resumed bool) {
+	c.client, c.state, c.lastSeen = client, connLive, uint32(w.turn.Awake())
 	c.sinceSeconds, c.sinceFraction = uint32(w.turn.Now()/1000), uint8(w.turn.Now()%1000/4)
 	client.setLoopIndex(c.conn.Loop().Index())
 	if who := c.finalizeIdentity(w, pending); who != nil || client.rare != nil {
@@ -238,11 +258,11 @@ func (c *Connection) attach(w *Worker, client *Client, pending *pendingConnect) 
 		client.ensureRare().cachedAuthor.Store(nil)
 	}
 	left.moved = append(left.moved, w.applyRights(client, pending.rights)...)
-	client.sess.SetWillAuthor(client.author(w.b, c))
+	client.setWillAuthor(w.b, c)
 	client.activeConn = c
 	client.setFlag(willInGrace, false)
 	moved := pending.reattach != nil && client.connNumber == 0 // no disconnect was announced here
-	c.confirmConnect(w, owned, pending, &accept)
+	c.confirmConnect(w, owned, pending, accept)
 	if w.peers != nil {
 		will := w.b.failoverWill(client)
 		client.setFlag(willGuarded, will != nil)
@@ -261,7 +281,7 @@ func (c *Connection) attach(w *Worker, client *Client, pending *pendingConnect) 
 		c.conn.Resume()
 	}
 	c.beginSupervision(w, pending)
-	c.logConnect(w, client, resumed, &accept)
+	c.logConnect(w, client, resumed, accept)
 	if c.announceConnect(w, client, number, resumed, moved); !moved {
 		c.publishConnectedEvent(w, client, resumed)
 	}
@@ -271,12 +291,13 @@ func (c *Connection) attach(w *Worker, client *Client, pending *pendingConnect) 
 	} else {
 		w.Count(SessionsCreated, 1)
 	}
-	return true
+	if pending.reviewCount != c.b.recheckCount.Load() { // RecheckRights may have missed the client
+		(*connectionReview)(c).RunTask(w.turn)
+	}
 }
 
 // beginSupervision counts an attached connection and starts its timer. It also checks for a
-// shutdown, changed rights and new bans. If one of these happened while the CONNECT was pending, it
-// has not been applied to this connection yet.
+// shutdown that began while the CONNECT was pending.
 func (c *Connection) beginSupervision(w *Worker, pending *pendingConnect) {
 	c.b.connected.Add(1)
 	if c.b.closing.Load() {
@@ -284,10 +305,6 @@ func (c *Connection) beginSupervision(w *Worker, pending *pendingConnect) {
 		c.Post((*disconnectAtStop)(c))
 	}
 	c.resetTimer(w.turn, c.keepAliveTimeout())
-	c.recheckIfStale(pending)
-	if c.b.bans.Load() != nil {
-		c.Post((*banRecheck)(c))
-	}
 	if pending.reattach == nil {
 		c.b.flapping.countConnect(w, c)
 	}
@@ -340,6 +357,11 @@ func (c *Connection) openSession(w *Worker, client *Client, pending *pendingConn
 func (c *Connection) confirmConnect(w *Worker, owned *sessionstore.Shard, pending *pendingConnect, accept *session.ConnectResult) {
 	if accept.Identity {
 		c.ensureRare().resend.onRefusal, c.ensureRare().connector = true, true
+	}
+	if pending.forwarded || pending.reattach != nil {
+		if x := session.CompletedExchange(pending.packet); x != nil {
+			c.ensureRare().exchange = x
+		}
 	}
 	if pending.reattach != nil { // the token and the will are already committed
 		c.ensureRare().reattached = true

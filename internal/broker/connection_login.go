@@ -65,7 +65,6 @@ func (c *Connection) authenticate(w *Worker, pending *pendingConnect) error {
 	if who == nil {
 		return c.continueConnect(w, pending)
 	}
-	pending.reviewCount = w.b.recheckCount.Load()
 	peer := c.prepareIdentity(w, pending)
 	if c.usesEnhancedAuth(p) {
 		return c.continueConnect(w, pending)
@@ -110,7 +109,7 @@ func (c *Connection) newIdentity(clientID, user string) *ClientIdentity {
 func (c *Connection) fillIdentity(p *ClientIdentity, clientID, user string, room *netpoll.AddrBuffer) {
 	*p = ClientIdentity{Listener: c.listener, Remote: c.conn.RemoteAddrIn(room), Version: c.version, ClientID: clientID, User: user}
 	if s := c.conn.TLS(); s != nil {
-		p.Certificates = s.PeerCertificates
+		p.Chains = s.VerifiedChains
 	}
 }
 
@@ -243,3 +242,58 @@ func (c *Connection) cancelLogin() {
 		c.rare.login = nil
 	}
 }
+
+// needsIdentity reports whether p holds data that later access checks depend on and that cannot be
+// rebuilt from the client's socket.
+func needsIdentity(p *ClientIdentity) bool {
+	return p.User != "" || p.IsAuthenticated() || !p.Expires.IsZero() || p.Rules != nil || p.Superuser || p.ExternalRights != nil ||
+		len(p.Groups) > 0 || len(p.Attributes) > 0 || p.Chains != nil
+}
+
+// finalizeIdentity returns the identity to keep with the client, or nil if the identity can be
+// rebuilt from the connection. finalizeIdentity also releases the state that only authentication
+// needed.
+func (c *Connection) finalizeIdentity(w *Worker, pending *pendingConnect) *ClientIdentity {
+	m := c.rare
+	if m == nil {
+		return nil
+	}
+	p := m.peer
+	if m.peer = nil; m.user == "" && m.exchange == nil && m.quota == nil && m.tracker == nil {
+		c.rare = nil
+	}
+	if p != nil && needsIdentity(p) {
+		return p
+	}
+	// Reuse the identity and the rare fields for the next login if no references to them remain.
+	if c.rare == nil && pending.cachedLogin && pending.rights == nil && w.b.o.Quotas.Empty() {
+		*p, *m = ClientIdentity{}, rareConnectionFields{peer: p}
+		w.spare, w.spareAddress = m, pending.address
+	}
+	return nil
+}
+
+// ownedByOtherUser reports whether the client's session belongs to a different user than the one
+// logged in on this connection. The connection then gets a new session, so that a user never
+// receives another user's messages. The caller must hold the client's mutex.
+func (c *Connection) ownedByOtherUser(client *Client) bool {
+	return BlocksTakeover(client.user(), c.loginUser())
+}
+
+// loginUser returns the authenticated username of a connection that is not attached yet.
+func (c *Connection) loginUser() string {
+	if c.rare == nil || c.rare.peer == nil {
+		return ""
+	}
+	return c.rare.peer.User
+}
+
+// inUseByOtherUser reports whether a different user is connected with the client's identifier. Only
+// the same user may take over a connection.
+func (c *Connection) inUseByOtherUser(client *Client) bool {
+	client.mu.Lock()
+	defer client.mu.Unlock()
+	return client.activeConn != nil && c.ownedByOtherUser(client)
+}
+
+var errClientIDInUse = &mqtt.Error{Code: mqtt.ClientIdentifierNotValid, Reason: "another user is connected with this client identifier"}

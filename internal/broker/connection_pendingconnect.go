@@ -21,14 +21,17 @@ type pendingConnect struct {
 	address     *netpoll.AddrBuffer // storage for the remote address in the client's identity
 	step        session.AuthStep    // final step of enhanced authentication
 	rights      Rights              // nil allows everything
-	reviewCount uint32              // Broker.recheckCount when authentication began
-	cachedLogin bool                // Access answered from its cache
-	paused      bool                // reading from the connection is paused
-	owned       bool                // body is a private copy
-	forwarded   bool                // another node authenticated and forwarded the client
-	proxyTracks bool                // the forwarding node can reattach the connection
-	discards    bool                // see forwardedConnectHeader.Discards
-	reattach    *reattachRequest    // nil for a CONNECT from the client
+	reviewCount uint32              // Broker.recheckCount at the last review or login; 0 if none
+	refusal     error               // why a review has refused the client, here or on the proxy
+	// accessVersion is the version of users and ACL rules that the session's owner must have.
+	accessVersion uint64
+	cachedLogin   bool             // Access answered from its cache
+	paused        bool             // reading from the connection is paused
+	owned         bool             // body is a private copy
+	forwarded     bool             // another node authenticated and forwarded the client
+	proxyTracks   bool             // the forwarding node can reattach the connection
+	discards      bool             // see forwardedConnectHeader.Discards
+	reattach      *reattachRequest // nil for a CONNECT from the client
 	// local means that this node serves the client itself instead of forwarding the connection to
 	// another node. Before local is set, the broker makes sure that no peer has a stored session
 	// for the client that must be discarded.

@@ -39,7 +39,7 @@ type reattachRequest struct {
 
 // canTrack reports whether a connection to this node qualifies for reattachment.
 func (b *Broker) canTrack(pending *pendingConnect) bool {
-	return b.allows(feature.Reattach) && !pending.step.Done && b.limits.Load().Session.ExpiryOf(pending.packet) > 0
+	return b.allows(feature.Reattach) && (b.o.Access == nil || b.rechecker != nil) && b.limits.Load().Session.ExpiryOf(pending.packet) > 0
 }
 
 // newToken returns the reattachment token to store with the session for a new connection. It
@@ -306,13 +306,8 @@ func (c *Connection) prepareReattach(k *connectionTracker) (*pendingConnect, err
 	if c.rare.peer = k.identity; k.identity == nil {
 		c.rare.peer = c.newIdentity(k.clientID, "")
 	}
-	// The next owner may be this node. Encode and decode the identity, so that this node derives
-	// the client's rights in the same way as any other node.
-	identity, err := c.b.encodeIdentity(c.rare.peer)
-	if err == nil {
-		c.rare.peer, pending.rights, err = c.b.decodeIdentity(identity)
-	}
-	return pending, errors.Join(err, pending.packet.Decode(k.connect))
+	pending.accessVersion = c.b.accessVersions.seen.Load()
+	return pending, pending.packet.Decode(k.connect)
 }
 
 var (

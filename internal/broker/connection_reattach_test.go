@@ -16,10 +16,14 @@ import (
 // gatedOwners is a SessionOwners that accepts no proxied client while it is closed.
 type gatedOwners struct {
 	noRemoteOwners
-	closed atomic.Bool
+	closed   atomic.Bool
+	attempts atomic.Int32
 }
 
-func (o *gatedOwners) Serves(_ int, then func(bool)) { then(!o.closed.Load()) }
+func (o *gatedOwners) Serves(_ int, then func(bool)) {
+	o.attempts.Add(1)
+	then(!o.closed.Load())
+}
 
 // proxiedClient is a client of the node edge whose session is on the node owner.
 type proxiedClient struct {
@@ -67,6 +71,24 @@ func TestReattachInTheMiddleOfALargePacket(t *testing.T) {
 		t.Errorf("received %d bytes that differ from the payload", len(got))
 	}
 	c.quiet()
+}
+
+// A connection is not attached to an owner that lacks the change of access by which the previous
+// owner has denied it an operation.
+func TestReattachWaitsForAccessVersion(t *testing.T) {
+	c := newProxiedClient(t)
+	apply := func(version uint64) { _ = c.owner.ApplyAccessVersion(version, func() error { return nil }) }
+	apply(2)
+	c.write((&mqtt.Publish{Topic: []byte("$SYS/denied"), QoS: 1, PacketID: 1}).Append(nil, mqtt.V5))
+	c.read(mqtt.PUBACK, (&mqtt.Ack{Type: mqtt.PUBACK}).Decode)
+	c.moveSession(func() { c.owner.accessVersions.applied.Store(1) })
+	c.gate.attempts.Store(0)
+	c.edge.until("the proxy has retried", func() bool { return c.gate.attempts.Load() >= 2 || c.edge.Count(Reattached) > 0 })
+	if c.edge.Count(Reattached) > 0 {
+		t.Fatal("the connection is attached to an owner with older users and ACL rules")
+	}
+	apply(2)
+	c.edge.until("the connection is reattached", func() bool { return c.edge.Count(Reattached) == 1 })
 }
 
 func TestUnsafeReattachClosesAndIsCounted(t *testing.T) {

@@ -19,6 +19,9 @@ import (
 // order to slow down a client that keeps retrying.
 func (c *Connection) recordRefusal(w *Worker, what, clientID string, code mqtt.ReasonCode, closesConn bool, logFields ...any) (wait time.Duration) {
 	subject, why := refusalDetails(logFields)
+	if code == mqtt.NotAuthorized {
+		c.reportAccessVersion(w)
+	}
 	if w.traced() {
 		w.traceEvent(c, TraceEvent{What: traceEventName(what), Client: clientID, Topic: subject, Code: code, Detail: why})
 	}

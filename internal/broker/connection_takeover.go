@@ -29,10 +29,10 @@ func (c *Client) user() string {
 	return ""
 }
 
-// blocksTakeover reports whether newUser is barred from taking over a connection or session that
+// BlocksTakeover reports whether newUser is barred from taking over a connection or session that
 // belongs to currentUser. If so, the connection is not closed and the session is not resumed. All
 // takeovers, local or between nodes, use this rule.
-func blocksTakeover(currentUser, newUser string) bool {
+func BlocksTakeover(currentUser, newUser string) bool {
 	return currentUser != "" && currentUser != newUser
 }
 
@@ -96,7 +96,7 @@ func (b *Broker) ReleaseClientID(clientID, user string, then func(contested bool
 	c.mu.Lock()
 	l, owner := c.activeConn, c.user()
 	c.mu.Unlock()
-	if l == nil || blocksTakeover(owner, user) {
+	if l == nil || BlocksTakeover(owner, user) {
 		then(l != nil)
 		return
 	}
@@ -121,7 +121,7 @@ func (b *Broker) TakeOver(clientID, user string, number uint64) bool {
 	if !older {
 		return true
 	}
-	if blocksTakeover(owner, user) {
+	if BlocksTakeover(owner, user) {
 		return false
 	}
 	l.do(func(t *netpoll.Turn) { l.closeForRemoteTakeover(b.worker(t), c, true, nil) })

@@ -62,7 +62,7 @@ func (c *Connection) newTracker(pending *pendingConnect, identity *ClientIdentit
 	packet := p.Append(nil, c.version)
 	h, _, _ := mqtt.ParseHeader(packet)
 	k := &connectionTracker{ListenerInfo: c.ListenerInfo, clientID: pending.id(), user: c.ensureRare().user, connect: packet[h.Size:], version: c.version}
-	if identity != nil && needsIdentity(identity, false) {
+	if identity != nil && needsIdentity(identity) {
 		k.identity = identity
 	}
 	return k

@@ -188,7 +188,7 @@ func (b *Broker) failoverWill(c *Client) *message.Message {
 // its author is no longer authorized to publish it. A retained will is stored with the given
 // version, unless its topic has a newer version. Version 0 counts as newer than all known versions.
 func (b *Broker) PublishWill(clientID string, m *message.Message, version uint64) {
-	if !b.isStillAuthorized(m) || IsEventTopic(m.Topic) { // earlier versions accept such a topic
+	if !b.isStillAuthorized(m) || b.isWillRevoked(clientID, m.Author) || IsEventTopic(m.Topic) {
 		b.reportDeniedWill(clientID, m.Topic)
 	} else if !b.closing.Load() {
 		b.poller.Turn(func(t *netpoll.Turn) {

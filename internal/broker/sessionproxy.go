@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"cmp"
 	"errors"
 	"log/slog"
 	"net"
@@ -34,11 +35,11 @@ type SessionOwners interface {
 
 // IdentityCodec is an Access that can pass an authenticated ClientIdentity on to another node.
 type IdentityCodec interface {
+	RightsRechecker
 	// Encode encodes the identity of an authenticated client.
 	Encode(p *ClientIdentity) ([]byte, error)
-	// Decode decodes an identity on the receiving node and returns the client's Rights, as
-	// Access.Connect does.
-	Decode(peer []byte) (*ClientIdentity, Rights, error)
+	// Decode decodes an identity on the receiving node, which then passes it to Review.
+	Decode(peer []byte) (*ClientIdentity, error)
 }
 
 const (
@@ -86,15 +87,16 @@ func (c *Connection) forwardToOwner(w *Worker, pending *pendingConnect) bool {
 	}
 	probe := pending.reattach == nil && b.limits.Load().Session.ExpiryOf(p) == 0
 	shard := sessionstore.ShardOf(pending.id())
-	waitsForMove := !probe && !pending.forwarded && b.isLeaving(shard)
+	waits := !probe && !pending.forwarded && b.mustWait(shard, pending)
 	switch {
-	case !waitsForMove && b.sessions.Shard(shard) != nil, probe && pending.assigned != "":
+	case !waits && b.sessions.Shard(shard) != nil, probe && pending.assigned != "":
 		return false
 	case pending.forwarded:
 		c.closeForRetry(w)
 		return true
 	}
 	own := c.suspend(pending)
+	own.accessVersion = cmp.Or(own.accessVersion, b.accessVersions.applied.Load())
 	c.conn.SetAlarm(forwardTimeout + connectGracePeriod)
 	j := &forwardedConnect{l: c, connect: own, shard: shard, probe: probe, tracker: c.rare.tracker}
 	if j.tracker == nil && b.canTrack(own) {
@@ -107,6 +109,12 @@ func (c *Connection) forwardToOwner(w *Worker, pending *pendingConnect) bool {
 	j.timeout = time.AfterFunc(patience, func() { c.do(j.giveUp) })
 	j.findOwner()
 	return true
+}
+
+// mustWait reports whether this node cannot attach a connection yet although it serves the shard.
+// Either the shard is about to move, or this node lacks a change of users or ACL rules.
+func (b *Broker) mustWait(shard int, pending *pendingConnect) bool {
+	return b.isLeaving(shard) || b.accessVersions.lacks(pending.accessVersion)
 }
 
 // isPending reports whether the client is still connected and waiting for this CONNECT to be
@@ -131,7 +139,7 @@ func (f *forwardedConnect) RunTask(t *netpoll.Turn) {
 	switch w := f.l.b.worker(t); {
 	case !f.isPending():
 		f.timeout.Stop()
-	case f.node == 0 && w.b.isLeaving(f.shard):
+	case f.node == 0 && w.b.mustWait(f.shard, f.connect):
 		f.retry()
 	case f.node == 0:
 		f.serveHere(w)
@@ -202,15 +210,15 @@ func (b *Broker) encodeIdentity(p *ClientIdentity) ([]byte, error) {
 	return nil, errPeerCodec
 }
 
-// decodeIdentity decodes the result of encodeIdentity and determines the client's rights.
-func (b *Broker) decodeIdentity(data []byte) (*ClientIdentity, Rights, error) {
+// decodeIdentity decodes the result of encodeIdentity.
+func (b *Broker) decodeIdentity(data []byte) (*ClientIdentity, error) {
 	switch codec := b.o.Access.(type) {
 	case nil:
-		return nil, nil, nil
+		return nil, nil
 	case IdentityCodec:
 		return codec.Decode(data)
 	}
-	return nil, nil, errPeerCodec
+	return nil, errPeerCodec
 }
 
 // encodeHeader encodes the client's identity and CONNECT for the node that owns its session.
@@ -218,7 +226,7 @@ func (f *forwardedConnect) encodeHeader() (hello []byte, err error) {
 	c := f.connect
 	v := forwardedConnectHeader{
 		Assigned: c.assigned, Step: c.step, HasWill: c.packet.HasWill, Confirms: true, Tracks: f.tracker != nil, Reattach: c.reattach, Connect: c.body,
-		Discards: f.probe,
+		Discards: f.probe, AccessVersion: c.accessVersion, Refusal: c.refusal,
 	}
 	if v.Peer, err = f.l.b.encodeIdentity(f.l.ensureRare().peer); err != nil {
 		return nil, err
@@ -231,6 +239,10 @@ func (f *forwardedConnect) encodeHeader() (hello []byte, err error) {
 
 // send opens a stream to the owner on mux and sends the CONNECT over it.
 func (f *forwardedConnect) send(w *Worker, mux *netpoll.Mux) {
+	if f.l.reviewPending(w, f.connect) != nil && f.connect.reattach == nil {
+		f.serveHere(w) // refuses the client
+		return
+	}
 	hello, err := f.encodeHeader()
 	if err != nil {
 		f.l.Log(slog.LevelError, "failed to forward the client to the node that owns its session", "client", f.connect.id(), "error", err)
@@ -239,6 +251,10 @@ func (f *forwardedConnect) send(w *Worker, mux *netpoll.Mux) {
 	}
 	mux.Open(w.turn, hello, func(owner *netpoll.Conn) netpoll.Handler {
 		f.owner = owner
-		return &proxyUpstream{ListenerInfo: f.l.ListenerInfo, client: f.l.conn, upstream: owner, clientID: f.connect.id(), shard: f.shard, forwarded: f, tracker: f.tracker}
+		u := &proxyUpstream{ListenerInfo: f.l.ListenerInfo, client: f.l.conn, upstream: owner, clientID: f.connect.id(), shard: f.shard, forwarded: f, tracker: f.tracker}
+		if who := f.l.rare.peer; who != nil && needsIdentity(who) {
+			u.identity = who
+		}
+		return u
 	})
 }

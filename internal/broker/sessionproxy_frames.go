@@ -32,11 +32,15 @@ const (
 	// left.
 	proxyBuffering = 6
 	proxyFlushed   = 7
+	// proxyAccessVersion precedes the denial of an operation. The body holds the version of the
+	// users and ACL rules as a u64; see accessVersions.
+	proxyAccessVersion = 8
 )
 
 // proxyFrameSizes holds the total size in bytes of each kind of proxy frame.
 var proxyFrameSizes = [...]int{
 	proxyAttached: 1 + attachmentSize + 8, proxyDescription: 13, proxyPause: 1, proxyMoved: 1, proxyRefused: 1, proxyBuffering: 1, proxyFlushed: 1,
+	proxyAccessVersion: 9,
 }
 
 // attachmentSize is the size of an encoded attachment: token u64 | term u64 | limits u32.

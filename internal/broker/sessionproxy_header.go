@@ -7,20 +7,23 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/platform/wire"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/mqtt"
 )
 
 // forwardedConnectHeader is the first message on a proxy stream. It carries a CONNECT that the
 // proxying node has authenticated.
 type forwardedConnectHeader struct {
-	Peer     []byte           // client identity, encoded by IdentityCodec
-	Assigned string           // client identifier assigned by the proxying node, if any
-	Step     session.AuthStep // last step of enhanced authentication, if any
-	HasWill  bool             // false if there is no will or the proxying node discarded it
-	Confirms bool             // whether the proxying node supports ownerRequestsConfirm
-	Tracks   bool             // whether the proxying node expects proxy frames
-	Discards bool             // whether the owner should only discard the stored session
-	Reattach *reattachRequest // nil for a new connection
-	Connect  []byte           // the CONNECT packet without its fixed header
+	Peer          []byte           // client identity, encoded by IdentityCodec
+	Assigned      string           // client identifier assigned by the proxying node, if any
+	Step          session.AuthStep // last step of enhanced authentication, if any
+	HasWill       bool             // false if there is no will or the proxying node discarded it
+	Confirms      bool             // whether the proxying node supports ownerRequestsConfirm
+	Tracks        bool             // whether the proxying node expects proxy frames
+	Discards      bool             // whether the owner should only discard the stored session
+	AccessVersion uint64           // see pendingConnect.accessVersion
+	Refusal       error            // why the proxy refuses a reattaching client, or nil
+	Reattach      *reattachRequest // nil for a new connection
+	Connect       []byte           // the CONNECT packet without its fixed header
 }
 
 // Flags of an encoded forwardedConnectHeader.
@@ -31,13 +34,15 @@ const (
 	helloTracks
 	helloReattach
 	helloDiscards
+	helloRefusal
 )
 
 var errHello = errors.New("malformed forwarded CONNECT header")
 
 // encode returns the header in the following format. The strings have a uvarint length prefix.
 //
-//	flags u8 | Peer | Assigned | Step.Method | Step.Data | optional Reattach | Connect
+//	flags u8 | Peer | Assigned | Step.Method | Step.Data | AccessVersion uvarint |
+//	optional Refusal | optional Reattach | Connect
 func (h *forwardedConnectHeader) encode() []byte {
 	b := make([]byte, 1, 16+len(h.Peer)+len(h.Assigned)+len(h.Step.Method)+len(h.Step.Data)+len(h.Connect))
 	if h.HasWill {
@@ -51,6 +56,11 @@ func (h *forwardedConnectHeader) encode() []byte {
 	}
 	b = wire.AppendBytes(wire.AppendBytes(b, h.Peer), h.Assigned)
 	b = wire.AppendBytes(wire.AppendBytes(b, h.Step.Method), h.Step.Data)
+	b = binary.AppendUvarint(b, h.AccessVersion)
+	if h.Refusal != nil {
+		b[0] |= helloRefusal
+		b = appendRefusal(b, h.Refusal)
+	}
 	if h.Tracks {
 		b[0] |= helloTracks
 	}
@@ -73,6 +83,9 @@ func (h *forwardedConnectHeader) decode(b []byte) error {
 	h.Confirms, h.Tracks, h.Discards = b[0]&helloConfirms != 0, b[0]&helloTracks != 0, b[0]&helloDiscards != 0
 	r := wire.Decoder{Rest: b[1:]}
 	h.Peer, h.Assigned, h.Step.Method, h.Step.Data = r.Bytes(), r.Text(), r.Text(), append([]byte(nil), r.Bytes()...)
+	if h.AccessVersion = r.Uvarint(); b[0]&helloRefusal != 0 {
+		h.Refusal = decodeRefusal(&r)
+	}
 	if b[0]&helloReattach != 0 {
 		h.Reattach = decodeReattachRequest(&r)
 	}
@@ -80,6 +93,16 @@ func (h *forwardedConnectHeader) decode(b []byte) error {
 		return errHello
 	}
 	return nil
+}
+
+// appendRefusal appends the one-byte reason code and the length-prefixed reason of an error.
+func appendRefusal(b []byte, refusal error) []byte {
+	code, reason := codeAndReason(refusal)
+	return wire.AppendBytes(append(b, byte(code)), reason)
+}
+
+func decodeRefusal(r *wire.Decoder) error {
+	return &mqtt.Error{Code: mqtt.ReasonCode(r.Byte()), Reason: r.Text()}
 }
 
 // appendReattachRequest appends a request in the following format. The numbers are uvarints, except

@@ -44,6 +44,9 @@ const (
 	// identifier, with a uvarint length prefix, followed by the server reference. Earlier versions
 	// ignore this message.
 	muxDrainClient = 6
+	// muxRevokeClient reports that the proxying node refuses a client. The body holds the number of
+	// the client's stream as a uint32, followed by the refusal; see appendRefusal.
+	muxRevokeClient = 7
 )
 
 // muxTo returns the worker's mux to a node, and starts dialing if there is none.
@@ -260,13 +263,18 @@ func (w *Worker) eachForwardedSocket(visit func(socket *netpoll.Conn, listener s
 	for c := range w.reattaching {
 		visit(c.conn, c.listener)
 	}
+	w.eachProxied(func(p *proxiedConnection) { visit(p.client, p.listener) })
+}
+
+// eachProxied calls visit for each established connection that this event loop proxies.
+func (w *Worker) eachProxied(visit func(*proxiedConnection)) {
 	for _, k := range w.muxes {
 		if k.mux == nil {
 			continue
 		}
 		k.mux.Each(func(h netpoll.Handler) {
 			if u := h.(*proxyUpstream); u.forwarded == nil && u.client != nil {
-				visit(u.client, u.listener)
+				visit((*proxiedConnection)(u))
 			}
 		})
 	}
@@ -287,6 +295,7 @@ type muxServer struct {
 // Connection and by unconfirmedConnection, the two handlers that the client's stream can have.
 type forwardedClient interface {
 	leaveWithNode(w *Worker, server string)
+	revoke(w *Worker, refusal error)
 }
 
 // leaveWithNode disconnects a client because the node that has the client's socket is stopping or
@@ -309,6 +318,12 @@ func (s *muxServer) HandleControl(t *netpoll.Turn, what []byte) {
 	}
 	if len(what) > 0 && what[0] == muxDrainClient {
 		s.drainClient(s.b.worker(t), wire.Decoder{Rest: what[1:]})
+		return
+	}
+	if len(what) > muxHeaderSize && what[0] == muxRevokeClient {
+		if c, ok := s.mux.Stream(binary.LittleEndian.Uint32(what[1:])).(forwardedClient); ok {
+			c.revoke(s.b.worker(t), decodeRefusal(&wire.Decoder{Rest: what[muxHeaderSize:]}))
+		}
 		return
 	}
 	if len(what) < muxHeaderSize || what[0] != muxProbeSession {
@@ -354,11 +369,11 @@ func (s *muxServer) Opened(c *netpoll.Conn, hello []byte) netpoll.Handler {
 	if err == nil {
 		err = packet.Decode(v.Connect)
 	}
-	pending := &pendingConnect{packet: packet, body: v.Connect, assigned: v.Assigned, step: v.Step, reviewCount: b.recheckCount.Load(), paused: true, owned: true, forwarded: true}
+	pending := &pendingConnect{packet: packet, body: v.Connect, assigned: v.Assigned, step: v.Step, refusal: v.Refusal, accessVersion: v.AccessVersion, paused: true, owned: true, forwarded: true}
 	packet.HasWill, pending.proxyTracks, pending.reattach, pending.discards = v.HasWill, v.Tracks, v.Reattach, v.Discards
 	var peer *ClientIdentity
 	if err == nil {
-		peer, pending.rights, err = b.decodeIdentity(v.Peer)
+		peer, err = b.decodeIdentity(v.Peer)
 	}
 	if err != nil {
 		b.o.Log.Warn("failed to accept a client forwarded by another node", "error", err)
@@ -391,7 +406,7 @@ func (c *Connection) resumeForwarded(t *netpoll.Turn, pending *pendingConnect, h
 	}
 	shard := c.b.sessions.Shard(sessionstore.ShardOf(pending.id())) // nil if it has just closed
 	switch w := c.b.worker(t); {
-	case !here || c.b.closing.Load() || shard == nil || shard.Leaving.Load():
+	case !here || c.b.closing.Load() || shard == nil || shard.Leaving.Load() || c.b.accessVersions.lacks(pending.accessVersion):
 		c.closeForRetry(w) // the proxying node retries until it finds the next owner
 	case proxyConfirms:
 		sendBytes(t, c.conn, []byte{ownerRequestsConfirm})

@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"encoding/binary"
 	"errors"
 	"io"
 
@@ -14,6 +15,7 @@ type proxiedConnection struct {
 	*ListenerInfo
 	client, upstream *netpoll.Conn // client is nil once it has closed
 	clientID         string
+	identity         *ClientIdentity // nil if it can be rebuilt; see needsIdentity
 	shard            int
 	forwarded        *forwardedConnect  // nil once the owner has accepted the client
 	tracker          *connectionTracker // nil if the connection cannot be reattached
@@ -29,6 +31,7 @@ type proxiedConnection struct {
 	attached  bool // the owner has sent proxyAttached
 	pausing   bool // the owner has sent proxyPause
 	draining  bool // close the connection instead of reattaching it; see Broker.Drain
+	revoked   bool // a review on this node has refused the client, whose input is no longer read
 	moved     bool // the stream closes because the session has another owner
 }
 
@@ -51,7 +54,7 @@ func (d *proxyDownstream) Data(t *netpoll.Turn, b []byte) (used int, err error) 
 	if d.tracker != nil && d.tracker.leaving && len(b) == 0 {
 		return 0, nil
 	}
-	if d.tracker != nil && d.tracker.leaving || d.upstream.Backlog() >= proxyBacklog || d.pausing && d.partialInput == 0 {
+	if d.revoked || d.tracker != nil && d.tracker.leaving || d.upstream.Backlog() >= proxyBacklog || d.pausing && d.partialInput == 0 {
 		d.client.Pause() // resumed by proxyUpstream.Drained, or after reattachment
 		return 0, nil
 	}
@@ -138,14 +141,14 @@ func (u *proxyUpstream) Data(t *netpoll.Turn, b []byte) (used int, err error) {
 			sendBytes(t, u.upstream, b[:1])
 		}
 		if u.forwarded.connect.reattach == nil && !u.forwarded.probe {
-			u.adoptClient()
+			u.adoptClient(t)
 		}
 	}
 	if u.forwarded != nil && u.forwarded.probe {
 		if used == len(b) {
 			return used, nil // the owner discards the stored session and closes the stream
 		}
-		u.adoptClient() // the owner refuses the client
+		u.adoptClient(t) // the owner refuses the client
 	}
 	switch {
 	case u.client == nil:
@@ -172,12 +175,37 @@ func (u *proxyUpstream) endForwarding() {
 }
 
 // adoptClient starts forwarding the client's input.
-func (u *proxyUpstream) adoptClient() {
+func (u *proxyUpstream) adoptClient(t *netpoll.Turn) {
+	stale := u.forwarded.connect.reviewCount != u.b.recheckCount.Load()
 	u.endForwarding()
 	u.client.SetHandler((*proxyDownstream)(u))
 	u.client.SetAlarm(0)
 	u.client.Resume()
 	u.b.proxied.Add(1)
+	if stale {
+		(*proxiedReview)(u).RunTask(t)
+	}
+}
+
+// proxiedReview is a task that reviews a proxied client on the node that has its socket.
+type proxiedReview proxiedConnection
+
+// RunTask stops the input of a refused client, and has the owner disconnect it. The socket stays
+// open until then, so that the refusal reaches the next owner if the session moves first.
+func (r *proxiedReview) RunTask(t *netpoll.Turn) {
+	if r.revoked || r.client == nil || r.client.Handler() != (*proxyDownstream)(r) {
+		return
+	}
+	_, err := r.review(t, r.client, r.clientID, r.identity)
+	if err == nil {
+		return
+	}
+	r.revoked = true
+	r.client.Pause()
+	r.client.HoldClose()
+	r.client.SetAlarm(forwardTimeout)
+	request := binary.LittleEndian.AppendUint32([]byte{muxRevokeClient}, r.upstream.StreamNumber())
+	r.upstream.Mux().SendControl(t, appendRefusal(request, err))
 }
 
 // handleOutput handles the packet or proxy frame at the start of b, and returns the number of bytes
@@ -212,12 +240,14 @@ func (u *proxyUpstream) handleFrame(t *netpoll.Turn, frame []byte) error {
 		if u.forwarded != nil {
 			u.tracker.state.ForgetNumbersAbove(restored)
 			u.b.worker(t).finishReattach(u.forwarded.l)
-			u.adoptClient()
+			u.adoptClient(t)
 		}
 	case proxyDescription:
 		u.tracker.observeDescription(decodeDescription(frame))
 	case proxyBuffering, proxyFlushed:
 		u.tracker.observeBuffering(t.Awake(), frame[0])
+	case proxyAccessVersion:
+		u.b.accessVersions.observe(binary.LittleEndian.Uint64(frame[1:]))
 	case proxyPause:
 		if u.pausing = true; u.partialInput == 0 {
 			(*proxyDownstream)(u).confirmPause(t)
@@ -235,7 +265,7 @@ func (u *proxyUpstream) handleFrame(t *netpoll.Turn, frame []byte) error {
 }
 
 func (u *proxyUpstream) Drained(*netpoll.Turn) {
-	if u.forwarded == nil && u.client != nil && (u.tracker == nil || !u.tracker.leaving) {
+	if u.forwarded == nil && u.client != nil && !u.revoked && (u.tracker == nil || !u.tracker.leaving) {
 		u.client.Resume()
 	}
 }

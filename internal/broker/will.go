@@ -292,7 +292,7 @@ func (h *heldWills) dropOfClient(id string, which func(h *heldWill) bool) {
 func (b *Broker) forgetHeldWill(clientID, user string, number uint64) {
 	b.wills.mu.Lock()
 	defer b.wills.mu.Unlock()
-	b.wills.dropOfClient(clientID, func(h *heldWill) bool { return h.number < number && !blocksTakeover(h.user, user) })
+	b.wills.dropOfClient(clientID, func(h *heldWill) bool { return h.number < number && !BlocksTakeover(h.user, user) })
 }
 
 // scheduleExpiry sets a timer for an offline client's next deadline: publishing its delayed will

@@ -110,5 +110,6 @@ func (r *sessionRestorer) startTimers() {
 		}
 		x.client.mu.Unlock()
 	}
+	r.b.purgeSessions()
 	r.b.clients.each(r.b.scheduleExpiry)
 }

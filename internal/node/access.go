@@ -1,7 +1,6 @@
 package node
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -116,7 +115,9 @@ func openAccess(cfg *config.Config, log *slog.Logger, o *options) (defaultAccess
 	if o.access != nil && o.forwarded == nil && cfg.Cluster.Address != "" {
 		return defaultAccess{}, errNoForwardedRights
 	}
-	l, err := access.OpenLogins(loginOptions(cfg, o.disk.IsOnOS()), log)
+	logins := loginOptions(cfg, o.disk.IsOnOS())
+	logins.External = o.access != nil
+	l, err := access.OpenLogins(logins, log)
 	if err != nil {
 		return defaultAccess{}, err
 	}
@@ -163,12 +164,13 @@ type defaultAccess struct {
 }
 
 // skipLogin reports whether the client's listener skips authentication, and if so returns the
-// client's rights. It still returns an error for a revoked certificate.
+// result of Review.
 func (a defaultAccess) skipLogin(p *broker.ClientIdentity) (rights broker.Rights, skipped bool, err error) {
 	if !a.listeners.acceptWithoutLogin(p) {
 		return nil, false, nil
 	}
-	return a.rights(p), true, a.CheckStillValid(p)
+	rights, err = a.Review(p)
+	return rights, true, err
 }
 
 func (a defaultAccess) Connect(ctx context.Context, p *broker.ClientIdentity, password []byte) (broker.Rights, error) {
@@ -178,7 +180,7 @@ func (a defaultAccess) Connect(ctx context.Context, p *broker.ClientIdentity, pa
 	if err := a.Login(ctx, p, password); err != nil {
 		return nil, err
 	}
-	return a.rights(p), a.listeners.check(p)
+	return a.Review(p)
 }
 
 func (a defaultAccess) Recall(p *broker.ClientIdentity, password []byte) (rights broker.Rights, known bool, err error) {
@@ -188,7 +190,8 @@ func (a defaultAccess) Recall(p *broker.ClientIdentity, password []byte) (rights
 	if known, err = a.Authenticator.LoginCached(p, password); !known || err != nil {
 		return nil, known, err
 	}
-	return a.rights(p), true, a.listeners.check(p)
+	rights, err = a.Review(p)
+	return rights, true, err
 }
 
 // Encode implements broker.IdentityCodec.
@@ -197,16 +200,12 @@ func (a defaultAccess) Encode(p *broker.ClientIdentity) ([]byte, error) {
 }
 
 // Decode implements broker.IdentityCodec.
-func (a defaultAccess) Decode(peer []byte) (*broker.ClientIdentity, broker.Rights, error) {
-	p, err := a.Authenticator.DecodeIdentity(peer)
-	if err != nil {
-		return nil, nil, err
-	}
-	return p, a.rights(p), nil
+func (a defaultAccess) Decode(peer []byte) (*broker.ClientIdentity, error) {
+	return a.DecodeIdentity(peer)
 }
 
 // Author implements broker.RetainedAuthorCheck.
-func (a defaultAccess) Author(p *broker.ClientIdentity) string { return p.Author() }
+func (a defaultAccess) Author(p *broker.ClientIdentity, will bool) string { return p.Author(will) }
 
 // StillMay implements broker.RetainedAuthorCheck.
 func (a defaultAccess) StillMay(author string, topic []byte, qos byte, retain bool) bool {
@@ -221,6 +220,7 @@ func (a defaultAccess) reload(cfg *config.Config, keeps bool, shared *accessfile
 		return err
 	}
 	o := loginOptions(cfg, keeps)
+	o.External = a.hasExternal
 	if text, path := shared.Text(datadir.Users); text != nil {
 		o.Users, o.UsersText = path, text
 	}
@@ -232,6 +232,24 @@ func (a defaultAccess) reload(cfg *config.Config, keeps bool, shared *accessfile
 	return nil
 }
 
+// applyShared puts the cluster's users and ACL rules into effect. It reads no local file, so it
+// works on a node whose other access settings cannot be reloaded.
+func (a defaultAccess) applyShared(shared *accessfiles.ClusterSync) error {
+	if text, path := shared.Text(datadir.Users); text != nil {
+		if err := a.SetUsers(path, *text); err != nil {
+			return err
+		}
+	}
+	if text, path := shared.Text(datadir.Rules); text != nil {
+		set, err := access.ParseRules([]byte(*text), path)
+		if err != nil {
+			return err
+		}
+		a.rules.Set(set)
+	}
+	return nil
+}
+
 // warnIfNoUsers logs a warning if an ACL rule names users or groups but no authentication method is
 // configured.
 func (a defaultAccess) warnIfNoUsers(log *slog.Logger) {
@@ -240,19 +258,20 @@ func (a defaultAccess) warnIfNoUsers(log *slog.Logger) {
 	}
 }
 
-// Review implements broker.RightsRechecker.
+// Review implements broker.RightsRechecker. It is the only source of a client's rights: every login
+// ends with it too.
 func (a defaultAccess) Review(p *broker.ClientIdentity) (broker.Rights, error) {
-	if err := cmp.Or(a.CheckStillValid(p), a.listeners.recheck(p)); err != nil {
+	p, err := a.Authenticator.Review(p)
+	if err == nil && !p.Forwarded {
+		err = a.listeners.check(p)
+	}
+	if err != nil {
 		return nil, err
 	}
-	return a.rights(a.WithCurrentGroups(p)), nil
-}
-
-func (a defaultAccess) rights(p *broker.ClientIdentity) broker.Rights {
 	if r := a.rules.For(p); r != nil {
-		return r
+		return r, nil
 	}
-	return nil
+	return nil, nil
 }
 
 // Prove starts MQTT 5 enhanced authentication. Enhanced authentication verifies a password, so
@@ -264,4 +283,4 @@ func (a defaultAccess) Prove(p *broker.ClientIdentity, method string) (session.M
 	return a.BeginEnhancedAuth(p, method)
 }
 
-func (a defaultAccess) Proven(p *broker.ClientIdentity) broker.Rights { return a.rights(p) }
+func (a defaultAccess) Proven(p *broker.ClientIdentity) (broker.Rights, error) { return a.Review(p) }

@@ -32,7 +32,7 @@ func (a *externalAccess) Connect(ctx context.Context, p *broker.ClientIdentity, 
 	if err != nil {
 		return nil, err
 	}
-	return withExternalRights(a.builtin.rights(p), p), a.builtin.listeners.check(p)
+	return a.Review(p)
 }
 
 // Recall implements broker.CachingAccess. It accepts the clients of listeners that skip
@@ -52,19 +52,21 @@ func (a *externalAccess) Review(p *broker.ClientIdentity) (broker.Rights, error)
 func (a *externalAccess) Encode(p *broker.ClientIdentity) ([]byte, error) { return a.builtin.Encode(p) }
 
 // Decode implements broker.IdentityCodec.
-func (a *externalAccess) Decode(peer []byte) (*broker.ClientIdentity, broker.Rights, error) {
-	p, r, err := a.builtin.Decode(peer)
-	if err != nil || p.IsExempt() {
-		return p, r, err
+func (a *externalAccess) Decode(peer []byte) (*broker.ClientIdentity, error) {
+	p, err := a.builtin.Decode(peer)
+	if err == nil && !p.IsExempt() {
+		p.ExternalRights, err = a.forwarded(p)
 	}
-	if p.ExternalRights, err = a.forwarded(p); err != nil {
-		return nil, nil, err
-	}
-	return p, withExternalRights(r, p), nil
+	return p, err
 }
 
 // Author implements broker.RetainedAuthorCheck.
-func (a *externalAccess) Author(p *broker.ClientIdentity) string { return a.builtin.Author(p) }
+func (a *externalAccess) Author(p *broker.ClientIdentity, will bool) string {
+	return a.builtin.Author(p, will)
+}
+
+// ReviewAuthor implements broker.RetainedAuthorCheck.
+func (a *externalAccess) ReviewAuthor(author string) bool { return a.builtin.ReviewAuthor(author) }
 
 // StillMay implements broker.RetainedAuthorCheck. It checks only the ACL rules. The author that is
 // stored with a retained message is not enough to determine the rights that the embedding program

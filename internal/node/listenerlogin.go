@@ -5,58 +5,39 @@ import (
 	"strings"
 	"sync/atomic"
 
+	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/access/rules"
 	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/transport/listener"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
 // listenerLogins holds the login mode of each listener; see config.Listener.Login. It is safe for
 // concurrent use.
 type listenerLogins struct {
-	modes atomic.Pointer[map[string]listenerLogin]
-}
-
-type listenerLogin struct {
-	mode    string
-	changed bool // a reload has changed the mode
+	modes atomic.Pointer[map[string]string]
+	open  atomic.Pointer[listener.Set] // nil until the listeners are open
 }
 
 func newListenerLogins(cfg *config.Config) *listenerLogins {
 	l := new(listenerLogins)
-	l.modes.Store(new(map[string]listenerLogin))
 	l.set(cfg)
 	return l
 }
 
-// set applies the modes in cfg. Calls must not overlap.
+// set applies the modes in cfg.
 func (l *listenerLogins) set(cfg *config.Config) {
-	all := map[string]listenerLogin{adminListenerName: {mode: internalLogin}}
+	all := map[string]string{adminListenerName: internalLogin}
 	for name, c := range cfg.Listeners {
-		old, existed := (*l.modes.Load())[name]
-		all[name] = listenerLogin{c.Login, old.changed || existed && old.mode != c.Login}
+		all[name] = c.Login
 	}
 	l.modes.Store(&all)
 }
 
 // modeOf returns the login mode of a listener. It returns "" for a pseudo-listener that has no
 // login mode. A pseudo-listener is the listener name given to a kind of in-process connection.
-func (l *listenerLogins) modeOf(listener string) string { return (*l.modes.Load())[listener].mode }
-
-var errLoginModeChanged = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "the listener now requires authentication"}
-
-// recheck checks a connected client that skipped authentication. It returns an error if a reload
-// has since changed the client's listener to a stricter login mode.
-func (l *listenerLogins) recheck(p *broker.ClientIdentity) error {
-	login := (*l.modes.Load())[p.Listener]
-	if !login.changed || login.mode == "off" || p.User != "" {
-		return nil
-	}
-	if login.mode != "auto" || len(p.Rules) == 1 && p.Rules[0].Place == loginSetting(p.Listener) {
-		return errLoginModeChanged
-	}
-	return nil
-}
+func (l *listenerLogins) modeOf(listener string) string { return (*l.modes.Load())[listener] }
 
 func loginSetting(listener string) string { return "listeners." + listener + ".login" }
 
@@ -112,8 +93,7 @@ func (l *listenerLogins) acceptWithoutLogin(p *broker.ClientIdentity) bool {
 	case login != internalLogin && !strings.HasPrefix(p.Listener, connectorListenerName("")):
 		return false
 	}
-	p.User = "" // clear the user name, because it was not verified
-	p.Rules = []*rules.Rule{{Allow: true, Actions: actions, Place: place}}
+	p.Exempt(actions, place)
 	return true
 }
 
@@ -121,12 +101,21 @@ var errCredentialsRequired = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "this
 
 var errCertificateRequired = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "this listener requires a client certificate that contains a user name"}
 
-// check returns an error if the client did not authenticate in the way that its listener requires.
+var errLoginModeChanged = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "the listener now requires authentication"}
+
+var errUntrustedIssuer = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "the listener no longer trusts the CA of the client certificate"}
+
+// check returns an error if the client did not authenticate in the way that its listener now
+// requires.
 func (l *listenerLogins) check(p *broker.ClientIdentity) error {
-	switch login := l.modeOf(p.Listener); {
+	switch login, open := l.modeOf(p.Listener), l.open.Load(); {
+	case p.Chains != nil && open != nil && !open.Trusts(p.Listener, p.Chains):
+		return errUntrustedIssuer
+	case p.IsExempt() && login != "off" && !isOwnListener(p.Listener):
+		return errLoginModeChanged
 	case login == "required" && !p.IsAuthenticated():
 		return errCredentialsRequired
-	case login == "certificate" && !p.AuthenticatedByCertificate():
+	case login == "certificate" && p.Method != access.ByCertificate:
 		return errCertificateRequired
 	}
 	return nil

@@ -150,7 +150,7 @@ type Node struct {
 	memory     int64                          // memory limit of the process, in bytes
 	hasDataDir bool                           // whether node.data_dir is on a persistent disk
 	source     func() (*config.Config, error) // loads the settings for a reload; may be nil
-	reload     sync.Mutex                     // guards config and accessSync
+	reload     reloadLock                     // guards config and accessSync
 	config     *config.Config                 // the settings currently in effect
 	accessSync *accessfiles.ClusterSync       // nil on a standalone node
 	stopping   atomic.Bool
@@ -229,7 +229,7 @@ func startNode(ctx context.Context, cfg *config.Config, log *slog.Logger, o opti
 	n := &Node{
 		log: log, logs: logs, name: cfg.Node.Name, config: cfg, source: o.source, access: access, hasDataDir: o.disk.IsOnOS(),
 		poller: poller, broker: broker.New(bo, poller), starting: newStartProgress(ctx, log), memory: bo.MemoryLimit, tracer: bo.Tracer,
-		drainRate: cfg.Node.DrainRate,
+		drainRate: cfg.Node.DrainRate, reload: make(reloadLock, 1),
 	}
 	n.watchCtx, n.stopWatchers = context.WithCancel(context.Background())
 	n.queueing = queueing.New(n.broker, queueing.Options{Log: log, Clock: now, MaxUnderWay: int(cfg.Queues.MaxUnsynced) / len(poller.Loops()), Open: cfg.Queues.AutoCreate == "true"})
@@ -269,6 +269,7 @@ func (n *Node) start(ctx context.Context, cfg *config.Config, o *options) (err e
 	n.bans = bans.Open(n.store.Replicas, n.broker, n.poller.Clock(), n.log)
 	n.bans.SetFlappingPolicy(flappingPolicy(cfg))
 	n.broker.Start()
+	n.watchers.Go(n.watchAccessChanges)
 	if err := n.startRouting(ctx); err != nil {
 		return errors.Join(err, n.Stop(ctx))
 	}
@@ -279,6 +280,7 @@ func (n *Node) start(ctx context.Context, cfg *config.Config, o *options) (err e
 	if n.listeners, err = n.listen(ctx, cfg); err != nil {
 		return errors.Join(err, n.Stop(ctx))
 	}
+	n.access.listeners.open.Store(n.listeners)
 	n.connectors = connector.Start(connector.Options{
 		Log: n.log, Queues: n.store.Queues, Retained: n.broker.RetainedStore(), Enter: n.connectAsConnector, Identity: n.store.Member.ID().Cluster,
 		Dir: n.store.Dir, Drops: n.broker.Drops(), MemoryLimit: n.memory, DefersSyncs: cfg.Storage.SyncInterval > 0,
@@ -290,7 +292,6 @@ func (n *Node) start(ctx context.Context, cfg *config.Config, o *options) (err e
 		}
 	}
 	n.access.warnIfNoUsers(n.log)
-	n.watchers.Go(n.watchAccessChanges)
 	n.watchers.Go(func() { n.bans.RecordFlapping(n.watchCtx) })
 	n.serveAdmin(cfg)
 	return nil

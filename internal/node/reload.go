@@ -19,10 +19,20 @@ import (
 	"github.com/millrace-mq/millrace/internal/node/membership"
 )
 
+// reloadLock serializes reloads. Its holder waits for the event loops and for other nodes, which
+// the simulation does not allow for a sync.Mutex. Create it with a capacity of 1.
+type reloadLock chan struct{}
+
+// Lock acquires the lock.
+func (l reloadLock) Lock() { l <- struct{}{} }
+
+// Unlock releases the lock.
+func (l reloadLock) Unlock() { <-l }
+
 // ReloadFiles reloads certificates, users and ACL rules, and also the settings if WithSettings was
 // used. Certificates and settings are reloaded independently, so a failure in one does not block
 // the other. All errors are logged and returned joined. Existing connections stay open, except
-// those of removed users.
+// those of clients that could no longer log in.
 func (n *Node) ReloadFiles() error {
 	_, err := n.reloadFiles()
 	return err
@@ -128,7 +138,7 @@ func (n *Node) applySettings(cfg *config.Config) (report admin.ReloadReport, err
 		limits := brokerLimits(now)
 		n.broker.SetLimits(&limits)
 		n.listeners.SetLimits(listenerLimits(now))
-		if slices.Contains(taken, "quotas") && n.accessSync == nil {
+		if slices.Contains(taken, "quotas") && (n.accessSync == nil || !n.hasDataDir) {
 			n.broker.SetQuotas(quotas(now))
 		}
 		n.log.Info("settings reloaded", "changed", taken)
@@ -183,17 +193,19 @@ func (n *Node) setConnectors(cfg *config.Config) error {
 // rechecks the rights of existing clients. The caller must hold n.reload.
 //
 // It returns two errors. The first describes local changes that did not take effect because they
-// could not be replicated. If the second (err) is not nil, the whole previous configuration stays
-// in effect.
+// could not be replicated. If the second (err) is not nil, the previous configuration stays in
+// effect, except for the users and ACL rules that the cluster has accepted.
 func (n *Node) reloadAccess(cfg *config.Config) (untold, err error) {
 	if n.accessSync != nil {
 		if err = n.accessSync.Check(cfg); err != nil {
+			n.applySharedAccess()
 			return nil, err
 		}
 		untold = n.accessSync.PushChanges(context.Background(), cfg, true)
 		n.applyClusterQuotas()
 	}
-	if err = n.access.reload(cfg, n.hasDataDir, n.accessSync); err != nil {
+	if err = n.applyAccess(func() error { return n.access.reload(cfg, n.hasDataDir, n.accessSync) }); err != nil {
+		n.applySharedAccess()
 		return nil, err
 	}
 	n.broker.RecheckRights()
@@ -204,9 +216,11 @@ func (n *Node) reloadAccess(cfg *config.Config) (untold, err error) {
 
 // ReloadCertificates reloads TLS certificates and keys, and returns the names of the listeners that
 // were updated. A listener whose new certificate is unusable keeps the previous one and is named in
-// the error. Existing connections are not affected.
+// the error. Existing connections stay open, unless their client certificate's CA was removed.
 func (n *Node) ReloadCertificates() (listeners []string, err error) {
-	listeners, err = n.listeners.Reload()
+	if listeners, err = n.listeners.Reload(); len(listeners) > 0 {
+		n.broker.RecheckRights()
+	}
 	if n.admin != nil {
 		there, wrong := n.admin.ReloadCertificate()
 		if err = errors.Join(err, wrong); there && wrong == nil {
@@ -217,14 +231,16 @@ func (n *Node) ReloadCertificates() (listeners []string, err error) {
 }
 
 // startAccessSync synchronizes the users, ACL rules and quotas of a starting node with the cluster.
-// It does nothing on a standalone node or without a data directory.
+// It does nothing on a standalone node.
 func (n *Node) startAccessSync(ctx context.Context, cfg *config.Config) (err error) {
-	if n.store.Member.Mesh() == nil || !n.hasDataDir {
+	if n.store.Member.Mesh() == nil {
 		return nil
 	}
-	c, err := accessfiles.Open(n.store.Replicas, n.store.Dir, cfg.Node.DataDir, n.log)
-	if err != nil {
-		return err
+	c := accessfiles.Follow(n.store.Replicas)
+	if n.hasDataDir {
+		if c, err = accessfiles.Open(n.store.Replicas, n.store.Dir, cfg.Node.DataDir, n.log); err != nil {
+			return err
+		}
 	}
 	n.reload.Lock()
 	defer n.reload.Unlock()
@@ -236,7 +252,29 @@ func (n *Node) startAccessSync(ctx context.Context, cfg *config.Config) (err err
 	}
 	n.accessSync = c
 	n.applyClusterQuotas()
-	return n.access.reload(cfg, n.hasDataDir, c)
+	return n.applyAccess(func() error { return n.access.reload(cfg, n.hasDataDir, c) })
+}
+
+// applyAccess calls apply, which puts the users and ACL rules in n.accessSync into effect, and
+// tells the broker their version. The caller must hold n.reload.
+func (n *Node) applyAccess(apply func() error) error {
+	if n.accessSync == nil {
+		return apply()
+	}
+	return n.broker.ApplyAccessVersion(n.accessSync.Version(), apply)
+}
+
+// applySharedAccess applies the cluster's users, ACL rules and quotas to all clients, without
+// reading local files. It does nothing on a standalone node. The caller must hold n.reload.
+func (n *Node) applySharedAccess() {
+	if n.accessSync == nil {
+		return
+	}
+	if err := n.applyAccess(func() error { return n.access.applyShared(n.accessSync) }); err != nil {
+		n.log.Error("failed to apply the cluster's users and ACL rules", "error", err)
+	}
+	n.broker.RecheckRights()
+	n.applyClusterQuotas()
 }
 
 // applyClusterQuotas applies the cluster's quotas if they have changed. The caller must hold
@@ -269,12 +307,10 @@ func (n *Node) applyAccessChanges() {
 	if !c.PullChanges() {
 		return
 	}
-	err := errors.Join(c.UpdateFiles(n.config), n.access.reload(n.config, n.hasDataDir, c))
-	if err != nil {
-		n.log.Error("failed to apply users and ACL rules changed on another node", "error", err)
+	if err := c.UpdateFiles(n.config); err != nil {
+		n.log.Error("failed to write the users and ACL rules changed on another node to local files", "error", err)
 	}
-	n.broker.RecheckRights()
-	n.applyClusterQuotas()
+	n.applySharedAccess()
 	n.log.Info("users, ACL rules or quotas changed on another node", "clients", n.Admits())
 }
 

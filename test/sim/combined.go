@@ -83,13 +83,16 @@ func combineFeatures(seed uint64) *Plan {
 	for range pick(c.r, 0, 0, 1, 3) {
 		c.Faults = append(c.Faults, c.newFault(reload, 0))
 	}
-	if seed >= firstDamageSeed {
+	if firstDamageSeed <= seed && seed < firstAccessSeed {
 		c.addDamage()
 	}
 	if firstDoubleFailureSeed <= seed && seed < firstDamageSeed {
 		c.Faults = append(c.Faults, c.newFault(pick(c.r, killPair, cutPair), c.between(time.Second, 25*time.Second)))
 	} else if c.Nodes == 5 {
 		c.separateOutages()
+	}
+	if seed >= firstAccessSeed {
+		c.addDemotedUsers()
 	}
 	if c.Nodes > 1 {
 		c.limitLoad(pick(c.r, 15, 15, 30, 30, 30, 60, 60, 150.0))
@@ -336,6 +339,9 @@ func (p *Plan) listSettings() []string {
 	// Set history.max_bytes explicitly. Its default depends on the capacity of the disk, and some
 	// faults change that capacity.
 	settings := []string{fmt.Sprint("history.enabled=", p.History), "history.max_bytes=1GiB"}
+	if p.hasUsers() {
+		settings = append(settings, "access.anonymous=true")
+	}
 	if p.Replicas > 0 {
 		settings = append(settings, fmt.Sprint("cluster.replication_factor=", p.Replicas))
 	}

@@ -56,6 +56,9 @@ const (
 	// ruleStay: the clients of a healthy node stay connected while other nodes stop, fail or
 	// return.
 	ruleStay = "stay"
+	// ruleAccess: once the broker has denied a publish, it accepts no later one to the same topic
+	// on that connection. A user that has lost a permission is denied by the end of the run.
+	ruleAccess = "access"
 )
 
 // checkAnswers checks ruleAnswer. It is called answerTime after the last fault.

@@ -68,6 +68,7 @@ const (
 	retainedWriter // publishes retained messages
 	presenceClient // publishes a retained online message and has a will message
 	consumer       // consumes from a queue
+	demotedUser    // publishes as a user that loses the permission after OnlineFor
 )
 
 // topics is the number of topics that publishers choose from.
@@ -152,6 +153,7 @@ const (
 	firstCombinedSeed        = 60_000_000
 	firstDoubleFailureSeed   = 70_000_000
 	firstDamageSeed          = 80_000_000
+	firstAccessSeed          = 90_000_000
 )
 
 // addBadLinkRestart adds faults on both links of one node, and restarts a node at about the same
@@ -270,7 +272,7 @@ func (p *Plan) String() string {
 
 // String describes the client's behavior.
 func (p PlannedClient) String() string {
-	does := []string{"publishes to", "subscribes to", "subscribes to", "publishes retained messages under", "publishes its presence to", "consumes from"}[p.Role]
+	does := []string{"publishes to", "subscribes to", "subscribes to", "publishes retained messages under", "publishes its presence to", "consumes from", "publishes as a user to"}[p.Role]
 	s := fmt.Sprintf("%s %s %s at QoS %d", p.Name, does, p.Topic, p.QoS)
 	if p.Interval > 0 {
 		s += fmt.Sprintf(", every %v", p.Interval)
@@ -294,6 +296,8 @@ func (p PlannedClient) String() string {
 		s += fmt.Sprintf(", replaying the history after %v", p.ConnectDelay)
 	}
 	switch {
+	case p.Role == demotedUser:
+		s += fmt.Sprintf(", and loses that permission after %v", p.OnlineFor)
 	case p.OnlineFor > 0 && p.Role == retainedWriter:
 		s += fmt.Sprintf(", for %v", p.OnlineFor)
 	case p.OnlineFor > 0:

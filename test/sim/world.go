@@ -76,6 +76,7 @@ func (p *Plan) Run(log *slog.Logger) *RunReport {
 	}
 	w.forEachNode(w.start)
 	w.logEvent("", "%d nodes are ready", p.Nodes)
+	w.createUsers()
 	w.epoch = time.Now()
 	var people, faults sync.WaitGroup
 	for i := range p.Clients {

@@ -35,16 +35,29 @@ func SelfSignedRSA(host string) tls.Certificate {
 }
 
 // NewCA returns the certificate of a new certificate authority with the given common name.
-func NewCA(name string) tls.Certificate {
-	return generate(&x509.Certificate{
+func NewCA(name string) tls.Certificate { return generate(caTemplate(name), nil, nil) }
+
+func caTemplate(name string) *x509.Certificate {
+	return &x509.Certificate{
 		Subject: pkix.Name{CommonName: name}, IsCA: true, BasicConstraintsValid: true,
 		KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageCRLSign | x509.KeyUsageDigitalSignature,
-	}, nil, nil)
+	}
 }
 
 // Issue returns a certificate that is signed by ca. Each host is a DNS name or an IP address.
 func Issue(ca tls.Certificate, subject pkix.Name, hosts ...string) tls.Certificate {
 	return generate(&x509.Certificate{Subject: subject}, &ca, hosts)
+}
+
+// IssueUntil is like Issue for a client certificate that expires at the given time, rounded down to
+// a second.
+func IssueUntil(ca tls.Certificate, subject pkix.Name, until time.Time) tls.Certificate {
+	return generate(&x509.Certificate{Subject: subject, NotAfter: until}, &ca, nil)
+}
+
+// IssueCA returns the certificate of an intermediate certificate authority that is signed by ca.
+func IssueCA(ca tls.Certificate, name string) tls.Certificate {
+	return generate(caTemplate(name), &ca, nil)
 }
 
 // generate completes and signs template. If issuer is nil, the certificate is self-signed.
@@ -54,7 +67,9 @@ func generate(template *x509.Certificate, issuer *tls.Certificate, hosts []strin
 
 func signTemplate(key crypto.Signer, template *x509.Certificate, issuer *tls.Certificate, hosts []string) tls.Certificate {
 	template.SerialNumber = big.NewInt(lastSerial.Add(1))
-	template.NotBefore, template.NotAfter = time.Now().Add(-time.Hour), time.Now().Add(lifetime)
+	if template.NotBefore = time.Now().Add(-time.Hour); template.NotAfter.IsZero() {
+		template.NotAfter = time.Now().Add(lifetime)
+	}
 	for _, host := range hosts {
 		if ip := net.ParseIP(host); ip != nil {
 			template.IPAddresses = append(template.IPAddresses, ip)

@@ -34,6 +34,15 @@ var plantedFaults = []plantedFault{
 		"n.b.DisconnectNonDurable(last)", ""},
 	{"traffic is not relayed through other nodes", cluster + "relayvianode.go",
 		"range p.relayCandidates() {", "range p.relayCandidates()[:0] {"},
+	{"access: a reattached client briefly has the groups that it had at CONNECT", broker + "connection_review.go",
+		"\tdefault:\n\t\trights, err := c.review(", `default:
+		if pending.reattach != nil && who != nil {
+			atConnect := *who
+			atConnect.Method, atConnect.Forwarded = access.ByHTTP, true
+			who = &atConnect
+			time.AfterFunc(20*time.Millisecond, func() { c.Post((*connectionReview)(c)) })
+		}
+		rights, err := c.review(`},
 	{"outcome: a peer's storage error is discarded", routing + "peerstream.go",
 		"\t}\n\ts.end(err)", "\t}\n\ts.end(nil)"},
 	{"outcome: live messages are kept only in memory during a history replay", broker + "history_live.go",

@@ -11,7 +11,7 @@ import (
 // ParseDynamicSecurity parses the file of Mosquitto's dynamic security plugin (versions 2.0 and
 // 2.1), with Mosquitto's semantics. A user's own roles are checked first, by priority, then the
 // roles of its groups, by group priority. The default access applies if no ACL of these roles
-// matches. A user that is not in the file is denied everything.
+// matches. A user that is disabled or not in the file is denied everything.
 func ParseDynamicSecurity(text []byte, name string) (*Set, error) {
 	var f dynsec
 	if err := json.Unmarshal(text, &f); err != nil {
@@ -29,7 +29,9 @@ func ParseDynamicSecurity(text []byte, name string) (*Set, error) {
 		if err != nil {
 			return nil, err
 		}
-		s.userTries[c.Name], s.firstUserRule = t, name
+		if s.firstUserRule = name; !c.Disabled {
+			s.userTries[c.Name] = t
+		}
 	}
 	var roles []string
 	for _, g := range f.Groups {
@@ -60,8 +62,9 @@ type dynsec struct {
 }
 
 type dynsecClient struct {
-	Name  string          `json:"username"`
-	Roles []dynsecRoleRef `json:"roles"`
+	Name     string          `json:"username"`
+	Disabled bool            `json:"disabled"`
+	Roles    []dynsecRoleRef `json:"roles"`
 }
 
 type dynsecGroup struct {

@@ -77,7 +77,7 @@ func (c *connectionSequencer) observe(number uint64) {
 func (w *forwardingWorker) Connected(clientID, user string, will *message.Message) uint64 {
 	n := w.n
 	number := n.connects.next(n.self)
-	n.wills.recordConnection(nil, clientID, &remoteWill{number: number})
+	n.wills.recordConnection(nil, clientID, user, &remoteWill{number: number})
 	w.head = n.appendConnected(w.head[:0], clientID, user, number, will)
 	for _, o := range *n.all.Load() {
 		if s := o.out.add(frameConnected, w.head); s != nil {
@@ -128,7 +128,7 @@ func (n *PeerNodes) handleClientFrame(o *peerNode, kind byte, r *frameReader) {
 			will = nil
 		}
 		n.connects.observe(number)
-		n.wills.recordConnection(o, id, &remoteWill{number: number, will: will})
+		n.wills.recordConnection(o, id, user, &remoteWill{number: number, will: will})
 		if !n.b.TakeOver(id, user, number) {
 			o.out.sendFrame(frameEvict, appendClient(nil, id, number))
 		}

@@ -127,10 +127,8 @@ func (n *PeerNodes) NodeSettled(node, last uint64) {
 	w := &n.wills
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for id, e := range w.byClient {
-		if e.by.number == node && e.number <= last {
-			delete(w.byClient, id)
-		}
+	for id := range w.byClient {
+		w.deleteIf(id, func(e remoteWill) bool { return e.by.number == node && e.number <= last })
 	}
 }
 

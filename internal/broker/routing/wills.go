@@ -2,9 +2,11 @@ package routing
 
 import (
 	"bytes"
+	"slices"
 	"sync"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/platform/wire"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
@@ -12,12 +14,15 @@ import (
 
 // The will message of a non-durable session would be lost if its node failed, so all peers hold a
 // copy. When the catalog records that the node's epoch has ended, one of the peers publishes the
-// will; see nodefailure.go. If the client reconnects to any node, its earlier will is discarded.
+// will; see nodefailure.go. If the client reconnects to any node as the same user, its earlier will
+// is discarded.
 
 // remoteWills holds the wills of clients that are connected to other nodes.
 type remoteWills struct {
-	mu       sync.Mutex
-	byClient map[string]remoteWill    // guarded by mu; keyed by client ID
+	mu sync.Mutex
+	// byClient is keyed by client ID and guarded by mu. An ID has several wills only if different
+	// users have connected with it; see blocks.
+	byClient map[string][]remoteWill
 	nodes    map[*peerNode]*nodeWills // guarded by mu
 
 	own       recentWills // wills that this node published for its own clients
@@ -35,6 +40,26 @@ type remoteWill struct {
 	will  []byte
 	by    *peerNode
 	round int // value of nodeWills.round when the will was received
+	// displaced means that another user has since connected with the same client ID.
+	displaced bool
+}
+
+// blocks reports whether the will belongs to a user other than the given one, and therefore
+// survives that user's connection with the same client ID. The rule is that of a takeover.
+func (e *remoteWill) blocks(user string) bool {
+	return broker.BlocksTakeover(e.user(), user)
+}
+
+func (e *remoteWill) user() string { return (&wire.Decoder{Rest: e.will}).Text() }
+
+// deleteIf deletes the wills of a client ID for which match returns true. The caller must hold
+// w.mu.
+func (w *remoteWills) deleteIf(clientID string, match func(remoteWill) bool) {
+	if list := slices.DeleteFunc(w.byClient[clientID], match); len(list) > 0 {
+		w.byClient[clientID] = list
+	} else {
+		delete(w.byClient, clientID)
+	}
 }
 
 // nodeWills tracks how complete and current this node's copy of a peer's client list is.
@@ -69,8 +94,8 @@ func (w *remoteWills) hasSeen(o *peerNode) bool {
 }
 
 // recordConnection records a client's connection to peer o, or to this node if o is nil. It
-// replaces or deletes the will message of any earlier connection.
-func (w *remoteWills) recordConnection(o *peerNode, clientID string, e *remoteWill) {
+// replaces or deletes the will message of an earlier connection, unless that is another user's.
+func (w *remoteWills) recordConnection(o *peerNode, clientID, user string, e *remoteWill) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if o != nil {
@@ -78,27 +103,33 @@ func (w *remoteWills) recordConnection(o *peerNode, clientID string, e *remoteWi
 		t.last = max(t.last, e.number)
 		e.by, e.round = o, t.round
 	}
-	switch {
-	case w.byClient[clientID].number > e.number:
-	case e.will == nil:
-		delete(w.byClient, clientID)
-	default:
+	w.deleteIf(clientID, func(old remoteWill) bool { return old.number <= e.number && !old.blocks(user) })
+	list := w.byClient[clientID]
+	for i := range list {
+		switch other := &list[i]; {
+		case other.number <= e.number:
+			other.displaced = true
+		case e.blocks(other.user()):
+			e.displaced = true
+		default:
+			e.will = nil // the client has reconnected since
+		}
+	}
+	if e.will != nil {
 		if w.byClient == nil {
-			w.byClient = map[string]remoteWill{}
+			w.byClient = map[string][]remoteWill{}
 		}
 		e.will = bytes.Clone(e.will)
-		w.byClient[clientID] = *e
+		w.byClient[clientID] = append(list, *e)
 	}
 }
 
-// remove deletes a client's will message, unless the will belongs to a connection with a higher
-// number than the given one.
+// remove deletes the will message of the connection with the given number, and those of the same
+// client's earlier connections.
 func (w *remoteWills) remove(clientID string, number uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.byClient[clientID].number <= number {
-		delete(w.byClient, clientID)
-	}
+	w.deleteIf(clientID, func(e remoteWill) bool { return e.number == number || e.number < number && !e.displaced })
 }
 
 // hasWill reports whether this node holds the will message of a client of another node.
@@ -114,9 +145,7 @@ func (w *remoteWills) hasWill(clientID string) bool {
 func (w *remoteWills) removeIfSameUser(clientID, user string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if e, known := w.byClient[clientID]; known && (&wire.Decoder{Rest: e.will}).Text() == user {
-		delete(w.byClient, clientID)
-	}
+	w.deleteIf(clientID, func(e remoteWill) bool { return e.user() == user })
 }
 
 // finishClientList records that o has announced all its clients. It deletes the will messages of
@@ -126,10 +155,8 @@ func (w *remoteWills) finishClientList(o *peerNode) {
 	defer w.mu.Unlock()
 	t := w.ofNode(o)
 	t.completeProcess, t.listReceived = t.process, true
-	for id, e := range w.byClient {
-		if e.by == o && e.round != t.round {
-			delete(w.byClient, id)
-		}
+	for id := range w.byClient {
+		w.deleteIf(id, func(e remoteWill) bool { return e.by == o && e.round != t.round })
 	}
 }
 
@@ -151,14 +178,15 @@ func (w *remoteWills) knowsClientsOf(o *peerNode) bool {
 
 // pop removes and returns the will message of a client of the failed node o. The caller becomes
 // responsible for publishing it. It returns nil if the client has reconnected.
-func (w *remoteWills) pop(o *peerNode, clientID string) *remoteWill {
+func (w *remoteWills) pop(o *peerNode, clientID string, lastNumber uint64) *remoteWill {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	e, known := w.byClient[clientID]
-	if !known || e.by != o {
+	i := slices.IndexFunc(w.byClient[clientID], func(e remoteWill) bool { return e.by == o && e.number <= lastNumber })
+	if i < 0 {
 		return nil
 	}
-	delete(w.byClient, clientID)
+	e := w.byClient[clientID][i]
+	w.deleteIf(clientID, func(other remoteWill) bool { return other.number == e.number })
 	return &e
 }
 
@@ -167,9 +195,11 @@ func (w *remoteWills) pop(o *peerNode, clientID string) *remoteWill {
 func (w *remoteWills) clients(o *peerNode, lastNumber uint64) (list []string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for id, e := range w.byClient {
-		if e.by == o && e.number <= lastNumber {
-			list = append(list, id)
+	for id, wills := range w.byClient {
+		for _, e := range wills {
+			if e.by == o && e.number <= lastNumber {
+				list = append(list, id)
+			}
 		}
 	}
 	return list
@@ -208,7 +238,7 @@ func (n *PeerNodes) recordLinkLoss(o *peerNode) {
 // willFence.
 func (n *PeerNodes) publishWills(o *peerNode, lastNumber, version uint64) {
 	for _, id := range n.wills.clients(o, lastNumber) {
-		e := n.wills.pop(o, id)
+		e := n.wills.pop(o, id, lastNumber)
 		if e == nil {
 			continue
 		}

@@ -20,21 +20,30 @@ func TestNewestConnectionHasTheWill(t *testing.T) {
 		left []string // clients whose wills are published if node a fails
 	}{
 		"lives there": {func(*remoteWills) {}, []string{"c"}},
-		"has connected to another node, without a will": {func(w *remoteWills) { w.recordConnection(b, "c", &remoteWill{number: 6}) }, nil},
-		"has connected to this one":                     {func(w *remoteWills) { w.recordConnection(nil, "c", &remoteWill{number: 6}) }, nil},
-		"had been at another node before":               {func(w *remoteWills) { w.recordConnection(b, "c", &remoteWill{number: 4}) }, []string{"c"}},
+		"has connected to another node, without a will": {func(w *remoteWills) { w.recordConnection(b, "c", "anna", &remoteWill{number: 6}) }, nil},
+		"has connected to this one":                     {func(w *remoteWills) { w.recordConnection(nil, "c", "anna", &remoteWill{number: 6}) }, nil},
+		"had been at another node before":               {func(w *remoteWills) { w.recordConnection(b, "c", "anna", &remoteWill{number: 4}) }, []string{"c"}},
 		"has gone":                                      {func(w *remoteWills) { w.remove("c", 5) }, nil},
 		"had gone, and came back":                       {func(w *remoteWills) { w.remove("c", 4) }, []string{"c"}},
 		"is about to connect elsewhere":                 {func(w *remoteWills) { w.removeIfSameUser("c", "anna") }, nil},
 		"is claimed by another user":                    {func(w *remoteWills) { w.removeIfSameUser("c", "bob") }, []string{"c"}},
+		"shares its ID with another user, who has come and gone": {func(w *remoteWills) {
+			w.recordConnection(b, "c", "bob", &remoteWill{number: 6, will: will("bob", "y")})
+			w.remove("c", 6)
+		}, []string{"c"}},
+		"shares its ID with an anonymous client": {func(w *remoteWills) { w.recordConnection(nil, "c", "", &remoteWill{number: 6}) }, []string{"c"}},
+		"has returned after another user": {func(w *remoteWills) {
+			w.recordConnection(b, "c", "bob", &remoteWill{number: 6})
+			w.recordConnection(b, "c", "anna", &remoteWill{number: 7})
+		}, nil},
 		"has gone while there was no link": {func(w *remoteWills) {
 			w.ofNode(a).round++
-			w.recordConnection(a, "d", &remoteWill{number: 7, will: will("", "x")})
+			w.recordConnection(a, "d", "", &remoteWill{number: 7, will: will("", "x")})
 			w.finishClientList(a)
 		}, []string{"d"}},
 	} {
 		var w remoteWills
-		w.recordConnection(a, "c", &remoteWill{number: 5, will: will("anna", "x")})
+		w.recordConnection(a, "c", "anna", &remoteWill{number: 5, will: will("anna", "x")})
 		if c.does(&w); !slices.Equal(w.clients(a, 9), c.left) {
 			t.Errorf("a client that %s: wills of %v, want %v", what, w.clients(a, 9), c.left)
 		}

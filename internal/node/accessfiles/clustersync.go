@@ -29,7 +29,7 @@ import (
 type ClusterSync struct {
 	replicas  *replicas.Controller
 	dir       *datadir.Dir
-	root      string // path of the data directory
+	root      string // path of the data directory; "" if the node has none
 	log       *slog.Logger
 	documents map[string]catalog.ConfigDocument // newest known version of each document, by name
 	// Path of the file that mirrors each document, by name.
@@ -61,6 +61,12 @@ type syncedFile struct {
 const pushTimeout = 5 * time.Second
 
 var errNoMajority = errors.New("a majority of the nodes is unreachable; reload when they are available again")
+
+// Follow returns a ClusterSync for a node without a data directory. Such a node applies the
+// cluster's documents, but neither replicates nor writes local files.
+func Follow(all *replicas.Controller) *ClusterSync {
+	return &ClusterSync{replicas: all, log: slog.New(slog.DiscardHandler), documents: map[string]catalog.ConfigDocument{}}
+}
 
 // Open returns a ClusterSync for the data directory at root, and loads the last synchronized
 // contents of the node's files.
@@ -99,6 +105,9 @@ func (c *ClusterSync) storeIfNewer(name string, d catalog.ConfigDocument) bool {
 
 // readLocalCopies reads this node's local copy of each document.
 func (c *ClusterSync) readLocalCopies(cfg *config.Config) ([]*syncedFile, error) {
+	if c.root == "" {
+		return nil, nil
+	}
 	users := &syncedFile{name: datadir.Users, path: Users(cfg, true), check: func(text, path string) error {
 		_, err := access.ParseUsers(text, path)
 		return err
@@ -248,7 +257,7 @@ var errEdited = errors.New("the file was modified concurrently")
 // which are replicated at the next reload.
 func (c *ClusterSync) UpdateFiles(cfg *config.Config) error {
 	own, err := c.readLocalCopies(cfg)
-	if err != nil {
+	if err != nil || own == nil {
 		return err
 	}
 	for _, p := range own {
@@ -317,8 +326,17 @@ func (c *ClusterSync) Text(name string) (text *string, path string) {
 	if c == nil || c.documents[name].Version == 0 {
 		return nil, ""
 	}
-	d := c.documents[name]
-	return &d.Text, c.files[name]
+	d, path := c.documents[name], c.files[name]
+	if path == "" || formatOf(path) != d.Form { // UpdateFiles has failed
+		path = c.fallbackPath(name)
+	}
+	return &d.Text, path
+}
+
+// Version returns a positive number that increases with each change of the users or the ACL rules,
+// and is the same on all nodes that have the same changes.
+func (c *ClusterSync) Version() uint64 {
+	return 1 + c.documents[datadir.Users].Version + c.documents[datadir.Rules].Version
 }
 
 // ForBackup returns a document and its file name in the data directory, for inclusion in a backup.

@@ -21,12 +21,14 @@ type Ban struct {
 	By      string `json:"by" doc:"Caller who created the ban. For an automatic ban, the value is 'limits.flapping_connects'."`
 	Created string `json:"created" format:"date-time"`
 	Expires string `json:"expires,omitempty" format:"date-time" doc:"Time when the ban ends. Omitted for a permanent ban."`
+	Purge   bool   `json:"purge,omitempty" doc:"Whether the messages of the matching clients were deleted."`
 }
 
 // NewBan is the body of a request to create a ban.
 type NewBan struct {
 	Duration string `json:"duration,omitempty" doc:"Duration of the ban, such as 30m or 7d. Omit it for a permanent ban."`
 	Reason   string `json:"reason,omitempty" doc:"Note for other operators, up to 200 bytes. Clients do not see it."`
+	Purge    bool   `json:"purge,omitempty" doc:"Also delete the retained messages that the matching clients have published, and their messages that are queued in sessions. Messages in durable queues and in the history stay."`
 }
 
 // BanParams holds the path parameters that identify a ban.
@@ -43,7 +45,7 @@ func (a *api) registerBanEndpoints() {
 }
 
 func (a *api) describeBan(e *bans.Record) Ban {
-	return Ban{Kind: e.Kind, Value: e.Value, Reason: e.Reason, By: e.By, Created: a.date(e.Created), Expires: a.optionalDate(e.Until)}
+	return Ban{Kind: e.Kind, Value: e.Value, Reason: e.Reason, By: e.By, Created: a.date(e.Created), Expires: a.optionalDate(e.Until), Purge: e.Purge}
 }
 
 func (a *api) listBans(_ context.Context, in *Paging) (Page[Ban], error) {
@@ -88,7 +90,7 @@ func (a *api) addBan(ctx context.Context, in *struct {
 	Body NewBan
 }) (out Ban, err error) {
 	c := callerFromContext(ctx)
-	e := bans.Record{Kind: in.Kind, Reason: in.Body.Reason, By: c.displayName(), Created: a.Clock.Now()}
+	e := bans.Record{Kind: in.Kind, Reason: in.Body.Reason, By: c.displayName(), Created: a.Clock.Now(), Purge: in.Body.Purge}
 	if e.Value, err = in.canonicalValue(); err != nil {
 		return out, err
 	}
@@ -102,6 +104,9 @@ func (a *api) addBan(ctx context.Context, in *struct {
 		return out, err
 	}
 	c.addAuditField("duration", cmp.Or(in.Body.Duration, "permanent"))
+	if e.Purge {
+		c.addAuditField("purge", "true")
+	}
 	if err = a.Bans.Add(ctx, e); errors.Is(err, bans.ErrFull) {
 		err = Conflict(err)
 	}

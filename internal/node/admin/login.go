@@ -239,12 +239,14 @@ func (nc *NodeComponents) roleOfUser(proof []byte) Role {
 		return Anyone
 	}
 	who, err := nc.Users.DecodeIdentity(in.Peer)
-	if err != nil || nc.Users.CheckStillValid(who) != nil || nc.Users.PasswordFingerprint(who.User) != in.Secret || !who.Expires.IsZero() && who.Expires.Before(nc.Clock.Date(nc.Clock.Now())) {
+	if err == nil {
+		who, err = nc.Users.Review(who)
+	}
+	if err != nil || nc.Users.PasswordFingerprint(who.User) != in.Secret || !who.Expires.IsZero() && who.Expires.Before(nc.Clock.Date(nc.Clock.Now())) {
 		return Anyone
 	}
-	groups := nc.Users.WithCurrentGroups(who).Groups
 	for _, r := range roleGroups {
-		if slices.Contains(groups, r.group) {
+		if slices.Contains(who.Groups, r.group) {
 			return r.role
 		}
 	}

@@ -31,6 +31,7 @@ type Record struct {
 	By      string `json:"by,omitempty"`
 	Created int64  `json:"created"`
 	Until   int64  `json:"until,omitempty"` // 0 means that the ban never ends
+	Purge   bool   `json:"purge,omitempty"` // see broker.Ban
 }
 
 // Key returns the string by which entries are identified and sorted.
@@ -85,11 +86,11 @@ func (l *List) apply(d catalog.ConfigDocument) {
 	for _, e := range entries {
 		switch network, err := netip.ParsePrefix(e.Value); {
 		case e.Kind == Client:
-			all = append(all, broker.Ban{Client: e.Value, Until: e.Until})
+			all = append(all, broker.Ban{Client: e.Value, Until: e.Until, Purge: e.Purge})
 		case e.Kind == User:
-			all = append(all, broker.Ban{User: e.Value, Until: e.Until})
+			all = append(all, broker.Ban{User: e.Value, Until: e.Until, Purge: e.Purge})
 		case e.Kind == Address && err == nil:
-			all = append(all, broker.Ban{Network: network, Until: e.Until})
+			all = append(all, broker.Ban{Network: network, Until: e.Until, Purge: e.Purge})
 		}
 	}
 	l.version, l.entries = d.Version, entries

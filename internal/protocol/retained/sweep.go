@@ -1,6 +1,10 @@
 package retained
 
-import "sync"
+import (
+	"sync"
+
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+)
 
 // expirySweep holds the position at which the next Sweep resumes. mu serializes sweeps.
 type expirySweep struct {
@@ -11,7 +15,8 @@ type expirySweep struct {
 	from     []byte
 }
 
-// OnSweep registers f to be called with the topic of each message that Sweep removes. It must be
+// OnSweep registers f to be called with the topic of each message that Sweep or RemoveIf
+// removes. It must be
 // called before the first Sweep. Only the sweep lock is held while f runs, so f may call any method
 // of the store except Sweep. f may retain the topic.
 func (s *Store) OnSweep(f func(topic []byte)) { s.sweep.onRemove = f }
@@ -25,6 +30,7 @@ func (s *Store) Sweep(now int64, limit int) (removed int) {
 	w := &s.sweep
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	expired := func(r record) bool { return r.expired(now) }
 	// Iterate once more than there are shards, so that the starting shard is visited twice. This
 	// call may have resumed in the middle of that shard, and the second visit covers its first
 	// part.
@@ -35,14 +41,10 @@ func (s *Store) Sweep(now int64, limit int) (removed int) {
 				return removed
 			}
 			var looked int
-			looked, done = s.sweepShard(sh, now, min(limit, recordsPerLock))
+			looked, done = s.sweepShard(sh, &w.from, min(limit, recordsPerLock), expired)
 			limit -= looked
 			removed += len(w.removed)
-			for _, r := range w.removed {
-				if w.onRemove != nil {
-					w.onRemove(r.topic())
-				}
-			}
+			w.reportRemoved()
 		}
 		w.shard = (w.shard + 1) % shardCount
 		w.from = w.from[:0]
@@ -50,22 +52,53 @@ func (s *Store) Sweep(now int64, limit int) (removed int) {
 	return removed
 }
 
-// sweepShard locks one shard, examines at most limit of its next records, and removes the expired
-// messages among them. It returns the number of records examined and whether it reached the end of
-// the shard.
-func (s *Store) sweepShard(sh *shard, now int64, limit int) (looked int, done bool) {
+// RemoveIf removes the messages for which match returns true, as if they had expired, and returns
+// their number. It takes time in proportion to Len. The message passed to match is valid only
+// during the call, and match must not call the store.
+func (s *Store) RemoveIf(match func(*message.Message) bool) (removed int) {
+	w := &s.sweep
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	var m message.Message
+	matches := func(r record) bool {
+		r.lend(&m)
+		return match(&m)
+	}
+	for i := range s.shards {
+		var from []byte
+		for done := false; !done; w.reportRemoved() {
+			_, done = s.sweepShard(&s.shards[i], &from, recordsPerLock, matches)
+			removed += len(w.removed)
+		}
+	}
+	return removed
+}
+
+// reportRemoved passes the topics that sweepShard has removed to the OnSweep callback.
+func (w *expirySweep) reportRemoved() {
+	for _, r := range w.removed {
+		if w.onRemove != nil {
+			w.onRemove(r.topic())
+		}
+	}
+}
+
+// sweepShard locks one shard, examines at most limit of its records, and removes those that match.
+// It starts at the topic in from, and advances it. It returns the number of records examined and
+// whether it reached the end of the shard.
+func (s *Store) sweepShard(sh *shard, from *[]byte, limit int, match func(record) bool) (looked int, done bool) {
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
 	w := &s.sweep
 	clear(w.removed)
 	w.removed = w.removed[:0]
 	var last record
-	leaf, i := sh.tree.seek(w.from)
+	leaf, i := sh.tree.seek(*from)
 	for ; leaf != nil && looked < limit; leaf, i = leaf.next, 0 {
 		for ; i < len(leaf.records) && looked < limit; i++ {
 			last = leaf.records[i]
 			looked++
-			if last.expired(now) {
+			if match(last) {
 				w.removed = append(w.removed, last)
 			}
 		}
@@ -76,6 +109,6 @@ func (s *Store) sweepShard(sh *shard, now int64, limit int) (looked int, done bo
 	if looked < limit {
 		return looked, true
 	}
-	w.from = append(append(w.from[:0], last.topic()...), '/')
+	*from = append(append((*from)[:0], last.topic()...), '/')
 	return looked, false
 }

@@ -66,6 +66,15 @@ func (e *AuthExchange) Begin(c *mqtt.Connect, open MechanismOpener) (step AuthSt
 	return step, true, err
 }
 
+// CompletedExchange returns the state after a successful exchange for the CONNECT c, or nil if c
+// has no authentication method. It lets a node that did not run the exchange re-authenticate.
+func CompletedExchange(c *mqtt.Connect) *AuthExchange {
+	if !c.Properties.Has.Contains(mqtt.PropAuthMethod) {
+		return nil
+	}
+	return &AuthExchange{method: string(c.Properties.AuthMethod), done: true}
+}
+
 func (e *AuthExchange) start(p *mqtt.Properties, open MechanismOpener) (AuthStep, error) {
 	run, err := open(e.method)
 	if err != nil {

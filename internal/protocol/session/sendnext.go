@@ -93,14 +93,26 @@ func (s *Session) purge(now int64) (n int) {
 	})
 }
 
-// DropUnauthorized calls the given function for each queued message, and drops the message if the
-// function returns false. Each drop is reported with the reason drop.NotAuthorized.
-// DropUnauthorized returns the number of messages dropped.
-func (s *Session) DropUnauthorized(may func(*message.Message) bool) int {
-	if s.out == nil || s.out.queue.n == 0 {
+// DropUnauthorized drops the messages for which the given function returns false. It examines the
+// queued messages, and the QoS 1 messages that were in flight on an earlier connection and have not
+// been retransmitted. A QoS 2 exchange that has begun must be completed (4.3.3). Each drop is
+// reported with the reason drop.NotAuthorized. DropUnauthorized returns the number of drops.
+func (s *Session) DropUnauthorized(may func(*message.Message) bool) (n int) {
+	o := s.out
+	if o == nil {
 		return 0
 	}
-	return s.filterQueue(drop.NotAuthorized, may)
+	for id, next := o.first, uint16(0); id != 0; id = next {
+		sl := &o.slots[id-1]
+		if next = sl.next; sl.qos == 1 && !sl.live && !sl.held && sl.token == 0 && sl.m != nil && !may(sl.m) {
+			s.discard(id, sl, drop.NotAuthorized)
+			n++
+		}
+	}
+	if o.queue.n > 0 {
+		n += s.filterQueue(drop.NotAuthorized, may)
+	}
+	return n
 }
 
 // filterQueue drops the queued messages for which keep returns false and returns how many it

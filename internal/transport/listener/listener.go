@@ -4,12 +4,14 @@ package listener
 
 import (
 	"cmp"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"io/fs"
 	"log/slog"
 	"net"
 	"net/netip"
+	"slices"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
@@ -217,6 +219,13 @@ func open(p *netpoll.Poller, o Options, door *connectionAdmission, accept Accept
 	var err error
 	l.net, err = p.Listen(cfg)
 	return l, err
+}
+
+// Trusts reports whether the named listener still trusts the CA of at least one of a client's
+// verified certificate chains. It returns true for a name that is not a TLS listener's.
+func (s *Set) Trusts(name string, chains [][]*x509.Certificate) bool {
+	i := slices.IndexFunc(s.all, func(l *Listener) bool { return l.Name() == name && l.secure != nil })
+	return i < 0 || slices.ContainsFunc(chains, s.all[i].secure.trusts)
 }
 
 // Listeners returns the listeners in the order of the options.

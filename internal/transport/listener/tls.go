@@ -4,6 +4,7 @@ import (
 	"crypto/rsa"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/pem"
 	"errors"
 	"fmt"
 	"os"
@@ -73,25 +74,27 @@ func (t *TLS) load() (*tls.Config, []byte, error) {
 		}
 		return cfg, nil, nil
 	}
-	pem, err := os.ReadFile(t.ClientCAFile)
+	clientCAs, err := os.ReadFile(t.ClientCAFile)
 	if err != nil {
 		return nil, nil, fmt.Errorf("failed to read client CA file: %w", err)
 	}
 	cfg.ClientCAs = x509.NewCertPool()
-	if !cfg.ClientCAs.AppendCertsFromPEM(pem) {
+	if !cfg.ClientCAs.AppendCertsFromPEM(clientCAs) {
 		return nil, nil, fmt.Errorf("client CA file %s contains no PEM certificates", t.ClientCAFile)
 	}
 	cfg.ClientAuth = tls.RequireAndVerifyClientCert
 	if t.ClientOptional {
 		cfg.ClientAuth = tls.VerifyClientCertIfGiven
 	}
-	return cfg, pem, nil
+	return cfg, clientCAs, nil
 }
 
 // Certificates is the TLS configuration of a listener, which can be replaced while it is in use.
 type Certificates struct {
 	files   TLS
 	current atomic.Pointer[tls.Config] // replaced with mu held
+	// anchors is the set of the client CAs of current, in DER. It is replaced with mu held.
+	anchors atomic.Pointer[map[string]bool]
 
 	mu      sync.Mutex
 	binding ticketBinding // guarded by mu
@@ -121,8 +124,28 @@ func (c *Certificates) Reload() error {
 		return err
 	}
 	c.secrets = nil
+	anchors := map[string]bool{}
+	for block, rest := pem.Decode(clientCAs); block != nil; block, rest = pem.Decode(rest) {
+		anchors[string(block.Bytes)] = true
+	}
 	c.current.Store(cfg)
+	c.anchors.Store(&anchors)
 	return nil
+}
+
+// trusts reports whether a chain that was verified earlier leads to one of the current client CAs.
+func (c *Certificates) trusts(chain []*x509.Certificate) bool {
+	anchors := *c.anchors.Load()
+	if slices.ContainsFunc(chain, func(ca *x509.Certificate) bool { return anchors[string(ca.Raw)] }) {
+		return true
+	}
+	// The CA's certificate may have been renewed, or replaced by that of its own issuer.
+	o := x509.VerifyOptions{Roots: c.current.Load().ClientCAs, Intermediates: x509.NewCertPool(), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}
+	for _, ca := range chain[1:] {
+		o.Intermediates.AddCert(ca)
+	}
+	_, err := chain[0].Verify(o)
+	return err == nil
 }
 
 // Config returns a TLS configuration that uses the most recently loaded certificates for each

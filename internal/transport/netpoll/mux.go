@@ -94,6 +94,18 @@ func (m *Mux) Each(visit func(Handler)) {
 	}
 }
 
+// Stream returns the handler of the open stream with the given number, or nil.
+func (m *Mux) Stream(number uint32) Handler {
+	if v := m.streams[number]; v != nil {
+		return v.c.handler
+	}
+	return nil
+}
+
+// StreamNumber returns the number that identifies a stream at both ends of its Mux. The connection
+// must be Multiplexed.
+func (c *Conn) StreamNumber() uint32 { return c.ext.stream.number }
+
 // Multiplexed reports whether the connection is a stream of a Mux.
 func (c *Conn) Multiplexed() bool { return c.ext != nil && c.ext.stream != nil }
 

@@ -1,0 +1,53 @@
+package broker
+
+import (
+	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
+)
+
+// Each node carries out a purge on its own data when it learns of the ban, when it starts and when
+// it takes over sessions. Retained messages are removed as if they had expired, so subscribers
+// receive nothing and a newer message of another client is never cleared. While the ban lasts, a
+// matching message that reaches the node later is withheld; see Broker.isStillAuthorized.
+
+// isPurged reports whether a ban with Purge is in force for the publisher of m.
+func (b *Broker) isPurged(m *message.Message) bool {
+	l := b.bans.Load()
+	if l == nil || l.purging == nil {
+		return false
+	}
+	if m.Author == "" {
+		return isInForce(l.purging.senders, m.Sender, b.clock.Now())
+	}
+	id, user, address := access.DescribeAuthor(m.Author)
+	return l.purging.check(b, b.clock.Now(), id, user, address) != nil
+}
+
+// purgeRetained deletes this node's retained messages for which isPurged is true.
+func (b *Broker) purgeRetained() {
+	if n := b.retained.RemoveIf(b.isPurged); n > 0 {
+		b.flushState()
+		b.o.Log.Info("deleted the retained messages of banned clients", "messages", n)
+	}
+}
+
+// purgeSessions drops the undelivered messages for which isPurged is true from the sessions that
+// this node serves. It must not be called on an event loop.
+func (b *Broker) purgeSessions() {
+	if l := b.bans.Load(); l == nil || l.purging == nil {
+		return
+	}
+	b.clients.each(func(c *Client) {
+		if c.load() == 0 {
+			return
+		}
+		b.poller.Turn(func(t *netpoll.Turn) {
+			c.mu.Lock()
+			defer c.mu.Unlock()
+			if !c.hasFlag(dead) && c.sess.DropUnauthorized(func(m *message.Message) bool { return !b.isPurged(m) }) > 0 {
+				b.worker(t).MarkDirty()
+			}
+		})
+	})
+}

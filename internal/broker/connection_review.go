@@ -1,0 +1,253 @@
+package broker
+
+import (
+	"encoding/binary"
+	"log/slog"
+	"sync/atomic"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/platform/fairshare"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
+	"github.com/millrace-mq/millrace/mqtt"
+)
+
+// A connected client has the access that a new login with the same credentials would get now.
+// ListenerInfo.review decides that, and runs at these points:
+//   - After each change, for all connections (RecheckRights).
+//   - Before a CONNECT takes a step after waiting, if there was a change meanwhile (reviewPending).
+//   - Before a forwarded or reattached connection is attached to its session (reviewPending).
+//
+// A proxied client is reviewed on two nodes. The owner of its session derives its rights. The node
+// with its socket applies that node's own settings, and tells the owner if the client is refused.
+// See docs/design/access.md.
+
+// RightsRechecker is an optional interface for an Access whose decisions about connected clients
+// can change.
+type RightsRechecker interface {
+	// Review returns the current rights of a client that has logged in, or a *mqtt.Error if the
+	// client must be disconnected. It runs on an event loop and must not block.
+	Review(p *ClientIdentity) (Rights, error)
+}
+
+// review returns the current rights of the client on a socket of this listener, or the error for
+// which it is refused. who is nil for a client whose identity is not kept; see needsIdentity. The
+// rights are meaningful only if Access is a RightsRechecker.
+func (ln *ListenerInfo) review(t *netpoll.Turn, socket *netpoll.Conn, clientID string, who *ClientIdentity) (rights Rights, err error) {
+	if who == nil {
+		who = &ClientIdentity{Listener: ln.listener, Remote: socket.RemoteAddr(), ClientID: clientID}
+		// A socket that was reset has no address. It is about to close, and must not be taken for
+		// a remote client that this node's anonymous policy refuses.
+		who.Forwarded = socket.Multiplexed() || who.Remote == nil
+	}
+	if err = ln.b.bans.Load().check(ln.b, t.Now(), clientID, who.User, fairshare.AddressOf(who.Remote)); err != nil {
+		return nil, err
+	}
+	// Check the expiry first. Access may report an expired token as an invalid one, and that would
+	// withhold the will.
+	if err = ln.b.checkExpiry(t, who); err != nil || ln.b.rechecker == nil {
+		return nil, err
+	}
+	return ln.b.rechecker.Review(who)
+}
+
+// checkExpiry returns access.ErrExpired if the credentials of who have expired. who may be nil.
+func (b *Broker) checkExpiry(t *netpoll.Turn, who *ClientIdentity) error {
+	if who != nil && !who.Expires.IsZero() && b.clock.FromDate(who.Expires) <= t.Now() {
+		return access.ErrExpired
+	}
+	return nil
+}
+
+// resetTimer sets the connection's timer to the earliest of the keep alive timeout, the expiry of
+// the client's credentials and the next acknowledgement stall check. The "silence" argument is the
+// time until the keep alive timeout in milliseconds, or 0 if there is none.
+func (c *Connection) resetTimer(t *netpoll.Turn, silence int64) {
+	silence = c.nextCheckDelay(silence)
+	if who := c.client.readRare().identity; who != nil && !who.Expires.IsZero() {
+		if left := max(1, c.b.clock.FromDate(who.Expires)-t.Now()); left < silence {
+			silence = min(left, int64(24*time.Hour/time.Millisecond))
+		}
+	}
+	c.conn.SetAlarm(milliseconds(silence))
+}
+
+// RecheckRights reviews all connected clients after a change of users, ACL rules, bans or access
+// settings. By the time it returns, refused clients can send nothing more, and the new rights of
+// the clients whose sessions this node serves apply. It must not be called on an event loop.
+func (b *Broker) RecheckRights() { b.recheck(b.clients.each, func(string) bool { return true }) }
+
+// recheck implements RecheckRights for some clients. each visits those whose sessions this node
+// serves, and includes selects the proxied ones by client identifier.
+func (b *Broker) recheck(each func(func(*Client)), includes func(clientID string) bool) {
+	b.recheckCount.Add(1)
+	for _, loop := range b.loops {
+		loop.DoBulk(func(t *netpoll.Turn) {
+			b.worker(t).eachProxied(func(p *proxiedConnection) {
+				if includes(p.clientID) {
+					loop.PostBulk((*proxiedReview)(p))
+				}
+			})
+		})
+	}
+	each(func(c *Client) {
+		if conn := c.connection(); conn != nil {
+			conn.conn.Loop().PostBulk((*connectionReview)(conn))
+		}
+	})
+	b.awaitBulkTasks(b.stop)
+	b.awaitBulkTasks(b.stop) // for the tasks that the first tasks have posted
+}
+
+// connectionReview is a task that applies the current rights of an attached client, or disconnects
+// the client.
+type connectionReview Connection
+
+func (r *connectionReview) RunTask(t *netpoll.Turn) {
+	c := (*Connection)(r)
+	if c.state != connLive {
+		return
+	}
+	w, client := c.b.worker(t), c.client
+	rights, err := c.review(t, c.conn, client.id(), client.readRare().identity)
+	if err != nil {
+		c.revoke(w, err)
+		return
+	}
+	if c.b.rechecker == nil {
+		return
+	}
+	client.mu.Lock()
+	w.deliverBroadcasts(client)
+	left := w.applyRights(client, rights)
+	if client.setWillAuthor(w.b, c) && client.durable != nil {
+		client.durable.storeHead()
+		w.MarkDirty()
+	}
+	client.mu.Unlock()
+	w.processLeftovers(client, disconnectLeftovers{moved: left})
+}
+
+// reviewPending updates the rights of an authenticated CONNECT, unless they are current. It returns
+// the error for which the client is refused, and records it in pending.refusal.
+func (c *Connection) reviewPending(w *Worker, pending *pendingConnect) error {
+	var who *ClientIdentity
+	if c.rare != nil {
+		who = c.rare.peer
+	}
+	switch count := c.b.recheckCount.Load(); {
+	case pending.refusal != nil:
+	case pending.reviewCount == count:
+		pending.refusal = c.b.checkExpiry(w.turn, who)
+	default:
+		rights, err := c.review(w.turn, c.conn, pending.id(), who)
+		if pending.reviewCount, pending.refusal = count, err; c.b.rechecker != nil {
+			pending.rights = rights
+		}
+	}
+	return pending.refusal
+}
+
+// revoke disconnects a client that a review has refused. If the client is not attached yet, it is
+// refused before it would be.
+func (c *Connection) revoke(w *Worker, refusal error) {
+	if c.state != connLive {
+		if c.rare != nil && c.rare.connect != nil {
+			c.rare.connect.refusal = refusal
+		}
+		return
+	}
+	code, reason := c.noteRevocation(refusal)
+	c.client.mu.Lock()
+	c.b.withholdWill(c.client, refusal)
+	c.client.mu.Unlock()
+	c.closeWithReason(w, code, reason, "")
+	if c.conn.Backlog() > 0 {
+		c.conn.Abort() // the client is not reading, so a graceful close would stall
+	}
+	c.detach(w)
+}
+
+// revokeReattaching is like revoke for a connection whose reattachment is valid but whose client is
+// refused. The connection is never attached, so it sends and receives no message. The caller must
+// hold the client's mutex, which revokeReattaching releases.
+func (c *Connection) revokeReattaching(w *Worker, client *Client, pending *pendingConnect) {
+	code, reason := c.noteRevocation(pending.refusal)
+	c.b.withholdWill(client, pending.refusal)
+	client.durable.token = 0
+	client.durable.storeHead()
+	w.MarkDirty()
+	moved := client.connNumber == 0 // no disconnect was announced here
+	if moved {
+		client.connNumber = w.peers.Connected(client.id(), client.user(), nil)
+	}
+	number := client.connNumber
+	client.mu.Unlock()
+	if moved {
+		c.publishDisconnectedEvent(w, client, c.rare.peer, c.end)
+		c.announceDisconnect(w, client, c.rare.peer, number)
+	}
+	if c.rare.connect = pending; c.version == mqtt.V5 {
+		c.sendDisconnect(w, code, reason, "")
+	}
+	c.refuseReattach(w, client.id(), pending.refusal)
+}
+
+// noteRevocation logs a refusal, makes it the disconnect cause, and returns its DISCONNECT fields.
+func (c *Connection) noteRevocation(refusal error) (code mqtt.ReasonCode, reason string) {
+	if code, reason = codeAndReason(refusal); code == mqtt.Banned {
+		code = mqtt.AdministrativeAction // DISCONNECT has no Banned code
+	}
+	c.Log(slog.LevelInfo, "client disconnected: login is no longer valid", "detail", reason)
+	c.end = session.Kicked
+	return code, reason
+}
+
+// withholdWill discards the will message of a refused client, unless the client's credentials have
+// merely expired. The caller must hold c.mu.
+func (b *Broker) withholdWill(c *Client, refusal error) {
+	code, _ := codeAndReason(refusal)
+	if will := c.sess.Will(); will != nil && code != mqtt.MaximumConnectTime {
+		b.reportDeniedWill(c.id(), will.Topic)
+		c.sess.DropWill()
+	}
+}
+
+// accessVersions orders the replicated changes of users and ACL rules, which reach the nodes at
+// different times. A connection is attached only on a node that has applied every change that the
+// connection has met, so a move never restores a right that the client has been denied.
+type accessVersions struct {
+	seen    atomic.Uint64 // newest version known to exist
+	applied atomic.Uint64 // version in effect; 0 if this node's users and rules are not replicated
+}
+
+func (v *accessVersions) observe(version uint64) {
+	for old := v.seen.Load(); old < version && !v.seen.CompareAndSwap(old, version); {
+		old = v.seen.Load()
+	}
+}
+
+// lacks reports whether this node has yet to apply the given version.
+func (v *accessVersions) lacks(version uint64) bool {
+	applied := v.applied.Load()
+	return applied != 0 && applied < version
+}
+
+// ApplyAccessVersion calls apply, which puts a version of the cluster's users and ACL rules into
+// effect, and returns its error. Versions start at 1 and increase. Calls must not overlap.
+func (b *Broker) ApplyAccessVersion(version uint64, apply func() error) error {
+	b.accessVersions.observe(version)
+	err := apply()
+	if err == nil {
+		b.accessVersions.applied.Store(version)
+	}
+	return err
+}
+
+// reportAccessVersion tells the proxying node which access version has denied an operation.
+func (c *Connection) reportAccessVersion(w *Worker) {
+	if c.tracking == trackedByProxy {
+		sendBytes(w.turn, c.conn, binary.LittleEndian.AppendUint64([]byte{proxyAccessVersion}, c.b.accessVersions.seen.Load()))
+	}
+}
