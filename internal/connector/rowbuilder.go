@@ -39,6 +39,7 @@ type routedMessage struct {
 	destination []byte
 	rows        []transform.Row // nil if the payload is forwarded unchanged
 	size        int             // approximate size of the rows in bytes
+	payloadSize int             // determines the size limit of the rows
 }
 
 // applyRoutes applies the first route that matches m and does not filter it out. After an error,
@@ -50,7 +51,7 @@ func (b *rowBuilder) applyRoutes(m *transform.Input) (out routedMessage, err err
 		if !matches {
 			continue
 		}
-		out = routedMessage{route: &b.routes[i], destination: destination}
+		out = routedMessage{route: &b.routes[i], destination: destination, payloadSize: len(m.Payload)}
 		t := out.route.Transform
 		// On a bridge, an empty retained message deletes the remote retained message. Forward it
 		// without applying the route's filter or transformation.
@@ -68,9 +69,9 @@ func (b *rowBuilder) applyRoutes(m *transform.Input) (out routedMessage, err err
 			out.rows = nil
 		}
 		if writesRows(b.o) && !hasColumns(out.route) {
-			b.addDefaultColumns(&out, m)
+			err = b.addDefaultColumns(&out, m)
 		}
-		return out, nil
+		return out, err
 	}
 	return routedMessage{}, nil
 }
@@ -101,7 +102,7 @@ func listColumns(o *config.Connector, r *config.ConnectorRoute) []transform.Colu
 
 // addDefaultColumns turns each item in out.rows into a row with the default columns. If out.rows is
 // nil, it builds a single row from the payload.
-func (b *rowBuilder) addDefaultColumns(out *routedMessage, m *transform.Input) {
+func (b *rowBuilder) addDefaultColumns(out *routedMessage, m *transform.Input) error {
 	var raw any
 	if out.rows == nil {
 		var payload any
@@ -115,35 +116,54 @@ func (b *rowBuilder) addDefaultColumns(out *routedMessage, m *transform.Input) {
 		}
 		out.rows, out.size = []transform.Row{{payload}}, len(m.Payload)
 	}
+	topic := m.Topic
+	if !b.o.Postgres() {
+		topic = string(out.destination)
+	}
+	out.size += len(out.rows) * (len(topic) + 128)
+	if err := transform.CheckRowSize(out.size, out.payloadSize); err != nil {
+		return err
+	}
 	for i, row := range out.rows {
 		if b.o.Postgres() {
-			out.rows[i] = transform.Row{m.Time, m.Topic, row[0], raw}
+			out.rows[i] = transform.Row{m.Time, topic, row[0], raw}
 		} else {
-			out.rows[i] = transform.Row{m.ID, m.Time, string(out.destination), row[0], raw}
+			out.rows[i] = transform.Row{m.ID, m.Time, topic, row[0], raw}
 		}
-		out.size += len(m.Topic) + 128
 	}
+	return nil
 }
 
 // encodeRows returns the rows in the connector's format, which must not be PostgreSQL. The result
 // is empty if there is nothing to send. position is passed to appendPoints.
 func (b *rowBuilder) encodeRows(r *routedMessage, arrival time.Time, position pointPosition) (body []byte, err error) {
 	columns := listColumns(b.o, r.route)
-	switch {
-	case b.o.Format == config.FormatInflux:
-		return appendPoints(nil, r.route, r.rows, arrival, position)
-	case b.o.Format == config.FormatNDJSON:
-		for _, row := range r.rows {
-			body = append(transform.AppendObject(body, columns, row), '\n')
+	if b.o.Format == config.FormatInflux {
+		if body, err = appendPoints(nil, r.route, r.rows, arrival, position); err == nil {
+			err = transform.CheckRowSize(len(body), r.payloadSize)
+		}
+		if err != nil {
+			return nil, err
 		}
 		return body, nil
-	case r.route.Transform.Each == "":
-		return transform.AppendObject(nil, columns, r.rows[0]), nil
 	}
+	isArray := b.o.Format != config.FormatNDJSON && r.route.Transform.Each != ""
 	for i, row := range r.rows {
-		body = transform.AppendObject(append(body, "[,"[min(i, 1)]), columns, row)
+		if isArray {
+			body = append(body, "[,"[min(i, 1)])
+		}
+		if body = transform.AppendObject(body, columns, row); b.o.Format == config.FormatNDJSON {
+			body = append(body, '\n')
+		}
+		// Escaping can make a row several times larger than its values.
+		if err := transform.CheckRowSize(len(body), r.payloadSize); err != nil {
+			return nil, err
+		}
 	}
-	return append(body, ']'), nil
+	if isArray {
+		body = append(body, ']')
+	}
+	return body, nil
 }
 
 // decodeUserProperties returns the user properties in props. If a name occurs more than once, its

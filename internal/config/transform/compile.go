@@ -15,7 +15,6 @@ import (
 	"github.com/expr-lang/expr/ast"
 	"github.com/expr-lang/expr/file"
 	"github.com/expr-lang/expr/vm"
-	"github.com/tidwall/gjson"
 )
 
 // variableTypes declares the variables to the type checker.
@@ -48,7 +47,7 @@ func variableNames() (names []string) {
 // constant path. Reading one such field is several times faster than decoding the whole payload.
 type operand struct {
 	name string
-	path string // in gjson syntax; empty for the variable itself
+	path []string // field names and array indexes; empty for the variable itself
 }
 
 // expression is one compiled expression.
@@ -79,7 +78,7 @@ func (p *Program) compileExpression(text, setting string, hasItem bool) (*expres
 			return nil, fmt.Errorf("the result must be an array, but has type %s", t)
 		}
 	}
-	r := &rewriter{program: p, variables: variableNames(), reads: map[ast.Node]int{}}
+	r := &rewriter{program: p, variables: variableNames(), reads: map[ast.Node]int{}, ranges: map[ast.Node]*ast.BinaryNode{}}
 	r.usesCalendar = strings.Contains(text, "Weekday") || strings.Contains(text, "Month")
 	code, err := expr.Compile(text, declareFunctions(internalFunctions, append(options, expr.Patch(r))...)...)
 	switch {
@@ -144,13 +143,14 @@ func (calendarOperands) Visit(node *ast.Node) {
 //   - Variables and payload fields with a constant path are read on demand.
 //   - A missing field or array item evaluates to nil, at any depth.
 //   - Every operation that loops or builds a value counts against the evaluation limits, such as
-//     maxWork.
+//     maxWork. Its operands count before it runs; see charges.go.
 //   - Operations whose results would be unexpected, or would differ on a retry, are replaced with
 //     functions from internalFunctions.
 type rewriter struct {
 	program   *Program
 	variables []string
-	reads     map[ast.Node]int // calls that read an input, with its index in Program.inputs
+	reads     map[ast.Node]int             // calls that read an input, with its index in Program.inputs
+	ranges    map[ast.Node]*ast.BinaryNode // calls that charge a range, with the range
 	usesItem  bool
 	// usesCalendar is true if the expression may produce a weekday or a month.
 	usesCalendar bool
@@ -176,12 +176,24 @@ func (r *rewriter) Visit(node *ast.Node) {
 		r.rewriteOperator(node, n)
 	case *ast.PredicateNode:
 		n.Node = newCharge(n.Node)
+	case *ast.SliceNode:
+		n.Node = chargeOperand(n.Node, costOfString)
 	case *ast.BuiltinNode:
-		if _, replaced := internalFunctions["$"+n.Name]; replaced {
+		chargeArguments(n.Name, n.Arguments)
+		if f, replaced := internalFunctions["$"+n.Name]; f.takesEvaluator {
+			ast.Patch(node, newCall("$"+n.Name, append([]ast.Node{&ast.IdentifierNode{Value: "$env"}}, n.Arguments...)...))
+		} else if replaced {
 			ast.Patch(node, newCall("$"+n.Name, n.Arguments...))
 		}
 		ast.Patch(node, newCharge(*node))
-	case *ast.ArrayNode, *ast.MapNode, *ast.CallNode:
+	case *ast.CallNode:
+		name := ""
+		if callee, ok := n.Callee.(*ast.IdentifierNode); ok {
+			name = callee.Value
+		}
+		chargeArguments(name, n.Arguments)
+		ast.Patch(node, newCharge(n))
+	case *ast.ArrayNode, *ast.MapNode:
 		ast.Patch(node, newCharge(n))
 	}
 }
@@ -190,31 +202,33 @@ func (r *rewriter) rewriteMember(n *ast.MemberNode) ast.Node {
 	step := ""
 	switch property := n.Property.(type) {
 	case *ast.StringNode:
-		step = gjson.Escape(property.Value)
+		step = property.Value
 	case *ast.IntegerNode:
 		step = strconv.Itoa(property.Value)
 	}
 	if at, ok := r.reads[n.Node]; ok && step != "" && r.program.inputs[at].name == "payload" {
-		if above := r.program.inputs[at].path; above != "" {
-			step = above + "." + step
-		}
-		return r.newRead(operand{"payload", step})
+		return r.newRead(operand{"payload", append(slices.Clone(r.program.inputs[at].path), step)})
 	}
-	return newCall("$member", n.Node, n.Property)
+	return newCall("$member", n.Node, chargeOperand(n.Property, costOfString))
 }
 
 func (r *rewriter) rewriteOperator(node *ast.Node, n *ast.BinaryNode) {
+	bounds := r.ranges[n.Right]
+	isBetween := n.Operator == "in" && bounds != nil
+	if !isBetween {
+		chargeOperands(n, r.usesCalendar)
+	}
 	if r.usesCalendar && slices.Contains(numericOperators, n.Operator) {
-		n.Left = newCall("$calendarToInt", n.Left)
-		if bounds, ok := n.Right.(*ast.BinaryNode); !ok || bounds.Operator != ".." {
-			n.Right = newCall("$calendarToInt", n.Right)
-		}
+		n.Left, n.Right = newCall("$calendarToInt", n.Left), newCall("$calendarToInt", n.Right)
 	}
 	switch n.Operator {
 	case "in": // in Expr, a range contains only integers
-		if bounds, ok := n.Right.(*ast.BinaryNode); ok && bounds.Operator == ".." {
-			ast.Patch(node, newCall("$between", n.Left, bounds.Left, bounds.Right))
+		if isBetween {
+			ast.Patch(node, newCall("$between", chargeOperand(n.Left, costOfString), bounds.Left, bounds.Right))
 		}
+	case "..": // Expr checks the size first, but its budget restarts for each column and row
+		ast.Patch(node, newCharge(n))
+		r.ranges[*node] = n
 	case "matches":
 		pattern, constant := n.Right.(*ast.StringNode)
 		if !constant {
@@ -242,7 +256,7 @@ func newCharge(n ast.Node) ast.Node {
 
 // newRead returns a call that reads the given operand when the expression runs.
 func (r *rewriter) newRead(in operand) ast.Node {
-	at := slices.Index(r.program.inputs, in)
+	at := slices.IndexFunc(r.program.inputs, func(o operand) bool { return o.name == in.name && slices.Equal(o.path, in.path) })
 	if at < 0 {
 		at, r.program.inputs = len(r.program.inputs), append(r.program.inputs, in)
 	}

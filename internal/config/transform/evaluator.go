@@ -36,12 +36,15 @@ type evaluation struct {
 	isText       bool   // the payload is valid UTF-8
 	isJSON       bool
 	work, size   int
+	decoded      int // number of JSON values decoded
 	firstCharged time.Time
 }
 
 type cachedInput struct {
-	value any
-	known bool
+	value       any
+	known       bool
+	column      any // result of runColumn
+	columnKnown bool
 }
 
 func (e *Evaluator) begin(p *Program, m *Input) {
@@ -79,15 +82,20 @@ func (e *Evaluator) runColumn(x *expression) (any, error) {
 	if e.classifyPayload(); !e.isJSON {
 		return e.run(x)
 	}
-	field := e.findField(e.program.inputs[x.input].path)
-	v, err := any(nil), error(nil)
-	if field.Type != gjson.JSON {
+	cached := &e.inputs[x.input]
+	if cached.columnKnown {
+		return cached.column, nil
+	}
+	field, err := e.findField(e.program.inputs[x.input].path)
+	var v any
+	if err == nil && field.Type != gjson.JSON {
 		v, err = e.decodeJSON(field, 0)
 	}
 	_, rounded := v.(float64)
 	if field.Type == gjson.JSON || rounded && !strings.ContainsAny(field.Raw, ".eE") {
-		return JSON(strings.TrimSpace(field.Raw)), nil
+		v = JSON(strings.TrimSpace(field.Raw))
 	}
+	cached.column, cached.columnKnown = v, err == nil
 	return v, err
 }
 
@@ -98,14 +106,36 @@ func (e *Evaluator) classifyPayload() {
 	}
 }
 
-func (e *Evaluator) findField(path string) gjson.Result {
-	if path == "" {
-		return gjson.Parse(e.text)
+// findField returns the part of a JSON payload at path. It fails if a name of the path is repeated.
+func (e *Evaluator) findField(path []string) (found gjson.Result, err error) {
+	found = gjson.Parse(e.text)
+	for _, step := range path {
+		parent := found
+		found = gjson.Result{}
+		if parent.IsArray() {
+			found = parent.Get(gjson.Escape(step))
+		} else if parent.IsObject() {
+			parent.ForEach(func(name, value gjson.Result) bool {
+				if name.Str != step {
+					return true
+				} else if found.Exists() {
+					err = newRepeatedNameError(step)
+				}
+				found = value
+				return err == nil
+			})
+		}
+		if err != nil {
+			return gjson.Result{}, err
+		}
 	}
-	if root := strings.TrimLeft(e.text, " \t\r\n"); root[0] != '{' && root[0] != '[' {
-		return gjson.Result{} // gjson would search inside a string
-	}
-	return gjson.Get(e.text, path)
+	return found, nil
+}
+
+// newRepeatedNameError returns the error for a repeated name in a JSON object. JSON parsers differ
+// in the value that they keep, so the destination could store a value that no condition checked.
+func newRepeatedNameError(name string) error {
+	return fmt.Errorf("a JSON object has more than one field named %.40q; the publisher must send each field once", name)
 }
 
 func (e *Evaluator) readInput(at int) (v any, err error) {
@@ -122,17 +152,21 @@ func (e *Evaluator) readInput(at int) (v any, err error) {
 	default:
 		v = e.readVariable(in.name)
 	}
-	*cached = cachedInput{v, err == nil}
+	cached.value, cached.known = v, err == nil
 	return v, err
 }
 
-func (e *Evaluator) readPayload(path string) (any, error) {
+func (e *Evaluator) readPayload(path []string) (any, error) {
 	switch e.classifyPayload(); {
 	case e.isJSON:
-		return e.decodeJSON(e.findField(path), 0)
+		field, err := e.findField(path)
+		if err != nil {
+			return nil, err
+		}
+		return e.decodeJSON(field, 0)
 	case e.text == "":
 		return nil, nil
-	case path != "":
+	case len(path) > 0:
 		return nil, errors.New("the payload is not valid JSON, so it has no fields")
 	case e.isText:
 		return e.text, nil
@@ -186,8 +220,7 @@ func nilIfEmpty(s string) any {
 }
 
 // decodeJSON converts JSON to the Go values that Expr works with. An integer becomes an int, so
-// that it prints without an exponent. If an object has two fields with the same name, the first is
-// used.
+// that it prints without an exponent. An object must not have two fields with the same name.
 func (e *Evaluator) decodeJSON(r gjson.Result, depth int) (v any, err error) {
 	switch r.Type {
 	case gjson.Null:
@@ -209,11 +242,14 @@ func (e *Evaluator) decodeJSON(r gjson.Result, depth int) (v any, err error) {
 	}
 	items, fields, isArray := []any{}, map[string]any{}, r.IsArray()
 	r.ForEach(func(key, value gjson.Result) bool {
-		if e.work++; e.work > maxWork { // decoded values take many times the size of their text
+		e.work++
+		if e.decoded++; e.decoded > maxWork || e.remainingWork() < 0 { // decoded values take many times the size of their text
 			err = errTooMuchWork
 		} else if v, err = e.decodeJSON(value, depth+1); isArray {
 			items = append(items, v)
-		} else if _, repeated := fields[key.Str]; !repeated {
+		} else if _, repeated := fields[key.Str]; repeated {
+			err = newRepeatedNameError(key.Str)
+		} else {
 			fields[key.Str] = v
 		}
 		return err == nil
@@ -224,9 +260,11 @@ func (e *Evaluator) decodeJSON(r gjson.Result, depth int) (v any, err error) {
 	return fields, err
 }
 
+func (e *Evaluator) remainingWork() int { return maxWork + len(e.message.Payload) - e.work }
+
 // charge counts work against the limits of the evaluation.
 func (e *Evaluator) charge(work int) error {
-	if e.work += work; e.work > maxWork+len(e.message.Payload) {
+	if e.work += work; e.remainingWork() < 0 {
 		return errTooMuchWork
 	}
 	if e.firstCharged.IsZero() {
@@ -239,16 +277,19 @@ func (e *Evaluator) charge(work int) error {
 
 // measureValue returns the number of values in v. If there are more than limit, it may stop
 // counting and return any number above limit. A value that v refers to several times counts each
-// time, as it would when v is printed or compared.
-func measureValue(v any, limit, depth int) int {
+// time, as it would when v is printed or compared. In a byte string, bytesPerValue bytes count as
+// one value.
+func measureValue(v any, limit, depth, bytesPerValue int) int {
 	n := 1
 	switch v := v.(type) {
 	case nil, bool, int, float64, time.Time:
 		return n
 	case string:
-		return n + len(v)/16
+		return n + len(v)/valueBytes
 	case []byte:
-		return n + len(v)/16
+		return n + len(v)/bytesPerValue
+	case []int:
+		return n + len(v)
 	}
 	if depth > 2*maxDepth {
 		return limit + 1
@@ -256,11 +297,11 @@ func measureValue(v any, limit, depth int) int {
 	switch r := reflect.ValueOf(v); r.Kind() {
 	case reflect.Slice, reflect.Array:
 		for i := 0; i < r.Len() && n <= limit; i++ {
-			n += measureValue(r.Index(i).Interface(), limit-n, depth+1)
+			n += measureValue(r.Index(i).Interface(), limit-n, depth+1, bytesPerValue)
 		}
 	case reflect.Map:
 		for it := r.MapRange(); n <= limit && it.Next(); {
-			n += measureValue(it.Key().Interface(), limit-n, depth+1) + measureValue(it.Value().Interface(), limit-n, depth+1)
+			n += measureValue(it.Key().Interface(), limit-n, depth+1, bytesPerValue) + measureValue(it.Value().Interface(), limit-n, depth+1, bytesPerValue)
 		}
 	}
 	return n
@@ -301,10 +342,15 @@ func (e *Evaluator) convertResult(result any) (any, error) {
 	case []byte:
 		e.size += len(v)
 	}
-	if limit := baseOutputBytes + outputFactor*len(e.message.Payload); e.size > limit {
-		return nil, fmt.Errorf("the rows produced from this message exceed the limit of %d bytes", limit)
+	return v, CheckRowSize(e.size, len(e.message.Payload))
+}
+
+// CheckRowSize returns an error if the rows of one message are too large. Both sizes are in bytes.
+func CheckRowSize(size, payloadSize int) error {
+	if limit := baseOutputBytes + outputFactor*payloadSize; size > limit {
+		return fmt.Errorf("the rows produced from this message exceed the limit of %d bytes", limit)
 	}
-	return v, nil
+	return nil
 }
 
 func normalizeValue(value any) (any, error) {

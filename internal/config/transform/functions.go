@@ -2,6 +2,7 @@ package transform
 
 import (
 	"encoding/hex"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"math"
@@ -16,19 +17,23 @@ import (
 
 	"github.com/expr-lang/expr/builtin"
 	"github.com/expr-lang/expr/vm/runtime"
+	"github.com/tidwall/gjson"
 )
 
 // function is a function that expressions can call.
 type function struct {
 	call       func(arguments ...any) (any, error)
 	signatures []any // pointers to function types; empty if the arguments are not checked
+	// takesEvaluator is true if this replacement of a built-in function takes the Evaluator as an
+	// additional first argument.
+	takesEvaluator bool
 }
 
 // publicFunctions are the functions that this package adds to Expr.
 var publicFunctions = map[string]function{
-	"parseTime": {parseTime, []any{new(func(any) any), new(func(any, string) any)}},
-	"fromHex":   {decodeHex, []any{new(func(any) any)}},
-	"toHex":     {encodeHex, []any{new(func(any) any)}},
+	"parseTime": {call: parseTime, signatures: []any{new(func(any) any), new(func(any, string) any)}},
+	"fromHex":   {call: decodeHex, signatures: []any{new(func(any) any)}},
+	"toHex":     {call: encodeHex, signatures: []any{new(func(any) any)}},
 	"uintBE":    newNumberReader(false, convertUnsigned),
 	"uintLE":    newNumberReader(true, convertUnsigned),
 	"intBE":     newNumberReader(false, convertSigned),
@@ -43,8 +48,20 @@ var internalFunctions = map[string]function{
 	"$read": {call: func(a ...any) (any, error) { return a[0].(*Evaluator).readInput(a[1].(int)) }},
 	"$charge": {call: func(a ...any) (any, error) {
 		e := a[0].(*Evaluator)
-		return a[1], e.charge(measureValue(a[1], maxWork+len(e.message.Payload)-e.work, 0))
+		return a[1], e.charge(measureValue(a[1], e.remainingWork(), 0, valueBytes))
 	}},
+	"$chargeOperand": {call: func(a ...any) (any, error) {
+		return a[1], a[0].(*Evaluator).chargeValue(a[1], operandCost(a[2].(int)))
+	}},
+	"$fromJSON": {takesEvaluator: true, call: func(a ...any) (any, error) {
+		text, ok := a[1].(string)
+		if !ok || !json.Valid([]byte(text)) {
+			return nil, fmt.Errorf("fromJSON: %s is not valid JSON text", Describe(a[1]))
+		}
+		return a[0].(*Evaluator).decodeJSON(gjson.Parse(text), 0)
+	}},
+	"$split":      newSplitter(strings.SplitN),
+	"$splitAfter": newSplitter(strings.SplitAfterN),
 	"$chargeMatch": {call: func(a ...any) (any, error) {
 		text, _ := asBytes(a[1]) // any other value fails or is false
 		const stepsPerValue = 32
@@ -196,23 +213,7 @@ func parseTime(a ...any) (any, error) {
 	if !ok {
 		return nil, fmt.Errorf(`parseTime: %s needs a unit: "s", "ms", "us" or "ns"`, Describe(a[0]))
 	}
-	if len(text) > 10 && text[10] == ' ' {
-		text = text[:10] + "T" + text[11:]
-	}
-	for _, layout := range []string{time.RFC3339, "2006-01-02T15:04:05Z0700", "2006-01-02T15:04:05Z07"} {
-		if t, err := time.Parse(layout, text); err == nil {
-			return t, nil
-		}
-	}
-	const withoutOffset = "2006-01-02T15:04:05"
-	if _, err := time.Parse(withoutOffset, text); err != nil {
-		return nil, fmt.Errorf("parseTime: %s is not a valid time; expected a format such as 2026-03-14T09:30:00", Describe(a[0]))
-	}
-	zone, err := loadZone(option)
-	if err != nil {
-		return nil, err
-	}
-	return time.ParseInLocation(withoutOffset, text, zone)
+	return parseISO8601(text, option)
 }
 
 func parseEpoch(value any, perSecond int64) (any, error) {

@@ -97,8 +97,9 @@ const (
 	// size of its payload.
 	baseOutputBytes, outputFactor = 4 << 20, 4
 	// maxWork limits the number of values that an evaluation creates or visits. The limit is raised
-	// by one for each byte of the payload. Sixteen bytes of a string count as one value.
-	maxWork = 1_000_000
+	// by one for each byte of the payload.
+	maxWork    = 1_000_000
+	valueBytes = 16 // bytes of a string that count as one value
 	// maxDuration limits expressions that are slow without creating values.
 	maxDuration = 500 * time.Millisecond
 	maxDepth    = 64 // nesting of arrays and objects that are decoded
