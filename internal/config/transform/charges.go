@@ -98,8 +98,8 @@ func (e *Evaluator) chargeValue(v any, cost operandCost) error {
 	return nil
 }
 
-// newSplitter returns a replacement for split or splitAfter in Expr, which checks the number of
-// parts only after it has allocated them.
+// newSplitter returns a replacement for the Expr functions that split a string. Those check the
+// number of parts only after they have allocated them.
 func newSplitter(split func(s, separator string, n int) []string) function {
 	return function{takesEvaluator: true, call: func(a ...any) (any, error) {
 		text, separator, most := a[1].(string), a[2].(string), -1

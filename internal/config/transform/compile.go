@@ -149,8 +149,8 @@ func (calendarOperands) Visit(node *ast.Node) {
 type rewriter struct {
 	program   *Program
 	variables []string
-	reads     map[ast.Node]int             // calls that read an input, with its index in Program.inputs
-	ranges    map[ast.Node]*ast.BinaryNode // calls that charge a range, with the range
+	reads     map[ast.Node]int             // calls that read an input, with the input's index
+	ranges    map[ast.Node]*ast.BinaryNode // ranges by the calls that wrap them
 	usesItem  bool
 	// usesCalendar is true if the expression may produce a weekday or a month.
 	usesCalendar bool

@@ -35,6 +35,7 @@ type evaluation struct {
 	text         string // copy of the payload
 	isText       bool   // the payload is valid UTF-8
 	isJSON       bool
+	scanned      bool // scanRoot has run
 	work, size   int
 	decoded      int // number of JSON values decoded
 	firstCharged time.Time
@@ -45,6 +46,7 @@ type cachedInput struct {
 	known       bool
 	column      any // result of runColumn
 	columnKnown bool
+	root        fieldMatch // set by scanRoot
 }
 
 func (e *Evaluator) begin(p *Program, m *Input) {
@@ -86,7 +88,7 @@ func (e *Evaluator) runColumn(x *expression) (any, error) {
 	if cached.columnKnown {
 		return cached.column, nil
 	}
-	field, err := e.findField(e.program.inputs[x.input].path)
+	field, err := e.findField(x.input)
 	var v any
 	if err == nil && field.Type != gjson.JSON {
 		v, err = e.decodeJSON(field, 0)
@@ -106,30 +108,54 @@ func (e *Evaluator) classifyPayload() {
 	}
 }
 
-// findField returns the part of a JSON payload at path. It fails if a name of the path is repeated.
-func (e *Evaluator) findField(path []string) (found gjson.Result, err error) {
-	found = gjson.Parse(e.text)
-	for _, step := range path {
-		parent := found
-		found = gjson.Result{}
-		if parent.IsArray() {
-			found = parent.Get(gjson.Escape(step))
-		} else if parent.IsObject() {
-			parent.ForEach(func(name, value gjson.Result) bool {
-				if name.Str != step {
-					return true
-				} else if found.Exists() {
-					err = newRepeatedNameError(step)
+// findField returns the part of a JSON payload that the input with the given index selects. It
+// fails if a name on the input's path is repeated.
+func (e *Evaluator) findField(at int) (gjson.Result, error) {
+	found := gjson.Parse(e.text)
+	for depth, step := range e.program.inputs[at].path {
+		var match fieldMatch
+		switch {
+		case found.IsArray():
+			match.value = found.Get(gjson.Escape(step))
+		case !found.IsObject():
+		case depth == 0:
+			e.scanRoot(found)
+			match = e.inputs[at].root
+		default:
+			for name, value := range found.ForEach {
+				if name.Str == step {
+					match.add(value)
 				}
-				found = value
-				return err == nil
-			})
+			}
 		}
-		if err != nil {
-			return gjson.Result{}, err
+		if found = match.value; match.count > 1 {
+			return gjson.Result{}, newRepeatedNameError(step)
 		}
 	}
 	return found, nil
+}
+
+// fieldMatch is the result of searching a JSON object for a name.
+type fieldMatch struct {
+	value gjson.Result
+	count int
+}
+
+func (m *fieldMatch) add(value gjson.Result) { m.value, m.count = value, m.count+1 }
+
+// scanRoot searches the payload for the first name of every input's path, in one pass.
+func (e *Evaluator) scanRoot(root gjson.Result) {
+	if e.scanned {
+		return
+	}
+	e.scanned = true
+	for name, value := range root.ForEach {
+		for i := range e.program.inputs {
+			if path := e.program.inputs[i].path; len(path) > 0 && path[0] == name.Str {
+				e.inputs[i].root.add(value)
+			}
+		}
+	}
 }
 
 // newRepeatedNameError returns the error for a repeated name in a JSON object. JSON parsers differ
@@ -148,7 +174,7 @@ func (e *Evaluator) readInput(at int) (v any, err error) {
 	case cached.known:
 		return cached.value, nil
 	case in.name == "payload":
-		v, err = e.readPayload(in.path)
+		v, err = e.readPayload(at)
 	default:
 		v = e.readVariable(in.name)
 	}
@@ -156,17 +182,17 @@ func (e *Evaluator) readInput(at int) (v any, err error) {
 	return v, err
 }
 
-func (e *Evaluator) readPayload(path []string) (any, error) {
+func (e *Evaluator) readPayload(at int) (any, error) {
 	switch e.classifyPayload(); {
 	case e.isJSON:
-		field, err := e.findField(path)
+		field, err := e.findField(at)
 		if err != nil {
 			return nil, err
 		}
 		return e.decodeJSON(field, 0)
 	case e.text == "":
 		return nil, nil
-	case len(path) > 0:
+	case len(e.program.inputs[at].path) > 0:
 		return nil, errors.New("the payload is not valid JSON, so it has no fields")
 	case e.isText:
 		return e.text, nil
@@ -243,7 +269,7 @@ func (e *Evaluator) decodeJSON(r gjson.Result, depth int) (v any, err error) {
 	items, fields, isArray := []any{}, map[string]any{}, r.IsArray()
 	r.ForEach(func(key, value gjson.Result) bool {
 		e.work++
-		if e.decoded++; e.decoded > maxWork || e.remainingWork() < 0 { // decoded values take many times the size of their text
+		if e.decoded++; e.decoded > maxWork || e.remainingWork() < 0 { // values are far larger than their text
 			err = errTooMuchWork
 		} else if v, err = e.decodeJSON(value, depth+1); isArray {
 			items = append(items, v)
