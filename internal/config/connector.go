@@ -285,11 +285,7 @@ func (c *Connector) check(ps *errorCollector, key string) {
 		ps.add(key+".in", fmt.Sprintf("messages sent by %q would come back and loop forever, because loop detection requires MQTT 5.0; "+
 			"remove the 'version' setting, or use a separate topic prefix for one direction", item))
 	}
-	first := string(c.URL)
-	if !c.Webhook() {
-		first, _, _ = strings.Cut(string(c.URL), ",") // a Kafka URL can list several brokers
-	}
-	u, err := url.Parse(first)
+	u, err := url.Parse(string(c.Addresses()[0]))
 	switch {
 	case c.URL == "":
 		ps.add(key+".url", "missing value; set the remote URL, such as mqtts://broker.example.com")
@@ -327,9 +323,7 @@ func (c *Connector) check(ps *errorCollector, key string) {
 	if _, err := ParsePartitionKey(c.PartitionKey); err != nil {
 		ps.add(key+".partition_key", err.Error())
 	}
-	if strings.Contains(string(c.URL), ",") && c.Bridge() {
-		ps.add(key+".url", "only a Kafka URL can list several addresses")
-	}
+	c.checkAddresses(ps, key)
 	if c.ExactlyOnce && c.Webhook() {
 		ps.add(key+".exactly_once", "not supported for webhooks; the receiver can detect duplicates by the webhook-id header")
 	} else if c.ExactlyOnce && c.Program() != "" {

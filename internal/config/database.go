@@ -38,7 +38,7 @@ func (c *Connector) checkFormat(ps *errorCollector, key string) {
 	if c.Format != "" && c.Format != FormatInflux && c.Format != FormatNDJSON {
 		ps.add(key+".format", fmt.Sprintf("%q is not valid (accepted: %s, %s)", c.Format, FormatInflux, FormatNDJSON))
 	}
-	u, err := url.Parse(string(c.URL))
+	u, err := url.Parse(string(c.Addresses()[0]))
 	if err != nil || c.Format != FormatInflux {
 		return
 	}

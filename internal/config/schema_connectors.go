@@ -8,7 +8,8 @@ type Connector struct {
 	// scheme mqtts, ws or wss. Webhook, which receives POST requests: an https:// or http://
 	// URL. Kafka: kafka://HOST:PORT,HOST:PORT, or kafkas for TLS. PostgreSQL:
 	// postgres://HOST:PORT/DATABASE. InfluxDB: the URL of its write endpoint, with format: influx.
-	// Local program, which receives one line per message: exec:///PATH.
+	// Local program, which receives one line per message: exec:///PATH. For failover, a
+	// bridge, webhook or database URL can list several hosts, as in mqtts://HOST:PORT,HOST:PORT.
 	URL URL `yaml:"url"`
 
 	// Outbound routes. Each is a topic filter, or FILTER -> TOPIC to remap topics, with the same
@@ -135,8 +136,8 @@ type Connector struct {
 	// Rate limit for outbound messages per second, per connection. 0: no limit.
 	Rate int `yaml:"rate" min:"0" max:"1000000"`
 
-	// Timeout for connecting to the remote endpoint, and for a transfer that makes no progress. A
-	// large message on a slow link can take longer.
+	// Timeout for connecting to each address of the remote endpoint, and for a transfer that makes
+	// no progress. A large message on a slow link can take longer.
 	Timeout time.Duration `yaml:"timeout" min:"100ms" max:"10m"`
 
 	// Whether sending is paused. Messages accumulate in the backlog.

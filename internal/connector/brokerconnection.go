@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -70,7 +71,10 @@ func openConnection(ctx context.Context, o *client.Options) (*brokerConnection, 
 	}
 	options := *o
 	if options.Dial == nil {
-		options.Dial = l.dialTCP
+		scheme, _ := client.Scheme(o.URL) // client.Open reports an invalid URL
+		options.Dial = func(ctx context.Context, _, address string) (net.Conn, error) {
+			return l.dialTCP(ctx, address, scheme == "mqtts" || scheme == "wss")
+		}
 	}
 	conn, r, ack, err := client.Open(ctx, options)
 	if err != nil {
@@ -100,13 +104,13 @@ func openConnection(ctx context.Context, o *client.Options) (*brokerConnection, 
 	return l, p, nil
 }
 
-// dialTCP opens the TCP connection to a remote broker.
-func (c *brokerConnection) dialTCP(ctx context.Context, network, address string) (net.Conn, error) {
-	socket, err := client.DialSystem(ctx, network, address)
+// dialTCP opens the TCP connection to a remote broker. secure is true if TLS will be used.
+func (c *brokerConnection) dialTCP(ctx context.Context, address string, secure bool) (net.Conn, error) {
+	conn, socket, err := dialWithProxy(ctx, address, secure)
 	if err != nil {
 		return nil, err
 	}
-	c.batched = &batchedReadConn{Conn: socket, r: bufio.NewReaderSize(socket, 16<<10), maxWait: ackBatchDelay}
+	c.batched = &batchedReadConn{Conn: conn, r: bufio.NewReaderSize(conn, 16<<10), maxWait: ackBatchDelay}
 	c.tcp = &progressConn{Conn: c.batched, socket: socket}
 	return c.tcp, nil
 }
@@ -129,7 +133,7 @@ func (c *connector) addIdentity(o *client.Options) {
 // dial connects to the remote broker. The caller sets the client ID and session options in o, and
 // dial fills in the rest from the connector's settings.
 func (c *connector) dial(ctx context.Context, o *client.Options) (l *brokerConnection, err error) {
-	o.URL, o.Username, o.KeepAlive, o.Timeout = string(c.o.URL), c.o.Username, keepAlive, c.o.Timeout
+	o.Username, o.KeepAlive, o.Timeout = c.o.Username, keepAlive, c.o.Timeout
 	c.addIdentity(o)
 	if o.TLS, err = c.tlsConfig(); err != nil {
 		return nil, err
@@ -141,6 +145,20 @@ func (c *connector) dial(ctx context.Context, o *client.Options) (l *brokerConne
 		}
 		o.Password = []byte(password)
 	}
+	given := *o
+	err = c.withFailover(ctx, func(address config.URL) (err error) {
+		*o = given // negotiateVersion may have changed it for the previous address
+		o.URL = string(address)
+		l, err = c.dialAddress(ctx, o)
+		return err
+	})
+	return l, err
+}
+
+// dialAddress connects to the broker at o.URL, and checks that the connector can use that broker.
+func (c *connector) dialAddress(ctx context.Context, o *client.Options) (*brokerConnection, error) {
+	ctx, cancel := context.WithTimeout(ctx, c.o.Timeout)
+	defer cancel()
 	l, p, err := c.negotiateVersion(ctx, o)
 	if err != nil {
 		return nil, err

@@ -73,7 +73,7 @@ func (k *connectionKeeper) run(ctx context.Context, shouldConnect func() bool, c
 		// for long-lived is higher than the connector's timeout, so that an attempt that merely
 		// timed out does not qualify.
 		_, atOnce := errors.AsType[*retryAtOnceError](err)
-		if atOnce || countTransferred() != before || time.Since(began) > maxBackoff+2*k.c.o.Timeout {
+		if atOnce || countTransferred() != before || time.Since(began) > maxBackoff+2*k.c.connectTimeout() {
 			pause = 0
 		}
 		pause = min(max(2*pause, minBackoff), maxBackoff)

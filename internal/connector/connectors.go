@@ -197,9 +197,9 @@ var ErrNotFound = errors.New("no such connector")
 func (con *Connectors) Try(ctx context.Context, name string) (string, error) {
 	for _, c := range con.list() {
 		if c.Name == name {
-			ctx, cancel := context.WithTimeout(ctx, c.o.Timeout)
+			ctx, cancel := context.WithTimeout(ctx, c.connectTimeout())
 			defer cancel()
-			result, err := c.try(ctx)
+			result, err := c.tryAddresses(ctx)
 			if err == nil {
 				for _, k := range c.keepers() {
 					if k.currentState().Error != "" {
@@ -238,8 +238,9 @@ type connector struct {
 	shared atomic.Pointer[sharedConnection]
 	// keepsSeparate is set if the connector must keep using a separate inbound connection, because
 	// the remote broker still has a session from when the connector used two connections.
-	keepsSeparate atomic.Bool
-	spokeSCRAM256 atomic.Bool // Kafka accepted SCRAM-SHA-256 after it rejected SCRAM-SHA-512
+	keepsSeparate  atomic.Bool
+	currentAddress atomic.Int32 // index of the address that last worked; see withFailover
+	spokeSCRAM256  atomic.Bool  // Kafka accepted SCRAM-SHA-256 after it rejected SCRAM-SHA-512
 
 	downgraded                   atomic.Bool // the remote broker does not support QoS 2
 	sent, received, deadLettered atomic.Int64
@@ -455,7 +456,7 @@ func (c *connector) open(ctx context.Context, w *partitionSender) (sink, error) 
 	return c.openBroker(ctx, w)
 }
 
-// try implements Connectors.Try.
+// try tests the connector's URL as a whole; see tryAddresses.
 func (c *connector) try(ctx context.Context) (string, error) {
 	switch {
 	case c.o.Program() != "":

@@ -148,7 +148,7 @@ func (b *inboundBridge) supervise(ctx context.Context, fromLocal, fromRemote <-c
 // too. The remote broker then reuses packet identifiers, and if the local session still held one of
 // them, a new message would look like a duplicate.
 func (b *inboundBridge) open(ctx context.Context) (err error) {
-	ctx, cancel := context.WithTimeout(ctx, b.c.o.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, b.c.connectTimeout())
 	defer cancel()
 	if b.c.sharesConnection() && !b.checkedSeparate {
 		if err := b.c.checkSeparateSession(ctx); err != nil {
@@ -528,9 +528,7 @@ func (c *connector) storeRefused(ctx context.Context, of *queues.Partition, m *p
 	if q == nil {
 		var err error
 		s := of.Queue().Settings().ForDeadLetters()
-		// Limit the size of the queue. Otherwise a remote subscription left over from earlier
-		// settings could make it grow indefinitely.
-		s.MaxBytes, s.Overflow = c.o.MaxBytes, c.o.Overflow
+		s.Overflow = c.o.Overflow
 		if q, err = c.set.o.Queues.Create(ctx, name, s); err != nil {
 			return fmt.Errorf("queue %s: %w", name, err)
 		}

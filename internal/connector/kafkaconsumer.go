@@ -43,7 +43,7 @@ func (c *connector) newKafkaConsumer(p *queues.Partition) *kafkaConsumer {
 // connect connects to Kafka and the local broker, and imports records until an error occurs or this
 // node should stop receiving.
 func (k *kafkaConsumer) connect(ctx context.Context) (err error) {
-	opening, cancel := context.WithTimeout(ctx, k.c.o.Timeout)
+	opening, cancel := context.WithTimeout(ctx, k.c.connectTimeout())
 	defer cancel()
 	if k.local, err = k.c.dialLocal(opening, separateSuffix, true); err != nil {
 		return err

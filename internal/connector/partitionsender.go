@@ -288,7 +288,7 @@ func (ps *partitionSender) connect(ctx context.Context) error {
 		return errNotLeader
 	}
 	began := ps.c.set.o.Queues.Clock().Now()
-	dialing, cancel := context.WithTimeout(ctx, ps.c.o.Timeout)
+	dialing, cancel := context.WithTimeout(ctx, ps.c.connectTimeout())
 	s, err := ps.c.open(dialing, ps)
 	cancel()
 	if err != nil {

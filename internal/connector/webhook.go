@@ -116,9 +116,27 @@ func (r *webhookResponse) Error() string {
 	return text
 }
 
-// do sends one request. It fails with errNoResponse once the request has made no progress for
+// do sends a request, and fails over to the next address if one does not respond or responds with a
+// server error. If all addresses fail, it returns the last response, if there is one.
+func (h *webhookClient) do(ctx context.Context, method string, header http.Header, body []byte, timeout time.Duration) (response *webhookResponse, err error) {
+	err = h.c.withFailover(ctx, func(address config.URL) error {
+		r, err := h.doAt(ctx, address, method, header.Clone(), body, timeout)
+		if err != nil {
+			return err
+		} else if response = r; r.status >= http.StatusInternalServerError {
+			return r
+		}
+		return nil
+	})
+	if response != nil {
+		return response, nil
+	}
+	return nil, err
+}
+
+// doAt sends one request. It fails with errNoResponse once the request has made no progress for
 // timeout. The configured headers take precedence over the headers that the caller passes.
-func (h *webhookClient) do(ctx context.Context, method string, header http.Header, body []byte, timeout time.Duration) (*webhookResponse, error) {
+func (h *webhookClient) doAt(ctx context.Context, address config.URL, method string, header http.Header, body []byte, timeout time.Duration) (*webhookResponse, error) {
 	ctx, abort := context.WithCancelCause(ctx)
 	defer abort(nil)
 	var conn atomic.Pointer[progressConn]
@@ -129,7 +147,7 @@ func (h *webhookClient) do(ctx context.Context, method string, header http.Heade
 		tcp, _ := got.Conn.(*progressConn)
 		conn.Store(tcp)
 	}})
-	r, err := http.NewRequestWithContext(ctx, method, string(h.c.o.URL), bytes.NewReader(body))
+	r, err := http.NewRequestWithContext(ctx, method, string(address), bytes.NewReader(body))
 	if err != nil {
 		return nil, err
 	}

@@ -20,18 +20,21 @@ func (c *converter) translateBridge(b *block) {
 		b.start.Refuse("the bridge needs an 'address' line and a 'topic' line in the same file as its 'connection' line; add them, or remove the bridge")
 	}
 	addresses := strings.Fields(address.Take("missing"))
-	if len(addresses) > 1 {
-		address.Note("a connector supports only one address, so only the first is used")
+	for i, host := range addresses {
+		port := "1883" // Mosquitto's default, also with TLS
+		if colon := strings.LastIndexByte(host, ':'); colon >= 0 && !strings.HasSuffix(host, "]") {
+			host, port = host[:colon], host[colon+1:]
+		}
+		addresses[i] = net.JoinHostPort(strings.Trim(host, "[]"), port)
 	}
-	host, port := addresses[0], "1883" // Mosquitto's default, also with TLS
-	if i := strings.LastIndexByte(host, ':'); i >= 0 && !strings.HasSuffix(host, "]") {
-		host, port = host[:i], host[i+1:]
+	if len(addresses) > 1 {
+		address.Note("the connector stays with an address until that address fails, as with round_robin true")
 	}
 	scheme := "mqtt://"
 	if c.translateBridgeTLS(b, key) {
 		scheme = "mqtts://"
 	}
-	c.Set(address, key+"url", strconv.Quote(scheme+net.JoinHostPort(strings.Trim(host, "[]"), port)))
+	c.Set(address, key+"url", strconv.Quote(scheme+strings.Join(addresses, ",")))
 	loops := c.translateRoutes(b, key)
 	c.translateNotifications(b, key)
 	switch version := b.find("bridge_protocol_version"); version.Take("mqttv50") {

@@ -187,6 +187,13 @@ func TestBridgesWithSimilarNames(t *testing.T) {
 	}
 }
 
+func TestBridgeKeepsAllAddresses(t *testing.T) {
+	c, r := convert(t, "connection far\naddresses a:1 b [::1]:3\ntopic t\n")
+	if c.Connectors["far"].URL != "mqtt://a:1,b:1883,[::1]:3" {
+		t.Errorf("got\n%s", r.YAML())
+	}
+}
+
 func TestPersistenceFalseKeepsPayloadsOffDisk(t *testing.T) {
 	if c, r := convert(t, "persistence false\n"); c.Sessions.Durable || c.History.Enabled {
 		t.Errorf("got\n%s", r.YAML())
