@@ -8,9 +8,12 @@ import (
 	"io"
 	"net/http"
 	"net/url"
+	"os"
+	"os/signal"
 	"slices"
 	"strconv"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -297,7 +300,10 @@ By default, the command redrives all dead letters that exist when it starts. Use
 select specific ones.
 
 Each message is stored in the source queue before it is removed from the dead-letter queue. It
-is redelivered only to the consumer group that failed to process it.`,
+is redelivered only to the consumer group that failed to process it.
+
+If the source queue has no room, the command waits and reports its progress on standard error.
+You can interrupt it and run it again without losing messages.`,
 		Example: "  millrace queue redrive orders\n  millrace queue peek orders.dlq\n  millrace queue redrive orders --letter 0:17 --letter 0:21",
 	}
 	c.Flags().IntVar(&limit, "limit", 0, "maximum number of dead letters to redrive (0 means all)")
@@ -312,7 +318,10 @@ is redelivered only to the consumer group that failed to process it.`,
 		}
 		source := strings.TrimSuffix(args[0], catalog.DeadLetterSuffix)
 		p := newProgressLine(c.ErrOrStderr(), "redrive")
-		total, err := q.redrive(source+catalog.DeadLetterSuffix, limit, letters, p)
+		ctx, stop := signal.NotifyContext(c.Context(), os.Interrupt, syscall.SIGTERM)
+		defer stop()
+		context.AfterFunc(ctx, stop) // a second signal exits at once
+		total, err := q.redrive(ctx, source+catalog.DeadLetterSuffix, limit, letters, p)
 		p.erase()
 		if total.Stuck > 0 {
 			fmt.Fprintf(c.ErrOrStderr(), "skipped %s whose consumer group no longer exists; subscribe with that group name to recreate the group, or purge the dead-letter queue\n", pluralize(total.Stuck, "dead letter"))
@@ -327,6 +336,10 @@ is redelivered only to the consumer group that failed to process it.`,
 
 // redriveBatchSize is the maximum number of dead letters to redrive per request.
 const redriveBatchSize = 1000
+
+// redriveReportInterval is the minimum time between two progress lines that are not written to a
+// terminal.
+const redriveReportInterval = 5 * time.Second
 
 // parseLetters parses message positions in the form PARTITION:OFFSET. It returns nil if texts is
 // empty.
@@ -347,8 +360,9 @@ func parseLetters(texts []string) (letters []queues.MessageID, err error) {
 
 // redrive moves messages from the named dead-letter queue back to its source queue. If the chosen
 // slice is not nil, it moves only the messages listed there. Otherwise it moves up to limit of the
-// existing dead letters, or all of them if limit is 0.
-func (a *adminCommand) redrive(name string, limit int, chosen []queues.MessageID, p *progressLine) (total admin.Redriven, err error) {
+// existing dead letters, or all of them if limit is 0. If ctx is canceled, it stops after the
+// current request, so that the totals are exact.
+func (a *adminCommand) redrive(ctx context.Context, name string, limit int, chosen []queues.MessageID, p *progressLine) (total admin.Redriven, err error) {
 	var s admin.Queue
 	if err := a.callQueue(http.MethodGet, name, queuePath(name), nil, &s); err != nil {
 		source := strings.TrimSuffix(name, catalog.DeadLetterSuffix)
@@ -358,28 +372,44 @@ func (a *adminCommand) redrive(name string, limit int, chosen []queues.MessageID
 	if total.Left = s.Messages; limit == 0 || uint64(limit) > s.Messages {
 		limit = int(s.Messages)
 	}
-	for left := limit; left > 0; {
+	if chosen != nil {
+		limit = len(chosen)
+	}
+	for left, reported := limit, (time.Time{}); left > 0; {
+		if ctx.Err() != nil {
+			return total, errors.New("the redrive was interrupted; run the command again to move the remaining dead letters")
+		}
 		var step admin.Redriven
 		body := map[string]any{"limit": min(left, redriveBatchSize)}
 		if chosen != nil {
-			body["letters"], left = chosen, 0 // one request covers all chosen messages
+			body["letters"] = chosen[limit-left:]
 		}
 		err := a.callQueue(http.MethodPost, name, queuePath(name, "redrive"), body, &step)
 		if f, ok := errors.AsType[*apiError](err); ok && f.Done != nil {
 			err = errors.Join(err, f.decodePartialResult(&step))
 		}
 		did := step.Moved + step.Dropped
-		total.Stuck = step.Stuck
+		if chosen != nil { // the next request omits the stuck dead letters
+			did, step.Stuck = did+step.Stuck, total.Stuck+step.Stuck
+		}
+		total.Stuck, total.Waiting = step.Stuck, step.Waiting
 		total.Moved += step.Moved
 		total.Dropped += step.Dropped
 		if err == nil || did > 0 {
 			total.Left = step.Left
 		}
-		if err != nil || did == 0 {
+		if err != nil || did == 0 && !step.Waiting {
 			return total, err
 		}
 		left -= did
-		p.showCount(int64(limit-left), int64(limit))
+		text := fmt.Sprintf("redrive: %d of %d", limit-left, limit)
+		if step.Waiting {
+			text += ", waiting for room in the source queue"
+		}
+		if p.showText("%s", text); !p.terminal && step.Waiting && time.Since(reported) >= redriveReportInterval {
+			reported = time.Now()
+			fmt.Fprintln(p.w, text)
+		}
 	}
 	return total, nil
 }

@@ -19,6 +19,19 @@ func (r *adminRig) alarms() (all []string) {
 	return all
 }
 
+func TestFullDeadLetterQueueRaisesAnAlarm(t *testing.T) {
+	r := adminNode(t, nil)
+	r.want(201, "POST", "/api/v1/queues", `{"name":"orders.dlq","settings":{"max_bytes":"1000"}}`)
+	if err := r.dial("c").Publish(t.Context(), &mqtt.Publish{Topic: []byte("$queue/orders.dlq"), QoS: 1, Payload: make([]byte, 950)}); err != nil {
+		t.Fatal(err)
+	}
+	for end := time.Now().Add(20 * time.Second); strings.Join(r.alarms(), " ") != "dead_letters_full:orders.dlq"; time.Sleep(50 * time.Millisecond) {
+		if time.Now().After(end) {
+			t.Fatalf("alarms: %v", r.alarms())
+		}
+	}
+}
+
 // The overview reports the node's activity and alarms.
 func TestOverviewOverTheAdminAPI(t *testing.T) {
 	r := adminNode(t, nil)

@@ -1,11 +1,14 @@
 package queues
 
 import (
+	"context"
+	"errors"
 	"strconv"
 	"strings"
 	"unicode"
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/store/partition"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -148,13 +151,65 @@ func (p *Partition) storeAwaitingLetters(q *Queue, err error) {
 	}
 }
 
+// alterDeadLetterLimits applies the new size limits s of the named queue to its dead-letter queue.
+// A limit that differs from the queue's current limit was set explicitly, and is kept.
+func (qs *Set) alterDeadLetterLimits(ctx context.Context, name string, s *catalog.QueueSettings) error {
+	source, letters := qs.find(name), qs.find(name+catalog.DeadLetterSuffix)
+	if _, declared := qs.o.Declared[name+catalog.DeadLetterSuffix]; source == nil || letters == nil || declared {
+		return nil
+	}
+	old, next := source.Settings(), *letters.Settings()
+	if next.MaxBytes == old.MaxBytes {
+		next.MaxBytes = s.MaxBytes
+	}
+	if next.MaxDepth == old.MaxDepth {
+		next.MaxDepth = s.MaxDepth
+	}
+	if next.Equal(letters.Settings()) {
+		return nil
+	}
+	return qs.alter(ctx, letters.Name, next)
+}
+
+// IsOverflowing reports whether q is a dead-letter queue that had no room for the last dead letter
+// from this node.
+func (q *Queue) IsOverflowing() bool { return q.overflowing.Load() }
+
+// storeIn stores l in the dead-letter queue q. If q is at its size limit, l is dropped and
+// reported. Messages that stayed in the source queue would fill it and block their partition keys.
 func (l *deadLetter) storeIn(q *Queue) {
-	q.Partition(l.message.Key).Store(&l.message, l.p.set.clock.Now(), func(o partition.AppendOutcome, err error) {
+	to, now := q.Partition(l.message.Key), l.p.set.clock.Now()
+	// A partition is also full while it has too many deduplication IDs. That passes, so it is no
+	// reason to drop the message.
+	atLimit := errors.Is(to.CheckRoom(&l.message, now), partition.ErrFull)
+	to.Store(&l.message, now, func(o partition.AppendOutcome, err error) {
 		if err == nil && o.Status == partition.Full {
 			err = partition.ErrFull
 		}
+		if atLimit && errors.Is(err, partition.ErrFull) {
+			l.discard(q)
+			return
+		}
+		if err == nil {
+			q.overflowing.Store(false)
+		}
 		l.complete(err)
 	})
+}
+
+// discard settles the message of l, for which the dead-letter queue q has no room.
+func (l *deadLetter) discard(q *Queue) {
+	p := l.p
+	if !q.overflowing.Swap(true) {
+		p.set.log.Error("dead-letter queue is full, dropping new dead letters; redrive or purge it, or raise its limit", l.logFields...)
+	}
+	p.mu.Lock()
+	if d := p.mu.dispatcher; d != nil && d.DeadLetterStored(l.token) {
+		p.mu.droppedLetters++
+		p.reportDrop(drop.Event{Reason: drop.QueueOverflow, Detail: "the dead-letter queue " + q.Name + " is full"}, 1)
+	}
+	p.mu.Unlock()
+	p.Wake()
 }
 
 // complete reports the result of storing the dead letter to the dispatcher of the source partition.

@@ -43,11 +43,13 @@ type Partition struct {
 		// awaitingQueue holds dead letters while the dead-letter queue is being created. It is
 		// non-nil during that time.
 		awaitingQueue []*deadLetter
-		slots         []consumerSlot
-		free          []int // indexes of the unused entries in slots
-		used          int   // number of attached consumers
-		tail          tailCache
-		read          readCache
+		// droppedLetters counts the dead letters that this node has dropped since it started.
+		droppedLetters uint64
+		slots          []consumerSlot
+		free           []int // indexes of the unused entries in slots
+		used           int   // number of attached consumers
+		tail           tailCache
+		read           readCache
 
 		// settling is true while a command that records settlements is proposed but not committed.
 		// At most one such command is in flight.

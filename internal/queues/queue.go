@@ -32,8 +32,11 @@ type Queue struct {
 	// few in-sync replicas.
 	settingsError atomic.Pointer[error]
 	redriving     atomic.Bool // Redrive is running; only one may run at a time
-	subscribers   groupSubscriberCounts
-	key           atomic.Pointer[config.PartitionKey]
+	// overflowing is true if this is a dead-letter queue that had no room for the last dead letter
+	// from this node.
+	overflowing atomic.Bool
+	subscribers groupSubscriberCounts
+	key         atomic.Pointer[config.PartitionKey]
 }
 
 // storeSettings replaces the queue's settings. It caps the message size so that a message fits in a

@@ -687,6 +687,9 @@ func (qs *Set) Alter(ctx context.Context, name string, s catalog.QueueSettings) 
 
 // alter is like Alter, but does not validate the settings or the replica count.
 func (qs *Set) alter(ctx context.Context, name string, s catalog.QueueSettings) error {
+	if err := qs.alterDeadLetterLimits(ctx, name, &s); err != nil {
+		return err
+	}
 	index, err := qs.o.Replicas.CommitChange(ctx, &catalog.Change{Alter: &catalog.AlterQueue{Name: name, Settings: s}})
 	if err != nil {
 		return err

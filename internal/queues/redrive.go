@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
 	"github.com/millrace-mq/millrace/internal/cluster/replog"
+	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/store/partition"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -38,7 +39,7 @@ type RedriveRequest struct {
 	// redriven, oldest first within each partition.
 	Letters   []MessageID
 	Limit     int           // maximum number of dead letters to process
-	TimeLimit time.Duration // no new batch is started after this duration
+	TimeLimit time.Duration // no batch starts, and no wait continues, after this duration
 }
 
 // RedriveResult summarizes a call to Redrive.
@@ -47,14 +48,19 @@ type RedriveResult struct {
 	Dropped int    // dead letters dropped because all consumer groups had settled them
 	Stuck   int    // dead letters not moved because their consumer group no longer exists
 	Left    uint64 // dead letters remaining in the dead-letter queue, including Stuck
+	Waiting bool   // the time limit ended a wait for room in the source queue
 }
 
 // Limits for one batch of Redrive. The last message of a batch may exceed redriveBytes by any
 // amount, as in the broker's publish batches.
 const (
-	redriveMessages = 256
-	redriveBytes    = 256 << 10
+	redriveMessages     = 256
+	redriveBytes        = 256 << 10
+	redriveBatchTimeout = 30 * time.Second
 )
+
+// redrivePollInterval is the delay between attempts to store dead letters in a full queue.
+const redrivePollInterval = 50 * time.Millisecond
 
 // Redrive moves dead letters back to their source queue. Each message is delivered only to the
 // consumer group that failed to process it. The dead-letter queue can have consumer groups of its
@@ -63,6 +69,10 @@ const (
 // The name of the dead-letter queue determines the source queue. A user property of each dead
 // letter names its consumer group. A message without that property, such as one published directly
 // to the dead-letter queue, goes to all consumer groups.
+//
+// Redrive waits for room in the source queue and never displaces a message there. It processes
+// RedriveRequest.Letters in order, so a caller can continue after those that the result counts. If
+// ctx is canceled, the current batch still completes.
 //
 // A dead letter is stored in the source queue before it is removed from the dead-letter queue. A
 // failure or crash between the two steps leaves it in both, and the next Redrive stores it again. A
@@ -87,7 +97,7 @@ func (qs *Set) Redrive(ctx context.Context, name string, o RedriveRequest) (r Re
 	if err != nil {
 		return r, err
 	}
-	until := time.Now().Add(o.TimeLimit)
+	until, spareOnly := time.Now().Add(o.TimeLimit), to.needsHeadroom()
 	for _, s := range stretches {
 		for at := s.first; err == nil && at < s.end && r.Moved+r.Dropped < o.Limit && time.Now().Before(until); {
 			var list []StoredMessage
@@ -95,13 +105,30 @@ func (qs *Set) Redrive(ctx context.Context, name string, o RedriveRequest) (r Re
 				break
 			}
 			list = slices.DeleteFunc(list, func(k StoredMessage) bool { return k.Offset >= s.end })
-			err = errors.Join(err, s.p.redriveBatch(ctx, to, list, &r))
+			for {
+				full, e := s.p.redriveBatch(ctx, to, spareOnly, list, &r)
+				list = slices.DeleteFunc(list, func(k StoredMessage) bool { return !slices.Contains(full, k.Offset) })
+				if err = errors.Join(err, e, context.Cause(ctx)); err != nil || len(list) == 0 {
+					break
+				}
+				if r.Waiting = !time.Now().Before(until); r.Waiting {
+					break
+				}
+				clock.Sleep(ctx, redrivePollInterval)
+			}
 		}
 	}
 	for _, s := range from.Status() {
 		r.Left += s.Messages
 	}
 	return r, err
+}
+
+// needsHeadroom reports whether a redrive must leave room in q for newly published messages. It may
+// fill only a queue that has no consumers and that drops nothing when it is full.
+func (q *Queue) needsHeadroom() bool {
+	return q.limits.Load().Capacity() == partition.Unlimited ||
+		slices.ContainsFunc(q.Partitions[0].Status().Groups, func(g GroupStatus) bool { return g.Members > 0 })
 }
 
 // offsetRange is the range [first, end) of offsets in a partition.
@@ -139,8 +166,12 @@ func (q *Queue) deadLetterRanges(chosen []MessageID) (list []offsetRange, err er
 // redriveBatch moves the dead letters in list from this partition back to their source queue. The
 // parameter to is the source queue. redriveBatch first stores the messages in that queue, then
 // removes them from this partition, and adds the counts to r. Dead letters that could not be stored
-// stay in this partition, and their errors are returned.
-func (p *Partition) redriveBatch(ctx context.Context, to *Queue, list []StoredMessage, r *RedriveResult) (err error) {
+// stay in this partition. It returns the offsets of those that had no room, and the errors of the
+// others. For spareOnly, see partition.Batch.UseSpareRoom.
+func (p *Partition) redriveBatch(ctx context.Context, to *Queue, spareOnly bool, list []StoredMessage, r *RedriveResult) (full []uint64, err error) {
+	// Stopping between the two steps would leave messages in both queues.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), redriveBatchTimeout)
+	defer cancel()
 	type target struct {
 		p     *Partition
 		group string
@@ -163,6 +194,9 @@ func (p *Partition) redriveBatch(ctx context.Context, to *Queue, list []StoredMe
 			if group != "" {
 				b.batch.SetGroup(group)
 			}
+			if spareOnly {
+				b.batch.UseSpareRoom()
+			}
 			batches[t] = b
 		}
 		if _, e := b.batch.Add(&m); e != nil {
@@ -184,25 +218,29 @@ func (p *Partition) redriveBatch(ctx context.Context, to *Queue, list []StoredMe
 			r.Stuck += len(b.letters)
 			continue
 		}
-		err = errors.Join(err, e)
+		if errors.Is(e, partition.ErrFull) {
+			full = append(full, slices.DeleteFunc(b.letters, func(offset uint64) bool { return slices.Contains(stored, offset) })...)
+		} else {
+			err = errors.Join(err, e)
+		}
 		done = append(done, stored...)
 		moved += len(stored)
 	}
 	if len(done) == 0 {
-		return err
+		return full, err
 	}
 	slices.Sort(done)
 	errs := make(replicas.OutcomeChannel, 1)
 	if e := p.log.Propose(partition.AppendRemove(nil, done), true, errs); e != nil {
-		return errors.Join(err, e)
+		return full, errors.Join(err, e)
 	}
 	if e := errs.Wait(ctx); e != nil {
-		return errors.Join(err, e)
+		return full, errors.Join(err, e)
 	}
 	p.Wake()
 	r.Moved += moved
 	r.Dropped += len(done) - moved
-	return err
+	return full, err
 }
 
 // pendingRedrive is a batch of dead letters proposed to one partition of the source queue.

@@ -231,8 +231,8 @@ func TestRedriveToAFullQueue(t *testing.T) {
 	if err := r.Alter(ctx, "orders", s); err != nil {
 		t.Fatal(err)
 	}
-	done, err := r.Redrive(ctx, "orders.dlq", queues.RedriveRequest{Limit: 100, TimeLimit: time.Minute})
-	if !errors.Is(err, partition.ErrFull) || done != (queues.RedriveResult{Moved: 3, Left: 7}) {
+	done, err := r.Redrive(ctx, "orders.dlq", queues.RedriveRequest{Limit: 100, TimeLimit: 300 * time.Millisecond})
+	if err != nil || done != (queues.RedriveResult{Moved: 3, Left: 7, Waiting: true}) {
 		t.Errorf("%+v %v", done, err)
 	}
 	if n := len(r.kept(r.Find([]byte("orders.dlq")))); n != 7 {

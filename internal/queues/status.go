@@ -69,8 +69,8 @@ func (p *Partition) LocalStatus() PartitionStatus {
 	defer p.mu.Unlock()
 	m := p.mu.machine
 	s := PartitionStatus{
-		Partition: p.Number, Leads: p.mu.dispatcher != nil, Messages: m.Messages(), Depth: m.Depth(), Bytes: m.Bytes(), Dropped: m.Dropped(),
-		PendingBytes: m.PendingBytes(),
+		Partition: p.Number, Leads: p.mu.dispatcher != nil, Messages: m.Messages(), Depth: m.Depth(), Bytes: m.Bytes(),
+		PendingBytes: m.PendingBytes(), Dropped: m.Dropped() + p.mu.droppedLetters,
 	}
 	s.Start, s.End = m.Offsets()
 	stored := func(offset uint64) int64 {

@@ -98,12 +98,12 @@ func cutPrefetch(text string) (group string, n int) {
 }
 
 // ForDeadLetters returns the settings for this queue's dead-letter queue. It inherits only the
-// replication settings, the maximum message size and RecordPublisher. Retention limits are not
-// inherited, because dead letters must stay until an operator handles them.
+// replication settings, the size limits and RecordPublisher. Dead letters must stay until an
+// operator handles them, so they do not expire and are not displaced by later ones.
 func (s *QueueSettings) ForDeadLetters() QueueSettings {
 	d := DefaultSettings()
 	d.ReplicationFactor, d.MinISR, d.ReplicaSync = s.ReplicationFactor, s.MinISR, s.ReplicaSync
-	d.MaxMessageSize = s.MaxMessageSize
+	d.MaxMessageSize, d.MaxBytes, d.MaxDepth = s.MaxMessageSize, s.MaxBytes, s.MaxDepth
 	// Record the publisher in the dead-letter queue too. Otherwise a client could publish there
 	// with forged publisher properties, and a redrive would carry them into this queue.
 	d.RecordPublisher = s.RecordPublisher

@@ -3,7 +3,6 @@ package admin
 import (
 	"context"
 	"encoding/binary"
-	"errors"
 	"net/http"
 	"strconv"
 	"time"
@@ -228,14 +227,15 @@ type Redriven struct {
 	// group of the dead-letter queue had already finished processing them.
 	Dropped int `json:"dropped"`
 	// Stuck counts dead letters that remain because their original consumer group no longer exists.
-	Stuck int    `json:"stuck"`
-	Left  uint64 `json:"left"`
+	Stuck   int    `json:"stuck"`
+	Left    uint64 `json:"left"`
+	Waiting bool   `json:"waiting,omitempty" doc:"Whether the request ended while it waited for room in the source queue. Repeat the request to continue. Selected dead letters are processed in order, so omit as many as the response counts."`
 }
 
 // Limits for one redrive request. The caller repeats the request to continue.
 const (
 	redriveLimit     = 10_000
-	redriveTimeLimit = 10 * time.Second
+	redriveTimeLimit = 2 * time.Second
 )
 
 // Redrive selects the dead letters to redrive.
@@ -269,9 +269,6 @@ func (a *api) redrive(ctx context.Context, in *struct {
 	callerFromContext(ctx).addAuditField("messages", done.Moved)
 	if err != nil {
 		f := a.toFailure(ctx, err)
-		if errors.Is(err, partition.ErrFull) {
-			f.Message = "cannot redrive the dead letters, because their source queue is full"
-		}
 		f.Done = out
 		return out, f
 	}

@@ -66,6 +66,7 @@ func (a *alarms) update(p *Sources, s *metrics.Sample, now int64) {
 	a.checkDamage(p.Store.ReportDamage())
 	troubles := p.Broker.Refusals("", netip.Addr{}, 1000)
 	a.checkQueues(p, s, now, troubles)
+	a.checkDeadLetterQueues(p)
 	a.checkCertificates(p, p.Poller.Clock().Date(now))
 	if err := p.StaleCRL(); err != nil {
 		a.add("crl_stale", "critical", "", "the certificate revocation lists (CRLs) could not be reloaded, so newly revoked certificates are still accepted; fix the error and reload: %v", *err)
@@ -173,7 +174,7 @@ func (a *alarms) checkQueues(p *Sources, s *metrics.Sample, now int64, troubles 
 		if q == nil {
 			continue
 		}
-		if most := q.Settings().MaxDepth; most > 0 && float64(depth) >= nearlyFullRatio*float64(most) {
+		if most := q.Settings().MaxDepth; most > 0 && float64(depth) >= nearlyFullRatio*float64(most) && !catalog.IsDeadLetterQueue(name) {
 			a.add("queue_full", "critical", name, "%s", describeFullQueue(q, s, depth))
 		}
 		if d := a.depths[name]; len(d) > growthMinutes && !catalog.IsDeadLetterQueue(name) {
@@ -194,6 +195,24 @@ func (a *alarms) checkQueues(p *Sources, s *metrics.Sample, now int64, troubles 
 		leads := q != nil && slices.ContainsFunc(q.Partitions, (*queues.Partition).Leads)
 		if lag := s.GroupLag[group]; members == 0 && lag > 0 && leads && !catalog.IsDeadLetterQueue(group[0]) {
 			a.add("no_members", "warning", group[0], "%s", describeNoMembers(group[1], lag))
+		}
+	}
+}
+
+// checkDeadLetterQueues raises an alarm for each dead-letter queue that is at or near a size limit.
+func (a *alarms) checkDeadLetterQueues(p *Sources) {
+	for _, q := range p.Store.Queues.Queues() {
+		if !catalog.IsDeadLetterQueue(q.Name) {
+			continue
+		}
+		var depth, bytes uint64
+		for _, part := range q.Partitions {
+			s := part.LocalStatus()
+			depth, bytes = depth+s.Depth, bytes+s.PendingBytes
+		}
+		near := func(used uint64, most int64) bool { return most > 0 && float64(used) >= nearlyFullRatio*float64(most) }
+		if s := q.Settings(); near(depth, int64(s.MaxDepth)) || near(bytes, int64(s.MaxBytes)) || q.IsOverflowing() && depth > 0 {
+			a.add("dead_letters_full", "critical", q.Name, "the dead-letter queue is at or near its size limit, at which dead letters are dropped; redrive or purge the queue, or raise its max_bytes or max_depth")
 		}
 	}
 }

@@ -14,7 +14,7 @@ func (m *Machine) appendBatch(index uint64, command uint32, data []byte) Command
 	m.tick(info.time)
 	m.expire()
 	s := &m.settings
-	plain := (info.flags&batchDedup == 0 || s.DedupWindow == 0) && info.flags&batchOrigins == 0
+	plain := (info.flags&batchDedup == 0 || s.DedupWindow == 0) && info.flags&(batchOrigins|batchSpare) == 0
 	bytes := uint64(len(data) - info.begin)
 	if plain && (info.flags&batchExempt != 0 || m.fits(uint64(info.count), bytes)) {
 		r := offsetRun{first: m.end, count: info.count, index: index, command: command, time: m.now, bytes: bytes}
@@ -77,7 +77,7 @@ func (m *Machine) HalfFull() bool {
 // state, in which case the batch need not be written to the log. If it returns false, the caller
 // proposes the batch and takes the outcome from Apply.
 func (m *Machine) RejectsAll(batch []byte) bool {
-	if m.fits(1, 0) && m.settings.MaxBytes == 0 {
+	if m.fits(1, 0) && m.settings.MaxBytes == 0 && (len(batch) < batchHeader || batch[2]&batchSpare == 0) {
 		return false
 	}
 	info, ok := parseBatch(batch)
@@ -94,9 +94,10 @@ func (m *Machine) RejectsAll(batch []byte) bool {
 			return false
 		}
 	}
+	spare := m.findSpareRoom(info.flags)
 	for range info.count {
 		flags, body, n, _ := frame(b)
-		if m.fits(1, uint64(n)) {
+		if spare.take(n) && m.fits(1, uint64(n)) {
 			return false
 		}
 		if flags&messageDedup != 0 && m.settings.DedupWindow > 0 {
@@ -125,7 +126,7 @@ func (m *Machine) Succeeds(command []byte, before, size uint64) (messages, bytes
 		return 0, 0, true
 	}
 	info, ok := parseBatch(command)
-	if !ok || info.group != nil || info.flags&batchOrigins != 0 || info.flags&batchDedup != 0 && m.settings.DedupWindow > 0 {
+	if !ok || info.group != nil || info.flags&(batchOrigins|batchSpare) != 0 || info.flags&batchDedup != 0 && m.settings.DedupWindow > 0 {
 		return 0, 0, false // the outcome depends on the consumer groups or the deduplication state
 	}
 	messages, bytes = uint64(info.count), uint64(len(command)-info.begin)
@@ -168,7 +169,7 @@ func (m *Machine) appendEach(index uint64, command uint32, info decodedBatchHead
 			r.count, r.bytes = 0, 0
 		}
 	}
-	depth := m.depth()
+	depth, spare := m.depth(), m.findSpareRoom(info.flags)
 	for pos := range info.count {
 		flags, body, n, _ := frame(b)
 		at := b
@@ -182,6 +183,9 @@ func (m *Machine) appendEach(index uint64, command uint32, info decodedBatchHead
 			origin, origins = &origins[0].DedupOrigin, origins[1:]
 		}
 		out := m.admit(id, origin, depth+stored, uint64(n)+r.bytes)
+		if out.Status == Stored && !spare.take(n) {
+			out.Status = Full
+		}
 		fenced := info.flags&batchFenced != 0 && origin.Seq != 0
 		if fenced && origin.Seq < m.origins.floor(origin) {
 			out = AppendOutcome{Status: Duplicate} // the first offset is no longer known

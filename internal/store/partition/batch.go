@@ -55,6 +55,7 @@ const (
 	batchGroup   = 1 << 2 // only one consumer group receives the messages
 	batchExempt  = 1 << 3 // the messages are stored even if the partition is full
 	batchFenced  = 1 << 4 // late retries are duplicates; see Batch.FenceOrigins
+	batchSpare   = 1 << 5 // the messages use only spare room; see Batch.UseSpareRoom
 )
 
 // Flags of a message. The two lowest bits are the QoS.
@@ -215,7 +216,7 @@ type decodedBatchHeader struct {
 }
 
 // knownBatchFlags is the mask of all batch flags that this version supports.
-const knownBatchFlags = batchDedup | batchOrigins | batchGroup | batchExempt | batchFenced
+const knownBatchFlags = batchDedup | batchOrigins | batchGroup | batchExempt | batchFenced | batchSpare
 
 // parseBatch decodes the header of the batch b and reports whether it is valid.
 func parseBatch(b []byte) (i decodedBatchHeader, ok bool) {

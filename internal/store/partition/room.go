@@ -46,3 +46,51 @@ func (m *Message) StoredSize() int64 { return int64(m.Size()) + maxMessageHeader
 // messages are never rejected as Full. Call it after Begin. Versions that predate this flag cannot
 // apply such a batch.
 func (b *Batch) ExemptFromLimits() { b.b[2] |= batchExempt }
+
+// UseSpareRoom makes the batch yield to other messages. Its messages are stored, in order, only
+// while the backlog stays within half of MaxDepth and MaxBytes. The rest are rejected as Full under
+// every overflow policy, so the batch never displaces a pending message. Call it after Begin.
+func (b *Batch) UseSpareRoom() { b.b[2] |= batchSpare }
+
+// spareRoom is the room that is left for a batch with the flag batchSpare.
+type spareRoom struct {
+	Room
+	empty bool // there is no backlog, so one message of any size fits
+}
+
+// findSpareRoom returns the room for a batch with the given flags.
+func (m *Machine) findSpareRoom(flags byte) spareRoom {
+	room := spareRoom{Room: Unlimited}
+	if flags&batchSpare == 0 {
+		return room
+	}
+	s, depth, free := &m.settings, m.depth(), m.freeBytes()
+	if s.Retention == RetainLog { // the log is always full, but its settled messages may be dropped
+		first := m.end
+		for _, g := range m.groups {
+			first = min(first, max(g.floor, m.start))
+		}
+		depth, free = m.end-first, s.MaxBytes
+		if s.MaxBytes > 0 && first < m.end {
+			for c, more := m.index.find(first), true; more && free > 0; more = m.index.next(&c) {
+				free -= int64(c.run.bytes)
+			}
+		}
+	}
+	if room.empty = depth == 0; s.MaxDepth > 0 {
+		room.Messages = s.MaxDepth/2 - int64(depth)
+	}
+	if s.MaxBytes > 0 {
+		room.Bytes = free - s.MaxBytes/2
+	}
+	return room
+}
+
+// take uses up the room for a message of the given size, and reports whether the message fits.
+// After one message does not fit, no later message does.
+func (r *spareRoom) take(bytes int) bool {
+	r.Messages, r.Bytes = r.Messages-1, r.Bytes-int64(bytes)
+	fits := r.empty || r.Messages >= 0 && r.Bytes >= 0
+	r.empty = false
+	return fits
+}

@@ -1,5 +1,5 @@
 // Queue messages: browse without consuming, publish, and redrive dead letters.
-import { useState } from 'preact/hooks'
+import { useEffect, useRef, useState } from 'preact/hooks'
 import { callApi, pathOf } from './client'
 import { useData, useList } from './data'
 import { count } from './format'
@@ -100,6 +100,8 @@ export function DeadLetters({ name, total, route }: { name: string; total: numbe
   const { data: q } = useData<Queue>(total ? pathOf('queues', dead) : undefined)
   const { data, failure } = useList<Message>(total ? `${pathOf('queues', dead, 'messages')}?limit=50&partition=${partition}&offset=${offset}` : undefined, 50, 5)
   const [chosen, choose] = useState<ReadonlySet<string>>(new Set())
+  const [progress, setProgress] = useState('')
+  const dialogOpen = useRef(false)
   const place = (m: Message) => `${m.partition}:${m.offset}`
   const toggle = (id: string) => choose((old) => { const next = new Set(old); if (!next.delete(id)) next.add(id); return next })
   if (total === 0) return <div class="empty">No dead letters. A message is dead-lettered when a consumer rejects it or when it reaches the <code>max_deliveries</code> limit.</div>
@@ -109,8 +111,9 @@ export function DeadLetters({ name, total, route }: { name: string; total: numbe
     <>
       {hasRole('operator') && (
         <div class="actions bar">
-          <DialogButton label={selected.length ? `Redrive ${selected.length} selected…` : 'Redrive all…'} title={`Redrive ${selected.length || 'all'} dead letters to ${name}`} verb="Redrive" main run={async () => { const result = await redrive(dead, selected); choose(new Set()); return result }}>
+          <DialogButton label={selected.length ? `Redrive ${selected.length} selected…` : 'Redrive all…'} title={`Redrive ${selected.length || 'all'} dead letters to ${name}`} verb="Redrive" main run={async () => { try { return await redrive(dead, selected, total, (text) => { setProgress(text); return dialogOpen.current }) } finally { choose(new Set()); setProgress('') } }}>
             <p>Each message is redelivered to the consumer group that failed to process it. If processing fails again, the message is dead-lettered again.</p>
+            <RedriveProgress text={progress} open={dialogOpen} />
           </DialogButton>
           <a href={href(['queues', dead])}>{dead}</a>
         </div>
@@ -142,17 +145,33 @@ interface Redriven {
   dropped: number
   stuck: number
   left: number
+  waiting?: boolean
 }
 
-async function redrive(dead: string, chosen: Message[]): Promise<string> {
+/** Shows the progress of a redrive, and records in open whether its dialog is still open. */
+function RedriveProgress({ text, open }: { text: string; open: { current: boolean } }) {
+  useEffect(() => {
+    open.current = true
+    return () => { open.current = false }
+  }, [])
+  return text ? <p aria-live="polite">{text}</p> : null
+}
+
+/** Redrives the chosen dead letters, or else total of them. It stops early if report returns false. */
+async function redrive(dead: string, chosen: Message[], total: number, report: (progress: string) => boolean): Promise<string> {
   const path = pathOf('queues', dead, 'redrive')
-  const body = chosen.length ? { letters: chosen.map(({ partition, offset }) => ({ partition, offset })) } : {}
+  const letters = chosen.map(({ partition, offset }) => ({ partition, offset }))
+  const goal = letters.length || total
   let moved = 0
-  for (;;) {
-    const r = await callApi<Redriven>('POST', path, body)
+  let stuck = 0
+  for (let done = 0; ;) {
+    const r = await callApi<Redriven>('POST', path, letters.length ? { letters: letters.slice(done) } : { limit: Math.min(goal - done, 1000) })
+    const step = r.moved + r.dropped + (letters.length ? r.stuck : 0)
     moved += r.moved
-    if (chosen.length || r.left <= r.stuck || r.moved + r.dropped === 0) {
-      return `${count(moved)} messages redriven.` + (r.stuck ? ` ${count(r.stuck)} skipped because their consumer group no longer exists.` : '')
+    stuck = r.stuck + (letters.length ? stuck : 0)
+    done += step
+    if (done >= goal || (step === 0 && !r.waiting) || !report(`${count(done)} of ${count(goal)} redriven.` + (r.waiting ? ' Waiting for room in the queue.' : ''))) {
+      return `${count(moved)} messages redriven.` + (stuck ? ` ${count(stuck)} skipped because their consumer group no longer exists.` : '')
     }
   }
 }

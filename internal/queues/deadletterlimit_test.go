@@ -1,0 +1,92 @@
+package queues_test
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/internal/store/partition"
+)
+
+func (r *rig) alterSettings(name string, change func(*catalog.QueueSettings)) {
+	r.t.Helper()
+	s := *r.Find([]byte(name)).Settings()
+	change(&s)
+	if err := r.Alter(r.t.Context(), name, s); err != nil {
+		r.t.Fatal(err)
+	}
+}
+
+// A redrive proceeds at the pace of the consumer, keeps the order and displaces nothing.
+func TestRedriveWaitsForRoom(t *testing.T) {
+	for name, limit := range map[string]func(*catalog.QueueSettings){
+		"reject":    func(s *catalog.QueueSettings) { s.MaxDepth = 8 },
+		"max_depth": func(s *catalog.QueueSettings) { s.MaxDepth, s.Overflow = 8, "drop_oldest" },
+		"max_bytes": func(s *catalog.QueueSettings) { s.MaxBytes, s.Overflow = 400, "drop_oldest" },
+		"log depth": func(s *catalog.QueueSettings) { s.MaxDepth, s.Retention = 8, "log" },
+		"log bytes": func(s *catalog.QueueSettings) { s.MaxBytes, s.Retention = 400, "log" },
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := newRig(t, func(o *queues.Options) { o.Defaults.Partitions = 2 })
+			q := r.use("orders")
+			r.makeDeadLetters(q, 10)
+			r.alterSettings("orders", limit)
+			r.consume(q, partition.GroupSpec{Name: "g"}, 1)
+			result := make(chan error, 1)
+			go func() { // exits when the redrive ends
+				_, err := r.Redrive(t.Context(), "orders.dlq", queues.RedriveRequest{Limit: 100, TimeLimit: time.Minute})
+				result <- err
+			}()
+			for i := range 10 {
+				r.settle(r.want("the next message", fmt.Sprintf("m%d#1", i))[0], queues.Done)
+			}
+			if err := wait(t, "the redrive", result); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+}
+
+func TestRedriveLeavesRoomForNewMessages(t *testing.T) {
+	r := newRig(t, nil)
+	q := r.use("orders")
+	r.makeDeadLetters(q, 10)
+	r.alterSettings("orders", func(s *catalog.QueueSettings) { s.MaxDepth, s.Overflow = 6, "drop_oldest" })
+	r.store(q, "k", "backlog")
+	done, err := r.Redrive(t.Context(), "orders.dlq", queues.RedriveRequest{Limit: 100, TimeLimit: 300 * time.Millisecond})
+	if err != nil || done != (queues.RedriveResult{Moved: 2, Left: 8, Waiting: true}) {
+		t.Errorf("%+v %v", done, err)
+	}
+	for range 3 {
+		r.store(q, "k", "new")
+	}
+	if dropped := q.Status()[0].Dropped; dropped != 0 {
+		t.Errorf("%d messages were dropped", dropped)
+	}
+}
+
+func TestFullDeadLetterQueueBlocksNothing(t *testing.T) {
+	r := newRig(t, func(o *queues.Options) { o.Defaults.MaxDepth, o.Defaults.Dispatch = 2, "key_ordered" })
+	q := r.use("orders")
+	r.consume(q, partition.GroupSpec{Name: "g"}, 1)
+	for range 5 {
+		r.store(q, "k", "m")
+		r.settle(r.want("the next message", "m#1")[0], queues.Rejected)
+		r.unsettled(q, "g", 0)
+	}
+	letters := r.Find([]byte("orders.dlq"))
+	if n := len(r.kept(letters)); n != 2 || !letters.IsOverflowing() {
+		t.Errorf("%d dead letters, overflowing: %t", n, letters.IsOverflowing())
+	}
+	if n := q.Status()[0].Dropped; n != 3 {
+		t.Errorf("%d messages count as dropped, want 3", n)
+	}
+	// A limit follows that of the source queue until it is set explicitly.
+	r.alterSettings("orders.dlq", func(s *catalog.QueueSettings) { s.MaxBytes = 5000 })
+	r.alterSettings("orders", func(s *catalog.QueueSettings) { s.MaxDepth, s.MaxBytes = 7, 1000 })
+	if s := letters.Settings(); s.MaxDepth != 7 || s.MaxBytes != 5000 {
+		t.Errorf("max_depth is %d and max_bytes is %d", s.MaxDepth, s.MaxBytes)
+	}
+}
