@@ -33,6 +33,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/store/feature"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
+	"github.com/millrace-mq/millrace/internal/store/wal"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/topic"
@@ -73,6 +74,8 @@ type Options struct {
 	// BroadcastFrom is the minimum number of subscribers for a message to be delivered as a
 	// broadcast. A broadcast is delivered in steps, by all event loops. A value of 0 means 128.
 	BroadcastFrom int
+	// Pacer is told about the publishers whose messages wait for the disk. It may be nil.
+	Pacer *wal.CommitPacer
 	// MemoryLimit is the memory limit of the process in bytes; 0 means no limit. MemoryInUse
 	// returns the heap in use as of the last garbage collection. When the heap in use exceeds three
 	// quarters of the limit, the broker reclaims memory from the clients that use the most.

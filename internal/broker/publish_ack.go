@@ -2,6 +2,7 @@ package broker
 
 import (
 	"errors"
+	"hash/fnv"
 	"strconv"
 	"sync/atomic"
 
@@ -301,6 +302,20 @@ func (p *Publication) unsaved() *pendingAck {
 	return nil
 }
 
+// NotePublisher tells Options.Pacer that a message from the publisher to waits for the disk.
+func (w *Worker) NotePublisher(to AckTarget) {
+	pacer := w.b.o.Pacer
+	if pacer == nil || to.client == nil {
+		return
+	}
+	if w.notedPublisher != to.client {
+		h := fnv.New32a()
+		_, _ = h.Write([]byte(to.client.ID()))
+		w.notedPublisher, w.notedHash = to.client, h.Sum32()
+	}
+	pacer.NotePublisher(w.notedHash)
+}
+
 // ackWhenSaved arranges for a PUBLISH to be acknowledged when the writes tracked by the given
 // pendingAck have finished, and returns true. If that pendingAck is nil, there is nothing to wait
 // for, so ackWhenSaved does nothing and returns false.
@@ -313,6 +328,7 @@ func (c *Connection) ackWhenSaved(p *Publication, a *pendingAck, to AckTarget, a
 		a.answer = answer
 	}
 	p.w.throttleStored(c)
+	p.w.NotePublisher(to)
 	if a.left.Add(-1) == 0 { // the writes have finished in the meantime
 		a.send(p.w)
 	}

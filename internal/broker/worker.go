@@ -82,6 +82,10 @@ type Worker struct {
 	spare *rareConnectionFields
 	// spareAddress is reusable storage for the next client's address. It may be nil.
 	spareAddress *netpoll.AddrBuffer
+
+	// The last client that NotePublisher saw, and the hash of its ID.
+	notedPublisher *Client
+	notedHash      uint32
 }
 
 // noLoop is the index of a worker that runs outside the event loops.

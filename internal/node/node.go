@@ -35,6 +35,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/platform/telemetry"
 	"github.com/millrace-mq/millrace/internal/platform/vfs"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/store/wal"
 	"github.com/millrace-mq/millrace/internal/transport/listener"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 )
@@ -131,6 +132,8 @@ func (o *options) listen() func(network, address string) (net.Listener, error) {
 
 // Node is a running broker. Its methods are safe for concurrent use.
 type Node struct {
+	pacer *wal.CommitPacer // nil unless the commit interval adapts to the load
+
 	drainRate int // node.drain_rate
 
 	log        *slog.Logger
@@ -226,10 +229,14 @@ func startNode(ctx context.Context, cfg *config.Config, log *slog.Logger, o opti
 	}
 	access.UseCPUSlots(poller.CPUSlots())
 	poller.CPUSlots().LimitBytes(cmp.Or(bo.MemoryLimit/8, maxHandshakeQueueBytes))
+	// In a cluster, the log also holds the replicas of other nodes, whose publishers are unknown.
+	if cfg.Storage.CommitInterval == 0 && cfg.Storage.SyncInterval == 0 && cfg.Cluster.Address == "" {
+		bo.Pacer = new(wal.CommitPacer)
+	}
 	n := &Node{
 		log: log, logs: logs, name: cfg.Node.Name, config: cfg, source: o.source, access: access, hasDataDir: o.disk.IsOnOS(),
 		poller: poller, broker: broker.New(bo, poller), starting: newStartProgress(ctx, log), memory: bo.MemoryLimit, tracer: bo.Tracer,
-		drainRate: cfg.Node.DrainRate, reload: make(reloadLock, 1),
+		drainRate: cfg.Node.DrainRate, reload: make(reloadLock, 1), pacer: bo.Pacer,
 	}
 	n.watchCtx, n.stopWatchers = context.WithCancel(context.Background())
 	n.queueing = queueing.New(n.broker, queueing.Options{Log: log, Clock: now, MaxUnderWay: int(cfg.Queues.MaxUnsynced) / len(poller.Loops()), Open: cfg.Queues.AutoCreate == "true"})
@@ -308,6 +315,7 @@ func (n *Node) announceNode(name, what string) {
 
 func (n *Node) storageOptions(cfg *config.Config, o *options) *storage.Options {
 	return &storage.Options{
+		Pacer: n.pacer,
 		Options: membership.Options{
 			Config: cfg, Log: n.log, Clock: n.poller.Clock(), Network: o.network, Step: n.starting.setStep, Halt: n.starting.halt,
 			Answers: slices.Concat(n.peerRPC.Methods(), historyservice.Answers(&n.history, cfg.History.Enabled), []mesh.RPCMethod{tickets.NewRPCMethod(&n.tickets)}),

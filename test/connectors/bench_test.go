@@ -5,7 +5,9 @@ import (
 	"net"
 	"os"
 	"os/exec"
+	"slices"
 	"strconv"
+	"sync"
 	"testing"
 	"time"
 
@@ -81,19 +83,25 @@ func BenchmarkPostgresWriters(b *testing.B) {
 	plain.Start()
 	tuned.Start()
 	sums := map[string]float64{}
+	measure := func(name, address string, pids ...int) {
+		cost, p99 := measureRowCost(b, db, address, pids...)
+		sums[name+"-µs/row"] += cost
+		sums[name+"-ack-p99-ms"] += p99.Seconds() * 1000
+	}
 	for b.Loop() {
-		sums["default"] += measureRowCost(b, db, plain.Addr, plain.PID())
-		sums["commit_interval"] += measureRowCost(b, db, tuned.Addr, tuned.PID())
-		sums["telegraf"] += measureRowCost(b, db, peer, broker.Pid, writer.Pid)
+		measure("default", plain.Addr, plain.PID())
+		measure("commit_interval", tuned.Addr, tuned.PID())
+		measure("telegraf", peer, broker.Pid, writer.Pid)
 	}
 	for name, sum := range sums {
-		b.ReportMetric(sum/float64(b.N), name+"-µs/row")
+		b.ReportMetric(sum/float64(b.N), name)
 	}
 }
 
 // measureRowCost publishes the workload at QoS 1, waits for its rows, and returns the CPU time that
-// the processes used per row, in microseconds.
-func measureRowCost(b *testing.B, db *database.Postgres, address string, pids ...int) float64 {
+// the processes used per row, in microseconds. It also returns the 99th percentile of the time to
+// the acknowledgement.
+func measureRowCost(b *testing.B, db *database.Postgres, address string, pids ...int) (float64, time.Duration) {
 	const total = benchRate * benchSeconds
 	sumCPU := func() (d time.Duration) {
 		for _, pid := range pids {
@@ -111,18 +119,28 @@ func measureRowCost(b *testing.B, db *database.Postgres, address string, pids ..
 		defer c.Close()
 		devices = append(devices, c)
 	}
+	latencies := make([]time.Duration, total)
+	var acknowledged sync.WaitGroup
 	before, began := sumCPU(), time.Now()
 	for n := range total {
 		time.Sleep(time.Until(began.Add(time.Duration(n) * time.Second / benchRate)))
 		p := &mqtt.Publish{Topic: fmt.Appendf(nil, "sensors/%d", n%benchDevices), QoS: 1, Payload: fmt.Appendf(nil, benchPayload, n)}
-		if _, err := devices[n%benchDevices].Start(b.Context(), p); err != nil {
+		sent := time.Now()
+		token, err := devices[n%benchDevices].Start(b.Context(), p)
+		if err != nil {
 			b.Fatal(err)
 		}
+		acknowledged.Go(func() {
+			<-token.Done()
+			latencies[n] = time.Since(sent)
+		})
 	}
+	acknowledged.Wait()
+	slices.Sort(latencies)
 	for end := time.Now().Add(patience); db.Query("SELECT count(*) FROM readings") != strconv.Itoa(total); time.Sleep(200 * time.Millisecond) {
 		if time.Now().After(end) {
 			b.Fatalf("%s has written %s of %d rows", address, db.Query("SELECT count(*) FROM readings"), total)
 		}
 	}
-	return float64((sumCPU() - before).Microseconds()) / total
+	return float64((sumCPU() - before).Microseconds()) / total, latencies[total*99/100]
 }

@@ -78,6 +78,7 @@ func (w *worker) store(q *queues.Queue, m *partition.Message, to broker.AckTarge
 		t.repeatable = append(t.repeatable, len(t.publishers))
 	}
 	t.publishers = append(t.publishers, to)
+	w.NotePublisher(to)
 	if !w.Outside() {
 		t.size += n
 		w.outstanding += n

@@ -35,6 +35,8 @@ type Options struct {
 	Disk *Disk
 	// Runner schedules the tasks that deliver messages from queue partitions to consumers.
 	Runner queues.PumpScheduler
+	// Pacer adapts the commit interval of the write-ahead log. It may be nil.
+	Pacer *wal.CommitPacer
 	// Drops records the messages that queues discard.
 	Drops *drop.Reporter
 	// Routing exchanges non-queue messages with peers. It is nil if cluster.address is not set.
@@ -168,7 +170,7 @@ func (s *Storage) openFiles(ctx context.Context, o *Options) (err error) {
 		FS: logFS, SyncDelay: syncDelay, SkipZeroing: cfg.Storage.SyncInterval >= journalInterval,
 		Dir: filepath.Join(s.root, datadir.Log), SegmentSize: d.Segment, Logger: o.Log, MaxPending: 4 * int(cfg.Queues.MaxUnsynced),
 		Reserve: s.minFree, Resume: cmp.Or(int64(cfg.Storage.ResumeFree), s.minFree+s.minFree/4), ExpectedEnd: known, Progress: o.Reading, OnFull: s.ballast.Release,
-		Repairable: s.clustered, BusySegment: sizes.segment, Clock: o.Clock, CommitInterval: cfg.Storage.CommitInterval,
+		Repairable: s.clustered, BusySegment: sizes.segment, Clock: o.Clock, CommitInterval: cfg.Storage.CommitInterval, Pacer: o.Pacer,
 	})
 	if err != nil {
 		return err

@@ -98,6 +98,9 @@ type Options struct {
 	// interval lets more updates share a sync, but delays each update by up to the interval. It has
 	// no effect if Manual is set.
 	CommitInterval time.Duration
+	// Pacer, if not nil, adapts the time between batches to the load. Use it instead of
+	// CommitInterval.
+	Pacer *CommitPacer
 	// SkipZeroing disables filling new segments with zeros. Zeroing makes syncs faster but writes
 	// every block twice, which is not worthwhile for a log whose syncs are seconds apart.
 	SkipZeroing bool

@@ -48,13 +48,13 @@ func (l *Log) runWriter() {
 		}
 		b := l.swap()
 		l.mu.Unlock()
-		if l.opt.CommitInterval == 0 || len(b.buf) >= largeBatchBytes {
-			l.commit(b)
-			continue
-		}
-		began := time.Now()
+		began, size := time.Now(), len(b.buf)
 		l.commit(b)
-		time.Sleep(l.opt.CommitInterval - time.Since(began))
+		if l.opt.CommitInterval > 0 && size < largeBatchBytes {
+			time.Sleep(l.opt.CommitInterval - time.Since(began))
+		} else if l.opt.Pacer != nil {
+			l.opt.Pacer.pause(began, size)
+		}
 	}
 }
 

@@ -1,0 +1,93 @@
+package wal
+
+import (
+	"math/bits"
+	"sync/atomic"
+	"time"
+)
+
+// CommitPacer adapts the commit interval to the publishers that wait for the log.
+//
+// A delay before a sync saves CPU time if more messages arrive during the delay. That is so if many
+// independent publishers each send at their own pace. If the publishers instead wait for their
+// acknowledgements, a delay only lowers their throughput. The pacer therefore delays syncs only
+// while there are many publishers, and while they keep publishing in the second half of each delay.
+//
+// The zero value is ready to use. A CommitPacer serves one Log.
+type CommitPacer struct {
+	// publishers is a set of hashes. Collisions only lower the count of a large set.
+	publishers [4]atomic.Uint64
+
+	// Only the log's writer uses the following fields.
+	counted time.Time // when publishers was last cleared
+	resume  time.Time // no sync is delayed before this time
+	pacing  bool
+	credit  int  // see minCredit
+	delays  uint // number of delays so far
+}
+
+const (
+	// pacedInterval is the time between the starts of two paced batches.
+	pacedInterval = 5 * time.Millisecond
+	// minPacedPublishers is the number of publishers per pacedInterval at which pacing starts.
+	minPacedPublishers = 12
+	// maxPacedBytes is the size above which a batch is efficient without a delay.
+	maxPacedBytes = 32 << 10
+	// A worthwhile delay adds one to the credit, and another delay subtracts two. At minCredit,
+	// pacing stops for pacingPause, and the credit returns to 0. Publishers that wait for their
+	// acknowledgements thus lose less than 1% of their throughput, and a short burst or stall in
+	// steady traffic does not stop the pacing.
+	minCredit, maxCredit = -6, 30
+	pacingPause          = 2 * time.Second
+	// At maxCredit, only one delay in steadyCheckPeriod is examined in halves.
+	steadyCheckPeriod = 8
+)
+
+// NotePublisher records that a message waits for the log. hash identifies its publisher. It is safe
+// for concurrent use.
+func (p *CommitPacer) NotePublisher(hash uint32) {
+	word, bit := &p.publishers[hash/64%uint32(len(p.publishers))], uint64(1)<<(hash%64)
+	if word.Load()&bit == 0 {
+		word.Or(bit)
+	}
+}
+
+// takePublishers returns the number of publishers since its previous call.
+func (p *CommitPacer) takePublishers() (n int) {
+	for i := range p.publishers {
+		n += bits.OnesCount64(p.publishers[i].Swap(0))
+	}
+	p.counted = time.Now()
+	return n
+}
+
+// pause delays the next batch if that is worthwhile. Its arguments are the start time and the size
+// in bytes of the batch that was just committed.
+func (p *CommitPacer) pause(began time.Time, size int) {
+	if elapsed := began.Sub(p.counted); !p.pacing && elapsed >= pacedInterval {
+		many := time.Duration(p.takePublishers())*pacedInterval/minPacedPublishers >= elapsed
+		p.pacing = many && size <= maxPacedBytes && !began.Before(p.resume)
+	}
+	rest := pacedInterval - time.Since(began)
+	if !p.pacing || rest <= 0 { // a slow disk makes the batches large enough
+		return
+	}
+	// The wake-up in the middle costs CPU time, so steady traffic is examined less often.
+	early := 0
+	if p.delays++; p.credit < maxCredit || p.delays%steadyCheckPeriod == 0 {
+		time.Sleep(rest / 2)
+		early = p.takePublishers()
+	}
+	time.Sleep(pacedInterval - time.Since(began))
+	late := p.takePublishers()
+	switch {
+	case max(early, late) <= minPacedPublishers/3:
+		p.pacing = false
+	case late > early/4 && size <= maxPacedBytes:
+		p.credit = min(p.credit+1, maxCredit)
+	default:
+		if p.credit -= 2; p.credit <= minCredit {
+			p.pacing, p.credit, p.resume = false, 0, p.counted.Add(pacingPause)
+		}
+	}
+}
