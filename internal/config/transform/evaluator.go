@@ -269,7 +269,8 @@ func (e *Evaluator) decodeJSON(r gjson.Result, depth int) (v any, err error) {
 	items, fields, isArray := []any{}, map[string]any{}, r.IsArray()
 	r.ForEach(func(key, value gjson.Result) bool {
 		e.work++
-		if e.decoded++; e.decoded > maxWork || e.remainingWork() < 0 { // values are far larger than their text
+		// Decoded values take many times the size of their text.
+		if e.decoded++; e.decoded > maxWork || e.remainingWork() < 0 {
 			err = errTooMuchWork
 		} else if v, err = e.decodeJSON(value, depth+1); isArray {
 			items = append(items, v)
