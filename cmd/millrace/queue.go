@@ -8,12 +8,9 @@ import (
 	"io"
 	"net/http"
 	"net/url"
-	"os"
-	"os/signal"
 	"slices"
 	"strconv"
 	"strings"
-	"syscall"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -318,10 +315,7 @@ You can interrupt it and run it again without losing messages.`,
 		}
 		source := strings.TrimSuffix(args[0], catalog.DeadLetterSuffix)
 		p := newProgressLine(c.ErrOrStderr(), "redrive")
-		ctx, stop := signal.NotifyContext(c.Context(), os.Interrupt, syscall.SIGTERM)
-		defer stop()
-		context.AfterFunc(ctx, stop) // a second signal exits at once
-		total, err := q.redrive(ctx, source+catalog.DeadLetterSuffix, limit, letters, p)
+		total, err := q.redrive(source+catalog.DeadLetterSuffix, limit, letters, p)
 		p.erase()
 		if total.Stuck > 0 {
 			fmt.Fprintf(c.ErrOrStderr(), "skipped %s whose consumer group no longer exists; subscribe with that group name to recreate the group, or purge the dead-letter queue\n", pluralize(total.Stuck, "dead letter"))
@@ -360,9 +354,9 @@ func parseLetters(texts []string) (letters []queues.MessageID, err error) {
 
 // redrive moves messages from the named dead-letter queue back to its source queue. If the chosen
 // slice is not nil, it moves only the messages listed there. Otherwise it moves up to limit of the
-// existing dead letters, or all of them if limit is 0. If ctx is canceled, it stops after the
+// existing dead letters, or all of them if limit is 0. After an interrupt, it completes the
 // current request, so that the totals are exact.
-func (a *adminCommand) redrive(ctx context.Context, name string, limit int, chosen []queues.MessageID, p *progressLine) (total admin.Redriven, err error) {
+func (a *adminCommand) redrive(name string, limit int, chosen []queues.MessageID, p *progressLine) (total admin.Redriven, err error) {
 	var s admin.Queue
 	if err := a.callQueue(http.MethodGet, name, queuePath(name), nil, &s); err != nil {
 		source := strings.TrimSuffix(name, catalog.DeadLetterSuffix)
@@ -376,7 +370,7 @@ func (a *adminCommand) redrive(ctx context.Context, name string, limit int, chos
 		limit = len(chosen)
 	}
 	for left, reported := limit, (time.Time{}); left > 0; {
-		if ctx.Err() != nil {
+		if a.ctx.Err() != nil {
 			return total, errors.New("the redrive was interrupted; run the command again to move the remaining dead letters")
 		}
 		var step admin.Redriven
@@ -384,7 +378,7 @@ func (a *adminCommand) redrive(ctx context.Context, name string, limit int, chos
 		if chosen != nil {
 			body["letters"] = chosen[limit-left:]
 		}
-		err := a.callQueue(http.MethodPost, name, queuePath(name, "redrive"), body, &step)
+		err := a.queueError(name, a.call(context.WithoutCancel(a.ctx), http.MethodPost, queuePath(name, "redrive"), body, &step))
 		if f, ok := errors.AsType[*apiError](err); ok && f.Done != nil {
 			err = errors.Join(err, f.decodePartialResult(&step))
 		}
