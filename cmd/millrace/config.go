@@ -3,6 +3,7 @@ package main
 import (
 	"fmt"
 	"os"
+	"regexp"
 	"strings"
 	"sync/atomic"
 
@@ -44,13 +45,18 @@ func (c *configFlags) addLocationFlags(f *pflag.FlagSet) {
 	})
 }
 
+// settingLine matches a line of YAML that has a key and is not a comment.
+var settingLine = regexp.MustCompile(`(?m)^[^#\n]*:`)
+
 // load returns the effective configuration from the file, the environment and the flags.
 func (c *configFlags) load() (*config.Config, error) {
 	// A file that a failed command has truncated would reset every setting, including the tokens.
-	if info, err := os.Stat(c.file); err == nil && info.Size() > 0 {
-		c.hadContent.Store(true)
-	} else if err == nil && c.hadContent.Load() {
-		return nil, fmt.Errorf("%s is empty; restore its content, or restart the node to use the default settings", c.file)
+	if info, err := os.Stat(c.file); err == nil && info.Mode().IsRegular() { // not a pipe
+		if text, err := os.ReadFile(c.file); err == nil && settingLine.Match(text) {
+			c.hadContent.Store(true)
+		} else if err == nil && c.hadContent.Load() {
+			return nil, fmt.Errorf("%s is empty; restore its content, or restart the node to use the default settings", c.file)
+		}
 	}
 	var flags []config.Flag
 	listener := func(flag, address string) {

@@ -82,3 +82,22 @@ func TestHTTPAuth(t *testing.T) {
 		}
 	}
 }
+
+func TestLocalUserReplacesHTTPLogin(t *testing.T) {
+	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusNoContent) }))
+	defer s.Close()
+	o := LoginOptions{Anonymous: AnonymousAuto, Order: DefaultOrder(), Callout: HTTPAuthOptions{URL: s.URL, Method: "POST", Timeout: 10 * time.Second}}
+	l, p := open(t, o), &ClientIdentity{User: "anna", Remote: outside}
+	if err := l.Login(t.Context(), p, []byte("remote")); err != nil {
+		t.Fatal(err)
+	}
+	for user, want := range map[string]error{"ben": nil, "anna": errLoginChanged} {
+		o.Users, o.UsersText = "users", new(user+":"+string(HashSecret([]byte("local"))))
+		if err := l.Reload(o); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := l.Review(p); !errors.Is(err, want) {
+			t.Errorf("with the local user %s: %v, want %v", user, err, want)
+		}
+	}
+}

@@ -64,7 +64,7 @@ type jwtAuth struct {
 	// JWK Set. A token that was verified in the current generation need not be verified again.
 	generation atomic.Uint64
 	remoteKeys keyfunc.Keyfunc // nil unless the keys are fetched from a URL
-	usedKeys   sync.Map        // set of the IDs of remote keys that tokens have named
+	usedKeys   sync.Map        // set of the keyMaterial that has verified tokens
 
 	failed atomic.Pointer[time.Time] // time of the last failed key fetch; nil if none has failed
 	stop   context.CancelFunc        // ends the refresh of remoteKeys; never nil
@@ -170,9 +170,9 @@ func (j *jwtAuth) renew(o JWTOptions) bool {
 		return false
 	case j.remoteKeys != nil:
 		keys, _ := j.remoteKeys.Storage().KeyReadAll(context.Background()) // reads only memory
-		for id := range j.usedKeys.Range {
-			if !slices.ContainsFunc(keys, func(k jwkset.JWK) bool { return k.Marshal().KID == id }) {
-				j.usedKeys.Delete(id)
+		for used := range j.usedKeys.Range {
+			if !slices.ContainsFunc(keys, func(k jwkset.JWK) bool { return materialOf(k) == used }) {
+				j.usedKeys.Delete(used)
 				j.generation.Store(jwtGenerations.Add(1))
 			}
 		}
@@ -183,6 +183,26 @@ func (j *jwtAuth) renew(o JWTOptions) bool {
 	return true
 }
 
+func (j *jwtAuth) hasFailedRecently() bool {
+	at := j.failed.Load()
+	return at != nil && time.Since(*at) < 2*keysPause
+}
+
+// keyMaterial identifies a JWK by its content, because an issuer may reuse a key ID or omit it.
+type keyMaterial [5]string
+
+func materialOf(key jwkset.JWK) keyMaterial {
+	m := key.Marshal()
+	return keyMaterial{m.KID, m.N, m.X, m.Y, m.K}
+}
+
+// markUsed records the remote keys that may verify a token, so that renew notices their withdrawal.
+func (j *jwtAuth) markUsed(keys ...jwkset.JWK) {
+	for _, key := range keys {
+		j.usedKeys.LoadOrStore(materialOf(key), nil)
+	}
+}
+
 // storedKeys returns the keys that are in memory. Unlike the function in the key field, it never
 // fetches a JWK Set.
 func (j *jwtAuth) storedKeys(t *jwt.Token) (any, error) {
@@ -190,9 +210,11 @@ func (j *jwtAuth) storedKeys(t *jwt.Token) (any, error) {
 		return j.key(context.Background())(t)
 	}
 	keys, err := j.remoteKeys.VerificationKeySet(context.Background())
-	if err != nil || len(keys.Keys) == 0 {
+	if err != nil || len(keys.Keys) == 0 && j.hasFailedRecently() {
 		return nil, errKeysUnavailable
 	}
+	all, _ := j.remoteKeys.Storage().KeyReadAll(context.Background()) // reads only memory
+	j.markUsed(all...)
 	return keys, nil
 }
 
@@ -220,17 +242,20 @@ var errKeysUnavailable = errors.New("JWT signing keys are temporarily unavailabl
 // Set.
 func (j *jwtAuth) lookupKey(ctx context.Context, set keyfunc.Keyfunc, t *jwt.Token) (any, error) {
 	if id, ok := t.Header["kid"].(string); ok {
-		if _, err := set.Storage().KeyRead(ctx, id); errors.Is(err, jwkset.ErrKeyNotFound) {
-			if at := j.failed.Load(); at != nil && time.Since(*at) < 2*keysPause {
+		key, err := set.Storage().KeyRead(ctx, id)
+		if errors.Is(err, jwkset.ErrKeyNotFound) {
+			if j.hasFailedRecently() {
 				return nil, errKeysUnavailable
 			}
 			return nil, err
 		} else if err != nil {
 			return nil, errKeysUnavailable
 		}
-		j.usedKeys.LoadOrStore(id, nil)
-	} else if all, err := set.VerificationKeySet(ctx); err != nil || len(all.Keys) == 0 {
+		j.markUsed(key)
+	} else if all, err := set.Storage().KeyReadAll(ctx); err != nil || len(all) == 0 {
 		return nil, errKeysUnavailable
+	} else {
+		j.markUsed(all...)
 	}
 	return set.KeyfuncCtx(ctx)(t)
 }

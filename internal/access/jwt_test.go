@@ -263,3 +263,35 @@ func TestTokenIdentifiesDevice(t *testing.T) {
 		}
 	}
 }
+
+// A key is withdrawn also if the issuer reuses its ID, uses no IDs, or publishes an empty set.
+func TestWithdrawnKeyEndsLogin(t *testing.T) {
+	for _, c := range []struct {
+		id       string
+		replaced bool
+	}{{"current", true}, {"", true}, {"current", false}} {
+		_, old, _ := ed25519.GenerateKey(nil)
+		_, next, _ := ed25519.GenerateKey(nil)
+		var set atomic.Pointer[[]byte]
+		set.Store(new(keySet(t, map[string]crypto.Signer{"current": old})))
+		s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write(*set.Load()) }))
+		defer s.Close()
+		o := tokenOptions(JWTOptions{Keys: s.URL})
+		o.Order = DefaultOrder()
+		l, p := open(t, o), &ClientIdentity{Remote: outside}
+		if err := l.Login(t.Context(), p, []byte(signed(t, jwt.SigningMethodEdDSA, old, c.id, jwt.MapClaims{"sub": "anna"}))); err != nil {
+			t.Fatal(err)
+		}
+		if set.Store(new([]byte(`{"keys": []}`))); c.replaced {
+			set.Store(new(keySet(t, map[string]crypto.Signer{"current": next})))
+		}
+		// An unknown key ID makes the node fetch the set.
+		_ = l.Login(t.Context(), &ClientIdentity{Remote: outside}, []byte(signed(t, jwt.SigningMethodEdDSA, next, "unknown", jwt.MapClaims{"sub": "ben"})))
+		if err := l.Reload(o); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := l.Review(p); !errors.Is(err, errTokenRejected) {
+			t.Errorf("%+v: %v, want the token rejected", c, err)
+		}
+	}
+}

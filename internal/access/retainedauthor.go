@@ -32,10 +32,10 @@ type retainedAuthor struct {
 }
 
 // Author encodes a client for a RetainedAuthorChecker. The will parameter is true if the result is
-// stored with a will message. Author returns "" for a client that is exempt from ACL checks and has
-// no certificate to revoke.
+// stored with a will message. For other messages, Author returns "" if the client is exempt from
+// ACL checks.
 func (i *ClientIdentity) Author(will bool) string {
-	if i.IsExempt() && (!will || i.Chains == nil) {
+	if i.IsExempt() && !will {
 		return ""
 	}
 	c := i.client()

@@ -81,6 +81,12 @@ func (m *loginMethods) review(p *ClientIdentity) error {
 			case user != p.User || p.Method != ByCertificate:
 				return errLoginChanged
 			}
+		case *passwordAuth:
+			// A user in the password file never reaches a later method.
+			users := *method.users.Load()
+			if p.Method == ByHTTP && users[p.User] != nil || p.Method == ByJWT && users[p.token.username] != nil {
+				return errLoginChanged
+			}
 		case *jwtAuth:
 			if p.Method == ByJWT && !method.stillAccepts(p) {
 				return errTokenRejected

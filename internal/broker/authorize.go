@@ -83,8 +83,11 @@ func (c *Client) setWillAuthor(b *Broker, l *Connection) bool {
 	switch who := c.readRare().identity; {
 	case c.sess.Will() == nil:
 		return false
-	case b.authorCheck != nil && who != nil && who.Chains != nil:
+	case b.authorCheck == nil:
+	case who != nil && (who.Chains != nil || c.sess.Will().Delay > 0):
 		return c.sess.SetWillAuthor(b.authorCheck.Author(who, true))
+	case l != nil && c.sess.Will().Delay > 0: // its address may be banned meanwhile
+		return c.sess.SetWillAuthor(b.authorCheck.Author(l.newIdentity(c.id(), ""), true))
 	}
 	return c.sess.SetWillAuthor(c.author(b, l))
 }
@@ -210,7 +213,8 @@ func (b *Broker) mayPublishWill(c *Client, will *session.Will) bool {
 // log in. The client may have disconnected before that change.
 func (b *Broker) isWillRevoked(clientID, author string) bool {
 	if bans := b.bans.Load(); bans != nil {
-		if _, user, address := access.DescribeAuthor(author); bans.check(b, b.clock.Now(), clientID, user, address) != nil {
+		_, user, address := access.DescribeAuthor(author)
+		if err := bans.check(b, b.clock.Now(), clientID, user, address); err != nil && !keepsWill(codeAndReason(err)) {
 			return true
 		}
 	}

@@ -19,11 +19,15 @@ type Ban struct {
 	// Purge deletes the retained messages and the messages queued in sessions that the matching
 	// clients have published.
 	Purge bool
+	// Flapping marks an automatic ban of a client ID. Unlike other bans, it does not withhold
+	// wills.
+	Flapping bool
 }
 
 // banList indexes bans. The values of its maps are Ban.Until. It is immutable.
 type banList struct {
 	clients, users map[string]int64
+	flapping       map[string]bool // the keys of clients whose bans have Flapping set
 	networks       map[netip.Prefix]int64
 	lengths        []int // distinct prefix lengths in networks
 	// senders is like clients, keyed by session.SenderOf. It identifies the messages of anonymous
@@ -37,11 +41,12 @@ func newBanList(all []Ban) *banList {
 	if len(all) == 0 {
 		return nil
 	}
-	l := &banList{clients: map[string]int64{}, users: map[string]int64{}, networks: map[netip.Prefix]int64{}, senders: map[uint64]int64{}}
+	l := &banList{clients: map[string]int64{}, users: map[string]int64{}, networks: map[netip.Prefix]int64{}, senders: map[uint64]int64{}, flapping: map[string]bool{}}
 	for _, ban := range all {
 		switch {
 		case ban.Client != "":
 			l.clients[ban.Client], l.senders[session.SenderOf(ban.Client)] = ban.Until, ban.Until
+			l.flapping[ban.Client] = ban.Flapping
 		case ban.User != "":
 			l.users[ban.User] = ban.Until
 		default:
@@ -114,7 +119,7 @@ func (l *banList) check(b *Broker, now int64, id, user string, address netip.Add
 	switch {
 	case l == nil || b.isOwnClient(id):
 		return nil
-	case isInForce(l.clients, id, now):
+	case isInForce(l.clients, id, now) && !l.flapping[id]:
 		return &mqtt.Error{Code: mqtt.Banned, Reason: "the client ID is banned"}
 	case isInForce(l.users, user, now):
 		return &mqtt.Error{Code: mqtt.Banned, Reason: "the user is banned"}
@@ -123,6 +128,9 @@ func (l *banList) check(b *Broker, now int64, id, user string, address netip.Add
 		if network, err := address.Prefix(bits); err == nil && address.IsValid() && isInForce(l.networks, network, now) {
 			return &mqtt.Error{Code: mqtt.Banned, Reason: "the address is banned"}
 		}
+	}
+	if isInForce(l.clients, id, now) {
+		return errFlapping
 	}
 	return nil
 }

@@ -204,14 +204,19 @@ func (c *Connection) noteRevocation(refusal error) (code mqtt.ReasonCode, reason
 	return code, reason
 }
 
-// withholdWill discards the will message of a refused client, unless the client's credentials have
-// merely expired. The caller must hold c.mu.
+// withholdWill discards the will message of a refused client, unless keepsWill is true for the
+// refusal. The caller must hold c.mu.
 func (b *Broker) withholdWill(c *Client, refusal error) {
-	code, _ := codeAndReason(refusal)
-	if will := c.sess.Will(); will != nil && code != mqtt.MaximumConnectTime {
+	if will := c.sess.Will(); will != nil && !keepsWill(codeAndReason(refusal)) {
 		b.reportDeniedWill(c.id(), will.Topic)
 		c.sess.DropWill()
 	}
+}
+
+// keepsWill reports whether a refusal says nothing against the client, so that its will is
+// published: its credentials have expired, or it is banned for flapping.
+func keepsWill(code mqtt.ReasonCode, reason string) bool {
+	return code == mqtt.MaximumConnectTime || reason == errFlapping.Reason
 }
 
 // accessVersions orders the replicated changes of users and ACL rules, which reach the nodes at

@@ -131,7 +131,7 @@ func (d *flappingDetector) countDisconnect(w *Worker, id string, cause session.D
 	}
 }
 
-var errFlapping = &mqtt.Error{Code: mqtt.Banned, Reason: "too many short connections from this user or address (limits.flapping_by); try again later"}
+var errFlapping = &mqtt.Error{Code: mqtt.Banned, Reason: "too many short connections (limits.flapping_connects); try again later"}
 
 // refuseIfFlapping refuses a CONNECT from a flapping source, unless the node has a session with its
 // client ID. It reports whether it refused the CONNECT.

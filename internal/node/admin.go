@@ -59,7 +59,7 @@ func (n *Node) serveAdmin(cfg *config.Config) {
 	o.NodeComponents = parts
 	n.watchers.Go(func() { parts.Monitor.Run(n.watchCtx.Done()) })
 	o.Metrics = metrics.Handler(Version, n.name, o.Monitor.Sample, n.log)
-	o.Backup, o.Reload, o.Access = n.Backup, n.ReloadFiles, n.accessFiles
+	o.Backup, o.Reload, o.Access = n.Backup, n.ReloadAccessFiles, n.accessFiles
 	o.Enter = func() (net.Conn, error) { return n.connectInProcess(adminListenerName) }
 	n.admin.Serve(o)
 }

@@ -57,7 +57,7 @@ func (n *Node) reloadFiles() (report admin.ReloadReport, err error) {
 	if wrong == nil {
 		report, wrong = n.applySettings(next)
 	} else {
-		n.recordAccessReload(nil, wrong)
+		_ = n.ReloadAccessFiles() // logs its error
 	}
 	for _, err := range splitErrors(wrong) {
 		n.log.Error("failed to reload settings, keeping the previous ones", "error", err)
@@ -83,10 +83,11 @@ func splitErrors(err error) []error {
 // Changes to all other settings require a restart, and are only logged. The files named in the
 // access section are reread even if no setting has changed.
 //
-// If cfg or one of those files is invalid, Reload returns an error and applies nothing. The same is
-// true if a reloadable setting conflicts with the current value of a setting that requires a
-// restart. If a connector's queue cannot be created or updated, Reload returns an error and leaves
-// all connectors unchanged.
+// If cfg or one of those files is invalid, Reload returns an error and applies no setting. The same
+// is true if a reloadable setting conflicts with the current value of a setting that requires a
+// restart. An invalid cfg does not keep changes to the current access files from taking effect. If
+// a connector's queue cannot be created or updated, Reload returns an error and leaves all
+// connectors unchanged.
 func (n *Node) Reload(cfg *config.Config) error {
 	_, err := n.applySettings(cfg)
 	return err
@@ -94,20 +95,13 @@ func (n *Node) Reload(cfg *config.Config) error {
 
 // applySettings implements Reload, and returns the changed settings.
 func (n *Node) applySettings(cfg *config.Config) (report admin.ReloadReport, err error) {
-	if err := cfg.Validate(); err != nil {
-		n.recordAccessReload(cfg, err)
-		return report, err
-	}
 	n.reload.Lock()
 	defer n.reload.Unlock()
-	now, taken, restart := n.config.Reloaded(cfg.Completed())
-	if err := now.Validate(); err != nil {
-		err = fmt.Errorf("some changed settings need a restart (%s), and their current values conflict with the other new settings: %w", strings.Join(restart, ", "), err)
-		n.recordAccessReload(cfg, err)
-		return report, err
-	}
-	if err := errors.Join(connector.CheckFiles(now.Connectors), n.checkRulesRemain(now)); err != nil {
-		n.recordAccessReload(cfg, err)
+	now, taken, restart, err := n.mergeSettings(cfg)
+	if err != nil {
+		if n.reloadCurrentAccess() == nil && cfg.Access.CRL != n.config.Access.CRL {
+			n.recordAccessReload(cfg, err)
+		}
 		return report, err
 	}
 	untold, err := n.reloadAccess(now)
@@ -150,6 +144,45 @@ func (n *Node) applySettings(cfg *config.Config) (report admin.ReloadReport, err
 		n.log.Info("no settings changed")
 	}
 	return report, untold
+}
+
+// mergeSettings returns the current settings with the reloadable ones of cfg, and the keys of the
+// changes that it took and of those that need a restart. The caller must hold n.reload.
+func (n *Node) mergeSettings(cfg *config.Config) (merged *config.Config, taken, restart []string, err error) {
+	if err := cfg.Validate(); err != nil {
+		return nil, nil, nil, err
+	}
+	merged, taken, restart = n.config.Reloaded(cfg.Completed())
+	if err := merged.Validate(); err != nil {
+		return nil, nil, nil, fmt.Errorf("some changed settings need a restart (%s), and their current values conflict with the other new settings: %w", strings.Join(restart, ", "), err)
+	}
+	if n.config.Admin.Token != "" && merged.Admin.Token == "" {
+		return nil, nil, nil, errors.New("admin.token: the setting is missing; restore it, or restart the node to run the admin API without a token")
+	}
+	return merged, taken, restart, errors.Join(connector.CheckFiles(merged.Connectors), n.checkRulesRemain(merged))
+}
+
+// ReloadAccessFiles rereads the files that the current access settings name: users, ACL rules, keys
+// and CRLs. It changes no setting, so a mistake elsewhere in the configuration cannot delay a
+// revocation.
+func (n *Node) ReloadAccessFiles() error {
+	n.reload.Lock()
+	defer n.reload.Unlock()
+	return n.reloadCurrentAccess()
+}
+
+// reloadCurrentAccess implements ReloadAccessFiles. The caller must hold n.reload.
+func (n *Node) reloadCurrentAccess() error {
+	var untold error
+	err := n.checkRulesRemain(n.config)
+	if err == nil {
+		untold, err = n.reloadAccess(n.config)
+	}
+	n.recordAccessReload(n.config, err)
+	if err = errors.Join(untold, err); err != nil {
+		n.log.Error("failed to reload users and ACL rules", "error", err)
+	}
+	return err
 }
 
 // checkRulesRemain returns an error if the ACL file in the data directory was loaded and has since
@@ -316,11 +349,11 @@ func (n *Node) applyAccessChanges() {
 
 // recordAccessReload updates n.staleCRL after a reload. That field triggers the alarm about
 // outdated certificate revocation lists. The argument err is the result of the reload, and cfg
-// holds the new settings, or is nil if they could not be read.
+// holds the settings that it tried to apply.
 func (n *Node) recordAccessReload(cfg *config.Config, err error) {
 	if err == nil {
 		n.staleCRL.Store(nil)
-	} else if n.access.HasRevocationList() || cfg != nil && cfg.Access.CRL != "" {
+	} else if n.access.HasRevocationList() || cfg.Access.CRL != "" {
 		n.staleCRL.Store(&err)
 	}
 }

@@ -5,11 +5,13 @@ import (
 	"crypto/tls"
 	"crypto/x509/pkix"
 	"fmt"
+	"net"
 	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/golang-jwt/jwt/v5"
 
@@ -28,6 +30,7 @@ type reviewRig struct {
 	dir                   string
 	cfg                   *config.Config
 	root, region, factory tls.Certificate
+	dialer                net.Dialer
 }
 
 func newReviewRig(t *testing.T, change func(r *reviewRig, c *config.Config)) *reviewRig {
@@ -97,7 +100,7 @@ func (r *reviewRig) callBans(method, path, body string) {
 // connect sends a CONNECT over TLS and returns the connection with the code of its CONNACK.
 func (r *reviewRig) connect(p wire.Connect, certificates ...tls.Certificate) (*wire.Conn, mqtt.ReasonCode) {
 	r.t.Helper()
-	socket, err := tls.Dial("tcp", r.Addr("tls").String(), &tls.Config{RootCAs: testcert.Pool(r.root), ServerName: "localhost", Certificates: certificates})
+	socket, err := tls.DialWithDialer(&r.dialer, "tcp", r.Addr("tls").String(), &tls.Config{RootCAs: testcert.Pool(r.root), ServerName: "localhost", Certificates: certificates})
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -213,7 +216,10 @@ func TestRevocationWithholdsWill(t *testing.T) {
 		user   string
 		revoke func(r *reviewRig, certificate tls.Certificate)
 	}{
-		"client ban":  {"", func(r *reviewRig, _ tls.Certificate) { r.callBans("PUT", "client/device", "{}") }},
+		"client ban": {"", func(r *reviewRig, _ tls.Certificate) { r.callBans("PUT", "client/device", "{}") }},
+		"address ban": {"", func(r *reviewRig, _ tls.Certificate) {
+			r.callBans("PUT", "address/127.0.0.2", "{}")
+		}},
 		"user ban":    {"anna", func(r *reviewRig, _ tls.Certificate) { r.callBans("PUT", "user/anna", "{}") }},
 		"removal":     {"anna", func(r *reviewRig, _ tls.Certificate) { r.writeUsers("ben") }},
 		"certificate": {"", func(r *reviewRig, c tls.Certificate) { r.revoke(r.factory, c) }},
@@ -227,7 +233,11 @@ func TestRevocationWithholdsWill(t *testing.T) {
 				if p.Will = (&wire.Will{Topic: "wills/device", QoS: 1}); !online {
 					p.Will.Props = []wire.Prop{wire.Num(wire.WillDelay, 600)}
 				}
-				device := r.join(p, certificate)
+				certificates := []tls.Certificate{certificate}
+				if name == "address ban" {
+					r.dialer.LocalAddr, certificates = &net.TCPAddr{IP: net.IPv4(127, 0, 0, 2)}, nil
+				}
+				device := r.join(p, certificates...)
 				if !online {
 					device.Write(wire.Disconnect(wire.V5, byte(mqtt.DisconnectWithWill)))
 					device.Closed()
@@ -285,5 +295,41 @@ func TestBanWithPurge(t *testing.T) {
 			door.Subscribe("state/friend", 1)
 			door.Deliver("state/friend", "shut")
 		})
+	}
+}
+
+// A flapping device is the one whose presence matters, so its automatic ban keeps its will.
+func TestFlappingBanKeepsWill(t *testing.T) {
+	r := newReviewRig(t, func(_ *reviewRig, c *config.Config) { c.Limits.FlappingConnects = 2 })
+	observer := r.join(persistentLogin("observer", "ben"))
+	observer.Subscribe("wills/#", 1)
+	p := persistentLogin("device", "anna")
+	p.Will = &wire.Will{Topic: "wills/device", QoS: 1, Props: []wire.Prop{wire.Num(wire.WillDelay, 600)}}
+	for deadline := time.Now().Add(20 * time.Second); len(r.bans.Entries()) == 0; time.Sleep(20 * time.Millisecond) {
+		if r.connect(p); time.Now().After(deadline) {
+			t.Fatal("the client was not banned")
+		}
+	}
+	if _, err := r.broker.Disconnect(t.Context(), "device", true); err != nil {
+		t.Fatal(err)
+	}
+	observer.Deliver("wills/device", "")
+}
+
+// A mistake elsewhere in the configuration does not delay a revocation, and a reload never opens
+// the admin API.
+func TestRefusedSettingsDoNotDelayRevocation(t *testing.T) {
+	for setting, spoil := range map[string]func(c *config.Config){
+		"log.level":   func(c *config.Config) { c.Log.Level = "loud" },
+		"admin.token": func(c *config.Config) { c.Admin.Token = "" },
+	} {
+		r := newReviewRig(t, func(_ *reviewRig, c *config.Config) { c.Admin.Token = "t0ken" })
+		device, next := r.join(persistentLogin("device", "anna")), *r.cfg
+		r.writeUsers("ben")
+		spoil(&next)
+		if err := r.Reload(&next); err == nil || !strings.Contains(err.Error(), setting) {
+			t.Fatalf("%s: %v", setting, err)
+		}
+		device.Expect(wire.DISCONNECT)
 	}
 }

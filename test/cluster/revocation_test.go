@@ -468,3 +468,23 @@ func TestProxiedClientsKeepTheirLogin(t *testing.T) {
 	c.Publish(wire.Publish{Topic: "door/last", QoS: 1})
 	c.Deliver("door/last", "")
 }
+
+// A purge finds the retained messages of an anonymous client on every node.
+func TestPurgeOfAnonymousClientReachesAllNodes(t *testing.T) {
+	t.Parallel()
+	c := start(t, 3)
+	join := func(node int, id string) *wire.Conn {
+		conn := wire.Dial(t, wire.TCP, c.addr(node), wire.V5, id)
+		conn.Join(wire.Connect{Version: wire.V5, ClientID: id, Clean: true})
+		return conn
+	}
+	join(0, "intruder").Publish(wire.Publish{Topic: "state/intruder", Payload: "open", QoS: 1, Retain: true})
+	join(0, "friend").Publish(wire.Publish{Topic: "state/friend", Payload: "shut", QoS: 1, Retain: true})
+	c.callAPI(within(t), 0, http.MethodPut, "/api/v1/bans/client/intruder", `{"purge": true}`)
+	for node := range 3 {
+		reader := join(node, fmt.Sprint("reader", node))
+		reader.Subscribe("state/intruder", 1)
+		reader.Subscribe("state/friend", 1)
+		reader.Deliver("state/friend", "shut")
+	}
+}

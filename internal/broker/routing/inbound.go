@@ -61,7 +61,7 @@ func (s *inboundPeerStream) runTurn(take func()) {
 func (s *inboundPeerStream) handlePublishFrame(r *frameReader, counted bool) {
 	whom := r.readDestination(&s.to)
 	m := &s.m
-	if r.readMessage(m, s.from.number, s.Now()); r.Bad {
+	if r.readMessage(m, s.Now()); r.Bad {
 		return
 	}
 	skip := m.Will && (s.from.willAlreadyPublished(m) || s.n.wills.own.isDuplicate(m)) || s.isForgedEvent()
@@ -234,14 +234,11 @@ func (r *frameReader) readDestination(dst *broker.LocalRecipients) (whom byte) {
 	return whom
 }
 
-// readMessage decodes a message from the given node into m; see appendHead for the format. The
+// readMessage decodes a message into m; see appendHead for the format. The
 // message borrows the bytes of the frame.
-func (r *frameReader) readMessage(m *message.Message, node uint64, now int64) {
+func (r *frameReader) readMessage(m *message.Message, now int64) {
 	flags := r.Byte()
 	*m = message.Message{QoS: flags & flagQoS, Retain: flags&flagRetain != 0, Will: flags&flagWill != 0, Sender: r.Uvarint()}
-	if !m.Will {
-		m.Sender = remoteSenderID(node, m.Sender)
-	}
 	if flags&flagAuthor != 0 {
 		m.Author = r.Text()
 	}
@@ -251,10 +248,4 @@ func (r *frameReader) readMessage(m *message.Message, node uint64, now int64) {
 	topic, props := r.Uvarint(), r.Uvarint()
 	m.Topic, m.Props, m.Payload = r.Take(topic), r.Take(props), r.Rest
 	r.Bad = r.Bad || len(m.Topic) == 0 || m.QoS > 2
-}
-
-// remoteSenderID maps a publisher on another node to a sender ID that no local client has.
-func remoteSenderID(node, sender uint64) uint64 {
-	high, low := bits.Mul64(node^0x9e3779b97f4a7c15, sender^0xd1b54a32d192ed03)
-	return 1<<(message.SenderBits-1) | (high^low)&(1<<(message.SenderBits-1)-1)
 }

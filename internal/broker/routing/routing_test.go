@@ -371,8 +371,8 @@ func TestMessageEncodingRoundTrip(t *testing.T) {
 		b := slices.Concat(appendHead(nil, m, m.Author, 1000), m.Topic, m.Props, m.Payload)
 		var got message.Message
 		r := frameReader{wire.Decoder{Rest: b}}
-		if r.readMessage(&got, 2, 3000); r.Bad || string(got.Topic)+string(got.Props)+string(got.Payload) != string(m.Topic)+string(m.Props)+string(m.Payload) ||
-			got.QoS != m.QoS || got.Retain != m.Retain || got.Author != m.Author || got.Expires != 0 && got.Expires != 3500 || got.Sender != remoteSenderID(2, m.Sender) {
+		if r.readMessage(&got, 3000); r.Bad || string(got.Topic)+string(got.Props)+string(got.Payload) != string(m.Topic)+string(m.Props)+string(m.Payload) ||
+			got.QoS != m.QoS || got.Retain != m.Retain || got.Author != m.Author || got.Expires != 0 && got.Expires != 3500 || got.Sender != m.Sender {
 			t.Errorf("%+v came as %+v", m, &got)
 		}
 	}

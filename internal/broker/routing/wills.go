@@ -245,7 +245,7 @@ func (n *PeerNodes) publishWills(o *peerNode, lastNumber, version uint64) {
 		r := frameReader{wire.Decoder{Rest: e.will}}
 		r.Bytes()
 		var m message.Message
-		if r.readMessage(&m, o.number, n.b.Now()); !r.Bad {
+		if r.readMessage(&m, n.b.Now()); !r.Bad {
 			m.Will, m.Sender = true, message.SenderOf(e.number)|inherited
 			n.b.PublishWill(id, &m, version)
 		}

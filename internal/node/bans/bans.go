@@ -25,13 +25,14 @@ const Client, User, Address = "client", "user", "address"
 
 // Record is one ban. Times are node times in milliseconds.
 type Record struct {
-	Kind    string `json:"kind"`
-	Value   string `json:"value"` // client ID, user name, or network in canonical CIDR notation
-	Reason  string `json:"reason,omitempty"`
-	By      string `json:"by,omitempty"`
-	Created int64  `json:"created"`
-	Until   int64  `json:"until,omitempty"` // 0 means that the ban never ends
-	Purge   bool   `json:"purge,omitempty"` // see broker.Ban
+	Kind     string `json:"kind"`
+	Value    string `json:"value"` // client ID, user name, or network in canonical CIDR notation
+	Reason   string `json:"reason,omitempty"`
+	By       string `json:"by,omitempty"`
+	Created  int64  `json:"created"`
+	Until    int64  `json:"until,omitempty"`    // 0 means that the ban never ends
+	Purge    bool   `json:"purge,omitempty"`    // see broker.Ban
+	Flapping bool   `json:"flapping,omitempty"` // see broker.Ban
 }
 
 // Key returns the string by which entries are identified and sorted.
@@ -86,7 +87,7 @@ func (l *List) apply(d catalog.ConfigDocument) {
 	for _, e := range entries {
 		switch network, err := netip.ParsePrefix(e.Value); {
 		case e.Kind == Client:
-			all = append(all, broker.Ban{Client: e.Value, Until: e.Until, Purge: e.Purge})
+			all = append(all, broker.Ban{Client: e.Value, Until: e.Until, Purge: e.Purge, Flapping: e.Flapping})
 		case e.Kind == User:
 			all = append(all, broker.Ban{User: e.Value, Until: e.Until, Purge: e.Purge})
 		case e.Kind == Address && err == nil:
@@ -169,7 +170,7 @@ func (l *List) SetFlappingPolicy(p FlappingPolicy) {
 	l.broker.SetFlappingLimit(broker.FlappingLimit{Connects: p.Connects, Window: p.Window, ByUser: p.ByUser, ByAddress: p.ByAddress, Ban: p.Ban, Report: func(id string) {
 		now := l.clock.Now()
 		select {
-		case l.flapping <- Record{Kind: Client, Value: id, Reason: reason, By: "limits.flapping_connects", Created: now, Until: now + p.Ban.Milliseconds()}:
+		case l.flapping <- Record{Kind: Client, Value: id, Reason: reason, By: "limits.flapping_connects", Flapping: true, Created: now, Until: now + p.Ban.Milliseconds()}:
 		default: // the client is reported again in the next window
 		}
 	}})
