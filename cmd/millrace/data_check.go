@@ -16,11 +16,11 @@ import (
 func dataCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "data",
-		Short: "Inspect a node's data directory",
+		Short: "Check a node's data directory, or give it a new identity",
 		Args:  argRange(0, 0),
 		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
-	c.AddCommand(dataCheckCommand())
+	c.AddCommand(dataCheckCommand(), dataNewIdentityCommand())
 	return c
 }
 

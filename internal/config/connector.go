@@ -349,6 +349,7 @@ func (c *Connector) checkApplicable(ps *errorCollector, key string) {
 		{c.Bridge(), "MQTT bridges", []string{"client_id", "version", "separate_inbound", "clean_session", "strip_retain", "status_topic", "remote_status_topic"}},
 		{c.Webhook(), "webhooks", []string{"secret_file", "headers", "header_files", "concurrency", "batch", "format"}},
 		{c.Kafka(), "Kafka connectors", []string{"sasl_mechanism"}},
+		{c.Postgres(), "PostgreSQL connectors", []string{"keep_written"}},
 		{c.Program() == "", "MQTT bridges, Kafka connectors, webhooks and databases", []string{"username", "password_file"}},
 	} {
 		defaults := fields(reflect.ValueOf(DefaultConnector()))

@@ -83,7 +83,7 @@ const maxRecordSize = 4 * KiB
 func DefaultConnector() Connector {
 	return Connector{
 		Out: []string{}, In: []string{}, LiveOnly: []string{}, Headers: []string{}, HeaderFiles: []string{},
-		Version: "5", Partitions: 1, MaxBytes: 10 * GiB, Overflow: "drop_oldest", Retained: true, Timeout: 10 * time.Second,
+		Version: "5", Partitions: 1, MaxBytes: 10 * GiB, Overflow: "drop_oldest", Retained: true, Timeout: 10 * time.Second, KeepWritten: time.Hour,
 	}
 }
 

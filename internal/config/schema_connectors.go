@@ -124,6 +124,11 @@ type Connector struct {
 	// Maximum age of a message in the backlog before it is dropped. 0: no limit.
 	MaxAge time.Duration `yaml:"max_age" min:"0" max:"876000h"`
 
+	// How long a PostgreSQL connector keeps messages after writing them, so that it can write them
+	// again if the database loses them in a failover or a restore. They count toward max_bytes, but
+	// give way to the backlog, and are deleted early if disk space is low. 0: not kept.
+	KeepWritten time.Duration `yaml:"keep_written" min:"0" max:"8760h"`
+
 	// Action when the backlog reaches max_bytes: drop the oldest messages (drop_oldest), or reject
 	// local publishes with Quota exceeded (0x97) (reject).
 	Overflow string `yaml:"overflow" one:"drop_oldest|reject"`

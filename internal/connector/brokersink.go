@@ -148,7 +148,7 @@ func (b *brokerSink) send(ctx context.Context, list []*outgoingMessage) error {
 	for _, m := range list {
 		if taken, err := b.bufferPublish(m, now); taken || err != nil {
 			settled = append(settled, sendResult{at: m.at, err: err})
-			if b.once != nil {
+			if b.once != nil && !m.inTrial {
 				b.buf = b.once.advance(b.buf, m.offset, false)
 			}
 		} else if len(b.buf) >= writeSize {
@@ -215,8 +215,11 @@ func (b *brokerSink) bufferPublish(m *outgoingMessage, now int64) (taken bool, e
 		return false, fmt.Errorf("the route maps the message to an invalid remote topic: %w", err)
 	}
 	if b.once != nil {
-		h.QoS, h.PacketID = 2, packetID(m.offset)
-		b.buf = b.once.advance(b.buf, m.offset, true)
+		if h.QoS, h.PacketID = 2, packetID(m.offset); m.inTrial {
+			b.once.recordTrial(m.offset)
+		} else {
+			b.buf = b.once.advance(b.buf, m.offset, true)
+		}
 	}
 	if h.QoS == 0 {
 		b.unconfirmedMu.Lock()

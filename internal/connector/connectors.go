@@ -2,7 +2,6 @@ package connector
 
 import (
 	"context"
-	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
@@ -18,6 +17,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
@@ -67,13 +67,14 @@ type Options struct {
 	// DefersSyncs is true if queues acknowledge messages before syncing them to disk. A power loss
 	// can then discard the newest messages of a queue, and new messages reuse their offsets.
 	DefersSyncs bool
+	// IsDiskLow reports whether free disk space is running out. It may be nil.
+	IsDiskLow func() bool
 }
 
 // Connectors runs the connectors of a node. It is safe for concurrent use.
 type Connectors struct {
 	o        Options
 	self     string                       // shortened identity of the local broker
-	run      string                       // unique per start with Options.DefersSyncs, else empty
 	buffered atomic.Int64                 // bytes in the buffers of all senders
 	all      atomic.Pointer[[]*connector] // sorted by name
 
@@ -96,9 +97,6 @@ func shortIdentity(identity string) string { return identity[:min(len(identity),
 // Start starts the given connectors. They run until Stop is called.
 func Start(o Options, all map[string]config.Connector) *Connectors {
 	s := &Connectors{o: o, self: shortIdentity(o.Identity)}
-	if o.DefersSyncs {
-		s.run = "/" + rand.Text()
-	}
 	s.all.Store(new([]*connector))
 	s.loadRoutes()
 	s.Set(all)
@@ -193,7 +191,7 @@ var ErrNotFound = errors.New("no such connector")
 
 // Try tests the named connector by opening a separate connection to its remote endpoint. It returns
 // a description of the result for display. After a successful test, connections on this node that
-// are waiting to reconnect do so at once.
+// are waiting to reconnect do so at once. The test fails if they still cannot deliver.
 func (con *Connectors) Try(ctx context.Context, name string) (string, error) {
 	for _, c := range con.list() {
 		if c.Name == name {
@@ -206,11 +204,37 @@ func (con *Connectors) Try(ctx context.Context, name string) (string, error) {
 						signal(k.retry)
 					}
 				}
+				err = c.awaitRecovery(ctx)
 			}
 			return result, err
 		}
 	}
 	return "", ErrNotFound
+}
+
+// findDeliveryFailure returns the error of an outbound connection that is down on this node, or
+// nil.
+func (c *connector) findDeliveryFailure() error {
+	for _, k := range c.keepers() {
+		if s := k.currentState(); k.wake != nil && s.Error != "" {
+			return errors.New(s.Error)
+		}
+	}
+	return nil
+}
+
+// awaitRecovery waits briefly until findDeliveryFailure returns nil, and returns an error
+// otherwise.
+func (c *connector) awaitRecovery(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
+	defer cancel()
+	for {
+		if err := c.findDeliveryFailure(); err == nil {
+			return nil
+		} else if !sleepWithJitter(ctx, minBackoff) {
+			return fmt.Errorf("the endpoint is reachable, but the connector cannot deliver its messages: %w", err)
+		}
+	}
 }
 
 // connector runs one entry of the connectors section of the configuration.
@@ -246,6 +270,8 @@ type connector struct {
 	sent, received, deadLettered atomic.Int64
 	filtered                     atomic.Int64 // messages that the routes filtered out
 	sessionsLost                 atomic.Int64 // see reportMissingSession
+	rewritten, lost              atomic.Int64 // see ConnectorStatus
+	lostAt, forkedAt             atomic.Int64 // in Unix seconds; see ConnectorStatus
 	warnedExpiry                 atomic.Int64 // last interval logged by warnAboutExpiry, plus one
 	spokeMQTT5                   atomic.Bool  // the remote broker has accepted MQTT 5.0
 	// closesOnMQTT5 counts the times that the remote broker closed an MQTT 5.0 connection right
@@ -350,6 +376,11 @@ type ConnectorStatus struct {
 	SetAside int64 // number of messages that were dead-lettered, in either direction
 	// SessionsLost counts the connections on which the remote broker did not resume a session.
 	SessionsLost int64
+	// Rewritten and Lost count the messages that PostgreSQL lost after it had committed them: those
+	// that were written again, and those that the queue no longer had. LostAt is the time of the
+	// last loss, and ForkedAt is when another writer was last found to use the same progress row.
+	// Both are in Unix seconds, or 0.
+	Rewritten, Lost, LostAt, ForkedAt int64
 }
 
 // Connections returns the states of the outbound connections, followed by the inbound connection if
@@ -363,6 +394,7 @@ func (s *ConnectorStatus) Connections() []ConnectionState {
 
 func (c *connector) status() ConnectorStatus {
 	s := ConnectorStatus{Name: c.Name, Address: c.address(), Out: c.o.Out, In: c.o.In, Sent: c.sent.Load(), Filtered: c.filtered.Load(), Received: c.received.Load(), SetAside: c.deadLettered.Load(), SessionsLost: c.sessionsLost.Load()}
+	s.Rewritten, s.Lost, s.LostAt, s.ForkedAt = c.rewritten.Load(), c.lost.Load(), c.lostAt.Load(), c.forkedAt.Load()
 	for _, k := range c.keepers() {
 		if k.wake != nil {
 			s.Partitions = append(s.Partitions, k.currentState())

@@ -129,6 +129,14 @@ func (o *exactlyOnceState) advance(buf []byte, offset uint64, willSend bool) []b
 	return buf
 }
 
+// recordTrial records that the message at offset is sent out of order; see pickTrial. Unlike
+// advance, it releases no packet identifier, because the earlier messages may still be resent.
+func (o *exactlyOnceState) recordTrial(offset uint64) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.entryFor(offset).step = stepSent
+}
+
 func appendPubrel(buf []byte, id uint16) []byte {
 	return append(buf, byte(mqtt.PUBREL)<<4|2, 2, byte(id>>8), byte(id))
 }

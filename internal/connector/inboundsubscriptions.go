@@ -96,7 +96,7 @@ func (b *inboundBridge) beginSubscriptions(awaitLocalAccept bool) {
 	refresh := remote.resumed && (remote.hidesRetain || b.c.o.Retained && remote.retain && (remote.subscriptionIDs || !b.c.o.ExactlyOnce))
 	for i := range s.routes {
 		r := &s.routes[i]
-		if r.granted, r.refresh = r.granted && known, refresh; r.failures < parkAfter {
+		if r.granted, r.refresh = r.granted && known, refresh; r.failures < maxSubscribeFailures {
 			r.retryAt = time.Time{}
 		}
 	}
@@ -111,6 +111,10 @@ func (b *inboundBridge) beginSubscriptions(awaitLocalAccept bool) {
 	}
 }
 
+// maxSubscribeFailures is the number of connections that a subscription may end before its route is
+// reported as refused.
+const maxSubscribeFailures = 3
+
 // endSubscriptions records that the connection ended for the given reason.
 func (b *inboundBridge) endSubscriptions(why error) {
 	s := &b.subscriptions
@@ -121,7 +125,7 @@ func (b *inboundBridge) endSubscriptions(why error) {
 	}
 	if s.unanswered++; len(s.pending) == 1 {
 		r := &s.routes[s.pending[0]]
-		if r.failures++; r.failures >= parkAfter {
+		if r.failures++; r.failures >= maxSubscribeFailures {
 			r.refusal = fmt.Errorf("the subscription to %s fails repeatedly; check the permissions at the remote broker: %w", b.c.in[s.pending[0]].Filter, why)
 			// Each failed attempt to subscribe ends the connection. If the connection also carries
 			// other routes or outbound messages, delay the next attempt so that they are

@@ -122,13 +122,20 @@ func (k *kafkaSink) produceRecords(ctx context.Context, list []*outgoingMessage)
 		return nil, err
 	}
 	running.Wait()
-	final = answers[:0]
+	var failed []*outgoingMessage
 	for i, a := range answers {
 		if why[i] == nil {
 			final = append(final, a)
+		} else {
+			failed = append(failed, list[i])
 		}
 	}
-	return final, cmp.Or(why...)
+	if later = cmp.Or(why...); later == nil {
+		return final, nil
+	} else if _, isOutage := errors.AsType[*retryAfterError](later); isOutage || k.once != nil {
+		return final, later // a failed transaction ends the connection
+	}
+	return final, &requestError{error: later, messages: failed, rejects: isKafkaRejection(later)}
 }
 
 // Names of the record headers that a connector sets. User properties cannot replace them.
@@ -175,16 +182,19 @@ func (k *kafkaSink) encodeRecord(m *outgoingMessage) (*kgo.Record, error) {
 // classifyKafkaError classifies the error for one record. The error is returned as the first result
 // if the record is permanently rejected, and as the second result if the record can be retried.
 // Kafka rejects whole batches, so a rejection is attributed to a record only if the record was sent
-// alone.
+// alone. A retriable error is an outage even if other Kafka partitions accept records.
 func classifyKafkaError(err error, alone bool) (never, later error) {
-	for _, e := range []error{kerr.MessageTooLarge, kerr.RecordListTooLarge, kerr.InvalidRecord, kerr.InvalidTimestamp} {
-		switch {
-		case !errors.Is(err, e):
-		case alone:
-			return err, nil
-		default:
-			return nil, &batchRefusedError{err}
-		}
+	switch code, ok := errors.AsType[*kerr.Error](err); {
+	case !ok || code.Retriable:
+		return nil, &retryAfterError{err, 0}
+	case alone && isKafkaRejection(err):
+		return err, nil
 	}
-	return nil, &retryAfterError{err, 0}
+	return nil, err
+}
+
+// isKafkaRejection reports whether err blames the content of a record batch.
+func isKafkaRejection(err error) bool {
+	code, _ := errors.AsType[*kerr.Error](err)
+	return slices.Contains([]*kerr.Error{kerr.MessageTooLarge, kerr.RecordListTooLarge, kerr.InvalidRecord, kerr.InvalidTimestamp}, code)
 }

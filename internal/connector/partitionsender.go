@@ -20,15 +20,15 @@ import (
 type sink interface {
 	// send starts sending messages in order, and may block under back pressure. The sink reports
 	// the result of each message to partitionSender.handleResults. The connection is over once send
-	// returns an error or the ended() channel is closed. The next connection resends the
-	// unacknowledged messages. send must return soon after ctx is done.
+	// returns an error or the ended() channel delivers, unless the error is a *requestError. The
+	// next connection resends the unacknowledged messages. send must return soon after ctx is done.
 	send(ctx context.Context, list []*outgoingMessage) error
 	// meter returns a function that reports the bytes transferred on the connection. The sender
 	// uses these counts to detect a timeout. meter returns nil if the sink detects timeouts itself.
 	meter() trafficFunc
 	window() int // maximum number of unacknowledged messages
 	ended() <-chan struct{}
-	err() error // why the connection ended; valid once the ended() channel is closed
+	err() error // the failure; valid once the ended() channel has delivered
 	close()
 }
 
@@ -45,6 +45,7 @@ type outgoingMessage struct {
 	payload  []byte
 	retain   bool
 	key      uint64 // hash of the partition key
+	digest   int64  // identifies the content; PostgreSQL only
 	liveOnly bool   // the topic matches the connector's live_only setting
 
 	done      bool // the message has a final result; guarded by the sender's mu
@@ -107,12 +108,6 @@ type messageRefusedError struct {
 	at uint16
 }
 
-// batchRefusedError ends a connection because a batch was rejected and it is unknown which message
-// caused it. See partitionSender.suspect.
-type batchRefusedError struct{ error }
-
-func (e *batchRefusedError) Unwrap() error { return e.error }
-
 // retryAfterError ends a connection without blaming a message, and sets the minimum delay before
 // reconnecting.
 type retryAfterError struct {
@@ -128,15 +123,19 @@ type retryAtOnceError struct{ error }
 // on the current connection.
 type partitionSender struct {
 	connectionKeeper
-	from        *sourceQueue
-	consumer    *queues.Consumer
-	pace        *rate.Limiter
-	once        *exactlyOnceState // state of the last connection; nil unless it used QoS 2
-	hadSession  bool              // the remote broker should have a persistent session
-	connectedAt atomic.Int64      // node time when the last connection began
-	pacing      atomic.Bool       // the sender is waiting for the rate limiter
-	builder     *rowBuilder       // nil if all routes forward messages unchanged
-	kafkaBatch  int               // Kafka batch limit in bytes; 0 until a batch is too large
+	from           *sourceQueue
+	consumer       *queues.Consumer
+	pace           *rate.Limiter
+	once           *exactlyOnceState // state of the last connection; nil unless it used QoS 2
+	hadSession     bool              // the remote broker should have a persistent session
+	connectedAt    atomic.Int64      // node time when the last connection began
+	pacing         atomic.Bool       // the sender is waiting for the rate limiter
+	verifying      atomic.Bool       // see postgresSink.verifyIfDue
+	builder        *rowBuilder       // nil if all routes forward messages unchanged
+	writesPostgres bool
+	kafkaBatch     int // Kafka batch limit in bytes; 0 until a batch is too large
+
+	settling sync.Mutex // keeps checkpoints in order; acquired before mu
 
 	mu                sync.Mutex
 	ring              []*outgoingMessage // mu guards ring and the fields below
@@ -149,19 +148,14 @@ type partitionSender struct {
 	// fullAt is nonzero while the queue is waiting for free space in the buffer: the sender
 	// declined a delivery and has not yet notified the queue to continue. The value is one more
 	// than the number of bytes that were buffered when the last delivery was declined.
-	fullAt       int
-	openedAt     time.Time // when the current connection was opened
-	lastActivity time.Time // time of the last response, or of the first send after it
-	// suspect is a position in the ring buffer. Any message before that position may be causing
-	// connection failures. Until all those messages have a final result, each connection starts
-	// with a limit of one message in flight. The limit rises by one for each accepted message, so
-	// throughput recovers quickly if the failures were caused by the network instead.
-	suspect           uint64
-	isolation         isolation
-	accepted          int    // messages accepted on the current connection
-	acceptedTotal     uint64 // messages accepted on all connections
-	failedConnections int    // connections that failed since a message was last accepted
-	rejections        int    // messages rejected since a message was last accepted
+	fullAt        int
+	openedAt      time.Time // when the current connection was opened
+	lastActivity  time.Time // time of the last response, or of the first send after it
+	diagnosis     diagnosis
+	endpoint      endpointRecord
+	timer         *time.Timer // see wakeAt; nil until first needed
+	acceptedTotal uint64      // messages accepted on all connections
+	rejections    int         // messages rejected since a message was last accepted
 	// doublings is the number of large transfers that timed out. Each one doubles the timeout for
 	// large transfers, because the transfer may only have been slow: a proxy can hide its progress
 	// from the sender.
@@ -169,11 +163,12 @@ type partitionSender struct {
 	down      bool // the connection counts as down until a message is accepted
 	// Messages that were acknowledged or expired but are not settled yet.
 	unsettled []partition.LeaseToken
+	written   writeRecord // PostgreSQL only
 }
 
 func newPartitionSender(from *sourceQueue, consumer *queues.Consumer, p *queues.Partition) *partitionSender {
 	w := &partitionSender{connectionKeeper: newConnectionKeeper(from.c, p, "outbound"), from: from, consumer: consumer, pace: newRateLimiter(from.c.o.Rate)}
-	w.ring = make([]*outgoingMessage, from.c.bufferSize())
+	w.ring, w.writesPostgres = make([]*outgoingMessage, from.c.bufferSize()), from.c.o.Postgres()
 	w.wake, w.primary = make(chan struct{}, 1), p.Number == 0 && from == from.c.firstSource() && len(from.c.in) == 0
 	if needsRowBuilder(&from.c.o, from.out) {
 		w.builder = newRowBuilder(&from.c.o, from.out)
@@ -229,23 +224,34 @@ func (ps *partitionSender) deliver(d *partition.Delivery) partition.OfferResult 
 		m = &outgoingMessage{at: uint16(at)}
 		ps.ring[at] = m
 	}
-	m.from = ps.from.appendName(m.from[:0], d.Message.Topic)
-	var fits bool
-	if m.topic, fits = appendTopic(m.topic[:0], ps.from.routes, m.from); !fits {
+	if m.token = d.Token; !ps.load(m, &d.Message, d.Offset, d.Time) {
 		return ps.from.handleUnrouted(ps.p, d)
 	}
-	m.token, m.offset, m.time, m.expires, m.done, m.suspicion = d.Token, d.Offset, d.Time, d.Message.Expires, false, suspicion{}
-	ps.copyProperties(m, d.Message)
-	m.payload = append(m.payload[:0], d.Message.Payload...)
-	if m.key = uint64(d.Message.Key); ps.from.isOwnQueue() {
-		m.key = uint64(partition.KeyOf(queues.PartitionKey(&ps.c.key, m.from, m.props)))
-	}
-	m.liveOnly = ps.c.isLiveOnly(m.from)
-	ps.addBytes(m.size())
-	if ps.next++; ps.next-ps.sent == 1 || ps.next-ps.sent == maxWindow/2 || ps.isolation.active {
+	if ps.next++; ps.next-ps.sent == 1 || ps.next-ps.sent == maxWindow/2 || ps.diagnosis.isolating {
 		ps.signalWake()
 	}
 	return partition.Leased
+}
+
+// load copies a stored message to m, which must later be passed to release. It returns false if no
+// route matches. The caller must hold mu.
+func (ps *partitionSender) load(m *outgoingMessage, stored *partition.Message, offset uint64, time int64) (routed bool) {
+	m.from = ps.from.appendName(m.from[:0], stored.Topic)
+	if m.topic, routed = appendTopic(m.topic[:0], ps.from.routes, m.from); !routed {
+		return false
+	}
+	m.offset, m.time, m.expires, m.done, m.suspicion = offset, time, stored.Expires, false, suspicion{}
+	ps.copyProperties(m, *stored)
+	m.payload = append(m.payload[:0], stored.Payload...)
+	if m.key = uint64(stored.Key); ps.from.isOwnQueue() {
+		m.key = uint64(partition.KeyOf(queues.PartitionKey(&ps.c.key, m.from, m.props)))
+	}
+	if ps.writesPostgres {
+		m.digest = digestOf(stored, time)
+	}
+	m.liveOnly = ps.c.isLiveOnly(m.from)
+	ps.addBytes(m.size())
+	return true
 }
 
 // messageID returns an ID that is unique to m and stays the same when m is resent.
@@ -272,12 +278,16 @@ func (ps *partitionSender) addBytes(n int) {
 
 // releaseFirst removes the oldest message from the ring buffer. The caller must hold mu.
 func (ps *partitionSender) releaseFirst() {
-	m := ps.slot(ps.first)
+	ps.release(ps.slot(ps.first))
+	ps.first++
+}
+
+// release frees the memory of a loaded message. The caller must hold mu.
+func (ps *partitionSender) release(m *outgoingMessage) {
 	ps.addBytes(-m.size())
 	ps.rowBytes, m.transformState = ps.rowBytes-m.addedBytes, transformState{}
 	m.from, m.topic = reuseBuffer(m.from, reusedBytes), reuseBuffer(m.topic, reusedBytes)
 	m.props, m.payload = reuseBuffer(m.props, reusedBytes), reuseBuffer(m.payload, reusedBytes)
-	ps.first++
 }
 
 func (ps *partitionSender) signalWake() { signal(ps.wake) }
@@ -305,6 +315,7 @@ func (ps *partitionSender) connect(ctx context.Context) error {
 		}
 	}
 	ps.beginConnection(began)
+	ps.releaseUnusedCheckpoint()
 	ctx, abort := context.WithCancelCause(ctx)
 	var watching sync.WaitGroup
 	watching.Go(func() { abort(ps.watch(ctx, s.meter())) }) // exits when ctx is done
@@ -312,7 +323,7 @@ func (ps *partitionSender) connect(ctx context.Context) error {
 	watching.Wait()
 	s.close()
 	ps.settle(nil)
-	return ps.attributeFailure(context.Cause(ctx))
+	return ps.handleFailedConnection(context.Cause(ctx))
 }
 
 // send passes messages to s until the connection ends, and returns the reason.
@@ -324,10 +335,23 @@ func (ps *partitionSender) send(ctx context.Context, s sink) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
+	for {
+		err := ps.sendUntilFailure(ctx, s)
+		if failure, ok := errors.AsType[*requestError](err); ok {
+			err = ps.handleFailedRequest(ctx, s, failure)
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// sendUntilFailure passes messages to s until a request or the connection fails.
+func (ps *partitionSender) sendUntilFailure(ctx context.Context, s sink) error {
 	var list []*outgoingMessage
 	var stale []sendResult
 	for ps.tenure == ps.p.Tenure() && ctx.Err() == nil {
-		if list, stale = ps.nextBatch(list[:0], stale[:0], ps.inFlightLimit(s.window())); len(list)+len(stale) > 0 {
+		if list, stale = ps.nextBatch(list[:0], stale[:0], s.window()); len(list)+len(stale) > 0 {
 			began := time.Now()
 			ps.handleResults(stale, nil)
 			if list = ps.transformBatch(list); len(list) == 0 {
@@ -339,15 +363,20 @@ func (ps *partitionSender) send(ctx context.Context, s sink) error {
 			if err := s.send(ctx, list); err != nil {
 				return err
 			}
-			ps.awaitBatch(ctx, began)
+			if err := ps.awaitBatch(ctx, s, began); err != nil {
+				return err
+			}
 			continue
+		}
+		if database, ok := s.(*postgresSink); ok {
+			if err := database.verifyIfDue(ctx); err != nil {
+				return err
+			}
 		}
 		select {
 		case <-ps.wake:
 		case <-ps.retry:
-			if hook, ok := s.(*webhookSink); ok { // this sink retries without reconnecting
-				hook.retryNow()
-			}
+			ps.retryNow()
 		case <-s.ended():
 			return s.err()
 		case <-ctx.Done():
@@ -387,7 +416,7 @@ func (ps *partitionSender) watch(ctx context.Context, traffic trafficFunc) error
 		ps.signalWake() // to notice a leadership change or the next round of isolation
 		_, held := ps.once.bounds()
 		ps.mu.Lock()
-		waiting, since, size := ps.hasInFlight() || held > 0, ps.lastActivity, ps.bytes
+		waiting, since, size := ps.hasInFlight() || held > 0 || ps.verifying.Load(), ps.lastActivity, ps.bytes
 		timeout := ps.timeoutFor(size)
 		ps.mu.Unlock()
 		if waiting && traffic != nil && !ps.pacing.Load() && stall.stalledFor(since, size) > timeout {
@@ -432,7 +461,7 @@ func (ps *partitionSender) dropStale(list []*outgoingMessage) []*outgoingMessage
 
 // hasInFlight reports whether a sent message awaits its result. The caller must hold mu.
 func (ps *partitionSender) hasInFlight() bool {
-	return ps.first < ps.sent || ps.isolation.alone != nil
+	return ps.first < ps.sent || ps.diagnosis.inTrial > 0
 }
 
 // beginConnection rewinds the send position so that a new connection resends all unacknowledged
@@ -442,7 +471,7 @@ func (ps *partitionSender) hasInFlight() bool {
 func (ps *partitionSender) beginConnection(began int64) {
 	failed := ps.currentState().Error != ""
 	ps.mu.Lock()
-	ps.sent, ps.lastActivity, ps.accepted = ps.first, time.Now(), 0
+	ps.sent, ps.lastActivity = ps.first, time.Now()
 	ps.openedAt = ps.lastActivity
 	ps.connectedAt.Store(began)
 	down := failed && (ps.first < ps.next || ps.rejections >= alarmingRejections)
@@ -451,28 +480,6 @@ func (ps *partitionSender) beginConnection(began int64) {
 	if !down {
 		ps.recordConnected()
 	}
-}
-
-// recordDeliveryFailure marks an open connection as down until a message is accepted.
-func (ps *partitionSender) recordDeliveryFailure(err error) {
-	ps.mu.Lock()
-	defer ps.mu.Unlock()
-	ps.down = true
-	ps.recordFailure(err)
-}
-
-// inFlightLimit returns the maximum number of unacknowledged messages: the sink's window, or fewer
-// while messages are suspected of causing connection failures.
-func (ps *partitionSender) inFlightLimit(window int) int {
-	ps.mu.Lock()
-	defer ps.mu.Unlock()
-	switch {
-	case ps.isolation.active:
-		return 1
-	case ps.first < ps.suspect:
-		return min(1+ps.accepted, window)
-	}
-	return window
 }
 
 // isLimitedByBytes reports whether the size of the buffered messages, rather than their number, is
@@ -496,17 +503,21 @@ func (ps *partitionSender) nextBatch(toSend []*outgoingMessage, expiredResults [
 	}
 	add := func(m *outgoingMessage) {
 		switch {
-		case m == nil || m.done:
+		case m.done:
 		case ps.c.isStale(m, now, ps.connectedAt.Load()):
 			expiredResults = append(expiredResults, sendResult{at: m.at, expired: true})
 		default:
 			toSend = append(toSend, m)
 		}
 	}
-	if ps.isolation.active {
-		add(ps.pickIsolated())
+	d := &ps.diagnosis
+	if d.isolating {
+		for _, m := range ps.pickTrial(min(window, ps.pace.Burst()), bound) {
+			m.inTrial, d.inTrial = true, d.inTrial+1
+			add(m)
+		}
 	}
-	for ; !ps.isolation.active && ps.sent < ps.next && ps.sent-ps.first < uint64(window) && len(toSend) < ps.pace.Burst(); ps.sent++ {
+	for window = d.inFlightLimit(window); !d.isolating && ps.sent < ps.next && ps.sent-ps.first < uint64(window) && len(toSend) < ps.pace.Burst(); ps.sent++ {
 		m := ps.slot(ps.sent)
 		if m.offset >= bound {
 			break // wait for the PUBCOMP of an earlier message
@@ -526,8 +537,8 @@ func (ps *partitionSender) nextBatch(toSend []*outgoingMessage, expiredResults [
 func (ps *partitionSender) ringIndex(id uint16) (at uint16, ok bool) {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
-	for i := ps.first; i < ps.sent; i++ { // usually the first message matches
-		if m := ps.slot(i); !m.done && packetID(m.offset) == id {
+	for i := ps.first; i < ps.next; i++ { // usually the first message matches
+		if m := ps.slot(i); !m.done && (i < ps.sent || m.inTrial) && packetID(m.offset) == id {
 			return m.at, true
 		}
 	}
@@ -582,7 +593,7 @@ func (ps *partitionSender) handleResults(list []sendResult, onSettled func()) {
 		ps.down = false
 		ps.recordConnected()
 	}
-	more, has := ps.sent < ps.next, len(ps.unsettled)
+	more, has := ps.sent < ps.next || ps.diagnosis.isolating, len(ps.unsettled)
 	ps.mu.Unlock()
 	if len(rejected) > 0 {
 		ps.c.deadLettered.Add(int64(len(rejected)))
@@ -604,9 +615,8 @@ func (ps *partitionSender) handleResults(list []sendResult, onSettled func()) {
 
 // recordResult applies the final result of a message. The caller must hold mu.
 func (ps *partitionSender) recordResult(m *outgoingMessage, a sendResult) {
-	if m.done = true; ps.isolation.alone == m {
-		ps.isolation.alone, ps.isolation.justFailed = nil, false
-	}
+	m.done = true
+	ps.endTrial(m)
 	switch {
 	case a.expired:
 		detail := ""
@@ -621,8 +631,8 @@ func (ps *partitionSender) recordResult(m *outgoingMessage, a sendResult) {
 	case a.err == nil:
 		ps.c.sent.Add(1)
 		ps.unsettled = append(ps.unsettled, m.token)
-		ps.failedConnections, ps.rejections, ps.isolation.quiet = 0, 0, 0
-		ps.accepted, ps.acceptedTotal = ps.accepted+1, ps.acceptedTotal+1
+		ps.rejections = 0
+		ps.recordAccepted(m)
 		if ps.down {
 			ps.down = false
 			ps.recordConnected()
@@ -640,12 +650,14 @@ func (ps *partitionSender) recordResult(m *outgoingMessage, a sendResult) {
 // settle settles the acknowledged messages in the queue. If onSettled is not nil, it is called once
 // the settlements are on disk.
 func (ps *partitionSender) settle(onSettled func()) {
+	ps.settling.Lock()
+	defer ps.settling.Unlock()
 	ps.mu.Lock()
-	taken := ps.unsettled
+	taken, checkpoint := ps.unsettled, ps.written.takeChange()
 	ps.unsettled = nil
 	ps.mu.Unlock()
-	if len(taken) > 0 || onSettled != nil {
-		ps.p.SettleAll(taken, queues.Done, ps.c.set.o.Queues.Clock().Now(), onSettled)
+	if len(taken) > 0 || checkpoint != nil || onSettled != nil {
+		ps.p.SettleWithCheckpoint(taken, queues.Done, ps.c.set.o.Queues.Clock().Now(), checkpoint, onSettled)
 	}
 }
 
@@ -675,5 +687,6 @@ func (ps *partitionSender) discardBuffer(tenure uint64) {
 	for ps.first < ps.next {
 		ps.releaseFirst()
 	}
-	ps.tenure, ps.sent, ps.fullAt, ps.isolation = tenure, ps.next, 0, isolation{}
+	ps.tenure, ps.sent, ps.fullAt = tenure, ps.next, 0
+	ps.diagnosis, ps.written = diagnosis{}, writeRecord{}
 }

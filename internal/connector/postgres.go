@@ -1,6 +1,7 @@
 package connector
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -48,6 +49,8 @@ func (c *connector) connectPostgres(ctx context.Context, name string) (*postgres
 	}
 	conn := new(postgresConn)
 	o.DialFunc = conn.traffic.dial
+	// This timeout applies to each host.
+	o.ConnectTimeout = cmp.Or(o.ConnectTimeout, c.o.Timeout)
 	o.RuntimeParams["application_name"], o.RuntimeParams["client_encoding"] = name, "UTF8"
 	if conn.PgConn, err = pgconn.ConnectConfig(ctx, o); err != nil {
 		return nil, summarizeConnectError(err)
@@ -111,7 +114,7 @@ func quoteTable(name string) string { return strings.ReplaceAll(quoteIdentifier(
 // Definitions of the tables that a connector creates.
 const (
 	progressTable        = "millrace_progress"
-	progressDefinition   = "(source text PRIMARY KEY, done int8multirange NOT NULL DEFAULT '{}', newest bigint NOT NULL DEFAULT 0)"
+	progressDefinition   = "(source text PRIMARY KEY, done int8multirange NOT NULL DEFAULT '{}', written bigint NOT NULL DEFAULT 0, last_offset bigint NOT NULL DEFAULT 0, last_digest bigint NOT NULL DEFAULT 0)"
 	messagesDefinition   = "(time timestamptz NOT NULL, topic text NOT NULL, payload jsonb, raw bytea)"
 	minPostgresVersion   = 14                    // introduced multiranges
 	createTableLockValue = "7883951835839357797" // "millrace" as an integer
@@ -178,8 +181,10 @@ func (conn *postgresConn) prepareTables(ctx context.Context, o *config.Connector
 	if _, err := fmt.Sscanf(version, "%d", &major); err == nil && major < minPostgresVersion {
 		return nil, fmt.Errorf("the server runs PostgreSQL %s, but version %d or later is required", version, minPostgresVersion)
 	}
-	if _, err := conn.ensureTable(ctx, progressTable, progressDefinition, commit); err != nil {
+	if columns, err := conn.ensureTable(ctx, progressTable, progressDefinition, commit); err != nil {
 		return nil, err
+	} else if _, ok := columns["last_digest"]; !ok {
+		return nil, fmt.Errorf("table %s has the format of an earlier version; let that version send its backlog, and then drop the table", progressTable)
 	}
 	statements := map[*config.ConnectorRoute]*insertStatement{}
 	for i := range routes {
@@ -239,6 +244,16 @@ func (s *insertStatement) buildSQL(key []string) string {
 	return fmt.Sprintf("%s DISTINCT ON (%s) %s ORDER BY %[2]s, u.n DESC ON CONFLICT (%[4]s) DO %s", insert, join(keyValues), source, join(keyNames), action)
 }
 
+// insertNothing runs each statement without rows.
+func (conn *postgresConn) insertNothing(ctx context.Context, statements map[*config.ConnectorRoute]*insertStatement) error {
+	for _, s := range statements {
+		if _, err := conn.query(ctx, s.sql, slices.Repeat([]string{"{}"}, len(s.columns))...); err != nil {
+			return fmt.Errorf("table %s: %w", s.table, err)
+		}
+	}
+	return nil
+}
+
 // tryPostgres checks the tables, the permissions and the key of each route, by running its
 // statement without rows in a transaction that is rolled back.
 func (c *connector) tryPostgres(ctx context.Context) (string, error) {
@@ -257,10 +272,8 @@ func (c *connector) tryPostgres(ctx context.Context) (string, error) {
 	if _, err := conn.query(ctx, lockProgressSQL, "test"); err != nil {
 		return "", fmt.Errorf("table %s: %w", progressTable, err)
 	}
-	for _, s := range statements {
-		if _, err := conn.query(ctx, s.sql, slices.Repeat([]string{"{}"}, len(s.columns))...); err != nil {
-			return "", fmt.Errorf("table %s: %w", s.table, err)
-		}
+	if err := conn.insertNothing(ctx, statements); err != nil {
+		return "", err
 	}
 	return fmt.Sprintf("PostgreSQL %s accepts writes to the tables of all routes; the test wrote no rows", conn.ParameterStatus("server_version")), nil
 }

@@ -11,8 +11,8 @@ import (
 	"io"
 	"math"
 	"slices"
-	"strconv"
 	"strings"
+	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
@@ -22,7 +22,8 @@ import (
 
 // postgresSink writes each message to PostgreSQL exactly once. Each batch is one transaction:
 //
-//  1. Lock the partition's row in progressTable, and read the offsets that are already written.
+//  1. Lock the partition's row in progressTable, verify it (see beginVerified), and read the
+//     offsets that are already written.
 //  2. Insert the rows of the messages that are not written yet, and record their offsets.
 //  3. Commit, and then report the messages as sent.
 //
@@ -38,6 +39,8 @@ type postgresSink struct {
 	// check that the column types have not changed.
 	tables      string // quoted names, separated by commas
 	columnTypes string // result of listColumnTypesSQL when the statements were built
+
+	verifiedAt time.Time // when the progress last agreed with the checkpoint, or zero
 }
 
 func (c *connector) openPostgres(ctx context.Context, w *partitionSender) (sink, error) {
@@ -80,22 +83,22 @@ func (s *postgresSink) ended() <-chan struct{} { return nil } // failures surfac
 func (s *postgresSink) err() error             { return nil }
 func (s *postgresSink) close()                 { s.conn.close() }
 
-// rowRejectedError means that the database rejected a value or a row of a transaction.
-type rowRejectedError struct{ error }
+// rowError is an error that the server returned for the rows of a transaction.
+type rowError struct {
+	error
+	// At most one of these is true. If neither is, the cause is unknown.
+	isRejection bool // the content of a row is invalid
+	isTransient bool // the server lacks time or resources
+}
 
-// send implements sink. If the database rejects a row, send writes the batch again, one message at
-// a time.
+// send implements sink.
 func (s *postgresSink) send(ctx context.Context, list []*outgoingMessage) error {
-	var rejections map[uint64]error
-	t, err := s.begin(ctx, list)
-	if err == nil {
-		err = s.commit(ctx, t, s.groupRows(t.fresh))
-	}
-	if _, rejected := errors.AsType[*rowRejectedError](err); rejected {
-		s.w.recordActivity()
-		rejections, err = s.writeSeparately(ctx, list)
-	}
-	if err != nil {
+	rejections, err := s.write(ctx, list, s.beginVerified)
+	if _, ok := errors.AsType[*rowError](err); ok {
+		return &requestError{error: err, messages: list}
+	} else if errors.Is(err, errNotLeader) {
+		return err
+	} else if err != nil {
 		return &retryAfterError{err, 0}
 	}
 	results := make([]sendResult, len(list))
@@ -106,15 +109,59 @@ func (s *postgresSink) send(ctx context.Context, list []*outgoingMessage) error 
 	return nil
 }
 
-// writeSeparately replaces a failed transaction with one that has a savepoint for each message, and
-// returns the rejections by offset. All messages are pipelined, so the number of round trips does
-// not depend on the number of rejections.
-func (s *postgresSink) writeSeparately(ctx context.Context, list []*outgoingMessage) (map[uint64]error, error) {
-	if err := s.conn.Exec(ctx, "ROLLBACK").Close(); err != nil {
+// beginFunc starts a transaction and locks the partition's progress.
+type beginFunc func(context.Context) (*batchTransaction, error)
+
+// write writes the messages in one transaction, and returns the rejections by offset. If the
+// database refuses a row, write tries again, one message at a time. After a *rowError, nothing is
+// written and the connection is still usable.
+func (s *postgresSink) write(ctx context.Context, list []*outgoingMessage, begin beginFunc) (rejections map[uint64]error, err error) {
+	t, err := begin(ctx)
+	if err != nil {
 		return nil, err
 	}
-	t, err := s.begin(ctx, list)
+	t.fresh = t.selectFresh(list)
+	err = s.commit(ctx, t, s.groupRows(t.fresh))
+	if failure, ok := errors.AsType[*rowError](err); ok && !failure.isTransient {
+		s.w.recordActivity()
+		if err = s.rollBack(ctx); err == nil {
+			t, err = begin(ctx)
+		}
+		if err == nil {
+			t.fresh = t.selectFresh(list)
+			rejections, err = s.writeSeparately(ctx, t)
+		}
+	}
+	if _, ok := errors.AsType[*rowError](err); ok && s.rollBack(ctx) != nil {
+		err = errors.New(err.Error()) // the server has closed the connection
+	}
+	return rejections, err
+}
+
+func (s *postgresSink) rollBack(ctx context.Context) error {
+	return s.conn.Exec(ctx, "ROLLBACK").Close()
+}
+
+// writeNothing implements emptyWriter.
+func (s *postgresSink) writeNothing(ctx context.Context) error {
+	_, err := s.lockProgress(ctx)
+	if err == nil {
+		err = s.conn.insertNothing(ctx, s.statements)
+	}
+	if err == nil {
+		err = s.rollBack(ctx)
+	}
 	if err != nil {
+		return &retryAfterError{err, 0}
+	}
+	return nil
+}
+
+// writeSeparately writes t.fresh with a savepoint for each message, and returns the rejections by
+// offset. All messages are pipelined, so the number of round trips does not depend on the number of
+// rejections. An error of unknown cause is a rejection if another message was written.
+func (s *postgresSink) writeSeparately(ctx context.Context, t *batchTransaction) (map[uint64]error, error) {
+	if err := s.conn.insertNothing(ctx, s.statements); err != nil {
 		return nil, err
 	}
 	pipeline := s.conn.StartPipeline(ctx)
@@ -135,18 +182,21 @@ func (s *postgresSink) writeSeparately(ctx context.Context, list []*outgoingMess
 		sendAndSync("RELEASE message", "SAVEPOINT message")
 		sendAndSync("ROLLBACK TO message")
 	}
-	rejections := map[uint64]error{}
-	if err = pipeline.Flush(); err == nil {
+	rejections, err := map[uint64]error{}, pipeline.Flush()
+	if err == nil {
 		err = readUntilSync(pipeline)
 	}
+	var unknown error
 	for i := 0; err == nil && i < len(t.fresh); i++ {
 		m := t.fresh[i]
 		if err = readUntilSync(pipeline); err != nil {
 			statement := s.statements[m.route]
 			err = classifyWriteError(fmt.Errorf("table %s: %w", statement.table, err), statement)
 		}
-		if _, rejected := errors.AsType[*rowRejectedError](err); rejected {
-			rejections[m.offset], err = err, nil
+		if failure, ok := errors.AsType[*rowError](err); ok && !failure.isTransient {
+			if rejections[m.offset], err = failure, nil; !failure.isRejection {
+				unknown = failure
+			}
 		}
 		if err == nil {
 			err = readUntilSync(pipeline)
@@ -158,6 +208,9 @@ func (s *postgresSink) writeSeparately(ctx context.Context, list []*outgoingMess
 	// Do not record a rejected message as written. If dead-lettering it fails, the queue delivers
 	// the message again, and it would then be skipped as a duplicate.
 	t.fresh = slices.DeleteFunc(t.fresh, func(m *outgoingMessage) bool { return rejections[m.offset] != nil })
+	if unknown != nil && len(t.fresh) == 0 {
+		return nil, unknown
+	}
 	return rejections, s.commit(ctx, t, nil)
 }
 
@@ -185,10 +238,11 @@ const (
 	// client can hold one.
 	configureTransactionSQL = `SELECT set_config('lock_timeout', $1, true), set_config('idle_in_transaction_session_timeout', $2, true),
 		set_config('synchronous_commit', replace(current_setting('synchronous_commit'), 'off', 'on'), true)`
-	lockProgressSQL    = "INSERT INTO " + progressTable + " (source) VALUES ($1) ON CONFLICT (source) DO UPDATE SET source = excluded.source RETURNING done, newest"
+	lockProgressSQL    = "INSERT INTO " + progressTable + " (source) VALUES ($1) ON CONFLICT (source) DO UPDATE SET source = excluded.source RETURNING done, written, last_offset, last_digest"
+	countWrittenSQL    = "SELECT coalesce(max(written), 0) FROM " + progressTable + " WHERE source = $1"
 	listColumnTypesSQL = `SELECT string_agg(attname || ':' || atttypid, ',' ORDER BY attrelid, attnum) FROM pg_attribute
 		WHERE attrelid = ANY (ARRAY(SELECT to_regclass(t)::oid FROM unnest(string_to_array($1, ',')) t))`
-	saveProgressSQL = "UPDATE " + progressTable + " SET done = (done * int8multirange(int8range(NULL, $2))) + $3, newest = greatest(newest, $4) WHERE source = $1"
+	saveProgressSQL = "UPDATE " + progressTable + " SET done = done + $2, written = $3, last_offset = $4, last_digest = $5 WHERE source = $1"
 )
 
 // binaryFormat selects the binary format for all parameters of a statement.
@@ -197,26 +251,20 @@ var binaryFormat = []int16{1}
 // batchTransaction is an open transaction that holds the lock on a partition's progress.
 type batchTransaction struct {
 	writeProgress
-	source string             // key in progressTable
-	floor  uint64             // lowest unsettled offset
-	fresh  []*outgoingMessage // messages that the database does not have yet
+	floor uint64             // the offsets below it are recorded as done
+	fresh []*outgoingMessage // messages that the database does not have yet
+	// maxWritten is nonzero while lost messages are rewritten. It limits the recorded count, so
+	// that an interrupted repair continues.
+	maxWritten uint64
 }
 
-// begin starts the transaction for a batch.
-func (s *postgresSink) begin(ctx context.Context, list []*outgoingMessage) (*batchTransaction, error) {
-	c, group := s.w.c, s.w.groupStatus()
-	if group.Name == "" {
-		return nil, errNotLeader
-	}
-	// Include the consumer group's ID in the key of the row in progressTable. A seek gives the
-	// group a new ID and therefore a new row, so messages that are delivered again after a seek are
-	// also written again.
-	t := &batchTransaction{source: fmt.Sprintf("%s/%d/%d/%d%s", c.set.self, s.w.p.Queue().ID, group.ID, s.w.p.Number, c.set.run), floor: group.Floor}
-	timeout := c.o.Timeout.Milliseconds()
+// lockProgress implements beginFunc, without verifying the progress.
+func (s *postgresSink) lockProgress(ctx context.Context) (*batchTransaction, error) {
+	timeout := s.w.c.o.Timeout.Milliseconds()
 	begin := new(pgconn.Batch)
 	begin.ExecParams("BEGIN ISOLATION LEVEL READ COMMITTED", nil, nil, nil, nil)
 	begin.ExecParams(configureTransactionSQL, encodeParameters(fmt.Sprint(timeout*3/4), fmt.Sprint(timeout<<maxTimeoutDoublings)), nil, nil, nil)
-	begin.ExecParams(lockProgressSQL, encodeParameters(t.source), nil, nil, nil)
+	begin.ExecParams(lockProgressSQL, encodeParameters(s.source()), nil, nil, nil)
 	begin.ExecParams(listColumnTypesSQL, encodeParameters(s.tables), nil, nil, nil)
 	results, err := s.conn.ExecBatch(ctx, begin).ReadAll()
 	if err != nil {
@@ -224,8 +272,8 @@ func (s *postgresSink) begin(ctx context.Context, list []*outgoingMessage) (*bat
 	} else if string(results[3].Rows[0][0]) != s.columnTypes {
 		return nil, errors.New("the columns of a table have changed; reconnecting to read them again")
 	}
+	t := new(batchTransaction)
 	t.writeProgress, err = decodeProgress(results[2].Rows)
-	t.fresh = t.selectFresh(list)
 	return t, err
 }
 
@@ -234,8 +282,13 @@ func (s *postgresSink) commit(ctx context.Context, t *batchTransaction, groups [
 	// Also record all offsets below t.floor. Those messages are settled, and one range for all of
 	// them keeps the set of ranges small.
 	added := appendOffsetRanges(fmt.Appendf(nil, "{[0,%d)", t.floor), t.fresh)
+	if t.written += uint64(len(t.fresh)); t.maxWritten > 0 {
+		t.written = min(t.written, t.maxWritten-1)
+	} else if n := len(t.fresh); n > 0 {
+		t.lastOffset, t.lastDigest = t.fresh[n-1].offset, t.fresh[n-1].digest
+	}
 	write := new(pgconn.Batch)
-	write.ExecParams(saveProgressSQL, encodeParameters(t.source, fmt.Sprint(t.validBelow), string(added)+"}", fmt.Sprint(t.newest)), nil, nil, nil)
+	write.ExecParams(saveProgressSQL, encodeParameters(s.source(), string(added)+"}", fmt.Sprint(t.written), fmt.Sprint(t.lastOffset), fmt.Sprint(t.lastDigest)), nil, nil, nil)
 	steps := []*insertStatement{nil}
 	for _, g := range groups {
 		write.ExecParams(g.statement.sql, g.encodeArrays(), nil, binaryFormat, nil)
@@ -250,6 +303,9 @@ func (s *postgresSink) commit(ctx context.Context, t *batchTransaction, groups [
 	}
 	switch err := reader.Close(); {
 	case err == nil:
+		if t.maxWritten == 0 {
+			s.w.recordWritten(t.written)
+		}
 		return nil
 	case succeeded == 0:
 		return fmt.Errorf("table %s: %w", progressTable, err)
@@ -260,7 +316,7 @@ func (s *postgresSink) commit(ctx context.Context, t *batchTransaction, groups [
 	}
 }
 
-// classifyWriteError returns a *rowRejectedError if the content of a message caused err, according
+// classifyWriteError returns a *rowError if the server sent err, classified according
 // to https://www.postgresql.org/docs/current/errcodes-appendix.html. s may be nil.
 func classifyWriteError(err error, s *insertStatement) error {
 	e, ok := errors.AsType[*pgconn.PgError](err)
@@ -272,67 +328,18 @@ func classifyWriteError(err error, s *insertStatement) error {
 	}
 	const notNullViolation, raiseException, insufficientPrivilege = "23502", "P0001", "42501"
 	if e.Code == notNullViolation && s != nil && !slices.Contains(s.names, e.ColumnName) {
-		return fmt.Errorf("the route has no value for a required column: %w", err)
+		// A trigger or a generated column may derive the value from some rows but not from others.
+		return &rowError{error: fmt.Errorf("the route has no value for a required column: %w", err)}
 	}
 	// A row-level security policy rejects a single row with the same error code as a missing
 	// privilege. The name of the server routine distinguishes the two.
 	violatesPolicy := e.Code == insufficientPrivilege && e.Routine == "ExecWithCheckOptions"
 	// These SQLSTATE classes are data exception (22), integrity constraint violation (23), WITH
 	// CHECK OPTION violation (44) and limit exceeded (54).
-	if slices.Contains([]string{"22", "23", "44", "54"}, e.Code[:2]) || e.Code == raiseException || violatesPolicy {
-		return &rowRejectedError{err}
-	}
-	return err
-}
-
-// writeProgress is a row of progressTable.
-type writeProgress struct {
-	done   [][2]uint64 // half-open ranges of the offsets that are written or settled
-	newest int64       // latest node time at which a written message was stored
-	// The ranges in the done field are valid only for offsets below validBelow. From that offset
-	// on, the queue has reused offsets for new messages; see selectFresh.
-	validBelow uint64
-}
-
-func decodeProgress(rows [][][]byte) (p writeProgress, err error) {
-	if len(rows) != 1 {
-		return p, fmt.Errorf("table %s: cannot read the row that records the connector's progress, because a trigger or row-level security policy hides that row", progressTable)
-	}
-	p.validBelow = math.MaxInt64
-	// Convert the text of the PostgreSQL multirange, such as {[0,7),[9,12)}, to a JSON array by
-	// replacing its brackets.
-	ranges := strings.NewReplacer("{", "[", "}", "]", ")", "]").Replace(string(rows[0][0]))
-	if err = json.Unmarshal([]byte(ranges), &p.done); err == nil {
-		p.newest, err = strconv.ParseInt(string(rows[0][1]), 10, 64)
-	}
-	if err != nil {
-		return p, fmt.Errorf("table %s: the connector's row is not in Millrace format; delete that row: %w", progressTable, err)
-	}
-	return p, nil
-}
-
-// selectFresh returns the messages that are not written yet, and updates p.newest for them.
-//
-// A message never has an earlier time than a message with a lower offset. So if a message's offset
-// is recorded as written, but the message is newer than all written messages, the queue must have
-// reused the offset. This happens after the queue's disk is reverted to a snapshot. Such a message
-// must not be skipped.
-func (p *writeProgress) selectFresh(list []*outgoingMessage) (fresh []*outgoingMessage) {
-	isDone := func(offset uint64) bool {
-		return offset < p.validBelow && slices.ContainsFunc(p.done, func(r [2]uint64) bool { return r[0] <= offset && offset < r[1] })
-	}
-	for _, m := range list {
-		if m.time > p.newest && isDone(m.offset) {
-			p.validBelow = m.offset
-		}
-	}
-	seen := make(map[uint64]bool, len(list))
-	for _, m := range list {
-		if p.newest = max(p.newest, m.time); !isDone(m.offset) && !seen[m.offset] {
-			fresh, seen[m.offset] = append(fresh, m), true
-		}
-	}
-	return fresh
+	isRejection := slices.Contains([]string{"22", "23", "44", "54"}, e.Code[:2]) || e.Code == raiseException || violatesPolicy
+	// These are connection exception (08), transaction rollback (40), insufficient resources (53),
+	// object not in prerequisite state (55), operator intervention (57) and system error (58).
+	return &rowError{err, isRejection, slices.Contains([]string{"08", "40", "53", "55", "57", "58"}, e.Code[:2])}
 }
 
 // appendOffsetRanges appends the offsets of the messages as ranges, each after a comma.

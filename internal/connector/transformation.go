@@ -76,7 +76,7 @@ func (ps *partitionSender) transformBatch(list []*outgoingMessage) []*outgoingMe
 	var results []sendResult
 	kept, began := list[:0], time.Now()
 	for i, m := range list {
-		if !m.transformed && i > 0 && ps.deferFrom(m, time.Since(began) > maxTransformTime) {
+		if !m.transformed && i > 0 && ps.deferRest(list[i:], time.Since(began) > maxTransformTime) {
 			break
 		}
 		if m.transformed {
@@ -91,16 +91,20 @@ func (ps *partitionSender) transformBatch(list []*outgoingMessage) []*outgoingMe
 	return kept
 }
 
-// deferFrom postpones m and all later messages by moving the send position back to m. It does so
-// only if the argument late is true or the buffered rows use too much memory. It reports whether it
-// postponed the messages.
-func (ps *partitionSender) deferFrom(m *outgoingMessage, late bool) bool {
+// deferRest postpones the last messages of a batch. It does so only if the argument late is true or
+// the buffered rows use too much memory. It reports whether it postponed the messages.
+func (ps *partitionSender) deferRest(rest []*outgoingMessage, late bool) bool {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
 	if !late && !ps.hasTooManyRows() {
 		return false
 	}
-	ps.sent = ps.first + (uint64(m.at)+ps.capacity()-ps.first%ps.capacity())%ps.capacity()
+	if !ps.diagnosis.isolating {
+		ps.sent = ps.first + (uint64(rest[0].at)+ps.capacity()-ps.first%ps.capacity())%ps.capacity()
+	}
+	for _, m := range rest {
+		ps.endTrial(m)
+	}
 	return true
 }
 
@@ -167,27 +171,31 @@ func (ps *partitionSender) arrivalDate(m *outgoingMessage) time.Time {
 
 // awaitBatch waits until batchInterval has passed since the previous batch began, or until enough
 // messages are buffered for an efficient batch. It returns immediately unless the connector writes
-// rows.
-func (ps *partitionSender) awaitBatch(ctx context.Context, last time.Time) {
+// rows. If s fails meanwhile, awaitBatch returns the error.
+func (ps *partitionSender) awaitBatch(ctx context.Context, s sink, last time.Time) error {
 	wait := batchInterval - time.Since(last)
 	if wait <= 0 || !writesRows(&ps.c.o) {
-		return
+		return nil
 	}
 	timer := time.NewTimer(wait)
 	defer timer.Stop()
 	for !ps.hasFullBatch() {
 		select {
 		case <-ps.wake:
+		case <-s.ended():
+			return s.err()
 		case <-timer.C:
-			return
+			return nil
 		case <-ctx.Done():
-			return
+			return nil
 		}
 	}
+	return nil
 }
 
 func (ps *partitionSender) hasFullBatch() bool {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
-	return ps.next-ps.sent >= maxWindow/2 || ps.next > ps.sent && (ps.fullAt > 0 || ps.first < ps.suspect)
+	full := uint64(ps.diagnosis.inFlightLimit(maxWindow / 2))
+	return ps.next-ps.sent >= full || ps.next > ps.sent && (ps.fullAt > 0 || ps.diagnosis.isolating)
 }

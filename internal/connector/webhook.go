@@ -17,7 +17,6 @@ import (
 	"net/http"
 	"net/http/httptrace"
 	"net/url"
-	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -103,13 +102,17 @@ func (h *webhookClient) close() {
 type webhookResponse struct {
 	status     int
 	retryAfter string
-	excerpt    string // start of the body of an error response
+	excerpt    string // start of the body
+	isWebPage  bool
+	exception  string // error code that ClickHouse reports after it has chosen status 200
 }
 
 func (r *webhookResponse) Error() string {
 	text := fmt.Sprintf("status %d %s", r.status, http.StatusText(r.status))
 	if r.status/100 == 3 {
 		return text + ": redirects are not followed; set the connector URL to the redirect target"
+	} else if r.status/100 == 2 && r.exception == "" {
+		return fmt.Sprintf("%s, but the response does not confirm a write; check the path of the connector URL: %.60s", text, r.excerpt)
 	} else if r.excerpt != "" {
 		return text + ": " + r.excerpt
 	}
@@ -174,55 +177,78 @@ func (h *webhookClient) doAt(ctx context.Context, address config.URL, method str
 	}
 	defer answer.Body.Close()
 	response := &webhookResponse{status: answer.StatusCode, retryAfter: answer.Header.Get("Retry-After")}
-	if response.status/100 != 2 {
+	if response.status/100 != 2 || h.c.o.Format != "" {
 		start, _ := io.ReadAll(io.LimitReader(answer.Body, 200))
 		response.excerpt = strings.Join(strings.Fields(strings.ToValidUTF8(string(start), "")), " ")
+		response.isWebPage = strings.HasPrefix(http.DetectContentType(start), "text/html")
+		response.exception = answer.Header.Get("X-Clickhouse-Exception-Code")
 	}
 	_, _ = io.CopyN(io.Discard, answer.Body, 64<<10) // so that the connection can be reused
 	return response, nil
 }
 
-// tryWebhook sends an OPTIONS request with the configured headers, because a POST would have side
-// effects.
+// post sends a POST request. If the response is not a success, the error is that response.
+func (h *webhookClient) post(ctx context.Context, header http.Header, body []byte, timeout time.Duration) (*webhookResponse, error) {
+	r, err := h.do(ctx, http.MethodPost, header, body, timeout)
+	if err == nil && !r.isSuccess(h.c.o.Format) {
+		err = r
+	}
+	return r, err
+}
+
+// isSuccess reports whether the response confirms a write in the given format. Databases with a web
+// interface answer a request for an unknown path with status 200 and a page.
+func (r *webhookResponse) isSuccess(format string) bool {
+	switch format {
+	case config.FormatInflux:
+		return r.status/100 == 2 && r.excerpt == ""
+	case config.FormatNDJSON:
+		return r.status/100 == 2 && !r.isWebPage && r.exception == ""
+	}
+	return r.status/100 == 2
+}
+
+// tryWebhook tests the endpoint without side effects: with an empty write if the connector writes
+// rows, and otherwise with an OPTIONS request.
 func (c *connector) tryWebhook(ctx context.Context) (string, error) {
 	h, err := c.newWebhookClient()
 	if err != nil {
 		return "", err
 	}
 	defer h.close()
-	if c.o.Format == config.FormatInflux {
-		return h.tryInflux(ctx)
+	if c.o.Format != "" {
+		return h.tryEmptyWrite(ctx)
 	}
 	r, err := h.do(ctx, http.MethodOptions, http.Header{}, nil, c.o.Timeout)
 	if err != nil {
 		return "", err
 	}
 	switch r.status {
-	case http.StatusUnauthorized, http.StatusProxyAuthRequired, http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout:
+	case http.StatusUnauthorized, http.StatusProxyAuthRequired, http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout,
+		http.StatusMovedPermanently, http.StatusFound, http.StatusTemporaryRedirect, http.StatusPermanentRedirect:
 		return "", fmt.Errorf("OPTIONS request: %w", r)
 	}
 	return fmt.Sprintf("the endpoint answered an OPTIONS request with status %d; no message was sent", r.status), nil
 }
 
-// tryInflux checks the credentials and the database by sending a write request that contains no
-// points.
-func (h *webhookClient) tryInflux(ctx context.Context) (string, error) {
-	r, err := h.do(ctx, http.MethodPost, http.Header{}, nil, h.c.o.Timeout)
+// tryEmptyWrite checks the URL, the credentials and the database with a request that has no rows.
+// Some servers reject every empty request. That is harmless if the connector is delivering, or if
+// an InfluxDB server gets as far as parsing a line.
+func (h *webhookClient) tryEmptyWrite(ctx context.Context) (string, error) {
+	r, err := h.post(ctx, http.Header{}, nil, h.c.o.Timeout)
+	if r != nil && r.blamesContent() {
+		if h.c.o.Format == config.FormatInflux {
+			if other, _ := h.post(ctx, http.Header{}, []byte("line_without_fields"), h.c.o.Timeout); other != nil && other.blamesContent() && *other != *r {
+				err = nil
+			}
+		} else if h.c.sent.Load() > 0 && h.c.findDeliveryFailure() == nil {
+			err = nil
+		}
+	}
 	if err != nil {
-		return "", err
-	} else if r.status/100 != 2 && r.isInfluxOutage() { // some servers reject an empty body
-		return "", fmt.Errorf("empty write: %w", r)
+		return "", fmt.Errorf("empty write: %w", err)
 	}
 	return fmt.Sprintf("the endpoint answered an empty write request with status %d; no data was written", r.status), nil
-}
-
-// isInfluxOutage reports whether an error response from InfluxDB indicates a problem that affects
-// all points, not only the ones in this request. Status 400 can mean either: InfluxDB returns it
-// for invalid points, and also if the URL does not name a database, a bucket or an organization.
-func (r *webhookResponse) isInfluxOutage() bool {
-	aboutPoints := strings.Contains(r.excerpt, "partial write") || strings.Contains(r.excerpt, "unable to parse")
-	aboutURL := slices.ContainsFunc([]string{"database is required", "bucket", "orgID"}, func(s string) bool { return strings.Contains(r.excerpt, s) })
-	return !r.isPermanent() || r.status == http.StatusBadRequest && aboutURL && !aboutPoints
 }
 
 // retryDelay returns the delay that the response's Retry-After header requests, up to an hour.

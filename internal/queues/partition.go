@@ -540,7 +540,10 @@ func (p *Partition) nextSettleCommand(now int64) []byte {
 		p.wakeAt(p.mu.nextSettleAt)
 	} else if command == nil {
 		var more bool
-		if command, more = p.mu.dispatcher.Proposal(nil, now); command != nil && !more {
+		if command, more = p.mu.dispatcher.Proposal(nil, now); command == nil && len(p.mu.waiting) > 0 {
+			command = partition.EmptySettle(now)
+		}
+		if command != nil && !more {
 			p.mu.inFlightCallbacks, p.mu.waiting = append(p.mu.inFlightCallbacks, p.mu.waiting...), p.mu.waiting[:0]
 			p.mu.nextSettleAt = now + settleInterval
 		}
@@ -693,7 +696,23 @@ func (p *Partition) Settle(t partition.LeaseToken, s Settlement, now int64) {
 // on any goroutine once the settlements are committed. The callback is not called if this node
 // loses leadership first.
 func (p *Partition) SettleAll(list []partition.LeaseToken, s Settlement, now int64, then func()) {
+	p.SettleWithCheckpoint(list, s, now, nil, then)
+}
+
+// GroupCheckpoint is a new checkpoint for a consumer group.
+type GroupCheckpoint struct {
+	partition.Checkpoint
+	GroupID uint64
+	Tenure  uint64 // see Partition.Tenure; the checkpoint is ignored in any other leadership period
+}
+
+// SettleWithCheckpoint is like SettleAll, and commits c together with the settlements. c may be
+// nil.
+func (p *Partition) SettleWithCheckpoint(list []partition.LeaseToken, s Settlement, now int64, c *GroupCheckpoint, then func()) {
 	p.mu.Lock()
+	if c != nil && p.mu.dispatcher != nil && c.Tenure == p.Tenure() {
+		p.mu.dispatcher.SetCheckpoint(c.GroupID, c.Checkpoint)
+	}
 	if then != nil {
 		p.mu.waiting = append(p.mu.waiting, then)
 	}

@@ -53,16 +53,34 @@ func (p *Partition) BytesBetween(from, to uint64) uint64 {
 
 // peekLocal implements Peek using the local replica.
 func (p *Partition) peekLocal(from uint64, most, maxBytes int) (list []StoredMessage, next uint64, err error) {
+	return p.readMessages(p.locate, from, most, maxBytes)
+}
+
+// PeekAcknowledged is like Peek for the messages that the named group has acknowledged and that its
+// partition.Checkpoint retains. It uses the local replica. An empty list means that there are no
+// more.
+func (p *Partition) PeekAcknowledged(group string, from uint64, most, maxBytes int) (list []StoredMessage, next uint64, err error) {
+	return p.readMessages(func(from uint64) (k StoredMessage, pos partition.LogPosition, ok bool) {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		k.Offset, pos, ok = p.mu.machine.LocateAcknowledged(group, from)
+		k.Time, k.Settled = pos.Time, true
+		return k, pos, ok
+	}, from, most, maxBytes)
+}
+
+// readMessages reads messages from the local log. locate selects them, like Partition.locate.
+func (p *Partition) readMessages(locate func(uint64) (StoredMessage, partition.LogPosition, bool), from uint64, most, maxBytes int) (list []StoredMessage, next uint64, err error) {
 	var entries []replog.Entry
 	for bytes := 0; len(list) < most && bytes < maxBytes; {
-		k, pos, ok := p.locate(from)
+		k, pos, ok := locate(from)
 		if !ok {
 			return list, max(from, k.Offset), nil
 		}
 		i, found := slices.BinarySearchFunc(entries, pos.Index, func(e replog.Entry, index uint64) int { return int(int64(e.Index - index)) })
 		if !found {
 			if entries, err = p.log.Read(new(replog.Reader), pos.Index, p.peekReadSize(most-len(list))); err != nil || len(entries) == 0 || entries[0].Index != pos.Index {
-				if now, _, _ := p.locate(k.Offset); now.Offset != k.Offset {
+				if now, _, ok := locate(k.Offset); !ok || now.Offset != k.Offset {
 					continue // the message was dropped before it could be read
 				}
 				return list, k.Offset, fmt.Errorf("queue: failed to read message %d of partition %d: %w", k.Offset, p.Number, errOrMalformed(err))

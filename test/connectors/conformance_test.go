@@ -40,7 +40,7 @@ func forEachType(t *testing.T, test func(*testing.T, *endpoint)) {
 type site struct {
 	*editableNode
 	publisher *wire.Conn
-	published map[string][]string // payloads by topic, except for those on bad/#
+	published map[string][]string // payloads by topic, except for those on bad/# and odd/#
 }
 
 // startSite starts a node whose connector has the given settings.
@@ -53,7 +53,7 @@ func startSite(t *testing.T, settings ...string) *site {
 
 func (s *site) publish(topic, payload string) {
 	s.t.Helper()
-	if s.publisher.Publish(wire.Publish{Topic: topic, Payload: payload, QoS: 1}); !strings.HasPrefix(topic, "bad/") {
+	if s.publisher.Publish(wire.Publish{Topic: topic, Payload: payload, QoS: 1}); !strings.HasPrefix(topic, "bad/") && !strings.HasPrefix(topic, "odd/") {
 		s.published[topic] = append(s.published[topic], payload)
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	"github.com/twmb/franz-go/pkg/kfake"
@@ -31,6 +32,11 @@ type endpoint struct {
 	link     *shapedLink
 	settings []string // of the connector
 	reason   string   // part of the reason for a rejection
+	// injectFaults, called before the connector starts, makes the endpoint fail the messages on
+	// odd/# with an error of unknown cause. It also enables failsAll and limitsBatches.
+	injectFaults  func()
+	failsAll      atomic.Bool // every message fails like those on odd/#
+	limitsBatches atomic.Bool // so does a batch of more than maxFaultyBatch messages
 
 	mu       sync.Mutex
 	received map[string][]string // payloads by topic, in order of arrival; guarded by mu
@@ -43,6 +49,7 @@ var connectorTypes = map[string]func(*testing.T, *endpoint){
 	"exactly once":  withSettings(startBrokerEndpoint, "exactly_once=true"),
 	"webhook":       startWebhookEndpoint,
 	"webhook batch": withSettings(startWebhookEndpoint, "batch=100"),
+	"NDJSON":        withSettings(startWebhookEndpoint, "format=ndjson", "out={from: '#', columns: {topic: topic, payload: text}}"),
 	"Kafka":         startKafkaEndpoint,
 	"PostgreSQL":    startPostgresEndpoint,
 	"InfluxDB":      startInfluxEndpoint,
@@ -87,6 +94,7 @@ func startBrokerEndpoint(t *testing.T, e *endpoint) {
 	far := mosquitto(t, "acl_file "+writeFile(t, "topic readwrite ok/#\ntopic read commands/#\n", 0o600))
 	e.link.redirect(far)
 	e.settings, e.reason = []string{"url=" + process.URL(e.link.address()), "out=#"}, "0x87"
+	e.injectFaults = func() { e.injectStreamFaults(t, far) }
 	c, err := client.Dial(t.Context(), client.Options{URL: far, CleanStart: true})
 	if err == nil {
 		_, err = c.Subscribe(t.Context(), &mqtt.Subscribe{Subscriptions: []mqtt.Subscription{{Filter: []byte("ok/#"), QoS: 1}}})
@@ -109,7 +117,9 @@ func startWebhookEndpoint(t *testing.T, e *endpoint) {
 	hook := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		body, err := io.ReadAll(r.Body)
 		lines := []jsonLine{{r.Header.Get("Mqtt-Topic"), string(body)}}
-		if r.Header.Get("Content-Type") == "application/x-ndjson" {
+		if len(body) == 0 && lines[0].Topic == "" {
+			lines = nil // an empty write
+		} else if r.Header.Get("Content-Type") == "application/x-ndjson" {
 			err = json.Unmarshal(fmt.Appendf(nil, "[%s]", bytes.ReplaceAll(bytes.TrimSpace(body), []byte("\n"), []byte(","))), &lines)
 		}
 		for _, l := range lines {
@@ -128,6 +138,7 @@ func startWebhookEndpoint(t *testing.T, e *endpoint) {
 	}))
 	t.Cleanup(hook.Close)
 	e.link.redirect(hook.Listener.Addr().String())
+	e.injectFaults = func() { e.injectHTTPFaults(t, hook.Listener.Addr().String()) }
 	e.settings, e.reason = []string{"url=http://" + e.link.address() + "/in?tags=a,b", "out=#"}, "422 Unprocessable Entity: unknown device"
 }
 
@@ -142,6 +153,11 @@ func (l advertisingListener) Addr() net.Addr { return l.addr }
 // startKafka starts a Kafka simulator that is reachable through link. It also returns a client that
 // bypasses the link and consumes the topic ok. The topic small accepts only tiny records.
 func startKafka(t *testing.T, link *shapedLink, options ...kfake.Opt) *kgo.Client {
+	c, _ := startKafkaCluster(t, link, options...)
+	return c
+}
+
+func startKafkaCluster(t *testing.T, link *shapedLink, options ...kfake.Opt) (*kgo.Client, *kfake.Cluster) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -171,7 +187,7 @@ func startKafka(t *testing.T, link *shapedLink, options ...kfake.Opt) *kgo.Clien
 		t.Fatal(err)
 	}
 	c.ForceMetadataRefresh()
-	return c
+	return c, fake
 }
 
 // findHeader returns the value of a record's header, or "".
@@ -185,8 +201,9 @@ func findHeader(r *kgo.Record, key string) string {
 }
 
 func startKafkaEndpoint(t *testing.T, e *endpoint) {
-	c := startKafka(t, e.link)
-	e.settings, e.reason = []string{"url=kafka://" + e.link.address(), "out=ok/# -> ok,bad/# -> small"}, "topic small: MESSAGE_TOO_LARGE"
+	c, fake := startKafkaCluster(t, e.link)
+	e.injectFaults = func() { e.injectKafkaFaults(fake) }
+	e.settings, e.reason = []string{"url=kafka://" + e.link.address(), "out=ok/# -> ok,odd/# -> ok,bad/# -> small"}, "topic small: MESSAGE_TOO_LARGE"
 	go func() { // exits when the test ends
 		for t.Context().Err() == nil {
 			c.PollFetches(t.Context()).EachRecord(func(r *kgo.Record) { e.record(findHeader(r, "mqtt-topic"), string(r.Value)) })
@@ -239,6 +256,7 @@ func startProgramEndpoint(t *testing.T, e *endpoint) {
 		t.Fatal(err)
 	}
 	e.link.redirect(ln.Addr().String())
+	e.injectFaults = func() { e.injectStreamFaults(t, ln.Addr().String()) }
 	script := writeFile(t, fmt.Sprintf("#!/bin/sh\nexec %s %s %s\n", self, relayArgument, e.link.address()), 0o700)
 	e.settings, e.reason = []string{"url=exec://" + script, "out=#"}, "unknown device"
 }

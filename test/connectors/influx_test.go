@@ -26,8 +26,9 @@ func startInfluxEndpoint(t *testing.T, e *endpoint) {
 	}
 	response.Body.Close()
 	e.link.redirect(db.Addr)
+	e.injectFaults = func() { e.injectHTTPFaults(t, db.Addr) }
 	const route = "{from: %s/#, to: %[1]s, tags: {topic: topic}, columns: {n: 1, body: text}, types: {body: string}}"
-	e.settings = []string{"url=http://" + e.link.address() + "/write?db=iot", "format=influx", "out=[" + fmt.Sprintf(route, "ok") + "," + fmt.Sprintf(route, "bad") + "]"}
+	e.settings = []string{"url=http://" + e.link.address() + "/write?db=iot", "format=influx", "out=[" + fmt.Sprintf(route, "ok") + "," + fmt.Sprintf(route, "bad") + "," + fmt.Sprintf(route, "odd") + "]"}
 	e.reason = "field type conflict"
 	go func() { // exits when the test ends
 		for seen := map[string]bool{}; t.Context().Err() == nil; time.Sleep(100 * time.Millisecond) {

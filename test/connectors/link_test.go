@@ -52,12 +52,13 @@ func (l *shapedLink) setDown(down bool) {
 	}
 }
 
-// redirect cuts the link and makes it lead to another address.
-func (l *shapedLink) redirect(to string) {
+// redirect cuts the link and makes it lead to another address. It returns the previous one.
+func (l *shapedLink) redirect(to string) (previous string) {
 	l.setDown(true)
 	l.mu.Lock()
-	l.to, l.down = to, false
-	l.mu.Unlock()
+	defer l.mu.Unlock()
+	previous, l.to, l.down = l.to, to, false
+	return previous
 }
 
 func (l *shapedLink) relay(near net.Conn) {

@@ -3,12 +3,14 @@ package connectors
 import (
 	"crypto/x509/pkix"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -26,7 +28,7 @@ func startPostgresEndpoint(t *testing.T, e *endpoint) {
 	db.Query("CREATE TABLE arrived (n serial, topic text CONSTRAINT known_device CHECK (topic NOT LIKE 'bad/%'), body text)")
 	e.link.redirect(db.Addr)
 	e.settings = []string{"url=postgres://postgres@" + e.link.address() + "/postgres?sslmode=disable", "out={from: '#', to: arrived, columns: {topic: topic, body: text}}"}
-	e.reason = "known_device"
+	e.reason, e.injectFaults = "known_device", func() { e.injectPostgresFaults(t, db) }
 	go func() { // exits when the test ends
 		for last := "0"; t.Context().Err() == nil; time.Sleep(100 * time.Millisecond) {
 			rows, _ := db.TryQuery("SELECT n, topic, body FROM arrived WHERE n > " + last + " ORDER BY n")
@@ -144,6 +146,8 @@ func TestPostgres(t *testing.T) {
 		"lost commit":       postgresTest.checkLostCommit,
 		"delay and seek":    postgresTest.checkDelayAndSeek,
 		"reverted disk":     postgresTest.checkRevertedDisk,
+		"lost rows":         postgresTest.checkLostRows,
+		"cloned directory":  postgresTest.checkClonedDirectory,
 		"slow statements":   postgresTest.checkSlowStatements,
 		"suggested table":   postgresTest.checkSuggestedTable,
 		"synchronous write": postgresTest.checkSynchronousCommit,
@@ -389,6 +393,79 @@ func (t postgresTest) checkRevertedDisk() {
 		s.publisher = s.join("publisher")
 	}
 	t.expectRows("SELECT body FROM reverted ORDER BY n", "first", "second", "third")
+}
+
+// hasAlarm reports whether the node has an alarm with the given code and part of a text.
+func (s *site) hasAlarm(code, text string) bool {
+	response, err := http.Get(fmt.Sprintf("http://%s/api/v1/overview", s.node.AdminAddr()))
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	defer response.Body.Close()
+	var overview struct{ Alarms []admin.Alarm }
+	return json.NewDecoder(response.Body).Decode(&overview) == nil &&
+		slices.ContainsFunc(overview.Alarms, func(a admin.Alarm) bool { return a.Code == code && strings.Contains(a.Text, text) })
+}
+
+// After a restore, the lost rows are written again, but not the dead letters. Without keep_written,
+// an alarm has their number. Both work after a restart, and without a new message.
+func (t postgresTest) checkLostRows() {
+	for _, keep := range []string{"1h", "0s"} {
+		schema := "kept_" + keep
+		t.query(fmt.Sprintf("CREATE SCHEMA %[1]s; CREATE TABLE %[1]s.readings (n int CHECK (n <> 15))", schema))
+		settings := []string{"url=" + t.db.URL() + "?search_path=" + schema, "keep_written=" + keep, "out={from: a, to: readings, where: payload != 16, columns: {n: payload}}"}
+		s := startSite(t.T, settings...)
+		for i := range 30 {
+			if s.publish("a", strconv.Itoa(i)); i == 9 {
+				s.drain(0)
+				t.query(fmt.Sprintf("CREATE TABLE %[1]s.backup AS TABLE %[1]s.millrace_progress", schema))
+			}
+		}
+		s.drain(1)
+		s.stop()
+		t.query(fmt.Sprintf(`DELETE FROM %[1]s.readings WHERE n > 9; ALTER TABLE %[1]s.readings DROP CONSTRAINT readings_n_check;
+			TRUNCATE %[1]s.millrace_progress; INSERT INTO %[1]s.millrace_progress TABLE %[1]s.backup`, schema))
+		s.restart(farSettings(settings...)...)
+		count, want := "SELECT count(*), count(DISTINCT n) FROM "+schema+".readings", "29|29"
+		if keep == "0s" {
+			waitUntil(t.T, "the loss is reported", func() bool { return s.hasAlarm("connector_lost_rows", " 18 messages") })
+			want = "11|11"
+		} else {
+			waitUntil(t.T, "the rows are back", func() bool { return t.query(count) == "28|28" })
+		}
+		s.publisher = s.join("publisher")
+		s.publish("a", "30")
+		s.drain(1)
+		t.expectRows(count, want)
+	}
+}
+
+// Copies of a data directory that has already written rows skip nothing, and the operator is told.
+func (t postgresTest) checkClonedDirectory() {
+	t.query("CREATE TABLE cloned (body text)")
+	settings := []string{"url=" + t.db.URL(), "out={from: a, to: cloned, columns: {body: payload}}"}
+	north, south := startSite(t.T, settings...), startSite(t.T, settings...)
+	north.publish("a", "image")
+	north.drain(0)
+	north.stop()
+	south.stop()
+	from, to := strings.TrimPrefix(north.base[0], "node.data_dir="), strings.TrimPrefix(south.base[0], "node.data_dir=")
+	if err := errors.Join(os.RemoveAll(to), os.CopyFS(to, os.DirFS(from))); err != nil {
+		t.Fatal(err)
+	}
+	south.restart(farSettings(append(settings, "paused=true")...)...)
+	north.restart(farSettings(settings...)...)
+	for _, s := range []*site{south, north} {
+		s.publisher = s.join("publisher")
+		for range 5 {
+			s.publish("a", map[*site]string{north: "north", south: "south"}[s])
+		}
+	}
+	north.drain(0)
+	south.reload(farSettings(settings...)...)
+	south.drain(0)
+	t.expectRows("SELECT body, count(*) FROM cloned GROUP BY 1 ORDER BY 1", "image|1", "north|5", "south|5")
+	waitUntil(t.T, "the copy is reported", func() bool { return south.hasAlarm("connector_shared_progress", "millrace data new-identity") })
 }
 
 // A batch that exceeds the timeout is sent again in smaller parts.

@@ -352,7 +352,14 @@ func (a *alarms) list() []Alarm {
 const connectorDownThreshold = 25 * time.Second
 
 func (a *alarms) checkConnectors(all []connector.ConnectorStatus) {
+	isRecent := func(at int64) bool { return time.Since(time.Unix(at, 0)) < 24*time.Hour }
 	for _, c := range all {
+		if isRecent(c.LostAt) {
+			a.add("connector_lost_rows", "critical", c.Name, "%s has lost the rows of %d messages that the queue no longer has, so they cannot be written again; see keep_written", c.Address, c.Lost)
+		}
+		if isRecent(c.ForkedAt) {
+			a.add("connector_shared_progress", "warning", c.Name, "another writer has used this connector's progress row in %s, or this node's disk was reverted; nothing was skipped. If the data directory is a copy, stop the node and run `millrace data new-identity`", c.Address)
+		}
 		for _, p := range c.Connections() {
 			if p.Sends && !p.Up && time.Since(p.Since) > connectorDownThreshold {
 				a.add("connector_waits", "warning", c.Name, "cannot exchange messages with %s (down for %s): %s", c.Address, time.Since(p.Since).Round(time.Second), p.Error)

@@ -114,8 +114,10 @@ func (m *Monitor) sampleDisk(s *metrics.Sample) {
 func (m *Monitor) sampleConnectors(s *metrics.Sample) {
 	s.ConnectorUp, s.ConnectorSent = map[string]uint64{}, map[string]uint64{}
 	s.ConnectorReceived, s.ConnectorSetAside = map[string]uint64{}, map[string]uint64{}
+	s.ConnectorRewritten, s.ConnectorLost = map[string]uint64{}, map[string]uint64{}
 	s.ConnectorSessionsLost, s.ConnectorFiltered = map[string]uint64{}, map[string]uint64{}
 	for _, c := range m.sources.Connectors.Status() {
+		s.ConnectorRewritten[c.Name], s.ConnectorLost[c.Name] = uint64(c.Rewritten), uint64(c.Lost)
 		s.ConnectorSessionsLost[c.Name], s.ConnectorFiltered[c.Name] = uint64(c.SessionsLost), uint64(c.Filtered)
 		s.ConnectorSent[c.Name], s.ConnectorReceived[c.Name], s.ConnectorSetAside[c.Name] = uint64(c.Sent), uint64(c.Received), uint64(c.SetAside)
 		for _, p := range c.Connections() {

@@ -258,6 +258,9 @@ func (s *Storage) Owners() *ownership.Owners {
 // MinFree returns storage.min_free or its default for this disk, in bytes.
 func (s *Storage) MinFree() int64 { return s.minFree }
 
+// IsDiskLow reports whether free disk space is less than twice MinFree.
+func (s *Storage) IsDiskLow() bool { return s.WAL.FreeBytes() < 2*s.minFree }
+
 func (s *Storage) reserveBallast(log *slog.Logger) {
 	if err := s.ballast.Reserve(); err != nil {
 		log.Warn("failed to reserve emergency disk space", "err", err)

@@ -36,16 +36,17 @@ type Identity struct {
 func (id *Identity) IsMember() bool { return id.Cluster != "" }
 
 // Bootstrap sets the identity to node 1 of a new cluster.
-func (id *Identity) Bootstrap() { id.Cluster, id.Node = newID(), 1 }
+func (id *Identity) Bootstrap() { id.Cluster, id.Node = NewID(), 1 }
 
 // Reset generates a new directory ID and bootstraps a new cluster, so that former peers no longer
 // recognize the node.
 func (id *Identity) Reset() {
-	id.Folder = newID()
+	id.Folder = NewID()
 	id.Bootstrap()
 }
 
-func newID() string {
+// NewID returns a random cluster ID or directory ID.
+func NewID() string {
 	var b [16]byte
 	_, _ = rand.Read(b[:]) // never fails
 	return hex.EncodeToString(b[:])
@@ -66,7 +67,7 @@ func (d *Dir) Identity() (id Identity, err error) {
 	if err != nil {
 		return id, err
 	}
-	id.Folder = newID()
+	id.Folder = NewID()
 	if slices.Contains(names, Log) {
 		id.Bootstrap()
 	}

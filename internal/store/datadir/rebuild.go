@@ -61,7 +61,7 @@ func (d *Dir) QuarantineLog(node uint64) (Identity, error) {
 	if err != nil {
 		return Identity{}, err
 	}
-	id := Identity{Folder: newID()}
+	id := Identity{Folder: NewID()}
 	return id, d.SetIdentity(id)
 }
 

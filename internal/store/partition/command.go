@@ -167,6 +167,8 @@ type offsetRange struct{ lo, hi uint64 }
 //	section: group ID, cause, number of ranges
 //	range:   distance from the end of the previous range, length
 //
+// Any number of checkpoints can follow; see Dispatcher.appendCheckpoints.
+//
 // The version, kind and cause are single bytes. All other fields are uvarints.
 func appendSettleHead(dst []byte, now int64, sections int) []byte {
 	dst = binary.AppendUvarint(append(dst, commandVersion, kindSettle), uint64(now))
@@ -185,28 +187,36 @@ func appendSettleSection(dst []byte, group uint64, c settleCause, spans []offset
 	return dst
 }
 
-// checkSettle reports whether a settle command is well formed. Checking first ensures that a
-// command is never applied partially.
-func checkSettle(d wire.Decoder) bool {
+// EmptySettle returns a settle command that settles nothing. Its commit proves that the earlier
+// ones are committed.
+func EmptySettle(now int64) []byte { return appendSettleHead(nil, now, 0) }
+
+// checkSettle reports whether a settle command is well formed, and returns its checkpoints.
+// Checking first ensures that a command is never applied partially.
+func checkSettle(d wire.Decoder) (checkpoints wire.Decoder, ok bool) {
 	if now := d.Number(); now > maxTime {
-		return false
+		return d, false
 	}
 	for n := d.Count(3); n > 0; n-- {
 		d.Uvarint()
 		if settleCause(d.Byte()) >= causes {
-			return false
+			return d, false
 		}
 		end := uint64(0)
 		for k := d.Count(2); k > 0; k-- {
 			lo := d.Uvarint()
 			size := d.Uvarint()
 			if size == 0 || lo > math.MaxInt64 || size > math.MaxInt64 || end > math.MaxInt64 {
-				return false
+				return d, false
 			}
 			end += lo + size
 		}
 	}
-	return d.Done()
+	for checkpoints = d; len(d.Rest) > 0 && !d.Bad; {
+		d.Uvarint()
+		decodeCheckpoint(&d)
+	}
+	return checkpoints, d.Done()
 }
 
 // validFilter reports whether filter is valid as the filter of a consumer group.

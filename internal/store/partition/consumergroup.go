@@ -15,7 +15,11 @@ type consumerGroup struct {
 	// a seek, or named in a settle command.
 	active int64
 	// done holds the number of settled messages for each settleCause.
-	done [causes]uint64
+	done       [causes]uint64
+	checkpoint Checkpoint
+	// acknowledged holds the sorted offsets that members have acknowledged while the checkpoint
+	// retained messages. Unlike settledOffsets, it omits dead letters and dropped messages.
+	acknowledged []offsetRange
 	// excluded holds the offsets of messages that this group skipped and that no other group
 	// accepts; see recordExcluded. It may be nil. It is not replicated and affects only Losses.
 	excluded *settledOffsets
@@ -37,12 +41,13 @@ type GroupInfo struct {
 	// Settled counts the messages that members acknowledged or the filter excluded. Expired counts
 	// the messages that expired unacknowledged, and DeadLetters counts the dead-lettered messages.
 	Settled, Expired, DeadLetters uint64
+	Checkpoint                    Checkpoint
 }
 
 func (g *consumerGroup) info(end uint64) GroupInfo {
 	return GroupInfo{
 		ID: g.id, Name: g.name, Filter: string(g.filter), Stream: g.stream, Floor: g.floor, Unsettled: g.unsettled(end), Active: g.active,
-		Settled: g.done[causeSettled], Expired: g.done[causeExpired], DeadLetters: g.done[causeDeadLetter],
+		Settled: g.done[causeSettled], Expired: g.done[causeExpired], DeadLetters: g.done[causeDeadLetter], Checkpoint: g.checkpoint,
 	}
 }
 

@@ -185,7 +185,7 @@ func (d *Dispatcher) Unproposed() bool {
 			}
 		}
 	}
-	return false
+	return d.hasCheckpoints()
 }
 
 // Join adds a consumer to a group. window is the maximum number of messages that the consumer may

@@ -30,9 +30,12 @@ type groupDispatchState struct {
 	ready         offsetHeap      // deliverable messages with offsets below next
 	waiting       timerHeap
 	members       []*GroupMember
-	open          []*GroupMember      // members that can accept another message
-	turn          int                 // round-robin position in the open list
-	keys          *keyOrderedDispatch // nil unless dispatch is key-ordered
+
+	unproposedCheckpoint *Checkpoint // nil if there is none
+
+	open []*GroupMember      // members that can accept another message
+	turn int                 // round-robin position in the open list
+	keys *keyOrderedDispatch // nil unless dispatch is key-ordered
 	// deadLetterHolder is a placeholder member that holds the leases of the messages being
 	// dead-lettered.
 	deadLetterHolder GroupMember

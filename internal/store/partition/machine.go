@@ -37,6 +37,7 @@ type Machine struct {
 	// dropped counts the messages dropped by retention, overflow, purge or removal.
 	dropped uint64
 	pending pendingState
+	retired retiredMessages
 
 	// The remaining fields are not part of a snapshot.
 	applied uint64 // log index of the last applied entry
@@ -104,6 +105,7 @@ func (r *CommandResult) Outcome(position int) AppendOutcome {
 // command.
 func (m *Machine) Apply(index uint64, n int, data []byte) CommandResult {
 	r := m.applyCommand(index, n, data)
+	m.trimRetired()
 	if r.Err != nil && errors.Is(r.Err, ErrMalformed) && usesUnknownEncoding(data) {
 		r.Err = ErrUnknown
 	}
@@ -144,6 +146,9 @@ func (m *Machine) Applied() uint64 { return m.applied }
 
 // Floor returns the lowest log index that is still needed. Earlier entries may be deleted.
 func (m *Machine) Floor() uint64 {
+	if m.retired.count > 0 {
+		return m.retired.head.run.index
+	}
 	if m.start == m.end {
 		return m.applied + 1
 	}
@@ -261,13 +266,18 @@ func (m *Machine) Time() int64 { return m.now }
 func (m *Machine) tick(now int64) { m.now = max(m.now, now) }
 
 func (m *Machine) settle(d wire.Decoder) CommandResult {
-	if !checkSettle(d) {
+	checkpoints, ok := checkSettle(d)
+	if !ok {
 		return CommandResult{Err: ErrMalformed}
 	}
 	m.tick(d.Number())
+	m.applyCheckpoints(checkpoints)
 	done := uint64(0)
 	m.eachSpan(d, func(g *consumerGroup, c settleCause, s offsetRange) {
-		m.countExcluded(g, s)
+		if m.countExcluded(g, s); c == causeSettled && g.checkpoint.Retains {
+			m.forgetUnreadable(g)
+			g.recordAcknowledged(s)
+		}
 		fresh := g.set(s, &m.pool)
 		g.done[c] += fresh
 		done += fresh
@@ -410,6 +420,7 @@ func (m *Machine) seek(d *wire.Decoder) CommandResult {
 	}
 	m.unregisterGroup(g)
 	g.settledOffsets, g.excluded = settledOffsets{floor: floor}, nil
+	g.checkpoint, g.acknowledged = Checkpoint{}, nil
 	m.registerGroup(g)
 	m.groupChanged(g)
 	return CommandResult{Value: g.id}
@@ -422,6 +433,7 @@ func (m *Machine) purge(d *wire.Decoder) CommandResult {
 	}
 	had := m.dropped
 	m.discard(min(before, m.end), LostToPurge)
+	m.retired = retiredMessages{}
 	return CommandResult{Value: m.dropped - had}
 }
 

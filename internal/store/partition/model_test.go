@@ -485,7 +485,7 @@ type section struct {
 
 func parseSettle(t *rapid.T, data []byte) (now int64, list []section) {
 	d := wire.Decoder{Rest: data[2:]}
-	if data[1] != kindSettle || !checkSettle(d) {
+	if _, ok := checkSettle(d); data[1] != kindSettle || !ok {
 		t.Fatalf("bad settle command %x", data)
 	}
 	now = d.Number()

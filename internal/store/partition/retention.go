@@ -10,6 +10,7 @@ func (m *Machine) advance(to uint64) {
 	if to = m.removed.floor; to <= m.start {
 		return
 	}
+	m.retire(to)
 	m.forgetSettled(to)
 	m.start = to
 	if to == m.end {

@@ -285,7 +285,7 @@ func (d *Dispatcher) Proposal(dst []byte, now int64) (command []byte, more bool)
 			}
 		}
 	}
-	if due, ok := d.m.retentionDue(); sections == 0 && (!ok || due > now || now < d.trimmed+trimPause) {
+	if due, ok := d.m.retentionDue(); sections == 0 && !d.hasCheckpoints() && (!ok || due > now || now < d.trimmed+trimPause) {
 		return nil, false
 	} else if ok && due <= now {
 		d.trimmed = now
@@ -299,7 +299,7 @@ func (d *Dispatcher) Proposal(dst []byte, now int64) (command []byte, more bool)
 				continue
 			}
 			if room == 0 {
-				return dst, true
+				return d.appendCheckpoints(dst), true
 			}
 			n := min(room, len(spans))
 			dst = appendSettleSection(dst, c.number, settleCause(why), spans[:n])
@@ -308,7 +308,7 @@ func (d *Dispatcher) Proposal(dst []byte, now int64) (command []byte, more bool)
 			more = more || n < len(spans)
 		}
 	}
-	return dst, more
+	return d.appendCheckpoints(dst), more
 }
 
 // mergeSpans sorts spans and merges adjacent or overlapping ones, in place.

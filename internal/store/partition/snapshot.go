@@ -18,6 +18,9 @@ const snapshotVersion = 3
 // been applied. The layout is the same as in version 3.
 const snapshotVersionPending = 4
 
+// snapshotVersionCheckpoints is like snapshotVersionPending for a partition with a Checkpoint.
+const snapshotVersionCheckpoints = 5
+
 // ErrSnapshot is returned by Restore for data that is not a valid snapshot.
 var ErrSnapshot = errors.New("queue: malformed snapshot")
 
@@ -32,7 +35,9 @@ var ErrNewerSnapshot = fmt.Errorf("%w: the snapshot was written by a newer versi
 // The format, described in docs/format-queue.md, is independent of the in-memory layout. For
 // example, a partially dropped run is encoded from its first remaining message.
 func (m *Machine) Snapshot(dst []byte) []byte {
-	if m.pending.enabled {
+	if m.hasCheckpointState() {
+		dst = append(dst, snapshotVersionCheckpoints)
+	} else if m.pending.enabled {
 		dst = append(dst, snapshotVersionPending)
 	} else {
 		dst = append(dst, snapshotVersion)
@@ -58,6 +63,9 @@ func (m *Machine) Snapshot(dst []byte) []byte {
 	dst = m.removed.append(dst, m.end)
 	for _, g := range m.groups {
 		dst = binary.AppendUvarint(dst, uint64(m.now-g.active))
+	}
+	if m.hasCheckpointState() {
+		dst = m.appendCheckpointState(dst)
 	}
 	return m.settings.appendMore(dst)
 }
@@ -112,7 +120,7 @@ func (m *Machine) Restore(index uint64, data []byte) error {
 	if len(data) > 0 {
 		d := wire.Decoder{Rest: data}
 		version := d.Byte()
-		if version > snapshotVersionPending {
+		if version > snapshotVersionCheckpoints {
 			return ErrNewerSnapshot
 		}
 		if version == 0 {
@@ -134,6 +142,10 @@ func (m *Machine) Restore(index uint64, data []byte) error {
 			if g.active < 0 {
 				d.Fail()
 			}
+		}
+		if version == snapshotVersionCheckpoints && !d.Bad {
+			fresh.decodeCheckpointState(&d)
+			d.Check(fresh.hasCheckpointState())
 		}
 		if version > 2 { // earlier snapshot versions have no additional settings
 			fresh.settings.decodeMore(&d)

@@ -1,0 +1,388 @@
+package connector
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/internal/store/partition"
+)
+
+// The number of messages written is recorded twice: in the database, with the rows, and in the
+// consumer group's partition.Checkpoint, with the settlements. Each transaction compares the two:
+//
+//   - Equal: all is well.
+//   - The database has fewer: it has lost commits in a failover or a restore. The sender rewrites
+//     the messages that the queue retains, and reports the rest as lost.
+//   - The database has more, and the last message written is in this queue: an earlier commit
+//     succeeded, but its response or its settlement was lost.
+//   - The database has more, and that message is not in this queue: a copy of this data directory
+//     writes to the same row, or the directory was reverted. The offsets in the row say nothing
+//     about this queue, so the sender moves to a new row.
+
+const (
+	// verifyInterval is how often an idle sender that retains messages compares the counts.
+	verifyInterval = 10 * time.Second
+	// marksPerPeriod is the number of steps in which retained messages are released per
+	// keep_written.
+	marksPerPeriod = 32
+)
+
+// writeProgress is a row of progressTable.
+type writeProgress struct {
+	done    [][2]uint64 // half-open ranges of the offsets that are written or settled
+	written uint64      // number of messages written
+	// The last message written; see digestOf.
+	lastOffset uint64
+	lastDigest int64
+}
+
+func decodeProgress(rows [][][]byte) (p writeProgress, err error) {
+	if len(rows) != 1 {
+		return p, fmt.Errorf("table %s: cannot read the row that records the connector's progress, because a trigger or row-level security policy hides that row", progressTable)
+	}
+	// Convert the text of the PostgreSQL multirange, such as {[0,7),[9,12)}, to a JSON array by
+	// replacing its brackets.
+	row := rows[0]
+	if err = json.Unmarshal([]byte(strings.NewReplacer("{", "[", "}", "]", ")", "]").Replace(string(row[0]))), &p.done); err == nil {
+		_, err = fmt.Sscan(fmt.Sprintf("%s %s %s", row[1], row[2], row[3]), &p.written, &p.lastOffset, &p.lastDigest)
+	}
+	if err != nil {
+		return p, fmt.Errorf("table %s: the connector's row is not in Millrace format; restore it from a backup: %w", progressTable, err)
+	}
+	return p, nil
+}
+
+// skipDone returns the lowest offset from the given one on that is not done.
+func (p *writeProgress) skipDone(offset uint64) uint64 {
+	if i := slices.IndexFunc(p.done, func(r [2]uint64) bool { return r[0] <= offset && offset < r[1] }); i >= 0 {
+		return p.done[i][1]
+	}
+	return offset
+}
+
+// selectFresh returns the messages that are not written yet.
+func (p *writeProgress) selectFresh(list []*outgoingMessage) (fresh []*outgoingMessage) {
+	seen := make(map[uint64]bool, len(list))
+	for _, m := range list {
+		if p.skipDone(m.offset) == m.offset && !seen[m.offset] {
+			fresh, seen[m.offset] = append(fresh, m), true
+		}
+	}
+	return fresh
+}
+
+// digestOf distinguishes the messages that two copies of a queue store at the same offset.
+func digestOf(m *partition.Message, storedAt int64) int64 {
+	return storedAt<<32 | int64(crc32.Update(crc32.ChecksumIEEE(m.Topic), crc32.IEEETable, m.Payload))
+}
+
+// writeRecord is a sender's copy of its group's checkpoint.
+type writeRecord struct {
+	checkpoint queues.GroupCheckpoint
+	isDurable  bool // checkpoint.Writer is known to be committed
+	isChanged  bool // the checkpoint must be sent with the next settlements
+	marks      []floorMark
+	// rewriteBatch limits a transaction that rewrites messages, after a larger one has failed.
+	rewriteBatch int
+}
+
+// floorMark records that the messages below an offset were settled at a time.
+type floorMark struct {
+	at    time.Time
+	floor uint64
+}
+
+// takeChange returns the checkpoint if it has changed since the last call, and otherwise nil.
+func (w *writeRecord) takeChange() *queues.GroupCheckpoint {
+	if !w.isChanged {
+		return nil
+	}
+	w.isChanged = false
+	return new(w.checkpoint)
+}
+
+func (ps *partitionSender) currentCheckpoint() (c queues.GroupCheckpoint, isDurable bool) {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	return ps.written.checkpoint, ps.written.isDurable
+}
+
+// recordWritten sets the checkpoint's count to that of the database.
+func (ps *partitionSender) recordWritten(count uint64) {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	w := &ps.written
+	w.checkpoint.Written, w.isChanged = count, w.isChanged || w.checkpoint.Written != count
+}
+
+// commitSettlements settles the acknowledged messages, and waits until that and the checkpoint are
+// committed.
+func (ps *partitionSender) commitSettlements(ctx context.Context) error {
+	committed := make(chan struct{})
+	ps.settle(func() { close(committed) })
+	for ps.tenure == ps.p.Tenure() {
+		select {
+		case <-committed:
+			return nil
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(leaderPollInterval):
+		}
+	}
+	return errNotLeader
+}
+
+// loadCheckpoint reads the group's checkpoint. If that has no writer, or fork is true, it commits a
+// new one, which stands for a new row in progressTable.
+func (ps *partitionSender) loadCheckpoint(ctx context.Context, fork bool) error {
+	if err := ps.commitSettlements(ctx); err != nil { // includes those of an earlier sender
+		return err
+	}
+	group := ps.groupStatus()
+	if group.Name == "" {
+		return errNotLeader
+	}
+	c := queues.GroupCheckpoint{Checkpoint: group.Checkpoint, GroupID: group.ID, Tenure: ps.tenure}
+	if c.Writer == 0 || fork {
+		c.Checkpoint = partition.Checkpoint{Writer: max(1, rand.Uint64())}
+	}
+	if keeps := ps.c.o.KeepWritten > 0; c.Retains != keeps {
+		c.Retains, c.RetainFrom = keeps, group.Floor
+	}
+	ps.mu.Lock()
+	ps.written = writeRecord{checkpoint: c, isChanged: c.Checkpoint != group.Checkpoint}
+	ps.mu.Unlock()
+	if err := ps.commitSettlements(ctx); err != nil {
+		return err
+	}
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	ps.written.isDurable = true
+	return nil
+}
+
+// releaseUnusedCheckpoint frees the messages that the connector retained while it had a PostgreSQL
+// URL.
+func (ps *partitionSender) releaseUnusedCheckpoint() {
+	if group := ps.groupStatus(); !ps.writesPostgres && group.Checkpoint.Retains {
+		ps.p.SettleWithCheckpoint(nil, queues.Done, ps.c.set.o.Queues.Clock().Now(), &queues.GroupCheckpoint{GroupID: group.ID, Tenure: ps.tenure}, nil)
+	}
+}
+
+// releaseWritten stops retaining the messages that were written more than keep_written ago, or all
+// of them if the disk is running full. Call it only after the database's count was verified.
+func (ps *partitionSender) releaseWritten(floor uint64) {
+	now, keep, isDiskLow := time.Now(), ps.c.o.KeepWritten, ps.c.set.o.IsDiskLow
+	if isDiskLow != nil && isDiskLow() {
+		keep = 0
+	}
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	w := &ps.written
+	if n := len(w.marks); n == 0 || now.Sub(w.marks[n-1].at) >= keep/marksPerPeriod {
+		w.marks = append(w.marks, floorMark{now, floor})
+	}
+	for ; len(w.marks) > 0 && now.Sub(w.marks[0].at) >= keep; w.marks = w.marks[1:] {
+		if w.checkpoint.Retains && w.marks[0].floor > w.checkpoint.RetainFrom {
+			w.checkpoint.RetainFrom, w.isChanged = w.marks[0].floor, true
+		}
+	}
+}
+
+// source returns the key of the partition's row in progressTable.
+func (s *postgresSink) source() string {
+	c, _ := s.w.currentCheckpoint()
+	return fmt.Sprintf("%s/%d/%016x", s.w.c.Name, s.w.p.Number, c.Writer)
+}
+
+// beginVerified implements beginFunc. It first resolves any difference between the database's count
+// and the checkpoint.
+func (s *postgresSink) beginVerified(ctx context.Context) (*batchTransaction, error) {
+	ps := s.w
+	for ctx.Err() == nil {
+		// A seek resets the checkpoint, so messages that are delivered again are written again.
+		group := ps.groupStatus()
+		c, isDurable := ps.currentCheckpoint()
+		if !isDurable || c.GroupID != group.ID {
+			if err := ps.loadCheckpoint(ctx, false); err != nil {
+				return nil, err
+			}
+			continue
+		}
+		t, err := s.lockProgress(ctx)
+		if err != nil {
+			return nil, err
+		}
+		isOwn := t.written == c.Written
+		if t.written > c.Written {
+			if isOwn, err = ps.hasMessage(t.lastOffset, t.lastDigest); err != nil {
+				return nil, err
+			}
+		}
+		if isOwn {
+			t.floor, s.verifiedAt = group.Floor, time.Now()
+			ps.releaseWritten(group.Floor)
+			return t, nil
+		}
+		if err = s.rollBack(ctx); err == nil && t.written < c.Written {
+			err = s.rewriteLost(ctx, t.writeProgress, c.Written)
+		} else if err == nil {
+			err = s.fork(ctx)
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
+	return nil, ctx.Err()
+}
+
+// verifyIfDue lets an idle sender notice that the database has lost rows, while the queue still
+// retains them.
+func (s *postgresSink) verifyIfDue(ctx context.Context) error {
+	if time.Since(s.verifiedAt) < verifyInterval {
+		return nil
+	}
+	group := s.w.groupStatus()
+	if c := group.Checkpoint; c.Written == 0 || !s.verifiedAt.IsZero() && (!c.Retains || c.RetainFrom >= group.Floor) {
+		return nil
+	}
+	if c, isDurable := s.w.currentCheckpoint(); isDurable {
+		reading, cancel := context.WithTimeout(ctx, s.w.c.o.Timeout)
+		defer cancel()
+		rows, err := s.conn.query(reading, countWrittenSQL, s.source())
+		if err != nil {
+			return &retryAfterError{fmt.Errorf("table %s: %w", progressTable, err), 0}
+		} else if string(rows[0][0]) == fmt.Sprint(c.Written) {
+			s.verifiedAt = time.Now()
+			s.w.releaseWritten(group.Floor)
+			s.w.settle(nil)
+			return nil
+		}
+	}
+	s.w.verifying.Store(true)
+	defer s.w.verifying.Store(false)
+	if _, err := s.write(ctx, nil, s.beginVerified); err != nil {
+		return &retryAfterError{errors.New(err.Error()), 0}
+	}
+	s.w.settle(nil)
+	return nil
+}
+
+// hasMessage reports whether the partition has a message with the given offset and digest.
+func (ps *partitionSender) hasMessage(offset uint64, digest int64) (bool, error) {
+	list, _, err := ps.p.Peek(offset, 1, 1)
+	if err == nil && (len(list) == 0 || list[0].Offset != offset) {
+		list, _, err = ps.p.PeekAcknowledged(ps.from.group, offset, 1, 1)
+	}
+	return len(list) == 1 && list[0].Offset == offset && digestOf(&list[0].Message, list[0].Time) == digest, err
+}
+
+// fork moves the sender to a new row in progressTable.
+func (s *postgresSink) fork(ctx context.Context) error {
+	c, old := s.w.c, s.source()
+	if err := s.w.loadCheckpoint(ctx, true); err != nil {
+		return err // a deposed leader ends here
+	}
+	// With deferred syncs, a power loss can take written messages from the queue.
+	if !c.set.o.DefersSyncs {
+		c.forkedAt.Store(time.Now().Unix())
+	}
+	c.set.o.Log.Warn("the connector's progress row records messages that this node does not have, so it continues with a new row and skips nothing; "+
+		"if this data directory is a copy of another node's, stop the node and run `millrace data new-identity`",
+		"connector", c.Name, "partition", s.w.p.Number, "old_row", old, "new_row", s.source())
+	return nil
+}
+
+// rewriteLost writes the retained messages that are missing from the given progress, reports the
+// others as lost, and raises the database's count to want.
+func (s *postgresSink) rewriteLost(ctx context.Context, found writeProgress, want uint64) error {
+	ps := s.w
+	if err := ps.commitSettlements(ctx); err != nil {
+		return err
+	}
+	var last *batchTransaction
+	begin := func(ctx context.Context) (t *batchTransaction, err error) {
+		if t, err = s.lockProgress(ctx); err == nil {
+			t.maxWritten, last = want, t
+		}
+		return t, err
+	}
+	rewritten := uint64(0)
+	for from := uint64(0); ; {
+		ps.recordActivity()
+		stored, next, err := ps.p.PeekAcknowledged(ps.from.group, found.skipDone(from), cmp.Or(ps.written.rewriteBatch, maxWindow), maxBytes/2)
+		if err != nil {
+			return err
+		} else if len(stored) == 0 {
+			break
+		}
+		list, used := ps.loadStored(stored)
+		_, err = s.write(ctx, list, begin)
+		ps.releaseAll(list)
+		if _, ok := errors.AsType[*rowError](err); ok && len(list) > 1 {
+			ps.written.rewriteBatch = len(list) / 2
+			continue
+		} else if err != nil {
+			return fmt.Errorf("failed to rewrite rows that the database has lost: %s", err.Error())
+		}
+		if from = next; used < len(stored) {
+			from = stored[used].Offset
+		}
+		rewritten += uint64(len(last.fresh))
+		ps.c.rewritten.Add(int64(len(last.fresh)))
+	}
+	t, err := s.lockProgress(ctx)
+	if err != nil {
+		return err
+	}
+	t.written = max(t.written, want)
+	if err := s.commit(ctx, t, nil); err != nil {
+		return err
+	}
+	lost := want - found.written - min(rewritten, want-found.written)
+	if ps.written.rewriteBatch = 0; lost > 0 {
+		ps.c.lost.Add(int64(lost))
+		ps.c.lostAt.Store(time.Now().Unix())
+	}
+	ps.c.set.o.Log.Warn("the database has lost committed rows, probably in a failover or a restore",
+		"connector", ps.c.Name, "partition", ps.p.Number, "messages_rewritten", rewritten, "messages_lost", lost)
+	return nil
+}
+
+// loadStored converts stored messages to rows, until those use too much memory. It returns the
+// messages that have rows, which must be passed to releaseAll, and the number of messages used.
+func (ps *partitionSender) loadStored(stored []queues.StoredMessage) (list []*outgoingMessage, used int) {
+	for size := 0; used < len(stored) && size < maxBytes; used++ {
+		m := new(outgoingMessage)
+		ps.mu.Lock()
+		routed := ps.load(m, &stored[used].Message, stored[used].Offset, stored[used].Time)
+		ps.mu.Unlock()
+		if !routed {
+			continue
+		}
+		// A message that fails now is counted as lost.
+		if hasRows, _ := ps.transformMessage(m); hasRows {
+			list, size = append(list, m), size+m.size()
+		} else {
+			ps.releaseAll([]*outgoingMessage{m})
+		}
+	}
+	return list, used
+}
+
+func (ps *partitionSender) releaseAll(list []*outgoingMessage) {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	for _, m := range list {
+		ps.release(m)
+	}
+}

@@ -1,0 +1,187 @@
+package connectors
+
+import (
+	"bytes"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/millrace-mq/millrace/test/database"
+)
+
+// This file is the part of the conformance suite in which an error code does not tell the cause.
+
+const maxFaultyBatch = 10
+
+// One message fails for an unknown cause. It becomes a dead letter, although all other messages
+// have its key.
+func TestConformanceUnknownErrorForOne(t *testing.T) {
+	t.Parallel()
+	forEachType(t, func(t *testing.T, e *endpoint) {
+		e.injectFaults()
+		s := startSite(t, append(e.settings, "partition_key=level:2")...)
+		s.publishNumbers(3, 1)
+		s.publish("odd/0", "unwanted")
+		s.publishNumbers(20, 1)
+		s.expectDelivery(e, 1)
+	})
+}
+
+// All messages fail for an unknown cause. That is an outage: the backlog stays, in order.
+func TestConformanceUnknownErrorForAll(t *testing.T) {
+	t.Parallel()
+	forEachType(t, func(t *testing.T, e *endpoint) {
+		e.injectFaults()
+		s := startSite(t, e.settings...)
+		s.publishNumbers(3, 1)
+		s.expectDelivery(e, 0)
+		e.failsAll.Store(true)
+		time.Sleep(2 * faultPollInterval)
+		s.publishNumbers(60, 12)
+		s.waitForState("waiting")
+		time.Sleep(3 * time.Second)
+		if status, body := s.callAPI("POST", "/try"); status != http.StatusConflict {
+			t.Errorf("the connector test gave %d %s, want a failure", status, body)
+		}
+		e.failsAll.Store(false)
+		time.Sleep(2 * faultPollInterval)
+		s.callAPI("POST", "/try")
+		s.expectDelivery(e, 0)
+	})
+}
+
+func TestConformanceBatchTooLarge(t *testing.T) {
+	t.Parallel()
+	forEachType(t, func(t *testing.T, e *endpoint) {
+		e.injectFaults()
+		e.limitsBatches.Store(true)
+		s := startSite(t, append(e.settings, "paused=true")...)
+		s.publishNumbers(100, 2)
+		s.reload(farSettings(e.settings...)...)
+		s.expectDelivery(e, 0)
+	})
+}
+
+// A web server that answers every request is not mistaken for the endpoint. For a webhook without a
+// format, any 2xx status is a success, so the server redirects to its page.
+func TestConformanceFalseSuccess(t *testing.T) {
+	t.Parallel()
+	forEachType(t, func(t *testing.T, e *endpoint) {
+		isPlain := strings.HasPrefix(e.settings[0], "url=http") && !slices.ContainsFunc(e.settings, func(s string) bool { return strings.HasPrefix(s, "format=") })
+		page := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if isPlain && r.URL.Path != "/login" {
+				http.Redirect(w, r, "/login", http.StatusFound)
+			} else {
+				fmt.Fprint(w, "<!doctype html><title>Welcome</title>")
+			}
+		}))
+		defer page.Close()
+		right := e.link.redirect(page.Listener.Addr().String())
+		s := startSite(t, append(e.settings, "timeout=2s")...)
+		s.publishNumbers(5, 1)
+		s.waitForState("waiting")
+		if status, body := s.callAPI("POST", "/try"); status != http.StatusConflict || s.state().Sent > 0 {
+			t.Errorf("the connector test gave %d %s, and the connector is at %+v", status, body, s.state())
+		}
+		e.link.redirect(right)
+		s.callAPI("POST", "/try")
+		s.expectDelivery(e, 0)
+	})
+}
+
+// fails reports whether the endpoint fails a batch, in which each message names its topic once.
+func (e *endpoint) fails(batch []byte) bool {
+	n := bytes.Count(batch, []byte("ok/"))
+	return bytes.Contains(batch, []byte("odd/")) || n > 0 && e.failsAll.Load() || n > maxFaultyBatch && e.limitsBatches.Load()
+}
+
+// injectHTTPFaults answers a failing request with status 500.
+func (e *endpoint) injectHTTPFaults(t *testing.T, far string) {
+	proxy := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: far})
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		if r.Body = io.NopCloser(bytes.NewReader(body)); e.fails(append([]byte(r.Header.Get("Mqtt-Topic")), body...)) {
+			http.Error(w, "something went wrong", http.StatusInternalServerError)
+		} else {
+			proxy.ServeHTTP(w, r)
+		}
+	}))
+	t.Cleanup(server.Close)
+	e.link.redirect(server.Listener.Addr().String())
+}
+
+// injectStreamFaults closes the connection at a failing write.
+func (e *endpoint) injectStreamFaults(t *testing.T, address string) {
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { ln.Close() })
+	relay := func(near net.Conn) {
+		defer near.Close()
+		far, err := net.Dial("tcp", address)
+		if err != nil {
+			return
+		}
+		defer far.Close()
+		go func() { _, _ = io.Copy(near, far) }() // exits when either side closes
+		buf := make([]byte, 64<<10)
+		for n, err := near.Read(buf); err == nil && !e.fails(buf[:n]); n, err = near.Read(buf) {
+			_, _ = far.Write(buf[:n])
+		}
+	}
+	go func() { // exits when the listener closes
+		for conn, err := ln.Accept(); err == nil; conn, err = ln.Accept() {
+			go relay(conn) // exits when either side closes
+		}
+	}()
+	e.link.redirect(ln.Addr().String())
+}
+
+// injectKafkaFaults answers a failing request with UNKNOWN_SERVER_ERROR.
+func (e *endpoint) injectKafkaFaults(fake *kfake.Cluster) {
+	fake.ControlKey(kmsg.Produce.Int16(), func(r kmsg.Request) (kmsg.Response, error, bool) {
+		fake.KeepControl()
+		request, response := r.(*kmsg.ProduceRequest), r.ResponseKind().(*kmsg.ProduceResponse)
+		var batch kmsg.RecordBatch
+		topic := request.Topics[0]
+		_ = batch.ReadFrom(topic.Partitions[0].Records) // the simulator reports a malformed batch
+		records, _ := kgo.DefaultDecompressor().Decompress(batch.Records, kgo.CompressionCodecType(batch.Attributes&7))
+		response.Topics = []kmsg.ProduceResponseTopic{{Topic: topic.Topic, TopicID: topic.TopicID, Partitions: []kmsg.ProduceResponseTopicPartition{{ErrorCode: kerr.UnknownServerError.Code}}}}
+		return response, nil, e.fails(records)
+	})
+}
+
+// faultPollInterval is how often the faults of an endpoint are copied to its database.
+const faultPollInterval = 100 * time.Millisecond
+
+// injectPostgresFaults raises internal_error for a failing row, and configuration_limit_exceeded
+// for a large batch.
+func (e *endpoint) injectPostgresFaults(t *testing.T, db *database.Postgres) {
+	db.Query(`CREATE TABLE faults AS SELECT false AS fails_all, true AS limits_batches;
+		CREATE FUNCTION fail() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+			IF EXISTS (SELECT FROM added, faults WHERE topic LIKE 'odd/%' OR fails_all) THEN RAISE SQLSTATE 'XX000'; END IF;
+			IF (SELECT count(*) FROM added, faults WHERE limits_batches) > ` + strconv.Itoa(maxFaultyBatch) + ` THEN RAISE SQLSTATE '53400'; END IF;
+			RETURN NULL;
+		END $$;
+		CREATE TRIGGER fail AFTER INSERT ON arrived REFERENCING NEW TABLE AS added EXECUTE FUNCTION fail()`)
+	go func() { // exits when the test ends
+		for ; t.Context().Err() == nil; time.Sleep(faultPollInterval / 2) {
+			_, _ = db.TryQuery(fmt.Sprintf("UPDATE faults SET fails_all = %t, limits_batches = %t", e.failsAll.Load(), e.limitsBatches.Load()))
+		}
+	}()
+}
