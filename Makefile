@@ -207,7 +207,7 @@ bridge-proof: build ## bridge MESSAGES messages in both directions while killing
 	$(BIN) verify --connectors --messages $(MESSAGES) --rate 20000 --rest 3s > bin/connectors.txt; status=$$?; sed -n '/^MESSAGES/,$$p' bin/connectors.txt | tee docs/benchmarks/connectors.txt; exit $$status
 
 ROWS ?= 1000000
-postgres-proof: deps ## send ROWS messages through three nodes into PostgreSQL while killing nodes and the database, and count the rows
+postgres-proof: deps ## send ROWS messages through three nodes into PostgreSQL while killing nodes and killing, failing over and restoring the database, and count the rows
 	MILLRACE_TEST_MESSAGES=$(ROWS) $(GO) test -count=1 -v -timeout 60m -run TestPostgresGetsEachMessageOnce ./test/cluster
 
 CUTS ?= -1

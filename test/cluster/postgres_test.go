@@ -59,13 +59,14 @@ func (no *nodes) tryPublishNumbers(ctx context.Context, node, first, end int) er
 	return nil
 }
 
-// Every message becomes exactly one row while nodes are killed or frozen and the database crashes.
-// `make postgres-proof` runs this test with a million messages.
+// Every message becomes exactly one row while nodes are killed or frozen and the database crashes,
+// fails over to a standby that lags, or is restored from a dump. `make postgres-proof` runs this
+// test with a million messages.
 func TestPostgresGetsEachMessageOnce(t *testing.T) {
 	total, _ := strconv.Atoi(os.Getenv("MILLRACE_TEST_MESSAGES"))
 	total = cmp.Or(total, tier.Choose(12_000, 100_000))
 	const chunk = 500
-	rounds := max(3, total/15_000)
+	rounds := max(3, total/15_000, tier.Choose(0, faultKinds))
 	db := database.StartPostgres(t)
 	db.Query("CREATE TABLE readings (n int, device int)")
 	c := start(t, 3, "queues.declared.readings.partitions=3", "queues.declared.readings.dedup_window=1h", "connectors.db.url="+db.URL(),
@@ -79,6 +80,7 @@ func TestPostgresGetsEachMessageOnce(t *testing.T) {
 	}
 	for round := range rounds {
 		first, end := round*total/rounds, (round+1)*total/rounds
+		stale := copyDatabase(db, round)
 		var next atomic.Int64
 		var publishers sync.WaitGroup
 		for node := range 3 {
@@ -94,7 +96,7 @@ func TestPostgresGetsEachMessageOnce(t *testing.T) {
 		for before := max(first, countRows()); countRows() <= before && before < end && ctx.Err() == nil; {
 			time.Sleep(5 * time.Millisecond)
 		}
-		c.injectFault(db, round)
+		c.injectFault(db, stale, round)
 		if publishers.Wait(); (round+1)%10 == 0 {
 			t.Logf("%d of %d messages acknowledged, %d rows, %d faults", end, total, countRows(), round+1)
 		}
@@ -113,10 +115,29 @@ func TestPostgresGetsEachMessageOnce(t *testing.T) {
 	}
 }
 
-// injectFault applies one of four faults, in turn, and repairs it.
-func (no *nodes) injectFault(db *database.Postgres, round int) {
-	victim := round / 4 % 3
-	switch round % 4 {
+const faultKinds = 6
+
+// copyDatabase returns a copy of db that gets no more rows, if the round's fault needs one.
+func copyDatabase(db *database.Postgres, round int) (stale *database.Postgres) {
+	switch round % faultKinds {
+	case 4:
+		stale = db.StartStandby()
+		stale.Kill()
+	case 5:
+		stale = db.RestoreFromDump()
+	}
+	return stale
+}
+
+// injectFault applies each kind of fault in turn, and repairs it.
+func (no *nodes) injectFault(db, stale *database.Postgres, round int) {
+	victim := round / faultKinds % 3
+	switch round % faultKinds {
+	case 4, 5: // a new leader must rewrite what the old one has written
+		time.Sleep(500 * time.Millisecond)
+		no.kill(victim)
+		db.ReplaceWith(stale)
+		no.up(victim)
 	case 0:
 		no.kill(victim)
 		no.up(victim)

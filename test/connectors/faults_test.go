@@ -9,6 +9,7 @@ import (
 	"net/http/httptest"
 	"net/http/httputil"
 	"net/url"
+	"path"
 	"slices"
 	"strconv"
 	"strings"
@@ -21,17 +22,26 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/millrace-mq/millrace/test/database"
+	"github.com/millrace-mq/millrace/test/tier"
 )
 
 // This file is the part of the conformance suite in which an error code does not tell the cause.
 
 const maxFaultyBatch = 10
 
+// skipMostTypesInGate keeps one type that fails by request and one that fails by connection.
+func skipMostTypesInGate(t *testing.T) {
+	if name := path.Base(t.Name()); name != "PostgreSQL" && name != "bridge" {
+		tier.SkipInGate(t, "waits through backoffs")
+	}
+}
+
 // One message fails for an unknown cause. It becomes a dead letter, although all other messages
 // have its key.
 func TestConformanceUnknownErrorForOne(t *testing.T) {
 	t.Parallel()
 	forEachType(t, func(t *testing.T, e *endpoint) {
+		skipMostTypesInGate(t)
 		e.injectFaults()
 		s := startSite(t, append(e.settings, "partition_key=level:2")...)
 		s.publishNumbers(3, 1)
@@ -45,6 +55,7 @@ func TestConformanceUnknownErrorForOne(t *testing.T) {
 func TestConformanceUnknownErrorForAll(t *testing.T) {
 	t.Parallel()
 	forEachType(t, func(t *testing.T, e *endpoint) {
+		skipMostTypesInGate(t)
 		e.injectFaults()
 		s := startSite(t, e.settings...)
 		s.publishNumbers(3, 1)

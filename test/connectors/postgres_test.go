@@ -146,6 +146,8 @@ func TestPostgres(t *testing.T) {
 		"lost commit":       postgresTest.checkLostCommit,
 		"delay and seek":    postgresTest.checkDelayAndSeek,
 		"reverted disk":     postgresTest.checkRevertedDisk,
+		"PgBouncer":         postgresTest.checkPgBouncer,
+		"silent host":       postgresTest.checkSilentHost,
 		"lost rows":         postgresTest.checkLostRows,
 		"cloned directory":  postgresTest.checkClonedDirectory,
 		"slow statements":   postgresTest.checkSlowStatements,
@@ -393,6 +395,30 @@ func (t postgresTest) checkRevertedDisk() {
 		s.publisher = s.join("publisher")
 	}
 	t.expectRows("SELECT body FROM reverted ORDER BY n", "first", "second", "third")
+}
+
+// More senders than PgBouncer has server connections write each message once, despite rejections.
+func (t postgresTest) checkPgBouncer() {
+	t.query("CREATE TABLE pooled (n int CHECK (n % 10 > 0))")
+	s := startSite(t.T, "url=postgres://postgres@"+t.db.StartPgBouncer()+"/postgres?sslmode=disable", "partitions=4", "out={from: +, to: pooled, columns: {n: payload}}")
+	for i := range 200 {
+		s.publish(strconv.Itoa(i%16), strconv.Itoa(i))
+	}
+	s.drain(20)
+	t.expectRows("SELECT count(*), count(DISTINCT n) FROM pooled", "180|180")
+}
+
+// A host that accepts connections but never answers does not hide the next one.
+func (t postgresTest) checkSilentHost() {
+	silent, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer silent.Close()
+	t.query("CREATE TABLE second_host (n int)")
+	s := startSite(t.T, "url=postgres://postgres@"+silent.Addr().String()+","+t.db.Addr+"/postgres?sslmode=disable", "timeout=2s", "out={from: a, to: second_host, columns: {n: payload}}")
+	s.publish("a", "1")
+	s.drain(0)
 }
 
 // hasAlarm reports whether the node has an alarm with the given code and part of a text.

@@ -57,7 +57,7 @@ func NewPostgres(tb testing.TB) *Postgres {
 	if out, err := c.CombinedOutput(); err != nil {
 		tb.Fatalf("initdb: %v\n%s", err, out)
 	}
-	p.WriteFile("pg_hba.conf", []byte("host all postgres all trust\nhost all all all scram-sha-256\n"))
+	p.WriteFile("pg_hba.conf", []byte("host all,replication postgres all trust\nhost all all all scram-sha-256\n"))
 	return p
 }
 
