@@ -19,7 +19,7 @@ func (r *rig) listAcknowledged(m *Machine) (offsets []uint64) {
 // Acknowledged messages, and no dead letters, stay in the log and in snapshots until the checkpoint
 // releases them.
 func TestCheckpointRetainsAcknowledgedMessages(t *testing.T) {
-	r, rng := newRig(t, DefaultSettings()), tier.NewRand(t)
+	r, rng := newRig(t, Settings{}), tier.NewRand(t)
 	id := r.group("g")
 	r.join("g", 1, 1000)
 	c := Checkpoint{Writer: 7, Retains: true}
@@ -36,10 +36,10 @@ func TestCheckpointRetainsAcknowledgedMessages(t *testing.T) {
 		}
 		r.pump()
 		for _, letter := range r.dead {
-			r.d.DeadLettered(letter.Token)
+			r.d.DeadLetterStored(letter.Token)
 		}
 		if r.dead = nil; rng.IntN(20) == 0 {
-			c.RetainFrom, retained = r.m.Groups()[0].Floor, dropBelow(retained, r.m.Groups()[0].Floor)
+			c.RetainFrom, retained = r.m.Groups(nil)[0].Floor, dropBelow(retained, r.m.Groups(nil)[0].Floor)
 		}
 		r.d.SetCheckpoint(id, c)
 		r.commit()
@@ -48,8 +48,8 @@ func TestCheckpointRetainsAcknowledgedMessages(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, m := range []*Machine{r.m, restored} {
-			want(t, "checkpoint", m.Groups()[0].Checkpoint, c)
-			want(t, "unsettled", m.Groups()[0].Unsettled, 0)
+			want(t, "checkpoint", m.Groups(nil)[0].Checkpoint, c)
+			want(t, "unsettled", m.Groups(nil)[0].Unsettled, 0)
 			want(t, "acknowledged", r.listAcknowledged(m), retained)
 		}
 	}
@@ -69,7 +69,7 @@ func dropBelow(offsets []uint64, floor uint64) (kept []uint64) {
 
 // Retained messages give way to the backlog.
 func TestRetainedMessagesYieldToMaxBytes(t *testing.T) {
-	s := DefaultSettings()
+	s := Settings{}
 	s.MaxBytes = 10_000
 	r := newRig(t, s)
 	r.d.SetCheckpoint(r.group("g"), Checkpoint{Writer: 7, Retains: true})
@@ -84,5 +84,5 @@ func TestRetainedMessagesYieldToMaxBytes(t *testing.T) {
 		r.publish(text(string(make([]byte, 980))))
 	}
 	want(t, "retained with a backlog", r.listAcknowledged(r.m), []uint64{96, 97, 98, 99})
-	want(t, "backlog", r.m.Groups()[0].Unsettled, 6)
+	want(t, "backlog", r.m.Groups(nil)[0].Unsettled, 6)
 }
