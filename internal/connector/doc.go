@@ -12,7 +12,7 @@
 //	connectionkeeper.go      reconnection and state of one connection
 //	progressconn.go          timeouts that measure the time without progress
 //	partitionsender.go       in-flight messages of one partition
-//	poisonmessages.go        finding the messages that make connections fail
+//	diagnosis.go             telling an outage from a large batch or a bad message
 //	routehistory.go          filters that were removed from the settings
 //	topicmapping.go          mapping between local and remote topics
 //	transformation.go        applying expressions before a message is sent
@@ -27,10 +27,11 @@
 //	sharedconnection.go      both directions on one connection
 //	statustopics.go          publishing the state of a bridge
 //	webhook.go               HTTP requests
-//	webhooksink.go           concurrency, batching and retries of HTTP requests
+//	webhooksink.go           concurrency and batching of HTTP requests
 //	lineprotocol.go          encoding rows for InfluxDB
 //	postgres.go              connecting to PostgreSQL, tables and statements
 //	postgressink.go          exactly-once delivery to PostgreSQL
+//	postgresprogress.go      noticing lost rows and other writers
 //	kafkaclient.go           connecting to Kafka
 //	kafkasink.go             producing to Kafka
 //	kafkatransactions.go     exactly-once delivery to Kafka with transactions
