@@ -271,7 +271,7 @@ type connector struct {
 	filtered                     atomic.Int64 // messages that the routes filtered out
 	sessionsLost                 atomic.Int64 // see reportMissingSession
 	rewritten, lost              atomic.Int64 // see ConnectorStatus
-	lostAt, forkedAt             atomic.Int64 // in Unix seconds; see ConnectorStatus
+	lostAt, forkedAt             atomic.Int64 // see ConnectorStatus
 	warnedExpiry                 atomic.Int64 // last interval logged by warnAboutExpiry, plus one
 	spokeMQTT5                   atomic.Bool  // the remote broker has accepted MQTT 5.0
 	// closesOnMQTT5 counts the times that the remote broker closed an MQTT 5.0 connection right
@@ -379,7 +379,7 @@ type ConnectorStatus struct {
 	// Rewritten and Lost count the messages that PostgreSQL lost after it had committed them: those
 	// that were written again, and those that the queue no longer had. LostAt is the time of the
 	// last loss, and ForkedAt is when another writer was last found to use the same progress row.
-	// Both are in Unix seconds, or 0.
+	// Both are node times, or 0.
 	Rewritten, Lost, LostAt, ForkedAt int64
 }
 

@@ -657,7 +657,7 @@ func (ps *partitionSender) settle(onSettled func()) {
 	ps.unsettled = nil
 	ps.mu.Unlock()
 	if len(taken) > 0 || checkpoint != nil || onSettled != nil {
-		ps.p.SettleWithCheckpoint(taken, queues.Done, ps.c.set.o.Queues.Clock().Now(), checkpoint, onSettled)
+		ps.p.SettleAll(taken, queues.Done, ps.c.set.o.Queues.Clock().Now(), checkpoint, onSettled)
 	}
 }
 

@@ -174,7 +174,7 @@ func (ps *partitionSender) loadCheckpoint(ctx context.Context, fork bool) error 
 // URL.
 func (ps *partitionSender) releaseUnusedCheckpoint() {
 	if group := ps.groupStatus(); !ps.writesPostgres && group.Checkpoint.Retains {
-		ps.p.SettleWithCheckpoint(nil, queues.Done, ps.c.set.o.Queues.Clock().Now(), &queues.GroupCheckpoint{GroupID: group.ID, Tenure: ps.tenure}, nil)
+		ps.p.SettleAll(nil, queues.Done, ps.c.set.o.Queues.Clock().Now(), &queues.GroupCheckpoint{GroupID: group.ID, Tenure: ps.tenure}, nil)
 	}
 }
 
@@ -294,7 +294,7 @@ func (s *postgresSink) fork(ctx context.Context) error {
 	}
 	// With deferred syncs, a power loss can take written messages from the queue.
 	if !c.set.o.DefersSyncs {
-		c.forkedAt.Store(time.Now().Unix())
+		c.forkedAt.Store(c.set.o.Queues.Clock().Now())
 	}
 	c.set.o.Log.Warn("the connector's progress row records messages that this node does not have, so it continues with a new row and skips nothing; "+
 		"if this data directory is a copy of another node's, stop the node and run `millrace data new-identity`",
@@ -351,7 +351,7 @@ func (s *postgresSink) rewriteLost(ctx context.Context, found writeProgress, wan
 	lost := want - found.written - min(rewritten, want-found.written)
 	if ps.written.rewriteBatch = 0; lost > 0 {
 		ps.c.lost.Add(int64(lost))
-		ps.c.lostAt.Store(time.Now().Unix())
+		ps.c.lostAt.Store(ps.c.set.o.Queues.Clock().Now())
 	}
 	ps.c.set.o.Log.Warn("the database has lost committed rows, probably in a failover or a restore",
 		"connector", ps.c.Name, "partition", ps.p.Number, "messages_rewritten", rewritten, "messages_lost", lost)

@@ -152,18 +152,15 @@ func (p *Partition) storeAwaitingLetters(q *Queue, err error) {
 }
 
 // alterDeadLetterLimits applies the new size limits s of the named queue to its dead-letter queue.
-// A limit that differs from the queue's current limit was set explicitly, and is kept.
+// A limit that differs from the inherited one was set explicitly, and is kept.
 func (qs *Set) alterDeadLetterLimits(ctx context.Context, name string, s *catalog.QueueSettings) error {
 	source, letters := qs.find(name), qs.find(name+catalog.DeadLetterSuffix)
 	if _, declared := qs.o.Declared[name+catalog.DeadLetterSuffix]; source == nil || letters == nil || declared {
 		return nil
 	}
-	old, next := source.Settings(), *letters.Settings()
-	if next.MaxBytes == old.MaxBytes {
-		next.MaxBytes = s.MaxBytes
-	}
-	if next.MaxDepth == old.MaxDepth {
-		next.MaxDepth = s.MaxDepth
+	next := *letters.Settings()
+	if next.MaxBytes == source.Settings().ForDeadLetters().MaxBytes {
+		next.MaxBytes = s.ForDeadLetters().MaxBytes
 	}
 	if next.Equal(letters.Settings()) {
 		return nil
@@ -175,8 +172,8 @@ func (qs *Set) alterDeadLetterLimits(ctx context.Context, name string, s *catalo
 // from this node.
 func (q *Queue) IsOverflowing() bool { return q.overflowing.Load() }
 
-// storeIn stores l in the dead-letter queue q. If q is at its size limit, l is dropped and
-// reported. Messages that stayed in the source queue would fill it and block their partition keys.
+// storeIn stores l in the dead-letter queue q. If q is at its size limit, the overflow setting of
+// the source queue decides: l is dropped and reported, or it stays in the source and is retried.
 func (l *deadLetter) storeIn(q *Queue) {
 	to, now := q.Partition(l.message.Key), l.p.set.clock.Now()
 	// A partition is also full while it has too many deduplication IDs. That passes, so it is no
@@ -187,10 +184,14 @@ func (l *deadLetter) storeIn(q *Queue) {
 			err = partition.ErrFull
 		}
 		if atLimit && errors.Is(err, partition.ErrFull) {
-			l.discard(q)
-			return
-		}
-		if err == nil {
+			if !q.overflowing.Swap(true) {
+				l.p.set.log.Error("dead-letter queue is full; redrive or purge it, or raise its limit", l.logFields...)
+			}
+			if l.p.Queue().Settings().Overflow == "drop_oldest" {
+				l.discard(q)
+				return
+			}
+		} else if err == nil {
 			q.overflowing.Store(false)
 		}
 		l.complete(err)
@@ -200,9 +201,6 @@ func (l *deadLetter) storeIn(q *Queue) {
 // discard settles the message of l, for which the dead-letter queue q has no room.
 func (l *deadLetter) discard(q *Queue) {
 	p := l.p
-	if !q.overflowing.Swap(true) {
-		p.set.log.Error("dead-letter queue is full, dropping new dead letters; redrive or purge it, or raise its limit", l.logFields...)
-	}
 	p.mu.Lock()
 	if d := p.mu.dispatcher; d != nil && d.DeadLetterStored(l.token) {
 		p.mu.droppedLetters++

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/internal/store/partition"
 )
@@ -68,8 +69,10 @@ func TestRedriveLeavesRoomForNewMessages(t *testing.T) {
 }
 
 func TestFullDeadLetterQueueBlocksNothing(t *testing.T) {
-	r := newRig(t, func(o *queues.Options) { o.Defaults.MaxDepth, o.Defaults.Dispatch = 2, "key_ordered" })
+	r := newRig(t, func(o *queues.Options) { o.Defaults.Overflow, o.Defaults.Dispatch = "drop_oldest", "key_ordered" })
 	q := r.use("orders")
+	r.use("orders.dlq")
+	r.alterSettings("orders.dlq", func(s *catalog.QueueSettings) { s.MaxDepth, s.Overflow = 2, "reject" })
 	r.consume(q, partition.GroupSpec{Name: "g"}, 1)
 	for range 5 {
 		r.store(q, "k", "m")
@@ -83,10 +86,35 @@ func TestFullDeadLetterQueueBlocksNothing(t *testing.T) {
 	if n := q.Status()[0].Dropped; n != 3 {
 		t.Errorf("%d messages count as dropped, want 3", n)
 	}
-	// A limit follows that of the source queue until it is set explicitly.
-	r.alterSettings("orders.dlq", func(s *catalog.QueueSettings) { s.MaxBytes = 5000 })
-	r.alterSettings("orders", func(s *catalog.QueueSettings) { s.MaxDepth, s.MaxBytes = 7, 1000 })
-	if s := letters.Settings(); s.MaxDepth != 7 || s.MaxBytes != 5000 {
-		t.Errorf("max_depth is %d and max_bytes is %d", s.MaxDepth, s.MaxBytes)
+	// The limit follows that of the source queue until it is set explicitly.
+	for _, step := range []struct {
+		queue     string
+		set, want config.Size
+	}{
+		{"orders", 1000, 16 * config.MiB}, {"orders", config.GiB, config.GiB}, {"orders.dlq", 5000, 5000}, {"orders", 1000, 5000},
+	} {
+		if r.alterSettings(step.queue, func(s *catalog.QueueSettings) { s.MaxBytes = step.set }); letters.Settings().MaxBytes != step.want {
+			t.Errorf("%+v: max_bytes is %d", step, letters.Settings().MaxBytes)
+		}
+	}
+}
+
+// A queue that rejects messages instead of dropping them does not drop a dead letter either.
+func TestDeadLetterWaitsForRoom(t *testing.T) {
+	r := newRig(t, nil)
+	q, letters := r.use("orders"), r.use("orders.dlq")
+	r.alterSettings("orders.dlq", func(s *catalog.QueueSettings) { s.MaxDepth = 1 })
+	r.store(letters, "k", "earlier")
+	r.consume(q, partition.GroupSpec{Name: "g"}, 1)
+	r.store(q, "k", "m")
+	r.settle(r.want("the message", "m#1")[0], queues.Rejected)
+	for end := time.Now().Add(20 * time.Second); !letters.IsOverflowing(); time.Sleep(time.Millisecond) {
+		if time.Now().After(end) {
+			t.Fatal("the full queue is not reported")
+		}
+	}
+	r.alterSettings("orders.dlq", func(s *catalog.QueueSettings) { s.MaxDepth = 0 })
+	if r.unsettled(q, "g", 0); len(r.kept(letters)) != 2 {
+		t.Errorf("%d dead letters, want 2", len(r.kept(letters)))
 	}
 }

@@ -691,14 +691,6 @@ func (p *Partition) Settle(t partition.LeaseToken, s Settlement, now int64) {
 	p.settleLocal(t, s, now)
 }
 
-// SettleAll applies the same settlement to several messages that were delivered to a
-// DeliveryHandler, and wakes the partition. The last parameter is an optional callback, which runs
-// on any goroutine once the settlements are committed. The callback is not called if this node
-// loses leadership first.
-func (p *Partition) SettleAll(list []partition.LeaseToken, s Settlement, now int64, then func()) {
-	p.SettleWithCheckpoint(list, s, now, nil, then)
-}
-
 // GroupCheckpoint is a new checkpoint for a consumer group.
 type GroupCheckpoint struct {
 	partition.Checkpoint
@@ -706,9 +698,12 @@ type GroupCheckpoint struct {
 	Tenure  uint64 // see Partition.Tenure; the checkpoint is ignored in any other leadership period
 }
 
-// SettleWithCheckpoint is like SettleAll, and commits c together with the settlements. c may be
-// nil.
-func (p *Partition) SettleWithCheckpoint(list []partition.LeaseToken, s Settlement, now int64, c *GroupCheckpoint, then func()) {
+// SettleAll applies the same settlement to several messages that were delivered to a
+// DeliveryHandler, and wakes the partition. The last parameter is an optional callback, which runs
+// on any goroutine once the settlements are committed. The callback is not called if this node
+// loses leadership first.
+// c, which may be nil, is committed together with the settlements.
+func (p *Partition) SettleAll(list []partition.LeaseToken, s Settlement, now int64, c *GroupCheckpoint, then func()) {
 	p.mu.Lock()
 	if c != nil && p.mu.dispatcher != nil && c.Tenure == p.Tenure() {
 		p.mu.dispatcher.SetCheckpoint(c.GroupID, c.Checkpoint)

@@ -98,12 +98,16 @@ func cutPrefetch(text string) (group string, n int) {
 }
 
 // ForDeadLetters returns the settings for this queue's dead-letter queue. It inherits only the
-// replication settings, the size limits and RecordPublisher. Dead letters must stay until an
+// replication settings, the limits on bytes and RecordPublisher. Dead letters must stay until an
 // operator handles them, so they do not expire and are not displaced by later ones.
 func (s *QueueSettings) ForDeadLetters() QueueSettings {
 	d := DefaultSettings()
 	d.ReplicationFactor, d.MinISR, d.ReplicaSync = s.ReplicationFactor, s.MinISR, s.ReplicaSync
-	d.MaxMessageSize, d.MaxBytes, d.MaxDepth = s.MaxMessageSize, s.MaxBytes, s.MaxDepth
+	if d.MaxMessageSize = s.MaxMessageSize; s.MaxBytes > 0 {
+		// A small limit on a backlog is no reason to refuse dead letters, which accumulate for
+		// longer.
+		d.MaxBytes = max(s.MaxBytes, 16*config.MiB)
+	}
 	// Record the publisher in the dead-letter queue too. Otherwise a client could publish there
 	// with forged publisher properties, and a redrive would carry them into this queue.
 	d.RecordPublisher = s.RecordPublisher

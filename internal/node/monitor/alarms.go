@@ -73,7 +73,7 @@ func (a *alarms) update(p *Sources, s *metrics.Sample, now int64) {
 	}
 	a.checkClients(now, troubles)
 	a.checkSlowClients()
-	a.checkConnectors(p.Connectors.Status())
+	a.checkConnectors(p.Connectors.Status(), p.Poller.Clock().Now())
 	a.checkCluster(p)
 	for i := range a.active {
 		x := &a.active[i]
@@ -212,7 +212,7 @@ func (a *alarms) checkDeadLetterQueues(p *Sources) {
 		}
 		near := func(used uint64, most int64) bool { return most > 0 && float64(used) >= nearlyFullRatio*float64(most) }
 		if s := q.Settings(); near(depth, int64(s.MaxDepth)) || near(bytes, int64(s.MaxBytes)) || q.IsOverflowing() && depth > 0 {
-			a.add("dead_letters_full", "critical", q.Name, "the dead-letter queue is at or near its size limit, at which dead letters are dropped; redrive or purge the queue, or raise its max_bytes or max_depth")
+			a.add("dead_letters_full", "critical", q.Name, "the dead-letter queue is at or near its size limit, at which new dead letters are dropped or stay in their queue; redrive or purge the queue, or raise its max_bytes or max_depth")
 		}
 	}
 }
@@ -351,8 +351,8 @@ func (a *alarms) list() []Alarm {
 // connectorDownThreshold is how long a connector may be disconnected before an alarm is raised.
 const connectorDownThreshold = 25 * time.Second
 
-func (a *alarms) checkConnectors(all []connector.ConnectorStatus) {
-	isRecent := func(at int64) bool { return time.Since(time.Unix(at, 0)) < 24*time.Hour }
+func (a *alarms) checkConnectors(all []connector.ConnectorStatus, now int64) {
+	isRecent := func(at int64) bool { return at != 0 && now-at < (24*time.Hour).Milliseconds() }
 	for _, c := range all {
 		if isRecent(c.LostAt) {
 			a.add("connector_lost_rows", "critical", c.Name, "%s has lost the rows of %d messages that the queue no longer has, so they cannot be written again; see keep_written", c.Address, c.Lost)
