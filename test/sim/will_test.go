@@ -63,3 +63,47 @@ func announce(ctx context.Context, t *testing.T, w *World, name string, node int
 		t.Errorf("%s: %v", name, err)
 	}
 }
+
+// Wills and events reach a queue whose partition leaders fail. Devices on the other nodes disconnect
+// throughout the failover.
+func TestWillsAndEventsReachQueue(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	const devices, failsAt = 60, 15 * time.Second
+	for _, kind := range []faultKind{kill, cutNode} {
+		const failed = 1
+		p := &Plan{Seed: 1, Nodes: 3, Length: 40 * time.Second, Faults: []Fault{{Kind: kind, At: failsAt, For: 20 * time.Second, From: failed}},
+			Settings: []string{"queues.declared.presence.capture=is/#,$events/clients/+/disconnected", "queues.declared.presence.partitions=6"}}
+		missing := map[string]bool{}
+		p.script = func(w *World) {
+			var running sync.WaitGroup
+			for i := range devices {
+				name, node := fmt.Sprint("device", i), i%3
+				if missing["is/"+name] = true; node != failed {
+					missing["$events/clients/"+name+"/disconnected"] = true
+				}
+				running.Go(func() {
+					will := &mqtt.Will{Topic: []byte("is/" + name), QoS: byte(1 + i%2), Payload: []byte("offline")}
+					c, _ := w.dial(&PlannedClient{Name: name, Node: node}, w.runCtx, client.Options{CleanStart: true, Will: will})
+					time.Sleep(time.Until(w.epoch.Add(failsAt + time.Duration(i-3)*5*time.Millisecond)))
+					_ = c.Close()
+				})
+			}
+			running.Wait()
+			c, _ := w.dial(&PlannedClient{Name: "backend"}, w.runCtx, client.Options{CleanStart: true})
+			defer c.Close()
+			time.Sleep(willTimeout)
+			_, err := c.Subscribe(w.runCtx, &mqtt.Subscribe{Subscriptions: []mqtt.Subscription{{Filter: []byte("$queue/presence/#"), QoS: 1}}})
+			for err == nil && len(missing) > 0 {
+				var m *mqtt.Publish
+				if m, err = c.Receive(w.runCtx); err == nil {
+					delete(missing, strings.TrimPrefix(string(m.Topic), "$queue/presence/"))
+				}
+			}
+		}
+		if checkPlan(t, p); len(missing) > 0 {
+			t.Errorf("%v: the queue lacks %v", kind, slices.Sorted(maps.Keys(missing)))
+		}
+	}
+}

@@ -111,7 +111,9 @@ func (w *worker) convertMessage(m *message.Message, by queues.Publisher, wishes 
 	*q = partition.Message{Topic: m.Topic, Props: m.Props, Payload: m.Payload, Expires: m.Expires, QoS: m.QoS}
 	rest, addressed := bytes.CutPrefix(m.Topic, queuePrefix)
 	if !addressed {
-		q.Captured = true
+		if q.Captured = true; m.Will && m.QoS == 2 {
+			q.Dedup = partition.DedupOf(fmt.Appendf(nil, "will %d %s", m.Sender, by.ClientID))
+		}
 		if marker := queues.RetainMarker(m.Props, m.Retain); marker != nil {
 			w.props = append(append(w.props[:0], m.Props...), marker...)
 			q.Props = w.props

@@ -74,7 +74,8 @@ func (w *worker) store(q *queues.Queue, m *partition.Message, to broker.AckTarge
 		p.Reserve(1, int64(n))
 		t.reserved.Messages, t.reserved.Bytes = t.reserved.Messages+1, t.reserved.Bytes+int64(n)
 	}
-	if !t.ordered && q.Deduplicates(m, minRepeatWindow) {
+	// For a will or an event, a duplicate is better than a loss.
+	if !t.ordered && (q.Deduplicates(m, minRepeatWindow) || to.IsNobody()) {
 		t.repeatable = append(t.repeatable, len(t.publishers))
 	}
 	t.publishers = append(t.publishers, to)
@@ -285,7 +286,7 @@ func (p *pipelinedBatch) Filter(command []byte) []byte {
 // minRepeatWindow is the shortest deduplication window that safely outlasts a failover.
 const minRepeatWindow = time.Minute
 
-// repeatableBatch is a pipelinedBatch that contains messages that the queue deduplicates. If the
+// repeatableBatch is a pipelinedBatch that contains wills, events or messages that the queue deduplicates. If the
 // batch's outcome is unknown, these messages are proposed again, so that their publishers need not
 // be disconnected.
 type repeatableBatch struct{ *pipelinedBatch }
