@@ -7,8 +7,7 @@ VERSION     ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo 
 COMMIT      ?= $(shell git describe --always --abbrev=40 --exclude "*" --dirty 2>/dev/null)
 # Stripping debug symbols makes the binary a third smaller. Stack traces and profiles still work.
 LDFLAGS     := -s -w -X github.com/millrace-mq/millrace/internal/node.Version=$(VERSION:v%=%) -X main.commit=$(COMMIT)
-# gRPC's trace page uses text/template, which keeps the linker from removing unused methods (6 MB).
-# The Expr module has the same effect, so the build target uses a copy that tools/exprpatch prepares.
+# The tag leaves out the trace page of gRPC, which Millrace does not serve.
 TAGS        := grpcnotrace
 STATICCHECK := honnef.co/go/tools/cmd/staticcheck@v0.8.2
 # The CPU profile for profile-guided optimization (see `make pgo`). Only releases use it by default, because
@@ -42,8 +41,7 @@ help: ## list the targets
 
 build: ## build bin/millrace
 	@test -e $(BIN) || echo "The first build also compiles the dependencies. This takes a minute or two and prints no progress."
-	GOOS= GOARCH= $(GO) run ./tools/exprpatch
-	$(GO) build -modfile bin/patched/go.mod -pgo $(PGO) -ldflags '$(LDFLAGS)' -o $(BIN) ./cmd/millrace
+	$(GO) build -pgo $(PGO) -ldflags '$(LDFLAGS)' -o $(BIN) ./cmd/millrace
 
 run: build ## build and start a broker: MQTT on :1883, admin on 127.0.0.1:18083
 	$(BIN) serve

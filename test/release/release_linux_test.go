@@ -160,8 +160,11 @@ func TestContents(t *testing.T) {
 	}
 }
 
-// A reachable template engine makes the linker keep every exported method, about 6 MB in total.
-func TestBinaryHasNoTemplateEngine(t *testing.T) {
+// maxBinarySize is the size budget of a release binary. Raise it only for a reason that is worth the
+// larger download.
+const maxBinarySize = 64 << 20
+
+func TestBinaryFitsSizeBudget(t *testing.T) {
 	web, _ := releases(t)
 	archives, _ := filepath.Glob(filepath.Join(web, "v0.9.0", "millrace_0.9.0_linux_*.tar.gz"))
 	if len(archives) != 1 {
@@ -171,7 +174,7 @@ func TestBinaryHasNoTemplateEngine(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if strings.Contains(string(binary), "text/template.(*state).evalField") {
-		t.Error("the binary contains text/template; find its user with go build -ldflags=-dumpdep")
+	if len(binary) > maxBinarySize {
+		t.Errorf("the binary has %d bytes, and its budget is %d; find the cause with go tool nm -size", len(binary), maxBinarySize)
 	}
 }

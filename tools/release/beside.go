@@ -67,23 +67,8 @@ func (r *release) writeSBOM(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	sbom, err := os.ReadFile(path)
-	if err != nil {
-		return err
-	}
-	// The binary contains a patched copy of a module, made by tools/exprpatch. List that copy under
-	// its upstream name and version, so that vulnerability scanners recognize it.
-	sbom = patchedURL.ReplaceAll(sbom, []byte("$1@$2"))
-	sbom = patchedName.ReplaceAll(sbom, []byte(`$1"$3$2", "description": "modified by tools/exprpatch"`))
-	return os.WriteFile(path, sbom, 0o644)
+	return nil
 }
-
-// patchedURL matches the package URL of a patched module in the bill of materials. patchedName
-// matches the module's name and version fields.
-var (
-	patchedURL  = regexp.MustCompile(`\./bin/patched/([^"]+)-(v[^"@]+)@\(devel\)`)
-	patchedName = regexp.MustCompile(`\./bin/patched/([^"]+)-(v[^"]+)"(,\s*"version": ")\(devel\)"`)
-)
 
 // notes writes NOTES.md from this version's section of the changelog, or from the Unreleased
 // section if there is none.

@@ -44,15 +44,10 @@ func (r *release) binary(p platform) string {
 
 // buildBinaries compiles Millrace for each platform.
 func (r *release) buildBinaries(ctx context.Context) error {
-	// Create the patched copy of the Expr module. That copy and the grpcnotrace build tag below let
-	// the linker remove unused methods; see TAGS in the Makefile.
-	if err := run(ctx, nil, "go", "run", "-trimpath", "./tools/exprpatch"); err != nil {
-		return err
-	}
 	for _, p := range r.platforms {
 		// GOARM=6 lets the 32-bit ARM build run on the first Raspberry Pi.
 		env := []string{"GOOS=" + p.os, "GOARCH=" + p.arch, "GOARM=6", "CGO_ENABLED=0"}
-		flags := []string{"build", "-modfile", "bin/patched/go.mod", "-trimpath", "-tags", "grpcnotrace", "-buildvcs=false",
+		flags := []string{"build", "-trimpath", "-tags", "grpcnotrace", "-buildvcs=false",
 			"-pgo", r.pgo, "-ldflags", r.ldflags, "-o", r.binary(p), "./cmd/millrace"}
 		if err := run(ctx, env, "go", flags...); err != nil {
 			return err

@@ -104,8 +104,6 @@ func TestColumnValues(t *testing.T) {
 	}
 }
 
-// The builds of tools/exprpatch keep only listed methods. This test follows the results of all
-// methods, so it also finds a type that is missing from the list.
 func TestAllMethodsOfTimesCanBeCalled(t *testing.T) {
 	seen := map[reflect.Type]bool{}
 	var visit func(expression string, of reflect.Type)
