@@ -3,8 +3,6 @@ package config
 import (
 	"errors"
 	"fmt"
-	"net/url"
-	"path/filepath"
 	"reflect"
 	"slices"
 	"strings"
@@ -217,32 +215,6 @@ func FiltersOverlap(a, b string) bool {
 	}
 }
 
-// Webhook reports whether the connector sends messages over HTTP or HTTPS.
-func (c *Connector) Webhook() bool {
-	scheme, _, _ := strings.Cut(string(c.URL), "://")
-	return strings.EqualFold(scheme, "http") || strings.EqualFold(scheme, "https")
-}
-
-// Bridge reports whether the connector's remote endpoint is an MQTT broker.
-func (c *Connector) Bridge() bool {
-	return !c.Webhook() && !c.Kafka() && !c.Postgres() && c.Program() == ""
-}
-
-// Program returns the path of the program that receives the messages of an exec:// connector, or ""
-// for other connector types.
-func (c *Connector) Program() string {
-	path, ok := strings.CutPrefix(string(c.URL), "exec://")
-	if !ok {
-		return ""
-	}
-	return path
-}
-
-// Kafka reports whether the connector's remote endpoint is Kafka.
-func (c *Connector) Kafka() bool {
-	return strings.HasPrefix(string(c.URL), "kafka://") || strings.HasPrefix(string(c.URL), "kafkas://")
-}
-
 // Seeds returns the Kafka bootstrap brokers in the URL, as HOST:PORT. The default port is 9092.
 func (c *Connector) Seeds() (list []string) {
 	_, hosts, _ := strings.Cut(string(c.URL), "://")
@@ -254,9 +226,6 @@ func (c *Connector) Seeds() (list []string) {
 	}
 	return list
 }
-
-// schemes lists the URL schemes that connectors support.
-var schemes = []string{"mqtt", "mqtts", "ws", "wss", "http", "https", "kafka", "kafkas", "postgres", "postgresql", "exec"}
 
 // checkConnectors validates the name and settings of each connector.
 func (c *Config) checkConnectors(ps *errorCollector) {
@@ -277,58 +246,27 @@ func (c *Connector) check(ps *errorCollector, key string) {
 	}
 	if _, err := ParseInRoutes(c.In, c.Kafka()); err != nil {
 		ps.add(key+".in", err.Error())
-	} else if len(c.In) > 0 && !c.Bridge() && !c.Kafka() {
-		ps.add(key+".in", "applies only to MQTT bridges and Kafka connectors")
 	} else if item := c.kafkaLoopingRoute(); item != "" {
 		ps.add(key+".in", fmt.Sprintf("%q reads a Kafka topic that this connector also writes to, so messages would loop forever; use a different Kafka topic", item))
 	} else if item := c.LoopingRoute(); item != "" && c.Version == "3.1.1" {
 		ps.add(key+".in", fmt.Sprintf("messages sent by %q would come back and loop forever, because loop detection requires MQTT 5.0; "+
 			"remove the 'version' setting, or use a separate topic prefix for one direction", item))
 	}
-	u, err := url.Parse(string(c.Addresses()[0]))
-	switch {
-	case c.URL == "":
-		ps.add(key+".url", "missing value; set the remote URL, such as mqtts://broker.example.com")
-		return
-	case c.Postgres():
-		c.checkPostgres(ps, key)
-	case c.Program() != "":
-		if !filepath.IsAbs(c.Program()) {
-			ps.add(key+".url", "the program path must be absolute, such as exec:///usr/local/bin/store")
-		}
-	case err != nil || u.Host == "":
-		ps.add(key+".url", fmt.Sprintf("%q is not a valid URL with a host, such as mqtts://broker.example.com", c.URL))
-		return
-	case u.User != nil && !c.Webhook(), c.Kafka() && strings.ContainsAny(string(c.URL), "@?"):
-		ps.add(key+".url", "the URL must not contain credentials; use the 'username' and 'password_file' settings")
-	case !slices.Contains(schemes, u.Scheme):
-		text := u.Scheme + " is not a supported URL scheme"
-		if near := closestMatch(u.Scheme, schemes); near != "" {
-			text += "; closest match: " + near
-		}
-		ps.add(key+".url", text)
+	if !c.checkScheme(ps, key) {
 		return
 	}
-	scheme, _, _ := strings.Cut(strings.ToLower(string(c.URL)), ":")
-	if secure := slices.Contains([]string{"mqtts", "wss", "https", "kafkas"}, scheme) || c.Postgres(); !secure && c.TLS != (ConnectorTLS{}) {
-		ps.add(key+".tls", fmt.Sprintf("applies only to mqtts, wss, https, kafkas and postgres URLs, not to %s", scheme))
-	}
+	c.checkAgainstKind(ps, key)
 	if (c.TLS.Cert == "") != (c.TLS.Key == "") {
 		ps.add(key+".tls", "'cert' and 'key' must be set together")
 	}
-	c.checkApplicable(ps, key)
+	c.checkSASL(ps, key)
 	c.checkFormat(ps, key)
 	c.checkHeaders(ps, key)
 	c.checkTopics(ps, key)
 	if _, err := ParsePartitionKey(c.PartitionKey); err != nil {
 		ps.add(key+".partition_key", err.Error())
 	}
-	c.checkAddresses(ps, key)
-	if c.ExactlyOnce && c.Webhook() {
-		ps.add(key+".exactly_once", "not supported for webhooks; the receiver can detect duplicates by the webhook-id header")
-	} else if c.ExactlyOnce && c.Program() != "" {
-		ps.add(key+".exactly_once", "not supported for exec connectors; the program can detect duplicates by the message ID")
-	} else if c.ExactlyOnce && c.Kafka() && len(c.In) > 0 {
+	if c.ExactlyOnce && c.Kafka() && len(c.In) > 0 {
 		ps.add(key+".exactly_once", "not supported for messages read from Kafka; move the `in` routes to a separate connector without exactly_once")
 	}
 	if c.ExactlyOnce && c.CleanSession {
@@ -339,26 +277,7 @@ func (c *Connector) check(ps *errorCollector, key string) {
 	}
 }
 
-// checkApplicable rejects the settings that the connector's type does not use.
-func (c *Connector) checkApplicable(ps *errorCollector, key string) {
-	for _, group := range []struct {
-		applies  bool
-		types    string
-		settings []string
-	}{
-		{c.Bridge(), "MQTT bridges", []string{"client_id", "version", "separate_inbound", "clean_session", "strip_retain", "status_topic", "remote_status_topic"}},
-		{c.Webhook(), "webhooks", []string{"secret_file", "headers", "header_files", "concurrency", "batch", "format"}},
-		{c.Kafka(), "Kafka connectors", []string{"sasl_mechanism"}},
-		{c.Postgres(), "PostgreSQL connectors", []string{"keep_written"}},
-		{c.Program() == "", "MQTT bridges, Kafka connectors, webhooks and databases", []string{"username", "password_file"}},
-	} {
-		defaults := fields(reflect.ValueOf(DefaultConnector()))
-		for i, f := range fields(reflect.ValueOf(*c)) {
-			if !group.applies && slices.Contains(group.settings, f.key) && format(f.value) != format(defaults[i].value) {
-				ps.add(key+"."+f.key, "applies only to "+group.types)
-			}
-		}
-	}
+func (c *Connector) checkSASL(ps *errorCollector, key string) {
 	if !slices.Contains([]string{"", "scram-sha-512", "scram-sha-256", "plain"}, c.SASLMechanism) {
 		ps.add(key+".sasl_mechanism", fmt.Sprintf("%q is not valid (accepted: scram-sha-512, scram-sha-256, plain)", c.SASLMechanism))
 	} else if c.Kafka() && c.SASLMechanism != "" && c.Username == "" {

@@ -10,7 +10,7 @@ import (
 // always at least one. Spaces and other unsafe characters after the hosts are percent-encoded.
 func (c *Connector) Addresses() (list []URL) {
 	scheme, rest, ok := strings.Cut(string(c.URL), "://")
-	if !ok || c.Program() != "" {
+	if !ok || c.Kind() == KindProgram {
 		return []URL{c.URL}
 	}
 	end := strings.IndexAny(rest+"/", "/?#")
@@ -38,7 +38,7 @@ func escapeUnsafe(s string) string {
 // checkAddresses validates each address of a bridge or a webhook. Its errors do not quote the URL,
 // which may contain a secret.
 func (c *Connector) checkAddresses(ps *errorCollector, key string) {
-	if !c.Bridge() && !c.Webhook() {
+	if !c.checkHost(ps, key) {
 		return
 	}
 	for i, address := range c.Addresses() {

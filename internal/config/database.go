@@ -3,7 +3,6 @@ package config
 import (
 	"fmt"
 	"net/url"
-	"strings"
 )
 
 // Values of Connector.Format.
@@ -11,11 +10,6 @@ const (
 	FormatInflux = "influx"
 	FormatNDJSON = "ndjson"
 )
-
-// Postgres reports whether the connector writes to PostgreSQL.
-func (c *Connector) Postgres() bool {
-	return strings.HasPrefix(string(c.URL), "postgres://") || strings.HasPrefix(string(c.URL), "postgresql://")
-}
 
 // checkPostgres validates the URL and the settings of a PostgreSQL connector. Its errors do not
 // quote the URL, which may contain a password.

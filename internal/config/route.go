@@ -197,22 +197,35 @@ var tableName = regexp.MustCompile(`^([A-Za-z_]\w{0,62}\.)?[A-Za-z_]\w{0,62}$`)
 
 // checkRoute validates the source and destination of an outbound route.
 func (c *Connector) checkRoute(r *ConnectorRoute) error {
-	switch {
-	case c.Kafka():
-		return r.checkKafkaOut()
-	case c.Format == FormatNDJSON && r.Topic != r.Filter && r.Transform != nil && len(r.Transform.Columns) > 0:
+	if check := c.kind().checkRoute; check != nil {
+		return check(c, r)
+	}
+	return r.checkOut()
+}
+
+// checkSource validates the filter of an outbound route whose destination is not a topic.
+func (r *ConnectorRoute) checkSource() error {
+	r.expandQueueFilter()
+	return (&ConnectorRoute{Filter: r.Filter, Topic: r.Filter}).checkOut()
+}
+
+func (c *Connector) checkPostgresRoute(r *ConnectorRoute) error {
+	err := r.checkSource()
+	if err == nil && !tableName.MatchString(r.Topic) {
+		err = errors.New("missing or invalid table; write the route as 'FILTER -> TABLE', or set 'to: TABLE'. The name can be TABLE or SCHEMA.TABLE, with the characters A-Z a-z 0-9 _")
+	}
+	return err
+}
+
+func (c *Connector) checkWebhookRoute(r *ConnectorRoute) error {
+	if c.Format == FormatNDJSON && r.Topic != r.Filter && r.Transform != nil && len(r.Transform.Columns) > 0 {
 		return errors.New("'to' has no effect on an NDJSON route that has 'columns'; remove 'to', or add a column for the topic")
-	case !c.writesTables():
+	} else if c.Format != FormatInflux {
 		return r.checkOut()
 	}
-	r.expandQueueFilter()
-	if err := (&ConnectorRoute{Filter: r.Filter, Topic: r.Filter}).checkOut(); err != nil {
+	switch err := r.checkSource(); {
+	case err != nil:
 		return err
-	}
-	switch {
-	case c.Postgres() && !tableName.MatchString(r.Topic):
-		return errors.New("missing or invalid table; write the route as 'FILTER -> TABLE', or set 'to: TABLE'. The name can be TABLE or SCHEMA.TABLE, with the characters A-Z a-z 0-9 _")
-	case c.Postgres():
 	case r.Transform == nil || len(r.Transform.Columns) == r.Transform.Tags:
 		return errors.New("an InfluxDB route needs columns, as in {from: sensors/+, to: climate, columns: {celsius: payload.temperature}}")
 	case !isValidName(r.Topic, true) || strings.ContainsAny(r.Topic, "+#"):

@@ -9,11 +9,14 @@ import (
 	"sync"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 )
+
+func init() { drivers[config.KindBridge] = driver{(*connector).openBroker, (*connector).tryBroker} }
 
 // brokerSink sends messages to a remote broker at QoS 1, or at QoS 2 with exactly_once. If the
 // broker supports only QoS 0, the sink sends a PINGREQ after the messages and treats the PINGRESP

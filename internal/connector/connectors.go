@@ -11,7 +11,6 @@ import (
 	"net"
 	"net/url"
 	"os"
-	"os/exec"
 	"reflect"
 	"slices"
 	"strings"
@@ -471,35 +470,4 @@ func (c *connector) tlsConfig() (*tls.Config, error) {
 		t.Certificates = []tls.Certificate{own}
 	}
 	return t, nil
-}
-
-// open connects to the remote endpoint and returns the sink for its connector type.
-func (c *connector) open(ctx context.Context, w *partitionSender) (sink, error) {
-	switch {
-	case c.o.Program() != "":
-		return c.openProgram(w)
-	case c.o.Webhook():
-		return c.openWebhook(w)
-	case c.o.Kafka():
-		return c.openKafka(ctx, w)
-	case c.o.Postgres():
-		return c.openPostgres(ctx, w)
-	}
-	return c.openBroker(ctx, w)
-}
-
-// try tests the connector's URL as a whole; see tryAddresses.
-func (c *connector) try(ctx context.Context) (string, error) {
-	switch {
-	case c.o.Program() != "":
-		_, err := exec.LookPath(c.o.Program())
-		return "the program is executable; message delivery was not tested", err
-	case c.o.Webhook():
-		return c.tryWebhook(ctx)
-	case c.o.Kafka():
-		return c.tryKafka(ctx)
-	case c.o.Postgres():
-		return c.tryPostgres(ctx)
-	}
-	return c.tryBroker(ctx)
 }

@@ -8,6 +8,7 @@
 // the next sender receives all unsettled messages.
 //
 //	connectors.go            starting, reloading and stopping connectors
+//	driver.go                the functions that each kind of connector registers
 //	sourcequeue.go           consuming from the connector's own queue or another queue
 //	connectionkeeper.go      reconnection and state of one connection
 //	progressconn.go          timeouts that measure the time without progress
@@ -39,8 +40,8 @@
 //	programsink.go           sending to a local program
 //	retainedsync.go          sending existing retained messages
 //
-// To add a connector type, implement the sink interface and add a case to connector.open. See
-// docs/connector-kinds.md.
+// To add a kind of connector, add an entry to the table in package config, and a file that
+// implements the sink interface and registers a driver. See CONTRIBUTING.md.
 //
 // A message that the remote endpoint rejects permanently is dead-lettered, so that it does not
 // block the messages after it. This applies only if the message itself is the cause. If the

@@ -13,11 +13,14 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/mqtt"
 )
+
+func init() { drivers[config.KindKafka] = driver{(*connector).openKafka, (*connector).tryKafka} }
 
 // kafkaSink produces records to Kafka, using the message's partition key as the record key. It
 // works in rounds. Each round produces one batch per Kafka partition, and the next round starts

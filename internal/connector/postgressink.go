@@ -20,6 +20,10 @@ import (
 	"github.com/millrace-mq/millrace/internal/config/transform"
 )
 
+func init() {
+	drivers[config.KindPostgres] = driver{(*connector).openPostgres, (*connector).tryPostgres}
+}
+
 // postgresSink writes each message to PostgreSQL exactly once. Each batch is one transaction:
 //
 //  1. Lock the partition's row in progressTable, verify it (see beginVerified), and read the

@@ -12,7 +12,11 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/config"
 )
+
+func init() { drivers[config.KindProgram] = driver{(*connector).openProgram, (*connector).tryProgram} }
 
 // programSink starts a program and writes one line of JSON per message to its standard input. The
 // program responds to each message, in order, with one line: "ok", or "no" followed by the reason
@@ -31,7 +35,7 @@ type programSink struct {
 	running sync.WaitGroup
 }
 
-func (c *connector) openProgram(w *partitionSender) (sink, error) {
+func (c *connector) openProgram(_ context.Context, w *partitionSender) (sink, error) {
 	stdin, in, err := os.Pipe()
 	if err != nil {
 		return nil, err
@@ -50,6 +54,11 @@ func (c *connector) openProgram(w *partitionSender) (sink, error) {
 	}
 	p.running.Go(func() { p.read(bufio.NewReader(out)) }) // exits when the program exits
 	return p, nil
+}
+
+func (c *connector) tryProgram(context.Context) (string, error) {
+	_, err := exec.LookPath(c.o.Program())
+	return "the program is executable; message delivery was not tested", err
 }
 
 func (p *programSink) window() int            { return maxWindow }

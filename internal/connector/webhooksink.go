@@ -11,6 +11,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/config"
 )
 
+func init() { drivers[config.KindWebhook] = driver{(*connector).openWebhook, (*connector).tryWebhook} }
+
 const (
 	defaultConcurrency = 64
 	// maxBatchBytes is the payload size above which a batch takes no more messages.
@@ -51,7 +53,7 @@ type lane struct {
 	taken    int // number of messages in the request that is in flight
 }
 
-func (c *connector) openWebhook(w *partitionSender) (sink, error) {
+func (c *connector) openWebhook(_ context.Context, w *partitionSender) (sink, error) {
 	h, err := c.newWebhookClient()
 	if err != nil {
 		return nil, err

@@ -160,8 +160,8 @@ func TestContents(t *testing.T) {
 	}
 }
 
-// maxBinarySize is the size budget of a release binary. Raise it only for a reason that is worth the
-// larger download.
+// maxBinarySize is the size budget of a release binary. Raise it only for a reason that is worth
+// the larger download.
 const maxBinarySize = 64 << 20
 
 func TestBinaryFitsSizeBudget(t *testing.T) {

@@ -3,6 +3,9 @@ package sim
 import (
 	"context"
 	"fmt"
+	"maps"
+	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -64,8 +67,8 @@ func announce(ctx context.Context, t *testing.T, w *World, name string, node int
 	}
 }
 
-// Wills and events reach a queue whose partition leaders fail. Devices on the other nodes disconnect
-// throughout the failover.
+// Wills and events reach a queue whose partition leaders fail. Devices on the other nodes
+// disconnect throughout the failover.
 func TestWillsAndEventsReachQueue(t *testing.T) {
 	if delegate(t) {
 		return

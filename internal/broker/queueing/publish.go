@@ -2,6 +2,7 @@ package queueing
 
 import (
 	"bytes"
+	"fmt"
 	"log/slog"
 	"time"
 	"unicode/utf8"

@@ -286,9 +286,9 @@ func (p *pipelinedBatch) Filter(command []byte) []byte {
 // minRepeatWindow is the shortest deduplication window that safely outlasts a failover.
 const minRepeatWindow = time.Minute
 
-// repeatableBatch is a pipelinedBatch that contains wills, events or messages that the queue deduplicates. If the
-// batch's outcome is unknown, these messages are proposed again, so that their publishers need not
-// be disconnected.
+// repeatableBatch is a pipelinedBatch that contains wills, events or messages that the queue
+// deduplicates. If the batch's outcome is unknown, these messages are proposed again, so that their
+// publishers need not be disconnected.
 type repeatableBatch struct{ *pipelinedBatch }
 
 // PrepareRepeat implements replicas.RepeatableProposer. Some of the batch's messages may not be
