@@ -34,7 +34,7 @@ export GO
 export PATH := $(PATH):$(CURDIR)/bin/deps/bin:$(CURDIR)/bin/conda/bin
 
 .DEFAULT_GOAL := help
-.PHONY: help build run demo image deb release release-test deps test test-short test-full test-slow test-variants race lint fuzz docs site page cover bench-go bench-ratio bench-peers bench-durable bench-cluster bench-rankings bench-history bench-bridge bench-restart bench-fleet crash pages failover kubernetes upgrade storm million bridge-proof postgres-proof bench-postgres faults sizing chaos scenarios powerloss simulate simulate-new replay profile pgo ci clean
+.PHONY: help build run demo image deb release release-test deps test test-short test-full test-slow test-variants race lint fuzz docs site page cover bench crash pages kubernetes upgrade storm bridge-proof postgres-proof chaos scenarios powerloss simulate simulate-new replay profile pgo ci clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -113,42 +113,8 @@ page: ## rebuild the dashboard from internal/node/admin/web/src
 cover: ## report statement coverage per package
 	$(GO) test -coverprofile=cover.out ./... && $(GO) tool cover -func=cover.out | tail -n 1
 
-bench-go: ## run the Go benchmarks for connect, publish, fan-out, clients, router and queues, in benchstat format (ARGS="-count 6 -benchtime 200ms")
-	@$(GO) test -run '^$$' -bench . -benchmem -timeout 60m $(ARGS) . ./topic ./internal/store/partition
-
-bench-ratio: ## measure the cost of Millrace and Mosquitto relative to a minimal epoll loop (ARGS="-only fanout -rounds 5")
-	$(GO) run ./tools/ratio $(ARGS)
-
-bench-peers: ## run bench-ratio against all comparison brokers and write results to docs/benchmarks/pubsub (1 hour; ARGS="-seconds 2 -within 40m")
-	tools/brokers/deps
-	$(GO) run ./tools/ratio -brokers floor,millrace,mosquitto,nats,mochi,rabbitmq -report docs/benchmarks/pubsub $(ARGS)
-
-bench-durable: ## compare durable queues with JetStream and RabbitMQ and write results to docs/benchmarks/durable (10 minutes; ARGS="-rounds 1 -backlog 10000000")
-	tools/brokers/deps
-	$(GO) run ./tools/ratio -suite durable -report docs/benchmarks/durable $(ARGS)
-
-bench-bridge: ## compare the cost of the MQTT bridge with Mosquitto's bridge (2 minutes; ARGS="-rounds 1 -messages 50000")
-	$(GO) run ./tools/bridge $(ARGS)
-
-bench-postgres: deps ## compare the CPU time per PostgreSQL row with Mosquitto and Telegraf, which must be in PATH (3 minutes)
-	$(GO) test -run '^$$' -bench PostgresWriters -benchtime 3x -timeout 30m ./test/connectors
-
-bench-cluster: ## compare replicated queues on three nodes with JetStream and RabbitMQ and write results to docs/benchmarks/cluster (10 minutes)
-	tools/brokers/deps
-	$(GO) run ./tools/ratio -suite cluster -report docs/benchmarks/cluster $(ARGS)
-
-bench-history: ## compare per-message cost and p99 latency with and without message history (7 minutes; ARGS="-only pairs -rounds 15")
-	$(GO) run ./tools/ratio -suite history -rounds 5 $(ARGS)
-
-bench-rankings: ## compare brokers on the Open MQTT Benchmark Suite and mqperf workloads and write results to docs/benchmarks/rankings (15 minutes; quick run: ARGS="-rounds 1 -seconds 4")
-	tools/brokers/deps
-	$(GO) run ./tools/ratio -suite rankings -report docs/benchmarks/rankings $(ARGS)
-
-bench-fleet: build deps ## compare latency, CPU time and memory for a device fleet with Mosquitto and OLD, a commit or binary (5 to 10 minutes; ARGS="-only broadcast,cpu")
-	$(GO) run ./tools/fleet -millrace $(BIN) -before $(OLD) $(ARGS)
-
-bench-restart: build ## measure startup time and memory after storing many small messages (2 minutes; ARGS="-only 1000-queues -messages 10000000 -kill")
-	$(GO) run ./tools/ratio -suite restart -millrace $(BIN) -rounds 1 $(ARGS)
+bench: ## run the benchmark WORKLOAD with optional ARGS; without WORKLOAD, list the benchmarks
+	@BIN=$(BIN) tools/bench/run '$(WORKLOAD)' $(ARGS)
 
 scenarios: ## run all fault scenarios on real nodes: kills, pauses, network partitions, slowdowns and disk faults (several minutes)
 	$(GO) test -v -count 1 ./test/scenario
@@ -156,16 +122,6 @@ scenarios: ## run all fault scenarios on real nodes: kills, pauses, network part
 KILLS ?= 200
 crash: ## kill a node under load KILLS times and verify the recovered data (SEED=n repeats the kill times of an earlier run)
 	MILLRACE_TEST_SEED=$(SEED) $(GO) test ./test/crash -v -count 1 -timeout 60m -run TestKills -kills $(KILLS)
-
-failover: build ## kill cluster nodes KILLS times and plot the queue's downtime in docs/images/failover.svg
-	$(BIN) verify --kills $(KILLS) -o json > bin/failover.json
-	$(GO) run ./tools/failover < bin/failover.json > docs/images/failover.svg
-
-faults: build ## inject mixed faults for an hour (over a million messages) and plot the queue's downtime in docs/images/faults.svg
-	$(BIN) verify --minutes 60 --rate 500 --rest 8s -o json > bin/faults.json; status=$$?; $(GO) run ./tools/failover < bin/faults.json > docs/images/faults.svg && exit $$status
-
-sizing: build ## measure resource usage per client, message and other unit of load, on one node and in clusters, and update docs/sizing.md
-	$(GO) run ./tools/sizing -binary $(BIN) -doc docs/sizing.md
 
 OLD ?= e9a2aaba
 kubernetes: ## test Helm install, upgrade, drain, scaling and restore under load on a local Kubernetes cluster (needs root; 5 minutes)
@@ -180,10 +136,6 @@ upgrade: ## test a rolling upgrade under load from commit OLD to the current ver
 SESSIONS ?= 100000
 storm: ## test a reconnect storm: kill one of three nodes, reconnect SESSIONS sessions at once and check that each receives its message
 	$(GO) test ./test/cluster -v -count 1 -timeout 30m -run 'TestStorm$$' -sessions $(SESSIONS)
-
-CLIENTS ?= 1000000
-million: build ## load one node with CLIENTS subscribers while a tenth of them reconnect (quick run: CLIENTS=10000, 1 minute; PERIOD=30 sets the seconds between messages)
-	scripts/million $(BIN) $(CLIENTS) $(PERIOD)
 
 MINUTES ?= 200
 simulate: ## search MINUTES simulated minutes for violated delivery guarantees (SEED=60000000 SCHEDULE=0: first case; SCHEDULES=2: per seed; SEEDS=n replaces MINUTES)
@@ -214,7 +166,7 @@ powerloss: ## simulate a power loss at every disk write of a node's workload (CU
 
 SCENARIO ?= fanout
 profile: ## profile the broker under SCENARIO and write the profiles and a summary to profiles/SCENARIO
-	$(GO) run ./tools/profile -scenario $(SCENARIO) $(ARGS)
+	$(GO) run ./tools/bench/profile -scenario $(SCENARIO) $(ARGS)
 
 pgo: build ## regenerate the PGO profile for releases; run it after changing hot paths (1 minute)
 	scripts/pgo $(BIN) cmd/millrace/release.pgo

@@ -45,7 +45,7 @@ func (c *connector) connectKafka(ctx context.Context, meter *trafficMeter, extra
 func (c *connector) kafkaOptions(meter *trafficMeter, prefer256 bool) ([]kgo.Opt, error) {
 	var secure *tls.Config
 	var err error
-	if strings.HasPrefix(string(c.o.URL), "kafkas") {
+	if strings.HasPrefix(strings.ToLower(string(c.o.URL)), "kafkas") {
 		if secure, err = c.tlsConfig(); err != nil {
 			return nil, err
 		}

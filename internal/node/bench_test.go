@@ -15,7 +15,7 @@ import (
 // These benchmarks run a whole node over loopback sockets, driven by the engine of millrace bench
 // in the same process. ns/op is the wall time per connection or delivery, and is limited by the CPU
 // that node and engine share. B/op and allocs/op include the engine, which does not allocate per
-// message. To measure the broker alone in its own process, use tools/ratio.
+// message. To measure the broker alone in its own process, use tools/bench/ratio.
 
 // benchNode starts a node and returns its address.
 func benchNode(b *testing.B) string {

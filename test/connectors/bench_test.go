@@ -17,7 +17,7 @@ import (
 	"github.com/millrace-mq/millrace/test/need"
 	"github.com/millrace-mq/millrace/test/process"
 	"github.com/millrace-mq/millrace/test/wire"
-	"github.com/millrace-mq/millrace/tools/brokers"
+	"github.com/millrace-mq/millrace/tools/bench/brokers"
 )
 
 // The workload of BenchmarkPostgresWriters.

@@ -62,12 +62,8 @@ func (r *release) chart(context.Context) error {
 // writeSBOM writes a CycloneDX software bill of materials that lists the modules in the binary.
 func (r *release) writeSBOM(ctx context.Context) error {
 	path := filepath.Join(r.out, "millrace_"+r.version+".cdx.json")
-	err := run(ctx, nil, "go", "run", "-trimpath", cyclonedx, "bin", "-json", "-std", "-noserial", "-notimestamp", "-version", "v"+r.version,
+	return run(ctx, nil, "go", "run", "-trimpath", cyclonedx, "bin", "-json", "-std", "-noserial", "-notimestamp", "-version", "v"+r.version,
 		"-output", path, r.binary(r.platforms[0]))
-	if err != nil {
-		return err
-	}
-	return nil
 }
 
 // notes writes NOTES.md from this version's section of the changelog, or from the Unreleased

@@ -8,8 +8,8 @@ import (
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-// BenchmarkEngine measures the load generator's cost per delivery against tools/floor, which runs
-// in a separate process. It reports the CPU time per delivery of this process (CPU) and of the
+// BenchmarkEngine measures the load generator's cost per delivery against tools/bench/floor, which
+// runs in a separate process. It reports the CPU time per delivery of this process (CPU) and of the
 // broker (floor-CPU).
 func BenchmarkEngine(b *testing.B) {
 	for name, s := range map[string]Scenario{

@@ -17,8 +17,8 @@ import (
 
 var floorBinary string
 
-// TestMain also serves as the entry point of worker processes. It builds tools/floor, the minimal
-// forwarding broker that most tests run against.
+// TestMain also serves as the entry point of worker processes. It builds tools/bench/floor, the
+// minimal forwarding broker that most tests run against.
 func TestMain(m *testing.M) {
 	if len(os.Args) == 2 && os.Args[1] == "worker" {
 		if err := Work(os.Stdin, os.Stdout); err != nil {
@@ -32,7 +32,7 @@ func TestMain(m *testing.M) {
 		panic(err)
 	}
 	floorBinary = filepath.Join(dir, "floor")
-	if out, err := exec.Command("go", "build", "-o", floorBinary, "../../../tools/floor").CombinedOutput(); err != nil {
+	if out, err := exec.Command("go", "build", "-o", floorBinary, "../../../tools/bench/floor").CombinedOutput(); err != nil {
 		panic(string(out))
 	}
 	code := m.Run()

@@ -10,7 +10,7 @@ import (
 )
 
 // Result is the outcome of a run. It is written by "millrace bench -o json" and read by "millrace
-// bench compare" and tools/ratio.
+// bench compare" and tools/bench/ratio.
 type Result struct {
 	Scenario Scenario `json:"scenario"`
 	// Label is a user-chosen name for the broker or build.

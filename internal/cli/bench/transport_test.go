@@ -12,6 +12,7 @@ import (
 
 	"github.com/gobwas/ws"
 	"github.com/gobwas/ws/wsutil"
+
 	"github.com/millrace-mq/millrace/test/testcert"
 	"github.com/millrace-mq/millrace/test/tier"
 )
@@ -27,7 +28,7 @@ func certificate(t *testing.T) (tls.Certificate, string) {
 	return c, file
 }
 
-// serveTransport accepts connections and proxies them to the tools/floor broker.
+// serveTransport accepts connections and proxies them to the tools/bench/floor broker.
 func serveTransport(t *testing.T, l net.Listener, floor string, socket bool) {
 	t.Helper()
 	t.Cleanup(func() { l.Close() })

@@ -10,11 +10,11 @@ import (
 //
 // A lightly loaded node wakes up for every packet. A second thread then costs more than it gains,
 // because each packet wakes a thread on another CPU. At 5,000 messages/s over 50
-// publisher/subscriber pairs, two loops cost 1.4 times as much as the baseline in tools/floor, and
-// one loop costs 1.26 times as much. The goroutine of loop 0 therefore also drives the other loops
-// while they are lightly loaded. Loop 0 is called the host, and the loops that it drives are its
-// guests. Each guest keeps its own connections, tasks, alarms and turns, so handlers see no
-// difference.
+// publisher/subscriber pairs, two loops cost 1.4 times as much as the baseline in
+// tools/bench/floor, and one loop costs 1.26 times as much. The goroutine of loop 0 therefore also
+// drives the other loops while they are lightly loaded. Loop 0 is called the host, and the loops
+// that it drives are its guests. Each guest keeps its own connections, tasks, alarms and turns, so
+// handlers see no difference.
 //
 // When the load rises and a CPU is available, the host releases its guests to their own goroutines.
 // If other processes then take that CPU (see cpuContention), the loops become guests again. The
