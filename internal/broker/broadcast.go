@@ -122,7 +122,7 @@ func (p *Publication) startBroadcast(n int) bool {
 	if n < b.o.BroadcastFrom || p.origin != nil || p.premerged || p.durableOnly && p.shards&(p.shards-1) == 0 {
 		return false
 	}
-	x := &broadcast{m: p.m.Keep(), blob: p.blob, shards: p.shards & p.localShards, durableOnly: p.durableOnly, lastAttempt: p.lastAttempt}
+	x := &broadcast{m: p.m.Keep(), blob: p.blob, shards: p.shards & p.localShards, durableOnly: p.durableOnly, lastAttempt: p.sender == senderGone}
 	filters := p.listMatchedFilters()
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -139,7 +139,7 @@ func (p *Publication) startBroadcast(n int) bool {
 		p.waiter().Expect()
 		x.pending = p.pending
 	}
-	if p.lastAttempt {
+	if p.sender == senderGone {
 		x.retries = new(willShardDeliveries)
 	}
 	if x.m.Size() >= minSharedEncoding {
@@ -211,11 +211,11 @@ func (p *broadcastPass) isFull() bool {
 // *waiters a function that resumes that sender.
 func (p *Publication) pausePublisher(waiters *[]func()) {
 	switch c := p.w.reading; {
-	case p.fromPeer:
+	case p.sender == senderPeer:
 		resumed := make(chan struct{})
 		p.w.peerResumed = resumed
 		*waiters = append(*waiters, func() { close(resumed) })
-	case p.acknowledged && c != nil && c != p.w.closing && c.PauseReading(stopQuantum):
+	case p.sender == senderClient && c != nil && c != p.w.closing && c.PauseReading(stopQuantum):
 		*waiters = append(*waiters, func() { c.Post((*resumeAfterYield)(c)) })
 	}
 }

@@ -135,7 +135,10 @@ func (w *Worker) deliverBatch(c *Client, subs []*subscription, batch []*broadcas
 	p, cost := w.broadcast.p, 0
 	for _, x := range batch {
 		p.m, p.waits, p.pending, p.blob, p.retries = x.m, x.pending != nil, x.pending, x.blob, x.retries
-		p.shards, p.localShards, p.durableOnly, p.lastAttempt = x.shards, x.shards, x.durableOnly, x.lastAttempt
+		p.shards, p.localShards, p.durableOnly, p.sender = x.shards, x.shards, x.durableOnly, senderBroker
+		if x.lastAttempt {
+			p.sender = senderGone
+		}
 		same := &p.plain
 		if encoded != nil {
 			same = &encoded[x.index]

@@ -567,7 +567,7 @@ func milliseconds(ms int64) time.Duration { return time.Duration(ms) * time.Mill
 // not the argument, to isWaitingFor and resumeWith.
 func (c *Connection) suspend(pending *pendingConnect) *pendingConnect {
 	own := pending.ensureOwned()
-	own.paused = true
+	own.hold = connectPaused
 	c.state = connWaiting
 	c.ensureRare().connect = own
 	c.conn.Pause()

@@ -277,7 +277,7 @@ func (c *Connection) completeAttach(w *Worker, client *Client, pending *pendingC
 	if owned != nil && owned.Shared() && owned.Closed() {
 		go w.b.removeIfInShard(client, owned) // returns once the client is removed
 	}
-	if pending.paused {
+	if pending.hold == connectPaused {
 		c.conn.Resume()
 	}
 	c.beginSupervision(w, pending)
@@ -358,7 +358,7 @@ func (c *Connection) confirmConnect(w *Worker, owned *sessionstore.Shard, pendin
 	if accept.Identity {
 		c.ensureRare().resend.onRefusal, c.ensureRare().connector = true, true
 	}
-	if pending.forwarded || pending.reattach != nil {
+	if pending.isForwarded() || pending.reattach != nil {
 		if x := session.CompletedExchange(pending.packet); x != nil {
 			c.ensureRare().exchange = x
 		}

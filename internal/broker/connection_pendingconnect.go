@@ -25,11 +25,9 @@ type pendingConnect struct {
 	refusal     error               // why a review has refused the client, here or on the proxy
 	// accessVersion is the version of users and ACL rules that the session's owner must have.
 	accessVersion uint64
-	cachedLogin   bool             // Access answered from its cache
-	paused        bool             // reading from the connection is paused
-	owned         bool             // body is a private copy
-	forwarded     bool             // another node authenticated and forwarded the client
-	proxyTracks   bool             // the forwarding node can reattach the connection
+	cachedLogin   bool // Access answered from its cache
+	hold          connectHold
+	origin        connectOrigin
 	discards      bool             // see forwardedConnectHeader.Discards
 	reattach      *reattachRequest // nil for a CONNECT from the client
 	// local means that this node serves the client itself instead of forwarding the connection to
@@ -43,13 +41,35 @@ type pendingConnect struct {
 	flappingChecked bool // refuseIfFlapping has accepted the CONNECT
 }
 
+// connectHold says how a pendingConnect is kept. It only advances: from connectBorrowed to
+// connectCopied in ensureOwned, and to connectPaused in Connection.suspend.
+type connectHold uint8
+
+const (
+	connectBorrowed connectHold = iota // body points into the read buffer
+	connectCopied                      // body is a private copy
+	connectPaused                      // and reading from the connection is paused
+)
+
+// connectOrigin says where a CONNECT comes from. It never changes.
+type connectOrigin uint8
+
+const (
+	fromSocket        connectOrigin = iota
+	fromProxy                       // another node authenticated and forwarded the client
+	fromTrackingProxy               // and that node can reattach the connection
+)
+
+// isForwarded reports whether the client's socket is on another node.
+func (p *pendingConnect) isForwarded() bool { return p.origin != fromSocket }
+
 // ensureOwned returns p if it owns its bytes, and otherwise a copy that does.
 func (p *pendingConnect) ensureOwned() *pendingConnect {
-	if p.owned {
+	if p.hold != connectBorrowed {
 		return p
 	}
 	o := *p
-	o.packet, o.body, o.owned = new(mqtt.Connect), slices.Clone(p.body), true
+	o.packet, o.body, o.hold = new(mqtt.Connect), slices.Clone(p.body), connectCopied
 	if err := o.packet.Decode(o.body); err != nil {
 		panic("broker: failed to decode a copy of a valid CONNECT: " + err.Error())
 	}

@@ -45,7 +45,7 @@ func (b *Broker) canTrack(pending *pendingConnect) bool {
 // newToken returns the reattachment token to store with the session for a new connection. It
 // returns 0 if the connection cannot be reattached.
 func (b *Broker) newToken(pending *pendingConnect) uint64 {
-	if pending.proxyTracks || !pending.forwarded && b.canTrack(pending) {
+	if pending.origin == fromTrackingProxy || pending.origin == fromSocket && b.canTrack(pending) {
 		return rand.Uint64() | 1
 	}
 	return 0
@@ -71,7 +71,7 @@ func (c *Connection) beginTracking(w *Worker, pending *pendingConnect) {
 		return
 	}
 	a := attachment{d.token, d.shard.Term, client.sess.Limits().DigestAnnounced(c.version)}
-	if d.inputPaused = false; pending.forwarded {
+	if d.inputPaused = false; pending.isForwarded() {
 		c.tracking = trackedByProxy
 		sendAttached(w.turn, c.conn, a, d.restored)
 		return
@@ -302,7 +302,7 @@ func (c *Connection) prepareReattach(k *connectionTracker) (*pendingConnect, err
 	}
 	c.conn.Pause()
 	c.conn.Unread(input)
-	pending := &pendingConnect{packet: new(mqtt.Connect), body: k.connect, paused: true, owned: true, reattach: &reattachRequest{k.attachment, &k.state}}
+	pending := &pendingConnect{packet: new(mqtt.Connect), body: k.connect, hold: connectPaused, reattach: &reattachRequest{k.attachment, &k.state}}
 	if c.rare.peer = k.identity; k.identity == nil {
 		c.rare.peer = c.newIdentity(k.clientID, "")
 	}

@@ -196,12 +196,17 @@ func (w *Worker) routeFromOutbox(o *qos2OutboxRouting, isRecovered bool) {
 			w.setTimestamp(o.m)
 		}
 		p := o.begin(w)
-		p.maybeDuplicate, p.inherited, p.acknowledged, p.reserved = p.maybeDuplicate || isRecovered, isRecovered, o.s != nil, o.reserved
+		if p.reserved = o.reserved; isRecovered {
+			p.repeat = maybeInherited
+		}
+		if o.s != nil {
+			p.sender = senderClient
+		}
 		n, err := p.publish()
 		switch {
 		case err != nil:
 			w.b.o.Log.Warn("failed to store retained message", "topic", string(o.m.Topic), "error", err)
-			if p.acknowledged {
+			if p.sender == senderClient {
 				r = RefusedWith(err)
 			}
 		case n == 0:
@@ -238,7 +243,7 @@ func (o *qos2OutboxRouting) begin(w *Worker) *Publication {
 	p := w.Begin(o.m)
 	if p.origin = &o.origin; w.b.sessions.Shared() {
 		o.origin.Floor = o.shard.Floor(o.origin.Lane)
-		p.maybeDuplicate, p.waits, p.pending = true, true, o.arrival
+		p.repeat, p.waits, p.pending = maybeRepeated, true, o.arrival
 	}
 	return p
 }

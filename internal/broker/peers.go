@@ -209,7 +209,7 @@ func (p *Publication) setRetainedIfNewest(m *message.Message) (version uint64, e
 		_, err := p.setRetained(m)
 		return err
 	})
-	if err == nil && p.fromPeer && len(m.Payload) > 0 && p.w.b.sessions != nil && p.w.b.peers.DeferRetained(p.version) {
+	if err == nil && p.sender == senderPeer && len(m.Payload) > 0 && p.w.b.sessions != nil && p.w.b.peers.DeferRetained(p.version) {
 		err = errWriteDeferred
 	}
 	return p.version, err
@@ -289,7 +289,7 @@ func (b *Broker) DeliverToGroup(m *message.Message, with SharedGroupKey, place s
 		p := b.worker(t).Begin(m)
 		p.pending, p.waits = a, true
 		if place.Seq != 0 {
-			p.origin, p.maybeDuplicate = &place, true
+			p.setOrigin(&place)
 		}
 		if found = p.deliverToGroup(with); found == MemberFound {
 			p.w.Count(SharedMoved, 1)
@@ -485,10 +485,11 @@ type EmptySharedGroup struct {
 func (r *PeerReceiver) Deliver(m *message.Message, to *LocalRecipients, then func(PeerDeliveryResult)) (o PeerDeliveryResult, waits bool) {
 	m.Stamp = to.Stamp
 	p := r.w.Begin(m)
-	p.waits, p.fromPeer, p.shards, p.durableOnly = m.QoS > 0, true, to.Shards, !to.Clean
+	p.sender, p.waits = senderPeer, m.QoS > 0
+	p.shards, p.durableOnly = to.Shards, !to.Clean
 	if to.Origin.Seq != 0 {
 		place := to.Origin
-		p.origin, p.maybeDuplicate = &place, true
+		p.setOrigin(&place)
 	}
 	if p.version = to.Version; p.version != 0 {
 		p.w.retaining.Add(1)
@@ -559,7 +560,7 @@ func (b *Broker) DeliverHeld(m *message.Message, place sessionstore.OutboxOrigin
 		p := w.Begin(m)
 		p.shards, p.durableOnly, p.waits, p.pending = 1<<shard, true, true, a
 		if place.Seq != 0 {
-			p.origin, p.maybeDuplicate = &place, true
+			p.setOrigin(&place)
 		}
 		p.match()
 		p.localShards |= 1 << shard

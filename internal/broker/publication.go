@@ -16,60 +16,92 @@ import (
 // closures per message.
 type Publication struct {
 	w *Worker
-	m *message.Message // its bytes may be borrowed from a read buffer
+	publicationState
 
-	acknowledged bool // the publisher receives the outcome and can resend the message
-	// lastAttempt is set if no publisher would resend the message after a failure. That is the case
-	// for a will message. It is also the case for a shared subscription message that is reassigned
-	// because the member it was meant for has left the group.
-	lastAttempt bool
-	ticket      session.AckTicket // 0 unless the publisher waits for an acknowledgement
-	waits       bool              // the acknowledgement waits until the message is on disk
-	pending     *pendingAck       // tracks outstanding writes; nil until there is one
-	inOutbox    bool              // the message was written to the outbox and is routed later
-	captured    bool              // at least one queue captures the message
-	forwarded   bool              // the message was forwarded to other nodes
-	// version orders a topic's retained messages across the cluster. It is 0 if the message is not
-	// retained or the node is standalone.
-	version  uint64
-	fromPeer bool // sent by a peer; that peer retries a failed shared subscription delivery
+	blob *sessionstore.MessageBlob // stored copy shared by all sessions; nil outside of route
+
+	// The result of matching, which is valid while publicationState.matched is true.
+	matches     topic.Matches[subscription]
+	premerged   bool   // matches holds a set from the match cache, not sets of the router
+	localShards uint64 // bit mask of the shards that this node served at match time
+
+	// Buffers and caches that outlast a message.
+	missing int // durable subscriptions that matchesDurable still has to find
+	cache   *matchCache
+	merged  overlapMerger
+	plain   encodedPublishCache
+	burst   burstState
+	filters []string // scratch buffer for listMatchedFilters
+
+	// Method values, bound once to avoid allocations.
+	deliver, merge, isOnline, isEligible, isDurable func(*subscription) bool
+}
+
+// publicationState is the part of a Publication that belongs to one message.
+type publicationState struct {
+	m      *message.Message // its bytes may be borrowed from a read buffer
+	sender senderKind
+	repeat repeatKind
+
+	// The acknowledgement.
+	ticket  session.AckTicket    // 0 unless the publisher waits for an acknowledgement
+	waits   bool                 // the acknowledgement waits until the message is on disk
+	pending *pendingAck          // tracks outstanding writes; nil until there is one
+	retries *willShardDeliveries // per-shard waiters created by waiterIn
 
 	// Position in the publisher's outbox; nil if the message is not from one.
 	origin   *sessionstore.OutboxOrigin
 	reserved *reservedSpace // space reserved for an outbox message; may be nil
-	// maybeDuplicate is set if the message may have been routed before. Shards detect a duplicate
-	// by its outbox position.
-	maybeDuplicate bool
-	// inherited is set if the message may already have been routed by a previous owner of the
-	// publisher's shard. In that case, members of shared subscription groups may already have
-	// received the message.
-	inherited bool
+	// version orders a topic's retained messages across the cluster. It is 0 if the message is not
+	// retained or the node is standalone.
+	version uint64
+
 	// shards is a bit mask of the shards whose durable sessions receive the message. It is usually
 	// allShards.
 	shards uint64
 	// durableOnly skips non-durable sessions, which have already received the message.
 	durableOnly bool
-	blob        *sessionstore.MessageBlob // stored copy shared by all sessions; usually nil
 	// The avoid field is a client that has left a shared subscription group. That client must not
 	// be picked to receive the message.
-	avoid     *Client
-	delivered localDeliveryState   // cached result of wasDelivered
-	retries   *willShardDeliveries // per-shard waiters created by waiterIn
+	avoid *Client
 
-	matched     bool   // whether matches is valid for this message
-	premerged   bool   // matches holds a set from the match cache, not sets of the router
-	localShards uint64 // bit mask of the shards that this node served at match time
-	matches     topic.Matches[subscription]
-	missing     int // durable subscriptions that matchesDurable still has to find
-	cache       *matchCache
-	cacheFill   *matchCacheEntry // cache entry to fill with the match result; usually nil
-	merged      overlapMerger
-	plain       encodedPublishCache
-	burst       burstState
-	filters     []string // scratch buffer for listMatchedFilters
+	// What routing has found or done so far.
+	matched   bool               // Publication.matches is valid for this message
+	cacheFill *matchCacheEntry   // cache entry to fill with the match result; usually nil
+	delivered localDeliveryState // cached result of wasDelivered
+	inOutbox  bool               // the message was written to the outbox and is routed later
+	captured  bool               // at least one queue captures the message
+	forwarded bool               // the message was forwarded to other nodes
+}
 
-	// Method values, bound once to avoid allocations.
-	deliver, merge, isOnline, isEligible, isDurable func(*subscription) bool
+// senderKind says who would send a message again after a failure.
+type senderKind uint8
+
+const (
+	// senderBroker: the broker repeats the message if it must, as for a recovered outbox.
+	senderBroker senderKind = iota
+	senderClient            // the publisher receives the outcome and can resend the message
+	senderPeer              // the peer retries a failed shared subscription delivery
+	// senderGone: nobody would. That is the case for a will, an event, and a shared subscription
+	// message that is reassigned because its member has left the group.
+	senderGone
+)
+
+// repeatKind says whether a message may have been routed before. Each kind includes the ones before
+// it.
+type repeatKind uint8
+
+const (
+	firstRouting  repeatKind = iota
+	maybeRepeated            // shards detect a duplicate by its outbox position
+	// maybeInherited: a previous owner of the publisher's shard may have routed the message, also
+	// to members of shared subscription groups.
+	maybeInherited
+)
+
+// setOrigin sets the outbox position by which shards detect that they already have the message.
+func (p *publicationState) setOrigin(origin *sessionstore.OutboxOrigin) {
+	p.origin, p.repeat = origin, max(p.repeat, maybeRepeated)
 }
 
 func newPublication(w *Worker) *Publication {
@@ -84,10 +116,7 @@ func newPublication(w *Worker) *Publication {
 // becomes invalid.
 func (w *Worker) Begin(m *message.Message) *Publication {
 	p := w.current
-	p.m = m
-	p.acknowledged, p.waits, p.pending, p.inOutbox, p.captured, p.version, p.fromPeer = false, false, nil, false, false, 0, false
-	p.origin, p.maybeDuplicate, p.inherited, p.shards, p.durableOnly, p.avoid, p.delivered, p.matched = nil, false, false, allShards, false, nil, deliveryUnchecked, false
-	p.cacheFill, p.lastAttempt, p.retries, p.forwarded, p.reserved, p.ticket = nil, false, nil, false, nil, 0
+	p.publicationState = publicationState{m: m, shards: allShards}
 	p.plain.reset()
 	return p
 }
@@ -95,10 +124,10 @@ func (w *Worker) Begin(m *message.Message) *Publication {
 // Inherited reports whether the message may already have been routed by a previous owner of the
 // publisher's shard. If so, members of shared subscription groups may already have received the
 // message.
-func (p *Publication) Inherited() bool { return p.inherited }
+func (p *Publication) Inherited() bool { return p.repeat == maybeInherited }
 
 // LastAttempt reports whether the message has no publisher that would resend it after a failure.
-func (p *Publication) LastAttempt() bool { return p.lastAttempt }
+func (p *Publication) LastAttempt() bool { return p.sender == senderGone }
 
 // Message returns the message being published.
 func (p *Publication) Message() *message.Message { return p.m }

@@ -139,7 +139,7 @@ func (c *Connection) beginPublication(w *Worker, packet *mqtt.Publish) *Publicat
 		}
 	}
 	p := w.Begin(m)
-	p.acknowledged, p.waits = true, true
+	p.sender, p.waits = senderClient, true
 	return p
 }
 

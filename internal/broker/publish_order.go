@@ -50,7 +50,7 @@ func (p *Publication) Sequence() *PublishSequence {
 // publisher returns the connection that published the message, or nil in the cases where Sequence
 // returns nil.
 func (p *Publication) publisher() *Connection {
-	if p.w.peers == nil || p.m.QoS == 0 || !p.acknowledged || p.origin != nil {
+	if p.w.peers == nil || p.m.QoS == 0 || p.sender != senderClient || p.origin != nil {
 		return nil
 	}
 	return p.w.reading

@@ -48,7 +48,7 @@ func (p *Publication) publish() (receivers int, err error) {
 		}
 		if err != nil {
 			p.w.Count(RetainedRefused, 1)
-			if p.acknowledged && p.m.QoS > 0 {
+			if p.sender == senderClient && p.m.QoS > 0 {
 				return 0, err
 			}
 			p.reportNotRetained()
@@ -87,13 +87,14 @@ func (p *Publication) retain() error {
 	if m.QoS > 0 { // QoS 0 has no acknowledgement to defer
 		waiter = p.waiter()
 	}
-	if waiter == nil && p.lastAttempt { // a will cannot be rejected, so it may use the disk reserve
+	// A will cannot be rejected, so it may use the disk reserve.
+	if waiter == nil && p.sender == senderGone {
 		waiter = absentWaiter{}
 	}
 	// Replaceable lets the store skip the write if a later message replaces this one. Allow that
 	// only for a QoS 0 message that is not a will. A will must be written promptly, because its
 	// session deletes the will as soon as it is published.
-	_, err := shard.Retain(sessionstore.CommitWaiters{First: waiter, Replaceable: m.QoS == 0 && !p.lastAttempt}, m, p.origin, set)
+	_, err := shard.Retain(sessionstore.CommitWaiters{First: waiter, Replaceable: m.QoS == 0 && p.sender != senderGone}, m, p.origin, set)
 	p.w.MarkDirty()
 	if err == errWriteDeferred {
 		return nil
@@ -171,7 +172,7 @@ func (p *Publication) countDurable(s *subscription) bool {
 
 // isDuplicateIn reports whether the message is an outbox message that shard s has already received.
 func (p *Publication) isDuplicateIn(s *sessionstore.Shard) bool {
-	return p.maybeDuplicate && s.Repeated(p.origin)
+	return p.repeat != firstRouting && s.Repeated(p.origin)
 }
 
 // localDeliveryState records whether an outbox message was already delivered to this node's
@@ -189,7 +190,7 @@ const (
 // did not remove it from the outbox. The first call also marks the message as delivered for later
 // publications.
 func (p *Publication) wasDelivered() bool {
-	if !p.maybeDuplicate {
+	if p.repeat == firstRouting {
 		return false
 	}
 	if p.delivered == deliveryUnchecked {
@@ -269,7 +270,7 @@ func (p *Publication) end() {
 func (p *Publication) deliverToMember(s *subscription) {
 	p.shards, p.localShards, p.durableOnly = allShards, allShards, false
 	from, ok := sharedSource(s)
-	if p.origin == nil && !p.lastAttempt || p.w.peers == nil || !ok {
+	if p.origin == nil && p.sender != senderGone || p.w.peers == nil || !ok {
 		p.deliverTo(s)
 		return
 	}
@@ -278,15 +279,16 @@ func (p *Publication) deliverToMember(s *subscription) {
 		p.deliverOrMove(s, with, sessionstore.OutboxOrigin{})
 		return
 	}
-	place, again, had, of := p.origin, p.maybeDuplicate, p.delivered, p.origin.OfGroup(from.whole)
-	p.origin, p.maybeDuplicate, p.delivered = &of, true, deliveryUnchecked
-	if p.fromPeer {
+	place, again, had, of := p.origin, p.repeat, p.delivered, p.origin.OfGroup(from.whole)
+	p.setOrigin(&of)
+	p.delivered = deliveryUnchecked
+	if p.sender == senderPeer {
 		p.deliverTo(s)
 		p.recordOutboxArrival()
 	} else {
 		p.deliverOrMove(s, with, place.Copy())
 	}
-	p.origin, p.maybeDuplicate, p.delivered = place, again, had
+	p.origin, p.repeat, p.delivered = place, again, had
 }
 
 // deliverOrMove delivers the message to s, a member of a shared subscription group. If this node
@@ -297,12 +299,15 @@ func (p *Publication) deliverOrMove(s *subscription, with SharedGroupKey, place 
 	if to != nil {
 		to.Expect()
 	}
-	pending, waits, last := p.pending, p.waits, p.lastAttempt
-	p.pending, p.waits, p.lastAttempt = p.w.b.newMemberDeliveryAck(p.m.Keep(), with, place, to), true, false
+	pending, waits, sender := p.pending, p.waits, p.sender
+	p.pending, p.waits = p.w.b.newMemberDeliveryAck(p.m.Keep(), with, place, to), true
+	if sender == senderGone {
+		p.sender = senderBroker // p.pending repeats the delivery
+	}
 	p.deliverTo(s)
 	p.recordOutboxArrival()
 	p.pending.Done(0, nil)
-	p.pending, p.waits, p.lastAttempt = pending, waits, last
+	p.pending, p.waits, p.sender = pending, waits, sender
 }
 
 // deliverTo delivers the message to one subscription, after any earlier broadcasts. It returns true

@@ -180,7 +180,8 @@ func (w *Worker) reassignReturned(from *Client, left []session.ReturnedMessage, 
 		case *sharedSubscriptionSource:
 			if t.Message != nil {
 				p := w.Begin(t.Message)
-				p.waits, p.pending, p.avoid, p.lastAttempt = s != nil, s, from, true
+				p.sender, p.avoid = senderGone, from
+				p.waits, p.pending = s != nil, s
 				p.reassignToGroup(source)
 			}
 		}

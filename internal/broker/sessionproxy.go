@@ -87,11 +87,11 @@ func (c *Connection) forwardToOwner(w *Worker, pending *pendingConnect) bool {
 	}
 	probe := pending.reattach == nil && b.limits.Load().Session.ExpiryOf(p) == 0
 	shard := sessionstore.ShardOf(pending.id())
-	waits := !probe && !pending.forwarded && b.mustWait(shard, pending)
+	waits := !probe && !pending.isForwarded() && b.mustWait(shard, pending)
 	switch {
 	case !waits && b.sessions.Shard(shard) != nil, probe && pending.assigned != "":
 		return false
-	case pending.forwarded:
+	case pending.isForwarded():
 		c.closeForRetry(w)
 		return true
 	}

@@ -369,8 +369,11 @@ func (s *muxServer) Opened(c *netpoll.Conn, hello []byte) netpoll.Handler {
 	if err == nil {
 		err = packet.Decode(v.Connect)
 	}
-	pending := &pendingConnect{packet: packet, body: v.Connect, assigned: v.Assigned, step: v.Step, refusal: v.Refusal, accessVersion: v.AccessVersion, paused: true, owned: true, forwarded: true}
-	packet.HasWill, pending.proxyTracks, pending.reattach, pending.discards = v.HasWill, v.Tracks, v.Reattach, v.Discards
+	pending := &pendingConnect{packet: packet, body: v.Connect, assigned: v.Assigned, step: v.Step, refusal: v.Refusal, accessVersion: v.AccessVersion, hold: connectPaused, origin: fromProxy}
+	packet.HasWill, pending.reattach, pending.discards = v.HasWill, v.Reattach, v.Discards
+	if v.Tracks {
+		pending.origin = fromTrackingProxy
+	}
 	var peer *ClientIdentity
 	if err == nil {
 		peer, err = b.decodeIdentity(v.Peer)

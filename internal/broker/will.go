@@ -70,7 +70,8 @@ func (w *Worker) countWill(client string, m *message.Message) {
 // version if that is 0; see Broker.PublishWill.
 func (w *Worker) publishWillNow(clientID string, m *message.Message, s *pendingAck, version uint64) {
 	p := w.Begin(m)
-	p.waits, p.pending, p.lastAttempt, p.version = s != nil, s, true, version
+	p.sender, p.version = senderGone, version
+	p.waits, p.pending = s != nil, s
 	if _, err := p.publish(); err != nil {
 		w.b.o.Log.Warn("failed to retain will message", "client", clientID, "error", err)
 	}
@@ -88,7 +89,7 @@ func (w *Worker) publishWillNow(clientID string, m *message.Message, s *pendingA
 // has the will.
 func (p *Publication) needsWillOrigin() bool {
 	b := p.w.b
-	return p.lastAttempt && p.m.QoS == 2 && b.peers != nil && b.sessions != nil && b.sessions.Shared() && b.allows(feature.WillOrigins)
+	return p.sender == senderGone && p.m.QoS == 2 && b.peers != nil && b.sessions != nil && b.sessions.Shared() && b.allows(feature.WillOrigins)
 }
 
 // routeWillOnce is like route, but gives the will a substitute outbox position for its deliveries
@@ -101,7 +102,7 @@ func (p *Publication) routeWillOnce() int {
 	p.shards = 0
 	n := p.route()
 	origin := p.w.b.peers.NewWillOrigin()
-	p.origin, p.maybeDuplicate = &origin, true
+	p.setOrigin(&origin)
 	n = max(n, p.routeToShards(allShards))
 	origin.Arrive(p.waiterIn)
 	p.w.MarkDirty()
@@ -121,10 +122,10 @@ func (absentWaiter) Done(uint64, error) (again bool) { return false }
 
 // waiterIn returns the waiter for the message's commit in shard s, or nil.
 func (p *Publication) waiterIn(s *sessionstore.Shard) sessionstore.CommitWaiter {
-	if p.lastAttempt && !s.Shared() && !p.waits {
+	if p.sender == senderGone && !s.Shared() && !p.waits {
 		return absentWaiter{}
 	}
-	if !p.lastAttempt || !s.Shared() {
+	if p.sender != senderGone || !s.Shared() {
 		return p.waiter()
 	}
 	if p.retries == nil {

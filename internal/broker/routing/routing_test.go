@@ -183,7 +183,7 @@ func TestShardDoesNotWaitForGroups(t *testing.T) {
 	const shard = 3
 	n, before := untimed(), &peerNode{number: 1}
 	s, o := &n.shards[shard], &before.out
-	s.owner, s.direct = before, true
+	s.phase, s.owner = peerServing, before
 	o.sent.reset()
 	for i, one := range []unackedForward{{sharedGroups: []broker.SharedGroupKey{{Group: "g", Filter: "a"}}}, {shards: s.bit()}, {shards: s.bit()}, {shards: s.bit()}} {
 		one.outgoingMessage, one.needsResult = newTestMessage(string(rune('1'+i)), new(resultRecorder)), true
@@ -351,7 +351,7 @@ func TestEarlyOwnerAnnouncementIsKept(t *testing.T) {
 	} {
 		n, next := untimed(), &peerNode{number: 2}
 		s := &n.shards[shard]
-		s.here, s.direct = true, true
+		s.phase = selfServing
 		if !s.applyFilterSet(next, term+1, 0, &frameReader{}) {
 			t.Fatal("the next owner is not heard")
 		}

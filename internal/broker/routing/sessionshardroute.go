@@ -35,10 +35,9 @@ type sessionShardRoute struct {
 	term          atomic.Uint64 // highest known Raft term of an owner of the shard
 
 	mu     sync.Mutex // guards the fields below; acquired before localFilters.mu and peerStream.mu
-	owner  *peerNode  // nil if the owner is this node or unknown
-	here   bool       // this node is the owner
-	direct bool       // new messages go directly to the owner instead of waiting here
-	former *peerNode  // previous owner while its results are outstanding; otherwise nil
+	phase  routePhase
+	owner  *peerNode // nil unless phase is peerResuming or peerServing
+	former *peerNode // previous owner while its results are outstanding; otherwise nil
 	// The "ending" field is set while this node is a former owner of the shard and is still waiting
 	// for the outcome of some messages that it delivered locally.
 	ending     bool
@@ -47,6 +46,27 @@ type sessionShardRoute struct {
 	delivering bool              // deliverBacklog is running
 	served     chan struct{}
 }
+
+// routePhase says where a shard's messages go. In the two serving phases they go directly to the
+// owner. In the others they wait in the route.
+//
+//	ownerUnknown -> peerResuming  a peer announces itself (setOwner)
+//	peerResuming -> peerServing   the previous owner has drained, and the backlog is sent (flushBacklog)
+//	ownerUnknown -> selfOpening   this node has loaded the shard (Opened)
+//	selfOpening  -> selfServing   the previous owner has drained, and the backlog is delivered
+//	any          -> ownerUnknown  the owner leaves, fails or is replaced (clearOwner)
+type routePhase uint8
+
+const (
+	ownerUnknown routePhase = iota
+	peerResuming
+	peerServing
+	selfOpening
+	selfServing
+)
+
+// isLocal reports whether this node is the owner.
+func (p routePhase) isLocal() bool { return p == selfOpening || p == selfServing }
 
 func (s *sessionShardRoute) bit() uint64 { return 1 << s.number }
 
@@ -112,7 +132,7 @@ func (n *PeerNodes) Opened(ctx context.Context, number int, term uint64) {
 		return // the shard already has a newer owner; the broker will detect that
 	}
 	s.clearOwner()
-	s.here, s.served = true, served
+	s.phase, s.served = selfOpening, served
 	s.flushBacklog()
 	s.mu.Unlock()
 	select {
@@ -184,7 +204,7 @@ func (n *PeerNodes) Leaving(shard int) {
 	s := &n.shards[shard]
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.here && !s.ending { // ignore a late call about an earlier period of ownership
+	if s.phase.isLocal() && !s.ending { // ignore a late call about an earlier period of ownership
 		s.clearOwner()
 	}
 }
@@ -196,7 +216,7 @@ func (n *PeerNodes) Closing(shards uint64) {
 		i := bits.TrailingZeros64(left)
 		s, o := &n.shards[i], &n.own[i]
 		s.mu.Lock()
-		if s.here { // do not clear a new owner, because it announces itself only once
+		if s.phase.isLocal() { // do not clear a new owner, because it announces itself only once
 			s.clearOwner()
 		}
 		s.mu.Unlock()
@@ -251,14 +271,14 @@ func (n *PeerNodes) handleShardsLeft(o *peerNode, shards uint64) {
 func (s *sessionShardRoute) currentOwner() (owner *peerNode, here bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.owner, s.here && s.direct
+	return s.owner, s.phase == selfServing
 }
 
 // ownerless reports whether the shard has no known owner.
 func (s *sessionShardRoute) ownerless() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.owner == nil && !s.here
+	return s.phase == ownerUnknown
 }
 
 // setOwner records that a peer owns the shard, and sends it the waiting messages if possible.
@@ -267,7 +287,7 @@ func (s *sessionShardRoute) setOwner(owner *peerNode) {
 	defer s.mu.Unlock()
 	if s.owner != owner {
 		s.clearOwner()
-		s.owner = owner
+		s.phase, s.owner = peerResuming, owner
 	}
 	s.flushBacklog()
 }
@@ -275,14 +295,14 @@ func (s *sessionShardRoute) setOwner(owner *peerNode) {
 // clearOwner removes the current owner. Messages then wait until there is a new owner and all
 // results from the old one have arrived. The caller must hold s.mu.
 func (s *sessionShardRoute) clearOwner() {
-	if s.direct && s.owner != nil && s.owner.out.removeShard(s.number) {
+	if s.phase == peerServing && s.owner.out.removeShard(s.number) {
 		s.former = s.owner
 	}
-	if s.here && !s.delivering { // while deliverBacklog runs, it unblocks Opened itself
+	if s.phase.isLocal() && !s.delivering { // while deliverBacklog runs, it unblocks Opened itself
 		s.unblockOpened() // the waiting messages stay queued for the next owner
 	}
-	s.ending = s.ending || s.here
-	s.owner, s.here, s.direct = nil, false, false
+	s.ending = s.ending || s.phase.isLocal()
+	s.phase, s.owner = ownerUnknown, nil
 }
 
 // handleShardsDrained records that o has returned all outstanding results for the given shards,
@@ -305,7 +325,7 @@ func (n *PeerNodes) handleShardsDrained(o *peerNode, shards uint64) {
 func (s *sessionShardRoute) requeue(l outgoingMessage) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if by := l.refusedBy; by != nil && s.direct && s.owner == by {
+	if by := l.refusedBy; s.phase == peerServing && s.owner == by {
 		s.clearOwner()
 		// After a delay, check whether the peer still owns the shard by requesting the shard's
 		// filters. Only an owner responds, and its response announces its ownership again. The
@@ -331,7 +351,7 @@ const ownerRecheckDelay = 20 * time.Millisecond
 func (s *sessionShardRoute) enqueue(p *broker.Publication) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.direct && s.here {
+	if s.phase == selfServing {
 		return false
 	}
 	s.backlog = append(s.backlog, s.n.beginWait(newOutgoingMessage(p)))
@@ -345,13 +365,13 @@ func (s *sessionShardRoute) flushBacklog() {
 	switch {
 	case s.former != nil || s.ending:
 	case s.owner != nil:
-		if s.failBroken(); !s.direct || len(s.retries)+len(s.backlog) > 0 {
+		if s.failBroken(); s.phase == peerResuming || len(s.retries)+len(s.backlog) > 0 {
 			if s.owner.out.resumeShard(s.bit(), s.n.b.Now(), s.retries, s.backlog) {
 				s.drain()
-				s.direct = true
+				s.phase = peerServing
 			}
 		}
-	case s.here && !s.delivering && (!s.direct || len(s.retries) > 0):
+	case s.phase.isLocal() && !s.delivering && (s.phase == selfOpening || len(s.retries) > 0):
 		s.delivering = true
 		go s.deliverBacklog() // exits when the backlog is empty or the shard is lost
 	}
@@ -391,12 +411,12 @@ func (s *sessionShardRoute) deliverBacklog() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	defer func() { s.delivering = false }()
-	for s.here && !s.ending {
+	for s.phase.isLocal() && !s.ending {
 		s.failBroken()
 		all := s.drain()
 		if len(all) == 0 {
-			if !s.direct {
-				s.direct = true
+			if s.phase == selfOpening {
+				s.phase = selfServing
 				s.openedAt.Store(int64(time.Since(s.n.connects.began)))
 				s.n.b.SetServing(s.bit(), true)
 				s.n.announceOwnership(s)
@@ -411,7 +431,7 @@ func (s *sessionShardRoute) deliverBacklog() {
 		}
 		s.mu.Lock()
 	}
-	if !s.here {
+	if !s.phase.isLocal() {
 		s.unblockOpened() // the shard was lost again; the broker will detect that
 	}
 }
@@ -438,7 +458,7 @@ func (s *sessionShardRoute) deliverLocally(l outgoingMessage, opening chan struc
 		defer s.mu.Unlock()
 		// If the shard is still opening, this node has lost it before it could serve it. Clear the
 		// owner, so that messages wait for the next one.
-		if opening != nil && opening == s.served && s.here {
+		if opening != nil && opening == s.served && s.phase.isLocal() {
 			s.clearOwner()
 		}
 	}
