@@ -249,9 +249,6 @@ func (p *progressLine) showBytes(done, total int64) {
 	fmt.Fprintf(p.w, "\r%s: %s of %s, %d %%\x1b[K", p.label, formatBytes(done), formatBytes(total), 100*done/max(total, 1))
 }
 
-// showCount displays progress as a number of items.
-func (p *progressLine) showCount(done, total int64) { p.showText("%s: %d of %d", p.label, done, total) }
-
 // showText replaces the progress line with the formatted text.
 func (p *progressLine) showText(format string, args ...any) {
 	if p.terminal {

@@ -191,7 +191,7 @@ func (c *Connector) checkAgainstKind(ps *errorCollector, key string) {
 				users = append(users, k.plural)
 			}
 		}
-		if len(users) > 0 && !slices.Contains(kind.settings, f.key) && format(f.value) != format(defaults[i].value) {
+		if len(users) > 0 && !slices.Contains(kind.settings, f.key) && !f.value.IsZero() && format(f.value) != format(defaults[i].value) {
 			ps.add(key+"."+f.key, "applies only to "+joinWithAnd(users))
 		}
 	}
