@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"github.com/millrace-mq/millrace/internal/broker/insight"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -24,7 +25,7 @@ func (c *Connection) onAck(w *Worker, h mqtt.Header, body []byte) error {
 		return err
 	}
 	if w.traced() && (done || a.Code.IsError()) {
-		w.traceEvent(c, TraceEvent{What: "acknowledged", Client: client.id(), ID: a.PacketID, Code: a.Code})
+		w.traceEvent(c, insight.TraceEvent{What: "acknowledged", Client: client.id(), ID: a.PacketID, Code: a.Code})
 	}
 	w.afterAcks()
 	return nil

@@ -25,6 +25,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/broker/insight"
+
 	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/platform/telemetry"
@@ -132,9 +134,9 @@ type Broker struct {
 	authorCheck RetainedAuthorCheck
 	rechecker   RightsRechecker // likewise
 	peers       Peers           // nil on a standalone node
-	refusals    *refusalTracker
-	traces      traces
-	topTalkers  topTalkers
+	refusals    *insight.Refusals
+	traces      insight.Traces
+	topTalkers  insight.TopTalkers
 	logins      pendingLogins
 	sessions    *sessionstore.ShardSet // nil if sessions and retained messages are only in memory
 	// retainedState stores the retained messages. On a standalone node it is the same ShardSet as
@@ -166,7 +168,6 @@ type Broker struct {
 	hasRestrictedSubs atomic.Bool
 
 	drops      *drop.Reporter
-	dropTable  dropTable
 	dropLogged dropLogTimes
 
 	broadcasts broadcastState
@@ -193,7 +194,7 @@ type Broker struct {
 func New(o Options, poller *netpoll.Poller) *Broker {
 	b := &Broker{
 		o: o, poller: poller, loops: poller.Loops(), clients: newClientRegistry(), router: topic.NewRouter[subscription](),
-		retained: retained.New(o.Retained), refusals: newRefusalTracker(o.RefusalDelay), clock: poller.Clock(), seed: maphash.MakeSeed(), stop: make(chan struct{}),
+		retained: retained.New(o.Retained), refusals: insight.NewRefusals(o.RefusalDelay), clock: poller.Clock(), seed: maphash.MakeSeed(), stop: make(chan struct{}),
 	}
 	b.drops = drop.NewReporter((*dropObserver)(b))
 	b.authorCheck, _ = o.Access.(RetainedAuthorCheck)

@@ -179,11 +179,11 @@ func TestRefusalsAreListed(t *testing.T) {
 	for i := range 3 {
 		p.publish(mqtt.Publish{Topic: []byte("$SYS/x"), QoS: 1, PacketID: uint16(i + 1)})
 	}
-	list := r.Refusals("a", netip.Addr{}, 10)
+	list := r.Refusals().List("a", netip.Addr{}, 10)
 	if len(list) != 1 || list[0].What != "publish refused" || list[0].Times != 3 || list[0].About != "$SYS/x" || list[0].Why == "" || list[0].Last == 0 {
 		t.Errorf("%+v", list)
 	}
-	if len(r.Refusals("b", netip.Addr{}, 10))+len(r.Refusals("", netip.MustParseAddr("10.0.0.1"), 10)) > 0 {
+	if len(r.Refusals().List("b", netip.Addr{}, 10))+len(r.Refusals().List("", netip.MustParseAddr("10.0.0.1"), 10)) > 0 {
 		t.Error("refusals of others")
 	}
 }

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/broker/insight"
+
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
@@ -49,7 +51,7 @@ func (c *Connection) checkAckStall(w *Worker) bool {
 	ends := most > 0 && quiet >= most
 	if ends || quiet >= ackStallWarnAfter {
 		why := fmt.Sprintf("%d messages are in flight and %d more are queued", inflight, waiting)
-		c.recordRefusal(w, NotAcknowledged, client.id(), mqtt.ReceiveMaximumExceeded, false, "detail", why)
+		c.recordRefusal(w, insight.NotAcknowledged, client.id(), mqtt.ReceiveMaximumExceeded, false, "detail", why)
 	}
 	if ends {
 		c.closeWithReason(w, mqtt.QuotaExceeded, nameSetting("the client did not acknowledge its in-flight messages in time while more messages were queued", "limits.ack_timeout", most), "")

@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/broker/insight"
+
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -26,8 +28,8 @@ func TestStalledAcksAreReportedThenDisconnected(t *testing.T) {
 			l.ensureRare().acks.first -= after.Milliseconds()
 			l.Alarm(t)
 		})
-		for _, x := range r.Refusals("stuck", netip.Addr{}, 10) {
-			if x.What == NotAcknowledged {
+		for _, x := range r.Refusals().List("stuck", netip.Addr{}, 10) {
+			if x.What == insight.NotAcknowledged {
 				alarms += int(x.Times)
 			}
 		}

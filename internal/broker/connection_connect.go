@@ -5,6 +5,8 @@ import (
 	"net"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/broker/insight"
+
 	"github.com/millrace-mq/millrace/internal/history"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
@@ -181,7 +183,7 @@ func (c *Connection) closeForTakeover(w *Worker, by string) (wait time.Duration)
 	}
 	c.spareWillIfJustReattached(w)
 	detail := by + " took over from " + describeEndpoint(c.conn.RemoteAddr(), user)
-	wait = c.recordRefusal(w, TakenOver, c.clientID(), mqtt.SessionTakenOver, false, "detail", detail)
+	wait = c.recordRefusal(w, insight.TakenOver, c.clientID(), mqtt.SessionTakenOver, false, "detail", detail)
 	// Close the old connection ([MQTT-3.1.4-3]). The reason string omits the new connection's
 	// address, which only operators may see.
 	c.closeWithReason(w, mqtt.SessionTakenOver, "another connection is using the same client identifier", "")
@@ -321,7 +323,7 @@ func (c *Connection) logConnect(w *Worker, client *Client, resumed bool, accept 
 		if resumed {
 			how = "session resumed"
 		}
-		w.traceEvent(c, TraceEvent{What: "connected", Client: client.id(), Detail: how})
+		w.traceEvent(c, insight.TraceEvent{What: "connected", Client: client.id(), Detail: how})
 	}
 }
 

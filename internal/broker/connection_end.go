@@ -4,6 +4,8 @@ import (
 	"io"
 	"log/slog"
 
+	"github.com/millrace-mq/millrace/internal/broker/insight"
+
 	"github.com/millrace-mq/millrace/internal/history"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -86,7 +88,7 @@ func (c *Connection) detachClient(w *Worker, interrupted bool) {
 		w.b.flapping.countDisconnect(w, client.id(), c.end)
 	}
 	if w.traced() {
-		w.traceEvent(c, TraceEvent{What: "disconnected", Client: client.id(), Detail: c.end.String()})
+		w.traceEvent(c, insight.TraceEvent{What: "disconnected", Client: client.id(), Detail: c.end.String()})
 	}
 	if c.debugEnabled() {
 		c.Log(slog.LevelDebug, "disconnected", "client", client.id(), "cause", c.end.String())

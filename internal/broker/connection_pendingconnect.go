@@ -5,6 +5,8 @@ import (
 	"encoding/base32"
 	"slices"
 
+	"github.com/millrace-mq/millrace/internal/broker/insight"
+
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -88,12 +90,9 @@ func (p *pendingConnect) id() string {
 	return p.chosen
 }
 
-// assignedPrefix is the prefix of server-assigned client identifiers.
-const assignedPrefix = "auto-"
-
 // newClientID returns a random, unguessable client identifier ([MQTT-3.1.3-6]).
 func newClientID() string {
 	var b [15]byte
 	rand.Read(b[:])
-	return assignedPrefix + base32.HexEncoding.EncodeToString(b[:])
+	return insight.AssignedPrefix + base32.HexEncoding.EncodeToString(b[:])
 }

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/broker/insight"
+
 	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
@@ -14,8 +16,8 @@ import (
 )
 
 // recordRefusal counts and traces a refused operation. It logs the first refusal but only some of
-// the repetitions; see shouldLogRefusal. logFields holds key-value pairs. closesConn is true if the
-// refusal closes the connection. In that case the result is how long to delay the response, in
+// the repetitions; see insight.ShouldLog. logFields holds key-value pairs. closesConn is true if
+// the refusal closes the connection. In that case the result is how long to delay the response, in
 // order to slow down a client that keeps retrying.
 func (c *Connection) recordRefusal(w *Worker, what, clientID string, code mqtt.ReasonCode, closesConn bool, logFields ...any) (wait time.Duration) {
 	subject, why := refusalDetails(logFields)
@@ -23,10 +25,10 @@ func (c *Connection) recordRefusal(w *Worker, what, clientID string, code mqtt.R
 		c.reportAccessVersion(w)
 	}
 	if w.traced() {
-		w.traceEvent(c, TraceEvent{What: traceEventName(what), Client: clientID, Topic: subject, Code: code, Detail: why})
+		w.traceEvent(c, insight.TraceEvent{What: traceEventName(what), Client: clientID, Topic: subject, Code: code, Detail: why})
 	}
-	times, wait := c.b.refusals.record(c.conn.RemoteAddr(), refusalKey{clientID, what, code}, subject, why, closesConn, nodeAndAwakeTime{w.turn.Now(), w.turn.Awake()})
-	if !shouldLogRefusal(times) || c.rare != nil && c.rare.loginFailed {
+	times, wait := w.recordRefusal(c, insight.RefusalKey{Client: clientID, What: what, Code: code}, subject, why, closesConn)
+	if !insight.ShouldLog(times) || c.rare != nil && c.rare.loginFailed {
 		return wait
 	}
 	if c.client == nil && clientID != "" {
@@ -148,7 +150,7 @@ func (c *Connection) refuseConnect(w *Worker, err error, p *mqtt.Connect) {
 	var id string
 	if p != nil {
 		if id = string(p.ClientID); id == "" {
-			id = assignedPrefix
+			id = insight.AssignedPrefix
 		}
 	}
 	wait := c.recordRefusal(w, "connect refused", id, code, true, "detail", detail)

@@ -6,6 +6,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/broker/insight"
+
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -45,10 +47,10 @@ func (c *Connection) claimFromPeers(w *Worker, pending *pendingConnect) bool {
 	}
 	m := &clientIDClaimAnswer{l: c}
 	// For a durable session, Claim skips asking the peers if none of them is known to have claimed
-	// the identifier. That shortcut is not safe for an identifier with assignedPrefix, because a
-	// peer that assigns an identifier does not claim it.
+	// the identifier. That shortcut is not safe for an identifier with insight.AssignedPrefix,
+	// because a peer that assigns an identifier does not claim it.
 	id := pending.id()
-	durable := c.b.owners != nil && c.b.limits.Load().Session.ExpiryOf(pending.packet) > 0 && !strings.HasPrefix(id, assignedPrefix)
+	durable := c.b.owners != nil && c.b.limits.Load().Session.ExpiryOf(pending.packet) > 0 && !strings.HasPrefix(id, insight.AssignedPrefix)
 	if !w.peers.Claim(id, c.loginUser(), durable, m.answered) {
 		return false
 	}

@@ -3,6 +3,8 @@ package broker
 import (
 	"sync/atomic"
 
+	"github.com/millrace-mq/millrace/internal/broker/insight"
+
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
@@ -329,7 +331,7 @@ func (w *Worker) lacksSpaceForFilter(c *Client, filter string) bool {
 // group is the consumer group of a queue subscription. The caller must hold the client's mutex.
 func (c *Client) RecordSubscribe(w *Worker, s *session.Subscription, group string) {
 	if w.traced() {
-		w.traceEvent(c.activeConn, TraceEvent{What: "subscribed", Client: c.id(), Topic: s.Filter, QoS: s.QoS})
+		w.traceEvent(c.activeConn, insight.TraceEvent{What: "subscribed", Client: c.id(), Topic: s.Filter, QoS: s.QoS})
 	}
 	d := c.durable
 	if d == nil || d.ending {

@@ -9,6 +9,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/broker/insight"
+
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/history"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
@@ -135,7 +137,7 @@ func (w *Worker) parseReplayRequest(s *subscription, wishes mqtt.UserProperties)
 	switch {
 	case !ok:
 		return &mqtt.Error{Code: mqtt.TopicFilterInvalid, Reason: fmt.Sprintf(
-			"invalid replay start time %q: use a duration (10m), a timestamp (2026-12-24T14:32:00Z) or Unix milliseconds. Set the time in the user property '%s', or subscribe to %s<since>/<filter>", truncateCopy(text, maxRecordedTopic), history.SinceProperty, history.FilterPrefix)}
+			"invalid replay start time %q: use a duration (10m), a timestamp (2026-12-24T14:32:00Z) or Unix milliseconds. Set the time in the user property '%s', or subscribe to %s<since>/<filter>", insight.Truncate(text, insight.MaxTopic), history.SinceProperty, history.FilterPrefix)}
 	case message.Reserved([]byte(rest)):
 		return &mqtt.Error{Code: mqtt.TopicFilterInvalid, Reason: "replay from history is not available for reserved topics or shared subscriptions"}
 	case w.b.history.recorder == nil:

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"log/slog"
 
+	"github.com/millrace-mq/millrace/internal/broker/insight"
+
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/queues"
@@ -34,7 +36,7 @@ func (c *Connection) onPublish(w *Worker, h mqtt.Header, body []byte) error {
 	w.Count(PublishReceived0+Counter(p.QoS), 1)
 	w.Count(PublishBytesReceived, len(p.Payload))
 	if w.traced() {
-		w.traceEvent(c, TraceEvent{What: "publish", Client: client.id(), Topic: string(p.Topic), QoS: p.QoS, ID: p.PacketID, Detail: fmt.Sprint(len(p.Payload), " bytes"), inbound: true})
+		w.traceEvent(c, insight.TraceEvent{What: "publish", Client: client.id(), Topic: string(p.Topic), QoS: p.QoS, ID: p.PacketID, Detail: fmt.Sprint(len(p.Payload), " bytes"), Inbound: true})
 	}
 	return c.publish(w, p, in)
 }
@@ -65,8 +67,8 @@ func (c *Connection) publishAuthorized(w *Worker, packet *mqtt.Publish, in sessi
 	var err error
 	p, to := c.beginPublication(w, packet), AckTarget{client: c.client, ticket: in.Ticket, repeated: c.isRepeated(packet)}
 	p.ticket = in.Ticket
-	if x := w.b.topTalkers.running.Load(); x != nil {
-		x.count(w, c.client, p.m, true)
+	if w.b.topTalkers.Running() != nil {
+		w.countTraffic(c.client, p.m, true)
 	}
 	if w.b.isQueueTopic(packet.Topic) {
 		p.m.Retain = false // queues do not retain messages

@@ -6,6 +6,8 @@ import (
 	"strconv"
 	"sync/atomic"
 
+	"github.com/millrace-mq/millrace/internal/broker/insight"
+
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/cluster/replog"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
@@ -380,8 +382,8 @@ func (w *Worker) AcknowledgeAll(to []AckTarget, result func(i int) PublishResult
 			held.mu.Lock()
 		}
 		if r.Answer.Code.IsError() && !r.Unknown && held.activeConn != nil && queue != "" {
-			who := refusalKey{held.id(), "publish refused", r.Answer.Code}
-			w.b.refusals.record(held.activeConn.conn.RemoteAddr(), who, "$queue/"+queue, reasonOf(r.Answer), false, nodeAndAwakeTime{w.turn.Now(), w.turn.Awake()})
+			who := insight.RefusalKey{Client: held.id(), What: "publish refused", Code: r.Answer.Code}
+			w.recordRefusal(held.activeConn, who, "$queue/"+queue, reasonOf(r.Answer), false)
 		}
 		if err := w.answerPublisher(held, p.ticket, r); err != nil {
 			l := held.activeConn

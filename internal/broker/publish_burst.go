@@ -48,7 +48,7 @@ func (c *Connection) mayLeadBurst(p *Publication) bool {
 	switch {
 	case m.Retain || p.captured || p.forwarded || p.durableOnly || message.Reserved(m.Topic):
 		return false
-	case w.traced() || w.b.o.Tracer != nil || w.b.topTalkers.running.Load() != nil:
+	case w.traced() || w.b.o.Tracer != nil || w.b.topTalkers.Running() != nil:
 		return false
 	case c.rare != nil && c.rare.quota != nil: // quotas are charged per message
 		return false

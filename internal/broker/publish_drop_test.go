@@ -2,10 +2,13 @@ package broker
 
 import (
 	"fmt"
+	"math"
 	"net/netip"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/broker/insight"
 
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -51,8 +54,8 @@ func TestDropsAreReported(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			r := newRig(t, func(o *Options) { o.Session.MaxQueued = 2 })
-			trace, _ := r.StartTrace(TraceQuery{Client: "p"}, time.Hour)
-			defer r.EndTrace(trace.Number)
+			trace, _ := r.Traces().Start(insight.TraceQuery{Client: "p"}, r.Now(), time.Hour)
+			defer r.Traces().End(trace.Number)
 			s, p := r.dial(t, mqtt.V5, "s", withSmallWindow), r.dial(t, mqtt.V5, "p", nil)
 			s.subscribe(c.filter, 1)
 			for range 3 {
@@ -77,16 +80,16 @@ func TestDropsAreReported(t *testing.T) {
 }
 
 // observed returns the drops for a reason according to the counter, a trace and the drop table.
-func (r *rig) observed(trace *Trace, to string, reason drop.Reason) (n [3]uint64) {
+func (r *rig) observed(trace *insight.Trace, to string, reason drop.Reason) (n [3]uint64) {
 	n[0] = r.drops.Count(reason)
-	events, _, _ := trace.Events(0, maxTraceEvents)
+	events, _, _ := trace.Events(0, math.MaxInt)
 	for _, e := range events {
 		if e.What == "dropped" && e.Client == to && e.Topic == "t" && e.Detail == reason.String() {
 			n[1]++
 		}
 	}
-	for _, x := range r.Refusals(to, netip.Addr{}, 100) {
-		if x.What == MessagesDropped && x.Drop == reason {
+	for _, x := range r.Refusals().List(to, netip.Addr{}, 100) {
+		if x.What == insight.MessagesDropped && x.Drop == reason {
 			n[2] += x.Times
 		}
 	}

@@ -396,8 +396,8 @@ func (w *Worker) apply(c *Client, m *message.Message, d *session.Delivery, cache
 	}
 	switch d.Verdict {
 	case session.Send:
-		if x := w.b.topTalkers.running.Load(); x != nil {
-			x.count(w, c, m, false)
+		if w.b.topTalkers.Running() != nil {
+			w.countTraffic(c, m, false)
 		}
 		if d.QoS == 1 && c.activeConn.tracking != untracked {
 			c.activeConn.describeDelivery(w, c.sess.DescribeDelivery(d.PacketID))

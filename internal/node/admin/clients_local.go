@@ -8,6 +8,8 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/millrace-mq/millrace/internal/broker/insight"
+
 	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/platform/fairshare"
 	"github.com/millrace-mq/millrace/internal/platform/logging"
@@ -140,12 +142,12 @@ func (nc *NodeComponents) localRefusals(client string, from netip.Addr, limit in
 		from = fairshare.Origin(net.TCPAddrFromAddrPort(netip.AddrPortFrom(from, 0)))
 	}
 	all := []Refusal{}
-	for _, r := range nc.Broker.Refusals(client, from, limit) {
+	for _, r := range nc.Broker.Refusals().List(client, from, limit) {
 		a := Refusal{
 			Client: r.Client, What: r.What, Code: int(r.Code), Reason: r.Code.String(), About: r.About, Detail: r.Why,
 			Times: r.Times, First: nc.date(r.First), Last: nc.date(r.Last), Node: nc.clusterNodeName(),
 		}
-		if r.What == broker.MessagesDropped {
+		if r.What == insight.MessagesDropped {
 			a.Drop = r.Drop.Label()
 		}
 		if r.Address.IsValid() {

@@ -10,7 +10,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/broker"
+	"github.com/millrace-mq/millrace/internal/broker/insight"
+
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/topic"
@@ -84,7 +85,7 @@ func (a *api) registerTraceEndpoints() {
 // tracesRPCRequest requests the list of a node's traces. If Start is set, the node starts a new
 // trace first. If ID is set, the request instead reads or deletes the trace with that ID.
 type tracesRPCRequest struct {
-	Start    *broker.TraceQuery
+	Start    *insight.TraceQuery
 	Duration time.Duration
 
 	ID     int
@@ -104,18 +105,18 @@ type tracesRPCResponse struct {
 func (nc *NodeComponents) handleTracesRPC(ctx context.Context, q *tracesRPCRequest) (*tracesRPCResponse, error) {
 	a := new(tracesRPCResponse)
 	if q.Start != nil {
-		t, err := nc.Broker.StartTrace(*q.Start, q.Duration)
+		t, err := nc.Broker.Traces().Start(*q.Start, nc.Clock.Now(), q.Duration)
 		if err != nil {
 			return nil, Conflict(err)
 		}
 		return &tracesRPCResponse{Traces: []Trace{nc.describeTrace(t)}}, nil
 	}
-	for _, t := range nc.Broker.Traces() {
+	for _, t := range nc.Broker.Traces().List() {
 		if q.ID != 0 && t.Number != q.ID {
 			continue
 		}
 		if a.Traces = append(a.Traces, nc.describeTrace(t)); q.Delete {
-			nc.Broker.EndTrace(t.Number)
+			nc.Broker.Traces().End(t.Number)
 		} else if q.ID != 0 {
 			a.Records, a.Ended = nc.readTrace(ctx, t, q)
 		}
@@ -124,7 +125,7 @@ func (nc *NodeComponents) handleTracesRPC(ctx context.Context, q *tracesRPCReque
 }
 
 // readTrace returns the records of t that q selects, and reports whether they are the last ones.
-func (nc *NodeComponents) readTrace(ctx context.Context, t *broker.Trace, q *tracesRPCRequest) (records []TraceRecord, last bool) {
+func (nc *NodeComponents) readTrace(ctx context.Context, t *insight.Trace, q *tracesRPCRequest) (records []TraceRecord, last bool) {
 	ctx, cancel := context.WithTimeout(ctx, q.Wait)
 	defer cancel()
 	list, changed, ended := t.Events(q.After[nc.Name], q.Limit)
@@ -175,7 +176,7 @@ func (a *api) startTrace(ctx context.Context, in *struct{ Body NewTrace }) (out 
 			return out, Invalid(`invalid trace duration in field "lasting": %v`, err)
 		}
 	}
-	if lasting < time.Second || lasting > broker.LongestTrace {
+	if lasting < time.Second || lasting > insight.LongestTrace {
 		return out, Invalid(`invalid trace duration %s in field "lasting": must be between 1s and 1h`, q.Duration)
 	}
 	var from netip.Prefix
@@ -189,7 +190,7 @@ func (a *api) startTrace(ctx context.Context, in *struct{ Body NewTrace }) (out 
 			return out, Invalid(`invalid field "topic": %v`, err)
 		}
 	}
-	start := &broker.TraceQuery{Client: q.Client, Topic: q.Topic, Address: from}
+	start := &insight.TraceQuery{Client: q.Client, Topic: q.Topic, Address: from}
 	if a.Member != nil { // any node can start a trace, so choose an ID without coordination
 		start.Number = 1e8 + rand.IntN(9e8)
 	}
@@ -273,7 +274,7 @@ func (a *api) endTrace(ctx context.Context, in *TraceParams) error {
 
 func errNoTrace(id int) error { return NotFound("trace %d not found", id) }
 
-func (nc *NodeComponents) describeTrace(x *broker.Trace) Trace {
+func (nc *NodeComponents) describeTrace(x *insight.Trace) Trace {
 	t := Trace{ID: x.Number, TraceQuery: TraceQuery{Client: x.Client, Topic: x.Topic}, Ends: nc.date(x.Ends)}
 	if x.Address.IsValid() {
 		t.Address = x.Address.String()
@@ -282,7 +283,7 @@ func (nc *NodeComponents) describeTrace(x *broker.Trace) Trace {
 	return t
 }
 
-func (nc *NodeComponents) describeTraceEvent(d *broker.TraceEvent) TraceRecord {
+func (nc *NodeComponents) describeTraceEvent(d *insight.TraceEvent) TraceRecord {
 	r := TraceRecord{
 		Seq: d.Seq, Time: nc.date(d.Time), Event: d.What, Client: d.Client, Topic: d.Topic, QoS: int(d.QoS), PacketID: int(d.ID),
 		Code: int(d.Code), Detail: d.Detail, Node: nc.clusterNodeName(),

@@ -8,7 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/broker"
+	"github.com/millrace-mq/millrace/internal/broker/insight"
+
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/connector"
 	"github.com/millrace-mq/millrace/internal/node/metrics"
@@ -64,7 +65,7 @@ func (a *alarms) update(p *Sources, s *metrics.Sample, now int64) {
 	a.checkLoopLag(s)
 	a.checkConnectQueue(p, s)
 	a.checkDamage(p.Store.ReportDamage())
-	troubles := p.Broker.Refusals("", netip.Addr{}, 1000)
+	troubles := p.Broker.Refusals().List("", netip.Addr{}, 1000)
 	a.checkQueues(p, s, now, troubles)
 	a.checkDeadLetterQueues(p)
 	a.checkCertificates(p, p.Poller.Clock().Date(now))
@@ -167,7 +168,7 @@ func (a *alarms) checkDamage(r storage.DamageReport) {
 	}
 }
 
-func (a *alarms) checkQueues(p *Sources, s *metrics.Sample, now int64, troubles []broker.Refusal) {
+func (a *alarms) checkQueues(p *Sources, s *metrics.Sample, now int64, troubles []insight.Refusal) {
 	a.trackGrowth(s.OneQueueDepth, now/60_000)
 	for name, depth := range s.OneQueueDepth {
 		q := p.Store.Queues.Find([]byte(name))
@@ -249,9 +250,9 @@ func describeFullQueue(q *queues.Queue, s *metrics.Sample, depth uint64) string 
 
 // describeLastRejection returns an alarm text suffix that names the last consumer on this node to
 // reject a message from the queue. It returns "" if no rejection is recorded.
-func describeLastRejection(queue string, troubles []broker.Refusal) string {
+func describeLastRejection(queue string, troubles []insight.Refusal) string {
 	for _, r := range troubles {
-		if r.What == broker.MessagesRejected && r.About == queues.Prefix+queue {
+		if r.What == insight.MessagesRejected && r.About == queues.Prefix+queue {
 			return fmt.Sprintf("; client %s rejected %d messages with reason code 0x%x (%s)", r.Client, r.Times, int(r.Code), r.Code)
 		}
 	}
@@ -296,12 +297,12 @@ func (a *alarms) checkCertificates(p *Sources, today time.Time) {
 }
 
 // checkClients raises alarms for clients that hit the same error repeatedly.
-func (a *alarms) checkClients(now int64, troubles []broker.Refusal) {
+func (a *alarms) checkClients(now int64, troubles []insight.Refusal) {
 	type about struct{ code, client string }
 	seen, named := map[about]bool{}, map[string]int{}
 	for _, r := range troubles {
 		code, text := clientAlarm(&r)
-		often := r.Times >= repeatMinCount && r.Last-r.First < int64(r.Times)*repeatMaxIntervalMillis || r.What == broker.NotAcknowledged
+		often := r.Times >= repeatMinCount && r.Last-r.First < int64(r.Times)*repeatMaxIntervalMillis || r.What == insight.NotAcknowledged
 		if code == "" || r.Client == "" || !often || now-r.Last >= repeatAlarmMillis || seen[about{code, r.Client}] {
 			continue
 		}
@@ -320,15 +321,15 @@ func (a *alarms) checkClients(now int64, troubles []broker.Refusal) {
 
 // clientAlarm returns the alarm code and text for a repeated client error. The code is "" if the
 // error does not warrant an alarm.
-func clientAlarm(r *broker.Refusal) (code, text string) {
+func clientAlarm(r *insight.Refusal) (code, text string) {
 	switch {
-	case r.What == broker.TakenOver:
+	case r.What == insight.TakenOver:
 		return "contested_client", fmt.Sprintf("two clients share this client ID and have disconnected each other %d times; latest takeover: %s", r.Times, r.Why)
-	case r.What == broker.NotAcknowledged:
+	case r.What == insight.NotAcknowledged:
 		return "stuck_client", fmt.Sprintf("the client is connected but has stopped acknowledging messages (%s). The client must reconnect. Set limits.ack_timeout to disconnect such clients automatically", r.Why)
-	case r.What == broker.MessagesDropped && (r.Drop.Routine() || !r.To.IsClient()):
+	case r.What == insight.MessagesDropped && (r.Drop.Routine() || !r.To.IsClient()):
 		return "", ""
-	case r.What == broker.MessagesDropped:
+	case r.What == insight.MessagesDropped:
 		return "losing_client", fmt.Sprintf("%d messages for this client were dropped: %s", r.Times, r.Why)
 	case r.Code == mqtt.NotAuthorized || r.Code == mqtt.BadUserNameOrPassword:
 		text = fmt.Sprintf("%s %d times", r.What, r.Times)

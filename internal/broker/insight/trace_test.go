@@ -1,4 +1,4 @@
-package broker
+package insight
 
 import (
 	"net"
@@ -33,7 +33,7 @@ func TestTraceMatches(t *testing.T) {
 		want  bool
 	}{
 		{"its own", TraceQuery{Client: "a"}, TraceEvent{Client: "a"}, true},
-		{"of its message", TraceQuery{Client: "a"}, TraceEvent{Client: "b", sender: session.SenderOf("a")}, true},
+		{"of its message", TraceQuery{Client: "a"}, TraceEvent{Client: "b", Sender: session.SenderOf("a")}, true},
 		{"another's", TraceQuery{Client: "a"}, TraceEvent{Client: "b"}, false},
 		{"topic", TraceQuery{Topic: "a/#"}, TraceEvent{Topic: "a/b"}, true},
 		{"filter that reaches it", TraceQuery{Topic: "a/b"}, TraceEvent{Topic: "a/+"}, true},

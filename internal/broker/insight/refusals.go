@@ -1,7 +1,8 @@
-package broker
+package insight
 
 import (
 	"cmp"
+	"hash/maphash"
 	"net"
 	"net/netip"
 	"slices"
@@ -14,14 +15,17 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// refusalTracker counts refusals by client and address.
+// Refusals counts refusals by client and address, and dropped messages by destination. It is safe
+// for concurrent use.
 //
 // A refused client usually reconnects and sends the same packet again indefinitely, once per second
 // or with no pause at all. Many clients ignore the limits in CONNACK, and MQTT 3.1.1 cannot report
 // a reason. The counts let the broker limit logging of repeated refusals and delay its response to
 // clients that retry too often.
-type refusalTracker struct {
+type Refusals struct {
 	maxDelay time.Duration // maximum response delay; 0 disables delays
+	seed     maphash.Seed
+	drops    dropTable
 
 	mu struct {
 		sync.Mutex
@@ -29,18 +33,21 @@ type refusalTracker struct {
 	}
 }
 
+// AssignedPrefix is the prefix of server-assigned client identifiers.
+const AssignedPrefix = "auto-"
+
 // refusedAddress holds the refusal counts and the rate limit state for one client address.
 type refusedAddress struct {
 	last    int64 // time of the last refusal, in milliseconds of awake time (see package clock)
 	pace    rateLimitState
-	clients map[refusalKey]*refusalCount
+	clients map[RefusalKey]*refusalCount
 }
 
-// refusalKey distinguishes the refusals recorded for one address.
-type refusalKey struct {
-	client string // empty if the client identifier is unknown or the address has too many entries
-	event  string // log message, such as "publish refused"
-	code   mqtt.ReasonCode
+// RefusalKey distinguishes the refusals recorded for one address.
+type RefusalKey struct {
+	Client string // empty if the client identifier is unknown or the address has too many entries
+	What   string // log message, such as "publish refused"
+	Code   mqtt.ReasonCode
 }
 
 type refusalCount struct {
@@ -50,12 +57,12 @@ type refusalCount struct {
 	about, why  string
 }
 
-// maxRecordedTopic is the maximum number of bytes of a topic stored in diagnostic records.
-// Explanations in those records are limited to a small multiple of maxRecordedTopic.
-const maxRecordedTopic = 100
+// MaxTopic is the maximum number of bytes of a topic stored in diagnostic records.
+// Explanations in those records are limited to a small multiple of MaxTopic.
+const MaxTopic = 100
 
-// truncateCopy returns a copy of text. Text longer than maxBytes is truncated and ends in "...".
-func truncateCopy(text string, maxBytes int) string {
+// Truncate returns a copy of text. Text longer than maxBytes is truncated and ends in "...".
+func Truncate(text string, maxBytes int) string {
 	if len(text) > maxBytes {
 		text = strings.ToValidUTF8(text[:maxBytes], "") + "..."
 	}
@@ -70,10 +77,13 @@ const (
 	refusalResetAfter = 60 * 60 * 1000
 )
 
+// ClientBurst is the number of refusals of one client that are answered without delay.
+const ClientBurst = 50
+
 // Refusal rates above which responses are delayed, per client and per address. The address rate is
 // higher because thousands of clients can share an address.
 var (
-	clientRate  = rateLimit{every: 5000, burst: 50}
+	clientRate  = rateLimit{every: 5000, burst: ClientBurst}
 	addressRate = rateLimit{every: 50, burst: 1000}
 )
 
@@ -92,34 +102,35 @@ func (s *rateLimitState) spend(now int64, a rateLimit, maxWait int64) int64 {
 	return max(0, int64(*s)-now-a.burst*a.every)
 }
 
-// nodeAndAwakeTime is one instant expressed in both node time and awake time (see package clock).
-type nodeAndAwakeTime struct{ node, awake int64 }
+// Instant is one instant expressed in both node time and awake time (see package clock).
+type Instant struct{ Node, Awake int64 }
 
-func newRefusalTracker(patience time.Duration) *refusalTracker {
-	r := &refusalTracker{maxDelay: patience}
+// NewRefusals returns an empty table. Responses are delayed by at most maxDelay.
+func NewRefusals(maxDelay time.Duration) *Refusals {
+	r := &Refusals{maxDelay: maxDelay, seed: maphash.MakeSeed()}
 	r.mu.from = make(map[netip.Addr]*refusedAddress)
 	return r
 }
 
-// record counts a refusal and returns the total for its address and key. subject is the topic or
+// Record counts a refusal and returns the total for its address and key. subject is the topic or
 // filter, and detail is the detailed reason. closesConn indicates that the refusal closes the
 // connection.
 //
 // The wait result is how long to delay the response. It can be nonzero only for refusals that close
 // the connection and for repeated session takeovers.
-func (r *refusalTracker) record(peer net.Addr, who refusalKey, subject, detail string, closesConn bool, t nodeAndAwakeTime) (times uint64, wait time.Duration) {
-	now := t.awake
-	if strings.HasPrefix(who.client, assignedPrefix) {
+func (r *Refusals) Record(peer net.Addr, who RefusalKey, subject, detail string, closesConn bool, t Instant) (times uint64, wait time.Duration) {
+	now := t.Awake
+	if strings.HasPrefix(who.Client, AssignedPrefix) {
 		// A client identifier that the broker assigns differs on every connect, so count all such
 		// clients under one key.
-		who.client = assignedPrefix
+		who.Client = AssignedPrefix
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	o := r.address(fairshare.Origin(peer), now)
 	c := o.clients[who]
 	if c == nil && len(o.clients) >= maxRefused {
-		who = refusalKey{}
+		who = RefusalKey{}
 		c = o.clients[who]
 	}
 	if c == nil {
@@ -127,14 +138,14 @@ func (r *refusalTracker) record(peer net.Addr, who refusalKey, subject, detail s
 		o.clients[who] = c
 	}
 	if c.times++; c.first == 0 {
-		c.first = t.node
+		c.first = t.Node
 	}
-	if c.last = t.node; c.about != subject || c.why != detail {
-		c.about, c.why = truncateCopy(subject, maxRecordedTopic), truncateCopy(detail, 2*maxRecordedTopic)
+	if c.last = t.Node; c.about != subject || c.why != detail {
+		c.about, c.why = Truncate(subject, MaxTopic), Truncate(detail, 2*MaxTopic)
 	}
 	// Two clients that share an identifier take the session over from each other indefinitely, so
 	// takeovers are rate limited too.
-	fight := who.code == mqtt.SessionTakenOver
+	fight := who.Code == mqtt.SessionTakenOver
 	if !closesConn && !fight {
 		return c.times, 0
 	}
@@ -142,15 +153,15 @@ func (r *refusalTracker) record(peer net.Addr, who refusalKey, subject, detail s
 	if closesConn {
 		ms = o.pace.spend(now, addressRate, most)
 	}
-	if who.client != "" {
+	if who.Client != "" {
 		ms = max(ms, c.pace.spend(now, clientRate, most))
 	}
-	return c.times, milliseconds(ms)
+	return c.times, time.Duration(ms) * time.Millisecond
 }
 
 // address returns the entry for an address, creating it if necessary. If the table is full, it
 // evicts the least recently used entry. The caller must hold mu.
-func (r *refusalTracker) address(at netip.Addr, now int64) *refusedAddress {
+func (r *Refusals) address(at netip.Addr, now int64) *refusedAddress {
 	o := r.mu.from[at]
 	if o == nil && len(r.mu.from) >= maxOrigins {
 		var oldest netip.Addr
@@ -163,16 +174,16 @@ func (r *refusalTracker) address(at netip.Addr, now int64) *refusedAddress {
 		delete(r.mu.from, oldest)
 	}
 	if o == nil || now-o.last > refusalResetAfter {
-		o = &refusedAddress{clients: make(map[refusalKey]*refusalCount)}
+		o = &refusedAddress{clients: make(map[RefusalKey]*refusalCount)}
 		r.mu.from[at] = o
 	}
 	o.last = now
 	return o
 }
 
-// shouldLogRefusal reports whether to log a refusal, given how many times it has occurred. Only the
+// ShouldLog reports whether to log a refusal, given how many times it has occurred. Only the
 // 1st, 10th and 100th occurrences are logged, and so on for each power of ten.
-func shouldLogRefusal(times uint64) bool {
+func ShouldLog(times uint64) bool {
 	for times >= 10 && times%10 == 0 {
 		times /= 10
 	}
@@ -205,33 +216,24 @@ type Refusal struct {
 	To   drop.Destination
 }
 
-// RecordRejection records that a consumer rejected a queue message. nextStep describes what the
-// queue does with the message next, such as "the message will be redelivered".
-func (w *Worker) RecordRejection(c *Client, topic string, code mqtt.ReasonCode, nextStep string) {
-	if l := c.connection(); l != nil {
-		w.b.refusals.record(l.conn.RemoteAddr(), refusalKey{c.id(), MessagesRejected, code}, topic, nextStep, false, nodeAndAwakeTime{w.turn.Now(), w.turn.Awake()})
-	}
-}
-
-// Refusals returns up to limit refusals and drops for the given client and address, most recent
+// List returns up to limit refusals and drops for the given client and address, most recent
 // first. An empty client matches all clients, and the zero address matches all addresses.
-func (b *Broker) Refusals(client string, from netip.Addr, limit int) (list []Refusal) {
-	r := b.refusals
+func (r *Refusals) List(client string, from netip.Addr, limit int) (list []Refusal) {
 	r.mu.Lock()
 	for at, o := range r.mu.from {
 		if from.IsValid() && at != from {
 			continue
 		}
 		for who, c := range o.clients {
-			if client == "" || client == who.client {
+			if client == "" || client == who.Client {
 				list = append(list, Refusal{
-					Client: who.client, Address: at, What: who.event, Code: who.code, About: c.about, Why: c.why, Times: c.times, First: c.first, Last: c.last,
+					Client: who.Client, Address: at, What: who.What, Code: who.Code, About: c.about, Why: c.why, Times: c.times, First: c.first, Last: c.last,
 				})
 			}
 		}
 	}
 	r.mu.Unlock()
-	for _, x := range b.dropTable.list(client) {
+	for _, x := range r.drops.list(client) {
 		if !from.IsValid() || x.Address == from {
 			list = append(list, x)
 		}

@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/millrace-mq/millrace/internal/broker/insight"
+
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 )
 
@@ -22,8 +24,8 @@ func TestDropReportNamesClientAndLimit(t *testing.T) {
 		}
 	}
 	publish(1000, 16) // one message is in flight, ten are queued, five are dropped
-	list := r.Refusals("slow", netip.Addr{}, 10)
-	if len(list) != 1 || list[0].What != MessagesDropped || list[0].Times != 5 || list[0].About != "heat" || !strings.Contains(list[0].Why, "10 messages are queued, which is the limit") {
+	list := r.Refusals().List("slow", netip.Addr{}, 10)
+	if len(list) != 1 || list[0].What != insight.MessagesDropped || list[0].Times != 5 || list[0].About != "heat" || !strings.Contains(list[0].Why, "10 messages are queued, which is the limit") {
 		t.Errorf("%+v", list)
 	}
 }

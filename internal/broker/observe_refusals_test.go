@@ -2,7 +2,6 @@ package broker
 
 import (
 	"errors"
-	"fmt"
 	"log/slog"
 	"net"
 	"os"
@@ -11,7 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/platform/fairshare"
+	"github.com/millrace-mq/millrace/internal/broker/insight"
+
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
@@ -70,8 +70,8 @@ func TestRepeatedRefusalsAreCountedAndDelayed(t *testing.T) {
 			t.Errorf("no %s in %q", want, named[0])
 		}
 	}
-	for range 2 * clientRate.burst { // simulate many more refusals
-		r.refusals.record(&net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)}, refusalKey{"camera", "connection refused", mqtt.PacketTooLarge}, "", "", true, nodeAndAwakeTime{awake: r.awake()})
+	for range 2 * insight.ClientBurst { // simulate many more refusals
+		r.refusals.Record(&net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)}, insight.RefusalKey{Client: "camera", What: "connection refused", Code: mqtt.PacketTooLarge}, "", "", true, insight.Instant{Awake: r.awake()})
 	}
 	watcher := r.dial(t, mqtt.V5, "watcher", nil)
 	watcher.subscribe("lost", 0)
@@ -94,8 +94,8 @@ func TestDelayedRefusalIsSent(t *testing.T) {
 		o.Access = guard{}
 		o.RefusalDelay = 100 * time.Millisecond
 	})
-	for range 2 * clientRate.burst {
-		r.refusals.record(&net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)}, refusalKey{"somebody", "connect refused", mqtt.BadUserNameOrPassword}, "", "", true, nodeAndAwakeTime{awake: r.awake()})
+	for range 2 * insight.ClientBurst {
+		r.refusals.Record(&net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)}, insight.RefusalKey{Client: "somebody", What: "connect refused", Code: mqtt.BadUserNameOrPassword}, "", "", true, insight.Instant{Awake: r.awake()})
 	}
 	for _, v := range []mqtt.Version{mqtt.V31, mqtt.V311, mqtt.V5} {
 		begin := time.Now()
@@ -107,66 +107,12 @@ func TestDelayedRefusalIsSent(t *testing.T) {
 	}
 }
 
-func TestRefusalsAreTrackedSeparately(t *testing.T) {
-	r := newRefusalTracker(time.Second)
-	here, there := &net.TCPAddr{IP: net.IPv4(10, 0, 0, 1)}, &net.TCPAddr{IP: net.IPv4(10, 0, 0, 2)}
-	note := func(at net.Addr, client string, code mqtt.ReasonCode, now int64) (uint64, time.Duration) {
-		return r.record(at, refusalKey{client, "refused", code}, "", "", true, nodeAndAwakeTime{awake: now})
-	}
-	var times uint64
-	var wait time.Duration
-	for range clientRate.burst + 1 {
-		times, wait = note(here, "a", mqtt.NotAuthorized, 0)
-	}
-	if times != 51 || wait != time.Second {
-		t.Errorf("time %d: %v", times, wait)
-	}
-	for _, c := range []struct {
-		what   string
-		at     net.Addr
-		client string
-		code   mqtt.ReasonCode
-		now    int64
-	}{
-		{"another client", here, "b", mqtt.NotAuthorized, 0},
-		{"another reason", here, "a", mqtt.PacketTooLarge, 0},
-		{"another address", there, "a", mqtt.NotAuthorized, 0},
-		{"a unix socket", &net.UnixAddr{}, "a", mqtt.NotAuthorized, 0},
-		{"after a long time", here, "a", mqtt.NotAuthorized, refusalResetAfter + 1},
-	} {
-		if times, wait := note(c.at, c.client, c.code, c.now); times != 1 || wait != 0 {
-			t.Errorf("%s: time %d, waits %v", c.what, times, wait)
-		}
-	}
-}
-
-// Clients that vary their identifiers and addresses use bounded memory and are still delayed.
-func TestRefusalsAreBounded(t *testing.T) {
-	r := newRefusalTracker(time.Second)
-	var wait time.Duration
-	for i := range addressRate.burst + 2 {
-		_, wait = r.record(&net.TCPAddr{IP: net.ParseIP(fmt.Sprintf("2001:db8::%x", i+1))}, refusalKey{client: fmt.Sprint(i)}, "", "", true, nodeAndAwakeTime{awake: 0})
-	}
-	if wait == 0 {
-		t.Error("a network that is refused under many identifiers does not wait")
-	}
-	if o := r.mu.from[fairshare.Origin(&net.TCPAddr{IP: net.ParseIP("2001:db8::ffff")})]; o == nil || len(o.clients) > maxRefused+1 {
-		t.Errorf("its entry is %v", o)
-	}
-	for i := range 2 * maxOrigins {
-		r.record(&net.TCPAddr{IP: net.IPv4(10, 0, byte(i>>8), byte(i))}, refusalKey{}, "", "", true, nodeAndAwakeTime{awake: int64(i)})
-	}
-	if len(r.mu.from) != maxOrigins || r.mu.from[fairshare.Origin(&net.TCPAddr{IP: net.IPv4(10, 0, 0, 0)})] != nil {
-		t.Errorf("%d addresses, the first one among them", len(r.mu.from))
-	}
-}
-
 // Two clients with the same identifier take the session over from each other indefinitely.
 // Eventually both are delayed.
 func TestRepeatedTakeoversAreDelayed(t *testing.T) {
 	const delay = 200 * time.Millisecond
 	r := newRig(t, func(o *Options) { o.RefusalDelay = delay })
-	for range clientRate.burst + 1 {
+	for range insight.ClientBurst + 1 {
 		r.dial(t, mqtt.V5, "collectd", nil)
 	}
 	begun := time.Now()

@@ -1,4 +1,4 @@
-package broker
+package insight
 
 import (
 	"cmp"
@@ -21,25 +21,24 @@ type TrafficCount struct {
 
 func (c *TrafficCount) messages() uint64 { return c.In + c.Out }
 
-// topTalkers measures traffic per client and topic. It is active only during a measurement
-// requested through Broker.Busiest.
-type topTalkers struct {
+// TopTalkers measures traffic per client and topic. It is active only during a measurement
+// requested through Measure. The zero value is ready for concurrent use.
+type TopTalkers struct {
 	// The running field is the measurement in progress, or nil. It is read for every message.
-	running atomic.Pointer[topTalkersRun]
+	running atomic.Pointer[Measurement]
 	mu      sync.Mutex // serializes the start of measurements
 }
 
-// topTalkersRun is one measurement period. All callers that arrive while it runs share its result.
-type topTalkersRun struct {
-	// parts holds the counts, sharded by worker. parts[0] is for workers outside the event loops.
-	// It is followed by one shard for each Worker.index.
-	parts           []topTalkersShard
+// Measurement is one measurement period. All callers that arrive while it runs share its result.
+type Measurement struct {
+	// parts holds the counts, sharded to avoid contention.
+	parts           []trafficShard
 	lasting         time.Duration
 	done            chan struct{}  // closed when the results are ready
 	clients, topics []TrafficCount // results, busiest first; valid once done is closed
 }
 
-type topTalkersShard struct {
+type trafficShard struct {
 	mu              sync.Mutex
 	clients, topics trafficCounts // guarded by mu
 }
@@ -51,20 +50,19 @@ type trafficCounts map[string]*TrafficCount
 // is evicted. A busy client or topic reappears with its next message.
 const maxTalkers = 10_000
 
-// Busiest measures traffic for the given duration and returns clients and topics sorted by message
-// count, highest first. If a measurement is already running, Busiest returns the result of that
-// measurement instead. The third result is the duration actually measured. Busiest blocks until the
-// measurement ends or ctx is done.
-func (b *Broker) Busiest(ctx context.Context, lasting time.Duration) (clients, topics []TrafficCount, counted time.Duration, err error) {
-	s := &b.topTalkers
-	s.mu.Lock()
-	c := s.running.Load()
+// Measure measures traffic for the given duration, in the given number of shards, and returns
+// clients and topics sorted by message count, highest first. If a measurement is already running,
+// Measure returns the result of that measurement instead. The third result is the duration actually
+// measured. Measure blocks until the measurement ends or ctx is done.
+func (t *TopTalkers) Measure(ctx context.Context, shards int, lasting time.Duration) (clients, topics []TrafficCount, counted time.Duration, err error) {
+	t.mu.Lock()
+	c := t.running.Load()
 	if c == nil {
-		c = b.newTopTalkersRun(lasting)
-		s.running.Store(c)
-		time.AfterFunc(lasting, func() { s.finish(c) })
+		c = newMeasurement(shards, lasting)
+		t.running.Store(c)
+		time.AfterFunc(lasting, func() { t.finish(c) })
 	}
-	s.mu.Unlock()
+	t.mu.Unlock()
 	select {
 	case <-c.done:
 		return c.clients, c.topics, c.lasting, nil
@@ -73,15 +71,18 @@ func (b *Broker) Busiest(ctx context.Context, lasting time.Duration) (clients, t
 	}
 }
 
-func (b *Broker) newTopTalkersRun(lasting time.Duration) *topTalkersRun {
-	c := &topTalkersRun{parts: make([]topTalkersShard, len(b.loops)+peerWorkerIndexes+1), lasting: lasting, done: make(chan struct{})}
+// Running returns the measurement in progress, or nil. It costs one atomic load.
+func (t *TopTalkers) Running() *Measurement { return t.running.Load() }
+
+func newMeasurement(shards int, lasting time.Duration) *Measurement {
+	c := &Measurement{parts: make([]trafficShard, shards), lasting: lasting, done: make(chan struct{})}
 	for i := range c.parts {
 		c.parts[i].clients, c.parts[i].topics = trafficCounts{}, trafficCounts{}
 	}
 	return c
 }
 
-func (t *topTalkers) finish(c *topTalkersRun) {
+func (t *TopTalkers) finish(c *Measurement) {
 	t.running.Store(nil)
 	clients, topics := trafficCounts{}, trafficCounts{}
 	for i := range c.parts {
@@ -95,12 +96,12 @@ func (t *topTalkers) finish(c *topTalkersRun) {
 	close(c.done)
 }
 
-// count records a message received from client c (if inbound is true) or sent to c.
-func (r *topTalkersRun) count(w *Worker, c *Client, m *message.Message, inbound bool) {
-	p := &r.parts[w.index-noLoop]
+// Count records a message received from a client (if inbound is true) or sent to it.
+func (r *Measurement) Count(shard int, clientID string, m *message.Message, inbound bool) {
+	p := &r.parts[shard]
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.clients.find([]byte(c.id())).add(len(m.Payload), inbound)
+	p.clients.find([]byte(clientID)).add(len(m.Payload), inbound)
 	p.topics.find(m.Topic).add(len(m.Payload), inbound)
 }
 
@@ -115,9 +116,9 @@ func (c *TrafficCount) add(bytes int, in bool) {
 }
 
 // find returns the entry for name, creating it if necessary. Names are truncated to
-// maxRecordedTopic bytes.
+// MaxTopic bytes.
 func (t trafficCounts) find(name []byte) *TrafficCount {
-	name = name[:min(len(name), maxRecordedTopic)]
+	name = name[:min(len(name), MaxTopic)]
 	if a := t[string(name)]; a != nil {
 		return a
 	}

@@ -1,19 +1,16 @@
-package broker
+package insight
 
 import (
 	"errors"
-	"fmt"
 	"net"
 	"net/netip"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/history"
 	"github.com/millrace-mq/millrace/internal/platform/fairshare"
-	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/topic"
@@ -33,13 +30,13 @@ type TraceEvent struct {
 	Code   mqtt.ReasonCode
 	Detail string
 
-	sender  uint64 // the publisher, as in message.Message.Sender
-	inbound bool   // whether ID was assigned by the client rather than the broker
+	Sender  uint64 // the publisher, as in message.Message.Sender
+	Inbound bool   // whether ID was assigned by the client rather than the broker
 }
 
 // TraceQuery selects the events that a trace records. An event must match every field that is set.
 type TraceQuery struct {
-	Number int // identifies the trace; if it is 0, StartTrace assigns the next number
+	Number int // identifies the trace; if it is 0, Start assigns the next number
 	// Client selects the events of this client and of the messages that it published. An empty
 	// string matches all clients.
 	Client  string
@@ -55,7 +52,7 @@ const (
 	LongestTrace = time.Hour
 )
 
-// ErrTraces is returned by StartTrace when the maximum number of traces is already running.
+// ErrTraces is returned by Start when the maximum number of traces is already running.
 var ErrTraces = errors.New("16 traces are already running, which is the maximum; stop one first")
 
 // Trace records the events that match a query for a limited time. It is safe for concurrent use.
@@ -82,8 +79,9 @@ type tracedPacketKey struct {
 	inbound bool
 }
 
-// traces holds the running and the ended traces of a broker.
-type traces struct {
+// Traces holds the running and the ended traces of a broker. The zero value is ready for concurrent
+// use.
+type Traces struct {
 	// active lists the running traces, or is nil if no trace is running. It is read for every
 	// event.
 	active atomic.Pointer[[]*Trace]
@@ -92,11 +90,10 @@ type traces struct {
 	number int
 }
 
-// StartTrace starts recording events that match q. The trace runs for the given duration or until
-// EndTrace is called. If maxTraces traces exist, the oldest ended one is discarded; if all are
-// running, StartTrace returns ErrTraces.
-func (b *Broker) StartTrace(q TraceQuery, lasting time.Duration) (*Trace, error) {
-	s := &b.traces
+// Start starts recording events that match q at the node time now. The trace runs for the given
+// duration or until End is called. If maxTraces traces exist, the oldest ended one is discarded; if
+// all are running, Start returns ErrTraces.
+func (s *Traces) Start(q TraceQuery, now int64, lasting time.Duration) (*Trace, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.all) == maxTraces {
@@ -110,26 +107,25 @@ func (b *Broker) StartTrace(q TraceQuery, lasting time.Duration) (*Trace, error)
 		s.number++
 		q.Number = s.number
 	}
-	t := &Trace{TraceQuery: q, Ends: b.clock.Now() + lasting.Milliseconds(), changed: make(chan struct{}), open: map[tracedPacketKey]struct{}{}}
+	t := &Trace{TraceQuery: q, Ends: now + lasting.Milliseconds(), changed: make(chan struct{}), open: map[tracedPacketKey]struct{}{}}
 	if q.Client != "" {
 		t.sender = session.SenderOf(q.Client)
 	}
-	t.timer = time.AfterFunc(lasting, func() { b.traces.stop(t) })
+	t.timer = time.AfterFunc(lasting, func() { s.stop(t) })
 	s.all = append(s.all, t)
 	s.updateActive()
 	return t, nil
 }
 
-// Traces returns all traces, including recently ended ones.
-func (b *Broker) Traces() []*Trace {
-	b.traces.mu.Lock()
-	defer b.traces.mu.Unlock()
-	return slices.Clone(b.traces.all)
+// List returns all traces, including recently ended ones.
+func (s *Traces) List() []*Trace {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Clone(s.all)
 }
 
-// EndTrace stops and deletes the trace with the given number. It reports whether the trace existed.
-func (b *Broker) EndTrace(number int) bool {
-	s := &b.traces
+// End stops and deletes the trace with the given number. It reports whether the trace existed.
+func (s *Traces) End(number int) bool {
 	s.mu.Lock()
 	at := slices.IndexFunc(s.all, func(t *Trace) bool { return t.Number == number })
 	if at < 0 {
@@ -144,32 +140,44 @@ func (b *Broker) EndTrace(number int) bool {
 	return true
 }
 
+// IsActive reports whether any trace is running. It costs one atomic load.
+func (s *Traces) IsActive() bool { return s.active.Load() != nil }
+
+// Record adds an event to every running trace that it matches.
+func (s *Traces) Record(e TraceEvent) {
+	if active := s.active.Load(); active != nil {
+		for _, t := range *active {
+			t.record(e)
+		}
+	}
+}
+
 // stop ends a trace. Its recorded events remain readable.
-func (tr *traces) stop(t *Trace) {
+func (s *Traces) stop(t *Trace) {
 	t.mu.Lock()
 	if !t.ended {
 		t.ended = true
 		close(t.changed)
 	}
 	t.mu.Unlock()
-	tr.mu.Lock()
-	defer tr.mu.Unlock()
-	tr.updateActive()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.updateActive()
 }
 
 // updateActive rebuilds the list of running traces. The caller must hold mu.
-func (tr *traces) updateActive() {
+func (s *Traces) updateActive() {
 	var on []*Trace
-	for _, t := range tr.all {
+	for _, t := range s.all {
 		if _, _, ended := t.State(); !ended {
 			on = append(on, t)
 		}
 	}
 	if on == nil {
-		tr.active.Store(nil)
+		s.active.Store(nil)
 		return
 	}
-	tr.active.Store(&on)
+	s.active.Store(&on)
 }
 
 // State returns the total number of events recorded, the number of old events that have been
@@ -193,71 +201,13 @@ func (t *Trace) Events(afterSeq uint64, limit int) (list []TraceEvent, changed <
 	return list, t.changed, t.ended
 }
 
-// traced reports whether any trace is running. Callers check it first to avoid the cost of building
-// a TraceEvent.
-func (w *Worker) traced() bool { return w.b.traces.active.Load() != nil }
-
-// traceEvent records an event in every running trace that it matches. l is the affected connection
-// and may be nil.
-func (w *Worker) traceEvent(l *Connection, d TraceEvent) {
-	active := w.b.traces.active.Load()
-	if active == nil {
-		return
-	}
-	d.Time = w.turn.Now()
-	if l != nil {
-		d.Remote = l.conn.RemoteAddr()
-	}
-	for _, t := range *active {
-		t.record(d)
-	}
-}
-
-// traceMessage records a trace event about message m.
-func (w *Worker) traceMessage(l *Connection, what, client string, m *message.Message, detail string) {
-	w.traceEvent(l, TraceEvent{What: what, Client: client, Topic: string(m.Topic), QoS: m.QoS, Detail: detail, sender: m.Sender})
-}
-
-// traceDelivery records a trace event for a session's decision to send, queue or drop a message.
-// The caller must hold the client's mutex.
-func (w *Worker) traceDelivery(c *Client, m *message.Message, d *session.Delivery) {
-	x := TraceEvent{Client: c.id(), Topic: string(m.Topic), QoS: d.QoS, ID: d.PacketID, sender: m.Sender}
-	switch d.Verdict {
-	case session.Send:
-		x.What = "sent"
-	case session.Queued:
-		x.What, x.Detail = "queued", "the client is offline or has too many unacknowledged messages"
-	case session.Dropped:
-		if _, lost := d.Reason.Loss(); lost {
-			return // ObserveDrop traces this drop when it is reported
-		}
-		x.What, x.Detail = "dropped", d.Reason.String()
-	default: // the message is not sent yet, or only a PUBREL is sent
-		return
-	}
-	w.traceEvent(c.activeConn, x)
-}
-
-// tracePublishAck records a trace event for the acknowledgement sent to a publisher. The caller
-// must hold the publisher's mutex.
-func (w *Worker) tracePublishAck(l *Connection, id uint16, v session.PublishAck) {
-	x := TraceEvent{What: "answered", Client: w.emitFor.id(), ID: id, Code: v.Code, inbound: true}
-	switch {
-	case v.Code.IsError():
-		x.Detail = reasonOf(v)
-	case v.Note != 0:
-		x.Detail = fmt.Sprintf("stored in partition %d at offset %d", v.Note>>offsetBits-1, v.Note&(1<<offsetBits-1))
-	}
-	w.traceEvent(l, x)
-}
-
 func (t *Trace) record(d TraceEvent) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.ended || !t.matches(&d) {
 		return
 	}
-	d.Topic, d.Detail = truncateCopy(d.Topic, maxRecordedTopic), truncateCopy(d.Detail, 2*maxRecordedTopic)
+	d.Topic, d.Detail = Truncate(d.Topic, MaxTopic), Truncate(d.Detail, 2*MaxTopic)
 	t.last++
 	d.Seq = t.last
 	if len(t.ring) < maxTraceEvents {
@@ -273,7 +223,7 @@ func (t *Trace) record(d TraceEvent) {
 // matches reports whether an event matches the trace's query. Acknowledgements carry no topic, so
 // they are matched by the packet identifier of an earlier matching message.
 func (t *Trace) matches(d *TraceEvent) bool {
-	if t.Client != "" && t.Client != d.Client && (d.sender == 0 || d.sender != t.sender) {
+	if t.Client != "" && t.Client != d.Client && (d.Sender == 0 || d.Sender != t.sender) {
 		return false
 	}
 	if t.Address.IsValid() && !t.Address.Contains(fairshare.AddressOf(d.Remote)) {
@@ -282,7 +232,7 @@ func (t *Trace) matches(d *TraceEvent) bool {
 	if t.Topic == "" {
 		return true
 	}
-	x := tracedPacketKey{d.Client, d.ID, d.inbound}
+	x := tracedPacketKey{d.Client, d.ID, d.Inbound}
 	if d.Topic == "" {
 		_, ok := t.open[x]
 		delete(t.open, x)
@@ -299,7 +249,3 @@ func (t *Trace) matches(d *TraceEvent) bool {
 	}
 	return true
 }
-
-// traceEventName converts a log message to a trace event name, such as "publish refused" to
-// "publish_refused".
-func traceEventName(what string) string { return strings.ReplaceAll(what, " ", "_") }
