@@ -65,6 +65,7 @@ var longFunctions = map[string]string{}
 // Each value is the reason for keeping the code outside the test files.
 var forTests = map[string]string{
 	"transport/client":              "tests use client features that no command needs",
+	"config.ConnectorKinds":         "a test checks that each kind has a driver",
 	"config.WriteReference":         "a test generates docs/configuration.md",
 	"protocol/message.Message.Kept": "tests of packages that store messages check the ownership of the bytes",
 	"node/metrics.WriteReference":   "a test generates docs/metrics.md",

@@ -51,7 +51,7 @@ type sessionShardRoute struct {
 // owner. In the others they wait in the route.
 //
 //	ownerUnknown -> peerResuming  a peer announces itself (setOwner)
-//	peerResuming -> peerServing   the previous owner has drained, and the backlog is sent (flushBacklog)
+//	peerResuming -> peerServing   the previous owner has drained, and the backlog is sent
 //	ownerUnknown -> selfOpening   this node has loaded the shard (Opened)
 //	selfOpening  -> selfServing   the previous owner has drained, and the backlog is delivered
 //	any          -> ownerUnknown  the owner leaves, fails or is replaced (clearOwner)

@@ -2,7 +2,7 @@
 // against the current build, an older build and Mosquitto, in a new broker process each time.
 //
 //	make bench WORKLOAD=fleet
-//	make bench WORKLOAD=fleet OLD=/path/to/millrace ARGS="-only broadcast,cpu -brokers millrace,before"
+//	make bench WORKLOAD=fleet OLD=/path/to/millrace ARGS="-only broadcast,cpu"
 package main
 
 import (

@@ -11,7 +11,7 @@
 //	go run ./tools/bench/ratio -suite cluster         durable queues on three nodes
 //	go run ./tools/bench/ratio -suite history         Millrace with and without message history
 //	go run ./tools/bench/ratio -suite rankings        workloads from public benchmarks
-//	go run ./tools/bench/ratio -suite restart         startup time and memory with many small messages
+//	go run ./tools/bench/ratio -suite restart         startup time and memory with a backlog
 //
 // In each round the brokers run one at a time, each in a new process on the loopback interface. A
 // run that loses, duplicates or reorders messages has no result. If a broker loses more than 10% of
