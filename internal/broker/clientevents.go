@@ -5,18 +5,25 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
+	"net"
 	"sync/atomic"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/platform/logging"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
+	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/topic"
 )
 
 // This file publishes client and node events under $events/. Unlike $SYS messages, events are
 // routed like ordinary messages: they reach subscribers on all nodes, and queues can capture them.
 // Only the broker may publish events. An event is encoded only if it has a destination.
+//
+// Connects and disconnects are also published under $SYS/broker/clients/, to this node's
+// subscribers only, and passed to Options.OnConnectionEvent.
 
 const eventPrefix = "$events/"
 
@@ -36,13 +43,13 @@ func imitatesCapturedEvent(name []byte) bool {
 	return IsEventTopic(levels)
 }
 
-// event is the payload of a message under $events/.
+// event is the payload of a message under $events/. Under $SYS, it has no Event and no Order.
 type event struct {
-	Event  string `json:"event"`
+	Event  string `json:"event,omitempty"`
 	Client string `json:"client,omitempty"`
 	// Order is a key that puts a client's events in order when compared as a string. It consists of
 	// the connection number and the connection's phase.
-	Order    string `json:"order"`
+	Order    string `json:"order,omitempty"`
 	Time     string `json:"time"`
 	Node     string `json:"node"`
 	User     string `json:"user,omitempty"`
@@ -85,18 +92,47 @@ func (w *Worker) eventNumber(c *Client) uint64 {
 	return w.b.eventSequence.next(w.turn.Now())
 }
 
+// eventSubscriberScratch is scratch space for finding the subscribers of client events.
+type eventSubscriberScratch struct {
+	name  []byte
+	to    topic.Matches[subscription]
+	probe message.Message // scratch message for checking whether a queue captures the topic
+}
+
+// setName sets e.name to <prefix><kind>/<name>/<what>, and reports whether that is a valid topic.
+// It runs for every CONNECT, so it does not allocate. That would raise the memory use per idle
+// client by a third until the next garbage collection.
+func (e *eventSubscriberScratch) setName(prefix, kind, name, what string) bool {
+	e.name = append(append(append(e.name[:0], prefix...), kind...), '/')
+	e.name = append(append(message.AppendTopicLevel(e.name, name), '/'), what...)
+	return len(e.name) <= topic.MaxLength
+}
+
+func (e *eventSubscriberScratch) hasLocalSubscribers(b *Broker) bool {
+	b.router.Match(e.name, &e.to)
+	defer e.to.Reset()
+	return len(e.to.Sets)+len(e.to.Groups) > 0
+}
+
+// wantedSysTopic is like wantedClientEventTopic for the event under $SYS. It returns nil if $SYS is
+// disabled.
+func (w *Worker) wantedSysTopic(c *Client, what string) []byte {
+	e := &w.events
+	if w.b.o.SysInterval == 0 || !e.setName("$SYS/broker/", "clients", c.id(), what) || !e.hasLocalSubscribers(w.b) {
+		return nil
+	}
+	return bytes.Clone(e.name)
+}
+
 // wantedEventTopic returns the topic $events/<kind>/<name>/<what>, or nil if no subscription in the
 // cluster and no queue would receive it. It does not allocate when it returns nil.
 func (w *Worker) wantedEventTopic(kind, name, what string) []byte {
 	e := &w.events
-	e.name = append(append(append(e.name[:0], eventPrefix...), kind...), '/')
-	e.name = append(append(message.AppendTopicLevel(e.name, name), '/'), what...)
-	if len(e.name) > 0xFFFF {
+	if !e.setName(eventPrefix, kind, name, what) {
 		return nil
 	}
-	w.b.router.Match(e.name, &e.to)
-	wanted := len(e.to.Sets)+len(e.to.Groups) > 0 || w.peers != nil && w.peers.HasSubscribers(e.name)
-	if e.to.Reset(); !wanted && w.queues != nil {
+	wanted := e.hasLocalSubscribers(w.b) || w.peers != nil && w.peers.HasSubscribers(e.name)
+	if !wanted && w.queues != nil {
 		e.probe.Topic = e.name
 		capture, _ := w.queues.Capture(&e.probe, queues.Publisher{}, nil)
 		wanted = capture != nil
@@ -125,57 +161,86 @@ func (b *Broker) isOwnClient(id string) bool {
 // publishEvent completes e and publishes it at QoS 1 on the given topic, whose last level names the
 // event. The caller must not hold a client's mutex.
 func (w *Worker) publishEvent(name []byte, e *event) {
-	e.Event, e.Node = string(name[bytes.LastIndexByte(name, '/')+1:]), cmp.Or(e.Node, w.b.o.Node)
-	e.Time = w.b.clock.Date(w.turn.Now()).UTC().Format(time.RFC3339Nano)
-	text, _ := json.Marshal(e) // cannot fail for these field types
-	m := &message.Message{Topic: name, Payload: text, QoS: 1}
+	e.Event = string(name[bytes.LastIndexByte(name, '/')+1:])
+	m := w.encodeEvent(name, e)
 	w.setTimestamp(m)
 	// Publish the event in the same way as a will message, because neither has a publisher that
 	// could resend it after a failure.
 	w.publishWillNow(e.Client, m, nil, 0)
 }
 
-// newEvent returns an event that describes the client's connection.
-func (c *Connection) newEvent(client *Client, who *ClientIdentity, number uint64, phase int) *event {
+// publishSysEvent is like publishEvent for a topic under $SYS.
+func (w *Worker) publishSysEvent(name []byte, e *event) {
+	e.Event, e.Order = "", ""
+	_, _ = w.Begin(w.encodeEvent(name, e)).publish() // only a retained message can fail
+}
+
+func (w *Worker) encodeEvent(name []byte, e *event) *message.Message {
+	e.Node, e.Time = cmp.Or(e.Node, w.b.o.Node), w.b.clock.Date(w.turn.Now()).UTC().Format(time.RFC3339Nano)
+	text, _ := json.Marshal(e) // cannot fail for these field types
+	return &message.Message{Topic: name, Payload: text, QoS: 1}
+}
+
+// newEvent returns an event that describes the client's connection c. who may be nil.
+func newEvent(c *Connection, client *Client, who *ClientIdentity, number uint64, phase int) *event {
 	e := &event{Client: client.id(), Order: formatOrder(number, phase), Listener: c.listener}
-	at := c.conn.RemoteAddr()
 	if who != nil {
-		if e.User = logging.Masked(who.User); at == nil {
-			at = who.Remote
-		}
+		e.User = logging.Masked(who.User)
 	}
-	if at != nil {
+	if at := remoteAddress(c, who); at != nil {
 		e.Address = at.String()
 	}
 	return e
 }
 
-// announceConnect publishes the event for an accepted connection. The moved argument is true if the
-// connection was already open and this node has just taken over the client's session.
-func (c *Connection) announceConnect(w *Worker, client *Client, number uint64, resumed, moved bool) {
+// remoteAddress returns the client's address. It is nil if an anonymous client has lost its
+// connection. who may be nil.
+func remoteAddress(c *Connection, who *ClientIdentity) net.Addr {
+	if at := c.conn.RemoteAddr(); at != nil || who == nil {
+		return at
+	}
+	return who.Remote
+}
+
+// announceConnect publishes the events for an accepted connection. The moved argument is true if
+// the connection was already open and this node has just taken over the client's session.
+func (w *Worker) announceConnect(c *Connection, client *Client, number uint64, resumed, moved bool) {
 	what := "connected"
 	if moved {
 		what = "moved"
 	}
-	if name := w.wantedClientEventTopic(client, what); name != nil {
-		e := c.newEvent(client, client.readRare().identity, number, phaseOpen)
+	describe := func() *event {
+		e := newEvent(c, client, client.readRare().identity, number, phaseOpen)
 		e.Protocol, e.Resumed = c.version.String(), new(resumed)
-		w.publishEvent(name, e)
+		return e
+	}
+	if name := w.wantedClientEventTopic(client, what); name != nil {
+		w.publishEvent(name, describe())
+	}
+	if name := w.wantedSysTopic(client, "connected"); name != nil && !moved {
+		w.publishSysEvent(name, describe())
 	}
 }
 
-// announceDisconnect publishes the event for a closed connection.
-func (c *Connection) announceDisconnect(w *Worker, client *Client, who *ClientIdentity, number uint64) {
-	if name := w.wantedClientEventTopic(client, "disconnected"); name != nil {
-		e := c.newEvent(client, who, number, phaseClosed)
+// announceDisconnect publishes the events for a closed connection. who is the identity that the
+// client authenticated as.
+func (w *Worker) announceDisconnect(c *Connection, client *Client, who *ClientIdentity, number uint64) {
+	describe := func() *event {
+		e := newEvent(c, client, who, number, phaseClosed)
 		e.Reason = c.end.String()
-		w.publishEvent(name, e)
+		return e
+	}
+	if name := w.wantedSysTopic(client, "disconnected"); name != nil {
+		w.publishSysEvent(name, describe())
+	}
+	if name := w.wantedClientEventTopic(client, "disconnected"); name != nil {
+		w.publishEvent(name, describe())
 	}
 }
 
 // announceFilter publishes the event for an added or removed subscription. qos is the granted QoS,
 // or negative for a removal.
-func (c *Connection) announceFilter(w *Worker, filter []byte, qos int) {
+func (w *Worker) announceFilter(c *Connection, filter []byte, qos int) {
 	client, what := c.client, "subscribed"
 	if qos < 0 {
 		what = "unsubscribed"
@@ -187,7 +252,7 @@ func (c *Connection) announceFilter(w *Worker, filter []byte, qos int) {
 	client.mu.Lock()
 	number := w.eventNumber(client)
 	client.mu.Unlock()
-	e := c.newEvent(client, client.readRare().identity, number, phaseOpen)
+	e := newEvent(c, client, client.readRare().identity, number, phaseOpen)
 	if e.Filter = string(filter); qos >= 0 {
 		e.QoS = new(byte(qos))
 	}
@@ -213,4 +278,27 @@ func (b *Broker) AnnounceNode(node, what string, number uint64) {
 			w.publishEvent(name, &event{Node: node, Order: formatOrder(cmp.Or(number, b.eventSequence.next(t.Now())), phaseOpen)})
 		}
 	})
+}
+
+// ConnectionEvent describes a client's connect or disconnect for Options.OnConnectionEvent.
+type ConnectionEvent struct {
+	Time                     time.Time
+	ClientID, User, Listener string
+	Remote                   net.Addr // nil if the address is no longer known
+	Version                  mqtt.Version
+	Connected                bool                    // false for a disconnect
+	Resumed                  bool                    // whether a connect resumed a session
+	Cause                    session.DisconnectCause // the cause of a disconnect
+}
+
+// reportConnection completes e and passes it to Options.OnConnectionEvent. The caller must hold the
+// client's mutex, which orders the events of successive connections.
+func (w *Worker) reportConnection(c *Connection, client *Client, e ConnectionEvent) {
+	report := c.b.o.OnConnectionEvent
+	if report == nil {
+		return
+	}
+	e.Time, e.ClientID, e.User = c.b.clock.Date(w.turn.Now()), client.id(), client.user()
+	e.Listener, e.Remote, e.Version = c.listener, remoteAddress(c, client.readRare().identity), c.version
+	report(e)
 }

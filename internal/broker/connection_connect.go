@@ -273,7 +273,7 @@ func (c *Connection) completeAttach(w *Worker, client *Client, pending *pendingC
 	}
 	client.setFlag(online, true)
 	w.recordConnection(history.Resumed, client)
-	c.reportConnection(w, client, ConnectionEvent{Connected: true, Resumed: resumed})
+	w.reportConnection(c, client, ConnectionEvent{Connected: true, Resumed: resumed})
 	number := w.eventNumber(client)
 	client.mu.Unlock()
 	if owned != nil && owned.Shared() && owned.Closed() {
@@ -284,9 +284,7 @@ func (c *Connection) completeAttach(w *Worker, client *Client, pending *pendingC
 	}
 	c.beginSupervision(w, pending)
 	c.logConnect(w, client, resumed, accept)
-	if c.announceConnect(w, client, number, resumed, moved); !moved {
-		c.publishConnectedEvent(w, client, resumed)
-	}
+	w.announceConnect(c, client, number, resumed, moved)
 	w.processLeftovers(client, left)
 	if resumed {
 		c.resumeDelivery(w, client)

@@ -53,7 +53,7 @@ func (c *Connection) detachClient(w *Worker, interrupted bool) {
 	if interrupted && c.tracking != untracked {
 		c.ensureRare().resend.movedAt.Store(uint64(client.sess.FirstUnanswered()))
 	}
-	c.reportConnection(w, client, ConnectionEvent{Cause: c.end})
+	w.reportConnection(c, client, ConnectionEvent{Cause: c.end})
 	if client.hasFlag(dead) { // the session has moved to another node
 		client.sess.Close(now, c.end) // so that late deliveries see the session as offline
 		client.setFlag(online, false)
@@ -94,8 +94,7 @@ func (c *Connection) detachClient(w *Worker, interrupted bool) {
 		c.Log(slog.LevelDebug, "disconnected", "client", client.id(), "cause", c.end.String())
 	}
 	if moves := interrupted && c.tracking != untracked && c.end == session.ShuttingDown; !moves {
-		c.publishDisconnectedEvent(w, client, who, c.end)
-		c.announceDisconnect(w, client, who, number)
+		w.announceDisconnect(c, client, who, number)
 	}
 	w.processLeftovers(client, left)
 	if end.Ends {

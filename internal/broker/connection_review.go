@@ -185,8 +185,7 @@ func (c *Connection) revokeReattaching(w *Worker, client *Client, pending *pendi
 	number := client.connNumber
 	client.mu.Unlock()
 	if moved {
-		c.publishDisconnectedEvent(w, client, c.rare.peer, c.end)
-		c.announceDisconnect(w, client, c.rare.peer, number)
+		w.announceDisconnect(c, client, c.rare.peer, number)
 	}
 	if c.rare.connect = pending; c.version == mqtt.V5 {
 		c.sendDisconnect(w, code, reason, "")

@@ -127,7 +127,7 @@ func TestConnectProducesLittleGarbage(t *testing.T) {
 			left := testing.AllocsPerRun(5000, func() {
 				l.prepareIdentity(w, pending)
 				l.finalizeIdentity(w, pending)
-				l.publishConnectedEvent(w, c, false)
+				w.announceConnect(l, c, 0, false, false)
 			})
 			if left > 0 {
 				t.Errorf("%g objects of garbage", left)

@@ -37,7 +37,7 @@ func (c *Connection) onSubscribe(w *Worker, h mqtt.Header, body []byte) error {
 			return err
 		}
 		if !code.IsError() {
-			c.announceFilter(w, p.Subscriptions[i].Filter, int(code))
+			w.announceFilter(c, p.Subscriptions[i].Filter, int(code))
 		} else if c.version != mqtt.V5 {
 			code = mqtt.UnspecifiedError // the only failure code in MQTT 3.1.1 ([MQTT-3.9.3-2])
 		}
@@ -288,7 +288,7 @@ func (c *Connection) onUnsubscribe(w *Worker, h mqtt.Header, body []byte) error 
 	for _, f := range p.Filters {
 		code := c.unsubscribe(w, string(f))
 		if ack.Codes = append(ack.Codes, code); code == mqtt.Success {
-			c.announceFilter(w, f, -1)
+			w.announceFilter(c, f, -1)
 		}
 	}
 	c.replyAfterCommit(w, ack, nil)

@@ -71,7 +71,7 @@ func TestClientEventsArePublished(t *testing.T) {
 	p := r.dial(t, mqtt.V5, "reader", nil)
 	p.subscribe("$SYS/broker/clients/+/connected", 0)
 	p.subscribe("$SYS/broker/clients/+/disconnected", 0)
-	told := func(topic string) (e clientEvent) {
+	told := func(topic string) (e event) {
 		t.Helper()
 		m := p.next()
 		if string(m.Topic) != topic {
