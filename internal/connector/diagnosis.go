@@ -17,7 +17,8 @@ import (
 //  2. It tests the endpoint without a message: with an empty write, or with a connection that stays
 //     quiet for a while. If that fails too, the endpoint is down.
 //  3. It sends one message, and doubles the batch with each success, up to half the failed size.
-//  4. It parks a message that fails alone, and sends other messages as controls.
+//  4. It parks a message that fails alone, and sends other messages as controls. If the buffer
+//     has none, it looks for them further back in the queue; see scout.
 //  5. If a control succeeds, the parked message is suspect. It is retried with a backoff while the
 //     other messages flow, and is dead-lettered if it keeps failing.
 //  6. If no control succeeds, the endpoint is down. Nothing is dead-lettered. The sender backs off,
@@ -39,6 +40,9 @@ const (
 	// message be overtaken. An endpoint that is down but slow to fail can also close a young
 	// connection just after a message was sent.
 	provenAge = time.Second
+	// vouchCredit is the number of dead letters at repeatStrikes that one successful control
+	// allows. The first control allows none, because a single success can be a fluke of an outage.
+	vouchCredit = 32
 	// ceilingCredit is the number of accepted messages that raise diagnosis.ceiling by one.
 	ceilingCredit = 16
 )
@@ -51,7 +55,10 @@ type requestError struct {
 	// rejects is true if the error blames the content. A message that was alone in the request is
 	// then dead-lettered at once, unless an empty write gets the same answer.
 	rejects bool
-	answer  string // the endpoint's answer, without details that differ between requests
+	// isTransient is true if the error suggests that the endpoint is slow or restarting. No message
+	// then overtakes an earlier one with its key, because such an outage can end at any moment.
+	isTransient bool
+	answer      string // the endpoint's answer, without details that differ between requests
 }
 
 func (e *requestError) Unwrap() error { return e.error }
@@ -105,6 +112,7 @@ type endpointRecord struct {
 	// buffered when the endpoint last accepted a message.
 	convicted    map[uint64]string
 	vouchedBelow uint64
+	vouches      int // see vouchCredit
 }
 
 // inFlightLimit returns the maximum number of unacknowledged messages: the sink's window, or fewer
@@ -143,7 +151,9 @@ func (ps *partitionSender) recordAccepted(m *outgoingMessage) {
 	d, e := &ps.diagnosis, &ps.endpoint
 	ps.acceptedTotal++
 	e.vouchedBelow = ps.slot(ps.next-1).offset + 1
-	delete(e.convicted, m.key)
+	if delete(e.convicted, m.key); d.isolating {
+		e.vouches = min(e.vouches+vouchCredit, maxWindow)
+	}
 	d.failures, d.quiet, d.pause, d.controls, d.works, d.overtakes, d.nextRound = 0, 0, 0, 0, true, nil, time.Time{}
 	if d.limit > 0 {
 		d.limit = (d.limit + 1) % bridgeWindow
@@ -175,6 +185,10 @@ func (ps *partitionSender) pickTrial(window int, bound uint64) []*outgoingMessag
 	switch first := d.retryFirst; {
 	case !c.anyParked:
 		d.isolating, d.overtakes, d.retryFirst, d.nextRound = false, nil, nil, time.Time{}
+		if m := ps.scout.message; m != nil && !m.done { // scan again from the front
+			ps.scout.next = 0
+		}
+		ps.releaseScout()
 		return nil
 	case first != nil:
 		d.retryFirst = nil
@@ -186,6 +200,10 @@ func (ps *partitionSender) pickTrial(window int, bound uint64) []*outgoingMessag
 	case d.controls >= maxControls:
 	case len(c.free) > 0:
 		return []*outgoingMessage{pickControl(c.free)}
+	case ps.scout.isReady(ps.slot(ps.next - 1).offset):
+		return []*outgoingMessage{ps.scout.take()}
+	case ps.needsScout(now):
+		return nil
 	case c.follower != nil:
 		return []*outgoingMessage{c.follower}
 	}
@@ -209,6 +227,7 @@ func (ps *partitionSender) pickTrial(window int, bound uint64) []*outgoingMessag
 func (ps *partitionSender) beginRound(window int, bound uint64) (list []*outgoingMessage) {
 	d := &ps.diagnosis
 	d.nextRound, d.controls, d.limit, d.ceiling, d.proven = time.Time{}, 0, 0, 0, false
+	ps.scout.retryFailed()
 	for i := ps.first; i < ps.next; i++ {
 		m := ps.slot(i)
 		if m.parked, m.accepted = i == ps.first, ps.acceptedTotal; !m.done && m.offset < bound && len(list) < window {
@@ -311,7 +330,10 @@ func (ps *partitionSender) handleFailedRequest(ctx context.Context, s sink, fail
 	case n == 1 && failure.rejects:
 		verdict, d.failures, d.ceiling = failure, 0, 0
 	case n == 1 && (m.failures > 0 || d.isolating):
-		d.proven = true
+		// An endpoint that fails requests at random must not make messages overtake each other.
+		if d.proven = !failure.isTransient && m.failures >= requestStrikes; failure.isTransient {
+			d.overtakes = nil
+		}
 		verdict = ps.blame(m, failure, maxStrikes)
 	case n == 1:
 		m.failures++
@@ -358,7 +380,9 @@ func (ps *partitionSender) rewind() {
 	for i := ps.first; ps.diagnosis.inTrial > 0 && i < ps.next; i++ {
 		ps.endTrial(ps.slot(i))
 	}
-	ps.sent = ps.first
+	if ps.sent = ps.first; ps.scout.message != nil {
+		ps.endTrial(ps.scout.message)
+	}
 }
 
 // narrow starts over with one message after a batch that begins with first has failed. The caller
@@ -371,6 +395,9 @@ func (ps *partitionSender) narrow(first *outgoingMessage) {
 
 // listInFlight returns the messages that await their result. The caller must hold mu.
 func (ps *partitionSender) listInFlight() (list []*outgoingMessage) {
+	if m := ps.scout.message; m != nil && m.inTrial {
+		return []*outgoingMessage{m}
+	}
 	for i := ps.first; i < ps.next; i++ {
 		if m := ps.slot(i); !m.done && (m.inTrial || !ps.diagnosis.isolating && i < ps.sent) {
 			list = append(list, m)
@@ -387,8 +414,8 @@ func (ps *partitionSender) handleFailedConnection(why error) error {
 	_, isOutage := errors.AsType[*retryAfterError](why)
 	ps.mu.Lock()
 	d, failed := &ps.diagnosis, ps.listInFlight()
-	if refused && slices.Contains(failed, ps.slot(uint64(refusal.at))) {
-		failed = []*outgoingMessage{ps.slot(uint64(refusal.at))}
+	if refused && slices.Contains(failed, ps.byIndex(refusal.at)) {
+		failed = []*outgoingMessage{ps.byIndex(refusal.at)}
 	}
 	var verdict error
 	blamed := false
@@ -438,21 +465,28 @@ func (ps *partitionSender) handleFailedConnection(why error) error {
 // caller must hold mu.
 func (ps *partitionSender) blame(m *outgoingMessage, why error, maxStrikes int) (verdict error) {
 	d, e := &ps.diagnosis, &ps.endpoint
+	if m == ps.scout.message {
+		d.controls, d.works, d.lastError = d.controls+1, false, why
+		return nil
+	}
 	m.failures++
 	wasSuspect := m.suspect && d.works
-	if d.works && e.convicted[m.key] == why.Error() && m.offset < e.vouchedBelow {
+	if d.works && e.convicted[m.key] == why.Error() && m.offset < e.vouchedBelow && e.vouches > vouchCredit {
 		m.suspect, maxStrikes = true, repeatStrikes
 	}
 	if wasSuspect {
 		m.strikes++
 	} else if !m.suspect || !d.works {
 		d.controls, d.works = d.controls+1, false
+		if e.convicted[m.key] != why.Error() {
+			e.vouches = 0
+		}
 	}
 	if m.strikes >= maxStrikes {
 		if len(e.convicted) >= maxWindow || e.convicted == nil {
 			e.convicted = map[uint64]string{}
 		}
-		e.convicted[m.key], d.ceiling = why.Error(), 0
+		e.convicted[m.key], e.vouches, d.ceiling = why.Error(), max(0, e.vouches-1), 0
 		return fmt.Errorf("the endpoint fails every time this message is sent, but accepts others: %w", why)
 	}
 	m.parked, m.accepted, m.retryAt = true, ps.acceptedTotal, time.Time{}

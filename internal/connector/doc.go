@@ -14,6 +14,7 @@
 //	progressconn.go          timeouts that measure the time without progress
 //	partitionsender.go       in-flight messages of one partition
 //	diagnosis.go             telling an outage from a large batch or a bad message
+//	scout.go                 sending messages from beyond a buffer that bad messages have filled
 //	routehistory.go          filters that were removed from the settings
 //	topicmapping.go          mapping between local and remote topics
 //	transformation.go        applying expressions before a message is sent

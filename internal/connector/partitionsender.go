@@ -55,10 +55,11 @@ type outgoingMessage struct {
 
 // sendResult is the final result of sending one message.
 type sendResult struct {
-	at       uint16
-	err      error // nil if the message was accepted; otherwise a permanent rejection
-	expired  bool  // the message was not sent because it has expired
-	filtered bool  // the message was not sent because the routes filtered it out
+	at        uint16
+	err       error // nil if the message was accepted; otherwise a permanent rejection
+	expired   bool  // the message was not sent because it has expired
+	filtered  bool  // the message was not sent because the routes filtered it out
+	sentAhead bool  // the message was accepted before the queue delivered it; see scout
 }
 
 // Limits and timing of a partitionSender.
@@ -153,6 +154,7 @@ type partitionSender struct {
 	lastActivity  time.Time // time of the last response, or of the first send after it
 	diagnosis     diagnosis
 	endpoint      endpointRecord
+	scout         scout
 	timer         *time.Timer // see wakeAt; nil until first needed
 	acceptedTotal uint64      // messages accepted on all connections
 	rejections    int         // messages rejected since a message was last accepted
@@ -297,6 +299,7 @@ func (ps *partitionSender) connect(ctx context.Context) error {
 	if !ps.waitForSharedConnection(ctx) {
 		return errNotLeader
 	}
+	ps.releaseUnverified()
 	began := ps.c.set.o.Queues.Clock().Now()
 	dialing, cancel := context.WithTimeout(ctx, ps.c.connectTimeout())
 	s, err := ps.c.open(dialing, ps)
@@ -315,7 +318,6 @@ func (ps *partitionSender) connect(ctx context.Context) error {
 		}
 	}
 	ps.beginConnection(began)
-	ps.releaseUnusedCheckpoint()
 	ctx, abort := context.WithCancelCause(ctx)
 	var watching sync.WaitGroup
 	watching.Go(func() { abort(ps.watch(ctx, s.meter())) }) // exits when ctx is done
@@ -366,6 +368,9 @@ func (ps *partitionSender) sendUntilFailure(ctx context.Context, s sink) error {
 			if err := ps.awaitBatch(ctx, s, began); err != nil {
 				return err
 			}
+			continue
+		}
+		if ps.findScout() {
 			continue
 		}
 		if database, ok := s.(*postgresSink); ok {
@@ -504,6 +509,8 @@ func (ps *partitionSender) nextBatch(toSend []*outgoingMessage, expiredResults [
 	add := func(m *outgoingMessage) {
 		switch {
 		case m.done:
+		case len(ps.scout.sentAhead) > 0 && ps.scout.sentAhead[m.offset]:
+			expiredResults = append(expiredResults, sendResult{at: m.at, sentAhead: true})
 		case ps.c.isStale(m, now, ps.connectedAt.Load()):
 			expiredResults = append(expiredResults, sendResult{at: m.at, expired: true})
 		default:
@@ -570,7 +577,11 @@ func (ps *partitionSender) handleResults(list []sendResult, onSettled func()) {
 	had := len(ps.unsettled)
 	ps.lastActivity = time.Now()
 	for _, a := range list {
-		if m := ps.slot(uint64(a.at)); m != nil && !m.done {
+		switch m := ps.byIndex(a.at); {
+		case m == nil || m.done:
+		case m == ps.scout.message:
+			ps.recordScoutResult(a)
+		default:
 			if ps.recordResult(m, a); a.err != nil {
 				rejected = append(rejected, queues.Rejection{Token: m.token, Detail: a.err.Error()})
 			}
@@ -618,6 +629,9 @@ func (ps *partitionSender) recordResult(m *outgoingMessage, a sendResult) {
 	m.done = true
 	ps.endTrial(m)
 	switch {
+	case a.sentAhead:
+		delete(ps.scout.sentAhead, m.offset)
+		ps.unsettled = append(ps.unsettled, m.token)
 	case a.expired:
 		detail := ""
 		if m.liveOnly {
@@ -629,14 +643,8 @@ func (ps *partitionSender) recordResult(m *outgoingMessage, a sendResult) {
 		ps.c.filtered.Add(1)
 		ps.unsettled = append(ps.unsettled, m.token)
 	case a.err == nil:
-		ps.c.sent.Add(1)
 		ps.unsettled = append(ps.unsettled, m.token)
-		ps.rejections = 0
-		ps.recordAccepted(m)
-		if ps.down {
-			ps.down = false
-			ps.recordConnected()
-		}
+		ps.recordSent(m)
 	default:
 		if ps.rejections++; ps.rejections >= alarmingRejections {
 			ps.down = true
@@ -644,6 +652,16 @@ func (ps *partitionSender) recordResult(m *outgoingMessage, a sendResult) {
 		} else {
 			ps.c.set.o.Log.Warn("connector dead-lettered a message", "connector", ps.c.Name, "topic", string(m.topic), "partition", ps.p.Number, "offset", m.offset, "error", a.err)
 		}
+	}
+}
+
+// recordSent records that the endpoint has accepted m. The caller must hold mu.
+func (ps *partitionSender) recordSent(m *outgoingMessage) {
+	ps.c.sent.Add(1)
+	ps.rejections = 0
+	if ps.recordAccepted(m); ps.down {
+		ps.down = false
+		ps.recordConnected()
 	}
 }
 
@@ -688,5 +706,6 @@ func (ps *partitionSender) discardBuffer(tenure uint64) {
 		ps.releaseFirst()
 	}
 	ps.tenure, ps.sent, ps.fullAt = tenure, ps.next, 0
-	ps.diagnosis, ps.written = diagnosis{}, writeRecord{}
+	ps.releaseScout()
+	ps.diagnosis, ps.scout, ps.written = diagnosis{}, scout{}, writeRecord{}
 }

@@ -254,6 +254,21 @@ func (conn *postgresConn) insertNothing(ctx context.Context, statements map[*con
 	return nil
 }
 
+// checkRequiredColumns returns an error if the table has a NOT NULL column that gets no value from
+// the statement or from a default, and no row-level BEFORE INSERT trigger that could set it.
+func (conn *postgresConn) checkRequiredColumns(ctx context.Context, s *insertStatement) error {
+	rows, err := conn.query(ctx, `
+		SELECT attname FROM pg_attribute a JOIN pg_type t ON t.oid = a.atttypid
+		WHERE attrelid = to_regclass($1) AND attnum > 0 AND attnotnull AND NOT atthasdef AND attidentity = '' AND t.typdefault IS NULL
+		AND NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = attrelid AND tgtype & 7 = 7)`, quoteTable(s.table))
+	for _, row := range rows {
+		if !slices.Contains(s.names, string(row[0])) {
+			return fmt.Errorf("table %s: the route has no value for the required column %q; add it to the route's columns, or give it a default", s.table, row[0])
+		}
+	}
+	return err
+}
+
 // tryPostgres checks the tables, the permissions and the key of each route, by running its
 // statement without rows in a transaction that is rolled back.
 func (c *connector) tryPostgres(ctx context.Context) (string, error) {
@@ -274,6 +289,11 @@ func (c *connector) tryPostgres(ctx context.Context) (string, error) {
 	}
 	if err := conn.insertNothing(ctx, statements); err != nil {
 		return "", err
+	}
+	for _, s := range statements {
+		if err := conn.checkRequiredColumns(ctx, s); err != nil {
+			return "", err
+		}
 	}
 	return fmt.Sprintf("PostgreSQL %s accepts writes to the tables of all routes; the test wrote no rows", conn.ParameterStatus("server_version")), nil
 }

@@ -91,7 +91,7 @@ type writeRecord struct {
 	isDurable  bool // checkpoint.Writer is known to be committed
 	isChanged  bool // the checkpoint must be sent with the next settlements
 	marks      []floorMark
-	// rewriteBatch limits a transaction that rewrites messages, after a larger one has failed.
+	// rewriteBatch limits the first transaction of a rowRepair, after a larger one has timed out.
 	rewriteBatch int
 }
 
@@ -170,12 +170,26 @@ func (ps *partitionSender) loadCheckpoint(ctx context.Context, fork bool) error 
 	return nil
 }
 
-// releaseUnusedCheckpoint frees the messages that the connector retained while it had a PostgreSQL
-// URL.
-func (ps *partitionSender) releaseUnusedCheckpoint() {
-	if group := ps.groupStatus(); !ps.writesPostgres && group.Checkpoint.Retains {
-		ps.p.SettleAll(nil, queues.Done, ps.c.set.o.Queues.Clock().Now(), &queues.GroupCheckpoint{GroupID: group.ID, Tenure: ps.tenure}, nil)
+// releaseUnverified frees retained messages without asking the database: if the disk is running
+// full, or if the connector no longer has a PostgreSQL URL.
+func (ps *partitionSender) releaseUnverified() {
+	group, isDiskLow := ps.groupStatus(), ps.c.set.o.IsDiskLow
+	c := queues.GroupCheckpoint{Checkpoint: group.Checkpoint, GroupID: group.ID, Tenure: ps.tenure}
+	switch _, isLoaded := ps.currentCheckpoint(); {
+	case !c.Retains:
+		return
+	case !ps.writesPostgres:
+		c.Checkpoint = partition.Checkpoint{}
+	case isDiskLow == nil || !isDiskLow():
+		return
+	case isLoaded:
+		ps.releaseWritten(group.Floor)
+		ps.settle(nil)
+		return
+	default:
+		c.RetainFrom = group.Floor
 	}
+	ps.p.SettleAll(nil, queues.Done, ps.c.set.o.Queues.Clock().Now(), &c, nil)
 }
 
 // releaseWritten stops retaining the messages that were written more than keep_written ago, or all
@@ -309,36 +323,9 @@ func (s *postgresSink) rewriteLost(ctx context.Context, found writeProgress, wan
 	if err := ps.commitSettlements(ctx); err != nil {
 		return err
 	}
-	var last *batchTransaction
-	begin := func(ctx context.Context) (t *batchTransaction, err error) {
-		if t, err = s.lockProgress(ctx); err == nil {
-			t.maxWritten, last = want, t
-		}
-		return t, err
-	}
-	rewritten := uint64(0)
-	for from := uint64(0); ; {
-		ps.recordActivity()
-		stored, next, err := ps.p.PeekAcknowledged(ps.from.group, found.skipDone(from), cmp.Or(ps.written.rewriteBatch, maxWindow), maxBytes/2)
-		if err != nil {
-			return err
-		} else if len(stored) == 0 {
-			break
-		}
-		list, used := ps.loadStored(stored)
-		_, err = s.write(ctx, list, begin)
-		ps.releaseAll(list)
-		if _, ok := errors.AsType[*rowError](err); ok && len(list) > 1 {
-			ps.written.rewriteBatch = len(list) / 2
-			continue
-		} else if err != nil {
-			return fmt.Errorf("failed to rewrite rows that the database has lost: %s", err.Error())
-		}
-		if from = next; used < len(stored) {
-			from = stored[used].Offset
-		}
-		rewritten += uint64(len(last.fresh))
-		ps.c.rewritten.Add(int64(len(last.fresh)))
+	r := &rowRepair{postgresSink: s, want: want, batchSize: cmp.Or(ps.written.rewriteBatch, maxWindow)}
+	if err := r.run(ctx, &found); err != nil {
+		return fmt.Errorf("failed to rewrite rows that the database has lost: %s", err.Error())
 	}
 	t, err := s.lockProgress(ctx)
 	if err != nil {
@@ -348,13 +335,99 @@ func (s *postgresSink) rewriteLost(ctx context.Context, found writeProgress, wan
 	if err := s.commit(ctx, t, nil); err != nil {
 		return err
 	}
-	lost := want - found.written - min(rewritten, want-found.written)
+	lost := want - found.written - min(r.rewritten+r.deadLettered, want-found.written)
 	if ps.written.rewriteBatch = 0; lost > 0 {
 		ps.c.lost.Add(int64(lost))
 		ps.c.lostAt.Store(ps.c.set.o.Queues.Clock().Now())
 	}
 	ps.c.set.o.Log.Warn("the database has lost committed rows, probably in a failover or a restore",
-		"connector", ps.c.Name, "partition", ps.p.Number, "messages_rewritten", rewritten, "messages_lost", lost)
+		"connector", ps.c.Name, "partition", ps.p.Number, "messages_rewritten", r.rewritten, "messages_dead_lettered", r.deadLettered, "messages_lost", lost)
+	return nil
+}
+
+// rowRepair is one attempt to rewrite retained messages. As in normal delivery, a message that
+// fails while others succeed is dead-lettered.
+type rowRepair struct {
+	*postgresSink
+	want                    uint64 // the checkpoint's count
+	batchSize               int
+	failed                  []failedRewrite // since the last success
+	rewritten, deadLettered uint64
+}
+
+type failedRewrite struct {
+	queues.StoredMessage
+	err error
+}
+
+func (r *rowRepair) run(ctx context.Context, found *writeProgress) error {
+	ps := r.w
+	for from := uint64(0); len(r.failed) <= maxControls; {
+		ps.recordActivity()
+		stored, _, err := ps.p.PeekAcknowledged(ps.from.group, found.skipDone(from), r.batchSize, maxBytes/2)
+		if err != nil {
+			return err
+		} else if len(stored) == 0 {
+			return r.deadLetterFailed(ctx)
+		}
+		used, err := r.rewrite(ctx, stored)
+		if err != nil {
+			ps.written.rewriteBatch = max(1, len(stored)/2)
+			return err
+		} else if used > 0 {
+			from = stored[used-1].Offset + 1
+		}
+	}
+	return r.failed[0].err
+}
+
+// rewrite writes the first of the stored messages in one transaction, and returns how many it has
+// dealt with.
+func (r *rowRepair) rewrite(ctx context.Context, stored []queues.StoredMessage) (used int, err error) {
+	var last *batchTransaction
+	list, used := r.w.loadStored(stored)
+	defer r.w.releaseAll(list)
+	rejections, err := r.write(ctx, list, func(ctx context.Context) (t *batchTransaction, err error) {
+		if t, err = r.lockProgress(ctx); err == nil {
+			t.maxWritten, last = r.want, t
+		}
+		return t, err
+	})
+	switch _, isRowError := errors.AsType[*rowError](err); {
+	case isRowError && used > 1:
+		r.batchSize = used / 2
+		return 0, nil
+	case isRowError:
+		r.failed = append(r.failed, failedRewrite{stored[0], err})
+		return 1, r.writeNothing(ctx)
+	case err != nil:
+		return 0, err
+	}
+	r.batchSize, r.rewritten = min(r.batchSize+1+r.batchSize/ceilingCredit, maxWindow), r.rewritten+uint64(len(last.fresh))
+	r.w.c.rewritten.Add(int64(len(last.fresh)))
+	for _, k := range stored[:used] {
+		if why := rejections[k.Offset]; why != nil {
+			r.failed = append(r.failed, failedRewrite{k, why})
+		}
+	}
+	if len(last.fresh)+len(rejections) == 0 {
+		return used, nil
+	}
+	return used, r.deadLetterFailed(ctx)
+}
+
+func (r *rowRepair) deadLetterFailed(ctx context.Context) error {
+	for _, k := range r.failed {
+		// If there is no room for it, the message counts as lost.
+		if err := r.w.p.DeadLetterAcknowledged(ctx, r.w.from.group, &k.StoredMessage, k.err.Error()); err == nil {
+			r.deadLettered++
+			r.w.c.deadLettered.Add(1)
+		} else if !errors.Is(err, partition.ErrFull) {
+			return err
+		}
+		r.w.recordActivity()
+	}
+	r.failed = nil
 	return nil
 }
 

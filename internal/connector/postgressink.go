@@ -98,8 +98,8 @@ type rowError struct {
 // send implements sink.
 func (s *postgresSink) send(ctx context.Context, list []*outgoingMessage) error {
 	rejections, err := s.write(ctx, list, s.beginVerified)
-	if _, ok := errors.AsType[*rowError](err); ok {
-		return &requestError{error: err, messages: list}
+	if failure, ok := errors.AsType[*rowError](err); ok {
+		return &requestError{error: err, messages: list, isTransient: failure.isTransient}
 	} else if errors.Is(err, errNotLeader) {
 		return err
 	} else if err != nil {
@@ -284,7 +284,11 @@ func (s *postgresSink) lockProgress(ctx context.Context) (*batchTransaction, err
 // commit records t.fresh as written, inserts the given rows and commits.
 func (s *postgresSink) commit(ctx context.Context, t *batchTransaction, groups []*rowGroup) error {
 	// Also record all offsets below t.floor. Those messages are settled, and one range for all of
-	// them keeps the set of ranges small.
+	// them keeps the set of ranges small. The set must not change unless the count does, because
+	// another writer would not notice.
+	if len(t.fresh) == 0 {
+		t.floor = 0
+	}
 	added := appendOffsetRanges(fmt.Appendf(nil, "{[0,%d)", t.floor), t.fresh)
 	if t.written += uint64(len(t.fresh)); t.maxWritten > 0 {
 		t.written = min(t.written, t.maxWritten-1)

@@ -119,16 +119,18 @@ func (r *webhookResponse) Error() string {
 	return text
 }
 
-// do sends a request, and fails over to the next address if one does not respond or responds with a
-// server error. If all addresses fail, it returns the last response, if there is one.
+// do sends a request, and fails over to the next address unless one accepts the request or rejects
+// its content. If all addresses fail, it returns the first response, if there is one.
 func (h *webhookClient) do(ctx context.Context, method string, header http.Header, body []byte, timeout time.Duration) (response *webhookResponse, err error) {
 	err = h.c.withFailover(ctx, func(address config.URL) error {
 		r, err := h.doAt(ctx, address, method, header.Clone(), body, timeout)
 		if err != nil {
 			return err
-		} else if response = r; r.status >= http.StatusInternalServerError {
+		} else if !r.isSuccess(h.c.o.Format) && !r.blamesContent() {
+			response = cmp.Or(response, r)
 			return r
 		}
+		response = r
 		return nil
 	})
 	if response != nil {

@@ -166,12 +166,14 @@ func (s *webhookSink) complete(lanes []*lane, list []*outgoingMessage, err error
 func (h *webhookClient) classify(err error, list []*outgoingMessage) error {
 	response, responded := errors.AsType[*webhookResponse](err)
 	switch {
-	case !responded && errors.Is(err, errNoResponse) && list != nil:
-		return &requestError{error: err, messages: list}
+	case !responded && list != nil && (errors.Is(err, errNoResponse) || isClosedByPeer(err)):
+		return &requestError{error: err, messages: list, isTransient: true}
 	case !responded:
 		return &retryAfterError{err, 0}
-	case response.isOutage():
+	case response.isOutage() || response.status > http.StatusInternalServerError && list == nil:
 		return &retryAfterError{err, response.retryDelay()}
+	case response.status > http.StatusInternalServerError:
+		return &requestError{error: err, messages: list, isTransient: true}
 	case h.c.o.Format == config.FormatInflux: // its errors name the line, but are otherwise stable
 		return &requestError{error: err, messages: list, rejects: response.blamesContent(), answer: err.Error()}
 	}
@@ -203,7 +205,7 @@ func (r *webhookResponse) isOutage() bool {
 	case http.StatusUnauthorized, http.StatusProxyAuthRequired, http.StatusRequestTimeout, http.StatusTooManyRequests:
 		return true
 	}
-	return r.status < 400 && r.exception == "" || r.status > http.StatusInternalServerError || r.retryAfter != ""
+	return r.status < 400 && r.exception == "" || r.retryAfter != ""
 }
 
 // finish reports that the endpoint has accepted a request's messages. The caller must hold mu.

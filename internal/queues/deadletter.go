@@ -107,6 +107,37 @@ func newDeadLetter(p *Partition, l *partition.DeadLetter) *deadLetter {
 	return &deadLetter{p: p, token: l.Token, message: m, logFields: about}
 }
 
+// DeadLetterAcknowledged stores a copy of a message from PeekAcknowledged in the dead-letter queue,
+// and waits until it is committed. detail says why the group has rejected the message after all.
+func (p *Partition) DeadLetterAcknowledged(ctx context.Context, group string, k *StoredMessage, detail string) error {
+	l := newDeadLetter(p, &partition.DeadLetter{Group: group, Offset: k.Offset, Time: k.Time, Reason: partition.Rejected, Detail: detail, Message: k.Message})
+	result := make(chan error, 1)
+	store := func(q *Queue, err error) {
+		if err != nil {
+			result <- err
+			return
+		}
+		q.Partition(l.message.Key).Store(&l.message, p.set.clock.Now(), func(o partition.AppendOutcome, err error) {
+			if err == nil && o.Status == partition.Full {
+				err = partition.ErrFull
+			}
+			result <- err
+		})
+	}
+	name := p.queue.Name + catalog.DeadLetterSuffix
+	if q := p.set.Find([]byte(name)); q != nil {
+		store(q, nil)
+	} else {
+		p.set.create(name, p.queue.Settings().ForDeadLetters(), AutoCreator{}, true, store)
+	}
+	select {
+	case err := <-result:
+		return err
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
 // storeDeadLetter stores l in the dead-letter queue, creating that queue if necessary, and reports
 // the result to the source partition.
 func (qs *Set) storeDeadLetter(l *deadLetter) {

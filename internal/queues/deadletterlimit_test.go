@@ -118,3 +118,16 @@ func TestDeadLetterWaitsForRoom(t *testing.T) {
 		t.Errorf("%d dead letters, want 2", len(r.kept(letters)))
 	}
 }
+
+// A redrive proceeds although the source is full of messages that wait for the dead-letter queue.
+func TestRedriveFromFullQueueToFullQueue(t *testing.T) {
+	r := newRig(t, func(o *queues.Options) { o.Defaults.MaxDepth = 1 })
+	q, letters := r.use("orders"), r.use("orders.dlq")
+	r.store(letters, "k", "earlier")
+	r.consume(q, partition.GroupSpec{Name: "g"}, 1)
+	r.store(q, "k", "m")
+	r.settle(r.want("the message", "m#1")[0], queues.Rejected)
+	if done, err := r.Redrive(t.Context(), "orders.dlq", queues.RedriveRequest{Limit: 1, TimeLimit: 2 * time.Second}); err != nil || done.Moved != 1 {
+		t.Errorf("%+v, %v", done, err)
+	}
+}

@@ -97,7 +97,7 @@ func (qs *Set) Redrive(ctx context.Context, name string, o RedriveRequest) (r Re
 	if err != nil {
 		return r, err
 	}
-	until, spareOnly := time.Now().Add(o.TimeLimit), to.needsHeadroom()
+	until := time.Now().Add(o.TimeLimit)
 	for _, s := range stretches {
 		for at := s.first; err == nil && at < s.end && r.Moved+r.Dropped < o.Limit && time.Now().Before(until); {
 			var list []StoredMessage
@@ -106,7 +106,7 @@ func (qs *Set) Redrive(ctx context.Context, name string, o RedriveRequest) (r Re
 			}
 			list = slices.DeleteFunc(list, func(k StoredMessage) bool { return k.Offset >= s.end })
 			for {
-				full, e := s.p.redriveBatch(ctx, to, spareOnly, list, &r)
+				full, e := s.p.redriveBatch(ctx, to, chooseRedriveRoom(s.p, to), list, &r)
 				list = slices.DeleteFunc(list, func(k StoredMessage) bool { return !slices.Contains(full, k.Offset) })
 				if err = errors.Join(err, e, context.Cause(ctx)); err != nil || len(list) == 0 {
 					break
@@ -124,11 +124,20 @@ func (qs *Set) Redrive(ctx context.Context, name string, o RedriveRequest) (r Re
 	return r, err
 }
 
-// needsHeadroom reports whether a redrive must leave room in q for newly published messages. It may
-// fill only a queue that has no consumers and that drops nothing when it is full.
-func (q *Queue) needsHeadroom() bool {
-	return q.limits.Load().Capacity() == partition.Unlimited ||
-		slices.ContainsFunc(q.Partitions[0].Status().Groups, func(g GroupStatus) bool { return g.Members > 0 })
+// chooseRedriveRoom returns the function that marks how much of the source queue a batch of dead
+// letters from p may fill.
+func chooseRedriveRoom(p *Partition, source *Queue) func(*partition.Batch) {
+	drops := source.limits.Load().Capacity() == partition.Unlimited
+	limits, status := p.queue.limits.Load(), p.Status()
+	isNear := func(used uint64, limit int64) bool { return limit > 0 && int64(used) >= limit-limit/10 }
+	switch {
+	case !drops && (p.queue.IsOverflowing() || isNear(status.Depth, limits.MaxDepth) || isNear(status.PendingBytes, limits.MaxBytes)):
+		// The source may be full of messages that wait for room in p, so waiting would never end.
+		return (*partition.Batch).ExemptFromLimits
+	case drops || slices.ContainsFunc(source.Partitions[0].Status().Groups, func(g GroupStatus) bool { return g.Members > 0 }):
+		return (*partition.Batch).UseSpareRoom // leave room for new messages
+	}
+	return func(*partition.Batch) {}
 }
 
 // offsetRange is the range [first, end) of offsets in a partition.
@@ -167,8 +176,8 @@ func (q *Queue) deadLetterRanges(chosen []MessageID) (list []offsetRange, err er
 // parameter to is the source queue. redriveBatch first stores the messages in that queue, then
 // removes them from this partition, and adds the counts to r. Dead letters that could not be stored
 // stay in this partition. It returns the offsets of those that had no room, and the errors of the
-// others. For spareOnly, see partition.Batch.UseSpareRoom.
-func (p *Partition) redriveBatch(ctx context.Context, to *Queue, spareOnly bool, list []StoredMessage, r *RedriveResult) (full []uint64, err error) {
+// others. For markRoom, see chooseRedriveRoom.
+func (p *Partition) redriveBatch(ctx context.Context, to *Queue, markRoom func(*partition.Batch), list []StoredMessage, r *RedriveResult) (full []uint64, err error) {
 	// Stopping between the two steps would leave messages in both queues.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), redriveBatchTimeout)
 	defer cancel()
@@ -194,9 +203,7 @@ func (p *Partition) redriveBatch(ctx context.Context, to *Queue, spareOnly bool,
 			if group != "" {
 				b.batch.SetGroup(group)
 			}
-			if spareOnly {
-				b.batch.UseSpareRoom()
-			}
+			markRoom(&b.batch)
 			batches[t] = b
 		}
 		if _, e := b.batch.Add(&m); e != nil {

@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -73,6 +74,87 @@ func TestConformanceUnknownErrorForAll(t *testing.T) {
 		s.callAPI("POST", "/try")
 		s.expectDelivery(e, 0)
 	})
+}
+
+// One device's failing messages fill the sender's buffer. The other devices' messages still arrive.
+func TestConformanceBurstOfUnknownErrors(t *testing.T) {
+	t.Parallel()
+	forEachType(t, func(t *testing.T, e *endpoint) {
+		if slices.Contains(e.settings, "exactly_once=true") {
+			t.Skip("at QoS 2, no message can be sent from beyond the buffer")
+		}
+		skipMostTypesInGate(t)
+		e.injectFaults()
+		s := startSite(t, append(e.settings, "paused=true")...)
+		for range 12 {
+			s.publish("odd/0", strings.Repeat("x", 900_000))
+		}
+		s.publishNumbers(20, 2)
+		s.reload(farSettings(e.settings...)...)
+		s.expectDelivery(e, 12)
+	})
+}
+
+// startScriptedWebhook starts a webhook that answers each message with the status that respond
+// chooses. It records the messages that get status 200.
+func startScriptedWebhook(t *testing.T, e *endpoint, respond func(topic, payload string) int) (address string) {
+	hook := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		status := respond(r.Header.Get("Mqtt-Topic"), string(body))
+		if status == http.StatusOK {
+			e.record(r.Header.Get("Mqtt-Topic"), string(body))
+		}
+		w.WriteHeader(status)
+	}))
+	t.Cleanup(hook.Close)
+	return hook.Listener.Addr().String()
+}
+
+// A message that crashes the server behind a gateway stops no other, nor does it move the connector
+// to a second address that is wrong.
+func TestBadGatewayForOneMessage(t *testing.T) {
+	t.Parallel()
+	e := &endpoint{received: map[string][]string{}}
+	first := startScriptedWebhook(t, e, func(topic, _ string) int {
+		return map[bool]int{false: http.StatusOK, true: http.StatusBadGateway}[topic == "odd/0"]
+	})
+	second := startScriptedWebhook(t, e, func(string, string) int { return http.StatusNotFound })
+	s := startSite(t, "url=http://"+first+","+second, "out=#")
+	s.publish("odd/0", "unwanted")
+	s.publishNumbers(20, 2)
+	waitUntil(t, "the other messages are sent", func() bool { return s.state().Sent == 20 })
+}
+
+// A later message does not overtake one that gets "unavailable", however often that happens.
+func TestTransientErrorKeepsOrder(t *testing.T) {
+	t.Parallel()
+	e := &endpoint{received: map[string][]string{}}
+	var failures atomic.Int64
+	s := startSite(t, "out=#", "url=http://"+startScriptedWebhook(t, e, func(_, payload string) int {
+		if payload == "0" && failures.Add(1) <= 12 {
+			return http.StatusServiceUnavailable
+		}
+		return http.StatusOK
+	}))
+	s.publishNumbers(3, 1)
+	s.expectDelivery(e, 0)
+}
+
+// One success during an outage is evidence against the message that had failed before it, but not
+// against the whole backlog.
+func TestSingleSuccessDoesNotCondemnBacklog(t *testing.T) {
+	t.Parallel()
+	tier.SkipInGate(t, "waits through backoffs")
+	e := &endpoint{received: map[string][]string{}}
+	s := startSite(t, "out=#", "url=http://"+startScriptedWebhook(t, e, func(topic, _ string) int {
+		return map[bool]int{false: http.StatusInternalServerError, true: http.StatusOK}[topic == "lucky"]
+	}))
+	s.publishNumbers(100, 1)
+	s.publish("lucky", "control")
+	waitUntil(t, "a message is dead-lettered", func() bool { return s.state().SetAside > 0 })
+	if time.Sleep(3 * time.Second); s.state().SetAside > 9 {
+		t.Errorf("%d dead letters", s.state().SetAside)
+	}
 }
 
 func TestConformanceBatchTooLarge(t *testing.T) {

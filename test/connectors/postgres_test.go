@@ -148,6 +148,7 @@ func TestPostgres(t *testing.T) {
 		"reverted disk":     postgresTest.checkRevertedDisk,
 		"PgBouncer":         postgresTest.checkPgBouncer,
 		"silent host":       postgresTest.checkSilentHost,
+		"failing rewrite":   postgresTest.checkFailingRewrite,
 		"lost rows":         postgresTest.checkLostRows,
 		"cloned directory":  postgresTest.checkClonedDirectory,
 		"slow statements":   postgresTest.checkSlowStatements,
@@ -466,9 +467,29 @@ func (t postgresTest) checkLostRows() {
 	}
 }
 
+// Lost rows that the restored database refuses become dead letters, and hold up no others.
+func (t postgresTest) checkFailingRewrite() {
+	t.query("CREATE SCHEMA restored; CREATE TABLE restored.readings (n int)")
+	s := startSite(t.T, "url="+t.db.URL()+"?search_path=restored", "out={from: a, to: readings, columns: {n: payload}}")
+	for i := range 20 {
+		s.publish("a", strconv.Itoa(i))
+	}
+	s.drain(0)
+	t.query(`TRUNCATE restored.millrace_progress, restored.readings; ALTER TABLE restored.readings ADD CHECK (n <> 5);
+		CREATE FUNCTION restored.fail() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE SQLSTATE '55000'; END $$;
+		CREATE TRIGGER fail BEFORE INSERT ON restored.readings FOR EACH ROW WHEN (NEW.n = 10) EXECUTE FUNCTION restored.fail()`)
+	s.publish("a", "20")
+	s.drain(2)
+	t.expectRows("SELECT count(*), count(DISTINCT n) FROM restored.readings", "19|19")
+	t.query("ALTER TABLE restored.readings ADD site text DEFAULT 'north' NOT NULL; ALTER TABLE restored.readings ALTER site DROP DEFAULT")
+	if status, body := s.callAPI("POST", "/try"); status != http.StatusConflict || !strings.Contains(string(body), "required column") {
+		t.Errorf("with a required column that has no value, the connector test gave %d %s", status, body)
+	}
+}
+
 // Copies of a data directory that has already written rows skip nothing, and the operator is told.
 func (t postgresTest) checkClonedDirectory() {
-	t.query("CREATE TABLE cloned (body text)")
+	t.query("CREATE TABLE cloned (body text CHECK (body <> 'rejected'))")
 	settings := []string{"url=" + t.db.URL(), "out={from: a, to: cloned, columns: {body: payload}}"}
 	north, south := startSite(t.T, settings...), startSite(t.T, settings...)
 	north.publish("a", "image")
@@ -484,14 +505,18 @@ func (t postgresTest) checkClonedDirectory() {
 	for _, s := range []*site{south, north} {
 		s.publisher = s.join("publisher")
 		for range 5 {
-			s.publish("a", map[*site]string{north: "north", south: "south"}[s])
+			s.publish("a", map[*site]string{north: "rejected", south: "south"}[s])
 		}
 	}
-	north.drain(0)
+	north.drain(5)
+	north.publish("a", "rejected") // its transaction records that the first five are settled
+	north.drain(6)
 	south.reload(farSettings(settings...)...)
 	south.drain(0)
-	t.expectRows("SELECT body, count(*) FROM cloned GROUP BY 1 ORDER BY 1", "image|1", "north|5", "south|5")
-	waitUntil(t.T, "the copy is reported", func() bool { return south.hasAlarm("connector_shared_progress", "millrace data new-identity") })
+	north.publish("a", "north")
+	north.drain(6)
+	t.expectRows("SELECT body, count(*) FROM cloned GROUP BY 1 ORDER BY 1", "image|1", "north|1", "south|5")
+	waitUntil(t.T, "the copy is reported", func() bool { return north.hasAlarm("connector_shared_progress", "millrace data new-identity") })
 }
 
 // A batch that exceeds the timeout is sent again in smaller parts.
