@@ -109,7 +109,7 @@ type endpointRecord struct {
 	acceptsEmpty bool // an empty write has succeeded
 	// convicted holds the error of the last dead letter for each key, until a message with that key
 	// is accepted. It applies only to messages below the offset vouchedBelow, which were already
-	// buffered when the endpoint last accepted a message.
+	// queued when the endpoint last accepted a message.
 	convicted    map[uint64]string
 	vouchedBelow uint64
 	vouches      int // see vouchCredit
@@ -150,9 +150,9 @@ func (ps *partitionSender) endTrial(m *outgoingMessage) {
 func (ps *partitionSender) recordAccepted(m *outgoingMessage) {
 	d, e := &ps.diagnosis, &ps.endpoint
 	ps.acceptedTotal++
-	e.vouchedBelow = ps.slot(ps.next-1).offset + 1
+	e.vouchedBelow = max(e.vouchedBelow, ps.slot(ps.next-1).offset+1, m.offset)
 	if delete(e.convicted, m.key); d.isolating {
-		e.vouches = min(e.vouches+vouchCredit, maxWindow)
+		e.vouches = min(e.vouches+vouchCredit, maxSentAhead)
 	}
 	d.failures, d.quiet, d.pause, d.controls, d.works, d.overtakes, d.nextRound = 0, 0, 0, 0, true, nil, time.Time{}
 	if d.limit > 0 {
@@ -260,7 +260,7 @@ func (ps *partitionSender) listCandidates(now time.Time, bound uint64) (c trialC
 			if m.suspect = m.suspect || fresh; m.suspect && !blocked[m.key] {
 				// A parked message keeps the buffer from advancing. Once that holds up the queue,
 				// each new success is reason enough to retry.
-				if !now.Before(m.retryAt) || fresh && ps.fullAt > 0 {
+				if !now.Before(m.retryAt) || fresh && ps.isFull() {
 					c.due = cmp.Or(c.due, m)
 				} else if c.wake.IsZero() || m.retryAt.Before(c.wake) {
 					c.wake = m.retryAt
@@ -470,15 +470,19 @@ func (ps *partitionSender) blame(m *outgoingMessage, why error, maxStrikes int) 
 		return nil
 	}
 	m.failures++
+	cause := "connection lost" // such errors differ in ports and system calls
+	if _, ok := errors.AsType[*requestError](why); ok {
+		cause = why.Error()
+	}
 	wasSuspect := m.suspect && d.works
-	if d.works && e.convicted[m.key] == why.Error() && m.offset < e.vouchedBelow && e.vouches > vouchCredit {
+	if d.works && e.convicted[m.key] == cause && m.offset < e.vouchedBelow && e.vouches > vouchCredit {
 		m.suspect, maxStrikes = true, repeatStrikes
 	}
 	if wasSuspect {
 		m.strikes++
 	} else if !m.suspect || !d.works {
 		d.controls, d.works = d.controls+1, false
-		if e.convicted[m.key] != why.Error() {
+		if e.convicted[m.key] != cause {
 			e.vouches = 0
 		}
 	}
@@ -486,7 +490,7 @@ func (ps *partitionSender) blame(m *outgoingMessage, why error, maxStrikes int) 
 		if len(e.convicted) >= maxWindow || e.convicted == nil {
 			e.convicted = map[uint64]string{}
 		}
-		e.convicted[m.key], e.vouches, d.ceiling = why.Error(), max(0, e.vouches-1), 0
+		e.convicted[m.key], e.vouches, d.ceiling = cause, max(0, e.vouches-1), 0
 		return fmt.Errorf("the endpoint fails every time this message is sent, but accepts others: %w", why)
 	}
 	m.parked, m.accepted, m.retryAt = true, ps.acceptedTotal, time.Time{}

@@ -189,6 +189,9 @@ func (c *connector) bufferSize() int {
 // capacity returns the size of the ring buffer, which never changes.
 func (ps *partitionSender) capacity() uint64 { return uint64(len(ps.ring)) }
 
+// isFull reports whether the buffer takes no more messages. The caller must hold mu.
+func (ps *partitionSender) isFull() bool { return ps.fullAt > 0 || ps.next-ps.first == ps.capacity() }
+
 // slot returns the message at a position of the ring buffer. The caller must hold mu.
 func (ps *partitionSender) slot(position uint64) *outgoingMessage {
 	return ps.ring[position%ps.capacity()]

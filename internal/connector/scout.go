@@ -54,7 +54,7 @@ func (s *scout) retryFailed() {
 // 2, a message beyond the buffer has no packet identifier yet. The caller must hold mu.
 func (ps *partitionSender) needsScout(now time.Time) bool {
 	s := &ps.scout
-	s.isWanted = ps.fullAt > 0 && ps.once == nil && ps.from.isOwnQueue() && !now.Before(s.scanAt) && len(s.sentAhead) < maxSentAhead
+	s.isWanted = ps.isFull() && ps.once == nil && ps.from.isOwnQueue() && !now.Before(s.scanAt) && len(s.sentAhead) < maxSentAhead
 	return s.isWanted
 }
 

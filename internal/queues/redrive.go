@@ -124,20 +124,27 @@ func (qs *Set) Redrive(ctx context.Context, name string, o RedriveRequest) (r Re
 	return r, err
 }
 
-// chooseRedriveRoom returns the function that marks how much of the source queue a batch of dead
-// letters from p may fill.
-func chooseRedriveRoom(p *Partition, source *Queue) func(*partition.Batch) {
+// redriveRoom says how much of the source queue a batch of dead letters may fill.
+type redriveRoom uint8
+
+const (
+	allRoom   redriveRoom = iota
+	spareRoom             // see partition.Batch.UseSpareRoom
+	beyondLimits
+)
+
+func chooseRedriveRoom(p *Partition, source *Queue) redriveRoom {
 	drops := source.limits.Load().Capacity() == partition.Unlimited
 	limits, status := p.queue.limits.Load(), p.Status()
 	isNear := func(used uint64, limit int64) bool { return limit > 0 && int64(used) >= limit-limit/10 }
 	switch {
 	case !drops && (p.queue.IsOverflowing() || isNear(status.Depth, limits.MaxDepth) || isNear(status.PendingBytes, limits.MaxBytes)):
 		// The source may be full of messages that wait for room in p, so waiting would never end.
-		return (*partition.Batch).ExemptFromLimits
+		return beyondLimits
 	case drops || slices.ContainsFunc(source.Partitions[0].Status().Groups, func(g GroupStatus) bool { return g.Members > 0 }):
-		return (*partition.Batch).UseSpareRoom // leave room for new messages
+		return spareRoom // leave room for new messages
 	}
-	return func(*partition.Batch) {}
+	return allRoom
 }
 
 // offsetRange is the range [first, end) of offsets in a partition.
@@ -176,8 +183,8 @@ func (q *Queue) deadLetterRanges(chosen []MessageID) (list []offsetRange, err er
 // parameter to is the source queue. redriveBatch first stores the messages in that queue, then
 // removes them from this partition, and adds the counts to r. Dead letters that could not be stored
 // stay in this partition. It returns the offsets of those that had no room, and the errors of the
-// others. For markRoom, see chooseRedriveRoom.
-func (p *Partition) redriveBatch(ctx context.Context, to *Queue, markRoom func(*partition.Batch), list []StoredMessage, r *RedriveResult) (full []uint64, err error) {
+// others.
+func (p *Partition) redriveBatch(ctx context.Context, to *Queue, room redriveRoom, list []StoredMessage, r *RedriveResult) (full []uint64, err error) {
 	// Stopping between the two steps would leave messages in both queues.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), redriveBatchTimeout)
 	defer cancel()
@@ -203,7 +210,11 @@ func (p *Partition) redriveBatch(ctx context.Context, to *Queue, markRoom func(*
 			if group != "" {
 				b.batch.SetGroup(group)
 			}
-			markRoom(&b.batch)
+			if room == spareRoom {
+				b.batch.UseSpareRoom()
+			} else if room == beyondLimits {
+				b.batch.ExemptFromLimits()
+			}
 			batches[t] = b
 		}
 		if _, e := b.batch.Add(&m); e != nil {
@@ -212,10 +223,14 @@ func (p *Partition) redriveBatch(ctx context.Context, to *Queue, markRoom func(*
 		}
 		b.letters = append(b.letters, k.Offset)
 	}
+	propose := (*Partition).Propose
+	if room == beyondLimits {
+		propose = (*Partition).ProposeAdmitted
+	}
 	for t, b := range batches {
 		if len(b.letters) == 0 {
 			delete(batches, t)
-		} else if e := t.p.Propose(b.batch.Command(), b); e != nil {
+		} else if e := propose(t.p, b.batch.Command(), b); e != nil {
 			b.ended <- replog.Outcome{Err: e}
 		}
 	}

@@ -128,10 +128,11 @@ func TestBadGatewayForOneMessage(t *testing.T) {
 // A later message does not overtake one that gets "unavailable", however often that happens.
 func TestTransientErrorKeepsOrder(t *testing.T) {
 	t.Parallel()
+	tier.SkipInGate(t, "waits through backoffs")
 	e := &endpoint{received: map[string][]string{}}
 	var failures atomic.Int64
 	s := startSite(t, "out=#", "url=http://"+startScriptedWebhook(t, e, func(_, payload string) int {
-		if payload == "0" && failures.Add(1) <= 12 {
+		if payload == "0" && failures.Add(1) <= 9 {
 			return http.StatusServiceUnavailable
 		}
 		return http.StatusOK

@@ -481,7 +481,7 @@ func (t postgresTest) checkFailingRewrite() {
 	s.publish("a", "20")
 	s.drain(2)
 	t.expectRows("SELECT count(*), count(DISTINCT n) FROM restored.readings", "19|19")
-	t.query("ALTER TABLE restored.readings ADD site text DEFAULT 'north' NOT NULL; ALTER TABLE restored.readings ALTER site DROP DEFAULT")
+	t.query("DROP TRIGGER fail ON restored.readings; ALTER TABLE restored.readings ADD site text DEFAULT 'north' NOT NULL; ALTER TABLE restored.readings ALTER site DROP DEFAULT")
 	if status, body := s.callAPI("POST", "/try"); status != http.StatusConflict || !strings.Contains(string(body), "required column") {
 		t.Errorf("with a required column that has no value, the connector test gave %d %s", status, body)
 	}
