@@ -82,8 +82,9 @@ test-full: ## run everything: slow tests, release and cross builds, the race det
 test-slow: ## run the gate's tests and the slow ones, with larger sizes and new random seeds
 	@$(MAKE) --no-print-directory test
 
-test-variants: ## run the tests that need another build configuration: planted log bugs and 32-bit platforms
+test-variants: ## run the tests that need another build configuration: planted log bugs, a further feature level and 32-bit platforms
 	$(GO) test -count=1 -tags planted -run Planted ./internal/store/wal
+	$(GO) test -count=1 -tags $(TAGS),nextlevel ./internal/store/datadir ./internal/cluster/catalog ./internal/cluster/mesh ./internal/cluster/replicas ./internal/node/storage
 	[ "$$($(GO) env GOOS)/$$($(GO) env GOARCH)" != linux/amd64 ] || GOARCH=386 $(GO) test -count=1 ./internal/config
 
 # These targets run tests of the full suite (see test/tier).
@@ -123,15 +124,15 @@ KILLS ?= 200
 crash: ## kill a node under load KILLS times and verify the recovered data (SEED=n repeats the kill times of an earlier run)
 	MILLRACE_TEST_SEED=$(SEED) $(GO) test ./test/crash -v -count 1 -timeout 60m -run TestKills -kills $(KILLS)
 
-OLD ?= e9a2aaba
+OLD ?= HEAD
 kubernetes: ## test Helm install, upgrade, drain, scaling and restore under load on a local Kubernetes cluster (needs root; 5 minutes)
 	$(GO) test -v -count 1 -timeout 30m -run TestKubernetes ./test/kubernetes -kubernetes $(ARGS)
 
 pages: deps ## check that eight idle MQTT.js clients behind nginx stay connected for 5 minutes
 	$(GO) test -v -count 1 -run TestIdlePages ./test/proxies -idle 5m
 
-upgrade: ## test a rolling upgrade under load from commit OLD to the current version
-	$(GO) test ./test/cluster -v -count 1 -timeout 20m -run 'TestUpgrade$$' -old $(OLD)
+upgrade: ## test a rolling upgrade under load to a build with one more feature level (FROM=commit: start from that commit)
+	$(GO) test ./test/cluster -v -count 1 -timeout 20m -run 'TestUpgrade$$' -old $(or $(FROM),.)
 
 SESSIONS ?= 100000
 storm: ## test a reconnect storm: kill one of three nodes, reconnect SESSIONS sessions at once and check that each receives its message

@@ -40,10 +40,6 @@ type BackupInfo struct {
 	// Unconfirmed is the number of Raft logs that had no quorum during the backup. The backup may
 	// lack the latest writes to these logs.
 	Unconfirmed int `json:"unconfirmed,omitempty"`
-	// Access reports whether the backup includes any users and ACL rules that the node had. It is
-	// false for a backup from a version that did not save them. A node restored from such a backup
-	// refuses clients until a user is added.
-	Access bool `json:"access"`
 }
 
 // VerifyBackup reads and verifies an entire backup as [Restore] does, but writes nothing. If
@@ -74,7 +70,7 @@ func Recover(dir string, incomplete bool) error { return storage.Recover(dir, in
 // A DataReport is the result of [CheckData].
 type DataReport struct {
 	Dir    string `json:"dir"`    // the data directory
-	Format int    `json:"format"` // its format version; 0 if it predates the FORMAT file
+	Format int    `json:"format"` // its format version
 	// Log counts the contents of the write-ahead log.
 	Log struct {
 		Segments     int   `json:"segments"`

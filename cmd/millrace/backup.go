@@ -202,9 +202,6 @@ func reportRestore(p *progressLine, how string) func(info *millrace.BackupInfo, 
 			return err
 		}
 		p.printLine("backup of node %s taken at %s, %d files, %s: %s", info.Node, info.Time.Format(time.RFC3339), info.Files, formatBytes(info.Bytes), how)
-		if !info.Access {
-			p.printLine("this backup contains no users or ACL rules because an older Millrace version created it; clients cannot connect until you add a user with `millrace user add NAME`")
-		}
 		return nil
 	}
 }

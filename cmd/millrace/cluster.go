@@ -3,7 +3,6 @@ package main
 import (
 	"cmp"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -77,12 +76,7 @@ func clusterStatusCommand() *cobra.Command {
 		Args:  argRange(0, 0),
 	}, func([]string) error {
 		var s admin.Cluster
-		err := q.call(q.ctx, http.MethodGet, clusterPath+"?fault_tolerance=true", nil, &s)
-		if e, ok := errors.AsType[*apiError](err); ok && e.Code == "invalid" {
-			// Earlier versions reject the fault_tolerance parameter, so retry without it.
-			err = q.call(q.ctx, http.MethodGet, clusterPath, nil, &s)
-		}
-		if err != nil {
+		if err := q.call(q.ctx, http.MethodGet, clusterPath+"?fault_tolerance=true", nil, &s); err != nil {
 			return err
 		}
 		if q.json() {
@@ -104,8 +98,8 @@ func printClusterStatus(out io.Writer, s *admin.Cluster) error {
 	for i, n := range s.Nodes {
 		rows[i] = []string{strconv.FormatUint(n.Number, 10), n.Name, n.Address, describeNodeState(&n), strconv.Itoa(n.Replicas), strconv.Itoa(n.Leads), cmp.Or(n.Zone, "-")}[:len(head)]
 	}
-	if err := newTextTable(out, head...).write(rows); err != nil || s.ReplicationFactor == 0 {
-		return err // earlier versions report no replication factor
+	if err := newTextTable(out, head...).write(rows); err != nil {
+		return err
 	}
 	fmt.Fprintf(out, "\nReplication factor: %d\n", s.ReplicationFactor)
 	if s.WithoutQuorum > 0 {

@@ -96,7 +96,7 @@ func describeReload(r *admin.Reloaded) string {
 	for _, name := range r.Missing {
 		lines = append(lines, name+": no response")
 	}
-	return cmp.Or(strings.Join(lines, "\n"), "reloaded") // earlier versions report no details
+	return strings.Join(lines, "\n")
 }
 
 func configShowCommand() *cobra.Command {
@@ -182,11 +182,7 @@ func statusCommand() *cobra.Command {
 		if err := q.call(q.ctx, http.MethodGet, withNode("/api/v1/overview", node), nil, &o); err != nil {
 			return err
 		}
-		if len(o.Outdated) > 0 {
-			fmt.Fprintf(q.errs, "warning: the result is partial; these nodes run an older version and must be queried through their own admin API: %s\n", strings.Join(o.Outdated, ", "))
-		}
-		silent := slices.DeleteFunc(slices.Clone(o.Missing), func(name string) bool { return slices.Contains(o.Outdated, name) })
-		if q.warnIfPartial(silent); q.json() {
+		if q.warnIfPartial(o.Missing); q.json() {
 			return writeJSON(q.out, &o)
 		}
 		return q.printStatus(&o)
@@ -213,11 +209,7 @@ func (a *adminCommand) printStatus(o *admin.Overview) error {
 		})
 	}
 	for _, name := range o.Missing {
-		state := "no response"
-		if slices.Contains(o.Outdated, name) {
-			state = "older version"
-		}
-		rows = append(rows, []string{name, state, "-", "-", "-", "-", "-", "-", "-"})
+		rows = append(rows, []string{name, "no response", "-", "-", "-", "-", "-", "-", "-"})
 	}
 	slices.SortFunc(rows, func(x, y []string) int { return cmp.Compare(x[0], y[0]) })
 	if err := newTextTable(a.out, "NODE", "STATE", "ZONE", "CLIENTS", "IN/S", "OUT/S", "MEMORY", "FREE DISK", "VERSION").write(rows); err != nil {

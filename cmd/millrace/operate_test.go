@@ -27,11 +27,11 @@ func TestZeroLifetimeIsRejected(t *testing.T) {
 
 func TestStatusListsNodesWithoutData(t *testing.T) {
 	api := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		_ = json.NewEncoder(w).Encode(admin.Overview{Nodes: []admin.NodeSummary{{Name: "n2", Ready: true}}, Missing: []string{"n1", "n3"}, Outdated: []string{"n3"}})
+		_ = json.NewEncoder(w).Encode(admin.Overview{Nodes: []admin.NodeSummary{{Name: "n2", Ready: true}}, Missing: []string{"n1", "n3"}})
 	}))
 	defer api.Close()
 	out, err := command(t, "", "status", "--admin", api.URL)
-	if err != nil || !regexp.MustCompile(`n1 +no response .*\nn2 +ready .*\nn3 +older version `).MatchString(out) {
+	if err != nil || !regexp.MustCompile(`n1 +no response .*\nn2 +ready .*\nn3 +no response `).MatchString(out) {
 		t.Errorf("got the error %v and the output:\n%s", err, out)
 	}
 }

@@ -87,12 +87,12 @@ func (a *adminCommand) trace(n admin.NewTrace) error {
 	}
 	a.warnIfPartial(t.Missing)
 	for r := (admin.TraceRecords{}); !r.Ended; {
-		position := fmt.Sprint("after=", r.Next) // earlier versions have no cursor
-		if r.Cursor != "" {
-			position = "cursor=" + r.Cursor
+		query := "wait=10&limit=1000"
+		if r.Cursor != "" { // the first request has no cursor
+			query += "&cursor=" + r.Cursor
 		}
 		r = admin.TraceRecords{}
-		if err := a.call(a.ctx, http.MethodGet, own+"/records?wait=10&limit=1000&"+position, nil, &r); err != nil {
+		if err := a.call(a.ctx, http.MethodGet, own+"/records?"+query, nil, &r); err != nil {
 			if errors.Is(err, context.Canceled) {
 				return nil
 			}

@@ -201,9 +201,6 @@ func (b *Broker) filterDueWill(c *Client, will *session.Will) *session.Will {
 // client's rights, but those do not survive a restart. It therefore also checks the will's author,
 // which is the client's identity as stored with the will. The caller must hold c.mu.
 func (b *Broker) mayPublishWill(c *Client, will *session.Will) bool {
-	if IsEventTopic(will.Topic) { // accepted by an earlier version
-		return false
-	}
 	granted := c.readRare().rights
 	return (granted == nil || granted.Publish(will.Topic, will.QoS, will.Retain) == nil) &&
 		b.authorMayPublish(will.Author, will.Topic, will.QoS, will.Retain)

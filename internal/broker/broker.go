@@ -33,7 +33,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/internal/protocol/retained"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
-	"github.com/millrace-mq/millrace/internal/store/feature"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/store/wal"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
@@ -142,8 +141,7 @@ type Broker struct {
 	// retainedState stores the retained messages. On a standalone node it is the same ShardSet as
 	// the sessions field. In a cluster it is a separate, unreplicated set of shards.
 	retainedState *sessionstore.ShardSet
-	owners        SessionOwners            // nil if this node serves all sessions
-	allowsLevel   func(feature.Level) bool // see UseFeatureLevel; may be nil
+	owners        SessionOwners // nil if this node serves all sessions
 	serving       atomic.Pointer[servedShards]
 	// delivered detects duplicate QoS 2 deliveries to non-durable sessions.
 	delivered sessionstore.QoS2DedupCache

@@ -65,23 +65,6 @@ const maxClientScan = 20_000
 // client.
 const maxAddressScan = maxClientScan / 4
 
-// Clients returns up to limit clients that match q, starting at the cursor "from", which is 0 for
-// the first page. The second result is the cursor of the next page, or 0 after the last page. Each
-// call scans only part of the registry, so a page can be short or empty although more matches
-// follow.
-func (b *Broker) Clients(q *ClientQuery, from uint64, limit int) (list []ClientInfo, next uint64) {
-	next = b.scanCandidates(q, from, func(c *Client) bool {
-		if len(list) == limit {
-			return false
-		}
-		if info, ok := b.inspect(c, q); ok {
-			list = append(list, info)
-		}
-		return true
-	})
-	return list, next
-}
-
 // SortedClients returns up to limit clients that match q, ordered bytewise by ID. The list starts
 // with the first match whose ID sorts after the given ID. SortedClients scans the whole registry,
 // but locks only the clients that may belong in the result, and yields the processor between the
@@ -224,7 +207,7 @@ func (q *ClientQuery) mayMatch(c *Client) bool {
 			return false
 		}
 	}
-	return (q.Waiting == 0 || c.load() >= q.Waiting) && strings.HasPrefix(c.id(), q.Prefix)
+	return (q.Waiting == 0 || c.load() >= q.Waiting) && strings.HasPrefix(c.id(), q.Prefix) && (q.ID == "" || c.id() == q.ID)
 }
 
 // inspect returns the ClientInfo of c and reports whether c matches q.

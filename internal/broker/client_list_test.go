@@ -14,17 +14,16 @@ import (
 // size.
 func (r *rig) listed(t *testing.T, q ClientQuery, limit int) (all []string) {
 	t.Helper()
-	for next := uint64(0); ; {
-		var page []ClientInfo
-		if page, next = r.Clients(&q, next, limit); len(page) > limit {
-			t.Fatalf("%d clients at limit %d", len(page), limit)
+	for after := ""; ; after = all[len(all)-1] {
+		page, err := r.SortedClients(t.Context(), &q, after, limit)
+		if err != nil || len(page) > limit {
+			t.Fatalf("%d clients at limit %d: %v", len(page), limit, err)
+		}
+		if len(page) == 0 {
+			return all
 		}
 		for _, c := range page {
 			all = append(all, c.ID)
-		}
-		if next == 0 {
-			slices.Sort(all)
-			return all
 		}
 	}
 }

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/protocol/session"
-	"github.com/millrace-mq/millrace/internal/store/feature"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -39,7 +38,7 @@ type reattachRequest struct {
 
 // canTrack reports whether a connection to this node qualifies for reattachment.
 func (b *Broker) canTrack(pending *pendingConnect) bool {
-	return b.allows(feature.Reattach) && (b.o.Access == nil || b.rechecker != nil) && b.limits.Load().Session.ExpiryOf(pending.packet) > 0
+	return b.owners != nil && (b.o.Access == nil || b.rechecker != nil) && b.limits.Load().Session.ExpiryOf(pending.packet) > 0
 }
 
 // newToken returns the reattachment token to store with the session for a new connection. It

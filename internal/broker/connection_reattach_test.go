@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/protocol/session"
-	"github.com/millrace-mq/millrace/internal/store/feature"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -34,16 +33,12 @@ type proxiedClient struct {
 
 func newProxiedClient(t *testing.T) *proxiedClient {
 	c, way := new(proxiedClient), new(unresponsiveOwners)
-	var tracks atomic.Bool
 	c.owner = newOwnerWith(t, func(*Broker) SessionOwners { return &c.gate })
 	way.b = c.owner.Broker
-	c.edge = newOwnerWith(t, func(b *Broker) SessionOwners {
-		b.UseFeatureLevel(func(feature.Level) bool { return tracks.Load() })
-		return way
-	})
-	c.edge.dial(t, mqtt.V5, "camera", keep)
-	c.edge.shut("camera")
-	tracks.Store(true)
+	c.edge = newOwnerWith(t, func(*Broker) SessionOwners { return way })
+	shard := sessionstore.ShardOf("camera")
+	c.edge.logs[shard].set(lost)
+	c.edge.CloseShards([]*sessionstore.Shard{c.edge.sessions.Shard(shard)})
 	c.peer = c.edge.dial(t, mqtt.V5, "camera", keep)
 	c.subscribe("a", 0)
 	return c
@@ -186,10 +181,7 @@ func (*localOwners) Owner(_ int, then func(uint64)) { then(0) }
 // with one whose socket is on another node.
 func forEachSocketLocation(t *testing.T, test func(t *testing.T, edge, owner *sessionOwner)) {
 	t.Run("local", func(t *testing.T) {
-		owner := newOwnerWith(t, func(b *Broker) SessionOwners {
-			b.UseFeatureLevel(func(feature.Level) bool { return true })
-			return new(localOwners)
-		})
+		owner := newOwnerWith(t, func(*Broker) SessionOwners { return new(localOwners) })
 		owner.dial(t, mqtt.V5, "camera", keep)
 		test(t, owner, owner)
 	})

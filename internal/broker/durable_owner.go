@@ -8,7 +8,6 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/cluster/replog"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
-	"github.com/millrace-mq/millrace/internal/store/feature"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 )
@@ -72,16 +71,6 @@ func (b *Broker) UseShards(ctx context.Context, sessionShards, retainedShards *s
 	return nil
 }
 
-// UseFeatureLevel sets the function that reports whether all nodes of the cluster support a feature
-// level. That function runs on event loops and must not block. UseFeatureLevel must be called
-// before Start.
-func (b *Broker) UseFeatureLevel(allows func(feature.Level) bool) { b.allowsLevel = allows }
-
-// allows reports whether this node is in a cluster that supports a feature level.
-func (b *Broker) allows(level feature.Level) bool {
-	return b.allowsLevel != nil && b.allowsLevel(level)
-}
-
 // OpenShards loads the shards with the given numbers and starts serving their sessions. It calls
 // onOpen once for each shard that opens. If OpenShards returns an error, none of the shards is
 // open. Calls to OpenShards and CloseShards must not run concurrently.
@@ -112,9 +101,7 @@ func (b *Broker) OpenShards(ctx context.Context, numbers []int, onOpen func()) (
 		// arrive only once another shard is served. Each goroutine exits when its shard is open or
 		// this node no longer leads the shard.
 		wg.Go(func() {
-			if b.allows(feature.FencedBatches) {
-				s.SkipEarlierSequences(r.now)
-			}
+			s.SkipEarlierSequences(r.now)
 			if b.peers != nil {
 				b.peers.Opened(ctx, s.Index(), b.owners.Term(s.Index()))
 			} else {

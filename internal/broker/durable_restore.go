@@ -407,10 +407,9 @@ func (r *shardRestorer) Retained(m *message.Message, version uint64) error {
 	return nil
 }
 
-// moveRetained moves misplaced retained messages to the shard of their topic. Messages can be
-// misplaced for two reasons: earlier Millrace versions spread them over all shards, and a
-// standalone node stores them in the session shards. If the topic's own shard already has a
-// message, that message is newer and is kept.
+// moveRetained moves misplaced retained messages to the shard of their topic. Messages are
+// misplaced after a standalone node, which stores them in the session shards, has become a cluster
+// node. If the topic's own shard already has a message, that message is newer and is kept.
 func (r *sessionRestorer) moveRetained(ctx context.Context) error {
 	if len(r.mu.away) == 0 {
 		return nil

@@ -4,9 +4,7 @@ import (
 	"bytes"
 	"encoding/json"
 	"slices"
-	"strconv"
 	"strings"
-	"time"
 
 	"github.com/millrace-mq/millrace/internal/history"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
@@ -19,15 +17,6 @@ import (
 // bookmarkPrefix begins a bookmark, which is the stored progress of a replay from history. A
 // durable session stores the bookmark in the subscription's consumer group field. The prefix is
 // followed by a replayProgress as JSON.
-//
-// Earlier Millrace versions wrote Unix milliseconds instead of JSON. If such a version finds a JSON
-// bookmark, it delivers only live messages to the subscription and leaves the stored record
-// unchanged. The replay therefore continues once a node that runs this version owns the session
-// again.
-//
-// JSON is deliberately written even while the cluster's feature level still allows nodes with an
-// earlier version. Given a bookmark in milliseconds, an earlier version would resume the replay
-// with its own algorithm, which loses live messages and repeats queued ones.
 const bookmarkPrefix = "history/"
 
 // replayProgress is the part of a replay that survives a restart or a change of the session's
@@ -92,10 +81,8 @@ func (b *Broker) restoreRewind(s *subscription) bool {
 		return false
 	}
 	r, now := newHistoryRewind(b, s), b.clock.Now()
-	if ms, err := strconv.ParseInt(text, 10, 64); !marked {
+	if !marked {
 		r.Done = true
-	} else if err == nil {
-		r.Since = max(0, b.clock.FromDate(time.UnixMilli(ms)))
 	} else if json.Unmarshal([]byte(text), &r.replayProgress) != nil {
 		r.replayProgress = replayProgress{Done: true, Missed: &history.Gap{Until: now, Why: history.Unreadable}}
 	}

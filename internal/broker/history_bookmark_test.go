@@ -1,7 +1,6 @@
 package broker
 
 import (
-	"fmt"
 	"reflect"
 	"testing"
 	"time"
@@ -11,7 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 )
 
-// Bookmarks stored by this version and by earlier versions can be restored.
+// A stored bookmark can be restored.
 func TestStoredBookmarks(t *testing.T) {
 	b := &Broker{clock: clock.New(clock.TimeSource{Wall: time.Now, Up: func() time.Duration { return 0 }})}
 	restore := func(text string) *historyRewind {
@@ -28,11 +27,6 @@ func TestStoredBookmarks(t *testing.T) {
 		Boundary: &history.Boundary{Times: history.NodeTimes{1: 9}, Default: 8},
 	}
 	if r := restore(stored); !reflect.DeepEqual(r.replayProgress, want) || !r.defersLive() || r.bookmark() != stored {
-		t.Errorf("got %s", r.bookmark())
-	}
-	// Earlier versions left live messages in the history, so the replay must reach the present.
-	date, before := time.Now().Add(-time.Hour), b.clock.Now()
-	if r := restore(fmt.Sprint("history/", date.UnixMilli())); r.Since != b.clock.FromDate(date) || r.Boundary.Default < before || !r.defersLive() {
 		t.Errorf("got %s", r.bookmark())
 	}
 	if r := restore("history/{"); r.defersLive() || r.Missed == nil {

@@ -45,7 +45,7 @@ func (c *Connection) sanitizePath(props []byte, m *message.Message) []byte {
 	if c.rare != nil && c.rare.connector {
 		return props
 	}
-	return message.SanitizePath(props, m.Topic, m.Payload)
+	return message.VerifyPath(props, m.Topic, m.Topic, m.Payload)
 }
 
 // selectProps returns the properties of m to send in a delivery. The result is valid until the next

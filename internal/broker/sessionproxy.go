@@ -225,7 +225,7 @@ func (b *Broker) decodeIdentity(data []byte) (*ClientIdentity, error) {
 func (f *forwardedConnect) encodeHeader() (hello []byte, err error) {
 	c := f.connect
 	v := forwardedConnectHeader{
-		Assigned: c.assigned, Step: c.step, HasWill: c.packet.HasWill, Confirms: true, Tracks: f.tracker != nil, Reattach: c.reattach, Connect: c.body,
+		Assigned: c.assigned, Step: c.step, HasWill: c.packet.HasWill, Tracks: f.tracker != nil, Reattach: c.reattach, Connect: c.body,
 		Discards: f.probe, AccessVersion: c.accessVersion, Refusal: c.refusal,
 	}
 	if v.Peer, err = f.l.b.encodeIdentity(f.l.ensureRare().peer); err != nil {

@@ -17,7 +17,6 @@ type forwardedConnectHeader struct {
 	Assigned      string           // client identifier assigned by the proxying node, if any
 	Step          session.AuthStep // last step of enhanced authentication, if any
 	HasWill       bool             // false if there is no will or the proxying node discarded it
-	Confirms      bool             // whether the proxying node supports ownerRequestsConfirm
 	Tracks        bool             // whether the proxying node expects proxy frames
 	Discards      bool             // whether the owner should only discard the stored session
 	AccessVersion uint64           // see pendingConnect.accessVersion
@@ -30,7 +29,6 @@ type forwardedConnectHeader struct {
 const (
 	helloHasWill = 1 << iota
 	helloStepDone
-	helloConfirms
 	helloTracks
 	helloReattach
 	helloDiscards
@@ -50,9 +48,6 @@ func (h *forwardedConnectHeader) encode() []byte {
 	}
 	if h.Step.Done {
 		b[0] |= helloStepDone
-	}
-	if h.Confirms {
-		b[0] |= helloConfirms
 	}
 	b = wire.AppendBytes(wire.AppendBytes(b, h.Peer), h.Assigned)
 	b = wire.AppendBytes(wire.AppendBytes(b, h.Step.Method), h.Step.Data)
@@ -80,7 +75,7 @@ func (h *forwardedConnectHeader) decode(b []byte) error {
 		return errHello
 	}
 	h.HasWill, h.Step.Done = b[0]&helloHasWill != 0, b[0]&helloStepDone != 0
-	h.Confirms, h.Tracks, h.Discards = b[0]&helloConfirms != 0, b[0]&helloTracks != 0, b[0]&helloDiscards != 0
+	h.Tracks, h.Discards = b[0]&helloTracks != 0, b[0]&helloDiscards != 0
 	r := wire.Decoder{Rest: b[1:]}
 	h.Peer, h.Assigned, h.Step.Method, h.Step.Data = r.Bytes(), r.Text(), r.Text(), append([]byte(nil), r.Bytes()...)
 	if h.AccessVersion = r.Uvarint(); b[0]&helloRefusal != 0 {

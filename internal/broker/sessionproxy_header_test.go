@@ -11,7 +11,7 @@ import (
 func TestForwardedConnectHeaderRoundTrip(t *testing.T) {
 	for _, v := range []forwardedConnectHeader{
 		{Peer: []byte(`{"User":"anna"}`), Connect: []byte("packet")},
-		{Peer: []byte(`{}`), Assigned: "auto-1", HasWill: true, Confirms: true, Step: session.AuthStep{Method: "SCRAM", Data: []byte("v=1"), Done: true}, Connect: []byte("p")},
+		{Peer: []byte(`{}`), Assigned: "auto-1", HasWill: true, Step: session.AuthStep{Method: "SCRAM", Data: []byte("v=1"), Done: true}, Connect: []byte("p")},
 	} {
 		hello := v.encode()
 		var got forwardedConnectHeader

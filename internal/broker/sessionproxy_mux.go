@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/platform/wire"
-	"github.com/millrace-mq/millrace/internal/store/feature"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -41,8 +40,7 @@ const (
 	muxHeaderSize   = 5 // not a message type: size of the type byte plus the request number
 	muxNodeStopping = 5 // the proxying node is shutting down; body: server reference
 	// muxDrainClient is like muxNodeStopping, but for one client. The body holds the client
-	// identifier, with a uvarint length prefix, followed by the server reference. Earlier versions
-	// ignore this message.
+	// identifier, with a uvarint length prefix, followed by the server reference.
 	muxDrainClient = 6
 	// muxRevokeClient reports that the proxying node refuses a client. The body holds the number of
 	// the client's stream as a uint32, followed by the refusal; see appendRefusal.
@@ -125,7 +123,7 @@ func (c *muxClient) HandleControl(t *netpoll.Turn, what []byte) {
 		// discard the stored session. In that case j.probe stays set, which makes send request only
 		// the discard. The owner then closes the stream, and the CONNECT is retried with another
 		// probe. That probe finds no session, so this node serves the client itself.
-		j.probe = j.connect.packet.CleanStart && c.b.allows(feature.Reattach)
+		j.probe = j.connect.packet.CleanStart
 		if !j.stored && j.probe {
 			j.timeout.Reset(forwardTimeout - probeTimeout)
 		}
@@ -395,30 +393,25 @@ func (s *muxServer) Opened(c *netpoll.Conn, hello []byte) netpoll.Handler {
 	b.relayed.Add(1)
 	c.Pause()
 	b.owners.Serves(sessionstore.ShardOf(pending.id()), func(here bool) {
-		l.do(func(t *netpoll.Turn) { l.resumeForwarded(t, pending, here, v.Confirms) })
+		l.do(func(t *netpoll.Turn) { l.resumeForwarded(t, pending, here) })
 	})
 	return l
 }
 
 // resumeForwarded continues a proxied CONNECT on the node that it was forwarded to. The "here"
-// parameter is true if this node serves the session. proxyConfirms is true if the proxying node
-// supports ownerRequestsConfirm.
-func (c *Connection) resumeForwarded(t *netpoll.Turn, pending *pendingConnect, here, proxyConfirms bool) {
+// parameter is true if this node serves the session.
+func (c *Connection) resumeForwarded(t *netpoll.Turn, pending *pendingConnect, here bool) {
 	if !c.isWaitingFor(pending) {
 		return // the client has disconnected
 	}
 	shard := c.b.sessions.Shard(sessionstore.ShardOf(pending.id())) // nil if it has just closed
-	switch w := c.b.worker(t); {
-	case !here || c.b.closing.Load() || shard == nil || shard.Leaving.Load() || c.b.accessVersions.lacks(pending.accessVersion):
-		c.closeForRetry(w) // the proxying node retries until it finds the next owner
-	case proxyConfirms:
-		sendBytes(t, c.conn, []byte{ownerRequestsConfirm})
-		c.conn.SetHandler(unconfirmedConnection{c})
-		c.conn.Resume()
-	default:
-		sendBytes(t, c.conn, []byte{ownerAccepted})
-		c.resumeWith(w, pending)
+	if !here || c.b.closing.Load() || shard == nil || shard.Leaving.Load() || c.b.accessVersions.lacks(pending.accessVersion) {
+		c.closeForRetry(c.b.worker(t)) // the proxying node retries until it finds the next owner
+		return
 	}
+	sendBytes(t, c.conn, []byte{ownerRequestsConfirm})
+	c.conn.SetHandler(unconfirmedConnection{c})
+	c.conn.Resume()
 }
 
 // unconfirmedConnection handles a proxied client's stream on the session's owner, while the owner

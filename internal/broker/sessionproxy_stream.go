@@ -116,16 +116,12 @@ func (d *proxyDownstream) Closed(t *netpoll.Turn, _ error) {
 // proxyUpstream is the netpoll.Handler for the stream to the session's owner.
 type proxyUpstream proxiedConnection
 
-// Values of the first byte that an owner sends on a stream, before any MQTT data.
-const (
-	ownerAccepted = 1 // accepted without confirmation; used if either node runs an older version
-	// ownerRequestsConfirm means that the owner accepts the client once the proxy sends this byte
-	// back. The confirmation guards against a stale CONNECT: one that a network partition delayed,
-	// and that has been sent again in the meantime. Without the confirmation, the owner would treat
-	// the stale CONNECT as a second connection, disconnect the live client and publish its will
-	// message.
-	ownerRequestsConfirm = 2
-)
+// ownerRequestsConfirm is the first byte that an owner sends on a stream, before any MQTT data. The
+// owner accepts the client once the proxy sends this byte back. The confirmation guards against a
+// stale CONNECT: one that a network partition delayed, and that has been sent again in the
+// meantime. Without the confirmation, the owner would treat the stale CONNECT as a second
+// connection, disconnect the live client and publish its will message.
+const ownerRequestsConfirm = 2
 
 // Data implements netpoll.Handler. It passes the owner's output to the client. The owner's first
 // byte confirms that it has the CONNECT, so from then on the CONNECT of a new connection is never
@@ -137,9 +133,7 @@ func (u *proxyUpstream) Data(t *netpoll.Turn, b []byte) (used int, err error) {
 	}
 	if !u.confirmed {
 		u.confirmed, used = true, 1
-		if b[0] == ownerRequestsConfirm {
-			sendBytes(t, u.upstream, b[:1])
-		}
+		sendBytes(t, u.upstream, b[:1])
 		if u.forwarded.connect.reattach == nil && !u.forwarded.probe {
 			u.adoptClient(t)
 		}

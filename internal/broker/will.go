@@ -10,7 +10,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/queues"
-	"github.com/millrace-mq/millrace/internal/store/feature"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 )
@@ -89,7 +88,7 @@ func (w *Worker) publishWillNow(clientID string, m *message.Message, s *pendingA
 // has the will.
 func (p *Publication) needsWillOrigin() bool {
 	b := p.w.b
-	return p.sender == senderGone && p.m.QoS == 2 && b.peers != nil && b.sessions != nil && b.sessions.Shared() && b.allows(feature.WillOrigins)
+	return p.sender == senderGone && p.m.QoS == 2 && b.peers != nil && b.sessions != nil && b.sessions.Shared()
 }
 
 // routeWillOnce is like route, but gives the will a substitute outbox position for its deliveries

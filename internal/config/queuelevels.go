@@ -9,8 +9,7 @@ var queueSettingLevels = map[string]int{
 	"partitions": 0, "partition_key": 0, "replication_factor": 0, "min_isr": 0, "replica_sync": 0, "capture": 0,
 	"retention": 0, "max_age": 0, "max_bytes": 0, "max_depth": 0, "overflow": 0, "prefetch": 0, "group_prefetch": 0,
 	"group_expiry": 0, "lease": 0, "max_deliveries": 0, "backoff": 0, "max_backoff": 0, "dispatch": 0,
-	"dedup_window": 0, "max_message_size": 0, "paused": 0,
-	"record_publisher": 3,
+	"dedup_window": 0, "max_message_size": 0, "paused": 0, "record_publisher": 0,
 }
 
 // QueueSettingLevel returns the feature level that introduced the queue setting with the given key.

@@ -18,8 +18,8 @@ func TestQueueSettingsHaveLevels(t *testing.T) {
 			t.Errorf("the default of %s must be zero, or no queue can be created during a rolling upgrade", key)
 		}
 	}
-	if base != 22 {
-		t.Errorf("level 0 has %d settings, and earlier versions know exactly 22", base)
+	if base != 23 {
+		t.Errorf("level 0 has %d settings, and the first release has exactly 23", base)
 	}
 }
 

@@ -178,7 +178,7 @@ func (c *Connector) parseOut(ps *errorCollector, key string) (all []ConnectorRou
 			ps.add(key, fmt.Sprintf("%q: %v", item, err))
 		}
 		// Check that no earlier route makes this one unreachable. Skip the check for a route in
-		// string form, because earlier versions accept such routes even if they are unreachable.
+		// string form, because the topics of an imported Mosquitto bridge can overlap.
 		// The routes of a connector that writes tables are always checked.
 		if len(ps.all) == before && (mapping != nil || c.writesTables()) {
 			p.checkReachable(&r, all)

@@ -295,18 +295,8 @@ var errReservedTopic = errors.New("the message maps to a reserved local topic")
 // path was written for a different message, the path is left out of the copy. b.topic must be the
 // local topic of p.
 func (b *inboundBridge) verifyPath(p *mqtt.Publish) (via [][]byte, hops int) {
-	var unsealed bool
-	b.props, unsealed = message.VerifyPath(p.Properties.AppendForward(b.props[:0]), p.Topic, b.topic, p.Payload)
-	via, hops = message.ReadPath(b.props)
-	// A path from an earlier version has no checksum (it is unsealed), so it cannot be verified. If
-	// such a path names the local broker, it is genuine only if the local broker sent the message
-	// before it was upgraded. That message can come back only if the remote session was resumed and
-	// the routes form a loop. In all other cases, remove the path.
-	if unsealed && hasBroker(via, b.c.set.self) && (!b.remote.resumed || b.c.o.LoopingRoute() == "") {
-		b.props = message.AppendWithoutPath(b.props[:0], b.props)
-		return nil, 0
-	}
-	return via, hops
+	b.props = message.VerifyPath(p.Properties.AppendForward(b.props[:0]), p.Topic, b.topic, p.Payload)
+	return message.ReadPath(b.props)
 }
 
 // handlePublish publishes a message from the remote broker on the local broker, or dead-letters it.

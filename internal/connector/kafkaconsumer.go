@@ -140,10 +140,8 @@ func (k *kafkaConsumer) publish(ctx context.Context, all []*kgo.Record) error {
 	k.local.writing.Lock()
 	for _, r := range all {
 		name := strings.ReplaceAll(k.topics[r.Topic], "%{key}", string(r.Key))
-		props, unsealed := message.VerifyPath(propertiesOf(r), []byte(r.Topic), []byte(name), r.Value)
-		if unsealed {
-			props = message.SanitizePath(props, []byte(name), r.Value)
-		} else if message.PathSize(props) > 0 { // seal the path for the local topic
+		props := message.VerifyPath(propertiesOf(r), []byte(r.Topic), []byte(name), r.Value)
+		if message.PathSize(props) > 0 { // seal the path for the local topic
 			props = message.AppendHop(props, k.c.set.self+"@"+k.c.Name, []byte(r.Topic), []byte(name), r.Value)
 		}
 		h := mqtt.PublishHead{QoS: 1, PacketID: uint16(wait + 1), Expiry: -1}

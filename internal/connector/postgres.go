@@ -181,10 +181,8 @@ func (conn *postgresConn) prepareTables(ctx context.Context, o *config.Connector
 	if _, err := fmt.Sscanf(version, "%d", &major); err == nil && major < minPostgresVersion {
 		return nil, fmt.Errorf("the server runs PostgreSQL %s, but version %d or later is required", version, minPostgresVersion)
 	}
-	if columns, err := conn.ensureTable(ctx, progressTable, progressDefinition, commit); err != nil {
+	if _, err := conn.ensureTable(ctx, progressTable, progressDefinition, commit); err != nil {
 		return nil, err
-	} else if _, ok := columns["last_digest"]; !ok {
-		return nil, fmt.Errorf("table %s has the format of an earlier version; let that version send its backlog, and then drop the table", progressTable)
 	}
 	statements := map[*config.ConnectorRoute]*insertStatement{}
 	for i := range routes {

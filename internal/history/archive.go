@@ -69,8 +69,7 @@ type Page struct {
 	More bool // more results may follow
 	Gaps []Gap
 	// Causes has, for each of Query.Spans, the cause of a gap in that span, or "" if there is none.
-	// TooOld is reported only if there is no other cause. Nodes that run an earlier version leave
-	// Causes empty.
+	// TooOld is reported only if there is no other cause.
 	Causes []GapCause `json:",omitempty"`
 }
 

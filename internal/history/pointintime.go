@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 )
@@ -48,12 +49,8 @@ func checkSpans(ctx context.Context, from Source, q Query, spans []TopicSpan) (c
 		if err != nil {
 			return nil, nil, err
 		}
-		if len(page.Causes) != n { // an earlier version reports only the gaps of the whole filter
-			s := newGapSearch(&q)
-			for _, g := range page.Gaps {
-				s.add(g, nil)
-			}
-			page.Causes = s.causes
+		if len(page.Causes) != n {
+			return nil, nil, fmt.Errorf("history query returned %d results for %d time ranges", len(page.Causes), n)
 		}
 		causes, gaps = append(causes, page.Causes...), page.Gaps
 	}

@@ -48,7 +48,7 @@ func (q *Query) isDeleted(time int64, name []byte) bool {
 }
 
 // erasedTopic is the topic of the placeholder for an erased message. No wildcard matches this
-// topic, so older versions that do not recognize placeholders do not replay them.
+// topic.
 var erasedTopic = []byte("$")
 
 // RedactBlock returns a copy of block without the messages that the deletion marks cover. It also

@@ -364,7 +364,6 @@ func (n *Node) restore(ctx context.Context) error {
 	switch k := n.store.Sessions; {
 	case k == nil:
 	case k.Owners != nil:
-		n.broker.UseFeatureLevel(n.store.Replicas.Allows)
 		if err := n.broker.UseShards(ctx, k.Set, k.Local, k.Owners); err != nil {
 			return err
 		}

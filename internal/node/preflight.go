@@ -149,7 +149,7 @@ func probeAddress(kind config.ListenerType, address string) error {
 // probeDataDir returns an error unless dir is a usable data directory or can be created.
 func probeDataDir(dir string) error {
 	if _, err := os.Stat(filepath.Join(dir, datadir.FormatFile)); err == nil {
-		d, _, err := datadir.OpenReadOnly(vfs.OS{}, dir)
+		d, err := datadir.OpenReadOnly(vfs.OS{}, dir)
 		if err != nil {
 			return err
 		}

@@ -108,30 +108,6 @@ func TestRestoredNodeKeepsAccessControl(t *testing.T) {
 	}
 }
 
-// After restoring a backup from a version that did not save users, the node refuses all clients
-// until users are added.
-func TestRestoreOfABackupWithoutUsers(t *testing.T) {
-	old, err := os.Open("testdata/9910736.backup")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer old.Close()
-	cfg := config(t)
-	info, err := millrace.Restore(old, cfg.Node.DataDir, nil)
-	if err != nil || info.Access {
-		t.Fatal(info, err)
-	}
-	withRunningNode(t, cfg, func(r *adminRig, _ *millrace.Node) {
-		if got := loginOutcome(r, "", ""); got != "refused" {
-			t.Errorf("a stranger: %s", got)
-		}
-		r.want(204, "PUT", "/api/v1/users/ben", `{"password":"b"}`)
-		if got := loginOutcome(r, "ben", "b"); got != "may all" {
-			t.Errorf("a user that was added: %s", got)
-		}
-	})
-}
-
 // Every entry of the data directory is listed in the table in docs/operating.md, and the entries
 // marked as saved are in a backup.
 func TestDataDirContentsAreDocumented(t *testing.T) {

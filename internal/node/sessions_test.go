@@ -119,7 +119,7 @@ func TestUnknownLogEntryFailsStartup(t *testing.T) {
 	}
 }
 
-// Retained messages that an earlier version stored in the wrong shard move to the shard of their
+// Retained messages that are stored in the wrong shard move to the shard of their
 // topic. If both shards have one, the newer message wins.
 func TestRetainedMessagesMoveToTheirShards(t *testing.T) {
 	cfg := testConfig(t.TempDir())

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/cluster/replog"
-	"github.com/millrace-mq/millrace/internal/store/feature"
 	"github.com/millrace-mq/millrace/internal/store/partition"
 )
 
@@ -192,16 +191,10 @@ func (p *Partition) RecordRejection(err error) {
 	}
 }
 
-// ExemptsAdmitted reports whether all replicas support batches that are exempt from the queue's
-// limits (partition.Batch.ExemptFromLimits). During a rolling upgrade, some may not.
-func (p *Partition) ExemptsAdmitted() bool { return p.set.o.Replicas.Allows(feature.ExemptBatches) }
-
 // FencesOrigins reports whether the caller should call partition.Batch.FenceOrigins on batches of
 // messages from a QoS 2 outbox, so that late retries are detected as duplicates. It returns true if
-// the node is in a cluster and all replicas support that feature.
-func (p *Partition) FencesOrigins() bool {
-	return p.set.IsClustered() && p.set.o.Replicas.Allows(feature.FencedBatches)
-}
+// the node is in a cluster.
+func (p *Partition) FencesOrigins() bool { return p.set.IsClustered() }
 
 // ProposeAdmitted proposes a batch that is exempt from the queue's limits. The batch is stored even
 // if free disk space is low.

@@ -22,8 +22,7 @@ const (
 	PropOffset    = "source-offset"
 	PropGroup     = "dlq-group"
 	// PropExpires holds the expiry time of the original message, in Unix milliseconds; 0 means
-	// never. This property is optional. It comes last so that earlier versions still recognize the
-	// other properties.
+	// never. This property is optional, and comes last.
 	PropExpires = "source-expires"
 )
 

@@ -23,10 +23,3 @@ func (p *Partition) Reads() bool {
 	defer p.mu.Unlock()
 	return p.mu.read.reading || len(p.mu.read.wanted) > 0
 }
-
-// CountsPending reports whether the partition has applied partition.AppendCountPending.
-func (p *Partition) CountsPending() bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.mu.machine.CountsPending()
-}

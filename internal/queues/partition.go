@@ -68,8 +68,6 @@ type Partition struct {
 		confirmedPauses uint64
 		confirming      bool // confirmLeader is running
 
-		proposingCount bool // a command to start counting pending bytes is in flight
-
 		// The following fields are used only during Pump.
 		out         DeliverySink
 		lapsed      []partition.LeaseToken
@@ -469,12 +467,9 @@ func (p *Partition) Pump(now int64, out DeliverySink) (more bool) {
 	if err != nil || !p.mu.read.reading {
 		p.mu.failure = err
 	}
-	lost, count := p.lostConsumers(), p.needsCountPending()
+	lost := p.lostConsumers()
 	p.mu.Unlock()
 	p.set.notifyLost(lost)
-	if count {
-		p.proposeCountPending()
-	}
 	if wanted != nil {
 		p.set.readers.read(p, wanted)
 	}

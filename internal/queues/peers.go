@@ -25,7 +25,6 @@ const (
 	msgLeave = 17 // removes a consumer, or all of the node's consumers if the slot number is 0
 	// Ends a delivery. The body is the Raft term, the lease token and the Settlement, as uvarints.
 	msgSettle = 18
-	// Kind 19 was used by peer protocol versions before 7. Never reuse it.
 
 	// Messages from the leader to a consumer's node.
 

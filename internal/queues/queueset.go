@@ -17,7 +17,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
-	"github.com/millrace-mq/millrace/internal/store/feature"
 	"github.com/millrace-mq/millrace/internal/store/partition"
 	"github.com/millrace-mq/millrace/topic"
 )
@@ -78,7 +77,6 @@ type Set struct {
 	// and reconcile access these two fields.
 	opened          map[uint64]*Queue
 	settingsPending bool
-	level           feature.Level // the cluster's feature level at the last reconcile
 
 	mu struct {
 		sync.Mutex
@@ -230,7 +228,6 @@ func (qs *Set) reconcile(ctx context.Context) error {
 	}
 	qs.queues.Store(&now)
 	qs.rebuildCaptures(now)
-	qs.followFeatureLevel(table.Level)
 	kept := make(map[uint64]bool, len(records))
 	for _, r := range records {
 		kept[r.ID] = true
@@ -417,7 +414,6 @@ func (qs *Set) configure(ctx context.Context, q *Queue) error {
 				return fmt.Errorf("partition %d: %w", p.Number, context.Cause(ctx))
 			}
 		}
-		p.startCountingPending() // must happen before a new queue stores its first message
 		want := *q.limits.Load()
 		p.mu.Lock()
 		skip := p.mu.dispatcher == nil || p.mu.machine.Settings() == want

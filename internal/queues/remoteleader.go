@@ -44,7 +44,6 @@ type remoteLease struct {
 // already sent are returned too, because they would otherwise overtake the returned message.
 type remoteFlowControl struct {
 	number          uint64 // identifies the consumer to the leader; 0 if not registered
-	sendsBarriers   bool   // the leader sends msgBarrier; older versions do not
 	blocked         bool   // the consumer has no room for the next message
 	blockedSince    int64  // when the consumer ran out of room, in Unix milliseconds, or 0
 	full            bool   // a message was returned to the leader with noRoom
@@ -153,7 +152,7 @@ func (p *Partition) remoteJoin(i int) {
 	if _, ok := s.consumer.Owner.(DeliveryHandler); ok {
 		return
 	}
-	if at.full && at.sendsBarriers && !at.barrierReceived {
+	if at.full && !at.barrierReceived {
 		at.hasRoom = true
 		return
 	}
@@ -242,7 +241,7 @@ func (p *Partition) processInboxMessage(at int, a *messageFromLeader, now int64,
 	turn := &s.remote
 	switch {
 	case a.kind == msgBarrier:
-		if turn.sendsBarriers, turn.barrierReceived = true, turn.full; turn.hasRoom {
+		if turn.barrierReceived = turn.full; turn.hasRoom {
 			p.remoteJoin(at)
 		}
 	case a.kind == msgLeaseExpired:

@@ -89,10 +89,6 @@ func (r *rig) start() {
 		s.ReplicatedLogs = logs
 		logs = s
 	}
-	if s, ok := r.of.Logs.(*logsWithOldPeer); ok {
-		s.ReplicatedLogs = logs
-		logs = s
-	}
 	r.of.Log, r.of.Logs, r.o.Runner = r.o.Log, logs, r
 	if r.wrap != nil {
 		r.of.Logs = r.wrap(r.of.Logs)

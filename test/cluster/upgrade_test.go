@@ -16,28 +16,22 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/cli/chaos"
 	"github.com/millrace-mq/millrace/internal/node/admin"
-	"github.com/millrace-mq/millrace/internal/store/datadir"
 	"github.com/millrace-mq/millrace/internal/store/feature"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
-	"github.com/millrace-mq/millrace/test/process"
 )
 
-var old = flag.String("old", "", "the `commit` that TestUpgrade upgrades from")
+var old = flag.String("old", "", "the `commit` that TestUpgrade upgrades from, or \".\" for the working tree")
 
-// The nodes get a rolling upgrade from an older version, and one is rolled back if the older
-// version can read its data directory. Meanwhile, clients use a queue, durable sessions and
-// retained messages. No acknowledged message is lost, and no interruption lasts longer than a
-// failover. After each restart, every node creates and alters a queue.
+// The nodes get a rolling upgrade from the version in the flag -old to a build of the working tree
+// with one more feature level. Meanwhile, clients use a queue, durable sessions and retained
+// messages. No acknowledged message is lost, and no interruption lasts longer than a failover.
+// After each restart, every node creates and alters a queue.
 func TestUpgrade(t *testing.T) {
 	if *old == "" {
 		t.Skip("make upgrade")
 	}
-	now, err := process.Binary()
-	if err != nil {
-		t.Fatal(err)
-	}
-	before := buildOld(t, *old)
+	before, now := buildOld(t, *old), buildProgram(t, "../..", "nextlevel")
 	ctx, cancel := context.WithTimeout(t.Context(), 5*patience)
 	defer cancel()
 	c, err := chaos.StartCluster(ctx, chaos.ClusterOptions{Program: before, Nodes: 3, Settings: []string{"queues.defaults.partitions=3"}})
@@ -61,29 +55,21 @@ func TestUpgrade(t *testing.T) {
 		time.Sleep(time.Second) // run each mix of versions under load
 	}
 	whole()
-	type step struct {
-		node    int
-		program string
-	}
-	steps := []step{{0, now}, {1, now}, {2, now}}
-	if format, err := os.ReadFile(filepath.Join(c.Nodes[0].Dir, datadir.FormatFile)); err != nil {
-		t.Fatal(err)
-	} else if string(format) == datadir.FormatText() {
-		steps = append(steps, step{1, before}, step{1, now})
-	}
 	var created []string
-	for i, step := range steps {
-		n := c.Nodes[step.node]
+	for i, n := range c.Nodes {
+		if level := readFeatureLevel(ctx, t, n.Admin); level > feature.Supported() {
+			t.Errorf("the feature level is %d before %s is upgraded", level, n.Name)
+		}
 		o := load.Outage("restart")
 		if err := n.Stop(); err != nil {
 			t.Fatal(err)
 		}
-		n.Program = step.program
+		n.Program = now
 		if err := n.Start(ctx); err != nil {
 			t.Fatal(err)
 		}
 		<-o.Over()
-		t.Logf("%s restarted with %s: the queue took no messages for %v", n.Name, step.program, o.Took())
+		t.Logf("%s upgraded: the queue took no messages for %v", n.Name, o.Took())
 		whole()
 		created = append(created, changeQueues(ctx, t, c, i)...)
 	}
@@ -92,11 +78,6 @@ func TestUpgrade(t *testing.T) {
 	t.Logf("queue %+v", r.MessageCounts)
 	for _, o := range r.Others {
 		t.Logf("%s: %+v, %d came twice, %d out of order", o.Name, o.MessageCounts, o.Duplicated, o.Reordered)
-		// With the older version, QoS 2 messages may be duplicated or reordered while sessions
-		// move.
-		if strings.HasSuffix(o.Name, "QoS 2") && o.Lost == 0 && o.SessionsLost == 0 {
-			o.Duplicated, o.Reordered, o.Unexplained = 0, 0, 0
-		}
 	}
 	if err := s.Report(r).Err(); err != nil {
 		t.Error(err)
@@ -167,9 +148,8 @@ func checkQueues(ctx context.Context, t *testing.T, c *chaos.Cluster, names []st
 		for _, name := range names {
 			awaitQueue(ctx, t, "http://"+n.Admin+"/api/v1/queues/"+name, 300)
 		}
-		var status admin.Cluster
-		if err := get(ctx, "http://"+n.Admin+"/api/v1/cluster", &status); err != nil || status.FeatureLevel != int(feature.Supported()) {
-			t.Errorf("%s is at feature level %d: %v", n.Name, status.FeatureLevel, err)
+		if level := readFeatureLevel(ctx, t, n.Admin); level != feature.Supported()+1 {
+			t.Errorf("%s is at feature level %d", n.Name, level)
 		}
 	}
 	for i, name := range names {
@@ -189,6 +169,15 @@ func checkQueues(ctx context.Context, t *testing.T, c *chaos.Cluster, names []st
 	}
 }
 
+func readFeatureLevel(ctx context.Context, t *testing.T, address string) feature.Level {
+	t.Helper()
+	var status admin.Cluster
+	if err := get(ctx, "http://"+address+"/api/v1/cluster", &status); err != nil {
+		t.Fatal(err)
+	}
+	return feature.Level(status.FeatureLevel)
+}
+
 // describe logs the status of the nodes.
 func describe(ctx context.Context, t *testing.T, c *chaos.Cluster) {
 	for _, n := range c.Nodes {
@@ -202,9 +191,13 @@ func describe(ctx context.Context, t *testing.T, c *chaos.Cluster) {
 	}
 }
 
-// buildOld builds the binary of a commit. It skips the test if the commit is not available.
+// buildOld builds the binary of a commit, or of the working tree if commit is ".". It skips the
+// test if the commit is not available.
 func buildOld(t *testing.T, commit string) string {
 	t.Helper()
+	if commit == "." {
+		return buildProgram(t, "../..", "")
+	}
 	root, err := exec.Command("git", "rev-parse", "--show-toplevel").Output()
 	if err != nil {
 		t.Skip("this is no clone of the repository:", err)
@@ -229,11 +222,17 @@ func buildOld(t *testing.T, commit string) string {
 	if err := unpack.Wait(); err != nil {
 		t.Fatal(err)
 	}
-	program := filepath.Join(dir, "bin", "millrace")
-	build := exec.Command("go", "build", "-o", program, "./cmd/millrace")
+	return buildProgram(t, dir, "")
+}
+
+// buildProgram builds the binary from the sources in dir, with an optional build tag.
+func buildProgram(t *testing.T, dir, tag string) string {
+	t.Helper()
+	program := filepath.Join(t.TempDir(), "millrace")
+	build := exec.Command("go", "build", "-tags", "grpcnotrace,"+tag, "-o", program, "./cmd/millrace")
 	build.Dir = dir
 	if out, err := build.CombinedOutput(); err != nil {
-		t.Fatalf("go build of %s: %v\n%s", commit, err, out)
+		t.Fatalf("go build in %s: %v\n%s", dir, err, out)
 	}
 	return program
 }

@@ -41,13 +41,6 @@ func TestUpgrade(t *testing.T) {
 	}
 	before(t, *old, dir)
 	system := small(t)
-	// Older builds need /etc/hosts to resolve localhost.
-	if err := os.Mkdir(filepath.Join(system, "etc"), 0o755); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.WriteFile(filepath.Join(system, "etc/hosts"), []byte("127.0.0.1 localhost\n"), 0o644); err != nil {
-		t.Fatal(err)
-	}
 	said, err := in(t, system, dir, node+`
 before() { wget -qO millrace http://127.0.0.1/before; chmod +x millrace; mkdir -p /usr/local/bin; mv millrace /usr/local/bin; echo before; }
 release() { wget -qO- http://127.0.0.1/$1/install.sh | sh; }

@@ -4,8 +4,10 @@ import (
 	"archive/tar"
 	"compress/gzip"
 	"context"
+	"errors"
 	"flag"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -22,7 +24,7 @@ import (
 
 var (
 	program = flag.String("program", "", "the `millrace` binary whose data directories TestMakeFolders packs")
-	build   = flag.String("build", "", "the `commit` that -program was built from")
+	build   = flag.String("build", "", "the `name` of the archives, such as the version of -program")
 )
 
 // kinds lists the kinds of data directory that testdata has for each build, with the extra settings
@@ -132,12 +134,9 @@ func live(t *testing.T, address string, life int) {
 	}
 }
 
-// captureQueue declares a bounded queue that captures one topic in each run. From feature level 1,
-// its log has batches that are exempt from its limits, and the command to count pending bytes.
+// captureQueue declares a bounded queue that captures one topic in each run. Its log has
+// batches that are exempt from its limits.
 var captureQueue = []string{"queues.declared.captured.capture=t/+/one", "queues.declared.captured.max_bytes=1MiB"}
-
-// withoutCapture lists the builds whose directories were packed without captureQueue.
-var withoutCapture = []string{"1dc2509", "3fedef8"}
 
 // checkCaptured checks that the queue of captureQueue has one message from each run.
 func checkCaptured(t *testing.T, address string) {
@@ -183,9 +182,9 @@ func relive(t *testing.T, address string, life int) {
 	worker.expectMessages("a queue", left...)
 }
 
-// A node can use all data that earlier builds left in its data directory. If this test fails after
+// A node can use all data in the directories of the supported formats. If this test fails after
 // a format change, that change needs code to read the old format.
-func TestFoldersOfEarlierBuilds(t *testing.T) {
+func TestArchivedFolders(t *testing.T) {
 	archives, err := filepath.Glob(filepath.Join("testdata", "*-*.tar.gz"))
 	if err != nil || len(archives) < len(kinds) {
 		t.Fatal(archives, err)
@@ -203,9 +202,7 @@ func TestFoldersOfEarlierBuilds(t *testing.T) {
 			for life := range lives {
 				relive(t, node.Addr("tcp").String(), life)
 			}
-			if !slices.Contains(withoutCapture, strings.Split(name, "-")[0]) {
-				checkCaptured(t, node.Addr("tcp").String())
-			}
+			checkCaptured(t, node.Addr("tcp").String())
 		})
 	}
 }
@@ -221,7 +218,7 @@ func writeRules(t *testing.T) string {
 
 // TestMakeFolders creates the data directories of a build. Run it before a format changes:
 //
-//	go test ./test/upkeep -run TestMakeFolders -program bin/millrace -build COMMIT
+//	go test ./test/upkeep -run TestMakeFolders -program bin/millrace -build NAME
 func TestMakeFolders(t *testing.T) {
 	if *program == "" || *build == "" {
 		t.Skip("it is for a build whose folders are to be kept: -program and -build")
@@ -270,5 +267,41 @@ func pack(t *testing.T, dir, archive string) {
 	}
 	if err := z.Close(); err != nil {
 		t.Fatal(err)
+	}
+}
+
+// unpack returns a copy of a data directory in testdata.
+func unpack(t *testing.T, build string) (dir string) {
+	t.Helper()
+	dir = t.TempDir()
+	f, err := os.Open(filepath.Join("testdata", build+".tar.gz"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	z, err := gzip.NewReader(f)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for r := tar.NewReader(z); ; {
+		h, err := r.Next()
+		if errors.Is(err, io.EOF) {
+			return dir
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		name := filepath.Join(dir, h.Name)
+		if h.Typeflag == tar.TypeDir {
+			err = os.MkdirAll(name, 0o700)
+		} else {
+			var b []byte
+			if b, err = io.ReadAll(r); err == nil {
+				err = os.WriteFile(name, b, 0o600)
+			}
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
 	}
 }

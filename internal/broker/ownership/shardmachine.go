@@ -87,8 +87,7 @@ func (s *ShardMachine) Apply(entries []replog.Entry) error {
 
 // snapshotHere is the first byte of a snapshot that does not contain the shard's state, because
 // that state is in this node's own store. The byte is followed by a uvarint: the index of the last
-// log entry that the store must contain. Snapshots written by earlier versions have no such index.
-// For those, the log index at which the snapshot was taken is used.
+// log entry that the store must contain.
 const snapshotHere = 1
 
 // Snapshot implements replog.StateMachine. The state is already in the store, so the snapshot
@@ -132,8 +131,6 @@ func StoredUpTo(index uint64, data []byte) (uint64, error) {
 	switch {
 	case index == 0 && len(data) == 0:
 		return 0, nil
-	case len(data) == 1 && data[0] == snapshotHere:
-		return index, nil
 	case len(data) > 1 && data[0] == snapshotHere:
 		if v, n := binary.Uvarint(data[1:]); n == len(data)-1 {
 			return v, nil

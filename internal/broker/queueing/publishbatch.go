@@ -38,7 +38,6 @@ type publishBatch struct {
 	command []byte
 
 	admitted bool           // the messages have passed CheckRoom and cannot be rejected
-	exempt   bool           // the batch is marked as exempt from the queue's limits
 	reserved partition.Room // capacity that the messages have reserved in the partition
 }
 
@@ -124,7 +123,7 @@ func (w *worker) newBatch(p *queues.Partition, admitted bool) *publishBatch {
 		t.loop = w.all.b.Loop(0)
 	}
 	p.Begin(&t.queue, w.getBuf(), w.Turn().Now())
-	if t.admitted, t.exempt = admitted, admitted && p.ExemptsAdmitted(); t.exempt {
+	if t.admitted = admitted; admitted {
 		t.queue.ExemptFromLimits()
 	}
 	return t
@@ -132,7 +131,7 @@ func (w *worker) newBatch(p *queues.Partition, admitted bool) *publishBatch {
 
 // submit proposes the batch's command to its partition.
 func (b *publishBatch) submit(command []byte, to replog.Proposer) error {
-	if b.exempt {
+	if b.admitted {
 		return b.p.ProposeAdmitted(command, to)
 	}
 	return b.p.Propose(command, to)

@@ -17,9 +17,7 @@ import (
 //
 // If a node still fails to store a message, the outcome of the publish is unknown and the client
 // resends the message. Each attempt would deliver another copy to the other subscribers. To prevent
-// that, publishes to the topic are rejected for backoffTime. A node whose protocol is older than
-// mesh.DiskStateProtocol cannot report low disk space, so for such a node this backoff is the only
-// protection.
+// that, publishes to the topic are rejected for backoffTime.
 
 const (
 	// diskCheckInterval is how often a node checks whether its disk state has changed.

@@ -15,7 +15,7 @@ import (
 )
 
 // Every failure on a peer is either retried or reported to the message's waiter, for each
-// combination of destinations and for both protocol versions.
+// combination of destinations.
 func TestRemoteFailureIsNotDiscarded(t *testing.T) {
 	const shard = 1 << 3
 	group := []broker.SharedGroupKey{{Group: "g", Filter: "t"}}
@@ -24,28 +24,22 @@ func TestRemoteFailureIsNotDiscarded(t *testing.T) {
 	for name, c := range map[string]struct {
 		sent    unackedForward
 		result  forwardResult
-		legacy  bool
 		fails   bool
 		retries uint64
 		backoff bool
 	}{
-		"session":                    {sent: unackedForward{shards: shard}, result: refused, fails: true, backoff: true},
-		"session and group":          {sent: unackedForward{shards: shard, sharedGroups: group}, result: refused, fails: true, backoff: true},
-		"group":                      {sent: unackedForward{sharedGroups: group}, result: refused, fails: true, backoff: true},
-		"retained and group":         {sent: unackedForward{retained: true, sharedGroups: group}, result: refused, fails: true, backoff: true},
-		"retained store is full":     {sent: unackedForward{retained: true}, result: forwardResult{notRetained: true}, fails: true, backoff: true},
-		"shard is lost":              {sent: unackedForward{shards: shard, sharedGroups: group}, result: forwardResult{left: shard, unknown: true}, retries: 2},
-		"member is lost":             {sent: unackedForward{sharedGroups: group}, result: unknown, retries: 1},
-		"outbox":                     {sent: unackedForward{outgoingMessage: outbox, shards: shard}, result: refused, fails: true, backoff: true},
-		"will for a group":           {sent: unackedForward{outgoingMessage: will, sharedGroups: group}, result: refused, retries: 1, backoff: true},
-		"legacy, session and group":  {legacy: true, sent: unackedForward{shards: shard, sharedGroups: group}, result: unknown, fails: true, backoff: true},
-		"legacy, one of two shards":  {legacy: true, sent: unackedForward{shards: shard | 1, sharedGroups: group}, result: forwardResult{left: 1, unknown: true}, fails: true, retries: 1, backoff: true},
-		"legacy, retained and group": {legacy: true, sent: unackedForward{retained: true, sharedGroups: group}, result: unknown, fails: true, backoff: true},
-		"legacy, group":              {legacy: true, sent: unackedForward{sharedGroups: group}, result: unknown, retries: 1},
-		"legacy, group again":        {legacy: true, sent: unackedForward{outgoingMessage: outgoingMessage{failedBefore: true}, sharedGroups: group}, result: unknown, fails: true, backoff: true},
+		"session":                {sent: unackedForward{shards: shard}, result: refused, fails: true, backoff: true},
+		"session and group":      {sent: unackedForward{shards: shard, sharedGroups: group}, result: refused, fails: true, backoff: true},
+		"group":                  {sent: unackedForward{sharedGroups: group}, result: refused, fails: true, backoff: true},
+		"retained and group":     {sent: unackedForward{retained: true, sharedGroups: group}, result: refused, fails: true, backoff: true},
+		"retained store is full": {sent: unackedForward{retained: true}, result: forwardResult{notRetained: true}, fails: true, backoff: true},
+		"shard is lost":          {sent: unackedForward{shards: shard, sharedGroups: group}, result: forwardResult{left: shard, unknown: true}, retries: 2},
+		"member is lost":         {sent: unackedForward{sharedGroups: group}, result: unknown, retries: 1},
+		"outbox":                 {sent: unackedForward{outgoingMessage: outbox, shards: shard}, result: refused, fails: true, backoff: true},
+		"will for a group":       {sent: unackedForward{outgoingMessage: will, sharedGroups: group}, result: refused, retries: 1, backoff: true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			n, node, pub := untimed(), &peerNode{number: 2, legacy: c.legacy}, new(resultRecorder)
+			n, node, pub := untimed(), &peerNode{number: 2}, new(resultRecorder)
 			n.groups.busy = true // keeps the goroutine that searches for members from starting
 			c.sent.m, c.sent.to, c.sent.needsResult = newTestMessage("1", pub).m, pub, true
 			m := &message.Message{Topic: []byte("t"), Retain: c.sent.retained}

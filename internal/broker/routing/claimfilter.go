@@ -102,13 +102,13 @@ func (c *localClaims) recordClaim(clientID string) {
 	}
 }
 
-// sendFilter sends the filter to each given peer whose protocol supports claim filters.
+// sendFilter sends the filter to each given peer.
 func (c *localClaims) sendFilter(peers ...*peerNode) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	body := c.all.encodeBits()
 	for _, o := range peers {
-		o.out.sendIfSupported(frameClaimFilter, body)
+		o.out.sendFrame(frameClaimFilter, body)
 	}
 }
 

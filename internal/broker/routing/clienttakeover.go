@@ -41,8 +41,7 @@ const (
 	// the body.
 	frameEvict = 44
 	// frameClaimFilter carries the Bloom filter of the sender's claims, which replaces the
-	// receiver's copy. See claimFilter.encodeBits for the body. The frame requires
-	// mesh.DiskStateProtocol or later.
+	// receiver's copy. See claimFilter.encodeBits for the body.
 	frameClaimFilter = 48
 )
 

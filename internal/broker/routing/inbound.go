@@ -64,7 +64,7 @@ func (s *inboundPeerStream) handlePublishFrame(r *frameReader, counted bool) {
 	if r.readMessage(m, s.Now()); r.Bad {
 		return
 	}
-	skip := m.Will && (s.from.willAlreadyPublished(m) || s.n.wills.own.isDuplicate(m)) || s.isForgedEvent()
+	skip := m.Will && (s.from.willAlreadyPublished(m) || s.n.wills.own.isDuplicate(m))
 	if m.QoS == 0 || !counted {
 		if skip {
 			return
@@ -76,7 +76,6 @@ func (s *inboundPeerStream) handlePublishFrame(r *frameReader, counted bool) {
 		s.clean++
 	}
 	done := ackOwedToPeer{link: s.link, number: s.arrived, refusing: &s.refusing, shards: s.to.Shards, refused: s.to.Shards & s.refusing.Load()}
-	done.legacy = s.from.legacy
 	done.forSharedGroups, done.stored = len(s.to.SharedGroups) > 0, s.to.Shards != 0 || s.to.Version != 0 || len(s.to.SharedGroups) > 0
 	if s.n.isStaleOrigin(&s.to.Origin) {
 		done.sendResult(broker.PeerDeliveryResult{Err: errStaleOrigin})
@@ -90,9 +89,6 @@ func (s *inboundPeerStream) handlePublishFrame(r *frameReader, counted bool) {
 		done.sendResult(broker.PeerDeliveryResult{})
 		return
 	}
-	if s.mustDefer() {
-		done.refused = done.shards
-	}
 	s.to.Shards &^= done.refused
 	o, waits := s.deliver(func(o broker.PeerDeliveryResult) { done.sendResult(o) })
 	if refused := done.refused | o.UnservedShards; refused != 0 {
@@ -101,21 +97,6 @@ func (s *inboundPeerStream) handlePublishFrame(r *frameReader, counted bool) {
 	if !waits {
 		done.sendResult(o)
 	}
-}
-
-// isForgedEvent reports whether the current message was published under $events/ by a client
-// instead of the broker. That can happen on a peer with an older protocol, which publishes no
-// events itself and does not reserve the event topics.
-func (s *inboundPeerStream) isForgedEvent() bool {
-	return s.from.legacy && broker.IsEventTopic(s.m.Topic)
-}
-
-// mustDefer reports whether the current message must wait on the sending node because this node's
-// disk space is low. This applies only to a sender with an older protocol, which has no frame to
-// report low disk space and so keeps sending. If a shard does not accept a message, such a sender
-// retries it for ownerTimeout and then closes the publisher's connection.
-func (s *inboundPeerStream) mustDefer() bool {
-	return s.from.legacy && s.to.Origin.Seq == 0 && !s.m.Will && !clearsRetained(&s.m) && s.n.diskLow()
 }
 
 // isDuplicateWill reports whether the current message is a will that its shard has already
@@ -160,7 +141,6 @@ type ackOwedToPeer struct {
 	// "stored" field is set if the peer expects a result for this particular message (frameDone),
 	// in addition to the count of received messages.
 	forSharedGroups, stored bool
-	legacy                  bool // see peerNode.legacy
 	// wills is notified of the outcome if the message is a will for session shards. Otherwise it is
 	// nil.
 	wills *storedWills
@@ -180,9 +160,7 @@ func (p *ackOwedToPeer) sendResult(o broker.PeerDeliveryResult) {
 	}
 	a.unknown = o.Err != nil && (!lost || p.forSharedGroups || p.shards == 0)
 	a.refused = o.Err != nil && !lost && !errors.Is(o.Err, errStaleOrigin) && !errors.Is(o.Err, broker.ErrDelivered)
-	// Do not report a full retained store to a peer with an older protocol. Such a peer would make
-	// the publisher resend the message endlessly, without backoff.
-	a.notRetained = o.NotRetained && !p.legacy
+	a.notRetained = o.NotRetained
 	if p.stored {
 		p.link.Add(frameDone, a.append(binary.AppendUvarint(nil, p.number)))
 		p.link.Flush()

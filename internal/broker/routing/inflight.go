@@ -41,8 +41,7 @@ type forwardResult struct {
 	notRetained bool // the peer's retained message store was full
 }
 
-// Flags of an encoded forwardResult. A node whose protocol is older than mesh.DiskStateProtocol
-// sends only resultUnknown, and interprets any flag as resultUnknown.
+// Flags of an encoded forwardResult.
 const (
 	resultUnknown = 1 << iota
 	resultRefused
@@ -94,22 +93,6 @@ func (r *frameReader) readResult() (a forwardResult) {
 		a.missed = append(a.missed, broker.EmptySharedGroup{Group: int(r.Uvarint()), Later: r.Byte() != 0})
 	}
 	return a
-}
-
-// inferRefusal sets a.refused for a result from a node with an older protocol. Such a node reports
-// a failure without saying whether it lost a shard or its storage rejected the message.
-// inferRefusal uses these rules:
-//   - If such a node loses a shard, it lists all of the message's shards in a.left. So if a.left
-//     omits one of them, the failure is a rejection.
-//   - For a shared subscription, the two causes look alike. The first failure is treated as a lost
-//     shard, and any further failure as a rejection.
-//   - A failure of a retained message always counts as a rejection.
-//   - Outbox messages are never rejected.
-func (f *unackedForward) inferRefusal(a *forwardResult) {
-	if a.unknown && f.origin.Seq == 0 {
-		a.refused = f.shards&^a.left != 0 || f.retained || f.failedBefore
-		f.failedBefore = true
-	}
 }
 
 // inflightForwards holds the unacknowledged messages of a link in the order they were sent. Both

@@ -78,7 +78,7 @@ func (n *PeerNodes) requestCopies() {
 		c.byPeer = map[uint64]*filterCopy{}
 	}
 	for _, o := range *n.all.Load() {
-		if _, asked := c.byPeer[o.number]; !asked && unknown != 0 && o.out.sendIfSupported(frameAskCopies, binary.AppendUvarint(nil, unknown)) {
+		if _, asked := c.byPeer[o.number]; !asked && unknown != 0 && o.out.sendFrame(frameAskCopies, binary.AppendUvarint(nil, unknown)) {
 			c.byPeer[o.number] = nil
 		}
 	}

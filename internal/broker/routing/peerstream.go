@@ -94,11 +94,10 @@ func (ps *peerStream) hasPending() bool {
 }
 
 // requestReceipt asks the peer to confirm all frames sent on this link so far, and returns a
-// receipt number. The peer has processed those frames once ps.known reaches that number. There is
-// no frame kind for this request. It is sent as a filter change that has no effect, because nodes
-// of every version acknowledge filter changes. The caller must hold mu and flush the stream.
+// receipt number. The peer has processed those frames once ps.known reaches that number. The caller
+// must hold mu and flush the stream.
 func (ps *peerStream) requestReceipt() uint64 {
-	ps.stream.Add(frameFilter, appendFilter([]byte{nodeItself}, "$share/", 0))
+	ps.stream.Add(frameAskReceipt)
 	ps.changes++
 	return ps.changes
 }
@@ -418,9 +417,6 @@ func (n *PeerNodes) handleResult(node *peerNode, number uint64, a forwardResult)
 	}
 	one := *s
 	o.mu.Unlock()
-	if node.legacy {
-		one.inferRefusal(&a)
-	}
 	n.completeForward(node, &one, number, a)
 	o.mu.Lock()
 	*o.sent.at(number) = unackedForward{}
@@ -556,23 +552,13 @@ func (ps *peerStream) hasCapacity() bool {
 	return !ps.congested
 }
 
-// sendFrame adds a frame to the stream and flushes it. It does nothing if the link is down.
-func (ps *peerStream) sendFrame(kind byte, body []byte) {
-	if s := ps.add(kind, body); s != nil {
+// sendFrame adds a frame to the stream and flushes it. It returns false if the link is down.
+func (ps *peerStream) sendFrame(kind byte, body []byte) bool {
+	s := ps.add(kind, body)
+	if s != nil {
 		s.Flush()
 	}
-}
-
-// sendIfSupported is like sendFrame for a kind that requires mesh.DiskStateProtocol. It returns
-// false if the link is down or has an older protocol.
-func (ps *peerStream) sendIfSupported(kind byte, body []byte) bool {
-	s := ps.current()
-	if s == nil || s.Version() < mesh.DiskStateProtocol {
-		return false
-	}
-	s.Add(kind, body)
-	s.Flush()
-	return true
+	return s != nil
 }
 
 // add adds a frame to the stream and returns the stream, which the caller must flush. It returns

@@ -22,9 +22,7 @@ import (
 // addressed to a shard, so such a node is queried through any one of the shards that it serves.
 //
 // A query is routed like any other message for the shard. It therefore waits for the shard's next
-// owner, and is ordered after the messages that were sent to the previous owner. An older node that
-// does not support queries treats a query as an ordinary message. Because the query's topic has no
-// subscribers, such a node responds that the message was not delivered.
+// owner, and is ordered after the messages that were sent to the previous owner.
 type qos2RecipientSearch struct {
 	n     *PeerNodes
 	m     *unassignedShareMessage

@@ -135,7 +135,6 @@ type peerNode struct {
 
 	// The following fields are accessed only by the link's goroutine.
 	process uint64 // the peer's process ID; 0 if unknown
-	legacy  bool   // the link's protocol is older than mesh.DiskStateProtocol
 	// served is set if this node was already serving clients when the link opened.
 	served  bool
 	matches topic.Matches[remoteSubscriber] // scratch space for catchUp
@@ -246,8 +245,7 @@ const (
 	syncPollInterval = 50 * time.Millisecond
 )
 
-// Frame kinds. Never reuse a number. The numbers 5 and 6 are taken: they were used before protocol
-// version 6.
+// Frame kinds. Never reuse a number.
 const (
 	frameFilter   = 1 // one filter change: owner u8 | entry (see appendFilter)
 	frameFilters  = 2 // complete filter set; see localFilters.appendAll
@@ -256,6 +254,9 @@ const (
 	frameRetained = 7 // a retained message that the receiver may lack; encoded like framePublish
 	frameDigest   = 8 // see retainedVersions.digest
 	frameComplete = 9 // all retained messages that the receiver may lack have been sent
+	// frameAskReceipt requests a frameKnown, in which it counts like a filter change. It has no
+	// body.
+	frameAskReceipt = 5
 	// frameStarting reports that the sender is starting and has no state to send yet. The body is
 	// the sender's process ID as a uvarint.
 	frameStarting = 10
@@ -288,11 +289,10 @@ const (
 	// or broker.AllTopics.
 	frameMissed = 22
 	// frameDiskState reports whether the sender is low on disk space. The body is one byte, which
-	// is 1 if space is low. The frame requires mesh.DiskStateProtocol or later.
+	// is 1 if space is low.
 	frameDiskState = 25
 	// frameAskCopies requests the receiver's copies of the filters of shards that have no owner.
-	// The body is a bit mask of those shards, encoded as a uvarint. The frame requires
-	// mesh.DiskStateProtocol or later.
+	// The body is a bit mask of those shards, encoded as a uvarint.
 	frameAskCopies = 30
 	// frameCopies is the response to frameAskCopies. The body starts with a bit mask of the shards
 	// that the response covers, encoded as a uvarint. One entry per filter follows: the shard (u8),
@@ -331,16 +331,14 @@ func (n *PeerNodes) Linked(number uint64, s *mesh.Stream) {
 	case <-s.Ended():
 		return
 	}
-	o.seen, o.acked, o.legacy = 0, 0, s.Version() < mesh.DiskStateProtocol
+	o.seen, o.acked = 0, 0
 	o.inbound.begin(s)
 	o.out.link(s)
 	o.out.sendFrame(frameProcess, binary.AppendUvarint(binary.AppendUvarint(binary.AppendUvarint(nil, n.process), o.process), o.inbound.clean))
 	n.sendFilters(o)
-	go n.sendDigests(o, s) // exits when the link closes
-	if !o.legacy {
-		go n.learnOwnerlessShards(s) // exits when all shards are known or the link closes
-		go n.reportDiskState(s)      // exits when the link closes
-	}
+	go n.sendDigests(o, s)       // exits when the link closes
+	go n.learnOwnerlessShards(s) // exits when all shards are known or the link closes
+	go n.reportDiskState(s)      // exits when the link closes
 	n.announceClients(o)
 	n.claimed.sendFilter(o)
 	o.out.sendFrame(frameDigest, n.retained.digest())
@@ -376,6 +374,8 @@ func (n *PeerNodes) Frames(number uint64, frames iter.Seq2[byte, []byte]) {
 			switch kind {
 			case frameFilter:
 				n.handleFilterChange(o, &r)
+			case frameAskReceipt:
+				o.seen++
 			case frameFilters:
 				n.handleFilterSet(o, &r)
 			case frameFiltersDigest:

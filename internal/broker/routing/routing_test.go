@@ -422,18 +422,3 @@ func TestMessageFromClosedOutboxIsStale(t *testing.T) {
 		t.Error("it goes on, though whoever opens its outbox next routes it too")
 	}
 }
-
-// A node with an older protocol lets its clients publish under $events/.
-func TestEventsFromLegacyPeerAreDropped(t *testing.T) {
-	m := &message.Message{Topic: []byte("$events/clients/a/disconnected")}
-	frame := slices.Concat(appendDestination(nil, &remoteRecipients{}), appendHead(nil, m, "", 0), m.Topic)
-	// This receiver has no worker, so it panics if it is given a message.
-	s := &inboundPeerStream{PeerReceiver: new(broker.PeerReceiver), n: untimed(), from: &peerNode{number: 2, legacy: true}}
-	r := frameReader{wire.Decoder{Rest: frame}}
-	if s.handlePublishFrame(&r, true); r.Bad {
-		t.Fatal("the frame is malformed")
-	}
-	if s.from.legacy = false; s.isForgedEvent() {
-		t.Error("an event from a current node is dropped")
-	}
-}

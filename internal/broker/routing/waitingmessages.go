@@ -26,9 +26,8 @@ type outgoingMessage struct {
 	ticket  session.AckTicket // position of the message on that connection
 	isQuery bool              // the message is a delivery query; see findMember
 	// lastAttempt is set if the source will not resend the message when delivery fails.
-	lastAttempt  bool
-	failedBefore bool      // see unackedForward.inferRefusal
-	since        time.Time // when the message began to wait for a shard owner or a group member
+	lastAttempt bool
+	since       time.Time // when the message began to wait for a shard owner or a group member
 	// refusedBy is the peer that did not accept the message, or nil if it was this node that did
 	// not accept it. The number field is the message's sequence number on the link to that peer.
 	refusedBy *peerNode

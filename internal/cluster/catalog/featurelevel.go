@@ -11,18 +11,10 @@ import (
 )
 
 // RaiseLevel is the change that raises the feature level of the cluster.
-//
-// The table deliberately does not store the level that each node supports. A node whose version
-// predates feature levels would drop such a field from its copy of the table. The nodes would then
-// disagree about whether a RaiseLevel change is accepted.
 type RaiseLevel struct {
 	Level feature.Level `json:"level"`
 	// Nodes lists the nodes that are known to support Level. The change is rejected if the cluster
 	// has any other node, such as one that joined after the change was proposed.
-	//
-	// A node whose version predates feature levels is never listed. While the cluster has such a
-	// node, every RaiseLevel is therefore rejected, which makes it safe for that node to skip the
-	// change.
 	Nodes []uint64 `json:"nodes"`
 }
 
@@ -55,10 +47,6 @@ func (t *Table) CheckNodeLevel(name string, supported feature.Level) error {
 func (c *Change) RequiredLevel() (level feature.Level, what string) {
 	var key string
 	switch {
-	case c.Configure != nil, c.Join != nil && c.Join.Settings != NodeSettings{}:
-		return feature.NodeSettings, "node.zone or cluster.replication_factor"
-	case c.Join != nil && len(c.Join.Replaces) > 0:
-		return feature.NodeRebuild, "rebuilding a node"
 	case c.Create != nil:
 		level, key = feature.OfQueue(&c.Create.Settings.Queue)
 	case c.Alter != nil:

@@ -7,7 +7,6 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/millrace-mq/millrace/internal/store/feature"
 	"github.com/millrace-mq/millrace/test/tier"
 )
 
@@ -28,7 +27,7 @@ func applyChange(t rapid.TB, s *Table, c Change) *Table {
 }
 
 func TestHighestReplicationFactorApplies(t *testing.T) {
-	s := applyChange(t, Empty(), Change{Raise: &RaiseLevel{Level: feature.NodeSettings}})
+	s := Empty()
 	for i := range 7 {
 		s = applyChange(t, s, Change{Join: &JoinNode{Folder: fmt.Sprint(i), Supports: s.Level}})
 	}
@@ -62,7 +61,7 @@ func TestHighestReplicationFactorApplies(t *testing.T) {
 // After any change, no Raft group could be spread more evenly over the zones by moving a voter.
 func TestReplicasAreSpreadOverZones(t *testing.T) {
 	tier.CheckProperty(t, func(t *rapid.T) {
-		s := applyChange(t, Empty(), Change{Raise: &RaiseLevel{Level: feature.NodeSettings}})
+		s := Empty()
 		for step := range rapid.IntRange(3, 20).Draw(t, "steps") {
 			settings := NodeSettings{
 				Zone:              rapid.SampledFrom([]string{"a", "b", "c"}).Draw(t, "zone"),
@@ -88,7 +87,7 @@ func TestReplicasAreSpreadOverZones(t *testing.T) {
 // Removing the only node that requests five replicas also lowers the replication factor, so the
 // node's replicas are not simply replaced.
 func TestRemovalThatLowersFactorKeepsZonesSpread(t *testing.T) {
-	s := applyChange(t, Empty(), Change{Raise: &RaiseLevel{Level: feature.NodeSettings}})
+	s := Empty()
 	for i, zone := range "aabbcc" {
 		s = applyChange(t, s, Change{Join: &JoinNode{Folder: fmt.Sprint(i), Supports: s.Level, Settings: NodeSettings{Zone: string(zone)}}})
 	}
@@ -109,18 +108,6 @@ func checkSpread(t rapid.TB, s *Table, voters []Replica) {
 	for node, settings := range s.NodeSettings {
 		if len(used) < len(voters) || !used[node] && perZone[settings.Zone] < most-1 {
 			t.Fatalf("voters %v with nodes %v", voters, s.NodeSettings)
-		}
-	}
-}
-
-func TestNodeSettingsNeedFeatureLevel(t *testing.T) {
-	for c, want := range map[Change]feature.Level{
-		{Join: &JoinNode{}}: feature.Base,
-		{Join: &JoinNode{Settings: NodeSettings{Zone: "a"}}}: feature.NodeSettings,
-		{Configure: &ConfigureNode{}}:                        feature.NodeSettings,
-	} {
-		if got, _ := c.RequiredLevel(); got != want {
-			t.Errorf("%s needs level %d, want %d", c.Encode(), got, want)
 		}
 	}
 }

@@ -92,16 +92,13 @@ func oddCount(n, most int) int {
 // therefore deletes only the replica on that node, even if that leaves an even number of replicas.
 func (t *Table) replicaRange(q *QueueSettings, nodes int) (least, most int) {
 	nodes = max(1, nodes)
-	switch factor := t.ReplicationFactor(); {
-	case q.ReplicationFactor > 0:
+	if q.ReplicationFactor > 0 {
 		return min(q.ReplicationFactor, nodes), q.ReplicationFactor
-	case t.Level < feature.NodeSettings:
-		return oddCount(nodes, factor), nodes // must match the placement of earlier versions
-	default:
-		// Raise both bounds to min_isr, as far as there are enough nodes. With fewer replicas than
-		// min_isr, the queue would reject every publish.
-		return max(oddCount(nodes, factor), min(q.MinISR, nodes)), max(factor, q.MinISR)
 	}
+	factor := t.ReplicationFactor()
+	// Raise both bounds to min_isr, as far as there are enough nodes. With fewer replicas than
+	// min_isr, the queue would reject every publish.
+	return max(oddCount(nodes, factor), min(q.MinISR, nodes)), max(factor, q.MinISR)
 }
 
 // defaultVoters is the number of voters in the catalog's Raft group, provided that the cluster has
@@ -297,9 +294,6 @@ func (c replicaPlacer) allocate(nodes []Node, list []Replica) uint64 {
 
 // dropReplica removes the worst placed replica from list.
 func (c replicaPlacer) dropReplica(list []Replica) []Replica {
-	if c.table.Level < feature.NodeSettings {
-		return list[:len(list)-1] // must match the placement of earlier versions
-	}
 	worst := slices.MaxFunc(list, func(a, b Replica) int { return c.compareNodes(list, a.Node, b.Node) })
 	c.load[worst.Node]--
 	return slices.DeleteFunc(list, func(r Replica) bool { return r == worst })

@@ -17,16 +17,36 @@ import (
 )
 
 // The range of peer protocol versions that this build supports. Each release also supports the
-// protocol versions of the previous release. Versions 3 to 6 were used only before the first
-// release.
+// protocol versions of the previous release. Development builds used the versions below
+// firstProtocol.
 const (
-	oldestProtocol = 7
-	newestProtocol = DiskStateProtocol
+	firstProtocol  = 9
+	oldestProtocol = firstProtocol
+	newestProtocol = firstProtocol
 )
 
-// DiskStateProtocol is the first protocol version in which a node reports low free disk space to
-// its peers, and reports why it did not store a forwarded message.
-const DiskStateProtocol = 8
+// ProtocolRange is the range of peer protocol versions that a node supports.
+type ProtocolRange struct {
+	Oldest int `json:"oldest"`
+	Newest int `json:"newest"`
+}
+
+// SupportedProtocols returns the range of this build.
+func SupportedProtocols() ProtocolRange { return ProtocolRange{oldestProtocol, newestProtocol} }
+
+// Check returns an error unless this build supports a version in the range. Both nodes log the
+// error, so its text does not depend on which of them created it.
+func (r ProtocolRange) Check() error {
+	switch {
+	case r.Newest < firstProtocol:
+		return errors.New("incompatible cluster protocol versions: one node runs a development build of Millrace, which cannot form a cluster with other versions; " +
+			"run the same version on all nodes (see millrace version), and give the nodes of the development build empty data directories")
+	case r.Oldest > newestProtocol || r.Newest < oldestProtocol:
+		return fmt.Errorf("incompatible cluster protocol versions: one node supports %d to %d, the other %d to %d; upgrade the older node",
+			r.Oldest, r.Newest, oldestProtocol, newestProtocol)
+	}
+	return nil
+}
 
 // magic is the prefix of every connection between nodes, except gRPC connections.
 const magic = "MILLRACE"
@@ -61,8 +81,7 @@ type connectRequest struct {
 
 // hello is the handshake message that each side sends at the start of a connection.
 type hello struct {
-	Oldest  int    `json:"oldest"`
-	Newest  int    `json:"newest"`
+	ProtocolRange
 	Cluster string `json:"cluster"`
 	Node    uint64 `json:"node"`
 	Folder  string `json:"folder"`
@@ -77,7 +96,7 @@ type hello struct {
 	// Removed is set in a hello response to notify the dialing node that it is no longer a member
 	// of the cluster.
 	Removed bool `json:"removed,omitempty"`
-	// Time is the sender's clock reading. Earlier versions omit it.
+	// Time is the sender's clock reading.
 	Time clock.Reading `json:"time,omitzero"`
 	// Supports is the highest feature level that the sender's binary supports.
 	Supports feature.Level `json:"supports,omitempty"`
@@ -99,7 +118,7 @@ var (
 func (m *Mesh) hello(to uint64) *hello {
 	id := &m.o.Self
 	return &hello{
-		Oldest: oldestProtocol, Newest: newestProtocol, Cluster: m.o.Cluster, Node: id.Number, Folder: id.Folder, Address: m.o.AdvertisedAddress(),
+		ProtocolRange: SupportedProtocols(), Cluster: m.o.Cluster, Node: id.Number, Folder: id.Folder, Address: m.o.AdvertisedAddress(),
 		Start: m.o.RollbackDetector.start, ReceiverEnd: m.o.RollbackDetector.peerEnd(to), LacksMajority: !m.hasMajority(), Time: m.o.Clock.Reading(), Padding: helloPadding,
 		Supports: feature.Supported(),
 	}
@@ -170,6 +189,9 @@ func (m *Mesh) clientHandshake(c net.Conn, p *peer, w connectRequest) error {
 	if err != nil {
 		return err
 	}
+	if err := theirs.Check(); err != nil {
+		return fmt.Errorf("%w: %w", errRefused, err)
+	}
 	if m.checkRemoval(theirs); m.checkRollback(theirs) {
 		return errOutdated
 	}
@@ -181,7 +203,6 @@ func (m *Mesh) clientHandshake(c net.Conn, p *peer, w connectRequest) error {
 		return fmt.Errorf("%w: %s", errRefused, why)
 	}
 	from.level.Store(int64(theirs.Supports))
-	p.newest.Store(int32(theirs.Newest))
 	m.o.Clock.SyncWithPeer(theirs.Time)
 	return c.SetDeadline(time.Time{})
 }
@@ -200,9 +221,9 @@ func (m *Mesh) serverHandshake(c net.Conn, r io.Reader, ownerErr error) (*peer, 
 	p, why := m.validateHello(theirs)
 	switch {
 	case ownerErr != nil:
-		answer, why = &hello{Oldest: oldestProtocol, Newest: newestProtocol}, ownerErr.Error()
+		answer, why = &hello{ProtocolRange: SupportedProtocols()}, ownerErr.Error()
 	case !sameToken(theirs.Token, m.o.Token):
-		answer, why = &hello{Oldest: oldestProtocol, Newest: newestProtocol}, "the two nodes have different values for cluster.token"
+		answer, why = &hello{ProtocolRange: SupportedProtocols()}, "the two nodes have different values for cluster.token"
 	case why == "" && theirs.To != m.o.Self.Number && theirs.For != forContact:
 		why = fmt.Sprintf("expected node %d at this address, but found node %d", theirs.To, m.o.Self.Number)
 	case theirs.To == m.o.Self.Number && m.checkRollback(theirs):
@@ -220,17 +241,16 @@ func (m *Mesh) serverHandshake(c net.Conn, r io.Reader, ownerErr error) (*peer, 
 	p.setAddress(theirs.Address)
 	p.recordObservedAddress(c.RemoteAddr(), theirs)
 	p.level.Store(int64(theirs.Supports))
-	p.newest.Store(int32(theirs.Newest))
 	m.o.Clock.SyncWithPeer(theirs.Time)
 	return p, theirs, c.SetDeadline(time.Time{})
 }
 
 // validateHello returns the peer that sent a hello, or the reason for refusing it.
 func (m *Mesh) validateHello(h *hello) (p *peer, why string) {
+	if err := h.Check(); err != nil {
+		return nil, err.Error()
+	}
 	switch p = m.peer(h.Node); {
-	case h.Oldest > newestProtocol || h.Newest < oldestProtocol:
-		return nil, fmt.Sprintf("incompatible cluster protocol versions: one node supports %d to %d, the other %d to %d; upgrade the older node",
-			h.Oldest, h.Newest, oldestProtocol, newestProtocol)
 	case h.Cluster != m.o.Cluster:
 		return nil, fmt.Sprintf("the nodes belong to different clusters: %s and %s", h.Cluster, m.o.Cluster)
 	case h.Supports < m.requiredLevel():

@@ -390,6 +390,23 @@ func TestInvalidPeerIsRefusedWithReason(t *testing.T) {
 	}
 }
 
+func TestProtocolRangeInHello(t *testing.T) {
+	a, b := two(t, func(*Options) {})
+	a.start(b)
+	b.start(a)
+	for protocols, want := range map[ProtocolRange]string{
+		{7, 8}:                                   "development build",
+		{newestProtocol + 1, newestProtocol + 2}: "upgrade the older node",
+		{newestProtocol, newestProtocol + 1}:     "",
+	} {
+		h := b.mesh.hello(1)
+		h.ProtocolRange = protocols
+		if _, why := a.mesh.validateHello(h); !strings.Contains(why, want) || want == "" && why != "" {
+			t.Errorf("versions %v: the refusal is %q, want %q", protocols, why, want)
+		}
+	}
+}
+
 func TestFeatureLevelInHello(t *testing.T) {
 	a, b := two(t, func(*Options) {})
 	a.start(b)

@@ -24,7 +24,6 @@ type peer struct {
 	cancel   context.CancelFunc
 	link     atomic.Pointer[link] // nil while the node is down; written with receiveMu held
 	detector failureDetector
-	newest   atomic.Int32 // newest protocol version that the peer supports
 	level    atomic.Int64 // highest feature level that the peer supports
 	// rollbackLogged is true once a warning has been logged that the peer's data directory is
 	// outdated.

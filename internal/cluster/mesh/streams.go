@@ -123,8 +123,5 @@ func (s *Stream) QueuedBytes() int {
 // Flush starts sending the queued frames. It does not block.
 func (s *Stream) Flush() { s.out.flush() }
 
-// Version returns the newest protocol version that both nodes support.
-func (s *Stream) Version() int { return min(newestProtocol, int(s.l.peer.newest.Load())) }
-
 // Ended returns a channel that is closed when the link ends.
 func (s *Stream) Ended() <-chan struct{} { return s.l.ended }

@@ -264,7 +264,7 @@ func (d *replicaDigest) err(node uint64) error {
 	case d.Error != "":
 		return fmt.Errorf("node %d: %s", node, d.Error)
 	case len(d.Sum) == 0:
-		return fmt.Errorf("node %d runs a version that cannot compare replicas; upgrade that node", node)
+		return fmt.Errorf("node %d returned no checksum", node)
 	}
 	return nil
 }

@@ -80,7 +80,7 @@ func Open(ctx context.Context, o Options) (*Controller, error) {
 	d.changed, d.documents = d.catalog.watch(), d.catalog.watch()
 	d.stopping, d.stop = context.WithCancel(context.Background())
 	if o.Peers != nil {
-		o.Peers.logger, o.Peers.allows = o.Log, d.Allows
+		o.Peers.logger = o.Log
 	}
 	var err error
 	if d.catalog.log, err = o.Logs.Open(catalog.Group, d.catalog, ReplicationSettings{}, d.initialCatalogPlacement()); err == nil {

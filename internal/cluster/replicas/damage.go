@@ -9,7 +9,6 @@ import (
 	"sync"
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
-	"github.com/millrace-mq/millrace/internal/store/feature"
 )
 
 // LogName returns the display name of a Raft group's log, in the format of ReplicaComparison.Log.
@@ -30,7 +29,7 @@ func (con *Controller) LogName(group uint64) string {
 
 // RequestAdvance asks the leader of a Raft group to extend its log beyond index, by calling
 // replog.Group.AdvancePast. It does nothing unless the leader is another node, and blocks for at
-// most two seconds. The request can be lost, and nodes that run an earlier version ignore it.
+// most two seconds. The request can be lost.
 func (peers *Peers) RequestAdvance(group, index uint64) {
 	if l := peers.log(group); l != nil {
 		if leader := l.leaderNode(); leader != 0 && leader != peers.node {
@@ -52,8 +51,6 @@ func (con *Controller) CheckDispensable(ctx context.Context, node uint64) error 
 	}
 	table := con.Table()
 	switch {
-	case !con.Allows(feature.NodeRebuild):
-		return fmt.Errorf("%w: the cluster cannot rebuild a node automatically until all nodes are upgraded; replace node %d manually", feature.ErrNotEnabled, node)
 	case !slices.ContainsFunc(table.Nodes, func(n catalog.Node) bool { return n.Number == node }):
 		return fmt.Errorf("node %d was removed from the cluster; to rejoin, start it with an empty data directory", node)
 	case x.isUp(node):

@@ -18,8 +18,7 @@
 //
 //   - Sending log queries over gRPC, like other requests between nodes. A response that arrives on
 //     the link proves that the link has stayed up. A queue partition needs this proof after a
-//     process pause; see ClusterLog.ConfirmLeader. Earlier versions also send their queries on the
-//     link.
+//     process pause; see ClusterLog.ConfirmLeader.
 //   - Separate goroutines to reconcile nodes, sessions and queues. Nodes must be known before logs
 //     are opened, and session and queue logs start together so that the disk is read only once.
 package replicas

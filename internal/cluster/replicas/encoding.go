@@ -24,7 +24,7 @@ var wireErrors = [...]error{
 // baseWireErrors is the number of wireErrors that every supported version knows. An error with a
 // higher index is sent together with its text, so that a node with an earlier version can still
 // report it.
-const baseWireErrors = 27
+const baseWireErrors = 31
 
 // remoteError is an error received from another node.
 type remoteError struct {

@@ -52,19 +52,6 @@ func (con *Controller) nodesBelow(level feature.Level) (names []string) {
 	return names
 }
 
-// RequireSupport returns feature.ErrNotEnabled unless all nodes are known to support the given
-// feature level. The string argument names the feature in the error message.
-//
-// Unlike requireLevel, it can succeed before the cluster's level has been raised. Use it for data
-// that earlier versions can store but would ignore.
-func (con *Controller) RequireSupport(needed feature.Level, what string) error {
-	behind := con.nodesBelow(needed)
-	if con.Allows(needed) || len(behind) == 0 {
-		return nil
-	}
-	return fmt.Errorf("%w: %s needs feature level %d on all nodes; these nodes must first be upgraded, started or removed: %s", feature.ErrNotEnabled, what, needed, strings.Join(behind, ", "))
-}
-
 // requireLevel returns feature.ErrNotEnabled if the cluster's feature level is below needed. The
 // string argument names the feature in the error message.
 func (con *Controller) requireLevel(needed feature.Level, what string) error {

@@ -25,6 +25,9 @@ func (l immediateLog) Propose(data []byte, _ bool, to replog.Proposer) error {
 }
 
 func TestLevelRisesWhenAllNodesSupportIt(t *testing.T) {
+	if feature.Supported() == feature.Base {
+		t.Skip("needs the build tag nextlevel; make test-variants runs this test")
+	}
 	levels := map[uint64]feature.Level{2: feature.Supported()}
 	d := &Controller{catalog: newCatalogLog(), log: slog.New(slog.DiscardHandler), o: Options{
 		Peers: NewPeers(1, nil, nil), PeerLevel: func(node uint64) feature.Level { return levels[node] },
@@ -44,14 +47,7 @@ func TestLevelRisesWhenAllNodesSupportIt(t *testing.T) {
 		t.Fatalf("with one old node: level %d, %v", d.Level(), err)
 	}
 
-	if err := d.RequireSupport(feature.ClusterAdmin, "a ban"); !errors.Is(err, feature.ErrNotEnabled) || !strings.HasSuffix(err.Error(), "removed: c") {
-		t.Errorf("a ban with one old node: %v", err)
-	}
-
 	levels[3] = feature.Supported()
-	if err := d.RequireSupport(feature.ClusterAdmin, "a ban"); err != nil {
-		t.Errorf("a ban before the level has risen: %v", err)
-	}
 	d.raiseLevel(t.Context())
 	if err := d.requireLevel(feature.Supported(), "the setting"); err != nil {
 		t.Fatal(err)

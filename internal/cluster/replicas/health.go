@@ -5,12 +5,10 @@ import (
 	"slices"
 	"sync"
 	"time"
-
-	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 )
 
 // healthFlags describes the conditions that limit a running node. Each node sends its flags to all
-// peers. A peer that sends none, such as one with an earlier version, counts as healthy.
+// peers. A peer that sends none counts as healthy.
 type healthFlags byte
 
 const (
@@ -150,7 +148,7 @@ func (peers *Peers) sendHealth(node uint64) {
 	peers.mu.Lock()
 	defer peers.mu.Unlock()
 	if _, linked := peers.mu.links[node]; linked {
-		peers.post(node, []byte{msgHealth, catalog.Group, byte(peers.mu.health[peers.node])})
+		peers.post(node, []byte{msgHealth, byte(peers.mu.health[peers.node])})
 	}
 }
 

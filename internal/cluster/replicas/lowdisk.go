@@ -6,7 +6,6 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/cluster/replog"
-	"github.com/millrace-mq/millrace/internal/store/feature"
 )
 
 // This file decides what a node replicates while it is low on disk space. See "Low disks" in
@@ -15,7 +14,7 @@ import (
 // needsLowVoter reports whether a Raft group can reach a quorum only by counting voters that are
 // low on disk space. If no node is low on disk space, the call costs one atomic load.
 func (peers *Peers) needsLowVoter(g *replog.Group) bool {
-	if !peers.anyDiskLow.Load() || !peers.allows(feature.ReserveReplication) {
+	if !peers.anyDiskLow.Load() {
 		return false
 	}
 	voters, up := g.VoterNodes(), 0
@@ -63,7 +62,7 @@ func (con *Controller) keepReclaimingSpace() {
 			return
 		case <-time.After(reclaimInterval):
 		}
-		if con.isDiskLow() && con.Allows(feature.ReserveReplication) {
+		if con.isDiskLow() {
 			con.catchUpShrunkLogs()
 		}
 	}

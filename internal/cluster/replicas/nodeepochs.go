@@ -79,7 +79,7 @@ type DeadNodeHandler interface {
 
 const (
 	// epochsDocument is the name of the catalog document that holds the epochs, as JSON keyed by
-	// node number. Using a document lets versions without epoch support replicate it too.
+	// node number.
 	epochsDocument = "epochs"
 	// nodeDeathTimeout is how long a node must be out of contact with all nodes before it is
 	// declared dead.
@@ -414,7 +414,7 @@ func (peers *Peers) reportReachable(leader uint64) {
 	if leader == 0 || leader == peers.node {
 		return
 	}
-	b := []byte{msgReachable, catalog.Group}
+	b := []byte{msgReachable}
 	peers.mu.Lock()
 	for node, at := range peers.mu.heard {
 		if at.IsZero() {
@@ -431,7 +431,7 @@ func (peers *Peers) handleReachable(r *peerMessageDecoder) {
 	now := time.Now()
 	peers.mu.Lock()
 	defer peers.mu.Unlock()
-	for r.Uvarint(); len(r.Rest) > 0 && !r.Bad; {
+	for len(r.Rest) > 0 && !r.Bad {
 		node := r.Uvarint()
 		if at, known := peers.mu.heard[node]; !known || !at.IsZero() {
 			peers.mu.heard[node] = now

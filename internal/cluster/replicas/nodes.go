@@ -48,10 +48,7 @@ func (con *Controller) addNode(ctx context.Context, n *catalog.Node, supports fe
 	if err := con.Table().CheckNodeLevel(n.Name, supports); err != nil {
 		return 0, 0, err
 	}
-	join := catalog.JoinNode{Name: n.Name, Address: n.Address, Folder: n.Folder, Supports: supports, Replaces: replaces}
-	if con.Allows(feature.NodeSettings) { // otherwise the node publishes its settings later
-		join.Settings = settings
-	}
+	join := catalog.JoinNode{Name: n.Name, Address: n.Address, Folder: n.Folder, Supports: supports, Settings: settings, Replaces: replaces}
 	return con.commit(ctx, &catalog.Change{Join: &join})
 }
 

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
-	"github.com/millrace-mq/millrace/internal/store/feature"
 )
 
 const (
@@ -17,12 +16,9 @@ const (
 )
 
 // Configure replaces this node's placement settings. It does not block: the settings are stored in
-// the catalog as soon as the cluster has a quorum and all nodes support feature.NodeSettings.
+// the catalog as soon as the cluster has a quorum.
 func (con *Controller) Configure(s catalog.NodeSettings) {
 	con.settings.Store(&s)
-	if s != (catalog.NodeSettings{}) && con.o.Peers != nil && !con.Allows(feature.NodeSettings) {
-		con.log.Warn("node.zone and cluster.replication_factor will not take effect until all nodes are upgraded", "feature_level", int(con.Level()))
-	}
 	con.NotifyWatchers()
 }
 
@@ -30,7 +26,7 @@ func (con *Controller) Configure(s catalog.NodeSettings) {
 // whether it made a proposal. A failure is only logged, because keepPublishingSettings retries.
 func (con *Controller) publishSettings(ctx context.Context) (proposed bool) {
 	c := catalog.ConfigureNode{Node: con.o.Peers.node, Settings: *con.settings.Load()}
-	if !con.Allows(feature.NodeSettings) || con.Table().NodeSettings[c.Node] == c.Settings {
+	if con.Table().NodeSettings[c.Node] == c.Settings {
 		return false
 	}
 	ctx, cancel := context.WithTimeout(ctx, settingsTimeout)

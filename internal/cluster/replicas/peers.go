@@ -14,7 +14,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/cluster/replog"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/platform/wire"
-	"github.com/millrace-mq/millrace/internal/store/feature"
 )
 
 // Peers exchanges messages about replicated logs with other nodes. In particular, it forwards
@@ -30,8 +29,7 @@ type Peers struct {
 	began      time.Time
 	logger     *slog.Logger // set before any log is opened
 
-	allows     func(feature.Level) bool // Controller.Allows; set before any log is opened
-	anyDiskLow atomic.Bool              // whether any value in mu.health has flagDiskLow
+	anyDiskLow atomic.Bool // whether any value in mu.health has flagDiskLow
 
 	started   atomic.Bool   // true once all logs that existed at startup are open
 	elections atomic.Uint64 // number of elections that this node has won
@@ -121,7 +119,7 @@ const (
 	msgOutcome    = 2 // request ID uvarint | outcome (see appendOutcome)
 	msgFindLeader = 3 // group uvarint; requests a msgLeader
 	// msgLeader announces the leader of a Raft group. Its body is three uvarints: the group, the
-	// leader's node number (0 if unknown) and the term. Older versions omit the term.
+	// leader's node number (0 if unknown) and the term.
 	msgLeader          = 4
 	msgQuery           = 5  // request ID uvarint | group uvarint | query type u8 | arguments
 	msgAnswer          = 6  // request ID uvarint | JSON response
@@ -131,13 +129,12 @@ const (
 	msgTimeRequest     = 10 // send time uvarint; requests a msgTimeReply
 	msgTimeReply       = 11 // send time copied from the request uvarint | responder's clock uvarint
 	// msgReachable lists the nodes to which the sender has a link; see reportReachable. Its body is
-	// a sequence of uvarints: the catalog's group number, followed by the node numbers. The group
-	// number is present only because older versions expect one there.
+	// the node numbers, as uvarints.
 	msgReachable = 12
-	msgHealth    = 13 // catalog group uvarint, as in msgReachable | healthFlags u8
+	msgHealth    = 13 // healthFlags u8
 )
 
-// Flags of msgPropose. Older versions support only the first two.
+// Flags of msgPropose.
 const (
 	proposeEssential = 1 << iota
 	proposeForwarded // the sender is forwarding another node's proposal
@@ -172,11 +169,7 @@ func (peers *Peers) HandleMessage(node uint64, message []byte) {
 		}
 	case msgLeader:
 		if l := peers.log(r.Uvarint()); l != nil {
-			by := replog.Leadership{Node: r.Uvarint()}
-			if len(r.Rest) > 0 {
-				by.Term = r.Uvarint()
-			}
-			l.handleRemoteLeadership(by)
+			l.handleRemoteLeadership(replog.Leadership{Node: r.Uvarint(), Term: r.Uvarint()})
 		}
 	case msgDismiss:
 		if l, replica := peers.log(r.Uvarint()), r.Uvarint(); l != nil && !r.Bad {
@@ -193,7 +186,7 @@ func (peers *Peers) HandleMessage(node uint64, message []byte) {
 	case msgReachable:
 		peers.handleReachable(&r)
 	case msgHealth:
-		if _, flags := r.Uvarint(), r.Byte(); !r.Bad {
+		if flags := r.Byte(); !r.Bad {
 			peers.setHealth(node, healthFlags(flags))
 		}
 	case msgCheckMembership:

@@ -12,7 +12,6 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/cluster/replog"
-	"github.com/millrace-mq/millrace/internal/store/feature"
 )
 
 // This file rebuilds the Raft groups that have lost their quorum permanently. See "Quorum repair"
@@ -234,8 +233,8 @@ func (s *groupSurvey) rebuildGroup() error {
 // PlanRepair returns the Raft groups that Repair would rebuild, and changes nothing.
 //
 // It returns ErrCannotRepair if the catalog has no quorum, a node listed as lost is running, a node
-// not listed as lost is down, or a group cannot be rebuilt. Other errors are ErrNoCluster,
-// catalog.ErrNoNode and feature.ErrNotEnabled.
+// not listed as lost is down, or a group cannot be rebuilt. Other errors are ErrNoCluster and
+// catalog.ErrNoNode.
 func (con *Controller) PlanRepair(ctx context.Context, lost []uint64) ([]GroupRepair, error) {
 	if err := con.checkRepairable(lost); err != nil {
 		return nil, err
@@ -270,7 +269,7 @@ func (con *Controller) checkRepairable(lost []uint64) error {
 	if con.catalog.log.(*ClusterLog).leaderNode() == 0 {
 		return fmt.Errorf("%w: the catalog has no leader; if half of the nodes or more are lost, use millrace cluster recover", ErrCannotRepair)
 	}
-	return con.requireLevel(feature.QuorumRepair, "quorum repair")
+	return nil
 }
 
 // Repair permanently removes the lost nodes from the cluster, and rebuilds each Raft group without

@@ -12,7 +12,6 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/cluster/replog"
-	"github.com/millrace-mq/millrace/internal/store/feature"
 )
 
 // FaultTolerance is the number of further failures that the cluster can survive with every log
@@ -120,7 +119,7 @@ func (peers *Peers) listQuorums() (list []quorumState) {
 }
 
 // FaultTolerance queries all linked nodes about the logs that they lead, which takes at most two
-// seconds. It returns an error if one of them does not respond or runs an earlier version. The node
+// seconds. It returns an error if one of them does not respond. The node
 // must be part of a cluster.
 func (con *Controller) FaultTolerance() (FaultTolerance, error) {
 	x, table := con.o.Peers, con.Table()
@@ -132,8 +131,6 @@ func (con *Controller) FaultTolerance() (FaultTolerance, error) {
 			case n.Number == x.node:
 				lists[i] = x.listQuorums()
 			case !x.isUp(n.Number):
-			case con.SupportedLevel(n.Number) < feature.NodeSettings:
-				errs[i] = fmt.Errorf("node %s runs an earlier version that cannot report fault tolerance", n.Name)
 			case x.Query(n.Number, catalog.Group, &lists[i], queryQuorums, nil) != nil:
 				errs[i] = fmt.Errorf("node %s did not respond", n.Name)
 			}

@@ -15,7 +15,6 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
-	"github.com/millrace-mq/millrace/internal/store/feature"
 )
 
 // APIKey describes a named bearer token.
@@ -138,9 +137,6 @@ func (a *api) createKey(ctx context.Context, in *struct {
 		return out, Invalid(`invalid field "role": %q is not viewer, operator or admin`, k.Role)
 	}
 	if k.Expires, err = a.parseExpiry(in.Body.Duration); err != nil {
-		return out, err
-	}
-	if err = a.Replicas.RequireSupport(feature.ClusterAdmin, "an API key"); err != nil {
 		return out, err
 	}
 	c.addAuditField("key_role", k.Role)

@@ -10,7 +10,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/node/bans"
 	"github.com/millrace-mq/millrace/internal/platform/logging"
-	"github.com/millrace-mq/millrace/internal/store/feature"
 )
 
 // Ban keeps a client ID, a user or an address range from connecting to any node.
@@ -99,9 +98,6 @@ func (a *api) addBan(ctx context.Context, in *struct {
 	}
 	if len(e.Reason) > 200 {
 		return out, Invalid(`field "reason" is longer than 200 bytes`)
-	}
-	if err = a.Replicas.RequireSupport(feature.ClusterAdmin, "a ban"); err != nil {
-		return out, err
 	}
 	c.addAuditField("duration", cmp.Or(in.Body.Duration, "permanent"))
 	if e.Purge {

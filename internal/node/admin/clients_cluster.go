@@ -20,9 +20,8 @@ import (
 type clientsRPCRequest struct {
 	Clients       *ClientQuery       `json:",omitempty"`
 	Subscriptions *subscriptionQuery `json:",omitempty"`
-	After         string
+	After         string             // a client ID for Clients, or a cursor for Subscriptions
 	Limit         int
-	Sorted        bool // sort Clients by ID; After is then a client ID
 
 	Client     string
 	Disconnect bool
@@ -36,18 +35,14 @@ type clientsRPCResponse struct {
 	Subscriptions Page[Subscription]
 	Client        *ClientDetail
 	Found         bool
-	Sorted        bool // false if the node's version cannot sort
 }
 
 // handleClientsRPC executes a clientsRPCRequest on this node.
 func (nc *NodeComponents) handleClientsRPC(ctx context.Context, q *clientsRPCRequest) (a *clientsRPCResponse, err error) {
 	a = new(clientsRPCResponse)
 	switch s := q.Subscriptions; {
-	case q.Clients != nil && q.Sorted:
-		a.Clients, err = nc.localSortedClients(ctx, q.Clients, q.After, q.Limit)
-		a.Sorted = true
 	case q.Clients != nil:
-		a.Clients, err = nc.localClients(q.Clients, q.After, q.Limit)
+		a.Clients, err = nc.localSortedClients(ctx, q.Clients, q.After, q.Limit)
 	case s != nil:
 		a.Subscriptions, err = nc.localSubscriptions(s.Client, s.Filter, s.Topic, q.After, q.Limit)
 	case q.Disconnect:
@@ -106,15 +101,11 @@ func paginateCluster[T any](p *NodeComponents, after string, limit int, get func
 
 // findClients returns a page of the clients of all nodes, sorted by ID.
 func (nc *NodeComponents) findClients(ctx context.Context, q *ClientQuery, after string, limit int) (page Page[Client], err error) {
-	request := &clientsRPCRequest{Clients: q, After: after, Limit: limit + 1, Sorted: true}
+	request := &clientsRPCRequest{Clients: q, After: after, Limit: limit + 1}
 	responses, missing, err := callNodes(ctx, nc, peerCall{method: "Clients", node: q.Node}, request, nc.handleClientsRPC)
 	all := []Client{}
 	for _, r := range responses {
-		if r.value.Sorted {
-			all = append(all, r.value.Clients.Items...)
-		} else {
-			missing = append(missing, r.node)
-		}
+		all = append(all, r.value.Clients.Items...)
 	}
 	// During a session takeover, two nodes can list the same client ID. Sort the newer connection
 	// first.

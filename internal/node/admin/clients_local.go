@@ -40,23 +40,6 @@ func (q *ClientQuery) forBroker() *broker.ClientQuery {
 	return look
 }
 
-// localClients returns an unsorted page of this node's clients. It serves requests from nodes that
-// run an earlier version. The client registry may hold millions of clients, so each call scans only
-// a bounded part of it. A page with fewer clients than the limit is therefore not necessarily the
-// last one.
-func (nc *NodeComponents) localClients(q *ClientQuery, after string, limit int) (page Page[Client], err error) {
-	from, err := parseCursor(after)
-	if err != nil {
-		return page, err
-	}
-	list, next := nc.Broker.Clients(q.forBroker(), from.Client, limit)
-	page.Items, page.Next = make([]Client, len(list)), formatCursor(broker.SubscriptionCursor{Client: next})
-	for i := range list {
-		page.Items[i] = nc.describeClient(&list[i])
-	}
-	return page, nil
-}
-
 func (nc *NodeComponents) describeClient(i *broker.ClientInfo) Client {
 	a := Client{
 		ID: i.ID, Connected: i.Connected, User: logging.Masked(i.User), Listener: i.Listener, Protocol: protocolName(i.Version), KeepAlive: int(i.KeepAlive),

@@ -108,7 +108,7 @@ func (nc *NodeComponents) broadcastLoginRPC(ctx context.Context, q *loginRPCRequ
 	for _, n := range nodes {
 		go func() { // exits when the RPC returns or ctx is done
 			a, err := membership.Call(ctx, nc.Member, &n, "Login", q, func() (*loginRPCResponse, error) { return new(loginRPCResponse), nil })
-			if err != nil { // the peer is down or runs an older version
+			if err != nil { // the peer is down
 				a = new(loginRPCResponse)
 			}
 			found <- a.Login

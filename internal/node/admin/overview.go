@@ -39,9 +39,8 @@ type Overview struct {
 	Listeners []Listener `json:"listeners"`
 	Alarms    []Alarm    `json:"alarms"`
 
-	Nodes    []NodeSummary `json:"nodes,omitempty" doc:"The nodes that the overview covers. Only set in a cluster. In a cluster, the overview adds up the counts, rates and memory use of these nodes, and reports the highest latency of any node. The 'disk' field describes the node with the least free space. The fields 'node', 'version', 'started' and 'ready' describe the responding node."`
-	Missing  []string      `json:"missing,omitempty" doc:"Cluster nodes that did not respond. The overview does not include their data."`
-	Outdated []string      `json:"outdated,omitempty" doc:"Nodes listed in 'missing' that are running, but whose Millrace version is too old to send its overview to other nodes."`
+	Nodes   []NodeSummary `json:"nodes,omitempty" doc:"The nodes that the overview covers. Only set in a cluster. In a cluster, the overview adds up the counts, rates and memory use of these nodes, and reports the highest latency of any node. The 'disk' field describes the node with the least free space. The fields 'node', 'version', 'started' and 'ready' describe the responding node."`
+	Missing []string      `json:"missing,omitempty" doc:"Cluster nodes that did not respond. The overview does not include their data."`
 }
 
 // QueueTotals holds totals over the durable queues on this node.

@@ -7,8 +7,6 @@ import (
 	"slices"
 	"strings"
 	"time"
-
-	"github.com/millrace-mq/millrace/internal/store/feature"
 )
 
 // This file merges the overviews and time series of the nodes of a cluster.
@@ -51,11 +49,6 @@ func (a *api) overview(ctx context.Context, in *NodeParam) (o Overview, err erro
 		for _, q := range a.Queues.Queues() {
 			sum := a.queueSummary(q)
 			o.Queues.Messages, o.Queues.Bytes = o.Queues.Messages+sum.Depth, o.Queues.Bytes+sum.Bytes
-		}
-	}
-	for _, n := range a.Member.Nodes() {
-		if slices.Contains(missing, n.Name) && a.Member.Mesh().Up(n.Number) && a.Replicas.SupportedLevel(n.Number) < feature.ClusterAdmin {
-			o.Outdated = append(o.Outdated, n.Name)
 		}
 	}
 	o.dropMinorityQuorumAlarms()

@@ -187,8 +187,7 @@ func (e *Eraser) purgeIfDisabled(ctx context.Context) bool {
 	return false // check again, in case the local replica was behind
 }
 
-// isDisabledOnPeers reports whether all other nodes confirm that their history is disabled. A node
-// of an earlier version rejects the request, and so never confirms.
+// isDisabledOnPeers reports whether all other nodes confirm that their history is disabled.
 func (e *Eraser) isDisabledOnPeers(ctx context.Context) bool {
 	if e.o.Member.Mesh() == nil {
 		return true

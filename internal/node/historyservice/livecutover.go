@@ -40,7 +40,7 @@ var errSubscriptionsUnacknowledged = errors.New("peer has not acknowledged this 
 // cutRequest is the RPC request for a node's part of a history.LiveCutover.
 type cutRequest struct {
 	// TimeOnly requests only the cutover time, without waiting until earlier messages are stored in
-	// the history. Earlier versions ignore it.
+	// the history.
 	TimeOnly bool `json:",omitempty"`
 }
 

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/cluster/mesh"
 	"github.com/millrace-mq/millrace/internal/store/feature"
 )
 
@@ -14,11 +15,13 @@ import (
 type (
 	identityRequest  struct{}
 	identityResponse struct {
-		Cluster string `json:"cluster,omitempty"` // empty if the node is not in a cluster yet
-		Folder  string `json:"folder"`
+		Cluster   string             `json:"cluster,omitempty"` // empty if not in a cluster yet
+		Folder    string             `json:"folder"`
+		Protocols mesh.ProtocolRange `json:"protocols"`
 	}
 	joinRequest struct {
-		Node catalog.Node `json:"node"`
+		Node      catalog.Node       `json:"node"`
+		Protocols mesh.ProtocolRange `json:"protocols"`
 		// Supports is the highest feature level that the node's version supports.
 		Supports feature.Level        `json:"supports,omitempty"`
 		Settings catalog.NodeSettings `json:"settings,omitzero"`
@@ -34,6 +37,9 @@ type (
 
 // handleJoin handles a Join RPC by adding the requesting node to the catalog.
 func (m *LocalMember) handleJoin(ctx context.Context, q *joinRequest) (*joinResponse, error) {
+	if err := q.Protocols.Check(); err != nil {
+		return nil, err
+	}
 	all := m.replicas.Load()
 	if all == nil {
 		return nil, ErrStarting
@@ -82,11 +88,13 @@ func (m *LocalMember) tryJoin(ctx context.Context) (joined bool, err error) {
 		switch {
 		case err != nil:
 			missing = append(missing, err)
+		case who.Protocols.Check() != nil:
+			missing = append(missing, fmt.Errorf("%s: %w", address, who.Protocols.Check()))
 		case who.Cluster != "" && m.rebuild.Cluster != "" && who.Cluster != m.rebuild.Cluster:
 			missing = append(missing, fmt.Errorf("%s: %w", address, errOtherCluster))
 		case who.Cluster != "":
 			sent := m.clock.Now()
-			a, err := callWithTimeout[joinResponse](ctx, &m.caller, address, "Join", &joinRequest{m.self, feature.Supported(), m.settings, m.rebuild.Predecessors})
+			a, err := callWithTimeout[joinResponse](ctx, &m.caller, address, "Join", &joinRequest{m.self, mesh.SupportedProtocols(), feature.Supported(), m.settings, m.rebuild.Predecessors})
 			if err == nil {
 				m.clock.Adopt(a.Now, sent) // timestamps in queues are shared by all nodes
 				return true, m.completeJoin(a)

@@ -179,7 +179,7 @@ func (m *LocalMember) listen(name string, answers []mesh.RPCMethod) (err error) 
 	m.sharedID.Store(&id)
 	who := mesh.NewRPCMethod("Who", func(context.Context, *identityRequest) (*identityResponse, error) {
 		id := m.sharedID.Load()
-		return &identityResponse{id.Cluster, id.Folder}, nil
+		return &identityResponse{id.Cluster, id.Folder, mesh.SupportedProtocols()}, nil
 	})
 	answers = append([]mesh.RPCMethod{who, mesh.NewRPCMethod("Join", m.handleJoin)}, answers...)
 	answers = append(answers, mesh.NewRPCMethod("ReadEntry", m.handleReadEntry), mesh.NewRPCMethod("CheckRebuild", m.handleCheckRebuild))

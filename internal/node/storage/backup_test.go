@@ -124,7 +124,7 @@ func TestRestoreAfterAnyPowerCut(t *testing.T) {
 		_, failed := restore(disk, bytes.NewReader(b), "/a/d", nil)
 		for range 4 {
 			found := disk.Crash()
-			d, _, err := datadir.OpenReadOnly(found, "/a/d")
+			d, err := datadir.OpenReadOnly(found, "/a/d")
 			if err != nil {
 				if failed == nil {
 					t.Errorf("cut %d: restored, and then: %v", cut, err)

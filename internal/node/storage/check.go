@@ -21,7 +21,7 @@ import (
 // it.
 type DataReport struct {
 	Dir    string `json:"dir"`
-	Format int    `json:"format"` // 0 if the directory predates the FORMAT file
+	Format int    `json:"format"`
 	Log    struct {
 		Segments     int   `json:"segments"`
 		FreeSegments int   `json:"free_segments"`
@@ -66,11 +66,11 @@ type DataProblem struct {
 // Damage is listed in the report. An error means that the check could not run, for example because
 // the directory is missing or a node is using it.
 func Check(dir string) (*DataReport, error) {
-	folder, format, err := datadir.OpenReadOnly(vfs.OS{}, dir)
+	folder, err := datadir.OpenReadOnly(vfs.OS{}, dir)
 	if err != nil {
 		return nil, err
 	}
-	c := &dataChecker{DataReport: DataReport{Dir: dir, Format: format, Problems: []DataProblem{}}}
+	c := &dataChecker{DataReport: DataReport{Dir: dir, Format: datadir.Format, Problems: []DataProblem{}}}
 	applied := c.checkState()
 	known, err := expectedLogEnd(folder, func(shard int) uint64 { return applied[shard] })
 	if err == nil {

@@ -27,7 +27,7 @@ var ErrIncomplete = errors.New("the data is incomplete")
 // If the node lacks any queues or sessions, Recover returns ErrIncomplete and changes nothing. Set
 // allowIncomplete to recover the node anyway and accept the loss of those queues and sessions.
 func Recover(dir string, allowIncomplete bool) error {
-	folder, _, err := datadir.OpenReadOnly(vfs.OS{}, dir)
+	folder, err := datadir.OpenReadOnly(vfs.OS{}, dir)
 	if err != nil {
 		return err
 	}

@@ -31,7 +31,7 @@ func expectedLogEnd(d *datadir.Dir, applied func(shard int) uint64) (wal.Expecte
 	}
 	text, err := d.Read(datadir.LogEnd)
 	if errors.Is(err, vfs.ErrNotExist) {
-		return known, nil // the directory is new, restored, or from an earlier version
+		return known, nil // the directory is new or restored
 	}
 	if err != nil {
 		return known, err

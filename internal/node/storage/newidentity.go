@@ -11,7 +11,7 @@ import (
 // returns the old and the new ID. All data stays. It returns vfs.ErrLocked while a node uses the
 // directory.
 func AssignNewIdentity(path string) (old, assigned string, err error) {
-	dir, _, err := datadir.OpenReadOnly(vfs.OS{}, path)
+	dir, err := datadir.OpenReadOnly(vfs.OS{}, path)
 	if err != nil {
 		return "", "", err
 	}

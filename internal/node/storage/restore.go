@@ -15,11 +15,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/store/wal"
 )
 
-// placeholderUsersFile is the password file written when restoring a backup from a version that did
-// not save users. The file has no users, so the node refuses a client unless another setting
-// accepts it.
-const placeholderUsersFile = "# The restored backup was made by a version that did not save users or ACL rules.\n# Clients are refused until you add a user: millrace user add NAME\n"
-
 // BackupInfo describes a backup.
 type BackupInfo struct {
 	Node     string    `json:"node"`
@@ -32,14 +27,10 @@ type BackupInfo struct {
 	Lacks int `json:"lacks,omitempty"`
 	// Unconfirmed is the number of logs that had no quorum, and may lack their latest writes.
 	Unconfirmed int `json:"unconfirmed,omitempty"`
-	// Access reports whether the backup includes the node's users and ACL rules, if it had any.
-	// Backups from older versions do not; a node restored from one refuses clients until a user is
-	// added.
-	Access bool `json:"access"`
 }
 
 func backupInfo(m *backup.Manifest) *BackupInfo {
-	return &BackupInfo{Node: m.Node, Millrace: m.Millrace, Time: m.Time, Files: len(m.Files), Bytes: m.Size(), Lacks: m.MissingLogs, Unconfirmed: m.Unconfirmed, Access: m.HasAccess()}
+	return &BackupInfo{Node: m.Node, Millrace: m.Millrace, Time: m.Time, Files: len(m.Files), Bytes: m.Size(), Lacks: m.MissingLogs, Unconfirmed: m.Unconfirmed}
 }
 
 // VerifyBackup reads and verifies an entire backup as Restore does, but writes nothing. If progress
@@ -96,9 +87,6 @@ func restore(fs vfs.FS, first io.Reader, dir string, progress func(done, total i
 	}
 	if err == nil && m.Cluster != "" {
 		err = mergeBackups(fs, targets)
-	}
-	if err == nil && !m.HasAccess() {
-		err = folder.Write(datadir.Users, placeholderUsersFile)
 	}
 	if err == nil {
 		err = folder.FinishRestore()

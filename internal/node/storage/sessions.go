@@ -9,7 +9,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/ownership"
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/cluster/replog"
-	"github.com/millrace-mq/millrace/internal/store/feature"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/store/wal"
 )
@@ -58,7 +57,7 @@ func (ses *Sessions) open(host *replog.Host, node uint64) error {
 
 // awaitLeaders blocks until this node leads every unreplicated shard, then initializes Set and
 // Local.
-func (ses *Sessions) awaitLeaders(ctx context.Context, log *slog.Logger, w *wal.Log, allows func(feature.Level) bool) error {
+func (ses *Sessions) awaitLeaders(ctx context.Context, log *slog.Logger, w *wal.Log) error {
 	if ses == nil {
 		return nil
 	}
@@ -92,7 +91,6 @@ func (ses *Sessions) awaitLeaders(ctx context.Context, log *slog.Logger, w *wal.
 	for _, s := range []*sessionstore.ShardSet{ses.Set, ses.Local} {
 		if s != nil {
 			s.WatchDisk(w.Full)
-			s.AllowStamps(func() bool { return allows(feature.OutboxStamps) })
 			s.LimitGrowth(w.SpaceCritical, w.MaxEntry()/4)
 			s.LimitProposals(w.MaxEntry())
 		}

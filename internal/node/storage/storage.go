@@ -243,7 +243,7 @@ func (s *Storage) openLogs(ctx context.Context, o *Options) error {
 	}
 	s.time = startClockWriter(o.Clock, s.Dir, o.Log)
 	s.Member.Serve(s.Replicas)
-	return s.Sessions.awaitLeaders(ctx, o.Log, s.WAL, s.Replicas.Allows)
+	return s.Sessions.awaitLeaders(ctx, o.Log, s.WAL)
 }
 
 // Owners returns the component that tracks which node owns each session shard. It returns nil if

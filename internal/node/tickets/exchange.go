@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/cluster/mesh"
-	"github.com/millrace-mq/millrace/internal/store/feature"
 )
 
 const (
@@ -63,7 +62,7 @@ func (r *Ring) exchangeSecrets(ctx context.Context, peers *mesh.Mesh) {
 	shared := make([]bool, len(nodes))
 	var calls sync.WaitGroup
 	for i, node := range nodes {
-		if r.sharedVersions[node] == version || !peers.Up(node) || peers.PeerLevel(node) < feature.TicketSecrets {
+		if r.sharedVersions[node] == version || !peers.Up(node) {
 			continue
 		}
 		calls.Go(func() { // exits when the call returns or ctx is done

@@ -195,7 +195,7 @@ func TestRebootedNodeWaitsForPeerTime(t *testing.T) {
 		{"the other guess is earlier", "second", year, hour, true, hour},
 		{"the other guess is later", "second", 0, year, true, hour},
 		{"the other is before the mark", "second", 0, -year, false, 0},
-		{"an earlier build says nothing", "second", 0, silent, false, hour},
+		{"a peer reports no time", "second", 0, silent, false, hour},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			onMachine(t, func(m *machine) {

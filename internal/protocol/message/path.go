@@ -24,8 +24,7 @@ const (
 	// has one such property per hop, in the order of the hops.
 	ViaProperty = pathPrefix + "via"
 	// SealProperty holds the seal of one hop: three CRC-32C checksums, written as 24 hexadecimal
-	// digits. They cover the payload, the topic before the hop and the topic after the hop. Earlier
-	// versions add no seal, and forward an existing seal like any user property.
+	// digits. They cover the payload, the topic before the hop and the topic after the hop.
 	SealProperty = pathPrefix + "seal"
 
 	pathPrefix = "millrace-"
@@ -167,41 +166,25 @@ func computeSum(b []byte) (digits [sumDigits]byte) {
 //     topic. The broker names are removed so that the message is forwarded. The seals are kept so
 //     that a real loop is detected on its next round or reaches the hop limit.
 //   - If no seal matches the payload, the message is new and the path is removed.
-//
-// A path without any seal is returned unchanged, and the second result is then true.
-func VerifyPath(props, from, to, payload []byte) (verified []byte, unsealed bool) {
+func VerifyPath(props, from, to, payload []byte) []byte {
 	if PathSize(props) == 0 {
-		return props, false
+		return props
 	}
 	payloadSum, fromSum, toSum := computeSum(payload), computeSum(from), computeSum(to)
-	sealed, samePayload := false, false
+	samePayload := false
 	for p := range splitProperties(props) {
 		if !p.isSeal() {
 			continue
 		}
-		if sealed = true; len(p.value) != 3*sumDigits || [sumDigits]byte(p.value) != payloadSum {
+		if len(p.value) != 3*sumDigits || [sumDigits]byte(p.value) != payloadSum {
 			continue
 		}
 		samePayload = true
 		for at := sumDigits; at < len(p.value); at += sumDigits {
 			if sum := [sumDigits]byte(p.value[at:]); sum == fromSum || sum == toSum {
-				return props, false
+				return props
 			}
 		}
 	}
-	if !sealed {
-		return props, true
-	}
-	return appendWithoutVia(props[:0], props, samePayload), false
-}
-
-// SanitizePath is like VerifyPath for a message whose publisher is not a connector. Earlier
-// Millrace versions produce paths without a seal (checksum). SanitizePath replaces such a path with
-// a single seal, so that a loop is detected when the message next comes around.
-func SanitizePath(props, topic, payload []byte) []byte {
-	props, unsealed := VerifyPath(props, topic, topic, payload)
-	if unsealed {
-		return appendSeal(AppendWithoutPath(props[:0], props), topic, topic, payload)
-	}
-	return props
+	return appendWithoutVia(props[:0], props, samePayload)
 }

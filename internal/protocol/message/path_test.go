@@ -20,10 +20,10 @@ func TestVerifyPath(t *testing.T) {
 		{"other", "other", "payload", 0, 1},
 		{"remote", "local", "reply", 0, 0},
 	} {
-		props, unsealed := VerifyPath(slices.Clone(sent), []byte(c.from), []byte(c.to), []byte(c.payload))
+		props := VerifyPath(slices.Clone(sent), []byte(c.from), []byte(c.to), []byte(c.payload))
 		brokers, hops := ReadPath(props)
-		if unsealed || len(brokers) != c.brokers || hops != c.hops {
-			t.Errorf("%+v: unsealed %v, brokers %q, %d hops", c, unsealed, brokers, hops)
+		if len(brokers) != c.brokers || hops != c.hops {
+			t.Errorf("%+v: brokers %q, %d hops", c, brokers, hops)
 		}
 		if own := AppendWithoutPath(nil, props); !bytes.Equal(own, ownProps) || PathSize(props) != len(props)-len(own) {
 			t.Errorf("%+v: own properties %q, path of %d bytes", c, own, PathSize(props))
@@ -31,14 +31,9 @@ func TestVerifyPath(t *testing.T) {
 	}
 }
 
-// An unsealed path is ignored once, and recognized when the same message comes around again.
-func TestSanitizeUnsealedPath(t *testing.T) {
-	var props []byte
-	for round := range 2 {
-		props = SanitizePath(append(props, "\x26\x00\x0cmillrace-via\x00\x01A"...), []byte("t"), []byte("p"))
-		if brokers, _ := ReadPath(props); len(brokers) != round {
-			t.Errorf("round %d: brokers %q", round, brokers)
-		}
+func TestUnsealedPathIsRemoved(t *testing.T) {
+	if props := VerifyPath([]byte("\x26\x00\x0cmillrace-via\x00\x01A"), []byte("t"), []byte("t"), []byte("p")); len(props) > 0 {
+		t.Errorf("the properties are %q", props)
 	}
 }
 
@@ -46,7 +41,7 @@ func TestHidingPathDoesNotAllocate(t *testing.T) {
 	props := AppendHop(slices.Clone(ownProps), "A", nil, nil, nil)
 	buf := make([]byte, 0, len(props))
 	if n := testing.AllocsPerRun(10, func() {
-		buf = SanitizePath(AppendWithoutPath(buf[:0], props), nil, nil)
+		buf = VerifyPath(AppendWithoutPath(buf[:0], props), nil, nil, nil)
 		_ = PathSize(props)
 	}); n != 0 {
 		t.Errorf("%v allocations", n)

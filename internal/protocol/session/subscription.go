@@ -45,8 +45,7 @@ type SubOptions struct {
 // RareSubOptions holds the options that few subscriptions have.
 type RareSubOptions struct {
 	// IDs holds multiple subscription identifiers for one message ([MQTT-3.3.4-4]) and overrides
-	// SubOptions.ID if it is not empty. It is set only for messages stored by an earlier version of
-	// Millrace.
+	// SubOptions.ID if it is not empty.
 	IDs []uint32
 	// Source identifies the shared subscription group or durable queue that tracks the deliveries
 	// of this subscription. It is returned by TakeShared and in SettledDelivery. It is nil for

@@ -8,9 +8,9 @@ import (
 	"time"
 )
 
-// Format is the archive version that Write produces. Read accepts every version from 1 to Format.
-// Version 2 added clusters, and version 3 added users and ACL rules.
-const Format = 3
+// Format is the archive version that Write produces and Read accepts. Development builds wrote the
+// lower versions.
+const Format = 4
 
 var (
 	// ErrDamaged means that the archive is truncated, corrupt or modified.
@@ -58,17 +58,17 @@ func (m *Manifest) Size() (n int64) {
 	return n
 }
 
-// HasAccess reports whether the archive's format includes the node's users and ACL rules.
-func (m *Manifest) HasAccess() bool { return m.Format >= 3 }
-
 // validName matches the file names that an archive may contain. None of them can escape the data
 // directory or be its lock file.
 var validName = regexp.MustCompile(`^(?:FORMAT|CLOCK|(?:users|rules)(?:\.yaml|\.json)?|(?:log|state)/[A-Za-z0-9][A-Za-z0-9._-]{0,200})$`)
 
 // check validates the manifest's version, file names and file sizes.
 func (m *Manifest) check() error {
-	if m.Format < 1 || m.Format > Format {
-		return fmt.Errorf("%w: the backup has format %d, and this version supports formats 1 to %d", ErrFormat, m.Format, Format)
+	if m.Format < Format {
+		return fmt.Errorf("%w: the backup was written by a development build of Millrace, and this version cannot read it: restore it with the build that wrote it", ErrFormat)
+	}
+	if m.Format > Format {
+		return fmt.Errorf("%w: the backup has format %d, and this version supports format %d: use a newer version of Millrace", ErrFormat, m.Format, Format)
 	}
 	seen := make(map[string]bool, len(m.Files))
 	for _, f := range m.Files {

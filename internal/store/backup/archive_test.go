@@ -235,8 +235,12 @@ func TestUnsupportedFormatsAreRejected(t *testing.T) {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
-	if _, err := Read(bytes.NewReader(forge(t, Manifest{Format: Format + 1})), &memoryTarget{}); !strings.Contains(err.Error(), "format 4, and this version supports formats 1 to 3") {
+	if _, err := Read(bytes.NewReader(forge(t, Manifest{Format: Format + 1})), &memoryTarget{}); !strings.Contains(err.Error(), "format 5, and this version supports format 4") {
 		t.Error(err)
+	}
+	var target memoryTarget
+	if _, err := Read(bytes.NewReader(forge(t, Manifest{Format: 3})), &target); !errors.Is(err, ErrFormat) || !strings.Contains(err.Error(), "development build") || len(target.files) > 0 {
+		t.Errorf("a backup of a development build: %v", err)
 	}
 }
 

@@ -50,30 +50,34 @@ const (
 
 	restoring  = "RESTORING"
 	formatText = "millrace data directory, format %d\n"
-	levelText  = "feature level %d\n" // the second line of FORMAT, from format 5 on
+	levelText  = "feature level %d\n" // the second line of FORMAT
 	tempSuffix = ".new"               // suffix of a temporary file that is being written
 )
 
-// Format is the data directory format that this version writes; it also reads all lower formats.
-// Increase it whenever this version writes data that an earlier version cannot read, so that the
-// earlier version refuses to start before it changes anything.
+// Format is the data directory format that this version reads and writes. Development builds wrote
+// the lower formats. Increase it whenever this version writes data that an earlier version cannot
+// read, so that the earlier version refuses to start before it changes anything.
 //
 // A new feature level does not need a new format. Besides the format, the FORMAT file records the
 // highest feature level that the node has ever supported. A version that supports only a lower
 // level refuses to open the directory. A node therefore never goes back to a lower level. Other
 // nodes rely on this when they raise the level of the cluster.
-const Format = 5
+const Format = 6
 
 // FileNames returns the possible names of the Users or Rules file, one for each file format.
 func FileNames(name string) []string { return []string{name, name + ".yaml", name + ".json"} }
 
 var (
 	// ErrFormat means that this version does not support the directory's format.
-	ErrFormat = errors.New("unknown format")
+	ErrFormat = errors.New("unsupported format")
 	// ErrRestoring means that a restore into the directory was interrupted or is still running.
 	ErrRestoring = errors.New("a restore from backup did not complete")
 	// ErrNotEmpty is returned by BeginRestore if the directory is not empty.
 	ErrNotEmpty = errors.New("the directory is not empty: restore the backup to a new or empty directory")
+
+	errNoDataDir        = fmt.Errorf("%w: not a Millrace data directory", ErrFormat)
+	errDevelopmentBuild = fmt.Errorf("%w: the data directory was written by a development build of Millrace, and this version cannot read it; the directory is unchanged: "+
+		"set node.data_dir to a new or empty directory, or run the build that wrote it", ErrFormat)
 )
 
 // Dir is a data directory that this process has locked exclusively until Close.
@@ -84,8 +88,8 @@ type Dir struct {
 }
 
 // Open locks a data directory for a node, creating it if necessary. It durably updates the FORMAT
-// file to this version's format and feature level. It returns vfs.ErrLocked while another process
-// uses the directory. Other possible errors are ErrFormat and ErrRestoring.
+// file to this version's feature level. It returns vfs.ErrLocked while another process uses the
+// directory. Other possible errors are ErrFormat and ErrRestoring.
 func Open(fs vfs.FS, dir string) (*Dir, error) {
 	if err := fs.MkdirAll(dir); err != nil {
 		return nil, err
@@ -94,39 +98,31 @@ func Open(fs vfs.FS, dir string) (*Dir, error) {
 	if err != nil {
 		return nil, err
 	}
-	n, level, err := d.readFormat()
-	if err == nil {
-		err = checkFormat(n, level)
-	}
-	if errors.Is(err, vfs.ErrNotExist) || err == nil && (n < Format || level < feature.Supported()) {
+	level, err := d.checkFormat()
+	if errors.Is(err, vfs.ErrNotExist) || err == nil && level < feature.Supported() {
 		err = d.Write(FormatFile, FormatText())
 	}
 	return d.closeOnError(err)
 }
 
 // OpenReadOnly locks an existing data directory without upgrading it. It creates only the lock
-// file. It also returns the directory's format, or 0 if the directory predates the FORMAT file. The
-// errors are the same as for Open, plus vfs.ErrNotExist if the directory does not exist.
-func OpenReadOnly(fs vfs.FS, dir string) (d *Dir, found int, err error) {
+// file. The errors are the same as for Open, plus vfs.ErrNotExist if the directory does not exist.
+func OpenReadOnly(fs vfs.FS, dir string) (*Dir, error) {
 	names, err := fs.List(dir)
 	if err != nil {
-		return nil, 0, err
+		return nil, err
 	}
 	if !slices.Contains(names, FormatFile) && !slices.Contains(names, Log) && !slices.Contains(names, restoring) {
-		return nil, 0, fmt.Errorf("%w: not a Millrace data directory", ErrFormat)
+		return nil, errNoDataDir
 	}
-	if d, err = lockUnlessRestoring(fs, dir); err != nil {
-		return nil, 0, err
+	d, err := lockUnlessRestoring(fs, dir)
+	if err != nil {
+		return nil, err
 	}
-	found, level, err := d.readFormat()
-	if errors.Is(err, vfs.ErrNotExist) {
-		found, err = 0, nil
+	if _, err = d.checkFormat(); errors.Is(err, vfs.ErrNotExist) {
+		err = errNoDataDir
 	}
-	if err == nil && found != 0 {
-		err = checkFormat(found, level)
-	}
-	d, err = d.closeOnError(err)
-	return d, found, err
+	return d.closeOnError(err)
 }
 
 // BeginRestore locks an empty directory for a restore, creating it if necessary. No node can start
@@ -243,16 +239,28 @@ func (d *Dir) closeOnError(err error) (*Dir, error) {
 	return d, nil
 }
 
-// checkFormat returns an ErrFormat if this version must not use a directory with the given FORMAT.
-func checkFormat(format int, level feature.Level) error {
+// checkFormat returns the feature level that FORMAT records. It returns an ErrFormat if this
+// version must not use the directory, and vfs.ErrNotExist if the directory is new.
+func (d *Dir) checkFormat() (feature.Level, error) {
+	format, level, err := d.readFormat()
 	switch {
-	case format < 1 || format > Format:
-		return fmt.Errorf("%w: the data directory has format %d, and this version supports formats up to %d: use the version that wrote it, or a newer one", ErrFormat, format, Format)
+	case errors.Is(err, vfs.ErrNotExist) && d.hasData(), err == nil && format < Format:
+		err = errDevelopmentBuild
+	case format > Format:
+		err = fmt.Errorf("%w: the data directory has format %d, and this version supports formats up to %d: use the version that wrote it, or a newer one", ErrFormat, format, Format)
 	case level > feature.Supported():
-		return fmt.Errorf("%w: the data directory needs feature level %d, but this version of Millrace supports only up to level %d: use the version that wrote it, or a newer one",
+		err = fmt.Errorf("%w: the data directory needs feature level %d, but this version of Millrace supports only up to level %d: use the version that wrote it, or a newer one",
 			ErrFormat, level, feature.Supported())
 	}
-	return nil
+	return level, err
+}
+
+// hasData reports whether the Log or State directory contains a file.
+func (d *Dir) hasData() bool {
+	return slices.ContainsFunc([]string{Log, State}, func(folder string) bool {
+		names, _ := d.fs.List(path.Join(d.path, folder)) // a missing directory has no files
+		return slices.ContainsFunc(names, countsAsContent)
+	})
 }
 
 // ReadJSON decodes a JSON file in the directory into v. If the file does not exist, v is unchanged
@@ -294,7 +302,7 @@ func (d *Dir) readFormat() (format int, level feature.Level, err error) {
 		return 0, 0, err
 	}
 	_, err = fmt.Sscanf(text, formatText, &format)
-	if _, rest, _ := strings.Cut(text, "\n"); err == nil && rest != "" && format <= Format {
+	if _, rest, _ := strings.Cut(text, "\n"); err == nil && format == Format {
 		_, err = fmt.Sscanf(rest, levelText, &level)
 	}
 	if err != nil {

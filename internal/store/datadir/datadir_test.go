@@ -58,7 +58,7 @@ func TestDirectoryLockIsExclusive(t *testing.T) {
 	dir := t.TempDir()
 	users := map[string]func() (*Dir, error){
 		"a node":    func() (*Dir, error) { return Open(fs, dir) },
-		"a check":   func() (*Dir, error) { d, _, err := OpenReadOnly(fs, dir); return d, err },
+		"a check":   func() (*Dir, error) { return OpenReadOnly(fs, dir) },
 		"a restore": func() (*Dir, error) { return BeginRestore(fs, dir) },
 	}
 	check(t, must[*Dir](t)(Open(fs, dir)).Close())
@@ -85,8 +85,8 @@ func TestFormat(t *testing.T) {
 	newer := fmt.Sprintf(formatText, Format+1)
 	for text, ok := range map[string]bool{
 		FormatText():                                                     true,
-		"millrace data directory, format 1\n":                            true,
-		"millrace data directory, format 4\n":                            true,
+		"millrace data directory, format 1\n":                            false,
+		"millrace data directory, format 4\n":                            false,
 		fmt.Sprintf(formatText+levelText, Format, feature.Base):          true,
 		fmt.Sprintf(formatText+levelText, Format, feature.Supported()+1): false,
 		newer:                                false,
@@ -98,7 +98,7 @@ func TestFormat(t *testing.T) {
 		check(t, fs.MkdirAll("/d"))
 		put(t, fs, "/d/FORMAT", text)
 		d, err := Open(fs, "/d")
-		_, _, lookErr := lookAfter(fs, d, err)
+		_, lookErr := lookAfter(fs, d, err)
 		if ok != (err == nil) || !ok && !errors.Is(err, ErrFormat) || ok != (lookErr == nil) {
 			t.Errorf("%q: Open %v, Look %v", text, err, lookErr)
 		}
@@ -113,37 +113,59 @@ func TestFormat(t *testing.T) {
 }
 
 // lookAfter closes the directory if Open succeeded, then calls OpenReadOnly on it.
-func lookAfter(fs vfs.FS, open *Dir, err error) (*Dir, int, error) {
+func lookAfter(fs vfs.FS, open *Dir, err error) (*Dir, error) {
 	if err == nil {
 		if err := open.Close(); err != nil {
-			return nil, 0, err
+			return nil, err
 		}
 	}
 	return OpenReadOnly(fs, "/d")
 }
 
-// Open adds FORMAT to a directory that predates it, and OpenReadOnly does not.
+// The directory of a development build is refused, and no file in it changes.
+func TestDevelopmentBuildIsRefused(t *testing.T) {
+	for name, files := range map[string]map[string]string{
+		"format 5":              {"FORMAT": "millrace data directory, format 5\nfeature level 3\n", "log/00000001.seg": "log"},
+		"log without FORMAT":    {"log/00000001.seg": "log"},
+		"tables without FORMAT": {"state/000004.sst": "table"},
+	} {
+		fs := memdisk.New()
+		check(t, errors.Join(fs.MkdirAll("/d/log"), fs.MkdirAll("/d/state")))
+		files[LockFile] = ""
+		for file, text := range files {
+			put(t, fs, "/d/"+file, text)
+		}
+		before := must[[]string](t)(fs.List("/d"))
+		for _, open := range []func(vfs.FS, string) (*Dir, error){Open, OpenReadOnly} {
+			if _, err := open(fs, "/d"); !errors.Is(err, ErrFormat) || !strings.Contains(err.Error(), "development build") {
+				t.Errorf("%s: %v", name, err)
+			}
+		}
+		if after := must[[]string](t)(fs.List("/d")); !slices.Equal(after, before) {
+			t.Errorf("%s: the entries %v became %v", name, before, after)
+		}
+		for file, text := range files {
+			if got := string(get(t, fs, "/d/"+file)); got != text {
+				t.Errorf("%s: %s became %q", name, file, got)
+			}
+		}
+	}
+}
+
+// Open adds FORMAT to a new directory, and OpenReadOnly does not.
 func TestOnlyOpenAddsMissingFormatFile(t *testing.T) {
 	fs := memdisk.New()
-	check(t, fs.MkdirAll("/d/log"))
-	d, found, err := OpenReadOnly(fs, "/d")
-	check(t, err)
-	check(t, d.Close())
-	if names := must[[]string](t)(fs.List("/d")); found != 0 || slices.Contains(names, FormatFile) {
-		t.Errorf("format %d in %v", found, names)
+	check(t, fs.MkdirAll("/d/log")) // an aborted restore can leave this directory
+	if _, err := OpenReadOnly(fs, "/d"); !errors.Is(err, ErrFormat) || slices.Contains(must[[]string](t)(fs.List("/d")), FormatFile) {
+		t.Errorf("a new directory: %v", err)
 	}
 	check(t, must[*Dir](t)(Open(fs, "/d")).Close())
-	d, found, err = OpenReadOnly(fs, "/d")
-	check(t, err)
-	check(t, d.Close())
-	if found != Format {
-		t.Errorf("format %d", found)
-	}
+	check(t, must[*Dir](t)(OpenReadOnly(fs, "/d")).Close())
 	check(t, fs.MkdirAll("/other"))
-	if _, _, err := OpenReadOnly(fs, "/other"); !errors.Is(err, ErrFormat) {
+	if _, err := OpenReadOnly(fs, "/other"); !errors.Is(err, ErrFormat) {
 		t.Errorf("a folder of something else: %v", err)
 	}
-	if _, _, err := OpenReadOnly(fs, "/none"); !errors.Is(err, vfs.ErrNotExist) {
+	if _, err := OpenReadOnly(fs, "/none"); !errors.Is(err, vfs.ErrNotExist) {
 		t.Errorf("no folder: %v", err)
 	}
 }
@@ -179,7 +201,7 @@ func TestUnfinishedRestoreBlocksOpen(t *testing.T) {
 		failed := restore(faulty)
 		for range 4 {
 			found := faulty.Crash()
-			d, _, err := OpenReadOnly(found, "/a/d")
+			d, err := OpenReadOnly(found, "/a/d")
 			switch {
 			case err == nil:
 				check(t, d.Close())

@@ -3,7 +3,7 @@
 //
 // The files in log and state carry their own versions. The FORMAT file lets a binary determine
 // whether it supports the directory before it reads anything else. A directory without FORMAT is
-// either new or predates that file, and is read as format 1.
+// new. If it has data nevertheless, a development build wrote it, and it is refused.
 //
 // Open, OpenReadOnly and BeginRestore all lock the directory, so only one process can use it at a
 // time.

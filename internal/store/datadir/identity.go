@@ -53,8 +53,8 @@ func NewID() string {
 }
 
 // Identity reads the directory's identity, and creates one if there is none. A directory with data
-// that predates the IDENTITY file becomes the first node of a new cluster. A new directory belongs
-// to no cluster until SetIdentity is called.
+// but no IDENTITY file, such as a restored backup, becomes the first node of a new cluster. A new
+// directory belongs to no cluster until SetIdentity is called.
 func (d *Dir) Identity() (id Identity, err error) {
 	text, err := d.Read(IdentityFile)
 	if err == nil {

@@ -32,8 +32,8 @@ func TestIdentity(t *testing.T) {
 	check(t, d.Close())
 }
 
-// A directory with data that predates the IDENTITY file becomes the first node of a new cluster.
-func TestIdentityOfOldData(t *testing.T) {
+// A directory with data but no IDENTITY file becomes the first node of a new cluster.
+func TestIdentityOfRestoredData(t *testing.T) {
 	fs := memdisk.New()
 	check(t, fs.MkdirAll("/d/log"))
 	d := must[*Dir](t)(Open(fs, "/d"))

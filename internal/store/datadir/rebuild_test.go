@@ -7,8 +7,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/platform/vfs"
 )
 
-// The text is the file as the first build with node rebuilds wrote it.
-func TestRebuildFileOfEarlierBuild(t *testing.T) {
+func TestRebuildFileIsStable(t *testing.T) {
 	d := must[*Dir](t)(Open(vfs.OS{}, t.TempDir()))
 	defer d.Close()
 	check(t, d.Write("REBUILD", `{"cluster":"c","folder":"f","cause":"bad checksum","predecessors":[3,6]}`+"\n"))

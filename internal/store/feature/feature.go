@@ -20,47 +20,11 @@ type Level int
 // The feature levels. New features may be added to a level until that level has been included in a
 // release.
 const (
-	// Base is the level of versions that have no feature levels.
+	// Base is the level of the first release.
 	Base Level = 0
-	// ExemptBatches allows batches that a partition stores even if it is full.
-	ExemptBatches Level = 1
-	// PendingBytes allows the command that makes a partition count only pending messages against
-	// max_bytes.
-	PendingBytes Level = 1
-	// OutboxStamps allows a message in the QoS 2 outbox of a session shard to carry its publish
-	// time.
-	OutboxStamps Level = 1
-	// FencedBatches allows batches that make a partition detect late duplicates of QoS 2 outbox
-	// messages; see partition.Batch.FenceOrigins.
-	FencedBatches Level = 2
-	// Reattach allows a session's header to store a connection token. The token lets the client's
-	// connection be reattached to the session when another node becomes the session's owner.
-	Reattach Level = 2
-	// ReserveReplication allows followers to use their reserved disk space for replication. This
-	// needs support from the leaders, which must reject new messages in that situation and must
-	// report the size of their logs.
-	ReserveReplication Level = 2
-	// QuorumRepair allows the queries that rebuild a Raft group from one of its replicas.
-	QuorumRepair Level = 2
-	// NodeSettings allows the catalog to store the zone of each node and a cluster-wide replication
-	// factor.
-	NodeSettings Level = 2
-	// NodeRebuild allows a node with damaged data to discard that data and rejoin the cluster as a
-	// new member that replaces the old one.
-	NodeRebuild Level = 2
-	// TicketSecrets allows the exchange of TLS session ticket secrets with a peer.
-	TicketSecrets Level = 2
-	// WillOrigins allows a session shard to record that it has received a will message, even if
-	// that will is not stored in a QoS 2 outbox.
-	WillOrigins Level = 2
-	// ClusterAdmin allows bans and API keys, which earlier versions store but ignore. A node that
-	// supports this level also serves cluster-wide requests to the admin API.
-	ClusterAdmin Level = 2
-	// RecordPublisher allows the queue setting record_publisher.
-	RecordPublisher Level = 3
 
 	// latest is the highest of the levels above.
-	latest = RecordPublisher
+	latest = Base
 )
 
 // supported is constant after initialization.
@@ -69,7 +33,7 @@ var supported = func() Level {
 	for _, key := range config.QueueKeys() {
 		level = max(level, ofQueueSetting(key))
 	}
-	return level
+	return level + testLevels
 }()
 
 // Supported returns the highest level that this binary can apply.

@@ -24,7 +24,6 @@ const (
 	kindPurge
 	kindConfigure
 	kindRemove
-	kindCountPending
 )
 
 // These errors are returned in CommandResult.Err. A command that fails with one of them has no
@@ -139,12 +138,6 @@ func AppendRemove(dst []byte, offsets []uint64) []byte {
 func AppendConfigure(dst []byte, s *Settings) []byte {
 	return s.appendMore(s.append(append(dst, commandVersion, kindConfigure)))
 }
-
-// AppendCountPending appends a command that changes how MaxBytes is enforced under RetainWork. Once
-// the command is applied, MaxBytes counts only pending messages, which are those that some consumer
-// group has yet to settle. The command is idempotent and cannot be undone. Earlier versions do not
-// support it, so it may be proposed only when every node does.
-func AppendCountPending(dst []byte) []byte { return append(dst, commandVersion, kindCountPending) }
 
 // settleCause is the reason why a consumer group no longer needs a message.
 type settleCause uint8

@@ -136,7 +136,7 @@ func (o dedupOriginTable) add(g *DedupOrigin, offset uint64) {
 // It treats a message with a sequence number below that floor as a duplicate.
 //
 // The sender must never reuse a sequence number, and its DedupOrigin.Lane values must be below
-// 2^30. FenceOrigins requires feature.FencedBatches.
+// 2^30.
 func (b *Batch) FenceOrigins() { b.b[2] |= batchFenced }
 
 // floorLane is a flag bit in the keys of a dedupOriginTable. The key Lane|floorLane has a single

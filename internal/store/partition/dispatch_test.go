@@ -361,7 +361,9 @@ func TestMaxAge(t *testing.T) {
 	r.join("g", 1, 10)
 	want(t, "delivered", payloads(r.pump()), []string{"1>1#1"})
 	r.commit()
-	want(t, "dropped", r.m.Dropped(), 1)
+	info, _ := r.m.Group("g")
+	want(t, "expired", info.Expired, 1)
+	want(t, "stored", r.m.Messages(), 1)
 }
 
 func TestFilter(t *testing.T) {

@@ -100,22 +100,10 @@ func FuzzSnapshot(f *testing.F) {
 	r, _ := seedMachine(f)
 	f.Add(r.m.Snapshot(nil))
 	f.Add(New().Snapshot(nil))
-	before := New().Snapshot(nil)
-	f.Add(append([]byte{2}, before[1:len(before)-1]...)) // version 2: no removed messages
-	f.Add(append([]byte{1}, before[1:len(before)-2]...)) // version 1: no dedup origins either
-	// An old snapshot version, followed by the settings of a newer version.
-	f.Add([]byte("\x01\x00\x00\x00\x010000000000000\x0000\x00\x0000"))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		m := New()
 		if err := m.Restore(7, data); err != nil || len(data) == 0 {
 			return
-		}
-		data = slices.Clone(data)
-		if data[0] < snapshotVersion {
-			data = append(data, make([]byte, len(m.groups))...) // the groups' last activity times
-		}
-		for ; data[0] < snapshotVersion; data[0]++ {
-			data = append(data, 0)
 		}
 		if again := m.Snapshot(nil); !bytes.Equal(again, data) {
 			t.Fatalf("restored\n%x from\n%x", again, data)

@@ -135,8 +135,6 @@ func (m *Machine) applyCommand(index uint64, n int, data []byte) CommandResult {
 		return m.configure(&d)
 	case kindRemove:
 		return m.remove(d)
-	case kindCountPending:
-		return m.enableCountPending(&d)
 	}
 	return CommandResult{Err: ErrUnknown}
 }
@@ -480,14 +478,5 @@ func (m *Machine) configure(d *wire.Decoder) CommandResult {
 	m.collect()
 	m.expire()
 	m.enforceLimits()
-	return CommandResult{}
-}
-
-func (m *Machine) enableCountPending(d *wire.Decoder) CommandResult {
-	if !d.Done() {
-		return CommandResult{Err: ErrMalformed}
-	}
-	m.pending.enabled = true
-	m.recountPending()
 	return CommandResult{}
 }

@@ -209,7 +209,7 @@ func TestFencedOriginBelowFloorIsDuplicate(t *testing.T) {
 	want(t, "late first copy", send(9, 9), Stored)
 }
 
-// Logs written at feature level 2 contain this encoding.
+// Stored logs contain this encoding.
 func TestFencedBatchFormat(t *testing.T) {
 	var b Batch
 	b.Begin(nil, &Settings{}, 1)

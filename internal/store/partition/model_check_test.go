@@ -73,6 +73,7 @@ func (s *simulation) compare() {
 	s.agree("depth", s.m.Depth(), s.n.depth())
 	s.agree("messages", s.m.Messages(), s.n.kept())
 	s.agree("bytes", s.m.Bytes(), s.n.bytes())
+	s.agree("pending bytes", s.m.PendingBytes(), s.n.pendingBytes())
 	s.agree("dropped", s.m.Dropped(), s.n.dropped)
 	s.agree("floor", s.m.Floor(), s.n.floorIndex())
 	var want []GroupInfo

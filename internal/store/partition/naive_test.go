@@ -2,6 +2,7 @@ package partition
 
 import (
 	"maps"
+	"slices"
 
 	"github.com/millrace-mq/millrace/topic"
 )
@@ -106,7 +107,7 @@ func (n *naive) kept() (kept uint64) {
 // pass advances the start offset past removed messages.
 func (n *naive) pass() {
 	for n.start < n.end() && n.removed[n.start] {
-		n.start++
+		n.advance()
 	}
 }
 
@@ -146,16 +147,59 @@ func (n *naive) collect() {
 				return
 			}
 		}
-		n.start++
+		n.advance()
 		n.pass()
 	}
 }
 
-func (n *naive) drop() {
-	if !n.removed[n.start] {
-		n.dropped++
+// size returns a stored message's equal share of the bytes of its piece. The first messages take
+// the remainder.
+func (n *naive) size(offset uint64) uint64 {
+	piece, count, before := n.messages[offset].piece, uint64(0), uint64(0)
+	for o := n.start; o < n.end(); o++ {
+		if n.messages[o].piece == piece {
+			if count++; o < offset {
+				before++
+			}
+		}
+	}
+	if before < n.pieces[piece]%count {
+		return n.pieces[piece]/count + 1
+	}
+	return n.pieces[piece] / count
+}
+
+// isPending reports whether a stored message counts against MaxBytes under RetainWork.
+func (n *naive) isPending(offset uint64) bool {
+	if len(n.pinning()) == 0 {
+		return !n.removed[offset]
+	}
+	return slices.ContainsFunc(n.pinning(), func(g *naiveGroup) bool { return !g.settled[offset] })
+}
+
+func (n *naive) pendingBytes() uint64 {
+	sum := n.bytes()
+	for o := n.start; o < n.end() && n.s.Retention == RetainWork; o++ {
+		if !n.isPending(o) {
+			sum -= n.size(o)
+		}
+	}
+	return sum
+}
+
+// advance removes the oldest message. Under RetainLog, its bytes count until its piece is gone.
+func (n *naive) advance() {
+	if n.s.Retention == RetainWork {
+		n.pieces[n.messages[n.start].piece] -= n.size(n.start)
 	}
 	n.start++
+}
+
+func (n *naive) drop() {
+	if !n.removed[n.start] && (n.s.Retention == RetainLog || n.isPending(n.start)) {
+		n.dropped++
+	}
+	n.advance()
 }
 
 func (n *naive) expire() {
@@ -184,7 +228,12 @@ func (n *naive) makeRoom() {
 	}
 	n.pass()
 	n.collect()
-	for n.s.MaxBytes > 0 && n.start < n.end() && n.bytes() > uint64(n.s.MaxBytes) && n.messages[n.start].piece != n.messages[n.end()-1].piece {
+	for n.s.Retention == RetainWork && n.s.MaxBytes > 0 && n.start+1 < n.end() && n.pendingBytes() > uint64(n.s.MaxBytes) {
+		n.drop()
+		n.pass()
+		n.collect()
+	}
+	for n.s.MaxBytes > 0 && n.start < n.end() && n.s.Retention == RetainLog && n.bytes() > uint64(n.s.MaxBytes) && n.messages[n.start].piece != n.messages[n.end()-1].piece {
 		n.dropPiece()
 	}
 }
@@ -192,7 +241,7 @@ func (n *naive) makeRoom() {
 func (n *naive) append(index uint64, now int64, ms []Message, sizes []int) (outcomes []AppendOutcome) {
 	n.now = max(n.now, now)
 	n.expire()
-	before := n.depth()
+	before, pending := n.depth(), n.pendingBytes()
 	stored, hole := uint64(0), true
 	for i, m := range ms {
 		out := AppendOutcome{}
@@ -216,15 +265,16 @@ func (n *naive) append(index uint64, now int64, ms []Message, sizes []int) (outc
 			}
 		}
 		if out.Status == Stored && n.s.Retention == RetainWork && n.s.Overflow == Reject &&
-			(n.s.MaxDepth > 0 && before+stored >= uint64(n.s.MaxDepth) || n.s.MaxBytes > 0 && n.bytes()+uint64(sizes[i]) > uint64(n.s.MaxBytes)) {
+			(n.s.MaxDepth > 0 && before+stored >= uint64(n.s.MaxDepth) || n.s.MaxBytes > 0 && pending+uint64(sizes[i]) > uint64(n.s.MaxBytes)) {
 			out = AppendOutcome{Status: Full}
 		}
 		if out.Status == Stored {
-			if hole {
+			if hole || n.s.Retention == RetainWork && n.s.MaxBytes > 0 && sizes[i] != sizes[i-1] {
 				n.pieces = append(n.pieces, 0)
 			}
 			hole = false
 			stored++
+			pending += uint64(sizes[i])
 			out.Offset = n.end()
 			n.pieces[len(n.pieces)-1] += uint64(sizes[i])
 			n.messages = append(n.messages, naiveMessage{m, index, i, n.now, len(n.pieces) - 1})
@@ -233,7 +283,7 @@ func (n *naive) append(index uint64, now int64, ms []Message, sizes []int) (outc
 				n.known = append(n.known, dedupEntry{id, out.Offset, n.now})
 			}
 		} else {
-			hole = true
+			hole, pending = true, n.pendingBytes() // excludes filtered messages
 		}
 		if origin.Seq != 0 && out.Status != Full {
 			n.arrived[origin] = out.Offset

@@ -15,6 +15,7 @@ import (
 func TestIndexAgainstAList(t *testing.T) {
 	tier.CheckProperty(t, func(t *rapid.T) {
 		m := New()
+		m.settings.Retention = RetainLog // keeps a partially dropped run unchanged
 		var list []offsetRun
 		where := offsetRun{}
 		reader := messageLocation{}
@@ -90,6 +91,8 @@ func TestIndexAgainstAList(t *testing.T) {
 func TestSnapshotOfManyPages(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	m, restored := New(), New()
+	// Under RetainLog, a partially dropped run keeps its bytes.
+	m.settings.Retention, restored.settings.Retention = RetainLog, RetainLog
 	var list []offsetRun
 	for round := range uint64(200) {
 		for range rng.IntN(300) {

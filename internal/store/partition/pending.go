@@ -5,15 +5,10 @@ import "math"
 // A message is pending until every consumer group has settled it. The log can be truncated only up
 // to the oldest pending message, so settled messages stay in the log while an older message is
 // delayed, leased or retried. The code in this file excludes such settled messages from MaxBytes.
-//
-// This exclusion changes which messages a partition rejects or drops, so it must take effect at the
-// same log entry on all replicas. That entry is the one with the AppendCountPending command. Before
-// that entry, all stored messages count against MaxBytes.
 
 // pendingState tracks the messages that are stored but no longer pending. It is derived from the
-// groups and the index, so a snapshot contains only the enabled flag.
+// groups and the index, so it is not part of a snapshot.
 type pendingState struct {
-	enabled      bool
 	settled      settledOffsets // offsets that are not pending; its floor is at least Machine.start
 	settledBytes uint64         // size of the settled messages that are still stored
 	location     messageLocation
@@ -30,17 +25,12 @@ const (
 	minSettledBytes = 1 << 30
 )
 
-// CountsPending reports whether the machine has applied AppendCountPending.
-func (m *Machine) CountsPending() bool { return m.pending.enabled }
-
 // tracksPending reports whether only pending messages count against MaxBytes. That is the case
-// under RetainWork, once AppendCountPending has been applied.
-func (m *Machine) tracksPending() bool {
-	return m.pending.enabled && m.settings.Retention == RetainWork
-}
+// under RetainWork.
+func (m *Machine) tracksPending() bool { return m.settings.Retention == RetainWork }
 
 // PendingBytes returns the size in bytes that counts against MaxBytes. It equals Bytes under
-// RetainLog, and also until AppendCountPending has been applied.
+// RetainLog.
 func (m *Machine) PendingBytes() uint64 { return m.bytes - m.pending.settledBytes }
 
 // Pending returns the number of pending messages. Its cost is proportional to the number of stored

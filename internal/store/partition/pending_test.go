@@ -8,12 +8,6 @@ import (
 	"testing"
 )
 
-func newPendingRig(t testing.TB, s Settings) *rig {
-	r := newRig(t, s)
-	r.apply(AppendCountPending(nil))
-	return r
-}
-
 func sized(bytes int) Message { return Message{Payload: make([]byte, bytes), QoS: 1} }
 
 // restart replaces the machine with one that is restored from its snapshot.
@@ -35,7 +29,7 @@ func TestSettledMessagesDoNotCountBehindPendingHead(t *testing.T) {
 	for _, head := range []string{"delayed", "leased", "retried"} {
 		for _, overflow := range []OverflowPolicy{Reject, DropOldest} {
 			t.Run(fmt.Sprint(head, overflow), func(t *testing.T) {
-				r := newPendingRig(t, Settings{Overflow: overflow, MaxBytes: 2500, MaxDepth: 3, Backoff: 1 << 30})
+				r := newRig(t, Settings{Overflow: overflow, MaxBytes: 2500, MaxDepth: 3, Backoff: 1 << 30})
 				r.group("a")
 				r.group("b")
 				first := text("head")
@@ -71,24 +65,9 @@ func TestSettledMessagesDoNotCountBehindPendingHead(t *testing.T) {
 	}
 }
 
-// A log that an earlier version wrote must be replayed with that version's decisions.
-func TestKeptBytesCountUntilCountPending(t *testing.T) {
+func TestSnapshotEncodingIsStable(t *testing.T) {
+	data, _ := hex.DecodeString("010000000000c413000000000000000000c0843d00030200020300c0843d0e070200000100da0f01010001610123000100000101010000000000")
 	r := newRig(t, Settings{MaxBytes: 2500})
-	r.group("a")
-	for _, n := range []int{10, 1000, 1000} {
-		r.publish(sized(n))
-	}
-	r.settleRange("a", causeSettled, 1, 3)
-	want(t, "before", r.publish(sized(1000)).Outcomes, []AppendOutcome{{Status: Full}})
-	want(t, "snapshot version", r.m.Snapshot(nil)[0], 3)
-	r.apply(AppendCountPending(nil))
-	r.apply(AppendConfigure(nil, &Settings{MaxBytes: 2400}))
-	want(t, "after", r.publish(sized(1000)).Outcomes, nil)
-}
-
-func TestSnapshotVersion4(t *testing.T) {
-	data, _ := hex.DecodeString("040000000000c413000000000000000000c0843d00030200020400c0843d0e070200000100da0f010100016101230001000001010100000000")
-	r := newPendingRig(t, Settings{MaxBytes: 2500})
 	r.group("a")
 	r.publish(sized(10), sized(1000), sized(1000))
 	r.settleRange("a", causeSettled, 1, 2)
@@ -99,7 +78,7 @@ func TestSnapshotVersion4(t *testing.T) {
 }
 
 func TestSettledBytesAreBoundedWithReject(t *testing.T) {
-	r := newPendingRig(t, Settings{MaxBytes: 5 << 20})
+	r := newRig(t, Settings{MaxBytes: 5 << 20})
 	r.group("a")
 	r.publish(sized(10))
 	r.publish(sized(1 << 20))
@@ -138,7 +117,7 @@ func TestLosses(t *testing.T) {
 			r.apply(AppendCreateGroup(nil, &GroupSpec{Name: "b", From: StartPosition{Kind: Latest}}))
 		}, Losses{LostToSeek: 5}},
 	} {
-		r := newPendingRig(t, Settings{Overflow: DropOldest, MaxDepth: 10, MaxAge: 1000})
+		r := newRig(t, Settings{Overflow: DropOldest, MaxDepth: 10, MaxAge: 1000})
 		r.group("a")
 		r.texts(0, 5)
 		r.settleRange("a", causeSettled, 1, 3)
@@ -155,9 +134,6 @@ func TestPendingBytesModel(t *testing.T) {
 		random := rand.New(rand.NewPCG(seed, 0))
 		s, exact := Settings{Overflow: OverflowPolicy(seed / 2 % 2), MaxBytes: 4000}, seed%2 == 0
 		r, other := newRig(t, s), New()
-		if exact {
-			r.apply(AppendCountPending(nil))
-		}
 		sizes := map[uint64]uint64{}
 		pendingFrom := func(start uint64) (sum uint64) {
 			for at := start; at < r.m.end; at++ {
@@ -219,8 +195,6 @@ func applyRandomCommand(r *rig, random *rand.Rand, exact bool, sizes map[uint64]
 		r.apply(AppendPurge(nil, min(offset, r.m.start+3)))
 	case n == 36 || exact:
 		r.apply(AppendRemove(nil, []uint64{offset}))
-	case n == 37:
-		r.apply(AppendCountPending(nil))
 	default:
 		r.apply(AppendConfigure(nil, &Settings{Retention: Retention(random.IntN(2)), MaxBytes: []int64{0, 4000, 1 << 30}[random.IntN(3)]}))
 	}

@@ -43,8 +43,7 @@ const maxMessageHeader = 1 + 3*4 + 8 + 2*9 + 16
 func (m *Message) StoredSize() int64 { return int64(m.Size()) + maxMessageHeader }
 
 // ExemptFromLimits marks the batch as already admitted by the publisher's node, so that its
-// messages are never rejected as Full. Call it after Begin. Versions that predate this flag cannot
-// apply such a batch.
+// messages are never rejected as Full. Call it after Begin.
 func (b *Batch) ExemptFromLimits() { b.b[2] |= batchExempt }
 
 // UseSpareRoom makes the batch yield to other messages. Its messages are stored, in order, only

@@ -3,7 +3,7 @@ package partition
 import "testing"
 
 func TestExemptBatchExceedsLimits(t *testing.T) {
-	r := newPendingRig(t, Settings{MaxDepth: 1})
+	r := newRig(t, Settings{MaxDepth: 1})
 	r.publish(text("first"))
 	want(t, "ordinary batch", r.publish(text("second")).Outcomes, []AppendOutcome{{Status: Full}})
 	s, m := r.m.Settings(), text("admitted")
@@ -20,7 +20,7 @@ func TestExemptBatchExceedsLimits(t *testing.T) {
 // Room must agree with the partition's own decision, or captured messages would be rejected for
 // settled messages behind a pending one.
 func TestRoomExcludesSettledMessages(t *testing.T) {
-	r := newPendingRig(t, Settings{MaxBytes: 2500})
+	r := newRig(t, Settings{MaxBytes: 2500})
 	r.group("a")
 	for _, n := range []int{10, 1000, 1000} {
 		r.publish(sized(n))

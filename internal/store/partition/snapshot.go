@@ -9,17 +9,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/platform/wire"
 )
 
-// snapshotVersion is the format version that Snapshot writes. Restore also reads the earlier
-// versions: version 1 has no dedupOriginTable, and versions 1 and 2 have no set of removed
-// messages.
-const snapshotVersion = 3
-
-// snapshotVersionPending is the format version that Snapshot writes once AppendCountPending has
-// been applied. The layout is the same as in version 3.
-const snapshotVersionPending = 4
-
-// snapshotVersionCheckpoints is like snapshotVersionPending for a partition with a Checkpoint.
-const snapshotVersionCheckpoints = 5
+// snapshotVersion is the format version that Snapshot writes and Restore reads.
+const snapshotVersion = 1
 
 // ErrSnapshot is returned by Restore for data that is not a valid snapshot.
 var ErrSnapshot = errors.New("queue: malformed snapshot")
@@ -35,14 +26,7 @@ var ErrNewerSnapshot = fmt.Errorf("%w: the snapshot was written by a newer versi
 // The format, described in docs/format-queue.md, is independent of the in-memory layout. For
 // example, a partially dropped run is encoded from its first remaining message.
 func (m *Machine) Snapshot(dst []byte) []byte {
-	if m.hasCheckpointState() {
-		dst = append(dst, snapshotVersionCheckpoints)
-	} else if m.pending.enabled {
-		dst = append(dst, snapshotVersionPending)
-	} else {
-		dst = append(dst, snapshotVersion)
-	}
-	dst = m.settings.append(dst)
+	dst = m.settings.append(append(dst, snapshotVersion))
 	for _, n := range []uint64{uint64(m.now), m.start, m.end - m.start, m.nextID, m.dropped} {
 		dst = binary.AppendUvarint(dst, n)
 	}
@@ -65,7 +49,9 @@ func (m *Machine) Snapshot(dst []byte) []byte {
 		dst = binary.AppendUvarint(dst, uint64(m.now-g.active))
 	}
 	if m.hasCheckpointState() {
-		dst = m.appendCheckpointState(dst)
+		dst = m.appendCheckpointState(append(dst, 1))
+	} else {
+		dst = append(dst, 0)
 	}
 	return m.settings.appendMore(dst)
 }
@@ -120,40 +106,30 @@ func (m *Machine) Restore(index uint64, data []byte) error {
 	if len(data) > 0 {
 		d := wire.Decoder{Rest: data}
 		version := d.Byte()
-		if version > snapshotVersionCheckpoints {
+		if version > snapshotVersion {
 			return ErrNewerSnapshot
 		}
 		if version == 0 {
 			return ErrSnapshot
 		}
 		fresh.decode(&d)
-		if version > 1 {
-			fresh.origins.decode(&d, fresh.end)
-		}
-		if version > 2 {
-			fresh.removed.decode(&d, fresh)
-			fresh.checkRemoved(&d)
-		}
+		fresh.origins.decode(&d, fresh.end)
+		fresh.removed.decode(&d, fresh)
+		fresh.checkRemoved(&d)
 		for _, g := range fresh.groups {
-			g.active = fresh.now
-			if version > 2 {
-				g.active -= d.Number()
-			}
+			g.active = fresh.now - d.Number()
 			if g.active < 0 {
 				d.Fail()
 			}
 		}
-		if version == snapshotVersionCheckpoints && !d.Bad {
+		if d.Limited(1) == 1 && !d.Bad {
 			fresh.decodeCheckpointState(&d)
 			d.Check(fresh.hasCheckpointState())
 		}
-		if version > 2 { // earlier snapshot versions have no additional settings
-			fresh.settings.decodeMore(&d)
-		}
+		fresh.settings.decodeMore(&d)
 		if !d.Done() {
 			return ErrSnapshot
 		}
-		fresh.pending.enabled = version >= snapshotVersionPending
 		fresh.recountPending()
 	}
 	fresh.applied, fresh.restoredEnd = index, fresh.end

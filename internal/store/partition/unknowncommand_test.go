@@ -22,7 +22,6 @@ func TestExtendedCommandsAreUnknown(t *testing.T) {
 		"seek start":          AppendSeek(nil, "g", StartPosition{Kind: AtTime + 1}),
 		"purge field":         append(AppendPurge(nil, 1), 7),
 		"remove field":        append(AppendRemove(nil, []uint64{1, 2}), 7),
-		"count field":         append(AppendCountPending(nil), 7),
 		"retention":           AppendConfigure(nil, &Settings{Retention: RetainLog + 1}),
 		"overflow":            AppendConfigure(nil, &Settings{Overflow: DropOldest + 1}),
 		"dispatch":            AppendConfigure(nil, &Settings{Dispatch: KeyOrdered + 1}),

@@ -4,7 +4,9 @@ import (
 	"bytes"
 	"encoding/binary"
 	"encoding/hex"
+	"errors"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 
@@ -53,6 +55,33 @@ func TestItemRoundTrip(t *testing.T) {
 	}
 }
 
+// equalExceptNewerFields reports whether a stored header consists of known, optionally followed by
+// fields that this version does not define.
+func equalExceptNewerFields(known, stored []byte) bool {
+	rest, ok := bytes.CutPrefix(stored, known)
+	return ok && (len(rest) == 0 || rest[0] >= tagUnknown)
+}
+
+func TestHeadFields(t *testing.T) {
+	want := &session.Snapshot{ClientID: "c", User: "u", Version: mqtt.V5, Expiry: 1}
+	head := slices.Clip(appendHead(nil, want))
+	if got, err := decodeHead(append(head, tagUnknown, 2, 7, 7, 200, 0)); err != nil || !reflect.DeepEqual(got, want) {
+		t.Errorf("with the fields of a newer version: %+v, %v", got, err)
+	}
+	for name, field := range map[string][]byte{
+		"repeated":               {tagUser, 1, 'v'},
+		"out of order":           {tagBridge, 0},
+		"truncated":              {tagUnknown, 2, 7},
+		"short token":            {tagToken, 1, 7},
+		"will without a topic":   {tagWill, 4, 0, 0, 0, 0},
+		"payload without a will": {tagWillPayload, 1, 'p'},
+	} {
+		if _, err := decodeHead(append(head, field...)); !errors.Is(err, errMalformed) {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
+
 func TestHeadRoundTrip(t *testing.T) {
 	for _, n := range []*session.Snapshot{
 		{ClientID: "c", Version: mqtt.V311, Expiry: session.Never},
@@ -73,12 +102,12 @@ func TestHeadRoundTrip(t *testing.T) {
 	}
 }
 
-// Values stored by earlier versions must stay readable. A new field needs a flag, and is omitted
-// when the flag is not set.
+// Values stored by earlier versions must stay readable. A new field needs a flag or a tag, and is
+// omitted at its zero value.
 func TestValueEncodingIsStable(t *testing.T) {
 	record := &message.Message{Topic: []byte("t"), Payload: []byte("p"), Props: []byte{1, 1}, Expires: 300, Author: "a", QoS: 1}
 	item := &session.SnapshotMessage{QoS: 2, PacketID: 5, Retain: true, More: &session.RareSubOptions{IDs: []uint32{6, 7}}}
-	head := &session.Snapshot{ClientID: "c", User: "u", Version: mqtt.V5, Expiry: 1, EndsAt: 2, WillAt: 3, Will: &session.Will{
+	head := &session.Snapshot{ClientID: "c", User: "u", Token: 9, Bridge: true, Version: mqtt.V5, Expiry: 1, EndsAt: 2, WillAt: 3, Will: &session.Will{
 		Topic: []byte("w"), Props: []byte{1, 0}, Payload: []byte("p"), QoS: 2, Retain: true, HasExpiry: true, Expiry: 5, Delay: 4, Author: "a",
 	}}
 	for _, c := range []struct {
@@ -88,7 +117,7 @@ func TestValueEncodingIsStable(t *testing.T) {
 	}{
 		{"record", appendRecord(nil, record, 8), "b9ac020801610174020101 70"},
 		{"item", appendItem(nil, item, "s"), "76000502060701 73"},
-		{"head", appendHead(nil, head), "37 45 01 02 0163 0175 03 04 05 0161 0177 020100 70"},
+		{"head", appendHead(nil, head), "05 01 02 0163 0100 020175 03080000000000000009 04040e030405 050177 06020100 070170 080161"},
 		{"options", appendOptions(nil, &session.SubOptions{QoS: 1, NoLocal: true, RetainAsPublished: true, RetainHandling: 2, Retained: true, ID: 9}, "g"), "6d0967"},
 	} {
 		if got := hex.EncodeToString(c.b); got != strings.ReplaceAll(c.stored, " ", "") {
@@ -139,7 +168,7 @@ func FuzzValues(f *testing.F) {
 				t.Errorf("item %x is another one when written", b)
 			}
 		}
-		if n, err := decodeHead(b); err == nil && !bytes.Equal(appendHead(nil, n), b) {
+		if n, err := decodeHead(b); err == nil && !equalExceptNewerFields(appendHead(nil, n), b) {
 			t.Errorf("head %x is another one when written", b)
 		}
 		var s session.SubOptions
@@ -183,12 +212,10 @@ func FuzzCommands(f *testing.F) {
 	})
 }
 
-// An outbox message is encoded without its stamp before feature level 1, and with it from that
-// level on.
+// An outbox message is encoded with its stamp, if it has one.
 func TestOutboxRecordKeepsItsStamp(t *testing.T) {
-	m := &message.Message{Topic: []byte("t"), Payload: []byte("p"), QoS: 2, Stamp: message.StampOf(2, 1)}
-	for stored, stamp := range map[string]message.NodeTimestamp{"02017470": 0, "0382800402017470": m.Stamp} {
-		b := appendOutboxRecord(nil, m, stamp != 0)
+	for stored, stamp := range map[string]message.NodeTimestamp{"02017470": 0, "0382800402017470": message.StampOf(2, 1)} {
+		b := appendOutboxRecord(nil, &message.Message{Topic: []byte("t"), Payload: []byte("p"), QoS: 2, Stamp: stamp})
 		if got := hex.EncodeToString(b); got != stored {
 			t.Errorf("encoded as %s, want %s", got, stored)
 		}

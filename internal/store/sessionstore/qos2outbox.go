@@ -76,8 +76,6 @@ const willLane = groupLanes - 1
 // The parameter number identifies the will, and must be nonzero and unique in the cluster. Shards
 // may discard their records of wills whose numbers are below floor. A will with such a number is
 // still accepted, whereas an outbox message below the floor counts as a duplicate.
-//
-// The position requires feature.WillOrigins.
 func NewWillOrigin(number, floor uint64) OutboxOrigin {
 	return OutboxOrigin{Lane: willLane, Seq: number, Floor: floor}
 }
@@ -117,8 +115,7 @@ func (s *Shard) post(sid uint64, id uint16, lane uint16, m *message.Message) (se
 	l.last, l.open = seq, append(l.open, seq)
 	p := s.mu.open
 	p.data = appendOp(p.data, opOutbox, uint64(lane), seq, sid, uint64(id))
-	stamped := s.set.stampsAllowed != nil && s.set.stampsAllowed()
-	p.data = appendSized(p.data, func(b []byte) []byte { return appendOutboxRecord(b, m, stamped) })
+	p.data = appendSized(p.data, func(b []byte) []byte { return appendOutboxRecord(b, m) })
 	return seq
 }
 
@@ -134,16 +131,11 @@ func (s *Shard) SkipLostSequences(repairs uint64) {
 	s.mu.posted = max(s.mu.posted, repairs<<48)
 }
 
-// AllowStamps makes outboxes store each message's publish time (Message.Stamp) whenever the
-// function allowed returns true. Without the publish time, a message recovered from the outbox
-// would be delivered again to a subscription that has already received it in a history replay.
-// AllowStamps must be called before the ShardSet is used.
-func (ss *ShardSet) AllowStamps(allowed func() bool) { ss.stampsAllowed = allowed }
-
 // appendOutboxRecord encodes an outbox message, preceded by its publish time (Message.Stamp) if
-// stamped is true.
-func appendOutboxRecord(dst []byte, m *message.Message, stamped bool) []byte {
-	if stamped && m.Stamp != 0 {
+// it has one. Without the publish time, a message recovered from the outbox would be delivered
+// again to a subscription that has already received it in a history replay.
+func appendOutboxRecord(dst []byte, m *message.Message) []byte {
+	if m.Stamp != 0 {
 		dst = binary.AppendUvarint(append(dst, versioned), uint64(m.Stamp))
 	}
 	return appendRecord(dst, m, m.Sender)

@@ -5,12 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"slices"
 
 	"github.com/millrace-mq/millrace/internal/platform/wire"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
-	"github.com/millrace-mq/millrace/mqtt"
 )
 
 // errMalformed is returned by every decoder for invalid input.
@@ -270,117 +268,6 @@ func decodeOptions(b []byte, o *session.SubOptions) (group string, err error) {
 		return "", errMalformed
 	}
 	return string(r.Rest), nil
-}
-
-// Flags of a session header.
-const (
-	headWill      = 0x01
-	headRetain    = 0x02 // the will message's retain flag
-	headHasExpiry = 0x04 // the will message has an expiry interval
-	headQoS       = 0x18 // the will message's QoS
-	headQoSShift  = 3
-	headAuthor    = 0x20 // the will message's author follows
-)
-
-// levelBridge is the bit in the protocol level byte that marks a bridge, as in CONNECT.
-const levelBridge = 0x80
-
-// levelUser is the bit in the protocol level byte that indicates a username after the client
-// identifier.
-const levelUser = 0x40
-
-// levelToken is the bit in the protocol level byte that indicates a connection token after the
-// username. It requires feature.Reattach.
-const levelToken = 0x20
-
-// appendHead encodes a session header, which is the session without its subscriptions, messages and
-// packet identifiers.
-func appendHead(dst []byte, n *session.Snapshot) []byte {
-	w := n.Will
-	var flags byte
-	if w != nil {
-		flags = headWill | w.QoS<<headQoSShift&headQoS
-		if w.Retain {
-			flags |= headRetain
-		}
-		if w.HasExpiry {
-			flags |= headHasExpiry
-		}
-		if w.Author != "" {
-			flags |= headAuthor
-		}
-	}
-	level := byte(n.Version)
-	if n.Bridge {
-		level |= levelBridge
-	}
-	if n.User != "" {
-		level |= levelUser
-	}
-	if n.Token != 0 {
-		level |= levelToken
-	}
-	dst = append(dst, flags, level)
-	dst = binary.AppendUvarint(dst, uint64(n.Expiry))
-	dst = binary.AppendUvarint(dst, uint64(n.EndsAt))
-	dst = wire.AppendBytes(dst, n.ClientID)
-	if n.User != "" {
-		dst = wire.AppendBytes(dst, n.User)
-	}
-	if n.Token != 0 {
-		dst = binary.BigEndian.AppendUint64(dst, n.Token)
-	}
-	if w == nil {
-		return dst
-	}
-	dst = binary.AppendUvarint(dst, uint64(n.WillAt))
-	dst = binary.AppendUvarint(dst, uint64(w.Delay))
-	dst = binary.AppendUvarint(dst, uint64(w.Expiry))
-	if w.Author != "" {
-		dst = wire.AppendBytes(dst, w.Author)
-	}
-	dst = wire.AppendBytes(dst, w.Topic)
-	dst = wire.AppendBytes(dst, w.Props)
-	return append(dst, w.Payload...)
-}
-
-// decodeHead decodes a session header. The result does not alias b.
-func decodeHead(b []byte) (*session.Snapshot, error) {
-	r := recordDecoder{wire.Decoder{Rest: b}}
-	flags, level := r.Byte(), r.Byte()
-	version := mqtt.Version(level &^ (levelBridge | levelUser | levelToken))
-	n := &session.Snapshot{Version: version, Bridge: level&levelBridge != 0, Expiry: uint32(r.Limited(session.Never)), EndsAt: r.Number()}
-	n.ClientID = r.Text()
-	if level&levelUser != 0 {
-		n.User = r.Text()
-		r.Check(n.User != "")
-	}
-	if level&levelToken != 0 {
-		n.Token = r.uint64()
-		r.Check(n.Token != 0)
-	}
-	r.Check(version >= mqtt.V31 && version <= mqtt.V5)
-	if flags&headWill == 0 {
-		r.Check(flags == 0)
-		return n, r.end()
-	}
-	w := &session.Will{
-		QoS: flags & headQoS >> headQoSShift, Retain: flags&headRetain != 0, HasExpiry: flags&headHasExpiry != 0,
-	}
-	n.WillAt = r.Number()
-	w.Delay, w.Expiry = uint32(r.Limited(math.MaxUint32)), uint32(r.Limited(math.MaxUint32))
-	if flags&headAuthor != 0 {
-		w.Author = r.Text()
-		r.Check(w.Author != "")
-	}
-	w.Topic, w.Props = slices.Clone(r.Bytes()), slices.Clone(r.Bytes())
-	r.Check(len(w.Topic) > 0 && w.QoS < 3 && flags < 2*headAuthor)
-	if r.Bad {
-		return nil, errMalformed
-	}
-	w.Payload = slices.Clone(r.Rest)
-	n.Will = w
-	return n, nil
 }
 
 // recordDecoder decodes stored keys and values.

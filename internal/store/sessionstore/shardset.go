@@ -39,9 +39,8 @@ type ShardSet struct {
 	growth            int64        // bytes that Grow allows while disk space is low
 	grown             atomic.Int64 // bytes requested from Grow since disk space became low
 
-	stampsAllowed func() bool // see AllowStamps; nil means never
-	window        retainedWindow
-	retry         retainedRetry
+	window retainedWindow
+	retry  retainedRetry
 }
 
 // NewShardSet returns the shards of a standalone node. All logs must have been applied, and the

@@ -1,0 +1,134 @@
+package sessionstore
+
+import (
+	"encoding/binary"
+	"math"
+	"slices"
+
+	"github.com/millrace-mq/millrace/internal/platform/wire"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/mqtt"
+)
+
+// Tags of the optional fields of a session header. A field is its tag, a uvarint length and its
+// value. Fields are stored in ascending order of their tags, and are omitted at their zero value.
+// The numbers are stored, so add a new tag directly before tagUnknown.
+const (
+	tagBridge = iota + 1 // no value
+	tagUser
+	tagToken // u64
+	tagWill  // flags u8 | publish time uvarint | delay uvarint | expiry uvarint
+	tagWillTopic
+	tagWillProps
+	tagWillPayload
+	tagWillAuthor
+	tagUnknown // the first tag that this version does not define; decodeHead skips such fields
+)
+
+// Flags in the value of tagWill.
+const (
+	willQoS       = 0x03
+	willRetain    = 0x04
+	willHasExpiry = 0x08
+)
+
+// appendHead encodes a session header, which is the session without its subscriptions, messages and
+// packet identifiers.
+func appendHead(dst []byte, n *session.Snapshot) []byte {
+	dst = append(dst, byte(n.Version))
+	dst = binary.AppendUvarint(dst, uint64(n.Expiry))
+	dst = binary.AppendUvarint(dst, uint64(n.EndsAt))
+	dst = wire.AppendBytes(dst, n.ClientID)
+	if n.Bridge {
+		dst = append(dst, tagBridge, 0)
+	}
+	dst = appendField(dst, tagUser, n.User)
+	if n.Token != 0 {
+		dst = binary.BigEndian.AppendUint64(append(dst, tagToken, 8), n.Token)
+	}
+	if n.Will != nil {
+		dst = appendWillFields(dst, n.Will, n.WillAt)
+	}
+	return dst
+}
+
+// appendField encodes a field of a session header, unless its value is empty.
+func appendField[T ~string | ~[]byte](dst []byte, tag byte, value T) []byte {
+	if len(value) == 0 {
+		return dst
+	}
+	return wire.AppendBytes(append(dst, tag), value)
+}
+
+func appendWillFields(dst []byte, w *session.Will, at int64) []byte {
+	flags := w.QoS & willQoS
+	if w.Retain {
+		flags |= willRetain
+	}
+	if w.HasExpiry {
+		flags |= willHasExpiry
+	}
+	value := append(make([]byte, 0, 1+3*binary.MaxVarintLen64), flags)
+	value = binary.AppendUvarint(value, uint64(at))
+	value = binary.AppendUvarint(value, uint64(w.Delay))
+	value = binary.AppendUvarint(value, uint64(w.Expiry))
+	dst = appendField(dst, tagWill, value)
+	dst = appendField(dst, tagWillTopic, w.Topic)
+	dst = appendField(dst, tagWillProps, w.Props)
+	dst = appendField(dst, tagWillPayload, w.Payload)
+	return appendField(dst, tagWillAuthor, w.Author)
+}
+
+// decodeHead decodes a session header. The result does not alias b.
+func decodeHead(b []byte) (*session.Snapshot, error) {
+	r := recordDecoder{wire.Decoder{Rest: b}}
+	n := &session.Snapshot{Version: mqtt.Version(r.Byte()), Expiry: uint32(r.Limited(session.Never)), EndsAt: r.Number(), ClientID: r.Text()}
+	r.Check(n.Version >= mqtt.V31 && n.Version <= mqtt.V5)
+	for previous := byte(0); len(r.Rest) > 0; {
+		tag, value := r.Byte(), r.Bytes()
+		r.Check(tag > previous && decodeField(n, tag, value))
+		previous = tag
+	}
+	r.Check(n.Will == nil || len(n.Will.Topic) > 0)
+	if r.Bad {
+		return nil, errMalformed
+	}
+	return n, nil
+}
+
+// decodeField stores a field of a session header in n, and reports whether the field is valid.
+func decodeField(n *session.Snapshot, tag byte, value []byte) bool {
+	if tag >= tagWillTopic && tag <= tagWillAuthor && n.Will == nil {
+		return false
+	}
+	r := recordDecoder{wire.Decoder{Rest: value}}
+	switch tag {
+	case tagBridge:
+		n.Bridge = true
+		return r.Done()
+	case tagUser:
+		n.User = string(value)
+	case tagToken:
+		n.Token = r.uint64()
+		return r.Done() && n.Token != 0
+	case tagWill:
+		flags := r.Byte()
+		n.WillAt = r.Number()
+		n.Will = &session.Will{
+			QoS: flags & willQoS, Retain: flags&willRetain != 0, HasExpiry: flags&willHasExpiry != 0,
+			Delay: uint32(r.Limited(math.MaxUint32)), Expiry: uint32(r.Limited(math.MaxUint32)),
+		}
+		return r.Done() && n.Will.QoS < 3 && flags < 2*willHasExpiry
+	case tagWillTopic:
+		n.Will.Topic = slices.Clone(value)
+	case tagWillProps:
+		n.Will.Props = slices.Clone(value)
+	case tagWillPayload:
+		n.Will.Payload = slices.Clone(value)
+	case tagWillAuthor:
+		n.Will.Author = string(value)
+	default:
+		return true
+	}
+	return len(value) > 0
+}
