@@ -100,6 +100,12 @@ func (r *reviewRig) callBans(method, path, body string) {
 // connect sends a CONNECT over TLS and returns the connection with the code of its CONNACK.
 func (r *reviewRig) connect(p wire.Connect, certificates ...tls.Certificate) (*wire.Conn, mqtt.ReasonCode) {
 	r.t.Helper()
+	c := r.sendConnect(p, certificates...)
+	return c, mqtt.ReasonCode(c.Expect(wire.CONNACK).Code)
+}
+
+func (r *reviewRig) sendConnect(p wire.Connect, certificates ...tls.Certificate) *wire.Conn {
+	r.t.Helper()
 	socket, err := tls.DialWithDialer(&r.dialer, "tcp", r.Addr("tls").String(), &tls.Config{RootCAs: testcert.Pool(r.root), ServerName: "localhost", Certificates: certificates})
 	if err != nil {
 		r.t.Fatal(err)
@@ -107,7 +113,7 @@ func (r *reviewRig) connect(p wire.Connect, certificates ...tls.Certificate) (*w
 	c := wire.New(r.t, socket, wire.V5, p.ClientID)
 	p.Version = wire.V5
 	c.Write(p.Bytes())
-	return c, mqtt.ReasonCode(c.Expect(wire.CONNACK).Code)
+	return c
 }
 
 func (r *reviewRig) join(p wire.Connect, certificates ...tls.Certificate) *wire.Conn {
@@ -305,8 +311,10 @@ func TestFlappingBanKeepsWill(t *testing.T) {
 	observer.Subscribe("wills/#", 1)
 	p := persistentLogin("device", "anna")
 	p.Will = &wire.Will{Topic: "wills/device", QoS: 1, Props: []wire.Prop{wire.Num(wire.WillDelay, 600)}}
-	for deadline := time.Now().Add(20 * time.Second); len(r.bans.Entries()) == 0; time.Sleep(20 * time.Millisecond) {
-		if r.connect(p); time.Now().After(deadline) {
+	r.join(p)
+	r.sendConnect(p) // the ban can close this connection before its CONNACK
+	for deadline := time.Now().Add(20 * time.Second); len(r.bans.Entries()) == 0; time.Sleep(time.Millisecond) {
+		if time.Now().After(deadline) {
 			t.Fatal("the client was not banned")
 		}
 	}
