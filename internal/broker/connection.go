@@ -49,7 +49,7 @@ type Connection struct {
 type rareConnectionFields struct {
 	connector      bool // the client is a Millrace connector (see session.IdentityProperty)
 	reattached     bool // another session owner served it earlier; see isRepeated
-	pauseRequested bool // proxyPause was sent to the proxy
+	pauseRequested bool // proxy.FramePause was sent to the proxy
 	loginFailed    bool // logFailedLogin has logged the refusal
 
 	tracker     *connectionTracker // nil unless this node can reattach the connection
@@ -151,7 +151,7 @@ func (c *Connection) readPackets(w *Worker, b []byte) (int, error) {
 		c.trackInput(w, b[used:used+size])
 		if err = c.handlePacket(w, h, body); err == session.ErrQuota {
 			if c.tracking == trackedHere {
-				c.rare.tracker.removeLastRequest()
+				c.rare.tracker.RemoveLastRequest()
 			}
 			c.PauseReading(stopQuota) // the packet is not consumed and will be parsed again
 			break
@@ -365,7 +365,7 @@ func (c *Connection) write(w *Worker, s netpoll.ArenaSlice) {
 func (c *Connection) writeNow(w *Worker, s netpoll.ArenaSlice) {
 	switch c.tracking {
 	case trackedHere:
-		c.rare.tracker.observeOutput(s.Bytes())
+		c.rare.tracker.ObserveOutput(s.Bytes())
 	case replaced: // drop a late response; the session's next owner sends it again
 		return
 	}
@@ -414,6 +414,15 @@ func fits(p *mqtt.Connect, size int) bool {
 // smallPacket is the buffer size reserved for encoding a packet other than PUBLISH. Most such
 // packets fit; a larger one needs an extra copy.
 const smallPacket = 128
+
+// asRefusal converts err to the form in which another node receives it. It returns nil for nil.
+func asRefusal(err error) *mqtt.Error {
+	if err == nil {
+		return nil
+	}
+	code, reason := codeAndReason(err)
+	return &mqtt.Error{Code: code, Reason: reason}
+}
 
 // codeAndReason returns the MQTT reason code and reason string for err.
 func codeAndReason(err error) (mqtt.ReasonCode, string) {

@@ -219,7 +219,7 @@ func (c *Connection) attach(w *Worker, client *Client, pending *pendingConnect) 
 		return true
 	}
 	resumed := !p.CleanStart && client.sess.Persistent() && !client.sess.Ended(now) && !c.ownedByOtherUser(client)
-	err := pending.reattach.check(client, resumed && expiry > 0)
+	err := checkReattach(pending.reattach, client, resumed && expiry > 0)
 	if err == nil && client.durable != nil && c.deferConnect(w, client, pending, resumed && expiry > 0) {
 		client.mu.Unlock()
 		return true
@@ -340,7 +340,7 @@ func (c *Connection) openSession(w *Worker, client *Client, pending *pendingConn
 	}
 	switch {
 	case pending.reattach != nil:
-		accept, err = pending.reattach.apply(client, now, p)
+		accept, err = applyReattach(pending.reattach, client, now, p)
 	case client.durable != nil || w.b.sessions == nil || w.b.limits.Load().Session.ExpiryOf(p) == 0 || w.b.sessions.Grow(len(p.ClientID)+len(p.Will.Topic)+len(p.Will.Payload)):
 		accept, err = client.sess.Connect(now, p, resumed)
 	default:

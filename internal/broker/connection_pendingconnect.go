@@ -5,6 +5,8 @@ import (
 	"encoding/base32"
 	"slices"
 
+	"github.com/millrace-mq/millrace/internal/broker/proxy"
+
 	"github.com/millrace-mq/millrace/internal/broker/insight"
 
 	"github.com/millrace-mq/millrace/internal/protocol/session"
@@ -30,8 +32,8 @@ type pendingConnect struct {
 	cachedLogin   bool // Access answered from its cache
 	hold          connectHold
 	origin        connectOrigin
-	discards      bool             // see forwardedConnectHeader.Discards
-	reattach      *reattachRequest // nil for a CONNECT from the client
+	discards      bool                   // see proxy.Header.Discards
+	reattach      *proxy.ReattachRequest // nil for a CONNECT from the client
 	// local means that this node serves the client itself instead of forwarding the connection to
 	// another node. Before local is set, the broker makes sure that no peer has a stored session
 	// for the client that must be discarded.

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/broker/proxy"
+
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
@@ -29,11 +31,40 @@ const (
 	replaced                           // another handler has taken over the socket
 )
 
-// reattachRequest is part of a pendingConnect. It is present if the request reattaches an
-// established connection instead of opening a new one.
-type reattachRequest struct {
-	attachment
-	state *session.ConnectionState
+// connectionTracker is a proxy.Tracker, together with what the node needs to rebuild the
+// connection.
+type connectionTracker struct {
+	proxy.Tracker
+	*ListenerInfo
+	clientID, user string
+	identity       *ClientIdentity // nil if Connection.newIdentity can rebuild it
+	connect        []byte          // body of the CONNECT that reattaches the connection
+}
+
+// newTracker returns a tracker for the connection. identity may be nil.
+func newTracker(c *Connection, pending *pendingConnect, identity *ClientIdentity) *connectionTracker {
+	p := *pending.packet
+	p.ClientID, p.CleanStart, p.HasWill, p.HasUsername, p.HasPassword = []byte(pending.id()), false, false, false, false
+	packet := p.Append(nil, c.version)
+	h, _, _ := mqtt.ParseHeader(packet)
+	k := &connectionTracker{ListenerInfo: c.ListenerInfo, clientID: pending.id(), user: c.ensureRare().user, connect: packet[h.Size:]}
+	k.Version = c.version
+	if identity != nil && needsIdentity(identity) {
+		k.identity = identity
+	}
+	return k
+}
+
+// isLeaving reports whether the client has sent DISCONNECT. k may be nil.
+func (k *connectionTracker) isLeaving() bool { return k != nil && k.IsLeaving() }
+
+func (w *Worker) trackerOptions() proxy.InputOptions {
+	return proxy.InputOptions{Scratch: &w.trackedPublish, MaxTopicAlias: int(w.b.limits.Load().Session.TopicAliasMaximum), SavesMemory: w.b.memoryPressure.Load()}
+}
+
+// sendBytes sends a copy of b.
+func sendBytes(t *netpoll.Turn, to *netpoll.Conn, b []byte) {
+	to.Send(t, t.End(append(t.Begin(len(b)), b...)))
 }
 
 // canTrack reports whether a connection to this node qualifies for reattachment.
@@ -69,26 +100,26 @@ func (c *Connection) beginTracking(w *Worker, pending *pendingConnect) {
 	if d == nil || d.token == 0 || c.state != connLive {
 		return
 	}
-	a := attachment{d.token, d.shard.Term, client.sess.Limits().DigestAnnounced(c.version)}
+	a := proxy.Attachment{Token: d.token, Term: d.shard.Term, Limits: client.sess.Limits().DigestAnnounced(c.version)}
 	if d.inputPaused = false; pending.isForwarded() {
 		c.tracking = trackedByProxy
-		sendAttached(w.turn, c.conn, a, d.restored)
+		c.conn.Send(w.turn, w.turn.End(proxy.AppendAttached(w.turn.Begin(proxy.FrameSizes[proxy.FrameAttached]), a, d.restored)))
 		return
 	}
 	if c.tracking == reattaching {
 		w.finishReattach(c)
 	} else {
-		c.ensureRare().tracker = c.newTracker(pending, client.readRare().identity)
-		a.token = 0 // set by releaseConnack
+		c.ensureRare().tracker = newTracker(c, pending, client.readRare().identity)
+		a.Token = 0 // set by releaseConnack
 	}
-	c.tracking, c.rare.tracker.attachment = trackedHere, a
+	c.tracking, c.rare.tracker.Attachment = trackedHere, a
 }
 
 // releaseConnack sends the buffered CONNACK and the packets after it. It is called once the
 // session, including its reattachment token, is committed.
 func (c *Connection) releaseConnack(token uint64) {
 	if c.conn.Uncork(); c.tracking == trackedHere {
-		c.rare.tracker.token = token
+		c.rare.tracker.Attachment.Token = token
 	}
 }
 
@@ -103,7 +134,7 @@ func (c *Connection) isRepeated(p *mqtt.Publish) bool {
 // trackInput passes complete packets from the client to the connection's tracker, if it has one.
 func (c *Connection) trackInput(w *Worker, packets []byte) {
 	if c.tracking == trackedHere {
-		c.rare.tracker.observeInput(w, packets)
+		c.rare.tracker.ObserveInput(packets, w.trackerOptions())
 	}
 }
 
@@ -112,18 +143,18 @@ func (c *Connection) describeDelivery(w *Worker, d session.ObservedDelivery) {
 	switch {
 	case d.Number == 0:
 	case c.tracking == trackedHere:
-		c.rare.tracker.observeDescription(d)
+		c.rare.tracker.ObserveDescription(d)
 	default:
-		sendDescription(w.turn, c.conn, d)
+		c.conn.Send(w.turn, w.turn.End(proxy.AppendDescription(w.turn.Begin(proxy.FrameSizes[proxy.FrameDescription]), d)))
 	}
 }
 
 // reportBuffering tells the connection's tracker whether this node may still have to send some of
-// the client's acknowledged messages to another node. kind is proxyBuffering if so, and
-// proxyFlushed otherwise.
+// the client's acknowledged messages to another node. kind is proxy.FrameBuffering if so, and
+// proxy.FrameFlushed otherwise.
 func (c *Connection) reportBuffering(t *netpoll.Turn, kind byte) {
 	if c.tracking == trackedHere {
-		c.rare.tracker.observeBuffering(t.Awake(), kind)
+		c.rare.tracker.ObserveBuffering(t.Awake(), kind)
 	} else {
 		sendBytes(t, c.conn, []byte{kind})
 	}
@@ -202,14 +233,14 @@ func (c *Connection) pauseForMove(t *netpoll.Turn) {
 		c.markInputPaused()
 	case c.tracking == trackedByProxy:
 		c.ensureRare().pauseRequested = true
-		sendBytes(t, c.conn, []byte{proxyPause})
+		sendBytes(t, c.conn, []byte{proxy.FramePause})
 	}
 }
 
 // acceptPause reports whether b starts with the proxying node's confirmation of the pause that
 // pauseForMove requested. If so, it marks the session's input as paused.
 func (c *Connection) acceptPause(b []byte) bool {
-	if b[0] != proxyPause || c.rare == nil || !c.rare.pauseRequested {
+	if b[0] != proxy.FramePause || c.rare == nil || !c.rare.pauseRequested {
 		return false
 	}
 	c.markInputPaused()
@@ -235,15 +266,15 @@ func (c *Connection) leaveSession(t *netpoll.Turn) {
 	c.state, c.end = connClosing, session.ShuttingDown
 	c.detachClient(w, true)
 	if c.tracking != untracked && !c.b.peers.BuffersForLivePeer() {
-		c.reportBuffering(t, proxyFlushed)
+		c.reportBuffering(t, proxy.FrameFlushed)
 	}
-	if c.tracking == trackedHere && c.rare.tracker.token != 0 {
+	if c.tracking == trackedHere && c.rare.tracker.Attachment.Token != 0 {
 		c.tracking, c.pauseReasons = replaced, 0
 		w.reattach(c.conn, c.rare.tracker, nil)
 		return
 	}
 	if c.tracking == trackedByProxy {
-		sendBytes(t, c.conn, []byte{proxyMoved})
+		sendBytes(t, c.conn, []byte{proxy.FrameMoved})
 	}
 	c.conn.Close(t)
 }
@@ -252,10 +283,10 @@ func (c *Connection) leaveSession(t *netpoll.Turn) {
 // socket to the session's next owner. If err is not nil, reattach closes the socket with that error
 // instead. reattach must not be called while the socket's input is being handled.
 func (w *Worker) reattach(socket *netpoll.Conn, k *connectionTracker, err error) {
-	c := &Connection{ListenerInfo: k.ListenerInfo, conn: socket, version: k.version, tracking: reattaching}
+	c := &Connection{ListenerInfo: k.ListenerInfo, conn: socket, version: k.Version, tracking: reattaching}
 	c.rare = &rareConnectionFields{user: k.user, tracker: k}
 	socket.SetHandler(c)
-	c.Log(slog.LevelDebug, "reattaching connection to the node that now owns its session", "client", k.clientID, "unanswered", len(k.requests))
+	c.Log(slog.LevelDebug, "reattaching connection to the node that now owns its session", "client", k.clientID)
 	var pending *pendingConnect
 	if err == nil {
 		pending, err = c.prepareReattach(k)
@@ -281,10 +312,7 @@ func (w *Worker) finishReattach(c *Connection) {
 	}
 }
 
-var (
-	errNodeStopping = errors.New("the node is shutting down")
-	errMayReorder   = errors.New("messages could be reordered: the node that previously owned the session may still be waiting to forward this client's messages to an unreachable node")
-)
+var errNodeStopping = errors.New("the node is shutting down")
 
 // prepareReattach puts the unanswered packets back into the socket's input, and returns the CONNECT
 // that reattaches the connection.
@@ -292,16 +320,13 @@ func (c *Connection) prepareReattach(k *connectionTracker) (*pendingConnect, err
 	if c.b.closing.Load() {
 		return nil, errNodeStopping
 	}
-	if c.b.awake() < k.pinnedUntil {
-		return nil, errMayReorder
-	}
-	input, err := k.takeRequests()
+	input, err := k.TakeRequests(c.b.awake())
 	if err != nil {
 		return nil, err
 	}
 	c.conn.Pause()
 	c.conn.Unread(input)
-	pending := &pendingConnect{packet: new(mqtt.Connect), body: k.connect, hold: connectPaused, reattach: &reattachRequest{k.attachment, &k.state}}
+	pending := &pendingConnect{packet: new(mqtt.Connect), body: k.connect, hold: connectPaused, reattach: k.NewRequest()}
 	if c.rare.peer = k.identity; k.identity == nil {
 		c.rare.peer = c.newIdentity(k.clientID, "")
 	}
@@ -330,34 +355,35 @@ func (c *Connection) claimForReattach(w *Worker, pending *pendingConnect) {
 	}
 }
 
-// check returns an error unless the connection being reattached is the one that was last attached
-// to the client's session. It returns nil for a nil request. The caller must hold the client's
-// mutex.
-func (r *reattachRequest) check(c *Client, resumed bool) error {
+// checkReattach returns an error unless the connection being reattached is the one that was last
+// attached to the client's session. It returns nil for a nil request. The caller must hold the
+// client's mutex.
+func checkReattach(r *proxy.ReattachRequest, c *Client, resumed bool) error {
 	switch d := c.durable; {
 	case r == nil:
-	case !resumed || d == nil || d.ending || d.token != r.token:
+	case !resumed || d == nil || d.ending || d.token != r.Token:
 		return errSessionTaken
-	case d.shard.Term < r.term:
+	case d.shard.Term < r.Term:
 		return errStaleOwner
 	}
 	return nil
 }
 
-// apply attaches the connection's state to the session. The caller must hold the client's mutex.
-func (r *reattachRequest) apply(c *Client, now int64, p *mqtt.Connect) (session.ConnectResult, error) {
-	if c.sess.Limits().DigestAnnounced(p.Version) != r.limits {
+// applyReattach attaches the connection's state to the session. The caller must hold the client's
+// mutex.
+func applyReattach(r *proxy.ReattachRequest, c *Client, now int64, p *mqtt.Connect) (session.ConnectResult, error) {
+	if c.sess.Limits().DigestAnnounced(p.Version) != r.Limits {
 		return session.ConnectResult{}, errLimitsChanged
 	}
-	r.state.ForgetNumbersAbove(c.durable.restored)
-	return c.sess.Reattach(now, p, r.state)
+	r.State.ForgetNumbersAbove(c.durable.restored)
+	return c.sess.Reattach(now, p, r.State)
 }
 
 // refuseReattach closes a connection that cannot be reattached to its session.
 func (c *Connection) refuseReattach(w *Worker, clientID string, err error) {
 	c.Log(slog.LevelInfo, "connection closed: cannot reattach it to its session", "client", clientID, "detail", err.Error())
 	if c.conn.Multiplexed() {
-		sendBytes(w.turn, c.conn, []byte{proxyRefused})
+		sendBytes(w.turn, c.conn, []byte{proxy.FrameRefused})
 	}
 	c.state = connClosing
 	c.conn.Close(w.turn)

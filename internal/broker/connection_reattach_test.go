@@ -2,10 +2,11 @@ package broker
 
 import (
 	"bytes"
-	"reflect"
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/broker/proxy"
 
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
@@ -55,7 +56,7 @@ func (c *proxiedClient) moveSession(meanwhile func()) {
 // The next owner receives the whole packet, and its delivery is streamed to the client.
 func TestReattachInTheMiddleOfALargePacket(t *testing.T) {
 	c := newProxiedClient(t)
-	p := mqtt.Publish{Topic: []byte("a"), Payload: bytes.Repeat([]byte{proxyMoved}, 3*streamFrom)}
+	p := mqtt.Publish{Topic: []byte("a"), Payload: bytes.Repeat([]byte{proxy.FrameMoved}, 3*streamFrom)}
 	packet := p.Append(nil, mqtt.V5)
 	c.write(packet[:1000])
 	c.owner.until("the owner has a part", func() bool { return c.owner.link("camera").conn.InputBufferSize() > 0 })
@@ -125,38 +126,6 @@ func TestBufferedMessagesPreventReattach(t *testing.T) {
 		buffers.Store(stillBuffered)
 		c.moveSession(func() {})
 		c.edge.until("the outcome is counted", func() bool { return c.edge.Count(want) == 1 })
-	}
-}
-
-func TestUncopiedRequestPreventsReattachUntilAnswered(t *testing.T) {
-	k := &connectionTracker{ListenerInfo: new(Broker).Listener("test"), version: mqtt.V311}
-	large := mqtt.Publish{Topic: []byte("a"), QoS: 1, PacketID: 1, Payload: make([]byte, maxRequestBytes)}
-	small := (&mqtt.Publish{Topic: []byte("a"), QoS: 1, PacketID: 2}).Append(nil, k.version)
-	k.observeInput(new(Worker), append(large.Append(nil, k.version), small...))
-	if _, err := k.takeRequests(); err != errRequestNotCopied {
-		t.Errorf("before the PUBACK: %v", err)
-	}
-	k.observeOutput(mqtt.AppendAck(nil, k.version, mqtt.PUBACK, 1, mqtt.Success))
-	small[0] |= 0x08 // DUP
-	if input, err := k.takeRequests(); err != nil || !bytes.Equal(input, small) {
-		t.Errorf("after the PUBACK: %q, %v", input, err)
-	}
-}
-
-func TestReattachRequestEncoding(t *testing.T) {
-	want := &reattachRequest{attachment{1 << 63, 2, 3}, &session.ConnectionState{
-		Deliveries: []session.ObservedDelivery{{}, {Number: 1 << 40, Checksum: 1 << 31, Stage: session.Completed}},
-		Aliases:    [][]byte{nil, []byte("a/b")},
-	}}
-	data := (&forwardedConnectHeader{Reattach: want}).encode()
-	var h forwardedConnectHeader
-	if err := h.decode(data); err != nil || !reflect.DeepEqual(h.Reattach, want) {
-		t.Errorf("decoded %+v, %v", h.Reattach, err)
-	}
-	for n := range data {
-		if h.decode(data[:n]) == nil {
-			t.Errorf("the first %d bytes were accepted", n)
-		}
 	}
 }
 

@@ -6,6 +6,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/broker/proxy"
+
 	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/platform/fairshare"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
@@ -252,6 +254,6 @@ func (b *Broker) ApplyAccessVersion(version uint64, apply func() error) error {
 // reportAccessVersion tells the proxying node which access version has denied an operation.
 func (c *Connection) reportAccessVersion(w *Worker) {
 	if c.tracking == trackedByProxy {
-		sendBytes(w.turn, c.conn, binary.LittleEndian.AppendUint64([]byte{proxyAccessVersion}, c.b.accessVersions.seen.Load()))
+		sendBytes(w.turn, c.conn, binary.LittleEndian.AppendUint64([]byte{proxy.FrameAccessVersion}, c.b.accessVersions.seen.Load()))
 	}
 }

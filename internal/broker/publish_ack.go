@@ -6,6 +6,8 @@ import (
 	"strconv"
 	"sync/atomic"
 
+	"github.com/millrace-mq/millrace/internal/broker/proxy"
+
 	"github.com/millrace-mq/millrace/internal/broker/insight"
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
@@ -473,7 +475,7 @@ func (c *Connection) failSoon(err error) {
 func (c *Connection) answerPublish(w *Worker, kind mqtt.Type, id uint16, v session.PublishAck) {
 	s := &w.emitFor.sess
 	if c.tracking != untracked && w.b.peers.BuffersForLivePeer() {
-		c.reportBuffering(w.turn, proxyBuffering)
+		c.reportBuffering(w.turn, proxy.FrameBuffering)
 	}
 	if w.traced() {
 		w.tracePublishAck(c, id, v)

@@ -7,6 +7,8 @@ import (
 	"net"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/broker/proxy"
+
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 )
@@ -100,7 +102,7 @@ func (c *Connection) forwardToOwner(w *Worker, pending *pendingConnect) bool {
 	c.conn.SetAlarm(forwardTimeout + connectGracePeriod)
 	j := &forwardedConnect{l: c, connect: own, shard: shard, probe: probe, tracker: c.rare.tracker}
 	if j.tracker == nil && b.canTrack(own) {
-		j.tracker = c.newTracker(own, c.rare.peer)
+		j.tracker = newTracker(c, own, c.rare.peer)
 	}
 	patience := forwardTimeout
 	if probe && p.CleanStart {
@@ -224,14 +226,14 @@ func (b *Broker) decodeIdentity(data []byte) (*ClientIdentity, error) {
 // encodeHeader encodes the client's identity and CONNECT for the node that owns its session.
 func (f *forwardedConnect) encodeHeader() (hello []byte, err error) {
 	c := f.connect
-	v := forwardedConnectHeader{
+	v := proxy.Header{
 		Assigned: c.assigned, Step: c.step, HasWill: c.packet.HasWill, Tracks: f.tracker != nil, Reattach: c.reattach, Connect: c.body,
-		Discards: f.probe, AccessVersion: c.accessVersion, Refusal: c.refusal,
+		Discards: f.probe, AccessVersion: c.accessVersion, Refusal: asRefusal(c.refusal),
 	}
 	if v.Peer, err = f.l.b.encodeIdentity(f.l.ensureRare().peer); err != nil {
 		return nil, err
 	}
-	if hello = v.encode(); len(hello) > netpoll.MaxMuxFrame {
+	if hello = v.Encode(); len(hello) > netpoll.MaxMuxFrame {
 		return nil, errLongConnect
 	}
 	return hello, nil

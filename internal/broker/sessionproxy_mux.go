@@ -8,6 +8,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/broker/proxy"
+
 	"github.com/millrace-mq/millrace/internal/platform/wire"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
@@ -43,7 +45,7 @@ const (
 	// identifier, with a uvarint length prefix, followed by the server reference.
 	muxDrainClient = 6
 	// muxRevokeClient reports that the proxying node refuses a client. The body holds the number of
-	// the client's stream as a uint32, followed by the refusal; see appendRefusal.
+	// the client's stream as a uint32, followed by the refusal; see proxy.AppendRefusal.
 	muxRevokeClient = 7
 )
 
@@ -320,7 +322,7 @@ func (s *muxServer) HandleControl(t *netpoll.Turn, what []byte) {
 	}
 	if len(what) > muxHeaderSize && what[0] == muxRevokeClient {
 		if c, ok := s.mux.Stream(binary.LittleEndian.Uint32(what[1:])).(forwardedClient); ok {
-			c.revoke(s.b.worker(t), decodeRefusal(&wire.Decoder{Rest: what[muxHeaderSize:]}))
+			c.revoke(s.b.worker(t), proxy.DecodeRefusal(&wire.Decoder{Rest: what[muxHeaderSize:]}))
 		}
 		return
 	}
@@ -361,14 +363,17 @@ func (s *muxServer) Closed(*netpoll.Turn) {}
 // has authenticated.
 func (s *muxServer) Opened(c *netpoll.Conn, hello []byte) netpoll.Handler {
 	b := s.b
-	var v forwardedConnectHeader
-	err := v.decode(hello)
+	var v proxy.Header
+	err := v.Decode(hello)
 	packet := new(mqtt.Connect)
 	if err == nil {
 		err = packet.Decode(v.Connect)
 	}
-	pending := &pendingConnect{packet: packet, body: v.Connect, assigned: v.Assigned, step: v.Step, refusal: v.Refusal, accessVersion: v.AccessVersion, hold: connectPaused, origin: fromProxy}
+	pending := &pendingConnect{packet: packet, body: v.Connect, assigned: v.Assigned, step: v.Step, accessVersion: v.AccessVersion, hold: connectPaused, origin: fromProxy}
 	packet.HasWill, pending.reattach, pending.discards = v.HasWill, v.Reattach, v.Discards
+	if v.Refusal != nil {
+		pending.refusal = v.Refusal
+	}
 	if v.Tracks {
 		pending.origin = fromTrackingProxy
 	}

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"io"
 
+	"github.com/millrace-mq/millrace/internal/broker/proxy"
+
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -28,8 +30,8 @@ type proxiedConnection struct {
 	// client.
 	streaming int
 	confirmed bool // the owner's first byte has arrived
-	attached  bool // the owner has sent proxyAttached
-	pausing   bool // the owner has sent proxyPause
+	attached  bool // the owner has sent proxy.FrameAttached
+	pausing   bool // the owner has sent proxy.FramePause
 	draining  bool // close the connection instead of reattaching it; see Broker.Drain
 	revoked   bool // a review on this node has refused the client, whose input is no longer read
 	moved     bool // the stream closes because the session has another owner
@@ -51,15 +53,17 @@ type proxyDownstream proxiedConnection
 // Data forwards the client's input to the owner. It forwards even an incomplete packet, because the
 // owner checks the packet's size and counts the bytes as keep alive activity.
 func (d *proxyDownstream) Data(t *netpoll.Turn, b []byte) (used int, err error) {
-	if d.tracker != nil && d.tracker.leaving && len(b) == 0 {
+	if d.tracker.isLeaving() && len(b) == 0 {
 		return 0, nil
 	}
-	if d.revoked || d.tracker != nil && d.tracker.leaving || d.upstream.Backlog() >= proxyBacklog || d.pausing && d.partialInput == 0 {
+	if d.revoked || d.tracker.isLeaving() || d.upstream.Backlog() >= proxyBacklog || d.pausing && d.partialInput == 0 {
 		d.client.Pause() // resumed by proxyUpstream.Drained, or after reattachment
 		return 0, nil
 	}
-	used = d.trackInput(d.b.worker(t), b)
-	if d.tracker != nil && d.tracker.leaving {
+	if used = len(b); d.tracker != nil {
+		used = d.tracker.ObserveStream(b, d.b.worker(t).trackerOptions())
+	}
+	if d.tracker.isLeaving() {
 		// The client has sent DISCONNECT. Keep the socket open until a session owner has received
 		// that packet, because otherwise the will would be published. Call LookAhead rather than
 		// Pause, because LookAhead keeps the socket open even if the client closes its side.
@@ -77,31 +81,11 @@ func (d *proxyDownstream) Data(t *netpoll.Turn, b []byte) (used int, err error) 
 	return used, nil
 }
 
-// trackInput passes the complete packets in b to the connection's tracker and returns their total
-// size. If the proxy does not need to know the packet boundaries, it returns len(b).
-func (d *proxyDownstream) trackInput(w *Worker, b []byte) (used int) {
-	if d.tracker == nil || d.tracker.ended {
-		return len(b)
-	}
-	for {
-		h, ok, err := mqtt.ParseHeader(b[used:])
-		if err != nil { // the owner rejects the packet
-			d.tracker.ended = true
-			return len(b)
-		}
-		if !ok || int(h.Len()) > len(b)-used {
-			d.tracker.observeInput(w, b[:used])
-			return used
-		}
-		used += int(h.Len())
-	}
-}
-
 // confirmPause stops reading from the client and notifies the owner.
 func (d *proxyDownstream) confirmPause(t *netpoll.Turn) {
 	d.client.Pause()
 	d.client.HoldClose() // see Connection.pauseForMove
-	sendBytes(t, d.upstream, []byte{proxyPause})
+	sendBytes(t, d.upstream, []byte{proxy.FramePause})
 }
 
 func (d *proxyDownstream) Drained(*netpoll.Turn) { d.upstream.Resume() }
@@ -199,25 +183,25 @@ func (r *proxiedReview) RunTask(t *netpoll.Turn) {
 	r.client.HoldClose()
 	r.client.SetAlarm(forwardTimeout)
 	request := binary.LittleEndian.AppendUint32([]byte{muxRevokeClient}, r.upstream.StreamNumber())
-	r.upstream.Mux().SendControl(t, appendRefusal(request, err))
+	r.upstream.Mux().SendControl(t, proxy.AppendRefusal(request, asRefusal(err)))
 }
 
 // handleOutput handles the packet or proxy frame at the start of b, and returns the number of bytes
 // consumed. That is 0 if it needs more data.
 func (u *proxyUpstream) handleOutput(t *netpoll.Turn, b []byte) (int, error) {
 	if u.streaming == 0 {
-		if kind := int(b[0]); kind > 0 && kind < len(proxyFrameSizes) {
-			if len(b) < proxyFrameSizes[kind] {
+		if kind := int(b[0]); kind > 0 && kind < len(proxy.FrameSizes) {
+			if len(b) < proxy.FrameSizes[kind] {
 				return 0, nil
 			}
-			return proxyFrameSizes[kind], u.handleFrame(t, b)
+			return proxy.FrameSizes[kind], u.handleFrame(t, b)
 		}
 		h, ok, err := mqtt.ParseHeader(b)
 		if !ok || len(b) < min(int(h.Len()), streamFrom) {
 			return 0, err
 		}
 		u.streaming = int(h.Len())
-		u.tracker.observeOutput(b[:min(len(b), u.streaming)])
+		u.tracker.ObserveOutput(b[:min(len(b), u.streaming)])
 	}
 	n := min(len(b), u.streaming)
 	u.streaming -= n
@@ -228,28 +212,28 @@ func (u *proxyUpstream) handleOutput(t *netpoll.Turn, b []byte) (int, error) {
 // handleFrame handles a proxy frame. It returns io.EOF if the frame ends the stream.
 func (u *proxyUpstream) handleFrame(t *netpoll.Turn, frame []byte) error {
 	switch frame[0] {
-	case proxyAttached:
-		a, restored := decodeAttached(frame)
-		u.tracker.attachment, u.attached = a, true
+	case proxy.FrameAttached:
+		a, restored := proxy.DecodeAttached(frame)
+		u.tracker.Attachment, u.attached = a, true
 		if u.forwarded != nil {
-			u.tracker.state.ForgetNumbersAbove(restored)
+			u.tracker.ForgetNumbersAbove(restored)
 			u.b.worker(t).finishReattach(u.forwarded.l)
 			u.adoptClient(t)
 		}
-	case proxyDescription:
-		u.tracker.observeDescription(decodeDescription(frame))
-	case proxyBuffering, proxyFlushed:
-		u.tracker.observeBuffering(t.Awake(), frame[0])
-	case proxyAccessVersion:
+	case proxy.FrameDescription:
+		u.tracker.ObserveDescription(proxy.DecodeDescription(frame))
+	case proxy.FrameBuffering, proxy.FrameFlushed:
+		u.tracker.ObserveBuffering(t.Awake(), frame[0])
+	case proxy.FrameAccessVersion:
 		u.b.accessVersions.observe(binary.LittleEndian.Uint64(frame[1:]))
-	case proxyPause:
+	case proxy.FramePause:
 		if u.pausing = true; u.partialInput == 0 {
 			(*proxyDownstream)(u).confirmPause(t)
 		}
-	case proxyMoved:
+	case proxy.FrameMoved:
 		u.moved = true
 		return io.EOF
-	case proxyRefused:
+	case proxy.FrameRefused:
 		if u.forwarded != nil {
 			u.endForwarding()
 		}
@@ -259,7 +243,7 @@ func (u *proxyUpstream) handleFrame(t *netpoll.Turn, frame []byte) error {
 }
 
 func (u *proxyUpstream) Drained(*netpoll.Turn) {
-	if u.forwarded == nil && u.client != nil && !u.revoked && (u.tracker == nil || !u.tracker.leaving) {
+	if u.forwarded == nil && u.client != nil && !u.revoked && !u.tracker.isLeaving() {
 		u.client.Resume()
 	}
 }

@@ -1,4 +1,4 @@
-package broker
+package proxy
 
 import (
 	"bytes"
@@ -11,19 +11,15 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// connectionTracker holds the state needed to reattach a connection when its session moves to
+// Tracker holds the state needed to reattach a connection when its session moves to
 // another node. The tracker lives on the node that has the client's socket, and observes the
 // packets in both directions. See docs/design/reattach.md.
 //
-// The observe methods are safe for concurrent use. Only the connection's event loop may use the
-// fields above mu.
-type connectionTracker struct {
-	*ListenerInfo
-	clientID, user string
-	identity       *ClientIdentity // nil if Connection.newIdentity can rebuild it
-	connect        []byte          // body of the CONNECT that reattaches the connection
-	attachment                     // the token is 0 until an owner has stored it
-	version        mqtt.Version
+// The Observe methods are safe for concurrent use. Only the connection's event loop may call the
+// others, and use the exported fields.
+type Tracker struct {
+	Version    mqtt.Version
+	Attachment Attachment // the token is 0 until an owner has stored it
 
 	mu           sync.Mutex
 	ended        bool  // the session owner is closing the connection, or will after a bad packet
@@ -36,11 +32,11 @@ type connectionTracker struct {
 	state        session.ConnectionState
 }
 
-// attachment identifies the link between a connection and its session.
-type attachment struct {
-	token  uint64 // random and not 0; stored as session.Snapshot.Token
-	term   uint64 // Raft term of the owner
-	limits uint32 // see session.Limits.DigestAnnounced
+// Attachment identifies the link between a connection and its session.
+type Attachment struct {
+	Token  uint64 // random and not 0; stored as session.Snapshot.Token
+	Term   uint64 // Raft term of the owner
+	Limits uint32 // see session.Limits.DigestAnnounced
 }
 
 // unansweredRequest is a packet from the client that has not been answered yet. If the session
@@ -55,19 +51,6 @@ type unansweredRequest struct {
 // connection.
 const maxRequestBytes = 1 << 20
 
-// newTracker returns a tracker for the connection. identity may be nil.
-func (c *Connection) newTracker(pending *pendingConnect, identity *ClientIdentity) *connectionTracker {
-	p := *pending.packet
-	p.ClientID, p.CleanStart, p.HasWill, p.HasUsername, p.HasPassword = []byte(pending.id()), false, false, false, false
-	packet := p.Append(nil, c.version)
-	h, _, _ := mqtt.ParseHeader(packet)
-	k := &connectionTracker{ListenerInfo: c.ListenerInfo, clientID: pending.id(), user: c.ensureRare().user, connect: packet[h.Size:], version: c.version}
-	if identity != nil && needsIdentity(identity) {
-		k.identity = identity
-	}
-	return k
-}
-
 // readPacketID returns the packet identifier from a packet's body, or 0 if the body is too short.
 // The packet must be of a kind that has an identifier.
 func readPacketID(h mqtt.Header, body []byte) uint16 {
@@ -81,29 +64,55 @@ func readPacketID(h mqtt.Header, body []byte) uint16 {
 	return binary.BigEndian.Uint16(body[at:])
 }
 
-// observeInput records complete packets from the client. It must be called before the session's
+// InputOptions are the circumstances in which a Tracker observes input.
+type InputOptions struct {
+	Scratch       *mqtt.Publish
+	MaxTopicAlias int
+	// SavesMemory keeps packets from being copied. The connection then cannot be reattached until
+	// they are answered.
+	SavesMemory bool
+}
+
+// IsLeaving reports whether the client has sent DISCONNECT.
+func (k *Tracker) IsLeaving() bool { return k.leaving }
+
+// ObserveStream is like ObserveInput for input that may end with an incomplete packet. It returns
+// the size of the complete packets, or len(b) if their boundaries no longer matter.
+func (k *Tracker) ObserveStream(b []byte, o InputOptions) (used int) {
+	for !k.ended {
+		h, ok, err := mqtt.ParseHeader(b[used:])
+		if k.ended = err != nil; !k.ended && (!ok || int(h.Len()) > len(b)-used) {
+			k.ObserveInput(b[:used], o)
+			return used
+		}
+		used += int(h.Len())
+	}
+	return len(b) // the owner rejects a malformed packet
+}
+
+// ObserveInput records complete packets from the client. It must be called before the session's
 // owner can respond to those packets.
-func (k *connectionTracker) observeInput(w *Worker, b []byte) {
+func (k *Tracker) ObserveInput(b []byte, o InputOptions) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	for len(b) > 0 {
 		h, _, _ := mqtt.ParseHeader(b)
-		k.recordInput(w, h, b[:h.Len()])
+		k.recordInput(&o, h, b[:h.Len()])
 		b = b[h.Len():]
 	}
 }
 
-func (k *connectionTracker) recordInput(w *Worker, h mqtt.Header, packet []byte) {
+func (k *Tracker) recordInput(o *InputOptions, h mqtt.Header, packet []byte) {
 	body := packet[h.Size:]
 	id := readPacketID(h, body)
 	rejected := len(body) > 2 && mqtt.ReasonCode(body[2]).IsError() // for acknowledgements
 	switch h.Type {
 	case mqtt.PUBLISH:
-		switch packet = k.resolveAlias(&w.trackedPublish, h, packet); h.Flags >> 1 & 3 {
+		switch packet = k.resolveAlias(o, h, packet); h.Flags >> 1 & 3 {
 		case 1:
-			k.addRequest(packet, id, mqtt.PUBACK)
+			k.addRequest(o, packet, id, mqtt.PUBACK)
 		case 2:
-			k.addRequest(packet, id, mqtt.PUBREC)
+			k.addRequest(o, packet, id, mqtt.PUBREC)
 		}
 	case mqtt.PUBACK:
 		k.completeDelivery(id, session.OpenQoS1, rejected)
@@ -111,21 +120,21 @@ func (k *connectionTracker) recordInput(w *Worker, h mqtt.Header, packet []byte)
 		if rejected {
 			k.completeDelivery(id, session.OpenQoS2, true)
 		} else {
-			k.addRequest(packet, id, mqtt.PUBREL)
+			k.addRequest(o, packet, id, mqtt.PUBREL)
 		}
 	case mqtt.PUBREL:
-		k.addRequest(packet, id, mqtt.PUBCOMP)
+		k.addRequest(o, packet, id, mqtt.PUBCOMP)
 	case mqtt.PUBCOMP:
 		k.completeDelivery(id, session.OpenQoS2, false)
 	case mqtt.SUBSCRIBE:
-		k.addRequest(packet, id, mqtt.SUBACK)
+		k.addRequest(o, packet, id, mqtt.SUBACK)
 	case mqtt.UNSUBSCRIBE:
-		k.addRequest(packet, id, mqtt.UNSUBACK)
+		k.addRequest(o, packet, id, mqtt.UNSUBACK)
 	case mqtt.PINGREQ:
 		k.pings++
 	case mqtt.DISCONNECT: // answered by the end of the stream
 		k.leaving = true
-		k.addRequest(packet, 0, mqtt.DISCONNECT)
+		k.addRequest(o, packet, 0, mqtt.DISCONNECT)
 	default:
 		k.ended = true
 	}
@@ -133,13 +142,14 @@ func (k *connectionTracker) recordInput(w *Worker, h mqtt.Header, packet []byte)
 
 // resolveAlias records the topic alias of a PUBLISH, if it has one. For QoS 1 and 2, it returns the
 // packet with its full topic, because the client may remap the alias before the session's next
-// owner processes the packet again. p is scratch space.
-func (k *connectionTracker) resolveAlias(p *mqtt.Publish, h mqtt.Header, packet []byte) []byte {
-	if k.version != mqtt.V5 || p.Decode(k.version, h.Flags, packet[h.Size:]) != nil || !p.Properties.Has.Contains(mqtt.PropTopicAlias) {
+// owner processes the packet again.
+func (k *Tracker) resolveAlias(o *InputOptions, h mqtt.Header, packet []byte) []byte {
+	p := o.Scratch
+	if k.Version != mqtt.V5 || p.Decode(k.Version, h.Flags, packet[h.Size:]) != nil || !p.Properties.Has.Contains(mqtt.PropTopicAlias) {
 		return packet
 	}
 	n, aliases := int(p.Properties.TopicAlias), k.state.Aliases
-	if n == 0 || n > len(aliases) && n > int(k.b.limits.Load().Session.TopicAliasMaximum) {
+	if n == 0 || n > len(aliases) && n > o.MaxTopicAlias {
 		k.ended = true
 		return packet
 	}
@@ -154,20 +164,20 @@ func (k *connectionTracker) resolveAlias(p *mqtt.Publish, h mqtt.Header, packet 
 		return packet
 	}
 	p.Topic, p.Properties.Has = aliases[n-1], p.Properties.Has.Without(mqtt.PropTopicAlias)
-	return p.Append(nil, k.version)
+	return p.Append(nil, k.Version)
 }
 
-func (k *connectionTracker) addRequest(packet []byte, id uint16, answer mqtt.Type) {
+func (k *Tracker) addRequest(o *InputOptions, packet []byte, id uint16, answer mqtt.Type) {
 	r := unansweredRequest{id: id, answer: answer}
-	if size := k.requestBytes + len(packet); size <= maxRequestBytes && !k.b.memoryPressure.Load() {
+	if size := k.requestBytes + len(packet); size <= maxRequestBytes && !o.SavesMemory {
 		r.packet, k.requestBytes = bytes.Clone(packet), size
 	}
 	k.requests = append(k.requests, r)
 }
 
-// removeLastRequest undoes observeInput for the most recent QoS 1 or 2 PUBLISH. It is called if
+// RemoveLastRequest undoes ObserveInput for the most recent QoS 1 or 2 PUBLISH. It is called if
 // that packet is left in the input, to be parsed again later.
-func (k *connectionTracker) removeLastRequest() {
+func (k *Tracker) RemoveLastRequest() {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.removeRequest(len(k.requests) - 1)
@@ -176,7 +186,7 @@ func (k *connectionTracker) removeLastRequest() {
 // removeRequest removes the request at index i, if i is not negative. It closes the gap by shifting
 // the earlier requests. Usually there are no earlier requests, because most requests are answered
 // in order.
-func (k *connectionTracker) removeRequest(i int) {
+func (k *Tracker) removeRequest(i int) {
 	if i < 0 {
 		return
 	}
@@ -188,7 +198,7 @@ func (k *connectionTracker) removeRequest(i int) {
 	}
 }
 
-func (k *connectionTracker) completeDelivery(id uint16, from session.DeliveryStage, rejected bool) {
+func (k *Tracker) completeDelivery(id uint16, from session.DeliveryStage, rejected bool) {
 	if id == 0 || int(id) > len(k.state.Deliveries) || k.state.Deliveries[id-1].Stage != from {
 		return
 	}
@@ -198,9 +208,9 @@ func (k *connectionTracker) completeDelivery(id uint16, from session.DeliverySta
 	}
 }
 
-// observeDescription records d, which identifies the message in the next QoS 1 PUBLISH that is sent
+// ObserveDescription records d, which identifies the message in the next QoS 1 PUBLISH that is sent
 // to the client.
-func (k *connectionTracker) observeDescription(d session.ObservedDelivery) {
+func (k *Tracker) ObserveDescription(d session.ObservedDelivery) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.next = d
@@ -212,20 +222,20 @@ func (k *connectionTracker) observeDescription(d session.ObservedDelivery) {
 // destination dead.
 const bufferingTime = 5000
 
-// observeBuffering records a frame of the given kind from the session's owner. A proxyBuffering
+// ObserveBuffering records a frame of the given kind from the session's owner. A FrameBuffering
 // frame prevents reattachment for bufferingTime, because reattaching could reorder messages. A
-// proxyFlushed frame allows it again. The "now" argument is the current awake time.
-func (k *connectionTracker) observeBuffering(now int64, kind byte) {
+// FrameFlushed frame allows it again. The "now" argument is the current awake time.
+func (k *Tracker) ObserveBuffering(now int64, kind byte) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if k.pinnedUntil = 0; kind == proxyBuffering {
+	if k.pinnedUntil = 0; kind == FrameBuffering {
 		k.pinnedUntil = now + bufferingTime
 	}
 }
 
-// observeOutput records packets that are sent to the client. It must be called before the client
+// ObserveOutput records packets that are sent to the client. It must be called before the client
 // can respond to those packets. The last packet in b may be truncated after its packet identifier.
-func (k *connectionTracker) observeOutput(b []byte) {
+func (k *Tracker) ObserveOutput(b []byte) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	for len(b) > 0 {
@@ -236,7 +246,7 @@ func (k *connectionTracker) observeOutput(b []byte) {
 	}
 }
 
-func (k *connectionTracker) recordOutput(h mqtt.Header, id uint16) {
+func (k *Tracker) recordOutput(h mqtt.Header, id uint16) {
 	switch h.Type {
 	case mqtt.PUBLISH:
 		switch h.Flags >> 1 & 3 {
@@ -259,7 +269,7 @@ func (k *connectionTracker) recordOutput(h mqtt.Header, id uint16) {
 	}
 }
 
-func (k *connectionTracker) openDelivery(id uint16, d session.ObservedDelivery) {
+func (k *Tracker) openDelivery(id uint16, d session.ObservedDelivery) {
 	if missing := int(id) - len(k.state.Deliveries); missing > 0 {
 		k.state.Deliveries = append(k.state.Deliveries, make([]session.ObservedDelivery, missing)...)
 	}
@@ -268,19 +278,24 @@ func (k *connectionTracker) openDelivery(id uint16, d session.ObservedDelivery) 
 
 var (
 	errConnectionEnding = errors.New("the connection was already closing")
+	errMayReorder       = errors.New("messages could be reordered: the node that previously owned the session may still be waiting to forward this client's messages to an unreachable node")
 	errRequestNotCopied = errors.New("the client's unanswered packets could not be resent to the session's new node because they were too large to buffer")
 )
 
-// takeRequests removes the unanswered packets and returns them as input for the next owner.
-func (k *connectionTracker) takeRequests() ([]byte, error) {
+// TakeRequests removes the unanswered packets and returns them as input for the next owner. It
+// returns an error if the connection cannot be reattached at the awake time now.
+func (k *Tracker) TakeRequests(now int64) ([]byte, error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
+	if now < k.pinnedUntil {
+		return nil, errMayReorder
+	}
 	if k.ended {
 		return nil, errConnectionEnding
 	}
 	var input []byte
 	for ; k.pings > 0; k.pings-- {
-		input = (*mqtt.Pingreq)(nil).Append(input, k.version)
+		input = (*mqtt.Pingreq)(nil).Append(input, k.Version)
 	}
 	for _, r := range k.requests {
 		if r.packet == nil {
@@ -295,3 +310,16 @@ func (k *connectionTracker) takeRequests() ([]byte, error) {
 	k.requests, k.requestBytes, k.pings, k.leaving, k.next = nil, 0, 0, false, session.ObservedDelivery{}
 	return input, nil
 }
+
+// ReattachRequest asks a session's owner to attach an established connection.
+type ReattachRequest struct {
+	Attachment
+	State *session.ConnectionState
+}
+
+// NewRequest returns the request that reattaches the connection. It shares the tracker's state.
+func (k *Tracker) NewRequest() *ReattachRequest { return &ReattachRequest{k.Attachment, &k.state} }
+
+// ForgetNumbersAbove is called when a new owner has restored the messages up to the given number;
+// see session.ConnectionState.ForgetNumbersAbove.
+func (k *Tracker) ForgetNumbersAbove(restored uint64) { k.state.ForgetNumbersAbove(restored) }

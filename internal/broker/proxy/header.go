@@ -1,4 +1,4 @@
-package broker
+package proxy
 
 import (
 	"encoding/binary"
@@ -10,22 +10,22 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// forwardedConnectHeader is the first message on a proxy stream. It carries a CONNECT that the
+// Header is the first message on a proxy stream. It carries a CONNECT that the
 // proxying node has authenticated.
-type forwardedConnectHeader struct {
-	Peer          []byte           // client identity, encoded by IdentityCodec
+type Header struct {
+	Peer          []byte           // client identity, encoded by broker.IdentityCodec
 	Assigned      string           // client identifier assigned by the proxying node, if any
 	Step          session.AuthStep // last step of enhanced authentication, if any
 	HasWill       bool             // false if there is no will or the proxying node discarded it
 	Tracks        bool             // whether the proxying node expects proxy frames
 	Discards      bool             // whether the owner should only discard the stored session
-	AccessVersion uint64           // see pendingConnect.accessVersion
-	Refusal       error            // why the proxy refuses a reattaching client, or nil
-	Reattach      *reattachRequest // nil for a new connection
+	AccessVersion uint64           // version of users and ACL rules that the owner must have
+	Refusal       *mqtt.Error      // why the proxy refuses a reattaching client, or nil
+	Reattach      *ReattachRequest // nil for a new connection
 	Connect       []byte           // the CONNECT packet without its fixed header
 }
 
-// Flags of an encoded forwardedConnectHeader.
+// Flags of an encoded Header.
 const (
 	helloHasWill = 1 << iota
 	helloStepDone
@@ -37,11 +37,11 @@ const (
 
 var errHello = errors.New("malformed forwarded CONNECT header")
 
-// encode returns the header in the following format. The strings have a uvarint length prefix.
+// Encode returns the header in the following format. The strings have a uvarint length prefix.
 //
 //	flags u8 | Peer | Assigned | Step.Method | Step.Data | AccessVersion uvarint |
 //	optional Refusal | optional Reattach | Connect
-func (h *forwardedConnectHeader) encode() []byte {
+func (h *Header) Encode() []byte {
 	b := make([]byte, 1, 16+len(h.Peer)+len(h.Assigned)+len(h.Step.Method)+len(h.Step.Data)+len(h.Connect))
 	if h.HasWill {
 		b[0] |= helloHasWill
@@ -54,7 +54,7 @@ func (h *forwardedConnectHeader) encode() []byte {
 	b = binary.AppendUvarint(b, h.AccessVersion)
 	if h.Refusal != nil {
 		b[0] |= helloRefusal
-		b = appendRefusal(b, h.Refusal)
+		b = AppendRefusal(b, h.Refusal)
 	}
 	if h.Tracks {
 		b[0] |= helloTracks
@@ -69,8 +69,8 @@ func (h *forwardedConnectHeader) encode() []byte {
 	return append(b, h.Connect...)
 }
 
-// decode parses the result of encode. The Peer field aliases b.
-func (h *forwardedConnectHeader) decode(b []byte) error {
+// Decode parses the result of Encode. The Peer field aliases b.
+func (h *Header) Decode(b []byte) error {
 	if len(b) == 0 {
 		return errHello
 	}
@@ -79,7 +79,7 @@ func (h *forwardedConnectHeader) decode(b []byte) error {
 	r := wire.Decoder{Rest: b[1:]}
 	h.Peer, h.Assigned, h.Step.Method, h.Step.Data = r.Bytes(), r.Text(), r.Text(), append([]byte(nil), r.Bytes()...)
 	if h.AccessVersion = r.Uvarint(); b[0]&helloRefusal != 0 {
-		h.Refusal = decodeRefusal(&r)
+		h.Refusal = DecodeRefusal(&r)
 	}
 	if b[0]&helloReattach != 0 {
 		h.Reattach = decodeReattachRequest(&r)
@@ -90,13 +90,13 @@ func (h *forwardedConnectHeader) decode(b []byte) error {
 	return nil
 }
 
-// appendRefusal appends the one-byte reason code and the length-prefixed reason of an error.
-func appendRefusal(b []byte, refusal error) []byte {
-	code, reason := codeAndReason(refusal)
-	return wire.AppendBytes(append(b, byte(code)), reason)
+// AppendRefusal appends the one-byte reason code and the length-prefixed reason of an error.
+func AppendRefusal(b []byte, refusal *mqtt.Error) []byte {
+	return wire.AppendBytes(append(b, byte(refusal.Code)), refusal.Reason)
 }
 
-func decodeRefusal(r *wire.Decoder) error {
+// DecodeRefusal reads the result of AppendRefusal.
+func DecodeRefusal(r *wire.Decoder) *mqtt.Error {
 	return &mqtt.Error{Code: mqtt.ReasonCode(r.Byte()), Reason: r.Text()}
 }
 
@@ -106,20 +106,20 @@ func decodeRefusal(r *wire.Decoder) error {
 //	attachment
 //	number of deliveries | for each: stage | message number | checksum
 //	number of topic aliases | for each: length-prefixed topic
-func appendReattachRequest(b []byte, r *reattachRequest) []byte {
-	b = binary.AppendUvarint(appendAttachment(b, r.attachment), uint64(len(r.state.Deliveries)))
-	for _, d := range r.state.Deliveries {
+func appendReattachRequest(b []byte, r *ReattachRequest) []byte {
+	b = binary.AppendUvarint(appendAttachment(b, r.Attachment), uint64(len(r.State.Deliveries)))
+	for _, d := range r.State.Deliveries {
 		b = binary.AppendUvarint(binary.AppendUvarint(append(b, byte(d.Stage)), d.Number), uint64(d.Checksum))
 	}
-	b = binary.AppendUvarint(b, uint64(len(r.state.Aliases)))
-	for _, topic := range r.state.Aliases {
+	b = binary.AppendUvarint(b, uint64(len(r.State.Aliases)))
+	for _, topic := range r.State.Aliases {
 		b = wire.AppendBytes(b, topic)
 	}
 	return b
 }
 
 // decodeReattachRequest reads the result of appendReattachRequest. It sets r.Bad on an error.
-func decodeReattachRequest(r *wire.Decoder) *reattachRequest {
+func decodeReattachRequest(r *wire.Decoder) *ReattachRequest {
 	head, state := r.Take(attachmentSize), new(session.ConnectionState)
 	for n := r.Limited(math.MaxUint16); n > 0 && !r.Bad; n-- {
 		stage := session.DeliveryStage(r.Limited(uint64(session.Completed)))
@@ -132,6 +132,6 @@ func decodeReattachRequest(r *wire.Decoder) *reattachRequest {
 		return nil
 	}
 	a := decodeAttachment(head)
-	r.Check(a.token != 0)
-	return &reattachRequest{a, state}
+	r.Check(a.Token != 0)
+	return &ReattachRequest{a, state}
 }
