@@ -87,14 +87,14 @@ type deniedError string
 func (d deniedError) Error() string { return "denied: " + string(d) }
 
 // evaluate tests the operation against the ACL rules. It returns the text to print if the operation
-// is allowed, and a deniedError if it is denied. The told parameter is true if the user selected a
-// node with --admin.
-func (t *accessTestOptions) evaluate(ctx context.Context, told bool) (string, error) {
+// is allowed, and a deniedError if it is denied. The explicit parameter is true if the user
+// selected a node with --admin.
+func (t *accessTestOptions) evaluate(ctx context.Context, explicit bool) (string, error) {
 	var err error
 	if t.Client.Address, err = netip.ParseAddr(t.from); err != nil {
 		return "", fmt.Errorf("invalid --address %s: must be an IP address, such as 10.0.0.7", t.from)
 	}
-	users, file, err := t.locateFiles(ctx, told)
+	users, file, err := t.locateFiles(ctx, explicit)
 	if err != nil {
 		return "", err
 	}
@@ -115,7 +115,7 @@ func (t *accessTestOptions) evaluate(ctx context.Context, told bool) (string, er
 
 // locateFiles returns the paths of the password file and the ACL file. It takes them from the flags
 // and the configuration if possible, and otherwise queries the running node.
-func (t *accessTestOptions) locateFiles(ctx context.Context, told bool) (users, file string, err error) {
+func (t *accessTestOptions) locateFiles(ctx context.Context, explicit bool) (users, file string, err error) {
 	conf, err := t.load()
 	if err != nil {
 		return "", "", err
@@ -124,10 +124,10 @@ func (t *accessTestOptions) locateFiles(ctx context.Context, told bool) (users, 
 	if t.rules != "" {
 		file = t.rules
 	}
-	if t.rules != "" && !told || t.file != "" || t.data != "" {
+	if t.rules != "" && !explicit || t.file != "" || t.data != "" {
 		return users, file, nil
 	}
-	if !told && os.Getenv("MILLRACE_ADMIN_URL") == "" {
+	if !explicit && os.Getenv("MILLRACE_ADMIN_URL") == "" {
 		t.node.url, t.node.token = dialAddress(conf.Admin.Address), string(conf.Admin.Token)
 	}
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)

@@ -237,11 +237,11 @@ func isQueueTopic(filter string) bool {
 // qosFor returns the QoS to use for a topic or filter. That is the value of --qos, except that
 // queues default to QoS 1. QoS 0 is a poor default for queues: the queue counts a message as
 // consumed even if it never arrives, and a publisher is not notified of a rejection.
-func (cf *connectFlags) qosFor(filter string, said uint8) uint8 {
+func (cf *connectFlags) qosFor(filter string, requested uint8) uint8 {
 	if !cf.flags.Changed("qos") && isQueueTopic(filter) {
 		return 1
 	}
-	return said
+	return requested
 }
 
 // rejectV5Flags returns an error if any of the named MQTT 5 flags is set.

@@ -62,11 +62,11 @@ func (o *demoOptions) run(c *cobra.Command) error {
 	}
 	ctx, stop := interruptible(c)
 	defer stop()
-	told := c.OutOrStdout()
+	progress := c.OutOrStdout()
 	if o.output == "json" {
-		told = io.Discard
+		progress = io.Discard
 	}
-	fmt.Fprintln(told, "Starting three nodes on this machine ...")
+	fmt.Fprintln(progress, "Starting three nodes on this machine ...")
 	d, err := demo.Start(ctx, demo.Options{Program: program, Rate: o.rate, GetJSON: getFromNode})
 	if ctx.Err() != nil && err != nil {
 		return errInterrupted
@@ -77,11 +77,11 @@ func (o *demoOptions) run(c *cobra.Command) error {
 	var report *demo.ScriptReport
 	if o.output == "text" && !c.Flags().Changed("seconds") && isTerminal(c.InOrStdin()) && isTerminal(c.OutOrStdout()) {
 		if err = d.View(ctx); err == nil {
-			fmt.Fprintln(told, "Checking for lost messages ...")
+			fmt.Fprintln(progress, "Checking for lost messages ...")
 			report, err = d.Finish(ctx)
 		}
 	} else {
-		report, err = d.Script(ctx, o.duration, told)
+		report, err = d.Script(ctx, o.duration, progress)
 	}
 	// Both conditions mean that the user interrupted the demo. A signal cancels ctx. The
 	// interactive view reads Ctrl-C as a key press instead of a signal, and then returns

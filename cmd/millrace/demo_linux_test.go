@@ -68,13 +68,13 @@ func TestKilledDemoCleansUp(t *testing.T) {
 	if err := c.Start(); err != nil {
 		t.Fatal(err)
 	}
-	said := make([]byte, 1000)
+	output := make([]byte, 1000)
 	for text := ""; !bytes.Contains([]byte(text), []byte("publishers")); { // all nodes are up
-		n, err := out.Read(said)
+		n, err := out.Read(output)
 		if err != nil {
 			t.Fatalf("%v: %s", err, text)
 		}
-		text += string(said[:n])
+		text += string(output[:n])
 	}
 	// Expect the directory, the demo, the cleanup process and three nodes.
 	if rest := demoLeftovers(t, temporary); len(rest) < 6 {

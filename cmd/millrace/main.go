@@ -24,13 +24,13 @@ func main() {
 // fail prints err and exits with status 1. It exits within a second even if standard error is
 // blocked.
 func fail(err error) {
-	said := make(chan struct{})
+	reported := make(chan struct{})
 	go func() { // exits after the write, or with the process
 		fmt.Fprintln(os.Stderr, "millrace:", err)
-		close(said)
+		close(reported)
 	}()
 	select {
-	case <-said:
+	case <-reported:
 	case <-time.After(time.Second):
 	}
 	os.Exit(1)

@@ -131,18 +131,18 @@ The table truncates long payloads. Use -o json for full payloads and all propert
 	})
 }
 
-// peek prints the messages of a partition, starting at offset. The "most" argument limits the
+// peek prints the messages of a partition, starting at offset. The limit argument limits the
 // number of messages; 0 means no limit. For each page that it fetches, peek calls the "shown"
 // function with the number of messages in the page.
-func (a *adminCommand) peek(name string, partition int, offset uint64, most int, t *textTable, shown func(int)) error {
+func (a *adminCommand) peek(name string, partition int, offset uint64, limit int, t *textTable, shown func(int)) error {
 	const page = 100
 	v := url.Values{"partition": {fmt.Sprint(partition)}, "offset": {fmt.Sprint(offset)}, "limit": {fmt.Sprint(page)}}
-	if most > 0 {
-		v.Set("limit", fmt.Sprint(min(page, most)))
+	if limit > 0 {
+		v.Set("limit", fmt.Sprint(min(page, limit)))
 	}
-	left := most
+	left := limit
 	return eachPage(a.ctx, &a.adminFlags, queuePath(name, "messages"), "offset", v, func(list []admin.Message) (bool, error) {
-		if most > 0 {
+		if limit > 0 {
 			list = list[:min(len(list), left)]
 			left -= len(list)
 		}
@@ -161,7 +161,7 @@ func (a *adminCommand) peek(name string, partition int, offset uint64, most int,
 		if len(rows) > 0 {
 			err = t.write(rows)
 		}
-		return most == 0 || left > 0, err
+		return limit == 0 || left > 0, err
 	})
 }
 

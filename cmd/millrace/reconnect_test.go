@@ -30,12 +30,12 @@ func flakyProxy(t *testing.T, broker string, connections int32, bytes int64) str
 				from.Close()
 				return
 			}
-			most := bytes
+			limit := bytes
 			if made.Add(1) > connections {
-				most = 1 << 40
+				limit = 1 << 40
 			}
 			go func() { // ends with the connection
-				io.CopyN(to, from, most)
+				io.CopyN(to, from, limit)
 				from.Close()
 				to.Close()
 			}()

@@ -18,10 +18,10 @@ import (
 
 func traceCommand() *cobra.Command {
 	var (
-		q       adminCommand
-		query   admin.TraceQuery
-		lasting time.Duration
-		node    string
+		q        adminCommand
+		query    admin.TraceQuery
+		duration time.Duration
+		node     string
 	)
 	c := q.bind(&cobra.Command{
 		Use:   "trace [CLIENT|ADDRESS] [TOPIC]",
@@ -55,17 +55,17 @@ Tracing has negligible overhead. It stops after --for, or when you press Ctrl-C.
 		if query == (admin.TraceQuery{}) {
 			return errors.New("nothing to trace: specify a client ID, an IP address or --topic")
 		}
-		if lasting < time.Second || lasting > time.Hour {
-			return fmt.Errorf("invalid --for %s: must be between 1s and 1h", config.FormatDuration(lasting))
+		if duration < time.Second || duration > time.Hour {
+			return fmt.Errorf("invalid --for %s: must be between 1s and 1h", config.FormatDuration(duration))
 		}
-		return q.trace(admin.NewTrace{TraceQuery: query, Node: node, Duration: config.FormatDuration(lasting)})
+		return q.trace(admin.NewTrace{TraceQuery: query, Node: node, Duration: config.FormatDuration(duration)})
 	})
 	f := c.Flags()
 	f.StringVar(&query.Client, "client", "", "trace this client `ID`")
 	f.StringVar(&query.Topic, "topic", "", "trace messages that match this topic `filter`")
 	f.StringVar(&query.Address, "address", "", "trace clients from this IP `address` or CIDR range")
 	f.StringVar(&node, "node", "", "trace only on this `node` (default: all nodes)")
-	durationVar(f, &lasting, "for", "", 5*time.Minute, "stop tracing after this duration (maximum 1h)")
+	durationVar(f, &duration, "for", "", 5*time.Minute, "stop tracing after this duration (maximum 1h)")
 	return c
 }
 

@@ -26,10 +26,10 @@ func validateOutputFormat(output string) error {
 
 // argRange returns a validator for the number of positional arguments, which must be within the
 // given inclusive range. Its errors show the correct usage or suggest a subcommand.
-func argRange(least, most int) cobra.PositionalArgs {
+func argRange(least, limit int) cobra.PositionalArgs {
 	return func(c *cobra.Command, words []string) error {
 		n := len(words)
-		if n >= least && n <= most {
+		if n >= least && n <= limit {
 			return nil
 		}
 		if n > 0 && c.HasSubCommands() {
@@ -40,14 +40,14 @@ func argRange(least, most int) cobra.PositionalArgs {
 			}
 			return fmt.Errorf("%s no command %q; %s", subject, words[0], suggestion(c, c.SuggestionsFor(words[0])))
 		}
-		if most == 0 && c.Flags().Lookup("config") != nil {
+		if limit == 0 && c.Flags().Lookup("config") != nil {
 			if _, err := os.Stat(words[0]); err == nil || filepath.Ext(words[0]) != "" {
 				return fmt.Errorf("pass the configuration file with -c: %s -c %s", c.CommandPath(), words[0])
 			}
 		}
 		text := "usage: %s (see --help for details)"
-		if n > most {
-			text = fmt.Sprintf("unexpected argument %q; ", words[most]) + text
+		if n > limit {
+			text = fmt.Sprintf("unexpected argument %q; ", words[limit]) + text
 		}
 		return fmt.Errorf(text, strings.TrimSuffix(c.UseLine(), " [flags]"))
 	}
@@ -87,7 +87,7 @@ func describeFlagError(c *cobra.Command, err error) error {
 	var (
 		unknown *pflag.NotExistError
 		missing *pflag.ValueRequiredError
-		wrong   *pflag.InvalidValueError
+		invalid *pflag.InvalidValueError
 	)
 	switch {
 	case errors.As(err, &missing) && missing.GetSpecifiedName() == "h":
@@ -95,9 +95,9 @@ func describeFlagError(c *cobra.Command, err error) error {
 	case errors.As(err, &missing):
 		flag := flagAsTyped(missing)
 		return fmt.Errorf("%s requires a value: %s", flag, appendHint(missing.GetFlag().Usage, c.Annotations[flag]))
-	case errors.As(err, &wrong):
-		f := wrong.GetFlag()
-		return invalidValueError(f.Name, wrong.GetValue(), appendHint(expectedValue(f, wrong.Unwrap()), c.Annotations["-"+f.Shorthand]))
+	case errors.As(err, &invalid):
+		f := invalid.GetFlag()
+		return invalidValueError(f.Name, invalid.GetValue(), appendHint(expectedValue(f, invalid.Unwrap()), c.Annotations["-"+f.Shorthand]))
 	case errors.As(err, &unknown):
 		flag := flagAsTyped(unknown)
 		if instead := c.Annotations[flag]; instead != "" {
@@ -126,11 +126,11 @@ func invalidValueError(flag, value, reason string) error {
 }
 
 // appendHint appends a hint to a message, unless the hint is empty.
-func appendHint(said, more string) string {
+func appendHint(message, more string) string {
 	if more != "" {
-		said += "; " + more
+		message += "; " + more
 	}
-	return said
+	return message
 }
 
 // flagAsTyped returns the flag in err as the user typed it, including the dashes.
@@ -150,14 +150,14 @@ func describeFlagGroupError(c *cobra.Command, err error) error {
 	if err == nil {
 		return nil
 	}
-	for text, said := range map[string]string{
+	for text, message := range map[string]string{
 		`required flag(s) "`:                       "%s is required",
 		"at least one of the flags in the group [": "one of %s is required",
 		"if any flags in the group [":              "only one of %s can be used",
 	} {
 		if rest, ok := strings.CutPrefix(err.Error(), text); ok {
 			names, _, _ := strings.Cut(strings.NewReplacer(`"`, "]", " ", ", --").Replace(rest), "]")
-			return fmt.Errorf(said+"; run %s --help for usage", "--"+names, c.CommandPath())
+			return fmt.Errorf(message+"; run %s --help for usage", "--"+names, c.CommandPath())
 		}
 	}
 	return err

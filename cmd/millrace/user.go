@@ -91,8 +91,8 @@ func (u *userOptions) locate(ctx context.Context) error {
 	if chosen == "" && (u.file != "" || u.data != "") {
 		chosen = accessfiles.Users(conf, true)
 	}
-	if told := u.c.Flags().Changed("admin") || os.Getenv("MILLRACE_ADMIN_URL") != ""; told || conf.Admin.Address != "" {
-		if !told {
+	if explicit := u.c.Flags().Changed("admin") || os.Getenv("MILLRACE_ADMIN_URL") != ""; explicit || conf.Admin.Address != "" {
+		if !explicit {
 			u.node.url, u.node.token = dialAddress(conf.Admin.Address), string(conf.Admin.Token)
 		}
 		ctx, cancel := context.WithTimeout(ctx, 5*time.Second)

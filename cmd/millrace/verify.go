@@ -155,9 +155,9 @@ func (o *verifyOptions) run(c *cobra.Command) error {
 	}
 	ctx, stop := interruptible(c)
 	defer stop()
-	told := c.OutOrStdout()
+	progress := c.OutOrStdout()
 	if o.output == "json" {
-		told = c.ErrOrStderr()
+		progress = c.ErrOrStderr()
 	}
 	attempt := o.runLocalCluster
 	if len(o.targets) > 0 {
@@ -165,7 +165,7 @@ func (o *verifyOptions) run(c *cobra.Command) error {
 	} else if o.connectors {
 		attempt = o.runConnectors
 	}
-	r, err := attempt(ctx, told)
+	r, err := attempt(ctx, progress)
 	if err != nil {
 		return err
 	}
@@ -190,7 +190,7 @@ const (
 	settleTimeout = 5 * time.Minute
 )
 
-func (o *verifyOptions) runLocalCluster(ctx context.Context, told io.Writer) (r *chaos.Result, err error) {
+func (o *verifyOptions) runLocalCluster(ctx context.Context, progress io.Writer) (r *chaos.Result, err error) {
 	if o.kills > 0 {
 		o.only = []string{"kill"}
 	}
@@ -202,7 +202,7 @@ func (o *verifyOptions) runLocalCluster(ctx context.Context, told io.Writer) (r 
 	if err != nil {
 		return nil, err
 	}
-	fmt.Fprintf(told, "Starting %d nodes on this machine ...\n", o.nodes)
+	fmt.Fprintf(progress, "Starting %d nodes on this machine ...\n", o.nodes)
 	cluster, err := chaos.StartCluster(ctx, chaos.ClusterOptions{
 		Program: program, Nodes: o.nodes, Links: true,
 		Settings: []string{fmt.Sprint("queues.defaults.partitions=", verifyPartitions), fmt.Sprint("cluster.replication_factor=", o.nodes)},
@@ -217,7 +217,7 @@ func (o *verifyOptions) runLocalCluster(ctx context.Context, told io.Writer) (r 
 	defer load.Close()
 	began := time.Now()
 	s := &chaos.Run{Cluster: cluster, Load: load, OnRecovery: func(cause string, took time.Duration) {
-		fmt.Fprintf(told, "%7.1f s  %-11s  recovered after %d ms; %d messages acknowledged so far\n", time.Since(began).Seconds(), reportLabel(cause), took.Milliseconds(), load.Acknowledged())
+		fmt.Fprintf(progress, "%7.1f s  %-11s  recovered after %d ms; %d messages acknowledged so far\n", time.Since(began).Seconds(), reportLabel(cause), took.Milliseconds(), load.Acknowledged())
 	}, Pause: o.rest, Seed: o.seed}
 	if o.kills > 0 {
 		err = s.Run(ctx, o.kills, attacks...)
@@ -229,7 +229,7 @@ func (o *verifyOptions) runLocalCluster(ctx context.Context, told io.Writer) (r 
 	if err != nil {
 		return nil, err
 	}
-	fmt.Fprintln(told, "Waiting for all nodes to catch up ...")
+	fmt.Fprintln(progress, "Waiting for all nodes to catch up ...")
 	end, cancel := context.WithTimeout(context.WithoutCancel(ctx), settleTimeout)
 	defer cancel()
 	if err := s.End(end); err != nil {
@@ -242,7 +242,7 @@ func (o *verifyOptions) runLocalCluster(ctx context.Context, told io.Writer) (r 
 
 // runExternalBroker runs the workload against the broker named by --target, without injecting
 // faults.
-func (o *verifyOptions) runExternalBroker(ctx context.Context, told io.Writer) (*chaos.Result, error) {
+func (o *verifyOptions) runExternalBroker(ctx context.Context, progress io.Writer) (*chaos.Result, error) {
 	t, err := chaos.ProbeBroker(ctx, o.targets)
 	if err != nil {
 		return nil, err
@@ -257,7 +257,7 @@ func (o *verifyOptions) runExternalBroker(ctx context.Context, told io.Writer) (
 	for tick := time.NewTicker(10 * time.Second); limit.Err() == nil; {
 		select {
 		case <-tick.C:
-			fmt.Fprintf(told, "%7.1f s  %d messages acknowledged so far\n", time.Since(began).Seconds(), load.Acknowledged())
+			fmt.Fprintf(progress, "%7.1f s  %d messages acknowledged so far\n", time.Since(began).Seconds(), load.Acknowledged())
 		case <-limit.Done():
 			tick.Stop()
 		}
@@ -270,7 +270,7 @@ func (o *verifyOptions) runExternalBroker(ctx context.Context, told io.Writer) (
 		r.SkippedChecks = append(r.SkippedChecks, "shared subscriptions, which this broker does not support")
 	}
 	if err := load.CleanUp(end); err != nil {
-		fmt.Fprintln(told, "Cleanup failed; retained messages or sessions may remain on the broker:", err)
+		fmt.Fprintln(progress, "Cleanup failed; retained messages or sessions may remain on the broker:", err)
 	}
 	return r, nil
 }

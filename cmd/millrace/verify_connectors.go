@@ -14,31 +14,31 @@ import (
 
 // runConnectors runs the --connectors test, which exchanges messages with a second local broker
 // while injecting faults.
-func (o *verifyOptions) runConnectors(ctx context.Context, told io.Writer) (r *chaos.Result, err error) {
+func (o *verifyOptions) runConnectors(ctx context.Context, progress io.Writer) (r *chaos.Result, err error) {
 	program, err := os.Executable()
 	if err != nil {
 		return nil, err
 	}
-	fmt.Fprintln(told, "Starting three nodes and a second broker on this machine ...")
+	fmt.Fprintln(progress, "Starting three nodes and a second broker on this machine ...")
 	b, err := chaos.StartBridge(ctx, program, o.rate, o.seed)
 	if err != nil {
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, b.Close()) }()
-	limit, most := ctx, o.messages
-	if most == 0 {
+	limit, maximum := ctx, o.messages
+	if maximum == 0 {
 		var cancel context.CancelFunc
 		limit, cancel = context.WithTimeout(ctx, time.Duration(o.minutes*float64(time.Minute)))
 		defer cancel()
-		most = math.MaxInt
+		maximum = math.MaxInt
 	}
 	began := time.Now()
-	if err := b.Run(limit, most, o.rest, func(fault string) {
-		fmt.Fprintf(told, "%7.1f s  %-11s  %d messages acknowledged so far\n", time.Since(began).Seconds(), reportLabel(fault), b.Acknowledged())
+	if err := b.Run(limit, maximum, o.rest, func(fault string) {
+		fmt.Fprintf(progress, "%7.1f s  %-11s  %d messages acknowledged so far\n", time.Since(began).Seconds(), reportLabel(fault), b.Acknowledged())
 	}); err != nil {
 		return nil, err
 	}
-	fmt.Fprintln(told, "Waiting for all messages to be delivered ...")
+	fmt.Fprintln(progress, "Waiting for all messages to be delivered ...")
 	end, cancel := context.WithTimeout(context.WithoutCancel(ctx), settleTimeout)
 	defer cancel()
 	return b.Drain(end)

@@ -149,7 +149,7 @@ func (aut *Authenticator) SetUsers(file, text string) error {
 func (aut *Authenticator) install(w *loginMethods) error {
 	o := &w.o
 	users, err := loadUsers(o.Users, o.UsersText)
-	there := err == nil && o.Users != ""
+	hasFile := err == nil && o.Users != ""
 	// A password file that was loaded before must still exist. Otherwise losing the file would open
 	// the node to anonymous clients.
 	if err != nil && (!o.MayLack || !errors.Is(err, errNoFile) || aut.hasUsers()) {
@@ -157,7 +157,7 @@ func (aut *Authenticator) install(w *loginMethods) error {
 	}
 	old := aut.current.Load()
 	for _, name := range o.Order {
-		m, err := aut.newMethod(name, w, there)
+		m, err := aut.newMethod(name, w, hasFile)
 		if err != nil {
 			w.stopUnused(old)
 			return err

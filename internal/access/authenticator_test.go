@@ -211,11 +211,11 @@ func TestPasswordGuessingIsThrottled(t *testing.T) {
 	} {
 		t.Run(c.guessed+" and "+c.known, func(t *testing.T) {
 			l := open(t, c.o)
-			answer := func(from net.Addr, user, password string, patience time.Duration) mqtt.ReasonCode {
+			answer := func(from net.Addr, user, password string, timeout time.Duration) mqtt.ReasonCode {
 				p := &ClientIdentity{User: user, Remote: from}
 				known, err := l.LoginCached(p, []byte(password))
 				if !known {
-					ctx, cancel := context.WithTimeout(t.Context(), patience)
+					ctx, cancel := context.WithTimeout(t.Context(), timeout)
 					defer cancel()
 					err = l.Login(ctx, p, []byte(password))
 				}
@@ -237,7 +237,7 @@ func TestPasswordGuessingIsThrottled(t *testing.T) {
 			for i := range guessBurst {
 				guess(outside, c.guessed, fmt.Sprint(i), mqtt.BadUserNameOrPassword, fmt.Sprint("guess ", i))
 			}
-			if n := len(l.guesses.wrong); n != guessBurst {
+			if n := len(l.guesses.failed); n != guessBurst {
 				t.Errorf("of %d guesses %d are counted", guessBurst, n)
 			}
 			// Throttle the address, even if a slow machine let its allowance refill.

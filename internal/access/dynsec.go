@@ -36,7 +36,7 @@ func readDynamicSecurity(r io.Reader, file string) (map[string]*User, error) {
 		return nil, fmt.Errorf("%s: %w", file, err)
 	}
 	users := make(map[string]*User)
-	var wrong []error
+	var errs []error
 	for _, c := range f.Clients {
 		hash := c.Encoded
 		if hash == "" && c.Password != "" {
@@ -48,11 +48,11 @@ func readDynamicSecurity(r io.Reader, file string) (map[string]*User, error) {
 		}
 		u := &User{Name: c.Name, Hash: PasswordHash(hash), clientID: c.ClientID}
 		if err := u.Check(); err != nil {
-			wrong = append(wrong, fmt.Errorf("%s: %w", file, err))
+			errs = append(errs, fmt.Errorf("%s: %w", file, err))
 		}
 		users[c.Name] = u
 	}
-	return users, errors.Join(wrong...)
+	return users, errors.Join(errs...)
 }
 
 // secretFields matches the password hashes and salts in a dynamic security file. They are secret
@@ -82,7 +82,7 @@ func UnredactRules(text, old, file string) (string, error) {
 	if !isDynamicSecurity(file) {
 		return text, nil
 	}
-	var wrong error
+	var restoreErr error
 	had := secretFields.FindAllStringSubmatch(old, -1)
 	text = secretFields.ReplaceAllStringFunc(text, func(member string) string {
 		parts := secretFields.FindStringSubmatch(member)
@@ -92,10 +92,10 @@ func UnredactRules(text, old, file string) (string, error) {
 		}
 		n, err := strconv.Atoi(number)
 		if err != nil || n < 1 || n > len(had) {
-			wrong = fmt.Errorf("%s: unknown password placeholder: leave each %q value unchanged, or replace it with a new value", parts[2], redactedPrefix+"N")
+			restoreErr = fmt.Errorf("%s: unknown password placeholder: leave each %q value unchanged, or replace it with a new value", parts[2], redactedPrefix+"N")
 			return member
 		}
 		return parts[1] + had[n-1][2]
 	})
-	return text, wrong
+	return text, restoreErr
 }

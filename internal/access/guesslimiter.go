@@ -25,7 +25,7 @@ type GuessLimiter struct {
 	known map[uint64]knownGoodLogin // guarded by mu; keyed by hash of address and user
 	// wrong is the set of hashes of failed attempts, kept so that repeating a failed attempt does
 	// not count as a new guess. It is guarded by mu.
-	wrong map[uint64]struct{}
+	failed map[uint64]struct{}
 }
 
 const (
@@ -67,7 +67,7 @@ type PasswordAttempt struct{ from, user, password uint64 }
 func NewGuessLimiter() *GuessLimiter {
 	return &GuessLimiter{
 		seed: maphash.MakeSeed(), start: time.Now(),
-		spent: make(map[uint64]guessAllowance), known: make(map[uint64]knownGoodLogin), wrong: make(map[uint64]struct{}),
+		spent: make(map[uint64]guessAllowance), known: make(map[uint64]knownGoodLogin), failed: make(map[uint64]struct{}),
 	}
 }
 
@@ -148,7 +148,7 @@ func (g *GuessLimiter) RecordSuccess(a PasswordAttempt) {
 	if u := g.known[a.user]; u.password != a.password {
 		u.password = a.password
 		putBounded(g.known, a.user, u, maxKnownLogins)
-		delete(g.wrong, a.password)
+		delete(g.failed, a.password)
 	}
 }
 
@@ -160,10 +160,10 @@ func (g *GuessLimiter) RecordFailure(a PasswordAttempt) {
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if _, again := g.wrong[a.password]; again {
+	if _, again := g.failed[a.password]; again {
 		return
 	}
-	putBounded(g.wrong, a.password, struct{}{}, maxFailed)
+	putBounded(g.failed, a.password, struct{}{}, maxFailed)
 	putBounded(g.spent, a.from, g.spent[a.from].spend(time.Since(g.start)), maxTrackedAddresses)
 }
 
@@ -171,14 +171,14 @@ func (g *GuessLimiter) RecordFailure(a PasswordAttempt) {
 func (g *GuessLimiter) FailedBefore(a PasswordAttempt) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	_, ok := g.wrong[a.password]
+	_, ok := g.failed[a.password]
 	return ok
 }
 
 // putBounded stores a value in a map whose size is limited to the number of entries given by
-// "most". If the map is full, an arbitrary entry is evicted.
-func putBounded[K comparable, V any](in map[K]V, key K, value V, most int) {
-	if _, ok := in[key]; !ok && len(in) >= most {
+// limit. If the map is full, an arbitrary entry is evicted.
+func putBounded[K comparable, V any](in map[K]V, key K, value V, limit int) {
+	if _, ok := in[key]; !ok && len(in) >= limit {
 		for old := range in {
 			delete(in, old)
 			break

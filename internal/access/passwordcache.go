@@ -21,7 +21,7 @@ type passwordCache struct {
 	right map[passwordCacheKey]struct{} // guarded by mu
 	// wrong holds the failed checks. It is a separate map so that guesses cannot evict correct
 	// passwords. It is guarded by mu.
-	wrong map[passwordCacheKey]struct{}
+	failed map[passwordCacheKey]struct{}
 }
 
 type passwordCacheKey [16]byte
@@ -34,7 +34,7 @@ const (
 )
 
 func newPasswordCache() *passwordCache {
-	d := &passwordCache{right: make(map[passwordCacheKey]struct{}), wrong: make(map[passwordCacheKey]struct{})}
+	d := &passwordCache{right: make(map[passwordCacheKey]struct{}), failed: make(map[passwordCacheKey]struct{})}
 	rand.Read(d.key[:])
 	return d
 }
@@ -55,18 +55,18 @@ func (c *passwordCache) lookup(v passwordCacheKey) (right, known bool) {
 	if _, right = c.right[v]; right {
 		return true, true
 	}
-	_, known = c.wrong[v]
+	_, known = c.failed[v]
 	return false, known
 }
 
 func (c *passwordCache) store(v passwordCacheKey, right bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	m, most := c.wrong, maxWrong
+	m, limit := c.failed, maxWrong
 	if right {
-		m, most = c.right, maxRight
+		m, limit = c.right, maxRight
 	}
-	if len(m) >= most {
+	if len(m) >= limit {
 		for old := range m {
 			delete(m, old)
 			break

@@ -23,14 +23,14 @@ var errNoOwner = errors.New("the other end of the connection is closed")
 // CheckOwner returns an error unless the remote end of a local TCP connection belongs to root or to
 // the user of this process. The arguments are the remote and the local address. On platforms that
 // cannot report the owner, it returns nil.
-func CheckOwner(there, here net.Addr) error { return trusted(owner(there, here)) }
+func CheckOwner(remote, here net.Addr) error { return trusted(owner(remote, here)) }
 
 // AwaitOwner is like CheckOwner for a connection that this process dialed. The remote end has no
 // owner until the server accepts the connection, so AwaitOwner polls until then or until ctx is
 // done.
-func AwaitOwner(ctx context.Context, there, here net.Addr) error {
+func AwaitOwner(ctx context.Context, remote, here net.Addr) error {
 	for {
-		user, err := owner(there, here)
+		user, err := owner(remote, here)
 		if !errors.Is(err, errNoOwner) {
 			return trusted(user, err)
 		}
@@ -42,8 +42,8 @@ func AwaitOwner(ctx context.Context, there, here net.Addr) error {
 	}
 }
 
-func owner(there, here net.Addr) (user int, err error) {
-	far, ok := there.(*net.TCPAddr)
+func owner(remote, here net.Addr) (user int, err error) {
+	far, ok := remote.(*net.TCPAddr)
 	near, also := here.(*net.TCPAddr)
 	if !ok || !also {
 		return 0, errors.New("not a TCP connection")

@@ -18,8 +18,8 @@ func ownerOf(from, to netip.AddrPort) (user int, err error) {
 		return 0, err
 	}
 	defer func() { err = errors.Join(err, unix.Close(fd)) }()
-	patience := unix.NsecToTimeval(time.Second.Nanoseconds())
-	if err := unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &patience); err != nil {
+	timeout := unix.NsecToTimeval(time.Second.Nanoseconds())
+	if err := unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &timeout); err != nil {
 		return 0, err
 	}
 	if err := unix.Sendto(fd, encodeDiagRequest(from, to), 0, &unix.SockaddrNetlink{Family: unix.AF_NETLINK}); err != nil {

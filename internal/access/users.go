@@ -99,25 +99,25 @@ const maxLine = 64 << 10
 func readUsers(r io.Reader, file string) (map[string]*User, error) {
 	users := make(map[string]*User)
 	lines := make(map[string]int)
-	var wrong []error
+	var errs []error
 	s := bufio.NewScanner(r)
 	s.Buffer(nil, maxLine)
-	for n := 1; s.Scan() && len(wrong) < 20; n++ {
+	for n := 1; s.Scan() && len(errs) < 20; n++ {
 		u, err := parseUser(s.Text())
 		switch {
 		case err != nil:
-			wrong = append(wrong, fmt.Errorf("%s:%d: %w", file, n, err))
+			errs = append(errs, fmt.Errorf("%s:%d: %w", file, n, err))
 		case u == nil:
 		case users[u.Name] != nil:
-			wrong = append(wrong, fmt.Errorf("%s:%d: user %s is already defined on line %d", file, n, u.Name, lines[u.Name]))
+			errs = append(errs, fmt.Errorf("%s:%d: user %s is already defined on line %d", file, n, u.Name, lines[u.Name]))
 		default:
 			users[u.Name], lines[u.Name] = u, n
 		}
 	}
 	if err := s.Err(); err != nil {
-		wrong = append(wrong, fmt.Errorf("%s: %w", file, err))
+		errs = append(errs, fmt.Errorf("%s: %w", file, err))
 	}
-	return users, errors.Join(wrong...)
+	return users, errors.Join(errs...)
 }
 
 // UserFile is a password file that is being edited. It preserves comments and lines that it cannot

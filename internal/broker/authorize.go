@@ -55,9 +55,9 @@ func (c *Connection) authorizePublish(p *mqtt.Publish) error {
 // authenticated client gets an identity even without restrictions, because ACL rules may restrict
 // that client later.
 //
-// l is the client's connection, or nil. The caller must run on that connection's event loop or hold
-// c.mu.
-func (c *Client) author(b *Broker, l *Connection) string {
+// connection is the client's connection, or nil. The caller must run on that connection's event
+// loop or hold c.mu.
+func (c *Client) author(b *Broker, connection *Connection) string {
 	x := c.readRare()
 	who := x.identity
 	if b.authorCheck == nil || x.rights == nil && (who == nil || !who.IsAuthenticated()) {
@@ -66,8 +66,8 @@ func (c *Client) author(b *Broker, l *Connection) string {
 	if known := x.cachedAuthor.Load(); known != nil {
 		return *known
 	}
-	if who == nil && l != nil {
-		who = l.newIdentity(c.id(), "")
+	if who == nil && connection != nil {
+		who = connection.newIdentity(c.id(), "")
 	}
 	if who == nil { // the client is offline, so its address, which ACL rules may need, is unknown
 		return ""
@@ -78,18 +78,18 @@ func (c *Client) author(b *Broker, l *Connection) string {
 }
 
 // setWillAuthor stores the client's identity with its will message, if it has one, and reports
-// whether that changed the will. l is the client's connection. The caller must hold c.mu.
-func (c *Client) setWillAuthor(b *Broker, l *Connection) bool {
+// whether that changed the will. connection is the client's connection. The caller must hold c.mu.
+func (c *Client) setWillAuthor(b *Broker, connection *Connection) bool {
 	switch who := c.readRare().identity; {
 	case c.sess.Will() == nil:
 		return false
 	case b.authorCheck == nil:
 	case who != nil && (who.Chains != nil || c.sess.Will().Delay > 0):
 		return c.sess.SetWillAuthor(b.authorCheck.Author(who, true))
-	case l != nil && c.sess.Will().Delay > 0: // its address may be banned meanwhile
-		return c.sess.SetWillAuthor(b.authorCheck.Author(l.newIdentity(c.id(), ""), true))
+	case connection != nil && c.sess.Will().Delay > 0: // its address may be banned meanwhile
+		return c.sess.SetWillAuthor(b.authorCheck.Author(connection.newIdentity(c.id(), ""), true))
 	}
-	return c.sess.SetWillAuthor(c.author(b, l))
+	return c.sess.SetWillAuthor(c.author(b, connection))
 }
 
 // isStillAuthorized reports whether the publisher of a stored message (retained, will or queued in

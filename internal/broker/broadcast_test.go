@@ -29,7 +29,7 @@ func (r *rig) dialFleet(t *testing.T, n int, change func(*mqtt.Connect)) (fleet 
 func awaitCondition(t *testing.T, what string, done func() bool) {
 	t.Helper()
 	for began := time.Now(); !done(); time.Sleep(time.Millisecond) {
-		if time.Since(began) > patience {
+		if time.Since(began) > testTimeout {
 			t.Fatal("timed out waiting until " + what)
 		}
 	}
@@ -307,8 +307,8 @@ func TestWorkPerTurnIsBounded(t *testing.T) {
 			// Block one loop, so that it sees the whole event at once.
 			r.onLoop("device0", func(*Connection, *netpoll.Turn) { c.event(r, fleet) })
 			awaitCondition(t, "all clients are served", func() bool { return meters[0].total.Load()+meters[1].total.Load() == clients })
-			if most := max(meters[0].most.Load(), meters[1].most.Load()); most > limit {
-				t.Errorf("one turn served %d clients, want at most %d", most, limit)
+			if maximum := max(meters[0].most.Load(), meters[1].most.Load()); maximum > limit {
+				t.Errorf("one turn served %d clients, want at most %d", maximum, limit)
 			}
 		})
 	}

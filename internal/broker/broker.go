@@ -302,8 +302,8 @@ func (b *Broker) Stop(ctx context.Context) error {
 func (b *Broker) Stopped() <-chan struct{} { return b.stop }
 
 func (b *Broker) postShutdownDisconnect(c *Client) {
-	if l := c.connection(); l != nil {
-		l.conn.Loop().Post((*disconnectAtStop)(l))
+	if connection := c.connection(); connection != nil {
+		connection.conn.Loop().Post((*disconnectAtStop)(connection))
 	}
 }
 
@@ -311,12 +311,12 @@ func (b *Broker) postShutdownDisconnect(c *Client) {
 type disconnectAtStop Connection
 
 func (d *disconnectAtStop) RunTask(t *netpoll.Turn) {
-	l := (*Connection)(d)
-	if l.conn.Multiplexed() { // the client's own node keeps running
-		l.leaveSession(t)
+	connection := (*Connection)(d)
+	if connection.conn.Multiplexed() { // the client's own node keeps running
+		connection.leaveSession(t)
 		return
 	}
-	l.disconnectForShutdown(l.b.worker(t), l.b.o.ServerReference)
+	connection.disconnectForShutdown(connection.b.worker(t), connection.b.o.ServerReference)
 }
 
 // disconnectForShutdown closes the connection with Server shutting down (0x8B), or with Use another

@@ -15,8 +15,8 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// patience is the timeout for events that a test expects.
-const patience = 20 * time.Second
+// testTimeout is the timeout for events that a test expects.
+const testTimeout = 20 * time.Second
 
 // sessionLimits enables all protocol features and sets finite limits.
 var sessionLimits = session.Limits{
@@ -69,7 +69,7 @@ func startRig(tb testing.TB, change func(*Options), prepare func(*Broker)) *rig 
 		tb.Fatal(err)
 	}
 	tb.Cleanup(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), patience)
+		ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 		defer cancel()
 		if err := b.Stop(ctx); err != nil {
 			tb.Error("broker:", err)
@@ -138,7 +138,7 @@ func (p *peer) write(b []byte) {
 // read reads the next packet and fails the test unless it has the wanted type.
 func (p *peer) read(want mqtt.Type, decode func(mqtt.Version, byte, []byte) error) {
 	p.tb.Helper()
-	p.c.SetReadDeadline(time.Now().Add(patience))
+	p.c.SetReadDeadline(time.Now().Add(testTimeout))
 	h, body, err := mqtt.ReadPacket(p.r, 1<<28)
 	if err != nil {
 		p.tb.Fatalf("waiting for %v: %v", want, err)
@@ -193,7 +193,7 @@ func (p *peer) quiet() {
 // closed waits for the broker to close the connection and returns the last packet received.
 func (p *peer) closed() (last mqtt.Header, body []byte) {
 	p.tb.Helper()
-	p.c.SetReadDeadline(time.Now().Add(patience))
+	p.c.SetReadDeadline(time.Now().Add(testTimeout))
 	for {
 		h, b, err := mqtt.ReadPacket(p.r, 1<<28)
 		if err == nil {

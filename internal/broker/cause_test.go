@@ -49,7 +49,7 @@ func (b *logBuffer) String() string {
 // await waits for a log line that contains all the words, and returns it.
 func (b *logBuffer) await(t *testing.T, words ...string) string {
 	t.Helper()
-	for end := time.Now().Add(patience); time.Now().Before(end); time.Sleep(time.Millisecond) {
+	for end := time.Now().Add(testTimeout); time.Now().Before(end); time.Sleep(time.Millisecond) {
 	lines:
 		for line := range strings.Lines(b.String()) {
 			for _, word := range words {

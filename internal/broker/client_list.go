@@ -156,11 +156,11 @@ func (b *Broker) scanCandidates(q *ClientQuery, from uint64, visit func(*Client)
 	if list, few := b.subscribers(q); few {
 		return b.clients.visitInOrder(list, from, visit)
 	}
-	most := maxClientScan
+	limit := maxClientScan
 	if q.Address.IsValid() {
-		most = maxAddressScan
+		limit = maxAddressScan
 	}
-	return b.clients.walk(from, most, q.mayMatch, visit)
+	return b.clients.walk(from, limit, q.mayMatch, visit)
 }
 
 // subscribers uses the router to find a superset of the clients that match the query's topic or
@@ -217,8 +217,8 @@ func (b *Broker) inspect(c *Client, q *ClientQuery) (info ClientInfo, ok bool) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	l := c.activeConn
-	if c.hasFlag(dead) || q.Connected != nil && *q.Connected != (l != nil) {
+	connection := c.activeConn
+	if c.hasFlag(dead) || q.Connected != nil && *q.Connected != (connection != nil) {
 		return info, false
 	}
 	head := c.sess.Head()
@@ -232,15 +232,15 @@ func (b *Broker) inspect(c *Client, q *ClientQuery) (info ClientInfo, ok bool) {
 	if info.InFlight, info.Waiting = c.sess.Outgoing(); info.Waiting < q.Waiting {
 		return info, false
 	}
-	if l == nil {
+	if connection == nil {
 		if info.EndsIn = -1; c.sess.Expires() {
 			info.EndsIn = max(0, head.EndsAt-b.awake())
 		}
 		return info, !q.Address.IsValid()
 	}
-	info.Connected, info.Listener, info.KeepAlive = true, l.listener, c.sess.KeepAlive()
-	info.Since = int64(l.sinceSeconds)*1000 + 4*int64(l.sinceFraction)
-	info.Remote = l.conn.RemoteAddr()
+	info.Connected, info.Listener, info.KeepAlive = true, connection.listener, c.sess.KeepAlive()
+	info.Since = int64(connection.sinceSeconds)*1000 + 4*int64(connection.sinceFraction)
+	info.Remote = connection.conn.RemoteAddr()
 	return info, !q.Address.IsValid() || info.Remote != nil && q.Address.Contains(fairshare.AddressOf(info.Remote))
 }
 
@@ -304,16 +304,16 @@ func (b *Broker) Subscriptions(q *ClientQuery, from SubscriptionCursor, limit in
 
 // walk calls visit for each client for which mayBe returns true, starting at the cursor "from". It
 // stops when visit returns false. It also stops at the end of a registry shard once it has scanned
-// the number of clients given by "most". It returns the cursor at which to continue, or 0 at the
+// the number of clients given by limit. It returns the cursor at which to continue, or 0 at the
 // end. If visit returned false for a client, the cursor points to that client.
-func (r *clientRegistry) walk(from uint64, most int, mayBe, visit func(*Client) bool) (next uint64) {
+func (r *clientRegistry) walk(from uint64, limit int, mayBe, visit func(*Client) bool) (next uint64) {
 	var batch []*Client
 	for i := from >> rankBits; i < registryShards; i++ {
-		if most <= 0 {
+		if limit <= 0 {
 			return i << rankBits
 		}
 		batch = r.appendShard(batch[:0], int(i))
-		most -= len(batch)
+		limit -= len(batch)
 		batch = slices.DeleteFunc(batch, func(c *Client) bool { return !mayBe(c) })
 		if next = r.visitInOrder(batch, from, visit); next != 0 {
 			return next
@@ -374,8 +374,8 @@ type MessageInfo struct {
 }
 
 // Client returns the details of the client with the given identifier, or nil if there is none. The
-// "most" argument limits both the number of subscriptions and the number of messages in the result.
-func (b *Broker) Client(id string, most int) *ClientDetail {
+// limit argument limits both the number of subscriptions and the number of messages in the result.
+func (b *Broker) Client(id string, limit int) *ClientDetail {
 	c := b.clients.find(id)
 	if c == nil {
 		return nil
@@ -391,11 +391,11 @@ func (b *Broker) Client(id string, most int) *ClientDetail {
 	d.Window, d.MaxWaiting, d.Unacknowledged = c.sess.Window(), c.sess.Limits().MaxQueued, c.sess.UnacknowledgedSince()
 	all := c.sess.Snapshot()
 	d.Will = all.Will
-	for _, s := range all.Subscriptions[:min(most, len(all.Subscriptions))] {
+	for _, s := range all.Subscriptions[:min(limit, len(all.Subscriptions))] {
 		d.Subscriptions = append(d.Subscriptions, SubscriptionInfo{id, s.Filter, s.SubOptions})
 	}
 	messages := slices.Concat(all.Inflight, all.Waiting)
-	for _, o := range messages[:min(most, len(messages))] {
+	for _, o := range messages[:min(limit, len(messages))] {
 		m := MessageInfo{QoS: o.QoS, PacketID: o.PacketID}
 		if o.Message != nil {
 			m.Topic, m.Bytes, m.Published = string(o.Message.Topic), o.Message.Size(), o.Message.Stamp.Time()

@@ -97,23 +97,23 @@ func (b *Broker) reclaim(excess int64) (paid int) {
 			break
 		}
 		h := &all[i]
-		most := 0
+		limit := 0
 		for k := range h.parts {
-			if h.parts[k] > h.parts[most] {
-				most = k
+			if h.parts[k] > h.parts[limit] {
+				limit = k
 			}
 		}
 		if i < maxLoggedReclaims {
-			b.o.Log.Warn("memory usage is high; reclaiming memory from client", "client", h.c.id(), "bytes", h.total, "for", memoryUseNames[most])
+			b.o.Log.Warn("memory usage is high; reclaiming memory from client", "client", h.c.id(), "bytes", h.total, "for", memoryUseNames[limit])
 		}
-		if ReclaimedOutput+Counter(most) == ReclaimedWaiting {
+		if ReclaimedOutput+Counter(limit) == ReclaimedWaiting {
 			// Drop only the older half of the queue; a later pass drops more if needed.
-			h.parts[most] /= 2
-			b.shed(h.c, h.parts[most])
+			h.parts[limit] /= 2
+			b.shed(h.c, h.parts[limit])
 		} else {
-			b.evict(h.c, ReclaimedOutput+Counter(most))
+			b.evict(h.c, ReclaimedOutput+Counter(limit))
 		}
-		excess -= int64(h.parts[most])
+		excess -= int64(h.parts[limit])
 		paid++
 	}
 	return paid
@@ -148,9 +148,9 @@ func memoryUseOf(c *Client) memoryUse {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	waiting, inflight := c.sess.Footprint()
-	if l := c.activeConn; l != nil {
+	if connection := c.activeConn; connection != nil {
 		filters := c.sess.FilterBytes() + c.sess.Subscriptions()*subscriptionBytes
-		h.parts = [5]int{l.conn.Backlog() + c.rewindBytes(), l.conn.InputBufferSize(), inflight, waiting, filters}
+		h.parts = [5]int{connection.conn.Backlog() + c.rewindBytes(), connection.conn.InputBufferSize(), inflight, waiting, filters}
 	} else {
 		h.parts[3] = waiting // only queued messages can be reclaimed from an offline client
 	}
@@ -176,8 +176,8 @@ func (b *Broker) shed(c *Client, bytes int) {
 // evict disconnects a client to free memory. If subscriptions are the client's largest use of
 // memory, the session is deleted too.
 func (b *Broker) evict(c *Client, why Counter) {
-	if l := c.connection(); l != nil {
-		l.do(func(t *netpoll.Turn) { l.evict(l.b.worker(t), why) })
+	if connection := c.connection(); connection != nil {
+		connection.do(func(t *netpoll.Turn) { connection.evict(connection.b.worker(t), why) })
 	}
 }
 

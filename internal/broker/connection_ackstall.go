@@ -47,14 +47,14 @@ func (c *Connection) checkAckStall(w *Worker) bool {
 	if x.since != since {
 		*x = ackStall{since, now}
 	}
-	quiet, most := milliseconds(now-x.first), c.b.limits.Load().AckTimeout
-	ends := most > 0 && quiet >= most
+	quiet, limit := milliseconds(now-x.first), c.b.limits.Load().AckTimeout
+	ends := limit > 0 && quiet >= limit
 	if ends || quiet >= ackStallWarnAfter {
 		why := fmt.Sprintf("%d messages are in flight and %d more are queued", inflight, waiting)
 		c.recordRefusal(w, insight.NotAcknowledged, client.id(), mqtt.ReceiveMaximumExceeded, false, "detail", why)
 	}
 	if ends {
-		c.closeWithReason(w, mqtt.QuotaExceeded, nameSetting("the client did not acknowledge its in-flight messages in time while more messages were queued", "limits.ack_timeout", most), "")
+		c.closeWithReason(w, mqtt.QuotaExceeded, nameSetting("the client did not acknowledge its in-flight messages in time while more messages were queued", "limits.ack_timeout", limit), "")
 	}
 	return ends
 }
@@ -67,8 +67,8 @@ func (c *Connection) nextCheckDelay(silence int64) int64 {
 		return silence
 	}
 	look := ackStallCheckInterval
-	if most := c.b.limits.Load().AckTimeout; most > 0 {
-		look = min(look, most)
+	if limit := c.b.limits.Load().AckTimeout; limit > 0 {
+		look = min(look, limit)
 	}
 	if silence == 0 {
 		return look.Milliseconds()

@@ -24,9 +24,9 @@ func TestStalledAcksAreReportedThenDisconnected(t *testing.T) {
 		from.publish(mqtt.Publish{Topic: []byte("t"), QoS: 1, PacketID: uint16(i + 1)})
 	}
 	look := func(after time.Duration) (alarms int) {
-		r.onLoop("stuck", func(l *Connection, t *netpoll.Turn) {
-			l.ensureRare().acks.first -= after.Milliseconds()
-			l.Alarm(t)
+		r.onLoop("stuck", func(connection *Connection, t *netpoll.Turn) {
+			connection.ensureRare().acks.first -= after.Milliseconds()
+			connection.Alarm(t)
 		})
 		for _, x := range r.Refusals().List("stuck", netip.Addr{}, 10) {
 			if x.What == insight.NotAcknowledged {

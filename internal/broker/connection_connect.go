@@ -41,8 +41,8 @@ func (c *Connection) validateConnect(w *Worker, pending *pendingConnect) error {
 	if len(p.ClientID) == 0 {
 		pending.assigned = newClientID()
 	}
-	if most := w.b.limits.Load().MaxClientID; most > 0 && len(p.ClientID) > most {
-		return &mqtt.Error{Code: mqtt.ClientIdentifierNotValid, Reason: nameSetting("the client identifier is too long", "limits.max_client_id", most)}
+	if limit := w.b.limits.Load().MaxClientID; limit > 0 && len(p.ClientID) > limit {
+		return &mqtt.Error{Code: mqtt.ClientIdentifierNotValid, Reason: nameSetting("the client identifier is too long", "limits.max_client_id", limit)}
 	}
 	if reserved := w.b.o.IsReservedClientID; reserved != nil && reserved(c.listener, p.ClientID) {
 		return &mqtt.Error{Code: mqtt.ClientIdentifierNotValid, Reason: "the client identifier is reserved for the server's own clients; use another one"}
@@ -143,15 +143,15 @@ func (s *sessionTakeover) RunTask(t *netpoll.Turn) {
 		}
 		return
 	}
-	l := s.to
-	if l.state != connWaiting || l.rare.connect == nil {
+	connection := s.to
+	if connection.state != connWaiting || connection.rare.connect == nil {
 		return // the new connection has closed in the meantime
 	}
-	pending := l.rare.connect
-	l.rare.connect = nil
-	l.state = connNew
-	if !l.attach(w, s.c, pending) {
-		l.claimClient(w, pending)
+	pending := connection.rare.connect
+	connection.rare.connect = nil
+	connection.state = connNew
+	if !connection.attach(w, s.c, pending) {
+		connection.claimClient(w, pending)
 	}
 }
 

@@ -67,12 +67,12 @@ const storePollInterval = 5 * time.Millisecond
 
 // throttleStored pauses reading from a publisher if the session store has maxPending or more
 // uncommitted bytes.
-func (w *Worker) throttleStored(l *Connection) {
-	if w.b.sessions.Pending() < maxPending || l.pauseReasons&stopStored != 0 || l.state != connLive {
+func (w *Worker) throttleStored(connection *Connection) {
+	if w.b.sessions.Pending() < maxPending || connection.pauseReasons&stopStored != 0 || connection.state != connLive {
 		return
 	}
-	l.PauseReading(stopStored)
-	if w.slow = append(w.slow, l); len(w.slow) == 1 {
+	connection.PauseReading(stopStored)
+	if w.slow = append(w.slow, connection); len(w.slow) == 1 {
 		w.turn.Loop().Do(w.b.resumeStored)
 	}
 }
@@ -88,8 +88,8 @@ func (b *Broker) resumeStored(t *netpoll.Turn) {
 		return
 	}
 	w := b.worker(t)
-	for _, l := range w.slow {
-		l.ResumeReading(stopStored)
+	for _, connection := range w.slow {
+		connection.ResumeReading(stopStored)
 	}
 	clear(w.slow)
 	w.slow = w.slow[:0]

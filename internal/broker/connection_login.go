@@ -115,8 +115,8 @@ func (c *Connection) fillIdentity(p *ClientIdentity, clientID, user string, room
 
 // begin suspends the connection and calls Access.Connect on a new goroutine. It returns
 // errTooManyLogins if too many logins are in progress.
-func (p *pendingLogins) begin(l *Connection, pending *pendingConnect, password []byte) error {
-	j := &pendingLogin{to: l, from: fairshare.Origin(l.rare.peer.Remote), peer: l.rare.peer, password: password}
+func (p *pendingLogins) begin(connection *Connection, pending *pendingConnect, password []byte) error {
+	j := &pendingLogin{to: connection, from: fairshare.Origin(connection.rare.peer.Remote), peer: connection.rare.peer, password: password}
 	p.mu.Lock()
 	full := p.all >= maxLogins || p.from[j.from] >= maxLoginsPerAddress
 	if !full {
@@ -129,9 +129,9 @@ func (p *pendingLogins) begin(l *Connection, pending *pendingConnect, password [
 		return errTooManyLogins
 	}
 	j.ctx, j.cancel = access.NewLoginContext(loginTimeout)
-	l.rare.login = j
-	l.suspend(pending)
-	l.conn.SetAlarm(connectGracePeriod) // in case Access ignores the context's deadline
+	connection.rare.login = j
+	connection.suspend(pending)
+	connection.conn.SetAlarm(connectGracePeriod) // in case Access ignores the context's deadline
 	// Exits when Access.Connect returns; ctx limits how long that takes.
 	go j.run()
 	return nil
@@ -156,17 +156,17 @@ func (p *pendingLogin) run() {
 
 // RunTask handles the result of Access.Connect on the connection's event loop.
 func (p *pendingLogin) RunTask(t *netpoll.Turn) {
-	l := p.to
-	if l.rare.login != p || l.state != connWaiting {
+	connection := p.to
+	if connection.rare.login != p || connection.state != connWaiting {
 		return // the connection has closed or timed out
 	}
-	w := l.b.worker(t)
-	pending := l.rare.connect
-	l.rare.login, l.rare.connect = nil, nil
-	l.state = connNew
-	l.conn.SetAlarm(connectGracePeriod) // the login may have used up the previous period
-	if err := l.handleLoginResult(w, pending, p.rights, p.err); err != nil {
-		l.refuseConnect(w, err, pending.packet)
+	w := connection.b.worker(t)
+	pending := connection.rare.connect
+	connection.rare.login, connection.rare.connect = nil, nil
+	connection.state = connNew
+	connection.conn.SetAlarm(connectGracePeriod) // the login may have used up the previous period
+	if err := connection.handleLoginResult(w, pending, p.rights, p.err); err != nil {
+		connection.refuseConnect(w, err, pending.packet)
 	}
 }
 

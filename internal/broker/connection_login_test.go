@@ -145,7 +145,7 @@ func TestLoginsAreBounded(t *testing.T) {
 	for range maxLoginsPerAddress {
 		<-a.asked
 	}
-	for end := time.Now().Add(patience); closed.Load() < more && time.Now().Before(end); {
+	for end := time.Now().Add(testTimeout); closed.Load() < more && time.Now().Before(end); {
 		time.Sleep(time.Millisecond)
 	}
 	if n := closed.Load(); n != more {

@@ -135,8 +135,8 @@ func (b *Broker) QuotaUsage() []access.QuotaUsage { return b.o.Quotas.Usage(b.aw
 func (b *Broker) SetQuotas(list []*access.Quota) {
 	b.o.Quotas.Set(list)
 	b.clients.each(func(c *Client) {
-		if l := c.connection(); l != nil {
-			l.conn.Loop().PostBulk((*quotaChangeTask)(l))
+		if connection := c.connection(); connection != nil {
+			connection.conn.Loop().PostBulk((*quotaChangeTask)(connection))
 		}
 	})
 	b.awaitBulkTasks(b.stop)
@@ -146,16 +146,16 @@ func (b *Broker) SetQuotas(list []*access.Quota) {
 type quotaChangeTask Connection
 
 func (q *quotaChangeTask) RunTask(t *netpoll.Turn) {
-	l := (*Connection)(q)
-	if l.state != connLive {
+	connection := (*Connection)(q)
+	if connection.state != connLive {
 		return
 	}
 	var old *access.ConnectionQuota
-	if l.rare != nil {
-		old = l.rare.quota
+	if connection.rare != nil {
+		old = connection.rare.quota
 	}
-	if share := l.b.o.Quotas.Reassign(old, l.quotaIdentity(l.client.id()), t.Awake()); share != old {
-		l.ensureRare().quota = share
+	if share := connection.b.o.Quotas.Reassign(old, connection.quotaIdentity(connection.client.id()), t.Awake()); share != old {
+		connection.ensureRare().quota = share
 	}
 }
 

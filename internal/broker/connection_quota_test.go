@@ -110,7 +110,7 @@ func TestPingBeyondLookaheadLimitIsAnswered(t *testing.T) {
 	from.write((*mqtt.Pingreq)(nil).Append(nil, from.v))
 	var seen []mqtt.Type
 	for len(seen) < 2 {
-		from.c.SetReadDeadline(time.Now().Add(patience))
+		from.c.SetReadDeadline(time.Now().Add(testTimeout))
 		h, _, err := mqtt.ReadPacket(from.r, 1<<20)
 		if err != nil {
 			t.Fatal(err, seen)

@@ -197,9 +197,9 @@ func (b *Broker) pauseShards(shards []*sessionstore.Shard, includeLocal bool) {
 	b.clients.each(func(c *Client) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		if l, d := c.activeConn, c.durable; l != nil && d != nil && d.token != 0 && (includeLocal || l.conn.Multiplexed()) && slices.Contains(shards, d.shard) {
+		if connection, d := c.activeConn, c.durable; connection != nil && d != nil && d.token != 0 && (includeLocal || connection.conn.Multiplexed()) && slices.Contains(shards, d.shard) {
 			busy = append(busy, c)
-			l.do(l.pauseForMove)
+			connection.do(connection.pauseForMove)
 		}
 	})
 	if len(busy) == 0 {

@@ -20,9 +20,9 @@ type gatedOwners struct {
 	attempts atomic.Int32
 }
 
-func (o *gatedOwners) Serves(_ int, then func(bool)) {
+func (o *gatedOwners) Serves(_ int, done func(bool)) {
 	o.attempts.Add(1)
-	then(!o.closed.Load())
+	done(!o.closed.Load())
 }
 
 // proxiedClient is a client of the node edge whose session is on the node owner.
@@ -144,7 +144,7 @@ func TestDisconnectOfClosedSocketReachesNextOwner(t *testing.T) {
 // localOwners is a SessionOwners for which this node owns every shard.
 type localOwners struct{ gatedOwners }
 
-func (*localOwners) Owner(_ int, then func(uint64)) { then(0) }
+func (*localOwners) Owner(_ int, done func(uint64)) { done(0) }
 
 // forEachSocketLocation runs test with a client whose socket is on the owner of its session, and
 // with one whose socket is on another node.

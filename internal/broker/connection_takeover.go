@@ -45,7 +45,7 @@ func (c *Connection) claimFromPeers(w *Worker, pending *pendingConnect) bool {
 	if w.peers == nil || pending.claimed || pending.assigned != "" {
 		return false
 	}
-	m := &clientIDClaimAnswer{l: c}
+	m := &clientIDClaimAnswer{connection: c}
 	// For a durable session, Claim skips asking the peers if none of them is known to have claimed
 	// the identifier. That shortcut is not safe for an identifier with insight.AssignedPrefix,
 	// because a peer that assigns an identifier does not claim it.
@@ -61,48 +61,50 @@ func (c *Connection) claimFromPeers(w *Worker, pending *pendingConnect) bool {
 
 // clientIDClaimAnswer is a task that carries the peers' response to a claim of a client identifier.
 type clientIDClaimAnswer struct {
-	l         *Connection
-	connect   *pendingConnect
-	contested bool
+	connection *Connection
+	connect    *pendingConnect
+	contested  bool
 }
 
 func (a *clientIDClaimAnswer) answered(contested bool) {
 	a.contested = contested
-	a.l.Post(a)
+	a.connection.Post(a)
 }
 
 func (a *clientIDClaimAnswer) RunTask(t *netpoll.Turn) {
-	l := a.l
-	if !l.isWaitingFor(a.connect) {
+	connection := a.connection
+	if !connection.isWaitingFor(a.connect) {
 		return
 	}
-	w := l.b.worker(t)
+	w := connection.b.worker(t)
 	if !a.contested {
-		l.resumeWith(w, a.connect)
+		connection.resumeWith(w, a.connect)
 		return
 	}
-	l.rare.connect, l.state = nil, connNew
-	l.refuseConnect(w, errClientIDInUse, a.connect.packet)
+	connection.rare.connect, connection.state = nil, connNew
+	connection.refuseConnect(w, errClientIDInUse, a.connect.packet)
 }
 
 // ReleaseClientID is called when a client is connecting to another node with the given client ID
-// and username. It closes this node's connection with the same client ID. It calls the "then"
+// and username. It closes this node's connection with the same client ID. It calls the done
 // callback once that connection's will message has been published. If the local connection belongs
 // to a different user, the connection stays open and the callback receives true.
-func (b *Broker) ReleaseClientID(clientID, user string, then func(contested bool)) {
+func (b *Broker) ReleaseClientID(clientID, user string, done func(contested bool)) {
 	c := b.clients.find(clientID)
 	if c == nil {
-		then(false)
+		done(false)
 		return
 	}
 	c.mu.Lock()
-	l, owner := c.activeConn, c.user()
+	connection, owner := c.activeConn, c.user()
 	c.mu.Unlock()
-	if l == nil || BlocksTakeover(owner, user) {
-		then(l != nil)
+	if connection == nil || BlocksTakeover(owner, user) {
+		done(connection != nil)
 		return
 	}
-	l.do(func(t *netpoll.Turn) { l.closeForRemoteTakeover(b.worker(t), c, false, func() { then(false) }) })
+	connection.do(func(t *netpoll.Turn) {
+		connection.closeForRemoteTakeover(b.worker(t), c, false, func() { done(false) })
+	})
 }
 
 // TakeOver is called when a client has connected to another node. The "number" argument is the
@@ -117,8 +119,8 @@ func (b *Broker) TakeOver(clientID, user string, number uint64) bool {
 		return true
 	}
 	c.mu.Lock()
-	l, owner := c.activeConn, c.user()
-	older := l != nil && c.connNumber < number
+	connection, owner := c.activeConn, c.user()
+	older := connection != nil && c.connNumber < number
 	c.mu.Unlock()
 	if !older {
 		return true
@@ -126,14 +128,14 @@ func (b *Broker) TakeOver(clientID, user string, number uint64) bool {
 	if BlocksTakeover(owner, user) {
 		return false
 	}
-	l.do(func(t *netpoll.Turn) { l.closeForRemoteTakeover(b.worker(t), c, true, nil) })
+	connection.do(func(t *netpoll.Turn) { connection.closeForRemoteTakeover(b.worker(t), c, true, nil) })
 	return true
 }
 
 // closeForRemoteTakeover closes the connection of a client that has connected to another node. If
-// discardWill is true, the will message is discarded. The "then" callback, if not nil, is called
+// discardWill is true, the will message is discarded. The done callback, if not nil, is called
 // when the new connection may proceed.
-func (c *Connection) closeForRemoteTakeover(w *Worker, client *Client, discardWill bool, then func()) {
+func (c *Connection) closeForRemoteTakeover(w *Worker, client *Client, discardWill bool, done func()) {
 	wait := time.Duration(0)
 	if c.client == client { // false if the connection has closed in the meantime
 		if discardWill {
@@ -142,11 +144,11 @@ func (c *Connection) closeForRemoteTakeover(w *Worker, client *Client, discardWi
 		wait = c.closeForTakeover(w, "a new client connection on another node")
 	}
 	switch {
-	case then == nil:
+	case done == nil:
 	case wait > 0:
-		time.AfterFunc(wait, then)
+		time.AfterFunc(wait, done)
 	default:
-		then()
+		done()
 	}
 }
 
@@ -166,10 +168,10 @@ func (b *Broker) Evict(clientID string, number uint64) {
 		return
 	}
 	c.mu.Lock()
-	l, same := c.activeConn, c.connNumber == number
+	connection, same := c.activeConn, c.connNumber == number
 	c.mu.Unlock()
-	if l != nil && same {
-		l.do(l.closeForIDConflict)
+	if connection != nil && same {
+		connection.do(connection.closeForIDConflict)
 	}
 }
 
@@ -197,14 +199,14 @@ func (b *Broker) DisconnectNonDurable(lastPublished uint64) {
 	var all sync.WaitGroup
 	b.clients.each(func(c *Client) {
 		c.mu.Lock()
-		l := c.activeConn
-		ends := l != nil && c.durable == nil
+		connection := c.activeConn
+		ends := connection != nil && c.durable == nil
 		c.mu.Unlock()
 		if ends {
 			all.Add(1)
-			l.conn.Loop().DoBulk(func(t *netpoll.Turn) {
+			connection.conn.Loop().DoBulk(func(t *netpoll.Turn) {
 				defer all.Done()
-				l.dropAsDead(t, c, lastPublished)
+				connection.dropAsDead(t, c, lastPublished)
 			})
 		}
 	})

@@ -58,8 +58,8 @@ func (b *Broker) Drain(ctx context.Context, o DrainOptions) {
 // are both on this node.
 func (b *Broker) listLocalClients(o DrainOptions) (list []func()) {
 	b.clients.each(func(c *Client) {
-		if l := c.connection(); l != nil && !l.conn.Multiplexed() && o.Includes(l.listener) && (o.Rate > 0 || c.hasFlag(willGuarded)) {
-			list = append(list, b.prepareDisconnect(l.conn))
+		if connection := c.connection(); connection != nil && !connection.conn.Multiplexed() && o.Includes(connection.listener) && (o.Rate > 0 || c.hasFlag(willGuarded)) {
+			list = append(list, b.prepareDisconnect(connection.conn))
 		}
 	})
 	return list

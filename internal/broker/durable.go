@@ -239,7 +239,7 @@ func (d *durableSession) RunTask(t *netpoll.Turn) {
 // false for other kinds of action, which applyAction handles.
 func (d *durableSession) applyLocked(w *Worker, a *afterCommitAction) bool {
 	c := d.c
-	there := a.conn != nil && a.conn == c.activeConn && a.conn.state == connLive
+	isConnected := a.conn != nil && a.conn == c.activeConn && a.conn.state == connLive
 	switch a.kind {
 	case actRelease:
 		if a.err != nil && d.shard.Closed() {
@@ -249,10 +249,10 @@ func (d *durableSession) applyLocked(w *Worker, a *afterCommitAction) bool {
 			c.sess.DropHeld(a.id, a.number) // the publisher has been notified of the failure
 			// Dropping the message freed space in the in-flight window. No acknowledgement will
 			// arrive to trigger sending, so resume sending here.
-			if l := c.activeConn; l != nil {
-				l.do(func(t *netpoll.Turn) {
-					if l.state == connLive {
-						l.pump(d.b.worker(t))
+			if connection := c.activeConn; connection != nil {
+				connection.do(func(t *netpoll.Turn) {
+					if connection.state == connLive {
+						connection.pump(d.b.worker(t))
 					}
 				})
 			}
@@ -260,7 +260,7 @@ func (d *durableSession) applyLocked(w *Worker, a *afterCommitAction) bool {
 			w.Send(c, m, &del)
 		}
 	case actAck:
-		if there {
+		if isConnected {
 			a.conn.sendAck(w, a.packet, a.id, a.code)
 		}
 	case actConnack:
@@ -303,9 +303,9 @@ func (c *Connection) sendAckAfterCommit(w *Worker, kind mqtt.Type, id uint16, co
 
 // ackLater sends an acknowledgement once all of the session's changes so far are committed. The
 // caller must hold the client's mutex.
-func (d *durableSession) ackLater(w *Worker, l *Connection, kind mqtt.Type, id uint16, code mqtt.ReasonCode) {
+func (d *durableSession) ackLater(w *Worker, connection *Connection, kind mqtt.Type, id uint16, code mqtt.ReasonCode) {
 	if d.isCommitted() {
-		l.sendAck(w, kind, id, code)
+		connection.sendAck(w, kind, id, code)
 		return
 	}
 	d.runAfterCommit(afterCommitAction{kind: actAck, packet: kind, id: id, code: code})
@@ -355,7 +355,7 @@ func (c *Client) recordUnsubscribe(w *Worker, filter string) {
 // deferredSuback is a SUBACK or UNSUBACK that waits for a commit.
 type deferredSuback struct {
 	packet encodedPacket
-	then   func(*Connection, *Worker) // called after the packet is sent; may be nil
+	done   func(*Connection, *Worker) // called after the packet is sent; may be nil
 }
 
 // encodedPacket is a packet that is already encoded.
@@ -364,8 +364,8 @@ type encodedPacket []byte
 func (e encodedPacket) Append(dst []byte, _ mqtt.Version) []byte { return append(dst, e...) }
 
 // replyAfterCommit sends a SUBACK or UNSUBACK once the subscription changes are committed. After
-// that it calls the "then" callback, which may be nil.
-func (c *Connection) replyAfterCommit(w *Worker, p encodablePacket, then func(*Connection, *Worker)) {
+// that it calls the done callback, which may be nil.
+func (c *Connection) replyAfterCommit(w *Worker, p encodablePacket, done func(*Connection, *Worker)) {
 	client := c.client
 	if client.hasFlag(isDurable) {
 		client.mu.Lock()
@@ -373,19 +373,19 @@ func (c *Connection) replyAfterCommit(w *Worker, p encodablePacket, then func(*C
 		waits := d != nil && d.changed
 		if waits {
 			d.changed = false
-			d.runAfterCommit(afterCommitAction{kind: actReply, reply: &deferredSuback{p.Append(nil, c.version), then}})
+			d.runAfterCommit(afterCommitAction{kind: actReply, reply: &deferredSuback{p.Append(nil, c.version), done}})
 		}
 		client.mu.Unlock()
 		if waits {
 			return
 		}
 	}
-	(&deferredSuback{then: then}).send(w, c, p)
+	(&deferredSuback{done: done}).send(w, c, p)
 }
 
-func (s *deferredSuback) send(w *Worker, l *Connection, p encodablePacket) {
-	l.sendPacket(w, p)
-	if s.then != nil {
-		s.then(l, w)
+func (s *deferredSuback) send(w *Worker, connection *Connection, p encodablePacket) {
+	connection.sendPacket(w, p)
+	if s.done != nil {
+		s.done(connection, w)
 	}
 }

@@ -208,7 +208,7 @@ func (c *deferredSessionCleanup) begin() *pendingAck {
 	c.d.departure = nil
 	c.d.c.mu.Unlock()
 	s := newPendingAck(c.d.b, nil)
-	s.then = func(error) { c.store() }
+	s.done = func(error) { c.store() }
 	return s
 }
 

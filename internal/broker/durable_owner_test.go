@@ -253,7 +253,7 @@ func (o *sessionOwner) untilSent(id string, place uint64) {
 	o.t.Helper()
 	s := o.sessions.Shard(sessionstore.ShardOf(id))
 	for began := time.Now(); max(s.Floor(0), s.Floor(1)) < place; time.Sleep(time.Millisecond) {
-		if time.Since(began) > patience {
+		if time.Since(began) > testTimeout {
 			o.t.Fatal("the message stays in the outbox")
 		}
 	}
@@ -312,7 +312,7 @@ func TestShardsDoNotWaitForEachOther(t *testing.T) {
 		h.open(late, ready)
 	}()
 	for began := time.Now(); h.sessions.Shard(ready) == nil; time.Sleep(time.Millisecond) {
-		if time.Since(began) > patience {
+		if time.Since(began) > testTimeout {
 			close(held)
 			<-done
 			t.Fatal("the shard waits for the other one")
@@ -594,7 +594,7 @@ func TestWillWaitsUntilNodeIsSure(t *testing.T) {
 			if held == 1 {
 				break
 			}
-			if time.Since(began) > patience {
+			if time.Since(began) > testTimeout {
 				t.Fatal("the will is not held")
 			}
 		}
@@ -627,7 +627,7 @@ func TestWillOnceAcrossLostShard(t *testing.T) {
 		h.logs[shard].set(f)
 		camera.c.Close()
 		for began := time.Now(); h.Count(WillsPublished) == 0; time.Sleep(time.Millisecond) {
-			if time.Since(began) > patience {
+			if time.Since(began) > testTimeout {
 				t.Fatal("the connection does not end")
 			}
 		}

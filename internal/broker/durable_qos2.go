@@ -67,7 +67,7 @@ func (c *Connection) publishOnce(p *Publication, id uint16, capture QueueCapture
 // SendViaOutbox routes a queue message through the outbox if it is a QoS 2 message from a durable
 // session. Exactly-once delivery requires this. In that case SendViaOutbox returns true, and the
 // outcome is reported to the AckTarget. For any other message it does nothing and returns false.
-func (p *Publication) SendViaOutbox(l *Connection, to AckTarget) bool {
+func (p *Publication) SendViaOutbox(connection *Connection, to AckTarget) bool {
 	if p.m.QoS < 2 || !to.client.hasFlag(isDurable) {
 		return false
 	}
@@ -79,7 +79,7 @@ func (p *Publication) SendViaOutbox(l *Connection, to AckTarget) bool {
 	if !p.appendToOutbox(to.client, to.ticket.PacketID(), to.resend) {
 		return false
 	}
-	l.ackWhenSaved(p, p.unsaved(), to, session.PublishAck{})
+	connection.ackWhenSaved(p, p.unsaved(), to, session.PublishAck{})
 	return true
 }
 
@@ -190,7 +190,7 @@ func (w *Worker) routeFromOutbox(o *qos2OutboxRouting, isRecovered bool) {
 	// return, by which time the queues have reserved their own.
 	defer o.reserved.release()
 	o.arrival = newPendingAck(w.b, nil) // held open until the finish method calls Done
-	o.arrival.then = o.onStored
+	o.arrival.done = o.onStored
 	if !bytes.HasPrefix(o.m.Topic, queuePrefix) {
 		if o.s != nil { // the message history requires the timestamp of the current turn
 			w.setTimestamp(o.m)
@@ -385,7 +385,7 @@ func (b *Broker) releasePacketID(o *qos2OutboxRouting) {
 
 // removalWaiter is a sessionstore.CommitWaiter for commands that remove data. Such a command is
 // retried after a failure, and the callback runs once it is committed.
-type removalWaiter struct{ then func() }
+type removalWaiter struct{ done func() }
 
 // Expect implements sessionstore.CommitWaiter.
 func (*removalWaiter) Expect() {}
@@ -393,7 +393,7 @@ func (*removalWaiter) Expect() {}
 // Done implements sessionstore.CommitWaiter.
 func (w *removalWaiter) Done(_ uint64, err error) (again bool) {
 	if err == nil {
-		w.then()
+		w.done()
 	}
 	return err != nil
 }

@@ -56,7 +56,7 @@ func (l *slowLog) release(err error) {
 // shard may propose a write after the turn that caused it.
 func (l *slowLog) awaitProposal(t *testing.T) {
 	t.Helper()
-	for start := time.Now(); time.Since(start) < patience; time.Sleep(time.Millisecond) {
+	for start := time.Now(); time.Since(start) < testTimeout; time.Sleep(time.Millisecond) {
 		l.mu.Lock()
 		held := len(l.held)
 		l.mu.Unlock()

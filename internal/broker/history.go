@@ -124,10 +124,10 @@ func originalTopic(topic []byte) []byte {
 // parseReplayRequest attaches a historyRewind to s if the client asks for a replay from history,
 // either in the filter of s or in the user properties of the SUBSCRIBE. If parseReplayRequest
 // returns an error, the filter must be rejected.
-func (w *Worker) parseReplayRequest(s *subscription, wishes mqtt.UserProperties) error {
+func (w *Worker) parseReplayRequest(s *subscription, publishProps mqtt.UserProperties) error {
 	text, rest, inFilter := history.CutSince(s.Filter)
 	if !inFilter {
-		value, ok := wishes.Get(history.SinceProperty)
+		value, ok := publishProps.Get(history.SinceProperty)
 		if !ok && !strings.HasPrefix(rest, history.FilterPrefix) || rest == history.GapTopic {
 			return nil
 		}

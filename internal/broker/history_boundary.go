@@ -113,13 +113,13 @@ func (r *historyRewind) setBoundary(w *Worker, b *history.Boundary) {
 	}
 }
 
-// answerFunc sends a SUBACK, possibly after a wait. After that it calls the "then" callback.
-type answerFunc func(c *Connection, w *Worker, suback encodablePacket, then func(*Connection, *Worker))
+// answerFunc sends a SUBACK, possibly after a wait. After that it calls the done callback.
+type answerFunc func(c *Connection, w *Worker, suback encodablePacket, done func(*Connection, *Worker))
 
 // answerAfterBoundaries calls the answerFunc once every replay of the client has its boundary. That
 // call runs on the connection's event loop. Because the SUBACK is sent only after the boundaries
 // are set, every message that is published after the SUBACK is delivered live.
-func (c *Connection) answerAfterBoundaries(w *Worker, suback encodablePacket, answer answerFunc, then func(*Connection, *Worker)) {
+func (c *Connection) answerAfterBoundaries(w *Worker, suback encodablePacket, answer answerFunc, done func(*Connection, *Worker)) {
 	client := c.client
 	client.mu.Lock()
 	for _, r := range slices.Backward(client.readRare().rewinding) {
@@ -130,7 +130,7 @@ func (c *Connection) answerAfterBoundaries(w *Worker, suback encodablePacket, an
 		r.subacks = append(r.subacks, func() {
 			c.do(func(t *netpoll.Turn) {
 				if c.state == connLive {
-					answer(c, c.b.worker(t), packet, then)
+					answer(c, c.b.worker(t), packet, done)
 					return
 				}
 				client.mu.Lock()
@@ -142,5 +142,5 @@ func (c *Connection) answerAfterBoundaries(w *Worker, suback encodablePacket, an
 		return
 	}
 	client.mu.Unlock()
-	answer(c, w, suback, then)
+	answer(c, w, suback, done)
 }

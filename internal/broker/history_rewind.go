@@ -329,15 +329,15 @@ func (r *historyRewind) schedule() {
 func (r *historyRewind) RunTask(t *netpoll.Turn) {
 	c := owner(r.s)
 	c.mu.Lock()
-	l := c.activeConn
-	moved := l != nil && l.conn.Loop() != t.Loop()
+	connection := c.activeConn
+	moved := connection != nil && connection.conn.Loop() != t.Loop()
 	r.posted = moved
 	c.mu.Unlock()
 	switch {
 	case moved:
-		l.conn.Loop().Post(r)
-	case l != nil && l.state == connLive && l.client == c:
-		l.pump(r.b.worker(t))
+		connection.conn.Loop().Post(r)
+	case connection != nil && connection.state == connLive && connection.client == c:
+		connection.pump(r.b.worker(t))
 	}
 }
 

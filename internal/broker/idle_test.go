@@ -76,7 +76,7 @@ func TestIdleClientBytes(t *testing.T) {
 
 // dialedBytes returns the heap cost of the test's own end of a connection. Memory freed by earlier
 // tests can lower a measurement, so it returns the maximum of several.
-func dialedBytes(t *testing.T) (most int) {
+func dialedBytes(t *testing.T) (limit int) {
 	const n = 500
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -93,12 +93,12 @@ func dialedBytes(t *testing.T) (most int) {
 			}
 			conns = append(conns, c)
 		}
-		most = max(most, (int(liveHeap())-int(before))/n)
+		limit = max(limit, (int(liveHeap())-int(before))/n)
 		for _, c := range conns {
 			c.Close()
 		}
 	}
-	return most
+	return limit
 }
 
 func liveHeap() uint64 {
@@ -118,16 +118,16 @@ func TestConnectProducesLittleGarbage(t *testing.T) {
 	done := make(chan struct{})
 	r.clients.each(func(c *Client) {
 		c.mu.Lock()
-		l := c.activeConn
+		connection := c.activeConn
 		c.mu.Unlock()
-		l.Post(mailFunc(func(turn *netpoll.Turn) {
+		connection.Post(mailFunc(func(turn *netpoll.Turn) {
 			defer close(done)
 			w := r.worker(turn)
 			pending := &pendingConnect{assigned: "c", cachedLogin: true}
 			left := testing.AllocsPerRun(5000, func() {
-				l.prepareIdentity(w, pending)
-				l.finalizeIdentity(w, pending)
-				w.announceConnect(l, c, 0, false, false)
+				connection.prepareIdentity(w, pending)
+				connection.finalizeIdentity(w, pending)
+				w.announceConnect(connection, c, 0, false, false)
 			})
 			if left > 0 {
 				t.Errorf("%g objects of garbage", left)
@@ -157,12 +157,12 @@ func TestConnectDisconnectAllocations(t *testing.T) {
 	r.dial(t, mqtt.V311, "host", nil)
 	packets := (&mqtt.Connect{Version: mqtt.V311, CleanStart: true, KeepAlive: 60, ClientID: []byte("visitor")}).Append(nil, mqtt.V311)
 	packets = (&mqtt.Subscribe{PacketID: 1, Subscriptions: []mqtt.Subscription{{Filter: []byte("a/b")}}}).Append(packets, mqtt.V311)
-	r.onLoop("host", func(l *Connection, turn *netpoll.Turn) {
+	r.onLoop("host", func(connection *Connection, turn *netpoll.Turn) {
 		// Use many runs, so that allocations by other goroutines average out.
 		got := testing.AllocsPerRun(5000, func() {
-			l.detach(r.worker(turn))
-			l.state = connNew
-			if n, err := l.Data(turn, packets); n != len(packets) || err != nil || !l.Live() {
+			connection.detach(r.worker(turn))
+			connection.state = connNew
+			if n, err := connection.Data(turn, packets); n != len(packets) || err != nil || !connection.Live() {
 				t.Errorf("%d bytes were taken: %v", n, err)
 			}
 		})

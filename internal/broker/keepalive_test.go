@@ -8,11 +8,11 @@ import (
 )
 
 // onLoop runs f on the event loop of a client's connection and waits for it to return.
-func (r *rig) onLoop(id string, f func(l *Connection, t *netpoll.Turn)) {
-	l := r.link(id)
+func (r *rig) onLoop(id string, f func(connection *Connection, t *netpoll.Turn)) {
+	connection := r.link(id)
 	done := make(chan struct{})
-	l.conn.Loop().Post(mailFunc(func(t *netpoll.Turn) {
-		f(l, t)
+	connection.conn.Loop().Post(mailFunc(func(t *netpoll.Turn) {
+		f(connection, t)
 		close(done)
 	}))
 	<-done
@@ -30,7 +30,7 @@ func TestPartialPacketCountsAsActivity(t *testing.T) {
 	picture := (&mqtt.Publish{Topic: []byte("picture"), QoS: 1, PacketID: 1, Payload: make([]byte, 30_000)}).Append(nil, p.v)
 	for at := 0; at < len(picture); at += 10_000 {
 		// Simulate an hour without activity.
-		r.onLoop("camera", func(l *Connection, _ *netpoll.Turn) { l.lastSeen -= 3_600_000 })
+		r.onLoop("camera", func(connection *Connection, _ *netpoll.Turn) { connection.lastSeen -= 3_600_000 })
 		before := r.poller.Calls().Reads
 		p.write(picture[at:min(len(picture), at+10_000)])
 		for r.poller.Calls().Reads == before {
@@ -40,9 +40,9 @@ func TestPartialPacketCountsAsActivity(t *testing.T) {
 	}
 	ack := mqtt.NewPuback(0, 0)
 	p.read(mqtt.PUBACK, ack.Decode)
-	r.onLoop("camera", func(l *Connection, t *netpoll.Turn) {
-		l.lastSeen -= 3_600_000
-		l.Alarm(t)
+	r.onLoop("camera", func(connection *Connection, t *netpoll.Turn) {
+		connection.lastSeen -= 3_600_000
+		connection.Alarm(t)
 	})
 	p.closed() // a silent client still times out
 }
@@ -58,7 +58,7 @@ func TestTrickledBytesDoNotExtendKeepAlive(t *testing.T) {
 		for r.poller.Calls().Reads == before {
 			r.onLoop("dribble", func(*Connection, *netpoll.Turn) {})
 		}
-		r.onLoop("dribble", func(l *Connection, _ *netpoll.Turn) { l.lastSeen -= 20_000 })
+		r.onLoop("dribble", func(connection *Connection, _ *netpoll.Turn) { connection.lastSeen -= 20_000 })
 	}
 	r.onLoop("dribble", (*Connection).Alarm)
 	p.closed()
@@ -68,10 +68,10 @@ func TestTrickledBytesDoNotExtendKeepAlive(t *testing.T) {
 func TestZeroKeepAliveHasNoDeadline(t *testing.T) {
 	r := newRig(t, nil)
 	r.dial(t, mqtt.V5, "c", nil)
-	l, left := r.link("c"), make(chan int64)
-	l.do(func(turn *netpoll.Turn) {
-		l.lastSeen = uint32(turn.Awake() - 25*24*3600*1000)
-		left <- l.keepAliveRemaining(turn)
+	connection, left := r.link("c"), make(chan int64)
+	connection.do(func(turn *netpoll.Turn) {
+		connection.lastSeen = uint32(turn.Awake() - 25*24*3600*1000)
+		left <- connection.keepAliveRemaining(turn)
 	})
 	if ms := <-left; ms > 0 {
 		t.Errorf("after 25 days of silence the next look is in %d hours", ms/3600_000)

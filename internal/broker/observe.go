@@ -25,8 +25,8 @@ func (b *Broker) Traces() *insight.Traces { return &b.traces }
 func (b *Broker) Refusals() *insight.Refusals { return b.refusals }
 
 // Busiest measures the traffic of clients and topics; see insight.TopTalkers.Measure.
-func (b *Broker) Busiest(ctx context.Context, lasting time.Duration) (clients, topics []insight.TrafficCount, counted time.Duration, err error) {
-	return b.topTalkers.Measure(ctx, len(b.loops)+peerWorkerIndexes-noLoop, lasting)
+func (b *Broker) Busiest(ctx context.Context, duration time.Duration) (clients, topics []insight.TrafficCount, counted time.Duration, err error) {
+	return b.topTalkers.Measure(ctx, len(b.loops)+peerWorkerIndexes-noLoop, duration)
 }
 
 // countTraffic counts a message from or to c. Callers first check that Busiest is measuring.
@@ -44,8 +44,8 @@ func (w *Worker) recordRefusal(c *Connection, key insight.RefusalKey, subject, d
 // RecordRejection records that a consumer rejected a queue message. nextStep describes what the
 // queue does with the message next, such as "the message will be redelivered".
 func (w *Worker) RecordRejection(c *Client, topic string, code mqtt.ReasonCode, nextStep string) {
-	if l := c.connection(); l != nil {
-		w.recordRefusal(l, insight.RefusalKey{Client: c.id(), What: insight.MessagesRejected, Code: code}, topic, nextStep, false)
+	if connection := c.connection(); connection != nil {
+		w.recordRefusal(connection, insight.RefusalKey{Client: c.id(), What: insight.MessagesRejected, Code: code}, topic, nextStep, false)
 	}
 }
 
@@ -53,22 +53,22 @@ func (w *Worker) RecordRejection(c *Client, topic string, code mqtt.ReasonCode, 
 // a insight.TraceEvent.
 func (w *Worker) traced() bool { return w.b.traces.IsActive() }
 
-// traceEvent records an event in every running trace that it matches. l is the affected connection
-// and may be nil.
-func (w *Worker) traceEvent(l *Connection, d insight.TraceEvent) {
+// traceEvent records an event in every running trace that it matches. connection is the affected
+// connection and may be nil.
+func (w *Worker) traceEvent(connection *Connection, d insight.TraceEvent) {
 	if !w.traced() {
 		return
 	}
 	d.Time = w.turn.Now()
-	if l != nil {
-		d.Remote = l.conn.RemoteAddr()
+	if connection != nil {
+		d.Remote = connection.conn.RemoteAddr()
 	}
 	w.b.traces.Record(d)
 }
 
 // traceMessage records a trace event about message m.
-func (w *Worker) traceMessage(l *Connection, what, client string, m *message.Message, detail string) {
-	w.traceEvent(l, insight.TraceEvent{What: what, Client: client, Topic: string(m.Topic), QoS: m.QoS, Detail: detail, Sender: m.Sender})
+func (w *Worker) traceMessage(connection *Connection, what, client string, m *message.Message, detail string) {
+	w.traceEvent(connection, insight.TraceEvent{What: what, Client: client, Topic: string(m.Topic), QoS: m.QoS, Detail: detail, Sender: m.Sender})
 }
 
 // traceDelivery records a trace event for a session's decision to send, queue or drop a message.
@@ -93,7 +93,7 @@ func (w *Worker) traceDelivery(c *Client, m *message.Message, d *session.Deliver
 
 // tracePublishAck records a trace event for the acknowledgement sent to a publisher. The caller
 // must hold the publisher's mutex.
-func (w *Worker) tracePublishAck(l *Connection, id uint16, v session.PublishAck) {
+func (w *Worker) tracePublishAck(connection *Connection, id uint16, v session.PublishAck) {
 	x := insight.TraceEvent{What: "answered", Client: w.emitFor.id(), ID: id, Code: v.Code, Inbound: true}
 	switch {
 	case v.Code.IsError():
@@ -101,7 +101,7 @@ func (w *Worker) tracePublishAck(l *Connection, id uint16, v session.PublishAck)
 	case v.Note != 0:
 		x.Detail = fmt.Sprintf("stored in partition %d at offset %d", v.Note>>offsetBits-1, v.Note&(1<<offsetBits-1))
 	}
-	w.traceEvent(l, x)
+	w.traceEvent(connection, x)
 }
 
 // traceEventName converts a log message to a trace event name, such as "publish refused" to

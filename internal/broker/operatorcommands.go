@@ -22,11 +22,11 @@ func (b *Broker) Disconnect(ctx context.Context, id string, ends bool) (found bo
 	if c == nil {
 		return false, nil
 	}
-	if l := c.connection(); l != nil {
+	if connection := c.connection(); connection != nil {
 		done := make(chan struct{})
-		l.do(func(t *netpoll.Turn) {
+		connection.do(func(t *netpoll.Turn) {
 			defer close(done)
-			l.disconnectByOperator(b.worker(t), ends)
+			connection.disconnectByOperator(b.worker(t), ends)
 		})
 		select {
 		case <-done:
@@ -72,17 +72,17 @@ func (b *Broker) RetainedStore() *retained.Store { return b.retained }
 // clearRetainedBatch is the number of retained messages that ClearRetained clears per turn.
 const clearRetainedBatch = 100
 
-// ClearRetained clears retained messages that match filter. The "most" parameter is the maximum
+// ClearRetained clears retained messages that match filter. The limit parameter is the maximum
 // number of messages to clear. It clears a topic as a client would, by publishing an empty retained
 // message, which subscribers also receive. The done result is true if no matching messages remain.
 //
 // ClearRetained can be slow and must not be called from an event loop.
-func (b *Broker) ClearRetained(ctx context.Context, filter string, most int) (cleared int, done bool, err error) {
+func (b *Broker) ClearRetained(ctx context.Context, filter string, limit int) (cleared int, done bool, err error) {
 	c := b.retained.Walk(filter)
 	found := make([]retained.WalkResult, clearRetainedBatch)
-	for !done && cleared < most && err == nil {
+	for !done && cleared < limit && err == nil {
 		var n int
-		n, done = c.Find(10*clearRetainedBatch, found[:min(len(found), most-cleared)])
+		n, done = c.Find(10*clearRetainedBatch, found[:min(len(found), limit-cleared)])
 		b.poller.Turn(func(t *netpoll.Turn) {
 			w := b.worker(t)
 			for i := range n {

@@ -117,7 +117,7 @@ type WorkerPeers interface {
 	// subscriptions made on this node so far, or after a timeout. The callback may run on any
 	// goroutine. If the peers are already up to date, WhenKnown returns false and does not run the
 	// callback.
-	WhenKnown(then func()) bool
+	WhenKnown(done func()) bool
 	// Claim asks the peers to close their connections for clientID, so that this node can accept
 	// the client. The user parameter is the client's username. Once the peers have responded, the
 	// callback runs, on any goroutine. The callback's contested argument is true if a peer keeps
@@ -126,7 +126,7 @@ type WorkerPeers interface {
 	//
 	// The durable parameter is true if the session will be durable and is owned by this node. In
 	// that case, Claim contacts the peers only if one of them may have claimed clientID.
-	Claim(clientID, user string, durable bool, then func(contested bool)) bool
+	Claim(clientID, user string, durable bool, done func(contested bool)) bool
 	// Connected reports that a client has connected to this node and returns a connection number. A
 	// later connection of the same client has a higher number, even if that connection is to
 	// another node. The will parameter, if not nil, is the will message that a peer publishes if
@@ -223,7 +223,7 @@ var errWriteDeferred = errors.New("broker: the retained message will be written 
 // on success, and also if the message has been replaced or cleared in the meantime.
 func (b *Broker) SaveRetained(topic []byte, currentVersion func() uint64, done func(error)) {
 	a := newPendingAck(b, nil)
-	a.then = done
+	a.done = done
 	defer a.Done(0, nil)
 	v := currentVersion()
 	m := b.Retained(topic)
@@ -355,11 +355,11 @@ const AllTopics = "#"
 type disconnectAfterMessageLoss Connection
 
 func (m *disconnectAfterMessageLoss) RunTask(t *netpoll.Turn) {
-	l := (*Connection)(m)
-	if l.state == connLive {
-		l.state = connClosing
-		l.conn.Close(t)
-		l.detach(l.b.worker(t))
+	connection := (*Connection)(m)
+	if connection.state == connLive {
+		connection.state = connClosing
+		connection.conn.Close(t)
+		connection.detach(connection.b.worker(t))
 	}
 }
 
@@ -373,7 +373,7 @@ func (m *disconnectAfterMessageLoss) RunTask(t *netpoll.Turn) {
 // it; a QoS 1 message is always redelivered.
 func (b *Broker) newMemberDeliveryAck(m *message.Message, with SharedGroupKey, place sessionstore.OutboxOrigin, to sessionstore.CommitWaiter) *pendingAck {
 	a := newPendingAck(b, nil)
-	a.then = func(err error) {
+	a.done = func(err error) {
 		if (place.Seq != 0 || m.QoS == 1) && errors.Is(err, sessionstore.ErrLost) && !b.closing.Load() {
 			b.peers.FindMember(m, with, place, to)
 			return
@@ -482,7 +482,7 @@ type EmptySharedGroup struct {
 // PeerDeliveryResult is final and the callback is not called. If it is true, the callback receives
 // the final result later: when the durable sessions have the message on disk, or when the write
 // ends with an unknown outcome. The callback may run on any goroutine.
-func (r *PeerReceiver) Deliver(m *message.Message, to *LocalRecipients, then func(PeerDeliveryResult)) (o PeerDeliveryResult, waits bool) {
+func (r *PeerReceiver) Deliver(m *message.Message, to *LocalRecipients, done func(PeerDeliveryResult)) (o PeerDeliveryResult, waits bool) {
 	m.Stamp = to.Stamp
 	p := r.w.Begin(m)
 	p.sender, p.waits = senderPeer, m.QoS > 0
@@ -522,9 +522,9 @@ func (r *PeerReceiver) Deliver(m *message.Message, to *LocalRecipients, then fun
 		return o, false
 	}
 	result := o
-	waiting.then = func(err error) {
+	waiting.done = func(err error) {
 		result.Err = err
-		then(result)
+		done(result)
 	}
 	waiting.Done(0, nil) // routing is complete; release the initial count
 	return o, true
@@ -552,11 +552,11 @@ func (p *Publication) Origin() *sessionstore.OutboxOrigin { return p.origin }
 // DeliverHeld delivers a message that was held while a shard had no owner to the sessions of that
 // shard. It is called before this node starts serving the shard. The callback is always called,
 // either when the message is on disk or when the write has failed.
-func (b *Broker) DeliverHeld(m *message.Message, place sessionstore.OutboxOrigin, shard int, then func(error)) {
+func (b *Broker) DeliverHeld(m *message.Message, place sessionstore.OutboxOrigin, shard int, done func(error)) {
 	b.poller.Turn(func(t *netpoll.Turn) {
 		w := b.worker(t)
 		a := newPendingAck(b, nil)
-		a.then = then
+		a.done = done
 		p := w.Begin(m)
 		p.shards, p.durableOnly, p.waits, p.pending = 1<<shard, true, true, a
 		if place.Seq != 0 {
@@ -585,26 +585,26 @@ var ErrDelivered = errors.New("broker: message was already delivered to the shar
 //
 // The callback runs from any goroutine. It receives ErrDelivered if the message was delivered, nil
 // if it was not, or sessionstore.ErrLost if the caller must query another node.
-func (b *Broker) Delivered(place sessionstore.OutboxOrigin, shard int, allowOpening bool, then func(error)) {
+func (b *Broker) Delivered(place sessionstore.OutboxOrigin, shard int, allowOpening bool, done func(error)) {
 	if b.DeliveredHere(&place) {
-		then(ErrDelivered)
+		done(ErrDelivered)
 		return
 	}
 	s := b.sessions.Latest(shard)
 	if s == nil || s.Closed() || !allowOpening && b.serving.Load().shards>>shard&1 == 0 {
-		then(sessionstore.ErrLost)
+		done(sessionstore.ErrLost)
 		return
 	}
 	if !s.Delivered(&place) {
-		then(nil)
+		done(nil)
 		return
 	}
 	a := newPendingAck(b, nil)
-	a.then = func(err error) {
+	a.done = func(err error) {
 		if err == nil {
 			err = ErrDelivered
 		}
-		then(err)
+		done(err)
 	}
 	place.Arrive(func(*sessionstore.Shard) sessionstore.CommitWaiter { return a })
 	b.sessions.FlushDirty()
@@ -633,28 +633,28 @@ func (r *resumeReading) RunTask(*netpoll.Turn) { (*Connection)(r).ResumeReading(
 // subackAfterPropagation sends a SUBACK once the subscription has reached the other nodes and is on
 // disk, and then runs the callback. This guarantees that the client receives any message published
 // on any node after the SUBACK.
-func (c *Connection) subackAfterPropagation(w *Worker, p encodablePacket, then func(*Connection, *Worker)) {
+func (c *Connection) subackAfterPropagation(w *Worker, p encodablePacket, done func(*Connection, *Worker)) {
 	if w.peers != nil {
-		m := &subackTask{l: c}
+		m := &subackTask{connection: c}
 		if w.peers.WhenKnown(func() { c.Post(m) }) {
 			// WhenKnown's callback may already have posted m, but setting its fields here is safe:
 			// m runs on this event loop, and so only after the current handler returns.
-			m.packet, m.then = p.Append(nil, c.version), then
+			m.packet, m.done = p.Append(nil, c.version), done
 			return
 		}
 	}
-	c.replyAfterCommit(w, p, then)
+	c.replyAfterCommit(w, p, done)
 }
 
 // subackTask is a task that sends a SUBACK once the subscription has reached the other nodes.
 type subackTask struct {
-	l      *Connection
-	packet encodedPacket
-	then   func(*Connection, *Worker)
+	connection *Connection
+	packet     encodedPacket
+	done       func(*Connection, *Worker)
 }
 
 func (s *subackTask) RunTask(t *netpoll.Turn) {
-	if s.l.state == connLive {
-		s.l.replyAfterCommit(s.l.b.worker(t), s.packet, s.then)
+	if s.connection.state == connLive {
+		s.connection.replyAfterCommit(s.connection.b.worker(t), s.packet, s.done)
 	}
 }

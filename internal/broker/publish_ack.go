@@ -229,9 +229,9 @@ type pendingAck struct {
 	loop   *netpoll.Loop // the publisher's event loop; nil if a callback is used instead
 	to     AckTarget
 	answer session.PublishAck
-	// The then field is an optional callback that replaces the acknowledgement to the publisher.
+	// The done field is an optional callback that replaces the acknowledgement to the publisher.
 	// The callback runs on a goroutine of the Raft log or on an event loop, and must not block.
-	then func(err error)
+	done func(err error)
 	// sequence, if not nil, is marked as broken as soon as it is clear that the message has an
 	// unknown outcome. The publisher's later messages are then not written to any session shard.
 	sequence *PublishSequence
@@ -261,8 +261,8 @@ func (a *pendingAck) Done(_ uint64, err error) bool {
 	if a.left.Add(-1) > 0 {
 		return false
 	}
-	if a.then != nil {
-		a.then(a.reason())
+	if a.done != nil {
+		a.done(a.reason())
 	} else {
 		a.loop.Post(a)
 	}
@@ -388,12 +388,12 @@ func (w *Worker) AcknowledgeAll(to []AckTarget, result func(i int) PublishResult
 			w.recordRefusal(held.activeConn, who, "$queue/"+queue, reasonOf(r.Answer), false)
 		}
 		if err := w.answerPublisher(held, p.ticket, r); err != nil {
-			l := held.activeConn
+			connection := held.activeConn
 			release()
 			if e, ok := errors.AsType[*mqtt.Error](err); ok && queue != "" {
 				err = &mqtt.Error{Code: e.Code, Reason: "queue " + queue + ": " + e.Reason}
 			}
-			w.failConnection(l, err)
+			w.failConnection(connection, err)
 		}
 	}
 	release()
@@ -448,14 +448,15 @@ func explainRejection(err error) error {
 	return &mqtt.Error{Code: e.Ack.Code, Reason: reason}
 }
 
-// failConnection closes l with an error, on the event loop that owns it. l may be nil.
-func (w *Worker) failConnection(l *Connection, err error) {
+// failConnection closes connection with an error, on the event loop that owns it. connection may be
+// nil.
+func (w *Worker) failConnection(connection *Connection, err error) {
 	switch {
-	case l == nil:
-	case l.conn.Loop() == w.turn.Loop():
-		_ = l.Fail(w, err) // the result only signals that the connection is closing
+	case connection == nil:
+	case connection.conn.Loop() == w.turn.Loop():
+		_ = connection.Fail(w, err) // the result only signals that the connection is closing
 	default:
-		l.failSoon(err)
+		connection.failSoon(err)
 	}
 }
 

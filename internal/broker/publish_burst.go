@@ -128,8 +128,8 @@ func (c *Connection) readBurst(p *Publication, body, b []byte) (payloads [][]byt
 	// Limit the number of messages by the topic's length too. If the publisher uses a topic alias,
 	// the incoming packets omit the topic but the outgoing packets may contain it, and so can be
 	// much larger.
-	most := min(burstMessages, burstBytes/len(p.m.Topic))
-	for len(payloads) < most && used < len(b) && b[used] == first {
+	maximum := min(burstMessages, burstBytes/len(p.m.Topic))
+	for len(payloads) < maximum && used < len(b) && b[used] == first {
 		// The error can be ignored: a malformed header ends the burst, and the normal packet
 		// handling then rejects it.
 		h, ok, _ := mqtt.ParseHeader(b[used:])

@@ -165,8 +165,8 @@ func TestBurstIsAcknowledgedOnceOnDisk(t *testing.T) {
 			publisher.write(burst(mqtt.V5, "a", messages))
 			log.awaitProposal(t)
 			early := len(publisher.received())
-			if most := min(1, messages-stored); early > most {
-				t.Fatalf("%s: %d messages were acknowledged before the disk had any, want at most %d", filter, early, most)
+			if limit := min(1, messages-stored); early > limit {
+				t.Fatalf("%s: %d messages were acknowledged before the disk had any, want at most %d", filter, early, limit)
 			}
 			log.release(sessionstore.ErrRefused)
 			if noReserve {
@@ -240,11 +240,11 @@ func TestBurstIsRoutedOnce(t *testing.T) {
 	receiver := r.dial(t, mqtt.V311, "receiver", nil)
 	receiver.subscribe("area/+", 0)
 	r.dial(t, mqtt.V311, "publisher", nil)
-	l, work := r.link("publisher"), make(chan int)
+	connection, work := r.link("publisher"), make(chan int)
 	for qos := range byte(3) {
 		take := func(packets [][]byte) int {
-			l.do(func(turn *netpoll.Turn) {
-				l.Data(turn, slices.Concat(packets...))
+			connection.do(func(turn *netpoll.Turn) {
+				connection.Data(turn, slices.Concat(packets...))
 				work <- r.worker(turn).work.work
 			})
 			return <-work
@@ -275,11 +275,11 @@ func TestAliasedBurstRespectsOutboundBuffer(t *testing.T) {
 	publisher.write(m.Append(nil, mqtt.V5))
 	publisher.quiet()
 	m.Topic = nil
-	in, l, made := bytes.Repeat(m.Append(nil, mqtt.V5), 1+burstMessages), r.link("publisher"), make(chan int64)
-	l.do(func(turn *netpoll.Turn) {
+	in, connection, made := bytes.Repeat(m.Append(nil, mqtt.V5), 1+burstMessages), r.link("publisher"), make(chan int64)
+	connection.do(func(turn *netpoll.Turn) {
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
-		l.Data(turn, in)
+		connection.Data(turn, in)
 		runtime.ReadMemStats(&after)
 		made <- int64(after.HeapSys) - int64(before.HeapSys) // signed, because the heap may shrink
 	})

@@ -69,7 +69,7 @@ func TestDropsAreReported(t *testing.T) {
 				}
 				return [3]uint64{c.want[reason], c.want[reason]}
 			})
-			for limit := time.Now().Add(patience); got != want && time.Now().Before(limit); time.Sleep(time.Millisecond) {
+			for limit := time.Now().Add(testTimeout); got != want && time.Now().Before(limit); time.Sleep(time.Millisecond) {
 				got = describeDrops(func(reason drop.Reason) [3]uint64 { return r.observed(trace, c.to, reason) })
 			}
 			if got != want {

@@ -66,7 +66,7 @@ func TestHeldMessageIsDeliveredSynchronously(t *testing.T) {
 		if err != nil {
 			t.Error(err)
 		}
-	case <-time.After(patience):
+	case <-time.After(testTimeout):
 		t.Error("the message waits for the subscriber's loop")
 	}
 }

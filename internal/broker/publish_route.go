@@ -418,15 +418,15 @@ func (w *Worker) apply(c *Client, m *message.Message, d *session.Delivery, cache
 }
 
 // send encodes one delivery and writes it to the connection.
-func (w *Worker) send(l *Connection, m *message.Message, d *session.Delivery, same *encodedPublishCache) {
+func (w *Worker) send(connection *Connection, m *message.Message, d *session.Delivery, same *encodedPublishCache) {
 	w.Count(PublishSent0+Counter(d.QoS), 1)
 	w.Count(PublishBytesSent, len(m.Payload))
 	w.Count(PacketsSent, 1)
 	if same != nil && d.Plain() {
-		l.writeNow(w, same.segment(w, l.version, m, d))
+		connection.writeNow(w, same.segment(w, connection.version, m, d))
 		return
 	}
-	l.writeNow(w, w.encode(l.version, m, d))
+	connection.writeNow(w, w.encode(connection.version, m, d))
 }
 
 func (w *Worker) encode(v mqtt.Version, m *message.Message, d *session.Delivery) netpoll.ArenaSlice {

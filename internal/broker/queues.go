@@ -29,21 +29,21 @@ type WorkerQueues interface {
 	// Publish stores a message in the queue named by its topic. props are the properties of the
 	// PUBLISH packet. An error rejects the message. Otherwise the outcome is reported to the
 	// AckTarget later.
-	Publish(l *Connection, p *Publication, props *mqtt.Properties, to AckTarget) error
+	Publish(connection *Connection, p *Publication, props *mqtt.Properties, to AckTarget) error
 	// Capture prepares m for storage in the queues that capture its topic. It returns nil if no
-	// queue captures the topic. The result is valid until the next call. The wishes parameter holds
-	// the properties of the PUBLISH packet, which contain the publisher's queue options, and may be
-	// nil. Capture returns an error if the options are invalid.
-	Capture(m *message.Message, by queues.Publisher, wishes *mqtt.Properties) (QueueCapture, error)
+	// queue captures the topic. The result is valid until the next call. The publishProps parameter
+	// holds the properties of the PUBLISH packet, which contain the publisher's queue options, and
+	// may be nil. Capture returns an error if the options are invalid.
+	Capture(m *message.Message, by queues.Publisher, publishProps *mqtt.Properties) (QueueCapture, error)
 	// Relay stores an outbox message in its destination queues. It returns false if the message has
 	// no such queue. The queues use the "from" parameter to detect duplicates. m must remain valid
 	// until the outcome is reported to the AckTarget.
 	Relay(m *message.Message, by queues.Publisher, from partition.DedupOrigin, to AckTarget) bool
 	// Throttle pauses reading from a publisher while too many queue writes are pending.
-	Throttle(l *Connection)
+	Throttle(connection *Connection)
 	// Subscribe processes the queue filters of a SUBSCRIBE and then sends the SUBACK. queueIndexes
 	// lists the indexes of those filters, and codes holds the reason codes for the other filters.
-	Subscribe(l *Connection, packet *mqtt.Subscribe, queueIndexes []int, codes []mqtt.ReasonCode)
+	Subscribe(connection *Connection, packet *mqtt.Subscribe, queueIndexes []int, codes []mqtt.ReasonCode)
 	// EndTurn submits the work buffered since the previous call.
 	EndTurn()
 }

@@ -160,38 +160,38 @@ func (b *Broker) mayBeRetained(filter string) bool {
 }
 
 // advance sends the next batch of retained messages and schedules the following step.
-func (r *retainedReplay) advance(w *Worker, l *Connection) {
+func (r *retainedReplay) advance(w *Worker, connection *Connection) {
 	if r.posted {
 		return
 	}
 	if len(r.walks) > 0 {
 		wk := r.walks[0]
-		room := l.replayRoom(&wk.opts)
+		room := connection.replayRoom(&wk.opts)
 		if room == 0 {
 			return // resumed when the connection drains or an acknowledgement arrives
 		}
-		if !wk.step(w, l, room) {
+		if !wk.step(w, connection, room) {
 			return
 		}
 		if wk.over && len(wk.found) == 0 {
 			r.walks = r.walks[1:]
-			l.client.recordRetainedSent(wk.filter)
+			connection.client.recordRetainedSent(wk.filter)
 			w.MarkDirty()
 		}
 	}
 	if len(r.walks) == 0 {
-		l.client.mu.Lock()
-		l.client.cancelAllRetained()
-		l.client.mu.Unlock()
+		connection.client.mu.Lock()
+		connection.client.cancelAllRetained()
+		connection.client.mu.Unlock()
 		return
 	}
 	r.posted = true
-	l.conn.Loop().Post((*resumeRetainedReplay)(l))
+	connection.conn.Loop().Post((*resumeRetainedReplay)(connection))
 }
 
 // step fetches up to room retained messages and sends as many as possible. It returns false if the
 // client cannot accept more for now.
-func (r *retainedWalk) step(w *Worker, l *Connection, room int) bool {
+func (r *retainedWalk) step(w *Worker, connection *Connection, room int) bool {
 	if slices.ContainsFunc(r.after, retainedReplayBarrier.underway) {
 		return true
 	}
@@ -212,7 +212,7 @@ func (r *retainedWalk) step(w *Worker, l *Connection, room int) bool {
 	r.found = r.found[:0]
 	sent := 0
 	for chunk := range slices.Chunk(ripe, replayChunk) {
-		n := r.send(w, l, chunk)
+		n := r.send(w, connection, chunk)
 		if sent += n; n < len(chunk) {
 			break
 		}
@@ -236,8 +236,8 @@ const replayChunk = 32
 // send passes messages to the session with the retain flag set ([MQTT-3.3.1-8]) and returns the
 // number processed. It stops early if the connection's outbound buffer or the session's queue is
 // too full. Messages that must wait for a live publish are appended to the walk's found list.
-func (r *retainedWalk) send(w *Worker, l *Connection, found []retained.WalkResult) int {
-	c, m, now := l.client, &w.stored, w.turn.Now()
+func (r *retainedWalk) send(w *Worker, connection *Connection, found []retained.WalkResult) int {
+	c, m, now := connection.client, &w.stored, w.turn.Now()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for i := range found {
@@ -258,7 +258,7 @@ func (r *retainedWalk) send(w *Worker, l *Connection, found []retained.WalkResul
 			m.Return()
 			continue
 		}
-		if l.conn.Backlog() > replayBacklog {
+		if connection.conn.Backlog() > replayBacklog {
 			return i
 		}
 		d := c.sess.Deliver(now, m, &r.opts, true)
@@ -309,12 +309,12 @@ func (c *Connection) replayRoom(opts *session.SubOptions) int {
 type resumeRetainedReplay Connection
 
 func (rrr *resumeRetainedReplay) RunTask(t *netpoll.Turn) {
-	l := (*Connection)(rrr)
-	if l.state != connLive || l.client == nil {
+	connection := (*Connection)(rrr)
+	if connection.state != connLive || connection.client == nil {
 		return
 	}
-	if r := l.client.readRare().replay; r != nil {
+	if r := connection.client.readRare().replay; r != nil {
 		r.posted = false
-		r.advance(l.b.worker(t), l)
+		r.advance(connection.b.worker(t), connection)
 	}
 }

@@ -117,7 +117,7 @@ func TestReplacedRetainedMessageIsNotSent(t *testing.T) {
 		c := r.find("sub")
 		loop := r.loops[c.loopIndex()]
 		loop.Post(turn(func(turn *netpoll.Turn) {
-			w, l := r.worker(turn), c.activeConn
+			w, connection := r.worker(turn), c.activeConn
 			wk := &retainedWalk{cursor: r.retained.Walk("t/+"), opts: session.SubOptions{QoS: 1, Retained: true}}
 			wk.found = make([]retained.WalkResult, 4)
 			n, over := wk.cursor.Find(100, wk.found)
@@ -130,13 +130,13 @@ func TestReplacedRetainedMessageIsNotSent(t *testing.T) {
 			if mailed {
 				w.retaining.Add(1)
 			}
-			again := wk.step(w, l, 100)
+			again := wk.step(w, connection, 100)
 			if left := len(wk.found); !again || mailed != (left > 0) {
 				t.Errorf("%d are left, again %v, with mail on its way: %v", left, again, mailed)
 			}
 			if mailed {
 				w.retaining.Add(1)
-				wk.step(w, l, 100)
+				wk.step(w, connection, 100)
 			}
 		}))
 		got := map[string]string{}
@@ -219,7 +219,7 @@ func TestSubscribeWhileRetainedMessageChanges(t *testing.T) {
 		ask := mqtt.Subscribe{PacketID: 1, Subscriptions: []mqtt.Subscription{{Filter: []byte("state")}}}
 		p.write(ask.Append(nil, p.v))
 		for first, n := -1, 0; n < 4; {
-			p.c.SetReadDeadline(time.Now().Add(patience))
+			p.c.SetReadDeadline(time.Now().Add(testTimeout))
 			h, body, err := mqtt.ReadPacket(p.r, 1<<20)
 			if err != nil {
 				t.Fatal(err)

@@ -25,10 +25,10 @@ import (
 type SessionOwners interface {
 	// Owner calls the callback with the number of the node that owns the shard, as soon as there is
 	// an owner. The number 0 means that this node serves the shard.
-	Owner(shard int, then func(node uint64))
+	Owner(shard int, done func(node uint64))
 	// Serves passes true to the callback once this node serves the shard, or false once the shard
 	// is assigned to another node.
-	Serves(shard int, then func(here bool))
+	Serves(shard int, done func(here bool))
 	// Connect opens a connection to another node, which handles it with Broker.ServeMux.
 	Connect(node uint64) (net.Conn, error)
 	// Term returns the Raft term in which this node leads a shard that it is opening.
@@ -65,9 +65,9 @@ var errLongConnect = errors.New("cannot forward a CONNECT of 16 MiB or more to a
 
 // forwardedConnect is a CONNECT that is being forwarded to the owner of its session.
 type forwardedConnect struct {
-	l       *Connection
-	connect *pendingConnect
-	shard   int
+	connection *Connection
+	connect    *pendingConnect
+	shard      int
 	// probe is set for a CONNECT with no session expiry. This node can serve such a client itself,
 	// unless the owner has a stored session to resume or discard. It therefore first asks the owner
 	// (see muxProbeSession), and forwards the CONNECT only if there is such a session.
@@ -100,15 +100,15 @@ func (c *Connection) forwardToOwner(w *Worker, pending *pendingConnect) bool {
 	own := c.suspend(pending)
 	own.accessVersion = cmp.Or(own.accessVersion, b.accessVersions.applied.Load())
 	c.conn.SetAlarm(forwardTimeout + connectGracePeriod)
-	j := &forwardedConnect{l: c, connect: own, shard: shard, probe: probe, tracker: c.rare.tracker}
+	j := &forwardedConnect{connection: c, connect: own, shard: shard, probe: probe, tracker: c.rare.tracker}
 	if j.tracker == nil && b.canTrack(own) {
 		j.tracker = newTracker(c, own, c.rare.peer)
 	}
-	patience := forwardTimeout
+	timeout := forwardTimeout
 	if probe && p.CleanStart {
-		patience = probeTimeout
+		timeout = probeTimeout
 	}
-	j.timeout = time.AfterFunc(patience, func() { c.do(j.giveUp) })
+	j.timeout = time.AfterFunc(timeout, func() { c.do(j.giveUp) })
 	j.findOwner()
 	return true
 }
@@ -121,14 +121,16 @@ func (b *Broker) mustWait(shard int, pending *pendingConnect) bool {
 
 // isPending reports whether the client is still connected and waiting for this CONNECT to be
 // forwarded.
-func (f *forwardedConnect) isPending() bool { return f.l.isWaitingFor(f.connect) && !f.connect.local }
+func (f *forwardedConnect) isPending() bool {
+	return f.connection.isWaitingFor(f.connect) && !f.connect.local
+}
 
 // findOwner looks up the shard's owner and resumes forwarding on the client's event loop once the
 // owner is known.
 func (f *forwardedConnect) findOwner() {
-	f.l.b.owners.Owner(f.shard, func(node uint64) {
+	f.connection.b.owners.Owner(f.shard, func(node uint64) {
 		f.node = node
-		f.l.Post(f)
+		f.connection.Post(f)
 	})
 }
 
@@ -138,7 +140,7 @@ func (f *forwardedConnect) retry() { time.AfterFunc(forwardPause, f.findOwner) }
 // RunTask forwards the CONNECT to the owner that was found, or serves it locally if this node is
 // the owner.
 func (f *forwardedConnect) RunTask(t *netpoll.Turn) {
-	switch w := f.l.b.worker(t); {
+	switch w := f.connection.b.worker(t); {
 	case !f.isPending():
 		f.timeout.Stop()
 	case f.node == 0 && w.b.mustWait(f.shard, f.connect):
@@ -153,7 +155,7 @@ func (f *forwardedConnect) RunTask(t *netpoll.Turn) {
 // serveHere stops forwarding and resumes the CONNECT on this node.
 func (f *forwardedConnect) serveHere(w *Worker) {
 	f.timeout.Stop()
-	f.l.resumeWith(w, f.connect)
+	f.connection.resumeWith(w, f.connect)
 }
 
 // giveUp handles the timeout of a forwarded CONNECT. If the CONNECT has Clean Start and was only
@@ -166,15 +168,15 @@ func (f *forwardedConnect) giveUp(t *netpoll.Turn) {
 	if !f.isPending() {
 		return
 	}
-	w := f.l.b.worker(t)
+	w := f.connection.b.worker(t)
 	if f.probe && !f.stored && f.connect.packet.CleanStart {
 		f.connect.local = true
 		f.serveHere(w)
 		return
 	}
-	f.l.Log(slog.LevelInfo, "connection closed: no node is currently serving the client's session", "client", f.connect.id())
+	f.connection.Log(slog.LevelInfo, "connection closed: no node is currently serving the client's session", "client", f.connect.id())
 	w.Count(ConnectsRefused, 1)
-	f.l.closeForRetry(w)
+	f.connection.closeForRetry(w)
 }
 
 // closeForRetry closes a connection whose session this node does not own. It sends no CONNACK, so
@@ -230,7 +232,7 @@ func (f *forwardedConnect) encodeHeader() (hello []byte, err error) {
 		Assigned: c.assigned, Step: c.step, HasWill: c.packet.HasWill, Tracks: f.tracker != nil, Reattach: c.reattach, Connect: c.body,
 		Discards: f.probe, AccessVersion: c.accessVersion, Refusal: asRefusal(c.refusal),
 	}
-	if v.Peer, err = f.l.b.encodeIdentity(f.l.ensureRare().peer); err != nil {
+	if v.Peer, err = f.connection.b.encodeIdentity(f.connection.ensureRare().peer); err != nil {
 		return nil, err
 	}
 	if hello = v.Encode(); len(hello) > netpoll.MaxMuxFrame {
@@ -241,20 +243,20 @@ func (f *forwardedConnect) encodeHeader() (hello []byte, err error) {
 
 // send opens a stream to the owner on mux and sends the CONNECT over it.
 func (f *forwardedConnect) send(w *Worker, mux *netpoll.Mux) {
-	if f.l.reviewPending(w, f.connect) != nil && f.connect.reattach == nil {
+	if f.connection.reviewPending(w, f.connect) != nil && f.connect.reattach == nil {
 		f.serveHere(w) // refuses the client
 		return
 	}
 	hello, err := f.encodeHeader()
 	if err != nil {
-		f.l.Log(slog.LevelError, "failed to forward the client to the node that owns its session", "client", f.connect.id(), "error", err)
-		f.l.closeForRetry(w)
+		f.connection.Log(slog.LevelError, "failed to forward the client to the node that owns its session", "client", f.connect.id(), "error", err)
+		f.connection.closeForRetry(w)
 		return
 	}
 	mux.Open(w.turn, hello, func(owner *netpoll.Conn) netpoll.Handler {
 		f.owner = owner
-		u := &proxyUpstream{ListenerInfo: f.l.ListenerInfo, client: f.l.conn, upstream: owner, clientID: f.connect.id(), shard: f.shard, forwarded: f, tracker: f.tracker}
-		if who := f.l.rare.peer; who != nil && needsIdentity(who) {
+		u := &proxyUpstream{ListenerInfo: f.connection.ListenerInfo, client: f.connection.conn, upstream: owner, clientID: f.connect.id(), shard: f.shard, forwarded: f, tracker: f.tracker}
+		if who := f.connection.rare.peer; who != nil && needsIdentity(who) {
 			u.identity = who
 		}
 		return u

@@ -338,22 +338,22 @@ func (s *muxServer) HandleControl(t *netpoll.Turn, what []byte) {
 // drainClient handles the body of muxDrainClient.
 func (s *muxServer) drainClient(w *Worker, body wire.Decoder) {
 	if c := s.b.clients.find(body.Text()); c != nil {
-		if l := c.connection(); l != nil && l.conn.Mux() == s.mux {
-			l.leaveWithNode(w, string(body.Rest))
+		if connection := c.connection(); connection != nil && connection.conn.Mux() == s.mux {
+			connection.leaveWithNode(w, string(body.Rest))
 		}
 	}
 }
 
 // replyToProbe sends the reply to muxProbeSession for the client with the given identifier.
 func (s *muxServer) replyToProbe(t *netpoll.Turn, number uint32, id string, here bool) {
-	said := byte(muxNotOwner)
+	kind := byte(muxNotOwner)
 	if here {
-		said = muxNoSession
+		kind = muxNoSession
 		if c := s.b.clients.find(id); c != nil && c.hasFlag(isDurable) {
-			said = muxHasSession
+			kind = muxHasSession
 		}
 	}
-	s.mux.SendControl(t, binary.LittleEndian.AppendUint32([]byte{said}, number))
+	s.mux.SendControl(t, binary.LittleEndian.AppendUint32([]byte{kind}, number))
 }
 
 // Closed implements netpoll.MuxHandler.
@@ -385,22 +385,22 @@ func (s *muxServer) Opened(c *netpoll.Conn, hello []byte) netpoll.Handler {
 		b.o.Log.Warn("failed to accept a client forwarded by another node", "error", err)
 		return nil
 	}
-	l := &Connection{ListenerInfo: b.Listener("relay"), conn: c, version: packet.Version, state: connWaiting}
-	l.rare = &rareConnectionFields{connect: pending}
+	connection := &Connection{ListenerInfo: b.Listener("relay"), conn: c, version: packet.Version, state: connWaiting}
+	connection.rare = &rareConnectionFields{connect: pending}
 	if v.Reattach != nil {
-		l.tracking = reattaching
+		connection.tracking = reattaching
 	}
 	if peer != nil {
-		l.listener, l.rare.peer, l.rare.user = peer.Listener, peer, peer.User
+		connection.listener, connection.rare.peer, connection.rare.user = peer.Listener, peer, peer.User
 		c.SetRemote(peer.Remote)
 	}
 	b.connections.Add(1)
 	b.relayed.Add(1)
 	c.Pause()
 	b.owners.Serves(sessionstore.ShardOf(pending.id()), func(here bool) {
-		l.do(func(t *netpoll.Turn) { l.resumeForwarded(t, pending, here) })
+		connection.do(func(t *netpoll.Turn) { connection.resumeForwarded(t, pending, here) })
 	})
-	return l
+	return connection
 }
 
 // resumeForwarded continues a proxied CONNECT on the node that it was forwarded to. The "here"

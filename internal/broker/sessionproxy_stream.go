@@ -149,7 +149,7 @@ func (u *proxyUpstream) endForwarding() {
 	j := u.forwarded
 	u.forwarded, j.owner = nil, nil
 	j.timeout.Stop()
-	j.l.rare.connect = nil // makes a concurrently firing timeout a no-op
+	j.connection.rare.connect = nil // makes a concurrently firing timeout a no-op
 }
 
 // adoptClient starts forwarding the client's input.
@@ -217,7 +217,7 @@ func (u *proxyUpstream) handleFrame(t *netpoll.Turn, frame []byte) error {
 		u.tracker.Attachment, u.attached = a, true
 		if u.forwarded != nil {
 			u.tracker.ForgetNumbersAbove(restored)
-			u.b.worker(t).finishReattach(u.forwarded.l)
+			u.b.worker(t).finishReattach(u.forwarded.connection)
 			u.adoptClient(t)
 		}
 	case proxy.FrameDescription:

@@ -19,11 +19,11 @@ type unresponsiveOwners struct {
 	next atomic.Bool // if set, this node serves the shard
 }
 
-func (o *unresponsiveOwners) Owner(_ int, then func(uint64)) {
+func (o *unresponsiveOwners) Owner(_ int, done func(uint64)) {
 	if o.next.Load() {
-		then(0)
+		done(0)
 	} else {
-		then(1)
+		done(1)
 	}
 }
 
@@ -75,9 +75,9 @@ type alwaysServingOwners struct {
 	asked func()
 }
 
-func (s alwaysServingOwners) Serves(_ int, then func(bool)) {
+func (s alwaysServingOwners) Serves(_ int, done func(bool)) {
 	s.asked()
-	then(true)
+	done(true)
 }
 
 // A stopping node accepts no proxied clients, because its shards are moving to other nodes and
@@ -96,7 +96,7 @@ func TestStoppingNodeAcceptsNoProxiedClient(t *testing.T) {
 	opened := make(chan struct{})
 	go func() {
 		defer close(opened)
-		for began := time.Now(); asked.Load() == 0 && time.Since(began) < patience; {
+		for began := time.Now(); asked.Load() == 0 && time.Since(began) < testTimeout; {
 			time.Sleep(time.Millisecond)
 		}
 		h.open(shard)
@@ -175,7 +175,7 @@ func TestStopEndsForwardedConnect(t *testing.T) {
 // clients.
 func TestLongConnectIsNotForwarded(t *testing.T) {
 	for size, want := range map[int]error{1 << 20: nil, 16 << 20: errLongConnect} {
-		j := forwardedConnect{l: &Connection{ListenerInfo: new(Broker).Listener("test")}, connect: &pendingConnect{packet: &mqtt.Connect{}, body: make([]byte, size)}}
+		j := forwardedConnect{connection: &Connection{ListenerInfo: new(Broker).Listener("test")}, connect: &pendingConnect{packet: &mqtt.Connect{}, body: make([]byte, size)}}
 		if _, err := j.encodeHeader(); err != want {
 			t.Errorf("%d bytes: %v, want %v", size, err, want)
 		}
@@ -202,7 +202,7 @@ func TestUnansweredForwardedConnectsDoNotLeak(t *testing.T) {
 	busy := false
 	for began := time.Now(); !busy || h.connections.Load() > 0; time.Sleep(time.Millisecond) {
 		busy = busy || h.connections.Load() == 2
-		if time.Since(began) > patience {
+		if time.Since(began) > testTimeout {
 			t.Fatalf("%d connections are left", h.connections.Load())
 		}
 	}

@@ -53,9 +53,9 @@ func (c *Connection) onSubscribe(w *Worker, h mqtt.Header, body []byte) error {
 
 // Suback sends ack once the subscriptions are on disk and their replays from history, if any, are
 // ready to start. It then runs the callback.
-func (c *Connection) Suback(w *Worker, ack *mqtt.Suback, then func()) {
+func (c *Connection) Suback(w *Worker, ack *mqtt.Suback, done func()) {
 	c.answerAfterBoundaries(w, ack, (*Connection).replyAfterCommit, func(c *Connection, w *Worker) {
-		then()
+		done()
 		c.pump(w)
 	})
 }
@@ -73,10 +73,10 @@ func (c *Client) NewSubscription(p *mqtt.Subscribe, f *mqtt.Subscription) *sessi
 
 // subscribe adds a subscription, or updates its options if the client already has the filter. If it
 // returns an error, the connection must be closed.
-func (c *Connection) subscribe(w *Worker, s *subscription, wishes mqtt.UserProperties) (mqtt.ReasonCode, error) {
+func (c *Connection) subscribe(w *Worker, s *subscription, publishProps mqtt.UserProperties) (mqtt.ReasonCode, error) {
 	group, rest, err := c.checkFilter(routingFilter(s.Filter))
 	if err == nil {
-		err = w.parseReplayRequest(s, wishes)
+		err = w.parseReplayRequest(s, publishProps)
 	}
 	if err != nil {
 		return c.RefuseFilter(w, s, err), nil

@@ -39,7 +39,7 @@ func TestSysTree(t *testing.T) {
 		t.Errorf("uptime is %q", got)
 	}
 	p.c.Close()
-	for end := time.Now().Add(patience); r.connected.Load() > 0 && time.Now().Before(end); {
+	for end := time.Now().Add(testTimeout); r.connected.Load() > 0 && time.Now().Before(end); {
 		time.Sleep(time.Millisecond)
 	}
 	sys.publish(10 * time.Second)

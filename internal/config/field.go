@@ -122,22 +122,22 @@ func (f schemaField) accepted() string {
 	if one := f.tag.Get("one"); one != "" {
 		return strings.Join(strings.Split(one, "|"), ", ")
 	}
-	least, most := f.tag.Get("min"), f.tag.Get("max")
+	least, limit := f.tag.Get("min"), f.tag.Get("max")
 	switch {
 	case f.tag.Get("routes") != "":
 		return "list of strings and mappings"
 	case f.tag.Get("pairs") != "":
 		return "mapping, or list of \"NAME: VALUE\" strings"
 	case f.value.Type() == typeDuration:
-		return "duration, " + least + " to " + most
+		return "duration, " + least + " to " + limit
 	case f.value.Type() == typeSize:
-		return "size, " + least + " to " + most
+		return "size, " + least + " to " + limit
 	}
 	switch f.value.Kind() {
 	case reflect.Bool:
 		return "true, false"
 	case reflect.Int:
-		return least + " to " + most
+		return least + " to " + limit
 	case reflect.Slice:
 		return "list of strings"
 	}

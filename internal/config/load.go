@@ -161,8 +161,8 @@ func (c *Config) find(key string) (f schemaField, store func(), ok bool) {
 				return schemaField{}, nil, false
 			}
 			entry := c.newEntry(t)
-			if there := v.MapIndex(reflect.ValueOf(part)); there.IsValid() {
-				entry.Set(there)
+			if existing := v.MapIndex(reflect.ValueOf(part)); existing.IsValid() {
+				entry.Set(existing)
 			}
 			all := v
 			store = func() {

@@ -60,13 +60,13 @@ const day = 24 * time.Hour
 // ParseDuration is like time.ParseDuration, but also accepts the unit d (24 hours) and rejects
 // negative durations and a leading +.
 func ParseDuration(s string) (time.Duration, error) {
-	wrong := fmt.Errorf("%q is not a valid duration; use a number with a unit, such as 500ms, 10s, 5m, 12h or 7d", s)
+	errInvalid := fmt.Errorf("%q is not a valid duration; use a number with a unit, such as 500ms, 10s, 5m, 12h or 7d", s)
 	var days time.Duration
 	rest := s
 	if before, after, ok := strings.Cut(s, "d"); ok {
 		n, err := parseInt(before)
 		if err != nil || n < 0 || n > int64(math.MaxInt64/day) {
-			return 0, wrong
+			return 0, errInvalid
 		}
 		days, rest = time.Duration(n)*day, after
 		if rest == "" {
@@ -75,7 +75,7 @@ func ParseDuration(s string) (time.Duration, error) {
 	}
 	d, err := time.ParseDuration(rest)
 	if err != nil || d < 0 || strings.HasPrefix(rest, "+") || days+d < 0 {
-		return 0, wrong
+		return 0, errInvalid
 	}
 	return days + d, nil
 }

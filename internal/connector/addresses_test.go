@@ -57,11 +57,11 @@ func TestBridgeFailsOverFromASilentAddress(t *testing.T) {
 	broker, _ := serveTCP(t, acceptMQTT)
 	c := newConnectorFor("mqtt://" + silent + "," + broker)
 	for range 2 {
-		l, err := c.dial(t.Context(), &client.Options{ClientID: "c"})
+		conn, err := c.dial(t.Context(), &client.Options{ClientID: "c"})
 		if err != nil {
 			t.Fatal(err)
 		}
-		l.disconnect()
+		conn.disconnect()
 	}
 	if n := attempts.Load(); n != 1 {
 		t.Errorf("the silent address got %d connections, want 1", n)

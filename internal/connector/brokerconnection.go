@@ -65,7 +65,7 @@ const keepAlive = 30 * time.Second
 // openConnection connects to the broker at o.URL. It returns the connection and the CONNACK
 // properties.
 func openConnection(ctx context.Context, o *client.Options) (*brokerConnection, *mqtt.Properties, error) {
-	l := &brokerConnection{
+	remote := &brokerConnection{
 		version: o.Version, maxPacketSize: 1 << 30, receiveMaximum: 65535, qos: 2, keepAlive: o.KeepAlive, timeout: o.Timeout,
 		hasWill: o.Will != nil, flushRequest: make(chan struct{}, 1),
 	}
@@ -73,7 +73,7 @@ func openConnection(ctx context.Context, o *client.Options) (*brokerConnection, 
 	if options.Dial == nil {
 		scheme, _ := client.Scheme(o.URL) // client.Open reports an invalid URL
 		options.Dial = func(ctx context.Context, _, address string) (net.Conn, error) {
-			return l.dialTCP(ctx, address, scheme == "mqtts" || scheme == "wss")
+			return remote.dialTCP(ctx, address, scheme == "mqtts" || scheme == "wss")
 		}
 	}
 	conn, r, ack, err := client.Open(ctx, options)
@@ -81,27 +81,27 @@ func openConnection(ctx context.Context, o *client.Options) (*brokerConnection, 
 		return nil, nil, err
 	}
 	p := &ack.Properties
-	l.conn, l.r, l.resumed = conn, r, ack.SessionPresent
-	l.retain = p.RetainAvailable || !p.Has.Contains(mqtt.PropRetainAvailable)
-	l.wildcards = p.WildcardAvailable || !p.Has.Contains(mqtt.PropWildcardAvailable)
-	l.subscriptionIDs = o.Version == mqtt.V5 && (p.SubscriptionIDAvailable || !p.Has.Contains(mqtt.PropSubscriptionIDAvailable))
-	if l.grantedExpiry = -1; p.Has.Contains(mqtt.PropSessionExpiry) && p.SessionExpiry < o.Properties.SessionExpiry {
-		l.grantedExpiry = int64(p.SessionExpiry)
+	remote.conn, remote.r, remote.resumed = conn, r, ack.SessionPresent
+	remote.retain = p.RetainAvailable || !p.Has.Contains(mqtt.PropRetainAvailable)
+	remote.wildcards = p.WildcardAvailable || !p.Has.Contains(mqtt.PropWildcardAvailable)
+	remote.subscriptionIDs = o.Version == mqtt.V5 && (p.SubscriptionIDAvailable || !p.Has.Contains(mqtt.PropSubscriptionIDAvailable))
+	if remote.grantedExpiry = -1; p.Has.Contains(mqtt.PropSessionExpiry) && p.SessionExpiry < o.Properties.SessionExpiry {
+		remote.grantedExpiry = int64(p.SessionExpiry)
 	}
-	l.hidesRetain = o.Version != mqtt.V5 && !o.Bridge
+	remote.hidesRetain = o.Version != mqtt.V5 && !o.Bridge
 	if p.Has.Contains(mqtt.PropReceiveMaximum) {
-		l.receiveMaximum = int(p.ReceiveMaximum)
+		remote.receiveMaximum = int(p.ReceiveMaximum)
 	}
 	if p.Has.Contains(mqtt.PropMaximumQoS) {
-		l.qos = p.MaximumQoS
+		remote.qos = p.MaximumQoS
 	}
 	if p.Has.Contains(mqtt.PropMaximumPacketSize) {
-		l.maxPacketSize = int(p.MaximumPacketSize)
+		remote.maxPacketSize = int(p.MaximumPacketSize)
 	}
 	if p.Has.Contains(mqtt.PropServerKeepAlive) {
-		l.keepAlive = time.Duration(p.ServerKeepAlive) * time.Second
+		remote.keepAlive = time.Duration(p.ServerKeepAlive) * time.Second
 	}
-	return l, p, nil
+	return remote, p, nil
 }
 
 // dialTCP opens the TCP connection to a remote broker. secure is true if TLS will be used.
@@ -132,7 +132,7 @@ func (c *connector) addIdentity(o *client.Options) {
 
 // dial connects to the remote broker. The caller sets the client ID and session options in o, and
 // dial fills in the rest from the connector's settings.
-func (c *connector) dial(ctx context.Context, o *client.Options) (l *brokerConnection, err error) {
+func (c *connector) dial(ctx context.Context, o *client.Options) (conn *brokerConnection, err error) {
 	o.Username, o.KeepAlive, o.Timeout = c.o.Username, keepAlive, c.o.Timeout
 	c.addIdentity(o)
 	if o.TLS, err = c.tlsConfig(); err != nil {
@@ -149,35 +149,35 @@ func (c *connector) dial(ctx context.Context, o *client.Options) (l *brokerConne
 	err = c.withFailover(ctx, func(address config.URL) (err error) {
 		*o = given // negotiateVersion may have changed it for the previous address
 		o.URL = string(address)
-		l, err = c.dialAddress(ctx, o)
+		conn, err = c.dialAddress(ctx, o)
 		return err
 	})
-	return l, err
+	return conn, err
 }
 
 // dialAddress connects to the broker at o.URL, and checks that the connector can use that broker.
 func (c *connector) dialAddress(ctx context.Context, o *client.Options) (*brokerConnection, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.o.Timeout)
 	defer cancel()
-	l, p, err := c.negotiateVersion(ctx, o)
+	conn, p, err := c.negotiateVersion(ctx, o)
 	if err != nil {
 		return nil, err
 	}
 	// If the broker announces no identity, derive one from the local broker and the connector name.
-	l.brokerID = c.set.self + "@" + c.Name
+	conn.brokerID = c.set.self + "@" + c.Name
 	if id, ok := p.User.Get(session.IdentityProperty); ok {
-		l.brokerID, l.announcedID = shortIdentity(string(id)), true
+		conn.brokerID, conn.announcedID = shortIdentity(string(id)), true
 	}
 	switch {
-	case l.brokerID == c.set.self:
+	case conn.brokerID == c.set.self:
 		err = errors.New("the connector URL points to this broker; set it to the address of a remote broker")
-	case l.version != mqtt.V5 && c.o.LoopingRoute() != "":
+	case conn.version != mqtt.V5 && c.o.LoopingRoute() != "":
 		err = fmt.Errorf("messages sent by the route %q would loop forever, because the remote broker supports only MQTT 3.1.1 (no loop detection); use a separate topic prefix for one direction", c.o.LoopingRoute())
 	}
 	if err != nil {
-		return nil, errors.Join(err, l.conn.Close())
+		return nil, errors.Join(err, conn.conn.Close())
 	}
-	return l, nil
+	return conn, nil
 }
 
 // writeSize is the number of buffered bytes that triggers a write.

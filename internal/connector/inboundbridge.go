@@ -210,11 +210,11 @@ func (c *connector) dialLocal(ctx context.Context, suffix string, clean bool) (*
 	o.CleanStart = clean
 	o.Properties.SessionExpiry, o.Properties.Has = math.MaxUint32, o.Properties.Has.With(mqtt.PropSessionExpiry)
 	c.addIdentity(&o)
-	l, _, err := openConnection(ctx, &o)
+	conn, _, err := openConnection(ctx, &o)
 	if err != nil {
 		return nil, fmt.Errorf("local broker: %w", err)
 	}
-	return l, nil
+	return conn, nil
 }
 
 // relayFromRemote relays packets from the remote broker until that connection fails. It calls

@@ -254,13 +254,13 @@ func (c *connector) firstControlID(p *queues.Partition) uint64 {
 
 // unsubscribeRemoved unsubscribes from the inbound filters that were removed from the settings. The
 // packet identifiers are derived from consecutive offsets, starting at firstOffset.
-func (c *connector) unsubscribeRemoved(l *brokerConnection, firstOffset uint64) {
+func (c *connector) unsubscribeRemoved(conn *brokerConnection, firstOffset uint64) {
 	for i, route := range c.removed {
 		if route.Inbound {
-			l.bufferControl(&mqtt.Unsubscribe{PacketID: packetID(firstOffset + uint64(i)), Filters: [][]byte{[]byte(route.Filter)}})
+			conn.bufferControl(&mqtt.Unsubscribe{PacketID: packetID(firstOffset + uint64(i)), Filters: [][]byte{[]byte(route.Filter)}})
 		}
 	}
-	l.requestFlush()
+	conn.requestFlush()
 }
 
 var hashSeed = maphash.MakeSeed()

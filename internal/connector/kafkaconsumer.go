@@ -50,13 +50,13 @@ func (k *kafkaConsumer) connect(ctx context.Context) (err error) {
 	}
 	defer k.local.disconnect()
 	names, id := slices.Collect(maps.Keys(k.topics)), k.c.separateReceiverID()
-	there, _, err := k.c.connectKafka(opening, new(trafficMeter),
+	client, _, err := k.c.connectKafka(opening, new(trafficMeter),
 		kgo.ConsumerGroup(id), kgo.InstanceID(id), kgo.DisableAutoCommit(), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()),
 		kgo.ConsumeTopics(names...), kgo.FetchMaxBytes(maxFetchBytes), kgo.MaxConcurrentFetches(4))
 	if err != nil {
 		return err
 	}
-	defer there.Close()
+	defer client.Close()
 	// A missing topic is reported, but the other topics are still consumed.
 	var problem error
 	var checked time.Time
@@ -64,7 +64,7 @@ func (k *kafkaConsumer) connect(ctx context.Context) (err error) {
 	for k.shouldReceive() {
 		if time.Since(checked) > topicCheckInterval {
 			checking, cancel := context.WithTimeout(ctx, k.c.o.Timeout)
-			problem, checked = checkKafkaTopics(checking, there, names), time.Now()
+			problem, checked = checkKafkaTopics(checking, client, names), time.Now()
 			if cancel(); errors.Is(problem, context.DeadlineExceeded) && time.Since(k.imported) < topicCheckInterval {
 				problem = nil // the request was queued behind records on a slow link
 			}
@@ -75,9 +75,9 @@ func (k *kafkaConsumer) connect(ctx context.Context) (err error) {
 			k.recordConnected()
 		}
 		polling, cancel := context.WithTimeout(ctx, time.Second)
-		fetched := there.PollRecords(polling, maxWindow)
+		fetched := client.PollRecords(polling, maxWindow)
 		cancel()
-		if err := k.importRecords(ctx, there, fetched.Records()); err != nil {
+		if err := k.importRecords(ctx, client, fetched.Records()); err != nil {
 			return err
 		}
 		for _, e := range fetched.Errors() {
@@ -100,7 +100,7 @@ const (
 
 // importRecords publishes records in batches of up to the local broker's Receive Maximum, and
 // commits the offsets of each batch.
-func (k *kafkaConsumer) importRecords(ctx context.Context, there *kgo.Client, all []*kgo.Record) error {
+func (k *kafkaConsumer) importRecords(ctx context.Context, client *kgo.Client, all []*kgo.Record) error {
 	for len(all) > 0 {
 		n := min(len(all), k.local.receiveMaximum, 1000)
 		if k.serialRemaining > 0 {
@@ -120,7 +120,7 @@ func (k *kafkaConsumer) importRecords(ctx context.Context, there *kgo.Client, al
 			return err
 		}
 		k.serialRemaining = max(0, k.serialRemaining-1)
-		if e := there.CommitRecords(ctx, all[:n]...); e != nil {
+		if e := client.CommitRecords(ctx, all[:n]...); e != nil {
 			return fmt.Errorf("failed to commit Kafka offsets: %w", e)
 		}
 		if err != nil {

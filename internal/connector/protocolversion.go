@@ -14,10 +14,10 @@ import (
 // negotiateVersion connects with the best protocol version that the settings and the remote broker
 // allow, and stores that version in o. Every call starts with MQTT 5.0 again, so no downgrade
 // outlasts a connection.
-func (c *connector) negotiateVersion(ctx context.Context, o *client.Options) (l *brokerConnection, p *mqtt.Properties, err error) {
+func (c *connector) negotiateVersion(ctx context.Context, o *client.Options) (conn *brokerConnection, p *mqtt.Properties, err error) {
 	if c.o.Version != "3.1.1" {
 		o.Version = mqtt.V5
-		l, p, err = openConnection(ctx, o)
+		conn, p, err = openConnection(ctx, o)
 		// Some brokers without MQTT 5.0, such as ActiveMQ 5.17.2, close the connection instead of
 		// refusing the version. But a broker that is starting also closes connections, and
 		// downgrading by mistake is harmful: it can make RabbitMQ 4.2 lose the session's
@@ -31,7 +31,7 @@ func (c *connector) negotiateVersion(ctx context.Context, o *client.Options) (l 
 				c.closesOnMQTT5.Store(0)
 				return nil, nil, err
 			}
-			if l, p, err = openConnection(ctx, o); isClosedByPeer(err) {
+			if conn, p, err = openConnection(ctx, o); isClosedByPeer(err) {
 				c.closesOnMQTT5.Add(1)
 			}
 		}
@@ -39,16 +39,16 @@ func (c *connector) negotiateVersion(ctx context.Context, o *client.Options) (l 
 			c.spokeMQTT5.Store(true)
 		}
 		if err == nil || c.o.Version != "5" || !unexplained() && !isVersionRefused(err) {
-			return l, p, err
+			return conn, p, err
 		}
 	}
 	o.Version = mqtt.V311
-	l, p, err = openConnection(ctx, o)
+	conn, p, err = openConnection(ctx, o)
 	if err != nil && o.Bridge && (isClosedByPeer(err) || isVersionRefused(err)) {
 		o.Bridge = false // the bridge flag is not part of the standard
-		l, p, err = openConnection(ctx, o)
+		conn, p, err = openConnection(ctx, o)
 	}
-	return l, p, err
+	return conn, p, err
 }
 
 // acceptsMQTT311 reports whether a test connection with MQTT 3.1.1 gets a CONNACK. A CONNACK that
@@ -58,13 +58,13 @@ func (c *connector) acceptsMQTT311(ctx context.Context, o client.Options) bool {
 		return false
 	}
 	o.Version, o.ClientID, o.CleanStart, o.Bridge, o.Will = mqtt.V311, c.probeID(), true, false, nil
-	l, _, err := openConnection(ctx, &o)
+	conn, _, err := openConnection(ctx, &o)
 	if refused, ok := errors.AsType[*client.ConnectRefusedError](err); ok {
 		return refused.Connack.Code != mqtt.ServerUnavailable
 	} else if err != nil {
 		return false
 	}
-	l.disconnect()
+	conn.disconnect()
 	return true
 }
 

@@ -22,10 +22,10 @@ func requestPersistentSession(o *client.Options) {
 
 // warnAboutExpiry logs a warning if the remote broker has shortened the session's expiry interval.
 // The warning is repeated only if the granted interval changes.
-func (c *connector) warnAboutExpiry(l *brokerConnection) {
-	if l.grantedExpiry >= 0 && c.warnedExpiry.Swap(l.grantedExpiry+1) != l.grantedExpiry+1 {
+func (c *connector) warnAboutExpiry(conn *brokerConnection) {
+	if conn.grantedExpiry >= 0 && c.warnedExpiry.Swap(conn.grantedExpiry+1) != conn.grantedExpiry+1 {
 		c.set.o.Log.Warn("remote broker shortened the session expiry interval; a longer outage ends the session and can lose or duplicate messages",
-			"connector", c.Name, "at", c.address(), "granted", time.Duration(l.grantedExpiry)*time.Second)
+			"connector", c.Name, "at", c.address(), "granted", time.Duration(conn.grantedExpiry)*time.Second)
 	}
 }
 
@@ -42,19 +42,19 @@ func (c *connector) trySession(ctx context.Context) (findings string) {
 	for attempt := range 2 {
 		o := client.Options{ClientID: c.probeID()}
 		requestPersistentSession(&o)
-		l, err := c.dial(ctx, &o)
+		conn, err := c.dial(ctx, &o)
 		if err != nil {
 			findings = fmt.Sprintf("; the test connection with a persistent session failed: %v", err)
 			break
 		}
-		if l.disconnect(); attempt == 0 && l.grantedExpiry >= 0 {
-			findings = fmt.Sprintf("; the broker expires sessions after %v, so a longer outage can lose or duplicate messages", time.Duration(l.grantedExpiry)*time.Second)
-		} else if attempt == 1 && !l.resumed {
+		if conn.disconnect(); attempt == 0 && conn.grantedExpiry >= 0 {
+			findings = fmt.Sprintf("; the broker expires sessions after %v, so a longer outage can lose or duplicate messages", time.Duration(conn.grantedExpiry)*time.Second)
+		} else if attempt == 1 && !conn.resumed {
 			findings += "; the broker did not set Session Present when the test client reconnected, so a reconnect may lose or duplicate messages"
 		}
 	}
-	if l, err := c.dial(ctx, &client.Options{ClientID: c.probeID(), CleanStart: true}); err == nil {
-		l.disconnect()
+	if conn, err := c.dial(ctx, &client.Options{ClientID: c.probeID(), CleanStart: true}); err == nil {
+		conn.disconnect()
 	}
 	return findings
 }

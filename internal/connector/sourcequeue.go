@@ -83,7 +83,7 @@ const queueRetryInterval = 500 * time.Millisecond
 // run consumes from the queue until the connector stops. If the queue or the group is deleted, it
 // opens the queue again.
 func (s *sourceQueue) run() {
-	c, said := s.c, ""
+	c, lastLogged := s.c, ""
 	for c.stopped.Err() == nil {
 		q, err := s.open()
 		if err == nil {
@@ -91,11 +91,11 @@ func (s *sourceQueue) run() {
 		}
 		if err == nil {
 			s.serve(q)
-			said = ""
+			lastLogged = ""
 			continue
 		}
-		if text := err.Error(); text != said && !errors.Is(err, errNotLeader) && c.stopped.Err() == nil {
-			said = text
+		if text := err.Error(); text != lastLogged && !errors.Is(err, errNotLeader) && c.stopped.Err() == nil {
+			lastLogged = text
 			c.set.o.Log.Warn("connector queue is not available yet, retrying", "connector", c.Name, "queue", s.queue, "error", err)
 		}
 		sleepWithJitter(c.stopped, queueRetryInterval)

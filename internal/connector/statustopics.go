@@ -20,7 +20,7 @@ func (k *connectionKeeper) dialAndAnnounce(ctx context.Context, o *client.Option
 	if k.primary && len(name) > 0 {
 		o.Will = &mqtt.Will{Topic: name, Payload: []byte("0"), QoS: 1, Retain: true}
 	}
-	l, err := k.c.dial(ctx, o)
+	conn, err := k.c.dial(ctx, o)
 	for range 2 { // each CONNACK reports only one unsupported feature of the will
 		refused, ok := errors.AsType[*client.ConnectRefusedError](err)
 		switch {
@@ -33,17 +33,17 @@ func (k *connectionKeeper) dialAndAnnounce(ctx context.Context, o *client.Option
 		default:
 			continue
 		}
-		l, err = k.c.dial(ctx, o)
+		conn, err = k.c.dial(ctx, o)
 	}
 	if err != nil {
 		return nil, err
 	}
 	if o.Will != nil {
-		l.buf = mqtt.AppendPublish(l.buf, l.version, mqtt.PublishHead{Retain: l.retain, Expiry: -1}, name, nil, []byte("1"))
-		_ = l.flush() // the reader detects a broken connection
+		conn.buf = mqtt.AppendPublish(conn.buf, conn.version, mqtt.PublishHead{Retain: conn.retain, Expiry: -1}, name, nil, []byte("1"))
+		_ = conn.flush() // the reader detects a broken connection
 	}
 	k.announceLocally(true)
-	return l, nil
+	return conn, nil
 }
 
 // announceLocally publishes the state of the connector's primary connection on the local status

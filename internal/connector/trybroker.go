@@ -12,7 +12,7 @@ import (
 
 // tryBroker opens a test connection and returns a description of the remote broker's capabilities.
 func (c *connector) tryBroker(ctx context.Context) (string, error) {
-	l, err := c.dial(ctx, &client.Options{ClientID: c.probeID(), CleanStart: true})
+	conn, err := c.dial(ctx, &client.Options{ClientID: c.probeID(), CleanStart: true})
 	// The test uses a separate client ID, because the configured ID would take over the connector's
 	// session. Some brokers accept only the configured ID. A refused test therefore counts as a
 	// success if the connector itself is connected.
@@ -28,21 +28,21 @@ func (c *connector) tryBroker(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	says := "connected with MQTT 3.1.1"
-	if l.version == mqtt.V5 {
-		says = fmt.Sprintf("connected with MQTT 5.0, up to %d messages in flight", l.receiveMaximum)
+	result := "connected with MQTT 3.1.1"
+	if conn.version == mqtt.V5 {
+		result = fmt.Sprintf("connected with MQTT 5.0, up to %d messages in flight", conn.receiveMaximum)
 	}
-	if l.maxPacketSize < 1<<30 {
-		says += fmt.Sprintf(", packets up to %d bytes", l.maxPacketSize)
+	if conn.maxPacketSize < 1<<30 {
+		result += fmt.Sprintf(", packets up to %d bytes", conn.maxPacketSize)
 	}
-	if l.qos == 0 {
-		says += ", QoS 0 only"
+	if conn.qos == 0 {
+		result += ", QoS 0 only"
 	}
-	if !l.retain {
-		says += ", retained messages not supported"
+	if !conn.retain {
+		result += ", retained messages not supported"
 	}
-	if l.disconnect(); len(c.in) > 0 && !c.o.CleanSession || c.o.ExactlyOnce {
-		says += c.trySession(ctx)
+	if conn.disconnect(); len(c.in) > 0 && !c.o.CleanSession || c.o.ExactlyOnce {
+		result += c.trySession(ctx)
 	}
-	return says, nil
+	return result, nil
 }

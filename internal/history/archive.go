@@ -209,14 +209,14 @@ func (a *Archive) scanRetainedRemovals(ctx context.Context, lo, hi uint64, visit
 		if known {
 			continue
 		}
-		lasting := true
+		isRemovalFree := true
 		err = a.scan(ctx, at, min(at+stride, hi), false, func(b *block) (_ bool, err error) {
-			lasting = lasting && b.flags&headRetainedRemoval == 0
+			isRemovalFree = isRemovalFree && b.flags&headRetainedRemoval == 0
 			more, err = visit(b)
 			return more, err
 		})
 		a.mu.Lock()
-		a.setRemovalFree(at, lasting && more && err == nil && at+stride <= hi)
+		a.setRemovalFree(at, isRemovalFree && more && err == nil && at+stride <= hi)
 		a.mu.Unlock()
 	}
 	return err
@@ -245,11 +245,11 @@ func (a *Archive) loadStrideFlags(ctx context.Context, at uint64) error {
 // setRemovalFree updates the removalFree cache for the stride at the given offset. The argument
 // lasting is true if no block in the stride has the headRetainedRemoval flag. The caller must hold
 // mu.
-func (a *Archive) setRemovalFree(at uint64, lasting bool) {
+func (a *Archive) setRemovalFree(at uint64, isRemovalFree bool) {
 	if len(a.mu.removalFree) > maxHeaderCache>>9 {
 		clear(a.mu.removalFree)
 	}
-	a.mu.removalFree[at] = lasting
+	a.mu.removalFree[at] = isRemovalFree
 }
 
 // block is a block being scanned. data is nil if only the cached header is available.

@@ -371,14 +371,14 @@ func TestBlockOfVersion1(t *testing.T) {
 
 // No batch and no message exceeds the size that the log accepts.
 func TestBatchesAreBounded(t *testing.T) {
-	const most = 2 * blockSize
-	r := NewRecorder(Options{Now: now, MaxBatch: most, Store: func(_ context.Context, _ uint64, blocks [][]byte) (uint64, error) {
-		if size := len(slices.Concat(blocks...)); size > most {
+	const limit = 2 * blockSize
+	r := NewRecorder(Options{Now: now, MaxBatch: limit, Store: func(_ context.Context, _ uint64, blocks [][]byte) (uint64, error) {
+		if size := len(slices.Concat(blocks...)); size > limit {
 			t.Errorf("%d bytes at a time", size)
 		}
 		return 0, nil
 	}})
-	payload := make([]byte, most/2+1)
+	payload := make([]byte, limit/2+1)
 	rand.Read(payload)
 	for range 20 {
 		r.Add(0, 0, "c", &message.Message{Payload: payload[:blockSize-100]}, 0)

@@ -85,7 +85,7 @@ func (n *Node) accessFilesForBackup() ([]storage.BackupTextFile, error) {
 	n.reload.Lock()
 	defer n.reload.Unlock()
 	var users, rules storage.BackupTextFile
-	var err, wrong error
+	var err, rulesErr error
 	users.Name, users.Text, err = n.accessSync.ForBackup(datadir.Users, accessfiles.Users(n.config, n.hasDataDir))
 	if errors.Is(err, fs.ErrNotExist) {
 		err = nil
@@ -93,9 +93,9 @@ func (n *Node) accessFilesForBackup() ([]storage.BackupTextFile, error) {
 	if users.Name == "" && (n.access.HasLoginMethods() || n.config.Access.Anonymous == "false" && !n.access.hasExternal) {
 		users = storage.BackupTextFile{Name: datadir.Users, Text: emptyUsersFile}
 	}
-	rules.Name, rules.Text, wrong = n.accessSync.ForBackup(datadir.Rules, accessfiles.Rules(n.config, n.hasDataDir))
+	rules.Name, rules.Text, rulesErr = n.accessSync.ForBackup(datadir.Rules, accessfiles.Rules(n.config, n.hasDataDir))
 	all := slices.DeleteFunc([]storage.BackupTextFile{users, rules}, func(f storage.BackupTextFile) bool { return f.Name == "" })
-	return all, errors.Join(err, wrong)
+	return all, errors.Join(err, rulesErr)
 }
 
 // Admits returns a short description of the clients that may connect.

@@ -35,8 +35,8 @@ func fillDay(b *testing.B, s *storage.Storage, from time.Time) {
 	now.Store(from.UnixMilli())
 	p := s.Queues.History().Partitions[0]
 	stored, underWay := make(storedBlocks, 1000), 0
-	await := func(most int) {
-		for ; underWay > most; underWay-- {
+	await := func(limit int) {
+		for ; underWay > limit; underWay-- {
 			if err := <-stored; err != nil {
 				b.Error(err)
 			}

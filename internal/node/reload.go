@@ -50,20 +50,20 @@ func (n *Node) reloadFiles() (report admin.ReloadReport, err error) {
 	n.reload.Lock()
 	next := n.config
 	n.reload.Unlock()
-	var wrong error
+	var reloadErr error
 	if n.source != nil {
-		next, wrong = n.source()
+		next, reloadErr = n.source()
 	}
-	if wrong == nil {
-		report, wrong = n.applySettings(next)
+	if reloadErr == nil {
+		report, reloadErr = n.applySettings(next)
 	} else {
 		_ = n.ReloadAccessFiles() // logs its error
 	}
-	for _, err := range splitErrors(wrong) {
+	for _, err := range splitErrors(reloadErr) {
 		n.log.Error("failed to reload settings, keeping the previous ones", "error", err)
 	}
 	report.Certificates = names
-	return report, errors.Join(err, wrong)
+	return report, errors.Join(err, reloadErr)
 }
 
 // splitErrors splits a joined error into its parts, so that each can be logged separately.
@@ -104,13 +104,13 @@ func (n *Node) applySettings(cfg *config.Config) (report admin.ReloadReport, err
 		}
 		return report, err
 	}
-	untold, err := n.reloadAccess(now)
+	unreplicated, err := n.reloadAccess(now)
 	if n.recordAccessReload(cfg, err); err != nil {
 		return report, err
 	}
 	if slices.Contains(taken, "connectors") {
 		if err := n.setConnectors(now); err != nil {
-			now.Connectors, untold = n.config.Connectors, errors.Join(untold, err)
+			now.Connectors, unreplicated = n.config.Connectors, errors.Join(unreplicated, err)
 			taken = slices.DeleteFunc(taken, func(key string) bool { return key == "connectors" })
 		}
 	}
@@ -143,7 +143,7 @@ func (n *Node) applySettings(cfg *config.Config) (report admin.ReloadReport, err
 	if len(taken)+len(restart) == 0 {
 		n.log.Info("no settings changed")
 	}
-	return report, untold
+	return report, unreplicated
 }
 
 // mergeSettings returns the current settings with the reloadable ones of cfg, and the keys of the
@@ -173,13 +173,13 @@ func (n *Node) ReloadAccessFiles() error {
 
 // reloadCurrentAccess implements ReloadAccessFiles. The caller must hold n.reload.
 func (n *Node) reloadCurrentAccess() error {
-	var untold error
+	var unreplicated error
 	err := n.checkRulesRemain(n.config)
 	if err == nil {
-		untold, err = n.reloadAccess(n.config)
+		unreplicated, err = n.reloadAccess(n.config)
 	}
 	n.recordAccessReload(n.config, err)
-	if err = errors.Join(untold, err); err != nil {
+	if err = errors.Join(unreplicated, err); err != nil {
 		n.log.Error("failed to reload users and ACL rules", "error", err)
 	}
 	return err
@@ -228,13 +228,13 @@ func (n *Node) setConnectors(cfg *config.Config) error {
 // It returns two errors. The first describes local changes that did not take effect because they
 // could not be replicated. If the second (err) is not nil, the previous configuration stays in
 // effect, except for the users and ACL rules that the cluster has accepted.
-func (n *Node) reloadAccess(cfg *config.Config) (untold, err error) {
+func (n *Node) reloadAccess(cfg *config.Config) (unreplicated, err error) {
 	if n.accessSync != nil {
 		if err = n.accessSync.Check(cfg); err != nil {
 			n.applySharedAccess()
 			return nil, err
 		}
-		untold = n.accessSync.PushChanges(context.Background(), cfg, true)
+		unreplicated = n.accessSync.PushChanges(context.Background(), cfg, true)
 		n.applyClusterQuotas()
 	}
 	if err = n.applyAccess(func() error { return n.access.reload(cfg, n.hasDataDir, n.accessSync) }); err != nil {
@@ -244,7 +244,7 @@ func (n *Node) reloadAccess(cfg *config.Config) (untold, err error) {
 	n.broker.RecheckRights()
 	n.log.Info("users and ACL rules reloaded", "clients", n.Admits())
 	n.access.warnIfNoUsers(n.log)
-	return untold, nil
+	return unreplicated, nil
 }
 
 // ReloadCertificates reloads TLS certificates and keys, and returns the names of the listeners that
@@ -255,8 +255,8 @@ func (n *Node) ReloadCertificates() (listeners []string, err error) {
 		n.broker.RecheckRights()
 	}
 	if n.admin != nil {
-		there, wrong := n.admin.ReloadCertificate()
-		if err = errors.Join(err, wrong); there && wrong == nil {
+		entry, reloadErr := n.admin.ReloadCertificate()
+		if err = errors.Join(err, reloadErr); entry && reloadErr == nil {
 			listeners = append(listeners, "admin")
 		}
 	}

@@ -106,16 +106,16 @@ func (p *Partition) CheckRoom(m *partition.Message, now int64) error {
 // fits reports whether the partition has room for one more message of size bytes. The second result
 // is true if the reserved capacity plus this message would be more than half of the free capacity.
 func (a *admission) fits(limits *partition.Settings, size int64) (fits, tight bool) {
-	most := limits.Capacity()
-	if most == partition.Unlimited {
+	limit := limits.Capacity()
+	if limit == partition.Unlimited {
 		return true, false
 	}
 	// Read the reservations before the free capacity. setRoom works in the opposite order: it
 	// updates the free capacity and then releases reservations. Even during a concurrent setRoom,
 	// every message is therefore counted in at least one of the two values.
 	messages, bytes := a.reserved.messages.Load()+1, a.reserved.bytes.Load()+size
-	most.Messages, most.Bytes = min(most.Messages, a.room.messages.Load()), min(most.Bytes, a.room.bytes.Load())
-	return messages <= most.Messages && bytes <= most.Bytes, messages > most.Messages/2 || bytes > most.Bytes/2
+	limit.Messages, limit.Bytes = min(limit.Messages, a.room.messages.Load()), min(limit.Bytes, a.room.bytes.Load())
+	return messages <= limit.Messages && bytes <= limit.Bytes, messages > limit.Messages/2 || bytes > limit.Bytes/2
 }
 
 // Reserve reserves capacity for messages that are in flight to the partition. Negative arguments
@@ -183,9 +183,9 @@ func (p *Partition) resetRoomAfterRepair(repairs uint64) {
 // node and the cause is likely to persist, CheckRoom returns err from now on, until the leader
 // reports that the partition accepts messages again.
 func (p *Partition) RecordRejection(err error) {
-	for _, lasting := range [...]error{replog.ErrNotLeader, replog.ErrFull, replog.ErrTooFewInSync, partition.ErrFull} {
-		if errors.Is(err, lasting) && !p.Leads() {
-			p.admission.refusal.Store(&lasting)
+	for _, permanent := range [...]error{replog.ErrNotLeader, replog.ErrFull, replog.ErrTooFewInSync, partition.ErrFull} {
+		if errors.Is(err, permanent) && !p.Leads() {
+			p.admission.refusal.Store(&permanent)
 			p.startWatching()
 		}
 	}

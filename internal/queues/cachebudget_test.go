@@ -31,10 +31,10 @@ func TestMemoryForConsumersIsBounded(t *testing.T) {
 	for i := range backlog {
 		r.store(q, fmt.Sprint(i), filler)
 	}
-	most := int64(0)
+	limit := int64(0)
 	r.mu.Lock()
 	r.mu.verdict = func(*queues.Consumer, *partition.Delivery) partition.OfferResult {
-		most = max(most, r.Held())
+		limit = max(limit, r.Held())
 		return partition.Leased
 	}
 	r.mu.Unlock()
@@ -50,11 +50,11 @@ func TestMemoryForConsumersIsBounded(t *testing.T) {
 		}
 	}()
 	left := len(groups) * (backlog + more)
-	for deadline := time.Now().Add(patience); left > 0; {
+	for deadline := time.Now().Add(testTimeout); left > 0; {
 		r.mu.Lock()
 		batch := r.mu.got
 		r.mu.got = nil
-		most = max(most, r.Held())
+		limit = max(limit, r.Held())
 		r.mu.Unlock()
 		for _, g := range batch {
 			r.settle(g, queues.Done)
@@ -66,12 +66,12 @@ func TestMemoryForConsumersIsBounded(t *testing.T) {
 			time.Sleep(time.Millisecond)
 		}
 	}
-	t.Logf("at most %d bytes were held, of a budget of %d", most, budget)
-	if most > budget+readers*piece {
-		t.Errorf("%d bytes were held, more than %d", most, budget+readers*piece)
+	t.Logf("at most %d bytes were held, of a budget of %d", limit, budget)
+	if limit > budget+readers*piece {
+		t.Errorf("%d bytes were held, more than %d", limit, budget+readers*piece)
 	}
-	if most < budget/2 {
-		t.Errorf("no more than %d bytes were held: the test shows nothing", most)
+	if limit < budget/2 {
+		t.Errorf("no more than %d bytes were held: the test shows nothing", limit)
 	}
 	for _, c := range consumers {
 		c.Detach(false)

@@ -100,13 +100,13 @@ func matchesSpec(info *partition.GroupInfo, g *partition.GroupSpec) bool {
 // proposed again only if the outcome of the last attempt is unknown.
 const maxAttempts = 3
 
-func (q *Queue) createGroup(g *partition.GroupSpec, tries int, told func(error)) {
+func (q *Queue) createGroup(g *partition.GroupSpec, tries int, report func(error)) {
 	done := func(err error) {
 		if errors.Is(err, replog.ErrUnknown) && tries > 1 {
-			q.createGroup(g, tries-1, told)
+			q.createGroup(g, tries-1, report)
 			return
 		}
-		told(err)
+		report(err)
 	}
 	missing, err := q.partitionsWithoutGroup(g)
 	if g.Stream && err == nil {

@@ -45,14 +45,14 @@ func (qs *Set) Declare(ctx context.Context, name string, s catalog.QueueSettings
 // catalogLimit converts a configured limit on queues or partitions into the limit that the catalog
 // enforces; 0 means no limit. The two differ because the catalog counts the internal history queue,
 // and the configured limit does not.
-func (qs *Set) catalogLimit(name string, most int) int {
+func (qs *Set) catalogLimit(name string, limit int) int {
 	switch {
-	case name == catalog.History || most == 0:
+	case name == catalog.History || limit == 0:
 		return 0
 	case qs.History() != nil:
-		return most + 1
+		return limit + 1
 	}
-	return most
+	return limit
 }
 
 // setQuota passes the disk quota of the message history to Options.SetQuota if r describes the

@@ -60,7 +60,7 @@ func TestQueueOpensAfterLateElection(t *testing.T) {
 	l.mu.Lock()
 	l.hold = true
 	l.mu.Unlock()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
 	if _, err := r.Create(ctx, "orders", catalog.DefaultSettings()); !errors.Is(err, context.DeadlineExceeded) {
 		t.Fatalf("Create without a leader: %v", err)

@@ -642,12 +642,12 @@ func (s *pendingSettle) complete(err error) {
 		p.set.log.Debug("failed to commit queue acknowledgements, retrying", "queue", p.queue.Name, "partition", p.Number, "error", err)
 		return
 	}
-	told := p.mu.inFlightCallbacks
+	callbacks := p.mu.inFlightCallbacks
 	p.mu.inFlightCallbacks = nil
 	next := p.nextSettleCommand(p.set.clock.Now()) // settlements that arrived in the meantime
 	p.mu.Unlock()
-	for _, then := range told {
-		then()
+	for _, done := range callbacks {
+		done()
 	}
 	if next != nil {
 		p.proposeSettle(next)
@@ -698,13 +698,13 @@ type GroupCheckpoint struct {
 // on any goroutine once the settlements are committed. The callback is not called if this node
 // loses leadership first.
 // c, which may be nil, is committed together with the settlements.
-func (p *Partition) SettleAll(list []partition.LeaseToken, s Settlement, now int64, c *GroupCheckpoint, then func()) {
+func (p *Partition) SettleAll(list []partition.LeaseToken, s Settlement, now int64, c *GroupCheckpoint, done func()) {
 	p.mu.Lock()
 	if c != nil && p.mu.dispatcher != nil && c.Tenure == p.Tenure() {
 		p.mu.dispatcher.SetCheckpoint(c.GroupID, c.Checkpoint)
 	}
-	if then != nil {
-		p.mu.waiting = append(p.mu.waiting, then)
+	if done != nil {
+		p.mu.waiting = append(p.mu.waiting, done)
 	}
 	for _, t := range list {
 		if t, ok := p.unstampToken(t); ok && p.mu.dispatcher != nil {

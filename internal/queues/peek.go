@@ -18,21 +18,21 @@ type StoredMessage struct {
 }
 
 // Peek returns stored messages without consuming them. The parameter from is the offset at which to
-// start. The parameter most limits the number of messages. Peek also stops once their total size
+// start. The parameter limit limits the number of messages. Peek also stops once their total size
 // reaches maxBytes, so the last message may take the total above that limit. The second result is
 // the offset at which a later call can continue. Messages that are dropped during the call are
 // skipped.
 //
 // Peek blocks while it reads from disk, or while it queries the leader on another node.
-func (p *Partition) Peek(from uint64, most, maxBytes int) (list []StoredMessage, next uint64, err error) {
+func (p *Partition) Peek(from uint64, limit, maxBytes int) (list []StoredMessage, next uint64, err error) {
 	var a peekResponse
-	if far, err := p.query(&a, queryKindPeek, from, uint64(most), uint64(maxBytes)); far {
+	if far, err := p.query(&a, queryKindPeek, from, uint64(limit), uint64(maxBytes)); far {
 		if err == nil && a.Error != "" {
 			err = errors.New(a.Error)
 		}
 		return a.List, a.Next, err
 	}
-	return p.peekLocal(from, most, maxBytes)
+	return p.peekLocal(from, limit, maxBytes)
 }
 
 // From returns the offset of the first message stored at or after the given node time, or the next
@@ -52,34 +52,34 @@ func (p *Partition) BytesBetween(from, to uint64) uint64 {
 }
 
 // peekLocal implements Peek using the local replica.
-func (p *Partition) peekLocal(from uint64, most, maxBytes int) (list []StoredMessage, next uint64, err error) {
-	return p.readMessages(p.locate, from, most, maxBytes)
+func (p *Partition) peekLocal(from uint64, limit, maxBytes int) (list []StoredMessage, next uint64, err error) {
+	return p.readMessages(p.locate, from, limit, maxBytes)
 }
 
 // PeekAcknowledged is like Peek for the messages that the named group has acknowledged and that its
 // partition.Checkpoint retains. It uses the local replica. An empty list means that there are no
 // more.
-func (p *Partition) PeekAcknowledged(group string, from uint64, most, maxBytes int) (list []StoredMessage, next uint64, err error) {
+func (p *Partition) PeekAcknowledged(group string, from uint64, limit, maxBytes int) (list []StoredMessage, next uint64, err error) {
 	return p.readMessages(func(from uint64) (k StoredMessage, pos partition.LogPosition, ok bool) {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		k.Offset, pos, ok = p.mu.machine.LocateAcknowledged(group, from)
 		k.Time, k.Settled = pos.Time, true
 		return k, pos, ok
-	}, from, most, maxBytes)
+	}, from, limit, maxBytes)
 }
 
 // readMessages reads messages from the local log. locate selects them, like Partition.locate.
-func (p *Partition) readMessages(locate func(uint64) (StoredMessage, partition.LogPosition, bool), from uint64, most, maxBytes int) (list []StoredMessage, next uint64, err error) {
+func (p *Partition) readMessages(locate func(uint64) (StoredMessage, partition.LogPosition, bool), from uint64, limit, maxBytes int) (list []StoredMessage, next uint64, err error) {
 	var entries []replog.Entry
-	for bytes := 0; len(list) < most && bytes < maxBytes; {
+	for bytes := 0; len(list) < limit && bytes < maxBytes; {
 		k, pos, ok := locate(from)
 		if !ok {
 			return list, max(from, k.Offset), nil
 		}
 		i, found := slices.BinarySearchFunc(entries, pos.Index, func(e replog.Entry, index uint64) int { return int(int64(e.Index - index)) })
 		if !found {
-			if entries, err = p.log.Read(new(replog.Reader), pos.Index, p.peekReadSize(most-len(list))); err != nil || len(entries) == 0 || entries[0].Index != pos.Index {
+			if entries, err = p.log.Read(new(replog.Reader), pos.Index, p.peekReadSize(limit-len(list))); err != nil || len(entries) == 0 || entries[0].Index != pos.Index {
 				if now, _, ok := locate(k.Offset); !ok || now.Offset != k.Offset {
 					continue // the message was dropped before it could be read
 				}

@@ -85,11 +85,11 @@ func (p *Partition) AnswerQuery(what byte, about []byte) (answer any, ok bool) {
 		return p.queue.localExpiryInfo(string(about)), true
 	case queryKindPeek:
 		r := wire.Decoder{Rest: about}
-		offset, most, maxBytes := r.Uvarint(), r.Uvarint(), r.Uvarint()
+		offset, limit, maxBytes := r.Uvarint(), r.Uvarint(), r.Uvarint()
 		if r.Bad {
 			return nil, false
 		}
-		list, next, err := p.peekLocal(offset, int(most), int(maxBytes))
+		list, next, err := p.peekLocal(offset, int(limit), int(maxBytes))
 		a := peekResponse{List: list, Next: next}
 		if err != nil {
 			a.Error = err.Error()

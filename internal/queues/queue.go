@@ -46,11 +46,11 @@ func (q *Queue) storeSettings(s *catalog.QueueSettings, maxCommand int) {
 	key, _ := config.ParsePartitionKey(s.PartitionKey) // already validated
 	q.key.Store(&key)
 	limits := partitionSettings(s, q.Name)
-	most := int64(maxCommand) - commandOverhead
+	limit := int64(maxCommand) - commandOverhead
 	if catalog.IsDeadLetterQueue(q.Name) {
-		most += deadLetterOverhead
+		limit += deadLetterOverhead
 	}
-	limits.MaxMessageSize = min(limits.MaxMessageSize, max(most, 1))
+	limits.MaxMessageSize = min(limits.MaxMessageSize, max(limit, 1))
 	q.limits.Store(&limits)
 }
 

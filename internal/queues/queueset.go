@@ -188,11 +188,11 @@ func (qs *Set) watchCatalog() {
 		case <-qs.changed:
 		case <-again:
 		}
-		patience := qs.o.LeaderWaitTimeout
+		timeout := qs.o.LeaderWaitTimeout
 		if qs.settingsPending { // do not let a queue that already timed out delay the others again
-			patience = min(patience, configureRetryInterval)
+			timeout = min(timeout, configureRetryInterval)
 		}
-		ctx, cancel := context.WithTimeout(qs.stopping, patience)
+		ctx, cancel := context.WithTimeout(qs.stopping, timeout)
 		err := qs.reconcile(ctx)
 		cancel()
 		if err != nil && qs.stopping.Err() == nil {
@@ -580,8 +580,8 @@ func (qs *Set) FindOrCreate(name string, by AutoCreator, done func(*Queue, error
 		return
 	}
 	s := qs.o.Defaults
-	if most := config.Size(by.MaxBytes); most > 0 && (s.MaxBytes == 0 || s.MaxBytes > most) {
-		s.MaxBytes = most
+	if limit := config.Size(by.MaxBytes); limit > 0 && (s.MaxBytes == 0 || s.MaxBytes > limit) {
+		s.MaxBytes = limit
 	}
 	qs.create(name, s, by, true, done)
 }

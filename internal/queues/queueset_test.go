@@ -93,7 +93,7 @@ func TestDeclareCannotChangePartitionCount(t *testing.T) {
 func TestConcurrentAltersReturn(t *testing.T) {
 	r := newRig(t, nil)
 	q := r.use("orders")
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	var alters sync.WaitGroup
 	for i := range 16 {
@@ -142,23 +142,23 @@ func TestLargestMessageFitsInLog(t *testing.T) {
 	r := newRig(t, func(o *queues.Options) { o.Defaults.MaxMessageSize = 0 })
 	s := catalog.DefaultSettings()
 	s.MaxMessageSize = queues.MaxMessage + 1
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
 	if _, err := r.Create(ctx, "toolong", s); err == nil || !strings.Contains(err.Error(), "max_message_size") {
 		t.Errorf("a queue with longer messages than the log takes: %v", err)
 	}
 	q := r.use("orders")
-	most := int(q.MaxMessage())
-	if takes := r.host.MaxCommand(); most < takes/2 || most >= takes {
-		t.Fatalf("messages of %d bytes, where the log takes %d", most, takes)
+	limit := int(q.MaxMessage())
+	if takes := r.host.MaxCommand(); limit < takes/2 || limit >= takes {
+		t.Fatalf("messages of %d bytes, where the log takes %d", limit, takes)
 	}
-	m := &partition.Message{Payload: make([]byte, most+1)}
+	m := &partition.Message{Payload: make([]byte, limit+1)}
 	q.Partitions[0].Store(m, time.Now().UnixMilli(), func(_ partition.AppendOutcome, err error) {
 		if !errors.Is(err, partition.ErrTooLarge) {
 			t.Errorf("a message that is too long: %v", err)
 		}
 	})
-	payload := strings.Repeat("x", most)
+	payload := strings.Repeat("x", limit)
 	r.store(q, "", payload)
 	r.consume(q, partition.GroupSpec{Name: "g"}, 10)
 	r.settle(r.want("delivery", payload+"#1")[0], queues.Rejected)
@@ -200,7 +200,7 @@ func TestRejectedSettingsLoseNoMessages(t *testing.T) {
 	s.refuses.Store(true)
 	settings := *q.Settings()
 	settings.MaxDepth = 10
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
 	for range 2 {
 		if err := r.Alter(ctx, "orders", settings); !errors.Is(err, replog.ErrBusy) {
@@ -232,7 +232,7 @@ func TestDeletingQueueNotifiesConsumers(t *testing.T) {
 	c := r.consume(q, partition.GroupSpec{Name: "g"}, 10)
 	r.store(q, "k", "m")
 	got := r.want("delivery", "m#1")[0]
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
 	if err := r.Delete(ctx, "orders"); err != nil {
 		t.Fatal(err)

@@ -226,7 +226,7 @@ func TestRedriveToAFullQueue(t *testing.T) {
 	r.makeDeadLetters(q, 10)
 	s := *q.Settings()
 	s.MaxDepth = 3
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	if err := r.Alter(ctx, "orders", s); err != nil {
 		t.Fatal(err)
@@ -336,7 +336,7 @@ func TestQueueWithTooFewReplicasRejectsPublishes(t *testing.T) {
 	r.restart()
 	s := catalog.DefaultSettings()
 	s.ReplicationFactor, s.MinISR = 3, 2
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	if _, err := r.Create(ctx, "orders", s); err != nil {
 		t.Fatal(err)

@@ -265,11 +265,11 @@ func (p *Partition) processInboxMessage(at int, a *messageFromLeader, now int64,
 // holdDeadline returns the node time, in milliseconds, until which a message is held for consumer c
 // while c has no room. After that time, the message is returned to the leader.
 func (r *remoteFlowControl) holdDeadline(c *Consumer) int64 {
-	most := int64(maxHoldTime)
+	limit := int64(maxHoldTime)
 	if s := c.Queue.Settings(); s != nil && s.Lease > 0 {
-		most = min(most, s.Lease.Milliseconds()/2)
+		limit = min(limit, s.Lease.Milliseconds()/2)
 	}
-	return min(r.blockedSince+most, max(r.blockedSince, c.settledAt.Load())+stalledHoldTime)
+	return min(r.blockedSince+limit, max(r.blockedSince, c.settledAt.Load())+stalledHoldTime)
 }
 
 func (p *Partition) remoteDeliver(at int, a *messageFromLeader, now int64, out DeliverySink) (stays bool) {

@@ -19,8 +19,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/store/wal"
 )
 
-// patience is the timeout for expected events.
-const patience = 20 * time.Second
+// testTimeout is the timeout for expected events.
+const testTimeout = 20 * time.Second
 
 // rig is a queues.Set on an in-memory disk, with consumers that record their deliveries.
 type rig struct {
@@ -94,7 +94,7 @@ func (r *rig) start() {
 		r.of.Logs = r.wrap(r.of.Logs)
 	}
 	r.pumping.Go(r.pump)
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
 	if r.o.Replicas, err = replicas.Open(ctx, r.of); err != nil {
 		r.t.Fatal(err)
@@ -194,7 +194,7 @@ func wait[T any](t testing.TB, what string, c <-chan T) (v T) {
 	t.Helper()
 	select {
 	case v = <-c:
-	case <-time.After(patience):
+	case <-time.After(testTimeout):
 		t.Fatalf("waited in vain for %s", what)
 	}
 	return v
@@ -236,7 +236,7 @@ func (r *rig) consume(q *queues.Queue, g partition.GroupSpec, window int) *queue
 func (r *rig) want(what string, payloads ...string) []got {
 	r.t.Helper()
 	var all []got
-	deadline := time.Now().Add(patience)
+	deadline := time.Now().Add(testTimeout)
 	for {
 		r.mu.Lock()
 		all = slices.Clone(r.mu.got)
@@ -283,7 +283,7 @@ func (r *rig) until(what string, is func() bool) {
 // unguarded is like until, but does not hold r.mu.
 func (r *rig) unguarded(what string, is func() bool) {
 	r.t.Helper()
-	for deadline := time.Now().Add(patience); !is(); time.Sleep(time.Millisecond) {
+	for deadline := time.Now().Add(testTimeout); !is(); time.Sleep(time.Millisecond) {
 		if time.Now().After(deadline) {
 			r.t.Fatalf("waited in vain until %s", what)
 		}
@@ -293,7 +293,7 @@ func (r *rig) unguarded(what string, is func() bool) {
 // unsettled waits until the group has n unsettled messages.
 func (r *rig) unsettled(q *queues.Queue, group string, n uint64) {
 	r.t.Helper()
-	deadline := time.Now().Add(patience)
+	deadline := time.Now().Add(testTimeout)
 	for {
 		left := uint64(0)
 		for _, s := range q.Status() {

@@ -54,8 +54,8 @@ func TestSettlementsAreBatchedAndSurviveStop(t *testing.T) {
 		r.settle(g, queues.Done)
 		time.Sleep(time.Millisecond)
 	}
-	if n, most := logs.proposals.Load()-before, 2+time.Since(began).Milliseconds()/queues.SettleRest; n > most {
-		t.Errorf("%d commands for %d settles, want %d at most: one in %d ms", n, len(all), most, queues.SettleRest)
+	if n, limit := logs.proposals.Load()-before, 2+time.Since(began).Milliseconds()/queues.SettleRest; n > limit {
+		t.Errorf("%d commands for %d settles, want %d at most: one in %d ms", n, len(all), limit, queues.SettleRest)
 	}
 	r.restart()
 	r.unsettled(r.use("orders"), "g", 0)

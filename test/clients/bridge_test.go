@@ -106,7 +106,7 @@ func (b *bridged) startMosquitto() {
 		b.Fatal(err)
 	}
 	b.Cleanup(b.stopMosquitto)
-	for deadline := time.Now().Add(patience); ; time.Sleep(20 * time.Millisecond) {
+	for deadline := time.Now().Add(testTimeout); ; time.Sleep(20 * time.Millisecond) {
 		if c, err := net.Dial("tcp", b.far); err == nil {
 			c.Close()
 			break
@@ -134,7 +134,7 @@ func (b *bridged) awaitState(want string) {
 // slightly after it connects.
 func (b *bridged) awaitSubscription() {
 	b.Helper()
-	for deadline := time.Now().Add(patience); time.Now().Before(deadline); {
+	for deadline := time.Now().Add(testTimeout); time.Now().Before(deadline); {
 		b.near.Publish(wire.Publish{Topic: "b/ready"})
 		b.near.Message()
 		if _, err := b.away.ReadWithin(100 * time.Millisecond); err != nil {

@@ -82,10 +82,10 @@ func (r *run) settled(how string, payloads []string, victim *receiver, others []
 	r.Helper()
 	its := victim.count()
 	var missing []string
-	for deadline := time.Now().Add(patience); time.Now().Before(deadline); time.Sleep(50 * time.Millisecond) {
+	for deadline := time.Now().Add(testTimeout); time.Now().Before(deadline); time.Sleep(50 * time.Millisecond) {
 		a, b := others[0].count(), others[1].count()
 		missing = slices.DeleteFunc(slices.Clone(payloads), func(p string) bool { return its[p]+a[p]+b[p] > 0 })
-		if len(missing) == 0 || len(missing) == 1 && time.Until(deadline) < patience-5*time.Second {
+		if len(missing) == 0 || len(missing) == 1 && time.Until(deadline) < testTimeout-5*time.Second {
 			break
 		}
 	}

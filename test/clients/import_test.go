@@ -268,7 +268,7 @@ func runMosquitto(p *pair, file string, ports []listenPort) {
 		}
 	})
 	for _, port := range ports {
-		for deadline := time.Now().Add(patience); ; time.Sleep(10 * time.Millisecond) {
+		for deadline := time.Now().Add(testTimeout); ; time.Sleep(10 * time.Millisecond) {
 			if c, err := net.Dial("tcp", "127.0.0.1:"+port.number); err == nil {
 				c.Close()
 				break

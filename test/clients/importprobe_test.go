@@ -81,12 +81,12 @@ func (pki *importPKI) listClients(websocket, secure bool) (all []importClient) {
 // listGrants returns the operations that the broker at address allows the client, or none if it
 // refuses the connection.
 func (c importClient) listGrants(p *pair, address string) (grants []string) {
-	conn, err := net.DialTimeout("tcp", address, patience)
+	conn, err := net.DialTimeout("tcp", address, testTimeout)
 	if err != nil {
 		p.Fatal(err)
 	}
 	defer conn.Close()
-	conn.SetDeadline(time.Now().Add(patience))
+	conn.SetDeadline(time.Now().Add(testTimeout))
 	if c.tls != nil {
 		secure := tls.Client(conn, c.tls)
 		if conn = secure; secure.Handshake() != nil {
@@ -151,7 +151,7 @@ func serveBridge(p *pair, certificate *tls.Certificate) (number string, observe 
 	go func() { // ends with its first connection, or when l is closed
 		if conn, err := l.Accept(); err == nil {
 			defer conn.Close()
-			conn.SetDeadline(time.Now().Add(patience))
+			conn.SetDeadline(time.Now().Add(testTimeout))
 			result <- describeBridge(conn, certificate)
 		}
 	}()
@@ -160,7 +160,7 @@ func serveBridge(p *pair, certificate *tls.Certificate) (number string, observe 
 		select {
 		case description := <-result:
 			return description
-		case <-time.After(patience):
+		case <-time.After(testTimeout):
 			p.Fatal("the bridge does not connect")
 			return ""
 		}

@@ -29,9 +29,9 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// patience is the timeout for expected events. It is long because starting forty processes on two
-// cores is slow.
-const patience = 60 * time.Second
+// testTimeout is the timeout for expected events. It is long because starting forty processes on
+// two cores is slow.
+const testTimeout = 60 * time.Second
 
 // message is a published or received message. Fields that a client does not report are -1.
 type message struct {
@@ -233,7 +233,7 @@ func (r *run) job(name string) job {
 // await waits for a condition.
 func (r *run) await(what string, ok func() bool) {
 	r.Helper()
-	for deadline := time.Now().Add(patience); !ok(); time.Sleep(10 * time.Millisecond) {
+	for deadline := time.Now().Add(testTimeout); !ok(); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			r.Fatalf("waited in vain for %s", what)
 		}
@@ -262,7 +262,7 @@ func (r *run) probe(recv *receiver, topic string) {
 // QoS.
 func (r *run) exactly(recv *receiver, want []message) {
 	r.Helper()
-	deadline := time.Now().Add(patience)
+	deadline := time.Now().Add(testTimeout)
 	for len(recv.messages()) < len(want) && time.Now().Before(deadline) {
 		time.Sleep(10 * time.Millisecond)
 	}

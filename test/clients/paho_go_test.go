@@ -32,12 +32,12 @@ func (g pahoGo3) connect(j job, r *receiver) (mqtt3.Client, net.Conn, error) {
 	} else {
 		o.AddBroker("tcp://" + j.node.TCP)
 	}
-	o.SetClientID(j.id).SetProtocolVersion(4).SetCleanSession(!j.keep).SetAutoReconnect(false).SetConnectTimeout(patience)
+	o.SetClientID(j.id).SetProtocolVersion(4).SetCleanSession(!j.keep).SetAutoReconnect(false).SetConnectTimeout(testTimeout)
 	o.SetCustomOpenConnectionFn(func(uri *url.URL, o mqtt3.ClientOptions) (nc net.Conn, err error) {
 		if g.transport == "ws" {
-			nc, err = mqtt3.NewWebsocket(uri.String(), nil, patience, nil, &mqtt3.WebsocketOptions{})
+			nc, err = mqtt3.NewWebsocket(uri.String(), nil, testTimeout, nil, &mqtt3.WebsocketOptions{})
 		} else {
-			nc, err = net.DialTimeout("tcp", uri.Host, patience)
+			nc, err = net.DialTimeout("tcp", uri.Host, testTimeout)
 		}
 		below.Store(&nc)
 		return nc, err
@@ -59,7 +59,7 @@ func (g pahoGo3) connect(j job, r *receiver) (mqtt3.Client, net.Conn, error) {
 	}
 	client := mqtt3.NewClient(o)
 	token := client.Connect()
-	if !token.WaitTimeout(patience) {
+	if !token.WaitTimeout(testTimeout) {
 		return nil, nil, fmt.Errorf("paho-go: no CONNACK")
 	}
 	if token.Error() != nil {
@@ -86,7 +86,7 @@ func (g pahoGo3) publish(t *testing.T, j job, all []message) error {
 	defer client.Disconnect(250)
 	for _, m := range all {
 		token := client.Publish(m.topic, byte(m.qos), m.retain == 1, []byte(m.payload))
-		if !token.WaitTimeout(patience) {
+		if !token.WaitTimeout(testTimeout) {
 			return fmt.Errorf("paho-go: %q is not acknowledged", m.payload)
 		}
 		if token.Error() != nil {
@@ -103,7 +103,7 @@ func (g pahoGo3) subscribe(t *testing.T, j job) *receiver {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if token := client.Subscribe(j.filter, byte(j.qos), nil); !token.WaitTimeout(patience) || token.Error() != nil {
+	if token := client.Subscribe(j.filter, byte(j.qos), nil); !token.WaitTimeout(testTimeout) || token.Error() != nil {
 		t.Fatalf("paho-go: SUBSCRIBE: %v", token.Error())
 	}
 	r.stop = func(kill bool) {
@@ -124,14 +124,14 @@ func (pahoGo5) ready(*testing.T)         {}
 func (pahoGo5) speaks(version byte) bool { return version == wire.V5 }
 
 func (pahoGo5) connect(j job, r *receiver) (*paho.Client, net.Conn, error) {
-	nc, err := net.DialTimeout("tcp", j.node.TCP, patience)
+	nc, err := net.DialTimeout("tcp", j.node.TCP, testTimeout)
 	if err != nil {
 		return nil, nil, err
 	}
 	nc = packets.NewThreadSafeConn(nc)
 	// With manual acknowledgement enabled and Ack never called, Paho sends no PUBACK. The test
 	// writes the PUBACK itself, because Paho has no API to set the reason code.
-	config := paho.ClientConfig{Conn: nc, ClientID: j.id, PacketTimeout: patience, EnableManualAcknowledgment: j.rules != nil}
+	config := paho.ClientConfig{Conn: nc, ClientID: j.id, PacketTimeout: testTimeout, EnableManualAcknowledgment: j.rules != nil}
 	if r != nil {
 		config.OnPublishReceived = []func(paho.PublishReceived) (bool, error){func(p paho.PublishReceived) (bool, error) {
 			m := received(p.Packet)
@@ -142,7 +142,7 @@ func (pahoGo5) connect(j job, r *receiver) (*paho.Client, net.Conn, error) {
 			if j.answer != "" && !strings.HasPrefix(m.payload, "probe") {
 				answer := &paho.Publish{Topic: cmp.Or(p.Packet.Properties.ResponseTopic, j.answer), QoS: 1, Payload: []byte("answer to " + m.payload)}
 				answer.Properties = &paho.PublishProperties{CorrelationData: p.Packet.Properties.CorrelationData}
-				ctx, cancel := context.WithTimeout(context.Background(), patience)
+				ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 				defer cancel()
 				p.Client.Publish(ctx, answer) // a failure shows up as a missing response
 			}
@@ -163,7 +163,7 @@ func (pahoGo5) connect(j job, r *receiver) (*paho.Client, net.Conn, error) {
 		window := uint16(j.window)
 		connect.Properties.ReceiveMaximum = &window
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
 	connack, err := client.Connect(ctx, connect)
 	if err != nil {
@@ -210,7 +210,7 @@ func (g pahoGo5) place(t *testing.T, j job, all []message) (places []map[string]
 		return nil, err
 	}
 	defer client.Disconnect(&paho.Disconnect{})
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
 	for _, m := range all {
 		p := &paho.Publish{Topic: m.topic, QoS: byte(m.qos), Retain: m.retain == 1, Payload: []byte(m.payload), Properties: &paho.PublishProperties{}}
@@ -243,7 +243,7 @@ func (g pahoGo5) subscribe(t *testing.T, j job) *receiver {
 	if err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
 	subscribe := &paho.Subscribe{Subscriptions: []paho.SubscribeOptions{{Topic: j.filter, QoS: byte(j.qos)}}, Properties: &paho.SubscribeProperties{}}
 	for key, value := range j.user {

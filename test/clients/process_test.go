@@ -36,7 +36,7 @@ func (o *output) Write(p []byte) (int, error) {
 
 // once runs a command to completion with the given input and returns its output.
 func once(input string, command ...string) (string, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, command[0], command[1:]...)
 	cmd.Stdin = strings.NewReader(input)
@@ -93,7 +93,7 @@ func follow(t *testing.T, r *receiver, end func(*exec.Cmd, io.Closer), hear func
 		}
 		select {
 		case <-ended:
-		case <-time.After(patience):
+		case <-time.After(testTimeout):
 			t.Errorf("%s does not end", command[0])
 		}
 	}

@@ -95,7 +95,7 @@ func (r *run) expectPayloads(recv *receiver, want ...string) []message {
 	r.Helper()
 	want = slices.Sorted(slices.Values(want))
 	var got []string
-	for deadline := time.Now().Add(patience); ; time.Sleep(10 * time.Millisecond) {
+	for deadline := time.Now().Add(testTimeout); ; time.Sleep(10 * time.Millisecond) {
 		if err := recv.err(); err != nil {
 			r.Fatalf("%s: %v", recv.name, err)
 		}

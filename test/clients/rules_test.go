@@ -110,7 +110,7 @@ func (p *pair) startMosquitto(more string) {
 		c.Process.Signal(syscall.SIGTERM)
 		c.Wait()
 	})
-	for deadline := time.Now().Add(patience); ; time.Sleep(10 * time.Millisecond) {
+	for deadline := time.Now().Add(testTimeout); ; time.Sleep(10 * time.Millisecond) {
 		if c, err := net.Dial("tcp", p.mosquitto); err == nil {
 			c.Close()
 			return

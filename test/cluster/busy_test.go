@@ -16,9 +16,9 @@ import (
 // default because other tests may run concurrently.
 func TestNoLossUnderCPUContention(t *testing.T) {
 	tier.SkipInGate(t, "restarts or moves real nodes for many seconds")
-	lasting, err := time.ParseDuration(os.Getenv("MILLRACE_BUSY"))
+	duration, err := time.ParseDuration(os.Getenv("MILLRACE_BUSY"))
 	if err != nil {
-		lasting = 2 * time.Second
+		duration = 2 * time.Second
 	}
 	c := start(t, 3, "queues.defaults.partitions=3")
 	l := startLoad(c, "orders", 6)
@@ -33,7 +33,7 @@ func TestNoLossUnderCPUContention(t *testing.T) {
 			_ = spin.Wait() // always an error, because the process was killed
 		}()
 	}
-	time.Sleep(lasting)
+	time.Sleep(duration)
 	t.Logf("%d messages", l.end())
 	for i, n := range c.list {
 		if strings.Contains(n.Log(), "reason=silence") && err == nil {

@@ -54,7 +54,7 @@ func (l *load) publish(ctx context.Context, at int) {
 			}
 			number = l.next()
 		}
-		limit, cancel := context.WithTimeout(context.Background(), patience)
+		limit, cancel := context.WithTimeout(context.Background(), testTimeout)
 		var err error
 		if conn == nil {
 			conn, err = l.c.dial(limit, at)
@@ -137,7 +137,7 @@ func (l *load) more(n int) {
 	l.c.t.Helper()
 	began := time.Now()
 	defer func() { l.c.t.Logf("%d more took %v", n, time.Since(began).Round(time.Millisecond)) }()
-	limit := time.After(patience)
+	limit := time.After(testTimeout)
 	for until := l.count() + n; l.count() < until; {
 		select {
 		case <-l.wake:
@@ -227,7 +227,7 @@ func (r *received) judge(t testing.TB) {
 }
 
 func within(t testing.TB) context.Context {
-	ctx, cancel := context.WithTimeoutCause(context.Background(), patience, fmt.Errorf("not done within %v", patience))
+	ctx, cancel := context.WithTimeoutCause(context.Background(), testTimeout, fmt.Errorf("not done within %v", testTimeout))
 	t.Cleanup(cancel)
 	return ctx
 }

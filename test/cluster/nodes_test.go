@@ -22,8 +22,8 @@ import (
 
 func TestMain(m *testing.M) { process.Main(m) }
 
-// patience is the timeout for expected events. Only a failing test waits this long.
-const patience = 2 * time.Minute
+// testTimeout is the timeout for expected events. Only a failing test waits this long.
+const testTimeout = 2 * time.Minute
 
 // nodes is a test cluster.
 type nodes struct {

@@ -348,7 +348,7 @@ func TestEventsYieldOnlineStateAfterVerify(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 2*patience)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*testTimeout)
 	defer cancel()
 	c, err := chaos.StartCluster(ctx, chaos.ClusterOptions{Program: program, Nodes: 3, Settings: []string{"queues.defaults.partitions=3"}})
 	if err != nil {

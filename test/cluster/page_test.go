@@ -52,7 +52,7 @@ func run(t *testing.T, script, digit, jobs string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 3*patience)
+	ctx, cancel := context.WithTimeout(t.Context(), 3*testTimeout)
 	defer cancel()
 	c := exec.CommandContext(ctx, "bash", "-m", "-c", "trap 'kill -9 "+jobs+" 2> /dev/null; wait 2> /dev/null' EXIT\n"+script)
 	c.Dir = t.TempDir()

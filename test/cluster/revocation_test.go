@@ -313,7 +313,7 @@ func (r *accessRig) connectAll() {
 		refused := slices.IndexFunc(r.clients, func(c *accessClient) bool { return c.change == "expiry" && !r.logIn(r.giveCredentials(c)) })
 		if refused < 0 && time.Until(r.expiry) > lifetime/4 {
 			return
-		} else if lifetime > patience {
+		} else if lifetime > testTimeout {
 			r.t.Fatal("the clients with expiring credentials cannot connect")
 		}
 	}

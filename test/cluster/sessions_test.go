@@ -94,7 +94,7 @@ func (d *device) read(want mqtt.Type, decode func(mqtt.Version, byte, []byte) er
 // persist retries do until it succeeds, reconnecting whenever the connection breaks.
 func (d *device) persist(do func() error) {
 	d.c.t.Helper()
-	limit := time.Now().Add(patience)
+	limit := time.Now().Add(testTimeout)
 	for {
 		var err error
 		if d.conn == nil {

@@ -92,7 +92,7 @@ func (no *nodes) visit(n int, talk func(id int, h mqtt.Header, body []byte) ([]b
 				w.leave(int(e.Fd))
 			}
 		}
-		if time.Since(began) > 2*patience {
+		if time.Since(began) > 2*testTimeout {
 			no.t.Fatalf("%d of %d sessions are not back", n-len(done), n)
 		}
 	}

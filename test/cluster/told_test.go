@@ -25,7 +25,7 @@ type outcomeLog struct {
 
 // answer is the outcome of a message as seen by its publisher.
 type answer struct {
-	least, most int // bounds on the number of stored copies
+	least, limit int // bounds on the number of stored copies
 }
 
 // publish sends messages sequentially until ctx is canceled. A message with an unknown outcome is
@@ -38,7 +38,7 @@ func (l *outcomeLog) publish(ctx context.Context, publisher int, version mqtt.Ve
 		if version == mqtt.V5 {
 			p.Properties.AddUser("dedup-id", name)
 		}
-		limit, cancel := context.WithTimeout(context.Background(), patience)
+		limit, cancel := context.WithTimeout(context.Background(), testTimeout)
 		for sent := 0; limit.Err() == nil; {
 			var err error
 			if conn == nil {
@@ -127,8 +127,8 @@ func TestPublishOutcomesAreAccurate(t *testing.T) {
 	t.Logf("%d messages; %d answers said no, and %d times there was none", len(a.heard), a.refused, a.unknown)
 	got := a.consume(within(t))
 	for name, want := range a.heard {
-		if n := got[name]; n < want.least || n > want.most {
-			t.Errorf("message %s is there %d times, and its publisher heard that it is there %d to %d times", name, n, want.least, want.most)
+		if n := got[name]; n < want.least || n > want.limit {
+			t.Errorf("message %s is there %d times, and its publisher heard that it is there %d to %d times", name, n, want.least, want.limit)
 		}
 	}
 }

@@ -32,7 +32,7 @@ func TestUpgrade(t *testing.T) {
 		t.Skip("make upgrade")
 	}
 	before, now := buildOld(t, *old), buildProgram(t, "../..", "nextlevel")
-	ctx, cancel := context.WithTimeout(t.Context(), 5*patience)
+	ctx, cancel := context.WithTimeout(t.Context(), 5*testTimeout)
 	defer cancel()
 	c, err := chaos.StartCluster(ctx, chaos.ClusterOptions{Program: before, Nodes: 3, Settings: []string{"queues.defaults.partitions=3"}})
 	if err != nil {
@@ -46,7 +46,7 @@ func TestUpgrade(t *testing.T) {
 	s := &chaos.Run{Cluster: c, Load: load}
 	whole := func() {
 		t.Helper()
-		limit, cancel := context.WithTimeout(ctx, patience)
+		limit, cancel := context.WithTimeout(ctx, testTimeout)
 		defer cancel()
 		if err := s.End(limit); err != nil {
 			describe(ctx, t, c)
@@ -124,7 +124,7 @@ func changeQueues(ctx context.Context, t *testing.T, c *chaos.Cluster, step int)
 // awaitQueue waits until the queue at url exists and has at least the given max_depth.
 func awaitQueue(ctx context.Context, t *testing.T, url string, maxDepth int) {
 	t.Helper()
-	for limit := time.Now().Add(patience); ; time.Sleep(20 * time.Millisecond) {
+	for limit := time.Now().Add(testTimeout); ; time.Sleep(20 * time.Millisecond) {
 		var queue struct {
 			Settings *struct {
 				MaxDepth int `json:"max_depth"`

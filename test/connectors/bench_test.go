@@ -137,7 +137,7 @@ func measureRowCost(b *testing.B, db *database.Postgres, address string, pids ..
 	}
 	acknowledged.Wait()
 	slices.Sort(latencies)
-	for end := time.Now().Add(patience); db.Query("SELECT count(*) FROM readings") != strconv.Itoa(total); time.Sleep(200 * time.Millisecond) {
+	for end := time.Now().Add(testTimeout); db.Query("SELECT count(*) FROM readings") != strconv.Itoa(total); time.Sleep(200 * time.Millisecond) {
 		if time.Now().After(end) {
 			b.Fatalf("%s has written %s of %d rows", address, db.Query("SELECT count(*) FROM readings"), total)
 		}

@@ -104,7 +104,7 @@ func (s *site) waitForState(want string) (cause string) {
 func (s *site) expectDelivery(e *endpoint, deadLetters uint64) {
 	s.t.Helper()
 	d := s.state()
-	for end := time.Now().Add(patience); (d.Waiting > 0 || d.SetAside < deadLetters) && time.Now().Before(end); d = s.state() {
+	for end := time.Now().Add(testTimeout); (d.Waiting > 0 || d.SetAside < deadLetters) && time.Now().Before(end); d = s.state() {
 		time.Sleep(10 * time.Millisecond)
 	}
 	if d.Waiting > 0 || d.SetAside != deadLetters {
@@ -153,7 +153,7 @@ func TestConformanceLongRoundTrip(t *testing.T) {
 	forEachType(t, func(t *testing.T, e *endpoint) {
 		e.link.delay.Store(int64(50 * time.Millisecond))
 		s := startSite(t, e.settings...)
-		s.publishNumbers(int(patience/(100*time.Millisecond))+100, 100)
+		s.publishNumbers(int(testTimeout/(100*time.Millisecond))+100, 100)
 		s.expectDelivery(e, 0)
 	})
 }

@@ -35,7 +35,7 @@ import (
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-const patience = time.Minute
+const testTimeout = time.Minute
 
 // mosquitto starts a Mosquitto broker and returns its address.
 func mosquitto(t *testing.T, settings string) string {
@@ -64,7 +64,7 @@ func runBroker(t *testing.T, address, program string, args ...string) {
 		c.Process.Kill()
 		c.Wait()
 	})
-	for end := time.Now().Add(patience); ; time.Sleep(10 * time.Millisecond) {
+	for end := time.Now().Add(testTimeout); ; time.Sleep(10 * time.Millisecond) {
 		if probe, err := net.Dial("tcp", address); err == nil {
 			probe.Close()
 			return
@@ -253,7 +253,7 @@ func TestWebhook(t *testing.T) {
 				t.Fatalf("%v came, not %s with %q", c, want, ids[want])
 			}
 			ids[want] = c.id
-		case <-time.After(patience):
+		case <-time.After(testTimeout):
 			t.Fatalf("%s does not come", want)
 		}
 	}
@@ -348,7 +348,7 @@ func TestKafka(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer client.Close()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	had, next := 0, map[string]int{"0": 0, "1": 1, "2": 2}
 	for had < total-1 { // the large message is dead-lettered

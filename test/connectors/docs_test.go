@@ -72,21 +72,21 @@ func startDocumentedConnectors(t *testing.T, text string, atLeast int) {
 	}
 	node := exec.Command(program, "serve", "-c", "millrace.yaml", "--set", "listeners.mqtt.address=127.0.0.1:0", "--set", "node.data_dir=data", "--set", "admin.address="+admin)
 	node.Dir = dir
-	var said strings.Builder
-	node.Stderr = &said
+	var output strings.Builder
+	node.Stderr = &output
 	if err := node.Start(); err != nil {
 		t.Fatal(err)
 	}
 	defer func() {
 		node.Process.Kill()
 		if node.Wait(); t.Failed() {
-			t.Log(said.String())
+			t.Log(output.String())
 		}
 	}()
 	var all struct {
 		Items []struct{ Name, State, Error string }
 	}
-	for end := time.Now().Add(patience); ; time.Sleep(20 * time.Millisecond) {
+	for end := time.Now().Add(testTimeout); ; time.Sleep(20 * time.Millisecond) {
 		starting := true
 		if answer, err := http.Get("http://" + admin + "/api/v1/connectors"); err == nil {
 			err = json.NewDecoder(answer.Body).Decode(&all)

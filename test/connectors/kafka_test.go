@@ -68,7 +68,7 @@ func TestInboundKafkaRecordsArriveInOrder(t *testing.T) {
 	produce(0, total/2)
 	select {
 	case <-commits:
-	case <-time.After(patience):
+	case <-time.After(testTimeout):
 		t.Fatal("Kafka does not hear that records are here")
 	}
 	here.Kill()
@@ -144,7 +144,7 @@ func TestKafkaExactlyOnce(t *testing.T) {
 	publish(0, first+1)
 	select {
 	case <-commits:
-	case <-time.After(patience):
+	case <-time.After(testTimeout):
 		t.Fatal("nothing is committed")
 	}
 	here.Kill()
@@ -156,7 +156,7 @@ func TestKafkaExactlyOnce(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer client.Close()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	for next := 0; next < total; {
 		all := client.PollFetches(ctx)
@@ -219,7 +219,7 @@ func TestKafkaLoopEnds(t *testing.T) {
 		c.Publish(wire.Publish{Topic: "a", Payload: payload, QoS: 1})
 		c.Deliver("echo/a", payload)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	for _, want := range payloads {
 		records := reader.PollRecords(ctx, 1).Records()

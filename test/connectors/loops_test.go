@@ -92,7 +92,7 @@ func TestPathIsHiddenFromClients(t *testing.T) {
 		if !slices.Equal(got, []string{"own=1"}) {
 			t.Errorf("the webhook received %q", got)
 		}
-	case <-time.After(patience):
+	case <-time.After(testTimeout):
 		t.Error("the webhook received nothing")
 	}
 }

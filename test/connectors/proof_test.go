@@ -17,11 +17,11 @@ func TestShortBridgeProof(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var report, said bytes.Buffer
+	var report, output bytes.Buffer
 	c := exec.Command(program, "verify", "--connectors", "--messages", "3000", "--rate", "1000", "-o", "json")
-	c.Stdout, c.Stderr = &report, &said
+	c.Stdout, c.Stderr = &report, &output
 	if err := c.Run(); err != nil {
-		t.Fatalf("%v\n%s\n%s", err, &said, &report)
+		t.Fatalf("%v\n%s\n%s", err, &output, &report)
 	}
 	var result struct {
 		Others []struct {

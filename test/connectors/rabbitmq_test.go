@@ -49,12 +49,12 @@ func rabbitmq(t *testing.T) (address string, control func(...string)) {
 		"RABBITMQ_CONFIG_FILE="+filepath.Join(dir, "rabbitmq"), "RABBITMQ_ENABLED_PLUGINS_FILE="+filepath.Join(dir, "enabled_plugins"),
 		"RABBITMQ_MNESIA_BASE="+filepath.Join(dir, "data"), "RABBITMQ_LOG_BASE="+filepath.Join(dir, "log"))
 	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // the script starts child processes
-	said, err := os.Create(filepath.Join(dir, "output"))
+	output, err := os.Create(filepath.Join(dir, "output"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer said.Close()
-	c.Stdout, c.Stderr = said, said
+	defer output.Close()
+	c.Stdout, c.Stderr = output, output
 	if err := c.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -79,12 +79,12 @@ func rabbitmq(t *testing.T) (address string, control func(...string)) {
 			t.Fatalf("%v: %s", err, out)
 		}
 	}
-	for end := time.Now().Add(5 * patience); ; time.Sleep(100 * time.Millisecond) {
+	for end := time.Now().Add(5 * testTimeout); ; time.Sleep(100 * time.Millisecond) {
 		if probe, err := net.Dial("tcp", address); err == nil {
 			probe.Close()
 			return address, control
 		} else if time.Now().After(end) {
-			text, _ := os.ReadFile(said.Name())
+			text, _ := os.ReadFile(output.Name())
 			t.Fatalf("%v; RabbitMQ said:\n%s", err, text)
 		}
 	}

@@ -59,7 +59,7 @@ func (l *logBuffer) Write(b []byte) (int, error) {
 
 func (l *logBuffer) waitFor(t *testing.T, want string) {
 	t.Helper()
-	for end := time.Now().Add(patience); ; time.Sleep(10 * time.Millisecond) {
+	for end := time.Now().Add(testTimeout); ; time.Sleep(10 * time.Millisecond) {
 		l.mu.Lock()
 		text := l.text.String()
 		if l.mu.Unlock(); strings.Contains(text, want) {
@@ -120,7 +120,7 @@ func TestProtocolVersionFallback(t *testing.T) {
 				if got != c.want {
 					t.Errorf("connected with version %v, want %v", got, c.want)
 				}
-			case <-time.After(patience):
+			case <-time.After(testTimeout):
 				t.Error("the connector never connected")
 			}
 		})

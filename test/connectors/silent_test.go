@@ -48,7 +48,7 @@ func TestUnansweredMessagesAreResent(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		_ = conn.SetDeadline(time.Now().Add(patience))
+		_ = conn.SetDeadline(time.Now().Add(testTimeout))
 		r := bufio.NewReader(conn)
 		if head, _, err := mqtt.ReadPacket(r, 0); err != nil || head.Type != mqtt.CONNECT {
 			t.Fatalf("a broker that %s: %s, %v", far.name, head.Type, err)
@@ -136,7 +136,7 @@ func leavesNoIdentifier(t *testing.T, before, after func(near *wire.Conn)) {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { conn.Close() })
-		r, wait := bufio.NewReader(conn), patience
+		r, wait := bufio.NewReader(conn), testTimeout
 		for !hearsPubrel || !last || len(held) > 0 {
 			_ = conn.SetDeadline(time.Now().Add(wait))
 			head, body, err := mqtt.ReadPacket(r, 0)
@@ -195,7 +195,7 @@ func TestWindowRecoversAfterBadLink(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		_ = conn.SetDeadline(time.Now().Add(patience / 2))
+		_ = conn.SetDeadline(time.Now().Add(testTimeout / 2))
 		_, _ = conn.Write(new(mqtt.Connack).Append(nil, mqtt.V5))
 		r := bufio.NewReader(conn)
 		for _, n := range steps {

@@ -91,7 +91,7 @@ done
 		t.Errorf("%q is set aside", p.Payload)
 	}
 	next := 0
-	for end := time.Now().Add(patience); next < 20; time.Sleep(10 * time.Millisecond) {
+	for end := time.Now().Add(testTimeout); next < 20; time.Sleep(10 * time.Millisecond) {
 		lines, err := os.ReadFile(had)
 		if err != nil || time.Now().After(end) {
 			t.Fatalf("%v after %d:\n%s", err, next, lines)
@@ -233,7 +233,7 @@ func TestMessageIDIsNotReusedAfterPowerLoss(t *testing.T) {
 				t.Errorf("two messages have the ID %s", id)
 			}
 			seen[id] = true
-		case <-time.After(patience):
+		case <-time.After(testTimeout):
 			t.Fatal("the webhook received no request")
 		}
 		n.stop()

@@ -28,10 +28,10 @@ var cutsWanted = flag.Int("cuts", 0, "number of writes at which to cut the power
 // machine is a simulated computer that runs a node. Its two disks, for the log and for the session
 // state, lose power at the same moment.
 type machine struct {
-	log   *memdisk.Faulty
-	state *pebblefs.MemFS
-	node  *node.Node
-	said  *logBuffer
+	log    *memdisk.Faulty
+	state  *pebblefs.MemFS
+	node   *node.Node
+	output *logBuffer
 
 	mu    sync.Mutex
 	rng   *rand.Rand // guarded by mu
@@ -61,7 +61,7 @@ func (l *logBuffer) String() string {
 }
 
 func newMachine(seed uint64) *machine {
-	m := &machine{log: memdisk.NewFaulty(seed), state: pebblefs.NewCrashableMem(), rng: rand.New(rand.NewPCG(seed, 2)), said: &logBuffer{}, off: make(chan struct{})}
+	m := &machine{log: memdisk.NewFaulty(seed), state: pebblefs.NewCrashableMem(), rng: rand.New(rand.NewPCG(seed, 2)), output: &logBuffer{}, off: make(chan struct{})}
 	m.log.Watch(m.change)
 	return m
 }
@@ -114,7 +114,7 @@ func (m *machine) start(settings ...string) error {
 		}
 		return nil // Pebble keeps writing, but to a disk that is discarded
 	}))
-	log := slog.New(slog.NewTextHandler(m.said, nil))
+	log := slog.New(slog.NewTextHandler(m.output, nil))
 	// Start has no timeout. If it hangs, even on a powered-off disk, the test timeout prints the
 	// blocked goroutines.
 	m.node, err = node.Start(context.Background(), cfg, log, node.OnDisk(storage.Disk{Log: m.log, State: state, Segment: 512 << 10}))
@@ -138,7 +138,7 @@ func (m *machine) reboot() *machine {
 	m.stop()
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	n := &machine{log: m.log.Crash(), state: m.found, rng: m.rng, said: m.said, off: make(chan struct{})}
+	n := &machine{log: m.log.Crash(), state: m.found, rng: m.rng, output: m.output, off: make(chan struct{})}
 	if n.state == nil {
 		n.state = m.left()
 	}
@@ -167,7 +167,7 @@ func (o *outage) run(n int) (found []string, over bool, writes int) {
 	}
 	defer func() { m.stop() }()
 	if err := m.start(settings...); err != nil {
-		return []string{fmt.Sprintf("start: %v\n%s", err, m.said)}, false, 0
+		return []string{fmt.Sprintf("start: %v\n%s", err, m.output)}, false, 0
 	}
 	if err := q.learn(m.addr()); err != nil {
 		return []string{"before the workload: " + err.Error()}, false, 0
@@ -190,7 +190,7 @@ func (o *outage) run(n int) (found []string, over bool, writes int) {
 		m = m.reboot()
 	}
 	if err := m.start(settings...); err != nil {
-		return []string{fmt.Sprintf("start on what is left: %v\n%s", err, m.said)}, over, writes
+		return []string{fmt.Sprintf("start on what is left: %v\n%s", err, m.output)}, over, writes
 	}
 	found = q.finish(m.addr())
 	if s != nil {
@@ -282,7 +282,7 @@ func TestPowerLossDuringFirstStart(t *testing.T) {
 		over := m.start() == nil
 		m = m.reboot()
 		if err := m.start(); err != nil {
-			t.Fatalf("power cut in write %d: start on what is left: %v\n%s", n, err, m.said)
+			t.Fatalf("power cut in write %d: start on what is left: %v\n%s", n, err, m.output)
 		}
 		m.stop()
 		if over {

@@ -149,7 +149,7 @@ journalctl -u millrace --no-pager
 	limit := time.AfterFunc(5*time.Minute, func() { _ = c.Process.Kill() })
 	defer limit.Stop()
 	text, err := c.CombinedOutput()
-	said, _ := os.ReadFile(filepath.Join(out, "said"))
+	output, _ := os.ReadFile(filepath.Join(out, "said"))
 	console, _ := os.ReadFile(filepath.Join(out, "console"))
 	if c.ProcessState.ExitCode() == 77 {
 		t.Skipf("this machine cannot boot a container:\n%s\n%s", text, console)
@@ -157,9 +157,9 @@ journalctl -u millrace --no-pager
 	if err != nil {
 		t.Fatalf("%v: %s\n%s", err, text, console)
 	}
-	steps := strings.Split(string(said), "\n== ")
-	bad := fmt.Sprint(regexp.MustCompile(`== status (?:[1-9]\d*)`).FindAllString(string(said), -1))
-	if strings.Count(string(said), "== status 0") < len(steps)/2-1 || bad != "[]" || !strings.Contains(string(said), "no settings changed") {
-		t.Errorf("%s in\n%s", bad, said)
+	steps := strings.Split(string(output), "\n== ")
+	bad := fmt.Sprint(regexp.MustCompile(`== status (?:[1-9]\d*)`).FindAllString(string(output), -1))
+	if strings.Count(string(output), "== status 0") < len(steps)/2-1 || bad != "[]" || !strings.Contains(string(output), "no settings changed") {
+		t.Errorf("%s in\n%s", bad, output)
 	}
 }

@@ -272,11 +272,11 @@ func TestPrefetch(t *testing.T) {
 	both(t, func(e *env) {
 		c := e.client()
 		e.fill(c, e.topic(""), 0, 40)
-		for group, most := range map[string]int{"default": 7, "careful": 2} {
+		for group, limit := range map[string]int{"default": 7, "careful": 2} {
 			s := e.client()
 			s.Subscribe("$share/"+group+"/"+e.topic("#"), 1)
 			var held []wire.Packet
-			for range most {
+			for range limit {
 				held = append(held, s.Expect(wire.PUBLISH))
 			}
 			quiet(s, 50*time.Millisecond)

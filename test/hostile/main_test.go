@@ -211,7 +211,7 @@ func (h *hub) settlesInTime(limit int64, step func()) {
 
 // leaves returns how many bytes of heap remain after step. It waits until that amount falls to
 // limit or the timeout passes.
-func (h *hub) leaves(limit int64, patience time.Duration, step func()) int64 {
+func (h *hub) leaves(limit int64, timeout time.Duration, step func()) int64 {
 	if h.node.Stop == nil { // the memory of another process cannot be measured
 		step()
 		return 0
@@ -219,7 +219,7 @@ func (h *hub) leaves(limit int64, patience time.Duration, step func()) int64 {
 	start := heap()
 	step()
 	var left int64
-	for deadline := time.Now().Add(patience); time.Now().Before(deadline); time.Sleep(50 * time.Millisecond) {
+	for deadline := time.Now().Add(timeout); time.Now().Before(deadline); time.Sleep(50 * time.Millisecond) {
 		if left = heap() - start; left <= limit {
 			break
 		}

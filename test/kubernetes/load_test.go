@@ -31,7 +31,7 @@ func (m *machine) underLoad(do func()) (o outcome) {
 	if err != nil {
 		m.t.Fatal(err)
 	}
-	said, err := c.StdoutPipe()
+	output, err := c.StdoutPipe()
 	if err != nil {
 		m.t.Fatal(err)
 	}
@@ -40,7 +40,7 @@ func (m *machine) underLoad(do func()) (o outcome) {
 	}
 	defer func() { _ = c.Wait() }()
 	defer in.Close()
-	d := json.NewDecoder(said)
+	d := json.NewDecoder(output)
 	if err := d.Decode(&o); err != nil { // the first report shows that the clients are running
 		m.t.Fatal("the clients: ", err)
 	}
@@ -113,8 +113,8 @@ func (l *load) publish(ctx context.Context, name, topic string) {
 			if c == nil {
 				c = l.dial(context.Background(), client.Options{ClientID: name, CleanStart: true})
 			}
-			patience, cancel := context.WithTimeout(context.Background(), 30*time.Second)
-			err := c.Publish(patience, &mqtt.Publish{Topic: []byte(topic), QoS: 1, Payload: []byte(text)})
+			ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
+			err := c.Publish(ctx, &mqtt.Publish{Topic: []byte(topic), QoS: 1, Payload: []byte(text)})
 			cancel()
 			if err == nil {
 				l.mu.Lock()

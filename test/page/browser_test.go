@@ -14,11 +14,12 @@ import (
 	"github.com/chromedp/cdproto/network"
 	"github.com/chromedp/cdproto/runtime"
 	"github.com/chromedp/chromedp"
+
 	"github.com/millrace-mq/millrace/test/need"
 )
 
-// patience is the timeout for expected events.
-const patience = 30 * time.Second
+// testTimeout is the timeout for expected events.
+const testTimeout = 30 * time.Second
 
 var browser struct { // shared by all tests; each test opens its own tab
 	sync.Once
@@ -37,7 +38,7 @@ func TestMain(m *testing.M) {
 
 func launch(program string) {
 	options := append(chromedp.DefaultExecAllocatorOptions[:],
-		chromedp.ExecPath(program), chromedp.Flag("disable-quic", true), chromedp.Flag("disable-component-update", true), chromedp.StartTimeout(patience))
+		chromedp.ExecPath(program), chromedp.Flag("disable-quic", true), chromedp.Flag("disable-component-update", true), chromedp.StartTimeout(testTimeout))
 	// The sandbox does not start as root or without user namespaces. The browser loads only the
 	// dashboard under test.
 	options = append(options, chromedp.NoSandbox)
@@ -131,7 +132,7 @@ func (t *tab) watch(event any) {
 // step returns a context that limits one browser action. The test as a whole has no timeout,
 // because a test with many steps takes minutes on a busy machine.
 func (t *tab) step() (context.Context, context.CancelFunc) {
-	return context.WithTimeout(t.ctx, 4*patience)
+	return context.WithTimeout(t.ctx, 4*testTimeout)
 }
 
 func (t *tab) do(steps ...chromedp.Action[chromedp.Void]) {
@@ -170,7 +171,7 @@ func (t *tab) until(expression string, args ...any) bool {
 		const timer = setTimeout(() => { observer.disconnect(); resolve(false) }, %d)
 		observer.observe(document, { subtree: true, childList: true, characterData: true, attributes: true })
 		look()
-	})`, fmt.Sprintf(expression, args...), (patience / 2).Milliseconds())
+	})`, fmt.Sprintf(expression, args...), (testTimeout / 2).Milliseconds())
 }
 
 const shown = `document.body.innerText.replace(/\s+/g, ' ').includes(%q)`

@@ -110,7 +110,7 @@ func (s *server) createQueue(queue string, messages int) {
 // connects connects a client that stays connected until the test ends.
 func (s *server) connects(id string, with ...func(*client.Options)) *client.Client {
 	s.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
 	o := client.Options{URL: s.node.Addr("mqtt").String(), ClientID: id}
 	for _, f := range with {

@@ -138,7 +138,7 @@ func TestClient(t *testing.T) {
 	p.sees("was disconnected", "No connected client or persistent session has this client ID")
 	select {
 	case <-lamp.Done():
-	case <-time.After(patience):
+	case <-time.After(testTimeout):
 		t.Error("the client is still connected")
 	}
 }
@@ -165,7 +165,7 @@ func TestTraceShowsMessageLive(t *testing.T) {
 // Refused connections are listed with the reason.
 func TestRefusedConnectionsAreListed(t *testing.T) {
 	s := start(t, "access.anonymous=false", "limits.refusal_delay=0")
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
 	if _, err := client.Dial(ctx, client.Options{URL: s.node.Addr("mqtt").String(), ClientID: "stranger"}); err == nil {
 		t.Fatal("a client without a name was let in")

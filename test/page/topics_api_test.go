@@ -36,7 +36,7 @@ func read[T any](s *server, path string) (answer T) {
 func (s *server) publishAndWait(topic, payload string) string {
 	s.t.Helper()
 	s.callAPI("POST", "messages", fmt.Sprintf(`{"topic": %q, "payload_base64": %q}`, topic, base64.StdEncoding.EncodeToString([]byte(payload))))
-	for deadline := time.Now().Add(patience); time.Now().Before(deadline); time.Sleep(time.Millisecond) {
+	for deadline := time.Now().Add(testTimeout); time.Now().Before(deadline); time.Sleep(time.Millisecond) {
 		list := read[admin.Page[admin.PastMessage]](s, "history/messages?order=newest&limit=1&filter="+url.QueryEscape(topic)).Items
 		if len(list) == 0 || read[admin.Overview](s, "overview").Now <= list[0].Time {
 			continue
@@ -129,7 +129,7 @@ func TestPublishByTheAPI(t *testing.T) {
 // received returns a client's next message as text.
 func (s *server) received(c *client.Client) string {
 	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(s.t.Context(), testTimeout)
 	defer cancel()
 	m, err := c.Receive(ctx)
 	if err != nil {

@@ -38,7 +38,7 @@ func TestIdlePages(t *testing.T) {
 	})
 	t.Run("none", func(t *testing.T) {
 		t.Parallel()
-		if !nginx(t, hasty, []string{"network.ping_interval=0"}).loses(t, patience) {
+		if !nginx(t, hasty, []string{"network.ping_interval=0"}).loses(t, testTimeout) {
 			t.Error("nginx closes nothing, so this test says nothing")
 		}
 	})
@@ -106,7 +106,7 @@ func (f *front) loses(t *testing.T, within time.Duration) bool {
 		if first != "up" {
 			return true // a connection was lost before all were established
 		}
-	case <-time.After(patience):
+	case <-time.After(testTimeout):
 		t.Fatal("the pages do not connect")
 	}
 	select {

@@ -25,8 +25,8 @@ import (
 
 func TestMain(m *testing.M) { process.Main(m) }
 
-// patience is the timeout for expected events.
-const patience = time.Minute
+// testTimeout is the timeout for expected events.
+const testTimeout = time.Minute
 
 // here is the source address of the clients, which differs from that of the proxies.
 const here = "127.0.0.9"
@@ -92,19 +92,19 @@ func start(t *testing.T, change *strings.Replacer, settings []string, command st
 	for i := range args {
 		args[i] = strings.ReplaceAll(args[i], "DIR", dir)
 	}
-	said, err := os.Create(filepath.Join(dir, "log"))
+	output, err := os.Create(filepath.Join(dir, "log"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	c := exec.Command(program, args...)
-	c.Dir, c.Stdout, c.Stderr = dir, said, said
+	c.Dir, c.Stdout, c.Stderr = dir, output, output
 	if err := c.Start(); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
 		_ = c.Process.Signal(syscall.SIGTERM)
 		_ = c.Wait()
-		if text, _ := os.ReadFile(said.Name()); t.Failed() {
+		if text, _ := os.ReadFile(output.Name()); t.Failed() {
 			t.Logf("%s said:\n%s", command, text)
 		}
 	})
@@ -149,7 +149,7 @@ func connect(t *testing.T, id, url string) *client.Client {
 	t.Helper()
 	from := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(here)}}
 	o := client.Options{URL: url, ClientID: id, CleanStart: true, Timeout: 3 * time.Second, Dial: from.DialContext, TLS: &tls.Config{InsecureSkipVerify: true, NextProtos: []string{"mqtt"}}}
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	for {
 		c, err := client.Dial(ctx, o)

@@ -43,8 +43,8 @@ func in(t *testing.T, root, web, script string) (string, error) {
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
 	c := exec.CommandContext(ctx, "unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "sh", "-c", inside, "sh", root, web, script, busybox(t))
-	said, err := c.CombinedOutput()
-	return string(said), err
+	output, err := c.CombinedOutput()
+	return string(output), err
 }
 
 // small creates a root directory with only BusyBox, like a minimal Alpine system. A real Alpine
@@ -64,8 +64,8 @@ func small(t *testing.T) string {
 	if err := os.WriteFile(filepath.Join(root, "bin/busybox"), program, 0o755); err != nil {
 		t.Fatal(err)
 	}
-	if said, err := exec.Command("chroot", root, "/bin/busybox", "--install", "-s", "/bin").CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, said)
+	if output, err := exec.Command("chroot", root, "/bin/busybox", "--install", "-s", "/bin").CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, output)
 	}
 	return root
 }

@@ -69,8 +69,8 @@ func build(sources, to, version, key string, more ...string) error {
 	}
 	c := exec.Command("make", args...)
 	c.Dir, c.Env = sources, append(os.Environ(), "RELEASE_KEY="+key)
-	if said, err := c.CombinedOutput(); err != nil {
-		return &failure{err, string(said)}
+	if output, err := c.CombinedOutput(); err != nil {
+		return &failure{err, string(output)}
 	}
 	return nil
 }
@@ -111,18 +111,18 @@ func TestReleaseIsReproducible(t *testing.T) {
 		}
 	}
 	asked := func(args ...string) string {
-		said, err := exec.Command("git", append([]string{"-C", tree}, args...)...).Output()
+		output, err := exec.Command("git", append([]string{"-C", tree}, args...)...).Output()
 		if err != nil {
 			t.Fatal(err)
 		}
-		return strings.TrimSpace(string(said))
+		return strings.TrimSpace(string(output))
 	}
 	t.Setenv("SOURCE_DATE_EPOCH", asked("log", "-1", "--format=%ct"))
 	if err := build(sources, again, "0.9.0", key, "COMMIT="+asked("describe", "--always", "--abbrev=40", "--exclude", "*", "--dirty")); err != nil {
 		t.Fatal(err)
 	}
-	if said, err := exec.Command("diff", "-r", filepath.Join(dir, "v0.9.0"), filepath.Join(again, "v0.9.0")).CombinedOutput(); err != nil {
-		t.Errorf("%v: %s", err, said)
+	if output, err := exec.Command("diff", "-r", filepath.Join(dir, "v0.9.0"), filepath.Join(again, "v0.9.0")).CombinedOutput(); err != nil {
+		t.Errorf("%v: %s", err, output)
 	}
 }
 

@@ -19,8 +19,8 @@ func before(t *testing.T, commit, to string) {
 	c := exec.Command("sh", "-c", script)
 	c.Dir = tree
 	c.Env = append(os.Environ(), "CGO_ENABLED=0")
-	if said, err := c.CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, said)
+	if output, err := c.CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, output)
 	}
 }
 
@@ -85,8 +85,8 @@ func TestDebian(t *testing.T) {
 	need.OptionalProgram(t, "debootstrap")
 	web, _ := releases(t)
 	root := filepath.Join(t.TempDir(), "debian")
-	if said, err := exec.Command("debootstrap", "--variant=minbase", "bookworm", root).CombinedOutput(); err != nil {
-		t.Skipf("no Debian can be had: %v\n%.2000s", err, said)
+	if output, err := exec.Command("debootstrap", "--variant=minbase", "bookworm", root).CombinedOutput(); err != nil {
+		t.Skipf("no Debian can be had: %v\n%.2000s", err, output)
 	}
 	said, err := in(t, root, web, node+debian)
 	if t.Logf("%s", said); err != nil || strings.Count(said, "\nhello\n") != 2 || !strings.Contains(said, "\n/usr/bin/millrace\n") {

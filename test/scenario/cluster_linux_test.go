@@ -18,8 +18,8 @@ import (
 
 func TestMain(m *testing.M) { process.Main(m) }
 
-// patience is the timeout for expected events.
-const patience = 2 * time.Minute
+// testTimeout is the timeout for expected events.
+const testTimeout = 2 * time.Minute
 
 // partitions is the number of partitions of the test queue.
 const partitions = 3
@@ -141,7 +141,7 @@ func (h *hosts) recovered(o *chaos.Outage) {
 	h.t.Helper()
 	select {
 	case <-o.Over():
-	case <-time.After(patience):
+	case <-time.After(testTimeout):
 		h.t.Fatalf("%s: not all partitions took messages again: %+v", o.Cause, h.load.Check().Failovers)
 	}
 }
@@ -150,7 +150,7 @@ func (h *hosts) recovered(o *chaos.Outage) {
 func (h *hosts) more(n int) {
 	h.t.Helper()
 	c := h.load.Counts()
-	ctx, cancel := context.WithTimeout(h.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(h.t.Context(), testTimeout)
 	defer cancel()
 	if err := h.load.WaitUntil(ctx, func(now chaos.MessageCounts) bool {
 		return now.Acknowledged >= c.Acknowledged+n && now.Delivered >= c.Acknowledged
@@ -162,7 +162,7 @@ func (h *hosts) more(n int) {
 // end stops the load and checks the result.
 func (h *hosts) end() *chaos.Result {
 	h.t.Helper()
-	ctx, cancel := context.WithTimeout(h.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(h.t.Context(), testTimeout)
 	defer cancel()
 	r := h.load.Drain(ctx)
 	h.t.Logf("%d sent, %d acknowledged, %d refused at first, %d delivered, %d of them again, %d without a reason that is known here", r.Sent, r.Acknowledged, r.Refused, r.Delivered, r.Redelivered, r.Unexplained)

@@ -144,7 +144,7 @@ func TestHostsChangeAddresses(t *testing.T) {
 // awaitAccepts waits until a node has accepted many consecutive messages from a client.
 func (h *hosts) awaitAccepts(node int) {
 	h.t.Helper()
-	ctx, cancel := context.WithTimeout(h.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(h.t.Context(), testTimeout)
 	defer cancel()
 	var err error
 	for in := 0; in < 50; in++ {

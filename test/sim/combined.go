@@ -131,8 +131,8 @@ func pick[T any](r *rand.Rand, among ...T) T { return among[r.IntN(len(among))] 
 func (c combiner) oneIn(n int) bool { return c.r.IntN(n) == 0 }
 
 // between returns a random duration in [least, most), truncated to milliseconds.
-func (c combiner) between(least, most time.Duration) time.Duration {
-	return (least + time.Duration(c.r.Int64N(int64(most-least)))).Truncate(time.Millisecond)
+func (c combiner) between(least, limit time.Duration) time.Duration {
+	return (least + time.Duration(c.r.Int64N(int64(limit-least)))).Truncate(time.Millisecond)
 }
 
 // addClient adds a client at a random node. Its name is kind followed by a number.

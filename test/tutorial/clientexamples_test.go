@@ -41,7 +41,7 @@ func TestClientExamples(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			ctx, cancel := context.WithTimeout(t.Context(), patience)
+			ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 			defer cancel()
 			// With a prefetch of 1 and no lease, a consumer receives its second message only after
 			// it has acknowledged the first.

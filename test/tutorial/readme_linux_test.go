@@ -63,7 +63,7 @@ func (r *reader) begin(command, until string) *terminal {
 		_ = w.cmd.Wait() // some commands exit with a nonzero status
 		close(w.gone)
 	}()
-	for late := time.After(patience); !regexp.MustCompile(until).MatchString(w.text()); {
+	for late := time.After(testTimeout); !regexp.MustCompile(until).MatchString(w.text()); {
 		select {
 		case <-time.After(10 * time.Millisecond):
 			continue

@@ -69,7 +69,7 @@ func newShell(t *testing.T, dir string, env []string, start func(*exec.Cmd) erro
 		t.Fatal(err)
 	}
 	_ = w.Close() // the shell has its own copy of the descriptor
-	limit := time.AfterFunc(patience, func() { _ = c.Process.Kill() })
+	limit := time.AfterFunc(testTimeout, func() { _ = c.Process.Kill() })
 	t.Cleanup(func() {
 		// Background jobs must exit before the test removes their directories.
 		fmt.Fprintln(in, "kill -9 $(jobs -p) 2>/dev/null; wait")
@@ -81,8 +81,8 @@ func newShell(t *testing.T, dir string, env []string, start func(*exec.Cmd) erro
 	return &shell{in, bufio.NewScanner(r)}
 }
 
-// patience is the timeout for a page, which normally takes a few seconds.
-const patience = 3 * time.Minute
+// testTimeout is the timeout for a page, which normally takes a few seconds.
+const testTimeout = 3 * time.Minute
 
 // run returns the combined standard output and standard error of a command.
 func (s *shell) run(t *testing.T, command string) (lines []string) {
@@ -95,7 +95,7 @@ func (s *shell) run(t *testing.T, command string) (lines []string) {
 		}
 		lines = append(lines, s.out.Text())
 	}
-	t.Fatalf("%s: the shell ended, or took more than %v, after\n%s", command, patience, strings.Join(lines, "\n"))
+	t.Fatalf("%s: the shell ended, or took more than %v, after\n%s", command, testTimeout, strings.Join(lines, "\n"))
 	return nil
 }
 

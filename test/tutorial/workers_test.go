@@ -73,7 +73,7 @@ func TestWorkersOfTheQueuesPage(t *testing.T) {
 			if err := worker.Start(); err != nil {
 				t.Fatal(err)
 			}
-			limit := time.AfterFunc(patience, func() { _ = worker.Process.Kill() })
+			limit := time.AfterFunc(testTimeout, func() { _ = worker.Process.Kill() })
 			defer limit.Stop()
 			lines := bufio.NewScanner(out)
 			done := ""

@@ -80,11 +80,11 @@ func number(t *testing.T, m *mqtt.Publish) int64 {
 
 // prove reads a stream's messages until no more arrive. They must be consecutive, without
 // duplicates, and reach at least the number least.
-func prove(t *testing.T, c *client.Client, what string, first, least, most int64) {
+func prove(t *testing.T, c *client.Client, what string, first, least, limit int64) {
 	t.Helper()
 	next := first
 	for {
-		wait := patience
+		wait := testTimeout
 		if next > least {
 			wait = 200 * time.Millisecond
 		}
@@ -97,8 +97,8 @@ func prove(t *testing.T, c *client.Client, what string, first, least, most int64
 		}
 		next++
 	}
-	if last := next - 1; last < least || last > most {
-		t.Errorf("%s: ends at %d; %d was acknowledged before, %d sent in all", what, last, least, most)
+	if last := next - 1; last < least || last > limit {
+		t.Errorf("%s: ends at %d; %d was acknowledged before, %d sent in all", what, last, least, limit)
 	}
 }
 

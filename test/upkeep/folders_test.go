@@ -74,7 +74,7 @@ func (v visitor) publishMessage(topic, payload string, qos byte, retain bool) {
 // was delivered.
 func (v visitor) expectMessages(what string, want ...string) {
 	v.t.Helper()
-	ctx, cancel := context.WithTimeout(v.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(v.t.Context(), testTimeout)
 	defer cancel()
 	var got []string
 	for range want {

@@ -52,7 +52,7 @@ func TestDeletedHistoryIsErased(t *testing.T) {
 			c := connect(t, node, "c", true)
 			publish(t, c, "people/anna", secret, 1, false)
 			publish(t, c, "door", "opened", 1, false)
-			for deadline := time.Now().Add(patience); !strings.Contains(callHistory(t, node, http.MethodGet, ""), "opened") || !isOnDisk(dir, secret); {
+			for deadline := time.Now().Add(testTimeout); !strings.Contains(callHistory(t, node, http.MethodGet, ""), "opened") || !isOnDisk(dir, secret); {
 				if time.Now().After(deadline) {
 					t.Fatal("the messages were not recorded")
 				}
@@ -72,7 +72,7 @@ func TestDeletedHistoryIsErased(t *testing.T) {
 			if _, err := millrace.Restore(&backup, restored, nil); err != nil || isOnDisk(restored, secret) {
 				t.Errorf("the payload is in the backup, or %v", err)
 			}
-			for deadline := time.Now().Add(patience); isOnDisk(dir, secret); time.Sleep(100 * time.Millisecond) {
+			for deadline := time.Now().Add(testTimeout); isOnDisk(dir, secret); time.Sleep(100 * time.Millisecond) {
 				if time.Now().After(deadline) {
 					t.Fatal("the payload stays on disk")
 				}

@@ -12,8 +12,8 @@ import (
 	"github.com/millrace-mq/millrace/test/process"
 )
 
-// patience is the timeout for expected events.
-const patience = 30 * time.Second
+// testTimeout is the timeout for expected events.
+const testTimeout = 30 * time.Second
 
 // config returns the settings of a node with ephemeral ports and the data directory dir.
 func config(dir string) *millrace.Config {
@@ -38,7 +38,7 @@ func start(t *testing.T, cfg *millrace.Config) (node *millrace.Node, stop func()
 			return
 		}
 		stopped = true
-		ctx, cancel := context.WithTimeout(context.Background(), patience)
+		ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 		defer cancel()
 		if err := node.Stop(ctx); err != nil {
 			t.Error("stop:", err)
@@ -53,7 +53,7 @@ func connect(t *testing.T, node *millrace.Node, id string, clean bool) *client.C
 	t.Helper()
 	o := client.Options{URL: process.URL(node.Addr("tcp").String()), ClientID: id, CleanStart: clean, Buffer: 1 << 16}
 	o.Properties.SessionExpiry, o.Properties.Has = 3600, o.Properties.Has.With(mqtt.PropSessionExpiry)
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	c, err := client.Dial(ctx, o)
 	if err != nil {
@@ -66,7 +66,7 @@ func connect(t *testing.T, node *millrace.Node, id string, clean bool) *client.C
 // publish publishes a message and waits for the acknowledgement.
 func publish(t *testing.T, c *client.Client, topic, payload string, qos byte, retain bool) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	m := &mqtt.Publish{Topic: []byte(topic), Payload: []byte(payload), QoS: qos, Retain: retain}
 	if err := c.Publish(ctx, m); err != nil {
@@ -76,7 +76,7 @@ func publish(t *testing.T, c *client.Client, topic, payload string, qos byte, re
 
 func subscribe(t *testing.T, c *client.Client, qos byte, filters ...string) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	if err := c.SubscribeTo(ctx, qos, filters...); err != nil {
 		t.Fatal(err)
@@ -86,7 +86,7 @@ func subscribe(t *testing.T, c *client.Client, qos byte, filters ...string) {
 // receive returns the next message and acknowledges it.
 func receive(t *testing.T, c *client.Client) *mqtt.Publish {
 	t.Helper()
-	m := within(t, c, patience)
+	m := within(t, c, testTimeout)
 	if m == nil {
 		t.Fatal("no message came")
 	}

@@ -22,7 +22,7 @@ import (
 	"github.com/millrace-mq/millrace/test/need"
 )
 
-const patience = 30 * time.Second
+const testTimeout = 30 * time.Second
 
 // program returns the path of an executable that the tests need.
 func program(t *testing.T, name string) string {
@@ -54,13 +54,13 @@ func start(t *testing.T) string {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), patience)
+		ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 		defer cancel()
 		if err := node.Stop(ctx); err != nil {
 			t.Error(err)
 		}
 	})
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
 	c, err := client.Dial(ctx, client.Options{URL: node.Addr("mqtt").String()})
 	if err != nil {
@@ -142,7 +142,7 @@ func queries(t *testing.T) []string {
 // Each dashboard query returns data once Prometheus has scraped a node twice.
 func TestDashboard(t *testing.T) {
 	address := prometheus(t, start(t))
-	deadline := time.Now().Add(patience)
+	deadline := time.Now().Add(testTimeout)
 	for _, q := range queries(t) {
 		for {
 			n, err := countSeries(address, q)

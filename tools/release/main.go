@@ -91,11 +91,11 @@ func (r *release) prepare(platforms string) error {
 func sourceDate() (time.Time, error) {
 	text := os.Getenv("SOURCE_DATE_EPOCH")
 	if text == "" {
-		said, err := exec.Command("git", "log", "-1", "--format=%ct").Output()
+		output, err := exec.Command("git", "log", "-1", "--format=%ct").Output()
 		if err != nil {
 			return time.Time{}, errors.New("cannot read the commit date from git; set SOURCE_DATE_EPOCH to a Unix time in seconds")
 		}
-		text = strings.TrimSpace(string(said))
+		text = strings.TrimSpace(string(output))
 	}
 	seconds, err := strconv.ParseInt(text, 10, 64)
 	if err != nil {
@@ -172,8 +172,8 @@ func (r *release) write(name, text string) error {
 func run(ctx context.Context, env []string, name string, args ...string) error {
 	c := exec.CommandContext(ctx, name, args...)
 	c.Env = append(os.Environ(), env...)
-	if said, err := c.CombinedOutput(); err != nil {
-		return fmt.Errorf("%s %s: %w\n%s", name, strings.Join(args, " "), err, said)
+	if output, err := c.CombinedOutput(); err != nil {
+		return fmt.Errorf("%s %s: %w\n%s", name, strings.Join(args, " "), err, output)
 	}
 	return nil
 }

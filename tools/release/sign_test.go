@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/ProtonMail/go-crypto/openpgp/armor"
+
 	"github.com/millrace-mq/millrace/test/need"
 )
 
@@ -49,8 +50,8 @@ func TestClearsign(t *testing.T) {
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		said, err := exec.Command("gpgv", "--keyring", ring, file).CombinedOutput()
-		if t.Logf("%s", said); err == nil && strings.Contains(string(said), "invalid") {
+		output, err := exec.Command("gpgv", "--keyring", ring, file).CombinedOutput()
+		if t.Logf("%s", output); err == nil && strings.Contains(string(output), "invalid") {
 			t.Error("gpgv reported invalid input")
 		}
 		return err

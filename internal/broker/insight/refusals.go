@@ -149,12 +149,12 @@ func (r *Refusals) Record(peer net.Addr, who RefusalKey, subject, detail string,
 	if !closesConn && !fight {
 		return c.times, 0
 	}
-	most, ms := r.maxDelay.Milliseconds(), int64(0)
+	limit, ms := r.maxDelay.Milliseconds(), int64(0)
 	if closesConn {
-		ms = o.pace.spend(now, addressRate, most)
+		ms = o.pace.spend(now, addressRate, limit)
 	}
 	if who.Client != "" {
-		ms = max(ms, c.pace.spend(now, clientRate, most))
+		ms = max(ms, c.pace.spend(now, clientRate, limit))
 	}
 	return c.times, time.Duration(ms) * time.Millisecond
 }

@@ -33,7 +33,7 @@ type TopTalkers struct {
 type Measurement struct {
 	// parts holds the counts, sharded to avoid contention.
 	parts           []trafficShard
-	lasting         time.Duration
+	duration        time.Duration
 	done            chan struct{}  // closed when the results are ready
 	clients, topics []TrafficCount // results, busiest first; valid once done is closed
 }
@@ -54,18 +54,18 @@ const maxTalkers = 10_000
 // clients and topics sorted by message count, highest first. If a measurement is already running,
 // Measure returns the result of that measurement instead. The third result is the duration actually
 // measured. Measure blocks until the measurement ends or ctx is done.
-func (t *TopTalkers) Measure(ctx context.Context, shards int, lasting time.Duration) (clients, topics []TrafficCount, counted time.Duration, err error) {
+func (t *TopTalkers) Measure(ctx context.Context, shards int, duration time.Duration) (clients, topics []TrafficCount, counted time.Duration, err error) {
 	t.mu.Lock()
 	c := t.running.Load()
 	if c == nil {
-		c = newMeasurement(shards, lasting)
+		c = newMeasurement(shards, duration)
 		t.running.Store(c)
-		time.AfterFunc(lasting, func() { t.finish(c) })
+		time.AfterFunc(duration, func() { t.finish(c) })
 	}
 	t.mu.Unlock()
 	select {
 	case <-c.done:
-		return c.clients, c.topics, c.lasting, nil
+		return c.clients, c.topics, c.duration, nil
 	case <-ctx.Done():
 		return nil, nil, 0, context.Cause(ctx)
 	}
@@ -74,8 +74,8 @@ func (t *TopTalkers) Measure(ctx context.Context, shards int, lasting time.Durat
 // Running returns the measurement in progress, or nil. It costs one atomic load.
 func (t *TopTalkers) Running() *Measurement { return t.running.Load() }
 
-func newMeasurement(shards int, lasting time.Duration) *Measurement {
-	c := &Measurement{parts: make([]trafficShard, shards), lasting: lasting, done: make(chan struct{})}
+func newMeasurement(shards int, duration time.Duration) *Measurement {
+	c := &Measurement{parts: make([]trafficShard, shards), duration: duration, done: make(chan struct{})}
 	for i := range c.parts {
 		c.parts[i].clients, c.parts[i].topics = trafficCounts{}, trafficCounts{}
 	}

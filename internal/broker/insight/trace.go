@@ -93,7 +93,7 @@ type Traces struct {
 // Start starts recording events that match q at the node time now. The trace runs for the given
 // duration or until End is called. If maxTraces traces exist, the oldest ended one is discarded; if
 // all are running, Start returns ErrTraces.
-func (s *Traces) Start(q TraceQuery, now int64, lasting time.Duration) (*Trace, error) {
+func (s *Traces) Start(q TraceQuery, now int64, duration time.Duration) (*Trace, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.all) == maxTraces {
@@ -107,11 +107,11 @@ func (s *Traces) Start(q TraceQuery, now int64, lasting time.Duration) (*Trace, 
 		s.number++
 		q.Number = s.number
 	}
-	t := &Trace{TraceQuery: q, Ends: now + lasting.Milliseconds(), changed: make(chan struct{}), open: map[tracedPacketKey]struct{}{}}
+	t := &Trace{TraceQuery: q, Ends: now + duration.Milliseconds(), changed: make(chan struct{}), open: map[tracedPacketKey]struct{}{}}
 	if q.Client != "" {
 		t.sender = session.SenderOf(q.Client)
 	}
-	t.timer = time.AfterFunc(lasting, func() { s.stop(t) })
+	t.timer = time.AfterFunc(duration, func() { s.stop(t) })
 	s.all = append(s.all, t)
 	s.updateActive()
 	return t, nil

@@ -119,27 +119,27 @@ const waitTime = 10 * time.Second
 
 // wait calls the callback immediately, and again after each state change, until the callback
 // returns true. The callback runs with Owners.mu held and must not block.
-func (s *ownedShard) wait(told func(*ownedShard) bool) {
+func (s *ownedShard) wait(notify func(*ownedShard) bool) {
 	s.in.mu.Lock()
 	defer s.in.mu.Unlock()
-	if told(s) {
+	if notify(s) {
 		return
 	}
 	now, past := time.Now(), 0
 	for past < len(s.waits) && now.Sub(s.waits[past].since) > waitTime {
 		past++
 	}
-	s.waits = append(s.waits[past:], ownerWaiter{told, now})
+	s.waits = append(s.waits[past:], ownerWaiter{notify, now})
 }
 
 // Owner implements broker.SessionOwners.
-func (o *Owners) Owner(shard int, then func(node uint64)) {
+func (o *Owners) Owner(shard int, done func(node uint64)) {
 	o.shards[shard].wait(func(s *ownedShard) bool {
 		switch {
 		case o.served(shard):
-			then(0)
+			done(0)
 		case s.leads.Node != 0 && s.leads.Node != o.node:
-			then(s.leads.Node)
+			done(s.leads.Node)
 		default:
 			return false
 		}
@@ -148,13 +148,13 @@ func (o *Owners) Owner(shard int, then func(node uint64)) {
 }
 
 // Serves implements broker.SessionOwners.
-func (o *Owners) Serves(shard int, then func(here bool)) {
+func (o *Owners) Serves(shard int, done func(here bool)) {
 	o.shards[shard].wait(func(s *ownedShard) bool {
 		here := o.served(shard)
 		if !here && s.leads.Mine && !s.transferring {
 			return false
 		}
-		then(here)
+		done(here)
 		return true
 	})
 }

@@ -206,14 +206,14 @@ func (c *consumer) Settled(bw *broker.Worker, s session.SettledDelivery) {
 	}
 	how := queues.Done
 	if s.Code.IsError() {
-		then := "the message will be redelivered"
+		nextStep := "the message will be redelivered"
 		if how = queues.Retry; s.Code == mqtt.PayloadFormatInvalid || s.Code == mqtt.TopicNameInvalid {
-			how, then = queues.Rejected, "the message will not be redelivered"
+			how, nextStep = queues.Rejected, "the message will not be redelivered"
 		}
 		if c.stream {
-			then = "the stream continues with the next message"
+			nextStep = "the stream continues with the next message"
 		}
-		bw.RecordRejection(c.client, queues.Prefix+p.Queue().Name, s.Code, then)
+		bw.RecordRejection(c.client, queues.Prefix+p.Queue().Name, s.Code, nextStep)
 	}
 	w.Count(broker.QueueSettled, 1)
 	now := w.Turn().Now()

@@ -92,21 +92,21 @@ func (c *capturedMessage) Store(to broker.AckTarget) {
 }
 
 // Capture implements broker.WorkerQueues.
-func (w *worker) Capture(m *message.Message, by queues.Publisher, wishes *mqtt.Properties) (broker.QueueCapture, error) {
+func (w *worker) Capture(m *message.Message, by queues.Publisher, publishProps *mqtt.Properties) (broker.QueueCapture, error) {
 	c := &w.capture
 	if c.to = w.all.set.Captures(m.Topic, &w.matches, c.to[:0]); len(c.to) == 0 || message.Reserved(m.Topic) {
 		return nil, nil
 	}
-	return c, w.convertMessage(m, by, wishes)
+	return c, w.convertMessage(m, by, publishProps)
 }
 
 // convertMessage converts m to the form that queues store, and puts the result in w.capture.
 //
-// The wishes parameter holds the properties of the PUBLISH packet and may be nil. If m is addressed
-// to a queue, convertMessage reads the queue options from these properties and returns an error if
-// the options are invalid. If m is only captured by a queue, the properties belong to the
+// The publishProps parameter holds the properties of the PUBLISH packet and may be nil. If m is
+// addressed to a queue, convertMessage reads the queue options from these properties and returns an
+// error if the options are invalid. If m is only captured by a queue, the properties belong to the
 // application and are not read, so convertMessage cannot fail.
-func (w *worker) convertMessage(m *message.Message, by queues.Publisher, wishes *mqtt.Properties) (err error) {
+func (w *worker) convertMessage(m *message.Message, by queues.Publisher, publishProps *mqtt.Properties) (err error) {
 	w.capture.w, w.capture.by = w, by
 	q := &w.capture.m
 	*q = partition.Message{Topic: m.Topic, Props: m.Props, Payload: m.Payload, Expires: m.Expires, QoS: m.QoS}
@@ -122,10 +122,10 @@ func (w *worker) convertMessage(m *message.Message, by queues.Publisher, wishes 
 		return nil
 	}
 	_, q.Topic = queues.Split(rest)
-	if wishes != nil && wishes.Has.Contains(mqtt.PropUser) {
-		err = readQueueOptions(q, wishes.User, w.Turn().Now())
+	if publishProps != nil && publishProps.Has.Contains(mqtt.PropUser) {
+		err = readQueueOptions(q, publishProps.User, w.Turn().Now())
 	}
-	if wishes != nil && wishes.Has.Contains(mqtt.PropPayloadFormat) && wishes.PayloadFormat == 1 && !utf8.Valid(m.Payload) {
+	if publishProps != nil && publishProps.Has.Contains(mqtt.PropPayloadFormat) && publishProps.PayloadFormat == 1 && !utf8.Valid(m.Payload) {
 		err = broker.ErrNotUTF8
 	}
 	return err
@@ -152,80 +152,80 @@ func readQueueOptions(m *partition.Message, user mqtt.UserProperties, now int64)
 }
 
 // Publish implements broker.WorkerQueues.
-func (w *worker) Publish(l *broker.Connection, p *broker.Publication, wishes *mqtt.Properties, to broker.AckTarget) error {
+func (w *worker) Publish(connection *broker.Connection, p *broker.Publication, publishProps *mqtt.Properties, to broker.AckTarget) error {
 	m := p.Message()
-	if err := w.convertMessage(m, l.Publisher(), wishes); err != nil {
+	if err := w.convertMessage(m, connection.Publisher(), publishProps); err != nil {
 		return err
 	}
 	name, _ := queues.Split(m.Topic[len(queuePrefix):])
 	q := w.all.set.Find(name)
 	switch {
 	case q == nil:
-		w.publishLater(l, string(name), m, to)
+		w.publishLater(connection, string(name), m, to)
 		return nil
 	case int64(w.capture.messageFor(q).Size()) > q.MaxMessage():
 		return partition.ErrTooLarge
 	}
-	w.publishTo(q, l, p, to)
-	w.Throttle(l)
+	w.publishTo(q, connection, p, to)
+	w.Throttle(connection)
 	return nil
 }
 
 // publishTo stores the message in an existing queue. It goes through the outbox if that is required
 // for exactly-once delivery. The connection may already be closed.
-func (w *worker) publishTo(q *queues.Queue, l *broker.Connection, p *broker.Publication, to broker.AckTarget) {
-	if !p.SendViaOutbox(l, to) {
+func (w *worker) publishTo(q *queues.Queue, connection *broker.Connection, p *broker.Publication, to broker.AckTarget) {
+	if !p.SendViaOutbox(connection, to) {
 		w.store(q, w.capture.messageFor(q), to)
 	}
 }
 
 // publishLater stores a message in a queue that does not exist yet. To preserve order, reading from
 // the connection is paused until the queue has been created.
-func (w *worker) publishLater(l *broker.Connection, name string, m *message.Message, to broker.AckTarget) {
-	d := &publishAwaitingQueue{all: w.all, l: l, to: to, name: name, whole: m.Keep(), m: w.capture.m, by: w.capture.by}
+func (w *worker) publishLater(connection *broker.Connection, name string, m *message.Message, to broker.AckTarget) {
+	d := &publishAwaitingQueue{all: w.all, connection: connection, to: to, name: name, whole: m.Keep(), m: w.capture.m, by: w.capture.by}
 	m.Return()
 	d.m.Topic, d.m.Props, d.m.Payload = d.whole.Topic[len(m.Topic)-len(d.m.Topic):], d.whole.Props, d.whole.Payload
-	l.PauseReading(broker.StopAnswer)
-	w.all.set.FindOrCreate(name, l.QueueCreator(w.all.o.Open), func(q *queues.Queue, err error) {
+	connection.PauseReading(broker.StopAnswer)
+	w.all.set.FindOrCreate(name, connection.QueueCreator(w.all.o.Open), func(q *queues.Queue, err error) {
 		d.q, d.err = q, err
-		l.Post(d)
+		connection.Post(d)
 	})
 }
 
 // publishAwaitingQueue is a message that waits while its queue is being created.
 type publishAwaitingQueue struct {
-	all   *Queues
-	l     *broker.Connection
-	to    broker.AckTarget
-	whole *message.Message  // owned copy of the message, with its full topic
-	m     partition.Message // the message in the form that the queue stores
-	by    queues.Publisher
-	name  string
-	q     *queues.Queue
-	err   error
+	all        *Queues
+	connection *broker.Connection
+	to         broker.AckTarget
+	whole      *message.Message  // owned copy of the message, with its full topic
+	m          partition.Message // the message in the form that the queue stores
+	by         queues.Publisher
+	name       string
+	q          *queues.Queue
+	err        error
 }
 
 func (q *publishAwaitingQueue) RunTask(t *netpoll.Turn) {
 	w := q.all.worker(t)
 	if q.err != nil {
-		q.l.RecordQueueCreateFailure(q.err)
-		q.l.Log(slog.LevelInfo, "publish refused", "queue", q.name, "error", q.err)
+		q.connection.RecordQueueCreateFailure(q.err)
+		q.connection.Log(slog.LevelInfo, "publish refused", "queue", q.name, "error", q.err)
 		w.failMessage(q.to, q.name, q.err)
 	} else {
 		w.capture.m, w.capture.by = q.m, q.by
-		w.publishTo(q.q, q.l, w.Begin(q.whole), q.to)
+		w.publishTo(q.q, q.connection, w.Begin(q.whole), q.to)
 	}
 	q.whole.Release()
-	q.l.ResumeReading(broker.StopAnswer)
+	q.connection.ResumeReading(broker.StopAnswer)
 }
 
 // Relay implements broker.WorkerQueues.
 func (w *worker) Relay(m *message.Message, by queues.Publisher, from partition.DedupOrigin, to broker.AckTarget) bool {
-	var wishes mqtt.Properties
-	_ = wishes.DecodeForward(m.Props) // the properties were validated when the message was received
+	var publishProps mqtt.Properties
+	_ = publishProps.DecodeForward(m.Props) // validated when the message was received
 	rest, named := bytes.CutPrefix(m.Topic, queuePrefix)
 	if !named {
-		c, _ := w.Capture(m, by, &wishes)
+		c, _ := w.Capture(m, by, &publishProps)
 		if c == nil {
 			return false
 		}
@@ -241,7 +241,7 @@ func (w *worker) Relay(m *message.Message, by queues.Publisher, from partition.D
 				w.failMessage(to.Rejectable(), string(name), err)
 				return
 			}
-			_ = w.convertMessage(m, by, &wishes)
+			_ = w.convertMessage(m, by, &publishProps)
 			w.capture.m.Origin = from
 			w.store(q, w.capture.messageFor(q), to)
 		})

@@ -232,9 +232,9 @@ func (w *worker) propose(t *publishBatch) {
 
 // Throttle implements broker.WorkerQueues. It pauses reading from a publisher while the event loop
 // has more than Options.MaxUnderWay bytes in flight.
-func (w *worker) Throttle(l *broker.Connection) {
-	if w.outstanding > w.all.o.MaxUnderWay && l.PauseReading(broker.StopThrottle) {
-		w.throttled = append(w.throttled, l)
+func (w *worker) Throttle(connection *broker.Connection) {
+	if w.outstanding > w.all.o.MaxUnderWay && connection.PauseReading(broker.StopThrottle) {
+		w.throttled = append(w.throttled, connection)
 	}
 }
 
@@ -244,8 +244,8 @@ func (w *worker) resumeThrottled() {
 	if len(w.throttled) == 0 || w.outstanding > w.all.o.MaxUnderWay/2 {
 		return
 	}
-	for _, l := range w.throttled {
-		l.ResumeReading(broker.StopThrottle)
+	for _, connection := range w.throttled {
+		connection.ResumeReading(broker.StopThrottle)
 	}
 	clear(w.throttled)
 	w.throttled = w.throttled[:0]

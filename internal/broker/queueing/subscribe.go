@@ -32,13 +32,13 @@ const defaultGroup = "default"
 // pendingSubscribe is a SUBSCRIBE with queue filters. Its SUBACK is delayed until the consumer
 // groups have been created.
 type pendingSubscribe struct {
-	w      *worker // worker of the client's event loop
-	l      *broker.Connection
-	id     uint16
-	codes  []mqtt.ReasonCode
-	reason string
-	jobs   []*pendingQueueFilter
-	left   atomic.Int32
+	w          *worker // worker of the client's event loop
+	connection *broker.Connection
+	id         uint16
+	codes      []mqtt.ReasonCode
+	reason     string
+	jobs       []*pendingQueueFilter
+	left       atomic.Int32
 }
 
 // pendingQueueFilter is one queue filter of a pendingSubscribe.
@@ -53,20 +53,20 @@ type pendingQueueFilter struct {
 }
 
 // Subscribe implements broker.WorkerQueues.
-func (w *worker) Subscribe(l *broker.Connection, packet *mqtt.Subscribe, at []int, codes []mqtt.ReasonCode) {
-	s := &pendingSubscribe{w: w, l: l, id: packet.PacketID, codes: codes}
+func (w *worker) Subscribe(connection *broker.Connection, packet *mqtt.Subscribe, at []int, codes []mqtt.ReasonCode) {
+	s := &pendingSubscribe{w: w, connection: connection, id: packet.PacketID, codes: codes}
 	for _, i := range at {
 		f := &packet.Subscriptions[i]
-		j := &pendingQueueFilter{index: i, sub: l.Client().NewSubscription(packet, f)}
+		j := &pendingQueueFilter{index: i, sub: connection.Client().NewSubscription(packet, f)}
 		j.f, _ = parseFilter(j.sub.Filter)
-		j.err = w.validateSubscription(l, j, &packet.Properties)
+		j.err = w.validateSubscription(connection, j, &packet.Properties)
 		s.jobs = append(s.jobs, j)
 	}
 	s.begin()
 }
 
 // validateSubscription validates and authorizes a queue subscription, and fills in j.group.
-func (w *worker) validateSubscription(l *broker.Connection, j *pendingQueueFilter, props *mqtt.Properties) error {
+func (w *worker) validateSubscription(connection *broker.Connection, j *pendingQueueFilter, props *mqtt.Properties) error {
 	_, rest, _, _ := topic.ParseShared(j.sub.Filter)
 	if err := topic.ValidateFilter([]byte(rest), w.Limits().MaxTopicLevels); err != nil {
 		return invalid(w.Limits().DescribeTopicError(err))
@@ -85,7 +85,7 @@ func (w *worker) validateSubscription(l *broker.Connection, j *pendingQueueFilte
 	g := &j.group
 	g.Name, g.Filter, g.Stream = j.f.group, j.f.levels, j.f.stream
 	if g.Stream {
-		g.Name = streamGroup(l.Client().ID(), j.f.levels)
+		g.Name = streamGroup(connection.Client().ID(), j.f.levels)
 	}
 	if err := j.readProperties(w.all.set, props); err != nil {
 		return err
@@ -101,7 +101,7 @@ func (w *worker) validateSubscription(l *broker.Connection, j *pendingQueueFilte
 	case !g.Stream && n > queues.MaxGroupName:
 		return invalid("consumer group name is longer than " + strconv.Itoa(queues.MaxGroupName) + " bytes")
 	}
-	return j.f.authorize(l.Client(), g.Name)
+	return j.f.authorize(connection.Client(), g.Name)
 }
 
 func invalid(reason string) error { return &mqtt.Error{Code: mqtt.TopicFilterInvalid, Reason: reason} }
@@ -150,9 +150,9 @@ func parseStartPosition(all *queues.Set, key, text string) (partition.StartPosit
 // begin creates any missing queues and consumer groups. Reading from the connection is paused until
 // the SUBACK has been sent.
 func (s *pendingSubscribe) begin() {
-	s.l.PauseReading(broker.StopAnswer)
+	s.connection.PauseReading(broker.StopAnswer)
 	s.left.Store(int32(len(s.jobs)) + 1)
-	by := s.l.QueueCreator(s.w.all.o.Open)
+	by := s.connection.QueueCreator(s.w.all.o.Open)
 	for _, j := range s.jobs {
 		if j.f.stream && j.err == nil && !s.w.all.set.Known(j.f.name) {
 			// Subscribing to a stream does not create the underlying queue. A new queue would have
@@ -190,7 +190,7 @@ func (s *pendingSubscribe) begin() {
 // sends the SUBACK.
 func (s *pendingSubscribe) finishJob() {
 	if s.left.Add(-1) == 0 {
-		s.l.Post(s)
+		s.connection.Post(s)
 	}
 }
 
@@ -198,44 +198,44 @@ func (s *pendingSubscribe) RunTask(*netpoll.Turn) { s.finish() }
 
 // finish adds the subscriptions that succeeded and sends the SUBACK.
 func (s *pendingSubscribe) finish() {
-	w, l := s.w, s.l
-	if !l.Live() {
+	w, connection := s.w, s.connection
+	if !connection.Live() {
 		return
 	}
 	for _, j := range s.jobs {
 		code, err := mqtt.UnspecifiedError, j.err
 		if err == nil {
-			if code, err = w.join(l, j); err != nil {
-				l.Fail(w.Worker, err)
+			if code, err = w.join(connection, j); err != nil {
+				connection.Fail(w.Worker, err)
 				return
 			}
 		} else {
-			l.RecordQueueCreateFailure(err)
+			connection.RecordQueueCreateFailure(err)
 			code, s.reason = broker.SubscribeRefusal(err)
-			l.Log(slog.LevelInfo, "subscribe refused", "filter", j.sub.Filter, "reason", code.String(), "detail", err)
-			if l.Version() != mqtt.V5 {
+			connection.Log(slog.LevelInfo, "subscribe refused", "filter", j.sub.Filter, "reason", code.String(), "detail", err)
+			if connection.Version() != mqtt.V5 {
 				code = mqtt.UnspecifiedError
 			}
 		}
 		s.codes[j.index] = code
 	}
 	ack := mqtt.Suback{PacketID: s.id, Codes: s.codes}
-	if s.reason != "" && l.Version() == mqtt.V5 && l.Client().Session().ProblemInformation() {
+	if s.reason != "" && connection.Version() == mqtt.V5 && connection.Client().Session().ProblemInformation() {
 		ack.Properties.ReasonString = message.TextProperty(s.reason)
 		ack.Properties.Has = ack.Properties.Has.With(mqtt.PropReasonString)
 	}
-	l.Suback(w.Worker, &ack, func() { l.ResumeReading(broker.StopAnswer) })
+	connection.Suback(w.Worker, &ack, func() { connection.ResumeReading(broker.StopAnswer) })
 }
 
 // join adds the subscription for j, whose consumer group exists, and starts delivery.
-func (w *worker) join(l *broker.Connection, j *pendingQueueFilter) (mqtt.ReasonCode, error) {
-	c := l.Client()
+func (w *worker) join(connection *broker.Connection, j *pendingQueueFilter) (mqtt.ReasonCode, error) {
+	c := connection.Client()
 	cs := &consumer{all: w.all, client: c, sub: j.sub, queueFilter: j.f}
 	c.Lock()
 	// Permissions may have changed while the group was being created.
 	if err := j.f.authorize(c, j.group.Name); err != nil {
 		c.Unlock()
-		return l.RefuseFilter(w.Worker, j.sub, err), nil
+		return connection.RefuseFilter(w.Worker, j.sub, err), nil
 	}
 	var replaced *consumer
 	g, at, same := consumersOf(c), -1, false
@@ -260,7 +260,7 @@ func (w *worker) join(l *broker.Connection, j *pendingQueueFilter) (mqtt.ReasonC
 	if err != nil || code.IsError() {
 		refusal := c.ExplainSubscribeRefusal(w.Worker, j.sub, code)
 		if c.Unlock(); err == nil {
-			l.RefuseFilter(w.Worker, j.sub, refusal)
+			connection.RefuseFilter(w.Worker, j.sub, refusal)
 		}
 		if !same {
 			cs.member.Detach(false)

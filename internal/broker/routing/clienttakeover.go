@@ -171,14 +171,14 @@ type pendingClientIDClaims struct {
 
 type pendingClientIDClaim struct {
 	asked []*peerNode // peers that have not responded yet
-	then  func(contested bool)
+	done  func(contested bool)
 	timer *time.Timer
 	// If needsAll is set, the claim counts as contested when any peer fails to respond.
 	needsAll bool
 }
 
 // Claim implements broker.WorkerPeers.
-func (w *forwardingWorker) Claim(clientID, user string, durable bool, then func(contested bool)) bool {
+func (w *forwardingWorker) Claim(clientID, user string, durable bool, done func(contested bool)) bool {
 	if durable && !w.n.needsClaim(clientID) {
 		return false
 	}
@@ -192,7 +192,7 @@ func (w *forwardingWorker) Claim(clientID, user string, durable bool, then func(
 	if len(asked) == 0 {
 		return false
 	}
-	question := w.n.claims.begin(&pendingClientIDClaim{asked: slices.Clone(asked), then: then}, claimTime)
+	question := w.n.claims.begin(&pendingClientIDClaim{asked: slices.Clone(asked), done: done}, claimTime)
 	w.head = wire.AppendBytes(wire.AppendBytes(binary.AppendUvarint(w.head[:0], question), clientID), user)
 	for _, o := range asked {
 		if s := o.out.add(frameClaim, w.head); s != nil {
@@ -225,7 +225,7 @@ func (c *pendingClientIDClaims) end(question uint64, contested bool) {
 	c.mu.Unlock()
 	if q != nil {
 		q.timer.Stop()
-		q.then(contested)
+		q.done(contested)
 	}
 }
 

@@ -229,7 +229,7 @@ func (f *remoteFilters) replace(all map[string]int) {
 			if group != "" {
 				filter = "$share/" + group + "/" + filter
 			}
-			if _, there := all[filter]; !there {
+			if _, exists := all[filter]; !exists {
 				// The router can be shared by several owners, so this filter may belong to a
 				// different one. Listing it is harmless, because removing a filter that this owner
 				// does not have does nothing.

@@ -118,7 +118,7 @@ func (s *inboundPeerStream) isDuplicateWill(done *ackOwedToPeer, again bool) boo
 // deliver delivers the current message. If the message is a will that was already delivered to this
 // node's non-durable sessions, those sessions are skipped. Durable sessions still receive the will,
 // because they may have been on another node during the first delivery.
-func (s *inboundPeerStream) deliver(then func(broker.PeerDeliveryResult)) (broker.PeerDeliveryResult, bool) {
+func (s *inboundPeerStream) deliver(done func(broker.PeerDeliveryResult)) (broker.PeerDeliveryResult, bool) {
 	if heard := &s.n.wills.delivered; s.m.Will && s.to.Clean {
 		s.to.Clean = !heard.isDuplicate(&s.m)
 		heard.record(&s.m)
@@ -126,7 +126,7 @@ func (s *inboundPeerStream) deliver(then func(broker.PeerDeliveryResult)) (broke
 			s.n.wills.inherited.add(willKey(&s.m))
 		}
 	}
-	return s.Deliver(&s.m, &s.to, then)
+	return s.Deliver(&s.m, &s.to, done)
 }
 
 // ackOwedToPeer is a received message that has not been acknowledged to the sending node yet.

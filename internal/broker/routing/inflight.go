@@ -133,7 +133,7 @@ func (f *inflightForwards) at(number uint64) *unackedForward {
 
 // trim removes the acknowledged entries that precede the first unacknowledged one.
 func (f *inflightForwards) trim() {
-	const most = 4096 // largest capacity to keep when the list is empty
+	const limit = 4096 // largest capacity to keep when the list is empty
 	for f.from < len(f.all) && f.all[f.from].m == nil {
 		f.from++
 		f.number++
@@ -141,7 +141,7 @@ func (f *inflightForwards) trim() {
 	if f.from < len(f.all) {
 		return
 	}
-	if f.all, f.from = f.all[:0], 0; cap(f.all) > most {
+	if f.all, f.from = f.all[:0], 0; cap(f.all) > limit {
 		f.all = nil
 	}
 }

@@ -515,15 +515,15 @@ func (n *PeerNodes) retryGroups(by *peerNode, s *unackedForward, a *forwardResul
 // backlogPollInterval is how often a peer's backlog is checked while waiting for it to drain.
 const backlogPollInterval = 5 * time.Millisecond
 
-// throttle registers the paused connection l, so that reading from it resumes once the peer's
-// backlog has shrunk. It does nothing if l is nil.
-func (ps *peerStream) throttle(l *broker.Connection) {
-	if l == nil {
+// throttle registers the paused connection, so that reading from it resumes once the
+// peer's backlog has shrunk. It does nothing if connection is nil.
+func (ps *peerStream) throttle(connection *broker.Connection) {
+	if connection == nil {
 		return
 	}
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
-	if ps.slow = append(ps.slow, l); len(ps.slow) == 1 {
+	if ps.slow = append(ps.slow, connection); len(ps.slow) == 1 {
 		time.AfterFunc(backlogPollInterval, ps.resumeThrottled)
 	}
 }
@@ -538,8 +538,8 @@ func (ps *peerStream) resumeThrottled() {
 		ps.slow = nil
 	}
 	ps.mu.Unlock()
-	for _, l := range slow {
-		l.ResumeReadingLater()
+	for _, connection := range slow {
+		connection.ResumeReadingLater()
 	}
 }
 

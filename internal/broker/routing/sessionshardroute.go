@@ -447,7 +447,7 @@ func (s *sessionShardRoute) unblockOpened() {
 // deliverLocally delivers a message or delivery query to the shard on this node, which may still be
 // opening. If the shard is lost, the message is requeued.
 func (s *sessionShardRoute) deliverLocally(l outgoingMessage, opening chan struct{}) {
-	then := func(err error) {
+	done := func(err error) {
 		if !isLost(err) {
 			l.end(err)
 			return
@@ -463,8 +463,8 @@ func (s *sessionShardRoute) deliverLocally(l outgoingMessage, opening chan struc
 		}
 	}
 	if l.isQuery {
-		s.n.b.Delivered(l.origin, s.number, true, then)
+		s.n.b.Delivered(l.origin, s.number, true, done)
 	} else {
-		s.n.b.DeliverHeld(l.m, l.origin, s.number, then)
+		s.n.b.DeliverHeld(l.m, l.origin, s.number, done)
 	}
 }

@@ -17,7 +17,7 @@ const subscriptionSyncTimeout = 3 * time.Second
 type subscriptionSyncWaiter struct {
 	left     atomic.Int32 // peers that have not acknowledged, plus one during setup
 	notified atomic.Bool
-	then     func()
+	done     func()
 	timer    *time.Timer
 }
 
@@ -30,7 +30,7 @@ func (w *subscriptionSyncWaiter) recordAck() {
 
 func (w *subscriptionSyncWaiter) notify() {
 	if !w.notified.Swap(true) {
-		w.then()
+		w.done()
 	}
 }
 
@@ -41,13 +41,13 @@ type pendingSubscriptionSync struct {
 }
 
 // WhenKnown implements broker.WorkerPeers.
-func (w *forwardingWorker) WhenKnown(then func()) bool {
+func (w *forwardingWorker) WhenKnown(done func()) bool {
 	var q *subscriptionSyncWaiter
 	for _, o := range *w.n.all.Load() {
 		o.out.mu.Lock()
 		if o.out.stream != nil && o.out.known < o.out.changes {
 			if q == nil {
-				q = &subscriptionSyncWaiter{then: then}
+				q = &subscriptionSyncWaiter{done: done}
 				q.left.Store(1)
 				q.timer = time.AfterFunc(subscriptionSyncTimeout, q.notify)
 			}

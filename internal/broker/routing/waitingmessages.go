@@ -135,8 +135,8 @@ func (w *waitingMessageLimits) subtract(messages, size int) {
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for _, l := range w.slow {
-		l.ResumeReadingLater()
+	for _, connection := range w.slow {
+		connection.ResumeReadingLater()
 	}
 	w.slow = nil
 }
@@ -147,9 +147,9 @@ func (n *PeerNodes) throttle(w *forwardingWorker) {
 	if n.waiting.bytes.Load() <= maxWaiting {
 		return
 	}
-	if l := w.Throttle(); l != nil {
+	if connection := w.Throttle(); connection != nil {
 		n.waiting.mu.Lock()
-		n.waiting.slow = append(n.waiting.slow, l)
+		n.waiting.slow = append(n.waiting.slow, connection)
 		n.waiting.mu.Unlock()
 		n.endWait(nil) // the backlog may have shrunk meanwhile; if so, resume immediately
 	}

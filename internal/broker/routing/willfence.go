@@ -80,7 +80,7 @@ func (n *PeerNodes) beginWillFence() *willFence {
 		f.result <- true
 		return f
 	}
-	claim := &pendingClientIDClaim{asked: slices.Clone(asked), needsAll: true, then: func(failed bool) { f.result <- !failed }}
+	claim := &pendingClientIDClaim{asked: slices.Clone(asked), needsAll: true, done: func(failed bool) { f.result <- !failed }}
 	question := n.claims.begin(claim, fenceTime)
 	for _, o := range asked {
 		announced := o.out.add(frameConnected, n.appendConnected(nil, "", "", f.version, nil))

@@ -144,7 +144,7 @@ func TestClaimIsAnsweredOnce(t *testing.T) {
 	} {
 		var k pendingClientIDClaims
 		answers := make(chan bool, 2) // a result may also arrive when the claim times out
-		k.begin(&pendingClientIDClaim{asked: []*peerNode{a, b}, then: func(contested bool) { answers <- contested }}, claimTime)
+		k.begin(&pendingClientIDClaim{asked: []*peerNode{a, b}, done: func(contested bool) { answers <- contested }}, claimTime)
 		c.does(&k)
 		var got []bool
 		for len(answers) > 0 {

@@ -118,10 +118,10 @@ var faulty = Scenario{Kind: KindFlow, Publishers: 1, Subscribers: 1, Messages: 2
 func TestDeliveryCheckDetectsBrokerFaults(t *testing.T) {
 	tier.SkipInGate(t, "runs many workloads")
 	one := func(b []byte) [][]byte { return [][]byte{b} }
-	every := func(k int, then func(p []byte) [][]byte) func(int, []byte) [][]byte {
+	every := func(k int, done func(p []byte) [][]byte) func(int, []byte) [][]byte {
 		return func(n int, b []byte) [][]byte {
 			if n%k == 0 {
-				return then(b)
+				return done(b)
 			}
 			return one(b)
 		}

@@ -263,7 +263,7 @@ func (c *coordinator) runStage(ctx context.Context, i int) error {
 	if err := c.broadcast(workerCommand{Stage: &i, Start: r.start}); err != nil {
 		return err
 	}
-	told := make([]bool, len(c.commandPipes))
+	reported := make([]bool, len(c.commandPipes))
 	cancelled := ctx.Done()
 	for left := len(c.commandPipes); left > 0; {
 		select {
@@ -291,7 +291,7 @@ func (c *coordinator) runStage(ctx context.Context, i int) error {
 					r.finishWorker(n.Worker)
 					left--
 				}
-				if err := c.mergeSentCounts(n, told); err != nil {
+				if err := c.mergeSentCounts(n, reported); err != nil {
 					return err
 				}
 			}
@@ -306,18 +306,18 @@ func (c *coordinator) runStage(ctx context.Context, i int) error {
 
 // mergeSentCounts merges the sent counts from a worker's report. Once every worker has reported, it
 // broadcasts the totals.
-func (c *coordinator) mergeSentCounts(n workerReport, told []bool) error {
+func (c *coordinator) mergeSentCounts(n workerReport, reported []bool) error {
 	if c.sent == nil {
 		c.sent = make([]uint32, c.options.Scenario.Publishers)
 	}
 	for i, sent := range n.Sent {
 		c.sent[i] = max(c.sent[i], sent)
 	}
-	if told[n.Worker] {
+	if reported[n.Worker] {
 		return nil
 	}
-	told[n.Worker] = true
-	if slices.Contains(told, false) {
+	reported[n.Worker] = true
+	if slices.Contains(reported, false) {
 		return nil
 	}
 	return c.broadcast(workerCommand{Sent: c.sent})

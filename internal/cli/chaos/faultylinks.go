@@ -145,9 +145,9 @@ func (fl *FaultyLinks) serve(c net.Conn, to int) {
 		return
 	}
 	defer fl.closeAndUntrack(c)
-	var said bytes.Buffer
+	var output bytes.Buffer
 	_ = c.SetReadDeadline(time.Now().Add(helloTimeout))
-	way := LinkDirection{fl.identifyDialer(mesh.ReadHelloInfo(io.TeeReader(c, &said)), to), to}
+	way := LinkDirection{fl.identifyDialer(mesh.ReadHelloInfo(io.TeeReader(c, &output)), to), to}
 	_ = c.SetReadDeadline(time.Time{})
 	if !fl.applyDelay(way) {
 		return // the dialer has probably timed out and will redial
@@ -157,7 +157,7 @@ func (fl *FaultyLinks) serve(c net.Conn, to int) {
 		return
 	}
 	defer fl.closeAndUntrack(n)
-	if _, err := n.Write(said.Bytes()); err != nil {
+	if _, err := n.Write(output.Bytes()); err != nil {
 		return
 	}
 	done := make(chan struct{}, 2)

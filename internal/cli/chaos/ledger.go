@@ -188,11 +188,11 @@ func nameOf(lane, number int) string { return strconv.Itoa(lane) + "/" + strconv
 
 // recordRejection records that the broker rejected a publish.
 func (ledger *Ledger) recordRejection(why string) {
-	const most = 20 // maximum number of distinct reasons
+	const limit = 20 // maximum number of distinct reasons
 	ledger.mu.Lock()
 	defer ledger.mu.Unlock()
 	ledger.counts.Refused++
-	if _, ok := ledger.refusals[why]; ok || len(ledger.refusals) < most {
+	if _, ok := ledger.refusals[why]; ok || len(ledger.refusals) < limit {
 		ledger.refusals[why]++
 	}
 }
@@ -348,13 +348,13 @@ func (ledger *Ledger) WaitUntil(ctx context.Context, enough func(MessageCounts) 
 		if ledger.progress == nil {
 			ledger.progress = make(chan struct{})
 		}
-		told := ledger.progress
+		progress := ledger.progress
 		ledger.mu.Unlock()
 		if enough(c) {
 			return nil
 		}
 		select {
-		case <-told:
+		case <-progress:
 		case <-ctx.Done():
 			return fmt.Errorf("%w: %+v", context.Cause(ctx), c)
 		}
@@ -368,8 +368,8 @@ type violations struct {
 }
 
 func (v *violations) record(count *int, format string, args ...any) {
-	const most = 10 // maximum examples per kind
-	if *count++; *count <= most {
+	const limit = 10 // maximum examples per kind
+	if *count++; *count <= limit {
 		v.examples = append(v.examples, fmt.Sprintf(format, args...))
 	}
 }

@@ -306,19 +306,19 @@ func (p *presenceLoad) recordStatus(what string, watcher int) {
 // finish waits until all nodes show every client as online and all required wills have arrived.
 // After willTimeout plus staleTimeout, it records the remaining wrong statuses as lost.
 func (p *presenceLoad) finish(ctx context.Context) {
-	var wrong map[int]string
+	var mismatches map[int]string
 	for limit := time.Now().Add(willTimeout + staleTimeout); ; p.load.pause(retryTime * 50) {
-		wrong = map[int]string{}
+		mismatches = map[int]string{}
 		for node := range p.load.o.Nodes {
-			p.compare(ctx, node, wrong)
+			p.compare(ctx, node, mismatches)
 		}
-		if len(wrong) == 0 && p.allWillsReceived() || time.Now().After(limit) || ctx.Err() != nil {
+		if len(mismatches) == 0 && p.allWillsReceived() || time.Now().After(limit) || ctx.Err() != nil {
 			break
 		}
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, what := range wrong {
+	for _, what := range mismatches {
 		p.violations.record(&p.violations.Lost, "%s", what)
 	}
 }
@@ -340,7 +340,7 @@ func (p *presenceLoad) allWillsReceived() bool {
 // compare checks the retained statuses on one node. For each client that is offline or whose status
 // is out of date, it stores a description of the problem in wrong[i], where i is the client's
 // index.
-func (p *presenceLoad) compare(ctx context.Context, node int, wrong map[int]string) {
+func (p *presenceLoad) compare(ctx context.Context, node int, mismatches map[int]string) {
 	has, err := p.load.fetchRetained(ctx, node, "presence/+")
 	if err != nil {
 		return // an unreachable node is not a violation
@@ -350,9 +350,9 @@ func (p *presenceLoad) compare(ctx context.Context, node int, wrong map[int]stri
 	for i, one := range p.clients {
 		number := len(one.attempts) - 1
 		if got := has[p.topic(i)]; one.attempts[number].state != online {
-			wrong[i] = fmt.Sprintf("client %d could not connect, or its online status message was not acknowledged", i)
+			mismatches[i] = fmt.Sprintf("client %d could not connect, or its online status message was not acknowledged", i)
 		} else if got != string(status("on", i, number)) {
-			wrong[i] = fmt.Sprintf("client %d is online (connection %d), but its retained status message on node %d is %q", i, number, node+1, got)
+			mismatches[i] = fmt.Sprintf("client %d is online (connection %d), but its retained status message on node %d is %q", i, number, node+1, got)
 		}
 	}
 }

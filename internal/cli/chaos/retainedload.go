@@ -131,7 +131,7 @@ func (r *retainedLoad) checkNode(ctx context.Context, node int) {
 		// it. Otherwise the topic could wrongly appear outdated, because a fetch can miss a message
 		// that is being replaced.
 		for topic := range want {
-			if _, wrong := old[topic]; !wrong {
+			if _, isStale := old[topic]; !isStale {
 				want[topic] = -1
 			}
 		}

@@ -154,9 +154,9 @@ func (r *Result) Quantile(cause string, percent int) float64 {
 }
 
 // Worst returns the longest failover time among the given faults, in milliseconds.
-func (r *Result) Worst(causes ...string) (most float64) {
+func (r *Result) Worst(causes ...string) (highest float64) {
 	for _, c := range causes {
-		most = max(most, r.Quantile(c, 100))
+		highest = max(highest, r.Quantile(c, 100))
 	}
-	return most
+	return highest
 }

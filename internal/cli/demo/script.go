@@ -22,13 +22,13 @@ const drainTime = 30 * time.Second
 
 // Script runs the demo non-interactively for the given duration. It kills the node that leads the
 // most partitions and later restarts it. Progress is written to w.
-func (d *Demo) Script(ctx context.Context, lasting time.Duration, w io.Writer) (*ScriptReport, error) {
+func (d *Demo) Script(ctx context.Context, duration time.Duration, w io.Writer) (*ScriptReport, error) {
 	began := d.began
 	say := func(format string, args ...any) {
 		fmt.Fprintf(w, "%5.1f s  "+format+"\n", append([]any{time.Since(began).Seconds()}, args...)...)
 	}
 	say("%d publishers are sending %d messages/s to a queue with %d consumers", publishers, d.o.Rate, consumers)
-	if err := pause(ctx, lasting/4); err != nil {
+	if err := pause(ctx, duration/4); err != nil {
 		return nil, err
 	}
 	places := d.fetchReplicas(ctx)
@@ -44,14 +44,14 @@ func (d *Demo) Script(ctx context.Context, lasting time.Duration, w io.Writer) (
 	case <-ctx.Done():
 		return nil, context.Cause(ctx)
 	}
-	if err := pause(ctx, time.Until(began.Add(lasting/2))); err != nil {
+	if err := pause(ctx, time.Until(began.Add(duration/2))); err != nil {
 		return nil, err
 	}
 	if err := victim.Start(ctx); err != nil {
 		return nil, err
 	}
 	say("restarted %s", victim.Name)
-	if err := pause(ctx, time.Until(began.Add(lasting))); err != nil {
+	if err := pause(ctx, time.Until(began.Add(duration))); err != nil {
 		return nil, err
 	}
 	say("stopping the load")

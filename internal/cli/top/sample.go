@@ -80,8 +80,8 @@ type TopTalkers struct {
 
 // MeasureTopTalkers makes the node measure its busiest clients and topics. It blocks for the given
 // duration, clamped to between 1 and 10 seconds.
-func MeasureTopTalkers(ctx context.Context, node AdminClient, lasting time.Duration) (b TopTalkers, err error) {
-	seconds := max(1, min(10, int(lasting.Seconds())))
+func MeasureTopTalkers(ctx context.Context, node AdminClient, duration time.Duration) (b TopTalkers, err error) {
+	seconds := max(1, min(10, int(duration.Seconds())))
 	var clients, topics admin.Page[admin.Busy]
 	ended := make(chan error, 1)
 	go func() { // exits when Get returns; both requests share one measurement

@@ -99,14 +99,14 @@ func TestRemovalThatLowersFactorKeepsZonesSpread(t *testing.T) {
 }
 
 func checkSpread(t rapid.TB, s *Table, voters []Replica) {
-	perZone, used, most := map[string]int{}, map[uint64]bool{}, 0
+	perZone, used, limit := map[string]int{}, map[uint64]bool{}, 0
 	for _, r := range voters {
 		zone := s.NodeSettings[r.Node].Zone
 		perZone[zone]++
-		used[r.Node], most = true, max(most, perZone[zone])
+		used[r.Node], limit = true, max(limit, perZone[zone])
 	}
 	for node, settings := range s.NodeSettings {
-		if len(used) < len(voters) || !used[node] && perZone[settings.Zone] < most-1 {
+		if len(used) < len(voters) || !used[node] && perZone[settings.Zone] < limit-1 {
 			t.Fatalf("voters %v with nodes %v", voters, s.NodeSettings)
 		}
 	}

@@ -79,8 +79,8 @@ func (p *Placement) Equal(o *Placement) bool {
 // oddCount returns the largest odd number that is not greater than either argument. The result is
 // at least 1. Voter counts and default replica counts are odd because the next higher even count
 // needs a larger quorum, but does not tolerate any more failures.
-func oddCount(n, most int) int {
-	n = min(n, most)
+func oddCount(n, limit int) int {
+	n = min(n, limit)
 	return max(1, n-1+n%2)
 }
 
@@ -90,7 +90,7 @@ func oddCount(n, most int) int {
 // The two values differ if the cluster has fewer nodes than its replication factor. A partition
 // keeps its existing replicas as long as their number does not exceed the maximum. Removing a node
 // therefore deletes only the replica on that node, even if that leaves an even number of replicas.
-func (t *Table) replicaRange(q *QueueSettings, nodes int) (least, most int) {
+func (t *Table) replicaRange(q *QueueSettings, nodes int) (least, limit int) {
 	nodes = max(1, nodes)
 	if q.ReplicationFactor > 0 {
 		return min(q.ReplicationFactor, nodes), q.ReplicationFactor
@@ -385,12 +385,12 @@ func (t *Table) adjustReplicas(successor uint64) {
 //   - One of these removals has left a zone with too few replicas, and the replica must move to
 //     that zone.
 func (c replicaPlacer) adjust(p *Placement, nodes []Node, q *QueueSettings) bool {
-	least, most := c.table.replicaRange(q, len(nodes))
+	least, limit := c.table.replicaRange(q, len(nodes))
 	old := p.Replicas()
 	list := slices.DeleteFunc(slices.Clone(old), func(r Replica) bool {
 		return !slices.ContainsFunc(nodes, func(n Node) bool { return n.Number == r.Node })
 	})
-	for len(list) > most {
+	for len(list) > limit {
 		list = c.dropReplica(list)
 	}
 	if len(list) < len(old) {

@@ -148,11 +148,11 @@ const maxControlBody = 512
 // fits reports whether the send queue has space for a body of the given size. Control messages may
 // fill the queue up to twice Options.MaxQueuedBytes. It must be called with frames.mu held.
 func (l *link) fits(size int) bool {
-	n, most := l.frames.waiting.size, l.peer.mesh.o.MaxQueuedBytes
+	n, limit := l.frames.waiting.size, l.peer.mesh.o.MaxQueuedBytes
 	if size <= maxControlBody {
-		most *= 2
+		limit *= 2
 	}
-	return n == 0 || n+size <= most
+	return n == 0 || n+size <= limit
 }
 
 // read reads and dispatches frames from the forFrames connection until an error occurs.

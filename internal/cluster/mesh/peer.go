@@ -167,8 +167,8 @@ func (p *peer) openVia(ctx context.Context, relayNode *peer, w connectRequest) (
 // resolve yet, for example because of DNS caching.
 func (p *peer) recordObservedAddress(from net.Addr, h *hello) {
 	host, _, err := net.SplitHostPort(from.String())
-	_, port, wrong := net.SplitHostPort(h.Address)
-	if err != nil || wrong != nil || h.Relay != 0 {
+	_, port, portErr := net.SplitHostPort(h.Address)
+	if err != nil || portErr != nil || h.Relay != 0 {
 		return // the hello has no valid address, or the source is a relay
 	}
 	p.mu.Lock()

@@ -67,8 +67,8 @@ func TestTrafficIsRelayedUntilDirectRouteWorks(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if said, err := io.ReadAll(c); string(said) != "ok" {
-			t.Errorf("%q, %v", said, err)
+		if output, err := io.ReadAll(c); string(output) != "ok" {
+			t.Errorf("%q, %v", output, err)
 		}
 		_ = c.Close()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

@@ -123,13 +123,13 @@ func (w *writeChunks) prependBytes(buf, b []byte) []byte {
 
 // clear empties the list and returns its chunks to the pool.
 func (w *writeChunks) clear() {
-	const most = 1024 // largest capacity of pieces that is kept for reuse
+	const limit = 1024 // largest capacity of pieces that is kept for reuse
 	for _, c := range w.chunks {
 		chunks.Put(c)
 	}
 	clear(w.chunks)
 	clear(w.pieces)
-	if cap(w.pieces) > most {
+	if cap(w.pieces) > limit {
 		w.pieces = nil
 	}
 	*w = writeChunks{pieces: w.pieces[:0], chunks: w.chunks[:0]}

@@ -202,13 +202,13 @@ func (e *nodeEpochTracker) finish() {
 // it had links to a majority of the nodes. Link outages shorter than linkGracePeriod are ignored.
 // If this node had been declared dead, it would have received that catalog change during this time.
 func (e *nodeEpochTracker) confirmAlive() {
-	now, there := time.Now(), 1
+	now, reachable := time.Now(), 1
 	for node, is := range e.all {
 		if node != e.self && is.Up && e.controller.o.Peers.timeSinceContact(node, now) < linkGracePeriod {
-			there++
+			reachable++
 		}
 	}
-	if now.Sub(e.lastCheck) > confirmDelay || 2*there <= len(e.all) {
+	if now.Sub(e.lastCheck) > confirmDelay || 2*reachable <= len(e.all) {
 		e.lastDoubt = now
 	}
 	if e.lastCheck = now; e.active && now.Sub(e.lastDoubt) > confirmDelay {
@@ -336,14 +336,14 @@ func (e *nodeEpochTracker) claimOrSettle(node uint64, is NodeEpoch) {
 	if successor := e.all[is.Successor]; successor.Up && successor.Process == is.SuccessorProcess {
 		return
 	}
-	patience := noStateClaimDelay
+	timeout := noStateClaimDelay
 	switch now, once := e.controller.o.Successor.HasClientState(node, is.Process); {
 	case now, !e.hasOtherCandidates(node):
-		patience = 0
+		timeout = 0
 	case once:
-		patience = staleStateClaimDelay
+		timeout = staleStateClaimDelay
 	}
-	if time.Since(e.since[node]) < patience {
+	if time.Since(e.since[node]) < timeout {
 		return
 	}
 	claimed := is

@@ -62,13 +62,13 @@ func (peers *Peers) requestTime(node uint64) time.Duration {
 // recordRoundTrip records a node's response to a time request. The second argument is the time at
 // which the request was sent, relative to Peers.began. The third is the peer's clock reading, in
 // milliseconds.
-func (peers *Peers) recordRoundTrip(node uint64, sent time.Duration, there int64) {
+func (peers *Peers) recordRoundTrip(node uint64, sent time.Duration, remoteTime int64) {
 	now := peers.clock.Load()
 	if now == nil {
 		return
 	}
 	trip := time.Since(peers.began) - sent
-	skew := time.Duration(there-now.Now())*time.Millisecond + trip/2
+	skew := time.Duration(remoteTime-now.Now())*time.Millisecond + trip/2
 	peers.mu.Lock()
 	defer peers.mu.Unlock()
 	peers.mu.distances[node] = NodeRoundTrip{trip, skew, sent}

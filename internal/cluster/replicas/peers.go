@@ -180,8 +180,8 @@ func (peers *Peers) HandleMessage(node uint64, message []byte) {
 			peers.post(node, binary.AppendUvarint(binary.AppendUvarint([]byte{msgTimeReply}, sent), uint64(c.Now())))
 		}
 	case msgTimeReply:
-		if sent, there := r.Uvarint(), r.Uvarint(); !r.Bad {
-			peers.recordRoundTrip(node, time.Duration(sent), int64(there))
+		if sent, remoteTime := r.Uvarint(), r.Uvarint(); !r.Bad {
+			peers.recordRoundTrip(node, time.Duration(sent), int64(remoteTime))
 		}
 	case msgReachable:
 		peers.handleReachable(&r)

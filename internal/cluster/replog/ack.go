@@ -88,16 +88,16 @@ type logSizeHistory []struct {
 // record adds a sample of the log's last index. When the history is full, every other sample is
 // discarded, so older samples become sparser.
 func (h *logSizeHistory) record(last uint64, at time.Duration) {
-	const most = 64
+	const limit = 64
 	marks := *h
 	if n := len(marks); n > 0 && marks[n-1].last >= last {
 		return
 	}
-	if len(marks) == most {
-		for i := range most / 2 {
+	if len(marks) == limit {
+		for i := range limit / 2 {
 			marks[i] = marks[2*i]
 		}
-		marks = marks[:most/2]
+		marks = marks[:limit/2]
 	}
 	*h = append(marks, struct {
 		last uint64

@@ -100,8 +100,8 @@ func (g *Group) applyToMachine() bool {
 	clear(g.entries)
 	clear(g.commands)
 	g.entries, g.commands = g.entries[:0], g.commands[:0]
-	const most = 4096 // maximum buffer capacity kept for reuse, in commands
-	if cap(g.commands) > most {
+	const limit = 4096 // maximum buffer capacity kept for reuse, in commands
+	if cap(g.commands) > limit {
 		g.entries, g.commands = nil, nil
 	}
 	return true

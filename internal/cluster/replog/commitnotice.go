@@ -25,9 +25,9 @@ func (g *Group) suppressCommitNotices() bool {
 	if !g.leads() || commit <= n.commit {
 		return false // the commit index has not advanced, so no message only announces it
 	}
-	told := n.announced
+	wasAnnounced := n.announced
 	n.commit, n.announced = commit, true
-	return told && !g.change.running
+	return wasAnnounced && !g.change.running
 }
 
 // isCommitNotice reports whether m only announces the commit index. That is the case if m is an

@@ -252,8 +252,8 @@ func (g *Group) receive(r receivedMessage) {
 		return
 	}
 	// Drop the message if too many are queued. Raft retransmits it.
-	const most = 4096
-	if len(g.mu.in.messages) >= most || r.from.Load() > maxInboundBytes {
+	const limit = 4096
+	if len(g.mu.in.messages) >= limit || r.from.Load() > maxInboundBytes {
 		return
 	}
 	r.from.Add(r.size)
@@ -309,8 +309,8 @@ func (g *Group) shouldBatch() bool {
 
 // recycleInbox saves the slices of a processed inbox for reuse. It must be called with g.mu held.
 func (g *Group) recycleInbox(in *groupInbox) {
-	const most = 1024 // do not retain large slices after a load spike
-	if cap(in.messages)+cap(in.frames)+cap(in.written) > most {
+	const limit = 1024 // do not retain large slices after a load spike
+	if cap(in.messages)+cap(in.frames)+cap(in.written) > limit {
 		return
 	}
 	clear(in.messages)
@@ -377,8 +377,8 @@ func (g *Group) turn(in *groupInbox) {
 // while that replica or the local one is joining or leaving the group, because the two then have
 // different views of the membership.
 func (g *Group) learnNode(replica, node uint64) {
-	const most = 16
-	if g.otherNodes == nil || len(g.otherNodes) >= most {
+	const limit = 16
+	if g.otherNodes == nil || len(g.otherNodes) >= limit {
 		g.otherNodes = make(map[uint64]uint64)
 	}
 	g.otherNodes[replica] = node

@@ -291,7 +291,7 @@ func TestSyncsPerEntry(t *testing.T) {
 // bounded is a list that rejects commands once it holds the maximum number.
 type bounded struct {
 	list
-	most     int
+	limit    int
 	promised int // commands predicted to succeed but not yet applied, up to the entry at index
 	index    uint64
 }
@@ -301,7 +301,7 @@ var errBounded = errors.New("full")
 func (b *bounded) Apply(es []Entry) error {
 	for i := range es {
 		cs := es[i].Commands
-		n := min(len(cs), b.most-len(b.at))
+		n := min(len(cs), b.limit-len(b.at))
 		b.list.Apply([]Entry{{Index: es[i].Index, Term: es[i].Term, Commands: cs[:n]}})
 		for j := n; j < len(cs); j++ {
 			cs[j].Result.Detail = errBounded
@@ -314,7 +314,7 @@ func (b *bounded) Succeeds(e *Entry) bool {
 	if b.applied >= b.index {
 		b.promised = 0
 	}
-	if len(b.at)+b.promised+len(e.Commands) > b.most {
+	if len(b.at)+b.promised+len(e.Commands) > b.limit {
 		return false
 	}
 	b.promised, b.index = b.promised+len(e.Commands), e.Index
@@ -330,7 +330,7 @@ func TestLeaderModeAcknowledgesOnlyCertainSuccess(t *testing.T) {
 		if err := n.boot(); err != nil {
 			t.Fatal(err)
 		}
-		_, err := n.host.Start(GroupConfig{ID: 1, Replica: id, Members: three(), Machine: &bounded{most: 3}, Settings: GroupSettings{Mode: ModeLeader}})
+		_, err := n.host.Start(GroupConfig{ID: 1, Replica: id, Members: three(), Machine: &bounded{limit: 3}, Settings: GroupSettings{Mode: ModeLeader}})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -178,8 +178,8 @@ func getBuffer() []byte {
 }
 
 func putBuffer(b []byte) {
-	const most = 1 << 20
-	if cap(b) <= most {
+	const limit = 1 << 20
+	if cap(b) <= limit {
 		buffers.Put(&b)
 	}
 }

@@ -54,11 +54,11 @@ type leaderTimeouts struct {
 // checkLeaderTimeouts advances the leader's timeouts. It handles a stalled leadership transfer, a
 // lost quorum, a stuck disk and an unfinished joint configuration.
 func (g *Group) checkLeaderTimeouts() {
-	count := func(n *int, on bool, most int) (due bool) {
+	count := func(n *int, on bool, limit int) (due bool) {
 		if *n++; !on {
 			*n = 0
 		}
-		if due = *n > most; due {
+		if due = *n > limit; due {
 			*n = 0
 		}
 		return due

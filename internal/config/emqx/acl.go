@@ -49,19 +49,19 @@ func Rules(text, name string) (file string, open bool, err error) {
 		return "", false, err
 	}
 	var rules []aclRule
-	var wrong []error
+	var errs []error
 	open = true
 	for _, t := range terms {
 		more, err := convertRule(t)
 		if err != nil {
-			wrong = append(wrong, fmt.Errorf("%s:%d: %w", name, t.line, err))
+			errs = append(errs, fmt.Errorf("%s:%d: %w", name, t.line, err))
 		}
 		for _, r := range more {
 			open = open && (r.Allow+r.Deny != "all" || r.isRestricted() || len(r.Users)+len(r.Clients)+len(r.Addresses)+len(r.Attributes) > 0)
 		}
 		rules = append(rules, more...)
 	}
-	if err := errors.Join(wrong...); err != nil {
+	if err := errors.Join(errs...); err != nil {
 		return "", false, err
 	}
 	out, err := yaml.Marshal(map[string][]aclRule{"rules": rules})

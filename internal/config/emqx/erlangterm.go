@@ -43,11 +43,11 @@ func (r *termReader) fail(format string, a ...any) {
 // It must be deferred. Any other panic is raised again.
 func recoverSyntaxError(err *error) {
 	if p := recover(); p != nil {
-		wrong, ok := p.(*syntaxError)
+		syntaxErr, ok := p.(*syntaxError)
 		if !ok {
 			panic(p)
 		}
-		*err = wrong.error
+		*err = syntaxErr.error
 	}
 }
 

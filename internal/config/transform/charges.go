@@ -102,17 +102,17 @@ func (e *Evaluator) chargeValue(v any, cost operandCost) error {
 // number of parts only after they have allocated them.
 func newSplitter(split func(s, separator string, n int) []string) function {
 	return function{takesEvaluator: true, call: func(a ...any) (any, error) {
-		text, separator, most := a[1].(string), a[2].(string), -1
+		text, separator, limit := a[1].(string), a[2].(string), -1
 		parts := strings.Count(text, separator) + 1
 		if len(a) > 3 {
-			if most = runtime.ToInt(a[3]); most >= 0 {
-				parts = min(parts, most)
-				most = parts
+			if limit = runtime.ToInt(a[3]); limit >= 0 {
+				parts = min(parts, limit)
+				limit = parts
 			}
 		}
 		if parts > a[0].(*Evaluator).remainingWork() {
 			return nil, errTooMuchWork
 		}
-		return split(text, separator, most), nil
+		return split(text, separator, limit), nil
 	}}
 }

@@ -218,7 +218,7 @@ type connContextKey struct{}
 
 // ReloadCertificate reloads the TLS certificate, and reports whether the listener has one. On
 // error, the previous certificate stays in use.
-func (s *Server) ReloadCertificate() (there bool, err error) {
+func (s *Server) ReloadCertificate() (hasCertificate bool, err error) {
 	if s.certificates == nil {
 		return false, nil
 	}

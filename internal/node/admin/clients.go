@@ -132,7 +132,7 @@ func (a *api) registerClientEndpoints() {
 	registerJSON(a, endpoint{request: "GET " + prefix + "refusals", role: Viewer, summary: "List recent client errors and refusals with their reasons, newest first"}, a.refusals)
 }
 
-func (a *api) clients(lasting bool) func(context.Context, *struct {
+func (a *api) clients(persistent bool) func(context.Context, *struct {
 	ClientQuery
 	Paging
 }) (Page[Client], error) {
@@ -140,7 +140,7 @@ func (a *api) clients(lasting bool) func(context.Context, *struct {
 		ClientQuery
 		Paging
 	}) (page Page[Client], err error) {
-		if in.Lasting = lasting; in.Address != "" {
+		if in.Lasting = persistent; in.Address != "" {
 			if in.Network, err = parseNetworkParam(in.Address); err != nil {
 				return page, err
 			}

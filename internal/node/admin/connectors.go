@@ -156,11 +156,11 @@ func (a *api) describeConnector(s *connector.ConnectorStatus) ConnectorState {
 // secondsUntilFull estimates the time until a backlog reaches its size limit, assuming that it
 // keeps growing at the same average rate. The arguments are, in order, the backlog's age, its size
 // in bytes and its size limit. The result is 0 if the backlog is empty or less than a second old.
-func secondsUntilFull(grown time.Duration, bytes, most float64) int64 {
+func secondsUntilFull(grown time.Duration, bytes, highest float64) int64 {
 	if grown < time.Second || bytes == 0 {
 		return 0
 	}
-	return int64(min(grown.Seconds()*max(0, most/bytes-1), 1e9))
+	return int64(min(grown.Seconds()*max(0, highest/bytes-1), 1e9))
 }
 
 // add merges one node's status into c. A connection that is down takes precedence over connections

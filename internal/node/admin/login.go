@@ -130,11 +130,11 @@ func (o *Options) fetchPeerLogin(ctx context.Context, c *caller, token string) *
 		return nil
 	}
 	key := hashToken(token)
-	told := o.broadcastLoginRPC(ctx, &loginRPCRequest{Key: key[:]})
-	if told == nil {
+	response := o.broadcastLoginRPC(ctx, &loginRPCRequest{Key: key[:]})
+	if response == nil {
 		return nil
 	}
-	in := &loginSession{key, told.User, told.Proof, time.Now().Add(told.Left)}
+	in := &loginSession{key, response.User, response.Proof, time.Now().Add(response.Left)}
 	o.logins.add(o.loginRole(in.proof), c.host(), in)
 	return in
 }

@@ -29,8 +29,8 @@ func checkLocal(r *http.Request) error {
 		return errors.New("admin.token is not set, so requests must come from the same machine and be addressed to localhost or a loopback address")
 	}
 	here, _ := r.Context().Value(http.LocalAddrContextKey).(net.Addr)
-	there := (&caller{remote: r.RemoteAddr}).address()
-	err := access.CheckOwner(there, here)
+	remoteAddr := (&caller{remote: r.RemoteAddr}).address()
+	err := access.CheckOwner(remoteAddr, here)
 	if errors.Is(err, access.ErrOtherUser) {
 		return errOtherLocalUser
 	} else if err != nil {

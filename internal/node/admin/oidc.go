@@ -161,9 +161,9 @@ func (s *SingleSignOn) startSignOn(w http.ResponseWriter, r *http.Request) (stri
 	return to.AuthCodeURL(state, oidc.Nonce(nonce), oauth2.S256ChallengeOption(verifier)), nil
 }
 
-func (s *SingleSignOn) setCookie(w http.ResponseWriter, text string, lasting time.Duration) {
+func (s *SingleSignOn) setCookie(w http.ResponseWriter, text string, duration time.Duration) {
 	http.SetCookie(w, &http.Cookie{
-		Name: signOnCookie, Value: text, Path: "/", MaxAge: int(lasting / time.Second), HttpOnly: true,
+		Name: signOnCookie, Value: text, Path: "/", MaxAge: int(duration / time.Second), HttpOnly: true,
 		Secure: strings.HasPrefix(s.URL, "https:"), SameSite: http.SameSiteLaxMode,
 	})
 }

@@ -145,7 +145,7 @@ func retainedDifferences(all map[uint64]*retainedRPCResponse) map[string]map[uin
 	}
 	for _, of := range by {
 		for node := range all {
-			if _, there := of[node]; !there {
+			if _, exists := of[node]; !exists {
 				of[node] = routing.RetainedVersion{} // this node has no message for the topic
 			}
 		}

@@ -167,16 +167,16 @@ func (a *api) listTraces(ctx context.Context, in *NodeParam) (Page[Trace], error
 }
 
 func (a *api) startTrace(ctx context.Context, in *struct{ Body NewTrace }) (out Trace, err error) {
-	q, lasting := &in.Body, 5*time.Minute
+	q, duration := &in.Body, 5*time.Minute
 	if q.Client == "" && q.Topic == "" && q.Address == "" {
 		return out, Invalid("set at least one of the fields 'client', 'topic' and 'address'")
 	}
 	if q.Duration != "" {
-		if lasting, err = config.ParseDuration(q.Duration); err != nil {
+		if duration, err = config.ParseDuration(q.Duration); err != nil {
 			return out, Invalid(`invalid trace duration in field "lasting": %v`, err)
 		}
 	}
-	if lasting < time.Second || lasting > insight.LongestTrace {
+	if duration < time.Second || duration > insight.LongestTrace {
 		return out, Invalid(`invalid trace duration %s in field "lasting": must be between 1s and 1h`, q.Duration)
 	}
 	var from netip.Prefix
@@ -194,7 +194,7 @@ func (a *api) startTrace(ctx context.Context, in *struct{ Body NewTrace }) (out 
 	if a.Member != nil { // any node can start a trace, so choose an ID without coordination
 		start.Number = 1e8 + rand.IntN(9e8)
 	}
-	responses, missing, err := a.callTraces(ctx, q.Node, &tracesRPCRequest{Start: start, Duration: lasting})
+	responses, missing, err := a.callTraces(ctx, q.Node, &tracesRPCRequest{Start: start, Duration: duration})
 	if err != nil {
 		return out, err
 	}

@@ -58,15 +58,15 @@ const joinPause = 200 * time.Millisecond
 // done. If all of those nodes are new, one of them bootstraps the cluster: the node whose random
 // data directory ID is the lowest.
 func (m *LocalMember) join(ctx context.Context) error {
-	said := ""
+	lastLogged := ""
 	for {
 		joined, err := m.tryJoin(ctx)
 		if joined || ctx.Err() != nil {
 			return errors.Join(err, context.Cause(ctx))
 		}
-		if err != nil && err.Error() != said {
-			said = err.Error()
-			m.log.Info("waiting to join a cluster", "waiting for", said)
+		if err != nil && err.Error() != lastLogged {
+			lastLogged = err.Error()
+			m.log.Info("waiting to join a cluster", "waiting for", lastLogged)
 		}
 		select {
 		case <-ctx.Done():

@@ -175,7 +175,7 @@ func (a *alarms) checkQueues(p *Sources, s *metrics.Sample, now int64, troubles 
 		if q == nil {
 			continue
 		}
-		if most := q.Settings().MaxDepth; most > 0 && float64(depth) >= nearlyFullRatio*float64(most) && !catalog.IsDeadLetterQueue(name) {
+		if limit := q.Settings().MaxDepth; limit > 0 && float64(depth) >= nearlyFullRatio*float64(limit) && !catalog.IsDeadLetterQueue(name) {
 			a.add("queue_full", "critical", name, "%s", describeFullQueue(q, s, depth))
 		}
 		if d := a.depths[name]; len(d) > growthMinutes && !catalog.IsDeadLetterQueue(name) {
@@ -211,7 +211,9 @@ func (a *alarms) checkDeadLetterQueues(p *Sources) {
 			s := part.LocalStatus()
 			depth, bytes = depth+s.Depth, bytes+s.PendingBytes
 		}
-		near := func(used uint64, most int64) bool { return most > 0 && float64(used) >= nearlyFullRatio*float64(most) }
+		near := func(used uint64, limit int64) bool {
+			return limit > 0 && float64(used) >= nearlyFullRatio*float64(limit)
+		}
 		if s := q.Settings(); near(depth, int64(s.MaxDepth)) || near(bytes, int64(s.MaxBytes)) || q.IsOverflowing() && depth > 0 {
 			a.add("dead_letters_full", "critical", q.Name, "the dead-letter queue is at or near its size limit, at which new dead letters are dropped or stay in their queue; redrive or purge the queue, or raise its max_bytes or max_depth")
 		}
@@ -234,14 +236,14 @@ func describeFullQueue(q *queues.Queue, s *metrics.Sample, depth uint64) string 
 			members += n
 		}
 	}
-	then := "new messages are rejected"
+	nextStep := "new messages are rejected"
 	if settings.Overflow == "drop_oldest" || settings.Retention == "log" {
-		then = "new messages displace the oldest ones"
+		nextStep = "new messages displace the oldest ones"
 	}
 	if depth < uint64(settings.MaxDepth) {
-		then = "once the queue is full, " + then
+		nextStep = "once the queue is full, " + nextStep
 	}
-	text := fmt.Sprintf("the queue holds %d of at most %d messages; %s", depth, settings.MaxDepth, then)
+	text := fmt.Sprintf("the queue holds %d of at most %d messages; %s", depth, settings.MaxDepth, nextStep)
 	if members == 0 {
 		text += "; no consumers are connected"
 	}

@@ -83,11 +83,11 @@ func (m *Monitor) sampleQueues(s *metrics.Sample) {
 }
 
 // largestBacklogs sorts list by message count, largest first, and truncates it to the given length.
-func largestBacklogs(list []queueSample, most int) []queueSample {
+func largestBacklogs(list []queueSample, limit int) []queueSample {
 	slices.SortFunc(list, func(a, b queueSample) int {
 		return cmp.Or(cmp.Compare(b.messages, a.messages), cmp.Compare(a.queue, b.queue), cmp.Compare(a.group, b.group))
 	})
-	return list[:min(len(list), most)]
+	return list[:min(len(list), limit)]
 }
 
 // groupSamples sums each consumer group of a queue over its partitions. It skips stream cursors.

@@ -21,12 +21,12 @@ func TestLargestOwnerIsEvictedFirst(t *testing.T) {
 		}
 		for n, got := range EvictionOrder(list, func(who int) int { return who }) {
 			held := map[int]int{}
-			most := 0
+			limit := 0
 			for _, i := range left {
 				held[list[i]]++
-				most = max(most, held[list[i]])
+				limit = max(limit, held[list[i]])
 			}
-			at := slices.IndexFunc(left, func(i int) bool { return held[list[i]] == most })
+			at := slices.IndexFunc(left, func(i int) bool { return held[list[i]] == limit })
 			if got != left[at] {
 				t.Fatalf("%v: place %d makes way as number %d, want %d", list, got, n, left[at])
 			}

@@ -53,11 +53,11 @@ func LimitHeadroom(stop <-chan struct{}) {
 // chooseGCPercent returns the GOGC value to use. The arguments are the size of the live heap and
 // the estimated size of its long-lived part, in bytes. The result is rounded to a multiple of 5 to
 // avoid frequent changes, because each change briefly stops all goroutines.
-func chooseGCPercent(live, lasting int64) int {
+func chooseGCPercent(live, longLived int64) int {
 	if live <= minHeadroom {
 		return defaultPercent
 	}
-	lasting = min(lasting, live)
-	percent := max(lasting*longLivedPercent+(live-lasting)*defaultPercent, minHeadroom*100) / live
+	longLived = min(longLived, live)
+	percent := max(longLived*longLivedPercent+(live-longLived)*defaultPercent, minHeadroom*100) / live
 	return int(percent+2) / 5 * 5
 }

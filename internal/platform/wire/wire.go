@@ -58,9 +58,9 @@ func (d *Decoder) Uvarint() uint64 {
 }
 
 // Limited reads a uvarint, and fails if the value exceeds the given maximum.
-func (d *Decoder) Limited(most uint64) uint64 {
+func (d *Decoder) Limited(limit uint64) uint64 {
 	v := d.Uvarint()
-	if v > most {
+	if v > limit {
 		d.Fail()
 		return 0
 	}

@@ -15,7 +15,7 @@ func TestBurstAllowance(t *testing.T) {
 		r.Next(r.now)
 	}
 	for name, c := range map[string]struct {
-		then         func(*rig) // runs with 50 messages queued
+		done         func(*rig) // runs with 50 messages queued
 		more, queued int
 	}{
 		"acknowledging": {func(r *rig) { r.now += maxBurstSilence; acknowledge(r) }, 20, 69},
@@ -49,7 +49,7 @@ func TestBurstAllowance(t *testing.T) {
 			}
 			deliver(51)
 			want(t, "queued in the burst", r.Queued(), 50)
-			c.then(r)
+			c.done(r)
 			deliver(c.more)
 			want(t, "queued", r.Queued(), c.queued)
 		})

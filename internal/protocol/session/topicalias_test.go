@@ -81,21 +81,21 @@ func TestRemappingAliasPreservesOldTopic(t *testing.T) {
 
 // [MQTT-3.1.2-26], [MQTT-3.1.2-27]
 func TestOutboundAliasesStayWithinBothLimits(t *testing.T) {
-	for _, c := range []struct{ client, server, most int }{
+	for _, c := range []struct{ client, server, limit int }{
 		{0, 100, 0}, {100, 0, 0}, {1, 100, 1}, {2, 100, 2}, {3, 100, 3}, {100, 7, 7}, {64, 64, 64},
 	} {
 		r := newRig(t)
 		r.limits.TopicAliasMaximumOut = uint16(c.server)
 		r.connect(connect5(true, topicAliasMaximum(uint16(c.client))))
-		client := make([]string, c.most+1) // the aliases known to the client
+		client := make([]string, c.limit+1) // the aliases known to the client
 		saved := 0
 		for round := range 50 {
-			for n := range c.most + 10 {
-				topic := fmt.Sprintf("topic/%d", n*n%(c.most+5))
+			for n := range c.limit + 10 {
+				topic := fmt.Sprintf("topic/%d", n*n%(c.limit+5))
 				m := &message.Message{Topic: []byte(topic)}
 				d := r.Deliver(r.now, m, &SubOptions{}, true)
-				if int(d.Alias) > c.most {
-					t.Fatalf("alias %d of %d", d.Alias, c.most)
+				if int(d.Alias) > c.limit {
+					t.Fatalf("alias %d of %d", d.Alias, c.limit)
 				}
 				switch {
 				case d.OmitTopic:
@@ -108,7 +108,7 @@ func TestOutboundAliasesStayWithinBothLimits(t *testing.T) {
 				}
 			}
 		}
-		if c.most > 0 && saved == 0 {
+		if c.limit > 0 && saved == 0 {
 			t.Errorf("client %d, server %d: no topic was ever left out", c.client, c.server)
 		}
 	}

@@ -103,8 +103,8 @@ func (d *Dispatcher) serveNext(c *groupDispatchState, it pendingDelivery, fresh 
 // isExpired reports whether a message must no longer be delivered, because it has passed its expiry
 // time or is older than MaxAge. The parameter stored is the time at which the message was stored.
 func (d *Dispatcher) isExpired(msg *Message, stored, now int64) bool {
-	most := d.m.settings.MaxAge
-	return msg.Expires != 0 && now >= msg.Expires || most > 0 && stored < now-most
+	limit := d.m.settings.MaxAge
+	return msg.Expires != 0 && now >= msg.Expires || limit > 0 && stored < now-limit
 }
 
 // serveKey delivers a message that has a partition key. The message must wait if an earlier message

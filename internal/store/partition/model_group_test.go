@@ -112,11 +112,11 @@ func (s *simulation) remove() {
 	s.f.sync()
 }
 
-func (s *simulation) some(most int, label string) int64 {
+func (s *simulation) some(limit int, label string) int64 {
 	if s.chance(65, "no "+label) {
 		return 0
 	}
-	return int64(1 + s.upTo(most-1, label))
+	return int64(1 + s.upTo(limit-1, label))
 }
 
 // pause draws a random backoff, which is usually not 0.

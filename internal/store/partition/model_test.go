@@ -254,7 +254,7 @@ func (s *simulation) publish() {
 		before := b.Size()
 		_, err := b.Add(&m)
 		size := int64(len(m.Topic) + len(m.Props) + len(m.Payload))
-		if most := settings.MaxMessageSize; most > 0 && size > most {
+		if limit := settings.MaxMessageSize; limit > 0 && size > limit {
 			s.agree("add", err, ErrTooLarge)
 			continue
 		}

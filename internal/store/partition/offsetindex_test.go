@@ -304,7 +304,7 @@ func TestKeySlots(t *testing.T) {
 	k := newKeys()
 	check := func() {
 		t.Helper()
-		most, least, sum := 0, keySlots, 0
+		limit, least, sum := 0, keySlots, 0
 		held := map[*GroupMember]int{}
 		for _, o := range k.owner {
 			if o != nil {
@@ -315,10 +315,10 @@ func TestKeySlots(t *testing.T) {
 			if held[m] != m.slots {
 				t.Fatalf("a member with %d slots thinks it has %d", held[m], m.slots)
 			}
-			most, least, sum = max(most, m.slots), min(least, m.slots), sum+m.slots
+			limit, least, sum = max(limit, m.slots), min(least, m.slots), sum+m.slots
 		}
-		if len(members) > 0 && (sum != keySlots || most > 2*least+2) {
-			t.Fatalf("%d members: %d slots, from %d to %d", len(members), sum, least, most)
+		if len(members) > 0 && (sum != keySlots || limit > 2*least+2) {
+			t.Fatalf("%d members: %d slots, from %d to %d", len(members), sum, least, limit)
 		}
 	}
 	for range 40 {

@@ -184,18 +184,18 @@ const (
 func (m *Machine) storeBySize(r offsetRun, b []byte) {
 	if m.tracksPending() && m.settings.MaxBytes > 0 && r.count > 1 {
 		spread := int(min(m.settings.MaxBytes>>sizeSpreadShift, maxSizeSpread))
-		part, least, most := r, math.MaxInt, 0
+		part, least, limit := r, math.MaxInt, 0
 		part.count, part.bytes = 0, 0
 		for part.count < r.count {
 			_, _, n, ok := frame(b)
 			if !ok {
 				break // the dispatcher reports the malformed message
 			}
-			if least, most = min(least, n), max(most, n); most-least > spread {
+			if least, limit = min(least, n), max(limit, n); limit-least > spread {
 				m.store(&part)
 				r.trim(part.end())
 				r.bytes -= part.bytes
-				part, least, most = r, n, n
+				part, least, limit = r, n, n
 				part.count, part.bytes = 0, 0
 			}
 			part.count, part.bytes, b = part.count+1, part.bytes+uint64(n), b[n:]

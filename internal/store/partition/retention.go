@@ -115,8 +115,8 @@ func (m *Machine) enforceLimits() {
 		return
 	}
 	if s.MaxDepth > 0 {
-		if most := uint64(s.MaxDepth); m.depth() > most {
-			m.discard(m.startForDepth(most), LostToOverflow)
+		if limit := uint64(s.MaxDepth); m.depth() > limit {
+			m.discard(m.startForDepth(limit), LostToOverflow)
 		}
 	}
 	if s.MaxBytes > 0 && m.tracksPending() {
@@ -130,20 +130,20 @@ func (m *Machine) enforceLimits() {
 
 // startForDepth returns the lowest start offset at which the partition's depth does not exceed the
 // given limit.
-func (m *Machine) startForDepth(most uint64) uint64 {
+func (m *Machine) startForDepth(limit uint64) uint64 {
 	start, any := m.start, false
 	if m.settings.Retention == RetainWork {
 		for _, g := range m.groups {
 			if !g.stream {
 				any = true
-				if n := g.unsettled(m.end); n > most {
-					start = max(start, g.nth(n-most, m.end))
+				if n := g.unsettled(m.end); n > limit {
+					start = max(start, g.nth(n-limit, m.end))
 				}
 			}
 		}
 	}
 	if !any {
-		return m.removed.nth(m.Messages()-most, m.end)
+		return m.removed.nth(m.Messages()-limit, m.end)
 	}
 	return start
 }

@@ -93,8 +93,8 @@ func (d *Dispatcher) lookup(t LeaseToken, state leaseState) uint32 {
 
 // exhausted reports whether a delivery count has reached MaxDeliveries.
 func (d *Dispatcher) exhausted(deliveries uint32) bool {
-	most := d.m.settings.MaxDeliveries
-	return most > 0 && int64(deliveries) >= most
+	limit := d.m.settings.MaxDeliveries
+	return limit > 0 && int64(deliveries) >= limit
 }
 
 // settleLease settles the message of lease n and frees the lease.

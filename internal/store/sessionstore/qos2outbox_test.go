@@ -117,11 +117,11 @@ func TestGroupLanesAreIndependent(t *testing.T) {
 // A proposal never exceeds the log's size limit. A single message above the limit is rejected
 // without retries, even if it is essential, and the shard keeps working.
 func TestProposalsRespectSizeLimit(t *testing.T) {
-	const most = 64 << 10
+	const limit = 64 << 10
 	store := newStored(t, vfs.NewMem())
-	log := &shortLog{entryLog: entryLog{machine: store.Machine(0)}, most: most}
+	log := &shortLog{entryLog: entryLog{machine: store.Machine(0)}, limit: limit}
 	set := NewShared(store.Store, slog.New(slog.DiscardHandler), func(int) ShardLog { return log }, func(int) {})
-	set.LimitProposals(most)
+	set.LimitProposals(limit)
 	shards, err := set.Prepare(t.Context(), []int{0})
 	if err != nil {
 		t.Fatal(err)
@@ -154,11 +154,11 @@ func TestProposalsRespectSizeLimit(t *testing.T) {
 // shortLog is a ShardLog that rejects large proposals.
 type shortLog struct {
 	entryLog
-	most int
+	limit int
 }
 
 func (l *shortLog) Propose(data []byte, essential bool, done ProposalWaiter) error {
-	if len(data) > l.most {
+	if len(data) > l.limit {
 		return ErrTooLarge
 	}
 	return l.entryLog.Propose(data, essential, done)

@@ -163,8 +163,8 @@ func (s *Shard) sealIfNoSpace(m *message.Message) { s.sealIfNoSpaceFor(m.Size())
 
 // sealIfNoSpaceFor is like sealIfNoSpace for the given number of bytes.
 func (s *Shard) sealIfNoSpaceFor(size int) {
-	most := s.set.longest
-	if most > 0 && s.mu.pins == 0 && !s.mu.open.empty() && len(s.mu.open.data)+size > most {
+	limit := s.set.longest
+	if limit > 0 && s.mu.pins == 0 && !s.mu.open.empty() && len(s.mu.open.data)+size > limit {
 		s.seal()
 	}
 }

@@ -243,9 +243,9 @@ func (ss *ShardSet) Pending() int64 { return ss.pending.Load() }
 
 // LimitProposals sets the maximum size in bytes of a proposal that the logs accept. It must be
 // called before the set is used.
-func (ss *ShardSet) LimitProposals(most int) {
-	ss.longest = most - most/300 // leave a margin for encoding overhead
-	ss.sealSize = min(maxSealSize, most/2)
+func (ss *ShardSet) LimitProposals(limit int) {
+	ss.longest = limit - limit/300 // leave a margin for encoding overhead
+	ss.sealSize = min(maxSealSize, limit/2)
 }
 
 // Fits reports whether a message of the given size in bytes fits in one proposal.
@@ -255,10 +255,10 @@ func (ss *ShardSet) Fits(size int) bool {
 
 // LimitGrowth limits the new data that Grow allows while disk space is low, that is, while the
 // remaining space is reserved for operations that free space. The callback scarce must report
-// whether disk space is low. The parameter most is the total limit in bytes. LimitGrowth must be
+// whether disk space is low. The parameter limit is the total limit in bytes. LimitGrowth must be
 // called before the ShardSet is used.
-func (ss *ShardSet) LimitGrowth(scarce func() bool, most int) {
-	ss.scarce, ss.growth = scarce, int64(most)
+func (ss *ShardSet) LimitGrowth(scarce func() bool, limit int) {
+	ss.scarce, ss.growth = scarce, int64(limit)
 }
 
 // Grow reports whether a new session, subscription or admitted message may be stored. bytes is the

@@ -96,7 +96,7 @@ func TestFailedTableWritesAreRetried(t *testing.T) {
 		apply(30)
 		await(t, "several attempts", func() bool { return s.Failures() >= before+3 })
 		apply(60)
-		if n, most := s.Failures()-before, 2+time.Since(began)/firstPause; n > int64(most) {
+		if n, limit := s.Failures()-before, 2+time.Since(began)/firstPause; n > int64(limit) {
 			t.Errorf("%v: %d attempts without a pause", why, n)
 		}
 		if err := s.WriteError(); !errors.Is(err, why) || !s.isBacklogged() || s.Err() != nil {

@@ -164,11 +164,11 @@ const shortSegment = 4 << 20
 // newSegment creates a segment file of the current segment size, but no larger than the given
 // number of bytes. It returns errNoSegmentSpace if disk space or file descriptors are exhausted, so
 // that callers retry in both cases.
-func (l *Log) newSegment(most int64) (*segment, error) {
+func (l *Log) newSegment(limit int64) (*segment, error) {
 	l.mu.Lock()
 	l.mu.num++
 	num := l.mu.num
-	used, size, zero := l.usedBytes(), min(l.mu.size, most), l.zeroPieces()
+	used, size, zero := l.usedBytes(), min(l.mu.size, limit), l.zeroPieces()
 	l.mu.Unlock()
 	if l.opt.MaxBytes > 0 && used+size > l.opt.MaxBytes {
 		return nil, errNoSegmentSpace

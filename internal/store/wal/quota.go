@@ -49,9 +49,9 @@ type groupQuota struct {
 // a time can have a quota, and its ID must not be 0. The quota is not persisted.
 func (l *Log) SetQuota(group uint64, bytes int64) {
 	bytes = max(bytes, MinQuota)
-	most := min(bytes/quotaSegments, max(longSegment, bytes/manySegments))
+	limit := min(bytes/quotaSegments, max(longSegment, bytes/manySegments))
 	segment := l.opt.FirstSegment
-	for segment*growthFactor <= most {
+	for segment*growthFactor <= limit {
 		segment *= growthFactor
 	}
 	l.mu.Lock()
@@ -84,14 +84,14 @@ func (l *Log) maxSegmentSize() int64 {
 	if q.bytes == 0 {
 		return math.MaxInt64
 	}
-	most := max(q.segment, (l.usedBytes()-q.bytes)/targetMaxSegments)
+	limit := max(q.segment, (l.usedBytes()-q.bytes)/targetMaxSegments)
 	if q.others >= l.mu.size/2 {
 		if time.Since(q.since) < fillTime/2 {
-			most = max(most, l.mu.size+1)
+			limit = max(limit, l.mu.size+1)
 		}
 		q.others, q.since = 0, time.Now()
 	}
-	return most
+	return limit
 }
 
 // canEnforceQuota reports whether segments are small enough for the quota to be enforced. l.mu must

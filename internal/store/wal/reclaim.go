@@ -72,9 +72,9 @@ func (l *Log) reclaimSegments() error {
 	l.reclaim.Lock()
 	defer l.reclaim.Unlock()
 	l.mu.Lock()
-	most := len(l.mu.hot)
+	limit := len(l.mu.hot)
 	l.mu.Unlock()
-	for range most { // bounded, because the pass itself can add segments
+	for range limit { // bounded, because the pass itself can add segments
 		more, err := l.shortenChain()
 		if err != nil && !l.IsRepairable(l.recordDamage(err)) {
 			return err

@@ -64,11 +64,11 @@ func TestWaitingForSpaceDoesNotSpin(t *testing.T) {
 		opt.Manual = false
 		fs.SetCapacity(4 * opt.SegmentSize)
 		l := mustOpen(t, opt)
-		const most = 1000
+		const limit = 1000
 		done := make(chan error, 1)
 		go func() {
 			var err error
-			for i := uint64(1); i <= most && err == nil; i++ {
+			for i := uint64(1); i <= limit && err == nil; i++ {
 				err = l.Append(&GroupUpdate{Group: 1, Entries: entries(1, i, i, 1, 1000)}, nil)
 			}
 			done <- err

@@ -280,8 +280,8 @@ func (r *recovery) readIndex(s *segment) (spans []byte, res scanResult) {
 	// On a full disk, the log may have appended to the segment after it was indexed. Verify that
 	// the End record is still in the same place.
 	res.end = int64(binary.LittleEndian.Uint64(b[16:]))
-	last, _, wrong, err := r.view.record(res.end-endSize, r.sc.salt, s.epoch32())
-	if err != nil || wrong != decodeOK || last.kind != kindEnd || last.index != uint64(res.end-endSize) {
+	last, _, failure, err := r.view.record(res.end-endSize, r.sc.salt, s.epoch32())
+	if err != nil || failure != decodeOK || last.kind != kindEnd || last.index != uint64(res.end-endSize) {
 		return nil, res
 	}
 	res.sealed, res.next, res.batch = true, last.term, last.batch

@@ -423,9 +423,9 @@ func TestReadOfUnequalEntries(t *testing.T) {
 		put(t, l, GroupUpdate{Group: 2, Entries: entries(2, i, i, 1, rng.IntN(50))})
 	}
 	var r Reader
-	for _, most := range []int{1, 100, 3000, 1 << 20} {
+	for _, limit := range []int{1, 100, 3000, 1 << 20} {
 		for next := uint64(1); next <= 200; {
-			es, err := l.Read(&r, 1, next, 201, most)
+			es, err := l.Read(&r, 1, next, 201, limit)
 			check(t, err)
 			total := 0
 			for _, e := range es {
@@ -435,8 +435,8 @@ func TestReadOfUnequalEntries(t *testing.T) {
 				total += len(e.Data)
 				next++
 			}
-			if len(es) > 1 && total > most {
-				t.Fatalf("%d bytes were read with a limit of %d", total, most)
+			if len(es) > 1 && total > limit {
+				t.Fatalf("%d bytes were read with a limit of %d", total, limit)
 			}
 		}
 	}

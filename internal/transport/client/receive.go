@@ -31,12 +31,12 @@ func (c *Client) resolveAlias(p *mqtt.Publish) error {
 		return nil
 	}
 	alias := p.Properties.TopicAlias
-	most := uint16(0)
+	limit := uint16(0)
 	if c.o.Properties.Has.Contains(mqtt.PropTopicAliasMaximum) {
-		most = c.o.Properties.TopicAliasMaximum
+		limit = c.o.Properties.TopicAliasMaximum
 	}
-	if alias > most {
-		return fmt.Errorf("protocol error: the broker sent topic alias %d, which exceeds the client's Topic Alias Maximum of %d", alias, most)
+	if alias > limit {
+		return fmt.Errorf("protocol error: the broker sent topic alias %d, which exceeds the client's Topic Alias Maximum of %d", alias, limit)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -28,12 +28,12 @@ type unauthenticatedConn struct {
 	from netip.Addr
 }
 
-// NewUnauthenticatedConns returns a limiter. The parameter most is the maximum number of
+// NewUnauthenticatedConns returns a limiter. The parameter maximum is the maximum number of
 // unauthenticated connections. The parameter reserve is the maximum number of authenticated
 // connections that are exempt from that limit. Any further authenticated connections are treated as
 // unauthenticated.
-func NewUnauthenticatedConns(most, reserve int) *UnauthenticatedConns {
-	return &UnauthenticatedConns{limit: most, reserve: reserve, authenticated: make(map[net.Conn]struct{})}
+func NewUnauthenticatedConns(maximum, reserve int) *UnauthenticatedConns {
+	return &UnauthenticatedConns{limit: maximum, reserve: reserve, authenticated: make(map[net.Conn]struct{})}
 }
 
 // Add registers a newly accepted connection. Until MarkAuthenticated is called for it, it may be

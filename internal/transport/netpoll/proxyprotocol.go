@@ -113,8 +113,8 @@ func parseProxyLine(b []byte) (net.Addr, int, error) {
 		return nil, 0, errProxy
 	}
 	ip, err := netip.ParseAddr(f[1])
-	port, wrong := strconv.ParseUint(f[3], 10, 16)
-	if err != nil || wrong != nil || ip.Is4() != (f[0] == "TCP4") {
+	port, portErr := strconv.ParseUint(f[3], 10, 16)
+	if err != nil || portErr != nil || ip.Is4() != (f[0] == "TCP4") {
 		return nil, 0, errProxy
 	}
 	return net.TCPAddrFromAddrPort(netip.AddrPortFrom(ip, uint16(port))), end + 2, nil

@@ -115,9 +115,9 @@ func (l *Loop) handlePortableInput(c *Conn, b []byte) {
 // handler. The buffer b comes from readBuffer: b[:have] is earlier unconsumed input, and the next n
 // bytes are new.
 func (l *Loop) processInput(c *Conn, b []byte, have, n int) {
-	var wrong *wsError
+	var wsErr *wsError
 	if c.ext != nil && c.ext.ws != nil {
-		n, wrong = c.ext.ws.decode(c, &l.turn, b[have:have+n])
+		n, wsErr = c.ext.ws.decode(c, &l.turn, b[have:have+n])
 	}
 	if in := c.in.Load(); in != nil {
 		in.buf = b[:have+n]
@@ -127,15 +127,15 @@ func (l *Loop) processInput(c *Conn, b []byte, have, n int) {
 	} else {
 		l.restoreInput(c, b, have)
 	}
-	if wrong != nil && c.handler != nil && c.flags.Load()&flagsNoSend == 0 {
-		c.ext.ws.code = wrong.code
-		if wrong.closing {
+	if wsErr != nil && c.handler != nil && c.flags.Load()&flagsNoSend == 0 {
+		c.ext.ws.code = wsErr.code
+		if wsErr.closing {
 			if c.ext.ws.closeReceived = c.deferClose(); !c.ext.ws.closeReceived {
 				l.fail(c, io.EOF)
 			}
 			return
 		}
-		l.fail(c, wrong)
+		l.fail(c, wsErr)
 	}
 }
 
@@ -151,18 +151,18 @@ func (l *Loop) restoreInput(c *Conn, b []byte, have int) {
 // sendClose sends the WebSocket close frame and the TLS close_notify alert, if they apply and have
 // not been sent yet. It reports whether it sent either.
 func (l *Loop) sendClose(c *Conn) bool {
-	said := false
+	sent := false
 	if x := c.ext; x != nil && x.ws != nil && !x.ws.closeSent {
 		x.ws.closeSent = true
-		said = true
+		sent = true
 		c.sendRaw(&l.turn, x.ws.closeFrame())
 	}
 	if x := c.ext; x != nil && x.tls != nil && x.tls.active && !x.tls.closeSent {
 		x.tls.closeSent = true
-		said = true
+		sent = true
 		x.tls.sendCloseNotify(&l.turn)
 	}
-	return said
+	return sent
 }
 
 // sendRaw sends b without WebSocket framing, after all previously sent output. It is used for

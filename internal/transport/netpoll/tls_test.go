@@ -76,8 +76,8 @@ func TestRecordsAreBounded(t *testing.T) {
 			}
 			sizes := raw.sizes[len(raw.sizes)-size/(16<<10):] // exclude the handshake records
 			const overhead = 64
-			if most := slices.Max(sizes); limit > 0 && most > limit+overhead || limit == 0 && most <= 4096+overhead {
-				t.Errorf("limit %d: a record of %d bytes", limit, most)
+			if maximum := slices.Max(sizes); limit > 0 && maximum > limit+overhead || limit == 0 && maximum <= 4096+overhead {
+				t.Errorf("limit %d: a record of %d bytes", limit, maximum)
 			}
 			if limit == 0 && !slices.ContainsFunc(raw.sizes, func(n int) bool { return n > 1000 && n < 1500 }) {
 				t.Errorf("no small records at first: %d", raw.sizes)

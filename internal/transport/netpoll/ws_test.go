@@ -122,14 +122,14 @@ func TestWebSocketPings(t *testing.T) {
 			t.Skip("no WebSocket")
 		}
 		cfg.WebSocket.PingInterval = 100 * time.Millisecond
-		const patience = 300 * time.Millisecond
+		const timeout = 300 * time.Millisecond
 		var alarms atomic.Int32
 		s := serve(t, b, cfg, func(c *netpoll.Conn) netpoll.Handler {
 			begin := time.Now()
-			c.SetAlarm(patience)
+			c.SetAlarm(timeout)
 			return &script{
 				alarm: func(*netpoll.Turn) {
-					if alarms.Add(1); time.Since(begin) < patience {
+					if alarms.Add(1); time.Since(begin) < timeout {
 						t.Error("the handler's alarm came early")
 					}
 				},

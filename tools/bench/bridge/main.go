@@ -40,19 +40,19 @@ func main() {
 }
 
 func run(ctx context.Context, messages, rounds int) error {
-	house, err := brokers.NewBuilder()
+	builder, err := brokers.NewBuilder()
 	if err != nil {
 		return err
 	}
-	defer house.Close()
+	defer builder.Close()
 	figures := map[string][]float64{} // results, keyed by broker name plus column title
 	for range rounds {
 		for _, name := range names {
-			if err := house.Build(ctx, name); err != nil {
+			if err := builder.Build(ctx, name); err != nil {
 				return err
 			}
 			for column, measure := range columns {
-				b := &bridge{house: house, name: name, messages: messages}
+				b := &bridge{builder: builder, name: name, messages: messages}
 				figure, err := b.runMeasurement(ctx, measure)
 				if err != nil {
 					return fmt.Errorf("%s, %s: %w", name, column, err)
@@ -63,7 +63,7 @@ func run(ctx context.Context, messages, rounds int) error {
 		}
 	}
 	fmt.Printf("%s on %s, %d CPUs; medians of %d runs with %d messages of %d bytes at QoS 1, forwarded to %s\n\n",
-		house.Version("millrace"), runtime.GOARCH, runtime.NumCPU(), rounds, messages, payload, house.Version("mosquitto"))
+		builder.Version("millrace"), runtime.GOARCH, runtime.NumCPU(), rounds, messages, payload, builder.Version("mosquitto"))
 	fmt.Printf("| measurement | %s | ratio |\n| --- | ---: | ---: | ---: |\n", strings.Join(names, " | "))
 	for _, column := range []string{sending, both, delay} {
 		var at []float64
@@ -90,7 +90,7 @@ var columns = map[string]func(*bridge, context.Context) (float64, error){
 
 // bridge is a test setup in which a source broker forwards every message to a destination broker.
 type bridge struct {
-	house      *brokers.Builder
+	builder    *brokers.Builder
 	name       string
 	messages   int
 	from, to   *brokers.Process
@@ -98,11 +98,11 @@ type bridge struct {
 }
 
 func (b *bridge) runMeasurement(ctx context.Context, measure func(*bridge, context.Context) (float64, error)) (figure float64, err error) {
-	if b.to, err = b.house.Start(ctx, "mosquitto"); err != nil {
+	if b.to, err = b.builder.Start(ctx, "mosquitto"); err != nil {
 		return 0, err
 	}
 	defer b.to.Stop()
-	if b.from, err = b.house.Bridge(b.to.Addr).Start(ctx, b.name); err != nil {
+	if b.from, err = b.builder.Bridge(b.to.Addr).Start(ctx, b.name); err != nil {
 		return 0, err
 	}
 	defer b.from.Stop()
@@ -198,7 +198,7 @@ func (b *bridge) microsPerMessage(d time.Duration) float64 {
 // measureLive returns the extra CPU microseconds per message that a broker uses to forward messages
 // as they arrive, compared with a broker that has no bridge.
 func (b *bridge) measureLive(ctx context.Context) (float64, error) {
-	alone, err := b.house.Start(ctx, b.name)
+	alone, err := b.builder.Start(ctx, b.name)
 	if err != nil {
 		return 0, err
 	}

@@ -120,8 +120,8 @@ func publishKeys(ctx context.Context, addr, queue string, keys map[int]string) e
 			err = refused
 			continue
 		}
-		said, _ := t.Properties().User.Get("partition")
-		if n, err := strconv.Atoi(string(said)); err == nil {
+		partition, _ := t.Properties().User.Get("partition")
+		if n, err := strconv.Atoi(string(partition)); err == nil {
 			delete(keys, n)
 		}
 	}

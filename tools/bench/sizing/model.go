@@ -83,8 +83,8 @@ func machine(binary string) string {
 		}
 	}
 	// The binary has just run, so an error is unlikely.
-	said, _ := exec.Command(binary, "version").Output()
-	version, _, _ := strings.Cut(string(said), "\n")
+	output, _ := exec.Command(binary, "version").Output()
+	version, _, _ := strings.Cut(string(output), "\n")
 	return fmt.Sprintf("%d cores of %s, `%s`", runtime.NumCPU(), name, version)
 }
 

@@ -30,10 +30,10 @@ type testCluster struct {
 // subscribe creates the subscriptions whose numbers are in the range [first, end) on a node. Their
 // topics receive no messages.
 func (tc *testCluster) subscribe(ctx context.Context, node, first, end int) error {
-	const packet, most = 500, 50_000 // filters per SUBSCRIBE packet, and per client
+	const packet, limit = 500, 50_000 // filters per SUBSCRIBE packet, and per client
 	var c *client.Client
 	for from := first; from < end; from += packet {
-		if (from-first)%most == 0 {
+		if (from-first)%limit == 0 {
 			var err error
 			if c, err = tc.Dial(ctx, node, client.Options{CleanStart: true}); err != nil {
 				return err

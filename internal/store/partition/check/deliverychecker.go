@@ -127,8 +127,8 @@ func (d *DeliveryChecker) Delivered(group string, id uint64, at MessagePosition,
 	if count > 0 && count != r.count {
 		d.mu.add("group %s received message %d %d times from this leader, but the reported delivery count is %d", group, id, r.count, count)
 	}
-	if most := d.rules.MaxDeliveries; most > 0 && r.count > most {
-		d.mu.add("group %s received message %d %d times, but only %d deliveries are allowed", group, id, r.count, most)
+	if limit := d.rules.MaxDeliveries; limit > 0 && r.count > limit {
+		d.mu.add("group %s received message %d %d times, but only %d deliveries are allowed", group, id, r.count, limit)
 	}
 	if d.rules.KeyOrdered && key != "" {
 		d.checkKeyOrder(group, a, id, at, key, r, fresh)
