@@ -23,7 +23,7 @@ func TestIdleClientBytes(t *testing.T) {
 	for _, c := range []struct {
 		name  string
 		topic bool
-		limit uint64
+		limit int
 	}{{"idle", false, 324}, {"subscribed", true, 495}} {
 		t.Run(c.name, func(t *testing.T) {
 			r := newRig(t, nil)
@@ -65,7 +65,7 @@ func TestIdleClientBytes(t *testing.T) {
 				conn.Close()
 			}
 			ours = int(total) - clients*dialed
-			per := uint64(ours) / clients
+			per := ours / clients // negative if an earlier test has just freed much memory
 			t.Logf("%d bytes of heap per %s client", per, c.name)
 			if per > c.limit {
 				t.Errorf("%d bytes of heap per %s client, at most %d wanted", per, c.name, c.limit)

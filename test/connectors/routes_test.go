@@ -151,12 +151,9 @@ func TestInboundBacklogWithoutRouteIsDeadLettered(t *testing.T) {
 	// The connector acknowledges these after it has sent UNSUBSCRIBE, but nothing shows when the
 	// remote broker has processed that.
 	const noMatchingSubscribers = 0x10
-	for range 10_000 {
-		if there.Publish(wire.Publish{Topic: "v1/a", Payload: "later", QoS: 1}).Code == noMatchingSubscribers {
-			return
-		}
-	}
-	t.Error("the connector is still subscribed to v1/#")
+	waitUntil(t, "the connector has unsubscribed from v1/#", func() bool {
+		return there.Publish(wire.Publish{Topic: "v1/a", Payload: "later", QoS: 1}).Code == noMatchingSubscribers
+	})
 }
 
 // A message that is too large for a capturing queue is dead-lettered, and does not block the

@@ -84,7 +84,7 @@ func Root() (string, error) {
 		return "", err
 	}
 	root := filepath.Dir(strings.TrimSpace(string(out)))
-	if _, err := os.Stat(filepath.Join(root, "tools", "floor")); err != nil {
+	if _, err := os.Stat(filepath.Join(root, "tools", "bench")); err != nil {
 		return "", errors.New("this command must be run inside the Millrace repository")
 	}
 	return root, nil
