@@ -277,6 +277,7 @@ func (b *inboundBridge) handleRemotePacket(ctx context.Context, head mqtt.Header
 	case mqtt.SUBACK:
 		return b.handleSuback(head, body)
 	case mqtt.UNSUBACK: // if unsubscribing failed, later messages for that filter are dead-lettered
+		b.subscriptions.unsubacksDue.Add(-1)
 		return nil
 	}
 	if s := b.outboundSink(); s != nil {

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/queues"
@@ -41,6 +42,8 @@ type subscriptions struct {
 	// requested one at a time to find the refused one.
 	unanswered  int
 	unsubscribe bool // the remote session may have filters that were removed from the settings
+	// unsubacksDue counts the UNSUBSCRIBE packets that the remote broker may not have processed.
+	unsubacksDue atomic.Int64
 
 	// The remaining fields describe the current connection.
 	began     time.Time
@@ -88,7 +91,8 @@ func (b *inboundBridge) beginSubscriptions(awaitLocalAccept bool) {
 	// subscriptions.
 	tenure := b.p.Tenure()
 	known := remote.resumed && tenure == b.tenure
-	s.unsubscribe, b.tenure = remote.resumed && (s.unsubscribe || !known), tenure
+	unconfirmed := s.unsubacksDue.Swap(0) > 0
+	s.unsubscribe, b.tenure = remote.resumed && (s.unsubscribe || unconfirmed || !known), tenure
 	// Decide whether to refresh, that is, to fetch the remote retained messages again. The bridge
 	// may have missed changes to them while it was offline, because a session does not queue
 	// messages that were published at QoS 0. With exactly_once, a refresh requires Subscription
@@ -155,7 +159,7 @@ func (b *inboundBridge) maintainSubscriptions() error {
 	}
 	if complete && s.unsubscribe { // after subscribing, so that an overlapping filter has no gap
 		s.unsubscribe = false
-		b.c.unsubscribeRemoved(b.remote, b.c.firstControlID(b.p)+1)
+		s.unsubacksDue.Add(b.c.unsubscribeRemoved(b.remote, b.c.firstControlID(b.p)+1))
 	}
 	switch confirmed := b.c.received.Load() > s.received || time.Since(s.began) > b.c.o.Timeout; {
 	case refusal != nil && refusal.Error() != b.currentState().Error:
@@ -253,14 +257,17 @@ func (c *connector) firstControlID(p *queues.Partition) uint64 {
 }
 
 // unsubscribeRemoved unsubscribes from the inbound filters that were removed from the settings. The
-// packet identifiers are derived from consecutive offsets, starting at firstOffset.
-func (c *connector) unsubscribeRemoved(conn *brokerConnection, firstOffset uint64) {
+// packet identifiers are derived from consecutive offsets, starting at firstOffset. It returns the
+// number of packets.
+func (c *connector) unsubscribeRemoved(conn *brokerConnection, firstOffset uint64) (packets int64) {
 	for i, route := range c.removed {
 		if route.Inbound {
 			conn.bufferControl(&mqtt.Unsubscribe{PacketID: packetID(firstOffset + uint64(i)), Filters: [][]byte{[]byte(route.Filter)}})
+			packets++
 		}
 	}
 	conn.requestFlush()
+	return packets
 }
 
 var hashSeed = maphash.MakeSeed()

@@ -220,6 +220,12 @@ func (e *endpoint) injectHTTPFaults(t *testing.T, far string) {
 
 // injectStreamFaults closes the connection at a failing write.
 func (e *endpoint) injectStreamFaults(t *testing.T, address string) {
+	e.relayUnless(t, address, e.fails)
+}
+
+// relayUnless leads the link to address, and closes a connection at a write for which fails is
+// true.
+func (e *endpoint) relayUnless(t *testing.T, address string, fails func(written []byte) bool) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -234,7 +240,7 @@ func (e *endpoint) injectStreamFaults(t *testing.T, address string) {
 		defer far.Close()
 		go func() { _, _ = io.Copy(near, far) }() // exits when either side closes
 		buf := make([]byte, 64<<10)
-		for n, err := near.Read(buf); err == nil && !e.fails(buf[:n]); n, err = near.Read(buf) {
+		for n, err := near.Read(buf); err == nil && !fails(buf[:n]); n, err = near.Read(buf) {
 			_, _ = far.Write(buf[:n])
 		}
 	}

@@ -1,10 +1,12 @@
 package connectors
 
 import (
+	"bytes"
 	"context"
 	"log/slog"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/millrace-mq/millrace"
@@ -193,4 +195,19 @@ func TestOversizedMessageDoesNotBlockABridge(t *testing.T) {
 			}
 		})
 	}
+}
+
+// An UNSUBSCRIBE that is lost with its connection is sent again.
+func TestLostUnsubscribeIsRepeated(t *testing.T) {
+	far := target.Start(t, target.Backends()[0]).TCP
+	there, e := joined(t, far, "there"), &endpoint{link: newShapedLink(t, far)}
+	const noMatchingSubscribers = 0x10
+	isSubscribed := func() bool { return there.Publish(wire.Publish{Topic: "v1/a", QoS: 1}).Code != noMatchingSubscribers }
+	n := startEditableNode(t, []string{"connectors.far.url=" + process.URL(e.link.address())}, "connectors.far.in=v1/#")
+	waitUntil(t, "the connector has subscribed", isSubscribed)
+	n.stop()
+	var isLost atomic.Bool
+	e.relayUnless(t, far, func(written []byte) bool { return bytes.Contains(written, []byte("v1/#")) && !isLost.Swap(true) })
+	n.restart("connectors.far.in=v2/#")
+	waitUntil(t, "the connector has unsubscribed", func() bool { return !isSubscribed() })
 }

@@ -258,7 +258,7 @@ func debianVersion(name string) func(*Builder) string {
 func moduleVersion(path string) func(*Builder) string {
 	return func(h *Builder) string {
 		for _, dir := range []string{"nats", "mochi"} {
-			b, err := os.ReadFile(filepath.Join(h.root, "tools", "brokers", dir, "go.mod"))
+			b, err := os.ReadFile(filepath.Join(h.root, "tools", "bench", "brokers", dir, "go.mod"))
 			if err != nil {
 				continue
 			}
