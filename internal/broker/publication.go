@@ -74,7 +74,7 @@ type publicationState struct {
 	forwarded bool               // the message was forwarded to other nodes
 }
 
-// senderKind says who would send a message again after a failure.
+// senderKind says which party resends a message after a failure.
 type senderKind uint8
 
 const (
@@ -82,8 +82,8 @@ const (
 	senderBroker senderKind = iota
 	senderClient            // the publisher receives the outcome and can resend the message
 	senderPeer              // the peer retries a failed shared subscription delivery
-	// senderGone: nobody would. That is the case for a will, an event, and a shared subscription
-	// message that is reassigned because its member has left the group.
+	// senderGone: the message is not resent. That is the case for a will, an event, and a shared
+	// subscription message that is reassigned because its member has left the group.
 	senderGone
 )
 

@@ -124,9 +124,9 @@ func (t AckTarget) WithDestinations(n int) AckTarget {
 // message, or a message recovered from a stored outbox.
 func (t AckTarget) HasNoPublisher() bool { return t.relay != nil && t.relay.s == nil }
 
-// IsNobody reports whether the target belongs to an event or to a will that bypasses the outbox.
-// Nobody would resend such a message after a failure.
-func (t AckTarget) IsNobody() bool { return t.client == nil && t.relay == nil }
+// HasNoSender reports whether the target belongs to an event or to a will that bypasses the outbox.
+// Such a message is not resent after a failure.
+func (t AckTarget) HasNoSender() bool { return t.client == nil && t.relay == nil }
 
 // multiStoreAck combines the results for a PUBLISH that is stored in several destinations. Only the
 // publisher's event loop may use it.

@@ -40,9 +40,10 @@ const (
 	// message be overtaken. An endpoint that is down but slow to fail can also close a young
 	// connection just after a message was sent.
 	provenAge = time.Second
-	// vouchCredit is the number of dead letters at repeatStrikes that one successful control
-	// allows. The first control allows none, because a single success can be a fluke of an outage.
-	vouchCredit = 32
+	// deadLettersPerControl is the number of dead letters at repeatStrikes that one successful
+	// control allows. The first control allows none, because a single success can be a fluke of an
+	// outage.
+	deadLettersPerControl = 32
 	// ceilingCredit is the number of accepted messages that raise diagnosis.ceiling by one.
 	ceilingCredit = 16
 )
@@ -108,11 +109,11 @@ type diagnosis struct {
 type endpointRecord struct {
 	acceptsEmpty bool // an empty write has succeeded
 	// convicted holds the error of the last dead letter for each key, until a message with that key
-	// is accepted. It applies only to messages below the offset vouchedBelow, which were already
+	// is accepted. It applies only to messages below the offset controlledBelow, which were already
 	// queued when the endpoint last accepted a message.
-	convicted    map[uint64]string
-	vouchedBelow uint64
-	vouches      int // see vouchCredit
+	convicted        map[uint64]string
+	controlledBelow  uint64
+	deadLetterBudget int // see deadLettersPerControl
 }
 
 // inFlightLimit returns the maximum number of unacknowledged messages: the sink's window, or fewer
@@ -150,9 +151,9 @@ func (ps *partitionSender) endTrial(m *outgoingMessage) {
 func (ps *partitionSender) recordAccepted(m *outgoingMessage) {
 	d, e := &ps.diagnosis, &ps.endpoint
 	ps.acceptedTotal++
-	e.vouchedBelow = max(e.vouchedBelow, ps.slot(ps.next-1).offset+1, m.offset)
+	e.controlledBelow = max(e.controlledBelow, ps.slot(ps.next-1).offset+1, m.offset)
 	if delete(e.convicted, m.key); d.isolating {
-		e.vouches = min(e.vouches+vouchCredit, maxSentAhead)
+		e.deadLetterBudget = min(e.deadLetterBudget+deadLettersPerControl, maxSentAhead)
 	}
 	d.failures, d.quiet, d.pause, d.controls, d.works, d.overtakes, d.nextRound = 0, 0, 0, 0, true, nil, time.Time{}
 	if d.limit > 0 {
@@ -475,7 +476,7 @@ func (ps *partitionSender) blame(m *outgoingMessage, why error, maxStrikes int) 
 		cause = why.Error()
 	}
 	wasSuspect := m.suspect && d.works
-	if d.works && e.convicted[m.key] == cause && m.offset < e.vouchedBelow && e.vouches > vouchCredit {
+	if d.works && e.convicted[m.key] == cause && m.offset < e.controlledBelow && e.deadLetterBudget > deadLettersPerControl {
 		m.suspect, maxStrikes = true, repeatStrikes
 	}
 	if wasSuspect {
@@ -483,14 +484,14 @@ func (ps *partitionSender) blame(m *outgoingMessage, why error, maxStrikes int) 
 	} else if !m.suspect || !d.works {
 		d.controls, d.works = d.controls+1, false
 		if e.convicted[m.key] != cause {
-			e.vouches = 0
+			e.deadLetterBudget = 0
 		}
 	}
 	if m.strikes >= maxStrikes {
 		if len(e.convicted) >= maxWindow || e.convicted == nil {
 			e.convicted = map[uint64]string{}
 		}
-		e.convicted[m.key], e.vouches, d.ceiling = cause, max(0, e.vouches-1), 0
+		e.convicted[m.key], e.deadLetterBudget, d.ceiling = cause, max(0, e.deadLetterBudget-1), 0
 		return fmt.Errorf("the endpoint fails every time this message is sent, but accepts others: %w", why)
 	}
 	m.parked, m.accepted, m.retryAt = true, ps.acceptedTotal, time.Time{}

@@ -74,7 +74,7 @@ func (w *worker) store(q *queues.Queue, m *partition.Message, to broker.AckTarge
 		t.reserved.Messages, t.reserved.Bytes = t.reserved.Messages+1, t.reserved.Bytes+int64(n)
 	}
 	// For a will or an event, a duplicate is better than a loss.
-	if !t.ordered && (q.Deduplicates(m, minRepeatWindow) || to.IsNobody()) {
+	if !t.ordered && (q.Deduplicates(m, minRepeatWindow) || to.HasNoSender()) {
 		t.repeatable = append(t.repeatable, len(t.publishers))
 	}
 	t.publishers = append(t.publishers, to)
