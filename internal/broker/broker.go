@@ -26,6 +26,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker/insight"
+	"github.com/millrace-mq/millrace/internal/broker/proxy"
 
 	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
@@ -150,11 +151,9 @@ type Broker struct {
 	// bridgedRetained is used to detect retained messages that return through a two-way bridge.
 	bridgedRetained bridgedRetainedTable
 
-	connections atomic.Int64 // open connections, including ones without an accepted CONNECT
-	connected   atomic.Int64
-	proxied     atomic.Int64 // connections proxied to the node that owns their session
-	// shardOwners holds, for each session shard, the node most recently announced as its new owner.
-	shardOwners    [sessionstore.Shards]atomic.Uint64
+	connections    atomic.Int64 // open connections, including ones without an accepted CONNECT
+	connected      atomic.Int64
+	forwarder      *proxy.Forwarder
 	closing        atomic.Bool
 	wills          heldWills
 	memoryPressure atomic.Bool   // true while memory use is above the threshold
@@ -194,6 +193,7 @@ func New(o Options, poller *netpoll.Poller) *Broker {
 		o: o, poller: poller, loops: poller.Loops(), clients: newClientRegistry(), router: topic.NewRouter[subscription](),
 		retained: retained.New(o.Retained), refusals: insight.NewRefusals(o.RefusalDelay), clock: poller.Clock(), seed: maphash.MakeSeed(), stop: make(chan struct{}),
 	}
+	b.forwarder = proxy.NewForwarder(b.loops, proxyHost{b})
 	b.drops = drop.NewReporter((*dropObserver)(b))
 	b.authorCheck, _ = o.Access.(RetainedAuthorCheck)
 	b.rechecker, _ = o.Access.(RightsRechecker)
@@ -272,9 +272,7 @@ func (b *Broker) Stop(ctx context.Context) error {
 	b.wills.publishing.Unlock()
 	b.history.end()
 	b.clients.each(b.postShutdownDisconnect)
-	for _, l := range b.loops {
-		l.Do(b.announceStop)
-	}
+	b.forwarder.AnnounceStop(b.o.ServerReference)
 	tick := time.NewTicker(5 * time.Millisecond)
 	defer tick.Stop()
 	var err error
@@ -283,7 +281,7 @@ func (b *Broker) Stop(ctx context.Context) error {
 	// session may be on this node, and no other node may take over that session until this node has
 	// exited.
 	handover := time.Now().Add(drainTimeout)
-	for (b.connected.Load()+b.proxied.Load() > 0 || b.peers != nil && b.peers.IsReassigning() && time.Now().Before(handover)) && err == nil {
+	for (b.connected.Load()+b.forwarder.Proxied() > 0 || b.peers != nil && b.peers.IsReassigning() && time.Now().Before(handover)) && err == nil {
 		select {
 		case <-tick.C:
 		case <-ctx.Done():

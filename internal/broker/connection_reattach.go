@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker/proxy"
-
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
@@ -55,16 +54,8 @@ func newTracker(c *Connection, pending *pendingConnect, identity *ClientIdentity
 	return k
 }
 
-// isLeaving reports whether the client has sent DISCONNECT. k may be nil.
-func (k *connectionTracker) isLeaving() bool { return k != nil && k.IsLeaving() }
-
 func (w *Worker) trackerOptions() proxy.InputOptions {
 	return proxy.InputOptions{Scratch: &w.trackedPublish, MaxTopicAlias: int(w.b.limits.Load().Session.TopicAliasMaximum), SavesMemory: w.b.memoryPressure.Load()}
-}
-
-// sendBytes sends a copy of b.
-func sendBytes(t *netpoll.Turn, to *netpoll.Conn, b []byte) {
-	to.Send(t, t.End(append(t.Begin(len(b)), b...)))
 }
 
 // canTrack reports whether a connection to this node qualifies for reattachment.
@@ -88,7 +79,7 @@ func (b *Broker) newToken(pending *pendingConnect) uint64 {
 func (d *durableSession) expectReattach(now int64) {
 	until := int64(0)
 	if d.token != 0 {
-		until = now + forwardTimeout.Milliseconds()
+		until = now + proxy.Timeout.Milliseconds()
 	}
 	d.c.sess.ExpectReattach(until)
 }
@@ -156,7 +147,7 @@ func (c *Connection) reportBuffering(t *netpoll.Turn, kind byte) {
 	if c.tracking == trackedHere {
 		c.rare.tracker.ObserveBuffering(t.Awake(), kind)
 	} else {
-		sendBytes(t, c.conn, []byte{kind})
+		proxy.Send(t, c.conn, []byte{kind})
 	}
 }
 
@@ -233,7 +224,7 @@ func (c *Connection) pauseForMove(t *netpoll.Turn) {
 		c.markInputPaused()
 	case c.tracking == trackedByProxy:
 		c.ensureRare().pauseRequested = true
-		sendBytes(t, c.conn, []byte{proxy.FramePause})
+		proxy.Send(t, c.conn, []byte{proxy.FramePause})
 	}
 }
 
@@ -274,7 +265,7 @@ func (c *Connection) leaveSession(t *netpoll.Turn) {
 		return
 	}
 	if c.tracking == trackedByProxy {
-		sendBytes(t, c.conn, []byte{proxy.FrameMoved})
+		proxy.Send(t, c.conn, []byte{proxy.FrameMoved})
 	}
 	c.conn.Close(t)
 }
@@ -295,7 +286,7 @@ func (w *Worker) reattach(socket *netpoll.Conn, k *connectionTracker, err error)
 		c.refuseReattach(w, k.clientID, err)
 		return
 	}
-	socket.SetAlarm(forwardTimeout + connectGracePeriod)
+	socket.SetAlarm(proxy.Timeout + connectGracePeriod)
 	if w.reattaching == nil {
 		w.reattaching = map[*Connection]struct{}{}
 	}
@@ -383,7 +374,7 @@ func applyReattach(r *proxy.ReattachRequest, c *Client, now int64, p *mqtt.Conne
 func (c *Connection) refuseReattach(w *Worker, clientID string, err error) {
 	c.Log(slog.LevelInfo, "connection closed: cannot reattach it to its session", "client", clientID, "detail", err.Error())
 	if c.conn.Multiplexed() {
-		sendBytes(w.turn, c.conn, []byte{proxy.FrameRefused})
+		proxy.Send(w.turn, c.conn, []byte{proxy.FrameRefused})
 	}
 	c.state = connClosing
 	c.conn.Close(w.turn)

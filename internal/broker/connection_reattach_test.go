@@ -56,7 +56,7 @@ func (c *proxiedClient) moveSession(meanwhile func()) {
 // The next owner receives the whole packet, and its delivery is streamed to the client.
 func TestReattachInTheMiddleOfALargePacket(t *testing.T) {
 	c := newProxiedClient(t)
-	p := mqtt.Publish{Topic: []byte("a"), Payload: bytes.Repeat([]byte{proxy.FrameMoved}, 3*streamFrom)}
+	p := mqtt.Publish{Topic: []byte("a"), Payload: bytes.Repeat([]byte{proxy.FrameMoved}, 3*proxy.StreamFrom)}
 	packet := p.Append(nil, mqtt.V5)
 	c.write(packet[:1000])
 	c.owner.until("the owner has a part", func() bool { return c.owner.link("camera").conn.InputBufferSize() > 0 })
@@ -138,7 +138,7 @@ func TestDisconnectOfClosedSocketReachesNextOwner(t *testing.T) {
 	time.Sleep(100 * time.Millisecond) // a shorter wait can only hide a failure
 	c.moveSession(func() {})
 	c.edge.until("the connection is reattached", func() bool { return c.edge.Count(Reattached) == 1 })
-	c.edge.until("the socket is closed", func() bool { return c.edge.proxied.Load() == 0 })
+	c.edge.until("the socket is closed", func() bool { return c.edge.forwarder.Proxied() == 0 })
 }
 
 // localOwners is a SessionOwners for which this node owns every shard.

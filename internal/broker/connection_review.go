@@ -85,13 +85,7 @@ func (b *Broker) RecheckRights() { b.recheck(b.clients.each, func(string) bool {
 func (b *Broker) recheck(each func(func(*Client)), includes func(clientID string) bool) {
 	b.recheckCount.Add(1)
 	for _, loop := range b.loops {
-		loop.DoBulk(func(t *netpoll.Turn) {
-			b.worker(t).eachProxied(func(p *proxiedConnection) {
-				if includes(p.clientID) {
-					loop.PostBulk((*proxiedReview)(p))
-				}
-			})
-		})
+		loop.DoBulk(func(t *netpoll.Turn) { b.forwarder.Review(t, includes) })
 	}
 	each(func(c *Client) {
 		if conn := c.connection(); conn != nil {
@@ -254,6 +248,6 @@ func (b *Broker) ApplyAccessVersion(version uint64, apply func() error) error {
 // reportAccessVersion tells the proxying node which access version has denied an operation.
 func (c *Connection) reportAccessVersion(w *Worker) {
 	if c.tracking == trackedByProxy {
-		sendBytes(w.turn, c.conn, binary.LittleEndian.AppendUint64([]byte{proxy.FrameAccessVersion}, c.b.accessVersions.seen.Load()))
+		proxy.Send(w.turn, c.conn, binary.LittleEndian.AppendUint64([]byte{proxy.FrameAccessVersion}, c.b.accessVersions.seen.Load()))
 	}
 }

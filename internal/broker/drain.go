@@ -5,6 +5,7 @@ import (
 	"math"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/broker/proxy"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 )
 
@@ -72,11 +73,15 @@ func (b *Broker) listProxiedClients(ctx context.Context, o DrainOptions) (list [
 		found := make(chan []func(), 1)
 		l.Do(func(t *netpoll.Turn) {
 			var part []func()
-			b.worker(t).eachForwardedSocket(func(socket *netpoll.Conn, listener string) {
+			visit := func(socket *netpoll.Conn, listener string) {
 				if o.Includes(listener) {
 					part = append(part, b.prepareDisconnect(socket))
 				}
-			})
+			}
+			for c := range b.worker(t).reattaching {
+				visit(c.conn, c.listener)
+			}
+			b.forwarder.EachSocket(t, visit)
 			found <- part
 		})
 		select {
@@ -97,11 +102,20 @@ func (b *Broker) prepareDisconnect(socket *netpoll.Conn) func() {
 			switch h := socket.Handler().(type) {
 			case *Connection:
 				h.leaveWithNode(b.worker(t), b.o.ServerReference)
-			case *proxyDownstream:
-				h.requestDisconnect(t)
+			default:
+				proxy.Drain(t, socket, b.o.ServerReference)
 			}
 		})
 	}
+}
+
+// leaveWithNode disconnects a client because the node that has the client's socket is stopping or
+// being drained.
+func (c *Connection) leaveWithNode(w *Worker, server string) {
+	if c.state == connWaiting {
+		c.closeForRetry(w)
+	}
+	c.disconnectForShutdown(w, server)
 }
 
 // AwaitHeldWills blocks until the wills that are held in memory have been published or their

@@ -60,6 +60,7 @@ func (b *Broker) serves(c *Client) bool {
 // once, before Start.
 func (b *Broker) UseShards(ctx context.Context, sessionShards, retainedShards *sessionstore.ShardSet, owners SessionOwners) error {
 	b.sessions, b.retainedState, b.owners = sessionShards, retainedShards, owners
+	b.forwarder.Owners = owners
 	retainedShards.RetryRetained(b.currentRetained, b.stop)
 	b.SetServing(allShards, false)
 	r := b.newRestorer()

@@ -4,33 +4,24 @@ import (
 	"cmp"
 	"errors"
 	"log/slog"
+	"math/rand/v2"
 	"net"
-	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker/proxy"
-
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
+	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// Session proxying.
-//
-// A client may connect to any node of a cluster. If another node owns its session, the receiving
-// node authenticates the client and then proxies the client's bytes to and from the owner. All
-// proxied clients of an event loop share one multiplexed connection (mux) per owner. The owner
-// serves proxied clients like local clients.
+// This file connects the broker to package proxy, at both ends of a proxied connection.
 
 // SessionOwners locates and connects to the node that serves a durable session. Callbacks are
 // invoked at most once, from any goroutine, and must not block.
 type SessionOwners interface {
-	// Owner calls the callback with the number of the node that owns the shard, as soon as there is
-	// an owner. The number 0 means that this node serves the shard.
-	Owner(shard int, done func(node uint64))
+	proxy.Owners
 	// Serves passes true to the callback once this node serves the shard, or false once the shard
 	// is assigned to another node.
 	Serves(shard int, done func(here bool))
-	// Connect opens a connection to another node, which handles it with Broker.ServeMux.
-	Connect(node uint64) (net.Conn, error)
 	// Term returns the Raft term in which this node leads a shard that it is opening.
 	Term(shard int) uint64
 }
@@ -44,40 +35,12 @@ type IdentityCodec interface {
 	Decode(peer []byte) (*ClientIdentity, error)
 }
 
-const (
-	// forwardTimeout is how long a CONNECT waits for the owner of its session. After that, the
-	// connection is closed. No CONNACK is sent, because many clients never reconnect after a
-	// CONNACK that refuses them.
-	forwardTimeout = 5 * time.Second
-	// probeTimeout is how long a CONNECT waits to learn whether the shard's owner has a stored
-	// session to discard. It applies to a CONNECT with Clean Start and no session expiry.
-	probeTimeout = time.Second
-	// forwardPause is the delay before retrying after an owner did not accept a client.
-	forwardPause = 50 * time.Millisecond
-)
-
 // errPeerCodec indicates that the configured Access does not implement IdentityCodec, so clients
 // cannot be proxied.
 var errPeerCodec = errors.New("the authentication provider does not support passing client identities between nodes")
 
 // errLongConnect can occur only if limits.max_connect_size is set far above its default.
 var errLongConnect = errors.New("cannot forward a CONNECT of 16 MiB or more to another node; use a smaller will message")
-
-// forwardedConnect is a CONNECT that is being forwarded to the owner of its session.
-type forwardedConnect struct {
-	connection *Connection
-	connect    *pendingConnect
-	shard      int
-	// probe is set for a CONNECT with no session expiry. This node can serve such a client itself,
-	// unless the owner has a stored session to resume or discard. It therefore first asks the owner
-	// (see muxProbeSession), and forwards the CONNECT only if there is such a session.
-	probe   bool
-	stored  bool               // a probe has found a stored session
-	timeout *time.Timer        // calls giveUp
-	node    uint64             // the owner to try next; 0 for this node
-	owner   *netpoll.Conn      // stream to the owner; non-nil until the owner accepts the client
-	tracker *connectionTracker // nil if the connection cannot be reattached
-}
 
 // forwardToOwner reports whether the session for a CONNECT must be handled by another node. If so,
 // it starts forwarding the CONNECT, or closes the connection if the CONNECT has already been
@@ -99,17 +62,16 @@ func (c *Connection) forwardToOwner(w *Worker, pending *pendingConnect) bool {
 	}
 	own := c.suspend(pending)
 	own.accessVersion = cmp.Or(own.accessVersion, b.accessVersions.applied.Load())
-	c.conn.SetAlarm(forwardTimeout + connectGracePeriod)
-	j := &forwardedConnect{connection: c, connect: own, shard: shard, probe: probe, tracker: c.rare.tracker}
-	if j.tracker == nil && b.canTrack(own) {
-		j.tracker = newTracker(c, own, c.rare.peer)
+	c.conn.SetAlarm(proxy.Timeout + connectGracePeriod)
+	f := &forwardedConnect{connection: c, connect: own, tracker: c.rare.tracker}
+	if f.tracker == nil && b.canTrack(own) {
+		f.tracker = newTracker(c, own, c.rare.peer)
 	}
-	timeout := forwardTimeout
-	if probe && p.CleanStart {
-		timeout = probeTimeout
+	request := proxy.Request{Connect: f, Socket: c.conn, ClientID: own.id(), CleanStart: p.CleanStart, Reattaches: own.reattach != nil, Probe: probe}
+	if f.tracker != nil {
+		request.Tracker = &f.tracker.Tracker
 	}
-	j.timeout = time.AfterFunc(timeout, func() { c.do(j.giveUp) })
-	j.findOwner()
+	b.forwarder.Forward(request)
 	return true
 }
 
@@ -117,66 +79,6 @@ func (c *Connection) forwardToOwner(w *Worker, pending *pendingConnect) bool {
 // Either the shard is about to move, or this node lacks a change of users or ACL rules.
 func (b *Broker) mustWait(shard int, pending *pendingConnect) bool {
 	return b.isLeaving(shard) || b.accessVersions.lacks(pending.accessVersion)
-}
-
-// isPending reports whether the client is still connected and waiting for this CONNECT to be
-// forwarded.
-func (f *forwardedConnect) isPending() bool {
-	return f.connection.isWaitingFor(f.connect) && !f.connect.local
-}
-
-// findOwner looks up the shard's owner and resumes forwarding on the client's event loop once the
-// owner is known.
-func (f *forwardedConnect) findOwner() {
-	f.connection.b.owners.Owner(f.shard, func(node uint64) {
-		f.node = node
-		f.connection.Post(f)
-	})
-}
-
-// retry schedules another attempt after the owner did not accept the client.
-func (f *forwardedConnect) retry() { time.AfterFunc(forwardPause, f.findOwner) }
-
-// RunTask forwards the CONNECT to the owner that was found, or serves it locally if this node is
-// the owner.
-func (f *forwardedConnect) RunTask(t *netpoll.Turn) {
-	switch w := f.connection.b.worker(t); {
-	case !f.isPending():
-		f.timeout.Stop()
-	case f.node == 0 && w.b.mustWait(f.shard, f.connect):
-		f.retry()
-	case f.node == 0:
-		f.serveHere(w)
-	default:
-		w.muxTo(f.node).forward(w, f)
-	}
-}
-
-// serveHere stops forwarding and resumes the CONNECT on this node.
-func (f *forwardedConnect) serveHere(w *Worker) {
-	f.timeout.Stop()
-	f.connection.resumeWith(w, f.connect)
-}
-
-// giveUp handles the timeout of a forwarded CONNECT. If the CONNECT has Clean Start and was only
-// waiting to learn whether the owner has a stored session, the client is served locally. Otherwise
-// the client's connection is closed.
-func (f *forwardedConnect) giveUp(t *netpoll.Turn) {
-	if f.owner != nil {
-		f.owner.Abort() // the owner may never respond
-	}
-	if !f.isPending() {
-		return
-	}
-	w := f.connection.b.worker(t)
-	if f.probe && !f.stored && f.connect.packet.CleanStart {
-		f.connect.local = true
-		f.serveHere(w)
-		return
-	}
-	f.connection.Log(slog.LevelInfo, "connection closed: no node is currently serving the client's session", "client", f.connect.id())
-	w.Count(ConnectsRefused, 1)
-	f.connection.closeForRetry(w)
 }
 
 // closeForRetry closes a connection whose session this node does not own. It sends no CONNACK, so
@@ -225,12 +127,19 @@ func (b *Broker) decodeIdentity(data []byte) (*ClientIdentity, error) {
 	return nil, errPeerCodec
 }
 
+// forwardedConnect implements proxy.Connect.
+type forwardedConnect struct {
+	connection *Connection
+	connect    *pendingConnect
+	tracker    *connectionTracker // nil if the connection cannot be reattached
+}
+
 // encodeHeader encodes the client's identity and CONNECT for the node that owns its session.
-func (f *forwardedConnect) encodeHeader() (hello []byte, err error) {
+func (f *forwardedConnect) encodeHeader(discards bool) (hello []byte, err error) {
 	c := f.connect
 	v := proxy.Header{
 		Assigned: c.assigned, Step: c.step, HasWill: c.packet.HasWill, Tracks: f.tracker != nil, Reattach: c.reattach, Connect: c.body,
-		Discards: f.probe, AccessVersion: c.accessVersion, Refusal: asRefusal(c.refusal),
+		Discards: discards, AccessVersion: c.accessVersion, Refusal: asRefusal(c.refusal),
 	}
 	if v.Peer, err = f.connection.b.encodeIdentity(f.connection.ensureRare().peer); err != nil {
 		return nil, err
@@ -241,24 +150,173 @@ func (f *forwardedConnect) encodeHeader() (hello []byte, err error) {
 	return hello, nil
 }
 
-// send opens a stream to the owner on mux and sends the CONNECT over it.
-func (f *forwardedConnect) send(w *Worker, mux *netpoll.Mux) {
-	if f.connection.reviewPending(w, f.connect) != nil && f.connect.reattach == nil {
-		f.serveHere(w) // refuses the client
-		return
+func (f *forwardedConnect) Prepare(t *netpoll.Turn, discards bool) ([]byte, proxy.ProxiedClient) {
+	c, w := f.connection, f.connection.b.worker(t)
+	if c.reviewPending(w, f.connect) != nil && f.connect.reattach == nil {
+		c.resumeWith(w, f.connect) // refuses the client
+		return nil, nil
 	}
-	hello, err := f.encodeHeader()
+	header, err := f.encodeHeader(discards)
 	if err != nil {
-		f.connection.Log(slog.LevelError, "failed to forward the client to the node that owns its session", "client", f.connect.id(), "error", err)
-		f.connection.closeForRetry(w)
+		c.Log(slog.LevelError, "failed to forward the client to the node that owns its session", "client", f.connect.id(), "error", err)
+		c.closeForRetry(w)
+		return nil, nil
+	}
+	client := &forwardedClient{ListenerInfo: c.ListenerInfo, id: f.connect.id(), tracker: f.tracker}
+	if identity := c.rare.peer; identity != nil && needsIdentity(identity) {
+		client.identity = identity
+	}
+	return header, client
+}
+
+func (f *forwardedConnect) IsPending() bool {
+	return f.connection.isWaitingFor(f.connect) && !f.connect.local
+}
+
+func (f *forwardedConnect) MustWait(shard int) bool { return f.connection.b.mustWait(shard, f.connect) }
+func (f *forwardedConnect) Release()                { f.connection.rare.connect = nil }
+
+func (f *forwardedConnect) ServeHere(t *netpoll.Turn, local bool) {
+	f.connect.local = local
+	f.connection.resumeWith(f.connection.b.worker(t), f.connect)
+}
+
+func (f *forwardedConnect) Accepted(t *netpoll.Turn) (stale bool) {
+	b := f.connection.b
+	if f.connect.reattach != nil {
+		b.worker(t).finishReattach(f.connection)
+	}
+	return f.connect.reviewCount != b.recheckCount.Load()
+}
+
+func (f *forwardedConnect) TimedOut(t *netpoll.Turn) {
+	w := f.connection.b.worker(t)
+	f.connection.Log(slog.LevelInfo, "connection closed: no node is currently serving the client's session", "client", f.connect.id())
+	w.Count(ConnectsRefused, 1)
+	f.connection.closeForRetry(w)
+}
+
+// forwardedClient implements proxy.ProxiedClient. It replaces the Connection of a proxied socket.
+type forwardedClient struct {
+	*ListenerInfo
+	id       string
+	identity *ClientIdentity    // nil if it can be rebuilt; see needsIdentity
+	tracker  *connectionTracker // nil if the connection cannot be reattached
+}
+
+func (p *forwardedClient) ID() string       { return p.id }
+func (p *forwardedClient) Listener() string { return p.listener }
+
+func (p *forwardedClient) Review(t *netpoll.Turn, socket *netpoll.Conn) *mqtt.Error {
+	_, err := p.review(t, socket, p.id, p.identity)
+	return asRefusal(err)
+}
+
+func (p *forwardedClient) Reattach(t *netpoll.Turn, socket *netpoll.Conn, err error) {
+	p.b.worker(t).reattach(socket, p.tracker, err)
+}
+
+// proxyHost implements proxy.Host.
+type proxyHost struct{ b *Broker }
+
+func (h proxyHost) IsStopping() bool                    { return h.b.closing.Load() }
+func (h proxyHost) ObserveAccessVersion(version uint64) { h.b.accessVersions.observe(version) }
+func (h proxyHost) SocketClosed()                       { h.b.connections.Add(-1) }
+
+func (h proxyHost) InputOptions(t *netpoll.Turn) proxy.InputOptions {
+	return h.b.worker(t).trackerOptions()
+}
+
+// Unlinked notifies the broker that the link to a node is down.
+func (b *Broker) Unlinked(node uint64) { b.forwarder.Unlinked(node) }
+
+// Moved notifies the broker that a shard is now owned by the given node, which may be this one.
+func (b *Broker) Moved(shard int, node uint64) { b.forwarder.Moved(shard, node) }
+
+// ServeMux serves the clients that another node proxies over conn.
+func (b *Broker) ServeMux(conn net.Conn) error {
+	return proxy.Serve(b.loops[rand.N(len(b.loops))], conn, ownedSessions{b})
+}
+
+// ownedSessions implements proxy.SessionHost. The handler of each stream is a Connection.
+type ownedSessions struct{ b *Broker }
+
+func (s ownedSessions) Serves(shard int, done func(here bool)) { s.b.owners.Serves(shard, done) }
+
+func (s ownedSessions) IsStored(clientID string) bool {
+	c := s.b.clients.find(clientID)
+	return c != nil && c.hasFlag(isDurable)
+}
+
+func (s ownedSessions) Find(mux *netpoll.Mux, clientID string) netpoll.Handler {
+	if c := s.b.clients.find(clientID); c != nil {
+		if connection := c.connection(); connection != nil && connection.conn.Mux() == mux {
+			return connection
+		}
+	}
+	return nil
+}
+
+func (s ownedSessions) Disconnect(t *netpoll.Turn, client netpoll.Handler, server string) {
+	client.(*Connection).leaveWithNode(s.b.worker(t), server)
+}
+
+func (s ownedSessions) Revoke(t *netpoll.Turn, client netpoll.Handler, refusal error) {
+	client.(*Connection).revoke(s.b.worker(t), refusal)
+}
+
+// Accept sets up a Connection for a client that the proxying node has authenticated.
+func (s ownedSessions) Accept(c *netpoll.Conn, hello []byte) netpoll.Handler {
+	b := s.b
+	var v proxy.Header
+	err := v.Decode(hello)
+	packet := new(mqtt.Connect)
+	if err == nil {
+		err = packet.Decode(v.Connect)
+	}
+	pending := &pendingConnect{packet: packet, body: v.Connect, assigned: v.Assigned, step: v.Step, accessVersion: v.AccessVersion, hold: connectPaused, origin: fromProxy}
+	packet.HasWill, pending.reattach, pending.discards = v.HasWill, v.Reattach, v.Discards
+	if v.Refusal != nil {
+		pending.refusal = v.Refusal
+	}
+	if v.Tracks {
+		pending.origin = fromTrackingProxy
+	}
+	var peer *ClientIdentity
+	if err == nil {
+		peer, err = b.decodeIdentity(v.Peer)
+	}
+	if err != nil {
+		b.o.Log.Warn("failed to accept a client forwarded by another node", "error", err)
+		return nil
+	}
+	connection := &Connection{ListenerInfo: b.Listener("relay"), conn: c, version: packet.Version, state: connWaiting}
+	connection.rare = &rareConnectionFields{connect: pending}
+	if v.Reattach != nil {
+		connection.tracking = reattaching
+	}
+	if peer != nil {
+		connection.listener, connection.rare.peer, connection.rare.user = peer.Listener, peer, peer.User
+		c.SetRemote(peer.Remote)
+	}
+	b.connections.Add(1)
+	b.relayed.Add(1)
+	c.Pause()
+	b.owners.Serves(sessionstore.ShardOf(pending.id()), func(here bool) {
+		connection.do(func(t *netpoll.Turn) { s.resume(t, connection, pending, here) })
+	})
+	return connection
+}
+
+// resume continues a proxied CONNECT once it is known whether this node serves the session.
+func (s ownedSessions) resume(t *netpoll.Turn, c *Connection, pending *pendingConnect, here bool) {
+	if !c.isWaitingFor(pending) {
+		return // the client has disconnected
+	}
+	shard := s.b.sessions.Shard(sessionstore.ShardOf(pending.id())) // nil if it has just closed
+	if !here || s.b.closing.Load() || shard == nil || shard.Leaving.Load() || s.b.accessVersions.lacks(pending.accessVersion) {
+		c.closeForRetry(s.b.worker(t)) // the proxying node retries until it finds the next owner
 		return
 	}
-	mux.Open(w.turn, hello, func(owner *netpoll.Conn) netpoll.Handler {
-		f.owner = owner
-		u := &proxyUpstream{ListenerInfo: f.connection.ListenerInfo, client: f.connection.conn, upstream: owner, clientID: f.connect.id(), shard: f.shard, forwarded: f, tracker: f.tracker}
-		if who := f.connection.rare.peer; who != nil && needsIdentity(who) {
-			u.identity = who
-		}
-		return u
-	})
+	proxy.Confirm(t, c.conn, func(t *netpoll.Turn) { c.resumeWith(s.b.worker(t), c.rare.connect) })
 }

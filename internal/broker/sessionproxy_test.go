@@ -164,10 +164,8 @@ func TestStopEndsForwardedConnect(t *testing.T) {
 	log.mu.Unlock()
 	defer close(log.held)
 	camera := edge.knock("camera", false)
-	edge.until("the owner has the CONNECT", func() bool { return edge.proxied.Load() == 1 })
-	for _, l := range edge.loops {
-		l.Do(edge.announceStop)
-	}
+	edge.until("the owner has the CONNECT", func() bool { return edge.forwarder.Proxied() == 1 })
+	edge.forwarder.AnnounceStop(edge.o.ServerReference)
 	camera.closed()
 }
 
@@ -176,7 +174,7 @@ func TestStopEndsForwardedConnect(t *testing.T) {
 func TestLongConnectIsNotForwarded(t *testing.T) {
 	for size, want := range map[int]error{1 << 20: nil, 16 << 20: errLongConnect} {
 		j := forwardedConnect{connection: &Connection{ListenerInfo: new(Broker).Listener("test")}, connect: &pendingConnect{packet: &mqtt.Connect{}, body: make([]byte, size)}}
-		if _, err := j.encodeHeader(); err != want {
+		if _, err := j.encodeHeader(false); err != want {
 			t.Errorf("%d bytes: %v, want %v", size, err, want)
 		}
 	}

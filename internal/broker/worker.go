@@ -62,9 +62,8 @@ type Worker struct {
 
 	queues WorkerQueues // nil if the node has no queues
 	peers  WorkerPeers  // nil on a standalone node
-	muxes  []*muxClient
-	dirty  bool   // whether EndTurn has buffered work to submit
-	user   []byte // encoded user properties of an acknowledgement
+	dirty  bool         // whether EndTurn has buffered work to submit
+	user   []byte       // encoded user properties of an acknowledgement
 
 	// The slow field implements back pressure from the session store; see throttleStored.
 	slow []*Connection // connections paused until fewer writes are pending

@@ -1,6 +1,10 @@
-// Package proxy holds the protocol between the node that has a client's socket and the node that
-// owns its session: the header of a stream, the frames between its MQTT packets, and the Tracker
-// that lets the connection move to another owner. See docs/design/reattach.md.
+// Package proxy connects the node that has a client's socket to the node that owns its session.
 //
-// The package does no I/O and knows nothing of the broker's connections.
+// A client may connect to any node of a cluster. If another node owns its session, the receiving
+// node authenticates the client and then proxies the client's bytes to and from the owner. All
+// proxied clients of an event loop share one multiplexed connection (mux) per owner. The owner
+// serves proxied clients like local clients.
+//
+// Forwarder is the socket's end, and Serve is the owner's end. A Tracker lets a connection move to
+// another owner; see docs/design/reattach.md.
 package proxy

@@ -73,8 +73,8 @@ type InputOptions struct {
 	SavesMemory bool
 }
 
-// IsLeaving reports whether the client has sent DISCONNECT.
-func (k *Tracker) IsLeaving() bool { return k.leaving }
+// IsLeaving reports whether the client has sent DISCONNECT. k may be nil.
+func (k *Tracker) IsLeaving() bool { return k != nil && k.leaving }
 
 // ObserveStream is like ObserveInput for input that may end with an incomplete packet. It returns
 // the size of the complete packets, or len(b) if their boundaries no longer matter.
