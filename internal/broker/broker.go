@@ -27,6 +27,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker/insight"
 	"github.com/millrace-mq/millrace/internal/broker/proxy"
+	"github.com/millrace-mq/millrace/internal/broker/replay"
 
 	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
@@ -198,7 +199,7 @@ func New(o Options, poller *netpoll.Poller) *Broker {
 	b.authorCheck, _ = o.Access.(RetainedAuthorCheck)
 	b.rechecker, _ = o.Access.(RightsRechecker)
 	b.recheckCount.Store(1)
-	b.history.ctx, b.history.end = context.WithCancel(context.Background())
+	b.history.fetcher = replay.NewFetcher(b.clock)
 	b.logins.from = make(map[netip.Addr]int)
 	b.expiry = clock.NewTimer(b.awake, b.onExpiry)
 	if o.MemoryLimit > 0 {
@@ -270,7 +271,7 @@ func (b *Broker) Stop(ctx context.Context) error {
 	b.wills.publishing.Lock()
 	b.closing.Store(true)
 	b.wills.publishing.Unlock()
-	b.history.end()
+	b.history.fetcher.Stop()
 	b.clients.each(b.postShutdownDisconnect)
 	b.forwarder.AnnounceStop(b.o.ServerReference)
 	tick := time.NewTicker(5 * time.Millisecond)

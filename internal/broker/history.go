@@ -4,14 +4,11 @@ import (
 	"bytes"
 	"context"
 	"fmt"
-	"strconv"
 	"strings"
-	"sync/atomic"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker/insight"
-
-	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/broker/replay"
 	"github.com/millrace-mq/millrace/internal/history"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
@@ -22,43 +19,17 @@ import (
 // historyState connects the broker to the message history.
 type historyState struct {
 	recorder *history.Recorder // nil if the message history is disabled
-	source   HistorySource
 	node     uint16
-	readers  chan struct{}   // semaphore that limits concurrent page reads
-	ctx      context.Context // context for history reads; canceled when the broker stops
-	end      context.CancelFunc
-	replays  atomic.Int64 // number of unfinished replays
-	held     atomic.Int64 // total bytes of live messages that replays have buffered
-
-	boundaries boundaryRequests
+	fetcher  *replay.Fetcher
+	held     replay.Budget
 }
-
-// HistorySource reads the message history of the whole cluster. Its methods block, and are safe for
-// concurrent use.
-type HistorySource interface {
-	history.Source
-	// CutTimes queries the nodes for their current times. It is like the Cut method of
-	// history.Source but does not wait for the history log, so the result's End field is not set.
-	// Because a SUBACK waits for the call, CutTimes gives up on an unresponsive node after a few
-	// seconds.
-	CutTimes(ctx context.Context) *history.LiveCutover
-}
-
-const (
-	// maxReaders is the maximum number of history pages that are requested for subscribers
-	// concurrently. The work of reading the pages is limited separately, by the history.Scheduler
-	// of the node that serves the request.
-	maxReaders = 256
-	// replayPageBytes is the budget in bytes for the history pages of all replays combined. Each
-	// replay gets an equal share, but at least minReplayPage bytes.
-	replayPageBytes, minReplayPage = 8 << 20, 64 << 10
-)
 
 // UseHistory enables the recording and replay of the message history. It must be called before any
 // message is published. The node argument is the number that identifies this node in message
 // timestamps.
-func (b *Broker) UseHistory(r *history.Recorder, all HistorySource, node uint16) {
-	b.history.recorder, b.history.source, b.history.node, b.history.readers = r, all, node, make(chan struct{}, maxReaders)
+func (b *Broker) UseHistory(r *history.Recorder, source replay.HistorySource, node uint16) {
+	b.history.recorder, b.history.node = r, node
+	b.history.fetcher.Use(source)
 }
 
 // setTimestamp sets the timestamp of a message published on this node, if the message history is
@@ -133,7 +104,7 @@ func (w *Worker) parseReplayRequest(s *subscription, publishProps mqtt.UserPrope
 		}
 		text = string(value)
 	}
-	since, ok := w.parseSince(text)
+	since, ok := replay.ParseSince(w.b.clock, w.turn.Now(), text)
 	switch {
 	case !ok:
 		return &mqtt.Error{Code: mqtt.TopicFilterInvalid, Reason: fmt.Sprintf(
@@ -148,26 +119,9 @@ func (w *Worker) parseReplayRequest(s *subscription, publishProps mqtt.UserPrope
 	return nil
 }
 
-// parseSince parses the start time of a replay and returns it as node time. The text is an RFC 3339
-// timestamp, Unix milliseconds, or a duration that is subtracted from the current time. A time in
-// the future is clamped to the current time.
-func (w *Worker) parseSince(text string) (since int64, ok bool) {
-	now := w.turn.Now()
-	if ms, err := strconv.ParseUint(text, 10, 47); err == nil {
-		since = w.b.clock.FromDate(time.UnixMilli(int64(ms)))
-	} else if d, err := config.ParseDuration(text); err == nil {
-		since = w.b.clock.FromDate(w.b.clock.Date(now).Add(-d)) // node time can omit an outage
-	} else if date, err := time.Parse(time.RFC3339, text); err == nil {
-		since = w.b.clock.FromDate(date)
-	} else {
-		return 0, false
-	}
-	return max(0, min(since, now)), true
-}
-
 // newHistoryRewind creates a replay in the isLive phase and sets it as the source of s.
 func newHistoryRewind(b *Broker, s *subscription) *historyRewind {
-	r := &historyRewind{b: b, s: s, prefix: strings.TrimSuffix(s.Filter, routingFilter(s.Filter)), phase: isLive}
+	r := &historyRewind{b: b, s: s, prefix: strings.TrimSuffix(s.Filter, routingFilter(s.Filter)), phase: isLive, held: b.history.held.NewBuffer()}
 	s.More = &session.RareSubOptions{Source: r}
 	return r
 }
@@ -179,4 +133,31 @@ func rewindOf(s *subscription) *historyRewind {
 	}
 	r, _ := s.More.Source.(*historyRewind)
 	return r
+}
+
+// In addition to messages, the history records the events that explain why a client did or did not
+// receive a message: subscription changes, disconnects and drops. Callers of these functions must
+// hold the client's mutex.
+
+// recordSubscription records that a subscription was added or removed. Queue subscriptions are not
+// recorded.
+func (w *Worker) recordSubscription(kind history.ClientEventKind, s *subscription) {
+	if r := w.b.history.recorder; r != nil && leaseSourceOf(s) == nil {
+		r.RecordEvent(w.index, w.turn.Now(), owner(s).id(), &history.ClientEvent{Kind: kind, Filter: s.Filter, QoS: s.QoS, NoLocal: s.NoLocal})
+	}
+}
+
+// recordArrival notifies the recorder of a client's new connection. It must be called before any
+// other event or message of that connection is recorded.
+func (w *Worker) recordArrival(c *Client) {
+	if r := w.b.history.recorder; r != nil {
+		r.Connected(w.index, w.turn.Now(), c.id())
+	}
+}
+
+// recordConnection records a disconnect or reconnect of a client that has subscriptions.
+func (w *Worker) recordConnection(kind history.ClientEventKind, c *Client) {
+	if r := w.b.history.recorder; r != nil && c.sess.Subscriptions() > 0 {
+		r.RecordEvent(w.index, w.turn.Now(), c.id(), &history.ClientEvent{Kind: kind})
+	}
 }

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/broker/replay"
 	"github.com/millrace-mq/millrace/internal/history"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
@@ -13,6 +14,7 @@ import (
 // A stored bookmark can be restored.
 func TestStoredBookmarks(t *testing.T) {
 	b := &Broker{clock: clock.New(clock.TimeSource{Wall: time.Now, Up: func() time.Duration { return 0 }})}
+	b.history.fetcher = replay.NewFetcher(b.clock)
 	restore := func(text string) *historyRewind {
 		s := &subscription{Filter: "a/#", Owner: new(Client)}
 		s.More = &session.RareSubOptions{Source: text}
@@ -22,11 +24,11 @@ func TestStoredBookmarks(t *testing.T) {
 		return rewindOf(s)
 	}
 	const stored = `history/{"since":5,"after":{"Time":7,"Block":2,"Index":3},"boundary":{"times":{"1":9},"default":8}}`
-	want := replayProgress{
+	want := replay.Progress{
 		Since: 5, After: history.MessagePosition{Time: 7, Block: 2, Index: 3},
 		Boundary: &history.Boundary{Times: history.NodeTimes{1: 9}, Default: 8},
 	}
-	if r := restore(stored); !reflect.DeepEqual(r.replayProgress, want) || !r.defersLive() || r.bookmark() != stored {
+	if r := restore(stored); !reflect.DeepEqual(r.Progress, want) || !r.defersLive() || r.bookmark() != stored {
 		t.Errorf("got %s", r.bookmark())
 	}
 	if r := restore("history/{"); r.defersLive() || r.Missed == nil {

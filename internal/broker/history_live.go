@@ -3,6 +3,7 @@ package broker
 import (
 	"slices"
 
+	"github.com/millrace-mq/millrace/internal/broker/replay"
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
@@ -13,49 +14,19 @@ import (
 // This file handles live messages for clients that have a replay from history. See historyRewind
 // for the overall design.
 
-const (
-	// maxHeld is the maximum size in bytes of the live messages that one replay buffers. The limit
-	// drops to leastHeld while all replays on the node together buffer more than maxAllHeld bytes.
-	// During a replay, a session may also queue live messages up to this limit, even if the
-	// session's own limits are lower.
-	maxHeld    = 4 << 20
-	maxAllHeld = 64 << 20
-	leastHeld  = 128 << 10
-	// heldOverhead is the approximate memory that a buffered message uses in addition to its
-	// content, in bytes.
-	heldOverhead = 200
-	// maxOverlapSearch is the maximum number of a client's replays that are matched against one
-	// message.
-	maxOverlapSearch = 32
-)
-
-// heldMessage is a live message that is buffered in memory until a replay catches up. A message is
-// buffered only if it has QoS 0 or arrived before the SUBACK.
-type heldMessage struct {
-	m    *message.Message
-	opts session.SubOptions
-	// The own field is true if the message matches only the subscription that is being replayed.
-	// The message's copy in the history can then be sent instead of this live copy.
-	own bool
-}
-
-// holdLimit returns the current limit on the live messages that one replay buffers, in bytes.
-func (b *Broker) holdLimit() int {
-	if b.history.held.Load() > maxAllHeld {
-		return leastHeld
-	}
-	return maxHeld
-}
+// maxOverlapSearch is the maximum number of a client's replays that are matched against one
+// message.
+const maxOverlapSearch = 32
 
 // deliverWithReplay delivers the message to c in place of deliverLocked. It is used if s requested
 // a replay, or if c has an unfinished replay. The caller must hold c.mu.
 func (p *Publication) deliverWithReplay(c *Client, s *subscription) {
-	w, h := p.w, heldMessage{m: p.m, opts: s.SubOptions}
+	w, h := p.w, replay.Held{Message: p.m, Options: s.SubOptions}
 	r := rewindOf(s)
-	if h.own = r != nil; h.own {
+	if h.Own = r != nil; h.Own {
 		// Detach the replay from the options. Otherwise the session would try to return undelivered
 		// messages to the replay, as if the replay were a queue.
-		h.opts.More = nil
+		h.Options.More = nil
 	} else if _, shared := sharedSource(s); !shared {
 		r = c.findOverlappingReplay(p.m.Topic)
 	}
@@ -75,7 +46,7 @@ func (p *Publication) deliverWithReplay(c *Client, s *subscription) {
 	if r != nil && r.intercept(w, h) {
 		return
 	}
-	if min(h.m.QoS, h.opts.QoS) > 0 {
+	if min(h.Message.QoS, h.Options.QoS) > 0 {
 		c.limitDeferred(w, r)
 	}
 	if d != nil {
@@ -104,35 +75,35 @@ func (c *Client) findOverlappingReplay(name []byte) (found *historyRewind) {
 
 // intercept returns true if a live message must not enter the session now. The message is then
 // buffered, left for the replay to deliver, or dropped (QoS 0 only).
-func (r *historyRewind) intercept(w *Worker, h heldMessage) bool {
-	c, qos0 := owner(r.s), min(h.m.QoS, h.opts.QoS) == 0
-	if h.opts.NoLocal && h.m.Sender == c.sess.Sender() {
+func (r *historyRewind) intercept(w *Worker, h replay.Held) bool {
+	c, qos0 := owner(r.s), min(h.Message.QoS, h.Options.QoS) == 0
+	if h.Options.NoLocal && h.Message.Sender == c.sess.Sender() {
 		return false // the session skips it because of No Local
 	}
-	if r.phase == awaitingBoundary && r.bytes >= r.b.holdLimit() {
+	if r.phase == awaitingBoundary && r.held.IsFull() {
 		r.forceBoundary(w)
 	}
 	if r.phase == awaitingBoundary {
-		if h.own = h.own && !r.replaced; h.own || qos0 {
-			r.hold(h)
+		if h.Own = h.Own && !r.replaced; h.Own || qos0 {
+			r.held.Add(h)
 		}
-		return h.own || qos0
+		return h.Own || qos0
 	}
-	if h.own && r.precedesBoundary(w, h.m.Stamp) {
+	if h.Own && r.precedesBoundary(w, h.Message.Stamp) {
 		if !r.replaced {
 			return true
 		}
-		h.own = false
+		h.Own = false
 	}
 	switch {
 	case !qos0:
 		return false
-	case h.own && w.turn.Awake() <= r.roundEndUntil && r.roundEnd.Covers(h.m.Stamp):
+	case h.Own && w.turn.Awake() <= r.roundEndUntil && r.roundEnd.Covers(h.Message.Stamp):
 		return true
 	case r.phase == isLive || r.phase == isOver:
 		return false
-	case r.holding && c.activeConn != nil && r.bytes < r.b.holdLimit():
-		r.hold(h)
+	case r.holding && c.activeConn != nil && !r.held.IsFull():
+		r.held.Add(h)
 		return true
 	// The buffered messages are being sent, but the client cannot keep up and this message cannot
 	// be buffered. End the replay, so that the session's normal limits apply.
@@ -141,10 +112,10 @@ func (r *historyRewind) intercept(w *Worker, h heldMessage) bool {
 		return false
 	}
 	r.stopHolding(w)
-	if h.own {
-		w.reportClientDrop(c, h.m, drop.ReplayOverflow)
+	if h.Own {
+		w.reportClientDrop(c, h.Message, drop.ReplayOverflow)
 	}
-	return h.own
+	return h.Own
 }
 
 // precedesBoundary reports whether a message was published before the boundary, and so before the
@@ -170,7 +141,7 @@ func (r *historyRewind) precedesBoundary(w *Worker, stamp message.NodeTimestamp)
 
 // limitDeferred interrupts a connected client's replays if too many live messages are queued behind
 // those replays. That is the case when the session's queue exceeds both the session's limits and
-// Broker.holdLimit. limitDeferred is called before a QoS 1 or 2 message is queued; r is the replay
+// the hold limit. limitDeferred is called before a QoS 1 or 2 message is queued; r is the replay
 // that this message must wait for, or nil. The caller must hold c.mu.
 func (c *Client) limitDeferred(w *Worker, r *historyRewind) {
 	if c.activeConn == nil || !c.sess.Deferring() && (r == nil || !r.defersLive()) {
@@ -178,7 +149,7 @@ func (c *Client) limitDeferred(w *Worker, r *historyRewind) {
 	}
 	n, bytes := c.sess.Backlog()
 	l := c.sess.Limits()
-	if n <= l.MaxQueued && (l.MaxQueuedBytes == 0 || bytes <= l.MaxQueuedBytes) || bytes+n*heldOverhead < w.b.holdLimit() {
+	if n <= l.MaxQueued && (l.MaxQueuedBytes == 0 || bytes <= l.MaxQueuedBytes) || bytes+n*replay.Overhead < w.b.history.held.Limit() {
 		return
 	}
 	for _, r := range slices.Clone(c.readRare().rewinding) {
@@ -194,8 +165,8 @@ func (c *Client) limitDeferred(w *Worker, r *historyRewind) {
 
 // deliverLive delivers a live message to the session. r is the replay that must finish before the
 // message is sent, or nil. The caller must hold c.mu.
-func (c *Client) deliverLive(w *Worker, r *historyRewind, h *heldMessage) {
-	m := h.m
+func (c *Client) deliverLive(w *Worker, r *historyRewind, h *replay.Held) {
+	m := h.Message
 	if r != nil && r.prefix != "" {
 		m = &message.Message{
 			Topic: append([]byte(r.prefix), m.Topic...), Props: m.Props, Payload: m.Payload, Expires: m.Expires,
@@ -204,10 +175,10 @@ func (c *Client) deliverLive(w *Worker, r *historyRewind, h *heldMessage) {
 		defer m.Return()
 	}
 	var d session.Delivery
-	if r != nil && r.defersLive() && min(m.QoS, h.opts.QoS) > 0 {
-		d = c.sess.Defer(w.turn.Now(), m, &h.opts)
+	if r != nil && r.defersLive() && min(m.QoS, h.Options.QoS) > 0 {
+		d = c.sess.Defer(w.turn.Now(), m, &h.Options)
 	} else {
-		d = c.sess.Deliver(w.turn.Now(), m, &h.opts, w.Ready(c))
+		d = c.sess.Deliver(w.turn.Now(), m, &h.Options, w.Ready(c))
 	}
 	w.Send(c, m, &d)
 	if m.Retain && d.Verdict != session.Dropped {
@@ -224,23 +195,15 @@ func (c *Client) deliverLive(w *Worker, r *historyRewind, h *heldMessage) {
 	}
 }
 
-// hold keeps a live message in memory.
-func (r *historyRewind) hold(h heldMessage) {
-	size := h.m.Size() + heldOverhead
-	h.m = h.m.Keep()
-	r.held, r.bytes = append(r.held, h), r.bytes+size
-	r.b.history.held.Add(int64(size))
-}
-
 // sendHeld delivers a held message to the session, or drops it if the client is no longer
 // authorized to receive it.
-func (r *historyRewind) sendHeld(w *Worker, h *heldMessage) {
+func (r *historyRewind) sendHeld(w *Worker, h *replay.Held) {
 	c, reach := owner(r.s), session.ReachSome
-	if h.own {
+	if h.Own {
 		reach = r.s.Reach
 	}
-	if reach != session.ReachAll && !c.mayReceive(reach, h.m.Topic) {
-		w.reportClientDrop(c, h.m, drop.NotAuthorized)
+	if reach != session.ReachAll && !c.mayReceive(reach, h.Message.Topic) {
+		w.reportClientDrop(c, h.Message, drop.NotAuthorized)
 		return
 	}
 	c.deliverLive(w, r, h)
@@ -248,11 +211,11 @@ func (r *historyRewind) sendHeld(w *Worker, h *heldMessage) {
 
 // drainHeld sends up to rewindStep buffered live messages, as long as the client can accept them.
 func (r *historyRewind) drainHeld(w *Worker) {
-	n := 0
-	for ; n < min(len(r.held), rewindStep) && r.writable(w); n++ {
-		r.sendHeld(w, &r.held[n])
+	held, n := r.held.Messages(), 0
+	for ; n < min(len(held), rewindStep) && r.writable(w); n++ {
+		r.sendHeld(w, &held[n])
 	}
-	if r.releaseHeld(n); len(r.held) == 0 {
+	if r.held.Release(n); n == len(held) {
 		r.goLive(w)
 	} else if n == rewindStep {
 		r.schedule()
@@ -261,7 +224,7 @@ func (r *historyRewind) drainHeld(w *Worker) {
 
 // flushHeld delivers all held messages to the session at once.
 func (r *historyRewind) flushHeld(w *Worker) {
-	r.filterHeld(func(h *heldMessage) bool {
+	r.held.Filter(func(h *replay.Held) bool {
 		r.sendHeld(w, h)
 		return false
 	})
@@ -272,9 +235,9 @@ func (r *historyRewind) flushHeld(w *Worker) {
 // are sent now instead of being dropped.
 func (r *historyRewind) stopHolding(w *Worker) {
 	r.holding = false
-	r.filterHeld(func(h *heldMessage) bool {
-		if h.own {
-			w.reportClientDrop(owner(r.s), h.m, drop.ReplayOverflow)
+	r.held.Filter(func(h *replay.Held) bool {
+		if h.Own {
+			w.reportClientDrop(owner(r.s), h.Message, drop.ReplayOverflow)
 		} else {
 			r.sendHeld(w, h)
 		}
@@ -284,39 +247,7 @@ func (r *historyRewind) stopHolding(w *Worker) {
 
 // reportHeldLost reports the held messages as dropped when the session ends or leaves this node.
 func (r *historyRewind) reportHeldLost() {
-	for i := range r.held {
-		r.b.drops.Report(clientDrop(owner(r.s), r.held[i].m, drop.SessionEnded))
+	for _, h := range r.held.Messages() {
+		r.b.drops.Report(clientDrop(owner(r.s), h.Message, drop.SessionEnded))
 	}
-}
-
-// filterHeld calls keep for each held message in order, and releases the message if keep returns
-// false.
-func (r *historyRewind) filterHeld(keep func(*heldMessage) bool) {
-	var kept []heldMessage
-	for i := range r.held {
-		if h := &r.held[i]; keep(h) {
-			kept = append(kept, *h)
-		} else {
-			r.releaseMessage(h.m)
-		}
-	}
-	r.held = kept
-}
-
-// releaseHeld releases the first n held messages.
-func (r *historyRewind) releaseHeld(n int) {
-	for i := range n {
-		r.releaseMessage(r.held[i].m)
-	}
-	clear(r.held[:n])
-	if r.held = r.held[n:]; len(r.held) == 0 {
-		r.held = nil
-	}
-}
-
-func (r *historyRewind) releaseMessage(m *message.Message) {
-	size := m.Size() + heldOverhead
-	r.bytes -= size
-	r.b.history.held.Add(int64(-size))
-	m.Release()
 }

@@ -1,24 +1,21 @@
 package broker
 
 import (
-	"context"
-	"encoding/json"
 	"slices"
-	"strconv"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/broker/replay"
 	"github.com/millrace-mq/millrace/internal/history"
-	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
-	"github.com/millrace-mq/millrace/mqtt"
 )
 
 // historyRewind replays the history to a subscription that starts in the past.
 //
 //  1. The subscription enters the router, and every node reports the time at which it started
 //     routing messages to the subscription. These times form the history.Boundary. The SUBACK waits
-//     for the boundary (history_boundary.go).
+//     for the boundary.
 //  2. Messages before the boundary are read from the history, a page at a time, and sent at the
 //     client's pace. Progress is stored with a persistent session (history_bookmark.go).
 //  3. Messages after the boundary are live (history_live.go). At QoS 1 and 2 they enter the session
@@ -36,7 +33,7 @@ type historyRewind struct {
 	prefix string // prefix added to delivered topics so that they match the client's filter
 	qos    byte   // QoS of the subscription when the replay began
 	phase  historyRewindPhase
-	replayProgress
+	replay.Progress
 
 	// The replaced field is true if the subscription replaced one with the same filter. The flow of
 	// live messages must then not be interrupted ([MQTT-3.8.4-4]), so a live message is delivered
@@ -45,17 +42,16 @@ type historyRewind struct {
 	requested int64    // when the SUBSCRIBE arrived, on the node's clock
 	subacks   []func() // send the waiting SUBACKs; called once the boundary is known
 
-	cursor *history.Cursor    // owned by readPage while it runs
-	cancel context.CancelFunc // cancels readPage; nil if it is not running
-	page   *history.Page      // unsent remainder of the current page, or nil
-	gaps   []history.Gap      // missing time ranges to report to the client with the next page
-	posted bool               // a task to continue the replay has been posted
+	cursor *history.Cursor // owned by the replay.Fetcher during a read
+	cancel func()          // cancels the read of a page; nil if there is none
+	page   *history.Page   // unsent remainder of the current page, or nil
+	gaps   []history.Gap   // missing time ranges to report to the client with the next page
+	posted bool            // a task to continue the replay has been posted
 
 	retrying bool // the timer of retryLater is running
 
 	holding bool // all live QoS 0 messages of this pass are buffered in the held field
-	held    []heldMessage
-	bytes   int // total size of the buffered messages
+	held    replay.Buffer
 
 	roundEnd history.NodeTimes // per-node times at which the last pass for QoS 0 messages ended
 	// boundaryUntil and roundEndUntil are deadlines, in milliseconds of awake time, for detecting
@@ -98,7 +94,7 @@ func (r *historyRewind) attach(s *subscription) {
 	x := owner(s).ensureRare()
 	if r.phase < isLive {
 		x.rewinding = append(x.rewinding, r)
-		r.b.history.replays.Add(1)
+		r.b.history.fetcher.CountReplays(1)
 	} else if r.Missed != nil {
 		x.interrupted = append(x.interrupted, r)
 	}
@@ -189,13 +185,13 @@ func (c *Client) abortReplay(s *subscription) {
 // sets its final phase.
 func (r *historyRewind) finish(next historyRewindPhase) {
 	r.stopReading()
-	r.releaseHeld(len(r.held))
+	r.held.Release(len(r.held.Messages()))
 	r.phase, r.holding = next, false
 	c := owner(r.s)
 	x := c.ensureRare()
 	if i := slices.Index(x.rewinding, r); i >= 0 {
 		x.rewinding = slices.Delete(x.rewinding, i, i+1)
-		r.b.history.replays.Add(-1)
+		r.b.history.fetcher.CountReplays(-1)
 	}
 	if next != isAborted { // an aborted replay continues on the next shard owner, so keep deferring
 		c.resumeDeferred()
@@ -249,9 +245,9 @@ func (c *Client) repeatGapNotices(w *Worker) {
 // messages, in bytes. The caller must hold c.mu.
 func (c *Client) rewindBytes() (n int) {
 	for _, r := range c.readRare().rewinding {
-		if n += r.bytes; r.page != nil {
+		if n += r.held.Bytes(); r.page != nil {
 			for i := range r.page.List {
-				n += len(r.page.List[i].Payload) + heldOverhead
+				n += len(r.page.List[i].Payload) + replay.Overhead
 			}
 		}
 	}
@@ -274,37 +270,18 @@ func (c *Client) catchUp(w *Worker) {
 	case r.cancel == nil:
 		// When a new pass over the history begins, start buffering live QoS 0 messages again. If
 		// none of them is dropped during this pass, no further pass is needed.
-		if r.phase == betweenRounds || r.b.history.source == nil {
+		if r.phase == betweenRounds || r.b.history.recorder == nil {
 			r.phase, r.holding = inRound, true
 		}
-		ctx, cancel := context.WithCancel(r.b.history.ctx)
-		r.cancel = cancel
-		// Exits when the page is read, the replay ends or the broker stops.
-		go r.readPage(ctx, r.cursor)
+		r.cancel = r.b.history.fetcher.ReadPage(r.cursor, &c.mu, r.acceptPage)
 	}
 }
 
-// readPage fetches the next page and schedules its delivery.
-func (r *historyRewind) readPage(ctx context.Context, cursor *history.Cursor) {
-	past := &r.b.history
-	page := &history.Page{Gaps: []history.Gap{{Since: cursor.Position(), Until: r.b.clock.Now(), Why: history.Unreadable}}}
-	if past.source != nil { // nil if the history was disabled after the session was stored
-		select {
-		case past.readers <- struct{}{}:
-		case <-ctx.Done():
-			return
-		}
-		cursor.LimitPages(int(max(minReplayPage, replayPageBytes/max(1, past.replays.Load()))))
-		page = cursor.Next(ctx, past.source)
-		<-past.readers
-	}
-	c := owner(r.s)
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if ctx.Err() != nil || r.b.closing.Load() {
+// acceptPage schedules the delivery of a page that has been read.
+func (r *historyRewind) acceptPage(page *history.Page) {
+	if r.b.closing.Load() {
 		return
 	}
-	r.cancel()
 	for _, g := range r.gaps {
 		if i := slices.IndexFunc(page.Gaps, func(x history.Gap) bool { return x.Why == g.Why }); i >= 0 {
 			page.Gaps[i].Since, page.Gaps[i].Until = min(page.Gaps[i].Since, g.Since), max(page.Gaps[i].Until, g.Until)
@@ -381,7 +358,7 @@ func (r *historyRewind) writable(w *Worker) bool {
 func (r *historyRewind) endRound(w *Worker) {
 	if r.OnlyQoS0 {
 		r.roundEnd, r.roundEndUntil = r.cursor.Covered(), w.turn.Awake()+lateCopyWindow
-		r.filterHeld(func(h *heldMessage) bool { return !h.own || !r.roundEnd.Covers(h.m.Stamp) })
+		r.held.Filter(func(h *replay.Held) bool { return !h.Own || !r.roundEnd.Covers(h.Message.Stamp) })
 	}
 	if r.holding {
 		r.phase = draining
@@ -429,8 +406,7 @@ func (r *historyRewind) replayMessage(w *Worker, old *history.PastMessage) (pass
 	}
 	c, o := owner(r.s), r.s.SubOptions
 	o.More, o.Retained = nil, true
-	props := mqtt.UserProperties(nil).Append(history.TimeProperty, strconv.FormatInt(r.b.clock.Date(old.Time).UnixMilli(), 10))
-	m := &message.Message{Topic: []byte(r.prefix + old.Topic), Props: append(props, old.Props...), Payload: old.Payload, Expires: old.Expires, QoS: old.QoS}
+	m := replay.NewMessage(r.b.clock, r.prefix, old)
 	defer m.Return()
 	send := func() {
 		d := c.sess.DeliverAhead(w.turn.Now(), m, &o, true)
@@ -481,10 +457,101 @@ func (r *historyRewind) retryLater() {
 // sendGap notifies the connected client that messages may be missing. The notice needs no
 // subscription, and is written even if the client is not reading.
 func (r *historyRewind) sendGap(w *Worker, g history.Gap) {
-	date := func(t int64) time.Time { return r.b.clock.Date(t).UTC() }
-	notice := history.GapNotice{Filter: r.s.Filter, Since: date(g.Since), Until: date(g.Until), Cause: g.Why, Detail: g.Why.Explain()}
-	text, _ := json.Marshal(notice) // marshaling times and strings cannot fail
-	c, m := owner(r.s), &message.Message{Topic: []byte(history.GapTopic), Payload: text}
+	c, m := owner(r.s), replay.NewGapNotice(r.b.clock, r.s.Filter, g)
 	d := c.sess.Deliver(w.turn.Now(), m, &session.SubOptions{ID: r.s.ID}, true)
 	w.Send(c, m, &d)
+}
+
+// requestBoundary queries the nodes for the replay's boundary. The subscription must already be in
+// the router.
+func (r *historyRewind) requestBoundary(w *Worker) {
+	c, loop := owner(r.s), w.turn.Loop()
+	r.requested = w.turn.Now()
+	r.b.history.fetcher.RequestCutTimes(func(cut *history.LiveCutover) {
+		loop.Do(func(t *netpoll.Turn) {
+			c.mu.Lock()
+			defer c.mu.Unlock()
+			if r.phase == awaitingBoundary {
+				// An unresponsive node may not be routing to the subscription yet, so report a
+				// possible gap to the client.
+				if len(cut.Silent) > 0 {
+					r.gaps = append(r.gaps, history.Gap{Since: r.requested, Until: t.Now() + 1, Why: history.NodeLost})
+				}
+				r.setBoundary(r.b.worker(t), &history.Boundary{Times: cut.Times, Default: cut.Asked})
+			}
+			if len(r.subacks) == 0 {
+				r.schedule() // otherwise, sending the waiting SUBACK resumes the replay
+			}
+			for _, send := range r.subacks {
+				send()
+			}
+			r.subacks = nil
+		})
+	})
+}
+
+// forceBoundary sets the replay's boundary without waiting for the nodes' times. It is called when
+// the buffer for live messages is full. The client may then miss messages published in the same
+// millisecond as a node's first live message, so the client is sent a gap notice.
+func (r *historyRewind) forceBoundary(w *Worker) {
+	now := w.turn.Now()
+	r.gaps = append(r.gaps, history.Gap{Since: r.requested - 1, Until: now + 1, Why: history.Interrupted})
+	r.setBoundary(w, &history.Boundary{Default: now})
+}
+
+// setBoundary stores the boundary between replayed and live messages, and processes the live
+// messages buffered so far. A message before the boundary is discarded, because the replay delivers
+// it. Of the rest, QoS 0 messages stay buffered and the others enter the session. From now on, live
+// QoS 1 and 2 messages go directly to the session.
+func (r *historyRewind) setBoundary(w *Worker, b *history.Boundary) {
+	r.Boundary, r.boundaryUntil = b.Clone(), w.turn.Awake()+lateCopyWindow
+	r.openCursor()
+	r.storeBookmark()
+	r.held.Filter(func(h *replay.Held) bool {
+		switch {
+		case h.Own && r.precedesBoundary(w, h.Message.Stamp):
+			return false
+		case min(h.Message.QoS, h.Options.QoS) == 0:
+			return true
+		}
+		r.sendHeld(w, h)
+		return false
+	})
+	if d := owner(r.s).durable; d != nil && !d.ending {
+		// The SUBACK waits until the boundary and these messages are on disk.
+		d.gen, d.changed = d.shard.Subscribe(sessionstore.CommitWaiters{First: d}, d.sid, r.s.Filter, &r.s.SubOptions, r.bookmark()), true
+		w.MarkDirty()
+	}
+}
+
+// answerFunc sends a SUBACK, possibly after a wait. After that it calls the done callback.
+type answerFunc func(c *Connection, w *Worker, suback encodablePacket, done func(*Connection, *Worker))
+
+// answerAfterBoundaries calls the answerFunc once every replay of the client has its boundary. That
+// call runs on the connection's event loop. Because the SUBACK is sent only after the boundaries
+// are set, every message that is published after the SUBACK is delivered live.
+func (c *Connection) answerAfterBoundaries(w *Worker, suback encodablePacket, answer answerFunc, done func(*Connection, *Worker)) {
+	client := c.client
+	client.mu.Lock()
+	for _, r := range slices.Backward(client.readRare().rewinding) {
+		if r.phase != awaitingBoundary {
+			continue
+		}
+		packet := encodedPacket(suback.Append(nil, c.version))
+		r.subacks = append(r.subacks, func() {
+			c.do(func(t *netpoll.Turn) {
+				if c.state == connLive {
+					answer(c, c.b.worker(t), packet, done)
+					return
+				}
+				client.mu.Lock()
+				defer client.mu.Unlock()
+				r.schedule() // the client may have reconnected
+			})
+		})
+		client.mu.Unlock()
+		return
+	}
+	client.mu.Unlock()
+	answer(c, w, suback, done)
 }

@@ -74,7 +74,7 @@ func (h *History) CutForQuery(ctx context.Context) *history.LiveCutover {
 	return h.collectCut(ctx, cutTimesTimeout, &cutRequest{})
 }
 
-// CutTimes implements broker.HistorySource.
+// CutTimes implements replay.HistorySource.
 func (h *History) CutTimes(ctx context.Context) *history.LiveCutover {
 	return h.collectCut(ctx, cutTimesTimeout, &cutRequest{TimeOnly: true})
 }
