@@ -190,10 +190,10 @@ func jsonBody(in any) (io.Reader, error) {
 	return bytes.NewReader(b), err
 }
 
-// call sends a request to the admin API. It encodes the "in" argument as the JSON request body, and
-// decodes the JSON response into the "out" argument. Either may be nil.
-func (a *adminFlags) call(ctx context.Context, method, path string, in, out any) error {
-	body, err := jsonBody(in)
+// call sends a request to the admin API. It encodes input as the JSON request body, and decodes the
+// JSON response into output. Either may be nil.
+func (a *adminFlags) call(ctx context.Context, method, path string, input, output any) error {
+	body, err := jsonBody(input)
 	if err != nil {
 		return err
 	}
@@ -202,10 +202,10 @@ func (a *adminFlags) call(ctx context.Context, method, path string, in, out any)
 		return err
 	}
 	defer answer.Body.Close()
-	if out == nil {
+	if output == nil {
 		return nil
 	}
-	if err := json.NewDecoder(answer.Body).Decode(out); err != nil {
+	if err := json.NewDecoder(answer.Body).Decode(output); err != nil {
 		return fmt.Errorf("invalid response from %s: %w", a.url, err)
 	}
 	return nil

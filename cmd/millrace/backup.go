@@ -194,14 +194,14 @@ nodes of the same cluster. Data missing from the first backup is taken from the 
 }
 
 // reportRestore returns a function that handles the result of a restore or verification. On
-// success, that function prints a summary of the backup, followed by the status text in the "how"
-// argument, such as "verified". On failure, it returns the error unchanged.
-func reportRestore(p *progressLine, how string) func(info *millrace.BackupInfo, err error) error {
+// success, that function prints a summary of the backup, followed by statusText,
+// such as "verified". On failure, it returns the error unchanged.
+func reportRestore(p *progressLine, statusText string) func(info *millrace.BackupInfo, err error) error {
 	return func(info *millrace.BackupInfo, err error) error {
 		if err != nil {
 			return err
 		}
-		p.printLine("backup of node %s taken at %s, %d files, %s: %s", info.Node, info.Time.Format(time.RFC3339), info.Files, formatBytes(info.Bytes), how)
+		p.printLine("backup of node %s taken at %s, %d files, %s: %s", info.Node, info.Time.Format(time.RFC3339), info.Files, formatBytes(info.Bytes), statusText)
 		return nil
 	}
 }

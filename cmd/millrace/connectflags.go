@@ -291,16 +291,16 @@ func (cf *connectFlags) setPassword(c *client.Options) error {
 	return nil
 }
 
-// loadCertPool reads PEM CA certificates from file. The "what" argument is used in error messages
-// to say where the path came from, such as the name of a flag.
-func loadCertPool(what, file string) (*x509.CertPool, error) {
+// loadCertPool reads PEM CA certificates from file. pathSource is used in error messages to say
+// where the path came from, such as the name of a flag.
+func loadCertPool(pathSource, file string) (*x509.CertPool, error) {
 	text, err := os.ReadFile(file)
 	if err != nil {
 		return nil, err
 	}
 	pool := x509.NewCertPool()
 	if !pool.AppendCertsFromPEM(text) {
-		return nil, fmt.Errorf("%s %s: the file contains no PEM certificate", what, file)
+		return nil, fmt.Errorf("%s %s: the file contains no PEM certificate", pathSource, file)
 	}
 	return pool, nil
 }

@@ -55,9 +55,9 @@ With -o json, each command prints one JSON object per line.`,
 	return c
 }
 
-// bind adds the admin API and output flags to c and returns c. When c runs, it calls the "do"
-// function with the command's arguments.
-func (a *adminCommand) bind(c *cobra.Command, do func(args []string) error) *cobra.Command {
+// bind adds the admin API and output flags to c and returns c. When c runs, it calls runCommand
+// with the command's arguments.
+func (a *adminCommand) bind(c *cobra.Command, runCommand func(args []string) error) *cobra.Command {
 	a.addFlags(c.Flags())
 	formats := "text or json"
 	if a.csv {
@@ -74,7 +74,7 @@ func (a *adminCommand) bind(c *cobra.Command, do func(args []string) error) *cob
 		ctx, stop := interruptible(c)
 		defer stop()
 		a.ctx, a.out, a.errs = ctx, c.OutOrStdout(), c.ErrOrStderr()
-		return do(args)
+		return runCommand(args)
 	}
 	return c
 }

@@ -131,10 +131,10 @@ The table truncates long payloads. Use -o json for full payloads and all propert
 	})
 }
 
-// peek prints the messages of a partition, starting at offset. The limit argument limits the
-// number of messages; 0 means no limit. For each page that it fetches, peek calls the "shown"
-// function with the number of messages in the page.
-func (a *adminCommand) peek(name string, partition int, offset uint64, limit int, t *textTable, shown func(int)) error {
+// peek prints the messages of a partition, starting at offset. The limit argument limits the number
+// of messages; 0 means no limit. For each page that it fetches, peek calls onPage with the number
+// of messages in the page.
+func (a *adminCommand) peek(name string, partition int, offset uint64, limit int, t *textTable, onPage func(int)) error {
 	const page = 100
 	v := url.Values{"partition": {fmt.Sprint(partition)}, "offset": {fmt.Sprint(offset)}, "limit": {fmt.Sprint(page)}}
 	if limit > 0 {
@@ -146,7 +146,7 @@ func (a *adminCommand) peek(name string, partition int, offset uint64, limit int
 			list = list[:min(len(list), left)]
 			left -= len(list)
 		}
-		shown(len(list))
+		onPage(len(list))
 		var rows [][]string
 		for i := range list {
 			if a.json() {

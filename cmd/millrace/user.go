@@ -58,8 +58,8 @@ node's configuration file, ACL rules and certificates.`,
 }
 
 // bind adds the shared flags to c and returns c. When c runs, it locates the password file and then
-// calls the "do" function with the command's arguments.
-func (u *userOptions) bind(c *cobra.Command, do func(args []string) error) *cobra.Command {
+// calls runCommand with the command's arguments.
+func (u *userOptions) bind(c *cobra.Command, runCommand func(args []string) error) *cobra.Command {
 	u.addLocationFlags(c.Flags())
 	u.node.addFlags(c.Flags())
 	c.Flags().StringVarP(&u.path, "file", "f", "", "password `file` to use; Mosquitto password files are supported")
@@ -68,7 +68,7 @@ func (u *userOptions) bind(c *cobra.Command, do func(args []string) error) *cobr
 		if err := u.locate(c.Context()); err != nil {
 			return err
 		}
-		return do(args)
+		return runCommand(args)
 	}
 	return c
 }

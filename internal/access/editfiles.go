@@ -73,27 +73,27 @@ func EditFile(path string, change func(old []byte) (text []byte, err error)) err
 	return fresh.Close()
 }
 
-// rewrite passes the contents of the file at path to the "change" function, and writes the result
-// to the temporary file "fresh". It then syncs the temporary file and renames it to path.
-func rewrite(path string, fresh *os.File, owner string, change func([]byte) ([]byte, error)) error {
+// rewrite passes the contents of the file at path to editFunc, and writes the result to the
+// temporary file tmp. It then syncs the temporary file and renames it to path.
+func rewrite(path string, tmp *os.File, owner string, editFunc func([]byte) ([]byte, error)) error {
 	old, err := os.ReadFile(path)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	text, err := change(old)
+	text, err := editFunc(old)
 	if err != nil {
 		return err
 	}
-	if err := keepOwner(fresh, owner); err != nil {
+	if err := keepOwner(tmp, owner); err != nil {
 		return fmt.Errorf("cannot preserve the owner of %s: %w", path, err)
 	}
-	if _, err := fresh.Write(text); err != nil {
+	if _, err := tmp.Write(text); err != nil {
 		return err
 	}
-	if err := fresh.Sync(); err != nil {
+	if err := tmp.Sync(); err != nil {
 		return err
 	}
-	return os.Rename(fresh.Name(), path)
+	return os.Rename(tmp.Name(), path)
 }
 
 // createTempExclusive creates the temporary file that will replace the edited file. The file

@@ -102,19 +102,19 @@ type Backlog struct {
 }
 
 // Backlogs returns the backlogs of up to limit connected clients, keyed by client ID. It omits
-// backlogs with fewer messages than the "least" argument. Backlogs scans the registry like
-// SortedClients, so it must not run on an event loop.
-func (b *Broker) Backlogs(least, limit int) map[string]Backlog {
+// backlogs with fewer messages than minMessages. Backlogs scans the registry like SortedClients, so
+// it must not run on an event loop.
+func (b *Broker) Backlogs(minMessages, limit int) map[string]Backlog {
 	found := map[string]Backlog{}
 	var batch []*Client
 	for i := range registryShards {
 		batch = b.clients.appendShard(batch[:0], i)
 		for _, c := range batch {
-			if len(found) == limit || c.load() < least || !c.hasFlag(online) || b.isOwnClient(c.id()) {
+			if len(found) == limit || c.load() < minMessages || !c.hasFlag(online) || b.isOwnClient(c.id()) {
 				continue
 			}
 			c.mu.Lock()
-			if inflight, waiting := c.sess.Outgoing(); inflight+waiting >= least {
+			if inflight, waiting := c.sess.Outgoing(); inflight+waiting >= minMessages {
 				found[c.id()] = Backlog{inflight + waiting, c.sess.Settled()}
 			}
 			c.mu.Unlock()

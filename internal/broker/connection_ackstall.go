@@ -60,18 +60,18 @@ func (c *Connection) checkAckStall(w *Worker) bool {
 }
 
 // nextCheckDelay returns the milliseconds until the connection's timer should fire, for either the
-// keep alive or the acknowledgement stall check. The "silence" argument is the time until the keep
-// alive timeout in milliseconds, or 0 if there is none.
-func (c *Connection) nextCheckDelay(silence int64) int64 {
-	if silence > 0 && c.client.sess.Load() == 0 {
-		return silence
+// keep alive or the acknowledgement stall check. keepAliveLeft is the time until the keep alive
+// timeout in milliseconds, or 0 if there is none.
+func (c *Connection) nextCheckDelay(keepAliveLeft int64) int64 {
+	if keepAliveLeft > 0 && c.client.sess.Load() == 0 {
+		return keepAliveLeft
 	}
 	look := ackStallCheckInterval
 	if limit := c.b.limits.Load().AckTimeout; limit > 0 {
 		look = min(look, limit)
 	}
-	if silence == 0 {
+	if keepAliveLeft == 0 {
 		return look.Milliseconds()
 	}
-	return min(silence, look.Milliseconds())
+	return min(keepAliveLeft, look.Milliseconds())
 }

@@ -169,9 +169,9 @@ func describeEndpoint(at net.Addr, user string) string {
 }
 
 // closeForTakeover closes the connection because a new connection uses the same client identifier.
-// The "by" argument describes the new connection for the log. The result is how long to delay the
-// new connection's CONNACK; the delay throttles repeated takeovers.
-func (c *Connection) closeForTakeover(w *Worker, by string) (wait time.Duration) {
+// newPeer describes the new connection for the log. The result is how long to delay the new
+// connection's CONNACK; the delay throttles repeated takeovers.
+func (c *Connection) closeForTakeover(w *Worker, newPeer string) (wait time.Duration) {
 	c.readLastPackets(w)
 	if c.state != connLive {
 		return 0
@@ -182,7 +182,7 @@ func (c *Connection) closeForTakeover(w *Worker, by string) (wait time.Duration)
 		user = c.rare.user
 	}
 	c.spareWillIfJustReattached(w)
-	detail := by + " took over from " + describeEndpoint(c.conn.RemoteAddr(), user)
+	detail := newPeer + " took over from " + describeEndpoint(c.conn.RemoteAddr(), user)
 	wait = c.recordRefusal(w, insight.TakenOver, c.clientID(), mqtt.SessionTakenOver, false, "detail", detail)
 	// Close the old connection ([MQTT-3.1.4-3]). The reason string omits the new connection's
 	// address, which only operators may see.

@@ -63,16 +63,16 @@ func (b *Broker) checkExpiry(t *netpoll.Turn, who *ClientIdentity) error {
 }
 
 // resetTimer sets the connection's timer to the earliest of the keep alive timeout, the expiry of
-// the client's credentials and the next acknowledgement stall check. The "silence" argument is the
-// time until the keep alive timeout in milliseconds, or 0 if there is none.
-func (c *Connection) resetTimer(t *netpoll.Turn, silence int64) {
-	silence = c.nextCheckDelay(silence)
+// the client's credentials and the next acknowledgement stall check. keepAliveLeft is the time
+// until the keep alive timeout in milliseconds, or 0 if there is none.
+func (c *Connection) resetTimer(t *netpoll.Turn, keepAliveLeft int64) {
+	keepAliveLeft = c.nextCheckDelay(keepAliveLeft)
 	if who := c.client.readRare().identity; who != nil && !who.Expires.IsZero() {
-		if left := max(1, c.b.clock.FromDate(who.Expires)-t.Now()); left < silence {
-			silence = min(left, int64(24*time.Hour/time.Millisecond))
+		if left := max(1, c.b.clock.FromDate(who.Expires)-t.Now()); left < keepAliveLeft {
+			keepAliveLeft = min(left, int64(24*time.Hour/time.Millisecond))
 		}
 	}
-	c.conn.SetAlarm(milliseconds(silence))
+	c.conn.SetAlarm(milliseconds(keepAliveLeft))
 }
 
 // RecheckRights reviews all connected clients after a change of users, ACL rules, bans or access

@@ -101,16 +101,16 @@ func (r *historyRewind) attach(s *subscription) {
 }
 
 // beginReplay starts the replay r that a SUBSCRIBE asked for, and returns the replay that serves
-// the subscription. s is the subscription in the session. The "replaced" argument is true if s
-// replaces an existing subscription. The caller holds c.mu.
-func (c *Client) beginReplay(w *Worker, r *historyRewind, s *subscription, replaced bool) *historyRewind {
+// the subscription. s is the subscription in the session. isReplacement is true if s replaces an
+// existing subscription. The caller holds c.mu.
+func (c *Client) beginReplay(w *Worker, r *historyRewind, s *subscription, isReplacement bool) *historyRewind {
 	if old := c.findReplay(s); old != nil && old.canRestart() {
 		old.restart(r.Since)
 		s.More = &session.RareSubOptions{Source: old}
 		return old
 	}
 	c.finishReplay(w, s)
-	r.replaced = replaced
+	r.replaced = isReplacement
 	r.attach(s)
 	r.requestBoundary(w)
 	return r

@@ -364,23 +364,23 @@ func (m *disconnectAfterMessageLoss) RunTask(t *netpoll.Turn) {
 }
 
 // newMemberDeliveryAck returns a pendingAck for the delivery of m to a member of a shared
-// subscription group. On completion, the pendingAck releases m and notifies the waiter in the "to"
-// parameter, which may be nil.
+// subscription group. On completion, the pendingAck releases m and notifies the waiter in
+// resultWaiter, which may be nil.
 //
 // If this node loses the member's shard, it is unknown whether the member has m. For an outbox
 // message or a QoS 1 message, the pendingAck then does not complete. It passes m and the waiter to
 // Peers.FindMember, which delivers m again. An outbox message is redelivered only if no member has
 // it; a QoS 1 message is always redelivered.
-func (b *Broker) newMemberDeliveryAck(m *message.Message, with SharedGroupKey, place sessionstore.OutboxOrigin, to sessionstore.CommitWaiter) *pendingAck {
+func (b *Broker) newMemberDeliveryAck(m *message.Message, with SharedGroupKey, place sessionstore.OutboxOrigin, resultWaiter sessionstore.CommitWaiter) *pendingAck {
 	a := newPendingAck(b, nil)
 	a.done = func(err error) {
 		if (place.Seq != 0 || m.QoS == 1) && errors.Is(err, sessionstore.ErrLost) && !b.closing.Load() {
-			b.peers.FindMember(m, with, place, to)
+			b.peers.FindMember(m, with, place, resultWaiter)
 			return
 		}
 		m.Release()
-		if to != nil {
-			to.Done(0, err)
+		if resultWaiter != nil {
+			resultWaiter.Done(0, err)
 		}
 	}
 	return a

@@ -36,9 +36,9 @@ type WorkerQueues interface {
 	// may be nil. Capture returns an error if the options are invalid.
 	Capture(m *message.Message, by queues.Publisher, publishProps *mqtt.Properties) (QueueCapture, error)
 	// Relay stores an outbox message in its destination queues. It returns false if the message has
-	// no such queue. The queues use the "from" parameter to detect duplicates. m must remain valid
+	// no such queue. The queues use dedupOrigin to detect duplicates. m must remain valid
 	// until the outcome is reported to the AckTarget.
-	Relay(m *message.Message, by queues.Publisher, from partition.DedupOrigin, to AckTarget) bool
+	Relay(m *message.Message, by queues.Publisher, dedupOrigin partition.DedupOrigin, to AckTarget) bool
 	// Throttle pauses reading from a publisher while too many queue writes are pending.
 	Throttle(connection *Connection)
 	// Subscribe processes the queue filters of a SUBSCRIBE and then sends the SUBACK. queueIndexes

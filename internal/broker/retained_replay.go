@@ -50,12 +50,12 @@ type retainedWalk struct {
 	opts   session.SubOptions
 	number int // sequence number of the walk; see topicsSentDuringReplay
 	// found holds the messages that the cursor has returned but that are not sent yet.
-	found []retained.WalkResult
-	// The "after" field lists the publishes of live retained messages that were in progress at the
-	// end of the previous step. The messages in the "found" field may be sent only after those
-	// publishes have finished.
-	after []retainedReplayBarrier
-	over  bool // whether the cursor has reached the end
+	pendingResults []retained.WalkResult
+	// barriers lists the publishes of live retained messages that were in progress at the end of
+	// the previous step. The messages in pendingResults may be sent only after those publishes have
+	// finished.
+	barriers []retainedReplayBarrier
+	over     bool // whether the cursor has reached the end
 }
 
 // topicsSentDuringReplay tracks the topics on which a client received a live retained message while
@@ -173,7 +173,7 @@ func (r *retainedReplay) advance(w *Worker, connection *Connection) {
 		if !wk.step(w, connection, room) {
 			return
 		}
-		if wk.over && len(wk.found) == 0 {
+		if wk.over && len(wk.pendingResults) == 0 {
 			r.walks = r.walks[1:]
 			connection.client.recordRetainedSent(wk.filter)
 			w.MarkDirty()
@@ -192,10 +192,10 @@ func (r *retainedReplay) advance(w *Worker, connection *Connection) {
 // step fetches up to room retained messages and sends as many as possible. It returns false if the
 // client cannot accept more for now.
 func (r *retainedWalk) step(w *Worker, connection *Connection, room int) bool {
-	if slices.ContainsFunc(r.after, retainedReplayBarrier.underway) {
+	if slices.ContainsFunc(r.barriers, retainedReplayBarrier.underway) {
 		return true
 	}
-	found := append(w.found[:0], r.found...)
+	found := append(w.found[:0], r.pendingResults...)
 	if n := len(found); !r.over && n < room {
 		found = slices.Grow(found, room-n)[:room]
 		more, over := r.cursor.Find(replayStep, found[n:])
@@ -207,9 +207,9 @@ func (r *retainedWalk) step(w *Worker, connection *Connection, room int) bool {
 		// could therefore reach the client ahead of that live delivery. Send only the messages that
 		// were found in earlier steps. They are safe, because the check of r.after above showed
 		// that the publishes in progress at that time have finished.
-		ripe = found[:len(r.found)]
+		ripe = found[:len(r.pendingResults)]
 	}
-	r.found = r.found[:0]
+	r.pendingResults = r.pendingResults[:0]
 	sent := 0
 	for chunk := range slices.Chunk(ripe, replayChunk) {
 		n := r.send(w, connection, chunk)
@@ -217,12 +217,12 @@ func (r *retainedWalk) step(w *Worker, connection *Connection, room int) bool {
 			break
 		}
 	}
-	waits := len(r.found) > 0 || len(ripe) < len(found)
-	r.found = append(r.found, found[sent:]...)
-	if r.after = nil; len(r.found) == 0 {
-		r.found = nil
+	waits := len(r.pendingResults) > 0 || len(ripe) < len(found)
+	r.pendingResults = append(r.pendingResults, found[sent:]...)
+	if r.barriers = nil; len(r.pendingResults) == 0 {
+		r.pendingResults = nil
 	} else {
-		r.after = w.b.retainedPublishesInProgress()
+		r.barriers = w.b.retainedPublishesInProgress()
 	}
 	clear(found)
 	w.found = found[:0]
@@ -243,7 +243,7 @@ func (r *retainedWalk) send(w *Worker, connection *Connection, found []retained.
 	for i := range found {
 		f := &found[i]
 		if f.Refresh() && w.b.isPublishingRetained() {
-			r.found = append(r.found, *f)
+			r.pendingResults = append(r.pendingResults, *f)
 			continue
 		}
 		w.deliverBroadcasts(c)

@@ -119,9 +119,9 @@ func TestReplacedRetainedMessageIsNotSent(t *testing.T) {
 		loop.Post(turn(func(turn *netpoll.Turn) {
 			w, connection := r.worker(turn), c.activeConn
 			wk := &retainedWalk{cursor: r.retained.Walk("t/+"), opts: session.SubOptions{QoS: 1, Retained: true}}
-			wk.found = make([]retained.WalkResult, 4)
-			n, over := wk.cursor.Find(100, wk.found)
-			wk.found, wk.over = wk.found[:n], over
+			wk.pendingResults = make([]retained.WalkResult, 4)
+			n, over := wk.cursor.Find(100, wk.pendingResults)
+			wk.pendingResults, wk.over = wk.pendingResults[:n], over
 			for i, text := range []string{"new", ""} { // t/0 is replaced, t/1 removed
 				if err := r.retained.Set(&message.Message{Topic: fmt.Appendf(nil, "t/%d", i), Payload: []byte(text), QoS: 1, Retain: true}); err != nil {
 					t.Error(err)
@@ -131,7 +131,7 @@ func TestReplacedRetainedMessageIsNotSent(t *testing.T) {
 				w.retaining.Add(1)
 			}
 			again := wk.step(w, connection, 100)
-			if left := len(wk.found); !again || mailed != (left > 0) {
+			if left := len(wk.pendingResults); !again || mailed != (left > 0) {
 				t.Errorf("%d are left, again %v, with mail on its way: %v", left, again, mailed)
 			}
 			if mailed {

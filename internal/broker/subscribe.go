@@ -220,18 +220,18 @@ func (b *Broker) announceSubscription(s *subscription) {
 	b.updatePeerInterest(s, s.Shard, 1)
 }
 
-// updatePeerInterest announces to the peers that a subscription was added or removed. The "by"
-// parameter is 1 for an addition and -1 for a removal. For a durable session, the shard parameter
-// is the session's shard. Otherwise it is sessionstore.Shards, which stands for this node.
+// updatePeerInterest announces to the peers that a subscription was added or removed. delta is 1
+// for an addition and -1 for a removal. For a durable session, the shard parameter is the session's
+// shard. Otherwise it is sessionstore.Shards, which stands for this node.
 //
 // A shared subscription is always attributed to this node, because this node picks among the
 // group's local members. If the session is durable, the subscription is also attributed to the
 // shard, so that peers still know of the subscription while the shard has no owner.
-func (b *Broker) updatePeerInterest(s *subscription, shard uint8, by int) {
+func (b *Broker) updatePeerInterest(s *subscription, shard uint8, delta int) {
 	if s.Shared() && shard != sessionstore.Shards {
-		b.peers.Subscribed(sessionstore.Shards, s.Filter, by)
+		b.peers.Subscribed(sessionstore.Shards, s.Filter, delta)
 	}
-	b.peers.Subscribed(int(shard), routingFilter(s.Filter), by)
+	b.peers.Subscribed(int(shard), routingFilter(s.Filter), delta)
 }
 
 // removeRoute removes a subscription from the router and announces the removal to the peers. The

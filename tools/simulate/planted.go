@@ -11,9 +11,9 @@ import (
 	"github.com/millrace-mq/millrace/tools/simbuild"
 )
 
-// plantedFault is a deliberate bug. It replaces a piece of correct code (the "right" field) with
-// faulty code (the "wrong" field) in one source file.
-type plantedFault struct{ name, file, right, wrong string }
+// plantedFault is a deliberate bug. It replaces a piece of correct code (correctCode) with faulty
+// code (faultyCode) in one source file.
+type plantedFault struct{ name, file, correctCode, faultyCode string }
 
 const broker, routing, cluster = "internal/broker/", "internal/broker/routing/", "internal/cluster/mesh/"
 
@@ -65,10 +65,10 @@ func (f plantedFault) source(root string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if n := strings.Count(string(text), f.right); n != 1 {
-		return "", fmt.Errorf("%s contains %q %d times, expected once; update the fault %q in tools/simulate/planted.go", f.file, f.right, n, f.name)
+	if n := strings.Count(string(text), f.correctCode); n != 1 {
+		return "", fmt.Errorf("%s contains %q %d times, expected once; update the fault %q in tools/simulate/planted.go", f.file, f.correctCode, n, f.name)
 	}
-	return strings.Replace(string(text), f.right, f.wrong, 1), nil
+	return strings.Replace(string(text), f.correctCode, f.faultyCode, 1), nil
 }
 
 // findPlanted injects one fault at a time and prints a table of how many seeds it took to detect

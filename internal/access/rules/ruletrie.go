@@ -134,23 +134,23 @@ func (t *ruleTrie) firstMatch(topic []byte, q *accessRequest, best indexedRule) 
 	return n.firstMatch(topic, true, q, best)
 }
 
-// firstMatch is like ruleTrie.firstMatch, but searches only the subtree of n. The "rest" argument
-// holds the remaining topic levels, and "more" is false if no levels remain.
-func (n *trieNode) firstMatch(rest []byte, more bool, q *accessRequest, best indexedRule) indexedRule {
+// firstMatch is like ruleTrie.firstMatch, but searches only the subtree of n. suffix holds the
+// remaining topic levels, and hasSuffix is false if no levels remain.
+func (n *trieNode) firstMatch(suffix []byte, hasSuffix bool, q *accessRequest, best indexedRule) indexedRule {
 	best = earliest(n.below, q, best)
-	if !more {
+	if !hasSuffix {
 		return earliest(n.here, q, best)
 	}
-	level, rest, more := cutLevel(rest)
+	level, suffix, hasSuffix := cutLevel(suffix)
 	if c := n.literal[string(level)]; c != nil {
-		best = c.firstMatch(rest, more, q, best)
+		best = c.firstMatch(suffix, hasSuffix, q, best)
 	}
 	if n.any != nil {
-		best = n.any.firstMatch(rest, more, q, best)
+		best = n.any.firstMatch(suffix, hasSuffix, q, best)
 	}
 	for i := range n.patterns {
 		if f := &n.patterns[i]; f.matches(level, q.client) {
-			best = f.node.firstMatch(rest, more, q, best)
+			best = f.node.firstMatch(suffix, hasSuffix, q, best)
 		}
 	}
 	return best
@@ -190,35 +190,35 @@ func (t *ruleTrie) overlapping(filter string, q *accessRequest, to []ruleMatch) 
 	return n.overlapping([]byte(filter), true, true, q, to)
 }
 
-// overlapping is like ruleTrie.overlapping, but searches only the subtree of n. The "rest" argument
-// holds the remaining filter levels. The "covers" argument is true if, at each level visited so
-// far, the rules in this subtree match everything that the filter matches.
-func (n *trieNode) overlapping(rest []byte, more, covers bool, q *accessRequest, to []ruleMatch) []ruleMatch {
-	to = appendApplicable(n.below, covers, q, to)
-	if !more {
-		return appendApplicable(n.here, covers, q, to)
+// overlapping is like ruleTrie.overlapping, but searches only the subtree of n. suffix holds the
+// remaining filter levels. coversFilter is true if, at each level visited so far, the rules in this
+// subtree match everything that the filter matches.
+func (n *trieNode) overlapping(suffix []byte, hasSuffix, coversFilter bool, q *accessRequest, to []ruleMatch) []ruleMatch {
+	to = appendApplicable(n.below, coversFilter, q, to)
+	if !hasSuffix {
+		return appendApplicable(n.here, coversFilter, q, to)
 	}
-	level, rest, more := cutLevel(rest)
+	level, suffix, hasSuffix := cutLevel(suffix)
 	switch string(level) {
 	case "#":
 		return n.appendSubtree(q, to)
 	case "+":
 		for _, c := range n.literal {
-			to = c.overlapping(rest, more, false, q, to)
+			to = c.overlapping(suffix, hasSuffix, false, q, to)
 		}
 	default:
 		if c := n.literal[string(level)]; c != nil {
-			to = c.overlapping(rest, more, covers, q, to)
+			to = c.overlapping(suffix, hasSuffix, coversFilter, q, to)
 		}
 	}
 	if n.any != nil {
-		to = n.any.overlapping(rest, more, covers, q, to)
+		to = n.any.overlapping(suffix, hasSuffix, coversFilter, q, to)
 	}
 	for i := range n.patterns {
 		if f := &n.patterns[i]; string(level) == "+" {
-			to = f.node.overlapping(rest, more, false, q, to)
+			to = f.node.overlapping(suffix, hasSuffix, false, q, to)
 		} else if f.matches(level, q.client) {
-			to = f.node.overlapping(rest, more, covers, q, to)
+			to = f.node.overlapping(suffix, hasSuffix, coversFilter, q, to)
 		}
 	}
 	return to

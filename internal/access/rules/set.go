@@ -91,16 +91,16 @@ type ClientRules struct {
 	seesGroups bool
 }
 
-// newClientRules combines the tries that apply to a client and selects its verdict cache. The "own"
-// argument is the client's own trie, and may be nil.
-func newClientRules(c *Client, common, own *ruleTrie) *ClientRules {
-	v := &ClientRules{client: c, common: common, own: own, memo: common.memo}
+// newClientRules combines the tries that apply to a client and selects its verdict cache.
+// clientTrie is the client's own trie, and may be nil.
+func newClientRules(c *Client, common, clientTrie *ruleTrie) *ClientRules {
+	v := &ClientRules{client: c, common: common, own: clientTrie, memo: common.memo}
 	switch {
-	case common.memo == nil || common.personal || own != nil && own.personal:
+	case common.memo == nil || common.personal || clientTrie != nil && clientTrie.personal:
 		// The verdicts depend on the client, so the client needs a private cache.
 		v.memo = make(verdictCache, ownSlots)
-	case own != nil:
-		v.memo = own.memo
+	case clientTrie != nil:
+		v.memo = clientTrie.memo
 	}
 	return v
 }

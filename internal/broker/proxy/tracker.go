@@ -224,12 +224,12 @@ const bufferingTime = 5000
 
 // ObserveBuffering records a frame of the given kind from the session's owner. A FrameBuffering
 // frame prevents reattachment for bufferingTime, because reattaching could reorder messages. A
-// FrameFlushed frame allows it again. The "now" argument is the current awake time.
-func (k *Tracker) ObserveBuffering(now int64, kind byte) {
+// FrameFlushed frame allows it again. awakeNow is the current awake time.
+func (k *Tracker) ObserveBuffering(awakeNow int64, kind byte) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.pinnedUntil = 0; kind == FrameBuffering {
-		k.pinnedUntil = now + bufferingTime
+		k.pinnedUntil = awakeNow + bufferingTime
 	}
 }
 

@@ -63,11 +63,11 @@ type clientConsumers struct {
 	blocked       []blockedConsumer
 	feedScheduled bool // a worker will call feed at the end of its turn
 
-	// The "since" field is the time at which the client last settled its oldest in-flight message,
+	// lastSettledAt is the time at which the client last settled its oldest in-flight message,
 	// measured in awake time (see package clock). The client is assumed to start processing the
 	// next message then, so that message's lease starts at the same time. If the field is 0, a
 	// lease starts when its message is delivered.
-	since int64
+	lastSettledAt int64
 	// stuck is the message that the client was processing when a lease expired. It is cleared when
 	// the client settles any message.
 	stuck blockedMessagePosition

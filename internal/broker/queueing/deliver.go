@@ -118,7 +118,7 @@ func (w *worker) Overdue(p *queues.Partition, dc *queues.Consumer, o *partition.
 	if g == nil {
 		return now, false // the consumer is leaving
 	}
-	if until = g.since + o.Lease; until > now && c.Connection() != nil {
+	if until = g.lastSettledAt + o.Lease; until > now && c.Connection() != nil {
 		return until, false
 	}
 	oldest, known := c.Session().ExpireLease(cs, queues.PackToken(p, o.Token))
@@ -155,7 +155,7 @@ func (c *consumer) Settling(oldest bool, now int64) {
 		return
 	}
 	if g.stuck = (blockedMessagePosition{}); oldest {
-		g.since = now
+		g.lastSettledAt = now
 	}
 	c.releaseSlot(g)
 }

@@ -250,16 +250,16 @@ type peerFilterReport struct {
 	// filters holds the peer's own filters, or its last known filters while the link is down. It is
 	// nil if they are unknown.
 	filters atomic.Pointer[remoteFilters]
-	// The "seen" field counts the filter changes received on the current link. The "seen" and
-	// "acked" fields are accessed only by the link's goroutine.
-	seen  uint64
-	acked uint64 // value of seen that was last acknowledged to the peer
+	// changesSeen counts the filter changes received on the current link. changesSeen and
+	// changesAcked are accessed only by the link's goroutine.
+	changesSeen  uint64
+	changesAcked uint64 // value of changesSeen that was last acknowledged to the peer
 }
 
 // handleFilterChange applies a single filter change received from a peer.
 func (n *PeerNodes) handleFilterChange(o *peerNode, r *frameReader) {
 	owner, subscriptions, filter := int(r.Byte()), int(r.Uvarint()), r.Text()
-	o.seen++
+	o.changesSeen++
 	switch {
 	case r.Bad || owner > nodeItself:
 		r.Fail()
@@ -274,7 +274,7 @@ func (n *PeerNodes) handleFilterChange(o *peerNode, r *frameReader) {
 // the frame also announces that the peer now owns the shard.
 func (n *PeerNodes) handleFilterSet(o *peerNode, r *frameReader) {
 	owner, term, digest := int(r.Byte()), r.Uvarint(), r.Take(8)
-	o.seen++
+	o.changesSeen++
 	switch {
 	case r.Bad || owner > nodeItself:
 		r.Fail()
@@ -291,9 +291,9 @@ func (n *PeerNodes) handleFilterSet(o *peerNode, r *frameReader) {
 // ackChanges reports to the peer how many of the peer's filter changes this node has applied. It
 // sends nothing if that number is unchanged.
 func (r *peerFilterReport) ackChanges(to *peerStream) {
-	if r.acked != r.seen {
-		r.acked = r.seen
-		to.sendFrame(frameKnown, binary.AppendUvarint(nil, r.seen))
+	if r.changesAcked != r.changesSeen {
+		r.changesAcked = r.changesSeen
+		to.sendFrame(frameKnown, binary.AppendUvarint(nil, r.changesSeen))
 	}
 }
 

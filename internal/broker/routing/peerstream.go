@@ -133,20 +133,20 @@ func (n *PeerNodes) handleLinkLoss(node *peerNode) {
 		o.declaredDead.Store(false)
 	}
 	o.resend.restoreMissed(o.known)
-	// The "asking" and "list" slices are safe to use after mu is unlocked. While there is no link,
-	// no other goroutine adds entries to them or completes their entries.
-	asking, list, number := o.syncWaiters, o.sent.list(), o.sent.number
+	// syncWaiters and sentMessages are safe to use after mu is unlocked. While there is no link, no
+	// other goroutine adds entries to them or completes their entries.
+	syncWaiters, sentMessages, number := o.syncWaiters, o.sent.list(), o.sent.number
 	o.stream, o.lost, o.syncWaiters, o.congested, o.direct = nil, time.Now(), nil, false, false
 	o.linked.Store(false)
 	if resumed {
-		o.resend.putBack(list)
+		o.resend.putBack(sentMessages)
 	}
 	o.unlock()
-	for _, q := range asking {
+	for _, q := range syncWaiters {
 		q.recordAck()
 	}
-	for i := range list {
-		if s := &list[i]; s.m != nil {
+	for i := range sentMessages {
+		if s := &sentMessages[i]; s.m != nil {
 			n.completeForward(node, s, number+uint64(i), forwardResult{left: s.shards, unknown: len(s.sharedGroups) > 0})
 		}
 	}
@@ -312,18 +312,18 @@ func (ps *peerStream) resumeShard(shard uint64, now int64, waits ...[]outgoingMe
 //     dropped, and a non-nil s means that the publisher should be paused.
 //   - left is a bit mask of the message's shards that the peer no longer serves. These shards are
 //     removed from recipients.shards.
-func (ps *peerStream) publish(head []byte, p *broker.Publication, recipients *remoteRecipients) (s *mesh.Stream, full bool, left uint64) {
+func (ps *peerStream) publish(head []byte, p *broker.Publication, recipients *remoteRecipients) (s *mesh.Stream, full bool, unsentShards uint64) {
 	m := p.Message()
 	ps.mu.Lock()
 	defer ps.unlock()
-	// If an earlier message of the publisher has failed, return all shards in the "left" result, so
-	// that this message is not sent to them. The check must be made under mu, because resumeShard
-	// also holds mu. If resumeShard has just resumed a shard without the failed message, this check
-	// is certain to see the failure, so this message cannot overtake the failed one.
-	if left = recipients.shards; left != 0 && ps.stream != nil && !p.Sequence().Broken() {
-		left &^= ps.serves.Load()
+	// If an earlier message of the publisher has failed, return all shards in unsentShards, so that
+	// this message is not sent to them. The check must be made under mu, because resumeShard also
+	// holds mu. If resumeShard has just resumed a shard without the failed message, this check is
+	// certain to see the failure, so this message cannot overtake the failed one.
+	if unsentShards = recipients.shards; unsentShards != 0 && ps.stream != nil && !p.Sequence().Broken() {
+		unsentShards &^= ps.serves.Load()
 	}
-	recipients.shards &^= left
+	recipients.shards &^= unsentShards
 	if recipients.clean && !ps.direct {
 		if recipients.clean = false; m.QoS > 0 {
 			l := published(p)
@@ -331,11 +331,11 @@ func (ps *peerStream) publish(head []byte, p *broker.Publication, recipients *re
 		}
 	}
 	if ps.stream == nil || recipients.none() {
-		return nil, false, left
+		return nil, false, unsentShards
 	}
 	droppable := m.QoS == 0 && recipients.version == 0 // retained messages must reach every node
 	if droppable && !ps.hasCapacity() {
-		return nil, true, left
+		return nil, true, unsentShards
 	}
 	if m.QoS > 0 {
 		ps.sent.add(unackedForward{outgoingMessage: newOutgoingMessage(p), clean: recipients.clean, needsResult: recipients.needsResult(), retained: recipients.version != 0, shards: recipients.shards, sharedGroups: slices.Clone(recipients.sharedGroups)})
@@ -346,7 +346,7 @@ func (ps *peerStream) publish(head []byte, p *broker.Publication, recipients *re
 	if ps.stream.Add(framePublish, appendDestination(room[:0], recipients), head, m.Topic, m.Props, m.Payload) > maxUnsent {
 		ps.congested = true
 	}
-	return ps.stream, ps.congested && !droppable, left
+	return ps.stream, ps.congested && !droppable, unsentShards
 }
 
 // setFencingTerm adds the Raft term of the outbox's owner to a delivery query or a shared
@@ -493,9 +493,9 @@ func (n *PeerNodes) retryGroups(by *peerNode, s *unackedForward, a *forwardResul
 		case at >= 0:
 			seeks := unassignedShareMessage{outgoingMessage: s.clone(), group: with}
 			if s.memberSearch != nil {
-				seeks.asked, seeks.later, seeks.owners = s.memberSearch.asked, s.memberSearch.later, s.memberSearch.owners
+				seeks.triedNodes, seeks.later, seeks.owners = s.memberSearch.triedNodes, s.memberSearch.later, s.memberSearch.owners
 			}
-			seeks.asked, seeks.later = append(seeks.asked, by.number), seeks.later || a.missed[at].Later
+			seeks.triedNodes, seeks.later = append(seeks.triedNodes, by.number), seeks.later || a.missed[at].Later
 			n.groups.add(&seeks)
 		case !a.unknown:
 		case a.refused && s.isResent(): // no retry: the client will resend the message

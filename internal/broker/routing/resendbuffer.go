@@ -102,10 +102,10 @@ func (b *resendBuffer) putBack(list []unackedForward) {
 	}
 }
 
-// dropArrived discards messages that the peer had already received on the previous link. The
-// "arrived" parameter is the number of such messages, which are at the front of the buffer.
-func (b *resendBuffer) dropArrived(arrived uint64) {
-	b.discarded = append(b.discarded, b.popFront(int(min(arrived, uint64(b.unconfirmed))))...)
+// dropArrived discards messages that the peer had already received on the previous link.
+// arrivedCount is the number of such messages, which are at the front of the buffer.
+func (b *resendBuffer) dropArrived(arrivedCount uint64) {
+	b.discarded = append(b.discarded, b.popFront(int(min(arrivedCount, uint64(b.unconfirmed))))...)
 	b.unconfirmed = 0
 }
 

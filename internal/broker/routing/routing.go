@@ -331,7 +331,7 @@ func (n *PeerNodes) Linked(number uint64, s *mesh.Stream) {
 	case <-s.Ended():
 		return
 	}
-	o.seen, o.acked = 0, 0
+	o.changesSeen, o.changesAcked = 0, 0
 	o.inbound.begin(s)
 	o.out.link(s)
 	o.out.sendFrame(frameProcess, binary.AppendUvarint(binary.AppendUvarint(binary.AppendUvarint(nil, n.process), o.process), o.inbound.clean))
@@ -375,7 +375,7 @@ func (n *PeerNodes) Frames(number uint64, frames iter.Seq2[byte, []byte]) {
 			case frameFilter:
 				n.handleFilterChange(o, &r)
 			case frameAskReceipt:
-				o.seen++
+				o.changesSeen++
 			case frameFilters:
 				n.handleFilterSet(o, &r)
 			case frameFiltersDigest:

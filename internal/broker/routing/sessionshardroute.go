@@ -38,13 +38,13 @@ type sessionShardRoute struct {
 	phase  routePhase
 	owner  *peerNode // nil unless phase is peerResuming or peerServing
 	former *peerNode // previous owner while its results are outstanding; otherwise nil
-	// The "ending" field is set while this node is a former owner of the shard and is still waiting
-	// for the outcome of some messages that it delivered locally.
-	ending     bool
-	retries    []outgoingMessage // messages that previous owners did not accept, in order
-	backlog    []outgoingMessage // messages published while the shard was unavailable, in order
-	delivering bool              // deliverBacklog is running
-	served     chan struct{}
+	// localDraining is set while this node is a former owner of the shard and is still waiting for
+	// the outcome of some messages that it delivered locally.
+	localDraining bool
+	retries       []outgoingMessage // messages that previous owners did not accept, in order
+	backlog       []outgoingMessage // messages published while the shard was unavailable, in order
+	delivering    bool              // deliverBacklog is running
+	served        chan struct{}
 }
 
 // routePhase says where a shard's messages go. In the two serving phases they go directly to the
@@ -204,7 +204,7 @@ func (n *PeerNodes) Leaving(shard int) {
 	s := &n.shards[shard]
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.phase.isLocal() && !s.ending { // ignore a late call about an earlier period of ownership
+	if s.phase.isLocal() && !s.localDraining { // ignore a late call about earlier ownership
 		s.clearOwner()
 	}
 }
@@ -243,7 +243,7 @@ func (n *PeerNodes) Closed(shards uint64) {
 	for ; shards != 0; shards &= shards - 1 {
 		s := &n.shards[bits.TrailingZeros64(shards)]
 		s.mu.Lock()
-		s.ending = false
+		s.localDraining = false
 		s.flushBacklog()
 		s.mu.Unlock()
 	}
@@ -301,7 +301,7 @@ func (s *sessionShardRoute) clearOwner() {
 	if s.phase.isLocal() && !s.delivering { // while deliverBacklog runs, it unblocks Opened itself
 		s.unblockOpened() // the waiting messages stay queued for the next owner
 	}
-	s.ending = s.ending || s.phase.isLocal()
+	s.localDraining = s.localDraining || s.phase.isLocal()
 	s.phase, s.owner = ownerUnknown, nil
 }
 
@@ -363,7 +363,7 @@ func (s *sessionShardRoute) enqueue(p *broker.Publication) bool {
 // previous owner are outstanding. The caller must hold s.mu.
 func (s *sessionShardRoute) flushBacklog() {
 	switch {
-	case s.former != nil || s.ending:
+	case s.former != nil || s.localDraining:
 	case s.owner != nil:
 		if s.failBroken(); s.phase == peerResuming || len(s.retries)+len(s.backlog) > 0 {
 			if s.owner.out.resumeShard(s.bit(), s.n.b.Now(), s.retries, s.backlog) {
@@ -411,7 +411,7 @@ func (s *sessionShardRoute) deliverBacklog() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	defer func() { s.delivering = false }()
-	for s.phase.isLocal() && !s.ending {
+	for s.phase.isLocal() && !s.localDraining {
 		s.failBroken()
 		all := s.drain()
 		if len(all) == 0 {

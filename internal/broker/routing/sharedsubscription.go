@@ -43,10 +43,10 @@ type nodeRotation struct {
 	position uint32
 	repeats  uint32 // remaining messages of the current run
 	second   uint32 // time of the last message, in seconds
-	// The "current" and "previous" fields measure the group's message rate. They count the messages
-	// in two consecutive one-second intervals: the interval that contains the last message, and the
+	// currentCount and previousCount measure the group's message rate. They count the messages in
+	// two consecutive one-second intervals: the interval that contains the last message, and the
 	// one before it.
-	current, previous uint32
+	currentCount, previousCount uint32
 }
 
 const (
@@ -61,13 +61,13 @@ const (
 func (r *nodeRotation) advancePosition(now int64, allowRuns bool) uint64 {
 	if second := uint32(now / 1000); second != r.second {
 		if second != r.second+1 {
-			r.current, r.repeats = 0, 0
+			r.currentCount, r.repeats = 0, 0
 		}
-		r.second, r.previous, r.current = second, r.current, 0
+		r.second, r.previousCount, r.currentCount = second, r.currentCount, 0
 	}
-	if r.current++; r.repeats > 0 {
+	if r.currentCount++; r.repeats > 0 {
 		r.repeats--
-	} else if r.position++; allowRuns && max(r.current, r.previous) >= busyShareRate {
+	} else if r.position++; allowRuns && max(r.currentCount, r.previousCount) >= busyShareRate {
 		r.repeats = shareRunLength - 1
 	}
 	return uint64(r.position)

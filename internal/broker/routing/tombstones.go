@@ -30,9 +30,9 @@ const (
 type tombstoneDigests struct {
 	upTo    uint64 // highest version covered
 	digests [buckets]uint64
-	// The "on" field is the link that delivered this report, if the report is from a peer. The
-	// report is valid only for that link.
-	on *mesh.Stream
+	// sourceLink is the link that delivered this report, if the report is from a peer. The report
+	// is valid only for that link.
+	sourceLink *mesh.Stream
 }
 
 // tombstoneSync is the state of the rounds in which nodes agree to delete tombstones.
@@ -89,7 +89,7 @@ func (n *PeerNodes) sendTombstones(to *peerNode, lastSent, upTo uint64) uint64 {
 
 // receiveTombstones records a peer's tombstone digests.
 func (n *PeerNodes) receiveTombstones(o *peerNode, r *frameReader) {
-	theirs := &tombstoneDigests{upTo: r.Uvarint(), on: o.out.current()}
+	theirs := &tombstoneDigests{upTo: r.Uvarint(), sourceLink: o.out.current()}
 	b := r.Take(8 * buckets)
 	if r.Bad {
 		return
@@ -115,7 +115,7 @@ func (n *PeerNodes) syncTombstones() {
 	var all []*tombstoneDigests
 	for _, number := range a.others() {
 		o := n.findPeer(number)
-		if o == nil || o.tombstones == nil || o.tombstones.upTo != a.mine.upTo || o.tombstones.on != o.out.current() {
+		if o == nil || o.tombstones == nil || o.tombstones.upTo != a.mine.upTo || o.tombstones.sourceLink != o.out.current() {
 			return
 		}
 		all = append(all, o.tombstones)
@@ -133,7 +133,7 @@ func (n *PeerNodes) forgetTombstones(mine *tombstoneDigests, all []*tombstoneDig
 		for _, theirs := range all {
 			if theirs.digests[i] != mine.digests[i] {
 				agreed = false
-				n.sendRetained(theirs.on, k, topics)
+				n.sendRetained(theirs.sourceLink, k, topics)
 			}
 		}
 		if !agreed || digest != mine.digests[i] {

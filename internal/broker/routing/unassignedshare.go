@@ -26,10 +26,10 @@ type unassignedShareMessage struct {
 	// Such a message waits until the filters of all shards are known.
 	exceptGroups []broker.SharedGroupKey
 	search       bool     // a member may already have the message; see findMember
-	asked        []uint64 // nodes that were tried and had no member
+	triedNodes   []uint64 // nodes that were tried and had no member
 	later        bool     // one of the tried nodes may have a member shortly
-	// owners is the hash of the shard owners that locateMembers returned when the nodes in the
-	// "asked" field were tried. A different hash means that members may have moved to other nodes
+	// owners is the hash of the shard owners that locateMembers returned when the nodes in
+	// triedNodes were tried. A different hash means that members may have moved to other nodes
 	// since then.
 	owners    uint64
 	notBefore time.Time // earliest time to retry, after a node failed to store the message
@@ -112,9 +112,8 @@ func (q *unassignedShareQueue) run() {
 }
 
 // queueForGroup queues the message for delivery to a member of a shared subscription group. The
-// first attempt skips the nodes listed in the "but" parameter. A QoS 0 message is dropped instead
-// of queued.
-func (n *PeerNodes) queueForGroup(p *broker.Publication, with broker.SharedGroupKey, but ...uint64) {
+// first attempt skips the nodes listed in skipNodes. A QoS 0 message is dropped instead of queued.
+func (n *PeerNodes) queueForGroup(p *broker.Publication, with broker.SharedGroupKey, skipNodes ...uint64) {
 	if p.Message().QoS == 0 {
 		n.reportNoMember(p.Message(), with)
 		return
@@ -124,7 +123,7 @@ func (n *PeerNodes) queueForGroup(p *broker.Publication, with broker.SharedGroup
 		l.to, l.lastAttempt = &n.leftovers, true
 		l.to.Expect()
 	}
-	n.groups.add(&unassignedShareMessage{outgoingMessage: l, group: with, asked: but})
+	n.groups.add(&unassignedShareMessage{outgoingMessage: l, group: with, triedNodes: skipNodes})
 }
 
 // reassignedShareCounter counts the messages that are being reassigned because their group member
@@ -168,14 +167,14 @@ func (n *PeerNodes) assignToMember(m *unassignedShareMessage) bool {
 	nodes, owners, sure := n.locateMembers(m)
 	sure = sure && heard
 	if m.owners != owners { // a shard has moved, so nodes that had no member may have one now
-		m.owners, m.asked, m.later = owners, nil, false
+		m.owners, m.triedNodes, m.later = owners, nil, false
 	}
 	for _, o := range nodes {
-		if !slices.Contains(m.asked, o.number) && o.out.sendToGroup(m, n.b.Now()) {
+		if !slices.Contains(m.triedNodes, o.number) && o.out.sendToGroup(m, n.b.Now()) {
 			return true
 		}
 	}
-	if !slices.Contains(m.asked, n.self) {
+	if !slices.Contains(m.triedNodes, n.self) {
 		switch n.b.DeliverToGroup(m.m, m.group, m.origin, m.to) {
 		case broker.MemberFound:
 			return true
@@ -188,7 +187,7 @@ func (n *PeerNodes) assignToMember(m *unassignedShareMessage) bool {
 		m.end(nil)
 		return true
 	}
-	m.asked, m.later = nil, false
+	m.triedNodes, m.later = nil, false
 	return false
 }
 

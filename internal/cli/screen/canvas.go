@@ -100,8 +100,8 @@ type Column struct {
 }
 
 // Table draws a heading line followed by rows, which have one cell per column. The row whose index
-// equals the "chosen" parameter is marked as selected. Pass -1 to select no row.
-func (c *Canvas) Table(columns []Column, rows [][]StyledText, chosen int) {
+// equals selectedRow is marked as selected. Pass -1 to select no row.
+func (c *Canvas) Table(columns []Column, rows [][]StyledText, selectedRow int) {
 	free := c.Width - 1
 	for _, col := range columns {
 		free -= col.Width + 2
@@ -135,7 +135,7 @@ func (c *Canvas) Table(columns []Column, rows [][]StyledText, chosen int) {
 	}
 	row(headings, Strong)
 	for i, cells := range rows {
-		if i == chosen {
+		if i == selectedRow {
 			c.put(0, c.Width, StyledText{"▶", Plain})
 		}
 		row(cells, Plain)

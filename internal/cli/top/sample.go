@@ -219,9 +219,9 @@ func ratesOf(a, b *metricTotals) Rates {
 	}
 }
 
-// queues returns all queues, largest backlog first. The "since" parameter is the time elapsed after
-// the previous sample, and is used to compute each queue's Growth.
-func (s *Sampler) queues(ctx context.Context, since time.Duration) ([]QueueSample, error) {
+// queues returns all queues, largest backlog first. interval is the time elapsed after the previous
+// sample, and is used to compute each queue's Growth.
+func (s *Sampler) queues(ctx context.Context, interval time.Duration) ([]QueueSample, error) {
 	all, depths := []QueueSample{}, map[string]uint64{}
 	for path := "/api/v1/queues?limit=1000"; ; {
 		var page admin.Page[admin.Queue]
@@ -231,8 +231,8 @@ func (s *Sampler) queues(ctx context.Context, since time.Duration) ([]QueueSampl
 		for _, q := range page.Items {
 			depths[q.Name] = q.Depth
 			x := QueueSample{Queue: q}
-			if before, ok := s.depths[q.Name]; ok && since > 0 {
-				x.Growth = (float64(q.Depth) - float64(before)) / since.Seconds()
+			if before, ok := s.depths[q.Name]; ok && interval > 0 {
+				x.Growth = (float64(q.Depth) - float64(before)) / interval.Seconds()
 			}
 			all = append(all, x)
 		}

@@ -108,17 +108,17 @@ func (t *Table) moveLeaders(from, to uint64) {
 	t.applyToSessions(func(o *Table) { o.moveLeaders(from, to) })
 }
 
-// updatePlacements lets the "change" function edit a copy of each partition's placement. That
-// function returns true if it modified the placement. If any placement was modified,
-// updatePlacements stores the placements in a new queue record and returns true. It does not modify
-// the old record, because readers may still hold it.
-func (t *Table) updatePlacements(queue int, change func(partition int, p *Placement) bool) (changed bool) {
+// updatePlacements lets editFunc edit a copy of each partition's placement. That function returns
+// true if it modified the placement. If any placement was modified, updatePlacements stores the
+// placements in a new queue record and returns true. It does not modify the old record, because
+// readers may still hold it.
+func (t *Table) updatePlacements(queue int, editFunc func(partition int, p *Placement) bool) (changed bool) {
 	old := t.Queues[queue]
 	fresh := *old
 	fresh.Placements = make([]Placement, len(old.Groups))
 	for i := range fresh.Placements {
 		fresh.Placements[i] = *old.Place(i)
-		changed = change(i, &fresh.Placements[i]) || changed
+		changed = editFunc(i, &fresh.Placements[i]) || changed
 	}
 	if changed {
 		t.Queues[queue] = &fresh
@@ -127,15 +127,14 @@ func (t *Table) updatePlacements(queue int, change func(partition int, p *Placem
 }
 
 // leaderCounts counts, for each node, the partitions that have this node as their preferred leader.
-// The "own" field counts the partitions of one queue, and the "all" field counts those of all
-// queues.
-type leaderCounts struct{ own, all replicaCounts }
+// thisQueue counts the partitions of one queue, and allQueues counts those of all queues.
+type leaderCounts struct{ thisQueue, allQueues replicaCounts }
 
 func (t *Table) countLeaders() leaderCounts {
-	l := leaderCounts{own: replicaCounts{}, all: replicaCounts{}}
+	l := leaderCounts{thisQueue: replicaCounts{}, allQueues: replicaCounts{}}
 	for _, r := range t.Queues {
 		for i := range r.Groups {
-			l.all[r.Place(i).PreferredLeader]++
+			l.allQueues[r.Place(i).PreferredLeader]++
 		}
 	}
 	return l
@@ -144,15 +143,15 @@ func (t *Table) countLeaders() leaderCounts {
 // improvesBalance reports whether moving one partition's leadership between two nodes evens out the
 // counts. Balance within the queue takes priority over balance across all queues.
 func (l *leaderCounts) improvesBalance(from, to uint64) bool {
-	own := l.own[from] - l.own[to] - 1
-	return own > 0 || own == 0 && l.all[from]-l.all[to] > 1
+	own := l.thisQueue[from] - l.thisQueue[to] - 1
+	return own > 0 || own == 0 && l.allQueues[from]-l.allQueues[to] > 1
 }
 
 func (l *leaderCounts) move(from, to uint64) {
-	l.own[from]--
-	l.all[from]--
-	l.own[to]++
-	l.all[to]++
+	l.thisQueue[from]--
+	l.allQueues[from]--
+	l.thisQueue[to]++
+	l.allQueues[to]++
 }
 
 // pickLeader returns the preferred leader for a partition. It keeps the current one if that node is
@@ -164,7 +163,7 @@ func (l *leaderCounts) pickLeader(p *Placement, drained []uint64, rebalance bool
 			continue
 		}
 		can = can || r.Node == p.PreferredLeader
-		if least == 0 || l.own[r.Node] < l.own[least] || l.own[r.Node] == l.own[least] && l.all[r.Node] < l.all[least] {
+		if least == 0 || l.thisQueue[r.Node] < l.thisQueue[least] || l.thisQueue[r.Node] == l.thisQueue[least] && l.allQueues[r.Node] < l.allQueues[least] {
 			least = r.Node
 		}
 	}
@@ -184,9 +183,9 @@ func (t *Table) assignLeaders(rebalance bool) {
 	for again := true; again; {
 		again = false
 		for i, r := range t.Queues {
-			l.own = replicaCounts{}
+			l.thisQueue = replicaCounts{}
 			for n := range r.Groups {
-				l.own[r.Place(n).PreferredLeader]++
+				l.thisQueue[r.Place(n).PreferredLeader]++
 			}
 			changed := t.updatePlacements(i, func(_ int, p *Placement) bool {
 				best := l.pickLeader(p, t.Drained, rebalance)

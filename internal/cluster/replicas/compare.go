@@ -67,15 +67,15 @@ func parseLogPosition(s string) (p logPosition, err error) {
 // parameter named "after" is a page cursor, which is empty for the first page. The result named
 // "next" is the cursor for the following page, or is empty on the last page.
 //
-// The parameter named "since" lists positions at which earlier comparisons stopped. A log that has
-// such a position is compared only from that position on.
-func (con *Controller) Compare(ctx context.Context, after string, since []string) (list []ReplicaComparison, next string, err error) {
+// resumeFrom lists positions at which earlier comparisons stopped. A log that has such a position
+// is compared only from that position on.
+func (con *Controller) Compare(ctx context.Context, after string, resumeFrom []string) (list []ReplicaComparison, next string, err error) {
 	x := con.o.Peers
 	if x == nil {
 		return nil, "", ErrNoCluster
 	}
 	from := map[uint64]uint64{} // first entry to compare, by Raft group
-	for _, s := range since {
+	for _, s := range resumeFrom {
 		p, err := parseLogPosition(s)
 		if err != nil {
 			return nil, "", err
