@@ -100,8 +100,8 @@ func (w *World) runSubscriber(p *PlannedClient) {
 }
 
 // replaySince is how far back in the history a replay starts. It exceeds the length of any
-// simulation.
-const replaySince = "1h"
+// simulation plus its jumps of the date, which a node can count as downtime.
+const replaySince = "87600h"
 
 // buildSubscribe returns the client's SUBSCRIBE packet.
 func (p *PlannedClient) buildSubscribe() *mqtt.Subscribe {

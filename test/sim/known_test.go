@@ -132,6 +132,29 @@ func TestKnownFaults(t *testing.T) {
 	}
 }
 
+// A standalone node counts a jump of the date after a power loss as downtime. A replay of the whole
+// history must still include the messages from before the power loss.
+func TestReplayReachesBackAcrossDowntime(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	const s = time.Second
+	p := Plan{Seed: 1, Nodes: 1, Standalone: true, History: true, Length: 10 * s, Clients: []PlannedClient{
+		{Name: "publisher", Role: publisher, QoS: 1, Topic: "t/0", Interval: s / 10},
+		{Name: "latecomer", Role: subscriber, QoS: 1, Topic: "t/#", Replay: true, ConnectDelay: 9 * s},
+	}, Faults: []Fault{{Kind: killAll, At: 4 * s, For: s / 10}, {Kind: setDate, At: 6 * s, By: 6 * time.Hour}}}
+	// The gap notice for the power loss excuses any loss from the invariants, so check directly.
+	replayed := false
+	p.plant = func(w *World) {
+		for _, c := range w.connections {
+			replayed = replayed || len(c.received) > 0 && c.received[0].number == 1
+		}
+	}
+	if report := run(t, &p); len(report.Violations) > 0 || !replayed {
+		t.Errorf("first message replayed: %v\n%v", replayed, report)
+	}
+}
+
 // every returns n copies of a fault, spaced d apart.
 func every(d time.Duration, n int, f Fault) (all []Fault) {
 	for i := range n {
