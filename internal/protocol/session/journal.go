@@ -146,19 +146,6 @@ func (s *Session) journalDrop(e *outboundMessage, id uint16) {
 	s.rare.journal.Drop(e.number, id, e.m == nil)
 }
 
-// Head returns a snapshot without subscriptions, messages or received packet identifiers.
-func (s *Session) Head() Snapshot {
-	r := s.readRare()
-	n := Snapshot{ClientID: s.id, Version: s.version, Bridge: s.flags&bridge != 0, Expiry: r.expiry, Will: r.will}
-	if s.state != online {
-		n.EndsAt = r.endsAt
-		if r.will != nil {
-			n.WillAt = r.will.at
-		}
-	}
-	return n
-}
-
 // Shift adds ms milliseconds to the snapshot's deadlines, to convert them to another clock.
 func (s *Snapshot) Shift(ms int64) {
 	for _, at := range []*int64{&s.EndsAt, &s.WillAt} {

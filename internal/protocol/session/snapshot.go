@@ -75,6 +75,19 @@ func (s *Session) Snapshot() *Snapshot {
 	return n
 }
 
+// Head returns a snapshot without subscriptions, messages or received packet identifiers.
+func (s *Session) Head() Snapshot {
+	r := s.readRare()
+	n := Snapshot{ClientID: s.id, Version: s.version, Bridge: s.flags&bridge != 0, Expiry: r.expiry, Will: r.will}
+	if s.state != online {
+		n.EndsAt = r.endsAt
+		if r.will != nil {
+			n.WillAt = r.will.at
+		}
+	}
+	return n
+}
+
 func outbound(e *outboundMessage) SnapshotMessage {
 	return SnapshotMessage{Message: e.m, QoS: e.qos, Retain: e.retain, ID: e.id, More: e.more, Number: e.number}
 }
