@@ -71,10 +71,9 @@ type broadcast struct {
 	m           *message.Message
 	pending     *pendingAck
 	blob        *sessionstore.MessageBlob
-	retries     *willShardDeliveries
+	routing     *reliableRouting
 	shards      uint64
 	durableOnly bool
-	lastAttempt bool
 
 	encoded *sharedEncodings // nil unless the message is large
 }
@@ -113,16 +112,16 @@ func (p *Publication) countMatches() (n int) {
 // startBroadcast schedules the delivery to the message's n non-shared subscriptions. It returns
 // false if the message does not become a broadcast, in which case the caller must deliver it
 // immediately. Regardless of n, it returns false for:
-//   - A message from the outbox, where messages are stored for exactly-once routing. Such a message
-//     must be written to each session shard in a single log entry.
+//   - A message for which needsSingleEntry is true.
 //   - A message for a single shard's sessions, because that shard may still be opening.
 func (p *Publication) startBroadcast(n int) bool {
 	b, q := p.w.b, &p.w.b.broadcasts
 	n -= len(p.matches.Sets) - 1 // one client may have all the filters
-	if n < b.o.BroadcastFrom || p.origin != nil || p.premerged || p.durableOnly && p.shards&(p.shards-1) == 0 {
+	if n < b.o.BroadcastFrom || p.premerged || p.durableOnly && p.shards&(p.shards-1) == 0 || p.needsSingleEntry() {
 		return false
 	}
-	x := &broadcast{m: p.m.Keep(), blob: p.blob, shards: p.shards & p.localShards, durableOnly: p.durableOnly, lastAttempt: p.sender == senderGone}
+	x := &broadcast{m: p.m.Keep(), blob: p.blob, shards: p.shards & p.localShards, durableOnly: p.durableOnly, routing: p.routing}
+	x.durableOnly = x.durableOnly || p.wasDelivered()
 	filters := p.listMatchedFilters()
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -138,9 +137,6 @@ func (p *Publication) startBroadcast(n int) bool {
 	if p.waits && p.m.QoS > 0 && b.sessions != nil {
 		p.waiter().Expect()
 		x.pending = p.pending
-	}
-	if p.sender == senderGone {
-		x.retries = new(willShardDeliveries)
 	}
 	if x.m.Size() >= minSharedEncoding {
 		x.encoded = new(sharedEncodings)
@@ -160,6 +156,13 @@ func (p *Publication) startBroadcast(n int) bool {
 		p.pausePublisher(&pass.onStart)
 	}
 	return true
+}
+
+// needsSingleEntry reports whether the message must be written to each session shard in one log
+// entry, together with its origin. A will below QoS 2 gives up duplicate detection in the shards
+// instead, because it can have a whole fleet as subscribers.
+func (p *Publication) needsSingleEntry() bool {
+	return p.origin != nil && (p.origin.InOutbox() || p.m.QoS == 2 && p.matchesDurable(1))
 }
 
 // listMatchedFilters returns the sorted filters of the subscription sets that match the message.

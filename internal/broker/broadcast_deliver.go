@@ -134,11 +134,8 @@ func (c *Client) appendSubscriptions(dst []*subscription, filters []string) []*s
 func (w *Worker) deliverBatch(c *Client, subs []*subscription, batch []*broadcast, encoded []encodedPublishCache) {
 	p, cost := w.broadcast.p, 0
 	for _, x := range batch {
-		p.m, p.waits, p.pending, p.blob, p.retries = x.m, x.pending != nil, x.pending, x.blob, x.retries
-		p.shards, p.localShards, p.durableOnly, p.sender = x.shards, x.shards, x.durableOnly, senderBroker
-		if x.lastAttempt {
-			p.sender = senderGone
-		}
+		p.m, p.waits, p.pending, p.blob, p.routing = x.m, x.pending != nil, x.pending, x.blob, x.routing
+		p.shards, p.localShards, p.durableOnly = x.shards, x.shards, x.durableOnly
 		same := &p.plain
 		if encoded != nil {
 			same = &encoded[x.index]
@@ -162,7 +159,7 @@ func (w *Worker) deliverBatch(c *Client, subs []*subscription, batch []*broadcas
 			cost += inflightCost
 		}
 	}
-	p.m, p.pending, p.blob, p.retries, p.plain.shared = nil, nil, nil, nil, nil
+	p.m, p.pending, p.blob, p.routing, p.plain.shared = nil, nil, nil, nil, nil
 	w.turn.Spend(cost + len(batch)*len(subs)/4)
 }
 

@@ -157,6 +157,7 @@ type Broker struct {
 	forwarder      *proxy.Forwarder
 	closing        atomic.Bool
 	wills          heldWills
+	unroutedBytes  atomic.Int64  // see maxUnroutedBytes
 	memoryPressure atomic.Bool   // true while memory use is above the threshold
 	burstMemory    *atomic.Int64 // see session.Limits.BurstMemory; nil without a memory limit
 	recheckCount   atomic.Uint32 // starts at 1, and increases with each change of access
@@ -277,12 +278,12 @@ func (b *Broker) Stop(ctx context.Context) error {
 	tick := time.NewTicker(5 * time.Millisecond)
 	defer tick.Stop()
 	var err error
-	// Messages may still be on their way to other members of their shared subscription groups.
+	// Wills, and messages for other members of shared subscription groups, may still be in flight.
 	// Limit the wait for them, because they may be unable to arrive: the receiving member's durable
 	// session may be on this node, and no other node may take over that session until this node has
 	// exited.
 	handover := time.Now().Add(drainTimeout)
-	for (b.connected.Load()+b.forwarder.Proxied() > 0 || b.peers != nil && b.peers.IsReassigning() && time.Now().Before(handover)) && err == nil {
+	for (b.connected.Load()+b.forwarder.Proxied() > 0 || (b.HasUnroutedWills() || b.peers != nil && b.peers.IsReassigning()) && time.Now().Before(handover)) && err == nil {
 		select {
 		case <-tick.C:
 		case <-ctx.Done():

@@ -164,9 +164,7 @@ func (w *Worker) publishEvent(name []byte, e *event) {
 	e.Event = string(name[bytes.LastIndexByte(name, '/')+1:])
 	m := w.encodeEvent(name, e)
 	w.setTimestamp(m)
-	// Publish the event in the same way as a will message, because neither has a publisher that
-	// could resend it after a failure.
-	w.publishWillNow(e.Client, m, nil, 0)
+	w.routeOwn(&reliableRouting{m: m, clientID: e.Client}, firstRouting)
 }
 
 // publishSysEvent is like publishEvent for a topic under $SYS.

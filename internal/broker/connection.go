@@ -528,6 +528,9 @@ func (c *Connection) Closed(t *netpoll.Turn, err error) {
 		delete(w.reattaching, c)
 		w.Count(ReattachFailures, 1)
 	}
+	if c.rare != nil && c.state != connClosing && (c.client == nil || c.client.hasFlag(dead)) {
+		c.rare.tracker.reportSocketClosed(err)
+	}
 	interrupted := c.state == connLive && c.conn.MuxFailed()
 	c.state = connClosing
 	c.cancelLogin()

@@ -200,6 +200,7 @@ func (c *Connection) attach(w *Worker, client *Client, pending *pendingConnect) 
 		w.expire(client, w.turn.Awake()) // in case claimClient has just created it
 		return false
 	}
+	w.publishLostWill(client)
 	client.mu.Lock()
 	if client.hasFlag(dead) || client.activeConn != nil {
 		client.mu.Unlock()

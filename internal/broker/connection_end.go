@@ -110,6 +110,9 @@ func (c *Connection) closeSession(w *Worker, client *Client, interrupted bool) (
 	grace := c.chooseWillGrace(client, interrupted)
 	if d := client.durable; d != nil {
 		end = client.sess.CloseWithGrace(w.turn.Awake(), c.end, grace)
+		if end.Will != nil && d.token != 0 { // in case this node loses the shard before the commit
+			w.b.peers.ReportLostConnection(d.token)
+		}
 		if d.restored = d.last; !interrupted {
 			d.token = 0
 		}

@@ -38,6 +38,7 @@ type connectionTracker struct {
 	clientID, user string
 	identity       *ClientIdentity // nil if Connection.newIdentity can rebuild it
 	connect        []byte          // body of the CONNECT that reattaches the connection
+	hasWill        bool
 }
 
 // newTracker returns a tracker for the connection. identity may be nil.
@@ -47,7 +48,7 @@ func newTracker(c *Connection, pending *pendingConnect, identity *ClientIdentity
 	packet := p.Append(nil, c.version)
 	h, _, _ := mqtt.ParseHeader(packet)
 	k := &connectionTracker{ListenerInfo: c.ListenerInfo, clientID: pending.id(), user: c.ensureRare().user, connect: packet[h.Size:]}
-	k.Version = c.version
+	k.Version, k.hasWill = c.version, pending.packet.HasWill
 	if identity != nil && needsIdentity(identity) {
 		k.identity = identity
 	}

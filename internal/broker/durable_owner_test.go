@@ -96,6 +96,7 @@ func (l *fakeRaftLog) set(f proposalOutcome) {
 // shard wait until this node reopens it.
 type downPeers struct {
 	b       *Broker
+	numbers atomic.Uint64
 	doubts  atomic.Bool    // this node is unsure whether its peers consider it dead
 	buffers atomic.Bool    // the result of BuffersForLivePeer
 	ends    sync.WaitGroup // tracks the shards that are closing
@@ -112,8 +113,9 @@ func (p *downPeers) Closed(uint64)                                              
 func (*downPeers) Disconnected(string, uint64)                                  {}
 func (*downPeers) Restored(*message.Message, uint64) bool                       { return true }
 func (p *downPeers) IsConfirmedAlive() bool                                     { return !p.doubts.Load() }
-func (*downPeers) WillPublishedByPeer(*message.Message) bool                    { return false }
-func (*downPeers) NewWillOrigin() sessionstore.OutboxOrigin                     { return sessionstore.OutboxOrigin{} }
+func (p *downPeers) NextConnectionNumber() uint64                               { return 1<<32 + p.numbers.Add(1) }
+func (*downPeers) ReportLostConnection(uint64)                                  {}
+func (*downPeers) WasConnectionLost(uint64) bool                                { return false }
 func (*downPeers) IsReassigning() bool                                          { return false }
 func (p *downPeers) BuffersForLivePeer() bool                                   { return p.buffers.Load() }
 func (*downPeers) AwaitReceipts(context.Context)                                {}

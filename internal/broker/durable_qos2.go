@@ -4,6 +4,9 @@ import (
 	"bytes"
 	"cmp"
 	"errors"
+	"slices"
+	"sync"
+	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
@@ -134,7 +137,7 @@ func (e *qos2OutboxEntry) RunTask(turn *netpoll.Turn) {
 		defer d.unroutedWills.Add(-1)
 	}
 	if e.err == nil {
-		w.routeFromOutbox(&qos2OutboxRouting{b: w.b, loop: turn.Loop(), shard: d.shard, m: e.m, origin: e.origin, sid: e.sid, id: e.id, s: e.s, from: d, reserved: e.reserved, resend: e.resend}, false)
+		w.routeReliably(&reliableRouting{b: w.b, loop: turn.Loop(), shard: d.shard, m: e.m, origin: e.origin, sid: e.sid, id: e.id, s: e.s, from: d, reserved: e.reserved, resend: e.resend}, firstRouting)
 	} else {
 		defer d.routing.Add(-1)
 		d.shard.Vacate(e.origin.Lane, e.origin.Seq)
@@ -146,22 +149,25 @@ func (e *qos2OutboxEntry) RunTask(turn *netpoll.Turn) {
 			e.s.answer = RefusedWith(e.err).Answer
 			e.s.Done(0, nil)
 		case !lost: // a will message; if the shard was lost, its next owner publishes it instead
-			w.publishWillNow(d.c.id(), e.m, nil, 0)
+			w.routeOwn(&reliableRouting{m: e.m, clientID: d.c.id(), origin: w.b.newWillOrigin()}, firstRouting)
 		}
 		e.m.Release()
 	}
 }
 
-// qos2OutboxRouting is an outbox message that is being routed. The publisher is acknowledged once
-// all destination queues have responded. The acknowledgement does not wait for the subscribers'
-// sessions, because the outbox guarantees delivery to those sessions.
-type qos2OutboxRouting struct {
+// reliableRouting is a message that the broker repeats until every destination has it, because no
+// client would resend it: an outbox message, a will or an event.
+//
+// The publisher of an outbox message is acknowledged once all destination queues have responded.
+// The acknowledgement does not wait for the subscribers' sessions, because the outbox guarantees
+// delivery to those sessions.
+type reliableRouting struct {
 	b      *Broker
-	loop   *netpoll.Loop       // event loop that writes the message to queues
-	shard  *sessionstore.Shard // shard whose outbox holds the message
-	m      *message.Message    // holds a reference
-	origin sessionstore.OutboxOrigin
-	sid    uint64 // the publisher's session
+	loop   *netpoll.Loop             // event loop that writes the message to queues
+	shard  *sessionstore.Shard       // shard whose outbox holds the message; nil if it is in none
+	m      *message.Message          // holds a reference
+	origin sessionstore.OutboxOrigin // zero if destinations do not detect duplicates
+	sid    uint64                    // the publisher's session
 	id     uint16
 	s      *pendingAck // the publisher's acknowledgement; nil for a will or a recovered message
 	// The from field is the publisher's session, or nil for a message recovered from disk. Until
@@ -176,15 +182,40 @@ type qos2OutboxRouting struct {
 	reserved *reservedSpace
 	resend   *expectedResend
 	arrival  *pendingAck // completes when all destinations have stored the message
+
+	// These fields are for a message that is in no outbox.
+	clientID  string
+	version   uint64 // version of a retained will, or 0 for the newest; see GuardedWill
+	onArrival func() // called, from any goroutine, when arrival completes; may be nil
+
+	mu         sync.Mutex       // the event loops deliver a broadcast concurrently
+	deliveries []*shardDelivery // guarded by mu
 }
 
-// routeFromOutbox routes an outbox message, and removes it from the outbox once all destinations
-// have stored it. The current event loop makes all deliveries itself, however many there are, so
-// that the message is appended to all shards at once.
+// maxUnroutedBytes limits the wills and events that wait for a queue without a leader. Above the
+// limit, further ones get a single attempt, and a failure is reported as a drop.
+const maxUnroutedBytes = 64 << 20
+
+// routeOwn routes a will or an event that is in no outbox. o.m may be borrowed.
+func (w *Worker) routeOwn(o *reliableRouting, repeat repeatKind) {
+	defer o.m.Return()
+	o.m = o.m.Keep()
+	o.b, o.loop = w.b, cmp.Or(w.turn.Loop(), w.b.loops[0])
+	w.b.unroutedBytes.Add(o.memorySize())
+	w.routeReliably(o, repeat)
+}
+
+func (o *reliableRouting) memorySize() int64 {
+	const overhead = 512
+	return int64(o.m.Size() + overhead)
+}
+
+// routeReliably routes a message, and calls onStored once all destinations have stored it. repeat
+// is maybeInherited if the message was recovered from disk or from a failed node.
 //
-// If the retained store is full, a new message is rejected and not delivered, whereas a message
-// recovered from disk (isRecovered is true) is still delivered.
-func (w *Worker) routeFromOutbox(o *qos2OutboxRouting, isRecovered bool) {
+// If the retained store is full, a client's new message is rejected and not delivered. Any other
+// message is still delivered.
+func (w *Worker) routeReliably(o *reliableRouting, repeat repeatKind) {
 	var r PublishResult
 	// Space was reserved for the message when it entered the outbox. Release that space only on
 	// return, by which time the queues have reserved their own.
@@ -195,13 +226,7 @@ func (w *Worker) routeFromOutbox(o *qos2OutboxRouting, isRecovered bool) {
 		if o.s != nil { // the message history requires the timestamp of the current turn
 			w.setTimestamp(o.m)
 		}
-		p := o.begin(w)
-		if p.reserved = o.reserved; isRecovered {
-			p.repeat = maybeInherited
-		}
-		if o.s != nil {
-			p.sender = senderClient
-		}
+		p := o.begin(w, repeat)
 		n, err := p.publish()
 		switch {
 		case err != nil:
@@ -220,7 +245,7 @@ func (w *Worker) routeFromOutbox(o *qos2OutboxRouting, isRecovered bool) {
 			w.recordMessage(c.id(), user, o.m, n)
 			// A message recovered from disk is not added to the history, and the shard's previous
 			// owner may not have added it either. Record a gap in that case.
-		} else if h := w.b.history.recorder; isRecovered && h != nil {
+		} else if h := w.b.history.recorder; repeat == maybeInherited && o.shard != nil && h != nil {
 			h.AddGap(w.turn.Now(), o.m.Topic)
 		}
 	}
@@ -239,11 +264,26 @@ func (w *Worker) routeFromOutbox(o *qos2OutboxRouting, isRecovered bool) {
 // begin starts the publication to subscribers. In a cluster, the message stays in the outbox until
 // all sessions have stored it. It may then reach a session more than once, so the shards
 // deduplicate it.
-func (o *qos2OutboxRouting) begin(w *Worker) *Publication {
+func (o *reliableRouting) begin(w *Worker, repeat repeatKind) *Publication {
 	p := w.Begin(o.m)
-	if p.origin = &o.origin; w.b.sessions.Shared() {
+	p.repeat, p.reserved = repeat, o.reserved
+	if o.s != nil {
+		p.sender = senderClient
+	}
+	switch {
+	case o.shard == nil:
+		p.sender, p.routing = senderGone, o
+		if o.m.Retain {
+			p.version = o.version
+		}
+	case w.b.sessions.Shared():
 		o.origin.Floor = o.shard.Floor(o.origin.Lane)
-		p.repeat, p.waits, p.pending = maybeRepeated, true, o.arrival
+	default:
+		p.origin = &o.origin
+		return p
+	}
+	if p.waits, p.pending = true, o.arrival; o.origin.Seq != 0 {
+		p.setOrigin(&o.origin)
 	}
 	return p
 }
@@ -254,66 +294,83 @@ func (o *qos2OutboxRouting) begin(w *Worker) *Publication {
 //
 // Any other error means that this node is stopping. The message then stays in the outbox, and the
 // next owner of the publisher's session routes it again.
-func (o *qos2OutboxRouting) onStored(err error) {
-	if !o.b.sessions.Shared() {
+func (o *reliableRouting) onStored(err error) {
+	defer o.m.Release()
+	switch {
+	case o.shard == nil:
+		if o.onArrival != nil {
+			o.onArrival()
+		}
+		o.b.unroutedBytes.Add(-o.memorySize())
+	case err == nil || errors.Is(err, sessionstore.ErrTooLarge) || !o.b.sessions.Shared():
 		o.shard.Sent(&o.origin)
-		return
 	}
-	if err == nil || errors.Is(err, sessionstore.ErrTooLarge) {
-		o.shard.Sent(&o.origin)
-	}
-	o.m.Release()
 }
 
 // waiter returns the CommitWaiter for writing the message to the local shard s.
-func (o *qos2OutboxRouting) waiter(s *sessionstore.Shard) sessionstore.CommitWaiter {
+func (o *reliableRouting) waiter(s *sessionstore.Shard) sessionstore.CommitWaiter {
 	if o.b.peers == nil || !s.Shared() {
 		return o.arrival
 	}
-	return &outboxShardDelivery{o, s.Index()}
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	i := slices.IndexFunc(o.deliveries, func(d *shardDelivery) bool { return d.to == s })
+	if i < 0 {
+		i, o.deliveries = len(o.deliveries), append(o.deliveries, &shardDelivery{reliableRouting: o, to: s})
+	}
+	return o.deliveries[i]
 }
 
-// outboxShardDelivery is the sessionstore.CommitWaiter for writing an outbox message to a
-// replicated shard. If this node loses the shard, the message is requeued for the next owner, in
-// its original order.
-type outboxShardDelivery struct {
-	*qos2OutboxRouting
-	to int // index of the destination shard
+// shardDelivery is the sessionstore.CommitWaiter for writing a message to a replicated shard. If
+// this node loses the shard, the message is requeued for the next owner, in its original order.
+type shardDelivery struct {
+	*reliableRouting
+	to       *sessionstore.Shard
+	requeued atomic.Bool // once is enough, because the next owner delivers to the whole shard
 }
 
 // Expect implements sessionstore.CommitWaiter.
-func (d *outboxShardDelivery) Expect() { d.arrival.Expect() }
+func (d *shardDelivery) Expect() { d.arrival.Expect() }
 
 // Done implements sessionstore.CommitWaiter.
-func (d *outboxShardDelivery) Done(generation uint64, err error) (again bool) {
+func (d *shardDelivery) Done(generation uint64, err error) (again bool) {
 	if !errors.Is(err, sessionstore.ErrLost) {
 		return d.arrival.Done(generation, err)
 	}
-	d.b.peers.Requeue(d.to, d.m, d.origin.Copy(), d.arrival)
+	if d.requeued.Swap(true) {
+		return d.arrival.Done(generation, nil)
+	}
+	d.b.peers.Requeue(d.to.Index(), d.m, d.origin.Copy(), d.arrival)
 	return false
 }
 
 // RunTask stores the message in its queues.
-func (o *qos2OutboxRouting) RunTask(t *netpoll.Turn) { o.enqueue(o.b.worker(t), PublishResult{}) }
+func (o *reliableRouting) RunTask(t *netpoll.Turn) { o.enqueue(o.b.worker(t), PublishResult{}) }
 
 // enqueue stores the message in the queue that it is addressed to, or in the queues that capture
 // its topic. Queues detect duplicates by the message's outbox position. If the message goes to no
 // queue, r is reported as the result.
-func (o *qos2OutboxRouting) enqueue(w *Worker, r PublishResult) {
-	from := partition.DedupOrigin{
-		Lane: uint32(o.origin.Shard)<<16 | uint32(o.origin.Lane), Seq: o.origin.Seq,
-		Floor: o.shard.Floor(o.origin.Lane),
+func (o *reliableRouting) enqueue(w *Worker, r PublishResult) {
+	var from partition.DedupOrigin
+	to := AckTarget{relay: o, resend: o.resend, admitted: !o.rejectable()}
+	if o.shard != nil {
+		from = partition.DedupOrigin{
+			Lane: uint32(o.origin.Shard)<<16 | uint32(o.origin.Lane), Seq: o.origin.Seq,
+			Floor: o.shard.Floor(o.origin.Lane),
+		}
+	} else if o.b.unroutedBytes.Load() > maxUnroutedBytes {
+		to = AckTarget{}
 	}
-	if !w.queues.Relay(o.m, o.findPublisher(), from, AckTarget{relay: o, resend: o.resend, admitted: !o.rejectable()}) {
+	if !w.queues.Relay(o.m, o.findPublisher(), from, to) || to.relay == nil {
 		o.handleResult(w, r)
 	}
 }
 
-// findPublisher returns the identity of the publisher, which is unknown if its session has ended.
-func (o *qos2OutboxRouting) findPublisher() queues.Publisher {
+// findPublisher returns the identity of the publisher, as far as it is still known.
+func (o *reliableRouting) findPublisher() queues.Publisher {
 	d := cmp.Or(o.from, o.restored)
 	if d == nil {
-		return queues.Publisher{}
+		return queues.Publisher{ClientID: o.clientID}
 	}
 	d.c.mu.Lock()
 	defer d.c.mu.Unlock()
@@ -321,8 +378,8 @@ func (o *qos2OutboxRouting) findPublisher() queues.Publisher {
 }
 
 // rejectable reports whether a queue may still reject the message.
-func (o *qos2OutboxRouting) rejectable() bool {
-	recovered := o.from == nil
+func (o *reliableRouting) rejectable() bool {
+	recovered := o.from == nil && o.shard != nil
 	if !bytes.HasPrefix(o.m.Topic, queuePrefix) {
 		// The message is on an ordinary topic that a queue captures. The queue may reject it only
 		// if it is a will (o.s is nil); other messages have already reached subscribers.
@@ -336,17 +393,21 @@ func (o *qos2OutboxRouting) rejectable() bool {
 
 // handleResult completes routing with the result r. A rejection is committed to the outbox before
 // the publisher is notified, because the publisher may then reuse the packet identifier.
-func (o *qos2OutboxRouting) handleResult(w *Worker, r PublishResult) {
+func (o *reliableRouting) handleResult(w *Worker, r PublishResult) {
 	if r.Unknown { // retrying cannot help, and the queue has already reported the drop
 		r = PublishResult{}
 	}
-	if !r.Answer.Code.IsError() {
+	if !r.Answer.Code.IsError() || o.shard == nil {
 		o.finish(r)
 		w.MarkDirty()
 		return
 	}
-	if o.s == nil {
-		w.b.releasePacketID(o)
+	if d := o.restored; d != nil {
+		d.c.mu.Lock()
+		if d.c.durable == d {
+			d.c.sess.Pubrel(o.id)
+		}
+		d.c.mu.Unlock()
 	}
 	o.shard.Reject(sessionstore.CommitWaiters{First: &removalWaiter{func() { o.finish(r) }}}, &o.origin, o.sid, o.id)
 	w.MarkDirty()
@@ -354,12 +415,9 @@ func (o *qos2OutboxRouting) handleResult(w *Worker, r PublishResult) {
 
 // finish reports the result to the publisher and allows the message to be removed from the outbox.
 // It may be called from any goroutine.
-func (o *qos2OutboxRouting) finish(r PublishResult) {
+func (o *reliableRouting) finish(r PublishResult) {
 	if d := cmp.Or(o.from, o.restored); d != nil {
 		d.routing.Add(-1)
-	}
-	if !o.b.sessions.Shared() { // in a cluster, onStored releases the message
-		o.m.Release()
 	}
 	o.arrival.Done(0, nil)
 	if o.s != nil {
@@ -369,18 +427,6 @@ func (o *qos2OutboxRouting) finish(r PublishResult) {
 	if o.ended != nil {
 		o.ended()
 	}
-}
-
-// releasePacketID frees the packet identifier of a rejected outbox message in the publisher's
-// session.
-func (b *Broker) releasePacketID(o *qos2OutboxRouting) {
-	b.clients.each(func(c *Client) {
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		if d := c.durable; d != nil && d.sid == o.sid && d.shard.Index() == o.origin.Shard {
-			c.sess.Pubrel(o.id)
-		}
-	})
 }
 
 // removalWaiter is a sessionstore.CommitWaiter for commands that remove data. Such a command is

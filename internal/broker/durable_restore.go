@@ -222,7 +222,7 @@ func (r *sessionRestorer) routeRecovered(list []unroutedOutboxMessage, onRouted 
 		w := b.worker(t)
 		for i := range list {
 			p := &list[i]
-			w.routeFromOutbox(&qos2OutboxRouting{b: b, loop: b.loops[0], shard: p.shard, m: p.m, origin: p.origin, sid: p.sid, id: p.id, restored: p.from, ended: onRouted}, true)
+			w.routeReliably(&reliableRouting{b: b, loop: b.loops[0], shard: p.shard, m: p.m, origin: p.origin, sid: p.sid, id: p.id, restored: p.from, ended: onRouted}, maybeInherited)
 		}
 	})
 }

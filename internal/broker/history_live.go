@@ -170,7 +170,7 @@ func (c *Client) deliverLive(w *Worker, r *historyRewind, h *replay.Held) {
 	if r != nil && r.prefix != "" {
 		m = &message.Message{
 			Topic: append([]byte(r.prefix), m.Topic...), Props: m.Props, Payload: m.Payload, Expires: m.Expires,
-			Sender: m.Sender, Stamp: m.Stamp, Author: m.Author, QoS: m.QoS, Retain: m.Retain, Will: m.Will,
+			Sender: m.Sender, Stamp: m.Stamp, Author: m.Author, QoS: m.QoS, Retain: m.Retain,
 		}
 		defer m.Return()
 	}

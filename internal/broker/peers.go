@@ -44,8 +44,8 @@ type Peers interface {
 	// is delivered only if no member has received it yet. On completion, the message is released
 	// and the waiter s, if not nil, is notified.
 	FindMember(m *message.Message, with SharedGroupKey, place sessionstore.OutboxOrigin, s sessionstore.CommitWaiter)
-	// Disconnected reports the end of a connection whose will message was registered with
-	// WorkerPeers.Connected. The number parameter is the connection number that Connected returned.
+	// Disconnected has the peers delete their copies of a connection's will message. number is the
+	// result of WorkerPeers.Connected.
 	Disconnected(clientID string, number uint64)
 	// Retain stores or clears a retained message by calling the set function. Each retained message
 	// has a version, and the newest version of a topic wins across the cluster. If the topic
@@ -68,12 +68,13 @@ type Peers interface {
 	// IsConfirmedAlive reports whether this node is certain that its peers consider it alive. If
 	// so, the peers do not publish the will messages of this node's clients.
 	IsConfirmedAlive() bool
-	// WillPublishedByPeer reports whether a local client's will message was already published by a
-	// peer that considered this node dead.
-	WillPublishedByPeer(will *message.Message) bool
-	// NewWillOrigin returns a unique value to use in place of an outbox position. It is for a will
-	// message that does not go through an outbox; see sessionstore.NewWillOrigin.
-	NewWillOrigin() sessionstore.OutboxOrigin
+	// ReportLostConnection tells all nodes that the client has caused the end of the connection with
+	// the given reattachment token, without a DISCONNECT. Its will then has no grace period.
+	ReportLostConnection(token uint64)
+	// WasConnectionLost reports whether any node has recently called ReportLostConnection.
+	WasConnectionLost(token uint64) bool
+	// NextConnectionNumber returns an unused connection number.
+	NextConnectionNumber() uint64
 	// IsReassigning reports whether any messages are still being reassigned from members that have
 	// left a shared subscription group to other members.
 	IsReassigning() bool
@@ -182,21 +183,6 @@ func (b *Broker) failoverWill(c *Client) *message.Message {
 		return nil
 	}
 	return will.Message(b.clock.Now(), c.sess.Sender())
-}
-
-// PublishWill publishes the will message of a client whose node has failed. The will is dropped if
-// its author is no longer authorized to publish it. A retained will is stored with the given
-// version, unless its topic has a newer version. Version 0 counts as newer than all known versions.
-func (b *Broker) PublishWill(clientID string, m *message.Message, version uint64) {
-	if !b.isStillAuthorized(m) || b.isWillRevoked(clientID, m.Author) || IsEventTopic(m.Topic) {
-		b.reportDeniedWill(clientID, m.Topic)
-	} else if !b.closing.Load() {
-		b.poller.Turn(func(t *netpoll.Turn) {
-			w := b.worker(t)
-			w.countWill(clientID, m)
-			w.publishWillNow(clientID, m, nil, version)
-		})
-	}
 }
 
 // ErrOlder indicates that the topic already has a newer retained message.

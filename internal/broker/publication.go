@@ -44,10 +44,10 @@ type publicationState struct {
 	repeat repeatKind
 
 	// The acknowledgement.
-	ticket  session.AckTicket    // 0 unless the publisher waits for an acknowledgement
-	waits   bool                 // the acknowledgement waits until the message is on disk
-	pending *pendingAck          // tracks outstanding writes; nil until there is one
-	retries *willShardDeliveries // per-shard waiters created by waiterIn
+	ticket  session.AckTicket // 0 unless the publisher waits for an acknowledgement
+	waits   bool              // the acknowledgement waits until the message is on disk
+	pending *pendingAck       // tracks outstanding writes; nil until there is one
+	routing *reliableRouting  // set for a will or an event that is in no outbox
 
 	// Position in the publisher's outbox; nil if the message is not from one.
 	origin   *sessionstore.OutboxOrigin

@@ -32,8 +32,8 @@ import (
 type AckTarget struct {
 	client *Client
 	ticket session.AckTicket
-	relay  *qos2OutboxRouting // set instead of client for an outbox message
-	joint  *multiStoreAck     // set if the message is stored in several destinations
+	relay  *reliableRouting // set instead of client if the broker repeats the message
+	joint  *multiStoreAck   // set if the message is stored in several destinations
 	// resend records whether a message from the publisher's connection has failed. It is nil if no
 	// client would resend this message.
 	resend *expectedResend
@@ -120,13 +120,20 @@ func (t AckTarget) WithDestinations(n int) AckTarget {
 	return t
 }
 
-// HasNoPublisher reports whether the target is an outbox message with no waiting publisher: a will
-// message, or a message recovered from a stored outbox.
+// IsRetried reports whether the broker itself repeats the message after a failure.
+func (t AckTarget) IsRetried() bool { return t.relay != nil }
+
+// HasNoPublisher reports whether the target is a will, an event or a message recovered from a
+// stored outbox.
 func (t AckTarget) HasNoPublisher() bool { return t.relay != nil && t.relay.s == nil }
 
-// HasNoSender reports whether the target belongs to an event or to a will that bypasses the outbox.
-// Such a message is not resent after a failure.
-func (t AckTarget) HasNoSender() bool { return t.client == nil && t.relay == nil }
+// WillNumber returns the number that identifies a will that is in no outbox, and otherwise 0.
+func (t AckTarget) WillNumber() uint64 {
+	if t.relay == nil || !t.relay.origin.IsWill() {
+		return 0
+	}
+	return t.relay.origin.Seq
+}
 
 // multiStoreAck combines the results for a PUBLISH that is stored in several destinations. Only the
 // publisher's event loop may use it.

@@ -54,12 +54,7 @@ func (p *Publication) publish() (receivers int, err error) {
 			p.reportNotRetained()
 		}
 	}
-	if p.needsWillOrigin() {
-		receivers = p.routeWillOnce()
-	} else {
-		receivers = p.route()
-	}
-	if receivers == 0 {
+	if receivers = p.route(); receivers == 0 {
 		p.w.Count(PublishUnmatched, 1)
 	}
 	if p.w.traced() {
@@ -80,7 +75,10 @@ func (p *Publication) retain() error {
 		return err
 	}
 	shard := b.retainedState.Shard(sessionstore.TopicShard(m.Topic))
-	if p.isDuplicateIn(shard) {
+	origin := p.origin
+	if origin.IsWill() { // a repeated will has a new version, which every node must get
+		origin = nil
+	} else if p.isDuplicateIn(shard) {
 		return nil
 	}
 	var waiter sessionstore.CommitWaiter
@@ -94,7 +92,7 @@ func (p *Publication) retain() error {
 	// Replaceable lets the store skip the write if a later message replaces this one. Allow that
 	// only for a QoS 0 message that is not a will. A will must be written promptly, because its
 	// session deletes the will as soon as it is published.
-	_, err := shard.Retain(sessionstore.CommitWaiters{First: waiter, Replaceable: m.QoS == 0 && p.sender != senderGone}, m, p.origin, set)
+	_, err := shard.Retain(sessionstore.CommitWaiters{First: waiter, Replaceable: m.QoS == 0 && p.sender != senderGone}, m, origin, set)
 	p.w.MarkDirty()
 	if err == errWriteDeferred {
 		return nil
@@ -299,15 +297,15 @@ func (p *Publication) deliverOrMove(s *subscription, with SharedGroupKey, place 
 	if to != nil {
 		to.Expect()
 	}
-	pending, waits, sender := p.pending, p.waits, p.sender
+	pending, waits := p.pending, p.waits
+	routing := p.routing
 	p.pending, p.waits = p.w.b.newMemberDeliveryAck(p.m.Keep(), with, place, to), true
-	if sender == senderGone {
-		p.sender = senderBroker // p.pending repeats the delivery
-	}
+	p.routing = nil // p.pending repeats the delivery
 	p.deliverTo(s)
 	p.recordOutboxArrival()
 	p.pending.Done(0, nil)
-	p.pending, p.waits, p.sender = pending, waits, sender
+	p.pending, p.waits = pending, waits
+	p.routing = routing
 }
 
 // deliverTo delivers the message to one subscription, after any earlier broadcasts. It returns true

@@ -207,6 +207,11 @@ type forwardedClient struct {
 func (p *forwardedClient) ID() string       { return p.id }
 func (p *forwardedClient) Listener() string { return p.listener }
 
+func (p *forwardedClient) SocketClosed(err error) {
+	p.tracker.reportSocketClosed(err)
+	p.b.connections.Add(-1)
+}
+
 func (p *forwardedClient) Review(t *netpoll.Turn, socket *netpoll.Conn) *mqtt.Error {
 	_, err := p.review(t, socket, p.id, p.identity)
 	return asRefusal(err)
@@ -221,7 +226,6 @@ type proxyHost struct{ b *Broker }
 
 func (h proxyHost) IsStopping() bool                    { return h.b.closing.Load() }
 func (h proxyHost) ObserveAccessVersion(version uint64) { h.b.accessVersions.observe(version) }
-func (h proxyHost) SocketClosed()                       { h.b.connections.Add(-1) }
 
 func (h proxyHost) InputOptions(t *netpoll.Turn) proxy.InputOptions {
 	return h.b.worker(t).trackerOptions()

@@ -2,14 +2,12 @@ package broker
 
 import (
 	"cmp"
-	"errors"
 	"slices"
 	"sync"
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
-	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 )
@@ -20,18 +18,25 @@ import (
 // session to its outbox, so that the session's next owner cannot publish the will again. A
 // reconnecting client waits for that move, so the client's new messages follow the will.
 //
-// In all other cases the will is published directly, and s tracks the resulting writes.
+// In all other cases the will's copy, in the ended session or on the peers, is deleted only after
+// every destination has the will. s, if not nil, waits for that.
 func (w *Worker) publishWill(c *Client, left *disconnectLeftovers, s *pendingAck) {
-	m, d := willOf(left.will, w.turn.Now(), c, left.guarded), left.departure.continuingSession()
-	// Skip the will if a peer has already published it because the peer considered this node dead.
-	// Normally holdWill defers a will until that is ruled out, but a stopping node does not defer
-	// wills.
-	if left.guarded != 0 && w.b.peers.WillPublishedByPeer(m) {
+	m, d := left.will.Message(w.turn.Now(), c.sess.Sender()), left.departure.continuingSession()
+	if left.guarded != 0 {
+		// A stopping node does not wait until it is sure that no peer has published the will.
+		if !w.b.DeliveredHere(new(sessionstore.WillOrigin(left.guarded))) {
+			w.publishGuardedWill(GuardedWill{Message: m, ClientID: c.id(), Connection: left.guarded})
+		}
 		return
 	}
 	w.countWill(c.id(), m)
 	if d == nil {
-		w.publishWillNow(c.id(), m, s, 0)
+		o := &reliableRouting{m: m, clientID: c.id(), origin: w.b.newWillOrigin()}
+		if s != nil {
+			s.Expect()
+			o.onArrival = func() { s.Done(0, nil); w.b.flushState() }
+		}
+		w.routeOwn(o, firstRouting)
 		return
 	}
 	c.mu.Lock()
@@ -45,15 +50,47 @@ func (w *Worker) publishWill(c *Client, left *disconnectLeftovers, s *pendingAck
 	w.MarkDirty()
 }
 
-// willOf converts a will to a message. connNumber must be the number of the client's connection if
-// peers hold a copy of the will, and 0 otherwise. Peers hold such a copy in order to publish the
-// will if this node fails.
-func willOf(will *session.Will, now int64, c *Client, connNumber uint64) *message.Message {
-	m := will.Message(now, c.sess.Sender())
-	if connNumber != 0 {
-		m.Will, m.Sender = true, message.SenderOf(connNumber)
+// newWillOrigin returns an origin for a will that only this node can publish. A standalone node
+// never repeats a will, and needs none.
+func (b *Broker) newWillOrigin() sessionstore.OutboxOrigin {
+	if b.peers == nil {
+		return sessionstore.OutboxOrigin{}
 	}
-	return m
+	return sessionstore.WillOrigin(b.peers.NextConnectionNumber())
+}
+
+// GuardedWill is the will message of a non-durable session, of which the peers hold copies.
+type GuardedWill struct {
+	Message    *message.Message
+	ClientID   string
+	Connection uint64 // connection number, by which destinations recognize a repeated will
+	// Version is the version of a retained will, which does not replace a newer one. Version 0
+	// counts as newer than all known versions.
+	Version   uint64
+	Inherited bool // the client's node has failed, and may have begun to publish the will
+}
+
+// PublishWill publishes a will message that was held or inherited. The will is dropped if its
+// author is no longer authorized to publish it. A stopping node leaves the will to its peers.
+func (b *Broker) PublishWill(will GuardedWill) {
+	if m := will.Message; !b.isStillAuthorized(m) || b.isWillRevoked(will.ClientID, m.Author) || IsEventTopic(m.Topic) {
+		b.reportDeniedWill(will.ClientID, m.Topic)
+		b.peers.Disconnected(will.ClientID, will.Connection)
+	} else if !b.closing.Load() {
+		b.poller.Turn(func(t *netpoll.Turn) { b.worker(t).publishGuardedWill(will) })
+	}
+}
+
+func (w *Worker) publishGuardedWill(will GuardedWill) {
+	repeat := firstRouting
+	if will.Inherited {
+		repeat = maybeInherited
+	}
+	w.countWill(will.ClientID, will.Message)
+	w.routeOwn(&reliableRouting{
+		m: will.Message, clientID: will.ClientID, origin: sessionstore.WillOrigin(will.Connection), version: will.Version,
+		onArrival: func() { w.b.peers.Disconnected(will.ClientID, will.Connection) },
+	}, repeat)
 }
 
 // countWill counts a will message that is about to be published, timestamps it and records it in
@@ -62,50 +99,6 @@ func (w *Worker) countWill(client string, m *message.Message) {
 	w.Count(WillsPublished, 1)
 	w.setTimestamp(m)
 	w.recordMessage(client, "", m, -1)
-}
-
-// publishWillNow publishes a will message directly, bypassing the outbox. If s is not nil, it
-// tracks the resulting writes. A retained will is stored with the given version, or as the newest
-// version if that is 0; see Broker.PublishWill.
-func (w *Worker) publishWillNow(clientID string, m *message.Message, s *pendingAck, version uint64) {
-	p := w.Begin(m)
-	p.sender, p.version = senderGone, version
-	p.waits, p.pending = s != nil, s
-	if _, err := p.publish(); err != nil {
-		w.b.o.Log.Warn("failed to retain will message", "client", clientID, "error", err)
-	}
-	if w.queues == nil {
-		return
-	}
-	if capture, _ := w.queues.Capture(m, queues.Publisher{ClientID: clientID}, nil); capture != nil {
-		capture.Store(AckTarget{})
-	}
-}
-
-// needsWillOrigin reports whether the message is a QoS 2 will that bypasses the outbox in a
-// cluster. Shards detect duplicates by a message's outbox position, so such a will needs a
-// substitute position. Without one, a shard's next owner could not tell whether the shard already
-// has the will.
-func (p *Publication) needsWillOrigin() bool {
-	b := p.w.b
-	return p.sender == senderGone && p.m.QoS == 2 && b.peers != nil && b.sessions != nil && b.sessions.Shared()
-}
-
-// routeWillOnce is like route, but gives the will a substitute outbox position for its deliveries
-// to durable sessions (see needsWillOrigin). Each shard replicates that position along with the
-// will.
-//
-// Other receivers get the will first, without a position. Their duplicate detection relies on the
-// order of messages within a real outbox, so it cannot use a substitute position.
-func (p *Publication) routeWillOnce() int {
-	p.shards = 0
-	n := p.route()
-	origin := p.w.b.peers.NewWillOrigin()
-	p.setOrigin(&origin)
-	n = max(n, p.routeToShards(allShards))
-	origin.Arrive(p.waiterIn)
-	p.w.MarkDirty()
-	return n
 }
 
 // absentWaiter is a no-op sessionstore.CommitWaiter for a message that no publisher waits for or
@@ -121,70 +114,13 @@ func (absentWaiter) Done(uint64, error) (again bool) { return false }
 
 // waiterIn returns the waiter for the message's commit in shard s, or nil.
 func (p *Publication) waiterIn(s *sessionstore.Shard) sessionstore.CommitWaiter {
-	if p.sender == senderGone && !s.Shared() && !p.waits {
+	switch {
+	case p.routing != nil:
+		return p.routing.waiter(s)
+	case p.sender == senderGone && !p.waits:
 		return absentWaiter{}
 	}
-	if p.sender != senderGone || !s.Shared() {
-		return p.waiter()
-	}
-	if p.retries == nil {
-		p.retries = new(willShardDeliveries)
-	}
-	r := p.retries
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	i := slices.IndexFunc(r.list, func(d *willShardDelivery) bool { return d.shard == s })
-	if i < 0 {
-		i, r.list = len(r.list), append(r.list, &willShardDelivery{b: p.w.b, shard: s, from: p.m, origin: p.origin.Copy(), to: p.waiter()})
-	}
-	return r.list[i]
-}
-
-// willShardDeliveries holds one willShardDelivery for each shard that a will is written to. For a
-// broadcast, all event loops share it.
-type willShardDeliveries struct {
-	mu   sync.Mutex
-	list []*willShardDelivery
-}
-
-// willShardDelivery is the sessionstore.CommitWaiter for a will message that is written to a
-// replicated shard. If this node loses the shard, the will is requeued for the next owner, because
-// there is no publisher to resend it. If the origin field is zero, the next owner cannot detect a
-// duplicate, so the will may be delivered twice.
-type willShardDelivery struct {
-	b     *Broker
-	shard *sessionstore.Shard
-	// The "from" field is the original message, whose bytes may be borrowed. It is valid whenever
-	// Expect is called.
-	from   *message.Message
-	origin sessionstore.OutboxOrigin // zero unless set by routeWillOnce
-	// An owned copy of the original message. Each call to Expect takes one reference to it.
-	m  *message.Message
-	to sessionstore.CommitWaiter // notified of the outcome; may be nil
-	// sent is set once the will has been requeued. Once is enough, because the next owner delivers
-	// it to all sessions of the shard.
-	sent atomic.Bool
-}
-
-// Expect implements sessionstore.CommitWaiter.
-func (d *willShardDelivery) Expect() {
-	if m := d.from.Keep(); d.m == nil {
-		d.m = m
-	}
-	if d.to != nil {
-		d.to.Expect()
-	}
-}
-
-// Done implements sessionstore.CommitWaiter.
-func (d *willShardDelivery) Done(generation uint64, err error) (again bool) {
-	defer d.m.Release()
-	if errors.Is(err, sessionstore.ErrLost) && !d.sent.Swap(true) {
-		d.b.peers.Requeue(d.shard.Index(), d.m, d.origin, d.to)
-	} else if d.to != nil {
-		d.to.Done(generation, err)
-	}
-	return false
+	return p.waiter()
 }
 
 // heldWills holds will messages that are deferred for one of two reasons:
@@ -213,7 +149,7 @@ type heldWill struct {
 // this node is certain that no peer will publish the message. dueAt is in awake time (see
 // Broker.awake). The caller must hold c.mu.
 func (b *Broker) holdWill(c *Client, will *session.Will, dueAt int64) {
-	m := willOf(will, b.clock.Now()+max(0, dueAt-b.awake()), c, c.connNumber)
+	m := will.Message(b.clock.Now()+max(0, dueAt-b.awake()), c.sess.Sender())
 	defer m.Return()
 	h := &b.wills
 	h.mu.Lock()
@@ -231,10 +167,13 @@ func (b *Broker) HasHeldWills() bool {
 	return len(b.wills.byClient) > 0
 }
 
+// HasUnroutedWills reports whether a published will or event has not reached all destinations yet.
+func (b *Broker) HasUnroutedWills() bool { return b.unroutedBytes.Load() > 0 }
+
 // PublishHeldWills publishes the will messages that holdWill deferred and whose grace period has
 // ended. The "before" parameter is a time in milliseconds on the node's clock; wills that were
 // deferred at or after that time stay deferred. Retained wills are stored with the given version,
-// as in PublishWill.
+// as in GuardedWill.
 //
 // Call PublishHeldWills periodically while this node is certain that no peer will publish those
 // wills. It does nothing once Stop has been called.
@@ -256,8 +195,7 @@ func (b *Broker) PublishHeldWills(before int64, version uint64) {
 	})
 	slices.SortFunc(all, func(x, y heldWill) int { return cmp.Compare(x.number, y.number) })
 	for _, h := range all {
-		b.peers.Disconnected(h.clientID, h.number)
-		b.PublishWill(h.clientID, h.m, version)
+		b.PublishWill(GuardedWill{Message: h.m, ClientID: h.clientID, Connection: h.number, Version: version})
 		h.m.Release()
 	}
 }
@@ -363,7 +301,7 @@ func (w *Worker) expire(c *Client, now int64) bool {
 // be done after the client's mutex is released.
 type disconnectLeftovers struct {
 	will    *session.Will
-	guarded uint64 // connection number if peers also have the will; see willOf
+	guarded uint64 // connection number if peers also have the will
 	// moved holds the shared subscription and queue messages to reassign.
 	moved     []session.ReturnedMessage
 	departure *deferredSessionCleanup // session store update to make afterward; may be nil

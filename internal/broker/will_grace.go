@@ -1,10 +1,12 @@
 package broker
 
 import (
+	"errors"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 )
 
 // If the broker causes a disconnect, the client's will is published only if the client does not
@@ -35,8 +37,36 @@ func (c *Connection) spareWillIfJustReattached(w *Worker) {
 	if c.rare != nil && c.rare.reattached && w.turn.Now()-int64(c.sinceSeconds)*1000 < reattachGrace.Milliseconds() {
 		c.client.mu.Lock()
 		defer c.client.mu.Unlock()
-		c.client.setFlag(willInGrace, true)
+		if d := c.client.durable; d == nil || !w.b.peers.WasConnectionLost(d.token) {
+			c.client.setFlag(willInGrace, true)
+		}
 	}
+}
+
+// reportSocketClosed is called on the socket's node when a connection ends that the session's owner
+// may no longer observe. err is the cause, as in netpoll.Handler.Closed. k may be nil.
+func (k *connectionTracker) reportSocketClosed(err error) {
+	if k != nil && k.hasWill && k.Attachment.Token != 0 && !k.IsLeaving() && !errors.Is(err, netpoll.ErrClosed) {
+		k.b.peers.ReportLostConnection(k.Attachment.Token)
+	}
+}
+
+// publishLostWill runs before a client reconnects. If the client itself ended its previous
+// connection, but a failover kept that from being stored, the will is due and is published first.
+func (w *Worker) publishLostWill(c *Client) {
+	if w.peers == nil || !c.hasFlag(isDurable) {
+		return
+	}
+	var left disconnectLeftovers
+	c.mu.Lock()
+	d, will := c.durable, c.sess.Will()
+	if d != nil && d.token != 0 && !d.ending && !c.hasFlag(dead) && c.activeConn == nil && will != nil && will.Delay == 0 && w.b.peers.WasConnectionLost(d.token) {
+		d.token = 0
+		c.sess.DropWill()
+		left = disconnectLeftovers{will: w.b.filterDueWill(c, will), departure: c.beginCleanup(false)}
+	}
+	c.mu.Unlock()
+	w.processLeftovers(c, left)
 }
 
 // postponeEndingWill is called when the will of a non-durable session is due. It postpones the will
@@ -59,7 +89,7 @@ func (w *Worker) postponeEndingWill(c *Client, will *session.Will, grace int64) 
 		w.MarkDirty()
 		return nil
 	}
-	if c.hasFlag(willGuarded) {
+	if will == nil && c.hasFlag(willGuarded) {
 		w.b.peers.Disconnected(c.id(), c.connNumber)
 	}
 	return will

@@ -167,7 +167,7 @@ func (w *World) recordDelivery(v *subscriberConnection, m *mqtt.Publish) {
 			w.report.add(v.client.Name, fmt.Sprintf("%s receives the gap notice %s", v.client.Name, notice.Cause))
 		}
 	case known == nil:
-		if !m.Retain || v.client.Topic == "kept/#" {
+		if !m.Retain || v.client.Topic == "kept/#" || v.client.Topic == "$queue/"+presenceQueue {
 			v.status = append(v.status, text)
 		}
 	case v.client.Role == consumer:

@@ -97,7 +97,25 @@ func combineFeatures(seed uint64) *Plan {
 	if c.Nodes > 1 {
 		c.limitLoad(pick(c.r, 15, 15, 30, 30, 30, 60, 60, 150.0))
 	}
+	c.captureWills()
 	return c.Plan
+}
+
+// presenceQueue captures the wills of presence clients, and the events of their disconnects.
+const presenceQueue = "presence"
+
+// captureWills adds presenceQueue and its consumer to a plan that has presence clients.
+func (c combiner) captureWills() {
+	capture := []string{"is/#"}
+	for _, p := range c.Clients {
+		if p.Role == presenceClient {
+			capture = append(capture, "$events/clients/"+p.Name+"/disconnected")
+		}
+	}
+	if len(capture) > 1 {
+		c.Queues = append(c.Queues, PlannedQueue{Name: presenceQueue, Capture: capture})
+		c.addClient("consumer", PlannedClient{Role: consumer, QoS: 1, Topic: "$queue/" + presenceQueue})
+	}
 }
 
 // limitLoad slows the publishers down until they cause about the given number of Raft proposals per

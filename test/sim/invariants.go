@@ -130,6 +130,7 @@ func (w *World) checkInvariants() {
 			w.checkPersistentSession(p, all)
 		case p.Role == presenceClient:
 			w.checkPresence(p)
+			w.checkCapturedPresence(p)
 		}
 	}
 	for _, v := range w.connections {
@@ -415,7 +416,39 @@ func (w *World) checkPresence(p *PlannedClient) {
 		}
 		for i, v := range w.connections {
 			if v.client.Topic == "is/#" && !v.since.IsZero() {
-				w.checkWill(s, v, w.connections[:i], w.connections[i+1:])
+				w.checkWill(s, v, w.connections[i+1:])
+			}
+		}
+	}
+}
+
+// checkCapturedPresence checks that presenceQueue has the required wills of a presence client, and
+// an event for each connection that the client closed. The caller holds mu.
+func (w *World) checkCapturedPresence(p *PlannedClient) {
+	captured, events, consumed := map[string]bool{}, 0, false
+	for _, v := range w.connections {
+		if v.client.Topic != "$queue/"+presenceQueue {
+			continue
+		}
+		consumed = true
+		for _, text := range v.status {
+			if !captured[text] && strings.Contains(text, fmt.Sprintf(`"client":%q`, p.Name)) {
+				events++
+			}
+			captured[text] = true
+		}
+	}
+	for _, s := range w.presences {
+		if !consumed || s.client != p || !s.announced || !w.mustPublishWill(s) || w.returnsWithinGrace(s) {
+			continue
+		}
+		if !captured[s.willPayload()] {
+			w.report.addViolation(ruleWill, p.Name, fmt.Sprintf("%s's connection %d to %s is lost, but the queue never gets its will", p.Name, s.number, nameOf(s.node)))
+		}
+		// If the node that serves a client fails, its "down" event replaces the client's event.
+		if s.abrupt && (!p.Persistent || w.isQuiet(s.until)) {
+			if events--; events == -1 {
+				w.report.addViolation(ruleWill, p.Name, fmt.Sprintf("the queue lacks a disconnect event of %s", p.Name))
 			}
 		}
 	}
@@ -423,7 +456,7 @@ func (w *World) checkPresence(p *PlannedClient) {
 
 // checkWill checks how often the subscriber connection v received the will message of the presence
 // connection s. For a persistent session, it also considers the subscriber's later connections.
-func (w *World) checkWill(s *presenceConnection, v *subscriberConnection, earlier, later []*subscriberConnection) {
+func (w *World) checkWill(s *presenceConnection, v *subscriberConnection, later []*subscriberConnection) {
 	p, n := s.client, 0
 	for _, text := range v.status {
 		if text == s.willPayload() {
@@ -434,13 +467,10 @@ func (w *World) checkWill(s *presenceConnection, v *subscriberConnection, earlie
 	afterwards := func(l *subscriberConnection) bool {
 		return l.client == v.client && slices.Contains(l.status, s.willPayload())
 	}
-	// A persistent subscriber that has reconnected may receive the same will twice, if the node of
-	// the will's client was declared down.
-	moved := v.client.Persistent && w.hasFault(s.until.Add(-willTimeout), s.until.Add(willTimeout), (*Fault).disrupts) && slices.ContainsFunc(earlier, func(e *subscriberConnection) bool { return e.client == v.client })
 	switch {
 	case s.until.IsZero() && n > 0:
 		w.report.addViolation(ruleWill, p.Name, fmt.Sprintf("%s is connected to %s, but its will was published", p.Name, nameOf(s.node)))
-	case n > 1 && (!v.client.Persistent || (!moved || p.Persistent) && min(p.QoS, v.client.QoS) == 2):
+	case n > 1 && (!v.client.Persistent || min(p.QoS, v.client.QoS) == 2):
 		w.report.addViolation(ruleWill, p.Name+" "+v.client.Name, fmt.Sprintf("the will of %s's connection %d to %s is published %d times", p.Name, s.number, nameOf(s.node), n))
 	case w.mustPublishWill(s) && w.returnsWithinGrace(s):
 		if n > 0 {

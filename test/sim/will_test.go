@@ -110,3 +110,94 @@ func TestWillsAndEventsReachQueue(t *testing.T) {
 		}
 	}
 }
+
+// watchWills subscribes a persistent session to all wills. It counts them by topic and payload.
+func watchWills(t *testing.T, w *World, node int, counts map[string]int) {
+	p := &PlannedClient{Name: fmt.Sprint("watcher", node), Node: node, Persistent: true}
+	c, _ := w.dial(p, w.runCtx, p.session(client.Options{}))
+	if err := c.SubscribeTo(w.runCtx, 2, "is/#"); err != nil {
+		t.Error(err)
+	}
+	go func() { // exits when the run ends
+		defer c.Close()
+		for {
+			m, err := c.Receive(w.runCtx)
+			if err != nil {
+				return
+			}
+			counts[fmt.Sprint(string(m.Topic), " ", string(m.Payload))]++
+		}
+	}()
+}
+
+// Devices drop their connections while the owner of their sessions fails, and return at once. The
+// broker did not cause these disconnects, so the grace period does not apply.
+func TestWillOfClientThatLeavesDuringFailover(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	const devices, failsAt = 60, 15 * time.Second
+	p := &Plan{Seed: 1, Nodes: 3, Length: 30 * time.Second, Faults: []Fault{{Kind: cutNode, At: failsAt, For: 10 * time.Second, From: 1}}}
+	counts := map[string]int{}
+	p.script = func(w *World) {
+		watchWills(t, w, 0, counts)
+		var running sync.WaitGroup
+		for i := range devices {
+			running.Go(func() {
+				device := &PlannedClient{Name: fmt.Sprint("device", i), Node: i % 2 * 2, Persistent: true}
+				will := &mqtt.Will{Topic: []byte("is/" + device.Name), QoS: 2, Payload: []byte("offline")}
+				c, _ := w.dial(device, w.runCtx, device.session(client.Options{Will: will}))
+				time.Sleep(time.Until(w.epoch.Add(failsAt + time.Duration(i-3)*time.Millisecond)))
+				_ = c.Close()
+				time.Sleep(20 * time.Millisecond)
+				c, _ = w.dial(device, w.runCtx, device.session(client.Options{}))
+				_ = c.Disconnect(nil)
+			})
+		}
+		running.Wait()
+	}
+	checkPlan(t, p)
+	for i := range devices {
+		if n := counts[fmt.Sprint("is/device", i, " offline")]; n != 1 {
+			t.Errorf("the will of device%d arrived %d times", i, n)
+		}
+	}
+}
+
+// A node fails while it publishes wills that have the same topic and payload. Each of them arrives
+// once, and none becomes a retained message.
+func TestIdenticalWillsArriveOnceThroughFailure(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	const devices, failed, failsAt = 60, 1, 15 * time.Second
+	p := &Plan{Seed: 1, Nodes: 3, Length: 30 * time.Second, Faults: []Fault{{Kind: kill, At: failsAt, For: 10 * time.Second, From: failed}}}
+	counts := [2]map[string]int{{}, {}}
+	p.script = func(w *World) {
+		watchWills(t, w, 0, counts[0])
+		watchWills(t, w, 2, counts[1])
+		var running sync.WaitGroup
+		for i := range devices {
+			running.Go(func() {
+				will := &mqtt.Will{Topic: []byte("is/any"), QoS: 2, Payload: []byte("offline")}
+				c, _ := w.dial(&PlannedClient{Name: fmt.Sprint("device", i), Node: failed}, w.runCtx, client.Options{CleanStart: true, Will: will})
+				time.Sleep(time.Until(w.epoch.Add(failsAt + time.Duration(i-devices/2)*200*time.Microsecond)))
+				_ = c.Close()
+			})
+		}
+		running.Wait()
+	}
+	p.plant = func(w *World) {
+		for node, retained := range w.retained {
+			if len(retained) > 0 {
+				t.Errorf("%s retains %v", nameOf(node), retained)
+			}
+		}
+	}
+	checkPlan(t, p)
+	for _, got := range counts {
+		if n := got["is/any offline"]; n != devices {
+			t.Errorf("%d wills arrived, want %d", n, devices)
+		}
+	}
+}

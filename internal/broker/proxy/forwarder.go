@@ -24,8 +24,6 @@ type Host interface {
 	IsStopping() bool
 	// ObserveAccessVersion receives the content of a FrameAccessVersion.
 	ObserveAccessVersion(version uint64)
-	// SocketClosed reports that a socket has closed while it was proxied.
-	SocketClosed()
 }
 
 // Forwarder proxies a node's clients to the owners of their sessions. A method that takes a turn

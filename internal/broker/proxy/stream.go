@@ -14,6 +14,8 @@ import (
 type ProxiedClient interface {
 	ID() string
 	Listener() string
+	// SocketClosed reports that the socket has closed while it was proxied.
+	SocketClosed(err error)
 	// Review returns the reason why this node now refuses the client, or nil.
 	Review(t *netpoll.Turn, socket *netpoll.Conn) *mqtt.Error
 	// Reattach takes the socket back after the session has lost its owner. If err is not nil, it
@@ -99,8 +101,8 @@ func (d *downstream) confirmPause(t *netpoll.Turn) {
 
 func (d *downstream) Drained(*netpoll.Turn) { d.upstream.Resume() }
 func (d *downstream) Alarm(t *netpoll.Turn) { d.socket.Close(t) }
-func (d *downstream) Closed(t *netpoll.Turn, _ error) {
-	d.forwarder.host.SocketClosed()
+func (d *downstream) Closed(t *netpoll.Turn, err error) {
+	d.client.SocketClosed(err)
 	d.forwarder.proxied.Add(-1)
 	d.socket = nil
 	d.upstream.Close(t)

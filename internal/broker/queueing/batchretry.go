@@ -12,12 +12,12 @@ import (
 	"github.com/millrace-mq/millrace/internal/store/partition"
 )
 
-// Outbox messages must be stored even if a partition's leader fails. A batch of outbox messages is
-// therefore proposed again if its outcome is unknown. That is safe because partitions deduplicate
-// outbox messages.
+// Outbox messages, wills and events must be stored even if a partition's leader fails. A batch of
+// them is therefore proposed again if its outcome is unknown. Partitions deduplicate outbox
+// messages and wills. Events have QoS 1, which permits duplicates.
 //
 // A later batch must not overtake a batch that is being retried. Each event loop therefore keeps
-// the outbox batches of each partition in a FIFO list. The batches in these lists are called
+// these batches of each partition in a FIFO list. The batches in these lists are called
 // ordered batches. Only the first batch in the list is in flight, and only the last accepts new
 // messages.
 
@@ -88,6 +88,9 @@ func (b *publishBatch) shouldRetry() bool {
 	err := b.outcome.Err
 	if err == nil {
 		return false
+	}
+	if errors.Is(err, replog.ErrFull) { // wait for disk space, unless that delays a rejection
+		return !slices.ContainsFunc(b.publishers, func(to broker.AckTarget) bool { return !to.HasNoPublisher() })
 	}
 	b.doubtful = b.doubtful || errors.Is(err, replog.ErrUnknown)
 	passing := errors.Is(err, replog.ErrUnknown) || errors.Is(err, replog.ErrNotLeader) || errors.Is(err, replog.ErrBusy) || errors.Is(err, replog.ErrTooFewInSync)

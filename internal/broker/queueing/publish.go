@@ -112,9 +112,7 @@ func (w *worker) convertMessage(m *message.Message, by queues.Publisher, publish
 	*q = partition.Message{Topic: m.Topic, Props: m.Props, Payload: m.Payload, Expires: m.Expires, QoS: m.QoS}
 	rest, addressed := bytes.CutPrefix(m.Topic, queuePrefix)
 	if !addressed {
-		if q.Captured = true; m.Will && m.QoS == 2 {
-			q.Dedup = partition.DedupOf(fmt.Appendf(nil, "will %d %s", m.Sender, by.ClientID))
-		}
+		q.Captured = true
 		if marker := queues.RetainMarker(m.Props, m.Retain); marker != nil {
 			w.props = append(append(w.props[:0], m.Props...), marker...)
 			q.Props = w.props
@@ -230,6 +228,9 @@ func (w *worker) Relay(m *message.Message, by queues.Publisher, from partition.D
 			return false
 		}
 		w.capture.m.Origin = from
+		if number := to.WillNumber(); number != 0 {
+			w.capture.m.Dedup = partition.DedupOf(fmt.Appendf(nil, "will %d", number))
+		}
 		c.Store(to)
 		return true
 	}

@@ -31,7 +31,7 @@ type publishBatch struct {
 	stored     int                     // number of messages stored
 	dropped    []int                   // indexes of the messages that were left out
 	repeatable []int                   // indexes of the messages that the queue deduplicates
-	ordered    bool                    // the messages come from outboxes; see batchretry.go
+	ordered    bool                    // the broker repeats the messages; see batchretry.go
 	doubtful   bool                    // an earlier attempt had an unknown outcome
 	closed     bool                    // an ordered batch accepts no more messages
 	// Encoded command of an ordered batch, set when it is first proposed.
@@ -58,7 +58,7 @@ func (w *worker) store(q *queues.Queue, m *partition.Message, to broker.AckTarge
 		}
 	}
 	var t *publishBatch
-	if m.Origin.Seq == 0 {
+	if !to.IsRetried() {
 		t = w.batch(p, admitted)
 	} else {
 		t = w.orderedBatch(p, admitted)
@@ -73,8 +73,7 @@ func (w *worker) store(q *queues.Queue, m *partition.Message, to broker.AckTarge
 		p.Reserve(1, int64(n))
 		t.reserved.Messages, t.reserved.Bytes = t.reserved.Messages+1, t.reserved.Bytes+int64(n)
 	}
-	// For a will or an event, a duplicate is better than a loss.
-	if !t.ordered && (q.Deduplicates(m, minRepeatWindow) || to.HasNoSender()) {
+	if !t.ordered && q.Deduplicates(m, minRepeatWindow) {
 		t.repeatable = append(t.repeatable, len(t.publishers))
 	}
 	t.publishers = append(t.publishers, to)

@@ -46,7 +46,6 @@ type remoteRecipients struct {
 	// isQuery is set if the message is a delivery query. A query is not delivered: it only asks
 	// whether a shard has already received a certain outbox message. See findMember.
 	isQuery bool
-	resent  bool // the message is being resent and may have arrived before
 }
 
 func (r *remoteRecipients) none() bool { return !r.clean && !r.needsResult() }
@@ -80,19 +79,10 @@ func (w *forwardingWorker) Forward(p *broker.Publication, groups []*broker.Share
 	if message.Reserved(m.Topic) { // reserved topics describe this node and are not forwarded
 		return 0, groups, 0
 	}
-	if m.Will {
-		w.n.wills.own.record(m)
-	}
 	for len(w.to) < len(all) {
 		w.to = append(w.to, remoteRecipients{})
 	}
-	shards, single := w.remoteShards(p), uint64(0)
-	if m.Will && m.QoS > 0 {
-		// Send a will to each shard in a separate message. If one message covers several shards and
-		// the peer loses one of them, the peer reports a failure for all of them. The retry would
-		// then duplicate the will in the shards that had stored it.
-		shards, single = 0, shards
-	}
+	shards := w.remoteShards(p)
 	w.choice.unreachable = w.choice.unreachable[:0]
 	shared := false
 	for i, o := range all {
@@ -152,7 +142,7 @@ func (w *forwardingWorker) Forward(p *broker.Publication, groups []*broker.Share
 			nodes++
 		}
 	}
-	if shards |= single; shards != 0 && m.QoS > 0 {
+	if shards != 0 && m.QoS > 0 {
 		nodes++
 		moved = w.holdForShards(p, shards)
 	}
@@ -271,7 +261,7 @@ func (w *forwardingWorker) EndTurn() {
 // Destination flags. The destination of a forwarded message is encoded as follows, with the type of
 // each field in parentheses:
 //
-//	flags (u8) | 0 (u8) | version of a retained message (uvarint)
+//	flags (u8) | version of a retained message (uvarint)
 //	if toShards:   bit mask of the shards (u64)
 //	if fromOutbox: shard (u8) | lane, sequence and floor (uvarint each)
 //	if hasTerm:    Raft term (uvarint)
@@ -284,9 +274,8 @@ const (
 	// deliveryQuery marks a message that is not delivered, but only asks whether a shard has
 	// already received a certain outbox message. See findMember.
 	deliveryQuery
-	hasTerm   // a Raft term follows
-	stamped   // a timestamp follows
-	sentAgain // see remoteRecipients.resent
+	hasTerm // a Raft term follows
+	stamped // a timestamp follows
 )
 
 func appendDestination(b []byte, to *remoteRecipients) []byte {
@@ -303,16 +292,13 @@ func appendDestination(b []byte, to *remoteRecipients) []byte {
 	if to.isQuery {
 		whom |= deliveryQuery
 	}
-	if to.resent {
-		whom |= sentAgain
-	}
 	if to.term != 0 {
 		whom |= hasTerm
 	}
 	if to.timestamp != 0 {
 		whom |= stamped
 	}
-	b = binary.AppendUvarint(append(b, whom, 0), to.version)
+	b = binary.AppendUvarint(append(b, whom), to.version)
 	if to.shards != 0 {
 		b = binary.LittleEndian.AppendUint64(b, to.shards)
 	}
@@ -346,7 +332,6 @@ const (
 	flagRetain  = 1 << 2
 	flagExpires = 1 << 3
 	flagAuthor  = 1 << 4
-	flagWill    = 1 << 5
 )
 
 func appendHead(b []byte, m *message.Message, author string, now int64) []byte {
@@ -359,9 +344,6 @@ func appendHead(b []byte, m *message.Message, author string, now int64) []byte {
 	}
 	if author != "" {
 		flags |= flagAuthor
-	}
-	if m.Will {
-		flags |= flagWill
 	}
 	b = binary.AppendUvarint(append(b, flags), m.Sender)
 	if author != "" {

@@ -72,7 +72,7 @@ func TestMessageDroppedForPeerCountsAsMatched(t *testing.T) {
 	o.out.stream, o.out.congested = newTestStream(t, log), true
 	o.out.stream.Add(framePublish, make([]byte, maxUnsent))
 
-	b.PublishWill("somebody", &message.Message{Topic: []byte("a")}, 0)
+	b.PublishWill(broker.GuardedWill{ClientID: "somebody", Message: &message.Message{Topic: []byte("a")}, Connection: 1})
 	if dropped, unmatched := b.Drops().Count(drop.SlowNode), b.Count(broker.PublishUnmatched); dropped != 1 || unmatched != 0 {
 		t.Errorf("%d dropped and %d for nobody, want 1 and 0", dropped, unmatched)
 	}

@@ -64,12 +64,12 @@ func (s *inboundPeerStream) handlePublishFrame(r *frameReader, counted bool) {
 	if r.readMessage(m, s.Now()); r.Bad {
 		return
 	}
-	skip := m.Will && (s.from.willAlreadyPublished(m) || s.n.wills.own.isDuplicate(m))
+	skip := whom&deliveryQuery == 0 && s.from.willAlreadyPublished(&s.to.Origin)
 	if m.QoS == 0 || !counted {
 		if skip {
 			return
 		}
-		s.deliver(func(broker.PeerDeliveryResult) {})
+		s.Deliver(m, &s.to, func(broker.PeerDeliveryResult) {})
 		return
 	}
 	if s.arrived++; s.to.Clean {
@@ -85,48 +85,18 @@ func (s *inboundPeerStream) handlePublishFrame(r *frameReader, counted bool) {
 		s.answerQuery(&done)
 		return
 	}
-	if skip || m.Will && s.to.Shards != 0 && s.isDuplicateWill(&done, whom&sentAgain != 0) {
+	if skip {
 		done.sendResult(broker.PeerDeliveryResult{})
 		return
 	}
 	s.to.Shards &^= done.refused
-	o, waits := s.deliver(func(o broker.PeerDeliveryResult) { done.sendResult(o) })
+	o, waits := s.Deliver(m, &s.to, func(o broker.PeerDeliveryResult) { done.sendResult(o) })
 	if refused := done.refused | o.UnservedShards; refused != 0 {
 		s.refusing.Or(refused)
 	}
 	if !waits {
 		done.sendResult(o)
 	}
-}
-
-// isDuplicateWill reports whether the current message is a will that its shard has already
-// received, and so must be skipped. If the shard has not yet written the first copy to disk, the
-// current copy is also marked as rejected, so that the peer sends the will again.
-func (s *inboundPeerStream) isDuplicateWill(done *ackOwedToPeer, again bool) bool {
-	wills, key := &s.n.wills.stored, storedKey(&s.m, done.shards)
-	switch wills.admit(key, again) {
-	case willIsNew:
-		done.wills, done.will = wills, key
-		return false
-	case willIsPending:
-		done.refused = done.shards
-		s.refusing.Or(done.shards)
-	}
-	return true
-}
-
-// deliver delivers the current message. If the message is a will that was already delivered to this
-// node's non-durable sessions, those sessions are skipped. Durable sessions still receive the will,
-// because they may have been on another node during the first delivery.
-func (s *inboundPeerStream) deliver(done func(broker.PeerDeliveryResult)) (broker.PeerDeliveryResult, bool) {
-	if heard := &s.n.wills.delivered; s.m.Will && s.to.Clean {
-		s.to.Clean = !heard.isDuplicate(&s.m)
-		heard.record(&s.m)
-		if s.m.Sender&inherited != 0 {
-			s.n.wills.inherited.add(willKey(&s.m))
-		}
-	}
-	return s.Deliver(&s.m, &s.to, done)
 }
 
 // ackOwedToPeer is a received message that has not been acknowledged to the sending node yet.
@@ -141,10 +111,6 @@ type ackOwedToPeer struct {
 	// "stored" field is set if the peer expects a result for this particular message (frameDone),
 	// in addition to the count of received messages.
 	forSharedGroups, stored bool
-	// wills is notified of the outcome if the message is a will for session shards. Otherwise it is
-	// nil.
-	wills *storedWills
-	will  uint64 // key of the will message in wills
 }
 
 // sendResult records the outcome of the delivery and, if the peer expects an individual result,
@@ -154,9 +120,6 @@ func (p *ackOwedToPeer) sendResult(o broker.PeerDeliveryResult) {
 	if lost {
 		a.left = p.shards
 		p.refusing.Or(p.shards)
-	}
-	if p.wills != nil {
-		p.wills.recordResult(p.will, o.Err == nil && a.left == 0)
 	}
 	a.unknown = o.Err != nil && (!lost || p.forSharedGroups || p.shards == 0)
 	a.refused = o.Err != nil && !lost && !errors.Is(o.Err, errStaleOrigin) && !errors.Is(o.Err, broker.ErrDelivered)
@@ -186,7 +149,6 @@ func (s *inboundPeerStream) answerQuery(d *ackOwedToPeer) {
 // flags.
 func (r *frameReader) readDestination(dst *broker.LocalRecipients) (whom byte) {
 	whom = r.Byte()
-	r.Byte() // reserved, always 0
 	dst.Clean, dst.Version, dst.SharedGroups = whom&toClean != 0, r.Uvarint(), dst.SharedGroups[:0]
 	dst.Shards, dst.Origin = 0, sessionstore.OutboxOrigin{}
 	if whom&toShards != 0 {
@@ -216,7 +178,7 @@ func (r *frameReader) readDestination(dst *broker.LocalRecipients) (whom byte) {
 // message borrows the bytes of the frame.
 func (r *frameReader) readMessage(m *message.Message, now int64) {
 	flags := r.Byte()
-	*m = message.Message{QoS: flags & flagQoS, Retain: flags&flagRetain != 0, Will: flags&flagWill != 0, Sender: r.Uvarint()}
+	*m = message.Message{QoS: flags & flagQoS, Retain: flags&flagRetain != 0, Sender: r.Uvarint()}
 	if flags&flagAuthor != 0 {
 		m.Author = r.Text()
 	}

@@ -3,8 +3,6 @@ package routing
 import (
 	"slices"
 	"time"
-
-	"github.com/millrace-mq/millrace/internal/protocol/message"
 )
 
 // This file implements replicas.DeadNodeHandler. Through that interface, PeerNodes is notified when
@@ -49,10 +47,7 @@ func (n *PeerNodes) NextConnectionNumber() uint64 { return n.connects.next(n.sel
 
 // SetLiveNodes implements replicas.DeadNodeHandler.
 func (n *PeerNodes) SetLiveNodes(nodes []uint64, last uint64) {
-	// Make sure that future connection numbers are well above the number in the "last" parameter.
-	// Being slightly higher is not enough: message.SenderOf ignores the low bits of a connection
-	// number, so two close numbers could yield the same Sender.
-	n.connects.observe(last + 1<<(64-message.SenderBits))
+	n.connects.observe(last)
 	n.living.Store(&nodes)
 }
 
@@ -179,7 +174,7 @@ func (n *PeerNodes) FlushForShutdown() (last uint64, done bool) {
 			return last, false
 		}
 	}
-	return last, !n.b.HasHeldWills() // otherwise a peer must publish them
+	return last, !n.b.HasHeldWills() && !n.b.HasUnroutedWills() // otherwise a peer must publish them
 }
 
 // HasLinkedMajority reports whether two conditions hold: this node and its linked peers form a

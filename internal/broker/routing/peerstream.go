@@ -292,7 +292,7 @@ func (ps *peerStream) resumeShard(shard uint64, now int64, waits ...[]outgoingMe
 	var b []byte
 	for _, list := range waits {
 		for _, l := range list {
-			to := remoteRecipients{shards: shard, origin: l.origin, isQuery: l.isQuery, resent: l.refusedBy != nil}
+			to := remoteRecipients{shards: shard, origin: l.origin, isQuery: l.isQuery}
 			ps.setFencingTerm(&to)
 			to.timestamp = l.m.Stamp
 			b = appendHead(appendDestination(b[:0], &to), l.m, l.m.Author, now)

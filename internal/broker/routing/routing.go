@@ -297,7 +297,8 @@ const (
 	// frameCopies is the response to frameAskCopies. The body starts with a bit mask of the shards
 	// that the response covers, encoded as a uvarint. One entry per filter follows: the shard (u8),
 	// the filter's length (uvarint) and the filter.
-	frameCopies = 31
+	frameCopies         = 31
+	frameConnectionLost = 32 // token uvarint; see broker.Peers.ReportLostConnection
 )
 
 func (n *PeerNodes) node(number uint64) *peerNode {
@@ -414,6 +415,8 @@ func (n *PeerNodes) Frames(number uint64, frames iter.Seq2[byte, []byte]) {
 				process := r.Uvarint()
 				n.processSeen(o, process)
 				n.handleProcessFrame(o, process, &r)
+			case frameConnectionLost:
+				n.wills.addLostToken(r.Uvarint())
 			case frameWill:
 				n.handleWillFrame(&r)
 			case frameConnected, frameClientsComplete, frameClaim, frameClaimed, frameClaimFilter, frameEvict:

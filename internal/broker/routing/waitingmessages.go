@@ -60,7 +60,7 @@ func (m *outgoingMessage) clone() outgoingMessage {
 // an outbox.
 func (m *outgoingMessage) buffered() outgoingMessage {
 	next := outgoingMessage{m: m.m, origin: m.origin, from: m.from, ticket: m.ticket}
-	if m.origin.Seq != 0 {
+	if m.origin.InOutbox() {
 		next.to = m.to
 	}
 	return next.clone()

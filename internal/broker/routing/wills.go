@@ -2,6 +2,7 @@ package routing
 
 import (
 	"bytes"
+	"encoding/binary"
 	"slices"
 	"sync"
 	"time"
@@ -22,15 +23,9 @@ type remoteWills struct {
 	mu sync.Mutex
 	// byClient is keyed by client ID and guarded by mu. An ID has several wills only if different
 	// users have connected with it; see blocks.
-	byClient map[string][]remoteWill
-	nodes    map[*peerNode]*nodeWills // guarded by mu
-
-	own       recentWills // wills that this node published for its own clients
-	delivered recentWills // wills from peers that were delivered to local non-durable sessions
-	// The inherited field holds the wills that a peer published on behalf of a dead node and that
-	// were delivered to this node's non-durable sessions.
-	inherited recentWills
-	stored    storedWills
+	byClient   map[string][]remoteWill
+	nodes      map[*peerNode]*nodeWills   // guarded by mu
+	lostTokens sessionstore.RecentNumbers // guarded by mu; see ReportLostConnection
 }
 
 type remoteWill struct {
@@ -246,10 +241,8 @@ func (n *PeerNodes) publishWills(o *peerNode, lastNumber, version uint64) {
 		r.Bytes()
 		var m message.Message
 		if r.readMessage(&m, n.b.Now()); !r.Bad {
-			m.Will, m.Sender = true, message.SenderOf(e.number)|inherited
-			n.b.PublishWill(id, &m, version)
+			n.b.PublishWill(broker.GuardedWill{Message: &m, ClientID: id, Connection: e.number, Version: version, Inherited: true})
 		}
-		n.Disconnected(id, e.number)
 	}
 }
 
@@ -261,139 +254,33 @@ func (n *PeerNodes) Disconnected(clientID string, number uint64) {
 	}
 }
 
-// willAlreadyPublished reports whether the will message m, which peer n has sent, was already
-// published by another node. That happens after a network partition in which the client
-// disconnected from n. The cluster declared n dead, so another node published the will on its
-// behalf.
-func (n *peerNode) willAlreadyPublished(m *message.Message) bool {
-	return m.Sender <= message.SenderOf(n.settled.Load())
-}
-
-// WillPublishedByPeer implements broker.Peers. It always returns false while this node is confirmed
-// to be alive, because peers publish a node's wills only after declaring it dead. Even if a peer
-// has published an identical will in that situation, the peer's will must belong to a different
-// client.
-func (n *PeerNodes) WillPublishedByPeer(will *message.Message) bool {
-	return !n.IsConfirmedAlive() && n.wills.inherited.has(willKey(will))
-}
-
-// willMemoryTime is how long a session shard can recognize a repeated QoS 2 will.
-const willMemoryTime = 5 * time.Minute
-
-// NewWillOrigin implements broker.Peers.
-func (n *PeerNodes) NewWillOrigin() sessionstore.OutboxOrigin {
-	const window = uint64(willMemoryTime/time.Microsecond) << nodeBits
-	number := n.connects.next(n.self)
-	return sessionstore.NewWillOrigin(number, number-min(number, window))
-}
-
-// inherited is a bit in a will message's Sender. It is set if the will is published by another node
-// because the client's own node was declared dead.
-const inherited = 1 << (message.SenderBits - 1)
-
-// recentWills is a bounded set of recently seen will messages, used to detect duplicates. After a
-// network partition, another node may publish a will that the client's node has already published.
-type recentWills struct {
-	mu   sync.Mutex
-	keys [2]map[uint64]struct{} // guarded by mu; current and previous generation
-}
-
-// maxRecentWills is the number of entries after which recentWills starts a new generation and
-// discards the generation before the previous one. The set therefore holds at least this many of
-// the most recent wills.
-const maxRecentWills = 50_000
-
-// record adds a will message to the set if it was published by the client's own node.
-func (w *recentWills) record(m *message.Message) {
-	if m.Sender&inherited == 0 {
-		w.add(willKey(m))
+// ReportLostConnection implements broker.Peers.
+func (n *PeerNodes) ReportLostConnection(token uint64) {
+	n.wills.addLostToken(token)
+	for _, o := range *n.all.Load() {
+		o.out.sendFrame(frameConnectionLost, binary.AppendUvarint(nil, token))
 	}
 }
 
-func (w *recentWills) add(key uint64) {
+func (w *remoteWills) addLostToken(token uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.keys[0] == nil || len(w.keys[0]) == maxRecentWills {
-		w.keys[0], w.keys[1] = map[uint64]struct{}{}, w.keys[0]
-	}
-	w.keys[0][key] = struct{}{}
+	w.lostTokens.Add(token)
 }
 
-// willKey returns a hash that identifies a will message. The hash covers the sender, topic and
-// payload. Fewer fields would not be enough: clients that connect at the same instant have the same
-// Sender, and many clients may share one will topic.
-func willKey(m *message.Message) uint64 {
-	return hash(hash(hashOf(m.Topic)^m.Sender&^inherited) ^ hashOf(m.Payload))
+// WasConnectionLost implements broker.Peers.
+func (n *PeerNodes) WasConnectionLost(token uint64) bool {
+	n.wills.mu.Lock()
+	defer n.wills.mu.Unlock()
+	return n.wills.lostTokens.Contains(token)
 }
 
-// isDuplicate reports whether m duplicates a will in the set. That is the case if m was published
-// on behalf of a dead node, and that node had already published the will itself.
-func (w *recentWills) isDuplicate(m *message.Message) bool {
-	return m.Sender&inherited != 0 && w.has(willKey(m))
-}
-
-func (w *recentWills) has(key uint64) bool {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	_, newer := w.keys[0][key]
-	_, older := w.keys[1][key]
-	return newer || older
-}
-
-// storedWills tracks the will messages from peers that were recently delivered to local shards. If
-// a link closes before the peer has received the result for a will, the peer sends the will again.
-type storedWills struct {
-	recent  recentWills // wills that the shards have on disk
-	pending sync.Map    // set of the keys of wills that are being written
-}
-
-// storedKey returns a hash that identifies a will message and its destination shards. It preserves
-// the inherited bit of the message's Sender.
-func storedKey(m *message.Message, shards uint64) uint64 {
-	return hash(willKey(m)^shards)&^inherited | m.Sender&inherited
-}
-
-// willProgress is the storage state of a will message in its destination shards.
-type willProgress int
-
-const (
-	willIsNew willProgress = iota
-	willIsPending
-	willIsStored
-)
-
-// admit returns the state of the will message with the given key. A new will stays pending until
-// recordResult is called.
-//
-// The will can be a duplicate only if isResend is true or if it was published on behalf of a dead
-// node, so admit checks for an earlier copy only then. In any other case, an earlier will with the
-// same key must belong to a different client.
-func (w *storedWills) admit(key uint64, isResend bool) willProgress {
-	var same []uint64
-	if isResend {
-		same = append(same, key)
-	}
-	if key&inherited != 0 {
-		same = append(same, key&^inherited)
-	}
-	for _, k := range same {
-		if _, pending := w.pending.Load(k); pending {
-			return willIsPending
-		}
-		if w.recent.has(k) {
-			return willIsStored
-		}
-	}
-	w.pending.Store(key, struct{}{})
-	return willIsNew
-}
-
-// recordResult records whether the shards have stored a pending will message.
-func (w *storedWills) recordResult(key uint64, stored bool) {
-	if stored {
-		w.recent.add(key)
-	}
-	w.pending.Delete(key)
+// willAlreadyPublished reports whether a message from peer n is the will of one of n's connections
+// that another node has settled. That happens after a network partition in which the cluster
+// declared n dead. The other node has published the will, unless the client had reconnected.
+func (n *peerNode) willAlreadyPublished(origin *sessionstore.OutboxOrigin) bool {
+	const nodeMask = 1<<nodeBits - 1
+	return origin.IsWill() && origin.Seq&nodeMask == n.number&nodeMask && origin.Seq <= n.settled.Load()
 }
 
 func appendWill(b []byte, will *message.Message, now int64) []byte {

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/platform/wire"
-	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 )
 
 // The will message of a client's newest connection wins, regardless of its node and of the order in
@@ -63,67 +63,24 @@ func TestWillPublishedBySuccessorIsDuplicate(t *testing.T) {
 		number uint64
 		had    bool
 	}{
-		"before": {before, true}, "the last": {last, true}, "after": {n.connects.next(3), false},
+		"before": {before, true}, "the last": {last, true}, "of a third node": {before - 1, false}, "after": {n.connects.next(3), false},
 	} {
-		if m := (message.Message{Will: true, Sender: message.SenderOf(c.number)}); n.findPeer(3).willAlreadyPublished(&m) != c.had {
+		if m := sessionstore.WillOrigin(c.number); n.findPeer(3).willAlreadyPublished(&m) != c.had {
 			t.Errorf("the will of a connection %s counts as published: %v, want %v", what, !c.had, c.had)
 		}
 	}
 }
 
-// An inherited will message is skipped only if the same will was already received from the client's
-// own node.
+// A will is skipped only if the same connection's will has been delivered, in any order of arrival.
 func TestInheritedWillIsDeduplicated(t *testing.T) {
-	will := func(sender uint64, topic, payload string) *message.Message {
-		return &message.Message{Will: true, Sender: sender, Topic: []byte(topic), Payload: []byte(payload)}
-	}
-	var recent recentWills
-	recent.record(will(5, "lost", "camera"))
-	recent.record(will(6|inherited, "lost", "camera"))
-	for what, c := range map[string]struct {
-		m       *message.Message
-		repeats bool
-	}{
-		"the same":                        {will(5|inherited, "lost", "camera"), true},
-		"of a client of the same moment":  {will(5|inherited, "lost", "door"), false},
-		"to another topic":                {will(5|inherited, "gone", "camera"), false},
-		"like one that was inherited too": {will(6|inherited, "lost", "camera"), false},
-		"not inherited":                   {will(5, "lost", "camera"), false},
-	} {
-		if got := recent.isDuplicate(c.m); got != c.repeats {
-			t.Errorf("%s: a repeat: %v, want %v", what, got, c.repeats)
-		}
-	}
-}
-
-// A will message is skipped only for the shard that already has it, and never because it resembles
-// another client's will.
-func TestStoredWillIsDeduplicatedPerShard(t *testing.T) {
-	key := func(sender, shards uint64) uint64 {
-		return storedKey(&message.Message{Will: true, Sender: sender, Topic: []byte("lost")}, shards)
-	}
-	for what, c := range map[string]struct {
-		key   uint64
-		again bool
-		want  willProgress
-	}{
-		"sent again":                     {key(5, 1), true, willIsStored},
-		"sent again, for another shard":  {key(5, 2), true, willIsNew},
-		"of a client of the same moment": {key(5, 1), false, willIsNew},
-		"inherited as well":              {key(5|inherited, 1), false, willIsStored},
-		"inherited, and sent again":      {key(6|inherited, 1), true, willIsStored},
-		"inherited, of the same moment":  {key(6|inherited, 1), false, willIsNew},
-		"not on disk yet":                {key(7, 1), true, willIsPending},
-		"lost with its shard":            {key(8, 1), true, willIsNew},
-	} {
-		var wills storedWills
-		wills.recordResult(key(5, 1), true)
-		wills.recordResult(key(6|inherited, 1), true)
-		wills.admit(key(7, 1), false)
-		wills.admit(key(8, 1), false)
-		wills.recordResult(key(8, 1), false)
-		if got := wills.admit(c.key, c.again); got != c.want {
-			t.Errorf("%s: %d, want %d", what, got, c.want)
+	var delivered sessionstore.QoS2DedupCache
+	for _, c := range []struct {
+		connection uint64
+		first      bool
+	}{{6, true}, {5, true}, {6, false}, {5, false}, {7, true}} {
+		will := sessionstore.WillOrigin(c.connection)
+		if direct, shared := delivered.Add(&will), delivered.Add(new(will.OfGroup("$share/g/t"))); direct != c.first || shared != c.first {
+			t.Errorf("connection %d: delivered directly %v and to a group %v, want %v", c.connection, direct, shared, c.first)
 		}
 	}
 }

@@ -45,10 +45,6 @@ type Message struct {
 	QoS uint8
 	// Retain is the retain flag as the publisher set it.
 	Retain bool
-	// Will reports that this is the will message of a client whose session ended when its
-	// connection closed. For such a message, Sender identifies the closed connection instead of the
-	// client; see SenderOf.
-	Will bool
 
 	// class is the size class of buf, or noClass if buf is too large to be pooled.
 	class int8
@@ -77,11 +73,6 @@ func (t NodeTimestamp) Time() int64 { return int64(t >> 16) }
 
 // SenderBits is the maximum number of significant bits in Message.Sender.
 const SenderBits = 48
-
-// SenderOf returns the Message.Sender value for the will message of a connection. The argument is
-// the cluster-wide number of that connection. A later connection gets a higher value, although
-// connections made within one millisecond may get the same value.
-func SenderOf(connection uint64) uint64 { return connection >> (64 - SenderBits) }
 
 // Keep returns a reference to the message that stays valid until the caller releases it. For a
 // borrowed message, Keep may be called only during the current turn, and all calls share one copy.
@@ -170,6 +161,6 @@ func (m *Message) copyWith(payload []byte) *Message {
 	// Limit each capacity so that appending to one field cannot overwrite the next.
 	k.Topic, k.Props, k.Payload = b[:t:t], b[t:p:p], b[p:len(b):len(b)]
 	k.Stamp = m.Stamp
-	k.Expires, k.Sender, k.Author, k.QoS, k.Retain, k.Will = m.Expires, m.Sender, m.Author, m.QoS, m.Retain, m.Will
+	k.Expires, k.Sender, k.Author, k.QoS, k.Retain = m.Expires, m.Sender, m.Author, m.QoS, m.Retain
 	return k
 }

@@ -47,7 +47,8 @@ const (
 	// opCleared stores a tombstone for a retained message, so that older versions of the message
 	// cannot reappear. Operands: version, topic.
 	opCleared
-	opCount // one more than the highest opcode
+	opWillSeen // mark a will as seen: position in RecentNumbers, number of the will
+	opCount    // one more than the highest opcode
 )
 
 // refsSize is the size in bytes of the reference count in opMessage. The size is fixed because the
@@ -99,17 +100,18 @@ func appendOp(dst []byte, op byte, numbers ...uint64) []byte {
 
 // command is one decoded command. Its slices point into the proposal.
 type command struct {
-	op      byte
-	session uint64
-	number  uint64 // message number, blob number, outbox sequence number or version
-	id      uint16
-	lane    uint16
-	shard   byte
-	refs    uint32
-	floor   uint64 // opPassed only: lowest sequence number that may be sent again
-	name    []byte // filter or topic
-	body    []byte // message record, delivery options, session header or subscription options
-	list    []byte // message numbers of opEnd
+	op       byte
+	session  uint64
+	number   uint64 // message number, blob number, outbox sequence number or version
+	id       uint16
+	lane     uint16
+	shard    byte
+	refs     uint32
+	floor    uint64 // opPassed only: lowest sequence number that may be sent again
+	position uint64 // opWillSeen only
+	name     []byte // filter or topic
+	body     []byte // message record, delivery options, session header or subscription options
+	list     []byte // message numbers of opEnd
 }
 
 // isEssential reports whether the command must be proposed again after the log rejects its
@@ -191,6 +193,8 @@ func (i *commandIterator) next(c *command) (raw []byte, ok bool, err error) {
 		c.shard, c.lane, c.number = byte(r.Limited(Shards-1)), uint16(r.Limited(1<<16-1)), r.Uvarint()
 	case opPassed:
 		c.shard, c.lane, c.number, c.floor = byte(r.Limited(Shards-1)), uint16(r.Limited(1<<16-1)), r.Uvarint(), r.Uvarint()
+	case opWillSeen:
+		c.position, c.number = r.Uvarint(), r.Uvarint()
 	case opRetain:
 		c.body = r.sized()
 	case opClear:

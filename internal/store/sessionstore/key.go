@@ -20,6 +20,7 @@ const (
 	kindRetained = 'R' // topic -> retained message
 	kindSession  = 'S' // session number, part, ... -> see the parts below
 	kindOrigin   = 'W' // source shard, outbox lane -> last sequence number seen by this shard
+	kindWill     = 'X' // slot in RecentNumbers -> position and number of a will seen by this shard
 )
 
 // Parts of a session, in key order.

@@ -37,7 +37,7 @@ func (s *Shard) Load(v LoadVisitor) error {
 		visit func(key, value []byte) error
 	}{
 		{kindMessage, l.loadSharedMessage}, {kindSession, l.loadSessionPart}, {kindRetained, l.loadRetained},
-		{kindOrigin, l.loadDedupState}, {kindLane, l.loadLane}, {kindOutbox, l.loadOutboxMessage},
+		{kindOrigin, l.loadDedupState}, {kindWill, l.loadSeenWill}, {kindLane, l.loadLane}, {kindOutbox, l.loadOutboxMessage},
 	}
 	for _, step := range steps {
 		if err := l.store.scan(s.machine, step.kind, step.visit); err != nil {
@@ -271,6 +271,14 @@ func (l *loader) loadDedupState(key, value []byte) error {
 		was.upTo = q.uint64()
 	}
 	r.Check(len(q.Rest) == 0 && !q.Bad)
+	return r.end()
+}
+
+func (l *loader) loadSeenWill(_, value []byte) error {
+	r := recordDecoder{wire.Decoder{Rest: value}}
+	l.shard.mu.Lock()
+	defer l.shard.mu.Unlock()
+	l.shard.mu.arrived.getOrCreate(outboxLaneID{lane: willLane}).wills.put(r.uint64(), r.uint64())
 	return r.end()
 }
 

@@ -242,6 +242,10 @@ func (m *Machine) applyShardCommand(c *command, buf []byte) error {
 			m.set(key, appendNumber(v[:0], c.floor-1))
 			return m.batch.DeleteRange(appendNumber(slices.Clone(key), 0), appendNumber(slices.Clone(key), c.floor), nil)
 		}
+	case opWillSeen:
+		var v [16]byte
+		key := binary.BigEndian.AppendUint16(append(buf, byte(m.shard), kindWill), uint16(c.position%recentCapacity))
+		m.set(key, appendNumber(appendNumber(v[:0], c.position), c.number))
 	case opRetain, opRetainAs:
 		var msg message.Message
 		if err := decodeRecord(c.body, &msg); err != nil {

@@ -54,6 +54,9 @@ func (o *OutboxOrigin) Copy() OutboxOrigin {
 // original Lane. The hash includes the original Lane so that different lanes stay separate, because
 // Floor is valid only within one lane.
 func (o *OutboxOrigin) OfGroup(filter string) OutboxOrigin {
+	if o.IsWill() {
+		return WillOrigin(o.Seq ^ hashOf(filter))
+	}
 	h := fnv.New32a()
 	_, _ = h.Write([]byte{byte(o.Lane), byte(o.Lane >> 8)})
 	_, _ = h.Write([]byte(filter))
@@ -67,21 +70,19 @@ func (o *OutboxOrigin) OfGroup(filter string) OutboxOrigin {
 const groupLanes = 1 << 15
 
 // willLane is the OutboxOrigin.Lane of will messages that are not stored in an outbox; see
-// NewWillOrigin.
+// WillOrigin.
 const willLane = groupLanes - 1
 
-// NewWillOrigin returns a position for a will message that is not stored in an outbox. The position
-// lets each shard accept the will only once, even if the shard's owner changes.
-//
-// The parameter number identifies the will, and must be nonzero and unique in the cluster. Shards
-// may discard their records of wills whose numbers are below floor. A will with such a number is
-// still accepted, whereas an outbox message below the floor counts as a duplicate.
-func NewWillOrigin(number, floor uint64) OutboxOrigin {
-	return OutboxOrigin{Lane: willLane, Seq: number, Floor: floor}
-}
+// WillOrigin returns the origin of a will message that is not stored in an outbox. number must be
+// nonzero and unique in the cluster, and the same on every node that may publish the will. Wills
+// have no order, so a destination recognizes only the most recent ones; see RecentNumbers.
+func WillOrigin(number uint64) OutboxOrigin { return OutboxOrigin{Lane: willLane, Seq: number} }
+
+// IsWill reports whether o is a result of WillOrigin. It accepts a nil receiver.
+func (o *OutboxOrigin) IsWill() bool { return o != nil && o.Lane == willLane }
 
 // InOutbox reports whether the message is stored in an outbox, from which it is routed again after
-// a failure. It returns false for the zero value and for a result of NewWillOrigin.
+// a failure. It returns false for the zero value and for a result of WillOrigin.
 func (o *OutboxOrigin) InOutbox() bool { return o.Seq != 0 && o.Lane != willLane }
 
 // heldProposal records that a shard's proposal is held open while a message is being added to the
@@ -279,7 +280,8 @@ func (s *Shard) Floor(lane uint16) uint64 {
 func (s *Shard) pin(at *OutboxOrigin) {
 	if at != nil {
 		at.pin(s).written = true
-		s.mu.open.essential = true // the node has already accepted the message for delivery
+		// The node has already accepted an outbox message for delivery.
+		s.mu.open.essential = s.mu.open.essential || at.InOutbox()
 	}
 }
 
@@ -309,6 +311,8 @@ type laneDedupState struct {
 	upTo   uint64   // all sequence numbers up to and including this one are seen
 	seqs   []uint64 // further sequence numbers seen, in ascending order
 	pruned int      // number of entries pruned from seqs but not yet from the tables
+
+	wills RecentNumbers // replaces the other fields in willLane
 }
 
 // pruneBatchSize is how many pruned sequence numbers accumulate before they are deleted from the
@@ -347,16 +351,18 @@ func (l dedupByLane) containsLater(at *OutboxOrigin) bool {
 // A message also counts as seen if its sequence number is below the highest OutboxOrigin.Floor
 // received so far. Such a message has already reached all its destinations. It can arrive only as a
 // late copy, which a failed or stalled node sends after the new shard owner has sent the message.
-// This rule does not apply to will messages from NewWillOrigin, because their floor is only an
-// estimate.
 func (s *laneDedupState) contains(at *OutboxOrigin) bool {
 	_, here := slices.BinarySearch(s.seqs, at.Seq)
-	return here || at.Seq <= s.upTo && at.InOutbox()
+	return here || at.Seq <= s.upTo || s.wills.Contains(at.Seq)
 }
 
 // add records a message that has not been seen before, and prunes the sequence numbers below
 // at.Floor.
 func (s *laneDedupState) add(at *OutboxOrigin) {
+	if at.IsWill() {
+		s.wills.Add(at.Seq)
+		return
+	}
 	i, _ := slices.BinarySearch(s.seqs, at.Seq)
 	s.seqs = slices.Insert(s.seqs, i, at.Seq)
 	if at.Floor > s.upTo+1 {
@@ -379,6 +385,10 @@ func (s *Shard) appendSeen(at *OutboxOrigin) {
 		return
 	}
 	was, floor := s.mu.arrived.getOrCreate(from), uint64(0)
+	if at.IsWill() {
+		p.data = appendOp(p.data, opWillSeen, was.wills.positions[at.Seq], at.Seq)
+		return
+	}
 	if was.pruned >= pruneBatchSize {
 		was.pruned, floor = 0, was.upTo+1
 	}

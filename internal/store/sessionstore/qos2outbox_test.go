@@ -77,19 +77,27 @@ func TestOutboxMessageIsAcceptedOnce(t *testing.T) {
 	}
 	arrive(next)
 
-	// The floor of a will is only an estimate, so it must not suppress a delayed will.
-	takeWill := func(number, floor uint64) bool {
-		at := NewWillOrigin(number, floor)
+	// Wills arrive in any order.
+	takeWill := func(number uint64) bool {
+		at := WillOrigin(number)
 		defer arrive(&at)
 		return take(&at)
 	}
-	if !takeWill(1000, 900) || !takeWill(500, 400) {
+	if !takeWill(1000) || !takeWill(500) {
 		t.Error("the first copy of a will is treated as a duplicate")
 	}
 	s.Close()
 	open()
-	if takeWill(1000, 900) || takeWill(500, 400) {
+	if takeWill(1000) || takeWill(500) {
 		t.Error("a will is accepted again after the shard was reopened")
+	}
+	for i := range uint64(recentCapacity - 1) {
+		takeWill(2000 + i)
+	}
+	s.Close()
+	open()
+	if takeWill(500) || takeWill(2000) || !takeWill(1000) || !takeWill(500) {
+		t.Error("the shard does not forget exactly its oldest wills")
 	}
 }
 

@@ -494,6 +494,7 @@ func (s *Shard) Keep(w CommitWaiters, sid, last uint64, o *session.SnapshotMessa
 			earlier, stored = e, &e.storedMessage
 		} else {
 			s.storeMessage(p, w, o.Message, blob)
+			s.markEssential(p, o.Message, w.First != nil || at.IsWill())
 		}
 	}
 	stored.addReference(p.data)
@@ -516,7 +517,6 @@ func (s *Shard) storeMessage(p *proposal, w CommitWaiters, m *message.Message, b
 		p.interleaved.addMessage(p.last)
 	}
 	blob.Hold()
-	s.markEssential(p, m, w.First != nil)
 }
 
 // Atomically calls f and puts all commands that f appends into one proposal, so that either all or
@@ -543,13 +543,12 @@ func (s *Shard) Atomically(m *message.Message, f func() bool) {
 // markEssential marks p as essential if it is too late to reject the message m. An essential
 // proposal is stored even when disk space is low, and is retried after a rejection. It is too late
 // to reject m in these cases:
-//   - The broker has admitted m, and its publisher is waiting (the parameter admitted is true).
+//   - The broker has admitted m, or m is a will message (the parameter admitted is true).
 //   - m clears a retained message.
-//   - m is a will message, which no node sends again.
 //
 // ShardSet.Grow limits the space used this way. The caller must hold mu.
 func (s *Shard) markEssential(p *proposal, m *message.Message, admitted bool) {
-	if (admitted || m.Will || m.Retain && len(m.Payload) == 0) && s.set.Grow(m.Size()) {
+	if (admitted || m.Retain && len(m.Payload) == 0) && s.set.Grow(m.Size()) {
 		p.essential = true
 	}
 }
