@@ -5,7 +5,7 @@
 // of the topic. Each shard has a log of commands (the ShardLog interface, implemented with package
 // replog) and a Machine that applies them. The Machine buffers the applied commands, and the Store
 // periodically writes them to Pebble tables; see flushtables.go. The broker serves clients from its
-// own memory. Pebble is read only to load or export a shard.
+// own memory. Pebble is read to load or export a shard; see StoredSessions.
 //
 //	broker          Shard                         log                 Machine
 //	  | Keep, Drop,   |                            |                     |

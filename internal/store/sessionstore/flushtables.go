@@ -100,22 +100,14 @@ func (s *Store) Sync() error {
 	// s.machines lists the state machine for blobs after those of the shards, so the blobs are
 	// written after the shards. A blob is always applied before any reference to it. By the time
 	// the blobs are written, they therefore include every blob that the written shards refer to.
-	for _, m := range s.machines {
-		if err := w.add(m); err != nil {
-			return w.abort(err)
-		}
-	}
-	if err := w.commit(); err != nil {
-		return w.abort(err)
-	}
-	if !w.any {
-		return nil
+	if err := w.writeAll(s.machines[:]); err != nil || !w.any {
+		return err
 	}
 	if err := s.db.Flush(); err != nil {
 		return w.abort(fmt.Errorf("session store: failed to flush tables: %w", err))
 	}
-	for i, m := range s.machines {
-		s.flushed[i].Store(m.written)
+	for i, index := range w.written {
+		s.flushed[i].Store(index)
 	}
 	if w.total >= largeFlush {
 		select {
@@ -129,14 +121,37 @@ func (s *Store) Sync() error {
 // tableWriter holds the state of one Sync call, which writes the machines' buffered commands to
 // tables.
 type tableWriter struct {
-	store *Store
-	batch *pebble.Batch // nil if there is nothing to commit
-	size  int64         // bytes of buffered commands that batch covers
-	total int64         // bytes of buffered commands in all batches
-	any   bool
+	store   *Store
+	batch   *pebble.Batch    // nil if there is nothing to commit
+	size    int64            // bytes of buffered commands that batch covers
+	total   int64            // bytes of buffered commands in all batches
+	any     bool             // Pebble has data that is not in tables yet
+	written [Machines]uint64 // log index that each machine's data in Pebble has reached
 }
 
-// add writes the buffered commands of m to the batch, and commits the batch if it is large enough.
+// writeAll passes the buffered commands of the machines to Pebble, where reads find them. It holds
+// Store.write for one batch at a time, so a shard that opens does not wait for a whole Sync.
+func (w *tableWriter) writeAll(machines []*Machine) (err error) {
+	for len(machines) > 0 && err == nil {
+		w.store.write.Lock()
+		for len(machines) > 0 && err == nil && (w.batch == nil || w.batch.Len() < batchSize) {
+			m := machines[0]
+			machines, err = machines[1:], w.add(m)
+			w.written[m.shard] = m.written
+			w.any = w.any || m.written > w.store.Durable(m.shard)
+		}
+		if err == nil {
+			err = w.commit()
+		}
+		if err != nil {
+			err = w.abort(err)
+		}
+		w.store.write.Unlock()
+	}
+	return err
+}
+
+// add writes the buffered commands of m to the batch.
 func (w *tableWriter) add(m *Machine) error {
 	commands, size, index := m.drainApplied()
 	if index <= m.written && len(m.unreferenced) == 0 {
@@ -144,17 +159,11 @@ func (w *tableWriter) add(m *Machine) error {
 		return nil
 	}
 	if w.batch == nil {
-		w.batch = w.store.db.NewBatchWithSize(w.store.batchCapacity())
+		w.batch = w.store.db.NewBatchWithSize(min(w.store.batchCapacity(), int(size)*Shards))
 	}
 	w.any = true
 	w.size, w.total = w.size+size, w.total+size
-	if err := m.write(w.batch, commands, index); err != nil {
-		return err
-	}
-	if w.batch.Len() >= batchSize {
-		return w.commit()
-	}
-	return nil
+	return m.write(w.batch, commands, index)
 }
 
 // commit commits the current batch to Pebble.

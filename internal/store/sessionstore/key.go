@@ -9,11 +9,15 @@ const Shards = 64
 var formatKey = []byte{0xFF, 'V'}
 
 // formatVersion is the format version that this package reads and writes.
-const formatVersion = 1
+const formatVersion = 2
 
 // Key kinds. A key starts with the shard number, followed by one of these bytes.
 const (
 	kindApplied  = 'A' // last applied log index, highest session or message number
+	kindEager    = 'E' // session number of a session that is loaded when its shard opens
+	kindFilter   = 'F' // filter without a wildcard, 0, session number
+	kindWildcard = 'G' // filter with a wildcard, 0, session number
+	kindClient   = 'I' // client identifier, 0, session number
 	kindLane     = 'L' // outbox lane -> last sequence number used in it
 	kindMessage  = 'M' // message number -> message shared by several sessions
 	kindOutbox   = 'O' // outbox lane, sequence number -> QoS 2 message that is being routed

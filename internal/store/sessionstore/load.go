@@ -4,8 +4,11 @@ import (
 	"cmp"
 	"encoding/binary"
 	"fmt"
+	"math"
 	"slices"
 	"unique"
+
+	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/millrace-mq/millrace/internal/platform/wire"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
@@ -31,28 +34,36 @@ type LoadVisitor interface {
 // returns, only the visitor may append commands to the shard. Call ShardSet.Loaded after loading
 // the last shard.
 func (s *Shard) Load(v LoadVisitor) error {
-	l := &loader{shard: s, store: s.set.store, v: v}
+	stored, err := s.BeginLoad(v)
+	if err != nil {
+		return err
+	}
+	defer stored.Close()
+	_, err = stored.LoadNext(math.MaxInt)
+	return err
+}
+
+// BeginLoad is like Load, but passes only the sessions that have a message in the outbox. The
+// caller loads the others through the result, while the shard is in use, and must close the result.
+func (s *Shard) BeginLoad(v LoadVisitor) (*StoredSessions, error) {
+	l, err := newStoredSessions(s, v)
+	if err != nil {
+		return nil, err
+	}
 	steps := []struct {
 		kind  byte
 		visit func(key, value []byte) error
 	}{
-		{kindMessage, l.loadSharedMessage}, {kindSession, l.loadSessionPart}, {kindRetained, l.loadRetained},
-		{kindOrigin, l.loadDedupState}, {kindWill, l.loadSeenWill}, {kindLane, l.loadLane}, {kindOutbox, l.loadOutboxMessage},
+		{kindRetained, l.loadRetained}, {kindOrigin, l.loadDedupState}, {kindWill, l.loadSeenWill},
+		{kindLane, l.loadLane}, {kindOutbox, l.loadOutboxMessage},
 	}
 	for _, step := range steps {
 		if err := l.store.scan(s.machine, step.kind, step.visit); err != nil {
-			return fmt.Errorf("session store: failed to load shard %d (key kind %c): %w", s.index, step.kind, err)
-		}
-		if step.kind == kindSession {
-			if err := l.finish(); err != nil {
-				return fmt.Errorf("session store: failed to load shard %d: %w", s.index, err)
-			}
+			l.Close()
+			return nil, fmt.Errorf("session store: failed to load shard %d (key kind %c): %w", s.index, step.kind, err)
 		}
 	}
-	for _, m := range l.messages {
-		m.Release()
-	}
-	return nil
+	return l, nil
 }
 
 // loader reassembles the sessions and other contents of a shard from their keys.
@@ -60,7 +71,8 @@ type loader struct {
 	shard    *Shard
 	store    *Store
 	v        LoadVisitor
-	messages map[uint64]*message.Message // messages shared by several sessions, by number
+	lookup   *pebble.Iterator            // for reading indexes and shared messages
+	messages map[uint64]*message.Message // the shared messages read so far, by number
 
 	sid     uint64
 	current *session.Snapshot // session being loaded, or nil
@@ -84,26 +96,26 @@ func decodeOwnedMessage(record []byte) (*message.Message, error) {
 	return kept, nil
 }
 
-func (l *loader) loadSharedMessage(key, value []byte) (err error) {
-	r := recordDecoder{wire.Decoder{Rest: key}}
-	n := r.uint64()
-	if err := r.end(); err != nil {
+// findSharedMessage returns a message that several sessions refer to. The loader keeps the
+// reference.
+func (l *loader) findSharedMessage(number uint64) (m *message.Message, err error) {
+	if m = l.messages[number]; m != nil {
+		return m, nil
+	}
+	key := appendNumber(keyOf(l.shard.machine, kindMessage), number)
+	err = scanRange(l.lookup, key, append(key, 0), func(_, value []byte) (err error) {
+		if blob, ok := blobOf(value); ok {
+			m, err = l.shard.set.loadBlob(blob)
+		} else {
+			m, err = decodeOwnedMessage(value)
+		}
 		return err
+	})
+	if err != nil || m == nil {
+		return nil, cmp.Or(err, fmt.Errorf("message %d is referenced by a session but is missing", number))
 	}
-	var m *message.Message
-	if blob, ok := blobOf(value); ok {
-		m, err = l.shard.set.loadBlob(blob)
-	} else {
-		m, err = decodeOwnedMessage(value)
-	}
-	if err != nil {
-		return err
-	}
-	if l.messages == nil {
-		l.messages = map[uint64]*message.Message{}
-	}
-	l.messages[n] = m
-	return nil
+	l.messages[number] = m
+	return m, nil
 }
 
 func (l *loader) loadSessionPart(key, value []byte) error {
@@ -172,9 +184,9 @@ func (l *loader) loadItem(number uint64, value []byte) error {
 	}
 	o.Number = number
 	if shared {
-		m, ok := l.messages[number]
-		if !ok {
-			return fmt.Errorf("message %d is referenced by a session but is missing", number)
+		m, err := l.findSharedMessage(number)
+		if err != nil {
+			return err
 		}
 		o.Message = m.Keep()
 	} else if o.Message, err = decodeOwnedMessage(record); err != nil {
@@ -221,6 +233,9 @@ func (l *loader) finish() error {
 // if another message uses the same identifier, splitMessages discards the QoS 1 message's
 // identifier and queues the message.
 func (l *loader) splitMessages(n *session.Snapshot) {
+	if len(l.items) == 0 {
+		return
+	}
 	var used [1 << 10]uint64
 	taken := func(id uint16) bool { return used[id>>6]&(1<<(id&63)) != 0 }
 	take := func(id uint16) { used[id>>6] |= 1 << (id & 63) }
@@ -293,7 +308,7 @@ func (l *loader) loadLane(key, value []byte) error {
 	return r.end()
 }
 
-func (l *loader) loadOutboxMessage(key, value []byte) error {
+func (l *StoredSessions) loadOutboxMessage(key, value []byte) error {
 	r := recordDecoder{wire.Decoder{Rest: key}}
 	p := l.shard.Origin(r.uint16(), r.uint64())
 	if err := r.end(); err != nil {
@@ -301,6 +316,9 @@ func (l *loader) loadOutboxMessage(key, value []byte) error {
 	}
 	if len(value) < outboxHead {
 		return errMalformed
+	}
+	if err := l.loadSessions([]uint64{binary.BigEndian.Uint64(value)}); err != nil {
+		return err
 	}
 	m, err := decodeOutboxRecord(value[outboxHead:])
 	if err != nil {

@@ -16,8 +16,7 @@ import (
 // periodically writes the commands of all shards to tables; see flushtables.go. Until then, the
 // commands are durable only in the log. The methods of a Machine must not be called concurrently.
 //
-// A Machine never reads from Pebble while writing. The only state that it needs, the reference
-// counts of shared messages, is held in memory.
+// While it writes, a Machine reads from Pebble only to find the index entries of a deleted session.
 type Machine struct {
 	store *Store
 	shard int
@@ -35,10 +34,13 @@ type Machine struct {
 		index    uint64
 	}
 
-	// The following fields are used to write tables, and are guarded by Store.flush.
-	batch   *pebble.Batch
-	written uint64 // last log index that is in tables or in a batch being written
-	highest uint64 // highest session or message number in any command
+	// The following fields are used to write tables, and are guarded by Store.write.
+	batch          *pebble.Batch
+	reader         *pebble.Iterator // shows the state before batch; nil until it is needed
+	ending         map[uint64]bool  // sessions that batch deletes
+	highestWritten uint64           // value of highest before batch
+	written        uint64           // last log index that is in tables or in a batch being written
+	highest        uint64           // highest session or message number in any command
 	// refs maps the number of each shared message to the count of sessions that refer to it. In the
 	// state machine for blobs, refs instead maps each blob number to the count of the blob's chunks
 	// in tables.
@@ -113,8 +115,14 @@ func (m *Machine) drainApplied() (commands []appliedProposal, size int64, index 
 // commands that an imported snapshot already covers. An error means that the log contains an
 // invalid proposal, and is fatal.
 func (m *Machine) write(batch *pebble.Batch, commands []appliedProposal, index uint64) error {
-	m.batch = batch
-	defer func() { m.batch = nil }()
+	m.batch, m.highestWritten = batch, m.highest
+	m.ending = findEnding(commands)
+	defer func() {
+		if m.reader != nil {
+			_ = m.reader.Close() // scanRange has reported any error
+		}
+		m.batch, m.reader, m.ending = nil, nil, nil
+	}()
 	for i := range commands {
 		c := &commands[i]
 		if c.index <= m.written {
@@ -201,12 +209,17 @@ func (m *Machine) apply(c *command) error {
 		m.remove(appendNumber(m.sessionKey(buf, partAssigned), c.number))
 	case opHead:
 		m.set(m.sessionKey(buf, partHead), c.body)
+		if !m.ending[c.session] {
+			m.set(m.clientKey(c.body))
+		}
 	case opEnd:
 		return m.deleteSession(c)
 	case opSubscribe:
 		m.set(append(m.sessionKey(buf, partFilter), c.name...), c.body)
+		m.indexSubscription(c)
 	case opUnsubscribe:
 		m.remove(append(m.sessionKey(buf, partFilter), c.name...))
+		m.remove(m.filterKey(c.name))
 	case opStorePacketID:
 		m.set(binary.BigEndian.AppendUint16(m.sessionKey(buf, partReceived), c.id))
 	case opReleasePacketID:
@@ -334,6 +347,9 @@ func (m *Machine) deleteSession(c *command) error {
 			return errMalformed
 		}
 		m.unref(n)
+	}
+	if err := m.unindexSession(); err != nil {
+		return err
 	}
 	from := m.sessionKey(nil, 0)
 	c.session++

@@ -182,6 +182,12 @@ func (s *Shard) Close() {
 	s.discard()
 }
 
+// Abandon closes a shard that cannot be served, and reports it as lost; see NewShared.
+func (s *Shard) Abandon() {
+	s.Close()
+	s.set.lost(s.index)
+}
+
 // Shared reports whether the shard belongs to a cluster, where other nodes may lead it.
 func (s *Shard) Shared() bool { return s.set.shared }
 
@@ -350,8 +356,7 @@ func (s *Shard) handleOutcome(p *proposal, err error) {
 		s.set.fail(err)
 		return
 	case errors.Is(err, ErrLost), err != nil && s.Closed():
-		s.Close()
-		s.set.lost(s.index)
+		s.Abandon()
 		p.failAsLost()
 		s.mu.Lock()
 		s.mu.flying = nil

@@ -1,6 +1,7 @@
 package sessionstore
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"math/bits"
@@ -76,7 +77,7 @@ func NewShared(store *Store, log *slog.Logger, logs func(shard int) ShardLog, lo
 
 // Prepare creates the shards with the given numbers. The ShardSet must have been created by
 // NewShared. This node must be the leader of each shard's log, and must have applied the log's
-// entries. The caller then calls Shard.Load and Shard.Open on each shard.
+// entries. The caller then calls Shard.BeginLoad and Shard.Open on each shard.
 //
 // If one of the shards was closed recently, its log may still commit proposals that were submitted
 // before the shard was closed. Shard.Load must see the effects of those proposals, so Prepare waits
@@ -91,11 +92,12 @@ func (ss *ShardSet) Prepare(ctx context.Context, numbers []int) ([]*Shard, error
 			return nil, context.Cause(ctx)
 		}
 	}
-	if err := ss.store.Sync(); err != nil {
-		return nil, err
-	}
 	shards := make([]*Shard, len(numbers))
 	for k, i := range numbers {
+		w := tableWriter{store: ss.store}
+		if err := cmp.Or(w.writeAll(ss.store.machines[i:i+1]), ss.Err()); err != nil {
+			return nil, err
+		}
 		shards[k] = ss.newShard(i)
 		ss.latest[i].Store(shards[k])
 	}
@@ -120,9 +122,9 @@ func (ss *ShardSet) open(i int) { ss.shards[i].Store(ss.newShard(i)) }
 func (ss *ShardSet) newShard(i int) *Shard {
 	m := ss.store.machines[ss.first+i]
 	s := &Shard{set: ss, index: i, machine: ss.first + i, log: ss.logs(i)}
-	ss.store.flush.Lock()
+	ss.store.write.Lock()
 	s.mu.next, s.mu.lanes, s.mu.arrived = m.highest+1, map[uint16]*outboxLane{}, dedupByLane{}
-	ss.store.flush.Unlock()
+	ss.store.write.Unlock()
 	s.openProposal(1, 0)
 	return s
 }

@@ -274,6 +274,8 @@ func (i *snapshotImport) ingest() error {
 	s := i.store
 	s.flush.Lock()
 	defer s.flush.Unlock()
+	s.write.Lock()
+	defer s.write.Unlock()
 	m := s.machines[i.shard]
 	if err := s.Err(); err != nil || i.index <= m.written {
 		return err

@@ -38,6 +38,8 @@ type Store struct {
 	flushes        chan struct{} // see Flushed
 
 	flush   sync.Mutex     // serializes writing tables
+	write   sync.Mutex     // serializes batches; acquired after flush
+	views   sync.Map       // set of the open *StoredSessions
 	writers sync.WaitGroup // tracks the writeTables goroutines
 	buffer  struct {
 		sync.Mutex
@@ -256,20 +258,12 @@ func (m *Machine) countReferences() error {
 // scan calls visit for every key of the given kind in a shard. The keys are passed without the
 // shard and kind bytes.
 func (s *Store) scan(shard int, kind byte, visit func(key, value []byte) error) error {
-	it, err := s.db.NewIter(&pebble.IterOptions{LowerBound: keyOf(shard, kind), UpperBound: keyOf(shard, kind+1)})
+	it, err := s.db.NewIter(nil)
 	if err != nil {
 		return err
 	}
-	for it.First(); it.Valid(); it.Next() {
-		v, err := it.ValueAndErr()
-		if err == nil {
-			err = visit(it.Key()[2:], v)
-		}
-		if err != nil {
-			return errors.Join(err, it.Close())
-		}
-	}
-	return errors.Join(it.Error(), it.Close())
+	err = scanRange(it, keyOf(shard, kind), keyOf(shard, kind+1), func(key, value []byte) error { return visit(key[2:], value) })
+	return errors.Join(err, it.Close())
 }
 
 // Machine returns the state machine of a shard.
@@ -327,6 +321,9 @@ func (s *Store) Close() error {
 	closed := make(chan error, 1)
 	go func() { // exits when the final flush completes, or with the process
 		s.writers.Wait()
+		for view := range s.views.Range {
+			view.(*StoredSessions).Close()
+		}
 		closed <- errors.Join(s.Sync(), s.db.Close())
 	}()
 	for {
