@@ -1,6 +1,8 @@
 package broker
 
 import (
+	"context"
+
 	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
@@ -38,6 +40,7 @@ func (b *Broker) purgeSessions() {
 	if l := b.bans.Load(); l == nil || l.purging == nil {
 		return
 	}
+	_ = b.AwaitLoaded(context.Background()) // the ban may end before the sessions are loaded
 	b.clients.each(func(c *Client) {
 		if c.load() == 0 {
 			return
@@ -45,9 +48,15 @@ func (b *Broker) purgeSessions() {
 		b.poller.Turn(func(t *netpoll.Turn) {
 			c.mu.Lock()
 			defer c.mu.Unlock()
-			if !c.hasFlag(dead) && c.sess.DropUnauthorized(func(m *message.Message) bool { return !b.isPurged(m) }) > 0 {
+			if !c.hasFlag(dead) && b.dropPurged(c) {
 				b.worker(t).MarkDirty()
 			}
 		})
 	})
+}
+
+// dropPurged drops the messages of c for which isPurged is true, and reports whether there were
+// any. The caller must hold c.mu.
+func (b *Broker) dropPurged(c *Client) bool {
+	return b.bans.Load() != nil && c.sess.DropUnauthorized(func(m *message.Message) bool { return !b.isPurged(m) }) > 0
 }

@@ -74,6 +74,7 @@ type broadcast struct {
 	routing     *reliableRouting
 	shards      uint64
 	durableOnly bool
+	postponed   postponement
 
 	encoded *sharedEncodings // nil unless the message is large
 }
@@ -120,7 +121,7 @@ func (p *Publication) startBroadcast(n int) bool {
 	if n < b.o.BroadcastFrom || p.premerged || p.durableOnly && p.shards&(p.shards-1) == 0 || p.needsSingleEntry() {
 		return false
 	}
-	x := &broadcast{m: p.m.Keep(), blob: p.blob, shards: p.shards & p.localShards, durableOnly: p.durableOnly, routing: p.routing}
+	x := &broadcast{m: p.m.Keep(), blob: p.blob, shards: p.shards & p.localShards, durableOnly: p.durableOnly, routing: p.routing, postponed: p.postponed}
 	x.durableOnly = x.durableOnly || p.wasDelivered()
 	filters := p.listMatchedFilters()
 	q.mu.Lock()
@@ -341,8 +342,8 @@ func (b *Broker) flushBroadcasts(shards uint64) {
 	if idle {
 		return
 	}
-	b.clients.each(func(c *Client) {
-		if c.hasFlag(isDurable) && shards>>sessionstore.ShardOf(c.id())&1 != 0 {
+	b.clients.eachIn(shards, func(c *Client) {
+		if c.hasFlag(isDurable) {
 			b.poller.Turn(func(t *netpoll.Turn) { b.worker(t).flushBroadcastsTo(c) })
 		}
 	})

@@ -136,6 +136,7 @@ func (w *Worker) deliverBatch(c *Client, subs []*subscription, batch []*broadcas
 	for _, x := range batch {
 		p.m, p.waits, p.pending, p.blob, p.routing = x.m, x.pending != nil, x.pending, x.blob, x.routing
 		p.shards, p.localShards, p.durableOnly = x.shards, x.shards, x.durableOnly
+		p.postponed = x.postponed
 		same := &p.plain
 		if encoded != nil {
 			same = &encoded[x.index]

@@ -3,7 +3,6 @@ package broker
 import (
 	"cmp"
 	"context"
-	"hash/maphash"
 	"net"
 	"net/netip"
 	"runtime"
@@ -148,7 +147,7 @@ func (r *clientRegistry) appendShard(list []*Client, shard int) []*Client {
 // at the given cursor, and returns the cursor at which to continue, or 0 at the end.
 func (b *Broker) scanCandidates(q *ClientQuery, from uint64, visit func(*Client) bool) (next uint64) {
 	if q.ID != "" {
-		if c := b.clients.find(q.ID); c != nil && !visit(c) {
+		if c := b.findClient(q.ID); c != nil && !visit(c) {
 			return 1 // any nonzero cursor, since 0 means the end
 		}
 		return 0
@@ -331,8 +330,8 @@ func (r *clientRegistry) visitInOrder(list []*Client, from uint64, visit func(*C
 	}
 	order := make([]ranked, len(list))
 	for i, c := range list {
-		h := maphash.String(r.seed, c.id())
-		order[i] = ranked{c, h%registryShards<<rankBits | h/registryShards}
+		index, hash := r.locate(c.id())
+		order[i] = ranked{c, index<<rankBits | hash}
 	}
 	slices.SortFunc(order, func(a, b ranked) int { return cmp.Compare(a.rank, b.rank) })
 	for i, e := range order {
@@ -376,7 +375,7 @@ type MessageInfo struct {
 // Client returns the details of the client with the given identifier, or nil if there is none. The
 // limit argument limits both the number of subscriptions and the number of messages in the result.
 func (b *Broker) Client(id string, limit int) *ClientDetail {
-	c := b.clients.find(id)
+	c := b.findClient(id)
 	if c == nil {
 		return nil
 	}

@@ -3,11 +3,17 @@ package broker
 import (
 	"hash/maphash"
 	"sync"
+
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 )
 
 // registryShards is the number of independently locked tables in the registry, which limits lock
-// contention when many clients connect at once. It must be a power of two.
-const registryShards = 256
+// contention when many clients connect at once. The clients of one session shard have their own
+// tables, so that a move does not visit any others.
+const (
+	tablesPerShard = 4
+	registryShards = sessionstore.Shards * tablesPerShard
+)
 
 // clientRegistry maps client identifiers to clients. It holds every client that is connected or
 // still has a session.
@@ -33,8 +39,14 @@ func newClientRegistry() *clientRegistry {
 // shard returns the registry shard for a client identifier, and the hash to use in that shard's
 // table.
 func (r *clientRegistry) shard(id string) (*clientRegistryShard, uint64) {
+	index, hash := r.locate(id)
+	return &r.shards[index], hash
+}
+
+// locate is like shard, but returns the shard's index.
+func (r *clientRegistry) locate(id string) (index, hash uint64) {
 	h := maphash.String(r.seed, id)
-	return &r.shards[h%registryShards], h / registryShards
+	return uint64(sessionstore.ShardOf(id))*tablesPerShard + h%tablesPerShard, h / registryShards
 }
 
 // hash returns the hash of c in its shard's table.
@@ -82,18 +94,16 @@ func (r *clientRegistry) remove(c *Client, shouldRemove func(*Client) bool) bool
 
 // each calls visit for every client. It copies one shard at a time and holds no lock during visit.
 // Clients that are added or removed concurrently may be missed.
-func (r *clientRegistry) each(visit func(*Client)) {
+func (r *clientRegistry) each(visit func(*Client)) { r.eachIn(allShards, visit) }
+
+// eachIn is like each for the client identifiers of the session shards in a bit mask.
+func (r *clientRegistry) eachIn(shards uint64, visit func(*Client)) {
 	var batch []*Client
 	for i := range r.shards {
-		s := &r.shards[i]
-		s.mu.Lock()
-		batch = batch[:0]
-		for _, c := range s.mu.clients.slots {
-			if c != nil {
-				batch = append(batch, c)
-			}
+		if shards>>(i/tablesPerShard)&1 == 0 {
+			continue
 		}
-		s.mu.Unlock()
+		batch = r.appendShard(batch[:0], i)
 		for _, c := range batch {
 			visit(c)
 		}

@@ -525,7 +525,7 @@ func (c *Connection) Closed(t *netpoll.Turn, err error) {
 		c.Log(slog.LevelDebug, "connection lost", "error", err)
 	}
 	if c.tracking == reattaching && !c.conn.Multiplexed() {
-		delete(w.reattaching, c)
+		w.endReattach(c)
 		w.Count(ReattachFailures, 1)
 	}
 	if c.rare != nil && c.state != connClosing && (c.client == nil || c.client.hasFlag(dead)) {
@@ -533,8 +533,11 @@ func (c *Connection) Closed(t *netpoll.Turn, err error) {
 	}
 	interrupted := c.state == connLive && c.conn.MuxFailed()
 	c.state = connClosing
-	c.cancelLogin()
-	c.detachClient(w, interrupted)
+	if c.cancelLogin(); interrupted {
+		w.detachAfterProxyFailure(c)
+	} else {
+		c.detach(w)
+	}
 }
 
 // debugEnabled reports whether debug logging is enabled. Callers use it to avoid building log

@@ -89,10 +89,13 @@ func (c *Connection) claimClient(w *Worker, pending *pendingConnect) {
 		c.refuseConnect(w, err, pending.packet)
 		return
 	}
-	if c.forwardToOwner(w, pending) || c.refuseIfFlapping(w, pending) || c.claimFromPeers(w, pending) {
+	if c.forwardToOwner(w, pending) {
 		return
 	}
 	id := pending.id()
+	if w.loadClient(id); c.refuseIfFlapping(w, pending) || c.claimFromPeers(w, pending) {
+		return
+	}
 	client, existed := w.b.clients.findOrCreate(id, func() *Client { return w.b.newClient(id) })
 	if !existed {
 		if !c.attach(w, client, pending) {
@@ -132,7 +135,11 @@ func (s *sessionTakeover) RunTask(t *netpoll.Turn) {
 		// connection is now on another loop, the client has reconnected in the meantime. Leave that
 		// connection open; the attach method will detect that the client already has a connection.
 		var wait time.Duration
-		if old != nil && !s.keepOld && old.conn.Loop() == t.Loop() {
+		switch {
+		case old == nil || old.conn.Loop() != t.Loop():
+		case old.client != nil && s.c.hasFlag(proxyFailed):
+			old.detachClient(w, true)
+		case !s.keepOld:
 			wait = old.closeForTakeover(w, describeEndpoint(s.to.conn.RemoteAddr(), s.user))
 		}
 		s.back = true
@@ -200,7 +207,11 @@ func (c *Connection) attach(w *Worker, client *Client, pending *pendingConnect) 
 		w.expire(client, w.turn.Awake()) // in case claimClient has just created it
 		return false
 	}
-	w.publishLostWill(client)
+	if !client.hasFlag(isDurable) {
+		w.loadClient(client.id()) // the shard may have opened since claimClient
+	} else if pending.reattach == nil {
+		w.publishLostWill(client)
+	}
 	client.mu.Lock()
 	if client.hasFlag(dead) || client.activeConn != nil {
 		client.mu.Unlock()
@@ -219,7 +230,7 @@ func (c *Connection) attach(w *Worker, client *Client, pending *pendingConnect) 
 		w.expire(client, now)
 		return true
 	}
-	resumed := !p.CleanStart && client.sess.Persistent() && !client.sess.Ended(now) && !c.ownedByOtherUser(client)
+	resumed := !p.CleanStart && client.sess.Persistent() && (pending.reattach != nil || !client.sess.Ended(now)) && !c.ownedByOtherUser(client)
 	err := checkReattach(pending.reattach, client, resumed && expiry > 0)
 	if err == nil && client.durable != nil && c.deferConnect(w, client, pending, resumed && expiry > 0) {
 		client.mu.Unlock()
@@ -366,6 +377,7 @@ func (c *Connection) confirmConnect(w *Worker, owned *sessionstore.Shard, pendin
 	}
 	if pending.reattach != nil { // the token and the will are already committed
 		c.ensureRare().reattached = true
+		w.b.noteReattachProgress(owned.Index(), w.turn.Awake())
 		c.client.durable.storeHead()
 		w.MarkDirty()
 	} else {

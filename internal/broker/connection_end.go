@@ -5,6 +5,7 @@ import (
 	"log/slog"
 
 	"github.com/millrace-mq/millrace/internal/broker/insight"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 
 	"github.com/millrace-mq/millrace/internal/history"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
@@ -50,6 +51,7 @@ func (c *Connection) detachClient(w *Worker, interrupted bool) {
 	client.mu.Lock()
 	w.deliverBroadcasts(client)
 	client.activeConn = nil
+	client.setFlag(proxyFailed, false)
 	if interrupted && c.tracking != untracked {
 		c.ensureRare().resend.movedAt.Store(uint64(client.sess.FirstUnanswered()))
 	}
@@ -104,6 +106,20 @@ func (c *Connection) detachClient(w *Worker, interrupted bool) {
 	w.b.scheduleExpiry(client)
 }
 
+// detachAfterProxyFailure detaches a connection whose mux has failed. That affects all clients of a
+// node at once, so those that exceed the turn's budget are left to bulk tasks.
+func (w *Worker) detachAfterProxyFailure(c *Connection) {
+	if w.turn.Budget() > 0 {
+		w.turn.Spend(netpoll.ConnCost)
+		c.detachClient(w, true)
+		return
+	}
+	c.client.mu.Lock()
+	defer c.client.mu.Unlock()
+	c.client.setFlag(proxyFailed, true)
+	c.conn.Loop().DoBulk(func(*netpoll.Turn) { c.detachClient(w, true) })
+}
+
 // closeSession takes the session offline. The second result is the client's connection number if
 // peers hold a copy of the will, and 0 otherwise. The caller must hold the client's mutex.
 func (c *Connection) closeSession(w *Worker, client *Client, interrupted bool) (end session.CloseResult, guarded uint64) {
@@ -116,7 +132,9 @@ func (c *Connection) closeSession(w *Worker, client *Client, interrupted bool) (
 		if d.restored = d.last; !interrupted {
 			d.token = 0
 		}
-		d.expectReattach(w.turn.Now())
+		if d.expectReattach(w.turn.Now()); client.load() > 0 || client.Consumers() != nil {
+			d.requestReattach()
+		}
 	} else {
 		end = client.sess.Close(w.turn.Awake(), c.end)
 	}

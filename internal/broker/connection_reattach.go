@@ -83,6 +83,7 @@ func (d *durableSession) expectReattach(now int64) {
 		until = now + proxy.Timeout.Milliseconds()
 	}
 	d.c.sess.ExpectReattach(until)
+	d.awaitsReattach = d.token != 0
 }
 
 // beginTracking starts tracking a connection that has just been attached, if its session has a
@@ -93,7 +94,7 @@ func (c *Connection) beginTracking(w *Worker, pending *pendingConnect) {
 		return
 	}
 	a := proxy.Attachment{Token: d.token, Term: d.shard.Term, Limits: client.sess.Limits().DigestAnnounced(c.version)}
-	if d.inputPaused = false; pending.isForwarded() {
+	if d.inputPaused, d.awaitsReattach = false, false; pending.isForwarded() {
 		c.tracking = trackedByProxy
 		c.conn.Send(w.turn, w.turn.End(proxy.AppendAttached(w.turn.Begin(proxy.FrameSizes[proxy.FrameAttached]), a, d.restored)))
 		return
@@ -186,7 +187,10 @@ func (b *Broker) pauseShards(shards []*sessionstore.Shard, includeLocal bool) {
 		return
 	}
 	var busy []*Client
-	b.clients.each(func(c *Client) {
+	b.clients.eachIn(maskOf(shards), func(c *Client) {
+		if !c.hasFlag(online) {
+			return
+		}
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		if connection, d := c.activeConn, c.durable; connection != nil && d != nil && d.token != 0 && (includeLocal || connection.conn.Multiplexed()) && slices.Contains(shards, d.shard) {
@@ -275,6 +279,13 @@ func (c *Connection) leaveSession(t *netpoll.Turn) {
 // socket to the session's next owner. If err is not nil, reattach closes the socket with that error
 // instead. reattach must not be called while the socket's input is being handled.
 func (w *Worker) reattach(socket *netpoll.Conn, k *connectionTracker, err error) {
+	if err != nil || !w.park(socket, k) {
+		w.beginReattach(socket, k, err)
+	}
+}
+
+// beginReattach is like reattach, but never lets the socket wait for its turn.
+func (w *Worker) beginReattach(socket *netpoll.Conn, k *connectionTracker, err error) {
 	c := &Connection{ListenerInfo: k.ListenerInfo, conn: socket, version: k.Version, tracking: reattaching}
 	c.rare = &rareConnectionFields{user: k.user, tracker: k}
 	socket.SetHandler(c)
@@ -292,6 +303,7 @@ func (w *Worker) reattach(socket *netpoll.Conn, k *connectionTracker, err error)
 		w.reattaching = map[*Connection]struct{}{}
 	}
 	w.reattaching[c] = struct{}{}
+	w.reattachQueueOf(k).active++
 	c.claimClient(w, pending)
 }
 
@@ -299,9 +311,21 @@ func (w *Worker) reattach(socket *netpoll.Conn, k *connectionTracker, err error)
 // has the socket.
 func (w *Worker) finishReattach(c *Connection) {
 	w.Count(Reattached, 1)
+	w.reattachQueueOf(c.rare.tracker).progressAt = w.turn.Awake()
+	w.endReattach(c)
+}
+
+// endReattach passes the turn of a connection that has been reattached or closed to the next one.
+func (w *Worker) endReattach(c *Connection) {
+	if _, ok := w.reattaching[c]; !ok {
+		return
+	}
 	if delete(w.reattaching, c); len(w.reattaching) == 0 {
 		w.reattaching = nil
 	}
+	q := w.reattachQueueOf(c.rare.tracker)
+	q.active--
+	q.schedule()
 }
 
 var errNodeStopping = errors.New("the node is shutting down")
@@ -338,8 +362,9 @@ func (c *Connection) claimForReattach(w *Worker, pending *pendingConnect) {
 	if c.forwardToOwner(w, pending) {
 		return
 	}
+	w.loadClient(pending.id())
 	client := w.b.clients.find(pending.id())
-	if client != nil && client.connection() == nil {
+	if client != nil && (client.hasFlag(proxyFailed) || client.connection() == nil) {
 		c.suspend(pending)
 		w.b.loops[client.loopIndex()].Post(&sessionTakeover{c: client, to: c, keepOld: true})
 	} else if !c.forwardToOwner(w, pending) { // the shard may have just closed

@@ -39,7 +39,7 @@ func newProxiedClient(t *testing.T) *proxiedClient {
 	c.edge = newOwnerWith(t, func(*Broker) SessionOwners { return way })
 	shard := sessionstore.ShardOf("camera")
 	c.edge.logs[shard].set(lost)
-	c.edge.CloseShards([]*sessionstore.Shard{c.edge.sessions.Shard(shard)})
+	c.edge.CloseShards([]*sessionstore.Shard{c.edge.sessions.Shard(shard)}, nil)
 	c.peer = c.edge.dial(t, mqtt.V5, "camera", keep)
 	c.subscribe("a", 0)
 	return c

@@ -81,6 +81,9 @@ func (b *Broker) listProxiedClients(ctx context.Context, o DrainOptions) (list [
 			for c := range b.worker(t).reattaching {
 				visit(c.conn, c.listener)
 			}
+			for _, p := range b.worker(t).parked {
+				visit(p.socket, p.tracker.listener)
+			}
 			b.forwarder.EachSocket(t, visit)
 			found <- part
 		})
@@ -102,6 +105,8 @@ func (b *Broker) prepareDisconnect(socket *netpoll.Conn) func() {
 			switch h := socket.Handler().(type) {
 			case *Connection:
 				h.leaveWithNode(b.worker(t), b.o.ServerReference)
+			case *parkedConnection:
+				h.reattach(errNodeStopping)
 			default:
 				proxy.Drain(t, socket, b.o.ServerReference)
 			}

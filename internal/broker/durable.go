@@ -19,7 +19,8 @@ import (
 //	durable_lifecycle.go  creating, updating and ending durable sessions
 //	publish_ack.go        acknowledgements that wait for the disk or for queues
 //	durable_qos2.go       exactly-once routing of QoS 2 messages through the outbox
-//	durable_restore.go    restoring sessions at startup
+//	durable_restore.go    restoring sessions
+//	durable_load.go       loading the sessions of a shard that is already served
 //
 // Each change to a session is appended as a command to the session's shard while the client's lock
 // is still held. The session itself appends changes to its messages, through session.Journal. The
@@ -34,21 +35,23 @@ import (
 // client's mutex unless they are immutable or atomic.
 type durableSession struct {
 	// These fields are immutable.
-	b     *Broker
-	c     *Client
-	shard *sessionstore.Shard
-	sid   uint64
+	b          *Broker
+	c          *Client
+	shard      *sessionstore.Shard
+	sid        uint64
+	loadNumber uint64 // value of sessionLoader.loaded after loading; 0 for a new session
 
 	posted atomic.Bool // a task to run the due actions has been posted
 
-	last        uint64 // session store's sequence number of the last stored message
-	gen         uint64 // newest shard generation (batch of commands) that must be committed
-	after       []afterCommitAction
-	refused     uint64 // last generation that the store rejected; the reason field holds the error
-	reason      error
-	ending      bool // the session's deletion was appended; no more changes are stored
-	changed     bool // an unanswered SUBSCRIBE or UNSUBSCRIBE changed the session
-	inputPaused bool // the connection has stopped its input; see Broker.PauseShards
+	last           uint64 // session store's sequence number of the last stored message
+	gen            uint64 // newest shard generation (batch of commands) that must be committed
+	after          []afterCommitAction
+	refused        uint64 // last generation that the store rejected; the reason field holds the error
+	reason         error
+	ending         bool // the session's deletion was appended; no more changes are stored
+	changed        bool // an unanswered SUBSCRIBE or UNSUBSCRIBE changed the session
+	awaitsReattach bool // offline with a token, and requestReattach has not been called
+	inputPaused    bool // the connection has stopped its input; see Broker.PauseShards
 	// inBroadcast is set while a broadcast is being delivered to the session. The writes of all
 	// steps of a broadcast are batched into shared log entries, which are flushed after the last
 	// step.

@@ -23,7 +23,7 @@ type servedShards struct{ shards uint64 }
 const allShards = 1<<sessionstore.Shards - 1
 
 // SetServing starts or stops delivering messages to the local sessions of the shards in the bit
-// set. While a shard is served, the router must hold all of its subscriptions.
+// set. While a shard is served, its sessions must be in the router or in the sessionLoader.
 func (b *Broker) SetServing(shards uint64, yes bool) {
 	for {
 		old := b.serving.Load()
@@ -72,7 +72,7 @@ func (b *Broker) UseShards(ctx context.Context, sessionShards, retainedShards *s
 	return nil
 }
 
-// OpenShards loads the shards with the given numbers and starts serving their sessions. It calls
+// OpenShards opens the shards with the given numbers and starts serving their sessions. It calls
 // onOpen once for each shard that opens. If OpenShards returns an error, none of the shards is
 // open. Calls to OpenShards and CloseShards must not run concurrently.
 func (b *Broker) OpenShards(ctx context.Context, numbers []int, onOpen func()) ([]*sessionstore.Shard, error) {
@@ -92,7 +92,7 @@ func (b *Broker) OpenShards(ctx context.Context, numbers []int, onOpen func()) (
 		err = r.moveRetained(ctx)
 	}
 	if err != nil {
-		b.CloseShards(shards)
+		b.CloseShards(shards, nil)
 		return nil, err
 	}
 	lost := make([]*sessionstore.Shard, len(shards))
@@ -109,6 +109,7 @@ func (b *Broker) OpenShards(ctx context.Context, numbers []int, onOpen func()) (
 				b.SetServing(1<<s.Index(), true)
 			}
 			r.routeRecovered(r.outboxMessagesOf(s), nil)
+			b.noteReattachProgress(s.Index(), b.awake())
 			if s.Open() {
 				onOpen()
 				return
@@ -119,10 +120,11 @@ func (b *Broker) OpenShards(ctx context.Context, numbers []int, onOpen func()) (
 	}
 	wg.Wait()
 	if lost = slices.DeleteFunc(lost, func(s *sessionstore.Shard) bool { return s == nil }); len(lost) > 0 {
-		b.CloseShards(lost)
+		b.CloseShards(lost, nil)
 	}
 	r.startTimers()
-	r.report("loaded the sessions that were reassigned to this node")
+	b.startBackgroundLoad()
+	r.report("serving the sessions that were reassigned to this node")
 	return shards, nil
 }
 
@@ -137,12 +139,9 @@ func (b *Broker) MarkShardLost(shard int) {
 // CloseShards unloads the sessions of shards that this node no longer leads, and returns the number
 // of sessions. The sessions continue on the new shard owner, and their connections are reattached
 // to that owner where possible. Writes that are still in flight are neither acknowledged nor
-// rejected.
-func (b *Broker) CloseShards(shards []*sessionstore.Shard) (sessions int) {
-	mask := uint64(0)
-	for _, s := range shards {
-		mask |= 1 << s.Index()
-	}
+// rejected. onClosed, if not nil, is called as soon as another node can take over.
+func (b *Broker) CloseShards(shards []*sessionstore.Shard, onClosed func()) (sessions int) {
+	mask := maskOf(shards)
 	if b.peers != nil {
 		b.peers.Closing(mask)
 	}
@@ -151,19 +150,35 @@ func (b *Broker) CloseShards(shards []*sessionstore.Shard) (sessions int) {
 	b.drainShards(shards)
 	for _, s := range shards {
 		s.Close()
+		b.endLoad(s, sessionstore.ErrLost)
+	}
+	if onClosed != nil {
+		onClosed()
 	}
 	if b.peers != nil {
 		// Exits when all writes to the shards have a result or the broker stops.
 		go b.notifyShardsClosed(shards, mask)
 	}
 	isOf := func(c *Client) bool { return c.durable != nil && slices.Contains(shards, c.durable.shard) }
-	b.clients.each(func(c *Client) {
-		if c.hasFlag(isDurable) && b.clients.remove(c, isOf) {
-			b.releaseClient(c)
-			sessions++
-		}
-	})
+	for _, onlyOnline := range []bool{true, false} { // connections wait for their release
+		b.clients.eachIn(mask, func(c *Client) {
+			if c.hasFlag(isDurable) && (!onlyOnline || c.hasFlag(online)) && b.clients.remove(c, isOf) {
+				b.releaseClient(c)
+				sessions++
+			}
+		})
+	}
+	if sessions > 0 { // the timers would keep the sessions in memory until they expire
+		b.expiry.RemoveIf(func(c *Client) bool { return c.hasFlag(dead) })
+	}
 	return sessions
+}
+
+func maskOf(shards []*sessionstore.Shard) (mask uint64) {
+	for _, s := range shards {
+		mask |= 1 << s.Index()
+	}
+	return mask
 }
 
 // notifyShardsClosed notifies the peers once every message written to the closed shards has a
@@ -222,15 +237,6 @@ func (b *Broker) removeIfInShard(c *Client, s *sessionstore.Shard) {
 	if b.clients.remove(c, func(c *Client) bool { return c.durable != nil && c.durable.shard == s }) {
 		b.releaseClient(c)
 	}
-}
-
-// removeOfflineClient removes the client with the given identifier from the registry, so that the
-// client's stored session can be loaded from a newly owned shard. A CONNECT in progress then looks
-// the client up again. If the client is connected, it must be using a non-durable session. In that
-// case removeOfflineClient does nothing and returns false.
-func (b *Broker) removeOfflineClient(id string) bool {
-	c := b.clients.find(id)
-	return c == nil || b.clients.remove(c, func(c *Client) bool { return c.activeConn == nil }) || c.hasFlag(dead)
 }
 
 // releaseClient releases the subscriptions, queue consumers and connection of a client that was

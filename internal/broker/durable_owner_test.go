@@ -116,6 +116,10 @@ func (p *downPeers) IsConfirmedAlive() bool                                     
 func (p *downPeers) NextConnectionNumber() uint64                               { return 1<<32 + p.numbers.Add(1) }
 func (*downPeers) ReportLostConnection(uint64)                                  {}
 func (*downPeers) WasConnectionLost(uint64) bool                                { return false }
+func (*downPeers) AddStoredFilters(int, map[string]int)                         {}
+func (*downPeers) KnowsFilters(int) bool                                        { return true }
+func (p *downPeers) RequestReattach(token uint64)                               { p.b.HastenReattach(token) }
+func (nobody) MatchShards([]byte) uint64                                        { return allShards }
 func (*downPeers) IsReassigning() bool                                          { return false }
 func (p *downPeers) BuffersForLivePeer() bool                                   { return p.buffers.Load() }
 func (*downPeers) AwaitReceipts(context.Context)                                {}
@@ -245,7 +249,7 @@ func (o *sessionOwner) shut(id string) (shard int) {
 	shard = sessionstore.ShardOf(id)
 	o.logs[shard].set(lost)
 	if s := o.find(id).durable.shard; s != nil {
-		o.CloseShards([]*sessionstore.Shard{s})
+		o.CloseShards([]*sessionstore.Shard{s}, nil)
 	}
 	return shard
 }
@@ -463,7 +467,7 @@ func TestExactlyOnceWhenShardStays(t *testing.T) {
 			pub.quiet()
 			shard := h.find("pub").durable.shard
 			// Must return although a write is still pending.
-			h.CloseShards([]*sessionstore.Shard{shard})
+			h.CloseShards([]*sessionstore.Shard{shard}, nil)
 			hold(nil)
 			time.AfterFunc(50*time.Millisecond, func() { close(held) })
 			h.open(shard.Index())
@@ -538,7 +542,7 @@ func TestConnectingClientIsClosedWhenShardLeaves(t *testing.T) {
 	h := newOwnerWith(t, func(b *Broker) SessionOwners {
 		b.sessions.LimitGrowth(func() bool {
 			if leaves.Swap(false) { // the connection has already looked up its shard
-				b.CloseShards([]*sessionstore.Shard{b.sessions.Shard(sessionstore.ShardOf("camera"))})
+				b.CloseShards([]*sessionstore.Shard{b.sessions.Shard(sessionstore.ShardOf("camera"))}, nil)
 			}
 			return false
 		}, 0)
@@ -571,7 +575,7 @@ func TestConnackWaitsForSession(t *testing.T) {
 		h.logs[shard].set(lost)
 		camera := h.knock("camera", will)
 		h.until("the shard notices that it is lost", s.Closed)
-		h.CloseShards([]*sessionstore.Shard{s})
+		h.CloseShards([]*sessionstore.Shard{s}, nil)
 		if last, _ := camera.closed(); last.Type != 0 {
 			t.Errorf("with a will: %v; the client was sent %v", will, last.Type)
 		}

@@ -54,7 +54,7 @@ func (b *Broker) UseState(ctx context.Context, store, clusterRetained *sessionst
 }
 
 func (b *Broker) newRestorer() *sessionRestorer {
-	return &sessionRestorer{b: b, now: b.clock.Now(), began: time.Now(), log: b.o.Log}
+	return &sessionRestorer{b: b, now: b.clock.Now(), awake: b.awake(), began: time.Now(), log: b.o.Log}
 }
 
 // persistRetainedExpiry registers a callback that deletes expired retained messages from disk.
@@ -83,6 +83,7 @@ func (b *Broker) expireRetained(topic []byte) (version uint64) {
 type sessionRestorer struct {
 	b     *Broker
 	now   int64 // when the restore began, on the node's clock
+	awake int64 // the same in awake time
 	began time.Time
 	log   *slog.Logger
 
@@ -92,9 +93,10 @@ type sessionRestorer struct {
 
 	mu struct {
 		sync.Mutex
-		posted []unroutedOutboxMessage
-		wills  []restoredWill
-		away   []retainedInWrongShard
+		posted  []unroutedOutboxMessage
+		clients []restoredClient // sessions whose timers have not been started
+		serving bool             // startTimers has run
+		away    []retainedInWrongShard
 	}
 }
 
@@ -132,7 +134,7 @@ func (r *sessionRestorer) load(ctx context.Context, shards []*sessionstore.Shard
 				if i >= len(shards) {
 					return
 				}
-				if err := shards[i].Load(&shardRestorer{r, shards[i], map[string]uint64{}, map[uint64]*durableSession{}}); err != nil {
+				if err := r.loadShard(shards[i]); err != nil {
 					errs <- err
 					return
 				}
@@ -163,6 +165,15 @@ func (r *sessionRestorer) load(ctx context.Context, shards []*sessionstore.Shard
 	default:
 		return context.Cause(ctx)
 	}
+}
+
+// loadShard loads a shard. A cluster's session shard may be left incomplete.
+func (r *sessionRestorer) loadShard(s *sessionstore.Shard) error {
+	restorer := &shardRestorer{sessionRestorer: r, shard: s, byNumber: map[uint64]*durableSession{}}
+	if s.Shared() && r.b.peers != nil {
+		return restorer.beginLoad()
+	}
+	return s.Load(restorer)
 }
 
 func (r *sessionRestorer) report(what string) {
@@ -231,38 +242,55 @@ func (r *sessionRestorer) routeRecovered(list []unroutedOutboxMessage, onRouted 
 type shardRestorer struct {
 	*sessionRestorer
 	shard    *sessionstore.Shard
-	seen     map[string]uint64 // maps client identifiers to session numbers
-	byNumber map[uint64]*durableSession
+	byNumber map[uint64]*durableSession // for the outbox; nil once that is loaded
+
+	// These fields are for an incomplete shard, and are guarded by sessionLoader.mu.
+	stored    *sessionstore.StoredSessions
+	counts    map[string]int // subscriptions by filter; nil once they are all counted
+	postponed []*postponedMessage
+	complete  bool
+	w         *Worker // the caller of readShard
 }
 
 // Session implements sessionstore.LoadVisitor.
 func (r *shardRestorer) Session(sid uint64, n *session.Snapshot) error {
-	b, shard := r.b, r.shard
-	if n.Expiry == 0 && n.Will == nil {
-		// Delete a session that has neither an expiry interval nor a will. It ended when its
-		// connection closed.
-		shard.DeleteSession(sessionstore.CommitWaiters{}, sid, undeliveredNumbers(n))
-		return nil
+	stored := slices.Clone(n.Subscriptions)
+	// A session that has neither an expiry interval nor a will ended when its connection closed.
+	if n.Expiry == 0 && n.Will == nil || !r.restore(sid, n) {
+		r.shard.DeleteSession(sessionstore.CommitWaiters{}, sid, undeliveredNumbers(n))
 	}
-	// If a client has two stored sessions, the older one ended but its deletion was not stored.
-	if old, ok := r.seen[n.ClientID]; ok {
-		c := b.clients.find(n.ClientID)
-		if old > sid {
-			shard.DeleteSession(sessionstore.CommitWaiters{}, sid, undeliveredNumbers(n))
-			return nil
+	for _, s := range stored {
+		if r.b.peers != nil && r.shard.Shared() && sessionstore.IsIndexed(s.Filter) {
+			r.b.peers.Subscribed(r.shard.Index(), s.Filter, -1) // see Peers.AddStoredFilters
 		}
-		shard.DeleteSession(sessionstore.CommitWaiters{}, old, c.pendingMessageNumbers())
+	}
+	return nil
+}
+
+// displace removes a registered client that has the identifier of a stored session. A CONNECT in
+// progress then looks the client up again. displace returns false if the registered client is
+// newer: it is connected, or it has a later stored session.
+func (r *shardRestorer) displace(c *Client, sid uint64, n *session.Snapshot) bool {
+	isStored := func(c *Client) bool { return c.durable != nil && c.durable.shard == r.shard }
+	removed := r.b.clients.remove(c, func(c *Client) bool { return c.activeConn == nil && (!isStored(c) || c.durable.sid < sid) })
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	switch {
+	case removed && isStored(c): // the older session ended, but its deletion was not stored
+		r.shard.DeleteSession(sessionstore.CommitWaiters{}, c.durable.sid, c.pendingMessageNumbers())
 		for s := range c.sess.All() {
-			b.removeRoute(s)
+			r.b.removeRoute(s)
 		}
 		c.sess.End()
-		b.clients.remove(c, func(*Client) bool { return true })
-	} else if b.sessions.Shared() && !b.removeOfflineClient(n.ClientID) {
-		b.reportStoredBacklog(n)
-		shard.DeleteSession(sessionstore.CommitWaiters{}, sid, undeliveredNumbers(n))
-		return nil
+	case !c.hasFlag(dead) && !isStored(c):
+		r.b.reportStoredBacklog(n)
 	}
-	r.seen[n.ClientID] = sid
+	return c.hasFlag(dead)
+}
+
+// restore registers a stored session. It returns false if a newer session has replaced it.
+func (r *shardRestorer) restore(sid uint64, n *session.Snapshot) bool {
+	b, shard := r.b, r.shard
 	c := &Client{}
 	if n.User != "" {
 		c.ensureRare().identity = &ClientIdentity{ClientID: n.ClientID, User: n.User}
@@ -270,7 +298,7 @@ func (r *shardRestorer) Session(sid uint64, n *session.Snapshot) error {
 	r.resolveReferences(c, n)
 	n.Shift(-b.clock.Lag())
 	c.sess = session.New(b.limitsOf(c.readRare().identity, n.ClientID), n.ClientID)
-	c.restoreSession(b.awake(), n)
+	c.restoreSession(r.offlineSince(), n)
 	d := c.makeDurable(b, shard, sid)
 	for _, list := range [][]session.SnapshotMessage{n.Inflight, n.Waiting} {
 		r.messages.Add(int64(len(list)))
@@ -278,18 +306,46 @@ func (r *shardRestorer) Session(sid uint64, n *session.Snapshot) error {
 			d.last = max(d.last, list[i].Number)
 		}
 	}
-	r.byNumber[sid] = d
+	d.loadNumber = b.loader.loaded.Add(1)
 	d.token, d.restored = n.Token, d.last
 	d.expectReattach(b.clock.Now())
 	c.setLoopIndex(int(sid % uint64(len(b.loops))))
-	_, existed := b.clients.findOrCreate(n.ClientID, func() *Client {
+	register := func() *Client {
 		c.mu.Lock() // in a cluster the client can connect as soon as it is registered
 		return c
-	})
-	if existed {
-		return fmt.Errorf("cannot restore session: client %q is already registered", n.ClientID)
 	}
-	defer c.mu.Unlock()
+	for other, existed := b.clients.findOrCreate(n.ClientID, register); existed; other, existed = b.clients.findOrCreate(n.ClientID, register) {
+		if !r.displace(other, sid, n) {
+			c.sess.End()
+			return false
+		}
+	}
+	if r.byNumber != nil {
+		r.byNumber[sid] = d
+	}
+	r.activate(c, n)
+	grace := r.postponeRestoredWill(c, n)
+	if n.EndsAt == 0 { // the client was connected, so its expiry interval starts now
+		d.storeHead()
+	}
+	c.mu.Unlock()
+	r.startTimer(restoredClient{c, grace})
+	r.sessions.Add(1)
+	r.subscriptions.Add(int64(len(n.Subscriptions)))
+	return true
+}
+
+// offlineSince returns the awake time from which a session that was connected counts as offline.
+func (r *sessionRestorer) offlineSince() int64 {
+	if r.b.peers != nil {
+		return r.awake
+	}
+	return r.b.awake()
+}
+
+// activate makes a registered session receive messages. The caller must hold c.mu.
+func (r *shardRestorer) activate(c *Client, n *session.Snapshot) {
+	b := r.b
 	for s := range c.sess.All() {
 		if s.Retained {
 			s.Retained = false
@@ -300,13 +356,12 @@ func (r *shardRestorer) Session(sid uint64, n *session.Snapshot) error {
 		}
 		b.addRoute(s)
 	}
-	r.postponeRestoredWill(c, n)
-	if n.EndsAt == 0 { // the client was connected, so its expiry interval starts now
-		d.storeHead()
+	b.dropPurged(c)
+	r.deliverPostponed(c)
+	// Not all of the messages of these subscriptions pass through an offline session.
+	if c.load() > 0 || c.readRare().replay != nil || slices.ContainsFunc(n.Subscriptions, func(s *subscription) bool { return s.More != nil }) {
+		c.durable.requestReattach()
 	}
-	r.sessions.Add(1)
-	r.subscriptions.Add(int64(len(n.Subscriptions)))
-	return nil
 }
 
 // undeliveredNumbers returns the numbers of the stored session's messages that the client has not

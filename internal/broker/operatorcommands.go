@@ -18,7 +18,7 @@ import (
 // Disconnect blocks until the operation completes or ctx is done. It must not be called from an
 // event loop.
 func (b *Broker) Disconnect(ctx context.Context, id string, ends bool) (found bool, err error) {
-	c := b.clients.find(id)
+	c := b.findClient(id)
 	if c == nil {
 		return false, nil
 	}

@@ -21,8 +21,16 @@ type Peers interface {
 	// Subscribed is called with the client's mutex held.
 	Subscribed(owner int, filter string, delta int)
 	// Opening announces that this node is about to serve the given shards. The broker then calls
-	// Subscribed for the subscriptions of those shards' sessions, and finally calls Opened.
+	// Opened and AddStoredFilters for each, in either order.
 	Opening(shards []int)
+	// AddStoredFilters is like Subscribed for the subscriptions of a shard's unloaded sessions, and
+	// takes ownership of counts. As a session loads, the broker reports its subscriptions as added
+	// and its stored ones as removed, even before this call.
+	AddStoredFilters(shard int, counts map[string]int)
+	// KnowsFilters reports whether this node has a copy of the shard's filters.
+	KnowsFilters(shard int) bool
+	// RequestReattach calls Broker.HastenReattach on every node.
+	RequestReattach(token uint64)
 	// Opened completes the opening of a shard. It delivers the messages that were held while the
 	// shard had no owner, calls Broker.SetServing, and announces to the peers that this node owns
 	// the shard in the given Raft term. It blocks until those steps are complete or ctx is done.
@@ -95,6 +103,8 @@ type Peers interface {
 type WorkerPeers interface {
 	// HasSubscribers reports whether a subscription on another node matches the topic.
 	HasSubscribers(topic []byte) bool
+	// MatchShards returns a bit mask of the session shards with a filter that matches the topic.
+	MatchShards(topic []byte) uint64
 	// CheckPeers returns an error if another node would have to store the QoS 1 or 2 message m, and
 	// that node is known to be unable to store it. CheckPeers has no side effects and does not
 	// block.
@@ -488,6 +498,7 @@ func (r *PeerReceiver) Deliver(m *message.Message, to *LocalRecipients, done fun
 		}
 	}
 	p.match()
+	p.postponeForUnloaded()
 	p.storeBlob()
 	o.UnservedShards = to.Shards &^ p.localShards
 	if to.Clean || to.Shards != o.UnservedShards {
@@ -548,12 +559,17 @@ func (b *Broker) DeliverHeld(m *message.Message, place sessionstore.OutboxOrigin
 		if place.Seq != 0 {
 			p.setOrigin(&place)
 		}
+		p.loadSubscribers(p.shards & b.loader.incomplete.Load())
 		p.match()
 		p.localShards |= 1 << shard
 		p.storeBlob()
 		p.routeSets()
 		p.end()
 		p.recordOutboxArrival()
+		if b.sessions.Latest(shard).Closed() { // its subscribers may have been missing from memory
+			a.Done(0, sessionstore.ErrLost)
+			return
+		}
 		a.Done(0, nil)
 	})
 }

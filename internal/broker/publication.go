@@ -66,7 +66,9 @@ type publicationState struct {
 	avoid *Client
 
 	// What routing has found or done so far.
-	matched   bool               // Publication.matches is valid for this message
+	matched   bool   // Publication.matches is valid for this message
+	unloaded  uint64 // bit mask of the shards that have subscribers left to load
+	postponed postponement
 	cacheFill *matchCacheEntry   // cache entry to fill with the match result; usually nil
 	delivered localDeliveryState // cached result of wasDelivered
 	inOutbox  bool               // the message was written to the outbox and is routed later

@@ -46,7 +46,7 @@ type burstState struct {
 func (c *Connection) mayLeadBurst(p *Publication) bool {
 	w, m, sets, groups := p.w, p.m, p.matches.Sets, p.matches.Groups
 	switch {
-	case m.Retain || p.captured || p.forwarded || p.durableOnly || message.Reserved(m.Topic):
+	case m.Retain || p.captured || p.forwarded || p.durableOnly || p.postponed.shards != 0 || message.Reserved(m.Topic):
 		return false
 	case w.traced() || w.b.o.Tracer != nil || w.b.topTalkers.Running() != nil:
 		return false

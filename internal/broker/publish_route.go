@@ -13,13 +13,16 @@ import (
 
 // match finds the subscriptions that match the message's topic, unless it has already done so. It
 // also records in p.localShards which shards this node served throughout the lookup. The router
-// holds all subscriptions of a served shard, so the result is complete for those shards.
+// then holds their matching subscriptions, except for the shards in p.unloaded.
 func (p *Publication) match() {
 	if p.matched {
 		return
 	}
 	for b := p.w.b; !p.matched; {
 		s := b.serving.Load()
+		if shards := b.loader.incomplete.Load() & s.shards & p.shards; shards != 0 {
+			p.loadSubscribers(shards)
+		}
 		if p.premerged = p.cache != nil && p.loadCachedMatches(); !p.premerged {
 			b.router.Match(p.m.Topic, &p.matches)
 		}
@@ -144,7 +147,9 @@ func (p *Publication) storeBlob() {
 // matchesDurable reports whether the message matches enough QoS 1 or 2 subscriptions of durable
 // sessions. The "many" parameter is the minimum number of such subscriptions.
 func (p *Publication) matchesDurable(many int) bool {
-	p.match()
+	if p.match(); p.unloaded != 0 {
+		return true
+	}
 	p.missing = many
 	for _, set := range p.matches.Sets {
 		if set.Each(p.isDurable); p.missing == 0 {
@@ -208,12 +213,14 @@ func (p *Publication) wasDelivered() bool {
 func (p *Publication) route() int {
 	p.match()
 	p.keepOrder()
+	n := p.postponeForUnloaded()
 	p.storeBlob()
 	groups := p.matches.Groups
 	if p.durableOnly {
 		groups = nil
 	}
-	n, moved := len(groups)+p.routeSets(), uint64(0)
+	n += len(groups) + p.routeSets()
+	var moved uint64
 	if p.w.peers != nil {
 		var nodes int
 		nodes, groups, moved = p.w.peers.Forward(p, groups)
@@ -335,6 +342,7 @@ func (p *Publication) deliverLocked(c *Client, s *subscription, same *encodedPub
 	case !p.isRecipient(c), kept != nil && p.isDuplicateIn(kept.shard), kept == nil && p.wasDelivered():
 		return
 	case kept != nil:
+		kept.requestReattach()
 		if p.m.QoS > 0 && s.QoS > 0 {
 			// Set the waiter that is notified when the session has stored the message. An outbox
 			// message needs none here, because recordOutboxArrival registers its waiter.
@@ -371,7 +379,7 @@ func (p *Publication) isRecipient(c *Client) bool {
 	if c.durable == nil {
 		return !p.durableOnly
 	}
-	return p.shards&p.localShards>>c.durable.shard.Index()&1 != 0
+	return p.shards&p.localShards>>c.durable.shard.Index()&1 != 0 && !p.postponed.includes(c.durable)
 }
 
 // Send carries out a session's delivery decision for a message that has a single receiver. The

@@ -189,8 +189,15 @@ func (f *forwardedConnect) Accepted(t *netpoll.Turn) (stale bool) {
 	return f.connect.reviewCount != b.recheckCount.Load()
 }
 
+func (f *forwardedConnect) IsProgressing(t *netpoll.Turn) bool {
+	return f.connect.reattach != nil && t.Awake()-f.connection.b.worker(t).reattachQueueOf(f.tracker).progressAt < proxy.Timeout.Milliseconds()
+}
+
 func (f *forwardedConnect) TimedOut(t *netpoll.Turn) {
 	w := f.connection.b.worker(t)
+	if f.connect.reattach != nil {
+		w.reattachQueueOf(f.tracker).closeAll()
+	}
 	f.connection.Log(slog.LevelInfo, "connection closed: no node is currently serving the client's session", "client", f.connect.id())
 	w.Count(ConnectsRefused, 1)
 	f.connection.closeForRetry(w)
@@ -248,7 +255,7 @@ type ownedSessions struct{ b *Broker }
 func (s ownedSessions) Serves(shard int, done func(here bool)) { s.b.owners.Serves(shard, done) }
 
 func (s ownedSessions) IsStored(clientID string) bool {
-	c := s.b.clients.find(clientID)
+	c := s.b.findClient(clientID)
 	return c != nil && c.hasFlag(isDurable)
 }
 

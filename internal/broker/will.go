@@ -256,6 +256,11 @@ func (b *Broker) onExpiry(due int64, c *Client) {
 		c.mu.Unlock()
 		return
 	}
+	if until := c.durable.reattachDeadline(); now < until {
+		c.mu.Unlock()
+		b.expiry.At(until, c)
+		return
+	}
 	will, ends := c.sess.Expire(now)
 	if will != nil && c.durable != nil {
 		c.durable.token = 0 // the client must reconnect in order to announce itself again

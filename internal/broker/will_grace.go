@@ -95,20 +95,20 @@ func (w *Worker) postponeEndingWill(c *Client, will *session.Will, grace int64) 
 	return will
 }
 
-// restoredWill records a restored client whose will is postponed, and the delay in milliseconds.
-type restoredWill struct {
+// restoredClient is a restored client, and the grace period of its will in milliseconds.
+type restoredClient struct {
 	client *Client
 	grace  int64
 }
 
 // postponeRestoredWill postpones the will of a restored session, to give the client time to
 // reconnect. The deadlines in n must be in awake time (see Broker.awake). The caller must hold
-// c.mu.
-func (r *sessionRestorer) postponeRestoredWill(c *Client, n *session.Snapshot) {
+// c.mu. The result is the grace period in milliseconds.
+func (r *sessionRestorer) postponeRestoredWill(c *Client, n *session.Snapshot) int64 {
 	if n.Will == nil {
-		return
+		return 0
 	}
-	now, grace := r.b.awake(), time.Duration(0)
+	now, grace := r.offlineSince(), time.Duration(0)
 	// The will is subject to a grace period in two cases. In the first, the client was still
 	// connected (n.EndsAt is 0). In the second, the client had disconnected, but its will has no
 	// Will Delay Interval. Such a will would have been published at once, so it must have been in
@@ -123,9 +123,20 @@ func (r *sessionRestorer) postponeRestoredWill(c *Client, n *session.Snapshot) {
 	c.setFlag(willInGrace, inGrace && r.b.limits.Load().WillGrace > 0)
 	if grace > 0 {
 		c.sess.PostponeWill(now + grace.Milliseconds())
-		r.mu.Lock()
-		defer r.mu.Unlock()
-		r.mu.wills = append(r.mu.wills, restoredWill{c, grace.Milliseconds()})
+	}
+	return grace.Milliseconds()
+}
+
+// startTimer schedules the will and the expiry of a restored session, once its shard is served.
+func (r *sessionRestorer) startTimer(x restoredClient) {
+	r.mu.Lock()
+	serving := r.mu.serving
+	if !serving {
+		r.mu.clients = append(r.mu.clients, x)
+	}
+	r.mu.Unlock()
+	if serving {
+		r.b.scheduleExpiry(x.client)
 	}
 }
 
@@ -133,13 +144,16 @@ func (r *sessionRestorer) postponeRestoredWill(c *Client, n *session.Snapshot) {
 // now, because clients could not connect during the restore.
 func (r *sessionRestorer) startTimers() {
 	now := r.b.awake()
-	for _, x := range r.mu.wills {
+	r.mu.Lock()
+	clients := r.mu.clients
+	r.mu.clients, r.mu.serving = nil, true
+	r.mu.Unlock()
+	for _, x := range clients {
 		x.client.mu.Lock()
-		if x.client.hasFlag(willInGrace) {
+		if x.grace > 0 && x.client.hasFlag(willInGrace) {
 			x.client.sess.PostponeWill(now + x.grace)
 		}
 		x.client.mu.Unlock()
+		r.b.scheduleExpiry(x.client)
 	}
-	r.b.purgeSessions()
-	r.b.clients.each(r.b.scheduleExpiry)
 }

@@ -6,6 +6,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/retained"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -71,8 +72,10 @@ type Worker struct {
 	unsampled    int    // number of messages without a trace context to skip before one is sampled
 	sampledProps []byte // user properties of the sampled message, with the trace context added
 
-	reattaching    map[*Connection]struct{} // connections that wait for their session's next owner
-	trackedPublish mqtt.Publish             // scratch space for connectionTracker
+	reattaching    map[*Connection]struct{}     // connections that wait for their session's next owner
+	parked         map[uint64]*parkedConnection // by token
+	reattachQueues [sessionstore.Shards]*reattachQueue
+	trackedPublish mqtt.Publish // scratch space for connectionTracker
 
 	detailedAck mqtt.Ack
 	events      eventSubscriberScratch

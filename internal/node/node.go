@@ -105,7 +105,8 @@ func WithNetworkAndClock(n mesh.Network, c clock.TimeSource) Option {
 
 // WithSmallTurns is an option for simulations. It makes the node treat every message with several
 // subscribers as a broadcast, and run long jobs one client at a time with pauses in between. Other
-// events can then interleave with these jobs even if the simulation has only a few clients.
+// events can then interleave with these jobs even if the simulation has only a few clients. It
+// also sets broker.Options.SlowFailover.
 func WithSmallTurns() Option {
 	return func(o *options) { o.smallTurns = true }
 }
@@ -222,6 +223,7 @@ func startNode(ctx context.Context, cfg *config.Config, log *slog.Logger, o opti
 	}
 	if o.smallTurns {
 		po.TurnBudget, po.JobPause, bo.BroadcastFrom = 1, 2*time.Millisecond, 2
+		bo.SlowFailover = time.Second
 	}
 	poller, err := netpoll.New(po)
 	if err != nil {

@@ -356,10 +356,9 @@ func (o *Owners) closeLost() {
 		return
 	}
 	o.broker.PauseShards(planned)
-	if sessions := o.broker.CloseShards(lost); sessions > 0 {
+	if sessions := o.broker.CloseShards(lost, o.notifyWaiters); sessions > 0 {
 		o.log.Info("sessions were reassigned to another node", "sessions", sessions, "shards", len(lost))
 	}
-	o.notifyWaiters()
 }
 
 func (o *Owners) openGained() error {

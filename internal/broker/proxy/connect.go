@@ -15,7 +15,7 @@ const (
 	// probeTimeout is how long a CONNECT waits to learn whether the shard's owner has a stored
 	// session to discard. It applies to a CONNECT with Clean Start and no session expiry.
 	probeTimeout = time.Second
-	// forwardPause is the delay before retrying after an owner did not accept a client.
+	// forwardPause is the longest delay before retrying after an owner did not accept a client.
 	forwardPause = 50 * time.Millisecond
 )
 
@@ -36,6 +36,8 @@ type Connect interface {
 	Accepted(t *netpoll.Turn) (stale bool)
 	// Release ends the wait, so that IsPending returns false.
 	Release()
+	// IsProgressing reports whether others ahead of the client have succeeded within Timeout.
+	IsProgressing(t *netpoll.Turn) bool
 	// TimedOut closes the connection, because no owner has accepted it.
 	TimedOut(t *netpoll.Turn)
 }
@@ -59,6 +61,7 @@ type attempt struct {
 	Request
 	pool    *muxPool
 	shard   int
+	retries int
 	stored  bool          // a probe has found a stored session
 	timeout *time.Timer   // calls giveUp
 	node    uint64        // the owner to try next; 0 for this node
@@ -87,7 +90,10 @@ func (a *attempt) findOwner() {
 }
 
 // retry schedules another attempt after the owner did not accept the client.
-func (a *attempt) retry() { time.AfterFunc(forwardPause, a.findOwner) }
+func (a *attempt) retry() {
+	a.retries++
+	time.AfterFunc(min(time.Duration(a.retries)*forwardPause/5, forwardPause), a.findOwner)
+}
 
 // RunTask forwards the CONNECT to the owner that was found, or serves it locally if this node is
 // the owner.
@@ -114,6 +120,11 @@ func (a *attempt) serveHere(t *netpoll.Turn, local bool) {
 // waiting to learn whether the owner has a stored session, the client is served locally. Otherwise
 // the client's connection is closed.
 func (a *attempt) giveUp(t *netpoll.Turn) {
+	if a.Connect.IsPending() && a.Connect.IsProgressing(t) {
+		a.timeout.Reset(time.Second)
+		a.Socket.SetAlarm(2 * Timeout)
+		return
+	}
 	if a.owner != nil {
 		a.owner.Abort() // the owner may never respond
 	}
@@ -127,15 +138,16 @@ func (a *attempt) giveUp(t *netpoll.Turn) {
 	a.Connect.TimedOut(t)
 }
 
-// send opens a stream to the owner on mux and sends the CONNECT over it.
-func (a *attempt) send(t *netpoll.Turn, mux *netpoll.Mux) {
+// send opens a stream to the owner and sends the CONNECT over it.
+func (a *attempt) send(t *netpoll.Turn, via *muxClient) {
 	header, client := a.Connect.Prepare(t, a.Probe)
 	if client == nil {
 		a.timeout.Stop()
 		return
 	}
-	mux.Open(t, header, func(owner *netpoll.Conn) netpoll.Handler {
+	via.mux.Open(t, header, func(owner *netpoll.Conn) netpoll.Handler {
 		a.owner = owner
-		return &upstream{forwarder: a.pool.forwarder, socket: a.Socket, upstream: owner, client: client, shard: a.shard, forwarded: a, tracker: a.Tracker}
+		via.streams[a.shard]++
+		return &upstream{via: via, forwarder: a.pool.forwarder, socket: a.Socket, upstream: owner, client: client, shard: a.shard, forwarded: a, tracker: a.Tracker}
 	})
 }

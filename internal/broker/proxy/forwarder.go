@@ -113,7 +113,7 @@ func (p *muxPool) ownerMoved(moved int, includeEstablished bool) {
 			continue
 		}
 		m.retryPending(func(shard int) bool { return shard == moved })
-		if m.mux != nil {
+		if m.streams[moved] > 0 {
 			m.mux.Each(func(h netpoll.Handler) {
 				if e := h.(*upstream); e.shard == moved && (includeEstablished || e.forwarded != nil) {
 					e.moved = true

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 )
 
@@ -13,6 +14,7 @@ import (
 // node. If a client on that loop has a session that the other node owns, its traffic goes over this
 // mux. A muxClient is created on first use, and only its event loop may use it.
 type muxClient struct {
+	streams   [sessionstore.Shards]int // number of open streams, by shard
 	pool      *muxPool
 	node      uint64
 	mux       *netpoll.Mux // nil while dialing
@@ -91,7 +93,7 @@ func (c *muxClient) forward(t *netpoll.Turn, a *attempt) {
 		c.probes[c.lastProbe] = a
 		c.mux.SendControl(t, append(binary.LittleEndian.AppendUint32([]byte{muxProbeSession}, c.lastProbe), a.ClientID...))
 	default:
-		a.send(t, c.mux)
+		a.send(t, c)
 	}
 }
 
@@ -121,7 +123,7 @@ func (c *muxClient) HandleControl(t *netpoll.Turn, control []byte) {
 			a.timeout.Reset(Timeout - probeTimeout)
 		}
 		a.stored = true
-		a.send(t, c.mux)
+		a.send(t, c)
 	case muxNoSession:
 		a.serveHere(t, true)
 	default:

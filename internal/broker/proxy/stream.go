@@ -26,6 +26,7 @@ type ProxiedClient interface {
 // stream pairs a client's connection with a stream that leads to the owner of the
 // client's session. The connection and the stream belong to the same event loop.
 type stream struct {
+	via              *muxClient
 	forwarder        *Forwarder
 	socket, upstream *netpoll.Conn // socket is nil once it has closed
 	client           ProxiedClient
@@ -267,6 +268,7 @@ var errPartialPacket = errors.New("forwarding was interrupted after the client h
 // Closed implements netpoll.Handler. If the owner has failed or changed, the client's connection is
 // reattached. Otherwise the client's connection is closed along with the stream.
 func (u *upstream) Closed(t *netpoll.Turn, _ error) {
+	u.via.streams[u.shard]--
 	switch {
 	case u.forwarded != nil:
 		u.forwarded.retry()

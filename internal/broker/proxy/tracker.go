@@ -282,6 +282,14 @@ var (
 	errRequestNotCopied = errors.New("the client's unanswered packets could not be resent to the session's new node because they were too large to buffer")
 )
 
+// IsIdle reports whether the client waits for no response, and could be reattached at the awake
+// time now.
+func (k *Tracker) IsIdle(now int64) bool {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return len(k.requests) == 0 && k.pings == 0 && !k.ended && now >= k.pinnedUntil
+}
+
 // TakeRequests removes the unanswered packets and returns them as input for the next owner. It
 // returns an error if the connection cannot be reattached at the awake time now.
 func (k *Tracker) TakeRequests(now int64) ([]byte, error) {

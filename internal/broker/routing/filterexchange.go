@@ -2,6 +2,7 @@ package routing
 
 import (
 	"encoding/binary"
+	"maps"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -28,7 +29,10 @@ type localFilters struct {
 	// counts maps each filter, in the form in which clients sent it, to its number of
 	// subscriptions. It is nil if the owner is a shard that this node does not serve. mu guards
 	// counts and the fields below.
-	counts    map[string]int
+	counts map[string]int
+	// partial is set until AddStoredFilters. counts then holds only differences, which may be
+	// negative, and digest is invalid.
+	partial   bool
 	announced bool   // peers have been sent the filters and receive updates
 	term      uint64 // for a shard, the Raft term in which this node leads it
 	digest    uint64 // XOR of filterHash over all filters
@@ -48,12 +52,16 @@ func (n *PeerNodes) Subscribed(owner int, filter string, by int) {
 	}
 	before := o.counts[filter]
 	now := before + by
-	if now > 0 {
+	if now > 0 || now < 0 && o.partial {
 		o.counts[filter] = now
 	} else {
 		delete(o.counts, filter)
 	}
-	if (before > 0) != (now > 0) {
+	if o.partial {
+		if now = by; by < 0 {
+			return // an unloaded session may have the filter too
+		}
+	} else if (before > 0) != (now > 0) {
 		o.digest ^= filterHash(filter)
 	} else if owner != nodeItself || !isShared(filter) {
 		return // peers need exact counts only for a node's shared subscription groups
@@ -71,6 +79,30 @@ func (n *PeerNodes) Subscribed(owner int, filter string, by int) {
 	}
 }
 
+// AddStoredFilters implements broker.Peers.
+func (n *PeerNodes) AddStoredFilters(shard int, counts map[string]int) {
+	o := &n.own[shard]
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.counts == nil {
+		return
+	}
+	for filter, difference := range o.counts {
+		if counts[filter] += difference; counts[filter] <= 0 {
+			delete(counts, filter)
+		}
+	}
+	for filter := range counts {
+		o.digest ^= filterHash(filter)
+	}
+	if o.counts, o.partial = counts, false; o.announced {
+		n.announceLocked(&n.shards[shard])
+	}
+}
+
+// KnowsFilters implements broker.Peers.
+func (n *PeerNodes) KnowsFilters(shard int) bool { return n.knownShards.Load()>>shard&1 != 0 }
+
 // appendFilter appends one filter entry to b. The entry holds the number of subscriptions and the
 // length of the filter, both as uvarints, followed by the filter.
 func appendFilter(b []byte, filter string, subscriptions int) []byte {
@@ -81,18 +113,60 @@ func appendFilter(b []byte, filter string, subscriptions int) []byte {
 // term (uvarint), the digest (u64), and then one entry per filter (see appendFilter). The caller
 // must hold f.mu.
 func (f *localFilters) appendAll(b []byte, owner int) []byte {
-	b = binary.LittleEndian.AppendUint64(binary.AppendUvarint(append(b, byte(owner)), f.term), f.digest)
+	b = f.appendHeader(b, owner)
 	for filter, count := range f.counts {
 		b = appendFilter(b, filter, count)
 	}
 	return b
 }
 
-// sendFilters sends a peer the filters of all owners on this node.
-func (n *PeerNodes) sendFilters(to *peerNode) {
-	for i := range n.own {
-		n.sendOwnerFilters(to, i)
+// appendHeader is like appendAll without the filters. It also omits a digest that is not known yet.
+func (f *localFilters) appendHeader(b []byte, owner int) []byte {
+	if b = binary.AppendUvarint(append(b, byte(owner)), f.term); f.partial {
+		return b
 	}
+	return binary.LittleEndian.AppendUint64(b, f.digest)
+}
+
+// sendFilters sends a peer this node's own filters, and the digests of the shards that it serves.
+func (n *PeerNodes) sendFilters(to *peerNode) {
+	for i := range n.shards {
+		n.sendOwnership(to, i)
+	}
+	n.sendOwnerFilters(to, nodeItself)
+}
+
+// sendOwnership sends a peer a frameOwner if this node serves the shard.
+func (n *PeerNodes) sendOwnership(to *peerNode, shard int) {
+	o := &n.own[shard%sessionstore.Shards]
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.announced {
+		to.out.sendFrame(frameOwner, o.appendHeader(nil, shard))
+	}
+}
+
+// handleOwnership handles a frameOwner. It requests the shard's filters if its copy differs.
+func (n *PeerNodes) handleOwnership(o *peerNode, r *frameReader) {
+	shard, term := r.Limited(sessionstore.Shards-1), r.Uvarint()
+	if o.changesSeen++; r.Bad {
+		return
+	}
+	s := &n.shards[shard]
+	s.filterMu.Lock()
+	current, digest := s.acceptSource(o, term), s.digest
+	s.filterMu.Unlock()
+	switch o.requested &^= s.bit(); {
+	case !current:
+		return
+	case len(r.Rest) < 8: // the digest follows when the owner has counted the filters
+	case binary.LittleEndian.Uint64(r.Rest) == digest:
+		n.knownShards.Or(s.bit())
+	default:
+		o.requested |= s.bit()
+		o.out.sendFrame(frameAskFilters, []byte{byte(shard)})
+	}
+	s.setOwner(o)
 }
 
 // digestInterval is how often a node sends its filter digests to each peer.
@@ -114,11 +188,12 @@ func (n *PeerNodes) sendDigests(to *peerNode, s *mesh.Stream) {
 		for i := range n.own {
 			o := &n.own[i]
 			o.mu.Lock() // so that the digest covers exactly the changes sent before it
-			if o.announced {
+			if o.announced && !o.partial {
 				to.out.sendFrame(frameFiltersDigest, binary.LittleEndian.AppendUint64([]byte{byte(i)}, o.digest))
 			}
 			o.mu.Unlock()
 		}
+		n.removeStaleFilters()
 		cleared = n.sendTombstones(to, cleared, n.connects.round())
 		if n.claimed.rebuildIfDue(time.Now(), n.b.EachNonDurable) {
 			n.claimed.sendFilter(*n.all.Load()...)
@@ -144,9 +219,9 @@ func (n *PeerNodes) handleFilterDigest(o *peerNode, r *frameReader) (same bool) 
 		same = s.filterSource != o || s.digest == digest
 		s.filterMu.Unlock()
 		// Only the node that owns a shard sends the shard's digest. If no owner is known here,
-		// request the full filter set, which also announces the sender as the owner.
+		// have the sender announce itself.
 		if same && s.ownerless() {
-			o.out.sendFrame(frameAskFilters, []byte{byte(owner)})
+			o.out.sendFrame(frameAskOwner, []byte{byte(owner)})
 		}
 	}
 	if !same {
@@ -164,7 +239,7 @@ func (n *PeerNodes) sendOwnerFilters(to *peerNode, owner int) {
 	o := &n.own[owner]
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.announced {
+	if o.announced && !o.partial {
 		to.out.sendFrame(frameFilters, o.appendAll(nil, owner))
 	}
 }
@@ -176,6 +251,10 @@ type remoteFilters struct {
 	// groups is the set of shared subscription filters for which the owner has members.
 	groups map[string]bool
 	digest uint64
+	// current is nil unless the router has stale filters of this owner. It is then the owner's true
+	// set, which digest covers. A stale filter only causes needless forwarding.
+	current      map[string]int
+	replacements int // how often replace has set current
 }
 
 // remoteSubscriber represents an owner on another node in a topic.Router. For a node's shared
@@ -205,6 +284,11 @@ func (f *remoteFilters) change(filter string, subscriptions int) {
 	default:
 		changed = f.router.Unsubscribe(filter, f.subscriber)
 	}
+	if f.current != nil {
+		if changed = (f.current[filter] > 0) != (subscriptions > 0); changed {
+			f.current[filter] = subscriptions
+		}
+	}
 	if changed {
 		f.digest ^= filterHash(filter)
 	}
@@ -221,27 +305,58 @@ func (r *frameReader) readFilters() map[string]int {
 	return all
 }
 
-// replace replaces the owner's filters with the given set.
+// replace replaces the owner's filters with the given set. It may leave stale filters in the
+// router, because finding them requires a scan; see removeStaleFilters.
 func (f *remoteFilters) replace(all map[string]int) {
-	if f.digest != 0 {
-		var gone []string
-		f.router.Each(func(group, filter string, _ int) {
-			if group != "" {
-				filter = "$share/" + group + "/" + filter
-			}
-			if _, exists := all[filter]; !exists {
-				// The router can be shared by several owners, so this filter may belong to a
-				// different one. Listing it is harmless, because removing a filter that this owner
-				// does not have does nothing.
-				gone = append(gone, filter)
-			}
-		})
-		for _, filter := range gone {
+	for filter := range f.groups {
+		if all[filter] == 0 {
 			f.change(filter, 0)
 		}
 	}
+	var digest uint64
 	for filter, subscriptions := range all {
 		f.change(filter, subscriptions)
+		digest ^= filterHash(filter)
+	}
+	if f.digest != digest {
+		f.current, f.digest = maps.Clone(all), digest
+		f.replacements++
+	}
+}
+
+// removeStaleFilters completes remoteFilters.replace for all shards with one scan of their router.
+func (n *PeerNodes) removeStaleFilters() {
+	var filters [sessionstore.Shards][]string
+	var replacements [sessionstore.Shards]int
+	var stale uint64
+	for i := range n.shards {
+		s := &n.shards[i]
+		s.filterMu.Lock()
+		if replacements[i] = s.replacements; s.current != nil {
+			stale |= s.bit()
+		}
+		s.filterMu.Unlock()
+	}
+	if stale == 0 {
+		return
+	}
+	n.shardFilters.EachSubscriber(func(filter string, s *remoteSubscriber) {
+		if stale>>s.shard&1 != 0 {
+			filters[s.shard] = append(filters[s.shard], filter)
+		}
+	})
+	for i := range n.shards {
+		s := &n.shards[i]
+		s.filterMu.Lock()
+		if s.current != nil && s.replacements == replacements[i] {
+			for _, filter := range filters[i] {
+				if s.current[filter] == 0 {
+					s.router.Unsubscribe(filter, s.subscriber)
+				}
+			}
+			s.current = nil
+		}
+		s.filterMu.Unlock()
 	}
 }
 
@@ -254,6 +369,9 @@ type peerFilterReport struct {
 	// changesAcked are accessed only by the link's goroutine.
 	changesSeen  uint64
 	changesAcked uint64 // value of changesSeen that was last acknowledged to the peer
+	// requested is a bit mask of the shards whose filters the peer has been asked for. Changes are
+	// not acknowledged meanwhile, because a SUBACK may rely on one of those filters.
+	requested uint64
 }
 
 // handleFilterChange applies a single filter change received from a peer.
@@ -275,6 +393,7 @@ func (n *PeerNodes) handleFilterChange(o *peerNode, r *frameReader) {
 func (n *PeerNodes) handleFilterSet(o *peerNode, r *frameReader) {
 	owner, term, digest := int(r.Byte()), r.Uvarint(), r.Take(8)
 	o.changesSeen++
+	o.requested &^= 1 << owner
 	switch {
 	case r.Bad || owner > nodeItself:
 		r.Fail()
@@ -291,7 +410,7 @@ func (n *PeerNodes) handleFilterSet(o *peerNode, r *frameReader) {
 // ackChanges reports to the peer how many of the peer's filter changes this node has applied. It
 // sends nothing if that number is unchanged.
 func (r *peerFilterReport) ackChanges(to *peerStream) {
-	if r.changesAcked != r.changesSeen {
+	if r.changesAcked != r.changesSeen && r.requested == 0 {
 		r.changesAcked = r.changesSeen
 		to.sendFrame(frameKnown, binary.AppendUvarint(nil, r.changesSeen))
 	}

@@ -73,6 +73,11 @@ func (w *forwardingWorker) HasSubscribers(name []byte) bool {
 	return w.subscribedShards(name) != 0
 }
 
+// MatchShards implements broker.WorkerPeers.
+func (w *forwardingWorker) MatchShards(name []byte) uint64 {
+	return w.n.matchShards(name, &w.shardMatches)
+}
+
 // Forward implements broker.WorkerPeers.
 func (w *forwardingWorker) Forward(p *broker.Publication, groups []*broker.SharedGroup) (nodes int, here []*broker.SharedGroup, moved uint64) {
 	m, all := p.Message(), *w.n.all.Load()

@@ -226,6 +226,10 @@ func (n *PeerNodes) unsyncedPeers() (unknown bool, unmet *peerNode) {
 			unknown = unknown || o.filters.Load() == nil && !o.isStarting.Load()
 		}
 	}
+	for i := range n.shards {
+		owner, _ := n.shards[i].currentOwner()
+		unknown = unknown || owner != nil && !n.KnowsFilters(i)
+	}
 	for _, o := range *n.all.Load() {
 		select {
 		case <-o.synced:
@@ -299,6 +303,9 @@ const (
 	// the filter's length (uvarint) and the filter.
 	frameCopies         = 31
 	frameConnectionLost = 32 // token uvarint; see broker.Peers.ReportLostConnection
+	frameReattach       = 33 // token uvarint; see broker.Peers.RequestReattach
+	frameOwner          = 34 // the sender serves a shard; see localFilters.appendHeader
+	frameAskOwner       = 35 // requests a frameOwner: shard u8
 )
 
 func (n *PeerNodes) node(number uint64) *peerNode {
@@ -377,6 +384,12 @@ func (n *PeerNodes) Frames(number uint64, frames iter.Seq2[byte, []byte]) {
 				n.handleFilterChange(o, &r)
 			case frameAskReceipt:
 				o.changesSeen++
+			case frameOwner:
+				n.handleOwnership(o, &r)
+			case frameAskOwner:
+				n.sendOwnership(o, int(r.Byte()))
+			case frameReattach:
+				n.b.HastenReattach(r.Uvarint())
 			case frameFilters:
 				n.handleFilterSet(o, &r)
 			case frameFiltersDigest:

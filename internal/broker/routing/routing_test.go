@@ -97,6 +97,7 @@ func TestFilterDigestMismatchIsRepaired(t *testing.T) {
 	here, there := untimed(), untimed()
 	owner := &peerNode{number: 1}
 	here.Opening([]int{3})
+	here.AddStoredFilters(3, map[string]int{})
 	say := func(filter string, by int) { here.Subscribed(3, filter, by) }
 	all := func() *frameReader { return &frameReader{wire.Decoder{Rest: here.own[3].appendAll(nil, 3)}} }
 	hear := func() {
@@ -104,6 +105,7 @@ func TestFilterDigestMismatchIsRepaired(t *testing.T) {
 		r.Byte()
 		term, digest := r.Uvarint(), r.Take(8)
 		there.shards[3].applyFilterSet(owner, term, binary.LittleEndian.Uint64(digest), r)
+		there.removeStaleFilters()
 	}
 	digest := func() *frameReader {
 		return &frameReader{wire.Decoder{Rest: binary.LittleEndian.AppendUint64([]byte{3}, here.own[3].digest)}}

@@ -94,18 +94,35 @@ func (s *sessionShardRoute) applyRemoteChange(from *peerNode, filter string, sub
 func (s *sessionShardRoute) applyFilterSet(from *peerNode, term, digest uint64, r *frameReader) bool {
 	s.filterMu.Lock()
 	defer s.filterMu.Unlock()
-	if s.filterSource != from && term < s.term.Load() {
+	if !s.acceptSource(from, term) {
 		r.Rest = nil
 		return false
 	}
-	s.filterSource = from
-	s.observeTerm(term)
 	if digest != s.digest {
 		s.replace(r.readFilters())
 	}
 	r.Rest = nil
 	s.n.knownShards.Or(s.bit())
 	return true
+}
+
+// acceptSource makes a peer the source of the shard's filters, unless a later term has had another
+// owner. The caller must hold s.filterMu.
+func (s *sessionShardRoute) acceptSource(from *peerNode, term uint64) bool {
+	if s.filterSource != from && term < s.term.Load() {
+		return false
+	}
+	s.filterSource = from
+	s.observeTerm(term)
+	return true
+}
+
+// RequestReattach implements broker.Peers.
+func (n *PeerNodes) RequestReattach(token uint64) {
+	n.b.HastenReattach(token)
+	for _, o := range *n.all.Load() {
+		o.out.sendFrame(frameReattach, binary.AppendUvarint(nil, token))
+	}
 }
 
 // Opening implements broker.Peers.
@@ -115,6 +132,7 @@ func (n *PeerNodes) Opening(shards []int) {
 		o := &n.own[i]
 		o.mu.Lock()
 		o.counts, o.digest, o.announced = map[string]int{}, 0, false
+		o.partial = true
 		o.mu.Unlock()
 	}
 }
@@ -178,24 +196,29 @@ func (n *PeerNodes) isStaleOrigin(place *sessionstore.OutboxOrigin) bool {
 	return place.Term < s.term.Load() || place.Closed()
 }
 
-// announceOwnership sends the shard's filters to all peers, which also announces that this node
-// owns the shard.
+// announceOwnership tells all peers that this node serves the shard.
 func (n *PeerNodes) announceOwnership(s *sessionShardRoute) {
 	o := &n.own[s.number]
 	o.mu.Lock()
 	defer o.mu.Unlock()
+	n.announceLocked(s)
+}
+
+// announceLocked implements announceOwnership. The caller must hold the shard's localFilters.mu.
+func (n *PeerNodes) announceLocked(s *sessionShardRoute) {
+	o := &n.own[s.number]
 	s.filterMu.Lock()
 	// Copy this node's filters into the shard's route, unless filterSource is set. If it is set, a
 	// peer has just announced that it owns the shard, and that peer's filters must be kept.
-	if s.filterSource == nil && s.digest != o.digest {
+	if s.filterSource == nil && !o.partial && s.digest != o.digest {
 		s.replace(o.counts)
 	}
 	n.knownShards.Or(s.bit())
 	s.filterMu.Unlock()
 	o.announced = true
-	b := o.appendAll(nil, s.number)
+	b := o.appendHeader(nil, s.number)
 	for _, to := range *n.all.Load() {
-		to.out.sendFrame(frameFilters, b)
+		to.out.sendFrame(frameOwner, b)
 	}
 }
 
@@ -256,6 +279,7 @@ func (n *PeerNodes) Requeue(shard int, m *message.Message, place sessionstore.Ou
 
 // handleShardsLeft records that o no longer owns the shards in the bit mask.
 func (n *PeerNodes) handleShardsLeft(o *peerNode, shards uint64) {
+	o.requested &^= shards
 	for ; shards != 0; shards &= shards - 1 {
 		s := &n.shards[bits.TrailingZeros64(shards)]
 		s.mu.Lock()
@@ -327,10 +351,8 @@ func (s *sessionShardRoute) requeue(l outgoingMessage) {
 	defer s.mu.Unlock()
 	if by := l.refusedBy; s.phase == peerServing && s.owner == by {
 		s.clearOwner()
-		// After a delay, check whether the peer still owns the shard by requesting the shard's
-		// filters. Only an owner responds, and its response announces its ownership again. The
-		// timer fires once.
-		time.AfterFunc(ownerRecheckDelay, func() { by.out.sendFrame(frameAskFilters, []byte{byte(s.number)}) })
+		// After a delay, ask whether the peer still owns the shard. The timer fires once.
+		time.AfterFunc(ownerRecheckDelay, func() { by.out.sendFrame(frameAskOwner, []byte{byte(s.number)}) })
 	}
 	at := len(s.retries)
 	for l.refusedBy != nil && at > 0 && s.retries[at-1].refusedBy == l.refusedBy && s.retries[at-1].number > l.number {

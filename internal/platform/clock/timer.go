@@ -39,6 +39,23 @@ func (t *Timer[T]) At(ms int64, what T) {
 	}
 }
 
+// RemoveIf frees the entries for which obsolete returns true. It holds the lock for a few entries
+// at a time, so it may miss some.
+func (t *Timer[T]) RemoveIf(obsolete func(T) bool) {
+	const batch = 1024
+	for i, more := 0, true; more; {
+		t.mu.Lock()
+		for range batch {
+			if more = i < len(t.mu.due); more && obsolete(t.mu.due[i].what) {
+				heap.Remove(&t.mu.due, i)
+			} else {
+				i++
+			}
+		}
+		t.mu.Unlock()
+	}
+}
+
 // maxTimerSleep limits how long a Timer sleeps without reading the clock, which may have jumped
 // while the machine was suspended.
 const maxTimerSleep = time.Minute

@@ -10,7 +10,7 @@ import (
 
 // Format is the archive version that Write produces and Read accepts. Development builds wrote the
 // lower versions.
-const Format = 4
+const Format = 5
 
 var (
 	// ErrDamaged means that the archive is truncated, corrupt or modified.

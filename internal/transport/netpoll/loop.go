@@ -336,6 +336,9 @@ func (l *Loop) closeAfterWriteError(c *Conn, flags uint32) {
 // has input to consume.
 func (l *Loop) abort(c *Conn, err error) {
 	if err == io.EOF && c.deferClose() {
+		if h, ok := c.handler.(HangupHandler); ok {
+			h.HungUp(&l.turn)
+		}
 		return
 	}
 	if h := c.handler; h != nil {
@@ -541,3 +544,9 @@ func (l *Loop) discard(c *Conn) {
 
 // errBroken is reported when a write failed and reading did not return a more specific error.
 var errBroken = errors.New("netpoll: connection lost while writing")
+
+// HangupHandler is a Handler that learns early of a close that Conn.LookAhead postpones.
+type HangupHandler interface {
+	// HungUp reports that the peer has closed its side. It must not replace the handler.
+	HungUp(t *Turn)
+}

@@ -1,0 +1,230 @@
+package broker
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
+	"github.com/millrace-mq/millrace/mqtt"
+)
+
+// This file decides the order in which connections are reattached. See docs/design/reattach.md.
+
+// An event loop starts to reattach a parked connection only while fewer reattachments than this are
+// in progress for the connection's shard.
+const (
+	idleReattachWindow   = 4
+	urgentReattachWindow = 64
+)
+
+// reattachmentState is the part of the reattachment order that the event loops share.
+type reattachmentState struct {
+	// progressAt holds, for each shard that this node owns, the awake time at which it opened or last
+	// accepted a reattachment.
+	progressAt [sessionstore.Shards]atomic.Int64
+
+	mu sync.Mutex
+	// wanted holds the tokens passed to HastenReattach, which may precede the parking.
+	wanted sessionstore.RecentNumbers
+}
+
+func (b *Broker) noteReattachProgress(shard int, awake int64) {
+	b.reattachments.progressAt[shard].Store(awake)
+}
+
+// reattachDeadline returns the awake time until which the session's connection may still be waiting
+// for its turn, or 0. d may be nil. The caller must hold the client's mutex.
+func (d *durableSession) reattachDeadline() int64 {
+	if d == nil || d.token == 0 {
+		return 0
+	}
+	return d.b.reattachments.progressAt[d.shard.Index()].Load() + reattachGrace.Milliseconds()
+}
+
+// requestReattach has the session's connection reattached ahead of the idle ones, if it is waiting
+// on any node. The caller must hold the client's mutex.
+func (d *durableSession) requestReattach() {
+	if !d.awaitsReattach {
+		return
+	}
+	if d.token != 0 && d.b.peers != nil {
+		if d.b.awake() < d.reattachDeadline() {
+			d.expectReattach(d.b.clock.Now())
+		}
+		d.b.peers.RequestReattach(d.token)
+	}
+	d.awaitsReattach = false
+}
+
+// HastenReattach reports that the session of the connection with the given token has a message. If
+// this node has parked that connection, it reattaches it ahead of the idle ones.
+func (b *Broker) HastenReattach(token uint64) {
+	b.reattachments.mu.Lock()
+	b.reattachments.wanted.Add(token)
+	b.reattachments.mu.Unlock()
+	for _, l := range b.loops {
+		l.Do(func(t *netpoll.Turn) {
+			if p := b.worker(t).parked[token]; p != nil {
+				p.hasten()
+			}
+		})
+	}
+}
+
+func (b *Broker) isWanted(token uint64) bool {
+	b.reattachments.mu.Lock()
+	defer b.reattachments.mu.Unlock()
+	return b.reattachments.wanted.Contains(token)
+}
+
+// reattachQueue holds the parked connections of one event loop and shard.
+type reattachQueue struct {
+	w            *Worker
+	urgent, idle []*parkedConnection // may include connections that are no longer parked
+	active       int                 // reattachments in progress
+	progressAt   int64               // awake time of the last successful one
+	idleFrom     int64               // see Options.SlowFailover
+	posted       bool
+}
+
+func (w *Worker) reattachQueueOf(k *connectionTracker) *reattachQueue {
+	q := &w.reattachQueues[sessionstore.ShardOf(k.clientID)]
+	if *q == nil {
+		*q = &reattachQueue{w: w}
+	}
+	return *q
+}
+
+// park makes an idle connection wait for its turn. It returns false if it need not wait.
+func (w *Worker) park(socket *netpoll.Conn, k *connectionTracker) bool {
+	q, delay := w.reattachQueueOf(k), w.b.o.SlowFailover
+	if q.active < idleReattachWindow && delay == 0 || !k.IsIdle(w.turn.Awake()) {
+		return false
+	}
+	p := &parkedConnection{queue: q, socket: socket, tracker: k}
+	if w.parked == nil {
+		w.parked = map[uint64]*parkedConnection{}
+	}
+	w.parked[k.Attachment.Token], q.idle = p, append(q.idle, p)
+	socket.SetHandler(p)
+	socket.SetAlarm(0)
+	socket.Resume()
+	socket.LookAhead() // only an owner can process a close
+	if w.b.isWanted(k.Attachment.Token) {
+		p.hasten()
+	}
+	if delay > 0 {
+		q.idleFrom = w.turn.Awake() + delay.Milliseconds()
+		time.AfterFunc(delay+time.Millisecond, func() { socket.Loop().Post(q) })
+	}
+	return true
+}
+
+func (q *reattachQueue) schedule() {
+	if !q.posted && len(q.urgent)+len(q.idle) > 0 {
+		q.posted = true
+		q.w.turn.Loop().Post(q)
+	}
+}
+
+// RunTask starts the reattachments that fit in the windows.
+func (q *reattachQueue) RunTask(t *netpoll.Turn) {
+	q.posted = false
+	if q.urgent = q.begin(q.urgent, urgentReattachWindow); t.Awake() >= q.idleFrom {
+		q.idle = q.begin(q.idle, idleReattachWindow)
+	}
+}
+
+func (q *reattachQueue) begin(list []*parkedConnection, window int) (rest []*parkedConnection) {
+	for i, p := range list {
+		if q.active >= window {
+			return list[i:]
+		}
+		p.reattach(nil)
+	}
+	return nil
+}
+
+var errNoOwner = errors.New("no node is currently serving the client's session")
+
+// closeAll closes the parked connections of a shard that has stopped accepting reattachments.
+func (q *reattachQueue) closeAll() {
+	for _, p := range slices.Concat(q.urgent, q.idle) {
+		p.socket.Loop().DoBulk(func(*netpoll.Turn) { p.reattach(errNoOwner) })
+	}
+	q.urgent, q.idle = nil, nil
+}
+
+// parkedConnection is the netpoll.HangupHandler of a socket that waits for its turn to be
+// reattached. It answers PINGREQ. Any other input makes the reattachment urgent.
+type parkedConnection struct {
+	queue   *reattachQueue
+	socket  *netpoll.Conn
+	tracker *connectionTracker
+	urgent  bool
+	hungUp  bool
+}
+
+func (p *parkedConnection) hasten() {
+	if q := p.queue; !p.urgent {
+		p.urgent, q.urgent = true, append(q.urgent, p)
+		q.schedule()
+	}
+}
+
+// unpark reports whether the connection was still parked.
+func (p *parkedConnection) unpark() bool {
+	w, token := p.queue.w, p.tracker.Attachment.Token
+	if w.parked[token] != p {
+		return false
+	}
+	if delete(w.parked, token); len(w.parked) == 0 {
+		w.parked = nil
+	}
+	return true
+}
+
+// reattach calls Worker.beginReattach if the connection is still parked.
+func (p *parkedConnection) reattach(err error) {
+	if !p.unpark() {
+		return
+	}
+	if p.socket.Pause(); p.hungUp {
+		p.socket.HoldClose()
+	}
+	p.queue.w.beginReattach(p.socket, p.tracker, err)
+}
+
+func (p *parkedConnection) Data(t *netpoll.Turn, b []byte) (int, error) {
+	if bytes.Equal(b, []byte{byte(mqtt.PINGREQ) << 4, 0}) && p.socket.Backlog() == 0 {
+		p.socket.Send(t, t.End((*mqtt.Pingresp)(nil).Append(t.Begin(len(b)), p.tracker.Version)))
+		return len(b), nil
+	}
+	if len(b) > 0 {
+		p.socket.Pause()
+		p.hasten()
+	}
+	return 0, nil
+}
+
+func (p *parkedConnection) HungUp(*netpoll.Turn) {
+	p.hungUp = true
+	p.tracker.reportSocketClosed(io.EOF)
+	p.hasten()
+}
+
+func (p *parkedConnection) Drained(*netpoll.Turn) {}
+func (p *parkedConnection) Alarm(*netpoll.Turn)   {}
+
+func (p *parkedConnection) Closed(_ *netpoll.Turn, err error) {
+	p.unpark()
+	p.tracker.reportSocketClosed(err)
+	p.queue.w.b.connections.Add(-1)
+	p.queue.w.Count(ReattachFailures, 1)
+}

@@ -1,0 +1,323 @@
+package broker
+
+import (
+	"context"
+	"math/bits"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
+	"github.com/millrace-mq/millrace/topic"
+)
+
+// This file loads the sessions of shards that are already served. See docs/design/loading.md.
+
+const (
+	// loadBatch is the number of sessions that are loaded under one hold of sessionLoader.mu.
+	loadBatch = 32
+	// countBatch is the equivalent of loadBatch for counting filters.
+	countBatch = 1024
+	// maxPostponed limits the postponed messages of a shard. Further ones load their subscribers.
+	maxPostponed = 64
+	// loadSlice is how long background loading works before it pauses for as long again.
+	loadSlice = 2 * time.Millisecond
+)
+
+// sessionLoader holds the shards that have sessions left to load.
+type sessionLoader struct {
+	incomplete atomic.Uint64 // bit mask of those shards; written under mu
+	loaded     atomic.Uint64 // number of sessions loaded since the start
+
+	mu      sync.Mutex // acquired before the registry's and the clients' mutexes
+	shards  [sessionstore.Shards]*shardRestorer
+	running bool // loadInBackground is running
+}
+
+// postponedMessage is a message that the unloaded sessions of one shard have yet to receive.
+type postponedMessage struct {
+	broadcast
+	waiter sessionstore.CommitWaiter // notified when the shard is complete; may be nil
+}
+
+// beginLoad loads what a shard needs in order to be served, and registers the rest for later.
+func (r *shardRestorer) beginLoad() (err error) {
+	b, index := r.b, r.shard.Index()
+	if r.stored, err = r.shard.BeginLoad(r); err != nil {
+		return err
+	}
+	r.byNumber, r.counts = nil, map[string]int{}
+	done := false
+	if err = r.stored.LoadEager(); err == nil {
+		done, err = r.stored.LoadNext(2 * b.demandBatch())
+	}
+	for err == nil && r.counts != nil && (done || !b.peers.KnowsFilters(index)) {
+		err = r.countFilters()
+	}
+	if err != nil || done {
+		r.stored.Close()
+		return err
+	}
+	l := &b.loader
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.shards[index] = r
+	l.incomplete.Or(1 << index)
+	return nil
+}
+
+// demandBatch returns the number of subscribers that a message loads from one shard before it is
+// postponed.
+func (b *Broker) demandBatch() int {
+	if b.o.SlowFailover > 0 {
+		return 0
+	}
+	return loadBatch
+}
+
+// countFilters counts one batch of the shard's stored filters. After the last, it passes the counts
+// to the peers and sets r.counts to nil.
+func (r *shardRestorer) countFilters() error {
+	done, err := r.stored.CountFilters(r.counts, countBatch)
+	if done && err == nil {
+		r.b.peers.AddStoredFilters(r.shard.Index(), r.counts)
+		r.counts = nil
+	}
+	return err
+}
+
+// startBackgroundLoad starts loadInBackground, if it has work and is not running.
+func (b *Broker) startBackgroundLoad() {
+	l := &b.loader
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if !l.running && l.incomplete.Load() != 0 {
+		l.running = true
+		go b.loadInBackground() // exits when all shards are complete or the broker stops
+	}
+}
+
+func (b *Broker) loadInBackground() {
+	began, before := time.Now(), b.loader.loaded.Load()
+	for pause, more := max(loadSlice, b.o.SlowFailover), true; more; {
+		select {
+		case <-b.stop:
+			return
+		case <-time.After(pause):
+		}
+		slice, urgent := time.Now(), false
+		for more, urgent = b.loadNextBatch(); more && time.Since(slice) < loadSlice && b.o.SlowFailover == 0; {
+			more, urgent = b.loadNextBatch()
+		}
+		if pause = max(time.Since(slice), b.o.SlowFailover/4); urgent {
+			pause /= 8
+		}
+	}
+	b.o.Log.Info("finished loading the sessions that were reassigned to this node", "sessions", b.loader.loaded.Load()-before,
+		"took", time.Since(began).Round(time.Millisecond).String())
+}
+
+// loadNextBatch does one step of the background work. urgent is true if a publisher waits for it.
+func (b *Broker) loadNextBatch() (more, urgent bool) {
+	l := &b.loader
+	l.mu.Lock()
+	next := slices.IndexFunc(l.shards[:], func(r *shardRestorer) bool { return r != nil && r.counts != nil })
+	waiting := slices.IndexFunc(l.shards[:], func(r *shardRestorer) bool { return r != nil && len(r.postponed) > 0 })
+	if next < 0 {
+		next = waiting
+	}
+	if next < 0 {
+		next = bits.TrailingZeros64(l.incomplete.Load())
+	}
+	more = next < len(l.shards)
+	l.running = more
+	l.mu.Unlock()
+	if !more {
+		return false, false
+	}
+	b.poller.Turn(func(t *netpoll.Turn) {
+		b.worker(t).readShard(next, func(r *shardRestorer) (err error) {
+			if r.counts != nil {
+				return r.countFilters()
+			}
+			r.complete, err = r.stored.LoadNext(loadBatch)
+			return err
+		})
+	})
+	return true, waiting >= 0
+}
+
+// readShard calls read under sessionLoader.mu, unless the shard is complete. If read fails, this
+// node stops serving the shard. The caller must not hold a client's mutex.
+func (w *Worker) readShard(index int, read func(*shardRestorer) error) {
+	l := &w.b.loader
+	l.mu.Lock()
+	r := l.shards[index]
+	if r == nil {
+		l.mu.Unlock()
+		return
+	}
+	r.w = w
+	err := read(r)
+	complete := r.complete
+	l.mu.Unlock()
+	w.MarkDirty()
+	if err != nil && !r.shard.Closed() {
+		w.b.o.Log.Error("failed to load sessions; reopening their shard", "error", err)
+		r.shard.Abandon()
+	}
+	if err != nil {
+		w.b.SetServing(1<<index, false)
+	} else if complete {
+		w.b.endLoad(r.shard, nil)
+	}
+}
+
+// endLoad ends the loading of a shard, and reports err to its postponed messages.
+func (b *Broker) endLoad(s *sessionstore.Shard, err error) {
+	l := &b.loader
+	l.mu.Lock()
+	r := l.shards[s.Index()]
+	if r == nil || r.shard != s {
+		l.mu.Unlock()
+		return
+	}
+	l.shards[s.Index()] = nil
+	l.incomplete.And(^(uint64(1) << s.Index()))
+	l.mu.Unlock()
+	r.stored.Close()
+	b.sessions.Loaded()
+	for _, x := range r.postponed {
+		if x.m.Release(); x.waiter != nil {
+			x.waiter.Done(0, err)
+		}
+	}
+}
+
+// loadClient loads the stored session of a client identifier, if there is one. The caller must not
+// hold a client's mutex.
+func (w *Worker) loadClient(id string) {
+	if w.b.mayBeUnloaded(id) {
+		w.readShard(sessionstore.ShardOf(id), func(r *shardRestorer) error { return r.stored.LoadClient(id) })
+	}
+}
+
+func (b *Broker) mayBeUnloaded(id string) bool {
+	incomplete := b.loader.incomplete.Load()
+	return incomplete != 0 && incomplete>>sessionstore.ShardOf(id)&1 != 0
+}
+
+// findClient is like clientRegistry.find, but also finds a session that is not loaded yet.
+func (b *Broker) findClient(id string) *Client {
+	if b.mayBeUnloaded(id) {
+		b.poller.Turn(func(t *netpoll.Turn) { b.worker(t).loadClient(id) })
+	}
+	return b.clients.find(id)
+}
+
+// LoadingShards returns the number of served shards whose sessions are not all in memory yet.
+func (b *Broker) LoadingShards() int { return bits.OnesCount64(b.loader.incomplete.Load()) }
+
+// AwaitLoaded blocks until LoadingShards is 0 or the broker stops. It returns an error if ctx is
+// done first.
+func (b *Broker) AwaitLoaded(ctx context.Context) error {
+	for b.LoadingShards() > 0 {
+		select {
+		case <-time.After(10 * time.Millisecond):
+		case <-b.stop:
+			return nil
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	}
+	return nil
+}
+
+// loadSubscribers loads the message's subscribers from the given incomplete shards. If a shard has
+// many, and the message can be postponed, it records the shard in p.unloaded instead.
+func (p *Publication) loadSubscribers(shards uint64) {
+	b := p.w.b
+	if p.sender != senderPeer && !p.durableOnly { // otherwise the sender has chosen the shards
+		shards &= p.w.peers.MatchShards(p.m.Topic)
+	}
+	// A retry keeps its order only if a client or a peer makes it.
+	mayPostpone := p.origin == nil && (p.sender == senderClient || p.sender == senderPeer)
+	for ; shards != 0; shards &= shards - 1 {
+		index := bits.TrailingZeros64(shards)
+		for limit, more := b.demandBatch(), true; more; limit = loadBatch {
+			more = false
+			p.w.readShard(index, func(r *shardRestorer) error {
+				done, err := r.stored.LoadSubscribers(p.m.Topic, limit)
+				switch {
+				case done || err != nil:
+				case p.m.QoS == 0 && limit > 0: // offline sessions do not store it
+				case p.m.QoS > 0 && mayPostpone && len(r.postponed) < maxPostponed:
+					p.unloaded |= 1 << index
+				default:
+					more = true
+				}
+				return err
+			})
+		}
+	}
+}
+
+// postponeForUnloaded arranges for the sessions that are loaded from now on to receive the message
+// as they load. It returns the number of shards that have such sessions.
+func (p *Publication) postponeForUnloaded() (count int) {
+	if p.unloaded == 0 {
+		return 0
+	}
+	b := p.w.b
+	l := &b.loader
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	p.postponed = postponement{p.unloaded, l.loaded.Load()}
+	for shards := p.unloaded & p.shards & p.localShards; shards != 0; shards &= shards - 1 {
+		index := bits.TrailingZeros64(shards)
+		r := l.shards[index]
+		if r == nil { // the shard has become complete or has closed
+			p.localShards &= b.ServedShards() | ^(uint64(1) << index)
+			continue
+		}
+		x := &postponedMessage{waiter: p.waiter()}
+		if x.waiter != nil {
+			x.waiter.Expect()
+		}
+		x.broadcast = broadcast{m: p.m.Keep(), pending: p.pending, shards: 1 << index, durableOnly: true}
+		r.postponed = append(r.postponed, x)
+		count++
+	}
+	p.unloaded, p.premerged = 0, false
+	b.router.Match(p.m.Topic, &p.matches) // for the sessions that were loaded since the first match
+	return count
+}
+
+// postponement identifies the sessions that receive a message as they load.
+type postponement struct {
+	shards      uint64 // bit mask
+	loadedAfter uint64 // see durableSession.loadNumber
+}
+
+func (p postponement) includes(d *durableSession) bool {
+	return p.shards != 0 && p.shards>>d.shard.Index()&1 != 0 && d.loadNumber > p.loadedAfter
+}
+
+// deliverPostponed gives a session that is being loaded its postponed messages. The caller must
+// hold c.mu.
+func (r *shardRestorer) deliverPostponed(c *Client) {
+	var subs []*subscription
+	for _, x := range r.postponed {
+		subs = subs[:0]
+		for s := range c.sess.All() {
+			if topic.Match([]byte(s.Filter), x.m.Topic) {
+				subs = append(subs, s)
+			}
+		}
+		if len(subs) > 0 {
+			r.w.deliverBatch(c, subs, []*broadcast{&x.broadcast}, nil)
+		}
+	}
+}

@@ -1,0 +1,115 @@
+package sessionstore
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/test/tier"
+	"github.com/millrace-mq/millrace/topic"
+)
+
+// loadCounter counts how often each session is loaded.
+type loadCounter struct {
+	dump
+	loads map[uint64]int
+}
+
+func (c *loadCounter) Session(sid uint64, _ *session.Snapshot) error {
+	c.loads[sid]++
+	return nil
+}
+
+// After any changes, the indexes find exactly the matching sessions. They are empty in the end.
+func TestIndexesAgainstModel(t *testing.T) {
+	store, rng, none := newStored(t, vfs.NewMem()), tier.NewRand(t), CommitWaiters{}
+	s, model := store.set.Shard(0), map[uint64]map[string]bool{}
+	path := func(levels ...string) string {
+		parts := make([]string, 1+rng.IntN(3))
+		for i := range parts {
+			parts[i] = levels[rng.IntN(len(levels))]
+		}
+		return strings.Join(parts, "/")
+	}
+	for range 150 {
+		sid := s.NewSession()
+		s.Head(none, sid, &session.Snapshot{ClientID: fmt.Sprint(sid), Version: mqtt.V5, Expiry: 9})
+		model[sid] = map[string]bool{}
+		for range 8 {
+			sid := slices.Sorted(maps.Keys(model))[rng.IntN(len(model))]
+			switch filter := path("a", "ab", "$a", "", "+", "#", "$queue"); {
+			case topic.ValidateFilter([]byte(filter), 0) != nil:
+			case len(model) > 1 && rng.IntN(9) == 0:
+				s.DeleteSession(none, sid, nil)
+				delete(model, sid)
+			case model[sid][filter]:
+				s.Unsubscribe(none, sid, filter)
+				delete(model[sid], filter)
+			default:
+				s.Subscribe(none, sid, filter, new(session.SubOptions), "")
+				model[sid][filter] = true
+			}
+		}
+		if name := path("a", "ab", "$a", ""); name != "" && rng.IntN(3) > 0 {
+			store.sync()
+			checkIndexes(t, s, model, name)
+		}
+	}
+	for sid := range model {
+		s.DeleteSession(none, sid, nil)
+	}
+	store.sync()
+	for _, kind := range []byte{kindEager, kindFilter, kindWildcard, kindClient} {
+		if err := store.scan(0, kind, func(key, _ []byte) error { return fmt.Errorf("entry %c %q is left", kind, key) }); err != nil {
+			t.Error(err)
+		}
+	}
+}
+
+func checkIndexes(t *testing.T, s *Shard, model map[uint64]map[string]bool, name string) {
+	visitor := &loadCounter{loads: map[uint64]int{}}
+	stored, err := s.BeginLoad(visitor)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer stored.Close()
+	repeat := func(step func() (bool, error)) {
+		for done := false; !done; {
+			if done, err = step(); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	all, subscribers := map[uint64]int{}, map[uint64]int{}
+	counts, wantCounts := map[string]int{}, map[string]int{}
+	for sid, filters := range model {
+		all[sid] = 1
+		for filter := range filters {
+			if IsIndexed(filter) {
+				wantCounts[filter]++
+			}
+			if topic.Match([]byte(filter), []byte(name)) {
+				subscribers[sid] = 1
+			}
+		}
+	}
+	if repeat(func() (bool, error) { return stored.LoadSubscribers([]byte(name), 2) }); !maps.Equal(visitor.loads, subscribers) {
+		t.Fatalf("topic %q loads %v, want %v", name, visitor.loads, subscribers)
+	}
+	if repeat(func() (bool, error) { return stored.CountFilters(counts, 7) }); !maps.Equal(counts, wantCounts) {
+		t.Fatalf("filters %v, want %v", counts, wantCounts)
+	}
+	last := slices.Max(slices.Collect(maps.Keys(model)))
+	if err := stored.LoadClient(fmt.Sprint(last)); err != nil || visitor.loads[last] != 1 {
+		t.Fatalf("client %d was loaded %d times: %v", last, visitor.loads[last], err)
+	}
+	if repeat(func() (bool, error) { return stored.LoadNext(3) }); !maps.Equal(visitor.loads, all) {
+		t.Fatalf("loaded %v, want %v", visitor.loads, all)
+	}
+}
