@@ -105,6 +105,9 @@ func printClusterStatus(out io.Writer, s *admin.Cluster) error {
 	if s.WithoutQuorum > 0 {
 		fmt.Fprintf(out, "Raft groups without a quorum: %d\n", s.WithoutQuorum)
 	}
+	if m := s.Moves; m.Leaderships+m.Replicas > 0 {
+		fmt.Fprintf(out, "Pending: %d leadership transfers, %d replica moves\n", m.Leaderships, m.Replicas)
+	}
 	t := s.Tolerance
 	if t == nil {
 		fmt.Fprintf(out, "Node failures tolerated now: unknown (%s)\n", s.ToleranceError)
@@ -125,6 +128,9 @@ func describeNodeState(n *admin.ClusterNode) string {
 	state := "down"
 	if n.Up {
 		state = "up"
+	}
+	if n.Up && n.NotServing {
+		state += ", not serving"
 	}
 	if n.Drained {
 		state += ", drained"

@@ -285,6 +285,7 @@ func (n *Node) start(ctx context.Context, cfg *config.Config, o *options) (err e
 	n.announceNode(n.name, "started")
 	if owners := n.store.Owners(); owners != nil {
 		owners.Begin(n.broker)
+		n.store.Replicas.SetServing(true)
 	}
 	if n.listeners, err = n.listen(ctx, cfg); err != nil {
 		return errors.Join(err, n.Stop(ctx))
@@ -345,14 +346,17 @@ func (n *Node) startRouting(ctx context.Context) error {
 		}
 	})
 	n.routing.WatchDisk(n.store.WAL.Full)
-	n.starting.setStep("waiting for all other running nodes to send their subscription lists")
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	go func() { // exits when startRouting returns
-		select {
-		case <-n.Failed():
-			cancel(n.Err())
-		case <-ctx.Done():
+		for ctx.Err() == nil {
+			n.starting.setStep(fmt.Sprintf("waiting for all other running nodes to send their subscription lists and retained messages (%d so far)", n.broker.RetainedStore().Len()))
+			select {
+			case <-n.Failed():
+				cancel(n.Err())
+			case <-ctx.Done():
+			case <-time.After(time.Second):
+			}
 		}
 	}()
 	return n.routing.Start(ctx)

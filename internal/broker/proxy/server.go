@@ -53,7 +53,9 @@ func (s *muxServer) HandleControl(t *netpoll.Turn, control []byte) {
 	switch kind, body := control[0], control[1:]; {
 	case kind == muxNodeStopping:
 		server := string(body)
-		s.mux.Each(func(h netpoll.Handler) { s.sessions.Disconnect(t, unwrap(h), server) })
+		s.mux.Each(func(h netpoll.Handler) {
+			t.Loop().DoBulk(func(t *netpoll.Turn) { s.sessions.Disconnect(t, unwrap(h), server) })
+		})
 	case kind == muxDrainClient:
 		d := wire.Decoder{Rest: body}
 		if h := s.sessions.Find(s.mux, d.Text()); h != nil {

@@ -148,7 +148,7 @@ func (n *PeerNodes) needsClaim(clientID string) bool {
 	}
 	bit := hashClientID(clientID)
 	for _, o := range *n.all.Load() {
-		if f := o.claimed.Load(); f.hasBit(bit) || f == nil && o.out.linked.Load() {
+		if f := o.claimed.Load(); f.hasBit(bit) || f == nil && o.responds() {
 			return true
 		}
 	}

@@ -185,8 +185,10 @@ func (w *forwardingWorker) Claim(clientID, user string, durable bool, done func(
 	w.n.claimed.recordClaim(clientID)
 	var asked []*peerNode
 	for _, o := range *w.n.all.Load() {
-		if o.out.linked.Load() {
+		if o.responds() {
 			asked = append(asked, o)
+		} else if o.out.linked.Load() { // its copy of the claim filter must stay complete
+			o.out.sendFrame(frameClaim, wire.AppendBytes(appendClient(nil, clientID, 0), user))
 		}
 	}
 	if len(asked) == 0 {

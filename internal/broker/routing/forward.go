@@ -93,7 +93,9 @@ func (w *forwardingWorker) Forward(p *broker.Publication, groups []*broker.Share
 	for i, o := range all {
 		to := &w.to[i]
 		*to = remoteRecipients{version: p.Version(), sharedGroups: to.sharedGroups[:0], shards: shards & o.out.serves.Load()}
-		shards &^= to.shards
+		if shards &^= to.shards; to.version != 0 && o.silent.Load() {
+			to.version = 0
+		}
 		if p.DurableOnly() {
 			continue
 		}

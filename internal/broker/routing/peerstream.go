@@ -567,7 +567,7 @@ func (ps *peerStream) add(kind byte, body []byte) *mesh.Stream {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
 	if ps.stream != nil {
-		if kind == frameFilter || kind == frameFilters || kind == frameOwner {
+		if kind == frameFilter || kind == frameFilters || kind == frameOwner || kind == frameAskReceipt {
 			ps.changes++
 		}
 		ps.stream.Add(kind, body)

@@ -46,14 +46,11 @@ func (n *PeerNodes) dropBuffersOfDeadPeers() {
 
 // AwaitReceipts implements broker.Peers.
 func (n *PeerNodes) AwaitReceipts(ctx context.Context) {
-	all := *n.all.Load()
-	for _, o := range all {
-		o.out.mu.Lock()
-		if o.out.stream != nil {
-			o.out.requestReceipt()
-			o.out.stream.Flush()
+	var all []*peerNode
+	for _, o := range *n.all.Load() {
+		if o.responds() && o.out.sendFrame(frameAskReceipt, nil) {
+			all = append(all, o)
 		}
-		o.out.mu.Unlock()
 	}
 	for _, o := range all {
 		n.WaitFiltersKnown(ctx, o.number)

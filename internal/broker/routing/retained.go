@@ -16,8 +16,8 @@ import (
 // peers. The highest version wins, regardless of arrival order. The version is stored on disk with
 // the message. A version is also stored for a cleared topic, so that a node that was down cannot
 // bring back an old value; see tombstones.go. The versions are grouped into buckets by the hash of
-// the topic, and each bucket has a digest. When two nodes link, they compare digests and exchange
-// the contents of the buckets that differ.
+// the topic, and each bucket has a digest. When two nodes link, they exchange what differs; see
+// retainedsync.go.
 
 const (
 	buckets = 256
@@ -158,38 +158,12 @@ func (r *retainedVersions) digest() []byte {
 	return b
 }
 
-// handleRetainedDigest compares a peer's retained message digests with this node's, and sends the
-// peer the buckets that differ.
-func (n *PeerNodes) handleRetainedDigest(o *peerNode, r *frameReader) {
-	theirs, mine := r.Take(8*buckets), n.retained.digest()
-	var differ []int
-	for i := range len(theirs) / 8 {
-		if [8]byte(theirs[8*i:]) != [8]byte(mine[8*i:]) {
-			differ = append(differ, i)
-		}
-	}
-	if s := o.out.current(); s != nil {
-		go n.sendRetainedBuckets(s, differ) // exits when done or when the link closes
-	}
-}
-
-// sendRetainedBuckets sends all retained messages in the given buckets, followed by frameComplete.
-func (n *PeerNodes) sendRetainedBuckets(s *mesh.Stream, which []int) {
-	for _, i := range which {
-		k := &n.retained[i]
-		if !n.sendRetained(s, k, k.listTopics(0)) {
-			return
-		}
-	}
-	s.Add(frameComplete)
-	s.Flush()
-}
-
 // sendRetained sends the retained message or tombstone of each given topic in bucket k. It blocks
 // while the peer's backlog is large, and returns false if the link closes meanwhile.
 func (n *PeerNodes) sendRetained(s *mesh.Stream, k *retainedVersionBucket, topics []string) bool {
 	pause := time.NewTicker(time.Millisecond)
 	defer pause.Stop()
+	defer s.Flush()
 	var b []byte
 	for _, topic := range topics {
 		m := &message.Message{Topic: []byte(topic), Retain: true}
@@ -207,7 +181,8 @@ func (n *PeerNodes) sendRetained(s *mesh.Stream, k *retainedVersionBucket, topic
 		if kept != nil {
 			kept.Release()
 		}
-		for s.Flush(); waiting > maxUnsent/4; waiting = s.QueuedBytes() {
+		for ; waiting > maxUnsent/4; waiting = s.QueuedBytes() {
+			s.Flush()
 			select {
 			case <-s.Ended():
 				return false

@@ -23,6 +23,7 @@
 //	wills.go                will messages of clients whose node fails
 //	nodefailure.go          handling of nodes that are declared dead
 //	retained.go             replication of retained messages
+//	retainedsync.go         transfer of missing retained messages on a new link
 //	tombstones.go           garbage collection of cleared retained topics
 //
 // Each node notifies its peers when a filter gains its first subscriber or loses its last. The
@@ -74,6 +75,7 @@ type PeerNodes struct {
 	retained   retainedVersions
 	tombstones tombstoneSync
 	unsaved    unsavedRetained
+	pulling    chan struct{} // semaphore for pullRetained
 
 	own          [nodeItself + 1]localFilters // filters subscribed to on this node, by owner
 	shardFilters *topic.Router[remoteSubscriber]
@@ -110,7 +112,11 @@ type peerNode struct {
 	// isStarting is set if the peer has reported that it is starting. Such a peer had no clients
 	// before this node was running.
 	isStarting atomic.Bool
-	diskLow    atomic.Bool // the peer has reported low disk space on the current link
+	// silent is set from the start of a link until the peer's frameProcess. The peer may be restoring
+	// its data, and reads no frames meanwhile, so no client waits for it. It catches up on the stream
+	// and pulls the retained messages before it serves clients.
+	silent  atomic.Bool
+	diskLow atomic.Bool // the peer has reported low disk space on the current link
 	// The "lost" field is the time at which the link to the peer last closed, expressed as a
 	// connection number. The clients that connected after that time are announced on the next link.
 	// The field is 0 if no link has closed yet.
@@ -134,7 +140,8 @@ type peerNode struct {
 	tombstones *tombstoneDigests
 
 	// The following fields are accessed only by the link's goroutine.
-	process uint64 // the peer's process ID; 0 if unknown
+	process uint64        // the peer's process ID; 0 if unknown
+	pulled  chan struct{} // tells pullRetained that the peer has sent frameComplete
 	// served is set if this node was already serving clients when the link opened.
 	served  bool
 	matches topic.Matches[remoteSubscriber] // scratch space for catchUp
@@ -143,6 +150,9 @@ type peerNode struct {
 	// peerStream.requestReceipt), or 0 if none is outstanding.
 	caughtUp uint64
 }
+
+// responds reports whether the peer is linked and reads its frames.
+func (n *peerNode) responds() bool { return n.out.linked.Load() && !n.silent.Load() }
 
 // New returns a PeerNodes and registers it with b, which must not have clients yet. Peers are added
 // as links to them open.
@@ -156,6 +166,7 @@ func New(b *broker.Broker, log *slog.Logger) *PeerNodes {
 
 func newPeerNodes(log *slog.Logger) *PeerNodes {
 	n := &PeerNodes{log: log, ready: make(chan struct{}), process: rand.Uint64(), connects: connectionSequencer{began: time.Now()}}
+	n.pulling = make(chan struct{}, 1)
 	n.diskLow = func() bool { return false }
 	n.localShards = func() uint64 { return 0 }
 	n.all.Store(new([]*peerNode))
@@ -184,13 +195,16 @@ const allShards = 1<<sessionstore.Shards - 1
 // state.
 //
 // Start blocks, without a timeout, until this node has the subscriptions of all live peers.
-// Otherwise the node would acknowledge messages as having no subscribers. Start waits at most
-// initialSyncTimeout for other state, such as retained messages. It returns an error only if ctx is
-// done.
+// Otherwise the node would acknowledge messages as having no subscribers. It also waits for their
+// retained messages, unless a peer has had no link for initialSyncTimeout. It returns an error only
+// if ctx is done.
 func (n *PeerNodes) Start(ctx context.Context) error {
 	close(n.ready)
 	for began := time.Now(); ; {
 		unknown, unmet := n.unsyncedPeers()
+		if unmet != nil && unmet.out.linked.Load() {
+			began = time.Now()
+		}
 		var met chan struct{}
 		switch {
 		case unmet != nil && time.Since(began) < initialSyncTimeout:
@@ -234,16 +248,16 @@ func (n *PeerNodes) unsyncedPeers() (unknown bool, unmet *peerNode) {
 		select {
 		case <-o.synced:
 		default:
-			if o.out.linked.Load() || slices.Contains(living, o.number) {
-				return unknown, o
+			if o.out.linked.Load() || unmet == nil && slices.Contains(living, o.number) {
+				unmet = o
 			}
 		}
 	}
-	return unknown, nil
+	return unknown, unmet
 }
 
 const (
-	// initialSyncTimeout is how long a starting node waits for peer state other than subscriptions.
+	// initialSyncTimeout is how long a starting node waits for a link to pull retained messages.
 	initialSyncTimeout = 5 * time.Second
 	// syncPollInterval is how often Start checks which peers it is still waiting for.
 	syncPollInterval = 50 * time.Millisecond
@@ -306,6 +320,8 @@ const (
 	frameReattach       = 33 // token uvarint; see broker.Peers.RequestReattach
 	frameOwner          = 34 // the sender serves a shard; see localFilters.appendHeader
 	frameAskOwner       = 35 // requests a frameOwner: shard u8
+	frameDiffering      = 36 // bucket u8 each; see retainedsync.go
+	frameSliceDigests   = 37 // bucket u8 and its length-prefixed digests each
 )
 
 func (n *PeerNodes) node(number uint64) *peerNode {
@@ -328,6 +344,7 @@ func (n *PeerNodes) node(number uint64) *peerNode {
 func (n *PeerNodes) Linked(number uint64, s *mesh.Stream) {
 	o := n.node(number)
 	o.served = n.serves.Load()
+	o.silent.Store(o.served)
 	select {
 	case <-n.ready:
 	default:
@@ -356,7 +373,6 @@ func (n *PeerNodes) Linked(number uint64, s *mesh.Stream) {
 // Lost implements mesh.StreamHandler.
 func (n *PeerNodes) Lost(number uint64) {
 	o := n.node(number)
-	o.markSynced()
 	o.diskLow.Store(false)
 	n.handleShardsLeft(o, allShards)
 	if o.process != 0 {
@@ -418,14 +434,13 @@ func (n *PeerNodes) Frames(number uint64, frames iter.Seq2[byte, []byte]) {
 				n.wills.recordStarting(o, r.Uvarint())
 				o.isStarting.Store(true)
 				o.markSynced()
-			case frameComplete:
-				o.markSynced()
-			case frameDigest:
-				n.handleRetainedDigest(o, &r)
+			case frameDigest, frameDiffering, frameSliceDigests, frameComplete:
+				n.handleSyncFrame(o, kind, &r)
 			case frameCleared:
 				n.receiveTombstones(o, &r)
 			case frameProcess:
 				process := r.Uvarint()
+				o.silent.Store(false)
 				n.processSeen(o, process)
 				n.handleProcessFrame(o, process, &r)
 			case frameConnectionLost:

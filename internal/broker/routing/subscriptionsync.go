@@ -45,7 +45,7 @@ func (w *forwardingWorker) WhenKnown(done func()) bool {
 	var q *subscriptionSyncWaiter
 	for _, o := range *w.n.all.Load() {
 		o.out.mu.Lock()
-		if o.out.stream != nil && o.out.known < o.out.changes {
+		if o.responds() && o.out.known < o.out.changes {
 			if q == nil {
 				q = &subscriptionSyncWaiter{done: done}
 				q.left.Store(1)

@@ -21,6 +21,9 @@ const (
 	// snapshotTimeout limits the time to transfer one chunk of a snapshot.
 	snapshotTimeout   = time.Minute
 	snapshotChunkSize = 256 << 10
+	// The receiver needs about three times as long for a chunk as the sender.
+	snapshotPauseFactor = 16
+	maxSnapshotPause    = 100 * time.Millisecond
 	// maxSnapshot is the maximum size of a snapshot message, in bytes. It is large because a
 	// queue's state can hold millions of message IDs for deduplication.
 	maxSnapshot = 1 << 30
@@ -87,10 +90,12 @@ func (p *peer) trySnapshot(group uint64, m *raftpb.Message) error {
 }
 
 // writeSnapshotChunks copies the reader's data to the connection in length-prefixed chunks,
-// followed by an empty chunk. If the reader is nil, it writes only the empty chunk.
+// followed by an empty chunk. If the reader is nil, it writes only the empty chunk. After each
+// full chunk it pauses for a multiple of the time that the chunk took, so a busy node sends slowly.
 func writeSnapshotChunks(c net.Conn, from io.Reader) error {
 	b := make([]byte, 4+snapshotChunkSize)
 	for n, err := 0, error(nil); from != nil && err == nil; {
+		began := time.Now()
 		n, err = io.ReadFull(from, b[4:])
 		if err != nil && !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF) {
 			return err
@@ -102,6 +107,9 @@ func writeSnapshotChunks(c net.Conn, from io.Reader) error {
 		_ = c.SetDeadline(time.Now().Add(snapshotTimeout))
 		if _, err := c.Write(b[:4+n]); err != nil {
 			return err
+		}
+		if n == snapshotChunkSize {
+			time.Sleep(min(snapshotPauseFactor*time.Since(began), maxSnapshotPause))
 		}
 	}
 	_, err := c.Write(make([]byte, 4))

@@ -277,13 +277,13 @@ func (l *ClusterLog) reconcile() (done bool) {
 	if !done {
 		if r, stays := l.assignedReplica(); (!stays || r.Learner) && len(changes) == 0 {
 			if successor := l.bestFollower(); successor != 0 {
-				l.handOver(successor) // the new leader will remove or demote this replica
+				l.handOverPaced(successor) // the new leader will remove or demote this replica
 			}
 		}
 		return false
 	}
 	successor, wait := l.preferredLeader(have)
-	if successor != 0 && !l.handOver(successor) {
+	if successor != 0 && !l.handOverPaced(successor) {
 		l.retryHandover()
 	}
 	return !wait

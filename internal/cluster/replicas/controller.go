@@ -81,6 +81,7 @@ func Open(ctx context.Context, o Options) (*Controller, error) {
 	d.stopping, d.stop = context.WithCancel(context.Background())
 	if o.Peers != nil {
 		o.Peers.logger = o.Log
+		d.SetServing(false)
 	}
 	var err error
 	if d.catalog.log, err = o.Logs.Open(catalog.Group, d.catalog, ReplicationSettings{}, d.initialCatalogPlacement()); err == nil {

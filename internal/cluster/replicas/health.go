@@ -12,9 +12,10 @@ import (
 type healthFlags byte
 
 const (
-	flagDiskLow  healthFlags = 1 << iota // the node is below storage.min_free; see lowdisk.go
-	flagLagging                          // a voter on the node has been catching up for lagChecks
-	flagDiskSlow                         // see slowDiskDetector
+	flagDiskLow    healthFlags = 1 << iota // the node is below storage.min_free; see lowdisk.go
+	flagLagging                            // a voter on the node has been catching up for lagChecks
+	flagDiskSlow                           // see slowDiskDetector
+	flagNotServing                         // the node is starting or stopping; see Controller.SetServing
 )
 
 const (
@@ -34,6 +35,8 @@ const (
 	// their own disks are low on space too. That is likely, because disks of equal size fill up at
 	// about the same time. If most nodes are low on space, a new leader cannot take over.
 	shedChecks = 3
+	// slowStartTime is how long a starting node keeps the session shards whose elections it wins.
+	slowStartTime = 2 * time.Second
 )
 
 // monitorHealth checks this node's disk and logs every healthInterval, until Stop is called.
@@ -42,6 +45,7 @@ func (con *Controller) monitorHealth() {
 	defer tick.Stop()
 	var lagging, unavailable, short logStreaks
 	var disk slowDiskDetector
+	began, starting := time.Now(), true
 	var links map[uint64]linkProbe
 	isBehind := func(l *ClusterLog) bool { return l.isCatchingUp() || links[l.leaderNode()].backlogged && l.isVoter() }
 	for x, lowChecks := con.o.Peers, 0; ; {
@@ -65,6 +69,10 @@ func (con *Controller) monitorHealth() {
 			lowChecks = 0
 		}
 		if x.shedding.Store(lowChecks >= shedChecks); lowChecks == shedChecks {
+			x.reconcileAll()
+		}
+		starting = starting && x.hasFlag(x.node, flagNotServing)
+		if x.shedsSessions.Store(starting && time.Since(began) > slowStartTime); x.shedsSessions.Load() {
 			x.reconcileAll()
 		}
 		con.unavailable.Store(new(unavailable.update(logs, (*ClusterLog).isUnavailable, unavailableChecks)))
@@ -118,10 +126,13 @@ func namesWithoutQuorum(unavailable, short logStreaks) (names []string) {
 // the logs that it leads.
 func (peers *Peers) setHealth(node uint64, flags healthFlags) (changed bool) {
 	peers.mu.Lock()
+	if node == peers.node { // only SetServing changes this flag
+		flags |= peers.mu.health[node] & flagNotServing
+	}
 	difference := peers.mu.health[node] ^ flags
 	peers.storeHealth(node, flags)
 	peers.mu.Unlock()
-	if difference&(flagDiskLow|flagDiskSlow) != 0 {
+	if difference&(flagDiskLow|flagDiskSlow|flagNotServing) != 0 {
 		peers.reconcileAll()
 	}
 	return difference != 0

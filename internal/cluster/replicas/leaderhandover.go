@@ -40,8 +40,8 @@ func (l *ClusterLog) preferredLeader(have []replog.ReplicaProgress) (replica uin
 	if since, up := l.peers.linkedSince(to); !up || time.Since(since) < minStableLinkTime {
 		return 0, false // Peers.Linked triggers a retry once the link is stable
 	}
-	if !l.peers.canLead(to) {
-		return 0, false // Peers.setHealth triggers a retry once the node's disk has recovered
+	if l.rateLeader(to) >= slowLeader {
+		return 0, false // Peers.setHealth triggers a retry once the node's state has changed
 	}
 	for _, r := range have {
 		if r.Node == to && !r.Learner {
@@ -55,13 +55,14 @@ func (l *ClusterLog) preferredLeader(have []replog.ReplicaProgress) (replica uin
 }
 
 // mustShedLeadership reports whether this node should transfer the log's leadership to any node
-// that is better suited to lead. This is the case if this node's disk is slow or low on space, or
-// if this node is drained and the preferred leader cannot take over.
+// that is better suited to lead. This is the case if this node's disk is slow or low on space, if
+// it cannot serve a session shard yet, or if it is drained and the preferred leader cannot take
+// over.
 func (l *ClusterLog) mustShedLeadership() bool {
 	l.mu.Lock()
 	x, preferred := l.peers, l.placement.PreferredLeader
 	l.mu.Unlock()
-	return x.shedding.Load() || x.rateLeader(x.node) == drainedLeader && !x.canLead(preferred)
+	return x.shedding.Load() || x.shedsSessions.Load() && l.isSessionShard() || x.rateLeader(x.node) == drainedLeader && !x.canLead(preferred)
 }
 
 // findRelief returns a follower on a node that is better suited to lead than this one. It returns 0
@@ -69,7 +70,7 @@ func (l *ClusterLog) mustShedLeadership() bool {
 func (l *ClusterLog) findRelief(have []replog.ReplicaProgress) uint64 {
 	best, x := l.bestFollower(), l.peers
 	for _, r := range have {
-		if r.Replica == best && x.rateLeader(r.Node) < x.rateLeader(x.node) && l.findQuorum(have).countSpareNodes() >= 0 {
+		if r.Replica == best && l.rateLeader(r.Node) < l.rateLeader(x.node) && l.findQuorum(have).countSpareNodes() >= 0 {
 			return best
 		}
 	}
@@ -83,6 +84,7 @@ const (
 	healthyLeader leaderRating = iota
 	drainedLeader
 	slowLeader
+	absentLeader   // cannot serve sessions; see flagNotServing
 	unusableLeader // down or low on disk space
 )
 
@@ -99,6 +101,14 @@ func (peers *Peers) rateLeader(node uint64) leaderRating {
 		return drainedLeader
 	}
 	return healthyLeader
+}
+
+// rateLeader is like Peers.rateLeader, but also considers what this log needs from its leader.
+func (l *ClusterLog) rateLeader(node uint64) leaderRating {
+	if l.isSessionShard() && l.peers.hasFlag(node, flagNotServing) {
+		return max(absentLeader, l.peers.rateLeader(node))
+	}
+	return l.peers.rateLeader(node)
 }
 
 // canLead reports whether a node is up and has a healthy disk.

@@ -219,7 +219,7 @@ func (peers *Peers) awaitRelayedProposals() {
 // bestFollower returns the ID of the follower that is best suited to take over leadership, or 0 if
 // no follower is eligible. An eligible follower is an in-sync voter that remains a voter in the
 // log's placement, on a reachable node with disk space. The best leaderRating wins, and then the
-// smallest lag.
+// smallest lag. Ties go to the preferred leader, or are spread over the nodes.
 func (l *ClusterLog) bestFollower() uint64 {
 	local := l.replica()
 	if local == nil {
@@ -228,8 +228,16 @@ func (l *ClusterLog) bestFollower() uint64 {
 	l.mu.Lock()
 	place := l.placement
 	l.mu.Unlock()
+	const negligibleLag = 8 // entries
+	rank := func(r *replog.ReplicaProgress) uint64 {
+		if r.Node == place.PreferredLeader {
+			return 0
+		}
+		return replog.SuccessorRank(l.group, r.Replica)
+	}
 	isBetter := func(a, b *replog.ReplicaProgress) bool {
-		return cmp.Or(cmp.Compare(l.peers.rateLeader(a.Node), l.peers.rateLeader(b.Node)), cmp.Compare(a.Lag, b.Lag)) < 0
+		return cmp.Or(cmp.Compare(l.rateLeader(a.Node), l.rateLeader(b.Node)), cmp.Compare(max(a.Lag, negligibleLag), max(b.Lag, negligibleLag)),
+			cmp.Compare(rank(a), rank(b))) < 0
 	}
 	var best *replog.ReplicaProgress
 	have := local.Status().Replicas

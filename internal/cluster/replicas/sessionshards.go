@@ -2,6 +2,7 @@ package replicas
 
 import (
 	"fmt"
+	"time"
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/cluster/replog"
@@ -34,6 +35,62 @@ func (con *Controller) reconcileSessions(s *catalog.Table) error {
 	}
 	con.sessions.record = r
 	return nil
+}
+
+func (l *ClusterLog) isSessionShard() bool {
+	_, ok := l.machine.(sessionMachine)
+	return ok
+}
+
+// handOverPaced is like handOver for a planned move. After moving a session shard, it pauses for as
+// long as that took, so that a busy cluster moves its shards more slowly.
+func (l *ClusterLog) handOverPaced(to uint64) bool {
+	began := time.Now()
+	moved := l.handOver(to)
+	if moved && l.isSessionShard() {
+		time.Sleep(min(time.Since(began), reconcileStepWait/2))
+	}
+	return moved
+}
+
+// SetServing tells the peers whether this node can serve sessions. They hand it no session shard
+// while it cannot. A node with session shards starts in that state.
+func (con *Controller) SetServing(serving bool) {
+	x := con.o.Peers
+	if x == nil || con.o.Sessions == nil {
+		return
+	}
+	x.mu.Lock()
+	flags := x.mu.health[x.node] &^ flagNotServing
+	if !serving {
+		flags |= flagNotServing
+	}
+	x.storeHealth(x.node, flags)
+	x.mu.Unlock()
+	for _, n := range x.Nodes() {
+		x.sendHealth(n.Number)
+	}
+}
+
+// IsServing returns the argument of a node's last call of SetServing, as far as this node knows.
+func (con *Controller) IsServing(node uint64) bool {
+	return con.o.Peers == nil || !con.o.Peers.hasFlag(node, flagNotServing)
+}
+
+// HandOverSessions moves the session shards of a stopping node to its peers, one at a time. It gives
+// up after the given time or three failures, and leaves the rest to PrepareShutdown.
+func (con *Controller) HandOverSessions(within time.Duration) {
+	con.SetServing(false)
+	began, failures := time.Now(), 0
+	for _, l := range con.o.Peers.allLogs() {
+		local := l.replica()
+		if !l.isSessionShard() || local == nil || l.leaderNode() != con.o.Peers.node || failures == 3 || time.Since(began) > within {
+			continue
+		}
+		if to := l.findRelief(local.Status().Replicas); to != 0 && !l.handOverPaced(to) {
+			failures++
+		}
+	}
 }
 
 // sessionMachine adapts a SessionShard to the replicatedMachine interface.

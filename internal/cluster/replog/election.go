@@ -1,6 +1,7 @@
 package replog
 
 import (
+	"cmp"
 	"slices"
 
 	"go.etcd.io/raft/v3"
@@ -13,7 +14,7 @@ import (
 // load. Fast failover relies on failure detection between nodes instead. When NodeDown reports that
 // a leader's node is dead, its followers elect a new leader within a few round trips.
 //
-//   - The live voters campaign in turn, in order of replica ID starting after the former leader.
+//   - The live voters campaign in turn, starting after the former leader; see campaignOrder.
 //     The first campaigns immediately, and each of the others only if there is still no leader. The
 //     delay between them is longer than an election (two writes and two round trips), so that
 //     candidates do not disrupt each other. The delay doubles with each round. After the first
@@ -43,16 +44,21 @@ type electionState struct {
 }
 
 // campaignOrder returns the live voters in the order in which they campaign. The argument is the
-// replica ID of the previous leader, or 0 for a new group. In a new group the order depends on the
-// group ID, so that leaders are spread across the nodes.
+// replica ID of the previous leader, or 0 for a new group. The order depends on the group ID, so
+// that new groups, and those of a failed node, are spread across the nodes.
 func (g *Group) campaignOrder(former uint64) []uint64 {
 	voters := g.conf().voters()
 	if len(voters) == 0 {
 		return nil
 	}
-	at, _ := slices.BinarySearch(voters, former+1)
-	if former == 0 {
-		at = int(g.id % uint64(len(voters)))
+	at := int(g.id % uint64(len(voters)))
+	if former != 0 {
+		byRank := func(a, b uint64) int { return cmp.Compare(SuccessorRank(g.id, a), SuccessorRank(g.id, b)) }
+		slices.SortFunc(voters, byRank)
+		var isVoter bool
+		if at, isVoter = slices.BinarySearchFunc(voters, former, byRank); isVoter {
+			at++
+		}
 	}
 	voters = append(voters[at:len(voters):len(voters)], voters[:at]...)
 	return slices.DeleteFunc(voters, func(id uint64) bool { return g.host.isDown(g.nodeOf(id)) })
@@ -127,7 +133,14 @@ func (g *Group) votedRecently(s *raft.BasicStatus, candidate uint64) bool {
 // electionJitter returns a deterministic pseudo-random number that differs for each replica, term
 // and round.
 func (g *Group) electionJitter(round uint64) uint64 {
-	x := g.replica*0x9e3779b97f4a7c15 ^ g.term*0xbf58476d1ce4e5b9 ^ round*0x94d049bb133111eb
+	return mixBits(g.replica, g.term, round)
+}
+
+// SuccessorRank orders the replicas of a group pseudo-randomly, and in the same way on every node.
+func SuccessorRank(group, replica uint64) uint64 { return mixBits(replica, group, 0) }
+
+func mixBits(a, b, c uint64) uint64 {
+	x := a*0x9e3779b97f4a7c15 ^ b*0xbf58476d1ce4e5b9 ^ c*0x94d049bb133111eb
 	x ^= x >> 29
 	x *= 0xff51afd7ed558ccd
 	return x ^ x>>32

@@ -3,6 +3,7 @@ package admin
 import (
 	"context"
 	"slices"
+	"sync"
 
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
 	"github.com/millrace-mq/millrace/internal/node/monitor"
@@ -24,6 +25,7 @@ type Cluster struct {
 	WithoutQuorum     int                      `json:"groups_without_quorum" doc:"Number of Raft groups that have had no leader or no quorum for about three seconds."`
 	Tolerance         *replicas.FaultTolerance `json:"fault_tolerance,omitempty" doc:"Additional failures that the cluster can tolerate in its current state. Computed only if the request sets the 'fault_tolerance' parameter."`
 	ToleranceError    string                   `json:"fault_tolerance_error,omitempty" doc:"Reason why the 'fault_tolerance' field could not be computed."`
+	Moves             replicas.PendingMoves    `json:"pending_moves,omitzero" doc:"Moves that have not finished. Computed together with the 'fault_tolerance' field."`
 }
 
 // ClusterNode is a node of a cluster.
@@ -45,7 +47,8 @@ type ClusterNode struct {
 	DiskLow bool `json:"disk_low,omitempty"`
 	Lagging bool `json:"lagging,omitempty"`
 	// DiskSlow reports whether the node avoids leading partitions because its disk is very slow.
-	DiskSlow bool `json:"disk_slow,omitempty"`
+	DiskSlow   bool `json:"disk_slow,omitempty"`
+	NotServing bool `json:"not_serving,omitempty" doc:"Whether the node is starting or stopping, and is therefore handed no sessions."`
 	// OutOfSync is the number of the node's replicas that are out of sync, and Lag is the lag of
 	// the slowest one in milliseconds. Both cover only partitions that the responding node leads.
 	OutOfSync int   `json:"out_of_sync"`
@@ -93,11 +96,14 @@ func (a *api) cluster(_ context.Context, in *struct {
 	table := a.Replicas.Table()
 	out.Leaderless, out.WithoutQuorum, out.ReplicationFactor = leaderless, len(a.Replicas.UnavailableLogs()), table.ReplicationFactor()
 	if in.Tolerance {
+		var moves sync.WaitGroup
+		moves.Go(func() { out.Moves, _ = a.Replicas.Moves() }) // fails only without a quorum
 		if t, err := a.Replicas.FaultTolerance(); err != nil {
 			out.ToleranceError = err.Error()
 		} else {
 			out.Tolerance = &t
 		}
+		moves.Wait()
 	}
 	for _, n := range table.Nodes {
 		diskLow, lagging := a.Replicas.NodeHealth(n.Number)
@@ -107,6 +113,7 @@ func (a *api) cluster(_ context.Context, in *struct {
 			Drained: slices.Contains(drained, n.Number), OutOfSync: f.OutOfSync, Lag: f.LagTime.Milliseconds(), RoundTrip: monitor.Milliseconds(distances[n.Number].RoundTrip),
 			SupportedLevel: max(out.FeatureLevel, int(a.Replicas.SupportedLevel(n.Number))),
 			Zone:           table.NodeSettings[n.Number].Zone, DiskLow: diskLow, Lagging: lagging, DiskSlow: a.Replicas.HasSlowDisk(n.Number),
+			NotServing: !a.Replicas.IsServing(n.Number),
 		})
 	}
 	return out, nil
