@@ -95,8 +95,8 @@ type Options struct {
 	// OutageReasonCodes sends a reason code to clients that are disconnected by a shutdown or a
 	// failover, instead of only closing the connection.
 	OutageReasonCodes bool
-	// SlowFailover, if not 0, delays the background loading of sessions and the reattachment of idle
-	// connections by about this time. Tests use it to meet these states with few sessions.
+	// SlowFailover, if not 0, delays the background loading of sessions and the reattachment of
+	// idle connections by about this time. Tests use it to meet these states with few sessions.
 	SlowFailover time.Duration
 	// RefusalDelay is the maximum time by which the response to a repeatedly refused client is
 	// delayed; 0 disables the delay.

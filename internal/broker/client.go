@@ -41,7 +41,7 @@ const (
 	willGuarded                              // a peer publishes the will if this node fails
 	willInGrace                              // any reconnect cancels the will; see will_grace.go
 	hasPrefixedFilter                        // a filter with a history prefix was subscribed to
-	proxyFailed                              // the connection has ended, and waits for a bulk task to detach it
+	proxyFailed                              // see Worker.detachAfterProxyFailure
 	// The dead flag means that the client was removed from the registry. Code that sees this flag
 	// must look up the client identifier again.
 	dead

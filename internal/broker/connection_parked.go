@@ -25,8 +25,8 @@ const (
 
 // reattachmentState is the part of the reattachment order that the event loops share.
 type reattachmentState struct {
-	// progressAt holds, for each shard that this node owns, the awake time at which it opened or last
-	// accepted a reattachment.
+	// progressAt holds, for each shard that this node owns, the awake time at which it opened or
+	// last accepted a reattachment.
 	progressAt [sessionstore.Shards]atomic.Int64
 
 	mu sync.Mutex

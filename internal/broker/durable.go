@@ -46,7 +46,7 @@ type durableSession struct {
 	last           uint64 // session store's sequence number of the last stored message
 	gen            uint64 // newest shard generation (batch of commands) that must be committed
 	after          []afterCommitAction
-	refused        uint64 // last generation that the store rejected; the reason field holds the error
+	refused        uint64 // last generation that the store rejected, for the error in reason
 	reason         error
 	ending         bool // the session's deletion was appended; no more changes are stored
 	changed        bool // an unanswered SUBSCRIBE or UNSUBSCRIBE changed the session

@@ -20,8 +20,8 @@ func idsInShardZero(n int) (ids []string) {
 	return ids
 }
 
-// newPartlyLoaded returns an owner that has just opened shard 0 with n stored sessions, and does not
-// load them in the background. Each subscribes to cmd/ID and to all/#.
+// newPartlyLoaded returns an owner that has just opened shard 0 with n stored sessions, and does
+// not load them in the background. Each subscribes to cmd/ID and to all/#.
 func newPartlyLoaded(t *testing.T, n int) (*sessionOwner, []string) {
 	h, ids := newOwner(t), idsInShardZero(n)
 	s, none := h.sessions.Shard(0), sessionstore.CommitWaiters{}

@@ -76,8 +76,8 @@ type Peers interface {
 	// IsConfirmedAlive reports whether this node is certain that its peers consider it alive. If
 	// so, the peers do not publish the will messages of this node's clients.
 	IsConfirmedAlive() bool
-	// ReportLostConnection tells all nodes that the client has caused the end of the connection with
-	// the given reattachment token, without a DISCONNECT. Its will then has no grace period.
+	// ReportLostConnection tells all nodes that the client has caused the end of the connection
+	// with the given reattachment token, without a DISCONNECT. Its will then has no grace period.
 	ReportLostConnection(token uint64)
 	// WasConnectionLost reports whether any node has recently called ReportLostConnection.
 	WasConnectionLost(token uint64) bool

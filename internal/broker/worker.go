@@ -72,7 +72,7 @@ type Worker struct {
 	unsampled    int    // number of messages without a trace context to skip before one is sampled
 	sampledProps []byte // user properties of the sampled message, with the trace context added
 
-	reattaching    map[*Connection]struct{}     // connections that wait for their session's next owner
+	reattaching    map[*Connection]struct{}     // connections that wait for their next owner
 	parked         map[uint64]*parkedConnection // by token
 	reattachQueues [sessionstore.Shards]*reattachQueue
 	trackedPublish mqtt.Publish // scratch space for connectionTracker

@@ -174,7 +174,7 @@ func (n *PeerNodes) FlushForShutdown() (last uint64, done bool) {
 			return last, false
 		}
 	}
-	return last, !n.b.HasHeldWills() && !n.b.HasUnroutedWills() // otherwise a peer must publish them
+	return last, !n.b.HasHeldWills() && !n.b.HasUnroutedWills() // or a peer publishes them
 }
 
 // HasLinkedMajority reports whether two conditions hold: this node and its linked peers form a

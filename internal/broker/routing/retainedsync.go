@@ -81,7 +81,7 @@ func (n *PeerNodes) handleSyncFrame(o *peerNode, kind byte, r *frameReader) {
 		}
 	case frameDiffering:
 		o.pulled = make(chan struct{}, 1)
-		go n.pullRetained(link, slices.Clone(r.Rest), o.pulled) // exits when done or the link closes
+		go n.pullRetained(link, slices.Clone(r.Rest), o.pulled) // exits with the pull or the link
 	case frameSliceDigests:
 		go n.sendDiffering(o, link, wire.Decoder{Rest: slices.Clone(r.Rest)}) // exits likewise
 	case frameComplete:

@@ -112,9 +112,9 @@ type peerNode struct {
 	// isStarting is set if the peer has reported that it is starting. Such a peer had no clients
 	// before this node was running.
 	isStarting atomic.Bool
-	// silent is set from the start of a link until the peer's frameProcess. The peer may be restoring
-	// its data, and reads no frames meanwhile, so no client waits for it. It catches up on the stream
-	// and pulls the retained messages before it serves clients.
+	// silent is set from the start of a link until the peer's frameProcess. The peer may be
+	// restoring its data, and reads no frames meanwhile, so no client waits for it. It catches up
+	// on the stream and pulls the retained messages before it serves clients.
 	silent  atomic.Bool
 	diskLow atomic.Bool // the peer has reported low disk space on the current link
 	// The "lost" field is the time at which the link to the peer last closed, expressed as a

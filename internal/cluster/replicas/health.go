@@ -15,7 +15,7 @@ const (
 	flagDiskLow    healthFlags = 1 << iota // the node is below storage.min_free; see lowdisk.go
 	flagLagging                            // a voter on the node has been catching up for lagChecks
 	flagDiskSlow                           // see slowDiskDetector
-	flagNotServing                         // the node is starting or stopping; see Controller.SetServing
+	flagNotServing                         // starting or stopping; see Controller.SetServing
 )
 
 const (

@@ -77,8 +77,8 @@ func (con *Controller) IsServing(node uint64) bool {
 	return con.o.Peers == nil || !con.o.Peers.hasFlag(node, flagNotServing)
 }
 
-// HandOverSessions moves the session shards of a stopping node to its peers, one at a time. It gives
-// up after the given time or three failures, and leaves the rest to PrepareShutdown.
+// HandOverSessions moves the session shards of a stopping node to its peers, one at a time. It
+// gives up after the given time or three failures, and leaves the rest to PrepareShutdown.
 func (con *Controller) HandOverSessions(within time.Duration) {
 	con.SetServing(false)
 	began, failures := time.Now(), 0

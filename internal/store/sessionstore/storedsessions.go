@@ -193,7 +193,7 @@ func (l *StoredSessions) loadSessions(numbers []uint64) error {
 // hasWildcardBelow reports whether a wildcard filter starts with prefix.
 func (l *StoredSessions) hasWildcardBelow(prefix []byte) (found bool, err error) {
 	from := append(keyOf(l.shard.machine, kindWildcard), prefix...)
-	err = scanRange(l.lookup, from, append(from, 0xff), func(_, _ []byte) error { // 0xff is not UTF-8
+	err = scanRange(l.lookup, from, append(from, 0xff), func(_, _ []byte) error {
 		found = true
 		return errStopScan
 	})
