@@ -403,7 +403,11 @@ func (n *Node) listen(ctx context.Context, cfg *config.Config) (*listener.Set, e
 		doors[name] = n.broker.Listener(name)
 	}
 	return listener.Open(n.poller, all, listenerLimits(cfg), func(c *netpoll.Conn, l *listener.Listener) netpoll.Handler {
-		return n.broker.Accept(c, doors[l.Name()])
+		door := doors[l.Name()]
+		if benchmarkBuild && l.Name() == "benchmux" {
+			return netpoll.ServeStreams(c, func(c *netpoll.Conn) netpoll.Handler { return n.broker.Accept(c, door) })
+		}
+		return n.broker.Accept(c, door)
 	}, n.log)
 }
 

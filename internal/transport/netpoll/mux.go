@@ -16,6 +16,7 @@ type Mux struct {
 	streams map[uint32]*muxStream
 	last    uint32 // number of the most recently opened stream
 	closed  bool   // the underlying connection has closed
+	direct  bool   // the streams stand in for client sockets; see ServeStreams
 }
 
 // MuxHandler receives the events of one end of a Mux. Its methods are called on the mux's loop.
@@ -106,8 +107,10 @@ func (m *Mux) Stream(number uint32) Handler {
 // must be Multiplexed.
 func (c *Conn) StreamNumber() uint32 { return c.ext.stream.number }
 
-// Multiplexed reports whether the connection is a stream of a Mux.
-func (c *Conn) Multiplexed() bool { return c.ext != nil && c.ext.stream != nil }
+// Multiplexed reports whether the connection is a stream of a Mux between two nodes.
+func (c *Conn) Multiplexed() bool {
+	return c.ext != nil && c.ext.stream != nil && !c.ext.stream.mux.direct
+}
 
 // Mux returns the Mux that carries the connection, or nil.
 func (c *Conn) Mux() *Mux {

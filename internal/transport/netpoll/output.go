@@ -280,7 +280,7 @@ func (c *Conn) uncork(t *Turn) {
 	flags := c.flags.And(^flagCorked)
 	switch {
 	case flags&flagClosed != 0 || c.out == nil || c.out.size == 0:
-	case c.Multiplexed():
+	case c.ext != nil && c.ext.stream != nil:
 		defer c.ext.stream.growWindow(t, 0)
 	case flags&flagPortable != 0:
 		c.ext.std.startWriter()
