@@ -174,6 +174,7 @@ type Broker struct {
 
 	broadcasts    broadcastState
 	loader        sessionLoader
+	unloader      sessionUnloader
 	reattachments reattachmentState
 
 	workers struct {

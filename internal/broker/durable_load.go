@@ -2,6 +2,7 @@ package broker
 
 import (
 	"context"
+	"math"
 	"math/bits"
 	"slices"
 	"sync"
@@ -13,7 +14,8 @@ import (
 	"github.com/millrace-mq/millrace/topic"
 )
 
-// This file loads the sessions of shards that are already served. See docs/design/loading.md.
+// This file loads the sessions of shards that are already served, and frees those of closed shards.
+// See docs/design/loading.md.
 
 const (
 	// loadBatch is the number of sessions that are loaded under one hold of sessionLoader.mu.
@@ -320,4 +322,102 @@ func (r *shardRestorer) deliverPostponed(c *Client) {
 			r.w.deliverBatch(c, subs, []*broadcast{&x.broadcast}, nil)
 		}
 	}
+}
+
+// sessionUnloader frees the offline sessions of closed shards in the background. They have left the
+// registry, and their subscriptions receive nothing.
+type sessionUnloader struct {
+	mu      sync.Mutex // acquired before the clients' mutexes
+	clients [sessionstore.Shards][]*Client
+	running bool
+}
+
+const (
+	unloadBatch = 256
+	// timerSweepDelay lets the moves of several shards share one pass over the timers.
+	timerSweepDelay = 10 * time.Second
+)
+
+// unloadSessions removes the sessions of closed shards from the registry, and returns their number.
+func (b *Broker) unloadSessions(shards []*sessionstore.Shard) (sessions int) {
+	var passive bool
+	isOf := func(c *Client) bool {
+		if c.durable == nil || !slices.Contains(shards, c.durable.shard) {
+			return false
+		}
+		passive = c.activeConn == nil && len(c.durable.after) == 0
+		for s := range c.sess.All() {
+			passive = passive && s.More == nil
+		}
+		return true
+	}
+	var later [sessionstore.Shards][]*Client
+	for _, onlyOnline := range []bool{true, false} { // connections wait for their release
+		b.clients.eachIn(maskOf(shards), func(c *Client) {
+			if !c.hasFlag(isDurable) || onlyOnline && !c.hasFlag(online) || !b.clients.remove(c, isOf) {
+				return
+			}
+			if sessions++; passive && sessions > unloadBatch {
+				i := sessionstore.ShardOf(c.id())
+				later[i] = append(later[i], c)
+			} else {
+				b.releaseClient(c)
+			}
+		})
+	}
+	u := &b.unloader
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	for i, list := range later {
+		u.clients[i] = append(u.clients[i], list...)
+	}
+	if sessions > 0 && !u.running {
+		u.running = true
+		go u.run(b) // exits when all is freed or the broker stops
+	}
+	return sessions
+}
+
+func (u *sessionUnloader) run(b *Broker) {
+	for worked := time.Now(); ; {
+		began := time.Now()
+		u.mu.Lock()
+		i := slices.IndexFunc(u.clients[:], func(list []*Client) bool { return len(list) > 0 })
+		pause := timerSweepDelay / 10
+		if i >= 0 {
+			u.release(b, i, unloadBatch)
+			worked, pause = began, 2*time.Since(began)
+		}
+		done := time.Since(worked) >= timerSweepDelay && i < 0
+		u.running = !done
+		u.mu.Unlock()
+		if done { // the timers would keep the sessions in memory until they expire
+			b.expiry.RemoveIf(func(c *Client) bool { return c.hasFlag(dead) })
+			return
+		}
+		select {
+		case <-time.After(pause):
+		case <-b.stop:
+			return
+		}
+	}
+}
+
+// release frees up to limit sessions of a shard. The caller must hold u.mu.
+func (u *sessionUnloader) release(b *Broker, shard, limit int) {
+	list := u.clients[shard]
+	n := min(limit, len(list))
+	for _, c := range list[:n] {
+		b.releaseClient(c)
+	}
+	if u.clients[shard] = list[n:]; n == len(list) {
+		u.clients[shard] = nil
+	}
+}
+
+// finish frees the remaining sessions of a shard that is about to open again.
+func (u *sessionUnloader) finish(b *Broker, shard int) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	u.release(b, shard, math.MaxInt)
 }

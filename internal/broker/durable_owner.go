@@ -77,6 +77,9 @@ func (b *Broker) UseShards(ctx context.Context, sessionShards, retainedShards *s
 // open. Calls to OpenShards and CloseShards must not run concurrently.
 func (b *Broker) OpenShards(ctx context.Context, numbers []int, onOpen func()) ([]*sessionstore.Shard, error) {
 	r := b.newRestorer()
+	for _, i := range numbers {
+		b.unloader.finish(b, i)
+	}
 	if b.peers != nil {
 		b.peers.Opening(numbers)
 	}
@@ -159,19 +162,7 @@ func (b *Broker) CloseShards(shards []*sessionstore.Shard, onClosed func()) (ses
 		// Exits when all writes to the shards have a result or the broker stops.
 		go b.notifyShardsClosed(shards, mask)
 	}
-	isOf := func(c *Client) bool { return c.durable != nil && slices.Contains(shards, c.durable.shard) }
-	for _, onlyOnline := range []bool{true, false} { // connections wait for their release
-		b.clients.eachIn(mask, func(c *Client) {
-			if c.hasFlag(isDurable) && (!onlyOnline || c.hasFlag(online)) && b.clients.remove(c, isOf) {
-				b.releaseClient(c)
-				sessions++
-			}
-		})
-	}
-	if sessions > 0 { // the timers would keep the sessions in memory until they expire
-		b.expiry.RemoveIf(func(c *Client) bool { return c.hasFlag(dead) })
-	}
-	return sessions
+	return b.unloadSessions(shards)
 }
 
 func maskOf(shards []*sessionstore.Shard) (mask uint64) {

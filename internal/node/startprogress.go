@@ -10,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/store/feature"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 )
 
 // startProgress tracks the startup of a node. Progress is logged every progressLogInterval and
@@ -136,5 +137,23 @@ func (n *Node) CheckReady() error {
 // stops.
 func (n *Node) awaitClusterReadiness() {
 	n.notReadyReason.Store(new("it has just started"))
-	n.watchers.Go(func() { n.store.Member.AwaitReady(n.watchCtx, func(why string) { n.notReadyReason.Store(&why) }) })
+	n.watchers.Go(func() {
+		for n.awaitsShardFilters() && n.watchCtx.Err() == nil {
+			n.notReadyReason.Store(new("it is receiving the subscriptions of persistent sessions"))
+			time.Sleep(10 * time.Millisecond)
+		}
+		n.store.Member.AwaitReady(n.watchCtx, func(why string) { n.notReadyReason.Store(&why) })
+	})
+}
+
+// awaitsShardFilters reports whether the leader of a session shard has yet to send its filters.
+// Until then, this node acknowledges no message.
+func (n *Node) awaitsShardFilters() bool {
+	owners := n.store.Owners()
+	for shard := range sessionstore.Shards {
+		if owners != nil && n.routing != nil && !n.routing.KnowsFilters(shard) && owners.HasLeader(shard) {
+			return true
+		}
+	}
+	return false
 }

@@ -30,6 +30,7 @@ type Owners struct {
 	broker  *broker.Broker
 	shards  [catalog.SessionShards]*ownedShard
 	work    chan struct{} // wakes the run goroutine; capacity 1
+	closing atomic.Bool   // closeLost is closing shards
 
 	mu sync.Mutex
 	// news is closed and replaced when a shard changes leader, opens or closes. It is guarded by
@@ -147,6 +148,13 @@ func (o *Owners) Owner(shard int, done func(node uint64)) {
 	})
 }
 
+// HasLeader reports whether this node knows of a leader of the shard.
+func (o *Owners) HasLeader(shard int) bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.shards[shard].leads.Node != 0
+}
+
 // Serves implements broker.SessionOwners.
 func (o *Owners) Serves(shard int, done func(here bool)) {
 	o.shards[shard].wait(func(s *ownedShard) bool {
@@ -234,12 +242,16 @@ func (s *ownedShard) Yield() {
 	s.in.await(ctx, func() bool { return !s.in.served(s.shard) })
 }
 
-// Resume implements replicas.SessionShard.
+// Resume implements replicas.SessionShard. It waits until the broker has released the sessions, so
+// that the next move does not begin earlier.
 func (s *ownedShard) Resume() {
 	s.in.mu.Lock()
-	defer s.in.mu.Unlock()
 	s.transferring = false
 	s.in.notifyChanged()
+	s.in.mu.Unlock()
+	ctx, cancel := context.WithTimeout(s.in.ending, yieldTime)
+	defer cancel()
+	s.in.await(ctx, func() bool { return !s.in.closing.Load() })
 }
 
 // await blocks until the given condition function returns true. It calls the function again after
@@ -355,10 +367,13 @@ func (o *Owners) closeLost() {
 	if len(lost) == 0 {
 		return
 	}
+	o.closing.Store(true)
 	o.broker.PauseShards(planned)
 	if sessions := o.broker.CloseShards(lost, o.notifyWaiters); sessions > 0 {
 		o.log.Info("sessions were reassigned to another node", "sessions", sessions, "shards", len(lost))
 	}
+	o.closing.Store(false)
+	o.notifyWaiters()
 }
 
 func (o *Owners) openGained() error {

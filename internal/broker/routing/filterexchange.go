@@ -156,6 +156,7 @@ func (n *PeerNodes) handleOwnership(o *peerNode, r *frameReader) {
 	s.filterMu.Lock()
 	current, digest := s.acceptSource(o, term), s.digest
 	s.filterMu.Unlock()
+	pending := o.requested&s.bit() != 0
 	switch o.requested &^= s.bit(); {
 	case !current:
 		return
@@ -163,8 +164,9 @@ func (n *PeerNodes) handleOwnership(o *peerNode, r *frameReader) {
 	case binary.LittleEndian.Uint64(r.Rest) == digest:
 		n.knownShards.Or(s.bit())
 	default:
-		o.requested |= s.bit()
-		o.out.sendFrame(frameAskFilters, []byte{byte(shard)})
+		if o.requested |= s.bit(); !pending {
+			o.out.sendFrame(frameAskFilters, []byte{byte(shard)})
+		}
 	}
 	s.setOwner(o)
 }
@@ -216,7 +218,7 @@ func (n *PeerNodes) handleFilterDigest(o *peerNode, r *frameReader) (same bool) 
 	} else {
 		s := &n.shards[owner]
 		s.filterMu.Lock()
-		same = s.filterSource != o || s.digest == digest
+		same = s.filterSource != o || o.requested&s.bit() != 0 || s.digest == digest
 		s.filterMu.Unlock()
 		// Only the node that owns a shard sends the shard's digest. If no owner is known here,
 		// have the sender announce itself.

@@ -63,10 +63,20 @@ func (b *retainedVersionBucket) listDiffering(theirs []byte) (topics []string) {
 	return topics
 }
 
+// beginRetainedSync sends the link's frameDigest if that is due. The peer's clients depend on this
+// node's responses from then on, so a starting node first applies the peer's filters.
+func (n *PeerNodes) beginRetainedSync(o *peerNode) {
+	if o.owesDigest && (n.serves.Load() || o.filters.Load() != nil && o.requested == 0) {
+		o.owesDigest = false
+		o.out.sendFrame(frameDigest, n.retained.digest())
+	}
+}
+
 // handleSyncFrame handles the frames of the exchange, except frameRetained.
 func (n *PeerNodes) handleSyncFrame(o *peerNode, kind byte, r *frameReader) {
 	switch link := o.out.current(); kind {
 	case frameDigest:
+		o.silent.Store(false)
 		theirs, mine := r.Take(8*buckets), n.retained.digest()
 		var differing []byte
 		for i := range len(theirs) / 8 {

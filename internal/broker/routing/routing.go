@@ -112,7 +112,7 @@ type peerNode struct {
 	// isStarting is set if the peer has reported that it is starting. Such a peer had no clients
 	// before this node was running.
 	isStarting atomic.Bool
-	// silent is set from the start of a link until the peer's frameProcess. The peer may be
+	// silent is set from the start of a link until the peer's frameDigest. The peer may be
 	// restoring its data, and reads no frames meanwhile, so no client waits for it. It catches up
 	// on the stream and pulls the retained messages before it serves clients.
 	silent  atomic.Bool
@@ -140,8 +140,9 @@ type peerNode struct {
 	tombstones *tombstoneDigests
 
 	// The following fields are accessed only by the link's goroutine.
-	process uint64        // the peer's process ID; 0 if unknown
-	pulled  chan struct{} // tells pullRetained that the peer has sent frameComplete
+	process    uint64        // the peer's process ID; 0 if unknown
+	owesDigest bool          // frameDigest has not been sent on this link
+	pulled     chan struct{} // tells pullRetained that the peer has sent frameComplete
 	// served is set if this node was already serving clients when the link opened.
 	served  bool
 	matches topic.Matches[remoteSubscriber] // scratch space for catchUp
@@ -366,7 +367,8 @@ func (n *PeerNodes) Linked(number uint64, s *mesh.Stream) {
 	go n.reportDiskState(s)      // exits when the link closes
 	n.announceClients(o)
 	n.claimed.sendFilter(o)
-	o.out.sendFrame(frameDigest, n.retained.digest())
+	o.owesDigest = true
+	n.beginRetainedSync(o)
 	o.out.endGreeting()
 }
 
@@ -440,7 +442,6 @@ func (n *PeerNodes) Frames(number uint64, frames iter.Seq2[byte, []byte]) {
 				n.receiveTombstones(o, &r)
 			case frameProcess:
 				process := r.Uvarint()
-				o.silent.Store(false)
 				n.processSeen(o, process)
 				n.handleProcessFrame(o, process, &r)
 			case frameConnectionLost:
@@ -464,4 +465,5 @@ func (n *PeerNodes) Frames(number uint64, frames iter.Seq2[byte, []byte]) {
 		}
 	})
 	o.ackChanges(&o.out)
+	n.beginRetainedSync(o)
 }

@@ -424,3 +424,17 @@ func TestMessageFromClosedOutboxIsStale(t *testing.T) {
 		t.Error("it goes on, though whoever opens its outbox next routes it too")
 	}
 }
+
+// This node opens a shard while it is still applying the previous owner's filters. That owner must
+// not displace it afterwards.
+func TestSlowAnnouncementDoesNotDisplaceNewOwner(t *testing.T) {
+	s, previous := &newPeerNodes(slog.New(slog.DiscardHandler)).shards[0], &peerNode{number: 2}
+	if !s.applyFilterSet(previous, 1, 0, &frameReader{}) || !s.claim(2) {
+		t.Fatal("an owner with the newest term was ignored")
+	}
+	s.phase = selfServing
+	s.setOwner(previous)
+	if _, here := s.currentOwner(); !here {
+		t.Error("messages for the open shard wait for another owner")
+	}
+}

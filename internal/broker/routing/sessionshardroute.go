@@ -305,10 +305,17 @@ func (s *sessionShardRoute) ownerless() bool {
 	return s.phase == ownerUnknown
 }
 
-// setOwner records that a peer owns the shard, and sends it the waiting messages if possible.
+// setOwner records that a peer owns the shard, and sends it the waiting messages if possible. It
+// does nothing if a later owner has replaced the peer since acceptSource.
 func (s *sessionShardRoute) setOwner(owner *peerNode) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	s.filterMu.Lock()
+	replaced := s.filterSource != owner
+	s.filterMu.Unlock()
+	if replaced {
+		return
+	}
 	if s.owner != owner {
 		s.clearOwner()
 		s.phase, s.owner = peerResuming, owner

@@ -263,6 +263,9 @@ func (l *ClusterLog) reconcile() (done bool) {
 			return true
 		}
 	}
+	if l.isSessionShard() && l.peers.movingSessions.Load() {
+		return false
+	}
 	changes, done := nextChange(have, want, l.peers.node)
 	if len(changes) > 0 && l.peers.isSafeChange(have, changes) {
 		answers := make(OutcomeChannel, 1)

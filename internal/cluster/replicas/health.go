@@ -35,8 +35,9 @@ const (
 	// their own disks are low on space too. That is likely, because disks of equal size fill up at
 	// about the same time. If most nodes are low on space, a new leader cannot take over.
 	shedChecks = 3
-	// slowStartTime is how long a starting node keeps the session shards whose elections it wins.
-	slowStartTime = 2 * time.Second
+	// slowStartChecks is the number of health checks for which another node must have served
+	// sessions before a starting node gives up its shards. Nodes that start together keep theirs.
+	slowStartChecks = 6
 )
 
 // monitorHealth checks this node's disk and logs every healthInterval, until Stop is called.
@@ -45,7 +46,7 @@ func (con *Controller) monitorHealth() {
 	defer tick.Stop()
 	var lagging, unavailable, short logStreaks
 	var disk slowDiskDetector
-	began, starting := time.Now(), true
+	var start slowStartDetector
 	var links map[uint64]linkProbe
 	isBehind := func(l *ClusterLog) bool { return l.isCatchingUp() || links[l.leaderNode()].backlogged && l.isVoter() }
 	for x, lowChecks := con.o.Peers, 0; ; {
@@ -71,8 +72,7 @@ func (con *Controller) monitorHealth() {
 		if x.shedding.Store(lowChecks >= shedChecks); lowChecks == shedChecks {
 			x.reconcileAll()
 		}
-		starting = starting && x.hasFlag(x.node, flagNotServing)
-		if x.shedsSessions.Store(starting && time.Since(began) > slowStartTime); x.shedsSessions.Load() {
+		if x.shedsSessions.Store(start.check(x)); x.shedsSessions.Load() {
 			x.reconcileAll()
 		}
 		con.unavailable.Store(new(unavailable.update(logs, (*ClusterLog).isUnavailable, unavailableChecks)))
@@ -84,6 +84,25 @@ func (con *Controller) monitorHealth() {
 		case <-tick.C:
 		}
 	}
+}
+
+// slowStartDetector detects that this node is still starting while its peers serve sessions.
+type slowStartDetector struct {
+	started bool
+	checks  int
+}
+
+func (d *slowStartDetector) check(peers *Peers) (slow bool) {
+	if d.started = d.started || !peers.hasFlag(peers.node, flagNotServing); d.started {
+		return false
+	}
+	for _, n := range peers.Nodes() {
+		if peers.isUp(n.Number) && !peers.hasFlag(n.Number, flagNotServing) {
+			d.checks++
+			break
+		}
+	}
+	return d.checks >= slowStartChecks
 }
 
 func (con *Controller) isDiskLow() bool { return con.o.Disk != nil && con.o.Disk.Full() }

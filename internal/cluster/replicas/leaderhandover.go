@@ -40,7 +40,7 @@ func (l *ClusterLog) preferredLeader(have []replog.ReplicaProgress) (replica uin
 	if since, up := l.peers.linkedSince(to); !up || time.Since(since) < minStableLinkTime {
 		return 0, false // Peers.Linked triggers a retry once the link is stable
 	}
-	if l.rateLeader(to) >= slowLeader {
+	if !l.peers.canLead(to) || l.rateLeader(to) == absentLeader && l.rateLeader(l.peers.node) < absentLeader {
 		return 0, false // Peers.setHealth triggers a retry once the node's state has changed
 	}
 	for _, r := range have {

@@ -31,10 +31,11 @@ type Peers struct {
 
 	anyDiskLow atomic.Bool // whether any value in mu.health has flagDiskLow
 
-	started       atomic.Bool   // true once all logs that existed at startup are open
-	elections     atomic.Uint64 // number of elections that this node has won
-	shedding      atomic.Bool   // true while this node gives up leaderships because of its disk
-	shedsSessions atomic.Bool   // true once a start has taken slowStartTime, until it ends
+	started        atomic.Bool   // true once all logs that existed at startup are open
+	elections      atomic.Uint64 // number of elections that this node has won
+	shedding       atomic.Bool   // true while this node gives up leaderships because of its disk
+	shedsSessions  atomic.Bool   // see slowStartDetector
+	movingSessions atomic.Bool   // handOverPaced is moving a session shard
 
 	mu struct {
 		sync.Mutex

@@ -45,10 +45,15 @@ func (l *ClusterLog) isSessionShard() bool {
 // handOverPaced is like handOver for a planned move. After moving a session shard, it pauses for as
 // long as that took, so that a busy cluster moves its shards more slowly.
 func (l *ClusterLog) handOverPaced(to uint64) bool {
+	if !l.isSessionShard() {
+		return l.handOver(to)
+	}
+	l.peers.movingSessions.Store(true)
+	defer l.peers.movingSessions.Store(false)
 	began := time.Now()
 	moved := l.handOver(to)
-	if moved && l.isSessionShard() {
-		time.Sleep(min(time.Since(began), reconcileStepWait/2))
+	if moved {
+		time.Sleep(min(time.Since(began), reconcileStepWait))
 	}
 	return moved
 }
