@@ -1,11 +1,13 @@
 package main
 
 import (
+	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
+	"strconv"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -35,25 +37,32 @@ With -o json, each command prints one JSON object per line.`,
 // printList prints the first limit items of a paginated list, or all if limit is 0, as a table or
 // as JSON. row returns the cells of an item.
 func printList[T any](a *adminCommand, path string, parameters url.Values, limit int, table *textTable, row func(*T) []string) error {
+	return eachPage(a.ctx, &a.adminFlags, path, "after", parameters, newPagePrinter(a, limit, table, row))
+}
+
+// newPagePrinter returns the function that prints each page for printList.
+func newPagePrinter[T any](a *adminCommand, limit int, table *textTable, row func(*T) []string) func([]T) (more bool, err error) {
 	printed := 0
-	return eachPage(a.ctx, &a.adminFlags, path, "after", parameters, func(list []T) (bool, error) {
+	return func(list []T) (bool, error) {
 		if limit > 0 {
 			list = list[:min(len(list), limit-printed)]
 		}
 		printed += len(list)
-		var rows [][]string
+		rows := make([][]string, 0, len(list))
+		var lines bytes.Buffer
 		for i := range list {
 			if !a.json() {
 				rows = append(rows, row(&list[i]))
-			} else if err := writeJSON(a.out, &list[i]); err != nil {
+			} else if err := writeJSON(&lines, &list[i]); err != nil {
 				return false, err
 			}
 		}
 		if a.json() {
-			return printed != limit || limit == 0, nil
+			_, err := lines.WriteTo(a.out)
+			return printed != limit || limit == 0, err
 		}
 		return printed != limit || limit == 0, table.write(rows)
-	})
+	}
 }
 
 func clientListCommand() *cobra.Command {
@@ -65,7 +74,7 @@ func clientListCommand() *cobra.Command {
 		Use: "list [PREFIX]", Aliases: []string{"ls"}, Short: "List clients, sorted by client ID", Args: argRange(0, 1),
 		Example: "  millrace client list sensor- --offline\n  millrace client list --min-queued 100",
 	}, func(args []string) error {
-		v := url.Values{"limit": {"1000"}, "waiting": {fmt.Sprint(queued)}}
+		v := url.Values{"waiting": {fmt.Sprint(queued)}}
 		for name, value := range map[string]string{"id": cmp.Or(args...), "user": user, "address": address, "topic": topic, "node": node} {
 			if value != "" {
 				v.Set(name, value)
@@ -75,16 +84,16 @@ func clientListCommand() *cobra.Command {
 			v.Set("connected", fmt.Sprint(connected))
 		}
 		table := newTextTable(q.out, "CLIENT", "STATE", "USER", "ADDRESS", "NODE", "SUBSCRIPTIONS", "IN FLIGHT", "QUEUED")
-		return printList(&q, clientsPath, v, limit, table, func(c *admin.Client) []string {
+		return q.eachClientBatch(v, newPagePrinter(&q, limit, table, func(c *admin.Client) []string {
 			state := "offline"
 			if c.Connected {
 				state = "connected"
 			}
 			return []string{
-				printable(c.ID), state, cmp.Or(printable(c.User), "-"), cmp.Or(c.Address, "-"), cmp.Or(c.Node, "-"),
-				fmt.Sprint(c.Subscriptions), fmt.Sprint(c.InFlight), fmt.Sprint(c.Waiting),
+				c.ID, state, cmp.Or(c.User, "-"), cmp.Or(c.Address, "-"), cmp.Or(c.Node, "-"),
+				strconv.Itoa(c.Subscriptions), strconv.Itoa(c.InFlight), strconv.Itoa(c.Waiting),
 			}
-		})
+		}))
 	})
 	f := c.Flags()
 	f.BoolVar(&connected, "connected", false, "list only connected clients")

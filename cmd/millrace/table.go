@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bytes"
 	"fmt"
 	"io"
 	"os"
@@ -49,43 +50,39 @@ func (t *textTable) write(rows [][]string) error {
 		for _, r := range rows {
 			r[i] = printable(r[i])
 			t.widths[i] = max(t.widths[i], utf8.RuneCountInString(r[i]))
-			if _, err := strconv.ParseUint(r[i], 10, 64); err != nil {
-				numeric[i] = false
-			}
-		}
-	}
-	var b strings.Builder
-	line := func(cells []string) string {
-		b.Reset()
-		for i, c := range cells {
-			gap := strings.Repeat(" ", t.widths[i]-utf8.RuneCountInString(c))
-			if i > 0 {
-				b.WriteString("  ")
-			}
 			if numeric[i] {
-				b.WriteString(gap + c)
-			} else {
-				b.WriteString(c + gap)
+				_, err := strconv.ParseUint(r[i], 10, 64)
+				numeric[i] = err == nil
 			}
 		}
-		return strings.TrimRight(b.String(), " ")
 	}
+	text := make([]byte, 0, 100*len(rows))
 	if !t.wroteHeadings {
 		t.wroteHeadings = true
-		text := line(t.headings)
-		if t.bold {
-			text = "\x1b[1m" + text + "\x1b[0m"
+		if text = t.appendRow(nil, t.headings, numeric); t.bold {
+			text = fmt.Appendf(nil, "\x1b[1m%s\x1b[0m", text)
 		}
-		if _, err := fmt.Fprintln(t.w, text); err != nil {
-			return err
-		}
+		text = append(text, '\n')
 	}
 	for _, r := range rows {
-		if _, err := fmt.Fprintln(t.w, line(r)); err != nil {
-			return err
-		}
+		text = append(t.appendRow(text, r, numeric), '\n')
 	}
-	return nil
+	_, err := t.w.Write(text)
+	return err
+}
+
+// appendRow appends padded cells, with numeric columns aligned to the right.
+func (t *textTable) appendRow(text []byte, cells []string, numeric []bool) []byte {
+	for i, c := range cells {
+		gap := strings.Repeat(" ", t.widths[i]-utf8.RuneCountInString(c))
+		if numeric[i] {
+			text = append(append(text, gap...), c...)
+		} else {
+			text = append(append(text, c...), gap...)
+		}
+		text = append(text, "  "...)
+	}
+	return bytes.TrimRight(text, " ")
 }
 
 // printable returns s, quoted if it contains control characters or invalid UTF-8, so that it is

@@ -1,8 +1,8 @@
 package broker
 
 import (
-	"cmp"
 	"context"
+	"iter"
 	"net"
 	"net/netip"
 	"runtime"
@@ -17,9 +17,9 @@ import (
 )
 
 // This file implements the client search of the admin API, which must work with a million clients
-// without blocking them. Each call scans a bounded part of the registry and locks one client at a
-// time. Clients are ordered by a hash that is stable for the life of the process. A search by topic
-// or filter uses the router to find the candidates instead of scanning.
+// without blocking them. Lists are ordered by client identifier (see clientOrder), and lock one
+// client at a time. A search by topic or filter uses the router to find the candidates. Lists omit
+// sessions that are not loaded yet; see Broker.AwaitLoaded.
 
 // ClientInfo summarizes a client for operators.
 type ClientInfo struct {
@@ -56,42 +56,23 @@ type ClientQuery struct {
 	Waiting    int  // minimum number of queued messages
 }
 
-// maxClientScan is the number of clients that one call scans. That takes about 10 ms if all of them
-// are candidates.
+// maxClientScan limits the candidates that are taken from the router, and the clients that one page
+// of subscriptions examines.
 const maxClientScan = 20_000
 
-// maxAddressScan replaces maxClientScan in a search by address, which needs a system call for each
-// client.
-const maxAddressScan = maxClientScan / 4
-
 // SortedClients returns up to limit clients that match q, ordered bytewise by ID. The list starts
-// with the first match whose ID sorts after the given ID. SortedClients scans the whole registry,
-// but locks only the clients that may belong in the result, and yields the processor between the
-// parts of the scan.
-func (b *Broker) SortedClients(ctx context.Context, q *ClientQuery, after string, limit int) (list []ClientInfo, err error) {
-	consider := func(c *Client) {
-		id := c.id()
-		if id <= after || len(list) == limit && id >= list[limit-1].ID || !q.mayMatch(c) {
-			return
+// with the first match whose ID sorts after the given ID. It must not run on an event loop.
+func (b *Broker) SortedClients(ctx context.Context, q *ClientQuery, after string, limit int) ([]ClientInfo, error) {
+	list := make([]ClientInfo, 0, limit)
+	for c := range b.listCandidates(q, successor(after)) {
+		if len(list) == limit || ctx.Err() != nil {
+			break
 		}
-		at, listed := slices.BinarySearchFunc(list, id, func(i ClientInfo, id string) int { return strings.Compare(i.ID, id) })
-		if info, ok := b.inspect(c, q); ok && !listed {
-			list = slices.Insert(list[:min(len(list), limit-1)], at, info)
+		if info, ok := b.inspect(c, q); ok {
+			list = append(list, info)
 		}
 	}
-	batch, few := b.subscribers(q)
-	for i := 0; ; i++ {
-		if !few {
-			batch = b.clients.appendShard(batch[:0], i)
-		}
-		for _, c := range batch {
-			consider(c)
-		}
-		if few || i == registryShards-1 || ctx.Err() != nil {
-			return list, context.Cause(ctx)
-		}
-		runtime.Gosched()
-	}
+	return list, context.Cause(ctx)
 }
 
 // Backlog describes the QoS 1 and 2 messages that a connected client has not acknowledged yet.
@@ -101,7 +82,7 @@ type Backlog struct {
 }
 
 // Backlogs returns the backlogs of up to limit connected clients, keyed by client ID. It omits
-// backlogs with fewer messages than minMessages. Backlogs scans the registry like SortedClients, so
+// backlogs with fewer messages than minMessages. Backlogs scans the whole registry, so
 // it must not run on an event loop.
 func (b *Broker) Backlogs(minMessages, limit int) map[string]Backlog {
 	found := map[string]Backlog{}
@@ -135,31 +116,24 @@ func (r *clientRegistry) appendShard(list []*Client, shard int) []*Client {
 	s := &r.shards[shard]
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, c := range s.mu.clients.slots {
-		if c != nil {
-			list = append(list, c)
-		}
-	}
-	return list
+	return s.mu.clients.appendAll(list)
 }
 
-// scanCandidates calls visit for the clients that may match q, until visit returns false. It starts
-// at the given cursor, and returns the cursor at which to continue, or 0 at the end.
-func (b *Broker) scanCandidates(q *ClientQuery, from uint64, visit func(*Client) bool) (next uint64) {
-	if q.ID != "" {
-		if c := b.findClient(q.ID); c != nil && !visit(c) {
-			return 1 // any nonzero cursor, since 0 means the end
+// listCandidates returns, in order, the clients that may match q and whose identifiers are at least
+// from.
+func (b *Broker) listCandidates(q *ClientQuery, from string) iter.Seq[*Client] {
+	var list []*Client
+	if q.ID == "" {
+		var few bool
+		if list, few = b.subscribers(q); !few {
+			return b.clients.ascend(from, q.Prefix, q.mayMatch)
 		}
-		return 0
+	} else if c := b.findClient(q.ID); c != nil {
+		list = append(list, c)
 	}
-	if list, few := b.subscribers(q); few {
-		return b.clients.visitInOrder(list, from, visit)
-	}
-	limit := maxClientScan
-	if q.Address.IsValid() {
-		limit = maxAddressScan
-	}
-	return b.clients.walk(from, limit, q.mayMatch, visit)
+	list = slices.DeleteFunc(list, func(c *Client) bool { return c.id() < from || !q.mayMatch(c) })
+	slices.SortFunc(list, compareClients)
+	return slices.Values(slices.Compact(list))
 }
 
 // subscribers uses the router to find a superset of the clients that match the query's topic or
@@ -266,28 +240,23 @@ type SubscriptionInfo struct {
 	session.SubOptions
 }
 
-// SubscriptionCursor is a position in a paginated list of subscriptions. Client is a cursor as
-// returned by Broker.Clients, and Skip is the number of subscriptions to skip for the client at
-// that cursor.
+// SubscriptionCursor is a position in a paginated list of subscriptions. The zero value is both the
+// start and the end of the list.
 type SubscriptionCursor struct {
-	Client uint64
-	Skip   int
+	Client string // client identifier
+	Skip   int    // number of that client's subscriptions to skip
 }
 
-// Subscriptions returns the subscriptions of the clients that match q. If q has a filter or a
-// topic, only the subscriptions that match it are returned. Pagination works as in Clients.
+// Subscriptions returns up to limit subscriptions of the clients that match q, ordered by client
+// identifier. If q has a filter or a topic, only the subscriptions that match it are returned. A
+// page may be short although more follow.
 func (b *Broker) Subscriptions(q *ClientQuery, from SubscriptionCursor, limit int) (list []SubscriptionInfo, next SubscriptionCursor) {
-	next.Client = b.scanCandidates(q, from.Client, func(c *Client) bool {
-		skip := from.Skip
-		from.Skip = 0
-		if !strings.HasPrefix(c.id(), q.Prefix) {
-			return true
-		}
+	collect := func(c *Client) (complete bool) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		n := 0
 		for s := range c.sess.All() {
-			if n++; n <= skip || q.Filter != "" && s.Filter != q.Filter || q.Topic != "" && !history.SubscriptionMatches(s.Filter, q.Topic) {
+			if n++; n <= from.Skip && c.id() == from.Client || q.Filter != "" && s.Filter != q.Filter || q.Topic != "" && !history.SubscriptionMatches(s.Filter, q.Topic) {
 				continue
 			}
 			if len(list) == limit {
@@ -297,57 +266,16 @@ func (b *Broker) Subscriptions(q *ClientQuery, from SubscriptionCursor, limit in
 			list = append(list, SubscriptionInfo{c.id(), s.Filter, s.SubOptions})
 		}
 		return true
-	})
+	}
+	examined := 0
+	for c := range b.listCandidates(q, from.Client) {
+		if examined++; examined > maxClientScan || !collect(c) {
+			next.Client = c.id()
+			break
+		}
+	}
 	return list, next
 }
-
-// walk calls visit for each client for which mayBe returns true, starting at the cursor "from". It
-// stops when visit returns false. It also stops at the end of a registry shard once it has scanned
-// the number of clients given by limit. It returns the cursor at which to continue, or 0 at the
-// end. If visit returned false for a client, the cursor points to that client.
-func (r *clientRegistry) walk(from uint64, limit int, mayBe, visit func(*Client) bool) (next uint64) {
-	var batch []*Client
-	for i := from >> rankBits; i < registryShards; i++ {
-		if limit <= 0 {
-			return i << rankBits
-		}
-		batch = r.appendShard(batch[:0], int(i))
-		limit -= len(batch)
-		batch = slices.DeleteFunc(batch, func(c *Client) bool { return !mayBe(c) })
-		if next = r.visitInOrder(batch, from, visit); next != 0 {
-			return next
-		}
-	}
-	return 0
-}
-
-// visitInOrder calls visit for the clients in list in cursor order, skipping duplicates. The cursor
-// and the result are as in walk.
-func (r *clientRegistry) visitInOrder(list []*Client, from uint64, visit func(*Client) bool) (next uint64) {
-	type ranked struct {
-		c    *Client
-		rank uint64
-	}
-	order := make([]ranked, len(list))
-	for i, c := range list {
-		index, hash := r.locate(c.id())
-		order[i] = ranked{c, index<<rankBits | hash}
-	}
-	slices.SortFunc(order, func(a, b ranked) int { return cmp.Compare(a.rank, b.rank) })
-	for i, e := range order {
-		if e.rank < from || i > 0 && e.c == order[i-1].c {
-			continue
-		}
-		if !visit(e.c) {
-			return max(1, e.rank)
-		}
-	}
-	return 0
-}
-
-// rankBits is the number of low bits in a cursor that order the clients within a registry shard.
-// The high bits hold the shard index.
-const rankBits = 56
 
 // ClientDetail describes one client, including its first subscriptions and messages.
 type ClientDetail struct {

@@ -28,6 +28,7 @@ type clientRegistryShard struct {
 		// clients holds the shard's clients. A client's dead flag is set in the same critical
 		// section that removes it from this table.
 		clients clientTable
+		order   *clientOrder // nil unless the clients have been listed
 	}
 	_ [16]byte // pads the shard to a full cache line
 }
@@ -39,14 +40,8 @@ func newClientRegistry() *clientRegistry {
 // shard returns the registry shard for a client identifier, and the hash to use in that shard's
 // table.
 func (r *clientRegistry) shard(id string) (*clientRegistryShard, uint64) {
-	index, hash := r.locate(id)
-	return &r.shards[index], hash
-}
-
-// locate is like shard, but returns the shard's index.
-func (r *clientRegistry) locate(id string) (index, hash uint64) {
 	h := maphash.String(r.seed, id)
-	return uint64(sessionstore.ShardOf(id))*tablesPerShard + h%tablesPerShard, h / registryShards
+	return &r.shards[uint64(sessionstore.ShardOf(id))*tablesPerShard+h%tablesPerShard], h / registryShards
 }
 
 // hash returns the hash of c in its shard's table.
@@ -65,6 +60,7 @@ func (r *clientRegistry) findOrCreate(id string, create func() *Client) (c *Clie
 	}
 	c = create()
 	s.mu.clients.add(c, h, r.hash)
+	s.updateOrder(c, true)
 	return c, false
 }
 
@@ -89,6 +85,7 @@ func (r *clientRegistry) remove(c *Client, shouldRemove func(*Client) bool) bool
 	}
 	c.setFlag(dead, true)
 	s.mu.clients.remove(c, h, r.hash)
+	s.updateOrder(c, false)
 	return true
 }
 

@@ -23,6 +23,16 @@ func (t *clientTable) find(id string, hash uint64) *Client {
 	}
 }
 
+// appendAll appends the table's clients to list.
+func (t *clientTable) appendAll(list []*Client) []*Client {
+	for _, c := range t.slots {
+		if c != nil {
+			list = append(list, c)
+		}
+	}
+	return list
+}
+
 // add inserts c, which must not be in the table. hashOf rehashes the existing clients if the table
 // grows.
 func (t *clientTable) add(c *Client, hash uint64, hashOf func(*Client) uint64) {

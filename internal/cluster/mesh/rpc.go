@@ -33,6 +33,10 @@ func (jsonCodec) Name() string                       { return "json" }
 func (jsonCodec) Marshal(v any) ([]byte, error)      { return json.Marshal(v) }
 func (jsonCodec) Unmarshal(data []byte, v any) error { return json.Unmarshal(data, v) }
 
+// maxRPCResponse is the size limit of a response, in bytes. It fits a batch of clients with long
+// IDs.
+const maxRPCResponse = 32 << 20
+
 // RPCMethod is a gRPC method that a node serves to other nodes.
 type RPCMethod struct{ grpc.MethodDesc }
 
@@ -117,7 +121,7 @@ func (c *RPCClient) dial(ctx context.Context, address string) (net.Conn, error) 
 func Call[A, Q any](ctx context.Context, c *RPCClient, address, method string, q *Q) (*A, error) {
 	// gRPC needs no transport credentials, because the dialer sets up TLS.
 	conn, err := grpc.NewClient("passthrough:///"+address, grpc.WithTransportCredentials(insecure.NewCredentials()),
-		grpc.WithDefaultCallOptions(grpc.ForceCodec(jsonCodec{})), grpc.WithNoProxy(), grpc.WithContextDialer(c.dial))
+		grpc.WithDefaultCallOptions(grpc.ForceCodec(jsonCodec{}), grpc.MaxCallRecvMsgSize(maxRPCResponse)), grpc.WithNoProxy(), grpc.WithContextDialer(c.dial))
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", address, err)
 	}

@@ -125,6 +125,7 @@ func (a *api) registerClientEndpoints() {
 	registerJSON(a, endpoint{request: "GET " + c, role: Viewer, summary: "List connected clients and offline clients with a persistent session, sorted by client ID"}, a.clients(false))
 	registerJSON(a, endpoint{request: "GET " + c + "/{client}", role: Viewer, summary: "Get a client with its session, pending messages and recent errors"}, a.client)
 	registerAction(a, endpoint{request: "DELETE " + c + "/{client}", role: Operator, summary: "Disconnect a client and keep its session"}, a.disconnect(false))
+	registerStream(a, endpoint{request: "GET " + prefix + "client-batches", role: Viewer, summary: "List clients in an internal binary format for the command line; other programs should use /clients"}, "application/octet-stream", a.writeClientBatch)
 	registerJSON(a, endpoint{request: "GET " + s, role: Viewer, summary: "List clients with a persistent session"}, a.clients(true))
 	registerAction(a, endpoint{request: "DELETE " + s + "/{client}", role: Operator, summary: "Delete a session with its queued messages, and disconnect the client"}, a.disconnect(true))
 	registerJSON(a, endpoint{request: "GET " + prefix + "subscriptions", role: Viewer, summary: "List subscriptions by client, topic filter or matching topic"}, a.subscriptions)
@@ -140,11 +141,7 @@ func (a *api) clients(persistent bool) func(context.Context, *struct {
 		ClientQuery
 		Paging
 	}) (page Page[Client], err error) {
-		if in.Lasting = persistent; in.Address != "" {
-			if in.Network, err = parseNetworkParam(in.Address); err != nil {
-				return page, err
-			}
-		}
+		in.Lasting = persistent
 		return a.findClients(ctx, &in.ClientQuery, in.After, in.Limit)
 	}
 }

@@ -22,6 +22,7 @@ type clientsRPCRequest struct {
 	Subscriptions *subscriptionQuery `json:",omitempty"`
 	After         string             // a client ID for Clients, or a cursor for Subscriptions
 	Limit         int
+	Batch         bool // the caller accepts the clients as a batch
 
 	Client     string
 	Disconnect bool
@@ -32,17 +33,31 @@ type subscriptionQuery struct{ Client, Filter, Topic string }
 
 type clientsRPCResponse struct {
 	Clients       Page[Client]
+	Batch         []byte `json:",omitempty"` // replaces Clients; see encodeClientBatch
 	Subscriptions Page[Subscription]
 	Client        *ClientDetail
 	Found         bool
+	// Loading means that a list is incomplete because the node is still loading sessions. The
+	// caller repeats the request, so that it can wait longer for such a node than for an
+	// unresponsive one.
+	Loading bool `json:",omitempty"`
 }
 
 // handleClientsRPC executes a clientsRPCRequest on this node.
 func (nc *NodeComponents) handleClientsRPC(ctx context.Context, q *clientsRPCRequest) (a *clientsRPCResponse, err error) {
 	a = new(clientsRPCResponse)
+	if q.Clients != nil || q.Subscriptions != nil && q.Subscriptions.Client == "" {
+		limited, cancel := context.WithTimeout(ctx, peerRPCTimeout/3)
+		defer cancel()
+		if a.Loading = nc.Broker.AwaitLoaded(limited) != nil; ctx.Err() != nil {
+			return nil, context.Cause(ctx)
+		}
+	}
 	switch s := q.Subscriptions; {
 	case q.Clients != nil:
-		a.Clients, err = nc.localSortedClients(ctx, q.Clients, q.After, q.Limit)
+		if a.Clients, err = nc.localSortedClients(ctx, q.Clients, q.After, q.Limit); q.Batch {
+			a.Batch, a.Clients = encodeClientBatch(&a.Clients), Page[Client]{}
+		}
 	case s != nil:
 		a.Subscriptions, err = nc.localSubscriptions(s.Client, s.Filter, s.Topic, q.After, q.Limit)
 	case q.Disconnect:
@@ -54,9 +69,13 @@ func (nc *NodeComponents) handleClientsRPC(ctx context.Context, q *clientsRPCReq
 }
 
 func (nc *NodeComponents) callClientsRPC(ctx context.Context, n *catalog.Node, q *clientsRPCRequest) (*clientsRPCResponse, error) {
-	limited, cancel := context.WithTimeout(ctx, peerRPCTimeout)
-	defer cancel()
-	return membership.Call(limited, nc.Member, n, "Clients", q, func() (*clientsRPCResponse, error) { return nc.handleClientsRPC(ctx, q) })
+	for {
+		limited, cancel := context.WithTimeout(ctx, peerRPCTimeout)
+		a, err := membership.Call(limited, nc.Member, n, "Clients", q, func() (*clientsRPCResponse, error) { return nc.handleClientsRPC(ctx, q) })
+		if cancel(); err != nil || !a.Loading {
+			return a, err
+		}
+	}
 }
 
 // paginateCluster builds one page of a cluster-wide list by calling get for each node in turn. The
@@ -101,20 +120,89 @@ func paginateCluster[T any](p *NodeComponents, after string, limit int, get func
 
 // findClients returns a page of the clients of all nodes, sorted by ID.
 func (nc *NodeComponents) findClients(ctx context.Context, q *ClientQuery, after string, limit int) (page Page[Client], err error) {
-	request := &clientsRPCRequest{Clients: q, After: after, Limit: limit + 1}
-	responses, missing, err := callNodes(ctx, nc, peerCall{method: "Clients", node: q.Node}, request, nc.handleClientsRPC)
-	all := []Client{}
-	for _, r := range responses {
-		all = append(all, r.value.Clients.Items...)
+	if q.Address != "" {
+		if q.Network, err = parseNetworkParam(q.Address); err != nil {
+			return page, err
+		}
 	}
-	// During a session takeover, two nodes can list the same client ID. Sort the newer connection
-	// first.
-	slices.SortFunc(all, func(a, b Client) int { return cmp.Or(cmp.Compare(a.ID, b.ID), cmp.Compare(b.Since, a.Since)) })
-	if all = slices.CompactFunc(all, func(a, b Client) bool { return a.ID == b.ID }); len(all) > limit {
-		all, page.Next = all[:limit], all[limit-1].ID
+	nodes := 1
+	if nc.Member != nil && q.Node == "" {
+		nodes = max(1, len(nc.Member.Nodes()))
 	}
-	page.Items, page.Missing = all, missing
-	return page, err
+	return mergeClients(nodes, after, limit, func(after string, limit int) (lists [][]Client, missing []string, err error) {
+		request := &clientsRPCRequest{Clients: q, After: after, Limit: limit, Batch: nc.Member != nil}
+		for loading := true; loading; {
+			var responses []nodeResponse[clientsRPCResponse]
+			responses, missing, err = callNodes(ctx, nc, peerCall{method: "Clients", node: q.Node}, request, nc.handleClientsRPC)
+			lists, loading = nil, false
+			for _, r := range responses {
+				if r.value.Batch != nil {
+					if r.value.Clients, err = DecodeClientBatch(r.value.Batch); err != nil {
+						return nil, nil, fmt.Errorf("node %s: %w", r.node, err)
+					}
+				}
+				lists, loading = append(lists, r.value.Clients.Items), loading || r.value.Loading
+			}
+		}
+		return lists, missing, err
+	})
+}
+
+// minClientShare is the number of clients up to which a page is not divided among the nodes.
+const minClientShare = 256
+
+// mergeClients builds a page from the sorted lists that fetch returns, one for each node. It first
+// requests a little more than each node's share. If the clients are spread unevenly, a second
+// request fills the page, unless it might have to wait for an unresponsive node again.
+func mergeClients(nodes int, after string, limit int, fetch func(after string, limit int) (lists [][]Client, missing []string, err error)) (Page[Client], error) {
+	want := limit + 1 // the extra client shows that there is a next page
+	page := Page[Client]{Items: make([]Client, 0, want)}
+	for share := min(want, max(minClientShare, want/nodes*7/6)); ; share = want - len(page.Items) {
+		lists, missing, err := fetch(after, share)
+		if page.Missing = missing; err != nil {
+			return page, err
+		}
+		var more bool
+		if page.Items, more = appendMerged(page.Items, lists, share, want); !more {
+			return page, nil
+		}
+		if len(page.Items) == want || len(missing) > 0 {
+			page.Items = page.Items[:min(limit, len(page.Items))]
+			page.Next = page.Items[len(page.Items)-1].ID
+			return page, nil
+		}
+		after = page.Items[len(page.Items)-1].ID
+	}
+}
+
+// appendMerged appends the clients of sorted lists in order, and reports whether more may follow.
+// It stops when the result has want clients. It also stops at the end of a list with share clients,
+// because that node's next client is unknown.
+func appendMerged(merged []Client, lists [][]Client, share, want int) (_ []Client, more bool) {
+	read := make([]int, len(lists))
+	for len(merged) < want && !slices.Contains(read, share) {
+		var first *Client
+		for i, list := range lists {
+			if read[i] == len(list) {
+				continue
+			}
+			// During a session takeover, two nodes can list the same ID. Prefer the newer
+			// connection.
+			if c := &list[read[i]]; first == nil || c.ID < first.ID || c.ID == first.ID && c.Since > first.Since {
+				first = c
+			}
+		}
+		if first == nil {
+			return merged, false
+		}
+		merged = append(merged, *first)
+		for i, list := range lists {
+			if read[i] < len(list) && list[read[i]].ID == first.ID {
+				read[i]++
+			}
+		}
+	}
+	return merged, true
 }
 
 // refusalQuery selects the refusals of a client or an address.
@@ -141,6 +229,9 @@ func (nc *NodeComponents) findRefusals(ctx context.Context, node string, q *refu
 
 func (nc *NodeComponents) findSubscriptions(ctx context.Context, q *subscriptionQuery, after string, limit int) (Page[Subscription], error) {
 	if nc.Member == nil {
+		if err := nc.Broker.AwaitLoaded(ctx); err != nil {
+			return Page[Subscription]{}, err
+		}
 		return nc.localSubscriptions(q.Client, q.Filter, q.Topic, after, limit)
 	}
 	return paginateCluster(nc, after, limit, func(n *catalog.Node, after string, limit int) (page Page[Subscription], err error) {

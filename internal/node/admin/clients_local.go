@@ -2,6 +2,7 @@ package admin
 
 import (
 	"context"
+	"encoding/base64"
 	"math"
 	"net"
 	"net/netip"
@@ -26,6 +27,7 @@ const maxDetailItems = 100
 // given ID and has at most the given number of clients.
 func (nc *NodeComponents) localSortedClients(ctx context.Context, q *ClientQuery, after string, limit int) (page Page[Client], err error) {
 	list, err := nc.Broker.SortedClients(ctx, q.forBroker(), after, limit)
+	page.Items = make([]Client, 0, len(list))
 	for i := range list {
 		page.Items = append(page.Items, nc.describeClient(&list[i]))
 	}
@@ -143,10 +145,10 @@ func (nc *NodeComponents) localRefusals(client string, from netip.Addr, limit in
 
 // formatCursor formats a cursor for the after parameter. It returns "" at the end of the list.
 func formatCursor(p broker.SubscriptionCursor) string {
-	if p.Client == 0 {
+	if p.Client == "" {
 		return ""
 	}
-	return strconv.FormatUint(p.Client, 36) + "." + strconv.Itoa(p.Skip)
+	return base64.RawURLEncoding.EncodeToString([]byte(p.Client)) + "." + strconv.Itoa(p.Skip)
 }
 
 // parseCursor is the inverse of formatCursor.
@@ -155,10 +157,11 @@ func parseCursor(text string) (p broker.SubscriptionCursor, err error) {
 		return p, nil
 	}
 	client, behind, _ := strings.Cut(text, ".")
-	if p.Client, err = strconv.ParseUint(client, 36, 64); err == nil {
+	id, err := base64.RawURLEncoding.DecodeString(client)
+	if p.Client = string(id); err == nil {
 		p.Skip, err = strconv.Atoi(behind)
 	}
-	if err != nil || p.Skip < 0 || p.Skip > math.MaxInt32 {
+	if err != nil || p.Client == "" || p.Skip < 0 || p.Skip > math.MaxInt32 {
 		return p, Invalid(`invalid cursor %q in parameter "after"; use the value of "next" from the previous page`, text)
 	}
 	return p, nil

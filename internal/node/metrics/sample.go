@@ -11,6 +11,8 @@ type Sample struct {
 	Clients     uint64 `metric:"clients_connected" help:"Connected clients."`
 	Sessions    uint64 `metric:"sessions" help:"Sessions, including those of offline clients."`
 
+	LoadingShards uint64 `metric:"session_shards_loading" help:"Session shards that this node serves while it still loads their sessions. Until this is 0, the counts of sessions and subscriptions are incomplete."`
+
 	ListenerConnections map[string]uint64 `metric:"listener_connections" label:"listener" help:"Open connections per listener."`
 	ListenerRefused     map[string]uint64 `metric:"listener_refused_total" label:"listener" help:"Connections that a listener closed before receiving CONNECT."`
 	CertificateLeft     map[string]uint64 `metric:"listener_certificate_seconds_left" label:"listener" help:"Seconds until the listener's TLS certificate expires; 0 if it has expired. Reported only for TLS listeners."`

@@ -13,6 +13,7 @@ import (
 func (m *Monitor) Sample(s *metrics.Sample) {
 	state := m.sources.Broker.State()
 	s.Connections, s.Clients, s.Sessions = state.Connections, state.Clients, state.Sessions
+	s.LoadingShards = uint64(m.sources.Broker.LoadingShards())
 	s.Subscriptions = state.Subscriptions
 	s.RetainedMessages, s.RetainedBytes = state.RetainedMessages, state.RetainedBytes
 	s.Loops, s.LoopWait = uint64(len(m.sources.Poller.Loops())), m.loopWait.Load()

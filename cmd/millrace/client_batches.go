@@ -1,0 +1,52 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net/http"
+	"net/url"
+
+	"github.com/millrace-mq/millrace/internal/node/admin"
+)
+
+// eachClientBatch is like eachPage for the list of clients, but faster for long lists. It fetches
+// binary batches, and requests the next one while the function each handles the current one. It
+// modifies query.
+func (a *adminCommand) eachClientBatch(query url.Values, each func([]admin.Client) (more bool, err error)) error {
+	ctx, cancel := context.WithCancel(a.ctx)
+	defer cancel()
+	page, err := a.fetchClientBatch(ctx, query)
+	if _, rejected := errors.AsType[*apiError](err); rejected { // an earlier version has no batches
+		query.Set("limit", "1000")
+		return eachPage(ctx, &a.adminFlags, clientsPath, "after", query, each)
+	}
+	for err == nil {
+		current, fetched := page, make(chan struct{})
+		if a.warnIfPartial(current.Missing); current.Next != "" {
+			query.Set("after", current.Next)
+			go func() { // exits after one request
+				defer close(fetched)
+				page, err = a.fetchClientBatch(ctx, query)
+			}()
+		}
+		if more, err := each(current.Items); err != nil || !more || current.Next == "" {
+			return err
+		}
+		<-fetched
+	}
+	return err
+}
+
+func (a *adminCommand) fetchClientBatch(ctx context.Context, query url.Values) (page admin.Page[admin.Client], err error) {
+	response, err := a.request(ctx, http.MethodGet, "/api/v1/client-batches?"+query.Encode(), nil)
+	if err != nil {
+		return page, err
+	}
+	defer response.Body.Close()
+	body, err := io.ReadAll(response.Body)
+	if err != nil {
+		return page, err
+	}
+	return admin.DecodeClientBatch(body)
+}
