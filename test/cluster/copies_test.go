@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"bytes"
+	"encoding/binary"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -77,6 +78,61 @@ func TestStaleDataDirectoryIsRefused(t *testing.T) {
 	l.more(100)
 	l.end()
 	l.consume(within(t), "all")
+}
+
+// A bit flip in the last write looks like an interrupted write, until the peers report that the
+// node has confirmed it. The node then quarantines its data and is rebuilt.
+func TestDamagedLastWriteIsRebuilt(t *testing.T) {
+	tier.SkipInGate(t, "restarts or moves real nodes for many seconds")
+	c := start(t, 3, "queues.defaults.partitions=3")
+	l := startLoad(c, "orders", 3)
+	l.more(100)
+	l.end()
+	// The peers do not know of the last write if the kill came right after it, so try again then.
+	for ctx := within(t); ctx.Err() == nil; {
+		time.Sleep(time.Second)
+		c.kill(2)
+		damageLastRecord(t, c.list[2].Dir)
+		c.list[2].Start()
+		if strings.Contains(c.list[2].Log(), "the last write is invalid") {
+			l.consume(within(t), "all")
+			if names, _ := filepath.Glob(filepath.Join(c.list[2].Dir, "*.damaged-*")); len(names) != 2 {
+				t.Errorf("quarantined directories: %v", names)
+			}
+			return
+		}
+	}
+	t.Error("the node did not detect the damage")
+}
+
+// damageLastRecord flips a bit in the checksum of the log's last record. See docs/format-wal.md.
+func damageLastRecord(t *testing.T, dir string) {
+	t.Helper()
+	const firstRecord, headerSize = 4096, 40
+	var newest struct {
+		name  string
+		data  []byte
+		epoch uint32
+		at    int
+	}
+	names, _ := filepath.Glob(filepath.Join(dir, datadir.Log, "*.seg"))
+	for _, name := range names {
+		data, err := os.ReadFile(name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for at := firstRecord; at+headerSize <= len(data); at += (headerSize + int(binary.LittleEndian.Uint32(data[at+4:])) + 7) &^ 7 {
+			epoch := binary.LittleEndian.Uint32(data[at+8:])
+			if epoch < max(1, newest.epoch) {
+				break
+			}
+			newest.name, newest.data, newest.epoch, newest.at = name, data, epoch, at
+		}
+	}
+	newest.data[newest.at] ^= 4
+	if err := os.WriteFile(newest.name, newest.data, 0o600); err != nil {
+		t.Fatal(err)
+	}
 }
 
 // If all three nodes are restored to different points in time, two of them are stale. The fix for a

@@ -33,6 +33,8 @@ type Options struct {
 	// Step is called with the current startup phase. Halt is called if the node cannot become ready
 	// without operator action, and receives the reason.
 	Step, Halt func(text string)
+	// OnDamage is called if the peers reveal that the write-ahead log is damaged.
+	OnDamage func(error)
 }
 
 // LocalMember is this node as a member of its cluster. Its methods are safe for concurrent use

@@ -37,6 +37,11 @@ func openSavedLogEnds(o *Options, dir *datadir.Dir, w *wal.Log) (*savedLogEnds, 
 	p := &savedLogEnds{RollbackDetector: mesh.NewRollbackDetector(logEndOf(w.End())), dir: dir, log: o.Log}
 	p.SyncedEnd, p.Save = func() mesh.LogEnd { return logEndOf(w.Reached()) }, p.save
 	p.OnOutdated = func(without bool) {
+		// A peer knows that the dropped record was synced, so no crash interrupted its write.
+		if without && w.DroppedRecord() {
+			o.OnDamage(&wal.CorruptError{What: "the last write is invalid, although this node has confirmed it to its peers"})
+			return
+		}
 		why := keepNewest
 		if without {
 			why = startEmpty

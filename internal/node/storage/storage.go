@@ -91,6 +91,7 @@ func Open(ctx context.Context, o *Options) (*Storage, error) {
 		return nil, errors.Join(fmt.Errorf("node.data_dir: %w", WithRecoveryHint(err)), s.Close())
 	}
 	var err error
+	o.OnDamage = s.fail
 	if s.Member, err = membership.Open(ctx, &o.Options, s.Dir, s.identity, s.WAL); err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
@@ -186,6 +187,8 @@ func (s *Storage) openLogs(ctx context.Context, o *Options) error {
 		select {
 		case <-s.WAL.Failed():
 			cancel(s.WAL.Err()) // the waits below can no longer succeed
+		case <-s.fatal.Done():
+			cancel(context.Cause(s.fatal))
 		case <-ctx.Done():
 		}
 	}()

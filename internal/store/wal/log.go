@@ -178,6 +178,8 @@ type Log struct {
 	seed uint64
 	lock io.Closer
 
+	droppedRecord bool // immutable after Open
+
 	tab struct {
 		sync.RWMutex
 		groups map[uint64]*groupLog

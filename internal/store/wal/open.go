@@ -60,6 +60,7 @@ func Open(opt Options) (*Log, error) {
 	if err != nil {
 		return nil, errors.Join(err, r.closeAll(), l.lock.Close())
 	}
+	l.droppedRecord = r.droppedRecord
 	if r.records > 0 {
 		l.opt.Logger.Info("write-ahead log recovered", "records", r.records, "bytes", r.bytes, "took", time.Since(start), "cut", !r.tail.sealed)
 	}
@@ -248,3 +249,7 @@ func randomSalt() uint64 {
 	rand.Read(b[:])
 	return binary.LittleEndian.Uint64(b[:]) | 1 // never 0, which means no salt
 }
+
+// DroppedRecord reports whether Open truncated the log at an invalid record of the last write. The
+// log cannot tell whether a crash interrupted that write, or whether it was damaged after its sync.
+func (l *Log) DroppedRecord() bool { return l.droppedRecord }

@@ -48,6 +48,8 @@ type recovery struct {
 	bytes    int64
 	records  int
 	writes   int64 // number of writes that produced the hot segments
+
+	droppedRecord bool // see Log.DroppedRecord
 }
 
 // run reads the log and checks it against its expected end.
@@ -225,6 +227,7 @@ func (r *recovery) findNewest(used []*segment) (*segment, error) {
 			return nil, err
 		}
 		if !res.sealed {
+			r.droppedRecord = r.droppedRecord || r.view.startsRecord(res.end)
 			if err := r.sc.checkTail(&r.view, res); err != nil {
 				if err = r.problem(err); err != nil {
 					return nil, err

@@ -60,6 +60,13 @@ func (sc segmentScanner) scan(v *segmentReadBuffer, from int64, each func(off in
 	}
 }
 
+// startsRecord reports whether a record, valid or not, was written at the given offset during the
+// segment's current use.
+func (srb *segmentReadBuffer) startsRecord(off int64) bool {
+	b, err := srb.at(off, recordHeader)
+	return err == nil && len(b) >= recordHeader && leUint32(b[8:]) == srb.seg.epoch32()
+}
+
 // checkTail is called when the scan of the newest segment has ended at an invalid record. It
 // returns a CorruptError unless a power loss can explain that record.
 //
