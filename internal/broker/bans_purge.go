@@ -1,8 +1,6 @@
 package broker
 
 import (
-	"context"
-
 	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
@@ -14,8 +12,9 @@ import (
 // matching message that reaches the node later is withheld; see Broker.isStillAuthorized.
 
 // isPurged reports whether a ban with Purge is in force for the publisher of m.
-func (b *Broker) isPurged(m *message.Message) bool {
-	l := b.bans.Load()
+func (b *Broker) isPurged(m *message.Message) bool { return b.isPurgedBy(b.bans.Load(), m) }
+
+func (b *Broker) isPurgedBy(l *banList, m *message.Message) bool {
 	if l == nil || l.purging == nil {
 		return false
 	}
@@ -37,10 +36,17 @@ func (b *Broker) purgeRetained() {
 // purgeSessions drops the undelivered messages for which isPurged is true from the sessions that
 // this node serves. It must not be called on an event loop.
 func (b *Broker) purgeSessions() {
-	if l := b.bans.Load(); l == nil || l.purging == nil {
+	l := b.bans.Load()
+	if l == nil || l.purging == nil {
 		return
 	}
-	_ = b.AwaitLoaded(context.Background()) // the ban may end before the sessions are loaded
+	b.loader.mu.Lock()
+	for _, r := range b.loader.shards {
+		if r != nil {
+			r.purges = append(r.purges, l)
+		}
+	}
+	b.loader.mu.Unlock()
 	b.clients.each(func(c *Client) {
 		if c.load() == 0 {
 			return
@@ -48,15 +54,15 @@ func (b *Broker) purgeSessions() {
 		b.poller.Turn(func(t *netpoll.Turn) {
 			c.mu.Lock()
 			defer c.mu.Unlock()
-			if !c.hasFlag(dead) && b.dropPurged(c) {
+			if !c.hasFlag(dead) && b.dropPurged(c, l) {
 				b.worker(t).MarkDirty()
 			}
 		})
 	})
 }
 
-// dropPurged drops the messages of c for which isPurged is true, and reports whether there were
-// any. The caller must hold c.mu.
-func (b *Broker) dropPurged(c *Client) bool {
-	return b.bans.Load() != nil && c.sess.DropUnauthorized(func(m *message.Message) bool { return !b.isPurged(m) }) > 0
+// dropPurged drops the messages of c that the bans in l purge, and reports whether there were any.
+// l may be nil. The caller must hold c.mu.
+func (b *Broker) dropPurged(c *Client, l *banList) bool {
+	return l != nil && c.sess.DropUnauthorized(func(m *message.Message) bool { return !b.isPurgedBy(l, m) }) > 0
 }

@@ -62,6 +62,22 @@ func (d *durableSession) requestReattach() {
 	d.awaitsReattach = false
 }
 
+// cancelReattach closes the connection that may be waiting for an offline session, and reports
+// whether there may be one.
+func (b *Broker) cancelReattach(c *Client) bool {
+	defer b.flushState()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	d := c.durable
+	if c.activeConn != nil || b.awake() >= d.reattachDeadline() || d.ending {
+		return false
+	}
+	d.requestReattach()
+	d.token = 0
+	d.storeHead()
+	return true
+}
+
 // HastenReattach reports that the session of the connection with the given token has a message. If
 // this node has parked that connection, it reattaches it ahead of the idle ones.
 func (b *Broker) HastenReattach(token uint64) {
@@ -164,11 +180,12 @@ func (q *reattachQueue) closeAll() {
 // parkedConnection is the netpoll.HangupHandler of a socket that waits for its turn to be
 // reattached. It answers PINGREQ. Any other input makes the reattachment urgent.
 type parkedConnection struct {
-	queue   *reattachQueue
-	socket  *netpoll.Conn
-	tracker *connectionTracker
-	urgent  bool
-	hungUp  bool
+	queue    *reattachQueue
+	socket   *netpoll.Conn
+	tracker  *connectionTracker
+	urgent   bool
+	hungUp   bool
+	hasInput bool // which may be a DISCONNECT
 }
 
 func (p *parkedConnection) hasten() {
@@ -206,7 +223,7 @@ func (p *parkedConnection) Data(t *netpoll.Turn, b []byte) (int, error) {
 		p.socket.Send(t, t.End((*mqtt.Pingresp)(nil).Append(t.Begin(len(b)), p.tracker.Version)))
 		return len(b), nil
 	}
-	if len(b) > 0 {
+	if p.hasInput = len(b) > 0; p.hasInput {
 		p.socket.Pause()
 		p.hasten()
 	}
@@ -214,8 +231,9 @@ func (p *parkedConnection) Data(t *netpoll.Turn, b []byte) (int, error) {
 }
 
 func (p *parkedConnection) HungUp(*netpoll.Turn) {
-	p.hungUp = true
-	p.tracker.reportSocketClosed(io.EOF)
+	if p.hungUp = true; !p.hasInput {
+		p.tracker.reportSocketClosed(io.EOF)
+	}
 	p.hasten()
 }
 
@@ -223,8 +241,9 @@ func (p *parkedConnection) Drained(*netpoll.Turn) {}
 func (p *parkedConnection) Alarm(*netpoll.Turn)   {}
 
 func (p *parkedConnection) Closed(_ *netpoll.Turn, err error) {
-	p.unpark()
-	p.tracker.reportSocketClosed(err)
+	if p.unpark(); !p.hasInput {
+		p.tracker.reportSocketClosed(err)
+	}
 	p.queue.w.b.connections.Add(-1)
 	p.queue.w.Count(ReattachFailures, 1)
 }

@@ -168,6 +168,7 @@ const (
 // called on an event loop.
 func (b *Broker) PauseShards(shards []*sessionstore.Shard) {
 	for _, s := range shards {
+		b.completePostponed(s.Index())
 		s.Leaving.Store(true)
 	}
 	b.pauseShards(shards, true)

@@ -139,15 +139,7 @@ func (b *Broker) loadNextBatch() (more, urgent bool) {
 	if !more {
 		return false, false
 	}
-	b.poller.Turn(func(t *netpoll.Turn) {
-		b.worker(t).readShard(next, func(r *shardRestorer) (err error) {
-			if r.counts != nil {
-				return r.countFilters()
-			}
-			r.complete, err = r.stored.LoadNext(loadBatch)
-			return err
-		})
-	})
+	b.poller.Turn(func(t *netpoll.Turn) { b.worker(t).readShard(next, (*shardRestorer).advance) })
 	return true, waiting >= 0
 }
 
@@ -196,6 +188,32 @@ func (b *Broker) endLoad(s *sessionstore.Shard, err error) {
 			x.waiter.Done(0, err)
 		}
 	}
+}
+
+// completePostponed loads the rest of a shard if messages wait for that. They would fail if the
+// shard moved first.
+func (b *Broker) completePostponed(index int) {
+	for more := true; more; {
+		more = false
+		b.poller.Turn(func(t *netpoll.Turn) {
+			b.worker(t).readShard(index, func(r *shardRestorer) (err error) {
+				if len(r.postponed) > 0 {
+					err = r.advance()
+					more = err == nil
+				}
+				return err
+			})
+		})
+	}
+}
+
+// advance counts the next filters, or else loads the next sessions.
+func (r *shardRestorer) advance() (err error) {
+	if r.counts != nil {
+		return r.countFilters()
+	}
+	r.complete, err = r.stored.LoadNext(loadBatch)
+	return err
 }
 
 // loadClient loads the stored session of a client identifier, if there is one. The caller must not
@@ -248,14 +266,15 @@ func (p *Publication) loadSubscribers(shards uint64) {
 	mayPostpone := p.origin == nil && (p.sender == senderClient || p.sender == senderPeer)
 	for ; shards != 0; shards &= shards - 1 {
 		index := bits.TrailingZeros64(shards)
-		for limit, more := b.demandBatch(), true; more; limit = loadBatch {
+		// The batches grow, because each search passes over the subscribers that are loaded.
+		for limit, more := b.demandBatch(), true; more; limit = min(2*limit+1, countBatch) {
 			more = false
 			p.w.readShard(index, func(r *shardRestorer) error {
 				done, err := r.stored.LoadSubscribers(p.m.Topic, limit)
 				switch {
 				case done || err != nil:
 				case p.m.QoS == 0 && limit > 0: // offline sessions do not store it
-				case p.m.QoS > 0 && mayPostpone && len(r.postponed) < maxPostponed:
+				case p.m.QoS > 0 && mayPostpone && len(r.postponed) < maxPostponed && !r.shard.Leaving.Load():
 					p.unloaded |= 1 << index
 				default:
 					more = true
@@ -281,7 +300,6 @@ func (p *Publication) postponeForUnloaded() (count int) {
 		index := bits.TrailingZeros64(shards)
 		r := l.shards[index]
 		if r == nil { // the shard has become complete or has closed
-			p.localShards &= b.ServedShards() | ^(uint64(1) << index)
 			continue
 		}
 		x := &postponedMessage{waiter: p.waiter()}
@@ -294,6 +312,7 @@ func (p *Publication) postponeForUnloaded() (count int) {
 	}
 	p.unloaded, p.premerged = 0, false
 	b.router.Match(p.m.Topic, &p.matches) // for the sessions that were loaded since the first match
+	p.localShards &= b.ServedShards()
 	return count
 }
 

@@ -84,6 +84,17 @@ func TestMessageForManyUnloadedSessions(t *testing.T) {
 	}
 }
 
+func TestPlannedMoveCompletesPostponedMessage(t *testing.T) {
+	h, _ := newPartlyLoaded(t, 200)
+	backend := h.dial(t, mqtt.V5, "backend", nil)
+	backend.write((&mqtt.Publish{Topic: []byte("all/x"), QoS: 1, PacketID: 1}).Append(nil, mqtt.V5))
+	backend.quiet()
+	shards := []*sessionstore.Shard{h.sessions.Shard(0)}
+	h.PauseShards(shards)
+	h.CloseShards(shards, nil)
+	backend.expectAcks(1)
+}
+
 func TestPostponedMessageFailsWithItsShard(t *testing.T) {
 	h, _ := newPartlyLoaded(t, 200)
 	backend := h.dial(t, mqtt.V5, "backend", nil)

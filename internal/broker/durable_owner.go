@@ -98,6 +98,7 @@ func (b *Broker) OpenShards(ctx context.Context, numbers []int, onOpen func()) (
 		b.CloseShards(shards, nil)
 		return nil, err
 	}
+	b.startBackgroundLoad()
 	lost := make([]*sessionstore.Shard, len(shards))
 	var wg sync.WaitGroup
 	for i, s := range shards {
@@ -126,7 +127,6 @@ func (b *Broker) OpenShards(ctx context.Context, numbers []int, onOpen func()) (
 		b.CloseShards(lost, nil)
 	}
 	r.startTimers()
-	b.startBackgroundLoad()
 	r.report("serving the sessions that were reassigned to this node")
 	return shards, nil
 }

@@ -185,11 +185,32 @@ type reliableRouting struct {
 
 	// These fields are for a message that is in no outbox.
 	clientID  string
-	version   uint64 // version of a retained will, or 0 for the newest; see GuardedWill
-	onArrival func() // called, from any goroutine, when arrival completes; may be nil
+	version   uint64       // version of a retained will, or 0 for the newest; see GuardedWill
+	onArrival func()       // called, from any goroutine, when arrival completes; may be nil
+	attempt   queueAttempt // owned by loop
 
 	mu         sync.Mutex       // the event loops deliver a broadcast concurrently
 	deliveries []*shardDelivery // guarded by mu
+}
+
+// queueAttempt is the progress of a will or an event toward its queues. The first attempt shares
+// the batches of client messages, so that the client's next message does not overtake it.
+type queueAttempt uint8
+
+const (
+	firstAttempt   queueAttempt = iota
+	failedAttempt               // a queue was unavailable
+	orderedAttempt              // repeated until it succeeds, like an outbox message
+)
+
+// retriesAfter reports whether a queue's failure r leads to another attempt. o may be nil.
+func (o *reliableRouting) retriesAfter(r PublishResult) bool {
+	final := r == RefusedWith(partition.ErrFull) || r == RefusedWith(partition.ErrTooLarge)
+	if o == nil || o.shard != nil || o.attempt == orderedAttempt || final || o.b.unroutedBytes.Load() > maxUnroutedBytes {
+		return false
+	}
+	o.attempt = failedAttempt
+	return true
 }
 
 // maxUnroutedBytes limits the wills and events that wait for a queue without a leader. Above the
@@ -358,10 +379,8 @@ func (o *reliableRouting) enqueue(w *Worker, r PublishResult) {
 			Lane: uint32(o.origin.Shard)<<16 | uint32(o.origin.Lane), Seq: o.origin.Seq,
 			Floor: o.shard.Floor(o.origin.Lane),
 		}
-	} else if o.b.unroutedBytes.Load() > maxUnroutedBytes {
-		to = AckTarget{}
 	}
-	if !w.queues.Relay(o.m, o.findPublisher(), from, to) || to.relay == nil {
+	if !w.queues.Relay(o.m, o.findPublisher(), from, to) {
 		o.handleResult(w, r)
 	}
 }
@@ -394,6 +413,11 @@ func (o *reliableRouting) rejectable() bool {
 // handleResult completes routing with the result r. A rejection is committed to the outbox before
 // the publisher is notified, because the publisher may then reuse the packet identifier.
 func (o *reliableRouting) handleResult(w *Worker, r PublishResult) {
+	if o.attempt == failedAttempt {
+		o.attempt = orderedAttempt
+		o.loop.Post(o)
+		return
+	}
 	if r.Unknown { // retrying cannot help, and the queue has already reported the drop
 		r = PublishResult{}
 	}

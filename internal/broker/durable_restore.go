@@ -248,6 +248,7 @@ type shardRestorer struct {
 	stored    *sessionstore.StoredSessions
 	counts    map[string]int // subscriptions by filter; nil once they are all counted
 	postponed []*postponedMessage
+	purges    []*banList // these apply even if the bans are lifted before a session loads
 	complete  bool
 	w         *Worker // the caller of readShard
 }
@@ -356,7 +357,10 @@ func (r *shardRestorer) activate(c *Client, n *session.Snapshot) {
 		}
 		b.addRoute(s)
 	}
-	b.dropPurged(c)
+	b.dropPurged(c, b.bans.Load())
+	for _, l := range r.purges {
+		b.dropPurged(c, l)
+	}
 	r.deliverPostponed(c)
 	// Not all of the messages of these subscriptions pass through an offline session.
 	if c.load() > 0 || c.readRare().replay != nil || slices.ContainsFunc(n.Subscriptions, func(s *subscription) bool { return s.More != nil }) {

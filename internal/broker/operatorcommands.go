@@ -35,7 +35,7 @@ func (b *Broker) Disconnect(ctx context.Context, id string, ends bool) (found bo
 			return true, context.Cause(ctx)
 		}
 	}
-	if ends {
+	if found = b.cancelReattach(c); ends {
 		b.poller.Turn(func(t *netpoll.Turn) {
 			w := b.worker(t)
 			c.mu.Lock()

@@ -103,7 +103,7 @@ type Peers interface {
 type WorkerPeers interface {
 	// HasSubscribers reports whether a subscription on another node matches the topic.
 	HasSubscribers(topic []byte) bool
-	// MatchShards returns a bit mask of the session shards with a filter that matches the topic.
+	// MatchShards returns a bit mask of the session shards that may have a matching filter.
 	MatchShards(topic []byte) uint64
 	// CheckPeers returns an error if another node would have to store the QoS 1 or 2 message m, and
 	// that node is known to be unable to store it. CheckPeers has no side effects and does not

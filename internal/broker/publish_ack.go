@@ -120,8 +120,10 @@ func (t AckTarget) WithDestinations(n int) AckTarget {
 	return t
 }
 
-// IsRetried reports whether the broker itself repeats the message after a failure.
-func (t AckTarget) IsRetried() bool { return t.relay != nil }
+// IsRetried reports whether the message must be proposed until it is stored.
+func (t AckTarget) IsRetried() bool {
+	return t.relay != nil && (t.relay.shard != nil || t.relay.attempt == orderedAttempt)
+}
 
 // HasNoPublisher reports whether the target is a will, an event or a message recovered from a
 // stored outbox.

@@ -46,7 +46,7 @@ func (p *Publication) reportNotRetained() {
 // publisher will be notified of that failure. No publisher is notified for QoS 0 messages, wills
 // and admitted outbox messages.
 func (w *Worker) ReportQueueFailure(to AckTarget, r PublishResult, queue string) {
-	if !r.Unknown && !r.Answer.Code.IsError() || to.reportsFailure() {
+	if !r.Unknown && !r.Answer.Code.IsError() || to.reportsFailure() || to.relay.retriesAfter(r) {
 		return
 	}
 	e := drop.Event{Reason: drop.StorageError, To: drop.Queue(queue), Topic: queues.Prefix + queue, Detail: reasonOf(r.Answer)}

@@ -46,7 +46,8 @@ func (c *Connection) spareWillIfJustReattached(w *Worker) {
 // reportSocketClosed is called on the socket's node when a connection ends that the session's owner
 // may no longer observe. err is the cause, as in netpoll.Handler.Closed. k may be nil.
 func (k *connectionTracker) reportSocketClosed(err error) {
-	if k != nil && k.hasWill && k.Attachment.Token != 0 && !k.IsLeaving() && !errors.Is(err, netpoll.ErrClosed) {
+	// A broken connection may have had an unread DISCONNECT.
+	if k != nil && k.hasWill && k.Attachment.Token != 0 && !k.IsLeaving() && !errors.Is(err, netpoll.ErrClosed) && !errors.Is(err, netpoll.ErrBroken) {
 		k.b.peers.ReportLostConnection(k.Attachment.Token)
 	}
 }

@@ -201,3 +201,43 @@ func TestIdenticalWillsArriveOnceThroughFailure(t *testing.T) {
 		}
 	}
 }
+
+// Devices take over their own connections. A queue stores each will before the device's next
+// status.
+func TestWillPrecedesNextStatusInQueue(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	const devices, returnsAt = 20, 12 * time.Second
+	p := &Plan{Seed: 1, Nodes: 3, Length: 20 * time.Second, Settings: []string{"queues.declared.presence.capture=is/#", "queues.declared.presence.partitions=1"}}
+	for node := range p.Nodes {
+		p.Faults = append(p.Faults, Fault{Kind: slowDisk, At: returnsAt - time.Second, For: 3 * time.Second, By: 50 * time.Millisecond, From: node})
+	}
+	last := map[string]string{}
+	p.script = func(w *World) {
+		var running sync.WaitGroup
+		for i := range devices {
+			running.Go(func() {
+				announce(w.runCtx, t, w, fmt.Sprint("device", i), 0)
+				time.Sleep(time.Until(w.epoch.Add(returnsAt + time.Duration(i)*time.Millisecond)))
+				announce(w.runCtx, t, w, fmt.Sprint("device", i), 0)
+			})
+		}
+		running.Wait()
+		c, _ := w.dial(&PlannedClient{Name: "backend"}, w.runCtx, client.Options{CleanStart: true})
+		defer c.Close()
+		err := c.SubscribeTo(w.runCtx, 1, "$queue/presence/#")
+		for n := 0; err == nil && n < 3*devices; n++ {
+			var m *mqtt.Publish
+			if m, err = c.Receive(w.runCtx); err == nil {
+				last[string(m.Topic)] = string(m.Payload)
+			}
+		}
+	}
+	checkPlan(t, p)
+	for i := range devices {
+		if status := last[fmt.Sprint("$queue/presence/is/device", i)]; status != "online" {
+			t.Errorf("the last status of device%d is %q", i, status)
+		}
+	}
+}

@@ -73,7 +73,8 @@ func (w *worker) store(q *queues.Queue, m *partition.Message, to broker.AckTarge
 		p.Reserve(1, int64(n))
 		t.reserved.Messages, t.reserved.Bytes = t.reserved.Messages+1, t.reserved.Bytes+int64(n)
 	}
-	if !t.ordered && q.Deduplicates(m, minRepeatWindow) {
+	// For a will or an event, a duplicate is better than a loss.
+	if !t.ordered && (q.Deduplicates(m, minRepeatWindow) || to.HasNoPublisher()) {
 		t.repeatable = append(t.repeatable, len(t.publishers))
 	}
 	t.publishers = append(t.publishers, to)

@@ -75,7 +75,8 @@ func (w *forwardingWorker) HasSubscribers(name []byte) bool {
 
 // MatchShards implements broker.WorkerPeers.
 func (w *forwardingWorker) MatchShards(name []byte) uint64 {
-	return w.n.matchShards(name, &w.shardMatches)
+	unknown := ^w.n.knownShards.Load() // first, because the filters may be arriving
+	return unknown | w.n.matchShards(name, &w.shardMatches)
 }
 
 // Forward implements broker.WorkerPeers.

@@ -438,3 +438,12 @@ func TestSlowAnnouncementDoesNotDisplaceNewOwner(t *testing.T) {
 		t.Error("messages for the open shard wait for another owner")
 	}
 }
+
+// A shard may be served before this node has a copy of its filters. Any topic may then match.
+func TestShardWithUnknownFiltersMatches(t *testing.T) {
+	w := forwardingWorker{n: newPeerNodes(slog.New(slog.DiscardHandler))}
+	w.n.knownShards.Store(allShards &^ 4)
+	if got := w.MatchShards([]byte("a")); got != 4 {
+		t.Errorf("shards %b match, want 100", got)
+	}
+}

@@ -235,7 +235,7 @@ func TestUnsupportedFormatsAreRejected(t *testing.T) {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
-	if _, err := Read(bytes.NewReader(forge(t, Manifest{Format: Format + 1})), &memoryTarget{}); !strings.Contains(err.Error(), "format 5, and this version supports format 4") {
+	if _, err := Read(bytes.NewReader(forge(t, Manifest{Format: Format + 1})), &memoryTarget{}); !strings.Contains(err.Error(), "format 6, and this version supports format 5") {
 		t.Error(err)
 	}
 	var target memoryTarget

@@ -212,7 +212,7 @@ func (s *indexSearch) isOver() bool { return s.err != nil || len(s.found) >= s.l
 
 // collect adds the sessions that an index lists under name.
 func (s *indexSearch) collect(kind byte, name []byte) {
-	if s.isOver() {
+	if s.isOver() || bytes.IndexByte(name, 0) >= 0 {
 		return
 	}
 	prefix := slices.Clip(append(keyOf(s.shard.machine, kind), name...))

@@ -106,6 +106,9 @@ func checkIndexes(t *testing.T, s *Shard, model map[uint64]map[string]bool, name
 		t.Fatalf("filters %v, want %v", counts, wantCounts)
 	}
 	last := slices.Max(slices.Collect(maps.Keys(model)))
+	if err := stored.LoadClient(fmt.Sprint(last, "\x00")); err != nil {
+		t.Fatal("an invalid identifier fails the shard: ", err)
+	}
 	if err := stored.LoadClient(fmt.Sprint(last)); err != nil || visitor.loads[last] != 1 {
 		t.Fatalf("client %d was loaded %d times: %v", last, visitor.loads[last], err)
 	}

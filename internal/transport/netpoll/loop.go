@@ -329,7 +329,7 @@ func (l *Loop) closeAfterWriteError(c *Conn, flags uint32) {
 		return // the reader goroutine continues until the end of the stream
 	}
 	c.ReadNow()
-	l.abort(c, errBroken)
+	l.abort(c, ErrBroken)
 }
 
 // abort closes a connection immediately. For io.EOF, the close is deferred while the handler still
@@ -542,8 +542,9 @@ func (l *Loop) discard(c *Conn) {
 	}
 }
 
-// errBroken is reported when a write failed and reading did not return a more specific error.
-var errBroken = errors.New("netpoll: connection lost while writing")
+// ErrBroken is reported when a write failed and reading did not return a more specific error, or
+// when a paused connection was reset. Some input may not have been read.
+var ErrBroken = errors.New("netpoll: connection lost while writing")
 
 // HangupHandler is a Handler that learns early of a close that Conn.LookAhead postpones.
 type HangupHandler interface {
