@@ -118,7 +118,10 @@ func (e *eventSubscriberScratch) hasLocalSubscribers(b *Broker) bool {
 // disabled.
 func (w *Worker) wantedSysTopic(c *Client, what string) []byte {
 	e := &w.events
-	if w.b.o.SysInterval == 0 || !e.setName("$SYS/broker/", "clients", c.id(), what) || !e.hasLocalSubscribers(w.b) {
+	if w.b.o.SysInterval == 0 || !e.setName("$SYS/broker/", "clients", c.id(), what) {
+		return nil
+	}
+	if loading := w.b.loader.incomplete.Load(); !e.hasLocalSubscribers(w.b) && (loading == 0 || loading&w.peers.MatchShards(e.name) == 0) {
 		return nil
 	}
 	return bytes.Clone(e.name)

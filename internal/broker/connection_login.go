@@ -289,11 +289,11 @@ func (c *Connection) loginUser() string {
 }
 
 // inUseByOtherUser reports whether a different user is connected with the client's identifier. Only
-// the same user may take over a connection.
+// the same user may take over a connection, also while it waits to be reattached.
 func (c *Connection) inUseByOtherUser(client *Client) bool {
 	client.mu.Lock()
 	defer client.mu.Unlock()
-	return client.activeConn != nil && c.ownedByOtherUser(client)
+	return c.ownedByOtherUser(client) && (client.activeConn != nil || c.b.awake() < client.durable.reattachDeadline())
 }
 
 var errClientIDInUse = &mqtt.Error{Code: mqtt.ClientIdentifierNotValid, Reason: "another user is connected with this client identifier"}

@@ -216,12 +216,12 @@ func (s *ownedShard) Lead(l replog.Leadership) {
 	s.last = l.Node
 }
 
-// Export implements replog.DurableMachine. It syncs the store first, so that the export covers all
+// Export implements replog.DurableMachine. It writes the shard first, so that the export covers all
 // applied entries and the receiving node does not have to replay any of them. A replay could fail:
 // an entry that was written while this node was standalone may refer to a blob (a separately stored
 // large message) that other nodes do not have.
 func (s *ownedShard) Export() (io.ReadCloser, error) {
-	if err := s.store.Sync(); err != nil {
+	if err := s.store.WriteShard(s.shard); err != nil {
 		return nil, err
 	}
 	return s.ShardMachine.Export()

@@ -105,7 +105,8 @@ func (f *Forwarder) Moved(shard int, node uint64) {
 }
 
 // ownerMoved redirects the CONNECTs that are being forwarded to a previous owner of the shard. If
-// includeEstablished is true, it also aborts this loop's established streams to previous owners.
+// includeEstablished is true, it also aborts this loop's established streams to previous owners. It
+// always does so for an owner that is unreachable.
 func (p *muxPool) ownerMoved(moved int, includeEstablished bool) {
 	node := p.forwarder.shardOwners[moved].Load()
 	for _, m := range p.muxes {
@@ -115,7 +116,7 @@ func (p *muxPool) ownerMoved(moved int, includeEstablished bool) {
 		m.retryPending(func(shard int) bool { return shard == moved })
 		if m.streams[moved] > 0 {
 			m.mux.Each(func(h netpoll.Handler) {
-				if e := h.(*upstream); e.shard == moved && (includeEstablished || e.forwarded != nil) {
+				if e := h.(*upstream); e.shard == moved && (includeEstablished || m.retired || e.forwarded != nil) {
 					e.moved = true
 					e.upstream.Abort()
 				}

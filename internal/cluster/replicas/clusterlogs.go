@@ -278,7 +278,7 @@ func (l *ClusterLog) reconcile() (done bool) {
 		}
 	}
 	if !done {
-		if r, stays := l.assignedReplica(); (!stays || r.Learner) && len(changes) == 0 {
+		if r, stays := l.assignedReplica(); (!stays || r.Learner) && len(changes) == 0 && !l.awaitsPreferredLeader() {
 			if successor := l.bestFollower(); successor != 0 {
 				l.handOverPaced(successor) // the new leader will remove or demote this replica
 			}

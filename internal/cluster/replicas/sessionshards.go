@@ -42,6 +42,15 @@ func (l *ClusterLog) isSessionShard() bool {
 	return ok
 }
 
+// awaitsPreferredLeader reports whether a session shard is due to move to a node that is still
+// starting. Handing it to another node meanwhile would move its sessions twice.
+func (l *ClusterLog) awaitsPreferredLeader() bool {
+	l.mu.Lock()
+	preferred := l.placement.PreferredLeader
+	l.mu.Unlock()
+	return preferred != 0 && l.rateLeader(preferred) == absentLeader
+}
+
 // handOverPaced is like handOver for a planned move. After moving a session shard, it pauses for as
 // long as that took, so that a busy cluster moves its shards more slowly.
 func (l *ClusterLog) handOverPaced(to uint64) bool {

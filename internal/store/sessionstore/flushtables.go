@@ -2,6 +2,7 @@ package sessionstore
 
 import (
 	"fmt"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2"
 )
@@ -90,12 +91,13 @@ func (s *Store) Durable(shard int) uint64 { return s.flushed[shard].Load() }
 // Sync writes all applied commands to tables. When it returns nil, Durable covers at least the
 // entries applied before the call. An error is fatal for the store.
 func (s *Store) Sync() error {
+	s.awaitCompaction()
 	s.flush.Lock()
 	defer s.flush.Unlock()
 	if err := s.Err(); err != nil {
 		return err
 	}
-	w := tableWriter{store: s}
+	w := tableWriter{store: s, preallocates: true}
 	s.machines[blobShard].unreferenced = s.blobs.drainUnreferenced()
 	// s.machines lists the state machine for blobs after those of the shards, so the blobs are
 	// written after the shards. A blob is always applied before any reference to it. By the time
@@ -118,15 +120,35 @@ func (s *Store) Sync() error {
 	return nil
 }
 
+// awaitCompaction blocks while compactions are far behind. Pebble's own write stall would also
+// block WriteShard, and so keep a shard from opening.
+func (s *Store) awaitCompaction() {
+	const maxSublevels = 48
+	for s.Err() == nil && !s.writeFailure.isStopped() && s.db.Metrics().Levels[0].Sublevels >= maxSublevels {
+		time.Sleep(50 * time.Millisecond)
+	}
+}
+
+// WriteShard makes the applied commands of one shard visible to reads, such as Export. Unlike Sync,
+// it writes no table. An error is fatal for the store.
+func (s *Store) WriteShard(shard int) error {
+	if err := s.Err(); err != nil {
+		return err
+	}
+	w := tableWriter{store: s}
+	return w.writeAll([]*Machine{s.machines[shard]})
+}
+
 // tableWriter holds the state of one Sync call, which writes the machines' buffered commands to
 // tables.
 type tableWriter struct {
-	store   *Store
-	batch   *pebble.Batch    // nil if there is nothing to commit
-	size    int64            // bytes of buffered commands that batch covers
-	total   int64            // bytes of buffered commands in all batches
-	any     bool             // Pebble has data that is not in tables yet
-	written [Machines]uint64 // log index that each machine's data in Pebble has reached
+	store        *Store
+	batch        *pebble.Batch    // nil if there is nothing to commit
+	size         int64            // bytes of buffered commands that batch covers
+	total        int64            // bytes of buffered commands in all batches
+	any          bool             // Pebble has data that is not in tables yet
+	preallocates bool             // batches are sized for the commands of all shards
+	written      [Machines]uint64 // log index that each machine's data in Pebble has reached
 }
 
 // writeAll passes the buffered commands of the machines to Pebble, where reads find them. It holds
@@ -158,8 +180,10 @@ func (w *tableWriter) add(m *Machine) error {
 		w.store.releaseBuffered(size) // an imported snapshot already covers these commands
 		return nil
 	}
-	if w.batch == nil {
-		w.batch = w.store.db.NewBatchWithSize(min(w.store.batchCapacity(), int(size)*Shards))
+	if w.batch == nil && w.preallocates {
+		w.batch = w.store.db.NewBatchWithSize(w.store.batchCapacity())
+	} else if w.batch == nil {
+		w.batch = w.store.db.NewBatch()
 	}
 	w.any = true
 	w.size, w.total = w.size+size, w.total+size

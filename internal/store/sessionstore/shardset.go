@@ -1,7 +1,6 @@
 package sessionstore
 
 import (
-	"cmp"
 	"context"
 	"log/slog"
 	"math/bits"
@@ -94,8 +93,7 @@ func (ss *ShardSet) Prepare(ctx context.Context, numbers []int) ([]*Shard, error
 	}
 	shards := make([]*Shard, len(numbers))
 	for k, i := range numbers {
-		w := tableWriter{store: ss.store}
-		if err := cmp.Or(w.writeAll(ss.store.machines[i:i+1]), ss.Err()); err != nil {
+		if err := ss.store.WriteShard(i); err != nil {
 			return nil, err
 		}
 		shards[k] = ss.newShard(i)

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"math"
 	"os"
 	"sync"
 	"sync/atomic"
@@ -130,8 +131,8 @@ func (o *StoreOptions) pebbleOptions() *pebble.Options {
 		FS: &retryFS{syncOrderingFS{o.FS}, o.OnFull}, DisableWAL: true, MemTableSize: memTable, CacheSize: o.Cache, MaxOpenFiles: 500,
 		FormatMajorVersion: pebble.FormatNewest, Logger: quietLogger{o.Log},
 		// Tables are rarely read except at startup, so level 0 may grow to eight times the flush
-		// threshold before it is compacted.
-		L0CompactionThreshold: 16, L0StopWritesThreshold: 48,
+		// threshold before it is compacted. Store.awaitCompaction replaces the write stall.
+		L0CompactionThreshold: 16, L0StopWritesThreshold: math.MaxInt32,
 	}
 }
 
