@@ -21,6 +21,8 @@ import (
 const (
 	idleReattachWindow   = 4
 	urgentReattachWindow = 64
+	// From busyReattachments on the whole loop, the window for idle connections is 1.
+	busyReattachments = 8
 )
 
 // reattachmentState is the part of the reattachment order that the event loops share.
@@ -28,11 +30,16 @@ type reattachmentState struct {
 	// progressAt holds, for each shard that this node owns, the awake time at which it opened or
 	// last accepted a reattachment.
 	progressAt [sessionstore.Shards]atomic.Int64
+	waiting    atomic.Int64 // see Broker.HasWaitingConnections
 
 	mu sync.Mutex
 	// wanted holds the tokens passed to HastenReattach, which may precede the parking.
 	wanted sessionstore.RecentNumbers
 }
+
+// HasWaitingConnections reports whether any connection is parked on this node, or has yet to leave
+// a closed shard.
+func (b *Broker) HasWaitingConnections() bool { return b.reattachments.waiting.Load() > 0 }
 
 func (b *Broker) noteReattachProgress(shard int, awake int64) {
 	b.reattachments.progressAt[shard].Store(awake)
@@ -128,6 +135,7 @@ func (w *Worker) park(socket *netpoll.Conn, k *connectionTracker) bool {
 		w.parked = map[uint64]*parkedConnection{}
 	}
 	w.parked[k.Attachment.Token], q.idle = p, append(q.idle, p)
+	w.b.reattachments.waiting.Add(1)
 	socket.SetHandler(p)
 	socket.SetAlarm(0)
 	socket.Resume()
@@ -153,7 +161,11 @@ func (q *reattachQueue) schedule() {
 func (q *reattachQueue) RunTask(t *netpoll.Turn) {
 	q.posted = false
 	if q.urgent = q.begin(q.urgent, urgentReattachWindow); t.Awake() >= q.idleFrom {
-		q.idle = q.begin(q.idle, idleReattachWindow)
+		window := idleReattachWindow
+		if len(q.w.reattaching) >= busyReattachments {
+			window = 1
+		}
+		q.idle = q.begin(q.idle, window)
 	}
 }
 
@@ -201,6 +213,7 @@ func (p *parkedConnection) unpark() bool {
 	if w.parked[token] != p {
 		return false
 	}
+	w.b.reattachments.waiting.Add(-1)
 	if delete(w.parked, token); len(w.parked) == 0 {
 		w.parked = nil
 	}

@@ -257,7 +257,11 @@ func (b *Broker) releaseClient(c *Client) {
 		b.poller.Turn(func(t *netpoll.Turn) { b.worker(t).reassignReturned(c, left, nil) })
 	}
 	if link != nil {
-		link.conn.Loop().DoBulk(link.leaveSession)
+		b.reattachments.waiting.Add(1)
+		link.conn.Loop().DoBulk(func(t *netpoll.Turn) {
+			link.leaveSession(t)
+			b.reattachments.waiting.Add(-1)
+		})
 	}
 }
 

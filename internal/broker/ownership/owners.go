@@ -242,16 +242,20 @@ func (s *ownedShard) Yield() {
 	s.in.await(ctx, func() bool { return !s.in.served(s.shard) })
 }
 
-// Resume implements replicas.SessionShard. It waits until the broker has released the sessions, so
-// that the next move does not begin earlier.
+// Resume implements replicas.SessionShard. It waits up to yieldTime until the sessions are released
+// and this node's connections are reattached, so that the next move does not begin earlier.
 func (s *ownedShard) Resume() {
 	s.in.mu.Lock()
+	b := s.in.broker
 	s.transferring = false
 	s.in.notifyChanged()
 	s.in.mu.Unlock()
 	ctx, cancel := context.WithTimeout(s.in.ending, yieldTime)
 	defer cancel()
 	s.in.await(ctx, func() bool { return !s.in.closing.Load() })
+	for b != nil && b.HasWaitingConnections() && ctx.Err() == nil {
+		time.Sleep(5 * time.Millisecond)
+	}
 }
 
 // await blocks until the given condition function returns true. It calls the function again after

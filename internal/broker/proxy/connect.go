@@ -147,7 +147,11 @@ func (a *attempt) send(t *netpoll.Turn, via *muxClient) {
 	}
 	via.mux.Open(t, header, func(owner *netpoll.Conn) netpoll.Handler {
 		a.owner = owner
-		via.streams[a.shard]++
-		return &upstream{via: via, forwarder: a.pool.forwarder, socket: a.Socket, upstream: owner, client: client, shard: a.shard, forwarded: a, tracker: a.Tracker}
+		u := &upstream{via: via, forwarder: a.pool.forwarder, socket: a.Socket, upstream: owner, client: client, shard: a.shard, forwarded: a, tracker: a.Tracker}
+		if via.streams[a.shard] == nil {
+			via.streams[a.shard] = map[*upstream]struct{}{}
+		}
+		via.streams[a.shard][u] = struct{}{}
+		return u
 	})
 }

@@ -114,13 +114,11 @@ func (p *muxPool) ownerMoved(moved int, includeEstablished bool) {
 			continue
 		}
 		m.retryPending(func(shard int) bool { return shard == moved })
-		if m.streams[moved] > 0 {
-			m.mux.Each(func(h netpoll.Handler) {
-				if e := h.(*upstream); e.shard == moved && (includeEstablished || m.retired || e.forwarded != nil) {
-					e.moved = true
-					e.upstream.Abort()
-				}
-			})
+		for u := range m.streams[moved] {
+			if includeEstablished || m.retired || u.forwarded != nil {
+				u.moved = true
+				u.upstream.Abort()
+			}
 		}
 	}
 }

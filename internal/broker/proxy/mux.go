@@ -14,7 +14,8 @@ import (
 // node. If a client on that loop has a session that the other node owns, its traffic goes over this
 // mux. A muxClient is created on first use, and only its event loop may use it.
 type muxClient struct {
-	streams   [sessionstore.Shards]int // number of open streams, by shard
+	streams [sessionstore.Shards]map[*upstream]struct{}
+
 	pool      *muxPool
 	node      uint64
 	mux       *netpoll.Mux // nil while dialing

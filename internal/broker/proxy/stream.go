@@ -268,7 +268,9 @@ var errPartialPacket = errors.New("forwarding was interrupted after the client h
 // Closed implements netpoll.Handler. If the owner has failed or changed, the client's connection is
 // reattached. Otherwise the client's connection is closed along with the stream.
 func (u *upstream) Closed(t *netpoll.Turn, _ error) {
-	u.via.streams[u.shard]--
+	if delete(u.via.streams[u.shard], u); len(u.via.streams[u.shard]) == 0 {
+		u.via.streams[u.shard] = nil
+	}
 	switch {
 	case u.forwarded != nil:
 		u.forwarded.retry()

@@ -21,6 +21,9 @@ const (
 	// handoverTimeout limits each of the two waits of a transfer: for the target to catch up, and
 	// for it to take over. After a timeout this node remains the leader.
 	handoverTimeout = 200 * time.Millisecond
+	// sessionHandoverTimeout replaces handoverTimeout for a session shard. A failed transfer costs
+	// as much as a move, because all connections must be reattached to this node again.
+	sessionHandoverTimeout = time.Second
 	// handoverPollInterval is how often the progress of a transfer is checked.
 	handoverPollInterval = time.Millisecond
 	// handoverRetryDelay is the delay before a failed transfer is retried.
@@ -157,8 +160,12 @@ func (l *ClusterLog) handOver(to uint64) bool {
 		l.mu.Unlock()
 		l.flush()
 	}()
+	timeout := handoverTimeout
+	if l.isSessionShard() {
+		timeout = sessionHandoverTimeout
+	}
 	wait := func(done func() bool) bool {
-		for limit := time.Now().Add(handoverTimeout); !done(); time.Sleep(handoverPollInterval) {
+		for limit := time.Now().Add(timeout); !done(); time.Sleep(handoverPollInterval) {
 			if time.Now().After(limit) {
 				return false
 			}
