@@ -103,7 +103,8 @@ func (c *Connection) Data(t *netpoll.Turn, b []byte) (int, error) {
 	used, err := c.readPackets(w, b)
 	c.pumpAfterAcks(w)
 	if parts := uint16((len(b) - used) / partSize); used > 0 || parts != c.parts {
-		c.lastSeen, c.parts = uint32(t.Awake()), parts
+		c.parts = parts
+		c.noteActivity()
 	}
 	w.Count(BytesReceived, used)
 	w.Count(PacketsReceived, w.work.packets)
@@ -115,6 +116,10 @@ func (c *Connection) Data(t *netpoll.Turn, b []byte) (int, error) {
 }
 
 const partSize = 64
+
+// noteActivity restarts the keep alive interval. It rounds up the current time, because the input
+// may have arrived after the turn began.
+func (c *Connection) noteActivity() { c.lastSeen = uint32(c.b.awake() + 1) }
 
 func (c *Connection) readPackets(w *Worker, b []byte) (int, error) {
 	used := 0

@@ -264,7 +264,8 @@ func (c *Connection) attach(w *Worker, client *Client, pending *pendingConnect) 
 // completeAttach is the second half of attach, for a connection whose session is open. The caller
 // must hold the client's mutex, which completeAttach releases.
 func (c *Connection) completeAttach(w *Worker, client *Client, pending *pendingConnect, owned *sessionstore.Shard, accept *session.ConnectResult, left disconnectLeftovers, resumed bool) {
-	c.client, c.state, c.lastSeen = client, connLive, uint32(w.turn.Awake())
+	c.client, c.state = client, connLive
+	c.noteActivity()
 	c.sinceSeconds, c.sinceFraction = uint32(w.turn.Now()/1000), uint8(w.turn.Now()%1000/4)
 	client.setLoopIndex(c.conn.Loop().Index())
 	if who := c.finalizeIdentity(w, pending); who != nil || client.rare != nil {

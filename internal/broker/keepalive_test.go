@@ -2,6 +2,7 @@ package broker
 
 import (
 	"testing"
+	"time"
 
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -76,4 +77,17 @@ func TestZeroKeepAliveHasNoDeadline(t *testing.T) {
 	if ms := <-left; ms > 0 {
 		t.Errorf("after 25 days of silence the next look is in %d hours", ms/3600_000)
 	}
+}
+
+// A packet can arrive long after the turn that reads it has begun.
+func TestKeepAliveCountsFromThePacket(t *testing.T) {
+	r := newRig(t, nil)
+	r.dial(t, mqtt.V5, "c", func(c *mqtt.Connect) { c.KeepAlive = 60 })
+	r.onLoop("c", func(c *Connection, turn *netpoll.Turn) {
+		time.Sleep(20 * time.Millisecond)
+		_, err := c.Data(turn, []byte{byte(mqtt.PINGREQ) << 4, 0})
+		if left := c.keepAliveRemaining(turn); err != nil || left < 90_020 {
+			t.Errorf("the timeout is %d ms after the start of the turn, want at least 90020 (error: %v)", left, err)
+		}
+	})
 }

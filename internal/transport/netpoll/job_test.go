@@ -1,6 +1,7 @@
 package netpoll
 
 import (
+	"net"
 	"testing"
 	"time"
 
@@ -68,5 +69,20 @@ func TestLongestTurnIsReportedOnce(t *testing.T) {
 		if got := l.poller.TakeLongestTurn(); got != want {
 			t.Errorf("longest turn %v, want %v", got, want)
 		}
+	}
+}
+
+func (*alarmCounter) Closed(*Turn, error) {}
+
+func TestStopClosesConnectionThatIsQueuedBehindIt(t *testing.T) {
+	l, listener := newManualLoop(), &Listener{}
+	listener.poller = l.poller
+	l.poller.listeners.all.Store(&[]*Listener{listener})
+	near, far := net.Pipe()
+	defer near.Close()
+	l.Do(stopLoop)
+	l.Post(&newConnTask{ln: listener, conn: far, adopted: &AdoptedConn{Open: func(*Conn) Handler { return new(alarmCounter) }}})
+	if l.runTurn(time.Now()); l.Connections() != 0 {
+		t.Error("the loop has stopped with an open connection")
 	}
 }

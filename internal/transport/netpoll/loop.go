@@ -200,6 +200,9 @@ func (l *Loop) runQueued() {
 		l.turn.FlushIfFull()
 	}
 	l.taskBatch = l.taskBatch[:0]
+	if l.ended && l.Connections() > 0 { // a task that was queued behind stopLoop has added one
+		stopLoop(&l.turn)
+	}
 	// Flush first: output sent before Close must get a write attempt before the close is handled.
 	l.turn.flushAndReset()
 	for i, c := range l.flaggedConns {
