@@ -85,6 +85,7 @@ func (w *World) runPublisher(p *PlannedClient) {
 		if s.connection++; hadSession && !s.conn.Connack().SessionPresent {
 			w.reportViolation(ruleSession, p.Name, "%s reconnects to %s, which has lost its session", p.Name, nameOf(s.node))
 		}
+		backlog := len(s.open)
 		s.resendUnanswered()
 		for w.publishCtx.Err() == nil && s.conn.Err() == nil {
 			for i := 0; i < max(p.Burst, 1) && (p.Window == 0 || len(s.open) < p.Window); i++ {
@@ -105,9 +106,9 @@ func (w *World) runPublisher(p *PlannedClient) {
 		}
 		w.recordLostConnection(p, s.node, s.conn.Err())
 		s.conn.Close()
-		if s.collectAnswers(); p.V311 {
+		if s.collectAnswers(); p.V311 && len(s.open) >= backlog {
 			// In MQTT 3.1.1, a closed connection may mean that a publish was rejected. Back off
-			// before reconnecting and resending it.
+			// before reconnecting and resending it, unless the backlog is shrinking.
 			wait(w.publishCtx, retryPause)
 		}
 	}
