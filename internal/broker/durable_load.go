@@ -24,6 +24,8 @@ const (
 	countBatch = 1024
 	// maxPostponed limits the postponed messages of a shard. Further ones load their subscribers.
 	maxPostponed = 64
+	// manyLookups is the number of lookups in a shard after which each also loads a batch.
+	manyLookups = 256
 	// loadSlice is how long background loading works before it pauses for as long again.
 	loadSlice = 2 * time.Millisecond
 )
@@ -220,8 +222,18 @@ func (r *shardRestorer) advance() (err error) {
 // hold a client's mutex.
 func (w *Worker) loadClient(id string) {
 	if w.b.mayBeUnloaded(id) {
-		w.readShard(sessionstore.ShardOf(id), func(r *shardRestorer) error { return r.stored.LoadClient(id) })
+		w.readShard(sessionstore.ShardOf(id), func(r *shardRestorer) error { return r.loadClient(id) })
 	}
+}
+
+// loadClient implements Worker.loadClient. A lookup costs as much as loading several sessions in
+// order, so a shard that many clients ask for is also loaded in order, at their pace.
+func (r *shardRestorer) loadClient(id string) error {
+	err := r.stored.LoadClient(id)
+	if r.lookups++; err == nil && r.lookups > manyLookups {
+		return r.advance()
+	}
+	return err
 }
 
 func (b *Broker) mayBeUnloaded(id string) bool {

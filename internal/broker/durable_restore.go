@@ -249,6 +249,7 @@ type shardRestorer struct {
 	counts    map[string]int // subscriptions by filter; nil once they are all counted
 	postponed []*postponedMessage
 	purges    []*banList // these apply even if the bans are lifted before a session loads
+	lookups   int        // calls of loadClient
 	complete  bool
 	w         *Worker // the caller of readShard
 }

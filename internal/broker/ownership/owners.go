@@ -246,16 +246,22 @@ func (s *ownedShard) Yield() {
 // and this node's connections are reattached, so that the next move does not begin earlier.
 func (s *ownedShard) Resume() {
 	s.in.mu.Lock()
-	b := s.in.broker
 	s.transferring = false
 	s.in.notifyChanged()
 	s.in.mu.Unlock()
 	ctx, cancel := context.WithTimeout(s.in.ending, yieldTime)
 	defer cancel()
 	s.in.await(ctx, func() bool { return !s.in.closing.Load() })
-	for b != nil && b.HasWaitingConnections() && ctx.Err() == nil {
+	for s.IsNodeReattaching() && ctx.Err() == nil {
 		time.Sleep(5 * time.Millisecond)
 	}
+}
+
+// IsNodeReattaching implements replicas.SessionShard.
+func (s *ownedShard) IsNodeReattaching() bool {
+	s.in.mu.Lock()
+	defer s.in.mu.Unlock()
+	return s.in.broker != nil && s.in.broker.HasWaitingConnections()
 }
 
 // await blocks until the given condition function returns true. It calls the function again after

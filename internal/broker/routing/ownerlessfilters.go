@@ -72,6 +72,11 @@ func (n *PeerNodes) learnOwnerlessShards(link *mesh.Stream) {
 // peer that has already been asked in the current round of requests (see takeCopies).
 func (n *PeerNodes) requestCopies() {
 	c, unknown := &n.copies, ^n.knownShards.Load()
+	for i := range n.shards {
+		if s := &n.shards[i]; !s.ownerless() { // its filters are on their way
+			unknown &^= s.bit()
+		}
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.byPeer == nil || unknown == 0 {

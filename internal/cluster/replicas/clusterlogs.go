@@ -263,7 +263,7 @@ func (l *ClusterLog) reconcile() (done bool) {
 			return true
 		}
 	}
-	if l.isSessionShard() && l.peers.movingSessions.Load() {
+	if l.isSessionShard() && l.peers.hasFlag(l.peers.node, flagMoving) {
 		return false
 	}
 	changes, done := nextChange(have, want, l.peers.node)
@@ -279,13 +279,16 @@ func (l *ClusterLog) reconcile() (done bool) {
 	}
 	if !done {
 		if r, stays := l.assignedReplica(); (!stays || r.Learner) && len(changes) == 0 && !l.awaitsPreferredLeader() {
-			if successor := l.bestFollower(); successor != 0 {
+			if successor := l.bestFollower(); successor != 0 && !l.mustDelayMove() {
 				l.handOverPaced(successor) // the new leader will remove or demote this replica
 			}
 		}
 		return false
 	}
 	successor, wait := l.preferredLeader(have)
+	if successor != 0 && l.mustDelayMove() {
+		return false
+	}
 	if successor != 0 && !l.handOverPaced(successor) {
 		l.retryHandover()
 	}

@@ -12,10 +12,15 @@ import (
 type healthFlags byte
 
 const (
-	flagDiskLow    healthFlags = 1 << iota // the node is below storage.min_free; see lowdisk.go
-	flagLagging                            // a voter on the node has been catching up for lagChecks
-	flagDiskSlow                           // see slowDiskDetector
-	flagNotServing                         // starting or stopping; see Controller.SetServing
+	flagDiskLow     healthFlags = 1 << iota // the node is below storage.min_free; see lowdisk.go
+	flagLagging                             // a voter on the node has been catching up for lagChecks
+	flagDiskSlow                            // see slowDiskDetector
+	flagNotServing                          // starting or stopping; see Controller.SetServing
+	flagMoving                              // handOverPaced is moving a session shard
+	flagReattaching                         // see SessionShard.IsNodeReattaching
+
+	// sessionFlags are the flags that setOwnFlag changes.
+	sessionFlags = flagNotServing | flagMoving | flagReattaching
 )
 
 const (
@@ -66,6 +71,7 @@ func (con *Controller) monitorHealth() {
 				x.sendHealth(n.Number)
 			}
 		}
+		x.setOwnFlag(flagReattaching, len(con.o.Sessions) > 0 && con.o.Sessions[0].IsNodeReattaching())
 		if lowChecks++; flags&(flagDiskLow|flagDiskSlow) == 0 {
 			lowChecks = 0
 		}
@@ -145,8 +151,8 @@ func namesWithoutQuorum(unavailable, short logStreaks) (names []string) {
 // the logs that it leads.
 func (peers *Peers) setHealth(node uint64, flags healthFlags) (changed bool) {
 	peers.mu.Lock()
-	if node == peers.node { // only SetServing changes this flag
-		flags |= peers.mu.health[node] & flagNotServing
+	if node == peers.node {
+		flags |= peers.mu.health[node] & sessionFlags
 	}
 	difference := peers.mu.health[node] ^ flags
 	peers.storeHealth(node, flags)
@@ -155,6 +161,23 @@ func (peers *Peers) setHealth(node uint64, flags healthFlags) (changed bool) {
 		peers.reconcileAll()
 	}
 	return difference != 0
+}
+
+// setOwnFlag sets or clears one of this node's sessionFlags, and tells the peers of a change.
+func (peers *Peers) setOwnFlag(flag healthFlags, on bool) {
+	peers.mu.Lock()
+	flags := peers.mu.health[peers.node]
+	changed := (flags&flag != 0) != on
+	if changed {
+		peers.storeHealth(peers.node, flags^flag)
+	}
+	peers.mu.Unlock()
+	if !changed {
+		return
+	}
+	for _, n := range peers.Nodes() {
+		peers.sendHealth(n.Number)
+	}
 }
 
 // storeHealth stores a node's flags and updates anyDiskLow. It must be called with mu held.

@@ -31,11 +31,10 @@ type Peers struct {
 
 	anyDiskLow atomic.Bool // whether any value in mu.health has flagDiskLow
 
-	started        atomic.Bool   // true once all logs that existed at startup are open
-	elections      atomic.Uint64 // number of elections that this node has won
-	shedding       atomic.Bool   // true while this node gives up leaderships because of its disk
-	shedsSessions  atomic.Bool   // see slowStartDetector
-	movingSessions atomic.Bool   // handOverPaced is moving a session shard
+	started       atomic.Bool   // true once all logs that existed at startup are open
+	elections     atomic.Uint64 // number of elections that this node has won
+	shedding      atomic.Bool   // true while this node gives up leaderships because of its disk
+	shedsSessions atomic.Bool   // see slowStartDetector
 
 	mu struct {
 		sync.Mutex
@@ -52,6 +51,8 @@ type Peers struct {
 		distances map[uint64]NodeRoundTrip // latest measurement for each node
 		health    map[uint64]healthFlags   // of this node and of linked peers
 		drained   []uint64                 // see catalog.Table.Drained
+
+		moveDelayedSince time.Time // see mustDelayMove; zero if no move is waiting
 	}
 	reconcileWake chan struct{} // signaled when a log is added to mu.arrange
 }

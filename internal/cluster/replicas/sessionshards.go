@@ -2,6 +2,7 @@ package replicas
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
@@ -13,6 +14,8 @@ import (
 type SessionShard interface {
 	replog.DurableMachine
 	handoverPreparer
+	// IsNodeReattaching reports whether connections on this node wait for a new owner of any shard.
+	IsNodeReattaching() bool
 }
 
 // reconcileSessions opens the logs of the session shards on the first call, and later updates their
@@ -51,14 +54,37 @@ func (l *ClusterLog) awaitsPreferredLeader() bool {
 	return preferred != 0 && l.rateLeader(preferred) == absentLeader
 }
 
+// maxMoveDelay limits how long other nodes can delay each planned move of a session shard.
+const maxMoveDelay = 30 * time.Second
+
+// mustDelayMove reports whether the log is a session shard, and a node is still busy with an
+// earlier move. Overlapping moves can create reattachments faster than the cluster completes them.
+func (l *ClusterLog) mustDelayMove() bool {
+	peers := l.peers
+	if !l.isSessionShard() {
+		return false
+	}
+	busy := slices.ContainsFunc(peers.Nodes(), func(n catalog.Node) bool { return peers.hasFlag(n.Number, flagMoving|flagReattaching) })
+	peers.mu.Lock()
+	defer peers.mu.Unlock()
+	if peers.mu.moveDelayedSince.IsZero() {
+		peers.mu.moveDelayedSince = time.Now()
+	}
+	if busy && time.Since(peers.mu.moveDelayedSince) < maxMoveDelay {
+		return true
+	}
+	peers.mu.moveDelayedSince = time.Time{}
+	return false
+}
+
 // handOverPaced is like handOver for a planned move. After moving a session shard, it pauses for as
 // long as that took, so that a busy cluster moves its shards more slowly.
 func (l *ClusterLog) handOverPaced(to uint64) bool {
 	if !l.isSessionShard() {
 		return l.handOver(to)
 	}
-	l.peers.movingSessions.Store(true)
-	defer l.peers.movingSessions.Store(false)
+	l.peers.setOwnFlag(flagMoving, true)
+	defer l.peers.setOwnFlag(flagMoving, false)
 	began := time.Now()
 	moved := l.handOver(to)
 	if moved {
@@ -70,19 +96,8 @@ func (l *ClusterLog) handOverPaced(to uint64) bool {
 // SetServing tells the peers whether this node can serve sessions. They hand it no session shard
 // while it cannot. A node with session shards starts in that state.
 func (con *Controller) SetServing(serving bool) {
-	x := con.o.Peers
-	if x == nil || con.o.Sessions == nil {
-		return
-	}
-	x.mu.Lock()
-	flags := x.mu.health[x.node] &^ flagNotServing
-	if !serving {
-		flags |= flagNotServing
-	}
-	x.storeHealth(x.node, flags)
-	x.mu.Unlock()
-	for _, n := range x.Nodes() {
-		x.sendHealth(n.Number)
+	if con.o.Peers != nil && con.o.Sessions != nil {
+		con.o.Peers.setOwnFlag(flagNotServing, !serving)
 	}
 }
 
@@ -100,6 +115,9 @@ func (con *Controller) HandOverSessions(within time.Duration) {
 		local := l.replica()
 		if !l.isSessionShard() || local == nil || l.leaderNode() != con.o.Peers.node || failures == 3 || time.Since(began) > within {
 			continue
+		}
+		for l.mustDelayMove() && time.Since(began) < within {
+			time.Sleep(reconcileInterval)
 		}
 		if to := l.findRelief(local.Status().Replicas); to != 0 && !l.handOverPaced(to) {
 			failures++

@@ -49,6 +49,8 @@ func Check(o StoreOptions) CheckReport {
 	po.ReadOnly = true
 	po.EventListener = &pebble.EventListener{DataCorruption: c.reportCorruptFile}
 	s := newStore(&o)
+	po.Cache = s.views.cache
+	defer po.Cache.Unref()
 	var err error
 	if s.db, err = pebble.Open(o.Dir, po); err != nil {
 		c.addProblem(err)

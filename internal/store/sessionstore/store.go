@@ -38,9 +38,9 @@ type Store struct {
 	syncLog        func() error  // see StoreOptions.SyncLog
 	flushes        chan struct{} // see Flushed
 
-	flush   sync.Mutex     // serializes writing tables
-	write   sync.Mutex     // serializes batches; acquired after flush
-	views   sync.Map       // set of the open *StoredSessions
+	flush   sync.Mutex // serializes writing tables
+	write   sync.Mutex // serializes batches; acquired after flush
+	views   openViews
 	writers sync.WaitGroup // tracks the writeTables goroutines
 	buffer  struct {
 		sync.Mutex
@@ -66,9 +66,6 @@ type StoreOptions struct {
 	// they are written to tables; 0 means 16 MiB. The buffer can grow to four times this size while
 	// the disk is slow.
 	FlushThreshold int64
-	// Cache is the size in bytes of Pebble's block cache, which is used for compactions and at
-	// startup; 0 means 8 MiB.
-	Cache int64
 	// SyncLog, if not nil, is called before applied commands are written to tables, and must sync
 	// the log to disk. SyncLog is required if the log defers syncs, so that the tables never
 	// contain a command that the log could lose.
@@ -85,6 +82,8 @@ type StoreOptions struct {
 func OpenStore(o StoreOptions) (*Store, error) {
 	po := o.pebbleOptions()
 	s := newStore(&o)
+	po.Cache = s.views.cache
+	defer po.Cache.Unref()
 	po.EventListener = s.writeFailure.eventListener()
 	po.EventListener.DataCorruption = s.newCorruptionHandler(o.OnCorruption)
 	// Pebble's default scheduler checks ten times a second whether the compaction concurrency limit
@@ -109,6 +108,7 @@ func newStore(o *StoreOptions) *Store {
 	s := &Store{log: o.Log, flushThreshold: o.FlushThreshold, writeFailure: newTableWriteFailure(o), syncLog: o.SyncLog}
 	s.failure.c, s.flushes = make(chan struct{}), make(chan struct{}, 1)
 	s.buffer.less.L = &s.buffer
+	s.views.init()
 	return s
 }
 
@@ -118,9 +118,6 @@ func (o *StoreOptions) pebbleOptions() *pebble.Options {
 	if o.FlushThreshold == 0 {
 		o.FlushThreshold = 16 << 20
 	}
-	if o.Cache == 0 {
-		o.Cache = 8 << 20
-	}
 	if o.OnFull == nil {
 		o.OnFull = func() error { return nil }
 	}
@@ -128,7 +125,7 @@ func (o *StoreOptions) pebbleOptions() *pebble.Options {
 		o.FS = ownerOnlyFS{vfs.Default}
 	}
 	return &pebble.Options{
-		FS: &retryFS{syncOrderingFS{o.FS}, o.OnFull}, DisableWAL: true, MemTableSize: memTable, CacheSize: o.Cache, MaxOpenFiles: 500,
+		FS: &retryFS{syncOrderingFS{o.FS}, o.OnFull}, DisableWAL: true, MemTableSize: memTable, MaxOpenFiles: 500,
 		FormatMajorVersion: pebble.FormatNewest, Logger: quietLogger{o.Log},
 		// Tables are rarely read except at startup, so level 0 may grow to eight times the flush
 		// threshold before it is compacted. Store.awaitCompaction replaces the write stall.
@@ -322,8 +319,8 @@ func (s *Store) Close() error {
 	closed := make(chan error, 1)
 	go func() { // exits when the final flush completes, or with the process
 		s.writers.Wait()
-		for view := range s.views.Range {
-			view.(*StoredSessions).Close()
+		for _, view := range s.views.list() {
+			view.Close()
 		}
 		closed <- errors.Join(s.Sync(), s.db.Close())
 	}()

@@ -29,6 +29,50 @@ type StoredSessions struct {
 	nextFilter []byte
 }
 
+// Pebble counts its memtables against the block cache, and they can fill all of idleCache. Lookups
+// would then read and decompress several blocks per table, so the cache grows by viewCache while
+// sessions load on demand.
+const (
+	idleCache = 2 * memTable
+	viewCache = 96 << 20
+)
+
+// openViews holds a store's open StoredSessions, and sizes the block cache for them.
+type openViews struct {
+	mu        sync.Mutex
+	views     []*StoredSessions
+	cache     *pebble.Cache
+	growCache func() // releases the reservation of viewCache
+}
+
+// init creates the cache. The caller must release it after pebble.Open has taken a reference.
+func (v *openViews) init() {
+	v.cache = pebble.NewCache(idleCache + viewCache)
+	v.growCache = v.cache.Reserve(viewCache)
+}
+
+func (v *openViews) add(view *StoredSessions) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if v.views = append(v.views, view); len(v.views) == 1 {
+		v.growCache()
+	}
+}
+
+func (v *openViews) remove(view *StoredSessions) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if v.views = slices.DeleteFunc(v.views, func(other *StoredSessions) bool { return other == view }); len(v.views) == 0 {
+		v.growCache = v.cache.Reserve(viewCache)
+	}
+}
+
+func (v *openViews) list() []*StoredSessions {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return slices.Clone(v.views)
+}
+
 var errViewClosed = errors.New("the shard is closed")
 
 func newStoredSessions(s *Shard, v LoadVisitor) (l *StoredSessions, err error) {
@@ -41,7 +85,7 @@ func newStoredSessions(s *Shard, v LoadVisitor) (l *StoredSessions, err error) {
 	if l.lookup, err = l.sessions.Clone(pebble.CloneOptions{}); err != nil {
 		return nil, errors.Join(err, l.sessions.Close())
 	}
-	l.store.views.Store(l, nil)
+	l.store.views.add(l)
 	if l.hasWildcards, err = l.hasWildcardBelow(nil); err != nil {
 		l.Close()
 		return nil, err
@@ -61,7 +105,7 @@ func (l *StoredSessions) Close() {
 		m.Release()
 	}
 	l.sessions, l.messages = nil, nil
-	l.store.views.Delete(l)
+	l.store.views.remove(l)
 }
 
 // read runs f under the lock, unless l is closed.

@@ -116,3 +116,33 @@ func checkIndexes(t *testing.T, s *Shard, model map[uint64]map[string]bool, name
 		t.Fatalf("loaded %v, want %v", visitor.loads, all)
 	}
 }
+
+// Memtables must not displace the blocks that lookups need, and an idle store must free them.
+func TestLookupsUseTheBlockCache(t *testing.T) {
+	store := newStored(t, vfs.NewMem())
+	s := store.set.Shard(0)
+	for i := range 8 { // the memtables grow with each flush
+		s.Head(CommitWaiters{}, s.NewSession(), &session.Snapshot{ClientID: fmt.Sprint(i), Version: mqtt.V5, Expiry: 9})
+		store.sync()
+	}
+	stored, err := s.BeginLoad(&loadCounter{loads: map[uint64]int{}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	lookUp := func() (misses int64) {
+		before := store.db.Metrics().BlockCache.Misses
+		for i := range 8 {
+			if err := stored.LoadClient(fmt.Sprint(i)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		return store.db.Metrics().BlockCache.Misses - before
+	}
+	lookUp()
+	if misses := lookUp(); misses > 0 {
+		t.Errorf("repeated lookups read %d blocks again", misses)
+	}
+	if stored.Close(); store.db.Metrics().BlockCache.Size > 0 {
+		t.Error("blocks stay in memory after the last view has closed")
+	}
+}
