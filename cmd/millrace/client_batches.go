@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"errors"
 	"io"
 	"net/http"
 	"net/url"
@@ -17,10 +16,6 @@ func (a *adminCommand) eachClientBatch(query url.Values, each func([]admin.Clien
 	ctx, cancel := context.WithCancel(a.ctx)
 	defer cancel()
 	page, err := a.fetchClientBatch(ctx, query)
-	if _, rejected := errors.AsType[*apiError](err); rejected { // an earlier version has no batches
-		query.Set("limit", "1000")
-		return eachPage(ctx, &a.adminFlags, clientsPath, "after", query, each)
-	}
 	for err == nil {
 		current, fetched := page, make(chan struct{})
 		if a.warnIfPartial(current.Missing); current.Next != "" {

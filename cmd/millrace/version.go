@@ -48,7 +48,7 @@ func versionCommand() *cobra.Command {
 		Short: "Print the version and supported data formats",
 		Args:  argRange(0, 0),
 		Run: func(c *cobra.Command, _ []string) {
-			fmt.Fprintf(c.OutOrStdout(), "millrace %s %s %s/%s\ncommit %s\ndata format: reads formats 1 to %d, writes format %[6]d (readable by all later Millrace versions)\nfeature level %d\n",
+			fmt.Fprintf(c.OutOrStdout(), "millrace %s %s %s/%s\ncommit %s\ndata format: reads and writes format %d (readable by all later Millrace versions)\nfeature level %d\n",
 				versionText(), runtime.Version(), runtime.GOOS, runtime.GOARCH, commitText(), datadir.Format, feature.Supported())
 		},
 	}

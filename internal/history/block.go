@@ -17,10 +17,10 @@
 //	  client and topic (only if the new flag is set), properties, payload
 //
 // Numbers are uvarints, times are in milliseconds, and byte strings are length-prefixed. A message
-// without the new flag has the client and topic of the previous message. Version 1 has no node or
-// losses fields. Topics under $history/ are internal to this package; see ClientEvent and
-// summaryTopic. The properties of a message that expires start with its MQTT Message Expiry
-// Interval. A message with QoS 3 is a placeholder for an erased one; see RedactBlock.
+// without the new flag has the client and topic of the previous message. Topics under $history/ are
+// internal to this package; see ClientEvent and summaryTopic. The properties of a message that
+// expires start with its MQTT Message Expiry Interval. A message with QoS 3 is a placeholder for an
+// erased one; see RedactBlock.
 package history
 
 import (
@@ -251,16 +251,12 @@ var errBlock = errors.New("history: block is corrupt or was written by a newer v
 // does not alias block.
 func decodeHead(block []byte) (h blockHeader, messages []byte, err error) {
 	d := wire.Decoder{Rest: block}
-	version := d.Byte()
-	d.Check(version == 1 || version == blockVersion)
+	d.Check(d.Byte() == blockVersion)
 	r := wire.Decoder{Rest: d.Bytes()}
 	h.first = r.Number()
 	h.last = h.first + r.Number()
-	if h.flags = r.Byte(); version > 1 {
-		h.node, h.losses = uint16(r.Uvarint()), decodeLosses(&r)
-	} else if h.flags&headRetained != 0 {
-		h.flags |= headRetainedRemoval // version 1 lacks this flag, so assume that it is set
-	}
+	h.flags = r.Byte()
+	h.node, h.losses = uint16(r.Uvarint()), decodeLosses(&r)
 	h.keys = topicBloomFilter(strings.Clone(string(r.Rest)))
 	if d.Bad || r.Bad {
 		return h, nil, errBlock

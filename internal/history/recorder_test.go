@@ -360,9 +360,9 @@ func TestCursorReturnsEachMessageOnce(t *testing.T) {
 	})
 }
 
-// Blocks written in format version 1 can still be read.
-func TestBlockOfVersion1(t *testing.T) {
-	block := []byte{1, 4, 5, 0, 0, 0xff, 9, 8 << 2, flagNew | 1, 0, 1, 'c', 1, 'a', 0, 1, 'x'}
+// The stored form of a block must stay readable.
+func TestStoredBlock(t *testing.T) {
+	block := []byte{2, 6, 5, 0, 0, 0, 0, 0xff, 9, 8 << 2, flagNew | 1, 0, 1, 'c', 1, 'a', 0, 1, 'x'}
 	page, err := NewArchive(&memoryLog{blocks: []StoredBlock{{Time: 5, Data: block}}}).Find(t.Context(), &Query{Filter: "a", Until: 9, Limit: 9})
 	if err != nil || len(page.List) != 1 || string(page.List[0].Payload) != "x" || page.List[0].Receivers != -1 {
 		t.Errorf("%+v, %v", page, err)
