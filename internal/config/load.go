@@ -152,9 +152,8 @@ func (c *Config) set(key, value string, at settingOrigin, ps *errorCollector) {
 // store. If the setting is inside a map entry, find returns a field of a copy of that entry, and
 // store writes the copy back to the map.
 func (c *Config) find(key string) (f schemaField, store func(), ok bool) {
-	parts := strings.Split(key, ".")
 	v, store := reflect.ValueOf(c).Elem(), func() {}
-	for i, part := range parts {
+	for part := range strings.SplitSeq(key, ".") {
 		if v.Kind() == reflect.Map {
 			t := v.Type().Elem()
 			if entryNameProblem(t, part) != "" {
@@ -184,9 +183,6 @@ func (c *Config) find(key string) (f schemaField, store func(), ok bool) {
 		}
 		f = all[at]
 		v = f.value
-		if i == len(parts)-1 {
-			break
-		}
 	}
 	return f, store, true
 }

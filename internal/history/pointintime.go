@@ -57,9 +57,9 @@ func checkSpans(ctx context.Context, from Source, q Query, spans []TopicSpan) (c
 	return causes, gaps, nil
 }
 
-// clipGaps returns the parts of gaps within the time range [since, until).
-func clipGaps(gaps []Gap, since, until int64) (list []Gap) {
-	q := Query{Since: since, Until: until}
+// clipGaps returns the parts of gaps before the given time.
+func clipGaps(gaps []Gap, until int64) (list []Gap) {
+	q := Query{Until: until}
 	for _, g := range gaps {
 		list = q.mergeGap(list, g)
 	}
@@ -124,7 +124,7 @@ func LastValues(ctx context.Context, from Source, q *TopicTreeQuery, page *Topic
 	if page.Truncated {
 		gaps = append(gaps, Gap{0, page.Since, TooOld})
 	}
-	return values, clipGaps(gaps, 0, q.Until), nil
+	return values, clipGaps(gaps, q.Until), nil
 }
 
 // MaxRetainedAtBytes limits the total size of the topics and payloads that RetainedAt collects.

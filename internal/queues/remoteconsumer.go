@@ -31,7 +31,6 @@ type remoteConsumer struct {
 	// value is the message's offset plus 1. It is 0 if no lease has expired in this way since the
 	// consumer last settled a message.
 	stuck          uint64
-	window         int
 	full           bool // the consumer has no room, and no msgJoin has resumed delivery yet
 	barrierPending bool // msgBarrier could not be sent and must be retried
 }
@@ -69,7 +68,7 @@ func (p *Partition) joinRemote(at remoteConsumerID, window int, group string) {
 	if i, ok := p.mu.remotes.slots[at]; ok {
 		c := p.mu.slots[i].consumer
 		g := c.Owner.(*remoteConsumer)
-		g.window, g.full = window, g.full && window == 0
+		g.full = g.full && window == 0
 		c.SetWindow(window, true)
 		joined := p.join(i)
 		p.mu.Unlock()
@@ -82,7 +81,7 @@ func (p *Partition) joinRemote(at remoteConsumerID, window int, group string) {
 		return
 	}
 	p.mu.Unlock()
-	g := &remoteConsumer{remoteConsumerID: at, p: p, window: window}
+	g := &remoteConsumer{remoteConsumerID: at, p: p}
 	c := NewConsumer(p.queue, group, g)
 	c.SetWindow(window, true)
 	p.mu.Lock()

@@ -182,11 +182,6 @@ func (g *Group) campaignIfOnlyVoter() {
 	}
 }
 
-// Campaign makes this replica start an election.
-func (g *Group) Campaign() {
-	g.control(func() { _ = g.raft.Campaign() }) // if this has no effect, a later tick retries
-}
-
 // Transfer starts a leadership transfer to another replica. It does nothing unless this replica is
 // the leader.
 func (g *Group) Transfer(replica uint64) {

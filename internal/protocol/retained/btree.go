@@ -36,8 +36,8 @@ type btreeNode struct {
 	keys     []string
 	children []*btreeNode
 	// Leaves only.
-	records    []record
-	prev, next *btreeNode
+	records []record
+	next    *btreeNode
 }
 
 // btreeNodeBounds is the range of topics that a node may hold: low <= topic < high. An empty string
@@ -224,7 +224,7 @@ func (n *btreeNode) insert(i int, r record) {
 // splitLeaf splits a full leaf and inserts r at index i. If r sorts after every record in the tree,
 // it goes into a new leaf by itself, so that sorted inserts produce full leaves.
 func (n *btreeNode) splitLeaf(i int, r record, f btreeNodeBounds) (right *btreeNode, key string) {
-	right = &btreeNode{prev: n, next: n.next}
+	right = &btreeNode{next: n.next}
 	if i == fanout && n.next == nil {
 		right.records = []record{r}
 	} else {
@@ -237,9 +237,6 @@ func (n *btreeNode) splitLeaf(i int, r record, f btreeNodeBounds) (right *btreeN
 		} else {
 			right.records = slices.Insert(right.records, i-mid, r)
 		}
-	}
-	if right.next != nil {
-		right.next.prev = right
 	}
 	n.next = right
 	key = separator(n.records[len(n.records)-1].topic(), right.records[0].topic())
@@ -332,9 +329,6 @@ func (n *btreeNode) merge(i int, f btreeNodeBounds) {
 	if left.leaf() {
 		left.records = append(left.records, right.records...)
 		left.next = right.next
-		if right.next != nil {
-			right.next.prev = left
-		}
 	} else {
 		left.keys = append(append(left.keys, n.keys[i]), right.keys...)
 		left.children = append(left.children, right.children...)

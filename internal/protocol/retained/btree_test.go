@@ -78,7 +78,7 @@ func check(t *testing.T, tr *btree, want []string) {
 			if depth < 0 {
 				depth = level
 			}
-			if level != depth || n.prev != before || before != nil && before.next != n || len(n.records) > fanout {
+			if level != depth || before != nil && before.next != n || len(n.records) > fanout {
 				t.Fatalf("leaf at level %d of %d, %d records, or its links are wrong", level, depth, len(n.records))
 			}
 			before = n
