@@ -40,26 +40,12 @@ func connectorListCommand() *cobra.Command {
 		Example: "  millrace connector list\n  millrace connector list -o json | jq .waiting",
 	}, func([]string) error {
 		t := newTextTable(q.out, "NAME", "ENDPOINT", "STATE", "LAG", "QUEUED", "DEAD LETTERS", "ERROR")
-		return eachPage(q.ctx, &q.adminFlags, connectorsPath, "after", nil, func(list []admin.ConnectorState) (bool, error) {
-			var rows [][]string
-			for i := range list {
-				c := &list[i]
-				if q.json() {
-					if err := writeJSON(q.out, c); err != nil {
-						return false, err
-					}
-					continue
-				}
-				state := c.State
-				if len(c.Nodes) > 0 {
-					state += " (" + strings.Join(c.Nodes, ", ") + ")"
-				}
-				rows = append(rows, []string{c.Name, c.To, state, formatLag(c), fmt.Sprint(c.Waiting), fmt.Sprint(c.SetAside), c.Error})
+		return printList(&q, connectorsPath, nil, 0, t, func(c *admin.ConnectorState) []string {
+			state := c.State
+			if len(c.Nodes) > 0 {
+				state += " (" + strings.Join(c.Nodes, ", ") + ")"
 			}
-			if q.json() {
-				return true, nil
-			}
-			return true, t.write(rows)
+			return []string{c.Name, c.To, state, formatLag(c), fmt.Sprint(c.Waiting), fmt.Sprint(c.SetAside), c.Error}
 		})
 	})
 }

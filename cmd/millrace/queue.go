@@ -180,25 +180,11 @@ func queueListCommand() *cobra.Command {
 		Example: "  millrace queue list\n  millrace queue list -o json | jq -r .name",
 	}, func([]string) error {
 		t := newTextTable(q.out, "QUEUE", "PARTITIONS", "GROUPS", "MESSAGES", "DEPTH", "SIZE", "IN FLIGHT", "DEAD LETTERS", "STATE")
-		return eachPage(q.ctx, &q.adminFlags, queuesPath, "after", url.Values{"limit": {"1000"}}, func(list []admin.Queue) (bool, error) {
-			var rows [][]string
-			for i := range list {
-				s := &list[i]
-				if q.json() {
-					if err := writeJSON(q.out, s); err != nil {
-						return false, err
-					}
-					continue
-				}
-				rows = append(rows, []string{
-					s.Name, fmt.Sprint(s.Partitions), fmt.Sprint(s.Groups), fmt.Sprint(s.Messages), fmt.Sprint(s.Depth), formatBytes(int64(s.Bytes)),
-					fmt.Sprint(s.InFlight), fmt.Sprint(s.DeadLetters), stateOf(s),
-				})
+		return printList(&q, queuesPath, url.Values{"limit": {"1000"}}, 0, t, func(s *admin.Queue) []string {
+			return []string{
+				s.Name, fmt.Sprint(s.Partitions), fmt.Sprint(s.Groups), fmt.Sprint(s.Messages), fmt.Sprint(s.Depth), formatBytes(int64(s.Bytes)),
+				fmt.Sprint(s.InFlight), fmt.Sprint(s.DeadLetters), stateOf(s),
 			}
-			if q.json() {
-				return true, nil
-			}
-			return true, t.write(rows)
 		})
 	})
 }

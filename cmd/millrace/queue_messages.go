@@ -119,10 +119,11 @@ The table truncates long payloads. Use -o json for full payloads and all propert
 		t := newTextTable(q.out, "PARTITION", "OFFSET", "STORED", "LEVELS", "PAYLOAD", "USER PROPERTIES")
 		left := count
 		for n := first; n <= last && (count == 0 || left > 0); n++ {
-			err := q.peek(name, n, offset, left, t, func(shown int) { left -= shown })
+			fetched, err := q.peek(name, n, offset, left, t)
 			if err != nil {
 				return q.queueError(name, err)
 			}
+			left -= fetched
 		}
 		if !t.wroteHeadings && !q.json() {
 			return q.printResult(nil, "no messages")
@@ -132,37 +133,22 @@ The table truncates long payloads. Use -o json for full payloads and all propert
 }
 
 // peek prints the messages of a partition, starting at offset. The limit argument limits the number
-// of messages; 0 means no limit. For each page that it fetches, peek calls onPage with the number
-// of messages in the page.
-func (a *adminCommand) peek(name string, partition int, offset uint64, limit int, t *textTable, onPage func(int)) error {
+// of messages; 0 means no limit. It returns the number of messages that it fetched.
+func (a *adminCommand) peek(name string, partition int, offset uint64, limit int, t *textTable) (fetched int, err error) {
 	const page = 100
 	v := url.Values{"partition": {fmt.Sprint(partition)}, "offset": {fmt.Sprint(offset)}, "limit": {fmt.Sprint(page)}}
 	if limit > 0 {
 		v.Set("limit", fmt.Sprint(min(page, limit)))
 	}
-	left := limit
-	return eachPage(a.ctx, &a.adminFlags, queuePath(name, "messages"), "offset", v, func(list []admin.Message) (bool, error) {
-		if limit > 0 {
-			list = list[:min(len(list), left)]
-			left -= len(list)
+	printPage := newPagePrinter(a, limit, t, messageRow)
+	err = eachPage(a.ctx, &a.adminFlags, queuePath(name, "messages"), "offset", v, func(list []admin.Message) (bool, error) {
+		if len(list) == 0 {
+			return true, nil // an empty page must not print the headings
 		}
-		onPage(len(list))
-		var rows [][]string
-		for i := range list {
-			if a.json() {
-				if err := writeJSON(a.out, &list[i]); err != nil {
-					return false, err
-				}
-				continue
-			}
-			rows = append(rows, messageRow(&list[i]))
-		}
-		var err error
-		if len(rows) > 0 {
-			err = t.write(rows)
-		}
-		return limit == 0 || left > 0, err
+		fetched += len(list)
+		return printPage(list)
 	})
+	return fetched, err
 }
 
 func messageRow(m *admin.Message) []string {
