@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/platform/wake"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -234,15 +235,7 @@ func (c *brokerConnection) requestFlush() {
 	c.controlMu.Lock()
 	defer c.controlMu.Unlock()
 	if len(c.control) > 0 {
-		signal(c.flushRequest)
-	}
-}
-
-// signal sends on c unless that would block.
-func signal(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
+		wake.Signal(c.flushRequest)
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/platform/wake"
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/transport/client"
@@ -81,7 +82,7 @@ func (c *connector) openBroker(ctx context.Context, w *partitionSender) (sink, e
 		b.running.Go(b.releaseLoop) // exits when the connection closes
 	}
 	if lost && detectsLoss && b.retain {
-		signal(c.resync)
+		wake.Signal(c.resync)
 	}
 	if b.shared != nil {
 		b.shared.sink.Store(b)

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/platform/wake"
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/internal/protocol/retained"
 	"github.com/millrace-mq/millrace/internal/queues"
@@ -140,7 +141,7 @@ func (con *Connectors) start(name string, k config.Connector, resync bool) *conn
 	in, _ := config.ParseInRoutes(k.In, k.Kafka()) // already validated
 	c := &connector{Name: name, o: k, set: con, in: in, removed: con.listRemovedRoutes(name), resync: make(chan struct{}, 1)}
 	if resync {
-		signal(c.resync)
+		wake.Signal(c.resync)
 	}
 	for _, filter := range k.LiveOnly {
 		c.liveOnly = append(c.liveOnly, []byte(filter))
@@ -200,7 +201,7 @@ func (con *Connectors) Try(ctx context.Context, name string) (string, error) {
 			if err == nil {
 				for _, k := range c.keepers() {
 					if k.currentState().Error != "" {
-						signal(k.retry)
+						wake.Signal(k.retry)
 					}
 				}
 				err = c.awaitRecovery(ctx)

@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/platform/wake"
 )
 
 // A failure can have three causes: the endpoint is down, the batch is too large, or a message is
@@ -454,7 +456,7 @@ func (ps *partitionSender) handleFailedConnection(why error) error {
 		ps.handleResults([]sendResult{{at: failed[0].at, err: verdict}}, nil)
 	}
 	if len(failed) > 0 && !isOutage && ps.usesSharedConnection() {
-		signal(ps.c.receiver.Load().retry) // the sender's backoff paces the experiment
+		wake.Signal(ps.c.receiver.Load().retry) // the sender's backoff paces the experiment
 	}
 	if atOnce {
 		return &retryAtOnceError{why}

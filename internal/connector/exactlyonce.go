@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/platform/wake"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
@@ -210,10 +211,7 @@ func (o *exactlyOnceState) takeReleaseCallback() func() {
 		o.due = append(o.due, offsets...)
 		o.mu.Unlock()
 		o.settling.Add(-1)
-		select {
-		case o.wake <- struct{}{}:
-		default:
-		}
+		wake.Signal(o.wake)
 	}
 }
 

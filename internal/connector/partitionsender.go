@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/time/rate"
 
+	"github.com/millrace-mq/millrace/internal/platform/wake"
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/internal/store/partition"
@@ -295,7 +296,7 @@ func (ps *partitionSender) release(m *outgoingMessage) {
 	m.props, m.payload = reuseBuffer(m.props, reusedBytes), reuseBuffer(m.payload, reusedBytes)
 }
 
-func (ps *partitionSender) signalWake() { signal(ps.wake) }
+func (ps *partitionSender) signalWake() { wake.Signal(ps.wake) }
 
 // connect opens one connection and sends messages until it ends.
 func (ps *partitionSender) connect(ctx context.Context) error {

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/platform/wake"
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/retained"
@@ -135,7 +136,7 @@ func (c *connector) resyncLoop(ctx context.Context, q *queues.Queue) {
 		case err != nil:
 			c.set.o.Log.Warn("failed to resend retained messages, retrying", "connector", c.Name, "error", err)
 			sleepWithJitter(ctx, c.o.Timeout)
-			signal(c.resync)
+			wake.Signal(c.resync)
 		case count > 0:
 			sentEnough = before + int64(count)
 			c.set.o.Log.Info("connector is resending retained messages", "connector", c.Name, "messages", count)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/platform/wake"
 	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/internal/store/partition"
 	"github.com/millrace-mq/millrace/topic"
@@ -234,7 +235,7 @@ func (s *sourceQueue) handleUnrouted(p *queues.Partition, d *partition.Delivery)
 	if slices.ContainsFunc(p.Queue().Settings().Capture, matches) {
 		s.heldSince.CompareAndSwap(nil, new(time.Now()))
 		if time.Since(*s.heldSince.Load()) < reloadGrace {
-			signal(s.held)
+			wake.Signal(s.held)
 			return partition.NoRoom
 		}
 	}
@@ -261,7 +262,7 @@ func (s *sourceQueue) retryHeld(ctx context.Context, consumer *queues.Consumer) 
 }
 
 // Lost implements queues.DeliveryHandler.
-func (s *sourceQueue) Lost() { signal(s.lost) }
+func (s *sourceQueue) Lost() { wake.Signal(s.lost) }
 
 // appendName appends to dst the topic that a stored message was published to. For any queue other
 // than the connector's own, the topic is $queue/<name> followed by the stored topic levels.

@@ -9,6 +9,7 @@ import (
 	"sync"
 
 	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/platform/wake"
 )
 
 func init() { drivers[config.KindWebhook] = driver{(*connector).openWebhook, (*connector).tryWebhook} }
@@ -157,7 +158,7 @@ func (s *webhookSink) complete(lanes []*lane, list []*outgoingMessage, err error
 		s.concurrency, s.failure = max(1, s.concurrency/2), s.classify(err, list)
 	}
 	if s.dispatch(); s.failure != nil && s.requests == 0 {
-		signal(s.failed)
+		wake.Signal(s.failed)
 	}
 }
 

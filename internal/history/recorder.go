@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/platform/wake"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 )
 
@@ -184,7 +185,7 @@ func NewRecorder(o Options) *Recorder {
 	} else {
 		r.queueMarker(headOpens)
 	}
-	signal(r.batchReady)
+	wake.Signal(r.batchReady)
 	r.running.Go(func() { r.run(ctx) })
 	return r
 }
@@ -322,7 +323,7 @@ func (r *Recorder) nextDraft(l *recorderLane, now int64) *blockDraft {
 	if d != nil {
 		r.queue(d)
 	} else {
-		signal(r.draftStarted)
+		wake.Signal(r.draftStarted)
 		if d, _ = r.spare.Get().(*blockDraft); d == nil {
 			d = new(blockDraft)
 		}
@@ -338,13 +339,6 @@ func (r *Recorder) endDraft(l *recorderLane) {
 		r.queue(l.draft)
 		r.spare.Put(l.draft)
 		l.draft = nil
-	}
-}
-
-func signal(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
 	}
 }
 
@@ -373,7 +367,7 @@ func (r *Recorder) queue(d *blockDraft) {
 	}
 	r.mu.waiting = append(r.mu.waiting, b)
 	if r.mu.bytes += b.size(); r.mu.bytes >= batchThreshold {
-		signal(r.batchReady)
+		wake.Signal(r.batchReady)
 	}
 	r.checkRoom()
 }
@@ -438,7 +432,7 @@ func (r *Recorder) run(ctx context.Context) {
 			return
 		}
 		if err != nil {
-			signal(r.draftStarted)
+			wake.Signal(r.draftStarted)
 		}
 	}
 }

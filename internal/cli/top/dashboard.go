@@ -10,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/cli/screen"
 	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/platform/wake"
 )
 
 // drawInterval is the longest time between redraws.
@@ -136,10 +137,7 @@ func (d *dashboard) open(l *listTab, name string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.opened, d.openedTab, d.details = name, l, nil
-	select {
-	case d.changed <- struct{}{}:
-	default:
-	}
+	wake.Signal(d.changed)
 }
 
 // Key implements screen.Page. It handles a key press and returns false to quit.

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/platform/wake"
 )
 
 // This file finds peers whose addresses have changed. Any number of nodes may change address at
@@ -116,10 +118,7 @@ func (m *Mesh) probe(address string) error {
 
 // wakeDialer makes dialLoop retry immediately. It has no effect if the peer is the side that dials.
 func (p *peer) wakeDialer() {
-	select {
-	case p.found <- struct{}{}:
-	default:
-	}
+	wake.Signal(p.found)
 }
 
 // addresses returns the peer's most recent known address and its address from the node list.

@@ -5,6 +5,8 @@ import (
 	"net"
 	"slices"
 	"sync"
+
+	"github.com/millrace-mq/millrace/internal/platform/wake"
 )
 
 const (
@@ -137,10 +139,7 @@ func (w *writeChunks) clear() {
 
 // flush wakes the writer goroutine. It does not block.
 func (q *writeQueue) flush() {
-	select {
-	case q.wake <- struct{}{}:
-	default:
-	}
+	wake.Signal(q.wake)
 }
 
 // write writes the queued frames to one connection in batches, until the link ends or a write

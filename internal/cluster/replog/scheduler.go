@@ -4,6 +4,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/platform/wake"
 )
 
 // Scheduling.
@@ -297,10 +299,7 @@ func (h *Host) activate(g *Group) {
 	h.active.Lock()
 	defer h.active.Unlock()
 	h.active.groups[g] = phase
-	select {
-	case h.active.some <- struct{}{}:
-	default:
-	}
+	wake.Signal(h.active.some)
 }
 
 func (h *Host) deactivate(g *Group) {

@@ -5,6 +5,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/platform/wake"
 )
 
 // Each timer that fires in a sleeping process wakes several threads. To reduce these wakeups, a
@@ -63,10 +65,7 @@ func (c *Clock) NoteActivity() {
 }
 
 func (c *Clock) wakeRun() {
-	select {
-	case c.idle.wake <- struct{}{}:
-	default:
-	}
+	wake.Signal(c.idle.wake)
 }
 
 // Refresh brings the clock up to date after a change of the system date or a suspension of the

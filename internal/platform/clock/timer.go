@@ -4,6 +4,8 @@ import (
 	"container/heap"
 	"sync"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/platform/wake"
 )
 
 // Timer calls a function for scheduled values when they are due. All values share one heap and one
@@ -32,10 +34,7 @@ func (t *Timer[T]) At(ms int64, what T) {
 	first := t.mu.due[0].at == ms
 	t.mu.Unlock()
 	if first {
-		select {
-		case t.wake <- struct{}{}:
-		default:
-		}
+		wake.Signal(t.wake)
 	}
 }
 

@@ -24,6 +24,8 @@ import (
 
 	"go.opentelemetry.io/otel/exporters/otlp/otlptrace/otlptracehttp"
 	otlp "go.opentelemetry.io/proto/otlp/trace/v1"
+
+	"github.com/millrace-mq/millrace/internal/platform/wake"
 )
 
 // Property is the name of the MQTT user property that carries a message's trace context.
@@ -205,10 +207,7 @@ func (t *Tracer) add(s *Span, till time.Time, why string) {
 			return
 		}
 		t.queueBatch()
-		select {
-		case t.full <- struct{}{}:
-		default:
-		}
+		wake.Signal(t.full)
 	}
 	b := &t.batch
 	b.spans = append(b.spans, endedSpan{*s, till, why})

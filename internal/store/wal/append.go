@@ -3,6 +3,8 @@ package wal
 import (
 	"encoding/binary"
 	"fmt"
+
+	"github.com/millrace-mq/millrace/internal/platform/wake"
 )
 
 // writeBatch holds the records that the writer puts on disk in one iteration.
@@ -390,7 +392,7 @@ func (l *Log) awaitSpace() error {
 	// Wake the goroutine that prepares segments, unless its last attempt failed. After a failure,
 	// that goroutine already retries every second and whenever a segment is freed.
 	if !l.mu.stuck {
-		notify(l.prepare)
+		wake.Signal(l.prepare)
 	}
 	if len(l.mu.cur.buf) > 0 { // flush the records encoded so far while this call waits
 		l.wakeWriter()
@@ -432,15 +434,7 @@ func (l *Log) rotate() {
 	// Record the epoch of the oldest needed segment again, so that recovery can find the start of
 	// the log by reading only the newest segment.
 	l.write(l.mu.active, &record{kind: kindOldest, index: l.mu.oldest})
-	notify(l.prepare)
-	notify(l.reclaimWanted)
-	notify(l.rotated)
-}
-
-// notify wakes a goroutine that waits on a channel of capacity 1.
-func notify(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
+	wake.Signal(l.prepare)
+	wake.Signal(l.reclaimWanted)
+	wake.Signal(l.rotated)
 }

@@ -6,6 +6,8 @@ import (
 	"io"
 	"slices"
 	"strings"
+
+	"github.com/millrace-mq/millrace/internal/platform/wake"
 )
 
 // BackupImage is a point-in-time view of the log, equivalent to the state after a power loss at
@@ -80,7 +82,7 @@ func (i *BackupImage) Release() {
 		i.segs[n].refs.Add(-1)
 	}
 	i.segs = nil
-	notify(i.log.reclaimWanted)
+	wake.Signal(i.log.reclaimWanted)
 }
 
 // BackupFile is one file of a BackupImage.

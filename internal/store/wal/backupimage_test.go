@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
+	"github.com/millrace-mq/millrace/internal/platform/wake"
 	"github.com/millrace-mq/millrace/test/tier"
 )
 
@@ -82,7 +83,7 @@ func TestBackupImageIsPointInTime(t *testing.T) {
 		}
 		reused += r.log.Stats().Recycled
 		check(t, r.flush())
-		notify(r.log.reclaimWanted)
+		wake.Signal(r.log.reclaimWanted)
 		check(t, r.flush())
 		if diff := r.now.differs(r.log); diff != "" {
 			t.Fatalf("seed %d: the log: %s", seed, diff)

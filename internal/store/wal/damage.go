@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+
+	"github.com/millrace-mq/millrace/internal/platform/wake"
 )
 
 // Damage in an open log.
@@ -41,7 +43,7 @@ func (l *Log) recordDamage(err error) error {
 		}
 		if s.evacuating.Store(false); s.damage.CompareAndSwap(nil, damage) {
 			l.opt.Logger.Error("write-ahead log segment is damaged", "segment", s.name, "offset", damage.Offset, "error", damage.What)
-			notify(l.damageFound)
+			wake.Signal(l.damageFound)
 		}
 	}
 	return err
@@ -87,7 +89,7 @@ func (l *Log) ResolveDamage() (unreadable []DamagedRecord, err error) {
 				return err
 			}
 		}
-		notify(l.reclaimWanted) // writes missing index files
+		wake.Signal(l.reclaimWanted) // writes missing index files
 		return l.reclaimSegments()
 	})
 	return unreadable, err

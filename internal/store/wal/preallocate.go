@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/platform/vfs"
+	"github.com/millrace-mq/millrace/internal/platform/wake"
 )
 
 var errNoSegmentSpace = errors.New("wal: no free segment and no space to create one")
@@ -33,7 +34,7 @@ func (l *Log) runPreparer() {
 			return
 		case <-tick.C:
 			if shrink := l.measureLoad(time.Now()); l.mayHaveReclaimable() || shrink {
-				notify(l.reclaimWanted)
+				wake.Signal(l.reclaimWanted)
 			}
 		case <-l.prepare:
 		}
@@ -227,7 +228,7 @@ func (l *Log) updateFreeSpace(cause error) error {
 			log = log.With("err", cause)
 		}
 		log.Warn("free disk space is below storage.min_free, rejecting new data", "free", room, "reserve", l.opt.Reserve, "until", l.opt.Resume)
-		notify(l.reclaimWanted)
+		wake.Signal(l.reclaimWanted)
 	case was && !is:
 		l.opt.Logger.Info("free disk space recovered, accepting new data", "free", room)
 		if f := l.onSpaceAvailable.Load(); f != nil {
@@ -257,7 +258,7 @@ func (l *Log) release(s *segment) error {
 		l.mu.free = append(l.mu.free, s)
 	}
 	l.mu.Unlock()
-	notify(l.prepare)
+	wake.Signal(l.prepare)
 	if keep {
 		return nil
 	}

@@ -4,6 +4,8 @@ import (
 	"context"
 	"math"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/platform/wake"
 )
 
 // One Raft group may have a quota. The quota limits the size of the segment files, not just the
@@ -179,7 +181,7 @@ func (l *Log) requestReclaim() <-chan struct{} {
 	}
 	if q.freed == nil {
 		q.freed = make(chan struct{})
-		notify(l.reclaimWanted)
+		wake.Signal(l.reclaimWanted)
 	}
 	return q.freed
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/platform/vfs"
+	"github.com/millrace-mq/millrace/internal/platform/wake"
 	"github.com/millrace-mq/millrace/internal/platform/wire"
 )
 
@@ -205,7 +206,7 @@ func (l *Log) indexAll() {
 		outrun := len(l.mu.hot) > 2*l.opt.HotSegments
 		l.mu.Unlock()
 		if awaited || outrun {
-			notify(l.reclaimWanted) // continue after the next reclaim pass
+			wake.Signal(l.reclaimWanted) // continue after the next reclaim pass
 			return
 		}
 	}
