@@ -14,6 +14,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
 	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/platform/clock"
 )
 
 const clusterPath = "/api/v1/cluster"
@@ -90,10 +91,8 @@ func (a *adminCommand) waitForMoves() error {
 			p.printLine(pending, m.Leaderships, m.Replicas)
 			reported = time.Now()
 		}
-		select {
-		case <-a.ctx.Done():
+		if !clock.Sleep(a.ctx, movesPollInterval) {
 			return errors.New("the command was interrupted, but the operation continues in the background")
-		case <-time.After(movesPollInterval):
 		}
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"net"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -137,9 +138,7 @@ func (o *pubOptions) publish(ctx context.Context, conn *client.Client, template 
 			return err
 		}
 		if o.started && o.interval > 0 {
-			select {
-			case <-time.After(o.interval):
-			case <-ctx.Done():
+			if !clock.Sleep(ctx, o.interval) {
 				return ctx.Err()
 			}
 		}

@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -54,9 +55,7 @@ func (b *brokerAddresses) dial(ctx context.Context, o client.Options) (*client.C
 func (b *brokerAddresses) waitToReconnect(ctx context.Context, why error) error {
 	delay := b.backoff + rand.N(b.backoff/2)
 	fmt.Fprintf(b.errs, "millrace: %v; reconnecting in %v\n", why, delay.Round(10*time.Millisecond))
-	select {
-	case <-time.After(delay):
-	case <-ctx.Done():
+	if !clock.Sleep(ctx, delay) {
 		return ctx.Err()
 	}
 	b.backoff = min(max(2*b.backoff, initialBackoff), maxBackoff)

@@ -6,6 +6,8 @@ import (
 	"net/netip"
 	"sync"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/platform/clock"
 )
 
 // GuessLimiter rate-limits password guessing, regardless of how cheap a password check is. It is
@@ -130,9 +132,7 @@ func (g *GuessLimiter) wait(ctx context.Context, a PasswordAttempt) error {
 		if left <= 0 {
 			return nil
 		}
-		select {
-		case <-time.After(left):
-		case <-ctx.Done():
+		if !clock.Sleep(ctx, left) {
 			return context.Cause(ctx)
 		}
 	}

@@ -6,6 +6,8 @@ import (
 	"net"
 	"os"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/platform/clock"
 )
 
 // A loopback address does not identify the other process: any local user can connect, or listen on
@@ -34,10 +36,8 @@ func AwaitOwner(ctx context.Context, remote, here net.Addr) error {
 		if !errors.Is(err, errNoOwner) {
 			return trusted(user, err)
 		}
-		select {
-		case <-ctx.Done():
+		if !clock.Sleep(ctx, time.Millisecond) {
 			return context.Cause(ctx)
-		case <-time.After(time.Millisecond):
 		}
 	}
 }

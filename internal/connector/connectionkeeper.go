@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/queues"
 )
 
@@ -121,12 +122,7 @@ func addJitter(d time.Duration) time.Duration {
 
 // sleepWithJitter sleeps for d plus or minus 25%. It returns false if ctx is done first.
 func sleepWithJitter(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.After(addJitter(d)):
-		return true
-	case <-ctx.Done():
-		return false
-	}
+	return clock.Sleep(ctx, addJitter(d))
 }
 
 // recordConnected marks the connection as up and logs the change.

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 )
 
@@ -215,9 +216,7 @@ func (c *Cursor) find(ctx context.Context, from Source) (*Page, error) {
 		if err == nil || errors.Is(err, errBlock) || time.Since(failingSince) >= findTimeout {
 			return page, err
 		}
-		select {
-		case <-time.After(retryPause):
-		case <-ctx.Done():
+		if !clock.Sleep(ctx, retryPause) {
 			return nil, err
 		}
 	}

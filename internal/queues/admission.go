@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/cluster/replog"
+	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/store/partition"
 )
 
@@ -218,9 +219,7 @@ func (p *Partition) startWatching() {
 func (p *Partition) watchLeader() {
 	a := &p.admission
 	for pause := int64(queryPause); ; pause = min(pause+pause/4, maxQueryPause) {
-		select {
-		case <-time.After(time.Duration(pause) * time.Millisecond):
-		case <-p.set.stopping.Done():
+		if !clock.Sleep(p.set.stopping, time.Duration(pause)*time.Millisecond) {
 			return
 		}
 		if p.queue.IsDeleted() {

@@ -4,6 +4,7 @@ import (
 	"log/slog"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/store/partition"
 )
 
@@ -105,10 +106,8 @@ func (qs *Set) expireGroups() {
 				q.expireGroups(qs.clock.Now())
 			}
 		}
-		select {
-		case <-qs.stopping.Done():
+		if !clock.Sleep(qs.stopping, pause) {
 			return
-		case <-time.After(pause):
 		}
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -208,10 +209,7 @@ func (l *Load) Drain(ctx context.Context) *Result {
 	for _, k := range l.workloads {
 		k.finish(ctx)
 	}
-	select {
-	case <-ctx.Done():
-	case <-time.After(lateTime):
-	}
+	clock.Sleep(ctx, lateTime)
 	stop()
 	l.Close()
 	r := l.Check()
@@ -370,10 +368,7 @@ func (l *Load) pace(due *time.Time, senders int) bool {
 			// that it does not send all the missed messages in a burst.
 			*due = due.Add(late - lateSend)
 		}
-		select {
-		case <-time.After(time.Until(*due)):
-		case <-l.publishing.Done():
-		}
+		clock.Sleep(l.publishing, time.Until(*due))
 	}
 	return l.publishing.Err() == nil
 }
@@ -415,11 +410,7 @@ func (l *Load) handlePublishError(r *Ledger, c *reconnectingClient, conn *client
 
 // pause sleeps for d. It returns false if the load has ended.
 func (l *Load) pause(d time.Duration) bool {
-	select {
-	case <-time.After(d):
-	case <-l.consuming.Done():
-	}
-	return l.consuming.Err() == nil
+	return clock.Sleep(l.consuming, d)
 }
 
 // publishOnce makes one attempt to publish p and returns the position from its acknowledgement.

@@ -230,10 +230,8 @@ func (run *Run) waitSettled(ctx context.Context) error {
 		if whole && (!run.Load.o.Topics || time.Since(since) > openTime) {
 			return nil
 		}
-		select {
-		case <-ctx.Done():
+		if !clock.Sleep(ctx, 20*time.Millisecond) {
 			return fmt.Errorf("the replicas are not in sync: %w", errors.Join(context.Cause(ctx), err))
-		case <-time.After(20 * time.Millisecond):
 		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/cli/chaos"
+	"github.com/millrace-mq/millrace/internal/platform/clock"
 )
 
 // ScriptReport is the result of a demo run.
@@ -28,8 +29,8 @@ func (d *Demo) Script(ctx context.Context, duration time.Duration, w io.Writer) 
 		fmt.Fprintf(w, "%5.1f s  "+format+"\n", append([]any{time.Since(began).Seconds()}, args...)...)
 	}
 	say("%d publishers are sending %d messages/s to a queue with %d consumers", publishers, d.o.Rate, consumers)
-	if err := pause(ctx, duration/4); err != nil {
-		return nil, err
+	if !clock.Sleep(ctx, duration/4) {
+		return nil, context.Cause(ctx)
 	}
 	places := d.fetchReplicas(ctx)
 	victim := d.busiest(places)
@@ -44,15 +45,15 @@ func (d *Demo) Script(ctx context.Context, duration time.Duration, w io.Writer) 
 	case <-ctx.Done():
 		return nil, context.Cause(ctx)
 	}
-	if err := pause(ctx, time.Until(began.Add(duration/2))); err != nil {
-		return nil, err
+	if !clock.Sleep(ctx, time.Until(began.Add(duration/2))) {
+		return nil, context.Cause(ctx)
 	}
 	if err := victim.Start(ctx); err != nil {
 		return nil, err
 	}
 	say("restarted %s", victim.Name)
-	if err := pause(ctx, time.Until(began.Add(duration))); err != nil {
-		return nil, err
+	if !clock.Sleep(ctx, time.Until(began.Add(duration))) {
+		return nil, context.Cause(ctx)
 	}
 	say("stopping the load")
 	return d.Finish(ctx)
@@ -69,15 +70,6 @@ func (d *Demo) Finish(ctx context.Context) (*ScriptReport, error) {
 	}
 	r.Result = d.load.Drain(limit)
 	return r, nil
-}
-
-func pause(ctx context.Context, d time.Duration) error {
-	select {
-	case <-time.After(d):
-		return nil
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
 }
 
 // Write prints the report as text.

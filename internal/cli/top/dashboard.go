@@ -10,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/cli/screen"
 	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/platform/wake"
 )
 
@@ -91,10 +92,7 @@ func (d *dashboard) topTalkersLoop() {
 				continue
 			}
 		}
-		select {
-		case <-time.After(drawInterval):
-		case <-d.ctx.Done():
-		}
+		clock.Sleep(d.ctx, drawInterval)
 	}
 }
 

@@ -9,6 +9,8 @@ import (
 	"net"
 	"sync"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/platform/clock"
 )
 
 // Two nodes that cannot reach each other communicate through a third node that can reach both. The
@@ -176,10 +178,8 @@ func (p *peer) serve(l *link) (next *link) {
 // and returns the new link. It returns nil when ctx is done.
 func (p *peer) retryDirect(ctx context.Context, l *link) *link {
 	for {
-		select {
-		case <-ctx.Done():
+		if !clock.Sleep(ctx, directRetryInterval) {
 			return nil
-		case <-time.After(directRetryInterval):
 		}
 		if direct, err := p.connect(ctx, nil); err == nil {
 			l.end("switching from a relay to a direct connection")

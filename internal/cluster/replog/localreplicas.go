@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/store/wal"
 )
 
@@ -44,10 +45,8 @@ func (g *Group) WaitCaughtUp(ctx context.Context) error {
 		if info, err = g.host.opt.Log.Info(g.id); err == nil && info.Last >= applied {
 			return nil
 		}
-		select {
-		case <-ctx.Done():
+		if !clock.Sleep(ctx, 10*time.Millisecond) {
 			err = context.Cause(ctx)
-		case <-time.After(10 * time.Millisecond):
 		}
 	}
 	return err

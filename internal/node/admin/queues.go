@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/connector"
+	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/queues"
 )
 
@@ -263,9 +264,7 @@ func (a *api) deleteQueue(ctx context.Context, in *QueueParams) error {
 		return err
 	}
 	for a.Queues.Find([]byte(q.Name)) == q { // wait until this node has applied the deletion
-		select {
-		case <-time.After(time.Millisecond):
-		case <-ctx.Done():
+		if !clock.Sleep(ctx, time.Millisecond) {
 			return context.Cause(ctx)
 		}
 	}

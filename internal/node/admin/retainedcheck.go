@@ -12,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker/routing"
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/node/membership"
+	"github.com/millrace-mq/millrace/internal/platform/clock"
 )
 
 // MaxComparedBuckets limits how many buckets of retained messages are compared topic by topic.
@@ -91,9 +92,7 @@ func (nc *NodeComponents) checkRetained(ctx context.Context) (*RetainedCheck, er
 	c.DifferingBuckets = len(which)
 	which = which[:min(len(which), MaxComparedBuckets)]
 	before := retainedDifferences(nc.broadcastRetainedRPC(ctx, nil, &retainedRPCRequest{which}))
-	select {
-	case <-time.After(recheckDelay):
-	case <-ctx.Done():
+	if !clock.Sleep(ctx, recheckDelay) {
 		return nil, context.Cause(ctx)
 	}
 	for topic, d := range retainedDifferences(nc.broadcastRetainedRPC(ctx, nil, &retainedRPCRequest{which})) {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/cluster/mesh"
+	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/store/feature"
 )
 
@@ -68,10 +69,7 @@ func (m *LocalMember) join(ctx context.Context) error {
 			lastLogged = err.Error()
 			m.log.Info("waiting to join a cluster", "waiting for", lastLogged)
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(joinPause):
-		}
+		clock.Sleep(ctx, joinPause)
 	}
 }
 

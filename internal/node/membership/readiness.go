@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/platform/clock"
 )
 
 // readinessCheck decides when a started node is ready. In a rolling restart, readiness is the
@@ -75,10 +76,7 @@ func (c *readinessCheck) run(ctx context.Context, waits func(why string)) {
 			c.lastReason = why
 			c.m.log.Info("the node is serving clients but is not ready yet", "reason", why)
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(readinessInterval):
-		}
+		clock.Sleep(ctx, readinessInterval)
 	}
 }
 
