@@ -32,13 +32,7 @@ func QueueKeys() []string {
 
 // NonZeroKeys returns the keys of the settings that are neither zero nor an empty list.
 func (q *Queue) NonZeroKeys() []string {
-	var list []string
-	for _, f := range fields(reflect.ValueOf(*q)) {
-		if !f.isEmpty() {
-			list = append(list, f.key)
-		}
-	}
-	return list
+	return keys(reflect.ValueOf(Queue{}))
 }
 
 // isEmpty reports whether the field is zero or an empty list.

@@ -2,7 +2,6 @@ package queues
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"slices"
@@ -343,22 +342,10 @@ func cutUserProperty(props []byte, key string) (value, rest []byte, ok bool) {
 	if len(props) == 0 || props[0] != byte(mqtt.PropUser) {
 		return nil, props, false
 	}
-	if name, after, ok := cutString(props[1:]); ok && string(name) == key {
-		if value, rest, ok = cutString(after); ok {
+	if name, after := message.CutString(props[1:]); string(name) == key {
+		if value, rest = message.CutString(after); value != nil {
 			return value, rest, true
 		}
 	}
 	return nil, props, false
-}
-
-// cutString splits b into a leading string with a two-byte length prefix and the remaining bytes.
-func cutString(b []byte) (s, rest []byte, ok bool) {
-	if len(b) < 2 {
-		return nil, nil, false
-	}
-	n := int(binary.BigEndian.Uint16(b))
-	if len(b)-2 < n {
-		return nil, nil, false
-	}
-	return b[2 : 2+n], b[2+n:], true
 }

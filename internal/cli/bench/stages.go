@@ -205,15 +205,7 @@ func (e *eventLoop) ping(now int64) int64 {
 
 // expected returns the number of deliveries that this worker's subscribers should receive, based on
 // the sent counts from the coordinator.
-func (e *eventLoop) expected() uint64 {
-	var n uint64
-	for i := range e.groups {
-		if k := e.groups[i].checker; k != nil {
-			n += k.result(e.sent).Expected
-		}
-	}
-	return n
-}
+func (e *eventLoop) expected() uint64 { return e.check().Expected }
 
 // receivedCount returns the number of distinct deliveries that this worker's subscribers have
 // received.

@@ -7,6 +7,8 @@ import (
 	"math/rand/v2"
 	"sync"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/platform/wire"
 )
 
 // LogEnd is the position up to which a node's write-ahead log is on disk, together with an ID of
@@ -42,15 +44,12 @@ func (e *LogEnd) append(b []byte) []byte {
 }
 
 func readLogEnd(b []byte) (r LogEnd, err error) {
-	var n [4]uint64
-	for i := range n {
-		v, size := binary.Uvarint(b)
-		if size <= 0 {
-			return r, errors.New("malformed log position")
-		}
-		n[i], b = v, b[size:]
+	d := wire.Decoder{Rest: b}
+	r = LogEnd{Run: d.Uvarint(), Log: d.Uvarint(), Segment: d.Uvarint(), Offset: int64(d.Uvarint())}
+	if d.Bad {
+		return LogEnd{}, errors.New("malformed log position")
 	}
-	return LogEnd{Run: n[0], Log: n[1], Segment: n[2], Offset: int64(n[3])}, nil
+	return r, nil
 }
 
 // RollbackDetector tracks the end of every node's log, in order to detect a node that was started

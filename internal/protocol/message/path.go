@@ -50,10 +50,10 @@ func splitProperties(props []byte) iter.Seq[encodedProperty] {
 			case mqtt.PropPayloadFormat:
 				after = after[min(1, len(after)):]
 			case mqtt.PropUser:
-				p.key, after = cutString(after)
-				p.value, after = cutString(after)
+				p.key, after = CutString(after)
+				p.value, after = CutString(after)
 			default: // Content Type, Response Topic and Correlation Data
-				_, after = cutString(after)
+				_, after = CutString(after)
 			}
 			p.whole, rest = rest[:len(rest)-len(after)], after
 			if !yield(p) {
@@ -63,9 +63,9 @@ func splitProperties(props []byte) iter.Seq[encodedProperty] {
 	}
 }
 
-// cutString splits a length-prefixed string from the start of b. Both results are nil if b is too
+// CutString splits a length-prefixed string from the start of b. Both results are nil if b is too
 // short.
-func cutString(b []byte) (s, rest []byte) {
+func CutString(b []byte) (s, rest []byte) {
 	if len(b) < 2 {
 		return nil, nil
 	}

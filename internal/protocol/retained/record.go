@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"math/bits"
 
+	"github.com/millrace-mq/millrace/internal/platform/wire"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 )
 
@@ -46,8 +47,7 @@ func newRecord(m *message.Message) record {
 		size += uvarintLen(uint64(len(m.Author))) + len(m.Author)
 	}
 	r := make(record, 0, size)
-	r = binary.AppendUvarint(r, uint64(len(m.Topic)))
-	r = append(r, m.Topic...)
+	r = wire.AppendBytes(r, m.Topic)
 	r = append(r, flags)
 	if m.Expires != 0 {
 		r = binary.LittleEndian.AppendUint64(r, uint64(m.Expires))
@@ -56,8 +56,7 @@ func newRecord(m *message.Message) record {
 	if m.Author != "" {
 		r = append(binary.AppendUvarint(r, uint64(len(m.Author))), m.Author...)
 	}
-	r = binary.AppendUvarint(r, uint64(len(m.Props)))
-	r = append(r, m.Props...)
+	r = wire.AppendBytes(r, m.Props)
 	return append(r, m.Payload...)
 }
 
