@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net/http"
 	"net/url"
 	"os"
@@ -36,10 +37,7 @@ type adminFlags struct {
 }
 
 func (a *adminFlags) addFlags(f *pflag.FlagSet) {
-	address := os.Getenv("MILLRACE_ADMIN_URL")
-	if address == "" {
-		address = "http://127.0.0.1:18083"
-	}
+	address := cmp.Or(os.Getenv("MILLRACE_ADMIN_URL"), "http://127.0.0.1:18083")
 	f.StringVarP(&a.url, "admin", "a", address, "`URL` or HOST:PORT of the node's admin API (env: MILLRACE_ADMIN_URL)")
 	f.StringVar(&a.ca, "admin-ca", os.Getenv("MILLRACE_ADMIN_CA"), "PEM `file` with CA certificates to verify the admin API (env: MILLRACE_ADMIN_CA; default: system CAs)")
 	a.caFlag = f.Lookup("admin-ca")
@@ -216,9 +214,7 @@ func (a *adminFlags) call(ctx context.Context, method, path string, input, outpu
 // query parameter that selects the next page.
 func eachPage[T any](ctx context.Context, o *adminFlags, path, cursor string, parameters url.Values, each func([]T) (more bool, err error)) error {
 	v := url.Values{}
-	for key, values := range parameters {
-		v[key] = values
-	}
+	maps.Copy(v, parameters)
 	for {
 		var page admin.Page[T]
 		if err := o.call(ctx, http.MethodGet, path+"?"+v.Encode(), nil, &page); err != nil {

@@ -296,8 +296,7 @@ func (a *adminCommand) removeNode(n *admin.ClusterNode, parameters string) error
 		err := a.call(ctx, http.MethodDelete, nodePath(n, parameters), nil, nil)
 		stop()
 		<-done
-		var f *apiError
-		if err == nil || !errors.As(err, &f) || f.Code != "conflict" {
+		if f, ok := errors.AsType[*apiError](err); !ok || f.Code != "conflict" {
 			return err
 		}
 		var m replicas.PendingMoves

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"regexp"
@@ -129,10 +130,7 @@ writable. It changes nothing, and is safe to run while a node uses the same conf
 			for _, w := range node.Warnings(conf) {
 				fmt.Fprintln(c.ErrOrStderr(), "warning:", w)
 			}
-			name := s.file
-			if name == "" {
-				name = "configuration"
-			}
+			name := cmp.Or(s.file, "configuration")
 			fmt.Fprintf(c.OutOrStdout(), "%s: valid; listeners: %s\n", name, strings.Join(conf.ListenerNames(), ", "))
 			return nil
 		},

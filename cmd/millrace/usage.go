@@ -165,8 +165,7 @@ func describeFlagGroupError(c *cobra.Command, err error) error {
 
 // expectedValue describes the values that flag f accepts, given its parse error.
 func expectedValue(f *pflag.Flag, err error) string {
-	var number *strconv.NumError
-	if !errors.As(err, &number) {
+	if _, ok := errors.AsType[*strconv.NumError](err); !ok {
 		return err.Error()
 	}
 	switch f.Value.Type() {

@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"mime"
 	"net/http"
 	"net/url"
@@ -185,9 +186,7 @@ func (h *httpAuth) newRequest(ctx context.Context, p *ClientIdentity, password [
 		if err != nil {
 			return nil, err
 		}
-		for name, values := range u.Query() {
-			query[name] = values
-		}
+		maps.Copy(query, u.Query())
 		u.RawQuery = query.Encode()
 		to = u.String()
 	} else {

@@ -2,6 +2,7 @@ package access
 
 import (
 	"fmt"
+	"maps"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -181,11 +182,7 @@ func (q *Quotas) sweep(now int64) {
 	if len(q.accounts) < q.sweepAt {
 		return
 	}
-	for who, a := range q.accounts {
-		if a.idle(now) {
-			delete(q.accounts, who)
-		}
-	}
+	maps.DeleteFunc(q.accounts, func(_ quotaSubject, a *quotaAccount) bool { return a.idle(now) })
 	q.sweepAt = max(1000, 2*len(q.accounts))
 }
 

@@ -1,6 +1,7 @@
 package access
 
 import (
+	"cmp"
 	"encoding/json"
 	"net/netip"
 	"slices"
@@ -160,8 +161,6 @@ func rulesForAuthor(who string, users map[string]*User, set *rules.Set) *rules.C
 			return allowAllPublishes.For(c)
 		}
 	}
-	if set == nil {
-		set = emptyRules
-	}
+	set = cmp.Or(set, emptyRules)
 	return set.For(c)
 }

@@ -2,6 +2,7 @@ package config
 
 import (
 	"fmt"
+	"maps"
 	"net"
 	"net/netip"
 	"net/url"
@@ -141,12 +142,7 @@ func (q *Quota) IsDefault() bool {
 
 // ListenerNames returns the names of the listeners, sorted.
 func (c *Config) ListenerNames() []string {
-	names := make([]string, 0, len(c.Listeners))
-	for name := range c.Listeners {
-		names = append(names, name)
-	}
-	slices.Sort(names)
-	return names
+	return slices.Sorted(maps.Keys(c.Listeners))
 }
 
 func checkBounds(ps *errorCollector, path string, section reflect.Value) {

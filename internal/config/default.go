@@ -1,6 +1,9 @@
 package config
 
-import "time"
+import (
+	"cmp"
+	"time"
+)
 
 // Default returns the default configuration: one listener on port 1883, all optional MQTT features
 // enabled, and limits that a well-behaved client does not reach.
@@ -96,24 +99,12 @@ func defaultListener(t ListenerType) Listener {
 
 // complete sets the listener's empty settings to their defaults, some of which depend on its type.
 func (l *Listener) complete() {
-	if l.TLS.ClientAuth == "" {
-		l.TLS.ClientAuth = ClientAuthNone
-	}
-	if l.TLS.MinVersion == "" {
-		l.TLS.MinVersion = "1.2"
-	}
-	if l.TLS.TicketKeys == "" {
-		l.TLS.TicketKeys = "shared"
-	}
-	if l.TLS.MaxRecordSize == 0 {
-		l.TLS.MaxRecordSize = maxRecordSize
-	}
-	if l.Login == "" {
-		l.Login = "auto"
-	}
-	if l.Address == "" {
-		l.Address = l.Type.defaultAddress()
-	}
+	l.TLS.ClientAuth = cmp.Or(l.TLS.ClientAuth, ClientAuthNone)
+	l.TLS.MinVersion = cmp.Or(l.TLS.MinVersion, "1.2")
+	l.TLS.TicketKeys = cmp.Or(l.TLS.TicketKeys, "shared")
+	l.TLS.MaxRecordSize = cmp.Or(l.TLS.MaxRecordSize, maxRecordSize)
+	l.Login = cmp.Or(l.Login, "auto")
+	l.Address = cmp.Or(l.Address, l.Type.defaultAddress())
 	if l.Path == "" && l.Type.WebSocket() {
 		l.Path = "/mqtt"
 	}

@@ -93,9 +93,7 @@ const envPrefix = "MILLRACE_"
 // It adds an error to ps for each variable whose name resembles a setting but has no double
 // underscore.
 func (c *Config) applyEnvironment(env []string, ps *errorCollector) {
-	env = slices.Clone(env)
-	slices.Sort(env)
-	for _, assignment := range env {
+	for _, assignment := range slices.Sorted(slices.Values(env)) {
 		name, value, _ := strings.Cut(assignment, "=")
 		rest, ok := strings.CutPrefix(name, envPrefix)
 		if !ok {

@@ -94,7 +94,7 @@ func (q *Queue) Set(key, text string) error {
 }
 
 func queueKeySuggestion(key string) string {
-	if near := closestMatch(key, QueueKeys()); near != "" {
+	if near := closestMatch(key, keys(reflect.ValueOf(Queue{}))); near != "" {
 		return "; closest match: " + near
 	}
 	return ""

@@ -32,7 +32,13 @@ func QueueKeys() []string {
 
 // NonZeroKeys returns the keys of the settings that are neither zero nor an empty list.
 func (q *Queue) NonZeroKeys() []string {
-	return keys(reflect.ValueOf(Queue{}))
+	var list []string
+	for _, f := range fields(reflect.ValueOf(*q)) {
+		if !f.isEmpty() {
+			list = append(list, f.key)
+		}
+	}
+	return list
 }
 
 // isEmpty reports whether the field is zero or an empty list.

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"reflect"
@@ -320,9 +321,7 @@ func (p *routeParser) parseMapping(n *yaml.Node) (r ConnectorRoute) {
 		r.Transform = t
 		p.compile(t)
 	}
-	if r.Topic == "" {
-		r.Topic = r.Filter
-	}
+	r.Topic = cmp.Or(r.Topic, r.Filter)
 	if r.Filter == "" {
 		p.addError("from", "missing value; set the topic filter of the route")
 	} else if err := p.c.checkRoute(&r); err != nil {

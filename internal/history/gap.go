@@ -169,12 +169,7 @@ func (l *lossRecord) gap() Gap {
 
 // matchesAny reports whether one of the filters matches the topic name.
 func matchesAny(filters []string, name []byte) bool {
-	for _, f := range filters {
-		if topic.Match([]byte(f), name) {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(filters, func(f string) bool { return topic.Match([]byte(f), name) })
 }
 
 // overlap reports whether any topic can match both filters.

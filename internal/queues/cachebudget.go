@@ -1,6 +1,8 @@
 package queues
 
 import (
+	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
 )
@@ -75,10 +77,7 @@ func (b *cacheBudget) makeRoom(bytes int) {
 		return
 	}
 	b.mu.Lock()
-	holders := make([]*Partition, 0, len(b.mu.holders))
-	for p := range b.mu.holders {
-		holders = append(holders, p)
-	}
+	holders := slices.Collect(maps.Keys(b.mu.holders))
 	b.mu.Unlock()
 	share := b.share() / 4
 	for _, p := range holders {

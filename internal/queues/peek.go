@@ -1,6 +1,7 @@
 package queues
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -83,7 +84,7 @@ func (p *Partition) readMessages(locate func(uint64) (StoredMessage, partition.L
 				if now, _, ok := locate(k.Offset); !ok || now.Offset != k.Offset {
 					continue // the message was dropped before it could be read
 				}
-				return list, k.Offset, fmt.Errorf("queue: failed to read message %d of partition %d: %w", k.Offset, p.Number, errOrMalformed(err))
+				return list, k.Offset, fmt.Errorf("queue: failed to read message %d of partition %d: %w", k.Offset, p.Number, cmp.Or(err, partition.ErrMalformed))
 			}
 			i = 0
 		}
@@ -108,13 +109,6 @@ func (p *Partition) peekReadSize(messages int) int {
 	defer p.mu.Unlock()
 	mean := p.mu.machine.Bytes() / max(1, p.mu.machine.Messages())
 	return int(min(uint64(min(messages, maxChunkSize))*(mean+mean/8+64), maxChunkSize))
-}
-
-func errOrMalformed(err error) error {
-	if err == nil {
-		return partition.ErrMalformed
-	}
-	return err
 }
 
 // locate finds the first stored message at or after offset from. If there is none, ok is false and

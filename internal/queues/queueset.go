@@ -1,10 +1,12 @@
 package queues
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -104,15 +106,9 @@ var ErrStopped = errors.New("queue: stopped")
 // Open opens every queue in the catalog, then creates or alters queues to match o.Declared. ctx
 // limits how long it waits. The caller must call Stop, even if Open returns an error.
 func Open(ctx context.Context, o Options) (*Set, error) {
-	if o.Memory == 0 {
-		o.Memory = 64 << 20
-	}
-	if o.Readers == 0 {
-		o.Readers = 4
-	}
-	if o.LeaderWaitTimeout == 0 {
-		o.LeaderWaitTimeout = time.Minute
-	}
+	o.Memory = cmp.Or(o.Memory, 64<<20)
+	o.Readers = cmp.Or(o.Readers, 4)
+	o.LeaderWaitTimeout = cmp.Or(o.LeaderWaitTimeout, time.Minute)
 	if o.Clock == nil {
 		o.Clock = clock.New(clock.System())
 	}
@@ -527,12 +523,7 @@ func (qs *Set) Queues() []*Queue {
 // all returns all queues, including the internal history queue, sorted by name.
 func (qs *Set) all() []*Queue {
 	all := *qs.queues.Load()
-	list := make([]*Queue, 0, len(all))
-	for _, q := range all {
-		list = append(list, q)
-	}
-	slices.SortFunc(list, func(a, b *Queue) int { return strings.Compare(a.Name, b.Name) })
-	return list
+	return slices.SortedFunc(maps.Values(all), func(a, b *Queue) int { return strings.Compare(a.Name, b.Name) })
 }
 
 // partitions returns the partitions of all queues, sorted by queue name and partition number.

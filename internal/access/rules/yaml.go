@@ -3,6 +3,7 @@ package rules
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"net/netip"
 	"slices"
 	"strings"
@@ -90,11 +91,7 @@ func (p *yamlParser) mapping(n *yaml.Node, what string, keys map[string]func(*ya
 			read(value)
 			return
 		}
-		var known []string
-		for k := range keys {
-			known = append(known, k)
-		}
-		slices.Sort(known)
+		known := slices.Sorted(maps.Keys(keys))
 		p.errorf(value, "unknown key %q: expected one of %s", key, strings.Join(known, ", "))
 	})
 }

@@ -1,6 +1,7 @@
 package queueing
 
 import (
+	"cmp"
 	"log/slog"
 	"math"
 	"slices"
@@ -90,9 +91,7 @@ func (w *worker) validateSubscription(connection *broker.Connection, j *pendingQ
 	if err := j.readProperties(w.all.set, props); err != nil {
 		return err
 	}
-	if g.Name == "" {
-		g.Name = defaultGroup
-	}
+	g.Name = cmp.Or(g.Name, defaultGroup)
 	switch n := len(g.Name); {
 	case g.Stream && n > math.MaxUint16:
 		return invalid("the combined length of the stream filter and the client ID is too long")

@@ -52,10 +52,7 @@ func (p *planner) base() string {
 }
 
 func (p *planner) queue() string {
-	if p.s.Queue != "" {
-		return p.s.Queue
-	}
-	return "bench-" + p.plan.Run
+	return cmp.Or(p.s.Queue, "bench-"+p.plan.Run)
 }
 
 func (p *planner) publishers() int {
@@ -66,10 +63,7 @@ func (p *planner) publishers() int {
 }
 
 func (p *planner) subscribers() int {
-	g := ClientGroup{Name: "sub", Clean: true, Base: p.base(), Subscribe: p.s.Subscribe, Members: p.s.Members, SharePrefix: "bench" + p.plan.Run + "-"}
-	if g.Subscribe == "" {
-		g.Subscribe = "own"
-	}
+	g := ClientGroup{Name: "sub", Clean: true, Base: p.base(), Subscribe: cmp.Or(p.s.Subscribe, "own"), Members: p.s.Members, SharePrefix: "bench" + p.plan.Run + "-"}
 	switch p.s.Kind {
 	case KindOffline:
 		g.Clean, g.Expiry = false, sessionExpiry

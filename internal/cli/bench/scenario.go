@@ -1,6 +1,7 @@
 package bench
 
 import (
+	"cmp"
 	"embed"
 	"errors"
 	"fmt"
@@ -214,10 +215,7 @@ func (s *Scenario) Validate() error {
 
 // payload returns the payload size in bytes, applying the default.
 func (s *Scenario) payload() int {
-	if s.Payload == 0 {
-		return 64
-	}
-	return s.Payload
+	return cmp.Or(s.Payload, 64)
 }
 
 // topics returns the number of topics, applying the default.

@@ -2,6 +2,7 @@ package bench
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -56,8 +57,7 @@ var (
 
 func describeYAMLError(file string, err error) error {
 	texts := []string{err.Error()}
-	var several *yaml.TypeError
-	if errors.As(err, &several) {
+	if several, ok := errors.AsType[*yaml.TypeError](err); ok {
 		texts = several.Errors
 	}
 	var errs []error
@@ -68,10 +68,7 @@ func describeYAMLError(file string, err error) error {
 		}
 		t = yamlUnknown.ReplaceAllString(t, "unknown field $1")
 		if m := yamlKind.FindStringSubmatch(t); m != nil {
-			wanted := yamlWanted[m[2]]
-			if wanted == "" {
-				wanted = "an integer"
-			}
+			wanted := cmp.Or(yamlWanted[m[2]], "an integer")
 			t = m[1] + " is not " + wanted
 		}
 		errs = append(errs, fmt.Errorf("%s: %s", at, strings.TrimPrefix(t, "yaml: ")))

@@ -1,6 +1,7 @@
 package bench
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net"
@@ -60,9 +61,7 @@ func ParseTarget(s string) (Target, error) {
 		if err != nil {
 			host, port = strings.Trim(h, "[]"), defaultPorts[t.Transport]
 		}
-		if host == "" {
-			host = "127.0.0.1"
-		}
+		host = cmp.Or(host, "127.0.0.1")
 		hosts[i] = net.JoinHostPort(host, port)
 	}
 	t.Host, t.OtherHosts = hosts[0], hosts[1:]
@@ -81,12 +80,8 @@ func (t *Target) resolve() error {
 		t.Addresses = append(t.Addresses, a.String())
 		local = local && a.Addr().Is4() && a.Addr().IsLoopback()
 	}
-	if t.MaxPending == 0 {
-		t.MaxPending = maxPending
-	}
-	if t.Timeout == 0 {
-		t.Timeout = dialTimeout
-	}
+	t.MaxPending = cmp.Or(t.MaxPending, maxPending)
+	t.Timeout = cmp.Or(t.Timeout, dialTimeout)
 	if local && len(t.Locals) == 0 {
 		for i := range localAddresses {
 			t.Locals = append(t.Locals, fmt.Sprintf("127.0.%d.%d", 2+i/200, 1+i%200))

@@ -2,6 +2,7 @@ package bench
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/rand"
 	"encoding/base64"
 	"encoding/binary"
@@ -21,10 +22,7 @@ func (e *eventLoop) upgrade(c *client) {
 	c.state = stateUpgrading
 	var key [16]byte
 	_, _ = rand.Read(key[:]) // never fails
-	path := e.plan.Target.Path
-	if path == "" {
-		path = "/mqtt"
-	}
+	path := cmp.Or(e.plan.Target.Path, "/mqtt")
 	e.out = append(e.out[:0], "GET "+path+" HTTP/1.1\r\nHost: "+e.plan.Target.Host+"\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"+
 		"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Protocol: mqtt\r\nSec-WebSocket-Key: "...)
 	e.out = base64.StdEncoding.AppendEncode(e.out, key[:])

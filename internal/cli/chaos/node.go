@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"sync"
 )
@@ -91,7 +92,8 @@ func (n *Node) spawn() (ready, gone chan struct{}, err error) {
 	}
 	ready, gone = make(chan struct{}), make(chan struct{})
 	cmd := exec.Command(n.Program, args...)
-	cmd.Env = withoutMillraceEnv(os.Environ())
+	// The MILLRACE_ variables are meant for the user's own broker and must not affect test nodes.
+	cmd.Env = slices.DeleteFunc(os.Environ(), func(e string) bool { return strings.HasPrefix(e, "MILLRACE_") })
 	cmd.Stderr = &readyLineWatcher{log: log, ready: ready}
 	detach(cmd)
 	if err := cmd.Start(); err != nil {
@@ -109,17 +111,6 @@ func (n *Node) spawn() (ready, gone chan struct{}, err error) {
 		close(gone)
 	}()
 	return ready, gone, nil
-}
-
-// withoutMillraceEnv returns env without the MILLRACE_ variables, which are meant for the user's
-// own broker and must not affect test nodes.
-func withoutMillraceEnv(env []string) (rest []string) {
-	for _, e := range env {
-		if !strings.HasPrefix(e, "MILLRACE_") {
-			rest = append(rest, e)
-		}
-	}
-	return rest
 }
 
 // Kill kills the process and waits for it to exit. Unlike a power failure, this does not lose

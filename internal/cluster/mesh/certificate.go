@@ -11,7 +11,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"math/big"
 	"os"
 	"path/filepath"
 	"time"
@@ -44,10 +43,7 @@ func MakeCertificates(dir string, now time.Time) error {
 	if err != nil {
 		return err
 	}
-	template, err := certificateTemplate("millrace node", now)
-	if err != nil {
-		return err
-	}
+	template := certificateTemplate("millrace node", now)
 	template.DNSNames = []string{PeerName}
 	template.KeyUsage = x509.KeyUsageDigitalSignature
 	template.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth}
@@ -55,18 +51,15 @@ func MakeCertificates(dir string, now time.Time) error {
 	return err
 }
 
-func certificateTemplate(name string, now time.Time) (*x509.Certificate, error) {
-	serial, err := rand.Int(rand.Reader, new(big.Int).Lsh(big.NewInt(1), 120))
+func certificateTemplate(name string, now time.Time) *x509.Certificate {
+	// x509.CreateCertificate generates a random serial number.
 	return &x509.Certificate{
-		SerialNumber: serial, Subject: pkix.Name{CommonName: name}, NotBefore: now.Add(-time.Hour), NotAfter: now.Add(certificateLifetime), BasicConstraintsValid: true,
-	}, err
+		Subject: pkix.Name{CommonName: name}, NotBefore: now.Add(-time.Hour), NotAfter: now.Add(certificateLifetime), BasicConstraintsValid: true,
+	}
 }
 
 func createCA(dir string, now time.Time) (*x509.Certificate, crypto.Signer, error) {
-	t, err := certificateTemplate("millrace cluster", now)
-	if err != nil {
-		return nil, nil, err
-	}
+	t := certificateTemplate("millrace cluster", now)
 	t.IsCA, t.KeyUsage = true, x509.KeyUsageCertSign
 	return issue(dir, FileCA, FileCAKey, t, nil, nil)
 }

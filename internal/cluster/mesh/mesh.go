@@ -1,11 +1,13 @@
 package mesh
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
 	"io"
 	"log/slog"
+	"maps"
 	"net"
 	"slices"
 	"sync"
@@ -101,9 +103,7 @@ type Mesh struct {
 
 // New returns a Mesh. It makes no connections until Start is called.
 func New(o Options) *Mesh {
-	if o.MaxQueuedBytes == 0 {
-		o.MaxQueuedBytes = 64 << 20
-	}
+	o.MaxQueuedBytes = cmp.Or(o.MaxQueuedBytes, 64<<20)
 	if o.RollbackDetector == nil {
 		o.RollbackDetector = &RollbackDetector{}
 	}
@@ -183,11 +183,7 @@ func (m *Mesh) peer(number uint64) *peer {
 func (m *Mesh) allPeers() []*peer {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	list := make([]*peer, 0, len(m.peers))
-	for _, p := range m.peers {
-		list = append(list, p)
-	}
-	return list
+	return slices.AppendSeq(make([]*peer, 0, len(m.peers)), maps.Values(m.peers))
 }
 
 // PeerNumbers returns the numbers of all other nodes in the cluster, whether or not they are

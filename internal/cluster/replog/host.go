@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"maps"
 	"runtime"
 	"slices"
 	"sync"
@@ -84,9 +85,7 @@ func (o *Options) setDefaults() {
 	if o.Tick <= 0 {
 		o.Tick = 20 * time.Millisecond
 	}
-	if o.Logger == nil {
-		o.Logger = slog.New(slog.DiscardHandler)
-	}
+	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	if o.Broken == nil {
 		o.Broken = func(error) {}
 	}
@@ -143,11 +142,10 @@ func New(opt Options) *Host {
 	if opt.Manual {
 		return h
 	}
-	h.done.Add(opt.Workers + 1)
 	for range opt.Workers {
-		go h.work() // stopped by Close
+		h.done.Go(h.work) // stopped by Close
 	}
-	go h.tick() // stopped by Close
+	h.done.Go(h.tick) // stopped by Close
 	return h
 }
 
@@ -265,12 +263,7 @@ func (h *Host) Group(id uint64) *Group {
 func (h *Host) Groups() []*Group {
 	h.mu.RLock()
 	defer h.mu.RUnlock()
-	gs := make([]*Group, 0, len(h.mu.groups))
-	for _, g := range h.mu.groups {
-		gs = append(gs, g)
-	}
-	slices.SortFunc(gs, func(a, b *Group) int { return cmp.Compare(a.id, b.id) })
-	return gs
+	return slices.SortedFunc(maps.Values(h.mu.groups), func(a, b *Group) int { return cmp.Compare(a.id, b.id) })
 }
 
 // Stop stops a replica and keeps its data on disk. Proposals in flight fail with ErrUnknown. If the

@@ -113,7 +113,6 @@ func (g *Group) wakeIfNeeded() {
 
 // work is the main loop of a worker goroutine. It runs until Close.
 func (h *Host) work() {
-	defer h.done.Done()
 	for {
 		g := h.queue.pop(true)
 		if g == nil {
@@ -175,7 +174,6 @@ func (g *Group) takeTurn() (again bool) {
 // tick delivers ticks to active groups until Close. It sleeps while no group is active, so that an
 // idle node does not wake 50 times a second.
 func (h *Host) tick() {
-	defer h.done.Done()
 	t := time.NewTicker(h.opt.Tick)
 	defer t.Stop()
 	for {

@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"io"
 	"net/http"
@@ -86,12 +87,8 @@ const noTimeout = -1
 func (a *api) operation(e endpoint) huma.Operation {
 	method, path, _ := strings.Cut(e.request, " ")
 	a.router.roles[e.request] = e.role
-	if e.maxBodyBytes == 0 {
-		e.maxBodyBytes = maxBody
-	}
-	if e.timeout == 0 {
-		e.timeout = defaultTimeout
-	}
+	e.maxBodyBytes = cmp.Or(e.maxBodyBytes, maxBody)
+	e.timeout = cmp.Or(e.timeout, defaultTimeout)
 	section, _, _ := strings.Cut(strings.TrimPrefix(path, prefix), "/")
 	o := huma.Operation{
 		Method: method, Path: path, OperationID: operationID(method, path), Summary: e.summary, Tags: []string{section},

@@ -149,8 +149,7 @@ func (c *dataChecker) checkState() (applied [sessionstore.Machines]uint64) {
 	rep := sessionstore.Check(so)
 	c.State = &StateReport{rep.Tables, rep.Bytes, rep.Sessions, rep.Subscriptions, rep.Messages, rep.Retained}
 	for _, err := range rep.Problems {
-		var at *sessionstore.CorruptError
-		if errors.As(err, &at) {
+		if at, ok := errors.AsType[*sessionstore.CorruptError](err); ok {
 			c.Problems = append(c.Problems, DataProblem{File: path.Join(datadir.State, at.File), Offset: at.Offset, What: at.What})
 		}
 	}

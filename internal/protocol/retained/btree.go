@@ -87,7 +87,7 @@ func (n *btreeNode) setBounds(f btreeNodeBounds) {
 // and reports whether it is an exact match.
 func (n *btreeNode) search(topic []byte) (i int, same bool) {
 	h := headOf(topic, n.skip)
-	i = lowerBound(n.heads, h)
+	i, _ = slices.BinarySearch(n.heads, h)
 	if i == len(n.heads) || n.heads[i] != h {
 		return i, false
 	}
@@ -112,7 +112,7 @@ func (n *btreeNode) search(topic []byte) (i int, same bool) {
 // child returns the index of the child of an inner node whose range contains topic.
 func (n *btreeNode) child(topic []byte) int {
 	h := headOf(topic, n.skip)
-	i := lowerBound(n.heads, h)
+	i, _ := slices.BinarySearch(n.heads, h)
 	if i == len(n.heads) || n.heads[i] != h {
 		return i
 	}

@@ -63,17 +63,3 @@ func headOf[T []byte | string](topic T, skip int) packedTopicPrefix {
 	other := (x&low + low | x) &^ low // the top bit of each byte that is not '/'
 	return packedTopicPrefix(w & (other >> 7 * 0xff))
 }
-
-// lowerBound returns the index of the first head that is greater than or equal to h.
-func lowerBound(heads []packedTopicPrefix, h packedTopicPrefix) int {
-	lo, hi := 0, len(heads)
-	for lo < hi {
-		mid := int(uint(lo+hi) >> 1)
-		if heads[mid] < h {
-			lo = mid + 1
-		} else {
-			hi = mid
-		}
-	}
-	return lo
-}

@@ -1,6 +1,7 @@
 package datadir
 
 import (
+	"cmp"
 	"crypto/rand"
 	"encoding/hex"
 	"errors"
@@ -76,10 +77,7 @@ func (d *Dir) Identity() (id Identity, err error) {
 
 // SetIdentity durably replaces the directory's identity.
 func (d *Dir) SetIdentity(id Identity) error {
-	cluster := id.Cluster
-	if cluster == "" {
-		cluster = "-"
-	}
+	cluster := cmp.Or(id.Cluster, "-")
 	return d.Write(IdentityFile, fmt.Sprintf(identityText, cluster, id.Node, id.Folder))
 }
 

@@ -221,11 +221,8 @@ func (d *Dispatcher) Leave(m *GroupMember) {
 	}
 	m.window = 0
 	c.update(m)
-	for i, o := range c.members {
-		if o == m {
-			c.members = append(c.members[:i], c.members[i+1:]...)
-			break
-		}
+	if i := slices.Index(c.members, m); i >= 0 {
+		c.members = append(c.members[:i], c.members[i+1:]...)
 	}
 	if c.keys != nil {
 		c.keys.leave(m, c.members)

@@ -1,6 +1,9 @@
 package partition
 
-import "math"
+import (
+	"math"
+	"slices"
+)
 
 // A message is pending until every consumer group has settled it. The log can be truncated only up
 // to the oldest pending message, so settled messages stay in the log while an older message is
@@ -54,12 +57,7 @@ func (m *Machine) holds(g *consumerGroup) bool { return !g.stream || m.settings.
 
 // hasHolder reports whether any group keeps messages pending; see holds.
 func (m *Machine) hasHolder() bool {
-	for _, g := range m.groups {
-		if m.holds(g) {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(m.groups, m.holds)
 }
 
 // nextSettled returns the first contiguous range of offsets in [lo, hi) that are not pending, or an

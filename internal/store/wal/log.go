@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"log/slog"
+	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -165,9 +166,7 @@ func (o *Options) setDefaults() {
 	if limit := int(o.SegmentSize / 4); o.MaxEntry <= 0 || o.MaxEntry > limit {
 		o.MaxEntry = limit
 	}
-	if o.Logger == nil {
-		o.Logger = slog.New(slog.DiscardHandler)
-	}
+	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 }
 
 // Log is the write-ahead log of a node. It is safe for concurrent use, but the updates of a single
@@ -361,12 +360,7 @@ func (l *Log) lookupOrCreate(id uint64) *groupLog {
 func (l *Log) allGroups() []*groupLog {
 	l.tab.RLock()
 	defer l.tab.RUnlock()
-	gs := make([]*groupLog, 0, len(l.tab.groups))
-	for _, g := range l.tab.groups {
-		gs = append(gs, g)
-	}
-	slices.SortFunc(gs, func(a, b *groupLog) int { return cmp.Compare(a.id, b.id) })
-	return gs
+	return slices.SortedFunc(maps.Values(l.tab.groups), func(a, b *groupLog) int { return cmp.Compare(a.id, b.id) })
 }
 
 // Close writes pending updates, seals the log and releases the directory lock. Later appends fail

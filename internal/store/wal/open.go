@@ -65,11 +65,10 @@ func Open(opt Options) (*Log, error) {
 		l.opt.Logger.Info("write-ahead log recovered", "records", r.records, "bytes", r.bytes, "took", time.Since(start), "cut", !r.tail.sealed)
 	}
 	if !opt.Manual {
-		l.done.Add(4)
-		go l.runWriter()    // stopped by Close
-		go l.runNotifier()  // stopped by the writer
-		go l.runPreparer()  // stopped by Close
-		go l.runReclaimer() // stopped by Close
+		l.done.Go(l.runWriter)    // stopped by Close
+		l.done.Go(l.runNotifier)  // stopped by the writer
+		l.done.Go(l.runPreparer)  // stopped by Close
+		l.done.Go(l.runReclaimer) // stopped by Close
 	}
 	return l, nil
 }

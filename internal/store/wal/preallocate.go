@@ -22,7 +22,6 @@ const spaceInterval = time.Second
 // active segment is full. runPreparer must never append, because the writer and the reclaimer may
 // be waiting for the next segment. It runs until Close or a disk error.
 func (l *Log) runPreparer() {
-	defer l.done.Done()
 	tick := time.NewTicker(spaceInterval)
 	defer tick.Stop()
 	defer l.opt.Clock.SlowWhenIdle(tick, spaceInterval)()

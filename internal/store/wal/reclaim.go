@@ -27,7 +27,6 @@ import (
 
 // runReclaimer frees segments and writes index files. It is stopped by Close or by a disk error.
 func (l *Log) runReclaimer() {
-	defer l.done.Done()
 	var missed <-chan time.Time // triggers writing of missing index files, even on an idle node
 	if l.findUnindexed() != nil {
 		missed = time.After(indexPause)

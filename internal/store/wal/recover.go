@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"maps"
 	"path"
 	"slices"
 
@@ -493,12 +494,7 @@ func (g *groupIndex) prepend(runs []entryRun) {
 // checkGroups finalizes each group's state and reports gaps in its entries, which indicate a lost
 // or truncated segment.
 func (r *recovery) checkGroups() error {
-	ids := make([]uint64, 0, len(r.groups))
-	for id := range r.groups {
-		ids = append(ids, id)
-	}
-	slices.Sort(ids)
-	for _, id := range ids {
+	for _, id := range slices.Sorted(maps.Keys(r.groups)) {
 		g := r.groups[id]
 		d, a := &g.mu.groupIndex, &g.app
 		d.partial = snapshotLocation{}

@@ -33,7 +33,6 @@ const (
 
 // runWriter writes and syncs batches. It is stopped by Close or by the first disk error.
 func (l *Log) runWriter() {
-	defer l.done.Done()
 	defer close(l.notify)
 	for {
 		l.mu.Lock()
@@ -65,7 +64,6 @@ const largeBatchBytes = 1 << 20
 // runNotifier calls the waiters of written batches. It exits when the writer closes the notify
 // channel.
 func (l *Log) runNotifier() {
-	defer l.done.Done()
 	for b := range l.notify {
 		l.notifyWaiters(b)
 		l.inFlight.Add(-1)

@@ -89,11 +89,9 @@ func (c *Client) negotiate() {
 // start starts the reader and keep-alive goroutines. Both exit when the connection ends; Close and
 // Disconnect wait for them.
 func (c *Client) start() {
-	c.threads.Add(1)
-	go c.read() // exits when the connection is closed
+	c.threads.Go(c.read) // exits when the connection is closed
 	if c.pingInterval > 0 {
-		c.threads.Add(1)
-		go c.keepAlive() // exits when c.ended is closed
+		c.threads.Go(c.keepAlive) // exits when c.ended is closed
 	}
 }
 
@@ -228,7 +226,6 @@ func (c *Client) WriteRaw(b []byte) error { return c.write(b) }
 
 // read is the reader goroutine. It handles incoming packets until the connection is closed.
 func (c *Client) read() {
-	defer c.threads.Done()
 	for {
 		head, body, err := mqtt.ReadPacket(c.reader, 0)
 		if err == nil {
@@ -317,7 +314,6 @@ func (c *Client) handlePacket(head mqtt.Header, body []byte) error {
 // Options.NoPingTimeout is set, it closes the connection if no PINGRESP arrives within another
 // interval. It exits when the connection ends.
 func (c *Client) keepAlive() {
-	defer c.threads.Done()
 	timer := time.NewTimer(c.pingInterval)
 	defer timer.Stop()
 	for waits := false; ; {

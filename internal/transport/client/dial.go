@@ -2,6 +2,7 @@ package client
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -56,10 +57,7 @@ func parseURL(s string) (brokerURL, error) {
 	if u.Port() != "" {
 		port = u.Port()
 	}
-	a.host = u.Hostname()
-	if a.host == "" {
-		a.host = "localhost"
-	}
+	a.host = cmp.Or(u.Hostname(), "localhost")
 	a.network, a.dial = "tcp", net.JoinHostPort(a.host, port)
 	if u.User != nil {
 		a.user = u.User.Username()
@@ -67,9 +65,7 @@ func parseURL(s string) (brokerURL, error) {
 	}
 	if a.scheme == "ws" || a.scheme == "wss" {
 		u.User, u.Host = nil, a.dial
-		if u.Path == "" {
-			u.Path = "/mqtt"
-		}
+		u.Path = cmp.Or(u.Path, "/mqtt")
 	} else if u.Path != "" && u.Path != "/" {
 		return brokerURL{}, fmt.Errorf("invalid broker URL %q: a path is allowed only with ws and wss", s)
 	}
@@ -168,9 +164,7 @@ func dialTransport(ctx context.Context, a brokerURL, o *Options) (net.Conn, erro
 		if o.TLS != nil {
 			conf = o.TLS.Clone()
 		}
-		if conf.ServerName == "" {
-			conf.ServerName = a.host
-		}
+		conf.ServerName = cmp.Or(conf.ServerName, a.host)
 		secure := tls.Client(conn, conf)
 		if err := secure.HandshakeContext(ctx); err != nil {
 			conn.Close()

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"net"
@@ -67,15 +68,9 @@ type Options struct {
 }
 
 func (o *Options) setDefaults() {
-	if o.Version == 0 {
-		o.Version = mqtt.V5
-	}
-	if o.Timeout == 0 {
-		o.Timeout = 30 * time.Second
-	}
-	if o.Buffer == 0 {
-		o.Buffer = 1024
-	}
+	o.Version = cmp.Or(o.Version, mqtt.V5)
+	o.Timeout = cmp.Or(o.Timeout, 30*time.Second)
+	o.Buffer = cmp.Or(o.Buffer, 1024)
 	if o.Session == nil {
 		o.Session = NewSession()
 	}

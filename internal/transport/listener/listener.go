@@ -126,15 +126,11 @@ type Set struct {
 // Open opens all listeners. If one fails, it closes the rest and returns an error that names the
 // failed listener.
 func Open(p *netpoll.Poller, options []Options, limits Limits, accept AcceptFunc, log *slog.Logger) (*Set, error) {
-	if log == nil {
-		log = slog.Default()
-	}
+	log = cmp.Or(log, slog.Default())
 	s := &Set{admission: newConnectionAdmission(limits)}
 	names := make(map[string]bool)
 	for _, o := range options {
-		if o.Name == "" {
-			o.Name = string(o.Type)
-		}
+		o.Name = cmp.Or(o.Name, string(o.Type))
 		l, err := open(p, o, s.admission, accept)
 		if err == nil && names[o.Name] {
 			l.net.Close()

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"math"
 	"math/rand/v2"
 	"slices"
@@ -258,21 +259,14 @@ type powerLossCopier struct {
 
 func (c *powerLossCopier) dir(d *dir) *dir {
 	names := make(map[string]any)
-	for n, e := range d.synced {
-		names[n] = e
-	}
+	maps.Copy(names, d.synced)
 	for _, op := range d.journal {
 		if c.rng.IntN(2) == 0 {
 			op.apply(names)
 		}
 	}
-	order := make([]string, 0, len(names))
-	for n := range names {
-		order = append(order, n)
-	}
-	slices.Sort(order)
 	out := newDir()
-	for _, n := range order {
+	for _, n := range slices.Sorted(maps.Keys(names)) {
 		var copied any
 		switch e := names[n].(type) {
 		case *dir:

@@ -12,6 +12,7 @@ package memdisk
 import (
 	"fmt"
 	"io"
+	"maps"
 	"math"
 	"path"
 	"slices"
@@ -234,12 +235,7 @@ func (t *fileTree) list(name string) ([]string, error) {
 	if at == nil {
 		return nil, notExist("list", name)
 	}
-	names := make([]string, 0, len(at.entries))
-	for n := range at.entries {
-		names = append(names, n)
-	}
-	slices.Sort(names)
-	return names, nil
+	return slices.Sorted(maps.Keys(at.entries)), nil
 }
 
 func (t *fileTree) mkdirAll(name string) error {
