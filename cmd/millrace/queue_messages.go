@@ -119,7 +119,7 @@ The table truncates long payloads. Use -o json for full payloads and all propert
 		t := newTextTable(q.out, "PARTITION", "OFFSET", "STORED", "LEVELS", "PAYLOAD", "USER PROPERTIES")
 		left := count
 		for n := first; n <= last && (count == 0 || left > 0); n++ {
-			fetched, err := q.peek(name, n, offset, left, t)
+			fetched, err := q.peek(name, n, offset, max(left, 0), t)
 			if err != nil {
 				return q.queueError(name, err)
 			}
