@@ -124,9 +124,9 @@ func TestEveryPropertyInEveryPacket(t *testing.T) {
 				if !repeatable && (err == nil || codeOf(t, err) != ProtocolError) {
 					t.Errorf("twice: %v, want a protocol error", err)
 				}
-				for _, wrong := range property.wrong {
-					if _, _, err := decode(string([]byte{byte(property.id)}) + wrong); err == nil || codeOf(t, err) != ProtocolError {
-						t.Errorf("value %x: %v, want a protocol error", wrong, err)
+				for _, invalid := range property.wrong {
+					if _, _, err := decode(string([]byte{byte(property.id)}) + invalid); err == nil || codeOf(t, err) != ProtocolError {
+						t.Errorf("value %x: %v, want a protocol error", invalid, err)
 					}
 				}
 				for cut := range property.value {

@@ -19,13 +19,13 @@ func TestAtMarksUnknownValues(t *testing.T) {
 	publish("lamp", "old")
 	publish("lamp", strings.Repeat("x", 200_000)) // too large for this history
 	time.Sleep(5 * time.Millisecond)
-	then := time.Now().Format(time.RFC3339Nano)
+	at := time.Now().Format(time.RFC3339Nano)
 	time.Sleep(5 * time.Millisecond)
 	publish("lamp", "new")
 	publish("door", "new")
 	for name, want := range map[string]string{"history": "lamp  (unknown: left_out)\n", "retained": "door  (unknown: excluded)\nlamp  (unknown: left_out)\n"} {
 		var out, notes strings.Builder
-		if err := run([]string{name, "#", "--at", then}, nil, &out, &notes); err != nil || out.String() != want || !strings.Contains(notes.String(), "some values are unknown (left_out)") {
+		if err := run([]string{name, "#", "--at", at}, nil, &out, &notes); err != nil || out.String() != want || !strings.Contains(notes.String(), "some values are unknown (left_out)") {
 			t.Errorf("%s: %.200q, %q, %v", name, &out, &notes, err)
 		}
 	}

@@ -67,8 +67,8 @@ func TestImportedEMQXRulesDecideTheSame(t *testing.T) {
 		"--client s1 --publish up/s2/a":       "no rule",
 	} {
 		out, err := command(t, "", append([]string{"access", "test", "--rules", rules}, strings.Fields(args)...)...)
-		if said := fmt.Sprint(out, err); !strings.Contains(said, want) {
-			t.Errorf("%s: %s", args, said)
+		if output := fmt.Sprint(out, err); !strings.Contains(output, want) {
+			t.Errorf("%s: %s", args, output)
 		}
 	}
 	// The imported configuration is valid once it points to these rules.

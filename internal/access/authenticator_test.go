@@ -335,12 +335,12 @@ func TestSCRAMGuessingIsThrottled(t *testing.T) {
 		}
 		client := c.NewConversation()
 		for challenge, done := "", false; !done; {
-			said, err := client.Step(challenge)
+			response, err := client.Step(challenge)
 			if err != nil {
 				t.Fatal(err)
 			}
 			var answer []byte
-			if answer, done, err = m.Step([]byte(said)); err != nil {
+			if answer, done, err = m.Step([]byte(response)); err != nil {
 				return codeOf(err)
 			}
 			challenge = string(answer)

@@ -205,9 +205,9 @@ func TestFloodingClientIsRateLimited(t *testing.T) {
 		if n := send(1, 100); n < 1 || n > 5 {
 			t.Errorf("%d messages of the flood two seconds later", n)
 		}
-		for filter, told := range map[string]bool{"of/1/7": true, "+/+/3": true, "#": true, "of/2/#": false, "other": false} {
-			if got := g.round(NewCursor(filter, 0)); slices.Contains(got, string(LeftOut)) != told {
-				t.Errorf("%s is told of a gap: %t", filter, !told)
+		for filter, wantGap := range map[string]bool{"of/1/7": true, "+/+/3": true, "#": true, "of/2/#": false, "other": false} {
+			if got := g.round(NewCursor(filter, 0)); slices.Contains(got, string(LeftOut)) != wantGap {
+				t.Errorf("%s is told of a gap: %t", filter, !wantGap)
 			}
 		}
 		g.want("#", now()-1, "")

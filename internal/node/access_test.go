@@ -267,9 +267,9 @@ func TestSCRAM(t *testing.T) {
 	connect := func(data string) []byte {
 		return wire.Connect{Version: 5, ClientID: "c", Clean: true, Props: []wire.Prop{wire.Text(wire.AuthMethod, method), wire.Text(wire.AuthData, data)}}.Bytes()
 	}
-	for _, wrong := range [][2]string{{"anna", "sesame of ben"}, {"carl", "x"}} {
-		if p := prove(dial(), wrong[0], wrong[1], connect); p.Type != wire.CONNACK || p.Code != byte(mqtt.BadUserNameOrPassword) {
-			t.Errorf("%v: %v %#x", wrong, p.Type, p.Code)
+	for _, invalid := range [][2]string{{"anna", "sesame of ben"}, {"carl", "x"}} {
+		if p := prove(dial(), invalid[0], invalid[1], connect); p.Type != wire.CONNACK || p.Code != byte(mqtt.BadUserNameOrPassword) {
+			t.Errorf("%v: %v %#x", invalid, p.Type, p.Code)
 		}
 	}
 	w := dial()

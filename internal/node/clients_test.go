@@ -87,7 +87,7 @@ func TestClientsOverTheAdminAPI(t *testing.T) {
 	}
 	r.want(204, "DELETE", strings.Replace(path, "clients", "sessions", 1), nil)
 	r.want(404, "GET", path, nil, "code=not_found")
-	for _, wrong := range []string{"clients?address=here", "subscriptions?after=x", "clients?connected=yes", "refusals?address=10.0.0.0/8"} {
-		r.want(400, "GET", "/api/v1/"+wrong, nil, "code=invalid")
+	for _, invalid := range []string{"clients?address=here", "subscriptions?after=x", "clients?connected=yes", "refusals?address=10.0.0.0/8"} {
+		r.want(400, "GET", "/api/v1/"+invalid, nil, "code=invalid")
 	}
 }

@@ -69,7 +69,7 @@ func TestConsumersAttachToRecreatedQueue(t *testing.T) {
 		readers[id].Subscribe(filters[id], 1)
 	}
 	p := join(t, n, "publisher", false)
-	told := func(round string) {
+	notified := func(round string) {
 		t.Helper()
 		p.Publish(wire.Publish{Topic: "$queue/q/eu/1", Payload: round, QoS: 1})
 		for _, id := range []string{"default", "group"} {
@@ -77,9 +77,9 @@ func TestConsumersAttachToRecreatedQueue(t *testing.T) {
 		}
 		readers["stream"].Deliver("$stream/q/eu/1", round)
 	}
-	told("first")
+	notified("first")
 	n.deleteQueue(t, "q")
-	told("made again by a publish")
+	notified("made again by a publish")
 	p.Publish(wire.Publish{Topic: "$queue/q/eu/1", Payload: "out", QoS: 1})
 	if got := readers["group"].Expect(wire.PUBLISH); string(got.Payload) != "out" {
 		t.Fatalf("got %v", got)
@@ -95,7 +95,7 @@ func TestConsumersAttachToRecreatedQueue(t *testing.T) {
 	if _, err := n.store.Queues.Create(t.Context(), "q", catalog.DefaultSettings()); err != nil {
 		t.Fatal(err)
 	}
-	told("made again by hand")
+	notified("made again by hand")
 	n.deleteQueue(t, "q")
 	if err := n.Stop(t.Context()); err != nil {
 		t.Fatal(err)
@@ -105,7 +105,7 @@ func TestConsumersAttachToRecreatedQueue(t *testing.T) {
 		readers[id] = join(t, n, id, true)
 	}
 	p = join(t, n, "publisher", false)
-	told("after a restart")
+	notified("after a restart")
 	for id, c := range readers {
 		c.Quiet()
 		if id != "other" {

@@ -55,10 +55,10 @@ func TestReloadedSettingsReachTheNode(t *testing.T) {
 			next := config.Default().Completed()
 			changeSetting(reflect.ValueOf(next).Elem().FieldByName(section).Field(i), fields.Field(i).Tag)
 			now, taken, restart := old.Reloaded(next)
-			told := !reflect.DeepEqual(brokerLimits(old), brokerLimits(now)) || listenerLimits(old) != listenerLimits(now) || old.Log.Level != now.Log.Level || flappingPolicy(old) != flappingPolicy(now)
+			applied := !reflect.DeepEqual(brokerLimits(old), brokerLimits(now)) || listenerLimits(old) != listenerLimits(now) || old.Log.Level != now.Log.Level || flappingPolicy(old) != flappingPolicy(now)
 			could := !reflect.DeepEqual(brokerLimits(old), brokerLimits(next)) || listenerLimits(old) != listenerLimits(next)
-			if len(taken)+len(restart) != 1 || (len(taken) == 1) != told || could && !told {
-				t.Errorf("%s.%s: taken %v, need a restart %v, the node is told: %v", section, fields.Field(i).Name, taken, restart, told)
+			if len(taken)+len(restart) != 1 || (len(taken) == 1) != applied || could && !applied {
+				t.Errorf("%s.%s: taken %v, need a restart %v, the node is told: %v", section, fields.Field(i).Name, taken, restart, applied)
 			}
 			seen += len(taken)
 		}
@@ -103,8 +103,8 @@ func TestReload(t *testing.T) {
 	if err := before.Publish(t.Context(), large); err != nil {
 		t.Errorf("a client that was told the old limit: %v", err)
 	}
-	if told := after.Connack().Properties.MaximumPacketSize; told != 1000 {
-		t.Errorf("a client that connects later is told %d", told)
+	if applied := after.Connack().Properties.MaximumPacketSize; applied != 1000 {
+		t.Errorf("a client that connects later is told %d", applied)
 	}
 	// The broker does not wait for the rest of a packet of 2,003 bytes.
 	if err := after.WriteRaw([]byte{0x30, 0xd0, 0x0f, 0, 1, 't', 0}); err != nil {

@@ -144,16 +144,16 @@ func TestDataDirContentsAreDocumented(t *testing.T) {
 		t.Fatal(err)
 	}
 	look(dir, func(name string) { found[name] = name != datadir.LockFile })
-	told := map[string]bool{}
+	notified := map[string]bool{}
 	for _, c := range datadir.Contents {
-		told[c.Name] = c.Saved
+		notified[c.Name] = c.Saved
 	}
 	for name, saved := range found {
-		if s, ok := told[name]; !ok || s != saved {
+		if s, ok := notified[name]; !ok || s != saved {
 			t.Errorf("%s: in a backup %v, the table says %v, %v", name, saved, s, ok)
 		}
 	}
-	for name, saved := range told {
+	for name, saved := range notified {
 		if _, ok := found[name]; saved && !ok {
 			t.Errorf("%s: there is none", name)
 		}

@@ -52,9 +52,9 @@ func TestFilesChangedOnTwoNodes(t *testing.T) {
 		t.Fatal(err)
 	}
 	text, err := os.ReadFile(users)
-	all, wrong := access.ParseUsers(string(text), users)
-	if err != nil || wrong != nil || len(all) != 3 || all["anna"] == nil || all["ben"] == nil || all["carl"] == nil || n.store.Replicas.Document(datadir.Users).Text != string(text) {
-		t.Errorf("%v, %v\n%s", err, wrong, text)
+	all, problems := access.ParseUsers(string(text), users)
+	if err != nil || problems != nil || len(all) != 3 || all["anna"] == nil || all["ben"] == nil || all["carl"] == nil || n.store.Replicas.Document(datadir.Users).Text != string(text) {
+		t.Errorf("%v, %v\n%s", err, problems, text)
 	}
 
 	n.write(t, "rules: [{allow: publish}]")

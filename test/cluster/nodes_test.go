@@ -173,10 +173,10 @@ func (no *nodes) settle(queue string, copies int) {
 	for i := 0; ; i++ {
 		var page admin.Page[admin.Partition]
 		err := get(ctx, "http://"+no.admin[i%len(no.admin)]+"/api/v1/queues/"+queue+"/partitions", &page)
-		wrong := slices.IndexFunc(page.Items, func(p admin.Partition) bool {
+		misplaced := slices.IndexFunc(page.Items, func(p admin.Partition) bool {
 			return len(p.Replicas) != copies || slices.ContainsFunc(p.Replicas, func(r replicas.ReplicaStatus) bool { return !r.InSync })
 		})
-		if err == nil && len(page.Items) > 0 && wrong < 0 {
+		if err == nil && len(page.Items) > 0 && misplaced < 0 {
 			return
 		}
 		if ctx.Err() != nil {

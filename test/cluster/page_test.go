@@ -36,9 +36,9 @@ func TestCommandsOfTheClusteringPage(t *testing.T) {
 		}
 	}
 	out := run(t, script, "2", "%1 %2 %3 %4 %5 %6")
-	for _, said := range []string{"order 1", "n3 is drained", "n3 is no longer drained", "orders/0: leadership transferred to n2", "partitions led by n1: leadership transferred to n2", "replicas and leaders are balanced", "n4 replaced node n3", "removed node n4", "all replicas are consistent"} {
-		if !strings.Contains(out, said) {
-			t.Errorf("nothing has said %q", said)
+	for _, output := range []string{"order 1", "n3 is drained", "n3 is no longer drained", "orders/0: leadership transferred to n2", "partitions led by n1: leadership transferred to n2", "replicas and leaders are balanced", "n4 replaced node n3", "removed node n4", "all replicas are consistent"} {
+		if !strings.Contains(out, output) {
+			t.Errorf("nothing has said %q", output)
 		}
 	}
 }

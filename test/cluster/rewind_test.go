@@ -81,7 +81,7 @@ func (c *counters) join(number, node int) (*client.Client, error) {
 // missing only after a gap notice.
 func (c *counters) follow(conn *client.Client) error {
 	defer conn.Close()
-	next, told, live := make([]int64, len(c.list)), false, false
+	next, notified, live := make([]int64, len(c.list)), false, false
 	for open := len(c.list) - min(1, c.victim+1); open > 0; {
 		p, err := conn.Receive(c.ctx)
 		if err != nil {
@@ -89,7 +89,7 @@ func (c *counters) follow(conn *client.Client) error {
 		}
 		if string(p.Topic) == history.GapTopic {
 			var gap history.GapNotice
-			if told = true; json.Unmarshal(p.Payload, &gap) != nil || c.victim < 0 || gap.Cause != history.NodeLost {
+			if notified = true; json.Unmarshal(p.Payload, &gap) != nil || c.victim < 0 || gap.Cause != history.NodeLost {
 				return fmt.Errorf("it is told %s", p.Payload)
 			}
 			continue
@@ -106,12 +106,12 @@ func (c *counters) follow(conn *client.Client) error {
 		if end != nil {
 			n, open = c.acked[node].Load(), open-1
 		}
-		if n < next[node] || n > next[node] && !(told && node == c.victim) {
+		if n < next[node] || n > next[node] && !(notified && node == c.victim) {
 			return fmt.Errorf("%s %s (old: %t) comes in place of %d", p.Topic, p.Payload, p.Retain, next[node])
 		}
 		next[node] = n + 1
 	}
-	if c.victim >= 0 && !told && next[c.victim] < c.acked[c.victim].Load() {
+	if c.victim >= 0 && !notified && next[c.victim] < c.acked[c.victim].Load() {
 		return fmt.Errorf("it has %d of %d messages of the node that died, and is not told", next[c.victim], c.acked[c.victim].Load())
 	}
 	return nil

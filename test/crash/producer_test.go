@@ -46,17 +46,17 @@ func (p *producer) publish() uint64 {
 			m.Properties.AddUser("dedup-id", fmt.Sprint(id))
 		}
 	}
-	told := false
+	notified := false
 	p.d.Send(m, func() {
 		q.log.Sent(id, p.number, number)
 		if n, ok := q.partition[key]; ok {
 			q.settled[n].sends(id)
 		}
 	}, func(a *mqtt.Ack) {
-		if a.Type == mqtt.PUBCOMP && told {
+		if a.Type == mqtt.PUBCOMP && notified {
 			return
 		}
-		told = true
+		notified = true
 		p.recordAck(id, key, a)
 	})
 	return id

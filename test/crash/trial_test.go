@@ -293,8 +293,8 @@ func (t *trial) recordDeadLetter(m *mqtt.Publish) {
 func (t *trial) readLog(addr string, last map[uint64]bool) error {
 	auditor, err := t.reader(addr, "auditor", "$stream/"+t.name, func(m *mqtt.Publish) {
 		id, ok := t.number(m)
-		at, told := placeOf(m.Properties)
-		if !ok || !told {
+		at, hasPlace := placeOf(m.Properties)
+		if !ok || !hasPlace {
 			t.problem("the log has %.100q", m.Payload)
 			return
 		}

@@ -73,14 +73,14 @@ func TestSparkplugAliasesAreResolved(t *testing.T) {
 	const birth, data = "spBv1.0/hall/DBIRTH/gate/boiler", "spBv1.0/hall/DDATA/gate/boiler"
 	s.publishAndWait(data, sparkplugData(-1))
 	s.publishAndWait(birth, sparkplugBirth("Heat"))
-	then := s.publishAndWait(data, sparkplugData(-2))
+	at := s.publishAndWait(data, sparkplugData(-2))
 	s.publishAndWait(birth, sparkplugBirth("Flow"))
 	s.publishAndWait(data, sparkplugData(-3))
 	var got []string
 	for _, m := range read[admin.Page[admin.PastMessage]](s, "history/messages?filter="+data).Items {
 		got = append(got, m.Sparkplug.String())
 	}
-	for _, b := range read[admin.TopicTree](s, "history/topics?at="+then).Items {
+	for _, b := range read[admin.TopicTree](s, "history/topics?at="+at).Items {
 		got = append(got, b.Message.Sparkplug.String())
 	}
 	if want := "alias 7=4294967295, Heat=-2, Flow=-3, Heat=-4, Heat=-2"; strings.Join(got, ", ") != want {

@@ -34,7 +34,7 @@ func (t *tab) copies(button string) string {
 // navigate through time.
 func TestPastValuesAreEasyToReach(t *testing.T) {
 	s := start(t)
-	then := s.publishAndWait("plant/boiler/heat", "61.5")
+	at := s.publishAndWait("plant/boiler/heat", "61.5")
 	s.publishAndWait("plant/boiler/heat", "62.5")
 	s.publishAndWait("plant/door", "open")
 	p := open(t, s.url, "/")
@@ -46,11 +46,11 @@ func TestPastValuesAreEasyToReach(t *testing.T) {
 		window.fetch = async (...request) => new Response(JSON.stringify({ ...await (await fetched(...request)).json(), now: new Date(then) }))
 		Date.now = () => then
 		window.undo = () => { window.fetch = fetched; Date.now = now }
-	}`, then)
+	}`, at)
 	p.holds(`/[45] min/.test(document.querySelector('.tree').innerText)`)
 	p.presses("5 min ago")
 	p.sees("boiler/heat 61.5", "door no data")
-	p.holds(`location.hash.includes(%q)`, "at="+url.QueryEscape(then))
+	p.holds(`location.hash.includes(%q)`, "at="+url.QueryEscape(at))
 	evaluate[chromedp.Void](p, `undo(); document.querySelector('[name=at]').focus()`)
 	p.do(chromedp.KeyEvent(kb.End))
 	p.sees("Latest value", "boiler/heat 62.5")
@@ -75,7 +75,7 @@ func TestPlot(t *testing.T) {
 	s := start(t)
 	s.publishAndWait("spBv1.0/hall/NBIRTH/gate", sparkplugBirth("Heat"))
 	s.publishAndWait("spBv1.0/hall/NDATA/gate", sparkplugData(-9))
-	then := s.publishAndWait("tank", `{"ts": 1, "level": 40, "pump": {"on": false}}`)
+	at := s.publishAndWait("tank", `{"ts": 1, "level": 40, "pump": {"on": false}}`)
 	s.publishAndWait("tank", `{"ts": 2, "level": 45.5, "pump": {"on": true}}`)
 	p := open(t, s.url, "/topics")
 	p.sees("NDATA/gate Heat=-9 C")
@@ -87,10 +87,10 @@ func TestPlot(t *testing.T) {
 	p.sees("tank level 45.5", "NDATA/gate Heat -9")
 	s.publishAndWait("tank", `{"level": 47}`)
 	p.sees("tank level 47", "tank pump.on 1")
-	p.clicks(fmt.Sprintf(`button:has([datetime="%s"])`, then))
+	p.clicks(fmt.Sprintf(`button:has([datetime="%s"])`, at))
 	p.sees("tank level 40", "tank pump.on 0")
 	got := p.copies("Copy messages as CSV")
-	if !strings.HasPrefix(got, "time,topic,client,payload,ts,level,pump.on\n"+then+",tank,admin/") || !strings.HasSuffix(got, `,"{""level"": 47}",,47,`+"\n") {
+	if !strings.HasPrefix(got, "time,topic,client,payload,ts,level,pump.on\n"+at+",tank,admin/") || !strings.HasSuffix(got, `,"{""level"": 47}",,47,`+"\n") {
 		t.Errorf("copied:\n%s", got)
 	}
 	// Check that the canvas contains the second series color, which is orange in both color
@@ -107,11 +107,11 @@ func TestPlot(t *testing.T) {
 func TestCompare(t *testing.T) {
 	s := start(t)
 	s.publishAndWait("door", "open")
-	then := s.publishAndWait("tank", `{"level": 40.1, "rate": 3}`)
+	at := s.publishAndWait("tank", `{"level": 40.1, "rate": 3}`)
 	s.publishAndWait("tank", `{"level": 40.3, "rate": 3}`)
 	s.publishAndWait("door", "open")
 	last := s.publishAndWait("note", "=1+1")
-	p := open(t, s.url, "/topics?versus="+then+"&at="+last)
+	p := open(t, s.url, "/topics?versus="+at+"&at="+last)
 	p.sees("door open open", "note no data =1+1 new", "level +0.2")
 	p.clicks("[name=differing]")
 	p.misses("door")

@@ -88,21 +88,21 @@ func (f *front) loses(t *testing.T, within time.Duration) bool {
 	if err := c.Start(); err != nil {
 		t.Fatal(err)
 	}
-	said := make(chan string)
+	output := make(chan string)
 	go func() { // ends with the process
-		defer close(said)
+		defer close(output)
 		for lines := bufio.NewScanner(out); lines.Scan(); {
-			said <- lines.Text()
+			output <- lines.Text()
 		}
 	}()
 	defer func() {
 		_ = in.Close()
-		for range said {
+		for range output {
 		}
 		_ = c.Wait()
 	}()
 	select {
-	case first := <-said:
+	case first := <-output:
 		if first != "up" {
 			return true // a connection was lost before all were established
 		}
@@ -110,7 +110,7 @@ func (f *front) loses(t *testing.T, within time.Duration) bool {
 		t.Fatal("the pages do not connect")
 	}
 	select {
-	case <-said:
+	case <-output:
 		return true
 	case <-time.After(within):
 		return false

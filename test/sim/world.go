@@ -134,10 +134,10 @@ func (w *World) forEachNode(f func(*Machine)) {
 func (w *World) start(m *Machine) {
 	ctx, cancel := context.WithTimeout(w.runCtx, startTime)
 	defer cancel()
-	said := ""
+	lastError := ""
 	for err := m.Start(ctx); err != nil; err = m.Start(ctx) { // retry, as a service manager would
-		if said != err.Error() {
-			said = err.Error()
+		if lastError != err.Error() {
+			lastError = err.Error()
 			w.logEvent("", "%s fails to start: %v", m.Name, err)
 		}
 		if wait(ctx, time.Second); ctx.Err() != nil {

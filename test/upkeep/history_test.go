@@ -85,7 +85,7 @@ func floodWithinBound(t *testing.T, times float64, nodes ...*process.Node) {
 		interval := time.Duration(len(nodes)) * 10 * time.Microsecond
 		go flood(c, i, interval, &sent) // ends with the connection
 	}
-	bound, began, most := *floodBound<<20, time.Now(), make([]int64, len(nodes))
+	bound, began, peak := *floodBound<<20, time.Now(), make([]int64, len(nodes))
 	// A replica that is starved of CPU may learn late that the other replicas have trimmed the log.
 	// In a cluster, the bound is therefore checked continuously only in a long run, which is meant
 	// for an idle machine.
@@ -94,8 +94,8 @@ func floodWithinBound(t *testing.T, times float64, nodes ...*process.Node) {
 	stored, dropped := before, int64(0)
 	for i := 0; (stored-before)*256 < int64(times*float64(bound)) || time.Since(began) < *floodTime; i++ {
 		for n, node := range nodes {
-			if most[n] = max(most[n], logFiles(node.Dir)); most[n] > bound && always {
-				t.Fatalf("the log in %s has %d bytes after %d messages", node.Dir, most[n], stored-before)
+			if peak[n] = max(peak[n], logFiles(node.Dir)); peak[n] > bound && always {
+				t.Fatalf("the log in %s has %d bytes after %d messages", node.Dir, peak[n], stored-before)
 			}
 		}
 		if time.Sleep(2 * time.Millisecond); i%100 == 0 {
@@ -111,10 +111,10 @@ func floodWithinBound(t *testing.T, times float64, nodes ...*process.Node) {
 		}
 		// Available only on Linux.
 		status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", node.PID()))
-		t.Logf("files of %.1f MiB at most; %s", float64(most[n])/(1<<20), regexp.MustCompile(`VmHWM:.*`).Find(status))
+		t.Logf("files of %.1f MiB at most; %s", float64(peak[n])/(1<<20), regexp.MustCompile(`VmHWM:.*`).Find(status))
 	}
-	if slices.Max(most) < bound/2 {
-		t.Errorf("only %d bytes are used", most)
+	if slices.Max(peak) < bound/2 {
+		t.Errorf("only %d bytes are used", peak)
 	}
 }
 

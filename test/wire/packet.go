@@ -98,7 +98,7 @@ func Parse(version byte, raw []byte) (p Packet, err error) {
 		}
 	}()
 	p = Packet{Type: raw[0] >> 4, Flags: raw[0] & 0x0f, Raw: raw}
-	if wrong := p.Type != PUBLISH && p.Flags != 0; wrong && p.Type != PUBREL || p.Type == PUBREL && p.Flags != 2 {
+	if invalid := p.Type != PUBLISH && p.Flags != 0; invalid && p.Type != PUBREL || p.Type == PUBREL && p.Flags != 2 {
 		return p, fmt.Errorf("%s with reserved flags %#x", TypeName(p.Type), p.Flags)
 	}
 	r := reader{b: raw[1:]}

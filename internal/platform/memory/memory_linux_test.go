@@ -45,12 +45,12 @@ func TestGroupLimit(t *testing.T) {
 
 func TestCollectionsSignalsAfterGC(t *testing.T) {
 	stop := make(chan struct{})
-	told := Collections(stop)
+	collections := Collections(stop)
 	for range 3 {
 		for waits := true; waits; {
 			runtime.GC()
 			select {
-			case <-told:
+			case <-collections:
 				waits = false
 			case <-time.After(time.Millisecond):
 			}

@@ -164,7 +164,7 @@ func TestServerKeepAliveOverrides(t *testing.T) {
 		version        mqtt.Version
 		client, server uint16
 		effective      uint16
-		told           bool
+		announced      bool
 	}{
 		{mqtt.V5, 30, 0, 30, false},
 		{mqtt.V5, 0, 0, 0, false},
@@ -179,9 +179,9 @@ func TestServerKeepAliveOverrides(t *testing.T) {
 		r.limits.KeepAliveMax = c.server
 		packet := &mqtt.Connect{Version: c.version, CleanStart: true, KeepAlive: c.client, ClientID: []byte("c")}
 		a := r.connect(packet)
-		told := a.Connack().Properties.Has.Contains(mqtt.PropServerKeepAlive)
-		if a.KeepAlive != c.effective || told != c.told {
-			t.Errorf("client %d, server %d: %d seconds, told %v; want %d, %v", c.client, c.server, a.KeepAlive, told, c.effective, c.told)
+		announced := a.Connack().Properties.Has.Contains(mqtt.PropServerKeepAlive)
+		if a.KeepAlive != c.effective || announced != c.announced {
+			t.Errorf("client %d, server %d: %d seconds, told %v; want %d, %v", c.client, c.server, a.KeepAlive, announced, c.effective, c.announced)
 		}
 	}
 }

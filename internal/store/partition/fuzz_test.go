@@ -111,12 +111,12 @@ func FuzzSnapshot(f *testing.F) {
 		// Snapshot copies the index bytes, so also test re-encoding them.
 		if start, end := m.Offsets(); start < end {
 			c := m.head
-			told := c.run.append(nil, &offsetRun{})
+			encoded := c.run.append(nil, &offsetRun{})
 			for prev := c.run; m.index.next(&c); prev = c.run {
-				told = c.run.append(told, &prev)
+				encoded = c.run.append(encoded, &prev)
 			}
-			if c.run != m.index.last || c.run.end() != end || !bytes.Equal(told, m.appendRuns(nil)) {
-				t.Fatalf("runs\n%x up to %+v from\n%x", told, c.run, data)
+			if c.run != m.index.last || c.run.end() != end || !bytes.Equal(encoded, m.appendRuns(nil)) {
+				t.Fatalf("runs\n%x up to %+v from\n%x", encoded, c.run, data)
 			}
 		}
 		// The restored machine must be usable.

@@ -112,9 +112,9 @@ func TestReclaimerWaitsForRepair(t *testing.T) {
 	if len(l.ListDamage()) != 1 {
 		t.Fatalf("the reclaimer found %v", l.ListDamage())
 	}
-	for _, wrong := range [][]Entry{entries(5, 1, 1, 2, repairableSize), entries(6, 1, 1, 1, repairableSize)} {
-		if l.RepairEntry(5, &wrong[0]) == nil {
-			t.Errorf("accepted %.10q", wrong[0].Data)
+	for _, invalid := range [][]Entry{entries(5, 1, 1, 2, repairableSize), entries(6, 1, 1, 1, repairableSize)} {
+		if l.RepairEntry(5, &invalid[0]) == nil {
+			t.Errorf("accepted %.10q", invalid[0].Data)
 		}
 	}
 	check(t, repairAll(l))

@@ -277,8 +277,8 @@ func TestFullDisk(t *testing.T) {
 	opt.Reserve = 2 * opt.SegmentSize
 	fs.SetCapacity(10 * opt.SegmentSize)
 	l := mustOpen(t, opt)
-	told := 0
-	l.OnSpaceAvailable(func() { told++ })
+	notified := 0
+	l.OnSpaceAvailable(func() { notified++ })
 	i := uint64(0)
 	for !l.Full() {
 		i++
@@ -308,8 +308,8 @@ func TestFullDisk(t *testing.T) {
 	// Compact the log. The record still fits, and frees space.
 	put(t, l, GroupUpdate{Group: 1, Base: &CompactionPoint{Index: i, Term: 1}})
 	check(t, l.Flush())
-	if l.Full() || told != 1 {
-		t.Errorf("after dropping everything: full %t, told %d times", l.Full(), told)
+	if l.Full() || notified != 1 {
+		t.Errorf("after dropping everything: full %t, told %d times", l.Full(), notified)
 	}
 	for range 200 {
 		i++
