@@ -2,6 +2,7 @@ package main
 
 import (
 	"encoding/json"
+	"fmt"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -178,5 +179,19 @@ func TestTablesEscapeControlCharacters(t *testing.T) {
 	}
 	if want := "A           N\n\"\\x1b[2J\"   7\nü          10\n"; out.String() != want {
 		t.Errorf("%q, want %q", out.String(), want)
+	}
+}
+
+func TestPeekWithoutLimitReadsAllPartitions(t *testing.T) {
+	b := broker(t)
+	t.Setenv("MILLRACE_ADMIN_URL", b.admin)
+	q := queueTest{t, b.url}
+	q.does("created .*", "create", "orders", "--partitions", "2")
+	const messages = 260 // more than one page in each partition
+	for i := range messages {
+		q.does("stored .*", "publish", "orders", "x", "--levels", fmt.Sprint(i))
+	}
+	if got := strings.Count(q.does("(?s).*", "peek", "orders", "-n", "0", "-o", "json"), "\n"); got != messages {
+		t.Errorf("peek printed %d of %d messages", got, messages)
 	}
 }

@@ -60,6 +60,16 @@ type ClientQuery struct {
 // of subscriptions examines.
 const maxClientScan = 20_000
 
+// PrepareList blocks until the sessions are loaded, and sorted if q needs that. With a million
+// sessions, this takes seconds. If ctx is done first, it returns an error, and the next call
+// continues the work. It must not run on an event loop.
+func (b *Broker) PrepareList(ctx context.Context, q *ClientQuery) error {
+	if err := b.AwaitLoaded(ctx); err != nil || q.ID != "" || q.Filter != "" || q.Topic != "" {
+		return err
+	}
+	return b.clients.sortAll(ctx)
+}
+
 // SortedClients returns up to limit clients that match q, ordered bytewise by ID. The list starts
 // with the first match whose ID sorts after the given ID. It must not run on an event loop.
 func (b *Broker) SortedClients(ctx context.Context, q *ClientQuery, after string, limit int) ([]ClientInfo, error) {

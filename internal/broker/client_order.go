@@ -2,6 +2,7 @@ package broker
 
 import (
 	"container/heap"
+	"context"
 	"iter"
 	"runtime"
 	"slices"
@@ -56,6 +57,18 @@ func (s *clientRegistryShard) appendSorted(list []*Client, from string, n int) (
 	o.credit = 16 + len(o.sorted)/8
 	rest := o.sorted[o.search(from):]
 	return append(list, rest[:min(n, len(rest))]...), sorted
+}
+
+// sortAll builds the missing orders. It returns an error if ctx is done first, and keeps its work.
+func (r *clientRegistry) sortAll(ctx context.Context) error {
+	for i := range r.shards {
+		if _, sorted := r.shards[i].appendSorted(nil, "", 0); sorted > 0 && ctx.Err() != nil {
+			return context.Cause(ctx)
+		} else if sorted > maxCursorBatch {
+			runtime.Gosched()
+		}
+	}
+	return nil
 }
 
 // successor returns the first string that sorts after id.

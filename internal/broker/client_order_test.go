@@ -1,11 +1,13 @@
 package broker
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"testing"
 
 	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/mqtt"
 )
 
 // addNumbered registers the clients with every step-th number in the range [first, end).
@@ -69,4 +71,22 @@ func TestClientOrderFollowsChanges(t *testing.T) {
 		t.Error("an unused order is still maintained")
 	}
 	check()
+}
+
+// Preparation must not outlast a peer's request, and must finish over several requests.
+func TestListPreparationResumes(t *testing.T) {
+	const clients = 8
+	r := newRig(t, nil)
+	for i := range clients {
+		r.dial(t, mqtt.V5, fmt.Sprint(i), nil)
+	}
+	expired, cancel := context.WithCancel(t.Context())
+	cancel()
+	interruptions := 0
+	for interruptions <= clients && r.PrepareList(expired, new(ClientQuery)) != nil {
+		interruptions++
+	}
+	if interruptions == 0 || interruptions > clients {
+		t.Errorf("%d interruptions, want 1 to %d", interruptions, clients)
+	}
 }

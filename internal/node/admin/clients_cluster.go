@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/node/membership"
 )
@@ -37,20 +38,31 @@ type clientsRPCResponse struct {
 	Subscriptions Page[Subscription]
 	Client        *ClientDetail
 	Found         bool
-	// Loading means that a list is incomplete because the node is still loading sessions. The
+	// Loading means that a list is missing because the node is loading or sorting sessions. The
 	// caller repeats the request, so that it can wait longer for such a node than for an
 	// unresponsive one.
 	Loading bool `json:",omitempty"`
 }
 
+// listQuery returns the clients that q searches, or nil if it concerns only one client.
+func (q *clientsRPCRequest) listQuery() *broker.ClientQuery {
+	switch s := q.Subscriptions; {
+	case q.Clients != nil:
+		return q.Clients.forBroker()
+	case s != nil && s.Client == "":
+		return &broker.ClientQuery{Filter: s.Filter, Topic: s.Topic}
+	}
+	return nil
+}
+
 // handleClientsRPC executes a clientsRPCRequest on this node.
 func (nc *NodeComponents) handleClientsRPC(ctx context.Context, q *clientsRPCRequest) (a *clientsRPCResponse, err error) {
 	a = new(clientsRPCResponse)
-	if q.Clients != nil || q.Subscriptions != nil && q.Subscriptions.Client == "" {
+	if list := q.listQuery(); list != nil {
 		limited, cancel := context.WithTimeout(ctx, peerRPCTimeout/3)
 		defer cancel()
-		if a.Loading = nc.Broker.AwaitLoaded(limited) != nil; ctx.Err() != nil {
-			return nil, context.Cause(ctx)
+		if a.Loading = nc.Broker.PrepareList(limited, list) != nil; a.Loading {
+			return a, context.Cause(ctx)
 		}
 	}
 	switch s := q.Subscriptions; {
