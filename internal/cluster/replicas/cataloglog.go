@@ -9,6 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/cluster/replog"
+	"github.com/millrace-mq/millrace/internal/platform/wake"
 	"github.com/millrace-mq/millrace/internal/store/feature"
 	"github.com/millrace-mq/millrace/internal/store/partition"
 )
@@ -80,10 +81,7 @@ func (c *catalogLog) watch() <-chan struct{} {
 // held.
 func (c *catalogLog) notifyLocked() {
 	for _, tokens := range c.mu.followers {
-		select {
-		case tokens <- struct{}{}:
-		default:
-		}
+		wake.Signal(tokens)
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/cluster/replog"
+	"github.com/millrace-mq/millrace/internal/platform/wake"
 )
 
 // NewClusterLogs returns the ReplicatedLogs of a cluster node. The logs are replicated across nodes
@@ -179,10 +180,7 @@ func (peers *Peers) scheduleReconcile(l *ClusterLog) {
 	peers.mu.Lock()
 	defer peers.mu.Unlock()
 	peers.mu.arrange[l] = true
-	select {
-	case peers.reconcileWake <- struct{}{}:
-	default:
-	}
+	wake.Signal(peers.reconcileWake)
 }
 
 const (

@@ -3,6 +3,7 @@ package replicas
 import (
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
@@ -72,4 +73,23 @@ func TestLostLeaderAnnouncementIsRepeated(t *testing.T) {
 	if leader.Linked(2); stale.leaderNode() != 1 {
 		t.Errorf("the known leader is node %d, want 1", stale.leaderNode())
 	}
+}
+
+func TestShardMoveWaitsForAllNodes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		peers := NewPeers(1, nil, nil)
+		peers.nodes.Store(&[]catalog.Node{{Number: 1}, {Number: 2}})
+		shard, partition := &ClusterLog{peers: peers, machine: sessionMachine{}}, &ClusterLog{peers: peers}
+		for _, flag := range []healthFlags{flagMoving, flagReattaching} {
+			if peers.setHealth(2, flag); !shard.mustDelayMove() || partition.mustDelayMove() {
+				t.Errorf("flag %b must delay session shards, and only those", flag)
+			}
+			if time.Sleep(maxMoveDelay); shard.mustDelayMove() || !shard.mustDelayMove() {
+				t.Errorf("flag %b must let exactly one move pass after %v", flag, maxMoveDelay)
+			}
+			if peers.setHealth(2, 0); shard.mustDelayMove() {
+				t.Error("a move waits although no node is busy")
+			}
+		}
+	})
 }

@@ -13,7 +13,7 @@ type healthFlags byte
 
 const (
 	flagDiskLow     healthFlags = 1 << iota // the node is below storage.min_free; see lowdisk.go
-	flagLagging                             // a voter on the node has been catching up for lagChecks
+	flagLagging                             // a local voter has been catching up for lagChecks
 	flagDiskSlow                            // see slowDiskDetector
 	flagNotServing                          // starting or stopping; see Controller.SetServing
 	flagMoving                              // handOverPaced is moving a session shard

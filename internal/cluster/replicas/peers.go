@@ -53,6 +53,7 @@ type Peers struct {
 		drained   []uint64                 // see catalog.Table.Drained
 
 		moveDelayedSince time.Time // see mustDelayMove; zero if no move is waiting
+		nextMoveAt       time.Time // see moveStagger
 	}
 	reconcileWake chan struct{} // signaled when a log is added to mu.arrange
 }

@@ -54,8 +54,13 @@ func (l *ClusterLog) awaitsPreferredLeader() bool {
 	return preferred != 0 && l.rateLeader(preferred) == absentLeader
 }
 
-// maxMoveDelay limits how long other nodes can delay each planned move of a session shard.
-const maxMoveDelay = 30 * time.Second
+const (
+	// maxMoveDelay limits how long other nodes can delay each planned move of a session shard.
+	maxMoveDelay = 30 * time.Second
+	// moveStagger is how much longer each node waits than the one before it in the node list, so
+	// that they do not all start when a move has ended.
+	moveStagger = 3 * reconcileInterval
+)
 
 // mustDelayMove reports whether the log is a session shard, and a node is still busy with an
 // earlier move. Overlapping moves can create reattachments faster than the cluster completes them.
@@ -65,12 +70,16 @@ func (l *ClusterLog) mustDelayMove() bool {
 		return false
 	}
 	busy := slices.ContainsFunc(peers.Nodes(), func(n catalog.Node) bool { return peers.hasFlag(n.Number, flagMoving|flagReattaching) })
+	rank := slices.IndexFunc(peers.Nodes(), func(n catalog.Node) bool { return n.Number == peers.node })
 	peers.mu.Lock()
 	defer peers.mu.Unlock()
+	if busy {
+		peers.mu.nextMoveAt = time.Now().Add(time.Duration(rank) * moveStagger)
+	}
 	if peers.mu.moveDelayedSince.IsZero() {
 		peers.mu.moveDelayedSince = time.Now()
 	}
-	if busy && time.Since(peers.mu.moveDelayedSince) < maxMoveDelay {
+	if (busy || time.Now().Before(peers.mu.nextMoveAt)) && time.Since(peers.mu.moveDelayedSince) < maxMoveDelay {
 		return true
 	}
 	peers.mu.moveDelayedSince = time.Time{}

@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/millrace-mq/millrace/internal/platform/wake"
 )
 
 // Writing tables.
@@ -112,10 +114,7 @@ func (s *Store) Sync() error {
 		s.flushed[i].Store(index)
 	}
 	if w.total >= largeFlush {
-		select {
-		case s.flushes <- struct{}{}:
-		default:
-		}
+		wake.Signal(s.flushes)
 	}
 	return nil
 }

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"sync/atomic"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/platform/clock"
 )
 
 // ShardSet holds the shards of a node. It is safe for concurrent use.
@@ -82,12 +84,8 @@ func NewShared(store *Store, log *slog.Logger, logs func(shard int) ShardLog, lo
 // before the shard was closed. Shard.Load must see the effects of those proposals, so Prepare waits
 // until they have completed. Prepare must not be called concurrently.
 func (ss *ShardSet) Prepare(ctx context.Context, numbers []int) ([]*Shard, error) {
-	tick := time.NewTicker(time.Millisecond)
-	defer tick.Stop()
 	for slices.ContainsFunc(numbers, func(i int) bool { return !ss.latest[i].Load().Ended() }) {
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
+		if !clock.Sleep(ctx, time.Millisecond) {
 			return nil, context.Cause(ctx)
 		}
 	}

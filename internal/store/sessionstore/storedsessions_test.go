@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/millrace-mq/millrace/internal/protocol/session"
@@ -121,7 +122,12 @@ func checkIndexes(t *testing.T, s *Shard, model map[uint64]map[string]bool, name
 func TestLookupsUseTheBlockCache(t *testing.T) {
 	store := newStored(t, vfs.NewMem())
 	s := store.set.Shard(0)
-	for i := range 8 { // the memtables grow with each flush
+	for range 300 { // grow the memtables to their full size
+		if err := store.db.Set([]byte{0xfe}, make([]byte, 64<<10), pebble.NoSync); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for i := range 8 {
 		s.Head(CommitWaiters{}, s.NewSession(), &session.Snapshot{ClientID: fmt.Sprint(i), Version: mqtt.V5, Expiry: 9})
 		store.sync()
 	}
