@@ -107,7 +107,7 @@ func (b *Broker) ReleaseClientID(clientID, user string, done func(contested bool
 	})
 }
 
-// TakeOver is called when a client has connected to another node. The "number" argument is the
+// TakeOver is called when a client has connected to another node. The argument number is the
 // connection number of the new connection. If the client has an older connection to this node,
 // TakeOver closes that connection without publishing the will ([MQTT-3.1.4-3]). If the older
 // connection belongs to another user, that connection stays open and TakeOver returns false; the

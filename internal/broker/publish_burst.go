@@ -30,7 +30,7 @@ type burstState struct {
 	rest    [][]byte
 	encoded [2]netpoll.ArenaSlice // cached encodings of rest for MQTT 3.1.1 and 5.0
 
-	// The "all" field holds every payload of the burst. The "share" field holds the subset of those
+	// The field all holds every payload of the burst. The field share holds the subset of those
 	// payloads that goes to one member of a shared subscription group.
 	all, share [burstMessages][]byte
 	members    [burstMessages]*subscription

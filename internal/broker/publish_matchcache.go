@@ -13,7 +13,7 @@ import (
 // Cheap topics are not cached, and neither are topics seen only once.
 type matchCache struct {
 	seed maphash.Seed
-	// The "until" field is the time on the node's clock at which the cache is discarded. The cache
+	// The field until is the time on the node's clock at which the cache is discarded. The cache
 	// refers to clients, so without this limit it would keep removed clients in memory.
 	until int64
 	slots [matchSlots]matchCacheEntry

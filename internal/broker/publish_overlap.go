@@ -22,7 +22,7 @@ type overlapMerger struct {
 	// sender is the publisher. Its own No Local subscriptions are skipped.
 	sender uint64
 
-	// client is the owner of the most recently added subscription. The "at" field is the index of
+	// client is the owner of the most recently added subscription. The field at is the index of
 	// that client in the "list" field, or -1 if it is not listed yet.
 	//
 	// The merger holds this client's mutex, because the client's subscription options could

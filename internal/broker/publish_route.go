@@ -145,7 +145,7 @@ func (p *Publication) storeBlob() {
 }
 
 // matchesDurable reports whether the message matches enough QoS 1 or 2 subscriptions of durable
-// sessions. The "many" parameter is the minimum number of such subscriptions.
+// sessions. The parameter many is the minimum number of such subscriptions.
 func (p *Publication) matchesDurable(many int) bool {
 	if p.match(); p.unloaded != 0 {
 		return true

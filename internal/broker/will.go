@@ -171,7 +171,7 @@ func (b *Broker) HasHeldWills() bool {
 func (b *Broker) HasUnroutedWills() bool { return b.unroutedBytes.Load() > 0 }
 
 // PublishHeldWills publishes the will messages that holdWill deferred and whose grace period has
-// ended. The "before" parameter is a time in milliseconds on the node's clock; wills that were
+// ended. The parameter before is a time in milliseconds on the node's clock; wills that were
 // deferred at or after that time stay deferred. Retained wills are stored with the given version,
 // as in GuardedWill.
 //

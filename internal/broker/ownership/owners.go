@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
 	"github.com/millrace-mq/millrace/internal/cluster/replog"
+	"github.com/millrace-mq/millrace/internal/platform/wake"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 )
 
@@ -183,10 +184,7 @@ func (o *Owners) Connect(node uint64) (c net.Conn, err error) {
 }
 
 func (o *Owners) wake() {
-	select {
-	case o.work <- struct{}{}:
-	default:
-	}
+	wake.Signal(o.work)
 }
 
 // handleShardLost is called when an open shard detects that its Raft group has, or has had, another

@@ -18,7 +18,6 @@ type unackedForward struct {
 	// The peer does so if it must store the message or find a member of a shared subscription group
 	// for it.
 	needsResult bool
-	retained    bool   // the peer must store the message as retained
 	shards      uint64 // bit mask of the destination session shards
 	// Shared subscription groups for which the peer must pick a member.
 	sharedGroups []broker.SharedGroupKey

@@ -338,7 +338,7 @@ func (ps *peerStream) publish(head []byte, p *broker.Publication, recipients *re
 		return nil, true, unsentShards
 	}
 	if m.QoS > 0 {
-		ps.sent.add(unackedForward{outgoingMessage: newOutgoingMessage(p), clean: recipients.clean, needsResult: recipients.needsResult(), retained: recipients.version != 0, shards: recipients.shards, sharedGroups: slices.Clone(recipients.sharedGroups)})
+		ps.sent.add(unackedForward{outgoingMessage: newOutgoingMessage(p), clean: recipients.clean, needsResult: recipients.needsResult(), shards: recipients.shards, sharedGroups: slices.Clone(recipients.sharedGroups)})
 	}
 	ps.setFencingTerm(recipients)
 	recipients.timestamp = m.Stamp

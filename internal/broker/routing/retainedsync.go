@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/cluster/mesh"
+	"github.com/millrace-mq/millrace/internal/platform/wake"
 	"github.com/millrace-mq/millrace/internal/platform/wire"
 )
 
@@ -95,10 +96,7 @@ func (n *PeerNodes) handleSyncFrame(o *peerNode, kind byte, r *frameReader) {
 	case frameSliceDigests:
 		go n.sendDiffering(o, link, wire.Decoder{Rest: slices.Clone(r.Rest)}) // exits likewise
 	case frameComplete:
-		select {
-		case o.pulled <- struct{}{}:
-		default:
-		}
+		wake.Signal(o.pulled)
 		o.markSynced()
 	}
 }

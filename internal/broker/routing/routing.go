@@ -59,7 +59,7 @@ type PeerNodes struct {
 	all   atomic.Pointer[[]*peerNode] // copy-on-write list of peers, sorted by node number
 	mu    sync.Mutex                  // serializes updates to all
 	ready chan struct{}               // closed by Start
-	// The "serves" field is set when Start completes. From then on, this node may publish messages.
+	// The field serves is set when Start completes. From then on, this node may publish messages.
 	// It does not buffer them for a peer that it has never had a link to, so such a peer may miss
 	// them (see handleProcessFrame).
 	serves atomic.Bool
@@ -117,7 +117,7 @@ type peerNode struct {
 	// on the stream and pulls the retained messages before it serves clients.
 	silent  atomic.Bool
 	diskLow atomic.Bool // the peer has reported low disk space on the current link
-	// The "lost" field is the time at which the link to the peer last closed, expressed as a
+	// The field lost is the time at which the link to the peer last closed, expressed as a
 	// connection number. The clients that connected after that time are announced on the next link.
 	// The field is 0 if no link has closed yet.
 	//
@@ -129,7 +129,7 @@ type peerNode struct {
 	// claimed holds the identifiers that the peer has claimed. It is nil until the peer has sent
 	// its claim filter on the current link.
 	claimed atomic.Pointer[claimFilter]
-	// The "settled" field is a connection number. The peer was declared dead, and another node has
+	// The field settled is a connection number. The peer was declared dead, and another node has
 	// published the wills of the peer's connections up to this number. The field is 0 if that has
 	// never happened.
 	settled atomic.Uint64

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker"
+	"github.com/millrace-mq/millrace/internal/platform/wake"
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
@@ -61,10 +62,7 @@ func (q *unassignedShareQueue) add(m *unassignedShareMessage) {
 		go q.run() // exits when the queue is empty; the caller may be inside a turn
 		return
 	}
-	select {
-	case q.more <- struct{}{}:
-	default:
-	}
+	wake.Signal(q.more)
 }
 
 func (q *unassignedShareQueue) run() {

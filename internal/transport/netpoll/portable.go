@@ -6,6 +6,8 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/platform/wake"
 )
 
 // portableConn drives one connection on the portable back end. A reader goroutine posts each read
@@ -265,10 +267,7 @@ func (b *portableBackend) pause(d time.Duration) { time.Sleep(d) }
 func (b *portableBackend) dispatch(*Loop) {}
 
 func (b *portableBackend) wake() {
-	select {
-	case b.signal <- struct{}{}:
-	default:
-	}
+	wake.Signal(b.signal)
 }
 
 func (b *portableBackend) close() {}
