@@ -131,6 +131,12 @@ func (b *Broker) OpenShards(ctx context.Context, numbers []int, onOpen func()) (
 	return shards, nil
 }
 
+// HasManySessions reports whether clients would notice if all of this node's shards moved at once.
+func (b *Broker) HasManySessions() bool {
+	const many = 1000
+	return b.clients.count() >= many || b.LoadingShards() > 0 || b.o.SlowFailover > 0
+}
+
 // MarkShardLost notifies the broker that this node no longer leads a shard, so the outcome of
 // writes to it is unknown. The caller must call CloseShards afterwards.
 func (b *Broker) MarkShardLost(shard int) {

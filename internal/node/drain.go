@@ -31,7 +31,10 @@ func (n *Node) drainForStop(ctx context.Context) {
 	}
 	if budget > 0 {
 		n.broker.Drain(ctx, n.drainOptions(budget/2))
-		n.store.Replicas.HandOverSessions(budget/4*3 - time.Since(began))
+		n.store.Replicas.SetServing(false)
+		if n.broker.HasManySessions() { // moving shards one by one takes seconds over a slow link
+			n.store.Replicas.HandOverSessions(budget/4*3 - time.Since(began))
+		}
 		n.broker.AwaitHeldWills(ctx, budget/4*3-time.Since(began))
 	}
 }

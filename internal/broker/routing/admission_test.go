@@ -23,6 +23,7 @@ func TestRemoteFailureIsNotDiscarded(t *testing.T) {
 	outbox, will := outgoingMessage{origin: sessionstore.OutboxOrigin{Seq: 1}}, outgoingMessage{lastAttempt: true}
 	for name, c := range map[string]struct {
 		sent    unackedForward
+		retain  bool
 		result  forwardResult
 		fails   bool
 		retries uint64
@@ -31,8 +32,8 @@ func TestRemoteFailureIsNotDiscarded(t *testing.T) {
 		"session":                {sent: unackedForward{shards: shard}, result: refused, fails: true, backoff: true},
 		"session and group":      {sent: unackedForward{shards: shard, sharedGroups: group}, result: refused, fails: true, backoff: true},
 		"group":                  {sent: unackedForward{sharedGroups: group}, result: refused, fails: true, backoff: true},
-		"retained and group":     {sent: unackedForward{needsResult: true, sharedGroups: group}, result: refused, fails: true, backoff: true},
-		"retained store is full": {sent: unackedForward{needsResult: true}, result: forwardResult{notRetained: true}, fails: true, backoff: true},
+		"retained and group":     {sent: unackedForward{sharedGroups: group}, retain: true, result: refused, fails: true, backoff: true},
+		"retained store is full": {retain: true, result: forwardResult{notRetained: true}, fails: true, backoff: true},
 		"shard is lost":          {sent: unackedForward{shards: shard, sharedGroups: group}, result: forwardResult{left: shard, unknown: true}, retries: 2},
 		"member is lost":         {sent: unackedForward{sharedGroups: group}, result: unknown, retries: 1},
 		"outbox":                 {sent: unackedForward{outgoingMessage: outbox, shards: shard}, result: refused, fails: true, backoff: true},
@@ -42,7 +43,7 @@ func TestRemoteFailureIsNotDiscarded(t *testing.T) {
 			n, node, pub := untimed(), &peerNode{number: 2}, new(resultRecorder)
 			n.groups.busy = true // keeps the goroutine that searches for members from starting
 			c.sent.m, c.sent.to, c.sent.needsResult = newTestMessage("1", pub).m, pub, true
-			m := &message.Message{Topic: []byte("t"), Retain: c.sent.retained}
+			m := &message.Message{Topic: []byte("t"), Retain: c.retain}
 			node.out.sent.reset()
 			node.out.sent.add(c.sent)
 			r := frameReader{wire.Decoder{Rest: c.result.append(nil)}}

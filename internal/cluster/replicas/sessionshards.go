@@ -116,9 +116,9 @@ func (con *Controller) IsServing(node uint64) bool {
 }
 
 // HandOverSessions moves the session shards of a stopping node to its peers, one at a time. It
-// gives up after the given time or three failures, and leaves the rest to PrepareShutdown.
+// gives up after the given time or three failures, and leaves the rest to PrepareShutdown. The
+// caller must first call SetServing with false.
 func (con *Controller) HandOverSessions(within time.Duration) {
-	con.SetServing(false)
 	began, failures := time.Now(), 0
 	for _, l := range con.o.Peers.allLogs() {
 		local := l.replica()
