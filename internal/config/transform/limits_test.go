@@ -4,7 +4,14 @@ import (
 	"runtime"
 	"strings"
 	"testing"
+	"testing/synctest"
 )
+
+// withStoppedClock keeps a slow machine from reaching the time limit before the work limit.
+func withStoppedClock(t *testing.T, run func() string) (result string) {
+	synctest.Test(t, func(*testing.T) { result = run() })
+	return result
+}
 
 func TestLimitsApplyBeforeAllocation(t *testing.T) {
 	times := func(argument string, n int) string { return argument + strings.Repeat(","+argument, n-1) }
@@ -21,7 +28,7 @@ func TestLimitsApplyBeforeAllocation(t *testing.T) {
 	} {
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
-		got := evaluateColumn(expression, numbers)
+		got := withStoppedClock(t, func() string { return evaluateColumn(expression, numbers) })
 		runtime.ReadMemStats(&after)
 		if mib := (after.TotalAlloc - before.TotalAlloc) >> 20; mib > 40 || !strings.Contains(got, "limit of one million") {
 			t.Errorf("%.50s: allocated %d MiB, and got %.80s", expression, mib, got)
@@ -39,7 +46,8 @@ func TestWorkForEachRowIsCounted(t *testing.T) {
 		"len(payload.a)": false, "payload.a[index]": false, "payload.a != nil": false, `"a" in payload.o`: false,
 		"uintBE(bytes, index, 1)": false, "index in 1..1000000": false, "any(payload.a, # == 1)": false,
 	} {
-		got := evaluate(Spec{Each: "payload.a", Columns: []Column{{"v", expression}}}, payload)
+		spec := Spec{Each: "payload.a", Columns: []Column{{"v", expression}}}
+		got := withStoppedClock(t, func() string { return evaluate(spec, payload) })
 		if strings.Contains(got, "limit of one million") != limited || !limited && strings.Contains(got, "error") {
 			t.Errorf("%s: got %.100s", expression, got)
 		}
