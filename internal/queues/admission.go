@@ -37,8 +37,10 @@ type admission struct {
 	refusal  atomic.Pointer[error] // why the remote leader rejects messages; nil if it accepts them
 	needed   atomic.Int64          // size in bytes of the last message that did not fit, or 0
 
-	querying  atomic.Bool
-	queriedAt atomic.Int64 // time of the last capacity query to the leader, in milliseconds
+	querying atomic.Bool
+
+	diskReserveUsed atomic.Int64 // in bytes; see ClaimDiskReserve
+	queriedAt       atomic.Int64 // time of the last capacity query to the leader, in milliseconds
 
 	mu struct {
 		sync.Mutex
@@ -197,10 +199,27 @@ func (p *Partition) RecordRejection(err error) {
 // the node is in a cluster.
 func (p *Partition) FencesOrigins() bool { return p.set.IsClustered() }
 
-// ProposeAdmitted proposes a batch that is exempt from the queue's limits. The batch is stored even
-// if free disk space is low.
+// ProposeAdmitted proposes a batch that has passed CheckRoom or ClaimDiskReserve. The batch is
+// stored even if free disk space is low.
 func (p *Partition) ProposeAdmitted(batch []byte, to replog.Proposer) error {
 	return p.log.Propose(batch, true, to)
+}
+
+// diskReserveShare is how many bytes of wills and events each node may add to a partition while
+// disk space is low.
+const diskReserveShare = 256 << 10
+
+// ClaimDiskReserve reports whether a batch of the given size in bytes may be stored although disk
+// space is low. It is for messages that exist only in memory, and that no client would resend.
+func (p *Partition) ClaimDiskReserve(size int) bool {
+	return p.admission.diskReserveUsed.Add(int64(size)) <= diskReserveShare
+}
+
+// RenewDiskReserve records that the partition has stored a batch without using the disk reserve.
+func (p *Partition) RenewDiskReserve() {
+	if used := &p.admission.diskReserveUsed; used.Load() != 0 {
+		used.Store(0)
+	}
 }
 
 // startWatching starts watchLeader unless it is already running.
@@ -269,13 +288,8 @@ func (p *Partition) isCurrentLocked() bool {
 func (p *Partition) queryRoom() {
 	a := &p.admission
 	defer func() { a.queriedAt.Store(p.set.clock.Now()) }()
-	var r *roomResponse
+	var r roomResponse
 	if asked, err := p.query(&r, queryKindRoom); !asked || err != nil {
-		return
-	}
-	if r == nil { // the leader is too old to support this query; assume that there is room
-		a.refusal.Store(nil)
-		p.releaseCommitted()
 		return
 	}
 	if !r.Leads {

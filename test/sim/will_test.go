@@ -241,3 +241,20 @@ func TestWillPrecedesNextStatusInQueue(t *testing.T) {
 		}
 	}
 }
+
+// A client disconnects while the disk is low, and the node stops before there is space again.
+func TestEventSurvivesStopOnLowDisk(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	const s = time.Second
+	checkPlan(t, &Plan{
+		Seed: 1, Nodes: 1,
+		Queues: []PlannedQueue{{Name: presenceQueue, Capture: []string{"is/#", "$events/clients/friend/disconnected"}}},
+		Clients: []PlannedClient{
+			{Name: "friend", Role: presenceClient, QoS: 1, Topic: "is/friend", Persistent: true, OnlineFor: 7 * s, OfflineFor: 15 * s},
+			{Name: "consumer", Role: consumer, QoS: 1, Topic: "$queue/" + presenceQueue},
+		},
+		Faults: []Fault{{Kind: lowDisk, At: 2 * s, For: 14 * s}, {Kind: restart, At: 13 * s, For: s}},
+	})
+}

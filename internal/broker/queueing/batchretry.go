@@ -103,6 +103,9 @@ func (w *worker) concludeOrdered(t *publishBatch) {
 	p := t.p
 	if t.shouldRetry() && !p.Queue().IsDeleted() {
 		t.recordRejection()
+		if errors.Is(t.outcome.Err, replog.ErrFull) && !t.admitted && !t.usesDiskReserve {
+			t.usesDiskReserve = p.ClaimDiskReserve(len(t.command))
+		}
 		time.AfterFunc(batchRetryDelay, t.send) // fires once
 		return
 	}

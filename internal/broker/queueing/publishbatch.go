@@ -35,7 +35,8 @@ type publishBatch struct {
 	doubtful   bool                    // an earlier attempt had an unknown outcome
 	closed     bool                    // an ordered batch accepts no more messages
 	// Encoded command of an ordered batch, set when it is first proposed.
-	command []byte
+	command         []byte
+	usesDiskReserve bool // see queues.Partition.ClaimDiskReserve
 
 	admitted bool           // the messages have passed CheckRoom and cannot be rejected
 	reserved partition.Room // capacity that the messages have reserved in the partition
@@ -131,7 +132,7 @@ func (w *worker) newBatch(p *queues.Partition, admitted bool) *publishBatch {
 
 // submit proposes the batch's command to its partition.
 func (b *publishBatch) submit(command []byte, to replog.Proposer) error {
-	if b.admitted {
+	if b.admitted || b.usesDiskReserve {
 		return b.p.ProposeAdmitted(command, to)
 	}
 	return b.p.Propose(command, to)
@@ -362,6 +363,9 @@ func (b *publishBatch) complete(w *worker) {
 	b.recordRejection()
 	w.AcknowledgeAll(b.publishers, b.result, b.p.Queue().Name)
 	w.Count(broker.QueueStored, b.stored)
+	if b.stored > 0 && !b.admitted && !b.usesDiskReserve {
+		b.p.RenewDiskReserve()
+	}
 	w.putBatch(b)
 	w.resumeThrottled()
 }
