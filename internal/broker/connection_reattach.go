@@ -153,6 +153,13 @@ func (c *Connection) reportBuffering(t *netpoll.Turn, kind byte) {
 	}
 }
 
+// reportIfFlushed permits reattachment if this node buffers no messages for another node.
+func (c *Connection) reportIfFlushed(t *netpoll.Turn) {
+	if c.tracking != untracked && !c.b.peers.BuffersForLivePeer() {
+		c.reportBuffering(t, proxy.FrameFlushed)
+	}
+}
+
 const (
 	// pauseTimeout limits how long a planned shard move waits for the broker to process the
 	// publishes that it has already read from connected clients.
@@ -222,13 +229,19 @@ func (c *Client) isReadyToMove() bool {
 // socket, the close is reported to the next owner. This node could no longer commit the will, and
 // the next owner would discard it if the client returned within the grace period.
 func (c *Connection) pauseForMove(t *netpoll.Turn) {
-	switch {
-	case c.state != connLive:
-	case c.tracking == trackedHere:
+	if c.state != connLive {
+		return
+	}
+	// leaveSession reports this too, but a busy node may get there after the proxy has given up.
+	c.client.mu.Lock() // keeps a concurrent acknowledgement's FrameBuffering from being overtaken
+	c.reportIfFlushed(t)
+	c.client.mu.Unlock()
+	switch c.tracking {
+	case trackedHere:
 		c.PauseReading(stopLeaving)
 		c.conn.HoldClose()
 		c.markInputPaused()
-	case c.tracking == trackedByProxy:
+	case trackedByProxy:
 		c.ensureRare().pauseRequested = true
 		proxy.Send(t, c.conn, []byte{proxy.FramePause})
 	}
@@ -262,9 +275,7 @@ func (c *Connection) leaveSession(t *netpoll.Turn) {
 	w := c.b.worker(t)
 	c.state, c.end = connClosing, session.ShuttingDown
 	c.detachClient(w, true)
-	if c.tracking != untracked && !c.b.peers.BuffersForLivePeer() {
-		c.reportBuffering(t, proxy.FrameFlushed)
-	}
+	c.reportIfFlushed(t)
 	if c.tracking == trackedHere && c.rare.tracker.Attachment.Token != 0 {
 		c.tracking, c.pauseReasons = replaced, 0
 		w.reattach(c.conn, c.rare.tracker, nil)
