@@ -87,6 +87,30 @@ type AccessConfig = config.Access
 //	go doc github.com/millrace-mq/millrace/internal/config.JWT
 type JWT = config.JWT
 
+// PostgreSQLAccess (AccessConfig.PostgreSQL) configures users and ACL rules in PostgreSQL. To list
+// its fields, run:
+//
+//	go doc github.com/millrace-mq/millrace/internal/config.PostgreSQLAccess
+type PostgreSQLAccess = config.PostgreSQLAccess
+
+// Authorization (AccessConfig.Authorization) configures the sources of permissions. To list its
+// fields, run:
+//
+//	go doc github.com/millrace-mq/millrace/internal/config.Authorization
+type Authorization = config.Authorization
+
+// HTTPAuthorization (Authorization.HTTP) configures authorization by an HTTP service. To list its
+// fields, run:
+//
+//	go doc github.com/millrace-mq/millrace/internal/config.HTTPAuthorization
+type HTTPAuthorization = config.HTTPAuthorization
+
+// AccessCache (AccessConfig.Cache) configures the cache for external answers. To list its fields,
+// run:
+//
+//	go doc github.com/millrace-mq/millrace/internal/config.AccessCache
+type AccessCache = config.AccessCache
+
 // HTTPAuth (AccessConfig.HTTP) configures authentication by an HTTP service. To list its fields,
 // run:
 //
@@ -109,6 +133,12 @@ type Quota = config.Quota
 //
 //	go doc github.com/millrace-mq/millrace/internal/config.ClientQuota
 type ClientQuota = config.ClientQuota
+
+// TenantQuota (Quota.Tenant) configures the limits for each matching tenant. To list its fields,
+// run:
+//
+//	go doc github.com/millrace-mq/millrace/internal/config.TenantQuota
+type TenantQuota = config.TenantQuota
 
 // UserQuota (Quota.User) configures the limits for each matching user. To list its fields, run:
 //

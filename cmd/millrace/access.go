@@ -2,10 +2,13 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"net/netip"
+	"net/url"
 	"os"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -18,11 +21,11 @@ import (
 func accessCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "access",
-		Short: "Test authorization (ACL) rules",
+		Short: "Test authorization (ACL) rules, and discard cached decisions",
 		Args:  argRange(0, 0),
 		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
-	c.AddCommand(accessTestCommand())
+	c.AddCommand(accessTestCommand(), accessInvalidateCommand())
 	return c
 }
 
@@ -60,6 +63,7 @@ The exit status is 1 if the operation is denied.`,
 	f.StringVarP(&t.Client.ID, "client", "i", "client", "client `ID`")
 	f.StringSliceVarP(&t.Client.Groups, "group", "g", nil, "treat the user as a member of these `groups`, in addition to those in the password file")
 	f.StringSliceVar(&t.Client.Names, "certificate", nil, "`names` in the client's TLS certificate")
+	f.StringVar(&t.Client.Tenant, "tenant", "", "`tenant` of the client (default: from the password file)")
 	f.StringVar(&t.from, "address", "127.0.0.1", "IP `address` that the client connects from")
 	f.StringVar(&t.Client.Listener, "listener", "mqtt", "`name` of the listener that the client connects to")
 	f.StringToStringVar(&t.Client.Attributes, "attribute", nil, "client attributes, such as token claims, as `NAME=VALUE`")
@@ -125,6 +129,7 @@ func (t *accessTestOptions) locateFiles(ctx context.Context, explicit bool) (use
 		file = t.rules
 	}
 	if t.rules != "" && !explicit || t.file != "" || t.data != "" {
+		t.External = conf.Access.Authorization.HTTP.URL != "" || conf.Access.PostgreSQL.ACLQuery != ""
 		return users, file, nil
 	}
 	if !explicit && os.Getenv("MILLRACE_ADMIN_URL") == "" {
@@ -136,8 +141,40 @@ func (t *accessTestOptions) locateFiles(ctx context.Context, explicit bool) (use
 	if err = t.node.call(ctx, http.MethodGet, "/api/v1/access", nil, &info); err != nil {
 		return "", "", fmt.Errorf("%w; to test without a running node, pass --config or --rules", err)
 	}
-	if t.rules != "" {
+	if t.External = info.External; t.rules != "" {
 		info.Rules = t.rules
 	}
 	return info.Users, info.Rules, nil
+}
+
+func accessInvalidateCommand() *cobra.Command {
+	var q adminCommand
+	var all bool
+	c := q.bind(&cobra.Command{
+		Use: "invalidate [USER]", Short: "Apply a change in your HTTP service or PostgreSQL to connected clients", Args: argRange(0, 1),
+		Long: `Discard a user's cached logins and permissions on all nodes, and check its connected clients
+again. A client that could no longer log in is disconnected.
+
+The exit status is 1 if a node did not respond.`,
+		Example: "  millrace access invalidate sensor-7\n  millrace access invalidate --all",
+	}, func(args []string) error {
+		if all == (len(args) > 0) {
+			return errors.New("pass either a username or --all")
+		}
+		var result admin.Invalidated
+		if err := q.call(q.ctx, http.MethodPost, "/api/v1/access/invalidate?"+url.Values{"user": args}.Encode(), nil, &result); err != nil {
+			return err
+		}
+		state := "the connected clients were checked again"
+		if result.Pending != nil {
+			state = "clients are still being checked on " + strings.Join(result.Pending, ", ")
+		}
+		err := q.printResult(result, "discarded the cached answers; %s", state)
+		if result.Missing != nil {
+			err = fmt.Errorf("no response from %s; repeat the command when all nodes are reachable", strings.Join(result.Missing, ", "))
+		}
+		return err
+	})
+	c.Flags().BoolVar(&all, "all", false, "discard the answers for all users")
+	return c
 }

@@ -242,7 +242,10 @@ func (p *progressLine) showBytes(done, total int64) {
 	if !p.terminal || now.Sub(p.last) < each {
 		return
 	}
-	p.last, p.showing = now, true
+	if p.last, p.showing = now, true; total == 0 { // the size is unknown
+		p.showText("%s: %s", p.label, formatBytes(done))
+		return
+	}
 	fmt.Fprintf(p.w, "\r%s: %s of %s, %d %%\x1b[K", p.label, formatBytes(done), formatBytes(total), 100*done/max(total, 1))
 }
 

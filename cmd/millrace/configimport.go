@@ -108,7 +108,7 @@ func importRules(c *cobra.Command, text, name string) error {
 		return fmt.Errorf("the ACL rules converted from %s are invalid: %w", name, err)
 	}
 	if open {
-		note := name + ": Millrace denies operations that match no rule. If your EMQX uses no_match = allow (the default), add `- allow: all` as the last rule"
+		note := name + ": Millrace denies operations that match no rule. If your EMQX uses no_match = allow (the default) and has no HTTP or PostgreSQL source, add `- allow: all` as the last rule"
 		fmt.Fprintln(c.ErrOrStderr(), note)
 		rules = "# " + note + "\n" + rules
 	}

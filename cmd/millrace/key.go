@@ -28,15 +28,18 @@ all nodes of a cluster, which store only its hash. These commands require the ad
 
 func keyCreateCommand() *cobra.Command {
 	var q adminCommand
-	var role string
+	var role, tenant string
 	var lifetime time.Duration
 	var c *cobra.Command
 	c = q.bind(&cobra.Command{
 		Use: "create KEY", Short: "Create an API key and print its token", Args: argRange(1, 1),
 		Example: "  millrace key create deploy --role operator --for 90d > deploy.token",
 	}, func(args []string) error {
+		if c.Flags().Changed("tenant") && tenant == "" {
+			return errEmptyTenant
+		}
 		var k admin.APIKey
-		if err := q.call(q.ctx, http.MethodPost, admin.PathOf(keysPath, args[0]), admin.NewAPIKey{Role: role, Duration: formatLifetime(c, lifetime)}, &k); err != nil {
+		if err := q.call(q.ctx, http.MethodPost, admin.PathOf(keysPath, args[0]), admin.NewAPIKey{Role: role, Tenant: tenant, Duration: formatLifetime(c, lifetime)}, &k); err != nil {
 			return err
 		}
 		if !q.json() {
@@ -45,6 +48,7 @@ func keyCreateCommand() *cobra.Command {
 		return q.printResult(k, "%s", k.Token)
 	})
 	c.Flags().StringVar(&role, "role", "viewer", "the key's `role`: viewer, operator or admin")
+	c.Flags().StringVar(&tenant, "tenant", "", "limit the key to the clients, topics and queues of this `tenant`")
 	durationVar(c.Flags(), &lifetime, "for", "", 0, "let the key expire after this duration (default: never)")
 	return c
 }
@@ -54,8 +58,8 @@ func keyListCommand() *cobra.Command {
 	return q.bind(&cobra.Command{
 		Use: "list", Aliases: []string{"ls"}, Short: "List the API keys", Args: argRange(0, 0), Example: "  millrace key list",
 	}, func([]string) error {
-		return printList(&q, keysPath, nil, 0, newTextTable(q.out, "NAME", "ROLE", "CREATED", "BY", "EXPIRES"), func(k *admin.APIKey) []string {
-			return []string{k.Name, k.Role, formatLocalDate(k.Created, "-"), printable(k.By), formatLocalDate(k.Expires, "never")}
+		return printList(&q, keysPath, nil, 0, newTextTable(q.out, "NAME", "ROLE", "CREATED", "BY", "EXPIRES", "TENANT"), func(k *admin.APIKey) []string {
+			return []string{k.Name, k.Role, formatLocalDate(k.Created, "-"), printable(k.By), formatLocalDate(k.Expires, "never"), k.Tenant}
 		})
 	})
 }

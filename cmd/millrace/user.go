@@ -2,9 +2,8 @@ package main
 
 import (
 	"bufio"
+	"cmp"
 	"context"
-	"crypto/rand"
-	"encoding/base32"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -14,6 +13,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -30,6 +30,7 @@ type userOptions struct {
 	path      string // path of the password file
 	node      adminFlags
 	running   bool // whether a running node uses the password file
+	useAPI    bool // whether to go through that node instead of the file
 	fromStdin bool
 	generate  bool
 	scram     bool
@@ -46,14 +47,15 @@ By default, the commands edit the password file of the node running on this mach
 node reloads it immediately. Use --config, --data or --file to edit a different file.
 
 The reload is the same as "millrace reload", so it also applies any pending changes to the
-node's configuration file, ACL rules and certificates.`,
+node's configuration file, ACL rules and certificates. Imports, and changes to a password file
+of 1 MiB or more, go through the node's admin API instead and reload no settings.`,
 		Example: `  millrace user add anna
   millrace pub -u anna greetings/world hello        # prompts for the password
   millrace user add --generate sensor-1 sensor-2    # prints NAME PASSWORD`,
 		Args: argRange(0, 0),
 		RunE: func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
-	c.AddCommand(userAddCommand(), userPasswordCommand(), userRemoveCommand(), userListCommand())
+	c.AddCommand(userAddCommand(), userPasswordCommand(), userRemoveCommand(), userListCommand(), userImportCommand(), userExportCommand())
 	return c
 }
 
@@ -99,11 +101,11 @@ func (u *userOptions) locate(ctx context.Context) error {
 		defer cancel()
 		var info admin.AccessInfo
 		err = u.node.call(ctx, http.MethodGet, "/api/v1/access", nil, &info)
-		if errors.Is(err, errAdminCAWithoutTLS) {
+		if errors.Is(err, errAdminCAWithoutTLS) || err != nil && chosen == "" && (u.c.Flags().Changed("admin") || errors.Is(err, context.DeadlineExceeded)) {
 			return err
 		}
 		if err == nil && info.Users != "" && (chosen == "" || sameFile(chosen, info.Users)) {
-			u.path, u.running = info.Users, true
+			u.path, u.running, u.useAPI = info.Users, true, info.Large
 			return nil
 		}
 	}
@@ -135,19 +137,38 @@ func sameFile(a, b string) bool {
 	return a == b || errA == nil && errB == nil && os.SameFile(infoA, infoB)
 }
 
-// editAndReload edits the password file and, if a running node uses it, makes the node reload it.
-func (u *userOptions) editAndReload(edit func(*access.UserFile) error) error {
+// apply changes the users, and makes a running node use them.
+func (u *userOptions) apply(b *access.UserBatch) error {
+	if u.useAPI {
+		err := u.upload(b)
+		if failure, ok := errors.AsType[*apiError](err); !ok || failure.Code != "read_only" {
+			return err
+		} else if _, missing := os.Stat(u.path); missing != nil { // the node is on another machine
+			return err
+		}
+	}
+	first := false
+	edit := func(f *access.UserFile) error {
+		first = f.Len() == 0
+		if err := b.Apply(f); err != nil {
+			return fmt.Errorf("%w to %s", err, u.path)
+		}
+		return context.Cause(u.c.Context())
+	}
 	if err := os.MkdirAll(filepath.Dir(u.path), 0o700); err != nil {
 		return err
 	}
 	if err := access.EditUsers(u.path, edit); err != nil {
 		return err
 	}
+	if first {
+		defer fmt.Fprintln(u.c.ErrOrStderr(), "Clients must now authenticate with a username and password. To also allow anonymous clients, set access.anonymous: true.")
+	}
 	if !u.running {
 		fmt.Fprintf(u.c.ErrOrStderr(), "updated %s; found no running node that uses this file. The change takes effect when you start the node or run millrace reload\n", u.path)
 		return nil
 	}
-	if err := u.node.call(u.c.Context(), http.MethodPost, "/api/v1/reload", nil, nil); err != nil {
+	if err := u.node.call(context.WithoutCancel(u.c.Context()), http.MethodPost, "/api/v1/reload", nil, nil); err != nil {
 		return fmt.Errorf("updated %s, but the reload failed and the node is still using the previous users: %w", u.path, err)
 	}
 	return nil
@@ -155,30 +176,22 @@ func (u *userOptions) editAndReload(edit func(*access.UserFile) error) error {
 
 func userAddCommand() *cobra.Command {
 	u := new(userOptions)
-	var groups []string
-	var super bool
+	var user access.User
 	c := u.bind(&cobra.Command{
 		Use:     "add NAME...",
 		Short:   "Add a user, prompting for the password",
 		Args:    argRange(1, math.MaxInt),
 		Example: "  millrace user add anna --group operators\n  echo \"$PASSWORD\" | millrace user add --stdin anna",
 	}, func(names []string) error {
-		first := false
-		err := u.setPasswords(names, func(f *access.UserFile, name string, h access.PasswordHash) error {
-			if f.Find(name) != nil {
-				return fmt.Errorf("user %s already exists; run millrace user passwd %s to change the password", name, name)
-			}
-			first = first || len(f.Users()) == 0
-			return f.Set(&access.User{Name: name, Hash: h, Groups: groups, Superuser: super})
-		})
-		if err == nil && first {
-			fmt.Fprintln(u.c.ErrOrStderr(), "Clients must now authenticate with a username and password. To also allow anonymous clients, set access.anonymous: true.")
+		if u.c.Flags().Changed("tenant") && user.Tenant == "" {
+			return errEmptyTenant
 		}
-		return err
+		return u.setPasswords(&access.UserBatch{Mode: access.ImportCreate, Columns: access.UserColumns(), Rows: userRows(names, user)})
 	})
 	u.addPasswordFlags(c)
-	c.Flags().StringSliceVarP(&groups, "group", "g", nil, "add the user to this `group` (repeatable)")
-	c.Flags().BoolVar(&super, "superuser", false, "make the user a superuser, which bypasses all ACL rules")
+	c.Flags().StringSliceVarP(&user.Groups, "group", "g", nil, "add the user to this `group` (repeatable)")
+	c.Flags().StringVar(&user.Tenant, "tenant", "", "confine the user's clients to this `tenant`; * means that they have none")
+	c.Flags().BoolVar(&user.Superuser, "superuser", false, "make the user a superuser, which bypasses all ACL rules")
 	return c
 }
 
@@ -189,69 +202,51 @@ func userPasswordCommand() *cobra.Command {
 		Short: "Change a user's password",
 		Args:  argRange(1, math.MaxInt),
 	}, func(names []string) error {
-		return u.setPasswords(names, func(f *access.UserFile, name string, h access.PasswordHash) error {
-			user := f.Find(name)
-			if user == nil {
-				return fmt.Errorf("user %s not found in %s", name, u.path)
-			}
-			user.Hash = h
-			return f.Set(user)
-		})
+		return u.setPasswords(&access.UserBatch{Mode: access.ImportUpdate, Columns: []string{"username", "password_hash"}, Rows: userRows(names, access.User{})})
 	})
 	u.addPasswordFlags(c)
 	return c
 }
 
-// setPasswords reads or generates a password for each name and passes the password's hash to the
-// set callback. Prompting and hashing, which are slow, finish before the file is edited.
-func (u *userOptions) setPasswords(names []string, set func(f *access.UserFile, name string, h access.PasswordHash) error) error {
-	if len(names) > 1 && !u.generate {
-		return errors.New("more than one username was given; pass a single username, or use --generate to generate a password for each")
+// userRows returns a copy of user for each name.
+func userRows(names []string, user access.User) (rows []access.UserRow) {
+	for _, user.Name = range names {
+		rows = append(rows, access.UserRow{User: user})
 	}
-	hashes, drawn := make([]access.PasswordHash, len(names)), make([]string, len(names))
-	for i, name := range names {
-		password, hash := []byte(nil), access.HashPassword
-		if u.generate {
-			drawn[i] = generatePassword()
-			password, hash = []byte(drawn[i]), access.HashSecret
-		} else {
-			var err error
-			if password, err = u.readPassword(name); err != nil {
-				return err
-			}
-		}
-		if u.scram {
-			var err error
-			if hashes[i], err = access.HashSCRAM(password); err != nil {
-				return err
-			}
-			continue
-		}
-		hashes[i] = hash(password)
-	}
-	err := u.editAndReload(func(f *access.UserFile) error {
-		for i, name := range names {
-			if err := set(f, name, hashes[i]); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
-	if err != nil || !u.generate {
-		return err
-	}
-	for i, name := range names {
-		fmt.Fprintln(u.c.OutOrStdout(), name, drawn[i])
-	}
-	return nil
+	return rows
 }
 
-// generatePassword returns a password with 120 random bits. It uses lowercase base32 to avoid
-// characters that look alike.
-func generatePassword() string {
-	var b [15]byte
-	rand.Read(b[:])
-	return strings.ToLower(base32.StdEncoding.EncodeToString(b[:]))
+// setPasswords reads or generates a password for each row, and applies the batch. Prompting and
+// hashing, which are slow, finish before the file is edited.
+func (u *userOptions) setPasswords(b *access.UserBatch) (err error) {
+	if len(b.Rows) > 1 && !u.generate {
+		return errors.New("more than one username was given; pass a single username, or use --generate to generate a password for each")
+	}
+	for i := range b.Rows {
+		row, password, hash := &b.Rows[i], []byte(nil), access.HashPassword
+		if u.generate {
+			row.Generated = access.GeneratePassword()
+			password, hash = []byte(row.Generated), access.HashSecret
+		} else if password, err = u.readPassword(row.Name); err != nil {
+			return err
+		}
+		if u.scram {
+			row.Hash, err = access.HashSCRAM(password)
+		} else {
+			row.Hash = hash(password)
+		}
+		if err = cmp.Or(err, context.Cause(u.c.Context())); err != nil {
+			return err
+		}
+	}
+	if err := u.apply(b); err != nil {
+		return err
+	}
+	out := bufio.NewWriter(u.c.OutOrStdout())
+	for _, generated := range admin.DescribeImport(b).Passwords {
+		fmt.Fprintln(out, generated.User, generated.Password)
+	}
+	return out.Flush()
 }
 
 // maxPassword is the longest password that MQTT can carry, in bytes.
@@ -305,58 +300,70 @@ func userRemoveCommand() *cobra.Command {
 		Short:   "Remove users and disconnect their clients",
 		Args:    argRange(1, math.MaxInt),
 	}, func(names []string) error {
-		return u.editAndReload(func(f *access.UserFile) error {
-			for _, name := range names {
-				if !f.Remove(name) {
-					return fmt.Errorf("user %s not found in %s; no changes were made", name, u.path)
-				}
-			}
-			return nil
-		})
+		return u.apply(&access.UserBatch{Mode: access.ImportRemove, Columns: []string{"username"}, Rows: userRows(names, access.User{})})
 	})
 }
 
 func userListCommand() *cobra.Command {
 	u := new(userOptions)
 	var output string
-	c := u.bind(&cobra.Command{Use: "list", Short: "List users and their groups", Args: argRange(0, 0)}, func([]string) error {
-		f, err := access.OpenUsers(u.path)
+	var filter userFilter
+	c := u.bind(&cobra.Command{Use: "list", Short: "List or search users", Args: argRange(0, 0), Example: "  millrace user list --search sensor-12 --tenant acme"}, func([]string) error {
+		users, err := u.list(&filter)
 		if err != nil {
 			return err
 		}
-		return printUsers(u.c.OutOrStdout(), output, f.Users())
+		return printUsers(u.c.OutOrStdout(), output, users)
 	})
+	filter.addFlags(c)
 	c.Flags().StringVarP(&output, "output", "o", "text", "output `format`: text or json")
 	return c
 }
 
-// userListEntry is a user in the output of `millrace user list -o json`.
-type userListEntry struct {
-	Name      string   `json:"name"`
-	Groups    []string `json:"groups"`
-	Superuser bool     `json:"superuser"`
+func (u *userOptions) list(filter *userFilter) (all []admin.Account, err error) {
+	if u.useAPI {
+		parameters := filter.parameters()
+		parameters.Set("limit", "1000")
+		err = eachPage(u.c.Context(), &u.node, "/api/v1/users", "after", parameters, func(page []admin.Account) (bool, error) {
+			all = append(all, page...)
+			return true, nil
+		})
+		return all, err
+	}
+	f, err := access.OpenUsers(u.path)
+	if err != nil {
+		return nil, err
+	}
+	for user := range f.Users(filter.UserQuery) {
+		all = append(all, admin.DescribeUser(user))
+	}
+	return all, nil
 }
 
-func printUsers(w io.Writer, output string, users []*access.User) error {
+func printUsers(w io.Writer, output string, users []admin.Account) error {
 	switch output {
 	case "json":
 		lines := json.NewEncoder(w)
 		for _, u := range users {
-			if err := lines.Encode(userListEntry{u.Name, append([]string{}, u.Groups...), u.Superuser}); err != nil {
+			if err := lines.Encode(u); err != nil {
 				return err
 			}
 		}
 		return nil
 	case "text":
+		columns := []string{"USER", "GROUPS", "SUPERUSER"}
+		if slices.ContainsFunc(users, func(u admin.Account) bool { return u.Tenant != "" }) {
+			columns = append(columns, "TENANT")
+		}
 		rows := make([][]string, len(users))
 		for i, u := range users {
 			may := ""
 			if u.Superuser {
 				may = "yes"
 			}
-			rows[i] = []string{u.Name, strings.Join(u.Groups, ","), may}
+			rows[i] = []string{u.Name, strings.Join(u.Groups, ","), may, u.Tenant}[:len(columns)]
 		}
-		return newTextTable(w, "USER", "GROUPS", "SUPERUSER").write(rows)
+		return newTextTable(w, columns...).write(rows)
 	}
 	return fmt.Errorf("invalid --output %s: must be text or json", output)
 }

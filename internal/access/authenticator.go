@@ -1,6 +1,7 @@
 package access
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -14,6 +15,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/platform/fairshare"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -39,6 +41,10 @@ type LoginOptions struct {
 	MayLack bool
 	// UsersText, if not nil, is used instead of the contents of the password file.
 	UsersText *string
+	// UsersChanges are applied to UsersText; see UserFile.Changes. While UsersVersion is the same
+	// and not 0, the text must be the same, and the list may only grow.
+	UsersChanges []string
+	UsersVersion uint64
 	// CertificateUser selects the field of a client certificate that holds the username:
 	// common_name, dns, email or uri. If it is empty, certificates do not authenticate clients.
 	CertificateUser string
@@ -46,8 +52,17 @@ type LoginOptions struct {
 	ClientCAs       []string // paths of the PEM files with the CAs that sign those lists
 	Token           JWTOptions
 	Callout         HTTPAuthOptions
+	Authorizer      HTTPAuthOptions
+	PostgreSQL      config.PostgreSQLAccess
+	Cache           config.AccessCache
+	// SourceOrder and AllowsUnmatched are the settings order and no_match of access.authorization.
+	SourceOrder     []string
+	AllowsUnmatched bool
+	// Tenant and ClientIDPattern are the settings of the same names.
+	Tenant, ClientIDPattern string
+	Listeners               map[string]ListenerBinding
 	// Order lists the authentication methods in the order in which they are tried. The names are
-	// certificate, jwt, users and http.
+	// certificate, jwt, users, postgresql and http.
 	Order []string
 	// External reports that an embedding program also checks clients; see LoginExternal.
 	External bool
@@ -60,6 +75,9 @@ type Authenticator struct {
 	cpuSlots  *fairshare.Semaphore // may be nil
 	guesses   *GuessLimiter
 	issuers   issuerCache
+	answers   *answerCache
+	repeated  repeatedLogins
+	closed    atomic.Bool
 	reload    sync.Mutex // serializes Reload
 	current   atomic.Pointer[loginMethods]
 	lastHint  atomic.Int64 // time of the last logNoUsersHint message, in nanoseconds since start
@@ -68,11 +86,17 @@ type Authenticator struct {
 
 // loginMethods is an immutable snapshot of the configured authentication methods.
 type loginMethods struct {
-	o       LoginOptions
-	methods []loginMethod // tried in this order
-	revoked revocationList
-	tokens  *jwtAuth  // the JWT method, which is also in methods; nil if not configured
-	service *httpAuth // the HTTP method, likewise
+	o        LoginOptions
+	methods  []loginMethod // tried in this order
+	revoked  revocationList
+	tokens   *jwtAuth // the JWT method, which is also in methods; nil if not configured
+	bindings bindings
+
+	// The external sources, each of which may be nil.
+	service, authorizer *httpService
+	database            *database
+	remotes             []*remote // of those that are not nil
+	sources             []source  // see listSources
 }
 
 // A loginMethod is one authentication method. A method that accepts a client fills in its
@@ -110,15 +134,17 @@ var (
 
 // OpenLogins returns an Authenticator that uses the files named in o. The caller must call Close.
 func OpenLogins(o LoginOptions, log *slog.Logger) (*Authenticator, error) {
-	l := &Authenticator{log: log, passwords: newPasswordAuth(), guesses: NewGuessLimiter(), start: time.Now()}
+	l := &Authenticator{log: log, passwords: newPasswordAuth(), guesses: NewGuessLimiter(), answers: newAnswerCache(), start: time.Now()}
 	return l, l.Reload(o)
 }
 
-// Close stops the background refresh of JWT keys. It may be called on a nil Authenticator.
+// Close stops the refresh of JWT keys and closes database connections. It may be called on a nil
+// Authenticator.
 func (aut *Authenticator) Close() {
 	if aut == nil {
 		return
 	}
+	aut.closed.Store(true)
 	aut.current.Load().stopUnused(nil)
 }
 
@@ -131,16 +157,42 @@ func (aut *Authenticator) Reload(o LoginOptions) error {
 	if w.revoked, err = readRevoked(o.Revoked, o.ClientCAs, aut.log); err != nil {
 		return err
 	}
+	if w.bindings, err = parseBindings(&o); err != nil {
+		return err
+	}
+	if err = w.openSources(aut.answers, cmp.Or(aut.current.Load(), new(loginMethods))); err != nil {
+		return err
+	}
 	return aut.install(w)
 }
 
+// openSources creates the external sources, or takes them from old if they are unchanged.
+func (m *loginMethods) openSources(cache *answerCache, old *loginMethods) error {
+	var errs [3]error
+	if m.service, errs[0] = openHTTPService("access.http", m.o.Callout, atLogin|ofPassword, cache, old.service); m.service != nil {
+		m.remotes = append(m.remotes, m.service.remote)
+	}
+	if m.authorizer, errs[1] = openHTTPService("access.authorization.http", m.o.Authorizer, afterLogin|ofOperation|ofAcc, cache, old.authorizer); m.authorizer != nil {
+		m.remotes = append(m.remotes, m.authorizer.remote)
+	}
+	if m.database, errs[2] = openDatabase(m.o.PostgreSQL, cache, old.database); m.database != nil {
+		m.remotes = append(m.remotes, m.database.remote)
+	}
+	m.sources = m.listSources()
+	return errors.Join(errs[:]...)
+}
+
+// HasAuthorizationSources reports whether an HTTP service or PostgreSQL authorizes clients.
+func (aut *Authenticator) HasAuthorizationSources() bool { return aut.current.Load().sources != nil }
+
 // SetUsers replaces the users with those in the text of a password file. Unlike Reload, it reads no
 // file, so a damaged file on one node cannot keep a removed user valid there.
-func (aut *Authenticator) SetUsers(file, text string) error {
+func (aut *Authenticator) SetUsers(file, text string, changes []string, version uint64) error {
 	aut.reload.Lock()
 	defer aut.reload.Unlock()
 	w := *aut.current.Load()
 	w.o.Users, w.o.UsersText, w.methods = file, &text, nil
+	w.o.UsersChanges, w.o.UsersVersion = changes, version
 	return aut.install(&w)
 }
 
@@ -148,7 +200,7 @@ func (aut *Authenticator) SetUsers(file, text string) error {
 // The caller must hold aut.reload.
 func (aut *Authenticator) install(w *loginMethods) error {
 	o := &w.o
-	users, err := loadUsers(o.Users, o.UsersText)
+	users, err := aut.loadTable(o)
 	hasFile := err == nil && o.Users != ""
 	// A password file that was loaded before must still exist. Otherwise losing the file would open
 	// the node to anonymous clients.
@@ -169,17 +221,21 @@ func (aut *Authenticator) install(w *loginMethods) error {
 	if len(w.methods) > 0 {
 		w.methods = append(w.methods, unknownUserAuth{aut.passwords})
 	}
-	aut.passwords.set(users)
+	aut.passwords.users.Store(users)
+	aut.answers.resize(o.Cache.MaxEntries)
 	aut.current.Store(w)
 	old.stopUnused(w)
 	return nil
 }
 
-// stopUnused is called when the snapshot next replaces m. It stops the JWT key refresh of m, unless
-// next uses the same JWT method. Both m and next may be nil.
+// stopUnused is called when the snapshot next replaces m. It stops the JWT key refresh and
+// closes the database of m, unless next uses them too. Both m and next may be nil.
 func (m *loginMethods) stopUnused(next *loginMethods) {
 	if m != nil && m.tokens != nil && (next == nil || next.tokens != m.tokens) {
 		m.tokens.stop()
+	}
+	if m != nil && m.database != nil && (next == nil || next.database != m.database) {
+		m.database.close()
 	}
 }
 
@@ -198,11 +254,10 @@ func (aut *Authenticator) newMethod(name string, w *loginMethods, users bool) (m
 			w.tokens, err = newJWTAuth(w.o.Token, aut.log)
 		}
 		return w.tokens, err
-	case name == "http" && w.o.Callout.URL != "":
-		if w.service == nil {
-			w.service, err = newHTTPAuth(w.o.Callout)
-		}
-		return w.service, err
+	case name == "postgresql" && w.database != nil && w.database.users != nil:
+		return &postgresAuth{w.database, aut, w.o.Cache.LoginTTL, fairshare.NewSemaphore(max(maxCalls, cap(w.database.slots)))}, nil
+	case name == "http" && w.service != nil:
+		return &httpAuth{w.service, w.o.Cache.LoginTTL, fairshare.NewSemaphore(cap(w.service.slots))}, nil
 	case !slices.Contains(DefaultOrder(), name):
 		return nil, fmt.Errorf("access.order: unknown authentication method %q: expected one of %s", name, strings.Join(DefaultOrder(), ", "))
 	}
@@ -210,7 +265,7 @@ func (aut *Authenticator) newMethod(name string, w *loginMethods, users bool) (m
 }
 
 // DefaultOrder returns the names of all authentication methods, fastest first.
-func DefaultOrder() []string { return []string{"certificate", "jwt", "users", "http"} }
+func DefaultOrder() []string { return []string{"certificate", "jwt", "users", "postgresql", "http"} }
 
 // Check validates the options and the files that they name.
 func (o LoginOptions) Check() error {
@@ -242,7 +297,7 @@ func (aut *Authenticator) AccessSummary() string {
 		who = "clients with valid credentials"
 		if len(w.methods) == 2 && aut.hasUsers() { // the second method is unknownUserAuth
 			who = "1 user"
-			if n := len(*aut.passwords.users.Load()); n != 1 {
+			if n := aut.passwords.users.Load().byName.Len(); n != 1 {
 				who = fmt.Sprintf("%d users", n)
 			}
 		}
@@ -342,7 +397,7 @@ func (aut *Authenticator) authenticateThrottled(ctx context.Context, m loginMeth
 	var err error
 	// While this login waits for the semaphore, other failed logins may cause its address to be
 	// throttled. In that case, release the semaphore and wait for the guess limiter again.
-	for exempt := aut.guesses.isExempt(try); ; slot.Release() {
+	for exempt := try == (PasswordAttempt{}) || aut.guesses.isExempt(try); ; slot.Release() {
 		if !exempt {
 			if err := aut.guesses.wait(ctx, try); err != nil {
 				return pass, fmt.Errorf("too many wrong passwords from this address: %w", err)
@@ -388,7 +443,7 @@ func (aut *Authenticator) isOverloaded() bool {
 // PasswordFingerprint returns a digest of the user's password hash, or "" if the password file has
 // no such user. The digest changes when the password changes or the user is recreated.
 func (aut *Authenticator) PasswordFingerprint(user string) string {
-	u := (*aut.passwords.users.Load())[user]
+	u := aut.passwords.users.Load().find(user)
 	if u == nil {
 		return ""
 	}

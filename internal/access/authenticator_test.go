@@ -276,7 +276,7 @@ func TestUnknownUsersCostAsMuchAsKnownUsers(t *testing.T) {
 		users[fmt.Sprint(i)] = &User{Hash: h}
 	}
 	m := unknownUserAuth{newPasswordAuth()}
-	m.set(users)
+	m.users.Store(newUserTable(users))
 	costs := map[string]bool{}
 	for i := range 200 {
 		name := fmt.Sprint("nobody ", i)

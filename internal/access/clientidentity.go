@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/access/rules"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
@@ -16,7 +17,7 @@ type ClientIdentity struct {
 	Listener string   // name of the listener in the configuration
 	Remote   net.Addr // the client's address, as reported by the proxy if there is one
 	Version  mqtt.Version
-	ClientID string // never empty: the assigned ID if the client sent none
+	ClientID string // never empty: the assigned ID if the client sent none; without the tenant
 
 	// User is the username from CONNECT. Authentication may replace it with the name in a
 	// certificate or token.
@@ -30,6 +31,7 @@ type ClientIdentity struct {
 	// The following fields are set by authentication.
 
 	Method     Method
+	Tenant     tenant.ID // see Authenticator.AssignTenant
 	Groups     []string
 	Superuser  bool              // bypasses all ACL rules
 	Attributes map[string]string // additional client properties, such as JWT claims
@@ -43,7 +45,10 @@ type ClientIdentity struct {
 	// are not encoded for other nodes.
 	ExternalRights any
 
-	token *verifiedToken // nil unless Method is ByJWT; not encoded for other nodes
+	// These fields are not encoded for other nodes.
+	token         *verifiedToken // nil unless Method is ByJWT
+	login         *externalLogin // nil unless Method is ByHTTP or ByPostgreSQL
+	grantedTenant string         // from the HTTP response or the database row
 }
 
 // Method is the way in which a client was authenticated. Its values are sent to other nodes.
@@ -58,6 +63,7 @@ const (
 	ByJWT                       // a JSON Web Token
 	ByHTTP                      // the HTTP authentication service
 	ByProgram                   // only the embedding program
+	ByPostgreSQL                // a password hash in PostgreSQL
 )
 
 // usesPasswordFile reports whether the client's user, with its groups, is in the password file.

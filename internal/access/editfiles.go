@@ -6,8 +6,10 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"strings"
+	"syscall"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/platform/vfs"
 )
 
 // editLockTimeout is how long EditFile waits for another process that is editing the same file.
@@ -21,94 +23,124 @@ func EditUsers(path string, change func(*UserFile) error) error {
 		if err := checkPlain(path); err != nil {
 			return nil, err
 		}
-		f := userFile(old)
-		if err := change(f); err != nil || len(f.lines) == 0 {
+		text := string(old)
+		f := userFile(text)
+		if err := change(f); err != nil {
 			return nil, err
 		}
-		return []byte(f.text()), nil
+		return []byte(CompactUsers(text, f.Changes())), nil
 	})
 }
-
-func (f *UserFile) text() string { return strings.Join(f.lines, "\n") + "\n" }
 
 // MergeUsers performs a three-way merge of password files and returns the merged contents. Each
 // argument holds the contents of one file: "base" is the original, "mine" is an edited copy of it,
 // and "text" is the file to merge into. Each user that the edit added, changed or removed is also
 // added, changed or removed in the merged file.
 func MergeUsers(base, mine, text string) string {
-	was, is, f := userFile([]byte(base)).byName(), userFile([]byte(mine)).byName(), userFile([]byte(text))
-	for name, u := range is {
-		if old := was[name]; old == nil || old.String() != u.String() {
-			f.put(u)
+	was, is := userFile(base), userFile(mine)
+	var changes []string
+	for u := range is.Users(UserQuery{}) {
+		if old := was.Find(u.Name); old == nil || old.String() != u.String() {
+			changes = append(changes, setRecord+u.String())
 		}
 	}
-	for name := range was {
-		if is[name] == nil {
-			f.Remove(name)
+	for u := range was.Users(UserQuery{}) {
+		if is.Find(u.Name) == nil {
+			changes = append(changes, removeRecord+u.Name)
 		}
 	}
-	if len(f.lines) == 0 {
-		return ""
-	}
-	return f.text()
+	return CompactUsers(text, changes...)
 }
 
 // EditFile atomically replaces the contents of any file with the result of the change callback. It
 // provides the same guarantees as EditUsers.
 func EditFile(path string, change func(old []byte) (text []byte, err error)) error {
+	return withEditLock(path, func(path string) error { return rewrite(path, change) })
+}
+
+// withEditLock calls edit with the real path of a file, while it holds a lock on the file's
+// directory. The lock ends with the process, so an interrupted edit cannot block later ones.
+func withEditLock(path string, edit func(path string) error) error {
 	if real, err := filepath.EvalSymlinks(path); err == nil {
 		path = real
+	}
+	dir, err := os.Open(filepath.Dir(path))
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	for end := time.Now().Add(editLockTimeout); ; time.Sleep(10 * time.Millisecond) {
+		if err = vfs.LockFile(dir); err == nil {
+			break
+		} else if !errors.Is(err, syscall.EWOULDBLOCK) {
+			return fmt.Errorf("cannot lock the directory of %s: %w", path, err)
+		} else if time.Now().After(end) {
+			return fmt.Errorf("%s: %w", path, ErrEditInProgress)
+		}
+	}
+	if err = edit(path); err == nil {
+		_ = dir.Sync() // makes a rename durable; some platforms do not support it
+	}
+	return err
+}
+
+// ErrEditInProgress means that another edit has held the lock for ten seconds.
+var ErrEditInProgress = errors.New("another edit is in progress; try again when it has finished")
+
+// rewrite implements EditFile. The caller must hold the edit lock.
+func rewrite(path string, change func([]byte) ([]byte, error)) error {
+	old, err := os.ReadFile(path)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	text, err := change(old)
+	if err != nil {
+		return err
 	}
 	mode, owner := fs.FileMode(0o600), filepath.Dir(path)
 	if info, err := os.Stat(path); err == nil {
 		mode, owner = info.Mode().Perm(), path
 	}
-	fresh, err := createTempExclusive(path+".new", mode)
+	_ = os.Remove(path + ".new") // exists only if an editor was killed
+	tmp, err := os.OpenFile(path+".new", os.O_WRONLY|os.O_CREATE|os.O_EXCL, mode)
 	if err != nil {
 		return err
 	}
-	if err := rewrite(path, fresh, owner, change); err != nil {
-		return errors.Join(err, fresh.Close(), os.Remove(fresh.Name()))
+	if err = keepOwner(tmp, owner); err != nil {
+		err = fmt.Errorf("cannot preserve the owner of %s: %w", path, err)
+	} else {
+		_, err = tmp.Write(text)
 	}
-	return fresh.Close()
+	if err = errors.Join(err, tmp.Chmod(mode), tmp.Sync(), tmp.Close()); err == nil {
+		err = os.Rename(tmp.Name(), path)
+	}
+	if err != nil {
+		_ = os.Remove(tmp.Name()) // the next edit tries again
+	}
+	return err
 }
 
-// rewrite passes the contents of the file at path to editFunc, and writes the result to the
-// temporary file tmp. It then syncs the temporary file and renames it to path.
-func rewrite(path string, tmp *os.File, owner string, editFunc func([]byte) ([]byte, error)) error {
-	old, err := os.ReadFile(path)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	text, err := editFunc(old)
+// appendLine adds a line to a file of the given size, which is not 0. The line is a comment until
+// all of it is on disk, so neither a reader nor a crash can see a user without its tenant.
+func appendLine(path string, size int64, line string) error {
+	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}
-	if err := keepOwner(tmp, owner); err != nil {
-		return fmt.Errorf("cannot preserve the owner of %s: %w", path, err)
-	}
-	if _, err := tmp.Write(text); err != nil {
-		return err
-	}
-	if err := tmp.Sync(); err != nil {
-		return err
-	}
-	return os.Rename(tmp.Name(), path)
-}
-
-// createTempExclusive creates the temporary file that will replace the edited file. The file
-// doubles as a lock: while it exists, other editors wait for up to editLockTimeout.
-func createTempExclusive(name string, mode fs.FileMode) (*os.File, error) {
-	for end := time.Now().Add(editLockTimeout); ; time.Sleep(10 * time.Millisecond) {
-		f, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, mode)
+	defer f.Close()
+	var last [1]byte
+	_, err = f.ReadAt(last[:], size-1)
+	write := func(text string) {
 		if err == nil {
-			return f, f.Chmod(mode) // override the umask
-		}
-		if !errors.Is(err, fs.ErrExist) {
-			return nil, err
-		}
-		if time.Now().After(end) {
-			return nil, fmt.Errorf("temporary file %s exists because another edit is in progress or was interrupted; if no edit is in progress, remove the temporary file", name)
+			_, err = f.WriteAt([]byte(text), size)
+			err = errors.Join(err, f.Sync())
 		}
 	}
+	if last[0] != '\n' {
+		write("\n")
+		size++
+	}
+	write("#" + line[1:])
+	write(line[:1])
+	return err
 }

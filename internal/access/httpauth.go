@@ -1,79 +1,24 @@
 package access
 
 import (
-	"bytes"
 	"context"
-	"crypto/tls"
-	"crypto/x509"
 	"encoding/json"
-	"errors"
 	"fmt"
-	"io"
-	"maps"
-	"mime"
-	"net/http"
-	"net/url"
-	"os"
-	"strings"
+	"slices"
+	"strconv"
 	"time"
-	"unicode/utf8"
 
 	"github.com/millrace-mq/millrace/internal/platform/fairshare"
 )
 
-// HTTPAuthOptions configure HTTP authentication, which is compatible with that of EMQX. The zero
-// value disables it.
-type HTTPAuthOptions struct {
-	URL    string
-	Method string // POST (JSON body) or GET (query string)
-	// Fields are the body or query parameters, as NAME=TEXT. Placeholders in TEXT, such as
-	// ${username}, are replaced with the client's values.
-	Fields []string
-	// Authorization is the value of the Authorization header that identifies the node to the
-	// server, or "" for none.
-	Authorization string
-	Timeout       time.Duration
-	CA            string // PEM file with the server's CA certificates; "" uses the system roots
-}
-
-// httpAuth authenticates clients with a request to an HTTP server.
+// httpAuth authenticates clients with a request to an HTTP service.
 type httpAuth struct {
-	o      HTTPAuthOptions
-	client *http.Client
-	limit  *fairshare.Semaphore
+	*httpService
+	ttl   time.Duration
+	limit *fairshare.Semaphore // lets addresses take turns
 }
 
-const (
-	maxCalls        = 64       // maximum number of concurrent requests
-	maxResponseSize = 64 << 10 // maximum size of a response body, in bytes
-)
-
-func newHTTPAuth(o HTTPAuthOptions) (*httpAuth, error) {
-	u, err := url.Parse(o.URL)
-	if err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
-		return nil, errors.New("access.http: invalid url: expected http://HOST/PATH or https://HOST/PATH")
-	}
-	for i, f := range o.Fields {
-		if name, _, ok := strings.Cut(f, "="); !ok || name == "" {
-			return nil, fmt.Errorf("access.http: invalid field number %d: expected NAME=TEXT", i+1)
-		}
-	}
-	t := http.DefaultTransport.(*http.Transport).Clone()
-	t.MaxIdleConnsPerHost, t.MaxConnsPerHost = maxCalls, maxCalls
-	if o.CA != "" {
-		text, err := os.ReadFile(o.CA)
-		if err != nil {
-			return nil, fmt.Errorf("access.http.ca: %w", err)
-		}
-		t.TLSClientConfig = &tls.Config{RootCAs: x509.NewCertPool()}
-		if !t.TLSClientConfig.RootCAs.AppendCertsFromPEM(text) {
-			return nil, fmt.Errorf("access.http.ca: %s contains no PEM certificate", o.CA)
-		}
-	}
-	// Do not follow redirects, which could send the password to another server.
-	stay := func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
-	return &httpAuth{o: o, client: &http.Client{Transport: t, Timeout: o.Timeout, CheckRedirect: stay}, limit: fairshare.NewSemaphore(maxCalls)}, nil
-}
+func (h *httpAuth) method() Method { return ByHTTP }
 
 func (h *httpAuth) semaphore() *fairshare.Semaphore { return h.limit }
 
@@ -81,128 +26,75 @@ func (h *httpAuth) tryCached(p *ClientIdentity, password []byte) (a loginVerdict
 	return pass, p.User == "" && password == nil // anonymous clients need no request
 }
 
-// httpAuthResponse is the body of a response with status 200. Status 204 has no body and accepts
-// the client.
-type httpAuthResponse struct {
-	Result     string          `json:"result"` // allow, deny, or ignore
-	Superuser  bool            `json:"is_superuser"`
-	Attributes map[string]any  `json:"client_attrs"`
-	ACL        json.RawMessage `json:"acl"`
-	ExpireAt   int64           `json:"expire_at"` // Unix time, in seconds
-}
-
-func (h *httpAuth) method() Method { return ByHTTP }
-
 func (h *httpAuth) authenticate(ctx context.Context, p *ClientIdentity, password []byte) (loginVerdict, error) {
-	if !utf8.Valid(password) {
-		return deny, nil // the password cannot be encoded as JSON
-	}
-	r, err := h.newRequest(ctx, p, password)
+	v := &templateValues{ClientIdentity: new(*p), password: password}
+	key := h.keyOf(0, append(slices.Clip(h.placeholders), placeholders["username"]), v)
+	a, err := h.ask(ctx, key, p.User, h.ttl, func(ctx context.Context) (any, int, error) {
+		r, err := h.requestLogin(ctx, v)
+		if err != nil {
+			return nil, 0, err
+		}
+		return r, 2 + r.size/256, nil
+	})
 	if err != nil {
 		return pass, err
 	}
-	response, err := h.client.Do(r)
-	if e, ok := errors.AsType[*url.Error](err); ok {
-		err = e.Err // drop the URL, which may contain the password
+	verdict, err := a.value.(*httpResponse).applyTo(p)
+	if verdict == allow {
+		p.login = newExternalLogin(password, a)
 	}
-	if err != nil {
-		return pass, fmt.Errorf("request to the HTTP authentication server failed: %w", err)
-	}
-	defer response.Body.Close()
-	body, err := io.ReadAll(io.LimitReader(response.Body, maxResponseSize))
-	if err != nil {
-		return pass, fmt.Errorf("failed to read the response of the HTTP authentication server: %w", err)
-	}
-	switch {
-	case response.StatusCode == http.StatusNoContent:
-		return allow, nil
-	case response.StatusCode >= 500 || response.StatusCode == http.StatusTooManyRequests:
-		return pass, fmt.Errorf("HTTP authentication server returned %s", response.Status)
-	case response.StatusCode != http.StatusOK:
-		return pass, nil // unknown client; try the next method
-	}
-	return h.parseResponse(response.Header.Get("Content-Type"), body, p)
+	return verdict, err
 }
 
-func (h *httpAuth) parseResponse(kind string, body []byte, p *ClientIdentity) (loginVerdict, error) {
-	var v httpAuthResponse
-	if kind, _, _ = mime.ParseMediaType(kind); kind != "application/json" {
-		return pass, fmt.Errorf("HTTP authentication server returned Content-Type %q, expected application/json", kind)
+var superuserFields = map[string]template{"username": {texts: []string{"", ""}, slots: []placeholder{placeholders["username"]}}}
+
+func (h *httpAuth) requestLogin(ctx context.Context, v *templateValues) (*httpResponse, error) {
+	r, err := h.call(ctx, h.url.expand(v, escapeURLValue), h.fields, v)
+	if err != nil || r.Result != resultAllow || h.o.SuperuserURL == "" {
+		return r, err
 	}
-	if err := json.Unmarshal(body, &v); err != nil {
-		return pass, fmt.Errorf("invalid response from the HTTP authentication server: %w", err)
-	}
-	switch v.Result {
-	case "deny":
+	super, err := h.call(ctx, h.o.SuperuserURL, superuserFields, v)
+	r.Superuser = err == nil && super.Result == resultAllow
+	return r, err
+}
+
+// applyTo fills in p if the response accepts the client.
+func (r *httpResponse) applyTo(p *ClientIdentity) (loginVerdict, error) {
+	switch {
+	case r.Result == resultDeny, r.Result == resultAllow && r.ExpireAt > 0 && !time.Unix(r.ExpireAt, 0).After(time.Now()):
 		return deny, nil
-	case "allow":
-	default:
+	case r.Result != resultAllow:
 		return pass, nil
+	case r.ExpireAt > 0:
+		p.Expires = time.Unix(r.ExpireAt, 0)
 	}
-	if v.ExpireAt > 0 {
-		p.Expires = time.Unix(v.ExpireAt, 0)
-		if !p.Expires.After(time.Now()) {
-			return deny, nil
+	p.Groups, p.Superuser = parseGroupsClaim(r.Groups)
+	p.Superuser = p.Superuser || isTrue(fmt.Sprint(r.Superuser))
+	p.Attributes = make(map[string]string, len(r.Attributes))
+	for name, value := range r.Attributes {
+		if value != nil {
+			p.Attributes[name] = fmt.Sprint(value)
 		}
 	}
-	p.Superuser = v.Superuser
-	p.Attributes = make(map[string]string, len(v.Attributes))
-	for name, value := range v.Attributes {
-		p.Attributes[name] = fmt.Sprint(value)
+	if r.Tenant != nil {
+		var number json.Number
+		if json.Unmarshal(r.Tenant, &p.grantedTenant) != nil && json.Unmarshal(r.Tenant, &number) == nil {
+			p.grantedTenant = number.String()
+		}
+		if p.grantedTenant == "" {
+			return deny, refuseTenant("the field tenant of the HTTP response is empty")
+		}
 	}
-	if len(v.ACL) > 0 && string(v.ACL) != "null" {
-		if err := p.setLoginRules(v.ACL); err != nil {
-			return pass, fmt.Errorf("invalid response from the HTTP authentication server for user %s: %w", p.User, err)
+	if len(r.ACL) > 0 && string(r.ACL) != "null" {
+		if err := p.setLoginRules(r.ACL); err != nil {
+			return pass, fmt.Errorf("access.http: invalid response for user %s: %w", p.User, err)
 		}
 	}
 	return allow, nil
 }
 
-// newRequest builds the authentication request, substituting the client's values for the
-// placeholders in the fields.
-func (h *httpAuth) newRequest(ctx context.Context, p *ClientIdentity, password []byte) (*http.Request, error) {
-	subject, name := "", ""
-	if leaf := p.Certificate(); leaf != nil {
-		subject, name = leaf.Subject.String(), leaf.Subject.CommonName
-	}
-	host := ""
-	if a := fairshare.AddressOf(p.Remote); a.IsValid() {
-		host = a.String()
-	}
-	fill := strings.NewReplacer(
-		"${username}", p.User, "${password}", string(password), "${clientid}", p.ClientID, "${peerhost}", host,
-		"${cert_subject}", subject, "${cert_common_name}", name, "${listener}", p.Listener,
-	)
-	fields := make(map[string]string, len(h.o.Fields))
-	query := make(url.Values, len(h.o.Fields))
-	for _, f := range h.o.Fields {
-		name, text, _ := strings.Cut(f, "=")
-		fields[name] = fill.Replace(text)
-		query.Set(name, fields[name])
-	}
-	to, body := h.o.URL, []byte(nil)
-	if h.o.Method == http.MethodGet {
-		u, err := url.Parse(to)
-		if err != nil {
-			return nil, err
-		}
-		maps.Copy(query, u.Query())
-		u.RawQuery = query.Encode()
-		to = u.String()
-	} else {
-		var err error
-		if body, err = json.Marshal(fields); err != nil {
-			return nil, err
-		}
-	}
-	r, err := http.NewRequestWithContext(ctx, h.o.Method, to, bytes.NewReader(body))
-	if err != nil {
-		return nil, errors.New("failed to build the request to the HTTP authentication server")
-	}
-	r.Header.Set("Content-Type", "application/json")
-	r.Header.Set("Accept", "application/json")
-	if h.o.Authorization != "" {
-		r.Header.Set("Authorization", h.o.Authorization)
-	}
-	return r, nil
+// isTrue reports whether text is a true boolean or a positive integer.
+func isTrue(text string) bool {
+	n, _ := strconv.Atoi(text) // 0 if it is not an integer
+	return n > 0 || text == "t" || text == "true"
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/access/rules"
 	"github.com/millrace-mq/millrace/internal/platform/wire"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
@@ -26,6 +27,7 @@ type encodedIdentity struct {
 	Version          mqtt.Version
 	ClientID         string
 	User             string            `json:",omitzero"`
+	Tenant           string            `json:",omitzero"`
 	Method           Method            `json:",omitzero"`
 	Chains           [][][]byte        `json:",omitzero"` // DER
 	Groups           []string          `json:",omitzero"`
@@ -38,7 +40,7 @@ type encodedIdentity struct {
 // Encode encodes the identity of an authenticated client for another node.
 func (i *ClientIdentity) Encode() ([]byte, error) {
 	t := encodedIdentity{
-		Listener: i.Listener, Version: i.Version, ClientID: i.ClientID, User: i.User, Method: i.Method,
+		Listener: i.Listener, Version: i.Version, ClientID: i.ClientID, User: i.User, Tenant: string(i.Tenant), Method: i.Method,
 		Groups: i.Groups, Superuser: i.Superuser, Attributes: i.Attributes, Rules: i.Rules, Expires: i.Expires,
 	}
 	if i.Remote != nil {
@@ -60,8 +62,8 @@ func (i *ClientIdentity) Encode() ([]byte, error) {
 // names returns the string fields of the binary form, in wire order. The binary form starts with
 // one byte for the Method and one byte for the MQTT version. Each string follows,
 // prefixed with its length as a uvarint.
-func (i *encodedIdentity) names() [4]*string {
-	return [...]*string{&i.Listener, &i.Remote, &i.ClientID, &i.User}
+func (i *encodedIdentity) names() [5]*string {
+	return [...]*string{&i.Listener, &i.Remote, &i.ClientID, &i.User, &i.Tenant}
 }
 
 func (i *encodedIdentity) appendPlain(b []byte) []byte {
@@ -100,7 +102,7 @@ func (aut *Authenticator) DecodeIdentity(b []byte) (*ClientIdentity, error) {
 		return nil, err
 	}
 	p := &ClientIdentity{
-		Listener: t.Listener, Version: t.Version, ClientID: t.ClientID, User: t.User, Method: t.Method, Forwarded: true,
+		Listener: t.Listener, Version: t.Version, ClientID: t.ClientID, User: t.User, Tenant: tenant.ID(t.Tenant), Method: t.Method, Forwarded: true,
 		Groups: t.Groups, Superuser: t.Superuser, Attributes: t.Attributes, Rules: t.Rules, Expires: t.Expires,
 	}
 	if at, err := netip.ParseAddrPort(t.Remote); err == nil {

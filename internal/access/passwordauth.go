@@ -20,44 +20,16 @@ import (
 
 // passwordAuth authenticates clients against a password file.
 type passwordAuth struct {
-	// users holds the users that can log in with a password.
-	users atomic.Pointer[map[string]*User]
-	// restricted holds the users that are disabled or bound to a client ID, with or without a
-	// password. Only a dynamic security file has such users.
-	restricted atomic.Pointer[map[string]*User]
-	// costs holds one sample hash for each combination of algorithm and parameters in the password
-	// file, sorted by PasswordHash.cost. unknownUserAuth derives fake hashes from these samples, so
-	// that checking an unknown user takes as long as checking a real one.
-	costs atomic.Pointer[[]PasswordHash]
-	cache *passwordCache
+	users atomic.Pointer[userTable]
+	// externalSample is the last hash that was read from a database; see userTable.costs.
+	externalSample atomic.Pointer[PasswordHash]
+	cache          *passwordCache
 	// hashing limits password hashing to half of the CPU cores, so that the rest can serve clients.
 	hashing *fairshare.Semaphore
 }
 
 func newPasswordAuth() *passwordAuth {
 	return &passwordAuth{cache: newPasswordCache(), hashing: fairshare.NewSemaphore(max(1, runtime.GOMAXPROCS(0)/2))}
-}
-
-// set replaces the users, and takes ownership of the map.
-func (pa *passwordAuth) set(users map[string]*User) {
-	costs, restricted := make(map[string]PasswordHash), make(map[string]*User)
-	for name, u := range users {
-		if u.disabled || u.clientID != "" {
-			restricted[name] = u
-		}
-		if u.Hash == "" {
-			delete(users, name)
-		} else {
-			costs[u.Hash.cost()] = u.Hash
-		}
-	}
-	pa.restricted.Store(&restricted)
-	var all []PasswordHash
-	for _, cost := range slices.Sorted(maps.Keys(costs)) {
-		all = append(all, costs[cost])
-	}
-	pa.costs.Store(&all)
-	pa.users.Store(&users)
 }
 
 var errNoFile = errors.New("no such file")
@@ -95,11 +67,11 @@ func (pa *passwordAuth) method() Method { return ByPassword }
 func (pa *passwordAuth) semaphore() *fairshare.Semaphore { return pa.hashing }
 
 func (pa *passwordAuth) tryCached(p *ClientIdentity, password []byte) (a loginVerdict, known bool) {
-	return pa.cachedVerdict((*pa.users.Load())[p.User], p, password)
+	return pa.cachedVerdict(pa.users.Load().find(p.User), p, password)
 }
 
 func (pa *passwordAuth) authenticate(_ context.Context, p *ClientIdentity, password []byte) (loginVerdict, error) {
-	return pa.verify((*pa.users.Load())[p.User], p, password), nil
+	return pa.verify(pa.users.Load().find(p.User), p, password), nil
 }
 
 // cachedVerdict returns the verdict for user u if it needs no slow hashing. u is nil for an unknown
@@ -150,18 +122,24 @@ func (uua unknownUserAuth) tryCached(p *ClientIdentity, password []byte) (a logi
 	if p.User == "" && password == nil {
 		return pass, true
 	}
-	return uua.cachedVerdict(uua.decoyUser(p.User), p, password)
+	_, known = uua.cachedVerdict(uua.decoyUser(p.User), p, password)
+	return deny, known
 }
 
 func (uua unknownUserAuth) authenticate(_ context.Context, p *ClientIdentity, password []byte) (loginVerdict, error) {
-	return uua.verify(uua.decoyUser(p.User), p, password), nil
+	uua.verify(uua.decoyUser(p.User), p, password)
+	return deny, nil
 }
 
 // decoyUser returns a fake user that no password matches: a real hash with its salt replaced. The
 // same name always yields the same decoy.
 func (uua unknownUserAuth) decoyUser(name string) *User {
 	u := &User{Name: name}
-	if costs := *uua.costs.Load(); len(costs) > 0 {
+	costs := slices.Sorted(maps.Values(uua.users.Load().costs))
+	if sample := uua.externalSample.Load(); sample != nil {
+		costs = append(costs, *sample)
+	}
+	if len(costs) > 0 {
 		mac := hmac.New(sha512.New, uua.cache.key[:])
 		mac.Write([]byte("double of " + name))
 		sum := mac.Sum(nil)

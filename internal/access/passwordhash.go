@@ -3,16 +3,21 @@ package access
 import (
 	"crypto/pbkdf2"
 	"crypto/rand"
+	"crypto/sha1"
 	"crypto/sha256"
 	"crypto/sha512"
 	"crypto/subtle"
+	"encoding/base32"
 	"encoding/base64"
+	"encoding/hex"
 	"errors"
 	"fmt"
+	"hash"
 	"strconv"
 	"strings"
 
 	"golang.org/x/crypto/argon2"
+	"golang.org/x/crypto/bcrypt"
 )
 
 // PasswordHash is a stored password hash, in one of the formats of Mosquitto's password files:
@@ -21,9 +26,13 @@ import (
 //	$7$ROUNDS$SALT$SUM                     PBKDF2 with HMAC-SHA-512
 //	$argon2id$v=19$m=KIB,t=PASSES,p=N$SALT$SUM
 //
-// or in this format, which Mosquitto does not support:
+// or in one of these formats, which Mosquitto does not support:
 //
 //	$scram-sha-256$ROUNDS$SALT$SERVERKEY$STOREDKEY
+//	$2a$COST$SALTSUM                       bcrypt; also $2b$ and $2y$
+//	PBKDF2$DIGEST$ROUNDS$SALT$SUM          as mosquitto-go-auth writes it
+//	$pbkdf2-DIGEST$i=ROUNDS$SALT$SUM       PHC string format
+//	$salted$DIGEST$POSITION$SALT$SUM       one round, with the salt as a prefix or a suffix
 type PasswordHash string
 
 // Parameters for new hashes. The Argon2id costs are the minimum that OWASP recommends, and match
@@ -39,6 +48,7 @@ const (
 const (
 	maxArgonMemory = 1 << 20 // KiB
 	maxArgonPasses = 100
+	maxBcryptCost  = 16
 	maxRounds      = 10_000_000
 )
 
@@ -57,7 +67,13 @@ func HashPassword(password []byte) PasswordHash {
 func HashSecret(password []byte) PasswordHash {
 	salt := newSalt(12) // the only salt size that all Mosquitto versions accept
 	std := base64.StdEncoding.EncodeToString
-	return PasswordHash("$6$" + std(salt) + "$" + std(sumOnce(password, salt)))
+	return PasswordHash("$6$" + std(salt) + "$" + std(sumOnce(sha512.New(), password, salt)))
+}
+
+// GeneratePassword returns a password with 120 random bits, for HashSecret. It uses lowercase
+// base32 to avoid characters that look alike.
+func GeneratePassword() string {
+	return strings.ToLower(base32.StdEncoding.EncodeToString(newSalt(15)))
 }
 
 func newSalt(size int) []byte {
@@ -66,15 +82,14 @@ func newSalt(size int) []byte {
 	return salt
 }
 
-func sumOnce(password, salt []byte) []byte {
-	h := sha512.New()
-	h.Write(password)
-	h.Write(salt)
+func sumOnce(h hash.Hash, first, second []byte) []byte {
+	h.Write(first)
+	h.Write(second)
 	return h.Sum(nil)
 }
 
 var (
-	errNotHashed = errors.New("the password is not hashed: a hash must begin with $6$, $7$, $argon2id$ or $scram-sha-256$")
+	errNotHashed = errors.New("the password is not hashed: a hash must begin with $6$, $7$, $argon2id$, $scram-sha-256$, $2b$ (bcrypt) or PBKDF2$")
 	errDamaged   = errors.New("the password hash is truncated or corrupt")
 )
 
@@ -86,6 +101,9 @@ type parsedHash struct {
 	memory    uint32 // Argon2id memory cost, in KiB
 	passes    uint32
 	lanes     uint8
+
+	digest    func() hash.Hash
+	saltFirst bool // a single round hashes the salt before the password
 }
 
 // parse splits a hash into its fields. It returns an error if the hash is malformed or too
@@ -94,7 +112,18 @@ func (h PasswordHash) parse() (p parsedHash, err error) {
 	kind, rest, _ := strings.Cut(strings.TrimPrefix(string(h), "$"), "$")
 	fields := strings.Split(rest, "$")
 	code := base64.StdEncoding
-	switch {
+	switch p.digest = sha512.New; {
+	case h.isBcrypt():
+		if cost, err := bcrypt.Cost([]byte(h)); err != nil || len(h) != bcryptLength {
+			return p, errDamaged
+		} else if cost > maxBcryptCost {
+			return p, fmt.Errorf("the bcrypt cost %d is out of range: the maximum is %d", cost, maxBcryptCost)
+		}
+		return p, nil
+	case strings.HasPrefix(kind, "pbkdf2-"):
+		return parseNamedDigest(false, append([]string{kind[len("pbkdf2-"):]}, fields...))
+	case kind == "PBKDF2" || kind == "salted":
+		return parseNamedDigest(kind == "salted", fields)
 	case h == "" || h[0] != '$':
 		return p, errNotHashed
 	case kind == "6" && len(fields) == 2:
@@ -129,6 +158,36 @@ func (h PasswordHash) parse() (p parsedHash, err error) {
 	return p, nil
 }
 
+var digests = map[string]func() hash.Hash{"sha1": sha1.New, "sha224": sha256.New224, "sha256": sha256.New, "sha384": sha512.New384, "sha512": sha512.New}
+
+// parseNamedDigest parses the fields DIGEST, ROUNDS, SALT and SUM. If once is true, the second
+// field is the position of the salt.
+func parseNamedDigest(once bool, fields []string) (p parsedHash, err error) {
+	if len(fields) != 4 || digests[fields[0]] == nil {
+		return p, errDamaged
+	}
+	if p.digest, p.saltFirst = digests[fields[0]], fields[1] == "prefix"; !once {
+		rounds, _, _ := strings.Cut(strings.TrimPrefix(fields[1], "i="), ",l=")
+		if p.rounds, err = strconv.Atoi(rounds); err != nil || p.rounds < 1 || p.rounds > maxRounds {
+			return p, fmt.Errorf("invalid PBKDF2 iteration count %q: must be between 1 and %d", rounds, maxRounds)
+		}
+	}
+	if p.salt, err = base64.RawStdEncoding.DecodeString(strings.TrimRight(fields[2], "=")); err == nil {
+		p.sum, err = base64.RawStdEncoding.DecodeString(strings.TrimRight(fields[3], "="))
+	}
+	if err != nil || len(p.sum) < 16 || len(p.sum) > 256 || once && len(p.sum) != p.digest().Size() {
+		return p, errDamaged
+	}
+	return p, nil
+}
+
+// The layout of a bcrypt hash: version and cost, salt, sum.
+const bcryptSaltAt, bcryptSumAt, bcryptLength = 7, 29, 60
+
+func (h PasswordHash) isBcrypt() bool {
+	return len(h) > 4 && (h[:4] == "$2a$" || h[:4] == "$2b$" || h[:4] == "$2y$")
+}
+
 // parseArgonParams parses and validates the version and cost fields of an Argon2id hash.
 func (p *parsedHash) parseArgonParams(version, text string) error {
 	var m, t, n uint32
@@ -150,12 +209,16 @@ func (h PasswordHash) Check() error {
 
 // splitSalt splits a hash around its salt. The salt precedes the sum or, for SCRAM, the two keys.
 func (h PasswordHash) splitSalt() (before, salt, after string) {
-	fields := strings.Split(string(h), "$")
-	at := len(fields) - 2
-	if strings.HasPrefix(string(h), "$scram-") {
-		at--
+	text := string(h)
+	if h.isBcrypt() {
+		return text[:bcryptSaltAt], text[bcryptSaltAt:bcryptSumAt], text[bcryptSumAt:]
 	}
-	return strings.Join(fields[:at], "$") + "$", fields[at], "$" + strings.Join(fields[at+1:], "$")
+	end := strings.LastIndexByte(text, '$')
+	if strings.HasPrefix(text, "$scram-") {
+		end = strings.LastIndexByte(text[:end], '$')
+	}
+	at := strings.LastIndexByte(text[:end], '$') + 1
+	return text[:at], text[at:end], text[end:]
 }
 
 // cost returns the prefix of the hash that determines how expensive Verify is: the algorithm and
@@ -169,6 +232,9 @@ func (h PasswordHash) cost() string {
 // length of the old one.
 func (h PasswordHash) withSalt(salt []byte) PasswordHash {
 	before, old, after := h.splitSalt()
+	if h.isBcrypt() {
+		return PasswordHash(before + hex.EncodeToString(salt)[:len(old)] + after)
+	}
 	// Some hash formats pad their base64 and others do not. Encode a multiple of 3 bytes, for which
 	// both encodings are identical.
 	text := base64.RawStdEncoding.EncodeToString(salt[:len(salt)/3*3])
@@ -176,9 +242,11 @@ func (h PasswordHash) withSalt(salt []byte) PasswordHash {
 }
 
 // isFast reports whether Verify takes only microseconds.
-func (h PasswordHash) isFast() bool { return strings.HasPrefix(string(h), "$6$") }
+func (h PasswordHash) isFast() bool {
+	return strings.HasPrefix(string(h), "$6$") || strings.HasPrefix(string(h), "$salted$")
+}
 
-// Verify reports whether password matches the hash. Except for $6$ hashes, it takes milliseconds of
+// Verify reports whether password matches the hash. Except for one round, it takes milliseconds of
 // CPU time. Argon2id also allocates the amount of memory that the hash specifies.
 func (h PasswordHash) Verify(password []byte) bool {
 	p, err := h.parse()
@@ -187,6 +255,8 @@ func (h PasswordHash) Verify(password []byte) bool {
 	}
 	var sum []byte
 	switch {
+	case h.isBcrypt():
+		return bcrypt.CompareHashAndPassword([]byte(h), password) == nil
 	case p.memory > 0:
 		sum = argon2.IDKey(password, p.salt, p.passes, p.memory, p.lanes, uint32(len(p.sum)))
 	case p.serverKey != nil:
@@ -196,11 +266,13 @@ func (h PasswordHash) Verify(password []byte) bool {
 		}
 		sum = c.StoredKey
 	case p.rounds > 0:
-		if sum, err = pbkdf2.Key(sha512.New, string(password), p.salt, p.rounds, len(p.sum)); err != nil {
+		if sum, err = pbkdf2.Key(p.digest, string(password), p.salt, p.rounds, len(p.sum)); err != nil {
 			return false
 		}
+	case p.saltFirst:
+		sum = sumOnce(p.digest(), p.salt, password)
 	default:
-		sum = sumOnce(password, p.salt)
+		sum = sumOnce(p.digest(), password, p.salt)
 	}
 	return subtle.ConstantTimeCompare(sum, p.sum) == 1
 }

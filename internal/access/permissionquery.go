@@ -1,6 +1,7 @@
 package access
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -16,6 +17,7 @@ import (
 type PermissionQuery struct {
 	Client    rules.Client
 	Superuser bool
+	External  bool // an HTTP service or PostgreSQL also authorizes clients
 
 	// The topic to publish to, the filter to subscribe to, or the topic of a message to receive.
 	Publish, Subscribe, Receive string
@@ -48,10 +50,16 @@ func (q *PermissionQuery) LoadUser(path string) error {
 	if err != nil {
 		return err
 	}
+	q.AddUser(f)
+	return nil
+}
+
+// AddUser is like LoadUser for users that are in memory.
+func (q *PermissionQuery) AddUser(f *UserFile) {
 	if u := f.Find(q.Client.User); u != nil {
 		q.Client.Groups, q.Superuser = slices.Concat(q.Client.Groups, u.Groups), u.Superuser
+		q.Client.Tenant = cmp.Or(q.Client.Tenant, strings.TrimPrefix(u.Tenant, NoTenant))
 	}
-	return nil
 }
 
 // Evaluate checks the query against a rules file. If file is "", there are no rules and everything
@@ -60,6 +68,14 @@ func (q *PermissionQuery) Evaluate(file string) (d Decision, err error) {
 	switch {
 	case q.Superuser:
 		return Decision{Allowed: true, Why: q.Client.User + " is a superuser"}, nil
+	case q.External:
+		static := *q
+		static.External, d.Why = false, "no ACL rules are configured"
+		if file != "" {
+			d, err = static.Evaluate(file)
+		}
+		d.Why += "; this test does not query the HTTP service or PostgreSQL, which can change the result"
+		return d, err
 	case file == "":
 		return Decision{Allowed: true, Why: "no ACL rules are configured (access.rules), so every connected client has full access"}, nil
 	}

@@ -16,13 +16,15 @@ type Quota struct {
 	rules.ClientMatch
 	// Session overrides the node-wide session limits with its nonzero fields.
 	Session SessionQuota
-	// Client limits each client, User limits all connections of one user, and Together limits all
-	// clients of the quota combined.
-	Client, User, Together QuotaLimits
+	// Client limits each client, User limits all connections of one user, Tenant those of one
+	// tenant, and Together all clients of the quota combined.
+	Client, User, Tenant, Together QuotaLimits
 	// MaxQueues is the number of queues that a user may create automatically by using them.
 	// MaxQueueBytes is the size limit of each such queue.
 	MaxQueues     int
 	MaxQueueBytes int64
+	// MaxTenantQueues, if not 0, replaces MaxQueues with a limit for all users of a tenant.
+	MaxTenantQueues int
 
 	derived atomic.Pointer[quotaSessionLimits]
 }

@@ -32,7 +32,7 @@ type quotaHitCounts [numLimits]atomic.Uint64
 type quotaSubject struct {
 	quota string
 	scope QuotaScope
-	name  string // client ID or username
+	name  string // client ID, username or tenant
 }
 
 // QuotaScope specifies whether a limit applies per client, per user, or to all clients of a quota
@@ -43,6 +43,7 @@ type QuotaScope string
 const (
 	OfClient QuotaScope = "client"
 	OfUser   QuotaScope = "user"
+	OfTenant QuotaScope = "tenant"
 	Together QuotaScope = "together"
 )
 
@@ -162,8 +163,11 @@ func (q *Quotas) accountsFor(one *Quota, p *ClientIdentity, now int64) *Connecti
 		scope QuotaScope
 		name  string
 		*QuotaLimits
-	}{{OfClient, p.ClientID, &one.Client}, {OfUser, p.User, &one.User}, {Together, "", &one.Together}} {
-		if *by.QuotaLimits == (QuotaLimits{}) {
+	}{
+		{OfClient, p.Tenant.Qualify(p.ClientID), &one.Client}, {OfUser, p.Tenant.Qualify(p.User), &one.User},
+		{OfTenant, string(p.Tenant), &one.Tenant}, {Together, "", &one.Together},
+	} {
+		if *by.QuotaLimits == (QuotaLimits{}) || by.scope == OfTenant && p.Tenant == "" {
 			continue
 		}
 		who := quotaSubject{one.Name, by.scope, by.name}
@@ -191,7 +195,7 @@ func (q *Quotas) sweep(now int64) {
 // must retry later.
 func (q *Quotas) Connect(p *ClientIdentity, now int64) (wait time.Duration, ok bool) {
 	one := q.For(p)
-	if one == nil || one.Client.Rates[Connects]+one.User.Rates[Connects]+one.Together.Rates[Connects] == 0 {
+	if one == nil || one.Client.Rates[Connects]+one.User.Rates[Connects]+one.Tenant.Rates[Connects]+one.Together.Rates[Connects] == 0 {
 		return 0, true
 	}
 	q.mu.Lock()
@@ -342,7 +346,7 @@ func (q *Quotas) HitCounts() map[[2]string]uint64 {
 type QuotaUsage struct {
 	Quota       string
 	Scope       QuotaScope
-	Name        string // client ID or username
+	Name        string // client ID, username or tenant
 	Connections int
 	// Behind is the time that the account needs to earn back the rate allowance that its published
 	// messages have used. While Behind exceeds one second, the node stops reading from the

@@ -8,6 +8,7 @@ import (
 	"sync"
 
 	"github.com/millrace-mq/millrace/internal/access/rules"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 )
 
 // retainedAuthor describes the publisher of a retained message or will message for ACL checks. It
@@ -16,6 +17,7 @@ import (
 type retainedAuthor struct {
 	ID         string            `json:"id"`
 	User       string            `json:"user,omitempty"`
+	Tenant     tenant.ID         `json:"tenant,omitempty"`
 	Groups     []string          `json:"groups,omitempty"`
 	Names      []string          `json:"names,omitempty"`
 	Address    netip.Addr        `json:"address,omitzero"`
@@ -40,7 +42,7 @@ func (i *ClientIdentity) Author(will bool) string {
 		return ""
 	}
 	c := i.client()
-	a := retainedAuthor{ID: c.ID, User: c.User, Groups: c.Groups, Names: c.Names, Address: c.Address, Listener: c.Listener, Attributes: c.Attributes, Rules: c.Rules}
+	a := retainedAuthor{ID: c.ID, User: c.User, Tenant: i.Tenant, Groups: c.Groups, Names: c.Names, Address: c.Address, Listener: c.Listener, Attributes: c.Attributes, Rules: c.Rules}
 	if a.Password = i.Method.usesPasswordFile(); a.Password {
 		a.Groups = nil
 	} else {
@@ -61,14 +63,14 @@ func (i *ClientIdentity) Author(will bool) string {
 	return string(b)
 }
 
-// DescribeAuthor returns the client ID, the authenticated username and the address in the result of
-// ClientIdentity.Author. All are zero for an empty or malformed author.
+// DescribeAuthor returns the global client ID, the authenticated username and the address in the
+// result of ClientIdentity.Author. All are zero for an empty or malformed author.
 func DescribeAuthor(author string) (clientID, user string, address netip.Addr) {
 	var a retainedAuthor
 	if author == "" || json.Unmarshal([]byte(author), &a) != nil {
 		return "", "", netip.Addr{}
 	}
-	return a.ID, a.User, a.Address
+	return a.Tenant.Qualify(a.ID), a.User, a.Address
 }
 
 // ReviewAuthor reports whether the author of a will message could still log in: its user is neither
@@ -105,12 +107,12 @@ type RetainedAuthorChecker struct {
 	logins *Authenticator
 	rules  *Rules
 
-	mu    sync.Mutex
-	users *map[string]*User // guarded by mu; the users that seen was computed from
-	set   *rules.Set        // guarded by mu; the rules that seen was computed from
-	// seen caches the rules of each encoded author. A nil entry means that the author may not
-	// publish. It is guarded by mu.
-	seen map[string]*rules.ClientRules
+	mu       sync.Mutex
+	users    *userTable    // guarded by mu; the users that seen was computed from
+	set      *rules.Set    // guarded by mu; the rules that seen was computed from
+	settings *loginMethods // guarded by mu; likewise
+	// seen caches the rules of each encoded author. It is guarded by mu.
+	seen map[string]authorRules
 }
 
 // maxAuthors is the maximum number of authors that a RetainedAuthorChecker caches.
@@ -124,36 +126,48 @@ func NewRetainedAuthorChecker(l *Authenticator, r *Rules) *RetainedAuthorChecker
 // CanPublish reports whether an author, as encoded by ClientIdentity.Author, is currently allowed
 // to publish the message.
 func (a *RetainedAuthorChecker) CanPublish(who string, topic []byte, qos byte, retain bool) bool {
-	users, set := a.logins.passwords.users.Load(), a.rules.current.Load()
+	users, set, settings := a.logins.passwords.users.Load(), a.rules.current.Load(), a.logins.current.Load()
 	a.mu.Lock()
-	if a.users != users || a.set != set || len(a.seen) >= maxAuthors {
-		a.users, a.set, a.seen = users, set, map[string]*rules.ClientRules{}
+	if a.users != users || a.set != set || a.settings != settings || len(a.seen) >= maxAuthors {
+		a.users, a.set, a.settings, a.seen = users, set, settings, map[string]authorRules{}
 	}
 	v, known := a.seen[who]
 	if !known {
-		v = rulesForAuthor(who, *users, set)
+		if settings.sources != nil && (set == nil || settings.sources[1] != fromRules) {
+			set = emptyRules // an external source may have overruled the node's rules
+		}
+		var author retainedAuthor
+		if json.Unmarshal([]byte(who), &author) == nil {
+			v = authorRules{rulesForAuthor(&author, users, set), author.Tenant}
+		}
 		a.seen[who] = v
 	}
 	a.mu.Unlock()
-	return v != nil && v.Publish(topic, qos, retain).Allowed
+	if v.ClientRules == nil {
+		return false
+	}
+	// External sources are not asked about stored messages, so only an explicit denial counts.
+	verdict := v.Publish(v.tenant.LocalTopic(topic), qos, retain)
+	return verdict.Allowed || verdict.Rule == nil && settings.sources != nil
+}
+
+// authorRules holds the rules of an author, which are nil if it may not publish.
+type authorRules struct {
+	*rules.ClientRules
+	tenant tenant.ID
 }
 
 // allowAllPublishes is a rule set that allows every publish.
 var allowAllPublishes = rules.New([]*rules.Rule{{Allow: true, Actions: rules.Publish}}, nil)
 
-// rulesForAuthor returns the rules that apply to an encoded author. It returns nil if the author is
-// malformed or its user was removed.
-func rulesForAuthor(who string, users map[string]*User, set *rules.Set) *rules.ClientRules {
-	var a retainedAuthor
-	if json.Unmarshal([]byte(who), &a) != nil {
-		return nil
-	}
-	c := &rules.Client{ID: a.ID, User: a.User, Groups: a.Groups, Names: a.Names, Address: a.Address, Listener: a.Listener, Attributes: a.Attributes, Rules: a.Rules}
+// rulesForAuthor returns the rules that apply to an author, or nil if its user was removed.
+func rulesForAuthor(a *retainedAuthor, users *userTable, set *rules.Set) *rules.ClientRules {
+	c := &rules.Client{ID: a.ID, User: a.User, Tenant: string(a.Tenant), Groups: a.Groups, Names: a.Names, Address: a.Address, Listener: a.Listener, Attributes: a.Attributes, Rules: a.Rules}
 	if a.Superuser || set == nil && a.Rules == nil { // no permission can be revoked
 		return allowAllPublishes.For(c)
 	}
 	if a.Password {
-		u := users[a.User]
+		u := users.find(a.User)
 		if u == nil {
 			return nil
 		}

@@ -24,7 +24,7 @@ var (
 // credentials. It returns an *mqtt.Error if not. Otherwise it returns the identity with the user's
 // current groups: p itself if they are unchanged, and a copy if they have changed.
 //
-// Review does not repeat a password check or a request to an external service, and leaves
+// Review repeats a request to an external service only after Invalidate. It leaves
 // ClientIdentity.Expires to the caller, which has the clock. It never blocks. It verifies a JWT
 // again, once, after the keys or the JWT settings have changed.
 //
@@ -39,9 +39,17 @@ func (aut *Authenticator) Review(p *ClientIdentity) (*ClientIdentity, error) {
 	if err == nil && !p.Forwarded && !p.IsExempt() {
 		err = w.review(p)
 	}
+	if err == nil && !p.Forwarded {
+		err = w.reviewBindings(p, u)
+	}
+	if err == nil && p.login != nil {
+		err = aut.reviewExternalLogin(p)
+	}
 	switch {
 	case err != nil:
 		return nil, err
+	case u != nil && !u.allowsTenant(p.Tenant):
+		return nil, errTenantChanged
 	case u == nil || u.Superuser == p.Superuser && slices.Equal(u.Groups, p.Groups):
 		return p, nil
 	}
@@ -53,7 +61,7 @@ func (aut *Authenticator) Review(p *ClientIdentity) (*ClientIdentity, error) {
 // review checks an authenticated username against the password file. If mustExist is true, it
 // returns the user's entry or an error. Otherwise the entry is nil.
 func (pa *passwordAuth) review(user, clientID string, mustExist bool) (*User, error) {
-	switch u := (*pa.restricted.Load())[user]; {
+	switch u := pa.users.Load().restricted[user]; {
 	case u == nil:
 	case u.disabled:
 		return nil, errUserDisabled
@@ -63,7 +71,7 @@ func (pa *passwordAuth) review(user, clientID string, mustExist bool) (*User, er
 	if !mustExist {
 		return nil, nil
 	}
-	if u := (*pa.users.Load())[user]; u != nil {
+	if u := pa.users.Load().find(user); u != nil {
 		return u, nil
 	}
 	return nil, errUserRemoved
@@ -83,8 +91,8 @@ func (m *loginMethods) review(p *ClientIdentity) error {
 			}
 		case *passwordAuth:
 			// A user in the password file never reaches a later method.
-			users := *method.users.Load()
-			if p.Method == ByHTTP && users[p.User] != nil || p.Method == ByJWT && users[p.token.username] != nil {
+			users := method.users.Load()
+			if p.login != nil && users.find(p.User) != nil || p.Method == ByJWT && users.find(p.token.username) != nil {
 				return errLoginChanged
 			}
 		case *jwtAuth:

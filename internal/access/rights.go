@@ -70,7 +70,7 @@ func (i *ClientIdentity) setLoginRules(text []byte) (err error) {
 
 // client converts the identity to the form that ACL rules are matched against.
 func (i *ClientIdentity) client() *rules.Client {
-	c := &rules.Client{ID: i.ClientID, User: i.User, Groups: i.Groups, Listener: i.Listener, Attributes: i.Attributes, Address: fairshare.AddressOf(i.Remote), Rules: i.Rules}
+	c := &rules.Client{ID: i.ClientID, User: i.User, Tenant: string(i.Tenant), Groups: i.Groups, Listener: i.Listener, Attributes: i.Attributes, Address: fairshare.AddressOf(i.Remote), Rules: i.Rules}
 	if leaf := i.Certificate(); leaf != nil {
 		c.Names = append(append([]string{leaf.Subject.CommonName}, leaf.DNSNames...), leaf.EmailAddresses...)
 		for _, u := range leaf.URIs {

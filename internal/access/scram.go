@@ -62,7 +62,7 @@ func (aut *Authenticator) BeginEnhancedAuth(p *ClientIdentity, method string) (s
 // hash, it returns fake credentials with a stable salt. The exchange then fails at its last step,
 // exactly as for a wrong password.
 func (pa *passwordAuth) scram(user string) (scram.StoredCredentials, error) {
-	if u := (*pa.users.Load())[user]; u != nil {
+	if u := pa.users.Load().find(user); u != nil {
 		if h, err := u.Hash.parse(); err == nil && h.serverKey != nil {
 			return scram.StoredCredentials{KeyFactors: scram.KeyFactors{Salt: string(h.salt), Iters: h.rounds}, StoredKey: h.sum, ServerKey: h.serverKey}, nil
 		}
@@ -98,7 +98,7 @@ func (e *scramExchange) Step(data []byte) (answer []byte, done bool, err error) 
 		return []byte(text), false, nil
 	}
 	users := e.l.passwords
-	u := (*users.users.Load())[e.Username()]
+	u := users.users.Load().find(e.Username())
 	if u == nil || users.decide(u, e.p, e.Valid()) != allow {
 		return nil, false, errBadCredentials
 	}

@@ -5,20 +5,27 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"iter"
 	"os"
 	"slices"
 	"strings"
 	"unicode"
 	"unicode/utf8"
+
+	"github.com/tidwall/btree"
+
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 )
 
 // User is one line of a password file. The format is Mosquitto's NAME:HASH, optionally followed by
-// :GROUP,GROUP, which Mosquitto does not support. The group name "superuser" sets Superuser.
+// :GROUP,GROUP and :TENANT, which Mosquitto does not support. The group name "superuser" sets
+// Superuser.
 type User struct {
 	Name      string
 	Hash      PasswordHash
 	Groups    []string
 	Superuser bool
+	Tenant    string // a name, NoTenant, or "" to follow the settings
 
 	clientID string // the only client ID that the user may connect with; "" allows any
 	disabled bool   // the user may not connect, whichever method authenticates it
@@ -33,13 +40,21 @@ func (u *User) String() string {
 		groups = append([]string{superuser}, groups...)
 	}
 	line := u.Name + ":" + string(u.Hash)
-	if len(groups) > 0 {
+	if len(groups) > 0 || u.Tenant != "" {
 		line += ":" + strings.Join(groups, ",")
+	}
+	if u.Tenant != "" {
+		line += ":" + u.Tenant
 	}
 	return line
 }
 
-// Check validates the user's name, groups and password hash.
+// allowsTenant reports whether the user's clients can be in a tenant, or in none if t is empty.
+func (u *User) allowsTenant(t tenant.ID) bool {
+	return u.Tenant == "" || u.Tenant == NoTenant || u.Tenant == string(t)
+}
+
+// Check validates the user's name, groups, tenant and password hash.
 func (u *User) Check() error {
 	if err := checkName(u.Name); err != nil {
 		return fmt.Errorf("invalid username %q: %w", u.Name, err)
@@ -47,6 +62,11 @@ func (u *User) Check() error {
 	for _, g := range u.Groups {
 		if err := checkName(g); err != nil || strings.Contains(g, ",") {
 			return fmt.Errorf("invalid group name %q: must follow the same rules as a username, and must not contain colons or commas", g)
+		}
+	}
+	if u.Tenant != "" && u.Tenant != NoTenant {
+		if err := tenant.ID(u.Tenant).Check(); err != nil {
+			return fmt.Errorf("user %s: invalid tenant %q: %w", u.Name, u.Tenant, err)
 		}
 	}
 	if err := u.Hash.Check(); err != nil {
@@ -76,11 +96,14 @@ func parseUser(line string) (*User, error) {
 		return nil, nil
 	}
 	fields := strings.Split(line, ":")
-	if len(fields) < 2 || len(fields) > 3 {
-		return nil, errors.New("expected NAME:HASH or NAME:HASH:GROUPS")
+	if len(fields) < 2 || len(fields) > 4 {
+		return nil, errors.New("expected NAME:HASH or NAME:HASH:GROUPS[:TENANT]")
 	}
 	u := &User{Name: strings.TrimSpace(fields[0]), Hash: PasswordHash(strings.TrimSpace(fields[1]))}
-	if len(fields) == 3 {
+	if len(fields) == 4 {
+		u.Tenant = strings.TrimSpace(fields[3])
+	}
+	if len(fields) >= 3 {
 		for g := range strings.SplitSeq(fields[2], ",") {
 			if g = strings.TrimSpace(g); g == superuser {
 				u.Superuser = true
@@ -103,7 +126,11 @@ func readUsers(r io.Reader, file string) (map[string]*User, error) {
 	s := bufio.NewScanner(r)
 	s.Buffer(nil, maxLine)
 	for n := 1; s.Scan() && len(errs) < 20; n++ {
-		u, err := parseUser(s.Text())
+		name, line, overrides := splitRecord(s.Text())
+		if overrides {
+			delete(users, name)
+		}
+		u, err := parseUser(line)
 		switch {
 		case err != nil:
 			errs = append(errs, fmt.Errorf("%s:%d: %w", file, n, err))
@@ -120,9 +147,56 @@ func readUsers(r io.Reader, file string) (map[string]*User, error) {
 	return users, errors.Join(errs...)
 }
 
-// UserFile is a password file that is being edited. It preserves comments and lines that it cannot
-// parse.
-type UserFile struct{ lines []string }
+// A large password file is changed by appending records, which override the lines above them. No
+// username begins with a colon.
+const (
+	setRecord    = ":set:"    // followed by a user's line
+	removeRecord = ":remove:" // followed by a username
+)
+
+// splitRecord returns the username in a line of a password file, and the line without the prefix of
+// a record. The name is empty for a comment, and the line is empty for a removal.
+func splitRecord(record string) (name, line string, overrides bool) {
+	if name, ok := strings.CutPrefix(record, removeRecord); ok {
+		return strings.TrimSpace(name), "", true
+	}
+	line, overrides = strings.CutPrefix(record, setRecord)
+	name, _, ok := strings.Cut(line, ":")
+	if name = strings.TrimSpace(name); !ok || strings.HasPrefix(name, "#") {
+		return "", record, false
+	}
+	return name, line, overrides
+}
+
+// CompactUsers joins the text of a password file and changes to it into a file without records. It
+// preserves comments, and lines that it cannot parse.
+func CompactUsers(text string, changes ...string) string {
+	var lines []string
+	places := map[string][]int{} // more than one only in an invalid file
+	for _, part := range append([]string{text}, changes...) {
+		for record := range strings.Lines(part) {
+			name, line, overrides := splitRecord(record)
+			if line != "" && !strings.HasSuffix(line, "\n") {
+				line += "\n"
+			}
+			if !overrides || name == "" || places[name] == nil {
+				places[name], lines = append(places[name], len(lines)), append(lines, line)
+				continue
+			}
+			for _, i := range places[name] {
+				lines[i], line = line, ""
+			}
+		}
+	}
+	return strings.Join(lines, "")
+}
+
+// UserFile holds the users of a password file, and records changes to them. It is not safe for
+// concurrent use.
+type UserFile struct {
+	users   *btree.Map[string, *User] // the value is nil for an invalid line
+	changes strings.Builder
+}
 
 // OpenUsers reads a password file. A missing file is treated as empty.
 func OpenUsers(path string) (*UserFile, error) {
@@ -133,7 +207,7 @@ func OpenUsers(path string) (*UserFile, error) {
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return nil, err
 	}
-	return userFile(text), nil
+	return userFile(string(text)), nil
 }
 
 // checkPlain returns an error for a dynamic security file, which is not line-based and cannot be
@@ -145,73 +219,88 @@ func checkPlain(path string) error {
 	return nil
 }
 
-func userFile(text []byte) *UserFile {
-	if len(text) == 0 {
-		return &UserFile{}
-	}
-	return &UserFile{strings.Split(strings.TrimSuffix(string(text), "\n"), "\n")}
-}
-
-// Users returns the valid users in the file, sorted by name.
-func (f *UserFile) Users() []*User {
-	var all []*User
-	for _, line := range f.lines {
-		if u, err := parseUser(line); u != nil && err == nil {
-			all = append(all, u)
+func userFile(text string) *UserFile {
+	f := &UserFile{users: new(btree.Map[string, *User])}
+	for record := range strings.Lines(text) {
+		name, line, _ := splitRecord(record)
+		switch u, err := parseUser(line); {
+		case name == "":
+		case err != nil:
+			f.users.Set(name, nil)
+		case u == nil:
+			f.users.Delete(name)
+		default:
+			f.users.Set(name, u)
 		}
 	}
-	slices.SortFunc(all, func(a, b *User) int { return strings.Compare(a.Name, b.Name) })
-	return all
+	return f
 }
 
-// Find returns the user with the given name, or nil if there is none.
+// Len returns the number of users.
+func (f *UserFile) Len() int { return f.users.Len() }
+
+// UserQuery selects users. Empty fields match all of them.
+type UserQuery struct {
+	After         string // only names that sort after this one
+	Search        string // text within the name
+	Group, Tenant string
+}
+
+// Users returns the valid users that match q, sorted by name. The caller must not modify them.
+func (f *UserFile) Users(q UserQuery) iter.Seq[*User] {
+	return func(yield func(*User) bool) {
+		f.users.Ascend(q.After, func(name string, u *User) bool {
+			matches := u != nil && name != q.After && strings.Contains(name, q.Search) &&
+				(q.Group == "" || slices.Contains(u.Groups, q.Group)) && (q.Tenant == "" || u.Tenant == q.Tenant)
+			return !matches || yield(u)
+		})
+	}
+}
+
+// Find returns a copy of the user with the given name, or nil if there is none.
 func (f *UserFile) Find(name string) *User {
-	if i := f.find(name); i >= 0 {
-		if u, err := parseUser(f.lines[i]); err == nil {
-			return u
-		}
+	if u, _ := f.users.Get(name); u != nil {
+		return new(*u)
 	}
 	return nil
-}
-
-// find returns the index of the user's line, or -1 if there is none.
-func (f *UserFile) find(name string) int {
-	return slices.IndexFunc(f.lines, func(line string) bool {
-		before, _, ok := strings.Cut(line, ":")
-		return ok && strings.TrimSpace(before) == name
-	})
 }
 
 // Set validates a user and adds it, replacing any user with the same name.
 func (f *UserFile) Set(u *User) error {
+	line := u.String() + "\n"
 	if err := u.Check(); err != nil {
 		return err
+	} else if len(setRecord)+len(line) >= maxLine {
+		return fmt.Errorf("user %s: the line would exceed %d bytes; use fewer groups", u.Name, maxLine)
+	} else if strings.ContainsAny(string(u.Hash), ":\r\n") {
+		return fmt.Errorf("user %s: the password hash must not contain a colon or a line break", u.Name)
 	}
-	f.put(u)
+	if _, replaced := f.users.Set(u.Name, u); replaced {
+		f.changes.WriteString(setRecord)
+	}
+	f.changes.WriteString(line)
 	return nil
-}
-
-func (f *UserFile) put(u *User) {
-	if i := f.find(u.Name); i >= 0 {
-		f.lines[i] = u.String()
-		return
-	}
-	f.lines = append(f.lines, u.String())
-}
-
-func (f *UserFile) byName() map[string]*User {
-	all := make(map[string]*User, len(f.lines))
-	for _, u := range f.Users() {
-		all[u.Name] = u
-	}
-	return all
 }
 
 // Remove deletes a user and reports whether it existed.
 func (f *UserFile) Remove(name string) bool {
-	before := len(f.lines)
-	for i := f.find(name); i >= 0; i = f.find(name) {
-		f.lines = slices.Delete(f.lines, i, i+1)
+	_, existed := f.users.Delete(name)
+	if existed {
+		f.changes.WriteString(removeRecord + name + "\n")
 	}
-	return len(f.lines) < before
+	return existed
+}
+
+// Changes returns the lines that repeat the calls of Set and Remove if they are appended to the
+// file.
+func (f *UserFile) Changes() string { return f.changes.String() }
+
+// ChangedUsers returns the names in results of UserFile.Changes.
+func ChangedUsers(changes ...string) map[string]bool {
+	names := map[string]bool{}
+	for record := range strings.Lines(strings.Join(changes, "")) {
+		name, _, _ := splitRecord(record)
+		names[name] = true
+	}
+	return names
 }

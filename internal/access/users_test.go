@@ -70,7 +70,7 @@ func TestPasswordFile(t *testing.T) {
 		"anna:$argon2id$v=19$m=4000000000,t=1,p=1$c29tZXNhbHQ$CTFhFdXPJO1aFaMaO6Mm5c8y7cJHAph8ArZWb2GRPPc": "out of range",
 		"anna:$argon2id$v=16$m=65536,t=1,p=1$c29tZXNhbHQ$CTFhFdXPJO1aFaMaO6Mm5c8y7cJHAph8ArZWb2GRPPc":      "v=19",
 		"an\x00na:" + hash:            "control",
-		"anna:" + hash + ":a:b":       "NAME:HASH",
+		"anna:" + hash + ":a:b:c":     "NAME:HASH",
 		"ok:" + hash + "\nok:" + hash: "already defined on line 2",
 	} {
 		_, err := readUsers(strings.NewReader("\n"+line), "f")

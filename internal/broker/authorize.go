@@ -9,7 +9,14 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// This file contains the authorization checks for all client operations.
+// This file contains the authorization checks for all client operations. Rights are always asked
+// about local names (see package tenant).
+
+var errDenied = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "a publish or subscription was denied (access.authorization.on_denial is disconnect)"}
+
+func (c *Connection) disconnectsOnDenial() bool {
+	return c.b.limits.Load().DisconnectOnDenial && !c.b.isOwnClient(c.client.id())
+}
 
 // IgnorableWillError is an error from Rights.Publish for a will message. If Lenient returns true,
 // the client is accepted without its will instead of being refused.
@@ -41,7 +48,7 @@ func (c *Connection) authorizeWill(pending *pendingConnect) error {
 // authorizePublish returns an error if the topic is reserved for the server ([MQTT-4.7.2-1]) or the
 // client's rights do not allow the message.
 func (c *Connection) authorizePublish(p *mqtt.Publish) error {
-	if message.Reserved(p.Topic) && (!c.b.isQueueTopic(p.Topic) && !c.isOwnBridgeState(p) || imitatesCapturedEvent(p.Topic)) || IsEventTopic(p.Topic) {
+	if message.Reserved(p.Topic) && (!c.b.isQueueTopic(p.Topic) && !c.isOwnBridgeState(p) || imitatesCapturedEvent(p.Topic)) || IsEventTopic(p.Topic) || isReservedForTenants(p.Topic) {
 		return &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "the topic is reserved for the server"}
 	}
 	if g := c.client.readRare().rights; g != nil {
@@ -120,7 +127,7 @@ func (w *Worker) authorizeSubscription(c *Client, s *subscription, filter string
 	if granted == nil {
 		return session.ReachAll, nil
 	}
-	whole, err := checkSubscription(granted, s, filter)
+	whole, err := checkSubscription(granted, s, c.tenant().LocalFilter(filter))
 	switch {
 	case err == nil && whole:
 		return session.ReachAll, nil
@@ -137,7 +144,7 @@ func (w *Worker) authorizeSubscription(c *Client, s *subscription, filter string
 // not include the $share/<group>/ prefix. The caller must hold the client's mutex.
 func (c *Client) MayConsume(filter, group string) error {
 	if granted := c.readRare().rights; granted != nil {
-		return granted.Consume(filter, group)
+		return granted.Consume(c.tenant().LocalFilter(filter), group)
 	}
 	return nil
 }
@@ -147,7 +154,7 @@ func (c *Client) MayConsume(filter, group string) error {
 // subscription's permission. The caller must hold c.mu.
 func (c *Client) mayReceive(reach session.FilterPermission, topic []byte) bool {
 	granted := c.readRare().rights
-	return reach == session.ReachSome && (granted == nil || granted.Receive(topic))
+	return reach == session.ReachSome && (granted == nil || granted.Receive(c.tenant().LocalTopic(topic)))
 }
 
 // authorizeReplay returns an error if the client may not replay the message history for filter. The
@@ -157,7 +164,7 @@ func (c *Client) authorizeReplay(filter string) error {
 	case nil:
 		return nil
 	case HistoryRights:
-		if err := granted.Rewind(filter); err != nil {
+		if err := granted.Rewind(c.tenant().LocalFilter(filter)); err != nil {
 			return &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "reading the message history requires its own permission (allow: history): " + denialDetail(err)}
 		}
 		return nil
@@ -171,7 +178,7 @@ func (c *Client) authorizeReplay(filter string) error {
 func (c *Client) mayReceiveReplayed(s *subscription, topic []byte) bool {
 	granted := c.readRare().rights
 	past, ok := granted.(HistoryRights)
-	return (granted == nil || ok && past.ReceivePast(topic)) && (s.Reach == session.ReachAll || c.mayReceive(s.Reach, topic))
+	return (granted == nil || ok && past.ReceivePast(c.tenant().LocalTopic(topic))) && (s.Reach == session.ReachAll || c.mayReceive(s.Reach, topic))
 }
 
 // memberMayReceive reports whether s, a member of a shared subscription group, is authorized to
@@ -202,7 +209,7 @@ func (b *Broker) filterDueWill(c *Client, will *session.Will) *session.Will {
 // which is the client's identity as stored with the will. The caller must hold c.mu.
 func (b *Broker) mayPublishWill(c *Client, will *session.Will) bool {
 	granted := c.readRare().rights
-	return (granted == nil || granted.Publish(will.Topic, will.QoS, will.Retain) == nil) &&
+	return (granted == nil || granted.Publish(c.tenant().LocalTopic(will.Topic), will.QoS, will.Retain) == nil) &&
 		b.authorMayPublish(will.Author, will.Topic, will.QoS, will.Retain)
 }
 
@@ -229,7 +236,7 @@ func (w *Worker) applyRights(c *Client, r Rights) (left []session.ReturnedMessag
 		w.dropUnauthorized(c, nil)
 		return nil
 	}
-	c.ensureRare().rights = r
+	c.ensureRare().rights, c.ensureRare().sources = r, sourcesOf(r)
 	c.ensureRare().cachedAuthor.Store(nil)
 	for s := range c.sess.All() {
 		if lessor := leaseSourceOf(s); lessor != nil {
@@ -259,10 +266,18 @@ func (w *Worker) dropUnauthorized(c *Client, r Rights) {
 		return
 	}
 	if c.sess.DropUnauthorized(func(m *message.Message) bool {
-		return (r == nil || r.Receive(originalTopic(m.Topic))) && w.b.isStillAuthorized(m)
+		return (r == nil || KeepsQueued(r, c.tenant().LocalTopic(originalTopic(m.Topic)))) && w.b.isStillAuthorized(m)
 	}) > 0 {
 		w.MarkDirty()
 	}
+}
+
+// KeepsQueued reports whether r allows the delivery of a message that is already in the session.
+func KeepsQueued(r Rights, topic []byte) bool {
+	if r, ok := r.(interface{ KeepsQueued([]byte) bool }); ok {
+		return r.KeepsQueued(topic)
+	}
+	return r.Receive(topic)
 }
 
 // denialDetail returns the text to log for an authorization error. The text can be more detailed

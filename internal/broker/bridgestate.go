@@ -5,6 +5,7 @@ import (
 	"log/slog"
 
 	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/topic"
 )
@@ -30,12 +31,13 @@ func isBridgeState(clientID string, name, payload []byte) bool {
 // as a bridge only if the client has a will message on the same topic.
 func (c *Connection) isOwnBridgeState(p *mqtt.Publish) bool {
 	client := c.client
-	if !isBridgeState(client.id(), p.Topic, p.Payload) {
+	t, id := tenant.Split(client.id())
+	if !isBridgeState(id, p.Topic, p.Payload) {
 		return false
 	}
 	client.mu.Lock()
 	defer client.mu.Unlock()
-	return client.sess.HasWillOn(p.Topic)
+	return client.sess.HasWillOn(t.AppendTopic(nil, p.Topic))
 }
 
 // checkWill validates the will topic of a CONNECT, and returns an error if the CONNECT must be
@@ -54,7 +56,7 @@ func (c *Connection) checkWill(p *mqtt.Connect) error {
 		if !isBridgeState(string(p.ClientID), name, p.Will.Payload) {
 			c.discardWill(p, "the will topic is reserved for the server")
 		}
-	case message.Reserved(name) || IsEventTopic(name):
+	case message.Reserved(name) || IsEventTopic(name) || isReservedForTenants(name):
 		return c.invalidWillError("the will topic is reserved for the server")
 	}
 	return nil

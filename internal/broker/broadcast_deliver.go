@@ -170,7 +170,7 @@ func (w *Worker) deliverBatch(c *Client, subs []*subscription, batch []*broadcas
 const minSharedEncoding = 4 << 10
 
 // sharedEncodings is like encodedPublishCache, but is shared across turns and event loops.
-type sharedEncodings [4]atomic.Pointer[sharedEncoding]
+type sharedEncodings [2 * clientVariants]atomic.Pointer[sharedEncoding]
 
 type sharedEncoding struct {
 	netpoll.ArenaSlice
@@ -179,10 +179,11 @@ type sharedEncoding struct {
 
 // encodeVariant returns the encoding of m that is cached in s[i]. It first encodes m if s[i] is
 // empty or was encoded with a different message expiry interval.
-func (s *sharedEncodings) encodeVariant(i int, w *Worker, v mqtt.Version, m *message.Message, d *session.Delivery) netpoll.ArenaSlice {
+func (s *sharedEncodings) encodeVariant(i int, w *Worker, c *Client, m *message.Message, d *session.Delivery) netpoll.ArenaSlice {
 	e := s[i].Load()
 	if e == nil || e.expiry != d.Expiry {
-		packet := mqtt.AppendPublish(nil, v, d.Head(), m.Topic, w.selectProps(m, d), m.Payload)
+		name, props := w.selectFields(c, m, d)
+		packet := mqtt.AppendPublish(nil, c.activeConn.version, d.Head(), name, props, m.Payload)
 		e = &sharedEncoding{netpoll.ShareBytes(packet), d.Expiry}
 		s[i].Store(e)
 	}

@@ -65,6 +65,8 @@ type Limits struct {
 	AckTimeout time.Duration
 	// WillGrace is how long a will is postponed if the broker caused the disconnect.
 	WillGrace time.Duration
+	// DisconnectOnDenial closes a connection whose publish or subscription is not authorized.
+	DisconnectOnDenial bool
 }
 
 // Options are the fixed settings of a broker, and its initial limits.
@@ -192,6 +194,8 @@ type Broker struct {
 	bans          atomic.Pointer[banList] // nil if there are none
 	flapping      flappingDetector
 	eventSequence eventSequence
+	tenants       tenantCounters
+	lookups       lookupQueue
 }
 
 // New returns a broker that runs on the event loops of poller. Call Start to start its background
@@ -207,6 +211,7 @@ func New(o Options, poller *netpoll.Poller) *Broker {
 	b.rechecker, _ = o.Access.(RightsRechecker)
 	b.recheckCount.Store(1)
 	b.history.fetcher = replay.NewFetcher(b.clock)
+	b.tenants.index = map[string]int{}
 	b.logins.from = make(map[netip.Addr]int)
 	b.expiry = clock.NewTimer(b.awake, b.onExpiry)
 	if o.MemoryLimit > 0 {

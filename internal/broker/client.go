@@ -4,6 +4,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 )
 
@@ -89,6 +90,8 @@ type rareClientFields struct {
 	// rights holds the client's current permissions; nil allows everything. The client's connection
 	// reads it without the lock.
 	rights Rights
+	// sources is sourcesOf(rights), and is read in the same way.
+	sources *access.SourceRights
 	// spans holds the telemetry spans of the client's unacknowledged publishes. It is nil if
 	// tracing is disabled.
 	spans []openSpan

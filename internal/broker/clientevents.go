@@ -12,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/platform/logging"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -45,8 +46,9 @@ func imitatesCapturedEvent(name []byte) bool {
 
 // event is the payload of a message under $events/. Under $SYS, it has no Event and no Order.
 type event struct {
-	Event  string `json:"event,omitempty"`
-	Client string `json:"client,omitempty"`
+	Event  string    `json:"event,omitempty"`
+	Client string    `json:"client,omitempty"`
+	Tenant tenant.ID `json:"tenant,omitempty"` // omitted in the tenant's own copy
 	// Order is a key that puts a client's events in order when compared as a string. It consists of
 	// the connection number and the connection's phase.
 	Order    string `json:"order,omitempty"`
@@ -102,8 +104,8 @@ type eventSubscriberScratch struct {
 // setName sets e.name to <prefix><kind>/<name>/<what>, and reports whether that is a valid topic.
 // It runs for every CONNECT, so it does not allocate. That would raise the memory use per idle
 // client by a third until the next garbage collection.
-func (e *eventSubscriberScratch) setName(prefix, kind, name, what string) bool {
-	e.name = append(append(append(e.name[:0], prefix...), kind...), '/')
+func (e *eventSubscriberScratch) setName(t tenant.ID, prefix, kind, name, what string) bool {
+	e.name = append(append(t.AppendTopic(e.name[:0], []byte(prefix)), kind...), '/')
 	e.name = append(append(message.AppendTopicLevel(e.name, name), '/'), what...)
 	return len(e.name) <= topic.MaxLength
 }
@@ -114,11 +116,11 @@ func (e *eventSubscriberScratch) hasLocalSubscribers(b *Broker) bool {
 	return len(e.to.Sets)+len(e.to.Groups) > 0
 }
 
-// wantedSysTopic is like wantedClientEventTopic for the event under $SYS. It returns nil if $SYS is
+// wantedSysTopic is like wantedEventTopic for a client event under $SYS. It returns nil if $SYS is
 // disabled.
 func (w *Worker) wantedSysTopic(c *Client, what string) []byte {
 	e := &w.events
-	if w.b.o.SysInterval == 0 || !e.setName("$SYS/broker/", "clients", c.id(), what) {
+	if w.b.o.SysInterval == 0 || !e.setName("", "$SYS/broker/", "clients", c.id(), what) {
 		return nil
 	}
 	if loading := w.b.loader.incomplete.Load(); !e.hasLocalSubscribers(w.b) && (loading == 0 || loading&w.peers.MatchShards(e.name) == 0) {
@@ -129,9 +131,9 @@ func (w *Worker) wantedSysTopic(c *Client, what string) []byte {
 
 // wantedEventTopic returns the topic $events/<kind>/<name>/<what>, or nil if no subscription in the
 // cluster and no queue would receive it. It does not allocate when it returns nil.
-func (w *Worker) wantedEventTopic(kind, name, what string) []byte {
+func (w *Worker) wantedEventTopic(t tenant.ID, kind, name, what string) []byte {
 	e := &w.events
-	if !e.setName(eventPrefix, kind, name, what) {
+	if !e.setName(t, eventPrefix, kind, name, what) {
 		return nil
 	}
 	wanted := e.hasLocalSubscribers(w.b) || w.peers != nil && w.peers.HasSubscribers(e.name)
@@ -146,14 +148,23 @@ func (w *Worker) wantedEventTopic(kind, name, what string) []byte {
 	return bytes.Clone(e.name)
 }
 
-// wantedClientEventTopic is like wantedEventTopic for a client event. It returns nil for the node's
-// in-process clients, for which no events are published.
-func (w *Worker) wantedClientEventTopic(c *Client, what string) []byte {
-	name := w.wantedEventTopic("clients", c.id(), what)
-	if name != nil && w.b.isOwnClient(c.id()) {
-		return nil
+// publishClientEvent publishes the event that describe returns, if it has a destination. A tenant
+// gets its own copy, with local names. The node's in-process clients have no events.
+func (w *Worker) publishClientEvent(c *Client, what string, describe func() *event) {
+	t, id := tenant.Split(c.id())
+	if name := w.wantedEventTopic("", "clients", c.id(), what); name != nil && !w.b.isOwnClient(c.id()) {
+		e := describe()
+		e.Tenant = t
+		w.publishEvent(name, c.id(), e)
 	}
-	return name
+	if t == "" {
+		return
+	}
+	if name := w.wantedEventTopic(t, "clients", id, what); name != nil {
+		e := describe()
+		e.Client, e.Filter = id, t.LocalFilter(e.Filter)
+		w.publishEvent(name, c.id(), e)
+	}
 }
 
 // isOwnClient reports whether id belongs to one of the node's in-process clients.
@@ -163,11 +174,11 @@ func (b *Broker) isOwnClient(id string) bool {
 
 // publishEvent completes e and publishes it at QoS 1 on the given topic, whose last level names the
 // event. The caller must not hold a client's mutex.
-func (w *Worker) publishEvent(name []byte, e *event) {
+func (w *Worker) publishEvent(name []byte, clientID string, e *event) {
 	e.Event = string(name[bytes.LastIndexByte(name, '/')+1:])
 	m := w.encodeEvent(name, e)
 	w.setTimestamp(m)
-	w.routeOwn(&reliableRouting{m: m, clientID: e.Client}, firstRouting)
+	w.routeOwn(&reliableRouting{m: m, clientID: clientID}, firstRouting)
 }
 
 // publishSysEvent is like publishEvent for a topic under $SYS.
@@ -215,9 +226,7 @@ func (w *Worker) announceConnect(c *Connection, client *Client, number uint64, r
 		e.Protocol, e.Resumed = c.version.String(), new(resumed)
 		return e
 	}
-	if name := w.wantedClientEventTopic(client, what); name != nil {
-		w.publishEvent(name, describe())
-	}
+	w.publishClientEvent(client, what, describe)
 	if name := w.wantedSysTopic(client, "connected"); name != nil && !moved {
 		w.publishSysEvent(name, describe())
 	}
@@ -234,9 +243,7 @@ func (w *Worker) announceDisconnect(c *Connection, client *Client, who *ClientId
 	if name := w.wantedSysTopic(client, "disconnected"); name != nil {
 		w.publishSysEvent(name, describe())
 	}
-	if name := w.wantedClientEventTopic(client, "disconnected"); name != nil {
-		w.publishEvent(name, describe())
-	}
+	w.publishClientEvent(client, "disconnected", describe)
 }
 
 // announceFilter publishes the event for an added or removed subscription. qos is the granted QoS,
@@ -246,26 +253,25 @@ func (w *Worker) announceFilter(c *Connection, filter []byte, qos int) {
 	if qos < 0 {
 		what = "unsubscribed"
 	}
-	name := w.wantedClientEventTopic(client, what)
-	if name == nil || w.queues != nil && w.b.queues.Has(string(filter)) {
+	if w.queues != nil && filter[0] == '$' && w.b.queues.Has(string(filter)) {
 		return
 	}
-	client.mu.Lock()
-	number := w.eventNumber(client)
-	client.mu.Unlock()
-	e := newEvent(c, client, client.readRare().identity, number, phaseOpen)
-	if e.Filter = string(filter); qos >= 0 {
-		e.QoS = new(byte(qos))
-	}
-	w.publishEvent(name, e)
+	w.publishClientEvent(client, what, func() *event {
+		client.mu.Lock()
+		number := w.eventNumber(client)
+		client.mu.Unlock()
+		e := newEvent(c, client, client.readRare().identity, number, phaseOpen)
+		if e.Filter = string(filter); qos >= 0 {
+			e.QoS = new(byte(qos))
+		}
+		return e
+	})
 }
 
 // announceExpiry publishes the event for the end of an offline client's session. The caller must
 // have obtained the number argument from eventNumber while the client was offline.
 func (w *Worker) announceExpiry(c *Client, number uint64) {
-	if name := w.wantedClientEventTopic(c, "expired"); name != nil {
-		w.publishEvent(name, &event{Client: c.id(), Order: formatOrder(number, phaseExpired)})
-	}
+	w.publishClientEvent(c, "expired", func() *event { return &event{Client: c.id(), Order: formatOrder(number, phaseExpired)} })
 }
 
 // AnnounceNode publishes a "started" or "down" event for the named node. The event tells consumers
@@ -275,8 +281,8 @@ func (w *Worker) announceExpiry(c *Client, number uint64) {
 func (b *Broker) AnnounceNode(node, what string, number uint64) {
 	b.poller.Turn(func(t *netpoll.Turn) {
 		w := b.worker(t)
-		if name := w.wantedEventTopic("nodes", node, what); name != nil {
-			w.publishEvent(name, &event{Node: node, Order: formatOrder(cmp.Or(number, b.eventSequence.next(t.Now())), phaseOpen)})
+		if name := w.wantedEventTopic("", "nodes", node, what); name != nil {
+			w.publishEvent(name, "", &event{Node: node, Order: formatOrder(cmp.Or(number, b.eventSequence.next(t.Now())), phaseOpen)})
 		}
 	})
 }

@@ -50,11 +50,13 @@ type rareConnectionFields struct {
 	connector      bool // the client is a Millrace connector (see session.IdentityProperty)
 	reattached     bool // another session owner served it earlier; see isRepeated
 	pauseRequested bool // proxy.FramePause was sent to the proxy
+	lookedUp       bool // the next packet has waited for a lookup, whose result is valid for it
 	loginFailed    bool // logFailedLogin has logged the refusal
 
 	tracker     *connectionTracker // nil unless this node can reattach the connection
 	connect     *pendingConnect    // set between CONNECT and CONNACK
 	login       *pendingLogin      // set while Access.Connect runs
+	lookup      *sourceLookup      // set while the connection waits for an authorization source
 	peer        *ClientIdentity    // nil if the broker has no Access
 	user        string
 	exchange    *session.AuthExchange   // nil unless enhanced authentication is used
@@ -154,11 +156,8 @@ func (c *Connection) readPackets(w *Worker, b []byte) (int, error) {
 		body := b[used+h.Size : used+size]
 		w.current.burst.follows = false
 		c.trackInput(w, b[used:used+size])
-		if err = c.handlePacket(w, h, body); err == session.ErrQuota {
-			if c.tracking == trackedHere {
-				c.rare.tracker.RemoveLastRequest()
-			}
-			c.PauseReading(stopQuota) // the packet is not consumed and will be parsed again
+		if err = c.handlePacket(w, h, body); err == session.ErrQuota || err == errLookupPending {
+			c.leaveUnread(h, err)
 			break
 		}
 		used += size
@@ -185,6 +184,16 @@ func (c *Connection) readPackets(w *Worker, b []byte) (int, error) {
 		return len(b), nil
 	}
 	return used, nil
+}
+
+// leaveUnread pauses reading before a PUBLISH or SUBSCRIBE, which will be parsed again.
+func (c *Connection) leaveUnread(h mqtt.Header, cause error) {
+	if isQoS0 := h.Type == mqtt.PUBLISH && h.Flags>>1&3 == 0; c.tracking == trackedHere && !isQoS0 {
+		c.rare.tracker.RemoveLastRequest()
+	}
+	if cause == session.ErrQuota { // beginLookup has its own reason to pause
+		c.PauseReading(stopQuota)
+	}
 }
 
 // checkHeader validates a packet's fixed header before its body is buffered. It returns an error if

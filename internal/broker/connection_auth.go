@@ -4,6 +4,7 @@ import (
 	"log/slog"
 
 	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
@@ -57,12 +58,24 @@ func (c *Connection) finishAuthentication(w *Worker, pending *pendingConnect) er
 	if c.usesEnhancedAuth(pending.packet) {
 		c.rare.user = c.rare.peer.User
 		var err error
-		if pending.rights, err = c.b.o.Access.(EnhancedAuthAccess).Proven(c.rare.peer); err == nil {
-			err = c.authorizeWill(pending)
-		}
-		if err != nil {
+		if pending.rights, err = c.b.o.Access.(EnhancedAuthAccess).Proven(c.rare.peer); err != nil {
 			return err
 		}
+	}
+	if c.prepareWill(pending) {
+		return nil
+	}
+	return c.admitAuthenticated(w, pending)
+}
+
+// admitAuthenticated runs the checks of a CONNECT that depend on the client's identity, and then
+// proceeds to claim the session.
+func (c *Connection) admitAuthenticated(w *Worker, pending *pendingConnect) error {
+	if err := c.authorizeWill(pending); err != nil {
+		return err
+	}
+	if err := c.globalizeConnect(pending); err != nil {
+		return err
 	}
 	if err := c.checkBans(w, pending.id, c.loginUser()); err != nil {
 		return err
@@ -84,7 +97,8 @@ func (c *Connection) onAuth(w *Worker, h mqtt.Header, body []byte) error {
 		x = c.rare.exchange
 	}
 	if c.state == connLive && c.ensureRare().peer == nil { // the client starts a re-authentication
-		c.rare.peer = &ClientIdentity{Listener: c.listener, Remote: c.conn.RemoteAddr(), Version: c.version, ClientID: c.client.id()}
+		c.rare.peer = &ClientIdentity{Listener: c.listener, Remote: c.conn.RemoteAddr(), Version: c.version}
+		_, c.rare.peer.ClientID = tenant.Split(c.client.id())
 	}
 	step, err := x.Continue(p, c.mechanismOpener())
 	switch {

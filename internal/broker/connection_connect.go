@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"bytes"
 	"log/slog"
 	"net"
 	"time"
@@ -10,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/history"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -41,14 +43,12 @@ func (c *Connection) validateConnect(w *Worker, pending *pendingConnect) error {
 	if len(p.ClientID) == 0 {
 		pending.assigned = newClientID()
 	}
-	if limit := w.b.limits.Load().MaxClientID; limit > 0 && len(p.ClientID) > limit {
-		return &mqtt.Error{Code: mqtt.ClientIdentifierNotValid, Reason: nameSetting("the client identifier is too long", "limits.max_client_id", limit)}
-	}
-	if reserved := w.b.o.IsReservedClientID; reserved != nil && reserved(c.listener, p.ClientID) {
-		return &mqtt.Error{Code: mqtt.ClientIdentifierNotValid, Reason: "the client identifier is reserved for the server's own clients; use another one"}
+	if err := c.checkClientID(p.ClientID); err != nil {
+		return err
 	}
 	pending.reviewCount = w.b.recheckCount.Load()
-	if err := c.checkBans(w, pending.id, ""); err != nil { // before the costly password check
+	// Check the address before the costly login. The ID depends on the tenant, which is not known.
+	if err := c.checkBans(w, func() string { return "" }, ""); err != nil && !w.b.isOwnClient(pending.id()) {
 		return err
 	}
 	if p.HasWill {
@@ -57,6 +57,22 @@ func (c *Connection) validateConnect(w *Worker, pending *pendingConnect) error {
 		}
 	}
 	return c.authenticate(w, pending)
+}
+
+// checkClientID returns an error if a client may not use the identifier.
+func (c *Connection) checkClientID(id []byte) error {
+	reason := ""
+	switch limit, reserved := c.b.limits.Load().MaxClientID, c.b.o.IsReservedClientID; {
+	case limit > 0 && len(id) > limit:
+		reason = nameSetting("the client identifier is too long", "limits.max_client_id", limit)
+	case reserved != nil && reserved(c.listener, id):
+		reason = "the client identifier is reserved for the server's own clients; use another one"
+	case bytes.HasPrefix(id, []byte(tenant.Prefix)):
+		reason = "client identifiers that begin with " + tenant.Prefix + " are reserved; use another one"
+	default:
+		return nil
+	}
+	return &mqtt.Error{Code: mqtt.ClientIdentifierNotValid, Reason: reason}
 }
 
 // continueConnect continues a CONNECT that has passed or skipped the password check. It runs
@@ -232,6 +248,11 @@ func (c *Connection) attach(w *Worker, client *Client, pending *pendingConnect) 
 	}
 	resumed := !p.CleanStart && client.sess.Persistent() && (pending.reattach != nil || !client.sess.Ended(now)) && !c.ownedByOtherUser(client)
 	err := checkReattach(pending.reattach, client, resumed && expiry > 0)
+	if err == nil && c.prepareAttach(client, pending, resumed) {
+		client.mu.Unlock()
+		w.expire(client, now) // in case claimClient has just created it
+		return true
+	}
 	if err == nil && client.durable != nil && c.deferConnect(w, client, pending, resumed && expiry > 0) {
 		client.mu.Unlock()
 		return true
@@ -312,7 +333,7 @@ func (c *Connection) completeAttach(w *Worker, client *Client, pending *pendingC
 // beginSupervision counts an attached connection and starts its timer. It also checks for a
 // shutdown that began while the CONNECT was pending.
 func (c *Connection) beginSupervision(w *Worker, pending *pendingConnect) {
-	c.b.connected.Add(1)
+	w.countConnected(c.client, 1)
 	if c.b.closing.Load() {
 		// Broker.Stop may have missed this client, so disconnect it here.
 		c.Post((*disconnectAtStop)(c))

@@ -60,7 +60,7 @@ func (c *Connection) detachClient(w *Worker, interrupted bool) {
 		client.sess.Close(now, c.end) // so that late deliveries see the session as offline
 		client.setFlag(online, false)
 		client.mu.Unlock()
-		w.b.connected.Add(-1)
+		w.countConnected(client, -1)
 		w.Count(Disconnects+Counter(c.end), 1)
 		return
 	}
@@ -84,7 +84,7 @@ func (c *Connection) detachClient(w *Worker, interrupted bool) {
 	left.will, left.guarded = end.Will, guarded
 	who, number := client.readRare().identity, w.eventNumber(client)
 	client.mu.Unlock()
-	w.b.connected.Add(-1)
+	w.countConnected(client, -1)
 	w.Count(Disconnects+Counter(c.end), 1)
 	if !interrupted {
 		w.b.flapping.countDisconnect(w, client.id(), c.end)

@@ -46,6 +46,10 @@ func (c *Connection) ResumeReading(why uint8) {
 	if c.pauseReasons&why == 0 {
 		return
 	}
+	if why == StopAnswer && c.rare != nil && c.rare.lookup != nil {
+		c.rare.lookup.ownsPause = true // a review has begun a lookup in the meantime
+		return
+	}
 	if c.pauseReasons &^= why; c.pauseReasons&^stopRate == 0 && c.rare != nil {
 		c.rare.lookahead.longPause = false
 	}

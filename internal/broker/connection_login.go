@@ -180,9 +180,6 @@ func (c *Connection) handleLoginResult(w *Worker, pending *pendingConnect, right
 		c.rare.user = user // Access may have replaced the username, for example from a certificate
 	}
 	pending.rights = rights
-	if err := c.authorizeWill(pending); err != nil {
-		return err
-	}
 	return c.continueConnect(w, pending)
 }
 
@@ -198,10 +195,10 @@ func classifyLoginError(err error) error {
 	return &authUnavailableError{err.Error()}
 }
 
-// isLoginQueued reports whether the connection is waiting for a queued password check. Such a check
-// has its own time limit.
+// isLoginQueued reports whether the connection is waiting for a queued password check or for an
+// authorization source. Both have their own time limits.
 func (c *Connection) isLoginQueued() bool {
-	return c.rare != nil && c.rare.login != nil && c.rare.login.ctx.WasQueued()
+	return c.rare != nil && (c.rare.lookup != nil || c.rare.login != nil && c.rare.login.ctx.WasQueued())
 }
 
 // PendingLogins returns the number of clients whose authentication is queued or in progress.
@@ -236,6 +233,9 @@ func (c *Connection) watchLogin(hasInput bool) {
 
 // cancelLogin cancels the pending login, if any, of a closed connection.
 func (c *Connection) cancelLogin() {
+	if c.rare != nil && c.rare.lookup != nil {
+		c.rare.lookup.abandoned.Store(true)
+	}
 	if c.rare != nil && c.rare.login != nil {
 		c.b.logins.abandoned.Add(1)
 		c.rare.login.cancel()
@@ -247,7 +247,7 @@ func (c *Connection) cancelLogin() {
 // rebuilt from the client's socket.
 func needsIdentity(p *ClientIdentity) bool {
 	return p.User != "" || p.IsAuthenticated() || !p.Expires.IsZero() || p.Rules != nil || p.Superuser || p.ExternalRights != nil ||
-		len(p.Groups) > 0 || len(p.Attributes) > 0 || p.Chains != nil
+		len(p.Groups) > 0 || len(p.Attributes) > 0 || p.Chains != nil || p.Tenant != ""
 }
 
 // finalizeIdentity returns the identity to keep with the client, or nil if the identity can be

@@ -4,12 +4,14 @@ import (
 	"crypto/rand"
 	"encoding/base32"
 	"slices"
+	"strings"
 
 	"github.com/millrace-mq/millrace/internal/broker/proxy"
 
 	"github.com/millrace-mq/millrace/internal/broker/insight"
 
 	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -91,6 +93,15 @@ func (p *pendingConnect) id() string {
 	}
 	return p.chosen
 }
+
+// looksAssigned reports whether the client identifier has the form that newClientID returns.
+func (p *pendingConnect) looksAssigned() bool {
+	_, id := tenant.Split(p.id())
+	return strings.HasPrefix(id, insight.AssignedPrefix)
+}
+
+// hasNewID reports whether the server has just generated the identifier, so that no session has it.
+func (p *pendingConnect) hasNewID() bool { return p.assigned != "" && p.looksAssigned() }
 
 // newClientID returns a random, unguessable client identifier ([MQTT-3.1.3-6]).
 func newClientID() string {

@@ -174,10 +174,13 @@ func (c *Connection) QueueCreator(allowAnonymous bool) (by queues.AutoCreator) {
 		by.Refused = errAnonymousAutoCreate
 		return by
 	}
-	by.Name = "user " + user
+	by.Name = "user " + c.client.tenant().Qualify(user)
 	if c.rare != nil {
 		if q := c.rare.quota.Quota(); q != nil {
 			by.Max, by.MaxBytes = q.MaxQueues, q.MaxQueueBytes
+			if t := c.client.tenant(); t != "" && q.MaxTenantQueues > 0 {
+				by.Name, by.Max = "tenant "+string(t), q.MaxTenantQueues
+			}
 		}
 	}
 	return by

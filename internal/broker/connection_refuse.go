@@ -5,6 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker/insight"
@@ -12,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
@@ -151,6 +153,8 @@ func (c *Connection) refuseConnect(w *Worker, err error, p *mqtt.Connect) {
 	if p != nil {
 		if id = string(p.ClientID); id == "" {
 			id = insight.AssignedPrefix
+		} else if strings.HasPrefix(id, tenant.Prefix) && (c.rare == nil || c.rare.peer == nil || c.rare.peer.Tenant == "") {
+			id = tenant.Prefix // an outsider must not appear among a tenant's errors
 		}
 	}
 	wait := c.recordRefusal(w, "connect refused", id, code, true, "detail", detail)

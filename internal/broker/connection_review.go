@@ -80,6 +80,20 @@ func (c *Connection) resetTimer(t *netpoll.Turn, keepAliveLeft int64) {
 // the clients whose sessions this node serves apply. It must not be called on an event loop.
 func (b *Broker) RecheckRights() { b.recheck(b.clients.each, func(string) bool { return true }) }
 
+// RecheckUsers is like RecheckRights after a change that affects only the named users.
+func (b *Broker) RecheckUsers(names map[string]bool) {
+	b.recheck(func(visit func(*Client)) {
+		b.clients.each(func(c *Client) {
+			c.mu.Lock()
+			who := c.readRare().identity
+			// A token can replace the name.
+			if c.mu.Unlock(); who != nil && (names[who.User] || who.Method == access.ByJWT) {
+				visit(c)
+			}
+		})
+	}, func(string) bool { return true })
+}
+
 // recheck implements RecheckRights for some clients. each visits those whose sessions this node
 // serves, and includes selects the proxied ones by client identifier.
 func (b *Broker) recheck(each func(func(*Client)), includes func(clientID string) bool) {
@@ -101,12 +115,16 @@ func (b *Broker) recheck(each func(func(*Client)), includes func(clientID string
 type connectionReview Connection
 
 func (r *connectionReview) RunTask(t *netpoll.Turn) {
-	c := (*Connection)(r)
-	if c.state != connLive {
-		return
+	if c := (*Connection)(r); c.state == connLive {
+		c.reviewAttached(c.b.worker(t), c.client.readRare().sources)
 	}
-	w, client := c.b.worker(t), c.client
-	rights, err := c.review(t, c.conn, client.id(), client.readRare().identity)
+}
+
+// reviewAttached implements connectionReview. previous holds the answers that authorization sources
+// have given for this connection, and may be nil.
+func (c *Connection) reviewAttached(w *Worker, previous *access.SourceRights) {
+	client := c.client
+	rights, err := c.review(w.turn, c.conn, client.id(), client.readRare().identity)
 	if err != nil {
 		c.revoke(w, err)
 		return
@@ -114,7 +132,12 @@ func (r *connectionReview) RunTask(t *netpoll.Turn) {
 	if c.b.rechecker == nil {
 		return
 	}
+	sourcesOf(rights).Inherit(previous)
 	client.mu.Lock()
+	if c.prepareReview(sourcesOf(rights)) {
+		client.mu.Unlock()
+		return
+	}
 	w.deliverBroadcasts(client)
 	left := w.applyRights(client, rights)
 	if client.setWillAuthor(w.b, c) && client.durable != nil {
@@ -139,6 +162,7 @@ func (c *Connection) reviewPending(w *Worker, pending *pendingConnect) error {
 	default:
 		rights, err := c.review(w.turn, c.conn, pending.id(), who)
 		if pending.reviewCount, pending.refusal = count, err; c.b.rechecker != nil {
+			sourcesOf(rights).Inherit(sourcesOf(pending.rights))
 			pending.rights = rights
 		}
 	}
@@ -193,6 +217,8 @@ func (c *Connection) revokeReattaching(w *Worker, client *Client, pending *pendi
 func (c *Connection) noteRevocation(refusal error) (code mqtt.ReasonCode, reason string) {
 	if code, reason = codeAndReason(refusal); code == mqtt.Banned {
 		code = mqtt.AdministrativeAction // DISCONNECT has no Banned code
+	} else if code == mqtt.ClientIdentifierNotValid {
+		code = mqtt.NotAuthorized // likewise
 	}
 	c.Log(slog.LevelInfo, "client disconnected: login is no longer valid", "detail", reason)
 	c.end = session.Kicked
@@ -209,9 +235,9 @@ func (b *Broker) withholdWill(c *Client, refusal error) {
 }
 
 // keepsWill reports whether a refusal says nothing against the client, so that its will is
-// published: its credentials have expired, or it is banned for flapping.
+// published: its credentials have expired or cannot be checked, or it is banned for flapping.
 func keepsWill(code mqtt.ReasonCode, reason string) bool {
-	return code == mqtt.MaximumConnectTime || reason == errFlapping.Reason
+	return code == mqtt.MaximumConnectTime || code == mqtt.ImplementationSpecificError || reason == errFlapping.Reason
 }
 
 // accessVersions orders the replicated changes of users and ACL rules, which reach the nodes at

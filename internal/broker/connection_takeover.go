@@ -2,11 +2,8 @@ package broker
 
 import (
 	"log/slog"
-	"strings"
 	"sync"
 	"time"
-
-	"github.com/millrace-mq/millrace/internal/broker/insight"
 
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
@@ -42,7 +39,7 @@ func BlocksTakeover(currentUser, newUser string) bool {
 // suspends the CONNECT until they respond. It returns false if there is no need to wait: the
 // identifier is server-assigned or already claimed, or no peer can be using it.
 func (c *Connection) claimFromPeers(w *Worker, pending *pendingConnect) bool {
-	if w.peers == nil || pending.claimed || pending.assigned != "" {
+	if w.peers == nil || pending.claimed || pending.hasNewID() {
 		return false
 	}
 	m := &clientIDClaimAnswer{connection: c}
@@ -50,7 +47,7 @@ func (c *Connection) claimFromPeers(w *Worker, pending *pendingConnect) bool {
 	// the identifier. That shortcut is not safe for an identifier with insight.AssignedPrefix,
 	// because a peer that assigns an identifier does not claim it.
 	id := pending.id()
-	durable := c.b.owners != nil && c.b.limits.Load().Session.ExpiryOf(pending.packet) > 0 && !strings.HasPrefix(id, insight.AssignedPrefix)
+	durable := c.b.owners != nil && c.b.limits.Load().Session.ExpiryOf(pending.packet) > 0 && !pending.looksAssigned()
 	if !w.peers.Claim(id, c.loginUser(), durable, m.answered) {
 		return false
 	}

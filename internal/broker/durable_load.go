@@ -92,6 +92,9 @@ func (r *shardRestorer) countFilters() error {
 	return err
 }
 
+// IsLoadingSessions reports whether any open shard is only partly in memory.
+func (b *Broker) IsLoadingSessions() bool { return b.loader.incomplete.Load() != 0 }
+
 // startBackgroundLoad starts loadInBackground, if it has work and is not running.
 func (b *Broker) startBackgroundLoad() {
 	l := &b.loader

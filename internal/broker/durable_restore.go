@@ -13,6 +13,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/topic"
@@ -294,8 +295,8 @@ func (r *shardRestorer) displace(c *Client, sid uint64, n *session.Snapshot) boo
 func (r *shardRestorer) restore(sid uint64, n *session.Snapshot) bool {
 	b, shard := r.b, r.shard
 	c := &Client{}
-	if n.User != "" {
-		c.ensureRare().identity = &ClientIdentity{ClientID: n.ClientID, User: n.User}
+	if t, id := tenant.Split(n.ClientID); n.User != "" || t != "" {
+		c.ensureRare().identity = &ClientIdentity{ClientID: id, User: n.User, Tenant: t}
 	}
 	r.resolveReferences(c, n)
 	n.Shift(-b.clock.Lag())

@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/platform/fairshare"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
@@ -47,6 +48,7 @@ const (
 
 // flappingSource identifies a client regardless of its ID. The zero value identifies no client.
 type flappingSource struct {
+	tenant  tenant.ID
 	user    string
 	address netip.Addr
 }
@@ -77,12 +79,15 @@ func (d *flappingDetector) activeLimit() *FlappingLimit {
 	return nil
 }
 
-func (l *FlappingLimit) sourceOf(c *Connection, user string) (s flappingSource) {
+func (l *FlappingLimit) sourceOf(c *Connection, id, user string) (s flappingSource) {
 	if l.ByUser {
 		s.user = user
 	}
 	if l.ByAddress {
 		s.address = fairshare.Origin(c.conn.RemoteAddr())
+	}
+	if s != (flappingSource{}) {
+		s.tenant, _ = tenant.Split(id)
 	}
 	return s
 }
@@ -94,7 +99,7 @@ func (d *flappingDetector) countConnect(w *Worker, c *Connection) {
 		return
 	}
 	c.client.mu.Lock()
-	id, source, now := c.client.id(), l.sourceOf(c, c.client.user()), w.turn.Now()
+	id, source, now := c.client.id(), l.sourceOf(c, c.client.id(), c.client.user()), w.turn.Now()
 	c.client.mu.Unlock()
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -142,7 +147,7 @@ func (c *Connection) refuseIfFlapping(w *Worker, pending *pendingConnect) bool {
 		return false
 	}
 	pending.flappingChecked = true // a takeover can remove the session and then claim the ID again
-	source := l.sourceOf(c, c.loginUser())
+	source := l.sourceOf(c, pending.id(), c.loginUser())
 	d.mu.Lock()
 	refused := w.turn.Now() < d.refusedUntil[source]
 	d.mu.Unlock()

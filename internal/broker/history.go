@@ -109,7 +109,7 @@ func (w *Worker) parseReplayRequest(s *subscription, publishProps mqtt.UserPrope
 	case !ok:
 		return &mqtt.Error{Code: mqtt.TopicFilterInvalid, Reason: fmt.Sprintf(
 			"invalid replay start time %q: use a duration (10m), a timestamp (2026-12-24T14:32:00Z) or Unix milliseconds. Set the time in the user property '%s', or subscribe to %s<since>/<filter>", insight.Truncate(text, insight.MaxTopic), history.SinceProperty, history.FilterPrefix)}
-	case message.Reserved([]byte(rest)):
+	case message.Reserved([]byte(owner(s).tenant().LocalFilter(rest))):
 		return &mqtt.Error{Code: mqtt.TopicFilterInvalid, Reason: "replay from history is not available for reserved topics or shared subscriptions"}
 	case w.b.history.recorder == nil:
 		return &mqtt.Error{Code: mqtt.ImplementationSpecificError, Reason: "message history is not available on this node; check history.enabled and the node's log"}

@@ -457,7 +457,8 @@ func (r *historyRewind) retryLater() {
 // sendGap notifies the connected client that messages may be missing. The notice needs no
 // subscription, and is written even if the client is not reading.
 func (r *historyRewind) sendGap(w *Worker, g history.Gap) {
-	c, m := owner(r.s), replay.NewGapNotice(r.b.clock, r.s.Filter, g)
+	c := owner(r.s)
+	m := replay.NewGapNotice(r.b.clock, c.tenant().LocalFilter(r.s.Filter), g)
 	d := c.sess.Deliver(w.turn.Now(), m, &session.SubOptions{ID: r.s.ID}, true)
 	w.Send(c, m, &d)
 }

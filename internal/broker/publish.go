@@ -21,6 +21,11 @@ func (c *Connection) onPublish(w *Worker, h mqtt.Header, body []byte) error {
 		return err
 	}
 	client := c.client
+	if sources := client.readRare().sources; sources != nil {
+		if err := c.preparePublish(w, sources, p); err != nil {
+			return err
+		}
+	}
 	client.mu.Lock()
 	in, err := client.sess.Publish(p)
 	if in.Freed && client.durable != nil {
@@ -33,10 +38,9 @@ func (c *Connection) onPublish(w *Worker, h mqtt.Header, body []byte) error {
 	if err := c.chargePublish(w, p.QoS, int(h.Len())); err != nil {
 		return c.rejectPublish(w, p, in.Ticket, err)
 	}
-	w.Count(PublishReceived0+Counter(p.QoS), 1)
-	w.Count(PublishBytesReceived, len(p.Payload))
+	w.countReceived(client.tenant(), p.QoS, 1, len(p.Payload))
 	if w.traced() {
-		w.traceEvent(c, insight.TraceEvent{What: "publish", Client: client.id(), Topic: string(p.Topic), QoS: p.QoS, ID: p.PacketID, Detail: fmt.Sprint(len(p.Payload), " bytes"), Inbound: true})
+		w.traceEvent(c, insight.TraceEvent{What: "publish", Client: client.id(), Topic: string(client.tenant().AppendTopic(nil, p.Topic)), QoS: p.QoS, ID: p.PacketID, Detail: fmt.Sprint(len(p.Payload), " bytes"), Inbound: true})
 	}
 	return c.publish(w, p, in)
 }
@@ -53,6 +57,12 @@ func (c *Connection) publish(w *Worker, packet *mqtt.Publish, in session.Publish
 	}
 	if err := c.authorizePublish(packet); err != nil {
 		return c.rejectPublish(w, packet, in.Ticket, err)
+	}
+	if t := c.client.tenant(); t != "" {
+		var err error
+		if w.global, err = globalizeMessage(t, w.global[:0], &packet.Topic, &packet.Properties); err != nil {
+			return err
+		}
 	}
 	if w.b.o.Tracer != nil && w.mayHaveSpan(packet) {
 		return c.publishWithSpan(w, packet, in)
@@ -193,7 +203,11 @@ func (c *Connection) rejectPublish(w *Worker, packet *mqtt.Publish, t session.Ac
 	if c.version != mqtt.V5 && denied {
 		answer = session.PublishAck{}
 	}
-	return c.acknowledge(w, packet, t, answer)
+	// Acknowledge first, or the client would resend the denied message after each reconnect.
+	if err := c.acknowledge(w, packet, t, answer); err != nil || !denied || !c.disconnectsOnDenial() {
+		return err
+	}
+	return errDenied
 }
 
 // expiryTime returns the time on the node's clock at which a message with the given expiry interval

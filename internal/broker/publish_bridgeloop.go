@@ -8,7 +8,6 @@ import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/internal/protocol/message"
-	"github.com/millrace-mq/millrace/internal/protocol/session"
 )
 
 // When two brokers bridge a topic in both directions, each can retain a message while the other's
@@ -45,17 +44,7 @@ func (c *Connection) sanitizePath(props []byte, m *message.Message) []byte {
 	if c.rare != nil && c.rare.connector {
 		return props
 	}
-	return message.VerifyPath(props, m.Topic, m.Topic, m.Payload)
-}
-
-// selectProps returns the properties of m to send in a delivery. The result is valid until the next
-// call.
-func (w *Worker) selectProps(m *message.Message, d *session.Delivery) []byte {
-	if d.Path != session.HidePath {
-		return m.Props
-	}
-	w.visible = message.AppendWithoutPath(w.visible[:0], m.Props)
-	return w.visible
+	return message.VerifyPath(props, c.client.tenant().LocalTopic(m.Topic), m.Topic, m.Payload)
 }
 
 // isRedundantEcho reports whether a retained message must be discarded because it was published

@@ -28,7 +28,7 @@ type burstState struct {
 	// The rest field holds the payloads that are still to be sent to the current receiver, after
 	// the message that is being delivered. sendRest removes each payload that it sends.
 	rest    [][]byte
-	encoded [2]netpoll.ArenaSlice // cached encodings of rest for MQTT 3.1.1 and 5.0
+	encoded [clientVariants]netpoll.ArenaSlice // cached encodings of rest
 
 	// The field all holds every payload of the burst. The field share holds the subset of those
 	// payloads that goes to one member of a shared subscription group.
@@ -89,8 +89,7 @@ func (c *Connection) publishBurst(w *Worker, body, b []byte) (used int) {
 		return 0
 	}
 	c.trackInput(w, b[:used])
-	w.Count(PublishReceived0+Counter(p.m.QoS), len(payloads))
-	w.Count(PublishBytesReceived, totalLen(payloads))
+	w.countReceived(c.client.tenant(), p.m.QoS, len(payloads), totalLen(payloads))
 	var n int
 	if p.m.QoS == 0 {
 		n = p.routeBurst(payloads)
@@ -260,7 +259,7 @@ func (p *Publication) deliverAll(s *subscription, payloads [][]byte) {
 // setPayload replaces the message's payload and discards the cached encodings.
 func (p *Publication) setPayload(payload []byte) {
 	p.m.Return()
-	p.m.Payload, p.burst.encoded = payload, [2]netpoll.ArenaSlice{}
+	p.m.Payload, p.burst.encoded = payload, [clientVariants]netpoll.ArenaSlice{}
 	p.plain.reset()
 }
 
@@ -272,17 +271,15 @@ func (p *Publication) sendRest(c *Client, s *subscription, d *session.Delivery) 
 	if d.Verdict != session.Send || d.Alias != 0 || d.QoS > 0 && c.durable != nil {
 		return
 	}
-	props := w.selectProps(m, d)
-	largest := mqtt.PublishSize(c.activeConn.version, h, len(m.Topic), len(props), burstBytes)
+	name, props := w.selectFields(c, m, d)
+	largest := mqtt.PublishSize(c.activeConn.version, h, len(name), len(props), burstBytes)
 	if !c.sess.Fits(largest) {
 		return
 	}
-	encoded := &p.burst.encoded[0]
+	encoded := &p.burst.encoded[c.encodingVariant()]
 	if !d.Plain() {
 		// This encoding is specific to the client, so do not cache it.
 		encoded = new(netpoll.ArenaSlice)
-	} else if c.activeConn.version == mqtt.V5 {
-		encoded = &p.burst.encoded[1]
 	}
 	var ids []uint16
 	if d.QoS > 0 {
@@ -296,13 +293,11 @@ func (p *Publication) sendRest(c *Client, s *subscription, d *session.Delivery) 
 			if ids != nil {
 				h.PacketID = ids[i]
 			}
-			buf = mqtt.AppendPublish(buf, c.activeConn.version, h, m.Topic, props, payload)
+			buf = mqtt.AppendPublish(buf, c.activeConn.version, h, name, props, payload)
 		}
 		*encoded = w.turn.End(buf)
 	}
-	w.Count(PublishSent0+Counter(d.QoS), len(rest))
-	w.Count(PublishBytesSent, size)
-	w.Count(PacketsSent, len(rest))
+	w.countSent(c.tenant(), d.QoS, len(rest), size)
 	c.activeConn.writeNow(w, *encoded)
 	p.burst.rest = p.burst.rest[len(rest):]
 }

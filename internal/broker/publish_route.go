@@ -408,7 +408,7 @@ func (w *Worker) apply(c *Client, m *message.Message, d *session.Delivery, cache
 		if d.QoS == 1 && c.activeConn.tracking != untracked {
 			c.activeConn.describeDelivery(w, c.sess.DescribeDelivery(d.PacketID))
 		}
-		w.send(c.activeConn, m, d, cache)
+		w.send(c, m, d, cache)
 	case session.SendPubrel:
 		c.activeConn.sendAck(w, mqtt.PUBREL, d.PacketID, mqtt.Success)
 	case session.Held:
@@ -423,53 +423,78 @@ func (w *Worker) apply(c *Client, m *message.Message, d *session.Delivery, cache
 	}
 }
 
-// send encodes one delivery and writes it to the connection.
-func (w *Worker) send(connection *Connection, m *message.Message, d *session.Delivery, same *encodedPublishCache) {
-	w.Count(PublishSent0+Counter(d.QoS), 1)
-	w.Count(PublishBytesSent, len(m.Payload))
-	w.Count(PacketsSent, 1)
+// send encodes one delivery and writes it to the client's connection.
+func (w *Worker) send(c *Client, m *message.Message, d *session.Delivery, same *encodedPublishCache) {
+	w.countSent(c.tenant(), d.QoS, 1, len(m.Payload))
 	if same != nil && d.Plain() {
-		connection.writeNow(w, same.segment(w, connection.version, m, d))
+		c.activeConn.writeNow(w, same.segment(w, c, m, d))
 		return
 	}
-	connection.writeNow(w, w.encode(connection.version, m, d))
+	c.activeConn.writeNow(w, w.encode(c, m, d))
 }
 
-func (w *Worker) encode(v mqtt.Version, m *message.Message, d *session.Delivery) netpoll.ArenaSlice {
-	h := d.Head()
-	name := m.Topic
+// selectFields returns the topic and the properties of m that a delivery to c contains. They are
+// valid until the next call.
+func (w *Worker) selectFields(c *Client, m *message.Message, d *session.Delivery) (name, props []byte) {
+	if name, props = m.Topic, m.Props; d.Path == session.HidePath {
+		w.visible = message.AppendWithoutPath(w.visible[:0], props)
+		props = w.visible
+	}
+	if t := c.tenant(); t != "" {
+		if name = t.LocalTopic(name); len(props) > 0 {
+			w.localProps = t.AppendLocalProps(w.localProps[:0], props)
+			props = w.localProps
+		}
+	}
 	if d.OmitTopic {
 		name = nil
 	}
-	props := w.selectProps(m, d)
+	return name, props
+}
+
+func (w *Worker) encode(c *Client, m *message.Message, d *session.Delivery) netpoll.ArenaSlice {
+	v, h := c.activeConn.version, d.Head()
+	name, props := w.selectFields(c, m, d)
 	buf := w.turn.Begin(mqtt.PublishSize(v, h, len(name), len(props), len(m.Payload)))
 	return w.turn.End(mqtt.AppendPublish(buf, v, h, name, props, m.Payload))
 }
 
+// clientVariants is the number of values that encodingVariant returns.
+const clientVariants = 4
+
+// encodingVariant numbers the kinds of connected clients that get different bytes for one message.
+// All receivers of a message that have a tenant have the same one.
+func (c *Client) encodingVariant() (i int) {
+	if c.activeConn.version == mqtt.V5 {
+		i |= 1
+	}
+	if c.tenant() != "" {
+		i |= 2
+	}
+	return i
+}
+
 // encodedPublishCache caches a message's encoding for receivers that get identical bytes: QoS 0, no
-// subscription identifier and no topic alias. It has one entry per combination of protocol version
+// subscription identifier and no topic alias. It has one entry per combination of encodingVariant
 // and retain flag.
 type encodedPublishCache struct {
-	set      [4]bool
-	segments [4]netpoll.ArenaSlice
+	set      [2 * clientVariants]bool
+	segments [2 * clientVariants]netpoll.ArenaSlice
 	shared   *sharedEncodings // used instead if it is not nil
 }
 
-func (p *encodedPublishCache) reset() { p.set = [4]bool{} }
+func (p *encodedPublishCache) reset() { clear(p.set[:]) }
 
-func (p *encodedPublishCache) segment(w *Worker, v mqtt.Version, m *message.Message, d *session.Delivery) netpoll.ArenaSlice {
-	i := 0
-	if v == mqtt.V5 {
-		i |= 1
-	}
+func (p *encodedPublishCache) segment(w *Worker, c *Client, m *message.Message, d *session.Delivery) netpoll.ArenaSlice {
+	i := c.encodingVariant()
 	if d.Retain {
-		i |= 2
+		i += clientVariants
 	}
 	if p.shared != nil {
-		return p.shared.encodeVariant(i, w, v, m, d)
+		return p.shared.encodeVariant(i, w, c, m, d)
 	}
 	if !p.set[i] {
-		p.segments[i], p.set[i] = w.encode(v, m, d), true
+		p.segments[i], p.set[i] = w.encode(c, m, d), true
 	}
 	return p.segments[i]
 }

@@ -54,7 +54,7 @@ func (c *Connection) forwardToOwner(w *Worker, pending *pendingConnect) bool {
 	shard := sessionstore.ShardOf(pending.id())
 	waits := !probe && !pending.isForwarded() && b.mustWait(shard, pending)
 	switch {
-	case !waits && b.sessions.Shard(shard) != nil, probe && pending.assigned != "":
+	case !waits && b.sessions.Shard(shard) != nil, probe && pending.hasNewID():
 		return false
 	case pending.isForwarded():
 		c.closeForRetry(w)

@@ -19,9 +19,12 @@ func (c *Connection) onSubscribe(w *Worker, h mqtt.Header, body []byte) error {
 		return err
 	}
 	for i := range p.Subscriptions {
-		if err := c.checkSyntax(string(p.Subscriptions[i].Filter)); err != nil {
+		if err := c.globalizeFilter(&p.Subscriptions[i].Filter); err != nil {
 			return err
 		}
+	}
+	if err := c.prepareSubscribe(p); err != nil {
+		return err
 	}
 	ack := &w.suback
 	ack.PacketID, ack.Codes = p.PacketID, ack.Codes[:0]
@@ -38,6 +41,8 @@ func (c *Connection) onSubscribe(w *Worker, h mqtt.Header, body []byte) error {
 		}
 		if !code.IsError() {
 			w.announceFilter(c, p.Subscriptions[i].Filter, int(code))
+		} else if code == mqtt.NotAuthorized && c.disconnectsOnDenial() {
+			return errDenied
 		} else if c.version != mqtt.V5 {
 			code = mqtt.UnspecifiedError // the only failure code in MQTT 3.1.1 ([MQTT-3.9.3-2])
 		}
@@ -180,7 +185,7 @@ func (c *Connection) checkSyntax(filter string) error {
 func (c *Connection) checkFilter(filter string) (group, rest string, err error) {
 	group, rest, _, err = topic.ParseShared(filter)
 	if err == nil {
-		err = topic.ValidateFilter([]byte(rest), c.b.limits.Load().MaxTopicLevels)
+		err = topic.ValidateFilter([]byte(c.client.tenant().LocalFilter(rest)), c.b.limits.Load().MaxTopicLevels)
 	}
 	if err != nil {
 		return "", "", &mqtt.Error{Code: mqtt.TopicFilterInvalid, Reason: c.b.limits.Load().DescribeTopicError(err)}
@@ -278,8 +283,8 @@ func (c *Connection) onUnsubscribe(w *Worker, h mqtt.Header, body []byte) error 
 	if err := p.Decode(c.version, h.Flags, body); err != nil {
 		return err
 	}
-	for _, f := range p.Filters {
-		if err := c.checkSyntax(string(f)); err != nil {
+	for i := range p.Filters {
+		if err := c.globalizeFilter(&p.Filters[i]); err != nil {
 			return err
 		}
 	}

@@ -51,7 +51,10 @@ type Worker struct {
 	current *Publication
 	inbound message.Message // the message most recently received from a client
 	props   []byte
-	visible []byte // scratch buffer for selectProps
+	global  []byte        // scratch buffer for globalizeMessage
+	usage   []TenantUsage // counts of this turn; see usageOf
+
+	visible, localProps []byte // scratch buffers for selectFields
 
 	emit    session.SendAckFunc
 	emitTo  *Connection // connection that emit writes to
@@ -140,6 +143,9 @@ func (w *Worker) EndTurn() {
 		if w.peers != nil {
 			w.peers.EndTurn()
 		}
+	}
+	if len(w.usage) > 0 {
+		w.flushUsage()
 	}
 }
 

@@ -45,8 +45,12 @@ func (c *Config) check(ps *errorCollector) {
 		if l.Login == "certificate" && (l.TLS.ClientAuth == ClientAuthNone || c.Access.CertificateUser == "none") {
 			ps.add(key+".login", "certificate authentication is not fully configured; set both access.certificate_user and this listener's tls.client_auth")
 		}
+		if l.ClientID == "username" && l.Login == "off" || l.ClientID == "common_name" && l.TLS.ClientAuth == ClientAuthNone {
+			ps.add(key+".client_id", "this listener does not verify that name, so it would refuse every client; change its login or tls.client_auth")
+		}
 	}
 	c.checkAddresses(ps, names)
+	c.Access.check(ps)
 	c.checkQuotas(ps)
 	c.Queues.check(ps, c.Cluster.Address == "")
 	c.checkConnectors(ps)
@@ -68,6 +72,34 @@ func (c *Config) check(ps *errorCollector) {
 	c.Admin.check(ps)
 	if e := c.Telemetry.Endpoint; e != "" && !isURL(string(e)) {
 		ps.add("telemetry.endpoint", fmt.Sprintf("%q is not an HTTP or HTTPS URL, such as http://collector:4318", e))
+	}
+}
+
+// check reports external sources that are incomplete or would never be consulted.
+func (a *Access) check(ps *errorCollector) {
+	db, z := &a.PostgreSQL, &a.Authorization
+	switch {
+	case db.URL == "" && db.UserQuery+db.ACLQuery != "":
+		ps.add("access.postgresql.url", "missing value; the queries need a database")
+	case db.UserQuery == "" && (db.URL != "" && db.ACLQuery == "" || db.SuperuserQuery != ""):
+		ps.add("access.postgresql.user_query", "missing value; set the query that returns a user's password hash")
+	case db.UserQuery != "" && !slices.Contains(a.Order, "postgresql"):
+		ps.add("access.order", "the list lacks postgresql, so access.postgresql.user_query would have no effect; add it")
+	}
+	needed := map[string]bool{"rules": true, "postgresql": db.ACLQuery != "", "http": z.HTTP.URL != ""}
+	if z.NoMatch == "allow" && !needed["postgresql"] && !needed["http"] {
+		ps.add("access.authorization.no_match", "allow requires an external source; with only a rules file, add the last rule `- allow: all` instead")
+	}
+	for _, name := range z.Order {
+		if _, known := needed[name]; !known {
+			ps.add("access.authorization.order", fmt.Sprintf("%q is unknown or repeated; list rules, postgresql and http at most once each", name))
+		}
+		delete(needed, name)
+	}
+	for _, name := range slices.Sorted(maps.Keys(needed)) {
+		if needed[name] {
+			ps.add("access.authorization.order", "the list lacks "+name+", whose denials would then be ignored; add it")
+		}
 	}
 }
 
@@ -127,7 +159,7 @@ func (c *Config) checkQuotas(ps *errorCollector) {
 		}
 		if q.IsDefault() {
 			if general != "" {
-				ps.add(key, fmt.Sprintf("this quota and quotas.%s are both default quotas, but only one default is allowed; restrict one of the two by setting 'users', 'groups', 'clients', 'listeners' or 'anonymous'", general))
+				ps.add(key, fmt.Sprintf("this quota and quotas.%s are both default quotas, but only one default is allowed; restrict one of the two by setting 'users', 'groups', 'tenants', 'clients', 'listeners' or 'anonymous'", general))
 			}
 			general = name
 		}
@@ -137,7 +169,7 @@ func (c *Config) checkQuotas(ps *errorCollector) {
 // IsDefault reports whether q is the default quota, that is, whether it has no selectors such as
 // users or listeners. The default quota applies to clients that match no other quota.
 func (q *Quota) IsDefault() bool {
-	return len(q.Users)+len(q.Groups)+len(q.Clients)+len(q.Listeners) == 0 && !q.Anonymous
+	return len(q.Users)+len(q.Tenants)+len(q.Groups)+len(q.Clients)+len(q.Listeners) == 0 && !q.Anonymous
 }
 
 // ListenerNames returns the names of the listeners, sorted.

@@ -137,7 +137,7 @@ func TestLoadRejectsInvalidSettings(t *testing.T) {
 		{"key of another section", "max_packet_size: 1MiB\n", "", "",
 			"millrace.yaml:1: max_packet_size: unknown setting; closest match: limits.max_packet_size"},
 		{"key of another quota scope", "quotas: {a: {client: {max_connections: 1}}}\n", "", "",
-			"quotas.a.client.max_connections: this setting is not valid in this section of the quota; move it to quotas.a.user or quotas.a.together"},
+			"quotas.a.client.max_connections: this setting is not valid in this section of the quota; move it to quotas.a.user or quotas.a.tenant or quotas.a.together"},
 		{"nothing near", "log:\n  zzzzzzzzzz: 1\n", "", "", "millrace.yaml:2: log.zzzzzzzzzz: unknown setting; valid keys in this section: level, format"},
 		{"listener key", "listeners:\n  a:\n    type: mqtt\n    adress: :1\n", "", "",
 			"millrace.yaml:4: listeners.a.adress: unknown setting; closest match: address"},

@@ -82,7 +82,7 @@ func (r *ConnectorRoute) checkKafkaOut() error {
 	if _, err := wildcards(r.Filter); err != nil {
 		return err
 	}
-	if queueNameProblem(r.Topic) != "" {
+	if localNameProblem(r.Topic) != "" {
 		return errors.New("missing or invalid Kafka topic; use FILTER -> KAFKA-TOPIC, with a topic name made of A-Z a-z 0-9 . _ -")
 	}
 	return nil
@@ -92,10 +92,10 @@ func (r *ConnectorRoute) checkKafkaOut() error {
 // %{key}.
 func (r *ConnectorRoute) checkKafkaIn() error {
 	switch {
-	case queueNameProblem(r.Filter) != "":
+	case localNameProblem(r.Filter) != "":
 		return errors.New("missing or invalid Kafka topic; use KAFKA-TOPIC -> MQTT-TOPIC")
-	case strings.ContainsAny(r.Topic, "+#") || r.Topic == "" || r.Topic[0] == '$':
-		return errors.New("the destination must be an MQTT topic that has no wildcards and does not begin with $; use %{key} to insert the record key")
+	case strings.ContainsAny(r.Topic, "+#") || r.Topic == "" || r.Topic[0] == '$' && !strings.HasPrefix(r.Topic, "$tenants/"):
+		return errors.New("the destination must be an MQTT topic that has no wildcards and does not begin with $, except for $tenants/; use %{key} to insert the record key")
 	}
 	return nil
 }

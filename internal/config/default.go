@@ -15,9 +15,18 @@ func Default() *Config {
 		},
 		Listeners: map[string]Listener{"mqtt": defaultListener(TypeMQTT)},
 		Access: Access{
-			Anonymous: "auto", CertificateUser: "none", Order: []string{"certificate", "jwt", "users", "http"},
-			JWT:  JWT{UserClaim: "sub", GroupsClaim: "groups"},
-			HTTP: HTTPAuth{Method: "POST", Fields: []string{"username=${username}", "password=${password}", "clientid=${clientid}", "peerhost=${peerhost}"}, Timeout: 4 * time.Second},
+			Anonymous: "auto", CertificateUser: "none", Order: []string{"certificate", "jwt", "users", "postgresql", "http"},
+			JWT: JWT{UserClaim: "sub", GroupsClaim: "groups"},
+			HTTP: HTTPAuth{
+				Method: "POST", Encoding: "json", Response: "emqx", Timeout: 4 * time.Second, MaxConcurrency: 64, Headers: []string{}, HeaderFiles: []string{},
+				Fields: []string{"username=${username}", "password=${password}", "clientid=${clientid}", "peerhost=${peerhost}"},
+			},
+			PostgreSQL: PostgreSQLAccess{PasswordHash: "auto", SaltPosition: "prefix", Iterations: 4096, SaltEncoding: "base64", Timeout: 4 * time.Second, MaxConcurrency: 8},
+			Authorization: Authorization{Order: []string{"rules", "postgresql", "http"}, NoMatch: "deny", OnDenial: "reject", HTTP: HTTPAuthorization{
+				Method: "POST", Encoding: "json", Response: "emqx", Timeout: 4 * time.Second, MaxConcurrency: 64, Headers: []string{}, HeaderFiles: []string{},
+				Fields: []string{"username=${username}", "clientid=${clientid}", "tenant=${tenant}", "action=${action}", "topic=${topic}"}, Wildcards: true,
+			}},
+			Cache: AccessCache{TTL: time.Minute, MaxEntries: 100_000},
 		},
 		Limits: Limits{
 			ConnectTimeout:       10 * time.Second,
@@ -104,6 +113,7 @@ func (l *Listener) complete() {
 	l.TLS.TicketKeys = cmp.Or(l.TLS.TicketKeys, "shared")
 	l.TLS.MaxRecordSize = cmp.Or(l.TLS.MaxRecordSize, maxRecordSize)
 	l.Login = cmp.Or(l.Login, "auto")
+	l.ClientID = cmp.Or(l.ClientID, "client")
 	l.Address = cmp.Or(l.Address, l.Type.defaultAddress())
 	if l.Path == "" && l.Type.WebSocket() {
 		l.Path = "/mqtt"

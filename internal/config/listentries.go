@@ -1,9 +1,11 @@
 package config
 
 import (
+	"cmp"
 	"fmt"
 	"reflect"
 	"slices"
+	"strings"
 )
 
 // An entry is an element of a section whose keys are user-chosen names, such as a listener, a quota
@@ -40,7 +42,15 @@ func entryNameProblem(t reflect.Type, name string) string {
 }
 
 // queueNameProblem returns the reason why name is not a valid queue name, or "" if it is valid.
+// queueNameProblem is like localNameProblem, but also allows the form TENANT:NAME.
 func queueNameProblem(name string) string {
+	if owner, local, ok := strings.Cut(name, ":"); ok {
+		return cmp.Or(localNameProblem(owner), localNameProblem(local))
+	}
+	return localNameProblem(name)
+}
+
+func localNameProblem(name string) string {
 	for _, r := range name {
 		if !(r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || r == '.' || r == '_' || r == '-') {
 			name = ""

@@ -41,9 +41,29 @@ type Access struct {
 	// HTTP authentication by an external service, compatible with EMQX.
 	HTTP HTTPAuth `yaml:"http"`
 
+	// Users and ACL rules in a PostgreSQL database; see docs/external-auth.md.
+	PostgreSQL PostgreSQLAccess `yaml:"postgresql"`
+
 	// Order in which the configured authentication methods are tried. Each method accepts the
 	// client, refuses it, or passes it to the next method.
 	Order []string `yaml:"order" reload:"yes"`
+
+	// Sources of permissions, and the effect of a denial.
+	Authorization Authorization `yaml:"authorization"`
+
+	// Cache for the answers of HTTP services and PostgreSQL.
+	Cache AccessCache `yaml:"cache"`
+
+	// Pattern that each client ID must match, such as ${username}, ${cert_common_name} or sensor-*.
+	// A * at the end matches any text. Other clients are refused with Client Identifier not valid
+	// (0x85). It does not apply to listeners with login: off. Empty: any client ID.
+	ClientIDPattern string `yaml:"client_id_pattern" reload:"yes"`
+
+	// Tenant of each client; see docs/tenants.md. Use ${client_attrs.NAME} for a JWT claim or an
+	// attribute from HTTP authentication, ${cert_organization} or ${cert_unit} for a certificate,
+	// or ${tenant} to require a tenant from the password file, the HTTP response or the database
+	// row. A client without a value is refused. Empty: only those three sources assign tenants.
+	Tenant string `yaml:"tenant" reload:"yes"`
 }
 
 // JWT holds the settings of the access.jwt section.
@@ -88,10 +108,10 @@ type JWT struct {
 type HTTPAuth struct {
 	// URL of the HTTP authentication service, which is called for each connecting client. The
 	// service responds with status 204 to accept the client, or with status 200 and a JSON object
-	// with the fields result (allow, deny or ignore), is_superuser, client_attrs, acl and
-	// expire_at. Any other status below 500, except 429, is treated as ignore. If the service is
-	// unavailable, the client is refused with a temporary error so that it retries. Empty: HTTP
-	// authentication is disabled.
+	// with the fields result (allow, deny or ignore), is_superuser, groups, tenant, client_attrs,
+	// acl and expire_at. Most other statuses below 500 are treated as ignore; see
+	// docs/external-auth.md. If the service is unavailable, the client is refused with a temporary
+	// error so that it retries. Empty: HTTP authentication is disabled.
 	URL URL `yaml:"url" reload:"yes"`
 
 	// HTTP method of the request. POST sends the fields as a JSON object, and GET sends them as
@@ -113,4 +133,148 @@ type HTTPAuth struct {
 	// PEM file with the CA certificates that verify the service's certificate. Empty: the system's
 	// CA certificates.
 	CA string `yaml:"ca" reload:"yes"`
+
+	// Encoding of the body of a POST request: a JSON object (json) or an HTML form (form).
+	Encoding string `yaml:"encoding" one:"json|form" reload:"yes"`
+
+	// Format of the response. emqx: as described for url. status, json and text: the response modes
+	// of mosquitto-go-auth, which approve with the status alone, with {"ok": true} and with the
+	// body ok.
+	Response string `yaml:"response" one:"emqx|status|json|text" reload:"yes"`
+
+	// HTTP headers, as a mapping from names to values, such as {X-Site: north}. Values can contain
+	// the same placeholders as fields.
+	Headers SecretPairs `yaml:"headers" pairs:"yes" reload:"yes"`
+
+	// HTTP headers with secret values, as a mapping from names to files, such as {X-Api-Key:
+	// auth.key}. The first line of the file is the value. Reloaded on SIGHUP.
+	HeaderFiles []string `yaml:"header_files" pairs:"yes" reload:"yes"`
+
+	// Maximum number of concurrent requests from this node. Further clients wait.
+	MaxConcurrency int `yaml:"max_concurrency" min:"1" max:"1000" reload:"yes"`
+
+	// URL that is called with the field username after a successful login, as by
+	// mosquitto-go-auth. If it approves, the client is a superuser. Empty: no second request.
+	SuperuserURL URL `yaml:"superuser_url" reload:"yes"`
+}
+
+// Authorization holds the settings of the access.authorization section.
+type Authorization struct {
+	// Order in which the sources of permissions are consulted: rules (access.rules), postgresql and
+	// http. The first source that allows or denies an operation decides. Sources that are not
+	// configured are skipped.
+	Order []string `yaml:"order" reload:"yes"`
+
+	// Decision if no source allows or denies an operation. The value allow requires the source
+	// postgresql or http.
+	NoMatch string `yaml:"no_match" one:"deny|allow" reload:"yes"`
+
+	// Effect of a denied publish or subscription. reject: only the operation fails. disconnect: the
+	// connection is also closed, with Not authorized (0x87).
+	OnDenial string `yaml:"on_denial" one:"reject|disconnect" reload:"yes"`
+
+	// HTTP authorization of each topic by an external service, compatible with EMQX.
+	HTTP HTTPAuthorization `yaml:"http"`
+}
+
+// HTTPAuthorization holds the settings of the access.authorization.http section.
+type HTTPAuthorization struct {
+	// URL of the HTTP authorization service, which is called for publishes, subscriptions and wills
+	// whose decision is not cached. The service responds with status 204 to allow the operation, or
+	// with status 200 and a JSON object with the field result (allow, deny or ignore). While the
+	// service is unavailable, the client waits. Empty: HTTP authorization is disabled.
+	URL URL `yaml:"url" reload:"yes"`
+
+	// HTTP method of the request. POST sends the fields in the body, and GET as query parameters.
+	Method string `yaml:"method" one:"POST|GET" reload:"yes"`
+
+	// Request fields, each as NAME=TEXT. TEXT can contain placeholders such as ${username},
+	// ${tenant}, ${action} and ${topic}; docs/external-auth.md lists them all.
+	Fields SecretPairs `yaml:"fields" reload:"yes"`
+
+	// Timeout of an authorization request.
+	Timeout time.Duration `yaml:"timeout" min:"100ms" max:"30s" reload:"yes"`
+
+	// PEM file with the CA certificates that verify the service's certificate. Empty: the system's
+	// CA certificates.
+	CA string `yaml:"ca" reload:"yes"`
+
+	// Encoding of the body of a POST request: a JSON object (json) or an HTML form (form).
+	Encoding string `yaml:"encoding" one:"json|form" reload:"yes"`
+
+	// Format of the response. emqx: as described for url. status, json and text: the response modes
+	// of mosquitto-go-auth, which approve with the status alone, with {"ok": true} and with the
+	// body ok.
+	Response string `yaml:"response" one:"emqx|status|json|text" reload:"yes"`
+
+	// HTTP headers, as a mapping from names to values, such as {X-Site: north}. Values can contain
+	// the same placeholders as fields.
+	Headers SecretPairs `yaml:"headers" pairs:"yes" reload:"yes"`
+
+	// HTTP headers with secret values, as a mapping from names to files, such as {X-Api-Key:
+	// auth.key}. The first line of the file is the value. Reloaded on SIGHUP.
+	HeaderFiles []string `yaml:"header_files" pairs:"yes" reload:"yes"`
+
+	// Maximum number of concurrent requests from this node. Further clients wait.
+	MaxConcurrency int `yaml:"max_concurrency" min:"1" max:"1000" reload:"yes"`
+
+	// Whether the service can allow filters with wildcards. Its approval covers every matching
+	// topic. Set this to false if the service expects to be asked about each delivered message.
+	Wildcards bool `yaml:"wildcards" reload:"yes"`
+}
+
+// PostgreSQLAccess holds the settings of the access.postgresql section.
+type PostgreSQLAccess struct {
+	// Connection URL, such as postgres://millrace@db.example.com/iot?sslmode=verify-full. It
+	// accepts the parameters of libpq. Empty: PostgreSQL is not used for access control.
+	URL URL `yaml:"url" reload:"yes"`
+
+	// File whose first line is the password of the database user. Reloaded on SIGHUP.
+	PasswordFile string `yaml:"password_file" reload:"yes"`
+
+	// Query that returns a user's column password_hash, and optionally salt, is_superuser, groups
+	// and tenant. Placeholders such as ${username} are sent as bound parameters. Empty: the
+	// database does not authenticate clients.
+	UserQuery string `yaml:"user_query" reload:"yes"`
+
+	// Query that returns true or a positive number if a user from user_query is a superuser.
+	SuperuserQuery string `yaml:"superuser_query" reload:"yes"`
+
+	// Query that returns a client's ACL rules in order, with the columns permission, action and
+	// topic, and optionally qos and retain. For mosquitto-go-auth's tables, it returns one column
+	// of allowed filters and uses ${acc}. Empty: the database does not authorize clients.
+	ACLQuery string `yaml:"acl_query" reload:"yes"`
+
+	// Algorithm of password hashes that are stored as hexadecimal digits, as by EMQX. Hashes that
+	// name their algorithm, such as bcrypt, Argon2id and mosquitto-go-auth's PBKDF2, always work.
+	PasswordHash string `yaml:"password_hash" one:"auto|sha256|sha512|pbkdf2-sha1|pbkdf2-sha224|pbkdf2-sha256|pbkdf2-sha384|pbkdf2-sha512" reload:"yes"`
+
+	// Whether sha256 and sha512 hash the column salt before the password, after it, or not at all.
+	SaltPosition string `yaml:"salt_position" one:"prefix|suffix|disable" reload:"yes"`
+
+	// Number of iterations if password_hash selects PBKDF2.
+	Iterations int `yaml:"iterations" min:"1" max:"10000000" reload:"yes"`
+
+	// Encoding of the salt within mosquitto-go-auth's PBKDF2 hashes.
+	SaltEncoding string `yaml:"salt_encoding" one:"base64|utf-8" reload:"yes"`
+
+	// Timeout of a query, including the time to connect.
+	Timeout time.Duration `yaml:"timeout" min:"100ms" max:"5s" reload:"yes"`
+
+	// Maximum number of connections, and so of concurrent queries, from this node.
+	MaxConcurrency int `yaml:"max_concurrency" min:"1" max:"1000" reload:"yes"`
+}
+
+// AccessCache holds the settings of the access.cache section.
+type AccessCache struct {
+	// How long an authorization decision or a client's ACL rows are reused. Existing subscriptions
+	// are checked again only at a reconnect and by `millrace access invalidate`. 0: no reuse.
+	TTL time.Duration `yaml:"ttl" min:"0s" max:"24h" reload:"yes"`
+
+	// How long a login response or a user's row is reused. An old password works for that long. 0:
+	// only logins that are in progress at the same time share a request.
+	LoginTTL time.Duration `yaml:"login_ttl" min:"0s" max:"24h" reload:"yes"`
+
+	// Maximum number of cached decisions and rows on this node.
+	MaxEntries int `yaml:"max_entries" min:"0" max:"100000000" reload:"yes"`
 }

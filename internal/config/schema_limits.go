@@ -168,6 +168,9 @@ type Quota struct {
 	// User groups that the quota applies to, as defined in the password file or a JWT.
 	Groups []string `yaml:"groups"`
 
+	// Tenants that the quota applies to; * matches every tenant.
+	Tenants []string `yaml:"tenants"`
+
 	// Client IDs that the quota applies to.
 	Clients []string `yaml:"clients"`
 
@@ -182,6 +185,9 @@ type Quota struct {
 
 	// Limits shared by all connections of one user. All anonymous clients count as one user.
 	User UserQuota `yaml:"user"`
+
+	// Limits shared by the clients of one tenant that have this quota.
+	Tenant TenantQuota `yaml:"tenant"`
 
 	// Limits shared by all clients that have this quota.
 	Together SharedQuota `yaml:"together"`
@@ -242,6 +248,26 @@ type UserQuota struct {
 	// queues.defaults.max_bytes is lower. Settled messages that follow a pending message use
 	// additional disk space; see "Size limits and disk space" in docs/queues.md.
 	MaxQueueBytes Size `yaml:"max_queue_bytes" min:"0" max:"1024TiB"`
+}
+
+// TenantQuota holds the settings of a quota's tenant section.
+type TenantQuota struct {
+	// Maximum number of concurrent connections per tenant. Further connections are refused with
+	// Quota exceeded (0x97).
+	MaxConnections int `yaml:"max_connections" min:"0" max:"100000000"`
+
+	// Rate limit for connection attempts per second, per tenant. Enforced like client.connect_rate.
+	ConnectRate int `yaml:"connect_rate" min:"0" max:"10000000"`
+
+	// Rate limit for published messages per second, per tenant. Enforced like client.message_rate.
+	MessageRate int `yaml:"message_rate" min:"0" max:"1000000000"`
+
+	// Rate limit for published bytes per second, per tenant. Enforced like client.message_rate.
+	ByteRate Size `yaml:"byte_rate" min:"0" max:"1TiB"`
+
+	// Maximum number of durable queues that a tenant's clients may auto-create together. It
+	// replaces user.max_queues.
+	MaxQueues int `yaml:"max_queues" min:"0" max:"1000000"`
 }
 
 // SharedQuota holds the settings of a quota's "together" section.

@@ -23,7 +23,7 @@ import (
 // loginOptions converts the access settings to access.LoginOptions. The argument keeps is true if
 // the node has a data directory. Without a data directory, there is no default password file.
 func loginOptions(cfg *config.Config, keeps bool) access.LoginOptions {
-	a, t, c := &cfg.Access, &cfg.Access.JWT, &cfg.Access.HTTP
+	a, t, c, z := &cfg.Access, &cfg.Access.JWT, &cfg.Access.HTTP, &cfg.Access.Authorization.HTTP
 	o := access.LoginOptions{
 		Anonymous: access.AnonymousPolicy(a.Anonymous), Users: a.Users, Revoked: a.CRL, Order: a.Order,
 		Token: access.JWTOptions{
@@ -31,9 +31,20 @@ func loginOptions(cfg *config.Config, keeps bool) access.LoginOptions {
 			UserClaim: t.UserClaim, ClientClaim: t.ClientClaim, GroupsClaim: t.GroupsClaim,
 			MatchUser: t.MatchUser, DeviceClaim: t.DeviceClaim,
 		},
-		Callout: access.HTTPAuthOptions{URL: string(c.URL), Method: c.Method, Fields: c.Fields, Authorization: string(c.Authorization), Timeout: c.Timeout, CA: c.CA},
+		Callout: access.HTTPAuthOptions{
+			URL: string(c.URL), Method: c.Method, Fields: c.Fields, Timeout: c.Timeout, CA: c.CA, MaxConcurrency: c.MaxConcurrency,
+			Encoding: c.Encoding, Response: c.Response, Headers: c.Headers, HeaderFiles: c.HeaderFiles,
+			Authorization: string(c.Authorization), SuperuserURL: string(c.SuperuserURL),
+		},
+		Authorizer: access.HTTPAuthOptions{
+			URL: string(z.URL), Method: z.Method, Fields: z.Fields, Timeout: z.Timeout, CA: z.CA, MaxConcurrency: z.MaxConcurrency,
+			Encoding: z.Encoding, Response: z.Response, Headers: z.Headers, HeaderFiles: z.HeaderFiles, DeniesWildcards: !z.Wildcards,
+		},
+		PostgreSQL: a.PostgreSQL, Cache: a.Cache, SourceOrder: a.Authorization.Order, AllowsUnmatched: a.Authorization.NoMatch == "allow",
+		Tenant: a.Tenant, ClientIDPattern: a.ClientIDPattern, Listeners: map[string]access.ListenerBinding{},
 	}
-	for _, l := range cfg.Listeners {
+	for name, l := range cfg.Listeners {
+		o.Listeners[name] = access.ListenerBinding{Tenant: l.Tenant, ClientID: l.ClientID}
 		if l.TLS.ClientCA != "" {
 			o.ClientCAs = append(o.ClientCAs, l.TLS.ClientCA)
 		}
@@ -60,6 +71,7 @@ func (n *Node) accessFiles() (files admin.AccessInfo) {
 	if text, path := n.accessSync.Text(datadir.Rules); text != nil {
 		files.Rules = absPath(path)
 	}
+	files.Large, files.External = n.access.HasLargeUserFile(), n.access.HasAuthorizationSources()
 	return files
 }
 
@@ -163,13 +175,13 @@ type defaultAccess struct {
 	hasExternal bool
 }
 
-// skipLogin reports whether the client's listener skips authentication, and if so returns the
-// result of Review.
+// skipLogin begins a login. It reports whether the client's listener skips authentication, and if
+// so returns the result.
 func (a defaultAccess) skipLogin(p *broker.ClientIdentity) (rights broker.Rights, skipped bool, err error) {
-	if !a.listeners.acceptWithoutLogin(p) {
+	if a.ReplaceClientID(p); !a.listeners.acceptWithoutLogin(p) {
 		return nil, false, nil
 	}
-	rights, err = a.Review(p)
+	rights, err = a.finishLogin(p)
 	return rights, true, err
 }
 
@@ -178,6 +190,13 @@ func (a defaultAccess) Connect(ctx context.Context, p *broker.ClientIdentity, pa
 		return rights, err
 	}
 	if err := a.Login(ctx, p, password); err != nil {
+		return nil, err
+	}
+	return a.finishLogin(p)
+}
+
+func (a defaultAccess) finishLogin(p *broker.ClientIdentity) (broker.Rights, error) {
+	if err := a.AssignTenant(p); err != nil {
 		return nil, err
 	}
 	return a.Review(p)
@@ -190,7 +209,7 @@ func (a defaultAccess) Recall(p *broker.ClientIdentity, password []byte) (rights
 	if known, err = a.Authenticator.LoginCached(p, password); !known || err != nil {
 		return nil, known, err
 	}
-	rights, err = a.Review(p)
+	rights, err = a.finishLogin(p)
 	return rights, true, err
 }
 
@@ -223,6 +242,7 @@ func (a defaultAccess) reload(cfg *config.Config, keeps bool, shared *accessfile
 	o.External = a.hasExternal
 	if text, path := shared.Text(datadir.Users); text != nil {
 		o.Users, o.UsersText = path, text
+		o.UsersChanges, o.UsersVersion = shared.UserChanges()
 	}
 	if err = a.Reload(o); err != nil {
 		return err
@@ -235,10 +255,8 @@ func (a defaultAccess) reload(cfg *config.Config, keeps bool, shared *accessfile
 // applyShared puts the cluster's users and ACL rules into effect. It reads no local file, so it
 // works on a node whose other access settings cannot be reloaded.
 func (a defaultAccess) applyShared(shared *accessfiles.ClusterSync) error {
-	if text, path := shared.Text(datadir.Users); text != nil {
-		if err := a.SetUsers(path, *text); err != nil {
-			return err
-		}
+	if err := a.applySharedUsers(shared); err != nil {
+		return err
 	}
 	if text, path := shared.Text(datadir.Rules); text != nil {
 		set, err := access.ParseRules([]byte(*text), path)
@@ -248,6 +266,15 @@ func (a defaultAccess) applyShared(shared *accessfiles.ClusterSync) error {
 		a.rules.Set(set)
 	}
 	return nil
+}
+
+func (a defaultAccess) applySharedUsers(shared *accessfiles.ClusterSync) error {
+	text, path := shared.Text(datadir.Users)
+	if text == nil {
+		return nil
+	}
+	changes, version := shared.UserChanges()
+	return a.SetUsers(path, *text, changes, version)
 }
 
 // warnIfNoUsers logs a warning if an ACL rule names users or groups but no authentication method is
@@ -268,6 +295,9 @@ func (a defaultAccess) Review(p *broker.ClientIdentity) (broker.Rights, error) {
 	if err != nil {
 		return nil, err
 	}
+	if r := a.SourceRights(p, a.rules); r != nil {
+		return r, nil
+	}
 	if r := a.rules.For(p); r != nil {
 		return r, nil
 	}
@@ -283,4 +313,7 @@ func (a defaultAccess) Prove(p *broker.ClientIdentity, method string) (session.M
 	return a.BeginEnhancedAuth(p, method)
 }
 
-func (a defaultAccess) Proven(p *broker.ClientIdentity) (broker.Rights, error) { return a.Review(p) }
+func (a defaultAccess) Proven(p *broker.ClientIdentity) (broker.Rights, error) {
+	a.ReplaceClientID(p)
+	return a.finishLogin(p)
+}

@@ -51,6 +51,7 @@ func (n *Node) serveAdmin(cfg *config.Config) {
 	if n.store.Member.Mesh() != nil {
 		parts.Member = n.store.Member
 	}
+	n.access.OnRefusal(n.broker.RecheckRights)
 	n.peerRPC.Serve(&parts)
 	if n.admin == nil {
 		return
@@ -59,7 +60,7 @@ func (n *Node) serveAdmin(cfg *config.Config) {
 	o.NodeComponents = parts
 	n.watchers.Go(func() { parts.Monitor.Run(n.watchCtx.Done()) })
 	o.Metrics = metrics.Handler(Version, n.name, o.Monitor.Sample, n.log)
-	o.Backup, o.Reload, o.Access = n.Backup, n.ReloadAccessFiles, n.accessFiles
+	o.Backup, o.Reload, o.Access, o.EditUsers = n.Backup, n.ReloadAccessFiles, n.accessFiles, n.EditUsers
 	o.Enter = func() (net.Conn, error) { return n.connectInProcess(adminListenerName) }
 	n.admin.Serve(o)
 }
@@ -67,7 +68,7 @@ func (n *Node) serveAdmin(cfg *config.Config) {
 func (n *Node) newMonitor() *monitor.Monitor {
 	parts := monitor.Sources{
 		Poller: n.poller, Broker: n.broker, Listeners: n.listeners, Store: n.store, Connectors: n.connectors, Log: n.logs,
-		Routing: n.routing, MemoryLimit: n.memory, StaleCRL: n.staleCRL.Load,
+		Routing: n.routing, MemoryLimit: n.memory, StaleCRL: n.staleCRL.Load, Access: n.access.Authenticator,
 	}
 	if past := n.history.Load(); past != nil {
 		parts.Recorder = past.Recorder

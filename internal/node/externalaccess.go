@@ -3,7 +3,9 @@ package node
 import (
 	"context"
 	"errors"
+	"slices"
 
+	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -29,6 +31,9 @@ func (a *externalAccess) Connect(ctx context.Context, p *broker.ClientIdentity, 
 		p.ExternalRights, err = a.program.Connect(ctx, p, password)
 		return err
 	})
+	if err == nil {
+		err = a.builtin.AssignTenant(p)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -91,6 +96,12 @@ func withExternalRights(acl broker.Rights, p *broker.ClientIdentity) broker.Righ
 // combinedRights allows an operation only if all of its elements do.
 type combinedRights []broker.Rights
 
+// Sources returns the built-in rights if they depend on external sources, or nil.
+func (c combinedRights) Sources() *access.SourceRights {
+	sources, _ := c[0].(*access.SourceRights)
+	return sources
+}
+
 func (c combinedRights) Publish(topic []byte, qos byte, retain bool) error {
 	return c.firstError(func(r broker.Rights) error { return r.Publish(topic, qos, retain) })
 }
@@ -119,6 +130,10 @@ func (c combinedRights) Receive(topic []byte) bool {
 		}
 	}
 	return true
+}
+
+func (c combinedRights) KeepsQueued(topic []byte) bool {
+	return !slices.ContainsFunc(c, func(r broker.Rights) bool { return !broker.KeepsQueued(r, topic) })
 }
 
 func (c combinedRights) Rewind(filter string) error {

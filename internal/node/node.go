@@ -137,27 +137,28 @@ type Node struct {
 
 	drainRate int // node.drain_rate
 
-	log        *slog.Logger
-	logs       *logging.Log // the asynchronous sink that log writes to
-	poller     *netpoll.Poller
-	broker     *broker.Broker
-	queueing   *queueing.Queues
-	routing    *routing.PeerNodes // nil on a standalone node
-	listeners  *listener.Set
-	starting   *startProgress
-	store      *storage.Storage
-	connectors *connector.Connectors // nil until the listeners are open
-	peerRPC    *admin.PeerRPCHandlers
-	admin      *admin.Server // nil if the admin listener is disabled
-	name       string
-	access     defaultAccess                  // the configured authentication and ACL
-	memory     int64                          // memory limit of the process, in bytes
-	hasDataDir bool                           // whether node.data_dir is on a persistent disk
-	source     func() (*config.Config, error) // loads the settings for a reload; may be nil
-	reload     reloadLock                     // guards config and accessSync
-	config     *config.Config                 // the settings currently in effect
-	accessSync *accessfiles.ClusterSync       // nil on a standalone node
-	stopping   atomic.Bool
+	log         *slog.Logger
+	logs        *logging.Log // the asynchronous sink that log writes to
+	poller      *netpoll.Poller
+	broker      *broker.Broker
+	queueing    *queueing.Queues
+	routing     *routing.PeerNodes // nil on a standalone node
+	listeners   *listener.Set
+	starting    *startProgress
+	store       *storage.Storage
+	connectors  *connector.Connectors // nil until the listeners are open
+	peerRPC     *admin.PeerRPCHandlers
+	admin       *admin.Server // nil if the admin listener is disabled
+	name        string
+	access      defaultAccess                  // the configured authentication and ACL
+	memory      int64                          // memory limit of the process, in bytes
+	hasDataDir  bool                           // whether node.data_dir is on a persistent disk
+	source      func() (*config.Config, error) // loads the settings for a reload; may be nil
+	reload      reloadLock                     // guards config and accessSync
+	config      *config.Config                 // the settings currently in effect
+	accessSync  *accessfiles.ClusterSync       // nil on a standalone node
+	staleMirror atomic.Bool                    // the local password file lacks changes
+	stopping    atomic.Bool
 	// The reason why the node is not ready although it has started. It is nil or "" once the node
 	// is ready.
 	notReadyReason atomic.Pointer[string]

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -321,30 +322,94 @@ func (n *Node) applyClusterQuotas() {
 // watchAccessChanges applies changes that other nodes make to bans, users, ACL rules and quotas. It
 // returns when the node stops.
 func (n *Node) watchAccessChanges() {
+	mirror := time.NewTicker(mirrorInterval)
+	defer mirror.Stop()
 	for {
 		select {
 		case <-n.watchCtx.Done():
+			n.updateStaleMirror()
 			return
+		case <-mirror.C:
+			n.updateStaleMirror()
 		case <-n.store.Replicas.DocumentsChanged():
 			if n.bans.Refresh(); n.accessSync != nil {
+				n.reload.Lock()
 				n.applyAccessChanges()
+				n.reload.Unlock()
 			}
 		}
 	}
 }
 
-func (n *Node) applyAccessChanges() {
-	n.reload.Lock()
-	defer n.reload.Unlock()
-	c := n.accessSync
-	if !c.PullChanges() {
-		return
+// mirrorInterval is how often a cluster node writes changes to its copy of a large password file.
+const mirrorInterval = 10 * time.Minute
+
+func (n *Node) updateStaleMirror() {
+	if n.staleMirror.Load() {
+		n.reload.Lock()
+		defer n.reload.Unlock()
+		n.updateMirror()
 	}
-	if err := c.UpdateFiles(n.config); err != nil {
+}
+
+// updateMirror writes the cluster's users and rules to local files. The caller must hold n.reload.
+func (n *Node) updateMirror() {
+	n.staleMirror.Store(false)
+	if err := n.accessSync.UpdateFiles(n.config); err != nil {
 		n.log.Error("failed to write the users and ACL rules changed on another node to local files", "error", err)
 	}
-	n.applySharedAccess()
-	n.log.Info("users, ACL rules or quotas changed on another node", "clients", n.Admits())
+}
+
+// applyAccessChanges applies the catalog's new documents. The caller must hold n.reload.
+func (n *Node) applyAccessChanges() {
+	c := n.accessSync
+	if changes := c.PullUserChanges(); changes != nil {
+		if err := n.applyAccess(func() error { return n.access.applySharedUsers(c) }); err != nil {
+			n.log.Error("failed to apply the cluster's users", "error", err)
+		}
+		n.staleMirror.Store(true)
+		n.broker.RecheckUsers(access.ChangedUsers(changes...))
+	} else if c.HasRewrites() && c.PullChanges() {
+		n.updateMirror()
+		n.applySharedAccess()
+		n.log.Info("users, ACL rules or quotas changed in the cluster", "clients", n.Admits())
+	}
+}
+
+// EditUsers changes the users of the password file, on all nodes of a cluster, and applies the
+// result to the connected clients of this node. It may call change again after a concurrent edit.
+// If change fails, nothing is changed. The node must have a password file.
+func (n *Node) EditUsers(ctx context.Context, change func(*access.UserFile) error) error {
+	path := n.accessFiles().Users
+	n.reload.Lock()
+	defer n.reload.Unlock()
+	for c := n.accessSync; c != nil; {
+		n.applyAccessChanges()
+		f := n.access.CopyUsers()
+		if _, version := c.UserChanges(); !c.HasEditableUsers() || version == 0 && f.Len() > 0 {
+			break // the cluster does not have the local file yet
+		}
+		err := cmp.Or(change(f), context.Cause(ctx))
+		if err == nil && f.Changes() != "" {
+			err = c.ChangeUsers(ctx, f.Changes())
+		}
+		if !errors.Is(err, catalog.ErrOutdated) {
+			n.applyAccessChanges()
+			return err
+		}
+	}
+	if n.accessSync == nil {
+		if names, err := n.access.EditLoadedUsers(change); err != nil {
+			return err
+		} else if names != nil {
+			n.broker.RecheckUsers(names)
+			return nil
+		}
+	}
+	if err := access.EditUsers(path, change); err != nil {
+		return err
+	}
+	return n.reloadCurrentAccess()
 }
 
 // recordAccessReload updates n.staleCRL after a reload. That field triggers the alarm about

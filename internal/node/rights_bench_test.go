@@ -1,14 +1,21 @@
 package node
 
 import (
+	"context"
 	"fmt"
+	"io"
 	"log/slog"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
+	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
@@ -75,4 +82,73 @@ func processorTime() int64 {
 	var u syscall.Rusage
 	syscall.Getrusage(syscall.RUSAGE_SELF, &u)
 	return u.Utime.Nano() + u.Stime.Nano()
+}
+
+// BenchmarkAccessOverhead compares the CPU time per message inside a tenant, and with cached HTTP
+// decisions, to that with a rules file. The three nodes take turns. In each turn, one publisher
+// sends 50 messages of 100 bytes, over the given number of topics, to one subscriber.
+func BenchmarkAccessOverhead(b *testing.B) {
+	service := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusNoContent) }))
+	defer service.Close()
+	rules := filepath.Join(b.TempDir(), "rules.yaml")
+	if err := os.WriteFile(rules, []byte(`rules: [{allow: all, topics: ["site/#"]}]`), 0o600); err != nil {
+		b.Fatal(err)
+	}
+	for _, load := range []struct{ topics, burst int }{{1, 1}, {50, 1}, {1, 50}, {50, 50}} {
+		b.Run(fmt.Sprintf("topics=%d/burst=%d", load.topics, load.burst), func(b *testing.B) {
+			var turns [3]func()
+			for i := range turns {
+				cfg := testConfig(b.TempDir())
+				if cfg.History.Enabled, cfg.Access.Rules = false, rules; i == 1 {
+					cfg.Access.Tenant = "acme"
+				} else if i == 2 {
+					cfg.Access.Rules, cfg.Access.Authorization.HTTP.URL = "", config.URL(service.URL)
+				}
+				turns[i] = prepareTurn(b, cfg, load.topics, load.burst)
+				turns[i]()
+			}
+			var spent [3]float64
+			for b.Loop() {
+				for i, turn := range turns {
+					before := processorTime()
+					for range 10 * load.burst {
+						turn()
+					}
+					spent[i] += float64(processorTime() - before)
+				}
+			}
+			b.ReportMetric(spent[0]/float64(500*load.burst*b.N), "cpu-ns/message")
+			b.ReportMetric(spent[1]/spent[0], "tenant/rules")
+			b.ReportMetric(spent[2]/spent[0], "http/rules")
+		})
+	}
+}
+
+func prepareTurn(b *testing.B, cfg *config.Config, topics, burst int) func() {
+	n, err := Start(b.Context(), cfg, slog.New(slog.DiscardHandler), InMemory())
+	if err != nil {
+		b.Fatal(err)
+	}
+	b.Cleanup(func() { n.Stop(context.Background()) })
+	var ends [2]*wire.Conn
+	for i := range ends {
+		ends[i] = wire.Dial(b, wire.TCP, n.Addr("mqtt").String(), wire.V311, "")
+		ends[i].Join(wire.Connect{ClientID: fmt.Sprint(i), Clean: true})
+	}
+	ends[1].Subscribe("site/#", 0)
+	from, to := ends[0].Net(), ends[1].Net()
+	from.SetDeadline(time.Now().Add(time.Hour))
+	to.SetDeadline(time.Now().Add(time.Hour))
+	var all []byte
+	for i := range 50 {
+		all = append(all, wire.Publish{Topic: fmt.Sprintf("site/%02d/lamp/state", i%topics), Payload: strings.Repeat("x", 100)}.Bytes(wire.V311)...)
+	}
+	return func() {
+		for part := range slices.Chunk(all, len(all)/50*burst) {
+			from.Write(part)
+			if _, err := io.ReadFull(to, part); err != nil {
+				b.Fatal(err)
+			}
+		}
+	}
 }

@@ -58,14 +58,15 @@ func brokerOptions(cfg *config.Config, log *slog.Logger, o *options) (broker.Opt
 func brokerLimits(cfg *config.Config) broker.Limits {
 	l := &cfg.Limits
 	return broker.Limits{
-		Session:           sessionLimits(cfg),
-		Retained:          retained.Limits{MaxMessages: int64(l.MaxRetainedMessages), MaxBytes: int64(l.MaxRetainedBytes)},
-		MaxConnectSize:    uint32(l.MaxConnectSize),
-		MaxClientID:       l.MaxClientID,
-		MaxTopicLevels:    l.MaxTopicLevels,
-		MaxOutboundBuffer: int(l.MaxOutboundBuffer),
-		AckTimeout:        l.AckTimeout,
-		WillGrace:         cfg.MQTT.WillGracePeriod,
+		Session:            sessionLimits(cfg),
+		Retained:           retained.Limits{MaxMessages: int64(l.MaxRetainedMessages), MaxBytes: int64(l.MaxRetainedBytes)},
+		MaxConnectSize:     uint32(l.MaxConnectSize),
+		MaxClientID:        l.MaxClientID,
+		MaxTopicLevels:     l.MaxTopicLevels,
+		MaxOutboundBuffer:  int(l.MaxOutboundBuffer),
+		AckTimeout:         l.AckTimeout,
+		WillGrace:          cfg.MQTT.WillGracePeriod,
+		DisconnectOnDenial: cfg.Access.Authorization.OnDenial == "disconnect",
 	}
 }
 
@@ -80,15 +81,16 @@ func quotas(cfg *config.Config) []*access.Quota {
 	all := make([]*access.Quota, 0, len(cfg.Quotas))
 	for name, q := range cfg.Quotas {
 		a := &access.Quota{
-			Name: name, ClientMatch: rules.ClientMatch{Users: q.Users, Groups: q.Groups, Clients: q.Clients, Listeners: q.Listeners},
+			Name: name, ClientMatch: rules.ClientMatch{Users: q.Users, Groups: q.Groups, Clients: q.Clients, Listeners: q.Listeners, Tenants: q.Tenants},
 			Session: access.SessionQuota{
 				MaxSubscriptions: q.Client.MaxSubscriptions, MaxInflight: q.Client.MaxInflight,
 				MaxQueued: q.Client.MaxQueuedMessages, MaxQueuedBytes: int(q.Client.MaxQueuedBytes),
 			},
 			Client:    quotaLimits(0, q.Client.ConnectRate, q.Client.MessageRate, q.Client.ByteRate),
 			User:      quotaLimits(q.User.MaxConnections, q.User.ConnectRate, q.User.MessageRate, q.User.ByteRate),
+			Tenant:    quotaLimits(q.Tenant.MaxConnections, q.Tenant.ConnectRate, q.Tenant.MessageRate, q.Tenant.ByteRate),
 			Together:  quotaLimits(q.Together.MaxConnections, q.Together.ConnectRate, q.Together.MessageRate, q.Together.ByteRate),
-			MaxQueues: q.User.MaxQueues, MaxQueueBytes: int64(q.User.MaxQueueBytes),
+			MaxQueues: q.User.MaxQueues, MaxQueueBytes: int64(q.User.MaxQueueBytes), MaxTenantQueues: q.Tenant.MaxQueues,
 		}
 		if q.Anonymous {
 			a.Anonymous = rules.Yes

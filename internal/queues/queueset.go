@@ -19,6 +19,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/internal/store/partition"
 	"github.com/millrace-mq/millrace/topic"
 )
@@ -439,11 +440,12 @@ func (qs *Set) configure(ctx context.Context, q *Queue) error {
 func (qs *Set) rebuildCaptures(queues map[string]*Queue) {
 	var r *topic.Router[Queue]
 	for _, q := range queues {
+		owner, _ := tenant.SplitQueue(q.Name) // its queues capture only its own topics
 		for _, f := range q.Settings().Capture {
 			if r == nil {
 				r = topic.NewRouter[Queue]()
 			}
-			r.Subscribe(f, q)
+			r.Subscribe(owner.Filter(f), q)
 		}
 	}
 	qs.captures.Store(r)

@@ -26,7 +26,7 @@ const (
 autosave_interval 1800
 autosave_on_changes true|false
 !check_retain_source true|false
-!clientid_prefixes secure-
+!clientid_prefixes c
 connection_messages true|false
 log_dest stderr
 log_facility 5
@@ -72,7 +72,7 @@ http_dir DIR
 max_connections 100|-1
 max_qos 2
 max_topic_alias 5
-!mount_point other/
+!mount_point mounted/
 protocol mqtt|mqtt|websockets
 !socket_domain ipv4
 !use_username_as_clientid true|false`
@@ -360,6 +360,9 @@ func compareImport(p *pair, r *rand.Rand) (granted bool) {
 				anonymous := c
 				anonymous.user, anonymous.password = "", ""
 				want = append(want, anonymous.listGrants(p, "127.0.0.1:"+number)...)
+			}
+			for i := range want { // see findings/mosquitto-mount-point-not-removed.sh
+				want[i] = strings.Replace(want[i], "receive mounted/", "receive ", 1)
 			}
 			if got = slices.DeleteFunc(got, func(grant string) bool { return slices.Contains(want, grant) }); len(got) > 0 {
 				p.Errorf("listener @%d, %s: the node allows %q, and Mosquitto does not", i, c, got)

@@ -16,6 +16,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -24,8 +25,10 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/test/database"
 	"github.com/millrace-mq/millrace/test/testcert"
 	"github.com/millrace-mq/millrace/test/wire"
 )
@@ -37,21 +40,22 @@ const (
 	closed  = "closed"
 )
 
-var loginMethods = []string{"password", "scram", "jwt", "certificate", "http", "anonymous"}
+// The method "tenant" is a password login of a user with a tenant.
+var loginMethods = []string{"password", "scram", "jwt", "certificate", "http", "anonymous", "postgresql", "tenant"}
 
 // outcomes lists the outcome of each change for the login methods, in the order of loginMethods.
-var outcomes = map[string][6]string{
-	"none": {allowed, allowed, allowed, allowed, allowed, allowed},
-	// The user, the JWT key or the CA is removed. The response of an HTTP service stays valid.
-	"removal":    {closed, closed, closed, closed, allowed, allowed},
-	"group":      {denied, denied, denied, denied, denied, allowed},
-	"acl":        {denied, denied, denied, denied, denied, denied},
-	"revocation": {closed, closed, closed, closed, closed, closed},
-	"expiry":     {closed, closed, closed, closed, closed, closed},
-	"ban":        {closed, closed, closed, closed, closed, closed},
+var outcomes = map[string][8]string{
+	"none": {allowed, allowed, allowed, allowed, allowed, allowed, allowed, allowed},
+	// The user, the JWT key or the CA is removed. External answers are invalidated.
+	"removal":    {closed, closed, closed, closed, closed, allowed, closed, closed},
+	"group":      {denied, denied, denied, denied, denied, allowed, denied, denied},
+	"acl":        {denied, denied, denied, denied, denied, denied, denied, denied},
+	"revocation": {closed, closed, closed, closed, closed, closed, closed, closed},
+	"expiry":     {closed, closed, closed, closed, closed, closed, closed, closed},
+	"ban":        {closed, closed, closed, closed, closed, closed, closed, closed},
 	// The listener changes to login: required, and to login: certificate.
-	"required":    {allowed, allowed, allowed, allowed, allowed, closed},
-	"certificate": {closed, closed, closed, allowed, closed, closed},
+	"required":    {allowed, allowed, allowed, allowed, allowed, closed, allowed, allowed},
+	"certificate": {closed, closed, closed, allowed, closed, closed, closed, closed},
 }
 
 // A connected client has the access that a new login with the same credentials would get, for each
@@ -69,6 +73,7 @@ func TestConnectedClientsFollowAccessChanges(t *testing.T) {
 			observer := wire.Dial(t, wire.TCP, r.addr(0), wire.V5, "observer")
 			observer.Join(wire.Connect{Version: wire.V5, ClientID: "observer", Clean: true})
 			observer.Subscribe("#", 1)
+			observer.Subscribe("$tenants/#", 1)
 
 			time.Sleep(time.Until(r.expiry))
 			if ctx := within(t); move == "failover" {
@@ -91,9 +96,9 @@ func TestConnectedClientsFollowAccessChanges(t *testing.T) {
 					t.Errorf("%s is %s, want %s", c.id, got, c.want)
 				}
 				if c.want == allowed {
-					want["door/"+c.id] = publishesPerClient
+					want[c.tenant().Qualify("door/")+c.id] = publishesPerClient
 				} else if c.change == "expiry" {
-					want["wills/"+c.id] = 1
+					want[c.tenant().Qualify("wills/")+c.id] = 1
 				}
 			}
 			expectMessages(observer, want)
@@ -133,6 +138,8 @@ type accessRig struct {
 	ca, removedCA   tls.Certificate
 	key, removedKey ed25519.PrivateKey
 	service         *httptest.Server
+	database        *database.Postgres
+	removed         atomic.Bool       // the HTTP service has removed its users
 	listeners       map[string]string // addresses by name
 	clients         []*accessClient
 	expiry          time.Time // when the credentials of the change "expiry" end
@@ -145,20 +152,29 @@ type accessClient struct {
 	password                 string
 }
 
+func (c *accessClient) tenant() tenant.ID {
+	if c.method == "tenant" {
+		return "acme"
+	}
+	return ""
+}
+
 func newAccessRig(t *testing.T) *accessRig {
 	r := &accessRig{dir: t.TempDir(), ca: testcert.NewCA("devices"), removedCA: testcert.NewCA("removed"), listeners: map[string]string{}}
 	r.key, r.removedKey = ed25519.NewKeyFromSeed(make([]byte, 32)), ed25519.NewKeyFromSeed([]byte(strings.Repeat("r", 32)))
 	r.service = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, request *http.Request) {
-		var in struct{ Password string }
+		var in struct{ Username, Password string }
 		_ = json.NewDecoder(request.Body).Decode(&in) // an empty password is denied
 		w.Header().Set("Content-Type", "application/json")
-		if until, ok := strings.CutPrefix(in.Password, "until "); ok {
+		if until, ok := strings.CutPrefix(in.Password, "until "); ok && (!r.removed.Load() || !strings.HasPrefix(in.Username, "removal")) {
 			fmt.Fprintf(w, `{"result": "allow", "expire_at": %s}`, until)
 		} else {
 			fmt.Fprint(w, `{"result": "deny"}`)
 		}
 	}))
 	t.Cleanup(r.service.Close)
+	r.database = database.StartPostgres(t)
+	r.database.Query("CREATE TABLE users AS SELECT '%-postgresql-%' AS name, '' AS removed, '" + string(access.HashSecret([]byte("sesame"))) + "' AS hash")
 	for _, name := range []string{"auto", "required", "certificate"} {
 		r.listeners[name] = wire.FreeAddress(t)
 	}
@@ -167,7 +183,7 @@ func newAccessRig(t *testing.T) *accessRig {
 		for change, list := range outcomes {
 			for i, method := range loginMethods {
 				c := &accessClient{method: method, change: change, want: list[i]}
-				for n := 0; c.id == "" || sessionstore.ShardOf(c.id) != shard; n++ {
+				for n := 0; c.id == "" || sessionstore.ShardOf(c.tenant().Qualify(c.id)) != shard; n++ {
 					c.id = fmt.Sprintf("%s-%s-%s-%d", change, method, place, n)
 				}
 				r.clients = append(r.clients, c)
@@ -230,13 +246,13 @@ func (r *accessRig) writeFiles(changed, shared bool) {
 	var revoked []tls.Certificate
 	for _, c := range r.clients {
 		is := func(change string) bool { return shared && c.change == change }
-		hash := map[string]access.PasswordHash{"password": access.HashSecret([]byte("sesame")), "scram": scramHash}[c.method]
+		hash := map[string]access.PasswordHash{"password": access.HashSecret([]byte("sesame")), "tenant": access.HashSecret([]byte("sesame")), "scram": scramHash}[c.method]
 		switch {
 		case hash != "" && is("removal"):
 		case hash != "" && is("group"):
-			fmt.Fprintf(&users, "%s:%s\n", c.id, hash)
+			fmt.Fprintf(&users, "%s:%s::%s\n", c.id, hash, c.tenant())
 		case hash != "":
-			fmt.Fprintf(&users, "%s:%s:staff\n", c.id, hash)
+			fmt.Fprintf(&users, "%s:%s:staff:%s\n", c.id, hash, c.tenant())
 		case !is("group"):
 			staff = append(staff, c.id)
 		}
@@ -252,7 +268,8 @@ func (r *accessRig) writeFiles(changed, shared bool) {
 	if !changed {
 		cas, keys = append(cas, testcert.PEM(r.removedCA)...), append(keys, publicKeyPEM(r.removedKey)...)
 	}
-	config := fmt.Sprintf("access: {users: DIR/users, rules: DIR/rules.yaml, crl: DIR/crl.pem, certificate_user: common_name, jwt: {keys: DIR/keys.pem}, http: {url: %q}}\n", r.service.URL)
+	config := fmt.Sprintf("access: {users: DIR/users, rules: DIR/rules.yaml, crl: DIR/crl.pem, certificate_user: common_name, jwt: {keys: DIR/keys.pem}, http: {url: %q},\n", r.service.URL)
+	config += fmt.Sprintf("  postgresql: {url: %q, user_query: 'SELECT hash FROM users WHERE ${username} LIKE name AND ${username} NOT LIKE removed'}}\n", r.database.URL())
 	config += "listeners:\n  mqtt: {type: mqtt}\n"
 	for name, address := range r.listeners {
 		config += fmt.Sprintf("  %s: {type: mqtts, address: %q, login: %s, tls: {cert: DIR/cert.pem, key: DIR/key.pem, client_ca: DIR/ca.pem, client_auth: optional}}\n",
@@ -288,10 +305,13 @@ func (r *accessRig) reload(nodes ...int) {
 // applyChanges makes all changes. Those of n1's own settings are first, because they need no
 // election and therefore take effect before a paused node has lost its sessions.
 func (r *accessRig) applyChanges(nodes ...int) {
+	r.removed.Store(true)
+	r.database.Query("UPDATE users SET removed = 'removal%'")
 	r.writeFiles(true, false)
 	r.reload(0)
 	r.writeFiles(true, true)
 	r.reload(nodes...)
+	r.callAPI(within(r.t), 0, http.MethodPost, "/api/v1/access/invalidate?node=n1", "")
 	for _, c := range r.clients {
 		if c.change == "ban" {
 			kind := map[bool]string{false: "user", true: "client"}[c.method == "anonymous"]
@@ -346,7 +366,20 @@ func (r *accessRig) giveCredentials(c *accessClient) *accessClient {
 }
 
 // logIn connects a client with a persistent session and a will, and reports whether it is accepted.
+// A slow disk can move the session at any time. A CONNECT then gets no CONNACK (docs/failover.md),
+// so the client connects once more.
 func (r *accessRig) logIn(c *accessClient) bool {
+	accepted, err := r.tryLogIn(c)
+	if err != nil {
+		accepted, err = r.tryLogIn(c)
+	}
+	if err != nil {
+		r.t.Fatalf("%s got no CONNACK in two attempts: %v", c.id, err)
+	}
+	return accepted
+}
+
+func (r *accessRig) tryLogIn(c *accessClient) (accepted bool, err error) {
 	address, ok := r.listeners[c.change]
 	if !ok {
 		address = r.listeners["auto"]
@@ -357,7 +390,7 @@ func (r *accessRig) logIn(c *accessClient) bool {
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &c.certificate, nil },
 	})
 	if err != nil {
-		return false
+		return false, nil
 	}
 	c.Conn = wire.New(r.t, socket, wire.V5, c.id)
 	connect := wire.Connect{Version: wire.V5, ClientID: c.id, Will: &wire.Will{Topic: "wills/" + c.id, QoS: 1}, Props: []wire.Prop{wire.Num(wire.SessionExpiry, 600)}}
@@ -367,15 +400,19 @@ func (r *accessRig) logIn(c *accessClient) bool {
 			connect.Props = append(connect.Props, p...)
 			return connect.Bytes()
 		})
-	case "password", "jwt", "http":
+	case "password", "jwt", "http", "postgresql", "tenant":
 		connect.Username, connect.Password = &c.id, &c.password
 	}
 	c.Write(connect.Bytes())
-	return c.Expect(wire.CONNACK).Code == 0
+	p, err := c.Answer()
+	if err == nil && p.Type != wire.CONNACK {
+		r.t.Fatalf("%s: want CONNACK, got %v", c.id, p)
+	}
+	return p.Code == 0, err
 }
 
 // proveIdentity runs a SCRAM exchange. begin returns its first packet.
-func (c *accessClient) proveIdentity(begin func([]wire.Prop) []byte) bool {
+func (c *accessClient) proveIdentity(begin func([]wire.Prop) []byte) (accepted bool, err error) {
 	user, _ := scram.SHA256.NewClient(c.id, c.password, "") // cannot fail for ASCII
 	exchange := user.NewConversation()
 	step := func(challenge string) []wire.Prop {
@@ -386,9 +423,9 @@ func (c *accessClient) proveIdentity(begin func([]wire.Prop) []byte) bool {
 	p := c.Read()
 	if p.Type == wire.AUTH {
 		c.Write(wire.Auth(byte(mqtt.ContinueAuthentication), step(p.Props.Text(wire.AuthData))...))
-		p = c.Read()
+		p, err = c.Answer()
 	}
-	return p.Type != wire.DISCONNECT && p.Code == 0
+	return p.Type != wire.DISCONNECT && p.Code == 0, err
 }
 
 const publishesPerClient = 5
@@ -444,7 +481,7 @@ func TestProxiedClientsKeepTheirLogin(t *testing.T) {
 	}
 
 	// It can re-authenticate.
-	if c := find("none-scram-proxied"); !c.proveIdentity(func(p []wire.Prop) []byte { return wire.Auth(byte(mqtt.ReAuthenticate), p...) }) {
+	if accepted, err := find("none-scram-proxied").proveIdentity(func(p []wire.Prop) []byte { return wire.Auth(byte(mqtt.ReAuthenticate), p...) }); !accepted || err != nil {
 		t.Error("re-authentication failed")
 	}
 
@@ -465,6 +502,7 @@ func TestProxiedClientsKeepTheirLogin(t *testing.T) {
 	r.reload(0, 1, 2)
 	c := find("none-anonymous-local")
 	c.Subscribe("door/#", 1)
+	c.Subscribe("$tenants/#", 1)
 	c.Publish(wire.Publish{Topic: "door/last", QoS: 1})
 	c.Deliver("door/last", "")
 }

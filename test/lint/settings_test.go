@@ -32,7 +32,7 @@ func checkFieldsUsed(t *testing.T, pkg, tag, complaint string) (seen int) {
 	for _, p := range typedPackages(t) {
 		switch internalPath(p) {
 		case "node", "node/storage", "node/membership", "node/accessfiles", "node/historyservice", "node/monitor",
-			"queues", "cluster/catalog", "connector":
+			"queues", "cluster/catalog", "connector", "access":
 			collectUsedFields(p, touched)
 		case pkg:
 			schema = p

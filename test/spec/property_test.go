@@ -13,7 +13,9 @@ var propertyStatements = []statement{
 	{v5: "3.3.2-6", says: "The forwarded Message Expiry Interval is the received value minus the time spent in the server.", test: messageExpiryLeft},
 	{v5: "3.3.2-13", says: "The response topic is a UTF-8 string.", test: badProperty(wire.ResponseTopic, illFormed...)},
 	{v5: "3.3.2-14", says: "The response topic has no wildcards.", test: badProperty(wire.ResponseTopic, "#", "a/+", "+/b", "")},
-	{v5: "3.3.2-15", says: "The response topic is forwarded to all subscribers unchanged.", test: unaltered(wire.Text(wire.ResponseTopic, "re/ply"), wire.Text(wire.ResponseTopic, strings.Repeat("t", 65535)))},
+	{v5: "3.3.2-15", says: "The response topic is forwarded to all subscribers unchanged.", test: func(e *env) {
+		unaltered(wire.Text(wire.ResponseTopic, "re/ply"), wire.Text(wire.ResponseTopic, strings.Repeat("t", e.maxTopic())))(e)
+	}},
 	{v5: "3.3.2-16", says: "The correlation data is forwarded to all subscribers unchanged.", test: unaltered(wire.Text(wire.CorrelationData, "\x00\xff\xfe"), wire.Text(wire.CorrelationData, ""))},
 	{v5: "3.3.2-17", says: "All user properties are forwarded to subscribers unchanged.", test: userProperties},
 	{v5: "3.3.2-18", says: "User properties keep their order.", test: userProperties},

@@ -99,7 +99,7 @@ func runAll(t *testing.T, version byte) {
 }
 
 func runOn(t *testing.T, s statement, version byte) {
-	for _, backend := range backends {
+	for _, backend := range append(slices.Clip(backends), target.InTenant) {
 		t.Run(backend, func(t *testing.T) {
 			for _, transport := range s.transports() {
 				t.Run(transport, func(t *testing.T) {

@@ -83,13 +83,21 @@ func dollarTopics(e *env) {
 		return c
 	}
 	filters := []string{"#", "+/#", "+/broker/#", "+/broker/+", "+/broker/clients/+", "+"}
-	wild, sys := join("wild", filters...), join("sys", "$SYS/#")
+	root := "$SYS/"
+	if e.backend == target.InTenant { // the broker's only topics in a tenant
+		root = "$events/"
+	}
+	wild, sys := join("wild", filters...), join("sys", root+"#")
+	if e.backend == target.InTenant {
+		join("visitor").Leave()
+		join("visitor").Leave()
+	}
 	sleep(1.2)
 	seen := map[string]int{}
 	for again := false; !again; {
 		m := sys.Message()
-		if !strings.HasPrefix(m.Topic, "$SYS/") {
-			e.Errorf("$SYS/# is sent %v", m)
+		if !strings.HasPrefix(m.Topic, root) {
+			e.Errorf("%s# is sent %v", root, m)
 		}
 		seen[m.Topic]++
 		again = seen[m.Topic] > 1 // a repeated topic shows that a full round has arrived
@@ -131,7 +139,7 @@ func nulTopics(e *env) {
 
 func longTopics(e *env) {
 	p := e.join("p")
-	for _, n := range []int{1000, 32768, 65534, 65535} {
+	for _, n := range []int{1000, 32768, e.maxTopic() - 1, e.maxTopic()} {
 		topic := e.topic("")
 		topic += strings.Repeat("x", n-len(topic))
 		s := e.watch("s", topic)
@@ -140,6 +148,18 @@ func longTopics(e *env) {
 		p.Publish(wire.Publish{Topic: topic[:n-1] + "y", Payload: "x", QoS: 1})
 		e.absent(p, s)
 	}
+	if e.maxTopic() < 65535 {
+		p.Write(wire.Publish{Topic: strings.Repeat("x", e.maxTopic()+1), QoS: 1, ID: p.ID()}.Bytes(e.version))
+		p.Refused(0x90)
+	}
+}
+
+// maxTopic returns the length of the longest topic. In a tenant, the limit includes the prefix.
+func (e *env) maxTopic() int {
+	if e.backend == target.InTenant {
+		return 65535 - len("$tenants/acme/")
+	}
+	return 65535
 }
 
 func noNormalizing(e *env) {

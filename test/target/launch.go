@@ -46,6 +46,9 @@ func launch(backend string, withTLS bool, settings ...string) (*Node, error) {
 	}
 	defer os.RemoveAll(certs)
 	all := append([]string{"network.backend=" + backend, "node.data_dir=" + dir}, base...)
+	if backend == InTenant {
+		all[0] = "access.tenant=acme"
+	}
 	if withTLS {
 		more, err := setUpTLS(certs)
 		if err != nil {

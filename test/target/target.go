@@ -12,6 +12,9 @@ const (
 	Portable = "portable"
 )
 
+// InTenant can be used in place of a back end. All clients of such a node belong to one tenant.
+const InTenant = "tenant"
+
 // Node is a running server.
 type Node struct {
 	TCP string // host:port of the MQTT listener

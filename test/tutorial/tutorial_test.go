@@ -12,7 +12,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/millrace-mq/millrace/test/database"
+	"github.com/millrace-mq/millrace/test/need"
 	"github.com/millrace-mq/millrace/test/process"
+	"github.com/millrace-mq/millrace/test/wire"
 )
 
 func TestMain(m *testing.M) { process.Main(m) }
@@ -153,6 +156,10 @@ func runPage(t *testing.T, name string, least int, settings ...string) {
 	s := newShell(t, t.TempDir(), []string{
 		"PATH=" + filepath.Dir(program) + ":" + os.Getenv("PATH"), "MILLRACE_BROKER=" + process.URL(n.Addr), "MILLRACE_ADMIN_URL=http://" + address[1],
 	}, (*exec.Cmd).Start)
+	s.runSteps(t, name, page, least)
+}
+
+func (s *shell) runSteps(t *testing.T, name string, page []byte, least int) {
 	ran := 0
 	for _, st := range steps(string(page)) {
 		ran++
@@ -168,4 +175,23 @@ func runPage(t *testing.T, name string, least int, settings ...string) {
 	if ran < least {
 		t.Errorf("only %d commands found", ran)
 	}
+}
+
+func TestCommandsOfTheTenantsPage(t *testing.T) {
+	page, err := os.ReadFile("../../docs/tenants.md")
+	program, buildErr := process.Binary()
+	if err != nil || buildErr != nil {
+		t.Fatal(err, buildErr)
+	}
+	dir, mqtt, admin := t.TempDir(), wire.FreeAddress(t), wire.FreeAddress(t)
+	for _, file := range regexp.MustCompile("(?s)Save this as `(.+?)`.*?```\\w+\n(.*?)```").FindAllSubmatch(page, -1) {
+		if err := os.WriteFile(filepath.Join(dir, string(file[1])), file[2], 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	newShell(t, dir, []string{
+		"PATH=" + filepath.Dir(program) + ":" + filepath.Dir(need.Program(t, "psql")) + ":" + os.Getenv("PATH"),
+		"DATABASE_URL=" + database.StartPostgres(t).URL(), "MILLRACE_BROKER=" + process.URL(mqtt), "MILLRACE_ADMIN_URL=http://" + admin,
+		"MILLRACE_LISTENERS__MQTT__ADDRESS=" + mqtt, "MILLRACE_ADMIN__ADDRESS=" + admin,
+	}, (*exec.Cmd).Start).runSteps(t, "tenants.md", page, 13)
 }

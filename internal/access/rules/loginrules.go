@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -34,7 +35,8 @@ func ParseLoginRules(text []byte, c *Client) ([]*Rule, error) {
 		if json.Unmarshal(text, &old) != nil {
 			return nil, fmt.Errorf("acl: %w", err)
 		}
-		for action, filters := range old {
+		for _, action := range slices.Sorted(maps.Keys(old)) {
+			filters := old[action]
 			name, ok := map[string]string{"pub": "publish", "sub": "subscribe", "all": "all"}[action]
 			if !ok {
 				return nil, fmt.Errorf("acl: unknown key %q: expected pub, sub or all", action)
@@ -46,7 +48,7 @@ func ParseLoginRules(text []byte, c *Client) ([]*Rule, error) {
 	}
 	all := make([]*Rule, 0, len(list))
 	for i := range list {
-		r, err := list[i].rule(c)
+		r, err := list[i].rule(func(filter string, _ bool) (string, error) { return expandLoginFilter(filter, c) })
 		if err != nil {
 			return nil, fmt.Errorf("acl: rule %d: %w", i+1, err)
 		}
@@ -85,15 +87,16 @@ func (r *Rule) splitLiteral() (all []*Rule) {
 	return all
 }
 
-func (l *loginRule) rule(c *Client) (*Rule, error) {
+// rule converts l. expand validates a filter and replaces its placeholders.
+func (l *loginRule) rule(expand func(filter string, literal bool) (string, error)) (*Rule, error) {
 	r := &Rule{Allow: l.Permission == "allow", fixed: true}
 	if !r.Allow && l.Permission != "deny" {
 		return nil, fmt.Errorf("invalid permission %q: expected allow or deny", l.Permission)
 	}
 	switch l.Action {
-	case "publish":
+	case "publish", "pub":
 		r.Actions = Publish
-	case "subscribe":
+	case "subscribe", "sub":
 		r.Actions = Subscribe | Receive
 	case "all", "":
 		r.Actions = allOperations
@@ -109,7 +112,7 @@ func (l *loginRule) rule(c *Client) (*Rule, error) {
 	}
 	for _, f := range filters {
 		f, just := strings.CutPrefix(f, "eq ")
-		text, err := expandLoginFilter(f, c)
+		text, err := expand(f, just)
 		if err != nil {
 			return nil, err
 		}

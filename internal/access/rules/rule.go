@@ -93,6 +93,7 @@ func (r *Rule) applies(q *accessRequest) bool {
 type Client struct {
 	ID         string
 	User       string // "" for an anonymous client
+	Tenant     string // "" for none
 	Groups     []string
 	Names      []string // common name and subject alternative names of the certificate
 	Address    netip.Addr
@@ -105,6 +106,7 @@ type Client struct {
 // A * in a name matches any sequence of characters.
 type ClientMatch struct {
 	Users        []string
+	Tenants      []string `json:",omitempty"`
 	Groups       []string
 	Clients      []string // client IDs
 	Certificates []string
@@ -118,7 +120,7 @@ type ClientMatch struct {
 
 // MatchesAll reports whether there are no conditions, so that every client matches.
 func (m *ClientMatch) MatchesAll() bool {
-	return len(m.Users)+len(m.Groups)+len(m.Clients)+len(m.Certificates)+len(m.Addresses)+len(m.Listeners)+len(m.Attributes) == 0 && m.Anonymous == Either
+	return len(m.Users)+len(m.Tenants)+len(m.Groups)+len(m.Clients)+len(m.Certificates)+len(m.Addresses)+len(m.Listeners)+len(m.Attributes) == 0 && m.Anonymous == Either
 }
 
 // Includes reports whether client c matches.
@@ -126,6 +128,7 @@ func (m *ClientMatch) Includes(c *Client) bool {
 	if !m.Anonymous.matches(c.User == "") ||
 		len(m.Users) > 0 && (c.User == "" || !m.matchesUser(c.User)) ||
 		len(m.Groups) > 0 && !slices.ContainsFunc(c.Groups, func(g string) bool { return matchAny(m.Groups, g) }) ||
+		len(m.Tenants) > 0 && (c.Tenant == "" || !matchAny(m.Tenants, c.Tenant)) ||
 		len(m.Clients) > 0 && !matchAny(m.Clients, c.ID) ||
 		len(m.Certificates) > 0 && !slices.ContainsFunc(c.Names, func(n string) bool { return matchAny(m.Certificates, n) }) ||
 		len(m.Listeners) > 0 && !matchAny(m.Listeners, c.Listener) {

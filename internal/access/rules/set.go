@@ -68,7 +68,7 @@ func New(list []*Rule, groups map[string][]string) *Set {
 
 // onlyExactUsers reports whether the only condition is a list of usernames without wildcards.
 func (m *ClientMatch) onlyExactUsers() bool {
-	return len(m.Users) > 0 && len(m.Groups)+len(m.Clients)+len(m.Certificates)+len(m.Addresses)+len(m.Listeners)+len(m.Attributes) == 0 &&
+	return len(m.Users) > 0 && len(m.Tenants)+len(m.Groups)+len(m.Clients)+len(m.Certificates)+len(m.Addresses)+len(m.Listeners)+len(m.Attributes) == 0 &&
 		m.Anonymous == Either && (m.exact || !slices.ContainsFunc(m.Users, func(u string) bool { return strings.Contains(u, "*") }))
 }
 
@@ -312,7 +312,24 @@ func (r *ClientRules) SubscribeShared(group, filter string, qos byte) (answer Ve
 	if !answer.Allowed {
 		return answer, false
 	}
-	return answer, r.checkWhole(filter, &accessRequest{action: Receive}).Allowed
+	return answer, r.ReceiveAll(filter).Allowed
+}
+
+// ReceiveAll checks whether the client may receive every topic that filter matches. The verdict has
+// no rule if no rule denies any of them, and none allows them all.
+func (r *ClientRules) ReceiveAll(filter string) Verdict {
+	return r.checkWhole(filter, &accessRequest{action: Receive})
+}
+
+// QueueFilter returns the filter against which rules are matched for a queue or stream filter.
+func QueueFilter(filter string) string {
+	if rest, ok := strings.CutPrefix(filter, "$stream/"); ok {
+		filter = "$queue/" + rest
+	}
+	if name, below, _ := strings.Cut(strings.TrimPrefix(filter, "$queue/"), "/"); below == "" {
+		return "$queue/" + name + "/#"
+	}
+	return filter
 }
 
 // Consume checks whether the client may subscribe to a queue ($queue/<name>/...) or a stream
@@ -320,13 +337,7 @@ func (r *ClientRules) SubscribeShared(group, filter string, qos byte) (answer Ve
 // topic that the filter matches. Otherwise a message that the client may not receive could stay
 // queued forever.
 func (r *ClientRules) Consume(filter, group string) Verdict {
-	if rest, ok := strings.CutPrefix(filter, "$stream/"); ok {
-		filter = "$queue/" + rest
-	}
-	name, below, _ := strings.Cut(strings.TrimPrefix(filter, "$queue/"), "/")
-	if below == "" { // the whole queue
-		filter = "$queue/" + name + "/#"
-	}
+	filter = QueueFilter(filter)
 	q := &accessRequest{action: Subscribe, queue: true, group: group, wild: strings.ContainsAny(filter, "+#")}
 	if answer := r.checkWhole(filter, q); !answer.Allowed {
 		return answer

@@ -142,7 +142,7 @@ func (p *yamlParser) rule(n *yaml.Node) *Rule {
 	p.mapping(n, "rule", map[string]func(*yaml.Node){
 		"allow": decide(true), "deny": decide(false),
 		"users": texts(&r.Users), "groups": texts(&r.Groups), "clients": texts(&r.Clients), "certificates": texts(&r.Certificates),
-		"listeners": texts(&r.Listeners), "consumer_groups": texts(&r.ConsumerGroups),
+		"tenants": texts(&r.Tenants), "listeners": texts(&r.Listeners), "consumer_groups": texts(&r.ConsumerGroups),
 		"anonymous":  func(n *yaml.Node) { r.Anonymous = p.optionalBool(n) },
 		"retain":     func(n *yaml.Node) { r.Retain = p.optionalBool(n) },
 		"topics":     func(n *yaml.Node) { r.Topics = p.filters(n) },

@@ -12,6 +12,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/platform/fairshare"
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
@@ -120,10 +121,10 @@ func NewRefusals(maxDelay time.Duration) *Refusals {
 // the connection and for repeated session takeovers.
 func (r *Refusals) Record(peer net.Addr, who RefusalKey, subject, detail string, closesConn bool, t Instant) (times uint64, wait time.Duration) {
 	now := t.Awake
-	if strings.HasPrefix(who.Client, AssignedPrefix) {
+	if t, id := tenant.Split(who.Client); strings.HasPrefix(id, AssignedPrefix) {
 		// A client identifier that the broker assigns differs on every connect, so count all such
 		// clients under one key.
-		who.Client = AssignedPrefix
+		who.Client = t.Qualify(AssignedPrefix)
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()

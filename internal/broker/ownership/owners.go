@@ -255,6 +255,13 @@ func (s *ownedShard) Resume() {
 	}
 }
 
+// IsNodeLoading implements replicas.SessionShard.
+func (s *ownedShard) IsNodeLoading() bool {
+	s.in.mu.Lock()
+	defer s.in.mu.Unlock()
+	return s.in.broker != nil && s.in.broker.IsLoadingSessions()
+}
+
 // IsNodeReattaching implements replicas.SessionShard.
 func (s *ownedShard) IsNodeReattaching() bool {
 	s.in.mu.Lock()

@@ -175,8 +175,8 @@ func (k *Tracker) addRequest(o *InputOptions, packet []byte, id uint16, answer m
 	k.requests = append(k.requests, r)
 }
 
-// RemoveLastRequest undoes ObserveInput for the most recent QoS 1 or 2 PUBLISH. It is called if
-// that packet is left in the input, to be parsed again later.
+// RemoveLastRequest undoes ObserveInput for the most recent SUBSCRIBE or QoS 1 or 2 PUBLISH. It is
+// called if that packet is left in the input, to be parsed again later.
 func (k *Tracker) RemoveLastRequest() {
 	k.mu.Lock()
 	defer k.mu.Unlock()

@@ -7,6 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/internal/store/partition"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -33,7 +34,7 @@ func (w *worker) Deliver(p *queues.Partition, dc *queues.Consumer, d *partition.
 	m.Topic, m.Payload, m.QoS, m.Expires = cs.topicOf(w, qm), qm.Payload, qm.QoS, qm.Expires
 	m.Props = nil
 	if c.Connection().Version() == mqtt.V5 {
-		w.user = w.all.appendDeliveryProps(w.user[:0], p, d)
+		w.user = w.all.appendDeliveryProps(w.user[:0], c.Session().Tenant(), p, d)
 		w.user = append(w.user, qm.Props...)
 		m.Props = w.user
 	}
@@ -73,14 +74,18 @@ func (c *consumer) topicOf(w *worker, m *partition.Message) []byte {
 }
 
 // appendDeliveryProps appends a delivery's metadata to dst as encoded user properties.
-func (q *Queues) appendDeliveryProps(dst []byte, p *queues.Partition, d *partition.Delivery) []byte {
+func (q *Queues) appendDeliveryProps(dst []byte, receiver tenant.ID, p *queues.Partition, d *partition.Delivery) []byte {
 	dst = broker.AppendNumber(dst, "partition", uint64(p.Number))
 	dst = broker.AppendNumber(dst, "offset", d.Offset)
 	dst = broker.AppendNumber(dst, "timestamp", uint64(q.o.Clock.Date(d.Time).UnixMilli()))
 	if d.Count > 1 {
 		dst = broker.AppendNumber(dst, "delivery-count", uint64(d.Count))
 	}
-	switch m, name := &d.Message, p.Queue().Name; {
+	name := p.Queue().Name
+	if receiver != "" {
+		_, name = tenant.SplitQueue(name)
+	}
+	switch m := &d.Message; {
 	case m.Captured:
 		dst = broker.AppendUser(dst, propSource, m.Topic)
 	case len(m.Topic) > 0 && len(queues.Prefix)+len(name)+1+len(m.Topic) <= math.MaxUint16:

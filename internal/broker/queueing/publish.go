@@ -9,6 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/internal/store/partition"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
@@ -32,20 +33,26 @@ type capturedMessage struct {
 	m  partition.Message
 	by queues.Publisher
 
-	attributed partition.Message // m with its publisher; see messageFor
-	props      []byte            // buffer for attributed.Props
+	adapted partition.Message // m as one queue stores it; see messageFor
+	props   []byte            // buffer for adapted.Props
 }
 
 // messageFor returns the message in the form that q stores. The result is valid until the next
 // call.
 func (c *capturedMessage) messageFor(q *queues.Queue) *partition.Message {
-	if !q.Settings().RecordPublisher {
+	owner, _ := tenant.SplitQueue(q.Name)
+	if !q.Settings().RecordPublisher && owner == "" {
 		return &c.m
 	}
-	c.props = queues.AppendPublisher(c.props[:0], c.by, c.m.Props)
-	c.attributed = c.m
-	c.attributed.Props = c.props
-	return &c.attributed
+	// The consumers' filters and the partition key use local names.
+	if c.adapted = c.m; c.m.Captured {
+		c.adapted.Topic = owner.LocalTopic(c.m.Topic)
+	}
+	if q.Settings().RecordPublisher {
+		c.props = queues.AppendPublisher(c.props[:0], c.by, c.m.Props)
+		c.adapted.Props = c.props
+	}
+	return &c.adapted
 }
 
 // Queues implements broker.QueueCapture.

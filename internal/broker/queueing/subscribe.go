@@ -75,13 +75,14 @@ func (w *worker) validateSubscription(connection *broker.Connection, j *pendingQ
 	if err := catalog.CheckName(j.f.name); err != nil {
 		return invalid("invalid queue name: use 1 to 128 characters from A-Z a-z 0-9 . _ -")
 	}
+	name := strings.TrimPrefix(j.f.name, string(connection.Client().Session().Tenant())+":")
 	// Reject a filter on a dead-letter queue, because dead letters that did not match it would be
 	// dropped.
 	if !j.f.stream && catalog.IsDeadLetterQueue(j.f.name) && j.f.levels != "" && j.f.levels != "#" {
-		return invalid("a dead-letter queue cannot be consumed with a topic filter; to read only some of its messages, use $stream/" + j.f.name)
+		return invalid("a dead-letter queue cannot be consumed with a topic filter; to read only some of its messages, use $stream/" + name)
 	}
 	if j.f.stream && j.f.group != "" {
-		return invalid("$stream/ cannot be used in a shared subscription; remove the $share prefix, or keep the prefix and use $queue/" + j.f.name)
+		return invalid("$stream/ cannot be used in a shared subscription; remove the $share prefix, or keep the prefix and use $queue/" + name)
 	}
 	g := &j.group
 	g.Name, g.Filter, g.Stream = j.f.group, j.f.levels, j.f.stream
@@ -210,7 +211,11 @@ func (s *pendingSubscribe) finish() {
 			}
 		} else {
 			connection.RecordQueueCreateFailure(err)
-			code, s.reason = broker.SubscribeRefusal(err)
+			if code, s.reason = broker.SubscribeRefusal(err); code == mqtt.NotAuthorized && w.Limits().DisconnectOnDenial {
+				connection.RefuseFilter(w.Worker, j.sub, err)
+				connection.Fail(w.Worker, err)
+				return
+			}
 			connection.Log(slog.LevelInfo, "subscribe refused", "filter", j.sub.Filter, "reason", code.String(), "detail", err)
 			if connection.Version() != mqtt.V5 {
 				code = mqtt.UnspecifiedError

@@ -12,6 +12,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/millrace-mq/millrace/internal/store/feature"
 )
@@ -143,6 +144,8 @@ type Table struct {
 	Drained []uint64 `json:"drained,omitempty"`
 	// Documents holds the documents shared by all nodes, keyed by name.
 	Documents map[string]ConfigDocument `json:"documents,omitempty"`
+	// Uploads holds at most one unfinished write per document. The next write discards it.
+	Uploads map[string]DocumentUpload `json:"uploads,omitempty"`
 }
 
 // Empty returns a new, empty table.
@@ -153,7 +156,7 @@ func Empty() *Table { return &Table{NextID: 1, NextGroup: FirstGroup} }
 func (t *Table) Next() *Table {
 	next := *t
 	next.Queues, next.Documents = slices.Clone(t.Queues), maps.Clone(t.Documents)
-	next.NodeSettings = maps.Clone(t.NodeSettings)
+	next.NodeSettings, next.Uploads = maps.Clone(t.NodeSettings), maps.Clone(t.Uploads)
 	return &next
 }
 
@@ -317,6 +320,16 @@ type ConfigDocument struct {
 	Form    string `json:"form,omitempty"` // the format of Text
 	Text    string `json:"text"`
 	Version uint64 `json:"version"` // incremented by each write; 0 if the document does not exist
+	// Tail holds the texts of the writes that have appended since Text was written, and TailSize
+	// their total length in bytes.
+	Tail     []string `json:"tail,omitempty"`
+	TailSize int      `json:"tail_size,omitempty"`
+}
+
+// DocumentUpload holds the first parts of a write that is too large for one command.
+type DocumentUpload struct {
+	ID    uint64   `json:"id"`
+	Parts []string `json:"parts"`
 }
 
 // ErrOutdated means that a change was based on catalog state that has since been modified.
@@ -327,15 +340,39 @@ var ErrOutdated = errors.New("conflict with a concurrent change from another nod
 type WriteConfigDocument struct {
 	Name string `json:"name"`
 	ConfigDocument
+	Append bool `json:"append,omitempty"` // add Text to the document's Tail
+	// A large Text is split over changes with the same Upload and with Part counting from 0. All
+	// but the last have More set, and leave the document unchanged.
+	Upload uint64 `json:"upload,omitempty"`
+	Part   int    `json:"part,omitempty"`
+	More   bool   `json:"more,omitempty"`
 }
 
 func (t *Table) write(w *WriteConfigDocument) (uint64, error) {
-	if t.Documents[w.Name].Version+1 != w.Version {
+	d, upload := t.Documents[w.Name], t.Uploads[w.Name]
+	if w.Part == 0 {
+		upload = DocumentUpload{ID: w.Upload}
+	}
+	if d.Version+1 != w.Version || upload.ID != w.Upload || len(upload.Parts) != w.Part {
 		return 0, ErrOutdated
+	}
+	if upload.Parts = append(slices.Clip(upload.Parts), w.Text); w.More {
+		if t.Uploads == nil {
+			t.Uploads = map[string]DocumentUpload{}
+		}
+		t.Uploads[w.Name] = upload
+		return 0, nil
+	}
+	delete(t.Uploads, w.Name)
+	if text := strings.Join(upload.Parts, ""); w.Append {
+		// Older tables share the array, but never read beyond their own length.
+		d.Version, d.Tail, d.TailSize = w.Version, append(d.Tail, text), d.TailSize+len(text)
+	} else {
+		d = ConfigDocument{Form: w.Form, Text: text, Version: w.Version}
 	}
 	if t.Documents == nil {
 		t.Documents = map[string]ConfigDocument{}
 	}
-	t.Documents[w.Name] = w.ConfigDocument
+	t.Documents[w.Name] = d
 	return w.Version, nil
 }

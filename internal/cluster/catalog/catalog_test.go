@@ -25,7 +25,7 @@ func TestSnapshotFormatIsStable(t *testing.T) {
 	got := fmt.Sprintln(s.NextID, s.NextGroup, q.ID, q.Name, q.Settings.Partitions, q.Settings.Capture, q.Groups, q.Creator, q.Placements,
 		s.Nodes, s.NextNode, s.Voters, s.Leaving, s.Drained, s.Sessions.Groups, s.Documents)
 	want := "3 4294967299 2 q 2 [a/#] [4294967297 4294967298] anna [{[1 2] [] 0 1} {[2] [{4 3 true}] 5 3}] " +
-		"[{3 c h:1 f}] 4 [3] [5] [6] [65536] map[users:{x anna 7}]\n"
+		"[{3 c h:1 f}] 4 [3] [5] [6] [65536] map[users:{x anna 7 [] 0}]\n"
 	if got != want {
 		t.Errorf("it is read as\n%s, want\n%s", got, want)
 	}
@@ -56,7 +56,7 @@ func TestApplyDoesNotModifyEarlierTables(t *testing.T) {
 		{Create: &CreateQueue{Name: "a", Settings: DefaultSettings()}}, {Join: &JoinNode{Folder: "g"}}, {Join: &JoinNode{Folder: "h"}},
 		{Alter: &AlterQueue{Name: "a", Settings: DefaultSettings()}}, {Drain: &DrainNode{Node: 3}}, {Rebalance: &Rebalance{}},
 		{Transfer: &TransferLeader{From: 3}}, {Leave: &LeaveNode{Node: 3}}, {Delete: &DeleteQueue{Name: "q"}},
-		{Write: &WriteConfigDocument{"users", ConfigDocument{Text: "ben", Version: 8}}},
+		{Write: &WriteConfigDocument{Name: "users", ConfigDocument: ConfigDocument{Text: "ben", Version: 8}}},
 	} {
 		if _, err := next.Apply(c.Encode()); err != nil {
 			t.Errorf("%s: %v", c.Encode(), err)

@@ -3,6 +3,8 @@ package catalog
 import (
 	"errors"
 	"strings"
+
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 )
 
 // maxName is the maximum length of a queue name, in bytes.
@@ -26,8 +28,9 @@ const Bans, APIKeys = "bans", "api-keys"
 var ErrName = errors.New("queue: a queue name must be 1 to 128 characters from A-Z a-z 0-9 . _ -")
 
 // CheckName returns ErrName if name is not a valid queue name. DeadLetterSuffix does not count
-// towards the length limit.
+// towards the length limit, and neither does the prefix TENANT: of a tenant's queue.
 func CheckName(name string) error {
+	_, name = tenant.SplitQueue(name)
 	if len(strings.TrimSuffix(name, DeadLetterSuffix)) > maxName {
 		return ErrName
 	}

@@ -3,10 +3,13 @@ package replicas
 import (
 	"context"
 	"errors"
+	"math/rand/v2"
 	"time"
+	"unicode/utf8"
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/cluster/replog"
+	"github.com/millrace-mq/millrace/internal/platform/clock"
 )
 
 // Document returns this node's current copy of the named document. Its Version is 0 if the document
@@ -34,11 +37,11 @@ func (con *Controller) UpdateDocument(ctx context.Context, name string, edit fun
 	for {
 		now := con.Document(name)
 		next, err := edit(now)
-		if err != nil || now.Version > 0 && next.Form == now.Form && next.Text == now.Text {
+		if err != nil || now.Version > 0 && next.Form == now.Form && next.Text == now.Text && len(next.Tail) == len(now.Tail) {
 			return now, err
 		}
 		next.Version = now.Version + 1
-		err = con.Change(ctx, &catalog.Change{Write: &catalog.WriteConfigDocument{Name: name, ConfigDocument: next}})
+		err = con.writeInParts(ctx, catalog.WriteConfigDocument{Name: name, ConfigDocument: next})
 		if !errors.Is(err, catalog.ErrOutdated) && !errors.Is(err, replog.ErrUnknown) {
 			return next, err
 		}
@@ -46,6 +49,46 @@ func (con *Controller) UpdateDocument(ctx context.Context, name string, edit fun
 		case <-time.After(documentRetryDelay):
 		case <-ctx.Done():
 			return now, err
+		}
+	}
+}
+
+// WriteDocument makes one write of any size, and waits until this node has applied it. It returns
+// catalog.ErrOutdated if another write has taken its version.
+func (con *Controller) WriteDocument(ctx context.Context, w catalog.WriteConfigDocument) error {
+	err := con.writeInParts(ctx, w)
+	for errors.Is(err, replog.ErrUnknown) && clock.Sleep(ctx, documentRetryDelay) {
+		err = con.writeInParts(ctx, w)
+	}
+	if err != nil && !errors.Is(err, catalog.ErrOutdated) {
+		return err
+	}
+	d := con.Document(w.Name)
+	for ; d.Version < w.Version; d = con.Document(w.Name) {
+		if !clock.Sleep(ctx, time.Millisecond) {
+			return err
+		}
+	}
+	// An attempt with an unknown outcome may have succeeded.
+	if i := len(d.Tail) - 1 - int(d.Version-w.Version); i >= 0 && d.Tail[i] == w.Text || i == -1 && d.Text == w.Text {
+		return nil
+	}
+	return err
+}
+
+func (con *Controller) writeInParts(ctx context.Context, w catalog.WriteConfigDocument) error {
+	maxPart := min(1<<20, con.o.Logs.MaxCommand()/8) // JSON takes up to six bytes for one
+	if len(w.Text) > maxPart {
+		w.Upload = rand.Uint64()
+	}
+	for rest := w.Text; ; w.Part++ {
+		n := min(len(rest), maxPart)
+		for n < len(rest) && n < maxPart+utf8.UTFMax && !utf8.RuneStart(rest[n]) {
+			n++
+		}
+		w.Text, w.More, rest = rest[:n], n < len(rest), rest[n:]
+		if err := con.Change(ctx, &catalog.Change{Write: &w}); err != nil || !w.More {
+			return err
 		}
 	}
 }

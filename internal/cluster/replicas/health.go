@@ -18,9 +18,10 @@ const (
 	flagNotServing                          // starting or stopping; see Controller.SetServing
 	flagMoving                              // handOverPaced is moving a session shard
 	flagReattaching                         // see SessionShard.IsNodeReattaching
+	flagLoading                             // see SessionShard.IsNodeLoading
 
 	// sessionFlags are the flags that setOwnFlag changes.
-	sessionFlags = flagNotServing | flagMoving | flagReattaching
+	sessionFlags = flagNotServing | flagMoving | flagReattaching | flagLoading
 )
 
 const (
@@ -72,6 +73,7 @@ func (con *Controller) monitorHealth() {
 			}
 		}
 		x.setOwnFlag(flagReattaching, len(con.o.Sessions) > 0 && con.o.Sessions[0].IsNodeReattaching())
+		x.setOwnFlag(flagLoading, len(con.o.Sessions) > 0 && con.o.Sessions[0].IsNodeLoading())
 		if lowChecks++; flags&(flagDiskLow|flagDiskSlow) == 0 {
 			lowChecks = 0
 		}

@@ -3,6 +3,7 @@ package replicas
 import (
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
@@ -16,6 +17,8 @@ type SessionShard interface {
 	handoverPreparer
 	// IsNodeReattaching reports whether connections on this node wait for a new owner of any shard.
 	IsNodeReattaching() bool
+	// IsNodeLoading reports whether this node serves any shard that is only partly in memory.
+	IsNodeLoading() bool
 }
 
 // reconcileSessions opens the logs of the session shards on the first call, and later updates their
@@ -69,7 +72,13 @@ func (l *ClusterLog) mustDelayMove() bool {
 	if !l.isSessionShard() {
 		return false
 	}
-	busy := slices.ContainsFunc(peers.Nodes(), func(n catalog.Node) bool { return peers.hasFlag(n.Number, flagMoving|flagReattaching) })
+	// A node reads from disk for each message and each partly loaded shard. Moves therefore also
+	// wait for loading, unless this node must give up its shards.
+	flags := flagMoving | flagReattaching
+	if l.rateLeader(peers.node) == healthyLeader {
+		flags |= flagLoading
+	}
+	busy := slices.ContainsFunc(peers.Nodes(), func(n catalog.Node) bool { return peers.hasFlag(n.Number, flags) })
 	rank := slices.IndexFunc(peers.Nodes(), func(n catalog.Node) bool { return n.Number == peers.node })
 	peers.mu.Lock()
 	defer peers.mu.Unlock()
@@ -115,21 +124,30 @@ func (con *Controller) IsServing(node uint64) bool {
 	return con.o.Peers == nil || !con.o.Peers.hasFlag(node, flagNotServing)
 }
 
-// HandOverSessions moves the session shards of a stopping node to its peers, one at a time. It
-// gives up after the given time or three failures, and leaves the rest to PrepareShutdown. The
-// caller must first call SetServing with false.
+// HandOverSessions moves the session shards of a stopping node to its peers, one at a time. After
+// the given time or three failures, it moves the rest at once. They must not be left to
+// PrepareShutdown: they would have no owner while the broker stops, which with many clients takes
+// longer than a connection waits. The caller must first call SetServing with false.
 func (con *Controller) HandOverSessions(within time.Duration) {
 	began, failures := time.Now(), 0
-	for _, l := range con.o.Peers.allLogs() {
-		local := l.replica()
-		if !l.isSessionShard() || local == nil || l.leaderNode() != con.o.Peers.node || failures == 3 || time.Since(began) > within {
-			continue
-		}
-		for l.mustDelayMove() && time.Since(began) < within {
-			time.Sleep(reconcileInterval)
-		}
-		if to := l.findRelief(local.Status().Replicas); to != 0 && !l.handOverPaced(to) {
-			failures++
+	var rest sync.WaitGroup
+	defer rest.Wait()
+	for _, paced := range []bool{true, false} {
+		for _, l := range con.o.Peers.allLogs() {
+			local := l.replica()
+			if !l.isSessionShard() || local == nil || l.leaderNode() != con.o.Peers.node {
+				continue
+			}
+			for paced && failures < 3 && time.Since(began) < within && l.mustDelayMove() {
+				time.Sleep(reconcileInterval)
+			}
+			switch to := l.findRelief(local.Status().Replicas); {
+			case to == 0:
+			case !paced:
+				rest.Go(func() { l.handOver(to) }) // exits when the transfer ends or times out
+			case failures < 3 && time.Since(began) < within && !l.handOverPaced(to):
+				failures++
+			}
 		}
 	}
 }

@@ -80,6 +80,8 @@ func (c *converter) translateAuthentication(listeners []importedListener, hasRul
 	}
 	c.translateLogins(open, closed, hasRules)
 	c.translateCertificateUser(listeners, len(chain) > 0)
+	c.translateClientIDs(listeners, open)
+	c.translateMountpoints(listeners, hasRules)
 }
 
 // translateLogins sets which listeners accept anonymous clients.
@@ -134,10 +136,11 @@ func (c *converter) translateChain(chain []string) {
 		first := c.findFirst(path)
 		method := map[[2]string]string{
 			{"jwt", ""}: "jwt", {"password_based", "built_in_database"}: "users", {"password_based", "http"}: "http",
+			{"password_based", "postgresql"}: "postgresql",
 		}[[2]string{c.find(path + ".mechanism").Take(""), c.find(path + ".backend").Take("")}]
 		switch {
 		case method == "":
-			first.Refuse("this authenticator is not supported; replace it with built_in_database, http or jwt")
+			first.Refuse("this authenticator is not supported; replace it with built_in_database, postgresql, http or jwt")
 			c.noteRest(path, "not imported: it belongs to an authenticator that was refused")
 		case slices.Contains(order, method):
 			first.Refuse("a node supports only one authenticator of each kind; remove one of the two")
@@ -145,13 +148,16 @@ func (c *converter) translateChain(chain []string) {
 		case method == "jwt":
 			c.translateJWT(path + ".")
 		case method == "http":
-			c.translateHTTP(path + ".")
+			c.translateHTTP(path+".", "access.http.", loginPlaceholders+"|password")
+		case method == "postgresql":
+			c.translatePostgreSQL(path+".", "user_query", loginPlaceholders)
+			c.translatePasswordHash(path + ".password_hash_algorithm.")
 		default:
 			c.translateDatabase(path + ".")
 		}
 		order = append(order, method)
 	}
-	for _, method := range []string{"jwt", "users", "http"} {
+	for _, method := range []string{"jwt", "users", "postgresql", "http"} {
 		if !slices.Contains(order, method) {
 			order = append(order, method)
 		}
@@ -168,46 +174,6 @@ func (c *converter) translateDatabase(from string) {
 	if o := c.find(from + "user_id_type"); o.Take("username") != "username" {
 		o.Refuse("Millrace identifies users only by user name; remove this option")
 	}
-}
-
-// httpPlaceholders removes the placeholders that access.http.fields supports from a string. Any
-// placeholder that remains can then be reported as unsupported.
-var httpPlaceholders = strings.NewReplacer("${username}", "", "${password}", "", "${clientid}", "", "${peerhost}", "", "${cert_subject}", "", "${cert_common_name}", "")
-
-// translateHTTP translates an HTTP authenticator so that the service receives the same request.
-func (c *converter) translateHTTP(from string) {
-	url, method := c.find(from+"url"), c.find(from+"method")
-	if url.Take("") == "" || strings.Contains(url.Value, "${") {
-		cmp.Or(url, c.find(from+"backend")).Refuse("'url' must be set and must not contain placeholders; put placeholders in the 'body' option")
-		return
-	}
-	c.SetString(url, "access.http.url")
-	post := strings.EqualFold(method.Take("post"), "post")
-	c.Set(method, "access.http.method", strconv.Quote(strings.ToUpper(method.Take("post"))))
-	var fields []string
-	for _, key := range c.listKeys(from + "body") {
-		if o := c.find(from + "body." + key); o != nil { // nested values are refused as unknown
-			if strings.Contains(httpPlaceholders.Replace(o.Take("")), "${") {
-				o.Refuse("the value has a placeholder that access.http.fields does not support; remove the placeholder")
-			}
-			fields = append(fields, key+"="+o.Value)
-		}
-	}
-	c.SetList(url, "access.http.fields", fields)
-	for _, o := range c.findAll(from + "headers") {
-		switch name := strings.ToLower(strings.TrimPrefix(o.Name, from+"headers.")); {
-		case name == "authorization" && !strings.Contains(o.Value, "${"):
-			c.SetString(o, "access.http.authorization")
-		case name == "accept", name == "content-type" && (!post || o.Value == "application/json"), o.Value == emptyObject:
-			o.Take("")
-		case name == "cache-control", name == "connection", name == "keep-alive":
-			o.Ignore(noTuning)
-		default:
-			o.Refuse("Millrace supports only an Authorization header without placeholders; remove this header")
-		}
-	}
-	c.ignoreTuning(from, "request_timeout connect_timeout pool_size pool_type enable_pipelining max_retries retry_interval max_inactive")
-	c.translateClientTLS(from+"ssl", url, "access.http.ca")
 }
 
 func (c *converter) ignoreTuning(from, keys string) {
@@ -232,6 +198,11 @@ func (c *converter) translateClientTLS(path string, url *imported.Option, caKey 
 	if caKey != "" {
 		c.setPath(c.find(path+".cacertfile"), caKey)
 	}
+	c.checkClientTLS(path)
+}
+
+// checkClientTLS handles the TLS options of a client that Millrace has no settings for.
+func (c *converter) checkClientTLS(path string) {
 	if o := c.find(path + ".verify"); o.Take("verify_peer") != "verify_peer" {
 		o.Note("Millrace always verifies the server's certificate")
 	}

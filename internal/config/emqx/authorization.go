@@ -5,29 +5,40 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"github.com/millrace-mq/millrace/internal/config/imported"
 )
 
-// translateAuthorization sets access.rules if the EMQX configuration restricts clients with ACL
-// rules, and reports whether it did. A node with this setting refuses to start until the rules have
-// been imported too.
+// translateAuthorization translates the authorization sources, and reports whether they restrict
+// clients. If one is a file, the node refuses to start until that file has been imported too.
 func (c *converter) translateAuthorization() (hasRules bool) {
 	const instruction = "the node will not start until you convert the ACL rules: millrace config import %s > rules.yaml"
 	var file *imported.Option
+	var order []string
 	for _, n := range c.listKeys("authorization.sources") {
 		path := "authorization.sources." + n
 		if !c.isEnabled(path) {
 			continue
 		}
-		kind, name := c.find(path+".type"), c.find(path+".path")
-		if kind.Take("") != "file" || name == nil || file != nil {
-			c.findFirst(path).Refuse("only a single ACL file is supported as an authorization source; rewrite these rules as Millrace ACL rules (docs/authorization.md), and remove the source")
+		source := mapValues("file", "rules", "http", "http", "postgresql", "postgresql")(c.find(path + ".type").Take(""))
+		switch name := c.find(path + ".path"); {
+		case source == "" || source == "rules" && name == nil || slices.Contains(order, source):
+			c.findFirst(path).Refuse("only one ACL file, one PostgreSQL database and one HTTP service are supported as authorization sources; move these rules to one of them (docs/external-auth.md), and remove the source")
 			c.noteRest(path, "not imported: it belongs to an unsupported authorization source")
-			continue
+		case source == "http":
+			c.translateHTTP(path+".", "access.authorization.http.", operationPlaceholders)
+		case source == "postgresql":
+			c.translatePostgreSQL(path+".", "acl_query", clientPlaceholders)
+		default:
+			file, hasRules = name, true
+			file.Note(instruction, c.takePath(file))
 		}
-		file, hasRules = name, true
-		file.Note(instruction, c.takePath(file))
+		order = append(order, source)
+	}
+	if slices.Contains(order, "http") || slices.Contains(order, "postgresql") {
+		c.translateSourceChain(order, file)
+		return true
 	}
 	if o := c.find("authorization.sources"); o != nil && o.Value == emptyList {
 		o.Take("")
@@ -54,4 +65,24 @@ func (c *converter) translateAuthorization() (hasRules bool) {
 		c.Set(file, "access.rules", "rules.yaml")
 	}
 	return hasRules
+}
+
+// translateSourceChain sets what applies only with an external source. file may be nil.
+func (c *converter) translateSourceChain(order []string, file *imported.Option) {
+	if file == nil {
+		order = slices.Insert(order, 0, "rules")
+	} else {
+		c.Set(file, "access.rules", "rules.yaml")
+	}
+	c.SetList(nil, "access.authorization.order", order)
+	if o := c.find("authorization.no_match"); o != nil {
+		c.SetString(o, "access.authorization.no_match")
+	} else {
+		c.Note(c.file, "authorization.no_match", "operations that no source allows are denied; if your EMQX allows them, set access.authorization.no_match to allow")
+	}
+	c.SetString(c.find("authorization.cache.ttl"), "access.cache.ttl")
+	if len(c.takeList("authorization.cache.excludes")) > 0 || !c.find("authorization.cache.enable").TakeBool(true) {
+		c.Set(nil, "access.cache.ttl", "0s")
+		c.Note(c.file, "authorization.cache", "no decision is cached, so each publish waits for a request")
+	}
 }

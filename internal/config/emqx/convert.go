@@ -16,8 +16,9 @@ import (
 // converter looks up the options of a configuration by path and translates them.
 type converter struct {
 	imported.Result
-	file   string
-	active []*imported.Option // options in effect, that is, not overridden by a later value
+	file     string
+	active   []*imported.Option // options in effect, that is, not overridden by a later value
+	database string             // URL of the PostgreSQL database, once it is known
 }
 
 // IsConf reports whether a file is an EMQX configuration, based on its name and its first

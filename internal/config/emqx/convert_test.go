@@ -3,6 +3,7 @@ package emqx
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -158,12 +159,12 @@ func TestConfAccess(t *testing.T) {
 // Syntax errors, and options whose loss would weaken access control, are refused with their line.
 func TestConfRefused(t *testing.T) {
 	for text, want := range map[string]string{
-		"listeners.tcp.default {\n mountpoint = \"a/\"\n}":                                                                "c:2: listeners.tcp.default.mountpoint: mount points are not supported",
+		"listeners.tcp.default {\n mountpoint = \"${clientid}/\"\n}":                                                      "c:2: listeners.tcp.default.mountpoint: the placeholder ${clientid} is not supported",
 		"listeners.tcp.default.access_rules = [\"deny 10.0.0.0/8\", \"allow all\"]":                                       "c:1: listeners.tcp.default.access_rules.1: Millrace listeners do not filter clients by IP address",
 		"authentication = [{mechanism = password_based, backend = mysql}]":                                                "c:1: authentication.1.mechanism: this authenticator is not supported",
 		"authentication = [{mechanism = jwt, secret = a, precondition = b}]":                                              "c:1: authentication.1.precondition: unknown",
 		"authentication {mechanism = jwt, secret = a}\nlisteners.ws.default.authentication {mechanism = jwt, secret = b}": "c:2: listeners.ws.default.authentication.mechanism: listeners.ws.default authenticates differently",
-		"authorization.sources = [{type = redis}]":                                                                        "c:1: authorization.sources.1.type: only a single ACL file is supported",
+		"authorization.sources = [{type = redis}]":                                                                        "c:1: authorization.sources.1.type: only one ACL file",
 		"authorization.no_match = refuse":                                                                                 "c:1: authorization.no_match: expected allow or deny",
 		"listeners.tcp.default.ssl_options.verify = verify_peer":                                                          "c:1: listeners.tcp.default.ssl_options.verify: a tcp listener accepts plaintext",
 		"listeners.ssl.default.ssl_options {certfile = c, keyfile = k, enable_crl_check = true}":                          "enable_crl_check: CRLs are not fetched",
@@ -177,9 +178,14 @@ func TestConfRefused(t *testing.T) {
 		"a = 1\nb {\n c = 2\n":                                                                                            "c:4: missing closing }",
 		"a = 1\nb = \"c\nd = 3":                                                                                           "unterminated string",
 		"a = 1\nb\nc = 2":                                                                                                 "has no value",
-		"a = [1, }":                                                                                                       "a.2 has no value",
-		strings.Repeat("a {", 100):                                                                                        "too deeply",
-		"a = " + strings.Repeat("[", 100):                                                                                 "too deeply",
+		`listeners.tcp.default.mountpoint = "a/b/", listeners.ws.default.mountpoint = "a.b/"`:                             "could give the same tenant",
+		`listeners.tcp.default.mountpoint = "${username}/", authorization.no_match = deny`:                                "listeners.ws.default has no mountpoint",
+		`authorization.sources = [{type = http, url = "http://a/${zone}"}]`:                                               "the placeholder ${zone}",
+		"authorization.deny_action = ban":                                                                                 "deny_action: unknown",
+		"authentication {mechanism = password_based, backend = postgresql, password_hash_algorithm.name = md5}":           "this algorithm is not supported",
+		"a = [1, }":                       "a.2 has no value",
+		strings.Repeat("a {", 100):        "too deeply",
+		"a = " + strings.Repeat("[", 100): "too deeply",
 	} {
 		if r, err := Conf(text, "c"); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%.60s: %v, want %q; %v", text, err, want, r)
@@ -204,5 +210,31 @@ func TestConfVerifiesUserName(t *testing.T) {
 	}
 	if jwt := r.Config.Access.JWT; jwt.UserClaim != "name" || !jwt.MatchUser {
 		t.Errorf("got %+v, want match_user with the claim name", jwt)
+	}
+}
+
+func TestConfExternalSources(t *testing.T) {
+	const database = `server = "db:5432", database = mqtt, username = emqx, password = "p@ss"`
+	r, err := Conf(`
+authentication = [{mechanism = password_based, backend = postgresql, `+database+`
+  query = "SELECT password_hash, salt FROM u WHERE username = ${username}"
+  password_hash_algorithm {name = pbkdf2, mac_fun = sha512, iterations = 1000}}]
+authorization {no_match = allow, deny_action = disconnect, cache {ttl = 10s}, sources = [
+  {type = http, url = "http://auth/acl/${clientid}", body {t = "${topic}"}
+   headers {X-Key = k, content-type = "application/x-www-form-urlencoded"}}
+  {type = postgresql, `+database+`, query = "SELECT * FROM acl"}]}
+mqtt.use_username_as_clientid = true
+listeners.tcp.default.mountpoint = "site/a/"`, "c")
+	if err != nil {
+		t.Fatal(err)
+	}
+	a, l := r.Config.Access, r.Config.Listeners
+	z, db := a.Authorization, a.PostgreSQL
+	got := fmt.Sprintln(string(db.URL), db.PasswordHash, db.Iterations, db.ACLQuery, z.Order, z.NoMatch, z.OnDenial, a.Cache.TTL,
+		[]string(z.HTTP.Fields), []string(z.HTTP.Headers), z.HTTP.Encoding, l["mqtt"].ClientID, l["mqtt"].Tenant, l["ws"].Tenant)
+	const want = "postgres://emqx:p%40ss@db:5432/mqtt?sslmode=disable pbkdf2-sha512 1000 SELECT * FROM acl [rules http postgresql] allow disconnect 10s " +
+		"[t=${topic}] [x-key: k] form username site.a default\n"
+	if got != want {
+		t.Errorf("got  %swant %s", got, want)
 	}
 }

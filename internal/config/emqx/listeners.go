@@ -1,6 +1,7 @@
 package emqx
 
 import (
+	"cmp"
 	"net"
 	"slices"
 	"strconv"
@@ -167,5 +168,51 @@ func (c *converter) translateTLS(from, to string) (verifiesPeer bool) {
 func (c *converter) setPath(o *imported.Option, key string) {
 	if o != nil {
 		c.Set(o, key, strconv.Quote(c.takePath(o)))
+	}
+}
+
+// translateClientIDs translates the options that replace a client's ID. open lists the listeners
+// without authenticators.
+func (c *converter) translateClientIDs(listeners, open []importedListener) {
+	user, certificate := c.find("mqtt.use_username_as_clientid"), c.find("mqtt.peer_cert_as_clientid")
+	if field := certificate.Take("disabled"); field != "disabled" && field != "cn" {
+		certificate.Refuse("only the value cn (common name) is supported; use cn, and adapt the ACL rules")
+	}
+	for _, l := range listeners {
+		named := l.verifiesPeer && c.find("mqtt.peer_cert_as_username").Take("") == "cn"
+		switch byUser := user.TakeBool(false); {
+		case byUser && !named && slices.Contains(open, l):
+			user.Refuse("%s does not verify user names, and Millrace uses only a verified name as a client ID; authenticate its clients, or disable it", l.path)
+		case byUser && !named:
+			c.Set(user, l.key+"client_id", "username")
+		case byUser, certificate.Take("") == "cn" && l.verifiesPeer:
+			c.Set(cmp.Or(certificate, user), l.key+"client_id", "common_name")
+		}
+	}
+}
+
+// translateMountpoints gives each mountpoint a tenant.
+func (c *converter) translateMountpoints(listeners []importedListener, hasRules bool) {
+	var mounted *imported.Option
+	var unmounted []importedListener
+	for _, l := range listeners {
+		if o := c.find(l.path + ".mountpoint"); takeTemplate(o, `username|client_attrs\.[\w-]+`) == "" {
+			unmounted = append(unmounted, l)
+		} else {
+			mounted = o
+			c.SetTenant(o, l.key, o.Value)
+		}
+	}
+	if mounted == nil || !hasRules {
+		return
+	}
+	// A rule that denies the old prefix would not protect the tenant's topics.
+	for _, l := range unmounted {
+		if strings.Contains(mounted.Value, "${") {
+			mounted.Refuse("%s has no mountpoint, and its ACL rules do not cover the tenants' topics under $tenants/; disable it for the import, and add it again with new rules (docs/tenants.md)", l.path)
+			continue
+		}
+		c.SetTenant(mounted, l.key, "")
+		c.Note(mounted.Place, l.path, "this listener has its own tenant too; to let its clients reach the others, extend the ACL rules to $tenants/ and remove %stenant", l.key)
 	}
 }

@@ -28,6 +28,7 @@ var directOptions = []struct {
 	{"mqtt.shared_subscription", "mqtt.shared_subscriptions", nil},
 	{"mqtt.response_information", "mqtt.response_information", nil},
 	{"mqtt.shared_subscription_strategy", "mqtt.shared_strategy", mapValues("random", "random", "round_robin", "round_robin", "round_robin_per_group", "round_robin", "sticky", "sticky", "hash_clientid", "hash_client", "hash_topic", "hash_topic")},
+	{"authorization.deny_action", "access.authorization.on_denial", mapValues("ignore", "reject", "disconnect", "disconnect")},
 	{"retainer.backend.max_retained_messages", "limits.max_retained_messages", nil},
 	{"sys_topics.sys_msg_interval", "sys.interval", replaceValue("disabled", "")},
 	{"log.console.level", "log.level", mapValues("debug", "debug", "info", "info", "notice", "info", "warning", "warn", "error", "error", "critical", "error", "alert", "error", "emergency", "error")},
@@ -87,7 +88,7 @@ func within(prefix, keys string) string {
 // refused. Sections that can control client access (mqtt, listeners, authentication, authorization)
 // have no catch-all rule, so unknown options in them are always refused.
 var optionRules = []optionRule{
-	{paths: "mqtt.use_username_as_clientid mqtt.peer_cert_as_clientid mqtt.clientid_override", same: []string{"false", "disabled"},
+	{paths: "mqtt.clientid_override", same: []string{"false", "disabled"},
 		refuse: "this option is not supported, so clients could choose any client ID; base your ACL rules on users or certificates instead of client IDs, and remove this option"},
 	{paths: "mqtt.client_attrs_init", same: []string{emptyList}, refuse: "this option is not supported; provide the client attributes for your ACL rules through JWT or HTTP authentication, and remove this option"},
 	{paths: "zones", refuse: "zones are not supported; move their options to the top level or use quotas, and remove the zone"},
@@ -97,11 +98,9 @@ var optionRules = []optionRule{
 	{paths: "rewrite", same: []string{emptyList}, refuse: "topic rewriting is not supported, so ACL rules would apply to different topics than in EMQX; remove this option"},
 	{paths: "banned", refuse: "ban lists are not supported, so banned clients would be accepted; deny them with ACL rules, and remove this option"},
 	{paths: "node.config_files", refuse: "the listed files are not imported, but may contain access control settings; load them with include directives, and remove this option"},
-	{paths: "authorization.deny_action", same: []string{"ignore"}, refuse: "when the ACL denies an operation, Millrace rejects the operation but does not always disconnect the client; remove this option if that is acceptable"},
-	{paths: "authorization.cache", note: "not needed: changes to the ACL rules take effect immediately"},
+	{paths: "authorization.cache authorization.node_cache authentication_settings.node_cache", note: "changes to a rules file take effect immediately; for other sources, see access.cache"},
 
 	{paths: "listeners.*.*.zone", same: []string{"default"}, refuse: "zones are not supported; remove this option"},
-	{paths: "listeners.*.*.mountpoint", same: []string{""}, refuse: "mount points are not supported, so this listener's clients would share topics with all other clients; isolate them with ACL rules, and remove this option"},
 	{paths: "listeners.*.*.access_rules", same: []string{"allow all", emptyList}, refuse: "Millrace listeners do not filter clients by IP address; use a firewall or ACL rules that match addresses, and remove this option"},
 	{paths: "listeners.*.*.authorization", refuse: "a node has one set of ACL rules; move this section to the top level, or write rules with `listeners: [NAME]`"},
 	{paths: "listeners.*.*.ssl_options.ciphers", same: []string{emptyList, ""}, refuse: "OpenSSL cipher lists are not imported; remove this option, and list the IANA names of the TLS 1.2 suites in the listener's tls.cipher_suites"},

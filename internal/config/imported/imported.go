@@ -8,8 +8,10 @@
 package imported
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -40,8 +42,9 @@ type Result struct {
 	// Config is the converted configuration, parsed and validated. Finish sets it.
 	Config *config.Config
 
-	settings []setting
-	refusals []error
+	settings    []setting
+	refusals    []error
+	mountPoints map[string]string // by tenant
 }
 
 // setting is a key with its value in YAML syntax, and the option that it came from, if any.
@@ -145,6 +148,30 @@ func (r *Result) SetList(from *Option, key string, values []string) {
 		quoted[i] = strconv.Quote(v)
 	}
 	r.Set(from, key, "["+strings.Join(quoted, ", ")+"]")
+}
+
+var tenantTemplate = regexp.MustCompile(`^(?:[A-Za-z0-9][\w.-]{0,63}|(?:[A-Za-z0-9][\w.-]{0,31})?\$\{[\w.-]+\}[\w.-]{0,16})$`)
+
+// SetTenant gives the listener whose settings begin with key a tenant that is named after a mount
+// point, or "default" if that is empty. It refuses the option if clients of different mount points
+// could share a tenant.
+func (r *Result) SetTenant(from *Option, key, mountPoint string) {
+	name := cmp.Or(strings.ReplaceAll(strings.Trim(mountPoint, "/"), "/", "."), "default")
+	if !tenantTemplate.MatchString(name) {
+		from.Refuse("a mount point becomes the name of a tenant; use only letters, digits, / . _ - and at most one placeholder")
+	}
+	for tenant, other := range r.mountPoints {
+		if other != mountPoint && (tenant == name || strings.Contains(other+mountPoint, "${")) {
+			from.Refuse("the mount points %q and %q could give the same tenant; change one of them", other, mountPoint)
+		}
+	}
+	if r.mountPoints == nil {
+		r.mountPoints = map[string]string{}
+	}
+	r.mountPoints[name] = mountPoint
+	if r.Set(from, key+"tenant", strconv.Quote(name)); mountPoint != "" {
+		from.Note("the clients are in the tenant %s; other clients and connectors find its topics under $tenants/%[1]s/ (docs/tenants.md)", name)
+	}
 }
 
 // UniqueName returns a valid entry name that is based on the given name and not yet used in the

@@ -13,9 +13,10 @@ import (
 // plugin holds the options of one Mosquitto plugin.
 type plugin struct {
 	block
-	name   string // name from the plugin_load line; otherwise empty
-	file   string
-	global bool // whether the plugin applies to all listeners
+	name     string // name from the plugin_load line; otherwise empty
+	file     string
+	isGoAuth bool // whether it is mosquitto-go-auth
+	global   bool // whether the plugin applies to all listeners
 
 	// users and rules are the options that name the plugin's password file and ACL file. Each is
 	// nil if the plugin has no such file.
@@ -26,13 +27,14 @@ type plugin struct {
 type policy struct {
 	*listener
 	anonymous    bool
+	goAuth       *plugin          // nil if the listener does not use mosquitto-go-auth
 	users, rules *imported.Option // options that name the password and ACL files; nil if not set
 }
 
 // restricts reports whether the listener restricts clients beyond the TLS handshake, through
 // authentication, ACL rules or a certificate revocation list.
 func (p *policy) restricts() bool {
-	return !p.anonymous || p.users != nil || p.rules != nil || p.identity || p.crl != nil
+	return !p.anonymous || p.users != nil || p.rules != nil || p.identity || p.crl != nil || p.goAuth != nil
 }
 
 // assignPlugin records which listeners a plugin applies to.
@@ -62,8 +64,8 @@ func (c *converter) assignPlugin(at *cursor, o *imported.Option) {
 }
 
 // translateOptions handles the options of a plugin. If the plugin ships with Mosquitto, it finds
-// the files that the plugin reads. Any other plugin is refused, because it may authenticate or
-// authorize clients.
+// the files that the plugin reads. Any other plugin except mosquitto-go-auth is refused, because it
+// may authenticate or authorize clients.
 func (p *plugin) translateOptions() {
 	base := path.Base(strings.ReplaceAll(strings.TrimSpace(p.file), `\`, "/"))
 	var required string
@@ -79,6 +81,8 @@ func (p *plugin) translateOptions() {
 		p.users, p.rules = p.find(required), p.find(required)
 		p.users.Note("Millrace reads this file at startup and on reload, but does not accept mosquitto_ctrl commands to change it")
 		p.find("plugin_opt_password_init_file").Note("has no effect once the file named by plugin_opt_config_file exists")
+	case "go-auth":
+		required, p.isGoAuth = "plugin_opt_backends", true
 	case "mosquitto_persist_sqlite", "mosquitto_sparkplug_aware":
 		for _, o := range append([]*imported.Option{p.start}, p.options...) {
 			o.Ignore("Millrace does not load plugins; omitting this plugin does not affect access control")
@@ -114,6 +118,9 @@ func (c *converter) findPolicy(l *listener) *policy {
 		if plugin.global || slices.Contains(l.plugins, plugin) {
 			addSource(&p.users, plugin.users)
 			addSource(&p.rules, plugin.rules)
+			if plugin.isGoAuth { // it also checks clients without a username
+				p.goAuth, p.anonymous = plugin, false
+			}
 		}
 	}
 	return p
@@ -137,8 +144,14 @@ func (c *converter) translateSecurity(open []*listener, file string) {
 		p.translateOptions()
 	}
 	var restricted, unrestricted []*policy
+	prefix := c.global.find("clientid_prefixes")
+	if strings.ContainsAny(prefix.Take(""), "*$") {
+		prefix.Refuse("a prefix with * or $ is not supported; shorten it")
+	} else if prefix != nil {
+		c.Set(prefix, "access.client_id_pattern", strconv.Quote(prefix.Value+"*"))
+	}
 	for _, l := range open {
-		if p := c.findPolicy(l); p.restricts() {
+		if p := c.findPolicy(l); p.restricts() || prefix != nil {
 			restricted = append(restricted, p)
 		} else {
 			unrestricted = append(unrestricted, p)
@@ -146,6 +159,7 @@ func (c *converter) translateSecurity(open []*listener, file string) {
 	}
 	anonymous := len(restricted) == 0 || slices.ContainsFunc(restricted, func(p *policy) bool { return p.anonymous && !p.identity })
 	c.Set(nil, "access.anonymous", strconv.FormatBool(anonymous))
+	c.translateBindings(slices.Concat(restricted, unrestricted))
 	if len(restricted) == 0 {
 		return
 	}
@@ -163,7 +177,7 @@ func (c *converter) translateSecurity(open []*listener, file string) {
 	users, rules := c.translateFiles(restricted)
 	checkCertificateUsers(restricted)
 	switch {
-	case users != nil:
+	case c.translateGoAuth(restricted), users != nil:
 	case anonymous:
 		rules.Note("without a password file, a client that sends a user name is treated as anonymous; add users with `millrace user add NAME`")
 	case !slices.ContainsFunc(restricted, func(p *policy) bool { return p.identity }):
@@ -230,6 +244,29 @@ func checkCertificateUsers(all []*policy) {
 		}
 		if first = cmp.Or(first, p); first.identity != p.identity {
 			p.start.Refuse("this listener and the listener at %s have different values for use_identity_as_username; use the same value on both, because the Millrace equivalent (access.certificate_user) applies to all listeners", first.start.Place)
+		}
+	}
+}
+
+// translateBindings translates mount_point and use_username_as_clientid.
+func (c *converter) translateBindings(all []*policy) {
+	hasRules := slices.ContainsFunc(all, func(p *policy) bool { return p.rules != nil || p.goAuth != nil })
+	for _, p := range all {
+		switch o := p.find("mount_point"); {
+		case o == nil:
+		case hasRules:
+			o.Refuse("Mosquitto's ACL rules include the mount point, but those of a tenant do not; remove this line, and after the import set %stenant and adapt the rules (docs/tenants.md)", p.key)
+		case strings.Contains(o.Value, "$"):
+			o.Refuse("a mount point becomes the name of a tenant, and must not contain $")
+		default:
+			c.SetTenant(o, p.key, o.Value)
+		}
+		switch o := p.find("use_username_as_clientid"); {
+		case !o.TakeBool(false):
+		case p.anonymous && p.users == nil && !p.identity:
+			o.Refuse("Millrace uses only a verified name as a client ID; add a password file, or remove this line")
+		default:
+			c.Set(o, p.key+"client_id", "username")
 		}
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -57,8 +58,8 @@ type syncedFile struct {
 	merge func(base, mine, text string) string
 }
 
-// pushTimeout is how long PushChanges waits for a quorum.
-const pushTimeout = 5 * time.Second
+// pushTimeout returns how long to wait for a quorum to accept a text of the given size in bytes.
+func pushTimeout(size int) time.Duration { return time.Duration(5+size>>20) * time.Second }
 
 var errNoMajority = errors.New("a majority of the nodes is unreachable; reload when they are available again")
 
@@ -206,7 +207,11 @@ func (c *ClusterSync) PushChanges(ctx context.Context, cfg *config.Config, asked
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, pushTimeout, errNoMajority)
+	size := 0
+	for _, p := range own {
+		size += len(p.text)
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, pushTimeout(size), errNoMajority)
 	defer cancel()
 	for _, p := range own {
 		if c.edited(p) {
@@ -222,13 +227,13 @@ func (c *ClusterSync) pushFile(ctx context.Context, p *syncedFile, asked bool) e
 	base, known := c.seen[p.path]
 	mine, outdone := catalog.ConfigDocument{Form: formatOf(p.path), Text: p.text}, false
 	d, err := c.replicas.UpdateDocument(ctx, p.name, func(now catalog.ConfigDocument) (catalog.ConfigDocument, error) {
-		alike := now.Form == mine.Form
+		alike, text := now.Form == mine.Form, wholeText(now)
 		outdone = false
 		switch {
-		case now.Version == 0, alike && now.Text == mine.Text, asked && !known, known && alike && now.Text == base:
+		case now.Version == 0, alike && text == mine.Text, asked && !known, known && alike && text == base:
 			return mine, nil
 		case known && alike && p.merge != nil:
-			return catalog.ConfigDocument{Form: now.Form, Text: p.merge(base, mine.Text, now.Text)}, nil
+			return catalog.ConfigDocument{Form: now.Form, Text: p.merge(base, mine.Text, text)}, nil
 		}
 		outdone = true
 		return now, nil
@@ -261,7 +266,7 @@ func (c *ClusterSync) UpdateFiles(cfg *config.Config) error {
 		return err
 	}
 	for _, p := range own {
-		text, spare := c.documents[p.name].Text, c.fallbackPath(p.name)
+		text, spare := wholeText(c.documents[p.name]), c.fallbackPath(p.name)
 		if c.files[p.name] = p.path; formatOf(p.path) != c.documents[p.name].Form {
 			c.files[p.name] = spare
 		}
@@ -321,7 +326,7 @@ func (c *ClusterSync) write(path, old, text string) error {
 
 // Text returns the cluster's version of a document and the path of the file that mirrors it. If the
 // cluster has no such document, the returned text is nil and the local file applies. The method may
-// be called on a nil ClusterSync.
+// be called on a nil ClusterSync. The text of the users excludes UserChanges.
 func (c *ClusterSync) Text(name string) (text *string, path string) {
 	if c == nil || c.documents[name].Version == 0 {
 		return nil, ""
@@ -344,7 +349,7 @@ func (c *ClusterSync) Version() uint64 {
 // neither exists, the returned file name is "". ForBackup may be called on a nil ClusterSync.
 func (c *ClusterSync) ForBackup(name, path string) (file, text string, err error) {
 	if text, _ := c.Text(name); text != nil {
-		return name + c.documents[name].Form, *text, nil
+		return name + c.documents[name].Form, wholeText(c.documents[name]), nil
 	}
 	if path == "" {
 		return "", "", nil
@@ -402,3 +407,53 @@ func quotasIn(text string) map[string]json.RawMessage {
 	}
 	return all
 }
+
+// wholeText returns the text of a document with its tail. Only the users have one.
+func wholeText(d catalog.ConfigDocument) string {
+	if d.Tail == nil {
+		return d.Text
+	}
+	return access.CompactUsers(d.Text, d.Tail...)
+}
+
+// UserChanges returns the changes that were appended to the text of the users, and the version of
+// that text.
+func (c *ClusterSync) UserChanges() (changes []string, version uint64) {
+	d := c.documents[datadir.Users]
+	return d.Tail, d.Version - uint64(len(d.Tail))
+}
+
+// HasRewrites reports whether the catalog has anything new, other than changes that were appended
+// to the users.
+func (c *ClusterSync) HasRewrites() bool {
+	return slices.ContainsFunc([]string{datadir.Users, datadir.Rules, quotasDocument}, func(name string) bool {
+		d := c.replicas.Document(name)
+		return d.Version > c.documents[name].Version+uint64(len(d.Tail))
+	})
+}
+
+// PullUserChanges loads and returns the changes that were appended to the users. It does nothing
+// if HasRewrites is true.
+func (c *ClusterSync) PullUserChanges() []string {
+	old, d := c.documents[datadir.Users], c.replicas.Document(datadir.Users)
+	if c.HasRewrites() || !c.storeIfNewer(datadir.Users, d) {
+		return nil
+	}
+	return d.Tail[len(old.Tail):]
+}
+
+// ChangeUsers replicates a result of access.UserFile.Changes. It returns catalog.ErrOutdated if the
+// users have changed since they were last pulled.
+func (c *ClusterSync) ChangeUsers(ctx context.Context, changes string) error {
+	d := c.documents[datadir.Users]
+	w := catalog.WriteConfigDocument{Name: datadir.Users, ConfigDocument: catalog.ConfigDocument{Text: changes, Version: d.Version + 1}}
+	if w.Append = len(d.Text) >= access.LargeUserFile && d.TailSize+len(changes) < len(d.Text); !w.Append {
+		w.Text = access.CompactUsers(d.Text, append(slices.Clip(d.Tail), changes)...)
+	}
+	ctx, cancel := context.WithTimeout(ctx, pushTimeout(len(w.Text)))
+	defer cancel()
+	return c.replicas.WriteDocument(ctx, w)
+}
+
+// HasEditableUsers reports whether ChangeUsers supports the format of the cluster's users.
+func (c *ClusterSync) HasEditableUsers() bool { return c.documents[datadir.Users].Form == "" }

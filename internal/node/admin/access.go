@@ -5,6 +5,8 @@ import (
 	"context"
 	"net/http"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/platform/clock"
 )
 
 // AccessInfo holds the paths of the files that configure authentication and authorization.
@@ -13,7 +15,9 @@ type AccessInfo struct {
 	// configured.
 	Users string `json:"users"`
 	// Rules is the path of the ACL file. It is empty if none is configured.
-	Rules string `json:"rules"`
+	Rules    string `json:"rules"`
+	Large    bool   `json:"large,omitempty" doc:"Whether the password file is so large that tools should use the API instead of the file."`
+	External bool   `json:"external,omitempty" doc:"Whether an HTTP service or PostgreSQL also authorizes clients."`
 }
 
 // ReloadReport describes the result of a reload on one node.
@@ -37,6 +41,7 @@ func (a *api) registerNodeEndpoints() {
 	registerJSON(a, endpoint{request: "POST " + prefix + "reload", role: Operator, summary: "Reload settings, users and certificates (same as SIGHUP)", timeout: 2 * reloadTimeout}, a.reload)
 	registerJSON(a, endpoint{request: "GET " + prefix + "config", role: Admin, summary: "List the settings in effect on each node, with secrets masked"}, a.listSettings)
 	registerJSON(a, endpoint{request: "GET " + prefix + "access", role: Viewer, summary: "Get the paths of the password file and the ACL file"}, a.access)
+	registerJSON(a, endpoint{request: "POST " + prefix + "access/invalidate", role: Operator, summary: "Discard cached answers of HTTP services and PostgreSQL on all nodes, and recheck the connected clients", timeout: 2 * reloadTimeout}, a.invalidate)
 	registerStream(a, endpoint{request: "POST " + prefix + "backup", role: Admin, summary: "Create a backup of the node and stream it", timeout: noTimeout}, "application/zstd", a.backup)
 }
 
@@ -82,4 +87,48 @@ func (a *api) reload(ctx context.Context, in *struct {
 		out.Status = "incomplete"
 	}
 	return out, nil
+}
+
+// Invalidation selects the cached answers to discard.
+type Invalidation struct {
+	User string `query:"user" doc:"Only the answers for this user. By default, all answers are discarded."`
+	NodeParam
+}
+
+// Invalidated is the response to an Invalidation.
+type Invalidated struct {
+	Nodes   []string `json:"nodes" doc:"Nodes that have discarded the answers."`
+	Pending []string `json:"pending,omitempty" doc:"Nodes that are still rechecking clients."`
+	Missing []string `json:"missing,omitempty" doc:"Cluster nodes that did not respond. Repeat the request when they do."`
+}
+
+const recheckWait = 10 * time.Second
+
+// localInvalidate reports whether it has rechecked all affected clients within recheckWait.
+func (nc *NodeComponents) localInvalidate(ctx context.Context, in *Invalidation) (done *bool, err error) {
+	if nc.Users.Invalidate(in.User); in.User == "" {
+		nc.Broker.RecheckRights()
+	} else {
+		nc.Broker.RecheckUsers(map[string]bool{in.User: true})
+	}
+	ctx, cancel := context.WithTimeout(ctx, recheckWait)
+	defer cancel()
+	for nc.Users.IsRepeatingLogins() || nc.Broker.PendingReviews() > 0 {
+		if !clock.Sleep(ctx, 5*time.Millisecond) {
+			return new(false), nil
+		}
+	}
+	return new(true), nil
+}
+
+func (a *api) invalidate(ctx context.Context, in *Invalidation) (out Invalidated, err error) {
+	callerFromContext(ctx).addAuditField("user", in.User)
+	all, missing, err := callNodes(ctx, &a.NodeComponents, peerCall{method: "Invalidate", node: in.Node, timeout: 2 * recheckWait}, in, a.localInvalidate)
+	for _, r := range all {
+		if out.Nodes = append(out.Nodes, r.node); !*r.value {
+			out.Pending = append(out.Pending, r.node)
+		}
+	}
+	out.Missing = missing
+	return out, err
 }

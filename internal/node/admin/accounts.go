@@ -5,10 +5,13 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
+	"iter"
 	"net/http"
 	"net/netip"
 	"os"
 	"slices"
+	"syscall"
+	"time"
 
 	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/access/rules"
@@ -19,6 +22,36 @@ type Account struct {
 	Name      string   `json:"name"`
 	Groups    []string `json:"groups"`
 	Superuser bool     `json:"superuser" doc:"Whether the user bypasses all ACL rules."`
+	Tenant    string   `json:"tenant,omitempty" doc:"Tenant of the user's clients, or * for none. Omitted if the settings decide."`
+}
+
+// DescribeUser converts a user to its API form.
+func DescribeUser(u *access.User) Account {
+	return Account{u.Name, append([]string{}, u.Groups...), u.Superuser, u.Tenant}
+}
+
+// UserFilter holds the query parameters that select users.
+type UserFilter struct {
+	Search string `query:"search" doc:"Only users whose name contains this text."`
+	Group  string `query:"group" doc:"Only members of this group."`
+	Tenant string `query:"tenant" doc:"Only users of this tenant."`
+}
+
+// Imported is the result of an import of users.
+type Imported struct {
+	Changed   int           `json:"changed" doc:"Number of users that were created, updated or removed."`
+	Passwords []Credentials `json:"passwords,omitempty" doc:"The generated passwords. They cannot be recovered later."`
+}
+
+// DescribeImport returns the result of a batch that has been applied.
+func DescribeImport(b *access.UserBatch) Imported {
+	out := Imported{Changed: len(b.Rows)}
+	for i := range b.Rows {
+		if row := &b.Rows[i]; row.Generated != "" {
+			out.Passwords = append(out.Passwords, Credentials{row.Name, row.Generated})
+		}
+	}
+	return out
 }
 
 // AccountChange is a request to create or change a user.
@@ -26,6 +59,7 @@ type AccountChange struct {
 	Password  string   `json:"password,omitempty" doc:"Password. Required for a new user. Omit it to keep the current password."`
 	Groups    []string `json:"groups,omitempty"`
 	Superuser bool     `json:"superuser,omitempty"`
+	Tenant    *string  `json:"tenant,omitempty" doc:"Tenant, * for none, or an empty string to let the settings decide. Omit it to keep the current tenant."`
 }
 
 // RuleFile is the path and content of the ACL file.
@@ -49,6 +83,7 @@ type Question struct {
 	Address       string   `query:"address" default:"127.0.0.1"`
 	Listener      string   `query:"listener" default:"mqtt"`
 	Groups        []string `query:"group" doc:"Additional groups of the user."`
+	Tenant        string   `query:"tenant" doc:"Tenant of the client. The default is taken from the password file."`
 	Publish       string   `query:"publish" doc:"Topic to test publishing to."`
 	Subscribe     string   `query:"subscribe" doc:"Topic filter to test subscribing to."`
 	Receive       string   `query:"receive" doc:"Topic to test receiving a message from."`
@@ -73,8 +108,10 @@ type UserParams struct {
 func (a *api) registerAccountEndpoints() {
 	const u, r = prefix + "users", prefix + "access/rules"
 	registerJSON(a, endpoint{request: "GET " + u, role: Viewer, summary: "List the users in the password file, sorted by name"}, a.listAccounts)
-	registerAction(a, endpoint{request: "PUT " + u + "/{user}", role: Admin, summary: "Create or update a user in the password file; takes effect immediately"}, a.setAccount)
-	registerAction(a, endpoint{request: "DELETE " + u + "/{user}", role: Admin, summary: "Delete a user and close the user's connections"}, a.removeAccount)
+	registerStream(a, endpoint{request: "POST " + prefix + "user-import", role: Admin, summary: "Create, update or remove the users in a CSV file, all or none", accepts: "text/csv", timeout: noTimeout}, "application/json", a.importUsers)
+	registerStream(a, endpoint{request: "GET " + prefix + "user-export", role: Admin, summary: "Export users with their password hashes as CSV", timeout: noTimeout}, "text/csv", a.exportUsers)
+	registerAction(a, endpoint{request: "PUT " + u + "/{user}", role: Admin, summary: "Create or update a user in the password file; takes effect immediately", timeout: longTimeout}, a.setAccount)
+	registerAction(a, endpoint{request: "DELETE " + u + "/{user}", role: Admin, summary: "Delete a user and close the user's connections", timeout: longTimeout}, a.removeAccount)
 	registerJSON(a, endpoint{request: "GET " + r, role: Viewer, summary: "Get the ACL file"}, a.getRules)
 	registerJSON(a, endpoint{request: "PUT " + r, role: Admin, summary: "Validate, save and apply new ACL rules", maxBodyBytes: 1 << 20}, a.setRules)
 	registerJSON(a, endpoint{request: "GET " + prefix + "access/test", role: Viewer, summary: "Test a client's permissions and show the deciding ACL rule"}, a.testPermissions)
@@ -86,21 +123,76 @@ var (
 	errRulesChanged = errors.New("the ACL rules have changed since you read them; fetch them and try again")
 )
 
-func (a *api) listAccounts(_ context.Context, in *Paging) (page Page[Account], err error) {
-	var all []Account
-	if path := a.Access().Users; path != "" { // without a password file, the list is empty
-		f, err := access.OpenUsers(path)
-		if err != nil {
-			return page, Conflict(err)
-		}
-		for _, u := range f.Users() {
-			all = append(all, Account{Name: u.Name, Groups: append([]string{}, u.Groups...), Superuser: u.Superuser})
-		}
+// findUsers returns the matching users whose names sort after a cursor.
+func (a *api) findUsers(in *UserFilter, after string) (iter.Seq[*access.User], error) {
+	q, files := access.UserQuery{After: after, Search: in.Search, Group: in.Group, Tenant: in.Tenant}, a.Access()
+	if files.Large {
+		return a.Users.CopyUsers().Users(q), nil
 	}
-	return paginate(all, in, func(u Account) string { return u.Name }), nil
+	f, err := access.OpenUsers(files.Users) // without a password file, the list is empty
+	if err != nil {
+		return nil, Conflict(err)
+	}
+	return f.Users(q), nil
 }
 
-func (a *api) setAccount(_ context.Context, in *struct {
+func (a *api) listAccounts(_ context.Context, in *struct {
+	UserFilter
+	Paging
+}) (page Page[Account], err error) {
+	users, err := a.findUsers(&in.UserFilter, in.After)
+	if err != nil {
+		return page, err
+	}
+	var some []Account
+	for u := range users {
+		if some = append(some, DescribeUser(u)); len(some) > in.Limit {
+			break
+		}
+	}
+	return paginate(some, &in.Paging, func(u Account) string { return u.Name }), nil
+}
+
+func (a *api) exportUsers(w http.ResponseWriter, r *http.Request, in *UserFilter) {
+	users, err := a.findUsers(in, "")
+	if err != nil {
+		a.toFailure(r.Context(), err).write(w)
+		return
+	}
+	w.Header().Set("Content-Type", "text/csv; charset=utf-8")
+	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(time.Hour))
+	_ = access.ExportUsers(w, users) // the client may have disconnected
+}
+
+// maxImportBytes limits the body of an import. A million exported users take about half of it.
+const maxImportBytes = 256 << 20
+
+func (a *api) importUsers(w http.ResponseWriter, r *http.Request, in *struct {
+	Mode     string `query:"mode" enum:"create,update,upsert,remove" default:"create" doc:"What to do with each user. 'create' fails if the user exists. 'update' and 'remove' fail if it does not."`
+	Generate bool   `query:"generate" doc:"Whether to generate a password for each row without one. The response lists them in 'passwords'."`
+	FastHash bool   `query:"fast_hash" doc:"Whether the given passwords are random and at least 20 characters long, so that they need no slow hash."`
+}) {
+	_ = http.NewResponseController(w).SetWriteDeadline(time.Time{})
+	ctx, o := r.Context(), access.ImportOptions{Mode: access.ImportMode(in.Mode), Generate: in.Generate, FastHash: in.FastHash}
+	b, err := access.ReadUserBatch(ctx, http.MaxBytesReader(w, r.Body, maxImportBytes), o)
+	if err != nil {
+		err = Invalid("%v", err)
+	} else if len(b.Rows) > 0 {
+		err = a.editUsers(ctx, func(f *access.UserFile) error {
+			if err := b.Apply(f); err != nil {
+				return Invalid("%v", err)
+			}
+			return context.Cause(ctx)
+		})
+	}
+	if err != nil {
+		a.toFailure(ctx, err).write(w)
+		return
+	}
+	_ = encode(w, DescribeImport(b))
+}
+
+func (a *api) setAccount(ctx context.Context, in *struct {
 	UserParams
 	Create bool `query:"create" doc:"Whether to fail with status 409 if the user already exists."`
 	Body   AccountChange
@@ -112,9 +204,15 @@ func (a *api) setAccount(_ context.Context, in *struct {
 	if c.Password != "" { // hashing is slow, so do it before locking the file
 		hash = access.HashPassword([]byte(c.Password))
 	}
-	return a.editUsers(func(f *access.UserFile) error {
+	return a.editUsers(ctx, func(f *access.UserFile) error {
 		u := &access.User{Name: name, Hash: hash, Groups: c.Groups, Superuser: c.Superuser}
-		if old := f.Find(name); old != nil && in.Create {
+		old := f.Find(name)
+		if c.Tenant != nil {
+			u.Tenant = *c.Tenant
+		} else if old != nil {
+			u.Tenant = old.Tenant
+		}
+		if old != nil && in.Create {
 			return &Failure{Message: "user " + name + " already exists; edit that user, or choose another name", Code: "exists", status: http.StatusConflict}
 		} else if hash == "" && old != nil {
 			u.Hash = old.Hash
@@ -128,10 +226,10 @@ func (a *api) setAccount(_ context.Context, in *struct {
 	})
 }
 
-func (a *api) removeAccount(_ context.Context, in *UserParams) error {
+func (a *api) removeAccount(ctx context.Context, in *UserParams) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.editUsers(func(f *access.UserFile) error {
+	return a.editUsers(ctx, func(f *access.UserFile) error {
 		if !f.Remove(in.User) {
 			return NotFound("user %s not found", in.User)
 		}
@@ -139,17 +237,19 @@ func (a *api) removeAccount(_ context.Context, in *UserParams) error {
 	})
 }
 
-// editUsers edits the password file and reloads the node. The file is the single source of truth
-// for users; `millrace user` edits it in the same way.
-func (a *api) editUsers(change func(*access.UserFile) error) error {
-	path := a.Access().Users
-	if path == "" {
+// editUsers edits the password file and applies the result.
+func (a *api) editUsers(ctx context.Context, change func(*access.UserFile) error) error {
+	if a.Access().Users == "" {
 		return Conflict(errNoUserFile)
 	}
-	if err := access.EditUsers(path, change); err != nil {
+	switch err := a.EditUsers(ctx, change); {
+	case errors.Is(err, os.ErrPermission), errors.Is(err, syscall.EROFS):
+		return &Failure{Message: "the node cannot write its password file: " + err.Error(), Code: "read_only", status: http.StatusConflict}
+	case errors.Is(err, access.ErrEditInProgress):
+		return Conflict(err)
+	default:
 		return err
 	}
-	return a.Reload()
 }
 
 func (a *api) getRules(context.Context, *struct{}) (f RuleFile, err error) {
@@ -206,10 +306,12 @@ func (a *api) testPermissions(_ context.Context, q *Question) (v Verdict, err er
 	}
 	files := a.Access()
 	asked := access.PermissionQuery{
-		Client:  rules.Client{ID: q.Client, User: q.User, Groups: q.Groups, Listener: q.Listener, Address: at},
+		Client:  rules.Client{ID: q.Client, User: q.User, Groups: q.Groups, Listener: q.Listener, Address: at, Tenant: q.Tenant},
 		Publish: q.Publish, Subscribe: q.Subscribe, Receive: q.Receive, ConsumerGroup: q.ConsumerGroup, QoS: q.QoS, Retain: q.Retain,
 	}
-	if err := asked.LoadUser(files.Users); err != nil {
+	if asked.External = files.External; files.Large {
+		asked.AddUser(a.Users.CopyUsers())
+	} else if err := asked.LoadUser(files.Users); err != nil {
 		return v, err
 	}
 	d, err := asked.Evaluate(files.Rules)

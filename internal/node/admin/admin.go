@@ -60,6 +60,8 @@ type Options struct {
 	Reload func() error
 	// Access returns the paths of the password and ACL files. It must be set if Reload is set.
 	Access func() AccessInfo
+	// EditUsers changes the password file and applies the result. It must be set if Reload is set.
+	EditUsers func(ctx context.Context, change func(*access.UserFile) error) error
 	// Enter opens an in-process connection to the broker. The connection may publish to any topic
 	// without authenticating.
 	Enter func() (net.Conn, error)

@@ -95,6 +95,7 @@ func newAPI(o Options, mux *router) *api {
 	a.registerClientEndpoints()
 	a.registerBanEndpoints()
 	a.registerKeyEndpoints()
+	a.registerTenantEndpoints()
 	a.registerRetainedEndpoints()
 	a.registerHistoryEndpoints()
 	a.registerTopicEndpoints()

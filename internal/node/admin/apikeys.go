@@ -15,12 +15,14 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 )
 
 // APIKey describes a named bearer token.
 type APIKey struct {
 	Name    string `json:"name"`
 	Role    string `json:"role" enum:"viewer,operator,admin"`
+	Tenant  string `json:"tenant,omitempty" doc:"Tenant to which the key is limited."`
 	By      string `json:"by" doc:"Caller who created the key."`
 	Created string `json:"created" format:"date-time"`
 	Expires string `json:"expires,omitempty" format:"date-time" doc:"Time when the key stops working. Omitted if it does not expire."`
@@ -30,6 +32,7 @@ type APIKey struct {
 // NewAPIKey is the body of a request to create an API key.
 type NewAPIKey struct {
 	Role     string `json:"role" enum:"viewer,operator,admin"`
+	Tenant   string `json:"tenant,omitempty" doc:"Limit the key to this tenant, and to the operations that docs/tenants.md lists."`
 	Duration string `json:"duration,omitempty" doc:"Lifetime of the key, such as 90d. Omit it for a key that does not expire."`
 }
 
@@ -40,8 +43,9 @@ type KeyParams struct {
 
 // storedKey is an API key in the catalog. Times are node times in milliseconds.
 type storedKey struct {
-	Name string `json:"name"`
-	Role string `json:"role"`
+	Name   string    `json:"name"`
+	Role   string    `json:"role"`
+	Tenant tenant.ID `json:"tenant,omitempty"`
 	// Hash is the SHA-256 hash of the token. The token has 128 random bits, so the hash needs no
 	// salt.
 	Hash    string `json:"hash"`
@@ -87,7 +91,7 @@ func (o *Options) applyKey(c *caller, token string) bool {
 	hash := hashKey(token)
 	for _, k := range all {
 		if k.Hash == hash && (k.Expires == 0 || o.Clock.Now() < k.Expires) {
-			c.name, c.role, c.authMethod = "key "+k.Name, parseRole(k.Role), "key"
+			c.name, c.role, c.tenant, c.authMethod = "key "+k.Name, parseRole(k.Role), k.Tenant, "key"
 			return true
 		}
 	}
@@ -112,7 +116,7 @@ func (a *api) updateKeys(ctx context.Context, edit func([]storedKey) ([]storedKe
 }
 
 func (a *api) describeKey(k *storedKey) APIKey {
-	return APIKey{Name: k.Name, Role: k.Role, By: k.By, Created: a.date(k.Created), Expires: a.optionalDate(k.Expires)}
+	return APIKey{Name: k.Name, Role: k.Role, Tenant: string(k.Tenant), By: k.By, Created: a.date(k.Created), Expires: a.optionalDate(k.Expires)}
 }
 
 func (a *api) listKeys(_ context.Context, in *Paging) (Page[APIKey], error) {
@@ -135,6 +139,12 @@ func (a *api) createKey(ctx context.Context, in *struct {
 	}
 	if parseRole(k.Role) == Anyone {
 		return out, Invalid(`invalid field "role": %q is not viewer, operator or admin`, k.Role)
+	}
+	if k.Tenant = tenant.ID(in.Body.Tenant); k.Tenant != "" {
+		if err := k.Tenant.Check(); err != nil {
+			return out, Invalid(`invalid field "tenant": %v`, err)
+		}
+		c.addAuditField("key_tenant", in.Body.Tenant)
 	}
 	if k.Expires, err = a.parseExpiry(in.Body.Duration); err != nil {
 		return out, err

@@ -14,6 +14,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/platform/fairshare"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 )
 
 // Role is a permission level of the admin API. Each role includes the permissions of the lower
@@ -37,8 +38,9 @@ type caller struct {
 	// name is the user name or the name of the token setting. It is empty for a local caller.
 	name       string
 	role       Role
-	authMethod string // "token", "key", "login" or "local"
-	token      string // the bearer token, for logins only
+	tenant     tenant.ID // of an API key that is limited to one
+	authMethod string    // "token", "key", "login" or "local"
+	token      string    // the bearer token, for logins only
 
 	method, path, remote string
 	auditFields          []any // key-value pairs for the audit log line
@@ -64,14 +66,15 @@ func (c *caller) addAuditField(key string, value any) {
 
 // Me is the caller's own identity and role.
 type Me struct {
-	Name string `json:"name,omitempty" doc:"Name of the caller: a user name, 'key NAME' for an API key, or the name of the setting that holds the token, such as admin.token. Omitted if the 'by' field is 'local'."`
-	Role string `json:"role" enum:"viewer,operator,admin"`
-	By   string `json:"by" enum:"token,key,login,local" doc:"How the caller was authenticated. The value 'local' means that the request was sent on the node's own machine by root or by the operating system user that runs the node."`
+	Name   string `json:"name,omitempty" doc:"Name of the caller: a user name, 'key NAME' for an API key, or the name of the setting that holds the token, such as admin.token. Omitted if the 'by' field is 'local'."`
+	Role   string `json:"role" enum:"viewer,operator,admin"`
+	Tenant string `json:"tenant,omitempty" doc:"Tenant to which the caller is limited."`
+	By     string `json:"by" enum:"token,key,login,local" doc:"How the caller was authenticated. The value 'local' means that the request was sent on the node's own machine by root or by the operating system user that runs the node."`
 }
 
 func (a *api) me(ctx context.Context, _ *struct{}) (Me, error) {
 	c := callerFromContext(ctx)
-	return Me{c.name, c.role.String(), c.authMethod}, nil
+	return Me{c.name, c.role.String(), string(c.tenant), c.authMethod}, nil
 }
 
 type callerContextKey struct{}
@@ -198,6 +201,9 @@ func (o *Options) authorize(r *http.Request, least Role) (*caller, error) {
 	}
 	if least == Anyone {
 		return &caller{method: c.method, path: c.path, remote: c.remote}, nil
+	}
+	if err == nil && c.tenant != "" {
+		err = checkTenantRequest(c.tenant, r)
 	}
 	if err == nil && c.role < least {
 		err = &Failure{Message: "this request requires the role " + least.String() + ", but your role is " + c.role.String(), Code: "role", status: http.StatusForbidden}

@@ -90,7 +90,7 @@ type Refusal struct {
 type Usage struct {
 	Key         string `json:"key" doc:"Sort key of the entry, used for pagination."`
 	Quota       string `json:"quota" doc:"Name of the quota, as defined in the 'quotas' section of the configuration."`
-	Scope       string `json:"scope" enum:"client,user,together" doc:"Whether the entry covers one client, one user, or all clients of the quota together."`
+	Scope       string `json:"scope" enum:"client,user,tenant,together" doc:"Whether the entry covers one client, one user, one tenant, or all clients of the quota together."`
 	Name        string `json:"name,omitempty" doc:"Client ID or user name. Omitted for anonymous clients."`
 	Connections int    `json:"connections"`
 	Behind      int64  `json:"behind" doc:"How far publishing exceeds the rate limit, expressed as the pause (in milliseconds) needed to get back within the limit. While this value is above 1000, the broker stops reading from the affected connections."`

@@ -21,6 +21,7 @@ type endpoint struct {
 	status       int    // status on success; 0 means 200, or 204 without a body
 	maxBodyBytes int64  // body size limit; 0 means maxBody
 	timeout      time.Duration
+	accepts      string // media type of a body that the handler reads as a stream
 }
 
 // Request timeouts.
@@ -96,6 +97,9 @@ func (a *api) operation(e endpoint) huma.Operation {
 		SkipValidateBody: true, // decode and the handlers validate the body
 		Security:         []map[string][]string{{"token": {e.role.String()}}},
 		Middlewares:      huma.Middlewares{a.authMiddleware(e.role), a.limitMiddleware(&e)},
+	}
+	if e.accepts != "" {
+		o.RequestBody = &huma.RequestBody{Content: map[string]*huma.MediaType{e.accepts: {}}}
 	}
 	if e.role == Anyone {
 		o.Security = []map[string][]string{}

@@ -221,6 +221,9 @@ func (nc *NodeComponents) verifyPassword(ctx context.Context, from net.Addr, use
 	if err != nil {
 		return nil, err
 	}
+	if nc.Users.MayHaveTenant(who) {
+		return nil, &Failure{Message: "a tenant's user cannot log in to the admin API; use an API key of the tenant, or a user with the tenant *", Code: "role", status: http.StatusForbidden}
+	}
 	if who.User != user { // a JWT can override the user name
 		secret = nc.Users.PasswordFingerprint(who.User)
 	}
@@ -242,7 +245,7 @@ func (nc *NodeComponents) roleOfUser(proof []byte) Role {
 	if err == nil {
 		who, err = nc.Users.Review(who)
 	}
-	if err != nil || nc.Users.PasswordFingerprint(who.User) != in.Secret || !who.Expires.IsZero() && who.Expires.Before(nc.Clock.Date(nc.Clock.Now())) {
+	if err != nil || in.Secret != "" && nc.Users.MayHaveTenant(who) || nc.Users.PasswordFingerprint(who.User) != in.Secret || !who.Expires.IsZero() && who.Expires.Before(nc.Clock.Date(nc.Clock.Now())) {
 		return Anyone
 	}
 	for _, r := range roleGroups {

@@ -44,6 +44,8 @@ func (h *PeerRPCHandlers) Methods() []mesh.RPCMethod {
 		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "Traces", (*NodeComponents).handleTracesRPC),
 		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "Settings", (*NodeComponents).localSettings),
 		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "Reload", (*NodeComponents).localReload),
+		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "Invalidate", (*NodeComponents).localInvalidate),
+		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "Tenants", (*NodeComponents).localTenants),
 		mesh.NewRPCMethod("Audit", h.handleAuditRPC),
 		mesh.NewRPCMethod("Login", h.handleLoginRPC),
 		mesh.NewRPCMethod("Connectors", h.handleConnectorsRPC),

@@ -34,6 +34,9 @@ func (a *api) publishToTopic(ctx context.Context, in *struct{ Body TopicMessage 
 		return err
 	}
 	who := callerFromContext(ctx)
+	if t, response := who.tenant, p.Properties.ResponseTopic; t != "" && (!ownsTopics(t, in.Body.Topic) || len(response) > 0 && !ownsTopics(t, string(response))) {
+		return errOutsideTenant(t, "the topic and the response topic", t.Qualify(""))
+	}
 	who.addAuditField("topic", in.Body.Topic)
 	c, err := client.Dial(ctx, client.Options{
 		URL: "mqtt://this", CleanStart: true, ClientID: "admin/" + message.EscapeText(cmp.Or(who.name, "local")) + "/" + strings.ToLower(rand.Text()[:6]),

@@ -166,8 +166,12 @@ func (a *api) queueSummary(q *queues.Queue) Queue {
 	return s
 }
 
-func (a *api) listQueues(_ context.Context, in *Paging) (Page[Queue], error) {
-	some := paginate(a.Queues.Queues(), in, func(q *queues.Queue) string { return q.Name })
+func (a *api) listQueues(ctx context.Context, in *Paging) (Page[Queue], error) {
+	all := a.Queues.Queues()
+	if t := callerFromContext(ctx).tenant; t != "" {
+		all = slices.DeleteFunc(slices.Clone(all), func(q *queues.Queue) bool { return !ownsQueue(t, q.Name) })
+	}
+	some := paginate(all, in, func(q *queues.Queue) string { return q.Name })
 	page := Page[Queue]{Items: make([]Queue, 0, len(some.Items)), Next: some.Next}
 	for _, q := range some.Items {
 		page.Items = append(page.Items, a.queueSummary(q))

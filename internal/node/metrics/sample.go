@@ -30,6 +30,13 @@ type Sample struct {
 	Takeovers       uint64               `metric:"takeovers_total" help:"Connections closed because another connection took over their session."`
 	QuotasMet       map[[2]string]uint64 `metric:"quotas_met_total" label:"quota,limit" help:"Times that a client reached a quota limit, by quota name and limit. At max_connections or max_queues, the broker refuses the request. At connect_rate, the connection is delayed or the client must retry. At message_rate or byte_rate, the broker pauses reading from the client."`
 
+	AccessRequests map[string]uint64 `metric:"access_requests_total" label:"source" help:"Requests to an HTTP service or PostgreSQL for authentication or authorization. Cached answers are not counted."`
+	AccessFailures map[string]uint64 `metric:"access_request_failures_total" label:"source" help:"Requests for authentication or authorization that failed or timed out. A denial is not a failure."`
+
+	TenantClients  map[string]uint64    `metric:"tenant_clients" label:"tenant" help:"Connected clients of a tenant whose sessions this node serves. After the first 100 tenants, the rest share the label (other)."`
+	TenantMessages map[[2]string]uint64 `metric:"tenant_messages_total" label:"tenant,direction" help:"Messages received from (in) and sent to (out) a tenant's clients."`
+	TenantBytes    map[[2]string]uint64 `metric:"tenant_payload_bytes_total" label:"tenant,direction" help:"Payload bytes received from (in) and sent to (out) a tenant's clients."`
+
 	ProtocolErrors    uint64 `metric:"protocol_errors_total" help:"Connections closed because the client violated the protocol."`
 	KeepAliveTimeouts uint64 `metric:"keep_alive_timeouts_total" help:"Connections closed because the client sent nothing for 1.5 times its keep alive interval."`
 

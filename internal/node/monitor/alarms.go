@@ -72,6 +72,11 @@ func (a *alarms) update(p *Sources, s *metrics.Sample, now int64) {
 	if err := p.StaleCRL(); err != nil {
 		a.add("crl_stale", "critical", "", "the certificate revocation lists (CRLs) could not be reloaded, so newly revoked certificates are still accepted; fix the error and reload: %v", *err)
 	}
+	for _, source := range p.Access.SourceStatus() {
+		if source.Err != nil {
+			a.add("access_source_failing", "critical", source.Setting, "a request to %s has failed within the last minute, so clients that need its answer have to wait or reconnect: %v", source.Setting, source.Err)
+		}
+	}
 	a.checkClients(now, troubles)
 	a.checkSlowClients()
 	a.checkConnectors(p.Connectors.Status(), p.Poller.Clock().Now())

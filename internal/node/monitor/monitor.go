@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/broker/routing"
 	"github.com/millrace-mq/millrace/internal/connector"
@@ -33,6 +34,7 @@ type Sources struct {
 	MemoryLimit int64
 	// StaleCRL returns the error that kept the revocation lists from being reloaded, or nil.
 	StaleCRL func() *error
+	Access   *access.Authenticator
 }
 
 // Monitor observes a node. Every 10 seconds it reads a few counters into its time series, and

@@ -42,6 +42,7 @@ func (m *Monitor) Sample(s *metrics.Sample) {
 		s.ConnectsRefused[why] = c(broker.RefusedPassword + broker.Counter(why))
 	}
 	s.QuotasMet = m.sources.Broker.QuotaHitCounts()
+	m.sampleAccess(s)
 	for cause := range s.Disconnects {
 		s.Disconnects[cause] = c(broker.Disconnects + broker.Counter(cause))
 	}
@@ -129,5 +130,27 @@ func (m *Monitor) sampleConnectors(s *metrics.Sample) {
 				}
 			}
 		}
+	}
+}
+
+// maxTenantLabels is the number of tenants that have their own metrics.
+const maxTenantLabels = 100
+
+func (m *Monitor) sampleAccess(s *metrics.Sample) {
+	s.AccessRequests, s.AccessFailures = map[string]uint64{}, map[string]uint64{}
+	for _, source := range m.sources.Access.SourceStatus() {
+		s.AccessRequests[source.Setting], s.AccessFailures[source.Setting] = source.Requests, source.Failures
+	}
+	s.TenantClients, s.TenantMessages, s.TenantBytes = map[string]uint64{}, map[[2]string]uint64{}, map[[2]string]uint64{}
+	for i, u := range m.sources.Broker.TenantUsage() {
+		if i >= maxTenantLabels {
+			u.Tenant = broker.OtherTenants
+		}
+		in, out := [2]string{u.Tenant, "in"}, [2]string{u.Tenant, "out"}
+		s.TenantClients[u.Tenant] += uint64(max(0, u.Clients))
+		s.TenantMessages[in] += uint64(u.MessagesIn)
+		s.TenantMessages[out] += uint64(u.MessagesOut)
+		s.TenantBytes[in] += uint64(u.BytesIn)
+		s.TenantBytes[out] += uint64(u.BytesOut)
 	}
 }

@@ -13,6 +13,9 @@ const (
 	// freed. Each large flush restarts the delay. While large flushes keep occurring, the store
 	// frees space as part of its normal operation.
 	reclaimDelay = 2 * time.Second
+	// burstBytes is the volume of commands within reclaimDelay that shows that a burst continues.
+	// Without this check, each reclaim would cause the next one under a steady load.
+	burstBytes = 256 << 10
 	// minReclaimedLog is the minimum size in bytes that a shard's log must have for its space to be
 	// reclaimed.
 	minReclaimedLog = 64 << 10
@@ -23,14 +26,17 @@ const (
 func (s *Storage) keepReclaiming(log *slog.Logger) {
 	ctx, tables := s.healer.ctx, s.Sessions.Tables
 	var due <-chan time.Time
+	var buffered int64 // when the delay began
 	for tables.Err() == nil {
 		select {
 		case <-ctx.Done():
 			return
 		case <-tables.Flushed():
-			due = time.After(reclaimDelay)
+			due, buffered = time.After(reclaimDelay), tables.Buffered()
 		case <-due:
-			if err := s.reclaimSessions(ctx); err != nil && ctx.Err() == nil {
+			if now := tables.Buffered(); now-buffered >= burstBytes {
+				due, buffered = time.After(reclaimDelay), now
+			} else if err := s.reclaimSessions(ctx); err != nil && ctx.Err() == nil {
 				log.Warn("failed to free the disk space of obsolete session data", "error", err)
 			}
 		}

@@ -15,7 +15,8 @@ var locks struct {
 	held map[string]*os.File
 }
 
-func lockFile(f *os.File) error {
+// LockFile locks f until it is closed. It does not block.
+func LockFile(f *os.File) error {
 	locks.Lock()
 	defer locks.Unlock()
 	if old := locks.held[f.Name()]; old != nil {

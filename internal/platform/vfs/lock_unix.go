@@ -8,9 +8,9 @@ import (
 	"syscall"
 )
 
-// lockFile acquires an exclusive flock without blocking. The kernel releases it when the process
+// LockFile acquires an exclusive flock without blocking. The kernel releases it when the process
 // exits, even after a crash.
-func lockFile(f *os.File) error {
+func LockFile(f *os.File) error {
 	c, err := f.SyscallConn()
 	if err != nil {
 		return err

@@ -125,6 +125,18 @@ func SetContentType(props []byte, contentType string) []byte {
 	return append(kept, contentType...)
 }
 
+// FindResponseTopic returns the Response Topic in the encoded properties and its offset, or nil.
+func FindResponseTopic(props []byte) (name []byte, at int) {
+	for p := range splitProperties(props) {
+		if mqtt.Property(p.whole[0]) == mqtt.PropResponseTopic {
+			name, _ = CutString(p.whole[1:])
+			return name, at + 3
+		}
+		at += len(p.whole)
+	}
+	return nil, 0
+}
+
 func appendWithoutVia(dst, props []byte, keepSeals bool) []byte {
 	for p := range splitProperties(props) {
 		if !p.isVia() && (keepSeals || !p.isSeal()) {

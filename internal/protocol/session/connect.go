@@ -1,6 +1,9 @@
 package session
 
-import "github.com/millrace-mq/millrace/mqtt"
+import (
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
+	"github.com/millrace-mq/millrace/mqtt"
+)
 
 // ConnectResult holds the parameters negotiated by a CONNECT, which are sent to the client in
 // CONNACK.
@@ -129,7 +132,7 @@ func (s *Session) negotiate(c *mqtt.Connect, a *ConnectResult) {
 		s.flags |= connector
 	}
 	if len(c.ClientID) == 0 {
-		a.assigned = s.id // [MQTT-3.1.3-7], [MQTT-3.2.2-16]
+		_, a.assigned = tenant.Split(s.id) // [MQTT-3.1.3-7], [MQTT-3.2.2-16]
 	}
 }
 

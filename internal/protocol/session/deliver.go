@@ -284,7 +284,8 @@ func (s *Session) completeDelivery(now int64, m *message.Message, subscription u
 	}
 	grown := 0
 	if s.maxPacket != 0 || mayExceedPacketLimit(m) {
-		size := mqtt.PublishSize(s.version, d.Head(), len(m.Topic), propsSize, len(m.Payload))
+		inTopic, inProps := s.Tenant().Overhead(m)
+		size := mqtt.PublishSize(s.version, d.Head(), len(m.Topic)-inTopic, propsSize-inProps, len(m.Payload))
 		if size == math.MaxInt || !s.Fits(size) {
 			*d = Delivery{Reason: TooLarge, QoS: d.QoS}
 			return
@@ -292,7 +293,7 @@ func (s *Session) completeDelivery(now int64, m *message.Message, subscription u
 		grown = size + aliasGrowth
 	}
 	if a := s.readRare().aliases; a != nil && (s.maxPacket == 0 || grown <= int(s.maxPacket)) {
-		d.Alias, d.OmitTopic = a.assign(m.Topic)
+		d.Alias, d.OmitTopic = a.assign(s.Tenant().LocalTopic(m.Topic))
 	}
 }
 

@@ -41,7 +41,7 @@ func (s *Session) Publish(p *mqtt.Publish) (PublishVerdict, error) {
 	case s.version == mqtt.V5 && p.Properties.Has.Contains(mqtt.PropSubscriptionID):
 		return PublishVerdict{}, errClientSubID // [MQTT-3.3.4-6]
 	}
-	if err := s.resolveAlias(p); err != nil {
+	if err := s.ResolveAlias(p); err != nil {
 		return PublishVerdict{}, err
 	}
 	if p.QoS == 0 {

@@ -4,6 +4,7 @@ import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
@@ -41,6 +42,7 @@ type Session struct {
 	version   mqtt.Version
 	state     lifecyclePhase
 	flags     flags
+	tenantLen uint8 // length of the tenant's name within id
 }
 
 // rareFields holds the session state that most clients do not use. A connected client needs it only
@@ -106,7 +108,16 @@ const noDeadline = 1<<63 - 1
 // value so that it can be embedded in the caller's per-client struct; it must not be copied after
 // first use.
 func New(l *Limits, clientID string) Session {
-	return Session{limits: l, id: clientID, sender: SenderOf(clientID), version: mqtt.V5}
+	t, _ := tenant.Split(clientID)
+	return Session{limits: l, id: clientID, sender: SenderOf(clientID), version: mqtt.V5, tenantLen: uint8(len(t))}
+}
+
+// Tenant returns the tenant that the client identifier belongs to. It is safe for concurrent use.
+func (s *Session) Tenant() tenant.ID {
+	if s.tenantLen == 0 {
+		return ""
+	}
+	return tenant.ID(s.id[len(tenant.Prefix):][:s.tenantLen])
 }
 
 // Sender returns the message.Message.Sender value of the client's messages, which No Local uses to

@@ -45,9 +45,10 @@ var (
 	errAliasUnknown = newMQTTError(mqtt.ProtocolError, "topic alias has not been mapped to a topic")
 )
 
-// resolveAlias sets the topic of an inbound PUBLISH from its alias, or records a new alias. The
-// codec has already checked that the packet has a topic or an alias.
-func (s *Session) resolveAlias(p *mqtt.Publish) error {
+// ResolveAlias sets the topic of an inbound PUBLISH from its alias, or records a new alias. The
+// codec has already checked that the packet has a topic or an alias. Publish calls it too; a
+// repeated call has no effect.
+func (s *Session) ResolveAlias(p *mqtt.Publish) error {
 	if s.version != mqtt.V5 || !p.Properties.Has.Contains(mqtt.PropTopicAlias) {
 		return nil
 	}

@@ -62,7 +62,7 @@ const (
 // highest feature level that the node has ever supported. A version that supports only a lower
 // level refuses to open the directory. A node therefore never goes back to a lower level. Other
 // nodes rely on this when they raise the level of the cluster.
-const Format = 7
+const Format = 8
 
 // FileNames returns the possible names of the Users or Rules file, one for each file format.
 func FileNames(name string) []string { return []string{name, name + ".yaml", name + ".json"} }
@@ -276,7 +276,7 @@ func (d *Dir) ReadJSON(name string, v any) error {
 	return nil
 }
 
-// Read returns the contents of a file in the directory, up to 64 MiB. It returns vfs.ErrNotExist if
+// Read returns the contents of a file in the directory. It returns vfs.ErrNotExist if
 // the file does not exist.
 func (d *Dir) Read(name string) (string, error) {
 	f, err := d.fs.Open(path.Join(d.path, name))
@@ -284,7 +284,7 @@ func (d *Dir) Read(name string) (string, error) {
 		return "", err
 	}
 	size, err := f.Size()
-	b := make([]byte, min(size, 64<<20))
+	b := make([]byte, size)
 	n := 0
 	if err == nil {
 		n, err = f.ReadAt(b, 0)

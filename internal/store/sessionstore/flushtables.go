@@ -70,12 +70,15 @@ func (s *Store) writeTables() {
 	}
 }
 
-// batchCapacity returns the number of bytes to preallocate for the next batch.
-func (s *Store) batchCapacity() int {
+// Buffered returns the size in bytes of the applied commands that Pebble does not have yet.
+func (s *Store) Buffered() int64 {
 	s.buffer.Lock()
 	defer s.buffer.Unlock()
-	return int(min(s.buffer.size, batchSize)) * 5 / 4
+	return s.buffer.size
 }
+
+// batchCapacity returns the number of bytes to preallocate for the next batch.
+func (s *Store) batchCapacity() int { return int(min(s.Buffered(), batchSize)) * 5 / 4 }
 
 // releaseBuffered subtracts size bytes of written commands from the buffer size and wakes blocked
 // callers of addBuffered.

@@ -79,15 +79,27 @@ interface User {
   name: string
   groups: string[]
   superuser: boolean
+  tenant?: string
 }
 
 function Users({ route }: { route: Route }) {
   const hasRole = useHasRole()
   const after = route.query.get('after') ?? ''
-  const { data, failure } = useList<User>(withQuery('users', { limit: 100, after }), 100)
+  const search = route.query.get('search') ?? ''
+  const { data, failure } = useList<User>(withQuery('users', { limit: 100, after, search }), 100)
   return (
     <>
       {hasRole('admin') && <div class="actions bar"><EditUser /></div>}
+      <form
+        class="filters bar" role="search" key={search}
+        onSubmit={(e) => {
+          e.preventDefault()
+          location.hash = href(['access', 'users'], { search: text(new FormData(e.currentTarget), 'search') })
+        }}
+      >
+        <Field label="Name contains"><input name="search" defaultValue={search} autocomplete="off" autocapitalize="none" spellcheck={false} /></Field>
+        <button>Search</button>
+      </form>
       <ErrorMessage failure={failure} />
       {(data || !failure) && (
         <Table
@@ -96,12 +108,13 @@ function Users({ route }: { route: Route }) {
             { head: 'Username', cell: (u) => u.name },
             { head: 'Groups', cell: (u) => u.groups?.join(', ') || <span class="zero">–</span> },
             { head: 'Superuser', wide: true, cell: (u) => (u.superuser ? 'yes' : 'no') },
+            { head: 'Tenant', wide: true, cell: (u) => u.tenant ?? <span class="zero">–</span> },
             ...(hasRole('admin') ? [{ head: 'Actions', cell: (u: User) => <div class="actions"><EditUser user={u} /><RemoveUser name={u.name} /></div> }] : []),
           ]}
-          empty={<>No users. By default, only local clients can connect until you create a user: <code>millrace user add anna</code></>}
+          empty={search ? 'No user matches.' : <>No users. By default, only local clients can connect until you create a user: <code>millrace user add anna</code></>}
         />
       )}
-      <Pagination after={after} next={data?.next} path={['access', 'users']} />
+      <Pagination after={after} next={data?.next} path={['access', 'users']} keep={{ search }} />
     </>
   )
 }
@@ -113,13 +126,14 @@ function EditUser({ user }: { user?: User }) {
       run={async (form) => {
         const name = user?.name ?? text(form, 'name')
         const password = String(form.get('password') ?? '')
-        await callApi('PUT', pathOf('users', name) + (user ? '' : '?create=true'), { groups: text(form, 'groups').split(/[\s,]+/).filter(Boolean), superuser: form.has('superuser'), ...(password && { password }) })
+        await callApi('PUT', pathOf('users', name) + (user ? '' : '?create=true'), { groups: text(form, 'groups').split(/[\s,]+/).filter(Boolean), superuser: form.has('superuser'), tenant: text(form, 'tenant'), ...(password && { password }) })
         return `User ${name} saved.`
       }}
     >
       {!user && <Field label="Username"><input name="name" required autocomplete="off" autocapitalize="none" spellcheck={false} /></Field>}
       <Field label="Password" hint={user && 'Leave empty to keep the current password.'}><input name="password" type="password" required={!user} autocomplete="new-password" /></Field>
       <Field label="Groups" hint="Separate with commas."><input name="groups" defaultValue={user?.groups?.join(', ')} autocomplete="off" autocapitalize="none" spellcheck={false} /></Field>
+      <Field label="Tenant" hint="Confines the user to the topics of this tenant. Optional."><input name="tenant" defaultValue={user?.tenant} autocomplete="off" autocapitalize="none" spellcheck={false} /></Field>
       <label class="check"><input type="checkbox" name="superuser" defaultChecked={user?.superuser} /> Superuser (bypasses all ACL rules)</label>
     </DialogButton>
   )

@@ -21,6 +21,7 @@ import { Announcements, Head } from './ui'
 
 const Topics = onDemand('Topics', async () => (await import('./topics')).Topics)
 const Configuration = onDemand('Configuration', async () => (await import('./configuration')).Configuration)
+const Tenants = onDemand('Tenants', async () => (await import('./tenants')).Tenants)
 const TryIt = onDemand('Test client', async () => (await import('./try')).TryIt)
 
 const pages: Record<string, [string, (route: Route) => ComponentChildren]> = {
@@ -29,6 +30,7 @@ const pages: Record<string, [string, (route: Route) => ComponentChildren]> = {
   queues: ['Queues', (route) => (route.path[1] ? <QueueView route={route} key={route.path[1]} /> : <Queues route={route} />)],
   connectors: ['Connectors', (route) => (route.path[1] ? <ConnectorView name={route.path[1]} key={route.path[1]} /> : <Connectors route={route} />)],
   topics: ['Topics', (route) => <Topics route={route} />],
+  tenants: ['Tenants', (route) => <Tenants route={route} />],
   access: ['Access control', (route) => <Access route={route} />],
   cluster: ['Cluster', () => <ClusterView />],
   settings: ['Configuration', (route) => <Configuration route={route} />],

@@ -7,6 +7,7 @@ import { DialogButton, ErrorMessage, Field, Table, text, Time } from './ui'
 interface Key {
   name: string
   role: string
+  tenant?: string
   by: string
   created: string
   expires?: string
@@ -17,7 +18,7 @@ export function Keys() {
   const { data, failure } = useList<Key>('keys?limit=1000', 1000, 5)
   const [created, setCreated] = useState<Key>()
   const create = async (form: FormData) => {
-    const key = await callApi<Key>('POST', pathOf('keys', text(form, 'name')), { role: text(form, 'role'), duration: text(form, 'duration') })
+    const key = await callApi<Key>('POST', pathOf('keys', text(form, 'name')), { role: text(form, 'role'), tenant: text(form, 'tenant'), duration: text(form, 'duration') })
     setCreated(key)
     return `API key ${key.name} created.`
   }
@@ -32,6 +33,7 @@ export function Keys() {
         <DialogButton label="New API key" title="New API key" verb="Create" run={create}>
           <Field label="Name"><input name="name" required autocomplete="off" autocapitalize="none" spellcheck={false} /></Field>
           <Field label="Role"><select name="role">{['viewer', 'operator', 'admin'].map((role) => <option key={role}>{role}</option>)}</select></Field>
+          <Field label="Tenant" hint="Leave empty for a key that has access to all tenants."><input name="tenant" autocomplete="off" autocapitalize="none" spellcheck={false} /></Field>
           <Field label="Lifetime" hint="For example 90d. Leave empty for a key that does not expire."><input name="duration" defaultValue="90d" autocomplete="off" autocapitalize="none" /></Field>
         </DialogButton>
       </div>
@@ -42,7 +44,7 @@ export function Keys() {
           label="API keys" rows={data?.items} id={(k) => k.name} empty="No API keys."
           columns={[
             { head: 'Name', cell: (k) => k.name },
-            { head: 'Role', cell: (k) => k.role },
+            { head: 'Role', cell: (k) => (k.tenant ? `${k.role} of ${k.tenant}` : k.role) },
             { head: 'Created', wide: true, cell: (k) => <><Time at={k.created} /> <small>by {k.by}</small></> },
             { head: 'Expires', cell: (k) => (k.expires ? <Time at={k.expires} /> : 'never') },
             { head: 'Actions', cell: revoke },

@@ -73,7 +73,7 @@ function CreateQueue() {
         return `Queue ${name} created.`
       }}
     >
-      <Field label="Name" hint="Letters, digits, dots, hyphens and underscores."><input name="name" required maxLength={128} pattern="[A-Za-z0-9._\-]+" autocomplete="off" spellcheck={false} /></Field>
+      <Field label="Name" hint="Letters, digits, dots, hyphens and underscores. In a tenant: TENANT:NAME."><input name="name" required maxLength={128} pattern="[A-Za-z0-9._:\-]+" autocomplete="off" spellcheck={false} /></Field>
       <Field label="Partitions" hint="Messages are ordered within a partition. The number of partitions cannot be changed later."><input name="partitions" type="number" min={1} max={10000} value={1} required /></Field>
       <Field label="Retention"><select name="retention"><option value="work">Work queue (until processed)</option><option value="log">Log (by age and size)</option></select></Field>
     </DialogButton>

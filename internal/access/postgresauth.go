@@ -1,0 +1,151 @@
+package access
+
+import (
+	"context"
+	"encoding/base64"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/platform/fairshare"
+)
+
+// postgresAuth authenticates clients against password hashes in PostgreSQL.
+type postgresAuth struct {
+	*database
+	aut   *Authenticator
+	ttl   time.Duration
+	limit *fairshare.Semaphore // lets addresses take turns
+}
+
+// databaseUser is the result of the user query.
+type databaseUser struct {
+	User
+	hasTenant bool // the result has the column
+}
+
+func (a *postgresAuth) method() Method { return ByPostgreSQL }
+
+func (a *postgresAuth) semaphore() *fairshare.Semaphore { return a.limit }
+
+func (a *postgresAuth) tryCached(p *ClientIdentity, password []byte) (v loginVerdict, known bool) {
+	return pass, p.User == "" && password == nil // anonymous clients need no query
+}
+
+func (a *postgresAuth) authenticate(ctx context.Context, p *ClientIdentity, password []byte) (loginVerdict, error) {
+	v, parameters := &templateValues{ClientIdentity: new(*p)}, a.users.parameters
+	if a.superuser != nil {
+		parameters = slices.Concat(parameters, a.superuser.parameters)
+	}
+	found, err := a.ask(ctx, a.keyOf('u', parameters, v), p.User, a.ttl, func(ctx context.Context) (any, int, error) {
+		u, err := a.readUser(ctx, v)
+		return u, 2, err
+	})
+	if err != nil || found.value.(*databaseUser) == nil {
+		return pass, err
+	}
+	u := found.value.(*databaseUser)
+	if u.Hash != "" {
+		a.aut.passwords.externalSample.Store(&u.Hash)
+	}
+	check := hashCheck{a.aut.passwords, &u.User}
+	verdict, known := check.tryCached(p, password)
+	if !known {
+		verdict, err = a.aut.authenticateThrottled(ctx, check, p, password, PasswordAttempt{})
+	}
+	if verdict != allow {
+		return verdict, err
+	}
+	if u.hasTenant && u.Tenant == "" {
+		return deny, refuseTenant("the column tenant of the user's row is empty")
+	}
+	p.grantedTenant, p.login = u.Tenant, newExternalLogin(password, found)
+	return allow, nil
+}
+
+// hashCheck is the loginMethod that verifies one user's hash within the CPU limits of passwordAuth.
+type hashCheck struct {
+	*passwordAuth
+	user *User
+}
+
+func (c hashCheck) tryCached(p *ClientIdentity, password []byte) (loginVerdict, bool) {
+	return c.cachedVerdict(c.user, p, password)
+}
+
+func (c hashCheck) authenticate(_ context.Context, p *ClientIdentity, password []byte) (loginVerdict, error) {
+	return c.verify(c.user, p, password), nil
+}
+
+// readUser returns the first row of the user query, or nil if there is none.
+func (d *database) readUser(ctx context.Context, v *templateValues) (*databaseUser, error) {
+	rows, err := d.query(ctx, d.users, v)
+	if err == errUnusableValue {
+		return nil, nil
+	} else if len(rows) == 0 {
+		return nil, err
+	}
+	row, u := rows[0], new(databaseUser)
+	u.Tenant, u.hasTenant = row["tenant"]
+	u.Groups, u.Superuser = parseGroupsClaim(splitArray(row["groups"]))
+	u.Superuser = u.Superuser || isTrue(row["is_superuser"])
+	if u.Hash, err = d.hashOf(row); err != nil {
+		return nil, fmt.Errorf("user_query: user %q: %w", v.User, err)
+	}
+	if d.superuser != nil {
+		rows, err = d.query(ctx, d.superuser, v)
+		u.Superuser = u.Superuser || len(rows) > 0 && isTrue(rows[0][""])
+	}
+	return u, err
+}
+
+var arrayElement = regexp.MustCompile(`"(?:[^"\\]|\\.)*"|[^,{}]+`)
+
+// splitArray returns the elements of a PostgreSQL array or of a comma-separated list.
+func splitArray(text string) (elements []any) {
+	for _, element := range arrayElement.FindAllString(text, -1) {
+		if plain, err := strconv.Unquote(element); err == nil && element[0] == '"' {
+			elements = append(elements, plain)
+		} else if element != "NULL" {
+			elements = append(elements, strings.TrimSpace(element))
+		}
+	}
+	return elements
+}
+
+// hashOf converts the hash in a row to a PasswordHash. It returns "" if the user has no password.
+func (d *database) hashOf(row sqlRow) (PasswordHash, error) {
+	column := slices.IndexFunc(hashColumns, func(name string) bool { _, ok := row[name]; return ok })
+	if column < 0 {
+		return "", errors.New("the result has no column named password_hash; name one with AS")
+	}
+	text, encode := strings.TrimSpace(row[hashColumns[column]]), base64.StdEncoding.EncodeToString
+	sum, notHex := hex.DecodeString(text)
+	saltAndSum := encode([]byte(row["salt"])) + "$" + encode(sum)
+	digest, isPBKDF2 := strings.CutPrefix(d.o.PasswordHash, "pbkdf2-")
+	switch fields := strings.Split(text, "$"); {
+	case text == "":
+		return "", nil
+	case notHex != nil && d.o.SaltEncoding == "utf-8" && len(fields) == 5 && (fields[0] == "PBKDF2" || strings.HasPrefix(fields[1], "pbkdf2-")):
+		fields[3] = encode([]byte(fields[3]))
+		text = strings.Join(fields, "$")
+	case notHex != nil: // the hash names its algorithm
+	case digest == "auto":
+		return "", errors.New("the hash does not name its algorithm; set access.postgresql.password_hash")
+	case isPBKDF2:
+		text = fmt.Sprintf("PBKDF2$%s$%d$%s", digest, d.o.Iterations, saltAndSum)
+	case d.o.SaltPosition == "disable":
+		text = "$salted$" + digest + "$suffix$$" + encode(sum)
+	default:
+		text = "$salted$" + digest + "$" + d.o.SaltPosition + "$" + saltAndSum
+	}
+	return PasswordHash(text), PasswordHash(text).Check()
+}
+
+// hashColumns lists the names under which a row can have its hash; see sqlRow.
+var hashColumns = []string{"password_hash", "password", ""}

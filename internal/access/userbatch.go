@@ -1,0 +1,252 @@
+package access
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"encoding/csv"
+	"errors"
+	"fmt"
+	"io"
+	"iter"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// ImportMode determines what a UserBatch does with each of its users.
+type ImportMode string
+
+// The import modes.
+const (
+	ImportCreate ImportMode = "create" // the user must not exist
+	ImportUpdate ImportMode = "update" // the user must exist
+	ImportUpsert ImportMode = "upsert"
+	ImportRemove ImportMode = "remove" // the user must exist
+)
+
+// ImportOptions configure ReadUserBatch.
+type ImportOptions struct {
+	Mode     ImportMode
+	Generate bool // generate a password for each row without one
+	FastHash bool // the given passwords are random, so HashSecret is enough
+}
+
+// UserColumns returns the names of the CSV columns that describe a user completely.
+func UserColumns() []string {
+	return []string{"username", "password_hash", "groups", "superuser", "tenant"}
+}
+
+// unsetTenant stands for an empty User.Tenant in CSV, where an empty field is probably a mistake.
+const unsetTenant = "-"
+
+// UserBatch is a change to many users that succeeds or fails as a whole.
+type UserBatch struct {
+	Mode    ImportMode
+	Columns []string // a subset of UserColumns; an existing user keeps its other fields
+	Rows    []UserRow
+}
+
+// UserRow is one user of a UserBatch. With an empty Hash, an existing user keeps its password.
+type UserRow struct {
+	User
+	Line      int    // in the CSV input; 0 if there is none
+	Generated string // the password, if it was generated
+}
+
+// BatchError lists up to 20 invalid rows of a batch, one per line.
+type BatchError []string
+
+const maxBatchErrors = 20
+
+func (e BatchError) Error() string { return strings.Join(e, "\n") + "; no changes were made" }
+
+func (e *BatchError) add(line int, err error) {
+	if err != nil && line > 0 {
+		*e = append(*e, fmt.Sprintf("line %d: %v", line, err))
+	} else if err != nil {
+		*e = append(*e, err.Error())
+	}
+}
+
+// ReadUserBatch reads users as CSV (RFC 4180), and hashes their passwords as it goes. The first row
+// names the columns: username, and any of password and UserColumns. It returns a BatchError for
+// invalid input, and otherwise the error of r or ctx.
+func ReadUserBatch(ctx context.Context, r io.Reader, o ImportOptions) (*UserBatch, error) {
+	if !slices.Contains([]ImportMode{ImportCreate, ImportUpdate, ImportUpsert, ImportRemove}, o.Mode) {
+		return nil, BatchError{fmt.Sprintf("invalid mode %q: must be create, update, upsert or remove", o.Mode)}
+	}
+	buffered := bufio.NewReader(r)
+	if mark, _ := buffered.Peek(3); string(mark) == "\ufeff" { // spreadsheets write it
+		_, _ = buffered.Discard(3)
+	}
+	in, b, lines := csv.NewReader(buffered), &UserBatch{Mode: o.Mode}, map[string]int{}
+	var header []string
+	var problems BatchError
+	for len(problems) < maxBatchErrors && (header != nil || problems == nil) {
+		fields, err := in.Read()
+		if syntax, ok := errors.AsType[*csv.ParseError](err); ok {
+			problems.add(syntax.StartLine, fmt.Errorf("%w: give one field per column, and quote a field that contains commas", syntax.Err))
+			continue
+		} else if err = cmp.Or(context.Cause(ctx), err); err == io.EOF {
+			break
+		} else if err != nil {
+			return nil, err
+		}
+		var row UserRow
+		if row.Line, _ = in.FieldPos(0); header == nil {
+			header, err = checkHeader(fields)
+		} else if err = row.parse(header, fields, o); err == nil && lines[row.Name] > 0 {
+			err = fmt.Errorf("user %s is already defined on line %d", row.Name, lines[row.Name])
+		} else {
+			b.Rows, lines[row.Name] = append(b.Rows, row), row.Line
+		}
+		problems.add(row.Line, err)
+	}
+	if header == nil && problems == nil {
+		problems.add(1, errors.New("the input is empty: expected a header such as username,password"))
+	}
+	if problems != nil {
+		return nil, problems
+	}
+	b.Columns = slices.DeleteFunc(UserColumns(), func(c string) bool { return c != "password_hash" && !slices.Contains(header, c) })
+	return b, nil
+}
+
+// checkHeader does not quote the fields, because they may be a user and a password.
+func checkHeader(fields []string) ([]string, error) {
+	known := slices.Insert(UserColumns(), 1, "password")
+	for i, name := range fields {
+		if !slices.Contains(known, name) || slices.Index(fields, name) < i {
+			return nil, fmt.Errorf("column %d is unknown or repeated: the first row must name columns from %s", i+1, strings.Join(known, ","))
+		}
+	}
+	if !slices.Contains(fields, "username") {
+		return nil, errors.New("the column username is missing")
+	}
+	return fields, nil
+}
+
+func (row *UserRow) parse(header, fields []string, o ImportOptions) (err error) {
+	const minRandomPassword = 20
+	var password []byte
+	for i, value := range fields {
+		switch header[i] {
+		case "username":
+			row.Name = value
+		case "password":
+			password = []byte(value)
+		case "password_hash":
+			row.Hash = PasswordHash(value)
+		case "groups":
+			for group := range strings.FieldsFuncSeq(value, func(r rune) bool { return r == ',' }) {
+				row.Groups = append(row.Groups, strings.TrimSpace(group))
+			}
+		case "tenant":
+			if value == "" {
+				return errors.New("the tenant is empty: give its name, * for access to all tenants, or - to let the settings decide")
+			} else if value != unsetTenant {
+				row.Tenant = value
+			}
+		case "superuser":
+			if row.Superuser, err = strconv.ParseBool(cmp.Or(value, "false")); err != nil {
+				return fmt.Errorf("invalid value %q for superuser: must be true or false", value)
+			}
+		}
+	}
+	switch err := checkName(row.Name); {
+	case err != nil:
+		return fmt.Errorf("invalid username %q: %w", row.Name, err)
+	case o.Mode == ImportRemove:
+	case len(password) == 0 && row.Hash == "" && o.Generate:
+		row.Generated = GeneratePassword()
+		row.Hash = HashSecret([]byte(row.Generated))
+	case len(password) == 0:
+	case row.Hash != "":
+		return errors.New("set only one of password and password_hash")
+	case len(password) > math.MaxUint16:
+		return fmt.Errorf("the password must not be longer than %d bytes", math.MaxUint16)
+	case !o.FastHash:
+		row.Hash = HashPassword(password)
+	case len(password) < minRandomPassword:
+		return fmt.Errorf("the fast hash requires a random password of at least %d characters", minRandomPassword)
+	default:
+		row.Hash = HashSecret(password)
+	}
+	return nil
+}
+
+// Apply makes the changes in f. It returns a BatchError if any of them is invalid, and f must then
+// be discarded.
+func (b *UserBatch) Apply(f *UserFile) error {
+	var problems BatchError
+	for i := 0; i < len(b.Rows) && len(problems) < maxBatchErrors; i++ {
+		problems.add(b.Rows[i].Line, b.applyRow(f, b.Rows[i].User))
+	}
+	if problems != nil {
+		return problems
+	}
+	return nil
+}
+
+func (b *UserBatch) applyRow(f *UserFile, u User) error {
+	switch old := f.Find(u.Name); {
+	case b.Mode == ImportRemove && f.Remove(u.Name):
+		return nil
+	case old == nil && (b.Mode == ImportRemove || b.Mode == ImportUpdate):
+		return fmt.Errorf("user %s not found", u.Name)
+	case old == nil && u.Hash == "":
+		return fmt.Errorf("the new user %s needs a password, a password_hash or the option generate", u.Name)
+	case old != nil && b.Mode == ImportCreate:
+		return fmt.Errorf("user %s already exists; run millrace user passwd %[1]s to change the password, or import with the mode upsert", u.Name)
+	case old != nil:
+		if u.Hash = cmp.Or(u.Hash, old.Hash); !slices.Contains(b.Columns, "groups") {
+			u.Groups = old.Groups
+		}
+		if !slices.Contains(b.Columns, "superuser") {
+			u.Superuser = old.Superuser
+		}
+		if !slices.Contains(b.Columns, "tenant") {
+			u.Tenant = old.Tenant
+		}
+	}
+	return f.Set(&u)
+}
+
+// WriteCSV writes the batch for ReadUserBatch, with hashes in place of passwords. Each row keeps
+// its line number.
+func (b *UserBatch) WriteCSV(w io.Writer) error {
+	out, line := csv.NewWriter(w), 1
+	_ = out.Write(b.Columns) // the writer keeps its first error
+	for i := range b.Rows {
+		for line++; line < b.Rows[i].Line; line++ {
+			_ = out.Write(nil)
+		}
+		_ = out.Write(b.Rows[i].fields(b.Columns))
+	}
+	out.Flush()
+	return out.Error()
+}
+
+// ExportUsers writes users as CSV with the columns UserColumns.
+func ExportUsers(w io.Writer, users iter.Seq[*User]) error {
+	out, columns := csv.NewWriter(w), UserColumns()
+	_ = out.Write(columns) // the writer keeps its first error
+	for u := range users {
+		if out.Write(u.fields(columns)) != nil {
+			break
+		}
+	}
+	out.Flush()
+	return out.Error()
+}
+
+func (u *User) fields(columns []string) []string {
+	values := [...]string{u.Name, string(u.Hash), strings.Join(u.Groups, ","), strconv.FormatBool(u.Superuser), cmp.Or(u.Tenant, unsetTenant)}
+	fields := make([]string, len(columns))
+	for i, name := range columns {
+		fields[i] = values[slices.Index(UserColumns(), name)]
+	}
+	return fields
+}

@@ -1,0 +1,292 @@
+package broker
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
+	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/topic"
+)
+
+// Rights never block. If they depend on an HTTP service or a database, the connection first
+// prepares each operation, which copies the source's cached answer into the client's rights. If an
+// answer is not cached, the connection waits for a lookup and then starts the step again. See
+// docs/design/access.md.
+
+// sourcesOf returns the part of r that depends on external authorization sources, or nil.
+func sourcesOf(r Rights) *access.SourceRights {
+	if r, ok := r.(interface{ Sources() *access.SourceRights }); ok {
+		return r.Sources()
+	}
+	return nil
+}
+
+// errLookupPending means that a packet has had no effect, and must be read again after a lookup.
+var errLookupPending = errors.New("broker: waiting for an authorization source")
+
+// preparePublish prepares the authorization of p, or returns errLookupPending.
+func (c *Connection) preparePublish(w *Worker, sources *access.SourceRights, p *mqtt.Publish) error {
+	if p.Properties.Has.Contains(mqtt.PropTopicAlias) {
+		c.client.mu.Lock()
+		err := c.client.sess.ResolveAlias(p)
+		if c.client.mu.Unlock(); err != nil {
+			return err
+		}
+	}
+	if sources.PreparePublish(p.Topic, p.QoS, p.Retain, w.turn.Awake(), c.takeAnswerAge()) || topic.ValidateName(p.Topic, w.Limits().MaxTopicLevels) != nil {
+		return nil
+	}
+	return c.lookUpForPacket(sources, []access.Operation{{Kind: access.OpPublish, Topic: string(p.Topic), QoS: p.QoS, Retain: p.Retain}})
+}
+
+// prepareSubscribe prepares the authorization of p, whose filters are global, or returns
+// errLookupPending.
+func (c *Connection) prepareSubscribe(p *mqtt.Subscribe) error {
+	client, sources := c.client, c.client.readRare().sources
+	if sources == nil {
+		return nil
+	}
+	age := c.takeAnswerAge()
+	client.mu.Lock()
+	// Discard the answers for denied and removed filters once they are the majority.
+	if age == access.Unexpired && sources.CountAnswers() > 2*client.sess.Subscriptions()+16 {
+		sources.KeepOnly(client.listOperations())
+	}
+	client.mu.Unlock()
+	ops := make([]access.Operation, len(p.Subscriptions))
+	for i := range p.Subscriptions {
+		s := &p.Subscriptions[i]
+		s.QoS = min(s.QoS, client.sess.Limits().MaximumQoS) // as a later review will see it
+		ops[i] = access.SubscribeOperation(client.tenant().LocalFilter(routingFilter(string(s.Filter))), s.QoS)
+	}
+	if ops = sources.Prepare(ops, age); len(ops) == 0 {
+		return nil
+	}
+	return c.lookUpForPacket(sources, ops)
+}
+
+func (c *Connection) lookUpForPacket(sources *access.SourceRights, ops []access.Operation) error {
+	c.beginLookup(sources, ops, func(*Worker) { c.rare.lookedUp = true })
+	return errLookupPending
+}
+
+// takeAnswerAge returns which answers the current packet may use. The answer that it has waited for
+// is valid however short the cache's lifetime is.
+func (c *Connection) takeAnswerAge() access.AnswerAge {
+	if c.rare == nil || !c.rare.lookedUp {
+		return access.Unexpired
+	}
+	c.rare.lookedUp = false
+	return access.AnyAge
+}
+
+// listOperations returns the client's subscriptions, followed by its will. The caller must hold
+// c.mu.
+func (c *Client) listOperations() (ops []access.Operation) {
+	for s := range c.sess.All() {
+		ops = append(ops, access.SubscribeOperation(c.tenant().LocalFilter(routingFilter(s.Filter)), s.QoS))
+	}
+	if will := c.sess.Will(); will != nil {
+		ops = append(ops, willOperation(c.tenant().LocalTopic(will.Topic), will.QoS, will.Retain))
+	}
+	return ops
+}
+
+func willOperation(name []byte, qos byte, retain bool) access.Operation {
+	return access.Operation{Kind: access.OpWill, Topic: string(name), QoS: qos, Retain: retain}
+}
+
+// prepareWill reports whether an authenticated CONNECT must wait for a lookup of its will.
+func (c *Connection) prepareWill(pending *pendingConnect) (waits bool) {
+	will := &pending.packet.Will
+	if !pending.packet.HasWill || sourcesOf(pending.rights) == nil {
+		return false
+	}
+	return c.lookUpForConnect(pending, []access.Operation{willOperation(will.Topic, will.QoS, will.Retain)}, func(w *Worker, own *pendingConnect) {
+		c.rare.connect, c.state = nil, connNew
+		if err := c.admitAuthenticated(w, own); err != nil {
+			c.refuseConnect(w, err, own.packet)
+		}
+	})
+}
+
+// prepareAttach reports whether a CONNECT must wait for a lookup of the session's subscriptions and
+// will. The session stays offline meanwhile, so its messages are neither delivered nor dropped. The
+// caller must hold the client's mutex.
+func (c *Connection) prepareAttach(client *Client, pending *pendingConnect, resumed bool) (waits bool) {
+	if sourcesOf(pending.rights) == nil || pending.discards {
+		return false
+	}
+	var ops []access.Operation
+	if resumed {
+		ops = client.listOperations()
+	}
+	if will := &pending.packet.Will; pending.packet.HasWill {
+		ops = append(ops, willOperation(client.tenant().LocalTopic(will.Topic), will.QoS, will.Retain))
+	}
+	return pending.refusal == nil && c.lookUpForConnect(pending, ops, c.resumeWith)
+}
+
+func (c *Connection) lookUpForConnect(pending *pendingConnect, ops []access.Operation, resume func(*Worker, *pendingConnect)) (waits bool) {
+	sources := sourcesOf(pending.rights)
+	if ops = sources.Prepare(ops, access.AnyAge); len(ops) == 0 {
+		return false
+	}
+	own := c.suspend(pending)
+	c.beginLookup(sources, ops, func(w *Worker) {
+		c.conn.SetAlarm(connectGracePeriod)
+		resume(w, own)
+	})
+	return true
+}
+
+// prepareReview reports whether new rights must wait for a lookup. If so, the review is repeated
+// afterwards. The caller must hold the client's mutex.
+func (c *Connection) prepareReview(sources *access.SourceRights) (waits bool) {
+	if sources == nil {
+		return false
+	}
+	ops := c.client.listOperations()
+	if c.rare == nil || c.rare.lookup == nil && !c.rare.lookedUp { // no SUBSCRIBE is waiting
+		sources.KeepOnly(ops)
+	}
+	if ops = sources.Prepare(ops, access.AnyAge); len(ops) == 0 {
+		return false
+	}
+	if c.ensureRare().lookup == nil {
+		c.beginLookup(sources, ops, nil)
+	}
+	if l := c.rare.lookup; !l.reviews {
+		l.reviews = true
+		l.preempted.Store(l.resume != nil)
+		c.b.lookups.reviews.Add(1)
+	}
+	return true
+}
+
+// PendingReviews returns the number of connected clients whose new rights wait for an
+// authorization source.
+func (b *Broker) PendingReviews() int { return int(b.lookups.reviews.Load()) }
+
+const (
+	// lookupTimeout is how long a connection waits for one answer before it is closed.
+	lookupTimeout    = 30 * time.Second
+	lookupRetryDelay = time.Second
+	// maxLookupWorkers limits the goroutines. Each source has its own limit on requests.
+	maxLookupWorkers = 1024
+)
+
+// sourceLookup fetches the answers that one connection waits for, one at a time.
+type sourceLookup struct {
+	c         *Connection
+	sources   *access.SourceRights
+	abandoned atomic.Bool   // the connection has closed
+	preempted atomic.Bool   // a review must come first; the packet is read again afterwards
+	resume    func(*Worker) // nil for the lookup of a review
+
+	// The worker that runs the lookup owns these fields until it posts the lookup.
+	ops      []access.Operation // not answered yet
+	deadline time.Time
+	err      error
+
+	// The connection's event loop owns these fields.
+	ownsPause bool // reading is paused with StopAnswer only for this lookup
+	reviews   bool // the client must be reviewed afterwards
+}
+
+// beginLookup pauses reading, fetches the answers and calls resume. The connection must have no
+// other lookup.
+func (c *Connection) beginLookup(sources *access.SourceRights, ops []access.Operation, resume func(*Worker)) {
+	l := &sourceLookup{c: c, sources: sources, ops: ops, deadline: time.Now().Add(lookupTimeout), resume: resume}
+	c.ensureRare().lookup, l.ownsPause = l, c.state == connLive && c.PauseReading(StopAnswer)
+	c.b.lookups.add(l)
+}
+
+// step makes one attempt to fetch the next answer.
+func (l *sourceLookup) step() {
+	b := l.c.b
+	if time.Now().After(l.deadline) || l.abandoned.Load() || b.closing.Load() {
+		l.err = cmp.Or(l.err, context.DeadlineExceeded)
+		l.c.Post(l)
+		return
+	}
+	if l.err = l.sources.Fetch(context.Background(), l.ops[0]); l.err != nil {
+		time.AfterFunc(lookupRetryDelay, func() { b.lookups.add(l) })
+	} else if l.ops = l.ops[1:]; len(l.ops) > 0 && !l.preempted.Load() {
+		if l.resume != nil { // the old rights apply during a review, so its total time is limited
+			l.deadline = time.Now().Add(lookupTimeout)
+		}
+		b.lookups.add(l)
+	} else {
+		l.c.Post(l)
+	}
+}
+
+// RunTask continues the connection, or closes it without a response so that the client retries.
+func (l *sourceLookup) RunTask(t *netpoll.Turn) {
+	c, w := l.c, l.c.b.worker(t)
+	if c.rare.lookup = nil; l.reviews {
+		defer c.b.lookups.reviews.Add(-1)
+	}
+	switch {
+	case c.state == connClosing:
+	case l.err != nil && c.state == connWaiting:
+		c.refuseConnect(w, &authUnavailableError{"authorization is unavailable: " + l.err.Error()}, c.rare.connect.packet)
+	case l.err != nil:
+		c.recordRefusal(w, "connection refused", c.clientID(), mqtt.ServerUnavailable, false, "detail", "authorization is unavailable: "+l.err.Error())
+		c.closeWithReason(w, mqtt.ImplementationSpecificError, "authorization is unavailable; connect again", "")
+		c.detach(w)
+	default:
+		if l.resume != nil && len(l.ops) == 0 {
+			l.resume(w)
+		}
+		if l.reviews {
+			c.reviewAttached(w, l.sources)
+		}
+		if l.ownsPause {
+			c.ResumeReading(StopAnswer)
+		}
+	}
+}
+
+// lookupQueue runs lookups in the order of their arrival. It holds at most one per connection.
+type lookupQueue struct {
+	reviews atomic.Int64 // see Broker.PendingReviews
+
+	mu      sync.Mutex
+	waiting []*sourceLookup
+	workers int
+}
+
+func (q *lookupQueue) add(l *sourceLookup) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.workers == maxLookupWorkers {
+		q.waiting = append(q.waiting, l)
+		return
+	}
+	q.workers++
+	go func() { // exits when no lookup is waiting
+		for ; l != nil; l = q.next() {
+			l.step()
+		}
+	}()
+}
+
+// next returns the next lookup for a worker, or nil if the worker must exit.
+func (q *lookupQueue) next() (l *sourceLookup) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if len(q.waiting) == 0 {
+		q.waiting, q.workers = nil, q.workers-1
+		return nil
+	}
+	l, q.waiting[0], q.waiting = q.waiting[0], nil, q.waiting[1:]
+	return l
+}

@@ -1,0 +1,190 @@
+package broker
+
+import (
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
+	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/topic"
+)
+
+// This file translates the names in a tenant's packets to global names, and counts each tenant's
+// traffic. Worker.selectFields translates in the other direction. See docs/design/tenants.md.
+
+func (c *Client) tenant() tenant.ID { return c.sess.Tenant() }
+
+// errTooLongInTenant returns the error for a name whose global form does not fit in a packet.
+func errTooLongInTenant(code mqtt.ReasonCode, what string, t tenant.ID) error {
+	return &mqtt.Error{Code: code, Reason: fmt.Sprintf("the %s is too long; use at most %d bytes", what, t.MaxTopic())}
+}
+
+// globalizeMessage replaces a message's topic and Response Topic with their global forms, which it
+// appends to buf. A backend's response can therefore reach only the tenant of the request.
+func globalizeMessage(t tenant.ID, buf []byte, name *[]byte, props *mqtt.Properties) ([]byte, error) {
+	buf = t.AppendTopic(buf, *name)
+	end := len(buf)
+	if props.Has.Contains(mqtt.PropResponseTopic) {
+		buf = t.AppendTopic(buf, props.ResponseTopic)
+		props.ResponseTopic = buf[end:]
+	}
+	if *name = buf[:end:end]; max(end, len(buf)-end) > topic.MaxLength {
+		return buf, errTooLongInTenant(mqtt.TopicNameInvalid, "topic", t)
+	}
+	return buf, nil
+}
+
+// globalizeFilter checks the syntax of a filter from the client, and replaces it with its global
+// form. If it returns an error, the connection must be closed.
+func (c *Connection) globalizeFilter(filter *[]byte) error {
+	t, err := c.client.tenant(), c.checkSyntax(string(*filter))
+	if err != nil || t == "" {
+		return err
+	}
+	if *filter = []byte(t.Filter(string(*filter))); len(*filter) > topic.MaxLength {
+		return errTooLongInTenant(mqtt.TopicFilterInvalid, "topic filter", t)
+	}
+	return nil
+}
+
+// globalizeConnect rewrites an authenticated CONNECT with the client ID that the login has
+// determined and with global names. Later steps, also on other nodes, see only the result.
+func (c *Connection) globalizeConnect(pending *pendingConnect) error {
+	if c.rare == nil || c.rare.peer == nil {
+		return nil
+	}
+	who := c.rare.peer
+	if who.Tenant == "" && who.ClientID == pending.id() {
+		return nil
+	}
+	p, id := *pending.packet, who.Tenant.Qualify(who.ClientID)
+	if len(id) > math.MaxUint16 {
+		return errTooLongInTenant(mqtt.ClientIdentifierNotValid, "client identifier", who.Tenant)
+	}
+	if who.ClientID != pending.id() {
+		if err := c.checkClientID([]byte(who.ClientID)); err != nil {
+			return err
+		}
+	}
+	if pending.assigned != "" {
+		pending.assigned = id
+	} else {
+		pending.chosen, p.ClientID = id, []byte(id)
+	}
+	if p.HasWill {
+		if _, err := globalizeMessage(who.Tenant, nil, &p.Will.Topic, &p.Will.Properties); err != nil {
+			return err
+		}
+	}
+	p.HasUsername, p.HasPassword = false, false
+	packet := p.Append(nil, c.version)
+	h, _, _ := mqtt.ParseHeader(packet)
+	pending.packet, pending.body = new(mqtt.Connect), packet[h.Size:]
+	return pending.packet.Decode(pending.body)
+}
+
+// isReservedForTenants reports whether a client without a tenant must not publish to a topic under
+// the tenants' roots, because the tenant itself could not publish to it.
+func isReservedForTenants(name []byte) bool {
+	local, underRoot := tenant.ParseTopic(name)
+	return underRoot && (local == nil || message.Reserved(local) || IsEventTopic(local))
+}
+
+// TenantUsage describes one tenant on one node. The totals count from the start of the node.
+type TenantUsage struct {
+	Tenant                  string
+	Clients                 int64 // connected clients whose sessions the node serves
+	MessagesIn, MessagesOut int64
+	BytesIn, BytesOut       int64 // payload bytes
+}
+
+// Add adds the numbers of other to u.
+func (u *TenantUsage) Add(other *TenantUsage) {
+	u.Clients += other.Clients
+	u.MessagesIn, u.MessagesOut = u.MessagesIn+other.MessagesIn, u.MessagesOut+other.MessagesOut
+	u.BytesIn, u.BytesOut = u.BytesIn+other.BytesIn, u.BytesOut+other.BytesOut
+}
+
+const (
+	// OtherTenants is the name under which tenants are counted together once a limit is reached.
+	OtherTenants = "(other)"
+	// maxCountedTenants is the number of tenants that a node counts separately.
+	maxCountedTenants = 10_000
+)
+
+// tenantCounters holds the usage of the tenants, in the order in which they first connected.
+type tenantCounters struct {
+	mu    sync.Mutex
+	list  []TenantUsage
+	index map[string]int
+}
+
+// TenantUsage returns the usage of the tenants, in the order in which they first connected.
+func (b *Broker) TenantUsage() []TenantUsage {
+	b.tenants.mu.Lock()
+	defer b.tenants.mu.Unlock()
+	return slices.Clone(b.tenants.list)
+}
+
+// usageOf returns the record in which to count for a tenant. It is valid until the next call.
+func (w *Worker) usageOf(t tenant.ID) *TenantUsage {
+	const maxUnflushed = 64
+	if n := len(w.usage); n > 0 && w.usage[n-1].Tenant == string(t) {
+		return &w.usage[n-1]
+	} else if n == maxUnflushed {
+		w.flushUsage()
+	}
+	w.usage = append(w.usage, TenantUsage{Tenant: string(t)})
+	return &w.usage[len(w.usage)-1]
+}
+
+// flushUsage adds the worker's counts to the node's.
+func (w *Worker) flushUsage() {
+	all := &w.b.tenants
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	for i := range w.usage {
+		name := w.usage[i].Tenant
+		at, ok := all.index[name]
+		if !ok && len(all.list) >= maxCountedTenants {
+			name = OtherTenants
+			at, ok = all.index[name]
+		}
+		if !ok {
+			name, at = strings.Clone(name), len(all.list)
+			all.list, all.index[name] = append(all.list, TenantUsage{Tenant: name}), at
+		}
+		all.list[at].Add(&w.usage[i])
+	}
+	w.usage = w.usage[:0]
+}
+
+// countConnected counts a client that has connected (1) or disconnected (-1).
+func (w *Worker) countConnected(c *Client, delta int64) {
+	if w.b.connected.Add(delta); c.tenant() != "" {
+		w.usageOf(c.tenant()).Clients += delta
+	}
+}
+
+// countReceived counts messages from a client, and the total size of their payloads.
+func (w *Worker) countReceived(t tenant.ID, qos byte, messages, size int) {
+	w.Count(PublishReceived0+Counter(qos), messages)
+	if w.Count(PublishBytesReceived, size); t != "" {
+		u := w.usageOf(t)
+		u.MessagesIn, u.BytesIn = u.MessagesIn+int64(messages), u.BytesIn+int64(size)
+	}
+}
+
+// countSent is like countReceived for messages to a client.
+func (w *Worker) countSent(t tenant.ID, qos byte, messages, size int) {
+	w.Count(PublishSent0+Counter(qos), messages)
+	w.Count(PacketsSent, messages)
+	if w.Count(PublishBytesSent, size); t != "" {
+		u := w.usageOf(t)
+		u.MessagesOut, u.BytesOut = u.MessagesOut+int64(messages), u.BytesOut+int64(size)
+	}
+}

@@ -1,0 +1,236 @@
+package node
+
+import (
+	"crypto/tls"
+	"crypto/x509/pkix"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/golang-jwt/jwt/v5"
+
+	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/test/testcert"
+	"github.com/millrace-mq/millrace/test/wire"
+)
+
+// newTenantRig returns a node with anna in the tenant a, ben in the tenant b, and ops in none.
+func newTenantRig(t *testing.T, change func(*config.Config)) *reviewRig {
+	return newReviewRig(t, func(r *reviewRig, c *config.Config) {
+		r.write("users", fmt.Sprintf("anna:%s::a\nben:%s:superuser,millrace-admin:b\nops:%s::*\n",
+			access.HashSecret([]byte("anna")), access.HashSecret([]byte("ben")), access.HashSecret([]byte("ops"))))
+		if c.Limits.RefusalDelay = 0; change != nil {
+			change(c)
+		}
+	})
+}
+
+// request sends "METHOD PATH [BODY]" to the admin API. token may be empty.
+func (r *reviewRig) request(token, line string) (status int, body string) {
+	r.t.Helper()
+	words := strings.SplitN(line+" ", " ", 3)
+	if words[1][0] != '/' {
+		words[1] = "/api/v1/" + words[1]
+	}
+	request, _ := http.NewRequest(words[0], "http://"+r.AdminAddr().String()+words[1], strings.NewReader(strings.TrimSpace(words[2])))
+	if request.Close = true; token != "" {
+		request.Header.Set("Authorization", "Bearer "+token)
+	}
+	response, err := http.DefaultClient.Do(request)
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	defer response.Body.Close()
+	text, _ := io.ReadAll(response.Body)
+	return response.StatusCode, string(text)
+}
+
+func tryPublish(c *wire.Conn, topic string) mqtt.ReasonCode {
+	c.Write(wire.Publish{Topic: topic, QoS: 1, ID: c.ID()}.Bytes(wire.V5))
+	return mqtt.ReasonCode(c.Await(wire.PUBACK).Code)
+}
+
+func trySubscribe(c *wire.Conn, filter string) mqtt.ReasonCode {
+	c.Write(wire.Subscribe(wire.V5, c.ID(), []wire.Sub{{Filter: filter, Options: 1}}))
+	return mqtt.ReasonCode(c.Await(wire.SUBACK).Codes[0])
+}
+
+// Even a tenant's superuser can neither see nor change anything outside its tenant.
+func TestHostileTenant(t *testing.T) {
+	r := newTenantRig(t, nil)
+	victim, ops := r.join(persistentLogin("door", "anna")), r.join(persistentLogin("door", "ops"))
+	victim.Subscribe("commands", 1)
+	victim.Publish(wire.Publish{Topic: "state", Payload: "shut", QoS: 1, Retain: true})
+	victim.Publish(wire.Publish{Topic: "$queue/jobs", Payload: "job", QoS: 1})
+	victim.Leave()
+	ops.Publish(wire.Publish{Topic: "$tenants/a/commands", Payload: "lock", QoS: 1})
+
+	hostile := r.join(persistentLogin("door", "ben"))
+	r.connect(persistentLogin("$tenants/a/door", "ben"))
+	if _, code := r.connect(persistentLogin("$tenants/a/door", "ops")); code != mqtt.ClientIdentifierNotValid {
+		t.Errorf("the global client ID gets %v", code)
+	}
+	for _, topic := range []string{"commands", "$tenants/a/commands", "../a/commands", "$queue/a:jobs"} {
+		tryPublish(hostile, topic)
+	}
+	for _, filter := range []string{
+		"#", "+/+/#", "$tenants/#", "$tenants-sys/#", "$SYS/#", "$events/#", "$share/g/$tenants/#", "$queue/jobs", "$queue/a:jobs",
+		"$queue/#", "$stream/a:jobs", "$stream/$history", "$share/g/$queue/a:jobs", "$history/1h/$tenants/a/state", "$history/1h/state",
+	} {
+		trySubscribe(hostile, filter)
+	}
+	victim = r.join(persistentLogin("door", "anna"))
+	victim.Deliver("commands", "lock")
+	victim.Publish(wire.Publish{Topic: "state", QoS: 1})
+	victim.Subscribe("$queue/jobs", 1)
+	victim.Deliver("$queue/jobs", "job")
+	victim.Quiet()
+
+	ops.Subscribe("$tenants/+/request", 1)
+	hostile.Publish(wire.Publish{Topic: "request", QoS: 1, Props: []wire.Prop{wire.Text(wire.ResponseTopic, "$tenants/a/commands")}})
+	if got := ops.Deliver("$tenants/b/request", "").Props.Text(wire.ResponseTopic); got != "$tenants-sys/b/$tenants/a/commands" {
+		t.Errorf("a backend would respond to %s", got)
+	}
+	for p := hostile.Message(); p.Topic != "request"; p = hostile.Message() {
+		if !strings.Contains(string(p.Payload), `"ben"`) { // its own events
+			t.Errorf("received %v", p)
+		}
+	}
+	if status, _ := r.request("", `POST login {"user": "ben", "password": "ben"}`); status != http.StatusForbidden {
+		t.Errorf("a login to the admin API gets %d", status)
+	}
+}
+
+func TestTenantAPIKey(t *testing.T) {
+	const token = "a token of the administrator"
+	r := newTenantRig(t, func(c *config.Config) { c.Admin.Token = token })
+	for user, name := range map[string]string{"anna": "own", "ben": "secret", "ops": "secret"} {
+		c := r.join(persistentLogin(name, user))
+		c.Publish(wire.Publish{Topic: name, Payload: name, QoS: 1, Retain: true})
+		c.Publish(wire.Publish{Topic: "$queue/" + name, Payload: name, QoS: 1})
+	}
+	var key admin.APIKey
+	if _, body := r.request(token, `POST keys/k {"role": "admin", "tenant": "a"}`); json.Unmarshal([]byte(body), &key) != nil || key.Token == "" {
+		t.Fatal(body)
+	}
+	for _, line := range []string{"GET clients", "GET sessions", "GET queues", "GET queues/a:own/messages", "GET retained/messages?filter=$tenants/a/%23", "GET clients/$tenants%2Fa%2Fown"} {
+		if status, body := r.request(key.Token, line); status != http.StatusOK || !strings.Contains(body, "own") || strings.Contains(body, "secret") {
+			t.Errorf("%s: %d %s", line, status, body)
+		}
+	}
+	if _, body := r.request(key.Token, "GET tenants"); !strings.Contains(body, `[{"name":"a","clients":1,"queues":1,"messages_in":2,`) || strings.Contains(body, `"b"`) {
+		t.Errorf("tenants: %s", body)
+	}
+	refused := []string{
+		"GET /metrics", "GET clients?id=$tenants/a", "GET retained/messages?filter=$tenants/%2B/%23", "GET queues/b:secret",
+		`POST messages {"topic": "secret"}`, `POST messages {"topic": "$tenants/a/x", "properties": {"response_topic": "$tenants/b/x"}}`,
+	}
+	// Every operation that can be called without naming the tenant must be known to be safe.
+	var document struct {
+		Paths map[string]map[string]struct{ Security []any }
+	}
+	if _, body := r.request("", "GET openapi.json"); json.Unmarshal([]byte(body), &document) != nil || len(document.Paths) == 0 {
+		t.Fatal(body)
+	}
+	safe := []string{"GET me", "GET tenants", "GET queues", "GET clients", "GET client-batches", "GET sessions", "POST messages"}
+	for path, methods := range document.Paths {
+		for method, operation := range methods {
+			if line := strings.ToUpper(method) + " " + strings.TrimPrefix(path, "/api/v1/"); len(operation.Security) > 0 && !slices.Contains(safe, line) {
+				refused = append(refused, line)
+			}
+		}
+	}
+	for _, line := range refused {
+		if status, body := r.request(key.Token, line); status != http.StatusForbidden {
+			t.Errorf("%s: %d %s", line, status, body)
+		}
+	}
+}
+
+func TestTenantQuotaAndReassignment(t *testing.T) {
+	r := newTenantRig(t, func(c *config.Config) {
+		c.Quotas = map[string]config.Quota{"each": {Tenants: []string{"*"}, Tenant: config.TenantQuota{MaxConnections: 1}}}
+	})
+	anna, ben := r.join(persistentLogin("x", "anna")), r.join(persistentLogin("x", "ben"))
+	if _, code := r.connect(persistentLogin("y", "anna")); code != mqtt.QuotaExceeded {
+		t.Errorf("a second connection gets %v", code)
+	}
+	r.request("", `PUT users/anna {"tenant": "c"}`)
+	r.request("", `PUT users/ben {}`)
+	anna.Refused(byte(mqtt.NotAuthorized))
+	ben.Quiet()
+}
+
+func TestTenantAndClientIDBindings(t *testing.T) {
+	const secret = "a secret of at least thirty-two bytes"
+	token, _ := jwt.NewWithClaims(jwt.SigningMethodHS256, jwt.MapClaims{"sub": "carl", "org": "c", "star": "*"}).SignedString([]byte(secret))
+	for _, c := range []struct {
+		tenant, listenerTenant, clientID, pattern string
+		// want is the global client ID, or "" for a refusal.
+		user, want string
+	}{
+		{tenant: "${client_attrs.org}", user: "jwt", want: "$tenants/c/ben-1"},
+		{tenant: "${client_attrs.other}", user: "jwt"},
+		{tenant: "${cert_organization}", clientID: "common_name", user: "certificate", want: "$tenants/d/meter"},
+		{tenant: "${client_attrs.star}", user: "jwt"},
+		{tenant: "${tenant}"},
+		{tenant: "${tenant}", user: "ops", want: "ben-1"},
+		{listenerTenant: "b", want: "$tenants/b/ben-1"},
+		{listenerTenant: "b", user: "anna"},
+		{clientID: "username", user: "anna", want: "$tenants/a/anna"},
+		{clientID: "username"},
+		{pattern: "${username}-*", user: "ben", want: "$tenants/b/ben-1"},
+		{pattern: "${username}", user: "ben"},
+		{pattern: "${username}*"},
+	} {
+		t.Run(fmt.Sprint(c), func(t *testing.T) {
+			r := newTenantRig(t, func(cfg *config.Config) {
+				l := cfg.Listeners["tls"]
+				l.Tenant, l.ClientID = c.listenerTenant, c.clientID
+				cfg.Listeners["tls"], cfg.Access.Tenant, cfg.Access.ClientIDPattern, cfg.Access.JWT.Secret = l, c.tenant, c.pattern, secret
+			})
+			p, certificates := persistentLogin("ben-1", c.user), []tls.Certificate(nil)
+			if c.user == "jwt" {
+				p.Password = &token
+			} else if c.user == "certificate" {
+				certificates = append(certificates, testcert.Issue(r.root, pkix.Name{CommonName: "meter", Organization: []string{"d"}}))
+			}
+			conn, code := r.connect(p, certificates...)
+			if (code == mqtt.Success) != (c.want != "") || c.want != "" && r.broker.Client(c.want, 0) == nil {
+				t.Fatalf("got %v, want the client %q", code, c.want)
+			}
+			if r.mustReload(); c.want != "" {
+				conn.Quiet()
+			}
+		})
+	}
+}
+
+func TestTenantLabelsAreBounded(t *testing.T) {
+	r := newReviewRig(t, func(_ *reviewRig, c *config.Config) { c.Access.Tenant = "${cert_common_name}" })
+	for i := range 105 {
+		r.join(wire.Connect{ClientID: "x"}, r.issue(fmt.Sprint(i))).Ping()
+	}
+	if clients := r.ReadMetrics().TenantClients; len(clients) != 101 || clients["(other)"] == 0 {
+		t.Errorf("clients by tenant: %v", clients)
+	}
+}
+
+func TestAdminLoginWithListenerTenant(t *testing.T) {
+	r := newTenantRig(t, func(c *config.Config) {
+		c.Listeners["a"] = config.Listener{Type: "mqtt", Address: "127.0.0.1:0", Tenant: "a"}
+	})
+	for tenant, want := range map[string]int{"": http.StatusForbidden, "*": http.StatusOK} {
+		r.request("", `PUT users/ops {"groups": ["millrace-admin"], "tenant": "`+tenant+`"}`)
+		if status, _ := r.request("", `POST login {"user": "ops", "password": "ops"}`); status != want {
+			t.Errorf("tenant %q: status %d", tenant, status)
+		}
+	}
+}
