@@ -52,6 +52,7 @@ The report has a row for each of these workloads:
   shared      QoS 1 and 2 delivery through shared subscriptions
   retained    retained messages
   presence    presence tracking with will messages
+  status      the broker's own statuses of clients under $presence/
 
 These faults are injected one at a time. Use their names with --only:
 
@@ -205,7 +206,7 @@ func (o *verifyOptions) runLocalCluster(ctx context.Context, progress io.Writer)
 	fmt.Fprintf(progress, "Starting %d nodes on this machine ...\n", o.nodes)
 	cluster, err := chaos.StartCluster(ctx, chaos.ClusterOptions{
 		Program: program, Nodes: o.nodes, Links: true,
-		Settings: []string{fmt.Sprint("queues.defaults.partitions=", verifyPartitions), fmt.Sprint("cluster.replication_factor=", o.nodes)},
+		Settings: []string{fmt.Sprint("queues.defaults.partitions=", verifyPartitions), fmt.Sprint("cluster.replication_factor=", o.nodes), fmt.Sprint("presence.enabled=", o.kills == 0)},
 	})
 	if err != nil {
 		return nil, err
@@ -213,6 +214,7 @@ func (o *verifyOptions) runLocalCluster(ctx context.Context, progress io.Writer)
 	defer func() { err = errors.Join(err, cluster.Close()) }()
 	load := chaos.StartLoad(context.WithoutCancel(ctx), chaos.LoadOptions{
 		Dial: cluster.Dial, Nodes: o.nodes, Queue: verifyQueue, Partitions: verifyPartitions, Publishers: 2 * o.nodes, Consumers: o.nodes, Rate: o.rate, Topics: o.kills == 0, Connected: o.kills == 0, Shared: o.kills == 0,
+		Statuses: o.kills == 0,
 	})
 	defer load.Close()
 	began := time.Now()

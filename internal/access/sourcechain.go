@@ -43,7 +43,7 @@ func (m *loginMethods) listSources() []source {
 // namespaces, which rules that were written for another broker do not deny.
 func (m *loginMethods) allowsUnmatched(name string) bool {
 	root, _, _ := strings.Cut(name, "/")
-	return m.o.AllowsUnmatched && !slices.Contains([]string{"$events", "$queue", "$stream", "$tenants", "$tenants-sys"}, root)
+	return m.o.AllowsUnmatched && !slices.Contains([]string{"$events", "$presence", "$queue", "$stream", "$tenants", "$tenants-sys"}, root)
 }
 
 // evaluation passes one operation along the chain, until a source decides.

@@ -113,6 +113,8 @@ type Options struct {
 	Quotas *access.Quotas
 	// Mechanisms provides the methods for enhanced authentication. It may be nil.
 	Mechanisms session.MechanismOpener
+	// Presence holds the settings for the retained statuses of clients.
+	Presence PresenceOptions
 	// Tracer records OpenTelemetry spans for sampled messages; nil disables tracing.
 	Tracer *telemetry.Tracer
 	// OnConnectionEvent, if not nil, is called when a client connects or disconnects. It runs on an
@@ -194,6 +196,7 @@ type Broker struct {
 	bans          atomic.Pointer[banList] // nil if there are none
 	flapping      flappingDetector
 	eventSequence eventSequence
+	presence      presenceState
 	tenants       tenantCounters
 	lookups       lookupQueue
 }
@@ -214,6 +217,7 @@ func New(o Options, poller *netpoll.Poller) *Broker {
 	b.tenants.index = map[string]int{}
 	b.logins.from = make(map[netip.Addr]int)
 	b.expiry = clock.NewTimer(b.awake, b.onExpiry)
+	b.presence.checks, b.presence.nodesChanged = clock.NewTimer(b.awake, b.runPresenceCheck), make(chan struct{}, 1)
 	if o.MemoryLimit > 0 {
 		b.burstMemory = new(atomic.Int64)
 		b.burstMemory.Store(o.MemoryLimit / 4)

@@ -28,9 +28,13 @@ import (
 
 const eventPrefix = "$events/"
 
-// IsEventTopic reports whether a topic is reserved for events.
+// IsEventTopic reports whether a topic is reserved for events or for the statuses of clients.
 func IsEventTopic(name []byte) bool {
-	return len(name) >= len(eventPrefix) && string(name[:len(eventPrefix)]) == eventPrefix
+	if len(name) == 0 || name[0] != '$' {
+		return false
+	}
+	root, _, _ := bytes.Cut(name, []byte("/")) // the filter $events/# also matches $events
+	return string(root) == "$events" || string(root) == "$presence"
 }
 
 // imitatesCapturedEvent reports whether a topic has the form $queue/NAME/$events/.... When a queue

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/broker/proxy"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
@@ -302,6 +303,9 @@ func (c *Connection) closeWithReason(w *Worker, code mqtt.ReasonCode, reason, se
 	if c.state = connClosing; c.end == session.Lost {
 		c.end = session.CauseOf(code)
 	}
+	if c.tracking == trackedByProxy {
+		proxy.Send(w.turn, c.conn, []byte{proxy.FrameClosing, byte(c.end)})
+	}
 	c.conn.Close(w.turn)
 }
 
@@ -551,6 +555,9 @@ func (c *Connection) Closed(t *netpoll.Turn, err error) {
 		w.detachAfterProxyFailure(c)
 	} else {
 		c.detach(w)
+	}
+	if c.rare != nil {
+		c.rare.tracker.announceUnattachedClose(t, c.conn, err)
 	}
 }
 

@@ -319,6 +319,9 @@ func (c *Connection) completeAttach(w *Worker, client *Client, pending *pendingC
 	c.beginSupervision(w, pending)
 	c.logConnect(w, client, resumed, accept)
 	w.announceConnect(c, client, number, resumed, moved)
+	if pending.reattach == nil && c.tracking != trackedByProxy {
+		w.announceOnline(c.conn, client.id(), client.readRare().identity)
+	}
 	w.processLeftovers(client, left)
 	if resumed {
 		c.resumeDelivery(w, client)

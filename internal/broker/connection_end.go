@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"errors"
 	"io"
 	"log/slog"
 
@@ -62,6 +63,7 @@ func (c *Connection) detachClient(w *Worker, interrupted bool) {
 		client.mu.Unlock()
 		w.countConnected(client, -1)
 		w.Count(Disconnects+Counter(c.end), 1)
+		c.announceDetach(w, client, interrupted)
 		return
 	}
 	if owed := client.readRare().replay; owed != nil {
@@ -98,12 +100,35 @@ func (c *Connection) detachClient(w *Worker, interrupted bool) {
 	if moves := interrupted && c.tracking != untracked && c.end == session.ShuttingDown; !moves {
 		w.announceDisconnect(c, client, who, number)
 	}
+	c.announceDetach(w, client, interrupted)
 	w.processLeftovers(client, left)
 	if end.Ends {
 		w.expire(client, now)
 		return
 	}
 	w.b.scheduleExpiry(client)
+}
+
+// announceDetach publishes the client's offline status, unless its socket is to be reattached.
+func (c *Connection) announceDetach(w *Worker, client *Client, interrupted bool) {
+	if !interrupted || c.tracking == untracked {
+		w.announceOffline(c.conn, client.id(), c.end)
+	}
+}
+
+// announceUnattachedClose publishes the offline status for a tracked socket that closes between two
+// owners of its session. k may be nil.
+func (k *connectionTracker) announceUnattachedClose(t *netpoll.Turn, socket *netpoll.Conn, err error) {
+	if k == nil {
+		return
+	}
+	cause := session.Lost
+	if k.b.closing.Load() {
+		cause = session.ShuttingDown
+	} else if errors.Is(err, netpoll.ErrClosed) {
+		cause = session.NodeDown
+	}
+	k.b.worker(t).announceOffline(socket, k.clientID, cause)
 }
 
 // detachAfterProxyFailure detaches a connection whose mux has failed. That affects all clients of a

@@ -253,7 +253,8 @@ func (p *parkedConnection) HungUp(*netpoll.Turn) {
 func (p *parkedConnection) Drained(*netpoll.Turn) {}
 func (p *parkedConnection) Alarm(*netpoll.Turn)   {}
 
-func (p *parkedConnection) Closed(_ *netpoll.Turn, err error) {
+func (p *parkedConnection) Closed(t *netpoll.Turn, err error) {
+	p.tracker.announceUnattachedClose(t, p.socket, err)
 	if p.unpark(); !p.hasInput {
 		p.tracker.reportSocketClosed(err)
 	}

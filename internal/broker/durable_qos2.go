@@ -185,7 +185,8 @@ type reliableRouting struct {
 
 	// These fields are for a message that is in no outbox.
 	clientID  string
-	version   uint64       // version of a retained will, or 0 for the newest; see GuardedWill
+	version   uint64       // version of a retained message, or 0 for the newest; see GuardedWill
+	captured  bool         // a status that a queue captures; see Publication.mayDelayWrite
 	onArrival func()       // called, from any goroutine, when arrival completes; may be nil
 	attempt   queueAttempt // owned by loop
 

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/presence"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
@@ -479,6 +480,9 @@ type EmptySharedGroup struct {
 // the final result later: when the durable sessions have the message on disk, or when the write
 // ends with an unknown outcome. The callback may run on any goroutine.
 func (r *PeerReceiver) Deliver(m *message.Message, to *LocalRecipients, done func(PeerDeliveryResult)) (o PeerDeliveryResult, waits bool) {
+	if presence.IsTopic(m.Topic) && !r.b.acceptPeerStatus(m) {
+		return o, false
+	}
 	m.Stamp = to.Stamp
 	p := r.w.Begin(m)
 	p.sender, p.waits = senderPeer, m.QoS > 0

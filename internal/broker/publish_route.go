@@ -84,6 +84,11 @@ func (p *Publication) retain() error {
 	} else if p.isDuplicateIn(shard) {
 		return nil
 	}
+	if p.mayDelayWrite() {
+		_, err := shard.Retain(sessionstore.CommitWaiters{MayDelay: true}, m, nil, set)
+		p.w.MarkDirty()
+		return ignoreDeferred(err)
+	}
 	var waiter sessionstore.CommitWaiter
 	if m.QoS > 0 { // QoS 0 has no acknowledgement to defer
 		waiter = p.waiter()
@@ -97,6 +102,10 @@ func (p *Publication) retain() error {
 	// session deletes the will as soon as it is published.
 	_, err := shard.Retain(sessionstore.CommitWaiters{First: waiter, Replaceable: m.QoS == 0 && p.sender != senderGone}, m, origin, set)
 	p.w.MarkDirty()
+	return ignoreDeferred(err)
+}
+
+func ignoreDeferred(err error) error {
 	if err == errWriteDeferred {
 		return nil
 	}

@@ -8,6 +8,7 @@ import (
 	"net"
 
 	"github.com/millrace-mq/millrace/internal/broker/proxy"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -214,7 +215,12 @@ type forwardedClient struct {
 func (p *forwardedClient) ID() string       { return p.id }
 func (p *forwardedClient) Listener() string { return p.listener }
 
-func (p *forwardedClient) SocketClosed(err error) {
+func (p *forwardedClient) Connected(t *netpoll.Turn, socket *netpoll.Conn) {
+	p.b.worker(t).announceOnline(socket, p.id, p.identity)
+}
+
+func (p *forwardedClient) SocketClosed(t *netpoll.Turn, socket *netpoll.Conn, cause session.DisconnectCause, err error) {
+	p.b.worker(t).announceOffline(socket, p.id, cause)
 	p.tracker.reportSocketClosed(err)
 	p.b.connections.Add(-1)
 }

@@ -80,8 +80,9 @@ type Worker struct {
 	reattachQueues [sessionstore.Shards]*reattachQueue
 	trackedPublish mqtt.Publish // scratch space for connectionTracker
 
-	detailedAck mqtt.Ack
-	events      eventSubscriberScratch
+	detailedAck  mqtt.Ack
+	events       eventSubscriberScratch
+	presenceName []byte // scratch buffer for presenceTopic
 	// spare is a rareConnectionFields value, including its identity, that the next CONNECT can
 	// reuse instead of allocating one. It may be nil.
 	spare *rareConnectionFields

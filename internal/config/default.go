@@ -77,9 +77,10 @@ func Default() *Config {
 			},
 			Declared: map[string]Queue{},
 		},
-		History: PublishHistory{Enabled: true, MaxAge: 24 * time.Hour, WhenFull: OmitHeaviest, Exclude: []string{}, Topics: map[string]HistoryTopics{}},
-		Sys:     Sys{Enabled: true, Interval: 10 * time.Second},
-		Log:     Logging{Level: "info", Format: "text"},
+		History:  PublishHistory{Enabled: true, MaxAge: 24 * time.Hour, WhenFull: OmitHeaviest, Exclude: []string{}, Topics: map[string]HistoryTopics{}},
+		Presence: Presence{Expiry: 30 * 24 * time.Hour},
+		Sys:      Sys{Enabled: true, Interval: 10 * time.Second},
+		Log:      Logging{Level: "info", Format: "text"},
 		Admin: Admin{Address: "127.0.0.1:18083", OIDC: OIDC{
 			GroupsClaim: "groups", Admins: []string{"millrace-admin"}, Operators: []string{"millrace-operator"}, Viewers: []string{"millrace-viewer"},
 		}},

@@ -284,6 +284,7 @@ func (n *Node) start(ctx context.Context, cfg *config.Config, o *options) (err e
 		return errors.Join(err, n.Stop(ctx))
 	}
 	n.announceNode(n.name, "started")
+	n.broker.StartPresence()
 	if owners := n.store.Owners(); owners != nil {
 		owners.Begin(n.broker)
 		n.store.Replicas.SetServing(true)

@@ -37,7 +37,8 @@ func brokerOptions(cfg *config.Config, log *slog.Logger, o *options) (broker.Opt
 		Access:            o.access,
 		Mechanisms:        o.mechanisms,
 		OnConnectionEvent: o.onEvent, IsReservedClientID: isReservedClientID,
-		Quotas: access.NewQuotas(quotas(cfg)),
+		Quotas:   access.NewQuotas(quotas(cfg)),
+		Presence: broker.PresenceOptions{Enabled: cfg.Presence.Enabled, Expiry: cfg.Presence.Expiry},
 	}
 	if o.network != nil {
 		// Disable the memory limit in simulations: the garbage collector reports the heap of the

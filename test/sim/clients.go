@@ -41,6 +41,8 @@ func (w *World) runClient(p *PlannedClient) {
 		w.runRetainedWriter(p)
 	case presenceClient:
 		w.runPresenceClient(p)
+	case visitor:
+		w.runVisitor(p)
 	case demotedUser:
 		w.runDemotedUser(p)
 	default:

@@ -98,6 +98,9 @@ func combineFeatures(seed uint64) *Plan {
 		c.limitLoad(pick(c.r, 15, 15, 30, 30, 30, 60, 60, 150.0))
 	}
 	c.captureWills()
+	if c.oneIn(2) {
+		c.addVisitors()
+	}
 	return c.Plan
 }
 
@@ -359,6 +362,9 @@ func (p *Plan) listSettings() []string {
 	settings := []string{fmt.Sprint("history.enabled=", p.History), "history.max_bytes=1GiB"}
 	if p.hasUsers() {
 		settings = append(settings, "access.anonymous=true")
+	}
+	if p.Presence {
+		settings = append(settings, "presence.enabled=true", "queues.declared."+statusQueue+".capture=$presence/#", "queues.declared."+statusQueue+".max_deliveries=0")
 	}
 	if p.Replicas > 0 {
 		settings = append(settings, fmt.Sprint("cluster.replication_factor=", p.Replicas))

@@ -59,6 +59,10 @@ const (
 	// ruleAccess: once the broker has denied a publish, it accepts no later one to the same topic
 	// on that connection. A user that has lost a permission is denied by the end of the run.
 	ruleAccess = "access"
+	// rulePresence: 10 s after the last fault, the status of each client shows whether it is
+	// connected. That applies to the retained status on every node, and to the last one that a
+	// subscriber, a persistent session and a queue have received.
+	rulePresence = "presence"
 )
 
 // checkAnswers checks ruleAnswer. It is called answerTime after the last fault.

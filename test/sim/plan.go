@@ -19,6 +19,7 @@ type Plan struct {
 
 	History     bool // enables message history
 	HistoryRate int  // history.max_rate in bytes per second; 0 means the default
+	Presence    bool // enables the retained statuses of clients, and adds their observers
 	Queues      []PlannedQueue
 	Standalone  bool     // run a single node with clustering disabled
 	Replicas    int      // cluster.replication_factor; 0 means the default
@@ -27,9 +28,10 @@ type Plan struct {
 	Scrub       bool     // nodes scrub their data every scrubInterval
 	SmallTurns  bool     // see node.WithSmallTurns
 
-	fakeSync bool         // disks report a successful sync without persisting the data
-	script   func(*World) // runs in addition to the planned clients
-	plant    func(*World) // alters the recorded events before the checks, to test the checker
+	fakeSync    bool         // disks report a successful sync without persisting the data
+	script      func(*World) // runs in addition to the planned clients
+	plant       func(*World) // alters the recorded events before the checks, to test the checker
+	plantStatus func(*World) // like plant, for checkStatuses
 }
 
 // PlannedClient describes a simulated client and its behavior.
@@ -69,6 +71,7 @@ const (
 	presenceClient // publishes a retained online message and has a will message
 	consumer       // consumes from a queue
 	demotedUser    // publishes as a user that loses the permission after OnlineFor
+	visitor        // only connects and disconnects; see runVisitor
 )
 
 // topics is the number of topics that publishers choose from.
@@ -272,8 +275,11 @@ func (p *Plan) String() string {
 
 // String describes the client's behavior.
 func (p PlannedClient) String() string {
-	does := []string{"publishes to", "subscribes to", "subscribes to", "publishes retained messages under", "publishes its presence to", "consumes from", "publishes as a user to"}[p.Role]
+	does := []string{"publishes to", "subscribes to", "subscribes to", "publishes retained messages under", "publishes its presence to", "consumes from", "publishes as a user to", ""}[p.Role]
 	s := fmt.Sprintf("%s %s %s at QoS %d", p.Name, does, p.Topic, p.QoS)
+	if p.Role == visitor {
+		s = fmt.Sprintf("%s connects up to %d times after %v", p.Name, p.Burst, p.ConnectDelay)
+	}
 	if p.Interval > 0 {
 		s += fmt.Sprintf(", every %v", p.Interval)
 	}
@@ -286,7 +292,7 @@ func (p PlannedClient) String() string {
 	if p.V311 {
 		s += ", with MQTT 3.1.1"
 	}
-	if p.Burst > 1 {
+	if p.Burst > 1 && p.Role != visitor {
 		s += fmt.Sprintf(", in bursts of %d messages", p.Burst)
 	}
 	if p.OversizedEvery > 0 {

@@ -383,3 +383,27 @@ func TestBufferedMessagesDoNotOvertakeRepeatedOnes(t *testing.T) {
 		),
 	})
 }
+
+// Shards that are left when the drain time ends would have no owner while the broker stops.
+func TestStoppingNodeKeepsNoShardAfterTheDrainTime(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	checkPlan(t, &Plan{Seed: 1, Nodes: 3, plant: func(w *World) {
+		con := w.nodes[0].node.Replicas()
+		elections := func() (n uint64) {
+			return w.nodes[1].node.Replicas().Elections() + w.nodes[2].node.Replicas().Elections()
+		}
+		before, owned := elections(), uint64(0)
+		for shard := range sessionstore.Shards {
+			if con.Table().Sessions.Place(shard).PreferredLeader == con.Peers().Node() {
+				owned++
+			}
+		}
+		con.SetServing(false)
+		con.HandOverSessions(0)
+		if moved := elections() - before; moved < owned {
+			t.Errorf("%d of %d shards have moved", moved, owned)
+		}
+	}})
+}

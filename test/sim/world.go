@@ -33,7 +33,9 @@ type World struct {
 	lost        []lostConnection
 	presences   []*presenceConnection
 	writes      []*retainedWrite
-	retained    []map[string]string // final retained payloads of each node, by topic
+	retained    []map[string]string         // final retained payloads of each node, by topic
+	visits      map[string][]*client.Client // connections of each visitor
+	statusViews map[string]statusView       // by observer
 	report      RunReport
 }
 
@@ -59,6 +61,7 @@ const (
 // Run executes the plan and returns its report. It must be called in a testing/synctest bubble.
 func (p *Plan) Run(log *slog.Logger) *RunReport {
 	w := &World{plan: p, net: NewNet(p.Seed), active: map[*Fault]bool{}, messages: map[string]*publishedMessage{}}
+	w.visits, w.statusViews = map[string][]*client.Client{}, map[string]statusView{}
 	w.report.began = time.Now()
 	life, home := context.WithCancel(context.Background())
 	talk, hush := context.WithCancel(life)
@@ -79,6 +82,9 @@ func (p *Plan) Run(log *slog.Logger) *RunReport {
 	w.createUsers()
 	w.epoch = time.Now()
 	var people, faults sync.WaitGroup
+	if p.Presence {
+		w.watchStatuses(&people)
+	}
 	for i := range p.Clients {
 		people.Go(func() { w.runClient(&p.Clients[i]) })
 	}
@@ -100,6 +106,12 @@ func (p *Plan) Run(log *slog.Logger) *RunReport {
 		faults.Go(func() {
 			w.sleep(recoveryTime - answerTime)
 			w.forEachNode(w.checkConnects)
+		})
+	}
+	if p.Presence {
+		faults.Go(func() {
+			w.sleep(recoveryTime - answerTime - time.Second)
+			w.checkStatuses()
 		})
 	}
 	w.sleep(settleTime)

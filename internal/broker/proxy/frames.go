@@ -34,12 +34,14 @@ const (
 	// FrameAccessVersion precedes the denial of an operation. The body holds the version of the
 	// users and ACL rules as a u64.
 	FrameAccessVersion = 8
+	// FrameClosing precedes a close by the owner. The body holds the session.DisconnectCause as a u8.
+	FrameClosing = 9
 )
 
 // FrameSizes holds the total size in bytes of each kind of proxy frame.
 var FrameSizes = [...]int{
 	FrameAttached: 1 + attachmentSize + 8, FrameDescription: 13, FramePause: 1, FrameMoved: 1, FrameRefused: 1, FrameBuffering: 1, FrameFlushed: 1,
-	FrameAccessVersion: 9,
+	FrameAccessVersion: 9, FrameClosing: 2,
 }
 
 // attachmentSize is the size of an encoded attachment: token u64 | term u64 | limits u32.

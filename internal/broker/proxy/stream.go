@@ -6,6 +6,7 @@ import (
 	"io"
 
 	"github.com/millrace-mq/millrace/internal/platform/wire"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -14,8 +15,11 @@ import (
 type ProxiedClient interface {
 	ID() string
 	Listener() string
-	// SocketClosed reports that the socket has closed while it was proxied.
-	SocketClosed(err error)
+	// Connected reports that the owner has accepted the CONNECT of a tracked connection.
+	Connected(t *netpoll.Turn, socket *netpoll.Conn)
+	// SocketClosed reports that the socket has closed while it was proxied. The cause is known only
+	// for a tracked connection.
+	SocketClosed(t *netpoll.Turn, socket *netpoll.Conn, cause session.DisconnectCause, err error)
 	// Review returns the reason why this node now refuses the client, or nil.
 	Review(t *netpoll.Turn, socket *netpoll.Conn) *mqtt.Error
 	// Reattach takes the socket back after the session has lost its owner. If err is not nil, it
@@ -47,6 +51,8 @@ type stream struct {
 	draining  bool // close the connection instead of reattaching it; see Drain
 	revoked   bool // a review on this node has refused the client, whose input is no longer read
 	moved     bool // the stream closes because the session has another owner
+
+	cause session.DisconnectCause // from FrameClosing
 }
 
 const (
@@ -103,7 +109,16 @@ func (d *downstream) confirmPause(t *netpoll.Turn) {
 func (d *downstream) Drained(*netpoll.Turn) { d.upstream.Resume() }
 func (d *downstream) Alarm(t *netpoll.Turn) { d.socket.Close(t) }
 func (d *downstream) Closed(t *netpoll.Turn, err error) {
-	d.client.SocketClosed(err)
+	switch {
+	case d.cause != session.Lost:
+	case d.tracker.IsLeaving():
+		d.cause = session.ClientDisconnected
+	case d.revoked:
+		d.cause = session.Kicked
+	case d.draining:
+		d.cause = session.ShuttingDown
+	}
+	d.client.SocketClosed(t, d.socket, d.cause, err)
 	d.forwarder.proxied.Add(-1)
 	d.socket = nil
 	d.upstream.Close(t)
@@ -230,7 +245,11 @@ func (u *upstream) handleFrame(t *netpoll.Turn, frame []byte) error {
 		if u.forwarded != nil {
 			u.tracker.ForgetNumbersAbove(restored)
 			u.adoptClient(t)
+		} else {
+			u.client.Connected(t, u.socket)
 		}
+	case FrameClosing:
+		u.cause = session.DisconnectCause(frame[1])
 	case FrameDescription:
 		u.tracker.ObserveDescription(DecodeDescription(frame))
 	case FrameBuffering, FrameFlushed:

@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/platform/wire"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/presence"
 )
 
 // A client identifier has at most one connection in the cluster. On CONNECT, the node first sends
@@ -22,7 +23,7 @@ import (
 // regardless of clock skew. The lowest nodeBits bits hold the node number, to break ties.
 
 const (
-	nodeBits   = 8
+	nodeBits   = presence.NodeBits
 	recentTime = time.Minute
 )
 

@@ -85,7 +85,7 @@ func (l *Load) CleanUp(ctx context.Context) error {
 	}
 	defer c.Close()
 	for _, filter := range []string{"retained/+", "presence/+"} {
-		has, err := l.fetchRetained(ctx, 0, filter)
+		has, err := l.fetchRetained(ctx, 0, l.o.Queue+"/"+filter)
 		errs = append(errs, err)
 		for topic := range has {
 			errs = append(errs, c.Publish(ctx, &mqtt.Publish{Topic: []byte(topic), QoS: 1, Retain: true}))

@@ -3,6 +3,7 @@ package chaos
 import (
 	"context"
 	"errors"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -39,6 +40,8 @@ type LoadOptions struct {
 	// Connected adds workloads for subscribers that have a clean session and stay connected. It
 	// also adds a workload that tracks presence with retained messages and wills.
 	Connected bool
+	// Statuses adds clients whose retained statuses are checked. It needs presence.enabled.
+	Statuses bool
 	// Shared adds messages to shared subscription groups of durable sessions.
 	Shared bool
 	// Bridged, if not empty, adds QoS 1 and QoS 2 workloads whose subscribers have durable sessions
@@ -114,6 +117,9 @@ func StartLoad(ctx context.Context, o LoadOptions) *Load {
 	}
 	if o.Connected {
 		l.workloads = append(l.workloads, startPresenceLoad(l))
+	}
+	if o.Statuses { // first, because its time limit counts from the end of the faults
+		l.workloads = slices.Insert(l.workloads, 0, workload(startStatusLoad(l)))
 	}
 	for qos := byte(1); o.Shared && qos <= 2; qos++ {
 		l.workloads = append(l.workloads, startSessionLoad(l, "shared", qos, [...]deliveryGuarantee{1: sharedAtLeastOnce, 2: sharedExactlyOnce}[qos], 3, (*sessionLoad).read))

@@ -341,7 +341,7 @@ func (p *presenceLoad) allWillsReceived() bool {
 // is out of date, it stores a description of the problem in wrong[i], where i is the client's
 // index.
 func (p *presenceLoad) compare(ctx context.Context, node int, mismatches map[int]string) {
-	has, err := p.load.fetchRetained(ctx, node, "presence/+")
+	has, err := p.load.fetchRetained(ctx, node, p.load.o.Queue+"/presence/+")
 	if err != nil {
 		return // an unreachable node is not a violation
 	}

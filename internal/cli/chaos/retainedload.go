@@ -166,7 +166,7 @@ func (r *retainedLoad) recordLost(name string, node, has int) {
 // want slice holds the lowest acceptable message number for each topic. The result maps each
 // outdated topic to the number of the message that the node has, or to -1 if it has none.
 func (r *retainedLoad) compare(ctx context.Context, node int, want []int) (old map[int]int, err error) {
-	has, err := r.load.fetchRetained(ctx, node, "retained/+")
+	has, err := r.load.fetchRetained(ctx, node, r.load.o.Queue+"/retained/+")
 	if err != nil {
 		return nil, err
 	}
@@ -216,7 +216,7 @@ func (l *Load) fetchRetained(ctx context.Context, node int, filter string) (has 
 		return nil, err
 	}
 	defer conn.Close()
-	if err := conn.SubscribeTo(ctx, 1, l.o.Queue+"/"+filter); err != nil {
+	if err := conn.SubscribeTo(ctx, 1, filter); err != nil {
 		return nil, err
 	}
 	has = map[string]string{}

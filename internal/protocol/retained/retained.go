@@ -27,6 +27,7 @@ import (
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/presence"
 )
 
 // ErrFull is returned by [Store.Set] if storing the message would exceed a limit. The topic's
@@ -35,7 +36,8 @@ import (
 var ErrFull = errors.New("retained: the limit on the number or total size of retained messages has been reached")
 
 // Limits sets the capacity of a Store; 0 means no limit. An expired message counts until Sweep
-// removes it. The server's own messages on reserved topics such as $SYS do not count.
+// removes it. The server's own messages on reserved topics such as $SYS do not count. The status
+// of a client counts, but can always be replaced.
 type Limits struct {
 	MaxMessages int64
 	MaxBytes    int64 // total size of topics, properties and payloads
@@ -131,7 +133,10 @@ func (s *Store) accountReplacement(old, r record, held *Reservation) bool {
 		fewer, less := old.usage()
 		more, size = more-fewer, size-less
 	}
-	if !s.addUsage(more, size) {
+	if old != nil && presence.IsTopic(r.topic()) { // a status that is not replaced would be wrong
+		s.messages.Add(more)
+		s.bytes.Add(size)
+	} else if !s.addUsage(more, size) {
 		return false
 	}
 	held.messages, held.bytes = 0, 0

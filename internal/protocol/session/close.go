@@ -5,7 +5,8 @@ import "github.com/millrace-mq/millrace/mqtt"
 // DisconnectCause is the reason why a connection ended.
 type DisconnectCause uint8
 
-// The disconnect causes. The zero value, Lost, applies when no other cause was recorded.
+// The disconnect causes. The zero value, Lost, applies when no other cause was recorded. The
+// numbers are stored with sessions, so add a new cause directly before Causes.
 const (
 	// the network connection failed, or the client closed it without DISCONNECT
 	Lost               DisconnectCause = iota
@@ -22,6 +23,10 @@ const (
 	Causes       // number of causes
 )
 
+// NodeDown is the cause in a LastSeen if the client's node failed. It is not counted in Causes,
+// because no Connection ends with it.
+const NodeDown DisconnectCause = 255
+
 var causeNames = [...]string{
 	Lost: "lost", ClientDisconnected: "disconnect", TakenOver: "taken over", KeepAliveExpired: "keep alive timeout",
 	ProtocolViolation: "protocol error", OverLimit: "over a limit", ShuttingDown: "server shutting down", Kicked: "kicked", Redirected: "redirected",
@@ -29,6 +34,9 @@ var causeNames = [...]string{
 }
 
 func (c DisconnectCause) String() string {
+	if c == NodeDown {
+		return "node down"
+	}
 	if int(c) < len(causeNames) {
 		return causeNames[c]
 	}

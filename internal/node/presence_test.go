@@ -1,0 +1,114 @@
+package node
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/protocol/presence"
+	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/test/wire"
+)
+
+func enablePresence(c *config.Config) { c.Presence.Enabled = true }
+
+// expectStatus reads the next message, which must be the given status. reason is "" for online.
+func expectStatus(t *testing.T, c *wire.Conn, topic, reason string) (presence.Status, wire.Packet) {
+	t.Helper()
+	p := c.Message()
+	c.Acknowledge(p)
+	s, err := presence.Decode(p.Payload)
+	if err != nil || p.Topic != topic || s.Reason != reason || (s.State == presence.Online) != (reason == "") {
+		t.Fatalf("received %s %s, want %s with the reason %q", p.Topic, p.Payload, topic, reason)
+	}
+	return s, p
+}
+
+func joinPlain(t *testing.T, n *Node, id string) *wire.Conn {
+	c := wire.Dial(t, wire.TCP, n.Addr("mqtt").String(), wire.V5, id)
+	c.Join(wire.Connect{ClientID: id, Clean: true})
+	return c
+}
+
+func TestStatusFollowsTheConnection(t *testing.T) {
+	r := newReviewRig(t, func(_ *reviewRig, c *config.Config) { enablePresence(c) })
+	const topic = "$presence/a%2Fb"
+	watcher := joinPlain(t, r.Node, "watcher")
+	watcher.Subscribe(topic, 1)
+	first := r.join(persistentLogin("a/b", "anna"))
+	online, _ := expectStatus(t, watcher, topic, "")
+	if online.Client != "a/b" || online.User != "anna" || online.Address != first.Net().LocalAddr().String() || online.Node != r.cfg.Node.Name {
+		t.Errorf("the status is %+v", online)
+	}
+	second := r.join(persistentLogin("a/b", "anna"))
+	again, _ := expectStatus(t, watcher, topic, "") // a takeover is no disconnect
+	second.Close()
+	offline, _ := expectStatus(t, watcher, topic, "lost")
+	if online.Order >= again.Order || again.Order >= offline.Order || offline.Address != second.Net().LocalAddr().String() {
+		t.Errorf("the statuses are %+v, %+v and %+v", online, again, offline)
+	}
+	late := joinPlain(t, r.Node, "")
+	late.Subscribe("$presence/+", 1)
+	for range 2 { // the client without an ID has no status
+		if p := late.Message(); !p.Retain || (p.Topic == topic) != (p.Props.Int(wire.MessageExpiry, 0) > 29*24*3600) {
+			t.Errorf("only the offline status must expire: %v", p)
+		}
+	}
+	late.Quiet()
+}
+
+func TestOnlyTheBrokerPublishesStatuses(t *testing.T) {
+	r := newTenantRig(t, enablePresence)
+	ops, hostile := r.join(persistentLogin("ops", "ops")), r.join(persistentLogin("door", "ben"))
+	r.join(persistentLogin("door", "anna"))
+	for _, topic := range []string{"$presence/door", "$presence", "$queue/q/$presence/door"} {
+		for _, c := range []*wire.Conn{ops, hostile} {
+			if code := tryPublish(c, topic); code != mqtt.NotAuthorized {
+				t.Errorf("a publish to %s gets %v", topic, code)
+			}
+		}
+	}
+	if code := tryPublish(ops, "$tenants-sys/a/$presence/door"); code != mqtt.NotAuthorized {
+		t.Errorf("a publish to a tenant's status gets %v", code)
+	}
+	hostile.Subscribe("$presence/#", 1)
+	if s, _ := expectStatus(t, hostile, "$presence/door", ""); s.User != "ben" || s.Client != "door" {
+		t.Errorf("the tenant sees %+v", s)
+	}
+	hostile.Quiet()
+	ops.Subscribe("$tenants-sys/a/$presence/+", 1)
+	expectStatus(t, ops, "$tenants-sys/a/$presence/door", "")
+}
+
+// A full store must not leave a client online. The offline status is the longer one.
+func TestStatusIsReplacedInAFullStore(t *testing.T) {
+	n := start(t, t.TempDir(), func(c *config.Config) { c.Presence.Enabled, c.Limits.MaxRetainedBytes = true, 1024 })
+	device, watcher := joinPlain(t, n, "device"), joinPlain(t, n, "")
+	free := 1024 - n.broker.RetainedStore().Bytes() - int64(len("fill"))
+	watcher.Publish(wire.Publish{Topic: "fill", Payload: strings.Repeat("x", int(free)), QoS: 1, Retain: true})
+	watcher.Subscribe("$presence/device", 1)
+	expectStatus(t, watcher, "$presence/device", "")
+	device.Leave()
+	expectStatus(t, watcher, "$presence/device", "disconnect")
+	watcher.Subscribe("$presence/+", 1)
+	expectStatus(t, watcher, "$presence/device", "disconnect")
+}
+
+func TestStatusesSurviveARestartUntilPresenceIsDisabled(t *testing.T) {
+	dir := t.TempDir()
+	n := start(t, dir, enablePresence)
+	joinPlain(t, n, "device").Ping()
+	n.Stop(t.Context())
+	n = start(t, dir, enablePresence)
+	watcher := joinPlain(t, n, "")
+	watcher.Subscribe("$presence/#", 1)
+	expectStatus(t, watcher, "$presence/device", "server shutting down")
+	n.Stop(t.Context())
+	n = start(t, dir, func(*config.Config) {})
+	for limit := time.Now().Add(time.Minute); n.broker.RetainedStore().Has("$presence/device"); time.Sleep(time.Millisecond) {
+		if time.Now().After(limit) {
+			t.Fatal("the status was not deleted")
+		}
+	}
+}

@@ -1,0 +1,58 @@
+package sim
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/protocol/presence"
+)
+
+// presencePlan returns a plan with visitors of every kind on every node: some stay, some leave
+// during the faults, and some keep taking over their own connection.
+func presencePlan(nodes int, faults ...Fault) *Plan {
+	p := &Plan{Seed: 1, Nodes: nodes, Standalone: nodes == 1, Length: 8 * time.Second, Presence: true, Faults: faults}
+	for i := range 6 * nodes {
+		one := PlannedClient{Name: fmt.Sprint("visitor", i), Role: visitor, Node: i % nodes, Persistent: i/nodes%2 == 0, Burst: 1}
+		switch i / nodes / 2 {
+		case 1:
+			one.OnlineFor, one.Abrupt = 4*time.Second, true
+		case 2:
+			one.OnlineFor, one.Burst = 1500*time.Millisecond, 20
+		}
+		p.Clients = append(p.Clients, one)
+	}
+	return p
+}
+
+func TestStatusesEqualTheTruthAfterFaults(t *testing.T) {
+	for name, p := range map[string]*Plan{
+		"a single node loses power": presencePlan(1, Fault{Kind: killAll, At: 3 * time.Second, For: time.Second}),
+		"a node loses power":        presencePlan(3, Fault{Kind: kill, At: 3 * time.Second, For: 6 * time.Second}),
+		"all nodes lose power":      presencePlan(3, Fault{Kind: killAll, At: 3 * time.Second, For: time.Second}),
+		"a node is isolated":        presencePlan(3, Fault{Kind: cutNode, At: 3 * time.Second, For: 4500 * time.Millisecond}),
+	} {
+		t.Run(name, func(t *testing.T) {
+			if delegate(t) {
+				return
+			}
+			if s := run(t, p); len(s.Violations) > 0 {
+				t.Error(s)
+			}
+		})
+	}
+}
+
+func TestWrongStatusIsDetected(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	p := presencePlan(1)
+	p.plantStatus = func(w *World) {
+		w.statusViews["statuses-queue"]["visitor2"] = observedStatus{Status: presence.Status{State: presence.Online}}
+	}
+	if s := run(t, p); !slices.Equal(s.Rules(), []string{rulePresence}) {
+		t.Errorf("not found: %v", s)
+	}
+}
