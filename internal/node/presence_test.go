@@ -51,7 +51,7 @@ func TestStatusFollowsTheConnection(t *testing.T) {
 	late := joinPlain(t, r.Node, "")
 	late.Subscribe("$presence/+", 1)
 	for range 2 { // the client without an ID has no status
-		if p := late.Message(); !p.Retain || (p.Topic == topic) != (p.Props.Int(wire.MessageExpiry, 0) > 29*24*3600) {
+		if p := late.Message(); !p.Retain() || (p.Topic == topic) != (p.Props.Int(wire.MessageExpiry, 0) > 29*24*3600) {
 			t.Errorf("only the offline status must expire: %v", p)
 		}
 	}

@@ -9,7 +9,6 @@ import (
 	"bytes"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -158,28 +157,6 @@ func (t *Table) Next() *Table {
 	next.Queues, next.Documents = slices.Clone(t.Queues), maps.Clone(t.Documents)
 	next.NodeSettings, next.Uploads = maps.Clone(t.NodeSettings), maps.Clone(t.Uploads)
 	return &next
-}
-
-// Snapshot appends the encoded table to dst.
-func (t *Table) Snapshot(dst []byte) ([]byte, error) {
-	b, err := json.Marshal(t)
-	return append(append(dst, catalogVersion), b...), err
-}
-
-// Restore decodes a snapshot of the table. It returns an empty table if data is empty. If the
-// snapshot cannot be decoded or is from a newer version, the error wraps feature.ErrUnsupported.
-func Restore(data []byte) (*Table, error) {
-	s := Empty()
-	if len(data) == 0 {
-		return s, nil
-	}
-	if err := decodeStrictly(data, s); err != nil {
-		return nil, feature.Unsupported(snapshotLevel(data), fmt.Errorf("cannot decode the catalog snapshot: %w", err))
-	}
-	if s.Level > feature.Supported() {
-		return nil, feature.Unsupported(s.Level, errors.New("the catalog snapshot is from a newer version"))
-	}
-	return s, nil
 }
 
 // Standalone returns a copy of the table for a standalone node, without nodes or placements. Of the

@@ -3,6 +3,8 @@ package catalog
 import (
 	"bytes"
 	"fmt"
+	"reflect"
+	"strings"
 	"testing"
 )
 
@@ -64,5 +66,24 @@ func TestApplyDoesNotModifyEarlierTables(t *testing.T) {
 	}
 	if after := fmt.Sprintf("%+v %+v", *s, *s.Queues[0]); after != before {
 		t.Errorf("it was\n%s, and is\n%s", before, after)
+	}
+}
+
+func TestSnapshotStoresLongTextsWithoutEncoding(t *testing.T) {
+	long := func(line string) string { return strings.Repeat(line+"\n", longText) }
+	want := Empty()
+	want.Documents = map[string]ConfigDocument{"rules": {Text: "short"}, "users": {Text: long("a"), Tail: []string{"b", long("c")}}}
+	want.Uploads = map[string]DocumentUpload{"users": {ID: 1, Parts: []string{long("d"), "e"}}}
+	data, err := want.Snapshot(nil)
+	if err != nil || len(data) > 3*len(long("a"))+1000 {
+		t.Fatalf("the snapshot has %d bytes: %v", len(data), err)
+	}
+	if got, err := Restore(data); err != nil || !reflect.DeepEqual(got, want) {
+		t.Errorf("the restored table differs: %v", err)
+	}
+	for _, damaged := range [][]byte{data[:len(data)-1], append(data, "\n\x63\x01x"...)} {
+		if _, err := Restore(damaged); err == nil {
+			t.Error("a damaged snapshot was accepted")
+		}
 	}
 }
