@@ -70,9 +70,11 @@ func clientListCommand() *cobra.Command {
 	var connected, offline bool
 	var user, address, topic, node string
 	var queued, limit int
-	c := q.bind(&cobra.Command{
+	var offlineFor, offlineWithin time.Duration
+	var c *cobra.Command
+	c = q.bind(&cobra.Command{
 		Use: "list [PREFIX]", Aliases: []string{"ls"}, Short: "List clients, sorted by client ID", Args: argRange(0, 1),
-		Example: "  millrace client list sensor- --offline\n  millrace client list --min-queued 100",
+		Example: "  millrace client list sensor- --offline\n  millrace client list --offline-for 24h\n  millrace client list --min-queued 100",
 	}, func(args []string) error {
 		v := url.Values{"waiting": {fmt.Sprint(queued)}}
 		for name, value := range map[string]string{"id": cmp.Or(args...), "user": user, "address": address, "topic": topic, "node": node} {
@@ -80,24 +82,34 @@ func clientListCommand() *cobra.Command {
 				v.Set(name, value)
 			}
 		}
+		if c.Flags().Changed("offline-for") {
+			v.Set("offline_for", config.FormatDuration(offlineFor))
+		}
+		if c.Flags().Changed("offline-within") {
+			v.Set("offline_within", config.FormatDuration(offlineWithin))
+		}
 		if connected != offline {
 			v.Set("connected", fmt.Sprint(connected))
 		}
-		table := newTextTable(q.out, "CLIENT", "STATE", "USER", "ADDRESS", "NODE", "SUBSCRIPTIONS", "IN FLIGHT", "QUEUED")
+		table := newTextTable(q.out, "CLIENT", "STATE", "SINCE", "REASON", "USER", "ADDRESS", "NODE", "SUBSCRIPTIONS", "IN FLIGHT", "QUEUED")
 		return q.eachClientBatch(v, newPagePrinter(&q, limit, table, func(c *admin.Client) []string {
 			state := "offline"
 			if c.Connected {
 				state = "connected"
 			}
 			return []string{
-				c.ID, state, cmp.Or(c.User, "-"), cmp.Or(c.Address, "-"), cmp.Or(c.Node, "-"),
+				c.ID, state, formatLocalDate(c.Since, "-"), cmp.Or(c.Reason, "-"), cmp.Or(c.User, "-"), cmp.Or(c.Address, "-"), cmp.Or(c.Node, "-"),
 				strconv.Itoa(c.Subscriptions), strconv.Itoa(c.InFlight), strconv.Itoa(c.Waiting),
 			}
 		}))
 	})
 	f := c.Flags()
 	f.BoolVar(&connected, "connected", false, "list only connected clients")
-	f.BoolVar(&offline, "offline", false, "list only offline clients with a persistent session")
+	f.BoolVar(&offline, "offline", false, "list only offline clients")
+	durationVar(f, &offlineFor, "offline-for", "", 0, "list only clients that have been offline for at least this duration")
+	durationVar(f, &offlineWithin, "offline-within", "", 0, "list only offline clients that disconnected at most this duration ago")
+	c.MarkFlagsMutuallyExclusive("connected", "offline-for")
+	c.MarkFlagsMutuallyExclusive("connected", "offline-within")
 	f.StringVar(&user, "user", "", "list only the clients of this `user`")
 	f.StringVar(&address, "address", "", "list only clients from this IP `address` or CIDR range")
 	f.StringVar(&topic, "topic", "", "list only clients that subscribe to this `topic`")
@@ -110,7 +122,7 @@ func clientListCommand() *cobra.Command {
 func clientShowCommand() *cobra.Command {
 	var q adminCommand
 	return q.bind(&cobra.Command{
-		Use: "show CLIENT", Short: "Show a client's connection, subscriptions and recent errors", Args: argRange(1, 1),
+		Use: "show CLIENT", Short: "Show a client's connection or last disconnect, subscriptions and recent errors", Args: argRange(1, 1),
 		Example: "  millrace client show sensor-7",
 	}, func(args []string) error {
 		var d admin.ClientDetail
@@ -121,9 +133,15 @@ func clientShowCommand() *cobra.Command {
 			return writeJSON(q.out, &d)
 		}
 		var x deliveryExplanation
-		x.describeSession(&d)
-		x.addFinding("MQTT %s, user %s, listener %s, node %s. Messages in flight: %d, queued: %d.",
-			d.Protocol, cmp.Or(printable(d.User), "-"), cmp.Or(d.Listener, "-"), cmp.Or(d.Node, "-"), d.InFlight, d.Waiting)
+		if err := q.fetchConnections(&x, args[0]); err != nil {
+			return err
+		}
+		if x.describeSession(&d); d.HasSession() {
+			x.addFinding("MQTT %s, user %s, listener %s, node %s. Messages in flight: %d, queued: %d.",
+				d.Protocol, cmp.Or(printable(d.User), "-"), cmp.Or(d.Listener, "-"), cmp.Or(d.Node, "-"), d.InFlight, d.Waiting)
+		} else {
+			x.addFinding("User %s, node %s.", cmp.Or(printable(d.User), "-"), cmp.Or(d.Node, "-"))
+		}
 		x.describeRefusals(d.Refusals)
 		for _, line := range x.Findings {
 			fmt.Fprintln(q.out, line)

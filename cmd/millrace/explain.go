@@ -19,12 +19,13 @@ import (
 // deliveryExplanation is the output of `millrace explain`: the findings as sentences, and the data
 // they are based on.
 type deliveryExplanation struct {
-	Findings  []string            `json:"findings"`
-	Client    *admin.ClientDetail `json:"client,omitempty"`
-	Refusals  []admin.Refusal     `json:"refusals"`
-	Message   *admin.PastMessage  `json:"message,omitempty"`
-	Receivers []deliveryOutcome   `json:"receivers,omitempty"`
-	Missing   []string            `json:"missing,omitempty"` // nodes that did not respond
+	Findings    []string                `json:"findings"`
+	Client      *admin.ClientDetail     `json:"client,omitempty"`
+	Connections []admin.EndedConnection `json:"connections,omitempty"` // recently ended, newest first
+	Refusals    []admin.Refusal         `json:"refusals"`
+	Message     *admin.PastMessage      `json:"message,omitempty"`
+	Receivers   []deliveryOutcome       `json:"receivers,omitempty"`
+	Missing     []string                `json:"missing,omitempty"` // nodes that did not respond
 
 	node string // if set, only the refusals of this node are described
 }
@@ -36,10 +37,10 @@ func explainCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "explain [CLIENT|ADDRESS [TOPIC]]",
 		Short: "Troubleshoot a refused client or a missing message",
-		Long: `Explain why a client was refused or why messages do not reach it. The diagnosis uses the
-client's session, its subscriptions, and the operations that any node rejected in the last
-hour. Pass an IP address to cover all clients that connect from it. To watch live events
-instead, use "millrace trace".
+		Long: `Explain why a client was refused, why it disconnected or why messages do not reach it. The
+diagnosis uses the client's session, its subscriptions, its recent connections, and the
+operations that any node rejected in the last hour. Pass an IP address to cover all clients
+that connect from it. To watch live events instead, use "millrace trace".
 
 With --topic, --at or --payload, the command looks up a message in the message history. It
 shows the publisher and the delivery outcome for each subscriber, or only for CLIENT. Each
@@ -111,6 +112,9 @@ func (a *adminCommand) explainAddress(x *deliveryExplanation, address string) er
 func (a *adminCommand) explainClient(x *deliveryExplanation, id, topic string) error {
 	var c admin.ClientDetail
 	var f *apiError
+	if err := a.fetchConnections(x, id); err != nil {
+		return err
+	}
 	err := a.call(a.ctx, http.MethodGet, admin.PathOf("/api/v1/clients", id), nil, &c)
 	if errors.As(err, &f) && f.Code == "not_found" {
 		var page admin.Page[admin.Refusal]
@@ -124,11 +128,11 @@ func (a *adminCommand) explainClient(x *deliveryExplanation, id, topic string) e
 	if err != nil {
 		return err
 	}
-	x.Client, x.Missing = &c, c.Missing
+	x.Missing = c.Missing
 	c.Refusals = slices.DeleteFunc(c.Refusals, func(r admin.Refusal) bool { return x.node != "" && r.Node != x.node })
 	x.describeSession(&c)
 	x.describeRefusals(c.Refusals)
-	if topic != "" {
+	if topic != "" && c.HasSession() {
 		return a.explainMessage(x, topic)
 	}
 	return nil
@@ -147,19 +151,20 @@ func (e *deliveryExplanation) describeMissingSession(name string, refusals []adm
 		e.addFinding("%s is not connected and has no session, so no messages are queued for it.", printable(name))
 		none = "No requests from this client were rejected in the last hour. If the client is trying to connect, it is not reaching the broker or is using a different client ID."
 	}
-	if e.describeRefusals(refusals); len(refusals) == 0 {
+	e.describeConnections()
+	if e.describeRefusals(refusals); len(refusals) == 0 && len(e.Connections) == 0 {
 		e.addFinding("%s", none)
 	}
 }
 
 // describeSession adds findings about a client's connection state and the cause of any backlog.
 func (e *deliveryExplanation) describeSession(c *admin.ClientDetail) {
-	name := printable(c.ID)
-	if c.Connected {
-		e.addFinding("%s has been connected from %s since %s.", name, c.Address, formatLocalTime(c.Since))
+	if e.Client = c; c.Connected {
+		e.addFinding("%s has been connected from %s since %s.", printable(c.ID), c.Address, formatLocalTime(c.Since))
 	} else {
-		e.addFinding("%s is offline. Its session expires at %s. Until then, QoS 1 and 2 messages are queued for the client, and QoS 0 messages are dropped.", name, formatLocalTime(c.Ends))
+		e.describeOffline(&c.Client)
 	}
+	e.describeConnections()
 	switch {
 	case c.Waiting > 0 && c.Connected && c.InFlight > 0:
 		e.addFinding("%d messages are queued because the client has not acknowledged %d in-flight messages.", c.Waiting, c.InFlight)
@@ -168,7 +173,7 @@ func (e *deliveryExplanation) describeSession(c *admin.ClientDetail) {
 	case c.Waiting > 0:
 		e.addFinding("%d messages are queued.", c.Waiting)
 	}
-	if c.Subscriptions == 0 {
+	if c.Subscriptions == 0 && c.HasSession() {
 		e.addFinding("The client has no subscriptions, so it receives no messages.")
 	}
 }

@@ -5,6 +5,11 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/transport/client"
+	"github.com/millrace-mq/millrace/mqtt"
 )
 
 // explain states why a message does not reach a client and why a client's request was rejected.
@@ -41,4 +46,59 @@ func TestExplain(t *testing.T) {
 		t.Fatal(err)
 	}
 	explained(`"client":"writer"`, "writer", "-o", "json")
+}
+
+// The commands give the time and cause of the last disconnect, also for a clean session.
+func TestCommandsShowLastDisconnect(t *testing.T) {
+	b := broker(t)
+	run := func(args ...string) string {
+		t.Helper()
+		out, err := command(t, "", append(args, "-a", b.admin)...)
+		if err != nil {
+			t.Fatalf("%v: %v", args, err)
+		}
+		return out
+	}
+	for id, expiry := range map[string]uint32{"clean": 0, "persistent": 7 * 24 * 3600} {
+		for range 2 {
+			o := client.Options{URL: b.url, ClientID: id}
+			o.Properties.SessionExpiry, o.Properties.Has = expiry, o.Properties.Has.With(mqtt.PropSessionExpiry)
+			c, err := client.Dial(t.Context(), o)
+			if err != nil {
+				t.Fatal(err)
+			}
+			run("client", "disconnect", id)
+			<-c.Done()
+		}
+	}
+	for args, texts := range map[string][]string{
+		"explain clean":                   {"Its last disconnect was at ", "from 127.0.0.1:", "Cause: kicked", "kicked (2)"},
+		"explain persistent":              {"is offline since ", "from 127.0.0.1:", "Cause: kicked", "expires in 7d, on 2", "kicked (2)"},
+		"client show persistent":          {"is offline since ", "Cause: kicked"},
+		"client list --offline-within 1h": {"persistent", "kicked", "127.0.0.1:"},
+	} {
+		out := run(strings.Fields(args)...)
+		for _, text := range texts {
+			if !strings.Contains(out, text) || strings.Contains(out, "not reaching the broker") {
+				t.Errorf("%s: want %q in\n%s", args, text, out)
+			}
+		}
+	}
+	if out := run("client", "list", "--offline-for", "1h"); strings.Contains(out, "persistent") {
+		t.Errorf("a client that has just left is listed:\n%s", out)
+	}
+}
+
+func TestDescribeOfflineClient(t *testing.T) {
+	left := time.Now().Add(-72 * time.Hour)
+	for want, c := range map[string]admin.Client{
+		"c is offline since " + left.Format(time.DateTime+".000") + " (3d ago), last connected from 10.0.0.7:1. Cause: other.\n" +
+			"The client has no session, so no messages are queued for it.": {ID: "c", Since: admin.Date(left), Reason: "other", Address: "10.0.0.7:1"},
+		"c is offline.\nIts session never expires. QoS 1 and 2 messages are queued for the client, and QoS 0 messages are dropped.": {ID: "c", SessionExpiry: 1<<32 - 1, Subscriptions: 1},
+	} {
+		var x deliveryExplanation
+		if x.describeSession(&admin.ClientDetail{Client: c}); strings.Join(x.Findings, "\n") != want {
+			t.Errorf("got %q, want %q", x.Findings, want)
+		}
+	}
 }

@@ -110,14 +110,17 @@ func (a *adminCommand) trace(n admin.NewTrace) error {
 	return nil
 }
 
-// formatLocalTime formats an admin API timestamp as a local time of day. An invalid timestamp is
-// returned unchanged.
+// formatLocalTime formats an admin API timestamp as a local time of day, with the date unless it is
+// today. An invalid timestamp is returned unchanged.
 func formatLocalTime(date string) string {
 	t, err := time.Parse(time.RFC3339, date)
 	if err != nil {
 		return date
 	}
-	return t.Local().Format("15:04:05.000")
+	if t = t.Local(); t.Format(time.DateOnly) != time.Now().Format(time.DateOnly) {
+		return t.Format(time.DateTime + ".000")
+	}
+	return t.Format("15:04:05.000")
 }
 
 // formatTraceRecord formats a trace record as one line. The line has the time and the event,

@@ -143,6 +143,7 @@ type Broker struct {
 	rechecker   RightsRechecker // likewise
 	peers       Peers           // nil on a standalone node
 	refusals    *insight.Refusals
+	ended       *insight.RecentConnections
 	traces      insight.Traces
 	topTalkers  insight.TopTalkers
 	logins      pendingLogins
@@ -207,6 +208,7 @@ func New(o Options, poller *netpoll.Poller) *Broker {
 	b := &Broker{
 		o: o, poller: poller, loops: poller.Loops(), clients: newClientRegistry(), router: topic.NewRouter[subscription](),
 		retained: retained.New(o.Retained), refusals: insight.NewRefusals(o.RefusalDelay), clock: poller.Clock(), seed: maphash.MakeSeed(), stop: make(chan struct{}),
+		ended: insight.NewRecentConnections(),
 	}
 	b.forwarder = proxy.NewForwarder(b.loops, proxyHost{b})
 	b.drops = drop.NewReporter((*dropObserver)(b))

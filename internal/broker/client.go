@@ -94,7 +94,9 @@ type rareClientFields struct {
 	sources *access.SourceRights
 	// spans holds the telemetry spans of the client's unacknowledged publishes. It is nil if
 	// tracing is disabled.
-	spans []openSpan
+	spans *[]openSpan
+	// lastSeen is set for a persistent session that is not durable; see Client.lastSeen.
+	lastSeen *session.LastSeen
 	// identity is the identity of the client's last login, or nil for an anonymous client.
 	identity *ClientIdentity
 	// cachedAuthor caches the result of RetainedAuthorCheck.Author. It is nil until first needed.

@@ -21,17 +21,23 @@ import (
 // client at a time. A search by topic or filter uses the router to find the candidates. Lists omit
 // sessions that are not loaded yet; see Broker.AwaitLoaded.
 
-// ClientInfo summarizes a client for operators.
+// ClientInfo summarizes a client for operators. For an offline client without a session, Expiry is
+// 0, and only the fields up to Node are set.
 type ClientInfo struct {
 	ID   string
 	User string // authenticated username; empty for an anonymous client
 
-	// The next five fields describe the current connection, if the client has one.
 	Connected bool
-	Remote    net.Addr // nil if the connection is closing
+	// Since is when the client connected or, if it is offline, when it disconnected. It is in
+	// milliseconds on the node's clock, and is 0 if unknown.
+	Since  int64
+	Reason string   // cause of the last disconnect; empty if connected or unknown
+	Remote net.Addr // address of the current or last connection; nil if unknown
+	Node   string   // node that served an offline client without a session; otherwise empty
+
+	// These fields describe the current connection, if the client has one.
 	Listener  string
 	KeepAlive uint16 // in seconds
-	Since     int64  // when the connection was accepted, in milliseconds on the node's clock
 
 	Version mqtt.Version // protocol version of the last connection
 	Expiry  uint32       // session expiry interval in seconds
@@ -54,6 +60,20 @@ type ClientQuery struct {
 	Connected  *bool
 	Persistent bool // only clients with a persistent session
 	Waiting    int  // minimum number of queued messages
+	// If LeftAfter or LeftBefore is not 0, only offline clients match, and their ClientInfo.Since
+	// must be known and within these inclusive bounds.
+	LeftAfter, LeftBefore int64
+}
+
+// wantsOffline reports whether q selects clients by their time offline.
+func (q *ClientQuery) wantsOffline() bool { return q.LeftAfter != 0 || q.LeftBefore != 0 }
+
+// matchesLastSeen reports whether a client satisfies the query's address and time offline.
+func (q *ClientQuery) matchesLastSeen(i *ClientInfo) bool {
+	if q.wantsOffline() && (i.Connected || i.Since == 0 || i.Since < q.LeftAfter || q.LeftBefore != 0 && i.Since > q.LeftBefore) {
+		return false
+	}
+	return !q.Address.IsValid() || q.Address.Contains(fairshare.AddressOf(i.Remote))
 }
 
 // maxClientScan limits the candidates that are taken from the router, and the clients that one page
@@ -179,7 +199,7 @@ func (b *Broker) subscribers(q *ClientQuery) (list []*Client, few bool) {
 // mayMatch is a cheap prefilter that returns false if c cannot match the query. It reads as few
 // fields as possible, because most clients do not match and each field can cost a cache miss.
 func (q *ClientQuery) mayMatch(c *Client) bool {
-	if q.Connected != nil && *q.Connected != c.hasFlag(online) || q.Address.IsValid() && !c.hasFlag(online) {
+	if q.Connected != nil && *q.Connected != c.hasFlag(online) || q.wantsOffline() && c.hasFlag(online) {
 		return false
 	}
 	if q.User != "" {
@@ -219,12 +239,17 @@ func (b *Broker) inspect(c *Client, q *ClientQuery) (info ClientInfo, ok bool) {
 		if info.EndsIn = -1; c.sess.Expires() {
 			info.EndsIn = max(0, head.EndsAt-b.awake())
 		}
-		return info, !q.Address.IsValid()
+		if seen := c.lastSeen(); seen != nil && seen.At != 0 {
+			info.Since, info.Reason = seen.At, seen.Cause.String()
+			if at := seen.Address(); at.IsValid() {
+				info.Remote = net.TCPAddrFromAddrPort(at)
+			}
+		}
+		return info, q.matchesLastSeen(&info)
 	}
 	info.Connected, info.Listener, info.KeepAlive = true, connection.listener, c.sess.KeepAlive()
-	info.Since = int64(connection.sinceSeconds)*1000 + 4*int64(connection.sinceFraction)
-	info.Remote = connection.conn.RemoteAddr()
-	return info, !q.Address.IsValid() || info.Remote != nil && q.Address.Contains(fairshare.AddressOf(info.Remote))
+	info.Since, info.Remote = connection.since(), connection.conn.RemoteAddr()
+	return info, q.matchesLastSeen(&info)
 }
 
 // hasMatchingSubscription reports whether the session's subscriptions satisfy q.Filter and q.Topic.

@@ -403,6 +403,7 @@ func (c *Connection) confirmConnect(w *Worker, owned *sessionstore.Shard, pendin
 	if pending.reattach != nil { // the token and the will are already committed
 		c.ensureRare().reattached = true
 		w.b.noteReattachProgress(owned.Index(), w.turn.Awake())
+		w.noteConnect(c.client)
 		c.client.durable.storeHead()
 		w.MarkDirty()
 	} else {

@@ -56,6 +56,7 @@ func (c *Connection) detachClient(w *Worker, interrupted bool) {
 	if interrupted && c.tracking != untracked {
 		c.ensureRare().resend.movedAt.Store(uint64(client.sess.FirstUnanswered()))
 	}
+	w.noteDisconnect(c, client, interrupted)
 	w.reportConnection(c, client, ConnectionEvent{Cause: c.end})
 	if client.hasFlag(dead) { // the session has moved to another node
 		client.sess.Close(now, c.end) // so that late deliveries see the session as offline

@@ -41,8 +41,6 @@ type durableSession struct {
 	sid        uint64
 	loadNumber uint64 // value of sessionLoader.loaded after loading; 0 for a new session
 
-	posted atomic.Bool // a task to run the due actions has been posted
-
 	last           uint64 // session store's sequence number of the last stored message
 	gen            uint64 // newest shard generation (batch of commands) that must be committed
 	after          []afterCommitAction
@@ -60,6 +58,10 @@ type durableSession struct {
 	// interval.
 	will   bool
 	expiry uint32
+
+	posted atomic.Bool // a task to run the due actions has been posted
+
+	lastSeen session.LastSeen
 
 	// token identifies the connection that is attached to the session or may be reattached to it
 	// (see newToken). It is 0 if there is no such connection.

@@ -16,13 +16,17 @@ import (
 // could be lost: this node may crash, or may no longer lead the shard without having noticed. The
 // caller must hold c.mu.
 func (w *Worker) storeConnect(c *Client, owned *sessionstore.Shard, expiry uint32, token uint64) {
-	if w.b.sessions == nil || expiry == 0 {
+	if expiry == 0 {
 		return
 	}
-	if c.durable == nil {
+	if c.durable == nil && w.b.sessions != nil {
 		c.makeDurable(w.b, owned, owned.NewSession())
 	}
+	w.noteConnect(c)
 	d := c.durable
+	if d == nil {
+		return
+	}
 	d.token = token
 	head := d.head()
 	d.gen = d.shard.Head(sessionstore.CommitWaiters{First: d}, d.sid, &head)
@@ -43,7 +47,8 @@ func (c *Client) makeDurable(b *Broker, shard *sessionstore.Shard, sid uint64) *
 // storeHead stores the session's header, which excludes subscriptions and messages.
 //
 // If the only change is that the client went offline, the write may be delayed. Losing that write
-// is harmless: the next shard owner just restarts the expiry interval.
+// is harmless: the next shard owner just restarts the expiry interval, and reports
+// session.NodeDown as the cause of the disconnect.
 //
 // The caller must hold the client's mutex, unless the client is not registered yet.
 func (d *durableSession) storeHead() {
@@ -61,7 +66,7 @@ func (d *durableSession) head() session.Snapshot {
 	if who := d.c.readRare().identity; who != nil {
 		head.User = who.User
 	}
-	head.Token = d.token
+	head.Token, head.LastSeen = d.token, d.lastSeen
 	head.Shift(d.b.clock.Lag())
 	d.will, d.expiry = head.Will != nil, head.Expiry
 	return head

@@ -310,7 +310,10 @@ func (r *shardRestorer) restore(sid uint64, n *session.Snapshot) bool {
 		}
 	}
 	d.loadNumber = b.loader.loaded.Add(1)
-	d.token, d.restored = n.Token, d.last
+	d.token, d.restored, d.lastSeen = n.Token, d.last, n.LastSeen
+	if seen := &d.lastSeen; seen.Cause == session.NodeDown && seen.At == 0 {
+		seen.At = r.now // no disconnect was stored
+	}
 	d.expectReattach(b.clock.Now())
 	c.setLoopIndex(int(sid % uint64(len(b.loops))))
 	register := func() *Client {

@@ -53,7 +53,10 @@ func (c *Connection) publishWithSpan(w *Worker, p *mqtt.Publish, in session.Publ
 	span.Keep()
 	c.client.mu.Lock()
 	r := c.client.ensureRare()
-	r.spans = append(r.spans, openSpan{in.Ticket, span})
+	if r.spans == nil {
+		r.spans = new([]openSpan)
+	}
+	*r.spans = append(*r.spans, openSpan{in.Ticket, span})
 	c.client.mu.Unlock()
 	return c.publishAuthorized(w, p, in)
 }
@@ -63,10 +66,10 @@ var noContext [telemetry.ContextSize]byte
 // endSpan ends the span of the message with ticket t when its publisher is acknowledged. The caller
 // must hold c.mu.
 func (w *Worker) endSpan(c *Client, t session.AckTicket, v session.PublishAck) {
-	if c.rare == nil || len(c.rare.spans) == 0 {
+	if c.rare == nil || c.rare.spans == nil {
 		return
 	}
-	at := slices.IndexFunc(c.rare.spans, func(s openSpan) bool { return s.ticket == t })
+	at := slices.IndexFunc(*c.rare.spans, func(s openSpan) bool { return s.ticket == t })
 	if at < 0 {
 		return
 	}
@@ -74,17 +77,17 @@ func (w *Worker) endSpan(c *Client, t session.AckTicket, v session.PublishAck) {
 	if v.Code.IsError() {
 		why = v.Code.String()
 	}
-	w.b.o.Tracer.End(&c.rare.spans[at].Span, why)
-	c.rare.spans = slices.Delete(c.rare.spans, at, at+1)
+	w.b.o.Tracer.End(&(*c.rare.spans)[at].Span, why)
+	*c.rare.spans = slices.Delete(*c.rare.spans, at, at+1)
 }
 
 // endSpans ends all open spans of a client whose connection has closed. The caller must hold c.mu.
 func (w *Worker) endSpans(c *Client) {
-	if c.rare == nil {
+	if c.rare == nil || c.rare.spans == nil {
 		return
 	}
-	for i := range c.rare.spans {
-		w.b.o.Tracer.End(&c.rare.spans[i].Span, "connection closed before the message was acknowledged")
+	for i := range *c.rare.spans {
+		w.b.o.Tracer.End(&(*c.rare.spans)[i].Span, "connection closed before the message was acknowledged")
 	}
 	c.rare.spans = nil
 }

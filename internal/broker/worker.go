@@ -39,6 +39,8 @@ type Worker struct {
 	found  []retained.WalkResult // scratch buffer for retainedWalk.step
 	stored message.Message       // the retained message being sent
 
+	address netpoll.AddrBuffer // scratch buffer for addressOf
+
 	reading *Connection // connection whose packets are being processed
 	closing *Connection // connection whose last packets are being read; see readLastPackets
 	acks    []byte      // acknowledgements buffered for w.reading; see sendAck

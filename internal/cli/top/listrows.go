@@ -47,6 +47,8 @@ func openClient(ctx context.Context, node AdminClient, name string) ([]detailTab
 	first := detailTable{title: "offline", columns: []screen.Column{{Heading: "subscription"}, {Heading: "QoS", Width: 3, Right: true}}}
 	if c.Connected {
 		first.title = "from " + c.Address + ", MQTT " + c.Protocol
+	} else if c.Reason != "" {
+		first.title += " (" + c.Reason + ")"
 	}
 	first.title += "; " + screen.Count(c.InFlight) + " messages in flight, " + screen.Count(c.Waiting) + " queued"
 	for _, s := range c.Filters {

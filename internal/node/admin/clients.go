@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/millrace-mq/millrace/internal/access/rules"
+	"github.com/millrace-mq/millrace/internal/config"
 )
 
 // Client describes a connected or offline client and its session.
@@ -18,18 +19,34 @@ type Client struct {
 	ID        string `json:"id"`
 	Connected bool   `json:"connected"`
 	User      string `json:"user,omitempty" doc:"User name that the client authenticated as."`
-	Address   string `json:"address,omitempty" doc:"Remote address and port."`
+	Address   string `json:"address,omitempty" doc:"Remote address and port of the current or last connection."`
 	Listener  string `json:"listener,omitempty"`
-	Node      string `json:"node,omitempty" doc:"Node that holds the session. Only set in a cluster."`
-	Protocol  string `json:"protocol" enum:"3.1,3.1.1,5.0" doc:"MQTT version of the most recent connection."`
+	Node      string `json:"node,omitempty" doc:"Node that holds the session, or that last served a client without a session. Only set in a cluster."`
+	Protocol  string `json:"protocol,omitempty" enum:"3.1,3.1.1,5.0" doc:"MQTT version of the most recent connection. Omitted for an offline client without a session."`
 	KeepAlive int    `json:"keep_alive,omitempty" doc:"Keep alive interval in seconds. Omitted if keep alive is disabled."`
-	Since     string `json:"since,omitempty" format:"date-time" doc:"Time when the client connected."`
+	Since     string `json:"since,omitempty" format:"date-time" doc:"Time when the client connected or, if it is offline, when it disconnected. Omitted if unknown."`
+	Reason    string `json:"reason,omitempty" example:"keep alive timeout" doc:"Cause of an offline client's last disconnect. See docs/managing-clients.md for the values."`
 
-	SessionExpiry uint32 `json:"session_expiry" doc:"Session expiry interval in seconds. 4294967295 means that the session never expires."`
+	SessionExpiry uint32 `json:"session_expiry" doc:"Session expiry interval in seconds. 4294967295 means that the session never expires. An offline client with the value 0 has no session."`
 	Ends          string `json:"ends,omitempty" format:"date-time" doc:"Time when the session of an offline client expires."`
 	Subscriptions int    `json:"subscriptions"`
 	InFlight      int    `json:"in_flight" doc:"Number of messages sent to the client and not yet acknowledged."`
 	Waiting       int    `json:"waiting" doc:"Number of queued messages not yet sent to the client."`
+}
+
+// HasSession reports whether the client is connected or has a persistent session.
+func (c *Client) HasSession() bool { return c.Connected || c.SessionExpiry > 0 }
+
+// supersedes reports whether c is a better description of a client than another node's. Two nodes
+// can list one client, for example during a takeover.
+func (c *Client) supersedes(other *Client) bool {
+	switch {
+	case c.Connected != other.Connected:
+		return c.Connected
+	case c.HasSession() != other.HasSession():
+		return c.HasSession()
+	}
+	return c.Since > other.Since
 }
 
 // ClientDetail extends Client with its subscriptions, pending messages and recent errors. Each list
@@ -100,16 +117,46 @@ type Usage struct {
 type ClientQuery struct {
 	Prefix    string `query:"id" doc:"Only clients whose client ID starts with this prefix."`
 	User      string `query:"user"`
-	Address   string `query:"address" doc:"Only clients from this IP address or network, such as 10.0.0.0/8."`
+	Address   string `query:"address" doc:"Only clients whose current or last connection is from this IP address or network, such as 10.0.0.0/8."`
 	Filter    string `query:"filter" doc:"Only clients that subscribe to exactly this topic filter."`
 	Topic     string `query:"topic" doc:"Only clients with a subscription that matches this topic."`
 	Connected string `query:"connected" enum:"true,false"`
 	Waiting   int    `query:"waiting" minimum:"0" doc:"Only clients with at least this many queued messages. Use it to find slow subscribers."`
 
+	OfflineFor    string `query:"offline_for" doc:"Only clients that have been offline for at least this duration, such as 30m or 7d."`
+	OfflineWithin string `query:"offline_within" doc:"Only offline clients that disconnected at most this duration ago."`
+
 	NodeParam
 
 	Network netip.Prefix // parsed form of Address
 	Lasting bool         // match only persistent sessions
+	// These are the parsed forms of OfflineWithin and OfflineFor; see broker.ClientQuery.
+	LeftAfter, LeftBefore int64
+}
+
+// parse fills in the parsed forms of the parameters. now is in milliseconds on the node's clock.
+func (q *ClientQuery) parse(now int64) (err error) {
+	if q.Address != "" {
+		if q.Network, err = parseNetworkParam(q.Address); err != nil {
+			return err
+		}
+	}
+	if q.LeftBefore, err = parseAgeParam("offline_for", q.OfflineFor, now); err == nil {
+		q.LeftAfter, err = parseAgeParam("offline_within", q.OfflineWithin, now)
+	}
+	return err
+}
+
+// parseAgeParam returns the time that lies the duration in text before now, or 0 if text is empty.
+func parseAgeParam(name, text string, now int64) (int64, error) {
+	if text == "" {
+		return 0, nil
+	}
+	d, err := config.ParseDuration(text)
+	if err != nil {
+		return 0, Invalid("parameter %s: %v", name, err)
+	}
+	return max(1, now-d.Milliseconds()), nil
 }
 
 // errNodeUnreachable is returned when a node that may hold the client does not respond.
@@ -124,6 +171,7 @@ func (a *api) registerClientEndpoints() {
 	const c, s = prefix + "clients", prefix + "sessions"
 	registerJSON(a, endpoint{request: "GET " + c, role: Viewer, summary: "List connected clients and offline clients with a persistent session, sorted by client ID"}, a.clients(false))
 	registerJSON(a, endpoint{request: "GET " + c + "/{client}", role: Viewer, summary: "Get a client with its session, pending messages and recent errors"}, a.client)
+	registerJSON(a, endpoint{request: "GET " + c + "/{client}/connections", role: Viewer, summary: "List a client's recently ended connections with their causes, newest first"}, a.connections)
 	registerAction(a, endpoint{request: "DELETE " + c + "/{client}", role: Operator, summary: "Disconnect a client and keep its session"}, a.disconnect(false))
 	registerStream(a, endpoint{request: "GET " + prefix + "client-batches", role: Viewer, summary: "List clients in an internal binary format for the command line; other programs should use /clients"}, "application/octet-stream", a.writeClientBatch)
 	registerJSON(a, endpoint{request: "GET " + s, role: Viewer, summary: "List clients with a persistent session"}, a.clients(true))
@@ -170,9 +218,7 @@ func (a *api) client(ctx context.Context, in *ClientParams) (out ClientDetail, e
 	all, missing, err := callNodes(ctx, &a.NodeComponents, peerCall{method: "Clients"}, &clientsRPCRequest{Client: in.Client}, a.handleClientsRPC)
 	var found *ClientDetail
 	for _, r := range all {
-		// Prefer the connected client: another node may still hold an old session that is about to
-		// be removed.
-		if d := r.value.Client; d != nil && (found == nil || d.Connected) {
+		if d := r.value.Client; d != nil && (found == nil || d.supersedes(&found.Client)) {
 			found = d
 		}
 	}

@@ -132,10 +132,8 @@ func paginateCluster[T any](p *NodeComponents, after string, limit int, get func
 
 // findClients returns a page of the clients of all nodes, sorted by ID.
 func (nc *NodeComponents) findClients(ctx context.Context, q *ClientQuery, after string, limit int) (page Page[Client], err error) {
-	if q.Address != "" {
-		if q.Network, err = parseNetworkParam(q.Address); err != nil {
-			return page, err
-		}
+	if err = q.parse(nc.Clock.Now()); err != nil {
+		return page, err
 	}
 	nodes := 1
 	if nc.Member != nil && q.Node == "" {
@@ -198,9 +196,7 @@ func appendMerged(merged []Client, lists [][]Client, share, want int) (_ []Clien
 			if read[i] == len(list) {
 				continue
 			}
-			// During a session takeover, two nodes can list the same ID. Prefer the newer
-			// connection.
-			if c := &list[read[i]]; first == nil || c.ID < first.ID || c.ID == first.ID && c.Since > first.Since {
+			if c := &list[read[i]]; first == nil || c.ID < first.ID || c.ID == first.ID && c.supersedes(first) {
 				first = c
 			}
 		}

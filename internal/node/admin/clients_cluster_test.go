@@ -76,3 +76,18 @@ func TestClientBatchRoundTrip(t *testing.T) {
 		}
 	}
 }
+
+// If several nodes list a client, its connection comes first, then its session, then the newest
+// disconnect.
+func TestMergePrefersTheCurrentState(t *testing.T) {
+	order := []Client{{Connected: true, Since: "2"}, {Connected: true, Since: "1"}, {SessionExpiry: 60, Since: "3"}, {Since: "5"}, {Since: "4"}}
+	for i, better := range order {
+		for _, worse := range order[i+1:] {
+			for _, lists := range [][][]Client{{{better}, {worse}}, {{worse}, {better}}} {
+				if got, _ := appendMerged(nil, lists, 2, 2); len(got) != 1 || got[0] != better {
+					t.Errorf("%+v were merged to %+v", lists, got)
+				}
+			}
+		}
+	}
+}

@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"encoding/base64"
 	"math"
@@ -36,6 +37,7 @@ func (nc *NodeComponents) localSortedClients(ctx context.Context, q *ClientQuery
 
 func (q *ClientQuery) forBroker() *broker.ClientQuery {
 	look := &broker.ClientQuery{Prefix: q.Prefix, User: q.User, Address: q.Network, Filter: q.Filter, Topic: q.Topic, Persistent: q.Lasting, Waiting: q.Waiting}
+	look.LeftAfter, look.LeftBefore = q.LeftAfter, q.LeftBefore
 	if q.Connected != "" {
 		look.Connected = new(q.Connected == "true")
 	}
@@ -44,16 +46,19 @@ func (q *ClientQuery) forBroker() *broker.ClientQuery {
 
 func (nc *NodeComponents) describeClient(i *broker.ClientInfo) Client {
 	a := Client{
-		ID: i.ID, Connected: i.Connected, User: logging.Masked(i.User), Listener: i.Listener, Protocol: protocolName(i.Version), KeepAlive: int(i.KeepAlive),
+		ID: i.ID, Connected: i.Connected, User: logging.Masked(i.User), Listener: i.Listener, Reason: i.Reason, KeepAlive: int(i.KeepAlive),
 		SessionExpiry: i.Expiry, Subscriptions: i.Subscriptions, InFlight: i.InFlight, Waiting: i.Waiting,
 	}
 	if nc.Member != nil {
-		a.Node = nc.Name
+		a.Node = cmp.Or(i.Node, nc.Name)
 	}
-	switch {
-	case i.Connected:
+	if i.Since != 0 {
 		a.Since = nc.date(i.Since)
-	case i.EndsIn >= 0:
+	}
+	if a.HasSession() {
+		a.Protocol = protocolName(i.Version)
+	}
+	if !i.Connected && a.HasSession() && i.EndsIn >= 0 {
 		a.Ends = nc.date(nc.Clock.Now() + i.EndsIn)
 	}
 	if i.Remote != nil {

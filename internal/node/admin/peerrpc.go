@@ -36,6 +36,7 @@ func (h *PeerRPCHandlers) Serve(p *NodeComponents) { h.components.Store(p) }
 func (h *PeerRPCHandlers) Methods() []mesh.RPCMethod {
 	return []mesh.RPCMethod{
 		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "Clients", (*NodeComponents).handleClientsRPC),
+		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "Connections", (*NodeComponents).localConnections),
 		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "Retained", (*NodeComponents).handleRetainedRPC),
 		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "Overview", (*NodeComponents).localOverview),
 		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "TimeSeries", (*NodeComponents).localTimeSeries),

@@ -64,7 +64,7 @@ var tenantOperations = map[string]string{
 	"GET me": "", "GET tenants": "", "GET queues": "", "POST messages": "",
 
 	"GET clients": "id", "GET client-batches": "id", "GET sessions": "id", "GET subscriptions": "client",
-	"GET clients/{client}": "client", "DELETE clients/{client}": "client", "DELETE sessions/{client}": "client",
+	"GET clients/{client}": "client", "GET clients/{client}/connections": "client", "DELETE clients/{client}": "client", "DELETE sessions/{client}": "client",
 
 	"GET retained": "under", "GET retained/messages": "filter", "GET retained/message": "topic", "DELETE retained": "filter",
 	"GET history/messages": "filter",

@@ -23,6 +23,8 @@ type Snapshot struct {
 	EndsAt int64
 	Will   *Will
 	WillAt int64 // when the will is published; same units and special values as EndsAt
+	// LastSeen is set by the caller, and ignored by Restore and Shift.
+	LastSeen LastSeen
 
 	Subscriptions []*Subscription
 	Inflight      []SnapshotMessage // sent but not acknowledged, in send order

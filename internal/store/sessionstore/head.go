@@ -3,6 +3,7 @@ package sessionstore
 import (
 	"encoding/binary"
 	"math"
+	"net/netip"
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/platform/wire"
@@ -22,7 +23,8 @@ const (
 	tagWillProps
 	tagWillPayload
 	tagWillAuthor
-	tagUnknown // the first tag that this version does not define; decodeHead skips such fields
+	tagLastSeen // time uvarint | cause u8 | optionally: port u16, IP address of 4 or 16 bytes
+	tagUnknown  // the first tag that this version does not define; decodeHead skips such fields
 )
 
 // Flags in the value of tagWill.
@@ -49,7 +51,30 @@ func appendHead(dst []byte, n *session.Snapshot) []byte {
 	if n.Will != nil {
 		dst = appendWillFields(dst, n.Will, n.WillAt)
 	}
+	if n.LastSeen != (session.LastSeen{}) {
+		dst = appendLastSeen(dst, &n.LastSeen)
+	}
 	return dst
+}
+
+func appendLastSeen(dst []byte, l *session.LastSeen) []byte {
+	value := binary.AppendUvarint(make([]byte, 0, binary.MaxVarintLen64+1+2+16), uint64(l.At))
+	value = append(value, byte(l.Cause))
+	if at := l.Address(); at.IsValid() {
+		value, _ = at.Addr().AppendBinary(binary.BigEndian.AppendUint16(value, at.Port())) // cannot fail
+	}
+	return appendField(dst, tagLastSeen, value)
+}
+
+// decodeLastSeen decodes the value of tagLastSeen, and reports whether it is valid.
+func decodeLastSeen(l *session.LastSeen, r *recordDecoder) bool {
+	l.At, l.Cause = r.Number(), session.DisconnectCause(r.Byte())
+	if len(r.Rest) < 2 {
+		return r.Done() && *l != session.LastSeen{}
+	}
+	ip, ok := netip.AddrFromSlice(r.Rest[2:])
+	l.SetAddress(netip.AddrPortFrom(ip, binary.BigEndian.Uint16(r.Rest)))
+	return ok && !ip.Is4In6() && !r.Bad
 }
 
 // appendField encodes a field of a session header, unless its value is empty.
@@ -127,6 +152,8 @@ func decodeField(n *session.Snapshot, tag byte, value []byte) bool {
 		n.Will.Payload = slices.Clone(value)
 	case tagWillAuthor:
 		n.Will.Author = string(value)
+	case tagLastSeen:
+		return decodeLastSeen(&n.LastSeen, &r)
 	default:
 		return true
 	}

@@ -1,0 +1,74 @@
+package broker
+
+import (
+	"net"
+	"net/netip"
+
+	"github.com/millrace-mq/millrace/internal/broker/insight"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+)
+
+// This file records when, why and from where clients last disconnected. See "Last seen" in
+// docs/design/sessions.md.
+
+// RecentConnections returns the connections of a client that ended last on this node, newest
+// first. It is safe for concurrent use.
+func (b *Broker) RecentConnections(clientID string) []insight.EndedConnection {
+	return b.ended.List(clientID)
+}
+
+// lastSeen returns the record of a persistent session, or nil if it has none. The caller must hold
+// c.mu.
+func (c *Client) lastSeen() *session.LastSeen {
+	if c.durable != nil {
+		return &c.durable.lastSeen
+	}
+	return c.readRare().lastSeen
+}
+
+// noteConnect records the address of a persistent session's new connection. That cannot wait for
+// the disconnect: a closed socket has no address, and the node may crash first. The caller must
+// hold c.mu.
+func (w *Worker) noteConnect(c *Client) {
+	if c.lastSeen() == nil {
+		c.ensureRare().lastSeen = new(session.LastSeen)
+	}
+	seen := c.lastSeen()
+	*seen = session.LastSeen{Cause: session.NodeDown}
+	seen.SetAddress(w.addressOf(c.activeConn, c))
+}
+
+// noteDisconnect records the end of the connection c. interrupted is as in detachClient. The caller
+// must hold the client's mutex.
+func (w *Worker) noteDisconnect(c *Connection, client *Client, interrupted bool) {
+	ended := insight.EndedConnection{Since: c.since()}
+	seen := &ended.LastSeen
+	if stored := client.lastSeen(); stored != nil && client.sess.Persistent() {
+		seen = stored
+	} else {
+		seen.SetAddress(w.addressOf(c, client))
+	}
+	if seen.At, seen.Cause = w.turn.Now(), c.end; interrupted && c.end == session.Lost {
+		seen.Cause = session.NodeDown // the node with the client's socket has failed
+	}
+	if moves := interrupted && c.tracking != untracked && c.end == session.ShuttingDown; !moves {
+		ended.LastSeen = *seen
+		w.b.ended.Record(client.id(), ended)
+	}
+}
+
+// addressOf is like remoteAddress, but does not allocate for IPv4. The result is invalid if the
+// address is unknown. The caller must hold the client's mutex.
+func (w *Worker) addressOf(c *Connection, client *Client) netip.AddrPort {
+	var at net.Addr
+	if who := client.readRare().identity; who != nil && who.Remote != nil {
+		at = who.Remote
+	} else {
+		at = c.conn.RemoteAddrIn(&w.address)
+	}
+	tcp, _ := at.(*net.TCPAddr)
+	return tcp.AddrPort()
+}
+
+// since returns when the CONNECT was accepted, in milliseconds on the node's clock.
+func (c *Connection) since() int64 { return int64(c.sinceSeconds)*1000 + 4*int64(c.sinceFraction) }
