@@ -102,6 +102,9 @@ func (b *Broker) SortedClients(ctx context.Context, q *ClientQuery, after string
 			list = append(list, info)
 		}
 	}
+	if b.mayMatchDeparted(q) && limit > 0 {
+		list = b.addDeparted(ctx, list, q, after, limit)
+	}
 	return list, context.Cause(ctx)
 }
 
@@ -340,6 +343,9 @@ type MessageInfo struct {
 func (b *Broker) Client(id string, limit int) *ClientDetail {
 	c := b.findClient(id)
 	if c == nil {
+		if info, ok := b.inspectDeparted(id); ok {
+			return &ClientDetail{ClientInfo: info}
+		}
 		return nil
 	}
 	info, ok := b.inspect(c, new(ClientQuery))

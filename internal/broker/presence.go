@@ -32,9 +32,10 @@ type PresenceOptions struct {
 
 // presenceState is the broker's state for the statuses of clients.
 type presenceState struct {
-	shards [64]presenceShard
-	checks *clock.Timer[presenceCheck]
-	nodes  atomic.Pointer[liveNodes]
+	shards   [64]presenceShard
+	checks   *clock.Timer[presenceCheck]
+	departed departedClients
+	nodes    atomic.Pointer[liveNodes]
 	// nodesChanged wakes sweepPresence.
 	nodesChanged chan struct{}
 

@@ -231,8 +231,10 @@ func (b *Broker) sweepStatuses(nodes *liveNodes, isOfFailed func(presence.Summar
 	from := at.Add(-unconfirmedStatusTime).AppendFormat(nil, presence.TimeLayout)
 	b.eachStatus(func(w *Worker, m *message.Message) {
 		s := presence.Summarize(m.Payload)
-		// A node that shuts down waits until its statuses have arrived.
-		if !s.Online && isOfFailed(s) && bytes.Compare(s.Since, from) >= 0 && !bytes.Contains(m.Payload, shutdown) && nodes.isResponsible(m.Topic, s.Order.Node()) {
+		if nodes != nil && s.Order.Node() != nodes.self && bytes.Contains(m.Payload, shutdown) {
+			return // that node has waited for its statuses, and repeats them when it returns
+		}
+		if !s.Online && isOfFailed(s) && bytes.Compare(s.Since, from) >= 0 && nodes.isResponsible(m.Topic, s.Order.Node()) {
 			w.lockPresence(m.Topic, func(w *Worker, _ *presenceShard) { w.repeatStatus(m.Topic) })
 		}
 	})

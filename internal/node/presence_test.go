@@ -1,11 +1,14 @@
 package node
 
 import (
+	"encoding/json"
+	"net/http"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/node/admin"
 	"github.com/millrace-mq/millrace/internal/protocol/presence"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/wire"
@@ -17,7 +20,6 @@ func enablePresence(c *config.Config) { c.Presence.Enabled = true }
 func expectStatus(t *testing.T, c *wire.Conn, topic, reason string) (presence.Status, wire.Packet) {
 	t.Helper()
 	p := c.Message()
-	c.Acknowledge(p)
 	s, err := presence.Decode(p.Payload)
 	if err != nil || p.Topic != topic || s.Reason != reason || (s.State == presence.Online) != (reason == "") {
 		t.Fatalf("received %s %s, want %s with the reason %q", p.Topic, p.Payload, topic, reason)
@@ -38,7 +40,7 @@ func TestStatusFollowsTheConnection(t *testing.T) {
 	watcher.Subscribe(topic, 1)
 	first := r.join(persistentLogin("a/b", "anna"))
 	online, _ := expectStatus(t, watcher, topic, "")
-	if online.Client != "a/b" || online.User != "anna" || online.Address != first.Net().LocalAddr().String() || online.Node != r.cfg.Node.Name {
+	if online.Client != "a/b" || online.User != "anna" || online.Address != first.Net().LocalAddr().String() || online.Node != r.name {
 		t.Errorf("the status is %+v", online)
 	}
 	second := r.join(persistentLogin("a/b", "anna"))
@@ -110,5 +112,51 @@ func TestStatusesSurviveARestartUntilPresenceIsDisabled(t *testing.T) {
 		if time.Now().After(limit) {
 			t.Fatal("the status was not deleted")
 		}
+	}
+}
+
+func TestPresenceListsClientsWithoutASession(t *testing.T) {
+	r := newTenantRig(t, enablePresence)
+	watcher := r.join(persistentLogin("b", "ops"))
+	watcher.Subscribe("$presence/c%2F1", 1)
+	watcher.Subscribe("$tenants-sys/a/$presence/a", 1)
+	for topic, login := range map[string]wire.Connect{
+		"$presence/c%2F1":            {ClientID: "c/1", Clean: true, Username: new("ops"), Password: new("ops")},
+		"$tenants-sys/a/$presence/a": {ClientID: "a", Clean: true, Username: new("anna"), Password: new("anna")},
+	} {
+		r.join(login).Close()
+		expectStatus(t, watcher, topic, "")
+		expectStatus(t, watcher, topic, "lost")
+	}
+	for query, want := range map[string]string{
+		"":                   "$tenants/a/a b c/1",
+		"limit=2":            "$tenants/a/a b",
+		"after=b":            "c/1",
+		"id=c":               "c/1",
+		"user=anna":          "$tenants/a/a",
+		"offline_within=10m": "$tenants/a/a c/1",
+		"offline_for=10m":    "",
+		"connected=true":     "b",
+	} {
+		var got []string
+		// The client leaves the registry just after its status is published.
+		for limit := time.Now().Add(time.Minute); ; time.Sleep(time.Millisecond) {
+			var page admin.Page[admin.Client]
+			_, body := r.request("", "GET clients?"+query)
+			if got = nil; json.Unmarshal([]byte(body), &page) != nil || time.Now().After(limit) {
+				t.Fatalf("%q lists %s, want %s", query, body, want)
+			}
+			for _, c := range page.Items {
+				if c.Connected || c.Reason == "lost" && c.Address != "" {
+					got = append(got, c.ID)
+				}
+			}
+			if strings.Join(got, " ") == want {
+				break
+			}
+		}
+	}
+	if status, body := r.request("", "GET clients/c%2F1"); status != http.StatusOK || !strings.Contains(body, "lost") {
+		t.Errorf("the client is %d %s", status, body)
 	}
 }

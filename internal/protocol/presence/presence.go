@@ -5,6 +5,7 @@ package presence
 import (
 	"bytes"
 	"encoding/json"
+	"net/url"
 	"strconv"
 
 	"github.com/millrace-mq/millrace/internal/protocol/message"
@@ -22,6 +23,17 @@ var Filters = [...]string{Prefix + "+", tenant.SysPrefix + "+/" + Prefix + "+"}
 func AppendTopic(dst []byte, clientID string) []byte {
 	t, id := tenant.Split(clientID)
 	return message.AppendTopicLevel(t.AppendTopic(dst, []byte(Prefix)), id)
+}
+
+// ClientID reverses AppendTopic.
+func ClientID(name []byte) string {
+	var t tenant.ID
+	if rest, ok := bytes.CutPrefix(name, []byte(tenant.SysPrefix)); ok {
+		id, _, _ := bytes.Cut(rest, []byte("/"))
+		t = tenant.ID(id)
+	}
+	id, _ := url.PathUnescape(string(name[bytes.LastIndexByte(name, '/')+1:])) // valid in every status
+	return t.Qualify(id)
 }
 
 // IsTopic reports whether a global topic name is that of a status.

@@ -15,7 +15,7 @@ func TestTopics(t *testing.T) {
 		"$tenants/acme/a/b": "$tenants-sys/acme/$presence/a%2Fb",
 	} {
 		name := AppendTopic(nil, id)
-		if string(name) != want || !IsTopic(name) {
+		if string(name) != want || !IsTopic(name) || ClientID(name) != id {
 			t.Errorf("%q has the topic %q, want the status topic %q", id, name, want)
 		}
 		if !slices.ContainsFunc(Filters[:], func(f string) bool { return topic.Match([]byte(f), name) }) {
