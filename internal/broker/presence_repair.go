@@ -184,7 +184,8 @@ func (b *Broker) sweepPresence(started []byte) {
 	})
 	for nodes != nil {
 		select {
-		case <-time.After(secondPassDelay): // another node may lack some statuses, or may have failed
+		// Another node may lack some statuses, or may have failed.
+		case <-time.After(secondPassDelay):
 			b.sweepStatuses(nil, func(presence.Summary) bool { return false })
 		case <-b.stop:
 		}

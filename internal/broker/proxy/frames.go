@@ -34,7 +34,8 @@ const (
 	// FrameAccessVersion precedes the denial of an operation. The body holds the version of the
 	// users and ACL rules as a u64.
 	FrameAccessVersion = 8
-	// FrameClosing precedes a close by the owner. The body holds the session.DisconnectCause as a u8.
+	// FrameClosing precedes a close by the owner. The body holds the
+	// session.DisconnectCause as a u8.
 	FrameClosing = 9
 )
 

@@ -32,7 +32,7 @@ func ClientID(name []byte) string {
 		id, _, _ := bytes.Cut(rest, []byte("/"))
 		t = tenant.ID(id)
 	}
-	id, _ := url.PathUnescape(string(name[bytes.LastIndexByte(name, '/')+1:])) // valid in every status
+	id, _ := url.PathUnescape(string(name[bytes.LastIndexByte(name, '/')+1:])) // cannot fail
 	return t.Qualify(id)
 }
 
