@@ -187,6 +187,7 @@ type reliableRouting struct {
 	clientID  string
 	version   uint64       // version of a retained message, or 0 for the newest; see GuardedWill
 	captured  bool         // a status that a queue captures; see Publication.mayDelayWrite
+	withheld  bool         // skip queues and durable sessions; see presenceCheck.withheld
 	onArrival func()       // called, from any goroutine, when arrival completes; may be nil
 	attempt   queueAttempt // owned by loop
 
@@ -274,7 +275,7 @@ func (w *Worker) routeReliably(o *reliableRouting, repeat repeatKind) {
 	o.origin.Arrive(o.waiter)
 	w.MarkDirty()
 	switch {
-	case w.queues == nil || r.Answer.Code.IsError():
+	case w.queues == nil || o.withheld || r.Answer.Code.IsError():
 		o.handleResult(w, r)
 	case w.turn.Loop() != o.loop:
 		o.loop.Post(o)
@@ -297,6 +298,9 @@ func (o *reliableRouting) begin(w *Worker, repeat repeatKind) *Publication {
 		p.sender, p.routing = senderGone, o
 		if o.m.Retain {
 			p.version = o.version
+		}
+		if o.withheld {
+			p.shards = 0
 		}
 	case w.b.sessions.Shared():
 		o.origin.Floor = o.shard.Floor(o.origin.Lane)

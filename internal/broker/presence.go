@@ -239,6 +239,8 @@ func (w *Worker) routeStatus(m *message.Message, order presence.Order) {
 	o := &reliableRouting{m: m, captured: captured}
 	if w.peers != nil {
 		o.version = uint64(order)
+	} else if o.withheld = w.b.sessions != nil && w.b.sessions.Full() && presence.Summarize(m.Payload).Online; o.withheld {
+		w.b.presence.checks.At(w.b.awake()+presenceCheckDelay, presenceCheck{topic: string(m.Topic), withheld: order})
 	}
 	if b := w.b; w.peers != nil || captured { // otherwise the shard's mutex orders all deliveries
 		c, began := presenceCheck{topic: string(m.Topic), routed: order}, b.awake()
@@ -255,13 +257,13 @@ func (w *Worker) routeStatus(m *message.Message, order presence.Order) {
 }
 
 // mayDelayWrite reports whether the retained message is a status that need not be on disk soon. A
-// node that restarts corrects the statuses that it has. A lost one therefore matters only if a
-// queue or a session has stored it, because that copy would never be corrected.
+// node that restarts corrects the online statuses that it has. A lost status therefore matters only
+// if it is online and a queue or a session has stored it, because nothing would correct that copy.
 func (p *Publication) mayDelayWrite() bool {
 	if !presence.IsTopic(p.m.Topic) {
 		return false
 	}
-	if p.routing == nil { // the publishing node decides for its own disk
+	if fromPeer := p.routing == nil; fromPeer || p.routing.withheld || !presence.Summarize(p.m.Payload).Online {
 		return true
 	}
 	stored := p.routing.captured || p.matchesDurable(1) || p.w.peers != nil && p.w.peers.MatchShards(p.m.Topic) != 0

@@ -23,6 +23,9 @@ type presenceCheck struct {
 	topic string
 	// takenOver is the offline status of a connection that another one has replaced, or nil.
 	takenOver *presence.Status
+	// withheld is the order of an online status that queues and durable sessions have yet to get,
+	// or 0. A standalone node with a low disk might not remember that status after a restart.
+	withheld presence.Order
 	// routed is the order of a status that this node has routed, or 0. arrived is the next order at
 	// the time when all destinations had it.
 	routed, arrived presence.Order
@@ -49,6 +52,11 @@ func (b *Broker) runPresenceCheck(_ int64, c presenceCheck) {
 	switch {
 	case c.takenOver != nil:
 		b.withPresence(name, func(w *Worker, shard *presenceShard) { w.finishConnection(shard, name, c.takenOver) })
+	case c.withheld != 0 && c.withheld != b.storedPresence(name).Order:
+	case c.withheld != 0 && b.sessions.Full():
+		b.presence.checks.At(b.awake()+presenceCheckDelay, c)
+	case c.withheld != 0:
+		b.withPresence(name, func(w *Worker, _ *presenceShard) { w.repeatStatus(name) })
 	case c.routed == 0 && b.peers != nil && !b.peers.IsConfirmedAlive():
 		// A node that was declared dead is about to close its connections.
 		b.presence.checks.At(b.awake()+presenceCheckDelay, c)

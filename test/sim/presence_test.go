@@ -28,10 +28,11 @@ func presencePlan(nodes int, faults ...Fault) *Plan {
 
 func TestStatusesEqualTheTruthAfterFaults(t *testing.T) {
 	for name, p := range map[string]*Plan{
-		"a single node loses power": presencePlan(1, Fault{Kind: killAll, At: 3 * time.Second, For: time.Second}),
-		"a node loses power":        presencePlan(3, Fault{Kind: kill, At: 3 * time.Second, For: 6 * time.Second}),
-		"all nodes lose power":      presencePlan(3, Fault{Kind: killAll, At: 3 * time.Second, For: time.Second}),
-		"a node is isolated":        presencePlan(3, Fault{Kind: cutNode, At: 3 * time.Second, For: 4500 * time.Millisecond}),
+		"a single node loses power":               presencePlan(1, Fault{Kind: killAll, At: 3 * time.Second, For: time.Second}),
+		"a single node restarts with a full disk": presencePlan(1, Fault{Kind: fullDisk, At: time.Second, For: 8 * time.Second}, Fault{Kind: restart, At: 7 * time.Second}),
+		"a node loses power":                      presencePlan(3, Fault{Kind: kill, At: 3 * time.Second, For: 6 * time.Second}),
+		"all nodes lose power":                    presencePlan(3, Fault{Kind: killAll, At: 3 * time.Second, For: time.Second}),
+		"a node is isolated":                      presencePlan(3, Fault{Kind: cutNode, At: 3 * time.Second, For: 4500 * time.Millisecond}),
 	} {
 		t.Run(name, func(t *testing.T) {
 			if delegate(t) {
