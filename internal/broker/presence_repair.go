@@ -216,8 +216,9 @@ func (p *presenceState) takeFailed() (failed []uint8) {
 }
 
 // unconfirmedStatusTime is how long before its newest status a failed process may have published
-// one that it retained, but did not get into all queues and sessions.
-const unconfirmedStatusTime = 5 * time.Second
+// one that it retained, but did not get into all queues and sessions. A status waits in memory for
+// as long as one of those has no quorum.
+const unconfirmedStatusTime = 10 * time.Minute
 
 // sweepStatuses corrects the orphaned statuses for which this node is responsible among nodes. It
 // also repeats the last offline statuses of a failed process, which isOfFailed identifies.

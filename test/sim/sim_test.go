@@ -230,6 +230,7 @@ func TestRegressionSeeds(t *testing.T) {
 		"the will grace period follows a cluster restart":   60001575,
 		"a queue stores QoS 0 messages out of order":        60000199,
 		"a buffered message overtakes repeated ones":        60001413,
+		"a status waits for a shard through a restart":      70001033,
 	} {
 		t.Run(name, func(t *testing.T) { checkKnownSeed(t, seed) })
 	}
