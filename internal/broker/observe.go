@@ -25,8 +25,8 @@ func (b *Broker) Traces() *insight.Traces { return &b.traces }
 func (b *Broker) Refusals() *insight.Refusals { return b.refusals }
 
 // Busiest measures the traffic of clients and topics; see insight.TopTalkers.Measure.
-func (b *Broker) Busiest(ctx context.Context, duration time.Duration) (clients, topics []insight.TrafficCount, counted time.Duration, err error) {
-	return b.topTalkers.Measure(ctx, len(b.loops)+peerWorkerIndexes-noLoop, duration)
+func (b *Broker) Busiest(ctx context.Context, duration time.Duration, client string) (clients, topics []insight.TrafficCount, counted time.Duration, err error) {
+	return b.topTalkers.Measure(ctx, len(b.loops)+peerWorkerIndexes-noLoop, duration, client)
 }
 
 // countTraffic counts a message from or to c. Callers first check that Busiest is measuring.

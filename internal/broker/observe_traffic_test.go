@@ -17,7 +17,7 @@ func TestTopTalkersCountsPeerMessages(t *testing.T) {
 	r.dial(t, mqtt.V5, "a", nil).subscribe("x", 0)
 	result := make(chan []insight.TrafficCount)
 	go func() { // exits after the measurement
-		clients, _, _, _ := r.Busiest(t.Context(), time.Second)
+		clients, _, _, _ := r.Busiest(t.Context(), time.Second, "")
 		result <- clients
 	}()
 	for r.topTalkers.Running() == nil {

@@ -16,26 +16,50 @@ type Setting struct {
 	// Digest is a hash of the value, which allows secret values to be compared too. It must not be
 	// shown, because a weak secret could be guessed from it.
 	Digest string
+	// Changed reports whether the value differs from the default, which is then in Default. The
+	// default of a declared queue's setting is its value in queues.defaults.
+	Changed bool
+	Default string
 }
 
 // ListSettings returns all settings of c, in the order of the schema.
-func (c *Config) ListSettings() []Setting { return appendSettings(nil, reflect.ValueOf(c).Elem(), "") }
+func (c *Config) ListSettings() []Setting {
+	return c.appendSettings(nil, reflect.ValueOf(c).Elem(), reflect.ValueOf(Default().Completed()).Elem(), "")
+}
 
-func appendSettings(list []Setting, section reflect.Value, above string) []Setting {
-	for _, f := range fields(section) {
+// appendSettings appends the settings of a section. defaults has the same type as section.
+func (c *Config) appendSettings(list []Setting, section, defaults reflect.Value, above string) []Setting {
+	usual := fields(defaults)
+	for i, f := range fields(section) {
 		switch key := joinKey(above, f.key); f.value.Kind() {
 		case reflect.Struct:
-			list = appendSettings(list, f.value, key)
+			list = c.appendSettings(list, f.value, usual[i].value, key)
 		case reflect.Map:
 			for _, name := range entryNames(f.value) {
-				list = appendSettings(list, f.value.MapIndex(reflect.ValueOf(name)), joinKey(key, name))
+				entry := f.value.MapIndex(reflect.ValueOf(name))
+				list = c.appendSettings(list, entry, c.defaultsOf(entry), joinKey(key, name))
 			}
 		default:
 			digest := sha256.Sum256([]byte(key + "=" + format(f.value)))
-			list = append(list, Setting{key, maskValue(f), hex.EncodeToString(digest[:8])})
+			s := Setting{Key: key, Value: maskValue(f), Digest: hex.EncodeToString(digest[:8])}
+			if s.Changed = format(f.value) != format(usual[i].value); s.Changed {
+				s.Default = maskValue(usual[i])
+			}
+			list = append(list, s)
 		}
 	}
 	return list
+}
+
+// defaultsOf returns the default settings of a list entry. Those of a listener depend on its type.
+func (c *Config) defaultsOf(entry reflect.Value) reflect.Value {
+	l, ok := entry.Interface().(Listener)
+	if !ok {
+		return c.newEntry(entry.Type())
+	}
+	l = defaultListener(l.Type)
+	l.Type = TypeMQTT
+	return reflect.ValueOf(l)
 }
 
 // maskValue formats a setting with its secrets masked.

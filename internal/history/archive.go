@@ -41,6 +41,7 @@ type Query struct {
 	// message with an expiry time.
 	Fleeting  bool
 	Names     []string        // if not empty, match only these topics
+	Client    string          // if not empty, match only the messages that this client ID published
 	Contains  []byte          // match only payloads that contain these bytes
 	Newest    bool            // return the newest messages first
 	Limit     int             // maximum number of messages; 0 returns only gaps
@@ -397,7 +398,7 @@ func (p *pageBuilder) matches(filter []byte, e *blockEntry) bool {
 		return p.q.matchesEvent(e)
 	}
 	return !message.Reserved(e.topic) && (!p.q.Retained || e.flags&flagRetain != 0) && (p.names == nil || p.names[string(e.topic)]) &&
-		topic.Match(filter, e.topic) && bytes.Contains(e.payload, p.q.Contains)
+		(p.q.Client == "" || p.q.Client == string(e.client)) && topic.Match(filter, e.topic) && bytes.Contains(e.payload, p.q.Contains)
 }
 
 // mayMatchBlock reports, based on the header alone, whether a block may contain a message for the

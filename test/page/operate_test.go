@@ -126,6 +126,7 @@ func TestClusterBehindLoadBalancer(t *testing.T) {
 		p.goes(route)
 		p.sees("no response from n3")
 	}
+	p.sees("n3 down since")
 	p.saveScreenshots("partial")
 }
 

@@ -17,6 +17,8 @@ type TrafficCount struct {
 	Name              string
 	In, Out           uint64
 	BytesIn, BytesOut uint64
+
+	watched bool // never evicted
 }
 
 func (c *TrafficCount) messages() uint64 { return c.In + c.Out }
@@ -54,7 +56,9 @@ const maxTalkers = 10_000
 // clients and topics sorted by message count, highest first. If a measurement is already running,
 // Measure returns the result of that measurement instead. The third result is the duration actually
 // measured. Measure blocks until the measurement ends or ctx is done.
-func (t *TopTalkers) Measure(ctx context.Context, shards int, duration time.Duration) (clients, topics []TrafficCount, counted time.Duration, err error) {
+//
+// If client is not empty, the list of clients has only that client, however little traffic it has.
+func (t *TopTalkers) Measure(ctx context.Context, shards int, duration time.Duration, client string) (clients, topics []TrafficCount, counted time.Duration, err error) {
 	t.mu.Lock()
 	c := t.running.Load()
 	if c == nil {
@@ -63,12 +67,30 @@ func (t *TopTalkers) Measure(ctx context.Context, shards int, duration time.Dura
 		time.AfterFunc(duration, func() { t.finish(c) })
 	}
 	t.mu.Unlock()
+	if client != "" {
+		client = c.watch(client)
+	}
 	select {
 	case <-c.done:
+		if client != "" {
+			return slices.DeleteFunc(slices.Clone(c.clients), func(x TrafficCount) bool { return x.Name != client }), c.topics, c.duration, nil
+		}
 		return c.clients, c.topics, c.duration, nil
 	case <-ctx.Done():
 		return nil, nil, 0, context.Cause(ctx)
 	}
+}
+
+// watch protects a client's counts from eviction, and returns the name under which they are listed.
+func (r *Measurement) watch(client string) (name string) {
+	for i := range r.parts {
+		p := &r.parts[i]
+		p.mu.Lock()
+		count := p.clients.find([]byte(client))
+		count.watched, name = true, count.Name
+		p.mu.Unlock()
+	}
+	return name
 }
 
 // Running returns the measurement in progress, or nil. It costs one atomic load.
@@ -92,7 +114,7 @@ func (t *TopTalkers) finish(c *Measurement) {
 		topics.merge(p.topics)
 		p.mu.Unlock()
 	}
-	c.clients, c.topics = clients.sorted(), topics.sorted()
+	c.clients, c.topics = slices.DeleteFunc(clients.sorted(), func(x TrafficCount) bool { return x.messages() == 0 }), topics.sorted()
 	close(c.done)
 }
 
@@ -135,7 +157,7 @@ func (t trafficCounts) evictIdle() {
 	all := t.sorted()
 	least := all[len(all)/2].messages()
 	for name, a := range t {
-		if a.messages() <= least {
+		if a.messages() <= least && !a.watched {
 			delete(t, name)
 		}
 	}
@@ -145,7 +167,7 @@ func (t trafficCounts) merge(other trafficCounts) {
 	for name, a := range other {
 		sum := t[name]
 		if sum == nil {
-			t[name] = a
+			t[name] = new(*a) // a late watch or Count may still write to a
 			continue
 		}
 		sum.In, sum.Out, sum.BytesIn, sum.BytesOut = sum.In+a.In, sum.Out+a.Out, sum.BytesIn+a.BytesIn, sum.BytesOut+a.BytesOut

@@ -21,3 +21,17 @@ func TestTopTalkersFindsBusiest(t *testing.T) {
 		t.Errorf("the busiest is %+v", all[0])
 	}
 }
+
+// A watched client keeps its count among many busier clients.
+func TestWatchedClientIsNotEvicted(t *testing.T) {
+	r := newMeasurement(1, 0)
+	r.watch("quiet")
+	x := r.parts[0].clients
+	x.find([]byte("quiet")).add(1, true)
+	for i := range 4 * maxTalkers {
+		x.find([]byte(fmt.Sprint("busy", i/2))).add(1, true)
+	}
+	if x["quiet"] == nil || x["quiet"].In != 1 {
+		t.Errorf("the watched client has %+v", x["quiet"])
+	}
+}

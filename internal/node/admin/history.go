@@ -99,6 +99,7 @@ func (a *api) listHistoryMessages(ctx context.Context, in *struct {
 	FilterParams
 	Since    time.Time `query:"since" doc:"Start of the time range (inclusive)."`
 	Until    time.Time `query:"until" doc:"End of the time range (exclusive)."`
+	Client   string    `query:"client" doc:"Only messages that the client with this ID published."`
 	Contains string    `query:"contains" maxLength:"1024" doc:"Only messages whose payload contains this text."`
 	Order    string    `query:"order" enum:"oldest,newest" default:"oldest" doc:"Sort order: oldest first or newest first."`
 	Paging
@@ -113,7 +114,7 @@ func (a *api) listHistoryMessages(ctx context.Context, in *struct {
 		return page, historyservice.ErrOff
 	}
 	q := a.historyQuery(in.Filter, in.Since, in.Until)
-	q.Contains, q.Newest, q.Limit = []byte(in.Contains), in.Order == "newest", in.Limit
+	q.Client, q.Contains, q.Newest, q.Limit = in.Client, []byte(in.Contains), in.Order == "newest", in.Limit
 	if q.After, err = parseHistoryCursor(in.After); err != nil {
 		return page, err
 	}

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"math"
 	"strconv"
-	"time"
 
 	"github.com/millrace-mq/millrace/internal/node/monitor"
 	"github.com/millrace-mq/millrace/internal/platform/memory"
@@ -89,12 +88,12 @@ type Alarm struct {
 	Nodes    []string `json:"nodes,omitempty" doc:"Nodes that raise the alarm. Only set in a cluster."`
 }
 
-// History holds time series of the node's main metrics, sampled at a fixed interval.
+// History holds time series of the main metrics or of a queue, sampled at a fixed interval.
 type History struct {
 	Start   string             `json:"start" format:"date-time"`
 	Step    int64              `json:"step" doc:"Interval between points, in seconds."`
-	Series  map[string][]Point `json:"series" doc:"Time series, keyed by name. The names are the keys of the overview's 'rates' field, plus connections, clients, memory_used, disk_free, queue_messages, loop_latency and disk_latency. A point is null if no measurement was taken."`
-	Missing []string           `json:"missing,omitempty" doc:"Cluster nodes that did not respond. Their values are missing from the series."`
+	Series  map[string][]Point `json:"series" doc:"Time series, keyed by name. The names are the keys of the overview's 'rates' field, plus connections, clients, memory_used, disk_free, queue_messages, loop_latency and disk_latency. A cluster also has 'nodes', the number of nodes that measured the point. A queue has depth, messages_in, messages_out and received instead. A point is null if no measurement was taken."`
+	Missing []string           `json:"missing,omitempty" doc:"Cluster nodes that did not respond. The series still include their past values, from another node's copy."`
 }
 
 // Point is one value of a time series: the mean over its interval, or NaN if nothing was measured.
@@ -117,6 +116,7 @@ func (p *Point) UnmarshalJSON(text []byte) error {
 func (a *api) registerMonitorEndpoints() {
 	registerJSON(a, endpoint{request: "GET " + prefix + "overview", role: Viewer, summary: "Get the health, activity and active alarms of the cluster or of one node"}, a.overview)
 	registerJSON(a, endpoint{request: "GET " + prefix + "history", role: Viewer, summary: "Get metric time series"}, a.timeSeries)
+	registerJSON(a, endpoint{request: "GET " + prefix + "queues/{queue}/history", role: Viewer, summary: "Get the time series of a queue's depth and message rates"}, a.queueTimeSeries)
 }
 
 // nodeOverview is one node's part of the overview.
@@ -153,26 +153,4 @@ func (nc *NodeComponents) localOverview(context.Context, *struct{}) (*nodeOvervi
 		o.Alarms = append(o.Alarms, Alarm{Code: x.Code, Severity: x.Severity, Subject: x.Subject, Text: x.Text, Since: nc.date(x.Since)})
 	}
 	return &nodeOverview{o, nc.Zone, digestSharedSettings(nc.Settings())}, nil
-}
-
-// timeRanges maps the allowed values of the query parameter "last" to durations.
-var timeRanges = map[string]time.Duration{"10m": 10 * time.Minute, "1h": time.Hour, "6h": 6 * time.Hour, "24h": 24 * time.Hour, "7d": 7 * 24 * time.Hour}
-
-// TimeSeriesParams selects the range and resolution of the time series.
-type TimeSeriesParams struct {
-	Last   string `query:"last" enum:"10m,1h,6h,24h,7d" default:"1h"`
-	Points int    `query:"points" minimum:"1" maximum:"1500" default:"360" doc:"Maximum number of points per series."`
-}
-
-func (nc *NodeComponents) localTimeSeries(_ context.Context, in *TimeSeriesParams) (*History, error) {
-	start, step, series := nc.Monitor.Series(timeRanges[in.Last], in.Points)
-	h := History{Start: nc.date(start), Step: step, Series: make(map[string][]Point, len(series))}
-	for name, values := range series {
-		points := make([]Point, len(values))
-		for i, v := range values {
-			points[i] = Point(v)
-		}
-		h.Series[name] = points
-	}
-	return &h, nil
 }

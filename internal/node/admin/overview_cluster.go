@@ -1,15 +1,12 @@
 package admin
 
 import (
-	"cmp"
 	"context"
-	"math"
 	"slices"
 	"strings"
-	"time"
 )
 
-// This file merges the overviews and time series of the nodes of a cluster.
+// This file merges the overviews of the nodes of a cluster.
 
 // NodeSummary describes one node in the overview of a cluster.
 type NodeSummary struct {
@@ -145,54 +142,6 @@ func (o *Overview) checkSettings(all []nodeResponse[nodeOverview]) {
 				Code: "config_differs", Severity: "warning", Subject: n.Node, Since: o.Now,
 				Text: "the node's settings differ from those of " + usual.Node + `; to list the differences, run "millrace config diff"`,
 			})
-		}
-	}
-}
-
-func (a *api) timeSeries(ctx context.Context, in *struct {
-	TimeSeriesParams
-	NodeParam
-}) (h History, err error) {
-	all, missing, err := callNodes(ctx, &a.NodeComponents, peerCall{method: "TimeSeries", node: in.Node}, &in.TimeSeriesParams, a.localTimeSeries)
-	if err != nil {
-		return h, err
-	}
-	// Merge all series into the one that starts earliest, which comes from the node that has run
-	// longest.
-	slices.SortStableFunc(all, func(x, y nodeResponse[History]) int { return cmp.Compare(x.value.Start, y.value.Start) })
-	h = *all[0].value
-	for _, r := range all[1:] {
-		h.addNode(r.value)
-	}
-	h.Missing = missing
-	return h, nil
-}
-
-// addNode merges the time series of one node into h. Each point of h is combined with the point of
-// n that is nearest in time.
-func (h *History) addNode(n *History) {
-	own, _ := time.Parse(time.RFC3339, h.Start) // both were formatted by Date
-	other, _ := time.Parse(time.RFC3339, n.Start)
-	for name, points := range h.Series {
-		for i, sum := range points {
-			at := int(math.Round((own.Sub(other).Seconds() + float64(int64(i)*h.Step)) / float64(max(1, n.Step))))
-			if at == len(n.Series[name]) && i == len(points)-1 { // the node has not measured it yet
-				at--
-			}
-			if at < 0 || at >= len(n.Series[name]) {
-				continue
-			}
-			switch p := n.Series[name][at]; {
-			case math.IsNaN(float64(p)):
-			case math.IsNaN(float64(sum)):
-				points[i] = p
-			case name == "disk_free":
-				points[i] = min(sum, p)
-			case name == "queue_messages" || strings.HasSuffix(name, "_latency"):
-				points[i] = max(sum, p)
-			default:
-				points[i] = sum + p
-			}
 		}
 	}
 }

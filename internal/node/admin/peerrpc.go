@@ -40,6 +40,7 @@ func (h *PeerRPCHandlers) Methods() []mesh.RPCMethod {
 		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "Retained", (*NodeComponents).handleRetainedRPC),
 		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "Overview", (*NodeComponents).localOverview),
 		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "TimeSeries", (*NodeComponents).localTimeSeries),
+		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "Measurement", (*NodeComponents).localMeasurement),
 		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "Refusals", (*NodeComponents).handleRefusalsRPC),
 		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "Busiest", (*NodeComponents).localBusiest),
 		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "Traces", (*NodeComponents).handleTracesRPC),
@@ -83,7 +84,7 @@ func callNodes[A, Q any](ctx context.Context, nc *NodeComponents, call peerCall,
 		nodes = slices.DeleteFunc(nodes, func(n catalog.Node) bool { return n.Name != call.node })
 	}
 	if len(nodes) == 0 {
-		return nil, nil, NotFound(`node %q not found; to list the nodes, run "millrace cluster status"`, call.node)
+		return nil, nil, errNoNode(call.node)
 	}
 	values, errs := make([]*A, len(nodes)), make([]error, len(nodes))
 	limited, cancel := context.WithTimeout(ctx, peerRPCTimeout+call.timeout)
@@ -110,6 +111,10 @@ func callNodes[A, Q any](ctx context.Context, nc *NodeComponents, call peerCall,
 		return nil, missing, errs[0]
 	}
 	return all, missing, nil
+}
+
+func errNoNode(name string) error {
+	return NotFound(`node %q not found; to list the nodes, run "millrace cluster status"`, name)
 }
 
 // clusterNodeName returns the node's name in a cluster, and "" on a standalone node.

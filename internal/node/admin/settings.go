@@ -14,6 +14,8 @@ type Setting struct {
 	Key     string            `json:"key"`
 	Values  map[string]string `json:"values" doc:"Value in effect, by node name. Secrets are masked. A node that does not have the setting is omitted."`
 	Differs bool              `json:"differs" doc:"Whether the value differs between nodes. Differences in masked secrets are also detected."`
+	Changed bool              `json:"changed" doc:"Whether the value differs from the default on any node."`
+	Default string            `json:"default,omitempty" doc:"Default value. Only set if the value is changed."`
 	PerNode bool              `json:"per_node" doc:"Whether the setting is expected to differ between nodes. Examples are names, addresses and file locations."`
 }
 
@@ -55,6 +57,9 @@ func (a *api) listSettings(ctx context.Context, in *struct {
 			}
 			item := &out.Items[index[s.Key]]
 			item.Values[r.node], item.Differs = s.Value, item.Differs || s.Digest != digests[s.Key]
+			if s.Changed {
+				item.Changed, item.Default = true, s.Default
+			}
 		}
 	}
 	for i := range out.Items {

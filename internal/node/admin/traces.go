@@ -310,11 +310,12 @@ type Busy struct {
 type BusiestParams struct {
 	By      string `query:"by" enum:"clients,topics" required:"true"`
 	Seconds int    `query:"seconds" minimum:"1" maximum:"10" default:"2" doc:"How long to measure traffic, in seconds. The response is sent after this time."`
+	Client  string `query:"client" doc:"With by=clients, list only the client with this ID. The list is empty if that client has no traffic."`
 	LimitParam
 }
 
 func (nc *NodeComponents) localBusiest(ctx context.Context, in *BusiestParams) (*[]Busy, error) {
-	list, topics, counted, err := nc.Broker.Busiest(ctx, time.Duration(in.Seconds)*time.Second)
+	list, topics, counted, err := nc.Broker.Busiest(ctx, time.Duration(in.Seconds)*time.Second, in.Client)
 	if in.By == "topics" {
 		list = topics
 	}

@@ -39,7 +39,7 @@ func NewTimeSeries(values int) *TimeSeries {
 }
 
 // Add records one measurement for each series at the given time. The time is in seconds and must
-// not decrease between calls.
+// not decrease between calls. If values is nil, only the time advances.
 func (s *TimeSeries) Add(now int64, values []float64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -59,7 +59,9 @@ func (r *timeSeriesRing) add(now int64, values []float64) {
 	for k, v := range values {
 		r.sums[k] += v
 	}
-	r.n++
+	if values != nil {
+		r.n++
+	}
 }
 
 // finish stores the means of the current step and advances to the given step. Skipped steps are set

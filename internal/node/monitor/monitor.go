@@ -48,12 +48,15 @@ type Monitor struct {
 	loopWait atomic.Uint64 // latest event loop delay, in microseconds
 	// longestTurn is the longest event loop turn of the last minute, in microseconds.
 	longestTurn atomic.Uint64
+	measured    chan int64 // passes the time of each measurement to Collect
+	collected   collectedSeries
 
 	mu struct {
 		sync.Mutex
 		measured int64 // when totals was last updated
 		totals   [numCounters]uint64
 		rates    [numCounters]float64
+		latest   []float64 // the last point of the series; never modified
 		latency  latencyMeans
 		looked   int64 // when sample was taken
 		sample   metrics.Sample
@@ -78,7 +81,7 @@ const (
 // New returns a Monitor for a node that has finished starting.
 func New(p Sources) *Monitor {
 	c := p.Poller.Clock()
-	m := &Monitor{sources: p, clock: c, started: c.Now(), series: metrics.NewTimeSeries(len(seriesNames))}
+	m := &Monitor{sources: p, clock: c, started: c.Now(), series: metrics.NewTimeSeries(len(seriesNames)), measured: make(chan int64, 1)}
 	m.mu.measured = m.started
 	return m
 }
@@ -156,6 +159,11 @@ func (m *Monitor) measure(probes []time.Duration) {
 		Milliseconds(m.mu.latency.loops), Milliseconds(m.mu.latency.disk),
 	})
 	m.series.Add(now/1000, values)
+	m.mu.latest = values
+	select {
+	case m.measured <- now:
+	default:
+	}
 }
 
 // refreshSample takes a full sample and updates the alarms, unless the last sample is still fresh.
@@ -176,12 +184,7 @@ func (m *Monitor) refreshSample(now int64) {
 // The result start is the node time of the first value, and step is the interval between values in
 // seconds.
 func (m *Monitor) Series(last time.Duration, points int) (start, step int64, series map[string][]float32) {
-	start, step, values := m.series.Last(int64(last/time.Second), points)
-	series = make(map[string][]float32, len(seriesNames))
-	for i, name := range seriesNames {
-		series[name] = values[i]
-	}
-	return start * 1000, step, series
+	return readSeries(m.series, seriesNames[:], last, points)
 }
 
 // Report is a summary of the node's present state.

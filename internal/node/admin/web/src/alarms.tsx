@@ -19,7 +19,7 @@ const clientAlarm = /client/
 
 /** Returns the URL of the view that shows the cause of an alarm, if there is one. */
 function alarmLink(a: Alarm): string | undefined {
-  if (a.code === 'connector_waits') return href(['connectors', a.subject!])
+  if (a.code.startsWith('connector_') && a.subject) return href(['connectors', a.subject])
   if (a.code === 'config_differs') return href(['settings'], { differing: 'true' })
   if (queueAlarm.test(a.code)) return href(['queues', a.subject!, ...(a.code === 'dead_letters' ? ['letters'] : [])])
   if (clientAlarm.test(a.code)) return a.subject ? href(['clients', a.subject]) : href(['explain'])
@@ -35,8 +35,8 @@ export function Alarms({ list, own }: { list: Alarm[]; own?: boolean }) {
       {[...list].sort((a, b) => a.severity.localeCompare(b.severity)).map((a) => { // critical before warning
         const to = alarmLink(a)
         return (
-          <li key={a.code + a.subject + a.nodes}>
-            <span class={a.severity === 'critical' ? 'bad' : 'warn'}>{a.severity}</span>
+          <li key={a.code + a.subject + a.nodes} class={a.severity}>
+            <span class="severity">{a.severity}</span>
             <span>{a.subject && !own && <>{to ? <a href={to}>{a.subject}</a> : <b>{a.subject}</b>}: </>}<ReasonText text={a.text} />{!a.subject && to && <> (<a href={to}>details</a>)</>}</span>
             <small>{a.nodes && `${a.nodes.join(', ')}, `}since <Time at={a.since} /></small>
           </li>

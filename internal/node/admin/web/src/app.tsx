@@ -12,13 +12,13 @@ import { shortTime } from './format'
 import { Login } from './login'
 import type { Me } from './me'
 import { onDemand } from './on-demand'
-import { ClientView } from './one-client'
 import { OverviewPage } from './overview'
 import { QueueView } from './queue'
 import { Queues } from './queues'
 import { type Route, useRoute } from './route'
 import { Announcements, Head } from './ui'
 
+const ClientView = onDemand(undefined, async () => (await import('./one-client')).ClientView)
 const Topics = onDemand('Topics', async () => (await import('./topics')).Topics)
 const Configuration = onDemand('Configuration', async () => (await import('./configuration')).Configuration)
 const Tenants = onDemand('Tenants', async () => (await import('./tenants')).Tenants)
@@ -26,9 +26,9 @@ const TryIt = onDemand('Test client', async () => (await import('./try')).TryIt)
 
 const pages: Record<string, [string, (route: Route) => ComponentChildren]> = {
   overview: ['Overview', (route) => <OverviewPage route={route} />],
-  clients: ['Clients', (route) => (route.path[1] ? <ClientView id={route.path[1]} key={route.path[1]} /> : <Clients route={route} />)],
+  clients: ['Clients', (route) => (route.path[1] ? <ClientView route={route} key={route.path[1]} /> : <Clients route={route} />)],
   queues: ['Queues', (route) => (route.path[1] ? <QueueView route={route} key={route.path[1]} /> : <Queues route={route} />)],
-  connectors: ['Connectors', (route) => (route.path[1] ? <ConnectorView name={route.path[1]} key={route.path[1]} /> : <Connectors route={route} />)],
+  connectors: ['Connectors', (route) => (route.path[1] ? <ConnectorView route={route} key={route.path[1]} /> : <Connectors route={route} />)],
   topics: ['Topics', (route) => <Topics route={route} />],
   tenants: ['Tenants', (route) => <Tenants route={route} />],
   access: ['Access control', (route) => <Access route={route} />],

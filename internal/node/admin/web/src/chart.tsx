@@ -1,11 +1,16 @@
 // A time series chart with one or two lines. The legend shows the values at the cursor, or the current values.
+import type { ComponentChildren } from 'preact'
 import { useEffect, useRef, useState } from 'preact/hooks'
 import uPlot from 'uplot'
+import { withQuery } from './client'
+import { useData } from './data'
+import { href, type Route } from './route'
+import { ErrorMessage, Tabs } from './ui'
 
 export interface Line {
   name: string
   values: (number | null)[]
-  now: number
+  now?: number | null // the current value; defaults to the last of the values
 }
 
 export interface Span {
@@ -72,8 +77,8 @@ export function Chart({ title, span, lines, show }: { title: string; span: Span;
     return () => { resized.disconnect(); u.destroy() }
   }, [themeVersion, lines.length])
   useEffect(() => plot.current?.setData(data()), [span, lines[0].values])
-  const value = (l: Line) => (index !== undefined ? l.values[index] : l.now)
-  const legend = lines.map((l) => `${l.name} ${show(value(l) ?? 0)}`)
+  const value = (l: Line) => (index !== undefined ? l.values[index] : l.now ?? l.values.at(-1))
+  const legend = lines.map((l) => { const v = value(l); return `${l.name} ${v == null ? '–' : show(v)}` })
   return (
     <figure class="chart">
       <figcaption>
@@ -82,5 +87,29 @@ export function Chart({ title, span, lines, show }: { title: string; span: Span;
       </figcaption>
       <div ref={box} role="img" aria-label={`${title} over time. Current values: ${legend.join(', ')}`} />
     </figure>
+  )
+}
+
+const ranges = [['10m', '10 minutes'], ['1h', '1 hour'], ['6h', '6 hours'], ['24h', '24 hours'], ['7d', '7 days']]
+
+export const rangeOf = (route: Route) => route.query.get('last') ?? '1h'
+
+/** Tabs that select the time range of the current view. */
+export function RangeTabs({ route }: { route: Route }) {
+  return <Tabs label="Time range" current={rangeOf(route)} items={ranges.map(([last, text]) => [last, text, href(route.path, { ...Object.fromEntries(route.query), last })])} />
+}
+
+type Series = Record<string, (number | null)[]>
+
+/** Loads the time series at an API path for the selected time range, and lays out the charts that draw returns. */
+export function Charts({ route, path, draw }: { route: Route; path: string; draw: (series: Series, span: Span) => ComponentChildren }) {
+  const last = rangeOf(route)
+  const { data: h, failure } = useData<{ start: string; step: number; series: Series }>(withQuery(path, { points: 240, last }), last === '10m' ? 5 : 15)
+  return (
+    <section aria-label="Metric charts">
+      <RangeTabs route={route} />
+      <ErrorMessage failure={failure} />
+      {h && <div class="charts">{draw(h.series, { start: Date.parse(h.start) / 1000, step: h.step })}</div>}
+    </section>
   )
 }

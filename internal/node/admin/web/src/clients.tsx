@@ -9,13 +9,14 @@ import { ErrorMessage, Field, Head, PartialNote, Table, text, Time } from './ui'
 export interface Client {
   id: string
   connected: boolean
-  user: string
-  address: string
-  listener: string
+  user?: string
+  address?: string // of the current or last connection
+  listener?: string
   node?: string
-  protocol: string
+  protocol?: string
   keep_alive: number
-  since: string
+  since?: string // time of the connect or, if the client is offline, of the disconnect
+  reason?: string
   session_expiry: number
   ends?: string
   subscriptions: number
@@ -24,6 +25,8 @@ export interface Client {
   waiting_bytes: number
 }
 
+export const hasSession = (c: Client) => c.connected || c.session_expiry > 0
+
 const fields: [string, string, string][] = [
   ['id', 'Client ID prefix', 'sensor-'],
   ['user', 'Username', ''],
@@ -31,6 +34,8 @@ const fields: [string, string, string][] = [
   ['topic', 'Receives topic', 'plant/7/state'],
   ['filter', 'Subscription filter', 'plant/#'],
   ['waiting', 'Min. queued', '100'],
+  ['offline_for', 'Offline for at least', '24h'],
+  ['offline_within', 'Offline for at most', '10m'],
 ]
 
 export function Clients({ route }: { route: Route }) {
@@ -65,13 +70,13 @@ export function Clients({ route }: { route: Route }) {
             columns={[
               { head: 'Client ID', cell: (c) => <a href={href(['clients', c.id])}>{c.id}</a> },
               { head: 'Username', wide: true, cell: (c) => c.user || <span class="zero">–</span> },
-              { head: 'Address', wide: true, cell: (c) => <span class="mono">{c.address}</span> },
+              { head: 'Address', wide: true, cell: (c) => <span class="mono whole">{c.address}</span> },
               ...(data?.items[0]?.node ? [{ head: 'Node', wide: true, cell: (c: Client) => c.node }] : []),
-              { head: 'Status', cell: (c) => (c.connected ? <>connected since <Time at={c.since} /></> : <span class="warn">offline</span>) },
+              { head: 'Status', cell: (c) => <>{c.connected ? 'connected' : <span class="warn">offline</span>}{c.since && <> since <Time at={c.since} /></>}{c.reason && <> <small class="whole">{c.reason}</small></>}</> },
               { head: 'Subscriptions', num: true, wide: true, cell: (c) => countCell(c.subscriptions) },
               { head: 'In flight', num: true, wide: true, cell: (c) => countCell(c.in_flight) },
               { head: 'Queued', num: true, cell: (c) => countCell(c.waiting) },
-              { head: 'MQTT version', num: true, wide: true, cell: (c) => c.protocol },
+              { head: 'MQTT version', num: true, wide: true, cell: (c) => c.protocol ?? <span class="zero">–</span> },
             ]}
             empty={searched ? 'No clients match these filters. Refused connections are listed under Diagnostics.' : <>No clients. To connect one, run <code>millrace sub '#'</code> on the broker host.</>}
           />

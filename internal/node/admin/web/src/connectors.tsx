@@ -4,6 +4,7 @@ import { useData, useList } from './data'
 import { count, duration } from './format'
 import { useHasRole } from './me'
 import { Preview } from './preview'
+import { QueueCharts } from './queue'
 import { countCell } from './queues'
 import { href, type Route } from './route'
 import { ActionButton, Age, DialogButton, ErrorMessage, Figure, Figures, Head, Section, Table, Time } from './ui'
@@ -57,7 +58,7 @@ export function Connectors({ route }: { route: Route }) {
           label="Connectors" rows={data?.items} id={(c) => c.name}
           columns={[
             { head: 'Connector', cell: (c) => <a href={href(['connectors', c.name])}>{c.name}</a> },
-            { head: 'Remote endpoint', wide: true, cell: (c) => c.to },
+            { head: 'Remote endpoint', wide: true, cell: (c) => c.to || <span class="zero">–</span> },
             { head: 'State', cell: (c) => <State c={c} /> },
             { head: 'Delay', num: true, cell: (c) => (c.waiting ? <Age of={c.oldest} /> : <span class="zero">–</span>) },
             { head: 'Backlog', num: true, cell: (c) => countCell(c.waiting) },
@@ -72,7 +73,8 @@ export function Connectors({ route }: { route: Route }) {
   )
 }
 
-export function ConnectorView({ name }: { name: string }) {
+export function ConnectorView({ route }: { route: Route }) {
+  const name = route.path[1]
   const hasRole = useHasRole()
   const path = pathOf('connectors', name)
   const { data: c, failure } = useData<Connector & { connections: Connection[]; out?: string[]; out_yaml?: string; in?: string[] }>(path, 2)
@@ -82,7 +84,7 @@ export function ConnectorView({ name }: { name: string }) {
       <ErrorMessage failure={failure} />
       {c && (
         <>
-          <p>{c.to}: <State c={c} />{c.error && <>, {c.error}</>}</p>
+          <p>{c.to && c.to + ': '}<State c={c} />{c.error && <>, {c.error}</>}</p>
           <Figures>
             <Figure name="Backlog" alarm={c.state === 'waiting' && c.waiting > 0}><a href={href(['queues', queueOf(name)])}>{count(c.waiting)}</a></Figure>
             <Figure name="Delay">{c.waiting ? <Age of={c.oldest} /> : '–'}</Figure>
@@ -91,6 +93,7 @@ export function ConnectorView({ name }: { name: string }) {
             <Figure name="Sent" note={c.filtered > 0 && `${count(c.filtered)} filtered out`}>{count(c.sent)}</Figure>
             <Figure name="Received">{count(c.received)}</Figure>
           </Figures>
+          <QueueCharts route={route} name={queueOf(name)} depth={c.waiting} connector={{ out: !!c.out?.length, in: !!c.in?.length }} />
           <Section title="Routes">
             <Table
               label="Routes" rows={[...(c.out ?? []).map((route) => ['out', route]), ...(c.in ?? []).map((route) => ['in', route])]} id={String} empty="No routes."

@@ -151,7 +151,7 @@ export function TraceView({ id }: { id: string }) {
     <>
       <Head title={t ? `Trace of ${subject(t)}` : 'Trace'} trail={['Diagnostics', href(['explain'])]}>
         {t && <small>{t.ended ? 'ended' : <>until <Time at={t.ends} /></>}{t.lost > 0 && `, ${count(t.lost)} oldest events discarded`}</small>}
-        {t && hasRole('operator') && <ActionButton label="Delete trace" run={async () => { await callApi('DELETE', pathOf('traces', id)); location.hash = href(['explain']); return 'Trace deleted.' }} />}
+        {t && hasRole('operator') && <ActionButton label="Delete trace" danger run={async () => { await callApi('DELETE', pathOf('traces', id)); location.hash = href(['explain']); return 'Trace deleted.' }} />}
       </Head>
       <ErrorMessage failure={failure} />
       {failure?.status !== 404 && (

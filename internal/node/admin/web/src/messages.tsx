@@ -124,8 +124,9 @@ export function DeadLetters({ name, total, route }: { name: string; total: numbe
         columns={[
           ...(hasRole('operator') ? [{ head: 'Select', cell: (m: Message) => <input type="checkbox" aria-label={`Select offset ${m.offset}`} checked={chosen.has(place(m))} onChange={() => toggle(place(m))} /> }] : []),
           { head: 'Time', cell: (m) => <Time at={m.time} /> },
+          { head: 'Topic', cell: (m) => <span class="mono name">{m.captured ? m.levels : `$queue/${name}${m.levels && '/' + m.levels}`}</span> },
           { head: 'Reason', cell: (m) => reasons[property(m, 'dlq-reason')] ?? property(m, 'dlq-reason') },
-          { head: 'Group', cell: (m) => property(m, 'dlq-group') },
+          { head: 'Group', wide: true, cell: (m) => property(m, 'dlq-group') },
           { head: 'Source', wide: true, cell: (m) => `partition ${property(m, 'source-partition')}, offset ${property(m, 'source-offset')}` },
           { head: 'Payload', cell: (m) => <Payload m={m} /> },
         ]}

@@ -1,13 +1,14 @@
-// Client details: session, subscriptions, queued messages and recent errors.
+// Client details: presence, traffic, session, subscriptions, queued messages and recent errors.
 import { AlarmsOf } from './alarms'
 import { AddBan } from './bans'
 import { callApi, pathOf } from './client'
-import type { Client } from './clients'
+import { type Client, hasSession } from './clients'
+import { Connections, Traffic } from './client-activity'
 import { useData, useList } from './data'
 import { brief, bytes, count, duration } from './format'
 import { useHasRole } from './me'
 import { type Refusal, Refusals } from './refusals'
-import { href } from './route'
+import { href, type Route } from './route'
 import { ActionButton, Age, DialogButton, ErrorMessage, Figure, Figures, Head, PartialNote, Section, Table, Time } from './ui'
 
 interface Subscription {
@@ -36,7 +37,8 @@ interface Detail extends Client {
   filters: Subscription[]
   messages: PendingMessage[]
   will?: { topic: string; qos: number; bytes: number }
-  refusals: Refusal[]
+  refusals?: Refusal[]
+  missing?: string[]
 }
 
 const neverExpires = 4294967295
@@ -54,20 +56,22 @@ function groupMessages(list: PendingMessage[]) {
   return rows
 }
 
-export function ClientView({ id }: { id: string }) {
+export function ClientView({ route }: { route: Route }) {
+  const id = route.path[1]
   const hasRole = useHasRole()
   const path = pathOf('clients', id)
   const { data: c, failure } = useData<Detail>(path, 2)
   const gone = failure?.status === 404
-  const drops = c?.refusals.filter((r) => r.what === 'messages dropped') ?? []
+  const session = c && hasSession(c)
+  const drops = c?.refusals?.filter((r) => r.what === 'messages dropped') ?? []
   const { data: refusals } = useList<Refusal>(gone ? 'refusals?limit=20&client=' + encodeURIComponent(id) : undefined, 20, 5)
   return (
     <>
       <Head title={id} trail={['Clients', href(['clients'])]}>
         {hasRole('operator') && <a href={href(['explain'], { client: id })}>Trace client</a>}
-        {c?.connected && hasRole('operator') && <ActionButton label="Disconnect" run={async () => { await callApi('DELETE', path); return `Client ${id} was disconnected. A persistent session is not deleted.` }} />}
+        {c?.connected && hasRole('operator') && <ActionButton label="Disconnect" danger run={async () => { await callApi('DELETE', path); return `Client ${id} was disconnected. A persistent session is not deleted.` }} />}
         {hasRole('operator') && <AddBan client={id} />}
-        {c && hasRole('operator') && (
+        {session && hasRole('operator') && (
           <DialogButton label="Delete session…" title={`Delete session of ${id}`} verb="Delete session" typed={id} danger run={async () => { await callApi('DELETE', pathOf('sessions', id)); location.hash = href(['clients']); return `Session of ${id} deleted.` }}>
             <p>Disconnects the client and deletes its {c.subscriptions} subscriptions and {count(c.waiting + c.in_flight)} queued and in-flight messages.</p>
           </DialogButton>
@@ -78,25 +82,24 @@ export function ClientView({ id }: { id: string }) {
         ? <>
           <PartialNote missing={refusals?.missing} />
           <p>No connected client or persistent session{refusals?.missing?.length ? ' on the other nodes' : ''} has this client ID.</p>
-          <Section title="Recent errors"><Refusals rows={refusals?.items} one /></Section>
         </>
         : <ErrorMessage failure={failure} />}
-      {c && (
+      <PartialNote missing={c?.missing} />
+      {c && <Presence c={c} />}
+      {session && (
         <>
           <Figures>
-            <Figure name="Status" note={c.connected ? <>since <Time at={c.since} /></> : c.ends && <>session expires <Time at={c.ends} /></>}>{c.connected ? 'connected' : <span class="warn">offline</span>}</Figure>
             <Figure name="In flight" note={c.silent ? <>limit {brief(c.max_in_flight)}, no acknowledgment for <Age of={c.silent} /></> : `limit ${brief(c.max_in_flight)}`} alarm={c.in_flight >= c.max_in_flight}>{brief(c.in_flight)}</Figure>
             <Figure name="Queued" note={`${bytes(c.waiting_bytes)}; limit ${brief(c.max_waiting)} messages`} alarm={c.waiting > 0 && c.connected}>{brief(c.waiting)}</Figure>
             <Figure name="Dropped" note={drops.length ? <>since <Time at={drops.map((r) => r.first).sort()[0]} /></> : 'in the last hour'} alarm={drops.length > 0}>{brief(drops.reduce((n, r) => n + r.times, 0))}</Figure>
             <Figure name="Subscriptions">{brief(c.subscriptions)}</Figure>
           </Figures>
           <dl class="pairs">
-            <div><dt>Username</dt><dd>{c.user || '–'}</dd></div>
-            <div><dt>Address</dt><dd class="mono">{c.address || '–'}</dd></div>
-            <div><dt>Listener</dt><dd>{c.listener || '–'}</dd></div>
+            {c.connected && <div><dt>Listener</dt><dd>{c.listener || '–'}</dd></div>}
             <div><dt>MQTT version</dt><dd>{c.protocol}</dd></div>
-            <div><dt>Keep alive</dt><dd>{c.keep_alive ? duration(c.keep_alive) : 'none'}</dd></div>
+            {c.connected && <div><dt>Keep alive</dt><dd>{c.keep_alive ? duration(c.keep_alive) : 'none'}</dd></div>}
             <div><dt>Session expiry</dt><dd>{c.session_expiry === neverExpires ? 'never' : c.session_expiry ? duration(c.session_expiry) : 'on disconnect'}</dd></div>
+            {c.ends && <div><dt>Session expires</dt><dd><Time at={c.ends} /></dd></div>}
             {c.will && <div><dt>Will topic</dt><dd class="mono">{c.will.topic}</dd></div>}
           </dl>
           <Section title="Subscriptions" note={c.filters.length < c.subscriptions ? `showing the first ${c.filters.length}` : undefined}>
@@ -124,9 +127,33 @@ export function ClientView({ id }: { id: string }) {
               />
             </Section>
           )}
-          <Section title="Recent errors"><Refusals rows={c.refusals} one /></Section>
+        </>
+      )}
+      {(c || gone) && (
+        <>
+          <Section title="Recent errors"><Refusals rows={c ? c.refusals ?? [] : refusals?.items} one /></Section>
+          <Connections id={id} current={c} />
+          <Traffic id={id} route={route} connected={c?.connected} until={c?.connected ? undefined : c?.since} />
         </>
       )}
     </>
+  )
+}
+
+/** States whether a client is online, since when, why and from where. */
+function Presence({ c }: { c: Client }) {
+  return (
+    <div>
+      <p class="verdict">
+        <b class={c.connected ? 'online' : 'warn'}>{c.connected ? 'Online' : 'Offline'}</b>
+        {c.since && <> for <Age of={c.since} />, since <Time at={c.since} /></>}
+        {c.reason && <>. Reason: <b>{c.reason}</b></>}
+      </p>
+      <p class="quiet">
+        {c.connected ? 'Connected' : 'Last connected'} {c.user ? <>as <b>{c.user}</b></> : 'anonymously'}{c.address && <> from <span class="mono">{c.address}</span></>}.
+        {c.node && (hasSession(c) ? ` Its session is on node ${c.node}.` : ` It was on node ${c.node}.`)}
+        {!hasSession(c) && ' It has no session, so no messages are queued for it.'}
+      </p>
+    </div>
   )
 }

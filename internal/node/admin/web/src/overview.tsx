@@ -2,12 +2,12 @@
 import { type Alarm, Alarms } from './alarms'
 import { withQuery } from './client'
 import { useData, useList } from './data'
-import { Chart, type Span } from './chart'
+import { Chart, Charts } from './chart'
 import { brief, byteRate, bytes, count, duration, rate, wait } from './format'
 import { NodeFilter, NodeLoad, nodeOf, type NodeSummary } from './nodes'
 import { type Refusal, Refusals } from './refusals'
 import { href, type Route } from './route'
-import { ErrorMessage, Figure, Figures, Head, PartialNote, Section, Table, Tabs } from './ui'
+import { ErrorMessage, Figure, Figures, Head, PartialNote, Section, Table } from './ui'
 
 export interface Listener {
   name: string
@@ -43,16 +43,19 @@ export interface Overview {
   missing?: string[]
 }
 
-interface History extends Omit<Span, 'start'> {
-  start: string
-  series: Record<string, (number | null)[]>
-}
-
 export function OverviewPage({ route }: { route: Route }) {
   const node = nodeOf(route)
   const { data: o, failure } = useData<Overview>(node ? withQuery('overview', { node }) : 'overview', 2)
   const { data: refusals } = useList<Refusal>(withQuery('refusals', { limit: 5, node }), 5, 5)
-  if (!o) return <><Head title="Overview"><NodeFilter route={route} /></Head><ErrorMessage failure={failure} /></>
+  const down = node && failure?.status === 503
+  if (!o || down) {
+    return (
+      <>
+        <Head title={node ?? 'Overview'}><NodeFilter route={route} /></Head>
+        {down ? <><p class="trouble" role="alert">Node {node} does not respond. The charts show what other nodes recorded of it.</p><MetricCharts route={route} /></> : <ErrorMessage failure={failure} />}
+      </>
+    )
+  }
   const whole = o.nodes && !node
   return (
     <>
@@ -72,8 +75,8 @@ export function OverviewPage({ route }: { route: Route }) {
         <Figure name="Memory" note={`heap ${bytes(o.memory.used)}, ${o.memory.limit ? `limit ${bytes(o.memory.limit)}` : 'no limit'}`}>{bytes(o.memory.resident || o.memory.used)}</Figure>
         <Figure name={whole ? 'Least free disk space' : 'Free disk space'} note={`minimum ${bytes(o.disk.min_free)}`} alarm={o.disk.full}>{bytes(o.disk.free)}</Figure>
       </Figures>
-      {whole && <NodeLoad nodes={o.nodes!} />}
-      <Charts last={route.query.get('last') ?? '1h'} node={node} now={o} />
+      {whole && <NodeLoad o={o} />}
+      <MetricCharts route={route} now={o} />
       <Section title="Recent errors" note={refusals?.items.length ? <a href={href(['explain'])}>View all</a> : undefined}>
         <Refusals rows={refusals?.items} />
       </Section>
@@ -95,28 +98,24 @@ export function OverviewPage({ route }: { route: Route }) {
   )
 }
 
-const spans: [string, string][] = [['10m', '10 minutes'], ['1h', '1 hour'], ['6h', '6 hours'], ['24h', '24 hours'], ['7d', '7 days']]
-
 /** Charts of the metric time series. The legends take current values from the overview, so that they match the tiles above. */
-function Charts({ last, node, now }: { last: string; node?: string; now: Overview }) {
-  const { data: h, failure } = useData<History>(withQuery('history', { points: 240, last, node }), last === '10m' ? 5 : 15)
-  const s = h?.series
-  const span = h && { start: Date.parse(h.start) / 1000, step: h.step }
+function MetricCharts({ route, now }: { route: Route; now?: Overview }) {
   return (
-    <section aria-label="Metric charts">
-      <Tabs label="Time range" current={last} items={spans.map(([name, text]) => [name, text, href([], { last: name, node })])} />
-      <ErrorMessage failure={failure} />
-      {s && span && (
-        <div class="charts">
-          <Chart title="Messages per second" span={span} show={brief} lines={[{ name: 'out', values: s.messages_out, now: now.rates.messages_out }, { name: 'in', values: s.messages_in, now: now.rates.messages_in }]} />
-          <Chart title="Clients" span={span} show={brief} lines={[{ name: 'connected', values: s.clients, now: now.clients }]} />
-          <Chart title="Queue depth" span={span} show={brief} lines={[{ name: 'messages', values: s.queue_messages, now: now.queues.messages }]} />
-          <Chart title="Latency" span={span} show={wait} lines={[{ name: 'disk', values: s.disk_latency, now: now.latency.disk }, { name: 'broker', values: s.loop_latency, now: now.latency.loops }]} />
-          <Chart title="Memory" span={span} show={bytes} lines={[{ name: 'heap', values: s.memory_used, now: now.memory.used }]} />
-          <Chart title="Dropped and refused per second" span={span} show={brief} lines={[{ name: 'dropped', values: s.dropped, now: now.rates.dropped }, { name: 'refused', values: s.refused, now: now.rates.refused }]} />
-        </div>
+    <Charts
+      route={route} path={withQuery('history', { node: nodeOf(route) })}
+      draw={(s, span) => (
+        <>
+          <Chart title="Messages per second" span={span} show={brief} lines={[{ name: 'out', values: s.messages_out, now: now?.rates.messages_out }, { name: 'in', values: s.messages_in, now: now?.rates.messages_in }]} />
+          <Chart title="Clients" span={span} show={brief} lines={[{ name: 'connected', values: s.clients, now: now?.clients }]} />
+          {s.nodes && <Chart title="Nodes" span={span} show={brief} lines={[{ name: 'reporting', values: s.nodes, now: now?.nodes?.length }]} />}
+          {s.nodes && <Chart title="Connects per second" span={span} show={brief} lines={[{ name: 'accepted', values: s.connects, now: now?.rates.connects }]} />}
+          <Chart title="Queue depth" span={span} show={brief} lines={[{ name: 'messages', values: s.queue_messages, now: now?.queues.messages }]} />
+          <Chart title="Latency" span={span} show={wait} lines={[{ name: 'disk', values: s.disk_latency, now: now?.latency.disk }, { name: 'broker', values: s.loop_latency, now: now?.latency.loops }]} />
+          <Chart title="Memory" span={span} show={bytes} lines={[{ name: 'heap', values: s.memory_used, now: now?.memory.used }]} />
+          <Chart title="Dropped and refused per second" span={span} show={brief} lines={[{ name: 'dropped', values: s.dropped, now: now?.rates.dropped }, { name: 'refused', values: s.refused, now: now?.rates.refused }]} />
+        </>
       )}
-    </section>
+    />
   )
 }
 

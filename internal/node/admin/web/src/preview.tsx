@@ -9,7 +9,7 @@ interface RoutePreview {
   to: string
   messages: number
   filtered: number
-  columns: string[]
+  columns?: string[]
   rows: { topic: string; values: unknown[]; line?: string }[]
   errors: { topic: string; time: string; error: string }[]
   create_table?: string
@@ -54,7 +54,7 @@ function RouteResult({ r, number }: { r: RoutePreview; number: number }) {
   type Row = RoutePreview['rows'][number]
   const values = rows[0]?.line
     ? [{ head: 'Line', cell: (row: Row) => <span class="mono">{row.line}</span> }]
-    : r.columns.map((head, i) => ({ head, cell: (row: Row) => <Value v={row.values[i]} /> }))
+    : (r.columns ?? []).map((head, i) => ({ head, cell: (row: Row) => <Value v={row.values[i]} /> }))
   return (
     <>
       <p><strong class="mono">{r.from} → {r.to}</strong>: {count(r.messages)} examined, {count(r.filtered)} filtered out, {count(r.errors.length)} failed.</p>

@@ -1,5 +1,6 @@
 // Details of a durable queue: metrics, and tabs for consumers, messages, dead letters, partitions and settings.
 import { AlarmsOf } from './alarms'
+import { Chart, Charts } from './chart'
 import { callApi, pathOf, withQuery } from './client'
 import { useData, useList } from './data'
 import { brief, bytes, count } from './format'
@@ -49,9 +50,28 @@ export function QueueView({ route }: { route: Route }) {
             {tab === 'partitions' && <Partitions name={name} route={route} />}
             {tab === 'settings' && <Settings q={q} />}
           </div>
+          {tab === 'groups' && <QueueCharts route={route} name={name} depth={q.depth} />}
         </>
       )}
     </>
+  )
+}
+
+/** Charts of a queue's depth and message rates. If the queue belongs to a connector, set connector to its directions. */
+export function QueueCharts({ route, name, depth, connector }: { route: Route; name: string; depth: number; connector?: { out: boolean; in: boolean } }) {
+  return (
+    <Charts
+      route={route} path={pathOf('queues', name, 'history')}
+      draw={(s, span) => !s.depth?.some((v) => v !== null)
+        ? <p class="quiet">No measurements yet. Charts start about 30 seconds after a queue is created, and exist for up to 100 queues.</p>
+        : (
+          <>
+            {connector?.out !== false && <Chart title={connector ? 'Backlog' : 'Depth'} span={span} show={brief} lines={[{ name: 'messages', values: s.depth, now: depth }]} />}
+            {connector?.out !== false && <Chart title="Messages per second" span={span} show={brief} lines={[{ name: 'out', values: s.messages_out }, { name: 'in', values: s.messages_in }]} />}
+            {connector?.in && <Chart title="Inbound messages per second" span={span} show={brief} lines={[{ name: 'received', values: s.received }]} />}
+          </>
+        )}
+    />
   )
 }
 

@@ -148,7 +148,7 @@ export function DialogButton({ label, main, disabled, ...question }: DialogProps
   const [open, setOpen] = useState(false)
   return (
     <>
-      <button type="button" class={main ? 'main' : undefined} disabled={disabled} onClick={() => setOpen(true)}>{label}</button>
+      <button type="button" class={main ? 'main' : question.danger ? 'destructive' : undefined} disabled={disabled} onClick={() => setOpen(true)}>{label}</button>
       {open && <Dialog {...question} closed={() => setOpen(false)} />}
     </>
   )
@@ -186,9 +186,9 @@ export function Dialog({ title, verb, typed, danger, run, closed, children }: Di
 }
 
 /** A button that runs an action without confirmation and shows any error next to it. */
-export function ActionButton({ label, disabled, run }: { label: string; disabled?: boolean; run: () => Promise<string> }) {
+export function ActionButton({ label, disabled, danger, run }: { label: string; disabled?: boolean; danger?: boolean; run: () => Promise<string> }) {
   const { busy, failure, act } = useAction()
-  return <><button type="button" disabled={busy || disabled} onClick={() => void act(run)}>{label}</button><ErrorMessage failure={failure} /></>
+  return <><button type="button" class={danger ? 'destructive' : undefined} disabled={busy || disabled} onClick={() => void act(run)}>{label}</button><ErrorMessage failure={failure} /></>
 }
 
 export function Field({ label, hint, few, children }: Children & { label: ComponentChildren; hint?: ComponentChildren; few?: boolean }) {
