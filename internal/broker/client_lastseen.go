@@ -29,19 +29,21 @@ func (c *Client) lastSeen() *session.LastSeen {
 // noteConnect records the address of a persistent session's new connection. That cannot wait for
 // the disconnect: a closed socket has no address, and the node may crash first. The caller must
 // hold c.mu.
-func (w *Worker) noteConnect(c *Client) {
+func (w *Worker) noteConnect(c *Client, reattached bool) {
 	if c.lastSeen() == nil {
 		c.ensureRare().lastSeen = new(session.LastSeen)
 	}
 	seen := c.lastSeen()
-	*seen = session.LastSeen{Cause: session.NodeDown}
+	if seen.At, seen.Cause = 0, session.NodeDown; !reattached {
+		seen.ConnectedAt = uint32(w.turn.Now() / 1000)
+	}
 	seen.SetAddress(w.addressOf(c.activeConn, c))
 }
 
 // noteDisconnect records the end of the connection c. interrupted is as in detachClient. The caller
 // must hold the client's mutex.
 func (w *Worker) noteDisconnect(c *Connection, client *Client, interrupted bool) {
-	ended := insight.EndedConnection{Since: c.since()}
+	ended := insight.EndedConnection{Since: client.connectedSince(c)}
 	seen := &ended.LastSeen
 	if stored := client.lastSeen(); stored != nil && client.sess.Persistent() {
 		seen = stored
@@ -70,5 +72,11 @@ func (w *Worker) addressOf(c *Connection, client *Client) netip.AddrPort {
 	return tcp.AddrPort()
 }
 
-// since returns when the CONNECT was accepted, in milliseconds on the node's clock.
-func (c *Connection) since() int64 { return int64(c.sinceSeconds)*1000 + 4*int64(c.sinceFraction) }
+// connectedSince returns when the client's connection was first accepted, in milliseconds on the
+// node's clock. The caller must hold c.mu.
+func (c *Client) connectedSince(connection *Connection) int64 {
+	if seen := c.lastSeen(); seen != nil && c.sess.Persistent() && seen.ConnectedAt != 0 && seen.ConnectedAt < connection.sinceSeconds {
+		return int64(seen.ConnectedAt) * 1000 // the connection has been reattached
+	}
+	return int64(connection.sinceSeconds)*1000 + 4*int64(connection.sinceFraction)
+}

@@ -251,7 +251,7 @@ func (b *Broker) inspect(c *Client, q *ClientQuery) (info ClientInfo, ok bool) {
 		return info, q.matchesLastSeen(&info)
 	}
 	info.Connected, info.Listener, info.KeepAlive = true, connection.listener, c.sess.KeepAlive()
-	info.Since, info.Remote = connection.since(), connection.conn.RemoteAddr()
+	info.Since, info.Remote = c.connectedSince(connection), connection.conn.RemoteAddr()
 	return info, q.matchesLastSeen(&info)
 }
 

@@ -403,7 +403,7 @@ func (c *Connection) confirmConnect(w *Worker, owned *sessionstore.Shard, pendin
 	if pending.reattach != nil { // the token and the will are already committed
 		c.ensureRare().reattached = true
 		w.b.noteReattachProgress(owned.Index(), w.turn.Awake())
-		w.noteConnect(c.client)
+		w.noteConnect(c.client, true)
 		c.client.durable.storeHead()
 		w.MarkDirty()
 	} else {

@@ -22,7 +22,7 @@ func (w *Worker) storeConnect(c *Client, owned *sessionstore.Shard, expiry uint3
 	if c.durable == nil && w.b.sessions != nil {
 		c.makeDurable(w.b, owned, owned.NewSession())
 	}
-	w.noteConnect(c)
+	w.noteConnect(c, false)
 	d := c.durable
 	if d == nil {
 		return

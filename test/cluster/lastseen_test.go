@@ -16,6 +16,7 @@ import (
 
 // The last disconnect of a persistent session survives the loss of its owner, and a restart of all
 // nodes. A client that is lost with its node gets the reason "node down", wherever its session was.
+// A client that stays connected keeps the time of its connect.
 func TestLastSeenSurvivesFailures(t *testing.T) {
 	tier.SkipInGate(t, "kills and restarts real nodes")
 	const each = 20
@@ -32,6 +33,7 @@ func TestLastSeenSurvivesFailures(t *testing.T) {
 	}
 	for i := range each {
 		connect(2, fmt.Sprint("seen-stays-", i))
+		connect(0, fmt.Sprint("seen-survives-", i))
 		_ = connect(2, fmt.Sprint("seen-leaves-", i)).Close()
 	}
 	// await waits until all clients pass a check against their previous state.
@@ -40,7 +42,7 @@ func TestLastSeenSurvivesFailures(t *testing.T) {
 		t.Helper()
 		eventually(t, func(ctx context.Context) error {
 			var page admin.Page[admin.Client]
-			if err := get(ctx, "http://"+c.admin[0]+"/api/v1/clients?id=seen-", &page); err != nil || len(page.Items) != 2*each {
+			if err := get(ctx, "http://"+c.admin[0]+"/api/v1/clients?id=seen-", &page); err != nil || len(page.Items) != 3*each {
 				return fmt.Errorf("%d clients: %v", len(page.Items), err)
 			}
 			if previous == nil {
@@ -68,7 +70,7 @@ func TestLastSeenSurvivesFailures(t *testing.T) {
 		return !now.Connected && now.Reason == before.Reason && now.Address == before.Address && isClose(now.Since, before.Since)
 	}
 	await(func(now, _ *admin.Client) bool {
-		return now.Address != "" && (strings.HasPrefix(now.ID, "seen-stays") || now.Reason != "")
+		return now.Address != "" && now.Connected != strings.HasPrefix(now.ID, "seen-leaves")
 	})
 	commit()
 	c.kill(2)
@@ -76,12 +78,17 @@ func TestLastSeenSurvivesFailures(t *testing.T) {
 		if !before.Connected {
 			return unchanged(now, before)
 		}
+		if strings.HasPrefix(now.ID, "seen-survives") { // only whole seconds are stored
+			return now.Connected && now.Since <= before.Since
+		}
 		return now.Reason == "node down" && now.Address == before.Address && now.Since > before.Since
 	})
 	commit()
 	c.kill(0, 1)
 	c.up(0, 1, 2)
-	await(unchanged)
+	await(func(now, before *admin.Client) bool {
+		return unchanged(now, before) || before.Connected && now.Reason == "node down" && now.Address == before.Address
+	})
 }
 
 // isClose reports whether two timestamps are equal, apart from the nodes' clock corrections.

@@ -32,7 +32,7 @@ func TestDevicePage(t *testing.T) {
 		t.Error("the destructive buttons are not marked")
 	}
 	p.presses("Disconnect")
-	p.sees("Offline for", "Reason: kicked", "Last connected anonymously from 127.0.0.1:", "Session expires", "1450 rpm")
+	p.sees("Offline for", "Reason: kicked", "Last connected anonymously from 127.0.0.1:", "Session ends", "1450 rpm")
 	p.goes("/clients?offline_within=1h")
 	p.sees("pump", "offline since", "kicked")
 	p.goes("/clients?offline_for=1h")

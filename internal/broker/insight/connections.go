@@ -8,7 +8,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 )
 
-// RecentConnections stores the connections that ended last on this node, in less than 1 MiB. It
+// RecentConnections stores the connections that ended last on this node, in about 1 MiB. It
 // holds up to 16,384 connections, and up to 8 for each client, so that a client that reconnects in
 // a loop does not evict the others. It is safe for concurrent use.
 type RecentConnections struct {

@@ -8,7 +8,7 @@ import (
 
 // EndedConnection describes a past connection of a client.
 type EndedConnection struct {
-	Since   string `json:"since" format:"date-time" doc:"Time when the client connected, or when its session moved to this node."`
+	Since   string `json:"since" format:"date-time" doc:"Time when the client connected."`
 	Until   string `json:"until" format:"date-time" doc:"Time when the connection ended."`
 	Reason  string `json:"reason" example:"keep alive timeout" doc:"Cause of the disconnect. See docs/managing-clients.md for the values."`
 	Address string `json:"address,omitempty" doc:"Remote address and port. Omitted if unknown."`

@@ -2,13 +2,16 @@ package session
 
 import "net/netip"
 
-// LastSeen describes the end of a client's most recent connection. It has a compact form, because
+// LastSeen describes a client's most recent connection. It has a compact form, because
 // every persistent session has one. The zero value means that nothing is known.
 type LastSeen struct {
 	// At is when the connection ended, in milliseconds on the node's clock. It is 0 while the
 	// connection is open. Cause is then NodeDown, which applies if no disconnect is ever stored.
-	At    int64
-	Cause DisconnectCause
+	At int64
+	// ConnectedAt is when the connection was accepted, in seconds on the node's clock. It stays the
+	// same if the connection is reattached.
+	ConnectedAt uint32
+	Cause       DisconnectCause
 
 	hasAddress bool
 	port       uint16

@@ -73,7 +73,7 @@ func TestHeadFields(t *testing.T) {
 		"repeated":               {tagUser, 1, 'v'},
 		"out of order":           {tagBridge, 0},
 		"truncated":              {tagUnknown, 2, 7},
-		"short address":          {tagLastSeen, 7, 1, 0, 0, 80, 10, 0, 0},
+		"short address":          {tagLastSeen, 8, 1, 1, 0, 0, 80, 10, 0, 0},
 		"short token":            {tagToken, 1, 7},
 		"will without a topic":   {tagWill, 4, 0, 0, 0, 0},
 		"payload without a will": {tagWillPayload, 1, 'p'},
@@ -86,7 +86,7 @@ func TestHeadFields(t *testing.T) {
 
 func TestHeadRoundTrip(t *testing.T) {
 	seen := func(at int64, cause session.DisconnectCause, address string) session.LastSeen {
-		l := session.LastSeen{At: at, Cause: cause}
+		l := session.LastSeen{ConnectedAt: 1 << 31, At: at, Cause: cause}
 		l.SetAddress(netip.MustParseAddrPort(address))
 		return l
 	}
@@ -120,7 +120,7 @@ func TestValueEncodingIsStable(t *testing.T) {
 	head := &session.Snapshot{ClientID: "c", User: "u", Token: 9, Bridge: true, Version: mqtt.V5, Expiry: 1, EndsAt: 2, WillAt: 3, Will: &session.Will{
 		Topic: []byte("w"), Props: []byte{1, 0}, Payload: []byte("p"), QoS: 2, Retain: true, HasExpiry: true, Expiry: 5, Delay: 4, Author: "a",
 	}}
-	head.LastSeen = session.LastSeen{At: 6, Cause: session.KeepAliveExpired}
+	head.LastSeen = session.LastSeen{ConnectedAt: 5, At: 6, Cause: session.KeepAliveExpired}
 	head.LastSeen.SetAddress(netip.MustParseAddrPort("10.0.0.7:80"))
 	for _, c := range []struct {
 		what   string
@@ -129,7 +129,7 @@ func TestValueEncodingIsStable(t *testing.T) {
 	}{
 		{"record", appendRecord(nil, record, 8), "b9ac020801610174020101 70"},
 		{"item", appendItem(nil, item, "s"), "76000502060701 73"},
-		{"head", appendHead(nil, head), "05 01 02 0163 0100 020175 03080000000000000009 04040e030405 050177 06020100 070170 080161 0908 06 03 0050 0a000007"},
+		{"head", appendHead(nil, head), "05 01 02 0163 0100 020175 03080000000000000009 04040e030405 050177 06020100 070170 080161 0909 05 06 03 0050 0a000007"},
 		{"options", appendOptions(nil, &session.SubOptions{QoS: 1, NoLocal: true, RetainAsPublished: true, RetainHandling: 2, Retained: true, ID: 9}, "g"), "6d0967"},
 	} {
 		if got := hex.EncodeToString(c.b); got != strings.ReplaceAll(c.stored, " ", "") {

@@ -23,7 +23,7 @@ const (
 	tagWillProps
 	tagWillPayload
 	tagWillAuthor
-	tagLastSeen // time uvarint | cause u8 | optionally: port u16, IP address of 4 or 16 bytes
+	tagLastSeen // start uvarint | end uvarint | cause u8 | [port u16 | IP address]
 	tagUnknown  // the first tag that this version does not define; decodeHead skips such fields
 )
 
@@ -58,8 +58,8 @@ func appendHead(dst []byte, n *session.Snapshot) []byte {
 }
 
 func appendLastSeen(dst []byte, l *session.LastSeen) []byte {
-	value := binary.AppendUvarint(make([]byte, 0, binary.MaxVarintLen64+1+2+16), uint64(l.At))
-	value = append(value, byte(l.Cause))
+	value := binary.AppendUvarint(make([]byte, 0, 2*binary.MaxVarintLen64+1+2+16), uint64(l.ConnectedAt))
+	value = append(binary.AppendUvarint(value, uint64(l.At)), byte(l.Cause))
 	if at := l.Address(); at.IsValid() {
 		value, _ = at.Addr().AppendBinary(binary.BigEndian.AppendUint16(value, at.Port())) // cannot fail
 	}
@@ -68,7 +68,7 @@ func appendLastSeen(dst []byte, l *session.LastSeen) []byte {
 
 // decodeLastSeen decodes the value of tagLastSeen, and reports whether it is valid.
 func decodeLastSeen(l *session.LastSeen, r *recordDecoder) bool {
-	l.At, l.Cause = r.Number(), session.DisconnectCause(r.Byte())
+	l.ConnectedAt, l.At, l.Cause = uint32(r.Limited(math.MaxUint32)), r.Number(), session.DisconnectCause(r.Byte())
 	if len(r.Rest) < 2 {
 		return r.Done() && *l != session.LastSeen{}
 	}

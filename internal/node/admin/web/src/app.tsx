@@ -4,7 +4,6 @@ import { useEffect, useRef, useState } from 'preact/hooks'
 import { callApi, hasToken, signOut } from './client'
 import { Access } from './access'
 import { Clients } from './clients'
-import { ClusterView } from './cluster'
 import { Connectors, ConnectorView } from './connectors'
 import { useData, useLink } from './data'
 import { Explain, TraceView } from './explain'
@@ -19,6 +18,7 @@ import { type Route, useRoute } from './route'
 import { Announcements, Head } from './ui'
 
 const ClientView = onDemand(undefined, async () => (await import('./one-client')).ClientView)
+const ClusterView = onDemand(undefined, async () => (await import('./cluster')).ClusterView)
 const Topics = onDemand('Topics', async () => (await import('./topics')).Topics)
 const Configuration = onDemand('Configuration', async () => (await import('./configuration')).Configuration)
 const Tenants = onDemand('Tenants', async () => (await import('./tenants')).Tenants)
@@ -32,7 +32,7 @@ const pages: Record<string, [string, (route: Route) => ComponentChildren]> = {
   topics: ['Topics', (route) => <Topics route={route} />],
   tenants: ['Tenants', (route) => <Tenants route={route} />],
   access: ['Access control', (route) => <Access route={route} />],
-  cluster: ['Cluster', () => <ClusterView />],
+  cluster: ['Cluster', (route) => <ClusterView route={route} />],
   settings: ['Configuration', (route) => <Configuration route={route} />],
   try: ['Test client', (route) => <TryIt route={route} />],
   explain: ['Diagnostics', (route) => (route.path[1] ? <TraceView id={route.path[1]} key={route.path[1]} /> : <Explain route={route} />)],

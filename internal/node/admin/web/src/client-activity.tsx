@@ -2,7 +2,7 @@
 import { useMemo, useState } from 'preact/hooks'
 import { Chart, rangeOf, RangeTabs } from './chart'
 import { callApi, type Page, pathOf, withQuery } from './client'
-import type { Client } from './clients'
+import { type Client, hasSession } from './clients'
 import { useData } from './data'
 import { brief, byteRate, bytes, count, duration, rate } from './format'
 import type { PastMessage } from './past'
@@ -25,7 +25,7 @@ export function Connections({ id, current: c }: { id: string; current?: Client }
   const rows = data && [...data.items]
   if (c?.connected) rows?.unshift(c)
   // A node that crashed or restarted has lost its list, but the client's record has the last disconnect.
-  else if (c?.since && rows && !(Date.parse(rows[0]?.until ?? '') > Date.parse(c.since) - 1000)) rows.unshift({ until: c.since, reason: c.reason, address: c.address })
+  else if (c?.since && rows && !(Date.parse(rows[0]?.until ?? '') > Date.parse(c.since) - 1000)) rows.unshift({ until: c.since, reason: c.reason, address: c.address, node: hasSession(c) ? undefined : c.node })
   return (
     <Section title="Recent connections">
       <ErrorMessage failure={failure} />

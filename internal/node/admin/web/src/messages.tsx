@@ -108,7 +108,7 @@ export function DeadLetters({ name, total, route }: { name: string; total: numbe
   const letters = (data?.items ?? []).filter((m) => !m.settled)
   const selected = letters.filter((m) => chosen.has(place(m)))
   return (
-    <>
+    <div class="letters">
       {hasRole('operator') && (
         <div class="actions bar">
           <DialogButton label={selected.length ? `Redrive ${selected.length} selected…` : 'Redrive all…'} title={`Redrive ${selected.length || 'all'} dead letters to ${name}`} verb="Redrive" main run={async () => { try { return await redrive(dead, selected, total, (text) => { setProgress(text); return dialogOpen.current }) } finally { choose(new Set()); setProgress('') } }}>
@@ -126,8 +126,7 @@ export function DeadLetters({ name, total, route }: { name: string; total: numbe
           { head: 'Time', cell: (m) => <Time at={m.time} /> },
           { head: 'Topic', cell: (m) => <span class="mono name">{m.captured ? m.levels : `$queue/${name}${m.levels && '/' + m.levels}`}</span> },
           { head: 'Reason', cell: (m) => reasons[property(m, 'dlq-reason')] ?? property(m, 'dlq-reason') },
-          { head: 'Group', wide: true, cell: (m) => property(m, 'dlq-group') },
-          { head: 'Source', wide: true, cell: (m) => `partition ${property(m, 'source-partition')}, offset ${property(m, 'source-offset')}` },
+          { head: 'Group', wide: true, cell: (m) => <>{property(m, 'dlq-group')}<br /><small class="whole">partition {property(m, 'source-partition')}, offset {property(m, 'source-offset')}</small></> },
           { head: 'Payload', cell: (m) => <Payload m={m} /> },
         ]}
         empty="No dead letters on this page."
@@ -137,7 +136,7 @@ export function DeadLetters({ name, total, route }: { name: string; total: numbe
         {data?.next && <a href={href(['queues', name, 'letters'], { partition, offset: data.next })}>Next page</a>}
         {(q?.partitions ?? 1) > 1 && Array.from({ length: q!.partitions }, (_, i) => <a key={i} href={href(['queues', name, 'letters'], { partition: i })} aria-current={String(i) === partition || undefined}>Partition {i}</a>)}
       </p>
-    </>
+    </div>
   )
 }
 

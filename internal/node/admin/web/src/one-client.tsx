@@ -99,7 +99,7 @@ export function ClientView({ route }: { route: Route }) {
             <div><dt>MQTT version</dt><dd>{c.protocol}</dd></div>
             {c.connected && <div><dt>Keep alive</dt><dd>{c.keep_alive ? duration(c.keep_alive) : 'none'}</dd></div>}
             <div><dt>Session expiry</dt><dd>{c.session_expiry === neverExpires ? 'never' : c.session_expiry ? duration(c.session_expiry) : 'on disconnect'}</dd></div>
-            {c.ends && <div><dt>Session expires</dt><dd><Time at={c.ends} /></dd></div>}
+            {c.ends && <div><dt>Session ends</dt><dd><Time at={c.ends} /></dd></div>}
             {c.will && <div><dt>Will topic</dt><dd class="mono">{c.will.topic}</dd></div>}
           </dl>
           <Section title="Subscriptions" note={c.filters.length < c.subscriptions ? `showing the first ${c.filters.length}` : undefined}>
