@@ -444,3 +444,17 @@ func TestDataCheck(t *testing.T) {
 		}
 	}
 }
+
+func TestSubscriberExitsAfterRetainedMessages(t *testing.T) {
+	r := broker(t)
+	if _, err := command(t, "", "pub", "-b", r.url, "-r", "-q", "1", "config/lamp", "on"); err != nil {
+		t.Fatal(err)
+	}
+	for _, version := range []string{"5", "3.1.1"} {
+		for filter, want := range map[string]string{"config/#": "config/lamp on\n", "none/#": ""} {
+			if got, err := command(t, "", "sub", "-b", r.url, "-V", version, "-t", "-q", "1", "--retained-only", filter); got != want || err != nil {
+				t.Errorf("MQTT %s, %s: %q, %v", version, filter, got, err)
+			}
+		}
+	}
+}

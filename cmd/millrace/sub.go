@@ -13,6 +13,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/topic"
@@ -31,6 +32,7 @@ type subOptions struct {
 	count             int
 	duration          time.Duration
 	untilNow          bool
+	retainedOnly      bool
 	output            string
 	format            string
 	topics            bool
@@ -65,6 +67,7 @@ Placeholders for --format:
   millrace sub -t -q 1 'readings/+' 'alerts/#'
   millrace sub --since 10m 'sensors/#'                       # replay history, then live messages
   millrace sub -n 1 config/lamp                              # exit after one message
+  millrace sub -t --retained-only 'config/#'                 # print the retained messages, then exit
   millrace sub -g workers -q 1 jobs                          # shared subscription
   millrace sub -g workers '$queue/orders'                    # consume from a durable queue
   millrace sub -o json 'readings/#' | jq .payload
@@ -85,6 +88,7 @@ Placeholders for --format:
 	durationVar(f, &o.duration, "for", "W", 0, "exit after this duration (0 means no limit)")
 	f.Var(&o.since, "since", "replay history from this time (MQTT 5): "+timeFlagHelp)
 	f.BoolVar(&o.untilNow, "until-now", false, "read the messages already in a queue or stream, then exit (MQTT 5). The command exits at the first message stored after the command started, or after 2s without a message")
+	f.BoolVar(&o.retainedOnly, "retained-only", false, "print the retained messages, then exit at the broker's end marker (Millrace brokers only). The command fails if --for elapses first")
 	f.BoolVar(&o.reconnect, "reconnect", true, "reconnect automatically when the connection is lost")
 	f.BoolVarP(&o.noRetained, "no-retained", "R", false, "skip existing retained messages")
 	f.BoolVar(&o.noLocal, "no-local", false, "do not receive messages published by this client (MQTT 5)")
@@ -132,7 +136,9 @@ func (o *subOptions) run(c *cobra.Command, filters []string) error {
 	options.Session = client.NewSession()
 	options.ManualAck = true
 	err = o.receiveWithReconnect(ctx, options, o.brokers(c.ErrOrStderr()), subscribe, out)
-	if err != nil && ctx.Err() != nil {
+	if err != nil && o.retainedOnly && ctx.Err() != nil {
+		err = errors.New("stopped before the end of the retained messages, so the output may be incomplete; only Millrace brokers send an end marker")
+	} else if err != nil && ctx.Err() != nil {
 		err = nil // interrupted, or --for elapsed
 	}
 	return errors.Join(err, out.Flush())
@@ -153,6 +159,9 @@ func (o *subOptions) buildSubscribe(filters []string) (*mqtt.Subscribe, error) {
 	}
 	if !o.since.IsZero() && (o.noRetained || o.group != "") {
 		return nil, errors.New("--since cannot be combined with --no-retained or --group")
+	}
+	if o.retainedOnly && (o.noRetained || o.retainHandling != 0 || o.group != "" || o.untilNow || !o.since.IsZero()) {
+		return nil, errors.New("--retained-only cannot be combined with --no-retained, --retain-handling, --group, --since or --until-now")
 	}
 	s := new(mqtt.Subscribe)
 	if o.id > 0 {
@@ -177,6 +186,10 @@ func (o *subOptions) buildSubscribe(filters []string) (*mqtt.Subscribe, error) {
 		s.Subscriptions = append(s.Subscriptions, mqtt.Subscription{
 			Filter: []byte(f), QoS: qos, NoLocal: o.noLocal, RetainAsPublished: o.retainAsPublished, RetainHandling: handling,
 		})
+	}
+	if o.retainedOnly {
+		// QoS 0 keeps a marker from staying in a persistent session for the next run.
+		s.Subscriptions = append(s.Subscriptions, mqtt.Subscription{Filter: []byte(message.EndMarkerTopic)})
 	}
 	return s, addUserProperties(&s.Properties, "user-property", o.properties)
 }
@@ -261,8 +274,8 @@ func storedAfter(p *mqtt.Publish, moment time.Time) bool {
 	return false
 }
 
-// receive subscribes and prints messages until --count or --until-now is satisfied, or the
-// connection is lost. If it returns nil, it has already disconnected.
+// receive subscribes and prints messages until --count, --until-now or --retained-only is
+// satisfied, or the connection is lost. If it returns nil, it has already disconnected.
 func (o *subOptions) receive(ctx context.Context, conn *client.Client, s *mqtt.Subscribe, out *bufio.Writer) error {
 	limit, cancel := context.WithTimeout(ctx, o.timeout)
 	err := conn.SubscribeAll(limit, o.withReplayStart(s))
@@ -279,6 +292,9 @@ func (o *subOptions) receive(ctx context.Context, conn *client.Client, s *mqtt.S
 		}
 		if err != nil {
 			return err
+		}
+		if o.retainedOnly && string(p.Topic) == message.EndMarkerTopic {
+			return conn.Disconnect(nil)
 		}
 		if !o.handleGapNotice(p) && (!o.noRetained || !p.Retain || o.retainAsPublished) {
 			o.advanceReplayStart(p)

@@ -124,7 +124,7 @@ func checkSubscription(granted Rights, s *subscription, filter string) (whole bo
 // caller must hold c.mu.
 func (w *Worker) authorizeSubscription(c *Client, s *subscription, filter string) (session.FilterPermission, error) {
 	granted := c.readRare().rights
-	if granted == nil {
+	if granted == nil || c.isEndMarker(s.Filter) { // a marker reveals nothing
 		return session.ReachAll, nil
 	}
 	whole, err := checkSubscription(granted, s, c.tenant().LocalFilter(filter))
@@ -266,7 +266,8 @@ func (w *Worker) dropUnauthorized(c *Client, r Rights) {
 		return
 	}
 	if c.sess.DropUnauthorized(func(m *message.Message) bool {
-		return (r == nil || KeepsQueued(r, c.tenant().LocalTopic(originalTopic(m.Topic)))) && w.b.isStillAuthorized(m)
+		name := c.tenant().LocalTopic(originalTopic(m.Topic))
+		return (r == nil || KeepsQueued(r, name) || message.IsEndMarker(string(name))) && w.b.isStillAuthorized(m)
 	}) > 0 {
 		w.MarkDirty()
 	}

@@ -291,8 +291,8 @@ func (r *shardRestorer) displace(c *Client, sid uint64, n *session.Snapshot) boo
 	return c.hasFlag(dead)
 }
 
-// restore registers a stored session. It returns false if a newer session has replaced it.
-func (r *shardRestorer) restore(sid uint64, n *session.Snapshot) bool {
+// newClient returns the client of a stored session, without registering it.
+func (r *shardRestorer) newClient(sid uint64, n *session.Snapshot) *Client {
 	b, shard := r.b, r.shard
 	c := &Client{}
 	if t, id := tenant.Split(n.ClientID); n.User != "" || t != "" {
@@ -316,6 +316,13 @@ func (r *shardRestorer) restore(sid uint64, n *session.Snapshot) bool {
 	}
 	d.expectReattach(b.clock.Now())
 	c.setLoopIndex(int(sid % uint64(len(b.loops))))
+	return c
+}
+
+// restore registers a stored session. It returns false if a newer session has replaced it.
+func (r *shardRestorer) restore(sid uint64, n *session.Snapshot) bool {
+	c := r.newClient(sid, n)
+	b, d := r.b, c.durable
 	register := func() *Client {
 		c.mu.Lock() // in a cluster the client can connect as soon as it is registered
 		return c

@@ -56,6 +56,8 @@ type retainedWalk struct {
 	// finished.
 	barriers []retainedReplayBarrier
 	over     bool // whether the cursor has reached the end
+	// marker is set instead of cursor if the subscription requests an end marker.
+	marker *endMarker
 }
 
 // topicsSentDuringReplay tracks the topics on which a client received a live retained message while
@@ -113,9 +115,18 @@ func (c *Client) scheduleRetained(b *Broker, s *subscription) {
 		x.sentDuringReplay = &topicsSentDuringReplay{byTopic: map[uint64]int{}}
 	}
 	x.sentDuringReplay.walks++
-	wk := &retainedWalk{cursor: b.retained.Walk(s.Filter), filter: s.Filter, opts: s.SubOptions, number: x.sentDuringReplay.walks}
+	wk := &retainedWalk{filter: s.Filter, opts: s.SubOptions, number: x.sentDuringReplay.walks}
 	wk.opts.Retained = true
-	x.replay.walks = append(x.replay.walks, wk)
+	at := len(x.replay.walks)
+	if c.isEndMarker(s.Filter) {
+		wk.marker = new(endMarker)
+	} else {
+		wk.cursor = b.retained.Walk(s.Filter)
+		for ; at > 0 && x.replay.walks[at-1].marker != nil; at-- { // markers stay last
+			*x.replay.walks[at-1].marker = endMarker{}
+		}
+	}
+	x.replay.walks = slices.Insert(x.replay.walks, at, wk)
 }
 
 // hasPendingRetained reports whether retained messages are still to be sent for a filter. The
@@ -166,12 +177,8 @@ func (r *retainedReplay) advance(w *Worker, connection *Connection) {
 	}
 	if len(r.walks) > 0 {
 		wk := r.walks[0]
-		room := connection.replayRoom(&wk.opts)
-		if room == 0 {
+		if !wk.proceed(w, connection) {
 			return // resumed when the connection drains or an acknowledgement arrives
-		}
-		if !wk.step(w, connection, room) {
-			return
 		}
 		if wk.over && len(wk.pendingResults) == 0 {
 			r.walks = r.walks[1:]
@@ -187,6 +194,16 @@ func (r *retainedReplay) advance(w *Worker, connection *Connection) {
 	}
 	r.posted = true
 	connection.conn.Loop().Post((*resumeRetainedReplay)(connection))
+}
+
+// proceed does the next step of the walk. It returns false if the walk must wait for the client.
+func (r *retainedWalk) proceed(w *Worker, connection *Connection) bool {
+	if r.marker != nil {
+		r.over = r.sendEndMarker(w, connection.client)
+		return r.over
+	}
+	room := connection.replayRoom(&r.opts)
+	return room > 0 && r.step(w, connection, room)
 }
 
 // step fetches up to room retained messages and sends as many as possible. It returns false if the

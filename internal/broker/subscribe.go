@@ -80,7 +80,7 @@ func (c *Client) NewSubscription(p *mqtt.Subscribe, f *mqtt.Subscription) *sessi
 // returns an error, the connection must be closed.
 func (c *Connection) subscribe(w *Worker, s *subscription, publishProps mqtt.UserProperties) (mqtt.ReasonCode, error) {
 	group, rest, err := c.checkFilter(routingFilter(s.Filter))
-	if err == nil {
+	if err == nil && !c.client.isEndMarker(s.Filter) {
 		err = w.parseReplayRequest(s, publishProps)
 	}
 	if err != nil {
@@ -146,7 +146,7 @@ func (c *Client) beginSubscription(w *Worker, s, old *subscription) {
 	case r != nil:
 		c.cancelRetained(s.Filter)
 		r = c.beginReplay(w, r, cmp.Or(old, s), old != nil)
-	case s.WantsRetained(old != nil) && w.b.mayBeRetained(s.Filter):
+	case s.WantsRetained(old != nil) && w.b.mayBeRetained(s.Filter), c.isEndMarker(s.Filter):
 		c.scheduleRetained(w.b, s)
 	}
 	c.RecordSubscribe(w, s, r.bookmark())

@@ -31,6 +31,7 @@ type inboundBridge struct {
 	shared          *sharedConnection // nil unless the remote connection is shared with a sender
 	checkedSeparate bool              // checkSeparateSession has succeeded
 	subscriptions   subscriptions
+	retainedCopy    retainedCopy
 	// localFailed is set if the local broker has stopped accepting messages. Later messages are
 	// ignored, and the remote broker resends them on the next connection.
 	localFailed    atomic.Bool
@@ -86,8 +87,11 @@ func (b *inboundBridge) connect(ctx context.Context) error {
 		close(b.serialResults)
 	})
 	running.Go(func() { b.remote.flushLoop(over) })
+	copying, stopCopying := context.WithCancel(ctx)
+	running.Go(func() { b.completeRetained(copying, fail) }) // exits after stopCopying
 	b.c.shared.Store(b.shared)
 	local, err := b.supervise(ctx, fromLocal, fromRemote)
+	stopCopying()
 	b.c.shared.Store(nil)
 	if b.shared != nil && b.shared.closed.Load() && !local {
 		err = errClosedBySender
@@ -309,41 +313,47 @@ func (b *inboundBridge) handlePublish(ctx context.Context, head mqtt.Header, bod
 	if len(p.Topic) == 0 {
 		return b.refuseInvalid(ctx, head, body, errTopicAlias)
 	}
+	b.retainedCopy.observe(&p)
+	return b.relay(ctx, &p)
+}
+
+// relay is the part of handlePublish that follows decoding.
+func (b *inboundBridge) relay(ctx context.Context, p *mqtt.Publish) error {
 	var fits bool
 	if b.topic, fits = appendTopic(b.topic[:0], b.c.receives, p.Topic); !fits {
 		// No route matches, so the message comes from a subscription made with earlier settings.
-		return b.deadLetter(ctx, &p, errNoRoute)
+		return b.deadLetter(ctx, p, errNoRoute)
 	}
-	if b.isUnchangedReplay(&p) {
-		return b.ackRemote(&p)
+	if b.isUnchangedReplay(p) {
+		return b.ackRemote(p)
 	}
-	via, hops := b.verifyPath(&p)
+	via, hops := b.verifyPath(p)
 	// Drop a message that has already passed through the local broker, to prevent a loop. The
 	// exception is a retained message whose path names only the local broker. It is published,
 	// because the local broker may need it to resolve concurrent updates (see
 	// broker/publish_bridgeloop.go).
 	if hasBroker(via, b.c.set.self) && (len(via) > 1 || !p.Retain) {
 		b.c.reportDrop(drop.BridgeLoop, b.topic, "")
-		return b.ackRemote(&p)
+		return b.ackRemote(p)
 	}
 	if hops > maxHops {
-		return b.deadLetter(ctx, &p, newHopLimitError(hops))
+		return b.deadLetter(ctx, p, newHopLimitError(hops))
 	}
 	b.props = message.AppendHop(b.props, b.remote.brokerID, p.Topic, b.topic, p.Payload)
-	h := mqtt.PublishHead{Dup: p.Dup, QoS: p.QoS, Retain: b.isRetained(&p), PacketID: p.PacketID, Expiry: -1}
+	h := mqtt.PublishHead{Dup: p.Dup, QoS: p.QoS, Retain: b.isRetained(p), PacketID: p.PacketID, Expiry: -1}
 	if p.Properties.Has.Contains(mqtt.PropMessageExpiry) {
 		h.Expiry = int64(p.Properties.MessageExpiry)
 	}
 	if size := mqtt.PublishSize(mqtt.V5, h, len(b.topic), len(b.props), len(p.Payload)); size > b.local.maxPacketSize {
-		return b.deadLetter(ctx, &p, fmt.Errorf("the packet size of %d bytes exceeds the local broker's limit of %d bytes", size, b.local.maxPacketSize))
+		return b.deadLetter(ctx, p, fmt.Errorf("the packet size of %d bytes exceeds the local broker's limit of %d bytes", size, b.local.maxPacketSize))
 	}
 	if err := message.ValidateTopic(b.topic); err != nil {
-		return b.deadLetter(ctx, &p, fmt.Errorf("the route maps the message to an invalid local topic: %w", err))
+		return b.deadLetter(ctx, p, fmt.Errorf("the route maps the message to an invalid local topic: %w", err))
 	}
 	if message.Reserved(b.topic) {
-		return b.deadLetter(ctx, &p, errReservedTopic)
+		return b.deadLetter(ctx, p, errReservedTopic)
 	}
-	return b.publish(ctx, &p, h)
+	return b.publish(ctx, p, h)
 }
 
 // maxRetainedTopics limits the size of inboundBridge.retainedTopics. For further topics, isRetained

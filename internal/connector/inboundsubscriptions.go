@@ -98,6 +98,7 @@ func (b *inboundBridge) beginSubscriptions(awaitLocalAccept bool) {
 	// messages that were published at QoS 0. With exactly_once, a refresh requires Subscription
 	// Identifiers, which let the bridge recognize unchanged values and avoid publishing them twice.
 	refresh := remote.resumed && (remote.hidesRetain || b.c.o.Retained && remote.retain && (remote.subscriptionIDs || !b.c.o.ExactlyOnce))
+	b.retainedCopy.begin((refresh || !remote.resumed) && !remote.announcedID)
 	for i := range s.routes {
 		r := &s.routes[i]
 		if r.granted, r.refresh = r.granted && known, refresh; r.failures < maxSubscribeFailures {

@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/node/admin"
 	"github.com/millrace-mq/millrace/internal/node/metrics"
+	"github.com/millrace-mq/millrace/internal/node/migration"
 	"github.com/millrace-mq/millrace/internal/node/monitor"
 	"github.com/millrace-mq/millrace/internal/transport/listener"
 )
@@ -48,6 +49,7 @@ func (n *Node) serveAdmin(cfg *config.Config) {
 		Zone: cfg.Node.Zone, Bans: n.bans, Monitor: n.newMonitor(), CheckReady: n.CheckReady, ReloadNode: n.reloadFiles,
 		Settings: func() []config.Setting { return *n.settings.Load() },
 	}
+	parts.Importer = &migration.Importer{Broker: n.broker, Clock: parts.Clock, Users: parts.Users, MemoryLimit: n.memory}
 	if n.store.Member.Mesh() != nil {
 		parts.Member = n.store.Member
 	}

@@ -26,6 +26,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/node/bans"
 	"github.com/millrace-mq/millrace/internal/node/historyservice"
 	"github.com/millrace-mq/millrace/internal/node/membership"
+	"github.com/millrace-mq/millrace/internal/node/migration"
 	"github.com/millrace-mq/millrace/internal/node/monitor"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/queues"
@@ -85,6 +86,7 @@ type NodeComponents struct {
 	Connectors    *connector.Connectors
 	Monitor       *monitor.Monitor // measures rates only if the node has an admin listener
 	Bans          *bans.List
+	Importer      *migration.Importer
 	Zone          string
 	CheckReady    func() error // like Options.Ready
 	// ReloadNode is like Options.Reload, and also returns what changed.

@@ -97,6 +97,7 @@ func newAPI(o Options, mux *router) *api {
 	a.registerKeyEndpoints()
 	a.registerTenantEndpoints()
 	a.registerRetainedEndpoints()
+	a.registerImportEndpoints()
 	a.registerHistoryEndpoints()
 	a.registerTopicEndpoints()
 	a.registerConnectorEndpoints()

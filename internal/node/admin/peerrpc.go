@@ -48,6 +48,8 @@ func (h *PeerRPCHandlers) Methods() []mesh.RPCMethod {
 		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "Reload", (*NodeComponents).localReload),
 		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "Invalidate", (*NodeComponents).localInvalidate),
 		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "Tenants", (*NodeComponents).localTenants),
+		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "Import", (*NodeComponents).handleImportRPC),
+		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "ImportFile", (*NodeComponents).handleImportFileRPC),
 		mesh.NewRPCMethod("Audit", h.handleAuditRPC),
 		mesh.NewRPCMethod("Login", h.handleLoginRPC),
 		mesh.NewRPCMethod("Connectors", h.handleConnectorsRPC),

@@ -1,6 +1,9 @@
 package message
 
-import "bytes"
+import (
+	"bytes"
+	"strings"
+)
 
 // Reserved reports whether a topic name or filter is in a namespace reserved by the server: $SYS,
 // $share, $queue, $stream, $history or $CONTROL. In these namespaces, clients may publish only to
@@ -19,4 +22,16 @@ func hasReservedPrefix(topic []byte) bool {
 		return true
 	}
 	return false
+}
+
+// EndMarkerTopic is the topic of the marker that follows a client's retained messages. A client
+// requests the marker by subscribing to this topic, or to one below it. The topic is reserved, so
+// only the server can send it.
+const EndMarkerTopic = "$SYS/retained/end"
+
+// IsEndMarker reports whether a topic name or filter is EndMarkerTopic or a topic below it. A
+// filter with wildcards is not.
+func IsEndMarker(name string) bool {
+	tag, ok := strings.CutPrefix(name, EndMarkerTopic)
+	return ok && (tag == "" || tag[0] == '/' && !strings.ContainsAny(tag, "+#"))
 }

@@ -1,5 +1,7 @@
 package session
 
+import "github.com/millrace-mq/millrace/internal/protocol/message"
+
 // Limits on the retained messages queued in a session for new subscriptions. The byte limit does
 // not apply to the first message.
 const (
@@ -54,4 +56,47 @@ func (s *Session) RetainedCapacity() int {
 		return 0
 	}
 	return share - waiting
+}
+
+// LastRetained returns the newest queued or in-flight message that was published as retained, or
+// nil. The result is valid only as an argument of AwaitsRetainedAck.
+func (s *Session) LastRetained() *message.Message {
+	o := s.out
+	if o == nil {
+		return nil
+	}
+	for i := o.queue.n - 1; i >= 0; i-- {
+		if e := o.queue.at(i); e.retain || e.m.Retain {
+			return e.m
+		}
+	}
+	for id := o.last; id != 0; id = o.slots[id-1].prev {
+		if sl := &o.slots[id-1]; sl.m != nil && (sl.retain || sl.m.Retain) {
+			return sl.m
+		}
+	}
+	return nil
+}
+
+// AwaitsRetainedAck reports whether the client has yet to acknowledge a retained message for a new
+// subscription, or the message last, which may be nil.
+func (s *Session) AwaitsRetainedAck(last *message.Message) bool {
+	o := s.out
+	if o == nil {
+		return false
+	}
+	if o.queue.stored.n > 0 {
+		return true
+	}
+	for id := o.first; id != 0; id = o.slots[id-1].next {
+		if sl := &o.slots[id-1]; sl.stored || last != nil && sl.m == last {
+			return true
+		}
+	}
+	for i := 0; last != nil && i < o.queue.n; i++ {
+		if o.queue.at(i).m == last {
+			return true
+		}
+	}
+	return false
 }

@@ -1,0 +1,278 @@
+package broker
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
+	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/topic"
+)
+
+// This file adds the retained messages and sessions of another broker; see package migration. All
+// names are global, and all times are node times. The methods block, and must not be called from an
+// event loop.
+
+// CheckImport returns an error if the node cannot store an import that adds the given number of
+// retained messages, with the given total size in bytes.
+func (b *Broker) CheckImport(messages, bytes int64) error {
+	switch l := b.limits.Load().Retained; {
+	case b.sessions == nil:
+		return errors.New("the node does not store sessions; set sessions.durable to true")
+	case b.sessions.Full():
+		return sessionstore.ErrFull
+	case messages > 0 && l.MaxMessages > 0 && int64(b.retained.Len())+messages > l.MaxMessages:
+		return fmt.Errorf("the retained messages do not fit; raise limits.max_retained_messages to at least %d", int64(b.retained.Len())+messages)
+	case messages > 0 && l.MaxBytes > 0 && b.retained.Bytes()+bytes > l.MaxBytes:
+		return fmt.Errorf("the retained messages do not fit; raise limits.max_retained_bytes to at least %d", b.retained.Bytes()+bytes)
+	}
+	return nil
+}
+
+// CheckImportedMessage returns an error if no client of the tenant could have published m.
+func (b *Broker) CheckImportedMessage(t tenant.ID, m *message.Message, asRetained bool) error {
+	l, local := b.limits.Load(), t.LocalTopic(m.Topic)
+	switch err := topic.ValidateName(local, l.MaxTopicLevels); {
+	case err != nil:
+		return errors.New(l.DescribeTopicError(err))
+	case message.Reserved(local) || IsEventTopic(local) || isReservedForTenants(local):
+		return errors.New("the topic is reserved for the server")
+	case asRetained && !l.Session.RetainAvailable:
+		return errors.New("retained messages are disabled; set mqtt.retain_available to true")
+	case !b.sessions.Fits(m.Size()):
+		return fmt.Errorf("the message of %d bytes is too large to store", m.Size())
+	case !b.isStillAuthorized(m):
+		return ErrPublisherDenied
+	}
+	return message.ValidateTopic(m.Topic)
+}
+
+// ErrPublisherDenied means that the author of an imported message may not publish it.
+var ErrPublisherDenied = errors.New("its publisher is banned, or the ACL rules do not allow it to publish to this topic")
+
+// CheckImportedFilter returns an error unless a filter of the tenant is an ordinary, valid one.
+func (b *Broker) CheckImportedFilter(t tenant.ID, filter string) error {
+	l, local := b.limits.Load(), []byte(t.LocalFilter(filter))
+	switch err := topic.ValidateFilter(local, l.MaxTopicLevels); {
+	case err != nil:
+		return errors.New(l.DescribeTopicError(err))
+	case len(filter) > topic.MaxLength || !mqtt.ValidText(local):
+		return errors.New("the filter is too long or has invalid characters")
+	case message.Reserved(local) && !topic.Match([]byte("$SYS/#"), local):
+		return errors.New("the filter has a special meaning in Millrace; let the client subscribe again")
+	}
+	return nil
+}
+
+// CheckImportedSession returns an error if n exceeds a limit of its client. Like a SUBSCRIBE and a
+// CONNECT, it lowers the QoS of the subscriptions and the session's expiry to their limits.
+func (b *Broker) CheckImportedSession(n *session.Snapshot) error {
+	t, id := tenant.Split(n.ClientID)
+	if limit := b.limits.Load().MaxClientID; limit > 0 && len(id) > limit {
+		return errors.New(nameSetting("the client identifier is too long", "limits.max_client_id", limit))
+	}
+	if b.isOwnClient(id) || !mqtt.ValidText([]byte(id)) {
+		return errors.New("the client identifier is reserved or has invalid characters")
+	}
+	l := b.limitsOf(&ClientIdentity{ClientID: id, User: n.User, Tenant: t}, n.ClientID)
+	trial := &Client{sess: session.New(l, n.ClientID)}
+	for _, s := range n.Subscriptions {
+		s.QoS = min(s.QoS, l.MaximumQoS)
+		code, old, err := trial.sess.Subscribe(new(*s))
+		switch {
+		case err != nil:
+		case old != nil:
+			err = errors.New("the file has the filter twice")
+		case code.IsError():
+			err = trial.ExplainSubscribeRefusal(&Worker{b: b}, s, code)
+		}
+		if err != nil {
+			return fmt.Errorf("subscription %.100q: %s", s.Filter, denialDetail(err))
+		}
+	}
+	size := 0
+	for i := range n.Waiting {
+		size += n.Waiting[i].Message.Size()
+	}
+	switch { // beyond these limits, the next message would evict imported ones
+	case len(n.Waiting) > l.MaxQueued:
+		return fmt.Errorf("it has %d queued messages; raise limits.max_queued_messages or the client's quota, which is %d", len(n.Waiting), l.MaxQueued)
+	case l.MaxQueuedBytes > 0 && size > l.MaxQueuedBytes:
+		return fmt.Errorf("it has %d bytes of queued messages; raise limits.max_queued_bytes or the client's quota, which is %d", size, l.MaxQueuedBytes)
+	case l.MaxSessionExpiry == 0:
+		return errors.New("persistent sessions are disabled; raise limits.max_session_expiry")
+	}
+	if n.Expiry = min(n.Expiry, l.MaxSessionExpiry); n.Expiry != session.Never {
+		n.EndsAt = min(n.EndsAt, b.clock.Now()+int64(n.Expiry)*1000)
+	}
+	return nil
+}
+
+// HasSession reports whether this node has a session or a connection with the client identifier.
+func (b *Broker) HasSession(id string) bool { return b.findClient(id) != nil }
+
+// ImportRetained publishes the messages whose topics have no retained message, and returns their
+// number. It returns when they are on disk, like a PUBACK. Queues do not capture them.
+func (b *Broker) ImportRetained(ctx context.Context, list []*message.Message) (added int, err error) {
+	err = b.runAndAwaitWrites(ctx, func(w *Worker, writes *pendingAck) error {
+		for _, m := range list {
+			if old := b.retained.Get(m.Topic, w.turn.Now()); old != nil {
+				old.Release()
+				continue
+			}
+			w.setTimestamp(m)
+			p := w.Begin(m)
+			if p.waits, p.pending = true, writes; m.QoS == 0 {
+				p.sender = senderGone // so that the write is not coalesced
+			}
+			receivers, err := p.publish()
+			if err != nil {
+				return err
+			}
+			w.recordMessage("", "", m, receivers)
+			added++
+		}
+		return nil
+	})
+	if err == nil {
+		err = b.waitForCommits(ctx)
+	}
+	return added, err
+}
+
+// runAndAwaitWrites calls f in a turn, and waits for the writes for which f has registered the
+// waiter.
+func (b *Broker) runAndAwaitWrites(ctx context.Context, f func(*Worker, *pendingAck) error) (err error) {
+	result, writes := make(chan error, 1), newPendingAck(b, nil)
+	writes.done = func(err error) { result <- err }
+	b.poller.Turn(func(t *netpoll.Turn) {
+		w := b.worker(t)
+		err = f(w, writes)
+		w.MarkDirty()
+	})
+	writes.Done(0, err)
+	select {
+	case err = <-result:
+		return err
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}
+
+// stagedSession is an imported session that is written to its shard but not served yet.
+type stagedSession struct {
+	*session.Snapshot
+	shard *sessionstore.Shard
+	sid   uint64
+	added bool
+}
+
+// ImportSessions adds sessions that have passed CheckImportedSession, and reports for each whether
+// it was added. It skips a session whose client identifier is in use. It returns when the sessions
+// are on disk and the other nodes know their subscriptions. The error is sessionstore.ErrLost if
+// this node does not serve a session's shard. The snapshots must not be imported again.
+//
+// A session may need several log entries, and yet is imported completely or not at all. It is first
+// written without an expiry interval, so that whichever node loads it would delete it. A second
+// write gives it the interval.
+func (b *Broker) ImportSessions(ctx context.Context, list []*session.Snapshot) (added []bool, err error) {
+	staged := make([]stagedSession, len(list))
+	for i, n := range list {
+		index := sessionstore.ShardOf(n.ClientID)
+		if staged[i] = (stagedSession{Snapshot: n, shard: b.sessions.Shard(index)}); staged[i].shard == nil || !b.ServesShard(index) {
+			return nil, sessionstore.ErrLost
+		}
+	}
+	if b.sessions.Full() {
+		return nil, sessionstore.ErrFull
+	}
+	failure := b.runAndAwaitWrites(ctx, func(_ *Worker, writes *pendingAck) error {
+		for i := range staged {
+			staged[i].write(sessionstore.CommitWaiters{First: writes})
+		}
+		return nil
+	})
+	err = b.runAndAwaitWrites(ctx, func(w *Worker, writes *pendingAck) error {
+		for i := range staged {
+			s := &staged[i]
+			if s.added = failure == nil && w.serveImported(s, writes); !s.added {
+				s.shard.DeleteSession(sessionstore.CommitWaiters{}, s.sid, undeliveredNumbers(s.Snapshot))
+			}
+			s.releaseMessages()
+		}
+		if writes.Expect(); w.peers == nil || !w.peers.WhenKnown(func() { writes.Done(0, nil) }) {
+			writes.Done(0, nil)
+		}
+		return failure
+	})
+	for _, s := range staged {
+		if added = append(added, s.added); s.added && s.shard.Shared() && s.shard.Closed() {
+			if c := b.clients.find(s.ClientID); c != nil {
+				b.removeIfInShard(c, s.shard)
+			}
+		}
+	}
+	return added, err
+}
+
+// write appends the session to its shard, without an expiry interval. It replaces the snapshot's
+// messages with references, which releaseMessages gives up.
+func (s *stagedSession) write(w sessionstore.CommitWaiters) {
+	s.sid = s.shard.NewSession()
+	s.shard.Head(w, s.sid, &session.Snapshot{ClientID: s.ClientID, User: s.User, Version: s.Version, EndsAt: math.MaxInt64})
+	for _, sub := range s.Subscriptions {
+		s.shard.Subscribe(w, s.sid, sub.Filter, &sub.SubOptions, "")
+	}
+	last := uint64(0)
+	for _, part := range [][]session.SnapshotMessage{s.Inflight, s.Waiting} {
+		for i := range part {
+			o := &part[i]
+			o.Message = o.Message.Keep()
+			o.Number, _ = s.shard.Keep(w, s.sid, last, o, "", nil, nil)
+			if last = o.Number; o.Released {
+				s.shard.Received(w, s.sid, o.Number, o.PacketID)
+				o.Message.Release()
+				o.Message = nil
+			}
+		}
+	}
+	for _, id := range s.Received {
+		s.shard.StorePacketID(w, s.sid, id)
+	}
+}
+
+func (s *stagedSession) releaseMessages() {
+	for _, part := range [][]session.SnapshotMessage{s.Inflight, s.Waiting} {
+		for i := range part {
+			if m := part[i].Message; m != nil {
+				m.Release()
+			}
+		}
+	}
+}
+
+// serveImported registers a staged session and stores its expiry interval. It returns false if the
+// client identifier is in use.
+func (w *Worker) serveImported(s *stagedSession, writes *pendingAck) bool {
+	b := w.b
+	w.loadClient(s.ClientID)
+	r := &shardRestorer{sessionRestorer: b.newRestorer(), shard: s.shard}
+	c := r.newClient(s.sid, s.Snapshot)
+	c.durable.loadNumber = 0 // no postponed message waits for this session
+	if _, existed := b.clients.findOrCreate(s.ClientID, func() *Client { c.mu.Lock(); return c }); existed {
+		c.sess.End()
+		return false
+	}
+	head := c.durable.head()
+	c.durable.gen = s.shard.Head(sessionstore.CommitWaiters{First: writes}, s.sid, &head)
+	r.activate(c, s.Snapshot)
+	c.mu.Unlock()
+	b.scheduleExpiry(c)
+	return true
+}
