@@ -36,10 +36,10 @@ def text(s):
 
 
 class Client:  # MQTT 3.1.1, with a persistent session
-    def __init__(self, name, user=""):
+    def __init__(self, name):
         self.conn = socket.create_connection(("127.0.0.1", port), 2)
         self.packets = self.conn.makefile("rb")
-        self.send(0x10, text("MQTT") + bytes([4, 0x80 if user else 0, 0, 0]) + text(name) + (text(user) if user else b""))
+        self.send(0x10, text("MQTT") + bytes([4, 0, 0, 0]) + text(name))
         self.resumed = self.read()[1][0] == 1
 
     def send(self, first, body):

@@ -51,6 +51,7 @@ To convert a mosquitto.conf, use "millrace config import".`,
 	f.BoolVar(&o.TrustPublishers, "trust-publishers", false, "import retained messages even if the ACL rules deny their publishers")
 	f.StringVar(&o.Tenant, "tenant", "", "import all topics and sessions into the tenant with this `name`")
 	f.StringArrayVar(&o.Anonymous, "anonymous", nil, "import the session of this client `ID` without its username, so that any client can resume it; a final * matches any suffix (repeatable)")
+	f.BoolVar(&o.KeepUsernames, "keep-usernames", false, "accept the usernames that Mosquitto 2.0.11 may have copied from another session")
 	f.StringVarP(&o.output, "output", "o", "text", "output `format`: text or json")
 	o.addFlags(f)
 	return c
@@ -66,7 +67,7 @@ func (o *importOptions) run(c *cobra.Command, path string) error {
 	}
 	query := url.Values{
 		"dry_run": {strconv.FormatBool(o.DryRun)}, "skip_invalid": {strconv.FormatBool(o.SkipInvalid)},
-		"trust_publishers": {strconv.FormatBool(o.TrustPublishers)}, "anonymous": o.Anonymous,
+		"trust_publishers": {strconv.FormatBool(o.TrustPublishers)}, "keep_usernames": {strconv.FormatBool(o.KeepUsernames)}, "anonymous": o.Anonymous,
 	}
 	if o.Tenant != "" {
 		query.Set("tenant", o.Tenant)
@@ -128,6 +129,6 @@ func printImportNotes(w io.Writer, r *migration.ImportReport) {
 		fmt.Fprintf(w, "note: sessions whose expiry interval is lowered to limits.max_session_expiry: %d\n", r.Shortened)
 	}
 	if r.Sessions.Imported > 0 {
-		fmt.Fprintln(w, "note: Mosquitto does not save shared subscriptions; their clients must subscribe again")
+		fmt.Fprintln(w, "note: Mosquitto does not save shared subscriptions, or sessions whose last CONNECT had Clean Start; their clients must subscribe again")
 	}
 }

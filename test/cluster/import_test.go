@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/node/admin"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/test/process"
 	"github.com/millrace-mq/millrace/test/tier"
@@ -181,24 +182,25 @@ func TestImportedSessionsKeepTheirOwners(t *testing.T) {
 	file := writeMosquittoDB(t, func(address string) {
 		leaveCommand(t, address, "own", "anna")
 		leaveCommand(t, address, "stolen", "anna")
-		leaveCommand(t, address, "display", "") // Mosquitto 2.0.11 writes anna here too
+		leaveCommand(t, address, "display", "")  // Mosquitto 2.0.11 writes anna and a null character
+		leaveCommand(t, address, "display2", "") // and here only anna
 		leaveCommand(t, address, "unverified", "nobody")
 		leaveCommand(t, address, "early", "ben")
 	})
 	n, admin := startForImport(t)
 	early, _ := joinPersistent(t, n.Addr, wire.V5, "early", "ben")
-	if r, failure := runImport(t, admin, file); !strings.Contains(failure, "nothing was imported") || len(r.Warnings) != 1 ||
-		len(r.Problems) != 1 || !strings.Contains(r.Problems[0], `user "nobody" does not exist`) {
+	if r, failure := runImport(t, admin, file); !strings.Contains(failure, "nothing was imported") || r.Unowned+r.Sessions.Invalid != 3 ||
+		r.Unowned == 0 || !strings.Contains(r.Problems[len(r.Problems)-1], `user "nobody" does not exist`) {
 		t.Fatalf("%s: %+v", failure, r)
 	}
-	wantImport(t, admin, "{0 0 0 0} {4 1 0 0} {4 1 0 0} {4 1 0 0}", "--anonymous", "disp*", "--anonymous", "unverified", file)
+	wantImport(t, admin, "{0 0 0 0} {5 1 0 0} {5 1 0 0} {5 1 0 0}", "--anonymous", "display2*", "--anonymous", "unverified", file)
 	early.Leave()
 	if thief, present := joinPersistent(t, n.Addr, wire.V5, "stolen", "ben"); present {
 		t.Error("ben has resumed anna's session")
 	} else {
 		thief.Leave()
 	}
-	for id, user := range map[string]string{"own": "anna", "display": "", "unverified": ""} {
+	for id, user := range map[string]string{"own": "anna", "display": "", "display2": "", "unverified": ""} {
 		mustResume(t, n.Addr, wire.V5, id, user).Deliver("to/"+id, "command")
 	}
 
@@ -206,7 +208,7 @@ func TestImportedSessionsKeepTheirOwners(t *testing.T) {
 	admin = wire.FreeAddress(t)
 	open := process.New(t, "", "admin.address="+admin)
 	open.Start()
-	wantImport(t, admin, "{0 0 0 0} {5 0 0 0} {5 0 0 0} {5 0 0 0}", file)
+	wantImport(t, admin, "{0 0 0 0} {6 0 0 0} {6 0 0 0} {6 0 0 0}", file)
 	mustResume(t, open.Addr, wire.V5, "own", "anna").Deliver("to/own", "command")
 }
 
@@ -335,7 +337,7 @@ func TestInterruptedImportCanBeRepeated(t *testing.T) {
 		t.Fatal(err)
 	}
 	n, admin := startForImport(t)
-	for _, delay := range []time.Duration{20, 40, 60} {
+	for _, delay := range []time.Duration{25, 50, 75, 100, 150} {
 		ended := make(chan struct{})
 		go func() { // exits when the request ends
 			defer close(ended)
@@ -354,6 +356,51 @@ func TestInterruptedImportCanBeRepeated(t *testing.T) {
 		d := mustResume(t, n.Addr, wire.V5, fmt.Sprint("device", i), "")
 		for n := range commands {
 			d.Deliver("all", payload(n))
+		}
+		d.Leave()
+	}
+}
+
+// An import into a cluster can be completed even if a node fails while it stores sessions.
+func TestImportSurvivesNodeFailure(t *testing.T) {
+	t.Parallel()
+	const devices, commands = 30, 50
+	payload := func(n int) string { return fmt.Sprintf("%4000d", n) } // nodes read the file in two parts
+	file := writeMosquittoDB(t, func(address string) {
+		pub := joinClean(t, address, "pub", "")
+		for i := range devices {
+			d, _ := joinPersistent(t, address, wire.V5, fmt.Sprint("device", i), "")
+			d.Subscribe(fmt.Sprint("to/", i), 1)
+			d.Leave()
+			for n := range commands {
+				pub.Publish(wire.Publish{Topic: fmt.Sprint("to/", i), Payload: payload(n), QoS: 1})
+			}
+		}
+	})
+	data, err := os.ReadFile(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	c, ended := start(t, 3), make(chan string, 1)
+	go func() { // exits when the request ends
+		status, answer, err := request(within(t), http.MethodPost, "http://"+c.admin[0]+"/api/v1/mosquitto-import", string(data))
+		ended <- fmt.Sprint(status, " ", string(answer), err)
+	}()
+	for len(ended) == 0 { // until the first session is stored
+		var page admin.Page[any]
+		if get(within(t), "http://"+c.admin[0]+"/api/v1/sessions", &page) == nil && len(page.Items) > 0 {
+			break
+		}
+	}
+	c.kill(2)
+	t.Log(<-ended)
+	if r, failure := runImport(t, c.admin[1], file); failure != "" || r.Sessions.Imported+r.Sessions.Existing != devices {
+		t.Fatalf("%s%+v", failure, r)
+	}
+	for i := range devices {
+		d := mustResume(t, c.addr(i), wire.V5, fmt.Sprint("device", i), "")
+		for n := range commands {
+			d.Deliver(fmt.Sprint("to/", i), payload(n))
 		}
 		d.Leave()
 	}

@@ -24,6 +24,7 @@ type ImportParams struct {
 	DryRun          bool     `query:"dry_run" doc:"Whether to check and count without importing."`
 	SkipInvalid     bool     `query:"skip_invalid" doc:"Whether to import the valid items if there are invalid ones. By default, nothing is imported then."`
 	TrustPublishers bool     `query:"trust_publishers" doc:"Whether to import retained messages without their publishers, so that ACL rules do not withhold them."`
+	KeepUsernames   bool     `query:"keep_usernames" doc:"Whether to accept the usernames that Mosquitto 2.0.11 may have copied from another session."`
 	Tenant          string   `query:"tenant" doc:"Tenant that receives all topics and sessions."`
 	Anonymous       []string `query:"anonymous,explode" doc:"Client ID whose session gets no owner. A final * matches any suffix. Repeatable."`
 }
@@ -55,7 +56,7 @@ func (a *api) registerImportEndpoints() {
 
 func (a *api) importMosquitto(r *http.Request, control *http.ResponseController, in *ImportParams) (*migration.ImportReport, error) {
 	ctx, im := r.Context(), a.Importer
-	task := migration.Task{Tenant: tenant.ID(in.Tenant), Anonymous: in.Anonymous, TrustPublishers: in.TrustPublishers}
+	task := migration.Task{Tenant: tenant.ID(in.Tenant), Anonymous: in.Anonymous, KeepUsernames: in.KeepUsernames, TrustPublishers: in.TrustPublishers}
 	if err := task.Tenant.Check(); err != nil && in.Tenant != "" {
 		return nil, Invalid("parameter tenant: %v", err)
 	}

@@ -199,6 +199,9 @@ func (c *converter) setOwner(n *session.Snapshot, old *mosquittodb.Session) erro
 	if c.isAnonymous(old) {
 		return nil
 	}
+	if old.MayBeAnonymous && !c.KeepUsernames {
+		return fmt.Errorf("it may be anonymous, because Mosquitto 2.0.11 repeats the user %.100q for anonymous clients; list the anonymous ones with --anonymous, and confirm the rest with --keep-usernames", old.User)
+	}
 	if n.User = old.User; c.Users == nil {
 		return nil
 	}
@@ -313,23 +316,4 @@ func assignPacketIDs(n *session.Snapshot) {
 		}
 	}
 	n.Inflight, n.Waiting = inflight, append(queued, n.Waiting...)
-}
-
-// addWarnings reports what may be missing from the file or wrong in it.
-func (c *converter) addWarnings(db *mosquittodb.Database) {
-	warn := func(format string, args ...any) {
-		c.report.Warnings = append(c.report.Warnings, fmt.Sprintf(format, args...))
-	}
-	if !db.AtShutdown {
-		warn("Mosquitto was running when it wrote the file, so later changes are missing; stop Mosquitto to get a current file")
-	}
-	var repeated []string
-	for i, s := range db.Sessions {
-		if i > 0 && s.User == db.Sessions[i-1].User && !c.isAnonymous(s) {
-			repeated = append(repeated, s.ClientID)
-		}
-	}
-	if len(repeated) > 0 {
-		warn("sessions with the same user as the preceding one: %d, such as %.100q. Mosquitto 2.0.11 also writes that user for a client without a username; list such clients with --anonymous, or they lose their sessions", len(repeated), repeated[0])
-	}
 }

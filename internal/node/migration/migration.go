@@ -53,6 +53,8 @@ type Task struct {
 	Tenant tenant.ID // receives all topics and sessions; may be empty
 	// Anonymous lists the client IDs whose sessions get no owner. A final * matches any suffix.
 	Anonymous []string
+	// KeepUsernames accepts the username of a session that may be anonymous.
+	KeepUsernames bool
 	// TrustPublishers imports retained messages without their publishers, so that ACL rules do not
 	// withhold them.
 	TrustPublishers bool
@@ -131,10 +133,10 @@ func (im *Importer) Run(ctx context.Context, db *mosquittodb.Database, t Task) (
 			return c.report, 0, err
 		}
 	}
-	if t.Retained {
-		c.addWarnings(db)
-	} else {
+	if !t.Retained {
 		c.report = new(ImportReport)
+	} else if !db.AtShutdown {
+		c.report.Warnings = []string{"Mosquitto was running when it wrote the file, so later changes are missing; stop Mosquitto to get a current file"}
 	}
 	c.Shards &= im.Broker.ServedShards()
 	return c.report, c.Shards, c.importSessions(ctx, db)

@@ -45,11 +45,11 @@ type StoredMessage struct {
 // Session is a persistent session. The file has neither its protocol version nor its will.
 type Session struct {
 	ClientID string
-	// User is the name in the last CONNECT. For a client without one, Mosquitto 2.0.11 writes the
-	// name of the preceding session (findings/mosquitto-db-inherits-username.sh).
-	User    string
-	Expiry  uint32 // interval in seconds; all bits are set for never
-	Expires int64  // Unix seconds; 0 if the interval had not started
+	User     string // the name in the last CONNECT
+	// MayBeAnonymous is true if User may have been copied from an earlier session; see readUser.
+	MayBeAnonymous bool
+	Expiry         uint32 // interval in seconds; all bits are set for never
+	Expires        int64  // Unix seconds; 0 if the interval had not started
 	// Filters lacks shared subscriptions, which Mosquitto does not save.
 	Filters []Filter
 	// Outbound holds the messages for the client, in order.
@@ -144,11 +144,12 @@ func Parse(data []byte) (*Database, error) {
 }
 
 type parser struct {
-	db       Database
-	messages map[uint64]*StoredMessage
-	order    []*StoredMessage
-	sessions map[string]*Session
-	retained map[string]bool // by topic
+	db         Database
+	messages   map[uint64]*StoredMessage
+	order      []*StoredMessage
+	sessions   map[string]*Session
+	retained   map[string]bool // by topic
+	copiedUser string          // the name that the previous session has repeated, or ""
 }
 
 // readChunk reads the chunk at the start of b, and returns its size.
@@ -255,7 +256,8 @@ func (p *parser) readRetained(head []byte) error {
 
 func (p *parser) readSession(head []byte, f *fields) error {
 	expires := host.Uint64(head)
-	s := &Session{Expires: int64(expires), Expiry: be.Uint32(head[8:]), ClientID: string(f.text(head[14:])), User: string(f.text(head[18:]))}
+	s := &Session{Expires: int64(expires), Expiry: be.Uint32(head[8:]), ClientID: string(f.text(head[14:]))}
+	p.readUser(s, f.text(head[18:]))
 	switch {
 	case expires > maxTime:
 		return errTime
@@ -264,6 +266,19 @@ func (p *parser) readSession(head []byte, f *fields) error {
 	}
 	p.sessions[s.ClientID], p.db.Sessions = s, append(p.db.Sessions, s)
 	return nil
+}
+
+// readUser sets the username of a session. For a client without one, Mosquitto 2.0.11 repeats the
+// last name that it has written. In a run of such clients, the first, third and so on have a wrong
+// length, and so a null character after the name. The others look like sessions of that user.
+func (p *parser) readUser(s *Session, field []byte) {
+	name, _, isCopied := bytes.Cut(field, []byte{0})
+	if isCopied {
+		p.copiedUser = string(name)
+		return
+	}
+	s.User = string(name)
+	s.MayBeAnonymous, p.copiedUser = s.User != "" && s.User == p.copiedUser, ""
 }
 
 func (p *parser) readFilter(head []byte, f *fields) error {

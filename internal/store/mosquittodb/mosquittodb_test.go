@@ -97,6 +97,19 @@ func TestUnknownFilesAreRefused(t *testing.T) {
 	}
 }
 
+func TestUsernamesThatMosquittoRepeats(t *testing.T) {
+	var p parser
+	var got []string
+	for _, field := range []string{"anna", "anna", "anna\x00other", "anna", "anna\x00other", "ben", ""} {
+		var s Session
+		p.readUser(&s, []byte(field))
+		got = append(got, fmt.Sprint(s.User, ":", s.MayBeAnonymous))
+	}
+	if want := "[anna:false anna:false :false anna:true :false ben:false :false]"; fmt.Sprint(got) != want {
+		t.Errorf("got %v, want %s", got, want)
+	}
+}
+
 func FuzzParse(f *testing.F) {
 	for _, data := range readFiles(f) {
 		f.Add(data)
