@@ -107,7 +107,7 @@ func writeRichSessions(t *testing.T, address string) (sent, released uint16) {
 	flight.Expect(wire.PUBREL)
 
 	options, _ := joinPersistent(t, address, wire.V5, "options", "anna")
-	options.Subscribe("options/#", 1|4|8, wire.Num(wire.SubscriptionID, 300)) // No Local, Retain As Published
+	options.Subscribe("options/#", 1|4|8, wire.Num(wire.SubscriptionID, 300)) // both flags
 	options.Subscribe("$share/g/jobs", 1)
 	options.Leave()
 	pub.Publish(wire.Publish{Topic: "options/x", Payload: "queued", QoS: 2, Props: props})
@@ -182,7 +182,7 @@ func TestImportedSessionsKeepTheirOwners(t *testing.T) {
 	file := writeMosquittoDB(t, func(address string) {
 		leaveCommand(t, address, "own", "anna")
 		leaveCommand(t, address, "stolen", "anna")
-		leaveCommand(t, address, "display", "")  // Mosquitto 2.0.11 writes anna and a null character
+		leaveCommand(t, address, "display", "")  // 2.0.11 writes anna and a null character
 		leaveCommand(t, address, "display2", "") // and here only anna
 		leaveCommand(t, address, "unverified", "nobody")
 		leaveCommand(t, address, "early", "ben")
@@ -320,7 +320,7 @@ func TestImportNeedsTheAdminRole(t *testing.T) {
 func TestInterruptedImportCanBeRepeated(t *testing.T) {
 	t.Parallel()
 	const devices, commands = 20, 500
-	payload := func(n int) string { return fmt.Sprintf("%2000d", n) } // a session needs two log entries
+	payload := func(n int) string { return fmt.Sprintf("%2000d", n) } // two log entries
 	file := writeMosquittoDB(t, func(address string) {
 		for i := range devices {
 			d, _ := joinPersistent(t, address, wire.V5, fmt.Sprint("device", i), "")
@@ -363,9 +363,10 @@ func TestInterruptedImportCanBeRepeated(t *testing.T) {
 
 // An import into a cluster can be completed even if a node fails while it stores sessions.
 func TestImportSurvivesNodeFailure(t *testing.T) {
+	tier.SkipInGate(t, "imports twice and waits for a failover")
 	t.Parallel()
 	const devices, commands = 30, 50
-	payload := func(n int) string { return fmt.Sprintf("%4000d", n) } // nodes read the file in two parts
+	payload := func(n int) string { return fmt.Sprintf("%4000d", n) } // two RPCs per file
 	file := writeMosquittoDB(t, func(address string) {
 		pub := joinClean(t, address, "pub", "")
 		for i := range devices {

@@ -183,7 +183,7 @@ func (c *converter) listSessions(db *mosquittodb.Database) (list []convertedSess
 }
 
 // isAnonymous reports whether the client of a session will connect without a verified username.
-func (c *converter) isAnonymous(s *mosquittodb.Session) bool {
+func (c *converter) isAnonymous(s *mosquittodb.StoredSession) bool {
 	return s.User == "" || c.Users != nil && !c.Users.HasLoginMethods() || slices.ContainsFunc(c.Anonymous, func(id string) bool {
 		prefix, isPattern := strings.CutSuffix(id, "*")
 		return id == s.ClientID || isPattern && strings.HasPrefix(s.ClientID, prefix)
@@ -192,7 +192,7 @@ func (c *converter) isAnonymous(s *mosquittodb.Session) bool {
 
 // setOwner sets the user that alone can resume n. It returns an error if the session's client would
 // not find the session, or would not be that user.
-func (c *converter) setOwner(n *session.Snapshot, old *mosquittodb.Session) error {
+func (c *converter) setOwner(n *session.Snapshot, old *mosquittodb.StoredSession) error {
 	if strings.HasPrefix(old.ClientID, tenant.Prefix) {
 		return errors.New("client identifiers that begin with " + tenant.Prefix + " are reserved")
 	}
@@ -215,7 +215,7 @@ func (c *converter) setOwner(n *session.Snapshot, old *mosquittodb.Session) erro
 }
 
 // convertSession returns a session without its owner and its invalid contents.
-func (c *converter) convertSession(old *mosquittodb.Session) *session.Snapshot {
+func (c *converter) convertSession(old *mosquittodb.StoredSession) *session.Snapshot {
 	// The version only decides whether Retain As Published applies, which implies MQTT 5.0.
 	n := &session.Snapshot{ClientID: c.Tenant.Qualify(old.ClientID), Version: mqtt.V5, Expiry: old.Expiry, EndsAt: math.MaxInt64}
 	if old.Expires != 0 {
@@ -254,7 +254,7 @@ func (c *converter) convertSession(old *mosquittodb.Session) *session.Snapshot {
 }
 
 // convertDelivery returns a message of a session. Its Message is nil if it is obsolete.
-func (c *converter) convertDelivery(d mosquittodb.Delivery) (o session.SnapshotMessage, err error) {
+func (c *converter) convertDelivery(d mosquittodb.SessionMessage) (o session.SnapshotMessage, err error) {
 	o = session.SnapshotMessage{QoS: d.QoS, Retain: d.Retain, ID: d.SubscriptionID, Released: d.Stage == mosquittodb.Released}
 	if d.Stage != mosquittodb.Queued {
 		o.PacketID = d.PacketID

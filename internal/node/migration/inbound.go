@@ -9,7 +9,7 @@ import (
 
 // subscriber is a subscription in the file.
 type subscriber struct {
-	session *mosquittodb.Session
+	session *mosquittodb.StoredSession
 	mosquittodb.Filter
 }
 
@@ -55,7 +55,7 @@ func routeInbound(db *mosquittodb.Database) {
 func enqueue(router *topic.Router[subscriber], m *mosquittodb.StoredMessage) {
 	var matches topic.Matches[subscriber]
 	router.Match(m.Topic, &matches)
-	best := map[*mosquittodb.Session]*subscriber{}
+	best := map[*mosquittodb.StoredSession]*subscriber{}
 	for _, set := range matches.Sets {
 		set.Each(func(s *subscriber) bool {
 			if other := best[s.session]; (!s.NoLocal || s.session.ClientID != m.ClientID) && (other == nil || other.QoS < s.QoS) {
@@ -65,6 +65,6 @@ func enqueue(router *topic.Router[subscriber], m *mosquittodb.StoredMessage) {
 		})
 	}
 	for session, s := range best {
-		session.Outbound = append(session.Outbound, mosquittodb.Delivery{Message: m, SubscriptionID: s.ID, QoS: s.QoS, Retain: m.Retain && s.RetainAsPublished})
+		session.Outbound = append(session.Outbound, mosquittodb.SessionMessage{Message: m, SubscriptionID: s.ID, QoS: s.QoS, Retain: m.Retain && s.RetainAsPublished})
 	}
 }

@@ -128,7 +128,7 @@ func (im *Importer) Run(ctx context.Context, db *mosquittodb.Database, t Task) (
 	if err := im.Broker.CheckImport(0, 0); err != nil {
 		return c.report, 0, err
 	}
-	if t.Retained || !t.Store { // every node stores the retained messages, so each checks its limits
+	if t.Retained || !t.Store { // each node checks its own limits
 		if err := c.importRetained(ctx, db); err != nil {
 			return c.report, 0, err
 		}

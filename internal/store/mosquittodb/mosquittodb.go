@@ -22,7 +22,7 @@ import (
 type Database struct {
 	// AtShutdown is true if Mosquitto wrote the file while it stopped, and false for an autosave.
 	AtShutdown bool
-	Sessions   []*Session
+	Sessions   []*StoredSession
 	Retained   []*StoredMessage
 	// Orphans holds the messages that were published as retained, but that nothing refers to and
 	// that no other message has replaced. A file that is truncated between two chunks has these.
@@ -42,8 +42,8 @@ type StoredMessage struct {
 	isUsed bool
 }
 
-// Session is a persistent session. The file has neither its protocol version nor its will.
-type Session struct {
+// StoredSession is a persistent session. The file has neither its protocol version nor its will.
+type StoredSession struct {
 	ClientID string
 	User     string // the name in the last CONNECT
 	// MayBeAnonymous is true if User may have been copied from an earlier session; see readUser.
@@ -53,9 +53,9 @@ type Session struct {
 	// Filters lacks shared subscriptions, which Mosquitto does not save.
 	Filters []Filter
 	// Outbound holds the messages for the client, in order.
-	Outbound []Delivery
+	Outbound []SessionMessage
 	// Inbound holds the client's QoS 2 messages that await PUBREL. Mosquitto has not routed them.
-	Inbound []Delivery
+	Inbound []SessionMessage
 }
 
 // Filter is a subscription.
@@ -66,8 +66,8 @@ type Filter struct {
 	NoLocal, RetainAsPublished bool
 }
 
-// Delivery is a message in a session.
-type Delivery struct {
+// SessionMessage is a message in a session.
+type SessionMessage struct {
 	Message        *StoredMessage
 	SubscriptionID uint32 // 0 for none
 	PacketID       uint16
@@ -76,7 +76,7 @@ type Delivery struct {
 	Stage          Stage
 }
 
-// Stage is the progress of an outbound Delivery.
+// Stage is the progress of an outbound SessionMessage.
 type Stage uint8
 
 // The stages of a delivery.
@@ -127,7 +127,7 @@ func Parse(data []byte) (*Database, error) {
 	} else if v > version {
 		return nil, fmt.Errorf("the file has the unknown format version %d; only version %d is supported", v, version)
 	}
-	p := parser{messages: map[uint64]*StoredMessage{}, sessions: map[string]*Session{}, retained: map[string]bool{}}
+	p := parser{messages: map[uint64]*StoredMessage{}, sessions: map[string]*StoredSession{}, retained: map[string]bool{}}
 	for at := headerSize; at < len(data) || at == headerSize; {
 		size, err := p.readChunk(data[at:], at == headerSize)
 		if err != nil {
@@ -147,7 +147,7 @@ type parser struct {
 	db         Database
 	messages   map[uint64]*StoredMessage
 	order      []*StoredMessage
-	sessions   map[string]*Session
+	sessions   map[string]*StoredSession
 	retained   map[string]bool // by topic
 	copiedUser string          // the name that the previous session has repeated, or ""
 }
@@ -256,7 +256,7 @@ func (p *parser) readRetained(head []byte) error {
 
 func (p *parser) readSession(head []byte, f *fields) error {
 	expires := host.Uint64(head)
-	s := &Session{Expires: int64(expires), Expiry: be.Uint32(head[8:]), ClientID: string(f.text(head[14:]))}
+	s := &StoredSession{Expires: int64(expires), Expiry: be.Uint32(head[8:]), ClientID: string(f.text(head[14:]))}
 	p.readUser(s, f.text(head[18:]))
 	switch {
 	case expires > maxTime:
@@ -271,7 +271,7 @@ func (p *parser) readSession(head []byte, f *fields) error {
 // readUser sets the username of a session. For a client without one, Mosquitto 2.0.11 repeats the
 // last name that it has written. In a run of such clients, the first, third and so on have a wrong
 // length, and so a null character after the name. The others look like sessions of that user.
-func (p *parser) readUser(s *Session, field []byte) {
+func (p *parser) readUser(s *StoredSession, field []byte) {
 	name, _, isCopied := bytes.Cut(field, []byte{0})
 	if isCopied {
 		p.copiedUser = string(name)
@@ -306,7 +306,7 @@ const (
 
 func (p *parser) readDelivery(head []byte, f *fields) (err error) {
 	s, state, direction := p.sessions[string(f.text(head[10:]))], head[13], head[15]
-	d := Delivery{PacketID: be.Uint16(head[8:]), QoS: head[12], Retain: head[14]>>4 != 0, Stage: Sent}
+	d := SessionMessage{PacketID: be.Uint16(head[8:]), QoS: head[12], Retain: head[14]>>4 != 0, Stage: Sent}
 	if props := f.properties(); len(props) > 0 {
 		id, n := binary.Uvarint(props[1:])
 		if d.SubscriptionID = uint32(id); props[0] != subscriptionIDProperty || n != len(props)-1 || id > maxSubscriptionID {

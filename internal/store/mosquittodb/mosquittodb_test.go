@@ -101,7 +101,7 @@ func TestUsernamesThatMosquittoRepeats(t *testing.T) {
 	var p parser
 	var got []string
 	for _, field := range []string{"anna", "anna", "anna\x00other", "anna", "anna\x00other", "ben", ""} {
-		var s Session
+		var s StoredSession
 		p.readUser(&s, []byte(field))
 		got = append(got, fmt.Sprint(s.User, ":", s.MayBeAnonymous))
 	}
