@@ -7,6 +7,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/topic"
 )
 
 // This file contains the authorization checks for all client operations. Rights are always asked
@@ -53,6 +54,18 @@ func (c *Connection) authorizePublish(p *mqtt.Publish) error {
 	}
 	if g := c.client.readRare().rights; g != nil {
 		return g.Publish(p.Topic, p.QoS, p.Retain)
+	}
+	return nil
+}
+
+// CheckTopic returns an error if no client can publish to the global topic name, other than to a
+// queue: the name is invalid, or only the broker may publish to it. It is safe for concurrent use.
+func (b *Broker) CheckTopic(name []byte) error {
+	limits := b.limits.Load()
+	if err := topic.ValidateName(name, limits.MaxTopicLevels); err != nil {
+		return errors.New(limits.DescribeTopicError(err))
+	} else if message.Reserved(name) || IsEventTopic(name) || isReservedForTenants(name) {
+		return errors.New("the topic is reserved for the server")
 	}
 	return nil
 }

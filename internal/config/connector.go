@@ -19,8 +19,17 @@ type ConnectorRoute struct {
 	// Depending on the connector type, Topic can instead name a Kafka topic, a PostgreSQL table or
 	// an InfluxDB measurement.
 	Topic string
+	// Else is the topic, in the form of Topic, for the messages that Transform filters out or fails
+	// on. Only a local route can have one. If it is empty, later routes or the dead-letter queue get
+	// those messages.
+	Else string
 	// Transform is nil if the route forwards all of its messages unchanged.
 	Transform *RouteTransform
+}
+
+// isConditional reports whether the route's expressions can filter out a message.
+func (r *ConnectorRoute) isConditional() bool {
+	return r.Transform != nil && (r.Transform.Where != "" || r.Transform.Each != "")
 }
 
 // queuePrefix is the topic prefix of durable queues.
@@ -237,6 +246,7 @@ func (c *Config) checkConnectors(ps *errorCollector) {
 		checkBounds(ps, key, reflect.ValueOf(k))
 		k.check(ps, key)
 	}
+	c.checkLocalLoops(ps)
 }
 
 func (c *Connector) check(ps *errorCollector, key string) {
@@ -263,6 +273,7 @@ func (c *Connector) check(ps *errorCollector, key string) {
 	c.checkFormat(ps, key)
 	c.checkHeaders(ps, key)
 	c.checkTopics(ps, key)
+	c.checkSparkplug(ps, key)
 	if _, err := ParsePartitionKey(c.PartitionKey); err != nil {
 		ps.add(key+".partition_key", err.Error())
 	}

@@ -33,6 +33,7 @@ const (
 	KindKafka    = "kafka"
 	KindPostgres = "postgres"
 	KindProgram  = "program"
+	KindLocal    = "local"
 )
 
 // connectorKinds lists all kinds. It is constant after initialization.
@@ -61,6 +62,10 @@ func init() {
 		name: KindProgram, plural: "exec connectors", schemes: []string{"exec"},
 		duplicateHint: "the program can detect duplicates by the message ID",
 		checkURL:      (*Connector).checkProgramURL,
+	}, {
+		name: KindLocal, plural: "local routes", schemes: []string{"local"},
+		settings: []string{"strip_retain"},
+		checkURL: (*Connector).checkLocalURL, checkRoute: (*Connector).checkLocalRoute,
 	}}
 }
 

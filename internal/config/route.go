@@ -35,7 +35,7 @@ type RouteTransform struct {
 func (t *RouteTransform) Reshapes() bool { return t != nil && (t.Each != "" || len(t.Columns) > 0) }
 
 // routeKeys lists the keys of a route in mapping form.
-var routeKeys = []string{"from", "to", "where", "each", "columns", "key", "tags", "types"}
+var routeKeys = []string{"from", "to", "where", "each", "columns", "else", "key", "tags", "types"}
 
 // parseRouteMapping returns the YAML mapping in an item of Connector.Out, or nil if the item is a
 // topic filter.
@@ -289,13 +289,15 @@ func (p *routeParser) parseMapping(n *yaml.Node) (r ConnectorRoute) {
 	t, before := new(RouteTransform), len(p.ps.all)
 	var tags, types []transform.Column
 	p.forEachPair(n, "", func(key string, value *yaml.Node) {
-		texts := map[string]*string{"from": &r.Filter, "to": &r.Topic, "where": &t.Where, "each": &t.Each}
+		texts := map[string]*string{"from": &r.Filter, "to": &r.Topic, "where": &t.Where, "each": &t.Each, "else": &r.Else}
 		lists := map[string]*[]transform.Column{"columns": &t.Columns, "tags": &tags, "types": &types}
 		switch {
 		case (key == "tags" || key == "types") && p.c.Format != FormatInflux:
 			p.addError(key, "applies only to connectors with 'format: influx'")
 		case key == "key" && !p.c.Postgres():
 			p.addError(key, "applies only to PostgreSQL connectors")
+		case key == "else" && !p.c.Local():
+			p.addError(key, "applies only to local routes, whose connector has 'url: local://'")
 		case texts[key] != nil:
 			*texts[key] = p.parseString(value, key)
 		case lists[key] != nil:
@@ -320,12 +322,16 @@ func (p *routeParser) parseMapping(n *yaml.Node) (r ConnectorRoute) {
 	if t.Where != "" || t.Reshapes() {
 		r.Transform = t
 		p.compile(t)
+	} else if r.Else != "" {
+		p.addError("else", "no message can fail this route; add 'where', 'each' or 'columns', or remove 'else'")
 	}
 	r.Topic = cmp.Or(r.Topic, r.Filter)
 	if r.Filter == "" {
 		p.addError("from", "missing value; set the topic filter of the route")
 	} else if err := p.c.checkRoute(&r); err != nil {
 		p.ps.add(p.key, err.Error())
+	} else if _, ok := r.sparkplugPrefix(); !ok && t.Program != nil && r.DecodesSparkplug() {
+		p.addError("from", "the route reads Sparkplug B variables, so its filter must match topics under spBv1.0/ or $tenants/NAME/spBv1.0/")
 	}
 	return r
 }
@@ -377,8 +383,7 @@ func (p *routeParser) compile(t *RouteTransform) {
 // messages.
 func (p *routeParser) checkReachable(r *ConnectorRoute, earlier []ConnectorRoute) {
 	for _, other := range earlier {
-		conditional := other.Transform != nil && (other.Transform.Where != "" || other.Transform.Each != "")
-		if !conditional && filterCovers(other.Filter, r.Filter) {
+		if (!other.isConditional() || other.Else != "") && filterCovers(other.Filter, r.Filter) {
 			p.ps.add(p.key, fmt.Sprintf("this route never applies, because the earlier route for %s takes all of its messages; "+
 				"reorder the routes, or use a second connector to send a message to two destinations", other.Filter))
 			return

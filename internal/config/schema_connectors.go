@@ -8,17 +8,18 @@ type Connector struct {
 	// scheme mqtts, ws or wss. Webhook, which receives POST requests: an https:// or http://
 	// URL. Kafka: kafka://HOST:PORT,HOST:PORT, or kafkas for TLS. PostgreSQL:
 	// postgres://HOST:PORT/DATABASE. InfluxDB: the URL of its write endpoint, with format: influx.
-	// Local program, which receives one line per message: exec:///PATH. For failover, a
-	// bridge, webhook or database URL can list several hosts, as in mqtts://HOST:PORT,HOST:PORT.
+	// Local program, which receives one line per message: exec:///PATH. Local routes, which
+	// republish on this broker: local://. For failover, a bridge, webhook or database URL can list
+	// several hosts, as in mqtts://HOST:PORT,HOST:PORT.
 	URL URL `yaml:"url"`
 
 	// Outbound routes. Each is a topic filter, or FILTER -> TOPIC to remap topics, with the same
 	// wildcards in the same order on both sides ("sensors/# -> site7/sensors/#"). For Kafka, TOPIC
 	// is required and names a Kafka topic ("# -> telemetry"). For PostgreSQL, it names a table.
 	// The filter $queue/NAME forwards a durable queue. To filter or reshape messages, write a route
-	// as a mapping with the keys from, to, where, each, columns, key, tags and types, as in {from:
-	// sensors/+, where: payload.alarm == true}; see docs/transformations.md. The first route that
-	// matches the topic and does not filter out the message applies.
+	// as a mapping with the keys from, to, where, each, columns, else, key, tags and types, as in
+	// {from: sensors/+, where: payload.alarm == true}; see docs/transformations.md. The first route
+	// that matches the topic and does not filter out the message applies.
 	Out []string `yaml:"out" routes:"yes"`
 
 	// Inbound routes, whose messages are published on this broker. For an MQTT bridge, the syntax
@@ -82,8 +83,8 @@ type Connector struct {
 	// inbound messages while the bridge is offline.
 	CleanSession bool `yaml:"clean_session"`
 
-	// Whether a bridge clears the retain flag of outbound messages. It always does so for an MQTT
-	// 5.0 broker that declares retained messages unavailable.
+	// Whether a bridge or a local route clears the retain flag of outbound messages. A bridge always
+	// does so for an MQTT 5.0 broker that declares retained messages unavailable.
 	StripRetain bool `yaml:"strip_retain"`
 
 	// Local topic on which a bridge publishes a retained 1 when it connects, and 0 when it is not
@@ -102,7 +103,8 @@ type Connector struct {
 	// guarantee holds as long as the remote broker keeps the session. If that broker supports only
 	// QoS 1, the node logs a message. A Kafka connector writes in transactions, so consumers that
 	// read only committed records see each message once. If false, messages can be duplicated after
-	// a lost connection. A PostgreSQL connector always writes each message exactly once.
+	// a lost connection. Local routes use QoS 2. A PostgreSQL connector always writes each message
+	// exactly once.
 	ExactlyOnce bool `yaml:"exactly_once"`
 
 	// TLS settings for mqtts, wss, https, kafkas and postgres URLs. The remote certificate is

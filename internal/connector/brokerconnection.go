@@ -171,7 +171,7 @@ func (c *connector) dialAddress(ctx context.Context, o *client.Options) (*broker
 	}
 	switch {
 	case conn.brokerID == c.set.self:
-		err = errors.New("the connector URL points to this broker; set it to the address of a remote broker")
+		err = errors.New("the connector URL points to this broker; set it to the address of a remote broker, or to local:// to republish on this broker")
 	case conn.version != mqtt.V5 && c.o.LoopingRoute() != "":
 		err = fmt.Errorf("messages sent by the route %q would loop forever, because the remote broker supports only MQTT 3.1.1 (no loop detection); use a separate topic prefix for one direction", c.o.LoopingRoute())
 	}

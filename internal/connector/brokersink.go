@@ -19,9 +19,9 @@ import (
 
 func init() { drivers[config.KindBridge] = driver{(*connector).openBroker, (*connector).tryBroker} }
 
-// brokerSink sends messages to a remote broker at QoS 1, or at QoS 2 with exactly_once. If the
-// broker supports only QoS 0, the sink sends a PINGREQ after the messages and treats the PINGRESP
-// as their acknowledgement.
+// brokerSink sends messages to a remote broker or the local one, at QoS 1, or at QoS 2 with
+// exactly_once. If the broker supports only QoS 0, the sink sends a PINGREQ after the messages and
+// treats the PINGRESP as their acknowledgement.
 type brokerSink struct {
 	*brokerConnection
 	shared   *sharedConnection // nil if the sink has a connection of its own
@@ -57,7 +57,7 @@ func (c *connector) openBroker(ctx context.Context, w *partitionSender) (sink, e
 	o := client.Options{ClientID: c.clientID(w.p), CleanStart: true}
 	group := w.groupStatus()
 	w.hadSession = w.hadSession || group.Settled > 0
-	detectsLoss := c.o.Retained && !c.o.CleanSession && w.from.isOwnQueue() && w.p.Number == 0
+	detectsLoss := c.o.Bridge() && c.o.Retained && !c.o.CleanSession && w.from.isOwnQueue() && w.p.Number == 0
 	if c.o.ExactlyOnce && !c.downgraded.Load() {
 		w.once.waitForSettlements(ctx)
 		b.once = w.once.forNextConnection()
@@ -100,7 +100,10 @@ func (c *connector) openBroker(ctx context.Context, w *partitionSender) (sink, e
 
 // connect takes the shared connection, or opens a connection with the options o.
 func (b *brokerSink) connect(ctx context.Context, o *client.Options) (err error) {
-	if !b.w.usesSharedConnection() {
+	if b.w.c.o.Local() {
+		b.brokerConnection, err = b.w.c.dialOwnBroker(ctx, o)
+		return err
+	} else if !b.w.usesSharedConnection() {
 		b.brokerConnection, err = b.w.dialAndAnnounce(ctx, o)
 		return err
 	}
@@ -129,6 +132,8 @@ func (b *brokerSink) err() error {
 func (b *brokerSink) meter() trafficFunc {
 	if b.shared != nil {
 		return b.tcp.traffic
+	} else if b.tcp == nil { // only responses count as the progress of local routes
+		return func() (int64, int64) { return 0, 0 }
 	}
 	return outboundOnly(b.tcp.traffic)
 }
@@ -201,7 +206,11 @@ func (b *brokerSink) bufferPublish(m *outgoingMessage, now int64) (taken bool, e
 	if m.expires != 0 {
 		h.Expiry = max(1, (m.expires-now+999)/1000)
 	}
-	if b.version == mqtt.V5 {
+	if b.w.c.o.Local() {
+		if b.props, err = b.w.c.markLocalHop(b.props[:0], m); err != nil {
+			return false, err
+		}
+	} else if b.version == mqtt.V5 {
 		via, hops := message.ReadPath(m.props)
 		if back := hasBroker(via, b.brokerID) || hasBroker(via, b.w.c.set.self); back && (len(via) > 1 || !b.shouldEcho(m, via[0])) {
 			b.w.c.reportDrop(drop.BridgeLoop, m.from, "")
@@ -213,7 +222,7 @@ func (b *brokerSink) bufferPublish(m *outgoingMessage, now int64) (taken bool, e
 		b.props = message.AppendHop(append(b.props[:0], m.props...), b.w.c.set.self, m.from, m.topic, m.payload)
 	}
 	if size := mqtt.PublishSize(b.version, h, len(m.topic), len(b.props), len(m.payload)); size > b.maxPacketSize {
-		return false, fmt.Errorf("the packet size of %d bytes exceeds the remote broker's limit of %d bytes", size, b.maxPacketSize)
+		return false, fmt.Errorf("the packet size of %d bytes exceeds the destination broker's limit of %d bytes", size, b.maxPacketSize)
 	}
 	if err := message.ValidateTopic(m.topic); err != nil {
 		return false, fmt.Errorf("the route maps the message to an invalid remote topic: %w", err)
@@ -283,7 +292,11 @@ func (b *brokerSink) read() {
 			body = packet
 			err = b.handlePacket(head, packet)
 		}
-		if err != nil || b.r.Buffered()+b.batched.r.Buffered() == 0 {
+		if b.batched == nil { // an in-process connection
+			if err != nil || b.r.Buffered() == 0 {
+				b.reportResults()
+			}
+		} else if err != nil || b.r.Buffered()+b.batched.r.Buffered() == 0 {
 			b.reportResults()
 			b.batched.minBytes = 0
 			if limit := b.w.inFlightLimit(b.window()); b.qos > 0 && limit >= minBatchedWindow && !b.w.isLimitedByBytes() {
@@ -292,7 +305,7 @@ func (b *brokerSink) read() {
 		}
 		if err != nil {
 			b.closeErr = classifyTimeout(err)
-			_ = b.tcp.Close() // unblocks a pending write
+			_ = b.bottom().Close() // unblocks a pending write
 			return
 		}
 	}

@@ -41,6 +41,11 @@ func Queue(k *config.Connector, defaults config.Queue) config.Queue {
 			q.Capture = append(q.Capture, r.Filter)
 		}
 	}
+	for _, filter := range k.BirthFilters() {
+		if !slices.Contains(q.Capture, filter) {
+			q.Capture = append(q.Capture, filter)
+		}
+	}
 	q.PartitionKey = k.PartitionKey
 	q.ReplicationFactor = 0 // follow cluster.replication_factor
 	q.Partitions, q.MaxBytes, q.MaxAge, q.Overflow, q.Paused = k.Partitions, k.MaxBytes, k.MaxAge, k.Overflow, k.Paused
@@ -57,8 +62,10 @@ type Options struct {
 	Dir      *datadir.Dir // holds datadir.RoutesFile
 	Drops    *drop.Reporter
 	// Enter opens an in-process connection to the local broker, which the named connector uses to
-	// publish inbound messages.
+	// publish inbound messages and those of local routes.
 	Enter func(connector string) (net.Conn, error)
+	// CheckTopic returns an error if the local broker would reject every message on a topic.
+	CheckTopic func(name []byte) error
 	// Identity identifies the cluster, or the node if it is standalone.
 	Identity string
 	// MemoryLimit is the node's memory limit in bytes, or 0 if it is unknown. All connectors
@@ -151,6 +158,7 @@ func (con *Connectors) start(name string, k config.Connector, resync bool) *conn
 		c.receives = newTopicMappings(in, false)
 	}
 	c.key, _ = config.ParsePartitionKey(k.PartitionKey)
+	c.birthFilters = k.BirthFilters()
 	c.sources = newSources(c, k.OutRoutes())
 	for _, from := range c.sources {
 		c.running.Go(from.run)
@@ -239,16 +247,17 @@ func (c *connector) awaitRecovery(ctx context.Context) error {
 
 // connector runs one entry of the connectors section of the configuration.
 type connector struct {
-	Name     string
-	o        config.Connector
-	set      *Connectors
-	sources  []*sourceQueue // queues to send from; the first is the connector's own queue
-	in       []config.ConnectorRoute
-	receives []topicMapping // inbound routes as topic mappings; nil for Kafka
-	removed  []routeRecord  // filters that were removed from the settings
-	key      config.PartitionKey
-	liveOnly [][]byte
-	resync   chan struct{} // signaled when the remote broker may lack the retained messages
+	Name         string
+	o            config.Connector
+	set          *Connectors
+	sources      []*sourceQueue // queues to send from; the first is the connector's own queue
+	in           []config.ConnectorRoute
+	receives     []topicMapping // inbound routes as topic mappings; nil for Kafka
+	removed      []routeRecord  // filters that were removed from the settings
+	key          config.PartitionKey
+	liveOnly     [][]byte
+	birthFilters []string      // see config.Connector.BirthFilters
+	resync       chan struct{} // signaled when the remote broker may lack the retained messages
 
 	stopped context.Context
 	stop    context.CancelFunc
@@ -320,7 +329,9 @@ func (c *connector) clientID(p *queues.Partition) string {
 	q := p.Queue()
 	id := c.o.ClientID
 	if id == "" {
-		id = fmt.Sprintf("millrace-%s-%s", c.set.self, c.Name)
+		if id = fmt.Sprintf("millrace-%s-%s", c.set.self, c.Name); c.o.Local() {
+			id = "connector/" + c.Name + ".local"
+		}
 		// With exactly_once, packet identifiers are derived from queue offsets, so a queue that is
 		// deleted and recreated reuses them. Add the queue ID, so that such a queue gets a new
 		// remote session.
@@ -355,7 +366,7 @@ func (c *connector) separateReceiverID() string {
 func (c *connector) address() string {
 	u, err := url.Parse(string(c.o.URL))
 	switch {
-	case err != nil || c.o.Kafka() || c.o.Program() != "" || strings.Contains(u.Path+u.Fragment, "@"):
+	case err != nil || c.o.Kafka() || c.o.Local() || c.o.Program() != "" || strings.Contains(u.Path+u.Fragment, "@"):
 		return c.o.URL.String()
 	case c.o.Postgres() && !strings.Contains(u.Path, "="):
 		return u.Scheme + "://" + u.Host + u.Path
@@ -381,6 +392,8 @@ type ConnectorStatus struct {
 	// last loss, and ForkedAt is when another writer was last found to use the same progress row.
 	// Both are node times, or 0.
 	Rewritten, Lost, LostAt, ForkedAt int64
+	// BirthBytes is the memory that Sparkplug B birth certificates use in this node's replicas.
+	BirthBytes int
 }
 
 // Connections returns the states of the outbound connections, followed by the inbound connection if
@@ -397,6 +410,7 @@ func (c *connector) status() ConnectorStatus {
 	s.Rewritten, s.Lost, s.LostAt, s.ForkedAt = c.rewritten.Load(), c.lost.Load(), c.lostAt.Load(), c.forkedAt.Load()
 	for _, k := range c.keepers() {
 		if k.wake != nil {
+			s.BirthBytes += k.p.BirthBytes()
 			s.Partitions = append(s.Partitions, k.currentState())
 		} else {
 			s.Receives = k.currentState()

@@ -1,5 +1,6 @@
 // Package connector forwards published messages to remote MQTT brokers, Kafka, webhooks, databases
-// and local programs, and imports messages from remote brokers and Kafka.
+// and local programs, and imports messages from remote brokers and Kafka. It also republishes
+// messages on the local broker.
 //
 // Each connector has a durable queue, connector.<name>, that captures the outbound messages, and a
 // consumer group in that queue. The leader of each partition sends the partition's messages.
@@ -19,9 +20,11 @@
 //	topicmapping.go          mapping between local and remote topics
 //	transformation.go        applying expressions before a message is sent
 //	rowbuilder.go            turning a message into rows
+//	sparkplug.go             decoding Sparkplug B messages for expressions
 //	preview.go               applying routes to recorded messages
 //	brokerconnection.go      MQTT client connection
 //	brokersink.go            sending to a remote broker
+//	localroutes.go           republishing on the local broker
 //	batchedread.go           reading acknowledgements in batches
 //	exactlyonce.go           exactly-once delivery to a remote broker at QoS 2
 //	inboundbridge.go         receiving from a remote broker

@@ -60,6 +60,7 @@ type sendResult struct {
 	err       error // nil if the message was accepted; otherwise a permanent rejection
 	expired   bool  // the message was not sent because it has expired
 	filtered  bool  // the message was not sent because the routes filtered it out
+	looped    bool  // the message was not sent because it has already passed its local route
 	sentAhead bool  // the message was accepted before the queue delivered it; see scout
 }
 
@@ -134,6 +135,7 @@ type partitionSender struct {
 	pacing         atomic.Bool       // the sender is waiting for the rate limiter
 	verifying      atomic.Bool       // see postgresSink.verifyIfDue
 	builder        *rowBuilder       // nil if all routes forward messages unchanged
+	births         birthCache
 	writesPostgres bool
 	kafkaBatch     int // Kafka batch limit in bytes; 0 until a batch is too large
 
@@ -175,6 +177,9 @@ func newPartitionSender(from *sourceQueue, consumer *queues.Consumer, p *queues.
 	w.wake, w.primary = make(chan struct{}, 1), p.Number == 0 && from == from.c.firstSource() && len(from.c.in) == 0
 	if needsRowBuilder(&from.c.o, from.out) {
 		w.builder = newRowBuilder(&from.c.o, from.out)
+		for i := 0; from.c.o.Local() && i < len(from.out); i++ {
+			w.builder.routeIDs = append(w.builder.routeIDs, from.c.routeID(&from.out[i]))
+		}
 	}
 	return w
 }
@@ -643,6 +648,9 @@ func (ps *partitionSender) recordResult(m *outgoingMessage, a sendResult) {
 		}
 		ps.unsettled = append(ps.unsettled, m.token)
 		ps.c.reportDrop(drop.QueueExpired, m.from, detail)
+	case a.looped:
+		ps.unsettled = append(ps.unsettled, m.token)
+		ps.c.reportDrop(drop.BridgeLoop, m.from, errLoop.Error())
 	case a.filtered:
 		ps.c.filtered.Add(1)
 		ps.unsettled = append(ps.unsettled, m.token)
@@ -695,7 +703,7 @@ func (ps *partitionSender) shouldSend() bool {
 // resetBuffer discards the buffered messages after a leadership change. Another node may have sent
 // those messages in the meantime, and the queue redelivers any that are unsettled.
 func (ps *partitionSender) resetBuffer(tenure uint64) {
-	ps.once = nil
+	ps.once, ps.births = nil, birthCache{}
 	ps.discardBuffer(tenure)
 	ps.consumer.NotifyRoom(ps.p)
 	ps.p.Wake()

@@ -9,6 +9,8 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/config/transform"
+	"github.com/millrace-mq/millrace/internal/protocol/sparkplug"
+	"github.com/millrace-mq/millrace/internal/protocol/sparkplug/births"
 )
 
 // RoutePreview is the result of applying one outbound route to recorded messages.
@@ -17,7 +19,7 @@ type RoutePreview struct {
 	To   string `json:"to" doc:"Destination topic, table or measurement."`
 
 	Messages int `json:"messages" doc:"Number of recorded messages that were examined."`
-	Filtered int `json:"filtered" doc:"Number of examined messages that this route does not send, because its 'where' or 'each' expression filters them out or an earlier route takes them."`
+	Filtered int `json:"filtered" doc:"Number of examined messages that this route does not send, because its 'where' or 'each' expression filters them out or an earlier route takes them. Includes the messages for its 'else' topic."`
 
 	Columns     []string       `json:"columns" doc:"Names of the values in each row."`
 	Rows        []PreviewRow   `json:"rows" doc:"Rows that the route would write, newest message first. At most 200."`
@@ -48,7 +50,8 @@ const (
 // RecordedMessage is an input of Preview.
 type RecordedMessage struct {
 	transform.Input
-	Props []byte // encoded MQTT properties
+	Props []byte          // encoded MQTT properties
+	Birth sparkplug.Birth // the Sparkplug B birth certificate that preceded the message
 }
 
 // Settings returns the settings of the named connector, or ErrNotFound.
@@ -85,7 +88,7 @@ func Preview(o *config.Connector, deadline time.Time, find func(filter string) (
 		for ; p.Messages < len(messages) && time.Now().Before(deadline); p.Messages++ {
 			m := &messages[p.Messages]
 			m.UserProperties = func() map[string]any { return decodeUserProperties(m.Props) }
-			if err := p.addMessage(&m.Input); err != nil {
+			if err := p.addMessage(m); err != nil {
 				p.Errors = append(p.Errors, PreviewError{m.Topic, m.Time, err.Error()})
 			}
 		}
@@ -105,9 +108,9 @@ type routePreviewer struct {
 	types []string // SQL type that fits the values of each column so far; "" if all were nil
 }
 
-func (p *routePreviewer) addMessage(m *transform.Input) error {
-	out, err := p.b.applyRoutes(m)
-	if out.route != p.route {
+func (p *routePreviewer) addMessage(m *RecordedMessage) error {
+	out, err := p.b.applyRoutes(&m.Input, m.Props, func(births.Topic) sparkplug.Birth { return m.Birth })
+	if out.route != p.route || out.failure != "" {
 		p.Filtered++
 		return nil
 	} else if err != nil {

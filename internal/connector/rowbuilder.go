@@ -2,12 +2,17 @@ package connector
 
 import (
 	"encoding/json"
+	"slices"
+	"sync"
 	"time"
 	"unicode/utf8"
 
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/config/transform"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/sparkplug"
+	"github.com/millrace-mq/millrace/internal/protocol/sparkplug/births"
+	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
@@ -17,11 +22,17 @@ type rowBuilder struct {
 	o         *config.Connector
 	routes    []config.ConnectorRoute
 	mappings  []topicMapping // parallel to routes
+	routeIDs  []string       // parallel to routes; see connector.routeID. Nil if loops are not detected.
 	evaluator transform.Evaluator
+
+	decodesSparkplug bool
 }
 
 func newRowBuilder(o *config.Connector, routes []config.ConnectorRoute) *rowBuilder {
-	return &rowBuilder{o: o, routes: routes, mappings: newTopicMappings(routes, hasFixedDestinations(o))}
+	return &rowBuilder{
+		o: o, routes: routes, mappings: newTopicMappings(routes, hasFixedDestinations(o)),
+		decodesSparkplug: slices.ContainsFunc(routes, func(r config.ConnectorRoute) bool { return r.DecodesSparkplug() }),
+	}
 }
 
 // hasFixedDestinations reports whether the destination of a route is a name, not a topic pattern.
@@ -40,12 +51,19 @@ type routedMessage struct {
 	rows        []transform.Row // nil if the payload is forwarded unchanged
 	size        int             // approximate size of the rows in bytes
 	payloadSize int             // determines the size limit of the rows
+	// failure, if not empty, is why the route did not accept the message. destination is then the
+	// route's else topic.
+	failure string
 }
 
 // applyRoutes applies the first route that matches m and does not filter it out. After an error,
-// the result has the route that failed.
-func (b *rowBuilder) applyRoutes(m *transform.Input) (out routedMessage, err error) {
+// the result has the route that failed. props holds the encoded properties of m, and findBirth
+// returns the Sparkplug B birth certificate that preceded it.
+func (b *rowBuilder) applyRoutes(m *transform.Input, props []byte, findBirth func(births.Topic) sparkplug.Birth) (out routedMessage, err error) {
 	name := []byte(m.Topic)
+	if b.decodesSparkplug {
+		m.Sparkplug = sync.OnceValues(func() (*transform.SparkplugMessage, error) { return decodeSparkplug(m, findBirth) })
+	}
 	for i := range b.routes {
 		destination, matches := appendTopic(nil, b.mappings[i:i+1], name)
 		if !matches {
@@ -53,13 +71,19 @@ func (b *rowBuilder) applyRoutes(m *transform.Input) (out routedMessage, err err
 		}
 		out = routedMessage{route: &b.routes[i], destination: destination, payloadSize: len(m.Payload)}
 		t := out.route.Transform
-		// On a bridge, an empty retained message deletes the remote retained message. Forward it
+		// Do not try later routes. A client can forge the path, and could then choose its route.
+		if b.routeIDs != nil && slices.Contains(message.ReadRoutes(props), b.routeIDs[i]) {
+			return out, errLoop
+		}
+		// An empty retained message deletes the retained message at an MQTT destination. Forward it
 		// without applying the route's filter or transformation.
-		if m.Retain && len(m.Payload) == 0 && b.o.Bridge() {
+		if m.Retain && len(m.Payload) == 0 && (b.o.Bridge() || b.o.Local()) {
 			return out, nil
 		}
 		if t != nil {
-			if out.rows, out.size, err = b.evaluator.Evaluate(t.Program, m); err != nil {
+			if out.rows, out.size, err = b.evaluator.Evaluate(t.Program, m); len(out.rows) == 0 && out.route.Else != "" {
+				return divertFailure(out.route, name, err), nil
+			} else if err != nil {
 				return out, err
 			} else if len(out.rows) == 0 {
 				continue
@@ -74,6 +98,17 @@ func (b *rowBuilder) applyRoutes(m *transform.Input) (out routedMessage, err err
 		return out, err
 	}
 	return routedMessage{}, nil
+}
+
+// divertFailure directs a message with the given topic to the else topic of r. err is the error of
+// r's expressions, or nil if they filtered out the message.
+func divertFailure(r *config.ConnectorRoute, name []byte, err error) routedMessage {
+	out := routedMessage{route: r, failure: "filtered"}
+	if err != nil {
+		out.failure = queues.SanitizeReason(err.Error())
+	}
+	out.destination, _ = appendTopic(nil, newTopicMappings([]config.ConnectorRoute{{Filter: r.Filter, Topic: r.Else}}, false), name)
+	return out
 }
 
 func hasColumns(r *config.ConnectorRoute) bool {

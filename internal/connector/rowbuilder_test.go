@@ -19,7 +19,7 @@ func TestRowSizeLimitCoversDefaultColumnsAndEscapes(t *testing.T) {
 		route := config.ConnectorRoute{Filter: "#", Topic: "#", Transform: &config.RouteTransform{Program: program}}
 		route.Transform.Each = "payload"
 		b := newRowBuilder(&config.Connector{URL: config.URL(c.url), Format: c.format}, []config.ConnectorRoute{route})
-		out, err := b.applyRoutes(&transform.Input{Topic: c.topic, Payload: []byte("[" + strings.Repeat("0,", 3000) + "0]")})
+		out, err := b.applyRoutes(&transform.Input{Topic: c.topic, Payload: []byte("[" + strings.Repeat("0,", 3000) + "0]")}, nil, nil)
 		if err == nil && c.format != "" {
 			_, err = b.encodeRows(&out, time.Time{}, pointPosition{})
 		}

@@ -103,7 +103,8 @@ func (ps *partitionSender) loadScout(list []queues.StoredMessage) bool {
 	s, now := &ps.scout, ps.c.set.o.Queues.Clock().Now()
 	for i := range list {
 		k, m := &list[i], &outgoingMessage{at: uint16(ps.capacity())}
-		if s.next = k.Offset + 1; k.Settled || s.sentAhead[k.Offset] || k.Message.NotBefore > now || !ps.load(m, &k.Message, k.Offset, k.Time) {
+		if s.next = k.Offset + 1; k.Settled || s.sentAhead[k.Offset] || k.Message.NotBefore > now || ps.from.isOnlyForAliases(&k.Message) ||
+			!ps.load(m, &k.Message, k.Offset, k.Time) {
 			continue
 		}
 		if !s.skipped[m.key] && !ps.c.isStale(m, now, ps.connectedAt.Load()) {

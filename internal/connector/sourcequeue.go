@@ -205,6 +205,9 @@ func (c *connector) newReceiver(p *queues.Partition) (*connectionKeeper, func(co
 
 // Deliver implements queues.DeliveryHandler.
 func (s *sourceQueue) Deliver(p *queues.Partition, d *partition.Delivery) partition.OfferResult {
+	if s.isOnlyForAliases(&d.Message) {
+		return partition.Done
+	}
 	if all := *s.workers.Load(); len(all) > 0 {
 		return all[p.Number].deliver(d)
 	}

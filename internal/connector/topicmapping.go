@@ -2,6 +2,7 @@ package connector
 
 import (
 	"bytes"
+	"slices"
 
 	"github.com/millrace-mq/millrace/internal/config"
 )
@@ -9,13 +10,13 @@ import (
 // topicMapping rewrites the topics that match a filter, level by level.
 type topicMapping struct {
 	filter, topic [][]byte
-	fixed         []byte // Kafka topic, table or measurement; nil if the destination is a topic
+	fixed         []byte // a destination that is the same for all topics, such as a table; or nil
 }
 
 func newTopicMappings(all []config.ConnectorRoute, fixed bool) (list []topicMapping) {
 	for _, r := range all {
 		one := topicMapping{filter: bytes.Split([]byte(r.Filter), slash), topic: bytes.Split([]byte(r.Topic), slash)}
-		if fixed {
+		if fixed || slices.ContainsFunc(one.filter, isWildcard) && !slices.ContainsFunc(one.topic, isWildcard) {
 			one.topic, one.fixed = one.filter, []byte(r.Topic)
 		}
 		list = append(list, one)

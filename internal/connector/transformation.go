@@ -2,12 +2,15 @@ package connector
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/config/transform"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/sparkplug"
+	"github.com/millrace-mq/millrace/internal/protocol/sparkplug/births"
 	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/internal/store/partition"
 )
@@ -28,9 +31,13 @@ type transformState struct {
 	qos                uint8
 	arrival            int64 // date of first arrival in Unix milliseconds, if redriven; otherwise 0
 	clientID, username string
+	// firstOffset is the offset that a redriven Sparkplug B message had at first.
+	firstOffset    uint64
+	hasFirstOffset bool
 
 	transformed bool
 	route       *config.ConnectorRoute
+	failure     string          // why the message goes to the route's else topic, or ""
 	rows        []transform.Row // PostgreSQL only; other types get their rows as the payload
 	rowBytes    int             // approximate size of rows
 	original    []byte          // payload as published, if it was replaced and isStale needs it
@@ -39,7 +46,7 @@ type transformState struct {
 
 // needsRowBuilder reports whether messages must pass through a rowBuilder before they are sent.
 func needsRowBuilder(o *config.Connector, routes []config.ConnectorRoute) bool {
-	return writesRows(o) || slices.ContainsFunc(routes, func(r config.ConnectorRoute) bool { return r.Transform != nil })
+	return writesRows(o) || o.Local() || slices.ContainsFunc(routes, func(r config.ConnectorRoute) bool { return r.Transform != nil })
 }
 
 // usesVariable reports whether an expression of the routes reads the named variable.
@@ -56,7 +63,9 @@ func usesVariable(routes []config.ConnectorRoute, name string) bool {
 // the stored properties. copyProperties removes that metadata and stores it in fields of m.
 func (ps *partitionSender) copyProperties(m *outgoingMessage, stored partition.Message) {
 	m.transformState = transformState{qos: stored.QoS}
-	m.arrival, stored.Props = queues.CutArrival(&stored)
+	if m.arrival, stored.Props = queues.CutArrival(&stored); m.arrival != 0 {
+		m.firstOffset, m.hasFirstOffset, stored.Props = ps.p.CutPosition(stored.Topic, stored.Props)
+	}
 	// Always remove the publisher's identity from the properties. Even if identities are no longer
 	// recorded, a message that was queued earlier may contain one.
 	clientID, username, rest := queues.CutPublisher(stored.Props)
@@ -83,6 +92,8 @@ func (ps *partitionSender) transformBatch(list []*outgoingMessage) []*outgoingMe
 			kept = append(kept, m)
 		} else if send, err := ps.transformMessage(m); send {
 			kept = append(kept, m)
+		} else if errors.Is(err, errLoop) {
+			results = append(results, sendResult{at: m.at, looped: true})
 		} else {
 			results = append(results, sendResult{at: m.at, err: err, filtered: err == nil})
 		}
@@ -123,7 +134,7 @@ func (ps *partitionSender) transformMessage(m *outgoingMessage) (send bool, err 
 	if ps.c.o.Format == config.FormatNDJSON || usesVariable(ps.builder.routes, "id") {
 		in.ID = ps.messageID(m)
 	}
-	out, err := ps.builder.applyRoutes(&in)
+	out, err := ps.builder.applyRoutes(&in, m.props, func(t births.Topic) sparkplug.Birth { return ps.findBirth(t, m) })
 	if err != nil || out.route == nil {
 		return false, err
 	}
@@ -138,6 +149,9 @@ func (ps *partitionSender) transformMessage(m *outgoingMessage) (send bool, err 
 	defer ps.mu.Unlock()
 	before := m.size()
 	m.transformed, m.route, m.topic = true, out.route, out.destination
+	if m.failure = out.failure; m.failure != "" {
+		m.retain = false // a failure is an event, not the state of a topic
+	}
 	if out.rows != nil && m.liveOnly && m.retain {
 		m.original = append([]byte{}, m.payload...)
 	}

@@ -370,14 +370,14 @@ type pageBuilder struct {
 	edge         MessagePosition // position of the last message in the page, if full is set
 }
 
-// compare orders two positions chronologically.
-func (p MessagePosition) compare(q MessagePosition) int {
+// Compare orders two positions chronologically, like cmp.Compare.
+func (p MessagePosition) Compare(q MessagePosition) int {
 	return cmp.Or(cmp.Compare(p.Time, q.Time), cmp.Compare(p.Block, q.Block), cmp.Compare(p.Index, q.Index))
 }
 
 // order compares two positions in the query's sort order.
 func (p *pageBuilder) order(x, y MessagePosition) int {
-	c := x.compare(y)
+	c := x.Compare(y)
 	if p.q.Newest {
 		return -c
 	}

@@ -180,7 +180,7 @@ func (c *Cursor) acceptMessage(m *PastMessage) bool {
 	if c.boundary != nil {
 		end, bounded = c.boundary.At(m.Node), true
 	}
-	if m.Time < c.covered[m.Node] || bounded && m.Time >= end || m.MessagePosition.compare(c.resume) <= 0 {
+	if m.Time < c.covered[m.Node] || bounded && m.Time >= end || m.MessagePosition.Compare(c.resume) <= 0 {
 		return false
 	}
 	c.returned[m.Node] = m.Time + 1

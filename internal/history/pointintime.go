@@ -57,6 +57,17 @@ func checkSpans(ctx context.Context, from Source, q Query, spans []TopicSpan) (c
 	return causes, gaps, nil
 }
 
+// FindGapCauses returns, for each span, the cause of a gap in it, or "" if it has none. There must be
+// at least one span.
+func FindGapCauses(ctx context.Context, from Source, spans []TopicSpan) ([]GapCause, error) {
+	q := Query{Filter: "#", Since: spans[0].Since}
+	for _, s := range spans {
+		q.Since, q.Until = min(q.Since, s.Since), max(q.Until, s.Until)
+	}
+	causes, _, err := checkSpans(ctx, from, q, spans)
+	return causes, err
+}
+
 // clipGaps returns the parts of gaps before the given time.
 func clipGaps(gaps []Gap, until int64) (list []Gap) {
 	q := Query{Until: until}

@@ -31,7 +31,8 @@ type Partition struct {
 	woken  atomic.Bool   // Wake was called and Pump has not run since
 	tenure atomic.Uint64 // identifies this node's period as leader (see Tenure); written under mu
 
-	admission admission
+	admission  admission
+	lostBirths lostBirths
 
 	mu struct {
 		sync.Mutex

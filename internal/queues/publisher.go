@@ -52,13 +52,13 @@ const propArrival = "source-time"
 const ConnectorGroup = "connector"
 
 // appendArrival appends the propArrival property if l is a dead letter of a connector and does not
-// have that property yet.
+// have that property yet. A Sparkplug B message also gets propPosition.
 func (p *Partition) appendArrival(props mqtt.UserProperties, l *partition.DeadLetter) mqtt.UserProperties {
 	kind, _, _ := strings.Cut(l.Group, ".")
 	if arrival, _ := CutArrival(&l.Message); kind != ConnectorGroup || arrival != 0 {
 		return props
 	}
-	return props.Append(propArrival, strconv.FormatInt(p.set.clock.Date(l.Time).UnixMilli(), 10))
+	return p.appendPosition(props.Append(propArrival, strconv.FormatInt(p.set.clock.Date(l.Time).UnixMilli(), 10)), l)
 }
 
 // CutArrival returns the date at which a redriven message first arrived, in Unix milliseconds, and

@@ -28,7 +28,7 @@ var support = []string{"test", "tools"}
 
 // pure lists the packages that do no I/O, start no goroutines and do not read the clock.
 var pure = []string{
-	"internal/cluster/catalog", "internal/store/feature", "internal/store/partition", "internal/access/rules", "internal/protocol/retained", "internal/protocol/session", "internal/protocol/drop", "internal/protocol/tenant", "internal/protocol/presence", "internal/protocol/message", "internal/platform/wire", "topic", "mqtt",
+	"internal/cluster/catalog", "internal/store/feature", "internal/store/partition", "internal/access/rules", "internal/protocol/retained", "internal/protocol/session", "internal/protocol/drop", "internal/protocol/tenant", "internal/protocol/presence", "internal/protocol/sparkplug/births", "internal/protocol/message", "internal/platform/wire", "topic", "mqtt",
 }
 
 // onlyImports maps a package to the only packages of this module that it may import, regardless of

@@ -16,6 +16,8 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/node/admin"
 	"github.com/millrace-mq/millrace/internal/transport/client"
+	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/test/wire"
 )
 
 // read sends an admin API request and decodes the response as a T.
@@ -84,6 +86,39 @@ func TestSparkplugAliasesAreResolved(t *testing.T) {
 		got = append(got, b.Message.Sparkplug.String())
 	}
 	if want := "alias 7=4294967295, Heat=-2, Flow=-3, Heat=-4, Heat=-2"; strings.Join(got, ", ") != want {
+		t.Errorf("%q, want %s", got, want)
+	}
+}
+
+// The order within a millisecond counts, a rebirth of the edge node ends the certificates of its
+// devices, and each tenant has its own certificates.
+func TestSparkplugAliasesFollowTheOrderOfMessages(t *testing.T) {
+	s := start(t)
+	const prefix = "$tenants/acme/spBv1.0/g/"
+	c := s.connects("edge")
+	var tokens []*client.Token
+	for i, m := range [][2]string{
+		{"NBIRTH/n", "a"}, {"NDATA/n"}, {"NBIRTH/n", "b"}, {"DBIRTH/n/d", "c"}, {"DDATA/n/d"}, {"NDATA/n"}, {"NBIRTH/n", "d"}, {"DDATA/n/d"}, {"NDATA/n"}, {"NBIRTH/n", "e"},
+	} {
+		token, err := c.Start(t.Context(), &mqtt.Publish{Topic: []byte(prefix + m[0]), Payload: []byte(wire.SparkplugMetric(m[1], 1, int32(i))), QoS: 1})
+		if err != nil {
+			t.Fatal(err)
+		}
+		tokens = append(tokens, token)
+	}
+	for _, token := range tokens {
+		if err := token.Wait(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+	}
+	s.publishAndWait("$tenants/other/spBv1.0/g/NDATA/n", wire.SparkplugMetric("", 1, 10))
+	var got []string
+	for _, m := range read[admin.Page[admin.PastMessage]](s, "history/messages?filter=$tenants/%23").Items {
+		if strings.Contains(m.Topic, "DATA") {
+			got = append(got, m.Sparkplug.String())
+		}
+	}
+	if want := "a=1, c=4, b=5, alias 1=7, d=8, alias 1=10"; strings.Join(got, ", ") != want {
 		t.Errorf("%q, want %s", got, want)
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
 	"github.com/millrace-mq/millrace/internal/cluster/replog"
+	"github.com/millrace-mq/millrace/internal/protocol/sparkplug/births"
 	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/internal/store/partition"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
@@ -40,6 +41,7 @@ type publishBatch struct {
 
 	admitted bool           // the messages have passed CheckRoom and cannot be rejected
 	reserved partition.Room // capacity that the messages have reserved in the partition
+	births   []births.Topic // Sparkplug B birth certificates at QoS 0
 }
 
 // store adds a message to the batch for its partition. If the message has no partition key, one is
@@ -50,13 +52,21 @@ func (w *worker) store(q *queues.Queue, m *partition.Message, to broker.AckTarge
 		defer func() { m.Key = 0 }() // the next queue may derive a different key
 	}
 	p, admitted := q.Partition(m.PartitionKey()), to.Admitted()
+	var sparkplug births.Topic
+	if q.IndexesBirths() {
+		sparkplug, _ = births.ParseTopic(string(m.Topic))
+	}
 	// Publication.admit admits every QoS 0 message without checking it, so check this queue's
 	// capacity here.
 	if admitted && m.QoS == 0 {
 		if err := p.CheckRoom(m, w.Turn().Now()); err != nil {
+			p.SetBirthLost(sparkplug, true)
 			w.failMessage(to, q.Name, err)
 			return
 		}
+	}
+	if sparkplug.Type != "" {
+		p.PrepareSparkplug(sparkplug, w.Turn().Now())
 	}
 	var t *publishBatch
 	if !to.IsRetried() {
@@ -70,6 +80,9 @@ func (w *worker) store(q *queues.Queue, m *partition.Message, to broker.AckTarge
 		return
 	}
 	n := t.queue.Size() - had
+	if sparkplug.IsBirth() && m.QoS == 0 { // at a higher QoS, the publisher learns of a failure
+		t.births = append(t.births, sparkplug)
+	}
 	if admitted {
 		p.Reserve(1, int64(n))
 		t.reserved.Messages, t.reserved.Bytes = t.reserved.Messages+1, t.reserved.Bytes+int64(n)
@@ -256,8 +269,16 @@ func (w *worker) resumeThrottled() {
 func (b *publishBatch) Proposed(o replog.Outcome) {
 	if b.outcome = o; o.Err == nil {
 		b.endReservation(&o)
+		b.setBirthsLost(false)
 	}
 	b.loop.Post(b)
+}
+
+// setBirthsLost reports the outcome of the batch's birth certificates to its partition.
+func (b *publishBatch) setBirthsLost(lost bool) {
+	for _, t := range b.births {
+		b.p.SetBirthLost(t, lost)
+	}
 }
 
 // pipelinedBatch is a batch that is proposed without waiting for the outcome of earlier batches. It
@@ -324,6 +345,7 @@ func (b *publishBatch) isRepeatable(i int) bool {
 // fail records that the batch has failed. It also marks the batch's publishers as failed, so that
 // their messages in later batches cannot overtake the failed messages.
 func (b *publishBatch) fail(err error) {
+	b.setBirthsLost(true)
 	if b.outcome.Err = err; b.p.Queue().IsDeleted() {
 		return
 	}

@@ -31,6 +31,9 @@ type variableTypes struct {
 	Retain     bool           `expr:"retain"`
 	QoS        int            `expr:"qos"`
 	Properties map[string]any `expr:"properties"`
+	Sparkplug  any            `expr:"sparkplug"`
+	Metrics    []any          `expr:"metrics"`
+	AllMetrics []any          `expr:"all_metrics"`
 	Item       any            `expr:"item"`
 	Index      int            `expr:"index"`
 }

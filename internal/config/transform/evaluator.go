@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 	"reflect"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -175,6 +176,8 @@ func (e *Evaluator) readInput(at int) (v any, err error) {
 		return cached.value, nil
 	case in.name == "payload":
 		v, err = e.readPayload(at)
+	case slices.Contains(sparkplugVariables, in.name):
+		v, err = e.readSparkplug(in.name)
 	default:
 		v = e.readVariable(in.name)
 	}
@@ -198,6 +201,27 @@ func (e *Evaluator) readPayload(at int) (any, error) {
 		return e.text, nil
 	}
 	return []byte(e.text), nil
+}
+
+func (e *Evaluator) readSparkplug(name string) (any, error) {
+	var m *SparkplugMessage
+	if decode := e.message.Sparkplug; decode != nil {
+		var err error
+		if m, err = decode(); err != nil {
+			return nil, err
+		}
+	}
+	switch {
+	case m == nil && name == "sparkplug":
+		return nil, nil
+	case m == nil:
+		return []any{}, nil
+	case name == "sparkplug":
+		return m.Fields, nil
+	case name == "metrics" && m.Unresolved != nil:
+		return nil, m.Unresolved
+	}
+	return m.Metrics, nil
 }
 
 func (e *Evaluator) readVariable(name string) any {

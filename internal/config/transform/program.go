@@ -33,6 +33,17 @@ type Input struct {
 	QoS                int
 	// UserProperties returns the MQTT user properties, with string values. It may be nil.
 	UserProperties func() map[string]any
+	// Sparkplug decodes the message. It returns nil if the topic is not a Sparkplug B topic. It may
+	// be nil.
+	Sparkplug func() (*SparkplugMessage, error)
+}
+
+// SparkplugMessage holds the variables of a Sparkplug B message. Evaluation does not modify it.
+type SparkplugMessage struct {
+	Fields  map[string]any // the variable sparkplug
+	Metrics []any          // the variables metrics and all_metrics
+	// Unresolved is the error for reading the variable metrics, if a name or a type is unknown.
+	Unresolved error
 }
 
 // A Row holds one value for each column. A value is nil, or has one of the types bool, int,
@@ -88,6 +99,14 @@ func Compile(s Spec) (*Program, []*CompileError) {
 // UsesVariable reports whether an expression reads the named variable.
 func (p *Program) UsesVariable(name string) bool {
 	return slices.ContainsFunc(p.inputs, func(in operand) bool { return in.name == name })
+}
+
+// sparkplugVariables lists the variables that Input.Sparkplug provides.
+var sparkplugVariables = []string{"sparkplug", "metrics", "all_metrics"}
+
+// UsesSparkplug reports whether an expression needs Input.Sparkplug.
+func (p *Program) UsesSparkplug() bool {
+	return slices.ContainsFunc(sparkplugVariables, p.UsesVariable)
 }
 
 // Limits for the evaluation of one message.

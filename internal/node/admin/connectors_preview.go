@@ -54,8 +54,13 @@ func (a *api) previewConnector(ctx context.Context, in *struct {
 		if err != nil {
 			return nil, err
 		}
+		places := make([]messagePlace, len(found.List))
 		for i, m := range found.List {
-			list = append(list, connector.RecordedMessage{Props: m.Props, Input: transform.Input{
+			places[i] = messagePlace{m.Topic, m.MessagePosition}
+		}
+		births := a.findBirths(ctx, places)
+		for i, m := range found.List {
+			list = append(list, connector.RecordedMessage{Props: m.Props, Birth: births[i], Input: transform.Input{
 				ID: fmt.Sprint("preview-", i), Topic: m.Topic, Payload: m.Payload, Time: a.Clock.Date(m.Time), ClientID: m.Client, Retain: m.Retain, QoS: int(m.QoS),
 			}})
 		}

@@ -26,13 +26,15 @@ type PastMessage struct {
 	Unknown history.GapCause `json:"unknown,omitempty" doc:"Reason why the topic's retained message at the requested time is unknown; see docs/history.md for the values. Only used in lists of retained messages. If this field is set, the item has no payload."`
 
 	Sparkplug *sparkplug.Payload `json:"sparkplug,omitempty" doc:"Decoded payload, for Sparkplug B messages."`
+
+	position history.MessagePosition
 }
 
 // describeHistoryMessage converts a history message to its API form.
 func (a *api) describeHistoryMessage(m *history.PastMessage) PastMessage {
 	out := PastMessage{
 		Time: a.optionalDate(m.Time), Topic: m.Topic, Client: m.Client, QoS: int(m.QoS), Retain: m.Retain,
-		Properties: PropertiesIn(m.Props), Expires: a.optionalDate(m.Expires),
+		Properties: PropertiesIn(m.Props), Expires: a.optionalDate(m.Expires), position: m.MessagePosition,
 	}
 	out.Payload, out.PayloadBase64 = PayloadOf(m.Payload)
 	return out

@@ -145,7 +145,7 @@ func (a *api) describeHistoryTopics(ctx context.Context, branches []history.Topi
 		} else {
 			list[i].LastRecorded = &m
 		}
-		if m.Time != "" { // Sparkplug aliases are resolved by time
+		if m.Time != "" { // Sparkplug aliases are resolved by the position in the history
 			messages = append(messages, &m)
 		}
 	}

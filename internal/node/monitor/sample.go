@@ -118,7 +118,9 @@ func (m *Monitor) sampleConnectors(s *metrics.Sample) {
 	s.ConnectorReceived, s.ConnectorSetAside = map[string]uint64{}, map[string]uint64{}
 	s.ConnectorRewritten, s.ConnectorLost = map[string]uint64{}, map[string]uint64{}
 	s.ConnectorSessionsLost, s.ConnectorFiltered = map[string]uint64{}, map[string]uint64{}
+	s.ConnectorBirthBytes = map[string]uint64{}
 	for _, c := range m.sources.Connectors.Status() {
+		s.ConnectorBirthBytes[c.Name] = uint64(c.BirthBytes)
 		s.ConnectorRewritten[c.Name], s.ConnectorLost[c.Name] = uint64(c.Rewritten), uint64(c.Lost)
 		s.ConnectorSessionsLost[c.Name], s.ConnectorFiltered[c.Name] = uint64(c.SessionsLost), uint64(c.Filtered)
 		s.ConnectorSent[c.Name], s.ConnectorReceived[c.Name], s.ConnectorSetAside[c.Name] = uint64(c.Sent), uint64(c.Received), uint64(c.SetAside)

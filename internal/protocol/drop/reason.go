@@ -75,7 +75,7 @@ var reasons = [Reasons]struct {
 	NodeUnreachable: {"node_unreachable", "node unreachable", false,
 		"The node that serves the subscribers was down or unreachable."},
 	BridgeLoop: {"bridge_loop", "bridge loop", true,
-		"The message came back over a bridge to a broker that had already delivered it."},
+		"The message came back over a bridge to a broker that had already delivered it, or to a local route that it had already passed."},
 	QueueOverflow: {"queue_overflow", "queue overflow", false,
 		"The message was dropped because a durable queue was full (max_depth, max_bytes)."},
 	QueueExpired: {"queue_expired", "expired in queue", true,

@@ -26,6 +26,9 @@ const (
 	// SealProperty holds the seal of one hop: three CRC-32C checksums, written as 24 hexadecimal
 	// digits. They cover the payload, the topic before the hop and the topic after the hop.
 	SealProperty = pathPrefix + "seal"
+	// RouteProperty identifies a local route that the message has passed. Unlike the brokers in
+	// ViaProperty, routes stay in the path when a route derives a new message from it.
+	RouteProperty = pathPrefix + "route"
 
 	pathPrefix = "millrace-"
 	sumDigits  = 8
@@ -36,8 +39,10 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 // encodedProperty is one property of Message.Props. Only a user property has a key and a value.
 type encodedProperty struct{ whole, key, value []byte }
 
-func (p *encodedProperty) isVia() bool  { return string(p.key) == ViaProperty }
-func (p *encodedProperty) isSeal() bool { return string(p.key) == SealProperty }
+func (p *encodedProperty) isVia() bool   { return string(p.key) == ViaProperty }
+func (p *encodedProperty) isSeal() bool  { return string(p.key) == SealProperty }
+func (p *encodedProperty) isRoute() bool { return string(p.key) == RouteProperty }
+func (p *encodedProperty) isPath() bool  { return p.isVia() || p.isSeal() || p.isRoute() }
 
 // splitProperties returns an iterator over encoded properties. Malformed trailing bytes are yielded
 // as one property.
@@ -76,14 +81,14 @@ func CutString(b []byte) (s, rest []byte) {
 	return b[2:end], b[end:]
 }
 
-// PathSize returns the number of bytes that the loop-detection path (ViaProperty and SealProperty)
-// occupies in the encoded properties, or 0 if they have no path.
+// PathSize returns the number of bytes that the loop-detection path occupies in the encoded
+// properties, or 0 if they have no path.
 func PathSize(props []byte) (size int) {
 	if !bytes.Contains(props, []byte(pathPrefix)) {
 		return 0
 	}
 	for p := range splitProperties(props) {
-		if p.isVia() || p.isSeal() {
+		if p.isPath() {
 			size += len(p.whole)
 		}
 	}
@@ -139,7 +144,7 @@ func FindResponseTopic(props []byte) (name []byte, at int) {
 
 func appendWithoutVia(dst, props []byte, keepSeals bool) []byte {
 	for p := range splitProperties(props) {
-		if !p.isVia() && (keepSeals || !p.isSeal()) {
+		if !p.isPath() || keepSeals && !p.isVia() {
 			dst = append(dst, p.whole...)
 		}
 	}
@@ -151,6 +156,29 @@ func appendWithoutVia(dst, props []byte, keepSeals bool) []byte {
 // parameter to is its topic after the hop. The hop's seal covers both topics and the payload.
 func AppendHop(props []byte, broker string, from, to, payload []byte) []byte {
 	return appendSeal(mqtt.UserProperties(props).Append(ViaProperty, broker), from, to, payload)
+}
+
+// ReadRoutes returns the local routes in the loop-detection path of the encoded properties.
+func ReadRoutes(props []byte) (routes []string) {
+	for p := range splitProperties(props) {
+		if p.isRoute() {
+			routes = append(routes, string(p.value))
+		}
+	}
+	return routes
+}
+
+// AppendRoute appends to dst the properties of a message that a local route derives from a message
+// with the properties props. The new message has passed no broker, so a bridge may send it to the
+// broker that the original came from. It keeps the routes of the original, and adds the given one.
+// The other parameters are those of AppendHop.
+func AppendRoute(dst, props []byte, route string, from, to, payload []byte) []byte {
+	for p := range splitProperties(props) {
+		if !p.isVia() && !p.isSeal() {
+			dst = append(dst, p.whole...)
+		}
+	}
+	return appendSeal(mqtt.UserProperties(dst).Append(RouteProperty, route), from, to, payload)
 }
 
 func appendSeal(props, from, to, payload []byte) []byte {
@@ -175,8 +203,8 @@ func computeSum(b []byte) (digits [sumDigits]byte) {
 // result:
 //   - If a seal matches the payload and either topic, the path is kept.
 //   - If seals match only the payload, the message is a reply or another broker has rewritten its
-//     topic. The broker names are removed so that the message is forwarded. The seals are kept so
-//     that a real loop is detected on its next round or reaches the hop limit.
+//     topic. The broker names are removed so that the message is forwarded. The seals and local
+//     routes are kept so that a real loop is detected on its next round or reaches the hop limit.
 //   - If no seal matches the payload, the message is new and the path is removed.
 func VerifyPath(props, from, to, payload []byte) []byte {
 	if PathSize(props) == 0 {

@@ -1,6 +1,6 @@
 // Package sparkplug decodes Sparkplug B payloads (Eclipse Sparkplug 3.0, chapter 6) into values
-// that can be displayed or encoded as JSON. It is used only to inspect messages; the broker
-// forwards payloads unchanged.
+// that can be displayed, encoded as JSON or stored as rows. The broker itself forwards payloads
+// unchanged.
 package sparkplug
 
 import (
@@ -21,6 +21,7 @@ type Payload struct {
 	UUID    string   `json:"uuid,omitempty"`
 	Body    []byte   `json:"body,omitempty"`
 	Metrics []Metric `json:"metrics"`
+	millis  uint64   // Time in Unix milliseconds, or 0
 }
 
 // Metric is a named value. The members of a template are flattened into separate metrics that
@@ -34,6 +35,12 @@ type Metric struct {
 	Historical bool    `json:"historical,omitempty"`
 	Value      any     `json:"value" doc:"Metric value. Integers beyond 2^53, NaN and infinities are encoded as strings. A data set is an array of rows."`
 	kind       uint64
+	millis     uint64 // Time in Unix milliseconds, or 0
+	// isUnnamed is true if the name of the metric, or of a template that contains it, is unknown.
+	isUnnamed bool
+	// hasUnknownSign is true for an integer without a type that would be negative if it is signed.
+	hasUnknownSign bool
+	isDefinition   bool // the metric is a template definition, or a member of one
 }
 
 // String formats the metrics on one line, such as "Heat=21.5 Pump=true".
@@ -53,44 +60,43 @@ func (m *Metric) label() string {
 	return m.Name
 }
 
-// BirthTopic reports whether topic carries Sparkplug B payloads. It also returns the topic of the
-// birth certificate that defines the aliases in those payloads, or "" if none is needed.
-func BirthTopic(topic string) (birth string, ok bool) {
-	if !strings.HasPrefix(topic, "spBv1.0/") {
-		return "", false
-	}
-	levels := strings.Split(topic, "/") // namespace, group, message type, edge node, device
-	if len(levels) < 4 || len(levels) > 5 {
-		return "", false
-	}
-	switch levels[2] {
-	case "NBIRTH", "DBIRTH", "NDEATH", "DDEATH":
-		return "", true
-	case "NDATA", "DDATA", "NCMD", "DCMD":
-		levels[2] = levels[2][:1] + "BIRTH"
-		return strings.Join(levels, "/"), true
-	}
-	return "", false
-}
-
 // Birth holds the metrics declared by a birth certificate. It supplies the names and types that
 // later messages omit. The zero value declares no metrics.
 type Birth struct {
-	byAlias map[uint64]*Metric
-	byName  map[string]*Metric
+	byAlias map[uint64]*declaration // nil for an alias that several metrics have
+	byName  map[string]*declaration
+	size    int
 }
 
-// Birth interprets the payload as a birth certificate and returns its declarations.
+// declaration is what a birth certificate declares about a metric.
+type declaration struct {
+	name, unit string
+	kind       uint64
+}
+
+// Birth interprets the payload as a birth certificate and returns its declarations. The result does
+// not alias the encoded payload, and is safe for concurrent use.
 func (p *Payload) Birth() Birth {
-	b := Birth{map[uint64]*Metric{}, map[string]*Metric{}}
+	b := Birth{byAlias: map[uint64]*declaration{}, byName: map[string]*declaration{}}
 	for i := range p.Metrics {
 		m := &p.Metrics[i]
-		if b.byName[m.Name] = m; m.Alias != nil {
-			b.byAlias[*m.Alias] = m
+		declared := &declaration{unit: m.Unit, kind: m.kind}
+		if b.size += 128 + len(m.Name) + len(m.Unit); !m.isUnnamed {
+			declared.name, b.byName[m.Name] = m.Name, declared
 		}
+		if m.Alias == nil {
+			continue
+		}
+		if other, repeated := b.byAlias[*m.Alias]; repeated && (other == nil || other.name != declared.name) {
+			declared = nil
+		}
+		b.byAlias[*m.Alias] = declared
 	}
 	return b
 }
+
+// Size returns the approximate memory that b uses, in bytes.
+func (b Birth) Size() int { return b.size }
 
 // complete fills in the metric's name from the birth certificate. It also fills in the unit and the
 // type if the metric lacks them.
@@ -100,16 +106,18 @@ func (b Birth) complete(m *Metric) {
 		declared = b.byAlias[*m.Alias]
 	}
 	if declared != nil {
-		m.Name, m.Unit, m.kind = declared.Name, cmp.Or(m.Unit, declared.Unit), cmp.Or(m.kind, declared.kind)
+		m.Name, m.Unit, m.kind = declared.name, cmp.Or(m.Unit, declared.unit), cmp.Or(m.kind, declared.kind)
 	}
+	m.isUnnamed = m.isUnnamed || m.Name == ""
 }
 
-// A Decoder decodes payloads. It produces at most 250,000 values in total over all calls, because a
-// small payload can expand greatly in memory. The zero value is ready to use. A Decoder is not safe
-// for concurrent use.
+// A Decoder decodes payloads. Over all calls, it produces at most 250,000 values and decompresses
+// at most 16 MiB, because a small payload can expand greatly in memory. The zero value is ready to
+// use. A Decoder is not safe for concurrent use.
 type Decoder struct {
-	values int
-	err    error
+	values       int
+	decompressed int // bytes
+	err          error
 }
 
 const (
@@ -118,21 +126,36 @@ const (
 )
 
 var (
-	errMalformed = errors.New("sparkplug: not a valid Sparkplug B payload")
-	errTooMuch   = errors.New("sparkplug: too many values")
+	errMalformed = errors.New("the payload is not a valid Sparkplug B payload")
+	errTooMuch   = errors.New("the Sparkplug B payload exceeds the limit of 250,000 values or 16 nested templates")
 )
 
-// Decode decodes the payload b, using birth to resolve aliases. The result aliases b. It returns an
-// error if b is not a Sparkplug B Protocol Buffers message or exceeds the decoder's limits.
+// Decode decodes the payload b, using birth to resolve aliases. If b is compressed, the result is
+// the payload that it contains. The result aliases b. Decode returns an error if b is not a
+// Sparkplug B Protocol Buffers message or exceeds the decoder's limits.
 func (d *Decoder) Decode(b []byte, birth Birth) (*Payload, error) {
+	p, err := d.decodePlain(b, birth)
+	if err != nil || p.UUID != compressedUUID {
+		return p, err
+	}
+	if b, err = d.decompress(p); err != nil {
+		return nil, err
+	}
+	if p, err = d.decodePlain(b, birth); err == nil && p.UUID == compressedUUID {
+		return nil, errors.New("the Sparkplug B payload is compressed more than once")
+	}
+	return p, err
+}
+
+func (d *Decoder) decodePlain(b []byte, birth Birth) (*Payload, error) {
 	d.err = nil
 	p := &Payload{Metrics: []Metric{}}
 	for f := range d.fields(b) {
 		switch f.number {
 		case 1:
-			p.Time = date(f.bits)
+			p.Time, p.millis = date(f.bits), f.bits
 		case 2:
-			p.Metrics = d.metric(p.Metrics, f.bytes, birth, "", 0)
+			p.Metrics = d.metric(p.Metrics, f.bytes, birth, templateScope{})
 		case 3:
 			p.Seq = &f.bits
 		case 4:
@@ -141,7 +164,7 @@ func (d *Decoder) Decode(b []byte, birth Birth) (*Payload, error) {
 			p.Body = f.bytes
 		}
 	}
-	if d.err == nil && p.Time == "" && p.Seq == nil && len(p.Metrics) == 0 {
+	if d.err == nil && p.Time == "" && p.Seq == nil && len(p.Metrics) == 0 && p.UUID != compressedUUID {
 		d.err = errMalformed // plain text often parses as a sequence of unknown fields
 	}
 	if d.err != nil {
@@ -200,19 +223,26 @@ const (
 	metricTemplate = 18
 )
 
+// templateScope describes the template that contains a metric. The zero value means none.
+type templateScope struct {
+	prefix                  string // of the members' names
+	depth                   int
+	isUnnamed, isDefinition bool
+}
+
 // metric decodes a metric and appends it to list, followed by its members if it is a template.
-func (d *Decoder) metric(list []Metric, b []byte, birth Birth, parent string, depth int) []Metric {
-	var m Metric
+func (d *Decoder) metric(list []Metric, b []byte, birth Birth, parent templateScope) []Metric {
+	m := Metric{isDefinition: parent.isDefinition}
 	var value protobufField
 	null := false
 	for f := range d.fields(b) {
 		switch n := f.number; {
 		case n == 1 && len(f.bytes) > 0:
-			m.Name = parent + string(f.bytes)
+			m.Name, m.isUnnamed = parent.prefix+string(f.bytes), parent.isUnnamed
 		case n == 2:
 			m.Alias = &f.bits
 		case n == 3:
-			m.Time = date(f.bits)
+			m.Time, m.millis = date(f.bits), f.bits
 		case n == 4:
 			m.kind = f.bits
 		case n == 5:
@@ -234,13 +264,14 @@ func (d *Decoder) metric(list []Metric, b []byte, birth Birth, parent string, de
 	}
 	switch value.number {
 	case metricTemplate:
-		return d.template(append(list, m), value.bytes, birth, depth)
+		return d.template(append(list, m), value.bytes, birth, parent.depth)
 	case metricDataSet:
 		m.Value = d.dataSet(value.bytes)
 	case metricBytes:
 		m.Value = d.array(m.kind, value.bytes)
 	default:
 		m.Value = scalar(m.kind, value, metricScalar)
+		m.hasUnknownSign = m.kind == 0 && (value.number == metricScalar && value.bits >= 1<<31 || value.number == metricScalar+1 && value.bits >= 1<<63)
 	}
 	return append(list, m)
 }
@@ -252,11 +283,16 @@ func (d *Decoder) template(list []Metric, b []byte, birth Birth, depth int) []Me
 		d.err = errTooMuch
 	}
 	own := len(list) - 1
-	parent := list[own].label() + "/"
+	for f := range d.fields(b) {
+		if f.number == 5 && f.bits != 0 {
+			list[own].isDefinition = true
+		}
+	}
+	parent := templateScope{list[own].label() + "/", depth + 1, list[own].isUnnamed, list[own].isDefinition}
 	for f := range d.fields(b) {
 		switch f.number {
 		case 2:
-			list = d.metric(list, f.bytes, birth, parent, depth+1)
+			list = d.metric(list, f.bytes, birth, parent)
 		case 4:
 			list[own].Value = string(f.bytes)
 		}

@@ -2,10 +2,20 @@ package sparkplug
 
 import (
 	"bytes"
+	"compress/gzip"
+	"compress/zlib"
 	"encoding/hex"
 	"encoding/json"
 	"errors"
+	"fmt"
+	"io"
+	"strings"
 	"testing"
+	"time"
+
+	"google.golang.org/protobuf/encoding/protowire"
+
+	"github.com/millrace-mq/millrace/test/wire"
 )
 
 // The first four samples were encoded by Eclipse Tahu's sparkplug-payload 1.0.3, which cannot
@@ -58,12 +68,74 @@ func TestBirthResolvesAliases(t *testing.T) {
 	if want := `{"metrics":[{"name":"Heat","alias":7,"type":"Int16","unit":"C","value":-3}]}`; string(got) != want {
 		t.Errorf("%s, want %s", got, want)
 	}
-	for topic, want := range map[string]string{
-		"spBv1.0/g/DDATA/n/d": "spBv1.0/g/DBIRTH/n/d", "spBv1.0/g/NCMD/n": "spBv1.0/g/NBIRTH/n", "spBv1.0/g/NBIRTH/n": "",
-		"spBv1.0/STATE/host": "none", "other/g/NDATA/n": "none",
+}
+
+func TestAmbiguousMetricsStayUnresolved(t *testing.T) {
+	metric := wire.SparkplugMetric
+	for _, c := range []struct{ birth, data, want string }{
+		{metric("a", 1, 0), metric("", 1, -1) + metric("b", 0, 1), "<nil>"},
+		{metric("a", 1, 0), metric("", 2, 1), "alias 2 has no name"},
+		{metric("a", 1, 0) + metric("b", 1, 0) + metric("a", 1, 0), metric("", 1, 1), "alias 1 has no name"},
+		{metric("", 1, 0), metric("", 1, 1), "alias 1 has no name"},
+		{metric("a", 1, 0), metric("", 0, 1), "metric 0 has neither a name nor an alias"},
+		{metric("a", 1, 0), "\x12\x09\x0a\x01b\x50\xff\xff\xff\xff\x0f", `the metric "b" has no data type, so its sign is unknown`},
 	} {
-		if got, ok := BirthTopic(topic); ok != (want != "none") || ok && got != want {
-			t.Errorf("%s: %q, %v, want %q", topic, got, ok, want)
+		birth := decoded(t, hex.EncodeToString([]byte(c.birth)), Birth{}).Birth()
+		if got := fmt.Sprint(decoded(t, hex.EncodeToString([]byte(c.data)), birth).CheckResolved()); got != c.want {
+			t.Errorf("%q after %q: %s, want %s", c.data, c.birth, got, c.want)
+		}
+	}
+}
+
+func TestItemsHaveNativeValues(t *testing.T) {
+	for sample, text := range samples {
+		if !strings.HasPrefix(text, "a=-5 b=") {
+			continue
+		}
+		var got []string
+		for _, item := range decoded(t, sample, Birth{}).Items(time.Time{}) {
+			m := item.(map[string]any)
+			got = append(got, fmt.Sprintf("%T %v", m["value"], m["number"]))
+			if at := m["time"].(time.Time); at.UnixMilli() != 1700000000000 {
+				t.Errorf("%s has the time %s, want that of the payload", m["name"], at)
+			}
+		}
+		want := "int -5, int -300, int -70000, int -5, int 4000000000, uint64 18446744073709551615, float64 21.1, string <nil>, bool 1, string <nil>, time.Time <nil>, []uint8 <nil>, <nil> <nil>"
+		if strings.Join(got, ", ") != want {
+			t.Errorf("%s, want %s", strings.Join(got, ", "), want)
+		}
+	}
+}
+
+// compress returns an envelope for payload. An empty algorithm is omitted.
+func compress(algorithm string, payload []byte) []byte {
+	var body bytes.Buffer
+	var w io.WriteCloser = zlib.NewWriter(&body)
+	if algorithm == "GZIP" {
+		w = gzip.NewWriter(&body)
+	}
+	w.Write(payload)
+	w.Close()
+	b := protowire.AppendBytes(append(protowire.AppendString([]byte{0x22}, compressedUUID), 0x2a), body.Bytes())
+	if algorithm != "" {
+		b = protowire.AppendBytes(append(b, 0x12), protowire.AppendString([]byte("\x0a\x09algorithm\x7a"), algorithm))
+	}
+	return b
+}
+
+func TestCompressedPayloads(t *testing.T) {
+	plain := []byte(wire.SparkplugMetric("a", 1, -5))
+	for _, c := range []struct {
+		payload []byte
+		want    string
+	}{
+		{compress("", plain), "a=-5"}, {compress("GZIP", plain), "a=-5"}, {compress("deflate", plain), "a=-5"},
+		{compress("LZ4", plain), "only GZIP and DEFLATE"}, {compress("gzip", plain), "not valid GZIP data"},
+		{compress("", compress("", plain)), "more than once"}, {compress("GZIP", make([]byte, maxDecompressed+1)), "limit of 16 MiB"},
+	} {
+		p, err := new(Decoder).Decode(c.payload, Birth{})
+		if got := fmt.Sprint(p, err); !strings.Contains(got, c.want) {
+			t.Errorf("%s, want %s", got, c.want)
 		}
 	}
 }
@@ -84,6 +156,7 @@ func FuzzDecode(f *testing.F) {
 	for sample := range samples {
 		b, _ := hex.DecodeString(sample)
 		f.Add(b)
+		f.Add(compress("GZIP", b))
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if p, err := new(Decoder).Decode(b, Birth{}); err == nil {

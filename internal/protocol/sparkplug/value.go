@@ -1,7 +1,6 @@
 package sparkplug
 
 import (
-	"encoding/base64"
 	"fmt"
 	"math"
 	"strings"
@@ -51,8 +50,8 @@ func scalar(kind uint64, f protobufField, first protowire.Number) any {
 }
 
 // number converts bits to a value of the given data type. Signed integers are sent as unsigned, and
-// encoders differ in how far they extend the sign. Values that JSON cannot represent exactly are
-// returned as strings.
+// encoders differ in how far they extend the sign. Values that JSON cannot represent exactly
+// get a type that is encoded as a string.
 func number(kind, bits uint64) any {
 	const exact = 1 << 53
 	switch kind {
@@ -60,7 +59,7 @@ func number(kind, bits uint64) any {
 		unused := 64 - 8*widths[kind]
 		n := int64(bits<<unused) >> unused
 		if n < -exact || n > exact {
-			return fmt.Sprint(n)
+			return wideInt(n)
 		}
 		return n
 	case typeFloat:
@@ -68,13 +67,29 @@ func number(kind, bits uint64) any {
 	case typeDouble:
 		return finite(math.Float64frombits(bits))
 	case typeDateTime:
-		return date(bits)
+		return dateTime(bits)
 	}
 	if bits > exact {
-		return fmt.Sprint(bits)
+		return wideUint(bits)
 	}
 	return bits
 }
+
+// These values are encoded as strings in JSON.
+type (
+	wideInt  int64
+	wideUint uint64
+	dateTime uint64 // Unix milliseconds
+)
+
+// MarshalText implements encoding.TextMarshaler.
+func (n wideInt) MarshalText() ([]byte, error) { return fmt.Append(nil, int64(n)), nil }
+
+// MarshalText implements encoding.TextMarshaler.
+func (n wideUint) MarshalText() ([]byte, error) { return fmt.Append(nil, uint64(n)), nil }
+
+// MarshalText implements encoding.TextMarshaler.
+func (t dateTime) MarshalText() ([]byte, error) { return []byte(date(uint64(t))), nil }
 
 func finite[F float32 | float64](x F) any {
 	if math.IsNaN(float64(x)) || math.IsInf(float64(x), 0) {
@@ -95,8 +110,7 @@ func littleEndian(b []byte) (n uint64) {
 	return n
 }
 
-// array decodes a bytes value (6.4.17). It returns the elements for an array type, and a base64
-// string otherwise.
+// array decodes a bytes value (6.4.17). It returns the elements for an array type, and b otherwise.
 func (d *Decoder) array(kind uint64, b []byte) any {
 	list, element := []any{}, kind-arrayTypeOffset
 	switch width := widths[element]; {
@@ -115,7 +129,7 @@ func (d *Decoder) array(kind uint64, b []byte) any {
 			list = append(list, one)
 		}
 	default:
-		return base64.StdEncoding.EncodeToString(b)
+		return b
 	}
 	return list
 }

@@ -179,6 +179,18 @@ func ParseTopic(name []byte) (local []byte, underRoot bool) {
 	return local, true
 }
 
+// OfTopic returns the tenant under whose roots a global topic name or filter is, or "".
+func OfTopic(name []byte) ID {
+	if !hasPrefix(name, Prefix) && !hasPrefix(name, SysPrefix) {
+		return ""
+	}
+	_, rest, _ := bytes.Cut(name, []byte("/"))
+	if id, _, _ := bytes.Cut(rest, []byte("/")); ID(id).Check() == nil {
+		return ID(id)
+	}
+	return ""
+}
+
 // findInsertion returns the range of a global name that its local form lacks, or 0, 0.
 func findInsertion[S string | []byte](t ID, name S) (from, to int) {
 	end := byte('/')

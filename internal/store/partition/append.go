@@ -21,6 +21,7 @@ func (m *Machine) appendBatch(index uint64, command uint32, data []byte) Command
 		m.storeBySize(r, data[info.begin:])
 		m.applyFilters(&r, data[info.begin:], &info)
 		m.noteExpiry(data[info.begin:], r.count)
+		m.indexBirths(&r, data[info.begin:], &info)
 		m.trimAfterAppend(&info)
 		return CommandResult{Value: r.first}
 	}
@@ -166,6 +167,7 @@ func (m *Machine) appendEach(index uint64, command uint32, info decodedBatchHead
 			m.storeBySize(r, from)
 			m.applyFilters(&r, from, &info)
 			m.noteExpiry(from, r.count)
+			m.indexBirths(&r, from, &info)
 			r.count, r.bytes = 0, 0
 		}
 	}

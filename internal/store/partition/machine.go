@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/platform/wire"
+	"github.com/millrace-mq/millrace/internal/protocol/sparkplug/births"
 )
 
 // Machine is the replicated state of one partition. It is not safe for concurrent use: the caller
@@ -38,6 +39,7 @@ type Machine struct {
 	dropped uint64
 	pending pendingState
 	retired retiredMessages
+	births  births.Index // see indexBirths
 
 	// The remaining fields are not part of a snapshot.
 	applied uint64 // log index of the last applied entry
@@ -471,6 +473,9 @@ func (m *Machine) configure(d *wire.Decoder) CommandResult {
 	s.decodeMore(d)
 	if !d.Done() {
 		return CommandResult{Err: ErrMalformed}
+	}
+	if s.BirthScope != m.settings.BirthScope {
+		m.births.EndAll(m.end)
 	}
 	m.settings = s
 	m.configVersion++

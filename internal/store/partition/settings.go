@@ -84,6 +84,11 @@ type Settings struct {
 	// DefaultMaxGroups.
 	MaxGroups int64
 
+	// BirthScope, if not 0, makes the partition index Sparkplug B birth certificates. The value
+	// stands for the set of certificates that the partition receives. A change ends all current
+	// certificates, because the partition may miss their successors.
+	BirthScope int64
+
 	// Paused stops deliveries. Publishing is not affected.
 	Paused bool
 
@@ -131,7 +136,7 @@ func (s *Settings) Check() error {
 func (s *Settings) numbers() []*int64 {
 	return []*int64{
 		&s.MaxAge, &s.MaxBytes, &s.MaxDepth, &s.MaxMessageSize, &s.Lease, &s.MaxDeliveries, &s.Backoff, &s.BackoffMax,
-		&s.DedupWindow, &s.DedupLimit, &s.MaxGroups,
+		&s.DedupWindow, &s.DedupLimit, &s.MaxGroups, &s.BirthScope,
 	}
 }
 

@@ -48,12 +48,46 @@ func (m *Machine) Snapshot(dst []byte) []byte {
 	for _, g := range m.groups {
 		dst = binary.AppendUvarint(dst, uint64(m.now-g.active))
 	}
+	return m.settings.appendMore(m.appendSections(dst))
+}
+
+// Flags for the optional sections of a snapshot.
+const (
+	sectionCheckpoints = 1 << iota
+	sectionBirths
+)
+
+// sections returns the flags of the optional sections that the state needs.
+func (m *Machine) sections() (flags byte) {
 	if m.hasCheckpointState() {
-		dst = m.appendCheckpointState(append(dst, 1))
-	} else {
-		dst = append(dst, 0)
+		flags |= sectionCheckpoints
 	}
-	return m.settings.appendMore(dst)
+	if m.births.Bytes() > 0 {
+		flags |= sectionBirths
+	}
+	return flags
+}
+
+func (m *Machine) appendSections(dst []byte) []byte {
+	flags := m.sections()
+	if dst = append(dst, flags); flags&sectionCheckpoints != 0 {
+		dst = m.appendCheckpointState(dst)
+	}
+	if flags&sectionBirths != 0 {
+		dst = m.births.Append(dst)
+	}
+	return dst
+}
+
+func (m *Machine) decodeSections(d *wire.Decoder) {
+	flags := d.Byte()
+	if flags&sectionCheckpoints != 0 && !d.Bad {
+		m.decodeCheckpointState(d)
+	}
+	if flags&sectionBirths != 0 {
+		m.births.Decode(d, m.end)
+	}
+	d.Check(flags == m.sections())
 }
 
 // appendRuns encodes the runs of the offset index, beginning at the start offset. It does not
@@ -122,10 +156,7 @@ func (m *Machine) Restore(index uint64, data []byte) error {
 				d.Fail()
 			}
 		}
-		if d.Limited(1) == 1 && !d.Bad {
-			fresh.decodeCheckpointState(&d)
-			d.Check(fresh.hasCheckpointState())
-		}
+		fresh.decodeSections(&d)
 		fresh.settings.decodeMore(&d)
 		if !d.Done() {
 			return ErrSnapshot

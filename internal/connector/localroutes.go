@@ -1,0 +1,95 @@
+package connector
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"hash/fnv"
+	"net"
+
+	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
+	"github.com/millrace-mq/millrace/internal/transport/client"
+	"github.com/millrace-mq/millrace/mqtt"
+)
+
+// A connector with local routes is a brokerSink whose connection ends in this process. Its messages
+// take the same path as those of a client, so the broker applies its limits and protects its own
+// topics.
+
+func init() { drivers[config.KindLocal] = driver{(*connector).openBroker, (*connector).tryLocal} }
+
+// dialOwnBroker opens the connection of a local route's sender. The caller sets the client ID and
+// session options in o.
+func (c *connector) dialOwnBroker(ctx context.Context, o *client.Options) (*brokerConnection, error) {
+	o.URL, o.Version, o.Timeout = "mqtt://this", mqtt.V5, c.o.Timeout
+	o.Dial = func(context.Context, string, string) (net.Conn, error) { return c.set.o.Enter(c.Name) }
+	c.addIdentity(o)
+	conn, _, err := openConnection(ctx, o)
+	if err != nil {
+		return nil, fmt.Errorf("local broker: %w", err)
+	}
+	return conn, nil
+}
+
+func (c *connector) tryLocal(ctx context.Context) (string, error) {
+	conn, err := c.dialOwnBroker(ctx, &client.Options{ClientID: "connector/" + c.Name + ".test", CleanStart: true})
+	if err != nil {
+		return "", err
+	}
+	conn.disconnect()
+	return "the local broker accepts the connection; message delivery was not tested", nil
+}
+
+// routeID returns the value of message.RouteProperty for one of the connector's local routes. It is
+// the same on all nodes of a cluster, and differs between clusters.
+func (c *connector) routeID(r *config.ConnectorRoute) string {
+	h := fnv.New64a()
+	fmt.Fprintf(h, "%q %q %q %q", c.set.self, c.Name, r.Filter, r.Topic)
+	return fmt.Sprintf("%016x", h.Sum64())
+}
+
+// errLoop is the result for a message that matches a local route that it has already passed.
+var errLoop = errors.New("the message has already passed this local route")
+
+// propFailure is the user property that explains why a message was published to a route's else
+// topic.
+const propFailure = "route-failure"
+
+// markLocalHop returns the properties with which a local route republishes m, appended to dst. It
+// returns an error if m must not be published.
+func (c *connector) markLocalHop(dst []byte, m *outgoingMessage) ([]byte, error) {
+	if passed := len(message.ReadRoutes(m.props)); passed >= maxHops {
+		return dst, fmt.Errorf("the message has already passed %d local routes, which is the limit; check the routes for a loop", passed)
+	}
+	pattern := m.route.Topic
+	if m.failure != "" {
+		pattern = m.route.Else
+	}
+	if err := checkWildcardLevels(pattern, m.from, m.topic); err != nil {
+		return dst, err
+	}
+	if err := c.set.o.CheckTopic(m.topic); err != nil {
+		return dst, fmt.Errorf("the route maps the message to the topic %.100q: %w", m.topic, err)
+	}
+	if m.failure != "" {
+		dst = mqtt.UserProperties(dst).Append(propFailure, m.failure)
+	}
+	return message.AppendRoute(dst, m.props, c.routeID(m.route), m.from, m.topic, m.payload), nil
+}
+
+// checkWildcardLevels returns an error if the levels that a publisher has chosen take a message out
+// of the namespace that its route names. pattern is the route's destination, and from and to are the
+// topics of the message.
+func checkWildcardLevels(pattern string, from, to []byte) error {
+	if len(to) == 0 || to[0] != '$' {
+		return nil
+	} else if pattern[0] != '$' {
+		return fmt.Errorf("the route maps the message to the topic %.100q, but a wildcard cannot produce a topic that begins with $", to)
+	}
+	if owner := tenant.OfTopic(to); owner != tenant.OfTopic(from) && owner != tenant.OfTopic([]byte(pattern)) {
+		return fmt.Errorf("the route maps the message to the topic %.100q, but a wildcard cannot select another tenant", to)
+	}
+	return nil
+}

@@ -1,0 +1,40 @@
+package partition
+
+import (
+	"bytes"
+
+	"github.com/millrace-mq/millrace/internal/protocol/sparkplug/births"
+)
+
+// indexBirths records the Sparkplug B birth certificates among the newly stored messages of r, if
+// Settings.BirthScope is set. b holds the encoded messages, starting with the first message of r.
+//
+// Certificates are indexed when they are stored, not when they are consumed. The index is therefore
+// complete even if overflow, expiry or a purge removes messages before any consumer sees them.
+func (m *Machine) indexBirths(r *offsetRun, b []byte, info *decodedBatchHeader) {
+	// A batch for one group holds redriven messages, which are out of order.
+	if m.settings.BirthScope == 0 || info.group != nil {
+		return
+	}
+	eachBirth(b, r.count, func(position uint32, msg *Message) {
+		m.births.Add(string(msg.Topic), msg.Payload, r.first+uint64(position), m.start-m.retired.count)
+	})
+}
+
+// eachBirth calls visit for those of the first count messages in b whose topic may be that of a
+// birth certificate.
+func eachBirth(b []byte, count uint32, visit func(position uint32, m *Message)) {
+	var msg Message
+	for position := range count {
+		n, ok := msg.decode(b, 0)
+		if !ok {
+			return // the dispatcher reports the malformed message when it reads it
+		}
+		if b = b[n:]; bytes.Contains(msg.Topic, []byte("BIRTH/")) {
+			visit(position, &msg)
+		}
+	}
+}
+
+// Births returns the index of Sparkplug B birth certificates. The caller must not modify it.
+func (m *Machine) Births() *births.Index { return &m.births }
