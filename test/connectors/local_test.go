@@ -130,7 +130,7 @@ func TestLocalRoutesProtectTopics(t *testing.T) {
 	bad := []string{
 		"$tenants/evil/open/$tenants/good/lamp", "$tenants/evil/check/$tenants/good/lamp", "$tenants/evil/open/$events/forged", "$tenants/evil/open/$SYS/x",
 		"$tenants/evil/open/$presence/x", "$tenants/evil/open/$queue/good:jobs", "$tenants/evil/in/$x", "$tenants/evil/sys/$events/forged",
-		"deep" + strings.Repeat("/x", 127),
+		"deep" + strings.Repeat("/x", 199),
 	}
 	for _, topic := range bad {
 		s.publish(topic, "forged")
@@ -144,16 +144,24 @@ func TestLocalRoutesProtectTopics(t *testing.T) {
 	expectParts(t, s.readReasons(), "a wildcard cannot produce a topic that begins with $", "reserved for the server", "levels")
 }
 
-// While a destination rejects messages, they stay in the backlog and the connector reports why.
+// While a destination rejects messages, they stay in the backlog and the connector reports why. The
+// retries do not duplicate the messages for other destinations.
 func TestLocalRouteWaitsForFullDestination(t *testing.T) {
 	const total = 5
-	s := startLocalSite(t, "ok/# -> out/#")
-	s.reload(append(farSettings("url=local://", "out=ok/# -> out/#"), "queues.declared.small.capture=out/#", "queues.declared.small.max_depth=2", "queues.declared.small.partitions=1")...)
-	s.publishNumbers(total, 1)
+	s := startLocalSite(t, "ok/# -> out/#", "paused=true")
+	s.restart(append(farSettings("url=local://", "out=ok/# -> out/#", "paused=true"),
+		"queues.declared.small.capture=out/0", "queues.declared.small.max_depth=2", "queues.declared.small.partitions=1")...)
+	s.publisher = s.join("publisher")
+	other := s.subscribe("out/1")
+	s.publishNumbers(2*total, 2)
+	s.callAPI("POST", "/resume")
+	waitUntil(t, "the connector has retried", func() bool { return s.state().Connections[0].Retries >= 3 })
 	expectParts(t, s.waitForState("waiting"), "0x97")
 	c := s.subscribe("$queue/small")
 	for i := range total {
 		c.Deliver("$queue/small/out/0", strconv.Itoa(i))
+		other.Deliver("out/1", strconv.Itoa(i))
 	}
 	s.drain(0)
+	other.Quiet()
 }
