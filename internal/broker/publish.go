@@ -196,9 +196,10 @@ func (c *Connection) rejectPublish(w *Worker, packet *mqtt.Publish, t session.Ac
 	c.recordRefusal(w, "publish refused", c.clientID(), answer.Code, false, "topic", string(packet.Topic), "detail", why)
 	// After a temporary rejection, a connector reconnects and resends the message. Record the
 	// failure on the connection, so that queues do not store its later messages ahead of the resent
-	// one. A message that is too large would never be accepted, so its rejection is not temporary.
+	// one. Earlier messages are already admitted, and must still be stored. A message that is too
+	// large would never be accepted, so its rejection is not temporary.
 	if c.rare != nil && c.rare.connector && why != message.TooLargeForQueue && why != message.TooLargeToStore {
-		AckTarget{ticket: t}.withConnection(c).Failed(PublishResult{Answer: answer})
+		AckTarget{ticket: t}.withConnection(c).failFrom(t, PublishResult{Answer: answer})
 	}
 	if c.version != mqtt.V5 && denied {
 		answer = session.PublishAck{}

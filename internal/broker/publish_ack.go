@@ -62,7 +62,9 @@ type expectedResend struct {
 	// move, movedAt is the session.AckTicket of the first message that this node did not
 	// acknowledge.
 	movedAt atomic.Uint64
-	due     atomic.Bool
+	// from is 0 until a message fails. It is then the lowest session.AckTicket that must not be
+	// stored.
+	from atomic.Uint64
 	// onRefusal is set if a temporary rejection also closes the connection. That applies to MQTT
 	// 3.1.1, which has no negative acknowledgement, and to connectors, which reconnect on their
 	// own. onRefusal is written before any AckTarget refers to this expectedResend.
@@ -85,10 +87,18 @@ func (t AckTarget) withConnection(c *Connection) AckTarget {
 // Failed records that the message has failed, so that Overtakes returns true for later messages
 // from the same connection. It is called before the publisher is notified of the failure. Failed
 // and Overtakes may be called from any goroutine.
-func (t AckTarget) Failed(r PublishResult) {
+func (t AckTarget) Failed(r PublishResult) { t.failFrom(1, r) }
+
+// failFrom is like Failed, but affects only the messages from the given ticket on.
+func (t AckTarget) failFrom(first session.AckTicket, r PublishResult) {
 	r = t.outcome(r)
-	if t.resend != nil && !t.unacknowledged && (r.Unknown || isTemporary(r.Answer.Code) && t.resend.onRefusal) {
-		t.resend.due.Store(true)
+	if t.resend == nil || t.unacknowledged || !r.Unknown && (!isTemporary(r.Answer.Code) || !t.resend.onRefusal) {
+		return
+	}
+	for {
+		if old := t.resend.from.Load(); old != 0 && old <= uint64(first) || t.resend.from.CompareAndSwap(old, uint64(first)) {
+			return
+		}
 	}
 }
 
@@ -107,7 +117,11 @@ func (t AckTarget) Overtakes() bool {
 	if t.unacknowledged {
 		return t.resend.movedAt.Load() != 0
 	}
-	return t.resend != nil && t.resend.due.Load()
+	if t.resend == nil {
+		return false
+	}
+	from := t.resend.from.Load()
+	return from != 0 && (t.ticket == 0 || uint64(t.ticket) >= from) // an outbox message has no ticket
 }
 
 // WithDestinations returns a copy of the target that acknowledges the publisher only after n

@@ -20,12 +20,12 @@ type PublishSequence expectedResend
 // fail that message, which closes the connection.
 func (s *PublishSequence) MarkBroken() {
 	if s != nil {
-		s.due.Store(true)
+		s.from.Store(1)
 	}
 }
 
 // Broken reports whether a message of the connection has failed. Once true, it stays true.
-func (s *PublishSequence) Broken() bool { return s != nil && s.due.Load() }
+func (s *PublishSequence) Broken() bool { return s != nil && s.from.Load() != 0 }
 
 // IsRoutedAgain reports whether the connection was reattached to the session's next owner before
 // the message with the given ticket was acknowledged. If so, that owner routes the message again,
@@ -64,7 +64,7 @@ func (p *Publication) publisher() *Connection {
 // failures before it serves that shard again. So if match finds that the shard is served, keepOrder
 // is certain to see the failures.
 func (p *Publication) keepOrder() {
-	if c := p.publisher(); c == nil || c.rare == nil || !c.rare.resend.due.Load() {
+	if c := p.publisher(); c == nil || c.rare == nil || c.rare.resend.from.Load() == 0 {
 		return
 	}
 	p.shards = 0

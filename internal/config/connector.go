@@ -20,8 +20,8 @@ type ConnectorRoute struct {
 	// an InfluxDB measurement.
 	Topic string
 	// Else is the topic, in the form of Topic, for the messages that Transform filters out or fails
-	// on. Only a local route can have one. If it is empty, later routes or the dead-letter queue get
-	// those messages.
+	// on. Only a local route can have one. If it is empty, later routes or the dead-letter queue
+	// get those messages.
 	Else string
 	// Transform is nil if the route forwards all of its messages unchanged.
 	Transform *RouteTransform

@@ -83,8 +83,8 @@ type Connector struct {
 	// inbound messages while the bridge is offline.
 	CleanSession bool `yaml:"clean_session"`
 
-	// Whether a bridge or a local route clears the retain flag of outbound messages. A bridge always
-	// does so for an MQTT 5.0 broker that declares retained messages unavailable.
+	// Whether a bridge or a local route clears the retain flag of outbound messages. A bridge
+	// always does so for an MQTT 5.0 broker that declares retained messages unavailable.
 	StripRetain bool `yaml:"strip_retain"`
 
 	// Local topic on which a bridge publishes a retained 1 when it connects, and 0 when it is not

@@ -7,6 +7,7 @@ import (
 	"os"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/config"
@@ -36,6 +37,10 @@ type brokerSink struct {
 	// Only the reading goroutine uses these fields.
 	ack     mqtt.Ack
 	results []sendResult
+
+	// These fields are used by readLocal.
+	unanswered atomic.Int64 // messages sent at QoS 1
+	isEnding   atomic.Bool  // no more messages may be sent
 
 	unconfirmedMu sync.Mutex
 	unconfirmed   []unconfirmedMessage // messages sent at QoS 0; guarded by unconfirmedMu
@@ -88,7 +93,11 @@ func (c *connector) openBroker(ctx context.Context, w *partitionSender) (sink, e
 		b.shared.sink.Store(b)
 		return b, nil
 	}
-	b.running.Go(b.read) // this goroutine and the next exit when the connection closes
+	read := b.read
+	if c.o.Local() {
+		read = b.readLocal
+	}
+	b.running.Go(read) // this goroutine and the next exit when the connection closes
 	b.running.Go(func() { b.flushLoop(b.over) })
 	if b.resumed && len(c.in) == 0 && o.ClientID == c.o.ClientID {
 		// The connector has no inbound routes now, but an earlier configuration may have had some
@@ -155,6 +164,9 @@ func (b *brokerSink) send(ctx context.Context, list []*outgoingMessage) error {
 	now := b.w.c.set.o.Queues.Clock().Now()
 	var settled []sendResult
 	for _, m := range list {
+		if b.isEnding.Load() {
+			break // the next connection sends the rest
+		}
 		if taken, err := b.bufferPublish(m, now); taken || err != nil {
 			settled = append(settled, sendResult{at: m.at, err: err})
 			if b.once != nil && !m.inTrial {
@@ -239,6 +251,9 @@ func (b *brokerSink) bufferPublish(m *outgoingMessage, now int64) (taken bool, e
 		b.unconfirmed = append(b.unconfirmed, unconfirmedMessage{m.at, b.pings + 1})
 		b.unconfirmedMu.Unlock()
 	}
+	if h.QoS == 1 {
+		b.unanswered.Add(1)
+	}
 	b.buf = mqtt.AppendPublish(b.buf, b.version, h, m.topic, b.props, m.payload)
 	return false, nil
 }
@@ -292,11 +307,7 @@ func (b *brokerSink) read() {
 			body = packet
 			err = b.handlePacket(head, packet)
 		}
-		if b.batched == nil { // an in-process connection
-			if err != nil || b.r.Buffered() == 0 {
-				b.reportResults()
-			}
-		} else if err != nil || b.r.Buffered()+b.batched.r.Buffered() == 0 {
+		if err != nil || b.r.Buffered()+b.batched.r.Buffered() == 0 {
 			b.reportResults()
 			b.batched.minBytes = 0
 			if limit := b.w.inFlightLimit(b.window()); b.qos > 0 && limit >= minBatchedWindow && !b.w.isLimitedByBytes() {
@@ -305,7 +316,7 @@ func (b *brokerSink) read() {
 		}
 		if err != nil {
 			b.closeErr = classifyTimeout(err)
-			_ = b.bottom().Close() // unblocks a pending write
+			_ = b.tcp.Close() // unblocks a pending write
 			return
 		}
 	}

@@ -1,6 +1,7 @@
 package connector
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -31,6 +32,35 @@ func (c *connector) dialOwnBroker(ctx context.Context, o *client.Options) (*brok
 		return nil, fmt.Errorf("local broker: %w", err)
 	}
 	return conn, nil
+}
+
+// readLocal is like read for the local broker. After a temporary rejection, it reads the remaining
+// acknowledgements before it ends the connection. Otherwise every retry would duplicate the
+// messages that were in flight to other destinations.
+func (b *brokerSink) readLocal() {
+	defer close(b.over)
+	var body []byte
+	for {
+		head, packet, err := b.readPacket(body)
+		isBroken := err != nil
+		if body = packet; !isBroken {
+			err = b.handlePacket(head, packet)
+		}
+		if !isBroken && head.Type == mqtt.PUBACK {
+			b.unanswered.Add(-1)
+		}
+		if b.closeErr = cmp.Or(b.closeErr, err); err != nil {
+			b.isEnding.Store(true)
+		}
+		isOver := isBroken || b.closeErr != nil && b.unanswered.Load() == 0
+		if isOver || b.r.Buffered() == 0 {
+			b.reportResults()
+		}
+		if isOver {
+			_ = b.conn.Close() // unblocks a pending write
+			return
+		}
+	}
 }
 
 func (c *connector) tryLocal(ctx context.Context) (string, error) {
@@ -80,8 +110,8 @@ func (c *connector) markLocalHop(dst []byte, m *outgoingMessage) ([]byte, error)
 }
 
 // checkWildcardLevels returns an error if the levels that a publisher has chosen take a message out
-// of the namespace that its route names. pattern is the route's destination, and from and to are the
-// topics of the message.
+// of the namespace that its route names. pattern is the route's destination, and from and to are
+// the topics of the message.
 func checkWildcardLevels(pattern string, from, to []byte) error {
 	if len(to) == 0 || to[0] != '$' {
 		return nil

@@ -55,7 +55,8 @@ func decodeSparkplug(m *transform.Input, findBirth func(births.Topic) sparkplug.
 	return out, nil
 }
 
-// birthCache holds decoded birth certificates by their offsets. Only the sender's goroutine uses it.
+// birthCache holds decoded birth certificates by their offsets. Only the sender's goroutine uses
+// it.
 type birthCache struct {
 	byOffset map[uint64]sparkplug.Birth
 	bytes    int

@@ -57,8 +57,8 @@ func checkSpans(ctx context.Context, from Source, q Query, spans []TopicSpan) (c
 	return causes, gaps, nil
 }
 
-// FindGapCauses returns, for each span, the cause of a gap in it, or "" if it has none. There must be
-// at least one span.
+// FindGapCauses returns, for each span, the cause of a gap in it, or "" if it has none. There must
+// be at least one span.
 func FindGapCauses(ctx context.Context, from Source, spans []TopicSpan) ([]GapCause, error) {
 	q := Query{Filter: "#", Since: spans[0].Since}
 	for _, s := range spans {

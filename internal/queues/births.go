@@ -120,8 +120,8 @@ func (p *Partition) SetBirthLost(t births.Topic, lost bool) {
 	}
 }
 
-// PrepareSparkplug must be called before a message with the topic t is proposed to p. It proposes an
-// empty birth certificate for each lost one that the message depends on. It does not block.
+// PrepareSparkplug must be called before a message with the topic t is proposed to p. It proposes
+// an empty birth certificate for each lost one that the message depends on. It does not block.
 func (p *Partition) PrepareSparkplug(t births.Topic, now int64) {
 	p.SetBirthLost(t, false)
 	for _, birth := range [...]births.Topic{t.NodeBirth(), t.Birth()} {

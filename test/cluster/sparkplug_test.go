@@ -10,8 +10,9 @@ import (
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-// Each node fails in turn, so one failure hits the leader of each connector. The new leaders resolve
-// aliases with a birth certificate that the old ones have settled, and continue the local route.
+// Each node fails in turn, so one failure hits the leader of each connector. The new leaders
+// resolve aliases with a birth certificate that the old ones have settled, and continue the local
+// route.
 func TestSparkplugAliasesSurviveFailover(t *testing.T) {
 	db := database.StartPostgres(t)
 	db.Query("CREATE TABLE metrics (name text, value int)")

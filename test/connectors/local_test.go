@@ -102,8 +102,8 @@ func TestLocalLoopsAreStopped(t *testing.T) {
 	c.Quiet()
 }
 
-// A derived message may go to the broker that its original came from, but a loop through that broker
-// ends.
+// A derived message may go to the broker that its original came from, but a loop through that
+// broker ends.
 func TestLocalRouteBetweenBridges(t *testing.T) {
 	far := mosquitto(t, "set_tcp_nodelay true")
 	const route = "{from: down/+, to: up/+, where: payload > 0, columns: {n: payload}}"
@@ -154,12 +154,12 @@ func TestLocalRouteWaitsForFullDestination(t *testing.T) {
 	s.publisher = s.join("publisher")
 	other := s.subscribe("out/1")
 	s.publishNumbers(2*total, 2)
-	s.callAPI("POST", "/resume")
+	s.post("queues/connector.far/resume", struct{}{})
 	waitUntil(t, "the connector has retried", func() bool { return s.state().Connections[0].Retries >= 3 })
 	expectParts(t, s.waitForState("waiting"), "0x97")
 	c := s.subscribe("$queue/small")
 	for i := range total {
-		c.Deliver("$queue/small/out/0", strconv.Itoa(i))
+		c.Deliver("$queue/small", strconv.Itoa(i))
 		other.Deliver("out/1", strconv.Itoa(i))
 	}
 	s.drain(0)

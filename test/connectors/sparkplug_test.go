@@ -2,6 +2,7 @@ package connectors
 
 import (
 	"bufio"
+	"context"
 	"encoding/json"
 	"fmt"
 	"os"
@@ -17,8 +18,8 @@ import (
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-// Eclipse Tahu's client publishes through rebirths and a restart of the broker. The connector writes
-// some of the data only after later births and after the restart.
+// Eclipse Tahu's client publishes through rebirths and a restart of the broker. The connector
+// writes some of the data only after later births and after the restart.
 func TestSparkplugClientToPostgres(t *testing.T) {
 	t.Parallel()
 	need.NodeModules(t, "js")
@@ -32,7 +33,9 @@ func TestSparkplugClientToPostgres(t *testing.T) {
 	n.restart(settings...)
 	s := &site{editableNode: n, publisher: n.join("host")}
 
-	edge := exec.CommandContext(t.Context(), "node", "js/edgenode.js", process.URL(address))
+	ctx, cancel := context.WithTimeout(t.Context(), 2*testTimeout)
+	defer cancel()
+	edge := exec.CommandContext(ctx, "node", "js/edgenode.js", process.URL(address))
 	edge.Stderr = os.Stderr
 	commands, _ := edge.StdinPipe()
 	output, _ := edge.StdoutPipe()
@@ -134,11 +137,11 @@ func TestSparkplugAliases(t *testing.T) {
 			s := startSparkplugSite(t, namesRoute)
 			s.born(nodeBirth, "heat")
 			s.drain(0)
-			s.callAPI("POST", "/pause")
+			s.post("queues/connector.far/pause", struct{}{})
 			s.born(nodeBirth, "flow")
 			s.post("queues/connector.far/purge", struct{}{})
 			s.data(nodeData, 1)
-			s.callAPI("POST", "/resume")
+			s.post("queues/connector.far/resume", struct{}{})
 			s.expect("flow=1")
 		},
 		"birth that is not stored": func(t *testing.T) {

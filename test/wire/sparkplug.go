@@ -3,8 +3,8 @@ package wire
 import "encoding/binary"
 
 // SparkplugMetric returns a Sparkplug B payload with one integer metric. Payloads can be
-// concatenated. A metric with a name has the type Int32. A metric without a name has no type either,
-// as in a data message. An alias of 0 is omitted.
+// concatenated. A metric with a name has the type Int32. A metric without a name has no type
+// either, as in a data message. An alias of 0 is omitted.
 func SparkplugMetric(name string, alias int, value int32) string {
 	var m []byte
 	if name != "" {

@@ -42,8 +42,8 @@ type messagePlace struct {
 }
 
 // findBirths returns, for each message, the Sparkplug B birth certificate that preceded it. That is
-// the zero Birth if the history has none, if it has a gap that could hide a later one, or if a query
-// fails.
+// the zero Birth if the history has none, if it has a gap that could hide a later one, or if a
+// query fails.
 func (a *api) findBirths(ctx context.Context, list []messagePlace) []sparkplug.Birth {
 	f := birthFinder{a: a, last: map[string]*history.PastMessage{}}
 	topics, order := make([]births.Topic, len(list)), []int{}

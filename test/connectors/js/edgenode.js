@@ -6,7 +6,10 @@
 const { newClient } = require('sparkplug-client')
 const readline = require('readline')
 
-const client = newClient({ serverUrl: process.argv[2], username: '', password: '', clientId: 'press', groupId: 'plant', edgeNode: 'press' })
+const client = newClient({
+  serverUrl: process.argv[2], username: '', password: '', clientId: 'press', groupId: 'plant', edgeNode: 'press',
+  mqttOptions: { resubscribe: false }, // otherwise a repeated subscription completes without a SUBACK
+})
 const compressions = [{}, { compress: true }, { compress: true, algorithm: 'GZIP' }, { compress: true, algorithm: 'DEFLATE' }]
 let births = 0
 
