@@ -19,9 +19,10 @@ import (
 // deliveryExplanation is the output of `millrace explain`: the findings as sentences, and the data
 // they are based on.
 type deliveryExplanation struct {
-	Findings    []string                `json:"findings"`
-	Client      *admin.ClientDetail     `json:"client,omitempty"`
-	Connections []admin.EndedConnection `json:"connections,omitempty"` // recently ended, newest first
+	Findings []string            `json:"findings"`
+	Client   *admin.ClientDetail `json:"client,omitempty"`
+	// Recently ended, newest first.
+	Connections []admin.EndedConnection `json:"connections,omitempty"`
 	Refusals    []admin.Refusal         `json:"refusals"`
 	Message     *admin.PastMessage      `json:"message,omitempty"`
 	Receivers   []deliveryOutcome       `json:"receivers,omitempty"`

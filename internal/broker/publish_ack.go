@@ -121,7 +121,8 @@ func (t AckTarget) Overtakes() bool {
 		return false
 	}
 	from := t.resend.from.Load()
-	return from != 0 && (t.ticket == 0 || uint64(t.ticket) >= from) // an outbox message has no ticket
+	// An outbox message has no ticket.
+	return from != 0 && (t.ticket == 0 || uint64(t.ticket) >= from)
 }
 
 // WithDestinations returns a copy of the target that acknowledges the publisher only after n

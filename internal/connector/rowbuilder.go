@@ -19,10 +19,11 @@ import (
 // rowBuilder applies the outbound routes of a connector to messages. Senders and previews both use
 // it. It must not be used concurrently.
 type rowBuilder struct {
-	o         *config.Connector
-	routes    []config.ConnectorRoute
-	mappings  []topicMapping // parallel to routes
-	routeIDs  []string       // parallel to routes; see connector.routeID. Nil if loops are not detected.
+	o        *config.Connector
+	routes   []config.ConnectorRoute
+	mappings []topicMapping // parallel to routes
+	// Parallel to routes; see connector.routeID. Nil if loops are not detected.
+	routeIDs  []string
 	evaluator transform.Evaluator
 
 	decodesSparkplug bool

@@ -23,7 +23,8 @@ func (a *api) decodeSparkplug(ctx context.Context, all []*PastMessage) {
 	var d sparkplug.Decoder
 	for i, birth := range a.findBirths(ctx, places) {
 		if _, ok := births.ParseTopic(all[i].Topic); ok {
-			all[i].Sparkplug, _ = d.Decode(all[i].bytes(), birth) // otherwise it is shown as raw bytes
+			// A payload that cannot be decoded is shown as raw bytes.
+			all[i].Sparkplug, _ = d.Decode(all[i].bytes(), birth)
 		}
 	}
 }

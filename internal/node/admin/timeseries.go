@@ -31,7 +31,8 @@ type timeSeriesRequest struct {
 // CollectSeries runs monitor.Monitor.Collect over all nodes until ctx is done.
 func (nc *NodeComponents) CollectSeries(ctx context.Context) {
 	nc.Monitor.Collect(ctx.Done(), nc.Name, func() map[string]*monitor.Measurement {
-		all, missing, _ := callNodes(ctx, nc, peerCall{method: "Measurement"}, &struct{}{}, nc.localMeasurement) // missing has the failures
+		// The failures are listed in missing.
+		all, missing, _ := callNodes(ctx, nc, peerCall{method: "Measurement"}, &struct{}{}, nc.localMeasurement)
 		nodes := map[string]*monitor.Measurement{}
 		for _, name := range missing {
 			nodes[name] = nil

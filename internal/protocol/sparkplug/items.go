@@ -77,7 +77,8 @@ func convertValue(value any) any {
 			return int(v)
 		}
 	case float32: // a plain conversion would turn 21.1 into 21.100000381469727
-		wide, _ := strconv.ParseFloat(strconv.FormatFloat(float64(v), 'g', -1, 32), 64) // v is finite
+		// Parsing cannot fail, because v is finite.
+		wide, _ := strconv.ParseFloat(strconv.FormatFloat(float64(v), 'g', -1, 32), 64)
 		return wide
 	case dateTime:
 		return time.UnixMilli(int64(v)).UTC()

@@ -61,7 +61,8 @@ func appendLastSeen(dst []byte, l *session.LastSeen) []byte {
 	value := binary.AppendUvarint(make([]byte, 0, 2*binary.MaxVarintLen64+1+2+16), uint64(l.ConnectedAt))
 	value = append(binary.AppendUvarint(value, uint64(l.At)), byte(l.Cause))
 	if at := l.Address(); at.IsValid() {
-		value, _ = at.Addr().AppendBinary(binary.BigEndian.AppendUint16(value, at.Port())) // cannot fail
+		// Encoding an address cannot fail.
+		value, _ = at.Addr().AppendBinary(binary.BigEndian.AppendUint16(value, at.Port()))
 	}
 	return appendField(dst, tagLastSeen, value)
 }
