@@ -38,6 +38,9 @@ func (w *Worker) noteConnect(c *Client, reattached bool) {
 		seen.ConnectedAt = uint32(w.turn.Now() / 1000)
 	}
 	seen.SetAddress(w.addressOf(c.activeConn, c))
+	if c.durable != nil {
+		c.durable.reattached = reattached
+	}
 }
 
 // noteDisconnect records the end of the connection c. interrupted is as in detachClient. The caller
@@ -75,8 +78,8 @@ func (w *Worker) addressOf(c *Connection, client *Client) netip.AddrPort {
 // connectedSince returns when the client's connection was first accepted, in milliseconds on the
 // node's clock. The caller must hold c.mu.
 func (c *Client) connectedSince(connection *Connection) int64 {
-	if seen := c.lastSeen(); seen != nil && c.sess.Persistent() && seen.ConnectedAt != 0 && seen.ConnectedAt < connection.sinceSeconds {
-		return int64(seen.ConnectedAt) * 1000 // the connection has been reattached
+	if d := c.durable; d != nil && d.reattached && d.lastSeen.ConnectedAt != 0 {
+		return int64(d.lastSeen.ConnectedAt) * 1000
 	}
 	return int64(connection.sinceSeconds)*1000 + 4*int64(connection.sinceFraction)
 }

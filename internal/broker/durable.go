@@ -49,6 +49,7 @@ type durableSession struct {
 	ending         bool // the session's deletion was appended; no more changes are stored
 	changed        bool // an unanswered SUBSCRIBE or UNSUBSCRIBE changed the session
 	awaitsReattach bool // offline with a token, and requestReattach has not been called
+	reattached     bool // the last connection was reattached; see Client.connectedSince
 	inputPaused    bool // the connection has stopped its input; see Broker.PauseShards
 	// inBroadcast is set while a broadcast is being delivered to the session. The writes of all
 	// steps of a broadcast are batched into shared log entries, which are flushed after the last
