@@ -10,10 +10,10 @@ import (
 //
 // Its fields mirror the YAML configuration file, with keys in Go case: limits.max_packet_size is
 // Limits.MaxPacketSize. The sections are Node, Listeners, Access, Limits, Quotas, MQTT, Queues,
-// History, Connectors, Cluster, Sessions, Storage, Sys, Log, Admin, Telemetry and Network.
-// docs/configuration.md lists every setting with its default. An embedded node uses the logger
-// passed to [Start] instead of the Log section, and the context passed to [Node.Stop] instead of
-// the Node.DrainTimeout setting.
+// History, Connectors, Cluster, Sessions, Storage, Presence, Sys, Log, Admin, Telemetry and
+// Network. docs/configuration.md lists every setting with its default. An embedded node uses the
+// logger passed to [Start] instead of the Log section, and the context passed to [Node.Stop]
+// instead of the Node.DrainTimeout setting.
 //
 // Config and the types of its fields are declared in an internal package. This package exports an
 // alias for each of them, so you never need to import the internal package. To list the documented
@@ -211,6 +211,12 @@ type SessionsConfig = config.Sessions
 //
 //	go doc github.com/millrace-mq/millrace/internal/config.Storage
 type StorageConfig = config.Storage
+
+// PresenceConfig (Config.Presence) configures the retained statuses of clients. To list its fields,
+// run:
+//
+//	go doc github.com/millrace-mq/millrace/internal/config.Presence
+type PresenceConfig = config.Presence
 
 // SysConfig (Config.Sys) configures the $SYS topics. To list its fields, run:
 //

@@ -447,6 +447,8 @@ type LocalRecipients struct {
 	// Shared subscription groups in which one member receives the message.
 	SharedGroups []SharedGroupKey
 	Version      uint64 // retained message version (see Peers.Retain); 0 if not retained
+	// Live means that the message has just been published, and is not part of a retained sync.
+	Live bool
 	// Origin is the message's outbox position, used to detect duplicates. Its Seq is 0 if the
 	// message is not from an outbox.
 	Origin sessionstore.OutboxOrigin
@@ -494,7 +496,10 @@ func (r *PeerReceiver) Deliver(m *message.Message, to *LocalRecipients, done fun
 	if p.version = to.Version; p.version != 0 {
 		p.w.retaining.Add(1)
 		defer p.w.retaining.Add(1)
-		if err := p.retain(); err != nil && err != ErrOlder {
+		if err := p.retain(); err == nil && to.Live {
+			// The peer may not know a new subscriber yet, which has found the topic empty.
+			p.durableOnly = false
+		} else if err != nil && err != ErrOlder {
 			o.NotRetained = true
 			p.w.Count(RetainedRefused, 1)
 			p.reportNotRetained()
@@ -505,7 +510,7 @@ func (r *PeerReceiver) Deliver(m *message.Message, to *LocalRecipients, done fun
 	p.postponeForUnloaded()
 	p.storeBlob()
 	o.UnservedShards = to.Shards &^ p.localShards
-	if to.Clean || to.Shards != o.UnservedShards {
+	if !p.durableOnly || to.Shards != o.UnservedShards {
 		p.routeSets()
 	}
 	for i, with := range to.SharedGroups {
@@ -646,6 +651,9 @@ func (c *Connection) subackAfterPropagation(w *Worker, p encodablePacket, done f
 			// WhenKnown's callback may already have posted m, but setting its fields here is safe:
 			// m runs on this event loop, and so only after the current handler returns.
 			m.packet, m.done = p.Append(nil, c.version), done
+			if m.replay = c.client.readRare().replay; m.replay != nil {
+				m.replay.suback.Store(m)
+			}
 			return
 		}
 	}
@@ -657,9 +665,13 @@ type subackTask struct {
 	connection *Connection
 	packet     encodedPacket
 	done       func(*Connection, *Worker)
+	replay     *retainedReplay // waits for this task; may be nil
 }
 
 func (s *subackTask) RunTask(t *netpoll.Turn) {
+	if s.replay != nil {
+		s.replay.suback.CompareAndSwap(s, nil)
+	}
 	if s.connection.state == connLive {
 		s.connection.replyAfterCommit(s.connection.b.worker(t), s.packet, s.done)
 	}

@@ -4,7 +4,9 @@ import (
 	"hash/maphash"
 	"slices"
 	"strings"
+	"sync/atomic"
 
+	"github.com/millrace-mq/millrace/internal/protocol/presence"
 	"github.com/millrace-mq/millrace/internal/protocol/retained"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
@@ -41,6 +43,10 @@ type retainedReplay struct {
 	walks []*retainedWalk
 	// posted is set while a task to run the next step is pending.
 	posted bool
+	// suback is the newest SUBACK that waits for the other nodes, or nil. Until they know the
+	// filter, they send a retained message to this node's store, but not to the subscriber. A walk
+	// that began earlier could miss it.
+	suback atomic.Pointer[subackTask]
 }
 
 // retainedWalk is the progress of one subscription through the retained store.
@@ -167,12 +173,13 @@ func (b *Broker) mayBeRetained(filter string) bool {
 	if strings.ContainsAny(filter, "+#") {
 		return b.retained.Len() > 0
 	}
-	return b.retained.Has(filter)
+	// The first status of a client may be on its way from another node.
+	return b.retained.Has(filter) || presence.IsTopic([]byte(filter))
 }
 
 // advance sends the next batch of retained messages and schedules the following step.
 func (r *retainedReplay) advance(w *Worker, connection *Connection) {
-	if r.posted {
+	if s := r.suback.Load(); r.posted || s != nil && s.connection == connection {
 		return
 	}
 	if len(r.walks) > 0 {

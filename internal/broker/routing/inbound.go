@@ -61,6 +61,7 @@ func (s *inboundPeerStream) runTurn(take func()) {
 func (s *inboundPeerStream) handlePublishFrame(r *frameReader, counted bool) {
 	whom := r.readDestination(&s.to)
 	m := &s.m
+	s.to.Live = counted
 	if r.readMessage(m, s.Now()); r.Bad {
 		return
 	}

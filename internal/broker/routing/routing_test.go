@@ -276,6 +276,7 @@ func TestStartWaitsForFilters(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			n, o := untimed(), &peerNode{number: 2, synced: make(chan struct{})}
 			close(o.synced) // as if the link had closed
+			n.b = new(broker.Broker)
 			n.Use(1, true)
 			n.all.Store(&[]*peerNode{o})
 			n.SetLiveNodes([]uint64{1, 2}, 0)
