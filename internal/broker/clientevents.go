@@ -45,7 +45,7 @@ func imitatesCapturedEvent(name []byte) bool {
 		return false
 	}
 	_, levels := queues.Split(rest)
-	return IsEventTopic(levels)
+	return IsEventTopic(levels) || isReservedForTenants(levels)
 }
 
 // event is the payload of a message under $events/. Under $SYS, it has no Event and no Order.

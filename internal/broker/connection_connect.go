@@ -319,7 +319,7 @@ func (c *Connection) completeAttach(w *Worker, client *Client, pending *pendingC
 	c.beginSupervision(w, pending)
 	c.logConnect(w, client, resumed, accept)
 	w.announceConnect(c, client, number, resumed, moved)
-	if pending.reattach == nil && c.tracking != trackedByProxy {
+	if pending.reattach == nil && c.tracking != trackedByProxy && !pending.hasNewID() {
 		w.announceOnline(c.conn, client.id(), client.readRare().identity)
 	}
 	w.processLeftovers(client, left)

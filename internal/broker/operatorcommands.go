@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/presence"
 	"github.com/millrace-mq/millrace/internal/protocol/retained"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
@@ -74,7 +75,8 @@ const clearRetainedBatch = 100
 
 // ClearRetained clears retained messages that match filter. The limit parameter is the maximum
 // number of messages to clear. It clears a topic as a client would, by publishing an empty retained
-// message, which subscribers also receive. The done result is true if no matching messages remain.
+// message, which subscribers also receive. The done result is true if no matching messages remain,
+// other than the statuses of connected clients.
 //
 // ClearRetained can be slow and must not be called from an event loop.
 func (b *Broker) ClearRetained(ctx context.Context, filter string, limit int) (cleared int, done bool, err error) {
@@ -87,7 +89,13 @@ func (b *Broker) ClearRetained(ctx context.Context, filter string, limit int) (c
 			w := b.worker(t)
 			for i := range n {
 				var m message.Message
-				if found[i].Lend(0, &m) { // a time of 0 includes expired messages
+				switch {
+				case !found[i].Lend(0, &m): // a time of 0 includes expired messages
+				case presence.IsTopic(m.Topic):
+					if w.clearOfflineStatus(m.Topic) {
+						cleared++
+					}
+				default:
 					empty := &message.Message{Topic: slices.Clone(m.Topic), Retain: true}
 					w.setTimestamp(empty)
 					if receivers, err := w.Begin(empty).publish(); err == nil {

@@ -4,12 +4,10 @@ import (
 	"hash/maphash"
 	"net"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/broker/insight"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/platform/logging"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
@@ -79,16 +77,15 @@ func (w *Worker) presenceTopic(clientID string) []byte {
 	if !w.b.o.Presence.Enabled {
 		return nil
 	}
-	_, id := tenant.Split(clientID)
 	w.presenceName = presence.AppendTopic(w.presenceName[:0], clientID)
-	if strings.HasPrefix(id, insight.AssignedPrefix) || w.b.isOwnClient(clientID) || len(w.presenceName) > topic.MaxLength {
+	if w.b.isOwnClient(clientID) || len(w.presenceName) > topic.MaxLength {
 		return nil
 	}
 	return w.presenceName
 }
 
-// announceOnline publishes the status for an accepted connection. who may be nil. The caller must
-// hold no lock.
+// announceOnline publishes the status for an accepted connection. It is not called for a client
+// identifier that the broker has just generated. who may be nil. The caller must hold no lock.
 func (w *Worker) announceOnline(socket *netpoll.Conn, clientID string, who *ClientIdentity) {
 	name := w.presenceTopic(clientID)
 	if name == nil {

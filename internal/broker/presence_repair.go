@@ -254,13 +254,31 @@ func (b *Broker) sweepStatuses(nodes *liveNodes, isOfFailed func(presence.Summar
 func (b *Broker) deleteStatuses() {
 	b.eachStatus(func(w *Worker, m *message.Message) {
 		if order := presence.Summarize(m.Payload).Order; !b.presence.nodes.Load().hasPeer(order.Node()) {
-			o := &reliableRouting{m: &message.Message{Topic: m.Topic, QoS: 1, Retain: true}}
-			if w.peers != nil {
-				o.version = uint64(order.Plus(observedOfflineStep, order.Node()))
-			}
-			w.routeOwn(o, firstRouting)
+			w.deleteStatus(m.Topic, order)
 		}
 	})
+}
+
+// deleteStatus clears the status that has the given order. It leaves that of a later connection on
+// another node.
+func (w *Worker) deleteStatus(name []byte, order presence.Order) {
+	o := &reliableRouting{m: &message.Message{Topic: name, QoS: 1, Retain: true}}
+	if w.peers != nil {
+		o.version = uint64(order.Plus(observedOfflineStep, order.Node()))
+	}
+	w.routeOwn(o, firstRouting)
+}
+
+// clearOfflineStatus deletes a status for an operator, and reports whether it did. An online status
+// stays, because nothing would replace it.
+func (w *Worker) clearOfflineStatus(name []byte) (cleared bool) {
+	w.lockPresence(name, func(w *Worker, _ *presenceShard) {
+		s := w.b.storedPresence(name)
+		if cleared = s.Order != 0 && !s.Online; cleared {
+			w.deleteStatus(name, s.Order)
+		}
+	})
+	return cleared
 }
 
 // eachStatus calls visit for each retained status, until the broker stops. It pauses for as long

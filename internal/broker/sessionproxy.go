@@ -163,7 +163,7 @@ func (f *forwardedConnect) Prepare(t *netpoll.Turn, discards bool) ([]byte, prox
 		c.closeForRetry(w)
 		return nil, nil
 	}
-	client := &forwardedClient{ListenerInfo: c.ListenerInfo, id: f.connect.id(), tracker: f.tracker}
+	client := &forwardedClient{ListenerInfo: c.ListenerInfo, id: f.connect.id(), tracker: f.tracker, hasNewID: f.connect.hasNewID()}
 	if identity := c.rare.peer; identity != nil && needsIdentity(identity) {
 		client.identity = identity
 	}
@@ -210,13 +210,16 @@ type forwardedClient struct {
 	id       string
 	identity *ClientIdentity    // nil if it can be rebuilt; see needsIdentity
 	tracker  *connectionTracker // nil if the connection cannot be reattached
+	hasNewID bool               // see pendingConnect.hasNewID
 }
 
 func (p *forwardedClient) ID() string       { return p.id }
 func (p *forwardedClient) Listener() string { return p.listener }
 
 func (p *forwardedClient) Connected(t *netpoll.Turn, socket *netpoll.Conn) {
-	p.b.worker(t).announceOnline(socket, p.id, p.identity)
+	if !p.hasNewID {
+		p.b.worker(t).announceOnline(socket, p.id, p.identity)
+	}
 }
 
 func (p *forwardedClient) SocketClosed(t *netpoll.Turn, socket *netpoll.Conn, cause session.DisconnectCause, err error) {

@@ -71,8 +71,10 @@ func TestOnlyTheBrokerPublishesStatuses(t *testing.T) {
 			}
 		}
 	}
-	if code := tryPublish(ops, "$tenants-sys/a/$presence/door"); code != mqtt.NotAuthorized {
-		t.Errorf("a publish to a tenant's status gets %v", code)
+	for _, topic := range []string{"$tenants-sys/a/$presence/door", "$queue/q/$tenants-sys/a/$presence/door"} {
+		if code := tryPublish(ops, topic); code != mqtt.NotAuthorized {
+			t.Errorf("a publish to %s gets %v", topic, code)
+		}
 	}
 	hostile.Subscribe("$presence/#", 1)
 	if s, _ := expectStatus(t, hostile, "$presence/door", ""); s.User != "ben" || s.Client != "door" {
@@ -81,6 +83,23 @@ func TestOnlyTheBrokerPublishesStatuses(t *testing.T) {
 	hostile.Quiet()
 	ops.Subscribe("$tenants-sys/a/$presence/+", 1)
 	expectStatus(t, ops, "$tenants-sys/a/$presence/door", "")
+}
+
+// The IDs look like those that the broker assigns, which does not hide the clients.
+func TestOperatorDeletesOnlyOfflineStatuses(t *testing.T) {
+	r := newReviewRig(t, func(_ *reviewRig, c *config.Config) { enablePresence(c) })
+	watcher := joinPlain(t, r.Node, "")
+	watcher.Subscribe("$presence/+", 1)
+	joinPlain(t, r.Node, "auto-stays")
+	expectStatus(t, watcher, "$presence/auto-stays", "")
+	joinPlain(t, r.Node, "auto-leaves").Leave()
+	expectStatus(t, watcher, "$presence/auto-leaves", "")
+	expectStatus(t, watcher, "$presence/auto-leaves", "disconnect")
+	r.request("", "DELETE retained?filter=%24presence/%2B")
+	watcher.Deliver("$presence/auto-leaves", "")
+	watcher.Subscribe("$presence/#", 1)
+	expectStatus(t, watcher, "$presence/auto-stays", "")
+	watcher.Quiet()
 }
 
 // A full store must not leave a client online. The offline status is the longer one.
