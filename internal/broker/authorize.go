@@ -112,9 +112,9 @@ func (c *Client) setWillAuthor(b *Broker, connection *Connection) bool {
 	return c.sess.SetWillAuthor(c.author(b, connection))
 }
 
-// isStillAuthorized reports whether the publisher of a stored message (retained, will or queued in
+// IsStillAuthorized reports whether the publisher of a stored message (retained, will or queued in
 // a session) is still allowed to publish it. If not, the message must not be delivered.
-func (b *Broker) isStillAuthorized(m *message.Message) bool {
+func (b *Broker) IsStillAuthorized(m *message.Message) bool {
 	return b.authorMayPublish(m.Author, m.Topic, m.QoS, m.Retain) && !b.isPurged(m)
 }
 
@@ -280,7 +280,7 @@ func (w *Worker) dropUnauthorized(c *Client, r Rights) {
 	}
 	if c.sess.DropUnauthorized(func(m *message.Message) bool {
 		name := c.tenant().LocalTopic(originalTopic(m.Topic))
-		return (r == nil || KeepsQueued(r, name) || message.IsEndMarker(string(name))) && w.b.isStillAuthorized(m)
+		return (r == nil || KeepsQueued(r, name) || message.IsEndMarker(string(name))) && w.b.IsStillAuthorized(m)
 	}) > 0 {
 		w.MarkDirty()
 	}

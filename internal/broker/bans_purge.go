@@ -9,7 +9,7 @@ import (
 // Each node carries out a purge on its own data when it learns of the ban, when it starts and when
 // it takes over sessions. Retained messages are removed as if they had expired, so subscribers
 // receive nothing and a newer message of another client is never cleared. While the ban lasts, a
-// matching message that reaches the node later is withheld; see Broker.isStillAuthorized.
+// matching message that reaches the node later is withheld; see Broker.IsStillAuthorized.
 
 // isPurged reports whether a ban with Purge is in force for the publisher of m.
 func (b *Broker) isPurged(m *message.Message) bool { return b.isPurgedBy(b.bans.Load(), m) }

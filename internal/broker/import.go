@@ -47,7 +47,7 @@ func (b *Broker) CheckImportedMessage(t tenant.ID, m *message.Message, asRetaine
 		return errors.New("retained messages are disabled; set mqtt.retain_available to true")
 	case !b.sessions.Fits(m.Size()):
 		return fmt.Errorf("the message of %d bytes is too large to store", m.Size())
-	case !b.isStillAuthorized(m):
+	case !b.IsStillAuthorized(m):
 		return ErrPublisherDenied
 	}
 	return message.ValidateTopic(m.Topic)

@@ -278,7 +278,7 @@ func (r *retainedWalk) send(w *Worker, connection *Connection, found []retained.
 			m.Return()
 			continue
 		}
-		if r.opts.Reach != session.ReachAll && !c.mayReceive(r.opts.Reach, m.Topic) || !w.b.isStillAuthorized(m) {
+		if r.opts.Reach != session.ReachAll && !c.mayReceive(r.opts.Reach, m.Topic) || !w.b.IsStillAuthorized(m) {
 			m.Return()
 			continue
 		}

@@ -73,7 +73,7 @@ type GuardedWill struct {
 // PublishWill publishes a will message that was held or inherited. The will is dropped if its
 // author is no longer authorized to publish it. A stopping node leaves the will to its peers.
 func (b *Broker) PublishWill(will GuardedWill) {
-	if m := will.Message; !b.isStillAuthorized(m) || b.isWillRevoked(will.ClientID, m.Author) || IsEventTopic(m.Topic) {
+	if m := will.Message; !b.IsStillAuthorized(m) || b.isWillRevoked(will.ClientID, m.Author) || IsEventTopic(m.Topic) {
 		b.reportDeniedWill(will.ClientID, m.Topic)
 		b.peers.Disconnected(will.ClientID, will.Connection)
 	} else if !b.closing.Load() {

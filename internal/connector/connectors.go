@@ -21,6 +21,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/platform/wake"
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/retained"
 	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/internal/store/datadir"
@@ -66,6 +67,8 @@ type Options struct {
 	Enter func(connector string) (net.Conn, error)
 	// CheckTopic returns an error if the local broker would reject every message on a topic.
 	CheckTopic func(name []byte) error
+	// IsStillAuthorized reports whether the publisher of a retained message may still publish it.
+	IsStillAuthorized func(*message.Message) bool
 	// Identity identifies the cluster, or the node if it is standalone.
 	Identity string
 	// MemoryLimit is the node's memory limit in bytes, or 0 if it is unknown. All connectors

@@ -21,7 +21,8 @@ import (
 const retainedPropagationDelay = 2 * time.Second
 
 // Sync adds all retained messages that match the named connector's outbound routes to the
-// connector's queue, so that the messages are sent again. It returns the number of messages.
+// connector's queue, so that the messages are sent again. It skips those that the broker withholds.
+// It returns the number of messages.
 func (con *Connectors) Sync(ctx context.Context, name string) (int, error) {
 	for _, c := range con.list() {
 		if c.Name != name {
@@ -60,7 +61,7 @@ func (c *connector) sync(ctx context.Context, q *queues.Queue) (count int, err e
 			n, done = walk.Find(10_000, found[:])
 			for i := range n {
 				var m message.Message
-				if found[i].Lend(c.set.o.Queues.Clock().Now(), &m) {
+				if c.lendRetained(&found[i], &m) {
 					all = append(all, retainedToSync{found[i], m.Topic})
 				}
 			}
@@ -89,15 +90,21 @@ func (c *connector) sync(ctx context.Context, q *queues.Queue) (count int, err e
 	return len(all), nil
 }
 
-// enqueueRetained publishes the retained message of a topic to q. If the message was deleted or has
-// expired, it publishes an empty message, which clears the topic on the remote broker.
+// lendRetained fills in m, and reports whether a new subscriber would receive that message.
+func (c *connector) lendRetained(r *retained.WalkResult, m *message.Message) bool {
+	return r.Lend(c.set.o.Queues.Clock().Now(), m) && c.set.o.IsStillAuthorized(m)
+}
+
+// enqueueRetained publishes the retained message of a topic to q. If the message has been deleted,
+// has expired or is withheld since sync found it, enqueueRetained publishes an empty message, which
+// clears the topic on the remote broker.
 func (c *connector) enqueueRetained(ctx context.Context, q *queues.Queue, s *retainedToSync) error {
 	w := partition.Message{Topic: s.topic, Captured: true, QoS: 1}
 	var m message.Message
-	if s.Lend(c.set.o.Queues.Clock().Now(), &m) {
+	if c.lendRetained(&s.WalkResult, &m) {
 		w.Props, w.Payload, w.Expires, w.QoS = slices.Clone(m.Props), m.Payload, m.Expires, m.QoS
 	}
-	w.Props = append(w.Props, queues.RetainMarker(w.Props, true)...)
+	w.Props = append(w.Props, partition.SyncMarker...)
 	if q.Settings().RecordPublisher {
 		w.Props = queues.AppendPublisher(nil, queues.Publisher{}, w.Props)
 	}

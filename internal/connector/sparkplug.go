@@ -57,46 +57,98 @@ func decodeSparkplug(m *transform.Input, findBirth func(births.Topic) sparkplug.
 
 // birthCache holds decoded birth certificates by their offsets. Only the sender's goroutine uses
 // it.
+//
+// A small message must not cause much work. A certificate that is costly to decode is therefore
+// decoded only once while it applies. If it does not fit in the cache, its aliases are unknown.
 type birthCache struct {
-	byOffset map[uint64]sparkplug.Birth
-	bytes    int
+	cheap      map[uint64]sparkplug.Birth
+	cheapBytes int
+	costly     map[uint64]*costlyBirth
 }
 
-// maxBirthCache is the size in bytes above which a birthCache evicts arbitrary entries.
-const maxBirthCache = 16 << 20
+// costlyBirth is a certificate whose decoding exceeds maxCheapWork.
+type costlyBirth struct {
+	topic births.Topic
+	birth sparkplug.Birth // zero if the certificate is invalid or was evicted
+}
+
+// Limits of a birthCache, in bytes.
+const (
+	maxCheapWork   = 256 << 10 // see sparkplug.Decoder.Work; about 1,500 metrics
+	maxCheapBytes  = 16 << 20  // above this size, arbitrary cheap entries are evicted
+	maxCostlyBytes = 32 << 20  // above this size, the largest costly entry is evicted
+)
+
+// birthLookup has the contract of births.Index.Find.
+type birthLookup func(t births.Topic, offset uint64) (payload []byte, at uint64, ok bool)
 
 // findBirth returns the declarations of the birth certificate that preceded m, whose topic is t.
-func (ps *partitionSender) findBirth(t births.Topic, m *outgoingMessage) (birth sparkplug.Birth) {
+func (ps *partitionSender) findBirth(t births.Topic, m *outgoingMessage) sparkplug.Birth {
+	if m.isSynced || m.arrival != 0 && !m.hasFirstOffset {
+		return sparkplug.Birth{} // the position at which m first arrived is unknown
+	}
 	offset := m.offset
 	if m.arrival != 0 {
-		if offset = m.firstOffset; !m.hasFirstOffset {
-			return birth
-		}
+		offset = m.firstOffset
 	}
-	payload, at, ok := ps.p.FindBirth(t, offset)
+	return ps.births.find(t, offset, ps.p.FindBirth)
+}
+
+// find returns the declarations that apply to the message with the given topic and offset.
+func (c *birthCache) find(t births.Topic, offset uint64, lookUp birthLookup) (birth sparkplug.Birth) {
+	payload, at, ok := lookUp(t, offset)
 	if !ok {
 		return birth
 	}
-	c := &ps.births
-	if birth, ok = c.byOffset[at]; ok {
+	if birth, ok = c.cheap[at]; ok {
 		return birth
+	} else if e := c.costly[at]; e != nil {
+		return e.birth
 	}
-	if p, err := new(sparkplug.Decoder).Decode(payload, birth); err == nil {
+	var d sparkplug.Decoder
+	if p, err := d.Decode(payload, birth); err == nil {
 		birth = p.Birth()
 	}
+	if c.cheap == nil {
+		c.cheap, c.costly = map[uint64]sparkplug.Birth{}, map[uint64]*costlyBirth{}
+	}
+	if len(payload)+d.Work() <= maxCheapWork {
+		c.addCheap(at, birth)
+		return birth
+	}
+	e := &costlyBirth{t, birth}
+	c.costly[at] = e
+	c.trimCostly(e, offset, lookUp)
+	return e.birth
+}
+
+func (c *birthCache) addCheap(at uint64, birth sparkplug.Birth) {
 	const entryBytes = 256
-	for other, evicted := range c.byOffset {
-		if c.bytes <= maxBirthCache {
+	for other, evicted := range c.cheap {
+		if c.cheapBytes <= maxCheapBytes {
 			break
 		}
-		c.bytes -= entryBytes + evicted.Size()
-		delete(c.byOffset, other)
+		c.cheapBytes -= entryBytes + evicted.Size()
+		delete(c.cheap, other)
 	}
-	if c.byOffset == nil {
-		c.byOffset = map[uint64]sparkplug.Birth{}
+	c.cheap[at], c.cheapBytes = birth, c.cheapBytes+entryBytes+birth.Size()
+}
+
+// trimCostly enforces maxCostlyBytes after an entry was added for the message at the given offset.
+// It removes the certificates that have ended, so the index also limits the number of entries.
+func (c *birthCache) trimCostly(added *costlyBirth, offset uint64, lookUp birthLookup) {
+	total, largest := 0, added
+	for at, e := range c.costly {
+		// A redriven message can precede certificates that are current.
+		if _, current, ok := lookUp(e.topic, max(at, offset)); !ok || current != at {
+			delete(c.costly, at)
+		} else if total += e.birth.Size(); e.birth.Size() > largest.birth.Size() {
+			largest = e
+		}
 	}
-	c.byOffset[at], c.bytes = birth, c.bytes+entryBytes+birth.Size()
-	return birth
+	if total > maxCostlyBytes {
+		largest.birth = sparkplug.Birth{} // frees at least as much as was added
+	}
 }
 
 // isOnlyForAliases reports whether m is a birth certificate that is in the queue only to resolve

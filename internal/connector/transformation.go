@@ -34,6 +34,7 @@ type transformState struct {
 	// firstOffset is the offset that a redriven Sparkplug B message had at first.
 	firstOffset    uint64
 	hasFirstOffset bool
+	isSynced       bool // see partition.Message.IsSynced
 
 	transformed bool
 	route       *config.ConnectorRoute
@@ -62,7 +63,7 @@ func usesVariable(routes []config.ConnectorRoute, name string) bool {
 // copyProperties copies the properties of a queued message to m. The queue adds its own metadata to
 // the stored properties. copyProperties removes that metadata and stores it in fields of m.
 func (ps *partitionSender) copyProperties(m *outgoingMessage, stored partition.Message) {
-	m.transformState = transformState{qos: stored.QoS}
+	m.transformState = transformState{qos: stored.QoS, isSynced: stored.IsSynced()}
 	if m.arrival, stored.Props = queues.CutArrival(&stored); m.arrival != 0 {
 		m.firstOffset, m.hasFirstOffset, stored.Props = ps.p.CutPosition(stored.Topic, stored.Props)
 	}

@@ -296,7 +296,7 @@ func (n *Node) start(ctx context.Context, cfg *config.Config, o *options) (err e
 	n.connectors = connector.Start(connector.Options{
 		Log: n.log, Queues: n.store.Queues, Retained: n.broker.RetainedStore(), Enter: n.connectAsConnector, Identity: n.store.Member.ID().Cluster,
 		Dir: n.store.Dir, Drops: n.broker.Drops(), MemoryLimit: n.memory, DefersSyncs: cfg.Storage.SyncInterval > 0,
-		IsDiskLow: n.store.IsDiskLow, CheckTopic: n.broker.CheckTopic,
+		IsDiskLow: n.store.IsDiskLow, CheckTopic: n.broker.CheckTopic, IsStillAuthorized: n.broker.IsStillAuthorized,
 	}, cfg.Connectors)
 	if n.store.Member.Mesh() != nil {
 		n.awaitClusterReadiness()

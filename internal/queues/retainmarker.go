@@ -8,7 +8,8 @@ import (
 )
 
 // A message stored in a queue has no retain flag. For a message captured from an ordinary topic,
-// one of these user properties is appended to record the flag.
+// one of these user properties is appended to record the flag. A copy of a retained message has
+// partition.SyncMarker instead.
 var (
 	markerRetained    = mqtt.UserProperties(nil).Append("retain", "1")
 	markerNotRetained = mqtt.UserProperties(nil).Append("retain", "0")
@@ -22,7 +23,8 @@ func RetainMarker(props []byte, retain bool) []byte {
 	switch {
 	case retain:
 		return markerRetained
-	case bytes.HasSuffix(props, markerRetained), bytes.HasSuffix(props, markerNotRetained):
+	case bytes.HasSuffix(props, markerRetained), bytes.HasSuffix(props, markerNotRetained),
+		bytes.HasSuffix(props, []byte(partition.SyncMarker)):
 		return markerNotRetained
 	}
 	return nil
@@ -33,6 +35,8 @@ func RetainMarker(props []byte, retain bool) []byte {
 func CutRetainMarker(m *partition.Message) (props []byte, retain bool) {
 	if !m.Captured {
 		return m.Props, false
+	} else if m.IsSynced() {
+		return m.Props[:len(m.Props)-len(partition.SyncMarker)], true
 	}
 	if props, retain = bytes.CutSuffix(m.Props, markerRetained); !retain {
 		props = bytes.TrimSuffix(props, markerNotRetained)

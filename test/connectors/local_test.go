@@ -144,6 +144,25 @@ func TestLocalRoutesProtectTopics(t *testing.T) {
 	expectParts(t, s.readReasons(), "a wildcard cannot produce a topic that begins with $", "reserved for the server", "levels")
 }
 
+// A route does not republish a retained message whose publisher has lost its permission.
+func TestLocalRoutesSkipWithheldRetainedMessages(t *testing.T) {
+	t.Parallel()
+	allowAll := "access.rules=" + writeFile(t, "rules: [{allow: all}]", 0o600)
+	revoked := "access.rules=" + writeFile(t, "rules: [{clients: evil, deny: publish}, {allow: all}]", 0o600)
+	s := startSite(t)
+	s.restart(allowAll)
+	for _, id := range []string{"evil", "good"} {
+		s.join(id).Publish(wire.Publish{Topic: "in/" + id, Payload: "open", QoS: 1, Retain: true})
+	}
+	s.reload(revoked)
+	good, evil := s.subscribe("out/good"), s.subscribe("out/evil")
+	s.reload(append(farSettings("url=local://", "out=in/# -> out/#"), revoked)...)
+	good.Deliver("out/good", "open")
+	s.post("connectors/far/sync", struct{}{})
+	s.drain(0)
+	evil.Quiet()
+}
+
 // While a destination rejects messages, they stay in the backlog and the connector reports why. The
 // retries do not duplicate the messages for other destinations.
 func TestLocalRouteWaitsForFullDestination(t *testing.T) {

@@ -170,6 +170,21 @@ func TestSparkplugAliases(t *testing.T) {
 			s.expect("heat=13", "flow=2")
 			s.drain(1)
 		},
+		"synced retained messages": func(t *testing.T) {
+			route := strings.Replace(namesRoute, "g/NDATA/#", `#, where: 'sparkplug.type == "NDATA"'`, 1)
+			s := startSparkplugSite(t, route, "retained=false")
+			s.publisher.Publish(wire.Publish{Topic: nodeBirth, Payload: wire.SparkplugMetric("heat", 1, 0), QoS: 1, Retain: true})
+			s.publisher.Publish(wire.Publish{Topic: nodeData, Payload: wire.SparkplugMetric("", 1, 1), QoS: 1, Retain: true})
+			forged := []wire.Prop{wire.User("retain", "sync")}
+			s.publisher.Publish(wire.Publish{Topic: nodeBirth, Payload: wire.SparkplugMetric("flow", 1, 0), QoS: 1, Props: forged})
+			s.post("connectors/far/sync", struct{}{})
+			s.data(nodeData, 2)
+			s.expect("heat=1", "flow=2")
+			s.drain(1)
+			s.post("queues/connector.far.dlq/redrive", struct{}{})
+			s.data(nodeData, 3)
+			s.expect("flow=3")
+		},
 		"removed connector": func(t *testing.T) {
 			s := startSparkplugSite(t, namesRoute, "paused=true")
 			s.born(nodeBirth, "heat")

@@ -147,6 +147,10 @@ func (d *Decoder) Decode(b []byte, birth Birth) (*Payload, error) {
 	return p, err
 }
 
+// Work estimates the cost of all calls to Decode so far, including failed ones, as the number of
+// bytes that they have produced.
+func (d *Decoder) Work() int { return d.decompressed + 128*d.values }
+
 func (d *Decoder) decodePlain(b []byte, birth Birth) (*Payload, error) {
 	d.err = nil
 	p := &Payload{Metrics: []Metric{}}

@@ -6,6 +6,16 @@ import (
 	"github.com/millrace-mq/millrace/internal/protocol/sparkplug/births"
 )
 
+// SyncMarker is the encoded user property retain=sync. It ends the properties of a captured message
+// that was copied from the retained store. A publisher cannot forge it; see queues.RetainMarker.
+const SyncMarker = "\x26\x00\x06retain\x00\x04sync"
+
+// IsSynced reports whether m was copied from the retained store. Its offset then does not show
+// which messages were published before it.
+func (m *Message) IsSynced() bool {
+	return m.Captured && bytes.HasSuffix(m.Props, []byte(SyncMarker))
+}
+
 // indexBirths records the Sparkplug B birth certificates among the newly stored messages of r, if
 // Settings.BirthScope is set. b holds the encoded messages, starting with the first message of r.
 //
@@ -17,7 +27,9 @@ func (m *Machine) indexBirths(r *offsetRun, b []byte, info *decodedBatchHeader) 
 		return
 	}
 	eachBirth(b, r.count, func(position uint32, msg *Message) {
-		m.births.Add(string(msg.Topic), msg.Payload, r.first+uint64(position), m.start-m.retired.count)
+		if !msg.IsSynced() {
+			m.births.Add(string(msg.Topic), msg.Payload, r.first+uint64(position), m.start-m.retired.count)
+		}
 	})
 }
 
