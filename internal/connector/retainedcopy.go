@@ -14,30 +14,31 @@ import (
 )
 
 // Mosquitto 2.0 puts the retained messages for a QoS 1 or 2 subscription into the session's queue
-// all at once, and drops those beyond max_queued_messages without telling the client. That limit
-// does not apply at QoS 0. So after a burst that may have filled such a queue, the bridge reads the
-// retained messages again at QoS 0, and publishes those that it has missed.
+// all at once, and drops those beyond max_queued_messages without telling the client. At QoS 0, it
+// drops messages only if the connection falls that far behind. So after a burst that may have
+// reached such a limit, the bridge reads the retained messages again at QoS 0, and publishes those
+// that it has missed. See retainedCopier.
 //
 // The copy has its own connection. Lowering the QoS of the bridge's own subscriptions, however
 // briefly, could lose live messages.
 
 const (
-	// A copy is made if a connection begins with at least suspectBurst messages at QoS 1 or 2, of
-	// which suspectRetained are retained. These are the smallest default queue and in-flight window
-	// of Mosquitto.
+	// A copy is made if a connection begins with at least suspectBurst messages, of which
+	// suspectRetained are retained. These are the smallest default queue and in-flight window of
+	// Mosquitto. Messages at QoS 0 count only if they are retained.
 	suspectBurst, suspectRetained = 100, 20
 	// maxBurstWait is how long the copy waits for a pause in the bridge's own messages.
 	maxBurstWait = 10 * time.Second
 	// maxCopyAttempts is the number of consecutive copies that may be interrupted. The copy itself
 	// may be what ends the bridge's connection.
 	maxCopyAttempts = 5
-	// maxObservedTopics limits retainedCopy.observed to about 40 MB.
+	// maxObservedTopics limits retainedCopy.observed and retainedCopier.topics to about 40 MB each.
 	maxObservedTopics = 1 << 20
 )
 
 // retainedCopy is the state of the copy for the current connection of an inboundBridge.
 type retainedCopy struct {
-	messages, retained atomic.Int64 // received by the bridge at QoS 1 or 2
+	messages, retained atomic.Int64 // received by the bridge; see suspectBurst
 	attempts           int          // copies started since the last one that finished
 
 	// inboundBridge.handling guards these fields.
@@ -66,7 +67,7 @@ func (r *retainedCopy) observe(p *mqtt.Publish) {
 	if r.observed == nil {
 		return
 	}
-	if p.QoS > 0 {
+	if p.QoS > 0 || p.Retain {
 		if r.messages.Add(1); p.Retain {
 			r.retained.Add(1)
 		}
@@ -89,18 +90,25 @@ func (b *inboundBridge) completeRetained(ctx context.Context, onLocalFailure fun
 	if !b.awaitEndOfBurst(ctx) {
 		return
 	}
-	copied, err := 0, errors.New("the connection ended during each attempt")
+	c := &retainedCopier{b: b, onLocalFailure: onLocalFailure, topics: map[uint64]bool{}}
+	err := errors.New("the connection ended during each attempt")
 	if r.attempts++; r.attempts <= maxCopyAttempts {
-		copied, err = b.copyRetained(ctx, onLocalFailure)
+		err = c.run(ctx)
 	}
 	switch {
-	case ctx.Err() != nil:
+	case ctx.Err() != nil || b.localFailed.Load():
 		return
 	case err != nil:
 		log.Warn("failed to check for retained messages that the remote broker has dropped; allow the client ID, or raise the remote broker's queue limit",
 			"connector", b.c.Name, "client_id", b.c.copierID(), "error", err)
+	case !c.hasMarker:
+		log.Warn(`connector cannot verify that it has all retained messages; compare the counts of both brokers, or use "millrace import" for Mosquitto`,
+			"connector", b.c.Name, "recovered", c.copied, "reason", "the remote broker is not Mosquitto 2.0, or "+markerTopic+" is not readable")
+	case len(c.incomplete) > 0:
+		log.Warn(`connector is missing retained messages that the remote broker has dropped; use "millrace import", or raise the remote broker's max_queued_messages and max_queued_bytes`,
+			"connector", b.c.Name, "recovered", c.copied, "filters", c.incomplete)
 	default:
-		log.Info("connector has all retained messages of the remote broker", "connector", b.c.Name, "recovered", copied)
+		log.Info("connector has all retained messages of the remote broker", "connector", b.c.Name, "recovered", c.copied)
 	}
 	r.attempts = 0
 }
@@ -156,82 +164,6 @@ func (b *inboundBridge) dialCopier(ctx context.Context) (*brokerConnection, erro
 		return nil, context.Cause(ctx)
 	}
 	return b.c.dial(ctx, &client.Options{ClientID: b.c.copierID(), CleanStart: true})
-}
-
-// copyRetained reads the remote retained messages at QoS 0, and returns how many it has published.
-// MQTT does not mark the last one, so the copy ends at a pause. A PINGRESP shows that the pause is
-// not the link's.
-func (b *inboundBridge) copyRetained(ctx context.Context, onLocalFailure func(error)) (copied int, err error) {
-	conn, err := b.dialCopier(ctx)
-	if err != nil {
-		return 0, err
-	}
-	over := make(chan struct{})
-	defer close(over)
-	go conn.flushLoop(over) // exits when this function returns
-	defer conn.disconnect()
-	defer context.AfterFunc(ctx, conn.disconnect)()
-	var paused atomic.Bool
-	pause := 2 * b.c.checkInterval()
-	idle := time.AfterFunc(pause, func() {
-		paused.Store(true)
-		conn.bufferControl(new(mqtt.Pingreq))
-		conn.requestFlush()
-	})
-	defer idle.Stop()
-	unanswered := b.subscribeCopier(conn)
-	for body := []byte(nil); err == nil; {
-		var head mqtt.Header
-		var p mqtt.Publish
-		switch head, body, err = conn.readPacket(body); {
-		case err != nil:
-		case head.Type == mqtt.PINGRESP && paused.Load() && unanswered == 0:
-			return copied, nil
-		case head.Type == mqtt.SUBACK:
-			unanswered--
-			paused.Store(false)
-			idle.Reset(pause)
-			err = checkCopierSuback(conn, head, body)
-		case head.Type != mqtt.PUBLISH:
-			err = conn.handleControlPacket(head, body)
-		case p.Decode(conn.version, head.Flags, body) == nil && p.Retain && p.QoS == 0:
-			idle.Stop() // the local broker may be slow
-			if b.publishIfMissed(ctx, &p, onLocalFailure) {
-				copied++
-			}
-			paused.Store(false)
-			idle.Reset(pause)
-		}
-	}
-	return copied, err
-}
-
-// subscribeCopier subscribes conn to the routes that the bridge has been granted, and returns the
-// number of SUBSCRIBE packets.
-func (b *inboundBridge) subscribeCopier(conn *brokerConnection) (packets int) {
-	b.handling.Lock()
-	b.retainedCopy.isCopying = true
-	b.handling.Unlock()
-	s := &b.subscriptions
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for i, route := range b.c.in {
-		if s.routes[i].granted {
-			packets++
-			conn.bufferControl(&mqtt.Subscribe{PacketID: packetID(uint64(packets)), Subscriptions: []mqtt.Subscription{{Filter: []byte(route.Filter)}}})
-		}
-	}
-	conn.requestFlush()
-	return packets
-}
-
-func checkCopierSuback(conn *brokerConnection, head mqtt.Header, body []byte) error {
-	var ack mqtt.Suback
-	err := ack.Decode(conn.version, head.Flags, body)
-	if err == nil && len(ack.Codes) > 0 && ack.Codes[0].IsError() {
-		return fmt.Errorf("the remote broker rejected a subscription: %w", &client.PublishError{Code: ack.Codes[0]})
-	}
-	return err
 }
 
 // publishIfMissed publishes a message of the copy, unless the local broker has that value or a

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"encoding/binary"
 	"fmt"
 	"net/http"
 	"os"
@@ -274,6 +275,52 @@ func TestImportRefusesWhatItWouldLose(t *testing.T) {
 	}
 	if got := readRetained(joinClean(t, n.Addr, "reader", ""), "#"); len(got) != 2 || string(got["ok/existing"].Payload) != "newer" {
 		t.Errorf("retained: %v", got)
+	}
+}
+
+// A file without retained messages is refused wherever it is cut after its first message.
+func TestImportRefusesFileCutBetweenChunks(t *testing.T) {
+	t.Parallel()
+	data, err := os.ReadFile(writeMosquittoDB(t, func(address string) {
+		leaveCommand(t, address, "first", "")
+		leaveCommand(t, address, "second", "")
+	}))
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, admin := startForImport(t)
+	const firstMessage = 23 + 8 + 16 // follows the header and the configuration
+	next := func(at int) int { return at + 8 + int(binary.BigEndian.Uint32(data[at+4:])) }
+	var cut string
+	for at := next(firstMessage); at < len(data); at = next(at) {
+		cut = writeTempFile(t, string(data[:at]))
+		if _, failure := runImport(t, admin, cut); !strings.Contains(failure, "nothing was imported") {
+			t.Errorf("%d of %d bytes: %q", at, len(data), failure)
+		}
+	}
+	r, failure := runImport(t, admin, "--skip-invalid", cut)
+	if failure != "" || r.Sessions.Imported != 2 || len(r.Problems) != 1 || !strings.Contains(r.Problems[0], "truncated") {
+		t.Errorf("%s%+v", failure, r)
+	}
+}
+
+// Mosquitto saves the messages of a session that began with Clean Start, but not the session.
+func TestImportAcceptsMessagesOfUnsavedSession(t *testing.T) {
+	t.Parallel()
+	file := writeMosquittoDB(t, func(address string) {
+		unsaved := wire.Dial(t, wire.TCP, address, wire.V5, "unsaved")
+		unsaved.Join(wire.Connect{ClientID: "unsaved", Clean: true, Props: []wire.Prop{wire.Num(wire.SessionExpiry, 3600)}})
+		unsaved.Subscribe("config/#", 1)
+		unsaved.Leave()
+		pub := joinClean(t, address, "pub", "")
+		pub.Publish(wire.Publish{Topic: "config/deleted", Payload: "old", QoS: 1, Retain: true})
+		pub.Publish(wire.Publish{Topic: "config/deleted", QoS: 1, Retain: true})
+		pub.Publish(wire.Publish{Topic: "config/command", Payload: "queued", QoS: 1})
+		pub.Publish(wire.Publish{Topic: "config/kept", Payload: "new", QoS: 1, Retain: true})
+	})
+	_, admin := startForImport(t)
+	if r, failure := runImport(t, admin, file); failure != "" || r.Retained.Imported != 1 {
+		t.Errorf("%s%+v", failure, r)
 	}
 }
 

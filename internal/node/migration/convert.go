@@ -86,7 +86,7 @@ func (c *converter) listRetained(db *mosquittodb.Database) (list []*message.Mess
 	for _, old := range db.Orphans {
 		if !c.hasExpired(old.Expires) {
 			counts.Invalid++
-			c.report.addProblem("retained message %.200q: the file has the message but does not list it as retained; the file may be truncated, so copy it again", old.Topic)
+			c.report.addProblem("retained message %.200q: the file has the message but does not list it as retained; the file may be truncated, so copy it again; if the message has been deleted, use --skip-invalid", old.Topic)
 		}
 	}
 	for _, old := range db.Retained {

@@ -128,6 +128,9 @@ func (im *Importer) Run(ctx context.Context, db *mosquittodb.Database, t Task) (
 	if err := im.Broker.CheckImport(0, 0); err != nil {
 		return c.report, 0, err
 	}
+	if db.Truncation != "" {
+		c.report.addProblem("the file is probably truncated: %s; copy it again, or use --skip-invalid if its size and checksum match the original", db.Truncation)
+	}
 	if t.Retained || !t.Store { // each node checks its own limits
 		if err := c.importRetained(ctx, db); err != nil {
 			return c.report, 0, err

@@ -8,7 +8,8 @@
 // bytes are supported, such as amd64 and ARM.
 //
 // The file has no checksum and no end mark. Parse therefore checks every length, value and
-// reference, but cannot detect a changed payload.
+// reference, but cannot detect a changed payload. A file that is cut between two chunks is well
+// formed; see Database.Orphans and Database.Truncation.
 package mosquittodb
 
 import (
@@ -16,6 +17,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"slices"
 )
 
 // Database is the content of a file.
@@ -25,8 +27,13 @@ type Database struct {
 	Sessions   []*StoredSession
 	Retained   []*StoredMessage
 	// Orphans holds the messages that were published as retained, but that nothing refers to and
-	// that no other message has replaced. A file that is truncated between two chunks has these.
+	// that no other message in the file has replaced or deleted. A file that is cut before the end
+	// of its retained messages has these. An intact file has one if a session that Mosquitto does
+	// not save held the message, and the file lacks the deletion.
 	Orphans []*StoredMessage
+	// Truncation describes a sign that the file is cut before the end of its subscriptions, or is
+	// empty. It is not proof, because Mosquitto omits some sessions and subscriptions.
+	Truncation string
 }
 
 // StoredMessage is a message that sessions or a retained topic refer to. Its topic and properties
@@ -39,6 +46,7 @@ type StoredMessage struct {
 	Retain         bool
 	ClientID, User string // of the publisher
 
+	id     uint64 // higher for later messages
 	isUsed bool
 }
 
@@ -135,12 +143,45 @@ func Parse(data []byte) (*Database, error) {
 		}
 		at += size
 	}
+	p.db.Orphans, p.db.Truncation = p.findOrphans(), p.describeTruncation()
+	return &p.db, nil
+}
+
+func (p *parser) findOrphans() (orphans []*StoredMessage) {
+	deletions := map[string]uint64{} // ID of the last one, by topic
 	for _, m := range p.order {
-		if m.Retain && !m.isUsed && len(m.Payload) > 0 && !p.retained[string(m.Topic)] {
-			p.db.Orphans = append(p.db.Orphans, m)
+		if m.Retain && len(m.Payload) == 0 {
+			deletions[string(m.Topic)] = max(m.id, deletions[string(m.Topic)])
 		}
 	}
-	return &p.db, nil
+	for _, m := range p.order {
+		isCurrent := m.Retain && len(m.Payload) > 0 && m.id > deletions[string(m.Topic)]
+		if isCurrent && !m.isUsed && !p.retained[string(m.Topic)] {
+			orphans = append(orphans, m)
+		}
+	}
+	return orphans
+}
+
+// describeTruncation returns the value of Database.Truncation.
+func (p *parser) describeTruncation() string {
+	if len(p.db.Retained) > 0 { // these follow all sessions and subscriptions
+		return ""
+	}
+	hasFilters := slices.ContainsFunc(p.db.Sessions, func(s *StoredSession) bool { return len(s.Filters) > 0 })
+	if len(p.db.Sessions) > 0 && !hasFilters {
+		return "it has sessions, but no subscriptions"
+	}
+	for _, s := range p.db.Sessions {
+		if len(s.Outbound) > 0 && len(s.Filters) == 0 {
+			return fmt.Sprintf("the session %.200q has queued messages, but no subscription", s.ClientID)
+		}
+	}
+	isQueued := func(m *StoredMessage) bool { return !m.Retain && !bytes.HasPrefix(m.Topic, []byte("$SYS")) }
+	if len(p.db.Sessions) == 0 && slices.ContainsFunc(p.order, isQueued) {
+		return "it has queued messages, but no sessions"
+	}
+	return ""
 }
 
 type parser struct {
@@ -219,7 +260,7 @@ func (f *fields) properties() []byte {
 
 func (p *parser) readMessage(head []byte, f *fields) error {
 	id, expires := host.Uint64(head), host.Uint64(head[8:])
-	m := &StoredMessage{Expires: int64(expires), QoS: head[30], Retain: head[31] != 0}
+	m := &StoredMessage{id: id, Expires: int64(expires), QoS: head[30], Retain: head[31] != 0}
 	m.ClientID, m.User, m.Topic = string(f.text(head[22:])), string(f.text(head[24:])), f.text(head[26:])
 	m.Payload, m.Properties = f.take(uint64(be.Uint32(head[16:]))), f.properties()
 	switch {

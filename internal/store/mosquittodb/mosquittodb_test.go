@@ -54,7 +54,7 @@ options/anna expiry=3600 [{options/# 300 1 true true}]
 		if err != nil {
 			t.Fatalf("%s: %v", path, err)
 		}
-		if got := describe(db); got != want || !db.AtShutdown || len(db.Orphans) > 0 {
+		if got := describe(db); got != want || !db.AtShutdown || len(db.Orphans) > 0 || db.Truncation != "" {
 			t.Errorf("%s: at shutdown %t, %d orphans:\n%s", path, db.AtShutdown, len(db.Orphans), got)
 		}
 	}
@@ -69,6 +69,18 @@ func TestTruncationIsDetected(t *testing.T) {
 				t.Errorf("%s: %d of %d bytes pass", path, size, len(data))
 			}
 		}
+	}
+}
+
+// A deletion explains only the earlier messages of its topic.
+func TestDeletedRetainedMessageIsNoOrphan(t *testing.T) {
+	var p parser
+	for i, text := range []string{"a=1", "a=", "b=", "b=2", "c=3"} {
+		name, payload, _ := strings.Cut(text, "=")
+		p.order = append(p.order, &StoredMessage{id: uint64(i + 1), Topic: []byte(name), Payload: []byte(payload), Retain: true})
+	}
+	if got := p.findOrphans(); !slices.Equal(got, p.order[3:]) {
+		t.Errorf("got %d orphans, want b and c", len(got))
 	}
 }
 
