@@ -2,6 +2,7 @@ package upkeep
 
 import (
 	"archive/tar"
+	"cmp"
 	"compress/gzip"
 	"context"
 	"errors"
@@ -16,10 +17,12 @@ import (
 	"testing"
 	"time"
 
+	"github.com/millrace-mq/millrace"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/process"
+	"github.com/millrace-mq/millrace/test/wire"
 )
 
 var (
@@ -40,7 +43,10 @@ const lives = 2
 const orders, settled = 90, 5
 
 // rules restricts the user anna, so that her messages record their publisher.
-const rules = `rules: [{users: anna, allow: all, topics: ["#"]}, {users: anna, allow: all, queues: "*"}]`
+const rules = `rules: [{users: [anna, tina], allow: [all, history], topics: ["#", "$presence/#"]}, {users: [anna, tina], allow: all, queues: "*"}]`
+
+// forever is the setting for data that must not expire in an archive.
+const forever = 876000 * time.Hour
 
 // visitor is a client that uses only standard MQTT, so it also works with older versions.
 type visitor struct {
@@ -50,7 +56,7 @@ type visitor struct {
 
 func visit(t *testing.T, address, id string, o client.Options) visitor {
 	t.Helper()
-	o.URL, o.ClientID, o.Username, o.Password, o.Buffer = process.URL(address), id, "anna", []byte("secret"), 1000
+	o.URL, o.ClientID, o.Username, o.Password, o.Buffer = process.URL(address), id, cmp.Or(o.Username, "anna"), []byte("secret"), 1000
 	o.Properties.SessionExpiry, o.Properties.Has = session.Never, o.Properties.Has.With(mqtt.PropSessionExpiry)
 	c, err := client.Dial(t.Context(), o)
 	if err != nil {
@@ -134,6 +140,45 @@ func live(t *testing.T, address string, life int) {
 	}
 }
 
+// storeTenant makes a node store a session, a retained message and a queue of the user tina's
+// tenant.
+func storeTenant(t *testing.T, address string) {
+	sleeper := visit(t, address, "sleeper0", client.Options{Username: "tina"})
+	if err := sleeper.SubscribeTo(t.Context(), 1, "t/#"); err != nil {
+		t.Fatal(err)
+	}
+	sleeper.Close()
+	p := visit(t, address, "publisher0", client.Options{Username: "tina"})
+	p.publishMessage("t/tenant", "4", 1, true)
+	p.publishMessage("$queue/orders0", "5", 1, false)
+}
+
+// checkTenant checks the data of storeTenant, with its history and presence.
+func checkTenant(t *testing.T, address string) {
+	for filter, want := range map[string][]string{
+		"t/#":                {"t/tenant 4 1 true text []"},
+		"$queue/orders0":     {"$queue/orders0 5 1 false text []"},
+		"$presence/sleeper0": {`$presence/sleeper0 {"status" 1 true  []`},
+		// The gap is the time before the node's first start.
+		"$history/876000h/t/#": {`$history/gap {"filter" 0 false  []`, "$history/876000h/t/tenant 4 1 true text []"},
+	} {
+		reader := visit(t, address, "reader", client.Options{Username: "tina", CleanStart: true})
+		if err := reader.SubscribeTo(t.Context(), 1, filter); err != nil {
+			t.Fatal(filter, err)
+		}
+		reader.expectMessages(filter, want...)
+	}
+	visit(t, address, "sleeper0", client.Options{Username: "tina"}).expectMessages("a tenant's session", "t/tenant 4 1 false text []")
+}
+
+func checkBan(t *testing.T, address string) {
+	var refused *client.ConnectRefusedError
+	_, err := client.Dial(t.Context(), client.Options{URL: process.URL(address), ClientID: "outlaw", Username: "anna", Password: []byte("secret")})
+	if !errors.As(err, &refused) || refused.Connack.Code != mqtt.Banned {
+		t.Errorf("a banned client gets %v", err)
+	}
+}
+
 // captureQueue declares a bounded queue that captures one topic in each run. Its log has
 // batches that are exempt from its limits.
 var captureQueue = []string{"queues.declared.captured.capture=t/+/one", "queues.declared.captured.max_bytes=1MiB"}
@@ -182,18 +227,23 @@ func relive(t *testing.T, address string, life int) {
 	worker.expectMessages("a queue", left...)
 }
 
-// A node can use all data in the directories of the supported formats. If this test fails after
-// a format change, that change needs code to read the old format.
+// A node can use all data in the directories and backups of each release. If this test fails after
+// a format change, that change needs code to read the old format. Never replace a release's
+// archives.
 func TestArchivedFolders(t *testing.T) {
 	archives, err := filepath.Glob(filepath.Join("testdata", "*-*.tar.gz"))
-	if err != nil || len(archives) < len(kinds) {
+	if err != nil || len(archives) < 2*len(kinds) {
 		t.Fatal(archives, err)
 	}
 	for _, archive := range archives {
 		name := strings.TrimSuffix(filepath.Base(archive), ".tar.gz")
 		t.Run(name, func(t *testing.T) {
-			cfg := config(unpack(t, name))
-			cfg.Sys.Enabled = false
+			dir := unpack(t, name)
+			if strings.Contains(name, "-backup-") {
+				dir = restoreFile(t, filepath.Join(dir, "backup"))
+			}
+			cfg := config(dir)
+			cfg.Sys.Enabled, cfg.Presence.Enabled, cfg.History.MaxAge, cfg.Limits.MaxSessionExpiry = false, true, forever, forever
 			if strings.HasSuffix(name, "-cluster") {
 				cfg.Cluster.Address = "127.0.0.1:0"
 			}
@@ -203,8 +253,24 @@ func TestArchivedFolders(t *testing.T) {
 				relive(t, node.Addr("tcp").String(), life)
 			}
 			checkCaptured(t, node.Addr("tcp").String())
+			checkTenant(t, node.Addr("tcp").String())
+			checkBan(t, node.Addr("tcp").String())
 		})
 	}
+}
+
+func restoreFile(t *testing.T, file string) (dir string) {
+	t.Helper()
+	f, err := os.Open(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	dir = filepath.Join(t.TempDir(), "restored")
+	if _, err := millrace.Restore(f, dir, nil); err != nil {
+		t.Fatal(err)
+	}
+	return dir
 }
 
 func writeRules(t *testing.T) string {
@@ -216,34 +282,48 @@ func writeRules(t *testing.T) string {
 	return file
 }
 
-// TestMakeFolders creates the data directories of a build. Run it before a format changes:
+// TestMakeFolders archives the data directories and backups of a build. Run it for each release:
 //
-//	go test ./test/upkeep -run TestMakeFolders -program bin/millrace -build NAME
+//	go test ./test/upkeep -run TestMakeFolders -program "$PWD/bin/millrace" -build VERSION
 func TestMakeFolders(t *testing.T) {
 	if *program == "" || *build == "" {
 		t.Skip("it is for a build whose folders are to be kept: -program and -build")
 	}
 	for kind, settings := range kinds {
-		node := process.New(t, "", slices.Concat(settings, captureQueue, []string{"access.rules=" + writeRules(t), "sys.enabled=false"})...)
+		admin, backup := wire.FreeAddress(t), t.TempDir()
+		node := process.New(t, "", slices.Concat(settings, captureQueue, []string{
+			"access.rules=" + writeRules(t), "sys.enabled=false", "admin.address=" + admin, "presence.enabled=true", "presence.expiry=0",
+			fmt.Sprint("history.max_age=", forever), fmt.Sprint("limits.max_session_expiry=", forever),
+		})...)
 		node.Spawn = func(c *exec.Cmd) error {
 			c.Path = *program
 			return c.Start()
 		}
-		add := exec.Command(*program, "user", "add", "--stdin", "--data", node.Dir, "anna")
-		add.Stdin = strings.NewReader("secret\n")
-		if out, err := add.CombinedOutput(); err != nil {
-			t.Fatalf("%v: %s", err, out)
-		}
+		runProgram(t, "user", "add", "--stdin", "--data", node.Dir, "anna")
+		runProgram(t, "user", "add", "--stdin", "--data", node.Dir, "tina", "--tenant", "acme")
 		for life := range lives {
 			node.Start()
 			live(t, node.Addr, life)
-			if life < lives-1 {
+			if life == 0 {
+				storeTenant(t, node.Addr)
+				runProgram(t, "client", "ban", "outlaw", "--admin", admin)
 				node.Stop()
 			}
 		}
 		time.Sleep(time.Second) // there is no signal for when settlements reach the disk
+		runProgram(t, "backup", "-f", filepath.Join(backup, "backup"), "--admin", admin)
 		node.Kill()
 		pack(t, node.Dir, filepath.Join("testdata", *build+"-"+kind+".tar.gz"))
+		pack(t, backup, filepath.Join("testdata", *build+"-backup-"+kind+".tar.gz"))
+	}
+}
+
+func runProgram(t *testing.T, args ...string) {
+	t.Helper()
+	c := exec.Command(*program, args...)
+	c.Stdin = strings.NewReader("secret\n")
+	if out, err := c.CombinedOutput(); err != nil {
+		t.Fatalf("%v: %v: %s", args, err, out)
 	}
 }
 
