@@ -34,7 +34,7 @@ export GO
 export PATH := $(PATH):$(CURDIR)/bin/deps/bin:$(CURDIR)/bin/conda/bin
 
 .DEFAULT_GOAL := help
-.PHONY: help build run demo image deb release release-test deps test test-short test-full test-slow test-variants race lint fuzz docs site page cover bench crash pages kubernetes upgrade storm bridge-proof postgres-proof chaos scenarios powerloss simulate simulate-new replay profile pgo ci clean
+.PHONY: help build run demo image deb release release-test deps test test-short test-full test-slow test-variants race lint fuzz docs site page cover bench crash pages kubernetes upgrade storm soak bridge-proof postgres-proof chaos scenarios powerloss simulate simulate-new replay profile pgo ci clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -88,7 +88,7 @@ test-variants: ## run the tests that need another build configuration: planted l
 	[ "$$($(GO) env GOOS)/$$($(GO) env GOARCH)" != linux/amd64 ] || GOARCH=386 $(GO) test -count=1 ./internal/config
 
 # These targets run tests of the full suite (see test/tier).
-test-slow test-variants release-test scenarios crash kubernetes pages upgrade storm powerloss: export MILLRACE_TEST_TIER = full
+test-slow test-variants release-test scenarios crash kubernetes pages upgrade storm soak powerloss: export MILLRACE_TEST_TIER = full
 
 # Tests that start many processes take minutes with the race detector, so `make race` skips them. Select them
 # explicitly, as in `make race RACE=./test/cluster`.
@@ -148,6 +148,10 @@ simulate-new: ## run a short simulation search with seeds that change every day
 replay: ## run one case of the simulation and print its digest (SEED=n SCHEDULE=k; optional: TRACE=file, SHRINK=30s)
 	@test -n "$(SEED)" || { echo "replay: SEED is not set; run, for example, make replay SEED=60000000 SCHEDULE=0" >&2; exit 2; }
 	@$(GO) run ./tools/simulate -replay -seed $(SEED) -schedule $(or $(SCHEDULE),0) -trace '$(TRACE)' -shrink $(or $(SHRINK),0s)
+
+SOAK ?= 90m
+soak: deps ## run three nodes under mixed load and faults for SOAK, check for loss and leaks, and plot bin/soak.svg
+	$(GO) test ./test/cluster -v -count 1 -timeout 0 -run 'TestSoak$$' -soak $(SOAK) -soak-plot $(CURDIR)/bin/soak.svg
 
 HOURS ?= 1
 chaos: build ## kill, pause and restart nodes under load for HOURS hours

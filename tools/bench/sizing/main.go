@@ -82,8 +82,8 @@ func run(ctx context.Context, o *options, doc string) error {
 	if err := os.WriteFile(doc, []byte(before+begin+"\n"+r.text()+end+after), 0o644); err != nil {
 		return err
 	}
-	for name, chart := range r.charts() {
-		if err := os.WriteFile(filepath.Join(filepath.Dir(doc), "images", name), []byte(chart.svg()), 0o644); err != nil {
+	for name, plot := range r.charts() {
+		if err := os.WriteFile(filepath.Join(filepath.Dir(doc), "images", name), []byte(plot.SVG()), 0o644); err != nil {
 			return err
 		}
 	}

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"math"
 	"strings"
+
+	"github.com/millrace-mq/millrace/tools/bench/chart"
 )
 
 // report holds the measurements and renders them for the sizing guide.
@@ -97,39 +99,39 @@ func clustered(c *costs, s string) string {
 }
 
 // charts returns the report's charts, keyed by file name.
-func (r *report) charts() map[string]*chart {
-	shares := &chart{title: "CPU time per message in microseconds, summed over all nodes", x: "percentage of messages sent to a subscriber on another node"}
-	crowds := &chart{title: "CPU microseconds per message (in clusters, all messages go to another node)", x: "subscriptions"}
+func (r *report) charts() map[string]*chart.Plot {
+	shares := &chart.Plot{Title: "CPU time per message in microseconds, summed over all nodes", X: "percentage of messages sent to a subscriber on another node"}
+	crowds := &chart.Plot{Title: "CPU microseconds per message (in clusters, all messages go to another node)", X: "subscriptions"}
 	for _, c := range r.all {
 		name := fmt.Sprint(c.nodes, " nodes")
 		if c.nodes == 1 {
 			name = "1 node"
 		}
-		var points []point
+		var points []chart.Point
 		for _, share := range []int{0, 50, 100} {
 			if us, ok := c.message[load{remotePercent: share}]; ok {
-				points = append(points, point{float64(share), us})
+				points = append(points, chart.Point{X: float64(share), Y: us})
 			}
 		}
-		shares.lines = append(shares.lines, line{name, points})
+		shares.Lines = append(shares.Lines, chart.Line{Name: name, Points: points})
 		share := 100
 		if c.nodes == 1 {
 			share = 0
 		}
 		points = nil
 		for _, n := range r.o.steps() {
-			points = append(points, point{float64(n), c.message[load{n, share}]})
+			points = append(points, chart.Point{X: float64(n), Y: c.message[load{n, share}]})
 		}
-		crowds.lines = append(crowds.lines, line{name, points})
+		crowds.Lines = append(crowds.Lines, chart.Line{Name: name, Points: points})
 	}
 	m := r.model()
-	fleet := &chart{title: "Memory required per node in GiB, with one node down", x: "idle clients in millions, each with one subscription"}
+	fleet := &chart.Plot{Title: "Memory required per node in GiB, with one node down", X: "idle clients in millions, each with one subscription"}
 	for _, nodes := range []int{3, 5, 7} {
-		var points []point
+		var points []chart.Point
 		for clients := 0.0; clients <= 3e6; clients += 5e5 {
-			points = append(points, point{clients / 1e6, m.recommendedMemory(clients, nodes) / (1 << 30)})
+			points = append(points, chart.Point{X: clients / 1e6, Y: m.recommendedMemory(clients, nodes) / (1 << 30)})
 		}
-		fleet.lines = append(fleet.lines, line{fmt.Sprint(nodes, " nodes"), points})
+		fleet.Lines = append(fleet.Lines, chart.Line{Name: fmt.Sprint(nodes, " nodes"), Points: points})
 	}
-	return map[string]*chart{"sizing.svg": shares, "sizing-subscriptions.svg": crowds, "sizing-clients.svg": fleet}
+	return map[string]*chart.Plot{"sizing.svg": shares, "sizing-subscriptions.svg": crowds, "sizing-clients.svg": fleet}
 }

@@ -1,0 +1,224 @@
+package cluster
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"io/fs"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/test/database"
+	"github.com/millrace-mq/millrace/test/tier"
+	"github.com/millrace-mq/millrace/tools/bench/chart"
+)
+
+var (
+	soakDuration = flag.Duration("soak", time.Minute, "duration of TestSoak; it checks for leaks if this is at least an hour")
+	soakPlot     = flag.String("soak-plot", "", "SVG `file` for the charts of TestSoak")
+)
+
+// soakSettings keep all data for at most five minutes, so that a node reaches a steady state within
+// the first third of a run.
+var soakSettings = []string{
+	"presence.enabled=true", "presence.expiry=5m", "history.max_age=5m", "admin.pprof=true",
+	"queues.declared.jobs.partitions=3", "queues.declared.jobs.lease=10s",
+	"connectors.db.keep_written=5m", "connectors.db.timeout=2s",
+	"connectors.db.out={from: $tenants/+/telemetry/+, to: readings, columns: {n: payload.n}}",
+}
+
+// Under mixed load and faults, no acknowledged message is lost and no resource leaks. `make soak`
+// runs this test for 90 minutes.
+func TestSoak(t *testing.T) {
+	tier.SkipInGate(t, "runs for at least a minute")
+	db := database.StartPostgres(t)
+	db.Query("CREATE TABLE readings (n int)")
+	c := start(t, 3, append(soakSettings, "connectors.db.url="+db.URL())...)
+	c.callAPI(within(t), 0, http.MethodPost, "/api/v1/user-import",
+		fmt.Sprintf("username,tenant,password_hash\nbackend,-,%s\nacme,acme,%[1]s\nglobex,globex,%[1]s\n", access.HashSecret([]byte(soakPassword))))
+	c.awaitUsers("", 3)
+	c.settle("jobs", 3)
+
+	s := &soak{nodes: c, db: db, load: startSoakLoad(t, c), began: time.Now(), series: map[string]*[3][]chart.Point{}}
+	interval := max(*soakDuration/180, 5*time.Second)
+	for n := 1; time.Since(s.began) < *soakDuration && !t.Failed(); n++ {
+		hasFault := n%6 == 3
+		if hasFault {
+			s.injectFault(n / 6)
+		} else {
+			c.callAPI(within(t), n%3, http.MethodPost, "/api/v1/reload", "")
+			c.callAPI(within(t), n%3, http.MethodGet, "/api/v1/history/messages?filter=%24tenants/acme/command/1", "")
+		}
+		time.Sleep(time.Until(s.began.Add(time.Duration(n) * interval)))
+		s.sample(hasFault)
+	}
+	if *soakPlot != "" {
+		s.plot(*soakPlot)
+	}
+	if *soakDuration >= time.Hour {
+		s.checkGrowth()
+	}
+	s.load.finish(t, db)
+}
+
+// soak is one run of TestSoak.
+type soak struct {
+	*nodes
+	db    *database.Postgres
+	load  *soakLoad
+	began time.Time
+
+	// The X of each point is in minutes.
+	series       map[string]*[3][]chart.Point // by title in soakGauges, and by node
+	p99, longest []chart.Point
+}
+
+// soakGauge is a measurement of each node.
+type soakGauge struct {
+	title, metric string // an empty metric stands for the size of the data directory
+	unit          float64
+	mustLevelOff  bool
+}
+
+var soakGauges = []soakGauge{
+	{"Resident memory, MiB", "process_resident_memory_bytes", 1 << 20, true},
+	{"Heap at the last garbage collection, MiB", "millrace_memory_in_use_bytes", 1 << 20, true},
+	{"Goroutines", "go_goroutines", 1, true},
+	{"File descriptors", "process_open_fds", 1, true},
+	{"Data directory, MiB", "", 1 << 20, false}, // rises and falls by whole log segments
+}
+
+// injectFault applies each kind of fault in turn, and repairs it. The first node is never
+// restarted, because a restart would hide its leaks.
+func (s *soak) injectFault(n int) {
+	const outage = 8 * time.Second // long enough for a node to be declared down
+	victim := 1 + n/5%2
+	switch n % 5 {
+	case 0:
+		s.kill(victim)
+		time.Sleep(outage)
+		s.up(victim)
+	case 1:
+		s.set(victim, "")
+		s.list[victim].Stop()
+		s.up(victim)
+	case 2, 3:
+		paused := s.list[victim*(n%5-2)]
+		paused.Pause()
+		time.Sleep(outage)
+		paused.Resume()
+	case 4:
+		s.db.Kill()
+		time.Sleep(outage)
+		s.db.Start()
+	}
+}
+
+// sample ends an interval.
+func (s *soak) sample(hasFault bool) {
+	minute := time.Since(s.began).Minutes()
+	progress := fmt.Sprintf("minute %.1f: fault %t", minute, hasFault)
+	if waits := s.load.takeWaits(); len(waits) > 0 {
+		p99, longest := waits[len(waits)*99/100], waits[len(waits)-1]
+		if s.longest = append(s.longest, chart.Point{X: minute, Y: longest.Seconds()}); !hasFault {
+			s.p99 = append(s.p99, chart.Point{X: minute, Y: p99.Seconds() * 1000})
+		}
+		progress += fmt.Sprintf(", p99 %v, longest %v", p99.Round(time.Millisecond), longest.Round(time.Millisecond))
+	}
+	for i := range s.list {
+		s.list[i].Alive()
+		progress += fmt.Sprintf("; n%d", i+1)
+		for title, value := range s.readGauges(i) {
+			if s.series[title] == nil {
+				s.series[title] = new([3][]chart.Point)
+			}
+			s.series[title][i] = append(s.series[title][i], chart.Point{X: minute, Y: value})
+		}
+		for _, g := range soakGauges {
+			points := s.series[g.title][i]
+			progress += fmt.Sprintf(" %.0f", points[len(points)-1].Y)
+		}
+	}
+	s.t.Log(progress)
+}
+
+// readGauges returns the values of soakGauges for a node, by title.
+func (s *soak) readGauges(node int) map[string]float64 {
+	ctx, cancel := context.WithTimeout(s.t.Context(), testTimeout)
+	defer cancel()
+	_, metrics, err := request(ctx, http.MethodGet, "http://"+s.admin[node]+"/metrics", "")
+	values := map[string]float64{}
+	for _, g := range soakGauges {
+		var value float64
+		if g.metric == "" {
+			value = float64(directorySize(s.list[node].Dir))
+		} else if err == nil {
+			_, rest, _ := strings.Cut(string(metrics), "\n"+g.metric+" ")
+			text, _, _ := strings.Cut(rest, "\n")
+			value, err = strconv.ParseFloat(text, 64)
+		}
+		if err != nil {
+			s.t.Fatalf("node %d: %s: %v", node+1, g.title, err)
+		}
+		values[g.title] = value / g.unit
+	}
+	return values
+}
+
+// directorySize ignores the files that are deleted meanwhile.
+func directorySize(dir string) (size int64) {
+	_ = filepath.WalkDir(dir, func(_ string, entry fs.DirEntry, err error) error {
+		if err == nil {
+			if info, err := entry.Info(); err == nil {
+				size += info.Size()
+			}
+		}
+		return nil
+	})
+	return size
+}
+
+// checkGrowth compares the medians of the last and the middle third of the run.
+func (s *soak) checkGrowth() {
+	third := func(points []chart.Point, n int) float64 {
+		var values []float64
+		for _, p := range points[len(points)*n/3 : len(points)*(n+1)/3] {
+			values = append(values, p.Y)
+		}
+		slices.Sort(values)
+		return values[len(values)/2]
+	}
+	for _, g := range soakGauges {
+		for i, points := range s.series[g.title] {
+			middle, last := third(points, 1), third(points, 2)
+			s.t.Logf("node %d: %s: %.0f in the middle third, %.0f in the last", i+1, g.title, middle, last)
+			if g.mustLevelOff && last > 1.1*middle {
+				s.t.Errorf("node %d: %s: grew by more than 10%%", i+1, g.title)
+			}
+		}
+	}
+}
+
+func (s *soak) plot(file string) {
+	var plots []*chart.Plot
+	for _, g := range soakGauges {
+		p := &chart.Plot{Title: g.title, X: "minutes"}
+		for i, points := range s.series[g.title] {
+			p.Lines = append(p.Lines, chart.Line{Name: fmt.Sprint("node ", i+1), Points: points})
+		}
+		plots = append(plots, p)
+	}
+	plots = append(plots,
+		&chart.Plot{Title: "Time to the acknowledgement in intervals without a fault, ms", X: "minutes", Lines: []chart.Line{{Name: "p99", Points: s.p99}}},
+		&chart.Plot{Title: "Time to the acknowledgement, including reconnects, s", X: "minutes", Lines: []chart.Line{{Name: "maximum", Points: s.longest}}})
+	if err := os.WriteFile(file, []byte(chart.Grid(plots...)), 0o644); err != nil {
+		s.t.Error(err)
+	}
+}
