@@ -176,8 +176,12 @@ func (s *presenceShard) findOpen(name []byte) *presence.Status {
 	return nil
 }
 
+// formatNow returns the date for presence.Status.Since.
 func (w *Worker) formatNow() string {
-	return w.b.clock.Date(w.turn.Now()).UTC().Format(presence.TimeLayout)
+	if now := w.turn.Now(); now != w.formattedAt || w.formatted == "" {
+		w.formattedAt, w.formatted = now, w.b.clock.Date(now).UTC().Format(presence.TimeLayout)
+	}
+	return w.formatted
 }
 
 // storedPresence returns the summary of a retained status without Since, or the zero value.

@@ -85,6 +85,8 @@ type Worker struct {
 	detailedAck  mqtt.Ack
 	events       eventSubscriberScratch
 	presenceName []byte // scratch buffer for presenceTopic
+	formatted    string // last result of formatNow
+	formattedAt  int64  // its node time
 	// spare is a rareConnectionFields value, including its identity, that the next CONNECT can
 	// reuse instead of allocating one. It may be nil.
 	spare *rareConnectionFields

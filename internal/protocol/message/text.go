@@ -22,7 +22,11 @@ const upperHex = "0123456789ABCDEF"
 // AppendTopicLevel appends s to dst as exactly one topic level. It percent-encodes the characters
 // / + # and %, and all bytes that are not valid in text. It does not limit the length.
 func AppendTopicLevel(dst []byte, s string) []byte {
-	return appendEscaped(dst, s, func(rest string) bool { return strings.IndexByte("/+#%", rest[0]) >= 0 })
+	plain := 0 // most levels need no decoding
+	for plain < len(s) && s[plain] > '+' && s[plain] <= '~' && s[plain] != '/' {
+		plain++
+	}
+	return appendEscaped(append(dst, s[:plain]...), s[plain:], func(rest string) bool { return strings.IndexByte("/+#%", rest[0]) >= 0 })
 }
 
 // EscapeText returns s as a valid string property. It percent-encodes the bytes that are not valid
