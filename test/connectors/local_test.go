@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"os"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"testing"
@@ -147,8 +149,14 @@ func TestLocalRoutesProtectTopics(t *testing.T) {
 // A route does not republish a retained message whose publisher has lost its permission.
 func TestLocalRoutesSkipWithheldRetainedMessages(t *testing.T) {
 	t.Parallel()
-	allowAll := "access.rules=" + writeFile(t, "rules: [{allow: all}]", 0o600)
-	revoked := "access.rules=" + writeFile(t, "rules: [{clients: evil, deny: publish}, {allow: all}]", 0o600)
+	rules := func(text string) string {
+		file := filepath.Join(t.TempDir(), "rules.yaml")
+		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		return "access.rules=" + file
+	}
+	allowAll, revoked := rules("rules: [{allow: all}]"), rules("rules: [{clients: evil, deny: publish}, {allow: all}]")
 	s := startSite(t)
 	s.restart(allowAll)
 	for _, id := range []string{"evil", "good"} {
