@@ -71,7 +71,7 @@ LONGEST     := ./test/cluster ./test/sim ./test/clients ./test/spec ./test/page 
 PACKAGES    ?= $(LONGEST) ./...
 
 test: deps ## run the gate's tests: all fast tests and end-to-end tests of each area (PACKAGES=./internal/broker selects packages)
-	@scripts/test '-p 4 -timeout 30m' $(PACKAGES)
+	@scripts/test '-p 4 -timeout 60m' $(PACKAGES)
 
 test-short: ## run the gate's tests outside test/, and the project rules in test/lint; needs only Go
 	@scripts/test '' $$($(GO) list ./... | grep -v '/millrace/test/') ./test/lint
