@@ -23,6 +23,8 @@
 // erased one; see RedactBlock.
 package history
 
+//lint:file-ignore SA1019 Stored blocks use S2, so its successor would be a new format.
+
 import (
 	"bytes"
 	"encoding/binary"

@@ -1,5 +1,7 @@
 package history
 
+//lint:file-ignore SA1019 Stored blocks use S2, so its successor would be a new format.
+
 import (
 	"encoding/binary"
 	"slices"

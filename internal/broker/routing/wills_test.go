@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/platform/wire"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 )
@@ -54,6 +55,7 @@ func TestNewestConnectionHasTheWill(t *testing.T) {
 // Wills of later connections are not, even if the peer's wall clock was set back.
 func TestWillPublishedBySuccessorIsDuplicate(t *testing.T) {
 	n := newPeerNodes(slog.New(slog.DiscardHandler))
+	n.b = new(broker.Broker)
 	n.all.Store(&[]*peerNode{{number: 3}})
 	before := n.connects.next(3)
 	last := before + uint64(time.Hour.Microseconds())<<nodeBits
