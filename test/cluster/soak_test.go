@@ -31,7 +31,7 @@ var soakSettings = []string{
 	"presence.enabled=true", "presence.expiry=5m", "history.max_age=5m", "admin.pprof=true",
 	"queues.declared.jobs.partitions=3", "queues.declared.jobs.lease=10s",
 	"connectors.db.keep_written=5m", "connectors.db.timeout=2s",
-	"connectors.db.out={from: $tenants/+/telemetry/+, to: readings, columns: {n: payload.n}}",
+	"connectors.db.out={from: $tenants/+/telemetry/+, to: readings, columns: {id: id, n: payload.n}}",
 }
 
 // Under mixed load and faults, no acknowledged message is lost and no resource leaks. `make soak`
@@ -39,7 +39,7 @@ var soakSettings = []string{
 func TestSoak(t *testing.T) {
 	tier.SkipInGate(t, "runs for at least a minute")
 	db := database.StartPostgres(t)
-	db.Query("CREATE TABLE readings (n int)")
+	db.Query("CREATE TABLE readings (id text, n int)")
 	c := start(t, 3, append(soakSettings, "connectors.db.url="+db.URL())...)
 	c.callAPI(within(t), 0, http.MethodPost, "/api/v1/user-import",
 		fmt.Sprintf("username,tenant,password_hash\nbackend,-,%s\nacme,acme,%[1]s\nglobex,globex,%[1]s\n", access.HashSecret([]byte(soakPassword))))

@@ -258,9 +258,11 @@ func (l *soakLoad) finish(t *testing.T, db *database.Postgres) {
 		}
 		return err
 	})
-	if duplicates := db.Query("SELECT count(*) - count(DISTINCT n) FROM readings"); duplicates != "0" {
-		t.Errorf("%s rows are duplicates", duplicates)
+	if duplicates := db.Query("SELECT count(*) - count(DISTINCT id) FROM readings"); duplicates != "0" {
+		t.Errorf("the connector has written %s messages twice", duplicates)
 	}
+	// A node resends an unacknowledged QoS 1 message when its publisher's session moves.
+	t.Logf("%s readings were queued twice, which QoS 1 allows", db.Query("SELECT count(*) - count(DISTINCT n) FROM readings"))
 	commands, _ := l.commands.tally()
 	jobs, _ := l.jobs.tally()
 	readings, _ := l.readings.tally()
