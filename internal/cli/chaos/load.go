@@ -64,6 +64,7 @@ type Load struct {
 	o                LoadOptions
 	kinds            int             // number of workloads that the total rate is divided among
 	workloads        []workload      // workloads other than the queue
+	presence         *presenceLoad   // one of the workloads, or nil
 	publishing       context.Context // canceled by Drain to stop new messages
 	consuming        context.Context
 	stop, end        context.CancelFunc
@@ -116,7 +117,8 @@ func StartLoad(ctx context.Context, o LoadOptions) *Load {
 		l.workloads = append(l.workloads, startSessionLoad(l, "connected", qos, connected, 1, (*sessionLoad).listen))
 	}
 	if o.Connected {
-		l.workloads = append(l.workloads, startPresenceLoad(l))
+		l.presence = startPresenceLoad(l)
+		l.workloads = append(l.workloads, l.presence)
 	}
 	if o.Statuses { // first, because its time limit counts from the end of the faults
 		l.workloads = slices.Insert(l.workloads, 0, workload(startStatusLoad(l)))

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -23,6 +24,9 @@ type presenceLoad struct {
 	// killAllAt is the time of the last "kill all" fault, measured from the start of the ledger. It
 	// is guarded by mu.
 	killAllAt time.Duration
+	// restartedAt is the time at which the cluster last recovered from a "kill all" fault. It is
+	// guarded by mu.
+	restartedAt time.Duration
 }
 
 // presenceClient is one client of a presenceLoad. Its connection attempts are numbered
@@ -57,7 +61,7 @@ const (
 	online                       // connected, and the "on" status is retained
 	connectionLost               // the connection ended without DISCONNECT
 	// The connection ended without DISCONNECT, but no will is required. Either the client
-	// reconnected within willTimeout, or all nodes were killed.
+	// reconnected before the will was due, or all nodes were killed.
 	willWaived
 	disconnected // the client sent DISCONNECT
 	// The client sent DISCONNECT during a fault. DISCONNECT is not acknowledged, so the broker may
@@ -67,8 +71,8 @@ const (
 
 const (
 	presenceClientsPerNode = 6
-	// willTimeout is the maximum time for a will to arrive. If a fault ends a connection and the
-	// client reconnects within this time, no will is required.
+	// willTimeout is the maximum time for a will to arrive (see timeUntilWillDue). If a fault ends a
+	// connection and the client reconnects within this time, no will is required.
 	willTimeout = 10 * time.Second
 )
 
@@ -120,16 +124,44 @@ func (p *presenceLoad) runClient(i int) {
 			p.setState(one, number, connectionLost)
 		}
 		one.c.discard(conn)
-		away := rand.N(awayTime / 2)
+		// Clients reconnect early once publishing stops, so that all of them end up online.
 		if rand.IntN(2) == 0 {
-			away += willTimeout
+			p.waitUntilWillDue(time.Since(p.began))
 		}
-		select { // reconnect early once publishing stops, so that all clients end up online
-		case <-time.After(away):
-		case <-l.publishing.Done():
+		if !clock.Sleep(l.publishing, rand.N(awayTime/2)) {
 			l.pause(rand.N(time.Second))
 		}
 	}
+}
+
+// waitUntilWillDue blocks until the will of a connection that was lost at lostAt is due, or until
+// publishing stops.
+func (p *presenceLoad) waitUntilWillDue(lostAt time.Duration) {
+	for {
+		p.mu.Lock()
+		remaining := p.timeUntilWillDue(lostAt)
+		p.mu.Unlock()
+		if remaining <= 0 || !clock.Sleep(p.load.publishing, remaining) {
+			return
+		}
+	}
+}
+
+// timeUntilWillDue returns how much longer the cluster may take to publish the will of a connection
+// that was lost at lostAt. After all nodes were killed, the will grace period counts from the
+// restart (docs/retained-and-wills.md), and so does willTimeout. The caller must hold mu.
+func (p *presenceLoad) timeUntilWillDue(lostAt time.Duration) time.Duration {
+	if p.killAllAt > p.restartedAt {
+		return willTimeout
+	}
+	return max(lostAt, p.restartedAt) + willTimeout - time.Since(p.began)
+}
+
+// markRestarted records that the cluster has recovered from a "kill all" fault.
+func (p *presenceLoad) markRestarted() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.restartedAt = time.Since(p.began)
 }
 
 // beginAttempt prepares a connection attempt of client i and returns the attempt's number. Each
@@ -198,13 +230,13 @@ func (p *presenceLoad) count(f func(c *MessageCounts)) {
 }
 
 // recordAttempt records a new connection attempt and returns its number. No will is required for
-// the previous connection if an outage ended it less than willTimeout ago.
+// the previous connection if an outage ended it and its will is not due yet.
 func (p *presenceLoad) recordAttempt(one *presenceClient) (number int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	number = len(one.attempts)
 	if number > 0 {
-		if last := &one.attempts[number-1]; last.state == connectionLost && !last.undisturbed && time.Since(p.began)-last.changedAt < willTimeout {
+		if last := &one.attempts[number-1]; last.state == connectionLost && !last.undisturbed && p.timeUntilWillDue(last.changedAt) > 0 {
 			last.state = willWaived
 		}
 	}

@@ -12,6 +12,11 @@ import (
 
 // The checker compares the wills received with the way each connection ended.
 func TestCheckPresence(t *testing.T) {
+	loseWithAllNodes := func(p *presenceLoad, one *presenceClient) {
+		one.persistent = true
+		p.Outage("kill all")
+		p.setState(one, p.recordAttempt(one), connectionLost)
+	}
 	for _, c := range []struct {
 		name string
 		play func(p *presenceLoad, one *presenceClient)
@@ -67,6 +72,18 @@ func TestCheckPresence(t *testing.T) {
 			one.persistent = true
 			p.setState(one, p.recordAttempt(one), connectionLost)
 			p.Outage("kill all")
+		}, "1 lost"},
+		{"a persistent session back soon after a slow restart", func(p *presenceLoad, one *presenceClient) {
+			loseWithAllNodes(p, one)
+			p.began = p.began.Add(-willTimeout)
+			p.markRestarted()
+			p.setState(one, p.recordAttempt(one), online)
+		}, ""},
+		{"a persistent session back long after the restart", func(p *presenceLoad, one *presenceClient) {
+			loseWithAllNodes(p, one)
+			p.markRestarted()
+			p.began = p.began.Add(-willTimeout)
+			p.setState(one, p.recordAttempt(one), online)
 		}, "1 lost"},
 		{"dead with all nodes", func(p *presenceLoad, one *presenceClient) {
 			p.setState(one, p.recordAttempt(one), connectionLost)

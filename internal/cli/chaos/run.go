@@ -197,6 +197,9 @@ func (run *Run) restartAll(ctx context.Context, o *Outage) error {
 		}
 	}
 	each.Wait()
+	if run.Load.presence != nil {
+		defer run.Load.presence.markRestarted()
+	}
 	return errors.Join(errors.Join(errs...), run.Cluster.Revive(ctx), run.waitRecovered(ctx, o))
 }
 
