@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"slices"
@@ -124,11 +125,25 @@ func (p *programSink) read(r *bufio.Reader) {
 			list = list[:0]
 		}
 		if err != nil {
-			_ = p.cmd.Process.Kill() // the program may already have exited
-			p.closeErr = fmt.Errorf("the program exited: %w; stderr: %s", errors.Join(p.cmd.Wait(), err), p.last.String())
+			p.closeErr = p.terminate(err)
 			return
 		}
 	}
+}
+
+// terminate ends the program after reading its output failed with readErr. The result explains the
+// failure, and includes the end of the program's standard error.
+func (p *programSink) terminate(readErr error) error {
+	_ = p.cmd.Process.Kill() // the program may already have exited
+	_ = p.cmd.Wait()         // ProcessState has the exit status
+	err := readErr
+	if errors.Is(readErr, io.EOF) {
+		err = fmt.Errorf("the program exited: %v", p.cmd.ProcessState)
+	}
+	if stderr := p.last.String(); stderr != "" {
+		return fmt.Errorf("%w; stderr: %s", err, stderr)
+	}
+	return err
 }
 
 // parseResponse parses a response line and appends the result for the oldest unacknowledged message
