@@ -68,7 +68,7 @@ export function Clients({ route }: { route: Route }) {
           <Table
             label="Clients" rows={data?.items} id={(c) => c.id}
             columns={[
-              { head: 'Client ID', cell: (c) => <a href={href(['clients', c.id])}>{c.id}</a> },
+              { head: 'Client ID', cell: (c) => <a class="name" href={href(['clients', c.id])}>{c.id}</a> },
               { head: 'Username', wide: true, cell: (c) => c.user || <span class="zero">–</span> },
               { head: 'Address', wide: true, cell: (c) => <span class="mono whole">{c.address}</span> },
               ...(data?.items[0]?.node ? [{ head: 'Node', wide: true, cell: (c: Client) => c.node }] : []),

@@ -81,7 +81,7 @@ export function ClusterView() {
             { head: 'Out of sync', num: true, cell: (n) => (n.out_of_sync ? <span class="bad">{count(n.out_of_sync)}</span> : countCell(0)) },
             { head: 'Lag', num: true, wide: true, cell: (n) => countCell(n.lag_ms, wait) },
             { head: 'Round-trip time', num: true, wide: true, cell: (n) => countCell(n.round_trip_ms, wait) },
-            { head: 'Address', wide: true, cell: (n) => <span class="mono">{n.address}</span> },
+            { head: 'Address', wide: true, cell: (n) => <span class="mono address">{n.address}</span> },
             ...(hasRole('admin') ? [{ head: 'Actions', cell: (n: Node) => <NodeActions n={n} all={data!.nodes} here={n.number === data!.node} /> }] : []),
           ]}
         />
