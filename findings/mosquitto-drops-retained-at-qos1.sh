@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # With default limits, Mosquitto 2.0.11 (Debian 12) sends a new QoS 1 subscription only as many retained messages as fit its in-flight window
-# and its queue, however fast the client acknowledges them. The client gets no sign of the loss. At QoS 0, it receives all of them.
+# and its queue, however fast the client acknowledges them. The client gets no sign of the loss. At QoS 0, all 3,000 small messages of this script arrive.
 set -euo pipefail
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

@@ -38,6 +38,27 @@ func TestMessagesSurviveKillOfAllNodes(t *testing.T) {
 	l.consume(within(t), "all")
 }
 
+// If two of three nodes fail, the return of either one restores the cluster, with every
+// acknowledged message.
+func TestOneOfTwoFailedNodesReturns(t *testing.T) {
+	tier.SkipInGate(t, "restarts or moves real nodes for many seconds")
+	c := start(t, 3, "queues.declared.orders.partitions=3")
+	c.settle("orders", 3)
+	l := startLoad(c, "orders", 3)
+	for survivor := range 3 {
+		l.more(100)
+		first, second := (survivor+1)%3, (survivor+2)%3
+		c.kill(first, second)
+		c.up(first)
+		l.more(100)
+		c.up(second)
+		c.settle("orders", 3)
+	}
+	l.end()
+	c.equal("orders")
+	l.consume(within(t), "all")
+}
+
 // After all three nodes are killed at once, any two can restore the cluster. In particular, a node
 // that leads the catalog before it has read it must not remove the other node's vote.
 func TestMajorityRestartsWithoutThirdNode(t *testing.T) {
