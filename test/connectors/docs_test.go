@@ -49,7 +49,7 @@ func startDocumentedConnectors(t *testing.T, text string, atLeast int) {
 	if len(names) < atLeast {
 		t.Fatalf("%d connectors, want at least %d:\n%s", len(names), atLeast, text)
 	}
-	text = regexp.MustCompile(`://[^/\s]\S*`).ReplaceAllString(text, "://127.0.0.1:1")
+	text = regexp.MustCompile(`://[^/\s]+`).ReplaceAllString(text, "://127.0.0.1:1")
 	text = regexp.MustCompile(`exec://\S+`).ReplaceAllString(text, "exec:///bin/cat")
 	dir, admin := t.TempDir(), wire.FreeAddress(t)
 	for name, content := range map[string]string{

@@ -71,8 +71,8 @@ const (
 
 const (
 	presenceClientsPerNode = 6
-	// willTimeout is the maximum time for a will to arrive (see timeUntilWillDue). If a fault ends a
-	// connection and the client reconnects within this time, no will is required.
+	// willTimeout is the maximum time for a will to arrive (see timeUntilWillDue). If a fault ends
+	// a connection and the client reconnects within this time, no will is required.
 	willTimeout = 10 * time.Second
 )
 
