@@ -82,7 +82,8 @@ test-full: ## run everything: slow tests, release and cross builds, the race det
 test-slow: ## run the gate's tests and the slow ones, with larger sizes and new random seeds
 	@$(MAKE) --no-print-directory test
 
-test-variants: ## run the tests that need another build configuration: planted log bugs, a further feature level and 32-bit platforms
+test-variants: ## run the tests that need another build configuration: planted log bugs, a further feature level, 32-bit platforms and the benchmarks' modules
+	for module in tools/bench/brokers/*/go.mod; do $(GO) -C "$${module%/*}" list -deps ./... >/dev/null || exit; done
 	$(GO) test -count=1 -tags planted -run Planted ./internal/store/wal
 	$(GO) test -count=1 -tags $(TAGS),nextlevel ./internal/store/datadir ./internal/cluster/catalog ./internal/cluster/mesh ./internal/cluster/replicas ./internal/node/storage
 	[ "$$($(GO) env GOOS)/$$($(GO) env GOARCH)" != linux/amd64 ] || GOARCH=386 $(GO) test -count=1 ./internal/config
