@@ -159,8 +159,8 @@ chaos: build ## kill, pause and restart nodes under load for HOURS hours
 	$(BIN) verify --minutes $$(awk 'BEGIN { print 60 * $(HOURS) }')
 
 MESSAGES ?= 10000000
-bridge-proof: build ## bridge MESSAGES messages in both directions while killing nodes and interrupting the network, and write docs/benchmarks/connectors.txt
-	$(BIN) verify --connectors --messages $(MESSAGES) --rate 20000 --rest 3s > bin/connectors.txt; status=$$?; sed -n '/^MESSAGES/,$$p' bin/connectors.txt | tee docs/benchmarks/connectors.txt; exit $$status
+bridge-proof: build ## bridge MESSAGES messages in both directions while killing nodes and interrupting the network
+	$(BIN) verify --connectors --messages $(MESSAGES) --rate 20000 --rest 3s
 
 ROWS ?= 1000000
 postgres-proof: deps ## send ROWS messages through three nodes into PostgreSQL while killing nodes and killing, failing over and restoring the database, and count the rows

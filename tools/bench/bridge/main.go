@@ -13,7 +13,6 @@ import (
 	"os/signal"
 	"runtime"
 	"slices"
-	"strings"
 	"syscall"
 	"time"
 
@@ -31,20 +30,22 @@ var names = []string{"millrace", "mosquitto"}
 func main() {
 	messages := flag.Int("messages", 200_000, "number of messages per run")
 	rounds := flag.Int("rounds", 3, "number of runs per measurement; the median is reported")
+	binary := flag.String("millrace", "", "absolute path of the Millrace `binary` (default: build the working tree)")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	if err := run(ctx, *messages, *rounds); err != nil {
+	if err := run(ctx, *binary, *messages, *rounds); err != nil {
 		log.Fatal("bridge: ", err)
 	}
 }
 
-func run(ctx context.Context, messages, rounds int) error {
+func run(ctx context.Context, binary string, messages, rounds int) error {
 	builder, err := brokers.NewBuilder()
 	if err != nil {
 		return err
 	}
 	defer builder.Close()
+	builder.Binary = binary
 	figures := map[string][]float64{} // results, keyed by broker name plus column title
 	for range rounds {
 		for _, name := range names {
@@ -64,7 +65,7 @@ func run(ctx context.Context, messages, rounds int) error {
 	}
 	fmt.Printf("%s on %s, %d CPUs; medians of %d runs with %d messages of %d bytes at QoS 1, forwarded to %s\n\n",
 		builder.Version("millrace"), runtime.GOARCH, runtime.NumCPU(), rounds, messages, payload, builder.Version("mosquitto"))
-	fmt.Printf("| measurement | %s | ratio |\n| --- | ---: | ---: | ---: |\n", strings.Join(names, " | "))
+	fmt.Print("| Measurement | Millrace | Mosquitto |\n| --- | ---: | ---: |\n")
 	for _, column := range []string{sending, both, delay} {
 		var at []float64
 		for _, name := range names {
@@ -72,7 +73,7 @@ func run(ctx context.Context, messages, rounds int) error {
 			slices.Sort(list)
 			at = append(at, list[len(list)/2])
 		}
-		fmt.Printf("| %s | %.2f | %.2f | %.2f |\n", column, at[0], at[1], at[0]/at[1])
+		fmt.Printf("| %s | %.2f | %.2f |\n", column, at[0], at[1])
 	}
 	return nil
 }
@@ -80,8 +81,8 @@ func run(ctx context.Context, messages, rounds int) error {
 // Titles of the measurements in the output table.
 const (
 	sending = "CPU time to forward a backlog, µs per message"
-	both    = "extra CPU time to forward live traffic, compared with no bridge, µs per message"
-	delay   = "median added latency at 1,000 messages/s, ms"
+	both    = "Extra CPU time to forward live traffic, compared with no bridge, µs per message"
+	delay   = "Median added latency at 1,000 messages/s, ms"
 )
 
 var columns = map[string]func(*bridge, context.Context) (float64, error){
