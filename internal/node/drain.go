@@ -69,6 +69,35 @@ func (n *Node) watchDrainedState() {
 	}
 }
 
+// watchHalt closes the listeners and disconnects all clients once the cluster has refused this
+// node for good, as after its removal. The clients would otherwise receive nothing, and have
+// retained messages acknowledged that no member ever gets. It returns when the node stops.
+func (n *Node) watchHalt() {
+	select {
+	case <-n.starting.halted:
+	case <-n.watchCtx.Done():
+		return
+	}
+	n.listeners.Close()
+	atOnce := n.drainOptions(0)
+	atOnce.Rate = math.MaxInt32
+	n.broker.Drain(n.watchCtx, atOnce)
+	n.broker.AwaitHeldWills(n.watchCtx, drainDelay)
+	close(n.disconnected)
+	for clock.Sleep(n.watchCtx, drainPollInterval) { // an open connection may send its CONNECT later
+		n.broker.Drain(n.watchCtx, atOnce)
+	}
+}
+
+// awaitDisconnected blocks until watchHalt has disconnected the clients, or ctx is done.
+func (n *Node) awaitDisconnected(ctx context.Context) {
+	select {
+	case <-n.disconnected:
+	case <-n.watchCtx.Done():
+	case <-ctx.Done():
+	}
+}
+
 // awaitShedding blocks until shedsClients returns the given value. It returns false if the node
 // stops first.
 func (n *Node) awaitShedding(want bool) bool {

@@ -135,7 +135,8 @@ func (o *options) listen() func(network, address string) (net.Listener, error) {
 type Node struct {
 	pacer *wal.CommitPacer // nil unless the commit interval adapts to the load
 
-	drainRate int // node.drain_rate
+	drainRate    int           // node.drain_rate
+	disconnected chan struct{} // closed by watchHalt
 
 	log         *slog.Logger
 	logs        *logging.Log // the asynchronous sink that log writes to
@@ -239,7 +240,7 @@ func startNode(ctx context.Context, cfg *config.Config, log *slog.Logger, o opti
 	n := &Node{
 		log: log, logs: logs, name: cfg.Node.Name, config: cfg, source: o.source, access: access, hasDataDir: o.disk.IsOnOS(),
 		poller: poller, broker: broker.New(bo, poller), starting: newStartProgress(ctx, log), memory: bo.MemoryLimit, tracer: bo.Tracer,
-		drainRate: cfg.Node.DrainRate, reload: make(reloadLock, 1), pacer: bo.Pacer,
+		drainRate: cfg.Node.DrainRate, disconnected: make(chan struct{}), reload: make(reloadLock, 1), pacer: bo.Pacer,
 	}
 	n.watchCtx, n.stopWatchers = context.WithCancel(context.Background())
 	n.queueing = queueing.New(n.broker, queueing.Options{Log: log, Clock: now, MaxUnderWay: int(cfg.Queues.MaxUnsynced) / len(poller.Loops()), Open: cfg.Queues.AutoCreate == "true"})
@@ -300,6 +301,7 @@ func (n *Node) start(ctx context.Context, cfg *config.Config, o *options) (err e
 	}, cfg.Connectors)
 	if n.store.Member.Mesh() != nil {
 		n.awaitClusterReadiness()
+		n.watchers.Go(n.watchHalt)
 		if n.drainRate > 0 {
 			n.watchers.Go(n.watchDrainedState)
 		}
@@ -323,7 +325,7 @@ func (n *Node) storageOptions(cfg *config.Config, o *options) *storage.Options {
 	return &storage.Options{
 		Pacer: n.pacer,
 		Options: membership.Options{
-			Config: cfg, Log: n.log, Clock: n.poller.Clock(), Network: o.network, Step: n.starting.setStep, Halt: n.starting.halt,
+			Config: cfg, Log: n.log, Clock: n.poller.Clock(), Network: o.network, Step: n.starting.setStep, Halt: n.starting.halt, AwaitDisconnected: n.awaitDisconnected,
 			Answers: slices.Concat(n.peerRPC.Methods(), historyservice.Answers(&n.history, cfg.History.Enabled), []mesh.RPCMethod{tickets.NewRPCMethod(&n.tickets)}),
 		},
 		Disk: o.disk, Runner: n.queueing, Drops: n.broker.Drops(), Routing: n.routing, Reading: n.starting.progress, MustRebuild: o.mustRebuild,

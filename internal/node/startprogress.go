@@ -22,17 +22,18 @@ type startProgress struct {
 		sync.Mutex
 		step        string // current step; "" once startup has finished
 		done, total int64  // bytes of the write-ahead log read so far, and in total
-		halted      string // the reason passed to halt
+		haltReason  string
 	}
 	began    time.Time
 	finished chan struct{} // closed by end
+	halted   chan struct{} // closed by halt
 }
 
 // progressLogInterval is the time between two startup progress log lines.
 const progressLogInterval = 2 * time.Second
 
 func newStartProgress(ctx context.Context, log *slog.Logger) *startProgress {
-	s := &startProgress{ctx: ctx, log: log, began: time.Now(), finished: make(chan struct{})}
+	s := &startProgress{ctx: ctx, log: log, began: time.Now(), finished: make(chan struct{}), halted: make(chan struct{})}
 	// Set a step at once, because /readyz treats an empty step as a finished startup.
 	s.setStep("opening the data directory")
 	return s
@@ -48,16 +49,22 @@ func (s *startProgress) setStep(what string) {
 // halt records why the node cannot be ready until an operator intervenes, and logs the reason once.
 func (s *startProgress) halt(why string) {
 	s.mu.Lock()
-	s.mu.halted = why
+	before := s.mu.haltReason
+	s.mu.haltReason = why
 	s.mu.Unlock()
-	s.log.Error("node is not ready and needs operator action", "reason", why)
+	if before == "" {
+		close(s.halted)
+	}
+	if before != why {
+		s.log.Error("node is not ready and needs operator action", "reason", why)
+	}
 }
 
 // haltReason returns the reason passed to halt, or "" if halt was not called.
 func (s *startProgress) haltReason() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.mu.halted
+	return s.mu.haltReason
 }
 
 // progress records the progress of the current step. It is used as wal.Options.Progress, and

@@ -2,10 +2,13 @@ package cluster
 
 import (
 	"fmt"
+	"net"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/transport/client"
+	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/process"
 	"github.com/millrace-mq/millrace/test/tier"
 )
@@ -66,6 +69,39 @@ func TestGrowAndShrink(t *testing.T) {
 	l.more(200)
 	l.end()
 	l.consume(within(t), "all")
+}
+
+// A removed node that kept its clients would deliver nothing to them, and would acknowledge
+// retained messages that never reach the cluster.
+func TestRemovedNodeServesNoClients(t *testing.T) {
+	c, ctx := start(t, 3), within(t)
+	var clients [2][]*client.Client // of a remaining node, and of the removed one
+	for i := range 16 {
+		o := withSessionExpiry(client.Options{ClientID: fmt.Sprint("device-", i)}, uint32(i/2%2*3600))
+		conn, err := c.connect(ctx, 1+i%2, o)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+		clients[i%2] = append(clients[i%2], conn)
+	}
+	c.remove(0, "n3")
+	if conn, err := net.Dial("tcp", c.addr(2)); err == nil {
+		_ = conn.Close()
+		t.Error("the removed node accepts connections")
+	}
+	for _, conn := range clients[1] {
+		select {
+		case <-conn.Done():
+		case <-ctx.Done():
+			t.Fatalf("%s is still connected to the removed node", conn.ClientID())
+		}
+	}
+	for _, conn := range clients[0] {
+		if err := conn.Publish(ctx, &mqtt.Publish{Topic: []byte("t"), QoS: 1}); err != nil {
+			t.Errorf("%s: %v", conn.ClientID(), err)
+		}
+	}
 }
 
 // leave removes nodes from the cluster through the remaining node by, and stops them.

@@ -212,6 +212,15 @@ const removePollInterval = 200 * time.Millisecond
 // first, or a failed node blocks the removal for BlockedTimeout, it returns ErrNodeInUse with the
 // reason. The replicas then continue to move, and a later call completes the removal.
 func (con *Controller) RemoveNode(ctx context.Context, number, successor uint64) error {
+	if err := con.Evacuate(ctx, number, successor); err != nil {
+		return err
+	}
+	return con.Change(ctx, &catalog.Change{Leave: &catalog.LeaveNode{Node: number, Done: true}})
+}
+
+// Evacuate is like RemoveNode, but returns as soon as the node has no replicas. The node is then
+// still a member.
+func (con *Controller) Evacuate(ctx context.Context, number, successor uint64) error {
 	if err := con.Change(ctx, &catalog.Change{Leave: &catalog.LeaveNode{Node: number, Successor: successor}}); err != nil {
 		return err
 	}
@@ -222,7 +231,7 @@ func (con *Controller) RemoveNode(ctx context.Context, number, successor uint64)
 			return fmt.Errorf("%w: %s", ErrNodeInUse, blocked)
 		}
 		if left == "" {
-			return con.Change(ctx, &catalog.Change{Leave: &catalog.LeaveNode{Node: number, Done: true}})
+			return nil
 		}
 		select {
 		case <-ctx.Done():

@@ -35,6 +35,9 @@ type Options struct {
 	Step, Halt func(text string)
 	// OnDamage is called if the peers reveal that the write-ahead log is damaged.
 	OnDamage func(error)
+	// AwaitDisconnected blocks until the node has disconnected its clients after Halt, or until ctx
+	// is done.
+	AwaitDisconnected func(ctx context.Context)
 }
 
 // LocalMember is this node as a member of its cluster. Its methods are safe for concurrent use
@@ -88,7 +91,7 @@ func Open(ctx context.Context, o *Options, dir *datadir.Dir, id datadir.Identity
 		}
 		return m, m.bootstrap()
 	}
-	if err := m.listen(cfg.Node.Name, o.Answers); err != nil {
+	if err := m.listen(cfg.Node.Name, append(slices.Clip(o.Answers), m.newLeaveMethod(o))); err != nil {
 		return m, fmt.Errorf("cluster.address: %w", err)
 	}
 	switch {
@@ -108,10 +111,8 @@ func Open(ctx context.Context, o *Options, dir *datadir.Dir, id datadir.Identity
 	}
 	m.mesh = mesh.New(mesh.Options{
 		Cluster: m.id.Cluster, Self: mesh.Node(m.self), Token: string(m.cfg.Token), TLS: m.caller.TLS, Network: m.network, Log: m.log, RollbackDetector: m.logEnds.RollbackDetector, Contacts: m.cfg.Join, AdvertisedAddress: m.advertisedAddress,
-		OnRemoved: func() {
-			o.Halt("this node was removed from the cluster; stop it, or start it with an empty data directory to join as a new node")
-		},
-		Clock: m.clock, ServeConn: func(node uint64, c net.Conn) {
+		OnRemoved: func() { o.Halt(removedReason) },
+		Clock:     m.clock, ServeConn: func(node uint64, c net.Conn) {
 			if m.visit != nil {
 				m.visit(node, c)
 			}
@@ -294,19 +295,6 @@ func (m *LocalMember) Close() error {
 		m.logEnds.save()
 	}
 	return m.listener.Close()
-}
-
-// errRemoveSelf is returned when a node is told to remove itself. This is not allowed, because the
-// departing node cannot verify that the remaining nodes have all data.
-var errRemoveSelf = fmt.Errorf("%w: a node cannot remove itself; send the request to another node", replicas.ErrNodeInUse)
-
-// Remove removes a node from the cluster. The removed node's replicas move to the given successor
-// node, or are spread over all remaining nodes if successor is 0.
-func (m *LocalMember) Remove(ctx context.Context, number, successor uint64) error {
-	if number == m.id.Node {
-		return errRemoveSelf
-	}
-	return m.replicas.Load().RemoveNode(ctx, number, successor)
 }
 
 var errDown = errors.New("the node is not connected")
