@@ -7,12 +7,14 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/millrace-mq/millrace"
+	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/process"
@@ -168,7 +170,8 @@ func TestRecover(t *testing.T) {
 	c := start(t, 3, "queues.defaults.partitions=3")
 	e := c.keepData(200)
 	c.equal("orders")
-	c.kill(c.all()...)
+	c.kill(0, 2)
+	c.list[1].Stop() // records the peers' log positions, which must not apply to the new nodes
 	dir := c.list[1].Dir
 	if err := millrace.Recover(dir, false); err != nil {
 		t.Fatal(err)
@@ -176,7 +179,65 @@ func TestRecover(t *testing.T) {
 	if rep, err := millrace.CheckData(dir); err != nil || len(rep.Problems) > 0 {
 		t.Fatalf("%+v, %v", rep, err)
 	}
-	alone := process.New(t, dir, "queues.defaults.partitions=3")
+	copied := filepath.Join(t.TempDir(), "copy")
+	if err := os.CopyFS(copied, os.DirFS(dir)); err != nil {
+		t.Fatal(err)
+	}
+	e.found(grown(t, dir))
+	alone := process.New(t, copied, "queues.defaults.partitions=3")
 	alone.Start()
 	e.found(&nodes{t: t, addrs: []string{alone.Addr}, list: []*process.Node{alone}})
+}
+
+// A node writes changes of a large password file to its own copy only every ten minutes.
+func TestRecoverKeepsRecentUserChanges(t *testing.T) {
+	tier.SkipInGate(t, "restarts or moves real nodes for many seconds")
+	c, ctx := start(t, 3), within(t)
+	const header = "username,password_hash\n"
+	hash, users := access.HashSecret([]byte("sesame")), bytes.NewBufferString(header)
+	for i := 0; users.Len() < 2*access.LargeUserFile; i++ {
+		fmt.Fprintf(users, "device-%d,%s\n", i, hash)
+	}
+	c.callAPI(ctx, 0, http.MethodPost, "/api/v1/user-import", users.String())
+	c.callAPI(ctx, 0, http.MethodDelete, "/api/v1/users/device-7", "")
+	c.callAPI(ctx, 0, http.MethodPost, "/api/v1/user-import", fmt.Sprintf("%slatest,%s\n", header, hash))
+	c.admits(ctx, 1, "latest", "sesame", true)
+	c.kill(c.all()...)
+	if err := millrace.Recover(c.list[1].Dir, false); err != nil {
+		t.Fatal(err)
+	}
+	c = grown(t, c.list[1].Dir)
+	for _, node := range c.all() {
+		for user, want := range map[string]bool{"device-1": true, "device-7": false, "latest": true} {
+			conn, err := c.login(ctx, node, user, "sesame")
+			if err == nil {
+				_ = conn.Close()
+			}
+			if (err == nil) != want {
+				t.Errorf("node %d accepts %s: %t, want %t (%v)", node+1, user, err == nil, want, err)
+			}
+		}
+	}
+}
+
+// Some partitions of a queue had their only replica on the lost nodes.
+func TestRecoverIncompleteData(t *testing.T) {
+	tier.SkipInGate(t, "restarts or moves real nodes for many seconds")
+	c := start(t, 3, "queues.defaults.partitions=3", "queues.declared.solo.partitions=6", "queues.declared.solo.replication_factor=1")
+	e := c.keepData(200)
+	c.equal("orders")
+	c.kill(c.all()...)
+	dir := c.list[1].Dir
+	if err := millrace.Recover(dir, false); !errors.Is(err, millrace.ErrIncomplete) {
+		t.Fatalf("got %v, want ErrIncomplete", err)
+	}
+	if err := millrace.Recover(dir, true); err != nil {
+		t.Fatal(err)
+	}
+	c = grown(t, dir)
+	e.found(c)
+	l := startLoad(c, "solo", 12) // the lost partitions accept messages again
+	l.more(200)
+	l.end()
+	l.consume(within(t), "all")
 }

@@ -159,14 +159,14 @@ func (t *Table) Next() *Table {
 	return &next
 }
 
-// Standalone returns a copy of the table for a standalone node, without nodes or placements. Of the
-// documents it keeps only HistoryDeletions, Bans and APIKeys, because a standalone node reads users
-// and ACL rules from files.
-func (t *Table) Standalone() *Table {
+// Standalone returns a copy of the table for a single node, without nodes or placements. Unless
+// keepAccess is true, the only documents in it are HistoryDeletions, Bans and APIKeys, so that the
+// node takes users, ACL rules and quotas from its files.
+func (t *Table) Standalone(keepAccess bool) *Table {
 	alone := &Table{Level: t.Level, NextID: t.NextID, NextGroup: t.NextGroup}
 	alone.Documents = maps.Clone(t.Documents)
 	maps.DeleteFunc(alone.Documents, func(name string, _ ConfigDocument) bool {
-		return name != HistoryDeletions && name != Bans && name != APIKeys
+		return !keepAccess && name != HistoryDeletions && name != Bans && name != APIKeys
 	})
 	for _, r := range t.Queues {
 		here := *r

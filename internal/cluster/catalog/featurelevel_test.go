@@ -61,7 +61,7 @@ func TestRaiseAndJoinExcludeEachOther(t *testing.T) {
 			t.Fatalf("step %d: error %v, level %d, %d nodes", i, err, s.Level, len(s.Nodes))
 		}
 	}
-	snapshot, err := s.Standalone().Snapshot(nil)
+	snapshot, err := s.Standalone(false).Snapshot(nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -72,7 +72,7 @@ func TestRaiseAndJoinExcludeEachOther(t *testing.T) {
 
 func TestRecoveryKeepsBansAndKeys(t *testing.T) {
 	cluster := Table{Documents: map[string]ConfigDocument{Bans: {Version: 1}, APIKeys: {Version: 2}, "users": {Version: 3}}}
-	if got := cluster.Standalone().Documents; len(got) != 2 || got[Bans].Version != 1 || got[APIKeys].Version != 2 || len(cluster.Documents) != 3 {
+	if got := cluster.Standalone(false).Documents; len(got) != 2 || got[Bans].Version != 1 || got[APIKeys].Version != 2 || len(cluster.Documents) != 3 {
 		t.Errorf("the recovered catalog has the documents %v", got)
 	}
 }

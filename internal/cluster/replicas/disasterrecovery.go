@@ -13,17 +13,20 @@ import (
 
 // DisasterRecovery converts the catalog and queues of a node whose peers are permanently lost, so
 // that it can run as a standalone node. See replog.DisasterRecovery.
-type DisasterRecovery struct{ catalog *catalogLog }
+type DisasterRecovery struct{ catalog recoveredCatalog }
 
-// NewDisasterRecovery returns a DisasterRecovery with an empty catalog.
-func NewDisasterRecovery() *DisasterRecovery { return &DisasterRecovery{newCatalogLog()} }
+// NewDisasterRecovery returns a DisasterRecovery with an empty catalog. For keepAccess, see
+// catalog.Table.Standalone.
+func NewDisasterRecovery(keepAccess bool) *DisasterRecovery {
+	return &DisasterRecovery{recoveredCatalog{newCatalogLog(), keepAccess}}
+}
 
 // Machine returns the state machine with which to recover a Raft group, or nil if that Raft group
 // is a session shard.
 func (d *DisasterRecovery) Machine(group uint64) replog.StateMachine {
 	switch {
 	case group == catalog.Group:
-		return recoveredCatalog{d.catalog}
+		return d.catalog
 	case group >= catalog.FirstGroup:
 		return recoveredPartition{partition.New()}
 	}
@@ -63,11 +66,14 @@ func (d *DisasterRecovery) Missing(kept []uint64) (list []MissingLog) {
 
 // recoveredCatalog is the catalog's state machine during disaster recovery. Its snapshot omits the
 // cluster's nodes.
-type recoveredCatalog struct{ *catalogLog }
+type recoveredCatalog struct {
+	*catalogLog
+	keepAccess bool
+}
 
 // Snapshot implements replog.StateMachine.
 func (c recoveredCatalog) Snapshot(dst []byte) ([]byte, error) {
-	return c.state().Standalone().Snapshot(dst)
+	return c.state().Standalone(c.keepAccess).Snapshot(dst)
 }
 
 // recoveredPartition is a partition's state machine during disaster recovery. It does not deliver

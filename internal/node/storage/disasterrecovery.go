@@ -40,7 +40,9 @@ func Recover(dir string, allowIncomplete bool) error {
 		known, err = expectedLogEnd(folder, func(int) uint64 { return 0 })
 	}
 	if err == nil {
-		err = convertToSingleNode(vfs.OS{}, dir, nil, known, allowIncomplete, func() error {
+		// The node's copy of a large password file may be minutes behind the catalog.
+		o := conversionOptions{logEnd: known, allowIncomplete: allowIncomplete, keepAccess: true}
+		err = convertToSingleNode(vfs.OS{}, dir, o, func() error {
 			// Change the identity first. The old peers may still be running, and must no longer
 			// recognize this node.
 			id.Reset()
@@ -48,26 +50,34 @@ func Recover(dir string, allowIncomplete bool) error {
 		})
 	}
 	if err == nil {
-		err = folder.Remove(datadir.NodesFile)
+		// The new cluster reuses the node numbers, so forget how far the old peers' logs reached.
+		err = errors.Join(folder.Remove(datadir.PeersFile), folder.Remove(datadir.NodesFile))
 	}
 	return errors.Join(err, folder.Close())
 }
 
-// convertToSingleNode rewrites the data of a cluster member for a single-node cluster. Raft logs
-// that are missing from dir are copied from the other given data directories. The begin callback
-// runs before the logs are converted. An interrupted conversion can be repeated.
-func convertToSingleNode(fs vfs.FS, dir string, others []string, known wal.ExpectedEnd, incomplete bool, begin func() error) error {
-	e, err := openForRecovery(fs, dir, known)
+// conversionOptions configure convertToSingleNode.
+type conversionOptions struct {
+	others          []string // data directories from which missing Raft logs are copied
+	logEnd          wal.ExpectedEnd
+	allowIncomplete bool
+	keepAccess      bool // see catalog.Table.Standalone
+}
+
+// convertToSingleNode rewrites the data of a cluster member for a single-node cluster. The begin
+// callback runs before the logs are converted. An interrupted conversion can be repeated.
+func convertToSingleNode(fs vfs.FS, dir string, o conversionOptions, begin func() error) error {
+	e, err := openForRecovery(fs, dir, o.logEnd)
 	if err != nil {
 		return err
 	}
-	all, err := e.survey()
-	for i := 0; i < len(others) && err == nil && len(e.missing) > 0; i++ {
-		if err = e.copyMissing(fs, others[i]); err == nil {
-			all, err = e.survey()
+	all, err := e.survey(o.keepAccess)
+	for i := 0; i < len(o.others) && err == nil && len(e.missing) > 0; i++ {
+		if err = e.copyMissing(fs, o.others[i]); err == nil {
+			all, err = e.survey(o.keepAccess)
 		}
 	}
-	if err == nil && len(e.missing) > 0 && (!incomplete || e.missing[0].Group == catalog.Group) {
+	if err == nil && len(e.missing) > 0 && (!o.allowIncomplete || e.missing[0].Group == catalog.Group) {
 		err = fmt.Errorf("%w: %d Raft groups had replicas only on other nodes (for example, %s)", ErrIncomplete, len(e.missing), e.missing[0].Name)
 	}
 	if err == nil {
@@ -103,8 +113,8 @@ func (d *disasterRecovery) close() error { return errors.Join(d.state.Close(), d
 
 // survey inspects the local Raft logs, and sets d.missing to the cluster's logs that this node
 // lacks.
-func (d *disasterRecovery) survey() (*replog.DisasterRecovery, error) {
-	q := replicas.NewDisasterRecovery()
+func (d *disasterRecovery) survey(keepAccess bool) (*replog.DisasterRecovery, error) {
+	q := replicas.NewDisasterRecovery(keepAccess)
 	all, err := replog.PrepareRecovery(d.wal, catalog.Group, func(group uint64) replog.StateMachine {
 		if m := q.Machine(group); m != nil {
 			return m

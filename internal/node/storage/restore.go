@@ -12,7 +12,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/platform/vfs"
 	"github.com/millrace-mq/millrace/internal/store/backup"
 	"github.com/millrace-mq/millrace/internal/store/datadir"
-	"github.com/millrace-mq/millrace/internal/store/wal"
 )
 
 // BackupInfo describes a backup.
@@ -104,7 +103,7 @@ func mergeBackups(fs vfs.FS, targets []*restoreTarget) error {
 	for _, t := range targets[1:] {
 		others = append(others, t.dir)
 	}
-	return convertToSingleNode(fs, targets[0].dir, others, wal.ExpectedEnd{}, false, func() error { return nil })
+	return convertToSingleNode(fs, targets[0].dir, conversionOptions{others: others}, func() error { return nil })
 }
 
 // restoreTarget writes the files of a backup to a directory. If fs is nil, it discards them.
