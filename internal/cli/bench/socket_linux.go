@@ -1,6 +1,7 @@
 package bench
 
 import (
+	"errors"
 	"io"
 	"net/netip"
 	"time"
@@ -196,8 +197,18 @@ func setBlocking(fd int32, blocking bool, timeout time.Duration) {
 	_ = unix.SetsockoptTimeval(int(fd), unix.SOL_SOCKET, unix.SO_SNDTIMEO, &tv)
 }
 
+// retryInterrupted repeats a call that a signal has interrupted. The kernel does not restart calls
+// on a socket that has a timeout; see signal(7).
+func retryInterrupted(call func(int, []byte) (int, error), fd int32, b []byte) (int, error) {
+	for {
+		if n, err := call(int(fd), b); !errors.Is(err, interrupted) {
+			return n, err
+		}
+	}
+}
+
 func blockingRead(fd int32, b []byte) (int, error) {
-	n, err := unix.Read(int(fd), b)
+	n, err := retryInterrupted(unix.Read, fd, b)
 	if n == 0 && err == nil && len(b) > 0 {
 		err = io.EOF
 	}
@@ -205,7 +216,7 @@ func blockingRead(fd int32, b []byte) (int, error) {
 }
 
 func blockingWrite(fd int32, b []byte) (int, error) {
-	n, err := unix.Write(int(fd), b)
+	n, err := retryInterrupted(unix.Write, fd, b)
 	if err == nil && n < len(b) {
 		err = io.ErrShortWrite
 	}
