@@ -51,6 +51,7 @@ func TestSoak(t *testing.T) {
 	for n := 1; time.Since(s.began) < *soakDuration && !t.Failed(); n++ {
 		hasFault := n%6 == 3
 		if hasFault {
+			s.load.checkProgress(t)
 			s.injectFault(n / 6)
 		} else {
 			c.callAPI(within(t), n%3, http.MethodPost, "/api/v1/reload", "")

@@ -30,6 +30,8 @@ var soakTenants = [...]string{"acme", "globex"}
 // ledger numbers the messages of one workload, and records their fate. It is safe for concurrent
 // use.
 type ledger struct {
+	ackedAtCheck int // used only by checkProgress
+
 	mu              sync.Mutex
 	acked, received []bool // by number
 }
@@ -42,7 +44,7 @@ func (l *ledger) publish(ctx context.Context, c *client.Client, topic string) er
 	l.mu.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, soakTimeout)
 	defer cancel()
-	err := c.Publish(ctx, &mqtt.Publish{Topic: []byte(topic), QoS: 1, Payload: fmt.Appendf(nil, `{"n":%d,"note":"%0100d"}`, n, n)})
+	err := c.Publish(ctx, &mqtt.Publish{Topic: []byte(topic), QoS: 1, Payload: fmt.Appendf(nil, `{"n":%d,"topic":%q,"note":"%0100d"}`, n, topic, n)})
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.acked[n] = err == nil
@@ -55,11 +57,13 @@ func (l *ledger) markReceived(n int) {
 	l.received[n] = true
 }
 
-// receive records messages until ctx is done or the connection ends.
-func (l *ledger) receive(ctx context.Context, c *client.Client) {
+// receive records messages until ctx is done or the connection ends. A message counts only if it
+// was published to the given topic, unless that is "".
+func (l *ledger) receive(ctx context.Context, c *client.Client, topic string) {
 	for m, err := c.Receive(ctx); err == nil; m, err = c.Receive(ctx) {
 		var n int
-		if _, err := fmt.Sscanf(string(m.Payload), `{"n":%d`, &n); err == nil {
+		var to string
+		if _, err := fmt.Sscanf(string(m.Payload), `{"n":%d,"topic":%q`, &n, &to); err == nil && (topic == "" || to == topic) {
 			l.markReceived(n)
 		}
 	}
@@ -155,7 +159,7 @@ func (l *soakLoad) runDevice(r *rand.Rand, i int, subscribed func()) {
 		var receiver sync.WaitGroup
 		receiver.Go(func() {
 			defer leave()
-			l.commands.receive(online, c)
+			l.commands.receive(online, c, commandTopic(i))
 		})
 		for clock.Sleep(online, upTo(r, 20*time.Second)) {
 			if l.publishing.Err() == nil && l.readings.publish(l.receiving, c, "telemetry/"+name) != nil {
@@ -170,6 +174,11 @@ func (l *soakLoad) runDevice(r *rand.Rand, i int, subscribed func()) {
 	}
 }
 
+// commandTopic returns the backend's name for the topic to which a device subscribes.
+func commandTopic(device int) string {
+	return fmt.Sprintf("$tenants/%s/command/%d", soakTenants[device%len(soakTenants)], device/len(soakTenants))
+}
+
 // runBackend sends up to 20 messages per second: commands for random devices, and jobs.
 func (l *soakLoad) runBackend(r *rand.Rand) {
 	for since := time.Now(); ; {
@@ -180,7 +189,7 @@ func (l *soakLoad) runBackend(r *rand.Rand) {
 		for {
 			to, topic := &l.jobs, fmt.Sprint("$queue/jobs/", r.IntN(100))
 			if i := r.IntN(2 * soakDevices); i < soakDevices {
-				to, topic = &l.commands, fmt.Sprintf("$tenants/%s/command/%d", soakTenants[i%len(soakTenants)], i/len(soakTenants))
+				to, topic = &l.commands, commandTopic(i)
 			}
 			if to.publish(l.publishing, c, topic) != nil {
 				break
@@ -213,7 +222,7 @@ func (l *soakLoad) runWorker(r *rand.Rand) {
 		}
 		online, leave := context.WithTimeout(l.receiving, upTo(r, time.Minute))
 		if c.SubscribeTo(online, 1, "$share/workers/$queue/jobs/#") == nil {
-			l.jobs.receive(online, c)
+			l.jobs.receive(online, c, "")
 		}
 		leave()
 		c.Close()
@@ -241,6 +250,21 @@ func (l *soakLoad) runVisitors(r *rand.Rand, stream int) {
 	}
 }
 
+func (l *soakLoad) ledgers() map[string]*ledger {
+	return map[string]*ledger{"commands": &l.commands, "jobs": &l.jobs, "readings": &l.readings}
+}
+
+// checkProgress fails the test if a workload had no acknowledgement since the last call.
+func (l *soakLoad) checkProgress(t *testing.T) {
+	for name, of := range l.ledgers() {
+		acked, _ := of.tally()
+		if acked == of.ackedAtCheck {
+			t.Errorf("no %s were acknowledged since the last fault", name)
+		}
+		of.ackedAtCheck = acked
+	}
+}
+
 // finish stops the publishers, and waits until every acknowledged message has arrived.
 func (l *soakLoad) finish(t *testing.T, db *database.Postgres) {
 	l.stopPublishing()
@@ -251,7 +275,7 @@ func (l *soakLoad) finish(t *testing.T, db *database.Postgres) {
 			n, _ := strconv.Atoi(row[0])
 			l.readings.markReceived(n)
 		}
-		for name, of := range map[string]*ledger{"commands": &l.commands, "jobs": &l.jobs, "readings": &l.readings} {
+		for name, of := range l.ledgers() {
 			if acked, missing := of.tally(); acked == 0 || len(missing) > 0 {
 				return fmt.Errorf("%d of %d acknowledged %s are missing, such as %v", len(missing), acked, name, missing[:min(10, len(missing))])
 			}
