@@ -1,5 +1,5 @@
-# Publishes a release when a tag such as v0.9.0 is pushed. The files are identical to the output of
-# `make release VERSION=0.9.0` on any machine.
+# Publishes a release when a tag such as v0.9.0 is pushed. The files are the output of
+# `make release VERSION=0.9.0`. See docs/install.md for which of them are reproducible.
 name: release
 
 on:
@@ -48,4 +48,7 @@ jobs:
       - name: Publish the files
         env:
           GH_TOKEN: ${{ github.token }}
-        run: gh release create "$VERSION" --repo "$GITHUB_REPOSITORY" --verify-tag --notes-file "bin/release/$VERSION/NOTES.md" bin/release/"$VERSION"/*
+          PRERELEASE: ${{ contains(github.ref_name, '-') }} # keeps a release candidate from becoming the latest release
+        run: |
+          gh release create "$VERSION" --repo "$GITHUB_REPOSITORY" --verify-tag --prerelease="$PRERELEASE" \
+            --notes-file "bin/release/$VERSION/NOTES.md" bin/release/"$VERSION"/*

@@ -20,7 +20,7 @@ jobs:
     container:
       image: golang:1.26-bookworm
       options: --privileged --init
-    timeout-minutes: 120
+    timeout-minutes: 180
     env:
       CI: "true"
     steps:
@@ -45,3 +45,8 @@ jobs:
         run: bash .ci/run
       - if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
         run: make test-full
+      - if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+        name: Check for known vulnerabilities, as a release does
+        env:
+          CGO_ENABLED: "0"
+        run: GOTOOLCHAIN=$(sed -n 's/^toolchain //p' go.mod) go run golang.org/x/vuln/cmd/govulncheck@v1.11.0 ./cmd/millrace

@@ -4,6 +4,7 @@ apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   name: data-broker-millrace-0
+  labels: {app.kubernetes.io/name: millrace, app.kubernetes.io/instance: broker} # as on the chart's claims
 spec:
   accessModes: [ReadWriteOnce]
   resources: {requests: {storage: 20Gi}}
