@@ -158,24 +158,32 @@ func (all results) formatInvalidRuns() string {
 	return "| Broker | Workload | Invalid runs | First problem |\n| --- | --- | ---: | --- |\n" + strings.Join(slices.Compact(lines), "")
 }
 
-// formatNoise describes how far the runs of one measurement are apart.
+// formatNoise returns a table of how far the best and the worst run of a value are apart.
 func (all results) formatNoise() string {
-	var spreads []float64
+	text := "| Suite | Typical spread of rates, CPU times and sizes | Typical spread of latencies |\n| --- | ---: | ---: |\n"
 	for _, name := range suiteNames {
+		var latencies, others []float64
 		for _, m := range all[name].Rows {
+			spreads := &others
+			if strings.HasSuffix(m.Name, " p50") || strings.HasSuffix(m.Name, " p99") {
+				spreads = &latencies
+			}
 			for _, values := range m.Values {
 				if len(values) > 1 {
-					spreads = append(spreads, 100*(slices.Max(values)-slices.Min(values))/bench.Median(values))
+					*spreads = append(*spreads, (slices.Max(values)-slices.Min(values))/bench.Median(values))
 				}
 			}
 		}
+		text += fmt.Sprintf("| %s | %s | %s |\n", name, formatMedianPercent(others), formatMedianPercent(latencies))
 	}
-	if len(spreads) == 0 {
-		return "Each value is from a single run.\n"
+	return text
+}
+
+func formatMedianPercent(shares []float64) string {
+	if len(shares) == 0 {
+		return "-"
 	}
-	slices.Sort(spreads)
-	return fmt.Sprintf("The best and the worst run differ by less than %.0f%% of the median for half of the values, and by more than %.0f%% for a tenth.\n",
-		spreads[len(spreads)/2], spreads[len(spreads)*9/10])
+	return fmt.Sprintf("%.0f%%", 100*bench.Median(shares))
 }
 
 var sectionPattern = regexp.MustCompile(`(?s)<!-- ([a-z-]+): begin -->.*?<!-- [a-z-]+: end -->`)

@@ -53,8 +53,8 @@ func (m *model) predict(t *mixture) (memory, message float64) {
 	return memory, at(0) + (at(100)-at(0))*float64(t.remotePercent)/100
 }
 
-// socket is the kernel memory in bytes for one end of an idle connection. See the measurement with
-// half a million clients in docs/benchmarks/README.md.
+// socket is the kernel memory in bytes for one end of an idle connection. It was measured with
+// half a million clients.
 const socket = 4 << 10
 
 // memoryInUse returns the estimated memory use of each node in bytes, for a total number of
