@@ -84,7 +84,8 @@ func (n *Node) watchHalt() {
 	n.broker.Drain(n.watchCtx, atOnce)
 	n.broker.AwaitHeldWills(n.watchCtx, drainDelay)
 	close(n.disconnected)
-	for clock.Sleep(n.watchCtx, drainPollInterval) { // an open connection may send its CONNECT later
+	// Repeat, because an open connection may send its CONNECT later.
+	for clock.Sleep(n.watchCtx, drainPollInterval) {
 		n.broker.Drain(n.watchCtx, atOnce)
 	}
 }
