@@ -64,7 +64,7 @@ var tables = []table{
 		{"1 publisher to 1,000 subscribers, deliveries per second", "fanout-64 rate"},
 		{"50 publisher-subscriber pairs, QoS 0, messages per second", "pairs-64 rate"},
 		{"50 publisher-subscriber pairs, QoS 1, messages per second", "pairs-qos1 rate"},
-		{"p99 latency at 5,000 messages per second, QoS 0, ms", "pairs-5000 p99"},
+		{"µs CPU per message at a fixed 5,000 per second, QoS 0", "pairs-5000"},
 	}},
 	{"summary", "memory", "Memory, bytes", mqttBrokers[:2], []row{
 		{"Idle connection", "idle memory"}, {"Idle TLS connection", "idle-tls memory"},
