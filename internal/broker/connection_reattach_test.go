@@ -185,6 +185,30 @@ func TestWillOfClientThatClosesDuringPlannedMoveIsPublished(t *testing.T) {
 	})
 }
 
+func TestWillOfClientRevokedDuringPlannedMoveIsWithheld(t *testing.T) {
+	forEachSocketLocation(t, func(t *testing.T, edge, owner *sessionOwner) {
+		c := edge.dial(t, mqtt.V5, "camera", func(c *mqtt.Connect) {
+			keep(c)
+			c.HasWill, c.Will = true, mqtt.Will{Topic: []byte("status"), Payload: []byte("off")}
+		})
+		owner.pauseShardOf("camera")
+		// From here on, the old owner cannot commit the removal of the will.
+		owner.logs[sessionstore.ShardOf("camera")].set(lost)
+		edge.SetBans([]Ban{{Client: "camera"}})
+		time.Sleep(100 * time.Millisecond) // a shorter wait can only hide a failure
+		owner.open(owner.shut("camera"))
+		if last, _ := c.closed(); last.Type != mqtt.DISCONNECT {
+			t.Errorf("the last packet is %v, want DISCONNECT", last.Type)
+		}
+		client := owner.find("camera")
+		client.mu.Lock()
+		defer client.mu.Unlock()
+		if client.sess.Will() != nil || owner.Count(WillsPublished) != 0 {
+			t.Error("the next owner has not withheld the will")
+		}
+	})
+}
+
 func TestConnectDuringPlannedMoveWaitsForNextOwner(t *testing.T) {
 	forEachSocketLocation(t, func(t *testing.T, edge, owner *sessionOwner) {
 		owner.pauseShardOf("camera")

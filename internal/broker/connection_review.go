@@ -178,6 +178,12 @@ func (c *Connection) revoke(w *Worker, refusal error) {
 		}
 		return
 	}
+	if !keepsWill(codeAndReason(refusal)) && c.isMoving() {
+		// This node may no longer be able to store that the will is withheld. The next owner
+		// refuses the client instead, see revokeReattaching.
+		c.leaveSession(w.turn)
+		return
+	}
 	code, reason := c.noteRevocation(refusal)
 	c.client.mu.Lock()
 	c.b.withholdWill(c.client, refusal)
@@ -187,6 +193,14 @@ func (c *Connection) revoke(w *Worker, refusal error) {
 		c.conn.Abort() // the client is not reading, so a graceful close would stall
 	}
 	c.detach(w)
+}
+
+// isMoving reports whether a live connection is about to be reattached on another node.
+func (c *Connection) isMoving() bool {
+	c.client.mu.Lock()
+	defer c.client.mu.Unlock()
+	d := c.client.durable
+	return c.tracking != untracked && d != nil && (d.shard.Leaving.Load() || d.shard.Closed())
 }
 
 // revokeReattaching is like revoke for a connection whose reattachment is valid but whose client is
