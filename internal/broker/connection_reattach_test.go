@@ -164,16 +164,22 @@ func (o *sessionOwner) pauseShardOf(id string) {
 	o.PauseShards([]*sessionstore.Shard{o.sessions.Shard(sessionstore.ShardOf(id))})
 }
 
+// beginMoveWithWill connects the client "camera" with a will, and begins a planned move of its
+// session. Afterward, the old owner cannot commit any change to the session.
+func beginMoveWithWill(t *testing.T, edge, owner *sessionOwner) *peer {
+	c := edge.dial(t, mqtt.V5, "camera", func(c *mqtt.Connect) {
+		keep(c)
+		c.HasWill, c.Will = true, mqtt.Will{Topic: []byte("status"), Payload: []byte("off")}
+	})
+	owner.pauseShardOf("camera")
+	owner.logs[sessionstore.ShardOf("camera")].set(lost)
+	return c
+}
+
 // The client, not the broker, ends the connection, so its will has no grace period.
 func TestWillOfClientThatClosesDuringPlannedMoveIsPublished(t *testing.T) {
 	forEachSocketLocation(t, func(t *testing.T, edge, owner *sessionOwner) {
-		c := edge.dial(t, mqtt.V5, "camera", func(c *mqtt.Connect) {
-			keep(c)
-			c.HasWill, c.Will = true, mqtt.Will{Topic: []byte("status"), Payload: []byte("off")}
-		})
-		owner.pauseShardOf("camera")
-		// From here on, the old owner cannot commit the will.
-		owner.logs[sessionstore.ShardOf("camera")].set(lost)
+		c := beginMoveWithWill(t, edge, owner)
 		c.c.Close()
 		time.Sleep(100 * time.Millisecond) // a shorter wait can only hide a failure
 		if n := owner.Count(WillsPublished); n != 0 {
@@ -187,13 +193,7 @@ func TestWillOfClientThatClosesDuringPlannedMoveIsPublished(t *testing.T) {
 
 func TestWillOfClientRevokedDuringPlannedMoveIsWithheld(t *testing.T) {
 	forEachSocketLocation(t, func(t *testing.T, edge, owner *sessionOwner) {
-		c := edge.dial(t, mqtt.V5, "camera", func(c *mqtt.Connect) {
-			keep(c)
-			c.HasWill, c.Will = true, mqtt.Will{Topic: []byte("status"), Payload: []byte("off")}
-		})
-		owner.pauseShardOf("camera")
-		// From here on, the old owner cannot commit the removal of the will.
-		owner.logs[sessionstore.ShardOf("camera")].set(lost)
+		c := beginMoveWithWill(t, edge, owner)
 		edge.SetBans([]Ban{{Client: "camera"}})
 		time.Sleep(100 * time.Millisecond) // a shorter wait can only hide a failure
 		owner.open(owner.shut("camera"))

@@ -69,9 +69,9 @@ func (n *Node) watchDrainedState() {
 	}
 }
 
-// watchHalt closes the listeners and disconnects all clients once the cluster has refused this
-// node for good, as after its removal. The clients would otherwise receive nothing, and have
-// retained messages acknowledged that no member ever gets. It returns when the node stops.
+// watchHalt closes the listeners and disconnects all clients once the cluster has permanently
+// refused this node, for example after its removal. The node would otherwise acknowledge retained
+// messages that never reach the cluster. watchHalt returns when the node stops.
 func (n *Node) watchHalt() {
 	select {
 	case <-n.starting.halted:
