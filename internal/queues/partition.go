@@ -41,6 +41,8 @@ type Partition struct {
 		leads      replog.Leadership
 		began      bool // the ready channel has been closed
 		closed     bool // the queue was deleted
+		// inherited holds the consumer groups that PrepareEmptyRestart found on other nodes.
+		inherited []GroupStatus
 		// awaitingQueue holds dead letters while the dead-letter queue is being created. It is
 		// non-nil during that time.
 		awaitingQueue []*deadLetter
@@ -395,18 +397,6 @@ func (p *Partition) settleAhead() {
 	if command != nil {
 		p.proposeSettle(command)
 	}
-}
-
-// InitialCommand implements replicas.PartitionMachine. It returns the command that configures the
-// state machine, or nil if it is already configured. Until then, the state machine enforces no
-// limits.
-func (p *Partition) InitialCommand() []byte {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.mu.machine.Settings() != (partition.Settings{}) {
-		return nil
-	}
-	return partition.AppendConfigure(nil, p.queue.limits.Load())
 }
 
 func (p *Partition) rejectsBatch(batch []byte) bool {

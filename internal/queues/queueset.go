@@ -361,11 +361,12 @@ func (qs *Set) openQueue(r *catalog.QueueRecord) (*Queue, error) {
 	var running sync.WaitGroup
 	room := make(chan struct{}, maxConcurrentOpens)
 	for i, group := range r.Groups {
-		p := newPartition(qs, q, i, group)
-		q.Partitions[i] = p
+		q.Partitions[i] = newPartition(qs, q, i, group)
+	}
+	for i, p := range q.Partitions {
 		room <- struct{}{}
 		running.Go(func() {
-			log, err := qs.logs.Open(group, p, replicationOf(&r.Settings), r.Place(i))
+			log, err := qs.logs.Open(p.group, p, replicationOf(&r.Settings), r.Place(i))
 			if err != nil {
 				errs[i] = fmt.Errorf("queue %s: partition %d: %w", r.Name, i, err)
 			} else {
@@ -417,6 +418,14 @@ func (qs *Set) configure(ctx context.Context, q *Queue) error {
 		p.mu.Unlock()
 		if skip {
 			continue
+		}
+		if qs.peers == nil { // a cluster's log proposes these as part of InitialCommands
+			commands, _ := p.inheritGroups()
+			for _, command := range commands {
+				if err := p.log.Propose(command, true, nil); err != nil {
+					return err
+				}
+			}
 		}
 		if err := p.log.Propose(partition.AppendConfigure(nil, &want), q.Name == catalog.History, replicas.OutcomeChannel(answers)); err != nil {
 			return err

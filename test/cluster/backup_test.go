@@ -179,14 +179,20 @@ func TestRecover(t *testing.T) {
 	if rep, err := millrace.CheckData(dir); err != nil || len(rep.Problems) > 0 {
 		t.Fatalf("%+v, %v", rep, err)
 	}
+	e.found(startCopy(t, dir))
+	e.found(grown(t, dir))
+}
+
+// startCopy starts a node without a cluster on a copy of a data directory.
+func startCopy(t *testing.T, dir string) *nodes {
+	t.Helper()
 	copied := filepath.Join(t.TempDir(), "copy")
 	if err := os.CopyFS(copied, os.DirFS(dir)); err != nil {
 		t.Fatal(err)
 	}
-	e.found(grown(t, dir))
-	alone := process.New(t, copied, "queues.defaults.partitions=3")
-	alone.Start()
-	e.found(&nodes{t: t, addrs: []string{alone.Addr}, list: []*process.Node{alone}})
+	n := process.New(t, copied, "queues.defaults.partitions=3")
+	n.Start()
+	return &nodes{t: t, addrs: []string{n.Addr}, list: []*process.Node{n}}
 }
 
 // A node writes changes of a large password file to its own copy only every ten minutes.
@@ -226,6 +232,10 @@ func TestRecoverIncompleteData(t *testing.T) {
 	c := start(t, 3, "queues.defaults.partitions=3", "queues.declared.solo.partitions=6", "queues.declared.solo.replication_factor=1")
 	e := c.keepData(200)
 	c.equal("orders")
+	late := e.dial(within(t), c, 1, "late")
+	if err := errors.Join(late.SubscribeTo(within(t), 1, "$share/late/$queue/solo"), late.Close()); err != nil {
+		t.Fatal(err)
+	}
 	c.kill(c.all()...)
 	dir := c.list[1].Dir
 	if err := millrace.Recover(dir, false); !errors.Is(err, millrace.ErrIncomplete) {
@@ -234,10 +244,14 @@ func TestRecoverIncompleteData(t *testing.T) {
 	if err := millrace.Recover(dir, true); err != nil {
 		t.Fatal(err)
 	}
+	alone := startCopy(t, dir)
 	c = grown(t, dir)
 	e.found(c)
-	l := startLoad(c, "solo", 12) // the lost partitions accept messages again
-	l.more(200)
-	l.end()
-	l.consume(within(t), "all")
+	for _, c := range []*nodes{c, alone} {
+		l := startLoad(c, "solo", 12) // the lost partitions accept messages again
+		l.more(200)
+		l.end()
+		l.consume(within(t), "all")
+		l.consume(within(t), "late") // the group exists in the lost partitions too
+	}
 }

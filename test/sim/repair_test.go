@@ -75,6 +75,8 @@ func TestRepairAfterLosingTwoOfFiveNodes(t *testing.T) {
 		err := con.Change(ctx, &catalog.Change{Create: &catalog.CreateQueue{Name: "solo", Settings: settings}})
 		c, _ := w.dial(&PlannedClient{Name: "subscriber", Node: at}, ctx, client.Options{CleanStart: true})
 		defer c.Close()
+		w.sleep(recoveryTime)
+		err = errors.Join(err, w.consumeJobs(ctx, at, "$share/late/$queue/solo", 0))
 		w.stop(w.nodes[stale])
 		w.sleep(recoveryTime)
 		if err := errors.Join(err, c.SubscribeTo(ctx, 2, "t"), w.publishOnce(ctx, publisher, "t", "old", 3), expectMessages(ctx, c, "old", 3)); err != nil {
@@ -108,8 +110,24 @@ func TestRepairAfterLosingTwoOfFiveNodes(t *testing.T) {
 		w.checkConnects(w.nodes[at])
 		w.start(w.nodes[stale])
 		w.sleep(recoveryTime)
-		return errors.Join(w.publishOnce(ctx, publisher, "$queue/solo", "new", 1), w.publishOnce(ctx, publisher, "t", "new", 3), expectMessages(ctx, c, "new", 3))
+		return errors.Join(
+			w.publishOnce(ctx, publisher, "t", "new", 3), expectMessages(ctx, c, "new", 3),
+			w.publishOnce(ctx, publisher, "$queue/solo", "job", 10), w.consumeJobs(ctx, at, "$share/early/$queue/solo", 10),
+			w.consumeJobs(ctx, at, "$share/late/$queue/solo", 10),
+		)
 	})
+}
+
+// consumeJobs subscribes through a node, and acknowledges count messages with the payload "job".
+func (w *World) consumeJobs(ctx context.Context, node int, filter string, count int) error {
+	c, _ := w.dial(&PlannedClient{Name: "worker", Node: node}, ctx, client.Options{CleanStart: true})
+	defer c.Close()
+	err := c.SubscribeTo(ctx, 1, filter)
+	if err == nil {
+		err = expectMessages(ctx, c, "job", count)
+	}
+	w.sleep(time.Second) // for the acknowledgements to be committed
+	return err
 }
 
 // checkCommandsWithoutQuorum checks the operator commands while two nodes are lost, given one.
@@ -140,13 +158,7 @@ func TestConsumersJoinQueueWithLeaderlessPartitions(t *testing.T) {
 		err := w.nodes[2].node.Replicas().Change(ctx, &catalog.Change{Create: &catalog.CreateQueue{Name: "jobs", Settings: settings}})
 		w.sleep(recoveryTime)
 		consume := func(node int, group string, count int) error {
-			c, _ := w.dial(&PlannedClient{Name: "worker", Node: node}, ctx, client.Options{CleanStart: true})
-			defer c.Close()
-			err := c.SubscribeTo(ctx, 1, "$share/"+group+"/$queue/jobs")
-			if err == nil {
-				err = expectMessages(ctx, c, "job", count)
-			}
-			return err
+			return w.consumeJobs(ctx, node, "$share/"+group+"/$queue/jobs", count)
 		}
 		err = errors.Join(err, consume(2, "on2", 0), consume(2, "on3", 0), consume(2, "on4", 0))
 		err = errors.Join(err, w.publishOnce(ctx, &PlannedClient{Name: "publisher", Node: 2}, "$queue/jobs", "job", 40))

@@ -148,8 +148,8 @@ func (c *catalogLog) Lead(l replog.Leadership) {
 	c.notifyLocked()
 }
 
-// InitialCommand implements replicatedMachine.
-func (c *catalogLog) InitialCommand() []byte { return nil }
+// InitialCommands implements replicatedMachine.
+func (c *catalogLog) InitialCommands() [][]byte { return nil }
 
 // Admit implements replicatedMachine. It rejects a command that cannot be decoded, because
 // committing it would stop this replica.

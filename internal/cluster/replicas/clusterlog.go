@@ -39,9 +39,9 @@ type ClusterLog struct {
 	settings ReplicationSettings
 	leader   uint64 // node number of the leader; 0 if unknown
 	term     uint64 // Raft term of the most recent known leader; 0 if unknown
-	// True if this node leads and has not yet proposed the state machine's initial command.
-	needsInitialCommand bool
-	placement           *catalog.Placement // desired placement of the replicas, from the catalog
+	// True if this node leads and has not yet proposed the state machine's initial commands.
+	needsInitialCommands bool
+	placement            *catalog.Placement // desired placement of the replicas, from the catalog
 	// leaderLookups counts the requests sent to find the leader. The retry delay grows with it.
 	leaderLookups  int
 	flushScheduled bool // true while a timer is pending that will call flush
@@ -180,20 +180,30 @@ func (l *ClusterLog) dispatch(p *proposal) error {
 }
 
 // proposeLocally proposes p to the local replica, which must be the leader. It first proposes the
-// state machine's initial command if that is still needed. It must be called with mu held.
+// state machine's initial commands if they are still needed. It must be called with mu held.
 func (l *ClusterLog) proposeLocally(p *proposal) error {
 	if err := l.checkQuorumSpace(l.local); err != nil && !p.essential {
 		return err
 	}
-	if l.needsInitialCommand {
-		if first := l.machine.InitialCommand(); first != nil {
-			if err := l.local.Propose(replog.Proposal{Data: first, Essential: true}); err != nil {
-				return err
-			}
-		}
-		l.needsInitialCommand = false
+	if err := l.proposeInitialCommands(); err != nil {
+		return err
 	}
 	return l.local.Propose(replog.Proposal{Data: p.data, Proposer: p.to, Essential: p.essential})
+}
+
+// proposeInitialCommands proposes the state machine's initial commands, once per leadership. It
+// must be called with mu held.
+func (l *ClusterLog) proposeInitialCommands() error {
+	if !l.needsInitialCommands || l.local == nil {
+		return nil
+	}
+	for _, command := range l.machine.InitialCommands() {
+		if err := l.local.Propose(replog.Proposal{Data: command, Essential: true}); err != nil {
+			return err
+		}
+	}
+	l.needsInitialCommands = false
+	return nil
 }
 
 // receive handles a proposal forwarded by a node that considers this node the leader. If a
@@ -287,10 +297,12 @@ func (l *ClusterLog) drain(line *[]proposal) (refused []rejectedProposal) {
 func (l *ClusterLog) handleLocalLeadership(by replog.Leadership) {
 	l.mu.Lock()
 	led := l.leader == l.peers.node
-	l.leader, l.term, l.needsInitialCommand = by.Node, by.Term, by.Mine
+	l.leader, l.term, l.needsInitialCommands = by.Node, by.Term, by.Mine
 	if by.Node == l.peers.node && !by.Mine {
 		l.leader = 0 // elected, but not yet ready to accept proposals
 	}
+	// Do not wait for a proposal: the log may move to a node that cannot build the commands.
+	_ = l.proposeInitialCommands() // after an error, proposeLocally tries again
 	news := l.leader != 0 && (led || by.Mine)
 	replicas := l.placement.Replicas()
 	l.mu.Unlock()

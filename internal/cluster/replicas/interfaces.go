@@ -57,9 +57,9 @@ type ReplicatedLogs interface {
 // replicatedMachine is a state machine whose log may be led by another node.
 type replicatedMachine interface {
 	replog.StateMachine
-	// InitialCommand returns the command that must be applied before any other. It returns nil if
-	// the state machine needs no such command or has already applied it.
-	InitialCommand() []byte
+	// InitialCommands returns the commands that must be applied before any other. They must be
+	// idempotent. It returns nil if the state machine needs none or has already applied them.
+	InitialCommands() [][]byte
 	// Admit checks a command forwarded by another node, and returns an error if the leader must
 	// reject it.
 	Admit(command []byte, essential bool) error
@@ -78,6 +78,9 @@ type PartitionMachine interface {
 	Leader() uint64
 	// LogStatus returns the leader's view of the log. It may query another node.
 	LogStatus() LogStatus
+	// PrepareEmptyRestart is called on the next leader of a partition that has lost every replica,
+	// before InitialCommands. It may query other nodes.
+	PrepareEmptyRestart()
 	// HandlePeerMessage handles a message of a kind that Peers does not handle itself. body is the
 	// part of the message after the Raft group number, and is valid only during the call.
 	HandlePeerMessage(node uint64, kind byte, body []byte)

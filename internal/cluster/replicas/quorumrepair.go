@@ -86,6 +86,9 @@ func (l *ClusterLog) forceQuorum(request []byte) string {
 	if local == nil {
 		err = replog.ErrReplicaChanged
 	} else if err == nil {
+		if p, ok := l.machine.(PartitionMachine); ok && r.Source.LastIndex == 0 {
+			p.PrepareEmptyRestart()
+		}
 		err = local.ForceQuorum(&r)
 	}
 	if err != nil {
@@ -155,6 +158,8 @@ func (s *groupSurvey) findSource() survivorState {
 func (s *groupSurvey) hasLeader() bool {
 	return slices.ContainsFunc(s.states, func(r survivorState) bool { return r.Leads })
 }
+
+func (s *groupSurvey) isEmpty() bool { return s.findSource().LastIndex == 0 }
 
 // needsRepair reports whether the survivors cannot elect a leader on their own.
 func (s *groupSurvey) needsRepair() bool {
@@ -309,11 +314,13 @@ func (con *Controller) Repair(ctx context.Context, lost []uint64) ([]GroupRepair
 // repairs to the slice in its second argument and returns the result. The error is nil only if
 // every group already had a leader when it was surveyed, which means that the repair is finished.
 func rebuildGroups(surveys []groupSurvey, rebuilt []GroupRepair) (_ []GroupRepair, unfinished error) {
+	// Empty groups come last, because PrepareEmptyRestart queries the leaders of the others.
+	dataUnavailable := slices.ContainsFunc(surveys, func(s groupSurvey) bool { return !s.isEmpty() && !s.hasLeader() })
 	for _, s := range surveys {
 		if !s.hasLeader() && unfinished == nil {
 			unfinished = fmt.Errorf("%s has no leader", s.log.name())
 		}
-		if !s.needsRepair() {
+		if !s.needsRepair() || s.isEmpty() && dataUnavailable {
 			continue
 		}
 		plan, err := s.planRepair()

@@ -155,8 +155,8 @@ func (con *Controller) HandOverSessions(within time.Duration) {
 // sessionMachine adapts a SessionShard to the replicatedMachine interface.
 type sessionMachine struct{ SessionShard }
 
-// InitialCommand implements replicatedMachine.
-func (sessionMachine) InitialCommand() []byte { return nil }
+// InitialCommands implements replicatedMachine.
+func (sessionMachine) InitialCommands() [][]byte { return nil }
 
 // Admit implements replicatedMachine.
 func (sessionMachine) Admit([]byte, bool) error { return replog.ErrNotLeader }
