@@ -98,6 +98,7 @@ type Archive struct {
 		// Cached headers by offset; nil if there is no block at that offset.
 		heads map[uint64]*indexedBlock
 		bytes int
+		start uint64 // the log's first offset when evictDeleted last scanned heads
 		// removalFree has one entry per stride (an aligned range of blocks), keyed by its first
 		// offset. The value is true if no block in the stride has the headRetainedRemoval flag.
 		removalFree map[uint64]bool
@@ -115,6 +116,14 @@ type indexedBlock struct {
 	blockHeader
 	offset uint64
 	stored int64
+}
+
+// size returns the approximate memory use of x in bytes, which is 0 if x is nil.
+func (x *indexedBlock) size() int {
+	if x == nil {
+		return 0
+	}
+	return len(x.keys) + 128*(1+len(x.losses))
 }
 
 // NewArchive returns an Archive that reads from log.
@@ -136,6 +145,7 @@ func (a *Archive) Find(ctx context.Context, q *Query) (*Page, error) {
 	if q.Cut != nil && a.log.From(math.MaxInt64) < q.Cut.End {
 		return nil, errBehind
 	}
+	a.evictDeleted()
 	p := pageBuilder{q: q, since: q.Since, until: q.Until}
 	if len(q.Names) > 0 {
 		p.names = map[string]bool{}
@@ -277,6 +287,24 @@ func (a *Archive) cachedBlocks(from, to uint64) (list []block, ok bool) {
 	return list, true
 }
 
+// evictDeleted evicts the cached headers of blocks that retention has deleted. To amortize the scan
+// of the cache, it waits until they can make up a quarter of it.
+func (a *Archive) evictDeleted() {
+	start := a.log.From(0)
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if start <= a.mu.start+uint64(len(a.mu.heads)/4) {
+		return
+	}
+	for at, x := range a.mu.heads {
+		if at < start {
+			a.mu.bytes -= x.size()
+			delete(a.mu.heads, at)
+		}
+	}
+	a.mu.start = start
+}
+
 // blocks returns the blocks at offsets [from, to). It reads them from the log unless all their
 // headers are cached.
 func (a *Archive) blocks(from, to uint64) ([]block, error) {
@@ -295,6 +323,7 @@ func (a *Archive) blocks(from, to uint64) ([]block, error) {
 		a.mu.bytes = 0
 	}
 	for at := from; at < to; at++ {
+		a.mu.bytes -= a.mu.heads[at].size()
 		a.mu.heads[at] = nil
 	}
 	for i := range read {
@@ -305,7 +334,7 @@ func (a *Archive) blocks(from, to uint64) ([]block, error) {
 		}
 		x := &indexedBlock{h, s.Offset, s.Time}
 		a.mu.heads[s.Offset] = x
-		a.mu.bytes += len(h.keys) + 128*(1+len(h.losses))
+		a.mu.bytes += x.size()
 		list = append(list, block{indexedBlock: x, data: s.Data})
 	}
 	return list, nil

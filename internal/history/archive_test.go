@@ -140,6 +140,39 @@ func TestFindSkipsIrrelevantBlocks(t *testing.T) {
 	}
 }
 
+// The header cache follows retention: it evicts the headers of deleted blocks, and only those.
+func TestHeaderCacheEvictsDeletedBlocks(t *testing.T) {
+	const kept = 100
+	var log memoryLog
+	archive := NewArchive(&log)
+	find := func() {
+		if _, err := archive.Find(t.Context(), &Query{Filter: "other", Until: 1 << 40, Limit: 1}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for i := range 10 * kept {
+		var d blockDraft
+		d.add(int64(i), "c", &message.Message{Topic: []byte("a")}, -1)
+		log.store(int64(i), &d)
+		log.first = uint64(max(0, len(log.blocks)-kept))
+		find()
+	}
+	if n := len(archive.mu.heads); n > 2*kept {
+		t.Errorf("%d headers are cached for %d blocks", n, kept)
+	}
+	want := 0
+	for _, x := range archive.mu.heads {
+		want += x.size()
+	}
+	if archive.mu.bytes != want {
+		t.Errorf("the cache counts %d bytes, want %d", archive.mu.bytes, want)
+	}
+	log.read = 0
+	if find(); log.read > 0 {
+		t.Errorf("a repeated query read %d blocks, want 0", log.read)
+	}
+}
+
 // Decoding an invalid block returns an error and never panics.
 func FuzzBlock(f *testing.F) {
 	var d blockDraft
