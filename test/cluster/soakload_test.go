@@ -22,6 +22,12 @@ const (
 	soakDevices  = 600
 	// soakTimeout is how long a client waits before it tries another node.
 	soakTimeout = 5 * time.Second
+
+	shortNote = 100
+	// maxCommandNote is large enough that the logs of the session shards fill up within the first
+	// third of a run. With short commands, the logs and their index would still be growing at its
+	// end, and would never be compacted.
+	maxCommandNote = 24 << 10
 )
 
 // soakTenants are also the names of their users.
@@ -36,15 +42,15 @@ type ledger struct {
 	acked, received []bool // by number
 }
 
-// publish sends the next message at QoS 1.
-func (l *ledger) publish(ctx context.Context, c *client.Client, topic string) error {
+// publish sends the next message at QoS 1, with a note of the given length in bytes.
+func (l *ledger) publish(ctx context.Context, c *client.Client, topic string, note int) error {
 	l.mu.Lock()
 	n := len(l.acked)
 	l.acked, l.received = append(l.acked, false), append(l.received, false)
 	l.mu.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, soakTimeout)
 	defer cancel()
-	err := c.Publish(ctx, &mqtt.Publish{Topic: []byte(topic), QoS: 1, Payload: fmt.Appendf(nil, `{"n":%d,"topic":%q,"note":"%0100d"}`, n, topic, n)})
+	err := c.Publish(ctx, &mqtt.Publish{Topic: []byte(topic), QoS: 1, Payload: fmt.Appendf(nil, `{"n":%d,"topic":%q,"note":"%0*d"}`, n, topic, note, n)})
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.acked[n] = err == nil
@@ -162,7 +168,7 @@ func (l *soakLoad) runDevice(r *rand.Rand, i int, subscribed func()) {
 			l.commands.receive(online, c, commandTopic(i))
 		})
 		for clock.Sleep(online, upTo(r, 20*time.Second)) {
-			if l.publishing.Err() == nil && l.readings.publish(l.receiving, c, "telemetry/"+name) != nil {
+			if l.publishing.Err() == nil && l.readings.publish(l.receiving, c, "telemetry/"+name, shortNote) != nil {
 				leave()
 			}
 		}
@@ -187,11 +193,11 @@ func (l *soakLoad) runBackend(r *rand.Rand) {
 			return
 		}
 		for {
-			to, topic := &l.jobs, fmt.Sprint("$queue/jobs/", r.IntN(100))
+			to, topic, note := &l.jobs, fmt.Sprint("$queue/jobs/", r.IntN(100)), shortNote
 			if i := r.IntN(2 * soakDevices); i < soakDevices {
-				to, topic = &l.commands, commandTopic(i)
+				to, topic, note = &l.commands, commandTopic(i), r.IntN(maxCommandNote)
 			}
-			if to.publish(l.publishing, c, topic) != nil {
+			if to.publish(l.publishing, c, topic, note) != nil {
 				break
 			}
 			l.mu.Lock()
