@@ -206,6 +206,7 @@ const declareTimeout = 20 * time.Second
 func (n *Node) setConnectors(cfg *config.Config) error {
 	ctx, cancel := context.WithTimeout(context.Background(), declareTimeout)
 	defer cancel()
+	declared := false
 	for name, k := range cfg.Connectors {
 		previous, existed := n.config.Connectors[name]
 		if reflect.DeepEqual(k, previous) {
@@ -218,8 +219,12 @@ func (n *Node) setConnectors(cfg *config.Config) error {
 		if err := n.store.Queues.Declare(ctx, connector.QueueOf(name), s); err != nil {
 			return fmt.Errorf("connectors.%s: queue %s: %w", name, connector.QueueOf(name), err)
 		}
+		declared = true
 	}
 	n.connectors.Set(cfg.Connectors)
+	if declared {
+		n.store.Queues.AwaitPeers(ctx)
+	}
 	return nil
 }
 

@@ -23,7 +23,8 @@ func (qs *Set) declare(ctx context.Context) error {
 }
 
 // Declare creates the named queue, or updates its settings if it exists. It returns
-// catalog.ErrPartitions if the existing queue has a different number of partitions.
+// catalog.ErrPartitions if the existing queue has a different number of partitions. It does not
+// wait for the other nodes; call AwaitPeers after the last declaration.
 func (qs *Set) Declare(ctx context.Context, name string, s catalog.QueueSettings) error {
 	switch q := qs.find(name); {
 	case q == nil:

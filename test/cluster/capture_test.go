@@ -3,10 +3,13 @@ package cluster
 import (
 	"errors"
 	"fmt"
+	"net/http"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/node/admin"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -66,6 +69,48 @@ func (no *nodes) fullCapturingQueue(t *testing.T) {
 		if m, err := consumer.Receive(ctx); err != nil || string(m.Payload) != want {
 			t.Fatalf("the consumer received %v, %v; want %s", m, err, want)
 		}
+	}
+}
+
+// checkQueueChanges checks that a queue is created, altered and deleted on all nodes before the
+// admin API responds. Publishers are connected beforehand, so that they publish at once.
+func (no *nodes) checkQueueChanges(t *testing.T) {
+	ctx := within(t)
+	var publishers []*client.Client
+	for node := range no.list {
+		publishers = append(publishers, no.client(t, ctx, node, ""))
+	}
+	onEachNode := func(f func(node int)) {
+		var running sync.WaitGroup
+		for node := range no.list {
+			running.Go(func() { f(node) })
+		}
+		running.Wait()
+	}
+	const queue = "/api/v1/queues/changing"
+	for round := range 6 {
+		by := round % len(no.list)
+		checkCapture := func(topic string, want int) {
+			onEachNode(func(node int) {
+				if err := publishers[node].Publish(ctx, &mqtt.Publish{Topic: []byte(topic), QoS: 1}); err != nil {
+					t.Errorf("round %d, node %d: %v", round, node+1, err)
+				}
+			})
+			var q admin.Queue
+			if err := get(ctx, "http://"+no.admin[by]+queue, &q); err != nil || int(q.Messages) != want {
+				t.Errorf("round %d: after %s, the queue has %d messages, error %v; want %d", round, topic, q.Messages, err, want)
+			}
+		}
+		no.callAPI(ctx, by, "POST", "/api/v1/queues", `{"name": "changing", "settings": {"partitions": 8, "capture": ["created"]}}`)
+		checkCapture("created", len(publishers))
+		no.callAPI(ctx, by, "PATCH", queue, `{"capture": ["altered"], "max_depth": 1000}`)
+		checkCapture("altered", 2*len(publishers))
+		no.callAPI(ctx, by, "DELETE", queue, "")
+		onEachNode(func(node int) {
+			if status, _, err := request(ctx, "GET", "http://"+no.admin[node]+queue, ""); status != http.StatusNotFound {
+				t.Errorf("round %d, node %d: the deleted queue has the status %d, error %v", round, node+1, status, err)
+			}
+		})
 	}
 }
 

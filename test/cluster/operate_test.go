@@ -81,6 +81,7 @@ func TestClusterIsOperatedFromAnyNode(t *testing.T) {
 	t.Run("bans", c.checkBans)
 	t.Run("flapping", c.checkFlappingBan)
 	t.Run("API keys", c.checkAPIKeys)
+	t.Run("queue changes", c.checkQueueChanges)
 	t.Run("events", c.checkEvents)
 	t.Run("trace", c.checkTrace)
 	t.Run("node down", c.checkPartialResults)

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/cluster/replog"
@@ -58,8 +59,9 @@ type Controller struct {
 	unavailable        atomic.Pointer[[]string] // see UnavailableLogs
 	withoutQuorum      atomic.Pointer[[]string] // see LogsWithoutQuorum
 
-	// The next two fields are owned by the goroutine that calls Reconcile.
-	nodes []catalog.Node // the list last passed to Options.Nodes
+	// The next three fields are owned by the goroutine that calls Reconcile.
+	reconciling uint64         // a catalog index that the table from the last Reconcile includes
+	nodes       []catalog.Node // the list last passed to Options.Nodes
 	// sessions holds the logs of the session shards, and the catalog record with their placement.
 	// sessions.record is nil until the logs are open.
 	sessions struct {
@@ -157,11 +159,51 @@ func (con *Controller) NotifyWatchers() { con.catalog.notify() }
 // returns that table. The caller is responsible for opening the table's queues. Newly opened logs
 // start at the next call of ReplicatedLogs.Begin. Reconcile must not be called concurrently.
 func (con *Controller) Reconcile() (*catalog.Table, error) {
+	con.reconciling = con.catalog.applied()
 	s := con.catalog.state()
 	if err := con.reconcileNodes(s); err != nil {
 		return nil, err
 	}
 	return s, con.reconcileSessions(s)
+}
+
+// MarkReconciled records that this node's queues match the table that Reconcile last returned. The
+// goroutine that called Reconcile must call it.
+func (con *Controller) MarkReconciled() {
+	if con.o.Peers != nil {
+		con.o.Peers.reconciled.Store(con.reconciling)
+	}
+}
+
+// peerReconcileTimeout limits AwaitPeers, so that a node with a stalled disk cannot block changes.
+const peerReconcileTimeout = 5 * time.Second
+
+// AwaitPeers waits until the queues of every linked node reflect the catalog changes that this node
+// has applied. Until then, such a node acknowledges a publish without storing it in a new queue
+// that captures its topic.
+//
+// It waits for at most 5 seconds, or until ctx is done. The changes are already committed, so a
+// node that lags behind is logged and is not an error. On a standalone node it does nothing.
+func (con *Controller) AwaitPeers(ctx context.Context) {
+	peers := con.o.Peers
+	if peers == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, peerReconcileTimeout)
+	defer cancel()
+	index := con.catalog.applied()
+	var running sync.WaitGroup
+	for _, n := range peers.Nodes() {
+		if n.Number == peers.node {
+			continue
+		}
+		running.Go(func() {
+			if !peers.awaitReconciled(ctx, n.Number, index) {
+				con.log.Warn("a node has not applied a queue change yet; it uses the previous queues until it catches up", "name", n.Name)
+			}
+		})
+	}
+	running.Wait()
 }
 
 // awaitCatalog waits until this node's copy of the catalog is up to date.

@@ -1,8 +1,12 @@
 package replicas
 
 import (
+	"context"
 	"testing"
+	"testing/synctest"
+	"time"
 
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/cluster/replog"
 )
 
@@ -18,5 +22,37 @@ func TestShortProposalDoesNotAllocate(t *testing.T) {
 	})
 	if n > 0 {
 		t.Errorf("a proposal and its outcome take %v allocations", n)
+	}
+}
+
+func TestAwaitReconciled(t *testing.T) {
+	const index = 7
+	for _, c := range []struct {
+		name     string
+		change   func(asker, peer *Peers) // happens after one second
+		want     bool
+		wantTime time.Duration
+	}{
+		{"the peer catches up", func(_, peer *Peers) { peer.reconciled.Store(index) }, true, time.Second},
+		{"the link is lost", func(asker, _ *Peers) { asker.Lost(2) }, true, time.Second},
+		{"the peer stays behind", func(_, peer *Peers) { peer.reconciled.Store(index - 1) }, false, peerReconcileTimeout},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var asker, peer *Peers
+				asker = NewPeers(1, func(_ uint64, m []byte) bool { peer.HandleMessage(1, m); return true }, nil)
+				peer = NewPeers(2, func(_ uint64, m []byte) bool { asker.HandleMessage(2, m); return true }, nil)
+				peer.mu.logs[catalog.Group] = &ClusterLog{peers: peer}
+				asker.mu.links[2] = time.Now()
+				time.AfterFunc(time.Second, func() { c.change(asker, peer) })
+				ctx, cancel := context.WithTimeout(t.Context(), peerReconcileTimeout)
+				defer cancel()
+				began := time.Now()
+				got := asker.awaitReconciled(ctx, 2, index)
+				if took := time.Since(began); got != c.want || took < c.wantTime || took > c.wantTime+100*time.Millisecond {
+					t.Errorf("got %v after %v, want %v after %v", got, took, c.want, c.wantTime)
+				}
+			})
+		})
 	}
 }

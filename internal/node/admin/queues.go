@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/danielgtaylor/huma/v2"
 
@@ -15,7 +14,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/connector"
-	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/queues"
 )
 
@@ -264,15 +262,7 @@ func (a *api) deleteQueue(ctx context.Context, in *QueueParams) error {
 			return Conflict(fmt.Errorf("cannot delete the queue, because connector %s needs it to capture messages; purge the queue instead, or first remove the connector and reload", name))
 		}
 	}
-	if err := a.Queues.Delete(ctx, q.Name); err != nil {
-		return err
-	}
-	for a.Queues.Find([]byte(q.Name)) == q { // wait until this node has applied the deletion
-		if !clock.Sleep(ctx, time.Millisecond) {
-			return context.Cause(ctx)
-		}
-	}
-	return nil
+	return a.Queues.Delete(ctx, q.Name)
 }
 
 // Purged is the response to a purge request.
