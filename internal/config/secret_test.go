@@ -86,8 +86,8 @@ func TestNoOutputShowsASecret(t *testing.T) {
 				slog.New(slog.NewTextHandler(&out, nil)).Info("", "config", c)
 				slog.New(slog.NewJSONHandler(&out, nil)).Info("", "config", c)
 				fmt.Fprintln(&out, json.NewEncoder(&out).Encode(c), yaml.NewEncoder(&out).Encode(c), c.WriteYAML(&out, false), c.ListSettings(), c.Validate())
-				if leak := regexp.MustCompile(`.{0,60}sesame`).Find(out.Bytes()); leak != nil {
-					t.Errorf("%s=%s is printed: %s", key, value, leak)
+				if before, _, found := bytes.Cut(out.Bytes(), []byte("sesame")); found {
+					t.Errorf("%s=%s is printed after: %s", key, value, before[max(0, len(before)-60):])
 				}
 			}
 		}

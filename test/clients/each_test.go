@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/test/need"
 	"github.com/millrace-mq/millrace/test/target"
+	"github.com/millrace-mq/millrace/test/tier"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
@@ -231,6 +232,7 @@ func TestSessions(t *testing.T) {
 // print one line per message and stop at a zero byte, so their payloads omit the bytes that would
 // interfere.
 func TestBinaryPayloadsArriveUnchanged(t *testing.T) {
+	tier.SkipInGate(t, "starts every client program several times")
 	both(t, func(r *run) {
 		var every, printed strings.Builder
 		for b := range 256 {
@@ -267,6 +269,7 @@ func TestBinaryPayloadsArriveUnchanged(t *testing.T) {
 
 // mosquitto_rr sends a request, and each client that supports it replies on the response topic.
 func TestRequestResponse(t *testing.T) {
+	tier.SkipInGate(t, "starts every client program several times")
 	both(t, func(r *run) {
 		need.Program(r.T, "mosquitto_rr")
 		for _, name := range names(r.T, r.version) {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/test/need"
+	"github.com/millrace-mq/millrace/test/tier"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
@@ -117,6 +118,7 @@ func (r *run) settled(how string, payloads []string, victim *receiver, others []
 // holds a message. The messages of a key arrive in publish order. Each key is assigned to one
 // member at a time, and is reassigned when that member leaves.
 func TestKeyOrderWithThreeClientLibraries(t *testing.T) {
+	tier.SkipInGate(t, "publishes hundreds of messages through client programs")
 	queues(t, only5, func(r *run) {
 		makes := []string{"paho-go5", "mqttjs", "paho-python"}
 		for _, name := range makes {

@@ -19,6 +19,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/config"
 	mosquittoconf "github.com/millrace-mq/millrace/internal/config/mosquitto"
 	"github.com/millrace-mq/millrace/test/testcert"
+	"github.com/millrace-mq/millrace/test/tier"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
@@ -203,6 +204,9 @@ func TestImportedConfigurationsMatchMosquitto(t *testing.T) {
 	needMosquitto(t)
 	for name, text := range imported {
 		t.Run(name, func(t *testing.T) {
+			if !strings.HasPrefix(name, "Debian") && name != "passwords and rules" {
+				tier.SkipInGate(t, "each configuration takes several seconds")
+			}
 			t.Parallel()
 			p := &pair{T: t, dir: t.TempDir()}
 			p.write("passwd", hashed(t))

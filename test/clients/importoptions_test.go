@@ -15,6 +15,7 @@ import (
 
 	mosquittoconf "github.com/millrace-mq/millrace/internal/config/mosquitto"
 	"github.com/millrace-mq/millrace/test/need"
+	"github.com/millrace-mq/millrace/test/tier"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
@@ -287,7 +288,7 @@ func removeRefusedLines(p *pair, files map[string][]string, ports []string) bool
 // to try more files.
 func TestImportFailsClosed(t *testing.T) {
 	needMosquitto(t)
-	seeds := 12
+	seeds := tier.Choose(4, 12)
 	if n, err := strconv.Atoi(os.Getenv("MILLRACE_IMPORT_SEEDS")); err == nil {
 		seeds = max(seeds, n)
 	}

@@ -12,7 +12,7 @@ func TestAcknowledgedMessagesSurviveKill(t *testing.T) {
 	c := start(t, 3, "queues.defaults.partitions=3")
 	l := startLoad(c, "orders", 6)
 	l.more(300)
-	for round := range 6 {
+	for round := range tier.Choose(3, 6) {
 		i := round % len(c.list)
 		c.kill(i)
 		l.more(300) // the remaining nodes keep serving

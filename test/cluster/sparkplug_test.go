@@ -7,6 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/database"
+	"github.com/millrace-mq/millrace/test/tier"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
@@ -14,6 +15,7 @@ import (
 // resolve aliases with a birth certificate that the old ones have settled, and continue the local
 // route.
 func TestSparkplugAliasesSurviveFailover(t *testing.T) {
+	tier.SkipInGate(t, "fails each node in turn")
 	db := database.StartPostgres(t)
 	db.Query("CREATE TABLE metrics (name text, value int)")
 	c := start(t, 3, "connectors.move.url=local://", "connectors.move.out=site/# -> spBv1.0/#", "connectors.move.exactly_once=true",

@@ -190,6 +190,7 @@ func manyUsers(n int) string {
 // A large import is replicated in parts. Later changes reach connected clients, a node that was
 // down, and the nodes after a crash.
 func TestLargeUserFile(t *testing.T) {
+	tier.SkipInGate(t, "imports 20,000 users and restarts all nodes")
 	t.Parallel()
 	c := start(t, 3)
 	c.callAPI(within(t), 0, http.MethodPost, "/api/v1/user-import", manyUsers(20_000))

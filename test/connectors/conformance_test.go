@@ -139,6 +139,7 @@ func randomText(t *testing.T, size int) string {
 
 // A transfer that takes several times the timeout succeeds as long as it makes progress.
 func TestConformanceSlowLink(t *testing.T) {
+	tier.SkipInGate(t, "waits for a slow transfer with each connector type")
 	forEachType(t, func(t *testing.T, e *endpoint) {
 		e.link.rate.Store(400_000)
 		s := startSite(t, append(e.settings, "timeout=500ms")...)
@@ -150,6 +151,7 @@ func TestConformanceSlowLink(t *testing.T) {
 
 // Waiting for each message's round trip would exceed the time limit of the test.
 func TestConformanceLongRoundTrip(t *testing.T) {
+	tier.SkipInGate(t, "sends many messages over a slow link with each connector type")
 	forEachType(t, func(t *testing.T, e *endpoint) {
 		e.link.delay.Store(int64(50 * time.Millisecond))
 		s := startSite(t, e.settings...)

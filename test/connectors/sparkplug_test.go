@@ -15,12 +15,14 @@ import (
 	"github.com/millrace-mq/millrace/test/database"
 	"github.com/millrace-mq/millrace/test/need"
 	"github.com/millrace-mq/millrace/test/process"
+	"github.com/millrace-mq/millrace/test/tier"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
 // Eclipse Tahu's client publishes through rebirths and a restart of the broker. The connector
 // writes some of the data only after later births and after the restart.
 func TestSparkplugClientToPostgres(t *testing.T) {
+	tier.SkipInGate(t, "restarts a node and a database under a real edge node")
 	t.Parallel()
 	need.NodeModules(t, "js")
 	db := database.StartPostgres(t)

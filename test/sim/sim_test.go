@@ -190,7 +190,7 @@ func TestRunsRepeatExactly(t *testing.T) {
 		t.Skip("the stock runtime is not deterministic")
 	}
 	t.Parallel()
-	for _, seed := range tier.Choose([]uint64{60000001, 80000001}, []uint64{40000001, 50400071, 60000001, 60000002, 70000001, 80000001}) {
+	for _, seed := range tier.Choose([]uint64{60000001}, []uint64{40000001, 50400071, 60000001, 60000002, 70000001, 80000001}) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()
 			c := simbuild.Case{Seed: seed, Schedule: tier.Seed(t)}
