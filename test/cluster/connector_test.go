@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -41,9 +42,14 @@ func TestConnectorOutlivesItsNode(t *testing.T) {
 			from = 1
 		}
 		pub := c.client(t, ctx, from, "")
-		for i := begin; i < begin+300; i++ {
-			if err := pub.Publish(ctx, &mqtt.Publish{Topic: []byte("a"), QoS: 1, Payload: []byte(strconv.Itoa(i))}); err != nil {
-				t.Fatal(err)
+		for i := begin; i < begin+300; { // bounded by the deadline of ctx
+			err := pub.Publish(ctx, &mqtt.Publish{Topic: []byte("a"), QoS: 1, Payload: []byte(strconv.Itoa(i))})
+			if _, rejected := errors.AsType[*client.PublishError](err); rejected || ctx.Err() != nil {
+				t.Fatalf("message %d: %v", i, err)
+			} else if err == nil {
+				i++
+			} else { // a leader change made the outcome unknown, so the publisher must resend
+				pub = c.client(t, ctx, from, "")
 			}
 		}
 		if sends < 0 {
