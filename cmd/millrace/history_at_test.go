@@ -34,7 +34,8 @@ func TestAtMarksUnknownValues(t *testing.T) {
 // history --at prints the last message of every matching topic, including payloads too large for a
 // page of the topic listing.
 func TestHistoryAtPrintsLastMessagePerTopic(t *testing.T) {
-	b := broker(t, "history.enabled=true", "history.max_rate=0")
+	// The default max_bytes follows the size of the disk, and limits the size of recorded messages.
+	b := broker(t, "history.enabled=true", "history.max_rate=0", "history.max_bytes=1GiB")
 	t.Setenv("MILLRACE_ADMIN_URL", b.admin)
 	large := strings.Repeat("x", 600_000)
 	for _, m := range [][2]string{{"a/b", "1"}, {"a/b/c", "2\n3"}, {"a/bb", "4"}, {"z/1", large}, {"z/2", large}} {
