@@ -171,7 +171,7 @@ The exit status is 1 if a node did not respond.`,
 		}
 		err := q.printResult(result, "discarded the cached answers; %s", state)
 		if result.Missing != nil {
-			err = fmt.Errorf("no response from %s; repeat the command when all nodes are reachable", strings.Join(result.Missing, ", "))
+			err = fmt.Errorf("no response from %s; the cached answers stay in use there until the node is reachable again", strings.Join(result.Missing, ", "))
 		}
 		return err
 	})

@@ -34,6 +34,7 @@ type adminFlags struct {
 
 	errs          io.Writer // receives warnings; may be nil
 	warnedPartial bool      // see warnIfPartial
+	unconfirmed   string    // the nodes that warnIfUnconfirmed last named
 }
 
 func (a *adminFlags) addFlags(f *pflag.FlagSet) {
@@ -117,6 +118,7 @@ func (a *adminFlags) request(ctx context.Context, method, path string, body io.R
 		return nil, err
 	}
 	if answer.StatusCode/100 == 2 {
+		a.warnIfUnconfirmed(answer.Header.Get(admin.UnconfirmedHeader))
 		return answer, nil
 	}
 	defer answer.Body.Close()
@@ -132,6 +134,15 @@ func (a *adminFlags) request(ctx context.Context, method, path string, body io.R
 		f.Message = describeUnauthorized(f.Message)
 	}
 	return nil, f
+}
+
+// warnIfUnconfirmed warns that the given nodes did not confirm a change. A command that makes
+// several requests does not repeat the warning.
+func (a *adminFlags) warnIfUnconfirmed(nodes string) {
+	if nodes != "" && nodes != a.unconfirmed && a.errs != nil {
+		a.unconfirmed = nodes
+		fmt.Fprintf(a.errs, "warning: the change was not confirmed by %s and may not be in effect there yet; see \"millrace cluster status\"\n", printable(nodes))
+	}
 }
 
 // describeUnauthorized adds a fix to the message of a 401 response. It matches the text because the

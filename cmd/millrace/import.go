@@ -72,6 +72,7 @@ func (o *importOptions) run(c *cobra.Command, path string) error {
 	if o.Tenant != "" {
 		query.Set("tenant", o.Tenant)
 	}
+	o.errs = c.ErrOrStderr()
 	progress := newProgressLine(c.ErrOrStderr(), "")
 	progress.showText("checking and importing %s", formatBytes(int64(len(data))))
 	response, err := o.request(c.Context(), http.MethodPost, "/api/v1/mosquitto-import?"+query.Encode(), bytes.NewReader(data))

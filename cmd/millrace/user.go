@@ -66,7 +66,7 @@ func (u *userOptions) bind(c *cobra.Command, runCommand func(args []string) erro
 	u.node.addFlags(c.Flags())
 	c.Flags().StringVarP(&u.path, "file", "f", "", "password `file` to use; Mosquitto password files are supported")
 	c.RunE = func(c *cobra.Command, args []string) error {
-		u.c = c
+		u.c, u.node.errs = c, c.ErrOrStderr()
 		if err := u.locate(c.Context()); err != nil {
 			return err
 		}

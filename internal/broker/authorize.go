@@ -73,7 +73,7 @@ func (b *Broker) CheckTopic(name []byte) error {
 // author returns the encoded identity to store with the client's messages, so that the messages can
 // be reauthorized later. It returns "" for an unauthenticated client without restrictions. An
 // authenticated client gets an identity even without restrictions, because ACL rules may restrict
-// that client later.
+// that client later. Either result may get a purge mark; see Broker.MarkAuthor.
 //
 // connection is the client's connection, or nil. The caller must run on that connection's event
 // loop or hold c.mu.
@@ -81,20 +81,21 @@ func (c *Client) author(b *Broker, connection *Connection) string {
 	x := c.readRare()
 	who := x.identity
 	if b.authorCheck == nil || x.rights == nil && (who == nil || !who.IsAuthenticated()) {
-		return ""
+		return b.MarkAuthor("", c.sess.Sender())
 	}
-	if known := x.cachedAuthor.Load(); known != nil {
-		return *known
+	purges := b.currentPurges()
+	if known := x.cachedAuthor.Load(); known.isCurrent(purges) {
+		return known.text
 	}
 	if who == nil && connection != nil {
 		who = connection.newIdentity(c.id(), "")
 	}
 	if who == nil { // the client is offline, so its address, which ACL rules may need, is unknown
-		return ""
+		return b.MarkAuthor("", c.sess.Sender())
 	}
-	text := b.authorCheck.Author(who, false)
-	x.cachedAuthor.Store(&text)
-	return text
+	author := purges.markAuthor(b, b.authorCheck.Author(who, false), c.sess.Sender())
+	x.cachedAuthor.Store(&author)
+	return author.text
 }
 
 // setWillAuthor stores the client's identity with its will message, if it has one, and reports
@@ -105,9 +106,9 @@ func (c *Client) setWillAuthor(b *Broker, connection *Connection) bool {
 		return false
 	case b.authorCheck == nil:
 	case who != nil && (who.Chains != nil || c.sess.Will().Delay > 0):
-		return c.sess.SetWillAuthor(b.authorCheck.Author(who, true))
+		return c.sess.SetWillAuthor(b.MarkAuthor(b.authorCheck.Author(who, true), c.sess.Sender()))
 	case connection != nil && c.sess.Will().Delay > 0: // its address may be banned meanwhile
-		return c.sess.SetWillAuthor(b.authorCheck.Author(connection.newIdentity(c.id(), ""), true))
+		return c.sess.SetWillAuthor(b.MarkAuthor(b.authorCheck.Author(connection.newIdentity(c.id(), ""), true), c.sess.Sender()))
 	}
 	return c.sess.SetWillAuthor(c.author(b, connection))
 }
@@ -119,6 +120,7 @@ func (b *Broker) IsStillAuthorized(m *message.Message) bool {
 }
 
 func (b *Broker) authorMayPublish(author string, topic []byte, qos byte, retain bool) bool {
+	author, _, _ = message.SplitAuthor(author)
 	return author == "" || b.authorCheck == nil || b.authorCheck.StillMay(author, topic, qos, retain)
 }
 
@@ -229,6 +231,7 @@ func (b *Broker) mayPublishWill(c *Client, will *session.Will) bool {
 // isWillRevoked reports whether the client of a due will message has been banned or could no longer
 // log in. The client may have disconnected before that change.
 func (b *Broker) isWillRevoked(clientID, author string) bool {
+	author, _, _ = message.SplitAuthor(author)
 	if bans := b.bans.Load(); bans != nil {
 		_, user, address := access.DescribeAuthor(author)
 		if err := bans.check(b, b.clock.Now(), clientID, user, address); err != nil && !keepsWill(codeAndReason(err)) {

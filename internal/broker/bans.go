@@ -6,7 +6,6 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/platform/fairshare"
-	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
@@ -19,6 +18,9 @@ type Ban struct {
 	// Purge deletes the retained messages and the messages queued in sessions that the matching
 	// clients have published.
 	Purge bool
+	// PurgeNumber identifies the latest purge of the matching clients, or is 0. Later purges have
+	// higher numbers. It applies even if the ban has ended; see purgeList.
+	PurgeNumber uint64
 	// Flapping marks an automatic ban of a client ID. Unlike other bans, it does not withhold
 	// wills.
 	Flapping bool
@@ -29,11 +31,8 @@ type banList struct {
 	clients, users map[string]int64
 	flapping       map[string]bool // the keys of clients whose bans have Flapping set
 	networks       map[netip.Prefix]int64
-	lengths        []int // distinct prefix lengths in networks
-	// senders is like clients, keyed by session.SenderOf. It identifies the messages of anonymous
-	// clients, which have no author.
-	senders map[uint64]int64
-	purging *banList // the bans that have Purge set; nil if there are none
+	lengths        []int      // distinct prefix lengths in networks
+	purges         *purgeList // nil if there are none
 }
 
 // newBanList indexes the bans. It returns nil if there are none.
@@ -41,11 +40,11 @@ func newBanList(all []Ban) *banList {
 	if len(all) == 0 {
 		return nil
 	}
-	l := &banList{clients: map[string]int64{}, users: map[string]int64{}, networks: map[netip.Prefix]int64{}, senders: map[uint64]int64{}, flapping: map[string]bool{}}
+	l := &banList{clients: map[string]int64{}, users: map[string]int64{}, networks: map[netip.Prefix]int64{}, flapping: map[string]bool{}}
 	for _, ban := range all {
 		switch {
 		case ban.Client != "":
-			l.clients[ban.Client], l.senders[session.SenderOf(ban.Client)] = ban.Until, ban.Until
+			l.clients[ban.Client] = ban.Until
 			l.flapping[ban.Client] = ban.Flapping
 		case ban.User != "":
 			l.users[ban.User] = ban.Until
@@ -66,9 +65,10 @@ func (b *Broker) SetBans(all []Ban) {
 		b.bans.Store(nil)
 		return
 	}
-	l.purging = newBanList(slices.DeleteFunc(slices.Clone(all), func(ban Ban) bool { return !ban.Purge }))
+	l.purges = newPurgeList(all)
 	old := cmp.Or(b.bans.Swap(l), new(banList))
-	if hasNewEntry(l.users, old.users) || hasNewEntry(l.networks, old.networks) {
+	purges := l.purges != nil && (old.purges == nil || l.purges.latest != old.purges.latest)
+	if purges || hasNewEntry(l.users, old.users) || hasNewEntry(l.networks, old.networks) {
 		b.RecheckRights()
 	} else if hasNewEntry(l.clients, old.clients) {
 		b.recheck(func(visit func(*Client)) {
@@ -79,10 +79,10 @@ func (b *Broker) SetBans(all []Ban) {
 			}
 		}, func(id string) bool { _, banned := l.clients[id]; return banned })
 	}
-	if now, before := l.purging, cmp.Or(old.purging, new(banList)); now != nil &&
-		(hasNewEntry(now.clients, before.clients) || hasNewEntry(now.users, before.users) || hasNewEntry(now.networks, before.networks)) {
+	if purges {
 		b.purgeRetained()
 		b.purgeSessions()
+		b.awaitPurge()
 	}
 }
 

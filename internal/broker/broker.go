@@ -195,6 +195,7 @@ type Broker struct {
 	relayed atomic.Int64
 
 	bans          atomic.Pointer[banList] // nil if there are none
+	membership    membershipLease
 	flapping      flappingDetector
 	eventSequence eventSequence
 	presence      presenceState

@@ -100,7 +100,7 @@ type rareClientFields struct {
 	// identity is the identity of the client's last login, or nil for an anonymous client.
 	identity *ClientIdentity
 	// cachedAuthor caches the result of RetainedAuthorCheck.Author. It is nil until first needed.
-	cachedAuthor atomic.Pointer[string]
+	cachedAuthor atomic.Pointer[markedAuthor]
 	// consuming is nil unless the client consumes from durable queues.
 	consuming QueueConsumers
 	// replay is nil unless retained messages are still being sent for a subscription.

@@ -157,7 +157,7 @@ func (c *Connection) readPackets(w *Worker, b []byte) (int, error) {
 		body := b[used+h.Size : used+size]
 		w.current.burst.follows = false
 		c.trackInput(w, b[used:used+size])
-		if err = c.handlePacket(w, h, body); err == session.ErrQuota || err == errLookupPending {
+		if err = c.handlePacket(w, h, body); err == session.ErrQuota || err == errLookupPending || err == errLeaseExpired {
 			c.leaveUnread(h, err)
 			break
 		}
@@ -192,7 +192,7 @@ func (c *Connection) leaveUnread(h mqtt.Header, cause error) {
 	if isQoS0 := h.Type == mqtt.PUBLISH && h.Flags>>1&3 == 0; c.tracking == trackedHere && !isQoS0 {
 		c.rare.tracker.RemoveLastRequest()
 	}
-	if cause == session.ErrQuota { // beginLookup has its own reason to pause
+	if cause == session.ErrQuota { // the other causes have their own reasons to pause
 		c.PauseReading(stopQuota)
 	}
 }

@@ -128,6 +128,8 @@ const quantum = 32 << 10
 // connectionWorkMeter measures the work that a worker has done for the connection that it is
 // reading.
 type connectionWorkMeter struct {
+	isMember bool // checkMembership has succeeded since the read
+
 	packets int // packets handled
 	work    int // see quantum
 }

@@ -60,7 +60,8 @@ type durableSession struct {
 	will   bool
 	expiry uint32
 
-	posted atomic.Bool // a task to run the due actions has been posted
+	posted  atomic.Bool // a task to run the due actions has been posted
+	deleted atomic.Bool // the shard has the deletion, which can follow ending; see awaitDeletion
 
 	lastSeen session.LastSeen
 

@@ -117,6 +117,7 @@ func (c *Connection) deferConnect(w *Worker, client *Client, pending *pendingCon
 		numbers := client.pendingMessageNumbers()
 		d.ending = true
 		d.gen = d.shard.DeleteSession(sessionstore.CommitWaiters{First: d}, d.sid, numbers)
+		d.deleted.Store(true)
 	case d.isCommitted():
 		client.clearDurable()
 		return false
@@ -182,6 +183,7 @@ func (c *deferredSessionCleanup) store() {
 	d := c.d
 	if c.ends {
 		d.shard.DeleteSession(sessionstore.CommitWaiters{}, d.sid, c.numbers)
+		d.deleted.Store(true)
 		return
 	}
 	for _, x := range c.dropped {

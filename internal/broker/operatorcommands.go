@@ -3,11 +3,14 @@ package broker
 import (
 	"context"
 	"slices"
+	"time"
 
+	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/presence"
 	"github.com/millrace-mq/millrace/internal/protocol/retained"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -16,39 +19,98 @@ import (
 // is true, it also deletes the session. It reports whether it found a connection to close or a
 // session to delete.
 //
-// Disconnect blocks until the operation completes or ctx is done. It must not be called from an
-// event loop.
+// Disconnect blocks until the operation completes and a deletion is committed, or until ctx is
+// done. After an error, the session may or may not be deleted. It must not be called from an event
+// loop.
 func (b *Broker) Disconnect(ctx context.Context, id string, ends bool) (found bool, err error) {
-	c := b.findClient(id)
-	if c == nil {
-		return false, nil
-	}
-	if connection := c.connection(); connection != nil {
-		done := make(chan struct{})
-		connection.do(func(t *netpoll.Turn) {
-			defer close(done)
-			connection.disconnectByOperator(b.worker(t), ends)
-		})
-		select {
-		case <-done:
-			return true, nil
-		case <-ctx.Done():
+	for c := b.findClient(id); c != nil; c = b.findClient(id) {
+		c.mu.Lock()
+		d, connection := c.durable, c.activeConn
+		c.mu.Unlock()
+		if connection != nil {
+			found, err = true, connection.awaitDisconnect(ctx, ends)
+		} else {
+			found = b.disconnectOffline(c, ends)
+		}
+		switch {
+		case err != nil || !ends || d == nil:
+			return found, err
+		case d.isEnding():
+			return true, d.awaitDeletion(ctx)
+		case !clock.Sleep(ctx, time.Millisecond): // the client is connecting or disconnecting
 			return true, context.Cause(ctx)
 		}
 	}
-	if found = b.cancelReattach(c); ends {
-		b.poller.Turn(func(t *netpoll.Turn) {
-			w := b.worker(t)
-			c.mu.Lock()
-			c.sess.ForceExpiry(t.Awake())
-			number := w.eventNumber(c)
-			c.mu.Unlock()
-			if found = w.expire(c, t.Awake()); found {
-				w.announceExpiry(c, number)
-			}
-		})
+	return false, nil
+}
+
+// awaitDisconnect runs disconnectByOperator on the connection's event loop, and waits for it.
+func (c *Connection) awaitDisconnect(ctx context.Context, ends bool) error {
+	done := make(chan struct{})
+	c.do(func(t *netpoll.Turn) {
+		defer close(done)
+		c.disconnectByOperator(c.b.worker(t), ends)
+	})
+	select {
+	case <-done:
+		return nil
+	case <-ctx.Done():
+		return context.Cause(ctx)
 	}
-	return found, nil
+}
+
+// disconnectOffline is the part of Disconnect for a client without an attached connection.
+func (b *Broker) disconnectOffline(c *Client, ends bool) (found bool) {
+	found = b.cancelReattach(c)
+	if !ends {
+		return found
+	}
+	b.poller.Turn(func(t *netpoll.Turn) {
+		w := b.worker(t)
+		c.mu.Lock()
+		c.sess.ForceExpiry(t.Awake())
+		number := w.eventNumber(c)
+		c.mu.Unlock()
+		found = w.expire(c, t.Awake())
+		if found {
+			w.announceExpiry(c, number)
+		}
+	})
+	return found
+}
+
+func (d *durableSession) isEnding() bool {
+	d.c.mu.Lock()
+	defer d.c.mu.Unlock()
+	return d.ending
+}
+
+// awaitDeletion waits until the deletion of an ending session is committed. It returns
+// sessionstore.ErrLost if this node loses the shard first.
+func (d *durableSession) awaitDeletion(ctx context.Context) error {
+	var generation uint64
+	for {
+		if generation == 0 && d.deleted.Load() {
+			generation = d.shard.Last()
+		}
+		switch {
+		case generation != 0 && d.shard.Passed(generation):
+			return nil
+		case d.shard.Closed():
+			return sessionstore.ErrLost
+		case !clock.Sleep(ctx, time.Millisecond):
+			return context.Cause(ctx)
+		}
+	}
+}
+
+// VisibleShards returns the bit mask of the session shards whose sessions this node can list and
+// look up. That is all shards unless sessions are replicated.
+func (b *Broker) VisibleShards() uint64 {
+	if b.sessions == nil || !b.sessions.Shared() {
+		return allShards
+	}
+	return b.ServedShards()
 }
 
 // disconnectByOperator closes the connection at an operator's request. If the ends parameter is
@@ -78,7 +140,7 @@ const clearRetainedBatch = 100
 // message, which subscribers also receive. The done result is true if no matching messages remain,
 // other than the statuses of connected clients.
 //
-// ClearRetained can be slow and must not be called from an event loop.
+// ClearRetained waits for this node's disk, and must not be called from an event loop.
 func (b *Broker) ClearRetained(ctx context.Context, filter string, limit int) (cleared int, done bool, err error) {
 	c := b.retained.Walk(filter)
 	found := make([]retained.WalkResult, clearRetainedBatch)
@@ -106,6 +168,9 @@ func (b *Broker) ClearRetained(ctx context.Context, filter string, limit int) (c
 			}
 		})
 		err = context.Cause(ctx)
+	}
+	if err == nil {
+		err = b.waitForCommits(ctx)
 	}
 	return cleared, done, err
 }

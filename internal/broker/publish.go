@@ -20,6 +20,11 @@ func (c *Connection) onPublish(w *Worker, h mqtt.Header, body []byte) error {
 	if err := p.Decode(c.version, h.Flags, body); err != nil {
 		return err
 	}
+	if p.QoS > 0 && w.peers != nil && !w.work.isMember {
+		if err := c.checkMembership(w); err != nil {
+			return err
+		}
+	}
 	client := c.client
 	if sources := client.readRare().sources; sources != nil {
 		if err := c.preparePublish(w, sources, p); err != nil {

@@ -301,7 +301,11 @@ func (a *pendingAck) reason() error {
 }
 
 // RunTask sends the acknowledgement on the publisher's event loop.
-func (a *pendingAck) RunTask(t *netpoll.Turn) { a.send(a.b.worker(t)) }
+func (a *pendingAck) RunTask(t *netpoll.Turn) {
+	if !a.b.membership.holdIfExpired(t.Now(), a.loop, a) {
+		a.send(a.b.worker(t))
+	}
+}
 
 func (a *pendingAck) send(w *Worker) {
 	r := PublishResult{Answer: a.answer}

@@ -178,6 +178,8 @@ type Node struct {
 	// certificate revocation lists may then be outdated.
 	staleCRL atomic.Pointer[error]
 
+	missedInvalidation int64 // owned by watchAccessChanges; see admin.LastMissedInvalidation
+
 	bans     *bans.List
 	settings atomic.Pointer[[]config.Setting] // config, for readers that must not wait for a reload
 }
@@ -302,6 +304,7 @@ func (n *Node) start(ctx context.Context, cfg *config.Config, o *options) (err e
 	if n.store.Member.Mesh() != nil {
 		n.awaitClusterReadiness()
 		n.watchers.Go(n.watchHalt)
+		n.watchers.Go(func() { n.store.Member.KeepLease(n.watchCtx, n.broker.RenewMembership) })
 		if n.drainRate > 0 {
 			n.watchers.Go(n.watchDrainedState)
 		}

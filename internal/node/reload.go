@@ -36,6 +36,7 @@ func (l reloadLock) Unlock() { <-l }
 // those of clients that could no longer log in.
 func (n *Node) ReloadFiles() error {
 	_, err := n.reloadFiles()
+	n.awaitNodes()
 	return err
 }
 
@@ -91,6 +92,7 @@ func splitErrors(err error) []error {
 // connectors unchanged.
 func (n *Node) Reload(cfg *config.Config) error {
 	_, err := n.applySettings(cfg)
+	n.awaitNodes()
 	return err
 }
 
@@ -206,7 +208,6 @@ const declareTimeout = 20 * time.Second
 func (n *Node) setConnectors(cfg *config.Config) error {
 	ctx, cancel := context.WithTimeout(context.Background(), declareTimeout)
 	defer cancel()
-	declared := false
 	for name, k := range cfg.Connectors {
 		previous, existed := n.config.Connectors[name]
 		if reflect.DeepEqual(k, previous) {
@@ -219,12 +220,8 @@ func (n *Node) setConnectors(cfg *config.Config) error {
 		if err := n.store.Queues.Declare(ctx, connector.QueueOf(name), s); err != nil {
 			return fmt.Errorf("connectors.%s: queue %s: %w", name, connector.QueueOf(name), err)
 		}
-		declared = true
 	}
 	n.connectors.Set(cfg.Connectors)
-	if declared {
-		n.store.Queues.AwaitPeers(ctx)
-	}
 	return nil
 }
 
@@ -337,12 +334,32 @@ func (n *Node) watchAccessChanges() {
 		case <-mirror.C:
 			n.updateStaleMirror()
 		case <-n.store.Replicas.DocumentsChanged():
-			if n.bans.Refresh(); n.accessSync != nil {
-				n.reload.Lock()
-				n.applyAccessChanges()
-				n.reload.Unlock()
-			}
+			n.store.Replicas.ApplyDocuments(n.applyDocuments)
 		}
+	}
+}
+
+// applyDocuments puts the catalog's bans, users, ACL rules and quotas into effect.
+func (n *Node) applyDocuments() {
+	n.bans.Refresh()
+	if missed := admin.LastMissedInvalidation(n.store.Replicas, n.name); missed != n.missedInvalidation {
+		n.missedInvalidation = missed
+		n.access.Invalidate("")
+		n.broker.RecheckRights()
+	}
+	if n.accessSync != nil {
+		n.reload.Lock()
+		defer n.reload.Unlock()
+		n.applyAccessChanges()
+	}
+}
+
+// awaitNodes waits until a reload that did not come through the admin API is in effect on the other
+// nodes. The caller must not hold n.reload.
+func (n *Node) awaitNodes() {
+	unconfirmed := n.store.Replicas.AwaitNodes(n.watchCtx)
+	if len(unconfirmed) > 0 {
+		n.log.Warn("nodes did not confirm a reload", "nodes", unconfirmed)
 	}
 }
 

@@ -304,6 +304,40 @@ func TestBanWithPurge(t *testing.T) {
 	}
 }
 
+// A purge is repeated at each start. It spares what the client has published since the ban ended,
+// until there is another purge.
+func TestPurgeSparesLaterMessages(t *testing.T) {
+	for ban, user := range map[string]string{"client/device": "", "user/anna": "anna", "address/127.0.0.1": "anna"} {
+		t.Run(ban, func(t *testing.T) {
+			r := newReviewRig(t, nil)
+			door := r.join(persistentLogin("door", "ben"))
+			door.Subscribe("commands/#", 1)
+			door.Leave()
+			for _, name := range []string{"between", "after"} {
+				r.callBans("PUT", ban, `{"purge": true}`)
+				r.callBans("DELETE", ban, "")
+				device := r.join(persistentLogin("device", user))
+				device.Publish(wire.Publish{Topic: "commands/" + name, QoS: 1})
+				device.Publish(wire.Publish{Topic: "state/" + name, Payload: "x", QoS: 1, Retain: true})
+			}
+			if err := r.Stop(context.Background()); err != nil {
+				t.Fatal(err)
+			}
+			r.Node = start(t, r.cfg.Node.DataDir, func(c *config.Config) { *c = *r.cfg })
+
+			door = r.join(persistentLogin("door", "ben"))
+			door.Deliver("commands/after", "")
+			door.Subscribe("state/between", 1)
+			door.Subscribe("state/after", 1)
+			door.Deliver("state/after", "x")
+			login := persistentLogin("device", user)
+			login.Will = &wire.Will{Topic: "commands/will", QoS: 1}
+			r.join(login).Close()
+			door.Deliver("commands/will", "")
+		})
+	}
+}
+
 // A flapping device is the one whose presence matters, so its automatic ban keeps its will.
 func TestFlappingBanKeepsWill(t *testing.T) {
 	r := newReviewRig(t, func(_ *reviewRig, c *config.Config) { c.Limits.FlappingConnects = 2 })

@@ -23,8 +23,7 @@ func (qs *Set) declare(ctx context.Context) error {
 }
 
 // Declare creates the named queue, or updates its settings if it exists. It returns
-// catalog.ErrPartitions if the existing queue has a different number of partitions. It does not
-// wait for the other nodes; call AwaitPeers after the last declaration.
+// catalog.ErrPartitions if the existing queue has a different number of partitions.
 func (qs *Set) Declare(ctx context.Context, name string, s catalog.QueueSettings) error {
 	switch q := qs.find(name); {
 	case q == nil:

@@ -591,23 +591,14 @@ func (qs *Set) FindOrCreate(name string, by AutoCreator, done func(*Queue, error
 	qs.create(name, s, by, true, done)
 }
 
-// Create creates a queue and waits until it is usable, also on the other nodes; see AwaitPeers. The
-// error is one of the catalog errors ErrExists, ErrName, ErrTooMany and ErrReplicas, or a
-// validation error for the settings.
+// Create creates a queue and waits until it is usable on this node. The error is one of the catalog
+// errors ErrExists, ErrName, ErrTooMany and ErrReplicas, or a validation error for the settings.
 func (qs *Set) Create(ctx context.Context, name string, s catalog.QueueSettings) (*Queue, error) {
 	if err := errors.Join(checkName(name), s.CheckReplicas(qs.logs.Nodes(), &qs.o.Defaults)); err != nil {
 		return nil, err
 	}
-	q, err := qs.await(ctx, func(done func(*Queue, error)) { qs.create(name, s, AutoCreator{}, false, done) })
-	if err == nil {
-		qs.AwaitPeers(ctx)
-	}
-	return q, err
+	return qs.await(ctx, func(done func(*Queue, error)) { qs.create(name, s, AutoCreator{}, false, done) })
 }
-
-// AwaitPeers waits until the other nodes have applied the queue changes that this node has applied,
-// within the limits of replicas.Controller.AwaitPeers. Create, Alter and Delete call it.
-func (qs *Set) AwaitPeers(ctx context.Context) { qs.o.Replicas.AwaitPeers(ctx) }
 
 // await runs an asynchronous operation and waits for its result. It starts the operation by calling
 // the function begin with a callback, and blocks until that callback is called or ctx is done.
@@ -677,9 +668,8 @@ func (qs *Set) whenOpen(name string, id uint64, done func(*Queue, error)) {
 	done(q, nil)
 }
 
-// Alter changes the settings of a queue and waits until they take effect, also on the other nodes;
-// see AwaitPeers. It stops waiting if a partition cannot apply the settings yet because it has too
-// few in-sync replicas.
+// Alter changes the settings of a queue and waits until they take effect on this node. It stops
+// waiting if a partition cannot apply the settings yet because it has too few in-sync replicas.
 //
 // If a partition rejects the settings for another reason, Alter returns that error. The settings
 // are then retried on the next call to Alter or the next change to any queue. If several changes
@@ -693,15 +683,10 @@ func (qs *Set) Alter(ctx context.Context, name string, s catalog.QueueSettings) 
 			return err
 		}
 	}
-	if err := qs.alter(ctx, name, s); err != nil {
-		return err
-	}
-	qs.AwaitPeers(ctx)
-	return nil
+	return qs.alter(ctx, name, s)
 }
 
-// alter is like Alter, but does not validate the settings or the replica count, and does not wait
-// for the other nodes.
+// alter is like Alter, but does not validate the settings or the replica count.
 func (qs *Set) alter(ctx context.Context, name string, s catalog.QueueSettings) error {
 	if err := qs.alterDeadLetterLimits(ctx, name, &s); err != nil {
 		return err
@@ -752,8 +737,7 @@ func (qs *Set) afterReconcile(id uint64, done func(*Queue, error)) {
 	qs.o.Replicas.NotifyWatchers()
 }
 
-// Delete deletes a queue and all its messages. It waits until the queue is gone, also on the other
-// nodes; see AwaitPeers.
+// Delete deletes a queue and all its messages. It waits until the queue is gone on this node.
 func (qs *Set) Delete(ctx context.Context, name string) error {
 	q := qs.find(name)
 	if err := qs.o.Replicas.Change(ctx, &catalog.Change{Delete: &catalog.DeleteQueue{Name: name}}); err != nil {
@@ -767,6 +751,5 @@ func (qs *Set) Delete(ctx context.Context, name string) error {
 			return context.Cause(ctx)
 		}
 	}
-	qs.AwaitPeers(ctx)
 	return nil
 }

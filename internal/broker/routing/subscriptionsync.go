@@ -110,3 +110,20 @@ func (ps *peerStream) handleFilterAck(changes uint64) {
 		q.recordAck()
 	}
 }
+
+// WaitReceived blocks until the given peer has processed everything that this node has sent to it
+// so far. It returns false if the link to the peer is down or ctx is done.
+func (n *PeerNodes) WaitReceived(ctx context.Context, number uint64) bool {
+	o := &n.node(number).out
+	o.mu.Lock()
+	link := o.stream
+	if link != nil {
+		o.requestReceipt()
+	}
+	o.mu.Unlock()
+	if link == nil {
+		return false
+	}
+	link.Flush()
+	return n.WaitFiltersKnown(ctx, number)
+}

@@ -19,6 +19,9 @@ import (
 type catalogLog struct {
 	log   ReplicatedLog
 	level atomic.Int64 // a copy of state.Level; written under mu
+	// lastChange is the index of the last entry that Apply has seen. The index of a snapshot can be
+	// that of an empty entry, which the other nodes never report as applied.
+	lastChange atomic.Uint64
 
 	mu struct {
 		sync.Mutex
@@ -111,6 +114,7 @@ func (c *catalogLog) Apply(entries []replog.Entry) error {
 			}
 		}
 		c.mu.applied = entries[i].Index
+		c.lastChange.Store(entries[i].Index)
 	}
 	c.level.Store(int64(c.mu.state.Level))
 	return nil

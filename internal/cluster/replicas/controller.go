@@ -8,7 +8,6 @@ import (
 	"log/slog"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/cluster/replog"
@@ -58,6 +57,7 @@ type Controller struct {
 	settings           atomic.Pointer[catalog.NodeSettings]
 	unavailable        atomic.Pointer[[]string] // see UnavailableLogs
 	withoutQuorum      atomic.Pointer[[]string] // see LogsWithoutQuorum
+	committed          atomic.Uint64            // see NoteCommitted
 
 	// The next three fields are owned by the goroutine that calls Reconcile.
 	reconciling uint64         // a catalog index that the table from the last Reconcile includes
@@ -167,45 +167,6 @@ func (con *Controller) Reconcile() (*catalog.Table, error) {
 	return s, con.reconcileSessions(s)
 }
 
-// MarkReconciled records that this node's queues match the table that Reconcile last returned. The
-// goroutine that called Reconcile must call it.
-func (con *Controller) MarkReconciled() {
-	if con.o.Peers != nil {
-		con.o.Peers.reconciled.Store(con.reconciling)
-	}
-}
-
-// peerReconcileTimeout limits AwaitPeers, so that a node with a stalled disk cannot block changes.
-const peerReconcileTimeout = 5 * time.Second
-
-// AwaitPeers waits until the queues of every linked node reflect the catalog changes that this node
-// has applied. Until then, such a node acknowledges a publish without storing it in a new queue
-// that captures its topic.
-//
-// It waits for at most 5 seconds, or until ctx is done. The changes are already committed, so a
-// node that lags behind is logged and is not an error. On a standalone node it does nothing.
-func (con *Controller) AwaitPeers(ctx context.Context) {
-	peers := con.o.Peers
-	if peers == nil {
-		return
-	}
-	ctx, cancel := context.WithTimeout(ctx, peerReconcileTimeout)
-	defer cancel()
-	index := con.catalog.applied()
-	var running sync.WaitGroup
-	for _, n := range peers.Nodes() {
-		if n.Number == peers.node {
-			continue
-		}
-		running.Go(func() {
-			if !peers.awaitReconciled(ctx, n.Number, index) {
-				con.log.Warn("a node has not applied a queue change yet; it uses the previous queues until it catches up", "name", n.Name)
-			}
-		})
-	}
-	running.Wait()
-}
-
 // awaitCatalog waits until this node's copy of the catalog is up to date.
 func (con *Controller) awaitCatalog(ctx context.Context) error {
 	if con.o.Peers != nil {
@@ -285,6 +246,9 @@ func (con *Controller) Propose(change *catalog.Change, done func(id, index uint6
 		return
 	}
 	ended := replog.ProposerFunc(func(o replog.Outcome) {
+		if o.Err == nil {
+			con.NoteCommitted(o.Index)
+		}
 		r := ResultOf(&o)
 		done(r.Value, o.Index, con.explainNoLeader(errors.Join(o.Err, r.Err)))
 	})

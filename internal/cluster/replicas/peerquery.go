@@ -1,16 +1,13 @@
 package replicas
 
 import (
-	"context"
 	"encoding/binary"
 	"encoding/json"
 	"fmt"
 	"slices"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/cluster/replog"
-	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/platform/wire"
 )
 
@@ -43,7 +40,7 @@ const (
 	queryConfirmQuorum = 20 // the response is the result of confirmQuorum
 	queryAdvance       = 21 // takes an index as a uvarint; see RequestAdvance
 	// queryReconciled may be sent to any node, and is addressed to the catalog's Raft group. The
-	// response is the node's Peers.reconciled.
+	// response is the node's Peers.effectiveIndex.
 	queryReconciled = 22
 )
 
@@ -77,24 +74,6 @@ func (peers *Peers) Query(leader, group uint64, answer any, what byte, about []b
 	defer peers.mu.Unlock()
 	delete(peers.mu.queries, id)
 	return errNoAnswer
-}
-
-// awaitReconciled waits until the queues of a node reflect the catalog entry with the given index,
-// or until there is no link to the node. It returns false if ctx is done first, which it can notice
-// up to queryTimeout late.
-func (peers *Peers) awaitReconciled(ctx context.Context, node, index uint64) bool {
-	for delay := time.Millisecond; ; delay = min(2*delay, 50*time.Millisecond) {
-		if _, up := peers.linkedSince(node); !up {
-			return true
-		}
-		var reconciled uint64
-		if peers.Query(node, catalog.Group, &reconciled, queryReconciled, nil) == nil && reconciled >= index {
-			return true
-		}
-		if !clock.Sleep(ctx, delay) {
-			return false
-		}
-	}
 }
 
 // queryNode is like Peers.Query, but the node may also be this node.
@@ -135,7 +114,7 @@ func (l *ClusterLog) answer(what byte, about []byte) (answer any, ok bool) {
 	case what == queryQuorums:
 		return l.peers.listQuorums(), true
 	case what == queryReconciled:
-		return l.peers.reconciled.Load(), true
+		return l.peers.effectiveIndex(), true
 	case what == queryConfirmQuorum:
 		return l.confirmQuorum(), true
 	case what == queryAdvance:

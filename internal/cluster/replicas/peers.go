@@ -34,6 +34,7 @@ type Peers struct {
 	started       atomic.Bool   // true once all logs that existed at startup are open
 	elections     atomic.Uint64 // number of elections that this node has won
 	reconciled    atomic.Uint64 // catalog index that this node's queues reflect
+	documents     atomic.Uint64 // catalog index that this node's bans, users and rules reflect
 	shedding      atomic.Bool   // true while this node gives up leaderships because of its disk
 	shedsSessions atomic.Bool   // see slowStartDetector
 

@@ -25,17 +25,24 @@ func TestShortProposalDoesNotAllocate(t *testing.T) {
 	}
 }
 
-func TestAwaitReconciled(t *testing.T) {
+func TestAwaitInEffect(t *testing.T) {
 	const index = 7
+	reach := func(queues, documents uint64) func(_, peer *Peers) {
+		return func(_, peer *Peers) {
+			peer.reconciled.Store(queues)
+			peer.documents.Store(documents)
+		}
+	}
 	for _, c := range []struct {
 		name     string
 		change   func(asker, peer *Peers) // happens after one second
 		want     bool
 		wantTime time.Duration
 	}{
-		{"the peer catches up", func(_, peer *Peers) { peer.reconciled.Store(index) }, true, time.Second},
-		{"the link is lost", func(asker, _ *Peers) { asker.Lost(2) }, true, time.Second},
-		{"the peer stays behind", func(_, peer *Peers) { peer.reconciled.Store(index - 1) }, false, peerReconcileTimeout},
+		{"the peer catches up", reach(index, index), true, time.Second},
+		{"the link is lost", func(asker, _ *Peers) { asker.Lost(2) }, false, time.Second},
+		{"the queues stay behind", reach(index-1, index), false, barrierTimeout},
+		{"the documents stay behind", reach(index, index-1), false, barrierTimeout},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -45,10 +52,10 @@ func TestAwaitReconciled(t *testing.T) {
 				peer.mu.logs[catalog.Group] = &ClusterLog{peers: peer}
 				asker.mu.links[2] = time.Now()
 				time.AfterFunc(time.Second, func() { c.change(asker, peer) })
-				ctx, cancel := context.WithTimeout(t.Context(), peerReconcileTimeout)
+				ctx, cancel := context.WithTimeout(t.Context(), barrierTimeout)
 				defer cancel()
 				began := time.Now()
-				got := asker.awaitReconciled(ctx, 2, index)
+				got := asker.awaitInEffect(ctx, 2, index)
 				if took := time.Since(began); got != c.want || took < c.wantTime || took > c.wantTime+100*time.Millisecond {
 					t.Errorf("got %v after %v, want %v after %v", got, took, c.want, c.wantTime)
 				}

@@ -42,7 +42,7 @@ func (a *api) registerNodeEndpoints() {
 	registerJSON(a, endpoint{request: "GET " + prefix + "config", role: Admin, summary: "List the settings in effect on each node, with secrets masked"}, a.listSettings)
 	registerJSON(a, endpoint{request: "GET " + prefix + "access", role: Viewer, summary: "Get the paths of the password file and the ACL file"}, a.access)
 	registerJSON(a, endpoint{request: "POST " + prefix + "access/invalidate", role: Operator, summary: "Discard cached answers of HTTP services and PostgreSQL on all nodes, and recheck the connected clients", timeout: 2 * reloadTimeout}, a.invalidate)
-	registerStream(a, endpoint{request: "POST " + prefix + "backup", role: Admin, summary: "Create a backup of the node and stream it", timeout: noTimeout}, "application/zstd", a.backup)
+	registerStream(a, endpoint{request: "POST " + prefix + "backup", noBarrier: true, role: Admin, summary: "Create a backup of the node and stream it", timeout: noTimeout}, "application/zstd", a.backup)
 }
 
 // access returns the paths of the password and ACL files, for local tools that read or edit them.
@@ -51,12 +51,23 @@ func (a *api) access(context.Context, *struct{}) (AccessInfo, error) { return a.
 // reloadTimeout is how long a node may take to reload.
 const reloadTimeout = 30 * time.Second
 
-func (nc *NodeComponents) localReload(context.Context, *struct{}) (*ReloadReport, error) {
+// reloadRPCResponse is one node's result of a reload.
+type reloadRPCResponse struct {
+	ReloadReport
+	CatalogIndex uint64 // covers the changes that the reload has replicated; 0 on a standalone node
+}
+
+func (nc *NodeComponents) localReload(context.Context, *struct{}) (*reloadRPCResponse, error) {
 	report, err := nc.ReloadNode()
-	if report.Node = nc.Name; err != nil {
-		report.Error = err.Error()
+	response := &reloadRPCResponse{ReloadReport: report}
+	response.Node = nc.Name
+	if err != nil {
+		response.Error = err.Error()
 	}
-	return &report, nil
+	if nc.Member != nil {
+		response.CatalogIndex = nc.Replicas.CommittedIndex()
+	}
+	return response, nil
 }
 
 // reload makes nodes reload their files. It responds with status 422 if the request addressed only
@@ -79,7 +90,12 @@ func (a *api) reload(ctx context.Context, in *struct {
 		if r.value.Error != "" && !in.All {
 			return out, &Failure{Message: r.value.Error, Code: "invalid", status: http.StatusUnprocessableEntity}
 		}
-		if out.Nodes, failed = append(out.Nodes, *r.value), failed || r.value.Error != ""; len(r.value.RestartRequired) > 0 {
+		if a.Member != nil {
+			a.Replicas.NoteCommitted(r.value.CatalogIndex)
+		}
+		out.Nodes = append(out.Nodes, r.value.ReloadReport)
+		failed = failed || r.value.Error != ""
+		if len(r.value.RestartRequired) > 0 {
 			out.Status = "restart_required"
 		}
 	}
@@ -99,7 +115,7 @@ type Invalidation struct {
 type Invalidated struct {
 	Nodes   []string `json:"nodes" doc:"Nodes that have discarded the answers."`
 	Pending []string `json:"pending,omitempty" doc:"Nodes that are still rechecking clients."`
-	Missing []string `json:"missing,omitempty" doc:"Cluster nodes that did not respond. Repeat the request when they do."`
+	Missing []string `json:"missing,omitempty" doc:"Cluster nodes that did not respond. They discard all answers when they catch up."`
 }
 
 const recheckWait = 10 * time.Second
@@ -127,8 +143,12 @@ func (a *api) invalidate(ctx context.Context, in *Invalidation) (out Invalidated
 	for _, r := range all {
 		if out.Nodes = append(out.Nodes, r.node); !*r.value {
 			out.Pending = append(out.Pending, r.node)
+			noteUnconfirmed(ctx, r.node)
 		}
 	}
 	out.Missing = missing
+	if err == nil && len(missing) > 0 {
+		err = a.recordMissed(ctx, invalidationsDocument, missing...)
+	}
 	return out, err
 }

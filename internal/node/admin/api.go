@@ -43,7 +43,7 @@ type Page[T any] struct {
 	Items []T    `json:"items"`
 	Next  string `json:"next,omitempty" doc:"Cursor for the next page. Pass it as the 'after' parameter, or as 'offset' when you list queue messages. Omitted on the last page."`
 	// Missing is set only for lists that span all nodes of a cluster.
-	Missing []string `json:"missing,omitempty" doc:"Cluster nodes that did not respond. The list omits the items on these nodes."`
+	Missing []string `json:"missing,omitempty" doc:"Cluster nodes that did not respond. The list omits the items on these nodes. If all nodes responded but some session shards have no owner, the only entry is 'owners of N session shards'."`
 }
 
 // Paging holds the query parameters of a paginated list.
@@ -76,8 +76,9 @@ func newAPI(o Options, mux *router) *api {
 	}
 	a.huma = humago.New(mux, huma.Config{
 		OpenAPI: &huma.OpenAPI{
-			OpenAPI: "3.1.0",
-			Info:    &huma.Info{Title: "Millrace", Version: "1", Description: "The admin API of a Millrace node. See docs/admin-api.md for details."},
+			OpenAPI:        "3.1.0",
+			Info:           &huma.Info{Title: "Millrace", Version: "1", Description: "The admin API of a Millrace node. See docs/admin-api.md for details."},
+			OnAddOperation: []huma.AddOpFunc{describeBarrier},
 			Components: &huma.Components{
 				Schemas:         huma.NewMapRegistry("#/components/schemas/", huma.DefaultSchemaNamer),
 				SecuritySchemes: map[string]*huma.SecurityScheme{"token": {Type: "http", Scheme: "bearer"}},

@@ -113,7 +113,7 @@ func (o *Options) authenticate(r *http.Request) (*caller, error) {
 // applyLogin fills in c from a login session and reports whether the session is still valid. It
 // returns false for a nil session.
 func (o *Options) applyLogin(c *caller, token string, in *loginSession) bool {
-	if in == nil {
+	if in == nil || o.isLoggedOut(in.key) {
 		return false
 	}
 	role := o.loginRole(in.proof)

@@ -207,15 +207,20 @@ func parseNetworkParam(text string) (netip.Prefix, error) {
 // errNoClient returns the error for a client that was not found. The optional arguments name the
 // nodes that did not respond.
 func errNoClient(id string, missing ...string) error {
-	f := &Failure{Message: fmt.Sprintf("client %q not found", id), Code: "not_found", Missing: missing, status: http.StatusNotFound}
+	return errNotFoundOnNodes("client", id, missing)
+}
+
+// errNotFoundOnNodes returns the error for a resource that none of the responding nodes has.
+func errNotFoundOnNodes(kind string, id any, missing []string) error {
+	f := &Failure{Message: fmt.Sprintf("%s %#v not found", kind, id), Code: "not_found", Missing: missing, status: http.StatusNotFound}
 	if len(missing) > 0 {
-		f.Message += "; the result is partial, and the client may be on a node that did not respond: " + strings.Join(missing, ", ")
+		f.Message += "; the result is partial, and the " + kind + " may be on a node that did not respond: " + strings.Join(missing, ", ")
 	}
 	return f
 }
 
 func (a *api) client(ctx context.Context, in *ClientParams) (out ClientDetail, err error) {
-	all, missing, err := callNodes(ctx, &a.NodeComponents, peerCall{method: "Clients"}, &clientsRPCRequest{Client: in.Client}, a.handleClientsRPC)
+	all, missing, err := a.callOwners(ctx, "", &clientsRPCRequest{Client: in.Client})
 	var found *ClientDetail
 	for _, r := range all {
 		if d := r.value.Client; d != nil && (found == nil || d.supersedes(&found.Client)) {

@@ -4,14 +4,20 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"math"
+	"math/bits"
+	"net/http"
 	"net/netip"
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/node/membership"
+	"github.com/millrace-mq/millrace/internal/platform/clock"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 )
 
 // This file merges the clients and subscriptions of all nodes of a cluster.
@@ -38,6 +44,10 @@ type clientsRPCResponse struct {
 	Subscriptions Page[Subscription]
 	Client        *ClientDetail
 	Found         bool
+	// Uncommitted means that the node could not confirm that a session's change was committed.
+	Uncommitted bool `json:",omitempty"`
+	// Shards is the bit mask of the session shards that the node served throughout the request.
+	Shards uint64
 	// Loading means that a list is missing because the node is loading or sorting sessions. The
 	// caller repeats the request, so that it can wait longer for such a node than for an
 	// unresponsive one.
@@ -57,7 +67,7 @@ func (q *clientsRPCRequest) listQuery() *broker.ClientQuery {
 
 // handleClientsRPC executes a clientsRPCRequest on this node.
 func (nc *NodeComponents) handleClientsRPC(ctx context.Context, q *clientsRPCRequest) (a *clientsRPCResponse, err error) {
-	a = new(clientsRPCResponse)
+	a = &clientsRPCResponse{Shards: nc.Broker.VisibleShards()}
 	if list := q.listQuery(); list != nil {
 		limited, cancel := context.WithTimeout(ctx, peerRPCTimeout/3)
 		defer cancel()
@@ -73,11 +83,54 @@ func (nc *NodeComponents) handleClientsRPC(ctx context.Context, q *clientsRPCReq
 	case s != nil:
 		a.Subscriptions, err = nc.localSubscriptions(s.Client, s.Filter, s.Topic, q.After, q.Limit)
 	case q.Disconnect:
-		a.Found, err = nc.Broker.Disconnect(ctx, q.Client, q.Ends)
+		limited, cancel := context.WithTimeout(ctx, peerRPCTimeout-time.Second/2)
+		defer cancel()
+		found, err := nc.Broker.Disconnect(limited, q.Client, q.Ends)
+		a.Found, a.Uncommitted = found, err != nil
 	default:
 		a.Client = nc.localClient(q.Client)
 	}
+	a.Shards &= nc.Broker.VisibleShards()
 	return a, err
+}
+
+const (
+	// ownerWait is how long a request is repeated while a session shard is between two owners.
+	ownerWait       = time.Second
+	ownerRetryDelay = 50 * time.Millisecond
+)
+
+// uncoveredShards returns the bit mask of the shards that q concerns and no response covers.
+func (q *clientsRPCRequest) uncoveredShards(responses []nodeResponse[clientsRPCResponse]) uint64 {
+	shards := uint64(math.MaxUint64)
+	if q.Client != "" {
+		shards = 1 << sessionstore.ShardOf(q.Client)
+	}
+	for _, r := range responses {
+		shards &^= r.value.Shards
+	}
+	return shards
+}
+
+// describeOwners returns the entry of Page.Missing for a bit mask of shards without an owner.
+func describeOwners(shards uint64) string {
+	return fmt.Sprintf("owners of %d session shards", bits.OnesCount64(shards))
+}
+
+// callOwners sends q to the named node, or to all nodes if node is empty. In the latter case,
+// missing is empty only if the responses cover every session shard that q concerns.
+func (nc *NodeComponents) callOwners(ctx context.Context, node string, q *clientsRPCRequest) (responses []nodeResponse[clientsRPCResponse], missing []string, err error) {
+	for deadline := time.Now().Add(ownerWait); ; {
+		responses, missing, err = callNodes(ctx, nc, peerCall{method: "Clients", node: node}, q, nc.handleClientsRPC)
+		uncovered := q.uncoveredShards(responses)
+		if err != nil || node != "" || len(missing) > 0 || uncovered == 0 {
+			return responses, missing, err
+		}
+		acted := slices.ContainsFunc(responses, func(r nodeResponse[clientsRPCResponse]) bool { return r.value.Found })
+		if acted || time.Now().After(deadline) || !clock.Sleep(ctx, ownerRetryDelay) {
+			return responses, []string{describeOwners(uncovered)}, nil
+		}
+	}
 }
 
 func (nc *NodeComponents) callClientsRPC(ctx context.Context, n *catalog.Node, q *clientsRPCRequest) (*clientsRPCResponse, error) {
@@ -143,7 +196,7 @@ func (nc *NodeComponents) findClients(ctx context.Context, q *ClientQuery, after
 		request := &clientsRPCRequest{Clients: q, After: after, Limit: limit, Batch: nc.Member != nil}
 		for loading := true; loading; {
 			var responses []nodeResponse[clientsRPCResponse]
-			responses, missing, err = callNodes(ctx, nc, peerCall{method: "Clients", node: q.Node}, request, nc.handleClientsRPC)
+			responses, missing, err = nc.callOwners(ctx, q.Node, request)
 			lists, loading = nil, false
 			for _, r := range responses {
 				if r.value.Batch != nil {
@@ -242,13 +295,31 @@ func (nc *NodeComponents) findSubscriptions(ctx context.Context, q *subscription
 		}
 		return nc.localSubscriptions(q.Client, q.Filter, q.Topic, after, limit)
 	}
-	return paginateCluster(nc, after, limit, func(n *catalog.Node, after string, limit int) (page Page[Subscription], err error) {
+	// A page does not visit all nodes, so first find out which shards each of them serves.
+	owners, missing, err := nc.callOwners(ctx, "", &clientsRPCRequest{Client: q.Client})
+	if err != nil {
+		return Page[Subscription]{}, err
+	}
+	served, moved := map[string]uint64{}, uint64(0)
+	for _, r := range owners {
+		served[r.node] = r.value.Shards
+	}
+	page, err := paginateCluster(nc, after, limit, func(n *catalog.Node, after string, limit int) (page Page[Subscription], err error) {
+		if slices.Contains(missing, n.Name) {
+			return page, errNodeUnreachable
+		}
 		a, err := nc.callClientsRPC(ctx, n, &clientsRPCRequest{Subscriptions: q, After: after, Limit: limit})
 		if err == nil {
 			page = a.Subscriptions
+			moved |= served[n.Name] &^ a.Shards
 		}
 		return page, err
 	})
+	page.Missing = slices.Compact(slices.Sorted(slices.Values(append(page.Missing, missing...))))
+	if len(page.Missing) == 0 && moved != 0 {
+		page.Missing = []string{describeOwners(moved)}
+	}
+	return page, err
 }
 
 // disconnectClient disconnects a client on any node. If the argument ends is true, it also deletes
@@ -257,16 +328,31 @@ func (nc *NodeComponents) disconnectClient(ctx context.Context, id string, ends 
 	if nc.Member == nil {
 		return nc.Broker.Disconnect(ctx, id, ends)
 	}
-	for _, n := range nc.Member.Nodes() {
-		a, failed := nc.callClientsRPC(ctx, &n, &clientsRPCRequest{Client: id, Disconnect: true, Ends: ends})
-		if failed != nil {
-			err = fmt.Errorf("%w: %s", errNodeUnreachable, n.Name)
-			continue
+	q := &clientsRPCRequest{Client: id, Disconnect: true, Ends: ends}
+	responses, missing, err := nc.callOwners(ctx, "", q)
+	if err != nil {
+		return false, err
+	}
+	return q.disconnectOutcome(responses, missing)
+}
+
+// disconnectOutcome combines the responses to a request with Disconnect set. A deletion needs the
+// response of the session's owner, and "not found" also needs those of all other nodes.
+func (q *clientsRPCRequest) disconnectOutcome(responses []nodeResponse[clientsRPCResponse], missing []string) (found bool, err error) {
+	for _, r := range responses {
+		if r.value.Uncommitted {
+			return false, &Failure{
+				Message: fmt.Sprintf("node %s could not confirm that the change to session %q was stored; check \"millrace cluster status\" and repeat the request", r.node, q.Client),
+				Code:    "unknown", Missing: missing, status: http.StatusServiceUnavailable,
+			}
 		}
-		found = found || a.Found
+		found = found || r.value.Found
 	}
-	if found {
-		err = nil // the client was found, so unreachable nodes do not matter
+	if len(missing) == 0 || found && (!q.Ends || q.uncoveredShards(responses) == 0) {
+		return found, nil
 	}
-	return found, err
+	return false, &Failure{
+		Message: fmt.Sprintf("%v: %s; client %q may still exist there, so repeat the request", errNodeUnreachable, strings.Join(missing, ", "), q.Client),
+		Code:    "unavailable", Missing: missing, status: http.StatusServiceUnavailable,
+	}
 }

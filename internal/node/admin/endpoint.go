@@ -22,6 +22,9 @@ type endpoint struct {
 	maxBodyBytes int64  // body size limit; 0 means maxBody
 	timeout      time.Duration
 	accepts      string // media type of a body that the handler reads as a stream
+	// noBarrier exempts a request other than GET from the changeBarrier. It is for requests that
+	// change nothing on other nodes, and for publishes, which are acknowledged as in MQTT.
+	noBarrier bool
 }
 
 // Request timeouts.
@@ -97,6 +100,10 @@ func (a *api) operation(e endpoint) huma.Operation {
 		SkipValidateBody: true, // decode and the handlers validate the body
 		Security:         []map[string][]string{{"token": {e.role.String()}}},
 		Middlewares:      huma.Middlewares{a.authMiddleware(e.role), a.limitMiddleware(&e)},
+	}
+	if method != http.MethodGet && !e.noBarrier {
+		o.Middlewares = append(huma.Middlewares{a.barrierMiddleware}, o.Middlewares...)
+		o.Metadata = map[string]any{hasBarrier: true}
 	}
 	if e.accepts != "" {
 		o.RequestBody = &huma.RequestBody{Content: map[string]*huma.MediaType{e.accepts: {}}}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"crypto/sha256"
+	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"net"
@@ -154,7 +155,7 @@ type LoggedIn struct {
 
 func (a *api) registerLoginEndpoints() {
 	registerJSON(a, endpoint{request: "GET " + prefix + "login", role: Anyone, summary: "Get the available login methods"}, a.loginWays)
-	registerJSON(a, endpoint{request: "POST " + prefix + "login", role: Anyone, summary: "Log in. The user must be in the group millrace-viewer, millrace-operator or millrace-admin"}, a.login)
+	registerJSON(a, endpoint{request: "POST " + prefix + "login", noBarrier: true, role: Anyone, summary: "Log in. The user must be in the group millrace-viewer, millrace-operator or millrace-admin"}, a.login)
 	registerAction(a, endpoint{request: "DELETE " + prefix + "login", role: Viewer, summary: "Log out and invalidate the login token"}, a.logout)
 }
 
@@ -184,13 +185,19 @@ func (a *api) login(ctx context.Context, in *struct{ Body Credentials }) (out Lo
 
 func (a *api) logout(ctx context.Context, _ *struct{}) error {
 	key := hashToken(callerFromContext(ctx).token)
-	if a.Member != nil {
-		a.broadcastLoginRPC(ctx, &loginRPCRequest{Key: key[:], Ends: true})
-	}
 	if !a.logins.end(key) {
 		return NotFound("cannot log out: this request did not use a login token. To revoke a token from the configuration, remove the setting and reload the node")
 	}
-	return nil
+	if a.Member == nil {
+		return nil
+	}
+	ended := func(context.Context, *loginRPCRequest) (*loginRPCResponse, error) { return new(loginRPCResponse), nil }
+	_, missing, err := callNodes(ctx, &a.NodeComponents, peerCall{method: "Login"}, &loginRPCRequest{Key: key[:], Ends: true}, ended)
+	a.logins.end(key) // a concurrent request may have fetched the login from a peer
+	if len(missing) > 0 {
+		return a.recordMissed(ctx, logoutsDocument, hex.EncodeToString(key[:]))
+	}
+	return err
 }
 
 // roleGroups maps user groups to admin API roles, most privileged first.

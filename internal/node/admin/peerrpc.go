@@ -109,6 +109,7 @@ func callNodes[A, Q any](ctx context.Context, nc *NodeComponents, call peerCall,
 			all = append(all, nodeResponse[A]{n.Name, values[i]})
 		}
 	}
+	noteUnconfirmed(ctx, missing...)
 	if len(all) == 0 {
 		return nil, missing, errs[0]
 	}

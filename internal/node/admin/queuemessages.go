@@ -66,7 +66,7 @@ func (a *api) optionalDate(ms int64) string {
 func (a *api) registerQueueMessageEndpoints() {
 	const q = prefix + "queues/{queue}/"
 	registerJSON(a, endpoint{request: "GET " + q + "messages", role: Viewer, summary: "Browse the messages in a queue without consuming them"}, a.peek)
-	registerJSON(a, endpoint{request: "POST " + q + "messages", role: Operator, summary: "Publish a message to a queue and wait until it is stored", status: http.StatusCreated, maxBodyBytes: maxLargeBody}, a.publish)
+	registerJSON(a, endpoint{request: "POST " + q + "messages", noBarrier: true, role: Operator, summary: "Publish a message to a queue and wait until it is stored", status: http.StatusCreated, maxBodyBytes: maxLargeBody}, a.publish)
 	registerJSON(a, endpoint{request: "POST " + q + "redrive", role: Operator, summary: "Redrive the messages in a dead-letter queue (NAME.dlq), oldest first. Each message returns to the consumer group that failed to process it"}, a.redrive)
 }
 

@@ -146,6 +146,9 @@ func (a *api) clearRetained(ctx context.Context, in *FilterParams) (out Cleared,
 		return out, err
 	}
 	cleared, done, err := a.Broker.ClearRetained(ctx, in.Filter, maxClearedPerRequest)
+	if err == nil && a.Member != nil {
+		a.awaitForwarded(ctx)
+	}
 	out = Cleared{Cleared: cleared, Left: !done}
 	callerFromContext(ctx).addAuditField("filter", in.Filter)
 	callerFromContext(ctx).addAuditField("messages", out.Cleared)

@@ -226,7 +226,7 @@ func (a *api) traceRecords(ctx context.Context, in *struct {
 	for {
 		responses, missing, err := a.callTraces(ctx, "", q)
 		if err != nil || in.Trace == 0 || len(mergeTraces(responses)) == 0 {
-			return out, cmp.Or(err, errNoTrace(in.Trace))
+			return out, cmp.Or(err, errNoTrace(in.Trace, missing...))
 		}
 		out = mergeRecords(responses, q)
 		if out.Next, out.Missing = q.After[a.Name], missing; len(out.Items) > 0 || out.Ended || !time.Now().Before(end) {
@@ -265,14 +265,14 @@ func (a *api) endTrace(ctx context.Context, in *TraceParams) error {
 	if in.Trace == 0 {
 		return errNoTrace(0)
 	}
-	responses, _, err := a.callTraces(ctx, "", &tracesRPCRequest{ID: in.Trace, Delete: true})
+	responses, missing, err := a.callTraces(ctx, "", &tracesRPCRequest{ID: in.Trace, Delete: true})
 	if err == nil && len(mergeTraces(responses)) == 0 {
-		return errNoTrace(in.Trace)
+		return errNoTrace(in.Trace, missing...)
 	}
 	return err
 }
 
-func errNoTrace(id int) error { return NotFound("trace %d not found", id) }
+func errNoTrace(id int, missing ...string) error { return errNotFoundOnNodes("trace", id, missing) }
 
 func (nc *NodeComponents) describeTrace(x *insight.Trace) Trace {
 	t := Trace{ID: x.Number, TraceQuery: TraceQuery{Client: x.Client, Topic: x.Topic}, Ends: nc.date(x.Ends)}

@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net/netip"
 	"slices"
 	"sync"
@@ -33,6 +34,9 @@ type Record struct {
 	Until    int64  `json:"until,omitempty"`    // 0 means that the ban never ends
 	Purge    bool   `json:"purge,omitempty"`    // see broker.Ban
 	Flapping bool   `json:"flapping,omitempty"` // see broker.Ban
+	// PurgeNumber is the version of the document that added the latest purge for this key, or 0.
+	// List sets it, and keeps it when the ban ends or is replaced.
+	PurgeNumber uint64 `json:"purge_number,omitempty"`
 }
 
 // Key returns the string by which entries are identified and sorted.
@@ -44,6 +48,11 @@ const (
 	// document is rewritten on each change. Automatic bans for flapping may use only half of this
 	// size, so that they cannot crowd out the bans that operators create.
 	maxBytes = 1 << 20
+	// maxEndedBytes limits the part of the document that holds the purges of ended bans, which is
+	// about 2,500 of them. Beyond it, the oldest are discarded.
+	maxEndedBytes = maxBytes / 4
+	// endedRecordBytes is the approximate size of such a record, without its value.
+	endedRecordBytes = 80
 )
 
 // ErrFull means that the list has no room for another ban.
@@ -87,11 +96,11 @@ func (l *List) apply(d catalog.ConfigDocument) {
 	for _, e := range entries {
 		switch network, err := netip.ParsePrefix(e.Value); {
 		case e.Kind == Client:
-			all = append(all, broker.Ban{Client: e.Value, Until: e.Until, Purge: e.Purge, Flapping: e.Flapping})
+			all = append(all, broker.Ban{Client: e.Value, Until: e.Until, Purge: e.Purge, PurgeNumber: e.PurgeNumber, Flapping: e.Flapping})
 		case e.Kind == User:
-			all = append(all, broker.Ban{User: e.Value, Until: e.Until, Purge: e.Purge})
+			all = append(all, broker.Ban{User: e.Value, Until: e.Until, Purge: e.Purge, PurgeNumber: e.PurgeNumber})
 		case e.Kind == Address && err == nil:
-			all = append(all, broker.Ban{Network: network, Until: e.Until, Purge: e.Purge})
+			all = append(all, broker.Ban{Network: network, Until: e.Until, Purge: e.Purge, PurgeNumber: e.PurgeNumber})
 		}
 	}
 	l.version, l.entries = d.Version, entries
@@ -120,7 +129,7 @@ func (l *List) update(ctx context.Context, limit int, edit func([]Record) []Reco
 		if err != nil {
 			return now, fmt.Errorf("the stored ban list is invalid: %w", err)
 		}
-		entries = edit(slices.DeleteFunc(entries, l.hasEnded))
+		entries = keepPurges(entries, edit(slices.DeleteFunc(slices.Clone(entries), l.hasEnded)), now.Version+1)
 		slices.SortFunc(entries, func(a, b Record) int { return cmp.Or(cmp.Compare(a.Kind, b.Kind), cmp.Compare(a.Value, b.Value)) })
 		text, err := json.Marshal(entries)
 		if len(text) > max(limit, len(now.Text)) {
@@ -132,6 +141,36 @@ func (l *List) update(ctx context.Context, limit int, edit func([]Record) []Reco
 		l.apply(d)
 	}
 	return err
+}
+
+// keepPurges returns the edited bans together with the purges in the previous list, so that a node
+// that skips versions of the list misses no purge. New purges get the given number.
+func keepPurges(previous, edited []Record, number uint64) []Record {
+	ended := map[string]Record{}
+	for _, e := range previous {
+		if e.PurgeNumber != 0 {
+			// This end time has passed on the clock of every node.
+			ended[e.Key()] = Record{Kind: e.Kind, Value: e.Value, Until: 1, PurgeNumber: e.PurgeNumber}
+		}
+	}
+	for i := range edited {
+		e := &edited[i]
+		if e.Purge {
+			e.PurgeNumber = cmp.Or(e.PurgeNumber, number)
+		} else {
+			e.PurgeNumber = ended[e.Key()].PurgeNumber
+		}
+		delete(ended, e.Key())
+	}
+	size := 0
+	for _, e := range slices.SortedFunc(maps.Values(ended), func(a, b Record) int { return cmp.Compare(b.PurgeNumber, a.PurgeNumber) }) {
+		size += endedRecordBytes + len(e.Value)
+		if size > maxEndedBytes {
+			break
+		}
+		edited = append(edited, e)
+	}
+	return edited
 }
 
 // Add stores a ban, replacing one with the same key. It needs a majority of the nodes.

@@ -7,6 +7,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/cluster/mesh"
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
+	"github.com/millrace-mq/millrace/internal/platform/clock"
 )
 
 const removedReason = "this node was removed from the cluster; stop it, or start it with an empty data directory to join as a new node"
@@ -35,8 +36,11 @@ func (m *LocalMember) Remove(ctx context.Context, number, successor uint64) erro
 		if n.Number == number {
 			limited, cancel := context.WithTimeout(ctx, leaveTimeout)
 			// An unreachable node learns of its removal when it next contacts a member.
-			_, _ = Call[struct{}](limited, m, &n, "Leave", &leaveRequest{m.id.Cluster, number}, nil)
+			_, err := Call[struct{}](limited, m, &n, "Leave", &leaveRequest{m.id.Cluster, number}, nil)
 			cancel()
+			if err != nil {
+				clock.Sleep(ctx, leaseTime) // if the node is paused, its lease expires first
+			}
 		}
 	}
 	return all.RemoveNode(ctx, number, successor)

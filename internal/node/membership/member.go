@@ -57,7 +57,8 @@ type LocalMember struct {
 	caller     mesh.RPCClient
 	network    mesh.Network // nil means TCP
 	clock      *clock.Clock
-	logEnds    *savedLogEnds // nil on a standalone node
+	halt       func(reason string) // Options.Halt
+	logEnds    *savedLogEnds       // nil on a standalone node
 	listener   *mesh.PeerListener
 	mesh       *mesh.Mesh
 	// Handles client connections forwarded by peers; nil without durable sessions.
@@ -77,7 +78,7 @@ var errMissingAddress = errors.New("the data directory belongs to a member of a 
 // after an error.
 func Open(ctx context.Context, o *Options, dir *datadir.Dir, id datadir.Identity, w *wal.Log) (*LocalMember, error) {
 	cfg := o.Config
-	m := &LocalMember{cfg: &cfg.Cluster, settings: PlacementSettings(cfg), log: o.Log, dir: dir, wal: w, id: id, clock: o.Clock, network: o.Network}
+	m := &LocalMember{cfg: &cfg.Cluster, settings: PlacementSettings(cfg), log: o.Log, dir: dir, wal: w, id: id, clock: o.Clock, network: o.Network, halt: o.Halt}
 	err := dir.ReadJSON(datadir.NodesFile, &m.nodes)
 	if err == nil {
 		m.rebuild, err = dir.ReadRebuild(id)
@@ -184,7 +185,7 @@ func (m *LocalMember) listen(name string, answers []mesh.RPCMethod) (err error) 
 		id := m.sharedID.Load()
 		return &identityResponse{id.Cluster, id.Folder, mesh.SupportedProtocols()}, nil
 	})
-	answers = append([]mesh.RPCMethod{who, mesh.NewRPCMethod("Join", m.handleJoin)}, answers...)
+	answers = append([]mesh.RPCMethod{who, mesh.NewRPCMethod("Join", m.handleJoin), mesh.NewRPCMethod("CheckMember", m.handleCheckMember)}, answers...)
 	answers = append(answers, mesh.NewRPCMethod("ReadEntry", m.handleReadEntry), mesh.NewRPCMethod("CheckRebuild", m.handleCheckRebuild))
 	m.listener, err = mesh.Listen(m.network, m.cfg.Address, m.caller.TLS, string(m.cfg.Token), m.log, answers...)
 	if err != nil {

@@ -55,6 +55,7 @@ func (c *converter) convertMessage(old *mosquittodb.StoredMessage) (*message.Mes
 		Topic: c.Tenant.AppendTopic(nil, old.Topic), Payload: old.Payload, QoS: old.QoS, Retain: old.Retain,
 		Sender: session.SenderOf(c.Tenant.Qualify(old.ClientID)),
 	}
+	m.Author = c.Broker.MarkAuthor("", m.Sender)
 	if len(props.ResponseTopic) > topic.MaxLength {
 		return nil, errors.New("the Response Topic is too long for the tenant")
 	}
@@ -96,7 +97,7 @@ func (c *converter) listRetained(db *mosquittodb.Database) (list []*message.Mess
 		}
 		m, err := c.convertMessage(old)
 		if err == nil {
-			m.Retain, m.Author = true, c.authorOf(old)
+			m.Retain, m.Author = true, c.Broker.MarkAuthor(c.authorOf(old), m.Sender)
 			err = c.Broker.CheckImportedMessage(c.Tenant, m, true)
 		}
 		if errors.Is(err, broker.ErrPublisherDenied) {

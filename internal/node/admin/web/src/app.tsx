@@ -1,7 +1,7 @@
 // The dashboard layout: navigation, the signed-in user and the connection status banner.
 import { type ComponentChildren, render } from 'preact'
 import { useEffect, useRef, useState } from 'preact/hooks'
-import { callApi, hasToken, signOut } from './client'
+import { callApi, dismissUnconfirmed, hasToken, signOut } from './client'
 import { Access } from './access'
 import { Clients } from './clients'
 import { Connectors, ConnectorView } from './connectors'
@@ -75,6 +75,11 @@ function App() {
       </header>
       <main>
         {link.lost && <p class="lost" role="alert">The node has been unreachable since {shortTime(link.lost)}. The data shown may be out of date. Reconnecting automatically.</p>}
+        {link.unconfirmed && (
+          <p class="trouble" role="alert">
+            Your change was not confirmed by {link.unconfirmed} and may not be in effect there yet. <button type="button" onClick={dismissUnconfirmed}>Dismiss</button>
+          </p>
+        )}
         {view ? view[1](route) : <><Head title="Page not found" /><p>This page does not exist. <a href="#/">Go to the overview.</a></p></>}
       </main>
       <Announcements />

@@ -18,6 +18,7 @@ export interface Page<T> {
 export interface Link {
   lost?: Date // time when the node became unreachable
   loginReason?: string // set when a login is required; holds the error to show, which may be empty
+  unconfirmed?: string // cluster nodes that did not confirm a change; set until the warning is dismissed
 }
 
 let link: Link = {}
@@ -30,10 +31,12 @@ export function watchLink(f: (l: Link) => void): () => void {
 }
 
 function setLink(next: Link) {
-  if (next.lost?.getTime() === link.lost?.getTime() && next.loginReason === link.loginReason) return
+  if (next.lost?.getTime() === link.lost?.getTime() && next.loginReason === link.loginReason && next.unconfirmed === link.unconfirmed) return
   link = next
   for (const f of [...linkWatchers]) f(link)
 }
+
+export const dismissUnconfirmed = () => setLink({ ...link, unconfirmed: undefined })
 
 const key = 'millrace-token'
 
@@ -77,7 +80,7 @@ async function request(method: string, path: string, body: unknown, signal?: Abo
     setLink({ ...link, lost: link.lost ?? new Date() })
     throw new Failure('The node is unreachable.', 0, 'lost')
   }
-  setLink({ ...link, lost: undefined })
+  setLink({ ...link, lost: undefined, unconfirmed: r.headers.get('Millrace-Unconfirmed-Nodes') ?? link.unconfirmed })
   if (r.ok) return r
   const answer = await r.json().catch(() => undefined)
   if (r.status === 401) setLink({ ...link, loginReason: given ? 'The token is invalid or has expired.' : '' })

@@ -1,0 +1,73 @@
+package broker
+
+import (
+	"errors"
+	"sync"
+	"sync/atomic"
+
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
+)
+
+// membershipLease keeps a cluster node from acknowledging messages after a pause of its process,
+// during which it may have been removed. See docs/design/admin-changes.md.
+type membershipLease struct {
+	until atomic.Int64 // node time in milliseconds; 0 if no lease is needed; written under mu
+
+	mu   sync.Mutex
+	held []heldTask // at most one for each connection and each unacknowledged message
+}
+
+// heldTask is a task to post when the lease is renewed.
+type heldTask struct {
+	loop *netpoll.Loop
+	task netpoll.Task
+}
+
+// errLeaseExpired means that a packet has had no effect, and must be read again after a renewal.
+var errLeaseExpired = errors.New("broker: waiting for the node to confirm its cluster membership")
+
+// RenewMembership lets the broker accept and acknowledge QoS 1 and 2 messages until the given node
+// time, in milliseconds. After that time, publishers wait for the next call. The initial value, 0,
+// means no limit. It is safe for concurrent use.
+func (b *Broker) RenewMembership(until int64) {
+	l := &b.membership
+	l.mu.Lock()
+	l.until.Store(until)
+	held := l.held
+	l.held = nil
+	l.mu.Unlock()
+	for _, h := range held {
+		h.loop.Post(h.task)
+	}
+}
+
+func (l *membershipLease) hasExpired(now int64) bool {
+	until := l.until.Load()
+	return until != 0 && now > until
+}
+
+// holdIfExpired reports whether the lease has expired. If so, the next renewal posts the task.
+func (l *membershipLease) holdIfExpired(now int64, loop *netpoll.Loop, task netpoll.Task) bool {
+	if !l.hasExpired(now) {
+		return false
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if !l.hasExpired(now) {
+		return false
+	}
+	l.held = append(l.held, heldTask{loop, task})
+	return true
+}
+
+// checkMembership pauses reading and returns errLeaseExpired if the lease has expired. One check
+// covers all packets of a read. It does not use the turn's time, because the process may have been
+// paused between the start of the turn and the read.
+func (c *Connection) checkMembership(w *Worker) error {
+	if c.b.membership.holdIfExpired(c.b.clock.Now(), c.conn.Loop(), (*resumeReading)(c)) {
+		c.PauseReading(StopPeers)
+		return errLeaseExpired
+	}
+	w.work.isMember = true
+	return nil
+}
