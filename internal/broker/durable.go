@@ -47,6 +47,7 @@ type durableSession struct {
 	refused        uint64 // last generation that the store rejected, for the error in reason
 	reason         error
 	ending         bool // the session's deletion was appended; no more changes are stored
+	deleted        bool // ending, and the deletion no longer waits for a deferredSessionCleanup
 	changed        bool // an unanswered SUBSCRIBE or UNSUBSCRIBE changed the session
 	awaitsReattach bool // offline with a token, and requestReattach has not been called
 	reattached     bool // the last connection was reattached; see Client.connectedSince
@@ -60,8 +61,7 @@ type durableSession struct {
 	will   bool
 	expiry uint32
 
-	posted  atomic.Bool // a task to run the due actions has been posted
-	deleted atomic.Bool // the shard has the deletion, which can follow ending; see awaitDeletion
+	posted atomic.Bool // a task to run the due actions has been posted
 
 	lastSeen session.LastSeen
 

@@ -117,7 +117,7 @@ func (c *Connection) deferConnect(w *Worker, client *Client, pending *pendingCon
 		numbers := client.pendingMessageNumbers()
 		d.ending = true
 		d.gen = d.shard.DeleteSession(sessionstore.CommitWaiters{First: d}, d.sid, numbers)
-		d.deleted.Store(true)
+		d.deleted = true
 	case d.isCommitted():
 		client.clearDurable()
 		return false
@@ -183,7 +183,9 @@ func (c *deferredSessionCleanup) store() {
 	d := c.d
 	if c.ends {
 		d.shard.DeleteSession(sessionstore.CommitWaiters{}, d.sid, c.numbers)
-		d.deleted.Store(true)
+		d.c.mu.Lock()
+		d.deleted = true
+		d.c.mu.Unlock()
 		return
 	}
 	for _, x := range c.dropped {

@@ -90,7 +90,10 @@ func (d *durableSession) isEnding() bool {
 func (d *durableSession) awaitDeletion(ctx context.Context) error {
 	var generation uint64
 	for {
-		if generation == 0 && d.deleted.Load() {
+		d.c.mu.Lock()
+		deleted := d.deleted
+		d.c.mu.Unlock()
+		if generation == 0 && deleted {
 			generation = d.shard.Last()
 		}
 		switch {

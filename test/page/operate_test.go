@@ -128,6 +128,11 @@ func TestClusterBehindLoadBalancer(t *testing.T) {
 	}
 	p.sees("n3 down since")
 	p.saveScreenshots("partial")
+	p.goes("/access/keys")
+	p.presses("New API key")
+	p.types("name", "late")
+	p.presses("Create")
+	p.sees("not confirmed by n3")
 }
 
 func (t *tab) signInWithToken(token string) {
