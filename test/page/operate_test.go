@@ -2,7 +2,9 @@ package page
 
 import (
 	"bufio"
+	"bytes"
 	"fmt"
+	"io"
 	"net/http"
 	"net/http/httptest"
 	"net/http/httputil"
@@ -31,8 +33,17 @@ type roundRobin struct {
 }
 
 func (b *roundRobin) RoundTrip(r *http.Request) (response *http.Response, err error) {
+	var body []byte
+	if r.Body != nil {
+		if body, err = io.ReadAll(r.Body); err != nil {
+			return nil, err
+		}
+	}
 	first := int(b.next.Add(1))
 	for i := range b.addresses {
+		if r.Body != nil { // a failed attempt closes the body
+			r.Body = io.NopCloser(bytes.NewReader(body))
+		}
 		r.URL.Scheme, r.URL.Host = "http", b.addresses[(first+i)%len(b.addresses)]
 		if response, err = http.DefaultTransport.RoundTrip(r); err == nil {
 			break
