@@ -124,7 +124,13 @@ type PublishHead struct {
 // AppendPublish panics if topic is longer than 65,535 bytes or the remaining length exceeds
 // [MaxRemaining]. Use [PublishSize] to check first.
 func AppendPublish(dst []byte, v Version, h PublishHead, topic, props, payload []byte) []byte {
-	remaining := 2 + len(topic) + len(payload)
+	return append(AppendPublishHeader(dst, v, h, topic, props, len(payload)), payload...)
+}
+
+// AppendPublishHeader is like [AppendPublish], but omits the payload. The caller must send
+// payloadSize bytes after the result.
+func AppendPublishHeader(dst []byte, v Version, h PublishHead, topic, props []byte, payloadSize int) []byte {
+	remaining := 2 + len(topic) + payloadSize
 	if h.QoS > 0 {
 		remaining += 2
 	}
@@ -143,7 +149,7 @@ func AppendPublish(dst []byte, v Version, h PublishHead, topic, props, payload [
 		dst = h.appendProperties(dst)
 		dst = append(dst, props...)
 	}
-	return append(dst, payload...)
+	return dst
 }
 
 // PublishSize returns the number of bytes that [AppendPublish] appends for a topic, properties and

@@ -165,6 +165,10 @@ type Broker struct {
 	forwarder      *proxy.Forwarder
 	closing        atomic.Bool
 	wills          heldWills
+	willTopics     willTopics
+	lateWills      lateWills
+	willsInFlight  willsInFlight
+	retainedBlobs  retainedBlobs
 	unroutedBytes  atomic.Int64  // see maxUnroutedBytes
 	memoryPressure atomic.Bool   // true while memory use is above the threshold
 	burstMemory    *atomic.Int64 // see session.Limits.BurstMemory; nil without a memory limit
@@ -216,6 +220,7 @@ func New(o Options, poller *netpoll.Poller) *Broker {
 	b.authorCheck, _ = o.Access.(RetainedAuthorCheck)
 	b.rechecker, _ = o.Access.(RightsRechecker)
 	b.recheckCount.Store(1)
+	b.lateWills.added = make(chan struct{}, 1)
 	b.history.fetcher = replay.NewFetcher(b.clock)
 	b.tenants.index = map[string]int{}
 	b.logins.from = make(map[netip.Addr]int)
@@ -258,6 +263,7 @@ func (b *Broker) SetLimits(l *Limits) {
 func (b *Broker) Start() {
 	b.running.Go(func() { b.expiry.Run(b.stop) })
 	b.running.Go(func() { b.sweepRetained(b.stop) })
+	b.running.Go(b.correctLateWills)
 	if b.o.MemoryLimit > 0 {
 		b.running.Go(func() { b.watchMemory(b.stop) })
 	}
@@ -366,6 +372,8 @@ func (b *Broker) sweepRetained(stop <-chan struct{}) {
 			return
 		case <-tick.C:
 			b.retained.Sweep(b.clock.Now(), sweepStep)
+			b.retainedBlobs.sweep(b.clock.Now())
+			b.willTopics.sweep(b.awake(), b.limits.Load().WillGrace+willWatchTime)
 			b.flushState()
 		}
 	}

@@ -391,6 +391,18 @@ func (c *Connection) writeNow(w *Worker, s netpoll.ArenaSlice) {
 	c.conn.Send(w.turn, s)
 }
 
+// writeWithPayload is like writeNow for a PUBLISH in two parts. payload must never be modified.
+func (c *Connection) writeWithPayload(w *Worker, header netpoll.ArenaSlice, payload []byte) {
+	switch c.tracking {
+	case trackedHere:
+		c.rare.tracker.ObserveOutput(header.Bytes())
+	case replaced:
+		return
+	}
+	w.Count(BytesSent, header.Len()+len(payload))
+	c.conn.SendPair(w.turn, header, netpoll.ShareBytes(payload))
+}
+
 // encodablePacket is a packet that is encoded for a single connection.
 type encodablePacket interface {
 	Append(dst []byte, v mqtt.Version) []byte

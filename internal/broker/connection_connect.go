@@ -257,6 +257,11 @@ func (c *Connection) attach(w *Worker, client *Client, pending *pendingConnect) 
 		client.mu.Unlock()
 		return true
 	}
+	if err == nil && c.awaitPreviousWill(client, pending) {
+		client.mu.Unlock()
+		w.expire(client, now) // in case claimClient has just created it
+		return true
+	}
 	if err == nil && pending.refusal != nil {
 		c.revokeReattaching(w, client, pending)
 		return true
@@ -405,6 +410,7 @@ func (c *Connection) confirmConnect(w *Worker, owned *sessionstore.Shard, pendin
 		w.b.noteReattachProgress(owned.Index(), w.turn.Awake())
 		w.noteConnect(c.client, true)
 		c.client.durable.storeHead()
+		c.client.resendStatuses(w.b)
 		w.MarkDirty()
 	} else {
 		w.storeConnect(c.client, owned, accept.SessionExpiry, w.b.newToken(pending))

@@ -84,23 +84,33 @@ func (a *clientIDClaimAnswer) RunTask(t *netpoll.Turn) {
 
 // ReleaseClientID is called when a client is connecting to another node with the given client ID
 // and username. It closes this node's connection with the same client ID. It calls the done
-// callback once that connection's will message has been published. If the local connection belongs
+// callback once that connection's will is published and queued. If the local connection belongs
 // to a different user, the connection stays open and the callback receives true.
 func (b *Broker) ReleaseClientID(clientID, user string, done func(contested bool)) {
+	release := func() {
+		waits := b.willsInFlight.await(session.SenderOf(clientID), func() { done(false) })
+		if !waits {
+			done(false)
+		}
+	}
 	c := b.clients.find(clientID)
 	if c == nil {
-		done(false)
+		release()
 		return
 	}
 	c.mu.Lock()
 	connection, owner := c.activeConn, c.user()
 	c.mu.Unlock()
-	if connection == nil || BlocksTakeover(owner, user) {
-		done(connection != nil)
+	if connection == nil { // its event loop may be about to publish the will
+		b.loops[c.loopIndex()].Do(func(*netpoll.Turn) { release() })
+		return
+	}
+	if BlocksTakeover(owner, user) {
+		done(true)
 		return
 	}
 	connection.do(func(t *netpoll.Turn) {
-		connection.closeForRemoteTakeover(b.worker(t), c, false, func() { done(false) })
+		connection.closeForRemoteTakeover(b.worker(t), c, false, release)
 	})
 }
 

@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"time"
@@ -225,11 +226,11 @@ func (c *deferredSessionCleanup) begin() *pendingAck {
 // committed, or until ctx is done. It does not wait for later commands, because peers may keep
 // sending messages.
 func (b *Broker) waitForCommits(ctx context.Context) error {
-	if b.sessions == nil {
+	if b.retainedState == nil {
 		return nil
 	}
 	last := map[*sessionstore.Shard]uint64{}
-	for _, set := range []*sessionstore.ShardSet{b.sessions, b.retainedState} {
+	for _, set := range []*sessionstore.ShardSet{cmp.Or(b.sessions, b.retainedState), b.retainedState} {
 		for _, s := range set.Shards() {
 			last[s] = s.Last()
 		}
@@ -243,8 +244,8 @@ func (b *Broker) waitForCommits(ctx context.Context) error {
 		}
 		select {
 		case <-tick.C:
-		case <-b.sessions.Failed():
-			return b.sessions.Err()
+		case <-b.retainedState.Failed():
+			return b.retainedState.Err()
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}

@@ -189,7 +189,9 @@ func (b *Broker) endLoad(s *sessionstore.Shard, err error) {
 	r.stored.Close()
 	b.sessions.Loaded()
 	for _, x := range r.postponed {
-		if x.m.Release(); x.waiter != nil {
+		x.blob.Release()
+		x.m.Release()
+		if x.waiter != nil {
 			x.waiter.Done(0, err)
 		}
 	}
@@ -321,7 +323,8 @@ func (p *Publication) postponeForUnloaded() (count int) {
 		if x.waiter != nil {
 			x.waiter.Expect()
 		}
-		x.broadcast = broadcast{m: p.m.Keep(), pending: p.pending, shards: 1 << index, durableOnly: true}
+		x.broadcast = broadcast{m: p.m.Keep(), pending: p.pending, blob: p.blob, shards: 1 << index, durableOnly: true}
+		x.blob.Hold()
 		r.postponed = append(r.postponed, x)
 		count++
 	}

@@ -59,10 +59,18 @@ func (b *Broker) serves(c *Client) bool {
 // open shard yet. retainedShards holds this node's retained messages. UseShards must be called
 // once, before Start.
 func (b *Broker) UseShards(ctx context.Context, sessionShards, retainedShards *sessionstore.ShardSet, owners SessionOwners) error {
-	b.sessions, b.retainedState, b.owners = sessionShards, retainedShards, owners
+	b.sessions, b.owners = sessionShards, owners
 	b.forwarder.Owners = owners
-	retainedShards.RetryRetained(b.currentRetained, b.stop)
 	b.SetServing(allShards, false)
+	return b.UseRetainedStore(ctx, retainedShards)
+}
+
+// UseRetainedStore sets the store for this node's retained messages, and restores them. A node
+// without durable sessions can call it instead of UseState, and then stores only the statuses of
+// clients.
+func (b *Broker) UseRetainedStore(ctx context.Context, retainedShards *sessionstore.ShardSet) error {
+	b.retainedState = retainedShards
+	retainedShards.RetryRetained(b.currentRetained, b.stop)
 	r := b.newRestorer()
 	if err := r.load(ctx, retainedShards.Shards()); err != nil {
 		return err

@@ -611,7 +611,7 @@ func TestWillWaitsUntilNodeIsSure(t *testing.T) {
 			}
 			return
 		}
-		h.PublishHeldWills(h.Now()+1, 0)
+		h.PublishHeldWills(h.Now() + 1)
 		if m := sub.next(); string(m.Payload) != "gone" {
 			t.Errorf("got %s", m.Payload)
 		}
@@ -650,3 +650,7 @@ func TestWillOnceAcrossLostShard(t *testing.T) {
 func (*downPeers) DeferRetained(uint64) bool { return false }
 
 func (*downPeers) RetainedVersion([]byte) uint64 { return 0 }
+
+func (*downPeers) ReportDisconnect(string, uint64, uint64) {}
+
+func (*downPeers) LastServed(int) uint64 { return 0 }

@@ -34,6 +34,8 @@ type qos2OutboxEntry struct {
 	err      error       // set if the write failed
 	reserved *reservedSpace
 	resend   *expectedResend // see AckTarget; nil unless a queue may reject the message
+
+	disconnect message.DisconnectWindow // set for a retained will
 }
 
 // publishOnce publishes a message from the client. A QoS 2 message from a durable session is
@@ -137,7 +139,10 @@ func (e *qos2OutboxEntry) RunTask(turn *netpoll.Turn) {
 		defer d.unroutedWills.Add(-1)
 	}
 	if e.err == nil {
-		w.routeReliably(&reliableRouting{b: w.b, loop: turn.Loop(), shard: d.shard, m: e.m, origin: e.origin, sid: e.sid, id: e.id, s: e.s, from: d, reserved: e.reserved, resend: e.resend}, firstRouting)
+		w.routeReliably(&reliableRouting{
+			b: w.b, loop: turn.Loop(), shard: d.shard, m: e.m, origin: e.origin, sid: e.sid, id: e.id, s: e.s, from: d, reserved: e.reserved, resend: e.resend,
+			isWill: e.s == nil, disconnect: e.disconnect,
+		}, firstRouting)
 	} else {
 		defer d.routing.Add(-1)
 		d.shard.Vacate(e.origin.Lane, e.origin.Seq)
@@ -149,7 +154,7 @@ func (e *qos2OutboxEntry) RunTask(turn *netpoll.Turn) {
 			e.s.answer = RefusedWith(e.err).Answer
 			e.s.Done(0, nil)
 		case !lost: // a will message; if the shard was lost, its next owner publishes it instead
-			w.routeOwn(&reliableRouting{m: e.m, clientID: d.c.id(), origin: w.b.newWillOrigin()}, firstRouting)
+			w.routeOwn(&reliableRouting{m: e.m, clientID: d.c.id(), origin: w.b.newWillOrigin(), isWill: true, disconnect: e.disconnect}, firstRouting)
 		}
 		e.m.Release()
 	}
@@ -183,13 +188,22 @@ type reliableRouting struct {
 	resend   *expectedResend
 	arrival  *pendingAck // completes when all destinations have stored the message
 
+	// These fields are for a will.
+	isWill     bool
+	guarded    bool                     // see GuardedWill
+	repeats    uint8                    // see repeatNewerRetained
+	disconnect message.DisconnectWindow // zero unless the will is retained
+
+	// version is that of a retained status or will, or 0. It is also 0 for a will that is older
+	// than the topic's retained message.
+	version uint64
+
 	// These fields are for a message that is in no outbox.
-	clientID  string
-	version   uint64       // version of a retained message, or 0 for the newest; see GuardedWill
-	captured  bool         // a status that a queue captures; see Publication.mayDelayWrite
-	withheld  bool         // skip queues and durable sessions; see presenceCheck.withheld
-	onArrival func()       // called, from any goroutine, when arrival completes; may be nil
-	attempt   queueAttempt // owned by loop
+	clientID        string
+	alreadyRetained bool         // this node need not store the retained message
+	withheld        bool         // skip queues and durable sessions; see presenceCheck.withheld
+	onArrival       func()       // called, from any goroutine, when arrival completes; may be nil
+	attempt         queueAttempt // owned by loop
 
 	mu         sync.Mutex       // the event loops deliver a broadcast concurrently
 	deliveries []*shardDelivery // guarded by mu
@@ -245,6 +259,9 @@ func (w *Worker) routeReliably(o *reliableRouting, repeat repeatKind) {
 	defer o.reserved.release()
 	o.arrival = newPendingAck(w.b, nil) // held open until the finish method calls Done
 	o.arrival.done = o.onStored
+	if o.isWill {
+		w.b.willsInFlight.add(o.m.Sender)
+	}
 	if !bytes.HasPrefix(o.m.Topic, queuePrefix) {
 		if o.s != nil { // the message history requires the timestamp of the current turn
 			w.setTimestamp(o.m)
@@ -290,6 +307,9 @@ func (w *Worker) routeReliably(o *reliableRouting, repeat repeatKind) {
 func (o *reliableRouting) begin(w *Worker, repeat repeatKind) *Publication {
 	p := w.Begin(o.m)
 	p.repeat, p.reserved = repeat, o.reserved
+	if o.disconnect.Latest != 0 {
+		p.will = o
+	}
 	if o.s != nil {
 		p.sender = senderClient
 	}
@@ -314,13 +334,21 @@ func (o *reliableRouting) begin(w *Worker, repeat repeatKind) *Publication {
 	return p
 }
 
-// onStored is called, from any goroutine, once all destinations have reported a result. It removes
-// the message from the outbox if err is nil, or if err is ErrTooLarge, for which a retry would fail
-// again.
+// onStored is called, from any goroutine, once all destinations have reported a result.
+func (o *reliableRouting) onStored(err error) {
+	if err == nil && o.mayFollowNewer() {
+		o.b.lateWills.add(o)
+		return
+	}
+	o.complete(err)
+}
+
+// complete ends the routing. It removes the message from the outbox if err is nil, or if err is
+// ErrTooLarge, for which a retry would fail again.
 //
 // Any other error means that this node is stopping. The message then stays in the outbox, and the
 // next owner of the publisher's session routes it again.
-func (o *reliableRouting) onStored(err error) {
+func (o *reliableRouting) complete(err error) {
 	defer o.m.Release()
 	switch {
 	case o.shard == nil:
@@ -447,6 +475,9 @@ func (o *reliableRouting) handleResult(w *Worker, r PublishResult) {
 func (o *reliableRouting) finish(r PublishResult) {
 	if d := cmp.Or(o.from, o.restored); d != nil {
 		d.routing.Add(-1)
+	}
+	if o.isWill {
+		o.b.willsInFlight.remove(o.m.Sender)
 	}
 	o.arrival.Done(0, nil)
 	if o.s != nil {

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/presence"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
@@ -116,6 +117,8 @@ type unroutedOutboxMessage struct {
 	sid    uint64
 	id     uint16
 	from   *durableSession // nil if the session no longer exists
+
+	disconnect message.DisconnectWindow // set for a retained will
 }
 
 // reportEvery is the interval between progress log records during a restore.
@@ -159,7 +162,9 @@ func (r *sessionRestorer) load(ctx context.Context, shards []*sessionstore.Shard
 		}
 		break
 	}
-	r.b.sessions.Loaded()
+	if r.b.sessions != nil {
+		r.b.sessions.Loaded()
+	}
 	select {
 	case err := <-errs:
 		return err
@@ -171,7 +176,10 @@ func (r *sessionRestorer) load(ctx context.Context, shards []*sessionstore.Shard
 // loadShard loads a shard. A cluster's session shard may be left incomplete.
 func (r *sessionRestorer) loadShard(s *sessionstore.Shard) error {
 	restorer := &shardRestorer{sessionRestorer: r, shard: s, byNumber: map[uint64]*durableSession{}}
+	now := r.b.nextVersion()
+	restorer.disconnect = message.DisconnectWindow{Earliest: now, Latest: now}
 	if s.Shared() && r.b.peers != nil {
+		restorer.disconnect.Earliest = r.b.peers.LastServed(s.Index())
 		return restorer.beginLoad()
 	}
 	return s.Load(restorer)
@@ -234,7 +242,10 @@ func (r *sessionRestorer) routeRecovered(list []unroutedOutboxMessage, onRouted 
 		w := b.worker(t)
 		for i := range list {
 			p := &list[i]
-			w.routeReliably(&reliableRouting{b: b, loop: b.loops[0], shard: p.shard, m: p.m, origin: p.origin, sid: p.sid, id: p.id, restored: p.from, ended: onRouted}, maybeInherited)
+			w.routeReliably(&reliableRouting{
+				b: b, loop: b.loops[0], shard: p.shard, m: p.m, origin: p.origin, sid: p.sid, id: p.id, restored: p.from, ended: onRouted,
+				isWill: p.from == nil && p.id == sessionstore.WillID, disconnect: p.disconnect,
+			}, maybeInherited)
 		}
 	})
 }
@@ -244,6 +255,8 @@ type shardRestorer struct {
 	*sessionRestorer
 	shard    *sessionstore.Shard
 	byNumber map[uint64]*durableSession // for the outbox; nil once that is loaded
+	// disconnect applies to the sessions that were stored as connected.
+	disconnect message.DisconnectWindow
 
 	// These fields are for an incomplete shard, and are guarded by sessionLoader.mu.
 	stored    *sessionstore.StoredSessions
@@ -448,9 +461,20 @@ func sharedSubOptions(filter string) *session.RareSubOptions {
 
 // Retained implements sessionstore.LoadVisitor.
 func (r *shardRestorer) Retained(m *message.Message, version uint64) error {
+	isStatus := presence.IsTopic(m.Topic)
+	if r.b.sessions == nil && !isStatus {
+		return nil
+	}
+	if isStatus && r.b.o.Presence.Enabled && m.Expired(r.now) {
+		r.b.presence.addExpired(m)
+	}
 	belongs := r.b.retainedState.Shard(sessionstore.TopicShard(m.Topic)) == r.shard
+	if belongs && r.b.peers == nil && version != 0 { // a will may still be pending
+		r.b.willTopics.watch(m.Topic, version)
+		r.b.eventSequence.next(int64(version>>presence.NodeBits)/1000 + 1)
+	}
 	if !belongs || r.b.peers == nil {
-		version = 0 // the version is from a cluster that the node has left
+		version = 0 // the version is not one of this cluster
 	}
 	if expired := m.Expired(r.now); expired || len(m.Payload) == 0 {
 		if m.Payload = nil; version != 0 {
@@ -472,7 +496,7 @@ func (r *shardRestorer) Retained(m *message.Message, version uint64) error {
 	if r.b.peers != nil {
 		r.b.peers.Restored(m, version)
 	}
-	if err := r.b.retained.Set(m); err != nil {
+	if err := r.b.retained.Restore(m); err != nil {
 		return errTooManyRetained(err)
 	}
 	return nil
@@ -490,7 +514,7 @@ func (r *sessionRestorer) moveRetained(ctx context.Context) error {
 		if b.retained.Has(string(m.Topic)) || b.peers != nil && !b.peers.Restored(m, 0) {
 			return 0, ErrOlder
 		}
-		return b.setRetained(m)
+		return 0, b.retained.Restore(m)
 	}
 	for _, p := range r.mu.away {
 		_, err := b.retainedState.Shard(sessionstore.TopicShard(p.m.Topic)).Retain(sessionstore.CommitWaiters{}, p.m, nil, set)
@@ -532,15 +556,16 @@ func errTooManyRetained(err error) error {
 }
 
 // Posted implements sessionstore.LoadVisitor.
-func (r *shardRestorer) Posted(p sessionstore.OutboxOrigin, sid uint64, id uint16, m *message.Message) {
+func (r *shardRestorer) Posted(p sessionstore.OutboxOrigin, sid uint64, id uint16, m *message.Message, disconnect message.DisconnectWindow) {
 	// Recovered messages are routed by event loop 0. To preserve order, the session's new messages
 	// must use the same loop, so d.lane must keep its initial value of 0. Incrementing d.routing
 	// ensures this, because d.lane changes only while d.routing is 0.
+	r.b.watchWillTopic(m.Topic, disconnect)
 	d := r.byNumber[sid]
 	if d != nil {
 		d.routing.Add(1)
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.mu.posted = append(r.mu.posted, unroutedOutboxMessage{r.shard, m, p, sid, id, d})
+	r.mu.posted = append(r.mu.posted, unroutedOutboxMessage{r.shard, m, p, sid, id, d, disconnect})
 }

@@ -56,6 +56,11 @@ type Peers interface {
 	// Disconnected has the peers delete their copies of a connection's will message. number is the
 	// result of WorkerPeers.Connected.
 	Disconnected(clientID string, number uint64)
+	// ReportDisconnect tells the peers the version at which a connection with a retained will has
+	// ended, in case one of them has to publish that will.
+	ReportDisconnect(clientID string, number, version uint64)
+	// LastServed returns a version at which the previous owner of a shard still served its clients.
+	LastServed(shard int) uint64
 	// Retain stores or clears a retained message by calling the set function. Each retained message
 	// has a version, and the newest version of a topic wins across the cluster. If the topic
 	// already has a newer version than *version, Retain does not call set. For a message published
@@ -82,7 +87,7 @@ type Peers interface {
 	ReportLostConnection(token uint64)
 	// WasConnectionLost reports whether any node has recently called ReportLostConnection.
 	WasConnectionLost(token uint64) bool
-	// NextConnectionNumber returns an unused connection number.
+	// NextConnectionNumber returns an unused connection number, with even microseconds.
 	NextConnectionNumber() uint64
 	// IsReassigning reports whether any messages are still being reassigned from members that have
 	// left a shared subscription group to other members.
@@ -248,9 +253,7 @@ func (b *Broker) Retained(topic []byte) *message.Message { return b.retained.Get
 
 // currentRetained implements sessionstore.CurrentRetained.
 func (b *Broker) currentRetained(topic []byte) (m *message.Message, version uint64) {
-	if b.peers != nil {
-		version = b.peers.RetainedVersion(topic)
-	}
+	version = b.retainedVersion(topic)
 	return b.Retained(topic), version
 }
 
@@ -449,6 +452,9 @@ type LocalRecipients struct {
 	Version      uint64 // retained message version (see Peers.Retain); 0 if not retained
 	// Live means that the message has just been published, and is not part of a retained sync.
 	Live bool
+	// Unmatched is a bit mask of the shards in which the sender knows no subscriber of a live
+	// retained message, and to which it therefore never sends the message.
+	Unmatched uint64
 	// Origin is the message's outbox position, used to detect duplicates. Its Seq is 0 if the
 	// message is not from an outbox.
 	Origin sessionstore.OutboxOrigin
@@ -482,7 +488,7 @@ type EmptySharedGroup struct {
 // the final result later: when the durable sessions have the message on disk, or when the write
 // ends with an unknown outcome. The callback may run on any goroutine.
 func (r *PeerReceiver) Deliver(m *message.Message, to *LocalRecipients, done func(PeerDeliveryResult)) (o PeerDeliveryResult, waits bool) {
-	if presence.IsTopic(m.Topic) && !r.b.acceptPeerStatus(m) {
+	if presence.IsTopic(m.Topic) && !r.b.acceptPeerStatus(m, to.Version) {
 		return o, false
 	}
 	m.Stamp = to.Stamp
@@ -493,12 +499,13 @@ func (r *PeerReceiver) Deliver(m *message.Message, to *LocalRecipients, done fun
 		place := to.Origin
 		p.setOrigin(&place)
 	}
+	var unmatched uint64
 	if p.version = to.Version; p.version != 0 {
 		p.w.retaining.Add(1)
 		defer p.w.retaining.Add(1)
 		if err := p.retain(); err == nil && to.Live {
 			// The peer may not know a new subscriber yet, which has found the topic empty.
-			p.durableOnly = false
+			p.durableOnly, unmatched = false, to.Unmatched
 		} else if err != nil && err != ErrOlder {
 			o.NotRetained = true
 			p.w.Count(RetainedRefused, 1)
@@ -507,8 +514,9 @@ func (r *PeerReceiver) Deliver(m *message.Message, to *LocalRecipients, done fun
 		}
 	}
 	p.match()
-	p.postponeForUnloaded()
+	p.shards |= unmatched // after the match, because a new subscriber needs no loading
 	p.storeBlob()
+	p.postponeForUnloaded()
 	o.UnservedShards = to.Shards &^ p.localShards
 	if !p.durableOnly || to.Shards != o.UnservedShards {
 		p.routeSets()

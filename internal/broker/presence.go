@@ -39,6 +39,8 @@ type presenceState struct {
 
 	mu     sync.Mutex
 	failed []uint8 // nodes that have failed since the last sweep began
+	// expired holds the statuses that expired while this node was down, until the first sweep.
+	expired []*message.Message
 }
 
 // presenceShard holds the connections of some clients. Its mutex is held while a status of these
@@ -48,6 +50,8 @@ type presenceShard struct {
 	// byTopic holds the connections whose sockets are on this node, oldest first. A client has more
 	// than one only during a takeover.
 	byTopic map[string][]presentConnection
+	// unrouted holds the statuses that are retained but not yet routed, oldest first.
+	unrouted map[string][]*unroutedStatus
 }
 
 // presentConnection is a connection for which this node has published an online status.
@@ -212,11 +216,7 @@ func (w *Worker) publishOnline(name []byte, s *presence.Status) {
 }
 
 func (w *Worker) publishStatus(name []byte, s *presence.Status) {
-	m := &message.Message{Topic: name, Payload: s.Encode()}
-	if expiry := w.b.o.Presence.Expiry; expiry > 0 && s.State == presence.Offline {
-		m.Expires = w.turn.Now() + expiry.Milliseconds()
-	}
-	w.routeStatus(m, s.Order)
+	w.routeStatus(&reliableRouting{m: &message.Message{Topic: name, Payload: s.Encode()}}, s.Order)
 }
 
 // repeatStatus routes the retained status again, so that it is the last one that each destination
@@ -224,12 +224,20 @@ func (w *Worker) publishStatus(name []byte, s *presence.Status) {
 func (w *Worker) repeatStatus(name []byte) {
 	if stored := w.b.Retained(name); stored != nil {
 		defer stored.Release()
-		w.routeStatus(&message.Message{Topic: name, Payload: stored.Payload, Expires: stored.Expires}, presence.Summarize(stored.Payload).Order)
+		w.routeAgain(stored)
 	}
 }
 
-// routeStatus retains and routes a status like an event. The bytes of m may be borrowed.
-func (w *Worker) routeStatus(m *message.Message, order presence.Order) {
+// routeAgain routes a status that is or was retained. An offline status keeps its expiry.
+func (w *Worker) routeAgain(m *message.Message) {
+	s := presence.Summarize(m.Payload)
+	w.routeStatus(&reliableRouting{m: &message.Message{Topic: m.Topic, Payload: m.Payload}, alreadyRetained: !s.Online}, s.Order)
+}
+
+// routeStatus retains and routes a status like an event. The bytes of o.m may be borrowed. The
+// caller must hold the shard's mutex.
+func (w *Worker) routeStatus(o *reliableRouting, order presence.Order) {
+	b, m := w.b, o.m
 	m.QoS, m.Retain = 1, true
 	w.setTimestamp(m)
 	captured := false
@@ -237,13 +245,14 @@ func (w *Worker) routeStatus(m *message.Message, order presence.Order) {
 		capture, _ := w.queues.Capture(m, queues.Publisher{}, nil)
 		captured = capture != nil
 	}
-	o := &reliableRouting{m: m, captured: captured}
 	if w.peers != nil {
 		o.version = uint64(order)
-	} else if o.withheld = w.b.sessions != nil && w.b.sessions.Full() && presence.Summarize(m.Payload).Online; o.withheld {
-		w.b.presence.checks.At(w.b.awake()+presenceCheckDelay, presenceCheck{topic: string(m.Topic), withheld: order})
+	} else if b.retainedState != nil && b.retainedState.Full() && presence.Summarize(m.Payload).Online {
+		o.withheld = true
+		b.presence.checks.At(b.awake()+presenceCheckDelay, presenceCheck{topic: string(m.Topic), withheld: order})
 	}
-	if b := w.b; w.peers != nil || captured { // otherwise the shard's mutex orders all deliveries
+	// Without peers and queues, the shard's mutex orders all deliveries.
+	if b.o.Presence.Enabled && (w.peers != nil || captured) {
 		c, began := presenceCheck{topic: string(m.Topic), routed: order}, b.awake()
 		o.onArrival = func() {
 			now := b.awake()
@@ -254,27 +263,29 @@ func (w *Worker) routeStatus(m *message.Message, order presence.Order) {
 			b.presence.checks.At(now+presenceCheckDelay, c)
 		}
 	}
-	w.routeOwn(o, firstRouting)
+	w.routeInOrder(o, w.mustWriteAhead(m, captured))
 }
 
-// mayDelayWrite reports whether the retained message is a status that need not be on disk soon. A
-// node that restarts corrects the online statuses that it has. A lost status therefore matters only
-// if it is online and a queue or a session has stored it, because nothing would correct that copy.
-func (p *Publication) mayDelayWrite() bool {
-	if !presence.IsTopic(p.m.Topic) {
-		return false
+// resendStatuses sends the retained statuses again to the QoS 0 subscriptions of a reattached
+// connection, which cannot notice that it has missed some. The caller must hold c.mu.
+func (c *Client) resendStatuses(b *Broker) {
+	if !b.o.Presence.Enabled {
+		return
 	}
-	if fromPeer := p.routing == nil; fromPeer || p.routing.withheld || !presence.Summarize(p.m.Payload).Online {
-		return true
+	for s := range c.sess.All() {
+		if s.QoS == 0 && s.More == nil && s.WantsRetained(false) && presence.IsFilter(s.Filter) {
+			c.scheduleRetained(b, s)
+		}
 	}
-	stored := p.routing.captured || p.matchesDurable(1) || p.w.peers != nil && p.w.peers.MatchShards(p.m.Topic) != 0
-	p.matched = false // a client may subscribe before the status is retained
-	return !stored
 }
 
 // acceptPeerStatus reports whether a status from another node is still current, and must therefore
-// be stored and delivered. It schedules a check if this node knows better.
-func (b *Broker) acceptPeerStatus(m *message.Message) bool {
+// be stored and delivered. It schedules a check if this node knows better. version is 0 if the
+// status is not to be retained.
+func (b *Broker) acceptPeerStatus(m *message.Message, version uint64) bool {
+	if len(m.Payload) == 0 && version != 0 && version < b.peers.RetainedVersion(m.Topic) {
+		return false
+	}
 	s := presence.Summarize(m.Payload)
 	if len(m.Payload) > 0 && s.Order < b.storedPresence(m.Topic).Order {
 		return false

@@ -53,7 +53,7 @@ func (b *Broker) runPresenceCheck(_ int64, c presenceCheck) {
 	case c.takenOver != nil:
 		b.withPresence(name, func(w *Worker, shard *presenceShard) { w.finishConnection(shard, name, c.takenOver) })
 	case c.withheld != 0 && c.withheld != b.storedPresence(name).Order:
-	case c.withheld != 0 && b.sessions.Full():
+	case c.withheld != 0 && b.retainedState.Full():
 		b.presence.checks.At(b.awake()+presenceCheckDelay, c)
 	case c.withheld != 0:
 		b.withPresence(name, func(w *Worker, _ *presenceShard) { w.repeatStatus(name) })
@@ -215,6 +215,28 @@ func (p *presenceState) takeFailed() (failed []uint8) {
 	return failed
 }
 
+// addExpired records a stored status that has expired. m may be borrowed.
+func (p *presenceState) addExpired(m *message.Message) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.expired = append(p.expired, m.KeepWith(m.Payload))
+}
+
+func (p *presenceState) takeExpired() (expired []*message.Message) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	expired, p.expired = p.expired, nil
+	return expired
+}
+
+// repeatExpired is like repeatStatus for an expired status. It does nothing if the client has a
+// newer one. The caller must hold the shard's mutex.
+func (w *Worker) repeatExpired(m *message.Message) {
+	if w.b.storedPresence(m.Topic).Order == 0 {
+		w.routeAgain(m)
+	}
+}
+
 // unconfirmedStatusTime is how long before its newest status a failed process may have published
 // one that it retained, but did not get into all queues and sessions. A status waits in memory for
 // as long as one of those has no quorum.
@@ -225,11 +247,18 @@ const unconfirmedStatusTime = 10 * time.Minute
 func (b *Broker) sweepStatuses(nodes *liveNodes, isOfFailed func(presence.Summary) bool) {
 	shutdown := []byte(`"reason":"` + session.ShuttingDown.String() + `"`)
 	var newest []byte
-	b.eachStatus(func(w *Worker, m *message.Message) {
-		s := presence.Summarize(m.Payload)
+	findNewest := func(s presence.Summary) {
 		if isOfFailed(s) && bytes.Compare(s.Since, newest) > 0 {
 			newest = bytes.Clone(s.Since)
 		}
+	}
+	expired := b.presence.takeExpired()
+	for _, m := range expired {
+		findNewest(presence.Summarize(m.Payload))
+	}
+	b.eachStatus(func(w *Worker, m *message.Message) {
+		s := presence.Summarize(m.Payload)
+		findNewest(s)
 		if s.Online && !b.presence.nodes.Load().hasPeer(s.Order.Node()) && nodes.isResponsible(m.Topic, s.Order.Node()) {
 			w.lockPresence(m.Topic, func(w *Worker, shard *presenceShard) { w.correctStatus(shard, m.Topic) })
 		}
@@ -239,6 +268,12 @@ func (b *Broker) sweepStatuses(nodes *liveNodes, isOfFailed func(presence.Summar
 		return // there is no such status
 	}
 	from := at.Add(-unconfirmedStatusTime).AppendFormat(nil, presence.TimeLayout)
+	for _, m := range expired {
+		s := presence.Summarize(m.Payload)
+		if isOfFailed(s) && bytes.Compare(s.Since, from) >= 0 {
+			b.withPresence(m.Topic, func(w *Worker, _ *presenceShard) { w.repeatExpired(m) })
+		}
+	}
 	b.eachStatus(func(w *Worker, m *message.Message) {
 		s := presence.Summarize(m.Payload)
 		if nodes != nil && s.Order.Node() != nodes.self && bytes.Contains(m.Payload, shutdown) {
@@ -254,19 +289,15 @@ func (b *Broker) sweepStatuses(nodes *liveNodes, isOfFailed func(presence.Summar
 func (b *Broker) deleteStatuses() {
 	b.eachStatus(func(w *Worker, m *message.Message) {
 		if order := presence.Summarize(m.Payload).Order; !b.presence.nodes.Load().hasPeer(order.Node()) {
-			w.deleteStatus(m.Topic, order)
+			w.lockPresence(m.Topic, func(w *Worker, _ *presenceShard) { w.deleteStatus(m.Topic, order) })
 		}
 	})
 }
 
 // deleteStatus clears the status that has the given order. It leaves that of a later connection on
-// another node.
+// another node. The caller must hold the shard's mutex.
 func (w *Worker) deleteStatus(name []byte, order presence.Order) {
-	o := &reliableRouting{m: &message.Message{Topic: name, QoS: 1, Retain: true}}
-	if w.peers != nil {
-		o.version = uint64(order.Plus(observedOfflineStep, order.Node()))
-	}
-	w.routeOwn(o, firstRouting)
+	w.routeStatus(&reliableRouting{m: &message.Message{Topic: name}}, order.Plus(observedOfflineStep, order.Node()))
 }
 
 // clearOfflineStatus deletes a status for an operator, and reports whether it did. An online status

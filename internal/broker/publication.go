@@ -48,6 +48,7 @@ type publicationState struct {
 	waits   bool              // the acknowledgement waits until the message is on disk
 	pending *pendingAck       // tracks outstanding writes; nil until there is one
 	routing *reliableRouting  // set for a will or an event that is in no outbox
+	will    *reliableRouting  // set for a retained will
 
 	// Position in the publisher's outbox; nil if the message is not from one.
 	origin   *sessionstore.OutboxOrigin
@@ -55,6 +56,8 @@ type publicationState struct {
 	// version orders a topic's retained messages across the cluster. It is 0 if the message is not
 	// retained or the node is standalone.
 	version uint64
+	// writesAhead is set for a status that must be on disk before it is routed.
+	writesAhead bool
 
 	// shards is a bit mask of the shards whose durable sessions receive the message. It is usually
 	// allShards.

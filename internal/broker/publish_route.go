@@ -1,10 +1,12 @@
 package broker
 
 import (
+	"cmp"
 	"fmt"
 
 	"github.com/millrace-mq/millrace/internal/platform/telemetry"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/presence"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
@@ -40,7 +42,7 @@ func (p *Publication) match() {
 // publisher can resend is not routed. Any other message is routed anyway.
 func (p *Publication) publish() (receivers int, err error) {
 	defer p.m.Return()
-	if p.m.Retain {
+	if p.m.Retain && (p.routing == nil || !p.routing.alreadyRetained) {
 		p.w.retaining.Add(1)
 		defer p.w.retaining.Add(1)
 		err = p.retain()
@@ -68,12 +70,16 @@ func (p *Publication) publish() (receivers int, err error) {
 
 // retain stores the message in the in-memory retained store and, if storage is enabled, on disk.
 func (p *Publication) retain() error {
-	b, m, set := p.w.b, p.m, p.setRetained
+	b, m, set := p.w.b, p.m, p.setVersioned
 	own := message.Reserved(m.Topic) // the broker's own topics are per node and are not persisted
-	if b.peers != nil && !own {
-		set = p.setRetainedIfNewest
+	if own {
+		set = p.setRetained
 	}
-	if b.sessions == nil || own {
+	isStatus := presence.IsTopic(m.Topic)
+	if isStatus {
+		m = b.addStatusExpiry(m)
+	}
+	if b.retainedState == nil || own || b.sessions == nil && !isStatus {
 		_, err := set(m)
 		return err
 	}
@@ -84,7 +90,7 @@ func (p *Publication) retain() error {
 	} else if p.isDuplicateIn(shard) {
 		return nil
 	}
-	if p.mayDelayWrite() {
+	if isStatus && !p.writesAhead {
 		_, err := shard.Retain(sessionstore.CommitWaiters{MayDelay: true}, m, nil, set)
 		p.w.MarkDirty()
 		return ignoreDeferred(err)
@@ -112,6 +118,31 @@ func ignoreDeferred(err error) error {
 	return err
 }
 
+// setVersioned is like setRetained, but returns ErrOlder if the topic has a newer message.
+func (p *Publication) setVersioned(m *message.Message) (version uint64, err error) {
+	b := p.w.b
+	if p.will != nil {
+		if err := p.will.rankWill(); err != nil {
+			return 0, err
+		}
+		p.version = p.will.version
+	}
+	given := p.version
+	if b.peers != nil {
+		version, err = p.setRetainedIfNewest(m)
+	} else {
+		_, err = p.setRetained(m)
+	}
+	if ignoreDeferred(err) != nil {
+		return version, err
+	}
+	if _, watched := b.willTopics.find(m.Topic); watched {
+		version = cmp.Or(version, given, b.nextVersion())
+		b.willTopics.update(m.Topic, version)
+	}
+	return version, err
+}
+
 // setRetained puts m into the store of retained messages, using the space reserved for it, if any.
 func (p *Publication) setRetained(m *message.Message) (version uint64, err error) {
 	if p.reserved != nil {
@@ -128,7 +159,13 @@ func (p *Publication) setRetained(m *message.Message) (version uint64, err error
 //   - From blobSize bytes, a blob is always used. A blob is written in pieces, so it does not delay
 //     other writes.
 //   - In between, a blob is used if it saves at least blobGain bytes.
+//
+// In a cluster, each shard needs a copy anyway, and a blob costs an extra commit. It is used from
+// clusterBlobLeast bytes, if a copy per receiver would take more than clusterBlobTotal bytes.
 const (
+	clusterBlobLeast = 16 << 10
+	clusterBlobTotal = 1 << 20
+
 	blobLeast = 1 << 10
 	blobGain  = 64 << 10
 	blobSize  = 256 << 10
@@ -145,7 +182,12 @@ func (p *Publication) storeBlob() {
 		return
 	}
 	many := 1
-	if size < blobSize {
+	switch {
+	case p.w.b.sessions.Shared() && size < clusterBlobLeast:
+		return
+	case p.w.b.sessions.Shared():
+		many += max(1, clusterBlobTotal/size)
+	case size < blobSize:
 		many += (blobGain + size - 1) / size
 	}
 	if p.countMatches() > blobReceivers || p.matchesDurable(many) {
@@ -222,8 +264,8 @@ func (p *Publication) wasDelivered() bool {
 func (p *Publication) route() int {
 	p.match()
 	p.keepOrder()
-	n := p.postponeForUnloaded()
 	p.storeBlob()
+	n := p.postponeForUnloaded()
 	groups := p.matches.Groups
 	if p.durableOnly {
 		groups = nil
@@ -439,7 +481,22 @@ func (w *Worker) send(c *Client, m *message.Message, d *session.Delivery, same *
 		c.activeConn.writeNow(w, same.segment(w, c, m, d))
 		return
 	}
+	if d.QoS > 0 && len(m.Payload) >= message.MinUnpooledSize {
+		w.sendLarge(c, m, d)
+		return
+	}
 	c.activeConn.writeNow(w, w.encode(c, m, d))
+}
+
+// sendLarge writes a delivery without copying its payload, so that slow receivers share it.
+func (w *Worker) sendLarge(c *Client, m *message.Message, d *session.Delivery) {
+	kept := m.Keep() // the session has made this copy
+	defer kept.Release()
+	v, h := c.activeConn.version, d.Head()
+	name, props := w.selectFields(c, m, d)
+	buf := w.turn.Begin(mqtt.PublishSize(v, h, len(name), len(props), len(m.Payload)) - len(m.Payload))
+	header := w.turn.End(mqtt.AppendPublishHeader(buf, v, h, name, props, len(m.Payload)))
+	c.activeConn.writeWithPayload(w, header, kept.Payload)
 }
 
 // selectFields returns the topic and the properties of m that a delivery to c contains. They are

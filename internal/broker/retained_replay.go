@@ -6,7 +6,7 @@ import (
 	"strings"
 	"sync/atomic"
 
-	"github.com/millrace-mq/millrace/internal/protocol/presence"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/retained"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
@@ -173,8 +173,7 @@ func (b *Broker) mayBeRetained(filter string) bool {
 	if strings.ContainsAny(filter, "+#") {
 		return b.retained.Len() > 0
 	}
-	// The first status of a client may be on its way from another node.
-	return b.retained.Has(filter) || presence.IsTopic([]byte(filter))
+	return b.retained.Has(filter)
 }
 
 // advance sends the next batch of retained messages and schedules the following step.
@@ -285,20 +284,43 @@ func (r *retainedWalk) send(w *Worker, connection *Connection, found []retained.
 		if connection.conn.Backlog() > replayBacklog {
 			return i
 		}
-		d := c.sess.Deliver(now, m, &r.opts, true)
-		if d.Reason == session.NoRoom {
+		if !r.deliver(w, c, m) {
 			return i
-		}
-		w.Send(c, m, &d)
-		m.Return()
-		if d.Verdict != session.Dropped {
-			w.Count(RetainedSent, 1)
 		}
 	}
 	if c.durable != nil {
 		w.MarkDirty()
 	}
 	return len(found)
+}
+
+// deliver passes a message from the retained store to the session. It returns false if the session
+// has no room for it. The caller must hold c.mu.
+func (r *retainedWalk) deliver(w *Worker, c *Client, m *message.Message) bool {
+	var blob *sessionstore.MessageBlob
+	if len(m.Payload) >= minRetainedBlob && min(m.QoS, r.opts.QoS) > 0 {
+		var store *sessionstore.ShardSet
+		if c.durable != nil {
+			store = w.b.sessions
+		}
+		m, blob = w.b.retainedBlobs.share(m, store, w.turn.Now())
+		defer m.Release()
+		defer blob.Release()
+	}
+	if blob != nil {
+		c.durable.blob = blob
+		defer func() { c.durable.blob = nil }()
+	}
+	d := c.sess.Deliver(w.turn.Now(), m, &r.opts, true)
+	if d.Reason == session.NoRoom {
+		return false
+	}
+	w.Send(c, m, &d)
+	m.Return()
+	if d.Verdict != session.Dropped {
+		w.Count(RetainedSent, 1)
+	}
+	return true
 }
 
 // isPublishingRetained reports whether any retained message is stored but not routed yet.

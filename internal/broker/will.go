@@ -22,16 +22,18 @@ import (
 // every destination has the will. s, if not nil, waits for that.
 func (w *Worker) publishWill(c *Client, left *disconnectLeftovers, s *pendingAck) {
 	m, d := left.will.Message(w.turn.Now(), c.sess.Sender()), left.departure.continuingSession()
+	w.b.recordDisconnect(left.will, 0)
+	disconnect := left.will.Disconnect
 	if left.guarded != 0 {
 		// A stopping node does not wait until it is sure that no peer has published the will.
 		if !w.b.DeliveredHere(new(sessionstore.WillOrigin(left.guarded))) {
-			w.publishGuardedWill(GuardedWill{Message: m, ClientID: c.id(), Connection: left.guarded})
+			w.publishGuardedWill(GuardedWill{Message: m, ClientID: c.id(), Connection: left.guarded, Disconnect: disconnect})
 		}
 		return
 	}
 	w.countWill(c.id(), m)
 	if d == nil {
-		o := &reliableRouting{m: m, clientID: c.id(), origin: w.b.newWillOrigin()}
+		o := &reliableRouting{m: m, clientID: c.id(), origin: w.b.newWillOrigin(), isWill: true, disconnect: disconnect}
 		if s != nil {
 			s.Expect()
 			o.onArrival = func() { s.Done(0, nil); w.b.flushState() }
@@ -42,10 +44,11 @@ func (w *Worker) publishWill(c *Client, left *disconnectLeftovers, s *pendingAck
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	t := d.newEntry(m, c.loopIndex())
-	t.id = sessionstore.WillID
+	t.id, t.disconnect = sessionstore.WillID, disconnect
+	w.b.watchWillTopic(m.Topic, disconnect)
 	d.unroutedWills.Add(1)
 	head := d.head()
-	t.sid, t.origin.Seq, d.gen = d.shard.PostWill(sessionstore.CommitWaiters{First: t, Second: d}, d.sid, &head, t.origin.Lane, t.m)
+	t.sid, t.origin.Seq, d.gen = d.shard.PostWill(sessionstore.CommitWaiters{First: t, Second: d}, d.sid, &head, t.origin.Lane, t.m, disconnect)
 	m.Return()
 	w.MarkDirty()
 }
@@ -64,10 +67,9 @@ type GuardedWill struct {
 	Message    *message.Message
 	ClientID   string
 	Connection uint64 // connection number, by which destinations recognize a repeated will
-	// Version is the version of a retained will, which does not replace a newer one. Version 0
-	// counts as newer than all known versions.
-	Version   uint64
-	Inherited bool // the client's node has failed, and may have begun to publish the will
+	Inherited  bool   // the client's node has failed, and may have begun to publish the will
+
+	Disconnect message.DisconnectWindow // ignored unless the will is retained
 }
 
 // PublishWill publishes a will message that was held or inherited. The will is dropped if its
@@ -86,9 +88,13 @@ func (w *Worker) publishGuardedWill(will GuardedWill) {
 	if will.Inherited {
 		repeat = maybeInherited
 	}
+	if !will.Message.Retain {
+		will.Disconnect = message.DisconnectWindow{}
+	}
 	w.countWill(will.ClientID, will.Message)
 	w.routeOwn(&reliableRouting{
-		m: will.Message, clientID: will.ClientID, origin: sessionstore.WillOrigin(will.Connection), version: will.Version,
+		m: will.Message, clientID: will.ClientID, origin: sessionstore.WillOrigin(will.Connection),
+		isWill: true, guarded: true, disconnect: will.Disconnect,
 		onArrival: func() { w.b.peers.Disconnected(will.ClientID, will.Connection) },
 	}, repeat)
 }
@@ -143,6 +149,7 @@ type heldWill struct {
 	held           int64  // when the will was deferred, in node time
 	due            int64  // end of the grace period, in awake time
 	m              *message.Message
+	disconnect     message.DisconnectWindow
 }
 
 // holdWill defers a will message until two conditions hold: the time dueAt has been reached, and
@@ -151,13 +158,14 @@ type heldWill struct {
 func (b *Broker) holdWill(c *Client, will *session.Will, dueAt int64) {
 	m := will.Message(b.clock.Now()+max(0, dueAt-b.awake()), c.sess.Sender())
 	defer m.Return()
+	b.watchWillTopic(will.Topic, will.Disconnect)
 	h := &b.wills
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.byClient == nil {
 		h.byClient = map[string][]heldWill{}
 	}
-	h.byClient[c.id()] = append(h.byClient[c.id()], heldWill{c.id(), c.user(), c.connNumber, b.clock.Now(), dueAt, m.Keep()})
+	h.byClient[c.id()] = append(h.byClient[c.id()], heldWill{c.id(), c.user(), c.connNumber, b.clock.Now(), dueAt, m.Keep(), will.Disconnect})
 }
 
 // HasHeldWills reports whether any will message waits for PublishHeldWills.
@@ -172,12 +180,11 @@ func (b *Broker) HasUnroutedWills() bool { return b.unroutedBytes.Load() > 0 }
 
 // PublishHeldWills publishes the will messages that holdWill deferred and whose grace period has
 // ended. The parameter before is a time in milliseconds on the node's clock; wills that were
-// deferred at or after that time stay deferred. Retained wills are stored with the given version,
-// as in GuardedWill.
+// deferred at or after that time stay deferred.
 //
 // Call PublishHeldWills periodically while this node is certain that no peer will publish those
 // wills. It does nothing once Stop has been called.
-func (b *Broker) PublishHeldWills(before int64, version uint64) {
+func (b *Broker) PublishHeldWills(before int64) {
 	b.wills.publishing.Lock()
 	defer b.wills.publishing.Unlock()
 	if b.closing.Load() {
@@ -195,7 +202,7 @@ func (b *Broker) PublishHeldWills(before int64, version uint64) {
 	})
 	slices.SortFunc(all, func(x, y heldWill) int { return cmp.Compare(x.number, y.number) })
 	for _, h := range all {
-		b.PublishWill(GuardedWill{Message: h.m, ClientID: h.clientID, Connection: h.number, Version: version})
+		b.PublishWill(GuardedWill{Message: h.m, ClientID: h.clientID, Connection: h.number, Disconnect: h.disconnect})
 		h.m.Release()
 	}
 }

@@ -1,10 +1,12 @@
 package broker
 
 import (
+	"bytes"
 	"errors"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 )
@@ -16,10 +18,51 @@ import (
 // socket may still be open on another node.
 const reattachGrace = 2 * time.Second
 
+// gracePeriodOf returns the grace period of a will, which may be nil.
+//
+// The STATE of a Sparkplug host application has none. While it says online, edge nodes send their
+// buffered data with QoS 0. Its topic has the namespace prefix in Sparkplug 3.0, and none in 2.2.
+func (b *Broker) gracePeriodOf(will *session.Will) time.Duration {
+	if will != nil && will.Retain {
+		local := tenant.OfTopic(will.Topic).LocalTopic(will.Topic)
+		host, isState := bytes.CutPrefix(bytes.TrimPrefix(local, []byte("spBv1.0/")), []byte("STATE/"))
+		if isState && !bytes.Contains(host, []byte("/")) {
+			return 0
+		}
+	}
+	return b.limits.Load().WillGrace
+}
+
+// isDelayedByClient reports whether the Will Delay Interval, and not the broker, decides when a
+// will is published. The will then counts as a new message. grace is in milliseconds.
+func isDelayedByClient(s *session.Session, grace int64) bool {
+	return s.Persistent() && int64(s.Will().Delay)*1000 > grace
+}
+
+// recordWillDisconnect records the end of the client's connection in its retained will, if it has
+// one. The parameters are as in chooseWillGrace. The caller must hold c.mu.
+func (b *Broker) recordWillDisconnect(c *Client, interrupted bool, grace int64) {
+	will := c.sess.Will()
+	if will == nil || !will.Retain || isDelayedByClient(&c.sess, grace) {
+		return
+	}
+	var earliest uint64
+	if interrupted {
+		earliest = max(c.connNumber, b.nextVersion()-DetectionMargin)
+	}
+	b.recordDisconnect(will, earliest)
+	if grace > 0 {
+		b.watchWillTopic(will.Topic, will.Disconnect)
+	}
+	if c.hasFlag(willGuarded) {
+		b.peers.ReportDisconnect(c.id(), c.connNumber, will.Disconnect.Latest)
+	}
+}
+
 // chooseWillGrace returns the grace period in milliseconds for a connection that is ending.
 // interrupted is true if the session is moving or the link to the proxy has failed.
 func (c *Connection) chooseWillGrace(client *Client, interrupted bool) int64 {
-	grace := c.b.limits.Load().WillGrace
+	grace := c.b.gracePeriodOf(client.sess.Will())
 	switch {
 	case interrupted && c.tracking != untracked:
 		grace = max(grace, reattachGrace)
@@ -105,7 +148,7 @@ type restoredClient struct {
 // postponeRestoredWill postpones the will of a restored session, to give the client time to
 // reconnect. The deadlines in n must be in awake time (see Broker.awake). The caller must hold
 // c.mu. The result is the grace period in milliseconds.
-func (r *sessionRestorer) postponeRestoredWill(c *Client, n *session.Snapshot) int64 {
+func (r *shardRestorer) postponeRestoredWill(c *Client, n *session.Snapshot) int64 {
 	if n.Will == nil {
 		return 0
 	}
@@ -116,12 +159,16 @@ func (r *sessionRestorer) postponeRestoredWill(c *Client, n *session.Snapshot) i
 	// its grace period. That period starts again only if the client had no node to reconnect to.
 	inGrace := n.EndsAt == 0 || n.Will.Delay == 0
 	if inGrace && (n.EndsAt == 0 || !r.b.sessions.Shared() || n.WillAt < now-reattachGrace.Milliseconds()) {
-		grace = r.b.limits.Load().WillGrace
+		grace = r.b.gracePeriodOf(n.Will)
 	}
 	if n.Token != 0 {
 		grace = max(grace, reattachGrace)
 	}
-	c.setFlag(willInGrace, inGrace && r.b.limits.Load().WillGrace > 0)
+	c.setFlag(willInGrace, inGrace && r.b.gracePeriodOf(n.Will) > 0)
+	if inGrace && n.Will.Retain && n.Will.Disconnect.Latest == 0 && !isDelayedByClient(&c.sess, grace.Milliseconds()) {
+		n.Will.Disconnect = r.disconnect
+	}
+	r.b.watchWillTopic(n.Will.Topic, n.Will.Disconnect)
 	if grace > 0 {
 		c.sess.PostponeWill(now + grace.Milliseconds())
 	}

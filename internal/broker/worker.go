@@ -157,10 +157,9 @@ func (w *Worker) EndTurn() {
 // flushState proposes the commands buffered in the session and retained message shards. A shard
 // whose commands can all be delayed is skipped.
 func (b *Broker) flushState() {
-	if b.sessions == nil {
-		return
+	if b.sessions != nil {
+		b.sessions.FlushDue()
 	}
-	b.sessions.FlushDue()
 	if b.retainedState != b.sessions {
 		b.retainedState.FlushDue()
 	}

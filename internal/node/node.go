@@ -376,6 +376,10 @@ func (n *Node) restore(ctx context.Context) error {
 	n.queueing.Use(n.store.Queues)
 	switch k := n.store.Sessions; {
 	case k == nil:
+	case k.StatusesOnly:
+		if err := n.broker.UseRetainedStore(ctx, k.Local); err != nil {
+			return err
+		}
 	case k.Owners != nil:
 		if err := n.broker.UseShards(ctx, k.Set, k.Local, k.Owners); err != nil {
 			return err

@@ -43,6 +43,8 @@ func (w *World) runClient(p *PlannedClient) {
 		w.runPresenceClient(p)
 	case visitor:
 		w.runVisitor(p)
+	case racer:
+		w.runRacer(p)
 	case demotedUser:
 		w.runDemotedUser(p)
 	default:
@@ -206,6 +208,7 @@ func (w *World) endConnection(c *client.Client, v *subscriberConnection) {
 // retainedWrite records a retained publish. An empty value clears the topic.
 type retainedWrite struct {
 	by              *PlannedClient
+	node            int
 	topic, value    string
 	ended           time.Time
 	acked, rejected bool
@@ -226,7 +229,7 @@ func (w *World) runRetainedWriter(p *PlannedClient) {
 		}
 		for until.Err() == nil {
 			number++
-			one := &retainedWrite{by: p, topic: fmt.Sprint(p.Topic, "/", number%3), value: fmt.Sprint(p.Name, " says ", number)}
+			one := &retainedWrite{by: p, node: node, topic: fmt.Sprint(p.Topic, "/", number%3), value: fmt.Sprint(p.Name, " says ", number)}
 			if number%7 == 0 {
 				one.value = ""
 			}
@@ -280,7 +283,11 @@ func (w *World) runPresenceClient(p *PlannedClient) {
 		// publish that attempt's will.
 		c, node := w.dialEach(p, w.runCtx, func() client.Options {
 			s = &presenceConnection{client: p, number: s.number + 1}
-			return p.session(client.Options{Will: &mqtt.Will{QoS: p.QoS, Retain: true, Topic: []byte(p.Topic), Payload: []byte(s.willPayload())}})
+			id := p.Name
+			if p.NewIDs {
+				id = fmt.Sprint(id, "-", s.number)
+			}
+			return p.session(client.Options{ClientID: id, Will: &mqtt.Will{QoS: p.QoS, Retain: true, Topic: []byte(p.Topic), Payload: []byte(s.willPayload())}})
 		})
 		if c == nil {
 			return

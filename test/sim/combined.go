@@ -51,7 +51,9 @@ type combiner struct {
 func combineFeatures(seed uint64) *Plan {
 	c := combiner{&Plan{Seed: seed}, rand.New(rand.NewPCG(seed, 8))}
 	c.Nodes = pick(c.r, 1, 1, 1, 3, 3, 3, 3, 3, 3, 5)
-	if seed >= firstDamageSeed {
+	if seed >= firstRaceSeed {
+		c.Nodes = pick(c.r, 1, 3, 3, 3, 3, 5)
+	} else if seed >= firstDamageSeed {
 		c.Nodes = pick(c.r, 3, 3, 3, 5)
 	} else if seed >= firstDoubleFailureSeed {
 		c.Nodes, c.Replicas = 5, pick(c.r, 3, 5, 5)
@@ -91,11 +93,14 @@ func combineFeatures(seed uint64) *Plan {
 	} else if c.Nodes == 5 {
 		c.separateOutages()
 	}
-	if seed >= firstAccessSeed {
+	if firstAccessSeed <= seed && seed < firstRaceSeed {
 		c.addDemotedUsers()
 	}
 	if c.Nodes > 1 {
 		c.limitLoad(pick(c.r, 15, 15, 30, 30, 30, 60, 60, 150.0))
+	}
+	if seed >= firstRaceSeed {
+		c.addRaces()
 	}
 	c.captureWills()
 	if c.oneIn(2) {

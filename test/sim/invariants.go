@@ -41,6 +41,8 @@ const (
 	// ruleRetained: at the end of the run, every node has the newest acknowledged value of each
 	// retained topic.
 	ruleRetained = "retained"
+	// ruleRace: a subscriber gets a retained message that is published while it subscribes.
+	ruleRace = "race"
 	// ruleWill: the will message of a lost connection is published once. The will message of a
 	// client that is still connected is not published.
 	ruleWill = "will"
@@ -146,6 +148,7 @@ func (w *World) checkInvariants() {
 	w.checkRejections(all)
 	w.checkGroups(all)
 	w.checkRetained()
+	w.checkRaces()
 }
 
 // checkStandstill checks ruleStandstill. It only applies to runs with a single link fault, in which
@@ -376,7 +379,7 @@ func (w *World) checkRetained() {
 	// outcome.
 	may := map[string][]string{}
 	for _, one := range w.writes {
-		if one.acked {
+		if one.acked && !w.mayBeLostInRebuild(one) {
 			may[one.topic] = nil
 		}
 		if !one.rejected {
@@ -403,7 +406,7 @@ func (w *World) checkRetained() {
 }
 
 func (w *World) ackedOnce(topic string) bool {
-	return slices.ContainsFunc(w.writes, func(o *retainedWrite) bool { return o.topic == topic && o.acked })
+	return slices.ContainsFunc(w.writes, func(o *retainedWrite) bool { return o.topic == topic && o.acked && !w.mayBeLostInRebuild(o) })
 }
 
 // checkPresence checks the will messages of a presence client, and its final retained status on
@@ -417,6 +420,9 @@ func (w *World) checkPresence(p *PlannedClient) {
 			if s.until.IsZero() && seen[p.Topic] != s.onlinePayload() {
 				w.report.addViolation(ruleWill, p.Name, fmt.Sprintf("%s is connected to %s, but %s retains %q", p.Name, nameOf(s.node), nameOf(i), seen[p.Topic]))
 			}
+		}
+		if s.until.IsZero() && p.NewIDs {
+			w.checkLastStatus(s)
 		}
 		for i, v := range w.connections {
 			if v.client.Topic == "is/#" && !v.since.IsZero() {
@@ -490,7 +496,7 @@ func (w *World) checkWill(s *presenceConnection, v *subscriberConnection, later 
 func (w *World) returnsWithinGrace(s *presenceConnection) bool {
 	started := slices.IndexFunc(w.starts, s.until.Before)
 	allStopped := len(w.nodes) == 1 || w.hasFault(s.until, s.until, func(f *Fault) bool { return f.Kind == killAll })
-	if !allStopped || !s.lost || started < 0 {
+	if !allStopped || !s.lost || started < 0 || s.client.NewIDs {
 		return false
 	}
 	end := w.starts[started].Add(config.Default().MQTT.WillGracePeriod)

@@ -44,6 +44,7 @@ type Machine struct {
 	low, full int // number of lowDisk and fullDisk faults in progress
 	reloads   int
 	damaged   bool // a fault has flipped bits on the disks
+	rebuilt   bool // the node has quarantined its data; set by checkDamage
 	process   *Process
 	node      *node.Node // nil while the node is down
 }

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -32,6 +33,9 @@ func (m *publishedMessage) alwaysSentBefore(later *publishedMessage) bool {
 	return later.lastAttempt().connection <= m.lastAttempt().connection
 }
 
+// wasOpenAt reports whether m had no outcome yet at the given time.
+func (m *publishedMessage) wasOpenAt(at time.Time) bool { return m.ended.IsZero() || m.ended.After(at) }
+
 // mustPrecede reports whether m must be delivered before a later message from the same publisher.
 // That is true unless the publisher gave up on m when it lost a connection.
 func (m *publishedMessage) mustPrecede(later *publishedMessage) bool {
@@ -49,6 +53,8 @@ func (w *World) checkOrder(session []*subscriberConnection) {
 		switch {
 		case m.wasResent() && (owedFrom.IsZero() || m.sent.Before(owedFrom)):
 			return false // the first attempt of m may have preceded the subscription
+		case m.by.Persistent && m.sent.Before(owedFrom) && m.wasOpenAt(later.sent) && w.hasFault(m.sent, cmp.Or(m.ended, time.Now()), (*Fault).disrupts):
+			return false // likewise, if the publisher's node resent m because its session moved
 		case !p.Persistent && !m.alwaysSentBefore(later) && w.hasFault(m.sent.Add(-answerTime), later.lastAttempt().sent, (*Fault).disrupts):
 			return false // the publisher's previous node may have buffered m during an outage
 		}

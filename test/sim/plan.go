@@ -49,7 +49,8 @@ type PlannedClient struct {
 	OfflineFor time.Duration // time that the client stays offline before it reconnects
 	Abrupt     bool          // the client closes its connection without DISCONNECT
 
-	V311 bool // the client uses MQTT 3.1.1 instead of 5.0
+	NewIDs bool // a presence client takes a new client ID for each connection
+	V311   bool // the client uses MQTT 3.1.1 instead of 5.0
 	// Window limits the unacknowledged messages of a publisher or an MQTT 5.0 subscriber; 0 means
 	// the broker's limit.
 	Window         int
@@ -72,6 +73,7 @@ const (
 	consumer       // consumes from a queue
 	demotedUser    // publishes as a user that loses the permission after OnlineFor
 	visitor        // only connects and disconnects; see runVisitor
+	racer          // subscribes while a retained message is published; see runRacer
 )
 
 // topics is the number of topics that publishers choose from.
@@ -157,6 +159,7 @@ const (
 	firstDoubleFailureSeed   = 70_000_000
 	firstDamageSeed          = 80_000_000
 	firstAccessSeed          = 90_000_000
+	firstRaceSeed            = 100_000_000
 )
 
 // addBadLinkRestart adds faults on both links of one node, and restarts a node at about the same
@@ -275,7 +278,7 @@ func (p *Plan) String() string {
 
 // String describes the client's behavior.
 func (p PlannedClient) String() string {
-	does := []string{"publishes to", "subscribes to", "subscribes to", "publishes retained messages under", "publishes its presence to", "consumes from", "publishes as a user to", ""}[p.Role]
+	does := []string{"publishes to", "subscribes to", "subscribes to", "publishes retained messages under", "publishes its presence to", "consumes from", "publishes as a user to", "", "races with retained messages under"}[p.Role]
 	s := fmt.Sprintf("%s %s %s at QoS %d", p.Name, does, p.Topic, p.QoS)
 	if p.Role == visitor {
 		s = fmt.Sprintf("%s connects up to %d times after %v", p.Name, p.Burst, p.ConnectDelay)
@@ -288,6 +291,9 @@ func (p PlannedClient) String() string {
 	}
 	if p.Persistent {
 		s += ", with a persistent session"
+	}
+	if p.NewIDs {
+		s += ", with a new ID each time"
 	}
 	if p.V311 {
 		s += ", with MQTT 3.1.1"

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -33,6 +34,7 @@ type World struct {
 	lost        []lostConnection
 	presences   []*presenceConnection
 	writes      []*retainedWrite
+	missed      []missedRetained
 	retained    []map[string]string         // final retained payloads of each node, by topic
 	visits      map[string][]*client.Client // connections of each visitor
 	statusViews map[string]statusView       // by observer
@@ -263,7 +265,7 @@ func (w *World) dial(p *PlannedClient, until context.Context, o client.Options) 
 func (w *World) dialEach(p *PlannedClient, until context.Context, options func() client.Options) (*client.Client, int) {
 	for i := p.Node; until.Err() == nil; i++ {
 		o, node := options(), i%len(w.nodes)
-		o.ClientID, o.Dial, o.Timeout = p.Name, w.clientProcess.DialContext, 5*time.Second
+		o.ClientID, o.Dial, o.Timeout = cmp.Or(o.ClientID, p.Name), w.clientProcess.DialContext, 5*time.Second
 		o.URL = process.URL(w.nodes[node].at(clientPort))
 		c, err := client.Dial(until, o)
 		if err == nil {

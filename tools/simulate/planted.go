@@ -43,6 +43,10 @@ var plantedFaults = []plantedFault{
 			time.AfterFunc(20*time.Millisecond, func() { c.Post((*connectionReview)(c)) })
 		}
 		rights, err := c.review(`},
+	{"race: a retained message skips a subscription that its node does not know yet", broker + "peers.go",
+		"false, to.Unmatched", "false, 0"},
+	{"race: a late will replaces a newer retained message", broker + "publish_route.go",
+		"if p.will != nil {", "if false {"},
 	{"outcome: a peer's storage error is discarded", routing + "peerstream.go",
 		"\t}\n\ts.end(err)", "\t}\n\ts.end(nil)"},
 	{"outcome: live messages are kept only in memory during a history replay", broker + "history_live.go",

@@ -297,6 +297,24 @@ func (s *ownedShard) Propose(data []byte, essential bool, done sessionstore.Prop
 	return mapClusterError(g.Propose(replog.Proposal{Data: data, Proposer: clusterProposalErrorMapper{done}, Essential: essential}))
 }
 
+var _ sessionstore.ReplicatedLog = (*ownedShard)(nil)
+
+// AwaitFollowers implements sessionstore.ReplicatedLog.
+func (s *ownedShard) AwaitFollowers() {
+	const pollInterval, maxPolls = 5 * time.Millisecond, 400
+	g := s.in.host.Group(catalog.FirstShard + uint64(s.shard))
+	if g == nil {
+		return
+	}
+	status := g.Status()
+	commit := status.Commit
+	isBehind := func(r replog.ReplicaProgress) bool { return r.InSync && !r.Learner && r.Match < commit }
+	for polls := 0; polls < maxPolls && slices.ContainsFunc(status.Replicas, isBehind); polls++ {
+		time.Sleep(pollInterval)
+		status = g.Status()
+	}
+}
+
 // clusterProposalErrorMapper is like proposalErrorMapper, but for a shard whose leadership can move
 // to another node.
 type clusterProposalErrorMapper struct{ done sessionstore.ProposalWaiter }

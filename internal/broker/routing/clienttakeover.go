@@ -62,6 +62,7 @@ func (c *connectionSequencer) next(node uint64) uint64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.last = max(c.last+1, c.clock()+c.ahead)
+	c.last += c.last % 2 // odd values mark the versions of wills
 	return uint64(c.last)<<nodeBits | node&(1<<nodeBits-1)
 }
 

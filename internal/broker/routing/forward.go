@@ -37,6 +37,7 @@ type remoteRecipients struct {
 	clean        bool
 	shards       uint64 // bit mask of the shards whose durable sessions receive the message
 	version      uint64 // version to retain the message with; 0 if it is not retained
+	unmatched    uint64 // see broker.LocalRecipients
 	sharedGroups []broker.SharedGroupKey
 	origin       sessionstore.OutboxOrigin // outbox position; see broker.LocalRecipients
 	// term is the Raft term of the node that owns the message's outbox. The peer uses it to detect
@@ -89,11 +90,12 @@ func (w *forwardingWorker) Forward(p *broker.Publication, groups []*broker.Share
 		w.to = append(w.to, remoteRecipients{})
 	}
 	shards := w.remoteShards(p)
+	unmatched := p.RemoteShards() &^ shards
 	w.choice.unreachable = w.choice.unreachable[:0]
 	shared := false
 	for i, o := range all {
 		to := &w.to[i]
-		*to = remoteRecipients{version: p.Version(), sharedGroups: to.sharedGroups[:0], shards: shards & o.out.serves.Load()}
+		*to = remoteRecipients{version: p.Version(), unmatched: unmatched, sharedGroups: to.sharedGroups[:0], shards: shards & o.out.serves.Load()}
 		if shards &^= to.shards; to.version != 0 && o.silent.Load() {
 			to.version = 0
 		}
@@ -270,6 +272,7 @@ func (w *forwardingWorker) EndTurn() {
 // each field in parentheses:
 //
 //	flags (u8) | version of a retained message (uvarint)
+//	if retained:   bit mask of the unmatched shards (uvarint)
 //	if toShards:   bit mask of the shards (u64)
 //	if fromOutbox: shard (u8) | lane, sequence and floor (uvarint each)
 //	if hasTerm:    Raft term (uvarint)
@@ -307,6 +310,9 @@ func appendDestination(b []byte, to *remoteRecipients) []byte {
 		whom |= stamped
 	}
 	b = binary.AppendUvarint(append(b, whom), to.version)
+	if to.version != 0 {
+		b = binary.AppendUvarint(b, to.unmatched)
+	}
 	if to.shards != 0 {
 		b = binary.LittleEndian.AppendUint64(b, to.shards)
 	}

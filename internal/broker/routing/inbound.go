@@ -151,7 +151,10 @@ func (s *inboundPeerStream) answerQuery(d *ackOwedToPeer) {
 func (r *frameReader) readDestination(dst *broker.LocalRecipients) (whom byte) {
 	whom = r.Byte()
 	dst.Clean, dst.Version, dst.SharedGroups = whom&toClean != 0, r.Uvarint(), dst.SharedGroups[:0]
-	dst.Shards, dst.Origin = 0, sessionstore.OutboxOrigin{}
+	dst.Shards, dst.Unmatched, dst.Origin = 0, 0, sessionstore.OutboxOrigin{}
+	if dst.Version != 0 {
+		dst.Unmatched = r.Uvarint()
+	}
 	if whom&toShards != 0 {
 		if b := r.Take(8); b != nil {
 			dst.Shards = binary.LittleEndian.Uint64(b)

@@ -151,7 +151,7 @@ func (n *PeerNodes) ConfirmAlive() {
 	if !n.b.HasHeldWills() || n.awaitsClientLists() {
 		delete(n.willFences, n.self)
 	} else if fence := n.passWillFence(n.self); fence != nil {
-		n.b.PublishHeldWills(fence.began, fence.version)
+		n.b.PublishHeldWills(fence.began)
 	}
 }
 

@@ -81,6 +81,9 @@ func (n *PeerNodes) Restored(m *message.Message, version uint64) bool {
 		return false
 	}
 	n.connects.observe(version) // keep new versions higher, even if the wall clock was set back
+	for old := n.newestRestored.Load(); old < version && !n.newestRestored.CompareAndSwap(old, version); {
+		old = n.newestRestored.Load()
+	}
 	k.setVersion(h, m.Topic, version, len(m.Payload) == 0)
 	return true
 }

@@ -69,13 +69,14 @@ type PeerNodes struct {
 	// calls the replicas.DeadNodeHandler methods, accesses the map.
 	willFences map[uint64]*willFence
 
-	self       uint64 // this node's number; constant after Use
-	process    uint64 // random ID of this process; differs on each start
-	connects   connectionSequencer
-	retained   retainedVersions
-	tombstones tombstoneSync
-	unsaved    unsavedRetained
-	pulling    chan struct{} // semaphore for pullRetained
+	self           uint64 // this node's number; constant after Use
+	process        uint64 // random ID of this process; differs on each start
+	connects       connectionSequencer
+	retained       retainedVersions
+	newestRestored atomic.Uint64 // highest version that this node has read from its disk
+	tombstones     tombstoneSync
+	unsaved        unsavedRetained
+	pulling        chan struct{} // semaphore for pullRetained
 
 	own          [nodeItself + 1]localFilters // filters subscribed to on this node, by owner
 	shardFilters *topic.Router[remoteSubscriber]
@@ -323,6 +324,9 @@ const (
 	frameAskOwner       = 35 // requests a frameOwner: shard u8
 	frameDiffering      = 36 // bucket u8 each; see retainedsync.go
 	frameSliceDigests   = 37 // bucket u8 and its length-prefixed digests each
+	// frameDisconnect reports the version at which a connection with a retained will has ended. The
+	// body is that of frameWill, followed by the version as a uvarint.
+	frameDisconnect = 38
 )
 
 func (n *PeerNodes) node(number uint64) *peerNode {
@@ -446,6 +450,8 @@ func (n *PeerNodes) Frames(number uint64, frames iter.Seq2[byte, []byte]) {
 				n.handleProcessFrame(o, process, &r)
 			case frameConnectionLost:
 				n.wills.addLostToken(r.Uvarint())
+			case frameDisconnect:
+				n.handleDisconnectFrame(&r)
 			case frameWill:
 				n.handleWillFrame(&r)
 			case frameConnected, frameClientsComplete, frameClaim, frameClaimed, frameClaimFilter, frameEvict:

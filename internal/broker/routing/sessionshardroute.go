@@ -34,10 +34,11 @@ type sessionShardRoute struct {
 	filterSource  *peerNode     // peer that reported the filters; nil if they are local or unknown
 	term          atomic.Uint64 // highest known Raft term of an owner of the shard
 
-	mu     sync.Mutex // guards the fields below; acquired before localFilters.mu and peerStream.mu
-	phase  routePhase
-	owner  *peerNode // nil unless phase is peerResuming or peerServing
-	former *peerNode // previous owner while its results are outstanding; otherwise nil
+	mu          sync.Mutex // guards the fields below; precedes localFilters.mu and peerStream.mu
+	phase       routePhase
+	owner       *peerNode // nil unless phase is peerResuming or peerServing
+	former      *peerNode // previous owner while its results are outstanding; otherwise nil
+	ownerLostAt uint64    // version at which the last owner was lost, or 0
 	// localDraining is set while this node is a former owner of the shard and is still waiting for
 	// the outcome of some messages that it delivered locally.
 	localDraining bool
@@ -298,6 +299,20 @@ func (s *sessionShardRoute) currentOwner() (owner *peerNode, here bool) {
 	return s.owner, s.phase == selfServing
 }
 
+// LastServed implements broker.Peers.
+func (n *PeerNodes) LastServed(shard int) uint64 {
+	s := &n.shards[shard]
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch {
+	case s.phase != ownerUnknown:
+		return n.connects.next(n.self) - broker.DetectionMargin
+	case s.ownerLostAt != 0:
+		return s.ownerLostAt - broker.DetectionMargin
+	}
+	return max(unversioned, n.newestRestored.Load()) // the shard has had no owner since the start
+}
+
 // ownerless reports whether the shard has no known owner.
 func (s *sessionShardRoute) ownerless() bool {
 	s.mu.Lock()
@@ -326,6 +341,9 @@ func (s *sessionShardRoute) setOwner(owner *peerNode) {
 // clearOwner removes the current owner. Messages then wait until there is a new owner and all
 // results from the old one have arrived. The caller must hold s.mu.
 func (s *sessionShardRoute) clearOwner() {
+	if s.phase != ownerUnknown && s.phase != selfOpening {
+		s.ownerLostAt = s.n.connects.next(s.n.self)
+	}
 	if s.phase == peerServing && s.owner.out.removeShard(s.number) {
 		s.former = s.owner
 	}

@@ -13,8 +13,10 @@ import (
 // version at the time of publishing, it would have the higher version and replace that status
 // message.
 //
-// A late will therefore gets its version from a fence. A fence is a version number that every live
-// node has confirmed. Before a node confirms, it announces the connections that it has accepted so
+// A late will therefore waits for a fence, and gets no higher version. A fence is a version that
+// every live node has confirmed.
+//
+// Before a node confirms, it announces the connections that it has accepted so
 // far, and each announcement cancels that client's old will. Retained messages that the node
 // publishes after confirming get higher versions than the fence, and so take precedence over the
 // will.

@@ -2,6 +2,7 @@ package routing
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/binary"
 	"slices"
 	"sync"
@@ -35,6 +36,8 @@ type remoteWill struct {
 	will  []byte
 	by    *peerNode
 	round int // value of nodeWills.round when the will was received
+	// endedAt is the version at which the connection ended, or 0 if its node has not reported that.
+	endedAt uint64
 	// displaced means that another user has since connected with the same client ID.
 	displaced bool
 }
@@ -66,6 +69,7 @@ type nodeWills struct {
 	last            uint64    // highest connection number seen
 	round           int       // incremented for each new link
 	downSince       time.Time // when the link closed; zero while it is up
+	lostAt          uint64    // connection number at which the last link with a client list closed
 }
 
 // ofNode returns the state for peer o, creating it if necessary. The caller must hold w.mu.
@@ -225,13 +229,17 @@ func (n *PeerNodes) recordLinkLoss(o *peerNode) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	t := w.ofNode(o)
+	if t.listReceived || t.lostAt == 0 {
+		t.lostAt = n.connects.next(n.self)
+	}
 	t.downSince, t.listReceived = time.Now(), false
 }
 
 // publishWills publishes the will messages of o's connections with numbers up to lastNumber. It
-// skips clients that reconnect in the meantime. Retained wills get the given version; see
-// willFence.
+// skips clients that reconnect in the meantime. version is the latest at which they can have
+// disconnected; see willFence.
 func (n *PeerNodes) publishWills(o *peerNode, lastNumber, version uint64) {
+	lastAlive := n.wills.findLastAlive(o, version)
 	for _, id := range n.wills.clients(o, lastNumber) {
 		e := n.wills.pop(o, id, lastNumber)
 		if e == nil {
@@ -240,8 +248,13 @@ func (n *PeerNodes) publishWills(o *peerNode, lastNumber, version uint64) {
 		r := frameReader{wire.Decoder{Rest: e.will}}
 		r.Bytes()
 		var m message.Message
-		if r.readMessage(&m, n.b.Now()); !r.Bad {
-			n.b.PublishWill(broker.GuardedWill{Message: &m, ClientID: id, Connection: e.number, Version: version, Inherited: true})
+		r.readMessage(&m, n.b.Now())
+		disconnect := message.DisconnectWindow{Earliest: max(e.number, lastAlive), Latest: version}
+		if e.endedAt != 0 {
+			disconnect = message.DisconnectWindow{Earliest: e.endedAt, Latest: e.endedAt}
+		}
+		if !r.Bad {
+			n.b.PublishWill(broker.GuardedWill{Message: &m, ClientID: id, Connection: e.number, Disconnect: disconnect, Inherited: true})
 		}
 	}
 }
@@ -251,6 +264,38 @@ func (n *PeerNodes) Disconnected(clientID string, number uint64) {
 	b := appendClient(nil, clientID, number)
 	for _, o := range *n.all.Load() {
 		o.out.sendFrame(frameWill, b)
+	}
+}
+
+// findLastAlive returns a version at which the failed node o still served its clients. now is the
+// current version.
+func (w *remoteWills) findLastAlive(o *peerNode, now uint64) uint64 {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return cmp.Or(w.ofNode(o).lostAt, now) - broker.DetectionMargin
+}
+
+// ReportDisconnect implements broker.Peers.
+func (n *PeerNodes) ReportDisconnect(clientID string, number, version uint64) {
+	b := binary.AppendUvarint(appendClient(nil, clientID, number), version)
+	for _, o := range *n.all.Load() {
+		o.out.sendFrame(frameDisconnect, b)
+	}
+}
+
+func (n *PeerNodes) handleDisconnectFrame(r *frameReader) {
+	number, id, version := r.Uvarint(), r.Text(), r.Uvarint()
+	if r.Bad {
+		return
+	}
+	n.connects.observe(version)
+	n.wills.mu.Lock()
+	defer n.wills.mu.Unlock()
+	list := n.wills.byClient[id]
+	for i := range list {
+		if list[i].number == number {
+			list[i].endedAt = version
+		}
 	}
 }
 

@@ -24,6 +24,10 @@ type Sessions struct {
 	// otherwise.
 	Local  *sessionstore.ShardSet
 	Owners *ownership.Owners // nil on a standalone node, which owns all sessions
+	// StatusesOnly is set on a node with presence but without durable sessions. Set and Owners are
+	// then nil. Local has the statuses of clients, with which the node corrects its queues after a
+	// crash.
+	StatusesOnly bool
 
 	// shards holds the state machines of the unreplicated session shards, by shard number. The
 	// elements for replicated shards are nil.
@@ -38,7 +42,9 @@ func (ses *Sessions) open(host *replog.Host, node uint64) error {
 		return nil
 	}
 	first, end := 0, sessionstore.Logs
-	if ses.Owners != nil {
+	if ses.StatusesOnly {
+		first, end = sessionstore.LocalMachine, sessionstore.Machines
+	} else if ses.Owners != nil {
 		ses.Owners.Use(host)
 		first, end = sessionstore.Shards, sessionstore.Machines
 	} else if slices.Contains(host.StoredGroups(), catalog.FirstShard+sessionstore.LocalMachine) {
@@ -79,7 +85,9 @@ func (ses *Sessions) awaitLeaders(ctx context.Context, log *slog.Logger, w *wal.
 	local := func() *sessionstore.ShardSet {
 		return sessionstore.NewLocal(ses.Tables, log, func(i int) sessionstore.ShardLog { return ses.shards[sessionstore.LocalMachine+i] })
 	}
-	if ses.Owners != nil {
+	if ses.StatusesOnly {
+		ses.Local = local()
+	} else if ses.Owners != nil {
 		ses.Local, ses.Set = local(), ses.Owners.NewSet(ses.Tables)
 	} else {
 		ses.Set = sessionstore.NewShardSet(ses.Tables, log, func(i int) sessionstore.ShardLog { return ses.shards[i] })

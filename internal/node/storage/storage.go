@@ -96,7 +96,7 @@ func Open(ctx context.Context, o *Options) (*Storage, error) {
 		return nil, errors.Join(err, s.Close())
 	}
 	s.identity = s.Member.ID()
-	if mesh := s.Member.Mesh(); mesh != nil && s.Sessions != nil {
+	if mesh := s.Member.Mesh(); mesh != nil && s.Sessions != nil && !s.Sessions.StatusesOnly {
 		s.Sessions.Owners = ownership.New(log, s.Sessions.Tables, s.Member.ID().Node, mesh.Connect)
 	}
 	continueTime(o.Clock, s.Dir, log, s.Member.Rejoins())
@@ -153,12 +153,12 @@ func (s *Storage) openFiles(ctx context.Context, o *Options) (err error) {
 		return err
 	}
 	applied := func(int) uint64 { return 0 }
-	if cfg.Sessions.Durable {
+	if cfg.Sessions.Durable || cfg.Presence.Enabled {
 		tables, err := sessionstore.OpenStore(so)
 		if err != nil {
 			return err
 		}
-		s.Sessions = &Sessions{Tables: tables}
+		s.Sessions = &Sessions{Tables: tables, StatusesOnly: !cfg.Sessions.Durable}
 		applied = func(shard int) uint64 { return tables.Machine(shard).Index() }
 	}
 	known, err := expectedLogEnd(s.Dir, applied)

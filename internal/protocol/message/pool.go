@@ -5,7 +5,11 @@ import "sync"
 // classes lists the sizes of the pooled buffers. Each buffer has room for a payload of a common
 // size (64 B, 256 B, 1 KiB, 4 KiB, 16 KiB, 64 KiB) plus a topic and properties. The Go allocator
 // provides buffers of exactly these sizes, so no memory is lost to rounding.
-var classes = [...]int{128, 384, 1280, 4864, 18432, 73728}
+var classes = [...]int{128, 384, 1280, 4864, 18432, MinUnpooledSize - 1}
+
+// MinUnpooledSize is the size in bytes from which a kept message's buffer is never reused. Its
+// bytes therefore stay valid after the last Release.
+const MinUnpooledSize = 72<<10 + 1
 
 const noClass = -1
 

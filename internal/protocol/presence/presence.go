@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"net/url"
 	"strconv"
+	"strings"
 
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
@@ -38,6 +39,16 @@ func ClientID(name []byte) string {
 
 // IsTopic reports whether a global topic name is that of a status.
 func IsTopic(name []byte) bool { return len(name) > 0 && name[0] == '$' && hasPrefix(name) }
+
+// IsFilter reports whether a global topic filter can match the topic of a status.
+func IsFilter(filter string) bool {
+	rest, inTenant := strings.CutPrefix(filter, tenant.SysPrefix)
+	if !inTenant {
+		return strings.HasPrefix(filter, Prefix)
+	}
+	_, local, _ := strings.Cut(rest, "/")
+	return rest == "#" || local == "#" || strings.HasPrefix(local, "+/") || strings.HasPrefix(local, Prefix)
+}
 
 func hasPrefix(name []byte) bool {
 	if local, underRoot := tenant.ParseTopic(name); underRoot {

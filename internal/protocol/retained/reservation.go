@@ -8,6 +8,7 @@ import "github.com/millrace-mq/millrace/internal/protocol/message"
 type Reservation struct {
 	store           *Store
 	messages, bytes int64
+	unlimited       bool // the limits do not apply
 }
 
 // Reserve reserves the additional space that storing m would need, compared with the topic's

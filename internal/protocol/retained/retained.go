@@ -37,7 +37,7 @@ var ErrFull = errors.New("retained: the limit on the number or total size of ret
 
 // Limits sets the capacity of a Store; 0 means no limit. An expired message counts until Sweep
 // removes it. The server's own messages on reserved topics such as $SYS do not count. The status
-// of a client counts, but can always be replaced.
+// of a client counts, but is never refused.
 type Limits struct {
 	MaxMessages int64
 	MaxBytes    int64 // total size of topics, properties and payloads
@@ -52,8 +52,11 @@ type Store struct {
 	limits   atomic.Pointer[Limits]
 	messages atomic.Int64
 	bytes    atomic.Int64
-	seed     maphash.Seed
-	shards   [shardCount]shard
+	// The usage of the statuses that were passed to Restore.
+	restoredStatuses, restoredStatusBytes atomic.Int64
+
+	seed   maphash.Seed
+	shards [shardCount]shard
 
 	sweep expirySweep
 }
@@ -90,6 +93,28 @@ func (s *Store) Bytes() int64 { return s.bytes.Load() }
 // removes the topic's retained message instead [MQTT-3.3.1-5] [MQTT-3.3.1-6]. The only possible
 // error is [ErrFull].
 func (s *Store) Set(m *message.Message) error { return s.set(m, &Reservation{}) }
+
+// Restore is like Set for a message from disk, whose topic must have no message yet. Statuses may
+// have taken the store above its limits, so here they do not count. After an error, the store is
+// above its limits.
+func (s *Store) Restore(m *message.Message) error {
+	if presence.IsTopic(m.Topic) {
+		s.restoredStatuses.Add(1)
+		s.restoredStatusBytes.Add(int64(m.Size()))
+	}
+	_ = s.set(m, &Reservation{unlimited: true}) // cannot fail
+	if s.limits.Load().areExceededBy(s.Len()-s.restoredStatuses.Load(), s.Bytes()-s.restoredStatusBytes.Load()) {
+		return ErrFull
+	}
+	return nil
+}
+
+// ExceedsLimits reports whether statuses or SetLimits have taken the store above its limits.
+func (s *Store) ExceedsLimits() bool { return s.limits.Load().areExceededBy(s.Len(), s.Bytes()) }
+
+func (l *Limits) areExceededBy(messages, bytes int64) bool {
+	return exceeds(messages, l.MaxMessages, 1) || exceeds(bytes, l.MaxBytes, 1)
+}
 
 // set implements Set. On success, it uses up the space of the given reservation.
 func (s *Store) set(m *message.Message, held *Reservation) error {
@@ -133,7 +158,7 @@ func (s *Store) accountReplacement(old, r record, held *Reservation) bool {
 		fewer, less := old.usage()
 		more, size = more-fewer, size-less
 	}
-	if old != nil && presence.IsTopic(r.topic()) { // a status that is not replaced would be wrong
+	if held.unlimited || presence.IsTopic(r.topic()) { // a missing status cannot be corrected
 		s.messages.Add(more)
 		s.bytes.Add(size)
 	} else if !s.addUsage(more, size) {

@@ -113,6 +113,7 @@ func (s *Session) Reattach(now int64, c *mqtt.Connect, seen *ConnectionState) (C
 	r := s.mutableRare()
 	if r.will = will; will != nil {
 		will.at = noDeadline
+		will.Disconnect = message.DisconnectWindow{}
 	}
 	if len(seen.Aliases) > 0 {
 		if r.aliases == nil {

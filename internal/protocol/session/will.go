@@ -23,6 +23,8 @@ type Will struct {
 	// Author is copied to message.Message.Author. It is stored here because the client's identity
 	// may no longer be available when the will is published.
 	Author string
+	// Disconnect is set by the broker for a retained will. Reattach clears it.
+	Disconnect message.DisconnectWindow
 
 	// at is when the will is published, in Unix milliseconds, or noDeadline while the client is
 	// connected.
@@ -65,8 +67,8 @@ func (w *Will) Message(now int64, sender uint64) *message.Message {
 	return m
 }
 
-// Will returns the client's will message, or nil. The caller must not modify it except through
-// SetWillAuthor.
+// Will returns the client's will message, or nil. The caller may set its Disconnect field, and
+// must not modify it otherwise except through SetWillAuthor.
 func (s *Session) Will() *Will { return s.readRare().will }
 
 // SetWillAuthor sets the Author of the will, if there is a will, and reports whether the value

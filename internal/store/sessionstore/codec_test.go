@@ -99,6 +99,7 @@ func TestHeadRoundTrip(t *testing.T) {
 		{ClientID: "c", User: "anna", Version: mqtt.V5, Bridge: true, Expiry: 1},
 		{ClientID: "", Version: mqtt.V5, Expiry: 1, EndsAt: 1<<63 - 1, WillAt: 9, Will: &session.Will{
 			Topic: []byte("w"), Props: []byte{1, 0}, Payload: []byte("gone"), QoS: 2, Retain: true, HasExpiry: true, Expiry: 5, Delay: 6,
+			Disconnect: message.DisconnectWindow{Earliest: 1, Latest: 1 << 60},
 		}},
 		{ClientID: "c", Version: mqtt.V5, Expiry: 1, Will: &session.Will{Topic: []byte("w"), Props: []byte{1, 0}, Payload: []byte("gone"), Author: `{"id":"c"}`}},
 	} {

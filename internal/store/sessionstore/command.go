@@ -47,23 +47,25 @@ const (
 	// opCleared stores a tombstone for a retained message, so that older versions of the message
 	// cannot reappear. Operands: version, topic.
 	opCleared
-	opWillSeen // mark a will as seen: position in RecentNumbers, number of the will
-	opCount    // one more than the highest opcode
+	opWillSeen    // mark a will as seen: position in RecentNumbers, number of the will
+	opCopyChunk   // store a chunk of the shard's copy of a blob: copy number, chunk number, data
+	opReleaseCopy // no further message refers to a copy: copy number
+	opCount       // one more than the highest opcode
 )
 
 // refsSize is the size in bytes of the reference count in opMessage. The size is fixed because the
 // count is updated in place while the proposal is open.
 const refsSize = 4
 
-// appendMessage appends an opMessage command that contains m or, if blob is not nil, a reference to
-// the blob. It also returns the byte offset of the reference count.
-func appendMessage(dst []byte, number uint64, m *message.Message, blob *MessageBlob) (b []byte, refsAt int) {
+// appendMessage appends an opMessage command that contains m or, if it is not nil, the reference to
+// a blob. It also returns the byte offset of the reference count.
+func appendMessage(dst []byte, number uint64, m *message.Message, reference []byte) (b []byte, refsAt int) {
 	dst = append(dst, opMessage)
 	dst = binary.AppendUvarint(dst, number)
 	refsAt = len(dst)
 	dst = append(dst, 0, 0, 0, 0)
-	if blob != nil {
-		return appendSized(dst, func(b []byte) []byte { return appendReference(b, blob.number) }), refsAt
+	if reference != nil {
+		return appendSized(dst, func(b []byte) []byte { return append(b, reference...) }), refsAt
 	}
 	return appendSizedRecord(dst, m, 0), refsAt
 }
@@ -119,7 +121,7 @@ type command struct {
 // to connect and consume.
 func (c *command) isEssential() bool {
 	switch c.op {
-	case opAssign, opReceived, opDrop, opDropSent, opFinish, opHead, opEnd, opSubscribe, opUnsubscribe, opReleasePacketID, opSent, opClear, opCleared:
+	case opAssign, opReceived, opDrop, opDropSent, opFinish, opHead, opEnd, opSubscribe, opUnsubscribe, opReleasePacketID, opSent, opClear, opCleared, opReleaseCopy:
 		return true
 	}
 	return false
@@ -203,7 +205,9 @@ func (i *commandIterator) next(c *command) (raw []byte, ok bool, err error) {
 		c.number, c.body = r.Uvarint(), r.sized()
 	case opCleared:
 		c.number, c.name = r.Uvarint(), r.filter()
-	case opBlob:
+	case opReleaseCopy:
+		c.number = r.Uvarint()
+	case opBlob, opCopyChunk:
 		c.number, c.id, c.body = r.Uvarint(), uint16(r.Limited(1<<16-1)), r.sized()
 	default:
 		return nil, false, feature.Unsupported(feature.Base, fmt.Errorf("%w: unknown command %d", errMalformed, c.op))

@@ -39,8 +39,8 @@
 // grows. Commands on which no acknowledgement depends are delayed briefly to share a proposal; see
 // CommitWaiters.MayDelay. A message for several sessions of a shard is stored once in the proposal
 // and once in Pebble. A large message, or a message for many shards, is written once for all shards
-// as a MessageBlob; see messageblob.go. A standalone node coalesces retained QoS 0 messages; see
-// coalesce.go.
+// as a MessageBlob; see messageblob.go. In a cluster it is written once per shard; see blobcopy.go.
+// A standalone node coalesces retained QoS 0 messages; see coalesce.go.
 //
 // # Session and message numbers
 //

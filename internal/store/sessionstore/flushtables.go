@@ -49,8 +49,11 @@ func (s *Store) addBuffered(size int64) error {
 
 // isBacklogged reports whether table writes are failing and the buffer is at least half full. New
 // messages should then be rejected.
-func (s *Store) isBacklogged() bool {
-	if !s.writeFailure.isFailing() {
+func (s *Store) isBacklogged() bool { return s.writeFailure.isFailing() && s.isHalfFull() }
+
+// isHalfFull reports whether the store is running, and at least half of its buffer is in use.
+func (s *Store) isHalfFull() bool {
+	if s.Err() != nil || s.writeFailure.isStopped() {
 		return false
 	}
 	s.buffer.Lock()

@@ -23,8 +23,9 @@ const (
 	tagWillProps
 	tagWillPayload
 	tagWillAuthor
-	tagLastSeen // start uvarint | end uvarint | cause u8 | [port u16 | IP address]
-	tagUnknown  // the first tag that this version does not define; decodeHead skips such fields
+	tagLastSeen       // start uvarint | end uvarint | cause u8 | [port u16 | IP address]
+	tagWillDisconnect // earliest version uvarint | latest version uvarint
+	tagUnknown        // the first undefined tag; decodeHead skips such fields
 )
 
 // Flags in the value of tagWill.
@@ -53,6 +54,9 @@ func appendHead(dst []byte, n *session.Snapshot) []byte {
 	}
 	if n.LastSeen != (session.LastSeen{}) {
 		dst = appendLastSeen(dst, &n.LastSeen)
+	}
+	if n.Will != nil && n.Will.Disconnect.Latest != 0 {
+		dst = appendField(dst, tagWillDisconnect, appendDisconnect(nil, n.Will.Disconnect))
 	}
 	return dst
 }
@@ -124,7 +128,7 @@ func decodeHead(b []byte) (*session.Snapshot, error) {
 
 // decodeField stores a field of a session header in n, and reports whether the field is valid.
 func decodeField(n *session.Snapshot, tag byte, value []byte) bool {
-	if tag >= tagWillTopic && tag <= tagWillAuthor && n.Will == nil {
+	if (tag >= tagWillTopic && tag <= tagWillAuthor || tag == tagWillDisconnect) && n.Will == nil {
 		return false
 	}
 	r := recordDecoder{wire.Decoder{Rest: value}}
@@ -153,6 +157,9 @@ func decodeField(n *session.Snapshot, tag byte, value []byte) bool {
 		n.Will.Payload = slices.Clone(value)
 	case tagWillAuthor:
 		n.Will.Author = string(value)
+	case tagWillDisconnect:
+		n.Will.Disconnect = r.disconnect()
+		return r.Done()
 	case tagLastSeen:
 		return decodeLastSeen(&n.LastSeen, &r)
 	default:

@@ -15,7 +15,7 @@ import (
 // IsIndexed reports whether subscriptions with this filter can be found by topic. A session with
 // any other subscription is loaded by StoredSessions.LoadEager.
 func IsIndexed[T string | []byte](filter T) bool {
-	for _, prefix := range [...]string{"$share/", "$queue/", "$history/"} {
+	for _, prefix := range [...]string{"$share/", "$queue/", "$stream/", "$history/"} {
 		if len(filter) >= len(prefix) && string(filter[:len(prefix)]) == prefix {
 			return false
 		}

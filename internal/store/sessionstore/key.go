@@ -14,9 +14,11 @@ const formatVersion = 2
 // Key kinds. A key starts with the shard number, followed by one of these bytes.
 const (
 	kindApplied  = 'A' // last applied log index, highest session or message number
+	kindCopy     = 'B' // copy number, chunk number -> chunk of the shard's copy of a blob
 	kindEager    = 'E' // session number of a session that is loaded when its shard opens
 	kindFilter   = 'F' // filter without a wildcard, 0, session number
 	kindWildcard = 'G' // filter with a wildcard, 0, session number
+	kindHold     = 'H' // number of a copy that further messages may refer to
 	kindClient   = 'I' // client identifier, 0, session number
 	kindLane     = 'L' // outbox lane -> last sequence number used in it
 	kindMessage  = 'M' // message number -> message shared by several sessions

@@ -26,8 +26,8 @@ type LoadVisitor interface {
 	Retained(m *message.Message, version uint64) error
 	// Posted receives a message from the QoS 2 outbox, with its publisher's session number and
 	// packet identifier. The visitor must release the message. Messages with the same
-	// OutboxOrigin.Lane arrive in sequence order.
-	Posted(p OutboxOrigin, sid uint64, id uint16, m *message.Message)
+	// OutboxOrigin.Lane arrive in sequence order. disconnect is as passed to Shard.PostWill.
+	Posted(p OutboxOrigin, sid uint64, id uint16, m *message.Message, disconnect message.DisconnectWindow)
 }
 
 // Load passes the whole contents of the shard to the visitor v. Load must be called once. Until it
@@ -55,7 +55,7 @@ func (s *Shard) BeginLoad(v LoadVisitor) (*StoredSessions, error) {
 		visit func(key, value []byte) error
 	}{
 		{kindRetained, l.loadRetained}, {kindOrigin, l.loadDedupState}, {kindWill, l.loadSeenWill},
-		{kindLane, l.loadLane}, {kindOutbox, l.loadOutboxMessage},
+		{kindLane, l.loadLane}, {kindOutbox, l.loadOutboxMessage}, {kindHold, l.releaseInheritedHold},
 	}
 	for _, step := range steps {
 		if err := l.store.scan(s.machine, step.kind, step.visit); err != nil {
@@ -103,14 +103,20 @@ func (l *loader) findSharedMessage(number uint64) (m *message.Message, err error
 		return m, nil
 	}
 	key := appendNumber(keyOf(l.shard.machine, kindMessage), number)
+	var copyNumber uint64
+	var isCopy bool
 	err = scanRange(l.lookup, key, append(key, 0), func(_, value []byte) (err error) {
+		copyNumber, isCopy = referenceOf(recordCopy, value)
 		if blob, ok := blobOf(value); ok {
 			m, err = l.shard.set.loadBlob(blob)
-		} else {
+		} else if !isCopy {
 			m, err = decodeOwnedMessage(value)
 		}
 		return err
 	})
+	if isCopy {
+		m, err = l.loadCopy(copyNumber)
+	}
 	if err != nil || m == nil {
 		return nil, cmp.Or(err, fmt.Errorf("message %d is referenced by a session but is missing", number))
 	}
@@ -320,7 +326,16 @@ func (l *StoredSessions) loadOutboxMessage(key, value []byte) error {
 	if err := l.loadSessions([]uint64{binary.BigEndian.Uint64(value)}); err != nil {
 		return err
 	}
-	m, err := decodeOutboxRecord(value[outboxHead:])
+	var disconnect message.DisconnectWindow
+	r.Rest = value[outboxHead:]
+	if len(r.Rest) > 0 && r.Rest[0] == retainedWill {
+		r.Byte()
+		disconnect = r.disconnect()
+	}
+	if r.Bad {
+		return errMalformed
+	}
+	m, err := decodeOutboxRecord(r.Rest)
 	if err != nil {
 		return err
 	}
@@ -328,7 +343,7 @@ func (l *StoredSessions) loadOutboxMessage(key, value []byte) error {
 	lane := l.shard.lane(p.Lane)
 	lane.open = append(lane.open, p.Seq)
 	l.shard.mu.Unlock()
-	l.v.Posted(p, binary.BigEndian.Uint64(value), binary.BigEndian.Uint16(value[8:]), m)
+	l.v.Posted(p, binary.BigEndian.Uint64(value), binary.BigEndian.Uint16(value[8:]), m, disconnect)
 	return nil
 }
 

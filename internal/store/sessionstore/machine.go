@@ -47,6 +47,7 @@ type Machine struct {
 	refs         map[uint64]uint32
 	blobs        map[uint64]uint64   // maps a shared message's number to its blob, if it has one
 	unreferenced map[uint64]struct{} // blob machine only: unreferenced blobs to delete
+	copies       storedCopies
 	// message is the most recent opMessage of the proposal being written.
 	message struct {
 		number uint64
@@ -271,6 +272,10 @@ func (m *Machine) applyShardCommand(c *command, buf []byte) error {
 		m.remove(append(append(buf, byte(m.shard), kindRetained), c.name...))
 	case opBlob:
 		m.storeChunk(c, buf)
+	case opCopyChunk:
+		m.storeCopyChunk(c)
+	case opReleaseCopy:
+		m.releaseCopy(c.number)
 	}
 	return nil
 }
@@ -285,7 +290,8 @@ func appendOutboxPosition(dst []byte, c *command) []byte {
 func (m *Machine) applyMessage(c *command, buf []byte) {
 	m.highest = max(m.highest, c.number)
 	blob, ok := blobOf(c.body)
-	m.message.number, m.message.record, m.message.shared = c.number, c.body, c.refs > 1 || ok
+	isCopy := m.copies.addMessage(c.number, c.body)
+	m.message.number, m.message.record, m.message.shared = c.number, c.body, c.refs > 1 || ok || isCopy
 	if ok {
 		m.blobs[c.number] = blob
 	}
@@ -330,6 +336,7 @@ func (m *Machine) unref(number uint64) {
 		m.refs[number] = n - 1
 	default:
 		delete(m.refs, number)
+		m.unrefCopy(number)
 		if blob, ok := m.blobs[number]; ok {
 			delete(m.blobs, number)
 			m.store.blobs.release(blob)

@@ -4,6 +4,8 @@ import (
 	"encoding/binary"
 	"fmt"
 	"sync"
+	"sync/atomic"
+	"weak"
 
 	"github.com/cockroachdb/pebble/v2"
 
@@ -25,7 +27,8 @@ import (
 //   - A blob is proposed in chunks, one or two at a time, so that a large message does not delay
 //     other writes.
 //   - Blobs are local to one node. Export replaces each reference with the message itself, and any
-//     code that sends a shard's log to another node must do the same.
+//     code that sends a shard's log to another node must do the same. A cluster therefore gives
+//     each shard a copy instead; see blobcopy.go.
 
 // Logs is the number of logs on a standalone node: one per shard, followed by the blob log.
 const Logs = Shards + 1
@@ -47,18 +50,28 @@ const (
 // MessageBlob is a reference-counted message that is stored once and shared by all shards. It is
 // safe for concurrent use.
 type MessageBlob struct {
-	set        *ShardSet
+	set *ShardSet
+
+	// These fields are for a standalone node.
 	number     uint64
 	generation uint64 // sequence number of the blob log's proposal that holds the last chunk
+
+	// These fields are for a cluster.
+	record []byte
+	refs   atomic.Int32
+	mu     sync.Mutex // guards copies; acquired after a shard's mutex
+	copies []*blobCopy
 }
 
 // Blob stores m as a blob that any number of sessions can refer to. The caller must release the
-// result. Blob returns nil in a cluster, where each shard's log must be self-contained.
+// result. In a cluster, each shard writes the blob when its first session refers to it.
 func (ss *ShardSet) Blob(m *message.Message) *MessageBlob {
-	if ss.shared {
-		return nil
-	}
 	record := appendRecord(make([]byte, 0, m.Size()+64), m, 0)
+	if ss.shared {
+		b := &MessageBlob{set: ss, record: record}
+		b.Hold()
+		return b
+	}
 	s := ss.Shard(blobShard)
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -93,27 +106,55 @@ func (b *MessageBlob) Done(uint64, error) (again bool) {
 
 // Hold adds a reference to the blob. It does nothing if the blob is nil.
 func (b *MessageBlob) Hold() {
-	if b != nil {
+	switch {
+	case b == nil:
+	case b.set.shared:
+		b.refs.Add(1)
+	default:
 		b.set.store.blobs.hold(b.number)
 	}
 }
 
-// Release drops a reference to the blob. It does nothing if the blob is nil.
+// Release drops a reference to the blob. It does nothing if the blob is nil. The caller must not
+// hold a shard's mutex.
 func (b *MessageBlob) Release() {
-	if b != nil {
+	if b == nil {
+		return
+	}
+	if !b.set.shared {
 		b.set.store.blobs.release(b.number)
+		return
+	}
+	left := b.refs.Add(-1)
+	if left == 0 {
+		for _, c := range b.copies {
+			c.shard.releaseCopy(c.number)
+		}
 	}
 }
 
-// appendReference appends a message record that refers to a blob.
-func appendReference(dst []byte, blob uint64) []byte {
-	return binary.AppendUvarint(append(dst, recordBlob), blob)
+// addReference returns a message record that refers to the blob, for use in p. It returns nil if
+// the blob is nil. The caller must hold the mutex of p's shard.
+func (b *MessageBlob) addReference(p *proposal) []byte {
+	if b == nil {
+		return nil
+	}
+	if !b.set.shared {
+		b.Hold()
+		return appendOp(nil, recordBlob, b.number)
+	}
+	c := b.copyFor(p.shard)
+	p.copies = append(p.copies, c)
+	return appendOp(nil, recordCopy, c.number)
 }
 
 // blobOf returns the number of the blob that a record refers to. ok is false if the record is not a
 // blob reference.
-func blobOf(record []byte) (blob uint64, ok bool) {
-	if len(record) == 0 || record[0] != recordBlob {
+func blobOf(record []byte) (blob uint64, ok bool) { return referenceOf(recordBlob, record) }
+
+// referenceOf is like blobOf for a kind of reference: recordBlob or recordCopy.
+func referenceOf(kind byte, record []byte) (blob uint64, ok bool) {
+	if len(record) == 0 || record[0] != kind {
 		return 0, false
 	}
 	r := recordDecoder{wire.Decoder{Rest: record[1:]}}
@@ -247,6 +288,7 @@ func readBlob(db pebble.Reader, blob uint64) (record []byte, err error) {
 type loadedMessageBlobs struct {
 	mu       sync.Mutex
 	messages map[uint64]*message.Message
+	interned map[uint32]weak.Pointer[message.Message] // by the checksum of their records
 }
 
 // loadBlob returns the message stored in a blob. The caller must release it.
@@ -282,4 +324,5 @@ func (ss *ShardSet) Loaded() {
 		m.Release()
 	}
 	l.messages = nil
+	l.forgetCollected()
 }

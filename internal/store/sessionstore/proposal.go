@@ -51,6 +51,7 @@ type proposal struct {
 	// proposal is submitted, or 0 if there is none. It is set if this proposal refers to a blob
 	// that is still being written.
 	blobGeneration uint64
+	copies         []*blobCopy // in a cluster, the copies that must be complete first
 
 	last        storedMessage // the most recently appended message
 	interleaved interleavedMessages

@@ -100,7 +100,7 @@ type heldProposal struct {
 func (s *Shard) Post(w CommitWaiters, sid uint64, id uint16, lane uint16, m *message.Message) (seq, generation uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	seq = s.post(sid, id, lane, m)
+	seq = s.post(sid, id, lane, m, message.DisconnectWindow{})
 	p := s.mu.open
 	s.markEssential(p, m, true)
 	s.afterAppend(p, w)
@@ -108,7 +108,7 @@ func (s *Shard) Post(w CommitWaiters, sid uint64, id uint16, lane uint16, m *mes
 }
 
 // post appends the command for Post. The caller must hold mu and must call afterAppend next.
-func (s *Shard) post(sid uint64, id uint16, lane uint16, m *message.Message) (seq uint64) {
+func (s *Shard) post(sid uint64, id uint16, lane uint16, m *message.Message, disconnect message.DisconnectWindow) (seq uint64) {
 	s.sealIfNoSpace(m)
 	l := s.lane(lane)
 	s.mu.posted++
@@ -116,7 +116,12 @@ func (s *Shard) post(sid uint64, id uint16, lane uint16, m *message.Message) (se
 	l.last, l.open = seq, append(l.open, seq)
 	p := s.mu.open
 	p.data = appendOp(p.data, opOutbox, uint64(lane), seq, sid, uint64(id))
-	p.data = appendSized(p.data, func(b []byte) []byte { return appendOutboxRecord(b, m) })
+	p.data = appendSized(p.data, func(b []byte) []byte {
+		if disconnect.Latest != 0 {
+			b = appendDisconnect(append(b, retainedWill), disconnect)
+		}
+		return appendOutboxRecord(b, m)
+	})
 	return seq
 }
 
@@ -169,12 +174,12 @@ const WillID = 1
 // An outbox entry needs a packet identifier and a session number. PostWill uses WillID as the
 // packet identifier, and allocates a session number that is used for nothing else. That session
 // number is the first result.
-func (s *Shard) PostWill(w CommitWaiters, sid uint64, head *session.Snapshot, lane uint16, m *message.Message) (from, seq, generation uint64) {
+func (s *Shard) PostWill(w CommitWaiters, sid uint64, head *session.Snapshot, lane uint16, m *message.Message, disconnect message.DisconnectWindow) (from, seq, generation uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	from = s.mu.next
 	s.mu.next++
-	seq = s.post(from, WillID, lane, m)
+	seq = s.post(from, WillID, lane, m, disconnect)
 	p := s.mu.open
 	s.markEssential(p, m, true) // a will cannot be rejected
 	p.data = appendOp(p.data, opReleasePacketID, from, WillID)

@@ -23,6 +23,8 @@ const (
 	recordSender  = 0x20
 	recordBlob    = 0x40 // the record is a blob reference; the blob number follows
 	recordAuthor  = 0x80 // an author follows; valid only with recordSender
+
+	recordCopy = recordBlob | 1 // like recordBlob, for the shard's own copy of a blob
 )
 
 // appendRecord encodes a message. The parameter sender is stored for the No Local option, which is
@@ -101,6 +103,20 @@ func decodeRecord(b []byte, m *message.Message) error {
 // of a retained message, or by the publish time of an outbox message. A message record never starts
 // with this byte, because in a record it would mean QoS 3, which is invalid.
 const versioned = recordQoS
+
+// retainedWill is a marker byte like versioned. It starts a retained will in the outbox, and is
+// followed by the result of appendDisconnect.
+const retainedWill = versioned | recordRetain
+
+func appendDisconnect(dst []byte, d message.DisconnectWindow) []byte {
+	return binary.AppendUvarint(binary.AppendUvarint(dst, d.Earliest), d.Latest)
+}
+
+func (r *recordDecoder) disconnect() message.DisconnectWindow {
+	d := message.DisconnectWindow{Earliest: r.Uvarint(), Latest: r.Uvarint()}
+	r.Check(d.Latest != 0)
+	return d
+}
 
 // versionHead returns the version prefix for a retained message's record. A prefix without a record
 // is a tombstone. On a standalone node, the version is 0 and the prefix is empty.

@@ -82,6 +82,7 @@ type Shard struct {
 		flying *proposal   // the proposal in flight, or nil
 		due    bool        // the open proposal must be proposed as soon as possible
 		pins   int         // number of callers that keep the open proposal from being sealed
+		chunks int         // number of chunks of blob copies in flight
 		next   uint64      // next session or message number to assign
 		posted uint64      // highest sequence number used in the QoS 2 outbox
 		lanes  map[uint16]*outboxLane
@@ -205,7 +206,7 @@ func (s *Shard) discard() {
 	if !s.mu.open.empty() {
 		s.seal()
 	}
-	if len(s.mu.ready) > 0 && s.mu.flying == nil && !s.mu.losing {
+	if len(s.mu.ready) > 0 && s.mu.flying == nil && s.mu.chunks == 0 && !s.mu.losing {
 		s.mu.losing = true
 		// Notify the waiters on a separate goroutine, because they take locks that the caller may
 		// hold. The goroutine exits when the ready list is empty.
@@ -236,7 +237,7 @@ func (s *Shard) Ended() bool {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.mu.lost && s.mu.flying == nil && !s.mu.losing && s.mu.open.empty()
+	return s.mu.lost && s.mu.flying == nil && s.mu.chunks == 0 && !s.mu.losing && s.mu.open.empty()
 }
 
 // seal moves the open proposal to the ready list and opens a new one. The caller must hold mu.
@@ -307,6 +308,9 @@ func (s *Shard) takeDueProposal() *proposal {
 // blocked reports whether p refers to a blob that is not on disk yet. If so, it arranges for flush
 // to be called when the blob is on disk. The caller must hold mu.
 func (s *Shard) blocked(p *proposal) bool {
+	if p.awaitsCopy() {
+		return true
+	}
 	if p.blobGeneration == 0 || s.set.Shard(blobShard).Passed(p.blobGeneration) {
 		return false
 	}
@@ -322,6 +326,12 @@ func (s *Shard) blocked(p *proposal) bool {
 // not wait for b as well. The caller must hold mu.
 func (s *Shard) proposalForBlob(b *MessageBlob) *proposal {
 	p, log := s.mu.open, s.set.Shard(blobShard)
+	if b != nil && s.set.shared {
+		if s.mu.pins == 0 && p.awaitsCopy() && !slices.Contains(p.copies, b.copyFor(s)) {
+			s.seal()
+		}
+		return s.mu.open
+	}
 	if b == nil || log.Passed(b.generation) || p.blobGeneration >= b.generation {
 		return p
 	}
@@ -490,8 +500,8 @@ func (s *Shard) Keep(w CommitWaiters, sid, last uint64, o *session.SnapshotMessa
 	if blob == nil {
 		s.sealIfNoSpace(o.Message)
 	}
-	s.pin(at)
 	p := s.proposalForBlob(blob)
+	s.pin(at)
 	stored := &p.last
 	var earlier *interleavedMessage
 	if stored.m != o.Message || stored.number <= last {
@@ -517,11 +527,10 @@ func (s *Shard) storeMessage(p *proposal, w CommitWaiters, m *message.Message, b
 	p.releaseLast()
 	p.last = storedMessage{m: m.Keep(), number: s.mu.next}
 	s.mu.next++
-	p.data, p.last.refsAt = appendMessage(p.data, p.last.number, m, blob)
+	p.data, p.last.refsAt = appendMessage(p.data, p.last.number, m, blob.addReference(p))
 	if p.last.end = len(p.data); w.Interleaved {
 		p.interleaved.addMessage(p.last)
 	}
-	blob.Hold()
 }
 
 // Atomically calls f and puts all commands that f appends into one proposal, so that either all or
@@ -596,7 +605,7 @@ func (s *Shard) ReleasePacketID(w CommitWaiters, sid uint64, id uint16) uint64 {
 // Retain stores a retained message. A message without a payload clears its topic.
 //
 // Retain first calls the callback set, which must update the in-memory retained store. The callback
-// returns the message's cluster-wide version for its topic, or 0 on a standalone node. If the
+// returns the message's version, which on a standalone node is usually 0 for none. If the
 // callback succeeds, Retain persists m. Both steps run under the shard's lock, so changes are made
 // in the same order in memory and in the log.
 //
@@ -611,7 +620,7 @@ func (s *Shard) Retain(w CommitWaiters, m *message.Message, at *OutboxOrigin, se
 	}
 	s.discardHeld(m.Topic)
 	s.forgetUnsaved(m.Topic)
-	if w.Replaceable && at == nil && len(m.Payload) > 0 && s.coalesce(m) {
+	if w.Replaceable && at == nil && version == 0 && len(m.Payload) > 0 && s.coalesce(m) {
 		return 0, nil
 	}
 	s.pin(at)

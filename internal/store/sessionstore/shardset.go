@@ -26,14 +26,15 @@ type ShardSet struct {
 	// latest holds the most recent result of Prepare for each shard, whether or not it is open.
 	latest [Shards]atomic.Pointer[Shard]
 
-	dirty     atomic.Uint64 // bit mask of the shards with commands in their open proposal
-	due       atomic.Uint64 // bit mask of the dirty shards that must be flushed without delay
-	aged      atomic.Uint64 // bit mask of the shards that have been dirty since the last flushAged
-	lingering atomic.Bool   // the timer for flushAged is running
-	blocked   atomic.Uint64 // bit mask of the shards that wait for a blob
-	loading   loadedMessageBlobs
-	pending   atomic.Int64 // bytes in sealed proposals that have not completed
-	full      func() bool  // see WatchDisk; nil if the disk is not watched
+	dirty      atomic.Uint64 // bit mask of the shards with commands in their open proposal
+	due        atomic.Uint64 // bit mask of the dirty shards that must be flushed without delay
+	aged       atomic.Uint64 // bit mask of the shards that have been dirty since the last flushAged
+	lingering  atomic.Bool   // the timer for flushAged is running
+	blocked    atomic.Uint64 // bit mask of the shards that wait for a blob
+	blobWriter blobWriter
+	loading    loadedMessageBlobs
+	pending    atomic.Int64 // bytes in sealed proposals and blob copies that have not completed
+	full       func() bool  // see WatchDisk; nil if the disk is not watched
 	// longest is the maximum proposal size, or 0 for no limit. sealSize is the size at which a
 	// proposal is sealed. Both are in bytes; see LimitProposals.
 	longest, sealSize int
@@ -73,7 +74,9 @@ func NewLocal(store *Store, log *slog.Logger, logs func(shard int) ShardLog) *Sh
 // closed, and the callback named lost is called with the shard's number. The callback runs before
 // that proposal's waiters are notified, and must not block.
 func NewShared(store *Store, log *slog.Logger, logs func(shard int) ShardLog, lost func(shard int)) *ShardSet {
-	return &ShardSet{store: store, log: log, logs: logs, shared: true, exact: true, lost: lost, sealSize: maxSealSize}
+	ss := &ShardSet{store: store, log: log, logs: logs, shared: true, exact: true, lost: lost, sealSize: maxSealSize}
+	ss.blobWriter.slots = make(chan struct{}, maxChunksInFlight)
+	return ss
 }
 
 // Prepare creates the shards with the given numbers. The ShardSet must have been created by
@@ -236,7 +239,7 @@ func (ss *ShardSet) unblock() {
 	}
 }
 
-// Pending returns the total size in bytes of the sealed proposals that are not on disk yet.
+// Pending returns the size in bytes of the sealed proposals and blob copies that are not on disk.
 func (ss *ShardSet) Pending() int64 { return ss.pending.Load() }
 
 // LimitProposals sets the maximum size in bytes of a proposal that the logs accept. It must be

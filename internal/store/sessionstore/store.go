@@ -172,7 +172,7 @@ func (s *Store) checkFormat() error {
 
 // loadMachine creates machine number i and restores its state from the tables.
 func (s *Store) loadMachine(i int) error {
-	m := &Machine{store: s, shard: i, refs: map[uint64]uint32{}, blobs: map[uint64]uint64{}}
+	m := &Machine{store: s, shard: i, refs: map[uint64]uint32{}, blobs: map[uint64]uint64{}, copies: newStoredCopies()}
 	err := m.load()
 	s.machines[i] = m
 	m.index, m.applied.index = m.written, m.written
@@ -216,6 +216,10 @@ func (m *Machine) load() error {
 	}
 	clear(m.refs)
 	clear(m.blobs)
+	m.copies = newStoredCopies()
+	if err := m.store.scan(m.shard, kindHold, m.loadHold); err != nil {
+		return err
+	}
 	return m.countReferences()
 }
 
@@ -231,6 +235,7 @@ func (m *Machine) countReferences() error {
 			return r.end()
 		}
 		m.refs[number] = 0
+		m.copies.addMessage(number, value)
 		if blob, ok := blobOf(value); ok {
 			m.blobs[number] = blob
 		}

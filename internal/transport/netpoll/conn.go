@@ -100,6 +100,21 @@ func (c *Conn) Send(t *Turn, s ArenaSlice) {
 	}
 }
 
+// SendPair is like two calls of Send between which no other goroutine can send. Neither slice may
+// be empty.
+func (c *Conn) SendPair(t *Turn, first, second ArenaSlice) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.flags.Load()&flagsNoSend != 0 {
+		return
+	}
+	if c.out == nil {
+		c.out = t.getOutput()
+	}
+	c.out.segs = append(c.out.segs, first, second)
+	t.dirty = append(t.dirty, c)
+}
+
 // queue is like Send but never flushes the turn, so it is safe to call during a flush.
 func (c *Conn) queue(t *Turn, s ArenaSlice) {
 	c.mu.Lock()

@@ -18,7 +18,7 @@ type Poller struct {
 	options Options
 	start   int64 // awake time at which the poller started, in milliseconds; see Turn.Awake
 	table   fdTable
-	turns   sync.Pool // pool of *Turn for Poller.Turn
+	turns   idleTurns
 
 	loops struct {
 		all  []*Loop
@@ -114,12 +114,33 @@ func (p *Poller) Connections() int {
 // Turn calls f with a temporary Turn that belongs to no loop, and then flushes its output. It may
 // be called from any goroutine other than an event loop.
 func (p *Poller) Turn(f func(t *Turn)) {
-	t, ok := p.turns.Get().(*Turn)
-	if !ok {
-		t = new(Turn)
-	}
+	t := p.turns.take()
 	p.TurnWith(t, f)
-	p.turns.Put(t)
+	p.turns.put(t)
+}
+
+// idleTurns holds the unused Turns of Poller.Turn. Unlike a sync.Pool it discards none, because the
+// application may keep each Turn's State forever. Their number is the peak of concurrent calls.
+type idleTurns struct {
+	mu   sync.Mutex
+	list []*Turn
+}
+
+func (i *idleTurns) take() *Turn {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	if len(i.list) == 0 {
+		return new(Turn)
+	}
+	t := i.list[len(i.list)-1]
+	i.list = i.list[:len(i.list)-1]
+	return t
+}
+
+func (i *idleTurns) put(t *Turn) {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	i.list = append(i.list, t)
 }
 
 // TurnWith is like Turn but uses t instead of a pooled Turn. It is for a goroutine that runs many
