@@ -168,7 +168,7 @@ type Broker struct {
 	willTopics     willTopics
 	lateWills      lateWills
 	willsInFlight  willsInFlight
-	retainedBlobs  retainedBlobs
+	blobs          blobCache
 	unroutedBytes  atomic.Int64  // see maxUnroutedBytes
 	memoryPressure atomic.Bool   // true while memory use is above the threshold
 	burstMemory    *atomic.Int64 // see session.Limits.BurstMemory; nil without a memory limit
@@ -372,7 +372,7 @@ func (b *Broker) sweepRetained(stop <-chan struct{}) {
 			return
 		case <-tick.C:
 			b.retained.Sweep(b.clock.Now(), sweepStep)
-			b.retainedBlobs.sweep(b.clock.Now())
+			b.blobs.sweep(b.clock.Now())
 			b.willTopics.sweep(b.awake(), b.limits.Load().WillGrace+willWatchTime)
 			b.flushState()
 		}

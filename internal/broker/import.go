@@ -194,7 +194,7 @@ func (b *Broker) ImportSessions(ctx context.Context, list []*session.Snapshot) (
 	}
 	failure := b.runAndAwaitWrites(ctx, func(_ *Worker, writes *pendingAck) error {
 		for i := range staged {
-			staged[i].write(sessionstore.CommitWaiters{First: writes})
+			staged[i].write(b, sessionstore.CommitWaiters{First: writes})
 		}
 		return nil
 	})
@@ -223,7 +223,7 @@ func (b *Broker) ImportSessions(ctx context.Context, list []*session.Snapshot) (
 
 // write appends the session to its shard, without an expiry interval. It replaces the snapshot's
 // messages with references, which releaseMessages gives up.
-func (s *stagedSession) write(w sessionstore.CommitWaiters) {
+func (s *stagedSession) write(b *Broker, w sessionstore.CommitWaiters) {
 	s.sid = s.shard.NewSession()
 	s.shard.Head(w, s.sid, &session.Snapshot{ClientID: s.ClientID, User: s.User, Version: s.Version, EndsAt: math.MaxInt64})
 	for _, sub := range s.Subscriptions {
@@ -233,8 +233,14 @@ func (s *stagedSession) write(w sessionstore.CommitWaiters) {
 	for _, part := range [][]session.SnapshotMessage{s.Inflight, s.Waiting} {
 		for i := range part {
 			o := &part[i]
-			o.Message = o.Message.Keep()
-			o.Number, _ = s.shard.Keep(w, s.sid, last, o, "", nil, nil)
+			var blob *sessionstore.MessageBlob
+			if len(o.Message.Payload) >= minCachedBlob {
+				o.Message, blob = b.blobs.share(o.Message, b.sessions, b.clock.Now())
+			} else {
+				o.Message = o.Message.Keep()
+			}
+			o.Number, _ = s.shard.Keep(w, s.sid, last, o, "", nil, blob)
+			blob.Release()
 			if last = o.Number; o.Released {
 				s.shard.Received(w, s.sid, o.Number, o.PacketID)
 				o.Message.Release()

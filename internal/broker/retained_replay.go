@@ -297,13 +297,14 @@ func (r *retainedWalk) send(w *Worker, connection *Connection, found []retained.
 // deliver passes a message from the retained store to the session. It returns false if the session
 // has no room for it. The caller must hold c.mu.
 func (r *retainedWalk) deliver(w *Worker, c *Client, m *message.Message) bool {
+	defer m.Return()
 	var blob *sessionstore.MessageBlob
-	if len(m.Payload) >= minRetainedBlob && min(m.QoS, r.opts.QoS) > 0 {
+	if len(m.Payload) >= minCachedBlob && min(m.QoS, r.opts.QoS) > 0 {
 		var store *sessionstore.ShardSet
 		if c.durable != nil {
 			store = w.b.sessions
 		}
-		m, blob = w.b.retainedBlobs.share(m, store, w.turn.Now())
+		m, blob = w.b.blobs.share(m, store, w.turn.Now())
 		defer m.Release()
 		defer blob.Release()
 	}
@@ -316,7 +317,6 @@ func (r *retainedWalk) deliver(w *Worker, c *Client, m *message.Message) bool {
 		return false
 	}
 	w.Send(c, m, &d)
-	m.Return()
 	if d.Verdict != session.Dropped {
 		w.Count(RetainedSent, 1)
 	}

@@ -7,11 +7,14 @@ import (
 	"net/http"
 	"regexp"
 	"strconv"
+	"strings"
 	"testing"
 
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/test/tier"
+	"github.com/millrace-mq/millrace/test/wire"
 )
 
 // loggedBytes returns how much a node has written to its log.
@@ -31,12 +34,7 @@ func (no *nodes) loggedBytes(node int) int {
 func TestLargeMessageIsLoggedOncePerShard(t *testing.T) {
 	const shards, perKind, size = 3, 30, 600 << 10
 	c, ctx := start(t, 3, "history.enabled=false"), within(t)
-	var ids []string
-	for i := 0; len(ids) < 3*perKind; i++ {
-		if id := fmt.Sprint("device", i); sessionstore.ShardOf(id) < shards {
-			ids = append(ids, id)
-		}
-	}
+	ids := idsInShards(3*perKind, shards)
 	check := func(err error) {
 		t.Helper()
 		if err != nil {
@@ -83,4 +81,38 @@ func TestLargeMessageIsLoggedOncePerShard(t *testing.T) {
 	for i := range perKind {
 		expectImage(join(i, false))
 	}
+}
+
+func TestImportSharesLargeMessage(t *testing.T) {
+	tier.SkipInGate(t, "starts Mosquitto and a cluster")
+	const devices, size = 30, 600 << 10
+	ids, image := idsInShards(devices, 2), strings.Repeat("x", size)
+	file := writeMosquittoDB(t, func(address string) {
+		for _, id := range ids {
+			d, _ := joinPersistent(t, address, wire.V5, id, "")
+			d.Subscribe("firmware", 1)
+			d.Leave()
+		}
+		joinClean(t, address, "backend", "").Publish(wire.Publish{Topic: "firmware", Payload: image, QoS: 1})
+	})
+	c := start(t, 3)
+	before := c.loggedBytes(0)
+	wantImport(t, c.admin[0], fmt.Sprintf("{0 0 0 0} {%d 0 0 0} {%[1]d 0 0 0} {%[1]d 0 0 0}", devices), file)
+	if copies := (c.loggedBytes(0) - before) / size; copies >= devices/2 {
+		t.Errorf("a node logged %d copies for 2 shards", copies)
+	}
+	c.kill(0)
+	for _, id := range ids {
+		mustResume(t, c.addr(1), wire.V5, id, "").Deliver("firmware", image)
+	}
+}
+
+// idsInShards returns count client IDs that belong to the first few session shards.
+func idsInShards(count, shards int) (ids []string) {
+	for i := 0; len(ids) < count; i++ {
+		if id := fmt.Sprint("device", i); sessionstore.ShardOf(id) < shards {
+			ids = append(ids, id)
+		}
+	}
+	return ids
 }

@@ -250,7 +250,7 @@ func (s *ownedShard) Resume() {
 	ctx, cancel := context.WithTimeout(s.in.ending, yieldTime)
 	defer cancel()
 	s.in.await(ctx, func() bool { return !s.in.closing.Load() })
-	for s.IsNodeReattaching() && ctx.Err() == nil {
+	for s.IsNodeBusy() && ctx.Err() == nil {
 		time.Sleep(5 * time.Millisecond)
 	}
 }
@@ -262,11 +262,11 @@ func (s *ownedShard) IsNodeLoading() bool {
 	return s.in.broker != nil && s.in.broker.IsLoadingSessions()
 }
 
-// IsNodeReattaching implements replicas.SessionShard.
-func (s *ownedShard) IsNodeReattaching() bool {
+// IsNodeBusy implements replicas.SessionShard.
+func (s *ownedShard) IsNodeBusy() bool {
 	s.in.mu.Lock()
 	defer s.in.mu.Unlock()
-	return s.in.broker != nil && s.in.broker.HasWaitingConnections()
+	return s.in.broker != nil && (s.in.broker.HasWaitingConnections() || s.in.set.Load().HasCopyBacklog())
 }
 
 // await blocks until the given condition function returns true. It calls the function again after

@@ -12,16 +12,16 @@ import (
 type healthFlags byte
 
 const (
-	flagDiskLow     healthFlags = 1 << iota // the node is below storage.min_free; see lowdisk.go
-	flagLagging                             // a local voter has been catching up for lagChecks
-	flagDiskSlow                            // see slowDiskDetector
-	flagNotServing                          // starting or stopping; see Controller.SetServing
-	flagMoving                              // handOverPaced is moving a session shard
-	flagReattaching                         // see SessionShard.IsNodeReattaching
-	flagLoading                             // see SessionShard.IsNodeLoading
+	flagDiskLow    healthFlags = 1 << iota // the node is below storage.min_free; see lowdisk.go
+	flagLagging                            // a local voter has been catching up for lagChecks
+	flagDiskSlow                           // see slowDiskDetector
+	flagNotServing                         // starting or stopping; see Controller.SetServing
+	flagMoving                             // handOverPaced is moving a session shard
+	flagBusy                               // see SessionShard.IsNodeBusy
+	flagLoading                            // see SessionShard.IsNodeLoading
 
 	// sessionFlags are the flags that setOwnFlag changes.
-	sessionFlags = flagNotServing | flagMoving | flagReattaching | flagLoading
+	sessionFlags = flagNotServing | flagMoving | flagBusy | flagLoading
 )
 
 const (
@@ -72,7 +72,7 @@ func (con *Controller) monitorHealth() {
 				x.sendHealth(n.Number)
 			}
 		}
-		x.setOwnFlag(flagReattaching, len(con.o.Sessions) > 0 && con.o.Sessions[0].IsNodeReattaching())
+		x.setOwnFlag(flagBusy, len(con.o.Sessions) > 0 && con.o.Sessions[0].IsNodeBusy())
 		x.setOwnFlag(flagLoading, len(con.o.Sessions) > 0 && con.o.Sessions[0].IsNodeLoading())
 		if lowChecks++; flags&(flagDiskLow|flagDiskSlow) == 0 {
 			lowChecks = 0

@@ -15,8 +15,9 @@ import (
 type SessionShard interface {
 	replog.DurableMachine
 	handoverPreparer
-	// IsNodeReattaching reports whether connections on this node wait for a new owner of any shard.
-	IsNodeReattaching() bool
+	// IsNodeBusy reports whether connections on this node wait for a new owner of any shard, or
+	// the node is copying a large message to its shards.
+	IsNodeBusy() bool
 	// IsNodeLoading reports whether this node serves any shard that is only partly in memory.
 	IsNodeLoading() bool
 }
@@ -74,7 +75,7 @@ func (l *ClusterLog) mustDelayMove() bool {
 	}
 	// A node reads from disk for each message and each partly loaded shard. Moves therefore also
 	// wait for loading, unless this node must give up its shards.
-	flags := flagMoving | flagReattaching
+	flags := flagMoving | flagBusy
 	if l.rateLeader(peers.node) == healthyLeader {
 		flags |= flagLoading
 	}
