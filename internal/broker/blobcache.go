@@ -8,9 +8,9 @@ import (
 )
 
 const (
-	// minCachedBlob is the payload size in bytes from which blobCache is used.
+	// minCachedBlob is the message size in bytes from which blobCache is used.
 	minCachedBlob = 64 << 10
-	// maxCachedBlobBytes limits the payloads in blobCache. Further messages are not shared.
+	// maxCachedBlobBytes limits the messages in blobCache, apart from the newest one.
 	maxCachedBlobBytes = 64 << 20
 	// cachedBlobTime is how long an entry outlasts its last use, in milliseconds.
 	cachedBlobTime = 10_000
@@ -38,15 +38,15 @@ func (c *blobCache) share(m *message.Message, store *sessionstore.ShardSet, now 
 	defer c.mu.Unlock()
 	e := c.byPayload[&m.Payload[0]]
 	if e == nil {
-		if c.bytes >= maxCachedBlobBytes {
-			return m.Keep(), nil
+		for c.bytes >= maxCachedBlobBytes {
+			c.remove(c.findLeastRecentlyUsed())
 		}
 		if c.byPayload == nil {
 			c.byPayload = map[*byte]*cachedBlob{}
 		}
-		e = &cachedBlob{m: m.KeepWith(m.Payload)}
+		e = &cachedBlob{m: m.Keep()}
 		c.byPayload[&m.Payload[0]] = e
-		c.bytes += len(m.Payload)
+		c.bytes += m.Size()
 	}
 	e.usedAt = now
 	if store == nil || store.Full() { // a blob would use the disk reserve
@@ -65,10 +65,29 @@ func (c *blobCache) sweep(now int64) {
 	defer c.mu.Unlock()
 	for key, e := range c.byPayload {
 		if now-e.usedAt >= cachedBlobTime {
-			delete(c.byPayload, key)
-			c.bytes -= len(e.m.Payload)
-			e.blob.Release()
-			e.m.Release()
+			c.remove(key)
 		}
 	}
+}
+
+// isWorthCaching reports whether m may be passed to blobCache.share.
+func isWorthCaching(m *message.Message) bool { return len(m.Payload) > 0 && m.Size() >= minCachedBlob }
+
+// findLeastRecentlyUsed returns the key of an entry. The caller must hold mu.
+func (c *blobCache) findLeastRecentlyUsed() (oldest *byte) {
+	for key, e := range c.byPayload {
+		if oldest == nil || e.usedAt < c.byPayload[oldest].usedAt {
+			oldest = key
+		}
+	}
+	return oldest
+}
+
+// remove releases an entry. The caller must hold mu.
+func (c *blobCache) remove(key *byte) {
+	e := c.byPayload[key]
+	delete(c.byPayload, key)
+	c.bytes -= e.m.Size()
+	e.blob.Release()
+	e.m.Release()
 }

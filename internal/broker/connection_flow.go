@@ -72,7 +72,7 @@ const storePollInterval = 5 * time.Millisecond
 // throttleStored pauses reading from a publisher if the session store has maxPending or more
 // uncommitted bytes.
 func (w *Worker) throttleStored(connection *Connection) {
-	if w.b.sessions.Pending() < maxPending || connection.pauseReasons&stopStored != 0 || connection.state != connLive {
+	if w.b.sessions == nil || w.b.sessions.Pending() < maxPending || connection.pauseReasons&stopStored != 0 || connection.state != connLive {
 		return
 	}
 	connection.PauseReading(stopStored)

@@ -191,6 +191,7 @@ type reliableRouting struct {
 	// These fields are for a will.
 	isWill     bool
 	guarded    bool                     // see GuardedWill
+	arrived    bool                     // all destinations have the will
 	repeats    uint8                    // see repeatNewerRetained
 	disconnect message.DisconnectWindow // zero unless the will is retained
 
@@ -337,6 +338,7 @@ func (o *reliableRouting) begin(w *Worker, repeat repeatKind) *Publication {
 // onStored is called, from any goroutine, once all destinations have reported a result.
 func (o *reliableRouting) onStored(err error) {
 	if err == nil && o.mayFollowNewer() {
+		o.arrived = true
 		o.b.lateWills.add(o)
 		return
 	}
@@ -479,7 +481,11 @@ func (o *reliableRouting) finish(r PublishResult) {
 	if o.isWill {
 		o.b.willsInFlight.remove(o.m.Sender)
 	}
-	o.arrival.Done(0, nil)
+	if o.mayFollowNewer() { // do not wait for the arrival, which a failed node delays
+		o.b.lateWills.add(o)
+	} else {
+		o.arrival.Done(0, nil)
+	}
 	if o.s != nil {
 		o.s.answer = r.Answer
 		o.s.Done(0, nil)

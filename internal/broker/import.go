@@ -234,7 +234,7 @@ func (s *stagedSession) write(b *Broker, w sessionstore.CommitWaiters) {
 		for i := range part {
 			o := &part[i]
 			var blob *sessionstore.MessageBlob
-			if len(o.Message.Payload) >= minCachedBlob {
+			if isWorthCaching(o.Message) {
 				o.Message, blob = b.blobs.share(o.Message, b.sessions, b.clock.Now())
 			} else {
 				o.Message = o.Message.Keep()

@@ -153,7 +153,7 @@ func (p *Publication) setRetained(m *message.Message) (version uint64, err error
 
 // These constants determine when a message for durable sessions is stored as a blob
 // (sessionstore.MessageBlob), a single copy that all shards share. Without a blob, each shard
-// writes its own copy. The choice depends on the size of the payload:
+// writes its own copy. The choice depends on the size of the message:
 //   - Below blobLeast bytes, a blob is never used, because the saving would not justify an extra
 //     log entry.
 //   - From blobSize bytes, a blob is always used. A blob is written in pieces, so it does not delay
@@ -177,7 +177,7 @@ const (
 // storeBlob stores the message as a blob shared by all durable sessions, if its size and number of
 // receivers justify it.
 func (p *Publication) storeBlob() {
-	size := len(p.m.Payload)
+	size := p.m.Size()
 	if p.w.b.sessions == nil || p.m.QoS == 0 || size < blobLeast {
 		return
 	}

@@ -299,7 +299,7 @@ func (r *retainedWalk) send(w *Worker, connection *Connection, found []retained.
 func (r *retainedWalk) deliver(w *Worker, c *Client, m *message.Message) bool {
 	defer m.Return()
 	var blob *sessionstore.MessageBlob
-	if len(m.Payload) >= minCachedBlob && min(m.QoS, r.opts.QoS) > 0 {
+	if isWorthCaching(m) && min(m.QoS, r.opts.QoS) > 0 {
 		var store *sessionstore.ShardSet
 		if c.durable != nil {
 			store = w.b.sessions

@@ -178,7 +178,7 @@ func (o *reliableRouting) mayFollowNewer() bool {
 // itself pass a newer message, but a topic that changes so often needs no correction.
 const maxRetainedRepeats = 3
 
-// lateWills holds the retained wills that have reached all destinations, until correctLateWills has
+// lateWills holds the retained wills that have been routed, until correctLateWills has
 // checked them.
 type lateWills struct {
 	added chan struct{}
@@ -226,7 +226,7 @@ func (b *Broker) correctLateWills() {
 }
 
 // repeatNewerRetained routes the topic's retained message again if it is newer than the will, so
-// that destinations receive it last. Otherwise it completes the will. It repeats no other will,
+// that destinations receive it last. Otherwise the will can complete. It repeats no other will,
 // because the order of two wills does not change a status.
 func (w *Worker) repeatNewerRetained(will *reliableRouting) {
 	b := w.b
@@ -240,7 +240,11 @@ func (w *Worker) repeatNewerRetained(will *reliableRouting) {
 	}
 	isNewer := current > max(will.version, will.disconnect.Earliest) && current&willVersionBit == 0
 	if !isNewer || will.repeats == maxRetainedRepeats || !b.IsStillAuthorized(m) {
-		will.complete(nil)
+		if will.arrived {
+			will.complete(nil)
+		} else {
+			will.arrival.Done(0, nil)
+		}
 		w.MarkDirty()
 		return
 	}

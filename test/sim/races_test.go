@@ -306,3 +306,32 @@ func TestIdleSubscribersAreServedAfterFailover(t *testing.T) {
 	}
 	checkPlan(t, p)
 }
+
+// The buffer for a failed node holds up the completion of a stored will, but not its correction.
+func TestNewerStatusIsRepeatedWhileNodeIsDown(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	const failsAt = 10 * time.Second
+	p := &Plan{Seed: 1, Nodes: 3, Length: 20 * time.Second, Faults: []Fault{{Kind: kill, At: failsAt, For: 20 * time.Second}}}
+	p.script = func(w *World) {
+		w.join(PlannedClient{Name: "old", Persistent: true}, retainedWill("is/device", "offline"))
+		w.sleepUntil(failsAt + time.Second)
+		c := w.join(PlannedClient{Name: "new", Node: 1}, nil)
+		w.retain(t, c, "is/device", "online")
+		w.collect(t, c, "is/#")
+		w.sleepUntil(failsAt + 10*time.Second)
+		if got := fmt.Sprint(w.collect(t, c, "")); got != "map[device:[offline online]]" {
+			t.Errorf("the subscriber receives %s", got)
+		}
+	}
+	checkPlan(t, p)
+}
+
+func TestClusterRetainsWithoutDurableSessions(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	checkPlan(t, &Plan{Seed: 1, Nodes: 3, Length: time.Second, Settings: []string{"sessions.durable=false"},
+		Clients: []PlannedClient{{Name: "writer", Role: retainedWriter, QoS: 1, Topic: "kept/writer", Interval: time.Second}}})
+}

@@ -1,11 +1,14 @@
 package sessionstore
 
 import (
+	"context"
 	"encoding/binary"
 	"errors"
 	"slices"
 	"sync"
 	"time"
+
+	"golang.org/x/sync/semaphore"
 )
 
 // In a cluster, each shard's log must be self-contained, so a shard gets its own copy of a blob.
@@ -53,16 +56,16 @@ func (p *proposal) awaitsCopy() bool {
 }
 
 const (
-	// maxChunksInFlight limits the unreplicated chunks of a node. Other Raft traffic shares their
-	// links and disk, and waits behind at most this many.
-	maxChunksInFlight = 8
+	// maxBytesInFlight limits the unreplicated chunks of a node. Other Raft traffic shares their
+	// links and disk, and waits behind at most this much.
+	maxBytesInFlight = 2 << 20
 	// tablePollInterval is how often a paused blobWriter checks the progress of the table writer.
 	tablePollInterval = 5 * time.Millisecond
 )
 
 // blobWriter writes the copies of a ShardSet, in the order of their creation.
 type blobWriter struct {
-	slots chan struct{} // has one element for each chunk in flight
+	window *semaphore.Weighted // counts the bytes in flight
 
 	mu      sync.Mutex
 	queue   []*blobCopy
@@ -111,7 +114,7 @@ func (w *blobWriter) run() {
 			for set.store.isHalfFull() && !c.shard.Closed() {
 				time.Sleep(tablePollInterval)
 			}
-			w.slots <- struct{}{}
+			_ = w.window.Acquire(context.Background(), int64(len(body))) // cannot fail
 			chunk := &blobChunk{of: c, part: part, body: body}
 			chunk.propose()
 			part++
@@ -126,13 +129,13 @@ type ReplicatedLog interface {
 	AwaitFollowers()
 }
 
-// releaseSlot admits the next chunk once all followers have a committed one. At the pace of the
+// release admits further chunks once all followers have a committed one. At the pace of the
 // majority, the slowest node would fall behind until it lost its own leaderships.
-func (w *blobWriter) releaseSlot(log ShardLog) {
+func (w *blobWriter) release(log ShardLog, bytes int) {
 	if replicated, ok := log.(ReplicatedLog); ok {
 		replicated.AwaitFollowers()
 	}
-	<-w.slots
+	w.window.Release(int64(bytes))
 }
 
 // blobChunk is a proposal with one chunk of a copy. It implements ProposalWaiter.
@@ -185,5 +188,5 @@ func (c *blobChunk) Proposed(err error) {
 	c.of.left -= len(c.body)
 	s.advanceAndUnlock()
 	s.set.pending.Add(-int64(len(c.body)))
-	go s.set.blobWriter.releaseSlot(s.log) // exits when the followers have the chunk, or lag
+	go s.set.blobWriter.release(s.log, len(c.body)) // exits when the followers have it, or lag
 }

@@ -95,6 +95,7 @@ func (o *owner) keep(shard int, m *message.Message, blob *MessageBlob) (sid, num
 
 func TestLifeOfABlobCopy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
+		const maxChunksInFlight = maxBytesInFlight / chunkSize
 		const chunks = maxChunksInFlight + 2
 		fs := vfs.NewMem()
 		o := newOwner(t, fs)
@@ -158,6 +159,24 @@ func TestSessionsThatNoTopicIdentifiesLoadEagerly(t *testing.T) {
 		if n := o.commit(math.MaxInt, kindEager); n != len(filters) {
 			t.Errorf("%d sessions load eagerly, want %d", n, len(filters))
 		}
+		o.check(o.store.Close())
+	})
+}
+
+// A limit on the number of chunks would let a slow link throttle messages of a few KiB.
+func TestSmallCopiesShareTheWindow(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const copies = 50
+		o := newOwner(t, vfs.NewMem())
+		for range copies {
+			m := (&message.Message{Topic: []byte("t"), Payload: make([]byte, 20<<10), QoS: 1}).Keep()
+			o.keep(0, m, o.set.Blob(m))
+		}
+		o.commit(0, kindCopy)
+		if len(o.queue) != copies {
+			t.Errorf("%d of %d copies are in flight", len(o.queue), copies)
+		}
+		o.expectChunks("at the end", copies)
 		o.check(o.store.Close())
 	})
 }

@@ -8,6 +8,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sync/semaphore"
+
 	"github.com/millrace-mq/millrace/internal/platform/clock"
 )
 
@@ -75,7 +77,7 @@ func NewLocal(store *Store, log *slog.Logger, logs func(shard int) ShardLog) *Sh
 // that proposal's waiters are notified, and must not block.
 func NewShared(store *Store, log *slog.Logger, logs func(shard int) ShardLog, lost func(shard int)) *ShardSet {
 	ss := &ShardSet{store: store, log: log, logs: logs, shared: true, exact: true, lost: lost, sealSize: maxSealSize}
-	ss.blobWriter.slots = make(chan struct{}, maxChunksInFlight)
+	ss.blobWriter.window = semaphore.NewWeighted(maxBytesInFlight)
 	return ss
 }
 
