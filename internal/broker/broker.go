@@ -169,6 +169,7 @@ type Broker struct {
 	lateWills      lateWills
 	willsInFlight  willsInFlight
 	blobs          blobCache
+	proxyServer    proxy.Server
 	unroutedBytes  atomic.Int64  // see maxUnroutedBytes
 	memoryPressure atomic.Bool   // true while memory use is above the threshold
 	burstMemory    *atomic.Int64 // see session.Limits.BurstMemory; nil without a memory limit

@@ -143,7 +143,7 @@ func (w *Worker) detachAfterProxyFailure(c *Connection) {
 	c.client.mu.Lock()
 	defer c.client.mu.Unlock()
 	c.client.setFlag(proxyFailed, true)
-	w.b.recordWillDisconnect(c.client, true, c.chooseWillGrace(c.client, true))
+	w.b.recordWillDisconnect(c.client, c.conn, true, c.chooseWillGrace(c.client, true))
 	c.conn.Loop().DoBulk(func(*netpoll.Turn) { c.detachClient(w, true) })
 }
 
@@ -151,7 +151,7 @@ func (w *Worker) detachAfterProxyFailure(c *Connection) {
 // peers hold a copy of the will, and 0 otherwise. The caller must hold the client's mutex.
 func (c *Connection) closeSession(w *Worker, client *Client, interrupted bool) (end session.CloseResult, guarded uint64) {
 	grace := c.chooseWillGrace(client, interrupted)
-	w.b.recordWillDisconnect(client, interrupted, grace)
+	w.b.recordWillDisconnect(client, c.conn, interrupted, grace)
 	if d := client.durable; d != nil {
 		end = client.sess.CloseWithGrace(w.turn.Awake(), c.end, grace)
 		if end.Will != nil && d.token != 0 { // in case this node loses the shard before the commit

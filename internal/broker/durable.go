@@ -94,15 +94,16 @@ type durableSession struct {
 // afterCommitAction is an action to run once a certain generation is committed. A generation is a
 // numbered batch of the shard's commands.
 type afterCommitAction struct {
-	kind   afterCommitKind
-	packet mqtt.Type // packet type, for actAck
-	code   mqtt.ReasonCode
-	id     uint16
-	gen    uint64      // generation that must be committed first
-	number uint64      // message number for actRelease; token for actConnack
-	conn   *Connection // target connection; may have closed in the meantime
-	err    error       // set if the store rejected the generation
-	reply  *deferredSuback
+	kind      afterCommitKind
+	packet    mqtt.Type // packet type, for actAck
+	code      mqtt.ReasonCode
+	wasQueued bool // for actRelease; see session.Delivery
+	id        uint16
+	gen       uint64      // generation that must be committed first
+	number    uint64      // message number for actRelease; token for actConnack
+	conn      *Connection // target connection; may have closed in the meantime
+	err       error       // set if the store rejected the generation
+	reply     *deferredSuback
 }
 
 type afterCommitKind uint8
@@ -115,17 +116,19 @@ const (
 	actConnect                        // let a waiting connection attach to the client
 )
 
-// canFail reports whether the action is canceled if the store rejects its generation. Only the
-// delivery of a message can fail. Commands that remove data or accept a connection are never
-// rejected permanently.
-func (k afterCommitKind) canFail() bool { return k == actRelease }
+// canFail reports whether the action is canceled if the store rejects its generation. While the
+// shard is open, only the delivery of a new message can fail. The store retries the commands that
+// send a queued message, remove data or accept a connection.
+func (a *afterCommitAction) canFail(d *durableSession) bool {
+	return a.kind == actRelease && (!a.wasQueued || d.shard.Closed())
+}
 
 // runAfterCommit schedules the action to run once all of the session's changes so far are
 // committed. Actions run in the order in which they were scheduled. The caller must hold the
 // client's mutex.
 func (d *durableSession) runAfterCommit(a afterCommitAction) {
 	a.gen, a.conn = d.gen, d.c.activeConn
-	if a.gen == d.refused && a.kind.canFail() {
+	if a.gen == d.refused && a.canFail(d) {
 		a.err = d.reason
 	}
 	d.after = append(d.after, a)
@@ -205,7 +208,7 @@ func (d *durableSession) Done(gen uint64, err error) (again bool) {
 		d.refused, d.reason = gen, err
 		again = true
 		for i := range d.after {
-			if a := &d.after[i]; a.gen == gen && a.kind.canFail() {
+			if a := &d.after[i]; a.gen == gen && a.canFail(d) {
 				a.err = err
 			}
 		}

@@ -112,6 +112,7 @@ func (p *downPeers) Closing(uint64)                                             
 func (p *downPeers) Closed(uint64)                                              { p.ends.Done() }
 func (*downPeers) Disconnected(string, uint64)                                  {}
 func (*downPeers) Restored(*message.Message, uint64) bool                       { return true }
+func (p *downPeers) IsInMinority() bool                                         { return false }
 func (p *downPeers) IsConfirmedAlive() bool                                     { return !p.doubts.Load() }
 func (p *downPeers) NextConnectionNumber() uint64                               { return 1<<32 + p.numbers.Add(1) }
 func (*downPeers) ReportLostConnection(uint64)                                  {}

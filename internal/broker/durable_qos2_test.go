@@ -165,6 +165,44 @@ func TestRejectedMessageDoesNotBlockItsLane(t *testing.T) {
 	}
 }
 
+// On a full disk, the packet identifier of a stored message can share a proposal with new data.
+func TestRejectionSparesQueuedMessages(t *testing.T) {
+	var exhausted atomic.Bool
+	r, logs := keptRig(t, exhaustedReserve(&exhausted))
+	sub := r.dial(t, mqtt.V5, "p0", func(c *mqtt.Connect) {
+		keep(c)
+		c.Properties.ReceiveMaximum, c.Properties.Has = 1, c.Properties.Has.With(mqtt.PropReceiveMaximum)
+	})
+	sub.subscribe("t", 2)
+	pub := r.dial(t, mqtt.V5, "pub", nil)
+	for i, kind := range []mqtt.Type{mqtt.PUBACK, mqtt.PUBREC} {
+		m := mqtt.Publish{Topic: []byte("t"), QoS: byte(i + 1), PacketID: uint16(i + 1)}
+		pub.write(m.Append(nil, pub.v))
+		pub.read(kind, (&mqtt.Ack{Type: kind}).Decode)
+	}
+	ack := mqtt.NewPuback(sub.next().PacketID, 0)
+	rejected := mqtt.Publish{Topic: []byte("other"), QoS: 2, PacketID: 9}
+	log := &logs[sessionstore.ShardOf("p0")]
+	exhausted.Store(true)
+	log.hold()
+	filler := mqtt.Publish{Topic: []byte("t"), QoS: 1, PacketID: 3} // later commands wait behind it
+	pub.write(filler.Append(nil, pub.v))
+	log.awaitProposal(t)
+	sub.write(ack.Append(rejected.Append(nil, sub.v), sub.v))
+	sub.quiet()
+	sub.quiet()
+	log.mu.Lock()
+	first := log.held[0]
+	log.held = nil
+	log.mu.Unlock()
+	first.Proposed(nil)
+	log.awaitProposal(t)
+	log.release(sessionstore.ErrRefused)
+	if m := sub.next(); m.QoS != 2 {
+		t.Errorf("got %v, want the queued message", m)
+	}
+}
+
 // put publishes a retained QoS 2 message and waits until the broker has processed it.
 func (p *peer) put(id uint16, payload string) {
 	p.tb.Helper()

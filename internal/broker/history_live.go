@@ -51,7 +51,7 @@ func (p *Publication) deliverWithReplay(c *Client, s *subscription) {
 	}
 	if d != nil {
 		if d.waiter, d.origin = waiter, place; r == nil || r.prefix == "" {
-			d.blob = blob // with a prefix the topic differs, so the blob cannot be shared
+			d.blob = blob // with a prefix the topic differs, so deliverLive finds another blob
 		}
 		defer func() { d.waiter, d.origin, d.blob = nil, nil, nil }()
 	}
@@ -173,6 +173,9 @@ func (c *Client) deliverLive(w *Worker, r *historyRewind, h *replay.Held) {
 			Sender: m.Sender, Stamp: m.Stamp, Author: m.Author, QoS: m.QoS, Retain: m.Retain,
 		}
 		defer m.Return()
+		var release func()
+		m, release = w.shareIfLarge(c, m, h.Options.QoS)
+		defer release()
 	}
 	var d session.Delivery
 	if r != nil && r.defersLive() && min(m.QoS, h.Options.QoS) > 0 {

@@ -408,6 +408,8 @@ func (r *historyRewind) replayMessage(w *Worker, old *history.PastMessage) (pass
 	o.More, o.Retained = nil, true
 	m := replay.NewMessage(r.b.clock, r.prefix, old)
 	defer m.Return()
+	m, release := w.shareIfLarge(c, m, o.QoS)
+	defer release()
 	send := func() {
 		d := c.sess.DeliverAhead(w.turn.Now(), m, &o, true)
 		if passed = d.Reason != session.NoRoom && d.Reason != session.ClientOffline; passed {

@@ -82,6 +82,8 @@ type Peers interface {
 	// IsConfirmedAlive reports whether this node is certain that its peers consider it alive. If
 	// so, the peers do not publish the will messages of this node's clients.
 	IsConfirmedAlive() bool
+	// IsInMinority reports whether this node and its linked peers lack a majority.
+	IsInMinority() bool
 	// ReportLostConnection tells all nodes that the client has caused the end of the connection
 	// with the given reattachment token, without a DISCONNECT. Its will then has no grace period.
 	ReportLostConnection(token uint64)

@@ -463,7 +463,7 @@ func (w *Worker) apply(c *Client, m *message.Message, d *session.Delivery, cache
 	case session.SendPubrel:
 		c.activeConn.sendAck(w, mqtt.PUBREL, d.PacketID, mqtt.Success)
 	case session.Held:
-		c.durable.runAfterCommit(afterCommitAction{kind: actRelease, id: d.PacketID, number: d.Number})
+		c.durable.runAfterCommit(afterCommitAction{kind: actRelease, id: d.PacketID, number: d.Number, wasQueued: d.WasQueued})
 		w.MarkDirty()
 	case session.Dropped:
 		// If m is nil, the session had accepted the message earlier and has already reported the

@@ -298,20 +298,8 @@ func (r *retainedWalk) send(w *Worker, connection *Connection, found []retained.
 // has no room for it. The caller must hold c.mu.
 func (r *retainedWalk) deliver(w *Worker, c *Client, m *message.Message) bool {
 	defer m.Return()
-	var blob *sessionstore.MessageBlob
-	if isWorthCaching(m) && min(m.QoS, r.opts.QoS) > 0 {
-		var store *sessionstore.ShardSet
-		if c.durable != nil {
-			store = w.b.sessions
-		}
-		m, blob = w.b.blobs.share(m, store, w.turn.Now())
-		defer m.Release()
-		defer blob.Release()
-	}
-	if blob != nil {
-		c.durable.blob = blob
-		defer func() { c.durable.blob = nil }()
-	}
+	m, release := w.shareIfLarge(c, m, r.opts.QoS)
+	defer release()
 	d := c.sess.Deliver(w.turn.Now(), m, &r.opts, true)
 	if d.Reason == session.NoRoom {
 		return false

@@ -254,9 +254,16 @@ func (b *Broker) Unlinked(node uint64) { b.forwarder.Unlinked(node) }
 func (b *Broker) Moved(shard int, node uint64) { b.forwarder.Moved(shard, node) }
 
 // ServeMux serves the clients that another node proxies over conn.
-func (b *Broker) ServeMux(conn net.Conn) error {
-	return proxy.Serve(b.loops[rand.N(len(b.loops))], conn, ownedSessions{b})
+func (b *Broker) ServeMux(node uint64, conn net.Conn) error {
+	return b.proxyServer.Serve(b.loops[rand.N(len(b.loops))], node, conn, ownedSessions{b})
 }
+
+// SetLastAlive records a version at which an unreachable node still served its clients. The version
+// 0 means that the node is reachable again.
+func (b *Broker) SetLastAlive(node, version uint64) { b.proxyServer.SetLastAlive(node, version) }
+
+// DetachProxied detaches the clients whose sockets are on a node that was declared down.
+func (b *Broker) DetachProxied(node uint64) { b.proxyServer.CloseNode(node) }
 
 // ownedSessions implements proxy.SessionHost. The handler of each stream is a Connection.
 type ownedSessions struct{ b *Broker }

@@ -41,7 +41,7 @@ func (o *unresponsiveOwners) Connect(uint64) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return near, o.b.ServeMux(far)
+	return near, o.b.ServeMux(1, far)
 }
 
 // A CONNECT forwarded to a hung owner goes to the next owner as soon as there is one, or is retried

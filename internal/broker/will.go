@@ -24,6 +24,10 @@ func (w *Worker) publishWill(c *Client, left *disconnectLeftovers, s *pendingAck
 	m, d := left.will.Message(w.turn.Now(), c.sess.Sender()), left.departure.continuingSession()
 	w.b.recordDisconnect(left.will, 0)
 	disconnect := left.will.Disconnect
+	if left.guarded != 0 && m.Retain && w.b.closing.Load() && w.b.peers.IsInMinority() && !w.b.peers.IsConfirmedAlive() {
+		w.retainWillForPeers(c, left.will, m)
+		return
+	}
 	if left.guarded != 0 {
 		// A stopping node does not wait until it is sure that no peer has published the will.
 		if !w.b.DeliveredHere(new(sessionstore.WillOrigin(left.guarded))) {

@@ -2,9 +2,11 @@ package broker
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/broker/proxy"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
@@ -40,15 +42,17 @@ func isDelayedByClient(s *session.Session, grace int64) bool {
 }
 
 // recordWillDisconnect records the end of the client's connection in its retained will, if it has
-// one. The parameters are as in chooseWillGrace. The caller must hold c.mu.
-func (b *Broker) recordWillDisconnect(c *Client, interrupted bool, grace int64) {
+// one. The other parameters are as in chooseWillGrace. The caller must hold c.mu.
+func (b *Broker) recordWillDisconnect(c *Client, conn *netpoll.Conn, interrupted bool, grace int64) {
 	will := c.sess.Will()
 	if will == nil || !will.Retain || isDelayedByClient(&c.sess, grace) {
 		return
 	}
 	var earliest uint64
-	if interrupted {
-		earliest = max(c.connNumber, b.nextVersion()-DetectionMargin)
+	lastAlive := proxy.LastAlive(conn)
+	if interrupted || lastAlive != 0 {
+		lastAlive = cmp.Or(lastAlive, b.nextVersion()-DetectionMargin)
+		earliest = max(c.connNumber, lastAlive)
 	}
 	b.recordDisconnect(will, earliest)
 	if grace > 0 {

@@ -202,6 +202,22 @@ func (l *lateWills) take() []*reliableRouting {
 	return list
 }
 
+// retainWillForPeers retains a guarded will, whose message is m, without delivering it. A node that
+// stops in a network partition would otherwise send it when the partition ends, possibly after a
+// newer message. The will stays held, so that the peers publish their copy.
+func (w *Worker) retainWillForPeers(c *Client, will *session.Will, m *message.Message) {
+	defer m.Return()
+	p := w.Begin(m)
+	p.sender = senderGone
+	p.will = &reliableRouting{b: w.b, m: m, guarded: true, disconnect: will.Disconnect}
+	if err := p.retain(); err != nil && err != ErrOlder {
+		p.reportNotRetained()
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	w.b.holdWill(c, will, w.turn.Awake())
+}
+
 // lateWillTimeout limits how long correctLateWills waits for a slow peer.
 const lateWillTimeout = 3 * time.Second
 

@@ -83,6 +83,29 @@ func TestLargeMessageIsLoggedOncePerShard(t *testing.T) {
 	}
 }
 
+// A history prefix changes the topic, and the bytes of this message are in its properties.
+func TestLargePropertiesAndHistorySubscriptionsShareCopies(t *testing.T) {
+	const devices, size = 60, 600 << 10
+	c, ctx := start(t, 3), within(t)
+	for i, id := range idsInShards(devices, 1) {
+		d, _ := joinPersistent(t, c.addr(0), wire.V5, id, "")
+		d.Subscribe([]string{"firmware", "$history/1s/firmware"}[i%2], 1)
+		d.Leave()
+	}
+	image := &mqtt.Publish{Topic: []byte("firmware"), QoS: 1}
+	image.Properties.Has = image.Properties.Has.With(mqtt.PropUser)
+	for range 10 {
+		image.Properties.User = image.Properties.User.Append("part", strings.Repeat("x", size/10))
+	}
+	before := c.loggedBytes(0)
+	if err := c.client(t, ctx, 0, "").Publish(ctx, image); err != nil {
+		t.Fatal(err)
+	}
+	if copies := (c.loggedBytes(0) - before) / size; copies >= devices/4 {
+		t.Errorf("a node logged %d copies for 2 topics", copies)
+	}
+}
+
 func TestImportSharesLargeMessage(t *testing.T) {
 	tier.SkipInGate(t, "starts Mosquitto and a cluster")
 	const devices, size = 30, 600 << 10

@@ -335,3 +335,32 @@ func TestClusterRetainsWithoutDurableSessions(t *testing.T) {
 	checkPlan(t, &Plan{Seed: 1, Nodes: 3, Length: time.Second, Settings: []string{"sessions.durable=false"},
 		Clients: []PlannedClient{{Name: "writer", Role: retainedWriter, QoS: 1, Topic: "kept/writer", Interval: time.Second}}})
 }
+
+// The connections between the nodes stay open in a partition, and these clients have no keep alive.
+func TestWillsOfAnIsolatedProxyArePublished(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	const failsAt, devices = 20 * time.Second, 12
+	p := &Plan{Seed: 1, Nodes: 3, Length: 40 * time.Second, Faults: []Fault{{Kind: cutNode, At: failsAt, For: 30 * time.Second}}}
+	p.script = func(w *World) {
+		for i := range devices {
+			w.join(PlannedClient{Name: fmt.Sprint("old", i), Persistent: true}, retainedWill(fmt.Sprint("is/", i), "offline"))
+		}
+		w.sleepUntil(failsAt + time.Second)
+		c := w.join(PlannedClient{Name: "new", Node: 1}, nil)
+		want := map[string][]string{}
+		for i := range devices {
+			want[fmt.Sprint(i)] = []string{"offline"}
+			if i%2 == 0 {
+				w.retain(t, c, fmt.Sprint("is/", i), "online")
+				want[fmt.Sprint(i)] = []string{"online"}
+			}
+		}
+		w.sleepUntil(failsAt + 13*time.Second)
+		if got := w.collect(t, c, "is/#"); fmt.Sprint(got) != fmt.Sprint(want) {
+			t.Errorf("the retained statuses are %v, want %v", got, want)
+		}
+	}
+	checkPlan(t, p)
+}

@@ -440,19 +440,19 @@ func (o *Owners) notifyWaiters() {
 func (o *Owners) Term(shard int) uint64 { return o.shards[shard].term }
 
 // Visit handles an incoming connection from a peer that proxies clients to this node.
-func (o *Owners) Visit(_ uint64, c net.Conn) {
+func (o *Owners) Visit(node uint64, c net.Conn) {
 	var head [1]byte
 	_ = c.SetDeadline(time.Now().Add(2 * time.Second))
 	if _, err := io.ReadFull(c, head[:]); err != nil {
 		return
 	}
 	if head[0] == forMux {
-		o.serveMux(c)
+		o.serveMux(node, c)
 	}
 }
 
 // serveMux passes a multiplexed connection to the broker.
-func (o *Owners) serveMux(c net.Conn) {
+func (o *Owners) serveMux(node uint64, c net.Conn) {
 	o.mu.Lock()
 	b := o.broker
 	o.mu.Unlock()
@@ -467,7 +467,7 @@ func (o *Owners) serveMux(c net.Conn) {
 		over = make(chan struct{})
 		c = &closeNotifyingConn{Conn: c, over: sync.OnceFunc(func() { close(over) })}
 	}
-	if err := b.ServeMux(c); err != nil {
+	if err := b.ServeMux(node, c); err != nil {
 		o.log.Warn("failed to serve clients proxied by another node", "error", err)
 		return
 	}

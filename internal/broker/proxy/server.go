@@ -3,6 +3,9 @@ package proxy
 import (
 	"encoding/binary"
 	"net"
+	"slices"
+	"sync"
+	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/internal/platform/wire"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
@@ -26,15 +29,62 @@ type SessionHost interface {
 	Revoke(t *netpoll.Turn, client netpoll.Handler, refusal error)
 }
 
-// Serve serves the clients that another node proxies over conn.
-func Serve(loop *netpoll.Loop, conn net.Conn, sessions SessionHost) error {
-	return loop.Multiplex(conn, func(mux *netpoll.Mux) netpoll.MuxHandler { return &muxServer{sessions, mux} })
+// Server serves the clients that other nodes proxy to this one. The zero value is ready, and safe
+// for concurrent use.
+type Server struct {
+	mu    sync.Mutex
+	muxes []*muxServer
+}
+
+// Serve serves the clients that a node proxies over conn.
+func (s *Server) Serve(loop *netpoll.Loop, node uint64, conn net.Conn, sessions SessionHost) error {
+	return loop.Multiplex(conn, func(mux *netpoll.Mux) netpoll.MuxHandler {
+		m := &muxServer{server: s, sessions: sessions, loop: loop, mux: mux, node: node}
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.muxes = append(s.muxes, m)
+		return m
+	})
+}
+
+func (s *Server) each(node uint64, visit func(*muxServer)) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, m := range s.muxes {
+		if m.node == node {
+			visit(m)
+		}
+	}
+}
+
+// CloseNode closes the muxes of a node that was declared down. TCP alone can take long to detect a
+// partition, and never detects a frozen process.
+func (s *Server) CloseNode(node uint64) {
+	s.each(node, func(m *muxServer) { m.loop.Do(func(*netpoll.Turn) { m.mux.Close() }) })
+}
+
+// SetLastAlive sets the result of LastAlive for the existing muxes of a node.
+func (s *Server) SetLastAlive(node, version uint64) {
+	s.each(node, func(m *muxServer) { m.lastAlive.Store(version) })
+}
+
+// LastAlive returns a version at which an unreachable node still had the socket of a stream, or 0
+// if the node is reachable.
+func LastAlive(stream *netpoll.Conn) uint64 {
+	if !stream.Multiplexed() {
+		return 0
+	}
+	return stream.Mux().Handler().(*muxServer).lastAlive.Load()
 }
 
 // muxServer is the session owner's end of a mux.
 type muxServer struct {
-	sessions SessionHost
-	mux      *netpoll.Mux
+	server    *Server
+	sessions  SessionHost
+	loop      *netpoll.Loop
+	mux       *netpoll.Mux
+	node      uint64
+	lastAlive atomic.Uint64
 }
 
 // Opened implements netpoll.MuxHandler.
@@ -43,7 +93,11 @@ func (s *muxServer) Opened(c *netpoll.Conn, header []byte) netpoll.Handler {
 }
 
 // Closed implements netpoll.MuxHandler.
-func (s *muxServer) Closed(*netpoll.Turn) {}
+func (s *muxServer) Closed(*netpoll.Turn) {
+	s.server.mu.Lock()
+	defer s.server.mu.Unlock()
+	s.server.muxes = slices.DeleteFunc(s.server.muxes, func(m *muxServer) bool { return m == s })
+}
 
 // HandleControl implements netpoll.MuxHandler.
 func (s *muxServer) HandleControl(t *netpoll.Turn, control []byte) {

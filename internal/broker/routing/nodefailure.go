@@ -29,6 +29,7 @@ func (n *PeerNodes) EpochEnded(node uint64) {
 	}
 	if !o.out.linked.Load() {
 		o.filters.Store(nil) // ignore the peer's shared subscription members from now on
+		n.b.DetachProxied(node)
 		if n.onNodeDown != nil {
 			n.onNodeDown(node)
 		}
@@ -185,13 +186,18 @@ func (n *PeerNodes) HasLinkedMajority() bool {
 	if n == nil || n.tombstones.others == nil {
 		return false
 	}
+	return len(n.tombstones.others()) > 0 && !n.IsInMinority() && n.IsConfirmedAlive()
+}
+
+// IsInMinority implements broker.Peers.
+func (n *PeerNodes) IsInMinority() bool {
 	linked := 0
 	for _, o := range *n.all.Load() {
 		if o.out.linked.Load() {
 			linked++
 		}
 	}
-	return linked > 0 && 2*linked >= len(n.tombstones.others()) && n.IsConfirmedAlive()
+	return n.tombstones.others != nil && 2*linked < len(n.tombstones.others())
 }
 
 // DisconnectClients implements replicas.DeadNodeHandler.

@@ -362,6 +362,7 @@ func (n *PeerNodes) Linked(number uint64, s *mesh.Stream) {
 		return
 	}
 	o.changesSeen, o.changesAcked = 0, 0
+	n.b.SetLastAlive(number, 0)
 	o.inbound.begin(s)
 	o.out.link(s)
 	o.out.sendFrame(frameProcess, binary.AppendUvarint(binary.AppendUvarint(binary.AppendUvarint(nil, n.process), o.process), o.inbound.clean))
@@ -393,6 +394,7 @@ func (n *PeerNodes) Lost(number uint64) {
 	o.claimed.Store(nil)
 	n.copies.forgetPeer(number)
 	n.b.Unlinked(number)
+	n.b.SetLastAlive(number, n.wills.findLastAlive(o, n.NextConnectionNumber()))
 }
 
 // Frames implements mesh.StreamHandler.

@@ -12,6 +12,8 @@ type NodeSettings struct {
 	// ReplicationFactor is the replication factor that this node's configuration requests for the
 	// cluster; 0 means the default. Table.ReplicationFactor combines the values of all nodes.
 	ReplicationFactor int `json:"replication_factor,omitempty"`
+	// NoSessionShards is true if sessions.durable is off, so that the node opens no session shard.
+	NoSessionShards bool `json:"no_session_shards,omitempty"`
 }
 
 // ConfigureNode is the change that replaces the settings of a node, and moves replicas accordingly.
@@ -55,6 +57,11 @@ func (t *Table) ReplicationFactor() int {
 		factor = max(factor, s.ReplicationFactor)
 	}
 	return factor
+}
+
+// HasSessionShards reports whether any node stores durable sessions.
+func (t *Table) HasSessionShards() bool {
+	return slices.ContainsFunc(t.Nodes, func(n Node) bool { return !t.NodeSettings[n.Number].NoSessionShards })
 }
 
 // countZoneReplicas returns how many replicas in list are in the same zone as the given node. A

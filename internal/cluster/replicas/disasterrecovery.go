@@ -56,7 +56,7 @@ func (d *DisasterRecovery) Missing(kept []uint64) (list []MissingLog) {
 			add(group, r.Name+"/", i)
 		}
 	}
-	if r := now.Sessions; r != nil {
+	if r := now.Sessions; r != nil && now.HasSessionShards() {
 		for i, group := range r.Groups {
 			add(group, "sessions ", i)
 		}

@@ -124,7 +124,7 @@ func Open(ctx context.Context, o *Options, dir *datadir.Dir, id datadir.Identity
 
 // PlacementSettings returns the settings of cfg that affect the placement of replicas.
 func PlacementSettings(cfg *config.Config) catalog.NodeSettings {
-	s := catalog.NodeSettings{Zone: cfg.Node.Zone}
+	s := catalog.NodeSettings{Zone: cfg.Node.Zone, NoSessionShards: !cfg.Sessions.Durable}
 	// If no replication factor is set for the cluster, use the default factor of queues, rounded up
 	// to an odd number. Ignore a result below catalog.DefaultReplicationFactor, so that it cannot
 	// reduce the number of session replicas.

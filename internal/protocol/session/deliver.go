@@ -84,6 +84,7 @@ type Delivery struct {
 	Retain    bool
 	OmitTopic bool // send an empty topic, because the client already knows Alias
 	Path      PathMode
+	WasQueued bool   // a Held message was stored before, and only waits for its packet identifier
 	PacketID  uint16 // set for QoS 1 and 2
 	Number    uint64 // journal number of a Held message; pass it to Release
 	Alias     uint16 // topic alias, or 0 for none

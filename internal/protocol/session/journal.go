@@ -87,6 +87,7 @@ func (s *Session) discard(id uint16, sl *inflightSlot, why drop.Reason) {
 // hold assigns a packet identifier to a message and adds it to the in-flight window, but marks it
 // as Held so that it is not sent until Release.
 func (s *Session) hold(now int64, e *outboundMessage, token uint64, d *Delivery) {
+	d.WasQueued = e.number != 0
 	d.PacketID = s.assignPacketID(now, e, token)
 	d.Verdict, d.QoS, d.Expiry = Held, e.qos, -1
 	sl := &s.out.slots[d.PacketID-1]

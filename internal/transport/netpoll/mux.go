@@ -86,6 +86,9 @@ func (m *Mux) SendControl(t *Turn, what []byte) { m.send(t, muxControl, 0, what)
 // Close closes the mux and all of its streams.
 func (m *Mux) Close() { m.conn.Abort() }
 
+// Handler returns the handler of the mux itself.
+func (m *Mux) Handler() MuxHandler { return m.handler }
+
 // Each calls visit with the handler of every open stream.
 func (m *Mux) Each(visit func(Handler)) {
 	for _, v := range m.streams {
