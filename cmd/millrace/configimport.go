@@ -17,7 +17,8 @@ import (
 )
 
 func configImportCommand() *cobra.Command {
-	return &cobra.Command{
+	var deployment emqx.Deployment
+	c := &cobra.Command{
 		Use:   "import FILE",
 		Short: "Migrate a Mosquitto or EMQX configuration",
 		Long: `Convert a mosquitto.conf or emqx.conf to a Millrace configuration, or an EMQX acl.conf to
@@ -25,7 +26,7 @@ ACL rules for access.rules. The result is written to standard output.
 
 Options that are not converted are reported with their file and line, on standard error and
 at the top of the result. The command fails and writes nothing if an option is unknown, or
-if it affects authentication, authorization or encryption and cannot be converted.
+if leaving it out would weaken access control or lose messages.
 
 Mosquitto password files, ACL files and dynamic-security.json are validated and used without
 conversion.`,
@@ -35,6 +36,9 @@ conversion.`,
   millrace config import /etc/emqx/acl.conf > rules.yaml`,
 		Args: argRange(1, 1),
 		RunE: func(c *cobra.Command, files []string) error {
+			if !slices.Contains([]string{"", emqx.Legacy, emqx.Hardened}, deployment.SecurityProfile) {
+				return fmt.Errorf("invalid --security-profile %s: must be legacy or hardened", deployment.SecurityProfile)
+			}
 			text, err := os.ReadFile(files[0])
 			if err != nil {
 				return err
@@ -42,9 +46,9 @@ conversion.`,
 			var r *imported.Result
 			switch {
 			case emqx.IsACL(string(text)):
-				return importRules(c, string(text), files[0])
+				return importRules(c, string(text), files[0], deployment)
 			case emqx.IsConf(string(text), files[0]):
-				r, err = emqx.Conf(string(text), files[0])
+				r, err = emqx.Conf(string(text), files[0], deployment)
 			default:
 				if r, err = mosquittoconf.Convert(files[0]); err == nil {
 					err = checkMosquittoFiles(r)
@@ -63,6 +67,9 @@ conversion.`,
 			return err
 		},
 	}
+	c.Flags().StringVar(&deployment.SecurityProfile, "security-profile", "", "for EMQX 6, the `profile` that EMQX_SECURITY_PROFILE selects: legacy or hardened")
+	c.Flags().BoolVar(&deployment.ValidTenantNames, "valid-tenant-names", false, "for EMQX, confirm that each value of a mountpoint's placeholder is a valid tenant name")
+	return c
 }
 
 // checkMosquittoFiles validates the password file and the ACL file of an imported configuration. It
@@ -90,7 +97,7 @@ func checkMosquittoFiles(r *imported.Result) error {
 		users, err := access.ParseUsers(string(text), files.Users)
 		problems = append(problems, err)
 		for _, name := range slices.Sorted(maps.Keys(users)) {
-			if users[name].Superuser && files.Rules != "" {
+			if users[name].Superuser && (files.Rules != "" || files.PostgreSQL.ACLQuery != "" || files.Authorization.HTTP.URL != "") {
 				problems = append(problems, fmt.Errorf("%s: user %s would bypass the ACL file because the user's line ends in \"superuser\". Mosquitto ignores that word, but Millrace grants the user full access. Remove the word from the line", files.Users, name))
 			}
 		}
@@ -99,8 +106,8 @@ func checkMosquittoFiles(r *imported.Result) error {
 }
 
 // importRules converts an EMQX acl.conf to ACL rules and prints them.
-func importRules(c *cobra.Command, text, name string) error {
-	rules, open, err := emqx.Rules(text, name)
+func importRules(c *cobra.Command, text, name string, deployment emqx.Deployment) error {
+	rules, open, err := emqx.Rules(text, name, deployment)
 	if err != nil {
 		return err
 	}
@@ -108,7 +115,7 @@ func importRules(c *cobra.Command, text, name string) error {
 		return fmt.Errorf("the ACL rules converted from %s are invalid: %w", name, err)
 	}
 	if open {
-		note := name + ": Millrace denies operations that match no rule. If your EMQX uses no_match = allow (the default) and has no HTTP or PostgreSQL source, add `- allow: all` as the last rule"
+		note := name + ": Millrace denies operations that match no rule. If your EMQX uses no_match = allow and has no HTTP or PostgreSQL source, add `- allow: all` as the last rule"
 		fmt.Fprintln(c.ErrOrStderr(), note)
 		rules = "# " + note + "\n" + rules
 	}

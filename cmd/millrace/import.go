@@ -41,7 +41,7 @@ you can repeat an interrupted import.
 To convert a mosquitto.conf, use "millrace config import".`,
 		Example: `  millrace import --dry-run /var/lib/mosquitto/mosquitto.db
   millrace import /var/lib/mosquitto/mosquitto.db
-  millrace import --tenant acme --anonymous 'display-*' -o json mosquitto.db`,
+  millrace import --tenant acme --mount-point acme/ --anonymous 'display-*' -o json mosquitto.db`,
 		Args: argRange(1, 1),
 		RunE: func(c *cobra.Command, files []string) error { return o.run(c, files[0]) },
 	}
@@ -49,7 +49,9 @@ To convert a mosquitto.conf, use "millrace config import".`,
 	f.BoolVar(&o.DryRun, "dry-run", false, "check the file and print the counts, without importing")
 	f.BoolVar(&o.SkipInvalid, "skip-invalid", false, "import the valid items even if others are invalid")
 	f.BoolVar(&o.TrustPublishers, "trust-publishers", false, "import retained messages even if the ACL rules deny their publishers")
-	f.StringVar(&o.Tenant, "tenant", "", "import all topics and sessions into the tenant with this `name`")
+	f.StringVar(&o.Tenant, "tenant", "", "import the retained messages and sessions of the tenant with this `name`")
+	f.BoolVar(&o.AssumeTenant, "assume-tenant", false, "also import the items of clients whose tenant is unknown, or that have none")
+	f.StringVar(&o.MountPoint, "mount-point", "", "import the topics with this `prefix` into the tenant, without the prefix; - if Mosquitto had no mount_point")
 	f.StringArrayVar(&o.Anonymous, "anonymous", nil, "import the session of this client `ID` without its username, so that any client can resume it; a final * matches any suffix (repeatable)")
 	f.BoolVar(&o.KeepUsernames, "keep-usernames", false, "accept the usernames that Mosquitto 2.0.11 may have copied from another session")
 	f.StringVarP(&o.output, "output", "o", "text", "output `format`: text or json")
@@ -61,6 +63,9 @@ func (o *importOptions) run(c *cobra.Command, path string) error {
 	if err := validateOutputFormat(o.output); err != nil {
 		return err
 	}
+	if c.Flags().Changed("tenant") && o.Tenant == "" {
+		return errEmptyTenant
+	}
 	data, err := os.ReadFile(path)
 	if err != nil {
 		return err
@@ -68,9 +73,13 @@ func (o *importOptions) run(c *cobra.Command, path string) error {
 	query := url.Values{
 		"dry_run": {strconv.FormatBool(o.DryRun)}, "skip_invalid": {strconv.FormatBool(o.SkipInvalid)},
 		"trust_publishers": {strconv.FormatBool(o.TrustPublishers)}, "keep_usernames": {strconv.FormatBool(o.KeepUsernames)}, "anonymous": o.Anonymous,
+		"assume_tenant": {strconv.FormatBool(o.AssumeTenant)},
 	}
 	if o.Tenant != "" {
 		query.Set("tenant", o.Tenant)
+	}
+	if o.MountPoint != "" {
+		query.Set("mount_point", o.MountPoint)
 	}
 	o.errs = c.ErrOrStderr()
 	progress := newProgressLine(c.ErrOrStderr(), "")

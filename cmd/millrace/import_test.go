@@ -11,9 +11,9 @@ import (
 func TestConfigImport(t *testing.T) {
 	dir := t.TempDir()
 	file := filesIn(t, dir)
-	conf := file("mosquitto.conf", "listener 18831 127.0.0.1\nacl_file "+file("acl", "topic read a\n")+"\nallow_anonymous true\nqueue_qos0_messages true\n")
+	conf := file("mosquitto.conf", "listener 18831 127.0.0.1\nacl_file "+file("acl", "topic read a\n")+"\nallow_anonymous true\nautosave_interval 60\n")
 	out, err := command(t, "", "config", "import", conf)
-	if err != nil || !strings.Contains(out, "mosquitto.conf:4: queue_qos0_messages: ignored: ") {
+	if err != nil || !strings.Contains(out, "mosquitto.conf:4: autosave_interval: ignored: ") {
 		t.Fatalf("%v\n%s", err, out)
 	}
 	if !strings.Contains(out, "message payloads are recorded on disk") {

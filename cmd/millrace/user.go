@@ -222,6 +222,7 @@ func (u *userOptions) setPasswords(b *access.UserBatch) (err error) {
 	if len(b.Rows) > 1 && !u.generate {
 		return errors.New("more than one username was given; pass a single username, or use --generate to generate a password for each")
 	}
+	u.warnAboutMosquitto(u.generate && !u.scram)
 	for i := range b.Rows {
 		row, password, hash := &b.Rows[i], []byte(nil), access.HashPassword
 		if u.generate {
@@ -300,6 +301,7 @@ func userRemoveCommand() *cobra.Command {
 		Short:   "Remove users and disconnect their clients",
 		Args:    argRange(1, math.MaxInt),
 	}, func(names []string) error {
+		u.warnAboutMosquitto(true)
 		return u.apply(&access.UserBatch{Mode: access.ImportRemove, Columns: []string{"username"}, Rows: userRows(names, access.User{})})
 	})
 }

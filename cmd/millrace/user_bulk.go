@@ -48,6 +48,9 @@ invalid, no user is changed.
 The first row names the columns: username, and any of password, password_hash, groups, superuser
 and tenant. An existing user keeps the fields that have no column.
 
+For users from EMQX, with the columns user_id, password_hash, salt and is_superuser, name the
+algorithm with --hex-hash.
+
 A password in the file takes tens of milliseconds to hash, unless you pass --fast-hash.`,
 		Example: "  millrace user import devices.csv --generate > passwords.csv\n  millrace user import stolen.csv --mode remove",
 		Args:    argRange(1, 1),
@@ -57,6 +60,7 @@ A password in the file takes tens of milliseconds to hash, unless you pass --fas
 		}
 		b, err := u.readBatch(args[0], o)
 		if u.useAPI = u.running; err == nil && len(b.Rows) > 0 {
+			u.warnAboutMosquitto(hasOnlyMosquittoHashes(b))
 			err = u.apply(b)
 		}
 		if err != nil {
@@ -77,6 +81,7 @@ A password in the file takes tens of milliseconds to hash, unless you pass --fas
 	})
 	c.Flags().StringVar((*string)(&o.Mode), "mode", "create", "`action` for each user: create, update, upsert (create or update) or remove")
 	c.Flags().BoolVar(&o.Generate, "generate", false, "generate a password for each row without one, and print them as CSV")
+	c.Flags().StringVar(&o.HexHash, "hex-hash", "", "`algorithm` of hexadecimal hashes: sha256 or sha512 with the position of the salt (:prefix, :suffix or :disable), or PBKDF2 as in pbkdf2-sha256:4096")
 	c.Flags().BoolVar(&o.FastHash, "fast-hash", false, "store the file's passwords with the fast hash; they must be random and at least 20 characters long")
 	c.Flags().StringVarP(&output, "output", "o", "text", "output `format`: text or json")
 	return c

@@ -90,3 +90,27 @@ func TestMosquittoPasswordFileStaysCompatible(t *testing.T) {
 		t.Errorf("%v\n%s", err, text)
 	}
 }
+
+func TestWarningAboutMosquittosPasswordFile(t *testing.T) {
+	program := need.Program(t, "mosquitto_passwd")
+	for args, want := range map[string]bool{
+		"passwd --stdin anna": true, "add --generate --scram ben": true, "import -": true,
+		"add --generate ben": false, "remove anna": false,
+	} {
+		file := filepath.Join(t.TempDir(), "passwd")
+		err := exec.Command(program, "-c", "-b", file, "anna", "sesame").Run()
+		if err != nil {
+			t.Fatal(err)
+		}
+		var output strings.Builder
+		c := userCommand()
+		c.SetArgs(append(strings.Fields(args), "--file", file))
+		c.SetIn(strings.NewReader("username,password\nben,oak\n"))
+		c.SetOut(&output)
+		c.SetErr(&output)
+		err = c.ExecuteContext(t.Context())
+		if err != nil || strings.HasPrefix(output.String(), "warning: Mosquitto") != want {
+			t.Errorf("%s: %v\n%s", args, err, output.String())
+		}
+	}
+}

@@ -102,27 +102,6 @@ func (aut *Authenticator) AssignTenant(p *ClientIdentity) (err error) {
 	return err
 }
 
-// PredictIdentity returns the identity that a client would have after a login as the named user,
-// as far as the node can tell without credentials. known is false if no method can authenticate
-// that user. The tenant is set only for a user in the password file.
-func (aut *Authenticator) PredictIdentity(clientID, user string) (p *ClientIdentity, known bool) {
-	p = &ClientIdentity{ClientID: clientID, User: user}
-	for _, m := range aut.current.Load().methods {
-		switch m.(type) {
-		case unknownUserAuth:
-		case *passwordAuth:
-			if u := aut.passwords.users.Load().find(user); u != nil {
-				p.Method = ByPassword
-				p.Tenant, _ = aut.current.Load().tenantOf(p, u) // it may depend on the listener
-				return p, true
-			}
-		default:
-			p.Method = m.method()
-		}
-	}
-	return p, p.IsAuthenticated()
-}
-
 // tenantOf combines the tenant that the login has granted with the one in the settings. If both
 // name a tenant, they must agree. u is the client's entry in the password file, or nil.
 func (m *loginMethods) tenantOf(p *ClientIdentity, u *User) (tenant.ID, error) {

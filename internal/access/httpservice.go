@@ -108,6 +108,9 @@ func (s *httpService) parseRequest(scope templateScope) (err error) {
 		}
 	}
 	s.url = parse("url", s.o.URL)
+	if s.o.SuperuserURL != "" {
+		s.placeholders = append(s.placeholders, placeholders["username"])
+	}
 	for i, f := range s.o.Fields {
 		name, text, ok := strings.Cut(f, "=")
 		if !ok || name == "" {

@@ -18,6 +18,7 @@ import (
 
 	"golang.org/x/crypto/argon2"
 	"golang.org/x/crypto/bcrypt"
+	"golang.org/x/crypto/scrypt"
 )
 
 // PasswordHash is a stored password hash, in one of the formats of Mosquitto's password files:
@@ -31,7 +32,8 @@ import (
 //	$scram-sha-256$ROUNDS$SALT$SERVERKEY$STOREDKEY
 //	$2a$COST$SALTSUM                       bcrypt; also $2b$ and $2y$
 //	PBKDF2$DIGEST$ROUNDS$SALT$SUM          as mosquitto-go-auth writes it
-//	$pbkdf2-DIGEST$i=ROUNDS$SALT$SUM       PHC string format
+//	$pbkdf2-DIGEST$i=ROUNDS$SALT$SUM       PHC string format, and passlib's variant
+//	$scrypt$ln=LOG2COST,r=BLOCKSIZE,p=N$SALT$SUM
 //	$salted$DIGEST$POSITION$SALT$SUM       one round, with the salt as a prefix or a suffix
 type PasswordHash string
 
@@ -48,6 +50,7 @@ const (
 const (
 	maxArgonMemory = 1 << 20 // KiB
 	maxArgonPasses = 100
+	maxScryptWork  = 1 << 23 // the product of its parameters; at most 1 GiB of memory
 	maxBcryptCost  = 16
 	maxRounds      = 10_000_000
 )
@@ -89,8 +92,9 @@ func sumOnce(h hash.Hash, first, second []byte) []byte {
 }
 
 var (
-	errNotHashed = errors.New("the password is not hashed: a hash must begin with $6$, $7$, $argon2id$, $scram-sha-256$, $2b$ (bcrypt) or PBKDF2$")
-	errDamaged   = errors.New("the password hash is truncated or corrupt")
+	errNotHashed  = errors.New("the password is not hashed: a hash must begin with $6$, $7$, $argon2id$, $scram-sha-256$, $2b$ (bcrypt) or PBKDF2$")
+	errHashFormat = errors.New("the format of the password hash is not supported; use one that docs/authentication.md lists")
+	errDamaged    = errors.New("the password hash is truncated or corrupt")
 )
 
 // parsedHash holds the fields of a PasswordHash.
@@ -101,6 +105,8 @@ type parsedHash struct {
 	memory    uint32 // Argon2id memory cost, in KiB
 	passes    uint32
 	lanes     uint8
+
+	scryptCost, blockSize int // scrypt only, which also uses lanes
 
 	digest    func() hash.Hash
 	saltFirst bool // a single round hashes the salt before the password
@@ -124,8 +130,12 @@ func (h PasswordHash) parse() (p parsedHash, err error) {
 		return parseNamedDigest(false, append([]string{kind[len("pbkdf2-"):]}, fields...))
 	case kind == "PBKDF2" || kind == "salted":
 		return parseNamedDigest(kind == "salted", fields)
-	case h == "" || h[0] != '$':
+	case !strings.ContainsAny(string(h), "${"):
 		return p, errNotHashed
+	case h[0] != '$', kind == "6" && len(fields[len(fields)-1]) == cryptSumLength:
+		return p, errHashFormat
+	case kind == "scrypt" && len(fields) == 3:
+		return parseScrypt(fields)
 	case kind == "6" && len(fields) == 2:
 	case kind == "7" && len(fields) == 3, kind == "scram-sha-256" && len(fields) == 4:
 		if p.rounds, err = strconv.Atoi(fields[0]); err != nil || p.rounds < 1 || p.rounds > maxRounds {
@@ -139,7 +149,7 @@ func (h PasswordHash) parse() (p parsedHash, err error) {
 	case kind == "6" || kind == "7" || kind == "argon2id" || kind == "scram-sha-256":
 		return p, fmt.Errorf("malformed $%s$ hash: wrong number of fields", kind)
 	default:
-		return p, errNotHashed
+		return p, errHashFormat
 	}
 	size := sha512.Size
 	if kind == "scram-sha-256" {
@@ -158,13 +168,47 @@ func (h PasswordHash) parse() (p parsedHash, err error) {
 	return p, nil
 }
 
+// cryptSumLength tells the SHA-512 hashes of crypt(3) from Mosquitto's, which also begin with $6$.
+const cryptSumLength = 86
+
+// parseScrypt parses the fields PARAMETERS, SALT and SUM.
+func parseScrypt(fields []string) (p parsedHash, err error) {
+	var logCost, blockSize uint8
+	_, err = fmt.Sscanf(fields[0], "ln=%d,r=%d,p=%d", &logCost, &blockSize, &p.lanes)
+	blocks := int(blockSize) * int(p.lanes)
+	if err != nil || logCost == 0 || blocks == 0 || blocks > maxScryptWork>>logCost {
+		return p, fmt.Errorf("invalid scrypt parameters %q: N must be a power of two, and N*r*p at most %d", fields[0], maxScryptWork)
+	}
+	p.scryptCost, p.blockSize = 1<<logCost, int(blockSize)
+	err = p.decodeSaltAndSum(fields[1], fields[2])
+	return p, err
+}
+
+// decodeSaltAndSum accepts base64 with or without padding, and with passlib's . in place of +.
+func (p *parsedHash) decodeSaltAndSum(salt, sum string) (err error) {
+	decode := func(text string) ([]byte, error) {
+		return base64.RawStdEncoding.DecodeString(strings.ReplaceAll(strings.TrimRight(text, "="), ".", "+"))
+	}
+	p.salt, err = decode(salt)
+	if err == nil {
+		p.sum, err = decode(sum)
+	}
+	if err != nil || len(p.sum) < 16 || len(p.sum) > 256 {
+		return errDamaged
+	}
+	return nil
+}
+
 var digests = map[string]func() hash.Hash{"sha1": sha1.New, "sha224": sha256.New224, "sha256": sha256.New, "sha384": sha512.New384, "sha512": sha512.New}
 
 // parseNamedDigest parses the fields DIGEST, ROUNDS, SALT and SUM. If once is true, the second
 // field is the position of the salt.
 func parseNamedDigest(once bool, fields []string) (p parsedHash, err error) {
-	if len(fields) != 4 || digests[fields[0]] == nil {
+	if len(fields) != 4 {
 		return p, errDamaged
+	}
+	if digests[fields[0]] == nil {
+		return p, errHashFormat
 	}
 	if p.digest, p.saltFirst = digests[fields[0]], fields[1] == "prefix"; !once {
 		rounds, _, _ := strings.Cut(strings.TrimPrefix(fields[1], "i="), ",l=")
@@ -172,10 +216,8 @@ func parseNamedDigest(once bool, fields []string) (p parsedHash, err error) {
 			return p, fmt.Errorf("invalid PBKDF2 iteration count %q: must be between 1 and %d", rounds, maxRounds)
 		}
 	}
-	if p.salt, err = base64.RawStdEncoding.DecodeString(strings.TrimRight(fields[2], "=")); err == nil {
-		p.sum, err = base64.RawStdEncoding.DecodeString(strings.TrimRight(fields[3], "="))
-	}
-	if err != nil || len(p.sum) < 16 || len(p.sum) > 256 || once && len(p.sum) != p.digest().Size() {
+	err = p.decodeSaltAndSum(fields[2], fields[3])
+	if err != nil || once && len(p.sum) != p.digest().Size() {
 		return p, errDamaged
 	}
 	return p, nil
@@ -247,7 +289,7 @@ func (h PasswordHash) isFast() bool {
 }
 
 // Verify reports whether password matches the hash. Except for one round, it takes milliseconds of
-// CPU time. Argon2id also allocates the amount of memory that the hash specifies.
+// CPU time. Argon2id and scrypt also allocate the amount of memory that the hash specifies.
 func (h PasswordHash) Verify(password []byte) bool {
 	p, err := h.parse()
 	if err != nil {
@@ -259,6 +301,11 @@ func (h PasswordHash) Verify(password []byte) bool {
 		return bcrypt.CompareHashAndPassword([]byte(h), password) == nil
 	case p.memory > 0:
 		sum = argon2.IDKey(password, p.salt, p.passes, p.memory, p.lanes, uint32(len(p.sum)))
+	case p.scryptCost > 0:
+		sum, err = scrypt.Key(password, p.salt, p.scryptCost, p.blockSize, int(p.lanes), len(p.sum))
+		if err != nil {
+			return false
+		}
 	case p.serverKey != nil:
 		c, err := scramKeys(password, p.salt, p.rounds)
 		if err != nil {

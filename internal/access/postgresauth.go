@@ -2,8 +2,6 @@ package access
 
 import (
 	"context"
-	"encoding/base64"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"regexp"
@@ -124,27 +122,24 @@ func (d *database) hashOf(row sqlRow) (PasswordHash, error) {
 	if column < 0 {
 		return "", errors.New("the result has no column named password_hash; name one with AS")
 	}
-	text, encode := strings.TrimSpace(row[hashColumns[column]]), base64.StdEncoding.EncodeToString
-	sum, notHex := hex.DecodeString(text)
-	saltAndSum := encode([]byte(row["salt"])) + "$" + encode(sum)
-	digest, isPBKDF2 := strings.CutPrefix(d.o.PasswordHash, "pbkdf2-")
-	switch fields := strings.Split(text, "$"); {
-	case text == "":
+	text := strings.TrimSpace(row[hashColumns[column]])
+	fields := strings.Split(text, "$")
+	var hash PasswordHash
+	switch {
+	case text == "", text[0] == '!': // Django marks an account without a password with !
 		return "", nil
-	case notHex != nil && d.o.SaltEncoding == "utf-8" && len(fields) == 5 && (fields[0] == "PBKDF2" || strings.HasPrefix(fields[1], "pbkdf2-")):
-		fields[3] = encode([]byte(fields[3]))
-		text = strings.Join(fields, "$")
-	case notHex != nil: // the hash names its algorithm
-	case digest == "auto":
+	case d.o.SaltEncoding == "utf-8" && len(fields) == 5 && (fields[0] == "PBKDF2" || strings.HasPrefix(fields[1], "pbkdf2-")):
+		hash = joinHash(strings.Join(fields[:3], "$"), fields[3], fields[4])
+	case hexToBase64(text) == "": // the hash names its algorithm
+		hash = convertFrameworkHash(text)
+	case d.o.PasswordHash == "auto":
 		return "", errors.New("the hash does not name its algorithm; set access.postgresql.password_hash")
-	case isPBKDF2:
-		text = fmt.Sprintf("PBKDF2$%s$%d$%s", digest, d.o.Iterations, saltAndSum)
-	case d.o.SaltPosition == "disable":
-		text = "$salted$" + digest + "$suffix$$" + encode(sum)
+	case strings.HasPrefix(d.o.PasswordHash, "pbkdf2-"):
+		hash = convertHexHash(d.o.PasswordHash+":"+strconv.Itoa(d.o.Iterations), row["salt"], text)
 	default:
-		text = "$salted$" + digest + "$" + d.o.SaltPosition + "$" + saltAndSum
+		hash = convertHexHash(d.o.PasswordHash+":"+d.o.SaltPosition, row["salt"], text)
 	}
-	return PasswordHash(text), PasswordHash(text).Check()
+	return hash, hash.Check()
 }
 
 // hashColumns lists the names under which a row can have its hash; see sqlRow.

@@ -90,7 +90,7 @@ func (e *evaluation) findVerdict() (v rules.Verdict) {
 		case from != fromHTTP:
 			v = e.applyRules(e.localRules(from))
 		case e.settings.authorizer.o.DeniesWildcards && strings.ContainsAny(e.op.Topic, "+#"):
-			e.partial, v = false, rules.Verdict{Rule: wildcardRule}
+			e.partial, v = false, e.verdictOnWildcard()
 		default:
 			result := e.resultFromHTTP()
 			if byDefault = byDefault && result == resultIgnore; result == resultAllow || result == resultDeny {
@@ -185,7 +185,7 @@ func (e *evaluation) rulesFromDatabase() *rules.ClientRules {
 // resultFromHTTP returns "" after a failure.
 func (e *evaluation) resultFromHTTP() string {
 	s, own, op := e.settings.authorizer, e.answers, e.op
-	op.group = ""
+	op.group = s.visibleGroup(op)
 	own.mu.Lock()
 	a := own.lasting[op]
 	if op == own.publishedTo {
@@ -199,7 +199,7 @@ func (e *evaluation) resultFromHTTP() string {
 		v.acc = accWrite
 	}
 	a = e.obtain(s.remote, s.keyOf(0, s.placeholders, v), func(ctx context.Context) (any, int, error) {
-		result, err := s.authorize(ctx, *v)
+		result, err := s.authorizeWithSuperusers(ctx, *v)
 		return result, 1, err
 	})
 	if a == nil {

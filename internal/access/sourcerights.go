@@ -29,7 +29,7 @@ type Operation struct {
 	QoS    byte
 	Retain bool
 	Topic  string // topic name, or filter without $share/GROUP/
-	group  string // shared subscription group or consumer group; sources do not see it
+	group  string // shared subscription group or consumer group; see httpService.visibleGroup
 }
 
 func (op *Operation) isPublish() bool { return op.Kind <= OpWill }
@@ -121,6 +121,7 @@ func (aut *Authenticator) SourceRights(p *ClientIdentity, node *Rules) *SourceRi
 	if set := node.current.Load(); set != nil {
 		r.node, r.lenient = set.For(r.client), set.Lenient()
 	}
+	r.lenient = r.lenient || w.hasGoAuthSource()
 	return r
 }
 
@@ -207,7 +208,7 @@ func (r *SourceRights) CountAnswers() int {
 func (r *SourceRights) KeepOnly(ops []Operation) {
 	used := make(map[Operation]bool, len(ops))
 	for _, op := range ops {
-		op.group = ""
+		op.group = r.settings.authorizer.visibleGroup(op)
 		used[op] = true
 	}
 	r.answers.mu.Lock()

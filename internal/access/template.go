@@ -68,7 +68,7 @@ var placeholders = map[string]placeholder{
 	"cert_unit":         fromSubject(func(n pkix.Name) string { return first(n.OrganizationalUnit) }),
 	"tenant":            {ofLoginResult, func(v *templateValues) string { return string(v.Tenant) }},
 	"password":          {ofPassword, func(v *templateValues) string { return string(v.password) }},
-	"topic":             {ofOperation, func(v *templateValues) string { return v.op.Topic }},
+	"topic":             {ofOperation, (*templateValues).requestedTopic},
 	"qos":               {ofOperation, func(v *templateValues) string { return strconv.Itoa(int(v.op.QoS)) }},
 	"retain":            {ofOperation, func(v *templateValues) string { return strconv.FormatBool(v.op.Retain) }},
 	"action":            byAction("publish", "subscribe"),

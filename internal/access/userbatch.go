@@ -31,6 +31,8 @@ type ImportOptions struct {
 	Mode     ImportMode
 	Generate bool // generate a password for each row without one
 	FastHash bool // the given passwords are random, so HashSecret is enough
+	// HexHash is the algorithm of hexadecimal hashes, such as sha256:suffix or pbkdf2-sha256:4096.
+	HexHash string
 }
 
 // UserColumns returns the names of the CSV columns that describe a user completely.
@@ -71,11 +73,14 @@ func (e *BatchError) add(line int, err error) {
 }
 
 // ReadUserBatch reads users as CSV (RFC 4180), and hashes their passwords as it goes. The first row
-// names the columns: username, and any of password and UserColumns. It returns a BatchError for
-// invalid input, and otherwise the error of r or ctx.
+// names the columns: username, and any of password, salt and UserColumns. It returns a BatchError
+// for invalid input, and otherwise the error of r or ctx.
 func ReadUserBatch(ctx context.Context, r io.Reader, o ImportOptions) (*UserBatch, error) {
 	if !slices.Contains([]ImportMode{ImportCreate, ImportUpdate, ImportUpsert, ImportRemove}, o.Mode) {
 		return nil, BatchError{fmt.Sprintf("invalid mode %q: must be create, update, upsert or remove", o.Mode)}
+	}
+	if o.HexHash != "" && !hexHashFormat.MatchString(o.HexHash) {
+		return nil, BatchError{fmt.Sprintf("invalid hash algorithm %q: must be sha256 or sha512 followed by :prefix, :suffix or :disable, or have the form pbkdf2-sha256:ITERATIONS", o.HexHash)}
 	}
 	buffered := bufio.NewReader(r)
 	if mark, _ := buffered.Peek(3); string(mark) == "\ufeff" { // spreadsheets write it
@@ -114,10 +119,15 @@ func ReadUserBatch(ctx context.Context, r io.Reader, o ImportOptions) (*UserBatc
 	return b, nil
 }
 
+// emqxColumns maps the column names of EMQX's user files to those of UserColumns.
+var emqxColumns = map[string]string{"user_id": "username", "is_superuser": "superuser"}
+
 // checkHeader does not quote the fields, because they may be a user and a password.
 func checkHeader(fields []string) ([]string, error) {
-	known := slices.Insert(UserColumns(), 1, "password")
+	known := append(slices.Insert(UserColumns(), 1, "password"), "salt")
 	for i, name := range fields {
+		name = cmp.Or(emqxColumns[name], name)
+		fields[i] = name
 		if !slices.Contains(known, name) || slices.Index(fields, name) < i {
 			return nil, fmt.Errorf("column %d is unknown or repeated: the first row must name columns from %s", i+1, strings.Join(known, ","))
 		}
@@ -131,6 +141,7 @@ func checkHeader(fields []string) ([]string, error) {
 func (row *UserRow) parse(header, fields []string, o ImportOptions) (err error) {
 	const minRandomPassword = 20
 	var password []byte
+	var salt string
 	for i, value := range fields {
 		switch header[i] {
 		case "username":
@@ -138,7 +149,9 @@ func (row *UserRow) parse(header, fields []string, o ImportOptions) (err error) 
 		case "password":
 			password = []byte(value)
 		case "password_hash":
-			row.Hash = PasswordHash(value)
+			row.Hash = convertFrameworkHash(value)
+		case "salt":
+			salt = value
 		case "groups":
 			for group := range strings.FieldsFuncSeq(value, func(r rune) bool { return r == ',' }) {
 				row.Groups = append(row.Groups, strings.TrimSpace(group))
@@ -162,6 +175,11 @@ func (row *UserRow) parse(header, fields []string, o ImportOptions) (err error) 
 	case len(password) == 0 && row.Hash == "" && o.Generate:
 		row.Generated = GeneratePassword()
 		row.Hash = HashSecret([]byte(row.Generated))
+	case len(password) == 0 && hexToBase64(string(row.Hash)) != "":
+		if o.HexHash == "" {
+			return errors.New("the hash does not name its algorithm; name it as in millrace user import --hex-hash sha256:suffix")
+		}
+		row.Hash = convertHexHash(o.HexHash, salt, string(row.Hash))
 	case len(password) == 0:
 	case row.Hash != "":
 		return errors.New("set only one of password and password_hash")

@@ -39,7 +39,7 @@ func TestImportErrorsNameTheLine(t *testing.T) {
 		"username,password_hash\na,b\n": "line 2: user a: ",
 	} {
 		f := userFile("old:" + string(HashSecret(nil)))
-		if err := importUsers(f, text, ImportOptions{ImportCreate, true, true}); err == nil || !strings.HasPrefix(err.Error(), want) {
+		if err := importUsers(f, text, ImportOptions{Mode: ImportCreate, Generate: true, FastHash: true}); err == nil || !strings.HasPrefix(err.Error(), want) {
 			t.Errorf("%q: got %v, want %s", text, err, want)
 		}
 	}

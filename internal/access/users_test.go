@@ -66,7 +66,7 @@ func TestPasswordFile(t *testing.T) {
 		"anna:$6$" + hash:          "wrong number of fields",
 		"anna:$7$0$YWE=$YWE=":      "iteration count",
 		"anna:$7$1e9$YWE=$YWE=":    "iteration count",
-		"anna:$argon2i$v=19$m=8$x": "not hashed",
+		"anna:$argon2i$v=19$m=8$x": "not supported",
 		"anna:$argon2id$v=19$m=4000000000,t=1,p=1$c29tZXNhbHQ$CTFhFdXPJO1aFaMaO6Mm5c8y7cJHAph8ArZWb2GRPPc": "out of range",
 		"anna:$argon2id$v=16$m=65536,t=1,p=1$c29tZXNhbHQ$CTFhFdXPJO1aFaMaO6Mm5c8y7cJHAph8ArZWb2GRPPc":      "v=19",
 		"an\x00na:" + hash:            "control",

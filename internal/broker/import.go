@@ -38,11 +38,14 @@ func (b *Broker) CheckImport(messages, bytes int64) error {
 // CheckImportedMessage returns an error if no client of the tenant could have published m.
 func (b *Broker) CheckImportedMessage(t tenant.ID, m *message.Message, asRetained bool) error {
 	l, local := b.limits.Load(), t.LocalTopic(m.Topic)
+	response, _ := message.FindResponseTopic(m.Props)
 	switch err := topic.ValidateName(local, l.MaxTopicLevels); {
 	case err != nil:
 		return errors.New(l.DescribeTopicError(err))
-	case message.Reserved(local) || IsEventTopic(local) || isReservedForTenants(local):
+	case message.Reserved(local) || IsEventTopic(local) || beginsWithTenantRoot(local):
 		return errors.New("the topic is reserved for the server")
+	case t == "" && beginsWithTenantRoot(response):
+		return errors.New("the Response Topic is reserved for tenants")
 	case asRetained && !l.Session.RetainAvailable:
 		return errors.New("retained messages are disabled; set mqtt.retain_available to true")
 	case !b.sessions.Fits(m.Size()):
@@ -51,6 +54,11 @@ func (b *Broker) CheckImportedMessage(t tenant.ID, m *message.Message, asRetaine
 		return ErrPublisherDenied
 	}
 	return message.ValidateTopic(m.Topic)
+}
+
+func beginsWithTenantRoot(name []byte) bool {
+	_, underRoot := tenant.ParseTopic(name)
+	return underRoot
 }
 
 // ErrPublisherDenied means that the author of an imported message may not publish it.
@@ -64,7 +72,7 @@ func (b *Broker) CheckImportedFilter(t tenant.ID, filter string) error {
 		return errors.New(l.DescribeTopicError(err))
 	case len(filter) > topic.MaxLength || !mqtt.ValidText(local):
 		return errors.New("the filter is too long or has invalid characters")
-	case message.Reserved(local) && !topic.Match([]byte("$SYS/#"), local):
+	case message.Reserved(local) && !topic.Match([]byte("$SYS/#"), local), beginsWithTenantRoot(local):
 		return errors.New("the filter has a special meaning in Millrace; let the client subscribe again")
 	}
 	return nil

@@ -221,6 +221,11 @@ type HTTPAuthorization struct {
 	// Whether the service can allow filters with wildcards. Its approval covers every matching
 	// topic. Set this to false if the service expects to be asked about each delivered message.
 	Wildcards bool `yaml:"wildcards" reload:"yes"`
+
+	// URL that is called with the field username before each request to url, as by
+	// mosquitto-go-auth. If it approves, the operation is allowed, even with wildcards. Use it for
+	// users that access.http does not authenticate. Empty: no such request.
+	SuperuserURL URL `yaml:"superuser_url" reload:"yes"`
 }
 
 // PostgreSQLAccess holds the settings of the access.postgresql section.
@@ -245,8 +250,8 @@ type PostgreSQLAccess struct {
 	// of allowed filters and uses ${acc}. Empty: the database does not authorize clients.
 	ACLQuery string `yaml:"acl_query" reload:"yes"`
 
-	// Algorithm of password hashes that are stored as hexadecimal digits, as by EMQX. Hashes that
-	// name their algorithm, such as bcrypt, Argon2id and mosquitto-go-auth's PBKDF2, always work.
+	// Algorithm of password hashes that are stored as hexadecimal digits, as by EMQX. The other
+	// formats that docs/authentication.md lists need no setting.
 	PasswordHash string `yaml:"password_hash" one:"auto|sha256|sha512|pbkdf2-sha1|pbkdf2-sha224|pbkdf2-sha256|pbkdf2-sha384|pbkdf2-sha512" reload:"yes"`
 
 	// Whether sha256 and sha512 hash the column salt before the password, after it, or not at all.

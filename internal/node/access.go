@@ -39,6 +39,7 @@ func loginOptions(cfg *config.Config, keeps bool) access.LoginOptions {
 		Authorizer: access.HTTPAuthOptions{
 			URL: string(z.URL), Method: z.Method, Fields: z.Fields, Timeout: z.Timeout, CA: z.CA, MaxConcurrency: z.MaxConcurrency,
 			Encoding: z.Encoding, Response: z.Response, Headers: z.Headers, HeaderFiles: z.HeaderFiles, DeniesWildcards: !z.Wildcards,
+			SuperuserURL: string(z.SuperuserURL),
 		},
 		PostgreSQL: a.PostgreSQL, Cache: a.Cache, SourceOrder: a.Authorization.Order, AllowsUnmatched: a.Authorization.NoMatch == "allow",
 		Tenant: a.Tenant, ClientIDPattern: a.ClientIDPattern, Listeners: map[string]access.ListenerBinding{},

@@ -220,7 +220,7 @@ func TestImportIntoTenant(t *testing.T) {
 		joinClean(t, address, "pub", "cleo").Publish(wire.Publish{Topic: "state", Payload: "open", QoS: 1, Retain: true, Props: []wire.Prop{wire.Text(wire.ResponseTopic, "reply")}})
 	})
 	n, admin := startForImport(t)
-	if r, _ := runImport(t, admin, file); len(r.Problems) != 1 || !strings.Contains(r.Problems[0], "--tenant acme") {
+	if r, _ := runImport(t, admin, file); len(r.Problems) != 2 || strings.Count(fmt.Sprint(r.Problems), "--tenant acme") != 2 {
 		t.Fatalf("%+v", r)
 	}
 	wantImport(t, admin, "{1 0 0 0} {1 0 0 0} {1 0 0 0} {1 0 0 0}", "--tenant", "acme", file)

@@ -19,13 +19,13 @@ import (
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-// writeMosquittoDB runs Mosquitto with default limits, calls use with its address, stops it, and
-// returns the path of its database.
-func writeMosquittoDB(t *testing.T, use func(address string)) string {
+// writeMosquittoDB runs Mosquitto with the given options, calls use with its address, stops it,
+// and returns the path of its database.
+func writeMosquittoDB(t *testing.T, use func(address string), options ...string) string {
 	t.Helper()
 	dir, address := t.TempDir(), wire.FreeAddress(t)
 	_, port, _ := net.SplitHostPort(address)
-	conf := writeTempFile(t, fmt.Sprintf("listener %s 127.0.0.1\nallow_anonymous true\nuser root\nset_tcp_nodelay true\npersistence true\npersistence_location %s/\n", port, dir))
+	conf := writeTempFile(t, fmt.Sprintf("listener %s 127.0.0.1\nallow_anonymous true\nuser root\nset_tcp_nodelay true\npersistence true\npersistence_location %s/\n", port, dir)+strings.Join(options, "\n")+"\n")
 	c := exec.Command(need.Program(t, "mosquitto"), "-c", conf)
 	if err := c.Start(); err != nil {
 		t.Fatal(err)

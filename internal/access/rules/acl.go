@@ -19,9 +19,15 @@ import (
 //   - Within each section, deny takes precedence over allow, regardless of line order.
 //   - Every subscription is allowed, but a client receives only topics that it may read.
 //
+// If the first line is goAuthHeader, the file has the semantics of mosquitto-go-auth instead.
+//
 // The error lists every invalid line with its line number.
 func ParseACL(text []byte, name string) (*Set, error) {
-	f := aclFile{name: name, users: map[string]*aclList{}}
+	f := aclFile{name: name, users: map[string]*aclList{}, access: aclAccess}
+	first, _, _ := bytes.Cut(text, []byte("\n"))
+	if string(bytes.TrimSpace(first)) == goAuthHeader {
+		f.goAuth, f.access = true, goAuthAccess
+	}
 	n := 0
 	for line := range bytes.Lines(text) {
 		n++
@@ -31,6 +37,9 @@ func ParseACL(text []byte, name string) (*Set, error) {
 	}
 	if len(f.errs) > 0 {
 		return nil, errors.Join(f.errs...)
+	}
+	if f.goAuth {
+		return f.goAuthSet(), nil
 	}
 	subscribe := &Rule{Allow: true, Actions: Subscribe, Place: name}
 	all := []*Rule{subscribe}
@@ -50,6 +59,8 @@ type aclFile struct {
 	patterns aclList
 	user     string // the user that subsequent topic lines apply to
 	errs     []error
+	goAuth   bool
+	access   map[string]Operation // by access type
 }
 
 // aclList holds the rules of one section of an ACL file.
@@ -80,9 +91,9 @@ func (f *aclFile) parseLine(text string, n int) error {
 	if rest == "" {
 		return fmt.Errorf("%s: missing topic", word)
 	}
-	r := &Rule{Allow: true, Actions: Receive | Publish, Place: fmt.Sprintf("%s:%d", f.name, n)}
+	r := &Rule{Allow: true, Actions: f.access["readwrite"], Place: fmt.Sprintf("%s:%d", f.name, n), goAuth: f.goAuth, contained: f.goAuth}
 	if access, filter, ok := strings.Cut(rest, " "); ok {
-		if r.Actions = aclAccess[access]; r.Actions == 0 {
+		if r.Actions = f.access[access]; r.Actions == 0 {
 			return fmt.Errorf("%q is not a valid access type: expected read, write, readwrite or deny", access)
 		}
 		r.Allow = access != "deny"
@@ -92,7 +103,7 @@ func (f *aclFile) parseLine(text string, n int) error {
 		return fmt.Errorf("invalid topic filter %q: %w", rest, err)
 	}
 	r.Topics = []string{rest}
-	f.add(r, word == "pattern")
+	f.add(r, word == "pattern" || f.goAuth && f.user == "")
 	return nil
 }
 

@@ -21,7 +21,7 @@ func ParseRow(row map[string]string, actions Operation, place string) ([]*Rule, 
 		if topic.ValidateFilter([]byte(filter), 0) != nil {
 			return nil, nil // it matches nothing, and skipping it grants nothing
 		}
-		return []*Rule{{Allow: true, Actions: actions, Topics: []string{filter}, Place: place, contained: true}}, nil
+		return []*Rule{{Allow: true, Actions: actions, Topics: []string{filter}, Place: place, contained: true, goAuth: true}}, nil
 	}
 	l := loginRule{Permission: strings.TrimSpace(row["permission"]), Action: strings.TrimSpace(row["action"]), Topic: row["topic"]}
 	if l.Action == "" {
@@ -61,11 +61,12 @@ func convertPlaceholders(filter string, literal bool) (string, error) {
 }
 
 // ForRows is like For for results of ParseRow. A placeholder matches within one level, so a value
-// with a slash would evade a denial. Such a value is substituted as text instead.
+// with a slash would evade a denial. Such a value is substituted as text instead, as it is in
+// every row of mosquitto-go-auth.
 func (s *Set) ForRows(c *Client) *ClientRules {
 	var own []*Rule
 	for i, r := range s.rules {
-		if r.Allow || r.fixed || len(r.Topics) != 1 {
+		if r.Allow && !r.goAuth || r.fixed || len(r.Topics) != 1 {
 			continue
 		}
 		if text, _ := expand(r.Topics[0], c); strings.Count(text, "/") > strings.Count(r.Topics[0], "/") && topic.ValidateFilter([]byte(text), 0) == nil {

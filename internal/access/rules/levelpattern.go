@@ -11,6 +11,8 @@ import (
 type levelPattern struct {
 	parts []patternPart
 	open  bool // the pattern ends in *, which matches any suffix
+
+	anyRoot bool // see ruleTrie.addForDollarTopics
 }
 
 // patternPart is either literal text or a placeholder.
@@ -86,6 +88,9 @@ func (c *Client) value(placeholder string) string {
 
 // matches reports whether a topic level matches the pattern for client c.
 func (l *levelPattern) matches(level []byte, c *Client) bool {
+	if l.anyRoot {
+		return !isMillraceRoot(level)
+	}
 	for i := range l.parts {
 		p := &l.parts[i]
 		text := p.text

@@ -23,15 +23,15 @@ type loginRule struct {
 
 // ParseLoginRules parses the acl claim of a JWT or the acl field of an HTTP authentication
 // response. The value is either a list of {permission, action, topic, qos, retain}, or the older
-// {pub, sub, all} object with lists of filters.
+// {pub, sub, all} object with lists of filters. As in EMQX, that object denies everything else.
 //
 // The prefix "eq " makes a filter match literally. ${username} and ${clientid} are replaced with
 // the values of c. An invalid rule is an error, because skipping it could grant the client more
 // access.
 func ParseLoginRules(text []byte, c *Client) ([]*Rule, error) {
 	var list []loginRule
+	var old map[string][]string
 	if err := json.Unmarshal(text, &list); err != nil {
-		var old map[string][]string
 		if json.Unmarshal(text, &old) != nil {
 			return nil, fmt.Errorf("acl: %w", err)
 		}
@@ -54,6 +54,9 @@ func ParseLoginRules(text []byte, c *Client) ([]*Rule, error) {
 		}
 		r.Place = fmt.Sprintf("login ACL rule %d", i+1)
 		all = append(all, r.splitLiteral()...)
+	}
+	if old != nil {
+		all = append(all, &Rule{Actions: allOperations, Place: "the login ACL"})
 	}
 	return all, nil
 }

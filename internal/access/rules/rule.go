@@ -46,6 +46,7 @@ type Rule struct {
 	fixed     bool // % in Topics is a literal character
 	contained bool // the rule applies only if it matches every topic of the subscription's filter
 	wild      bool // applies only to filters with wildcards
+	goAuth    bool // the rule has the semantics of mosquitto-go-auth
 }
 
 // AllowsEveryPublish reports whether the rule allows every client to publish every message.

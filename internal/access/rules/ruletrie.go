@@ -73,6 +73,9 @@ func (t *ruleTrie) add(e indexedRule) {
 			f = "#"
 		}
 		n.add(f, d, e)
+		if r.goAuth {
+			t.addForDollarTopics(f, d, e)
+		}
 	}
 	for _, q := range r.Queues {
 		t.dollar.add("$queue/"+q+"/#", starred, e)

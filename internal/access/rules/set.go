@@ -26,6 +26,8 @@ type Set struct {
 	literalSubstitution bool
 	withoutPatterns     ruleTrie
 
+	goAuth bool // see Rule.goAuth
+
 	// userTries holds a prebuilt trie for each user ("" for anonymous clients). It is set only for
 	// dynamic security files, where each user has its own rule order.
 	userTries map[string]*ruleTrie
@@ -49,6 +51,7 @@ func New(list []*Rule, groups map[string][]string) *Set {
 	s.mu.trees = map[string]*ruleTrie{}
 	s.common.memo = make(verdictCache, sharedSlots)
 	for i, r := range list {
+		s.goAuth = s.goAuth || r.goAuth
 		if s.firstUserRule == "" && len(r.Users)+len(r.Groups) > 0 {
 			s.firstUserRule = r.Place
 		}
@@ -87,8 +90,8 @@ type ClientRules struct {
 	own    *ruleTrie // rules that do not apply to all clients; may be nil
 	memo   verdictCache
 	// seesGroups is true if the common trie is matched against the full filter of a shared
-	// subscription, including its $share/<group>/ prefix.
-	seesGroups bool
+	// subscription, including its $share/<group>/ prefix. ownSeesGroups is the same for own.
+	seesGroups, ownSeesGroups bool
 }
 
 // newClientRules combines the tries that apply to a client and selects its verdict cache.
@@ -107,6 +110,18 @@ func newClientRules(c *Client, common, clientTrie *ruleTrie) *ClientRules {
 
 // For returns the rules that apply to client c. The caller must not modify c afterwards.
 func (s *Set) For(c *Client) *ClientRules {
+	if !s.goAuth {
+		return s.selectRules(c)
+	}
+	if strings.ContainsAny(c.User+c.ID, "+#") { // Mosquitto denies these before it calls a plugin
+		return New(nil, nil).selectRules(c)
+	}
+	v := s.selectRules(c)
+	v.seesGroups, v.ownSeesGroups = true, true
+	return v
+}
+
+func (s *Set) selectRules(c *Client) *ClientRules {
 	if s.userTries != nil {
 		t := s.userTries[c.User]
 		if t == nil {
@@ -265,6 +280,9 @@ func (r *ClientRules) overlapping(filter string, q *accessRequest) []ruleMatch {
 		checked = "$share/" + q.sharedGroup + "/" + filter
 	}
 	list := r.common.overlapping(checked, q, nil)
+	if r.ownSeesGroups {
+		filter = checked
+	}
 	if r.own != nil {
 		list = r.own.overlapping(filter, q, list)
 	}
@@ -294,8 +312,8 @@ func (r *ClientRules) Subscribe(filter string, qos byte) (answer Verdict, whole 
 
 // SubscribeShared is like Subscribe for the shared subscription $share/<group>/<filter>. If group
 // is empty, it checks an ordinary subscription. As in Mosquitto, dynamic security ACLs are matched
-// against the full filter, including the $share/<group>/ prefix. All other rules are matched
-// against the filter without that prefix.
+// against the full filter, including the $share/<group>/ prefix, and so are the rules of
+// mosquitto-go-auth. All other rules are matched against the filter without that prefix.
 func (r *ClientRules) SubscribeShared(group, filter string, qos byte) (answer Verdict, whole bool) {
 	q := &accessRequest{action: Subscribe, qos: qos, wild: strings.ContainsAny(filter, "+#"), sharedGroup: group}
 	for _, t := range r.overlapping(filter, q) {

@@ -43,7 +43,7 @@ var aclStart = regexp.MustCompile(`^(?:\s|%[^\n]*\n)*\{(?:\s|%[^\n]*\n)*'?\w+'?\
 // The bool result is true if there is no catch-all rule. A request can then match no rule, and the
 // two brokers may handle it differently: EMQX applies its no_match setting, whereas Millrace denies
 // the request.
-func Rules(text, name string) (file string, open bool, err error) {
+func Rules(text, name string, d Deployment) (file string, open bool, err error) {
 	terms, err := parseTerms(text, name)
 	if err != nil {
 		return "", false, err
@@ -52,7 +52,7 @@ func Rules(text, name string) (file string, open bool, err error) {
 	var errs []error
 	open = true
 	for _, t := range terms {
-		more, err := convertRule(t)
+		more, err := d.convertRule(t)
 		if err != nil {
 			errs = append(errs, fmt.Errorf("%s:%d: %w", name, t.line, err))
 		}
@@ -76,7 +76,7 @@ func (r *aclRule) isRestricted() bool {
 
 // convertRule converts the EMQX rule {Permission, Clients} or {Permission, Clients, Action, Topics}
 // to equivalent Millrace rules.
-func convertRule(t erlangTerm) ([]aclRule, error) {
+func (d Deployment) convertRule(t erlangTerm) ([]aclRule, error) {
 	if t.kind != tuple || len(t.items) != 2 && len(t.items) != 4 {
 		return nil, errors.New("expected a rule of the form {allow|deny, Clients} or {allow|deny, Clients, Action, Topics}")
 	}
@@ -84,7 +84,7 @@ func convertRule(t erlangTerm) ([]aclRule, error) {
 	if permission != "allow" && permission != "deny" {
 		return nil, fmt.Errorf("%q is neither allow nor deny", permission)
 	}
-	clients, err := convertClients(t.items[1])
+	clients, err := d.convertClients(t.items[1])
 	if err != nil {
 		return nil, err
 	}
@@ -109,7 +109,7 @@ func convertRule(t erlangTerm) ([]aclRule, error) {
 
 // convertClients converts the client condition of an EMQX rule. A client satisfies the condition if
 // it matches any element of the result.
-func convertClients(t erlangTerm) ([]aclClientMatch, error) {
+func (d Deployment) convertClients(t erlangTerm) ([]aclClientMatch, error) {
 	if t.kind == word && t.text == "all" {
 		return []aclClientMatch{{}}, nil
 	}
@@ -126,7 +126,9 @@ func convertClients(t erlangTerm) ([]aclClientMatch, error) {
 	}
 	switch kind {
 	case "and", "or":
-		return combineConditions(value.items, kind == "and")
+		return d.combineConditions(value.items, kind == "and")
+	case "security_profile":
+		return d.convertProfile(value)
 	case "ipaddr":
 		return convertAddresses([]erlangTerm{value})
 	case "ipaddrs":
@@ -148,6 +150,19 @@ func convertClients(t erlangTerm) ([]aclClientMatch, error) {
 	return nil, fmt.Errorf("the condition %q is not supported", kind)
 }
 
+// convertProfile returns a match for all clients if the profile is in effect, and otherwise none.
+func (d Deployment) convertProfile(t erlangTerm) ([]aclClientMatch, error) {
+	switch {
+	case t.text != Legacy && t.text != Hardened:
+		return nil, fmt.Errorf("%s is not a security profile; use legacy or hardened", t)
+	case d.SecurityProfile == "":
+		return nil, errNoProfile
+	case d.SecurityProfile == t.text:
+		return []aclClientMatch{{}}, nil
+	}
+	return nil, nil
+}
+
 // convertAddresses returns the match for a list of addresses and networks.
 func convertAddresses(terms []erlangTerm) ([]aclClientMatch, error) {
 	var w aclClientMatch
@@ -160,16 +175,19 @@ func convertAddresses(terms []erlangTerm) ([]aclClientMatch, error) {
 
 // combineConditions converts a list of client conditions. They are joined by "and" if the bool
 // argument is true, and by "or" otherwise.
-func combineConditions(terms []erlangTerm, every bool) ([]aclClientMatch, error) {
+func (d Deployment) combineConditions(terms []erlangTerm, every bool) ([]aclClientMatch, error) {
 	var all []aclClientMatch
 	for i, t := range terms {
-		more, err := convertClients(t)
+		more, err := d.convertClients(t)
 		if err != nil {
 			return nil, err
 		}
 		if i == 0 || !every {
 			all = append(all, more...)
 			continue
+		}
+		if len(all) == 0 || len(more) == 0 {
+			return nil, nil
 		}
 		if len(all) != 1 || len(more) != 1 {
 			return nil, errors.New("'or' inside 'and' is not supported; write a separate rule for each alternative")

@@ -50,12 +50,12 @@ func TestRules(t *testing.T) {
     - deny: all
 `,
 	} {
-		got, open, err := Rules(text, "acl.conf")
+		got, open, err := Rules(text, "acl.conf", Deployment{})
 		if err != nil || open || got != want || !IsACL(text) {
 			t.Errorf("%s\nopen: %v, %v, and\n%s", text, open, err, got)
 		}
 	}
-	if _, open, err := Rules(`{allow, {user, "a"}}.`, "acl.conf"); err != nil || !open {
+	if _, open, err := Rules(`{allow, {user, "a"}}.`, "acl.conf", Deployment{}); err != nil || !open {
 		t.Errorf("open: %v, %v", open, err)
 	}
 }
@@ -84,7 +84,7 @@ func TestRulesRefusesUnsupportedInput(t *testing.T) {
 		strings.Repeat("{", 1_000_000):                               "nested more than",
 		`{allow, {user, undefined}, all, ["a"]}. {allow, {ipaddr}}.`: "invalid client condition",
 	} {
-		if got, _, err := Rules(text, "acl.conf"); err == nil || !strings.Contains(err.Error(), want) || got != "" {
+		if got, _, err := Rules(text, "acl.conf", Deployment{}); err == nil || !strings.Contains(err.Error(), want) || got != "" {
 			t.Errorf("%.60s: %v, and %q", text, err, got)
 		}
 	}

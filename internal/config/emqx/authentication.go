@@ -54,9 +54,11 @@ func (c *converter) translateAuthentication(listeners []importedListener, hasRul
 			c.noteRest(l.path+".authentication", "has no effect: enable_authn is false")
 			open = append(open, l)
 			continue
-		case !quickDeny && len(own) == 0:
+		case !quickDeny && len(own) == 0 && c.SecurityProfile != Hardened:
 			open = append(open, l)
 			continue
+		case len(own) == 0 && c.SecurityProfile == Hardened:
+			c.Add(c.file, l.path, "").Refuse("the hardened profile rejects all clients of a listener without authenticators; add one, disable the listener, or set its enable_authn to false")
 		case len(chain) == 0:
 			chain = own
 			c.translateChain(chain)
@@ -81,7 +83,7 @@ func (c *converter) translateAuthentication(listeners []importedListener, hasRul
 	c.translateLogins(open, closed, hasRules)
 	c.translateCertificateUser(listeners, len(chain) > 0)
 	c.translateClientIDs(listeners, open)
-	c.translateMountpoints(listeners, hasRules)
+	c.translateMountpoints(listeners, open)
 }
 
 // translateLogins sets which listeners accept anonymous clients.
@@ -166,10 +168,19 @@ func (c *converter) translateChain(chain []string) {
 }
 
 func (c *converter) translateDatabase(from string) {
-	const text = "users in the EMQX database are not imported, and cannot connect until you add them with `millrace user add NAME`"
-	c.find(from + "backend").Note(text)
+	hash, flag := from+"password_hash_algorithm.", ""
+	switch name := c.find(hash + "name"); name.Take("sha256") {
+	case "sha256", "sha512":
+		flag = " --hex-hash " + name.Take("sha256") + ":" + c.find(hash+"salt_position").Take("prefix")
+	case "pbkdf2":
+		flag = " --hex-hash pbkdf2-" + replaceValue("sha", "sha1")(c.find(hash+"mac_fun").Take("")) + ":" + c.find(hash+"iterations").Take("")
+	case "bcrypt":
+	default:
+		name.Refuse("users with this algorithm cannot be imported; remove this option, and give `millrace user import` their passwords in the column password")
+	}
+	c.find(from+"backend").Note("users in the EMQX database are not imported, and cannot connect until you run `millrace user import users.csv%s` (docs/migration.md)", flag)
 	for _, key := range []string{"password_hash_algorithm", "bootstrap_file", "bootstrap_type"} {
-		c.noteRest(from+key, "not needed: you set the passwords again with `millrace user add NAME`")
+		c.noteRest(from+key, "not needed: `millrace user import` adds the users")
 	}
 	if o := c.find(from + "user_id_type"); o.Take("username") != "username" {
 		o.Refuse("Millrace identifies users only by user name; remove this option")

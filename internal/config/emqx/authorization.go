@@ -1,8 +1,7 @@
 package emqx
 
 import (
-	"errors"
-	"io/fs"
+	"bytes"
 	"os"
 	"path/filepath"
 	"slices"
@@ -14,6 +13,8 @@ import (
 // clients. If one is a file, the node refuses to start until that file has been imported too.
 func (c *converter) translateAuthorization() (hasRules bool) {
 	const instruction = "the node will not start until you convert the ACL rules: millrace config import %s > rules.yaml"
+	defaultFile := filepath.Join(filepath.Dir(c.file), "acl.conf")
+	c.requireProfile(defaultFile)
 	var file *imported.Option
 	var order []string
 	for _, n := range c.listKeys("authorization.sources") {
@@ -33,6 +34,7 @@ func (c *converter) translateAuthorization() (hasRules bool) {
 		default:
 			file, hasRules = name, true
 			file.Note(instruction, c.takePath(file))
+			c.requireProfile(c.takePath(file))
 		}
 		order = append(order, source)
 	}
@@ -43,16 +45,14 @@ func (c *converter) translateAuthorization() (hasRules bool) {
 	if o := c.find("authorization.sources"); o != nil && o.Value == emptyList {
 		o.Take("")
 	} else if c.findFirst("authorization.sources") == nil { // the default source is acl.conf
-		name := filepath.Join(filepath.Dir(c.file), "acl.conf")
-		if _, err := os.Stat(name); errors.Is(err, fs.ErrNotExist) {
-			c.Note(c.file, "authorization.sources", "EMQX reads %s by default, but that file does not exist; if your installation has an acl.conf, import it and set access.rules", name)
-		} else {
-			hasRules = true
-			c.Note(c.file, "authorization.sources", "EMQX reads acl.conf by default; "+instruction, name)
-		}
+		hasRules = true // also if the file is not here, because even the stock file denies topics
+		c.Note(c.file, "authorization.sources", "EMQX reads acl.conf by default; "+instruction, defaultFile)
 	}
 	switch o := c.find("authorization.no_match"); o.Take("allow") {
 	case "allow":
+		if o == nil && !hasRules {
+			c.findFirst("authorization.sources").Refuse("without a source, authorization.no_match decides, whose default depends on the version of EMQX; set it to allow or deny")
+		}
 	case "deny":
 		if !hasRules {
 			o.Note("the node will not start until you write the ACL rules to rules.yaml (docs/authorization.md)")
@@ -65,6 +65,20 @@ func (c *converter) translateAuthorization() (hasRules bool) {
 		c.Set(file, "access.rules", "rules.yaml")
 	}
 	return hasRules
+}
+
+// requireProfile refuses the import if an ACL file shows that this EMQX has security profiles, and
+// the profile is unknown. It also affects listeners and authentication.
+func (c *converter) requireProfile(aclFile string) {
+	info, err := os.Stat(aclFile)
+	if c.SecurityProfile != "" || err != nil || !info.Mode().IsRegular() {
+		return
+	}
+	text, _ := os.ReadFile(aclFile) // the import of that file reports errors
+	if bytes.Contains(text, []byte("security_profile")) {
+		c.Add(aclFile, "security_profile", "").Refuse("%v", errNoProfile)
+		c.SecurityProfile = Legacy // one refusal is enough
+	}
 }
 
 // translateSourceChain sets what applies only with an external source. file may be nil.

@@ -13,9 +13,26 @@ import (
 	"github.com/millrace-mq/millrace/internal/config/imported"
 )
 
+// Deployment holds the facts about an EMQX installation that its files do not contain.
+type Deployment struct {
+	// SecurityProfile is the value of EMQX_SECURITY_PROFILE: Legacy, Hardened, or "" if unknown.
+	SecurityProfile string
+	// ValidTenantNames confirms that each value of a mountpoint's placeholder is a tenant name.
+	ValidTenantNames bool
+}
+
+// The security profiles of EMQX 6. Earlier versions behave like Legacy.
+const (
+	Legacy   = "legacy"
+	Hardened = "hardened"
+)
+
+var errNoProfile = errors.New("access depends on the environment variable EMQX_SECURITY_PROFILE; pass its value as --security-profile legacy or --security-profile hardened")
+
 // converter looks up the options of a configuration by path and translates them.
 type converter struct {
 	imported.Result
+	Deployment
 	file     string
 	active   []*imported.Option // options in effect, that is, not overridden by a later value
 	database string             // URL of the PostgreSQL database, once it is known
@@ -32,16 +49,18 @@ var (
 	confStart = regexp.MustCompile(`^(?:\s|#[^\n]*\n)*(?://|\{|include[ \t]|"?[a-z_][\w."-]*\s*[{=:])`)
 	// version4Option matches options that only EMQX 4 and earlier have.
 	version4Option = regexp.MustCompile(`^\s*(allow_anonymous|acl_nomatch|acl_file|(?:listener|zone|auth)\.[\w.-]+)\s*=`)
+	// version5Section matches sections that only EMQX 5 and later have.
+	version5Section = regexp.MustCompile(`(?m)^\s*(?:(?:listeners|authentication|authorization)\s*[.{=:]|(?:node|cluster|dashboard|mqtt)\s*=?\s*\{)`)
 )
 
 // Conf converts the text of an emqx.conf or a cluster.hocon. file is its path, which is used to
 // locate included files and, for an emqx.conf, the files that EMQX merges with it. The error names
 // each line that cannot be parsed or that Millrace cannot enforce.
-func Conf(text, file string) (*imported.Result, error) {
+func Conf(text, file string, d Deployment) (*imported.Result, error) {
 	if err := refuseVersion4(text, file); err != nil {
 		return nil, err
 	}
-	c := &converter{Result: imported.Result{From: "an EMQX configuration"}, file: file}
+	c := &converter{Result: imported.Result{From: "an EMQX configuration"}, Deployment: d, file: file}
 	entries, err := c.readFiles(text)
 	if err != nil {
 		return nil, err
@@ -57,6 +76,7 @@ func Conf(text, file string) (*imported.Result, error) {
 	c.translateDirectOptions()
 	listeners := c.translateListeners()
 	c.translateAuthentication(listeners, c.translateAuthorization())
+	c.refuseIntegrations()
 	c.reportRest()
 	if err := c.Finish(); err != nil {
 		return nil, err
@@ -67,6 +87,9 @@ func Conf(text, file string) (*imported.Result, error) {
 // refuseVersion4 returns an error for an EMQX 4 configuration, whose authentication depends on
 // plugins that are enabled and configured in other files.
 func refuseVersion4(text, file string) error {
+	if version5Section.MatchString(text) {
+		return nil
+	}
 	for i, line := range strings.Split(text, "\n") {
 		if match := version4Option.FindStringSubmatch(line); match != nil {
 			return fmt.Errorf("%s:%d: %s: this is an EMQX 4 configuration, which cannot be imported because its authentication plugins are configured in other files; "+

@@ -45,7 +45,7 @@ mqtt {
   session_expiry_interval = 1d
   server_keepalive = disabled
   shared_subscription_strategy = round_robin
-  exclusive_subscription = true
+  ignore_loop_deliver = true
   upgrade_qos = false
 }
 mqtt.max_inflight = 64 ## counts instead of the one above
@@ -59,13 +59,14 @@ authentication = [
   { mechanism = jwt, use_jwks = false, secret = "s3cret", verify_claims { cid = "${clientid}" }, enable = false }
 ]
 sysmon.os.cpu_check_interval = 60s
+authorization { no_match = allow, sources = [] }
 `
 
 // A typical emqx.conf converts to equivalent settings, with a note for each option that is not
 // imported.
 func TestConf(t *testing.T) {
 	dir := t.TempDir()
-	r, err := Conf(strings.Replace(conf, "/var/lib/emqx", dir, 1), filepath.Join(dir, "emqx.conf"))
+	r, err := Conf(strings.Replace(conf, "/var/lib/emqx", dir, 1), filepath.Join(dir, "emqx.conf"), Deployment{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -82,7 +83,7 @@ func TestConf(t *testing.T) {
 		t.Errorf("listeners %v", got)
 	}
 	for what, right := range map[string]bool{
-		"tcp":            l["mqtt"].Address == ":1883" && l["mqtt"].MaxConnections == 1024000 && l["mqtt"].Login == "auto",
+		"tcp":            l["mqtt"].Address == "0.0.0.0:1883" && l["mqtt"].MaxConnections == 1024000 && l["mqtt"].Login == "auto",
 		"without login":  l["internal"].Address == "127.0.0.1:11883" && l["internal"].Login == "off",
 		"certificates":   l["mqtts"].TLS.Cert == dir+"/certs/cert.pem" && l["mqtts"].TLS.ClientCA == "/etc/ca.pem" && l["mqtts"].TLS.ClientAuth == "require" && l["mqtts"].TLS.MinVersion == "1.3",
 		"websocket":      l["browser"].Type == "ws" && l["browser"].Path == "/ws",
@@ -97,7 +98,7 @@ func TestConf(t *testing.T) {
 		}
 	}
 	for _, want := range []string{
-		"emqx.conf:7: cluster.discovery_strategy: the imported configuration is for a single node", "emqx.conf:9: dashboard.listeners.http.bind: ", "mqtt.exclusive_subscription: ignored: $exclusive/",
+		"emqx.conf:7: cluster.discovery_strategy: the imported configuration is for a single node", "emqx.conf:9: dashboard.listeners.http.bind: ", "mqtt.ignore_loop_deliver: ignored: ",
 		"authentication.1.backend: users in the EMQX database are not imported", "listeners.wss.default: listener not imported", "emqx.conf:28: mqtt.max_inflight: replaced by",
 		"emqx.conf:46: sysmon.os.cpu_check_interval: ignored",
 	} {
@@ -111,6 +112,7 @@ func TestConf(t *testing.T) {
 func TestConfAccess(t *testing.T) {
 	const (
 		database = "authentication = [{mechanism = password_based, backend = built_in_database}]\n"
+		noRules  = "authorization { no_match = allow, sources = [] }\n"
 		noWS     = "listeners.ws.default = marked_for_deletion\n"
 		acl      = "authorization.sources = [{type = file, path = \"/acl.conf\"}]\n"
 	)
@@ -120,19 +122,20 @@ func TestConfAccess(t *testing.T) {
 		text  string
 		want  string // access.anonymous, access.rules, and the login of each listener
 	}{
-		{name: "no authentication", text: noWS, want: "true - mqtt:auto"},
-		{name: "global chain", text: database, want: "false - mqtt:auto ws:auto"},
-		{name: "chain of the only listener", text: noWS + "listeners.tcp.default." + database, want: "false - mqtt:auto"},
-		{name: "chain of one listener", text: "listeners.ws.default." + database, want: "false - mqtt:off ws:auto"},
-		{name: "empty chain of a listener", text: database + "listeners.ws.default.authentication = []", want: "false - mqtt:auto ws:auto"},
+		{name: "no authentication", text: noRules + noWS, want: "true - mqtt:auto"},
+		{name: "global chain", text: noRules + database, want: "false - mqtt:auto ws:auto"},
+		{name: "chain of the only listener", text: noRules + noWS + "listeners.tcp.default." + database, want: "false - mqtt:auto"},
+		{name: "chain of one listener", text: noRules + "listeners.ws.default." + database, want: "false - mqtt:off ws:auto"},
+		{name: "empty chain of a listener", text: noRules + database + "listeners.ws.default.authentication = []", want: "false - mqtt:auto ws:auto"},
 		{name: "rules apply without authentication", text: acl + database + "listeners.tcp.default.enable_authn = false", want: "true rules.yaml mqtt:auto ws:required"},
-		{name: "quick_deny_anonymous", text: noWS + "listeners.tcp.default.enable_authn = quick_deny_anonymous", want: "false - mqtt:auto"},
+		{name: "quick_deny_anonymous", text: noRules + noWS + "listeners.tcp.default.enable_authn = quick_deny_anonymous", want: "false - mqtt:auto"},
 		{name: "no_match", text: noWS + "authorization { no_match = deny, sources = [] }", want: "true rules.yaml mqtt:auto"},
 		{name: "default source", files: map[string]string{"etc/acl.conf": "{deny, all}."}, text: noWS, want: "true rules.yaml mqtt:auto"},
-		{name: "include", files: map[string]string{"etc/auth.conf": database}, text: noWS + `include "auth.conf"`, want: "false - mqtt:auto"},
-		{name: "base.hocon", files: map[string]string{"etc/base.hocon": database}, text: noWS, want: "false - mqtt:auto"},
+		{name: "default source on another machine", text: noWS, want: "true rules.yaml mqtt:auto"},
+		{name: "include", files: map[string]string{"etc/auth.conf": database}, text: noRules + noWS + `include "auth.conf"`, want: "false - mqtt:auto"},
+		{name: "base.hocon", files: map[string]string{"etc/base.hocon": database}, text: noRules + noWS, want: "false - mqtt:auto"},
 		{name: "cluster.hocon", files: map[string]string{"data/configs/cluster.hocon": database + acl}, text: noWS, want: "false rules.yaml mqtt:auto"},
-		{name: "JSON", text: `{"authentication": [{"mechanism": "jwt", "secret": "s"}]}`, want: "false - mqtt:auto ws:auto"},
+		{name: "JSON", text: `{"authorization": {"no_match": "allow", "sources": []}, "authentication": [{"mechanism": "jwt", "secret": "s"}]}`, want: "false - mqtt:auto ws:auto"},
 	} {
 		dir := t.TempDir()
 		for name, text := range c.files {
@@ -141,7 +144,7 @@ func TestConfAccess(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		r, err := Conf(c.text, filepath.Join(dir, "etc", "emqx.conf"))
+		r, err := Conf(c.text, filepath.Join(dir, "etc", "emqx.conf"), Deployment{})
 		if err != nil {
 			t.Errorf("%s: %v", c.name, err)
 			continue
@@ -170,7 +173,7 @@ func TestConfRefused(t *testing.T) {
 		"listeners.ssl.default.ssl_options {certfile = c, keyfile = k, enable_crl_check = true}":                          "enable_crl_check: CRLs are not fetched",
 		"mqtt.use_username_as_clientid = true":                                                                            "c:1: mqtt.use_username_as_clientid: ",
 		"zones.a.mqtt.max_inflight = 1":                                                                                   "c:1: zones.a.mqtt.max_inflight: zones are not supported",
-		"\nfrobnicate = 1":                                                                                                "c:2: frobnicate: unknown",
+		"\nfrobnicate.a = 1":                                                                                              "c:2: frobnicate.a: unknown",
 		"allow_anonymous = false":                                                                                         "c:1: allow_anonymous: this is an EMQX 4 configuration",
 		"include \"missing.conf\"":                                                                                        "c:1: include: ",
 		"authorization.no_match = ${x}":                                                                                   "substitutions are not supported",
@@ -179,7 +182,7 @@ func TestConfRefused(t *testing.T) {
 		"a = 1\nb = \"c\nd = 3":                                                                                           "unterminated string",
 		"a = 1\nb\nc = 2":                                                                                                 "has no value",
 		`listeners.tcp.default.mountpoint = "a/b/", listeners.ws.default.mountpoint = "a.b/"`:                             "could give the same tenant",
-		`listeners.tcp.default.mountpoint = "${username}/", authorization.no_match = deny`:                                "listeners.ws.default has no mountpoint",
+		`listeners.tcp.default.mountpoint = "${username}/", authorization.no_match = deny`:                                "only from a verified value",
 		`authorization.sources = [{type = http, url = "http://a/${zone}"}]`:                                               "the placeholder ${zone}",
 		"authorization.deny_action = ban":                                                                                 "deny_action: unknown",
 		"authentication {mechanism = password_based, backend = postgresql, password_hash_algorithm.name = md5}":           "this algorithm is not supported",
@@ -187,7 +190,7 @@ func TestConfRefused(t *testing.T) {
 		strings.Repeat("a {", 100):        "too deeply",
 		"a = " + strings.Repeat("[", 100): "too deeply",
 	} {
-		if r, err := Conf(text, "c"); err == nil || !strings.Contains(err.Error(), want) {
+		if r, err := Conf(text, "c", Deployment{}); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%.60s: %v, want %q; %v", text, err, want, r)
 		}
 	}
@@ -197,14 +200,14 @@ func FuzzConf(f *testing.F) {
 	f.Add(conf)
 	f.Add("a { b.\"c d\" = \"\"\"~\n x~\"\"\" }")
 	f.Fuzz(func(t *testing.T, text string) {
-		if r, err := Conf(text, "c"); err == nil {
+		if r, err := Conf(text, "c", Deployment{}); err == nil {
 			r.YAML()
 		}
 	})
 }
 
 func TestConfVerifiesUserName(t *testing.T) {
-	r, err := Conf(`authentication {mechanism = jwt, secret = a, verify_claims {name = "${username}"}}`, "c")
+	r, err := Conf(`authentication {mechanism = jwt, secret = a, verify_claims {name = "${username}"}}`, "c", Deployment{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -224,7 +227,7 @@ authorization {no_match = allow, deny_action = disconnect, cache {ttl = 10s}, so
    headers {X-Key = k, content-type = "application/x-www-form-urlencoded"}}
   {type = postgresql, `+database+`, query = "SELECT * FROM acl"}]}
 mqtt.use_username_as_clientid = true
-listeners.tcp.default.mountpoint = "site/a/"`, "c")
+listeners.tcp.default.mountpoint = "site/a/"`, "c", Deployment{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -233,7 +236,7 @@ listeners.tcp.default.mountpoint = "site/a/"`, "c")
 	got := fmt.Sprintln(string(db.URL), db.PasswordHash, db.Iterations, db.ACLQuery, z.Order, z.NoMatch, z.OnDenial, a.Cache.TTL,
 		[]string(z.HTTP.Fields), []string(z.HTTP.Headers), z.HTTP.Encoding, l["mqtt"].ClientID, l["mqtt"].Tenant, l["ws"].Tenant)
 	const want = "postgres://emqx:p%40ss@db:5432/mqtt?sslmode=disable pbkdf2-sha512 1000 SELECT * FROM acl [rules http postgresql] allow disconnect 10s " +
-		"[t=${topic}] [x-key: k] form username site.a default\n"
+		"[t=${topic}] [x-key: k] form username site.a \n"
 	if got != want {
 		t.Errorf("got  %swant %s", got, want)
 	}

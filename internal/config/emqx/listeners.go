@@ -2,7 +2,6 @@ package emqx
 
 import (
 	"cmp"
-	"net"
 	"slices"
 	"strconv"
 	"strings"
@@ -86,9 +85,12 @@ func (c *converter) translateListener(l *importedListener, k listenerKind) {
 	if !strings.Contains(address, ":") {
 		address = ":" + address
 	}
-	if host, port, err := net.SplitHostPort(address); err == nil && (host == "" || host == "0.0.0.0") {
-		address = ":" + port
-		bind.Note("Millrace also accepts IPv6 connections on this port; check your firewall")
+	switch {
+	case address[0] != ':' || strings.Count(address, ":") > 1:
+	case c.SecurityProfile == Hardened:
+		address = "127.0.0.1" + address
+	default:
+		address = "0.0.0.0" + address // EMQX does not listen on IPv6 by default
 	}
 	c.Set(bind, l.key+"type", k.millraceType)
 	c.Set(bind, l.key+"address", strconv.Quote(address))
@@ -191,28 +193,23 @@ func (c *converter) translateClientIDs(listeners, open []importedListener) {
 	}
 }
 
-// translateMountpoints gives each mountpoint a tenant.
-func (c *converter) translateMountpoints(listeners []importedListener, hasRules bool) {
-	var mounted *imported.Option
-	var unmounted []importedListener
+// translateMountpoints gives each mountpoint a tenant. open lists the listeners without
+// authenticators.
+func (c *converter) translateMountpoints(listeners, open []importedListener) {
 	for _, l := range listeners {
-		if o := c.find(l.path + ".mountpoint"); takeTemplate(o, `username|client_attrs\.[\w-]+`) == "" {
-			unmounted = append(unmounted, l)
-		} else {
-			mounted = o
-			c.SetTenant(o, l.key, o.Value)
+		o := c.find(l.path + ".mountpoint")
+		text := takeTemplate(o, `username|client_attrs\.[\w-]+`)
+		hasPlaceholder := strings.Contains(text, "${")
+		switch {
+		case text == "":
+		case hasPlaceholder && slices.Contains(open, l):
+			o.Refuse("a tenant comes only from a verified value, so every client of this listener would be refused; add an authenticator, or use a fixed mountpoint")
+		case hasPlaceholder && !c.ValidTenantNames:
+			o.Refuse("the mountpoint becomes the name of a tenant, which must be 1 to 64 characters from A-Z a-z 0-9 . _ - and start with a letter or digit. " +
+				"A client whose value is empty, an e-mail address, a MAC address with colons or a path would be refused; " +
+				"have your token or HTTP service provide a valid name in a client attribute if necessary, and confirm with --valid-tenant-names")
+		default:
+			c.SetTenant(o, l.key, text)
 		}
-	}
-	if mounted == nil || !hasRules {
-		return
-	}
-	// A rule that denies the old prefix would not protect the tenant's topics.
-	for _, l := range unmounted {
-		if strings.Contains(mounted.Value, "${") {
-			mounted.Refuse("%s has no mountpoint, and its ACL rules do not cover the tenants' topics under $tenants/; disable it for the import, and add it again with new rules (docs/tenants.md)", l.path)
-			continue
-		}
-		c.SetTenant(mounted, l.key, "")
-		c.Note(mounted.Place, l.path, "this listener has its own tenant too; to let its clients reach the others, extend the ACL rules to $tenants/ and remove %stenant", l.key)
 	}
 }

@@ -19,7 +19,7 @@ var directOptions = []struct {
 	{"mqtt.max_topic_alias", "limits.topic_alias_maximum", nil},
 	{"mqtt.max_subscriptions", "limits.max_subscriptions", replaceValue("infinity", "0")},
 	{"mqtt.max_inflight", "limits.max_inflight", nil},
-	{"mqtt.max_mqueue_len", "limits.max_queued_messages", replaceValue("infinity", "100000000")},
+	{"mqtt.max_mqueue_len", "limits.max_queued_messages", convertQueueLength},
 	{"mqtt.session_expiry_interval", "limits.mqtt3_session_expiry", convertDuration},
 	{"mqtt.idle_timeout", "limits.connect_timeout", replaceValue("infinity", "10m")},
 	{"mqtt.server_keepalive", "limits.server_keep_alive", convertSeconds},
@@ -76,7 +76,10 @@ type optionRule struct {
 	refuse string   // reason for refusing any other value, and the fix
 }
 
-const noTuning = "Millrace has no such setting"
+const (
+	noTuning      = "Millrace has no such setting"
+	unknownToEMQX = "has no effect: EMQX 5 and later ignore this top-level key"
+)
 
 // within prefixes each of the space-separated keys with prefix and a dot, for use in
 // optionRule.paths.
@@ -112,35 +115,43 @@ var optionRules = []optionRule{
 	{paths: within("listeners.*.*.ssl_options", "partial_chain cacerts"), same: []string{"false"}, refuse: "Millrace trusts only the certificates in cacertfile; remove this option"},
 	{paths: within("listeners.*.*.ssl_options", "secure_renegotiate client_renegotiation"), note: "not needed: TLS renegotiation is always rejected"},
 	{paths: within("listeners.*.*.ssl_options", "reuse_sessions honor_cipher_order log_level hibernate_after handshake_timeout gc_after_handshake"), ignore: noTuning},
-	{paths: within("listeners.*.*.websocket", "proxy_address_header proxy_port_header"),
-		note: "Millrace trusts a forwarded client address only if the proxy is listed in the listener's forwarded_by setting; set forwarded_by if your ACL rules match IP addresses"},
-	{paths: within("listeners.*.*.websocket", "mqtt_piggyback compress deflate_opts idle_timeout max_frame_size fail_if_no_subprotocol supported_subprotocols validate_utf8"), ignore: noTuning},
+	{paths: within("listeners.*.*.websocket", "proxy_address_header"), same: []string{""},
+		refuse: "clients behind a proxy would get the permissions of the proxy's address; remove this option, and list your proxies in the listener's forwarded_by after the import"},
+	{paths: within("listeners.*.*.websocket", "proxy_port_header mqtt_piggyback compress deflate_opts idle_timeout max_frame_size fail_if_no_subprotocol supported_subprotocols validate_utf8"), ignore: noTuning},
 	{paths: within("listeners.*.*", "acceptors tcp_options proxy_protocol_timeout parse_unit"), ignore: noTuning},
 	{paths: "limiter mqtt.limiter " + within("listeners.*.*", "limiter max_conn_rate max_conn_burst messages_rate messages_burst bytes_rate bytes_burst"),
-		ignore: "use quotas and limits.accept_rate for rate limits (docs/rate-limits.md)"},
+		same: []string{"infinity", "0"}, refuse: "rate limits are not imported, so clients would be unlimited; remove this option, and set quotas or limits.accept_rate after the import (docs/rate-limits.md)"},
 
-	{paths: "mqtt.exclusive_subscription", same: []string{"false"}, ignore: "$exclusive/ subscriptions are not supported"},
+	{paths: "mqtt.exclusive_subscription", same: []string{"false"}, refuse: "$exclusive/ subscriptions would receive no messages; use shared subscriptions, and remove this option"},
 	{paths: "mqtt.ignore_loop_deliver", same: []string{"false"}, ignore: "MQTT 5.0 clients can set the No Local subscription option instead"},
 	{paths: "mqtt.message_expiry_interval retainer.msg_expiry_interval", same: []string{"infinity", "0s"}, ignore: "publishers can set a Message Expiry Interval instead"},
 	{paths: "mqtt.keepalive_multiplier", same: []string{"1.5"}, ignore: "the keep alive multiplier is always 1.5"},
-	{paths: "mqtt.upgrade_qos", same: []string{"false"}, ignore: "a message is always delivered at the lower of the publish QoS and the subscription QoS"},
+	{paths: "mqtt.upgrade_qos mqtt.mqueue_store_qos0", same: []string{"false"}, refuse: "QoS 0 messages are neither upgraded nor queued for offline clients, and could be lost; publish and subscribe with QoS 1, and set this option to false"},
 	{paths: "mqtt.server_keepalive mqtt.response_information", same: []string{"disabled", ""}, ignore: "this value is not supported"},
 	{paths: "mqtt.shared_subscription_strategy", ignore: "this strategy is not supported; see mqtt.shared_strategy"},
 	{paths: within("mqtt", "strict_mode keepalive_backoff keepalive_check_interval retry_interval max_awaiting_rel await_rel_timeout mqueue_priorities "+
-		"mqueue_default_priority mqueue_store_qos0 shared_subscription_initial_sticky_pick"), ignore: noTuning},
+		"mqueue_default_priority shared_subscription_initial_sticky_pick"), ignore: noTuning},
 	{paths: "retainer.max_payload_size", ignore: "Millrace has no separate size limit per retained message; limits.max_packet_size applies to all messages"},
+	{paths: "delayed.enable", same: []string{"false"}, refuse: "messages to $delayed/ would not be delivered; delay them with a durable queue (docs/queues.md), and set this option to false"},
+	{paths: "auto_subscribe", same: []string{emptyList}, refuse: "clients are not subscribed automatically, and would miss these messages; let them subscribe, and remove this section"},
+	{paths: "file_transfer.enable", same: []string{"false"}, refuse: "files that clients send to $file/ would not be stored; receive them with a subscriber, and remove this section"},
+	{paths: "mq.enable streams.enable", same: []string{"false"}, refuse: "queues and streams are not imported, so their messages would not be stored; remove this option, and create each with `millrace queue create NAME --capture FILTER`"},
+	{paths: "mq streams", note: "queues and streams are not imported; create each with `millrace queue create NAME --capture FILTER`"},
+	{paths: "multi_tenancy", same: []string{"false", "infinity", "", emptyList}, refuse: "namespaces and their limits are not imported; remove this option, and set access.tenant and quotas after the import (docs/tenants.md)"},
+	{paths: "flapping_detect.enable", same: []string{"false"}, refuse: "clients that reconnect often are not banned; remove this option, and use rate limits (docs/rate-limits.md)"},
+	{paths: "listener zone auth acl module modules", note: unknownToEMQX},
 	{paths: "delayed", ignore: "$delayed/ is not supported; durable queues can delay messages (docs/queues.md)"},
 	{paths: "node.data_dir", ignore: "Millrace uses its own data directory; see node.data_dir"},
 	{paths: "cluster rpc node.cookie", note: "the imported configuration is for a single node; to set up a cluster, see docs/clustering.md"},
 	{paths: "dashboard api_key", note: "the Millrace dashboard and admin API listen on the loopback interface, and use their own tokens instead of EMQX credentials (docs/dashboard.md)"},
 	{paths: "gateway listeners.quic", note: "listener not imported: this protocol is not supported"},
-	{paths: "bridges connectors actions sources rule_engine", note: "not imported, so no data is forwarded; configure connectors instead (docs/connectors.md)"},
+	{paths: "connectors rule_engine", note: "has no effect without rules, actions and sources; see docs/connectors.md"},
 	{paths: "prometheus", ignore: "Prometheus metrics are served at /metrics on admin.address"},
 	{paths: "opentelemetry", ignore: "see telemetry.endpoint"},
 	{paths: "alarm", ignore: "see the alarms in docs/troubleshooting.md"},
 	{paths: "flapping_detect", ignore: "see limits.refusal_delay"},
 	{paths: "node log retainer sys_topics sysmon force_shutdown force_gc conn_congestion overload_protection telemetry license durable_sessions " +
-		"durable_storage broker stats crl_cache trace slow_subs topic_metrics auto_subscribe file_transfer plugins.install_dir plugins.check_interval", ignore: noTuning},
+		"durable_storage broker stats crl_cache trace slow_subs topic_metrics file_transfer plugins.install_dir plugins.check_interval", ignore: noTuning},
 }
 
 // matches reports whether the rule applies to the option at a path.
@@ -174,8 +185,38 @@ func (c *converter) reportRest() {
 			o.Note("%s", rule.note)
 		case rule.ignore != "":
 			o.Ignore(rule.ignore)
+		// Each top-level key of EMQX is a section. An unknown section is refused, because a later
+		// version may have it.
+		case !strings.Contains(o.Name, ".") && !slices.Contains([]string{"authentication", "authorization", "listeners", "mqtt"}, o.Name):
+			o.Note(unknownToEMQX)
 		}
 	}
+}
+
+// refuseIntegrations refuses each enabled rule, bridge, action, source and cluster link once.
+func (c *converter) refuseIntegrations() {
+	sections := []string{"rule_engine.rules", "cluster.links"}
+	for _, root := range []string{"bridges", "actions", "sources"} {
+		for _, kind := range c.listKeys(root) {
+			sections = append(sections, root+"."+kind)
+		}
+	}
+	for _, section := range sections {
+		for _, name := range c.listKeys(section) {
+			path := section + "." + name
+			if c.isEnabled(path) {
+				c.findFirst(path).Refuse("%s is not imported, so its messages would not be forwarded; set its option enable to false, and add a connector after the import (docs/connectors.md)", path)
+				c.noteRest(path, "not imported: it belongs to an integration that was refused")
+			}
+		}
+	}
+}
+
+func convertQueueLength(value string) string {
+	if value == "infinity" || value == "0" { // both mean no limit
+		return "100000000"
+	}
+	return value
 }
 
 func replaceValue(word, other string) func(string) string {

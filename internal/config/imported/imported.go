@@ -8,7 +8,6 @@
 package imported
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"regexp"
@@ -105,7 +104,7 @@ func (o *Option) Note(format string, a ...any) {
 }
 
 // Ignore reports that the option is not imported. It must not be used for an option that affects
-// authentication, authorization or encryption.
+// authentication, authorization, encryption or isolation, or without which messages are lost.
 func (o *Option) Ignore(reason string) { o.Note("ignored: %s", reason) }
 
 // Refuse makes the import fail because of the option. The message must state the reason and the
@@ -153,10 +152,9 @@ func (r *Result) SetList(from *Option, key string, values []string) {
 var tenantTemplate = regexp.MustCompile(`^(?:[A-Za-z0-9][\w.-]{0,63}|(?:[A-Za-z0-9][\w.-]{0,31})?\$\{[\w.-]+\}[\w.-]{0,16})$`)
 
 // SetTenant gives the listener whose settings begin with key a tenant that is named after a mount
-// point, or "default" if that is empty. It refuses the option if clients of different mount points
-// could share a tenant.
+// point. It refuses the option if clients of different mount points could share a tenant.
 func (r *Result) SetTenant(from *Option, key, mountPoint string) {
-	name := cmp.Or(strings.ReplaceAll(strings.Trim(mountPoint, "/"), "/", "."), "default")
+	name := strings.ReplaceAll(strings.Trim(mountPoint, "/"), "/", ".")
 	if !tenantTemplate.MatchString(name) {
 		from.Refuse("a mount point becomes the name of a tenant; use only letters, digits, / . _ - and at most one placeholder")
 	}
@@ -169,9 +167,8 @@ func (r *Result) SetTenant(from *Option, key, mountPoint string) {
 		r.mountPoints = map[string]string{}
 	}
 	r.mountPoints[name] = mountPoint
-	if r.Set(from, key+"tenant", strconv.Quote(name)); mountPoint != "" {
-		from.Note("the clients are in the tenant %s; other clients and connectors find its topics under $tenants/%[1]s/ (docs/tenants.md)", name)
-	}
+	r.Set(from, key+"tenant", strconv.Quote(name))
+	from.Note("the clients are in the tenant %s; other clients need the tenant * to reach its topics, under $tenants/%[1]s/ (docs/tenants.md)", name)
 }
 
 // UniqueName returns a valid entry name that is based on the given name and not yet used in the

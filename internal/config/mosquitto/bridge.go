@@ -74,6 +74,7 @@ func (c *converter) translateRoutes(b *block, key string) (loops bool) {
 	var out, in, live, queued []string
 	for _, o := range b.findAll("topic") {
 		t := translateTopic(o)
+		c.refuseBridgedMountPoints(o, t.local)
 		if t.out != "" {
 			out = append(out, t.out)
 			c.SetList(b.start, key+"out", out)
@@ -102,6 +103,15 @@ func (c *converter) translateRoutes(b *block, key string) (loops bool) {
 		b.start.Note("as in Mosquitto, messages bridged with QoS 0 or with a clean session are not queued during an outage; to queue these messages, remove the connector's live_only setting")
 	}
 	return (&config.Connector{Out: out, In: in}).LoopingRoute() != ""
+}
+
+// refuseBridgedMountPoints refuses a bridge's topic if its local filter reaches into a mount point.
+func (c *converter) refuseBridgedMountPoints(o *imported.Option, filter string) {
+	for _, mount := range c.mountPoints {
+		if strings.HasPrefix(filter, mount.Value) || config.FiltersOverlap(filter, strings.TrimSuffix(mount.Value, "/")+"/#") {
+			o.Refuse("the mount point at %s becomes a tenant, whose messages this route would not bridge; narrow or remove this line, and add a connector for the tenant after the import (docs/tenants.md)", mount.Place)
+		}
+	}
 }
 
 // translateNotifications writes the status topics of a connector.

@@ -20,6 +20,8 @@ type converter struct {
 	bridges   []*block
 	plugins   []*plugin
 
+	mountPoints []*imported.Option // those that have become tenants
+
 	perListener  bool             // the value of per_listener_settings
 	securitySeen *imported.Option // the first option whose scope depends on perListener
 }

@@ -134,9 +134,6 @@ func (c *converter) translateListener(l *listener) {
 	l.key = "listeners." + c.UniqueName("listeners", name) + "."
 	c.Set(l.start, l.key+"type", kind)
 	c.Set(l.start, l.key+"address", strconv.Quote(address))
-	if host == "0.0.0.0" {
-		c.Note(l.start.Place, l.start.Name, "Millrace also accepts IPv6 connections when it listens on 0.0.0.0; check your firewall")
-	}
 	if websocket {
 		c.Set(l.start, l.key+"path", `"/*"`) // Mosquitto accepts any path
 		c.translateOrigins(l)
@@ -227,6 +224,7 @@ func (c *converter) translateTLS(l *listener) {
 	c.SetString(l.find("cafile"), l.key+"tls.client_ca")
 	l.find("capath").Refuse("a listener needs its CA certificates in one file; concatenate them, and use cafile")
 	l.identity, l.crl = identity.TakeBool(false), l.find("crlfile")
+	checkCRLs(l.crl, l.find("cafile"))
 }
 
 // refuseTLSOptions refuses the TLS options of a listener that lacks a certificate or key.

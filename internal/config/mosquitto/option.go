@@ -94,12 +94,12 @@ var specs = map[string]optionSpec{
 	"packet_buffer_size":           {scope: globalScope, ignore: noTuning},
 	"persistence_file":             {scope: globalScope, ignore: noStoreSetting},
 	"pid_file":                     {scope: globalScope, ignore: "Millrace writes no PID file"},
-	"queue_qos0_messages":          {scope: globalScope, same: whenFalse, ignore: "QoS 0 messages are not queued for offline clients"},
+	"queue_qos0_messages":          {scope: globalScope, same: whenFalse, refuse: "QoS 0 messages are not queued for offline clients, and would be lost; publish and subscribe with QoS 1, and remove this line"},
 	"retain_expiry_interval":       {scope: globalScope, ignore: noTuning},
 	"retry_interval":               {scope: globalScope, ignore: noTuning},
 	"set_tcp_nodelay":              {scope: globalScope, ignore: noTuning},
 	"store_clean_interval":         {scope: globalScope, ignore: noStoreSetting},
-	"upgrade_outgoing_qos":         {scope: globalScope, same: whenFalse, ignore: "a message is always delivered at the lower of the publish QoS and the subscription QoS"},
+	"upgrade_outgoing_qos":         {scope: globalScope, same: whenFalse, refuse: "the QoS is never raised, so QoS 0 messages could be lost; publish with QoS 1, and remove this line"},
 	"user":                         {scope: globalScope, ignore: "Millrace does not drop privileges; start it as an unprivileged user"},
 	"websockets_headers_size":      {scope: globalScope, ignore: noTuning},
 	"websockets_log_level":         {scope: globalScope, ignore: noLogSetting},
@@ -111,7 +111,7 @@ var specs = map[string]optionSpec{
 	"auto_id_prefix":             {scope: securityScope, ignore: "the format of assigned client IDs is not configurable"},
 	"psk_file":                   {scope: securityScope, refuse: noPSK},
 
-	"auth_plugin_deny_special_chars": {scope: pluginScope, refuse: "this option applies to authentication plugins, which are not supported; remove this line"},
+	"auth_plugin_deny_special_chars": {scope: pluginScope, refuse: "this option is supported only for mosquitto-go-auth; remove this line"},
 
 	"bind_address": {scope: defaultListenerScope},
 	"port":         {scope: defaultListenerScope},
@@ -229,7 +229,7 @@ func (c *converter) translateGlobal() {
 	for _, n := range []struct{ name, key, unit, unlimited string }{
 		{"max_inflight_messages", "limits.max_inflight", "", "65535"},
 		{"max_queued_messages", "limits.max_queued_messages", "", "100000000"},
-		{"max_queued_bytes", "limits.max_queued_bytes", "", ""},
+		{"max_queued_bytes", "limits.max_queued_bytes", "", "0"},
 		{"max_keepalive", "limits.max_keep_alive", "s", "0s"},
 		{"memory_limit", "node.memory_limit", "", "0"},
 	} {
@@ -238,17 +238,15 @@ func (c *converter) translateGlobal() {
 		case o == nil:
 		case value > 0:
 			c.Set(o, n.key, strconv.Itoa(value)+n.unit)
-		case n.unlimited != "":
-			c.Set(o, n.key, n.unlimited)
 		default:
-			o.Ignore(n.key + " stays at its default value")
+			c.Set(o, n.key, n.unlimited)
 		}
 	}
 	if o := c.global.find("retain_available"); o != nil {
 		c.Set(o, "mqtt.retain_available", strconv.FormatBool(o.TakeBool(true)))
 	}
 	if o := c.global.find("persistence"); o != nil {
-		durable := o.TakeBool(true)
+		durable := o.TakeBool(true) || slices.ContainsFunc(c.plugins, func(p *plugin) bool { return p.kind() == sqlitePlugin })
 		c.Set(o, "sessions.durable", strconv.FormatBool(durable))
 		if !durable { // also disable the message history, which would still write payloads to disk
 			c.Set(o, "history.enabled", "false")
@@ -287,10 +285,8 @@ func (c *converter) translatePacketSize() {
 		payload.Note("translated to %s, which limits the whole packet (including the topic and properties), not only the payload", key)
 	case packetBytes > 0:
 		c.Set(packet, key, strconv.Itoa(packetBytes))
-	case packet != nil:
-		c.Set(packet, key, "256MiB")
-	default:
-		payload.Ignore(key + " stays at its default value")
+	case packet != nil || payload != nil:
+		c.Set(cmp.Or(packet, payload), key, "256MiB")
 	}
 }
 

@@ -63,13 +63,21 @@ func (c *converter) assignPlugin(at *cursor, o *imported.Option) {
 	c.plugins = append(c.plugins, p)
 }
 
+const sqlitePlugin = "mosquitto_persist_sqlite"
+
+// kind returns the name of the plugin's file, without its directory and extensions.
+func (p *plugin) kind() string {
+	base := path.Base(strings.ReplaceAll(strings.TrimSpace(p.file), `\`, "/"))
+	kind, _, _ := strings.Cut(base, ".")
+	return kind
+}
+
 // translateOptions handles the options of a plugin. If the plugin ships with Mosquitto, it finds
 // the files that the plugin reads. Any other plugin except mosquitto-go-auth is refused, because it
 // may authenticate or authorize clients.
 func (p *plugin) translateOptions() {
-	base := path.Base(strings.ReplaceAll(strings.TrimSpace(p.file), `\`, "/"))
 	var required string
-	switch kind, _, _ := strings.Cut(base, "."); kind {
+	switch p.kind() {
 	case "mosquitto_password_file":
 		required = "plugin_opt_password_file"
 		p.users = p.find(required)
@@ -83,7 +91,13 @@ func (p *plugin) translateOptions() {
 		p.find("plugin_opt_password_init_file").Note("has no effect once the file named by plugin_opt_config_file exists")
 	case "go-auth":
 		required, p.isGoAuth = "plugin_opt_backends", true
-	case "mosquitto_persist_sqlite", "mosquitto_sparkplug_aware":
+	case sqlitePlugin:
+		p.start.Note("sessions.durable stays on, but the plugin's SQLite file cannot be imported; copy the retained messages with an MQTT bridge (docs/migration.md)")
+		for _, o := range p.options {
+			o.Ignore(noStoreSetting)
+		}
+		return
+	case "mosquitto_sparkplug_aware":
 		for _, o := range append([]*imported.Option{p.start}, p.options...) {
 			o.Ignore("Millrace does not load plugins; omitting this plugin does not affect access control")
 		}
@@ -260,6 +274,7 @@ func (c *converter) translateBindings(all []*policy) {
 			o.Refuse("a mount point becomes the name of a tenant, and must not contain $")
 		default:
 			c.SetTenant(o, p.key, o.Value)
+			c.mountPoints = append(c.mountPoints, o)
 		}
 		switch o := p.find("use_username_as_clientid"); {
 		case !o.TakeBool(false):

@@ -25,7 +25,9 @@ type ImportParams struct {
 	SkipInvalid     bool     `query:"skip_invalid" doc:"Whether to import the valid items if there are invalid ones. By default, nothing is imported then."`
 	TrustPublishers bool     `query:"trust_publishers" doc:"Whether to import retained messages without their publishers, so that ACL rules do not withhold them."`
 	KeepUsernames   bool     `query:"keep_usernames" doc:"Whether to accept the usernames that Mosquitto 2.0.11 may have copied from another session."`
-	Tenant          string   `query:"tenant" doc:"Tenant that receives all topics and sessions."`
+	Tenant          string   `query:"tenant" doc:"Tenant that receives the retained messages and sessions of its clients. Must not be empty."`
+	AssumeTenant    bool     `query:"assume_tenant" doc:"Whether to also import the items of clients whose tenant is unknown, or that have none."`
+	MountPoint      string   `query:"mount_point" doc:"Mosquitto's mount_point for the tenant, or - if it had none. Only topics with this prefix are imported, without the prefix."`
 	Anonymous       []string `query:"anonymous,explode" doc:"Client ID whose session gets no owner. A final * matches any suffix. Repeatable."`
 }
 
@@ -56,9 +58,15 @@ func (a *api) registerImportEndpoints() {
 
 func (a *api) importMosquitto(r *http.Request, control *http.ResponseController, in *ImportParams) (*migration.ImportReport, error) {
 	ctx, im := r.Context(), a.Importer
-	task := migration.Task{Tenant: tenant.ID(in.Tenant), Anonymous: in.Anonymous, KeepUsernames: in.KeepUsernames, TrustPublishers: in.TrustPublishers}
-	if err := task.Tenant.Check(); err != nil && in.Tenant != "" {
+	task := migration.Task{
+		Tenant: tenant.ID(in.Tenant), AssumeTenant: in.AssumeTenant, MountPoint: in.MountPoint,
+		Anonymous: in.Anonymous, KeepUsernames: in.KeepUsernames, TrustPublishers: in.TrustPublishers,
+	}
+	if err := task.Tenant.Check(); err != nil && r.URL.Query().Has("tenant") {
 		return nil, Invalid("parameter tenant: %v", err)
+	}
+	if in.Tenant == "" && in.MountPoint != "" && in.MountPoint != migration.NoMountPoint {
+		return nil, Invalid("parameter mount_point: the topics of a mount point need a tenant; name it with --tenant")
 	}
 	if r.ContentLength < 0 {
 		return nil, Invalid("the request needs a Content-Length header")

@@ -2,6 +2,7 @@ package migration
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -28,6 +29,8 @@ type converter struct {
 	now    int64 // node time
 	// messages lets all sessions share one copy of a message.
 	messages map[*mosquittodb.StoredMessage]convertedMessage
+	logins   map[login]access.Prediction
+	mounted  []tenant.ID // the tenants that may have been mount points
 }
 
 type convertedMessage struct {
@@ -44,6 +47,10 @@ func (c *converter) hasExpired(seconds int64) bool {
 
 // convertMessage returns a borrowed message with global names.
 func (c *converter) convertMessage(old *mosquittodb.StoredMessage) (*message.Message, error) {
+	name, err := c.unmount(string(old.Topic))
+	if err != nil {
+		return nil, err
+	}
 	var props mqtt.Properties
 	if err := props.DecodeForward(old.Properties); err != nil {
 		return nil, fmt.Errorf("invalid properties: %w", err)
@@ -52,7 +59,7 @@ func (c *converter) convertMessage(old *mosquittodb.StoredMessage) (*message.Mes
 		props.ResponseTopic = c.Tenant.AppendTopic(nil, props.ResponseTopic)
 	}
 	m := &message.Message{
-		Topic: c.Tenant.AppendTopic(nil, old.Topic), Payload: old.Payload, QoS: old.QoS, Retain: old.Retain,
+		Topic: c.Tenant.AppendTopic(nil, []byte(name)), Payload: old.Payload, QoS: old.QoS, Retain: old.Retain,
 		Sender: session.SenderOf(c.Tenant.Qualify(old.ClientID)),
 	}
 	m.Author = c.Broker.MarkAuthor("", m.Sender)
@@ -71,11 +78,9 @@ func (c *converter) authorOf(m *mosquittodb.StoredMessage) string {
 	if c.TrustPublishers || c.Users == nil || m.ClientID == "" {
 		return ""
 	}
-	who, known := &access.ClientIdentity{ClientID: m.ClientID}, true
-	if m.User != "" && c.Users.HasLoginMethods() {
-		who, known = c.Users.PredictIdentity(m.ClientID, m.User)
-	}
-	if who.Tenant = c.Tenant; !known {
+	l := c.publisherOf(m)
+	who := &access.ClientIdentity{ClientID: l.clientID, User: l.user, Tenant: c.Tenant, Method: c.logins[l].Method}
+	if l.user != "" && !who.IsAuthenticated() {
 		who.Method = access.ByPassword // like a user that has been removed
 	}
 	return who.Author(false)
@@ -96,6 +101,9 @@ func (c *converter) listRetained(db *mosquittodb.Database) (list []*message.Mess
 			continue
 		}
 		m, err := c.convertMessage(old)
+		if err == nil && !c.hasMountPoint() {
+			err = c.checkTenant("publisher", c.publisherOf(old))
+		}
 		if err == nil {
 			m.Retain, m.Author = true, c.Broker.MarkAuthor(c.authorOf(old), m.Sender)
 			err = c.Broker.CheckImportedMessage(c.Tenant, m, true)
@@ -149,13 +157,34 @@ func (c *converter) countSession(s convertedSession, isImported bool) {
 	}
 }
 
+func (c *converter) handlesSession(s *mosquittodb.StoredSession) bool {
+	return c.Shards>>sessionstore.ShardOf(c.Tenant.Qualify(s.ClientID))&1 != 0
+}
+
+// hasBridgeBacklog reports whether a session seems to hold the unsent messages of a bridge.
+// Mosquitto 2.0.11 saves such a session with the expiry interval 0, and still resumes it. Its
+// client ID begins with "local." by default.
+func hasBridgeBacklog(s *mosquittodb.StoredSession) bool {
+	return len(s.Outbound) > 0 && (s.Expiry == 0 || strings.HasPrefix(s.ClientID, "local."))
+}
+
+// rejectSession counts a session and all its contents as invalid.
+func (r *ImportReport) rejectSession(s *mosquittodb.StoredSession, reason error) {
+	r.Sessions.Invalid++
+	r.Subscriptions.Invalid += len(s.Filters)
+	r.Messages.Invalid += len(s.Outbound)
+	r.addProblem("session %.200q: %v", s.ClientID, reason)
+}
+
 // listSessions returns the sessions to import, of the task's shards.
 func (c *converter) listSessions(db *mosquittodb.Database) (list []convertedSession) {
 	r := c.report
 	for _, old := range db.Sessions {
 		id := c.Tenant.Qualify(old.ClientID)
 		switch {
-		case c.Shards>>sessionstore.ShardOf(id)&1 == 0:
+		case !c.handlesSession(old):
+		case hasBridgeBacklog(old):
+			r.rejectSession(old, fmt.Errorf("it seems to be a bridge with %d unsent messages, which a connector cannot take over; run Mosquitto until the bridge has sent them, or use --skip-invalid to import the rest", len(old.Outbound)))
 		case old.Expiry == 0 || c.hasExpired(old.Expires):
 			r.Sessions.Expired++
 			r.Subscriptions.Expired += len(old.Filters)
@@ -165,11 +194,14 @@ func (c *converter) listSessions(db *mosquittodb.Database) (list []convertedSess
 			r.Subscriptions.Existing += len(old.Filters)
 			r.Messages.Existing += len(old.Outbound)
 		default:
-			n := c.convertSession(old)
-			err := c.setOwner(n, old)
-			if err == nil {
-				err = c.Broker.CheckImportedSession(n)
+			err := cmp.Or(c.checkMountPoint(old), c.checkOwner(old), c.checkTenant("client", c.ownerOf(old)))
+			if err != nil {
+				r.rejectSession(old, err)
+				continue
 			}
+			n := c.convertSession(old)
+			n.User = c.ownerOf(old).user
+			err = c.Broker.CheckImportedSession(n)
 			if err == nil {
 				list = append(list, convertedSession{n, n.Expiry < old.Expiry})
 				continue
@@ -191,9 +223,8 @@ func (c *converter) isAnonymous(s *mosquittodb.StoredSession) bool {
 	})
 }
 
-// setOwner sets the user that alone can resume n. It returns an error if the session's client would
-// not find the session, or would not be that user.
-func (c *converter) setOwner(n *session.Snapshot, old *mosquittodb.StoredSession) error {
+// checkOwner returns an error if the session's client would not be the user that can resume it.
+func (c *converter) checkOwner(old *mosquittodb.StoredSession) error {
 	if strings.HasPrefix(old.ClientID, tenant.Prefix) {
 		return errors.New("client identifiers that begin with " + tenant.Prefix + " are reserved")
 	}
@@ -203,14 +234,8 @@ func (c *converter) setOwner(n *session.Snapshot, old *mosquittodb.StoredSession
 	if old.MayBeAnonymous && !c.KeepUsernames {
 		return fmt.Errorf("it may be anonymous, because Mosquitto 2.0.11 repeats the user %.100q for anonymous clients; list the anonymous ones with --anonymous, and confirm the rest with --keep-usernames", old.User)
 	}
-	if n.User = old.User; c.Users == nil {
-		return nil
-	}
-	switch who, known := c.Users.PredictIdentity(old.ClientID, old.User); {
-	case !known:
+	if c.Users != nil && c.logins[c.ownerOf(old)].Method == access.Anonymous {
 		return fmt.Errorf("its user %.100q does not exist; create the user, or list the client ID with --anonymous if it connects without one", old.User)
-	case who.Tenant != "" && who.Tenant != c.Tenant:
-		return fmt.Errorf("its user %.100q belongs to the tenant %s; import the file with --tenant %[2]s", old.User, who.Tenant)
 	}
 	return nil
 }
@@ -223,7 +248,8 @@ func (c *converter) convertSession(old *mosquittodb.StoredSession) *session.Snap
 		n.EndsAt = c.nodeTime(old.Expires)
 	}
 	for _, f := range old.Filters {
-		s := &session.Subscription{Filter: c.Tenant.Filter(f.Filter)}
+		filter, _ := c.unmount(f.Filter) // checkMountPoint has accepted it
+		s := &session.Subscription{Filter: c.Tenant.Filter(filter)}
 		s.QoS, s.NoLocal, s.RetainAsPublished, s.ID = f.QoS, f.NoLocal, f.RetainAsPublished, f.ID
 		if err := c.Broker.CheckImportedFilter(c.Tenant, s.Filter); err != nil {
 			c.report.Subscriptions.Invalid++
@@ -273,6 +299,9 @@ func (c *converter) convertDelivery(d mosquittodb.SessionMessage) (o session.Sna
 	if !known {
 		if m.Message, m.err = c.convertMessage(d.Message); m.err == nil {
 			m.err = c.Broker.CheckImportedMessage(c.Tenant, m.Message, false)
+		}
+		if m.err == nil && !c.hasMountPoint() {
+			m.err = c.checkNotForeign("publisher", c.publisherOf(d.Message))
 		}
 		c.messages[d.Message] = m
 	}

@@ -50,7 +50,12 @@ func (im *Importer) MaxFileSize() int64 {
 
 // Task is one node's part of an import.
 type Task struct {
-	Tenant tenant.ID // receives all topics and sessions; may be empty
+	Tenant tenant.ID // receives the topics and sessions of its clients; may be empty
+	// AssumeTenant also imports the items of clients whose tenant is unknown, or that have none.
+	AssumeTenant bool
+	// MountPoint is the prefix that selects the tenant's topics, and is removed from them. It can
+	// also be NoMountPoint, or empty if it is unknown.
+	MountPoint string
 	// Anonymous lists the client IDs whose sessions get no owner. A final * matches any suffix.
 	Anonymous []string
 	// KeepUsernames accepts the username of a session that may be anonymous.
@@ -62,6 +67,9 @@ type Task struct {
 	Shards          uint64 // bit mask; handle the sessions of those that the node serves
 	Store           bool   // false only checks and counts
 }
+
+// readsRetained is also true in every checking pass, because each node checks its own limits.
+func (t *Task) readsRetained() bool { return t.Retained || !t.Store }
 
 // ImportCounts counts the items of one kind in a file.
 type ImportCounts struct {
@@ -128,10 +136,18 @@ func (im *Importer) Run(ctx context.Context, db *mosquittodb.Database, t Task) (
 	if err := im.Broker.CheckImport(0, 0); err != nil {
 		return c.report, 0, err
 	}
+	c.Shards &= im.Broker.ServedShards()
+	err = c.findMountPoints(db)
+	if err == nil {
+		err = c.predictLogins(ctx, db)
+	}
+	if err != nil {
+		return c.report, 0, err
+	}
 	if db.Truncation != "" {
 		c.report.addProblem("the file is probably truncated: %s; copy it again, or use --skip-invalid if its size and checksum match the original", db.Truncation)
 	}
-	if t.Retained || !t.Store { // each node checks its own limits
+	if t.readsRetained() {
 		if err := c.importRetained(ctx, db); err != nil {
 			return c.report, 0, err
 		}
@@ -141,7 +157,9 @@ func (im *Importer) Run(ctx context.Context, db *mosquittodb.Database, t Task) (
 	} else if !db.AtShutdown {
 		c.report.Warnings = []string{"Mosquitto was running when it wrote the file, so later changes are missing; stop Mosquitto to get a current file"}
 	}
-	c.Shards &= im.Broker.ServedShards()
+	if t.Retained && t.Tenant == "" && !t.AssumeTenant && im.Users != nil && im.Users.HasLoginService() {
+		c.report.Warnings = append(c.report.Warnings, "the items are imported outside all tenants; if your HTTP service assigns tenants, use --tenant")
+	}
 	return c.report, c.Shards, c.importSessions(ctx, db)
 }
 

@@ -12,6 +12,7 @@ import (
 	"net"
 	"net/netip"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
@@ -194,6 +195,8 @@ func open(p *netpoll.Poller, o Options, door *connectionAdmission, accept Accept
 	}
 	if o.Type == Unix {
 		cfg.Network = "unix"
+	} else if strings.HasPrefix(o.Address, "0.0.0.0:") {
+		cfg.Network = "tcp4" // with "tcp", package net would also accept IPv6 connections
 	}
 	if o.Type == WS || o.Type == WSS {
 		cfg.WebSocket = &netpoll.WebSocketOptions{Path: o.Path, Origins: o.Origins, Proxies: o.Proxies, PingInterval: o.PingInterval}
