@@ -63,9 +63,6 @@ func (o *importOptions) run(c *cobra.Command, path string) error {
 	if err := validateOutputFormat(o.output); err != nil {
 		return err
 	}
-	if c.Flags().Changed("tenant") && o.Tenant == "" {
-		return errEmptyTenant
-	}
 	data, err := os.ReadFile(path)
 	if err != nil {
 		return err

@@ -35,11 +35,12 @@ func keyCreateCommand() *cobra.Command {
 		Use: "create KEY", Short: "Create an API key and print its token", Args: argRange(1, 1),
 		Example: "  millrace key create deploy --role operator --for 90d > deploy.token",
 	}, func(args []string) error {
-		if c.Flags().Changed("tenant") && tenant == "" {
-			return errEmptyTenant
+		request := admin.NewAPIKey{Role: role, Duration: formatLifetime(c, lifetime)}
+		if tenant != "" {
+			request.Tenant = &tenant
 		}
 		var k admin.APIKey
-		if err := q.call(q.ctx, http.MethodPost, admin.PathOf(keysPath, args[0]), admin.NewAPIKey{Role: role, Tenant: tenant, Duration: formatLifetime(c, lifetime)}, &k); err != nil {
+		if err := q.call(q.ctx, http.MethodPost, admin.PathOf(keysPath, args[0]), request, &k); err != nil {
 			return err
 		}
 		if !q.json() {

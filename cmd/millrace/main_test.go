@@ -458,3 +458,12 @@ func TestSubscriberExitsAfterRetainedMessages(t *testing.T) {
 		}
 	}
 }
+
+func TestEmptyTenantFlagIsAnError(t *testing.T) {
+	for _, line := range []string{"user export", "user list", "user add anna", "key create k --role admin", "access test --publish t", "import file"} {
+		err := run(append(strings.Fields(line), "--tenant", ""), nil, io.Discard, io.Discard)
+		if err != errEmptyTenant {
+			t.Errorf("%s: %v", line, err)
+		}
+	}
+}

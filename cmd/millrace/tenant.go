@@ -12,6 +12,15 @@ import (
 // errEmptyTenant keeps an unset shell variable from granting access to all tenants.
 var errEmptyTenant = errors.New("--tenant is empty; give the name of a tenant, or omit the flag")
 
+// checkTenantFlag runs before every command. An unset shell variable must not select all tenants.
+func checkTenantFlag(c *cobra.Command, _ []string) error {
+	f := c.Flags().Lookup("tenant")
+	if f != nil && f.Changed && f.Value.String() == "" {
+		return errEmptyTenant
+	}
+	return nil
+}
+
 func tenantCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "tenant",

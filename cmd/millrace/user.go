@@ -183,14 +183,11 @@ func userAddCommand() *cobra.Command {
 		Args:    argRange(1, math.MaxInt),
 		Example: "  millrace user add anna --group operators\n  echo \"$PASSWORD\" | millrace user add --stdin anna",
 	}, func(names []string) error {
-		if u.c.Flags().Changed("tenant") && user.Tenant == "" {
-			return errEmptyTenant
-		}
 		return u.setPasswords(&access.UserBatch{Mode: access.ImportCreate, Columns: access.UserColumns(), Rows: userRows(names, user)})
 	})
 	u.addPasswordFlags(c)
 	c.Flags().StringSliceVarP(&user.Groups, "group", "g", nil, "add the user to this `group` (repeatable)")
-	c.Flags().StringVar(&user.Tenant, "tenant", "", "confine the user's clients to this `tenant`; * means that they have none")
+	c.Flags().StringVar(&user.Tenant, "tenant", "", "confine the user's clients to this `tenant`; * gives a backend access to all tenants")
 	c.Flags().BoolVar(&user.Superuser, "superuser", false, "make the user a superuser, which bypasses all ACL rules")
 	return c
 }

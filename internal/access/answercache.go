@@ -5,8 +5,11 @@ import (
 	"crypto/rand"
 	"crypto/sha256"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"hash/maphash"
+	"log/slog"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -19,7 +22,8 @@ import (
 // An answer is the immutable result of one request to an HTTP service or a database.
 type answer struct {
 	value      any
-	weight     int // entries of the cache that it counts as
+	fault      error // a requestFault; the answer then has no value
+	weight     int   // entries of the cache that it counts as
 	from       *remote
 	generation uint32 // answerCache.generation before the request began
 	expires    time.Time
@@ -36,6 +40,7 @@ type answerCache struct {
 	generation, invalidBelow atomic.Uint32
 	byUser                   atomic.Pointer[[1 << 16]atomic.Uint32] // nil until it is needed
 	seed                     maphash.Seed
+	log                      *slog.Logger
 
 	mu           sync.RWMutex
 	answers      map[requestKey]*answer
@@ -43,7 +48,7 @@ type answerCache struct {
 }
 
 func newAnswerCache() *answerCache {
-	return &answerCache{seed: maphash.MakeSeed(), answers: map[requestKey]*answer{}}
+	return &answerCache{seed: maphash.MakeSeed(), log: slog.New(slog.DiscardHandler), answers: map[requestKey]*answer{}}
 }
 
 // invalidate makes all answers so far invalid for a user, or for all clients if user is empty.
@@ -58,13 +63,21 @@ func (c *answerCache) invalidate(user string) {
 	if c.byUser.Load() == nil {
 		c.byUser.Store(new([1 << 16]atomic.Uint32))
 	}
-	c.byUser.Load()[uint16(maphash.String(c.seed, user))].Store(c.generation.Add(1))
+	c.byUser.Load()[c.slotOf(user)].Store(c.generation.Add(1))
 }
+
+func (c *answerCache) slotOf(user string) uint16 {
+	return uint16(maphash.String(c.seed, FoldName(user)))
+}
+
+// FoldName maps usernames that differ in case or surrounding spaces to one string. A source may
+// treat them as one user.
+func FoldName(user string) string { return strings.ToLower(strings.TrimSpace(user)) }
 
 // oldestValid returns the lowest generation that is valid for a user.
 func (c *answerCache) oldestValid(user string) uint32 {
 	if slots := c.byUser.Load(); slots != nil {
-		return max(c.invalidBelow.Load(), slots[uint16(maphash.String(c.seed, user))].Load())
+		return max(c.invalidBelow.Load(), slots[c.slotOf(user)].Load())
 	}
 	return c.invalidBelow.Load()
 }
@@ -124,8 +137,16 @@ type remoteFailure struct {
 	err error
 }
 
+// A requestFault is a response without a decision, from a source that may work for other clients.
+// It is cached for faultLifetime, and does not slow down the requests of other clients.
+type requestFault struct {
+	error
+	inUserData bool // the source works, so there is no alarm
+}
+
 const (
-	maxSlotWait = 5 * time.Second
+	faultLifetime = 900 * time.Millisecond // shorter than the interval at which lookups are retried
+	maxSlotWait   = 5 * time.Second
 	// failurePause is how long a failed request keeps its slot. It limits the rate of requests to a
 	// source that fails quickly.
 	failurePause = 100 * time.Millisecond
@@ -138,7 +159,7 @@ func newRemote(setting string, cache *answerCache, concurrency int, timeout time
 }
 
 // keyOf returns the key of the request of the given kind that contains the placeholders.
-func (r *remote) keyOf(kind byte, slots []placeholder, v *templateValues) requestKey {
+func (r *remote) keyOf(kind byte, slots []slot, v *templateValues) requestKey {
 	b := append(append(make([]byte, 0, 256), r.salt...), kind)
 	for _, p := range slots {
 		b = wire.AppendBytes(b, p.value(v))
@@ -150,13 +171,17 @@ func (r *remote) keyOf(kind byte, slots []placeholder, v *templateValues) reques
 type requestFunc func(context.Context) (value any, weight int, err error)
 
 // ask returns a cached answer, joins an identical request, or starts one. It blocks until ctx is
-// done, and at most for maxSlotWait plus the source's timeout. Errors are not cached.
+// done, and at most for maxSlotWait plus the source's timeout. Outages are not cached.
 func (r *remote) ask(ctx context.Context, key requestKey, user string, ttl time.Duration, request requestFunc) (*answer, error) {
 	// A request that began before the user's last invalidation must not be joined.
 	flight := binary.AppendUvarint(key[:], uint64(r.cache.oldestValid(user)))
 	select {
 	case result := <-r.flights.DoChan(string(flight), func() (any, error) { return r.perform(key, user, ttl, request) }):
-		return result.Val.(*answer), result.Err
+		a := result.Val.(*answer)
+		if a != nil && a.fault != nil {
+			return nil, a.fault
+		}
+		return a, result.Err
 	case <-ctx.Done():
 		return nil, fmt.Errorf("%s: %w", r.setting, context.Cause(ctx))
 	}
@@ -175,13 +200,23 @@ func (r *remote) perform(key requestKey, user string, ttl time.Duration, request
 	defer cancel()
 	r.requests.Add(1)
 	a = &answer{from: r, generation: r.cache.generation.Load()}
-	if a.value, a.weight, err = request(ctx); err != nil {
+	a.value, a.weight, err = request(ctx)
+	fault, isFault := errors.AsType[requestFault](err)
+	if fault.inUserData {
+		r.cache.log.Warn("invalid data for one user in an access source", "source", r.setting, "user", user, "error", err)
+	} else if err != nil {
 		r.failures.Add(1)
 		r.lastFailure.Store(&remoteFailure{time.Now(), err})
+	}
+	if err != nil && !isFault {
 		time.AfterFunc(failurePause, func() { <-r.slots })
 		return nil, fmt.Errorf("%s: %w", r.setting, err)
 	}
 	<-r.slots
+	if isFault {
+		a.fault, a.weight = fmt.Errorf("%s: %w", r.setting, err), 1
+		ttl = min(ttl, faultLifetime)
+	}
 	if a.expires = time.Now().Add(ttl); ttl > 0 {
 		r.cache.put(key, a)
 	}

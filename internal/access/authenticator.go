@@ -135,6 +135,7 @@ var (
 // OpenLogins returns an Authenticator that uses the files named in o. The caller must call Close.
 func OpenLogins(o LoginOptions, log *slog.Logger) (*Authenticator, error) {
 	l := &Authenticator{log: log, passwords: newPasswordAuth(), guesses: NewGuessLimiter(), answers: newAnswerCache(), start: time.Now()}
+	l.answers.log = log
 	return l, l.Reload(o)
 }
 
@@ -221,6 +222,7 @@ func (aut *Authenticator) install(w *loginMethods) error {
 	if len(w.methods) > 0 {
 		w.methods = append(w.methods, unknownUserAuth{aut.passwords})
 	}
+	aut.warnAboutLostTenants(aut.passwords.users.Load(), users)
 	aut.passwords.users.Store(users)
 	aut.answers.resize(o.Cache.MaxEntries)
 	aut.current.Store(w)

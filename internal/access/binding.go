@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
@@ -12,9 +13,12 @@ import (
 
 // This file binds a client to its tenant and its client ID.
 
-// NoTenant is the value by which a user, a login response or a listener states that a client
-// belongs to no tenant. An empty value never has that meaning where a tenant is expected.
-const NoTenant = "*"
+const (
+	// AllTenants is the tenant of a backend, which reaches all tenants by their global names.
+	AllTenants = "*"
+	// UnsetTenant stands for an empty User.Tenant in requests, where an empty value is an error.
+	UnsetTenant = "-"
+)
 
 // ListenerBinding holds the settings tenant and client_id of a listener.
 type ListenerBinding struct{ Tenant, ClientID string }
@@ -33,7 +37,7 @@ func parseBindings(o *LoginOptions) (b bindings, err error) {
 			return
 		}
 		t, failure := parseTemplate(text, ofIdentity|ofLoginResult)
-		if failure == nil && text != NoTenant {
+		if failure == nil && text != AllTenants {
 			failure = tenant.ID(strings.Join(t.texts, "x")).Check()
 		}
 		if b.tenants[listener] = t; failure != nil {
@@ -57,6 +61,9 @@ func parseBindings(o *LoginOptions) (b bindings, err error) {
 	}
 	return b, err
 }
+
+// ErrOutsideTenants denies a tenant's global name to a client without a tenant.
+var ErrOutsideTenants = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "only a client with the tenant * can reach tenants; set it on the user or the listener"}
 
 var (
 	errNoTenant      = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "the client has no valid tenant"}
@@ -93,53 +100,105 @@ func (m *loginMethods) replacedID(p *ClientIdentity) (id string, replaces bool) 
 }
 
 // AssignTenant sets the tenant of a client that has just logged in. An error refuses the client.
-func (aut *Authenticator) AssignTenant(p *ClientIdentity) (err error) {
-	var u *User
-	if p.Method.usesPasswordFile() {
-		u = aut.passwords.users.Load().find(p.User)
-	}
-	p.Tenant, err = aut.current.Load().tenantOf(p, u)
+func (aut *Authenticator) AssignTenant(p *ClientIdentity) error {
+	name, err := aut.current.Load().resolveTenant(p, aut.findUser(p))
+	p.Tenant, p.HasAllTenants = tenantID(name), name == AllTenants
 	return err
 }
 
-// tenantOf combines the tenant that the login has granted with the one in the settings. If both
-// name a tenant, they must agree. u is the client's entry in the password file, or nil.
-func (m *loginMethods) tenantOf(p *ClientIdentity, u *User) (tenant.ID, error) {
-	name := p.grantedTenant
-	if u != nil {
-		name = u.Tenant
+// findUser returns the entry in the password file for the client's verified name, or nil.
+func (aut *Authenticator) findUser(p *ClientIdentity) *User {
+	if !p.IsAuthenticated() {
+		return nil
 	}
-	t, configured := m.bindings.tenants[p.Listener]
-	if !configured && !p.IsExempt() {
-		t, configured = m.bindings.tenants[""]
+	return aut.passwords.users.Load().find(p.User)
+}
+
+// tenantID converts a result of resolveTenant.
+func tenantID(name string) tenant.ID { return tenant.ID(strings.TrimPrefix(name, AllTenants)) }
+
+// resolveTenant combines all sources of a client's tenant, and returns a name, AllTenants or "".
+// All names must be equal. AllTenants applies only if no source has a name, so no source can widen
+// another. u is the result of findUser.
+func (m *loginMethods) resolveTenant(p *ClientIdentity, u *User) (string, error) {
+	login := p.grantedTenant
+	// Users may choose their own name in a token or a service, so that name grants nothing.
+	if u != nil && (p.Method.usesPasswordFile() || p.Method == ByCertificate) {
+		login = u.Tenant
 	}
-	if configured {
-		v := &templateValues{ClientIdentity: new(*p)}
-		v.Tenant = tenant.ID(name)
-		switch set := t.expand(v, nil); {
-		case t.lacksValue(v) && name == "":
-			return "", refuseTenant("a placeholder in the setting 'tenant' has no value for this client")
-		case t.lacksValue(v), set == NoTenant && len(t.slots) == 0, name == NoTenant && len(t.slots) > 0:
-		case set == NoTenant:
-			return "", refuseTenant("a placeholder in the setting 'tenant' has the value *")
-		case name != "" && name != NoTenant && name != set:
-			return "", refuseTenant(fmt.Sprintf("the login gives %q, but the settings give %q", name, set))
-		default:
-			name = set
+	name := login
+	settings := m.bindings.tenantSettings(p)
+	for _, setting := range settings {
+		value, err := evaluateTenant(setting, p, login)
+		switch {
+		case err != nil:
+			return "", err
+		case value == "" || value == name:
+		case name == "" || name == AllTenants:
+			name = value
+		case value != AllTenants:
+			return "", refuseTenant(fmt.Sprintf("one source gives %q, but another gives %q", name, value))
 		}
 	}
-	if name == "" || name == NoTenant {
-		return "", nil
+	switch {
+	case name == "" && len(settings) > 0:
+		return "", refuseTenant("a placeholder in the setting 'tenant' has no value for this client")
+	case u != nil && !u.allowsTenant(tenantID(name)):
+		return "", refuseTenant(fmt.Sprintf("the password file gives %q, but this login gives %q", u.Tenant, name))
+	case name == "" || name == AllTenants:
+		return name, nil
 	}
 	if err := tenant.ID(name).Check(); err != nil {
 		return "", refuseTenant(err.Error())
 	}
-	return tenant.ID(name), nil
+	return name, nil
+}
+
+// tenantSettings returns those of the listener's tenant and access.tenant that apply to a client.
+// Without placeholders, access.tenant is only the default for listeners.
+func (b *bindings) tenantSettings(p *ClientIdentity) (settings []template) {
+	own, hasOwn := b.tenants[p.Listener]
+	if hasOwn {
+		settings = append(settings, own)
+	}
+	general, hasGeneral := b.tenants[""]
+	if hasGeneral && !p.IsExempt() && (!hasOwn || len(general.slots) > 0) {
+		settings = append(settings, general)
+	}
+	return settings
+}
+
+// evaluateTenant returns the value of a tenant setting for a client, or "" if it has none. login is
+// the tenant from the client's user, row or login response.
+func evaluateTenant(setting template, p *ClientIdentity, login string) (string, error) {
+	if len(setting.slots) == 0 {
+		return setting.texts[0], nil
+	}
+	v := &templateValues{ClientIdentity: new(*p)}
+	v.Tenant = tenant.ID(login)
+	readsCredentials := false
+	for _, slot := range setting.slots {
+		attribute, isAttribute := strings.CutPrefix(slot.name, attributePrefix)
+		if isAttribute && slices.Contains(p.blankAttributes, attribute) {
+			return "", refuseTenant("the attribute " + attribute + " is empty or is not a string")
+		}
+		readsCredentials = readsCredentials || isAttribute || strings.HasPrefix(slot.name, "cert_")
+	}
+	// A backend has a username too, which must not make it a tenant.
+	if setting.lacksValue(v) || login == AllTenants && !readsCredentials {
+		return "", nil
+	}
+	value := setting.expand(v, nil)
+	if value == AllTenants {
+		return "", refuseTenant("a placeholder in the setting 'tenant' has the value *")
+	}
+	return value, nil
 }
 
 // reviewBindings returns an error unless a new login would get the same tenant and client ID.
 func (m *loginMethods) reviewBindings(p *ClientIdentity, u *User) error {
-	if t, err := m.tenantOf(p, u); err != nil || t != p.Tenant {
+	name, err := m.resolveTenant(p, u)
+	if err != nil || tenantID(name) != p.Tenant || (name == AllTenants) != p.HasAllTenants {
 		return errTenantChanged
 	}
 	if id, replaces := m.replacedID(p); replaces && id != p.ClientID {
@@ -158,8 +217,27 @@ func (m *loginMethods) reviewBindings(p *ClientIdentity, u *User) error {
 // could get one from the settings.
 func (aut *Authenticator) MayHaveTenant(p *ClientIdentity) bool {
 	name := p.grantedTenant
-	if u := aut.passwords.users.Load().find(p.User); u != nil && p.Method.usesPasswordFile() {
+	if u := aut.findUser(p); u != nil && (p.Method.usesPasswordFile() || tenantID(u.Tenant) != "") {
 		name = u.Tenant
 	}
-	return name != NoTenant && (name != "" || len(aut.current.Load().bindings.tenants) > 0)
+	return name != AllTenants && (name != "" || len(aut.current.Load().bindings.tenants) > 0)
 }
+
+// warnAboutLostTenants logs the users that have a tenant in old, but none in next.
+func (aut *Authenticator) warnAboutLostTenants(old, next *userTable) {
+	if old == nil || old.version > 0 && old.version == next.version { // only the API has changed it
+		return
+	}
+	old.byName.Scan(func(name string, before *User) bool {
+		if before.Tenant == "" {
+			return true
+		}
+		if after := next.find(name); after != nil && after.Tenant == "" {
+			aut.log.Warn("a user has lost its tenant; mosquitto_passwd removes tenants, so change passwords with `millrace user passwd`", "user", name, "tenant", before.Tenant)
+		}
+		return true
+	})
+}
+
+// GrantAllTenants gives one of the node's own clients the tenant *. It must precede AssignTenant.
+func (i *ClientIdentity) GrantAllTenants() { i.grantedTenant = AllTenants }

@@ -27,14 +27,17 @@ type ClientIdentity struct {
 	Chains [][]*x509.Certificate
 	// Forwarded reports that another node authenticated the client and has its socket.
 	Forwarded bool
+	// RequiredSources describes the authorization on the node that has forwarded the client.
+	RequiredSources SourceSet
 
 	// The following fields are set by authentication.
 
-	Method     Method
-	Tenant     tenant.ID // see Authenticator.AssignTenant
-	Groups     []string
-	Superuser  bool              // bypasses all ACL rules
-	Attributes map[string]string // additional client properties, such as JWT claims
+	Method        Method
+	HasAllTenants bool      // the client has the tenant *; Tenant is then empty
+	Tenant        tenant.ID // see Authenticator.AssignTenant
+	Groups        []string
+	Superuser     bool              // bypasses all ACL rules
+	Attributes    map[string]string // additional client properties, such as JWT claims
 	// Rules are the ACL rules from the client's JWT or HTTP authentication response, or nil. They
 	// are checked before the node's rules.
 	Rules []*rules.Rule
@@ -49,6 +52,8 @@ type ClientIdentity struct {
 	token         *verifiedToken // nil unless Method is ByJWT
 	login         *externalLogin // nil unless Method is ByHTTP or ByPostgreSQL
 	grantedTenant string         // from the HTTP response or the database row
+	// blankAttributes names the claims and attributes that were present but had no usable value.
+	blankAttributes []string
 }
 
 // Method is the way in which a client was authenticated. Its values are sent to other nodes.

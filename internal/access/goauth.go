@@ -2,6 +2,7 @@ package access
 
 import (
 	"context"
+	"errors"
 	"strings"
 
 	"github.com/millrace-mq/millrace/internal/access/rules"
@@ -38,10 +39,11 @@ func (v *templateValues) requestedTopic() string {
 func (s *httpService) authorizeWithSuperusers(ctx context.Context, v templateValues) (result string, err error) {
 	if s.o.SuperuserURL != "" && v.User != "" {
 		r, err := s.call(ctx, s.o.SuperuserURL, superuserFields, &v)
-		if err != nil {
+		// A service need not have this endpoint. A proxy's 404 fails the next request too.
+		if err != nil && !errors.Is(err, errNotFound) {
 			return "", err
 		}
-		if r.Result == resultAllow {
+		if err == nil && r.Result == resultAllow {
 			return resultAllow, nil
 		}
 	}

@@ -3,6 +3,7 @@ package access
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -23,12 +24,13 @@ func (h *httpAuth) method() Method { return ByHTTP }
 func (h *httpAuth) semaphore() *fairshare.Semaphore { return h.limit }
 
 func (h *httpAuth) tryCached(p *ClientIdentity, password []byte) (a loginVerdict, known bool) {
-	return pass, p.User == "" && password == nil // anonymous clients need no request
+	// The service may decide by certificate or client ID, except that mosquitto-go-auth never does.
+	return pass, p.User == "" && password == nil && h.hasGoAuthResponses()
 }
 
 func (h *httpAuth) authenticate(ctx context.Context, p *ClientIdentity, password []byte) (loginVerdict, error) {
 	v := &templateValues{ClientIdentity: new(*p), password: password}
-	key := h.keyOf(0, append(slices.Clip(h.placeholders), placeholders["username"]), v)
+	key := h.keyOf(0, append(slices.Clip(h.placeholders), usernameSlot), v)
 	a, err := h.ask(ctx, key, p.User, h.ttl, func(ctx context.Context) (any, int, error) {
 		r, err := h.requestLogin(ctx, v)
 		if err != nil {
@@ -41,12 +43,12 @@ func (h *httpAuth) authenticate(ctx context.Context, p *ClientIdentity, password
 	}
 	verdict, err := a.value.(*httpResponse).applyTo(p)
 	if verdict == allow {
-		p.login = newExternalLogin(password, a)
+		p.login = newExternalLogin(p.User, password, a)
 	}
 	return verdict, err
 }
 
-var superuserFields = map[string]template{"username": {texts: []string{"", ""}, slots: []placeholder{placeholders["username"]}}}
+var superuserFields = map[string]template{"username": {texts: []string{"", ""}, slots: []slot{usernameSlot}}}
 
 func (h *httpAuth) requestLogin(ctx context.Context, v *templateValues) (*httpResponse, error) {
 	r, err := h.call(ctx, h.url.expand(v, escapeURLValue), h.fields, v)
@@ -54,6 +56,9 @@ func (h *httpAuth) requestLogin(ctx context.Context, v *templateValues) (*httpRe
 		return r, err
 	}
 	super, err := h.call(ctx, h.o.SuperuserURL, superuserFields, v)
+	if errors.Is(err, errNotFound) { // the service has just responded, so it has no such endpoint
+		return r, nil
+	}
 	r.Superuser = err == nil && super.Result == resultAllow
 	return r, err
 }
@@ -72,6 +77,9 @@ func (r *httpResponse) applyTo(p *ClientIdentity) (loginVerdict, error) {
 	p.Superuser = p.Superuser || isTrue(fmt.Sprint(r.Superuser))
 	p.Attributes = make(map[string]string, len(r.Attributes))
 	for name, value := range r.Attributes {
+		if value == nil || value == "" {
+			p.blankAttributes = append(p.blankAttributes, name)
+		}
 		if value != nil {
 			p.Attributes[name] = fmt.Sprint(value)
 		}

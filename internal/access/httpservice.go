@@ -58,7 +58,7 @@ type httpService struct {
 	url          template
 	fields       map[string]template
 	headers      map[string]template
-	placeholders []placeholder // of all of the above
+	placeholders []slot // of all of the above
 }
 
 // openHTTPService returns the service with the given options, or nil if they have no URL. It
@@ -109,7 +109,7 @@ func (s *httpService) parseRequest(scope templateScope) (err error) {
 	}
 	s.url = parse("url", s.o.URL)
 	if s.o.SuperuserURL != "" {
-		s.placeholders = append(s.placeholders, placeholders["username"])
+		s.placeholders = append(s.placeholders, usernameSlot)
 	}
 	for i, f := range s.o.Fields {
 		name, text, ok := strings.Cut(f, "=")
@@ -210,9 +210,14 @@ type httpResponse struct {
 	size int // of the body, in bytes
 }
 
-// The results. resultRejected stands for an unexpected status below 500, which EMQX treats like
+// The results. resultRejected stands for the statuses 400, 401 and 403, which EMQX treats like
 // ignore.
 const resultAllow, resultDeny, resultIgnore, resultRejected = "allow", "deny", "ignore", "rejected"
+
+var errNotFound error = requestFault{error: errors.New("the service returned 404 Not Found; check the URL, and deny with status 403")}
+
+// hasGoAuthResponses reports whether the service responds in a format of mosquitto-go-auth.
+func (s *httpService) hasGoAuthResponses() bool { return s.o.Response != "" && s.o.Response != "emqx" }
 
 // call sends one request. An error means that the service has made no decision.
 func (s *httpService) call(ctx context.Context, to string, fields map[string]template, v *templateValues) (*httpResponse, error) {
@@ -232,28 +237,26 @@ func (s *httpService) call(ctx context.Context, to string, fields map[string]tem
 	switch status := response.StatusCode; {
 	case err != nil:
 		return nil, fmt.Errorf("failed to read the response: %w", err)
-	case status >= 500 || status == http.StatusTooManyRequests || status == http.StatusRequestTimeout:
+	case status > http.StatusInternalServerError || status == http.StatusTooManyRequests || status == http.StatusRequestTimeout:
 		return nil, fmt.Errorf("the service returned %s", response.Status)
 	case status == http.StatusRequestEntityTooLarge || status == http.StatusRequestURITooLong || status == http.StatusRequestHeaderFieldsTooLarge:
 		// A client must not skip the service with a long name.
 		return &httpResponse{Result: resultDeny}, nil
-	case status != http.StatusOK && status != http.StatusNoContent:
+	case status == http.StatusBadRequest || status == http.StatusUnauthorized || status == http.StatusForbidden:
 		return &httpResponse{Result: resultRejected}, nil
+	case status == http.StatusNotFound:
+		return nil, errNotFound
+	case status/100 != 2:
+		return nil, requestFault{error: fmt.Errorf("the service returned %s", response.Status)}
 	}
 	return s.parseResponse(response, body)
 }
 
 func (s *httpService) parseResponse(response *http.Response, body []byte) (r *httpResponse, err error) {
 	r = &httpResponse{size: len(body)}
-	var goAuth struct{ OK bool }
 	switch kind, _, _ := mime.ParseMediaType(response.Header.Get("Content-Type")); {
 	case s.o.Response == "json" || s.o.Response == "text":
-		if r.Result = resultRejected; s.o.Response == "json" {
-			err = json.Unmarshal(body, &goAuth)
-		}
-		if goAuth.OK || string(body) == "ok" {
-			r.Result = resultAllow
-		}
+		r.Result, err = parseGoAuthBody(s.o.Response, body)
 	case s.o.Response == "status" || response.StatusCode == http.StatusNoContent:
 		r.Result = resultAllow
 	case kind == formType:
@@ -269,10 +272,32 @@ func (s *httpService) parseResponse(response *http.Response, body []byte) (r *ht
 	default:
 		err = fmt.Errorf("its Content-Type is %q, not application/json", kind)
 	}
+	if err == nil && !slices.Contains([]string{resultAllow, resultDeny, resultIgnore, resultRejected}, r.Result) {
+		err = errors.New("the field result must be allow, deny or ignore")
+	}
 	if err != nil {
-		return nil, fmt.Errorf("invalid response: %w", err)
+		return nil, requestFault{error: fmt.Errorf("invalid response: %w", err)}
 	}
 	return r, nil
+}
+
+// parseGoAuthBody returns the result in a body of mosquitto-go-auth's format json or text.
+func parseGoAuthBody(format string, body []byte) (result string, err error) {
+	var fields struct{ OK, Error any }
+	if format == "json" {
+		err = json.Unmarshal(body, &fields)
+	}
+	switch {
+	case err != nil:
+		return "", err
+	case fields.OK == true || string(body) == "ok":
+		return resultAllow, nil
+	case format == "json" && fields.OK == nil && fields.Error == nil:
+		return "", errors.New("it has neither the field ok nor the field error")
+	case bytes.HasPrefix(bytes.TrimSpace(body), []byte("<")):
+		return "", errors.New("it is a web page")
+	}
+	return resultRejected, nil
 }
 
 // authorize asks the service about v.op, and returns the result.
@@ -283,8 +308,6 @@ func (s *httpService) authorize(ctx context.Context, v templateValues) (result s
 		switch {
 		case err != nil:
 			return "", err
-		case !slices.Contains([]string{resultAllow, resultDeny, resultIgnore, resultRejected}, r.Result):
-			return "", errors.New("invalid response: the field result must be allow, deny or ignore")
 		case r.Result != resultAllow || v.acc != accSubscribe || !usesAcc(s.placeholders):
 			return r.Result, nil
 		}

@@ -12,7 +12,6 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/access/rules"
 	"github.com/millrace-mq/millrace/internal/platform/wire"
-	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
@@ -29,6 +28,7 @@ type encodedIdentity struct {
 	User             string            `json:",omitzero"`
 	Tenant           string            `json:",omitzero"`
 	Method           Method            `json:",omitzero"`
+	RequiredSources  SourceSet         `json:",omitzero"`
 	Chains           [][][]byte        `json:",omitzero"` // DER
 	Groups           []string          `json:",omitzero"`
 	Superuser        bool              `json:",omitzero"`
@@ -37,11 +37,24 @@ type encodedIdentity struct {
 	Expires          time.Time         `json:",omitzero"`
 }
 
+// EncodeIdentity is like ClientIdentity.Encode, but the other node refuses the client unless it has
+// the authorization sources of this one.
+func (aut *Authenticator) EncodeIdentity(p *ClientIdentity) ([]byte, error) {
+	forwarded := *p
+	if !p.IsExempt() {
+		forwarded.RequiredSources |= aut.current.Load().sourceSet()
+	}
+	return forwarded.Encode()
+}
+
 // Encode encodes the identity of an authenticated client for another node.
 func (i *ClientIdentity) Encode() ([]byte, error) {
 	t := encodedIdentity{
 		Listener: i.Listener, Version: i.Version, ClientID: i.ClientID, User: i.User, Tenant: string(i.Tenant), Method: i.Method,
-		Groups: i.Groups, Superuser: i.Superuser, Attributes: i.Attributes, Rules: i.Rules, Expires: i.Expires,
+		Groups: i.Groups, Superuser: i.Superuser, Attributes: i.Attributes, Rules: i.Rules, Expires: i.Expires, RequiredSources: i.RequiredSources,
+	}
+	if i.HasAllTenants {
+		t.Tenant = AllTenants
 	}
 	if i.Remote != nil {
 		t.Remote = i.Remote.String()
@@ -60,14 +73,14 @@ func (i *ClientIdentity) Encode() ([]byte, error) {
 }
 
 // names returns the string fields of the binary form, in wire order. The binary form starts with
-// one byte for the Method and one byte for the MQTT version. Each string follows,
+// one byte each for the Method, the MQTT version and RequiredSources. Each string follows,
 // prefixed with its length as a uvarint.
 func (i *encodedIdentity) names() [5]*string {
 	return [...]*string{&i.Listener, &i.Remote, &i.ClientID, &i.User, &i.Tenant}
 }
 
 func (i *encodedIdentity) appendPlain(b []byte) []byte {
-	b = append(b, byte(i.Method), byte(i.Version))
+	b = append(b, byte(i.Method), byte(i.Version), byte(i.RequiredSources))
 	for _, s := range i.names() {
 		b = wire.AppendBytes(b, *s)
 	}
@@ -78,13 +91,13 @@ var errMalformedIdentity = errors.New("malformed client identity received from a
 
 func (i *encodedIdentity) decode(b []byte) error {
 	switch {
-	case len(b) < 2:
+	case len(b) < 3:
 		return errMalformedIdentity
 	case b[0] == '{':
 		return json.Unmarshal(b, i)
 	}
-	i.Method, i.Version = Method(b[0]), mqtt.Version(b[1])
-	r := wire.Decoder{Rest: b[2:]}
+	i.Method, i.Version, i.RequiredSources = Method(b[0]), mqtt.Version(b[1]), SourceSet(b[2])
+	r := wire.Decoder{Rest: b[3:]}
 	for _, s := range i.names() {
 		*s = r.Text()
 	}
@@ -102,8 +115,9 @@ func (aut *Authenticator) DecodeIdentity(b []byte) (*ClientIdentity, error) {
 		return nil, err
 	}
 	p := &ClientIdentity{
-		Listener: t.Listener, Version: t.Version, ClientID: t.ClientID, User: t.User, Tenant: tenant.ID(t.Tenant), Method: t.Method, Forwarded: true,
+		Listener: t.Listener, Version: t.Version, ClientID: t.ClientID, User: t.User, Tenant: tenantID(t.Tenant), Method: t.Method, Forwarded: true,
 		Groups: t.Groups, Superuser: t.Superuser, Attributes: t.Attributes, Rules: t.Rules, Expires: t.Expires,
+		HasAllTenants: t.Tenant == AllTenants, RequiredSources: t.RequiredSources,
 	}
 	if at, err := netip.ParseAddrPort(t.Remote); err == nil {
 		p.Remote = net.TCPAddrFromAddrPort(at)

@@ -16,14 +16,15 @@ import (
 
 // externalLogin lets the node with a client's socket repeat a login through HTTP or PostgreSQL.
 type externalLogin struct {
+	username   string // as the client has sent it
 	password   []byte
 	generation atomic.Uint32 // of the last answer
 	queued     atomic.Bool
 	refusal    atomic.Pointer[mqtt.Error]
 }
 
-func newExternalLogin(password []byte, a *answer) *externalLogin {
-	l := &externalLogin{password: password}
+func newExternalLogin(username string, password []byte, a *answer) *externalLogin {
+	l := &externalLogin{username: username, password: password}
 	l.generation.Store(a.generation)
 	return l
 }
@@ -50,6 +51,9 @@ func (aut *Authenticator) OnRefusal(review func()) { aut.repeated.review = revie
 // clients if user is empty. The caller must then review the affected clients, which repeats their
 // logins in the background.
 func (aut *Authenticator) Invalidate(user string) { aut.answers.invalidate(user) }
+
+// Generation returns a number that grows with each invalidation that may concern the user.
+func (aut *Authenticator) Generation(user string) uint32 { return aut.answers.oldestValid(user) }
 
 // IsRepeatingLogins reports whether any invalidated login has yet to be repeated and acted on.
 func (aut *Authenticator) IsRepeatingLogins() bool {
@@ -111,7 +115,7 @@ func (aut *Authenticator) repeatLogin(p *ClientIdentity) *mqtt.Error {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), fairshare.MaxQueueTime)
 	defer cancel()
-	again := &ClientIdentity{Listener: p.Listener, Remote: p.Remote, Version: p.Version, ClientID: p.ClientID, User: p.User, Chains: p.Chains}
+	again := &ClientIdentity{Listener: p.Listener, Remote: p.Remote, Version: p.Version, ClientID: p.ClientID, User: p.login.username, Chains: p.Chains}
 	switch verdict, err := methods[i].authenticate(ctx, again, p.login.password); {
 	case err != nil && verdict != deny:
 		return errLoginUnchecked
@@ -119,6 +123,8 @@ func (aut *Authenticator) repeatLogin(p *ClientIdentity) *mqtt.Error {
 		return errLoginRefused
 	case again.Superuser != p.Superuser || again.grantedTenant != p.grantedTenant || !slices.Equal(again.Groups, p.Groups) ||
 		!maps.Equal(again.Attributes, p.Attributes) || !reflect.DeepEqual(again.Rules, p.Rules):
+		return errUserChanged
+	case again.User != p.User || !earlierExpiry(p.Expires, again.Expires).Equal(p.Expires):
 		return errUserChanged
 	}
 	p.login.generation.Store(again.login.generation.Load())

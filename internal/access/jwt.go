@@ -357,7 +357,7 @@ func (j *jwtAuth) verify(p *ClientIdentity, token string, keys jwt.Keyfunc) (log
 	}
 	p.User = user
 	p.Groups, p.Superuser = parseGroupsClaim(claims[j.o.GroupsClaim])
-	p.Attributes = claimAttributes(claims)
+	p.Attributes, p.blankAttributes = claimAttributes(claims)
 	if acl := claims["acl"]; acl != nil {
 		text, err := json.Marshal(acl)
 		if err == nil {
@@ -441,14 +441,21 @@ func parseGroupsClaim(claim any) (names []string, super bool) {
 	return others, len(others) < len(names)
 }
 
-// claimAttributes returns the string claims as client attributes, except for iss, aud and jti,
-// which describe the token itself.
-func claimAttributes(claims map[string]any) map[string]string {
-	all := make(map[string]string)
+// claimAttributes returns the string claims as client attributes, and the names of the claims that
+// are empty or not strings. It omits those that describe the token itself.
+func claimAttributes(claims map[string]any) (all map[string]string, blank []string) {
+	all = make(map[string]string)
 	for name, value := range claims {
-		if s, ok := value.(string); ok && !slices.Contains([]string{"iss", "aud", "jti"}, name) {
-			all[name] = s
+		if slices.Contains([]string{"iss", "aud", "jti", "exp", "iat", "nbf"}, name) {
+			continue
+		}
+		text, isString := value.(string)
+		if isString {
+			all[name] = text
+		}
+		if text == "" {
+			blank = append(blank, name)
 		}
 	}
-	return all
+	return all, blank
 }

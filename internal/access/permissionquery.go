@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/millrace-mq/millrace/internal/access/rules"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/topic"
 )
 
@@ -58,14 +59,17 @@ func (q *PermissionQuery) LoadUser(path string) error {
 func (q *PermissionQuery) AddUser(f *UserFile) {
 	if u := f.Find(q.Client.User); u != nil {
 		q.Client.Groups, q.Superuser = slices.Concat(q.Client.Groups, u.Groups), u.Superuser
-		q.Client.Tenant = cmp.Or(q.Client.Tenant, strings.TrimPrefix(u.Tenant, NoTenant))
+		q.Client.Tenant = cmp.Or(q.Client.Tenant, u.Tenant)
 	}
 }
 
 // Evaluate checks the query against a rules file. If file is "", there are no rules and everything
 // is allowed.
 func (q *PermissionQuery) Evaluate(file string) (d Decision, err error) {
+	name := cmp.Or(q.Publish, q.Receive, SubscribeOperation(q.Subscribe, 0).Topic)
 	switch {
+	case q.Client.Tenant == "" && tenant.IsGlobal(name):
+		return Decision{Why: ErrOutsideTenants.Reason}, nil
 	case q.Superuser:
 		return Decision{Allowed: true, Why: q.Client.User + " is a superuser"}, nil
 	case q.External:
@@ -83,7 +87,12 @@ func (q *PermissionQuery) Evaluate(file string) (d Decision, err error) {
 	if err != nil {
 		return d, err
 	}
-	verdict, part := q.decide(set.For(&q.Client))
+	client := q.Client
+	client.Tenant = string(tenantID(client.Tenant))
+	verdict, part := q.decide(set.For(&client))
+	if prefix := rules.ProtectedPrefix(name); verdict.Rule == nil && prefix != "" {
+		return Decision{Why: "no rule in " + file + " allows it; only a rule that names " + prefix + " can"}, nil
+	}
 	if verdict.Rule == nil {
 		return Decision{Why: "no rule in " + file + " allows it"}, nil
 	}

@@ -33,7 +33,7 @@ type database struct {
 // sqlQuery is a query whose placeholders have become the parameters $1, $2 and so on.
 type sqlQuery struct {
 	setting, sql string
-	parameters   []placeholder
+	parameters   []slot
 }
 
 // maxRows limits the rows of one result.
@@ -155,13 +155,28 @@ func (d *database) query(ctx context.Context, q *sqlQuery, v *templateValues) (r
 		retry = wasIdle && conn.IsClosed() && ctx.Err() == nil
 		d.release(conn)
 	}
-	if e, ok := errors.AsType[*pgconn.PgError](err); ok && (e.Code == "22P02" || e.Code == "22003" || e.Code == "22P05") && e.Position == 0 {
-		return nil, errUnusableValue
-	} else if err != nil {
-		return nil, fmt.Errorf("%s: %w", q.setting, err)
+	if err != nil {
+		return nil, classifyQueryError(fmt.Errorf("%s: %w", q.setting, err))
 	}
 	return rows, nil
 }
+
+// classifyQueryError separates the errors that depend on a client's values or rows from outages.
+func classifyQueryError(err error) error {
+	e, ok := errors.AsType[*pgconn.PgError](err)
+	switch {
+	case !ok || e.Position != 0: // a position refers to the query's text
+		return err
+	case e.Code == "22P02" || e.Code == "22003" || e.Code == "22P05":
+		return errUnusableValue
+	// The classes are cardinality violation, data exception and error in a stored function.
+	case strings.HasPrefix(e.Code, "21") || strings.HasPrefix(e.Code, "22") || strings.HasPrefix(e.Code, "P0"):
+		return userDataFault(err)
+	}
+	return err
+}
+
+func userDataFault(err error) error { return requestFault{error: err, inUserData: true} }
 
 func readRows(result *pgconn.ResultReader) (rows []sqlRow, err error) {
 	for len(rows) <= maxRows && result.NextRow() {
@@ -176,7 +191,7 @@ func readRows(result *pgconn.ResultReader) (rows []sqlRow, err error) {
 		rows = append(rows, row)
 	}
 	if _, err = result.Close(); err == nil && len(rows) > maxRows {
-		err = fmt.Errorf("the result has more than %d rows", maxRows)
+		err = userDataFault(fmt.Errorf("the result has more than %d rows", maxRows))
 	}
 	return rows, err
 }
@@ -200,7 +215,7 @@ func (d *database) readRules(ctx context.Context, v templateValues) (*rules.Set,
 		for i, row := range rows {
 			more, err := rules.ParseRow(row, kind.action, fmt.Sprintf("row %d of access.postgresql.acl_query", i+1))
 			if list = append(list, more...); err != nil {
-				return nil, 0, fmt.Errorf("acl_query: row %d for user %q: %w", i+1, v.User, err)
+				return nil, 0, userDataFault(fmt.Errorf("acl_query: row %d for user %q: %w", i+1, v.User, err))
 			}
 		}
 		if !usesAcc(d.acl.parameters) {

@@ -1,9 +1,9 @@
 package access
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"regexp"
 	"slices"
 	"strconv"
@@ -24,7 +24,8 @@ type postgresAuth struct {
 // databaseUser is the result of the user query.
 type databaseUser struct {
 	User
-	hasTenant bool // the result has the column
+	hasTenant bool  // the result has the column
+	badHash   error // why Hash is empty, as for an account that a web framework has locked
 }
 
 func (a *postgresAuth) method() Method { return ByPostgreSQL }
@@ -40,14 +41,25 @@ func (a *postgresAuth) authenticate(ctx context.Context, p *ClientIdentity, pass
 	if a.superuser != nil {
 		parameters = slices.Concat(parameters, a.superuser.parameters)
 	}
-	found, err := a.ask(ctx, a.keyOf('u', parameters, v), p.User, a.ttl, func(ctx context.Context) (any, int, error) {
+	key := a.keyOf('u', parameters, v)
+	read := func(ctx context.Context) (any, int, error) {
 		u, err := a.readUser(ctx, v)
 		return u, 2, err
-	})
+	}
+	found, err := a.ask(ctx, key, p.User, a.ttl, read)
+	if err == nil {
+		// An invalidation uses the name in the row, which can differ from the client's.
+		if u := found.value.(*databaseUser); u != nil && u.Name != "" && found.generation < a.cache.oldestValid(u.Name) {
+			found, err = a.ask(ctx, key, u.Name, a.ttl, read)
+		}
+	}
 	if err != nil || found.value.(*databaseUser) == nil {
 		return pass, err
 	}
 	u := found.value.(*databaseUser)
+	if u.badHash != nil {
+		return deny, &RefusalError{errBadCredentials, "access.postgresql.user_query: the user has no usable password hash: " + u.badHash.Error()}
+	}
 	if u.Hash != "" {
 		a.aut.passwords.externalSample.Store(&u.Hash)
 	}
@@ -62,7 +74,8 @@ func (a *postgresAuth) authenticate(ctx context.Context, p *ClientIdentity, pass
 	if u.hasTenant && u.Tenant == "" {
 		return deny, refuseTenant("the column tenant of the user's row is empty")
 	}
-	p.grantedTenant, p.login = u.Tenant, newExternalLogin(password, found)
+	p.grantedTenant, p.login = u.Tenant, newExternalLogin(p.User, password, found)
+	p.User = cmp.Or(u.Name, p.User)
 	return allow, nil
 }
 
@@ -92,8 +105,12 @@ func (d *database) readUser(ctx context.Context, v *templateValues) (*databaseUs
 	u.Tenant, u.hasTenant = row["tenant"]
 	u.Groups, u.Superuser = parseGroupsClaim(splitArray(row["groups"]))
 	u.Superuser = u.Superuser || isTrue(row["is_superuser"])
-	if u.Hash, err = d.hashOf(row); err != nil {
-		return nil, fmt.Errorf("user_query: user %q: %w", v.User, err)
+	u.Name = strings.TrimRight(row["username"], " ") // char(n) is padded
+	u.Hash, err = d.hashOf(row)
+	if err == errNoHashColumn {
+		return nil, err
+	} else if err != nil {
+		return &databaseUser{User: User{Name: u.Name}, badHash: err}, nil
 	}
 	if d.superuser != nil {
 		rows, err = d.query(ctx, d.superuser, v)
@@ -101,6 +118,8 @@ func (d *database) readUser(ctx context.Context, v *templateValues) (*databaseUs
 	}
 	return u, err
 }
+
+var errNoHashColumn = errors.New("user_query: the result has no column named password_hash; name one with AS")
 
 var arrayElement = regexp.MustCompile(`"(?:[^"\\]|\\.)*"|[^,{}]+`)
 
@@ -120,7 +139,7 @@ func splitArray(text string) (elements []any) {
 func (d *database) hashOf(row sqlRow) (PasswordHash, error) {
 	column := slices.IndexFunc(hashColumns, func(name string) bool { _, ok := row[name]; return ok })
 	if column < 0 {
-		return "", errors.New("the result has no column named password_hash; name one with AS")
+		return "", errNoHashColumn
 	}
 	text := strings.TrimSpace(row[hashColumns[column]])
 	fields := strings.Split(text, "$")

@@ -30,7 +30,7 @@ func (aut *Authenticator) PredictIdentity(ctx context.Context, clientID, user st
 	switch granted {
 	case "":
 		p.addTenantsOfListeners(w, v)
-	case NoTenant:
+	case AllTenants:
 		p.Tenants = []tenant.ID{""}
 	default:
 		p.Tenants = []tenant.ID{tenant.ID(granted)}
@@ -79,7 +79,7 @@ func (p *Prediction) addTenantsOfListeners(m *loginMethods, v *templateValues) {
 		switch {
 		case t.lacksValue(v):
 			p.IsIncomplete = true
-		case name == NoTenant:
+		case name == AllTenants:
 			p.Tenants = append(p.Tenants, "")
 		case v.User == "" && !isOwn: // access.tenant does not apply with login: off
 			p.Tenants = append(p.Tenants, "", tenant.ID(name))

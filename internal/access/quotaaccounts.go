@@ -1,6 +1,7 @@
 package access
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"sync"
@@ -106,6 +107,7 @@ func (c *rateCredit) charge(now, n, rate int64) time.Duration {
 type ConnectionQuota struct {
 	all      *Quotas
 	quota    *Quota
+	ofTenant *Quota // see Quotas.forTenant; may be nil
 	hits     *quotaHitCounts
 	accounts []chargedQuotaAccount
 }
@@ -114,6 +116,7 @@ type ConnectionQuota struct {
 type chargedQuotaAccount struct {
 	*quotaAccount
 	*QuotaLimits
+	hits *quotaHitCounts
 }
 
 // NewQuotas returns a Quotas that enforces the quotas in list.
@@ -154,31 +157,51 @@ func (q *Quotas) For(p *ClientIdentity) *Quota {
 	return nil
 }
 
+// forTenant returns the quota whose tenant limits apply to a client whichever ID it chooses, or
+// nil.
+func (q *Quotas) forTenant(p *ClientIdentity) *Quota {
+	if p.Tenant == "" {
+		return nil
+	}
+	c := p.client()
+	for _, one := range *q.list.Load() {
+		limitsTenants := one.Tenant != (QuotaLimits{}) || one.MaxTenantQueues > 0
+		if limitsTenants && len(one.Clients) == 0 && one.Includes(c) {
+			return one
+		}
+	}
+	return nil
+}
+
 // accountsFor finds or creates the accounts that a client is charged to. It must be called with mu
 // held.
 func (q *Quotas) accountsFor(one *Quota, p *ClientIdentity, now int64) *ConnectionQuota {
 	q.sweep(now)
-	s := &ConnectionQuota{all: q, quota: one, hits: q.hits[one.Name]}
-	for _, by := range []struct {
-		scope QuotaScope
-		name  string
-		*QuotaLimits
-	}{
-		{OfClient, p.Tenant.Qualify(p.ClientID), &one.Client}, {OfUser, p.Tenant.Qualify(p.User), &one.User},
-		{OfTenant, string(p.Tenant), &one.Tenant}, {Together, "", &one.Together},
-	} {
-		if *by.QuotaLimits == (QuotaLimits{}) || by.scope == OfTenant && p.Tenant == "" {
-			continue
-		}
-		who := quotaSubject{one.Name, by.scope, by.name}
-		a := q.accounts[who]
-		if a == nil {
-			a = &quotaAccount{quotaSubject: who}
-			q.accounts[who] = a
-		}
-		s.accounts = append(s.accounts, chargedQuotaAccount{a, by.QuotaLimits})
+	s := &ConnectionQuota{all: q, quota: one, ofTenant: q.forTenant(p), hits: q.hits[one.Name]}
+	s.addAccount(quotaSubject{one.Name, OfClient, p.Tenant.Qualify(p.ClientID)}, &one.Client)
+	s.addAccount(quotaSubject{one.Name, OfUser, p.Tenant.Qualify(p.User)}, &one.User)
+	if p.Tenant != "" && s.ofTenant != one {
+		s.addAccount(quotaSubject{one.Name, OfTenant, string(p.Tenant)}, &one.Tenant)
 	}
+	if s.ofTenant != nil {
+		s.addAccount(quotaSubject{s.ofTenant.Name, OfTenant, string(p.Tenant)}, &s.ofTenant.Tenant)
+	}
+	s.addAccount(quotaSubject{one.Name, Together, ""}, &one.Together)
 	return s
+}
+
+// addAccount charges the connection to an account, unless that has no limits. It must be called
+// with Quotas.mu held.
+func (c *ConnectionQuota) addAccount(who quotaSubject, limits *QuotaLimits) {
+	if *limits == (QuotaLimits{}) {
+		return
+	}
+	a := c.all.accounts[who]
+	if a == nil {
+		a = &quotaAccount{quotaSubject: who}
+		c.all.accounts[who] = a
+	}
+	c.accounts = append(c.accounts, chargedQuotaAccount{a, limits, c.all.hits[who.quota]})
 }
 
 // sweep deletes idle accounts once there are sweepAt accounts. It must be called with mu held.
@@ -195,7 +218,7 @@ func (q *Quotas) sweep(now int64) {
 // must retry later.
 func (q *Quotas) Connect(p *ClientIdentity, now int64) (wait time.Duration, ok bool) {
 	one := q.For(p)
-	if one == nil || one.Client.Rates[Connects]+one.User.Rates[Connects]+one.Tenant.Rates[Connects]+one.Together.Rates[Connects] == 0 {
+	if one == nil || p.Tenant == "" && one.Client.Rates[Connects]+one.User.Rates[Connects]+one.Tenant.Rates[Connects]+one.Together.Rates[Connects] == 0 {
 		return 0, true
 	}
 	q.mu.Lock()
@@ -234,8 +257,8 @@ func (q *Quotas) AddConnection(p *ClientIdentity, now int64) (*ConnectionQuota, 
 	s := q.accountsFor(one, p, now)
 	for _, a := range s.accounts {
 		if a.Connections > 0 && a.connections >= a.Connections {
-			s.hits[Connections].Add(1)
-			return nil, &mqtt.Error{Code: mqtt.QuotaExceeded, Reason: fmt.Sprintf("too many connections (max_connections of quotas.%s is %d)", one.Name, a.Connections)}
+			a.hits[Connections].Add(1)
+			return nil, &mqtt.Error{Code: mqtt.QuotaExceeded, Reason: fmt.Sprintf("too many connections (max_connections of quotas.%s is %d)", a.quota, a.Connections)}
 		}
 	}
 	s.count(1)
@@ -292,6 +315,14 @@ func (c *ConnectionQuota) Quota() *Quota {
 	return c.quota
 }
 
+// MaxTenantQueues returns how many queues the connection's tenant may create, or 0 for no limit.
+func (c *ConnectionQuota) MaxTenantQueues() int {
+	if c.ofTenant == nil {
+		return c.quota.MaxTenantQueues
+	}
+	return cmp.Or(c.ofTenant.MaxTenantQueues, c.quota.MaxTenantQueues)
+}
+
 // Publish charges one message of size bytes. It returns how long to pause reading from the
 // publisher, or 0 if no rate limit is exceeded.
 func (c *ConnectionQuota) Publish(size int, now int64) (rest time.Duration) {
@@ -300,7 +331,7 @@ func (c *ConnectionQuota) Publish(size int, now int64) (rest time.Duration) {
 		for what, n := range [numRates]int64{Messages: 1, Bytes: int64(size)} {
 			if rate := a.Rates[what]; rate > 0 && n > 0 {
 				if wait := a.credit[what].charge(now, n, rate); wait > 0 {
-					c.hits[what].Add(1)
+					a.hits[what].Add(1)
 					rest = max(rest, wait, minPause)
 				}
 			}
@@ -317,7 +348,7 @@ func (c *ConnectionQuota) OverRate(now int64) bool {
 		for what := Messages; what < numRates; what++ {
 			if rate := a.Rates[what]; rate > 0 {
 				if _, _, wait := a.credit[what].preview(now, 0, rate); wait > 0 {
-					c.hits[what].Add(1)
+					a.hits[what].Add(1)
 					return true
 				}
 			}

@@ -89,8 +89,8 @@ func (aut *Authenticator) ReviewAuthor(author string) bool {
 		}
 		return true
 	}
-	_, err := aut.passwords.review(a.User, a.ID, a.Password)
-	return err == nil && (a.Chains == nil || slices.ContainsFunc(a.Chains, isValid))
+	u, err := aut.passwords.review(a.User, a.ID, a.Password)
+	return err == nil && (u == nil || u.allowsTenant(a.Tenant)) && (a.Chains == nil || slices.ContainsFunc(a.Chains, isValid))
 }
 
 // IsExempt reports whether the client's publishes bypass ACL checks. The node exempts connectors,
@@ -158,9 +158,10 @@ type authorRules struct {
 }
 
 // allowAllPublishes is a rule set that allows every publish.
-var allowAllPublishes = rules.New([]*rules.Rule{{Allow: true, Actions: rules.Publish}}, nil)
+var allowAllPublishes = rules.New([]*rules.Rule{{Allow: true, Actions: rules.Publish, IncludesProtected: true}}, nil)
 
-// rulesForAuthor returns the rules that apply to an author, or nil if its user was removed.
+// rulesForAuthor returns the rules that apply to an author, or nil if its user was removed from
+// its tenant.
 func rulesForAuthor(a *retainedAuthor, users *userTable, set *rules.Set) *rules.ClientRules {
 	c := &rules.Client{ID: a.ID, User: a.User, Tenant: string(a.Tenant), Groups: a.Groups, Names: a.Names, Address: a.Address, Listener: a.Listener, Attributes: a.Attributes, Rules: a.Rules}
 	if a.Superuser || set == nil && a.Rules == nil { // no permission can be revoked
@@ -168,7 +169,7 @@ func rulesForAuthor(a *retainedAuthor, users *userTable, set *rules.Set) *rules.
 	}
 	if a.Password {
 		u := users.find(a.User)
-		if u == nil {
+		if u == nil || !u.allowsTenant(a.Tenant) {
 			return nil
 		}
 		if c.Groups = u.Groups; u.Superuser {

@@ -17,6 +17,7 @@ var (
 	errUserDisabled  = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "the user is disabled"}
 	errOtherClientID = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "the user is bound to another client identifier"}
 	errLoginChanged  = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "the authentication settings have changed; connect again"}
+	errSourceMissing = &mqtt.Error{Code: mqtt.ImplementationSpecificError, Reason: "the session's node has weaker authorization settings; configure the same sources on all nodes"}
 	errTokenRejected = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "the token is no longer accepted"}
 )
 
@@ -40,7 +41,10 @@ func (aut *Authenticator) Review(p *ClientIdentity) (*ClientIdentity, error) {
 		err = w.review(p)
 	}
 	if err == nil && !p.Forwarded {
-		err = w.reviewBindings(p, u)
+		err = w.reviewBindings(p, aut.findUser(p))
+	}
+	if err == nil && p.RequiredSources != 0 && p.RequiredSources&^w.sourceSet() != 0 {
+		err = errSourceMissing
 	}
 	if err == nil && p.login != nil {
 		err = aut.reviewExternalLogin(p)
@@ -126,6 +130,6 @@ func (i *ClientIdentity) limitToChains() {
 // all topics. place names the cause for logs. See IsExempt.
 func (i *ClientIdentity) Exempt(actions rules.Operation, place string) {
 	i.User = "" // the username was not verified
-	i.Rules = []*rules.Rule{{Allow: true, Actions: actions, Place: place}}
+	i.Rules = []*rules.Rule{{Allow: true, Actions: actions, Place: place, IncludesProtected: true}}
 	i.limitToChains()
 }

@@ -39,11 +39,34 @@ func (m *loginMethods) listSources() []source {
 	return chain
 }
 
-// allowsUnmatched reports whether no_match allows a topic or filter. It never allows Millrace's own
-// namespaces, which rules that were written for another broker do not deny.
+// SourceSet has a bit for each authorization source of a node, and deniesUnmatched.
+type SourceSet uint8
+
+const deniesUnmatched SourceSet = 1 << 7
+
+// sourceSet returns 0 if the node has no external source.
+func (m *loginMethods) sourceSet() (set SourceSet) {
+	for _, from := range m.sources {
+		set |= 1 << from
+	}
+	if set != 0 && !m.o.AllowsUnmatched {
+		set |= deniesUnmatched
+	}
+	return set
+}
+
+// allowsUnmatched reports whether no_match allows a topic or filter.
 func (m *loginMethods) allowsUnmatched(name string) bool {
-	root, _, _ := strings.Cut(name, "/")
-	return m.o.AllowsUnmatched && !slices.Contains([]string{"$events", "$presence", "$queue", "$stream", "$tenants", "$tenants-sys"}, root)
+	return m.o.AllowsUnmatched && rules.ProtectedPrefix(name) == ""
+}
+
+// hasUnsafeValue reports whether a source that builds filters from the client's values could grant
+// too much. Sources for mosquitto-go-auth rely on Mosquitto, which denies any name with + or #.
+func hasUnsafeValue(slots []slot, v *templateValues) bool {
+	if usesAcc(slots) && strings.ContainsAny(v.User+v.ClientID, "+#") {
+		return true
+	}
+	return slices.ContainsFunc(slots, func(s slot) bool { return s.scope&afterLogin != 0 && rules.MayBecomeStructure(s.value(v)) })
 }
 
 // evaluation passes one operation along the chain, until a source decides.
@@ -61,9 +84,10 @@ type evaluation struct {
 }
 
 var (
-	errNotCached = errors.New("the answer is not cached")
-	httpRule     = &rules.Rule{Place: "access.authorization.http"}
-	wildcardRule = &rules.Rule{Place: "access.authorization.http.wildcards"}
+	errNotCached    = errors.New("the answer is not cached")
+	httpRule        = &rules.Rule{Place: "access.authorization.http"}
+	unsafeValueRule = &rules.Rule{Place: "a wildcard, placeholder or reserved name in the username or client ID"}
+	wildcardRule    = &rules.Rule{Place: "access.authorization.http.wildcards"}
 )
 
 func (r *SourceRights) evaluate(op Operation, age AnswerAge) evaluation {
@@ -85,6 +109,8 @@ func (e *evaluation) findVerdict() (v rules.Verdict) {
 	byDefault := e.settings.allowsUnmatched(e.op.Topic)
 	for _, from := range e.settings.sources {
 		switch {
+		case e.unsafeFor&(1<<from) != 0:
+			v = rules.Verdict{Rule: unsafeValueRule}
 		case from == fromPostgreSQL:
 			v = e.applyRules(e.rulesFromDatabase())
 		case from != fromHTTP:
@@ -150,6 +176,10 @@ func (e *evaluation) canUse(a *answer, from *remote) bool {
 // It returns nil after a failure.
 func (e *evaluation) obtain(from *remote, key requestKey, request requestFunc) *answer {
 	a := from.cache.get(key, e.identity.User)
+	if a != nil && a.fault != nil {
+		e.failure = a.fault
+		return nil
+	}
 	if a == nil && e.ctx == nil {
 		e.failure = errNotCached
 	} else if a == nil {

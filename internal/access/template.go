@@ -94,13 +94,21 @@ func byAction(publish, subscribe string) placeholder {
 	}}
 }
 
+var usernameSlot = slot{placeholders["username"], "username"}
+
 const attributePrefix = "client_attrs."
 
 // template is text with placeholders of the form ${name}. Values are never scanned for further
 // placeholders.
 type template struct {
 	texts []string // before, between and after the placeholders
-	slots []placeholder
+	slots []slot
+}
+
+// slot is one use of a placeholder.
+type slot struct {
+	placeholder
+	name string
 }
 
 // parseTemplate returns an error for a placeholder outside scope. The error does not quote the
@@ -126,7 +134,7 @@ func parseTemplate(text string, scope templateScope) (t template, err error) {
 			}
 			return t, fmt.Errorf("the placeholder ${%s} is not available here; use one of %s", name, strings.Join(names, ", "))
 		}
-		t.slots, text = append(t.slots, p), after
+		t.slots, text = append(t.slots, slot{p, name}), after
 	}
 }
 
@@ -147,9 +155,9 @@ func (t template) expand(v *templateValues, escape func(string) string) (text st
 
 // lacksValue reports whether a placeholder is empty for this client.
 func (t template) lacksValue(v *templateValues) bool {
-	return slices.ContainsFunc(t.slots, func(p placeholder) bool { return p.value(v) == "" })
+	return slices.ContainsFunc(t.slots, func(p slot) bool { return p.value(v) == "" })
 }
 
-func usesAcc(slots []placeholder) bool {
-	return slices.ContainsFunc(slots, func(p placeholder) bool { return p.scope == ofAcc })
+func usesAcc(slots []slot) bool {
+	return slices.ContainsFunc(slots, func(p slot) bool { return p.scope == ofAcc })
 }

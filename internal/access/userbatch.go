@@ -40,9 +40,6 @@ func UserColumns() []string {
 	return []string{"username", "password_hash", "groups", "superuser", "tenant"}
 }
 
-// unsetTenant stands for an empty User.Tenant in CSV, where an empty field is probably a mistake.
-const unsetTenant = "-"
-
 // UserBatch is a change to many users that succeeds or fails as a whole.
 type UserBatch struct {
 	Mode    ImportMode
@@ -159,7 +156,7 @@ func (row *UserRow) parse(header, fields []string, o ImportOptions) (err error) 
 		case "tenant":
 			if value == "" {
 				return errors.New("the tenant is empty: give its name, * for access to all tenants, or - to let the settings decide")
-			} else if value != unsetTenant {
+			} else if value != UnsetTenant {
 				row.Tenant = value
 			}
 		case "superuser":
@@ -261,7 +258,7 @@ func ExportUsers(w io.Writer, users iter.Seq[*User]) error {
 }
 
 func (u *User) fields(columns []string) []string {
-	values := [...]string{u.Name, string(u.Hash), strings.Join(u.Groups, ","), strconv.FormatBool(u.Superuser), cmp.Or(u.Tenant, unsetTenant)}
+	values := [...]string{u.Name, string(u.Hash), strings.Join(u.Groups, ","), strconv.FormatBool(u.Superuser), cmp.Or(u.Tenant, UnsetTenant)}
 	fields := make([]string, len(columns))
 	for i, name := range columns {
 		fields[i] = values[slices.Index(UserColumns(), name)]

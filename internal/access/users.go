@@ -25,7 +25,7 @@ type User struct {
 	Hash      PasswordHash
 	Groups    []string
 	Superuser bool
-	Tenant    string // a name, NoTenant, or "" to follow the settings
+	Tenant    string // a name, AllTenants, or "" to follow the settings
 
 	clientID string // the only client ID that the user may connect with; "" allows any
 	disabled bool   // the user may not connect, whichever method authenticates it
@@ -51,7 +51,7 @@ func (u *User) String() string {
 
 // allowsTenant reports whether the user's clients can be in a tenant, or in none if t is empty.
 func (u *User) allowsTenant(t tenant.ID) bool {
-	return u.Tenant == "" || u.Tenant == NoTenant || u.Tenant == string(t)
+	return u.Tenant == "" || u.Tenant == AllTenants || u.Tenant == string(t)
 }
 
 // Check validates the user's name, groups, tenant and password hash.
@@ -64,7 +64,7 @@ func (u *User) Check() error {
 			return fmt.Errorf("invalid group name %q: must follow the same rules as a username, and must not contain colons or commas", g)
 		}
 	}
-	if u.Tenant != "" && u.Tenant != NoTenant {
+	if u.Tenant != "" && u.Tenant != AllTenants {
 		if err := tenant.ID(u.Tenant).Check(); err != nil {
 			return fmt.Errorf("user %s: invalid tenant %q: %w", u.Name, u.Tenant, err)
 		}
@@ -102,6 +102,9 @@ func parseUser(line string) (*User, error) {
 	u := &User{Name: strings.TrimSpace(fields[0]), Hash: PasswordHash(strings.TrimSpace(fields[1]))}
 	if len(fields) == 4 {
 		u.Tenant = strings.TrimSpace(fields[3])
+		if u.Tenant == "" {
+			return nil, fmt.Errorf("user %s: the tenant is empty; give its name, or remove the last colon", u.Name)
+		}
 	}
 	if len(fields) >= 3 {
 		for g := range strings.SplitSeq(fields[2], ",") {

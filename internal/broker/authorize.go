@@ -6,6 +6,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/topic"
 )
@@ -32,6 +33,9 @@ type IgnorableWillError interface {
 // reserved for the server. In those cases the will is discarded and the CONNECT continues.
 func (c *Connection) authorizeWill(pending *pendingConnect) error {
 	p := pending.packet
+	if p.HasWill && addressesTenant(p.Will.Topic, &p.Will.Properties) && (c.rare == nil || isOutsideTenants(c.rare.peer)) {
+		return access.ErrOutsideTenants
+	}
 	if pending.rights == nil || !p.HasWill {
 		return nil
 	}
@@ -51,6 +55,9 @@ func (c *Connection) authorizeWill(pending *pendingConnect) error {
 func (c *Connection) authorizePublish(p *mqtt.Publish) error {
 	if message.Reserved(p.Topic) && (!c.b.isQueueTopic(p.Topic) && !c.isOwnBridgeState(p) || imitatesCapturedEvent(p.Topic)) || IsEventTopic(p.Topic) || isReservedForTenants(p.Topic) {
 		return &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "the topic is reserved for the server"}
+	}
+	if addressesTenant(p.Topic, &p.Properties) && c.client.IsOutsideTenants() {
+		return access.ErrOutsideTenants
 	}
 	if g := c.client.readRare().rights; g != nil {
 		return g.Publish(p.Topic, p.QoS, p.Retain)
@@ -128,7 +135,7 @@ func (b *Broker) authorMayPublish(author string, topic []byte, qos byte, retain 
 func checkSubscription(granted Rights, s *subscription, filter string) (whole bool, err error) {
 	if from, shared := sharedSource(s); shared {
 		if r, ok := granted.(SharedRights); ok {
-			return r.SubscribeShared(from.group, filter, s.QoS)
+			return r.SubscribeShared(owner(s).tenant().LocalGroup(from.group), filter, s.QoS)
 		}
 	}
 	return granted.Subscribe(filter, s.QoS)
@@ -138,26 +145,45 @@ func checkSubscription(granted Rights, s *subscription, filter string) (whole bo
 // of the matching messages. filter is the filter of s without the $share/<group>/ prefix. The
 // caller must hold c.mu.
 func (w *Worker) authorizeSubscription(c *Client, s *subscription, filter string) (session.FilterPermission, error) {
+	reach, err := c.findReach(s, filter)
+	if reach != session.ReachAll && s.Shared() {
+		w.b.hasRestrictedSubs.Store(true)
+	}
+	return reach, err
+}
+
+// findReach implements Worker.authorizeSubscription.
+func (c *Client) findReach(s *subscription, filter string) (session.FilterPermission, error) {
+	reach := session.ReachAll
+	if c.isEndMarker(s.Filter) { // a marker reveals nothing
+		return reach, nil
+	}
+	if c.IsOutsideTenants() {
+		reach = reachOutsideTenants(filter)
+	}
+	if reach == session.ReachNone {
+		return reach, access.ErrOutsideTenants
+	}
 	granted := c.readRare().rights
-	if granted == nil || c.isEndMarker(s.Filter) { // a marker reveals nothing
-		return session.ReachAll, nil
+	if granted == nil {
+		return reach, nil
 	}
 	whole, err := checkSubscription(granted, s, c.tenant().LocalFilter(filter))
 	switch {
-	case err == nil && whole:
-		return session.ReachAll, nil
-	case !w.b.hasRestrictedSubs.Load():
-		w.b.hasRestrictedSubs.Store(true)
-	}
-	if err != nil {
+	case err != nil:
 		return session.ReachNone, err
+	case !whole:
+		return session.ReachSome, nil
 	}
-	return session.ReachSome, nil
+	return reach, nil
 }
 
 // MayConsume returns an error if the client may not subscribe to a queue or a stream. filter does
 // not include the $share/<group>/ prefix. The caller must hold the client's mutex.
 func (c *Client) MayConsume(filter, group string) error {
+	if tenant.IsGlobal(filter) && c.IsOutsideTenants() {
+		return access.ErrOutsideTenants
+	}
 	if granted := c.readRare().rights; granted != nil {
 		return granted.Consume(c.tenant().LocalFilter(filter), group)
 	}
@@ -169,7 +195,7 @@ func (c *Client) MayConsume(filter, group string) error {
 // subscription's permission. The caller must hold c.mu.
 func (c *Client) mayReceive(reach session.FilterPermission, topic []byte) bool {
 	granted := c.readRare().rights
-	return reach == session.ReachSome && (granted == nil || granted.Receive(c.tenant().LocalTopic(topic)))
+	return reach == session.ReachSome && !c.IsHidden(topic) && (granted == nil || granted.Receive(c.tenant().LocalTopic(topic)))
 }
 
 // authorizeReplay returns an error if the client may not replay the message history for filter. The
@@ -248,13 +274,15 @@ func (b *Broker) isWillRevoked(clientID, author string) bool {
 // client's consumer from that queue. The caller must hold c.mu, and must pass the result to
 // reassignReturned after releasing the mutex.
 func (w *Worker) applyRights(c *Client, r Rights) (left []session.ReturnedMessage) {
-	if c.readRare().rights == nil && r == nil {
-		w.dropUnauthorized(c, nil)
-		return nil
+	hasRights := c.readRare().rights != nil || r != nil
+	if hasRights {
+		c.ensureRare().rights, c.ensureRare().sources = r, sourcesOf(r)
+		c.ensureRare().cachedAuthor.Store(nil)
 	}
-	c.ensureRare().rights, c.ensureRare().sources = r, sourcesOf(r)
-	c.ensureRare().cachedAuthor.Store(nil)
 	for s := range c.sess.All() {
+		if !hasRights && s.Filter[0] != '$' { // it does not depend on the client's tenant either
+			continue
+		}
 		if lessor := leaseSourceOf(s); lessor != nil {
 			left = append(left, lessor.Review()...)
 			continue
@@ -282,6 +310,9 @@ func (w *Worker) dropUnauthorized(c *Client, r Rights) {
 		return
 	}
 	if c.sess.DropUnauthorized(func(m *message.Message) bool {
+		if c.IsHidden(originalTopic(m.Topic)) {
+			return false
+		}
 		name := c.tenant().LocalTopic(originalTopic(m.Topic))
 		return (r == nil || KeepsQueued(r, name) || message.IsEndMarker(string(name))) && w.b.IsStillAuthorized(m)
 	}) > 0 {

@@ -175,7 +175,7 @@ type Broker struct {
 	burstMemory    *atomic.Int64 // see session.Limits.BurstMemory; nil without a memory limit
 	recheckCount   atomic.Uint32 // starts at 1, and increases with each change of access
 	accessVersions accessVersions
-	// hasRestrictedSubs is set once any subscription has been restricted, which means that its
+	// hasRestrictedSubs is set once a shared subscription is restricted, which means that its
 	// client may not receive all of the messages that its filter matches.
 	hasRestrictedSubs atomic.Bool
 

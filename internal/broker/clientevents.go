@@ -265,7 +265,12 @@ func (w *Worker) announceFilter(c *Connection, filter []byte, qos int) {
 		number := w.eventNumber(client)
 		client.mu.Unlock()
 		e := newEvent(c, client, client.readRare().identity, number, phaseOpen)
-		if e.Filter = string(filter); qos >= 0 {
+		// Clients without a tenant see the events of backends, whose filters can name tenants.
+		_, name, _, _ := topic.ParseShared(routingFilter(string(filter)))
+		if client.tenant() != "" || !tenant.IsGlobal(name) {
+			e.Filter = string(filter)
+		}
+		if qos >= 0 {
 			e.QoS = new(byte(qos))
 		}
 		return e

@@ -247,7 +247,7 @@ func (c *Connection) cancelLogin() {
 // rebuilt from the client's socket.
 func needsIdentity(p *ClientIdentity) bool {
 	return p.User != "" || p.IsAuthenticated() || !p.Expires.IsZero() || p.Rules != nil || p.Superuser || p.ExternalRights != nil ||
-		len(p.Groups) > 0 || len(p.Attributes) > 0 || p.Chains != nil || p.Tenant != ""
+		len(p.Groups) > 0 || len(p.Attributes) > 0 || p.Chains != nil || p.Tenant != "" || p.HasAllTenants || p.RequiredSources != 0
 }
 
 // finalizeIdentity returns the identity to keep with the client, or nil if the identity can be

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"math"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -59,8 +60,8 @@ func (c *Connection) prepareSubscribe(p *mqtt.Subscribe) error {
 		sources.KeepOnly(client.listOperations())
 	}
 	client.mu.Unlock()
-	ops := make([]access.Operation, len(p.Subscriptions))
-	for i := range p.Subscriptions {
+	ops := make([]access.Operation, min(len(p.Subscriptions), c.maxFiltersPerPacket()))
+	for i := range ops {
 		s := &p.Subscriptions[i]
 		s.QoS = min(s.QoS, client.sess.Limits().MaximumQoS) // as a later review will see it
 		ops[i] = access.SubscribeOperation(client.tenant().LocalFilter(routingFilter(string(s.Filter))), s.QoS)
@@ -69,6 +70,18 @@ func (c *Connection) prepareSubscribe(p *mqtt.Subscribe) error {
 		return nil
 	}
 	return c.lookUpForPacket(sources, ops)
+}
+
+var errTooManyFilters = &mqtt.Error{Code: mqtt.QuotaExceeded, Reason: "the SUBSCRIBE has more filters than max_subscriptions allows"}
+
+// maxFiltersPerPacket returns about how many filters of one SUBSCRIBE the authorization sources are
+// asked. The rest are refused with errTooManyFilters.
+func (c *Connection) maxFiltersPerPacket() int {
+	const deniedFilters = 16
+	if c.client.readRare().sources == nil || c.client.sess.Limits().MaxSubscriptions == 0 {
+		return math.MaxInt
+	}
+	return c.client.sess.Limits().MaxSubscriptions + deniedFilters
 }
 
 func (c *Connection) lookUpForPacket(sources *access.SourceRights, ops []access.Operation) error {

@@ -178,8 +178,8 @@ func (c *Connection) QueueCreator(allowAnonymous bool) (by queues.AutoCreator) {
 	if c.rare != nil {
 		if q := c.rare.quota.Quota(); q != nil {
 			by.Max, by.MaxBytes = q.MaxQueues, q.MaxQueueBytes
-			if t := c.client.tenant(); t != "" && q.MaxTenantQueues > 0 {
-				by.Name, by.Max = "tenant "+string(t), q.MaxTenantQueues
+			if t := c.client.tenant(); t != "" && c.rare.quota.MaxTenantQueues() > 0 {
+				by.Name, by.Max = "tenant "+string(t), c.rare.quota.MaxTenantQueues()
 			}
 		}
 	}

@@ -80,14 +80,15 @@ func (c *Connection) resetTimer(t *netpoll.Turn, keepAliveLeft int64) {
 // the clients whose sessions this node serves apply. It must not be called on an event loop.
 func (b *Broker) RecheckRights() { b.recheck(b.clients.each, func(string) bool { return true }) }
 
-// RecheckUsers is like RecheckRights after a change that affects only the named users.
+// RecheckUsers is like RecheckRights after a change that affects only the named users. A
+// result of access.FoldName selects all spellings.
 func (b *Broker) RecheckUsers(names map[string]bool) {
 	b.recheck(func(visit func(*Client)) {
 		b.clients.each(func(c *Client) {
 			c.mu.Lock()
 			who := c.readRare().identity
 			// A token can replace the name.
-			if c.mu.Unlock(); who != nil && (names[who.User] || who.Method == access.ByJWT) {
+			if c.mu.Unlock(); who != nil && (names[who.User] || names[access.FoldName(who.User)] || who.Method == access.ByJWT) {
 				visit(c)
 			}
 		})

@@ -180,8 +180,10 @@ func TestRejectionSparesQueuedMessages(t *testing.T) {
 		pub.write(m.Append(nil, pub.v))
 		pub.read(kind, (&mqtt.Ack{Type: kind}).Decode)
 	}
-	ack := mqtt.NewPuback(sub.next().PacketID, 0)
-	rejected := mqtt.Publish{Topic: []byte("other"), QoS: 2, PacketID: 9}
+	var inflight mqtt.Publish
+	sub.read(mqtt.PUBLISH, inflight.Decode)
+	ack := mqtt.NewPuback(inflight.PacketID, 0)
+	rejected := mqtt.Publish{Topic: []byte("other"), QoS: 2, PacketID: 9, Retain: true, Payload: []byte("x")}
 	log := &logs[sessionstore.ShardOf("p0")]
 	exhausted.Store(true)
 	log.hold()
@@ -198,8 +200,11 @@ func TestRejectionSparesQueuedMessages(t *testing.T) {
 	first.Proposed(nil)
 	log.awaitProposal(t)
 	log.release(sessionstore.ErrRefused)
-	if m := sub.next(); m.QoS != 2 {
-		t.Errorf("got %v, want the queued message", m)
+	for range 2 { // the PUBREC and a PUBLISH, in either order
+		h, _, err := mqtt.ReadPacket(sub.r, 1<<10)
+		if err != nil || h.Type == mqtt.PUBLISH && h.Flags>>1 != 2 {
+			t.Fatalf("got %v and %v, want the queued QoS 2 message", h, err)
+		}
 	}
 }
 

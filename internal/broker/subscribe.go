@@ -30,6 +30,11 @@ func (c *Connection) onSubscribe(w *Worker, h mqtt.Header, body []byte) error {
 	ack.PacketID, ack.Codes = p.PacketID, ack.Codes[:0]
 	var ofQueues []int // indexes of the filters that refer to queues
 	for i := range p.Subscriptions {
+		if i >= c.maxFiltersPerPacket() {
+			code := c.RefuseFilter(w, c.client.NewSubscription(p, &p.Subscriptions[i]), errTooManyFilters)
+			ack.Codes = append(ack.Codes, c.subackFailure(code))
+			continue
+		}
 		if f := p.Subscriptions[i].Filter; w.queues != nil && len(f) > 0 && f[0] == '$' && w.b.queues.Has(string(f)) {
 			ofQueues = append(ofQueues, i)
 			ack.Codes = append(ack.Codes, mqtt.UnspecifiedError)
@@ -43,8 +48,8 @@ func (c *Connection) onSubscribe(w *Worker, h mqtt.Header, body []byte) error {
 			w.announceFilter(c, p.Subscriptions[i].Filter, int(code))
 		} else if code == mqtt.NotAuthorized && c.disconnectsOnDenial() {
 			return errDenied
-		} else if c.version != mqtt.V5 {
-			code = mqtt.UnspecifiedError // the only failure code in MQTT 3.1.1 ([MQTT-3.9.3-2])
+		} else {
+			code = c.subackFailure(code)
 		}
 		ack.Codes = append(ack.Codes, code)
 	}
@@ -54,6 +59,14 @@ func (c *Connection) onSubscribe(w *Worker, h mqtt.Header, body []byte) error {
 	}
 	c.answerAfterBoundaries(w, ack, (*Connection).subackAfterPropagation, (*Connection).pump)
 	return nil
+}
+
+// subackFailure converts a failure code for the client's protocol version.
+func (c *Connection) subackFailure(code mqtt.ReasonCode) mqtt.ReasonCode {
+	if c.version != mqtt.V5 {
+		return mqtt.UnspecifiedError // the only failure code in MQTT 3.1.1 ([MQTT-3.9.3-2])
+	}
+	return code
 }
 
 // Suback sends ack once the subscriptions are on disk and their replays from history, if any, are

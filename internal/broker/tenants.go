@@ -8,6 +8,7 @@ import (
 	"sync"
 
 	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/topic"
@@ -17,6 +18,36 @@ import (
 // traffic. Worker.selectFields translates in the other direction. See docs/design/tenants.md.
 
 func (c *Client) tenant() tenant.ID { return c.sess.Tenant() }
+
+// isOutsideTenants reports whether a client has neither a tenant nor the tenant *. No right or rule
+// gives such a client access to tenants. who may be nil.
+func isOutsideTenants(who *ClientIdentity) bool {
+	return who == nil || who.Tenant == "" && !who.HasAllTenants
+}
+
+// IsOutsideTenants reports whether the client has neither a tenant nor the tenant *. The caller
+// must hold the client's mutex, or run on its connection's event loop.
+func (c *Client) IsOutsideTenants() bool { return isOutsideTenants(c.readRare().identity) }
+
+// IsHidden reports whether a topic is a tenant's, and the client is outside all tenants. See
+// IsOutsideTenants for the locking.
+func (c *Client) IsHidden(name []byte) bool { return tenant.IsGlobal(name) && c.IsOutsideTenants() }
+
+// addressesTenant reports whether a message, or a backend's response to it, is for a tenant.
+func addressesTenant(name []byte, props *mqtt.Properties) bool {
+	return tenant.IsGlobal(name) || props.Has.Contains(mqtt.PropResponseTopic) && tenant.IsGlobal(props.ResponseTopic)
+}
+
+// reachOutsideTenants returns which messages of a filter belong to no tenant.
+func reachOutsideTenants(filter string) session.FilterPermission {
+	switch {
+	case tenant.IsGlobal(filter):
+		return session.ReachNone
+	case strings.HasPrefix(filter, eventPrefix) || strings.HasPrefix(filter, "$SYS/"):
+		return session.ReachSome
+	}
+	return session.ReachAll
+}
 
 // errTooLongInTenant returns the error for a name whose global form does not fit in a packet.
 func errTooLongInTenant(code mqtt.ReasonCode, what string, t tenant.ID) error {
@@ -87,7 +118,7 @@ func (c *Connection) globalizeConnect(pending *pendingConnect) error {
 	return pending.packet.Decode(pending.body)
 }
 
-// isReservedForTenants reports whether a client without a tenant must not publish to a topic under
+// isReservedForTenants reports whether even a backend must not publish to a topic under
 // the tenants' roots, because the tenant itself could not publish to it.
 func isReservedForTenants(name []byte) bool {
 	local, underRoot := tenant.ParseTopic(name)

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"reflect"
@@ -105,6 +106,8 @@ func (r *ConnectorRoute) checkKafkaIn() error {
 		return errors.New("missing or invalid Kafka topic; use KAFKA-TOPIC -> MQTT-TOPIC")
 	case strings.ContainsAny(r.Topic, "+#") || r.Topic == "" || r.Topic[0] == '$' && !strings.HasPrefix(r.Topic, "$tenants/"):
 		return errors.New("the destination must be an MQTT topic that has no wildcards and does not begin with $, except for $tenants/; use %{key} to insert the record key")
+	case r.Topic[0] == '$' && strings.Contains(strings.Split(r.Topic, "/")[1], "%{key}"):
+		return errors.New("a record's key cannot choose the tenant; name the tenant, as in $tenants/acme/%{key}")
 	}
 	return nil
 }
@@ -123,7 +126,7 @@ func (r *ConnectorRoute) checkOut() error {
 	case IsReservedTopic(r.Filter):
 		err = errors.New("reserved topics such as $SYS cannot be forwarded; the only exception is a durable queue ($queue/NAME)")
 	}
-	return err
+	return cmp.Or(err, checkTenantWildcard(r.Filter, r.Topic))
 }
 
 func (r *ConnectorRoute) checkIn() error {
@@ -134,6 +137,8 @@ func (r *ConnectorRoute) checkIn() error {
 		err = errors.New("connectors do not support shared subscriptions; remove $share/GROUP/ from the filter")
 	case IsReservedTopic(r.Topic):
 		err = errors.New("a connector cannot publish to reserved topics such as $SYS; use FILTER -> TOPIC to map the messages to another topic")
+	default:
+		err = checkTenantWildcard(r.Filter, r.Topic)
 	}
 	return err
 }

@@ -43,7 +43,13 @@ func checkLocalDestination(filter, name string) error {
 		return errors.New("a local route cannot publish to a queue; publish to a topic, and add that topic to the queue's 'capture' setting")
 	case IsReservedTopic(name) || first == "$events" || first == "$presence":
 		return fmt.Errorf("only the broker can publish to %s; choose another destination", first)
-	case hasTenantWildcard(name) && !hasTenantWildcard(filter):
+	}
+	return checkTenantWildcard(filter, name)
+}
+
+// checkTenantWildcard returns an error if a route lets a publisher choose the destination's tenant.
+func checkTenantWildcard(filter, name string) error {
+	if hasTenantWildcard(name) && !hasTenantWildcard(filter) {
 		return errors.New("the publisher could choose the destination's tenant; name the tenant, or keep it as in '$tenants/+/a/# -> $tenants/+/b/#'")
 	}
 	return nil

@@ -18,6 +18,8 @@ func TestLoadChecksLocalAndSparkplugRoutes(t *testing.T) {
 		"a: {url: 'local://', out: ['a -> $queue/q']}":                                                                       "'capture' setting",
 		"a: {url: 'local://', out: [{from: a, to: b, where: payload, else: $SYS/x}]}":                                        "else: only the broker can publish to $SYS",
 		"a: {url: 'local://', out: ['$tenants/t/+/x -> $tenants/+/x']}":                                                      "could choose the destination's tenant",
+		"a: {url: 'mqtt://far', in: ['sites/+/# -> $tenants/+/#']}":                                                          "could choose the destination's tenant",
+		"a: {url: 'kafka://far', in: ['commands -> $tenants/%{key}/x']}":                                                     "cannot choose the tenant",
 		"a: {url: 'local://', out: ['a/# -> $tenants-sys/#']}":                                                               "could choose the destination's tenant",
 		"a: {url: 'local://', out: [{from: a, to: b, else: c}]}":                                                             "no message can fail this route",
 		"a: {url: 'mqtt://b', out: [{from: a, where: payload, else: c}]}":                                                    "applies only to local routes",

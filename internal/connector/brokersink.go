@@ -233,6 +233,11 @@ func (b *brokerSink) bufferPublish(m *outgoingMessage, now int64) (taken bool, e
 		}
 		b.props = message.AppendHop(append(b.props[:0], m.props...), b.w.c.set.self, m.from, m.topic, m.payload)
 	}
+	if !b.w.c.o.Local() {
+		if err := b.confine(m); err != nil {
+			return false, err
+		}
+	}
 	if size := mqtt.PublishSize(b.version, h, len(m.topic), len(b.props), len(m.payload)); size > b.maxPacketSize {
 		return false, fmt.Errorf("the packet size of %d bytes exceeds the destination broker's limit of %d bytes", size, b.maxPacketSize)
 	}

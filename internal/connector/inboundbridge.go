@@ -340,6 +340,12 @@ func (b *inboundBridge) relay(ctx context.Context, p *mqtt.Publish) error {
 		return b.deadLetter(ctx, p, newHopLimitError(hops))
 	}
 	b.props = message.AppendHop(b.props, b.remote.brokerID, p.Topic, b.topic, p.Payload)
+	if message.Reserved(b.topic) {
+		return b.deadLetter(ctx, p, errReservedTopic)
+	}
+	if err := b.confine(p.Topic); err != nil {
+		return b.deadLetter(ctx, p, err)
+	}
 	h := mqtt.PublishHead{Dup: p.Dup, QoS: p.QoS, Retain: b.isRetained(p), PacketID: p.PacketID, Expiry: -1}
 	if p.Properties.Has.Contains(mqtt.PropMessageExpiry) {
 		h.Expiry = int64(p.Properties.MessageExpiry)
@@ -349,9 +355,6 @@ func (b *inboundBridge) relay(ctx context.Context, p *mqtt.Publish) error {
 	}
 	if err := message.ValidateTopic(b.topic); err != nil {
 		return b.deadLetter(ctx, p, fmt.Errorf("the route maps the message to an invalid local topic: %w", err))
-	}
-	if message.Reserved(b.topic) {
-		return b.deadLetter(ctx, p, errReservedTopic)
 	}
 	return b.publish(ctx, p, h)
 }

@@ -12,7 +12,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/millrace-mq/millrace/internal/protocol/message"
-	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/internal/store/partition"
 	"github.com/millrace-mq/millrace/internal/transport/client"
@@ -150,9 +149,11 @@ func (k *kafkaConsumer) publish(ctx context.Context, all []*kgo.Record) error {
 		if size := mqtt.PublishSize(mqtt.V5, h, len(name), len(props), len(r.Value)); err == nil && size > k.local.maxPacketSize {
 			err = fmt.Errorf("the packet size of %d bytes exceeds the local broker's limit of %d bytes", size, k.local.maxPacketSize)
 		}
-		// Only the route, not a record's key, may direct a message to the tenants.
-		if local, _ := tenant.ParseTopic([]byte(name)); err == nil && name[0] == '$' && (local == nil || k.topics[r.Topic][0] != '$') {
-			err = errReservedTopic
+		if err == nil {
+			err = checkLocalTopic(k.topics[r.Topic], "", name)
+		}
+		if err == nil && name[0] == '$' {
+			err = k.c.set.o.CheckTopic([]byte(name))
 		}
 		if err != nil {
 			k.local.writing.Unlock()

@@ -97,7 +97,7 @@ func (c *connector) markLocalHop(dst []byte, m *outgoingMessage) ([]byte, error)
 	if m.failure != "" {
 		pattern = m.route.Else
 	}
-	if err := checkWildcardLevels(pattern, m.from, m.topic); err != nil {
+	if err := checkLocalTopic(pattern, string(m.from), string(m.topic)); err != nil {
 		return dst, err
 	}
 	if err := c.set.o.CheckTopic(m.topic); err != nil {
@@ -106,20 +106,14 @@ func (c *connector) markLocalHop(dst []byte, m *outgoingMessage) ([]byte, error)
 	if m.failure != "" {
 		dst = mqtt.UserProperties(dst).Append(propFailure, m.failure)
 	}
-	return message.AppendRoute(dst, m.props, c.routeID(m.route), m.from, m.topic, m.payload), nil
-}
-
-// checkWildcardLevels returns an error if the levels that a publisher has chosen take a message out
-// of the namespace that its route names. pattern is the route's destination, and from and to are
-// the topics of the message.
-func checkWildcardLevels(pattern string, from, to []byte) error {
-	if len(to) == 0 || to[0] != '$' {
-		return nil
-	} else if pattern[0] != '$' {
-		return fmt.Errorf("the route maps the message to the topic %.100q, but a wildcard cannot produce a topic that begins with $", to)
+	props := m.props
+	// Outside the tenants, the global Response Topic stays, so that a response reaches the tenant.
+	if from, to := tenant.OfTopic(m.from), tenant.OfTopic(m.topic); to != "" && to != from {
+		var err error
+		props, err = tenant.MoveResponseTopic(props, cmp.Or(from, to), to)
+		if err != nil {
+			return dst, err
+		}
 	}
-	if owner := tenant.OfTopic(to); owner != tenant.OfTopic(from) && owner != tenant.OfTopic([]byte(pattern)) {
-		return fmt.Errorf("the route maps the message to the topic %.100q, but a wildcard cannot select another tenant", to)
-	}
-	return nil
+	return message.AppendRoute(dst, props, c.routeID(m.route), m.from, m.topic, m.payload), nil
 }

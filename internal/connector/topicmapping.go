@@ -5,17 +5,19 @@ import (
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/topic"
 )
 
 // topicMapping rewrites the topics that match a filter, level by level.
 type topicMapping struct {
+	route         config.ConnectorRoute
 	filter, topic [][]byte
 	fixed         []byte // a destination that is the same for all topics, such as a table; or nil
 }
 
 func newTopicMappings(all []config.ConnectorRoute, fixed bool) (list []topicMapping) {
 	for _, r := range all {
-		one := topicMapping{filter: bytes.Split([]byte(r.Filter), slash), topic: bytes.Split([]byte(r.Topic), slash)}
+		one := topicMapping{route: r, filter: bytes.Split([]byte(r.Filter), slash), topic: bytes.Split([]byte(r.Topic), slash)}
 		if fixed || slices.ContainsFunc(one.filter, isWildcard) && !slices.ContainsFunc(one.topic, isWildcard) {
 			one.topic, one.fixed = one.filter, []byte(r.Topic)
 		}
@@ -38,6 +40,12 @@ func appendTopic(dst []byte, routes []topicMapping, name []byte) ([]byte, bool) 
 		}
 	}
 	return dst, false
+}
+
+// findRoute returns the first route that matches a topic name. There must be one.
+func findRoute(routes []topicMapping, name []byte) *config.ConnectorRoute {
+	i := slices.IndexFunc(routes, func(m topicMapping) bool { return topic.Match([]byte(m.route.Filter), name) })
+	return &routes[i].route
 }
 
 // append matches name against the filter and appends the mapped topic to dst, substituting the

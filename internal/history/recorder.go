@@ -232,7 +232,7 @@ func (r *Recorder) AddFrom(loop int, now int64, client, user string, m *message.
 	for _, b := range r.o.Budgets {
 		keep = keep && b.allow(now, m.Topic, size)
 	}
-	keep = keep && (r.space == nil || r.space.admit(l.charges, now, user, m))
+	keep = keep && (r.space == nil || r.space.admit(l.charges, now, client, user, m))
 	d := l.draft
 	// Start a new block if the current one is full or the message is older than the previous one.
 	// Times within a block must not decrease, but calls from outside the event loops can arrive out

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 )
 
 // Usage describes how full the history log is.
@@ -83,7 +84,7 @@ type spaceGuard struct {
 
 // admit reports whether to record m. If so, it adds the size of m to charges, the accounts of the
 // caller's event loop.
-func (g *spaceGuard) admit(charges *accounts, now int64, user string, m *message.Message) bool {
+func (g *spaceGuard) admit(charges *accounts, now int64, client, user string, m *message.Message) bool {
 	size := m.Size()
 	if size >= largeMessage {
 		if g.full.Load() && g.omissions.Load().large {
@@ -93,8 +94,12 @@ func (g *spaceGuard) admit(charges *accounts, now int64, user string, m *message
 		return true
 	}
 	hash := uint32(2166136261) // FNV-1a
-	for i := range len(user) {
-		hash = (hash ^ uint32(user[i])) * 16777619
+	owner, _ := tenant.Split(client)
+	for _, name := range [...]string{string(owner), user} {
+		for i := range len(name) {
+			hash = (hash ^ uint32(name[i])) * 16777619
+		}
+		hash *= 16777619 // a separator
 	}
 	userSlot, clientSlot, topicSlot := hash%accountSlots, m.Sender*0x9E3779B97F4A7C15>>32%accountSlots, bloomKey(m.Topic)%accountSlots
 	if g.full.Load() {

@@ -216,7 +216,7 @@ func (a defaultAccess) Recall(p *broker.ClientIdentity, password []byte) (rights
 
 // Encode implements broker.IdentityCodec.
 func (a defaultAccess) Encode(p *broker.ClientIdentity) ([]byte, error) {
-	return p.Encode()
+	return a.EncodeIdentity(p)
 }
 
 // Decode implements broker.IdentityCodec.

@@ -94,6 +94,9 @@ func (l *listenerLogins) acceptWithoutLogin(p *broker.ClientIdentity) bool {
 		return false
 	}
 	p.Exempt(actions, place)
+	if isOwnListener(p.Listener) { // API keys and routes have their own limits
+		p.GrantAllTenants()
+	}
 	return true
 }
 

@@ -18,7 +18,7 @@ type rulebook struct {
 }
 
 const wideRules = `rules:
-  - {clients: [owner], allow: all}
+  - {clients: [owner], allow: all, topics: ["#", "$SYS/#"], queues: "*"}
   - {clients: ["reader*"], deny: subscribe, topics: ["secret/#"]}
   - {clients: ["reader*"], allow: subscribe, topics: ["#"]}
   - {clients: ["reader*"], allow: subscribe, queues: [jobs]}

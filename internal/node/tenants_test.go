@@ -21,7 +21,7 @@ import (
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-// newTenantRig returns a node with anna in the tenant a, ben in the tenant b, and ops in none.
+// newTenantRig returns a node with anna in the tenant a, ben in the tenant b, and ops in all.
 func newTenantRig(t *testing.T, change func(*config.Config)) *reviewRig {
 	return newReviewRig(t, func(r *reviewRig, c *config.Config) {
 		r.write("users", fmt.Sprintf("anna:%s::a\nben:%s:superuser,millrace-admin:b\nops:%s::*\n",
@@ -227,7 +227,7 @@ func TestAdminLoginWithListenerTenant(t *testing.T) {
 	r := newTenantRig(t, func(c *config.Config) {
 		c.Listeners["a"] = config.Listener{Type: "mqtt", Address: "127.0.0.1:0", Tenant: "a"}
 	})
-	for tenant, want := range map[string]int{"": http.StatusForbidden, "*": http.StatusOK} {
+	for tenant, want := range map[string]int{"-": http.StatusForbidden, "*": http.StatusOK} {
 		r.request("", `PUT users/ops {"groups": ["millrace-admin"], "tenant": "`+tenant+`"}`)
 		if status, _ := r.request("", `POST login {"user": "ops", "password": "ops"}`); status != want {
 			t.Errorf("tenant %q: status %d", tenant, status)

@@ -467,7 +467,7 @@ func (qs *Set) rebuildCaptures(queues map[string]*Queue) {
 // parameter into is scratch space that the caller can reuse between calls.
 func (qs *Set) Captures(name []byte, into *topic.Matches[Queue], dst []*Queue) []*Queue {
 	r := qs.captures.Load()
-	if r == nil {
+	if r == nil || tenant.IsGlobalEvent(name) { // the filter $events/# names no tenant
 		return dst
 	}
 	r.Match(name, into)

@@ -270,13 +270,13 @@ func (r *accessRig) writeFiles(changed, shared bool) {
 	}
 	config := fmt.Sprintf("access: {users: DIR/users, rules: DIR/rules.yaml, crl: DIR/crl.pem, certificate_user: common_name, jwt: {keys: DIR/keys.pem}, http: {url: %q},\n", r.service.URL)
 	config += fmt.Sprintf("  postgresql: {url: %q, user_query: 'SELECT hash FROM users WHERE ${username} LIKE name AND ${username} NOT LIKE removed'}}\n", r.database.URL())
-	config += "listeners:\n  mqtt: {type: mqtt}\n"
+	config += "listeners:\n  mqtt: {type: mqtt, tenant: '*'}\n"
 	for name, address := range r.listeners {
-		config += fmt.Sprintf("  %s: {type: mqtts, address: %q, login: %s, tls: {cert: DIR/cert.pem, key: DIR/key.pem, client_ca: DIR/ca.pem, client_auth: optional}}\n",
+		config += fmt.Sprintf("  %s: {type: mqtts, tenant: '*', address: %q, login: %s, tls: {cert: DIR/cert.pem, key: DIR/key.pem, client_ca: DIR/ca.pem, client_auth: optional}}\n",
 			name, address, map[bool]string{false: "auto", true: name}[changed])
 	}
 	for name, text := range map[string]string{
-		"users": users.String(), "rules.yaml": rules + "  - {groups: staff, allow: all}\n  - {anonymous: true, allow: all}\n", "ca.pem": string(cas),
+		"users": users.String(), "rules.yaml": rules + "  - {groups: staff, allow: all}\n  - {anonymous: true, allow: all, topics: ['#', '$tenants/#']}\n", "ca.pem": string(cas),
 		"keys.pem": string(keys), "crl.pem": string(testcert.RevocationList(r.ca, revoked...)), "millrace.yaml": strings.ReplaceAll(config, "DIR", r.dir),
 	} {
 		r.must(os.WriteFile(filepath.Join(r.dir, name), []byte(text), 0o600))

@@ -43,7 +43,7 @@ func TestSoak(t *testing.T) {
 	db.Query("CREATE TABLE readings (id text, n int)")
 	c := start(t, 3, append(soakSettings, "connectors.db.url="+db.URL())...)
 	c.callAPI(within(t), 0, http.MethodPost, "/api/v1/user-import",
-		fmt.Sprintf("username,tenant,password_hash\nbackend,-,%s\nacme,acme,%[1]s\nglobex,globex,%[1]s\n", access.HashSecret([]byte(soakPassword))))
+		fmt.Sprintf("username,tenant,password_hash\nbackend,*,%s\nacme,acme,%[1]s\nglobex,globex,%[1]s\n", access.HashSecret([]byte(soakPassword))))
 	c.awaitUsers("", 3)
 	c.settle("jobs", 3)
 

@@ -21,13 +21,15 @@ import (
 // observes when it runs alone, which for the first workload is also without any tenant.
 func TestTenantsObserveWhatTheyObserveAlone(t *testing.T) {
 	t.Parallel()
-	c := start(t, 3)
+	remote, connectors := startCustomerBroker(t)
+	c := start(t, 3, connectors...)
 	hash := access.HashSecret([]byte("sesame"))
 	c.callAPI(within(t), 0, http.MethodPost, "/api/v1/user-import",
-		fmt.Sprintf("username,tenant,password_hash\nnone,-,%s\nalone,alone,%[1]s\na,a,%[1]s\nab,ab,%[1]s\n", hash))
-	c.awaitUsers("", 4)
+		fmt.Sprintf("username,tenant,password_hash\nbackend,*,%s\noutsider,-,%[1]s\nc,c,%[1]s\nalone,alone,%[1]s\na,a,%[1]s\nab,ab,%[1]s\n", hash))
+	c.awaitUsers("", 6)
 	seed := tier.Seed(t)
-	want := [][]string{runTenant(t, c, "none", seed), runTenant(t, c, "alone", seed+1)}
+	want := [][]string{runTenant(t, c, "backend", seed), runTenant(t, c, "alone", seed+1)}
+	checkOutsider := watchFromOutside(t, c)
 	var all sync.WaitGroup
 	for i, user := range []string{"a", "ab"} {
 		all.Go(func() {
@@ -41,6 +43,8 @@ func TestTenantsObserveWhatTheyObserveAlone(t *testing.T) {
 		})
 	}
 	all.Wait()
+	checkConnectorsStayInTheirTenant(t, c, remote)
+	checkOutsider()
 }
 
 // awaitUsers waits until each node lists the given number of users for a query.

@@ -46,6 +46,7 @@ type site struct {
 // startSite starts a node whose connector has the given settings.
 func startSite(t *testing.T, settings ...string) *site {
 	n := &editableNode{t: t, base: []string{"node.data_dir=" + t.TempDir(), "listeners.mqtt.address=127.0.0.1:0", "admin.address=127.0.0.1:0", "history.enabled=false"}}
+	n.base = append(n.base, "listeners.mqtt.tenant=*")
 	t.Cleanup(n.stop)
 	n.restart(farSettings(settings...)...)
 	return &site{n, n.join("publisher"), map[string][]string{}}

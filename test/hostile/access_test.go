@@ -49,7 +49,7 @@ func (r *record) String() string {
 const houseRules = `groups:
   staff: [anna]
 rules:
-  - {groups: staff, allow: all}
+  - {groups: staff, allow: all, topics: ["#", "$SYS/#", "$events/#"], queues: "*"}
   - {deny: all, topics: ["home/secret/#"]}
   - {users: ben, allow: subscribe, topics: ["home/#"]}
   - {users: ben, allow: subscribe, queues: [jobs]}

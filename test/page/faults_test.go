@@ -14,7 +14,7 @@ import (
 // links.
 func TestFaultsAreFound(t *testing.T) {
 	rules := filepath.Join(t.TempDir(), "rules.yaml")
-	if err := os.WriteFile(rules, []byte("rules:\n  - deny: publish\n    clients: [meter]\n    topics: plant/config\n  - allow: all\n"), 0o600); err != nil {
+	if err := os.WriteFile(rules, []byte("rules:\n  - deny: publish\n    clients: [meter]\n    topics: plant/config\n  - allow: all\n  - {allow: all, queues: '*'}\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	s := start(t, "access.rules="+rules, "limits.max_queued_messages=100", "limits.max_burst_messages=0")

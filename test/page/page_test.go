@@ -276,7 +276,7 @@ func TestViewer(t *testing.T) {
 // The dashboard shows whether a client is authorized for an action, and which ACL rule decides.
 func TestAccess(t *testing.T) {
 	rules := filepath.Join(t.TempDir(), "rules.yaml")
-	if err := os.WriteFile(rules, []byte("rules:\n  - deny: publish\n    topics: plant/config\n  - allow: all\n"), 0o600); err != nil {
+	if err := os.WriteFile(rules, []byte("rules:\n  - deny: publish\n    topics: plant/config\n  - allow: all\n  - {allow: all, queues: '*'}\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	s := start(t, "access.rules="+rules)

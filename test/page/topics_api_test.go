@@ -93,7 +93,7 @@ func TestSparkplugAliasesAreResolved(t *testing.T) {
 // The order within a millisecond counts, a rebirth of the edge node ends the certificates of its
 // devices, and each tenant has its own certificates.
 func TestSparkplugAliasesFollowTheOrderOfMessages(t *testing.T) {
-	s := start(t)
+	s := start(t, "listeners.mqtt.tenant=*")
 	const prefix = "$tenants/acme/spBv1.0/g/"
 	c := s.connects("edge")
 	var tokens []*client.Token
@@ -127,7 +127,7 @@ func TestSparkplugAliasesFollowTheOrderOfMessages(t *testing.T) {
 // clients.
 func TestPublishByTheAPI(t *testing.T) {
 	rules := filepath.Join(t.TempDir(), "rules.yaml")
-	if err := os.WriteFile(rules, []byte("rules:\n  - deny: publish\n    topics: plant/config\n  - allow: all\n"), 0o600); err != nil {
+	if err := os.WriteFile(rules, []byte("rules:\n  - deny: publish\n    topics: plant/config\n  - allow: all\n  - {allow: all, queues: '*'}\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	s := start(t, "access.rules="+rules, "admin.token=all", "admin.operator_token=help", "admin.viewer_token=look")

@@ -16,7 +16,8 @@ import (
 )
 
 // accessRules are the ACL rules of a plan with users. All other clients are anonymous.
-const accessRules = "rules:\n  - {groups: staff, allow: all}\n  - {anonymous: true, allow: [all, history]}\n"
+const accessRules = "rules:\n  - {groups: staff, allow: all}\n  - {anonymous: true, allow: [all, history]}\n" +
+	"  - {anonymous: true, allow: all, topics: ['$events/#', '$presence/#'], queues: ['*', 'connector.*']}\n"
 
 func (p *Plan) hasUsers() bool {
 	return slices.ContainsFunc(p.Clients, func(c PlannedClient) bool { return c.Role == demotedUser })

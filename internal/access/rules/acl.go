@@ -41,7 +41,7 @@ func ParseACL(text []byte, name string) (*Set, error) {
 	if f.goAuth {
 		return f.goAuthSet(), nil
 	}
-	subscribe := &Rule{Allow: true, Actions: Subscribe, Place: name}
+	subscribe := &Rule{Allow: true, Actions: Subscribe, Place: name, IncludesProtected: true}
 	all := []*Rule{subscribe}
 	for _, user := range f.order {
 		all = append(all, f.users[user].rules()...)

@@ -48,12 +48,3 @@ func (t *ruleTrie) addForDollarTopics(filter string, d placeholderSyntax, e inde
 		n.here = append(n.here, e)
 	}
 }
-
-// isMillraceRoot reports whether a first topic level has a meaning that it lacks in Mosquitto.
-func isMillraceRoot(level []byte) bool {
-	switch string(level) {
-	case "$events", "$presence", "$queue", "$stream", "$tenants", "$tenants-sys":
-		return true
-	}
-	return false
-}

@@ -2,7 +2,11 @@ package rules
 
 import (
 	"bytes"
+	"fmt"
+	"regexp"
 	"strings"
+
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 )
 
 // levelPattern is a filter level made of literal text and client-specific placeholders. It is
@@ -89,7 +93,7 @@ func (c *Client) value(placeholder string) string {
 // matches reports whether a topic level matches the pattern for client c.
 func (l *levelPattern) matches(level []byte, c *Client) bool {
 	if l.anyRoot {
-		return !isMillraceRoot(level)
+		return ProtectedPrefix(string(level)) == ""
 	}
 	for i := range l.parts {
 		p := &l.parts[i]
@@ -108,13 +112,17 @@ func (l *levelPattern) matches(level []byte, c *Client) bool {
 }
 
 // expand substitutes the client's values for the placeholders in filter. ok is false if the client
-// has no value for one of them.
+// has no value for one of them, or if a value would become structure; see checkExpansion.
 func expand(filter string, c *Client) (text string, ok bool) {
 	var b strings.Builder
+	pattern := filter
 	for {
 		name, at, end := placeholder(filter)
 		if name == "" {
 			b.WriteString(filter)
+			if checkExpansion(pattern, b.String()) != nil {
+				return "", false
+			}
 			return b.String(), true
 		}
 		value := c.value(name)
@@ -125,6 +133,27 @@ func expand(filter string, c *Client) (text string, ok bool) {
 		b.WriteString(value)
 		filter = filter[end:]
 	}
+}
+
+// checkExpansion returns an error if the values in a filter have added a wildcard, a tenant or a
+// name of the broker to its pattern.
+func checkExpansion(pattern, filter string) error {
+	if err := tenant.CheckSubstitution(pattern, "", filter); err != nil {
+		return err
+	}
+	if prefix := ProtectedPrefix(filter); prefix != ProtectedPrefix(pattern) {
+		return fmt.Errorf("topic %q: a placeholder cannot produce the broker's name %s", pattern, prefix)
+	}
+	return nil
+}
+
+// structureInValue matches a wildcard that is not part of a word, and a placeholder.
+var structureInValue = regexp.MustCompile(`(^|[^\pL\pN])[+#]($|[^\pL\pN])|%[uc{]|\$\{`)
+
+// MayBecomeStructure reports whether a value could widen a filter into which a database query or a
+// service inserts it. Names such as anna+door@example.com and +4915112345 cannot.
+func MayBecomeStructure(value string) bool {
+	return tenant.IsBrokerName(value) || strings.ContainsAny(value, "+#%$") && structureInValue.MatchString(value)
 }
 
 // cutLevel splits off the first level of a topic or filter. The bool result reports whether another

@@ -131,6 +131,7 @@ func (l *loginRule) rule(expand func(filter string, literal bool) (string, error
 // expandLoginFilter substitutes the client's values for the placeholders in filter. It rejects
 // values that are empty or could match more than one level.
 func expandLoginFilter(filter string, c *Client) (string, error) {
+	pattern := filter
 	for name, value := range map[string]string{"${username}": c.User, "${clientid}": c.ID, "%u": c.User, "%c": c.ID} {
 		if !strings.Contains(filter, name) {
 			continue
@@ -146,7 +147,7 @@ func expandLoginFilter(filter string, c *Client) (string, error) {
 	if err := topic.ValidateFilter([]byte(filter), 0); err != nil {
 		return "", fmt.Errorf("topic %q: %w", filter, err)
 	}
-	return filter, nil
+	return filter, checkExpansion(pattern, filter)
 }
 
 // parseQoSAndRetain copies the qos and retain conditions into r.

@@ -29,7 +29,8 @@ type Rule struct {
 	Actions Operation
 
 	// Topics, Queues and Filters select the resources that the rule applies to. If all three are
-	// empty, it applies to every topic and queue.
+	// empty, a denial applies to every topic and queue, and an approval to all
+	// but the protected ones; see ProtectedPrefix.
 	Topics  []string // topic filters; levels may contain %u, %c or %{attribute}
 	Queues  []string // queue names; a trailing * matches any suffix
 	Filters []string // subscription filters, compared literally
@@ -40,6 +41,9 @@ type Rule struct {
 
 	// Place is the rule's location for display, usually FILE:LINE.
 	Place string
+
+	// IncludesProtected lets an approval cover protected names without naming them.
+	IncludesProtected bool `json:",omitempty"`
 
 	// Flags that implement Mosquitto's semantics.
 
@@ -84,10 +88,36 @@ func (r *Rule) applies(q *accessRequest) bool {
 	switch {
 	case r.Actions&q.action == 0, r.wild && !q.wild, len(r.ConsumerGroups) > 0 && !(q.queue && matchAny(r.ConsumerGroups, q.group)):
 		return false
+	case q.protected != "" && r.Allow && !r.IncludesProtected && !r.names(q.protected):
+		return false
 	case q.action == Receive, q.action == History:
 		return true
 	}
 	return (len(r.QoS) == 0 || slices.Contains(r.QoS, q.qos)) && (q.action != Publish || r.Retain.matches(q.retain))
+}
+
+const connectorQueues = "$queue/connector."
+
+// ProtectedPrefix returns the text that a rule must contain to allow a topic or filter, or "" if
+// any rule can. These names reveal other topics, and rules for another broker do not deny them.
+func ProtectedPrefix(name string) string {
+	if strings.HasPrefix(name, connectorQueues) {
+		return connectorQueues
+	}
+	root, _, _ := strings.Cut(name, "/")
+	for _, protected := range [...]string{"$events", "$presence", "$queue", "$stream", "$tenants", "$tenants-sys"} {
+		if root == protected {
+			return protected
+		}
+	}
+	return ""
+}
+
+// names reports whether the rule spells out a result of ProtectedPrefix.
+func (r *Rule) names(prefix string) bool {
+	inFilter := func(filter string) bool { return strings.Contains(filter, prefix) }
+	inQueue := func(queue string) bool { return strings.HasPrefix("$queue/"+queue, prefix) }
+	return slices.ContainsFunc(r.Topics, inFilter) || slices.ContainsFunc(r.Filters, inFilter) || slices.ContainsFunc(r.Queues, inQueue)
 }
 
 // Client holds the client properties that rules are matched against.

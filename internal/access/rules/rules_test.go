@@ -77,7 +77,7 @@ func TestRules(t *testing.T) {
 		{anna, "publish $queue/orders", 0, false},
 		{anna, "receive home", 9, true},
 		{bert, "publish doors/front", 15, true},
-		{bert, "publish $queue/orders/a", 15, true},
+		{bert, "publish $queue/orders/a", 0, false},
 		{bert, "receive $SYS/broker/uptime", 15, true},
 		{guest, "publish doors/front", 6, false},
 		{guest, "receive doors/front", 15, true},

@@ -48,6 +48,7 @@ type accessRequest struct {
 	group  string
 
 	sharedGroup string // shared subscription group, or "" for none
+	protected   string // see ProtectedPrefix
 }
 
 // add inserts a rule. Rules must be added in evaluation order.

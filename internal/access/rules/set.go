@@ -236,6 +236,9 @@ func (r *ClientRules) checkTopic(topic []byte, q *accessRequest) Verdict {
 		return known
 	}
 	q.client = r.client
+	if len(topic) > 0 && topic[0] == '$' {
+		q.protected = ProtectedPrefix(string(topic[:min(len(topic), len(connectorQueues))]))
+	}
 	best := r.common.firstMatch(topic, q, indexedRule{})
 	if r.own != nil {
 		best = r.own.firstMatch(topic, q, best)
@@ -275,6 +278,7 @@ func (r *ClientRules) Replay(filter string) Verdict {
 // overlapping returns the rules that apply to any topic that filter matches, in evaluation order.
 func (r *ClientRules) overlapping(filter string, q *accessRequest) []ruleMatch {
 	q.client = r.client
+	q.protected = ProtectedPrefix(filter)
 	checked := filter
 	if r.seesGroups && q.sharedGroup != "" {
 		checked = "$share/" + q.sharedGroup + "/" + filter

@@ -1,9 +1,13 @@
 package queueing
 
 import (
+	"slices"
 	"strings"
 
+	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/broker"
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/topic"
 )
@@ -46,7 +50,10 @@ func parseFilter(whole string) (f queueFilter, ok bool) {
 }
 
 // authorize returns an error if c is not authorized to consume with this filter and consumer group.
-func (f *queueFilter) authorize(c *broker.Client, group string) error {
+func (f *queueFilter) authorize(all *Queues, c *broker.Client, group string) error {
+	if c.IsOutsideTenants() && all.holdsTenantMessages(f.name) {
+		return access.ErrOutsideTenants
+	}
 	path := queues.Prefix + f.name
 	if f.stream {
 		// A stream's group name is internal, so ACL rules do not apply to it.
@@ -56,4 +63,19 @@ func (f *queueFilter) authorize(c *broker.Client, group string) error {
 		path += "/" + f.levels
 	}
 	return c.MayConsume(path, group)
+}
+
+// SetTenantQueues names the queues that get the messages of tenants without capturing them. It is
+// safe for concurrent use.
+func (q *Queues) SetTenantQueues(names []string) { q.ofTenants.Store(&names) }
+
+// holdsTenantMessages reports whether a queue outside the tenants, or the queue whose dead letters
+// it holds, gets the messages of tenants.
+func (q *Queues) holdsTenantMessages(name string) bool {
+	name = strings.TrimSuffix(name, catalog.DeadLetterSuffix)
+	if names := q.ofTenants.Load(); names != nil && slices.Contains(*names, name) {
+		return true
+	}
+	queue := q.set.Find([]byte(name))
+	return queue != nil && slices.ContainsFunc(queue.Settings().Capture, tenant.IsGlobal)
 }

@@ -24,6 +24,7 @@ package queueing
 
 import (
 	"log/slog"
+	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
@@ -35,10 +36,11 @@ import (
 
 // Queues connects a broker's clients to the node's durable queues.
 type Queues struct {
-	b      *broker.Broker
-	o      Options
-	set    *queues.Set
-	absent consumersAwaitingQueue
+	b         *broker.Broker
+	o         Options
+	set       *queues.Set
+	absent    consumersAwaitingQueue
+	ofTenants atomic.Pointer[[]string] // see SetTenantQueues
 }
 
 // Options configures Queues.

@@ -101,7 +101,7 @@ func (w *worker) validateSubscription(connection *broker.Connection, j *pendingQ
 	case !g.Stream && n > queues.MaxGroupName:
 		return invalid("consumer group name is longer than " + strconv.Itoa(queues.MaxGroupName) + " bytes")
 	}
-	return j.f.authorize(connection.Client(), g.Name)
+	return j.f.authorize(w.all, connection.Client(), g.Name)
 }
 
 func invalid(reason string) error { return &mqtt.Error{Code: mqtt.TopicFilterInvalid, Reason: reason} }
@@ -237,7 +237,7 @@ func (w *worker) join(connection *broker.Connection, j *pendingQueueFilter) (mqt
 	cs := &consumer{all: w.all, client: c, sub: j.sub, queueFilter: j.f}
 	c.Lock()
 	// Permissions may have changed while the group was being created.
-	if err := j.f.authorize(c, j.group.Name); err != nil {
+	if err := j.f.authorize(w.all, c, j.group.Name); err != nil {
 		c.Unlock()
 		return connection.RefuseFilter(w.Worker, j.sub, err), nil
 	}

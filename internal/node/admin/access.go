@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
 )
 
@@ -125,7 +126,7 @@ func (nc *NodeComponents) localInvalidate(ctx context.Context, in *Invalidation)
 	if nc.Users.Invalidate(in.User); in.User == "" {
 		nc.Broker.RecheckRights()
 	} else {
-		nc.Broker.RecheckUsers(map[string]bool{in.User: true})
+		nc.Broker.RecheckUsers(map[string]bool{access.FoldName(in.User): true})
 	}
 	ctx, cancel := context.WithTimeout(ctx, recheckWait)
 	defer cancel()

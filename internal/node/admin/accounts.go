@@ -22,7 +22,7 @@ type Account struct {
 	Name      string   `json:"name"`
 	Groups    []string `json:"groups"`
 	Superuser bool     `json:"superuser" doc:"Whether the user bypasses all ACL rules."`
-	Tenant    string   `json:"tenant,omitempty" doc:"Tenant of the user's clients, or * for none. Omitted if the settings decide."`
+	Tenant    string   `json:"tenant,omitempty" doc:"Tenant of the user's clients, or * for all tenants. Omitted if the settings decide."`
 }
 
 // DescribeUser converts a user to its API form.
@@ -59,7 +59,7 @@ type AccountChange struct {
 	Password  string   `json:"password,omitempty" doc:"Password. Required for a new user. Omit it to keep the current password."`
 	Groups    []string `json:"groups,omitempty"`
 	Superuser bool     `json:"superuser,omitempty"`
-	Tenant    *string  `json:"tenant,omitempty" doc:"Tenant, * for none, or an empty string to let the settings decide. Omit it to keep the current tenant."`
+	Tenant    *string  `json:"tenant,omitempty" doc:"Tenant, * for all tenants, or - to let the settings decide. Omit it to keep the current tenant."`
 }
 
 // RuleFile is the path and content of the ACL file.
@@ -200,6 +200,9 @@ func (a *api) setAccount(ctx context.Context, in *struct {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	name, c := in.User, &in.Body
+	if c.Tenant != nil && *c.Tenant == "" {
+		return errEmptyTenant()
+	}
 	var hash access.PasswordHash
 	if c.Password != "" { // hashing is slow, so do it before locking the file
 		hash = access.HashPassword([]byte(c.Password))
@@ -207,9 +210,9 @@ func (a *api) setAccount(ctx context.Context, in *struct {
 	return a.editUsers(ctx, func(f *access.UserFile) error {
 		u := &access.User{Name: name, Hash: hash, Groups: c.Groups, Superuser: c.Superuser}
 		old := f.Find(name)
-		if c.Tenant != nil {
+		if c.Tenant != nil && *c.Tenant != access.UnsetTenant {
 			u.Tenant = *c.Tenant
-		} else if old != nil {
+		} else if c.Tenant == nil && old != nil {
 			u.Tenant = old.Tenant
 		}
 		if old != nil && in.Create {

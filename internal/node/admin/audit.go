@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/http"
@@ -8,6 +9,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/platform/logging"
 )
 
 // Deed is an audit log entry. It records a request that made or attempted a change.
@@ -41,13 +44,32 @@ func (a *api) recordAudit(c *caller, status int) {
 	if len(who) > maxAuditNameLen {
 		who = strings.ToValidUTF8(who[:maxAuditNameLen], "") + "..."
 	}
-	a.Log.Info("admin request", append([]any{
+	a.Log.InfoContext(c.auditContext(), "admin request", append([]any{
 		"request", c.method + " " + c.path, "status", status, "who", who, "role", c.role.String(), "by", c.authMethod, "remote", c.remote,
 	}, c.auditFields...)...)
 	l := a.audit
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.entries.add(c.role, c.host(), Deed{Date(time.Now()), who, c.role.String(), c.remote, c.method, c.path, status, a.clusterNodeName()})
+	l.entries.add(c.role, c.auditClass()+c.host(), Deed{Date(time.Now()), who, c.role.String(), c.remote, c.method, c.path, status, a.clusterNodeName()})
+}
+
+// auditClass groups the requests that can be frequent, so that they displace only each other. It
+// returns "" for an action of an operator.
+func (c *caller) auditClass() string {
+	switch {
+	case c.role == Anyone:
+		return "failed logins"
+	case c.isPublish:
+		return "publishes"
+	case c.tenant != "":
+		return "tenant " + string(c.tenant)
+	}
+	return ""
+}
+
+// auditContext selects the rate limit for the request's log line.
+func (c *caller) auditContext() context.Context {
+	return logging.WithRateClass(context.Background(), cmp.Or(c.auditClass(), logging.Unlimited))
 }
 
 // sortedDeed is an audit log entry with the key that orders it among the entries of all nodes.

@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"slices"
 	"strings"
 
 	"github.com/danielgtaylor/huma/v2"
@@ -43,6 +44,7 @@ type caller struct {
 	token      string    // the bearer token, for logins only
 
 	method, path, remote string
+	isPublish            bool
 	auditFields          []any // key-value pairs for the audit log line
 }
 
@@ -93,6 +95,7 @@ func callerFromContext(ctx context.Context) *caller {
 // the response.
 func (o *Options) authenticate(r *http.Request) (*caller, error) {
 	c := &caller{method: r.Method, path: r.URL.Path, remote: r.RemoteAddr}
+	c.isPublish = r.Method == http.MethodPost && strings.HasSuffix(r.Pattern, "/messages")
 	given, ok := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer ")
 	if !ok && o.Token == "" {
 		if err := checkLocal(r); err != nil {
@@ -104,7 +107,7 @@ func (o *Options) authenticate(r *http.Request) (*caller, error) {
 	if !ok {
 		return c, &Failure{Message: "a bearer token is required: send admin.token, an API key or a login token", Code: "login", status: http.StatusUnauthorized}
 	}
-	if o.applyLogin(c, given, o.logins.find(hashToken(given))) || o.applyKey(c, given) {
+	if o.applyLogin(r.Context(), c, given, o.logins.find(hashToken(given))) || o.applyKey(c, given) {
 		return c, nil
 	}
 	return c, o.authenticateToken(r.Context(), c, given)
@@ -112,11 +115,11 @@ func (o *Options) authenticate(r *http.Request) (*caller, error) {
 
 // applyLogin fills in c from a login session and reports whether the session is still valid. It
 // returns false for a nil session.
-func (o *Options) applyLogin(c *caller, token string, in *loginSession) bool {
+func (o *Options) applyLogin(ctx context.Context, c *caller, token string, in *loginSession) bool {
 	if in == nil || o.isLoggedOut(in.key) {
 		return false
 	}
-	role := o.loginRole(in.proof)
+	role := o.loginRole(o.currentProof(ctx, in, token, c.method != http.MethodGet))
 	if role > Anyone {
 		c.name, c.role, c.authMethod, c.token = in.user, role, "login", token
 	}
@@ -146,7 +149,7 @@ func (o *Options) authenticateToken(ctx context.Context, c *caller, given string
 	if held {
 		return &Failure{Message: "too many invalid tokens from this address; try again later", Code: "busy", status: http.StatusTooManyRequests}
 	}
-	if o.applyLogin(c, given, o.fetchPeerLogin(ctx, c, given)) {
+	if o.applyLogin(ctx, c, given, o.fetchPeerLogin(ctx, c, given)) {
 		return nil
 	}
 	o.guesses.RecordFailure(o.guesses.Attempt(from, "", []byte(given)))
@@ -176,6 +179,9 @@ func (a *api) authMiddleware(least Role) func(huma.Context, func(huma.Context)) 
 	return func(ctx huma.Context, next func(huma.Context)) {
 		r, w := humago.Unwrap(ctx)
 		c, err := a.authorize(r, least)
+		if err == nil && slices.Contains(r.URL.Query()["tenant"], "") {
+			err = errEmptyTenant()
+		}
 		if err != nil {
 			a.toFailure(r.Context(), err).write(w)
 			return
@@ -197,7 +203,11 @@ func (o *Options) authorize(r *http.Request, least Role) (*caller, error) {
 	}
 	c, err := o.authenticate(r)
 	if conn, ok := r.Context().Value(connContextKey{}).(net.Conn); ok && err == nil {
-		o.conns.MarkAuthenticated(conn)
+		if c.tenant == "" {
+			o.conns.MarkAuthenticated(conn)
+		} else {
+			o.conns.MarkLowPriority(conn)
+		}
 	}
 	if least == Anyone {
 		return &caller{method: c.method, path: c.path, remote: c.remote}, nil

@@ -96,7 +96,7 @@ type Refusal struct {
 	Reason  string `json:"reason" doc:"Name of the reason code."`
 	Drop    string `json:"drop_reason,omitempty" doc:"Reason why messages were dropped. The values match the 'reason' label of millrace_messages_dropped_total. For dropped messages, the 'client' field holds their intended destination: a client ID, or a name such as $queue/jobs."`
 	About   string `json:"about,omitempty" doc:"Topic or topic filter involved the last time that this event occurred."`
-	Detail  string `json:"detail,omitempty" doc:"Additional details that were not sent to the client."`
+	Detail  string `json:"detail,omitempty" doc:"Additional details that were not sent to the client. Omitted for a tenant's API key."`
 	Times   uint64 `json:"times"`
 	First   string `json:"first" format:"date-time"`
 	Last    string `json:"last" format:"date-time"`
@@ -234,6 +234,11 @@ func (a *api) client(ctx context.Context, in *ClientParams) (out ClientDetail, e
 		page, err := a.findRefusals(ctx, "", &refusalQuery{Client: in.Client, Limit: maxDetailItems})
 		if err == nil {
 			found.Refusals = page.Items
+		}
+	}
+	if callerFromContext(ctx).tenant != "" {
+		for i := range found.Refusals {
+			found.Refusals[i].Detail = "" // it can name the operator's files and servers
 		}
 	}
 	return *found, nil

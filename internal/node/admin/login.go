@@ -31,8 +31,9 @@ type loginSession struct {
 	key  loginTokenHash
 	user string
 	// An encoded passwordLoginProof or oidcLoginProof, for rechecking the user's role.
-	proof   []byte
-	expires time.Time
+	proof    []byte
+	expires  time.Time
+	external *externalLogin // nil for the password file and for single sign-on
 }
 
 // loginTokenHash is the SHA-256 hash of a login token.
@@ -70,9 +71,10 @@ func (l *loginSessions) end(key loginTokenHash) (found bool) {
 
 // clusterLogin is a login as sent between nodes, so that one login is valid on the whole cluster.
 type clusterLogin struct {
-	User  string
-	Proof []byte
-	Left  time.Duration // remaining lifetime
+	User   string
+	Proof  []byte
+	Sealed []byte        // see externalLogin; may be nil
+	Left   time.Duration // remaining lifetime
 }
 
 // loginRPCRequest looks up a login on another node, or deletes it if Ends is set. Key is only the
@@ -93,7 +95,7 @@ func (h *PeerRPCHandlers) handleLoginRPC(_ context.Context, q *loginRPCRequest) 
 		h.server.logins.end(loginTokenHash(q.Key))
 	default:
 		if in := h.server.logins.find(loginTokenHash(q.Key)); in != nil {
-			return &loginRPCResponse{&clusterLogin{in.user, in.proof, time.Until(in.expires)}}, nil
+			return &loginRPCResponse{&clusterLogin{in.user, in.proof, in.external.sealedCredentials(), time.Until(in.expires)}}, nil
 		}
 	}
 	return new(loginRPCResponse), nil
@@ -135,7 +137,10 @@ func (o *Options) fetchPeerLogin(ctx context.Context, c *caller, token string) *
 	if response == nil {
 		return nil
 	}
-	in := &loginSession{key, response.User, response.Proof, time.Now().Add(response.Left)}
+	in := &loginSession{key, response.User, response.Proof, time.Now().Add(response.Left), nil}
+	if len(response.Sealed) > 0 {
+		in.external = &externalLogin{sealed: response.Sealed}
+	}
 	o.logins.add(o.loginRole(in.proof), c.host(), in)
 	return in
 }
@@ -179,7 +184,11 @@ func (a *api) login(ctx context.Context, in *struct{ Body Credentials }) (out Lo
 	}
 	c.role, c.authMethod = role, "login"
 	token, ends := rand.Text(), time.Now().Add(loginLifetime)
-	a.logins.add(role, c.host(), &loginSession{hashToken(token), in.Body.User, proof, ends})
+	session := &loginSession{key: hashToken(token), user: in.Body.User, proof: proof, expires: ends}
+	if externalUser(proof) != "" {
+		session.external = newExternalLogin(token, loginRequest{in.Body, c.remote})
+	}
+	a.logins.add(role, c.host(), session)
 	return LoggedIn{token, role.String(), Date(ends)}, nil
 }
 
@@ -211,6 +220,8 @@ var roleGroups = []struct {
 type passwordLoginProof struct {
 	Peer   []byte
 	Secret string // fingerprint of the password hash, to detect a password change
+	// ExternalUser is the verified name if it is not from the password file, and otherwise "".
+	ExternalUser string
 }
 
 // verifyPassword authenticates a user and returns an encoded passwordLoginProof. It returns
@@ -229,7 +240,7 @@ func (nc *NodeComponents) verifyPassword(ctx context.Context, from net.Addr, use
 		return nil, err
 	}
 	if nc.Users.MayHaveTenant(who) {
-		return nil, &Failure{Message: "a tenant's user cannot log in to the admin API; use an API key of the tenant, or a user with the tenant *", Code: "role", status: http.StatusForbidden}
+		return nil, &Failure{Message: "tenants are in use, so only a user with the tenant * can log in to the admin API; give a tenant an API key instead", Code: "role", status: http.StatusForbidden}
 	}
 	if who.User != user { // a JWT can override the user name
 		secret = nc.Users.PasswordFingerprint(who.User)
@@ -238,7 +249,11 @@ func (nc *NodeComponents) verifyPassword(ctx context.Context, from net.Addr, use
 	if err != nil {
 		return nil, err
 	}
-	return json.Marshal(passwordLoginProof{peer, secret})
+	result := passwordLoginProof{Peer: peer, Secret: secret}
+	if who.Method != access.ByPassword {
+		result.ExternalUser = who.User
+	}
+	return json.Marshal(result)
 }
 
 // roleOfUser returns the current role of the user who logged in with proof. It returns Anyone if

@@ -204,7 +204,7 @@ func (a *api) finishSignOn(w http.ResponseWriter, r *http.Request) (token string
 	}
 	a.recordAudit(c, http.StatusOK)
 	token = rand.Text()
-	a.logins.add(c.role, c.host(), &loginSession{hashToken(token), user, proof, time.Now().Add(loginLifetime)})
+	a.logins.add(c.role, c.host(), &loginSession{hashToken(token), user, proof, time.Now().Add(loginLifetime), nil})
 	return token, nil
 }
 

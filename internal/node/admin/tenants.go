@@ -87,15 +87,30 @@ func checkTenantRequest(t tenant.ID, r *http.Request) error {
 		query.Set(parameter, t.Qualify(""))
 	case parameter == "queue" && !ownsQueue(t, name):
 		return errOutsideTenant(t, "the queue name", string(t)+":")
-	case parameter != "queue" && !ownsTopics(t, name):
+	case parameter != "queue" && !ownsName(t, parameter, name):
 		return errOutsideTenant(t, "the parameter "+parameter, t.Qualify(""))
 	}
 	r.URL.RawQuery = query.Encode() // huma has its own parser, which must see the same values
 	return nil
 }
 
-// ownsTopics reports whether a topic, a filter or a client ID is under the tenant's prefix.
-func ownsTopics(t tenant.ID, name string) bool { return strings.HasPrefix(name, t.Qualify("")) }
+// ownsName reports whether the value of a parameter is a client ID, topic or filter of the tenant.
+func ownsName(t tenant.ID, parameter, name string) bool {
+	if parameter == "id" || parameter == "client" {
+		return strings.HasPrefix(name, t.Qualify(""))
+	}
+	return ownsTopics(t, name)
+}
+
+// ownsTopics reports whether a topic or a filter is under one of the tenant's roots.
+func ownsTopics(t tenant.ID, name string) bool {
+	return strings.HasPrefix(name, t.Qualify("")) || strings.HasPrefix(name, tenant.SysPrefix+string(t)+"/")
+}
+
+// errEmptyTenant rejects a value that an unset variable produces, and that would select everything.
+func errEmptyTenant() error {
+	return Invalid(`"tenant" is empty; give the name of a tenant, or omit it`)
+}
 
 func ownsQueue(t tenant.ID, name string) bool {
 	owner, _ := tenant.SplitQueue(name)

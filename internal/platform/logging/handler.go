@@ -31,8 +31,8 @@ func (h *handler) WithGroup(name string) slog.Handler {
 
 // Handle implements slog.Handler. It formats the record's values before queuing it, because the
 // caller may modify them afterwards.
-func (h *handler) Handle(_ context.Context, r slog.Record) error {
-	if r.Level < Fatal && !h.log.allow(r.Level, r.Message) {
+func (h *handler) Handle(ctx context.Context, r slog.Record) error {
+	if r.Level < Fatal && !h.log.allow(ctx, r.Level, r.Message) {
 		return nil
 	}
 	short := slog.NewRecord(r.Time, r.Level, truncate(r.Message, MaxMessage), r.PC)

@@ -27,6 +27,18 @@ type repeatLimiter struct {
 type repeatKey struct {
 	level   slog.Level
 	message string
+	class   string // see WithRateClass
+}
+
+// Unlimited is the rate class whose records are never suppressed as repetitions.
+const Unlimited = "unlimited"
+
+type rateClassKey struct{}
+
+// WithRateClass returns a context for records that share their rate limit only with records of the
+// same message and class.
+func WithRateClass(ctx context.Context, class string) context.Context {
+	return context.WithValue(ctx, rateClassKey{}, class)
 }
 
 // tokenBucket holds up to Burst tokens and gains one per second.
@@ -43,15 +55,19 @@ func (b *tokenBucket) fill(now time.Time) {
 
 // allow reports whether a record is within its rate limit. Suppressed records are reported in the
 // log within reportEvery.
-func (l *Log) allow(level slog.Level, message string) bool {
+func (l *Log) allow(ctx context.Context, level slog.Level, message string) bool {
+	class, _ := ctx.Value(rateClassKey{}).(string)
+	if class == Unlimited {
+		return true
+	}
 	now := time.Now()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	m := &l.limiter
-	key := repeatKey{level, truncate(message, MaxValue)}
+	key := repeatKey{level, truncate(message, MaxValue), class}
 	b := m.seen[key]
 	if b == nil && len(m.seen) >= maxMessages {
-		key.message = "(others)"
+		key.message, key.class = "(others)", ""
 		b = m.seen[key]
 	}
 	if b == nil {

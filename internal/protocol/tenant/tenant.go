@@ -1,12 +1,12 @@
 // Package tenant translates between a tenant's local names, which its clients use, and the global
 // names under which the broker routes and stores. See docs/design/tenants.md.
 //
-// A global name is the local name with one insertion. For the tenant acme:
+// A global name is the local name with the tenant inserted. For the tenant acme:
 //
 //	sensors/1             $tenants/acme/sensors/1          (also for client IDs)
 //	$events/x             $tenants-sys/acme/$events/x
 //	$queue/jobs/x         $queue/acme:jobs/x               (also for $stream)
-//	$share/g/sensors/#    $share/g/$tenants/acme/sensors/#
+//	$share/g/sensors/#    $share/acme:g/$tenants/acme/sensors/#
 //	$history/1h/#         $history/1h/$tenants/acme/#
 //
 // Topics that begin with $ have their own root, so that the tenant's filter # does not match them
@@ -116,6 +116,9 @@ func (t ID) Filter(local string) string {
 		return local
 	case hasPrefix(local, historyPrefix):
 		return string(t.appendUnderRoot([]byte(local[:at]), []byte(local[at:])))
+	case hasPrefix(local, sharePrefix) && queueNameOffset(local[at:]) == 0:
+		group := sharePrefix + string(t) + ":" + local[len(sharePrefix):at]
+		return string(t.appendUnderRoot([]byte(group), []byte(local[at:])))
 	}
 	return string(t.AppendTopic([]byte(local[:at]), []byte(local[at:])))
 }
@@ -136,7 +139,18 @@ func (t ID) LocalTopic(name []byte) []byte {
 // LocalFilter is like LocalTopic for a filter.
 func (t ID) LocalFilter(filter string) string {
 	from, to := findInsertion(t, filter)
+	if to > 0 && hasPrefix(filter, sharePrefix) && filter[to-1] == '/' {
+		return sharePrefix + t.LocalGroup(filter[len(sharePrefix):from]) + filter[to:]
+	}
 	return filter[:from] + filter[to:]
+}
+
+// LocalGroup returns the local form of the name of a shared subscription group.
+func (t ID) LocalGroup(group string) string {
+	if t == "" {
+		return group
+	}
+	return strings.TrimPrefix(group, string(t)+":")
 }
 
 // AppendLocalProps appends encoded message properties to dst, with the Response Topic in its local

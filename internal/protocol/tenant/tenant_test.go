@@ -10,7 +10,7 @@ func TestGlobalNames(t *testing.T) {
 	for local, want := range map[string]string{
 		"#": "$tenants/a/#", "/x": "$tenants/a//x", "$SYS/#": "$tenants-sys/a/$SYS/#",
 		"$tenants/b/#": "$tenants-sys/a/$tenants/b/#",
-		"$share/g/+/x": "$share/g/$tenants/a/+/x", "$share/g/$queue/jobs": "$share/g/$queue/a:jobs",
+		"$share/g/+/x": "$share/a:g/$tenants/a/+/x", "$share/g/$queue/jobs": "$share/g/$queue/a:jobs",
 		"$stream/jobs/#": "$stream/a:jobs/#", "$history/1h/#": "$history/1h/$tenants/a/#",
 	} {
 		if got := ID("a").Filter(local); got != want || ID("a").LocalFilter(got) != local {

@@ -52,10 +52,15 @@ func (u *UnauthenticatedConns) Add(c net.Conn) {
 
 // MarkAuthenticated exempts a connection from eviction, unless the maximum number of connections is
 // already exempt.
-func (u *UnauthenticatedConns) MarkAuthenticated(c net.Conn) {
+func (u *UnauthenticatedConns) MarkAuthenticated(c net.Conn) { u.exempt(c, u.reserve) }
+
+// MarkLowPriority is like MarkAuthenticated, but leaves half of the reserve to other connections.
+func (u *UnauthenticatedConns) MarkLowPriority(c net.Conn) { u.exempt(c, u.reserve/2) }
+
+func (u *UnauthenticatedConns) exempt(c net.Conn, reserve int) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	if len(u.authenticated) < u.reserve && u.removeUnauthenticated(c) {
+	if len(u.authenticated) < reserve && u.removeUnauthenticated(c) {
 		u.authenticated[c] = struct{}{}
 	}
 }

@@ -126,14 +126,14 @@ function EditUser({ user }: { user?: User }) {
       run={async (form) => {
         const name = user?.name ?? text(form, 'name')
         const password = String(form.get('password') ?? '')
-        await callApi('PUT', pathOf('users', name) + (user ? '' : '?create=true'), { groups: text(form, 'groups').split(/[\s,]+/).filter(Boolean), superuser: form.has('superuser'), tenant: text(form, 'tenant'), ...(password && { password }) })
+        await callApi('PUT', pathOf('users', name) + (user ? '' : '?create=true'), { groups: text(form, 'groups').split(/[\s,]+/).filter(Boolean), superuser: form.has('superuser'), tenant: text(form, 'tenant') || '-', ...(password && { password }) })
         return `User ${name} saved.`
       }}
     >
       {!user && <Field label="Username"><input name="name" required autocomplete="off" autocapitalize="none" spellcheck={false} /></Field>}
       <Field label="Password" hint={user && 'Leave empty to keep the current password.'}><input name="password" type="password" required={!user} autocomplete="new-password" /></Field>
       <Field label="Groups" hint="Separate with commas."><input name="groups" defaultValue={user?.groups?.join(', ')} autocomplete="off" autocapitalize="none" spellcheck={false} /></Field>
-      <Field label="Tenant" hint="Confines the user to the topics of this tenant. Optional."><input name="tenant" defaultValue={user?.tenant} autocomplete="off" autocapitalize="none" spellcheck={false} /></Field>
+      <Field label="Tenant" hint="Confines the user to the topics of this tenant. Enter * for a backend that needs all tenants. Optional."><input name="tenant" defaultValue={user?.tenant} autocomplete="off" autocapitalize="none" spellcheck={false} /></Field>
       <label class="check"><input type="checkbox" name="superuser" defaultChecked={user?.superuser} /> Superuser (bypasses all ACL rules)</label>
     </DialogButton>
   )

@@ -18,7 +18,7 @@ export function Keys() {
   const { data, failure } = useList<Key>('keys?limit=1000', 1000, 5)
   const [created, setCreated] = useState<Key>()
   const create = async (form: FormData) => {
-    const key = await callApi<Key>('POST', pathOf('keys', text(form, 'name')), { role: text(form, 'role'), tenant: text(form, 'tenant'), duration: text(form, 'duration') })
+    const key = await callApi<Key>('POST', pathOf('keys', text(form, 'name')), { role: text(form, 'role'), tenant: text(form, 'tenant') || undefined, duration: text(form, 'duration') })
     setCreated(key)
     return `API key ${key.name} created.`
   }

@@ -1,0 +1,204 @@
+package node
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/test/database"
+	"github.com/millrace-mq/millrace/test/wire"
+)
+
+func (r *reviewRig) expectStatus(token, line string, want int) (body string) {
+	r.t.Helper()
+	status, body := r.request(token, line)
+	if status != want && (want != http.StatusOK || status/100 != 2) {
+		r.t.Fatalf("%s: status %d, want %d: %s", line, status, want, body)
+	}
+	return body
+}
+
+func (r *reviewRig) requestToken(line string) string {
+	r.t.Helper()
+	var response struct{ Token string }
+	_ = json.Unmarshal([]byte(r.expectStatus("", line, http.StatusOK)), &response)
+	return response.Token
+}
+
+func TestFormerBackendLosesItsTenants(t *testing.T) {
+	r := newTenantRig(t, nil)
+	ops := r.join(persistentLogin("ops", "ops"))
+	ops.Subscribe("$tenants/#", 1)
+	ops.Subscribe("$events/clients/+/disconnected", 1)
+	r.join(persistentLogin("door", "anna")).Leave()
+	if p := ops.Message(); !strings.Contains(string(p.Payload), `"tenant":"a"`) {
+		t.Errorf("the backend got %v", p)
+	}
+	ops.Unsubscribe("$events/clients/+/disconnected")
+	r.expectStatus("", `PUT users/ops {"tenant": "-", "superuser": true}`, http.StatusOK)
+	ops.Refused(byte(mqtt.NotAuthorized))
+	anna := r.join(persistentLogin("door", "anna"))
+	anna.Publish(wire.Publish{Topic: "queued", QoS: 1})
+	ops = r.join(persistentLogin("ops", "ops"))
+	anna.Publish(wire.Publish{Topic: "live", QoS: 1})
+	ops.Quiet()
+}
+
+func TestEmptyTenantIsRejected(t *testing.T) {
+	r := newTenantRig(t, nil)
+	for _, line := range []string{"GET users?tenant=", `PUT users/anna {"tenant": ""}`, `POST keys/k {"role": "admin", "tenant": ""}`} {
+		r.expectStatus("", line, http.StatusBadRequest)
+	}
+}
+
+func TestTenantHasItsOwnSharedGroups(t *testing.T) {
+	r := newTenantRig(t, nil)
+	ops, anna := r.join(persistentLogin("x", "ops")), r.join(persistentLogin("x", "anna"))
+	ops.Subscribe("$share/billing/$tenants/a/usage", 1)
+	anna.Subscribe("$share/billing/usage", 1)
+	anna.Publish(wire.Publish{Topic: "usage", QoS: 1})
+	ops.Deliver("$tenants/a/usage", "")
+	anna.Deliver("usage", "")
+}
+
+func TestClientIDDoesNotEscapeTenantQuota(t *testing.T) {
+	r := newTenantRig(t, func(c *config.Config) {
+		c.Quotas = map[string]config.Quota{
+			"beacons": {Clients: []string{"beacon-*"}},
+			"each":    {Tenants: []string{"*"}, Tenant: config.TenantQuota{MaxConnections: 1}},
+		}
+	})
+	r.join(persistentLogin("beacon-1", "anna"))
+	if _, code := r.connect(persistentLogin("beacon-2", "anna")); code != mqtt.QuotaExceeded {
+		t.Errorf("a second connection gets %v", code)
+	}
+}
+
+func TestTenantWithRules(t *testing.T) {
+	r := newTenantRig(t, nil)
+	r.cfg.Access.Rules = r.write("rules.yaml", "rules: [{deny: publish, topics: locked}, {allow: all}]")
+	r.mustReload()
+	anna, key := r.join(persistentLogin("x", "anna")), r.requestToken(`POST keys/k {"role": "admin", "tenant": "a"}`)
+	anna.Publish(wire.Publish{Topic: "$aws/1", Payload: "open", QoS: 1, Retain: true})
+	r.expectStatus(key, "GET retained/message?topic=$tenants-sys/a/$aws/1", http.StatusOK)
+	r.expectStatus(key, "GET clients?id=$tenants-sys/a/", http.StatusForbidden)
+	tryPublish(anna, "locked")
+	if body := r.expectStatus(key, "GET clients/$tenants%2Fa%2Fx", http.StatusOK); strings.Contains(body, r.dir) || !strings.Contains(body, "locked") {
+		t.Errorf("the tenant sees %s", body)
+	}
+	// The retained message does not belong to another tenant's user of the same name.
+	r.expectStatus("", `PUT users/anna {"tenant": "c"}`, http.StatusOK)
+	r.expectStatus("", `PUT users/ben {"tenant": "a"}`, http.StatusOK)
+	ben := r.join(persistentLogin("y", "ben"))
+	ben.Subscribe("$aws/#", 1)
+	ben.Subscribe("$SYS/retained/end", 1)
+	if p := ben.Message(); p.Topic != "$SYS/retained/end" {
+		t.Errorf("got %v", p)
+	}
+}
+
+func TestRowsOfOneUser(t *testing.T) {
+	t.Parallel()
+	db := database.StartPostgres(t)
+	db.Query(fmt.Sprintf(`CREATE TABLE account AS SELECT unnest(ARRAY['eve', 'door', 'locked', 'broken', '+', '$events', '%%c', 'a+b']) AS username,
+		'%s' AS password_hash, 'millrace-admin' AS groups, '/#' AS suffix`, access.HashSecret([]byte("sesame"))))
+	db.Query("UPDATE account SET password_hash = '!locked' WHERE username = 'locked'; UPDATE account SET suffix = '/#/x' WHERE username = 'broken'")
+	r := &sourceRig{reviewRig: newReviewRig(t, func(_ *reviewRig, c *config.Config) {
+		o := &c.Access.PostgreSQL
+		o.URL, c.Access.Cache.LoginTTL, c.Limits.RefusalDelay = config.URL(db.URL()), time.Hour, 0
+		o.UserQuery = "SELECT * FROM account WHERE username = split_part(${username}, '@', 1)"
+		o.ACLQuery = "SELECT 'allow' AS permission, 'all' AS action, username || suffix AS topic FROM account WHERE username = ${username}"
+	})}
+	login := func(user string) wire.Connect {
+		return wire.Connect{Clean: true, Username: &user, Password: new("sesame")}
+	}
+	if _, code := r.connect(login("locked")); code != mqtt.BadUserNameOrPassword {
+		t.Errorf("a locked account gets %v", code)
+	}
+	broken := r.join(login("broken"))
+	before, _ := r.countRequests()
+	broken.Write(wire.Publish{Topic: "broken/x", QoS: 1, ID: 1}.Bytes(wire.V5))
+	r.await("a retry", func() bool { requests, _ := r.countRequests(); return requests > before+1 })
+	if _, failures := r.countRequests(); failures > 0 {
+		t.Errorf("the rows of two users count as %d failures of the database", failures)
+	}
+	db.Query("UPDATE account SET suffix = '/#'")
+	if code := mqtt.ReasonCode(broken.Await(wire.PUBACK).Code); code.IsError() {
+		t.Errorf("after the repair of its row, the publish gets %v", code)
+	}
+	for user, filter := range map[string]string{"+": "door/#", "$events": "$events/#", "%c": "#"} {
+		if code := trySubscribe(r.join(login(user)), filter); code != mqtt.NotAuthorized {
+			t.Errorf("the user %s gets %v for %s", user, code, filter)
+		}
+	}
+
+	alias, token := r.join(login("door@home")), r.requestToken(`POST login {"user": "eve@home", "password": "sesame"}`)
+	r.expectStatus("", "POST access/invalidate", http.StatusOK)
+	r.expectStatus(token, "GET me", http.StatusOK)
+	db.Query("DELETE FROM account")
+	r.expectStatus("", "POST access/invalidate?user=door", http.StatusOK)
+	alias.Refused(byte(mqtt.NotAuthorized))
+	r.expectStatus("", "POST access/invalidate?user=EVE", http.StatusOK)
+	r.expectStatus(token, "GET me", http.StatusUnauthorized)
+}
+
+func TestOnlyAnExplicitAnswerDenies(t *testing.T) {
+	t.Parallel()
+	var answer atomic.Value // "STATUS BODY"
+	service := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		var status int
+		var body string
+		fmt.Sscan(answer.Load().(string), &status, &body)
+		w.Header().Set("Content-Type", "application/json")
+		w.WriteHeader(status)
+		fmt.Fprint(w, body)
+	}))
+	defer service.Close()
+	r := &sourceRig{reviewRig: newReviewRig(t, func(_ *reviewRig, c *config.Config) {
+		c.Access.HTTP.URL, c.Access.Authorization.HTTP.URL = config.URL(service.URL), config.URL(service.URL)
+		c.Access.Anonymous, c.Limits.MaxSubscriptions = "false", 5
+	})}
+	answer.Store("204")
+	c := r.join(persistentLogin("no name", ""))
+	for _, broken := range []string{"404", "302", "200 {}"} {
+		answer.Store(broken)
+		_, before := r.countRequests()
+		c.Write(wire.Publish{Topic: broken, QoS: 1, ID: c.ID()}.Bytes(wire.V5))
+		r.await("a failure", func() bool { _, failures := r.countRequests(); return failures > before })
+		answer.Store("204")
+		if code := mqtt.ReasonCode(c.Await(wire.PUBACK).Code); code.IsError() {
+			t.Errorf("after %s, the publish gets %v", broken, code)
+		}
+	}
+
+	before, _ := r.countRequests()
+	filters := make([]wire.Sub, 200)
+	for i := range filters {
+		filters[i].Filter = fmt.Sprint(i)
+	}
+	c.Write(wire.Subscribe(wire.V5, c.ID(), filters))
+	codes := c.Await(wire.SUBACK).Codes
+	if requests, _ := r.countRequests(); requests-before > 25 || codes[4] != 0 || mqtt.ReasonCode(codes[199]) != mqtt.QuotaExceeded {
+		t.Errorf("%d requests, and the codes %v", requests-before, codes)
+	}
+
+	// A node without the service must not serve this node's clients.
+	other := newReviewRig(t, nil)
+	encoded, _ := r.access.Encode(&access.ClientIdentity{ClientID: "x"})
+	forwarded, _ := other.access.Decode(encoded)
+	if _, err := other.access.Review(forwarded); err == nil {
+		t.Error("a node without the source accepts the client")
+	}
+
+	answer.Store(fmt.Sprintf(`200 {"result":"allow","expire_at":%d}`, time.Now().Unix()+3600))
+	r.expectStatus("", "POST access/invalidate", http.StatusOK)
+	c.Refused(byte(mqtt.NotAuthorized))
+}
