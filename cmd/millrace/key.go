@@ -35,10 +35,7 @@ func keyCreateCommand() *cobra.Command {
 		Use: "create KEY", Short: "Create an API key and print its token", Args: argRange(1, 1),
 		Example: "  millrace key create deploy --role operator --for 90d > deploy.token",
 	}, func(args []string) error {
-		request := admin.NewAPIKey{Role: role, Duration: formatLifetime(c, lifetime)}
-		if tenant != "" {
-			request.Tenant = &tenant
-		}
+		request := admin.NewAPIKey{Role: role, Tenant: admin.TenantField(tenant), Duration: formatLifetime(c, lifetime)}
 		var k admin.APIKey
 		if err := q.call(q.ctx, http.MethodPost, admin.PathOf(keysPath, args[0]), request, &k); err != nil {
 			return err

@@ -20,12 +20,13 @@ const (
 	UnsetTenant = "-"
 )
 
-// ListenerBinding holds the settings tenant and client_id of a listener.
-type ListenerBinding struct{ Tenant, ClientID string }
+// ListenerBinding holds the settings tenant, client_id and address of a listener.
+type ListenerBinding struct{ Tenant, ClientID, Address string }
 
 // bindings holds the parsed settings.
 type bindings struct {
 	tenants      map[string]template // by listener; "" is access.tenant
+	claims       []template          // those of the listeners for which isClaim is true
 	clientID     *template           // nil if any ID is allowed
 	allowsSuffix bool
 }
@@ -47,6 +48,9 @@ func parseBindings(o *LoginOptions) (b bindings, err error) {
 	parse("access.tenant", "", o.Tenant)
 	for name, l := range o.Listeners {
 		parse("listeners."+name+".tenant", name, l.Tenant)
+		if slices.ContainsFunc(b.tenants[name].slots, isClaim) {
+			b.claims = append(b.claims, b.tenants[name])
+		}
 	}
 	if o.ClientIDPattern == "" || err != nil {
 		return b, err
@@ -68,6 +72,7 @@ var ErrOutsideTenants = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "only a cl
 var (
 	errNoTenant      = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "the client has no valid tenant"}
 	errTenantChanged = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "the client's tenant has changed; connect again"}
+	errNoTenantValue = refuseTenant("a placeholder in the setting 'tenant' has no value for this client")
 	errUnboundID     = &mqtt.Error{Code: mqtt.ClientIdentifierNotValid, Reason: "the client identifier does not match access.client_id_pattern"}
 	errNoNameForID   = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "this listener requires a verified name to use as the client identifier"}
 )
@@ -127,12 +132,15 @@ func (m *loginMethods) resolveTenant(p *ClientIdentity, u *User) (string, error)
 		login = u.Tenant
 	}
 	name := login
+	isAssigned := login != "" || u != nil && u.Tenant != ""
 	settings := m.bindings.tenantSettings(p)
 	for _, setting := range settings {
 		value, err := evaluateTenant(setting, p, login)
 		switch {
 		case err != nil:
 			return "", err
+		case value == "" && !isAssigned && expectsValue(setting, p):
+			return "", errNoTenantValue
 		case value == "" || value == name:
 		case name == "" || name == AllTenants:
 			name = value
@@ -142,7 +150,7 @@ func (m *loginMethods) resolveTenant(p *ClientIdentity, u *User) (string, error)
 	}
 	switch {
 	case name == "" && len(settings) > 0:
-		return "", refuseTenant("a placeholder in the setting 'tenant' has no value for this client")
+		return "", errNoTenantValue
 	case u != nil && !u.allowsTenant(tenantID(name)):
 		return "", refuseTenant(fmt.Sprintf("the password file gives %q, but this login gives %q", u.Tenant, name))
 	case name == "" || name == AllTenants:
@@ -165,7 +173,30 @@ func (b *bindings) tenantSettings(p *ClientIdentity) (settings []template) {
 	if hasGeneral && !p.IsExempt() && (!hasOwn || len(general.slots) > 0) {
 		settings = append(settings, general)
 	}
+	// A claim names the client's tenant even if only another listener reads it.
+	if hasOwn && len(own.slots) == 0 && !p.IsExempt() {
+		settings = append(settings, b.claims...)
+	}
 	return settings
+}
+
+// isClaim reports whether a placeholder is a statement about the client's organization.
+func isClaim(s slot) bool {
+	return strings.HasPrefix(s.name, attributePrefix) || s.name == "cert_organization" || s.name == "cert_unit"
+}
+
+// expectsValue reports whether a setting reads something that this kind of login should have. A
+// listener cannot make up for such a value.
+func expectsValue(setting template, p *ClientIdentity) bool {
+	return slices.ContainsFunc(setting.slots, func(s slot) bool {
+		switch {
+		case strings.HasPrefix(s.name, attributePrefix):
+			return p.Method == ByJWT || p.Method == ByHTTP
+		case strings.HasPrefix(s.name, "cert_"):
+			return p.Certificate() != nil
+		}
+		return s.name == "tenant"
+	})
 }
 
 // evaluateTenant returns the value of a tenant setting for a client, or "" if it has none. login is

@@ -15,8 +15,9 @@ import (
 // httpAuth authenticates clients with a request to an HTTP service.
 type httpAuth struct {
 	*httpService
-	ttl   time.Duration
-	limit *fairshare.Semaphore // lets addresses take turns
+	ttl             time.Duration
+	limit           *fairshare.Semaphore // lets addresses take turns
+	allowsAnonymous bool                 // access.anonymous is true
 }
 
 func (h *httpAuth) method() Method { return ByHTTP }
@@ -25,7 +26,8 @@ func (h *httpAuth) semaphore() *fairshare.Semaphore { return h.limit }
 
 func (h *httpAuth) tryCached(p *ClientIdentity, password []byte) (a loginVerdict, known bool) {
 	// The service may decide by certificate or client ID, except that mosquitto-go-auth never does.
-	return pass, p.User == "" && password == nil && h.hasGoAuthResponses()
+	skipsNameless := h.hasGoAuthResponses() || h.allowsAnonymous && p.Certificate() == nil
+	return pass, p.User == "" && password == nil && skipsNameless
 }
 
 func (h *httpAuth) authenticate(ctx context.Context, p *ClientIdentity, password []byte) (loginVerdict, error) {

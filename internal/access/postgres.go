@@ -167,7 +167,8 @@ func classifyQueryError(err error) error {
 	switch {
 	case !ok || e.Position != 0: // a position refers to the query's text
 		return err
-	case e.Code == "22P02" || e.Code == "22003" || e.Code == "22P05":
+	// The context names a parameter, such as $1, unless the value came from a row.
+	case (e.Code == "22P02" || e.Code == "22003" || e.Code == "22P05") && strings.Contains(e.Where, "$"):
 		return errUnusableValue
 	// The classes are cardinality violation, data exception and error in a stored function.
 	case strings.HasPrefix(e.Code, "21") || strings.HasPrefix(e.Code, "22") || strings.HasPrefix(e.Code, "P0"):

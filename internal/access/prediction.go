@@ -1,10 +1,12 @@
 package access
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 )
@@ -104,4 +106,20 @@ func (aut *Authenticator) ListenerTenants() (all []tenant.ID) {
 	}
 	slices.Sort(all)
 	return all
+}
+
+// TenantOfPort returns the tenant that the listener on a port names, or "" for none. known is false
+// unless exactly one listener has the port, and its tenant does not depend on the client.
+func (aut *Authenticator) TenantOfPort(port uint16) (t tenant.ID, known bool) {
+	o := &aut.current.Load().o
+	var settings []string
+	for _, l := range o.Listeners {
+		if port != 0 && strings.HasSuffix(l.Address, fmt.Sprint(":", port)) {
+			settings = append(settings, cmp.Or(l.Tenant, o.Tenant))
+		}
+	}
+	if len(settings) != 1 || strings.Contains(settings[0], "${") {
+		return "", false
+	}
+	return tenantID(settings[0]), true
 }

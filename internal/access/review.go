@@ -46,6 +46,9 @@ func (aut *Authenticator) Review(p *ClientIdentity) (*ClientIdentity, error) {
 	if err == nil && p.RequiredSources != 0 && p.RequiredSources&^w.sourceSet() != 0 {
 		err = errSourceMissing
 	}
+	if err == nil && w.sources != nil && !p.Superuser && !p.IsExempt() {
+		err = w.checkValues(p)
+	}
 	if err == nil && p.login != nil {
 		err = aut.reviewExternalLogin(p)
 	}

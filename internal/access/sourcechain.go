@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/access/rules"
+	"github.com/millrace-mq/millrace/mqtt"
 )
 
 // source is one link in the chain of authorization sources.
@@ -60,6 +61,19 @@ func (m *loginMethods) allowsUnmatched(name string) bool {
 	return m.o.AllowsUnmatched && rules.ProtectedPrefix(name) == ""
 }
 
+var errUnsafeValue = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "the username or client ID has a wildcard, a placeholder or a reserved name, which could widen its ACL rules"}
+
+// checkValues refuses a client for which hasUnsafeValue is true. Denying its operations instead
+// would acknowledge and discard its MQTT 3.1.1 publishes.
+func (m *loginMethods) checkValues(p *ClientIdentity) error {
+	v := &templateValues{ClientIdentity: new(*p)}
+	inQuery := m.database != nil && m.database.acl != nil && hasUnsafeValue(m.database.acl.parameters, v)
+	if inQuery || m.authorizer.isGoAuth() && hasUnsafeValue(m.authorizer.placeholders, v) {
+		return errUnsafeValue
+	}
+	return nil
+}
+
 // hasUnsafeValue reports whether a source that builds filters from the client's values could grant
 // too much. Sources for mosquitto-go-auth rely on Mosquitto, which denies any name with + or #.
 func hasUnsafeValue(slots []slot, v *templateValues) bool {
@@ -84,10 +98,9 @@ type evaluation struct {
 }
 
 var (
-	errNotCached    = errors.New("the answer is not cached")
-	httpRule        = &rules.Rule{Place: "access.authorization.http"}
-	unsafeValueRule = &rules.Rule{Place: "a wildcard, placeholder or reserved name in the username or client ID"}
-	wildcardRule    = &rules.Rule{Place: "access.authorization.http.wildcards"}
+	errNotCached = errors.New("the answer is not cached")
+	httpRule     = &rules.Rule{Place: "access.authorization.http"}
+	wildcardRule = &rules.Rule{Place: "access.authorization.http.wildcards"}
 )
 
 func (r *SourceRights) evaluate(op Operation, age AnswerAge) evaluation {
@@ -109,12 +122,11 @@ func (e *evaluation) findVerdict() (v rules.Verdict) {
 	byDefault := e.settings.allowsUnmatched(e.op.Topic)
 	for _, from := range e.settings.sources {
 		switch {
-		case e.unsafeFor&(1<<from) != 0:
-			v = rules.Verdict{Rule: unsafeValueRule}
 		case from == fromPostgreSQL:
 			v = e.applyRules(e.rulesFromDatabase())
 		case from != fromHTTP:
 			v = e.applyRules(e.localRules(from))
+		case rules.IsConnectorQueue(e.op.Topic): // the service may allow by default
 		case e.settings.authorizer.o.DeniesWildcards && strings.ContainsAny(e.op.Topic, "+#"):
 			e.partial, v = false, e.verdictOnWildcard()
 		default:

@@ -72,7 +72,6 @@ type SourceRights struct {
 	client      *rules.Client
 	login, node *rules.ClientRules // nil if there are no such rules
 	lenient     bool
-	unsafeFor   SourceSet // the sources that are not asked; see hasUnsafeValue
 	answers     *clientAnswers
 
 	recent [4]atomic.Pointer[recentPublish]
@@ -116,13 +115,6 @@ func (aut *Authenticator) SourceRights(p *ClientIdentity, node *Rules) *SourceRi
 		return nil
 	}
 	r := &SourceRights{settings: w, identity: p, client: p.client(), answers: new(clientAnswers)}
-	v := &templateValues{ClientIdentity: p}
-	if w.database != nil && w.database.acl != nil && hasUnsafeValue(w.database.acl.parameters, v) {
-		r.unsafeFor |= 1 << fromPostgreSQL
-	}
-	if w.authorizer != nil && hasUnsafeValue(w.authorizer.placeholders, v) {
-		r.unsafeFor |= 1 << fromHTTP
-	}
 	if r.client.Rules = nil; len(p.Rules) > 0 {
 		r.login = emptyRules.For(p.client())
 	}

@@ -195,7 +195,7 @@ func (c *Client) MayConsume(filter, group string) error {
 // subscription's permission. The caller must hold c.mu.
 func (c *Client) mayReceive(reach session.FilterPermission, topic []byte) bool {
 	granted := c.readRare().rights
-	return reach == session.ReachSome && !c.IsHidden(topic) && (granted == nil || granted.Receive(c.tenant().LocalTopic(topic)))
+	return reach == session.ReachSome && !c.isHidden(topic) && (granted == nil || granted.Receive(c.tenant().LocalTopic(topic)))
 }
 
 // authorizeReplay returns an error if the client may not replay the message history for filter. The
@@ -310,7 +310,7 @@ func (w *Worker) dropUnauthorized(c *Client, r Rights) {
 		return
 	}
 	if c.sess.DropUnauthorized(func(m *message.Message) bool {
-		if c.IsHidden(originalTopic(m.Topic)) {
+		if c.isHidden(originalTopic(m.Topic)) {
 			return false
 		}
 		name := c.tenant().LocalTopic(originalTopic(m.Topic))

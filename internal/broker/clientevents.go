@@ -266,8 +266,7 @@ func (w *Worker) announceFilter(c *Connection, filter []byte, qos int) {
 		client.mu.Unlock()
 		e := newEvent(c, client, client.readRare().identity, number, phaseOpen)
 		// Clients without a tenant see the events of backends, whose filters can name tenants.
-		_, name, _, _ := topic.ParseShared(routingFilter(string(filter)))
-		if client.tenant() != "" || !tenant.IsGlobal(name) {
+		if client.tenant() != "" || !isGlobalFilter(string(filter)) {
 			e.Filter = string(filter)
 		}
 		if qos >= 0 {

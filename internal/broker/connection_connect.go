@@ -123,6 +123,10 @@ func (c *Connection) claimClient(w *Worker, pending *pendingConnect) {
 		c.conn.Resume()
 		return
 	}
+	if (c.rare == nil || isOutsideTenants(c.rare.peer)) && client.reachesTenants() {
+		c.refuseConnect(w, errBackendSession, pending.packet)
+		return
+	}
 	if c.inUseByOtherUser(client) {
 		c.refuseConnect(w, errClientIDInUse, pending.packet)
 		return

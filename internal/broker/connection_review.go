@@ -111,6 +111,9 @@ func (b *Broker) recheck(each func(func(*Client)), includes func(clientID string
 	b.awaitBulkTasks(b.stop) // for the tasks that the first tasks have posted
 }
 
+// ReviewSoon reviews the client in a later turn. It may be called from any goroutine.
+func (c *Connection) ReviewSoon() { c.Post((*connectionReview)(c)) }
+
 // connectionReview is a task that applies the current rights of an attached client, or disconnects
 // the client.
 type connectionReview Connection

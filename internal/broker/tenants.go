@@ -29,9 +29,30 @@ func isOutsideTenants(who *ClientIdentity) bool {
 // must hold the client's mutex, or run on its connection's event loop.
 func (c *Client) IsOutsideTenants() bool { return isOutsideTenants(c.readRare().identity) }
 
-// IsHidden reports whether a topic is a tenant's, and the client is outside all tenants. See
+// isHidden reports whether a topic is a tenant's, and the client is outside all tenants. See
 // IsOutsideTenants for the locking.
-func (c *Client) IsHidden(name []byte) bool { return tenant.IsGlobal(name) && c.IsOutsideTenants() }
+func (c *Client) isHidden(name []byte) bool { return tenant.IsGlobal(name) && c.IsOutsideTenants() }
+
+var errBackendSession = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "the session of this client ID receives from tenants; give the client the tenant *, or delete the session"}
+
+// reachesTenants reports whether the session has used the tenant *. A client without that tenant
+// must neither resume nor discard it.
+func (c *Client) reachesTenants() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for s := range c.sess.All() {
+		if isGlobalFilter(s.Filter) {
+			return true
+		}
+	}
+	return c.sess.HasInflightQoS2(func(name []byte) bool { return tenant.IsGlobal(originalTopic(name)) })
+}
+
+// isGlobalFilter is like tenant.IsGlobal for a filter that may begin with $share or $history.
+func isGlobalFilter(filter string) bool {
+	_, name, _, _ := topic.ParseShared(routingFilter(filter))
+	return tenant.IsGlobal(name)
+}
 
 // addressesTenant reports whether a message, or a backend's response to it, is for a tenant.
 func addressesTenant(name []byte, props *mqtt.Properties) bool {

@@ -44,6 +44,7 @@ func Load(src Source) (*Config, error) {
 	c.complete()
 	c.check(ps)
 	c.requireListener(ps)
+	c.rejectEmptyTenants(ps)
 	if err := ps.err(); err != nil {
 		return nil, err
 	}
@@ -59,6 +60,7 @@ func Parse(name string, text []byte) (*Config, error) {
 	c.complete()
 	c.check(ps)
 	c.requireListener(ps)
+	c.rejectEmptyTenants(ps)
 	if err := ps.err(); err != nil {
 		return nil, err
 	}
@@ -201,5 +203,19 @@ func (c *Config) deepestSection(key string) (section, word string, v reflect.Val
 		if v.Kind() == reflect.Map {
 			v = c.newEntry(v.Type().Elem())
 		}
+	}
+}
+
+// rejectEmptyTenants reports the tenant settings that are present but empty, as an unset variable
+// in a template leaves them.
+func (c *Config) rejectEmptyTenants(ps *errorCollector) {
+	check := func(key, value string) {
+		if _, isPresent := ps.origins[key]; isPresent && value == "" {
+			ps.add(key, "the tenant is empty; give a value, or remove the setting")
+		}
+	}
+	check("access.tenant", c.Access.Tenant)
+	for name, l := range c.Listeners {
+		check("listeners."+name+".tenant", l.Tenant)
 	}
 }

@@ -40,9 +40,9 @@ func (p *yamlPrinter) section(v reflect.Value, depth int) {
 			fmt.Fprintf(p.w, "%s%s:\n", indent, f.key)
 			p.entries(f.value, depth+1)
 		default:
-			if f.value.Type() != typeSecret || !f.value.IsZero() {
+			if f.value.Type() != typeSecret && f.key != "tenant" || !f.value.IsZero() {
 				fmt.Fprintf(p.w, "%s%s: %s\n", indent, f.key, scalar(f))
-			} else if p.comments { // Load rejects an empty secret
+			} else if p.comments { // Load rejects an empty secret or tenant
 				fmt.Fprintf(p.w, "%s# %s:\n", indent, f.key)
 			}
 		}

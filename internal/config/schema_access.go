@@ -62,7 +62,7 @@ type Access struct {
 	// Tenant of each client; see docs/tenants.md. Use ${client_attrs.NAME} for a JWT claim or an
 	// attribute from HTTP authentication, ${cert_organization} or ${cert_unit} for a certificate,
 	// or ${tenant} to require a tenant from the password file, the HTTP response or the database
-	// row. A client without a value is refused. Empty: only those three sources assign tenants.
+	// row. A client without a value is refused. Unset: only those three sources assign tenants.
 	Tenant string `yaml:"tenant" reload:"yes"`
 }
 

@@ -537,6 +537,11 @@ func (c *connector) storeRefused(ctx context.Context, of *queues.Partition, m *p
 			return fmt.Errorf("queue %s: %w", name, err)
 		}
 	}
+	if c.receivesForTenants() {
+		if err := c.set.o.Queues.MarkTenantData(ctx, q); err != nil {
+			return fmt.Errorf("queue %s: %w", name, err)
+		}
+	}
 	m.Props = append(mqtt.UserProperties(nil).Append(queues.PropReason, queues.SanitizeReason(why.Error())), m.Props...)
 	switch _, _, err := q.Publish(ctx, m); {
 	case errors.Is(err, partition.ErrTooLarge):

@@ -58,13 +58,7 @@ func (b *brokerSink) confine(m *outgoingMessage) (err error) {
 	return err
 }
 
-// ListTenantQueues returns the RefusedQueue of each connector that has a route into a tenant.
-func ListTenantQueues(all map[string]config.Connector) (queues []string) {
-	for name, k := range all {
-		in, _ := config.ParseInRoutes(k.In, k.Kafka()) // already validated
-		if slices.ContainsFunc(in, func(r config.ConnectorRoute) bool { return tenant.IsGlobal(r.Topic) }) {
-			queues = append(queues, RefusedQueue(name))
-		}
-	}
-	return queues
+// receivesForTenants reports whether an inbound route leads into a tenant.
+func (c *connector) receivesForTenants() bool {
+	return slices.ContainsFunc(c.in, func(r config.ConnectorRoute) bool { return tenant.IsGlobal(r.Topic) })
 }

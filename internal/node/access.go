@@ -45,7 +45,7 @@ func loginOptions(cfg *config.Config, keeps bool) access.LoginOptions {
 		Tenant: a.Tenant, ClientIDPattern: a.ClientIDPattern, Listeners: map[string]access.ListenerBinding{},
 	}
 	for name, l := range cfg.Listeners {
-		o.Listeners[name] = access.ListenerBinding{Tenant: l.Tenant, ClientID: l.ClientID}
+		o.Listeners[name] = access.ListenerBinding{Tenant: l.Tenant, ClientID: l.ClientID, Address: l.Address}
 		if l.TLS.ClientCA != "" {
 			o.ClientCAs = append(o.ClientCAs, l.TLS.ClientCA)
 		}

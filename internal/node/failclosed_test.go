@@ -1,6 +1,7 @@
 package node
 
 import (
+	"crypto/x509/pkix"
 	"encoding/json"
 	"fmt"
 	"net/http"
@@ -14,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/database"
+	"github.com/millrace-mq/millrace/test/testcert"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
@@ -47,15 +49,56 @@ func TestFormerBackendLosesItsTenants(t *testing.T) {
 	ops.Refused(byte(mqtt.NotAuthorized))
 	anna := r.join(persistentLogin("door", "anna"))
 	anna.Publish(wire.Publish{Topic: "queued", QoS: 1})
-	ops = r.join(persistentLogin("ops", "ops"))
-	anna.Publish(wire.Publish{Topic: "live", QoS: 1})
-	ops.Quiet()
+	for _, p := range []wire.Connect{persistentLogin("ops", "ops"), {ClientID: "ops", Clean: true}} {
+		if _, code := r.connect(p); code != mqtt.NotAuthorized {
+			t.Errorf("a client without a tenant gets %v for the session", code)
+		}
+	}
+	r.expectStatus("", `PUT users/ops {"tenant": "*"}`, http.StatusOK)
+	r.join(persistentLogin("ops", "ops")).Deliver("$tenants/a/queued", "")
+}
+
+func TestQueueKeepsTenantMessagesFromOutsiders(t *testing.T) {
+	r := newTenantRig(t, nil)
+	outsider := r.join(persistentLogin("outsider", ""))
+	outsider.Subscribe("$share/g/$queue/all", 1)
+	r.expectStatus("", `PATCH queues/all {"capture": ["$tenants/#"]}`, http.StatusOK)
+	r.join(persistentLogin("door", "anna")).Publish(wire.Publish{Topic: "code", Payload: "1234", QoS: 1})
+	r.expectStatus("", `PATCH queues/all {"capture": ["other"]}`, http.StatusOK)
+	for _, filter := range []string{"$stream/all", "$queue/all.dlq"} {
+		if code := trySubscribe(outsider, filter); code != mqtt.NotAuthorized {
+			t.Errorf("%s gets %v", filter, code)
+		}
+	}
+	ops := r.join(persistentLogin("ops", "ops"))
+	ops.Subscribe("$share/g/$queue/all", 1)
+	ops.Deliver("$queue/all", "1234")
+	outsider.Quiet()
+}
+
+func TestListenerDoesNotOverrideTheClaimOfAnother(t *testing.T) {
+	r := newTenantRig(t, func(c *config.Config) {
+		for name, tenant := range map[string]string{"mqtt": "${cert_organization}", "tls": "b"} {
+			l := c.Listeners[name]
+			l.Tenant = tenant
+			c.Listeners[name] = l
+		}
+	})
+	certificate := testcert.Issue(r.root, pkix.Name{CommonName: "meter", Organization: []string{"a"}})
+	if _, code := r.connect(wire.Connect{ClientID: "x"}, certificate); code != mqtt.NotAuthorized {
+		t.Errorf("a certificate of another tenant gets %v", code)
+	}
 }
 
 func TestEmptyTenantIsRejected(t *testing.T) {
 	r := newTenantRig(t, nil)
-	for _, line := range []string{"GET users?tenant=", `PUT users/anna {"tenant": ""}`, `POST keys/k {"role": "admin", "tenant": ""}`} {
+	for _, line := range []string{"GET users?tenant=", `PUT users/anna {"tenant": ""}`, `POST keys/k {"role": "admin", "tenant": ""}`, `POST keys/k {"role": "admin", "tenant": null}`} {
 		r.expectStatus("", line, http.StatusBadRequest)
+	}
+	for _, text := range []string{`access: {tenant: ""}`, `access: {tenant: }`, `listeners: {mqtt: {type: mqtt, tenant: ""}}`} {
+		if _, err := config.Parse("file", []byte(text)); err == nil {
+			t.Errorf("%s is accepted", text)
+		}
 	}
 }
 
@@ -108,7 +151,7 @@ func TestTenantWithRules(t *testing.T) {
 func TestRowsOfOneUser(t *testing.T) {
 	t.Parallel()
 	db := database.StartPostgres(t)
-	db.Query(fmt.Sprintf(`CREATE TABLE account AS SELECT unnest(ARRAY['eve', 'door', 'locked', 'broken', '+', '$events', '%%c', 'a+b']) AS username,
+	db.Query(fmt.Sprintf(`CREATE TABLE account AS SELECT unnest(ARRAY['eve', 'door', 'locked', 'broken', '+', '$events', '%%c']) AS username,
 		'%s' AS password_hash, 'millrace-admin' AS groups, '/#' AS suffix`, access.HashSecret([]byte("sesame"))))
 	db.Query("UPDATE account SET password_hash = '!locked' WHERE username = 'locked'; UPDATE account SET suffix = '/#/x' WHERE username = 'broken'")
 	r := &sourceRig{reviewRig: newReviewRig(t, func(_ *reviewRig, c *config.Config) {
@@ -134,9 +177,9 @@ func TestRowsOfOneUser(t *testing.T) {
 	if code := mqtt.ReasonCode(broken.Await(wire.PUBACK).Code); code.IsError() {
 		t.Errorf("after the repair of its row, the publish gets %v", code)
 	}
-	for user, filter := range map[string]string{"+": "door/#", "$events": "$events/#", "%c": "#"} {
-		if code := trySubscribe(r.join(login(user)), filter); code != mqtt.NotAuthorized {
-			t.Errorf("the user %s gets %v for %s", user, code, filter)
+	for _, user := range []string{"+", "$events", "%c"} {
+		if _, code := r.connect(login(user)); code != mqtt.NotAuthorized {
+			t.Errorf("the user %s gets %v", user, code)
 		}
 	}
 

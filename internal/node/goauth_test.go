@@ -37,7 +37,10 @@ func (r *reviewRig) checkSubscriptions(allowed map[string]bool) {
 		user, filter, _ := strings.Cut(request, " ")
 		login := persistentLogin("c", user)
 		login.Clean, login.Props, login.Will = true, nil, &wire.Will{Topic: "will"}
-		c := r.join(login)
+		c, connack := r.connect(login)
+		if connack == mqtt.NotAuthorized && strings.Contains(user, "+") && !want {
+			continue // a query could make the name a wildcard
+		}
 		c.Write(wire.Subscribe(wire.V5, c.ID(), []wire.Sub{{Filter: filter}}))
 		code := c.Expect(wire.SUBACK).Codes[0]
 		if (code == 0) != want {

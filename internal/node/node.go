@@ -246,7 +246,6 @@ func startNode(ctx context.Context, cfg *config.Config, log *slog.Logger, o opti
 	}
 	n.watchCtx, n.stopWatchers = context.WithCancel(context.Background())
 	n.queueing = queueing.New(n.broker, queueing.Options{Log: log, Clock: now, MaxUnderWay: int(cfg.Queues.MaxUnsynced) / len(poller.Loops()), Open: cfg.Queues.AutoCreate == "true"})
-	n.queueing.SetTenantQueues(connector.ListTenantQueues(cfg.Connectors))
 	if cfg.Cluster.Address != "" {
 		n.routing = routing.New(n.broker, log)
 	}

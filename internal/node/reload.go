@@ -221,7 +221,6 @@ func (n *Node) setConnectors(cfg *config.Config) error {
 			return fmt.Errorf("connectors.%s: queue %s: %w", name, connector.QueueOf(name), err)
 		}
 	}
-	n.queueing.SetTenantQueues(connector.ListTenantQueues(cfg.Connectors))
 	n.connectors.Set(cfg.Connectors)
 	return nil
 }

@@ -123,7 +123,7 @@ func TestRevokedRights(t *testing.T) {
 	say("news/a", "while away")
 	reader.Deliver("news/a", "while away")
 
-	n.setRules(t, "rules:\n  - {clients: [owner], allow: all}\n")
+	n.setRules(t, "rules:\n  - {clients: [owner], allow: all, topics: '#', queues: '*'}\n")
 	waitForRightsReview(t, reader)
 	waitForRightsReview(t, worker)
 	say("news/a", "2")

@@ -26,21 +26,21 @@ import (
 // done once with no other source, once while a second source gives a, and once while it gives *.
 // The second source is the listener. A dash is no tenant, and x a refused client or setting.
 var tenantSourceCases = []struct{ method, source, alone, withA, withAll string }{
-	{"anonymous", "certificate", "x x a b x", "a a a x x", "* * a b x"},
+	{"anonymous", "certificate", "x x a b x", "x x a x x", "x x a b x"},
 	{"password", "user", "- x a b *", "a x a x a", "* x a b *"},
-	{"password", "certificate", "x x a b x", "a a a x x", "* * a b x"},
+	{"password", "certificate", "x x a b x", "x x a x x", "x x a b x"},
 	{"scram", "user", "- x a b *", "a x a x a", "* x a b *"},
-	{"scram", "certificate", "x x a b x", "a a a x x", "* * a b x"},
+	{"scram", "certificate", "x x a b x", "x x a x x", "x x a b x"},
 	{"certificate", "user", "- x a b *", "a x a x a", "* x a b *"},
-	{"certificate", "certificate", "x x a b x", "a a a x x", "* * a b x"},
+	{"certificate", "certificate", "x x a b x", "x x a x x", "x x a b x"},
 	{"jwt", "user", "- x x x -", "a x a x a", "* x x x *"},
-	{"jwt", "attribute", "x x a b x", "a x a x x", "* x a b x"},
-	{"jwt", "certificate", "x x a b x", "a a a x x", "* * a b x"},
+	{"jwt", "attribute", "x x a b x", "x x a x x", "x x a b x"},
+	{"jwt", "certificate", "x x a b x", "x x a x x", "x x a b x"},
 	{"http", "answer", "- x a b *", "a x a x a", "* x a b *"},
-	{"http", "attribute", "x x a b x", "a x a x x", "* x a b x"},
-	{"http", "certificate", "x x a b x", "a a a x x", "* * a b x"},
+	{"http", "attribute", "x x a b x", "x x a x x", "x x a b x"},
+	{"http", "certificate", "x x a b x", "x x a x x", "x x a b x"},
 	{"postgresql", "answer", "- x a b *", "a x a x a", "* x a b *"},
-	{"postgresql", "certificate", "x x a b x", "a a a x x", "* * a b x"},
+	{"postgresql", "certificate", "x x a b x", "x x a x x", "x x a b x"},
 }
 
 func TestSourcesOfATenant(t *testing.T) {

@@ -19,11 +19,12 @@ type Queue struct {
 	ID         uint64
 	Partitions []*Partition
 
-	record     *catalog.QueueRecord // latest catalog record; accessed only by reconcile
-	settings   atomic.Pointer[catalog.QueueSettings]
-	limits     atomic.Pointer[partition.Settings] // settings of each partition
-	roundRobin atomic.Uint64                      // counter that spreads messages without a key
-	deleted    atomic.Bool
+	record        *catalog.QueueRecord // latest catalog record; accessed only by reconcile
+	hasTenantData atomic.Bool
+	settings      atomic.Pointer[catalog.QueueSettings]
+	limits        atomic.Pointer[partition.Settings] // settings of each partition
+	roundRobin    atomic.Uint64                      // counter that spreads messages without a key
+	deleted       atomic.Bool
 
 	// settingsPending is true while a partition has too few in-sync replicas to apply the queue's
 	// settings. The queue rejects publishes until they are applied.
@@ -84,6 +85,9 @@ func (q *Queue) MaxMessage() int64 { return q.limits.Load().MaxMessageSize }
 
 // Settings returns the current settings. The caller must not modify them.
 func (q *Queue) Settings() *catalog.QueueSettings { return q.settings.Load() }
+
+// HasTenantData returns catalog.QueueRecord.HasTenantData.
+func (q *Queue) HasTenantData() bool { return q.hasTenantData.Load() }
 
 // Deduplicates reports whether m has a deduplication ID and the queue's deduplication window is at
 // least d.

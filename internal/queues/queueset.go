@@ -263,6 +263,7 @@ func (qs *Set) openQueues(records []*catalog.QueueRecord, old map[string]*Queue)
 		} else if err := q.updatePlacement(r); err != nil {
 			errs = append(errs, err)
 		}
+		q.hasTenantData.Store(r.HasTenantData)
 		changed := !q.Settings().Equal(&r.Settings)
 		if changed {
 			q.storeSettings(&r.Settings, qs.logs.MaxCommand())
@@ -684,6 +685,16 @@ func (qs *Set) Alter(ctx context.Context, name string, s catalog.QueueSettings) 
 		}
 	}
 	return qs.alter(ctx, name, s)
+}
+
+// MarkTenantData keeps clients without a tenant from consuming a queue, until it is deleted.
+func (qs *Set) MarkTenantData(ctx context.Context, q *Queue) error {
+	if q.HasTenantData() {
+		return nil
+	}
+	change := &catalog.AlterQueue{Name: q.Name, Settings: *q.Settings(), HasTenantData: true}
+	_, err := qs.o.Replicas.CommitChange(ctx, &catalog.Change{Alter: change})
+	return err
 }
 
 // alter is like Alter, but does not validate the settings or the replica count.

@@ -168,6 +168,8 @@ func newAccessRig(t *testing.T) *accessRig {
 		w.Header().Set("Content-Type", "application/json")
 		if until, ok := strings.CutPrefix(in.Password, "until "); ok && (!r.removed.Load() || !strings.HasPrefix(in.Username, "removal")) {
 			fmt.Fprintf(w, `{"result": "allow", "expire_at": %s}`, until)
+		} else if in.Username == "" {
+			fmt.Fprint(w, `{"result": "ignore"}`)
 		} else {
 			fmt.Fprint(w, `{"result": "deny"}`)
 		}
@@ -250,9 +252,9 @@ func (r *accessRig) writeFiles(changed, shared bool) {
 		switch {
 		case hash != "" && is("removal"):
 		case hash != "" && is("group"):
-			fmt.Fprintf(&users, "%s:%s::%s\n", c.id, hash, c.tenant())
+			fmt.Fprintln(&users, &access.User{Name: c.id, Hash: hash, Tenant: string(c.tenant())})
 		case hash != "":
-			fmt.Fprintf(&users, "%s:%s:staff:%s\n", c.id, hash, c.tenant())
+			fmt.Fprintln(&users, &access.User{Name: c.id, Hash: hash, Groups: []string{"staff"}, Tenant: string(c.tenant())})
 		case !is("group"):
 			staff = append(staff, c.id)
 		}

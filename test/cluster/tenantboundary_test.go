@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"fmt"
+	"net/http"
 	"strings"
 	"testing"
 
@@ -26,7 +27,7 @@ func watchFromOutside(t *testing.T, c *nodes) (check func()) {
 	outsider := c.joinAs(0, "outsider")
 	for _, filter := range []string{
 		"$tenants/#", "$tenants-sys/+/#", "$share/a:workers/$tenants-sys/a/$work/1", "$history/1h/$tenants/a/#", "$queue/a:jobs", "$stream/a:jobs",
-		"$share/g/$queue/a:jobs", "$stream/connector.routes", "$queue/connector.routes.dlq", "$stream/connector.customer.refused",
+		"$share/g/$queue/a:jobs", "$stream/connector.routes", "$queue/connector.routes.dlq",
 		"$events/clients/$tenants%2Fa%2Fmortal/+",
 	} {
 		outsider.Write(wire.Subscribe(wire.V5, outsider.ID(), []wire.Sub{{Filter: filter, Options: 1}}))
@@ -97,6 +98,13 @@ func checkConnectorsStayInTheirTenant(t *testing.T, c *nodes, remote string) {
 	customer.Publish(newRequest("up/2", "reply"))
 	expect(backend, "$tenants/c/up/1", "$tenants-sys/c/$tenants/d/door")
 	expect(backend, "$tenants/c/up/2", "$tenants/c/reply")
+
+	c.callAPI(within(t), 0, http.MethodPut, "/api/v1/users/outsider", "{}") // a barrier
+	outsider := c.joinAs(2, "outsider")
+	outsider.Write(wire.Subscribe(wire.V5, outsider.ID(), []wire.Sub{{Filter: "$stream/connector.customer.refused"}}))
+	if code := mqtt.ReasonCode(outsider.Await(wire.SUBACK).Codes[0]); code != mqtt.NotAuthorized {
+		t.Errorf("a subscription to the refused messages gets %v", code)
+	}
 
 	customer.Subscribe("$tenants/#", 1)
 	customer.Subscribe("lamp", 1)

@@ -76,7 +76,9 @@ func TestImportKeepsTenantsApart(t *testing.T) {
 
 func TestImportRemovesTheMountPoint(t *testing.T) {
 	t.Parallel()
+	var mounted string
 	file := writeMosquittoDB(t, func(address string) {
+		mounted = address
 		for _, site := range []string{"a", "b"} {
 			c, _ := joinPersistent(t, address, wire.V5, site, "anna")
 			c.Subscribe(site+"/state", 1)
@@ -84,10 +86,13 @@ func TestImportRemovesTheMountPoint(t *testing.T) {
 			joinClean(t, address, "pub", "").Publish(wire.Publish{Topic: site + "/state", Payload: site, QoS: 1, Retain: true})
 		}
 	}, "mount_point site/")
-	mounted := wire.FreeAddress(t)
 	n, admin := startForImport(t, "listeners.a.type=mqtt", "listeners.a.address="+mounted, "listeners.a.tenant=site.a")
 	wantRefusedImport(t, admin, "--mount-point", file)
 	wantRefusedImport(t, admin, "--mount-point", "--tenant=site.a", "--skip-invalid", file)
+	wantImport(t, admin, "{0 0 0 2} {0 0 0 2} {0 0 0 2} {0 0 0 2}", "--tenant=site.a", "--mount-point=site", "--skip-invalid", file)
+	wantImport(t, admin, "{0 0 0 2} {0 0 0 2} {0 0 0 2} {0 0 0 2}", "--tenant=other", "--mount-point=site/a/", "--skip-invalid", file)
+	// The session under site/b/ has used the listener of another tenant.
+	wantImport(t, admin, "{1 0 0 1} {0 0 0 2} {0 0 0 2} {0 0 0 2}", "--tenant=site.b", "--mount-point=site/b/", "--skip-invalid", file)
 	wantRefusedImport(t, admin, "need a tenant", "--mount-point=site/a/", file)
 	wantImport(t, admin, "{1 0 0 1} {1 0 0 1} {1 0 0 1} {1 0 0 1}", "--tenant=site.a", "--mount-point=site/a/", "--skip-invalid", file)
 	c := mustResume(t, mounted, wire.V5, "a", "anna")

@@ -173,7 +173,7 @@ func TestPermissionMatrix(t *testing.T) {
 }
 
 func TestRow24HTTPAuthWithoutCredentials(t *testing.T) {
-	service := httptest.NewServer(http.NotFoundHandler()) // rejects every user
+	service := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusForbidden) }))
 	defer service.Close()
 	h := newHouse(t, houseRules, "rules.yaml", func(c *millrace.Config) {
 		c.Access.HTTP.URL, c.Access.Anonymous = millrace.URL(service.URL), "false"

@@ -48,7 +48,7 @@ func ParseACL(text []byte, name string) (*Set, error) {
 	}
 	s := New(append(all, f.patterns.rules()...), nil)
 	s.literalSubstitution = true
-	s.withoutPatterns.add(indexedRule{0, subscribe})
+	s.withoutPatterns.add(indexedRule{order: 0, rule: subscribe})
 	return s, nil
 }
 

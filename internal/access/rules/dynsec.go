@@ -147,7 +147,7 @@ func (d *dynsec) trieFor(roles []string) (*ruleTrie, error) {
 	}
 	t, n := &ruleTrie{memo: make(verdictCache, sharedSlots)}, 0
 	add := func(r *Rule) {
-		t.add(indexedRule{n, r})
+		t.add(indexedRule{order: n, rule: r})
 		n++
 	}
 	for _, name := range roles {
@@ -167,7 +167,8 @@ func (d *dynsec) trieFor(roles []string) (*ruleTrie, error) {
 	add(&Rule{Actions: allOperations, Topics: []string{"$CONTROL/#"}, Place: place})
 	for a, allow := range map[Operation]bool{Publish: d.Default.Send, Receive: d.Default.Receive, Subscribe: d.Default.Subscribe} {
 		if allow {
-			add(&Rule{Allow: true, Actions: a, Place: place})
+			// The subscription must name a protected topic, so the default for receiving need not.
+			add(&Rule{Allow: true, Actions: a, Place: place, IncludesProtected: a == Receive})
 		}
 	}
 	d.trees[key] = t

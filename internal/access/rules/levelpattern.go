@@ -148,12 +148,12 @@ func checkExpansion(pattern, filter string) error {
 }
 
 // structureInValue matches a wildcard that is not part of a word, and a placeholder.
-var structureInValue = regexp.MustCompile(`(^|[^\pL\pN])[+#]($|[^\pL\pN])|%[uc{]|\$\{`)
+var structureInValue = regexp.MustCompile(`(^|[^\pL\pN +#=])[+#]($|[^\pL\pN +#=])|^ *[+#] *$|%[uc{]|\$\{`)
 
 // MayBecomeStructure reports whether a value could widen a filter into which a database query or a
 // service inserts it. Names such as anna+door@example.com and +4915112345 cannot.
 func MayBecomeStructure(value string) bool {
-	return tenant.IsBrokerName(value) || strings.ContainsAny(value, "+#%$") && structureInValue.MatchString(value)
+	return tenant.IsBrokerName(value) || strings.HasPrefix(value, "connector.") || strings.ContainsAny(value, "+#%$") && structureInValue.MatchString(value)
 }
 
 // cutLevel splits off the first level of a topic or filter. The bool result reports whether another

@@ -3,7 +3,8 @@ package rules
 import "testing"
 
 func TestProtectedNamesNeedARuleThatNamesThem(t *testing.T) {
-	const dynsec = `{"defaultACLAccess": {"publishClientReceive": true, "subscribe": true}, "clients": [{"username": "anna"}]}`
+	const dynsec = `{"defaultACLAccess": {"publishClientReceive": true, "subscribe": true}, "clients": [{"username": "anna", "roles": [{"rolename": "r"}]}],
+		"roles": [{"rolename": "r", "acls": [{"acltype": "subscribePattern", "topic": "$presence/#", "allow": true}]}]}`
 	for _, c := range []struct {
 		parse            func([]byte, string) (*Set, error)
 		text, id, filter string
@@ -18,7 +19,7 @@ func TestProtectedNamesNeedARuleThatNamesThem(t *testing.T) {
 		{ParseYAML, "rules: [{allow: all, topics: $events/#}]", "x", "$events/#", true},
 		{ParseYAML, "rules: [{deny: all}, {allow: all, topics: $events/#}]", "x", "$events/#", false},
 		{ParseYAML, "rules: [{allow: all, queues: '*'}]", "x", "$queue/jobs/#", true},
-		{ParseYAML, "rules: [{allow: all, queues: '*'}]", "x", "$queue/connector.cloud/#", false},
+		{ParseYAML, "rules: [{allow: all, queues: ['*', connector.public]}]", "x", "$queue/connector.cloud/#", false},
 		{ParseYAML, "rules: [{allow: all, queues: 'connector.*'}]", "x", "$queue/connector.cloud/#", true},
 		{ParseYAML, "rules: [{allow: all, topics: '$queue/%c/#'}]", "connector.cloud", "$queue/connector.cloud/#", false},
 		{ParseACL, "pattern read %c/#", "site/1", "site/1/#", true},
@@ -27,6 +28,7 @@ func TestProtectedNamesNeedARuleThatNamesThem(t *testing.T) {
 		{ParseACL, "pattern read $queue/%c/#", "connector.cloud/a", "$queue/connector.cloud/a/#", false},
 		{ParseACL, "pattern read $events/#", "x", "$events/#", true},
 		{ParseDynamicSecurity, dynsec, "x", "a/#", true},
+		{ParseDynamicSecurity, dynsec, "x", "$presence/#", true},
 		{ParseDynamicSecurity, dynsec, "x", "$events/#", false},
 	} {
 		set, err := c.parse([]byte(c.text), "file")
@@ -34,8 +36,8 @@ func TestProtectedNamesNeedARuleThatNamesThem(t *testing.T) {
 			t.Fatal(err)
 		}
 		client := set.For(&Client{ID: c.id, User: "anna"})
-		_, whole := client.Subscribe(c.filter, 1)
-		receives := client.Receive([]byte(c.filter[:len(c.filter)-1] + "x")).Allowed
+		verdict, whole := client.Subscribe(c.filter, 1)
+		receives := verdict.Allowed && client.Receive([]byte(c.filter[:len(c.filter)-1]+"x")).Allowed
 		if whole != c.want || receives != c.want {
 			t.Errorf("%s for %s on %s: subscribes %v, receives %v", c.text, c.id, c.filter, whole, receives)
 		}
@@ -45,7 +47,7 @@ func TestProtectedNamesNeedARuleThatNamesThem(t *testing.T) {
 func TestMayBecomeStructure(t *testing.T) {
 	for value, want := range map[string]bool{
 		"+": true, "a/#": true, "+@example.com": true, "$events": true, "$SYS/broker": true, "%c": true, "${clientid}": true,
-		"anna+door@example.com": false, "+4915112345": false, "site/7": false, "$aws": false, "": false,
+		"anna+door@example.com": false, "+4915112345": false, "site/7": false, "C++ client": false, "Pump # 2": false, "$aws": false, "": false,
 	} {
 		if MayBecomeStructure(value) != want {
 			t.Errorf("%q: want %v", value, want)

@@ -88,8 +88,6 @@ func (r *Rule) applies(q *accessRequest) bool {
 	switch {
 	case r.Actions&q.action == 0, r.wild && !q.wild, len(r.ConsumerGroups) > 0 && !(q.queue && matchAny(r.ConsumerGroups, q.group)):
 		return false
-	case q.protected != "" && r.Allow && !r.IncludesProtected && !r.names(q.protected):
-		return false
 	case q.action == Receive, q.action == History:
 		return true
 	}
@@ -113,11 +111,9 @@ func ProtectedPrefix(name string) string {
 	return ""
 }
 
-// names reports whether the rule spells out a result of ProtectedPrefix.
-func (r *Rule) names(prefix string) bool {
-	inFilter := func(filter string) bool { return strings.Contains(filter, prefix) }
-	inQueue := func(queue string) bool { return strings.HasPrefix("$queue/"+queue, prefix) }
-	return slices.ContainsFunc(r.Topics, inFilter) || slices.ContainsFunc(r.Filters, inFilter) || slices.ContainsFunc(r.Queues, inQueue)
+// IsConnectorQueue reports whether a topic or filter names a connector's queue or stream.
+func IsConnectorQueue(name string) bool {
+	return strings.HasPrefix(name, connectorQueues) || strings.HasPrefix(name, "$stream/connector.")
 }
 
 // Client holds the client properties that rules are matched against.

@@ -33,8 +33,17 @@ type patternChild struct {
 
 // indexedRule is a rule with its position in the evaluation order.
 type indexedRule struct {
-	order int
-	rule  *Rule
+	order  int
+	rule   *Rule
+	filter string // the one of the rule's filters that this entry stands for, or ""
+}
+
+// applies is like Rule.applies, but an approval must also name a protected topic.
+func (e *indexedRule) applies(q *accessRequest) bool {
+	if q.protected != "" && e.rule.Allow && !e.rule.IncludesProtected && !strings.Contains(e.filter, q.protected) {
+		return false
+	}
+	return e.rule.applies(q)
 }
 
 // accessRequest describes the operation that is being authorized.
@@ -63,6 +72,7 @@ func (t *ruleTrie) add(e indexedRule) {
 		d = fixed
 	}
 	for _, f := range r.Topics {
+		e.filter = f
 		n := &t.plain
 		if f[0] == '$' {
 			n = &t.dollar
@@ -79,9 +89,11 @@ func (t *ruleTrie) add(e indexedRule) {
 		}
 	}
 	for _, q := range r.Queues {
-		t.dollar.add("$queue/"+q+"/#", starred, e)
+		e.filter = "$queue/" + q + "/#"
+		t.dollar.add(e.filter, starred, e)
 	}
 	for _, f := range r.Filters {
+		e.filter = f
 		if t.exact == nil {
 			t.exact = make(map[string][]indexedRule)
 		}
@@ -165,7 +177,7 @@ func earliest(list []indexedRule, q *accessRequest, best indexedRule) indexedRul
 		if best.rule != nil && e.order >= best.order {
 			break
 		}
-		if e.rule.applies(q) {
+		if e.applies(q) {
 			return e
 		}
 	}
@@ -183,7 +195,7 @@ type ruleMatch struct {
 // particular order.
 func (t *ruleTrie) overlapping(filter string, q *accessRequest, to []ruleMatch) []ruleMatch {
 	for _, e := range t.exact[filter] {
-		if e.rule.applies(q) {
+		if e.applies(q) {
 			to = append(to, ruleMatch{e, true})
 		}
 	}
@@ -247,7 +259,7 @@ func (n *trieNode) appendSubtree(q *accessRequest, to []ruleMatch) []ruleMatch {
 
 func appendApplicable(list []indexedRule, covers bool, q *accessRequest, to []ruleMatch) []ruleMatch {
 	for _, e := range list {
-		if e.rule.applies(q) {
+		if e.applies(q) {
 			to = append(to, ruleMatch{e, covers})
 		}
 	}

@@ -57,7 +57,7 @@ func New(list []*Rule, groups map[string][]string) *Set {
 		}
 		switch {
 		case r.MatchesAll():
-			s.common.add(indexedRule{i, r})
+			s.common.add(indexedRule{order: i, rule: r})
 		case r.onlyExactUsers():
 			for _, u := range r.Users {
 				s.byUser[u] = append(s.byUser[u], i)
@@ -168,10 +168,10 @@ func (s *Set) selectRules(c *Client) *ClientRules {
 func (s *Set) privateTrie(brought []*Rule, mine []int) *ruleTrie {
 	t := new(ruleTrie)
 	for i, r := range brought {
-		t.add(indexedRule{i - len(brought), r})
+		t.add(indexedRule{order: i - len(brought), rule: r})
 	}
 	for _, i := range mine {
-		t.add(indexedRule{i, s.rules[i]})
+		t.add(indexedRule{order: i, rule: s.rules[i]})
 	}
 	t.personal = true
 	return t
@@ -189,7 +189,7 @@ func (s *Set) sharedTrie(places []int) *ruleTrie {
 	if t == nil {
 		t = &ruleTrie{memo: make(verdictCache, sharedSlots)}
 		for _, i := range places {
-			t.add(indexedRule{i, s.rules[i]})
+			t.add(indexedRule{order: i, rule: s.rules[i]})
 		}
 		if len(s.mu.trees) >= maxTrees {
 			clear(s.mu.trees)
@@ -215,7 +215,7 @@ func (s *Set) expandedTrie(c *Client) *ruleTrie {
 			}
 		}
 		if len(own.Topics) > 0 || len(r.Topics) == 0 {
-			t.add(indexedRule{i, &own})
+			t.add(indexedRule{order: i, rule: &own})
 		}
 	}
 	return t

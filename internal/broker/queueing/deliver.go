@@ -30,8 +30,9 @@ func (w *worker) Deliver(p *queues.Partition, dc *queues.Consumer, d *partition.
 		return partition.NoRoom
 	case !cs.serves(p) && cs.hasBlockedPartitions():
 		return cs.block(p)
-	case c.IsHidden(qm.Topic): // the queue had other capture filters when the client subscribed
-		return partition.Unfit
+	case p.Queue().HasTenantData() && c.IsOutsideTenants(): // marked after the SUBSCRIBE
+		c.Connection().ReviewSoon()
+		return partition.NoRoom
 	}
 	m.Topic, m.Payload, m.QoS, m.Expires = cs.topicOf(w, qm), qm.Payload, qm.QoS, qm.Expires
 	m.Props = nil

@@ -1,13 +1,11 @@
 package queueing
 
 import (
-	"slices"
 	"strings"
 
 	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
-	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/topic"
 )
@@ -65,17 +63,11 @@ func (f *queueFilter) authorize(all *Queues, c *broker.Client, group string) err
 	return c.MayConsume(path, group)
 }
 
-// SetTenantQueues names the queues that get the messages of tenants without capturing them. It is
-// safe for concurrent use.
-func (q *Queues) SetTenantQueues(names []string) { q.ofTenants.Store(&names) }
-
-// holdsTenantMessages reports whether a queue outside the tenants, or the queue whose dead letters
-// it holds, gets the messages of tenants.
+// holdsTenantMessages reports whether a queue outside the tenants has, or will get, their messages.
 func (q *Queues) holdsTenantMessages(name string) bool {
-	name = strings.TrimSuffix(name, catalog.DeadLetterSuffix)
-	if names := q.ofTenants.Load(); names != nil && slices.Contains(*names, name) {
-		return true
-	}
 	queue := q.set.Find([]byte(name))
-	return queue != nil && slices.ContainsFunc(queue.Settings().Capture, tenant.IsGlobal)
+	if queue == nil {
+		queue = q.set.Find([]byte(strings.TrimSuffix(name, catalog.DeadLetterSuffix)))
+	}
+	return queue != nil && queue.HasTenantData()
 }

@@ -24,7 +24,6 @@ package queueing
 
 import (
 	"log/slog"
-	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
@@ -36,11 +35,10 @@ import (
 
 // Queues connects a broker's clients to the node's durable queues.
 type Queues struct {
-	b         *broker.Broker
-	o         Options
-	set       *queues.Set
-	absent    consumersAwaitingQueue
-	ofTenants atomic.Pointer[[]string] // see SetTenantQueues
+	b      *broker.Broker
+	o      Options
+	set    *queues.Set
+	absent consumersAwaitingQueue
 }
 
 // Options configures Queues.

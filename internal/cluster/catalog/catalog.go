@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/internal/store/feature"
 )
 
@@ -49,6 +50,8 @@ type QueueRecord struct {
 	Placements []Placement `json:"places,omitempty"`
 	// Creator identifies the client that auto-created the queue, if any; see CreateQueue.
 	Creator string `json:"maker,omitempty"`
+	// HasTenantData is set, permanently, once the queue can get the messages of tenants.
+	HasTenantData bool `json:"has_tenant_data,omitempty"`
 }
 
 // Place returns the placement of a partition's replicas.
@@ -97,6 +100,8 @@ type CreateQueue struct {
 type AlterQueue struct {
 	Name     string        `json:"name"`
 	Settings QueueSettings `json:"settings"`
+	// HasTenantData sets QueueRecord.HasTenantData, whatever the queue captures.
+	HasTenantData bool `json:"has_tenant_data,omitempty"`
 }
 
 // DeleteQueue is the change that removes a queue.
@@ -256,6 +261,7 @@ func (t *Table) create(c *CreateQueue) (uint64, error) {
 		t.NextGroup++
 	}
 	t.Queues = slices.Insert(t.Queues, i, r)
+	t.markTenantData(r)
 	return r.ID, nil
 }
 
@@ -273,12 +279,29 @@ func (t *Table) alter(c *AlterQueue) (uint64, error) {
 	}
 	r := *old // copy the record, because readers may hold the old one
 	r.Settings = c.Settings
+	r.HasTenantData = r.HasTenantData || c.HasTenantData
 	t.Queues[i] = &r
+	t.markTenantData(&r)
 	if len(t.Nodes) > 0 {
 		t.adjustReplicas(0)
 		t.assignLeaders(false)
 	}
 	return r.ID, nil
+}
+
+// markTenantData updates HasTenantData in a new or copied record, and in its dead-letter queue.
+func (t *Table) markTenantData(r *QueueRecord) {
+	r.HasTenantData = r.HasTenantData || slices.ContainsFunc(r.Settings.Capture, tenant.IsGlobal)
+	// A redrive moves messages back, so the two queues share the mark.
+	other, isDeadLetterQueue := strings.CutSuffix(r.Name, DeadLetterSuffix)
+	if !isDeadLetterQueue {
+		other += DeadLetterSuffix
+	}
+	i, exists := t.find(other)
+	if exists && t.Queues[i].HasTenantData != r.HasTenantData {
+		t.Queues[i] = new(*t.Queues[i])
+		t.Queues[i].HasTenantData, r.HasTenantData = true, true
+	}
 }
 
 func (t *Table) remove(c *DeleteQueue) (uint64, error) {

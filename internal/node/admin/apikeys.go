@@ -31,9 +31,9 @@ type APIKey struct {
 
 // NewAPIKey is the body of a request to create an API key.
 type NewAPIKey struct {
-	Role     string  `json:"role" enum:"viewer,operator,admin"`
-	Tenant   *string `json:"tenant,omitempty" doc:"Limit the key to this tenant, and to the operations that docs/tenants.md lists."`
-	Duration string  `json:"duration,omitempty" doc:"Lifetime of the key, such as 90d. Omit it for a key that does not expire."`
+	Role     string      `json:"role" enum:"viewer,operator,admin"`
+	Tenant   TenantField `json:"tenant,omitempty" doc:"Limit the key to this tenant, and to the operations that docs/tenants.md lists."`
+	Duration string      `json:"duration,omitempty" doc:"Lifetime of the key, such as 90d. Omit it for a key that does not expire."`
 }
 
 // KeyParams holds the path parameter that identifies an API key.
@@ -140,12 +140,12 @@ func (a *api) createKey(ctx context.Context, in *struct {
 	if parseRole(k.Role) == Anyone {
 		return out, Invalid(`invalid field "role": %q is not viewer, operator or admin`, k.Role)
 	}
-	if in.Body.Tenant != nil {
-		k.Tenant = tenant.ID(*in.Body.Tenant)
+	if in.Body.Tenant != "" {
+		k.Tenant = tenant.ID(in.Body.Tenant)
 		if err := k.Tenant.Check(); err != nil {
 			return out, Invalid(`invalid field "tenant": %v`, err)
 		}
-		c.addAuditField("key_tenant", *in.Body.Tenant)
+		c.addAuditField("key_tenant", string(k.Tenant))
 	}
 	if k.Expires, err = a.parseExpiry(in.Body.Duration); err != nil {
 		return out, err

@@ -60,8 +60,8 @@ func (c *caller) auditClass() string {
 	case c.role == Anyone:
 		return "failed logins"
 	case c.isPublish:
-		return "publishes"
-	case c.tenant != "":
+		return "publishes " + string(c.tenant)
+	case c.tenant != "" || c.role == Viewer:
 		return "tenant " + string(c.tenant)
 	}
 	return ""

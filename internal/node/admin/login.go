@@ -187,6 +187,8 @@ func (a *api) login(ctx context.Context, in *struct{ Body Credentials }) (out Lo
 	session := &loginSession{key: hashToken(token), user: in.Body.User, proof: proof, expires: ends}
 	if externalUser(proof) != "" {
 		session.external = newExternalLogin(token, loginRequest{in.Body, c.remote})
+		// The generation stays 0, so the login is repeated at once if there was any invalidation.
+		session.external.proof = proof
 	}
 	a.logins.add(role, c.host(), session)
 	return LoggedIn{token, role.String(), Date(ends)}, nil

@@ -3,6 +3,7 @@ package admin
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"fmt"
 	"maps"
 	"net/http"
@@ -119,4 +120,16 @@ func ownsQueue(t tenant.ID, name string) bool {
 
 func errOutsideTenant(t tenant.ID, what, start string) error {
 	return &Failure{Message: fmt.Sprintf("this API key is limited to the tenant %s, so %s must begin with %s", t, what, start), Code: "role", status: http.StatusForbidden}
+}
+
+// TenantField is a field that a request may omit, but must not leave empty or null.
+type TenantField string
+
+// UnmarshalJSON implements json.Unmarshaler.
+func (f *TenantField) UnmarshalJSON(text []byte) error {
+	err := json.Unmarshal(text, (*string)(f))
+	if err == nil && *f == "" {
+		return errEmptyTenant()
+	}
+	return err
 }

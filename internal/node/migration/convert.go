@@ -194,7 +194,7 @@ func (c *converter) listSessions(db *mosquittodb.Database) (list []convertedSess
 			r.Subscriptions.Existing += len(old.Filters)
 			r.Messages.Existing += len(old.Outbound)
 		default:
-			err := cmp.Or(c.checkMountPoint(old), c.checkOwner(old), c.checkTenant("client", c.ownerOf(old)))
+			err := cmp.Or(c.checkMountPoint(old), c.checkOwner(old), c.checkSessionTenant(old))
 			if err != nil {
 				r.rejectSession(old, err)
 				continue

@@ -77,7 +77,7 @@ func (c *converter) checkNotForeign(role string, l login) error {
 // items belong to the task's tenant.
 func (c *converter) checkTenant(role string, l login) error {
 	err := c.checkNotForeign(role, l)
-	if err != nil || c.Users == nil || c.AssumeTenant || c.hasMountPoint() {
+	if err != nil || c.Users == nil || c.AssumeTenant {
 		return err
 	}
 	switch p := c.logins[l]; {
@@ -89,16 +89,39 @@ func (c *converter) checkTenant(role string, l login) error {
 	return fmt.Errorf("its %s (user %.100q) is not known to belong to the tenant %s; give the user a tenant, or confirm with --assume-tenant that all such items belong to %[3]s", role, l.user, c.Tenant)
 }
 
+// checkSessionTenant is like checkTenant for the client of a session. A backend can have subscribed
+// to a mount point's topics from another listener, so the session's port decides if it is in use.
+func (c *converter) checkSessionTenant(s *mosquittodb.StoredSession) error {
+	owner := c.ownerOf(s)
+	if !c.hasMountPoint() || c.Users == nil {
+		return c.checkTenant("client", owner)
+	}
+	ofPort, known := c.Users.TenantOfPort(s.Port)
+	switch {
+	case known && ofPort != c.Tenant:
+		return fmt.Errorf("its client used the port %d, whose listener is not in the tenant %s; use --skip-invalid, and drain this session on Mosquitto", s.Port, c.Tenant)
+	case known:
+		return c.checkNotForeign("client", owner)
+	}
+	return c.checkTenant("client", owner)
+}
+
+// beginsWithTenant reports whether a topic can begin with the mount point after which the
+// conversion of a mosquitto.conf has named a tenant.
+func beginsWithTenant(name string, t tenant.ID) bool {
+	return strings.HasPrefix(strings.ReplaceAll(strings.TrimLeft(name, "/"), "/", "."), string(t))
+}
+
 func (t *Task) hasMountPoint() bool { return t.MountPoint != "" && t.MountPoint != NoMountPoint }
 
 // findMountPoints fills c.mounted. It returns an error if the task would move the topics of a
 // mount point into a tenant unchanged, because those of other mount points would go there too.
 func (c *converter) findMountPoints(db *mosquittodb.Database) error {
-	if c.Users == nil || c.MountPoint != "" {
+	if c.Users == nil || c.MountPoint == NoMountPoint {
 		return nil
 	}
 	c.mounted = c.Users.ListenerTenants()
-	if c.Tenant == "" {
+	if c.Tenant == "" || c.hasMountPoint() {
 		return nil
 	}
 	for _, m := range db.Retained {
@@ -135,11 +158,18 @@ func (c *converter) unmount(name string) (string, error) {
 		if !found {
 			return "", errors.New("it is outside the mount point; use --skip-invalid, and import it separately")
 		}
+		for _, t := range c.mounted {
+			if t != c.Tenant && beginsWithTenant(name, t) && (len(t) > len(c.Tenant) || !beginsWithTenant(name, c.Tenant)) {
+				return "", fmt.Errorf("it seems to begin with the mount point of the tenant %s; check --tenant and --mount-point", t)
+			}
+		}
+		if !strings.HasSuffix(c.MountPoint, "/") && !c.AssumeTenant {
+			return "", errors.New("the mount point does not end with /, so it can match those of other tenants; add the /, or confirm with --assume-tenant")
+		}
 		return local, nil
 	}
 	for _, t := range c.mounted {
-		// The conversion of a mosquitto.conf names a tenant after its mount point in this way.
-		if strings.HasPrefix(strings.ReplaceAll(strings.TrimLeft(name, "/"), "/", "."), string(t)) {
+		if beginsWithTenant(name, t) {
 			return "", fmt.Errorf("it seems to begin with the mount point of the tenant %s; pass --tenant %[1]s and --mount-point with the value of mount_point, or --mount-point=%s if Mosquitto had none", t, NoMountPoint)
 		}
 	}

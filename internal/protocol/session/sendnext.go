@@ -115,6 +115,20 @@ func (s *Session) DropUnauthorized(may func(*message.Message) bool) (n int) {
 	return n
 }
 
+// HasInflightQoS2 reports whether the topic of any QoS 2 message in flight matches. Such a message
+// cannot be dropped.
+func (s *Session) HasInflightQoS2(matches func(topic []byte) bool) bool {
+	if s.out == nil {
+		return false
+	}
+	for id := s.out.first; id != 0; id = s.out.slots[id-1].next {
+		if sl := &s.out.slots[id-1]; sl.qos == 2 && sl.m != nil && matches(sl.m.Topic) {
+			return true
+		}
+	}
+	return false
+}
+
 // filterQueue drops the queued messages for which keep returns false and returns how many it
 // dropped.
 func (s *Session) filterQueue(why drop.Reason, keep func(*message.Message) bool) (n int) {

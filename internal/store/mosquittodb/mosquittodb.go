@@ -58,6 +58,7 @@ type StoredSession struct {
 	MayBeAnonymous bool
 	Expiry         uint32 // interval in seconds; all bits are set for never
 	Expires        int64  // Unix seconds; 0 if the interval had not started
+	Port           uint16 // of the listener that the client used last, or 0
 	// Filters lacks shared subscriptions, which Mosquitto does not save.
 	Filters []Filter
 	// Outbound holds the messages for the client, in order.
@@ -301,6 +302,7 @@ func (p *parser) readRetained(head []byte) error {
 func (p *parser) readSession(head []byte, f *fields) error {
 	expires := host.Uint64(head)
 	s := &StoredSession{Expires: int64(expires), Expiry: be.Uint32(head[8:]), ClientID: string(f.text(head[14:]))}
+	s.Port = be.Uint16(head[16:])
 	p.readUser(s, f.text(head[18:]))
 	switch {
 	case expires > maxTime:
