@@ -299,14 +299,19 @@ func (c *Connection) closeWithReason(w *Worker, code mqtt.ReasonCode, reason, se
 		c.sendDisconnect(w, code, reason, server)
 	}
 	c.flushAcks(w)
-	// Keep an earlier disconnect cause, if one was recorded.
-	if c.state = connClosing; c.end == session.Lost {
+	c.state = connClosing
+	c.recordCause(w, code)
+	c.conn.Close(w.turn)
+}
+
+// recordCause records why the broker ends the connection, unless an earlier cause is known.
+func (c *Connection) recordCause(w *Worker, code mqtt.ReasonCode) {
+	if c.end == session.Lost {
 		c.end = session.CauseOf(code)
 	}
 	if c.tracking == trackedByProxy {
 		proxy.Send(w.turn, c.conn, []byte{proxy.FrameClosing, byte(c.end)})
 	}
-	c.conn.Close(w.turn)
 }
 
 // hidesReason reports whether the connection closes without a DISCONNECT for this reason code. The

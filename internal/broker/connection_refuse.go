@@ -102,6 +102,7 @@ func (c *Connection) rejectPacket(w *Worker, err error, h mqtt.Header, b []byte)
 	if c.state == connLive && c.version == mqtt.V5 {
 		last = c.encodeDisconnect(w, code, reason, "").Bytes()
 	}
+	c.recordCause(w, code)
 	c.closeWithPacket(w, last, wait)
 	return nil
 }

@@ -46,7 +46,7 @@ func TestRepeatedRefusalsAreCountedAndDelayed(t *testing.T) {
 	r := newRig(t, func(o *Options) {
 		o.Session.MaxPacketSize = 1000
 		o.RefusalDelay = time.Hour
-		o.Log = slog.New(slog.NewTextHandler(&log, nil))
+		o.Log = slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelDebug}))
 	})
 	picture := mqtt.Publish{Topic: []byte("camera/front"), Payload: make([]byte, 2000)}
 	connect := func() *peer {
@@ -80,6 +80,10 @@ func TestRepeatedRefusalsAreCountedAndDelayed(t *testing.T) {
 	held.c.SetReadDeadline(time.Now().Add(50 * time.Millisecond))
 	if _, err := held.r.ReadByte(); !errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Errorf("who is refused again and again is answered at once: %v", err)
+	}
+	lost := log.with("cause=lost")
+	if len(lost) > 0 {
+		t.Errorf("a delayed refusal is logged as a lost connection: %q", lost)
 	}
 	// The client can reconnect while its refusal is delayed.
 	r.dial(t, mqtt.V5, "camera", nil).quiet()

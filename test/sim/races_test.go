@@ -364,3 +364,33 @@ func TestWillsOfAnIsolatedProxyArePublished(t *testing.T) {
 	}
 	checkPlan(t, p)
 }
+
+// The node restarts before it is declared dead. Its peers do not see the old connections close.
+func TestWillsOfARestartedProxyKeepTheirRank(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	const failsAt, outage, devices = 20 * time.Second, 2500 * time.Millisecond, 12
+	p := &Plan{Seed: 1, Nodes: 3, Length: 40 * time.Second, Faults: []Fault{
+		{Kind: cutNode, At: failsAt, For: outage},
+		{Kind: kill, At: failsAt + 100*time.Millisecond, For: outage},
+	}}
+	p.script = func(w *World) {
+		for i := range devices {
+			w.join(PlannedClient{Name: fmt.Sprint("old", i), Persistent: true}, retainedWill(fmt.Sprint("is/", i), "offline"))
+		}
+		c := w.join(PlannedClient{Name: "new", Node: 1}, nil)
+		w.sleepUntil(failsAt + 200*time.Millisecond)
+		want := map[string][]string{}
+		for i := range devices {
+			w.retain(t, c, fmt.Sprint("is/", i), "online")
+			want[fmt.Sprint(i)] = []string{"online"}
+		}
+		w.sleepUntil(failsAt + 18*time.Second)
+		got := w.collect(t, c, "is/#")
+		if fmt.Sprint(got) != fmt.Sprint(want) {
+			t.Errorf("the retained statuses are %v, want %v", got, want)
+		}
+	}
+	checkPlan(t, p)
+}

@@ -57,10 +57,15 @@ func (s *Server) each(node uint64, visit func(*muxServer)) {
 	}
 }
 
-// CloseNode closes the muxes of a node that was declared down. TCP alone can take long to detect a
-// partition, and never detects a frozen process.
+// CloseNode closes the muxes that a node had when it became unreachable. It is called once the node
+// was declared down or has restarted. TCP alone can take long to detect a partition, and never
+// detects a frozen process.
 func (s *Server) CloseNode(node uint64) {
-	s.each(node, func(m *muxServer) { m.loop.Do(func(*netpoll.Turn) { m.mux.Close() }) })
+	s.each(node, func(m *muxServer) {
+		if m.lastAlive.Load() != 0 {
+			m.loop.Do(func(*netpoll.Turn) { m.mux.Close() })
+		}
+	})
 }
 
 // SetLastAlive sets the result of LastAlive for the existing muxes of a node.

@@ -362,7 +362,6 @@ func (n *PeerNodes) Linked(number uint64, s *mesh.Stream) {
 		return
 	}
 	o.changesSeen, o.changesAcked = 0, 0
-	n.b.SetLastAlive(number, 0)
 	o.inbound.begin(s)
 	o.out.link(s)
 	o.out.sendFrame(frameProcess, binary.AppendUvarint(binary.AppendUvarint(binary.AppendUvarint(nil, n.process), o.process), o.inbound.clean))
