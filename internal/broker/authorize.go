@@ -27,29 +27,6 @@ type IgnorableWillError interface {
 	Lenient() bool
 }
 
-// authorizeWill checks that the client may publish its will message, and returns an error if the
-// CONNECT must be refused. If the will is denied, the CONNECT is refused except in two cases: the
-// denial is an IgnorableWillError whose Lenient method returns true, or the will's topic is
-// reserved for the server. In those cases the will is discarded and the CONNECT continues.
-func (c *Connection) authorizeWill(pending *pendingConnect) error {
-	p := pending.packet
-	if p.HasWill && addressesTenant(p.Will.Topic, &p.Will.Properties) && (c.rare == nil || isOutsideTenants(c.rare.peer)) {
-		return access.ErrOutsideTenants
-	}
-	if pending.rights == nil || !p.HasWill {
-		return nil
-	}
-	err := pending.rights.Publish(p.Will.Topic, p.Will.QoS, p.Will.Retain)
-	if err == nil {
-		return nil
-	}
-	if e, ok := errors.AsType[IgnorableWillError](err); ok && e.Lenient() || message.Reserved(p.Will.Topic) || IsEventTopic(p.Will.Topic) {
-		c.discardWill(p, denialDetail(err))
-		return nil
-	}
-	return err
-}
-
 // authorizePublish returns an error if the topic is reserved for the server ([MQTT-4.7.2-1]) or the
 // client's rights do not allow the message.
 func (c *Connection) authorizePublish(p *mqtt.Publish) error {

@@ -5,7 +5,6 @@ import (
 	"net/netip"
 	"slices"
 
-	"github.com/millrace-mq/millrace/internal/platform/fairshare"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
@@ -100,17 +99,6 @@ func hasNewEntry[K comparable](next, old map[K]int64) bool {
 func isInForce[K comparable](bans map[K]int64, key K, now int64) bool {
 	until, ok := bans[key]
 	return ok && (until == 0 || now < until)
-}
-
-// checkBans returns an error if the connection's client ID, user or address is banned. The username
-// may be empty. The client ID is passed as a function so that it is computed only if there are
-// bans.
-func (c *Connection) checkBans(w *Worker, id func() string, user string) error {
-	l := c.b.bans.Load()
-	if l == nil {
-		return nil
-	}
-	return l.check(c.b, w.turn.Now(), id(), user, fairshare.AddressOf(c.conn.RemoteAddr()))
 }
 
 // check returns an error if a ban of the client ID, user or address is in force at the given node

@@ -2,12 +2,9 @@ package broker
 
 import (
 	"bytes"
-	"log/slog"
 
-	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/mqtt"
-	"github.com/millrace-mq/millrace/topic"
 )
 
 // sysPrefix is the prefix of the topics on which the node publishes its own status.
@@ -38,42 +35,4 @@ func (c *Connection) isOwnBridgeState(p *mqtt.Publish) bool {
 	client.mu.Lock()
 	defer client.mu.Unlock()
 	return client.sess.HasWillOn(t.AppendTopic(nil, p.Topic))
-}
-
-// checkWill validates the will topic of a CONNECT, and returns an error if the CONNECT must be
-// refused. A CONNECT is not refused for having a will under $SYS, because every Mosquitto bridge
-// sets such a will. The will is kept if it is the client's own bridge notification, and is
-// discarded otherwise.
-func (c *Connection) checkWill(p *mqtt.Connect) error {
-	name := p.Will.Topic
-	err := topic.ValidateName(name, c.b.limits.Load().MaxTopicLevels)
-	switch {
-	case err != nil:
-		return c.invalidWillError("invalid will topic: " + c.b.limits.Load().DescribeTopicError(err))
-	case bytes.HasPrefix(name, queuePrefix):
-		return c.invalidWillError("a will message cannot be published directly to a queue: use a topic that matches the queue's 'capture' setting")
-	case bytes.HasPrefix(name, sysPrefix):
-		if !isBridgeState(string(p.ClientID), name, p.Will.Payload) {
-			c.discardWill(p, "the will topic is reserved for the server")
-		}
-	case message.Reserved(name) || IsEventTopic(name) || isReservedForTenants(name):
-		return c.invalidWillError("the will topic is reserved for the server")
-	}
-	return nil
-}
-
-// invalidWillError returns the error for a CONNECT with an invalid will topic. MQTT 3.1.1 has no
-// code for an invalid topic, so an MQTT 3.1.1 client gets Not authorized (0x87). That code is more
-// informative than a closed connection.
-func (c *Connection) invalidWillError(reason string) error {
-	code := mqtt.TopicNameInvalid
-	if c.version != mqtt.V5 {
-		code = mqtt.NotAuthorized
-	}
-	return &mqtt.Error{Code: code, Reason: reason}
-}
-
-func (c *Connection) discardWill(p *mqtt.Connect, why string) {
-	p.HasWill = false
-	c.Log(slog.LevelInfo, "will message ignored", "client", string(p.ClientID), "topic", string(p.Will.Topic), "detail", why)
 }

@@ -55,7 +55,7 @@ type rareConnectionFields struct {
 	loginFailed    bool // logFailedLogin has logged the refusal
 
 	tracker     *connectionTracker // nil unless this node can reattach the connection
-	connect     *pendingConnect    // set between CONNECT and CONNACK
+	handshake   *handshake         // set between CONNECT and CONNACK
 	login       *pendingLogin      // set while Access.Connect runs
 	lookup      *sourceLookup      // set while the connection waits for an authorization source
 	peer        *ClientIdentity    // nil if the broker has no Access
@@ -250,7 +250,8 @@ func (c *Connection) handlePacket(w *Worker, h mqtt.Header, body []byte) error {
 	case mqtt.CONNECT:
 		if c.state == connNew {
 			c.conn.MarkActive()
-			return c.onConnect(w, body)
+			c.onConnect(w, body)
+			return nil
 		}
 		// [MQTT-3.1.0-2].
 		return &mqtt.Error{Code: mqtt.ProtocolError, Reason: "the client sent a second CONNECT"}
@@ -435,8 +436,8 @@ func (c *Connection) fits(size int) bool {
 	switch {
 	case c.client != nil:
 		return c.client.sess.Fits(size)
-	case c.rare != nil && c.rare.connect != nil:
-		return fits(c.rare.connect.packet, size)
+	case c.rare != nil && c.rare.handshake != nil:
+		return fits(c.rare.handshake.packet, size)
 	}
 	return true
 }
@@ -608,21 +609,4 @@ func (c *Connection) ensureRare() *rareConnectionFields {
 	return c.rare
 }
 
-// isWaitingFor reports whether the connection is still open and suspended on the given CONNECT.
-func (c *Connection) isWaitingFor(pending *pendingConnect) bool {
-	return c.state == connWaiting && c.rare.connect == pending
-}
-
 func milliseconds(ms int64) time.Duration { return time.Duration(ms) * time.Millisecond }
-
-// suspend pauses reading while the CONNECT waits for an asynchronous step. It returns a
-// pendingConnect that owns its bytes instead of pointing into the read buffer. Pass that result,
-// not the argument, to isWaitingFor and resumeWith.
-func (c *Connection) suspend(pending *pendingConnect) *pendingConnect {
-	own := pending.ensureOwned()
-	own.hold = connectPaused
-	c.state = connWaiting
-	c.ensureRare().connect = own
-	c.conn.Pause()
-	return own
-}

@@ -115,50 +115,6 @@ func willOperation(name []byte, qos byte, retain bool) access.Operation {
 	return access.Operation{Kind: access.OpWill, Topic: string(name), QoS: qos, Retain: retain}
 }
 
-// prepareWill reports whether an authenticated CONNECT must wait for a lookup of its will.
-func (c *Connection) prepareWill(pending *pendingConnect) (waits bool) {
-	will := &pending.packet.Will
-	if !pending.packet.HasWill || sourcesOf(pending.rights) == nil {
-		return false
-	}
-	return c.lookUpForConnect(pending, []access.Operation{willOperation(will.Topic, will.QoS, will.Retain)}, func(w *Worker, own *pendingConnect) {
-		c.rare.connect, c.state = nil, connNew
-		if err := c.admitAuthenticated(w, own); err != nil {
-			c.refuseConnect(w, err, own.packet)
-		}
-	})
-}
-
-// prepareAttach reports whether a CONNECT must wait for a lookup of the session's subscriptions and
-// will. The session stays offline meanwhile, so its messages are neither delivered nor dropped. The
-// caller must hold the client's mutex.
-func (c *Connection) prepareAttach(client *Client, pending *pendingConnect, resumed bool) (waits bool) {
-	if sourcesOf(pending.rights) == nil || pending.discards {
-		return false
-	}
-	var ops []access.Operation
-	if resumed {
-		ops = client.listOperations()
-	}
-	if will := &pending.packet.Will; pending.packet.HasWill {
-		ops = append(ops, willOperation(client.tenant().LocalTopic(will.Topic), will.QoS, will.Retain))
-	}
-	return pending.refusal == nil && c.lookUpForConnect(pending, ops, c.resumeWith)
-}
-
-func (c *Connection) lookUpForConnect(pending *pendingConnect, ops []access.Operation, resume func(*Worker, *pendingConnect)) (waits bool) {
-	sources := sourcesOf(pending.rights)
-	if ops = sources.Prepare(ops, access.AnyAge); len(ops) == 0 {
-		return false
-	}
-	own := c.suspend(pending)
-	c.beginLookup(sources, ops, func(w *Worker) {
-		c.conn.SetAlarm(connectGracePeriod)
-		resume(w, own)
-	})
-	return true
-}
-
 // prepareReview reports whether new rights must wait for a lookup. If so, the review is repeated
 // afterwards. The caller must hold the client's mutex.
 func (c *Connection) prepareReview(sources *access.SourceRights) (waits bool) {
@@ -250,7 +206,7 @@ func (l *sourceLookup) RunTask(t *netpoll.Turn) {
 	switch {
 	case c.state == connClosing:
 	case l.err != nil && c.state == connWaiting:
-		c.refuseConnect(w, &authUnavailableError{"authorization is unavailable: " + l.err.Error()}, c.rare.connect.packet)
+		c.rare.handshake.resume(w, &authUnavailableError{"authorization is unavailable: " + l.err.Error()})
 	case l.err != nil:
 		c.recordRefusal(w, "connection refused", c.clientID(), mqtt.ServerUnavailable, false, "detail", "authorization is unavailable: "+l.err.Error())
 		c.closeWithReason(w, mqtt.ImplementationSpecificError, "authorization is unavailable; connect again", "")

@@ -30,53 +30,6 @@ func (c *Connection) quotaIdentity(id string) *ClientIdentity {
 	return c.newIdentity(id, "")
 }
 
-// applyConnectRateLimit continues a CONNECT as soon as the connection rate limit allows. It returns
-// errConnectRate if the wait would be too long.
-func (c *Connection) applyConnectRateLimit(w *Worker, pending *pendingConnect) error {
-	if w.b.o.Quotas.Empty() {
-		c.claimClient(w, pending)
-		return nil
-	}
-	wait, ok := w.b.o.Quotas.Connect(c.quotaIdentity(pending.id()), w.turn.Awake())
-	switch {
-	case !ok:
-		return errConnectRate
-	case wait <= 0:
-		c.claimClient(w, pending)
-		return nil
-	}
-	own := c.suspend(pending)
-	c.conn.SetAlarm(wait + connectGracePeriod)
-	time.AfterFunc(wait, func() {
-		c.do(func(t *netpoll.Turn) {
-			if c.isWaitingFor(own) { // false if the connection has closed
-				c.resumeWith(c.b.worker(t), own)
-			}
-		})
-	})
-	return nil
-}
-
-// acquireQuota counts the connection against the client's quota and applies the quota's limits to
-// the session. If it returns an error, the connection must be refused. The caller must hold the
-// client's mutex.
-func (c *Connection) acquireQuota(client *Client, now int64) error {
-	general := &c.b.limits.Load().Session
-	if c.b.o.Quotas.Empty() {
-		client.sess.SetLimits(general)
-		return nil
-	}
-	share, err := c.b.o.Quotas.AddConnection(c.quotaIdentity(client.id()), now)
-	if err != nil {
-		return err
-	}
-	if share != nil {
-		c.ensureRare().quota = share
-	}
-	client.sess.SetLimits(share.Quota().Limits(general))
-	return nil
-}
-
 // limitsOf returns the limits for a restored session. The quota is selected by username and client
 // identifier, the only parts of the identity that are stored.
 func (b *Broker) limitsOf(who *ClientIdentity, id string) *session.Limits {

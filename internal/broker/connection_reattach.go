@@ -42,7 +42,7 @@ type connectionTracker struct {
 }
 
 // newTracker returns a tracker for the connection. identity may be nil.
-func newTracker(c *Connection, pending *pendingConnect, identity *ClientIdentity) *connectionTracker {
+func newTracker(c *Connection, pending *handshake, identity *ClientIdentity) *connectionTracker {
 	p := *pending.packet
 	p.ClientID, p.CleanStart, p.HasWill, p.HasUsername, p.HasPassword = []byte(pending.id()), false, false, false, false
 	packet := p.Append(nil, c.version)
@@ -60,13 +60,13 @@ func (w *Worker) trackerOptions() proxy.InputOptions {
 }
 
 // canTrack reports whether a connection to this node qualifies for reattachment.
-func (b *Broker) canTrack(pending *pendingConnect) bool {
+func (b *Broker) canTrack(pending *handshake) bool {
 	return b.owners != nil && (b.o.Access == nil || b.rechecker != nil) && b.limits.Load().Session.ExpiryOf(pending.packet) > 0
 }
 
 // newToken returns the reattachment token to store with the session for a new connection. It
 // returns 0 if the connection cannot be reattached.
-func (b *Broker) newToken(pending *pendingConnect) uint64 {
+func (b *Broker) newToken(pending *handshake) uint64 {
 	if pending.origin == fromTrackingProxy || pending.origin == fromSocket && b.canTrack(pending) {
 		return rand.Uint64() | 1
 	}
@@ -84,28 +84,6 @@ func (d *durableSession) expectReattach(now int64) {
 	}
 	d.c.sess.ExpectReattach(until)
 	d.awaitsReattach = d.token != 0
-}
-
-// beginTracking starts tracking a connection that has just been attached, if its session has a
-// token. The caller must hold the client's mutex.
-func (c *Connection) beginTracking(w *Worker, pending *pendingConnect) {
-	client, d := c.client, c.client.durable
-	if d == nil || d.token == 0 || c.state != connLive {
-		return
-	}
-	a := proxy.Attachment{Token: d.token, Term: d.shard.Term, Limits: client.sess.Limits().DigestAnnounced(c.version)}
-	if d.inputPaused, d.awaitsReattach = false, false; pending.isForwarded() {
-		c.tracking = trackedByProxy
-		c.conn.Send(w.turn, w.turn.End(proxy.AppendAttached(w.turn.Begin(proxy.FrameSizes[proxy.FrameAttached]), a, d.restored)))
-		return
-	}
-	if c.tracking == reattaching {
-		w.finishReattach(c)
-	} else {
-		c.ensureRare().tracker = newTracker(c, pending, client.readRare().identity)
-		a.Token = 0 // set by releaseConnack
-	}
-	c.tracking, c.rare.tracker.Attachment = trackedHere, a
 }
 
 // releaseConnack sends the buffered CONNACK and the packets after it. It is called once the
@@ -302,7 +280,7 @@ func (w *Worker) beginReattach(socket *netpoll.Conn, k *connectionTracker, err e
 	c.rare = &rareConnectionFields{user: k.user, tracker: k}
 	socket.SetHandler(c)
 	c.Log(slog.LevelDebug, "reattaching connection to the node that now owns its session", "client", k.clientID)
-	var pending *pendingConnect
+	var pending *handshake
 	if err == nil {
 		pending, err = c.prepareReattach(k)
 	}
@@ -316,7 +294,7 @@ func (w *Worker) beginReattach(socket *netpoll.Conn, k *connectionTracker, err e
 	}
 	w.reattaching[c] = struct{}{}
 	w.reattachQueueOf(k).active++
-	c.claimClient(w, pending)
+	pending.run(w, stepReview)
 }
 
 // finishReattach records that a session owner has accepted the connection. It runs on the node that
@@ -344,7 +322,7 @@ var errNodeStopping = errors.New("the node is shutting down")
 
 // prepareReattach puts the unanswered packets back into the socket's input, and returns the CONNECT
 // that reattaches the connection.
-func (c *Connection) prepareReattach(k *connectionTracker) (*pendingConnect, error) {
+func (c *Connection) prepareReattach(k *connectionTracker) (*handshake, error) {
 	if c.b.closing.Load() {
 		return nil, errNodeStopping
 	}
@@ -354,7 +332,7 @@ func (c *Connection) prepareReattach(k *connectionTracker) (*pendingConnect, err
 	}
 	c.conn.Pause()
 	c.conn.Unread(input)
-	pending := &pendingConnect{packet: new(mqtt.Connect), body: k.connect, hold: connectPaused, reattach: k.NewRequest()}
+	pending := &handshake{c: c, packet: new(mqtt.Connect), body: k.connect, hold: connectPaused, reattach: k.NewRequest()}
 	if c.rare.peer = k.identity; k.identity == nil {
 		c.rare.peer = c.newIdentity(k.clientID, "")
 	}
@@ -367,22 +345,6 @@ var (
 	errStaleOwner    = errors.New("the session has moved to yet another node in the meantime")
 	errLimitsChanged = errors.New("the broker's limits have changed since they were sent to the client in CONNACK")
 )
-
-// claimForReattach is like claimClient, but for an established connection that is being reattached.
-// It never creates a session or closes another connection.
-func (c *Connection) claimForReattach(w *Worker, pending *pendingConnect) {
-	if c.forwardToOwner(w, pending) {
-		return
-	}
-	w.loadClient(pending.id())
-	client := w.b.clients.find(pending.id())
-	if client != nil && (client.hasFlag(proxyFailed) || client.connection() == nil) {
-		c.suspend(pending)
-		w.b.loops[client.loopIndex()].Post(&sessionTakeover{c: client, to: c, keepOld: true})
-	} else if !c.forwardToOwner(w, pending) { // the shard may have just closed
-		c.refuseReattach(w, pending.id(), errSessionTaken)
-	}
-}
 
 // checkReattach returns an error unless the connection being reattached is the one that was last
 // attached to the client's session. It returns nil for a nil request. The caller must hold the

@@ -18,8 +18,8 @@ import (
 // A connected client has the access that a new login with the same credentials would get now.
 // ListenerInfo.review decides that, and runs at these points:
 //   - After each change, for all connections (RecheckRights).
-//   - Before a CONNECT takes a step after waiting, if there was a change meanwhile (reviewPending).
-//   - Before a forwarded or reattached connection is attached to its session (reviewPending).
+//   - Before a CONNECT takes a step after waiting, if there was a change (handshake.review).
+//   - Before a forwarded or reattached connection is attached (handshake.review).
 //
 // A proxied client is reviewed on two nodes. The owner of its session derives its rights. The node
 // with its socket applies that node's own settings, and tells the owner if the client is refused.
@@ -152,33 +152,12 @@ func (c *Connection) reviewAttached(w *Worker, previous *access.SourceRights) {
 	w.processLeftovers(client, disconnectLeftovers{moved: left})
 }
 
-// reviewPending updates the rights of an authenticated CONNECT, unless they are current. It returns
-// the error for which the client is refused, and records it in pending.refusal.
-func (c *Connection) reviewPending(w *Worker, pending *pendingConnect) error {
-	var who *ClientIdentity
-	if c.rare != nil {
-		who = c.rare.peer
-	}
-	switch count := c.b.recheckCount.Load(); {
-	case pending.refusal != nil:
-	case pending.reviewCount == count:
-		pending.refusal = c.b.checkExpiry(w.turn, who)
-	default:
-		rights, err := c.review(w.turn, c.conn, pending.id(), who)
-		if pending.reviewCount, pending.refusal = count, err; c.b.rechecker != nil {
-			sourcesOf(rights).Inherit(sourcesOf(pending.rights))
-			pending.rights = rights
-		}
-	}
-	return pending.refusal
-}
-
 // revoke disconnects a client that a review has refused. If the client is not attached yet, it is
 // refused before it would be.
 func (c *Connection) revoke(w *Worker, refusal error) {
 	if c.state != connLive {
-		if c.rare != nil && c.rare.connect != nil {
-			c.rare.connect.refusal = refusal
+		if c.rare != nil && c.rare.handshake != nil {
+			c.rare.handshake.refusal = refusal
 		}
 		return
 	}
@@ -205,30 +184,6 @@ func (c *Connection) isMoving() bool {
 	defer c.client.mu.Unlock()
 	d := c.client.durable
 	return c.tracking != untracked && d != nil && (d.shard.Leaving.Load() || d.shard.Closed())
-}
-
-// revokeReattaching is like revoke for a connection whose reattachment is valid but whose client is
-// refused. The connection is never attached, so it sends and receives no message. The caller must
-// hold the client's mutex, which revokeReattaching releases.
-func (c *Connection) revokeReattaching(w *Worker, client *Client, pending *pendingConnect) {
-	code, reason := c.noteRevocation(pending.refusal)
-	c.b.withholdWill(client, pending.refusal)
-	client.durable.token = 0
-	client.durable.storeHead()
-	w.MarkDirty()
-	moved := client.connNumber == 0 // no disconnect was announced here
-	if moved {
-		client.connNumber = w.peers.Connected(client.id(), client.user(), nil)
-	}
-	number := client.connNumber
-	client.mu.Unlock()
-	if moved {
-		w.announceDisconnect(c, client, c.rare.peer, number)
-	}
-	if c.rare.connect = pending; c.version == mqtt.V5 {
-		c.sendDisconnect(w, code, reason, "")
-	}
-	c.refuseReattach(w, client.id(), pending.refusal)
 }
 
 // noteRevocation logs a refusal, makes it the disconnect cause, and returns its DISCONNECT fields.
@@ -294,4 +249,25 @@ func (c *Connection) reportAccessVersion(w *Worker) {
 	if c.tracking == trackedByProxy {
 		proxy.Send(w.turn, c.conn, binary.LittleEndian.AppendUint64([]byte{proxy.FrameAccessVersion}, c.b.accessVersions.seen.Load()))
 	}
+}
+
+// newIdentity returns a new ClientIdentity for the connection.
+func (c *Connection) newIdentity(clientID, user string) *ClientIdentity {
+	p := new(ClientIdentity)
+	c.fillIdentity(p, clientID, user, nil)
+	return p
+}
+
+func (c *Connection) fillIdentity(p *ClientIdentity, clientID, user string, room *netpoll.AddrBuffer) {
+	*p = ClientIdentity{Listener: c.listener, Remote: c.conn.RemoteAddrIn(room), Version: c.version, ClientID: clientID, User: user}
+	if s := c.conn.TLS(); s != nil {
+		p.Chains = s.VerifiedChains
+	}
+}
+
+// needsIdentity reports whether p holds data that later access checks depend on and that cannot be
+// rebuilt from the client's socket.
+func needsIdentity(p *ClientIdentity) bool {
+	return p.User != "" || p.IsAuthenticated() || !p.Expires.IsZero() || p.Rules != nil || p.Superuser || p.ExternalRights != nil ||
+		len(p.Groups) > 0 || len(p.Attributes) > 0 || p.Chains != nil || p.Tenant != "" || p.HasAllTenants || p.RequiredSources != 0
 }

@@ -2,9 +2,11 @@ package broker
 
 import (
 	"log/slog"
+	"net"
 	"sync"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/broker/insight"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -33,53 +35,6 @@ func (c *Client) user() string {
 // takeovers, local or between nodes, use this rule.
 func BlocksTakeover(currentUser, newUser string) bool {
 	return currentUser != "" && currentUser != newUser
-}
-
-// claimFromPeers asks the peers to close their connections with the same client identifier, and
-// suspends the CONNECT until they respond. It returns false if there is no need to wait: the
-// identifier is server-assigned or already claimed, or no peer can be using it.
-func (c *Connection) claimFromPeers(w *Worker, pending *pendingConnect) bool {
-	if w.peers == nil || pending.claimed || pending.hasNewID() {
-		return false
-	}
-	m := &clientIDClaimAnswer{connection: c}
-	// For a durable session, Claim skips asking the peers if none of them is known to have claimed
-	// the identifier. That shortcut is not safe for an identifier with insight.AssignedPrefix,
-	// because a peer that assigns an identifier does not claim it.
-	id := pending.id()
-	durable := c.b.owners != nil && c.b.limits.Load().Session.ExpiryOf(pending.packet) > 0 && !pending.looksAssigned()
-	if !w.peers.Claim(id, c.loginUser(), durable, m.answered) {
-		return false
-	}
-	m.connect = c.suspend(pending) // no race: the task runs on this event loop, after this handler
-	m.connect.claimed = true
-	return true
-}
-
-// clientIDClaimAnswer is a task that carries the peers' response to a claim of a client identifier.
-type clientIDClaimAnswer struct {
-	connection *Connection
-	connect    *pendingConnect
-	contested  bool
-}
-
-func (a *clientIDClaimAnswer) answered(contested bool) {
-	a.contested = contested
-	a.connection.Post(a)
-}
-
-func (a *clientIDClaimAnswer) RunTask(t *netpoll.Turn) {
-	connection := a.connection
-	if !connection.isWaitingFor(a.connect) {
-		return
-	}
-	w := connection.b.worker(t)
-	if !a.contested {
-		connection.resumeWith(w, a.connect)
-		return
-	}
-	connection.rare.connect, connection.state = nil, connNew
-	connection.refuseConnect(w, errClientIDInUse, a.connect.packet)
 }
 
 // ReleaseClientID is called when a client is connecting to another node with the given client ID
@@ -242,4 +197,40 @@ func (c *Connection) dropAsDead(t *netpoll.Turn, client *Client, lastPublished u
 	}
 	client.mu.Unlock()
 	c.leaveSession(t)
+}
+
+// describeEndpoint formats the address and user of a connection for the log record of a session
+// takeover.
+func describeEndpoint(at net.Addr, user string) string {
+	text := "a closed connection"
+	if at != nil {
+		text = at.String()
+	}
+	if user != "" {
+		text += " (user " + user + ")"
+	}
+	return text
+}
+
+// closeForTakeover closes the connection because a new connection uses the same client identifier.
+// newPeer describes the new connection for the log. The result is how long to delay the new
+// connection's CONNACK; the delay throttles repeated takeovers.
+func (c *Connection) closeForTakeover(w *Worker, newPeer string) (wait time.Duration) {
+	c.readLastPackets(w)
+	if c.state != connLive {
+		return 0
+	}
+	w.flushBroadcastsTo(c.client)
+	user := ""
+	if c.rare != nil {
+		user = c.rare.user
+	}
+	c.spareWillIfJustReattached(w)
+	detail := newPeer + " took over from " + describeEndpoint(c.conn.RemoteAddr(), user)
+	wait = c.recordRefusal(w, insight.TakenOver, c.clientID(), mqtt.SessionTakenOver, false, "detail", detail)
+	// Close the old connection ([MQTT-3.1.4-3]). The reason string omits the new connection's
+	// address, which only operators may see.
+	c.closeWithReason(w, mqtt.SessionTakenOver, "another connection is using the same client identifier", "")
+	c.detach(w)
+	return wait
 }

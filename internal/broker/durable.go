@@ -285,7 +285,7 @@ func (d *durableSession) applyLocked(w *Worker, a *afterCommitAction) bool {
 func (w *Worker) applyAction(d *durableSession, a *afterCommitAction) {
 	switch a.kind {
 	case actConnect:
-		a.conn.conn.Loop().Post(&sessionTakeover{c: d.c, to: a.conn, back: true})
+		a.conn.resumeHandshake(nil)
 	case actReply:
 		if a.conn != nil && a.conn.client == d.c && a.conn.state == connLive {
 			a.reply.send(w, a.conn, a.reply.packet)

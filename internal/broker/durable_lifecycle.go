@@ -92,44 +92,6 @@ func (c *Client) clearDurable() {
 	}
 }
 
-// deferConnect reports whether the connection must wait before it attaches to a client with a
-// durable session. If so, it suspends the CONNECT and schedules a retry. staysDurable is true if
-// the session is resumed and remains durable. The caller must hold the client's mutex.
-//
-// If staysDurable is true, the connection waits until the previous connection's changes are
-// committed, because the client may repeat the requests that made those changes. Otherwise it waits
-// until the stored session is deleted from disk, which must happen before the client receives the
-// CONNACK.
-func (c *Connection) deferConnect(w *Worker, client *Client, pending *pendingConnect, staysDurable bool) bool {
-	d := client.durable
-	switch {
-	case d.unroutedWills.Load() > 0 && d.isCommitted():
-		// The previous connection's will must be published before the new connection's messages.
-		// Retry the CONNECT through a task on the event loop that routes the will, so that the
-		// retry runs after the will is routed.
-		c.suspend(pending)
-		w.b.loops[d.lane].Post(&sessionTakeover{c: client, to: c, keepOld: true})
-		return true
-	case staysDurable && !d.ending:
-		if d.isCommitted() {
-			return false
-		}
-	case !d.ending:
-		numbers := client.pendingMessageNumbers()
-		d.ending = true
-		d.gen = d.shard.DeleteSession(sessionstore.CommitWaiters{First: d}, d.sid, numbers)
-		d.deleted = true
-	case d.isCommitted():
-		client.clearDurable()
-		return false
-	}
-	c.suspend(pending)
-	d.runAfterCommit(afterCommitAction{kind: actConnect})
-	d.after[len(d.after)-1].conn = c
-	w.MarkDirty()
-	return true
-}
-
 // pendingMessageNumbers returns the session store's numbers of the messages that the client has not
 // received yet.
 func (c *Client) pendingMessageNumbers() []uint64 {

@@ -263,7 +263,7 @@ func (b *Broker) releaseClient(c *Client) {
 	link := c.activeConn
 	for _, a := range c.durable.after {
 		if a.kind == actConnect { // wake the waiting CONNECT, which looks the client up again
-			a.conn.conn.Loop().Post(&sessionTakeover{c: c, to: a.conn, back: true})
+			a.conn.resumeHandshake(nil)
 		}
 	}
 	c.mu.Unlock()

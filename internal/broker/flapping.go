@@ -138,22 +138,9 @@ func (d *flappingDetector) countDisconnect(w *Worker, id string, cause session.D
 
 var errFlapping = &mqtt.Error{Code: mqtt.Banned, Reason: "too many short connections (limits.flapping_connects); try again later"}
 
-// refuseIfFlapping refuses a CONNECT from a flapping source, unless the node has a session with its
-// client ID. It reports whether it refused the CONNECT.
-func (c *Connection) refuseIfFlapping(w *Worker, pending *pendingConnect) bool {
-	d := &c.b.flapping
-	l := d.activeLimit()
-	if l == nil || pending.flappingChecked {
-		return false
-	}
-	pending.flappingChecked = true // a takeover can remove the session and then claim the ID again
-	source := l.sourceOf(c, pending.id(), c.loginUser())
+// isRefused reports whether new client IDs from a source are refused at the given time.
+func (d *flappingDetector) isRefused(source flappingSource, now int64) bool {
 	d.mu.Lock()
-	refused := w.turn.Now() < d.refusedUntil[source]
-	d.mu.Unlock()
-	if !refused || c.b.isOwnClient(pending.id()) || c.b.clients.find(pending.id()) != nil {
-		return false
-	}
-	c.refuseConnect(w, errFlapping, pending.packet)
-	return true
+	defer d.mu.Unlock()
+	return now < d.refusedUntil[source]
 }

@@ -123,10 +123,10 @@ func TestConnectProducesLittleGarbage(t *testing.T) {
 		connection.Post(mailFunc(func(turn *netpoll.Turn) {
 			defer close(done)
 			w := r.worker(turn)
-			pending := &pendingConnect{assigned: "c", cachedLogin: true}
+			pending := &handshake{c: connection, assigned: "c", cachedLogin: true}
 			left := testing.AllocsPerRun(5000, func() {
-				connection.prepareIdentity(w, pending)
-				connection.finalizeIdentity(w, pending)
+				pending.prepareIdentity(w)
+				pending.finalizeIdentity(w)
 				w.announceConnect(connection, c, 0, false, false)
 			})
 			if left > 0 {

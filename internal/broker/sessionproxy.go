@@ -1,7 +1,6 @@
 package broker
 
 import (
-	"cmp"
 	"errors"
 	"log/slog"
 	"math/rand/v2"
@@ -43,42 +42,9 @@ var errPeerCodec = errors.New("the authentication provider does not support pass
 // errLongConnect can occur only if limits.max_connect_size is set far above its default.
 var errLongConnect = errors.New("cannot forward a CONNECT of 16 MiB or more to another node; use a smaller will message")
 
-// forwardToOwner reports whether the session for a CONNECT must be handled by another node. If so,
-// it starts forwarding the CONNECT, or closes the connection if the CONNECT has already been
-// forwarded once.
-func (c *Connection) forwardToOwner(w *Worker, pending *pendingConnect) bool {
-	b, p := c.b, pending.packet
-	if b.owners == nil || pending.local {
-		return false
-	}
-	probe := pending.reattach == nil && b.limits.Load().Session.ExpiryOf(p) == 0
-	shard := sessionstore.ShardOf(pending.id())
-	waits := !probe && !pending.isForwarded() && b.mustWait(shard, pending)
-	switch {
-	case !waits && b.sessions.Shard(shard) != nil, probe && pending.hasNewID():
-		return false
-	case pending.isForwarded():
-		c.closeForRetry(w)
-		return true
-	}
-	own := c.suspend(pending)
-	own.accessVersion = cmp.Or(own.accessVersion, b.accessVersions.applied.Load())
-	c.conn.SetAlarm(proxy.Timeout + connectGracePeriod)
-	f := &forwardedConnect{connection: c, connect: own, tracker: c.rare.tracker}
-	if f.tracker == nil && b.canTrack(own) {
-		f.tracker = newTracker(c, own, c.rare.peer)
-	}
-	request := proxy.Request{Connect: f, Socket: c.conn, ClientID: own.id(), CleanStart: p.CleanStart, Reattaches: own.reattach != nil, Probe: probe}
-	if f.tracker != nil {
-		request.Tracker = &f.tracker.Tracker
-	}
-	b.forwarder.Forward(request)
-	return true
-}
-
 // mustWait reports whether this node cannot attach a connection yet although it serves the shard.
 // Either the shard is about to move, or this node lacks a change of users or ACL rules.
-func (b *Broker) mustWait(shard int, pending *pendingConnect) bool {
+func (b *Broker) mustWait(shard int, pending *handshake) bool {
 	return b.isLeaving(shard) || b.accessVersions.lacks(pending.accessVersion)
 }
 
@@ -88,21 +54,6 @@ func (c *Connection) closeForRetry(w *Worker) {
 	c.Log(slog.LevelDebug, "the client's session has moved to another node")
 	c.state = connClosing
 	c.conn.Close(w.turn)
-}
-
-// discardSession runs on the session's owner. It ends the session of a proxied client and closes
-// the client's stream, after which the proxying node serves the client itself. The session must
-// already be deleted from the session store. The caller must hold the client's mutex, which
-// discardSession releases.
-func (c *Connection) discardSession(w *Worker, client *Client) {
-	returned := client.hasFlag(willInGrace) && !c.ownedByOtherUser(client)
-	left := w.endSession(client)
-	if client.mu.Unlock(); returned {
-		left.will = nil
-	}
-	c.closeForRetry(w)
-	w.processLeftovers(client, left)
-	w.expire(client, w.turn.Awake())
 }
 
 // encodeIdentity encodes a client's identity for another node. It returns nil if the broker has no
@@ -131,7 +82,7 @@ func (b *Broker) decodeIdentity(data []byte) (*ClientIdentity, error) {
 // forwardedConnect implements proxy.Connect.
 type forwardedConnect struct {
 	connection *Connection
-	connect    *pendingConnect
+	connect    *handshake
 	tracker    *connectionTracker // nil if the connection cannot be reattached
 }
 
@@ -139,7 +90,7 @@ type forwardedConnect struct {
 func (f *forwardedConnect) encodeHeader(discards bool) (hello []byte, err error) {
 	c := f.connect
 	v := proxy.Header{
-		Assigned: c.assigned, Step: c.step, HasWill: c.packet.HasWill, Tracks: f.tracker != nil, Reattach: c.reattach, Connect: c.body,
+		Assigned: c.assigned, Step: c.lastAuthStep, HasWill: c.packet.HasWill, Tracks: f.tracker != nil, Reattach: c.reattach, Connect: c.body,
 		Discards: discards, AccessVersion: c.accessVersion, Refusal: asRefusal(c.refusal),
 	}
 	if v.Peer, err = f.connection.b.encodeIdentity(f.connection.ensureRare().peer); err != nil {
@@ -153,8 +104,8 @@ func (f *forwardedConnect) encodeHeader(discards bool) (hello []byte, err error)
 
 func (f *forwardedConnect) Prepare(t *netpoll.Turn, discards bool) ([]byte, proxy.ProxiedClient) {
 	c, w := f.connection, f.connection.b.worker(t)
-	if c.reviewPending(w, f.connect) != nil && f.connect.reattach == nil {
-		c.resumeWith(w, f.connect) // refuses the client
+	if f.connect.review(w) != nil && f.connect.reattach == nil {
+		f.connect.resume(w, nil) // refuses the client
 		return nil, nil
 	}
 	header, err := f.encodeHeader(discards)
@@ -171,15 +122,15 @@ func (f *forwardedConnect) Prepare(t *netpoll.Turn, discards bool) ([]byte, prox
 }
 
 func (f *forwardedConnect) IsPending() bool {
-	return f.connection.isWaitingFor(f.connect) && !f.connect.local
+	return f.connect.isWaiting() && !f.connect.local
 }
 
 func (f *forwardedConnect) MustWait(shard int) bool { return f.connection.b.mustWait(shard, f.connect) }
-func (f *forwardedConnect) Release()                { f.connection.rare.connect = nil }
+func (f *forwardedConnect) Release()                { f.connection.rare.handshake = nil }
 
 func (f *forwardedConnect) ServeHere(t *netpoll.Turn, local bool) {
 	f.connect.local = local
-	f.connection.resumeWith(f.connection.b.worker(t), f.connect)
+	f.connect.resume(f.connection.b.worker(t), nil)
 }
 
 func (f *forwardedConnect) Accepted(t *netpoll.Turn) (stale bool) {
@@ -210,7 +161,7 @@ type forwardedClient struct {
 	id       string
 	identity *ClientIdentity    // nil if it can be rebuilt; see needsIdentity
 	tracker  *connectionTracker // nil if the connection cannot be reattached
-	hasNewID bool               // see pendingConnect.hasNewID
+	hasNewID bool               // see handshake.hasNewID
 }
 
 func (p *forwardedClient) ID() string       { return p.id }
@@ -301,7 +252,7 @@ func (s ownedSessions) Accept(c *netpoll.Conn, hello []byte) netpoll.Handler {
 	if err == nil {
 		err = packet.Decode(v.Connect)
 	}
-	pending := &pendingConnect{packet: packet, body: v.Connect, assigned: v.Assigned, step: v.Step, accessVersion: v.AccessVersion, hold: connectPaused, origin: fromProxy}
+	pending := &handshake{packet: packet, body: v.Connect, assigned: v.Assigned, lastAuthStep: v.Step, accessVersion: v.AccessVersion, hold: connectPaused, origin: fromProxy}
 	packet.HasWill, pending.reattach, pending.discards = v.HasWill, v.Reattach, v.Discards
 	if v.Refusal != nil {
 		pending.refusal = v.Refusal
@@ -317,8 +268,9 @@ func (s ownedSessions) Accept(c *netpoll.Conn, hello []byte) netpoll.Handler {
 		b.o.Log.Warn("failed to accept a client forwarded by another node", "error", err)
 		return nil
 	}
-	connection := &Connection{ListenerInfo: b.Listener("relay"), conn: c, version: packet.Version, state: connWaiting}
-	connection.rare = &rareConnectionFields{connect: pending}
+	connection := &Connection{ListenerInfo: b.Listener("relay"), conn: c, version: packet.Version}
+	connection.ensureRare()
+	pending.c = connection
 	if v.Reattach != nil {
 		connection.tracking = reattaching
 	}
@@ -328,7 +280,7 @@ func (s ownedSessions) Accept(c *netpoll.Conn, hello []byte) netpoll.Handler {
 	}
 	b.connections.Add(1)
 	b.relayed.Add(1)
-	c.Pause()
+	pending.wait(stepReview)
 	b.owners.Serves(sessionstore.ShardOf(pending.id()), func(here bool) {
 		connection.do(func(t *netpoll.Turn) { s.resume(t, connection, pending, here) })
 	})
@@ -336,8 +288,8 @@ func (s ownedSessions) Accept(c *netpoll.Conn, hello []byte) netpoll.Handler {
 }
 
 // resume continues a proxied CONNECT once it is known whether this node serves the session.
-func (s ownedSessions) resume(t *netpoll.Turn, c *Connection, pending *pendingConnect, here bool) {
-	if !c.isWaitingFor(pending) {
+func (s ownedSessions) resume(t *netpoll.Turn, c *Connection, pending *handshake, here bool) {
+	if !pending.isWaiting() {
 		return // the client has disconnected
 	}
 	shard := s.b.sessions.Shard(sessionstore.ShardOf(pending.id())) // nil if it has just closed
@@ -345,5 +297,5 @@ func (s ownedSessions) resume(t *netpoll.Turn, c *Connection, pending *pendingCo
 		c.closeForRetry(s.b.worker(t)) // the proxying node retries until it finds the next owner
 		return
 	}
-	proxy.Confirm(t, c.conn, func(t *netpoll.Turn) { c.resumeWith(s.b.worker(t), c.rare.connect) })
+	proxy.Confirm(t, c.conn, func(t *netpoll.Turn) { pending.resume(s.b.worker(t), nil) })
 }

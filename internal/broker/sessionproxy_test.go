@@ -173,7 +173,7 @@ func TestStopEndsForwardedConnect(t *testing.T) {
 // clients.
 func TestLongConnectIsNotForwarded(t *testing.T) {
 	for size, want := range map[int]error{1 << 20: nil, 16 << 20: errLongConnect} {
-		j := forwardedConnect{connection: &Connection{ListenerInfo: new(Broker).Listener("test")}, connect: &pendingConnect{packet: &mqtt.Connect{}, body: make([]byte, size)}}
+		j := forwardedConnect{connection: &Connection{ListenerInfo: new(Broker).Listener("test")}, connect: &handshake{packet: &mqtt.Connect{}, body: make([]byte, size)}}
 		if _, err := j.encodeHeader(false); err != want {
 			t.Errorf("%d bytes: %v, want %v", size, err, want)
 		}

@@ -2,7 +2,6 @@ package broker
 
 import (
 	"fmt"
-	"math"
 	"slices"
 	"strings"
 	"sync"
@@ -101,42 +100,6 @@ func (c *Connection) globalizeFilter(filter *[]byte) error {
 		return errTooLongInTenant(mqtt.TopicFilterInvalid, "topic filter", t)
 	}
 	return nil
-}
-
-// globalizeConnect rewrites an authenticated CONNECT with the client ID that the login has
-// determined and with global names. Later steps, also on other nodes, see only the result.
-func (c *Connection) globalizeConnect(pending *pendingConnect) error {
-	if c.rare == nil || c.rare.peer == nil {
-		return nil
-	}
-	who := c.rare.peer
-	if who.Tenant == "" && who.ClientID == pending.id() {
-		return nil
-	}
-	p, id := *pending.packet, who.Tenant.Qualify(who.ClientID)
-	if len(id) > math.MaxUint16 {
-		return errTooLongInTenant(mqtt.ClientIdentifierNotValid, "client identifier", who.Tenant)
-	}
-	if who.ClientID != pending.id() {
-		if err := c.checkClientID([]byte(who.ClientID)); err != nil {
-			return err
-		}
-	}
-	if pending.assigned != "" {
-		pending.assigned = id
-	} else {
-		pending.chosen, p.ClientID = id, []byte(id)
-	}
-	if p.HasWill {
-		if _, err := globalizeMessage(who.Tenant, nil, &p.Will.Topic, &p.Will.Properties); err != nil {
-			return err
-		}
-	}
-	p.HasUsername, p.HasPassword = false, false
-	packet := p.Append(nil, c.version)
-	h, _, _ := mqtt.ParseHeader(packet)
-	pending.packet, pending.body = new(mqtt.Connect), packet[h.Size:]
-	return pending.packet.Decode(pending.body)
 }
 
 // isReservedForTenants reports whether even a backend must not publish to a topic under

@@ -78,17 +78,3 @@ func (f *willsInFlight) await(sender uint64, resume func()) bool {
 	})
 	return true
 }
-
-// awaitPreviousWill suspends a CONNECT while the client's previous will is on its way to a queue,
-// and reports whether it did. The caller must hold the client's mutex.
-func (c *Connection) awaitPreviousWill(client *Client, pending *pendingConnect) bool {
-	wills := &c.b.willsInFlight
-	if pending.reattach != nil || wills.isEmpty() {
-		return false
-	}
-	waits := wills.await(client.sess.Sender(), func() { c.Post(&sessionTakeover{c: client, to: c, back: true}) })
-	if waits {
-		c.suspend(pending)
-	}
-	return waits
-}

@@ -25,7 +25,7 @@ type Worker struct {
 
 	// Reusable packets, one of each type.
 	connect     mqtt.Connect
-	pending     pendingConnect
+	handshake   handshake
 	connack     mqtt.Connack
 	publish     mqtt.Publish
 	ack         mqtt.Ack

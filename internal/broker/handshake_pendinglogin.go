@@ -55,67 +55,10 @@ func (e *authUnavailableError) Error() string { return e.cause }
 
 var errTooManyLogins = &authUnavailableError{"too many concurrent login attempts"}
 
-// authenticate checks the client's credentials with Access and then continues the CONNECT. The
-// check is asynchronous unless the result is cached.
-func (c *Connection) authenticate(w *Worker, pending *pendingConnect) error {
-	p, who := pending.packet, w.b.o.Access
-	if p.HasUsername {
-		c.ensureRare().user = string(p.Username)
-	}
-	if who == nil {
-		return c.continueConnect(w, pending)
-	}
-	peer := c.prepareIdentity(w, pending)
-	if c.usesEnhancedAuth(p) {
-		return c.continueConnect(w, pending)
-	}
-	var password []byte
-	if p.HasPassword {
-		password = append([]byte{}, p.Password...)
-	}
-	if r, ok := who.(CachingAccess); ok {
-		if rights, known, err := r.Recall(peer, password); known {
-			pending.cachedLogin = true
-			return c.handleLoginResult(w, pending, rights, err)
-		}
-	}
-	return w.b.logins.begin(c, pending, password)
-}
-
-// prepareIdentity builds the ClientIdentity to pass to Access. Most identities are discarded once
-// the client is connected, so it reuses the worker's spare allocations.
-func (c *Connection) prepareIdentity(w *Worker, pending *pendingConnect) *ClientIdentity {
-	if c.rare == nil {
-		c.rare, w.spare = w.spare, nil
-	}
-	m := c.ensureRare()
-	if m.peer == nil {
-		m.peer = new(ClientIdentity)
-	}
-	if pending.address, w.spareAddress = w.spareAddress, nil; pending.address == nil {
-		pending.address = new(netpoll.AddrBuffer)
-	}
-	c.fillIdentity(m.peer, pending.id(), m.user, pending.address)
-	return m.peer
-}
-
-// newIdentity returns a new ClientIdentity for the connection.
-func (c *Connection) newIdentity(clientID, user string) *ClientIdentity {
-	p := new(ClientIdentity)
-	c.fillIdentity(p, clientID, user, nil)
-	return p
-}
-
-func (c *Connection) fillIdentity(p *ClientIdentity, clientID, user string, room *netpoll.AddrBuffer) {
-	*p = ClientIdentity{Listener: c.listener, Remote: c.conn.RemoteAddrIn(room), Version: c.version, ClientID: clientID, User: user}
-	if s := c.conn.TLS(); s != nil {
-		p.Chains = s.VerifiedChains
-	}
-}
-
 // begin suspends the connection and calls Access.Connect on a new goroutine. It returns
 // errTooManyLogins if too many logins are in progress.
-func (p *pendingLogins) begin(connection *Connection, pending *pendingConnect, password []byte) error {
+func (p *pendingLogins) begin(h *handshake, password []byte) error {
+	connection := h.c
 	j := &pendingLogin{to: connection, from: fairshare.Origin(connection.rare.peer.Remote), peer: connection.rare.peer, password: password}
 	p.mu.Lock()
 	full := p.all >= maxLogins || p.from[j.from] >= maxLoginsPerAddress
@@ -130,7 +73,7 @@ func (p *pendingLogins) begin(connection *Connection, pending *pendingConnect, p
 	}
 	j.ctx, j.cancel = access.NewLoginContext(loginTimeout)
 	connection.rare.login = j
-	connection.suspend(pending)
+	h.wait(stepBeginExchange)
 	connection.conn.SetAlarm(connectGracePeriod) // in case Access ignores the context's deadline
 	// Exits when Access.Connect returns; ctx limits how long that takes.
 	go j.run()
@@ -160,27 +103,11 @@ func (p *pendingLogin) RunTask(t *netpoll.Turn) {
 	if connection.rare.login != p || connection.state != connWaiting {
 		return // the connection has closed or timed out
 	}
-	w := connection.b.worker(t)
-	pending := connection.rare.connect
-	connection.rare.login, connection.rare.connect = nil, nil
-	connection.state = connNew
+	h := connection.rare.handshake
+	connection.rare.login = nil
 	connection.conn.SetAlarm(connectGracePeriod) // the login may have used up the previous period
-	if err := connection.handleLoginResult(w, pending, p.rights, p.err); err != nil {
-		connection.refuseConnect(w, err, pending.packet)
-	}
-}
-
-// handleLoginResult continues a CONNECT with the rights or the error that Access returned.
-func (c *Connection) handleLoginResult(w *Worker, pending *pendingConnect, rights Rights, err error) error {
-	if err != nil {
-		c.logFailedLogin(pending.id(), err)
-		return classifyLoginError(err)
-	}
-	if user := c.rare.peer.User; user != "" {
-		c.rare.user = user // Access may have replaced the username, for example from a certificate
-	}
-	pending.rights = rights
-	return c.continueConnect(w, pending)
+	err := h.applyLoginResult(p.rights, p.err)
+	h.resume(connection.b.worker(t), err)
 }
 
 // classifyLoginError returns a refusal or a redirect unchanged, and converts any other error from
@@ -242,58 +169,3 @@ func (c *Connection) cancelLogin() {
 		c.rare.login = nil
 	}
 }
-
-// needsIdentity reports whether p holds data that later access checks depend on and that cannot be
-// rebuilt from the client's socket.
-func needsIdentity(p *ClientIdentity) bool {
-	return p.User != "" || p.IsAuthenticated() || !p.Expires.IsZero() || p.Rules != nil || p.Superuser || p.ExternalRights != nil ||
-		len(p.Groups) > 0 || len(p.Attributes) > 0 || p.Chains != nil || p.Tenant != "" || p.HasAllTenants || p.RequiredSources != 0
-}
-
-// finalizeIdentity returns the identity to keep with the client, or nil if the identity can be
-// rebuilt from the connection. finalizeIdentity also releases the state that only authentication
-// needed.
-func (c *Connection) finalizeIdentity(w *Worker, pending *pendingConnect) *ClientIdentity {
-	m := c.rare
-	if m == nil {
-		return nil
-	}
-	p := m.peer
-	if m.peer = nil; m.user == "" && m.exchange == nil && m.quota == nil && m.tracker == nil {
-		c.rare = nil
-	}
-	if p != nil && needsIdentity(p) {
-		return p
-	}
-	// Reuse the identity and the rare fields for the next login if no references to them remain.
-	if c.rare == nil && pending.cachedLogin && pending.rights == nil && w.b.o.Quotas.Empty() {
-		*p, *m = ClientIdentity{}, rareConnectionFields{peer: p}
-		w.spare, w.spareAddress = m, pending.address
-	}
-	return nil
-}
-
-// ownedByOtherUser reports whether the client's session belongs to a different user than the one
-// logged in on this connection. The connection then gets a new session, so that a user never
-// receives another user's messages. The caller must hold the client's mutex.
-func (c *Connection) ownedByOtherUser(client *Client) bool {
-	return BlocksTakeover(client.user(), c.loginUser())
-}
-
-// loginUser returns the authenticated username of a connection that is not attached yet.
-func (c *Connection) loginUser() string {
-	if c.rare == nil || c.rare.peer == nil {
-		return ""
-	}
-	return c.rare.peer.User
-}
-
-// inUseByOtherUser reports whether a different user is connected with the client's identifier. Only
-// the same user may take over a connection, also while it waits to be reattached.
-func (c *Connection) inUseByOtherUser(client *Client) bool {
-	client.mu.Lock()
-	defer client.mu.Unlock()
-	return c.ownedByOtherUser(client) && (client.activeConn != nil || c.b.awake() < client.durable.reattachDeadline())
-}
-
-var errClientIDInUse = &mqtt.Error{Code: mqtt.ClientIdentifierNotValid, Reason: "another user is connected with this client identifier"}
