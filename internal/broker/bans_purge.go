@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/access/ban"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
@@ -52,29 +53,29 @@ func (m purgeMatch) merge(other purgeMatch) purgeMatch {
 }
 
 // newPurgeList returns nil if none of the bans has a purge.
-func newPurgeList(all []Ban) *purgeList {
+func newPurgeList(all []ban.Ban) *purgeList {
 	l := &purgeList{
 		clients: map[string]purgeMatch{}, users: map[string]purgeMatch{}, senders: map[uint64]purgeMatch{},
 		networks: map[netip.Prefix]purgeMatch{}, authors: map[string]purgeMatch{},
 	}
-	for _, ban := range all {
-		m := purgeMatch{found: true, number: ban.PurgeNumber}
-		if ban.Purge {
-			m.until = cmp.Or(ban.Until, math.MaxInt64)
+	for _, entry := range all {
+		m := purgeMatch{found: true, number: entry.PurgeNumber}
+		if entry.Purge {
+			m.until = cmp.Or(entry.Until, math.MaxInt64)
 		}
 		switch {
-		case !ban.Purge && ban.PurgeNumber == 0:
-		case ban.Client != "":
-			l.clients[ban.Client], l.senders[session.SenderOf(ban.Client)] = m, m
-		case ban.User != "":
-			l.users[ban.User] = m
+		case !entry.Purge && entry.PurgeNumber == 0:
+		case entry.Client != "":
+			l.clients[entry.Client], l.senders[session.SenderOf(entry.Client)] = m, m
+		case entry.User != "":
+			l.users[entry.User] = m
 		default:
-			l.networks[ban.Network] = m
-			if !slices.Contains(l.lengths, ban.Network.Bits()) {
-				l.lengths = append(l.lengths, ban.Network.Bits())
+			l.networks[entry.Network] = m
+			if !slices.Contains(l.lengths, entry.Network.Bits()) {
+				l.lengths = append(l.lengths, entry.Network.Bits())
 			}
 		}
-		l.latest = max(l.latest, ban.PurgeNumber)
+		l.latest = max(l.latest, entry.PurgeNumber)
 	}
 	if len(l.clients)+len(l.users)+len(l.networks) == 0 {
 		return nil

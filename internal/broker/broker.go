@@ -25,9 +25,11 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/access/ban"
 	"github.com/millrace-mq/millrace/internal/broker/insight"
 	"github.com/millrace-mq/millrace/internal/broker/proxy"
 	"github.com/millrace-mq/millrace/internal/broker/replay"
+	"github.com/millrace-mq/millrace/internal/broker/status"
 
 	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
@@ -201,9 +203,10 @@ type Broker struct {
 
 	bans          atomic.Pointer[banList] // nil if there are none
 	membership    membershipLease
-	flapping      flappingDetector
+	flapping      ban.FlappingDetector
 	eventSequence eventSequence
-	presence      presenceState
+	Presence      *status.Tracker
+	departed      departedClients
 	tenants       tenantCounters
 	lookups       lookupQueue
 }
@@ -226,7 +229,7 @@ func New(o Options, poller *netpoll.Poller) *Broker {
 	b.tenants.index = map[string]int{}
 	b.logins.from = make(map[netip.Addr]int)
 	b.expiry = clock.NewTimer(b.awake, b.onExpiry)
-	b.presence.checks, b.presence.nodesChanged = clock.NewTimer(b.awake, b.runPresenceCheck), make(chan struct{}, 1)
+	b.Presence = status.New(status.Options{Enabled: o.Presence.Enabled, Node: o.Node}, statusHost{b})
 	if o.MemoryLimit > 0 {
 		b.burstMemory = new(atomic.Int64)
 		b.burstMemory.Store(o.MemoryLimit / 4)

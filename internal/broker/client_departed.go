@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/broker/status"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/presence"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
@@ -35,7 +36,7 @@ const (
 // listDeparted returns the sorted IDs of clients that were recently departed. The caller must not
 // modify the result.
 func (b *Broker) listDeparted() []string {
-	d := &b.presence.departed
+	d := &b.departed
 	d.mu.Lock()
 	ids, expires := d.ids, d.expires
 	d.mu.Unlock()
@@ -44,7 +45,7 @@ func (b *Broker) listDeparted() []string {
 		return ids
 	}
 	ids = nil
-	b.eachStatus(func(_ *Worker, m *message.Message) {
+	statusHost{b}.EachStatus(func(_ status.Worker, m *message.Message) {
 		if presence.Summarize(m.Payload).Online {
 			return
 		}

@@ -90,7 +90,7 @@ func (c *Connection) detachClient(w *Worker, interrupted bool) {
 	w.countConnected(client, -1)
 	w.Count(Disconnects+Counter(c.end), 1)
 	if !interrupted {
-		w.b.flapping.countDisconnect(w, client.id(), c.end)
+		w.b.flapping.CountDisconnect(w.turn.Now(), client.id(), c.end, w.b.o.Log)
 	}
 	if w.traced() {
 		w.traceEvent(c, insight.TraceEvent{What: "disconnected", Client: client.id(), Detail: c.end.String()})
@@ -113,7 +113,7 @@ func (c *Connection) detachClient(w *Worker, interrupted bool) {
 // announceDetach publishes the client's offline status, unless its socket is to be reattached.
 func (c *Connection) announceDetach(w *Worker, client *Client, interrupted bool) {
 	if !interrupted || c.tracking == untracked {
-		w.announceOffline(c.conn, client.id(), c.end)
+		w.b.Presence.Disconnected(statusWorker{w}, c.conn, client.id(), c.end)
 	}
 }
 
@@ -129,7 +129,7 @@ func (k *connectionTracker) announceUnattachedClose(t *netpoll.Turn, socket *net
 	} else if errors.Is(err, netpoll.ErrClosed) {
 		cause = session.NodeDown
 	}
-	k.b.worker(t).announceOffline(socket, k.clientID, cause)
+	k.b.Presence.Disconnected(statusWorker{k.b.worker(t)}, socket, k.clientID, cause)
 }
 
 // detachAfterProxyFailure detaches a connection whose mux has failed. That affects all clients of a

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/access/ban"
 	"github.com/millrace-mq/millrace/internal/broker/proxy"
 
 	"github.com/millrace-mq/millrace/internal/protocol/session"
@@ -194,7 +195,7 @@ func TestWillOfClientThatClosesDuringPlannedMoveIsPublished(t *testing.T) {
 func TestWillOfClientRevokedDuringPlannedMoveIsWithheld(t *testing.T) {
 	forEachSocketLocation(t, func(t *testing.T, edge, owner *sessionOwner) {
 		c := beginMoveWithWill(t, edge, owner)
-		edge.SetBans([]Ban{{Client: "camera"}})
+		edge.SetBans([]ban.Ban{{Client: "camera"}})
 		time.Sleep(100 * time.Millisecond) // a shorter wait can only hide a failure
 		owner.open(owner.shut("camera"))
 		if last, _ := c.closed(); last.Type != mqtt.DISCONNECT {

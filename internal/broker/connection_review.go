@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/access/ban"
 	"github.com/millrace-mq/millrace/internal/broker/proxy"
 
 	"github.com/millrace-mq/millrace/internal/access"
@@ -210,7 +211,7 @@ func (b *Broker) withholdWill(c *Client, refusal error) {
 // keepsWill reports whether a refusal says nothing against the client, so that its will is
 // published: its credentials have expired or cannot be checked, or it is banned for flapping.
 func keepsWill(code mqtt.ReasonCode, reason string) bool {
-	return code == mqtt.MaximumConnectTime || code == mqtt.ImplementationSpecificError || reason == errFlapping.Reason
+	return code == mqtt.MaximumConnectTime || code == mqtt.ImplementationSpecificError || reason == ban.ErrFlapping.Reason
 }
 
 // accessVersions orders the replicated changes of users and ACL rules, which reach the nodes at

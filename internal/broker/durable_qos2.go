@@ -202,7 +202,7 @@ type reliableRouting struct {
 	// These fields are for a message that is in no outbox.
 	clientID        string
 	alreadyRetained bool         // this node need not store the retained message
-	withheld        bool         // skip queues and durable sessions; see presenceCheck.withheld
+	withheld        bool         // skip queues and durable sessions; see status.Routing
 	onArrival       func()       // called, from any goroutine, when arrival completes; may be nil
 	attempt         queueAttempt // owned by loop
 
@@ -239,13 +239,14 @@ func (w *Worker) routeOwn(o *reliableRouting, repeat repeatKind) {
 	defer o.m.Return()
 	o.m = o.m.Keep()
 	o.b, o.loop = w.b, cmp.Or(w.turn.Loop(), w.b.loops[0])
-	w.b.unroutedBytes.Add(o.memorySize())
+	w.b.unroutedBytes.Add(unroutedSize(o.m))
 	w.routeReliably(o, repeat)
 }
 
-func (o *reliableRouting) memorySize() int64 {
+// unroutedSize returns what m counts toward maxUnroutedBytes.
+func unroutedSize(m *message.Message) int64 {
 	const overhead = 512
-	return int64(o.m.Size() + overhead)
+	return int64(m.Size() + overhead)
 }
 
 // routeReliably routes a message, and calls onStored once all destinations have stored it. repeat
@@ -357,7 +358,7 @@ func (o *reliableRouting) complete(err error) {
 		if o.onArrival != nil {
 			o.onArrival()
 		}
-		o.b.unroutedBytes.Add(-o.memorySize())
+		o.b.unroutedBytes.Add(-unroutedSize(o.m))
 	case err == nil || errors.Is(err, sessionstore.ErrTooLarge) || !o.b.sessions.Shared():
 		o.shard.Sent(&o.origin)
 	}

@@ -466,7 +466,7 @@ func (r *shardRestorer) Retained(m *message.Message, version uint64) error {
 		return nil
 	}
 	if isStatus && r.b.o.Presence.Enabled && m.Expired(r.now) {
-		r.b.presence.addExpired(m)
+		r.b.Presence.AddExpired(m)
 	}
 	belongs := r.b.retainedState.Shard(sessionstore.TopicShard(m.Topic)) == r.shard
 	if belongs && r.b.peers == nil && version != 0 { // a will may still be pending

@@ -300,7 +300,7 @@ func (h *handshake) completeAttach(w *Worker, client *Client, owned *sessionstor
 	h.logConnect(w, client, resumed, accept)
 	w.announceConnect(c, client, number, resumed, moved)
 	if h.reattach == nil && c.tracking != trackedByProxy && !h.hasNewID() {
-		w.announceOnline(c.conn, client.id(), client.readRare().identity)
+		w.b.Presence.Connected(statusWorker{w}, c.conn, client.id(), client.readRare().identity)
 	}
 	w.processLeftovers(client, left)
 	if resumed {
@@ -403,7 +403,7 @@ func (h *handshake) beginSupervision(w *Worker) {
 	}
 	c.resetTimer(w.turn, c.keepAliveTimeout())
 	if h.reattach == nil {
-		c.b.flapping.countConnect(w, c)
+		c.b.countConnect(w.turn.Now(), c)
 	}
 }
 

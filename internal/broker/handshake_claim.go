@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/access/ban"
 	"github.com/millrace-mq/millrace/internal/broker/proxy"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
@@ -52,16 +53,15 @@ func (h *handshake) forwardToOwner(w *Worker) bool {
 func (h *handshake) checkFlapping(w *Worker) error {
 	b := w.b
 	w.loadClient(h.id())
-	l := b.flapping.activeLimit()
-	if l == nil || h.flappingChecked || h.reattach != nil {
+	if !b.flapping.IsEnabled() || h.flappingChecked || h.reattach != nil {
 		return nil
 	}
 	h.flappingChecked = true // a takeover can remove the session and then claim the ID again
-	refused := b.flapping.isRefused(l.sourceOf(h.c, h.id(), h.loginUser()), w.turn.Now())
+	refused := b.flapping.IsRefused(w.turn.Now(), h.id(), h.loginUser(), h.c.conn.RemoteAddr())
 	if !refused || b.isOwnClient(h.id()) || b.clients.find(h.id()) != nil {
 		return nil
 	}
-	return errFlapping
+	return ban.ErrFlapping
 }
 
 // claimFromPeers asks the peers to close their connections with the same client identifier, and

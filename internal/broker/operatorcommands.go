@@ -157,7 +157,7 @@ func (b *Broker) ClearRetained(ctx context.Context, filter string, limit int) (c
 				switch {
 				case !found[i].Lend(0, &m): // a time of 0 includes expired messages
 				case presence.IsTopic(m.Topic):
-					if w.clearOfflineStatus(m.Topic) {
+					if w.b.Presence.ClearOffline(statusWorker{w}, m.Topic) {
 						cleared++
 					}
 				default:

@@ -490,7 +490,7 @@ type EmptySharedGroup struct {
 // the final result later: when the durable sessions have the message on disk, or when the write
 // ends with an unknown outcome. The callback may run on any goroutine.
 func (r *PeerReceiver) Deliver(m *message.Message, to *LocalRecipients, done func(PeerDeliveryResult)) (o PeerDeliveryResult, waits bool) {
-	if presence.IsTopic(m.Topic) && !r.b.acceptPeerStatus(m, to.Version) {
+	if presence.IsTopic(m.Topic) && !r.b.Presence.AcceptFromPeer(m, to.Version) {
 		return o, false
 	}
 	m.Stamp = to.Stamp

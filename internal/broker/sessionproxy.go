@@ -169,12 +169,12 @@ func (p *forwardedClient) Listener() string { return p.listener }
 
 func (p *forwardedClient) Connected(t *netpoll.Turn, socket *netpoll.Conn) {
 	if !p.hasNewID {
-		p.b.worker(t).announceOnline(socket, p.id, p.identity)
+		p.b.Presence.Connected(statusWorker{p.b.worker(t)}, socket, p.id, p.identity)
 	}
 }
 
 func (p *forwardedClient) SocketClosed(t *netpoll.Turn, socket *netpoll.Conn, cause session.DisconnectCause, err error) {
-	p.b.worker(t).announceOffline(socket, p.id, cause)
+	p.b.Presence.Disconnected(statusWorker{p.b.worker(t)}, socket, p.id, cause)
 	p.tracker.reportSocketClosed(err)
 	p.b.connections.Add(-1)
 }

@@ -3,6 +3,7 @@ package broker
 import (
 	"sync/atomic"
 
+	"github.com/millrace-mq/millrace/internal/broker/status"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/retained"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
@@ -82,11 +83,9 @@ type Worker struct {
 	reattachQueues [sessionstore.Shards]*reattachQueue
 	trackedPublish mqtt.Publish // scratch space for connectionTracker
 
-	detailedAck  mqtt.Ack
-	events       eventSubscriberScratch
-	presenceName []byte // scratch buffer for presenceTopic
-	formatted    string // last result of formatNow
-	formattedAt  int64  // its node time
+	detailedAck mqtt.Ack
+	events      eventSubscriberScratch
+	status      status.Scratch
 	// spare is a rareConnectionFields value, including its identity, that the next CONNECT can
 	// reuse instead of allocating one. It may be nil.
 	spare *rareConnectionFields

@@ -34,13 +34,18 @@ var plantedFaults = []plantedFault{
 		"n.b.DisconnectNonDurable(last)", ""},
 	{"traffic is not relayed through other nodes", cluster + "relayvianode.go",
 		"range p.relayCandidates() {", "range p.relayCandidates()[:0] {"},
-	{"access: a reattached client briefly has the groups that it had at CONNECT", broker + "connection_review.go",
+	{"access: a reattached client briefly has the groups that it had at CONNECT", broker + "handshake_login.go",
 		"\tdefault:\n\t\trights, err := c.review(", `default:
-		if pending.reattach != nil && who != nil {
+		if h.reattach != nil && who != nil {
 			atConnect := *who
 			atConnect.Method, atConnect.Forwarded = access.ByHTTP, true
 			who = &atConnect
-			time.AfterFunc(20*time.Millisecond, func() { c.Post((*connectionReview)(c)) })
+			go func() { // the file does not import time
+				ctx, cancel := access.NewLoginContext(milliseconds(20))
+				defer cancel()
+				<-ctx.Done()
+				c.Post((*connectionReview)(c))
+			}()
 		}
 		rights, err := c.review(`},
 	{"race: a retained message skips a subscription that its node does not know yet", broker + "peers.go",

@@ -50,7 +50,7 @@ func (n *PeerNodes) NextConnectionNumber() uint64 { return n.connects.next(n.sel
 func (n *PeerNodes) SetLiveNodes(nodes []uint64, last uint64) {
 	n.connects.observe(last)
 	n.living.Store(&nodes)
-	n.b.SetLiveNodes(n.self, nodes)
+	n.b.Presence.SetLiveNodes(n.self, nodes)
 }
 
 // returnTime is how long a node may be unreachable before the shared subscription members on that

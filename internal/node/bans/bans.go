@@ -15,6 +15,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/access/ban"
 	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
@@ -32,8 +33,8 @@ type Record struct {
 	By       string `json:"by,omitempty"`
 	Created  int64  `json:"created"`
 	Until    int64  `json:"until,omitempty"`    // 0 means that the ban never ends
-	Purge    bool   `json:"purge,omitempty"`    // see broker.Ban
-	Flapping bool   `json:"flapping,omitempty"` // see broker.Ban
+	Purge    bool   `json:"purge,omitempty"`    // see ban.Ban
+	Flapping bool   `json:"flapping,omitempty"` // see ban.Ban
 	// PurgeNumber is the version of the document that added the latest purge for this key, or 0.
 	// List sets it, and keeps it when the ban ends or is replaced.
 	PurgeNumber uint64 `json:"purge_number,omitempty"`
@@ -92,15 +93,15 @@ func (l *List) apply(d catalog.ConfigDocument) {
 		l.log.Error("failed to read the ban list, keeping the previous one", "error", err)
 		return
 	}
-	all := make([]broker.Ban, 0, len(entries))
+	all := make([]ban.Ban, 0, len(entries))
 	for _, e := range entries {
 		switch network, err := netip.ParsePrefix(e.Value); {
 		case e.Kind == Client:
-			all = append(all, broker.Ban{Client: e.Value, Until: e.Until, Purge: e.Purge, PurgeNumber: e.PurgeNumber, Flapping: e.Flapping})
+			all = append(all, ban.Ban{Client: e.Value, Until: e.Until, Purge: e.Purge, PurgeNumber: e.PurgeNumber, Flapping: e.Flapping})
 		case e.Kind == User:
-			all = append(all, broker.Ban{User: e.Value, Until: e.Until, Purge: e.Purge, PurgeNumber: e.PurgeNumber})
+			all = append(all, ban.Ban{User: e.Value, Until: e.Until, Purge: e.Purge, PurgeNumber: e.PurgeNumber})
 		case e.Kind == Address && err == nil:
-			all = append(all, broker.Ban{Network: network, Until: e.Until, Purge: e.Purge, PurgeNumber: e.PurgeNumber})
+			all = append(all, ban.Ban{Network: network, Until: e.Until, Purge: e.Purge, PurgeNumber: e.PurgeNumber})
 		}
 	}
 	l.version, l.entries = d.Version, entries
@@ -196,7 +197,7 @@ func (l *List) Remove(ctx context.Context, kind, value string) (found bool, err 
 
 // FlappingPolicy bans client IDs that reconnect too often. If a client ID connects Connects times
 // within Window, it is banned for the duration in the Ban field. The policy is disabled if Connects
-// is 0. ByUser and ByAddress are described at broker.FlappingLimit.
+// is 0. ByUser and ByAddress are described at ban.FlappingLimit.
 type FlappingPolicy struct {
 	Connects          int
 	Window, Ban       time.Duration
@@ -206,7 +207,7 @@ type FlappingPolicy struct {
 // SetFlappingPolicy replaces the node's policy.
 func (l *List) SetFlappingPolicy(p FlappingPolicy) {
 	reason := fmt.Sprintf("connected %d times within %v", p.Connects, p.Window)
-	l.broker.SetFlappingLimit(broker.FlappingLimit{Connects: p.Connects, Window: p.Window, ByUser: p.ByUser, ByAddress: p.ByAddress, Ban: p.Ban, Report: func(id string) {
+	l.broker.SetFlappingLimit(ban.FlappingLimit{Connects: p.Connects, Window: p.Window, ByUser: p.ByUser, ByAddress: p.ByAddress, Ban: p.Ban, Report: func(id string) {
 		now := l.clock.Now()
 		select {
 		case l.flapping <- Record{Kind: Client, Value: id, Reason: reason, By: "limits.flapping_connects", Flapping: true, Created: now, Until: now + p.Ban.Milliseconds()}:

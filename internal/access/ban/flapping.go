@@ -1,6 +1,9 @@
-package broker
+package ban
 
 import (
+	"log/slog"
+	"maps"
+	"net"
 	"net/netip"
 	"sync"
 	"sync/atomic"
@@ -27,16 +30,6 @@ type FlappingLimit struct {
 	Ban               time.Duration
 }
 
-// SetFlappingLimit replaces the limit, and ends the refusals by user and address. It is safe for
-// concurrent use.
-func (b *Broker) SetFlappingLimit(l FlappingLimit) {
-	d := &b.flapping
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.limit.Store(&l)
-	d.refusedUntil = map[flappingSource]int64{}
-}
-
 const (
 	// maxFlappingClients is the maximum number of client IDs that are counted in one window, and of
 	// sources that are refused at one time.
@@ -60,8 +53,9 @@ type recentConnects struct {
 	source flappingSource
 }
 
-// flappingDetector counts the connections of each client ID and source in fixed windows.
-type flappingDetector struct {
+// FlappingDetector counts the connections of each client ID and source in fixed windows. The zero
+// value is disabled. It is safe for concurrent use.
+type FlappingDetector struct {
 	limit atomic.Pointer[FlappingLimit]
 
 	mu           sync.Mutex
@@ -72,19 +66,30 @@ type flappingDetector struct {
 }
 
 // activeLimit returns the limit, or nil if flapping detection is disabled.
-func (d *flappingDetector) activeLimit() *FlappingLimit {
+func (d *FlappingDetector) activeLimit() *FlappingLimit {
 	if l := d.limit.Load(); l != nil && l.Connects > 0 {
 		return l
 	}
 	return nil
 }
 
-func (l *FlappingLimit) sourceOf(c *Connection, id, user string) (s flappingSource) {
+// SetLimit replaces the limit, and ends the refusals by user and address.
+func (d *FlappingDetector) SetLimit(l FlappingLimit) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.limit.Store(&l)
+	d.refusedUntil = map[flappingSource]int64{}
+}
+
+// IsEnabled reports whether there is a limit.
+func (d *FlappingDetector) IsEnabled() bool { return d.activeLimit() != nil }
+
+func (l *FlappingLimit) sourceOf(id, user string, remote net.Addr) (s flappingSource) {
 	if l.ByUser {
 		s.user = user
 	}
 	if l.ByAddress {
-		s.address = fairshare.Origin(c.conn.RemoteAddr())
+		s.address = fairshare.Origin(remote)
 	}
 	if s != (flappingSource{}) {
 		s.tenant, _ = tenant.Split(id)
@@ -92,55 +97,56 @@ func (l *FlappingLimit) sourceOf(c *Connection, id, user string) (s flappingSour
 	return s
 }
 
-// countConnect counts a connection that was just attached to its client.
-func (d *flappingDetector) countConnect(w *Worker, c *Connection) {
+// IsRefused reports whether a client's source may not create new sessions. id is the global ID.
+func (d *FlappingDetector) IsRefused(now int64, id, user string, remote net.Addr) bool {
 	l := d.activeLimit()
-	if l == nil || w.b.isOwnClient(c.client.id()) {
+	if l == nil {
+		return false
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return now < d.refusedUntil[l.sourceOf(id, user, remote)]
+}
+
+// CountConnect counts an accepted connection.
+func (d *FlappingDetector) CountConnect(now int64, id, user string, remote net.Addr) {
+	l := d.activeLimit()
+	if l == nil {
 		return
 	}
-	c.client.mu.Lock()
-	id, source, now := c.client.id(), l.sourceOf(c, c.client.id(), c.client.user()), w.turn.Now()
-	c.client.mu.Unlock()
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.connects == nil || now-d.began > l.Window.Milliseconds() || len(d.connects) == maxFlappingClients {
-		d.connects, d.short, d.began = map[string]recentConnects{}, map[flappingSource]int{}, now
-		for s, until := range d.refusedUntil {
-			if until <= now {
-				delete(d.refusedUntil, s)
-			}
-		}
+		d.connects = map[string]recentConnects{}
+		d.short = map[flappingSource]int{}
+		d.began = now
+		maps.DeleteFunc(d.refusedUntil, func(_ flappingSource, until int64) bool { return until <= now })
 	}
 	count := d.connects[id].count + 1
-	if d.connects[id] = (recentConnects{count, now, source}); count == l.Connects {
+	d.connects[id] = recentConnects{count, now, l.sourceOf(id, user, remote)}
+	if count == l.Connects {
 		l.Report(id)
 	}
 }
 
-// countDisconnect counts a connection that the client ended soon after it connected. It counts each
+// CountDisconnect counts a connection that the client ended soon after it connected. It counts each
 // client ID once, so that a client with a fixed ID does not lock out others with the same source.
-func (d *flappingDetector) countDisconnect(w *Worker, id string, cause session.DisconnectCause) {
+func (d *FlappingDetector) CountDisconnect(now int64, id string, cause session.DisconnectCause, log *slog.Logger) {
 	l := d.activeLimit()
 	if l == nil || cause != session.Lost && cause != session.ClientDisconnected && cause != session.ProtocolViolation && cause != session.OverLimit {
 		return
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	r, now := d.connects[id], w.turn.Now()
+	r := d.connects[id]
 	if r.count != 1 || now-r.last >= shortConnection || r.source == (flappingSource{}) {
 		return
 	}
 	if d.short[r.source]++; d.short[r.source] >= l.Connects && d.refusedUntil[r.source] <= now && len(d.refusedUntil) < maxFlappingClients {
 		d.refusedUntil[r.source], d.short[r.source] = now+l.Ban.Milliseconds(), 0
-		w.b.o.Log.Warn("refusing new sessions of a flapping user or address", "user", r.source.user, "address", r.source.address, "for", l.Ban, "setting", "limits.flapping_by")
+		log.Warn("refusing new sessions of a flapping user or address", "user", r.source.user, "address", r.source.address, "for", l.Ban, "setting", "limits.flapping_by")
 	}
 }
 
-var errFlapping = &mqtt.Error{Code: mqtt.Banned, Reason: "too many short connections (limits.flapping_connects); try again later"}
-
-// isRefused reports whether new client IDs from a source are refused at the given time.
-func (d *flappingDetector) isRefused(source flappingSource, now int64) bool {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return now < d.refusedUntil[source]
-}
+// ErrFlapping refuses a client that reconnects too often.
+var ErrFlapping = &mqtt.Error{Code: mqtt.Banned, Reason: "too many short connections (limits.flapping_connects); try again later"}

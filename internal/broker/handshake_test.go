@@ -1,0 +1,256 @@
+package broker
+
+import (
+	"context"
+	"net/http"
+	"net/http/httptest"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/access/ban"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
+	"github.com/millrace-mq/millrace/mqtt"
+)
+
+// waitRig is a broker that can hold the CONNECT of the client "camera" at each of its waits. It is
+// also that broker's Access.
+type waitRig struct {
+	*sessionOwner
+	sources *access.Authenticator
+	packet  mqtt.Connect
+	client  *peer
+
+	holds    atomic.Value  // name of the hook that blocks until released is closed
+	reached  chan struct{} // signaled by that hook, or by the login if there is none
+	released chan struct{}
+	revoked  atomic.Bool
+}
+
+// handshakeWaits prepares each wait. A function may return another that ends the wait.
+var handshakeWaits = map[string]func(*waitRig) (release func()){
+	"password": func(r *waitRig) func() { return r.hold("password") },
+	"enhanced authentication": func(r *waitRig) func() {
+		p := &r.packet.Properties
+		p.AuthMethod, p.Has = []byte("test"), p.Has.With(mqtt.PropAuthMethod)
+		return func() {
+			response := session.AuthStep{Method: "test"}
+			_, _ = r.client.c.Write(response.Auth().Append(nil, mqtt.V5)) // the client may have closed
+		}
+	},
+	"will lookup": func(r *waitRig) func() {
+		r.packet.HasWill, r.packet.Will.Topic = true, []byte("will")
+		return r.hold("lookup")
+	},
+	"connect rate": func(r *waitRig) func() {
+		quota := &access.Quota{Name: "slow"}
+		quota.Together.Rates[access.Connects] = 1
+		r.o.Quotas.Set([]*access.Quota{quota})
+		for range 4 {
+			r.o.Quotas.Connect(new(ClientIdentity), r.awake())
+		}
+		return nil
+	},
+	"owner": func(r *waitRig) func() {
+		r.leaveSession()
+		shard := r.shut("camera")
+		r.hold("owner")
+		return func() { r.open(shard) }
+	},
+	"claim": func(r *waitRig) func() { return r.hold("claim") },
+	"takeover": func(r *waitRig) func() {
+		r.dial(r.t, mqtt.V5, "camera", nil)
+		return r.hold("disconnect")
+	},
+	"subscription lookup": func(r *waitRig) func() {
+		r.leaveSession()
+		return r.hold("lookup")
+	},
+	"commit": func(r *waitRig) func() {
+		r.leaveSession()
+		r.packet.CleanStart = true
+		log := &r.logs[sessionstore.ShardOf("camera")]
+		log.mu.Lock()
+		defer log.mu.Unlock()
+		log.held = r.released
+		return nil
+	},
+	"will in the outbox": func(r *waitRig) func() {
+		r.leaveSession()
+		wills := &r.find("camera").durable.unroutedWills
+		wills.Add(1)
+		return func() {
+			r.awaitBulkTasks(r.stop) // the handshake polls, and may be past its review
+			wills.Add(-1)
+		}
+	},
+	"will for a queue": func(r *waitRig) func() {
+		r.willsInFlight.add(session.SenderOf("camera"))
+		return func() { r.willsInFlight.remove(session.SenderOf("camera")) }
+	},
+}
+
+func TestChangesWhileAConnectWaits(t *testing.T) {
+	// A change can block on an event loop that a hook holds, so it runs on its own goroutine.
+	changes := map[string]struct {
+		apply func(*waitRig)
+		want  mqtt.ReasonCode
+	}{
+		"none":   {func(r *waitRig) { r.RecheckRights() }, mqtt.Success},
+		"close":  {func(r *waitRig) { r.client.c.Close(); r.RecheckRights() }, mqtt.UnspecifiedError},
+		"ban":    {func(r *waitRig) { r.SetBans([]ban.Ban{{Client: "camera"}}) }, mqtt.Banned},
+		"revoke": {func(r *waitRig) { r.revoked.Store(true); r.RecheckRights() }, mqtt.NotAuthorized},
+	}
+	for wait, prepare := range handshakeWaits {
+		for name, change := range changes {
+			t.Run(wait+"/"+name, func(t *testing.T) {
+				t.Parallel()
+				r := newWaitRig(t)
+				release := prepare(r)
+				r.connectUntilWait()
+				before := r.recheckCount.Load()
+				var changing sync.WaitGroup
+				defer changing.Wait()
+				changing.Go(func() { change.apply(r) })
+				r.await("the change", func() bool { return r.recheckCount.Load() != before })
+				if release != nil {
+					release()
+				}
+				close(r.released)
+				if got := r.readConnack(); got != change.want {
+					t.Errorf("got %v, want %v", got, change.want)
+				}
+				r.client.c.Close()
+				r.await("the end of all connections", func() bool { return r.connections.Load()+r.connected.Load() == 0 })
+			})
+		}
+	}
+}
+
+func newWaitRig(t *testing.T) *waitRig {
+	r := &waitRig{reached: make(chan struct{}, 1), released: make(chan struct{})}
+	r.packet = mqtt.Connect{Version: mqtt.V5, ClientID: []byte("camera")}
+	keep(&r.packet)
+	service := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		r.hook("lookup")
+		w.WriteHeader(http.StatusNoContent)
+	}))
+	t.Cleanup(service.Close)
+	o := access.LoginOptions{SourceOrder: []string{"http"}, Authorizer: access.HTTPAuthOptions{URL: service.URL, Method: http.MethodPost, Timeout: testTimeout}}
+	r.sources, _ = access.OpenLogins(o, nil)
+	r.sessionOwner = newOwnerWith(t, func(b *Broker) SessionOwners {
+		b.o.Access, b.rechecker, b.o.Quotas = r, r, access.NewQuotas(nil)
+		b.o.Mechanisms = func(string) (session.Mechanism, error) { return new(oneChallenge), nil }
+		b.o.OnConnectionEvent = func(ConnectionEvent) { r.hook("disconnect") }
+		cluster := &hookedCluster{downPeers: b.peers.(*downPeers), r: r}
+		b.peers = cluster
+		return cluster
+	})
+	return r
+}
+
+func (r *waitRig) hold(hook string) (release func()) {
+	r.holds.Store(hook)
+	return nil
+}
+
+func (r *waitRig) hook(name string) {
+	if r.holds.CompareAndSwap(name, "") {
+		r.reached <- struct{}{}
+		<-r.released
+	}
+}
+
+func (r *waitRig) await(what string, reached func() bool) {
+	for began := time.Now(); !reached(); time.Sleep(time.Millisecond) {
+		if time.Since(began) > testTimeout {
+			r.t.Fatal("timed out waiting for ", what)
+		}
+	}
+}
+
+// leaveSession leaves an offline session with a subscription.
+func (r *waitRig) leaveSession() {
+	p := r.dial(r.t, mqtt.V5, "camera", keep)
+	p.subscribe("t", 1)
+	p.disconnectAndWait()
+	r.await("the disconnect", func() bool { return r.connected.Load() == 0 })
+}
+
+func (r *waitRig) connectUntilWait() {
+	hasHook := !r.holds.CompareAndSwap(nil, "login")
+	r.client = r.rig.open(r.t, mqtt.V5)
+	r.client.write(r.packet.Append(nil, mqtt.V5))
+	r.await("the wait", func() bool { return len(r.reached) > 0 })
+	if !hasHook { // let the handshake pass its earlier waits
+		time.Sleep(50 * time.Millisecond)
+	}
+}
+
+// readConnack returns Unspecified error if there is none.
+func (r *waitRig) readConnack() mqtt.ReasonCode {
+	_ = r.client.c.SetReadDeadline(time.Now().Add(testTimeout))
+	h, body, err := mqtt.ReadPacket(r.client.r, 1<<10)
+	switch {
+	case err != nil:
+		return mqtt.UnspecifiedError
+	case h.Type == mqtt.AUTH:
+		return r.readConnack()
+	}
+	return mqtt.ReasonCode(body[1])
+}
+
+func (r *waitRig) Connect(context.Context, *ClientIdentity, []byte) (Rights, error) {
+	r.hook("password")
+	return nil, nil // the result from before the change
+}
+
+func (r *waitRig) Recall(p *ClientIdentity, _ []byte) (Rights, bool, error) {
+	rights, err := r.Review(p)
+	if r.holds.CompareAndSwap("login", "") {
+		r.reached <- struct{}{}
+	}
+	return rights, r.holds.Load() != "password", err
+}
+
+func (r *waitRig) Review(p *ClientIdentity) (Rights, error) {
+	if r.revoked.Load() {
+		return nil, &mqtt.Error{Code: mqtt.NotAuthorized}
+	}
+	return r.sources.SourceRights(p, new(access.Rules)), nil
+}
+
+type oneChallenge struct{ steps int }
+
+func (c *oneChallenge) Step([]byte) ([]byte, bool, error) {
+	c.steps++
+	return nil, c.steps == 2, nil
+}
+
+// hookedCluster answers claims and the search for an owner after a hook.
+type hookedCluster struct {
+	*downPeers
+	nobody
+	noRemoteOwners
+	r *waitRig
+}
+
+func (c *hookedCluster) Worker(*Worker) WorkerPeers { return c }
+
+func (c *hookedCluster) Claim(_, _ string, _ bool, done func(bool)) bool {
+	go func() { // exits when the hook is released
+		c.r.hook("claim")
+		done(false)
+	}()
+	return true
+}
+
+func (c *hookedCluster) Owner(_ int, done func(uint64)) {
+	go func() { // exits when the hook is released
+		c.r.hook("owner")
+		done(0)
+	}()
+}
