@@ -113,7 +113,7 @@ func TestAccessRefusesPublish(t *testing.T) {
 		}
 	}
 	witness.quiet() // nothing was delivered
-	if n := r.retained.Len(); n != 0 {
+	if n := r.Retained.store.Len(); n != 0 {
 		t.Errorf("%d refused messages were retained", n)
 	}
 	if n := r.Count(PublishRefused); n != 2 {

@@ -130,7 +130,7 @@ func (p *Publication) startBroadcast(n int) bool {
 	if list := q.list.Load(); list != nil {
 		all = list.all
 	}
-	closing := x.shards&^b.ServedShards() != 0 // see flushBroadcasts
+	closing := x.shards&^b.Shards.ServedShards() != 0 // see flushBroadcasts
 	if closing || len(all) >= maxBroadcasts || q.bytes >= maxBroadcastBytes || n < b.o.BroadcastFrom*(1+len(q.passes)/passesPerThreshold) {
 		x.m.Release()
 		return false

@@ -239,7 +239,7 @@ func TestShardClosesDuringBroadcast(t *testing.T) {
 		if fails {
 			h.logs[shard.Index()].set(lost)
 		}
-		h.CloseShards([]*sessionstore.Shard{shard}, nil)
+		h.Shards.Close([]*sessionstore.Shard{shard}, nil)
 		if resume(); fails {
 			pub.read(mqtt.DISCONNECT, new(mqtt.Disconnect).Decode)
 			continue

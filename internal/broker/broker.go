@@ -20,12 +20,10 @@ import (
 	"errors"
 	"hash/maphash"
 	"log/slog"
-	"net/netip"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/access/ban"
 	"github.com/millrace-mq/millrace/internal/broker/insight"
 	"github.com/millrace-mq/millrace/internal/broker/proxy"
 	"github.com/millrace-mq/millrace/internal/broker/replay"
@@ -126,68 +124,52 @@ type Options struct {
 
 // Broker is the MQTT broker of one node. Its methods are safe for concurrent use.
 type Broker struct {
-	o        Options
-	limits   atomic.Pointer[Limits]
-	poller   *netpoll.Poller
-	loops    []*netpoll.Loop
-	clients  *clientRegistry
-	router   *topic.Router[subscription]
-	retained *retained.Store
-	clock    *clock.Clock
+	// Each feature has a type that owns its state.
+	Shards    Shards
+	Access    AccessControl
+	Wills     Wills
+	Retained  RetainedMessages
+	Events    Events
+	Directory Directory
+	Importer  Importer
+	Presence  *status.Tracker
+
+	o       Options
+	limits  atomic.Pointer[Limits]
+	poller  *netpoll.Poller
+	loops   []*netpoll.Loop
+	clients *clientRegistry
+	router  *topic.Router[subscription]
+	clock   *clock.Clock
 	// expiry is the timer for session expiry and delayed wills. It uses the time from Broker.awake,
 	// which stops while the process is suspended.
-	expiry  *clock.Timer[*Client]
-	seed    maphash.Seed
-	queues  Queues // nil if the node has no durable queues
-	history historyState
-	// authorCheck is Options.Access if that implements RetainedAuthorCheck, or nil.
-	authorCheck RetainedAuthorCheck
-	rechecker   RightsRechecker // likewise
-	peers       Peers           // nil on a standalone node
-	refusals    *insight.Refusals
-	ended       *insight.RecentConnections
-	traces      insight.Traces
-	topTalkers  insight.TopTalkers
-	logins      pendingLogins
-	sessions    *sessionstore.ShardSet // nil if sessions and retained messages are only in memory
-	// retainedState stores the retained messages. On a standalone node it is the same ShardSet as
-	// the sessions field. In a cluster it is a separate, unreplicated set of shards.
-	retainedState *sessionstore.ShardSet
-	owners        SessionOwners // nil if this node serves all sessions
-	serving       atomic.Pointer[servedShards]
+	expiry     *clock.Timer[*Client]
+	seed       maphash.Seed
+	queues     Queues // nil if the node has no durable queues
+	history    historyState
+	peers      Peers // nil on a standalone node
+	refusals   *insight.Refusals
+	traces     insight.Traces
+	topTalkers insight.TopTalkers
+	sessions   *sessionstore.ShardSet // nil if sessions and retained messages are only in memory
 	// delivered detects duplicate QoS 2 deliveries to non-durable sessions.
 	delivered sessionstore.QoS2DedupCache
 	// identity is the cluster's identifier, which is sent to connectors. It is set by SetIdentity.
 	identity string
-	// bridgedRetained is used to detect retained messages that return through a two-way bridge.
-	bridgedRetained bridgedRetainedTable
 
 	connections    atomic.Int64 // open connections, including ones without an accepted CONNECT
 	connected      atomic.Int64
 	forwarder      *proxy.Forwarder
 	closing        atomic.Bool
-	wills          heldWills
-	willTopics     willTopics
-	lateWills      lateWills
-	willsInFlight  willsInFlight
 	blobs          blobCache
 	proxyServer    proxy.Server
-	unroutedBytes  atomic.Int64  // see maxUnroutedBytes
 	memoryPressure atomic.Bool   // true while memory use is above the threshold
 	burstMemory    *atomic.Int64 // see session.Limits.BurstMemory; nil without a memory limit
-	recheckCount   atomic.Uint32 // starts at 1, and increases with each change of access
-	accessVersions accessVersions
-	// hasRestrictedSubs is set once a shared subscription is restricted, which means that its
-	// client may not receive all of the messages that its filter matches.
-	hasRestrictedSubs atomic.Bool
 
 	drops      *drop.Reporter
 	dropLogged dropLogTimes
 
-	broadcasts    broadcastState
-	loader        sessionLoader
-	unloader      sessionUnloader
-	reattachments reattachmentState
+	broadcasts broadcastState
 
 	workers struct {
 		sync.Mutex
@@ -201,14 +183,8 @@ type Broker struct {
 	// also included in the connections field.
 	relayed atomic.Int64
 
-	bans          atomic.Pointer[banList] // nil if there are none
-	membership    membershipLease
-	flapping      ban.FlappingDetector
-	eventSequence eventSequence
-	Presence      *status.Tracker
-	departed      departedClients
-	tenants       tenantCounters
-	lookups       lookupQueue
+	membership membershipLease
+	tenants    tenantCounters
 }
 
 // New returns a broker that runs on the event loops of poller. Call Start to start its background
@@ -216,18 +192,19 @@ type Broker struct {
 func New(o Options, poller *netpoll.Poller) *Broker {
 	b := &Broker{
 		o: o, poller: poller, loops: poller.Loops(), clients: newClientRegistry(), router: topic.NewRouter[subscription](),
-		retained: retained.New(o.Retained), refusals: insight.NewRefusals(o.RefusalDelay), clock: poller.Clock(), seed: maphash.MakeSeed(), stop: make(chan struct{}),
-		ended: insight.NewRecentConnections(),
+		refusals: insight.NewRefusals(o.RefusalDelay), clock: poller.Clock(), seed: maphash.MakeSeed(), stop: make(chan struct{}),
 	}
+	b.Shards.init(b)
+	b.Access.init(b)
+	b.Wills.init(b)
+	b.Retained = RetainedMessages{b: b, store: retained.New(o.Retained)}
+	b.Events = Events{b: b}
+	b.Directory = Directory{b: b, ended: insight.NewRecentConnections()}
+	b.Importer = Importer{b: b}
 	b.forwarder = proxy.NewForwarder(b.loops, proxyHost{b})
 	b.drops = drop.NewReporter((*dropObserver)(b))
-	b.authorCheck, _ = o.Access.(RetainedAuthorCheck)
-	b.rechecker, _ = o.Access.(RightsRechecker)
-	b.recheckCount.Store(1)
-	b.lateWills.added = make(chan struct{}, 1)
 	b.history.fetcher = replay.NewFetcher(b.clock)
 	b.tenants.index = map[string]int{}
-	b.logins.from = make(map[netip.Addr]int)
 	b.expiry = clock.NewTimer(b.awake, b.onExpiry)
 	b.Presence = status.New(status.Options{Enabled: o.Presence.Enabled, Node: o.Node}, statusHost{b})
 	if o.MemoryLimit > 0 {
@@ -236,7 +213,6 @@ func New(o Options, poller *netpoll.Poller) *Broker {
 	}
 	o.Limits.Session.Observer, o.Limits.Session.BurstMemory = (*sessionDropObserver)(b), b.burstMemory
 	b.limits.Store(&o.Limits)
-	b.serving.Store(&servedShards{allShards})
 	if o.BroadcastFrom <= 0 {
 		b.o.BroadcastFrom = defaultBroadcastFrom
 	}
@@ -259,15 +235,15 @@ func (b *Broker) MaxTopicLevels() int { return b.limits.Load().MaxTopicLevels }
 func (b *Broker) SetLimits(l *Limits) {
 	l.Session.Observer, l.Session.BurstMemory = (*sessionDropObserver)(b), b.burstMemory
 	b.limits.Store(l)
-	b.retained.SetLimits(l.Retained)
+	b.Retained.store.SetLimits(l.Retained)
 }
 
 // Start starts the background goroutines for expiry, memory monitoring and $SYS topics. They run
 // until Stop is called.
 func (b *Broker) Start() {
 	b.running.Go(func() { b.expiry.Run(b.stop) })
-	b.running.Go(func() { b.sweepRetained(b.stop) })
-	b.running.Go(b.correctLateWills)
+	b.running.Go(func() { b.Retained.sweepRetained(b.stop) })
+	b.running.Go(b.Wills.correctLateWills)
 	if b.o.MemoryLimit > 0 {
 		b.running.Go(func() { b.watchMemory(b.stop) })
 	}
@@ -294,12 +270,12 @@ func (b *Broker) Accept(c *netpoll.Conn, ln *ListenerInfo) netpoll.Handler {
 // Stop disconnects all clients, waits until their connections are closed or ctx is done, and stops
 // the background goroutines. It does not end sessions.
 func (b *Broker) Stop(ctx context.Context) error {
-	if b.owners != nil {
-		b.pauseShards(b.sessions.Shards(), false)
+	if b.Shards.owners != nil {
+		b.Shards.pauseShards(b.sessions.Shards(), false)
 	}
-	b.wills.publishing.Lock()
+	b.Wills.held.publishing.Lock()
 	b.closing.Store(true)
-	b.wills.publishing.Unlock()
+	b.Wills.held.publishing.Unlock()
 	b.history.fetcher.Stop()
 	b.clients.each(b.postShutdownDisconnect)
 	b.forwarder.AnnounceStop(b.o.ServerReference)
@@ -311,7 +287,7 @@ func (b *Broker) Stop(ctx context.Context) error {
 	// session may be on this node, and no other node may take over that session until this node has
 	// exited.
 	handover := time.Now().Add(drainTimeout)
-	for (b.connected.Load()+b.forwarder.Proxied() > 0 || (b.HasUnroutedWills() || b.peers != nil && b.peers.IsReassigning()) && time.Now().Before(handover)) && err == nil {
+	for (b.connected.Load()+b.forwarder.Proxied() > 0 || (b.Wills.HasUnrouted() || b.peers != nil && b.peers.IsReassigning()) && time.Now().Before(handover)) && err == nil {
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
@@ -323,7 +299,7 @@ func (b *Broker) Stop(ctx context.Context) error {
 	}
 	close(b.stop)
 	b.running.Wait()
-	return errors.Join(err, b.waitForCommits(ctx))
+	return errors.Join(err, b.Shards.waitForCommits(ctx))
 }
 
 // Stopped returns a channel that Stop closes when it stops the background goroutines.
@@ -364,24 +340,6 @@ func (c *Connection) disconnectForShutdown(w *Worker, server string) {
 
 // sweepStep is the number of retained messages checked for expiry each second.
 const sweepStep = 10_000
-
-// sweepRetained incrementally removes expired retained messages until stop is closed.
-func (b *Broker) sweepRetained(stop <-chan struct{}) {
-	tick := time.NewTicker(time.Second)
-	defer tick.Stop()
-	defer b.clock.SlowWhenIdle(tick, time.Second)()
-	for {
-		select {
-		case <-stop:
-			return
-		case <-tick.C:
-			b.retained.Sweep(b.clock.Now(), sweepStep)
-			b.blobs.sweep(b.clock.Now())
-			b.willTopics.sweep(b.awake(), b.limits.Load().WillGrace+willWatchTime)
-			b.flushState()
-		}
-	}
-}
 
 func (b *Broker) newClient(id string) *Client {
 	return &Client{sess: session.New(&b.limits.Load().Session, id)}

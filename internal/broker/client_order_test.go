@@ -83,7 +83,7 @@ func TestListPreparationResumes(t *testing.T) {
 	expired, cancel := context.WithCancel(t.Context())
 	cancel()
 	interruptions := 0
-	for interruptions <= clients && r.PrepareList(expired, new(ClientQuery)) != nil {
+	for interruptions <= clients && r.Directory.PrepareList(expired, new(ClientQuery)) != nil {
 		interruptions++
 	}
 	if interruptions == 0 || interruptions > clients {

@@ -26,6 +26,14 @@ import (
 // Connects and disconnects are also published under $SYS/broker/clients/, to this node's
 // subscribers only, and passed to Options.OnConnectionEvent.
 
+// Events publishes client and node events.
+// It is safe for concurrent use.
+type Events struct {
+	b *Broker
+
+	sequence eventSequence
+}
+
 const eventPrefix = "$events/"
 
 // IsEventTopic reports whether a topic is reserved for events or for the statuses of clients.
@@ -91,11 +99,11 @@ func (s *eventSequence) next(nowMillis int64) uint64 {
 }
 
 // eventNumber returns the number that orders an event of c. The caller must hold c.mu.
-func (w *Worker) eventNumber(c *Client) uint64 {
+func (ev *Events) eventNumber(w *Worker, c *Client) uint64 {
 	if w.peers != nil {
 		return c.connNumber
 	}
-	return w.b.eventSequence.next(w.turn.Now())
+	return ev.sequence.next(w.turn.Now())
 }
 
 // eventSubscriberScratch is scratch space for finding the subscribers of client events.
@@ -122,12 +130,12 @@ func (e *eventSubscriberScratch) hasLocalSubscribers(b *Broker) bool {
 
 // wantedSysTopic is like wantedEventTopic for a client event under $SYS. It returns nil if $SYS is
 // disabled.
-func (w *Worker) wantedSysTopic(c *Client, what string) []byte {
+func (ev *Events) wantedSysTopic(w *Worker, c *Client, what string) []byte {
 	e := &w.events
 	if w.b.o.SysInterval == 0 || !e.setName("", "$SYS/broker/", "clients", c.id(), what) {
 		return nil
 	}
-	if loading := w.b.loader.incomplete.Load(); !e.hasLocalSubscribers(w.b) && (loading == 0 || loading&w.peers.MatchShards(e.name) == 0) {
+	if loading := w.b.Shards.loader.incomplete.Load(); !e.hasLocalSubscribers(w.b) && (loading == 0 || loading&w.peers.MatchShards(e.name) == 0) {
 		return nil
 	}
 	return bytes.Clone(e.name)
@@ -135,7 +143,7 @@ func (w *Worker) wantedSysTopic(c *Client, what string) []byte {
 
 // wantedEventTopic returns the topic $events/<kind>/<name>/<what>, or nil if no subscription in the
 // cluster and no queue would receive it. It does not allocate when it returns nil.
-func (w *Worker) wantedEventTopic(t tenant.ID, kind, name, what string) []byte {
+func (ev *Events) wantedEventTopic(w *Worker, t tenant.ID, kind, name, what string) []byte {
 	e := &w.events
 	if !e.setName(t, eventPrefix, kind, name, what) {
 		return nil
@@ -154,20 +162,20 @@ func (w *Worker) wantedEventTopic(t tenant.ID, kind, name, what string) []byte {
 
 // publishClientEvent publishes the event that describe returns, if it has a destination. A tenant
 // gets its own copy, with local names. The node's in-process clients have no events.
-func (w *Worker) publishClientEvent(c *Client, what string, describe func() *event) {
+func (ev *Events) publishClientEvent(w *Worker, c *Client, what string, describe func() *event) {
 	t, id := tenant.Split(c.id())
-	if name := w.wantedEventTopic("", "clients", c.id(), what); name != nil && !w.b.isOwnClient(c.id()) {
+	if name := ev.wantedEventTopic(w, "", "clients", c.id(), what); name != nil && !w.b.isOwnClient(c.id()) {
 		e := describe()
 		e.Tenant = t
-		w.publishEvent(name, c.id(), e)
+		ev.publishEvent(w, name, c.id(), e)
 	}
 	if t == "" {
 		return
 	}
-	if name := w.wantedEventTopic(t, "clients", id, what); name != nil {
+	if name := ev.wantedEventTopic(w, t, "clients", id, what); name != nil {
 		e := describe()
 		e.Client, e.Filter = id, t.LocalFilter(e.Filter)
-		w.publishEvent(name, c.id(), e)
+		ev.publishEvent(w, name, c.id(), e)
 	}
 }
 
@@ -178,20 +186,20 @@ func (b *Broker) isOwnClient(id string) bool {
 
 // publishEvent completes e and publishes it at QoS 1 on the given topic, whose last level names the
 // event. The caller must not hold a client's mutex.
-func (w *Worker) publishEvent(name []byte, clientID string, e *event) {
+func (ev *Events) publishEvent(w *Worker, name []byte, clientID string, e *event) {
 	e.Event = string(name[bytes.LastIndexByte(name, '/')+1:])
-	m := w.encodeEvent(name, e)
+	m := ev.encodeEvent(w, name, e)
 	w.setTimestamp(m)
 	w.routeOwn(&reliableRouting{m: m, clientID: clientID}, firstRouting)
 }
 
 // publishSysEvent is like publishEvent for a topic under $SYS.
-func (w *Worker) publishSysEvent(name []byte, e *event) {
+func (ev *Events) publishSysEvent(w *Worker, name []byte, e *event) {
 	e.Event, e.Order = "", ""
-	_, _ = w.Begin(w.encodeEvent(name, e)).publish() // only a retained message can fail
+	_, _ = w.Begin(ev.encodeEvent(w, name, e)).publish() // only a retained message can fail
 }
 
-func (w *Worker) encodeEvent(name []byte, e *event) *message.Message {
+func (ev *Events) encodeEvent(w *Worker, name []byte, e *event) *message.Message {
 	e.Node, e.Time = cmp.Or(e.Node, w.b.o.Node), w.b.clock.Date(w.turn.Now()).UTC().Format(time.RFC3339Nano)
 	text, _ := json.Marshal(e) // cannot fail for these field types
 	return &message.Message{Topic: name, Payload: text, QoS: 1}
@@ -220,7 +228,7 @@ func remoteAddress(c *Connection, who *ClientIdentity) net.Addr {
 
 // announceConnect publishes the events for an accepted connection. The moved argument is true if
 // the connection was already open and this node has just taken over the client's session.
-func (w *Worker) announceConnect(c *Connection, client *Client, number uint64, resumed, moved bool) {
+func (ev *Events) announceConnect(w *Worker, c *Connection, client *Client, number uint64, resumed, moved bool) {
 	what := "connected"
 	if moved {
 		what = "moved"
@@ -230,29 +238,29 @@ func (w *Worker) announceConnect(c *Connection, client *Client, number uint64, r
 		e.Protocol, e.Resumed = c.version.String(), new(resumed)
 		return e
 	}
-	w.publishClientEvent(client, what, describe)
-	if name := w.wantedSysTopic(client, "connected"); name != nil && !moved {
-		w.publishSysEvent(name, describe())
+	ev.publishClientEvent(w, client, what, describe)
+	if name := ev.wantedSysTopic(w, client, "connected"); name != nil && !moved {
+		ev.publishSysEvent(w, name, describe())
 	}
 }
 
 // announceDisconnect publishes the events for a closed connection. who is the identity that the
 // client authenticated as.
-func (w *Worker) announceDisconnect(c *Connection, client *Client, who *ClientIdentity, number uint64) {
+func (ev *Events) announceDisconnect(w *Worker, c *Connection, client *Client, who *ClientIdentity, number uint64) {
 	describe := func() *event {
 		e := newEvent(c, client, who, number, phaseClosed)
 		e.Reason = c.end.String()
 		return e
 	}
-	if name := w.wantedSysTopic(client, "disconnected"); name != nil {
-		w.publishSysEvent(name, describe())
+	if name := ev.wantedSysTopic(w, client, "disconnected"); name != nil {
+		ev.publishSysEvent(w, name, describe())
 	}
-	w.publishClientEvent(client, "disconnected", describe)
+	ev.publishClientEvent(w, client, "disconnected", describe)
 }
 
 // announceFilter publishes the event for an added or removed subscription. qos is the granted QoS,
 // or negative for a removal.
-func (w *Worker) announceFilter(c *Connection, filter []byte, qos int) {
+func (ev *Events) announceFilter(w *Worker, c *Connection, filter []byte, qos int) {
 	client, what := c.client, "subscribed"
 	if qos < 0 {
 		what = "unsubscribed"
@@ -260,9 +268,9 @@ func (w *Worker) announceFilter(c *Connection, filter []byte, qos int) {
 	if w.queues != nil && filter[0] == '$' && w.b.queues.Has(string(filter)) {
 		return
 	}
-	w.publishClientEvent(client, what, func() *event {
+	ev.publishClientEvent(w, client, what, func() *event {
 		client.mu.Lock()
-		number := w.eventNumber(client)
+		number := ev.eventNumber(w, client)
 		client.mu.Unlock()
 		e := newEvent(c, client, client.readRare().identity, number, phaseOpen)
 		// Clients without a tenant see the events of backends, whose filters can name tenants.
@@ -278,19 +286,19 @@ func (w *Worker) announceFilter(c *Connection, filter []byte, qos int) {
 
 // announceExpiry publishes the event for the end of an offline client's session. The caller must
 // have obtained the number argument from eventNumber while the client was offline.
-func (w *Worker) announceExpiry(c *Client, number uint64) {
-	w.publishClientEvent(c, "expired", func() *event { return &event{Client: c.id(), Order: formatOrder(number, phaseExpired)} })
+func (ev *Events) announceExpiry(w *Worker, c *Client, number uint64) {
+	ev.publishClientEvent(w, c, "expired", func() *event { return &event{Client: c.id(), Order: formatOrder(number, phaseExpired)} })
 }
 
 // AnnounceNode publishes a "started" or "down" event for the named node. The event tells consumers
 // that all of that node's connections with a connection number below the "number" argument have
 // ended. On a standalone node, that argument is 0. AnnounceNode must not be called from an event
 // loop.
-func (b *Broker) AnnounceNode(node, what string, number uint64) {
-	b.poller.Turn(func(t *netpoll.Turn) {
-		w := b.worker(t)
-		if name := w.wantedEventTopic("", "nodes", node, what); name != nil {
-			w.publishEvent(name, "", &event{Node: node, Order: formatOrder(cmp.Or(number, b.eventSequence.next(t.Now())), phaseOpen)})
+func (ev *Events) AnnounceNode(node, what string, number uint64) {
+	ev.b.poller.Turn(func(t *netpoll.Turn) {
+		w := ev.b.worker(t)
+		if name := ev.wantedEventTopic(w, "", "nodes", node, what); name != nil {
+			ev.publishEvent(w, name, "", &event{Node: node, Order: formatOrder(cmp.Or(number, ev.sequence.next(t.Now())), phaseOpen)})
 		}
 	})
 }
@@ -308,7 +316,7 @@ type ConnectionEvent struct {
 
 // reportConnection completes e and passes it to Options.OnConnectionEvent. The caller must hold the
 // client's mutex, which orders the events of successive connections.
-func (w *Worker) reportConnection(c *Connection, client *Client, e ConnectionEvent) {
+func (ev *Events) reportConnection(w *Worker, c *Connection, client *Client, e ConnectionEvent) {
 	report := c.b.o.OnConnectionEvent
 	if report == nil {
 		return

@@ -510,7 +510,7 @@ func (c *Connection) Alarm(t *netpoll.Turn) {
 		c.state = connClosing
 		c.conn.Abort()
 	case connLive:
-		if err := c.b.checkExpiry(t, c.client.readRare().identity); err != nil {
+		if err := c.b.Access.checkExpiry(t, c.client.readRare().identity); err != nil {
 			c.revoke(w, err)
 			return
 		}

@@ -70,10 +70,10 @@ func TestBacklogsCountAcknowledgements(t *testing.T) {
 	for range 2 { // the second PUBLISH shows that the broker has handled the acknowledgement
 		p.read(mqtt.PUBLISH, new(mqtt.Publish).Decode)
 	}
-	if got := r.Backlogs(4, 10); len(got) != 1 || got["slow"] != (Backlog{Messages: 4, Settled: 1}) {
+	if got := r.Directory.Backlogs(4, 10); len(got) != 1 || got["slow"] != (Backlog{Messages: 4, Settled: 1}) {
 		t.Errorf("the backlogs are %v", got)
 	}
-	if got := r.Backlogs(5, 10); len(got) != 0 {
+	if got := r.Directory.Backlogs(5, 10); len(got) != 0 {
 		t.Errorf("the backlogs of at least 5 messages are %v", got)
 	}
 }

@@ -56,8 +56,8 @@ func (c *Connection) detachClient(w *Worker, interrupted bool) {
 	if interrupted && c.tracking != untracked {
 		c.ensureRare().resend.movedAt.Store(uint64(client.sess.FirstUnanswered()))
 	}
-	w.noteDisconnect(c, client, interrupted)
-	w.reportConnection(c, client, ConnectionEvent{Cause: c.end})
+	w.b.Directory.noteDisconnect(w, c, client, interrupted)
+	w.b.Events.reportConnection(w, c, client, ConnectionEvent{Cause: c.end})
 	if client.hasFlag(dead) { // the session has moved to another node
 		client.sess.Close(now, c.end) // so that late deliveries see the session as offline
 		client.setFlag(online, false)
@@ -85,12 +85,12 @@ func (c *Connection) detachClient(w *Worker, interrupted bool) {
 		left.moved = client.removeSharedMessages(false)
 	}
 	left.will, left.guarded = end.Will, guarded
-	who, number := client.readRare().identity, w.eventNumber(client)
+	who, number := client.readRare().identity, w.b.Events.eventNumber(w, client)
 	client.mu.Unlock()
 	w.countConnected(client, -1)
 	w.Count(Disconnects+Counter(c.end), 1)
 	if !interrupted {
-		w.b.flapping.CountDisconnect(w.turn.Now(), client.id(), c.end, w.b.o.Log)
+		w.b.Access.flapping.CountDisconnect(w.turn.Now(), client.id(), c.end, w.b.o.Log)
 	}
 	if w.traced() {
 		w.traceEvent(c, insight.TraceEvent{What: "disconnected", Client: client.id(), Detail: c.end.String()})
@@ -99,7 +99,7 @@ func (c *Connection) detachClient(w *Worker, interrupted bool) {
 		c.Log(slog.LevelDebug, "disconnected", "client", client.id(), "cause", c.end.String())
 	}
 	if moves := interrupted && c.tracking != untracked && c.end == session.ShuttingDown; !moves {
-		w.announceDisconnect(c, client, who, number)
+		w.b.Events.announceDisconnect(w, c, client, who, number)
 	}
 	c.announceDetach(w, client, interrupted)
 	w.processLeftovers(client, left)
@@ -143,7 +143,7 @@ func (w *Worker) detachAfterProxyFailure(c *Connection) {
 	c.client.mu.Lock()
 	defer c.client.mu.Unlock()
 	c.client.setFlag(proxyFailed, true)
-	w.b.recordWillDisconnect(c.client, c.conn, true, c.chooseWillGrace(c.client, true))
+	w.b.Wills.recordWillDisconnect(c.client, c.conn, true, c.chooseWillGrace(c.client, true))
 	c.conn.Loop().DoBulk(func(*netpoll.Turn) { c.detachClient(w, true) })
 }
 
@@ -151,7 +151,7 @@ func (w *Worker) detachAfterProxyFailure(c *Connection) {
 // peers hold a copy of the will, and 0 otherwise. The caller must hold the client's mutex.
 func (c *Connection) closeSession(w *Worker, client *Client, interrupted bool) (end session.CloseResult, guarded uint64) {
 	grace := c.chooseWillGrace(client, interrupted)
-	w.b.recordWillDisconnect(client, c.conn, interrupted, grace)
+	w.b.Wills.recordWillDisconnect(client, c.conn, interrupted, grace)
 	if d := client.durable; d != nil {
 		end = client.sess.CloseWithGrace(w.turn.Awake(), c.end, grace)
 		if end.Will != nil && d.token != 0 { // in case this node loses the shard before the commit
@@ -166,7 +166,7 @@ func (c *Connection) closeSession(w *Worker, client *Client, interrupted bool) (
 	} else {
 		end = client.sess.Close(w.turn.Awake(), c.end)
 	}
-	end.Will = w.postponeEndingWill(client, w.b.filterDueWill(client, end.Will), grace)
+	end.Will = w.b.Wills.postponeEndingWill(w, client, w.b.Access.filterDueWill(client, end.Will), grace)
 	if client.hasFlag(willGuarded) {
 		guarded = client.connNumber
 	}
@@ -188,7 +188,7 @@ func (w *Worker) endSession(c *Client) (left disconnectLeftovers) {
 	left.departure = c.beginCleanup(true)
 	left.moved = c.removeSharedMessages(true)
 	w.reportBacklog(c)
-	left.will = w.b.filterDueWill(c, c.sess.End())
+	left.will = w.b.Access.filterDueWill(c, c.sess.End())
 	return left
 }
 

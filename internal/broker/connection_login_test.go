@@ -191,7 +191,7 @@ func TestRecheckDisconnectsRemovedUser(t *testing.T) {
 	for _, user := range []string{"gone", "here", ""} {
 		clients[user] = r.dial(t, mqtt.V5, "c-"+user, as(user, ""))
 	}
-	r.RecheckRights()
+	r.Access.RecheckRights()
 	h, body := clients["gone"].closed()
 	var d mqtt.Disconnect
 	if err := d.Decode(mqtt.V5, h.Flags, body); err != nil || d.Code != mqtt.NotAuthorized || string(d.Properties.ReasonString) != "gone" {

@@ -134,14 +134,10 @@ func (c *Connection) prepareReview(sources *access.SourceRights) (waits bool) {
 	if l := c.rare.lookup; !l.reviews {
 		l.reviews = true
 		l.preempted.Store(l.resume != nil)
-		c.b.lookups.reviews.Add(1)
+		c.b.Access.lookups.reviews.Add(1)
 	}
 	return true
 }
-
-// PendingReviews returns the number of connected clients whose new rights wait for an
-// authorization source.
-func (b *Broker) PendingReviews() int { return int(b.lookups.reviews.Load()) }
 
 const (
 	// lookupTimeout is how long a connection waits for one answer before it is closed.
@@ -174,7 +170,7 @@ type sourceLookup struct {
 func (c *Connection) beginLookup(sources *access.SourceRights, ops []access.Operation, resume func(*Worker)) {
 	l := &sourceLookup{c: c, sources: sources, ops: ops, deadline: time.Now().Add(lookupTimeout), resume: resume}
 	c.ensureRare().lookup, l.ownsPause = l, c.state == connLive && c.PauseReading(StopAnswer)
-	c.b.lookups.add(l)
+	c.b.Access.lookups.add(l)
 }
 
 // step makes one attempt to fetch the next answer.
@@ -186,12 +182,12 @@ func (l *sourceLookup) step() {
 		return
 	}
 	if l.err = l.sources.Fetch(context.Background(), l.ops[0]); l.err != nil {
-		time.AfterFunc(lookupRetryDelay, func() { b.lookups.add(l) })
+		time.AfterFunc(lookupRetryDelay, func() { b.Access.lookups.add(l) })
 	} else if l.ops = l.ops[1:]; len(l.ops) > 0 && !l.preempted.Load() {
 		if l.resume != nil { // the old rights apply during a review, so its total time is limited
 			l.deadline = time.Now().Add(lookupTimeout)
 		}
-		b.lookups.add(l)
+		b.Access.lookups.add(l)
 	} else {
 		l.c.Post(l)
 	}
@@ -201,7 +197,7 @@ func (l *sourceLookup) step() {
 func (l *sourceLookup) RunTask(t *netpoll.Turn) {
 	c, w := l.c, l.c.b.worker(t)
 	if c.rare.lookup = nil; l.reviews {
-		defer c.b.lookups.reviews.Add(-1)
+		defer c.b.Access.lookups.reviews.Add(-1)
 	}
 	switch {
 	case c.state == connClosing:
@@ -226,7 +222,7 @@ func (l *sourceLookup) RunTask(t *netpoll.Turn) {
 
 // lookupQueue runs lookups in the order of their arrival. It holds at most one per connection.
 type lookupQueue struct {
-	reviews atomic.Int64 // see Broker.PendingReviews
+	reviews atomic.Int64 // see AccessControl.PendingReviews
 
 	mu      sync.Mutex
 	waiting []*sourceLookup

@@ -6,7 +6,6 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
-	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -28,18 +27,6 @@ func (c *Connection) quotaIdentity(id string) *ClientIdentity {
 		return c.client.readRare().identity
 	}
 	return c.newIdentity(id, "")
-}
-
-// limitsOf returns the limits for a restored session. The quota is selected by username and client
-// identifier, the only parts of the identity that are stored.
-func (b *Broker) limitsOf(who *ClientIdentity, id string) *session.Limits {
-	if b.o.Quotas.Empty() {
-		return &b.limits.Load().Session
-	}
-	if who == nil {
-		who = &ClientIdentity{ClientID: id}
-	}
-	return b.o.Quotas.For(who).Limits(&b.limits.Load().Session)
 }
 
 // releaseQuota stops counting the connection against its quota.
@@ -74,26 +61,6 @@ func (c *Connection) chargePublish(w *Worker, qos byte, size int) error {
 type resumeAfterQuota Connection
 
 func (q *resumeAfterQuota) RunTask(*netpoll.Turn) { (*Connection)(q).ResumeReading(stopRate) }
-
-// QuotaHitCounts returns how often each quota limit was reached, keyed by quota name and limit
-// name.
-func (b *Broker) QuotaHitCounts() map[[2]string]uint64 { return b.o.Quotas.HitCounts() }
-
-// QuotaUsage returns the current usage of the quotas, in no particular order.
-func (b *Broker) QuotaUsage() []access.QuotaUsage { return b.o.Quotas.Usage(b.awake()) }
-
-// SetQuotas replaces the quotas. The new quotas also apply to connected clients, except for the
-// session limits that were announced to those clients in CONNACK. SetQuotas must not be called on
-// an event loop.
-func (b *Broker) SetQuotas(list []*access.Quota) {
-	b.o.Quotas.Set(list)
-	b.clients.each(func(c *Client) {
-		if connection := c.connection(); connection != nil {
-			connection.conn.Loop().PostBulk((*quotaChangeTask)(connection))
-		}
-	})
-	b.awaitBulkTasks(b.stop)
-}
 
 // quotaChangeTask is a task that reassigns a connection's quota after SetQuotas.
 type quotaChangeTask Connection

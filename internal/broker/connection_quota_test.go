@@ -88,7 +88,7 @@ func TestPingBehindAQuotaIsAnswered(t *testing.T) {
 		if goes {
 			from.c.Close()
 		}
-		r.SetQuotas(nil)
+		r.Access.SetQuotas(nil)
 		for i := range many {
 			if m := to.next(); !bytes.HasPrefix(m.Payload, fmt.Append(nil, i, " ")) {
 				t.Fatalf("message %.5s came in place of %d", m.Payload, i)

@@ -1,16 +1,13 @@
 package broker
 
 import (
-	"context"
 	"errors"
 	"log/slog"
 	"math/rand/v2"
-	"slices"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker/proxy"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
-	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -61,7 +58,7 @@ func (w *Worker) trackerOptions() proxy.InputOptions {
 
 // canTrack reports whether a connection to this node qualifies for reattachment.
 func (b *Broker) canTrack(pending *handshake) bool {
-	return b.owners != nil && (b.o.Access == nil || b.rechecker != nil) && b.limits.Load().Session.ExpiryOf(pending.packet) > 0
+	return b.Shards.owners != nil && (b.o.Access == nil || b.Access.rechecker != nil) && b.limits.Load().Session.ExpiryOf(pending.packet) > 0
 }
 
 // newToken returns the reattachment token to store with the session for a new connection. It
@@ -146,55 +143,6 @@ const (
 	// messages from the paused clients have reached the peers.
 	receiptTimeout = time.Second
 )
-
-// PauseShards prepares a planned move of open shards to another node. It pauses reading from the
-// reattachable connections whose sessions are in those shards, and waits up to 1.25 s until the
-// packets read so far are processed. The caller must then close the shards. PauseShards must not be
-// called on an event loop.
-func (b *Broker) PauseShards(shards []*sessionstore.Shard) {
-	for _, s := range shards {
-		b.completePostponed(s.Index())
-		s.Leaving.Store(true)
-	}
-	b.pauseShards(shards, true)
-}
-
-// isLeaving reports whether this node serves a shard but is about to hand it over. A new CONNECT
-// then waits for the next owner, because the move could end its connection before the CONNACK.
-func (b *Broker) isLeaving(shard int) bool {
-	s := b.sessions.Shard(shard)
-	return s != nil && s.Leaving.Load()
-}
-
-// pauseShards implements PauseShards. Unless includeLocal is true, it pauses only proxied
-// connections.
-func (b *Broker) pauseShards(shards []*sessionstore.Shard, includeLocal bool) {
-	if len(shards) == 0 {
-		return
-	}
-	var busy []*Client
-	b.clients.eachIn(maskOf(shards), func(c *Client) {
-		if !c.hasFlag(online) {
-			return
-		}
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		if connection, d := c.activeConn, c.durable; connection != nil && d != nil && d.token != 0 && (includeLocal || connection.conn.Multiplexed()) && slices.Contains(shards, d.shard) {
-			busy = append(busy, c)
-			connection.do(connection.pauseForMove)
-		}
-	})
-	if len(busy) == 0 {
-		return
-	}
-	for end := time.Now().Add(pauseTimeout); len(busy) > 0 && time.Now().Before(end); {
-		time.Sleep(time.Millisecond)
-		busy = slices.DeleteFunc(busy, (*Client).isReadyToMove)
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), receiptTimeout)
-	defer cancel()
-	b.peers.AwaitReceipts(ctx)
-}
 
 func (c *Client) isReadyToMove() bool {
 	c.mu.Lock()
@@ -336,7 +284,7 @@ func (c *Connection) prepareReattach(k *connectionTracker) (*handshake, error) {
 	if c.rare.peer = k.identity; k.identity == nil {
 		c.rare.peer = c.newIdentity(k.clientID, "")
 	}
-	pending.accessVersion = c.b.accessVersions.seen.Load()
+	pending.accessVersion = c.b.Access.versions.seen.Load()
 	return pending, pending.packet.Decode(k.connect)
 }
 

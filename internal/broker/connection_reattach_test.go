@@ -40,7 +40,7 @@ func newProxiedClient(t *testing.T) *proxiedClient {
 	c.edge = newOwnerWith(t, func(*Broker) SessionOwners { return way })
 	shard := sessionstore.ShardOf("camera")
 	c.edge.logs[shard].set(lost)
-	c.edge.CloseShards([]*sessionstore.Shard{c.edge.sessions.Shard(shard)}, nil)
+	c.edge.Shards.Close([]*sessionstore.Shard{c.edge.sessions.Shard(shard)}, nil)
 	c.peer = c.edge.dial(t, mqtt.V5, "camera", keep)
 	c.subscribe("a", 0)
 	return c
@@ -74,11 +74,11 @@ func TestReattachInTheMiddleOfALargePacket(t *testing.T) {
 // owner has denied it an operation.
 func TestReattachWaitsForAccessVersion(t *testing.T) {
 	c := newProxiedClient(t)
-	apply := func(version uint64) { _ = c.owner.ApplyAccessVersion(version, func() error { return nil }) }
+	apply := func(version uint64) { _ = c.owner.Access.ApplyAccessVersion(version, func() error { return nil }) }
 	apply(2)
 	c.write((&mqtt.Publish{Topic: []byte("$SYS/denied"), QoS: 1, PacketID: 1}).Append(nil, mqtt.V5))
 	c.read(mqtt.PUBACK, (&mqtt.Ack{Type: mqtt.PUBACK}).Decode)
-	c.moveSession(func() { c.owner.accessVersions.applied.Store(1) })
+	c.moveSession(func() { c.owner.Access.versions.applied.Store(1) })
 	c.gate.attempts.Store(0)
 	c.edge.until("the proxy has retried", func() bool { return c.gate.attempts.Load() >= 2 || c.edge.Count(Reattached) > 0 })
 	if c.edge.Count(Reattached) > 0 {
@@ -162,7 +162,7 @@ func forEachSocketLocation(t *testing.T, test func(t *testing.T, edge, owner *se
 }
 
 func (o *sessionOwner) pauseShardOf(id string) {
-	o.PauseShards([]*sessionstore.Shard{o.sessions.Shard(sessionstore.ShardOf(id))})
+	o.Shards.Pause([]*sessionstore.Shard{o.sessions.Shard(sessionstore.ShardOf(id))})
 }
 
 // beginMoveWithWill connects the client "camera" with a will, and begins a planned move of its
@@ -195,7 +195,7 @@ func TestWillOfClientThatClosesDuringPlannedMoveIsPublished(t *testing.T) {
 func TestWillOfClientRevokedDuringPlannedMoveIsWithheld(t *testing.T) {
 	forEachSocketLocation(t, func(t *testing.T, edge, owner *sessionOwner) {
 		c := beginMoveWithWill(t, edge, owner)
-		edge.SetBans([]ban.Ban{{Client: "camera"}})
+		edge.Access.SetBans([]ban.Ban{{Client: "camera"}})
 		time.Sleep(100 * time.Millisecond) // a shorter wait can only hide a failure
 		owner.open(owner.shut("camera"))
 		if last, _ := c.closed(); last.Type != mqtt.DISCONNECT {

@@ -43,7 +43,7 @@ func BlocksTakeover(currentUser, newUser string) bool {
 // to a different user, the connection stays open and the callback receives true.
 func (b *Broker) ReleaseClientID(clientID, user string, done func(contested bool)) {
 	release := func() {
-		waits := b.willsInFlight.await(session.SenderOf(clientID), func() { done(false) })
+		waits := b.Wills.inFlight.await(session.SenderOf(clientID), func() { done(false) })
 		if !waits {
 			done(false)
 		}
@@ -75,7 +75,7 @@ func (b *Broker) ReleaseClientID(clientID, user string, done func(contested bool
 // connection belongs to another user, that connection stays open and TakeOver returns false; the
 // newer connection must then be closed.
 func (b *Broker) TakeOver(clientID, user string, number uint64) bool {
-	b.forgetHeldWill(clientID, user, number)
+	b.Wills.forgetHeldWill(clientID, user, number)
 	c := b.clients.find(clientID)
 	if c == nil {
 		return true
@@ -157,7 +157,7 @@ const disconnectAllTimeout = 5 * time.Second
 // number is at most lastPublished, the peers have already published its will, so that will is
 // discarded.
 func (b *Broker) DisconnectNonDurable(lastPublished uint64) {
-	b.dropHeldWills(func(h *heldWill) bool { return h.number <= lastPublished })
+	b.Wills.dropHeldWills(func(h *heldWill) bool { return h.number <= lastPublished })
 	var all sync.WaitGroup
 	b.clients.each(func(c *Client) {
 		c.mu.Lock()

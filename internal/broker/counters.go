@@ -106,8 +106,8 @@ func (b *Broker) State() Gauges {
 		Clients:          uint64(max(0, b.connected.Load())),
 		Sessions:         uint64(b.clients.count()),
 		Subscriptions:    uint64(b.router.Counts().Subscriptions) + uint64(max(0, b.queueSubscriptions.Load())),
-		RetainedMessages: uint64(max(0, b.retained.Len())),
-		RetainedBytes:    uint64(max(0, b.retained.Bytes())),
+		RetainedMessages: uint64(max(0, b.Retained.store.Len())),
+		RetainedBytes:    uint64(max(0, b.Retained.store.Bytes())),
 	}
 }
 

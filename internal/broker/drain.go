@@ -18,7 +18,7 @@ type DrainOptions struct {
 	// loop.
 	Includes func(listener string) bool
 	// Rate is the number of clients to disconnect per second. If it is 0, Drain disconnects only
-	// the clients whose wills are held in memory, all at once, so that AwaitHeldWills can wait for
+	// the clients whose wills are held in memory, all at once, so that AwaitHeld can wait for
 	// those wills.
 	Rate int
 	// The Within field, if positive, is a time limit for the drain. Drain raises the rate as far as
@@ -121,23 +121,4 @@ func (c *Connection) leaveWithNode(w *Worker, server string) {
 		c.closeForRetry(w)
 	}
 	c.disconnectForShutdown(w, server)
-}
-
-// AwaitHeldWills blocks until the wills that are held in memory have been published or their
-// clients have reconnected. It shortens the wills' grace periods to at most maxGrace. It gives up
-// when this node loses contact with the cluster, or when ctx is done.
-func (b *Broker) AwaitHeldWills(ctx context.Context, maxGrace time.Duration) {
-	if !b.HasHeldWills() {
-		return
-	}
-	maxGrace = min(maxGrace, b.limits.Load().WillGrace)
-	b.o.Log.Info("waiting for clients with will messages to reconnect to other nodes", "at_most", maxGrace.Round(time.Millisecond).String())
-	b.wills.deadline.Store(b.awake() + maxGrace.Milliseconds())
-	for b.HasHeldWills() && b.peers.IsConfirmedAlive() {
-		select {
-		case <-time.After(drainInterval):
-		case <-ctx.Done():
-			return
-		}
-	}
 }

@@ -5,7 +5,6 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker/insight"
 
-	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
@@ -19,8 +18,8 @@ import (
 //	durable_lifecycle.go  creating, updating and ending durable sessions
 //	publish_ack.go        acknowledgements that wait for the disk or for queues
 //	durable_qos2.go       exactly-once routing of QoS 2 messages through the outbox
-//	durable_restore.go    restoring sessions
-//	durable_load.go       loading the sessions of a shard that is already served
+//	shards_restore.go    restoring sessions
+//	shards_load.go       loading the sessions of a shard that is already served
 //
 // Each change to a session is appended as a command to the session's shard while the client's lock
 // is still held. The session itself appends changes to its messages, through session.Journal. The
@@ -51,7 +50,7 @@ type durableSession struct {
 	changed        bool // an unanswered SUBSCRIBE or UNSUBSCRIBE changed the session
 	awaitsReattach bool // offline with a token, and requestReattach has not been called
 	reattached     bool // the last connection was reattached; see Client.connectedSince
-	inputPaused    bool // the connection has stopped its input; see Broker.PauseShards
+	inputPaused    bool // the connection has stopped its input; see Shards.Pause
 	// inBroadcast is set while a broadcast is being delivered to the session. The writes of all
 	// steps of a broadcast are batched into shared log entries, which are flushed after the last
 	// step.
@@ -319,12 +318,6 @@ func (d *durableSession) ackLater(w *Worker, connection *Connection, kind mqtt.T
 		return
 	}
 	d.runAfterCommit(afterCommitAction{kind: actAck, packet: kind, id: id, code: code})
-}
-
-// setRetained is the callback for sessionstore.Shard.Retain on a standalone node, where retained
-// messages have no version.
-func (b *Broker) setRetained(m *message.Message) (version uint64, err error) {
-	return 0, b.retained.Set(m)
 }
 
 // errLowDisk refuses a new durable session or subscription when the disk is nearly full. The

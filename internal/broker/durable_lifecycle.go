@@ -1,11 +1,6 @@
 package broker
 
 import (
-	"cmp"
-	"context"
-	"maps"
-	"time"
-
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 )
@@ -23,7 +18,7 @@ func (w *Worker) storeConnect(c *Client, owned *sessionstore.Shard, expiry uint3
 	if c.durable == nil && w.b.sessions != nil {
 		c.makeDurable(w.b, owned, owned.NewSession())
 	}
-	w.noteConnect(c, false)
+	w.b.Directory.noteConnect(w, c, false)
 	d := c.durable
 	if d == nil {
 		return
@@ -182,34 +177,4 @@ func (c *deferredSessionCleanup) begin() *pendingAck {
 	s := newPendingAck(c.d.b, nil)
 	s.done = func(error) { c.store() }
 	return s
-}
-
-// waitForCommits waits until all commands appended to the session and retained shards so far are
-// committed, or until ctx is done. It does not wait for later commands, because peers may keep
-// sending messages.
-func (b *Broker) waitForCommits(ctx context.Context) error {
-	if b.retainedState == nil {
-		return nil
-	}
-	last := map[*sessionstore.Shard]uint64{}
-	for _, set := range []*sessionstore.ShardSet{cmp.Or(b.sessions, b.retainedState), b.retainedState} {
-		for _, s := range set.Shards() {
-			last[s] = s.Last()
-		}
-	}
-	tick := time.NewTicker(time.Millisecond)
-	defer tick.Stop()
-	for {
-		maps.DeleteFunc(last, func(s *sessionstore.Shard, generation uint64) bool { return s.Passed(generation) || s.Closed() })
-		if len(last) == 0 {
-			return nil
-		}
-		select {
-		case <-tick.C:
-		case <-b.retainedState.Failed():
-			return b.retainedState.Err()
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		}
-	}
 }

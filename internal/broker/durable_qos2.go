@@ -154,7 +154,7 @@ func (e *qos2OutboxEntry) RunTask(turn *netpoll.Turn) {
 			e.s.answer = RefusedWith(e.err).Answer
 			e.s.Done(0, nil)
 		case !lost: // a will message; if the shard was lost, its next owner publishes it instead
-			w.routeOwn(&reliableRouting{m: e.m, clientID: d.c.id(), origin: w.b.newWillOrigin(), isWill: true, disconnect: e.disconnect}, firstRouting)
+			w.routeOwn(&reliableRouting{m: e.m, clientID: d.c.id(), origin: w.b.Wills.newWillOrigin(), isWill: true, disconnect: e.disconnect}, firstRouting)
 		}
 		e.m.Release()
 	}
@@ -223,7 +223,7 @@ const (
 // retriesAfter reports whether a queue's failure r leads to another attempt. o may be nil.
 func (o *reliableRouting) retriesAfter(r PublishResult) bool {
 	final := r == RefusedWith(partition.ErrFull) || r == RefusedWith(partition.ErrTooLarge)
-	if o == nil || o.shard != nil || o.attempt == orderedAttempt || final || o.b.unroutedBytes.Load() > maxUnroutedBytes {
+	if o == nil || o.shard != nil || o.attempt == orderedAttempt || final || o.b.Wills.unroutedBytes.Load() > maxUnroutedBytes {
 		return false
 	}
 	o.attempt = failedAttempt
@@ -239,7 +239,7 @@ func (w *Worker) routeOwn(o *reliableRouting, repeat repeatKind) {
 	defer o.m.Return()
 	o.m = o.m.Keep()
 	o.b, o.loop = w.b, cmp.Or(w.turn.Loop(), w.b.loops[0])
-	w.b.unroutedBytes.Add(unroutedSize(o.m))
+	w.b.Wills.unroutedBytes.Add(unroutedSize(o.m))
 	w.routeReliably(o, repeat)
 }
 
@@ -262,7 +262,7 @@ func (w *Worker) routeReliably(o *reliableRouting, repeat repeatKind) {
 	o.arrival = newPendingAck(w.b, nil) // held open until the finish method calls Done
 	o.arrival.done = o.onStored
 	if o.isWill {
-		w.b.willsInFlight.add(o.m.Sender)
+		w.b.Wills.inFlight.add(o.m.Sender)
 	}
 	if !bytes.HasPrefix(o.m.Topic, queuePrefix) {
 		if o.s != nil { // the message history requires the timestamp of the current turn
@@ -340,7 +340,7 @@ func (o *reliableRouting) begin(w *Worker, repeat repeatKind) *Publication {
 func (o *reliableRouting) onStored(err error) {
 	if err == nil && o.mayFollowNewer() {
 		o.arrived = true
-		o.b.lateWills.add(o)
+		o.b.Wills.late.add(o)
 		return
 	}
 	o.complete(err)
@@ -358,7 +358,7 @@ func (o *reliableRouting) complete(err error) {
 		if o.onArrival != nil {
 			o.onArrival()
 		}
-		o.b.unroutedBytes.Add(-unroutedSize(o.m))
+		o.b.Wills.unroutedBytes.Add(-unroutedSize(o.m))
 	case err == nil || errors.Is(err, sessionstore.ErrTooLarge) || !o.b.sessions.Shared():
 		o.shard.Sent(&o.origin)
 	}
@@ -480,10 +480,10 @@ func (o *reliableRouting) finish(r PublishResult) {
 		d.routing.Add(-1)
 	}
 	if o.isWill {
-		o.b.willsInFlight.remove(o.m.Sender)
+		o.b.Wills.inFlight.remove(o.m.Sender)
 	}
 	if o.mayFollowNewer() { // do not wait for the arrival, which a failed node delays
-		o.b.lateWills.add(o)
+		o.b.Wills.late.add(o)
 	} else {
 		o.arrival.Done(0, nil)
 	}

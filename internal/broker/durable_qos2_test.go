@@ -86,7 +86,7 @@ func keptRig(t *testing.T, options ...func(*sessionstore.ShardSet)) (*rig, *[ses
 		for _, option := range options {
 			option(set)
 		}
-		if err := b.UseState(t.Context(), set, nil); err != nil {
+		if err := b.Shards.UseState(t.Context(), set, nil); err != nil {
 			t.Fatal(err)
 		}
 	}), logs

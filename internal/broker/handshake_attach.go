@@ -39,9 +39,9 @@ func (h *handshake) attach(w *Worker, client *Client) bool {
 		return false
 	}
 	if !client.hasFlag(isDurable) {
-		w.loadClient(client.id()) // the shard may have opened since takeOver
+		w.b.Shards.loadClient(w, client.id()) // the shard may have opened since takeOver
 	} else if h.reattach == nil {
-		w.publishLostWill(client)
+		w.b.Wills.publishLostWill(w, client)
 	}
 	client.mu.Lock()
 	if client.hasFlag(dead) || client.activeConn != nil {
@@ -51,7 +51,7 @@ func (h *handshake) attach(w *Worker, client *Client) bool {
 	w.deliverBroadcasts(client)
 	now := w.turn.Awake()
 	expiry := w.b.limits.Load().Session.ExpiryOf(p)
-	owned, here := w.b.ownedShard(client, expiry)
+	owned, here := w.b.Shards.ownedShard(client, expiry)
 	if !here {
 		client.mu.Unlock()
 		if h.reattach != nil && !w.b.closing.Load() {
@@ -162,7 +162,7 @@ func (h *handshake) deferConnect(w *Worker, client *Client, staysDurable bool) b
 // and reports whether it did. The caller must hold the client's mutex.
 func (h *handshake) awaitPreviousWill(client *Client) bool {
 	c := h.c
-	wills := &c.b.willsInFlight
+	wills := &c.b.Wills.inFlight
 	if h.reattach != nil || wills.isEmpty() {
 		return false
 	}
@@ -179,7 +179,7 @@ func (h *handshake) awaitPreviousWill(client *Client) bool {
 func (h *handshake) revokeReattaching(w *Worker, client *Client) {
 	c := h.c
 	code, reason := c.noteRevocation(h.refusal)
-	c.b.withholdWill(client, h.refusal)
+	c.b.Access.withholdWill(client, h.refusal)
 	client.durable.token = 0
 	client.durable.storeHead()
 	w.MarkDirty()
@@ -190,7 +190,7 @@ func (h *handshake) revokeReattaching(w *Worker, client *Client) {
 	number := client.connNumber
 	client.mu.Unlock()
 	if moved {
-		w.announceDisconnect(c, client, c.rare.peer, number)
+		w.b.Events.announceDisconnect(w, c, client, c.rare.peer, number)
 	}
 	if c.rare.handshake = h; c.version == mqtt.V5 {
 		c.sendDisconnect(w, code, reason, "")
@@ -273,32 +273,32 @@ func (h *handshake) completeAttach(w *Worker, client *Client, owned *sessionstor
 		client.ensureRare().identity = who
 		client.ensureRare().cachedAuthor.Store(nil)
 	}
-	left.moved = append(left.moved, w.applyRights(client, h.rights)...)
+	left.moved = append(left.moved, w.b.Access.applyRights(w, client, h.rights)...)
 	client.setWillAuthor(w.b, c)
 	client.activeConn = c
 	client.setFlag(willInGrace, false)
 	moved := h.reattach != nil && client.connNumber == 0 // no disconnect was announced here
 	h.confirmConnect(w, owned, accept)
 	if w.peers != nil {
-		will := w.b.failoverWill(client)
+		will := w.b.Wills.failoverWill(client)
 		client.setFlag(willGuarded, will != nil)
 		client.connNumber = w.peers.Connected(client.id(), client.user(), will)
-		w.b.forgetHeldWill(client.id(), client.user(), client.connNumber)
+		w.b.Wills.forgetHeldWill(client.id(), client.user(), client.connNumber)
 	}
 	client.setFlag(online, true)
 	w.recordConnection(history.Resumed, client)
-	w.reportConnection(c, client, ConnectionEvent{Connected: true, Resumed: resumed})
-	number := w.eventNumber(client)
+	w.b.Events.reportConnection(w, c, client, ConnectionEvent{Connected: true, Resumed: resumed})
+	number := w.b.Events.eventNumber(w, client)
 	client.mu.Unlock()
 	if owned != nil && owned.Shared() && owned.Closed() {
-		go w.b.removeIfInShard(client, owned) // returns once the client is removed
+		go w.b.Shards.removeIfInShard(client, owned) // returns once the client is removed
 	}
 	if h.hold == connectPaused {
 		c.conn.Resume()
 	}
 	h.beginSupervision(w)
 	h.logConnect(w, client, resumed, accept)
-	w.announceConnect(c, client, number, resumed, moved)
+	w.b.Events.announceConnect(w, c, client, number, resumed, moved)
 	if h.reattach == nil && c.tracking != trackedByProxy && !h.hasNewID() {
 		w.b.Presence.Connected(statusWorker{w}, c.conn, client.id(), client.readRare().identity)
 	}
@@ -308,7 +308,7 @@ func (h *handshake) completeAttach(w *Worker, client *Client, owned *sessionstor
 	} else {
 		w.Count(SessionsCreated, 1)
 	}
-	if h.reviewCount != c.b.recheckCount.Load() { // RecheckRights may have missed the client
+	if h.reviewCount != c.b.Access.recheckCount.Load() { // RecheckRights may have missed the client
 		(*connectionReview)(c).RunTask(w.turn)
 	}
 }
@@ -327,8 +327,8 @@ func (h *handshake) confirmConnect(w *Worker, owned *sessionstore.Shard, accept 
 	}
 	if h.reattach != nil { // the token and the will are already committed
 		c.ensureRare().reattached = true
-		w.b.noteReattachProgress(owned.Index(), w.turn.Awake())
-		w.noteConnect(c.client, true)
+		w.b.Shards.noteReattachProgress(owned.Index(), w.turn.Awake())
+		w.b.Directory.noteConnect(w, c.client, true)
 		c.client.durable.storeHead()
 		c.client.resendStatuses(w.b)
 		w.MarkDirty()
@@ -403,7 +403,7 @@ func (h *handshake) beginSupervision(w *Worker) {
 	}
 	c.resetTimer(w.turn, c.keepAliveTimeout())
 	if h.reattach == nil {
-		c.b.countConnect(w.turn.Now(), c)
+		c.b.Access.countConnect(w.turn.Now(), c)
 	}
 }
 

@@ -19,12 +19,12 @@ import (
 func (h *handshake) forwardToOwner(w *Worker) bool {
 	c := h.c
 	b, p := c.b, h.packet
-	if b.owners == nil || h.local {
+	if b.Shards.owners == nil || h.local {
 		return false
 	}
 	probe := h.reattach == nil && b.limits.Load().Session.ExpiryOf(p) == 0
 	shard := sessionstore.ShardOf(h.id())
-	waits := !probe && !h.isForwarded() && b.mustWait(shard, h)
+	waits := !probe && !h.isForwarded() && b.Shards.mustWait(shard, h)
 	switch {
 	case !waits && b.sessions.Shard(shard) != nil, probe && h.hasNewID():
 		return false
@@ -34,7 +34,7 @@ func (h *handshake) forwardToOwner(w *Worker) bool {
 		return true
 	}
 	own := h.wait(stepReview)
-	own.accessVersion = cmp.Or(own.accessVersion, b.accessVersions.applied.Load())
+	own.accessVersion = cmp.Or(own.accessVersion, b.Access.versions.applied.Load())
 	c.conn.SetAlarm(proxy.Timeout + connectGracePeriod)
 	f := &forwardedConnect{connection: c, connect: own, tracker: c.rare.tracker}
 	if f.tracker == nil && b.canTrack(own) {
@@ -52,12 +52,12 @@ func (h *handshake) forwardToOwner(w *Worker) bool {
 // client ID. It first loads that session, which the later steps need too.
 func (h *handshake) checkFlapping(w *Worker) error {
 	b := w.b
-	w.loadClient(h.id())
-	if !b.flapping.IsEnabled() || h.flappingChecked || h.reattach != nil {
+	w.b.Shards.loadClient(w, h.id())
+	if !b.Access.flapping.IsEnabled() || h.flappingChecked || h.reattach != nil {
 		return nil
 	}
 	h.flappingChecked = true // a takeover can remove the session and then claim the ID again
-	refused := b.flapping.IsRefused(w.turn.Now(), h.id(), h.loginUser(), h.c.conn.RemoteAddr())
+	refused := b.Access.flapping.IsRefused(w.turn.Now(), h.id(), h.loginUser(), h.c.conn.RemoteAddr())
 	if !refused || b.isOwnClient(h.id()) || b.clients.find(h.id()) != nil {
 		return nil
 	}
@@ -82,7 +82,7 @@ func (h *handshake) claimFromPeers(w *Worker) {
 	// For a durable session, Claim skips asking the peers if none of them is known to have claimed
 	// the identifier. That shortcut is not safe for an identifier with insight.AssignedPrefix,
 	// because a peer that assigns an identifier does not claim it.
-	durable := c.b.owners != nil && c.b.limits.Load().Session.ExpiryOf(h.packet) > 0 && !h.looksAssigned()
+	durable := c.b.Shards.owners != nil && c.b.limits.Load().Session.ExpiryOf(h.packet) > 0 && !h.looksAssigned()
 	h.claimed = w.peers.Claim(h.id(), h.loginUser(), durable, answered)
 	if h.claimed {
 		h.wait(stepReview) // no race: the answer runs on this event loop, after this handler

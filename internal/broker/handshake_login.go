@@ -31,7 +31,7 @@ func (h *handshake) authenticate(w *Worker) error {
 			return h.applyLoginResult(rights, err)
 		}
 	}
-	return w.b.logins.begin(h, password)
+	return w.b.Access.logins.begin(h, password)
 }
 
 // applyLoginResult takes the rights or the error that Access returned.
@@ -148,13 +148,13 @@ func (h *handshake) review(w *Worker) error {
 	if c.rare != nil {
 		who = c.rare.peer
 	}
-	switch count := c.b.recheckCount.Load(); {
+	switch count := c.b.Access.recheckCount.Load(); {
 	case h.refusal != nil:
 	case h.reviewCount == count:
-		h.refusal = c.b.checkExpiry(w.turn, who)
+		h.refusal = c.b.Access.checkExpiry(w.turn, who)
 	default:
 		rights, err := c.review(w.turn, c.conn, h.id(), who)
-		if h.reviewCount, h.refusal = count, err; c.b.rechecker != nil {
+		if h.reviewCount, h.refusal = count, err; c.b.Access.rechecker != nil {
 			sourcesOf(rights).Inherit(sourcesOf(h.rights))
 			h.rights = rights
 		}

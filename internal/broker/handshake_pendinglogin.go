@@ -84,7 +84,7 @@ func (p *pendingLogin) run() {
 	b := p.to.b
 	p.rights, p.err = b.o.Access.Connect(p.ctx, p.peer, p.password)
 	p.cancel()
-	g := &b.logins
+	g := &b.Access.logins
 	if errors.Is(p.err, context.DeadlineExceeded) {
 		g.shed.Add(1)
 	}
@@ -128,20 +128,6 @@ func (c *Connection) isLoginQueued() bool {
 	return c.rare != nil && (c.rare.lookup != nil || c.rare.login != nil && c.rare.login.ctx.WasQueued())
 }
 
-// PendingLogins returns the number of clients whose authentication is queued or in progress.
-func (b *Broker) PendingLogins() int {
-	b.logins.mu.Lock()
-	defer b.logins.mu.Unlock()
-	return b.logins.all
-}
-
-// UnfinishedLogins returns two counts. The first is the number of logins whose connection closed
-// before the result was known. The second is the number of logins that the broker gave up on
-// because too many were pending or because they took too long.
-func (b *Broker) UnfinishedLogins() (abandoned, shed uint64) {
-	return b.logins.abandoned.Load(), b.logins.shed.Load()
-}
-
 // watchLogin keeps reading during a login, so that the broker notices immediately if the client
 // disconnects, even over TLS and WebSocket.
 //
@@ -164,7 +150,7 @@ func (c *Connection) cancelLogin() {
 		c.rare.lookup.abandoned.Store(true)
 	}
 	if c.rare != nil && c.rare.login != nil {
-		c.b.logins.abandoned.Add(1)
+		c.b.Access.logins.abandoned.Add(1)
 		c.rare.login.cancel()
 		c.rare.login = nil
 	}

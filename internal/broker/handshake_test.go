@@ -88,8 +88,8 @@ var handshakeWaits = map[string]func(*waitRig) (release func()){
 		}
 	},
 	"will for a queue": func(r *waitRig) func() {
-		r.willsInFlight.add(session.SenderOf("camera"))
-		return func() { r.willsInFlight.remove(session.SenderOf("camera")) }
+		r.Wills.inFlight.add(session.SenderOf("camera"))
+		return func() { r.Wills.inFlight.remove(session.SenderOf("camera")) }
 	},
 }
 
@@ -99,10 +99,10 @@ func TestChangesWhileAConnectWaits(t *testing.T) {
 		apply func(*waitRig)
 		want  mqtt.ReasonCode
 	}{
-		"none":   {func(r *waitRig) { r.RecheckRights() }, mqtt.Success},
-		"close":  {func(r *waitRig) { r.client.c.Close(); r.RecheckRights() }, mqtt.UnspecifiedError},
-		"ban":    {func(r *waitRig) { r.SetBans([]ban.Ban{{Client: "camera"}}) }, mqtt.Banned},
-		"revoke": {func(r *waitRig) { r.revoked.Store(true); r.RecheckRights() }, mqtt.NotAuthorized},
+		"none":   {func(r *waitRig) { r.Access.RecheckRights() }, mqtt.Success},
+		"close":  {func(r *waitRig) { r.client.c.Close(); r.Access.RecheckRights() }, mqtt.UnspecifiedError},
+		"ban":    {func(r *waitRig) { r.Access.SetBans([]ban.Ban{{Client: "camera"}}) }, mqtt.Banned},
+		"revoke": {func(r *waitRig) { r.revoked.Store(true); r.Access.RecheckRights() }, mqtt.NotAuthorized},
 	}
 	for wait, prepare := range handshakeWaits {
 		for name, change := range changes {
@@ -111,11 +111,11 @@ func TestChangesWhileAConnectWaits(t *testing.T) {
 				r := newWaitRig(t)
 				release := prepare(r)
 				r.connectUntilWait()
-				before := r.recheckCount.Load()
+				before := r.Access.recheckCount.Load()
 				var changing sync.WaitGroup
 				defer changing.Wait()
 				changing.Go(func() { change.apply(r) })
-				r.await("the change", func() bool { return r.recheckCount.Load() != before })
+				r.await("the change", func() bool { return r.Access.recheckCount.Load() != before })
 				if release != nil {
 					release()
 				}
@@ -142,7 +142,7 @@ func newWaitRig(t *testing.T) *waitRig {
 	o := access.LoginOptions{SourceOrder: []string{"http"}, Authorizer: access.HTTPAuthOptions{URL: service.URL, Method: http.MethodPost, Timeout: testTimeout}}
 	r.sources, _ = access.OpenLogins(o, nil)
 	r.sessionOwner = newOwnerWith(t, func(b *Broker) SessionOwners {
-		b.o.Access, b.rechecker, b.o.Quotas = r, r, access.NewQuotas(nil)
+		b.o.Access, b.Access.rechecker, b.o.Quotas = r, r, access.NewQuotas(nil)
 		b.o.Mechanisms = func(string) (session.Mechanism, error) { return new(oneChallenge), nil }
 		b.o.OnConnectionEvent = func(ConnectionEvent) { r.hook("disconnect") }
 		cluster := &hookedCluster{downPeers: b.peers.(*downPeers), r: r}

@@ -27,7 +27,7 @@ func (h *handshake) validate(w *Worker) error {
 	if err := h.checkClientID(p.ClientID); err != nil {
 		return err
 	}
-	h.reviewCount = w.b.recheckCount.Load()
+	h.reviewCount = w.b.Access.recheckCount.Load()
 	// Check the address before the costly login. The ID depends on the tenant, which is not known.
 	if err := h.checkBans(w, func() string { return "" }, ""); err != nil && !w.b.isOwnClient(h.id()) {
 		return err
@@ -92,7 +92,7 @@ func (h *handshake) checkClientID(id []byte) error {
 // bans.
 func (h *handshake) checkBans(w *Worker, id func() string, user string) error {
 	c := h.c
-	l := c.b.bans.Load()
+	l := c.b.Access.bans.Load()
 	if l == nil {
 		return nil
 	}

@@ -127,7 +127,7 @@ func TestConnectProducesLittleGarbage(t *testing.T) {
 			left := testing.AllocsPerRun(5000, func() {
 				pending.prepareIdentity(w)
 				pending.finalizeIdentity(w)
-				w.announceConnect(connection, c, 0, false, false)
+				w.b.Events.announceConnect(w, connection, c, 0, false, false)
 			})
 			if left > 0 {
 				t.Errorf("%g objects of garbage", left)

@@ -19,25 +19,32 @@ import (
 // names are global, and all times are node times. The methods block, and must not be called from an
 // event loop.
 
+// Importer adds the sessions and retained messages of another broker.
+// It is safe for concurrent use.
+type Importer struct {
+	b *Broker
+}
+
 // CheckImport returns an error if the node cannot store an import that adds the given number of
 // retained messages, with the given total size in bytes.
-func (b *Broker) CheckImport(messages, bytes int64) error {
+func (im *Importer) CheckImport(messages, bytes int64) error {
+	b := im.b
 	switch l := b.limits.Load().Retained; {
 	case b.sessions == nil:
 		return errors.New("the node does not store sessions; set sessions.durable to true")
 	case b.sessions.Full():
 		return sessionstore.ErrFull
-	case messages > 0 && l.MaxMessages > 0 && int64(b.retained.Len())+messages > l.MaxMessages:
-		return fmt.Errorf("the retained messages do not fit; raise limits.max_retained_messages to at least %d", int64(b.retained.Len())+messages)
-	case messages > 0 && l.MaxBytes > 0 && b.retained.Bytes()+bytes > l.MaxBytes:
-		return fmt.Errorf("the retained messages do not fit; raise limits.max_retained_bytes to at least %d", b.retained.Bytes()+bytes)
+	case messages > 0 && l.MaxMessages > 0 && int64(b.Retained.store.Len())+messages > l.MaxMessages:
+		return fmt.Errorf("the retained messages do not fit; raise limits.max_retained_messages to at least %d", int64(b.Retained.store.Len())+messages)
+	case messages > 0 && l.MaxBytes > 0 && b.Retained.store.Bytes()+bytes > l.MaxBytes:
+		return fmt.Errorf("the retained messages do not fit; raise limits.max_retained_bytes to at least %d", b.Retained.store.Bytes()+bytes)
 	}
 	return nil
 }
 
 // CheckImportedMessage returns an error if no client of the tenant could have published m.
-func (b *Broker) CheckImportedMessage(t tenant.ID, m *message.Message, asRetained bool) error {
-	l, local := b.limits.Load(), t.LocalTopic(m.Topic)
+func (im *Importer) CheckImportedMessage(t tenant.ID, m *message.Message, asRetained bool) error {
+	l, local := im.b.limits.Load(), t.LocalTopic(m.Topic)
 	response, _ := message.FindResponseTopic(m.Props)
 	switch err := topic.ValidateName(local, l.MaxTopicLevels); {
 	case err != nil:
@@ -48,9 +55,9 @@ func (b *Broker) CheckImportedMessage(t tenant.ID, m *message.Message, asRetaine
 		return errors.New("the Response Topic is reserved for tenants")
 	case asRetained && !l.Session.RetainAvailable:
 		return errors.New("retained messages are disabled; set mqtt.retain_available to true")
-	case !b.sessions.Fits(m.Size()):
+	case !im.b.sessions.Fits(m.Size()):
 		return fmt.Errorf("the message of %d bytes is too large to store", m.Size())
-	case !b.IsStillAuthorized(m):
+	case !im.b.Access.IsStillAuthorized(m):
 		return ErrPublisherDenied
 	}
 	return message.ValidateTopic(m.Topic)
@@ -65,8 +72,8 @@ func beginsWithTenantRoot(name []byte) bool {
 var ErrPublisherDenied = errors.New("its publisher is banned, or the ACL rules do not allow it to publish to this topic")
 
 // CheckImportedFilter returns an error unless a filter of the tenant is an ordinary, valid one.
-func (b *Broker) CheckImportedFilter(t tenant.ID, filter string) error {
-	l, local := b.limits.Load(), []byte(t.LocalFilter(filter))
+func (im *Importer) CheckImportedFilter(t tenant.ID, filter string) error {
+	l, local := im.b.limits.Load(), []byte(t.LocalFilter(filter))
 	switch err := topic.ValidateFilter(local, l.MaxTopicLevels); {
 	case err != nil:
 		return errors.New(l.DescribeTopicError(err))
@@ -80,7 +87,8 @@ func (b *Broker) CheckImportedFilter(t tenant.ID, filter string) error {
 
 // CheckImportedSession returns an error if n exceeds a limit of its client. Like a SUBSCRIBE and a
 // CONNECT, it lowers the QoS of the subscriptions and the session's expiry to their limits.
-func (b *Broker) CheckImportedSession(n *session.Snapshot) error {
+func (im *Importer) CheckImportedSession(n *session.Snapshot) error {
+	b := im.b
 	t, id := tenant.Split(n.ClientID)
 	if limit := b.limits.Load().MaxClientID; limit > 0 && len(id) > limit {
 		return errors.New(nameSetting("the client identifier is too long", "limits.max_client_id", limit))
@@ -88,7 +96,7 @@ func (b *Broker) CheckImportedSession(n *session.Snapshot) error {
 	if b.isOwnClient(id) || !mqtt.ValidText([]byte(id)) {
 		return errors.New("the client identifier is reserved or has invalid characters")
 	}
-	l := b.limitsOf(&ClientIdentity{ClientID: id, User: n.User, Tenant: t}, n.ClientID)
+	l := b.Access.limitsOf(&ClientIdentity{ClientID: id, User: n.User, Tenant: t}, n.ClientID)
 	trial := &Client{sess: session.New(l, n.ClientID)}
 	for _, s := range n.Subscriptions {
 		s.QoS = min(s.QoS, l.MaximumQoS)
@@ -123,14 +131,14 @@ func (b *Broker) CheckImportedSession(n *session.Snapshot) error {
 }
 
 // HasSession reports whether this node has a session or a connection with the client identifier.
-func (b *Broker) HasSession(id string) bool { return b.findClient(id) != nil }
+func (im *Importer) HasSession(id string) bool { return im.b.Shards.findClient(id) != nil }
 
 // ImportRetained publishes the messages whose topics have no retained message, and returns their
 // number. It returns when they are on disk, like a PUBACK. Queues do not capture them.
-func (b *Broker) ImportRetained(ctx context.Context, list []*message.Message) (added int, err error) {
-	err = b.runAndAwaitWrites(ctx, func(w *Worker, writes *pendingAck) error {
+func (im *Importer) ImportRetained(ctx context.Context, list []*message.Message) (added int, err error) {
+	err = im.runAndAwaitWrites(ctx, func(w *Worker, writes *pendingAck) error {
 		for _, m := range list {
-			if old := b.retained.Get(m.Topic, w.turn.Now()); old != nil {
+			if old := im.b.Retained.store.Get(m.Topic, w.turn.Now()); old != nil {
 				old.Release()
 				continue
 			}
@@ -149,18 +157,18 @@ func (b *Broker) ImportRetained(ctx context.Context, list []*message.Message) (a
 		return nil
 	})
 	if err == nil {
-		err = b.waitForCommits(ctx)
+		err = im.b.Shards.waitForCommits(ctx)
 	}
 	return added, err
 }
 
 // runAndAwaitWrites calls f in a turn, and waits for the writes for which f has registered the
 // waiter.
-func (b *Broker) runAndAwaitWrites(ctx context.Context, f func(*Worker, *pendingAck) error) (err error) {
-	result, writes := make(chan error, 1), newPendingAck(b, nil)
+func (im *Importer) runAndAwaitWrites(ctx context.Context, f func(*Worker, *pendingAck) error) (err error) {
+	result, writes := make(chan error, 1), newPendingAck(im.b, nil)
 	writes.done = func(err error) { result <- err }
-	b.poller.Turn(func(t *netpoll.Turn) {
-		w := b.worker(t)
+	im.b.poller.Turn(func(t *netpoll.Turn) {
+		w := im.b.worker(t)
 		err = f(w, writes)
 		w.MarkDirty()
 	})
@@ -189,27 +197,28 @@ type stagedSession struct {
 // A session may need several log entries, and yet is imported completely or not at all. It is first
 // written without an expiry interval, so that whichever node loads it would delete it. A second
 // write gives it the interval.
-func (b *Broker) ImportSessions(ctx context.Context, list []*session.Snapshot) (added []bool, err error) {
+func (im *Importer) ImportSessions(ctx context.Context, list []*session.Snapshot) (added []bool, err error) {
+	b := im.b
 	staged := make([]stagedSession, len(list))
 	for i, n := range list {
 		index := sessionstore.ShardOf(n.ClientID)
-		if staged[i] = (stagedSession{Snapshot: n, shard: b.sessions.Shard(index)}); staged[i].shard == nil || !b.ServesShard(index) {
+		if staged[i] = (stagedSession{Snapshot: n, shard: b.sessions.Shard(index)}); staged[i].shard == nil || !b.Shards.ServesShard(index) {
 			return nil, sessionstore.ErrLost
 		}
 	}
 	if b.sessions.Full() {
 		return nil, sessionstore.ErrFull
 	}
-	failure := b.runAndAwaitWrites(ctx, func(_ *Worker, writes *pendingAck) error {
+	failure := im.runAndAwaitWrites(ctx, func(_ *Worker, writes *pendingAck) error {
 		for i := range staged {
 			staged[i].write(b, sessionstore.CommitWaiters{First: writes})
 		}
 		return nil
 	})
-	err = b.runAndAwaitWrites(ctx, func(w *Worker, writes *pendingAck) error {
+	err = im.runAndAwaitWrites(ctx, func(w *Worker, writes *pendingAck) error {
 		for i := range staged {
 			s := &staged[i]
-			if s.added = failure == nil && w.serveImported(s, writes); !s.added {
+			if s.added = failure == nil && im.serveImported(w, s, writes); !s.added {
 				s.shard.DeleteSession(sessionstore.CommitWaiters{}, s.sid, undeliveredNumbers(s.Snapshot))
 			}
 			s.releaseMessages()
@@ -222,7 +231,7 @@ func (b *Broker) ImportSessions(ctx context.Context, list []*session.Snapshot) (
 	for _, s := range staged {
 		if added = append(added, s.added); s.added && s.shard.Shared() && s.shard.Closed() {
 			if c := b.clients.find(s.ClientID); c != nil {
-				b.removeIfInShard(c, s.shard)
+				b.Shards.removeIfInShard(c, s.shard)
 			}
 		}
 	}
@@ -273,10 +282,10 @@ func (s *stagedSession) releaseMessages() {
 
 // serveImported registers a staged session and stores its expiry interval. It returns false if the
 // client identifier is in use.
-func (w *Worker) serveImported(s *stagedSession, writes *pendingAck) bool {
+func (im *Importer) serveImported(w *Worker, s *stagedSession, writes *pendingAck) bool {
 	b := w.b
-	w.loadClient(s.ClientID)
-	r := &shardRestorer{sessionRestorer: b.newRestorer(), shard: s.shard}
+	w.b.Shards.loadClient(w, s.ClientID)
+	r := &shardRestorer{sessionRestorer: b.Shards.newRestorer(), shard: s.shard}
 	c := r.newClient(s.sid, s.Snapshot)
 	c.durable.loadNumber = 0 // no postponed message waits for this session
 	if _, existed := b.clients.findOrCreate(s.ClientID, func() *Client { c.mu.Lock(); return c }); existed {

@@ -2,13 +2,9 @@ package broker
 
 import (
 	"context"
-	"slices"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/platform/clock"
-	"github.com/millrace-mq/millrace/internal/protocol/message"
-	"github.com/millrace-mq/millrace/internal/protocol/presence"
-	"github.com/millrace-mq/millrace/internal/protocol/retained"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
@@ -23,7 +19,7 @@ import (
 // done. After an error, the session may or may not be deleted. It must not be called from an event
 // loop.
 func (b *Broker) Disconnect(ctx context.Context, id string, ends bool) (found bool, err error) {
-	for c := b.findClient(id); c != nil; c = b.findClient(id) {
+	for c := b.Shards.findClient(id); c != nil; c = b.Shards.findClient(id) {
 		c.mu.Lock()
 		d, connection := c.durable, c.activeConn
 		c.mu.Unlock()
@@ -61,7 +57,7 @@ func (c *Connection) awaitDisconnect(ctx context.Context, ends bool) error {
 
 // disconnectOffline is the part of Disconnect for a client without an attached connection.
 func (b *Broker) disconnectOffline(c *Client, ends bool) (found bool) {
-	found = b.cancelReattach(c)
+	found = b.Shards.cancelReattach(c)
 	if !ends {
 		return found
 	}
@@ -69,11 +65,11 @@ func (b *Broker) disconnectOffline(c *Client, ends bool) (found bool) {
 		w := b.worker(t)
 		c.mu.Lock()
 		c.sess.ForceExpiry(t.Awake())
-		number := w.eventNumber(c)
+		number := w.b.Events.eventNumber(w, c)
 		c.mu.Unlock()
 		found = w.expire(c, t.Awake())
 		if found {
-			w.announceExpiry(c, number)
+			w.b.Events.announceExpiry(w, c, number)
 		}
 	})
 	return found
@@ -107,15 +103,6 @@ func (d *durableSession) awaitDeletion(ctx context.Context) error {
 	}
 }
 
-// VisibleShards returns the bit mask of the session shards whose sessions this node can list and
-// look up. That is all shards unless sessions are replicated.
-func (b *Broker) VisibleShards() uint64 {
-	if b.sessions == nil || !b.sessions.Shared() {
-		return allShards
-	}
-	return b.ServedShards()
-}
-
 // disconnectByOperator closes the connection at an operator's request. If the ends parameter is
 // true, it also deletes the session.
 func (c *Connection) disconnectByOperator(w *Worker, ends bool) {
@@ -132,48 +119,5 @@ func (c *Connection) disconnectByOperator(w *Worker, ends bool) {
 	c.detach(w)
 }
 
-// RetainedStore returns the retained message store.
-func (b *Broker) RetainedStore() *retained.Store { return b.retained }
-
-// clearRetainedBatch is the number of retained messages that ClearRetained clears per turn.
+// clearRetainedBatch is the number of retained messages that Clear clears per turn.
 const clearRetainedBatch = 100
-
-// ClearRetained clears retained messages that match filter. The limit parameter is the maximum
-// number of messages to clear. It clears a topic as a client would, by publishing an empty retained
-// message, which subscribers also receive. The done result is true if no matching messages remain,
-// other than the statuses of connected clients.
-//
-// ClearRetained waits for this node's disk, and must not be called from an event loop.
-func (b *Broker) ClearRetained(ctx context.Context, filter string, limit int) (cleared int, done bool, err error) {
-	c := b.retained.Walk(filter)
-	found := make([]retained.WalkResult, clearRetainedBatch)
-	for !done && cleared < limit && err == nil {
-		var n int
-		n, done = c.Find(10*clearRetainedBatch, found[:min(len(found), limit-cleared)])
-		b.poller.Turn(func(t *netpoll.Turn) {
-			w := b.worker(t)
-			for i := range n {
-				var m message.Message
-				switch {
-				case !found[i].Lend(0, &m): // a time of 0 includes expired messages
-				case presence.IsTopic(m.Topic):
-					if w.b.Presence.ClearOffline(statusWorker{w}, m.Topic) {
-						cleared++
-					}
-				default:
-					empty := &message.Message{Topic: slices.Clone(m.Topic), Retain: true}
-					w.setTimestamp(empty)
-					if receivers, err := w.Begin(empty).publish(); err == nil {
-						w.recordMessage("", "", empty, receivers)
-						cleared++
-					}
-				}
-			}
-		})
-		err = context.Cause(ctx)
-	}
-	if err == nil {
-		err = b.waitForCommits(ctx)
-	}
-	return cleared, done, err
-}

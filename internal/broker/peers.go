@@ -30,10 +30,10 @@ type Peers interface {
 	AddStoredFilters(shard int, counts map[string]int)
 	// KnowsFilters reports whether this node has a copy of the shard's filters.
 	KnowsFilters(shard int) bool
-	// RequestReattach calls Broker.HastenReattach on every node.
+	// RequestReattach calls Shards.HastenReattach on every node.
 	RequestReattach(token uint64)
 	// Opened completes the opening of a shard. It delivers the messages that were held while the
-	// shard had no owner, calls Broker.SetServing, and announces to the peers that this node owns
+	// shard had no owner, calls Shards.SetServing, and announces to the peers that this node owns
 	// the shard in the given Raft term. It blocks until those steps are complete or ctx is done.
 	Opened(ctx context.Context, shard int, term uint64)
 	// Leaving reports that this node can no longer serve a shard. From then on, messages for the
@@ -68,7 +68,8 @@ type Peers interface {
 	Retain(m *message.Message, version *uint64, set func() error) error
 	// DeferRetained is called after a retained message from a peer has been stored in memory. It
 	// returns true if this node is low on disk space, in which case the message must not be written
-	// to disk now. The implementation of Peers then calls Broker.SaveRetained once there is space.
+	// to disk now. The implementation of Peers then calls RetainedMessages.Save once there is
+	// space.
 	DeferRetained(version uint64) bool
 	// RetainedVersion returns the version of a topic's retained message, or 0 if it has none.
 	RetainedVersion(topic []byte) uint64
@@ -175,7 +176,7 @@ func (b *Broker) EachConnected(visit func(clientID, user string, number uint64, 
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		if c.activeConn != nil {
-			visit(c.id(), c.user(), c.connNumber, b.failoverWill(c))
+			visit(c.id(), c.user(), c.connNumber, b.Wills.failoverWill(c))
 		}
 	})
 }
@@ -187,20 +188,6 @@ func (b *Broker) EachNonDurable(visit func(clientID string)) {
 			visit(c.id())
 		}
 	})
-}
-
-// failoverWill returns the will message that a peer must publish if this node fails, or nil. It
-// returns nil for a durable session, whose will is stored with the session. The caller must hold
-// c.mu.
-func (b *Broker) failoverWill(c *Client) *message.Message {
-	if c.durable != nil {
-		return nil
-	}
-	will := c.sess.Will()
-	if will == nil || !b.mayPublishWill(c, will) {
-		return nil
-	}
-	return will.Message(b.clock.Now(), c.sess.Sender())
 }
 
 // ErrOlder indicates that the topic already has a newer retained message.
@@ -221,59 +208,14 @@ func (p *Publication) setRetainedIfNewest(m *message.Message) (version uint64, e
 
 var errWriteDeferred = errors.New("broker: the retained message will be written to disk once space is available")
 
-// SaveRetained writes the retained message of a topic to disk after the write was deferred for lack
-// of space (see Peers.DeferRetained). The currentVersion callback must return the topic's current
-// version. The done callback receives the result, and may run on any goroutine. The result is nil
-// on success, and also if the message has been replaced or cleared in the meantime.
-func (b *Broker) SaveRetained(topic []byte, currentVersion func() uint64, done func(error)) {
-	a := newPendingAck(b, nil)
-	a.done = done
-	defer a.Done(0, nil)
-	v := currentVersion()
-	m := b.Retained(topic)
-	if m == nil {
-		return
-	}
-	defer m.Release()
-	// The only possible error is ErrOlder, which means that the message has been replaced or
-	// cleared and no longer needs to be written.
-	_, _ = b.retainedState.Shard(sessionstore.TopicShard(topic)).Retain(sessionstore.CommitWaiters{First: a}, m, nil, func(*message.Message) (uint64, error) {
-		if currentVersion() != v {
-			return 0, ErrOlder
-		}
-		return v, nil
-	})
-	b.retainedState.FlushDirty()
-}
-
 // Version returns the version of a retained message (see Peers.Retain), or 0 if the message is not
 // retained.
 func (p *Publication) Version() uint64 { return p.version }
-
-// Retained returns the retained message for a topic, or nil. The caller must release the message.
-func (b *Broker) Retained(topic []byte) *message.Message { return b.retained.Get(topic, b.clock.Now()) }
-
-// currentRetained implements sessionstore.CurrentRetained.
-func (b *Broker) currentRetained(topic []byte) (m *message.Message, version uint64) {
-	version = b.retainedVersion(topic)
-	return b.Retained(topic), version
-}
 
 // FitsSessionStore reports whether m is small enough to be stored for durable sessions, that is,
 // whether it fits in a log entry.
 func (b *Broker) FitsSessionStore(m *message.Message) bool {
 	return b.sessions == nil || b.sessions.Fits(m.Size())
-}
-
-// ForgetCleared deletes a topic's tombstone, the on-disk record that its retained message was
-// cleared. It calls the gone callback first, and deletes the tombstone only if the callback returns
-// true.
-func (b *Broker) ForgetCleared(topic []byte, gone func() bool) {
-	if b.retainedState == nil {
-		gone()
-		return
-	}
-	b.retainedState.Shard(sessionstore.TopicShard(topic)).Clear(topic, func() (uint64, bool) { return 0, gone() })
 }
 
 // Now returns the current time on the node's clock, in milliseconds (see package clock).
@@ -578,7 +520,7 @@ func (b *Broker) DeliverHeld(m *message.Message, place sessionstore.OutboxOrigin
 		if place.Seq != 0 {
 			p.setOrigin(&place)
 		}
-		p.loadSubscribers(p.shards & b.loader.incomplete.Load())
+		p.loadSubscribers(p.shards & b.Shards.loader.incomplete.Load())
 		p.match()
 		p.localShards |= 1 << shard
 		p.storeBlob()
@@ -612,7 +554,7 @@ func (b *Broker) Delivered(place sessionstore.OutboxOrigin, shard int, allowOpen
 		return
 	}
 	s := b.sessions.Latest(shard)
-	if s == nil || s.Closed() || !allowOpening && b.serving.Load().shards>>shard&1 == 0 {
+	if s == nil || s.Closed() || !allowOpening && b.Shards.serving.Load().shards>>shard&1 == 0 {
 		done(sessionstore.ErrLost)
 		return
 	}

@@ -53,7 +53,7 @@ func TestPeerRejectionHasNoEffect(t *testing.T) {
 			}
 		}
 	}
-	if refused := h.Count(PublishRefused); refused != 4 || h.retained.Has("peer/low") {
-		t.Errorf("%d publishes were rejected, want 4; retained: %t", refused, h.retained.Has("peer/low"))
+	if refused := h.Count(PublishRefused); refused != 4 || h.Retained.store.Has("peer/low") {
+		t.Errorf("%d publishes were rejected, want 4; retained: %t", refused, h.Retained.store.Has("peer/low"))
 	}
 }

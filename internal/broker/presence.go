@@ -24,22 +24,6 @@ type PresenceOptions struct {
 // limits. Statuses are never refused, so this bounds their number.
 const excessStatusExpiry = 10 * time.Second
 
-// addStatusExpiry returns the form of a status that the retained store gets. Only that copy of an
-// offline status expires. In a session or a queue, the earlier online status would outlast it.
-func (b *Broker) addStatusExpiry(m *message.Message) *message.Message {
-	if len(m.Payload) == 0 || m.Expires != 0 || presence.Summarize(m.Payload).Online {
-		return m
-	}
-	expiry := b.o.Presence.Expiry
-	if b.retained.ExceedsLimits() && (expiry == 0 || expiry > excessStatusExpiry) {
-		expiry = excessStatusExpiry
-	}
-	if expiry == 0 {
-		return m
-	}
-	return &message.Message{Topic: m.Topic, Payload: m.Payload, QoS: m.QoS, Retain: true, Expires: b.clock.Now() + expiry.Milliseconds()}
-}
-
 // resendStatuses sends the retained statuses again to the QoS 0 subscriptions of a reattached
 // connection, which cannot notice that it has missed some. The caller must hold c.mu.
 func (c *Client) resendStatuses(b *Broker) {
@@ -59,7 +43,7 @@ func (b *Broker) StartPresence() { b.Presence.Start(b.clock.Now(), &b.running, b
 // statusHost implements status.Host.
 type statusHost struct{ b *Broker }
 
-func (h statusHost) Retained(topic []byte) *message.Message { return h.b.Retained(topic) }
+func (h statusHost) Retained(topic []byte) *message.Message { return h.b.Retained.Get(topic) }
 func (h statusHost) RetainedVersion(topic []byte) uint64    { return h.b.peers.RetainedVersion(topic) }
 func (h statusHost) Awake() int64                           { return h.b.awake() }
 func (h statusHost) Date(now int64) time.Time               { return h.b.clock.Date(now) }
@@ -68,7 +52,7 @@ func (h statusHost) IsOwnClient(clientID string) bool       { return h.b.isOwnCl
 
 func (h statusHost) IsConfirmedAlive() bool { return h.b.peers == nil || h.b.peers.IsConfirmedAlive() }
 
-func (h statusHost) IsDiskLow() bool { return h.b.retainedState != nil && h.b.retainedState.Full() }
+func (h statusHost) IsDiskLow() bool { return h.b.Retained.shards != nil && h.b.Retained.shards.Full() }
 
 func (h statusHost) Turn(f func(status.Worker)) {
 	h.b.poller.Turn(func(t *netpoll.Turn) { f(statusWorker{h.b.worker(t)}) })
@@ -79,7 +63,7 @@ func (h statusHost) NextOrder() presence.Order {
 	if b.peers != nil {
 		return presence.Order(b.peers.NextConnectionNumber())
 	}
-	return presence.Order(b.eventSequence.next(b.clock.Now()) << presence.NodeBits)
+	return presence.Order(b.Events.sequence.next(b.clock.Now()) << presence.NodeBits)
 }
 
 // EachStatus calls visit for each retained status, until the broker stops. It pauses for as long
@@ -89,7 +73,7 @@ func (h statusHost) EachStatus(visit func(status.Worker, *message.Message)) {
 	found := make([]retained.WalkResult, replayStep)
 	var worked time.Duration
 	for _, filter := range presence.Filters {
-		for cursor, done := b.retained.Walk(filter), false; !done && !b.closing.Load(); {
+		for cursor, done := b.Retained.store.Walk(filter), false; !done && !b.closing.Load(); {
 			var n int
 			began := time.Now()
 			if n, done = cursor.Find(len(found), found); n == 0 {
@@ -131,7 +115,7 @@ func (s statusWorker) Prepare(m *message.Message) (captured bool) {
 // and a queue or a session has stored it, because nothing would correct that copy.
 func (s statusWorker) MustWriteAhead(m *message.Message, captured bool) bool {
 	w := s.w
-	store := w.b.retainedState
+	store := w.b.Retained.shards
 	if store == nil || store.Full() || !presence.Summarize(m.Payload).Online {
 		return false
 	}
@@ -143,7 +127,7 @@ func (s statusWorker) MustWriteAhead(m *message.Message, captured bool) bool {
 
 func (s statusWorker) Hold(o *status.Routing, writesAhead bool, ready func(status.Worker)) {
 	w, b := s.w, s.w.b
-	b.unroutedBytes.Add(unroutedSize(o.Message))
+	b.Wills.unroutedBytes.Add(unroutedSize(o.Message))
 	loop := cmp.Or(w.turn.Loop(), b.loops[0])
 	write := newPendingAck(b, nil)
 	write.done = func(error) {
@@ -165,6 +149,6 @@ func (s statusWorker) Route(o *status.Routing) {
 	}
 	s.w.routeOwn(r, firstRouting)
 	if o.WasHeld {
-		s.w.b.unroutedBytes.Add(-unroutedSize(o.Message))
+		s.w.b.Wills.unroutedBytes.Add(-unroutedSize(o.Message))
 	}
 }

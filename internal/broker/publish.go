@@ -94,7 +94,7 @@ func (c *Connection) publishAuthorized(w *Worker, packet *mqtt.Publish, in sessi
 		}
 		return nil
 	}
-	if p.m.Retain && w.b.isRedundantEcho(p.m) {
+	if p.m.Retain && w.b.Retained.isRedundantEcho(p.m) {
 		return c.acknowledge(w, packet, in.Ticket, session.PublishAck{})
 	}
 	var capture QueueCapture

@@ -80,7 +80,7 @@ func (p *Publication) reserveSpace(capture QueueCapture) (r *reservedSpace, err 
 	}
 	r = new(reservedSpace)
 	if p.m.Retain {
-		if r.retained, err = p.w.b.retained.Reserve(p.m); err != nil {
+		if r.retained, err = p.w.b.Retained.store.Reserve(p.m); err != nil {
 			p.w.Count(RetainedRefused, 1)
 			return nil, err
 		}

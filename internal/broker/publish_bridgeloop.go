@@ -52,16 +52,16 @@ func (c *Connection) sanitizePath(props []byte, m *message.Message) []byte {
 //
 // If m is a bridged QoS 2 message that is not discarded, isRedundantEcho also records it in
 // b.bridgedRetained as pending, that is, as not yet in the retained store.
-func (b *Broker) isRedundantEcho(m *message.Message) bool {
+func (rm *RetainedMessages) isRedundantEcho(m *message.Message) bool {
 	p := pathOf(m)
-	echo := p.hops == 2 && len(p.first) > 0 && strings.HasPrefix(b.identity, string(p.first))
-	if echo && !b.crossedInTransit(m, p.last) {
+	echo := p.hops == 2 && len(p.first) > 0 && strings.HasPrefix(rm.b.identity, string(p.first))
+	if echo && !rm.crossedInTransit(m, p.last) {
 		return true
 	}
 	// A QoS 2 message reaches the retained store only after it has passed through the outbox.
 	// Record it as pending until then.
 	if p.hops > 0 && m.QoS == 2 {
-		b.bridgedRetained.set(m.Topic, bridgedRetained{string(p.last), true})
+		rm.bridged.set(m.Topic, bridgedRetained{string(p.last), true})
 	}
 	return false
 }
@@ -70,12 +70,12 @@ func (b *Broker) isRedundantEcho(m *message.Message) bool {
 // broker. An echo is a message that was published here and has come back through a bridge. The
 // messages crossed if the topic's latest value came from that remote broker and differs from the
 // echo.
-func (b *Broker) crossedInTransit(echo *message.Message, side []byte) bool {
-	last := b.bridgedRetained.get(echo.Topic)
+func (rm *RetainedMessages) crossedInTransit(echo *message.Message, side []byte) bool {
+	last := rm.bridged.get(echo.Topic)
 	if last.remote == string(side) && last.pending {
 		return true
 	}
-	held := b.Retained(echo.Topic)
+	held := rm.Get(echo.Topic)
 	if held == nil {
 		return last.remote == string(side) && len(echo.Payload) > 0
 	}

@@ -70,12 +70,6 @@ func (t AckTarget) reportsFailure() bool {
 	return t.ticket != 0
 }
 
-// reportDeniedWill reports a will message that was dropped because its client is no longer
-// authorized to publish it.
-func (b *Broker) reportDeniedWill(clientID string, topic []byte) {
-	b.drops.Report(drop.Event{Reason: drop.NotAuthorized, To: drop.Subscribers(), Topic: string(topic), Detail: "will message of client " + clientID})
-}
-
 // reportBacklog reports the messages left in an ending session as dropped. The caller must hold
 // c.mu and must already have removed the messages that can be reassigned to other clients.
 func (w *Worker) reportBacklog(c *Client) {

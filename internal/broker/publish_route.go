@@ -21,14 +21,14 @@ func (p *Publication) match() {
 		return
 	}
 	for b := p.w.b; !p.matched; {
-		s := b.serving.Load()
-		if shards := b.loader.incomplete.Load() & s.shards & p.shards; shards != 0 {
+		s := b.Shards.serving.Load()
+		if shards := b.Shards.loader.incomplete.Load() & s.shards & p.shards; shards != 0 {
 			p.loadSubscribers(shards)
 		}
 		if p.premerged = p.cache != nil && p.loadCachedMatches(); !p.premerged {
 			b.router.Match(p.m.Topic, &p.matches)
 		}
-		p.localShards, p.matched = s.shards, b.serving.Load() == s
+		p.localShards, p.matched = s.shards, b.Shards.serving.Load() == s
 	}
 	if p.matches.Steps >= minCachedSteps {
 		p.cacheMatches()
@@ -49,7 +49,7 @@ func (p *Publication) publish() (receivers int, err error) {
 		if err == ErrOlder { // a late will is delivered, but the newer retained message stays
 			p.version, err = 0, nil
 		} else {
-			p.w.b.bridgedRetained.onRetained(p.m)
+			p.w.b.Retained.bridged.onRetained(p.m)
 		}
 		if err != nil {
 			p.w.Count(RetainedRefused, 1)
@@ -77,13 +77,13 @@ func (p *Publication) retain() error {
 	}
 	isStatus := presence.IsTopic(m.Topic)
 	if isStatus {
-		m = b.addStatusExpiry(m)
+		m = b.Retained.addStatusExpiry(m)
 	}
-	if b.retainedState == nil || own || b.sessions == nil && !isStatus {
+	if b.Retained.shards == nil || own || b.sessions == nil && !isStatus {
 		_, err := set(m)
 		return err
 	}
-	shard := b.retainedState.Shard(sessionstore.TopicShard(m.Topic))
+	shard := b.Retained.shards.Shard(sessionstore.TopicShard(m.Topic))
 	origin := p.origin
 	if origin.IsWill() { // a repeated will has a new version, which every node must get
 		origin = nil
@@ -136,9 +136,9 @@ func (p *Publication) setVersioned(m *message.Message) (version uint64, err erro
 	if ignoreDeferred(err) != nil {
 		return version, err
 	}
-	if _, watched := b.willTopics.find(m.Topic); watched {
-		version = cmp.Or(version, given, b.nextVersion())
-		b.willTopics.update(m.Topic, version)
+	if _, watched := b.Wills.topics.find(m.Topic); watched {
+		version = cmp.Or(version, given, b.Retained.nextVersion())
+		b.Wills.topics.update(m.Topic, version)
 	}
 	return version, err
 }
@@ -148,7 +148,7 @@ func (p *Publication) setRetained(m *message.Message) (version uint64, err error
 	if p.reserved != nil {
 		return 0, p.reserved.retained.Set(m)
 	}
-	return p.w.b.setRetained(m)
+	return p.w.b.Retained.setRetained(m)
 }
 
 // These constants determine when a message for durable sessions is stored as a blob

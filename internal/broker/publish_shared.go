@@ -90,7 +90,7 @@ func (p *Publication) pickFrom(g *SharedGroup, accept func(*subscription) bool) 
 // because they end with the node.
 func (p *Publication) isEligibleMember(s *subscription) bool {
 	c := owner(s)
-	return c != p.avoid && p.w.b.serves(c) && (p.w.peers == nil || c.hasFlag(isDurable) || !p.w.b.closing.Load()) && p.memberMayReceive(s)
+	return c != p.avoid && p.w.b.Shards.serves(c) && (p.w.peers == nil || c.hasFlag(isDurable) || !p.w.b.closing.Load()) && p.memberMayReceive(s)
 }
 
 func (p *Publication) isOnlineMember(s *subscription) bool {
@@ -233,7 +233,7 @@ func (p *Publication) deliverToGroup(with SharedGroupKey) SharedMemberLookup {
 			p.deliverToMember(s)
 			return MemberFound
 		}
-		if p.w.b.closing.Load() || g.Members.Pick(0, func(s *subscription) bool { return !p.w.b.serves(owner(s)) }) != nil {
+		if p.w.b.closing.Load() || g.Members.Pick(0, func(s *subscription) bool { return !p.w.b.Shards.serves(owner(s)) }) != nil {
 			return MemberPending
 		}
 	}

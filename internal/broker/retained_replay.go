@@ -96,10 +96,10 @@ type retainedReplayBarrier struct {
 
 // retainedPublishesInProgress returns a barrier for each worker that is currently publishing a
 // retained message.
-func (b *Broker) retainedPublishesInProgress() (list []retainedReplayBarrier) {
-	b.workers.Lock()
-	defer b.workers.Unlock()
-	for _, w := range b.workers.all {
+func (rm *RetainedMessages) retainedPublishesInProgress() (list []retainedReplayBarrier) {
+	rm.b.workers.Lock()
+	defer rm.b.workers.Unlock()
+	for _, w := range rm.b.workers.all {
 		if n := w.retaining.Load(); n%2 == 1 {
 			list = append(list, retainedReplayBarrier{w, n})
 		}
@@ -127,7 +127,7 @@ func (c *Client) scheduleRetained(b *Broker, s *subscription) {
 	if c.isEndMarker(s.Filter) {
 		wk.marker = new(endMarker)
 	} else {
-		wk.cursor = b.retained.Walk(s.Filter)
+		wk.cursor = b.Retained.store.Walk(s.Filter)
 		for ; at > 0 && x.replay.walks[at-1].marker != nil; at-- { // markers stay last
 			*x.replay.walks[at-1].marker = endMarker{}
 		}
@@ -169,11 +169,11 @@ func (r *retainedReplay) updatePermission(s *subscription) {
 
 // mayBeRetained is a cheap check that returns false only if no retained message can match the
 // filter.
-func (b *Broker) mayBeRetained(filter string) bool {
+func (rm *RetainedMessages) mayBeRetained(filter string) bool {
 	if strings.ContainsAny(filter, "+#") {
-		return b.retained.Len() > 0
+		return rm.store.Len() > 0
 	}
-	return b.retained.Has(filter)
+	return rm.store.Has(filter)
 }
 
 // advance sends the next batch of retained messages and schedules the following step.
@@ -225,7 +225,7 @@ func (r *retainedWalk) step(w *Worker, connection *Connection, room int) bool {
 		found, r.over = found[:n+more], over
 	}
 	ripe := found
-	if w.b.isPublishingRetained() {
+	if w.b.Retained.isPublishingRetained() {
 		// A live retained message has been stored but not routed yet. A message found in this step
 		// could therefore reach the client ahead of that live delivery. Send only the messages that
 		// were found in earlier steps. They are safe, because the check of r.after above showed
@@ -245,7 +245,7 @@ func (r *retainedWalk) step(w *Worker, connection *Connection, room int) bool {
 	if r.barriers = nil; len(r.pendingResults) == 0 {
 		r.pendingResults = nil
 	} else {
-		r.barriers = w.b.retainedPublishesInProgress()
+		r.barriers = w.b.Retained.retainedPublishesInProgress()
 	}
 	clear(found)
 	w.found = found[:0]
@@ -265,7 +265,7 @@ func (r *retainedWalk) send(w *Worker, connection *Connection, found []retained.
 	defer c.mu.Unlock()
 	for i := range found {
 		f := &found[i]
-		if f.Refresh() && w.b.isPublishingRetained() {
+		if f.Refresh() && w.b.Retained.isPublishingRetained() {
 			r.pendingResults = append(r.pendingResults, *f)
 			continue
 		}
@@ -277,7 +277,7 @@ func (r *retainedWalk) send(w *Worker, connection *Connection, found []retained.
 			m.Return()
 			continue
 		}
-		if r.opts.Reach != session.ReachAll && !c.mayReceive(r.opts.Reach, m.Topic) || !w.b.IsStillAuthorized(m) {
+		if r.opts.Reach != session.ReachAll && !c.mayReceive(r.opts.Reach, m.Topic) || !w.b.Access.IsStillAuthorized(m) {
 			m.Return()
 			continue
 		}
@@ -312,7 +312,9 @@ func (r *retainedWalk) deliver(w *Worker, c *Client, m *message.Message) bool {
 }
 
 // isPublishingRetained reports whether any retained message is stored but not routed yet.
-func (b *Broker) isPublishingRetained() bool { return len(b.retainedPublishesInProgress()) > 0 }
+func (rm *RetainedMessages) isPublishingRetained() bool {
+	return len(rm.retainedPublishesInProgress()) > 0
+}
 
 // recordRetainedSent records in the session store that all retained messages for a filter have been
 // sent or queued. It does nothing for a non-durable session.

@@ -118,12 +118,12 @@ func TestReplacedRetainedMessageIsNotSent(t *testing.T) {
 		loop := r.loops[c.loopIndex()]
 		loop.Post(turn(func(turn *netpoll.Turn) {
 			w, connection := r.worker(turn), c.activeConn
-			wk := &retainedWalk{cursor: r.retained.Walk("t/+"), opts: session.SubOptions{QoS: 1, Retained: true}}
+			wk := &retainedWalk{cursor: r.Retained.store.Walk("t/+"), opts: session.SubOptions{QoS: 1, Retained: true}}
 			wk.pendingResults = make([]retained.WalkResult, 4)
 			n, over := wk.cursor.Find(100, wk.pendingResults)
 			wk.pendingResults, wk.over = wk.pendingResults[:n], over
 			for i, text := range []string{"new", ""} { // t/0 is replaced, t/1 removed
-				if err := r.retained.Set(&message.Message{Topic: fmt.Appendf(nil, "t/%d", i), Payload: []byte(text), QoS: 1, Retain: true}); err != nil {
+				if err := r.Retained.store.Set(&message.Message{Topic: fmt.Appendf(nil, "t/%d", i), Payload: []byte(text), QoS: 1, Retain: true}); err != nil {
 					t.Error(err)
 				}
 			}
@@ -179,7 +179,7 @@ func TestSubscribeDuringRetainedPublishDeliversOnce(t *testing.T) {
 		m := &message.Message{Topic: []byte("state"), Payload: []byte("1"), QoS: 1, Retain: true}
 		publisher := r.newWorker(noLoop)
 		publisher.retaining.Add(1)
-		if err := r.retained.Set(m); err != nil {
+		if err := r.Retained.store.Set(m); err != nil {
 			t.Fatal(err)
 		}
 		p := r.dial(t, mqtt.V5, "sub", nil)

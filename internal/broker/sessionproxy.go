@@ -42,41 +42,12 @@ var errPeerCodec = errors.New("the authentication provider does not support pass
 // errLongConnect can occur only if limits.max_connect_size is set far above its default.
 var errLongConnect = errors.New("cannot forward a CONNECT of 16 MiB or more to another node; use a smaller will message")
 
-// mustWait reports whether this node cannot attach a connection yet although it serves the shard.
-// Either the shard is about to move, or this node lacks a change of users or ACL rules.
-func (b *Broker) mustWait(shard int, pending *handshake) bool {
-	return b.isLeaving(shard) || b.accessVersions.lacks(pending.accessVersion)
-}
-
 // closeForRetry closes a connection whose session this node does not own. It sends no CONNACK, so
 // that the client reconnects.
 func (c *Connection) closeForRetry(w *Worker) {
 	c.Log(slog.LevelDebug, "the client's session has moved to another node")
 	c.state = connClosing
 	c.conn.Close(w.turn)
-}
-
-// encodeIdentity encodes a client's identity for another node. It returns nil if the broker has no
-// Access.
-func (b *Broker) encodeIdentity(p *ClientIdentity) ([]byte, error) {
-	switch codec := b.o.Access.(type) {
-	case nil:
-		return nil, nil
-	case IdentityCodec:
-		return codec.Encode(p)
-	}
-	return nil, errPeerCodec
-}
-
-// decodeIdentity decodes the result of encodeIdentity.
-func (b *Broker) decodeIdentity(data []byte) (*ClientIdentity, error) {
-	switch codec := b.o.Access.(type) {
-	case nil:
-		return nil, nil
-	case IdentityCodec:
-		return codec.Decode(data)
-	}
-	return nil, errPeerCodec
 }
 
 // forwardedConnect implements proxy.Connect.
@@ -93,7 +64,7 @@ func (f *forwardedConnect) encodeHeader(discards bool) (hello []byte, err error)
 		Assigned: c.assigned, Step: c.lastAuthStep, HasWill: c.packet.HasWill, Tracks: f.tracker != nil, Reattach: c.reattach, Connect: c.body,
 		Discards: discards, AccessVersion: c.accessVersion, Refusal: asRefusal(c.refusal),
 	}
-	if v.Peer, err = f.connection.b.encodeIdentity(f.connection.ensureRare().peer); err != nil {
+	if v.Peer, err = f.connection.b.Access.encodeIdentity(f.connection.ensureRare().peer); err != nil {
 		return nil, err
 	}
 	if hello = v.Encode(); len(hello) > netpoll.MaxMuxFrame {
@@ -125,8 +96,10 @@ func (f *forwardedConnect) IsPending() bool {
 	return f.connect.isWaiting() && !f.connect.local
 }
 
-func (f *forwardedConnect) MustWait(shard int) bool { return f.connection.b.mustWait(shard, f.connect) }
-func (f *forwardedConnect) Release()                { f.connection.rare.handshake = nil }
+func (f *forwardedConnect) MustWait(shard int) bool {
+	return f.connection.b.Shards.mustWait(shard, f.connect)
+}
+func (f *forwardedConnect) Release() { f.connection.rare.handshake = nil }
 
 func (f *forwardedConnect) ServeHere(t *netpoll.Turn, local bool) {
 	f.connect.local = local
@@ -138,7 +111,7 @@ func (f *forwardedConnect) Accepted(t *netpoll.Turn) (stale bool) {
 	if f.connect.reattach != nil {
 		b.worker(t).finishReattach(f.connection)
 	}
-	return f.connect.reviewCount != b.recheckCount.Load()
+	return f.connect.reviewCount != b.Access.recheckCount.Load()
 }
 
 func (f *forwardedConnect) IsProgressing(t *netpoll.Turn) bool {
@@ -192,7 +165,7 @@ func (p *forwardedClient) Reattach(t *netpoll.Turn, socket *netpoll.Conn, err er
 type proxyHost struct{ b *Broker }
 
 func (h proxyHost) IsStopping() bool                    { return h.b.closing.Load() }
-func (h proxyHost) ObserveAccessVersion(version uint64) { h.b.accessVersions.observe(version) }
+func (h proxyHost) ObserveAccessVersion(version uint64) { h.b.Access.versions.observe(version) }
 
 func (h proxyHost) InputOptions(t *netpoll.Turn) proxy.InputOptions {
 	return h.b.worker(t).trackerOptions()
@@ -219,10 +192,10 @@ func (b *Broker) DetachProxied(node uint64) { b.proxyServer.CloseNode(node) }
 // ownedSessions implements proxy.SessionHost. The handler of each stream is a Connection.
 type ownedSessions struct{ b *Broker }
 
-func (s ownedSessions) Serves(shard int, done func(here bool)) { s.b.owners.Serves(shard, done) }
+func (s ownedSessions) Serves(shard int, done func(here bool)) { s.b.Shards.owners.Serves(shard, done) }
 
 func (s ownedSessions) IsStored(clientID string) bool {
-	c := s.b.findClient(clientID)
+	c := s.b.Shards.findClient(clientID)
 	return c != nil && c.hasFlag(isDurable)
 }
 
@@ -262,7 +235,7 @@ func (s ownedSessions) Accept(c *netpoll.Conn, hello []byte) netpoll.Handler {
 	}
 	var peer *ClientIdentity
 	if err == nil {
-		peer, err = b.decodeIdentity(v.Peer)
+		peer, err = b.Access.decodeIdentity(v.Peer)
 	}
 	if err != nil {
 		b.o.Log.Warn("failed to accept a client forwarded by another node", "error", err)
@@ -281,7 +254,7 @@ func (s ownedSessions) Accept(c *netpoll.Conn, hello []byte) netpoll.Handler {
 	b.connections.Add(1)
 	b.relayed.Add(1)
 	pending.wait(stepReview)
-	b.owners.Serves(sessionstore.ShardOf(pending.id()), func(here bool) {
+	b.Shards.owners.Serves(sessionstore.ShardOf(pending.id()), func(here bool) {
 		connection.do(func(t *netpoll.Turn) { s.resume(t, connection, pending, here) })
 	})
 	return connection
@@ -293,7 +266,7 @@ func (s ownedSessions) resume(t *netpoll.Turn, c *Connection, pending *handshake
 		return // the client has disconnected
 	}
 	shard := s.b.sessions.Shard(sessionstore.ShardOf(pending.id())) // nil if it has just closed
-	if !here || s.b.closing.Load() || shard == nil || shard.Leaving.Load() || s.b.accessVersions.lacks(pending.accessVersion) {
+	if !here || s.b.closing.Load() || shard == nil || shard.Leaving.Load() || s.b.Access.versions.lacks(pending.accessVersion) {
 		c.closeForRetry(s.b.worker(t)) // the proxying node retries until it finds the next owner
 		return
 	}

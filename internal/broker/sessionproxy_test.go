@@ -60,7 +60,7 @@ func TestForwardedConnectGoesToNextOwner(t *testing.T) {
 					time.Sleep(time.Millisecond)
 				}
 				h.open(shard)
-				h.owners.(*unresponsiveOwners).next.Store(true)
+				h.Shards.owners.(*unresponsiveOwners).next.Store(true)
 				change(h, shard)
 			}()
 			h.resume("camera")

@@ -45,7 +45,7 @@ func (c *Connection) onSubscribe(w *Worker, h mqtt.Header, body []byte) error {
 			return err
 		}
 		if !code.IsError() {
-			w.announceFilter(c, p.Subscriptions[i].Filter, int(code))
+			w.b.Events.announceFilter(w, c, p.Subscriptions[i].Filter, int(code))
 		} else if code == mqtt.NotAuthorized && c.disconnectsOnDenial() {
 			return errDenied
 		} else {
@@ -108,7 +108,7 @@ func (c *Connection) subscribe(w *Worker, s *subscription, publishProps mqtt.Use
 		client.mu.Unlock()
 		return mqtt.UnspecifiedError, nil
 	}
-	if s.Reach, err = w.authorizeSubscription(client, s, rest); err == nil && rewindOf(s) != nil {
+	if s.Reach, err = w.b.Access.authorizeSubscription(w, client, s, rest); err == nil && rewindOf(s) != nil {
 		err = client.authorizeReplay(rest)
 	}
 	if err != nil {
@@ -159,7 +159,7 @@ func (c *Client) beginSubscription(w *Worker, s, old *subscription) {
 	case r != nil:
 		c.cancelRetained(s.Filter)
 		r = c.beginReplay(w, r, cmp.Or(old, s), old != nil)
-	case s.WantsRetained(old != nil) && w.b.mayBeRetained(s.Filter), c.isEndMarker(s.Filter):
+	case s.WantsRetained(old != nil) && w.b.Retained.mayBeRetained(s.Filter), c.isEndMarker(s.Filter):
 		c.scheduleRetained(w.b, s)
 	}
 	c.RecordSubscribe(w, s, r.bookmark())
@@ -306,7 +306,7 @@ func (c *Connection) onUnsubscribe(w *Worker, h mqtt.Header, body []byte) error 
 	for _, f := range p.Filters {
 		code := c.unsubscribe(w, string(f))
 		if ack.Codes = append(ack.Codes, code); code == mqtt.Success {
-			w.announceFilter(c, f, -1)
+			w.b.Events.announceFilter(w, c, f, -1)
 		}
 	}
 	c.replyAfterCommit(w, ack, nil)

@@ -19,7 +19,7 @@ func TestSysTree(t *testing.T) {
 	p.quiet()
 	sys.publish(10 * time.Second)
 	value := func(name string) string {
-		m := r.retained.Get([]byte("$SYS/broker/"+name), 0)
+		m := r.Retained.store.Get([]byte("$SYS/broker/"+name), 0)
 		if m == nil {
 			return "missing"
 		}

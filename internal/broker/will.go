@@ -2,15 +2,35 @@ package broker
 
 import (
 	"cmp"
+	"context"
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
+	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 )
+
+// Wills holds, ranks and publishes will messages.
+// It is safe for concurrent use.
+type Wills struct {
+	b *Broker
+
+	held          heldWills
+	topics        willTopics
+	late          lateWills
+	inFlight      willsInFlight
+	unroutedBytes atomic.Int64 // see maxUnroutedBytes
+}
+
+func (ws *Wills) init(b *Broker) {
+	ws.b = b
+	ws.late.added = make(chan struct{}, 1)
+}
 
 // publishWill publishes the will message of a client whose connection or session has ended.
 //
@@ -20,24 +40,24 @@ import (
 //
 // In all other cases the will's copy, in the ended session or on the peers, is deleted only after
 // every destination has the will. s, if not nil, waits for that.
-func (w *Worker) publishWill(c *Client, left *disconnectLeftovers, s *pendingAck) {
+func (ws *Wills) publishWill(w *Worker, c *Client, left *disconnectLeftovers, s *pendingAck) {
 	m, d := left.will.Message(w.turn.Now(), c.sess.Sender()), left.departure.continuingSession()
-	w.b.recordDisconnect(left.will, 0)
+	ws.recordDisconnect(left.will, 0)
 	disconnect := left.will.Disconnect
 	if left.guarded != 0 && m.Retain && w.b.closing.Load() && w.b.peers.IsInMinority() && !w.b.peers.IsConfirmedAlive() {
-		w.retainWillForPeers(c, left.will, m)
+		ws.retainWillForPeers(w, c, left.will, m)
 		return
 	}
 	if left.guarded != 0 {
 		// A stopping node does not wait until it is sure that no peer has published the will.
 		if !w.b.DeliveredHere(new(sessionstore.WillOrigin(left.guarded))) {
-			w.publishGuardedWill(GuardedWill{Message: m, ClientID: c.id(), Connection: left.guarded, Disconnect: disconnect})
+			ws.publishGuardedWill(w, GuardedWill{Message: m, ClientID: c.id(), Connection: left.guarded, Disconnect: disconnect})
 		}
 		return
 	}
-	w.countWill(c.id(), m)
+	ws.countWill(w, c.id(), m)
 	if d == nil {
-		o := &reliableRouting{m: m, clientID: c.id(), origin: w.b.newWillOrigin(), isWill: true, disconnect: disconnect}
+		o := &reliableRouting{m: m, clientID: c.id(), origin: ws.newWillOrigin(), isWill: true, disconnect: disconnect}
 		if s != nil {
 			s.Expect()
 			o.onArrival = func() { s.Done(0, nil); w.b.flushState() }
@@ -49,7 +69,7 @@ func (w *Worker) publishWill(c *Client, left *disconnectLeftovers, s *pendingAck
 	defer c.mu.Unlock()
 	t := d.newEntry(m, c.loopIndex())
 	t.id, t.disconnect = sessionstore.WillID, disconnect
-	w.b.watchWillTopic(m.Topic, disconnect)
+	ws.watchWillTopic(m.Topic, disconnect)
 	d.unroutedWills.Add(1)
 	head := d.head()
 	t.sid, t.origin.Seq, d.gen = d.shard.PostWill(sessionstore.CommitWaiters{First: t, Second: d}, d.sid, &head, t.origin.Lane, t.m, disconnect)
@@ -59,11 +79,11 @@ func (w *Worker) publishWill(c *Client, left *disconnectLeftovers, s *pendingAck
 
 // newWillOrigin returns an origin for a will that only this node can publish. A standalone node
 // never repeats a will, and needs none.
-func (b *Broker) newWillOrigin() sessionstore.OutboxOrigin {
-	if b.peers == nil {
+func (ws *Wills) newWillOrigin() sessionstore.OutboxOrigin {
+	if ws.b.peers == nil {
 		return sessionstore.OutboxOrigin{}
 	}
-	return sessionstore.WillOrigin(b.peers.NextConnectionNumber())
+	return sessionstore.WillOrigin(ws.b.peers.NextConnectionNumber())
 }
 
 // GuardedWill is the will message of a non-durable session, of which the peers hold copies.
@@ -76,18 +96,19 @@ type GuardedWill struct {
 	Disconnect message.DisconnectWindow // ignored unless the will is retained
 }
 
-// PublishWill publishes a will message that was held or inherited. The will is dropped if its
+// Publish publishes a will message that was held or inherited. The will is dropped if its
 // author is no longer authorized to publish it. A stopping node leaves the will to its peers.
-func (b *Broker) PublishWill(will GuardedWill) {
-	if m := will.Message; !b.IsStillAuthorized(m) || b.isWillRevoked(will.ClientID, m.Author) || IsEventTopic(m.Topic) {
-		b.reportDeniedWill(will.ClientID, m.Topic)
+func (ws *Wills) Publish(will GuardedWill) {
+	b := ws.b
+	if m := will.Message; !b.Access.IsStillAuthorized(m) || b.Access.isWillRevoked(will.ClientID, m.Author) || IsEventTopic(m.Topic) {
+		ws.reportDeniedWill(will.ClientID, m.Topic)
 		b.peers.Disconnected(will.ClientID, will.Connection)
 	} else if !b.closing.Load() {
-		b.poller.Turn(func(t *netpoll.Turn) { b.worker(t).publishGuardedWill(will) })
+		b.poller.Turn(func(t *netpoll.Turn) { ws.publishGuardedWill(b.worker(t), will) })
 	}
 }
 
-func (w *Worker) publishGuardedWill(will GuardedWill) {
+func (ws *Wills) publishGuardedWill(w *Worker, will GuardedWill) {
 	repeat := firstRouting
 	if will.Inherited {
 		repeat = maybeInherited
@@ -95,7 +116,7 @@ func (w *Worker) publishGuardedWill(will GuardedWill) {
 	if !will.Message.Retain {
 		will.Disconnect = message.DisconnectWindow{}
 	}
-	w.countWill(will.ClientID, will.Message)
+	ws.countWill(w, will.ClientID, will.Message)
 	w.routeOwn(&reliableRouting{
 		m: will.Message, clientID: will.ClientID, origin: sessionstore.WillOrigin(will.Connection),
 		isWill: true, guarded: true, disconnect: will.Disconnect,
@@ -105,7 +126,7 @@ func (w *Worker) publishGuardedWill(will GuardedWill) {
 
 // countWill counts a will message that is about to be published, timestamps it and records it in
 // the history.
-func (w *Worker) countWill(client string, m *message.Message) {
+func (ws *Wills) countWill(w *Worker, client string, m *message.Message) {
 	w.Count(WillsPublished, 1)
 	w.setTimestamp(m)
 	w.recordMessage(client, "", m, -1)
@@ -138,7 +159,7 @@ func (p *Publication) waiterIn(s *sessionstore.Shard) sessionstore.CommitWaiter 
 //     dead. If the peers have done so, they publish the will themselves.
 //   - The session is not durable, and the will's grace period has not ended.
 type heldWills struct {
-	// publishing is held by PublishHeldWills so that Stop cannot interrupt that method. It is
+	// publishing is held by PublishHeld so that Stop cannot interrupt that method. It is
 	// acquired before other locks.
 	publishing sync.Mutex
 	mu         sync.Mutex
@@ -159,44 +180,44 @@ type heldWill struct {
 // holdWill defers a will message until two conditions hold: the time dueAt has been reached, and
 // this node is certain that no peer will publish the message. dueAt is in awake time (see
 // Broker.awake). The caller must hold c.mu.
-func (b *Broker) holdWill(c *Client, will *session.Will, dueAt int64) {
-	m := will.Message(b.clock.Now()+max(0, dueAt-b.awake()), c.sess.Sender())
+func (ws *Wills) holdWill(c *Client, will *session.Will, dueAt int64) {
+	m := will.Message(ws.b.clock.Now()+max(0, dueAt-ws.b.awake()), c.sess.Sender())
 	defer m.Return()
-	b.watchWillTopic(will.Topic, will.Disconnect)
-	h := &b.wills
+	ws.watchWillTopic(will.Topic, will.Disconnect)
+	h := &ws.held
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.byClient == nil {
 		h.byClient = map[string][]heldWill{}
 	}
-	h.byClient[c.id()] = append(h.byClient[c.id()], heldWill{c.id(), c.user(), c.connNumber, b.clock.Now(), dueAt, m.Keep(), will.Disconnect})
+	h.byClient[c.id()] = append(h.byClient[c.id()], heldWill{c.id(), c.user(), c.connNumber, ws.b.clock.Now(), dueAt, m.Keep(), will.Disconnect})
 }
 
-// HasHeldWills reports whether any will message waits for PublishHeldWills.
-func (b *Broker) HasHeldWills() bool {
-	b.wills.mu.Lock()
-	defer b.wills.mu.Unlock()
-	return len(b.wills.byClient) > 0
+// HasHeld reports whether any will message waits for PublishHeld.
+func (ws *Wills) HasHeld() bool {
+	ws.held.mu.Lock()
+	defer ws.held.mu.Unlock()
+	return len(ws.held.byClient) > 0
 }
 
-// HasUnroutedWills reports whether a published will or event has not reached all destinations yet.
-func (b *Broker) HasUnroutedWills() bool { return b.unroutedBytes.Load() > 0 }
+// HasUnrouted reports whether a published will or event has not reached all destinations yet.
+func (ws *Wills) HasUnrouted() bool { return ws.unroutedBytes.Load() > 0 }
 
-// PublishHeldWills publishes the will messages that holdWill deferred and whose grace period has
+// PublishHeld publishes the will messages that holdWill deferred and whose grace period has
 // ended. The parameter before is a time in milliseconds on the node's clock; wills that were
 // deferred at or after that time stay deferred.
 //
-// Call PublishHeldWills periodically while this node is certain that no peer will publish those
+// Call PublishHeld periodically while this node is certain that no peer will publish those
 // wills. It does nothing once Stop has been called.
-func (b *Broker) PublishHeldWills(before int64) {
-	b.wills.publishing.Lock()
-	defer b.wills.publishing.Unlock()
-	if b.closing.Load() {
+func (ws *Wills) PublishHeld(before int64) {
+	ws.held.publishing.Lock()
+	defer ws.held.publishing.Unlock()
+	if ws.b.closing.Load() {
 		return
 	}
 	var all []heldWill
-	now, deadline := b.awake(), b.wills.deadline.Load()
-	b.dropHeldWills(func(h *heldWill) bool {
+	now, deadline := ws.b.awake(), ws.held.deadline.Load()
+	ws.dropHeldWills(func(h *heldWill) bool {
 		due := h.held < before && (now >= h.due || deadline != 0 && now >= deadline)
 		if due {
 			h.m.Keep()
@@ -206,21 +227,21 @@ func (b *Broker) PublishHeldWills(before int64) {
 	})
 	slices.SortFunc(all, func(x, y heldWill) int { return cmp.Compare(x.number, y.number) })
 	for _, h := range all {
-		b.PublishWill(GuardedWill{Message: h.m, ClientID: h.clientID, Connection: h.number, Disconnect: h.disconnect})
+		ws.Publish(GuardedWill{Message: h.m, ClientID: h.clientID, Connection: h.number, Disconnect: h.disconnect})
 		h.m.Release()
 	}
 }
 
 // dropHeldWills discards the held will messages for which the callback returns true.
-func (b *Broker) dropHeldWills(which func(h *heldWill) bool) {
-	b.wills.mu.Lock()
-	defer b.wills.mu.Unlock()
-	for id := range b.wills.byClient {
-		b.wills.dropOfClient(id, which)
+func (ws *Wills) dropHeldWills(which func(h *heldWill) bool) {
+	ws.held.mu.Lock()
+	defer ws.held.mu.Unlock()
+	for id := range ws.held.byClient {
+		ws.held.dropOfClient(id, which)
 	}
 }
 
-// dropOfClient is like Broker.dropHeldWills for one client. The caller must hold mu.
+// dropOfClient is like Wills.dropHeldWills for one client. The caller must hold mu.
 func (h *heldWills) dropOfClient(id string, which func(h *heldWill) bool) {
 	list := slices.DeleteFunc(h.byClient[id], func(w heldWill) bool {
 		drop := which(&w)
@@ -238,10 +259,10 @@ func (h *heldWills) dropOfClient(id string, which func(h *heldWill) bool) {
 
 // forgetHeldWill discards the held will of a client that has reconnected to any node. Publishing it
 // now would place it after the client's newer messages.
-func (b *Broker) forgetHeldWill(clientID, user string, number uint64) {
-	b.wills.mu.Lock()
-	defer b.wills.mu.Unlock()
-	b.wills.dropOfClient(clientID, func(h *heldWill) bool { return h.number < number && !BlocksTakeover(h.user, user) })
+func (ws *Wills) forgetHeldWill(clientID, user string, number uint64) {
+	ws.held.mu.Lock()
+	defer ws.held.mu.Unlock()
+	ws.held.dropOfClient(clientID, func(h *heldWill) bool { return h.number < number && !BlocksTakeover(h.user, user) })
 }
 
 // scheduleExpiry sets a timer for an offline client's next deadline: publishing its delayed will
@@ -276,7 +297,7 @@ func (b *Broker) onExpiry(due int64, c *Client) {
 	if will != nil && c.durable != nil {
 		c.durable.token = 0 // the client must reconnect in order to announce itself again
 	}
-	will = b.filterDueWill(c, will)
+	will = b.Access.filterDueWill(c, will)
 	c.mu.Unlock()
 	if will != nil || ends {
 		b.poller.Turn(func(t *netpoll.Turn) {
@@ -288,11 +309,11 @@ func (b *Broker) onExpiry(due int64, c *Client) {
 				w.processLeftovers(c, left)
 			}
 			c.mu.Lock()
-			number := w.eventNumber(c)
+			number := w.b.Events.eventNumber(w, c)
 			c.mu.Unlock()
 			if ends && w.expire(c, now) {
 				w.Count(SessionsExpired, 1)
-				w.announceExpiry(c, number)
+				w.b.Events.announceExpiry(w, c, number)
 			}
 		})
 	}
@@ -328,11 +349,51 @@ type disconnectLeftovers struct {
 func (w *Worker) processLeftovers(c *Client, left disconnectLeftovers) {
 	s := left.departure.begin()
 	if left.will != nil {
-		w.publishWill(c, &left, s)
+		w.b.Wills.publishWill(w, c, &left, s)
 	}
 	w.reassignReturned(c, left.moved, s)
 	if s != nil {
 		s.Done(0, nil)
 		w.MarkDirty()
 	}
+}
+
+// AwaitHeld blocks until the wills that are held in memory have been published or their
+// clients have reconnected. It shortens the wills' grace periods to at most maxGrace. It gives up
+// when this node loses contact with the cluster, or when ctx is done.
+func (ws *Wills) AwaitHeld(ctx context.Context, maxGrace time.Duration) {
+	b := ws.b
+	if !ws.HasHeld() {
+		return
+	}
+	maxGrace = min(maxGrace, b.limits.Load().WillGrace)
+	b.o.Log.Info("waiting for clients with will messages to reconnect to other nodes", "at_most", maxGrace.Round(time.Millisecond).String())
+	ws.held.deadline.Store(b.awake() + maxGrace.Milliseconds())
+	for ws.HasHeld() && b.peers.IsConfirmedAlive() {
+		select {
+		case <-time.After(drainInterval):
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// failoverWill returns the will message that a peer must publish if this node fails, or nil. It
+// returns nil for a durable session, whose will is stored with the session. The caller must hold
+// c.mu.
+func (ws *Wills) failoverWill(c *Client) *message.Message {
+	if c.durable != nil {
+		return nil
+	}
+	will := c.sess.Will()
+	if will == nil || !ws.b.Access.mayPublishWill(c, will) {
+		return nil
+	}
+	return will.Message(ws.b.clock.Now(), c.sess.Sender())
+}
+
+// reportDeniedWill reports a will message that was dropped because its client is no longer
+// authorized to publish it.
+func (ws *Wills) reportDeniedWill(clientID string, topic []byte) {
+	ws.b.drops.Report(drop.Event{Reason: drop.NotAuthorized, To: drop.Subscribers(), Topic: string(topic), Detail: "will message of client " + clientID})
 }

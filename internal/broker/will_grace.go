@@ -24,7 +24,7 @@ const reattachGrace = 2 * time.Second
 //
 // The STATE of a Sparkplug host application has none. While it says online, edge nodes send their
 // buffered data with QoS 0. Its topic has the namespace prefix in Sparkplug 3.0, and none in 2.2.
-func (b *Broker) gracePeriodOf(will *session.Will) time.Duration {
+func (ws *Wills) gracePeriodOf(will *session.Will) time.Duration {
 	if will != nil && will.Retain {
 		local := tenant.OfTopic(will.Topic).LocalTopic(will.Topic)
 		host, isState := bytes.CutPrefix(bytes.TrimPrefix(local, []byte("spBv1.0/")), []byte("STATE/"))
@@ -32,7 +32,7 @@ func (b *Broker) gracePeriodOf(will *session.Will) time.Duration {
 			return 0
 		}
 	}
-	return b.limits.Load().WillGrace
+	return ws.b.limits.Load().WillGrace
 }
 
 // isDelayedByClient reports whether the Will Delay Interval, and not the broker, decides when a
@@ -43,7 +43,7 @@ func isDelayedByClient(s *session.Session, grace int64) bool {
 
 // recordWillDisconnect records the end of the client's connection in its retained will, if it has
 // one. The other parameters are as in chooseWillGrace. The caller must hold c.mu.
-func (b *Broker) recordWillDisconnect(c *Client, conn *netpoll.Conn, interrupted bool, grace int64) {
+func (ws *Wills) recordWillDisconnect(c *Client, conn *netpoll.Conn, interrupted bool, grace int64) {
 	will := c.sess.Will()
 	if will == nil || !will.Retain || isDelayedByClient(&c.sess, grace) {
 		return
@@ -51,22 +51,22 @@ func (b *Broker) recordWillDisconnect(c *Client, conn *netpoll.Conn, interrupted
 	var earliest uint64
 	lastAlive := proxy.LastAlive(conn)
 	if interrupted || lastAlive != 0 {
-		lastAlive = cmp.Or(lastAlive, b.nextVersion()-DetectionMargin)
+		lastAlive = cmp.Or(lastAlive, ws.b.Retained.nextVersion()-DetectionMargin)
 		earliest = max(c.connNumber, lastAlive)
 	}
-	b.recordDisconnect(will, earliest)
+	ws.recordDisconnect(will, earliest)
 	if grace > 0 {
-		b.watchWillTopic(will.Topic, will.Disconnect)
+		ws.watchWillTopic(will.Topic, will.Disconnect)
 	}
 	if c.hasFlag(willGuarded) {
-		b.peers.ReportDisconnect(c.id(), c.connNumber, will.Disconnect.Latest)
+		ws.b.peers.ReportDisconnect(c.id(), c.connNumber, will.Disconnect.Latest)
 	}
 }
 
 // chooseWillGrace returns the grace period in milliseconds for a connection that is ending.
 // interrupted is true if the session is moving or the link to the proxy has failed.
 func (c *Connection) chooseWillGrace(client *Client, interrupted bool) int64 {
-	grace := c.b.gracePeriodOf(client.sess.Will())
+	grace := c.b.Wills.gracePeriodOf(client.sess.Will())
 	switch {
 	case interrupted && c.tracking != untracked:
 		grace = max(grace, reattachGrace)
@@ -101,7 +101,7 @@ func (k *connectionTracker) reportSocketClosed(err error) {
 
 // publishLostWill runs before a client reconnects. If the client itself ended its previous
 // connection, but a failover kept that from being stored, the will is due and is published first.
-func (w *Worker) publishLostWill(c *Client) {
+func (ws *Wills) publishLostWill(w *Worker, c *Client) {
 	if w.peers == nil || !c.hasFlag(isDurable) {
 		return
 	}
@@ -111,7 +111,7 @@ func (w *Worker) publishLostWill(c *Client) {
 	if d != nil && d.token != 0 && !d.ending && !c.hasFlag(dead) && c.activeConn == nil && will != nil && will.Delay == 0 && w.b.peers.WasConnectionLost(d.token) {
 		d.token = 0
 		c.sess.DropWill()
-		left = disconnectLeftovers{will: w.b.filterDueWill(c, will), departure: c.beginCleanup(false)}
+		left = disconnectLeftovers{will: w.b.Access.filterDueWill(c, will), departure: c.beginCleanup(false)}
 	}
 	c.mu.Unlock()
 	w.processLeftovers(c, left)
@@ -123,11 +123,11 @@ func (w *Worker) publishLostWill(c *Client) {
 //
 // postponeEndingWill returns nil if it has postponed the will. Otherwise it returns the will, to be
 // published now. The caller must hold c.mu.
-func (w *Worker) postponeEndingWill(c *Client, will *session.Will, grace int64) *session.Will {
+func (ws *Wills) postponeEndingWill(w *Worker, c *Client, will *session.Will, grace int64) *session.Will {
 	switch b := w.b; {
 	case will == nil || c.durable != nil:
 	case c.hasFlag(willGuarded) && !b.closing.Load() && (grace > 0 || !b.peers.IsConfirmedAlive()):
-		b.holdWill(c, will, w.turn.Awake()+grace)
+		ws.holdWill(c, will, w.turn.Awake()+grace)
 		return nil
 	case grace > 0 && b.closing.Load() && b.peers == nil && b.sessions != nil && b.sessions.Grow(len(will.Topic)+len(will.Payload)):
 		// This node is stopping. Store the will, so that the node publishes it after the restart.
@@ -163,16 +163,16 @@ func (r *shardRestorer) postponeRestoredWill(c *Client, n *session.Snapshot) int
 	// its grace period. That period starts again only if the client had no node to reconnect to.
 	inGrace := n.EndsAt == 0 || n.Will.Delay == 0
 	if inGrace && (n.EndsAt == 0 || !r.b.sessions.Shared() || n.WillAt < now-reattachGrace.Milliseconds()) {
-		grace = r.b.gracePeriodOf(n.Will)
+		grace = r.b.Wills.gracePeriodOf(n.Will)
 	}
 	if n.Token != 0 {
 		grace = max(grace, reattachGrace)
 	}
-	c.setFlag(willInGrace, inGrace && r.b.gracePeriodOf(n.Will) > 0)
+	c.setFlag(willInGrace, inGrace && r.b.Wills.gracePeriodOf(n.Will) > 0)
 	if inGrace && n.Will.Retain && n.Will.Disconnect.Latest == 0 && !isDelayedByClient(&c.sess, grace.Milliseconds()) {
 		n.Will.Disconnect = r.disconnect
 	}
-	r.b.watchWillTopic(n.Will.Topic, n.Will.Disconnect)
+	r.b.Wills.watchWillTopic(n.Will.Topic, n.Will.Disconnect)
 	if grace > 0 {
 		c.sess.PostponeWill(now + grace.Milliseconds())
 	}

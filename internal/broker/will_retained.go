@@ -27,27 +27,14 @@ const (
 	DetectionMargin = 1_000_000 << presence.NodeBits
 )
 
-// nextVersion returns a version above those of all retained messages that this node knows.
-func (b *Broker) nextVersion() uint64 {
-	if b.peers != nil {
-		return b.peers.NextConnectionNumber()
-	}
-	for {
-		version := b.eventSequence.next(b.clock.Now()) << presence.NodeBits
-		if version&willVersionBit == 0 {
-			return version
-		}
-	}
-}
-
 // recordDisconnect records in a retained will that its connection ended between the version
 // earliest and now. If earliest is 0, it ended just now. It does nothing for a nil will, or if a
 // disconnect is already recorded.
-func (b *Broker) recordDisconnect(will *session.Will, earliest uint64) {
+func (ws *Wills) recordDisconnect(will *session.Will, earliest uint64) {
 	if will == nil || !will.Retain || will.Disconnect.Latest != 0 {
 		return
 	}
-	now := b.nextVersion()
+	now := ws.b.Retained.nextVersion()
 	if earliest == 0 {
 		earliest = now
 	}
@@ -58,9 +45,9 @@ func (b *Broker) recordDisconnect(will *session.Will, earliest uint64) {
 const willWatchTime = time.Minute
 
 // watchWillTopic must be called for each will that is not routed in the turn of its disconnect.
-func (b *Broker) watchWillTopic(topic []byte, disconnect message.DisconnectWindow) {
+func (ws *Wills) watchWillTopic(topic []byte, disconnect message.DisconnectWindow) {
 	if disconnect.Latest != 0 {
-		b.willTopics.watch(topic, 0)
+		ws.topics.watch(topic, 0)
 	}
 }
 
@@ -129,20 +116,11 @@ func (t *willTopics) sweep(now int64, keep time.Duration) {
 	}
 }
 
-// retainedVersion returns the version of a topic's retained message or of its removal, or 0.
-func (b *Broker) retainedVersion(topic []byte) uint64 {
-	version, _ := b.willTopics.find(topic)
-	if b.peers != nil {
-		version = max(version, b.peers.RetainedVersion(topic))
-	}
-	return version
-}
-
 // rankWill sets o.version for a retained will. It returns ErrOlder if the topic has changed since
 // the disconnect.
 func (o *reliableRouting) rankWill() error {
-	current := o.b.retainedVersion(o.m.Topic)
-	stored := o.b.Retained(o.m.Topic)
+	current := o.b.Retained.retainedVersion(o.m.Topic)
+	stored := o.b.Retained.Get(o.m.Topic)
 	if stored != nil {
 		defer stored.Release()
 	}
@@ -171,7 +149,7 @@ func (o *reliableRouting) rankWill() error {
 // mayFollowNewer reports whether a destination may have received the retained will after a newer
 // message. That needs a newer message that was known, or a will that was late or slow.
 func (o *reliableRouting) mayFollowNewer() bool {
-	return o.disconnect.Latest != 0 && (o.version == 0 || o.b.nextVersion() > o.disconnect.Earliest+DetectionMargin)
+	return o.disconnect.Latest != 0 && (o.version == 0 || o.b.Retained.nextVersion() > o.disconnect.Earliest+DetectionMargin)
 }
 
 // maxRetainedRepeats limits how often a retained message is repeated after one will. A repeat can
@@ -205,7 +183,7 @@ func (l *lateWills) take() []*reliableRouting {
 // retainWillForPeers retains a guarded will, whose message is m, without delivering it. A node that
 // stops in a network partition would otherwise send it when the partition ends, possibly after a
 // newer message. The will stays held, so that the peers publish their copy.
-func (w *Worker) retainWillForPeers(c *Client, will *session.Will, m *message.Message) {
+func (ws *Wills) retainWillForPeers(w *Worker, c *Client, will *session.Will, m *message.Message) {
 	defer m.Return()
 	p := w.Begin(m)
 	p.sender = senderGone
@@ -215,28 +193,29 @@ func (w *Worker) retainWillForPeers(c *Client, will *session.Will, m *message.Me
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	w.b.holdWill(c, will, w.turn.Awake())
+	ws.holdWill(c, will, w.turn.Awake())
 }
 
 // lateWillTimeout limits how long correctLateWills waits for a slow peer.
 const lateWillTimeout = 3 * time.Second
 
 // correctLateWills runs repeatNewerRetained for each late will, until the broker stops.
-func (b *Broker) correctLateWills() {
+func (ws *Wills) correctLateWills() {
+	b := ws.b
 	for {
 		select {
-		case <-b.lateWills.added:
+		case <-ws.late.added:
 		case <-b.stop:
 			return
 		}
-		list := b.lateWills.take()
+		list := ws.late.take()
 		if b.peers != nil { // a receipt follows the messages that the peer has published before
 			ctx, cancel := context.WithTimeout(context.Background(), lateWillTimeout)
 			b.peers.AwaitReceipts(ctx)
 			cancel()
 		}
 		for _, o := range list {
-			o.loop.DoBulk(func(t *netpoll.Turn) { b.worker(t).repeatNewerRetained(o) })
+			o.loop.DoBulk(func(t *netpoll.Turn) { ws.repeatNewerRetained(b.worker(t), o) })
 		}
 	}
 }
@@ -244,18 +223,18 @@ func (b *Broker) correctLateWills() {
 // repeatNewerRetained routes the topic's retained message again if it is newer than the will, so
 // that destinations receive it last. Otherwise the will can complete. It repeats no other will,
 // because the order of two wills does not change a status.
-func (w *Worker) repeatNewerRetained(will *reliableRouting) {
+func (ws *Wills) repeatNewerRetained(w *Worker, will *reliableRouting) {
 	b := w.b
-	current := b.retainedVersion(will.m.Topic)
+	current := b.Retained.retainedVersion(will.m.Topic)
 	// With the will's QoS, the repeat reaches the same destinations in order.
 	m := &message.Message{Topic: will.m.Topic, QoS: will.m.QoS, Retain: true}
-	if stored := b.Retained(m.Topic); stored != nil {
+	if stored := b.Retained.Get(m.Topic); stored != nil {
 		defer stored.Release()
 		m.Payload, m.Props, m.Expires = stored.Payload, stored.Props, stored.Expires
 		m.Sender, m.Author = stored.Sender, stored.Author
 	}
 	isNewer := current > max(will.version, will.disconnect.Earliest) && current&willVersionBit == 0
-	if !isNewer || will.repeats == maxRetainedRepeats || !b.IsStillAuthorized(m) {
+	if !isNewer || will.repeats == maxRetainedRepeats || !b.Access.IsStillAuthorized(m) {
 		if will.arrived {
 			will.complete(nil)
 		} else {
@@ -268,5 +247,5 @@ func (w *Worker) repeatNewerRetained(will *reliableRouting) {
 	will.repeats++
 	w.setTimestamp(m)
 	w.recordMessage("", "", m, -1)
-	w.routeOwn(&reliableRouting{m: m, origin: b.newWillOrigin(), alreadyRetained: true, onArrival: func() { b.lateWills.add(will) }}, firstRouting)
+	w.routeOwn(&reliableRouting{m: m, origin: ws.newWillOrigin(), alreadyRetained: true, onArrival: func() { ws.late.add(will) }}, firstRouting)
 }

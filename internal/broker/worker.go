@@ -159,8 +159,8 @@ func (b *Broker) flushState() {
 	if b.sessions != nil {
 		b.sessions.FlushDue()
 	}
-	if b.retainedState != b.sessions {
-		b.retainedState.FlushDue()
+	if b.Retained.shards != b.sessions {
+		b.Retained.shards.FlushDue()
 	}
 }
 

@@ -53,7 +53,7 @@ func (n *Node) serveAdmin(cfg *config.Config) {
 	if n.store.Member.Mesh() != nil {
 		parts.Member = n.store.Member
 	}
-	n.access.OnRefusal(n.broker.RecheckRights)
+	n.access.OnRefusal(n.broker.Access.RecheckRights)
 	n.peerRPC.Serve(&parts)
 	if n.admin == nil {
 		return

@@ -32,10 +32,10 @@ func (n *Node) drainForStop(ctx context.Context) {
 	if budget > 0 {
 		n.broker.Drain(ctx, n.drainOptions(budget/2))
 		n.store.Replicas.SetServing(false)
-		if n.broker.HasManySessions() { // moving shards one by one takes seconds over a slow link
+		if n.broker.Shards.HasManySessions() { // moving shards one by one takes seconds over a slow link
 			n.store.Replicas.HandOverSessions(budget/4*3 - time.Since(began))
 		}
-		n.broker.AwaitHeldWills(ctx, budget/4*3-time.Since(began))
+		n.broker.Wills.AwaitHeld(ctx, budget/4*3-time.Since(began))
 	}
 }
 
@@ -82,7 +82,7 @@ func (n *Node) watchHalt() {
 	atOnce := n.drainOptions(0)
 	atOnce.Rate = math.MaxInt32
 	n.broker.Drain(n.watchCtx, atOnce)
-	n.broker.AwaitHeldWills(n.watchCtx, drainDelay)
+	n.broker.Wills.AwaitHeld(n.watchCtx, drainDelay)
 	close(n.disconnected)
 	// Repeat, because an open connection may send its CONNECT later.
 	for clock.Sleep(n.watchCtx, drainPollInterval) {

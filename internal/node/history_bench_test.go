@@ -90,7 +90,7 @@ func BenchmarkDayOfHistory(b *testing.B) {
 	defer func() { _ = n.Stop(context.Background()) }()
 	for i := range 1000 { // the current retained messages
 		m := message.Message{Topic: fmt.Append(nil, "plant/sensor-", i, "/temperature"), Payload: []byte("20"), Retain: true}
-		if err := n.broker.RetainedStore().Set(&m); err != nil {
+		if err := n.broker.Retained.Store().Set(&m); err != nil {
 			b.Fatal(err)
 		}
 	}

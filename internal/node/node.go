@@ -297,9 +297,9 @@ func (n *Node) start(ctx context.Context, cfg *config.Config, o *options) (err e
 	}
 	n.access.listeners.open.Store(n.listeners)
 	n.connectors = connector.Start(connector.Options{
-		Log: n.log, Queues: n.store.Queues, Retained: n.broker.RetainedStore(), Enter: n.connectAsConnector, Identity: n.store.Member.ID().Cluster,
+		Log: n.log, Queues: n.store.Queues, Retained: n.broker.Retained.Store(), Enter: n.connectAsConnector, Identity: n.store.Member.ID().Cluster,
 		Dir: n.store.Dir, Drops: n.broker.Drops(), MemoryLimit: n.memory, DefersSyncs: cfg.Storage.SyncInterval > 0,
-		IsDiskLow: n.store.IsDiskLow, CheckTopic: n.broker.CheckTopic, IsStillAuthorized: n.broker.IsStillAuthorized,
+		IsDiskLow: n.store.IsDiskLow, CheckTopic: n.broker.CheckTopic, IsStillAuthorized: n.broker.Access.IsStillAuthorized,
 	}, cfg.Connectors)
 	if n.store.Member.Mesh() != nil {
 		n.awaitClusterReadiness()
@@ -321,7 +321,7 @@ func (n *Node) announceNode(name, what string) {
 	if n.routing != nil {
 		number = n.routing.NextConnectionNumber()
 	}
-	n.broker.AnnounceNode(name, what, number)
+	n.broker.Events.AnnounceNode(name, what, number)
 }
 
 func (n *Node) storageOptions(cfg *config.Config, o *options) *storage.Options {
@@ -357,7 +357,7 @@ func (n *Node) startRouting(ctx context.Context) error {
 	defer cancel(nil)
 	go func() { // exits when startRouting returns
 		for ctx.Err() == nil {
-			n.starting.setStep(fmt.Sprintf("waiting for all other running nodes to send their subscription lists and retained messages (%d so far)", n.broker.RetainedStore().Len()))
+			n.starting.setStep(fmt.Sprintf("waiting for all other running nodes to send their subscription lists and retained messages (%d so far)", n.broker.Retained.Store().Len()))
 			select {
 			case <-n.Failed():
 				cancel(n.Err())
@@ -377,15 +377,15 @@ func (n *Node) restore(ctx context.Context) error {
 	switch k := n.store.Sessions; {
 	case k == nil:
 	case k.StatusesOnly:
-		if err := n.broker.UseRetainedStore(ctx, k.Local); err != nil {
+		if err := n.broker.Retained.UseRetainedStore(ctx, k.Local); err != nil {
 			return err
 		}
 	case k.Owners != nil:
-		if err := n.broker.UseShards(ctx, k.Set, k.Local, k.Owners); err != nil {
+		if err := n.broker.Shards.UseShards(ctx, k.Set, k.Local, k.Owners); err != nil {
 			return err
 		}
 	default:
-		if err := n.broker.UseState(ctx, k.Set, k.Local); err != nil {
+		if err := n.broker.Shards.UseState(ctx, k.Set, k.Local); err != nil {
 			return err
 		}
 	}

@@ -106,7 +106,7 @@ func TestOperatorDeletesOnlyOfflineStatuses(t *testing.T) {
 func TestStatusIsReplacedInAFullStore(t *testing.T) {
 	n := start(t, t.TempDir(), func(c *config.Config) { c.Presence.Enabled, c.Limits.MaxRetainedBytes = true, 1024 })
 	device, watcher := joinPlain(t, n, "device"), joinPlain(t, n, "")
-	free := 1024 - n.broker.RetainedStore().Bytes() - int64(len("fill"))
+	free := 1024 - n.broker.Retained.Store().Bytes() - int64(len("fill"))
 	watcher.Publish(wire.Publish{Topic: "fill", Payload: strings.Repeat("x", int(free)), QoS: 1, Retain: true})
 	watcher.Subscribe("$presence/device", 1)
 	expectStatus(t, watcher, "$presence/device", "")
@@ -127,7 +127,7 @@ func TestStatusesSurviveARestartUntilPresenceIsDisabled(t *testing.T) {
 	expectStatus(t, watcher, "$presence/device", "server shutting down")
 	n.Stop(t.Context())
 	n = start(t, dir, func(*config.Config) {})
-	for limit := time.Now().Add(time.Minute); n.broker.RetainedStore().Has("$presence/device"); time.Sleep(time.Millisecond) {
+	for limit := time.Now().Add(time.Minute); n.broker.Retained.Store().Has("$presence/device"); time.Sleep(time.Millisecond) {
 		if time.Now().After(limit) {
 			t.Fatal("the status was not deleted")
 		}

@@ -136,7 +136,7 @@ func (n *Node) applySettings(cfg *config.Config) (report admin.ReloadReport, err
 		n.broker.SetLimits(&limits)
 		n.listeners.SetLimits(listenerLimits(now))
 		if slices.Contains(taken, "quotas") && (n.accessSync == nil || !n.hasDataDir) {
-			n.broker.SetQuotas(quotas(now))
+			n.broker.Access.SetQuotas(quotas(now))
 		}
 		n.log.Info("settings reloaded", "changed", taken)
 	}
@@ -244,7 +244,7 @@ func (n *Node) reloadAccess(cfg *config.Config) (unreplicated, err error) {
 		n.applySharedAccess()
 		return nil, err
 	}
-	n.broker.RecheckRights()
+	n.broker.Access.RecheckRights()
 	n.log.Info("users and ACL rules reloaded", "clients", n.Admits())
 	n.access.warnIfNoUsers(n.log)
 	return unreplicated, nil
@@ -255,7 +255,7 @@ func (n *Node) reloadAccess(cfg *config.Config) (unreplicated, err error) {
 // the error. Existing connections stay open, unless their client certificate's CA was removed.
 func (n *Node) ReloadCertificates() (listeners []string, err error) {
 	if listeners, err = n.listeners.Reload(); len(listeners) > 0 {
-		n.broker.RecheckRights()
+		n.broker.Access.RecheckRights()
 	}
 	if n.admin != nil {
 		entry, reloadErr := n.admin.ReloadCertificate()
@@ -297,7 +297,7 @@ func (n *Node) applyAccess(apply func() error) error {
 	if n.accessSync == nil {
 		return apply()
 	}
-	return n.broker.ApplyAccessVersion(n.accessSync.Version(), apply)
+	return n.broker.Access.ApplyAccessVersion(n.accessSync.Version(), apply)
 }
 
 // applySharedAccess applies the cluster's users, ACL rules and quotas to all clients, without
@@ -309,7 +309,7 @@ func (n *Node) applySharedAccess() {
 	if err := n.applyAccess(func() error { return n.access.applyShared(n.accessSync) }); err != nil {
 		n.log.Error("failed to apply the cluster's users and ACL rules", "error", err)
 	}
-	n.broker.RecheckRights()
+	n.broker.Access.RecheckRights()
 	n.applyClusterQuotas()
 }
 
@@ -317,7 +317,7 @@ func (n *Node) applySharedAccess() {
 // n.reload.
 func (n *Node) applyClusterQuotas() {
 	if cfg := n.accessSync.NewQuotas(n.config); cfg != nil {
-		n.broker.SetQuotas(quotas(cfg))
+		n.broker.Access.SetQuotas(quotas(cfg))
 	}
 }
 
@@ -345,7 +345,7 @@ func (n *Node) applyDocuments() {
 	if missed := admin.LastMissedInvalidation(n.store.Replicas, n.name); missed != n.missedInvalidation {
 		n.missedInvalidation = missed
 		n.access.Invalidate("")
-		n.broker.RecheckRights()
+		n.broker.Access.RecheckRights()
 	}
 	if n.accessSync != nil {
 		n.reload.Lock()
@@ -390,7 +390,7 @@ func (n *Node) applyAccessChanges() {
 			n.log.Error("failed to apply the cluster's users", "error", err)
 		}
 		n.staleMirror.Store(true)
-		n.broker.RecheckUsers(access.ChangedUsers(changes...))
+		n.broker.Access.RecheckUsers(access.ChangedUsers(changes...))
 	} else if c.HasRewrites() && c.PullChanges() {
 		n.updateMirror()
 		n.applySharedAccess()
@@ -424,7 +424,7 @@ func (n *Node) EditUsers(ctx context.Context, change func(*access.UserFile) erro
 		if names, err := n.access.EditLoadedUsers(change); err != nil {
 			return err
 		} else if names != nil {
-			n.broker.RecheckUsers(names)
+			n.broker.Access.RecheckUsers(names)
 			return nil
 		}
 	}

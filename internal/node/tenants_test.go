@@ -203,7 +203,7 @@ func TestTenantAndClientIDBindings(t *testing.T) {
 				certificates = append(certificates, testcert.Issue(r.root, pkix.Name{CommonName: "meter", Organization: []string{"d"}}))
 			}
 			conn, code := r.connect(p, certificates...)
-			if (code == mqtt.Success) != (c.want != "") || c.want != "" && r.broker.Client(c.want, 0) == nil {
+			if (code == mqtt.Success) != (c.want != "") || c.want != "" && r.broker.Directory.Client(c.want, 0) == nil {
 				t.Fatalf("got %v, want the client %q", code, c.want)
 			}
 			if r.mustReload(); c.want != "" {

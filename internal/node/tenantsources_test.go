@@ -137,7 +137,7 @@ func (r *tenantSourceRig) try(method, listener string, sources map[string]*strin
 		return "x"
 	}
 	for _, name := range []string{"a", "b"} {
-		if r.broker.Client("$tenants/"+name+"/"+p.ClientID, 0) != nil {
+		if r.broker.Directory.Client("$tenants/"+name+"/"+p.ClientID, 0) != nil {
 			return name
 		}
 	}

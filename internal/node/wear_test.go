@@ -18,7 +18,7 @@ import (
 
 // retainedPayload returns the payload of a topic's retained message, or "" if there is none.
 func (n *Node) retainedPayload(topic string) string {
-	m := n.broker.Retained([]byte(topic))
+	m := n.broker.Retained.Get([]byte(topic))
 	if m == nil {
 		return ""
 	}

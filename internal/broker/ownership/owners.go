@@ -194,7 +194,7 @@ func (o *Owners) handleShardLost(shard int) {
 	b := o.broker
 	o.mu.Unlock()
 	if b != nil {
-		b.MarkShardLost(shard)
+		b.Shards.MarkShardLost(shard)
 	}
 	o.wake()
 }
@@ -259,14 +259,14 @@ func (s *ownedShard) Resume() {
 func (s *ownedShard) IsNodeLoading() bool {
 	s.in.mu.Lock()
 	defer s.in.mu.Unlock()
-	return s.in.broker != nil && s.in.broker.IsLoadingSessions()
+	return s.in.broker != nil && s.in.broker.Shards.IsLoadingSessions()
 }
 
 // IsNodeBusy implements replicas.SessionShard.
 func (s *ownedShard) IsNodeBusy() bool {
 	s.in.mu.Lock()
 	defer s.in.mu.Unlock()
-	return s.in.broker != nil && (s.in.broker.HasWaitingConnections() || s.in.set.Load().HasCopyBacklog())
+	return s.in.broker != nil && (s.in.broker.Shards.HasWaitingConnections() || s.in.set.Load().HasCopyBacklog())
 }
 
 // await blocks until the given condition function returns true. It calls the function again after
@@ -401,8 +401,8 @@ func (o *Owners) closeLost() {
 		return
 	}
 	o.closing.Store(true)
-	o.broker.PauseShards(planned)
-	if sessions := o.broker.CloseShards(lost, o.notifyWaiters); sessions > 0 {
+	o.broker.Shards.Pause(planned)
+	if sessions := o.broker.Shards.Close(lost, o.notifyWaiters); sessions > 0 {
 		o.log.Info("sessions were reassigned to another node", "sessions", sessions, "shards", len(lost))
 	}
 	o.closing.Store(false)
@@ -420,7 +420,7 @@ func (o *Owners) openGained() error {
 	if len(gained) == 0 {
 		return nil
 	}
-	shards, err := o.broker.OpenShards(o.ending, gained, o.notifyWaiters)
+	shards, err := o.broker.Shards.Open(o.ending, gained, o.notifyWaiters)
 	if err != nil {
 		return err
 	}

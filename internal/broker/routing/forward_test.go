@@ -66,13 +66,13 @@ func TestMessageDroppedForPeerCountsAsMatched(t *testing.T) {
 	b := broker.New(broker.Options{Log: log}, poller)
 	n, o := New(b, log), &peerNode{number: 2}
 	n.all.Store(&[]*peerNode{o})
-	b.SetServing(1<<3, false)
+	b.Shards.SetServing(1<<3, false)
 	n.shards[3].change("a", 1)
 	o.out.serves.Store(1 << 3)
 	o.out.stream, o.out.congested = newTestStream(t, log), true
 	o.out.stream.Add(framePublish, make([]byte, maxUnsent))
 
-	b.PublishWill(broker.GuardedWill{ClientID: "somebody", Message: &message.Message{Topic: []byte("a")}, Connection: 1})
+	b.Wills.Publish(broker.GuardedWill{ClientID: "somebody", Message: &message.Message{Topic: []byte("a")}, Connection: 1})
 	if dropped, unmatched := b.Drops().Count(drop.SlowNode), b.Count(broker.PublishUnmatched); dropped != 1 || unmatched != 0 {
 		t.Errorf("%d dropped and %d for nobody, want 1 and 0", dropped, unmatched)
 	}

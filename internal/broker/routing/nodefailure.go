@@ -149,10 +149,10 @@ func (n *PeerNodes) awaitsClientLists() bool {
 // ConfirmAlive implements replicas.DeadNodeHandler.
 func (n *PeerNodes) ConfirmAlive() {
 	n.confirmedAliveAt.Store(int64(time.Since(n.connects.began)))
-	if !n.b.HasHeldWills() || n.awaitsClientLists() {
+	if !n.b.Wills.HasHeld() || n.awaitsClientLists() {
 		delete(n.willFences, n.self)
 	} else if fence := n.passWillFence(n.self); fence != nil {
-		n.b.PublishHeldWills(fence.began)
+		n.b.Wills.PublishHeld(fence.began)
 	}
 }
 
@@ -176,7 +176,7 @@ func (n *PeerNodes) FlushForShutdown() (last uint64, done bool) {
 			return last, false
 		}
 	}
-	return last, !n.b.HasHeldWills() && !n.b.HasUnroutedWills() // or a peer publishes them
+	return last, !n.b.Wills.HasHeld() && !n.b.Wills.HasUnrouted() // or a peer publishes them
 }
 
 // HasLinkedMajority reports whether two conditions hold: this node and its linked peers form a

@@ -171,7 +171,7 @@ func (n *PeerNodes) sendRetained(s *mesh.Stream, k *retainedVersionBucket, topic
 	for _, topic := range topics {
 		m := &message.Message{Topic: []byte(topic), Retain: true}
 		k.mu.Lock()
-		version, kept := k.versions[topic], n.b.Retained(m.Topic)
+		version, kept := k.versions[topic], n.b.Retained.Get(m.Topic)
 		k.mu.Unlock()
 		if version == 0 {
 			continue // the topic was removed concurrently
@@ -210,7 +210,7 @@ func (n *PeerNodes) RetainedVersions(bucket int) (list []RetainedVersion) {
 	defer k.mu.Unlock()
 	for topic, version := range k.versions {
 		e := RetainedVersion{Topic: topic, Version: version}
-		if m := n.b.Retained([]byte(topic)); m != nil {
+		if m := n.b.Retained.Get([]byte(topic)); m != nil {
 			h := fnv.New64a()
 			for _, part := range [][]byte{{m.QoS, byte(len(m.Props))}, m.Props, m.Payload} {
 				_, _ = h.Write(part)

@@ -104,7 +104,7 @@ func (n *PeerNodes) saveRetained(from uint64) {
 				n.markUnsaved(from)
 				return
 			}
-			n.b.SaveRetained([]byte(topic), func() uint64 {
+			n.b.Retained.Save([]byte(topic), func() uint64 {
 				k.mu.Lock()
 				defer k.mu.Unlock()
 				return k.versions[topic]

@@ -160,7 +160,7 @@ func (n *peerNode) responds() bool { return n.out.linked.Load() && !n.silent.Loa
 // as links to them open.
 func New(b *broker.Broker, log *slog.Logger) *PeerNodes {
 	n := newPeerNodes(log)
-	n.localShards = b.ServedShards
+	n.localShards = b.Shards.ServedShards
 	n.b = b
 	b.UsePeers(n)
 	return n
@@ -412,7 +412,7 @@ func (n *PeerNodes) Frames(number uint64, frames iter.Seq2[byte, []byte]) {
 			case frameAskOwner:
 				n.sendOwnership(o, int(r.Byte()))
 			case frameReattach:
-				n.b.HastenReattach(r.Uvarint())
+				n.b.Shards.HastenReattach(r.Uvarint())
 			case frameFilters:
 				n.handleFilterSet(o, &r)
 			case frameFiltersDigest:

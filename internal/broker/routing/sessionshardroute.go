@@ -120,7 +120,7 @@ func (s *sessionShardRoute) acceptSource(from *peerNode, term uint64) bool {
 
 // RequestReattach implements broker.Peers.
 func (n *PeerNodes) RequestReattach(token uint64) {
-	n.b.HastenReattach(token)
+	n.b.Shards.HastenReattach(token)
 	for _, o := range *n.all.Load() {
 		o.out.sendFrame(frameReattach, binary.AppendUvarint(nil, token))
 	}
@@ -465,7 +465,7 @@ func (s *sessionShardRoute) deliverBacklog() {
 			if s.phase == selfOpening {
 				s.phase = selfServing
 				s.openedAt.Store(int64(time.Since(s.n.connects.began)))
-				s.n.b.SetServing(s.bit(), true)
+				s.n.b.Shards.SetServing(s.bit(), true)
 				s.n.announceOwnership(s)
 				s.unblockOpened()
 			}

@@ -140,7 +140,7 @@ func (n *PeerNodes) forgetTombstones(mine *tombstoneDigests, all []*tombstoneDig
 			continue // retry in the next round
 		}
 		for _, topic := range topics {
-			n.b.ForgetCleared([]byte(topic), func() bool { return k.forgetBy(topic, mine.upTo) })
+			n.b.Retained.ForgetCleared([]byte(topic), func() bool { return k.forgetBy(topic, mine.upTo) })
 		}
 	}
 }

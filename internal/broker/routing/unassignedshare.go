@@ -144,7 +144,7 @@ func (n *PeerNodes) IsReassigning() bool { return n.leftovers.Load() > 0 }
 // assignToMember makes one attempt to deliver m to a group member. It returns true if m was handed
 // off, dropped or failed, and false if m must keep waiting.
 func (n *PeerNodes) assignToMember(m *unassignedShareMessage) bool {
-	if m.origin.InOutbox() && !n.b.ServesShard(m.origin.Shard) || n.isStaleOrigin(&m.origin) {
+	if m.origin.InOutbox() && !n.b.Shards.ServesShard(m.origin.Shard) || n.isStaleOrigin(&m.origin) {
 		// The message's outbox has moved to another node, which routes the message again. Give up
 		// here, because another member may already have the message.
 		m.end(sessionstore.ErrLost)

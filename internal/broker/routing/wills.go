@@ -254,7 +254,7 @@ func (n *PeerNodes) publishWills(o *peerNode, lastNumber, version uint64) {
 			disconnect = message.DisconnectWindow{Earliest: e.endedAt, Latest: e.endedAt}
 		}
 		if !r.Bad {
-			n.b.PublishWill(broker.GuardedWill{Message: &m, ClientID: id, Connection: e.number, Disconnect: disconnect, Inherited: true})
+			n.b.Wills.Publish(broker.GuardedWill{Message: &m, ClientID: id, Connection: e.number, Disconnect: disconnect, Inherited: true})
 		}
 	}
 }

@@ -124,13 +124,13 @@ const recheckWait = 10 * time.Second
 // localInvalidate reports whether it has rechecked all affected clients within recheckWait.
 func (nc *NodeComponents) localInvalidate(ctx context.Context, in *Invalidation) (done *bool, err error) {
 	if nc.Users.Invalidate(in.User); in.User == "" {
-		nc.Broker.RecheckRights()
+		nc.Broker.Access.RecheckRights()
 	} else {
-		nc.Broker.RecheckUsers(map[string]bool{access.FoldName(in.User): true})
+		nc.Broker.Access.RecheckUsers(map[string]bool{access.FoldName(in.User): true})
 	}
 	ctx, cancel := context.WithTimeout(ctx, recheckWait)
 	defer cancel()
-	for nc.Users.IsRepeatingLogins() || nc.Broker.PendingReviews() > 0 {
+	for nc.Users.IsRepeatingLogins() || nc.Broker.Access.PendingReviews() > 0 {
 		if !clock.Sleep(ctx, 5*time.Millisecond) {
 			return new(false), nil
 		}

@@ -270,7 +270,7 @@ func (a *api) usage(_ context.Context, in *struct {
 	Paging
 }) (Page[Usage], error) {
 	var all []Usage
-	for _, u := range a.Broker.QuotaUsage() {
+	for _, u := range a.Broker.Access.QuotaUsage() {
 		if in.Quota == "" || u.Quota == in.Quota {
 			all = append(all, Usage{
 				Key: u.Quota + "/" + string(u.Scope) + "/" + u.Name, Quota: u.Quota, Scope: string(u.Scope), Name: u.Name,

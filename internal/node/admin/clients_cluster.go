@@ -67,11 +67,11 @@ func (q *clientsRPCRequest) listQuery() *broker.ClientQuery {
 
 // handleClientsRPC executes a clientsRPCRequest on this node.
 func (nc *NodeComponents) handleClientsRPC(ctx context.Context, q *clientsRPCRequest) (a *clientsRPCResponse, err error) {
-	a = &clientsRPCResponse{Shards: nc.Broker.VisibleShards()}
+	a = &clientsRPCResponse{Shards: nc.Broker.Shards.VisibleShards()}
 	if list := q.listQuery(); list != nil {
 		limited, cancel := context.WithTimeout(ctx, peerRPCTimeout/3)
 		defer cancel()
-		if a.Loading = nc.Broker.PrepareList(limited, list) != nil; a.Loading {
+		if a.Loading = nc.Broker.Directory.PrepareList(limited, list) != nil; a.Loading {
 			return a, context.Cause(ctx)
 		}
 	}
@@ -90,7 +90,7 @@ func (nc *NodeComponents) handleClientsRPC(ctx context.Context, q *clientsRPCReq
 	default:
 		a.Client = nc.localClient(q.Client)
 	}
-	a.Shards &= nc.Broker.VisibleShards()
+	a.Shards &= nc.Broker.Shards.VisibleShards()
 	return a, err
 }
 
@@ -290,7 +290,7 @@ func (nc *NodeComponents) findRefusals(ctx context.Context, node string, q *refu
 
 func (nc *NodeComponents) findSubscriptions(ctx context.Context, q *subscriptionQuery, after string, limit int) (Page[Subscription], error) {
 	if nc.Member == nil {
-		if err := nc.Broker.AwaitLoaded(ctx); err != nil {
+		if err := nc.Broker.Shards.AwaitLoaded(ctx); err != nil {
 			return Page[Subscription]{}, err
 		}
 		return nc.localSubscriptions(q.Client, q.Filter, q.Topic, after, limit)

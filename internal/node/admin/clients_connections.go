@@ -17,7 +17,7 @@ type EndedConnection struct {
 
 func (nc *NodeComponents) localConnections(_ context.Context, in *ClientParams) (*[]EndedConnection, error) {
 	all := []EndedConnection{}
-	for _, c := range nc.Broker.RecentConnections(in.Client) {
+	for _, c := range nc.Broker.Directory.RecentConnections(in.Client) {
 		one := EndedConnection{Since: nc.date(c.Since), Until: nc.date(c.At), Reason: c.Cause.String(), Node: nc.clusterNodeName()}
 		if at := c.Address(); at.IsValid() {
 			one.Address = at.String()

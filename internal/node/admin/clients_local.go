@@ -27,7 +27,7 @@ const maxDetailItems = 100
 // localSortedClients returns a page of this node's clients, sorted by ID. The page starts after the
 // given ID and has at most the given number of clients.
 func (nc *NodeComponents) localSortedClients(ctx context.Context, q *ClientQuery, after string, limit int) (page Page[Client], err error) {
-	list, err := nc.Broker.SortedClients(ctx, q.forBroker(), after, limit)
+	list, err := nc.Broker.Directory.SortedClients(ctx, q.forBroker(), after, limit)
 	page.Items = make([]Client, 0, len(list))
 	for i := range list {
 		page.Items = append(page.Items, nc.describeClient(&list[i]))
@@ -76,7 +76,7 @@ func protocolName(v mqtt.Version) string {
 
 // localClient returns the details of a client on this node, or nil if there is no such client.
 func (nc *NodeComponents) localClient(id string) *ClientDetail {
-	d := nc.Broker.Client(id, maxDetailItems)
+	d := nc.Broker.Directory.Client(id, maxDetailItems)
 	if d == nil {
 		return nil
 	}
@@ -109,7 +109,7 @@ func (nc *NodeComponents) localSubscriptions(client, filter, name, after string,
 	if err != nil {
 		return page, err
 	}
-	list, next := nc.Broker.Subscriptions(&broker.ClientQuery{ID: client, Filter: filter, Topic: name}, from, limit)
+	list, next := nc.Broker.Directory.Subscriptions(&broker.ClientQuery{ID: client, Filter: filter, Topic: name}, from, limit)
 	page.Items, page.Next = describeSubscriptions(list), formatCursor(next)
 	return page, nil
 }

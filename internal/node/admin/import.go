@@ -181,7 +181,7 @@ func (nc *NodeComponents) runImportTask(ctx context.Context, db *mosquittodb.Dat
 }
 
 func (nc *NodeComponents) handleImportRPC(ctx context.Context, q *importRPCRequest) (*importRPCResponse, error) {
-	if q.Store && q.Shards&nc.Broker.ServedShards() == 0 {
+	if q.Store && q.Shards&nc.Broker.Shards.ServedShards() == 0 {
 		return &importRPCResponse{Report: new(migration.ImportReport)}, nil
 	}
 	db, err := nc.fetchImportFile(ctx, q)

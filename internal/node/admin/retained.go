@@ -73,7 +73,7 @@ func (a *api) listRetainedLevels(_ context.Context, in *struct {
 		after = &name
 	}
 	list := []Level{}
-	for _, l := range a.Broker.RetainedStore().Levels(in.Under, after, in.Limit+1) {
+	for _, l := range a.Broker.Retained.Store().Levels(in.Under, after, in.Limit+1) {
 		list = append(list, Level{Level: l.Name, Topic: in.Under + l.Name, Retained: l.Retained, Below: l.Below})
 	}
 	if page.Items = list[:min(in.Limit, len(list))]; len(list) > in.Limit {
@@ -101,10 +101,10 @@ func (a *api) listRetained(_ context.Context, in *struct {
 	if err := in.check(); err != nil {
 		return page, err
 	}
-	c := a.Broker.RetainedStore().Walk(in.Filter)
+	c := a.Broker.Retained.Store().Walk(in.Filter)
 	if in.After != "" {
 		var ok bool
-		if c, ok = a.Broker.RetainedStore().Resume(in.Filter, in.After); !ok {
+		if c, ok = a.Broker.Retained.Store().Resume(in.Filter, in.After); !ok {
 			return page, Invalid(`invalid cursor %q in parameter "after"; use the value of "next" from the previous page`, in.After)
 		}
 	}
@@ -130,7 +130,7 @@ func (a *api) describeRetained(m *message.Message) RetainedTopic {
 func (a *api) retainedMessage(_ context.Context, in *struct {
 	Topic string `query:"topic" required:"true"`
 }) (out RetainedMessage, err error) {
-	m := a.Broker.RetainedStore().Get([]byte(in.Topic), a.Clock.Now())
+	m := a.Broker.Retained.Store().Get([]byte(in.Topic), a.Clock.Now())
 	if m == nil {
 		return out, NotFound("%q has no retained message", in.Topic)
 	}
@@ -145,7 +145,7 @@ func (a *api) clearRetained(ctx context.Context, in *FilterParams) (out Cleared,
 	if err := in.check(); err != nil {
 		return out, err
 	}
-	cleared, done, err := a.Broker.ClearRetained(ctx, in.Filter, maxClearedPerRequest)
+	cleared, done, err := a.Broker.Retained.Clear(ctx, in.Filter, maxClearedPerRequest)
 	if err == nil && a.Member != nil {
 		a.awaitForwarded(ctx)
 	}

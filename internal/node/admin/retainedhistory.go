@@ -74,7 +74,7 @@ func (nc *NodeComponents) pastTime(at time.Time) int64 {
 // no timestamp. The callback may keep them after it returns.
 func (nc *NodeComponents) eachRetained(filter string, visit func(*history.PastMessage) error) error {
 	found, now := make([]retained.WalkResult, 256), nc.Clock.Now()
-	for c, done := nc.Broker.RetainedStore().Walk(filter), false; !done; {
+	for c, done := nc.Broker.Retained.Store().Walk(filter), false; !done; {
 		var some int
 		some, done = c.Find(maxScannedPerRequest, found)
 		for i := range some {

@@ -105,7 +105,7 @@ func (l *List) apply(d catalog.ConfigDocument) {
 		}
 	}
 	l.version, l.entries = d.Version, entries
-	l.broker.SetBans(all)
+	l.broker.Access.SetBans(all)
 }
 
 func decode(d catalog.ConfigDocument) (entries []Record, err error) {
@@ -207,7 +207,7 @@ type FlappingPolicy struct {
 // SetFlappingPolicy replaces the node's policy.
 func (l *List) SetFlappingPolicy(p FlappingPolicy) {
 	reason := fmt.Sprintf("connected %d times within %v", p.Connects, p.Window)
-	l.broker.SetFlappingLimit(ban.FlappingLimit{Connects: p.Connects, Window: p.Window, ByUser: p.ByUser, ByAddress: p.ByAddress, Ban: p.Ban, Report: func(id string) {
+	l.broker.Access.SetFlappingLimit(ban.FlappingLimit{Connects: p.Connects, Window: p.Window, ByUser: p.ByUser, ByAddress: p.ByAddress, Ban: p.Ban, Report: func(id string) {
 		now := l.clock.Now()
 		select {
 		case l.flapping <- Record{Kind: Client, Value: id, Reason: reason, By: "limits.flapping_connects", Flapping: true, Created: now, Until: now + p.Ban.Milliseconds()}:

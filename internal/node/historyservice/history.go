@@ -103,7 +103,7 @@ func Open(o Options) *History {
 	opened := false // whether the first block of this run is synced
 	p.Recorder = history.NewRecorder(history.Options{
 		Node: node, Now: o.Queues.Clock().Now, Loops: o.Loops, Exclude: h.Exclude, MaxRate: int(h.MaxRate), Budgets: budgets, MaxBatch: o.Log.QuotaMaxEntry(),
-		Usage: usage, MaxAge: h.MaxAge, HasRetained: o.Broker.RetainedStore().Len() > 0,
+		Usage: usage, MaxAge: h.MaxAge, HasRetained: o.Broker.Retained.Store().Len() > 0,
 		Store: func(ctx context.Context, seq uint64, blocks [][]byte) (uint64, error) {
 			p.trim(ctx) // trim first, so that the node stores no faster than it frees space
 			end, err := log.Append(ctx, partition.DedupOrigin{Lane: uint32(node), Seq: seq, Floor: seq}, blocks)

@@ -62,7 +62,7 @@ func (c *converter) convertMessage(old *mosquittodb.StoredMessage) (*message.Mes
 		Topic: c.Tenant.AppendTopic(nil, []byte(name)), Payload: old.Payload, QoS: old.QoS, Retain: old.Retain,
 		Sender: session.SenderOf(c.Tenant.Qualify(old.ClientID)),
 	}
-	m.Author = c.Broker.MarkAuthor("", m.Sender)
+	m.Author = c.Broker.Access.MarkAuthor("", m.Sender)
 	if len(props.ResponseTopic) > topic.MaxLength {
 		return nil, errors.New("the Response Topic is too long for the tenant")
 	}
@@ -105,8 +105,8 @@ func (c *converter) listRetained(db *mosquittodb.Database) (list []*message.Mess
 			err = c.checkTenant("publisher", c.publisherOf(old))
 		}
 		if err == nil {
-			m.Retain, m.Author = true, c.Broker.MarkAuthor(c.authorOf(old), m.Sender)
-			err = c.Broker.CheckImportedMessage(c.Tenant, m, true)
+			m.Retain, m.Author = true, c.Broker.Access.MarkAuthor(c.authorOf(old), m.Sender)
+			err = c.Broker.Importer.CheckImportedMessage(c.Tenant, m, true)
 		}
 		if errors.Is(err, broker.ErrPublisherDenied) {
 			err = fmt.Errorf("%w (client %.100q, user %.100q); change the rules, or use --trust-publishers", err, old.ClientID, old.User)
@@ -114,7 +114,7 @@ func (c *converter) listRetained(db *mosquittodb.Database) (list []*message.Mess
 		if err != nil {
 			counts.Invalid++
 			c.report.addProblem("retained message %.200q: %v", old.Topic, err)
-		} else if existing := c.Broker.RetainedStore().Get(m.Topic, c.now); existing != nil {
+		} else if existing := c.Broker.Retained.Store().Get(m.Topic, c.now); existing != nil {
 			existing.Release()
 			counts.Existing++
 		} else {
@@ -189,7 +189,7 @@ func (c *converter) listSessions(db *mosquittodb.Database) (list []convertedSess
 			r.Sessions.Expired++
 			r.Subscriptions.Expired += len(old.Filters)
 			r.Messages.Expired += len(old.Outbound)
-		case c.Broker.HasSession(id):
+		case c.Broker.Importer.HasSession(id):
 			r.Sessions.Existing++
 			r.Subscriptions.Existing += len(old.Filters)
 			r.Messages.Existing += len(old.Outbound)
@@ -201,7 +201,7 @@ func (c *converter) listSessions(db *mosquittodb.Database) (list []convertedSess
 			}
 			n := c.convertSession(old)
 			n.User = c.ownerOf(old).user
-			err = c.Broker.CheckImportedSession(n)
+			err = c.Broker.Importer.CheckImportedSession(n)
 			if err == nil {
 				list = append(list, convertedSession{n, n.Expiry < old.Expiry})
 				continue
@@ -251,7 +251,7 @@ func (c *converter) convertSession(old *mosquittodb.StoredSession) *session.Snap
 		filter, _ := c.unmount(f.Filter) // checkMountPoint has accepted it
 		s := &session.Subscription{Filter: c.Tenant.Filter(filter)}
 		s.QoS, s.NoLocal, s.RetainAsPublished, s.ID = f.QoS, f.NoLocal, f.RetainAsPublished, f.ID
-		if err := c.Broker.CheckImportedFilter(c.Tenant, s.Filter); err != nil {
+		if err := c.Broker.Importer.CheckImportedFilter(c.Tenant, s.Filter); err != nil {
 			c.report.Subscriptions.Invalid++
 			c.report.addProblem("session %.200q: subscription %.200q: %v", old.ClientID, f.Filter, err)
 			continue
@@ -298,7 +298,7 @@ func (c *converter) convertDelivery(d mosquittodb.SessionMessage) (o session.Sna
 	m, known := c.messages[d.Message]
 	if !known {
 		if m.Message, m.err = c.convertMessage(d.Message); m.err == nil {
-			m.err = c.Broker.CheckImportedMessage(c.Tenant, m.Message, false)
+			m.err = c.Broker.Importer.CheckImportedMessage(c.Tenant, m.Message, false)
 		}
 		if m.err == nil && !c.hasMountPoint() {
 			m.err = c.checkNotForeign("publisher", c.publisherOf(d.Message))

@@ -133,10 +133,10 @@ func Read(data []byte) (*mosquittodb.Database, error) {
 // items and reports them. After an error, the report counts what was stored before it.
 func (im *Importer) Run(ctx context.Context, db *mosquittodb.Database, t Task) (r *ImportReport, shards uint64, err error) {
 	c := &converter{Importer: im, Task: t, report: new(ImportReport), now: im.Clock.Now(), messages: map[*mosquittodb.StoredMessage]convertedMessage{}}
-	if err := im.Broker.CheckImport(0, 0); err != nil {
+	if err := im.Broker.Importer.CheckImport(0, 0); err != nil {
 		return c.report, 0, err
 	}
-	c.Shards &= im.Broker.ServedShards()
+	c.Shards &= im.Broker.Shards.ServedShards()
 	err = c.findMountPoints(db)
 	if err == nil {
 		err = c.predictLogins(ctx, db)
@@ -166,7 +166,7 @@ func (im *Importer) Run(ctx context.Context, db *mosquittodb.Database, t Task) (
 func (c *converter) importRetained(ctx context.Context, db *mosquittodb.Database) error {
 	list, size := c.listRetained(db)
 	counts := &c.report.Retained
-	if err := c.Broker.CheckImport(int64(len(list)), size); err != nil || !c.Store {
+	if err := c.Broker.Importer.CheckImport(int64(len(list)), size); err != nil || !c.Store {
 		if err == nil {
 			counts.Imported = len(list)
 		}
@@ -174,7 +174,7 @@ func (c *converter) importRetained(ctx context.Context, db *mosquittodb.Database
 	}
 	for len(list) > 0 {
 		n := batchLength(list, func(m *message.Message) (int, int) { return 1, m.Size() })
-		added, err := c.Broker.ImportRetained(ctx, list[:n])
+		added, err := c.Broker.Importer.ImportRetained(ctx, list[:n])
 		if err != nil {
 			return err
 		}
@@ -195,7 +195,7 @@ func (c *converter) importSessions(ctx context.Context, db *mosquittodb.Database
 				snapshots[i] = batch[i].Snapshot
 			}
 			var err error
-			if added, err = c.Broker.ImportSessions(ctx, snapshots); err != nil {
+			if added, err = c.Broker.Importer.ImportSessions(ctx, snapshots); err != nil {
 				return err
 			}
 		}

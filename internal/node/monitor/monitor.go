@@ -134,7 +134,7 @@ func (m *Monitor) readCounters() [numCounters]uint64 {
 // measure adds a point to the time series. probes holds the event loop delays measured since the
 // previous point.
 func (m *Monitor) measure(probes []time.Duration) {
-	backlogs := m.sources.Broker.Backlogs(slowMinBacklog, maxSlowClients)
+	backlogs := m.sources.Broker.Directory.Backlogs(slowMinBacklog, maxSlowClients)
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.mu.alarms.trackBacklogs(backlogs)

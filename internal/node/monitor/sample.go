@@ -13,7 +13,7 @@ import (
 func (m *Monitor) Sample(s *metrics.Sample) {
 	state := m.sources.Broker.State()
 	s.Connections, s.Clients, s.Sessions = state.Connections, state.Clients, state.Sessions
-	s.LoadingShards = uint64(m.sources.Broker.LoadingShards())
+	s.LoadingShards = uint64(m.sources.Broker.Shards.LoadingShards())
 	s.Subscriptions = state.Subscriptions
 	s.RetainedMessages, s.RetainedBytes = state.RetainedMessages, state.RetainedBytes
 	s.Loops, s.LoopWait = uint64(len(m.sources.Poller.Loops())), m.loopWait.Load()
@@ -32,8 +32,8 @@ func (m *Monitor) Sample(s *metrics.Sample) {
 		}
 	}
 	s.TLSHandshakes[0], s.TLSHandshakes[1] = m.sources.Poller.Handshakes()
-	s.ConnectQueue, s.LoginsPending = uint64(m.sources.Poller.CPUSlots().Waiting()), uint64(m.sources.Broker.PendingLogins())
-	abandoned, shed := m.sources.Broker.UnfinishedLogins()
+	s.ConnectQueue, s.LoginsPending = uint64(m.sources.Poller.CPUSlots().Waiting()), uint64(m.sources.Broker.Access.PendingLogins())
+	abandoned, shed := m.sources.Broker.Access.UnfinishedLogins()
 	s.ConnectsAbandoned, s.ConnectsShed = [2]uint64{m.sources.Poller.AbandonedHandshakes(), abandoned}, [2]uint64{s.Refused[netpoll.Overloaded], shed}
 	m.sampleConnectors(s)
 	c := m.sources.Broker.Count
@@ -41,7 +41,7 @@ func (m *Monitor) Sample(s *metrics.Sample) {
 	for why := range s.ConnectsRefused {
 		s.ConnectsRefused[why] = c(broker.RefusedPassword + broker.Counter(why))
 	}
-	s.QuotasMet = m.sources.Broker.QuotaHitCounts()
+	s.QuotasMet = m.sources.Broker.Access.QuotaHitCounts()
 	m.sampleAccess(s)
 	for cause := range s.Disconnects {
 		s.Disconnects[cause] = c(broker.Disconnects + broker.Counter(cause))

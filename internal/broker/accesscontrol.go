@@ -3,6 +3,7 @@ package broker
 import (
 	"encoding/binary"
 	"log/slog"
+	"net/netip"
 	"sync/atomic"
 	"time"
 
@@ -26,6 +27,33 @@ import (
 // with its socket applies that node's own settings, and tells the owner if the client is refused.
 // See docs/design/access.md.
 
+// AccessControl applies logins, bans, rights and quotas to the clients of this node.
+// It is safe for concurrent use.
+type AccessControl struct {
+	b *Broker
+
+	// authorCheck is Options.Access if that implements RetainedAuthorCheck, or nil.
+	authorCheck  RetainedAuthorCheck
+	rechecker    RightsRechecker // likewise
+	logins       pendingLogins
+	lookups      lookupQueue
+	bans         atomic.Pointer[banList] // nil if there are none
+	flapping     ban.FlappingDetector
+	recheckCount atomic.Uint32 // starts at 1, and increases with each change of access
+	versions     accessVersions
+	// hasRestrictedSubs is set once a shared subscription is restricted, which means that its
+	// client may not receive all of the messages that its filter matches.
+	hasRestrictedSubs atomic.Bool
+}
+
+func (ac *AccessControl) init(b *Broker) {
+	ac.b = b
+	ac.authorCheck, _ = b.o.Access.(RetainedAuthorCheck)
+	ac.rechecker, _ = b.o.Access.(RightsRechecker)
+	ac.recheckCount.Store(1)
+	ac.logins.from = make(map[netip.Addr]int)
+}
+
 // RightsRechecker is an optional interface for an Access whose decisions about connected clients
 // can change.
 type RightsRechecker interface {
@@ -44,20 +72,20 @@ func (ln *ListenerInfo) review(t *netpoll.Turn, socket *netpoll.Conn, clientID s
 		// a remote client that this node's anonymous policy refuses.
 		who.Forwarded = socket.Multiplexed() || who.Remote == nil
 	}
-	if err = ln.b.bans.Load().check(ln.b, t.Now(), clientID, who.User, fairshare.AddressOf(who.Remote)); err != nil {
+	if err = ln.b.Access.bans.Load().check(ln.b, t.Now(), clientID, who.User, fairshare.AddressOf(who.Remote)); err != nil {
 		return nil, err
 	}
 	// Check the expiry first. Access may report an expired token as an invalid one, and that would
 	// withhold the will.
-	if err = ln.b.checkExpiry(t, who); err != nil || ln.b.rechecker == nil {
+	if err = ln.b.Access.checkExpiry(t, who); err != nil || ln.b.Access.rechecker == nil {
 		return nil, err
 	}
-	return ln.b.rechecker.Review(who)
+	return ln.b.Access.rechecker.Review(who)
 }
 
 // checkExpiry returns access.ErrExpired if the credentials of who have expired. who may be nil.
-func (b *Broker) checkExpiry(t *netpoll.Turn, who *ClientIdentity) error {
-	if who != nil && !who.Expires.IsZero() && b.clock.FromDate(who.Expires) <= t.Now() {
+func (ac *AccessControl) checkExpiry(t *netpoll.Turn, who *ClientIdentity) error {
+	if who != nil && !who.Expires.IsZero() && ac.b.clock.FromDate(who.Expires) <= t.Now() {
 		return access.ErrExpired
 	}
 	return nil
@@ -79,13 +107,15 @@ func (c *Connection) resetTimer(t *netpoll.Turn, keepAliveLeft int64) {
 // RecheckRights reviews all connected clients after a change of users, ACL rules, bans or access
 // settings. By the time it returns, refused clients can send nothing more, and the new rights of
 // the clients whose sessions this node serves apply. It must not be called on an event loop.
-func (b *Broker) RecheckRights() { b.recheck(b.clients.each, func(string) bool { return true }) }
+func (ac *AccessControl) RecheckRights() {
+	ac.recheck(ac.b.clients.each, func(string) bool { return true })
+}
 
 // RecheckUsers is like RecheckRights after a change that affects only the named users. A
 // result of access.FoldName selects all spellings.
-func (b *Broker) RecheckUsers(names map[string]bool) {
-	b.recheck(func(visit func(*Client)) {
-		b.clients.each(func(c *Client) {
+func (ac *AccessControl) RecheckUsers(names map[string]bool) {
+	ac.recheck(func(visit func(*Client)) {
+		ac.b.clients.each(func(c *Client) {
 			c.mu.Lock()
 			who := c.readRare().identity
 			// A token can replace the name.
@@ -98,8 +128,9 @@ func (b *Broker) RecheckUsers(names map[string]bool) {
 
 // recheck implements RecheckRights for some clients. each visits those whose sessions this node
 // serves, and includes selects the proxied ones by client identifier.
-func (b *Broker) recheck(each func(func(*Client)), includes func(clientID string) bool) {
-	b.recheckCount.Add(1)
+func (ac *AccessControl) recheck(each func(func(*Client)), includes func(clientID string) bool) {
+	b := ac.b
+	ac.recheckCount.Add(1)
 	for _, loop := range b.loops {
 		loop.DoBulk(func(t *netpoll.Turn) { b.forwarder.Review(t, includes) })
 	}
@@ -134,7 +165,7 @@ func (c *Connection) reviewAttached(w *Worker, previous *access.SourceRights) {
 		c.revoke(w, err)
 		return
 	}
-	if c.b.rechecker == nil {
+	if c.b.Access.rechecker == nil {
 		return
 	}
 	sourcesOf(rights).Inherit(previous)
@@ -144,7 +175,7 @@ func (c *Connection) reviewAttached(w *Worker, previous *access.SourceRights) {
 		return
 	}
 	w.deliverBroadcasts(client)
-	left := w.applyRights(client, rights)
+	left := w.b.Access.applyRights(w, client, rights)
 	if client.setWillAuthor(w.b, c) && client.durable != nil {
 		client.durable.storeHead()
 		w.MarkDirty()
@@ -170,7 +201,7 @@ func (c *Connection) revoke(w *Worker, refusal error) {
 	}
 	code, reason := c.noteRevocation(refusal)
 	c.client.mu.Lock()
-	c.b.withholdWill(c.client, refusal)
+	c.b.Access.withholdWill(c.client, refusal)
 	c.client.mu.Unlock()
 	c.closeWithReason(w, code, reason, "")
 	if c.conn.Backlog() > 0 {
@@ -201,9 +232,9 @@ func (c *Connection) noteRevocation(refusal error) (code mqtt.ReasonCode, reason
 
 // withholdWill discards the will message of a refused client, unless keepsWill is true for the
 // refusal. The caller must hold c.mu.
-func (b *Broker) withholdWill(c *Client, refusal error) {
+func (ac *AccessControl) withholdWill(c *Client, refusal error) {
 	if will := c.sess.Will(); will != nil && !keepsWill(codeAndReason(refusal)) {
-		b.reportDeniedWill(c.id(), will.Topic)
+		ac.b.Wills.reportDeniedWill(c.id(), will.Topic)
 		c.sess.DropWill()
 	}
 }
@@ -236,11 +267,11 @@ func (v *accessVersions) lacks(version uint64) bool {
 
 // ApplyAccessVersion calls apply, which puts a version of the cluster's users and ACL rules into
 // effect, and returns its error. Versions start at 1 and increase. Calls must not overlap.
-func (b *Broker) ApplyAccessVersion(version uint64, apply func() error) error {
-	b.accessVersions.observe(version)
+func (ac *AccessControl) ApplyAccessVersion(version uint64, apply func() error) error {
+	ac.versions.observe(version)
 	err := apply()
 	if err == nil {
-		b.accessVersions.applied.Store(version)
+		ac.versions.applied.Store(version)
 	}
 	return err
 }
@@ -248,7 +279,7 @@ func (b *Broker) ApplyAccessVersion(version uint64, apply func() error) error {
 // reportAccessVersion tells the proxying node which access version has denied an operation.
 func (c *Connection) reportAccessVersion(w *Worker) {
 	if c.tracking == trackedByProxy {
-		proxy.Send(w.turn, c.conn, binary.LittleEndian.AppendUint64([]byte{proxy.FrameAccessVersion}, c.b.accessVersions.seen.Load()))
+		proxy.Send(w.turn, c.conn, binary.LittleEndian.AppendUint64([]byte{proxy.FrameAccessVersion}, c.b.Access.versions.seen.Load()))
 	}
 }
 
@@ -271,4 +302,79 @@ func (c *Connection) fillIdentity(p *ClientIdentity, clientID, user string, room
 func needsIdentity(p *ClientIdentity) bool {
 	return p.User != "" || p.IsAuthenticated() || !p.Expires.IsZero() || p.Rules != nil || p.Superuser || p.ExternalRights != nil ||
 		len(p.Groups) > 0 || len(p.Attributes) > 0 || p.Chains != nil || p.Tenant != "" || p.HasAllTenants || p.RequiredSources != 0
+}
+
+// PendingLogins returns the number of clients whose authentication is queued or in progress.
+func (ac *AccessControl) PendingLogins() int {
+	ac.logins.mu.Lock()
+	defer ac.logins.mu.Unlock()
+	return ac.logins.all
+}
+
+// UnfinishedLogins returns two counts. The first is the number of logins whose connection closed
+// before the result was known. The second is the number of logins that the broker gave up on
+// because too many were pending or because they took too long.
+func (ac *AccessControl) UnfinishedLogins() (abandoned, shed uint64) {
+	return ac.logins.abandoned.Load(), ac.logins.shed.Load()
+}
+
+// PendingReviews returns the number of connected clients whose new rights wait for an
+// authorization source.
+func (ac *AccessControl) PendingReviews() int { return int(ac.lookups.reviews.Load()) }
+
+// limitsOf returns the limits for a restored session. The quota is selected by username and client
+// identifier, the only parts of the identity that are stored.
+func (ac *AccessControl) limitsOf(who *ClientIdentity, id string) *session.Limits {
+	b := ac.b
+	if b.o.Quotas.Empty() {
+		return &b.limits.Load().Session
+	}
+	if who == nil {
+		who = &ClientIdentity{ClientID: id}
+	}
+	return b.o.Quotas.For(who).Limits(&b.limits.Load().Session)
+}
+
+// QuotaHitCounts returns how often each quota limit was reached, keyed by quota name and limit
+// name.
+func (ac *AccessControl) QuotaHitCounts() map[[2]string]uint64 { return ac.b.o.Quotas.HitCounts() }
+
+// QuotaUsage returns the current usage of the quotas, in no particular order.
+func (ac *AccessControl) QuotaUsage() []access.QuotaUsage { return ac.b.o.Quotas.Usage(ac.b.awake()) }
+
+// SetQuotas replaces the quotas. The new quotas also apply to connected clients, except for the
+// session limits that were announced to those clients in CONNACK. SetQuotas must not be called on
+// an event loop.
+func (ac *AccessControl) SetQuotas(list []*access.Quota) {
+	b := ac.b
+	b.o.Quotas.Set(list)
+	b.clients.each(func(c *Client) {
+		if connection := c.connection(); connection != nil {
+			connection.conn.Loop().PostBulk((*quotaChangeTask)(connection))
+		}
+	})
+	b.awaitBulkTasks(b.stop)
+}
+
+// encodeIdentity encodes a client's identity for another node. It returns nil if the broker has no
+// Access.
+func (ac *AccessControl) encodeIdentity(p *ClientIdentity) ([]byte, error) {
+	switch codec := ac.b.o.Access.(type) {
+	case nil:
+		return nil, nil
+	case IdentityCodec:
+		return codec.Encode(p)
+	}
+	return nil, errPeerCodec
+}
+
+// decodeIdentity decodes the result of encodeIdentity.
+func (ac *AccessControl) decodeIdentity(data []byte) (*ClientIdentity, error) {
+	switch codec := ac.b.o.Access.(type) {
+	case nil:
+		return nil, nil
+	case IdentityCodec:
+		return codec.Decode(data)
+	}
+	return nil, errPeerCodec
 }

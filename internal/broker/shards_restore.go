@@ -27,10 +27,11 @@ import (
 // clusterRetained is nil unless the node used to be in a cluster. In that case it holds the
 // retained messages that the node stored as a cluster member, and UseState moves them into the main
 // store.
-func (b *Broker) UseState(ctx context.Context, store, clusterRetained *sessionstore.ShardSet) error {
-	b.sessions, b.retainedState = store, store
-	store.RetryRetained(b.currentRetained, b.stop)
-	r := b.newRestorer()
+func (sh *Shards) UseState(ctx context.Context, store, clusterRetained *sessionstore.ShardSet) error {
+	b := sh.b
+	b.sessions, b.Retained.shards = store, store
+	store.RetryRetained(b.Retained.currentRetained, b.stop)
+	r := sh.newRestorer()
 	shards := store.Shards()
 	if clusterRetained != nil {
 		shards = append(shards, clusterRetained.Shards()...)
@@ -45,7 +46,7 @@ func (b *Broker) UseState(ctx context.Context, store, clusterRetained *sessionst
 	if err != nil {
 		return fmt.Errorf("restoring sessions: %w", err)
 	}
-	b.persistRetainedExpiry()
+	b.Retained.persistRetainedExpiry()
 	if err := r.resume(ctx); err != nil {
 		return fmt.Errorf("routing recovered QoS 2 messages: %w", err)
 	}
@@ -55,29 +56,9 @@ func (b *Broker) UseState(ctx context.Context, store, clusterRetained *sessionst
 	return nil
 }
 
-func (b *Broker) newRestorer() *sessionRestorer {
+func (sh *Shards) newRestorer() *sessionRestorer {
+	b := sh.b
 	return &sessionRestorer{b: b, now: b.clock.Now(), awake: b.awake(), began: time.Now(), log: b.o.Log}
-}
-
-// persistRetainedExpiry registers a callback that deletes expired retained messages from disk.
-func (b *Broker) persistRetainedExpiry() {
-	b.retained.OnSweep(func(topic []byte) {
-		b.retainedState.Shard(sessionstore.TopicShard(topic)).Clear(topic, func() (version uint64, gone bool) {
-			if b.retained.Has(string(topic)) {
-				return 0, false
-			}
-			return b.expireRetained(topic), true
-		})
-	})
-}
-
-// expireRetained notifies the cluster layer that a topic's retained message has expired, and
-// returns the message's version to store as a tombstone. It returns 0 on a standalone node.
-func (b *Broker) expireRetained(topic []byte) (version uint64) {
-	if b.peers == nil {
-		return 0
-	}
-	return b.peers.Expired(topic)
 }
 
 // sessionRestorer loads session shards: all of them when a standalone node starts, or the shards
@@ -176,7 +157,7 @@ func (r *sessionRestorer) load(ctx context.Context, shards []*sessionstore.Shard
 // loadShard loads a shard. A cluster's session shard may be left incomplete.
 func (r *sessionRestorer) loadShard(s *sessionstore.Shard) error {
 	restorer := &shardRestorer{sessionRestorer: r, shard: s, byNumber: map[uint64]*durableSession{}}
-	now := r.b.nextVersion()
+	now := r.b.Retained.nextVersion()
 	restorer.disconnect = message.DisconnectWindow{Earliest: now, Latest: now}
 	if s.Shared() && r.b.peers != nil {
 		restorer.disconnect.Earliest = r.b.peers.LastServed(s.Index())
@@ -313,7 +294,7 @@ func (r *shardRestorer) newClient(sid uint64, n *session.Snapshot) *Client {
 	}
 	r.resolveReferences(c, n)
 	n.Shift(-b.clock.Lag())
-	c.sess = session.New(b.limitsOf(c.readRare().identity, n.ClientID), n.ClientID)
+	c.sess = session.New(b.Access.limitsOf(c.readRare().identity, n.ClientID), n.ClientID)
 	c.restoreSession(r.offlineSince(), n)
 	d := c.makeDurable(b, shard, sid)
 	for _, list := range [][]session.SnapshotMessage{n.Inflight, n.Waiting} {
@@ -322,7 +303,7 @@ func (r *shardRestorer) newClient(sid uint64, n *session.Snapshot) *Client {
 			d.last = max(d.last, list[i].Number)
 		}
 	}
-	d.loadNumber = b.loader.loaded.Add(1)
+	d.loadNumber = b.Shards.loader.loaded.Add(1)
 	d.token, d.restored, d.lastSeen = n.Token, d.last, n.LastSeen
 	if seen := &d.lastSeen; seen.Cause == session.NodeDown && seen.At == 0 {
 		seen.At = r.now // no disconnect was stored
@@ -382,9 +363,9 @@ func (r *shardRestorer) activate(c *Client, n *session.Snapshot) {
 		}
 		b.addRoute(s)
 	}
-	b.dropPurged(c, b.bans.Load())
+	b.Access.dropPurged(c, b.Access.bans.Load())
 	for _, l := range r.purges {
-		b.dropPurged(c, l)
+		b.Access.dropPurged(c, l)
 	}
 	r.deliverPostponed(c)
 	// Not all of the messages of these subscriptions pass through an offline session.
@@ -468,10 +449,10 @@ func (r *shardRestorer) Retained(m *message.Message, version uint64) error {
 	if isStatus && r.b.o.Presence.Enabled && m.Expired(r.now) {
 		r.b.Presence.AddExpired(m)
 	}
-	belongs := r.b.retainedState.Shard(sessionstore.TopicShard(m.Topic)) == r.shard
+	belongs := r.b.Retained.shards.Shard(sessionstore.TopicShard(m.Topic)) == r.shard
 	if belongs && r.b.peers == nil && version != 0 { // a will may still be pending
-		r.b.willTopics.watch(m.Topic, version)
-		r.b.eventSequence.next(int64(version>>presence.NodeBits)/1000 + 1)
+		r.b.Wills.topics.watch(m.Topic, version)
+		r.b.Events.sequence.next(int64(version>>presence.NodeBits)/1000 + 1)
 	}
 	if !belongs || r.b.peers == nil {
 		version = 0 // the version is not one of this cluster
@@ -496,7 +477,7 @@ func (r *shardRestorer) Retained(m *message.Message, version uint64) error {
 	if r.b.peers != nil {
 		r.b.peers.Restored(m, version)
 	}
-	if err := r.b.retained.Restore(m); err != nil {
+	if err := r.b.Retained.store.Restore(m); err != nil {
 		return errTooManyRetained(err)
 	}
 	return nil
@@ -511,27 +492,27 @@ func (r *sessionRestorer) moveRetained(ctx context.Context) error {
 	}
 	b := r.b
 	set := func(m *message.Message) (uint64, error) {
-		if b.retained.Has(string(m.Topic)) || b.peers != nil && !b.peers.Restored(m, 0) {
+		if b.Retained.store.Has(string(m.Topic)) || b.peers != nil && !b.peers.Restored(m, 0) {
 			return 0, ErrOlder
 		}
-		return 0, b.retained.Restore(m)
+		return 0, b.Retained.store.Restore(m)
 	}
 	for _, p := range r.mu.away {
-		_, err := b.retainedState.Shard(sessionstore.TopicShard(p.m.Topic)).Retain(sessionstore.CommitWaiters{}, p.m, nil, set)
+		_, err := b.Retained.shards.Shard(sessionstore.TopicShard(p.m.Topic)).Retain(sessionstore.CommitWaiters{}, p.m, nil, set)
 		if err != nil && err != ErrOlder {
 			return errTooManyRetained(err)
 		}
 	}
 	// Commit the new copies before deleting the old ones, and commit the whole move before clients
 	// can change these topics.
-	if err := b.waitForCommits(ctx); err != nil {
+	if err := b.Shards.waitForCommits(ctx); err != nil {
 		return err
 	}
 	for _, p := range r.mu.away {
 		p.from.Clear(p.m.Topic, func() (uint64, bool) { return 0, true })
 		p.m.Release()
 	}
-	return b.waitForCommits(ctx)
+	return b.Shards.waitForCommits(ctx)
 }
 
 // flushShardSet blocks until all commands of the shard set are committed, the set fails or ctx is
@@ -560,7 +541,7 @@ func (r *shardRestorer) Posted(p sessionstore.OutboxOrigin, sid uint64, id uint1
 	// Recovered messages are routed by event loop 0. To preserve order, the session's new messages
 	// must use the same loop, so d.lane must keep its initial value of 0. Incrementing d.routing
 	// ensures this, because d.lane changes only while d.routing is 0.
-	r.b.watchWillTopic(m.Topic, disconnect)
+	r.b.Wills.watchWillTopic(m.Topic, disconnect)
 	d := r.byNumber[sid]
 	if d != nil {
 		d.routing.Add(1)

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/millrace-mq/millrace/internal/broker/insight"
 	"github.com/millrace-mq/millrace/internal/history"
 	"github.com/millrace-mq/millrace/internal/platform/fairshare"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
@@ -19,7 +20,16 @@ import (
 // This file implements the client search of the admin API, which must work with a million clients
 // without blocking them. Lists are ordered by client identifier (see clientOrder), and lock one
 // client at a time. A search by topic or filter uses the router to find the candidates. Lists omit
-// sessions that are not loaded yet; see Broker.AwaitLoaded.
+// sessions that are not loaded yet; see Shards.AwaitLoaded.
+
+// Directory lists and describes clients for operators.
+// It is safe for concurrent use.
+type Directory struct {
+	b *Broker
+
+	departed departedClients
+	ended    *insight.RecentConnections
+}
 
 // ClientInfo summarizes a client for operators. For an offline client without a session, Expiry is
 // 0, and only the fields up to Node are set.
@@ -83,27 +93,27 @@ const maxClientScan = 20_000
 // PrepareList blocks until the sessions are loaded, and sorted if q needs that. With a million
 // sessions, this takes seconds. If ctx is done first, it returns an error, and the next call
 // continues the work. It must not run on an event loop.
-func (b *Broker) PrepareList(ctx context.Context, q *ClientQuery) error {
-	if err := b.AwaitLoaded(ctx); err != nil || q.ID != "" || q.Filter != "" || q.Topic != "" {
+func (dir *Directory) PrepareList(ctx context.Context, q *ClientQuery) error {
+	if err := dir.b.Shards.AwaitLoaded(ctx); err != nil || q.ID != "" || q.Filter != "" || q.Topic != "" {
 		return err
 	}
-	return b.clients.sortAll(ctx)
+	return dir.b.clients.sortAll(ctx)
 }
 
 // SortedClients returns up to limit clients that match q, ordered bytewise by ID. The list starts
 // with the first match whose ID sorts after the given ID. It must not run on an event loop.
-func (b *Broker) SortedClients(ctx context.Context, q *ClientQuery, after string, limit int) ([]ClientInfo, error) {
+func (dir *Directory) SortedClients(ctx context.Context, q *ClientQuery, after string, limit int) ([]ClientInfo, error) {
 	list := make([]ClientInfo, 0, limit)
-	for c := range b.listCandidates(q, successor(after)) {
+	for c := range dir.listCandidates(q, successor(after)) {
 		if len(list) == limit || ctx.Err() != nil {
 			break
 		}
-		if info, ok := b.inspect(c, q); ok {
+		if info, ok := dir.inspect(c, q); ok {
 			list = append(list, info)
 		}
 	}
-	if b.mayMatchDeparted(q) && limit > 0 {
-		list = b.addDeparted(ctx, list, q, after, limit)
+	if dir.mayMatchDeparted(q) && limit > 0 {
+		list = dir.addDeparted(ctx, list, q, after, limit)
 	}
 	return list, context.Cause(ctx)
 }
@@ -117,13 +127,13 @@ type Backlog struct {
 // Backlogs returns the backlogs of up to limit connected clients, keyed by client ID. It omits
 // backlogs with fewer messages than minMessages. Backlogs scans the whole registry, so
 // it must not run on an event loop.
-func (b *Broker) Backlogs(minMessages, limit int) map[string]Backlog {
+func (dir *Directory) Backlogs(minMessages, limit int) map[string]Backlog {
 	found := map[string]Backlog{}
 	var batch []*Client
 	for i := range registryShards {
-		batch = b.clients.appendShard(batch[:0], i)
+		batch = dir.b.clients.appendShard(batch[:0], i)
 		for _, c := range batch {
-			if len(found) == limit || c.load() < minMessages || !c.hasFlag(online) || b.isOwnClient(c.id()) {
+			if len(found) == limit || c.load() < minMessages || !c.hasFlag(online) || dir.b.isOwnClient(c.id()) {
 				continue
 			}
 			c.mu.Lock()
@@ -154,14 +164,14 @@ func (r *clientRegistry) appendShard(list []*Client, shard int) []*Client {
 
 // listCandidates returns, in order, the clients that may match q and whose identifiers are at least
 // from.
-func (b *Broker) listCandidates(q *ClientQuery, from string) iter.Seq[*Client] {
+func (dir *Directory) listCandidates(q *ClientQuery, from string) iter.Seq[*Client] {
 	var list []*Client
 	if q.ID == "" {
 		var few bool
-		if list, few = b.subscribers(q); !few {
-			return b.clients.ascend(from, q.Prefix, q.mayMatch)
+		if list, few = dir.subscribers(q); !few {
+			return dir.b.clients.ascend(from, q.Prefix, q.mayMatch)
 		}
-	} else if c := b.findClient(q.ID); c != nil {
+	} else if c := dir.b.Shards.findClient(q.ID); c != nil {
 		list = append(list, c)
 	}
 	list = slices.DeleteFunc(list, func(c *Client) bool { return c.id() < from || !q.mayMatch(c) })
@@ -176,7 +186,7 @@ func (b *Broker) listCandidates(q *ClientQuery, from string) iter.Seq[*Client] {
 //   - the query has no topic or filter;
 //   - the topic or filter starts with "$", because queue subscriptions are not in the router; or
 //   - so many clients match that a scan finds them quickly.
-func (b *Broker) subscribers(q *ClientQuery) (list []*Client, few bool) {
+func (dir *Directory) subscribers(q *ClientQuery) (list []*Client, few bool) {
 	name := q.Topic
 	if _, rest, _, err := topic.ParseShared(q.Filter); err == nil && q.Filter != "" {
 		name = rest
@@ -185,7 +195,7 @@ func (b *Broker) subscribers(q *ClientQuery) (list []*Client, few bool) {
 		return nil, false
 	}
 	var found topic.Matches[subscription]
-	b.router.Match([]byte(name), &found)
+	dir.b.router.Match([]byte(name), &found)
 	take := func(s *subscription) bool {
 		list = append(list, owner(s))
 		return len(list) <= maxClientScan
@@ -217,7 +227,7 @@ func (q *ClientQuery) mayMatch(c *Client) bool {
 }
 
 // inspect returns the ClientInfo of c and reports whether c matches q.
-func (b *Broker) inspect(c *Client, q *ClientQuery) (info ClientInfo, ok bool) {
+func (dir *Directory) inspect(c *Client, q *ClientQuery) (info ClientInfo, ok bool) {
 	if !strings.HasPrefix(c.id(), q.Prefix) {
 		return info, false
 	}
@@ -240,7 +250,7 @@ func (b *Broker) inspect(c *Client, q *ClientQuery) (info ClientInfo, ok bool) {
 	}
 	if connection == nil {
 		if info.EndsIn = -1; c.sess.Expires() {
-			info.EndsIn = max(0, head.EndsAt-b.awake())
+			info.EndsIn = max(0, head.EndsAt-dir.b.awake())
 		}
 		if seen := c.lastSeen(); seen != nil && seen.At != 0 {
 			info.Since, info.Reason = seen.At, seen.Cause.String()
@@ -288,7 +298,7 @@ type SubscriptionCursor struct {
 // Subscriptions returns up to limit subscriptions of the clients that match q, ordered by client
 // identifier. If q has a filter or a topic, only the subscriptions that match it are returned. A
 // page may be short although more follow.
-func (b *Broker) Subscriptions(q *ClientQuery, from SubscriptionCursor, limit int) (list []SubscriptionInfo, next SubscriptionCursor) {
+func (dir *Directory) Subscriptions(q *ClientQuery, from SubscriptionCursor, limit int) (list []SubscriptionInfo, next SubscriptionCursor) {
 	collect := func(c *Client) (complete bool) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
@@ -306,7 +316,7 @@ func (b *Broker) Subscriptions(q *ClientQuery, from SubscriptionCursor, limit in
 		return true
 	}
 	examined := 0
-	for c := range b.listCandidates(q, from.Client) {
+	for c := range dir.listCandidates(q, from.Client) {
 		if examined++; examined > maxClientScan || !collect(c) {
 			next.Client = c.id()
 			break
@@ -340,15 +350,15 @@ type MessageInfo struct {
 
 // Client returns the details of the client with the given identifier, or nil if there is none. The
 // limit argument limits both the number of subscriptions and the number of messages in the result.
-func (b *Broker) Client(id string, limit int) *ClientDetail {
-	c := b.findClient(id)
+func (dir *Directory) Client(id string, limit int) *ClientDetail {
+	c := dir.b.Shards.findClient(id)
 	if c == nil {
-		if info, ok := b.inspectDeparted(id); ok {
+		if info, ok := dir.inspectDeparted(id); ok {
 			return &ClientDetail{ClientInfo: info}
 		}
 		return nil
 	}
-	info, ok := b.inspect(c, new(ClientQuery))
+	info, ok := dir.inspect(c, new(ClientQuery))
 	if !ok {
 		return nil
 	}

@@ -31,11 +31,11 @@ func newPartlyLoaded(t *testing.T, n int) (*sessionOwner, []string) {
 		s.Subscribe(none, sid, "cmd/"+id, &session.SubOptions{QoS: 1}, "")
 		s.Subscribe(none, sid, "all/#", &session.SubOptions{QoS: 1}, "")
 	}
-	if err := h.waitForCommits(t.Context()); err != nil {
+	if err := h.Shards.waitForCommits(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	h.CloseShards([]*sessionstore.Shard{s}, nil)
-	h.loader.running = true
+	h.Shards.Close([]*sessionstore.Shard{s}, nil)
+	h.Shards.loader.running = true
 	h.open(0)
 	return h, ids
 }
@@ -45,7 +45,7 @@ func TestShardServesBeforeItIsLoaded(t *testing.T) {
 		h, ids := newPartlyLoaded(t, stored)
 		expectLoaded := func(after string, want uint64) {
 			t.Helper()
-			if got := h.loader.loaded.Load(); got != want {
+			if got := h.Shards.loader.loaded.Load(); got != want {
 				t.Errorf("%d of %d sessions were read after %s, want %d", got, stored, after, want)
 			}
 		}
@@ -55,7 +55,7 @@ func TestShardServesBeforeItIsLoaded(t *testing.T) {
 		h.dial(t, mqtt.V5, "backend", nil).publish(mqtt.Publish{Topic: []byte("cmd/" + ids[100]), QoS: 1, PacketID: 1, Payload: []byte("1")})
 		expectLoaded("a command", 66)
 		h.resume(ids[100]).expectPayloads("1")
-		if h.Client(ids[101], 1) == nil {
+		if h.Directory.Client(ids[101], 1) == nil {
 			t.Error("an operator does not find an unloaded session")
 		}
 	}
@@ -69,16 +69,16 @@ func TestMessageForManyUnloadedSessions(t *testing.T) {
 		backend.write((&mqtt.Publish{Topic: []byte(name), QoS: 1, PacketID: uint16(i + 1), Payload: fmt.Append(nil, i)}).Append(nil, mqtt.V5))
 	}
 	backend.quiet() // no PUBACK yet
-	if got := h.loader.loaded.Load(); got > 200 {
+	if got := h.Shards.loader.loaded.Load(); got > 200 {
 		t.Errorf("the event loop has read %d sessions", got)
 	}
 	h.resume(ids[900]).expectPayloads("0", "1", "2")
-	h.loadInBackground()
+	h.Shards.loadInBackground()
 	backend.expectAcks(3)
-	h.CloseShards([]*sessionstore.Shard{h.sessions.Shard(0)}, nil)
+	h.Shards.Close([]*sessionstore.Shard{h.sessions.Shard(0)}, nil)
 	h.open(0)
 	for _, id := range ids[:900] {
-		if got := h.Client(id, 9).Messages; len(got) != 2 || got[0].Topic != "all/x" || got[1].Topic != "all/y" {
+		if got := h.Directory.Client(id, 9).Messages; len(got) != 2 || got[0].Topic != "all/x" || got[1].Topic != "all/y" {
 			t.Fatalf("%s has stored %v", id, got)
 		}
 	}
@@ -90,8 +90,8 @@ func TestPlannedMoveCompletesPostponedMessage(t *testing.T) {
 	backend.write((&mqtt.Publish{Topic: []byte("all/x"), QoS: 1, PacketID: 1}).Append(nil, mqtt.V5))
 	backend.quiet()
 	shards := []*sessionstore.Shard{h.sessions.Shard(0)}
-	h.PauseShards(shards)
-	h.CloseShards(shards, nil)
+	h.Shards.Pause(shards)
+	h.Shards.Close(shards, nil)
 	backend.expectAcks(1)
 }
 
@@ -100,7 +100,7 @@ func TestPostponedMessageFailsWithItsShard(t *testing.T) {
 	backend := h.dial(t, mqtt.V5, "backend", nil)
 	backend.write((&mqtt.Publish{Topic: []byte("all/x"), QoS: 1, PacketID: 1}).Append(nil, mqtt.V5))
 	backend.quiet()
-	h.CloseShards([]*sessionstore.Shard{h.sessions.Shard(0)}, nil)
+	h.Shards.Close([]*sessionstore.Shard{h.sessions.Shard(0)}, nil)
 	if last, _ := backend.closed(); last.Type == mqtt.PUBACK {
 		t.Error("a message that most sessions lack was acknowledged")
 	}
@@ -133,7 +133,7 @@ func TestConnectionsWithTrafficAreReattachedFirst(t *testing.T) {
 	occupyWindow(idleReattachWindow)
 	h.open(h.shut(ids[0]))
 	h.awaitBulkTasks(nil)
-	h.noteReattachProgress(0, h.awake()+testTimeout.Milliseconds())
+	h.Shards.noteReattachProgress(0, h.awake()+testTimeout.Milliseconds())
 	devices[3].quiet()
 	backend.publish(mqtt.Publish{Topic: []byte("cmd"), QoS: 1, PacketID: 1, Payload: []byte("1")})
 	devices[0].expectPayloads("1")

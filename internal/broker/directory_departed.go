@@ -35,8 +35,8 @@ const (
 
 // listDeparted returns the sorted IDs of clients that were recently departed. The caller must not
 // modify the result.
-func (b *Broker) listDeparted() []string {
-	d := &b.departed
+func (dir *Directory) listDeparted() []string {
+	d := &dir.departed
 	d.mu.Lock()
 	ids, expires := d.ids, d.expires
 	d.mu.Unlock()
@@ -45,11 +45,11 @@ func (b *Broker) listDeparted() []string {
 		return ids
 	}
 	ids = nil
-	statusHost{b}.EachStatus(func(_ status.Worker, m *message.Message) {
+	statusHost{dir.b}.EachStatus(func(_ status.Worker, m *message.Message) {
 		if presence.Summarize(m.Payload).Online {
 			return
 		}
-		if id := presence.ClientID(m.Topic); b.servesShardOf(id) && b.clients.find(id) == nil {
+		if id := presence.ClientID(m.Topic); dir.servesShardOf(id) && dir.b.clients.find(id) == nil {
 			ids = append(ids, id)
 		}
 	})
@@ -62,40 +62,40 @@ func (b *Broker) listDeparted() []string {
 	return ids
 }
 
-func (b *Broker) servesShardOf(clientID string) bool {
-	return b.serving.Load().shards>>sessionstore.ShardOf(clientID)&1 != 0
+func (dir *Directory) servesShardOf(clientID string) bool {
+	return dir.b.Shards.serving.Load().shards>>sessionstore.ShardOf(clientID)&1 != 0
 }
 
 // mayMatchDeparted reports whether a client without a session can match q.
-func (b *Broker) mayMatchDeparted(q *ClientQuery) bool {
-	return b.o.Presence.Enabled && !q.Persistent && q.Filter == "" && q.Topic == "" && q.Waiting == 0 && (q.Connected == nil || !*q.Connected)
+func (dir *Directory) mayMatchDeparted(q *ClientQuery) bool {
+	return dir.b.o.Presence.Enabled && !q.Persistent && q.Filter == "" && q.Topic == "" && q.Waiting == 0 && (q.Connected == nil || !*q.Connected)
 }
 
 // inspectDeparted describes a client without a session by its offline status, if it has one.
-func (b *Broker) inspectDeparted(id string) (info ClientInfo, ok bool) {
-	m := b.Retained(presence.AppendTopic(nil, id))
+func (dir *Directory) inspectDeparted(id string) (info ClientInfo, ok bool) {
+	m := dir.b.Retained.Get(presence.AppendTopic(nil, id))
 	if m == nil {
 		return info, false
 	}
 	defer m.Release()
 	s, err := presence.Decode(m.Payload)
 	since, _ := time.Parse(presence.TimeLayout, s.Since) // valid in every status
-	info = ClientInfo{ID: id, User: s.User, Since: b.clock.FromDate(since), Reason: s.Reason, Node: s.Node}
+	info = ClientInfo{ID: id, User: s.User, Since: dir.b.clock.FromDate(since), Reason: s.Reason, Node: s.Node}
 	if at, err := netip.ParseAddrPort(s.Address); err == nil {
 		info.Remote = net.TCPAddrFromAddrPort(at)
 	}
-	return info, err == nil && s.State == presence.Offline && b.servesShardOf(id) && b.clients.find(id) == nil
+	return info, err == nil && s.State == presence.Offline && dir.servesShardOf(id) && dir.b.clients.find(id) == nil
 }
 
 // addDeparted merges the departed clients into a result of SortedClients.
-func (b *Broker) addDeparted(ctx context.Context, list []ClientInfo, q *ClientQuery, after string, limit int) []ClientInfo {
-	ids, sessions := b.listDeparted(), len(list)
+func (dir *Directory) addDeparted(ctx context.Context, list []ClientInfo, q *ClientQuery, after string, limit int) []ClientInfo {
+	ids, sessions := dir.listDeparted(), len(list)
 	first, _ := slices.BinarySearch(ids, max(successor(after), q.Prefix))
 	for _, id := range ids[first:] {
 		if len(list)-sessions == limit || sessions == limit && id > list[sessions-1].ID || !strings.HasPrefix(id, q.Prefix) || ctx.Err() != nil {
 			break
 		}
-		if info, ok := b.inspectDeparted(id); ok && (q.ID == "" || q.ID == id) && (q.User == "" || q.User == info.User) && q.matchesLastSeen(&info) {
+		if info, ok := dir.inspectDeparted(id); ok && (q.ID == "" || q.ID == id) && (q.User == "" || q.User == info.User) && q.matchesLastSeen(&info) {
 			list = append(list, info)
 		}
 	}

@@ -19,7 +19,7 @@ import (
 // Each node carries out a purge on its own data when it learns of the ban, when it starts and when
 // it takes over sessions. Retained messages are removed as if they had expired, so subscribers
 // receive nothing and a newer message of another client is never cleared. A matching message that
-// reaches the node later is withheld; see Broker.IsStillAuthorized.
+// reaches the node later is withheld; see AccessControl.IsStillAuthorized.
 //
 // A purge outlives its ban, for the nodes that have missed it. Messages that a matching client
 // publishes after the ban carry the purge's number in their author, which exempts them.
@@ -113,8 +113,8 @@ func (l *purgeList) match(b *Broker, identity string, sender uint64) purgeMatch 
 }
 
 // currentPurges returns nil if there are no purges.
-func (b *Broker) currentPurges() *purgeList {
-	if l := b.bans.Load(); l != nil {
+func (ac *AccessControl) currentPurges() *purgeList {
+	if l := ac.bans.Load(); l != nil {
 		return l.purges
 	}
 	return nil
@@ -147,25 +147,25 @@ func (l *purgeList) markAuthor(b *Broker, identity string, sender uint64) marked
 // MarkAuthor returns the Message.Author for a new message, which exempts it from the purges of
 // ended bans. identity is the encoded publisher or "", and sender is the Message.Sender. It is safe
 // for concurrent use.
-func (b *Broker) MarkAuthor(identity string, sender uint64) string {
-	return b.currentPurges().markAuthor(b, identity, sender).text
+func (ac *AccessControl) MarkAuthor(identity string, sender uint64) string {
+	return ac.currentPurges().markAuthor(ac.b, identity, sender).text
 }
 
 // isPurged reports whether m was published before the end of a ban with Purge of its publisher.
-func (b *Broker) isPurged(m *message.Message) bool { return b.isPurgedBy(b.bans.Load(), m) }
+func (ac *AccessControl) isPurged(m *message.Message) bool { return ac.isPurgedBy(ac.bans.Load(), m) }
 
-func (b *Broker) isPurgedBy(l *banList, m *message.Message) bool {
+func (ac *AccessControl) isPurgedBy(l *banList, m *message.Message) bool {
 	if l == nil || l.purges == nil {
 		return false
 	}
 	identity, after, marked := message.SplitAuthor(m.Author)
-	switch purge := l.purges.match(b, identity, m.Sender); {
+	switch purge := l.purges.match(ac.b, identity, m.Sender); {
 	case !purge.found:
 		return false
 	case marked:
 		return after < purge.number
 	case m.QoS == 0 && !m.Retain: // such a message has no author that could be marked
-		return b.clock.Now() < purge.until
+		return ac.b.clock.Now() < purge.until
 	}
 	return true
 }
@@ -174,34 +174,35 @@ func (b *Broker) isPurgedBy(l *banList, m *message.Message) bool {
 const purgeCommitTimeout = 2 * time.Second
 
 // awaitPurge waits until the deletions of a purge are stored.
-func (b *Broker) awaitPurge() {
+func (ac *AccessControl) awaitPurge() {
 	ctx, cancel := context.WithTimeout(context.Background(), purgeCommitTimeout)
 	defer cancel()
-	_ = b.waitForCommits(ctx) // the node that next loads the data repeats the purge
+	_ = ac.b.Shards.waitForCommits(ctx) // the node that next loads the data repeats the purge
 }
 
 // purgeRetained deletes this node's retained messages for which isPurged is true.
-func (b *Broker) purgeRetained() {
-	if n := b.retained.RemoveIf(b.isPurged); n > 0 {
-		b.flushState()
-		b.o.Log.Info("deleted the retained messages of banned clients", "messages", n)
+func (ac *AccessControl) purgeRetained() {
+	if n := ac.b.Retained.store.RemoveIf(ac.isPurged); n > 0 {
+		ac.b.flushState()
+		ac.b.o.Log.Info("deleted the retained messages of banned clients", "messages", n)
 	}
 }
 
 // purgeSessions drops the undelivered messages for which isPurged is true from the sessions that
 // this node serves. It must not be called on an event loop.
-func (b *Broker) purgeSessions() {
-	l := b.bans.Load()
+func (ac *AccessControl) purgeSessions() {
+	b := ac.b
+	l := ac.bans.Load()
 	if l == nil || l.purges == nil {
 		return
 	}
-	b.loader.mu.Lock()
-	for _, r := range b.loader.shards {
+	b.Shards.loader.mu.Lock()
+	for _, r := range b.Shards.loader.shards {
 		if r != nil {
 			r.purges = append(r.purges, l)
 		}
 	}
-	b.loader.mu.Unlock()
+	b.Shards.loader.mu.Unlock()
 	b.clients.each(func(c *Client) {
 		if c.load() == 0 {
 			return
@@ -209,7 +210,7 @@ func (b *Broker) purgeSessions() {
 		b.poller.Turn(func(t *netpoll.Turn) {
 			c.mu.Lock()
 			defer c.mu.Unlock()
-			if !c.hasFlag(dead) && b.dropPurged(c, l) {
+			if !c.hasFlag(dead) && ac.dropPurged(c, l) {
 				b.worker(t).MarkDirty()
 			}
 		})
@@ -218,6 +219,6 @@ func (b *Broker) purgeSessions() {
 
 // dropPurged drops the messages of c that the bans in l purge, and reports whether there were any.
 // l may be nil. The caller must hold c.mu.
-func (b *Broker) dropPurged(c *Client, l *banList) bool {
-	return l != nil && c.sess.DropUnauthorized(func(m *message.Message) bool { return !b.isPurgedBy(l, m) }) > 0
+func (ac *AccessControl) dropPurged(c *Client, l *banList) bool {
+	return l != nil && c.sess.DropUnauthorized(func(m *message.Message) bool { return !ac.isPurgedBy(l, m) }) > 0
 }

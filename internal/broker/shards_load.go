@@ -55,7 +55,7 @@ func (r *shardRestorer) beginLoad() (err error) {
 	r.byNumber, r.counts = nil, map[string]int{}
 	done := false
 	if err = r.stored.LoadEager(); err == nil {
-		done, err = r.stored.LoadNext(2 * b.demandBatch())
+		done, err = r.stored.LoadNext(2 * b.Shards.demandBatch())
 	}
 	for err == nil && r.counts != nil && (done || !b.peers.KnowsFilters(index)) {
 		err = r.countFilters()
@@ -64,7 +64,7 @@ func (r *shardRestorer) beginLoad() (err error) {
 		r.stored.Close()
 		return err
 	}
-	l := &b.loader
+	l := &b.Shards.loader
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.shards[index] = r
@@ -74,8 +74,8 @@ func (r *shardRestorer) beginLoad() (err error) {
 
 // demandBatch returns the number of subscribers that a message loads from one shard before it is
 // postponed.
-func (b *Broker) demandBatch() int {
-	if b.o.SlowFailover > 0 {
+func (sh *Shards) demandBatch() int {
+	if sh.b.o.SlowFailover > 0 {
 		return 0
 	}
 	return loadBatch
@@ -93,21 +93,22 @@ func (r *shardRestorer) countFilters() error {
 }
 
 // IsLoadingSessions reports whether any open shard is only partly in memory.
-func (b *Broker) IsLoadingSessions() bool { return b.loader.incomplete.Load() != 0 }
+func (sh *Shards) IsLoadingSessions() bool { return sh.loader.incomplete.Load() != 0 }
 
 // startBackgroundLoad starts loadInBackground, if it has work and is not running.
-func (b *Broker) startBackgroundLoad() {
-	l := &b.loader
+func (sh *Shards) startBackgroundLoad() {
+	l := &sh.loader
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if !l.running && l.incomplete.Load() != 0 {
 		l.running = true
-		go b.loadInBackground() // exits when all shards are complete or the broker stops
+		go sh.loadInBackground() // exits when all shards are complete or the broker stops
 	}
 }
 
-func (b *Broker) loadInBackground() {
-	began, before := time.Now(), b.loader.loaded.Load()
+func (sh *Shards) loadInBackground() {
+	b := sh.b
+	began, before := time.Now(), sh.loader.loaded.Load()
 	for pause, more := max(loadSlice, b.o.SlowFailover), true; more; {
 		select {
 		case <-b.stop:
@@ -115,20 +116,20 @@ func (b *Broker) loadInBackground() {
 		case <-time.After(pause):
 		}
 		slice, urgent := time.Now(), false
-		for more, urgent = b.loadNextBatch(); more && time.Since(slice) < loadSlice && b.o.SlowFailover == 0; {
-			more, urgent = b.loadNextBatch()
+		for more, urgent = sh.loadNextBatch(); more && time.Since(slice) < loadSlice && b.o.SlowFailover == 0; {
+			more, urgent = sh.loadNextBatch()
 		}
 		if pause = max(time.Since(slice), b.o.SlowFailover/4); urgent {
 			pause /= 8
 		}
 	}
-	b.o.Log.Info("finished loading the sessions that were reassigned to this node", "sessions", b.loader.loaded.Load()-before,
+	b.o.Log.Info("finished loading the sessions that were reassigned to this node", "sessions", sh.loader.loaded.Load()-before,
 		"took", time.Since(began).Round(time.Millisecond).String())
 }
 
 // loadNextBatch does one step of the background work. urgent is true if a publisher waits for it.
-func (b *Broker) loadNextBatch() (more, urgent bool) {
-	l := &b.loader
+func (sh *Shards) loadNextBatch() (more, urgent bool) {
+	l := &sh.loader
 	l.mu.Lock()
 	next := slices.IndexFunc(l.shards[:], func(r *shardRestorer) bool { return r != nil && r.counts != nil })
 	waiting := slices.IndexFunc(l.shards[:], func(r *shardRestorer) bool { return r != nil && len(r.postponed) > 0 })
@@ -144,14 +145,14 @@ func (b *Broker) loadNextBatch() (more, urgent bool) {
 	if !more {
 		return false, false
 	}
-	b.poller.Turn(func(t *netpoll.Turn) { b.worker(t).readShard(next, (*shardRestorer).advance) })
+	sh.b.poller.Turn(func(t *netpoll.Turn) { sh.readShard(sh.b.worker(t), next, (*shardRestorer).advance) })
 	return true, waiting >= 0
 }
 
 // readShard calls read under sessionLoader.mu, unless the shard is complete. If read fails, this
 // node stops serving the shard. The caller must not hold a client's mutex.
-func (w *Worker) readShard(index int, read func(*shardRestorer) error) {
-	l := &w.b.loader
+func (sh *Shards) readShard(w *Worker, index int, read func(*shardRestorer) error) {
+	l := &sh.loader
 	l.mu.Lock()
 	r := l.shards[index]
 	if r == nil {
@@ -168,15 +169,15 @@ func (w *Worker) readShard(index int, read func(*shardRestorer) error) {
 		r.shard.Abandon()
 	}
 	if err != nil {
-		w.b.SetServing(1<<index, false)
+		sh.SetServing(1<<index, false)
 	} else if complete {
-		w.b.endLoad(r.shard, nil)
+		sh.endLoad(r.shard, nil)
 	}
 }
 
 // endLoad ends the loading of a shard, and reports err to its postponed messages.
-func (b *Broker) endLoad(s *sessionstore.Shard, err error) {
-	l := &b.loader
+func (sh *Shards) endLoad(s *sessionstore.Shard, err error) {
+	l := &sh.loader
 	l.mu.Lock()
 	r := l.shards[s.Index()]
 	if r == nil || r.shard != s {
@@ -187,7 +188,7 @@ func (b *Broker) endLoad(s *sessionstore.Shard, err error) {
 	l.incomplete.And(^(uint64(1) << s.Index()))
 	l.mu.Unlock()
 	r.stored.Close()
-	b.sessions.Loaded()
+	sh.b.sessions.Loaded()
 	for _, x := range r.postponed {
 		x.blob.Release()
 		x.m.Release()
@@ -199,11 +200,11 @@ func (b *Broker) endLoad(s *sessionstore.Shard, err error) {
 
 // completePostponed loads the rest of a shard if messages wait for that. They would fail if the
 // shard moved first.
-func (b *Broker) completePostponed(index int) {
+func (sh *Shards) completePostponed(index int) {
 	for more := true; more; {
 		more = false
-		b.poller.Turn(func(t *netpoll.Turn) {
-			b.worker(t).readShard(index, func(r *shardRestorer) (err error) {
+		sh.b.poller.Turn(func(t *netpoll.Turn) {
+			sh.readShard(sh.b.worker(t), index, func(r *shardRestorer) (err error) {
 				if len(r.postponed) > 0 {
 					err = r.advance()
 					more = err == nil
@@ -225,13 +226,13 @@ func (r *shardRestorer) advance() (err error) {
 
 // loadClient loads the stored session of a client identifier, if there is one. The caller must not
 // hold a client's mutex.
-func (w *Worker) loadClient(id string) {
-	if w.b.mayBeUnloaded(id) {
-		w.readShard(sessionstore.ShardOf(id), func(r *shardRestorer) error { return r.loadClient(id) })
+func (sh *Shards) loadClient(w *Worker, id string) {
+	if sh.mayBeUnloaded(id) {
+		sh.readShard(w, sessionstore.ShardOf(id), func(r *shardRestorer) error { return r.loadClient(id) })
 	}
 }
 
-// loadClient implements Worker.loadClient. A lookup costs as much as loading several sessions in
+// loadClient implements Shards.loadClient. A lookup costs as much as loading several sessions in
 // order, so a shard that many clients ask for is also loaded in order, at their pace.
 func (r *shardRestorer) loadClient(id string) error {
 	err := r.stored.LoadClient(id)
@@ -241,29 +242,29 @@ func (r *shardRestorer) loadClient(id string) error {
 	return err
 }
 
-func (b *Broker) mayBeUnloaded(id string) bool {
-	incomplete := b.loader.incomplete.Load()
+func (sh *Shards) mayBeUnloaded(id string) bool {
+	incomplete := sh.loader.incomplete.Load()
 	return incomplete != 0 && incomplete>>sessionstore.ShardOf(id)&1 != 0
 }
 
 // findClient is like clientRegistry.find, but also finds a session that is not loaded yet.
-func (b *Broker) findClient(id string) *Client {
-	if b.mayBeUnloaded(id) {
-		b.poller.Turn(func(t *netpoll.Turn) { b.worker(t).loadClient(id) })
+func (sh *Shards) findClient(id string) *Client {
+	if sh.mayBeUnloaded(id) {
+		sh.b.poller.Turn(func(t *netpoll.Turn) { sh.loadClient(sh.b.worker(t), id) })
 	}
-	return b.clients.find(id)
+	return sh.b.clients.find(id)
 }
 
 // LoadingShards returns the number of served shards whose sessions are not all in memory yet.
-func (b *Broker) LoadingShards() int { return bits.OnesCount64(b.loader.incomplete.Load()) }
+func (sh *Shards) LoadingShards() int { return bits.OnesCount64(sh.loader.incomplete.Load()) }
 
 // AwaitLoaded blocks until LoadingShards is 0 or the broker stops. It returns an error if ctx is
 // done first.
-func (b *Broker) AwaitLoaded(ctx context.Context) error {
-	for b.LoadingShards() > 0 {
+func (sh *Shards) AwaitLoaded(ctx context.Context) error {
+	for sh.LoadingShards() > 0 {
 		select {
 		case <-time.After(10 * time.Millisecond):
-		case <-b.stop:
+		case <-sh.b.stop:
 			return nil
 		case <-ctx.Done():
 			return context.Cause(ctx)
@@ -284,9 +285,9 @@ func (p *Publication) loadSubscribers(shards uint64) {
 	for ; shards != 0; shards &= shards - 1 {
 		index := bits.TrailingZeros64(shards)
 		// The batches grow, because each search passes over the subscribers that are loaded.
-		for limit, more := b.demandBatch(), true; more; limit = min(2*limit+1, countBatch) {
+		for limit, more := b.Shards.demandBatch(), true; more; limit = min(2*limit+1, countBatch) {
 			more = false
-			p.w.readShard(index, func(r *shardRestorer) error {
+			p.w.b.Shards.readShard(p.w, index, func(r *shardRestorer) error {
 				done, err := r.stored.LoadSubscribers(p.m.Topic, limit)
 				switch {
 				case done || err != nil:
@@ -309,7 +310,7 @@ func (p *Publication) postponeForUnloaded() (count int) {
 		return 0
 	}
 	b := p.w.b
-	l := &b.loader
+	l := &b.Shards.loader
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	p.postponed = postponement{p.unloaded, l.loaded.Load()}
@@ -330,7 +331,7 @@ func (p *Publication) postponeForUnloaded() (count int) {
 	}
 	p.unloaded, p.premerged = 0, false
 	b.router.Match(p.m.Topic, &p.matches) // for the sessions that were loaded since the first match
-	p.localShards &= b.ServedShards()
+	p.localShards &= b.Shards.ServedShards()
 	return count
 }
 
@@ -376,7 +377,7 @@ const (
 )
 
 // unloadSessions removes the sessions of closed shards from the registry, and returns their number.
-func (b *Broker) unloadSessions(shards []*sessionstore.Shard) (sessions int) {
+func (sh *Shards) unloadSessions(shards []*sessionstore.Shard) (sessions int) {
 	var passive bool
 	isOf := func(c *Client) bool {
 		if c.durable == nil || !slices.Contains(shards, c.durable.shard) {
@@ -390,19 +391,19 @@ func (b *Broker) unloadSessions(shards []*sessionstore.Shard) (sessions int) {
 	}
 	var later [sessionstore.Shards][]*Client
 	for _, onlyOnline := range []bool{true, false} { // connections wait for their release
-		b.clients.eachIn(maskOf(shards), func(c *Client) {
-			if !c.hasFlag(isDurable) || onlyOnline && !c.hasFlag(online) || !b.clients.remove(c, isOf) {
+		sh.b.clients.eachIn(maskOf(shards), func(c *Client) {
+			if !c.hasFlag(isDurable) || onlyOnline && !c.hasFlag(online) || !sh.b.clients.remove(c, isOf) {
 				return
 			}
 			if sessions++; passive && sessions > unloadBatch {
 				i := sessionstore.ShardOf(c.id())
 				later[i] = append(later[i], c)
 			} else {
-				b.releaseClient(c)
+				sh.releaseClient(c)
 			}
 		})
 	}
-	u := &b.unloader
+	u := &sh.unloader
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	for i, list := range later {
@@ -410,7 +411,7 @@ func (b *Broker) unloadSessions(shards []*sessionstore.Shard) (sessions int) {
 	}
 	if sessions > 0 && !u.running {
 		u.running = true
-		go u.run(b) // exits when all is freed or the broker stops
+		go u.run(sh.b) // exits when all is freed or the broker stops
 	}
 	return sessions
 }
@@ -445,7 +446,7 @@ func (u *sessionUnloader) release(b *Broker, shard, limit int) {
 	list := u.clients[shard]
 	n := min(limit, len(list))
 	for _, c := range list[:n] {
-		b.releaseClient(c)
+		b.Shards.releaseClient(c)
 	}
 	if u.clients[shard] = list[n:]; n == len(list) {
 		u.clients[shard] = nil

@@ -30,7 +30,7 @@ type reattachmentState struct {
 	// progressAt holds, for each shard that this node owns, the awake time at which it opened or
 	// last accepted a reattachment.
 	progressAt [sessionstore.Shards]atomic.Int64
-	waiting    atomic.Int64 // see Broker.HasWaitingConnections
+	waiting    atomic.Int64 // see Shards.HasWaitingConnections
 
 	mu sync.Mutex
 	// wanted holds the tokens passed to HastenReattach, which may precede the parking.
@@ -39,10 +39,10 @@ type reattachmentState struct {
 
 // HasWaitingConnections reports whether any connection is parked on this node, or has yet to leave
 // a closed shard.
-func (b *Broker) HasWaitingConnections() bool { return b.reattachments.waiting.Load() > 0 }
+func (sh *Shards) HasWaitingConnections() bool { return sh.reattachments.waiting.Load() > 0 }
 
-func (b *Broker) noteReattachProgress(shard int, awake int64) {
-	b.reattachments.progressAt[shard].Store(awake)
+func (sh *Shards) noteReattachProgress(shard int, awake int64) {
+	sh.reattachments.progressAt[shard].Store(awake)
 }
 
 // reattachDeadline returns the awake time until which the session's connection may still be waiting
@@ -51,7 +51,7 @@ func (d *durableSession) reattachDeadline() int64 {
 	if d == nil || d.token == 0 {
 		return 0
 	}
-	return d.b.reattachments.progressAt[d.shard.Index()].Load() + reattachGrace.Milliseconds()
+	return d.b.Shards.reattachments.progressAt[d.shard.Index()].Load() + reattachGrace.Milliseconds()
 }
 
 // requestReattach has the session's connection reattached ahead of the idle ones, if it is waiting
@@ -71,12 +71,12 @@ func (d *durableSession) requestReattach() {
 
 // cancelReattach closes the connection that may be waiting for an offline session, and reports
 // whether there may be one.
-func (b *Broker) cancelReattach(c *Client) bool {
-	defer b.flushState()
+func (sh *Shards) cancelReattach(c *Client) bool {
+	defer sh.b.flushState()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	d := c.durable
-	if c.activeConn != nil || b.awake() >= d.reattachDeadline() || d.ending {
+	if c.activeConn != nil || sh.b.awake() >= d.reattachDeadline() || d.ending {
 		return false
 	}
 	d.requestReattach()
@@ -87,23 +87,23 @@ func (b *Broker) cancelReattach(c *Client) bool {
 
 // HastenReattach reports that the session of the connection with the given token has a message. If
 // this node has parked that connection, it reattaches it ahead of the idle ones.
-func (b *Broker) HastenReattach(token uint64) {
-	b.reattachments.mu.Lock()
-	b.reattachments.wanted.Add(token)
-	b.reattachments.mu.Unlock()
-	for _, l := range b.loops {
+func (sh *Shards) HastenReattach(token uint64) {
+	sh.reattachments.mu.Lock()
+	sh.reattachments.wanted.Add(token)
+	sh.reattachments.mu.Unlock()
+	for _, l := range sh.b.loops {
 		l.Do(func(t *netpoll.Turn) {
-			if p := b.worker(t).parked[token]; p != nil {
+			if p := sh.b.worker(t).parked[token]; p != nil {
 				p.hasten()
 			}
 		})
 	}
 }
 
-func (b *Broker) isWanted(token uint64) bool {
-	b.reattachments.mu.Lock()
-	defer b.reattachments.mu.Unlock()
-	return b.reattachments.wanted.Contains(token)
+func (sh *Shards) isWanted(token uint64) bool {
+	sh.reattachments.mu.Lock()
+	defer sh.reattachments.mu.Unlock()
+	return sh.reattachments.wanted.Contains(token)
 }
 
 // reattachQueue holds the parked connections of one event loop and shard.
@@ -135,12 +135,12 @@ func (w *Worker) park(socket *netpoll.Conn, k *connectionTracker) bool {
 		w.parked = map[uint64]*parkedConnection{}
 	}
 	w.parked[k.Attachment.Token], q.idle = p, append(q.idle, p)
-	w.b.reattachments.waiting.Add(1)
+	w.b.Shards.reattachments.waiting.Add(1)
 	socket.SetHandler(p)
 	socket.SetAlarm(0)
 	socket.Resume()
 	socket.LookAhead() // only an owner can process a close
-	if w.b.isWanted(k.Attachment.Token) {
+	if w.b.Shards.isWanted(k.Attachment.Token) {
 		p.hasten()
 	}
 	if delay > 0 {
@@ -213,7 +213,7 @@ func (p *parkedConnection) unpark() bool {
 	if w.parked[token] != p {
 		return false
 	}
-	w.b.reattachments.waiting.Add(-1)
+	w.b.Shards.reattachments.waiting.Add(-1)
 	if delete(w.parked, token); len(w.parked) == 0 {
 		w.parked = nil
 	}

@@ -13,8 +13,8 @@ import (
 
 // RecentConnections returns the connections of a client that ended last on this node, newest
 // first. It is safe for concurrent use.
-func (b *Broker) RecentConnections(clientID string) []insight.EndedConnection {
-	return b.ended.List(clientID)
+func (dir *Directory) RecentConnections(clientID string) []insight.EndedConnection {
+	return dir.ended.List(clientID)
 }
 
 // lastSeen returns the record of a persistent session, or nil if it has none. The caller must hold
@@ -29,7 +29,7 @@ func (c *Client) lastSeen() *session.LastSeen {
 // noteConnect records the address of a persistent session's new connection. That cannot wait for
 // the disconnect: a closed socket has no address, and the node may crash first. The caller must
 // hold c.mu.
-func (w *Worker) noteConnect(c *Client, reattached bool) {
+func (dir *Directory) noteConnect(w *Worker, c *Client, reattached bool) {
 	if c.lastSeen() == nil {
 		c.ensureRare().lastSeen = new(session.LastSeen)
 	}
@@ -45,7 +45,7 @@ func (w *Worker) noteConnect(c *Client, reattached bool) {
 
 // noteDisconnect records the end of the connection c. interrupted is as in detachClient. The caller
 // must hold the client's mutex.
-func (w *Worker) noteDisconnect(c *Connection, client *Client, interrupted bool) {
+func (dir *Directory) noteDisconnect(w *Worker, c *Connection, client *Client, interrupted bool) {
 	ended := insight.EndedConnection{Since: client.connectedSince(c)}
 	seen := &ended.LastSeen
 	if stored := client.lastSeen(); stored != nil && client.sess.Persistent() {
@@ -58,7 +58,7 @@ func (w *Worker) noteDisconnect(c *Connection, client *Client, interrupted bool)
 	}
 	if moves := interrupted && c.tracking != untracked && c.end == session.ShuttingDown; !moves {
 		ended.LastSeen = *seen
-		w.b.ended.Record(client.id(), ended)
+		dir.ended.Record(client.id(), ended)
 	}
 }
 

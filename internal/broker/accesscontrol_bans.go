@@ -23,44 +23,44 @@ func (l *banList) check(b *Broker, now int64, id, user string, address netip.Add
 
 // SetBans replaces all bans. It disconnects the clients that match new bans, and carries out new
 // purges on this node. It must not be called from an event loop, and calls must not overlap.
-func (b *Broker) SetBans(all []ban.Ban) {
+func (ac *AccessControl) SetBans(all []ban.Ban) {
 	if len(all) == 0 {
-		b.bans.Store(nil)
+		ac.bans.Store(nil)
 		return
 	}
 	l := &banList{ban.NewIndex(all), newPurgeList(all)}
-	old := cmp.Or(b.bans.Swap(l), new(banList))
+	old := cmp.Or(ac.bans.Swap(l), new(banList))
 	purges := l.purges != nil && (old.purges == nil || l.purges.latest != old.purges.latest)
 	ofClientIDs, ofOthers := l.index.Compare(old.index)
 	if purges || ofOthers {
-		b.RecheckRights()
+		ac.RecheckRights()
 	} else if ofClientIDs {
-		b.recheck(func(visit func(*Client)) {
+		ac.recheck(func(visit func(*Client)) {
 			for id := range l.index.ClientIDs() {
-				if c := b.clients.find(id); c != nil {
+				if c := ac.b.clients.find(id); c != nil {
 					visit(c)
 				}
 			}
 		}, l.index.HasClientID)
 	}
 	if purges {
-		b.purgeRetained()
-		b.purgeSessions()
-		b.awaitPurge()
+		ac.purgeRetained()
+		ac.purgeSessions()
+		ac.awaitPurge()
 	}
 }
 
 // SetFlappingLimit replaces the limit, and ends the refusals by user and address. It is safe for
 // concurrent use.
-func (b *Broker) SetFlappingLimit(l ban.FlappingLimit) { b.flapping.SetLimit(l) }
+func (ac *AccessControl) SetFlappingLimit(l ban.FlappingLimit) { ac.flapping.SetLimit(l) }
 
 // countConnect counts a connection that was just attached toward the flapping limit.
-func (b *Broker) countConnect(now int64, c *Connection) {
-	if !b.flapping.IsEnabled() || b.isOwnClient(c.client.id()) {
+func (ac *AccessControl) countConnect(now int64, c *Connection) {
+	if !ac.flapping.IsEnabled() || ac.b.isOwnClient(c.client.id()) {
 		return
 	}
 	c.client.mu.Lock()
 	user := c.client.user()
 	c.client.mu.Unlock()
-	b.flapping.CountConnect(now, c.client.id(), user, c.conn.RemoteAddr())
+	ac.flapping.CountConnect(now, c.client.id(), user, c.conn.RemoteAddr())
 }

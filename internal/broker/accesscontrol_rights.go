@@ -57,17 +57,17 @@ func (b *Broker) CheckTopic(name []byte) error {
 // author returns the encoded identity to store with the client's messages, so that the messages can
 // be reauthorized later. It returns "" for an unauthenticated client without restrictions. An
 // authenticated client gets an identity even without restrictions, because ACL rules may restrict
-// that client later. Either result may get a purge mark; see Broker.MarkAuthor.
+// that client later. Either result may get a purge mark; see AccessControl.MarkAuthor.
 //
 // connection is the client's connection, or nil. The caller must run on that connection's event
 // loop or hold c.mu.
 func (c *Client) author(b *Broker, connection *Connection) string {
 	x := c.readRare()
 	who := x.identity
-	if b.authorCheck == nil || x.rights == nil && (who == nil || !who.IsAuthenticated()) {
-		return b.MarkAuthor("", c.sess.Sender())
+	if b.Access.authorCheck == nil || x.rights == nil && (who == nil || !who.IsAuthenticated()) {
+		return b.Access.MarkAuthor("", c.sess.Sender())
 	}
-	purges := b.currentPurges()
+	purges := b.Access.currentPurges()
 	if known := x.cachedAuthor.Load(); known.isCurrent(purges) {
 		return known.text
 	}
@@ -75,9 +75,9 @@ func (c *Client) author(b *Broker, connection *Connection) string {
 		who = connection.newIdentity(c.id(), "")
 	}
 	if who == nil { // the client is offline, so its address, which ACL rules may need, is unknown
-		return b.MarkAuthor("", c.sess.Sender())
+		return b.Access.MarkAuthor("", c.sess.Sender())
 	}
-	author := purges.markAuthor(b, b.authorCheck.Author(who, false), c.sess.Sender())
+	author := purges.markAuthor(b, b.Access.authorCheck.Author(who, false), c.sess.Sender())
 	x.cachedAuthor.Store(&author)
 	return author.text
 }
@@ -88,24 +88,24 @@ func (c *Client) setWillAuthor(b *Broker, connection *Connection) bool {
 	switch who := c.readRare().identity; {
 	case c.sess.Will() == nil:
 		return false
-	case b.authorCheck == nil:
+	case b.Access.authorCheck == nil:
 	case who != nil && (who.Chains != nil || c.sess.Will().Delay > 0):
-		return c.sess.SetWillAuthor(b.MarkAuthor(b.authorCheck.Author(who, true), c.sess.Sender()))
+		return c.sess.SetWillAuthor(b.Access.MarkAuthor(b.Access.authorCheck.Author(who, true), c.sess.Sender()))
 	case connection != nil && c.sess.Will().Delay > 0: // its address may be banned meanwhile
-		return c.sess.SetWillAuthor(b.MarkAuthor(b.authorCheck.Author(connection.newIdentity(c.id(), ""), true), c.sess.Sender()))
+		return c.sess.SetWillAuthor(b.Access.MarkAuthor(b.Access.authorCheck.Author(connection.newIdentity(c.id(), ""), true), c.sess.Sender()))
 	}
 	return c.sess.SetWillAuthor(c.author(b, connection))
 }
 
 // IsStillAuthorized reports whether the publisher of a stored message (retained, will or queued in
 // a session) is still allowed to publish it. If not, the message must not be delivered.
-func (b *Broker) IsStillAuthorized(m *message.Message) bool {
-	return b.authorMayPublish(m.Author, m.Topic, m.QoS, m.Retain) && !b.isPurged(m)
+func (ac *AccessControl) IsStillAuthorized(m *message.Message) bool {
+	return ac.authorMayPublish(m.Author, m.Topic, m.QoS, m.Retain) && !ac.isPurged(m)
 }
 
-func (b *Broker) authorMayPublish(author string, topic []byte, qos byte, retain bool) bool {
+func (ac *AccessControl) authorMayPublish(author string, topic []byte, qos byte, retain bool) bool {
 	author, _, _ = message.SplitAuthor(author)
-	return author == "" || b.authorCheck == nil || b.authorCheck.StillMay(author, topic, qos, retain)
+	return author == "" || ac.authorCheck == nil || ac.authorCheck.StillMay(author, topic, qos, retain)
 }
 
 // checkSubscription authorizes s. filter is the filter of s without the $share/<group>/ prefix.
@@ -121,15 +121,15 @@ func checkSubscription(granted Rights, s *subscription, filter string) (whole bo
 // authorizeSubscription authorizes s and returns whether the client may receive all, some or none
 // of the matching messages. filter is the filter of s without the $share/<group>/ prefix. The
 // caller must hold c.mu.
-func (w *Worker) authorizeSubscription(c *Client, s *subscription, filter string) (session.FilterPermission, error) {
+func (ac *AccessControl) authorizeSubscription(w *Worker, c *Client, s *subscription, filter string) (session.FilterPermission, error) {
 	reach, err := c.findReach(s, filter)
 	if reach != session.ReachAll && s.Shared() {
-		w.b.hasRestrictedSubs.Store(true)
+		ac.hasRestrictedSubs.Store(true)
 	}
 	return reach, err
 }
 
-// findReach implements Worker.authorizeSubscription.
+// findReach implements AccessControl.authorizeSubscription.
 func (c *Client) findReach(s *subscription, filter string) (session.FilterPermission, error) {
 	reach := session.ReachAll
 	if c.isEndMarker(s.Filter) { // a marker reveals nothing
@@ -202,7 +202,7 @@ func (c *Client) mayReceiveReplayed(s *subscription, topic []byte) bool {
 // memberMayReceive reports whether s, a member of a shared subscription group, is authorized to
 // receive the message.
 func (p *Publication) memberMayReceive(s *subscription) bool {
-	if !p.w.b.hasRestrictedSubs.Load() {
+	if !p.w.b.Access.hasRestrictedSubs.Load() {
 		return true
 	}
 	c := owner(s)
@@ -214,9 +214,9 @@ func (p *Publication) memberMayReceive(s *subscription) bool {
 // filterDueWill returns the given will message, which is due for publication, if the client is
 // still authorized to publish it. Otherwise filterDueWill reports the will as dropped and returns
 // nil. The caller must hold c.mu.
-func (b *Broker) filterDueWill(c *Client, will *session.Will) *session.Will {
-	if will != nil && (!b.mayPublishWill(c, will) || b.isWillRevoked(c.id(), will.Author)) {
-		b.reportDeniedWill(c.id(), will.Topic)
+func (ac *AccessControl) filterDueWill(c *Client, will *session.Will) *session.Will {
+	if will != nil && (!ac.mayPublishWill(c, will) || ac.isWillRevoked(c.id(), will.Author)) {
+		ac.b.Wills.reportDeniedWill(c.id(), will.Topic)
 		return nil
 	}
 	return will
@@ -225,23 +225,23 @@ func (b *Broker) filterDueWill(c *Client, will *session.Will) *session.Will {
 // mayPublishWill reports whether the client is still authorized to publish its will. It checks the
 // client's rights, but those do not survive a restart. It therefore also checks the will's author,
 // which is the client's identity as stored with the will. The caller must hold c.mu.
-func (b *Broker) mayPublishWill(c *Client, will *session.Will) bool {
+func (ac *AccessControl) mayPublishWill(c *Client, will *session.Will) bool {
 	granted := c.readRare().rights
 	return (granted == nil || granted.Publish(c.tenant().LocalTopic(will.Topic), will.QoS, will.Retain) == nil) &&
-		b.authorMayPublish(will.Author, will.Topic, will.QoS, will.Retain)
+		ac.authorMayPublish(will.Author, will.Topic, will.QoS, will.Retain)
 }
 
 // isWillRevoked reports whether the client of a due will message has been banned or could no longer
 // log in. The client may have disconnected before that change.
-func (b *Broker) isWillRevoked(clientID, author string) bool {
+func (ac *AccessControl) isWillRevoked(clientID, author string) bool {
 	author, _, _ = message.SplitAuthor(author)
-	if bans := b.bans.Load(); bans != nil {
+	if bans := ac.bans.Load(); bans != nil {
 		_, user, address := access.DescribeAuthor(author)
-		if err := bans.check(b, b.clock.Now(), clientID, user, address); err != nil && !keepsWill(codeAndReason(err)) {
+		if err := bans.check(ac.b, ac.b.clock.Now(), clientID, user, address); err != nil && !keepsWill(codeAndReason(err)) {
 			return true
 		}
 	}
-	return author != "" && b.authorCheck != nil && !b.authorCheck.ReviewAuthor(author)
+	return author != "" && ac.authorCheck != nil && !ac.authorCheck.ReviewAuthor(author)
 }
 
 // applyRights replaces the client's rights and reauthorizes its subscriptions. It drops queued
@@ -250,7 +250,7 @@ func (b *Broker) isWillRevoked(clientID, author string) bool {
 // If the client may no longer consume from a queue, the result contains entries that remove the
 // client's consumer from that queue. The caller must hold c.mu, and must pass the result to
 // reassignReturned after releasing the mutex.
-func (w *Worker) applyRights(c *Client, r Rights) (left []session.ReturnedMessage) {
+func (ac *AccessControl) applyRights(w *Worker, c *Client, r Rights) (left []session.ReturnedMessage) {
 	hasRights := c.readRare().rights != nil || r != nil
 	if hasRights {
 		c.ensureRare().rights, c.ensureRare().sources = r, sourcesOf(r)
@@ -269,21 +269,21 @@ func (w *Worker) applyRights(c *Client, r Rights) (left []session.ReturnedMessag
 			filter = from.filter
 		}
 		had := s.Reach
-		if s.Reach, _ = w.authorizeSubscription(c, s, filter); s.Reach != had {
+		if s.Reach, _ = ac.authorizeSubscription(w, c, s, filter); s.Reach != had {
 			w.b.router.Touch(filter)
 		}
 		if owed := c.readRare().replay; owed != nil {
 			owed.updatePermission(s)
 		}
 	}
-	w.dropUnauthorized(c, r)
+	ac.dropUnauthorized(w, c, r)
 	return left
 }
 
 // dropUnauthorized drops each queued message that the rights r do not allow the client to receive.
 // It also drops each one whose publisher is no longer authorized. The caller must hold c.mu.
-func (w *Worker) dropUnauthorized(c *Client, r Rights) {
-	if r == nil && w.b.authorCheck == nil && w.b.bans.Load() == nil {
+func (ac *AccessControl) dropUnauthorized(w *Worker, c *Client, r Rights) {
+	if r == nil && ac.authorCheck == nil && ac.bans.Load() == nil {
 		return
 	}
 	if c.sess.DropUnauthorized(func(m *message.Message) bool {
@@ -291,7 +291,7 @@ func (w *Worker) dropUnauthorized(c *Client, r Rights) {
 			return false
 		}
 		name := c.tenant().LocalTopic(originalTopic(m.Topic))
-		return (r == nil || KeepsQueued(r, name) || message.IsEndMarker(string(name))) && w.b.IsStillAuthorized(m)
+		return (r == nil || KeepsQueued(r, name) || message.IsEndMarker(string(name))) && ac.IsStillAuthorized(m)
 	}) > 0 {
 		w.MarkDirty()
 	}

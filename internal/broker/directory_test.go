@@ -15,7 +15,7 @@ import (
 func (r *rig) listed(t *testing.T, q ClientQuery, limit int) (all []string) {
 	t.Helper()
 	for after := ""; ; after = all[len(all)-1] {
-		page, err := r.SortedClients(t.Context(), &q, after, limit)
+		page, err := r.Directory.SortedClients(t.Context(), &q, after, limit)
 		if err != nil || len(page) > limit {
 			t.Fatalf("%d clients at limit %d: %v", len(page), limit, err)
 		}
@@ -104,7 +104,7 @@ func TestSubscriptionsAreListed(t *testing.T) {
 		var got []string
 		for next := (SubscriptionCursor{}); ; {
 			var page []SubscriptionInfo
-			page, next = r.Subscriptions(&ClientQuery{}, next, limit)
+			page, next = r.Directory.Subscriptions(&ClientQuery{}, next, limit)
 			for _, s := range page {
 				got = append(got, s.Client+" "+s.Filter)
 			}
@@ -120,7 +120,7 @@ func TestSubscriptionsAreListed(t *testing.T) {
 	var got []string
 	for next, more := (SubscriptionCursor{}), true; more; more = next != (SubscriptionCursor{}) {
 		var page []SubscriptionInfo
-		page, next = r.Subscriptions(&ClientQuery{ID: "2"}, next, 7)
+		page, next = r.Directory.Subscriptions(&ClientQuery{ID: "2"}, next, 7)
 		for _, s := range page {
 			got = append(got, s.Client+" "+s.Filter)
 		}
@@ -129,7 +129,7 @@ func TestSubscriptionsAreListed(t *testing.T) {
 	if own := slices.DeleteFunc(slices.Clone(want), func(s string) bool { return s[:2] != "2 " }); len(own) == 0 || !slices.Equal(got, own) {
 		t.Errorf("of one client: %v, want %v", got, own)
 	}
-	if got, _ := r.Subscriptions(&ClientQuery{Topic: "a/2/07"}, SubscriptionCursor{}, 9); len(got) != 1 || got[0].Client != "2" {
+	if got, _ := r.Directory.Subscriptions(&ClientQuery{Topic: "a/2/07"}, SubscriptionCursor{}, 9); len(got) != 1 || got[0].Client != "2" {
 		t.Errorf("of one topic: %v", got)
 	}
 }

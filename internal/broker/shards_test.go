@@ -119,7 +119,7 @@ func (*downPeers) ReportLostConnection(uint64)                                  
 func (*downPeers) WasConnectionLost(uint64) bool                                { return false }
 func (*downPeers) AddStoredFilters(int, map[string]int)                         {}
 func (*downPeers) KnowsFilters(int) bool                                        { return true }
-func (p *downPeers) RequestReattach(token uint64)                               { p.b.HastenReattach(token) }
+func (p *downPeers) RequestReattach(token uint64)                               { p.b.Shards.HastenReattach(token) }
 func (nobody) MatchShards([]byte) uint64                                        { return allShards }
 func (*downPeers) IsReassigning() bool                                          { return false }
 func (p *downPeers) BuffersForLivePeer() bool                                   { return p.buffers.Load() }
@@ -140,7 +140,7 @@ func (p *downPeers) Opened(_ context.Context, shard int, _ uint64) {
 	for _, give := range back {
 		give()
 	}
-	p.b.SetServing(1<<shard, true)
+	p.b.Shards.SetServing(1<<shard, true)
 }
 
 func (p *downPeers) Requeue(shard int, m *message.Message, place sessionstore.OutboxOrigin, s sessionstore.CommitWaiter) {
@@ -223,7 +223,7 @@ func newOwnerWith(t *testing.T, others func(*Broker) SessionOwners) *sessionOwne
 	h.rig = startRig(t, nil, func(b *Broker) {
 		b.UsePeers(&downPeers{b: b})
 		b.sessions = shared
-		if err := b.UseShards(t.Context(), shared, local, others(b)); err != nil {
+		if err := b.Shards.UseShards(t.Context(), shared, local, others(b)); err != nil {
 			t.Fatal(err)
 		}
 	})
@@ -240,7 +240,7 @@ func (o *sessionOwner) open(shards ...int) {
 	for _, i := range shards {
 		o.logs[i].set(stored)
 	}
-	if _, err := o.OpenShards(o.t.Context(), shards, func() {}); err != nil {
+	if _, err := o.Shards.Open(o.t.Context(), shards, func() {}); err != nil {
 		o.t.Fatal(err)
 	}
 }
@@ -250,7 +250,7 @@ func (o *sessionOwner) shut(id string) (shard int) {
 	shard = sessionstore.ShardOf(id)
 	o.logs[shard].set(lost)
 	if s := o.find(id).durable.shard; s != nil {
-		o.CloseShards([]*sessionstore.Shard{s}, nil)
+		o.Shards.Close([]*sessionstore.Shard{s}, nil)
 	}
 	return shard
 }
@@ -468,7 +468,7 @@ func TestExactlyOnceWhenShardStays(t *testing.T) {
 			pub.quiet()
 			shard := h.find("pub").durable.shard
 			// Must return although a write is still pending.
-			h.CloseShards([]*sessionstore.Shard{shard}, nil)
+			h.Shards.Close([]*sessionstore.Shard{shard}, nil)
 			hold(nil)
 			time.AfterFunc(50*time.Millisecond, func() { close(held) })
 			h.open(shard.Index())
@@ -543,7 +543,7 @@ func TestConnectingClientIsClosedWhenShardLeaves(t *testing.T) {
 	h := newOwnerWith(t, func(b *Broker) SessionOwners {
 		b.sessions.LimitGrowth(func() bool {
 			if leaves.Swap(false) { // the connection has already looked up its shard
-				b.CloseShards([]*sessionstore.Shard{b.sessions.Shard(sessionstore.ShardOf("camera"))}, nil)
+				b.Shards.Close([]*sessionstore.Shard{b.sessions.Shard(sessionstore.ShardOf("camera"))}, nil)
 			}
 			return false
 		}, 0)
@@ -576,7 +576,7 @@ func TestConnackWaitsForSession(t *testing.T) {
 		h.logs[shard].set(lost)
 		camera := h.knock("camera", will)
 		h.until("the shard notices that it is lost", s.Closed)
-		h.CloseShards([]*sessionstore.Shard{s}, nil)
+		h.Shards.Close([]*sessionstore.Shard{s}, nil)
 		if last, _ := camera.closed(); last.Type != 0 {
 			t.Errorf("with a will: %v; the client was sent %v", will, last.Type)
 		}
@@ -595,9 +595,9 @@ func TestWillWaitsUntilNodeIsSure(t *testing.T) {
 			c.HasWill, c.Will.Topic, c.Will.Payload = true, []byte("will/camera"), []byte("gone")
 		}).c.Close()
 		for began := time.Now(); ; time.Sleep(time.Millisecond) {
-			h.wills.mu.Lock()
-			held := len(h.wills.byClient)
-			h.wills.mu.Unlock()
+			h.Wills.held.mu.Lock()
+			held := len(h.Wills.held.byClient)
+			h.Wills.held.mu.Unlock()
 			if held == 1 {
 				break
 			}
@@ -607,12 +607,12 @@ func TestWillWaitsUntilNodeIsSure(t *testing.T) {
 		}
 		sub.quiet()
 		if taken {
-			if h.DisconnectNonDurable(1); len(h.wills.byClient) > 0 {
+			if h.DisconnectNonDurable(1); len(h.Wills.held.byClient) > 0 {
 				t.Error("the will would be published a second time")
 			}
 			return
 		}
-		h.PublishHeldWills(h.Now() + 1)
+		h.Wills.PublishHeld(h.Now() + 1)
 		if m := sub.next(); string(m.Payload) != "gone" {
 			t.Errorf("got %s", m.Payload)
 		}
