@@ -84,9 +84,9 @@ func TestGuideMatchesExamples(t *testing.T) {
 	if strings.Contains(examples, "/internal/") {
 		t.Error("example_test.go imports an internal package")
 	}
-	blocks := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(readFile(t, "docs/embedding.md"), -1)
+	blocks := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(readFile(t, "docs/integrations/embedding.md"), -1)
 	if len(blocks) == 0 {
-		t.Fatal("docs/embedding.md has no Go code")
+		t.Fatal("docs/integrations/embedding.md has no Go code")
 	}
 	for _, block := range blocks {
 		code := block[1]
@@ -94,7 +94,7 @@ func TestGuideMatchesExamples(t *testing.T) {
 			code = "func Example()" + body
 		}
 		if !strings.Contains(examples, compact(code)) {
-			t.Errorf("docs/embedding.md has code that is not in example_test.go:\n%s", code)
+			t.Errorf("docs/integrations/embedding.md has code that is not in example_test.go:\n%s", code)
 		}
 	}
 }

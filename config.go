@@ -11,9 +11,9 @@ import (
 // Its fields mirror the YAML configuration file, with keys in Go case: limits.max_packet_size is
 // Limits.MaxPacketSize. The sections are Node, Listeners, Access, Limits, Quotas, MQTT, Queues,
 // History, Connectors, Cluster, Sessions, Storage, Presence, Sys, Log, Admin, Telemetry and
-// Network. docs/configuration.md lists every setting with its default. An embedded node uses the
-// logger passed to [Start] instead of the Log section, and the context passed to [Node.Stop]
-// instead of the Node.DrainTimeout setting.
+// Network. docs/reference/configuration.md lists every setting with its default. An embedded node
+// uses the logger passed to [Start] instead of the Log section, and the context passed to
+// [Node.Stop] instead of the Node.DrainTimeout setting.
 //
 // Config and the types of its fields are declared in an internal package. This package exports an
 // alias for each of them, so you never need to import the internal package. To list the documented

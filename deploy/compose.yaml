@@ -5,7 +5,7 @@
 #     MILLRACE_ADMIN_TOKEN=$(openssl rand -hex 16) docker compose -f deploy/compose.yaml up -d
 #
 # Clients connect to ports 1883, 1884 and 1885. Authentication is disabled (access.anonymous). To add users
-# and ACL rules, see docs/authentication.md and docs/authorization.md, and mount the file under
+# and ACL rules, see docs/security/authentication.md and docs/security/authorization.md, and mount the file under
 # /etc/millrace. The dashboard is at
 # 127.0.0.1:18083 and requires the admin token.
 name: millrace

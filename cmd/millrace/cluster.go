@@ -22,8 +22,8 @@ func clusterCommand() *cobra.Command {
 		Short: "Set up and manage a high-availability cluster",
 		Long: `Create TLS certificates for a cluster, check its status, and manage its nodes.
 
-To add a node, start it with "millrace serve --join". See docs/clustering.md for node
-discovery, and docs/failover.md for failover.`,
+To add a node, start it with "millrace serve --join". See docs/high-availability/clustering.md for node
+discovery, and docs/high-availability/failover.md for failover.`,
 		Example: `  millrace cluster init certs
   millrace cluster status
   millrace cluster drain n3`,

@@ -20,7 +20,7 @@ func connectorCommand() *cobra.Command {
 		Short: "Manage connectors (MQTT bridges, Kafka, webhooks and databases)",
 		Long: `Manage the connectors of a running node through its admin API. Connectors exchange messages
 with remote systems. Define them in the connectors section of the configuration; see
-docs/connectors.md.
+docs/integrations/connectors.md.
 
 A connector's backlog is stored in the queue connector.NAME. Messages that the remote system
 rejects permanently go to the dead-letter queue connector.NAME.dlq. Use "millrace queue" to

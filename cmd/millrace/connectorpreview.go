@@ -24,7 +24,7 @@ func connectorPreviewCommand() *cobra.Command {
 		Use: "preview CONNECTOR", Short: "Show the rows that a connector's routes produce from recent messages", Args: argRange(1, 1),
 		Long: `Apply the outbound routes of a connector to the most recent messages in the message history, and
 print the resulting rows and errors. For PostgreSQL, also print a CREATE TABLE statement. Nothing
-is written, and the remote endpoint is not contacted. See docs/transformations.md.`,
+is written, and the remote endpoint is not contacted. See docs/integrations/transformations.md.`,
 		Example: `  millrace connector preview rooms
   millrace connector preview rooms --file millrace.yaml
   millrace connector preview rooms --route '{from: sensors/+, to: low, where: payload.alarm == true}'`,

@@ -74,7 +74,7 @@ func historyCommand() *cobra.Command {
 		Long: `Print previously published messages that match a topic filter, oldest first. By default, the
 command shows the last hour. Use --since, --until and --last to choose another range.
 
-A node keeps message history for one day by default. See docs/history.md for retention settings.
+A node keeps message history for one day by default. See docs/messaging/history.md for retention settings.
 
 Specify a time as ` + timeFlagHelp + `.`,
 		Example: `  millrace history 'sensors/#'
@@ -133,7 +133,7 @@ func historyForgetCommand() *cobra.Command {
 		Use: "forget FILTER", Short: "Delete messages from the history", Args: argRange(1, 1),
 		Long: `Delete all messages published so far on matching topics from the history. They disappear
 from queries and new backups at once, and each node erases them from its disk within about
-two minutes. See docs/history.md for details.
+two minutes. See docs/messaging/history.md for details.
 
 New messages are still recorded unless history.exclude matches their topic. Retained messages,
 sessions and queues are not affected.`,
@@ -157,7 +157,7 @@ func retainedCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use: "retained [FILTER]", Short: "List current or past retained messages", Args: argRange(0, 1),
 		Long: `List the retained messages that match a topic filter, or all of them, sorted by topic. Use
---at to see the retained messages at an earlier time. See docs/history.md for details.
+--at to see the retained messages at an earlier time. See docs/messaging/history.md for details.
 
 Specify a time as ` + timeFlagHelp + `.`,
 		Example: `  millrace retained 'lights/#'

@@ -19,7 +19,7 @@ import (
 func pages(t *testing.T) map[string]string {
 	t.Helper()
 	all := map[string]string{}
-	for _, pattern := range []string{"../../*.md", "../../docs/*.md", "../../docs/design/*.md", "../../docs/benchmarks/README.md"} {
+	for _, pattern := range []string{"../../*.md", "../../docs/*.md", "../../docs/*/*.md"} {
 		paths, err := filepath.Glob(pattern)
 		if err != nil {
 			t.Fatal(err)
@@ -165,7 +165,7 @@ func checkCommand(args []string) error {
 }
 
 // Every command in the documentation exists and uses valid flags. That includes the help examples,
-// which are in docs/cli.md.
+// which are in docs/reference/cli.md.
 func TestDocumentedCommandsAreValid(t *testing.T) {
 	seen := 0
 	for page, text := range pages(t) {

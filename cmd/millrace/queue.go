@@ -37,7 +37,7 @@ func queueCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "queue",
 		Short: "Manage durable queues",
-		Long: `Manage the durable queues of a running node through its admin API. See docs/queues.md for how
+		Long: `Manage the durable queues of a running node through its admin API. See docs/messaging/queues.md for how
 to publish to and consume from queues.
 
 With -o json, each command prints one JSON object per line.`,

@@ -11,7 +11,7 @@ import (
 )
 
 //go:generate go test -run ^TestReferenceIsCurrent$ -update
-var update = flag.Bool("update", false, "write docs/cli.md")
+var update = flag.Bool("update", false, "write docs/reference/cli.md")
 
 const referenceIntro = `# Command-line (CLI) reference
 
@@ -48,8 +48,8 @@ func visibleCommands(c *cobra.Command) []*cobra.Command {
 	return all
 }
 
-// cliReference returns the contents of docs/cli.md. Help texts are formatted for a terminal, so
-// they go into code blocks unchanged.
+// cliReference returns the contents of docs/reference/cli.md. Help texts are formatted for a
+// terminal, so they go into code blocks unchanged.
 func cliReference() string {
 	var page strings.Builder
 	block := func(title, language, text string) {
@@ -78,9 +78,9 @@ func cliReference() string {
 	return page.String()
 }
 
-// docs/cli.md matches the command tree.
+// docs/reference/cli.md matches the command tree.
 func TestReferenceIsCurrent(t *testing.T) {
-	const page = "../../docs/cli.md"
+	const page = "../../docs/reference/cli.md"
 	want := cliReference()
 	if *update {
 		if err := os.WriteFile(page, []byte(want), 0o644); err != nil {

@@ -17,6 +17,14 @@ contents:
   - {src: deploy/debian/millrace.service, dst: /usr/lib/systemd/system/millrace.service, file_info: {mode: 0644}}
   - {src: deploy/debian/sysusers.conf, dst: /usr/lib/sysusers.d/millrace.conf, file_info: {mode: 0644}}
   - {src: docs/*.md, dst: /usr/share/doc/millrace/, file_info: {mode: 0644}}
+  - {src: docs/get-started/*.md, dst: /usr/share/doc/millrace/get-started/, file_info: {mode: 0644}}
+  - {src: docs/messaging/*.md, dst: /usr/share/doc/millrace/messaging/, file_info: {mode: 0644}}
+  - {src: docs/security/*.md, dst: /usr/share/doc/millrace/security/, file_info: {mode: 0644}}
+  - {src: docs/high-availability/*.md, dst: /usr/share/doc/millrace/high-availability/, file_info: {mode: 0644}}
+  - {src: docs/integrations/*.md, dst: /usr/share/doc/millrace/integrations/, file_info: {mode: 0644}}
+  - {src: docs/operations/*.md, dst: /usr/share/doc/millrace/operations/, file_info: {mode: 0644}}
+  - {src: docs/reference/*.md, dst: /usr/share/doc/millrace/reference/, file_info: {mode: 0644}}
+  - {src: docs/internals/*.md, dst: /usr/share/doc/millrace/internals/, file_info: {mode: 0644}}
   - {src: LICENSE, dst: /usr/share/doc/millrace/copyright, file_info: {mode: 0644}}
   - {src: "${MANUAL}/man/*.gz", dst: /usr/share/man/man1/, expand: true}
   - {src: "${MANUAL}/completions/millrace.bash", dst: /usr/share/bash-completion/completions/millrace, expand: true}

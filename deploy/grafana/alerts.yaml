@@ -1,4 +1,4 @@
-# Prometheus alert rules for the metrics in docs/metrics.md. They assume that the scrape job is named
+# Prometheus alert rules for the metrics in docs/reference/metrics.md. They assume that the scrape job is named
 # millrace; change the job label below if yours has another name.
 groups:
   - name: millrace

@@ -1,4 +1,4 @@
-# Restores a backup to the volume of the first node of the Helm release "broker". See docs/kubernetes.md for
+# Restores a backup to the volume of the first node of the Helm release "broker". See docs/get-started/kubernetes.md for
 # the procedure.
 apiVersion: v1
 kind: PersistentVolumeClaim

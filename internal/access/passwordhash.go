@@ -93,7 +93,7 @@ func sumOnce(h hash.Hash, first, second []byte) []byte {
 
 var (
 	errNotHashed  = errors.New("the password is not hashed: a hash must begin with $6$, $7$, $argon2id$, $scram-sha-256$, $2b$ (bcrypt) or PBKDF2$")
-	errHashFormat = errors.New("the format of the password hash is not supported; use one that docs/authentication.md lists")
+	errHashFormat = errors.New("the format of the password hash is not supported; use one that docs/security/authentication.md lists")
 	errDamaged    = errors.New("the password hash is truncated or corrupt")
 )
 

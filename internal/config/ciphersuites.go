@@ -16,7 +16,7 @@ func ParseCipherSuites(names []string) (ids []uint16, err error) {
 		i := slices.IndexFunc(known, func(s *tls.CipherSuite) bool { return s.Name == name })
 		switch {
 		case i < 0:
-			return nil, fmt.Errorf("%q is not a supported cipher suite; use an IANA name from docs/tls.md, such as TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256", name)
+			return nil, fmt.Errorf("%q is not a supported cipher suite; use an IANA name from docs/security/tls.md, such as TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256", name)
 		case !slices.Contains(known[i].SupportedVersions, tls.VersionTLS12):
 			return nil, fmt.Errorf("%s is a TLS 1.3 cipher suite, and these are always enabled; list only TLS 1.2 suites", name)
 		case strings.Contains(name, "_RC4_"), strings.Contains(name, "_3DES_"):

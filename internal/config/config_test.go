@@ -13,7 +13,7 @@ import (
 )
 
 //go:generate go test -run ^TestReferenceIsCurrent$ -update
-var update = flag.Bool("update", false, "regenerate docs/configuration.md")
+var update = flag.Bool("update", false, "regenerate docs/reference/configuration.md")
 
 // file writes text to a file called millrace.yaml and returns its path.
 func file(t *testing.T, text string) string {
@@ -375,7 +375,7 @@ func TestEverySettingIsDocumented(t *testing.T) {
 }
 
 func TestReferenceIsCurrent(t *testing.T) {
-	const page = "../../docs/configuration.md"
+	const page = "../../docs/reference/configuration.md"
 	var want bytes.Buffer
 	if err := WriteReference(&want); err != nil {
 		t.Fatal(err)

@@ -98,7 +98,7 @@ func (q *Queues) check(ps *errorCollector, alone bool) {
 func (q *Queue) checkReplicas(ps *errorCollector, key string) {
 	for setting, n := range map[string]int{"replication_factor": q.ReplicationFactor, "min_isr": q.MinISR} {
 		if n > 1 {
-			ps.add(joinKey(key, setting), fmt.Sprintf("%d replicas require a cluster, but cluster.address is not set; remove this setting, or see docs/clustering.md", n))
+			ps.add(joinKey(key, setting), fmt.Sprintf("%d replicas require a cluster, but cluster.address is not set; remove this setting, or see docs/high-availability/clustering.md", n))
 		}
 	}
 }

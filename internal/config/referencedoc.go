@@ -88,7 +88,7 @@ listeners:
 ` + "```" + `
 `
 
-// WriteReference writes the configuration reference, docs/configuration.md, as Markdown.
+// WriteReference writes the configuration reference, docs/reference/configuration.md, as Markdown.
 func WriteReference(w io.Writer) error {
 	out := bufio.NewWriter(w) // write errors are sticky and returned by Flush
 	out.WriteString(strings.Replace(referenceHead, "RELOADED", reloadableSettings(), 1))

@@ -15,9 +15,9 @@ type Access struct {
 	Users string `yaml:"users" reload:"yes"`
 
 	// File with the ACL rules that authorize publishes and subscriptions; see
-	// docs/authorization.md. The extension selects the format: .yaml for Millrace rules, .json for
-	// Mosquitto's dynamic-security.json, and any other for a Mosquitto ACL file. Reloaded on
-	// SIGHUP. Empty: the file named rules, rules.yaml or rules.json in node.data_dir, which is
+	// docs/security/authorization.md. The extension selects the format: .yaml for Millrace rules,
+	// .json for Mosquitto's dynamic-security.json, and any other for a Mosquitto ACL file. Reloaded
+	// on SIGHUP. Empty: the file named rules, rules.yaml or rules.json in node.data_dir, which is
 	// where restoring a backup puts it. Without a rules file, every accepted client may publish and
 	// subscribe to all topics.
 	Rules string `yaml:"rules" reload:"yes"`
@@ -41,7 +41,7 @@ type Access struct {
 	// HTTP authentication by an external service, compatible with EMQX.
 	HTTP HTTPAuth `yaml:"http"`
 
-	// Users and ACL rules in a PostgreSQL database; see docs/external-auth.md.
+	// Users and ACL rules in a PostgreSQL database; see docs/security/external-auth.md.
 	PostgreSQL PostgreSQLAccess `yaml:"postgresql"`
 
 	// Order in which the configured authentication methods are tried. Each method accepts the
@@ -59,10 +59,11 @@ type Access struct {
 	// (0x85). It does not apply to listeners with login: off. Empty: any client ID.
 	ClientIDPattern string `yaml:"client_id_pattern" reload:"yes"`
 
-	// Tenant of each client; see docs/tenants.md. Use ${client_attrs.NAME} for a JWT claim or an
-	// attribute from HTTP authentication, ${cert_organization} or ${cert_unit} for a certificate,
-	// or ${tenant} to require a tenant from the password file, the HTTP response or the database
-	// row. A client without a value is refused. Unset: only those three sources assign tenants.
+	// Tenant of each client; see docs/security/tenants.md. Use ${client_attrs.NAME} for a JWT claim
+	// or an attribute from HTTP authentication, ${cert_organization} or ${cert_unit} for a
+	// certificate, or ${tenant} to require a tenant from the password file, the HTTP response or
+	// the database row. A client without a value is refused. Unset: only those three sources assign
+	// tenants.
 	Tenant string `yaml:"tenant" reload:"yes"`
 }
 
@@ -110,8 +111,8 @@ type HTTPAuth struct {
 	// service responds with status 204 to accept the client, or with status 200 and a JSON object
 	// with the fields result (allow, deny or ignore), is_superuser, groups, tenant, client_attrs,
 	// acl and expire_at. Most other statuses below 500 are treated as ignore; see
-	// docs/external-auth.md. If the service is unavailable, the client is refused with a temporary
-	// error so that it retries. Empty: HTTP authentication is disabled.
+	// docs/security/external-auth.md. If the service is unavailable, the client is refused with a
+	// temporary error so that it retries. Empty: HTTP authentication is disabled.
 	URL URL `yaml:"url" reload:"yes"`
 
 	// HTTP method of the request. POST sends the fields as a JSON object, and GET sends them as
@@ -189,7 +190,7 @@ type HTTPAuthorization struct {
 	Method string `yaml:"method" one:"POST|GET" reload:"yes"`
 
 	// Request fields, each as NAME=TEXT. TEXT can contain placeholders such as ${username},
-	// ${tenant}, ${action} and ${topic}; docs/external-auth.md lists them all.
+	// ${tenant}, ${action} and ${topic}; docs/security/external-auth.md lists them all.
 	Fields SecretPairs `yaml:"fields" reload:"yes"`
 
 	// Timeout of an authorization request.
@@ -251,7 +252,7 @@ type PostgreSQLAccess struct {
 	ACLQuery string `yaml:"acl_query" reload:"yes"`
 
 	// Algorithm of password hashes that are stored as hexadecimal digits, as by EMQX. The other
-	// formats that docs/authentication.md lists need no setting.
+	// formats that docs/security/authentication.md lists need no setting.
 	PasswordHash string `yaml:"password_hash" one:"auto|sha256|sha512|pbkdf2-sha1|pbkdf2-sha224|pbkdf2-sha256|pbkdf2-sha384|pbkdf2-sha512" reload:"yes"`
 
 	// Whether sha256 and sha512 hash the column salt before the password, after it, or not at all.

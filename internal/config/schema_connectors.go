@@ -18,8 +18,8 @@ type Connector struct {
 	// is required and names a Kafka topic ("# -> telemetry"). For PostgreSQL, it names a table.
 	// The filter $queue/NAME forwards a durable queue. To filter or reshape messages, write a route
 	// as a mapping with the keys from, to, where, each, columns, else, key, tags and types, as in
-	// {from: sensors/+, where: payload.alarm == true}; see docs/transformations.md. The first route
-	// that matches the topic and does not filter out the message applies.
+	// {from: sensors/+, where: payload.alarm == true}; see docs/integrations/transformations.md.
+	// The first route that matches the topic and does not filter out the message applies.
 	Out []string `yaml:"out" routes:"yes"`
 
 	// Inbound routes, whose messages are published on this broker. For an MQTT bridge, the syntax

@@ -246,7 +246,7 @@ type UserQuota struct {
 
 	// Size limit (max_bytes) of each queue that the user auto-creates, unless
 	// queues.defaults.max_bytes is lower. Settled messages that follow a pending message use
-	// additional disk space; see "Size limits and disk space" in docs/queues.md.
+	// additional disk space; see "Size limits and disk space" in docs/messaging/queues.md.
 	MaxQueueBytes Size `yaml:"max_queue_bytes" min:"0" max:"1024TiB"`
 }
 

@@ -7,7 +7,7 @@ import (
 	"github.com/millrace-mq/millrace/topic"
 )
 
-// Names that MQTT clients use to replay messages from history. See docs/history.md.
+// Names that MQTT clients use to replay messages from history. See docs/messaging/history.md.
 const (
 	// FilterPrefix is the prefix of a replay filter, $history/<since>/<filter>.
 	FilterPrefix = "$history/"

@@ -62,7 +62,7 @@ func logFailedLogins(t *testing.T, format string) (text []byte, addresses []stri
 
 // The fail2ban filter in the guide finds every failed login with its address, and nothing else.
 func TestFail2banFilterOfTheGuide(t *testing.T) {
-	guide, err := os.ReadFile("../../docs/authentication.md")
+	guide, err := os.ReadFile("../../docs/security/authentication.md")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -108,8 +108,8 @@ func TestRestoredNodeKeepsAccessControl(t *testing.T) {
 	}
 }
 
-// Every entry of the data directory is listed in the table in docs/operating.md, and the entries
-// marked as saved are in a backup.
+// Every entry of the data directory is listed in the table in docs/operations/operating.md, and the
+// entries marked as saved are in a backup.
 func TestDataDirContentsAreDocumented(t *testing.T) {
 	cfg, saved, found := config(t), bytes.Buffer{}, map[string]bool{}
 	cfg.Cluster.Address = "127.0.0.1:0"

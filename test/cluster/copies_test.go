@@ -105,7 +105,8 @@ func TestDamagedLastWriteIsRebuilt(t *testing.T) {
 	t.Error("the node did not detect the damage")
 }
 
-// damageLastRecord flips a bit in the checksum of the log's last record. See docs/format-wal.md.
+// damageLastRecord flips a bit in the checksum of the log's last record. See
+// docs/internals/format-wal.md.
 func damageLastRecord(t *testing.T, dir string) {
 	t.Helper()
 	const firstRecord, headerSize = 4096, 40

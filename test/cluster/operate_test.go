@@ -238,8 +238,8 @@ func (no *nodes) checkPartialResults(t *testing.T) {
 
 type clientEvent struct{ Event, Client, Order, Node string }
 
-// onlineTracker derives the online state of clients from events, as docs/managing-clients.md
-// describes. It is safe for concurrent use.
+// onlineTracker derives the online state of clients from events, as
+// docs/operations/managing-clients.md describes. It is safe for concurrent use.
 type onlineTracker struct {
 	mu      sync.Mutex
 	clients map[string]clientEvent

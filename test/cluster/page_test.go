@@ -19,7 +19,7 @@ import (
 func TestCommandsOfTheClusteringPage(t *testing.T) {
 	tier.SkipInGate(t, "restarts or moves real nodes for many seconds")
 	script := "set -e\n"
-	for _, name := range []string{"high-availability.md", "clustering.md", "rolling-upgrades.md", "scaling.md", "failover.md"} {
+	for _, name := range []string{"high-availability/high-availability.md", "high-availability/clustering.md", "high-availability/rolling-upgrades.md", "high-availability/scaling.md", "high-availability/failover.md"} {
 		page, err := os.ReadFile("../../docs/" + name)
 		if err != nil {
 			t.Fatal(err)

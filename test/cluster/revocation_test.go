@@ -368,8 +368,8 @@ func (r *accessRig) giveCredentials(c *accessClient) *accessClient {
 }
 
 // logIn connects a client with a persistent session and a will, and reports whether it is accepted.
-// A slow disk can move the session at any time. A CONNECT then gets no CONNACK (docs/failover.md),
-// so the client connects once more.
+// A slow disk can move the session at any time. A CONNECT then gets no CONNACK
+// (docs/high-availability/failover.md), so the client connects once more.
 func (r *accessRig) logIn(c *accessClient) bool {
 	accepted, err := r.tryLogIn(c)
 	if err != nil {

@@ -17,7 +17,7 @@ import (
 // Each recipe has five code blocks: tables, configuration, commands, a query and its output.
 func TestDatabaseRecipes(t *testing.T) {
 	t.Parallel()
-	page, err := os.ReadFile("../../docs/database-recipes.md")
+	page, err := os.ReadFile("../../docs/integrations/database-recipes.md")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -79,7 +79,7 @@ func install(t *testing.T, root string) {
 func operating(t *testing.T) string {
 	t.Helper()
 	var blocks []byte
-	for _, name := range []string{"operating.md", "troubleshooting.md", "backup.md"} {
+	for _, name := range []string{"operations/operating.md", "operations/troubleshooting.md", "operations/backup.md"} {
 		page, err := os.ReadFile("../../docs/" + name)
 		if err != nil {
 			t.Fatal(err)

@@ -1,3 +1,3 @@
-// Package durable tests the guarantees of docs/queues.md with clients on real sockets, for MQTT
-// 3.1.1 and 5.0 and across restarts.
+// Package durable tests the guarantees of docs/messaging/queues.md with clients on real sockets,
+// for MQTT 3.1.1 and 5.0 and across restarts.
 package durable

@@ -80,7 +80,7 @@ func (m *machine) step(name string, do func()) time.Duration {
 	return o.Longest
 }
 
-// restore reinstalls the chart from only a backup, as described in docs/kubernetes.md.
+// restore reinstalls the chart from only a backup, as described in docs/get-started/kubernetes.md.
 func (m *machine) restore() {
 	m.t.Helper()
 	binary, _ := process.Binary()

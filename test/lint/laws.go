@@ -66,9 +66,9 @@ var longFunctions = map[string]string{}
 var forTests = map[string]string{
 	"transport/client":              "tests use client features that no command needs",
 	"config.ConnectorKinds":         "a test checks that each kind has a driver",
-	"config.WriteReference":         "a test generates docs/configuration.md",
+	"config.WriteReference":         "a test generates docs/reference/configuration.md",
 	"protocol/message.Message.Kept": "tests of packages that store messages check the ownership of the bytes",
-	"node/metrics.WriteReference":   "a test generates docs/metrics.md",
+	"node/metrics.WriteReference":   "a test generates docs/reference/metrics.md",
 	"node/metrics.metric.check":     "a test validates the struct tags of the metrics",
 	"store/partition/check":         "verifies queue behavior in crash tests",
 	"cluster/replog":                "test transports call it to connect the hosts of several nodes",

@@ -37,11 +37,11 @@ type front struct {
 	admin         string // admin address of the node
 }
 
-// files returns the configuration files in docs/load-balancers.md, keyed by the path in their first
-// line.
+// files returns the configuration files in docs/high-availability/load-balancers.md, keyed by the
+// path in their first line.
 func files(t *testing.T) map[string]string {
 	t.Helper()
-	page, err := os.ReadFile("../../docs/load-balancers.md")
+	page, err := os.ReadFile("../../docs/high-availability/load-balancers.md")
 	if err != nil {
 		t.Fatal(err)
 	}

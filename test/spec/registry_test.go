@@ -14,7 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
-var update = flag.Bool("update", false, "regenerate docs/conformance.md")
+var update = flag.Bool("update", false, "regenerate docs/reference/conformance.md")
 
 // A statement is one normative statement, or equivalent statements in the two versions. v3 and v5
 // hold their numbers without the "MQTT-" prefix, separated by spaces. Either test verifies the
@@ -168,9 +168,9 @@ func TestEveryStatement(t *testing.T) {
 	}
 }
 
-const page = "../../docs/conformance.md"
+const page = "../../docs/reference/conformance.md"
 
-// docs/conformance.md matches the registry.
+// docs/reference/conformance.md matches the registry.
 func TestConformancePage(t *testing.T) {
 	want := conformance(t)
 	if *update {
@@ -183,7 +183,7 @@ func TestConformancePage(t *testing.T) {
 		t.Fatal(err)
 	}
 	if string(got) != want {
-		t.Error("docs/conformance.md is not current: run go test ./test/spec -run TestConformancePage -update")
+		t.Error("docs/reference/conformance.md is not current: run go test ./test/spec -run TestConformancePage -update")
 	}
 }
 

@@ -15,11 +15,11 @@ import (
 	"github.com/millrace-mq/millrace/test/tier"
 )
 
-// For each language in docs/client-examples.md, the subscriber receives the publisher's message,
-// and the queue consumer acknowledges the messages that it processes.
+// For each language in docs/get-started/client-examples.md, the subscriber receives the publisher's
+// message, and the queue consumer acknowledges the messages that it processes.
 func TestClientExamples(t *testing.T) {
 	tier.SkipInGate(t, "builds and runs the examples of a guide")
-	page, err := os.ReadFile("../../docs/client-examples.md")
+	page, err := os.ReadFile("../../docs/get-started/client-examples.md")
 	if err != nil {
 		t.Fatal(err)
 	}

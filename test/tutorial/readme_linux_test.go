@@ -17,8 +17,9 @@ import (
 	"github.com/millrace-mq/millrace/test/scenario"
 )
 
-// reader follows README.md and docs/quickstart.md as a user would: on an isolated machine, in one
-// pass, with three terminals. Each section builds on the processes that earlier ones left running.
+// reader follows README.md and docs/get-started/quickstart.md as a user would: on an isolated
+// machine, in one pass, with three terminals. Each section builds on the processes that earlier
+// ones left running.
 type reader struct {
 	*testing.T
 	host *scenario.Host
@@ -158,7 +159,7 @@ func TestReadme(t *testing.T) {
 	need.Program(t, "curl")
 	need.Program(t, "openssl")
 	text := ""
-	for _, path := range []string{"../../README.md", "../../docs/quickstart.md"} {
+	for _, path := range []string{"../../README.md", "../../docs/get-started/quickstart.md"} {
 		page, err := os.ReadFile(path)
 		if err != nil {
 			t.Fatal(err)

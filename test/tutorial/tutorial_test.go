@@ -126,12 +126,12 @@ func same(lines, want []string) bool {
 	return true
 }
 
-func TestCommandsOfTheQueuesPage(t *testing.T)  { runPage(t, "queues.md", 20) }
-func TestCommandsOfTheHistoryPage(t *testing.T) { runPage(t, "history.md", 6) }
+func TestCommandsOfTheQueuesPage(t *testing.T)  { runPage(t, "messaging/queues.md", 20) }
+func TestCommandsOfTheHistoryPage(t *testing.T) { runPage(t, "messaging/history.md", 6) }
 
 func TestCommandsOfTheMessagingPages(t *testing.T) {
 	for name, least := range map[string]int{
-		"messaging.md": 4, "persistent-sessions.md": 3, "retained-and-wills.md": 7, "shared-subscriptions.md": 5, "reason-codes.md": 2,
+		"messaging/messaging.md": 4, "messaging/persistent-sessions.md": 3, "messaging/retained-and-wills.md": 7, "messaging/shared-subscriptions.md": 5, "reference/reason-codes.md": 2,
 	} {
 		t.Run(name, func(t *testing.T) { runPage(t, name, least) })
 	}
@@ -178,7 +178,7 @@ func (s *shell) runSteps(t *testing.T, name string, page []byte, least int) {
 }
 
 func TestCommandsOfTheTenantsPage(t *testing.T) {
-	page, err := os.ReadFile("../../docs/tenants.md")
+	page, err := os.ReadFile("../../docs/security/tenants.md")
 	program, buildErr := process.Binary()
 	if err != nil || buildErr != nil {
 		t.Fatal(err, buildErr)
@@ -193,5 +193,5 @@ func TestCommandsOfTheTenantsPage(t *testing.T) {
 		"PATH=" + filepath.Dir(program) + ":" + filepath.Dir(need.Program(t, "psql")) + ":" + os.Getenv("PATH"),
 		"DATABASE_URL=" + database.StartPostgres(t).URL(), "MILLRACE_BROKER=" + process.URL(mqtt), "MILLRACE_ADMIN_URL=http://" + admin,
 		"MILLRACE_LISTENERS__MQTT__ADDRESS=" + mqtt, "MILLRACE_ADMIN__ADDRESS=" + admin,
-	}, (*exec.Cmd).Start).runSteps(t, "tenants.md", page, 13)
+	}, (*exec.Cmd).Start).runSteps(t, "security/tenants.md", page, 13)
 }

@@ -16,11 +16,11 @@ import (
 	"github.com/millrace-mq/millrace/test/tier"
 )
 
-// The example workers in docs/queues.md process their messages, survive an unreadable order, and
-// exit cleanly.
+// The example workers in docs/messaging/queues.md process their messages, survive an unreadable
+// order, and exit cleanly.
 func TestWorkersOfTheQueuesPage(t *testing.T) {
 	tier.SkipInGate(t, "builds and runs the examples of a guide")
-	page, err := os.ReadFile("../../docs/queues.md")
+	page, err := os.ReadFile("../../docs/messaging/queues.md")
 	if err != nil {
 		t.Fatal(err)
 	}

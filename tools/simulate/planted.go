@@ -18,7 +18,7 @@ type plantedFault struct{ name, file, correctCode, faultyCode string }
 const broker, routing, cluster = "internal/broker/", "internal/broker/routing/", "internal/cluster/mesh/"
 
 // plantedFaults lists the bugs to inject. Each disables one mechanism that a guarantee in
-// docs/guarantees.md depends on.
+// docs/messaging/guarantees.md depends on.
 var plantedFaults = []plantedFault{
 	{"a delayed message is never acknowledged", routing + "waitingmessages.go",
 		"m.to.Done(0, err)", ""},

@@ -149,7 +149,7 @@ func (p *presenceLoad) waitUntilWillDue(lostAt time.Duration) {
 
 // timeUntilWillDue returns how much longer the cluster may take to publish the will of a connection
 // that was lost at lostAt. After all nodes were killed, the will grace period counts from the
-// restart (docs/retained-and-wills.md), and so does willTimeout. The caller must hold mu.
+// restart (docs/messaging/retained-and-wills.md), and so does willTimeout. The caller must hold mu.
 func (p *presenceLoad) timeUntilWillDue(lostAt time.Duration) time.Duration {
 	if p.killAllAt > p.restartedAt {
 		return willTimeout

@@ -178,7 +178,7 @@ func (c *converter) translateDatabase(from string) {
 	default:
 		name.Refuse("users with this algorithm cannot be imported; remove this option, and give `millrace user import` their passwords in the column password")
 	}
-	c.find(from+"backend").Note("users in the EMQX database are not imported, and cannot connect until you run `millrace user import users.csv%s` (docs/migration.md)", flag)
+	c.find(from+"backend").Note("users in the EMQX database are not imported, and cannot connect until you run `millrace user import users.csv%s` (docs/get-started/migration.md)", flag)
 	for _, key := range []string{"password_hash_algorithm", "bootstrap_file", "bootstrap_type"} {
 		c.noteRest(from+key, "not needed: `millrace user import` adds the users")
 	}

@@ -25,7 +25,7 @@ func (c *converter) translateAuthorization() (hasRules bool) {
 		source := mapValues("file", "rules", "http", "http", "postgresql", "postgresql")(c.find(path + ".type").Take(""))
 		switch name := c.find(path + ".path"); {
 		case source == "" || source == "rules" && name == nil || slices.Contains(order, source):
-			c.findFirst(path).Refuse("only one ACL file, one PostgreSQL database and one HTTP service are supported as authorization sources; move these rules to one of them (docs/external-auth.md), and remove the source")
+			c.findFirst(path).Refuse("only one ACL file, one PostgreSQL database and one HTTP service are supported as authorization sources; move these rules to one of them (docs/security/external-auth.md), and remove the source")
 			c.noteRest(path, "not imported: it belongs to an unsupported authorization source")
 		case source == "http":
 			c.translateHTTP(path+".", "access.authorization.http.", operationPlaceholders)
@@ -55,7 +55,7 @@ func (c *converter) translateAuthorization() (hasRules bool) {
 		}
 	case "deny":
 		if !hasRules {
-			o.Note("the node will not start until you write the ACL rules to rules.yaml (docs/authorization.md)")
+			o.Note("the node will not start until you write the ACL rules to rules.yaml (docs/security/authorization.md)")
 		}
 		hasRules = true
 	default:

@@ -93,7 +93,7 @@ func refuseVersion4(text, file string) error {
 	for i, line := range strings.Split(text, "\n") {
 		if match := version4Option.FindStringSubmatch(line); match != nil {
 			return fmt.Errorf("%s:%d: %s: this is an EMQX 4 configuration, which cannot be imported because its authentication plugins are configured in other files; "+
-				"write the 'listeners' and 'access' sections by hand (docs/migration.md), and import acl.conf separately", file, i+1, match[1])
+				"write the 'listeners' and 'access' sections by hand (docs/get-started/migration.md), and import acl.conf separately", file, i+1, match[1])
 		}
 	}
 	return nil

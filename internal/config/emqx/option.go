@@ -120,7 +120,7 @@ var optionRules = []optionRule{
 	{paths: within("listeners.*.*.websocket", "proxy_port_header mqtt_piggyback compress deflate_opts idle_timeout max_frame_size fail_if_no_subprotocol supported_subprotocols validate_utf8"), ignore: noTuning},
 	{paths: within("listeners.*.*", "acceptors tcp_options proxy_protocol_timeout parse_unit"), ignore: noTuning},
 	{paths: "limiter mqtt.limiter " + within("listeners.*.*", "limiter max_conn_rate max_conn_burst messages_rate messages_burst bytes_rate bytes_burst"),
-		same: []string{"infinity", "0"}, refuse: "rate limits are not imported, so clients would be unlimited; remove this option, and set quotas or limits.accept_rate after the import (docs/rate-limits.md)"},
+		same: []string{"infinity", "0"}, refuse: "rate limits are not imported, so clients would be unlimited; remove this option, and set quotas or limits.accept_rate after the import (docs/security/rate-limits.md)"},
 
 	{paths: "mqtt.exclusive_subscription", same: []string{"false"}, refuse: "$exclusive/ subscriptions would receive no messages; use shared subscriptions, and remove this option"},
 	{paths: "mqtt.ignore_loop_deliver", same: []string{"false"}, ignore: "MQTT 5.0 clients can set the No Local subscription option instead"},
@@ -132,23 +132,23 @@ var optionRules = []optionRule{
 	{paths: within("mqtt", "strict_mode keepalive_backoff keepalive_check_interval retry_interval max_awaiting_rel await_rel_timeout mqueue_priorities "+
 		"mqueue_default_priority shared_subscription_initial_sticky_pick"), ignore: noTuning},
 	{paths: "retainer.max_payload_size", ignore: "Millrace has no separate size limit per retained message; limits.max_packet_size applies to all messages"},
-	{paths: "delayed.enable", same: []string{"false"}, refuse: "messages to $delayed/ would not be delivered; delay them with a durable queue (docs/queues.md), and set this option to false"},
+	{paths: "delayed.enable", same: []string{"false"}, refuse: "messages to $delayed/ would not be delivered; delay them with a durable queue (docs/messaging/queues.md), and set this option to false"},
 	{paths: "auto_subscribe", same: []string{emptyList}, refuse: "clients are not subscribed automatically, and would miss these messages; let them subscribe, and remove this section"},
 	{paths: "file_transfer.enable", same: []string{"false"}, refuse: "files that clients send to $file/ would not be stored; receive them with a subscriber, and remove this section"},
 	{paths: "mq.enable streams.enable", same: []string{"false"}, refuse: "queues and streams are not imported, so their messages would not be stored; remove this option, and create each with `millrace queue create NAME --capture FILTER`"},
 	{paths: "mq streams", note: "queues and streams are not imported; create each with `millrace queue create NAME --capture FILTER`"},
-	{paths: "multi_tenancy", same: []string{"false", "infinity", "", emptyList}, refuse: "namespaces and their limits are not imported; remove this option, and set access.tenant and quotas after the import (docs/tenants.md)"},
-	{paths: "flapping_detect.enable", same: []string{"false"}, refuse: "clients that reconnect often are not banned; remove this option, and use rate limits (docs/rate-limits.md)"},
+	{paths: "multi_tenancy", same: []string{"false", "infinity", "", emptyList}, refuse: "namespaces and their limits are not imported; remove this option, and set access.tenant and quotas after the import (docs/security/tenants.md)"},
+	{paths: "flapping_detect.enable", same: []string{"false"}, refuse: "clients that reconnect often are not banned; remove this option, and use rate limits (docs/security/rate-limits.md)"},
 	{paths: "listener zone auth acl module modules", note: unknownToEMQX},
-	{paths: "delayed", ignore: "$delayed/ is not supported; durable queues can delay messages (docs/queues.md)"},
+	{paths: "delayed", ignore: "$delayed/ is not supported; durable queues can delay messages (docs/messaging/queues.md)"},
 	{paths: "node.data_dir", ignore: "Millrace uses its own data directory; see node.data_dir"},
-	{paths: "cluster rpc node.cookie", note: "the imported configuration is for a single node; to set up a cluster, see docs/clustering.md"},
-	{paths: "dashboard api_key", note: "the Millrace dashboard and admin API listen on the loopback interface, and use their own tokens instead of EMQX credentials (docs/dashboard.md)"},
+	{paths: "cluster rpc node.cookie", note: "the imported configuration is for a single node; to set up a cluster, see docs/high-availability/clustering.md"},
+	{paths: "dashboard api_key", note: "the Millrace dashboard and admin API listen on the loopback interface, and use their own tokens instead of EMQX credentials (docs/operations/dashboard.md)"},
 	{paths: "gateway listeners.quic", note: "listener not imported: this protocol is not supported"},
-	{paths: "connectors rule_engine", note: "has no effect without rules, actions and sources; see docs/connectors.md"},
+	{paths: "connectors rule_engine", note: "has no effect without rules, actions and sources; see docs/integrations/connectors.md"},
 	{paths: "prometheus", ignore: "Prometheus metrics are served at /metrics on admin.address"},
 	{paths: "opentelemetry", ignore: "see telemetry.endpoint"},
-	{paths: "alarm", ignore: "see the alarms in docs/troubleshooting.md"},
+	{paths: "alarm", ignore: "see the alarms in docs/operations/troubleshooting.md"},
 	{paths: "flapping_detect", ignore: "see limits.refusal_delay"},
 	{paths: "node log retainer sys_topics sysmon force_shutdown force_gc conn_congestion overload_protection telemetry license durable_sessions " +
 		"durable_storage broker stats crl_cache trace slow_subs topic_metrics file_transfer plugins.install_dir plugins.check_interval", ignore: noTuning},
@@ -205,7 +205,7 @@ func (c *converter) refuseIntegrations() {
 		for _, name := range c.listKeys(section) {
 			path := section + "." + name
 			if c.isEnabled(path) {
-				c.findFirst(path).Refuse("%s is not imported, so its messages would not be forwarded; set its option enable to false, and add a connector after the import (docs/connectors.md)", path)
+				c.findFirst(path).Refuse("%s is not imported, so its messages would not be forwarded; set its option enable to false, and add a connector after the import (docs/integrations/connectors.md)", path)
 				c.noteRest(path, "not imported: it belongs to an integration that was refused")
 			}
 		}

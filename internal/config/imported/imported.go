@@ -168,7 +168,7 @@ func (r *Result) SetTenant(from *Option, key, mountPoint string) {
 	}
 	r.mountPoints[name] = mountPoint
 	r.Set(from, key+"tenant", strconv.Quote(name))
-	from.Note("the clients are in the tenant %s; other clients need the tenant * to reach its topics, under $tenants/%[1]s/ (docs/tenants.md)", name)
+	from.Note("the clients are in the tenant %s; other clients need the tenant * to reach its topics, under $tenants/%[1]s/ (docs/security/tenants.md)", name)
 }
 
 // UniqueName returns a valid entry name that is based on the given name and not yet used in the
@@ -233,7 +233,7 @@ func (r *Result) refuseSetting(problem error) {
 // YAML returns the configuration file. The notes are comments at its top.
 func (r *Result) YAML() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "# Converted from %s by `millrace config import`. See docs/configuration.md for all settings.\n", r.From)
+	fmt.Fprintf(&b, "# Converted from %s by `millrace config import`. See docs/reference/configuration.md for all settings.\n", r.From)
 	for _, n := range r.Notes {
 		// Replace unprintable characters with spaces, because a line break in a note would end the
 		// YAML comment.

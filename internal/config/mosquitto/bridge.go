@@ -109,7 +109,7 @@ func (c *converter) translateRoutes(b *block, key string) (loops bool) {
 func (c *converter) refuseBridgedMountPoints(o *imported.Option, filter string) {
 	for _, mount := range c.mountPoints {
 		if strings.HasPrefix(filter, mount.Value) || config.FiltersOverlap(filter, strings.TrimSuffix(mount.Value, "/")+"/#") {
-			o.Refuse("the mount point at %s becomes a tenant, whose messages this route would not bridge; narrow or remove this line, and add a connector for the tenant after the import (docs/tenants.md)", mount.Place)
+			o.Refuse("the mount point at %s becomes a tenant, whose messages this route would not bridge; narrow or remove this line, and add a connector for the tenant after the import (docs/security/tenants.md)", mount.Place)
 		}
 	}
 }

@@ -44,7 +44,7 @@ var (
 const (
 	noLogSetting    = "Millrace logs to standard error; see log.level and log.format"
 	noStoreSetting  = "Millrace writes each change to node.data_dir"
-	noBridgeSetting = "connectors have no such setting (docs/connectors.md)"
+	noBridgeSetting = "connectors have no such setting (docs/integrations/connectors.md)"
 	noTuning        = "Millrace has no such setting"
 	noCiphers       = "cipher suites are not configurable, so suites that you excluded could be used; remove this line to accept the defaults of Go's TLS library"
 	noPSK           = "TLS-PSK is not supported; use certificates, and remove this line"

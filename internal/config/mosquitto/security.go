@@ -92,7 +92,7 @@ func (p *plugin) translateOptions() {
 	case "go-auth":
 		required, p.isGoAuth = "plugin_opt_backends", true
 	case sqlitePlugin:
-		p.start.Note("sessions.durable stays on, but the plugin's SQLite file cannot be imported; copy the retained messages with an MQTT bridge (docs/migration.md)")
+		p.start.Note("sessions.durable stays on, but the plugin's SQLite file cannot be imported; copy the retained messages with an MQTT bridge (docs/get-started/migration.md)")
 		for _, o := range p.options {
 			o.Ignore(noStoreSetting)
 		}
@@ -269,7 +269,7 @@ func (c *converter) translateBindings(all []*policy) {
 		switch o := p.find("mount_point"); {
 		case o == nil:
 		case hasRules:
-			o.Refuse("Mosquitto's ACL rules include the mount point, but those of a tenant do not; remove this line, and after the import set %stenant and adapt the rules (docs/tenants.md)", p.key)
+			o.Refuse("Mosquitto's ACL rules include the mount point, but those of a tenant do not; remove this line, and after the import set %stenant and adapt the rules (docs/security/tenants.md)", p.key)
 		case strings.Contains(o.Value, "$"):
 			o.Refuse("a mount point becomes the name of a tenant, and must not contain $")
 		default:

@@ -1,6 +1,6 @@
 // Package transform compiles and evaluates the expressions of a connector route, which filter
 // messages and turn them into rows. The language is Expr (expr-lang.org), with the variables and
-// functions that docs/transformations.md describes.
+// functions that docs/integrations/transformations.md describes.
 //
 // The result of an evaluation depends only on the message, so that a retry produces the same rows.
 // Its time and memory are bounded.

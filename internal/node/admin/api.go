@@ -77,7 +77,7 @@ func newAPI(o Options, mux *router) *api {
 	a.huma = humago.New(mux, huma.Config{
 		OpenAPI: &huma.OpenAPI{
 			OpenAPI:        "3.1.0",
-			Info:           &huma.Info{Title: "Millrace", Version: "1", Description: "The admin API of a Millrace node. See docs/admin-api.md for details."},
+			Info:           &huma.Info{Title: "Millrace", Version: "1", Description: "The admin API of a Millrace node. See docs/reference/admin-api.md for details."},
 			OnAddOperation: []huma.AddOpFunc{describeBarrier},
 			Components: &huma.Components{
 				Schemas:         huma.NewMapRegistry("#/components/schemas/", huma.DefaultSchemaNamer),

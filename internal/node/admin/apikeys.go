@@ -32,7 +32,7 @@ type APIKey struct {
 // NewAPIKey is the body of a request to create an API key.
 type NewAPIKey struct {
 	Role     string      `json:"role" enum:"viewer,operator,admin"`
-	Tenant   TenantField `json:"tenant,omitempty" doc:"Limit the key to this tenant, and to the operations that docs/tenants.md lists."`
+	Tenant   TenantField `json:"tenant,omitempty" doc:"Limit the key to this tenant, and to the operations that docs/security/tenants.md lists."`
 	Duration string      `json:"duration,omitempty" doc:"Lifetime of the key, such as 90d. Omit it for a key that does not expire."`
 }
 

@@ -25,7 +25,7 @@ type Client struct {
 	Protocol  string `json:"protocol,omitempty" enum:"3.1,3.1.1,5.0" doc:"MQTT version of the most recent connection. Omitted for an offline client without a session."`
 	KeepAlive int    `json:"keep_alive,omitempty" doc:"Keep alive interval in seconds. Omitted if keep alive is disabled."`
 	Since     string `json:"since,omitempty" format:"date-time" doc:"Time when the client connected or, if it is offline, when it disconnected. Omitted if unknown."`
-	Reason    string `json:"reason,omitempty" example:"keep alive timeout" doc:"Cause of an offline client's last disconnect. See docs/managing-clients.md for the values."`
+	Reason    string `json:"reason,omitempty" example:"keep alive timeout" doc:"Cause of an offline client's last disconnect. See docs/operations/managing-clients.md for the values."`
 
 	SessionExpiry uint32 `json:"session_expiry" doc:"Session expiry interval in seconds. 4294967295 means that the session never expires. An offline client with the value 0 has no session."`
 	Ends          string `json:"ends,omitempty" format:"date-time" doc:"Time when the session of an offline client expires."`

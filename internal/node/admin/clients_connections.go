@@ -10,7 +10,7 @@ import (
 type EndedConnection struct {
 	Since   string `json:"since" format:"date-time" doc:"Time when the client connected."`
 	Until   string `json:"until" format:"date-time" doc:"Time when the connection ended."`
-	Reason  string `json:"reason" example:"keep alive timeout" doc:"Cause of the disconnect. See docs/managing-clients.md for the values."`
+	Reason  string `json:"reason" example:"keep alive timeout" doc:"Cause of the disconnect. See docs/operations/managing-clients.md for the values."`
 	Address string `json:"address,omitempty" doc:"Remote address and port. Omitted if unknown."`
 	Node    string `json:"node,omitempty" doc:"Node that served the connection. Only set in a cluster."`
 }

@@ -23,7 +23,7 @@ type PastMessage struct {
 	Properties    *Properties `json:"properties,omitempty"`
 
 	Expires string           `json:"expires,omitempty" format:"date-time" doc:"Time at which the message expires. Omitted if it has no Message Expiry Interval."`
-	Unknown history.GapCause `json:"unknown,omitempty" doc:"Reason why the topic's retained message at the requested time is unknown; see docs/history.md for the values. Only used in lists of retained messages. If this field is set, the item has no payload."`
+	Unknown history.GapCause `json:"unknown,omitempty" doc:"Reason why the topic's retained message at the requested time is unknown; see docs/messaging/history.md for the values. Only used in lists of retained messages. If this field is set, the item has no payload."`
 
 	Sparkplug *sparkplug.Payload `json:"sparkplug,omitempty" doc:"Decoded payload, for Sparkplug B messages."`
 
@@ -52,7 +52,7 @@ func (a *api) registerHistoryEndpoints() {
 type Gap struct {
 	Since  string           `json:"since" format:"date-time"`
 	Until  string           `json:"until" format:"date-time"`
-	Cause  history.GapCause `json:"cause" doc:"Cause of the gap. See docs/history.md for the values."`
+	Cause  history.GapCause `json:"cause" doc:"Cause of the gap. See docs/messaging/history.md for the values."`
 	Detail string           `json:"detail" doc:"Human-readable description of the cause."`
 }
 

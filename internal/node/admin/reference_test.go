@@ -12,7 +12,7 @@ import (
 )
 
 //go:generate go test -run ^TestReferenceIsCurrent$ -update
-var update = flag.Bool("update", false, "write docs/admin-api.md")
+var update = flag.Bool("update", false, "write docs/reference/admin-api.md")
 
 // operations returns all API operations, sorted by path and method.
 func operations() []*huma.Operation {
@@ -43,9 +43,9 @@ func roleOf(o *huma.Operation) string {
 	return o.Security[0]["token"][0]
 }
 
-// The endpoint table in docs/admin-api.md matches the code.
+// The endpoint table in docs/reference/admin-api.md matches the code.
 func TestReferenceIsCurrent(t *testing.T) {
-	const page, begin, end = "../../../docs/admin-api.md", "## Endpoints\n\n", "\n## "
+	const page, begin, end = "../../../docs/reference/admin-api.md", "## Endpoints\n\n", "\n## "
 	var table strings.Builder
 	table.WriteString("| Request | Role | Description | Parameters |\n| --- | --- | --- | --- |\n")
 	for _, o := range operations() {

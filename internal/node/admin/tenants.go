@@ -82,7 +82,7 @@ func checkTenantRequest(t tenant.ID, r *http.Request) error {
 	query := r.URL.Query()
 	switch name := cmp.Or(r.PathValue(parameter), query.Get(parameter)); {
 	case !listed:
-		return &Failure{Message: "a tenant's API key cannot make this request; docs/tenants.md lists its operations", Code: "role", status: http.StatusForbidden}
+		return &Failure{Message: "a tenant's API key cannot make this request; docs/security/tenants.md lists its operations", Code: "role", status: http.StatusForbidden}
 	case parameter == "":
 	case parameter == "id" && name == "":
 		query.Set(parameter, t.Qualify(""))

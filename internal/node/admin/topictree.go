@@ -30,7 +30,7 @@ type PastTopic struct {
 	Known        bool             `json:"known" doc:"Whether this entry is itself a topic. If false, it is only a prefix of other topics."`
 	Below        int              `json:"below,omitempty" doc:"Number of subtopics that are not listed because they are deeper than the requested depth."`
 	Message      *PastMessage     `json:"message,omitempty" doc:"Last message on the topic at the requested time. Omitted if the topic had no message yet, or if the message had expired or is unknown. A retained message that is older than the history has no timestamp."`
-	Unknown      history.GapCause `json:"unknown,omitempty" doc:"Reason why the topic's last message at the requested time is unknown; see docs/history.md for the values. Omitted if the message is known."`
+	Unknown      history.GapCause `json:"unknown,omitempty" doc:"Reason why the topic's last message at the requested time is unknown; see docs/messaging/history.md for the values. Omitted if the message is known."`
 	Expired      bool             `json:"expired,omitempty" doc:"Whether the last message had expired at the requested time."`
 	LastRecorded *PastMessage     `json:"last_recorded,omitempty" doc:"Last message recorded in the history before the requested time. Present only if 'unknown' or 'expired' is set, so do not treat this message as the topic's value at the requested time."`
 	Omitted      int              `json:"omitted,omitempty" doc:"Payload size in bytes, if the payload was omitted from the response. Once a page holds 1 MiB of payloads, further payloads are omitted."`

@@ -3,5 +3,5 @@
 // cost to the message path.
 //
 // No metric has a client, user or topic label, because clients would then control the cardinality.
-// The set of metrics is stable. docs/metrics.md is generated from Sample.
+// The set of metrics is stable. docs/reference/metrics.md is generated from Sample.
 package metrics

@@ -168,7 +168,7 @@ These losses are not counted:
 | --- | --- | --- | --- |
 `
 
-// WriteReference writes the metrics reference, docs/metrics.md, as Markdown.
+// WriteReference writes the metrics reference, docs/reference/metrics.md, as Markdown.
 func WriteReference(w io.Writer) error {
 	rows := referenceHead + fmt.Sprintf("| `%sinfo` | gauge | version, node, go | %s |\n", prefix, infoHelp)
 	for _, m := range metrics() {

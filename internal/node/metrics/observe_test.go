@@ -67,7 +67,7 @@ func TestLabelsAreBounded(t *testing.T) {
 }
 
 func TestReferenceIsCurrent(t *testing.T) {
-	const page = "../../../docs/metrics.md"
+	const page = "../../../docs/reference/metrics.md"
 	var want bytes.Buffer
 	if err := WriteReference(&want); err != nil {
 		t.Fatal(err)

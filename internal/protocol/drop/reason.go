@@ -35,7 +35,7 @@ const (
 )
 
 // reasons describes each Reason. It is the single source for metrics, traces, the message history,
-// "millrace explain" and the table in docs/metrics.md.
+// "millrace explain" and the table in docs/reference/metrics.md.
 var reasons = [Reasons]struct {
 	label       string
 	phrase      string

@@ -8,9 +8,9 @@ import (
 	"time"
 )
 
-// Items returns the metrics as objects for route expressions; docs/sparkplug.md lists their fields.
-// It omits template definitions, which are not measurements. arrival is the time of a metric if
-// neither it nor the payload has a timestamp.
+// Items returns the metrics as objects for route expressions; docs/integrations/sparkplug.md lists
+// their fields. It omits template definitions, which are not measurements. arrival is the time of a
+// metric if neither it nor the payload has a timestamp.
 func (p *Payload) Items(arrival time.Time) []any {
 	items := make([]any, 0, len(p.Metrics))
 	for i := range p.Metrics {

@@ -9,11 +9,11 @@ type KnownFile struct {
 	Saved bool
 }
 
-// Contents lists everything that a node stores. The table in docs/operating.md is generated from
-// it.
+// Contents lists everything that a node stores. The table in docs/operations/operating.md is
+// generated from it.
 var Contents = []KnownFile{
-	{Log + "/", "write-ahead log ([format](format-wal.md)): queues and streams with their messages, consumer groups and positions; in a cluster, also the replicated users, ACL rules and quotas", true},
-	{State + "/", "session store ([format](format-state.md)): sessions with their subscriptions and messages, and retained messages", true},
+	{Log + "/", "write-ahead log ([format](../internals/format-wal.md)): queues and streams with their messages, consumer groups and positions; in a cluster, also the replicated users, ACL rules and quotas", true},
+	{State + "/", "session store ([format](../internals/format-state.md)): sessions with their subscriptions and messages, and retained messages", true},
 	{Users, "password file, managed with `millrace user`, the dashboard or the admin API; `access.users` can set another location", true},
 	{Rules, "ACL rules; `access.rules` can set another location. In YAML or JSON format, the file is named `" + Rules + ".yaml` or `" + Rules + ".json`", true},
 	{ClockFile, "last saved value of the node's clock; the clock resumes from this value after a restart", true},
@@ -24,8 +24,8 @@ var Contents = []KnownFile{
 	{UnsentFile, "list of peer nodes for which this node may be buffering unsent messages", false},
 	{RoutesFile, "current and removed topic filters of connectors, as JSON", false},
 	{AccessFile, "copy of the password file and ACL rules as last synchronized with the cluster", false},
-	{TicketsFile, "secrets for [TLS session tickets](tls.md#tls-session-resumption-and-session-tickets), as JSON; protect it like a private key", false},
-	{ErasedFile, "checksum of the [history deletions](history.md#delete-messages-from-the-history) that this node has erased from its disk", false},
+	{TicketsFile, "secrets for [TLS session tickets](../security/tls.md#tls-session-resumption-and-session-tickets), as JSON; protect it like a private key", false},
+	{ErasedFile, "checksum of the [history deletions](../messaging/history.md#delete-messages-from-the-history) that this node has erased from its disk", false},
 	{LogEnd, "end position of the write-ahead log when the node last started or stopped", false},
 	{rebuildFile, "cause and progress of the last [rebuild from peers](data-corruption.md#rebuild-of-a-node), as JSON", false},
 	{"*" + quarantineInfix + "N/", "write-ahead log and session store that were quarantined before a rebuild; N is the node's number before that rebuild", false},

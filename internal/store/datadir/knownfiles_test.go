@@ -9,11 +9,11 @@ import (
 )
 
 //go:generate go test -run ^TestContentsPage$ -update
-var update = flag.Bool("update", false, "write the table of docs/operating.md")
+var update = flag.Bool("update", false, "write the table of docs/operations/operating.md")
 
-// The table of data directory files in docs/operating.md matches Contents.
+// The table of data directory files in docs/operations/operating.md matches Contents.
 func TestContentsPage(t *testing.T) {
-	const page, begin, end = "../../../docs/operating.md", "Change Contents there. -->\n\n", "\n## "
+	const page, begin, end = "../../../docs/operations/operating.md", "Change Contents there. -->\n\n", "\n## "
 	var table strings.Builder
 	table.WriteString("| Path in `node.data_dir` | Contents | In a backup |\n| --- | --- | --- |\n")
 	for _, c := range Contents {

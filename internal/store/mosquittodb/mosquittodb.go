@@ -129,7 +129,7 @@ var (
 // the size of data. An error gives the offset of the damage.
 func Parse(data []byte) (*Database, error) {
 	if bytes.HasPrefix(data, []byte("SQLite format 3\x00")) {
-		return nil, errors.New("the file of Mosquitto's SQLite plugin cannot be imported; copy the retained messages with an MQTT bridge (docs/migration.md)")
+		return nil, errors.New("the file of Mosquitto's SQLite plugin cannot be imported; copy the retained messages with an MQTT bridge (docs/get-started/migration.md)")
 	}
 	if len(data) < headerSize || !bytes.HasPrefix(data, []byte(magic)) {
 		return nil, errors.New("the file is not a Mosquitto database; use the file that persistence_file names, by default mosquitto.db")

@@ -6,7 +6,7 @@
 // offset, the offsets that each consumer group has settled, and the deduplication IDs. A group has
 // settled a message when it no longer needs it: the message was acknowledged, expired, was
 // dead-lettered, or did not match the group's filter. The formats are described in
-// docs/format-queue.md.
+// docs/internals/format-queue.md.
 //
 //	              commands                    Apply
 //	Batch ------------------------+   log   +-------+ reads  +------------+

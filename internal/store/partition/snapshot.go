@@ -23,8 +23,8 @@ var ErrNewerSnapshot = fmt.Errorf("%w: the snapshot was written by a newer versi
 // the same commands produce the same bytes, even if one of them was restored from a snapshot along
 // the way.
 //
-// The format, described in docs/format-queue.md, is independent of the in-memory layout. For
-// example, a partially dropped run is encoded from its first remaining message.
+// The format, described in docs/internals/format-queue.md, is independent of the in-memory layout.
+// For example, a partially dropped run is encoded from its first remaining message.
 func (m *Machine) Snapshot(dst []byte) []byte {
 	dst = m.settings.append(append(dst, snapshotVersion))
 	for _, n := range []uint64{uint64(m.now), m.start, m.end - m.start, m.nextID, m.dropped} {

@@ -14,7 +14,7 @@ import (
 const commandVersion = 1
 
 // These are the opcodes of the commands in a proposal, each with its operands. The encoding is
-// described in docs/format-state.md.
+// described in docs/internals/format-state.md.
 const (
 	// opMessage defines the message for the opKeep commands that follow it. Operands: message
 	// number, reference count, record.

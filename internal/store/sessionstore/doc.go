@@ -77,7 +77,7 @@
 // seen at or above the floor. When the first copy of a message arrives, the shard marks its
 // position as seen, and keeps the current proposal open until that copy has been added to it.
 //
-// The stored format is described in docs/format-state.md.
+// The stored format is described in docs/internals/format-state.md.
 //
 // # Rejected
 //

@@ -38,7 +38,7 @@
 //   - A BackupImage (backupimage.go) is a point-in-time view of the log. It prevents segments from
 //     being reused while a backup copies them.
 //
-// docs/format-wal.md describes the on-disk format.
+// docs/internals/format-wal.md describes the on-disk format.
 //
 // # Crash safety
 //

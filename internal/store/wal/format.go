@@ -6,7 +6,7 @@ import (
 	"hash/crc32"
 )
 
-// Segment file format; see also docs/format-wal.md. All integers are little endian.
+// Segment file format; see also docs/internals/format-wal.md. All integers are little endian.
 //
 //	0         1024      4096                                          size
 //	+---------+---------+--------+--------+-----+--------+-----+--------+

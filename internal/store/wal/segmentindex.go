@@ -21,8 +21,8 @@ import (
 // recovery takes a few steps per group, regardless of the number of entries.
 //
 // An index file may be missing, torn, of a different version, or left over from an earlier use of
-// its segment. In all these cases the segment is scanned instead. docs/format-wal.md describes the
-// format.
+// its segment. In all these cases the segment is scanned instead. docs/internals/format-wal.md
+// describes the format.
 const (
 	indexSuffix = ".idx"
 	indexMagic  = "MRWALIX2"

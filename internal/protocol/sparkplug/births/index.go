@@ -178,7 +178,7 @@ func sortByShare[K comparable](list []*certificate, ownerOf func(Topic) K) {
 	}
 }
 
-// Append appends the encoded state to dst, as specified in docs/format-queue.md.
+// Append appends the encoded state to dst, as specified in docs/internals/format-queue.md.
 func (x *Index) Append(dst []byte) []byte {
 	dst = binary.AppendUvarint(binary.AppendUvarint(dst, uint64(x.added)), uint64(len(x.all)))
 	for _, c := range x.all {

@@ -356,7 +356,7 @@ func (p *part) commit() {
 	}
 }
 
-// settleAlso encodes a settle command for one offset, following docs/format-queue.md.
+// settleAlso encodes a settle command for one offset, following docs/internals/format-queue.md.
 func settleAlso(m *partition.Machine, group string, offset uint64) []byte {
 	g, _ := m.Group(group)
 	c := []byte{1, 2, 0, 1}

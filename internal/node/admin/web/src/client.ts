@@ -1,4 +1,4 @@
-// The admin API client (docs/admin-api.md): requests, authentication and connection status. Paths are relative to the dashboard URL,
+// The admin API client (docs/reference/admin-api.md): requests, authentication and connection status. Paths are relative to the dashboard URL,
 // so the dashboard works behind a reverse proxy under any path prefix.
 
 /** An error from a failed API request. The status is 0 if there was no HTTP response. */
