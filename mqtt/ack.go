@@ -96,7 +96,9 @@ func (a *Ack) DecodeShort(b []byte) bool {
 	if t < PUBACK || t > PUBCOMP || b[0]&0xF != t.reservedFlags() || id == 0 {
 		return false
 	}
-	a.Type, a.PacketID, a.Code = t, id, Success
+	a.Type = t
+	a.PacketID = id
+	a.Code = Success
 	a.Properties.Reset()
 	return true
 }

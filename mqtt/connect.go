@@ -87,7 +87,8 @@ func (c *Connect) Decode(body []byte) error {
 	if err := c.applyFlags(flags); err != nil {
 		return err
 	}
-	if c.KeepAlive, rest, ok = consumeUint16(rest); !ok {
+	c.KeepAlive, rest, ok = consumeUint16(rest)
+	if !ok {
 		return errTruncated
 	}
 	if c.Version == V5 {
@@ -102,9 +103,16 @@ func (c *Connect) Decode(body []byte) error {
 }
 
 func (c *Connect) reset() {
-	c.Version, c.Bridge, c.CleanStart, c.KeepAlive = 0, false, false, 0
-	c.HasWill, c.HasUsername, c.HasPassword = false, false, false
-	c.ClientID, c.Username, c.Password = nil, nil, nil
+	c.Version = 0
+	c.Bridge = false
+	c.CleanStart = false
+	c.KeepAlive = 0
+	c.HasWill = false
+	c.HasUsername = false
+	c.HasPassword = false
+	c.ClientID = nil
+	c.Username = nil
+	c.Password = nil
 	c.Will.reset()
 	c.Properties.Reset()
 }
@@ -113,7 +121,8 @@ func (c *Connect) reset() {
 func (c *Connect) consumeProtocol(body []byte) (rest []byte, err error) {
 	name := protocolName
 	if !bytes.HasPrefix(body, []byte(name)) {
-		if name = protocolNameV31; !bytes.HasPrefix(body, []byte(name)) {
+		name = protocolNameV31
+		if !bytes.HasPrefix(body, []byte(name)) {
 			if _, _, ok := consumeBinary(body); !ok {
 				return nil, errTruncated
 			}
@@ -129,7 +138,8 @@ func (c *Connect) consumeProtocol(body []byte) (rest []byte, err error) {
 	if known := c.Version == V311 || c.Version == V5; name == protocolName && known || name == protocolNameV31 && c.Version == V31 {
 		return rest, nil
 	}
-	if c.Version = V5; level&^bridgeMark < byte(V5) || name == protocolNameV31 {
+	c.Version = V5
+	if level&^bridgeMark < byte(V5) || name == protocolNameV31 {
 		c.Version = V311
 	}
 	return nil, errProtocolLevel
@@ -190,7 +200,8 @@ func (c *Connect) decodePayload(rest []byte) (err error) {
 	}
 	if c.HasPassword {
 		var ok bool
-		if c.Password, rest, ok = consumeBinary(rest); !ok {
+		c.Password, rest, ok = consumeBinary(rest)
+		if !ok {
 			return errTruncated
 		}
 	}

@@ -139,7 +139,8 @@ func (p *Properties) consumeValue(id Property, b []byte, take func([]byte) (valu
 	switch propertyTable[id].kind {
 	case kindByte, kindBool:
 		var value byte
-		if value, rest, ok = consumeByte(b); value > 1 {
+		value, rest, ok = consumeByte(b)
+		if value > 1 {
 			return nil, protocolError(id.String() + " must be 0 or 1")
 		}
 		if propertyTable[id].kind == kindByte {
@@ -162,7 +163,8 @@ func (p *Properties) consumeValue(id Property, b []byte, take func([]byte) (valu
 		p.SubscriptionIDs = append(p.SubscriptionIDs, number)
 	case kindString:
 		field := p.bytesField(id)
-		if *field, rest, err = take(b); err == nil && id == PropResponseTopic {
+		*field, rest, err = take(b)
+		if err == nil && id == PropResponseTopic {
 			err = checkResponseTopic(*field)
 		}
 		return rest, err

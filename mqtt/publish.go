@@ -36,7 +36,10 @@ var (
 // empty only if a Topic Alias is present. [MQTT-3.3.1-2] [MQTT-3.3.1-4] [MQTT-3.3.2-1]
 // [MQTT-3.3.2-2]
 func (p *Publish) Decode(v Version, flags byte, body []byte) error {
-	p.Dup, p.QoS, p.Retain, p.PacketID = flags&0b1000 != 0, flags>>1&3, flags&1 != 0, 0
+	p.Dup = flags&0b1000 != 0
+	p.QoS = flags >> 1 & 3
+	p.Retain = flags&1 != 0
+	p.PacketID = 0
 	if p.QoS == 3 {
 		return errQoS3
 	}

@@ -87,7 +87,8 @@ func (s *Subscription) consume(v Version, b []byte) (rest []byte, err error) {
 
 // consumeFilter parses a topic filter, which must not be empty [MQTT-4.7.3-1].
 func consumeFilter(b []byte) (filter, rest []byte, err error) {
-	if filter, rest, err = consumeString(b); err == nil && len(filter) == 0 {
+	filter, rest, err = consumeString(b)
+	if err == nil && len(filter) == 0 {
 		return nil, nil, errTopicEmpty
 	}
 	return filter, rest, err

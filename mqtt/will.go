@@ -16,7 +16,10 @@ type Will struct {
 }
 
 func (w *Will) reset() {
-	w.QoS, w.Retain, w.Topic, w.Payload = 0, false, nil, nil
+	w.QoS = 0
+	w.Retain = false
+	w.Topic = nil
+	w.Payload = nil
 	w.Properties.Reset()
 }
 
@@ -30,7 +33,8 @@ func (w *Will) consume(v Version, b []byte) (rest []byte, err error) {
 		}
 	}
 	var ok bool
-	if w.Topic, rest, ok = consumeBinary(rest); !ok {
+	w.Topic, rest, ok = consumeBinary(rest)
+	if !ok {
 		return nil, errTruncated
 	}
 	if len(w.Topic) == 0 {
@@ -39,7 +43,8 @@ func (w *Will) consume(v Version, b []byte) (rest []byte, err error) {
 	if err := checkTopicName(w.Topic); err != nil {
 		return nil, err
 	}
-	if w.Payload, rest, ok = consumeBinary(rest); !ok {
+	w.Payload, rest, ok = consumeBinary(rest)
+	if !ok {
 		return nil, errTruncated
 	}
 	return rest, nil

@@ -86,7 +86,8 @@ func consumeVariableHeader(v Version, t Type, flags byte, b []byte, id *uint16, 
 	if err := checkFlags(v, t, flags); err != nil {
 		return nil, err
 	}
-	if *id, rest, err = consumePacketID(b); err != nil || v != V5 {
+	*id, rest, err = consumePacketID(b)
+	if err != nil || v != V5 {
 		return rest, err
 	}
 	return p.consume(rest, allowed)

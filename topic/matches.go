@@ -28,7 +28,9 @@ type pendingMatchStep[S any] struct {
 func (m *Matches[S]) Reset() {
 	clear(m.Sets)
 	clear(m.Groups)
-	m.Sets, m.Groups, m.Steps = m.Sets[:0], m.Groups[:0], 0
+	m.Sets = m.Sets[:0]
+	m.Groups = m.Groups[:0]
+	m.Steps = 0
 }
 
 // add appends the node's subscriber set and groups to the result.

@@ -85,7 +85,8 @@ func (r *Router[S]) Counts() Counts {
 func (r *Router[S]) Subscribe(filter string, s *S) (added bool) {
 	r.updateFilter(filter, true, func(e *filterNode[S], _ uint64) {
 		fresh := e.set.empty()
-		if added = e.set.add(s); added {
+		added = e.set.add(s)
+		if added {
 			r.subscriptions.Add(1)
 			if fresh {
 				r.filters.Add(1)
@@ -99,7 +100,8 @@ func (r *Router[S]) Subscribe(filter string, s *S) (added bool) {
 // Match that started earlier may still find s.
 func (r *Router[S]) Unsubscribe(filter string, s *S) (found bool) {
 	r.updateFilter(filter, false, func(e *filterNode[S], _ uint64) {
-		if found = e.set.remove(s); found {
+		found = e.set.remove(s)
+		if found {
 			r.subscriptions.Add(-1)
 			if e.set.empty() {
 				r.filters.Add(-1)
@@ -132,7 +134,8 @@ func (r *Router[S]) SubscribeShared(group, filter string, s *S) (g *Group[S]) {
 func (r *Router[S]) UnsubscribeShared(group, filter string, s *S) (found bool) {
 	r.updateFilter(filter, false, func(e *filterNode[S], _ uint64) {
 		left, ended := e.leave(group, s)
-		if found = left != nil; found {
+		found = left != nil
+		if found {
 			r.subscriptions.Add(-1)
 		}
 		if ended {

@@ -141,7 +141,8 @@ func (t *accessTestOptions) locateFiles(ctx context.Context, explicit bool) (use
 	if err = t.node.call(ctx, http.MethodGet, "/api/v1/access", nil, &info); err != nil {
 		return "", "", fmt.Errorf("%w; to test without a running node, pass --config or --rules", err)
 	}
-	if t.External = info.External; t.rules != "" {
+	t.External = info.External
+	if t.rules != "" {
 		info.Rules = t.rules
 	}
 	return info.Users, info.Rules, nil

@@ -242,7 +242,8 @@ func (p *progressLine) showBytes(done, total int64) {
 	if !p.terminal || now.Sub(p.last) < each {
 		return
 	}
-	if p.last, p.showing = now, true; total == 0 { // the size is unknown
+	p.last, p.showing = now, true
+	if total == 0 { // the size is unknown
 		p.showText("%s: %s", p.label, formatBytes(done))
 		return
 	}

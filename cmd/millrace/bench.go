@@ -172,7 +172,10 @@ func (o *benchOptions) run(c *cobra.Command, name string) error {
 	user, password := target.Username, target.Password
 	address := target
 	target = o.target
-	target.Transport, target.Host, target.OtherHosts, target.Path = address.Transport, address.Host, address.OtherHosts, address.Path
+	target.Transport = address.Transport
+	target.Host = address.Host
+	target.OtherHosts = address.OtherHosts
+	target.Path = address.Path
 	target.Password = os.Getenv("MILLRACE_PASSWORD")
 	if user != "" {
 		target.Username, target.Password = user, password

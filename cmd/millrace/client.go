@@ -129,14 +129,16 @@ func clientShowCommand() *cobra.Command {
 		if err := q.call(q.ctx, http.MethodGet, admin.PathOf(clientsPath, args[0]), nil, &d); err != nil {
 			return err
 		}
-		if q.warnIfPartial(d.Missing); q.json() {
+		q.warnIfPartial(d.Missing)
+		if q.json() {
 			return writeJSON(q.out, &d)
 		}
 		var x deliveryExplanation
 		if err := q.fetchConnections(&x, args[0]); err != nil {
 			return err
 		}
-		if x.describeSession(&d); d.HasSession() {
+		x.describeSession(&d)
+		if d.HasSession() {
 			x.addFinding("MQTT %s, user %s, listener %s, node %s. Messages in flight: %d, queued: %d.",
 				d.Protocol, cmp.Or(printable(d.User), "-"), cmp.Or(d.Listener, "-"), cmp.Or(d.Node, "-"), d.InFlight, d.Waiting)
 		} else {
@@ -184,7 +186,9 @@ func (b *banTarget) resolve(args []string) (kind, value string, err error) {
 	given := 0
 	for k, v := range map[string]string{"client": cmp.Or(args...), "user": b.user, "address": b.address} {
 		if v != "" {
-			kind, value, given = k, v, given+1
+			kind = k
+			value = v
+			given = given + 1
 		}
 	}
 	if given != 1 {

@@ -18,7 +18,8 @@ func (a *adminCommand) eachClientBatch(query url.Values, each func([]admin.Clien
 	page, err := a.fetchClientBatch(ctx, query)
 	for err == nil {
 		current, fetched := page, make(chan struct{})
-		if a.warnIfPartial(current.Missing); current.Next != "" {
+		a.warnIfPartial(current.Missing)
+		if current.Next != "" {
 			query.Set("after", current.Next)
 			go func() { // exits after one request
 				defer close(fetched)

@@ -87,7 +87,8 @@ func (a *adminCommand) waitForMoves() error {
 			return fmt.Errorf("%s. The operation will continue in the background once you fix this problem", m.Blocked)
 		}
 		const pending = "pending: %d leadership transfers, %d replica moves"
-		if p.showText(pending, m.Leaderships, m.Replicas); !p.terminal && time.Since(reported) >= movesReportInterval {
+		p.showText(pending, m.Leaderships, m.Replicas)
+		if !p.terminal && time.Since(reported) >= movesReportInterval {
 			p.printLine(pending, m.Leaderships, m.Replicas)
 			reported = time.Now()
 		}

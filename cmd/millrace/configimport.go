@@ -50,7 +50,8 @@ conversion.`,
 			case emqx.IsConf(string(text), files[0]):
 				r, err = emqx.Conf(string(text), files[0], deployment)
 			default:
-				if r, err = mosquittoconf.Convert(files[0]); err == nil {
+				r, err = mosquittoconf.Convert(files[0])
+				if err == nil {
 					err = checkMosquittoFiles(r)
 				}
 			}

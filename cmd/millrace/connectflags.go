@@ -163,7 +163,8 @@ func (cf *connectFlags) options(errs io.Writer) (client.Options, error) {
 		ClientID: cf.clientID, CleanStart: cf.cleanStart, Username: cf.username,
 		KeepAlive: cf.keepAlive, Timeout: cf.timeout,
 	}
-	if c.Version = cf.protocol(); c.Version == 0 {
+	c.Version = cf.protocol()
+	if c.Version == 0 {
 		return c, fmt.Errorf("invalid --mqtt-version %s: must be 5 or 3.1.1", cf.version)
 	}
 	if c.Version == mqtt.V311 {

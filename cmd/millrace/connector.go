@@ -126,7 +126,9 @@ func connectorPauseCommand(pause bool) *cobra.Command {
 	var q adminCommand
 	verb, done, short := "resume", "resumed", "Resume a paused connector"
 	if pause {
-		verb, done, short = "pause", "is paused until you resume it or restart a node", "Pause a connector; outgoing messages stay queued"
+		verb = "pause"
+		done = "is paused until you resume it or restart a node"
+		short = "Pause a connector; outgoing messages stay queued"
 	}
 	return q.bind(&cobra.Command{
 		Use: verb + " CONNECTOR", Short: short, Args: argRange(1, 1), Example: "  millrace connector " + verb + " cloud",

@@ -76,7 +76,8 @@ func (o *demoOptions) run(c *cobra.Command) error {
 	}
 	var report *demo.ScriptReport
 	if o.output == "text" && !c.Flags().Changed("seconds") && isTerminal(c.InOrStdin()) && isTerminal(c.OutOrStdout()) {
-		if err = d.View(ctx); err == nil {
+		err = d.View(ctx)
+		if err == nil {
 			fmt.Fprintln(progress, "Checking for lost messages ...")
 			report, err = d.Finish(ctx)
 		}

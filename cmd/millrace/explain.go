@@ -104,7 +104,8 @@ func (a *adminCommand) explainAddress(x *deliveryExplanation, address string) er
 		return err
 	}
 	x.Missing = page.Missing
-	if x.describeRefusals(page.Items); len(page.Items) == 0 {
+	x.describeRefusals(page.Items)
+	if len(page.Items) == 0 {
 		x.addFinding("No requests from %s were rejected in the last hour. If a client at that address cannot connect, its packets are not reaching the broker.", address)
 	}
 	return nil
@@ -153,14 +154,16 @@ func (e *deliveryExplanation) describeMissingSession(name string, refusals []adm
 		none = "No requests from this client were rejected in the last hour. If the client is trying to connect, it is not reaching the broker or is using a different client ID."
 	}
 	e.describeConnections()
-	if e.describeRefusals(refusals); len(refusals) == 0 && len(e.Connections) == 0 {
+	e.describeRefusals(refusals)
+	if len(refusals) == 0 && len(e.Connections) == 0 {
 		e.addFinding("%s", none)
 	}
 }
 
 // describeSession adds findings about a client's connection state and the cause of any backlog.
 func (e *deliveryExplanation) describeSession(c *admin.ClientDetail) {
-	if e.Client = c; c.Connected {
+	e.Client = c
+	if c.Connected {
 		e.addFinding("%s has been connected from %s since %s.", printable(c.ID), c.Address, formatLocalTime(c.Since))
 	} else {
 		e.describeOffline(&c.Client)
@@ -248,7 +251,9 @@ func (a *adminCommand) explainMessage(x *deliveryExplanation, topic string) erro
 // deniedError if they do not.
 func (a *adminCommand) checkReceiveACL(c *admin.Client, topic string) error {
 	may := &accessTestOptions{node: a.adminFlags, from: "127.0.0.1", PermissionQuery: access.PermissionQuery{Receive: topic}}
-	may.Client.ID, may.Client.User, may.Client.Listener = c.ID, c.User, c.Listener
+	may.Client.ID = c.ID
+	may.Client.User = c.User
+	may.Client.Listener = c.Listener
 	if host, err := netip.ParseAddrPort(c.Address); err == nil {
 		may.from = host.Addr().Unmap().String()
 	}

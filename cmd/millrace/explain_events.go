@@ -53,7 +53,8 @@ func mergeSubscriptions(m *admin.PastMessage, now []admin.Subscription, events [
 	for i := range events {
 		e := &events[i]
 		if key := [2]string{e.Client, e.Filter}; e.Filter != "" && first[key] == nil && happenedAfter(e, m) {
-			if first[key] = e; e.Kind == "unsubscribed" {
+			first[key] = e
+			if e.Kind == "unsubscribed" {
 				group, _, _, _ := topic.ParseShared(e.Filter) // the node validated the filter
 				s := admin.Subscription{Client: e.Client, Filter: e.Filter, Group: group, QoS: e.QoS, NoLocal: e.NoLocal}
 				list = append(list, matchingSubscription{Subscription: s, ended: e.Time})

@@ -210,7 +210,8 @@ func (a *adminCommand) fetchSubscribers(m *admin.PastMessage, client string) (li
 // determineOutcome returns the delivery outcome of m for one subscription. It prefers a recorded
 // event, then the contents of the client's session, and otherwise infers the outcome.
 func (a *adminCommand) determineOutcome(m *admin.PastMessage, s *matchingSubscription, r clientEventSummary) (outcome, detail string) {
-	if outcome, detail = r.recordedOutcome(s); outcome != "" {
+	outcome, detail = r.recordedOutcome(s)
+	if outcome != "" {
 		return outcome, detail
 	}
 	var c admin.ClientDetail
@@ -220,7 +221,8 @@ func (a *adminCommand) determineOutcome(m *admin.PastMessage, s *matchingSubscri
 	} else if s.ended == "" { // If the subscription has ended, a missing session is not an error.
 		return "unknown", "unknown: " + err.Error()
 	}
-	if outcome, detail = findInSession(m, &c); outcome == "" {
+	outcome, detail = findInSession(m, &c)
+	if outcome == "" {
 		outcome, detail = inferOutcome(m, s, &c, &r, rights)
 	}
 	if s.ended != "" {

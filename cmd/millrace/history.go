@@ -193,8 +193,10 @@ func (a *adminCommand) printHistory(filter string, since, until *pastTimeFlag, l
 		return len(all) < last, nil
 	})
 	slices.Reverse(all)
-	if err = errors.Join(err, a.printMessages(all)); err == nil {
-		if v, _ = url.ParseQuery(asked); len(all) == last { // older gaps do not affect the result
+	err = errors.Join(err, a.printMessages(all))
+	if err == nil {
+		v, _ = url.ParseQuery(asked)
+		if len(all) == last { // older gaps do not affect the result
 			v.Set("since", all[0].Time)
 		}
 		a.warnAboutGaps(v.Encode())

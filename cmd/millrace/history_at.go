@@ -38,7 +38,8 @@ func (a *adminCommand) historyAt(filter string, at *pastTimeFlag) error {
 		for i := 0; i < len(tree.Items) && err == nil; i++ {
 			err = a.printLast(filter, &tree.Items[i])
 		}
-		if gaps = append(gaps, tree.Gaps...); err != nil || tree.Next == "" {
+		gaps = append(gaps, tree.Gaps...)
+		if err != nil || tree.Next == "" {
 			a.warnAboutValues(gaps)
 			return err
 		}

@@ -60,7 +60,8 @@ func (v *versionFlag) Type() string   { return "bool" }
 func (v *versionFlag) String() string { return strconv.FormatBool(v.set) }
 
 func (v *versionFlag) Set(text string) (err error) {
-	if v.set, err = strconv.ParseBool(text); v.set {
+	v.set, err = strconv.ParseBool(text)
+	if v.set {
 		v.command.Annotations = map[string]string{cobra.CommandDisplayNameAnnotation: "millrace"}
 	}
 	return err

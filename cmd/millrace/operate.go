@@ -182,7 +182,8 @@ func statusCommand() *cobra.Command {
 		if err := q.call(q.ctx, http.MethodGet, withNode("/api/v1/overview", node), nil, &o); err != nil {
 			return err
 		}
-		if q.warnIfPartial(o.Missing); q.json() {
+		q.warnIfPartial(o.Missing)
+		if q.json() {
 			return writeJSON(q.out, &o)
 		}
 		return q.printStatus(&o)

@@ -140,7 +140,8 @@ func (o *pubOptions) template(name string) (*mqtt.Publish, error) {
 	if o.count < 0 {
 		return nil, fmt.Errorf("invalid --count %d: must not be negative", o.count)
 	}
-	if o.qos = o.qosFor(name, o.qos); o.lines && !o.flags.Changed("qos") {
+	o.qos = o.qosFor(name, o.qos)
+	if o.lines && !o.flags.Changed("qos") {
 		o.qos = 1 // QoS 0 cannot detect messages lost in a disconnect
 	}
 	m := &mqtt.Publish{Topic: []byte(name), QoS: o.qos, Retain: o.retain}
@@ -209,7 +210,8 @@ func (o *pubOptions) payloadSource(message []string, in io.Reader) (func() ([]by
 	}
 	left := o.count
 	return func() ([]byte, error) {
-		if left--; left < 0 && o.count > 0 {
+		left--
+		if left < 0 && o.count > 0 {
 			return nil, io.EOF
 		}
 		return payload, nil

@@ -57,7 +57,8 @@ func (o *pubOptions) publishWithReconnect(ctx context.Context, options client.Op
 	for first := true; ; first = false {
 		conn, err := at.dial(ctx, options)
 		if err == nil {
-			if err = o.publish(ctx, conn, template); err == nil || ctx.Err() != nil {
+			err = o.publish(ctx, conn, template)
+			if err == nil || ctx.Err() != nil {
 				return errors.Join(err, o.disconnect(ctx, conn, options, at, kept))
 			}
 			_ = conn.Disconnect(nil) // report the publish error instead

@@ -167,7 +167,8 @@ func confirm(c *cobra.Command, yes bool, format string, args ...any) error {
 	}
 	fmt.Fprintf(c.ErrOrStderr(), "Warning: %s. Continue? [y/N] ", what)
 	text, _ := bufio.NewReader(c.InOrStdin()).ReadString('\n') // EOF counts as no
-	if text = strings.ToLower(strings.TrimSpace(text)); text != "y" && text != "yes" {
+	text = strings.ToLower(strings.TrimSpace(text))
+	if text != "y" && text != "yes" {
 		return errors.New("canceled")
 	}
 	return nil
@@ -257,7 +258,9 @@ func queuePauseCommand(pause bool) *cobra.Command {
 	var q adminCommand
 	verb, done, short := "resume", "no longer paused", "Resume delivery from a paused queue"
 	if pause {
-		verb, done, short = "pause", "paused", "Pause delivery from a queue; publishing continues"
+		verb = "pause"
+		done = "paused"
+		short = "Pause delivery from a queue; publishing continues"
 	}
 	return q.bind(&cobra.Command{
 		Use: verb + " NAME", Short: short, Args: argRange(1, 1), Example: "  millrace queue " + verb + " orders",
@@ -327,7 +330,8 @@ func parseLetters(texts []string) (letters []queues.MessageID, err error) {
 	for _, text := range texts {
 		var l queues.MessageID
 		partition, offset, ok := strings.Cut(text, ":")
-		if l.Partition, err = strconv.Atoi(partition); ok && err == nil {
+		l.Partition, err = strconv.Atoi(partition)
+		if ok && err == nil {
 			l.Offset, err = strconv.ParseUint(offset, 10, 64)
 		}
 		if !ok || err != nil {
@@ -349,7 +353,8 @@ func (a *adminCommand) redrive(name string, limit int, chosen []queues.MessageID
 		// The dead-letter queue may not exist yet. That is not an error if the source queue exists.
 		return total, a.callQueue(http.MethodGet, source, queuePath(source), nil, &s)
 	}
-	if total.Left = s.Messages; limit == 0 || uint64(limit) > s.Messages {
+	total.Left = s.Messages
+	if limit == 0 || uint64(limit) > s.Messages {
 		limit = int(s.Messages)
 	}
 	if chosen != nil {
@@ -386,7 +391,8 @@ func (a *adminCommand) redrive(name string, limit int, chosen []queues.MessageID
 		if step.Waiting {
 			text += ", waiting for room in the source queue"
 		}
-		if p.showText("%s", text); !p.terminal && step.Waiting && time.Since(reported) >= redriveReportInterval {
+		p.showText("%s", text)
+		if !p.terminal && step.Waiting && time.Since(reported) >= redriveReportInterval {
 			reported = time.Now()
 			fmt.Fprintln(p.w, text)
 		}

@@ -38,12 +38,14 @@ func (b *brokerAddresses) dial(ctx context.Context, o client.Options) (*client.C
 		c, err := dial(ctx, o)
 		if err == nil {
 			b.urls = append(b.urls[i+1:len(b.urls):len(b.urls)], b.urls[:i+1]...)
-			if b.backoff = initialBackoff; len(b.urls) > 1 {
+			b.backoff = initialBackoff
+			if len(b.urls) > 1 {
 				b.backoff = failoverBackoff
 			}
 			return c, nil
 		}
-		if all = append(all, err); ctx.Err() != nil || isPermanentError(err) {
+		all = append(all, err)
+		if ctx.Err() != nil || isPermanentError(err) {
 			break
 		}
 	}

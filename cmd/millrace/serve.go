@@ -91,7 +91,8 @@ func serve(ctx context.Context, load func() (*config.Config, error), errs io.Wri
 	defer close(ended)
 	signals = debounceSignals(signals, ended)
 	for {
-		if err = runNode(ctx, conf, load, logs, signals); !errors.Is(err, errRestart) {
+		err = runNode(ctx, conf, load, logs, signals)
+		if !errors.Is(err, errRestart) {
 			return err
 		}
 		if conf, err = load(); err != nil { // the node may have reloaded its settings
@@ -149,7 +150,8 @@ func runNode(ctx context.Context, conf *config.Config, load func() (*config.Conf
 	defer close(ended)
 	go memory.LimitHeadroom(ended)   // exits when runNode returns
 	go memory.ReleaseWhenIdle(ended) // exits when runNode returns
-	if waitForStop(ctx, node, signals); node.Err() != nil {
+	waitForStop(ctx, node, signals)
+	if node.Err() != nil {
 		if conf.Cluster.Address != "" && storage.IsDamage(node.Err()) && stopForRebuild(ctx, node, signals) {
 			log.Error("restarting to rebuild damaged data", "error", node.Err())
 			return errRestart

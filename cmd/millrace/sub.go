@@ -301,7 +301,8 @@ func (o *subOptions) receive(ctx context.Context, conn *client.Client, s *mqtt.S
 			if err := errors.Join(o.write(p), out.Flush()); err != nil {
 				return &outputError{err}
 			}
-			if o.seen++; o.seen == o.count {
+			o.seen++
+			if o.seen == o.count {
 				if err := conn.AckLast(p, mqtt.ReasonCode(o.code)); err != nil {
 					return &outputError{fmt.Errorf("failed to acknowledge the last message: %w", err)}
 				}

@@ -40,7 +40,8 @@ func (o *subOptions) advanceReplayStart(p *mqtt.Publish) {
 			at = time.UnixMilli(ms)
 		}
 	}
-	if at = at.Add(-replayOverlap); at.After(o.since.Time) {
+	at = at.Add(-replayOverlap)
+	if at.After(o.since.Time) {
 		o.since.Time = at
 	}
 }

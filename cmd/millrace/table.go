@@ -59,7 +59,8 @@ func (t *textTable) write(rows [][]string) error {
 	text := make([]byte, 0, 100*len(rows))
 	if !t.wroteHeadings {
 		t.wroteHeadings = true
-		if text = t.appendRow(nil, t.headings, numeric); t.bold {
+		text = t.appendRow(nil, t.headings, numeric)
+		if t.bold {
 			text = fmt.Appendf(nil, "\x1b[1m%s\x1b[0m", text)
 		}
 		text = append(text, '\n')

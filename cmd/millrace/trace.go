@@ -98,7 +98,8 @@ func (a *adminCommand) trace(n admin.NewTrace) error {
 			}
 			return err
 		}
-		if a.warnIfPartial(r.Missing); r.Skipped > 0 && !a.json() {
+		a.warnIfPartial(r.Missing)
+		if r.Skipped > 0 && !a.json() {
 			fmt.Fprintf(a.out, "skipped %d events that arrived too fast to read\n", r.Skipped)
 		}
 		for i := range r.Items {
@@ -117,7 +118,8 @@ func formatLocalTime(date string) string {
 	if err != nil {
 		return date
 	}
-	if t = t.Local(); t.Format(time.DateOnly) != time.Now().Format(time.DateOnly) {
+	t = t.Local()
+	if t.Format(time.DateOnly) != time.Now().Format(time.DateOnly) {
 		return t.Format(time.DateTime + ".000")
 	}
 	return t.Format("15:04:05.000")

@@ -105,11 +105,14 @@ func (u *userOptions) locate(ctx context.Context) error {
 			return err
 		}
 		if err == nil && info.Users != "" && (chosen == "" || sameFile(chosen, info.Users)) {
-			u.path, u.running, u.useAPI = info.Users, true, info.Large
+			u.path = info.Users
+			u.running = true
+			u.useAPI = info.Large
 			return nil
 		}
 	}
-	if u.path = chosen; chosen == "" {
+	u.path = chosen
+	if chosen == "" {
 		u.path = accessfiles.Users(conf, true)
 	}
 	return nil

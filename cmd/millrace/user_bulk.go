@@ -59,7 +59,8 @@ A password in the file takes tens of milliseconds to hash, unless you pass --fas
 			return fmt.Errorf("invalid --output %s: must be text or json", output)
 		}
 		b, err := u.readBatch(args[0], o)
-		if u.useAPI = u.running; err == nil && len(b.Rows) > 0 {
+		u.useAPI = u.running
+		if err == nil && len(b.Rows) > 0 {
 			u.warnAboutMosquitto(hasOnlyMosquittoHashes(b))
 			err = u.apply(b)
 		}
@@ -70,7 +71,8 @@ A password in the file takes tens of milliseconds to hash, unless you pass --fas
 		if output == "json" {
 			return json.NewEncoder(u.c.OutOrStdout()).Encode(result)
 		}
-		if fmt.Fprintf(u.c.ErrOrStderr(), "users changed: %d\n", result.Changed); !o.Generate {
+		fmt.Fprintf(u.c.ErrOrStderr(), "users changed: %d\n", result.Changed)
+		if !o.Generate {
 			return nil
 		}
 		rows := [][]string{{"username", "password"}}

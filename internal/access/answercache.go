@@ -86,7 +86,8 @@ func (c *answerCache) oldestValid(user string) uint32 {
 func (c *answerCache) get(key requestKey, user string) *answer {
 	c.mu.RLock()
 	a := c.answers[key]
-	if c.mu.RUnlock(); a == nil || a.generation < c.oldestValid(user) || time.Until(a.expires) <= 0 {
+	c.mu.RUnlock()
+	if a == nil || a.generation < c.oldestValid(user) || time.Until(a.expires) <= 0 {
 		return nil
 	}
 	return a
@@ -102,7 +103,8 @@ func (c *answerCache) put(key requestKey, a *answer) {
 	c.answers[key], c.weight = a, c.weight+a.weight
 	sampled, now := 0, time.Now()
 	for key, old := range c.answers {
-		if sampled++; sampled > 4 && c.weight <= c.size {
+		sampled++
+		if sampled > 4 && c.weight <= c.size {
 			break
 		}
 		if c.weight > c.size || now.After(old.expires) {
@@ -188,7 +190,8 @@ func (r *remote) ask(ctx context.Context, key requestKey, user string, ttl time.
 }
 
 func (r *remote) perform(key requestKey, user string, ttl time.Duration, request requestFunc) (a *answer, err error) {
-	if a = r.cache.get(key, user); a != nil {
+	a = r.cache.get(key, user)
+	if a != nil {
 		return a, nil
 	}
 	select {
@@ -217,7 +220,8 @@ func (r *remote) perform(key requestKey, user string, ttl time.Duration, request
 		a.fault, a.weight = fmt.Errorf("%s: %w", r.setting, err), 1
 		ttl = min(ttl, faultLifetime)
 	}
-	if a.expires = time.Now().Add(ttl); ttl > 0 {
+	a.expires = time.Now().Add(ttl)
+	if ttl > 0 {
 		r.cache.put(key, a)
 	}
 	return a, nil

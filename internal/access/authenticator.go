@@ -170,13 +170,16 @@ func (aut *Authenticator) Reload(o LoginOptions) error {
 // openSources creates the external sources, or takes them from old if they are unchanged.
 func (m *loginMethods) openSources(cache *answerCache, old *loginMethods) error {
 	var errs [3]error
-	if m.service, errs[0] = openHTTPService("access.http", m.o.Callout, atLogin|ofPassword, cache, old.service); m.service != nil {
+	m.service, errs[0] = openHTTPService("access.http", m.o.Callout, atLogin|ofPassword, cache, old.service)
+	if m.service != nil {
 		m.remotes = append(m.remotes, m.service.remote)
 	}
-	if m.authorizer, errs[1] = openHTTPService("access.authorization.http", m.o.Authorizer, afterLogin|ofOperation|ofAcc, cache, old.authorizer); m.authorizer != nil {
+	m.authorizer, errs[1] = openHTTPService("access.authorization.http", m.o.Authorizer, afterLogin|ofOperation|ofAcc, cache, old.authorizer)
+	if m.authorizer != nil {
 		m.remotes = append(m.remotes, m.authorizer.remote)
 	}
-	if m.database, errs[2] = openDatabase(m.o.PostgreSQL, cache, old.database); m.database != nil {
+	m.database, errs[2] = openDatabase(m.o.PostgreSQL, cache, old.database)
+	if m.database != nil {
 		m.remotes = append(m.remotes, m.database.remote)
 	}
 	m.sources = m.listSources()
@@ -192,7 +195,9 @@ func (aut *Authenticator) SetUsers(file, text string, changes []string, version 
 	aut.reload.Lock()
 	defer aut.reload.Unlock()
 	w := *aut.current.Load()
-	w.o.Users, w.o.UsersText, w.methods = file, &text, nil
+	w.o.Users = file
+	w.o.UsersText = &text
+	w.methods = nil
 	w.o.UsersChanges, w.o.UsersVersion = changes, version
 	return aut.install(&w)
 }
@@ -356,7 +361,8 @@ func (aut *Authenticator) tryMethods(p *ClientIdentity, password []byte, ask fun
 			return true, aut.applyVerdict(m, a, p, try)
 		}
 	}
-	if err = w.checkAnonymous(p); err == errNoUsers {
+	err = w.checkAnonymous(p)
+	if err == errNoUsers {
 		aut.logNoUsersHint(p)
 	} else if err == nil {
 		p.User = "" // the username was not verified

@@ -41,7 +41,8 @@ func parseBindings(o *LoginOptions) (b bindings, err error) {
 		if failure == nil && text != AllTenants {
 			failure = tenant.ID(strings.Join(t.texts, "x")).Check()
 		}
-		if b.tenants[listener] = t; failure != nil {
+		b.tenants[listener] = t
+		if failure != nil {
 			err = fmt.Errorf("%s: %w", setting, failure)
 		}
 	}
@@ -60,7 +61,8 @@ func parseBindings(o *LoginOptions) (b bindings, err error) {
 	if strings.Contains(pattern, "*") {
 		err = errors.New("* is allowed only at the end")
 	}
-	if b.clientID, b.allowsSuffix = &t, open; err != nil {
+	b.clientID, b.allowsSuffix = &t, open
+	if err != nil {
 		err = fmt.Errorf("access.client_id_pattern: %w", err)
 	}
 	return b, err

@@ -70,7 +70,8 @@ func withEditLock(path string, edit func(path string) error) error {
 	}
 	defer dir.Close()
 	for end := time.Now().Add(editLockTimeout); ; time.Sleep(10 * time.Millisecond) {
-		if err = vfs.LockFile(dir); err == nil {
+		err = vfs.LockFile(dir)
+		if err == nil {
 			break
 		} else if !errors.Is(err, syscall.EWOULDBLOCK) {
 			return fmt.Errorf("cannot lock the directory of %s: %w", path, err)
@@ -78,7 +79,8 @@ func withEditLock(path string, edit func(path string) error) error {
 			return fmt.Errorf("%s: %w", path, ErrEditInProgress)
 		}
 	}
-	if err = edit(path); err == nil {
+	err = edit(path)
+	if err == nil {
 		_ = dir.Sync() // makes a rename durable; some platforms do not support it
 	}
 	return err
@@ -111,7 +113,8 @@ func rewrite(path string, change func([]byte) ([]byte, error)) error {
 	} else {
 		_, err = tmp.Write(text)
 	}
-	if err = errors.Join(err, tmp.Chmod(mode), tmp.Sync(), tmp.Close()); err == nil {
+	err = errors.Join(err, tmp.Chmod(mode), tmp.Sync(), tmp.Close())
+	if err == nil {
 		err = os.Rename(tmp.Name(), path)
 	}
 	if err != nil {

@@ -73,7 +73,9 @@ func openHTTPService(setting string, o HTTPAuthOptions, scope templateScope, cac
 		return nil, fmt.Errorf("%s.%w", setting, err)
 	}
 	t := http.DefaultTransport.(*http.Transport).Clone()
-	t.MaxIdleConns, t.MaxIdleConnsPerHost, t.MaxConnsPerHost = concurrency, concurrency, concurrency
+	t.MaxIdleConns = concurrency
+	t.MaxIdleConnsPerHost = concurrency
+	t.MaxConnsPerHost = concurrency
 	if o.CA != "" {
 		text, err := os.ReadFile(o.CA)
 		if err != nil {
@@ -96,7 +98,8 @@ func openHTTPService(setting string, o HTTPAuthOptions, scope templateScope, cac
 func (s *httpService) parseRequest(scope templateScope) (err error) {
 	parse := func(key, text string) template {
 		t, failure := parseTemplate(text, scope)
-		if s.placeholders = append(s.placeholders, t.slots...); failure != nil && err == nil {
+		s.placeholders = append(s.placeholders, t.slots...)
+		if failure != nil && err == nil {
 			err = fmt.Errorf("%s: %w", key, failure)
 		}
 		return t
@@ -145,7 +148,8 @@ func (s *httpService) parseRequest(scope templateScope) (err error) {
 func readSecret(file string) (string, error) {
 	text, err := os.ReadFile(file)
 	line, _, _ := strings.Cut(string(text), "\n")
-	if line = strings.TrimSuffix(line, "\r"); err == nil && strings.TrimSpace(line) == "" {
+	line = strings.TrimSuffix(line, "\r")
+	if err == nil && strings.TrimSpace(line) == "" {
 		err = fmt.Errorf("%s is empty; write the secret to its first line", file)
 	}
 	return line, err
@@ -164,7 +168,8 @@ func (s *httpService) newRequest(ctx context.Context, to string, fields map[stri
 	object, form := make(map[string]any, len(fields)), make(url.Values, len(fields))
 	for name, t := range fields {
 		text := t.expand(v, nil)
-		if object[name], form[name] = text, []string{text}; usesAcc(t.slots) && len(text) == 1 {
+		object[name], form[name] = text, []string{text}
+		if usesAcc(t.slots) && len(text) == 1 {
 			object[name] = v.acc // mosquitto-go-auth sends a number
 		}
 	}
@@ -178,7 +183,8 @@ func (s *httpService) newRequest(ctx context.Context, to string, fields map[stri
 	if err != nil || !utf8.Valid(v.password) {
 		return nil
 	}
-	if r.Header.Set("Accept", "application/json"); s.o.Method == http.MethodGet {
+	r.Header.Set("Accept", "application/json")
+	if s.o.Method == http.MethodGet {
 		maps.Copy(form, r.URL.Query())
 		r.URL.RawQuery = form.Encode()
 	} else {
@@ -187,7 +193,8 @@ func (s *httpService) newRequest(ctx context.Context, to string, fields map[stri
 	for name, t := range s.headers {
 		text := t.expand(v, nil)
 		// HTTP trims a header's value, so the service would take " anna" for "anna".
-		if r.Header.Set(name, text); !httpguts.ValidHeaderFieldValue(text) || len(t.slots) > 0 && !t.lacksValue(v) && strings.TrimSpace(text) != text {
+		r.Header.Set(name, text)
+		if !httpguts.ValidHeaderFieldValue(text) || len(t.slots) > 0 && !t.lacksValue(v) && strings.TrimSpace(text) != text {
 			return nil
 		}
 	}
@@ -262,7 +269,8 @@ func (s *httpService) parseResponse(response *http.Response, body []byte) (r *ht
 	case kind == formType:
 		var form url.Values
 		form, err = url.ParseQuery(string(body))
-		if r.Result, r.Superuser, r.Groups = form.Get("result"), form.Get("is_superuser"), form.Get("groups"); form.Has("tenant") {
+		r.Result, r.Superuser, r.Groups = form.Get("result"), form.Get("is_superuser"), form.Get("groups")
+		if form.Has("tenant") {
 			r.Tenant, _ = json.Marshal(form.Get("tenant")) // cannot fail for a string
 		}
 	case kind == "application/json" || kind == "":

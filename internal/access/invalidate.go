@@ -73,7 +73,8 @@ func (aut *Authenticator) reviewExternalLogin(p *ClientIdentity) error {
 	r := &aut.repeated
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.waiting = append(r.waiting, p); !r.running {
+	r.waiting = append(r.waiting, p)
+	if !r.running {
 		r.running = true
 		go aut.repeatLogins() // exits when no client is waiting
 	}
@@ -85,7 +86,8 @@ func (aut *Authenticator) repeatLogins() {
 	for r := &aut.repeated; ; {
 		r.mu.Lock()
 		batch := r.waiting[:min(batchSize, len(r.waiting))]
-		if r.waiting = r.waiting[len(batch):]; len(batch) == 0 {
+		r.waiting = r.waiting[len(batch):]
+		if len(batch) == 0 {
 			r.waiting, r.running = nil, false
 			r.mu.Unlock()
 			return

@@ -266,7 +266,8 @@ func (j *jwtAuth) readKeys(file string) (func(context.Context) jwt.Keyfunc, erro
 	if err != nil {
 		return nil, err
 	}
-	if j.keyFile = string(text); bytes.HasPrefix(bytes.TrimSpace(text), []byte("{")) {
+	j.keyFile = string(text)
+	if bytes.HasPrefix(bytes.TrimSpace(text), []byte("{")) {
 		set, err := keyfunc.NewJWKSetJSON(json.RawMessage(text))
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", file, err)

@@ -52,7 +52,8 @@ func (c *passwordCache) keyFor(h PasswordHash, password []byte) (v passwordCache
 func (c *passwordCache) lookup(v passwordCacheKey) (right, known bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if _, right = c.right[v]; right {
+	_, right = c.right[v]
+	if right {
 		return true, true
 	}
 	_, known = c.failed[v]

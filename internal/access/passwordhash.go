@@ -118,7 +118,8 @@ func (h PasswordHash) parse() (p parsedHash, err error) {
 	kind, rest, _ := strings.Cut(strings.TrimPrefix(string(h), "$"), "$")
 	fields := strings.Split(rest, "$")
 	code := base64.StdEncoding
-	switch p.digest = sha512.New; {
+	p.digest = sha512.New
+	switch {
 	case h.isBcrypt():
 		if cost, err := bcrypt.Cost([]byte(h)); err != nil || len(h) != bcryptLength {
 			return p, errDamaged
@@ -138,7 +139,8 @@ func (h PasswordHash) parse() (p parsedHash, err error) {
 		return parseScrypt(fields)
 	case kind == "6" && len(fields) == 2:
 	case kind == "7" && len(fields) == 3, kind == "scram-sha-256" && len(fields) == 4:
-		if p.rounds, err = strconv.Atoi(fields[0]); err != nil || p.rounds < 1 || p.rounds > maxRounds {
+		p.rounds, err = strconv.Atoi(fields[0])
+		if err != nil || p.rounds < 1 || p.rounds > maxRounds {
 			return p, fmt.Errorf("invalid PBKDF2 iteration count %q: must be between 1 and %d", fields[0], maxRounds)
 		}
 	case kind == "argon2id" && len(fields) == 4:
@@ -154,12 +156,14 @@ func (h PasswordHash) parse() (p parsedHash, err error) {
 	size := sha512.Size
 	if kind == "scram-sha-256" {
 		size = sha256.Size
-		if p.serverKey, err = code.DecodeString(fields[2]); err != nil || len(p.serverKey) != size {
+		p.serverKey, err = code.DecodeString(fields[2])
+		if err != nil || len(p.serverKey) != size {
 			return p, errDamaged
 		}
 		fields = []string{fields[1], fields[3]}
 	}
-	if p.salt, err = code.DecodeString(fields[len(fields)-2]); err == nil {
+	p.salt, err = code.DecodeString(fields[len(fields)-2])
+	if err == nil {
 		p.sum, err = code.DecodeString(fields[len(fields)-1])
 	}
 	if err != nil || len(p.salt) == 0 || len(p.sum) < 16 || kind != "argon2id" && len(p.sum) != size {
@@ -210,9 +214,11 @@ func parseNamedDigest(once bool, fields []string) (p parsedHash, err error) {
 	if digests[fields[0]] == nil {
 		return p, errHashFormat
 	}
-	if p.digest, p.saltFirst = digests[fields[0]], fields[1] == "prefix"; !once {
+	p.digest, p.saltFirst = digests[fields[0]], fields[1] == "prefix"
+	if !once {
 		rounds, _, _ := strings.Cut(strings.TrimPrefix(fields[1], "i="), ",l=")
-		if p.rounds, err = strconv.Atoi(rounds); err != nil || p.rounds < 1 || p.rounds > maxRounds {
+		p.rounds, err = strconv.Atoi(rounds)
+		if err != nil || p.rounds < 1 || p.rounds > maxRounds {
 			return p, fmt.Errorf("invalid PBKDF2 iteration count %q: must be between 1 and %d", rounds, maxRounds)
 		}
 	}

@@ -116,7 +116,8 @@ func (d *database) acquire(ctx context.Context) (conn *pgconn.PgConn, wasIdle bo
 	if last := len(d.idle) - 1; last >= 0 {
 		conn, d.idle = d.idle[last], d.idle[:last]
 	}
-	if d.mu.Unlock(); conn != nil {
+	d.mu.Unlock()
+	if conn != nil {
 		return conn, true, nil
 	}
 	conn, err = pgconn.ConnectConfig(ctx, connect)
@@ -127,7 +128,8 @@ func (d *database) release(conn *pgconn.PgConn) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	// If one connection has failed, the others have probably failed too.
-	if d.idle = append(d.idle, conn); d.closed || conn.IsClosed() {
+	d.idle = append(d.idle, conn)
+	if d.closed || conn.IsClosed() {
 		d.closeIdle()
 	}
 }
@@ -191,7 +193,8 @@ func readRows(result *pgconn.ResultReader) (rows []sqlRow, err error) {
 		}
 		rows = append(rows, row)
 	}
-	if _, err = result.Close(); err == nil && len(rows) > maxRows {
+	_, err = result.Close()
+	if err == nil && len(rows) > maxRows {
 		err = userDataFault(fmt.Errorf("the result has more than %d rows", maxRows))
 	}
 	return rows, err
@@ -204,7 +207,8 @@ func (d *database) readRules(ctx context.Context, v templateValues) (*rules.Set,
 		acc    int
 		action rules.Operation
 	}{{accRead, rules.Receive}, {accWrite, rules.Publish}, {accSubscribe, rules.Subscribe}} {
-		if v.acc = kind.acc; !usesAcc(d.acl.parameters) {
+		v.acc = kind.acc
+		if !usesAcc(d.acl.parameters) {
 			kind.action = rules.Publish | rules.Subscribe | rules.Receive
 		}
 		rows, err := d.query(ctx, d.acl, &v)
@@ -215,7 +219,8 @@ func (d *database) readRules(ctx context.Context, v templateValues) (*rules.Set,
 		}
 		for i, row := range rows {
 			more, err := rules.ParseRow(row, kind.action, fmt.Sprintf("row %d of access.postgresql.acl_query", i+1))
-			if list = append(list, more...); err != nil {
+			list = append(list, more...)
+			if err != nil {
 				return nil, 0, userDataFault(fmt.Errorf("acl_query: row %d for user %q: %w", i+1, v.User, err))
 			}
 		}

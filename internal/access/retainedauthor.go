@@ -43,7 +43,8 @@ func (i *ClientIdentity) Author(will bool) string {
 	}
 	c := i.client()
 	a := retainedAuthor{ID: c.ID, User: c.User, Tenant: i.Tenant, Groups: c.Groups, Names: c.Names, Address: c.Address, Listener: c.Listener, Attributes: c.Attributes, Rules: c.Rules}
-	if a.Password = i.Method.usesPasswordFile(); a.Password {
+	a.Password = i.Method.usesPasswordFile()
+	if a.Password {
 		a.Groups = nil
 	} else {
 		a.Superuser = i.Superuser
@@ -129,7 +130,10 @@ func (a *RetainedAuthorChecker) CanPublish(who string, topic []byte, qos byte, r
 	users, set, settings := a.logins.passwords.users.Load(), a.rules.current.Load(), a.logins.current.Load()
 	a.mu.Lock()
 	if a.users != users || a.set != set || a.settings != settings || len(a.seen) >= maxAuthors {
-		a.users, a.set, a.settings, a.seen = users, set, settings, map[string]authorRules{}
+		a.users = users
+		a.set = set
+		a.settings = settings
+		a.seen = map[string]authorRules{}
 	}
 	v, known := a.seen[who]
 	if !known {
@@ -172,7 +176,8 @@ func rulesForAuthor(a *retainedAuthor, users *userTable, set *rules.Set) *rules.
 		if u == nil || !u.allowsTenant(a.Tenant) {
 			return nil
 		}
-		if c.Groups = u.Groups; u.Superuser {
+		c.Groups = u.Groups
+		if u.Superuser {
 			return allowAllPublishes.For(c)
 		}
 	}

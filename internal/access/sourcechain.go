@@ -131,7 +131,8 @@ func (e *evaluation) findVerdict() (v rules.Verdict) {
 			e.partial, v = false, e.verdictOnWildcard()
 		default:
 			result := e.resultFromHTTP()
-			if byDefault = byDefault && result == resultIgnore; result == resultAllow || result == resultDeny {
+			byDefault = byDefault && result == resultIgnore
+			if result == resultAllow || result == resultDeny {
 				v = rules.Verdict{Allowed: result == resultAllow, Rule: httpRule}
 			}
 		}
@@ -207,7 +208,8 @@ func (e *evaluation) rulesFromDatabase() *rules.ClientRules {
 	d, own := e.settings.database, e.answers
 	own.mu.Lock()
 	a, list := own.rows, own.rowRules
-	if own.mu.Unlock(); e.canUse(a, d.remote) {
+	own.mu.Unlock()
+	if e.canUse(a, d.remote) {
 		return list
 	}
 	v := &templateValues{ClientIdentity: e.identity}
@@ -233,7 +235,8 @@ func (e *evaluation) resultFromHTTP() string {
 	if op == own.publishedTo {
 		a = own.publish
 	}
-	if own.mu.Unlock(); e.canUse(a, s.remote) {
+	own.mu.Unlock()
+	if e.canUse(a, s.remote) {
 		return a.value.(string)
 	}
 	v := &templateValues{ClientIdentity: e.identity, op: op, acc: accSubscribe}

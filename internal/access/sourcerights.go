@@ -115,7 +115,8 @@ func (aut *Authenticator) SourceRights(p *ClientIdentity, node *Rules) *SourceRi
 		return nil
 	}
 	r := &SourceRights{settings: w, identity: p, client: p.client(), answers: new(clientAnswers)}
-	if r.client.Rules = nil; len(p.Rules) > 0 {
+	r.client.Rules = nil
+	if len(p.Rules) > 0 {
 		r.login = emptyRules.For(p.client())
 	}
 	if set := node.current.Load(); set != nil {
@@ -151,7 +152,8 @@ func (r *SourceRights) PreparePublish(name []byte, qos byte, retain bool, now in
 	}
 	r.answers.mu.Lock()
 	p := r.byTopic[string(name)]
-	if r.answers.mu.Unlock(); p == nil || now >= p.until || p.op.QoS != qos || p.op.Retain != retain {
+	r.answers.mu.Unlock()
+	if p == nil || now >= p.until || p.op.QoS != qos || p.op.Retain != retain {
 		e := r.evaluate(Operation{Kind: OpPublish, Topic: string(name), QoS: qos, Retain: retain}, age)
 		if e.failure != nil {
 			return false
@@ -169,7 +171,8 @@ func (r *SourceRights) PreparePublish(name []byte, qos byte, retain bool, now in
 func (r *SourceRights) recordMiss(p *recentPublish, second int32) {
 	r.answers.mu.Lock()
 	defer r.answers.mu.Unlock()
-	if r.misses++; second != r.second {
+	r.misses++
+	if second != r.second {
 		r.second, r.misses = second, 0
 	}
 	if r.byTopic == nil && r.misses >= minMissesPerSecond || len(r.byTopic) == maxCachedTopics {
@@ -256,13 +259,15 @@ func (r *SourceRights) receive(name []byte, queued bool) bool {
 		list := r.localRules(from)
 		switch from {
 		case fromPostgreSQL:
-			if list = r.answers.rowRules; list == nil && !queued {
+			list = r.answers.rowRules
+			if list == nil && !queued {
 				return false
 			}
 			byDefault = byDefault || list == nil
 		case fromHTTP:
 			result := r.answers.resultFor(name)
-			if byDefault = byDefault && result == resultIgnore || queued && result == ""; result == resultAllow || result == resultDeny {
+			byDefault = byDefault && result == resultIgnore || queued && result == ""
+			if result == resultAllow || result == resultDeny {
 				return result == resultAllow
 			}
 		}

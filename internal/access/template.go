@@ -116,7 +116,8 @@ type slot struct {
 func parseTemplate(text string, scope templateScope) (t template, err error) {
 	for {
 		before, rest, found := strings.Cut(text, "${")
-		if t.texts = append(t.texts, before); !found {
+		t.texts = append(t.texts, before)
+		if !found {
 			return t, nil
 		}
 		name, after, closed := strings.Cut(rest, "}")
@@ -142,7 +143,8 @@ func parseTemplate(text string, scope templateScope) (t template, err error) {
 // nil.
 func (t template) expand(v *templateValues, escape func(string) string) (text string) {
 	for i, before := range t.texts {
-		if text += before; i == len(t.slots) {
+		text += before
+		if i == len(t.slots) {
 			break
 		} else if escape == nil {
 			text += t.slots[i].value(v)

@@ -91,18 +91,25 @@ func ReadUserBatch(ctx context.Context, r io.Reader, o ImportOptions) (*UserBatc
 		if syntax, ok := errors.AsType[*csv.ParseError](err); ok {
 			problems.add(syntax.StartLine, fmt.Errorf("%w: give one field per column, and quote a field that contains commas", syntax.Err))
 			continue
-		} else if err = cmp.Or(context.Cause(ctx), err); err == io.EOF {
-			break
-		} else if err != nil {
-			return nil, err
+		} else {
+			err = cmp.Or(context.Cause(ctx), err)
+			if err == io.EOF {
+				break
+			} else if err != nil {
+				return nil, err
+			}
 		}
 		var row UserRow
-		if row.Line, _ = in.FieldPos(0); header == nil {
+		row.Line, _ = in.FieldPos(0)
+		if header == nil {
 			header, err = checkHeader(fields)
-		} else if err = row.parse(header, fields, o); err == nil && lines[row.Name] > 0 {
-			err = fmt.Errorf("user %s is already defined on line %d", row.Name, lines[row.Name])
 		} else {
-			b.Rows, lines[row.Name] = append(b.Rows, row), row.Line
+			err = row.parse(header, fields, o)
+			if err == nil && lines[row.Name] > 0 {
+				err = fmt.Errorf("user %s is already defined on line %d", row.Name, lines[row.Name])
+			} else {
+				b.Rows, lines[row.Name] = append(b.Rows, row), row.Line
+			}
 		}
 		problems.add(row.Line, err)
 	}
@@ -216,7 +223,8 @@ func (b *UserBatch) applyRow(f *UserFile, u User) error {
 	case old != nil && b.Mode == ImportCreate:
 		return fmt.Errorf("user %s already exists; run millrace user passwd %[1]s to change the password, or import with the mode upsert", u.Name)
 	case old != nil:
-		if u.Hash = cmp.Or(u.Hash, old.Hash); !slices.Contains(b.Columns, "groups") {
+		u.Hash = cmp.Or(u.Hash, old.Hash)
+		if !slices.Contains(b.Columns, "groups") {
 			u.Groups = old.Groups
 		}
 		if !slices.Contains(b.Columns, "superuser") {

@@ -108,7 +108,8 @@ func parseUser(line string) (*User, error) {
 	}
 	if len(fields) >= 3 {
 		for g := range strings.SplitSeq(fields[2], ",") {
-			if g = strings.TrimSpace(g); g == superuser {
+			g = strings.TrimSpace(g)
+			if g == superuser {
 				u.Superuser = true
 			} else if g != "" {
 				u.Groups = append(u.Groups, g)
@@ -165,7 +166,8 @@ func splitRecord(record string) (name, line string, overrides bool) {
 	}
 	line, overrides = strings.CutPrefix(record, setRecord)
 	name, _, ok := strings.Cut(line, ":")
-	if name = strings.TrimSpace(name); !ok || strings.HasPrefix(name, "#") {
+	name = strings.TrimSpace(name)
+	if !ok || strings.HasPrefix(name, "#") {
 		return "", record, false
 	}
 	return name, line, overrides

@@ -77,7 +77,8 @@ func (ln *ListenerInfo) review(t *netpoll.Turn, socket *netpoll.Conn, clientID s
 	}
 	// Check the expiry first. Access may report an expired token as an invalid one, and that would
 	// withhold the will.
-	if err = ln.b.Access.checkExpiry(t, who); err != nil || ln.b.Access.rechecker == nil {
+	err = ln.b.Access.checkExpiry(t, who)
+	if err != nil || ln.b.Access.rechecker == nil {
 		return nil, err
 	}
 	return ln.b.Access.rechecker.Review(who)
@@ -119,7 +120,8 @@ func (ac *AccessControl) RecheckUsers(names map[string]bool) {
 			c.mu.Lock()
 			who := c.readRare().identity
 			// A token can replace the name.
-			if c.mu.Unlock(); who != nil && (names[who.User] || names[access.FoldName(who.User)] || who.Method == access.ByJWT) {
+			c.mu.Unlock()
+			if who != nil && (names[who.User] || names[access.FoldName(who.User)] || who.Method == access.ByJWT) {
 				visit(c)
 			}
 		})
@@ -220,7 +222,8 @@ func (c *Connection) isMoving() bool {
 
 // noteRevocation logs a refusal, makes it the disconnect cause, and returns its DISCONNECT fields.
 func (c *Connection) noteRevocation(refusal error) (code mqtt.ReasonCode, reason string) {
-	if code, reason = codeAndReason(refusal); code == mqtt.Banned {
+	code, reason = codeAndReason(refusal)
+	if code == mqtt.Banned {
 		code = mqtt.AdministrativeAction // DISCONNECT has no Banned code
 	} else if code == mqtt.ClientIdentifierNotValid {
 		code = mqtt.NotAuthorized // likewise

@@ -269,7 +269,8 @@ func (ac *AccessControl) applyRights(w *Worker, c *Client, r Rights) (left []ses
 			filter = from.filter
 		}
 		had := s.Reach
-		if s.Reach, _ = ac.authorizeSubscription(w, c, s, filter); s.Reach != had {
+		s.Reach, _ = ac.authorizeSubscription(w, c, s, filter)
+		if s.Reach != had {
 			w.b.router.Touch(filter)
 		}
 		if owed := c.readRare().replay; owed != nil {

@@ -72,7 +72,8 @@ func (w *Worker) afterAcks() {
 // window.
 func (c *Connection) pumpAfterAcks(w *Worker) {
 	if w.settled {
-		if w.settled = false; c.state == connLive {
+		w.settled = false
+		if c.state == connLive {
 			c.pump(w)
 		}
 	}

@@ -199,7 +199,8 @@ func (p *Publication) choosePass(filters []string) *broadcastPass {
 		pass.home = b.loops[q.last%uint64(len(b.loops))]
 	}
 	pass.refs.Store(1)
-	if q.passes = append(q.passes, pass); last != nil {
+	q.passes = append(q.passes, pass)
+	if last != nil {
 		last.next = pass
 	} else {
 		pass.home.Do(pass.start) // posted, so that more messages from this read can join the pass
@@ -250,12 +251,16 @@ func (p *broadcastPass) claimSubscribers(batch []*subscription) []*subscription 
 	defer p.mu.Unlock()
 	n := 0
 	for n < len(batch) && p.nextSet <= len(p.sets) {
-		if batch[n] = p.cursor.Next(); batch[n] != nil {
+		batch[n] = p.cursor.Next()
+		if batch[n] != nil {
 			n++
-		} else if p.nextSet++; p.nextSet <= len(p.sets) {
-			p.cursor = p.sets[p.nextSet-1].Cursor()
 		} else {
-			p.release()
+			p.nextSet++
+			if p.nextSet <= len(p.sets) {
+				p.cursor = p.sets[p.nextSet-1].Cursor()
+			} else {
+				p.release()
+			}
 		}
 	}
 	return batch[:n]
@@ -290,7 +295,8 @@ func (p *broadcastPass) finish(t *netpoll.Turn) {
 		}
 		x.m.Release()
 	}
-	if p.b.worker(t).MarkDirty(); waited {
+	p.b.worker(t).MarkDirty()
+	if waited {
 		p.b.sessions.FlushDirty() // see durableSession.inBroadcast
 	}
 	q := &p.b.broadcasts

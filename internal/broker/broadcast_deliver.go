@@ -134,7 +134,11 @@ func (c *Client) appendSubscriptions(dst []*subscription, filters []string) []*s
 func (w *Worker) deliverBatch(c *Client, subs []*subscription, batch []*broadcast, encoded []encodedPublishCache) {
 	p, cost := w.broadcast.p, 0
 	for _, x := range batch {
-		p.m, p.waits, p.pending, p.blob, p.routing = x.m, x.pending != nil, x.pending, x.blob, x.routing
+		p.m = x.m
+		p.waits = x.pending != nil
+		p.pending = x.pending
+		p.blob = x.blob
+		p.routing = x.routing
 		p.shards, p.localShards, p.durableOnly = x.shards, x.shards, x.durableOnly
 		p.postponed = x.postponed
 		same := &p.plain
@@ -160,7 +164,11 @@ func (w *Worker) deliverBatch(c *Client, subs []*subscription, batch []*broadcas
 			cost += inflightCost
 		}
 	}
-	p.m, p.pending, p.blob, p.routing, p.plain.shared = nil, nil, nil, nil, nil
+	p.m = nil
+	p.pending = nil
+	p.blob = nil
+	p.routing = nil
+	p.plain.shared = nil
 	w.turn.Spend(cost + len(batch)*len(subs)/4)
 }
 

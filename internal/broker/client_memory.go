@@ -89,7 +89,8 @@ func (b *Broker) reclaim(excess int64) (paid int) {
 		}
 	})
 	slices.SortFunc(all, func(x, y memoryUse) int { return cmp.Compare(y.total, x.total) })
-	if paid = b.shedBursts(all, excess); paid > 0 {
+	paid = b.shedBursts(all, excess)
+	if paid > 0 {
 		return paid
 	}
 	for i := range all {

@@ -31,7 +31,8 @@ func (s *clientRegistryShard) updateOrder(c *Client, added bool) {
 	if o == nil {
 		return
 	}
-	if o.credit--; o.credit < 0 {
+	o.credit--
+	if o.credit < 0 {
 		s.mu.order = nil
 	} else if i := o.search(c.id()); added {
 		o.sorted = slices.Insert(o.sorted, i, c)
@@ -114,7 +115,8 @@ func (m *clientMerge) Pop() any {
 func (m *clientMerge) advance(c *shardCursor) bool {
 	for len(c.unread) > 0 || m.refill(c) {
 		c.client, c.unread = c.unread[0], c.unread[1:]
-		if c.id = c.client.id(); !strings.HasPrefix(c.id, m.prefix) {
+		c.id = c.client.id()
+		if !strings.HasPrefix(c.id, m.prefix) {
 			return false
 		}
 		if m.keep(c.client) {
@@ -136,7 +138,8 @@ func (m *clientMerge) refill(c *shardCursor) bool {
 	c.size = min(max(2*c.size, minCursorBatch), maxCursorBatch)
 	batch, sorted := c.shard.appendSorted(c.batch[:0], from, c.size)
 	c.batch, c.unread = batch, batch
-	if m.work += sorted + len(batch); m.work >= yieldAfterWork {
+	m.work += sorted + len(batch)
+	if m.work >= yieldAfterWork {
 		m.work = 0
 		runtime.Gosched()
 	}

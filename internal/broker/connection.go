@@ -133,7 +133,8 @@ func (c *Connection) readPackets(w *Worker, b []byte) (int, error) {
 			continue
 		}
 		if err == nil && ok {
-			if err = c.checkHeader(h); err == nil && c.state == connLive {
+			err = c.checkHeader(h)
+			if err == nil && c.state == connLive {
 				err = h.Check(c.version)
 			}
 		} else if err == nil && c.state == connNew && len(b) > used && b[used] != byte(mqtt.CONNECT)<<4 {
@@ -157,7 +158,8 @@ func (c *Connection) readPackets(w *Worker, b []byte) (int, error) {
 		body := b[used+h.Size : used+size]
 		w.current.burst.follows = false
 		c.trackInput(w, b[used:used+size])
-		if err = c.handlePacket(w, h, body); err == session.ErrQuota || err == errLookupPending || err == errLeaseExpired {
+		err = c.handlePacket(w, h, body)
+		if err == session.ErrQuota || err == errLookupPending || err == errLeaseExpired {
 			c.leaveUnread(h, err)
 			break
 		}
@@ -207,7 +209,8 @@ func (c *Connection) checkHeader(h mqtt.Header) error {
 		limit = c.client.sess.Limits().MaxPacketSize // the limit announced in CONNACK
 	case connNew, connAuth:
 		now := c.b.limits.Load()
-		if limit = now.Session.MaxPacketSize; now.MaxConnectSize < limit {
+		limit = now.Session.MaxPacketSize
+		if now.MaxConnectSize < limit {
 			limit, setting = now.MaxConnectSize, "limits.max_connect_size"
 		}
 	default:
@@ -554,7 +557,8 @@ func (c *Connection) keepAliveTimeout() int64 { return int64(c.keepAlive()) * 15
 // Closed is called when the connection has been closed by either side. It detaches the client.
 func (c *Connection) Closed(t *netpoll.Turn, err error) {
 	w := c.b.worker(t)
-	if c.b.connections.Add(-1); c.conn.Multiplexed() {
+	c.b.connections.Add(-1)
+	if c.conn.Multiplexed() {
 		c.b.relayed.Add(-1)
 	}
 	if c.state == connLive && err != nil && !errors.Is(err, io.EOF) {
@@ -569,7 +573,8 @@ func (c *Connection) Closed(t *netpoll.Turn, err error) {
 	}
 	interrupted := c.state == connLive && c.conn.MuxFailed()
 	c.state = connClosing
-	if c.cancelLogin(); interrupted {
+	c.cancelLogin()
+	if interrupted {
 		w.detachAfterProxyFailure(c)
 	} else {
 		c.detach(w)

@@ -157,10 +157,12 @@ func (c *Connection) closeSession(w *Worker, client *Client, interrupted bool) (
 		if end.Will != nil && d.token != 0 { // in case this node loses the shard before the commit
 			w.b.peers.ReportLostConnection(d.token)
 		}
-		if d.restored = d.last; !interrupted {
+		d.restored = d.last
+		if !interrupted {
 			d.token = 0
 		}
-		if d.expectReattach(w.turn.Now()); client.load() > 0 || client.Consumers() != nil {
+		d.expectReattach(w.turn.Now())
+		if client.load() > 0 || client.Consumers() != nil {
 			d.requestReattach()
 		}
 	} else {

@@ -50,7 +50,8 @@ func (c *Connection) ResumeReading(why uint8) {
 		c.rare.lookup.ownsPause = true // a review has begun a lookup in the meantime
 		return
 	}
-	if c.pauseReasons &^= why; c.pauseReasons&^stopRate == 0 && c.rare != nil {
+	c.pauseReasons &^= why
+	if c.pauseReasons&^stopRate == 0 && c.rare != nil {
 		c.rare.lookahead.longPause = false
 	}
 	switch c.pauseReasons {
@@ -76,7 +77,8 @@ func (w *Worker) throttleStored(connection *Connection) {
 		return
 	}
 	connection.PauseReading(stopStored)
-	if w.slow = append(w.slow, connection); len(w.slow) == 1 {
+	w.slow = append(w.slow, connection)
+	if len(w.slow) == 1 {
 		w.turn.Loop().Do(w.b.resumeStored)
 	}
 }

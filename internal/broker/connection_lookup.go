@@ -36,7 +36,8 @@ func (c *Connection) preparePublish(w *Worker, sources *access.SourceRights, p *
 	if p.Properties.Has.Contains(mqtt.PropTopicAlias) {
 		c.client.mu.Lock()
 		err := c.client.sess.ResolveAlias(p)
-		if c.client.mu.Unlock(); err != nil {
+		c.client.mu.Unlock()
+		if err != nil {
 			return err
 		}
 	}
@@ -66,7 +67,8 @@ func (c *Connection) prepareSubscribe(p *mqtt.Subscribe) error {
 		s.QoS = min(s.QoS, client.sess.Limits().MaximumQoS) // as a later review will see it
 		ops[i] = access.SubscribeOperation(client.tenant().LocalFilter(routingFilter(string(s.Filter))), s.QoS)
 	}
-	if ops = sources.Prepare(ops, age); len(ops) == 0 {
+	ops = sources.Prepare(ops, age)
+	if len(ops) == 0 {
 		return nil
 	}
 	return c.lookUpForPacket(sources, ops)
@@ -125,7 +127,8 @@ func (c *Connection) prepareReview(sources *access.SourceRights) (waits bool) {
 	if c.rare == nil || c.rare.lookup == nil && !c.rare.lookedUp { // no SUBSCRIBE is waiting
 		sources.KeepOnly(ops)
 	}
-	if ops = sources.Prepare(ops, access.AnyAge); len(ops) == 0 {
+	ops = sources.Prepare(ops, access.AnyAge)
+	if len(ops) == 0 {
 		return false
 	}
 	if c.ensureRare().lookup == nil {
@@ -181,22 +184,27 @@ func (l *sourceLookup) step() {
 		l.c.Post(l)
 		return
 	}
-	if l.err = l.sources.Fetch(context.Background(), l.ops[0]); l.err != nil {
+	l.err = l.sources.Fetch(context.Background(), l.ops[0])
+	if l.err != nil {
 		time.AfterFunc(lookupRetryDelay, func() { b.Access.lookups.add(l) })
-	} else if l.ops = l.ops[1:]; len(l.ops) > 0 && !l.preempted.Load() {
-		if l.resume != nil { // the old rights apply during a review, so its total time is limited
-			l.deadline = time.Now().Add(lookupTimeout)
-		}
-		b.Access.lookups.add(l)
 	} else {
-		l.c.Post(l)
+		l.ops = l.ops[1:]
+		if len(l.ops) > 0 && !l.preempted.Load() {
+			if l.resume != nil { // the old rights apply during a review, so its total time is limited
+				l.deadline = time.Now().Add(lookupTimeout)
+			}
+			b.Access.lookups.add(l)
+		} else {
+			l.c.Post(l)
+		}
 	}
 }
 
 // RunTask continues the connection, or closes it without a response so that the client retries.
 func (l *sourceLookup) RunTask(t *netpoll.Turn) {
 	c, w := l.c, l.c.b.worker(t)
-	if c.rare.lookup = nil; l.reviews {
+	c.rare.lookup = nil
+	if l.reviews {
 		defer c.b.Access.lookups.reviews.Add(-1)
 	}
 	switch {

@@ -86,7 +86,8 @@ func (d *durableSession) expectReattach(now int64) {
 // releaseConnack sends the buffered CONNACK and the packets after it. It is called once the
 // session, including its reattachment token, is committed.
 func (c *Connection) releaseConnack(token uint64) {
-	if c.conn.Uncork(); c.tracking == trackedHere {
+	c.conn.Uncork()
+	if c.tracking == trackedHere {
 		c.rare.tracker.Attachment.Token = token
 	}
 }
@@ -258,7 +259,8 @@ func (w *Worker) endReattach(c *Connection) {
 	if _, ok := w.reattaching[c]; !ok {
 		return
 	}
-	if delete(w.reattaching, c); len(w.reattaching) == 0 {
+	delete(w.reattaching, c)
+	if len(w.reattaching) == 0 {
 		w.reattaching = nil
 	}
 	q := w.reattachQueueOf(c.rare.tracker)
@@ -281,7 +283,8 @@ func (c *Connection) prepareReattach(k *connectionTracker) (*handshake, error) {
 	c.conn.Pause()
 	c.conn.Unread(input)
 	pending := &handshake{c: c, packet: new(mqtt.Connect), body: k.connect, hold: connectPaused, reattach: k.NewRequest()}
-	if c.rare.peer = k.identity; k.identity == nil {
+	c.rare.peer = k.identity
+	if k.identity == nil {
 		c.rare.peer = c.newIdentity(k.clientID, "")
 	}
 	pending.accessVersion = c.b.Access.versions.seen.Load()

@@ -152,7 +152,8 @@ func (c *Connection) refuseConnect(w *Worker, err error, p *mqtt.Connect) {
 	w.Count(connectRefusalCounter(code, !later), 1)
 	var id string
 	if p != nil {
-		if id = string(p.ClientID); id == "" {
+		id = string(p.ClientID)
+		if id == "" {
 			id = insight.AssignedPrefix
 		} else if strings.HasPrefix(id, tenant.Prefix) && (c.rare == nil || c.rare.peer == nil || c.rare.peer.Tenant == "") {
 			id = tenant.Prefix // an outsider must not appear among a tenant's errors

@@ -168,7 +168,8 @@ func (dir *Directory) listCandidates(q *ClientQuery, from string) iter.Seq[*Clie
 	var list []*Client
 	if q.ID == "" {
 		var few bool
-		if list, few = dir.subscribers(q); !few {
+		list, few = dir.subscribers(q)
+		if !few {
 			return dir.b.clients.ascend(from, q.Prefix, q.mayMatch)
 		}
 	} else if c := dir.b.Shards.findClient(q.ID); c != nil {
@@ -245,11 +246,13 @@ func (dir *Directory) inspect(c *Client, q *ClientQuery) (info ClientInfo, ok bo
 	if q.User != "" && info.User != q.User || q.Persistent && info.Expiry == 0 || !hasMatchingSubscription(&c.sess, q) {
 		return info, false
 	}
-	if info.InFlight, info.Waiting = c.sess.Outgoing(); info.Waiting < q.Waiting {
+	info.InFlight, info.Waiting = c.sess.Outgoing()
+	if info.Waiting < q.Waiting {
 		return info, false
 	}
 	if connection == nil {
-		if info.EndsIn = -1; c.sess.Expires() {
+		info.EndsIn = -1
+		if c.sess.Expires() {
 			info.EndsIn = max(0, head.EndsAt-dir.b.awake())
 		}
 		if seen := c.lastSeen(); seen != nil && seen.At != 0 {
@@ -304,7 +307,8 @@ func (dir *Directory) Subscriptions(q *ClientQuery, from SubscriptionCursor, lim
 		defer c.mu.Unlock()
 		n := 0
 		for s := range c.sess.All() {
-			if n++; n <= from.Skip && c.id() == from.Client || q.Filter != "" && s.Filter != q.Filter || q.Topic != "" && !history.SubscriptionMatches(s.Filter, q.Topic) {
+			n++
+			if n <= from.Skip && c.id() == from.Client || q.Filter != "" && s.Filter != q.Filter || q.Topic != "" && !history.SubscriptionMatches(s.Filter, q.Topic) {
 				continue
 			}
 			if len(list) == limit {
@@ -317,7 +321,8 @@ func (dir *Directory) Subscriptions(q *ClientQuery, from SubscriptionCursor, lim
 	}
 	examined := 0
 	for c := range dir.listCandidates(q, from.Client) {
-		if examined++; examined > maxClientScan || !collect(c) {
+		examined++
+		if examined > maxClientScan || !collect(c) {
 			next.Client = c.id()
 			break
 		}

@@ -34,7 +34,8 @@ func (dir *Directory) noteConnect(w *Worker, c *Client, reattached bool) {
 		c.ensureRare().lastSeen = new(session.LastSeen)
 	}
 	seen := c.lastSeen()
-	if seen.At, seen.Cause = 0, session.NodeDown; !reattached {
+	seen.At, seen.Cause = 0, session.NodeDown
+	if !reattached {
 		seen.ConnectedAt = uint32(w.turn.Now() / 1000)
 	}
 	seen.SetAddress(w.addressOf(c.activeConn, c))
@@ -53,7 +54,8 @@ func (dir *Directory) noteDisconnect(w *Worker, c *Connection, client *Client, i
 	} else {
 		seen.SetAddress(w.addressOf(c, client))
 	}
-	if seen.At, seen.Cause = w.turn.Now(), c.end; interrupted && c.end == session.Lost {
+	seen.At, seen.Cause = w.turn.Now(), c.end
+	if interrupted && c.end == session.Lost {
 		seen.Cause = session.NodeDown // the node with the client's socket has failed
 	}
 	if moves := interrupted && c.tracking != untracked && c.end == session.ShuttingDown; !moves {

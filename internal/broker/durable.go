@@ -230,7 +230,8 @@ func (d *durableSession) RunTask(t *netpoll.Turn) {
 			break
 		}
 		d.after[0] = afterCommitAction{}
-		if d.after = d.after[1:]; len(d.after) == 0 {
+		d.after = d.after[1:]
+		if len(d.after) == 0 {
 			d.after = nil
 		}
 		if d.applyLocked(w, &a) {

@@ -100,7 +100,11 @@ func (p *Publication) appendToOutbox(c *Client, id uint16, resend *expectedResen
 	}
 	p.waiter().Expect()
 	t := d.newEntry(p.m, p.w.index)
-	t.sid, t.id, t.s, t.reserved, t.resend = d.sid, id, p.pending, p.reserved, resend
+	t.sid = d.sid
+	t.id = id
+	t.s = p.pending
+	t.reserved = p.reserved
+	t.resend = resend
 	t.origin.Seq, d.gen = d.shard.Post(sessionstore.CommitWaiters{First: d, Second: t}, d.sid, id, t.origin.Lane, t.m)
 	p.m.Return()
 	p.inOutbox = true
@@ -330,7 +334,8 @@ func (o *reliableRouting) begin(w *Worker, repeat repeatKind) *Publication {
 		p.origin = &o.origin
 		return p
 	}
-	if p.waits, p.pending = true, o.arrival; o.origin.Seq != 0 {
+	p.waits, p.pending = true, o.arrival
+	if o.origin.Seq != 0 {
 		p.setOrigin(&o.origin)
 	}
 	return p

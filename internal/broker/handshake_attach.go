@@ -192,7 +192,8 @@ func (h *handshake) revokeReattaching(w *Worker, client *Client) {
 	if moved {
 		w.b.Events.announceDisconnect(w, c, client, c.rare.peer, number)
 	}
-	if c.rare.handshake = h; c.version == mqtt.V5 {
+	c.rare.handshake = h
+	if c.version == mqtt.V5 {
 		c.sendDisconnect(w, code, reason, "")
 	}
 	c.refuseReattach(w, client.id(), h.refusal)
@@ -205,7 +206,8 @@ func (h *handshake) revokeReattaching(w *Worker, client *Client) {
 func (h *handshake) discardSession(w *Worker, client *Client) {
 	returned := client.hasFlag(willInGrace) && !h.ownedByOtherUser(client)
 	left := w.endSession(client)
-	if client.mu.Unlock(); returned {
+	client.mu.Unlock()
+	if returned {
 		left.will = nil
 	}
 	h.c.closeForRetry(w)
@@ -378,7 +380,8 @@ func (h *handshake) beginTracking(w *Worker) {
 		return
 	}
 	a := proxy.Attachment{Token: d.token, Term: d.shard.Term, Limits: client.sess.Limits().DigestAnnounced(c.version)}
-	if d.inputPaused, d.awaitsReattach = false, false; h.isForwarded() {
+	d.inputPaused, d.awaitsReattach = false, false
+	if h.isForwarded() {
 		c.tracking = trackedByProxy
 		c.conn.Send(w.turn, w.turn.End(proxy.AppendAttached(w.turn.Begin(proxy.FrameSizes[proxy.FrameAttached]), a, d.restored)))
 		return

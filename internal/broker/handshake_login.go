@@ -59,7 +59,8 @@ func (h *handshake) prepareIdentity(w *Worker) *ClientIdentity {
 	if m.peer == nil {
 		m.peer = new(ClientIdentity)
 	}
-	if h.address, w.spareAddress = w.spareAddress, nil; h.address == nil {
+	h.address, w.spareAddress = w.spareAddress, nil
+	if h.address == nil {
 		h.address = new(netpoll.AddrBuffer)
 	}
 	c.fillIdentity(m.peer, h.id(), m.user, h.address)
@@ -117,7 +118,8 @@ func (h *handshake) finalizeIdentity(w *Worker) *ClientIdentity {
 		return nil
 	}
 	p := m.peer
-	if m.peer = nil; m.user == "" && m.exchange == nil && m.quota == nil && m.tracker == nil {
+	m.peer = nil
+	if m.user == "" && m.exchange == nil && m.quota == nil && m.tracker == nil {
 		c.rare = nil
 	}
 	if p != nil && needsIdentity(p) {
@@ -154,7 +156,8 @@ func (h *handshake) review(w *Worker) error {
 		h.refusal = c.b.Access.checkExpiry(w.turn, who)
 	default:
 		rights, err := c.review(w.turn, c.conn, h.id(), who)
-		if h.reviewCount, h.refusal = count, err; c.b.Access.rechecker != nil {
+		h.reviewCount, h.refusal = count, err
+		if c.b.Access.rechecker != nil {
 			sourcesOf(rights).Inherit(sourcesOf(h.rights))
 			h.rights = rights
 		}

@@ -90,7 +90,8 @@ func (p *pendingLogin) run() {
 	}
 	g.mu.Lock()
 	g.all--
-	if g.from[p.from]--; g.from[p.from] == 0 {
+	g.from[p.from]--
+	if g.from[p.from] == 0 {
 		delete(g.from, p.from)
 	}
 	g.mu.Unlock()

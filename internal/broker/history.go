@@ -115,7 +115,9 @@ func (w *Worker) parseReplayRequest(s *subscription, publishProps mqtt.UserPrope
 		return &mqtt.Error{Code: mqtt.ImplementationSpecificError, Reason: "message history is not available on this node; check history.enabled and the node's log"}
 	}
 	r := newHistoryRewind(w.b, s)
-	r.phase, r.Since, r.holding = awaitingBoundary, since, true
+	r.phase = awaitingBoundary
+	r.Since = since
+	r.holding = true
 	return nil
 }
 

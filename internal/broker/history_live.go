@@ -23,7 +23,8 @@ const maxOverlapSearch = 32
 func (p *Publication) deliverWithReplay(c *Client, s *subscription) {
 	w, h := p.w, replay.Held{Message: p.m, Options: s.SubOptions}
 	r := rewindOf(s)
-	if h.Own = r != nil; h.Own {
+	h.Own = r != nil
+	if h.Own {
 		// Detach the replay from the options. Otherwise the session would try to return undelivered
 		// messages to the replay, as if the replay were a queue.
 		h.Options.More = nil
@@ -40,8 +41,12 @@ func (p *Publication) deliverWithReplay(c *Client, s *subscription) {
 	)
 	d := c.durable
 	if d != nil {
-		waiter, place, blob = d.waiter, d.origin, d.blob
-		d.waiter, d.origin, d.blob = nil, nil, nil
+		waiter = d.waiter
+		place = d.origin
+		blob = d.blob
+		d.waiter = nil
+		d.origin = nil
+		d.blob = nil
 	}
 	if r != nil && r.intercept(w, h) {
 		return
@@ -50,7 +55,8 @@ func (p *Publication) deliverWithReplay(c *Client, s *subscription) {
 		c.limitDeferred(w, r)
 	}
 	if d != nil {
-		if d.waiter, d.origin = waiter, place; r == nil || r.prefix == "" {
+		d.waiter, d.origin = waiter, place
+		if r == nil || r.prefix == "" {
 			d.blob = blob // with a prefix the topic differs, so deliverLive finds another blob
 		}
 		defer func() { d.waiter, d.origin, d.blob = nil, nil, nil }()
@@ -65,7 +71,8 @@ func (p *Publication) deliverWithReplay(c *Client, s *subscription) {
 func (c *Client) findOverlappingReplay(name []byte) (found *historyRewind) {
 	for i, r := range c.readRare().rewinding {
 		if r.prefix == "" && (i >= maxOverlapSearch || topic.Match([]byte(r.s.Filter), name)) {
-			if found = r; r.defersLive() || i >= maxOverlapSearch {
+			found = r
+			if r.defersLive() || i >= maxOverlapSearch {
 				break
 			}
 		}
@@ -84,7 +91,8 @@ func (r *historyRewind) intercept(w *Worker, h replay.Held) bool {
 		r.forceBoundary(w)
 	}
 	if r.phase == awaitingBoundary {
-		if h.Own = h.Own && !r.replaced; h.Own || qos0 {
+		h.Own = h.Own && !r.replaced
+		if h.Own || qos0 {
 			r.held.Add(h)
 		}
 		return h.Own || qos0
@@ -131,7 +139,8 @@ func (r *historyRewind) precedesBoundary(w *Worker, stamp message.NodeTimestamp)
 		return false
 	}
 	if _, named := b.Times[node]; !named {
-		if b.Times[node] = min(b.Default, max(stamp.Time(), r.Sent[node])); r.phase < draining {
+		b.Times[node] = min(b.Default, max(stamp.Time(), r.Sent[node]))
+		if r.phase < draining {
 			r.storeBookmark()
 			w.MarkDirty()
 		}
@@ -218,7 +227,8 @@ func (r *historyRewind) drainHeld(w *Worker) {
 	for ; n < min(len(held), rewindStep) && r.writable(w); n++ {
 		r.sendHeld(w, &held[n])
 	}
-	if r.held.Release(n); n == len(held) {
+	r.held.Release(n)
+	if n == len(held) {
 		r.goLive(w)
 	} else if n == rewindStep {
 		r.schedule()

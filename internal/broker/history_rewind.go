@@ -148,7 +148,9 @@ func (r *historyRewind) stopReading() {
 	if r.cancel != nil {
 		r.cancel()
 	}
-	r.cancel, r.cursor, r.page = nil, nil, nil
+	r.cancel = nil
+	r.cursor = nil
+	r.page = nil
 }
 
 // findReplay returns the unfinished replay of a subscription, or nil. The caller holds c.mu.
@@ -245,7 +247,8 @@ func (c *Client) repeatGapNotices(w *Worker) {
 // messages, in bytes. The caller must hold c.mu.
 func (c *Client) rewindBytes() (n int) {
 	for _, r := range c.readRare().rewinding {
-		if n += r.held.Bytes(); r.page != nil {
+		n += r.held.Bytes()
+		if r.page != nil {
 			for i := range r.page.List {
 				n += len(r.page.List[i].Payload) + replay.Overhead
 			}
@@ -289,7 +292,9 @@ func (r *historyRewind) acceptPage(page *history.Page) {
 			page.Gaps = append(page.Gaps, g)
 		}
 	}
-	r.cancel, r.page, r.gaps = nil, page, nil
+	r.cancel = nil
+	r.page = page
+	r.gaps = nil
 	r.schedule()
 }
 
@@ -336,7 +341,8 @@ func (r *historyRewind) sendPage(w *Worker) {
 	}
 	done := len(p.Gaps)+len(p.List) == 0
 	if done {
-		if r.page = nil; !p.More {
+		r.page = nil
+		if !p.More {
 			r.endRound(w)
 		}
 	}
@@ -412,7 +418,8 @@ func (r *historyRewind) replayMessage(w *Worker, old *history.PastMessage) (pass
 	defer release()
 	send := func() {
 		d := c.sess.DeliverAhead(w.turn.Now(), m, &o, true)
-		if passed = d.Reason != session.NoRoom && d.Reason != session.ClientOffline; passed {
+		passed = d.Reason != session.NoRoom && d.Reason != session.ClientOffline
+		if passed {
 			w.Send(c, m, &d)
 			r.After = old.MessagePosition
 			if r.Sent == nil {
@@ -432,7 +439,8 @@ func (r *historyRewind) replayMessage(w *Worker, old *history.PastMessage) (pass
 	// Store the message and the replay's progress atomically. A crash between the two would deliver
 	// the message twice.
 	c.durable.shard.Atomically(m, func() bool {
-		if send(); passed {
+		send()
+		if passed {
 			r.storeBookmark()
 		}
 		return passed
@@ -450,7 +458,8 @@ func (r *historyRewind) retryLater() {
 	time.AfterFunc(lowDiskPause, func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		if r.retrying = false; r.phase < isLive && !r.b.closing.Load() {
+		r.retrying = false
+		if r.phase < isLive && !r.b.closing.Load() {
 			r.schedule()
 		}
 	})

@@ -124,7 +124,8 @@ func (im *Importer) CheckImportedSession(n *session.Snapshot) error {
 	case l.MaxSessionExpiry == 0:
 		return errors.New("persistent sessions are disabled; raise limits.max_session_expiry")
 	}
-	if n.Expiry = min(n.Expiry, l.MaxSessionExpiry); n.Expiry != session.Never {
+	n.Expiry = min(n.Expiry, l.MaxSessionExpiry)
+	if n.Expiry != session.Never {
 		n.EndsAt = min(n.EndsAt, b.clock.Now()+int64(n.Expiry)*1000)
 	}
 	return nil
@@ -144,7 +145,8 @@ func (im *Importer) ImportRetained(ctx context.Context, list []*message.Message)
 			}
 			w.setTimestamp(m)
 			p := w.Begin(m)
-			if p.waits, p.pending = true, writes; m.QoS == 0 {
+			p.waits, p.pending = true, writes
+			if m.QoS == 0 {
 				p.sender = senderGone // so that the write is not coalesced
 			}
 			receivers, err := p.publish()
@@ -202,7 +204,8 @@ func (im *Importer) ImportSessions(ctx context.Context, list []*session.Snapshot
 	staged := make([]stagedSession, len(list))
 	for i, n := range list {
 		index := sessionstore.ShardOf(n.ClientID)
-		if staged[i] = (stagedSession{Snapshot: n, shard: b.sessions.Shard(index)}); staged[i].shard == nil || !b.Shards.ServesShard(index) {
+		staged[i] = (stagedSession{Snapshot: n, shard: b.sessions.Shard(index)})
+		if staged[i].shard == nil || !b.Shards.ServesShard(index) {
 			return nil, sessionstore.ErrLost
 		}
 	}
@@ -218,18 +221,21 @@ func (im *Importer) ImportSessions(ctx context.Context, list []*session.Snapshot
 	err = im.runAndAwaitWrites(ctx, func(w *Worker, writes *pendingAck) error {
 		for i := range staged {
 			s := &staged[i]
-			if s.added = failure == nil && im.serveImported(w, s, writes); !s.added {
+			s.added = failure == nil && im.serveImported(w, s, writes)
+			if !s.added {
 				s.shard.DeleteSession(sessionstore.CommitWaiters{}, s.sid, undeliveredNumbers(s.Snapshot))
 			}
 			s.releaseMessages()
 		}
-		if writes.Expect(); w.peers == nil || !w.peers.WhenKnown(func() { writes.Done(0, nil) }) {
+		writes.Expect()
+		if w.peers == nil || !w.peers.WhenKnown(func() { writes.Done(0, nil) }) {
 			writes.Done(0, nil)
 		}
 		return failure
 	})
 	for _, s := range staged {
-		if added = append(added, s.added); s.added && s.shard.Shared() && s.shard.Closed() {
+		added = append(added, s.added)
+		if s.added && s.shard.Shared() && s.shard.Closed() {
 			if c := b.clients.find(s.ClientID); c != nil {
 				b.Shards.removeIfInShard(c, s.shard)
 			}
@@ -258,7 +264,8 @@ func (s *stagedSession) write(b *Broker, w sessionstore.CommitWaiters) {
 			}
 			o.Number, _ = s.shard.Keep(w, s.sid, last, o, "", nil, blob)
 			blob.Release()
-			if last = o.Number; o.Released {
+			last = o.Number
+			if o.Released {
 				s.shard.Received(w, s.sid, o.Number, o.PacketID)
 				o.Message.Release()
 				o.Message = nil

@@ -235,7 +235,8 @@ func (b *Broker) DeliverToGroup(m *message.Message, with SharedGroupKey, place s
 		if place.Seq != 0 {
 			p.setOrigin(&place)
 		}
-		if found = p.deliverToGroup(with); found == MemberFound {
+		found = p.deliverToGroup(with)
+		if found == MemberFound {
 			p.w.Count(SharedMoved, 1)
 		}
 		p.end()
@@ -444,7 +445,8 @@ func (r *PeerReceiver) Deliver(m *message.Message, to *LocalRecipients, done fun
 		p.setOrigin(&place)
 	}
 	var unmatched uint64
-	if p.version = to.Version; p.version != 0 {
+	p.version = to.Version
+	if p.version != 0 {
 		p.w.retaining.Add(1)
 		defer p.w.retaining.Add(1)
 		if err := p.retain(); err == nil && to.Live {
@@ -603,7 +605,8 @@ func (c *Connection) subackAfterPropagation(w *Worker, p encodablePacket, done f
 			// WhenKnown's callback may already have posted m, but setting its fields here is safe:
 			// m runs on this event loop, and so only after the current handler returns.
 			m.packet, m.done = p.Append(nil, c.version), done
-			if m.replay = c.client.readRare().replay; m.replay != nil {
+			m.replay = c.client.readRare().replay
+			if m.replay != nil {
 				m.replay.suback.Store(m)
 			}
 			return

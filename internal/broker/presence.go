@@ -76,7 +76,8 @@ func (h statusHost) EachStatus(visit func(status.Worker, *message.Message)) {
 		for cursor, done := b.Retained.store.Walk(filter), false; !done && !b.closing.Load(); {
 			var n int
 			began := time.Now()
-			if n, done = cursor.Find(len(found), found); n == 0 {
+			n, done = cursor.Find(len(found), found)
+			if n == 0 {
 				continue
 			}
 			b.poller.Turn(func(t *netpoll.Turn) {
@@ -87,7 +88,8 @@ func (h statusHost) EachStatus(visit func(status.Worker, *message.Message)) {
 					}
 				}
 			})
-			if worked += time.Since(began); worked > 2*time.Millisecond {
+			worked += time.Since(began)
+			if worked > 2*time.Millisecond {
 				time.Sleep(min(worked, 100*time.Millisecond))
 				worked = 0
 			}

@@ -113,7 +113,9 @@ func newPublication(w *Worker) *Publication {
 	p := &Publication{w: w}
 	p.merged.index = make(map[*Client]int)
 	p.deliver, p.merge = p.deliverTo, p.merged.add
-	p.isOnline, p.isEligible, p.isDurable = p.isOnlineMember, p.isEligibleMember, p.countDurable
+	p.isOnline = p.isOnlineMember
+	p.isEligible = p.isEligibleMember
+	p.isDurable = p.countDurable
 	return p
 }
 

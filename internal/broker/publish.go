@@ -139,7 +139,10 @@ func (c *Connection) Publisher() queues.Publisher {
 // format.
 func (c *Connection) beginPublication(w *Worker, packet *mqtt.Publish) *Publication {
 	m := &w.inbound
-	m.Topic, m.Payload, m.QoS, m.Retain = packet.Topic, packet.Payload, packet.QoS, packet.Retain
+	m.Topic = packet.Topic
+	m.Payload = packet.Payload
+	m.QoS = packet.QoS
+	m.Retain = packet.Retain
 	m.Sender, m.Expires, m.Props, m.Author = c.client.sess.Sender(), 0, nil, ""
 	w.setTimestamp(m)
 	// A retained message or a QoS 1 or 2 message may be stored, so record its author for later ACL

@@ -75,7 +75,8 @@ type expectedResend struct {
 // It is used for messages that go into queues.
 func (t AckTarget) withConnection(c *Connection) AckTarget {
 	if t.ticket != 0 {
-		if t.resend = &c.ensureRare().resend; c.version != mqtt.V5 && !t.resend.onRefusal {
+		t.resend = &c.ensureRare().resend
+		if c.version != mqtt.V5 && !t.resend.onRefusal {
 			t.resend.onRefusal = true
 		}
 	} else if t.client != nil && c.tracking != untracked {
@@ -514,7 +515,9 @@ func (c *Connection) answerPublish(w *Worker, kind mqtt.Type, id uint16, v sessi
 		return
 	}
 	a := &w.detailedAck
-	a.Type, a.PacketID, a.Code = kind, id, v.Code
+	a.Type = kind
+	a.PacketID = id
+	a.Code = v.Code
 	a.Properties.Reset()
 	if v.Code.IsError() {
 		a.Properties.ReasonString = message.TextProperty(reasonOf(v))

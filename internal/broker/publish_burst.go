@@ -142,7 +142,8 @@ func (c *Connection) readBurst(p *Publication, body, b []byte) (payloads [][]byt
 		}
 		if qos > 0 {
 			id := binary.BigEndian.Uint16(rest)
-			if p.burst.tickets[len(payloads)], ok = s.PublishLike(qos, id); !ok {
+			p.burst.tickets[len(payloads)], ok = s.PublishLike(qos, id)
+			if !ok {
 				break
 			}
 		}

@@ -69,14 +69,16 @@ func (m *overlapMerger) add(s *subscription) bool {
 		return true
 	}
 	o := &m.list[m.at]
-	if o.count++; o.count == 2 {
+	o.count++
+	if o.count == 2 {
 		o.first, o.last = len(m.all), len(m.all)
 		m.all = append(m.all, matchedSubscription{subscription: o.one})
 	}
 	m.all[o.last].next = len(m.all)
 	o.last = len(m.all)
 	m.all = append(m.all, matchedSubscription{subscription: s})
-	if o.several = o.several || s.ID != 0 && o.one.ID != 0 && s.ID != o.one.ID; !o.several {
+	o.several = o.several || s.ID != 0 && o.one.ID != 0 && s.ID != o.one.ID
+	if !o.several {
 		o.one = mergeSubscriptions(o.one, s)
 	}
 	return true
@@ -87,7 +89,8 @@ func (m *overlapMerger) switchClient(c *Client) {
 	if m.client != nil {
 		m.client.mu.Unlock()
 	}
-	if m.client = c; c == nil {
+	m.client = c
+	if c == nil {
 		return
 	}
 	c.mu.Lock()

@@ -25,7 +25,8 @@ func (p *Publication) match() {
 		if shards := b.Shards.loader.incomplete.Load() & s.shards & p.shards; shards != 0 {
 			p.loadSubscribers(shards)
 		}
-		if p.premerged = p.cache != nil && p.loadCachedMatches(); !p.premerged {
+		p.premerged = p.cache != nil && p.loadCachedMatches()
+		if !p.premerged {
 			b.router.Match(p.m.Topic, &p.matches)
 		}
 		p.localShards, p.matched = s.shards, b.Shards.serving.Load() == s
@@ -59,7 +60,8 @@ func (p *Publication) publish() (receivers int, err error) {
 			p.reportNotRetained()
 		}
 	}
-	if receivers = p.route(); receivers == 0 {
+	receivers = p.route()
+	if receivers == 0 {
 		p.w.Count(PublishUnmatched, 1)
 	}
 	if p.w.traced() {
@@ -198,17 +200,20 @@ func (p *Publication) storeBlob() {
 // matchesDurable reports whether the message matches enough QoS 1 or 2 subscriptions of durable
 // sessions. The parameter many is the minimum number of such subscriptions.
 func (p *Publication) matchesDurable(many int) bool {
-	if p.match(); p.unloaded != 0 {
+	p.match()
+	if p.unloaded != 0 {
 		return true
 	}
 	p.missing = many
 	for _, set := range p.matches.Sets {
-		if set.Each(p.isDurable); p.missing == 0 {
+		set.Each(p.isDurable)
+		if p.missing == 0 {
 			return true
 		}
 	}
 	for _, g := range p.matches.Groups {
-		if g.Members.Each(p.isDurable); p.missing == 0 {
+		g.Members.Each(p.isDurable)
+		if p.missing == 0 {
 			return true
 		}
 	}
@@ -248,7 +253,8 @@ func (p *Publication) wasDelivered() bool {
 		return false
 	}
 	if p.delivered == deliveryUnchecked {
-		if p.delivered = deliveryRepeated; p.w.b.delivered.Add(p.origin) {
+		p.delivered = deliveryRepeated
+		if p.w.b.delivered.Add(p.origin) {
 			p.delivered = deliveryFirst
 		}
 	}
@@ -295,7 +301,10 @@ func (p *Publication) route() int {
 // routeToShards routes the message again, only to the durable sessions of the shards in the bit
 // mask.
 func (p *Publication) routeToShards(shards uint64) int {
-	p.shards, p.durableOnly, p.version, p.matched = shards, true, 0, false
+	p.shards = shards
+	p.durableOnly = true
+	p.version = 0
+	p.matched = false
 	return p.route()
 }
 
@@ -324,7 +333,9 @@ func (p *Publication) end() {
 // deliverToMember delivers the message to the chosen member of a shared subscription group. The
 // member receives the message even if the publication is restricted to other shards.
 func (p *Publication) deliverToMember(s *subscription) {
-	p.shards, p.localShards, p.durableOnly = allShards, allShards, false
+	p.shards = allShards
+	p.localShards = allShards
+	p.durableOnly = false
 	from, ok := sharedSource(s)
 	if p.origin == nil && p.sender != senderGone || p.w.peers == nil || !ok {
 		p.deliverTo(s)
@@ -344,7 +355,9 @@ func (p *Publication) deliverToMember(s *subscription) {
 	} else {
 		p.deliverOrMove(s, with, place.Copy())
 	}
-	p.origin, p.repeat, p.delivered = place, again, had
+	p.origin = place
+	p.repeat = again
+	p.delivered = had
 }
 
 // deliverOrMove delivers the message to s, a member of a shared subscription group. If this node
@@ -397,7 +410,8 @@ func (p *Publication) deliverLocked(c *Client, s *subscription, same *encodedPub
 		if p.m.QoS > 0 && s.QoS > 0 {
 			// Set the waiter that is notified when the session has stored the message. An outbox
 			// message needs none here, because recordOutboxArrival registers its waiter.
-			if kept.origin, kept.blob = p.origin, p.blob; p.origin == nil {
+			kept.origin, kept.blob = p.origin, p.blob
+			if p.origin == nil {
 				kept.waiter = p.waiterIn(kept.shard)
 			}
 		}
@@ -412,7 +426,10 @@ func (p *Publication) deliverLocked(c *Client, s *subscription, same *encodedPub
 	}
 	d := c.sess.Deliver(w.turn.Now(), p.m, &s.SubOptions, w.Ready(c))
 	if kept != nil {
-		kept.waiter, kept.origin, kept.blob, kept.inBroadcast = nil, nil, nil, false
+		kept.waiter = nil
+		kept.origin = nil
+		kept.blob = nil
+		kept.inBroadcast = false
 	}
 	w.apply(c, p.m, &d, same)
 	if len(p.burst.rest) > 0 {
@@ -502,12 +519,14 @@ func (w *Worker) sendLarge(c *Client, m *message.Message, d *session.Delivery) {
 // selectFields returns the topic and the properties of m that a delivery to c contains. They are
 // valid until the next call.
 func (w *Worker) selectFields(c *Client, m *message.Message, d *session.Delivery) (name, props []byte) {
-	if name, props = m.Topic, m.Props; d.Path == session.HidePath {
+	name, props = m.Topic, m.Props
+	if d.Path == session.HidePath {
 		w.visible = message.AppendWithoutPath(w.visible[:0], props)
 		props = w.visible
 	}
 	if t := c.tenant(); t != "" {
-		if name = t.LocalTopic(name); len(props) > 0 {
+		name = t.LocalTopic(name)
+		if len(props) > 0 {
 			w.localProps = t.AppendLocalProps(w.localProps[:0], props)
 			props = w.localProps
 		}

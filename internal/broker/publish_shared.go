@@ -204,7 +204,8 @@ func (p *Publication) reassignToGroup(source *sharedSubscriptionSource) {
 	case p.w.peers != nil:
 		p.w.peers.ForwardToMember(p, with)
 	default:
-		if p.avoid = nil; p.deliverToGroup(with) != MemberFound {
+		p.avoid = nil
+		if p.deliverToGroup(with) != MemberFound {
 			p.w.ReportDrop(drop.Event{Reason: drop.NoGroupMember, To: drop.SharedGroup(source.group), Message: p.m})
 		}
 	}

@@ -236,13 +236,15 @@ func (r *retainedWalk) step(w *Worker, connection *Connection, room int) bool {
 	sent := 0
 	for chunk := range slices.Chunk(ripe, replayChunk) {
 		n := r.send(w, connection, chunk)
-		if sent += n; n < len(chunk) {
+		sent += n
+		if n < len(chunk) {
 			break
 		}
 	}
 	waits := len(r.pendingResults) > 0 || len(ripe) < len(found)
 	r.pendingResults = append(r.pendingResults, found[sent:]...)
-	if r.barriers = nil; len(r.pendingResults) == 0 {
+	r.barriers = nil
+	if len(r.pendingResults) == 0 {
 		r.pendingResults = nil
 	} else {
 		r.barriers = w.b.Retained.retainedPublishesInProgress()

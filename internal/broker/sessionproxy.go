@@ -67,7 +67,8 @@ func (f *forwardedConnect) encodeHeader(discards bool) (hello []byte, err error)
 	if v.Peer, err = f.connection.b.Access.encodeIdentity(f.connection.ensureRare().peer); err != nil {
 		return nil, err
 	}
-	if hello = v.Encode(); len(hello) > netpoll.MaxMuxFrame {
+	hello = v.Encode()
+	if len(hello) > netpoll.MaxMuxFrame {
 		return nil, errLongConnect
 	}
 	return hello, nil
@@ -226,7 +227,9 @@ func (s ownedSessions) Accept(c *netpoll.Conn, hello []byte) netpoll.Handler {
 		err = packet.Decode(v.Connect)
 	}
 	pending := &handshake{packet: packet, body: v.Connect, assigned: v.Assigned, lastAuthStep: v.Step, accessVersion: v.AccessVersion, hold: connectPaused, origin: fromProxy}
-	packet.HasWill, pending.reattach, pending.discards = v.HasWill, v.Reattach, v.Discards
+	packet.HasWill = v.HasWill
+	pending.reattach = v.Reattach
+	pending.discards = v.Discards
 	if v.Refusal != nil {
 		pending.refusal = v.Refusal
 	}

@@ -105,7 +105,8 @@ func (sh *Shards) Open(ctx context.Context, numbers []int, onOpen func()) ([]*se
 		s.Term = sh.owners.Term(s.Index())
 		s.SkipLostSequences(replog.CountRepairs(s.Term))
 	}
-	if err = r.load(ctx, shards); err == nil {
+	err = r.load(ctx, shards)
+	if err == nil {
 		err = r.moveRetained(ctx)
 	}
 	if err != nil {
@@ -137,7 +138,8 @@ func (sh *Shards) Open(ctx context.Context, numbers []int, onOpen func()) ([]*se
 		})
 	}
 	wg.Wait()
-	if lost = slices.DeleteFunc(lost, func(s *sessionstore.Shard) bool { return s == nil }); len(lost) > 0 {
+	lost = slices.DeleteFunc(lost, func(s *sessionstore.Shard) bool { return s == nil })
+	if len(lost) > 0 {
 		sh.Close(lost, nil)
 	}
 	r.startTimers()

@@ -54,7 +54,8 @@ func (r *shardRestorer) beginLoad() (err error) {
 	}
 	r.byNumber, r.counts = nil, map[string]int{}
 	done := false
-	if err = r.stored.LoadEager(); err == nil {
+	err = r.stored.LoadEager()
+	if err == nil {
 		done, err = r.stored.LoadNext(2 * b.Shards.demandBatch())
 	}
 	for err == nil && r.counts != nil && (done || !b.peers.KnowsFilters(index)) {
@@ -119,7 +120,8 @@ func (sh *Shards) loadInBackground() {
 		for more, urgent = sh.loadNextBatch(); more && time.Since(slice) < loadSlice && b.o.SlowFailover == 0; {
 			more, urgent = sh.loadNextBatch()
 		}
-		if pause = max(time.Since(slice), b.o.SlowFailover/4); urgent {
+		pause = max(time.Since(slice), b.o.SlowFailover/4)
+		if urgent {
 			pause /= 8
 		}
 	}
@@ -236,7 +238,8 @@ func (sh *Shards) loadClient(w *Worker, id string) {
 // order, so a shard that many clients ask for is also loaded in order, at their pace.
 func (r *shardRestorer) loadClient(id string) error {
 	err := r.stored.LoadClient(id)
-	if r.lookups++; err == nil && r.lookups > manyLookups {
+	r.lookups++
+	if err == nil && r.lookups > manyLookups {
 		return r.advance()
 	}
 	return err
@@ -395,7 +398,8 @@ func (sh *Shards) unloadSessions(shards []*sessionstore.Shard) (sessions int) {
 			if !c.hasFlag(isDurable) || onlyOnline && !c.hasFlag(online) || !sh.b.clients.remove(c, isOf) {
 				return
 			}
-			if sessions++; passive && sessions > unloadBatch {
+			sessions++
+			if passive && sessions > unloadBatch {
 				i := sessionstore.ShardOf(c.id())
 				later[i] = append(later[i], c)
 			} else {
@@ -448,7 +452,8 @@ func (u *sessionUnloader) release(b *Broker, shard, limit int) {
 	for _, c := range list[:n] {
 		b.Shards.releaseClient(c)
 	}
-	if u.clients[shard] = list[n:]; n == len(list) {
+	u.clients[shard] = list[n:]
+	if n == len(list) {
 		u.clients[shard] = nil
 	}
 }

@@ -160,7 +160,8 @@ func (q *reattachQueue) schedule() {
 // RunTask starts the reattachments that fit in the windows.
 func (q *reattachQueue) RunTask(t *netpoll.Turn) {
 	q.posted = false
-	if q.urgent = q.begin(q.urgent, urgentReattachWindow); t.Awake() >= q.idleFrom {
+	q.urgent = q.begin(q.urgent, urgentReattachWindow)
+	if t.Awake() >= q.idleFrom {
 		window := idleReattachWindow
 		if len(q.w.reattaching) >= busyReattachments {
 			window = 1
@@ -214,7 +215,8 @@ func (p *parkedConnection) unpark() bool {
 		return false
 	}
 	w.b.Shards.reattachments.waiting.Add(-1)
-	if delete(w.parked, token); len(w.parked) == 0 {
+	delete(w.parked, token)
+	if len(w.parked) == 0 {
 		w.parked = nil
 	}
 	return true
@@ -225,7 +227,8 @@ func (p *parkedConnection) reattach(err error) {
 	if !p.unpark() {
 		return
 	}
-	if p.socket.Pause(); p.hungUp {
+	p.socket.Pause()
+	if p.hungUp {
 		p.socket.HoldClose()
 	}
 	p.queue.w.beginReattach(p.socket, p.tracker, err)
@@ -236,7 +239,8 @@ func (p *parkedConnection) Data(t *netpoll.Turn, b []byte) (int, error) {
 		p.socket.Send(t, t.End((*mqtt.Pingresp)(nil).Append(t.Begin(len(b)), p.tracker.Version)))
 		return len(b), nil
 	}
-	if p.hasInput = len(b) > 0; p.hasInput {
+	p.hasInput = len(b) > 0
+	if p.hasInput {
 		p.socket.Pause()
 		p.hasten()
 	}
@@ -244,7 +248,8 @@ func (p *parkedConnection) Data(t *netpoll.Turn, b []byte) (int, error) {
 }
 
 func (p *parkedConnection) HungUp(*netpoll.Turn) {
-	if p.hungUp = true; !p.hasInput {
+	p.hungUp = true
+	if !p.hasInput {
 		p.tracker.reportSocketClosed(io.EOF)
 	}
 	p.hasten()
@@ -255,7 +260,8 @@ func (p *parkedConnection) Alarm(*netpoll.Turn)   {}
 
 func (p *parkedConnection) Closed(t *netpoll.Turn, err error) {
 	p.tracker.announceUnattachedClose(t, p.socket, err)
-	if p.unpark(); !p.hasInput {
+	p.unpark()
+	if !p.hasInput {
 		p.tracker.reportSocketClosed(err)
 	}
 	p.queue.w.b.connections.Add(-1)

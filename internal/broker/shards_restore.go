@@ -304,7 +304,9 @@ func (r *shardRestorer) newClient(sid uint64, n *session.Snapshot) *Client {
 		}
 	}
 	d.loadNumber = b.Shards.loader.loaded.Add(1)
-	d.token, d.restored, d.lastSeen = n.Token, d.last, n.LastSeen
+	d.token = n.Token
+	d.restored = d.last
+	d.lastSeen = n.LastSeen
 	if seen := &d.lastSeen; seen.Cause == session.NodeDown && seen.At == 0 {
 		seen.At = r.now // no disconnect was stored
 	}
@@ -458,7 +460,8 @@ func (r *shardRestorer) Retained(m *message.Message, version uint64) error {
 		version = 0 // the version is not one of this cluster
 	}
 	if expired := m.Expired(r.now); expired || len(m.Payload) == 0 {
-		if m.Payload = nil; version != 0 {
+		m.Payload = nil
+		if version != 0 {
 			r.b.peers.Restored(m, version)
 		}
 		if expired || version == 0 {

@@ -82,7 +82,10 @@ func (c *Connection) Suback(w *Worker, ack *mqtt.Suback, done func()) {
 // the session.
 func (c *Client) NewSubscription(p *mqtt.Subscribe, f *mqtt.Subscription) *session.Subscription {
 	s := &subscription{Filter: string(f.Filter), Owner: c}
-	s.QoS, s.NoLocal, s.RetainAsPublished, s.RetainHandling = f.QoS, f.NoLocal, f.RetainAsPublished, f.RetainHandling
+	s.QoS = f.QoS
+	s.NoLocal = f.NoLocal
+	s.RetainAsPublished = f.RetainAsPublished
+	s.RetainHandling = f.RetainHandling
 	if p.Properties.Has.Contains(mqtt.PropSubscriptionID) {
 		s.ID = p.Properties.SubscriptionIDs[0]
 	}
@@ -108,7 +111,8 @@ func (c *Connection) subscribe(w *Worker, s *subscription, publishProps mqtt.Use
 		client.mu.Unlock()
 		return mqtt.UnspecifiedError, nil
 	}
-	if s.Reach, err = w.b.Access.authorizeSubscription(w, client, s, rest); err == nil && rewindOf(s) != nil {
+	s.Reach, err = w.b.Access.authorizeSubscription(w, client, s, rest)
+	if err == nil && rewindOf(s) != nil {
 		err = client.authorizeReplay(rest)
 	}
 	if err != nil {
@@ -305,7 +309,8 @@ func (c *Connection) onUnsubscribe(w *Worker, h mqtt.Header, body []byte) error 
 	ack.PacketID, ack.Codes = p.PacketID, ack.Codes[:0]
 	for _, f := range p.Filters {
 		code := c.unsubscribe(w, string(f))
-		if ack.Codes = append(ack.Codes, code); code == mqtt.Success {
+		ack.Codes = append(ack.Codes, code)
+		if code == mqtt.Success {
 			w.b.Events.announceFilter(w, c, f, -1)
 		}
 	}

@@ -83,7 +83,8 @@ func globalizeMessage(t tenant.ID, buf []byte, name *[]byte, props *mqtt.Propert
 		buf = t.AppendTopic(buf, props.ResponseTopic)
 		props.ResponseTopic = buf[end:]
 	}
-	if *name = buf[:end:end]; max(end, len(buf)-end) > topic.MaxLength {
+	*name = buf[:end:end]
+	if max(end, len(buf)-end) > topic.MaxLength {
 		return buf, errTooLongInTenant(mqtt.TopicNameInvalid, "topic", t)
 	}
 	return buf, nil
@@ -96,7 +97,8 @@ func (c *Connection) globalizeFilter(filter *[]byte) error {
 	if err != nil || t == "" {
 		return err
 	}
-	if *filter = []byte(t.Filter(string(*filter))); len(*filter) > topic.MaxLength {
+	*filter = []byte(t.Filter(string(*filter)))
+	if len(*filter) > topic.MaxLength {
 		return errTooLongInTenant(mqtt.TopicFilterInvalid, "topic filter", t)
 	}
 	return nil
@@ -180,7 +182,8 @@ func (w *Worker) flushUsage() {
 
 // countConnected counts a client that has connected (1) or disconnected (-1).
 func (w *Worker) countConnected(c *Client, delta int64) {
-	if w.b.connected.Add(delta); c.tenant() != "" {
+	w.b.connected.Add(delta)
+	if c.tenant() != "" {
 		w.usageOf(c.tenant()).Clients += delta
 	}
 }
@@ -188,7 +191,8 @@ func (w *Worker) countConnected(c *Client, delta int64) {
 // countReceived counts messages from a client, and the total size of their payloads.
 func (w *Worker) countReceived(t tenant.ID, qos byte, messages, size int) {
 	w.Count(PublishReceived0+Counter(qos), messages)
-	if w.Count(PublishBytesReceived, size); t != "" {
+	w.Count(PublishBytesReceived, size)
+	if t != "" {
 		u := w.usageOf(t)
 		u.MessagesIn, u.BytesIn = u.MessagesIn+int64(messages), u.BytesIn+int64(size)
 	}
@@ -198,7 +202,8 @@ func (w *Worker) countReceived(t tenant.ID, qos byte, messages, size int) {
 func (w *Worker) countSent(t tenant.ID, qos byte, messages, size int) {
 	w.Count(PublishSent0+Counter(qos), messages)
 	w.Count(PacketsSent, messages)
-	if w.Count(PublishBytesSent, size); t != "" {
+	w.Count(PublishBytesSent, size)
+	if t != "" {
 		u := w.usageOf(t)
 		u.MessagesOut, u.BytesOut = u.MessagesOut+int64(messages), u.BytesOut+int64(size)
 	}

@@ -230,7 +230,9 @@ func (ws *Wills) repeatNewerRetained(w *Worker, will *reliableRouting) {
 	m := &message.Message{Topic: will.m.Topic, QoS: will.m.QoS, Retain: true}
 	if stored := b.Retained.Get(m.Topic); stored != nil {
 		defer stored.Release()
-		m.Payload, m.Props, m.Expires = stored.Payload, stored.Props, stored.Expires
+		m.Payload = stored.Payload
+		m.Props = stored.Props
+		m.Expires = stored.Expires
 		m.Sender, m.Author = stored.Sender, stored.Author
 	}
 	isNewer := current > max(will.version, will.disconnect.Earliest) && current&willVersionBit == 0

@@ -237,7 +237,8 @@ func ParseNetworks(list []string) (all []netip.Prefix, err error) {
 		if err != nil {
 			return nil, fmt.Errorf("%q is not an IP address (such as 10.0.0.7) or a CIDR network (such as 10.0.0.0/8)", text)
 		}
-		if p = p.Masked(); p.Addr().Is4In6() {
+		p = p.Masked()
+		if p.Addr().Is4In6() {
 			p = netip.PrefixFrom(p.Addr().Unmap(), p.Bits()-96)
 		}
 		all = append(all, p)
@@ -377,7 +378,8 @@ func addressProblem(s string) string {
 	_, port, err := net.SplitHostPort(s)
 	if err == nil {
 		var n uint64
-		if n, err = strconv.ParseUint(port, 10, 16); err == nil && n <= 65535 {
+		n, err = strconv.ParseUint(port, 10, 16)
+		if err == nil && n <= 65535 {
 			return ""
 		}
 	}

@@ -233,7 +233,8 @@ func FiltersOverlap(a, b string) bool {
 func (c *Connector) Seeds() (list []string) {
 	_, hosts, _ := strings.Cut(string(c.URL), "://")
 	for host := range strings.SplitSeq(hosts, ",") {
-		if host = strings.TrimSpace(host); !strings.Contains(host, ":") {
+		host = strings.TrimSpace(host)
+		if !strings.Contains(host, ":") {
 			host += ":9092"
 		}
 		list = append(list, host)

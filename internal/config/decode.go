@@ -153,7 +153,8 @@ func (d *decoder) decodeField(n *yaml.Node, f schemaField, path string) {
 	case f.tag.Get("pairs") != "" && resolveAlias(n).Kind == yaml.MappingNode:
 		list := []string{}
 		d.forEachPair(n, path, func(key string, at, value *yaml.Node) {
-			if value = resolveAlias(value); value.Kind != yaml.ScalarNode || isNull(value) {
+			value = resolveAlias(value)
+			if value.Kind != yaml.ScalarNode || isNull(value) {
 				d.addAt(d.originOf(at), joinKey(path, key), "wrong type; the value must be a string")
 			}
 			list = append(list, key+": "+value.Value)

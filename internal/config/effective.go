@@ -42,7 +42,8 @@ func (c *Config) appendSettings(list []Setting, section, defaults reflect.Value,
 		default:
 			digest := sha256.Sum256([]byte(key + "=" + format(f.value)))
 			s := Setting{Key: key, Value: maskValue(f), Digest: hex.EncodeToString(digest[:8])}
-			if s.Changed = format(f.value) != format(usual[i].value); s.Changed {
+			s.Changed = format(f.value) != format(usual[i].value)
+			if s.Changed {
 				s.Default = maskValue(usual[i])
 			}
 			list = append(list, s)

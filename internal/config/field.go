@@ -180,7 +180,8 @@ func assign(v reflect.Value, text string) error {
 	case reflect.Slice:
 		var list []string
 		for item := range strings.SplitSeq(strings.Trim(text, "[]"), ",") {
-			if item = strings.TrimSpace(item); item != "" {
+			item = strings.TrimSpace(item)
+			if item != "" {
 				list = append(list, item)
 			}
 		}

@@ -117,7 +117,8 @@ func (d *decoder) decodeRoutes(n *yaml.Node, into reflect.Value, path string) {
 	for i, item := range resolveAlias(n).Content {
 		at := fmt.Sprintf("%s[%d]", path, i)
 		d.setOrigin(at, d.originOf(item))
-		switch item = resolveAlias(item); {
+		item = resolveAlias(item)
+		switch {
 		case item.Kind == yaml.MappingNode:
 			d.recordOrigins(item, at, 2)
 			list = append(list, formatRouteMapping(item))
@@ -142,7 +143,8 @@ func (d *decoder) recordOrigins(n *yaml.Node, path string, depth int) {
 // splitRoutes splits text, the value of a flag or an environment variable, into routes. ok is true
 // only if text is a single route mapping, or a YAML list that contains at least one mapping.
 func splitRoutes(text string) (list []string, ok bool) {
-	if text = strings.TrimSpace(text); looksLikeRouteMapping.MatchString(text) {
+	text = strings.TrimSpace(text)
+	if looksLikeRouteMapping.MatchString(text) {
 		return []string{text}, true
 	}
 	var document yaml.Node

@@ -39,10 +39,12 @@ func (c *connector) withFailover(ctx context.Context, attempt func(config.URL) e
 			}
 			return nil
 		}
-		if err = fmt.Errorf("%s: %w", hostOf(addresses[at]), err); all != nil {
+		err = fmt.Errorf("%s: %w", hostOf(addresses[at]), err)
+		if all != nil {
 			err = fmt.Errorf("%w; %w", all, err)
 		}
-		if all = err; ctx.Err() != nil {
+		all = err
+		if ctx.Err() != nil {
 			break
 		}
 	}
@@ -66,14 +68,16 @@ func (c *connector) tryAddresses(ctx context.Context) (string, error) {
 	works := false
 	for _, address := range addresses {
 		one := &connector{Name: c.Name, o: c.o, set: c.set, in: c.in}
-		if one.o.URL = address; address == addresses[c.currentAddress.Load()] {
+		one.o.URL = address
+		if address == addresses[c.currentAddress.Load()] {
 			one.sources = c.sources // see tryBroker
 			one.receiver.Store(c.receiver.Load())
 		}
 		ctx, cancel := context.WithTimeout(ctx, c.o.Timeout)
 		result, err := one.try(ctx)
 		cancel()
-		if works = works || err == nil; err != nil {
+		works = works || err == nil
+		if err != nil {
 			result = "failed: " + err.Error()
 		}
 		results = append(results, hostOf(address)+": "+result)

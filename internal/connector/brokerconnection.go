@@ -82,11 +82,14 @@ func openConnection(ctx context.Context, o *client.Options) (*brokerConnection, 
 		return nil, nil, err
 	}
 	p := &ack.Properties
-	remote.conn, remote.r, remote.resumed = conn, r, ack.SessionPresent
+	remote.conn = conn
+	remote.r = r
+	remote.resumed = ack.SessionPresent
 	remote.retain = p.RetainAvailable || !p.Has.Contains(mqtt.PropRetainAvailable)
 	remote.wildcards = p.WildcardAvailable || !p.Has.Contains(mqtt.PropWildcardAvailable)
 	remote.subscriptionIDs = o.Version == mqtt.V5 && (p.SubscriptionIDAvailable || !p.Has.Contains(mqtt.PropSubscriptionIDAvailable))
-	if remote.grantedExpiry = -1; p.Has.Contains(mqtt.PropSessionExpiry) && p.SessionExpiry < o.Properties.SessionExpiry {
+	remote.grantedExpiry = -1
+	if p.Has.Contains(mqtt.PropSessionExpiry) && p.SessionExpiry < o.Properties.SessionExpiry {
 		remote.grantedExpiry = int64(p.SessionExpiry)
 	}
 	remote.hidesRetain = o.Version != mqtt.V5 && !o.Bridge
@@ -134,7 +137,9 @@ func (c *connector) addIdentity(o *client.Options) {
 // dial connects to the remote broker. The caller sets the client ID and session options in o, and
 // dial fills in the rest from the connector's settings.
 func (c *connector) dial(ctx context.Context, o *client.Options) (conn *brokerConnection, err error) {
-	o.Username, o.KeepAlive, o.Timeout = c.o.Username, keepAlive, c.o.Timeout
+	o.Username = c.o.Username
+	o.KeepAlive = keepAlive
+	o.Timeout = c.o.Timeout
 	c.addIdentity(o)
 	if o.TLS, err = c.tlsConfig(); err != nil {
 		return nil, err

@@ -80,8 +80,10 @@ func (c *connector) openBroker(ctx context.Context, w *partitionSender) (sink, e
 		c.downgradeToQoS1(fmt.Sprintf("the remote broker supports at most QoS %d", b.qos))
 	}
 	lost := w.hadSession && !b.resumed
-	if w.once, w.hadSession = b.once, true; b.once != nil {
-		if c.warnAboutExpiry(b.brokerConnection); lost {
+	w.once, w.hadSession = b.once, true
+	if b.once != nil {
+		c.warnAboutExpiry(b.brokerConnection)
+		if lost {
 			c.reportMissingSession("exactly-once delivery is not guaranteed, and messages that were in flight may be duplicated")
 		}
 		b.running.Go(b.releaseLoop) // exits when the connection closes
@@ -116,7 +118,8 @@ func (b *brokerSink) connect(ctx context.Context, o *client.Options) (err error)
 		b.brokerConnection, err = b.w.dialAndAnnounce(ctx, o)
 		return err
 	}
-	if b.shared = b.w.c.shared.Swap(nil); b.shared == nil {
+	b.shared = b.w.c.shared.Swap(nil)
+	if b.shared == nil {
 		return errClosedBySender // the inbound bridge reports the cause
 	}
 	b.brokerConnection, b.over = b.shared.brokerConnection, b.shared.over
@@ -245,7 +248,8 @@ func (b *brokerSink) bufferPublish(m *outgoingMessage, now int64) (taken bool, e
 		return false, fmt.Errorf("the route maps the message to an invalid remote topic: %w", err)
 	}
 	if b.once != nil {
-		if h.QoS, h.PacketID = 2, packetID(m.offset); m.inTrial {
+		h.QoS, h.PacketID = 2, packetID(m.offset)
+		if m.inTrial {
 			b.once.recordTrial(m.offset)
 		} else {
 			b.buf = b.once.advance(b.buf, m.offset, true)
@@ -368,11 +372,13 @@ func (b *brokerSink) handleAck(list []sendResult, head mqtt.Header, body []byte)
 	}
 	at, known := ack.PacketID-1, true
 	if b.once != nil {
-		if b.once.handleAck(ack); ack.Type == mqtt.PUBCOMP {
+		b.once.handleAck(ack)
+		if ack.Type == mqtt.PUBCOMP {
 			b.w.handlePubcomp()
 			return list, nil
 		}
-		if at, known = b.w.ringIndex(ack.PacketID); !known {
+		at, known = b.w.ringIndex(ack.PacketID)
+		if !known {
 			return list, nil
 		}
 	}

@@ -53,7 +53,8 @@ func (k *connectionKeeper) run(ctx context.Context, shouldConnect func() bool, c
 		if ctx.Err() != nil {
 			return
 		}
-		if follows = !shouldConnect(); follows {
+		follows = !shouldConnect()
+		if follows {
 			k.stateMu.Lock()
 			k.state = ConnectionState{Since: k.state.Since}
 			k.stateMu.Unlock()

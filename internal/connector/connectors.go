@@ -49,8 +49,15 @@ func Queue(k *config.Connector, defaults config.Queue) config.Queue {
 	}
 	q.PartitionKey = k.PartitionKey
 	q.ReplicationFactor = 0 // follow cluster.replication_factor
-	q.Partitions, q.MaxBytes, q.MaxAge, q.Overflow, q.Paused = k.Partitions, k.MaxBytes, k.MaxAge, k.Overflow, k.Paused
-	q.Retention, q.Dispatch, q.MaxDeliveries, q.MaxMessageSize = "work", "shared", 0, 0
+	q.Partitions = k.Partitions
+	q.MaxBytes = k.MaxBytes
+	q.MaxAge = k.MaxAge
+	q.Overflow = k.Overflow
+	q.Paused = k.Paused
+	q.Retention = "work"
+	q.Dispatch = "shared"
+	q.MaxDeliveries = 0
+	q.MaxMessageSize = 0
 	q.GroupExpiry = 0 // keep the backlog no matter how long the connector is down
 	return q
 }
@@ -332,7 +339,8 @@ func (c *connector) clientID(p *queues.Partition) string {
 	q := p.Queue()
 	id := c.o.ClientID
 	if id == "" {
-		if id = fmt.Sprintf("millrace-%s-%s", c.set.self, c.Name); c.o.Local() {
+		id = fmt.Sprintf("millrace-%s-%s", c.set.self, c.Name)
+		if c.o.Local() {
 			id = "connector/" + c.Name + ".local"
 		}
 		// With exactly_once, packet identifiers are derived from queue offsets, so a queue that is
@@ -426,7 +434,8 @@ func (c *connector) status() ConnectorStatus {
 func readSecret(file string) (string, error) {
 	text, err := os.ReadFile(file)
 	line, _, _ := strings.Cut(string(text), "\n")
-	if line = strings.TrimSuffix(line, "\r"); err == nil && strings.TrimSpace(line) == "" {
+	line = strings.TrimSuffix(line, "\r")
+	if err == nil && strings.TrimSpace(line) == "" {
 		err = fmt.Errorf("%s: the first line is empty; it must contain the password or secret", file)
 	}
 	return line, err
@@ -476,7 +485,8 @@ func (c *connector) tlsConfig() (*tls.Config, error) {
 		if err != nil {
 			return nil, err
 		}
-		if t.RootCAs = x509.NewCertPool(); !t.RootCAs.AppendCertsFromPEM(pem) {
+		t.RootCAs = x509.NewCertPool()
+		if !t.RootCAs.AppendCertsFromPEM(pem) {
 			return nil, fmt.Errorf("no PEM certificates found in %s", c.o.TLS.CA)
 		}
 	}

@@ -154,14 +154,22 @@ func (ps *partitionSender) recordAccepted(m *outgoingMessage) {
 	d, e := &ps.diagnosis, &ps.endpoint
 	ps.acceptedTotal++
 	e.controlledBelow = max(e.controlledBelow, ps.slot(ps.next-1).offset+1, m.offset)
-	if delete(e.convicted, m.key); d.isolating {
+	delete(e.convicted, m.key)
+	if d.isolating {
 		e.deadLetterBudget = min(e.deadLetterBudget+deadLettersPerControl, maxSentAhead)
 	}
-	d.failures, d.quiet, d.pause, d.controls, d.works, d.overtakes, d.nextRound = 0, 0, 0, 0, true, nil, time.Time{}
+	d.failures = 0
+	d.quiet = 0
+	d.pause = 0
+	d.controls = 0
+	d.works = true
+	d.overtakes = nil
+	d.nextRound = time.Time{}
 	if d.limit > 0 {
 		d.limit = (d.limit + 1) % bridgeWindow
 	}
-	if d.credit++; d.ceiling > 0 && d.credit >= ceilingCredit {
+	d.credit++
+	if d.ceiling > 0 && d.credit >= ceilingCredit {
 		d.ceiling, d.credit = (d.ceiling+1)%bridgeWindow, 0
 	}
 	if m.parked {
@@ -187,7 +195,10 @@ func (ps *partitionSender) pickTrial(window int, bound uint64) []*outgoingMessag
 	c := ps.listCandidates(now, bound)
 	switch first := d.retryFirst; {
 	case !c.anyParked:
-		d.isolating, d.overtakes, d.retryFirst, d.nextRound = false, nil, nil, time.Time{}
+		d.isolating = false
+		d.overtakes = nil
+		d.retryFirst = nil
+		d.nextRound = time.Time{}
 		if m := ps.scout.message; m != nil && !m.done { // scan again from the front
 			ps.scout.next = 0
 		}
@@ -210,7 +221,8 @@ func (ps *partitionSender) pickTrial(window int, bound uint64) []*outgoingMessag
 	case c.follower != nil:
 		return []*outgoingMessage{c.follower}
 	}
-	switch d.overtakes = nil; {
+	d.overtakes = nil
+	switch {
 	case d.works && !c.wake.IsZero():
 		ps.wakeAt(c.wake)
 	case d.nextRound.IsZero():
@@ -229,11 +241,16 @@ func (ps *partitionSender) pickTrial(window int, bound uint64) []*outgoingMessag
 // hold mu.
 func (ps *partitionSender) beginRound(window int, bound uint64) (list []*outgoingMessage) {
 	d := &ps.diagnosis
-	d.nextRound, d.controls, d.limit, d.ceiling, d.proven = time.Time{}, 0, 0, 0, false
+	d.nextRound = time.Time{}
+	d.controls = 0
+	d.limit = 0
+	d.ceiling = 0
+	d.proven = false
 	ps.scout.retryFailed()
 	for i := ps.first; i < ps.next; i++ {
 		m := ps.slot(i)
-		if m.parked, m.accepted = i == ps.first, ps.acceptedTotal; !m.done && m.offset < bound && len(list) < window {
+		m.parked, m.accepted = i == ps.first, ps.acceptedTotal
+		if !m.done && m.offset < bound && len(list) < window {
 			list = append(list, m)
 		}
 	}
@@ -260,7 +277,8 @@ func (ps *partitionSender) listCandidates(now time.Time, bound uint64) (c trialC
 		case m.done:
 		case m.parked:
 			fresh := m.accepted < ps.acceptedTotal
-			if m.suspect = m.suspect || fresh; m.suspect && !blocked[m.key] {
+			m.suspect = m.suspect || fresh
+			if m.suspect && !blocked[m.key] {
 				// A parked message keeps the buffer from advancing. Once that holds up the queue,
 				// each new success is reason enough to retry.
 				if !now.Before(m.retryAt) || fresh && ps.isFull() {
@@ -329,12 +347,16 @@ func (ps *partitionSender) handleFailedRequest(ctx context.Context, s sink, fail
 	if errors.Is(failure, errNoResponse) {
 		maxStrikes = timeoutStrikes
 	}
-	switch d.failures++; {
+	d.failures++
+	switch {
 	case n == 1 && failure.rejects:
-		verdict, d.failures, d.ceiling = failure, 0, 0
+		verdict = failure
+		d.failures = 0
+		d.ceiling = 0
 	case n == 1 && (m.failures > 0 || d.isolating):
 		// An endpoint that fails requests at random must not make messages overtake each other.
-		if d.proven = !failure.isTransient && m.failures >= requestStrikes; failure.isTransient {
+		d.proven = !failure.isTransient && m.failures >= requestStrikes
+		if failure.isTransient {
 			d.overtakes = nil
 		}
 		verdict = ps.blame(m, failure, maxStrikes)
@@ -383,7 +405,8 @@ func (ps *partitionSender) rewind() {
 	for i := ps.first; ps.diagnosis.inTrial > 0 && i < ps.next; i++ {
 		ps.endTrial(ps.slot(i))
 	}
-	if ps.sent = ps.first; ps.scout.message != nil {
+	ps.sent = ps.first
+	if ps.scout.message != nil {
 		ps.endTrial(ps.scout.message)
 	}
 }
@@ -391,7 +414,8 @@ func (ps *partitionSender) rewind() {
 // narrow starts over with one message after a batch that begins with first has failed. The caller
 // must hold mu.
 func (ps *partitionSender) narrow(first *outgoingMessage) {
-	if ps.diagnosis.limit = 1; first.parked {
+	ps.diagnosis.limit = 1
+	if first.parked {
 		ps.diagnosis.retryFirst = first
 	}
 }
@@ -432,18 +456,21 @@ func (ps *partitionSender) handleFailedConnection(why error) error {
 			ps.doublings = min(ps.doublings+1, maxTimeoutDoublings)
 		}
 	case len(failed) > 1:
-		if d.failures++; d.failures > 2 || d.limit > 0 || d.isolating {
+		d.failures++
+		if d.failures > 2 || d.limit > 0 || d.isolating {
 			ps.narrow(failed[0])
 		}
 	default:
 		m := failed[0]
-		if d.proven = d.proven || ps.lastActivity.Sub(ps.openedAt) >= provenAge; m.failures > 0 {
+		d.proven = d.proven || ps.lastActivity.Sub(ps.openedAt) >= provenAge
+		if m.failures > 0 {
 			d.quiet = min(2*time.Since(ps.lastActivity), maxQuietPeriod)
 		}
 		if m.failures >= overtakeAfter && d.pause >= provenAge && !d.works {
 			d.quiet = max(d.quiet, provenAge) // to become proven
 		}
-		if blamed = m.failures > 1 || d.isolating; blamed {
+		blamed = m.failures > 1 || d.isolating
+		if blamed {
 			verdict = ps.blame(m, why, connectionStrikes)
 		} else {
 			m.failures++
@@ -469,7 +496,9 @@ func (ps *partitionSender) handleFailedConnection(why error) error {
 func (ps *partitionSender) blame(m *outgoingMessage, why error, maxStrikes int) (verdict error) {
 	d, e := &ps.diagnosis, &ps.endpoint
 	if m == ps.scout.message {
-		d.controls, d.works, d.lastError = d.controls+1, false, why
+		d.controls = d.controls + 1
+		d.works = false
+		d.lastError = why
 		return nil
 	}
 	m.failures++
@@ -496,13 +525,18 @@ func (ps *partitionSender) blame(m *outgoingMessage, why error, maxStrikes int) 
 		e.convicted[m.key], e.deadLetterBudget, d.ceiling = cause, max(0, e.deadLetterBudget-1), 0
 		return fmt.Errorf("the endpoint fails every time this message is sent, but accepts others: %w", why)
 	}
-	m.parked, m.accepted, m.retryAt = true, ps.acceptedTotal, time.Time{}
+	m.parked = true
+	m.accepted = ps.acceptedTotal
+	m.retryAt = time.Time{}
 	if wasSuspect {
 		m.retryAt = time.Now().Add(minBackoff << m.strikes)
 	}
 	if d.overtakes != nil && d.overtakes.key == m.key || d.proven && m.failures >= overtakeAfter && !d.works {
 		d.overtakes = m
 	}
-	d.isolating, d.limit, d.ceiling, d.lastError = true, 1, 0, why
+	d.isolating = true
+	d.limit = 1
+	d.ceiling = 0
+	d.lastError = why
 	return nil
 }

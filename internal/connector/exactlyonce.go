@@ -124,7 +124,8 @@ func (o *exactlyOnceState) advance(buf []byte, offset uint64, willSend bool) []b
 			}
 		}
 	}
-	if o.upto = max(o.upto, offset+1); willSend {
+	o.upto = max(o.upto, offset+1)
+	if willSend {
 		o.entryFor(offset).step = stepSent
 	}
 	return buf

@@ -111,7 +111,8 @@ func (b *inboundBridge) connect(ctx context.Context) error {
 	b.localFailed.Store(local)
 	b.endSubscriptions(err)
 	if b.shared != nil {
-		if b.shared.err = err; local || b.subscriptions.timedOut {
+		b.shared.err = err
+		if local || b.subscriptions.timedOut {
 			b.shared.err = &retryAfterError{err, 0} // no outbound message is at fault
 		}
 		close(b.shared.over)
@@ -130,7 +131,8 @@ func (b *inboundBridge) supervise(ctx context.Context, fromLocal, fromRemote <-c
 		case <-ctx.Done():
 			err = ctx.Err()
 		case <-tick.C:
-			if err = b.maintainSubscriptions(); !b.shouldReceive() {
+			err = b.maintainSubscriptions()
+			if !b.shouldReceive() {
 				err = errNotLeader
 			}
 		case err = <-fromLocal:
@@ -183,7 +185,8 @@ func (b *inboundBridge) open(ctx context.Context) (err error) {
 		}
 		return err
 	}
-	if b.c.warnAboutExpiry(b.remote); hadSession && !b.remote.resumed && !b.c.o.CleanSession {
+	b.c.warnAboutExpiry(b.remote)
+	if hadSession && !b.remote.resumed && !b.c.o.CleanSession {
 		b.c.reportMissingSession("messages that were published on the remote broker while the connector was offline may be lost")
 	}
 	if !b.remote.resumed {
@@ -193,7 +196,8 @@ func (b *inboundBridge) open(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	if b.shared = nil; suffix == sharedSuffix {
+	b.shared = nil
+	if suffix == sharedSuffix {
 		b.shared = &sharedConnection{brokerConnection: b.remote, over: make(chan struct{})}
 	}
 	return nil
@@ -230,7 +234,8 @@ func (b *inboundBridge) relayFromRemote(ctx context.Context, onLocalFailure func
 	for {
 		if b.remote.r.Buffered() == 0 {
 			b.reportOutboundResults()
-			if b.remote.requestFlush(); !b.localFailed.Load() {
+			b.remote.requestFlush()
+			if !b.localFailed.Load() {
 				if err := b.local.flush(); err != nil {
 					onLocalFailure(fmt.Errorf("local broker: %w", err))
 				}
@@ -320,7 +325,8 @@ func (b *inboundBridge) handlePublish(ctx context.Context, head mqtt.Header, bod
 // relay is the part of handlePublish that follows decoding.
 func (b *inboundBridge) relay(ctx context.Context, p *mqtt.Publish) error {
 	var fits bool
-	if b.topic, fits = appendTopic(b.topic[:0], b.c.receives, p.Topic); !fits {
+	b.topic, fits = appendTopic(b.topic[:0], b.c.receives, p.Topic)
+	if !fits {
 		// No route matches, so the message comes from a subscription made with earlier settings.
 		return b.deadLetter(ctx, p, errNoRoute)
 	}
@@ -444,7 +450,8 @@ func (b *inboundBridge) relayFromLocal() error {
 		switch head.Type {
 		case mqtt.PUBACK, mqtt.PUBREC, mqtt.PUBCOMP:
 			ack := mqtt.Ack{Type: head.Type}
-			if err = ack.Decode(mqtt.V5, head.Flags, packet); err == nil {
+			err = ack.Decode(mqtt.V5, head.Flags, packet)
+			if err == nil {
 				err = b.handleLocalAck(&ack)
 			}
 		case mqtt.PINGRESP:

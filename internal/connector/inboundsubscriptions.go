@@ -101,7 +101,8 @@ func (b *inboundBridge) beginSubscriptions(awaitLocalAccept bool) {
 	b.retainedCopy.begin((refresh || !remote.resumed) && !remote.announcedID)
 	for i := range s.routes {
 		r := &s.routes[i]
-		if r.granted, r.refresh = r.granted && known, refresh; r.failures < maxSubscribeFailures {
+		r.granted, r.refresh = r.granted && known, refresh
+		if r.failures < maxSubscribeFailures {
 			r.retryAt = time.Time{}
 		}
 	}
@@ -128,9 +129,11 @@ func (b *inboundBridge) endSubscriptions(why error) {
 	if len(s.pending) == 0 || b.localFailed.Load() || errors.Is(why, errNotLeader) {
 		return
 	}
-	if s.unanswered++; len(s.pending) == 1 {
+	s.unanswered++
+	if len(s.pending) == 1 {
 		r := &s.routes[s.pending[0]]
-		if r.failures++; r.failures >= maxSubscribeFailures {
+		r.failures++
+		if r.failures >= maxSubscribeFailures {
 			r.refusal = fmt.Errorf("the subscription to %s fails repeatedly; check the permissions at the remote broker: %w", b.c.in[s.pending[0]].Filter, why)
 			// Each failed attempt to subscribe ends the connection. If the connection also carries
 			// other routes or outbound messages, delay the next attempt so that they are
@@ -150,8 +153,11 @@ func (b *inboundBridge) maintainSubscriptions() error {
 	defer s.mu.Unlock()
 	if len(s.pending) == 0 {
 		b.subscribeNext()
-	} else if s.timedOut = s.stall.stalledFor(s.sentAt, maxBytes) > b.c.o.Timeout; s.timedOut {
-		return fmt.Errorf("%w to the SUBSCRIBE for %s within %s", errNoResponse, b.c.in[s.pending[0]].Filter, b.c.o.Timeout)
+	} else {
+		s.timedOut = s.stall.stalledFor(s.sentAt, maxBytes) > b.c.o.Timeout
+		if s.timedOut {
+			return fmt.Errorf("%w to the SUBSCRIBE for %s within %s", errNoResponse, b.c.in[s.pending[0]].Filter, b.c.o.Timeout)
+		}
 	}
 	var refusal error
 	complete := true
@@ -194,7 +200,10 @@ func (b *inboundBridge) subscribeNext() {
 		}
 		one := mqtt.Subscription{Filter: []byte(route.Filter), QoS: b.subscriptionQoS(route.Topic), RetainAsPublished: true, RetainHandling: 1}
 		if refresh {
-			if one.RetainHandling, r.refresh, s.refreshed = 0, false, now; s.refreshID != 0 {
+			one.RetainHandling = 0
+			r.refresh = false
+			s.refreshed = now
+			if s.refreshID != 0 {
 				request.Properties.SubscriptionIDs = []uint32{s.refreshID}
 				request.Properties.Has = request.Properties.Has.With(mqtt.PropSubscriptionID)
 			}
@@ -237,7 +246,8 @@ func (b *inboundBridge) handleSuback(head mqtt.Header, body []byte) error {
 	}
 	for at, i := range s.pending {
 		r := &s.routes[i]
-		if *r = (routeSubscription{granted: !ack.Codes[at].IsError(), refresh: r.refresh}); !r.granted {
+		*r = (routeSubscription{granted: !ack.Codes[at].IsError(), refresh: r.refresh})
+		if !r.granted {
 			r.refusal = fmt.Errorf("the remote broker rejected the subscription to %s: %w", b.c.in[i].Filter, &client.PublishError{Code: ack.Codes[at]})
 			r.retryAt = time.Now().Add(refusedFilterRetry)
 		}
@@ -298,7 +308,8 @@ func (b *inboundBridge) isUnchangedReplay(p *mqtt.Publish) bool {
 			now.refresh = id
 		}
 	}
-	if s.lastRetained[name] = now; expired || now.refresh == last.refresh || len(p.Payload) == 0 {
+	s.lastRetained[name] = now
+	if expired || now.refresh == last.refresh || len(p.Payload) == 0 {
 		return false
 	}
 	if last.connection == s.refreshID { // the local broker may not have applied that message yet

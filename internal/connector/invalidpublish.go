@@ -31,7 +31,8 @@ func (b *inboundBridge) refuseInvalid(ctx context.Context, head mqtt.Header, bod
 // It reports false if the QoS, the packet identifier or a length is invalid.
 func splitPublish(v mqtt.Version, flags byte, body []byte) (p mqtt.Publish, ok bool) {
 	end := skipString(body, 0)
-	if p.QoS = flags >> 1 & 3; p.QoS == 3 || end > len(body) {
+	p.QoS = flags >> 1 & 3
+	if p.QoS == 3 || end > len(body) {
 		return p, false
 	}
 	p.Topic, body = body[2:end], body[end:]

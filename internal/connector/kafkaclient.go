@@ -30,7 +30,8 @@ func (c *connector) connectKafka(ctx context.Context, meter *trafficMeter, extra
 		if client, err = kgo.NewClient(slices.Concat(extraOptions, common)...); err != nil {
 			return nil, nil, err
 		}
-		if err = client.Ping(ctx); err == nil {
+		err = client.Ping(ctx)
+		if err == nil {
 			c.spokeSCRAM256.Store(prefer256)
 			return client, common, nil
 		}
@@ -116,7 +117,8 @@ func checkKafkaTopics(ctx context.Context, client *kgo.Client, names []string) e
 		if len(problems) == 0 {
 			return nil
 		}
-		if slices.Sort(problems); attempt == 2 || !sleepWithJitter(ctx, 300*time.Millisecond) {
+		slices.Sort(problems)
+		if attempt == 2 || !sleepWithJitter(ctx, 300*time.Millisecond) {
 			return errors.New(strings.Join(problems, "; "))
 		}
 	}

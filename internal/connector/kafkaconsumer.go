@@ -65,7 +65,8 @@ func (k *kafkaConsumer) connect(ctx context.Context) (err error) {
 		if time.Since(checked) > topicCheckInterval {
 			checking, cancel := context.WithTimeout(ctx, k.c.o.Timeout)
 			problem, checked = checkKafkaTopics(checking, client, names), time.Now()
-			if cancel(); errors.Is(problem, context.DeadlineExceeded) && time.Since(k.imported) < topicCheckInterval {
+			cancel()
+			if errors.Is(problem, context.DeadlineExceeded) && time.Since(k.imported) < topicCheckInterval {
 				problem = nil // the request was queued behind records on a slow link
 			}
 		}
@@ -182,7 +183,8 @@ func (k *kafkaConsumer) waitForAck() error {
 			return fmt.Errorf("local broker: %w", err)
 		}
 		if head.Type != mqtt.PUBACK {
-			if err = k.local.handleControlPacket(head, body); err == nil {
+			err = k.local.handleControlPacket(head, body)
+			if err == nil {
 				continue
 			}
 			if d, ok := errors.AsType[*client.DisconnectError](err); ok && isPermanentRejection(d.Disconnect.Code) {

@@ -133,7 +133,8 @@ func (k *kafkaSink) produceRecords(ctx context.Context, list []*outgoingMessage)
 			failed = append(failed, list[i])
 		}
 	}
-	if later = cmp.Or(why...); later == nil {
+	later = cmp.Or(why...)
+	if later == nil {
 		return final, nil
 	} else if _, isOutage := errors.AsType[*retryAfterError](later); isOutage || k.once != nil {
 		return final, later // a failed transaction ends the connection

@@ -98,7 +98,9 @@ func (t *kafkaTransactions) recover(ctx context.Context, options []kgo.Opt) erro
 // currently writing, so outdated records remain there.
 func (t *kafkaTransactions) createProgressTopic(ctx context.Context) error {
 	topic := kmsg.NewCreateTopicsRequestTopic()
-	topic.Topic, topic.NumPartitions, topic.ReplicationFactor = progressTopic, 1, -1
+	topic.Topic = progressTopic
+	topic.NumPartitions = 1
+	topic.ReplicationFactor = -1
 	topic.Configs = []kmsg.CreateTopicsRequestTopicConfig{{Name: "cleanup.policy", Value: new("compact")}, {Name: "segment.bytes", Value: new("8388608")}}
 	request := kmsg.NewPtrCreateTopicsRequest()
 	request.Topics = append(request.Topics, topic)

@@ -24,7 +24,9 @@ func init() { drivers[config.KindLocal] = driver{(*connector).openBroker, (*conn
 // dialOwnBroker opens the connection of a local route's sender. The caller sets the client ID and
 // session options in o.
 func (c *connector) dialOwnBroker(ctx context.Context, o *client.Options) (*brokerConnection, error) {
-	o.URL, o.Version, o.Timeout = "mqtt://this", mqtt.V5, c.o.Timeout
+	o.URL = "mqtt://this"
+	o.Version = mqtt.V5
+	o.Timeout = c.o.Timeout
 	o.Dial = func(context.Context, string, string) (net.Conn, error) { return c.set.o.Enter(c.Name) }
 	c.addIdentity(o)
 	conn, _, err := openConnection(ctx, o)
@@ -43,13 +45,15 @@ func (b *brokerSink) readLocal() {
 	for {
 		head, packet, err := b.readPacket(body)
 		isBroken := err != nil
-		if body = packet; !isBroken {
+		body = packet
+		if !isBroken {
 			err = b.handlePacket(head, packet)
 		}
 		if !isBroken && head.Type == mqtt.PUBACK {
 			b.unanswered.Add(-1)
 		}
-		if b.closeErr = cmp.Or(b.closeErr, err); err != nil {
+		b.closeErr = cmp.Or(b.closeErr, err)
+		if err != nil {
 			b.isEnding.Store(true)
 		}
 		isOver := isBroken || b.closeErr != nil && b.unanswered.Load() == 0

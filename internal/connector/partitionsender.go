@@ -235,10 +235,12 @@ func (ps *partitionSender) deliver(d *partition.Delivery) partition.OfferResult 
 		m = &outgoingMessage{at: uint16(at)}
 		ps.ring[at] = m
 	}
-	if m.token = d.Token; !ps.load(m, &d.Message, d.Offset, d.Time) {
+	m.token = d.Token
+	if !ps.load(m, &d.Message, d.Offset, d.Time) {
 		return ps.from.handleUnrouted(ps.p, d)
 	}
-	if ps.next++; ps.next-ps.sent == 1 || ps.next-ps.sent == maxWindow/2 || ps.diagnosis.isolating {
+	ps.next++
+	if ps.next-ps.sent == 1 || ps.next-ps.sent == maxWindow/2 || ps.diagnosis.isolating {
 		ps.signalWake()
 	}
 	return partition.Leased
@@ -248,13 +250,19 @@ func (ps *partitionSender) deliver(d *partition.Delivery) partition.OfferResult 
 // route matches. The caller must hold mu.
 func (ps *partitionSender) load(m *outgoingMessage, stored *partition.Message, offset uint64, time int64) (routed bool) {
 	m.from = ps.from.appendName(m.from[:0], stored.Topic)
-	if m.topic, routed = appendTopic(m.topic[:0], ps.from.routes, m.from); !routed {
+	m.topic, routed = appendTopic(m.topic[:0], ps.from.routes, m.from)
+	if !routed {
 		return false
 	}
-	m.offset, m.time, m.expires, m.done, m.suspicion = offset, time, stored.Expires, false, suspicion{}
+	m.offset = offset
+	m.time = time
+	m.expires = stored.Expires
+	m.done = false
+	m.suspicion = suspicion{}
 	ps.copyProperties(m, *stored)
 	m.payload = append(m.payload[:0], stored.Payload...)
-	if m.key = uint64(stored.Key); ps.from.isOwnQueue() {
+	m.key = uint64(stored.Key)
+	if ps.from.isOwnQueue() {
 		m.key = uint64(partition.KeyOf(queues.PartitionKey(&ps.c.key, m.from, m.props)))
 	}
 	if ps.writesPostgres {
@@ -362,10 +370,12 @@ func (ps *partitionSender) sendUntilFailure(ctx context.Context, s sink) error {
 	var list []*outgoingMessage
 	var stale []sendResult
 	for ps.tenure == ps.p.Tenure() && ctx.Err() == nil {
-		if list, stale = ps.nextBatch(list[:0], stale[:0], s.window()); len(list)+len(stale) > 0 {
+		list, stale = ps.nextBatch(list[:0], stale[:0], s.window())
+		if len(list)+len(stale) > 0 {
 			began := time.Now()
 			ps.handleResults(stale, nil)
-			if list = ps.transformBatch(list); len(list) == 0 {
+			list = ps.transformBatch(list)
+			if len(list) == 0 {
 				continue
 			}
 			if err := ps.waitForRate(ctx, len(list)); err != nil {
@@ -591,7 +601,8 @@ func (ps *partitionSender) handleResults(list []sendResult, onSettled func()) {
 		case m == ps.scout.message:
 			ps.recordScoutResult(a)
 		default:
-			if ps.recordResult(m, a); a.err != nil {
+			ps.recordResult(m, a)
+			if a.err != nil {
 				rejected = append(rejected, queues.Rejection{Token: m.token, Detail: a.err.Error()})
 			}
 		}
@@ -658,7 +669,8 @@ func (ps *partitionSender) recordResult(m *outgoingMessage, a sendResult) {
 		ps.unsettled = append(ps.unsettled, m.token)
 		ps.recordSent(m)
 	default:
-		if ps.rejections++; ps.rejections >= alarmingRejections {
+		ps.rejections++
+		if ps.rejections >= alarmingRejections {
 			ps.down = true
 			ps.recordFailure(fmt.Errorf("the last %d messages were rejected and dead-lettered; check the connector's settings and its permissions at the remote endpoint: %w", ps.rejections, a.err))
 		} else {
@@ -671,7 +683,8 @@ func (ps *partitionSender) recordResult(m *outgoingMessage, a sendResult) {
 func (ps *partitionSender) recordSent(m *outgoingMessage) {
 	ps.c.sent.Add(1)
 	ps.rejections = 0
-	if ps.recordAccepted(m); ps.down {
+	ps.recordAccepted(m)
+	if ps.down {
 		ps.down = false
 		ps.recordConnected()
 	}
@@ -717,7 +730,11 @@ func (ps *partitionSender) discardBuffer(tenure uint64) {
 	for ps.first < ps.next {
 		ps.releaseFirst()
 	}
-	ps.tenure, ps.sent, ps.fullAt = tenure, ps.next, 0
+	ps.tenure = tenure
+	ps.sent = ps.next
+	ps.fullAt = 0
 	ps.releaseScout()
-	ps.diagnosis, ps.scout, ps.written = diagnosis{}, scout{}, writeRecord{}
+	ps.diagnosis = diagnosis{}
+	ps.scout = scout{}
+	ps.written = writeRecord{}
 }

@@ -52,7 +52,8 @@ func decodeProgress(rows [][][]byte) (p writeProgress, err error) {
 	// Convert the text of the PostgreSQL multirange, such as {[0,7),[9,12)}, to a JSON array by
 	// replacing its brackets.
 	row := rows[0]
-	if err = json.Unmarshal([]byte(strings.NewReplacer("{", "[", "}", "]", ")", "]").Replace(string(row[0]))), &p.done); err == nil {
+	err = json.Unmarshal([]byte(strings.NewReplacer("{", "[", "}", "]", ")", "]").Replace(string(row[0]))), &p.done)
+	if err == nil {
 		_, err = fmt.Sscan(fmt.Sprintf("%s %s %s", row[1], row[2], row[3]), &p.written, &p.lastOffset, &p.lastDigest)
 	}
 	if err != nil {
@@ -247,7 +248,8 @@ func (s *postgresSink) beginVerified(ctx context.Context) (*batchTransaction, er
 			ps.releaseWritten(group.Floor)
 			return t, nil
 		}
-		if err = s.rollBack(ctx); err == nil && t.written < c.Written {
+		err = s.rollBack(ctx)
+		if err == nil && t.written < c.Written {
 			err = s.rewriteLost(ctx, t.writeProgress, c.Written)
 		} else if err == nil {
 			err = s.fork(ctx)
@@ -336,7 +338,8 @@ func (s *postgresSink) rewriteLost(ctx context.Context, found writeProgress, wan
 		return err
 	}
 	lost := want - found.written - min(r.rewritten+r.deadLettered, want-found.written)
-	if ps.written.rewriteBatch = 0; lost > 0 {
+	ps.written.rewriteBatch = 0
+	if lost > 0 {
 		ps.c.lost.Add(int64(lost))
 		ps.c.lostAt.Store(ps.c.set.o.Queues.Clock().Now())
 	}
@@ -388,7 +391,8 @@ func (r *rowRepair) rewrite(ctx context.Context, stored []queues.StoredMessage) 
 	list, used := r.w.loadStored(stored)
 	defer r.w.releaseAll(list)
 	rejections, err := r.write(ctx, list, func(ctx context.Context) (t *batchTransaction, err error) {
-		if t, err = r.lockProgress(ctx); err == nil {
+		t, err = r.lockProgress(ctx)
+		if err == nil {
 			t.maxWritten, last = r.want, t
 		}
 		return t, err

@@ -70,7 +70,8 @@ func (c *connector) openPostgres(ctx context.Context, w *partitionSender) (sink,
 	}
 	s.tables = strings.Join(tables, ",")
 	var types [][][]byte
-	if s.statements, err = conn.prepareTables(ctx, &c.o, w.builder.routes, true); err == nil {
+	s.statements, err = conn.prepareTables(ctx, &c.o, w.builder.routes, true)
+	if err == nil {
 		types, err = conn.query(ctx, listColumnTypesSQL, s.tables)
 	}
 	if err != nil {
@@ -128,7 +129,8 @@ func (s *postgresSink) write(ctx context.Context, list []*outgoingMessage, begin
 	err = s.commit(ctx, t, s.groupRows(t.fresh))
 	if failure, ok := errors.AsType[*rowError](err); ok && !failure.isTransient {
 		s.w.recordActivity()
-		if err = s.rollBack(ctx); err == nil {
+		err = s.rollBack(ctx)
+		if err == nil {
 			t, err = begin(ctx)
 		}
 		if err == nil {
@@ -198,7 +200,8 @@ func (s *postgresSink) writeSeparately(ctx context.Context, t *batchTransaction)
 			err = classifyWriteError(fmt.Errorf("table %s: %w", statement.table, err), statement)
 		}
 		if failure, ok := errors.AsType[*rowError](err); ok && !failure.isTransient {
-			if rejections[m.offset], err = failure, nil; !failure.isRejection {
+			rejections[m.offset], err = failure, nil
+			if !failure.isRejection {
 				unknown = failure
 			}
 		}
@@ -228,7 +231,8 @@ func readUntilSync(pipeline *pgconn.Pipeline) (first error) {
 		}
 		_, fromServer := errors.AsType[*pgconn.PgError](err)
 		_, synced := result.(*pgconn.PipelineSync)
-		if first = cmp.Or(first, err); synced || err != nil && !fromServer {
+		first = cmp.Or(first, err)
+		if synced || err != nil && !fromServer {
 			return first
 		} else if result == nil && err == nil {
 			return cmp.Or(first, io.ErrUnexpectedEOF)
@@ -290,7 +294,8 @@ func (s *postgresSink) commit(ctx context.Context, t *batchTransaction, groups [
 		t.floor = 0
 	}
 	added := appendOffsetRanges(fmt.Appendf(nil, "{[0,%d)", t.floor), t.fresh)
-	if t.written += uint64(len(t.fresh)); t.maxWritten > 0 {
+	t.written += uint64(len(t.fresh))
+	if t.maxWritten > 0 {
 		t.written = min(t.written, t.maxWritten-1)
 	} else if n := len(t.fresh); n > 0 {
 		t.lastOffset, t.lastDigest = t.fresh[n-1].offset, t.fresh[n-1].digest

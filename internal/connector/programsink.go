@@ -81,7 +81,8 @@ func (p *programSink) send(ctx context.Context, list []*outgoingMessage) error {
 	var buf []byte
 	for i, m := range list {
 		buf = p.w.appendJSONLine(buf, m)
-		if p.sent <- m.at; len(buf) < writeSize && i < len(list)-1 {
+		p.sent <- m.at
+		if len(buf) < writeSize && i < len(list)-1 {
 			continue
 		}
 		for piece := range slices.Chunk(buf, writeSize/4) {

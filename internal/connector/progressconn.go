@@ -51,7 +51,8 @@ func hasAdvanced(before, now int64) bool { return max(now-before, before-now) >=
 func (d *slidingDeadline) set(c *progressConn, at time.Time, apply func(time.Time) error) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.moved, d.period = time.Now(), 0; at.After(d.moved) {
+	d.moved, d.period = time.Now(), 0
+	if at.After(d.moved) {
 		d.period, d.delivered = at.Sub(d.moved), c.delivered()
 	}
 	return apply(at)

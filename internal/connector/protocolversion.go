@@ -31,7 +31,8 @@ func (c *connector) negotiateVersion(ctx context.Context, o *client.Options) (co
 				c.closesOnMQTT5.Store(0)
 				return nil, nil, err
 			}
-			if conn, p, err = openConnection(ctx, o); isClosedByPeer(err) {
+			conn, p, err = openConnection(ctx, o)
+			if isClosedByPeer(err) {
 				c.closesOnMQTT5.Add(1)
 			}
 		}

@@ -39,7 +39,8 @@ func dialWithProxy(ctx context.Context, address string, secure bool) (conn, sock
 	}
 	if err == nil {
 		stop := context.AfterFunc(ctx, func() { _ = socket.SetDeadline(time.Unix(1, 0)) })
-		if conn, err = openTunnel(socket, via, address); !stop() {
+		conn, err = openTunnel(socket, via, address)
+		if !stop() {
 			err = ctx.Err()
 		}
 		if err == nil {

@@ -47,7 +47,8 @@ func (c *connector) trySession(ctx context.Context) (findings string) {
 			findings = fmt.Sprintf("; the test connection with a persistent session failed: %v", err)
 			break
 		}
-		if conn.disconnect(); attempt == 0 && conn.grantedExpiry >= 0 {
+		conn.disconnect()
+		if attempt == 0 && conn.grantedExpiry >= 0 {
 			findings = fmt.Sprintf("; the broker expires sessions after %v, so a longer outage can lose or duplicate messages", time.Duration(conn.grantedExpiry)*time.Second)
 		} else if attempt == 1 && !conn.resumed {
 			findings += "; the broker did not set Session Present when the test client reconnected, so a reconnect may lose or duplicate messages"

@@ -140,7 +140,8 @@ func (c *retainedCopier) read(ctx context.Context, filters ...string) (isComplet
 	for body := []byte(nil); err == nil; {
 		var head mqtt.Header
 		var p mqtt.Publish
-		switch head, body, err = conn.readPacket(body); {
+		head, body, err = conn.readPacket(body)
+		switch {
 		case err != nil:
 		case head.Type == mqtt.PINGRESP && paused.Load() && isAnswered:
 			return false, nil
@@ -157,7 +158,8 @@ func (c *retainedCopier) read(ctx context.Context, filters ...string) (isComplet
 			idle.Stop() // the local broker may be slow
 			c.add(ctx, p.Topic, head.Flags, body)
 			if isAnswered && markers > 0 && isMarker(&p) {
-				if markers--; markers == 0 {
+				markers--
+				if markers == 0 {
 					return true, nil
 				}
 			}
@@ -208,7 +210,8 @@ func (c *retainedCopier) add(ctx context.Context, name []byte, flags byte, body 
 		c.topics[hash] = true
 	}
 	c.buffer = append(c.buffer, bufferedPublish{flags, bytes.Clone(body)})
-	if c.bufferBytes += len(body) + copyBufferOverhead; c.bufferBytes >= maxCopyBuffer {
+	c.bufferBytes += len(body) + copyBufferOverhead
+	if c.bufferBytes >= maxCopyBuffer {
 		c.publishBuffer(ctx)
 	}
 }

@@ -57,7 +57,8 @@ type observedValue struct {
 func (r *retainedCopy) begin(expectsRetained bool) {
 	r.messages.Store(0)
 	r.retained.Store(0)
-	if r.observed, r.isCopying = nil, false; expectsRetained {
+	r.observed, r.isCopying = nil, false
+	if expectsRetained {
 		r.observed = map[uint64]observedValue{}
 	}
 }
@@ -68,7 +69,8 @@ func (r *retainedCopy) observe(p *mqtt.Publish) {
 		return
 	}
 	if p.QoS > 0 || p.Retain {
-		if r.messages.Add(1); p.Retain {
+		r.messages.Add(1)
+		if p.Retain {
 			r.retained.Add(1)
 		}
 	}
@@ -92,7 +94,8 @@ func (b *inboundBridge) completeRetained(ctx context.Context, onLocalFailure fun
 	}
 	c := &retainedCopier{b: b, onLocalFailure: onLocalFailure, topics: map[uint64]bool{}}
 	err := errors.New("the connection ended during each attempt")
-	if r.attempts++; r.attempts <= maxCopyAttempts {
+	r.attempts++
+	if r.attempts <= maxCopyAttempts {
 		err = c.run(ctx)
 	}
 	switch {
@@ -121,7 +124,8 @@ func (b *inboundBridge) awaitEndOfBurst(ctx context.Context) bool {
 	for last, since := int64(-1), time.Now(); clock.Sleep(ctx, b.c.checkInterval()); {
 		count := r.messages.Load()
 		paused, suspect := count == last, count >= suspectBurst && r.retained.Load() >= suspectRetained
-		switch last = count; {
+		last = count
+		switch {
 		case b.isSubscribing():
 			last, since = -1, time.Now()
 		case suspect && (paused || time.Since(since) > maxBurstWait):
@@ -159,7 +163,8 @@ func (b *inboundBridge) dialCopier(ctx context.Context) (*brokerConnection, erro
 	if err != nil {
 		return nil, err
 	}
-	if probe.disconnect(); probe.resumed && !clock.Sleep(ctx, b.c.o.Timeout) {
+	probe.disconnect()
+	if probe.resumed && !clock.Sleep(ctx, b.c.o.Timeout) {
 		b.retainedCopy.attempts = maxCopyAttempts
 		return nil, context.Cause(ctx)
 	}
@@ -176,7 +181,8 @@ func (b *inboundBridge) publishIfMissed(ctx context.Context, p *mqtt.Publish, on
 		return false
 	}
 	var fits bool
-	if b.topic, fits = appendTopic(b.topic[:0], b.c.receives, p.Topic); !fits || !seen && b.c.isRetainedValue(b.topic, p.Payload) {
+	b.topic, fits = appendTopic(b.topic[:0], b.c.receives, p.Topic)
+	if !fits || !seen && b.c.isRetainedValue(b.topic, p.Payload) {
 		return false
 	}
 	err := b.relay(ctx, p)

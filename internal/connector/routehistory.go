@@ -109,7 +109,8 @@ func (con *Connectors) recordRoutes(all map[string]config.Connector) (changed []
 		if at == 0 || isReplacedNow(r, con.routes, current) {
 			at = now
 		}
-		if r.Removed = 0; !slices.Contains(current, r) {
+		r.Removed = 0
+		if !slices.Contains(current, r) {
 			r.Removed = at
 			removed = append(removed, r)
 		}

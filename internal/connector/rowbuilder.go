@@ -82,7 +82,8 @@ func (b *rowBuilder) applyRoutes(m *transform.Input, props []byte, findBirth fun
 			return out, nil
 		}
 		if t != nil {
-			if out.rows, out.size, err = b.evaluator.Evaluate(t.Program, m); len(out.rows) == 0 && out.route.Else != "" {
+			out.rows, out.size, err = b.evaluator.Evaluate(t.Program, m)
+			if len(out.rows) == 0 && out.route.Else != "" {
 				return divertFailure(out.route, name, err), nil
 			} else if err != nil {
 				return out, err
@@ -175,7 +176,8 @@ func (b *rowBuilder) addDefaultColumns(out *routedMessage, m *transform.Input) e
 func (b *rowBuilder) encodeRows(r *routedMessage, arrival time.Time, position pointPosition) (body []byte, err error) {
 	columns := listColumns(b.o, r.route)
 	if b.o.Format == config.FormatInflux {
-		if body, err = appendPoints(nil, r.route, r.rows, arrival, position); err == nil {
+		body, err = appendPoints(nil, r.route, r.rows, arrival, position)
+		if err == nil {
 			err = transform.CheckRowSize(len(body), r.payloadSize)
 		}
 		if err != nil {
@@ -188,7 +190,8 @@ func (b *rowBuilder) encodeRows(r *routedMessage, arrival time.Time, position po
 		if isArray {
 			body = append(body, "[,"[min(i, 1)])
 		}
-		if body = transform.AppendObject(body, columns, row); b.o.Format == config.FormatNDJSON {
+		body = transform.AppendObject(body, columns, row)
+		if b.o.Format == config.FormatNDJSON {
 			body = append(body, '\n')
 		}
 		// Escaping can make a row several times larger than its values.

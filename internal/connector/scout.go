@@ -46,7 +46,9 @@ func (s *scout) take() *outgoingMessage {
 // outage.
 func (s *scout) retryFailed() {
 	if s.hasFailed || s.message != nil && !s.message.done {
-		s.next, s.hasFailed, s.scanAt = 0, false, time.Time{}
+		s.next = 0
+		s.hasFailed = false
+		s.scanAt = time.Time{}
 	}
 }
 
@@ -103,7 +105,8 @@ func (ps *partitionSender) loadScout(list []queues.StoredMessage) bool {
 	s, now := &ps.scout, ps.c.set.o.Queues.Clock().Now()
 	for i := range list {
 		k, m := &list[i], &outgoingMessage{at: uint16(ps.capacity())}
-		if s.next = k.Offset + 1; k.Settled || s.sentAhead[k.Offset] || k.Message.NotBefore > now || ps.from.isOnlyForAliases(&k.Message) ||
+		s.next = k.Offset + 1
+		if k.Settled || s.sentAhead[k.Offset] || k.Message.NotBefore > now || ps.from.isOnlyForAliases(&k.Message) ||
 			!ps.load(m, &k.Message, k.Offset, k.Time) {
 			continue
 		}
@@ -129,7 +132,8 @@ func (ps *partitionSender) releaseScout() {
 func (ps *partitionSender) recordScoutResult(result sendResult) {
 	s, m := &ps.scout, ps.scout.message
 	m.done = true
-	if ps.endTrial(m); result == (sendResult{at: m.at}) {
+	ps.endTrial(m)
+	if result == (sendResult{at: m.at}) {
 		if s.sentAhead == nil {
 			s.sentAhead = map[uint64]bool{}
 		}

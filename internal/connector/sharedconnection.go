@@ -47,7 +47,8 @@ func (ps *partitionSender) waitForSharedConnection(ctx context.Context) bool {
 		if cause := ps.c.receiver.Load().currentState().Error; cause != "" && cause != ps.currentState().Error {
 			ps.recordFailure(errors.New(cause))
 		}
-		if ps.waitAsFollower(ctx); ctx.Err() != nil || !ps.shouldSend() {
+		ps.waitAsFollower(ctx)
+		if ctx.Err() != nil || !ps.shouldSend() {
 			return false
 		}
 	}

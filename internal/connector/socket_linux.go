@@ -47,7 +47,8 @@ func (c *batchedReadConn) waitForBatch() {
 			_ = unix.SetsockoptInt(int(fd), level, option, value)
 		})
 	}
-	if setOption(unix.IPPROTO_TCP, unix.TCP_QUICKACK, 1); c.minBytes == 0 {
+	setOption(unix.IPPROTO_TCP, unix.TCP_QUICKACK, 1)
+	if c.minBytes == 0 {
 		return
 	}
 	setOption(unix.SOL_SOCKET, unix.SO_RCVLOWAT, c.minBytes)

@@ -100,7 +100,8 @@ func (c *birthCache) find(t births.Topic, offset uint64, lookUp birthLookup) (bi
 	if !ok {
 		return birth
 	}
-	if birth, ok = c.cheap[at]; ok {
+	birth, ok = c.cheap[at]
+	if ok {
 		return birth
 	} else if e := c.costly[at]; e != nil {
 		return e.birth
@@ -142,8 +143,11 @@ func (c *birthCache) trimCostly(added *costlyBirth, offset uint64, lookUp birthL
 		// A redriven message can precede certificates that are current.
 		if _, current, ok := lookUp(e.topic, max(at, offset)); !ok || current != at {
 			delete(c.costly, at)
-		} else if total += e.birth.Size(); e.birth.Size() > largest.birth.Size() {
-			largest = e
+		} else {
+			total += e.birth.Size()
+			if e.birth.Size() > largest.birth.Size() {
+				largest = e
+			}
 		}
 	}
 	if total > maxCostlyBytes {

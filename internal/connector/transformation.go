@@ -64,7 +64,8 @@ func usesVariable(routes []config.ConnectorRoute, name string) bool {
 // the stored properties. copyProperties removes that metadata and stores it in fields of m.
 func (ps *partitionSender) copyProperties(m *outgoingMessage, stored partition.Message) {
 	m.transformState = transformState{qos: stored.QoS, isSynced: stored.IsSynced()}
-	if m.arrival, stored.Props = queues.CutArrival(&stored); m.arrival != 0 {
+	m.arrival, stored.Props = queues.CutArrival(&stored)
+	if m.arrival != 0 {
 		m.firstOffset, m.hasFirstOffset, stored.Props = ps.p.CutPosition(stored.Topic, stored.Props)
 	}
 	// Always remove the publisher's identity from the properties. Even if identities are no longer
@@ -142,15 +143,19 @@ func (ps *partitionSender) transformMessage(m *outgoingMessage) (send bool, err 
 	var body []byte
 	if out.rows != nil && !ps.c.o.Postgres() {
 		position := pointPosition{ps.p.Number, m.offset}
-		if body, err = ps.builder.encodeRows(&out, in.Time, position); len(body) == 0 {
+		body, err = ps.builder.encodeRows(&out, in.Time, position)
+		if len(body) == 0 {
 			return false, err
 		}
 	}
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
 	before := m.size()
-	m.transformed, m.route, m.topic = true, out.route, out.destination
-	if m.failure = out.failure; m.failure != "" {
+	m.transformed = true
+	m.route = out.route
+	m.topic = out.destination
+	m.failure = out.failure
+	if m.failure != "" {
 		m.retain = false // a failure is an event, not the state of a topic
 	}
 	if out.rows != nil && m.liveOnly && m.retain {

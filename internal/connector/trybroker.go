@@ -41,7 +41,8 @@ func (c *connector) tryBroker(ctx context.Context) (string, error) {
 	if !conn.retain {
 		result += ", retained messages not supported"
 	}
-	if conn.disconnect(); len(c.in) > 0 && !c.o.CleanSession || c.o.ExactlyOnce {
+	conn.disconnect()
+	if len(c.in) > 0 && !c.o.CleanSession || c.o.ExactlyOnce {
 		result += c.trySession(ctx)
 	}
 	return result, nil

@@ -269,7 +269,8 @@ func (r *webhookResponse) retryDelay() (pause time.Duration) {
 func (s *webhookSink) encodeRequest(list []*outgoingMessage) (header http.Header, body []byte) {
 	id := s.w.messageID(list[0])
 	if s.c.o.Batch == 0 && s.c.o.Format == "" {
-		if body = list[0].payload; cap(body) <= reusedBytes {
+		body = list[0].payload
+		if cap(body) <= reusedBytes {
 			body = bytes.Clone(body)
 		}
 		header = describeMessage(list[0])

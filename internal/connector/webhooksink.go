@@ -60,7 +60,8 @@ func (c *connector) openWebhook(_ context.Context, w *partitionSender) (sink, er
 		return nil, err
 	}
 	s := &webhookSink{webhookClient: h, w: w, failed: make(chan struct{}, 1), lanes: map[uint64]*lane{}, concurrency: 1}
-	if s.ctx, s.cancel = context.WithCancel(context.Background()); c.o.Format != "" {
+	s.ctx, s.cancel = context.WithCancel(context.Background())
+	if c.o.Format != "" {
 		return rowWebhookSink{s}, nil
 	}
 	return s, nil
@@ -137,7 +138,8 @@ func (s *webhookSink) takeBatch() (lanes []*lane, list []*outgoingMessage, size 
 	for len(s.ready) > 0 && len(list) < limit && size < maxBatchBytes {
 		l := s.ready[0]
 		s.ready = s.ready[1:]
-		if l.messages = s.w.dropStale(l.messages); len(l.messages) == 0 {
+		l.messages = s.w.dropStale(l.messages)
+		if len(l.messages) == 0 {
 			delete(s.lanes, l.key)
 			continue
 		}
@@ -157,7 +159,8 @@ func (s *webhookSink) complete(lanes []*lane, list []*outgoingMessage, err error
 	} else if s.failure == nil {
 		s.concurrency, s.failure = max(1, s.concurrency/2), s.classify(err, list)
 	}
-	if s.dispatch(); s.failure != nil && s.requests == 0 {
+	s.dispatch()
+	if s.failure != nil && s.requests == 0 {
 		wake.Signal(s.failed)
 	}
 }
@@ -216,7 +219,8 @@ func (s *webhookSink) finish(lanes []*lane, list []*outgoingMessage) {
 		results[i].at = m.at
 	}
 	for _, l := range lanes {
-		if l.messages = l.messages[l.taken:]; len(l.messages) > 0 {
+		l.messages = l.messages[l.taken:]
+		if len(l.messages) > 0 {
 			s.ready = append(s.ready, l)
 		} else {
 			delete(s.lanes, l.key)

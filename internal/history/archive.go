@@ -459,7 +459,8 @@ func (p *pageBuilder) sortAndTrim() {
 	slices.SortFunc(p.list, func(x, y PastMessage) int { return p.order(x.MessagePosition, y.MessagePosition) })
 	for i, size := 0, 0; i < len(p.list); i++ {
 		m := &p.list[i]
-		if size += len(m.Topic) + len(m.Props) + len(m.Payload); i == p.q.Limit || i > 0 && size > min(cmp.Or(p.q.MaxBytes, maxPage), maxPage) {
+		size += len(m.Topic) + len(m.Props) + len(m.Payload)
+		if i == p.q.Limit || i > 0 && size > min(cmp.Or(p.q.MaxBytes, maxPage), maxPage) {
 			clear(p.list[i:])
 			p.list, p.full, p.edge = p.list[:i], true, p.list[i-1].MessagePosition
 			return

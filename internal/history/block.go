@@ -144,7 +144,8 @@ func (d *blockDraft) add(now int64, client string, m *message.Message, receivers
 	flags := m.QoS | byte(min(max(receivers, -1), ManyReceivers)+1)<<receiversShift
 	if m.Retain {
 		flags |= flagRetain
-		if d.flags |= headRetained; len(m.Payload) == 0 || m.Expires != 0 {
+		d.flags |= headRetained
+		if len(m.Payload) == 0 || m.Expires != 0 {
 			d.flags |= headRetainedRemoval
 		}
 	}
@@ -294,7 +295,8 @@ func (h *blockHeader) eachEntry(messages []byte, visit func(index int, time int6
 	var e blockEntry
 	for i := 0; len(d.Rest) > 0; i++ {
 		e.decode(&d)
-		if now += int64(e.time); d.Bad {
+		now += int64(e.time)
+		if d.Bad {
 			return errBlock
 		}
 		visit(i, now, &e)

@@ -52,7 +52,8 @@ func (c GapCause) Explain() string {
 // mergeGap clips g to the query's time range and merges it into list. The list has at most one gap
 // per cause, which spans all occurrences of that cause.
 func (q *Query) mergeGap(list []Gap, g Gap) []Gap {
-	if g.Since, g.Until = max(g.Since, q.Since), min(g.Until, q.Until); g.Since >= g.Until {
+	g.Since, g.Until = max(g.Since, q.Since), min(g.Until, q.Until)
+	if g.Since >= g.Until {
 		return list
 	}
 	i := slices.IndexFunc(list, func(x Gap) bool { return x.Why == g.Why })
@@ -108,7 +109,8 @@ func (d *blockDraft) recordOmitted(now int64, name []byte, sender, at int) int {
 		return len(d.losses) - 1
 	}
 	l := &d.losses[at]
-	if l.until = max(l.until, now+1); !bytes.Equal(name, l.prefix) {
+	l.until = max(l.until, now+1)
+	if !bytes.Equal(name, l.prefix) {
 		for l.flags = 0; !bytes.HasPrefix(name, l.prefix); {
 			l.prefix = l.prefix[:len(l.prefix)-1]
 		}

@@ -34,7 +34,8 @@ type GapNotice struct {
 // "", filter, false.
 func CutSince(filter string) (since, rest string, ok bool) {
 	if after, ok := strings.CutPrefix(filter, FilterPrefix); ok {
-		if since, rest, _ = strings.Cut(after, "/"); rest != "" {
+		since, rest, _ = strings.Cut(after, "/")
+		if rest != "" {
 			return since, rest, true
 		}
 	}

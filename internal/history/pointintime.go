@@ -110,10 +110,12 @@ func LastValues(ctx context.Context, from Source, q *TopicTreeQuery, page *Topic
 	values := make([]TopicValue, len(page.Branches))
 	for i, b := range page.Branches {
 		v := &values[i]
-		switch v.Topic = b.Topic; {
+		v.Topic = b.Topic
+		switch {
 		case b.Last != nil:
 			v.Unknown, causes = causes[0], causes[1:]
-			if v.Expired = v.Unknown == "" && b.Last.Expired(q.Until-1); v.Unknown == "" && !v.Expired {
+			v.Expired = v.Unknown == "" && b.Last.Expired(q.Until-1)
+			if v.Unknown == "" && !v.Expired {
 				v.Message = b.Last
 			}
 		case b.Known:
@@ -216,7 +218,8 @@ func (t *retainedTopic) valueAt(at int64, current *PastMessage, before, after Ga
 func findRetained(ctx context.Context, from Source, filter string, at, now int64, current map[string]*PastMessage) (map[string]*retainedTopic, error) {
 	topics, size := map[string]*retainedTopic{}, 0
 	charge := func(bytes int) error {
-		if size += bytes; size > MaxRetainedAtBytes {
+		size += bytes
+		if size > MaxRetainedAtBytes {
 			return ErrTooManyRetained
 		}
 		return nil
@@ -238,7 +241,8 @@ func findRetained(ctx context.Context, from Source, filter string, at, now int64
 	before := Query{Filter: filter, Until: at + 1, Retained: true, Newest: true, Limit: pageSize}
 	err = eachMessage(ctx, from, &before, maps.Clone(topics), func(m *PastMessage) error {
 		t := cmp.Or(topics[m.Topic], new(retainedTopic))
-		if topics[m.Topic] = t; t.before != nil {
+		topics[m.Topic] = t
+		if t.before != nil {
 			return nil
 		}
 		t.before = new(*m)

@@ -174,7 +174,8 @@ func NewRecorder(o Options) *Recorder {
 	}
 	ctx, abort := context.WithCancel(context.Background())
 	r.abort = abort
-	if r.began = o.Now(); o.Usage != nil {
+	r.began = o.Now()
+	if o.Usage != nil {
 		r.space = &spaceGuard{window: o.MaxAge.Milliseconds()}
 		for i := range r.lanes {
 			r.lanes[i].charges = new(accounts)
@@ -324,7 +325,8 @@ func (r *Recorder) nextDraft(l *recorderLane, now int64) *blockDraft {
 		r.queue(d)
 	} else {
 		wake.Signal(r.draftStarted)
-		if d, _ = r.spare.Get().(*blockDraft); d == nil {
+		d, _ = r.spare.Get().(*blockDraft)
+		if d == nil {
 			d = new(blockDraft)
 		}
 	}
@@ -366,7 +368,8 @@ func (r *Recorder) queue(d *blockDraft) {
 		return
 	}
 	r.mu.waiting = append(r.mu.waiting, b)
-	if r.mu.bytes += b.size(); r.mu.bytes >= batchThreshold {
+	r.mu.bytes += b.size()
+	if r.mu.bytes >= batchThreshold {
 		wake.Signal(r.batchReady)
 	}
 	r.checkRoom()
@@ -504,7 +507,8 @@ func (r *Recorder) storeWaiting(ctx context.Context) (err error) {
 		if err == nil {
 			err = r.store(ctx, blocks[:n])
 		}
-		if r.finishBatch(blocks[:n], err); err == nil {
+		r.finishBatch(blocks[:n], err)
+		if err == nil {
 			r.reviewSpace()
 		}
 		clear(blocks[:n])

@@ -109,7 +109,8 @@ func runStep(ctx context.Context, step func() error) error {
 	defer q.s.release()
 	began := time.Now()
 	err := step()
-	if q.used += time.Since(began); q.used-q.rested >= minPause {
+	q.used += time.Since(began)
+	if q.used-q.rested >= minPause {
 		time.Sleep(min(q.used-q.rested, 10*minPause)) // the limit is for a step that a disk stalled
 		q.rested = q.used
 	}
@@ -122,7 +123,8 @@ func eachRange(ctx context.Context, log BlockLog, lo, hi uint64, backwards bool,
 	for more := true; more && lo < hi; {
 		var from, to uint64
 		for n := min(stride, hi-lo); ; n /= 2 {
-			if from, to = lo, lo+n; backwards {
+			from, to = lo, lo+n
+			if backwards {
 				from, to = hi-n, hi
 			}
 			if n == 1 || log.BytesBetween(from, to) <= maxRead {

@@ -126,7 +126,9 @@ func (g *spaceGuard) spendAllowance(now int64, size int, allowance int64) bool {
 // review updates the omissions from the log's usage and the accounts.
 func (g *spaceGuard) review(now int64, u Usage) {
 	if now >= g.windowEnd {
-		g.total, g.current, g.windowEnd = g.current, accounts{}, now+g.window
+		g.total = g.current
+		g.current = accounts{}
+		g.windowEnd = now + g.window
 	}
 	o := &omissions{large: u.Shared, allowance: u.Capacity / 16}
 	for kind := range g.total.small {

@@ -234,7 +234,8 @@ func (ti *TopicIndex) trim(first uint64) {
 	}
 	ti.first, ti.next, ti.since, ti.bytes = first, max(first, ti.next), 0, 0
 	for name, list := range ti.topics {
-		if *list = slices.DeleteFunc(*list, func(s topicOccurrence) bool { return s.block < first }); len(*list) == 0 {
+		*list = slices.DeleteFunc(*list, func(s topicOccurrence) bool { return s.block < first })
+		if len(*list) == 0 {
 			delete(ti.topics, name)
 			continue
 		}
@@ -259,7 +260,8 @@ func (ti *TopicIndex) branches(q *TopicTreeQuery) *TopicTreePage {
 			return
 		}
 		b := all[path]
-		if b.Topic = path; path == name {
+		b.Topic = path
+		if path == name {
 			b.Known, b.OnlyRetained = true, onlyRetained
 		} else {
 			b.Below++
@@ -297,7 +299,8 @@ func firstLevels(name string, depth int) string {
 		if name[i] != '/' {
 			continue
 		}
-		if depth--; depth == 0 {
+		depth--
+		if depth == 0 {
 			return name[:i]
 		}
 	}

@@ -75,7 +75,8 @@ func (r *Recorder) Summarize(ctx context.Context, log BlockLog, run uint64) erro
 		flags &^= bit
 	}
 	b := binary.AppendUvarint(binary.AppendUvarint(nil, run), flags)
-	if b = x.appendOccurrences(b, from); 2*len(b) > r.o.MaxBatch {
+	b = x.appendOccurrences(b, from)
+	if 2*len(b) > r.o.MaxBatch {
 		return nil
 	}
 	l := r.lane(-1)

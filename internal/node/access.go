@@ -179,7 +179,8 @@ type defaultAccess struct {
 // skipLogin begins a login. It reports whether the client's listener skips authentication, and if
 // so returns the result.
 func (a defaultAccess) skipLogin(p *broker.ClientIdentity) (rights broker.Rights, skipped bool, err error) {
-	if a.ReplaceClientID(p); !a.listeners.acceptWithoutLogin(p) {
+	a.ReplaceClientID(p)
+	if !a.listeners.acceptWithoutLogin(p) {
 		return nil, false, nil
 	}
 	rights, err = a.finishLogin(p)
@@ -204,10 +205,12 @@ func (a defaultAccess) finishLogin(p *broker.ClientIdentity) (broker.Rights, err
 }
 
 func (a defaultAccess) Recall(p *broker.ClientIdentity, password []byte) (rights broker.Rights, known bool, err error) {
-	if rights, known, err = a.skipLogin(p); known {
+	rights, known, err = a.skipLogin(p)
+	if known {
 		return rights, true, err
 	}
-	if known, err = a.Authenticator.LoginCached(p, password); !known || err != nil {
+	known, err = a.Authenticator.LoginCached(p, password)
+	if !known || err != nil {
 		return nil, known, err
 	}
 	rights, err = a.finishLogin(p)

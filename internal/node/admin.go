@@ -63,7 +63,10 @@ func (n *Node) serveAdmin(cfg *config.Config) {
 	n.watchers.Go(func() { parts.Monitor.Run(n.watchCtx.Done()) })
 	n.watchers.Go(func() { parts.CollectSeries(n.watchCtx) })
 	o.Metrics = metrics.Handler(Version, n.name, o.Monitor.Sample, n.log)
-	o.Backup, o.Reload, o.Access, o.EditUsers = n.Backup, n.ReloadAccessFiles, n.accessFiles, n.EditUsers
+	o.Backup = n.Backup
+	o.Reload = n.ReloadAccessFiles
+	o.Access = n.accessFiles
+	o.EditUsers = n.EditUsers
 	o.Enter = func() (net.Conn, error) { return n.connectInProcess(adminListenerName) }
 	n.admin.Serve(o)
 }

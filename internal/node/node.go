@@ -260,7 +260,8 @@ func startNode(ctx context.Context, cfg *config.Config, log *slog.Logger, o opti
 // has started.
 func (n *Node) start(ctx context.Context, cfg *config.Config, o *options) (err error) {
 	defer n.starting.end()
-	if err = n.openAdmin(cfg); err == nil {
+	err = n.openAdmin(cfg)
+	if err == nil {
 		n.store, err = storage.Open(ctx, n.storageOptions(cfg, o))
 	}
 	if err == nil {

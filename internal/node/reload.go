@@ -108,7 +108,8 @@ func (n *Node) applySettings(cfg *config.Config) (report admin.ReloadReport, err
 		return report, err
 	}
 	unreplicated, err := n.reloadAccess(now)
-	if n.recordAccessReload(cfg, err); err != nil {
+	n.recordAccessReload(cfg, err)
+	if err != nil {
 		return report, err
 	}
 	if slices.Contains(taken, "connectors") {
@@ -117,7 +118,9 @@ func (n *Node) applySettings(cfg *config.Config) (report admin.ReloadReport, err
 			taken = slices.DeleteFunc(taken, func(key string) bool { return key == "connectors" })
 		}
 	}
-	n.config, report.Applied, report.RestartRequired = now, taken, restart
+	n.config = now
+	report.Applied = taken
+	report.RestartRequired = restart
 	n.settings.Store(new(now.ListSettings()))
 	if n.admin != nil {
 		n.admin.SetTokens(string(now.Admin.Token), string(now.Admin.OperatorToken), string(now.Admin.ViewerToken))
@@ -254,12 +257,14 @@ func (n *Node) reloadAccess(cfg *config.Config) (unreplicated, err error) {
 // were updated. A listener whose new certificate is unusable keeps the previous one and is named in
 // the error. Existing connections stay open, unless their client certificate's CA was removed.
 func (n *Node) ReloadCertificates() (listeners []string, err error) {
-	if listeners, err = n.listeners.Reload(); len(listeners) > 0 {
+	listeners, err = n.listeners.Reload()
+	if len(listeners) > 0 {
 		n.broker.Access.RecheckRights()
 	}
 	if n.admin != nil {
 		entry, reloadErr := n.admin.ReloadCertificate()
-		if err = errors.Join(err, reloadErr); entry && reloadErr == nil {
+		err = errors.Join(err, reloadErr)
+		if entry && reloadErr == nil {
 			listeners = append(listeners, "admin")
 		}
 	}

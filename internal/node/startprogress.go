@@ -43,7 +43,9 @@ func newStartProgress(ctx context.Context, log *slog.Logger) *startProgress {
 func (s *startProgress) setStep(what string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.mu.step, s.mu.done, s.mu.total = what, 0, 0
+	s.mu.step = what
+	s.mu.done = 0
+	s.mu.total = 0
 }
 
 // halt records why the node cannot be ready until an operator intervenes, and logs the reason once.

@@ -100,7 +100,8 @@ func (p *Partition) CheckRoom(m *partition.Message, now int64) error {
 		p.startWatching()
 		return partition.ErrFull
 	}
-	if p.settleAhead(); p.makeRoom() {
+	p.settleAhead()
+	if p.makeRoom() {
 		return nil
 	}
 	return partition.ErrFull

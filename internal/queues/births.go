@@ -101,7 +101,8 @@ func (l *lostBirths) set(t births.Topic, lost bool) (was bool) {
 		l.topics = map[uint64]bool{}
 	}
 	key := maphash.Comparable(lostBirthSeed, t)
-	if was = l.topics[key]; !lost {
+	was = l.topics[key]
+	if !lost {
 		delete(l.topics, key)
 	} else if len(l.topics) < maxLostBirths {
 		l.topics[key] = true

@@ -135,7 +135,8 @@ func (p *Partition) attach(c *Consumer, i int) (slotOf int, ok bool) {
 // slotUsed increments the partition's consumer count. The first consumer registers the partition
 // with the cache budget. The caller must hold p.mu.
 func (p *Partition) slotUsed() {
-	if p.mu.used++; p.mu.used == 1 {
+	p.mu.used++
+	if p.mu.used == 1 {
 		p.set.caches.join(p)
 	}
 }
@@ -167,7 +168,8 @@ func (p *Partition) detach(i int, keep bool) bool {
 func (p *Partition) freeSlot(i int) {
 	p.mu.slots[i] = consumerSlot{}
 	p.mu.free = append(p.mu.free, i)
-	if p.mu.used--; p.mu.used == 0 {
+	p.mu.used--
+	if p.mu.used == 0 {
 		p.dropCaches()
 	}
 }

@@ -81,7 +81,8 @@ func (q *Queue) findGroupOnLeaders(g *partition.GroupSpec) (found bool, err erro
 		}
 		groups := p.Status().Groups
 		i := slices.IndexFunc(groups, func(s GroupStatus) bool { return s.Name == g.Name })
-		if found = i >= 0; !found {
+		found = i >= 0
+		if !found {
 			return false, nil
 		}
 		if !matchesSpec(&groups[i].GroupInfo, g) {

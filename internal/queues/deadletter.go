@@ -164,7 +164,8 @@ func (p *Partition) storeAwaitingLetters(q *Queue, err error) {
 	for {
 		p.mu.Lock()
 		list := p.mu.awaitingQueue
-		if p.mu.awaitingQueue = list[len(list):]; len(list) == 0 {
+		p.mu.awaitingQueue = list[len(list):]
+		if len(list) == 0 {
 			p.mu.awaitingQueue = nil
 		}
 		p.mu.Unlock()

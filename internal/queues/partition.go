@@ -186,7 +186,9 @@ func (p *Partition) Succeeds(e *replog.Entry) bool {
 		if !ok {
 			return false
 		}
-		t.index, t.messages, t.bytes = e.Index, t.messages+messages, t.bytes+bytes
+		t.index = e.Index
+		t.messages = t.messages + messages
+		t.bytes = t.bytes + bytes
 	}
 	return true
 }
@@ -526,7 +528,8 @@ func (p *Partition) nextSettleCommand(now int64) []byte {
 		p.wakeAt(p.mu.nextSettleAt)
 	} else if command == nil {
 		var more bool
-		if command, more = p.mu.dispatcher.Proposal(nil, now); command == nil && len(p.mu.waiting) > 0 {
+		command, more = p.mu.dispatcher.Proposal(nil, now)
+		if command == nil && len(p.mu.waiting) > 0 {
 			command = partition.EmptySettle(now)
 		}
 		if command != nil && !more {
@@ -588,7 +591,11 @@ func (p *Partition) flushSettles() bool {
 // the leader. The next leader redelivers the unsettled messages. The caller must hold p.mu.
 func (p *Partition) clearLeaderState() {
 	p.tenure.Store(0)
-	p.mu.dispatcher, p.mu.settling, p.mu.retrySettle, p.mu.waiting, p.mu.inFlightCallbacks = nil, false, nil, nil, nil
+	p.mu.dispatcher = nil
+	p.mu.settling = false
+	p.mu.retrySettle = nil
+	p.mu.waiting = nil
+	p.mu.inFlightCallbacks = nil
 }
 
 // proposeSettle proposes a settle command. The caller must not hold p.mu.

@@ -80,7 +80,8 @@ func (p *Partition) readMessages(locate func(uint64) (StoredMessage, partition.L
 		}
 		i, found := slices.BinarySearchFunc(entries, pos.Index, func(e replog.Entry, index uint64) int { return int(int64(e.Index - index)) })
 		if !found {
-			if entries, err = p.log.Read(new(replog.Reader), pos.Index, p.peekReadSize(limit-len(list))); err != nil || len(entries) == 0 || entries[0].Index != pos.Index {
+			entries, err = p.log.Read(new(replog.Reader), pos.Index, p.peekReadSize(limit-len(list)))
+			if err != nil || len(entries) == 0 || entries[0].Index != pos.Index {
 				if now, _, ok := locate(k.Offset); !ok || now.Offset != k.Offset {
 					continue // the message was dropped before it could be read
 				}
@@ -118,7 +119,8 @@ func (p *Partition) locate(from uint64) (k StoredMessage, pos partition.LogPosit
 	defer p.mu.Unlock()
 	m := p.mu.machine
 	k.Offset = m.Next(from)
-	if pos, ok = m.Locate(k.Offset); !ok {
+	pos, ok = m.Locate(k.Offset)
+	if !ok {
 		return k, pos, false
 	}
 	k.Time, k.Settled = pos.Time, m.Settled(k.Offset)

@@ -71,7 +71,8 @@ func PartitionKey(by *config.PartitionKey, topic, props []byte) []byte {
 	case by.Level > 0:
 		n := 0
 		for level := range bytes.SplitSeq(topic, []byte{'/'}) {
-			if n++; n == by.Level && len(level) > 0 {
+			n++
+			if n == by.Level && len(level) > 0 {
 				return level
 			}
 		}

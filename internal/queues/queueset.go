@@ -166,7 +166,8 @@ func (qs *Set) flushSettles() {
 		left = append(left, q.Partitions...)
 	}
 	for limit := time.Now().Add(settleTimeout); time.Now().Before(limit); time.Sleep(settlePollInterval) {
-		if left = slices.DeleteFunc(left, (*Partition).flushSettles); len(left) == 0 {
+		left = slices.DeleteFunc(left, (*Partition).flushSettles)
+		if len(left) == 0 {
 			return
 		}
 	}
@@ -285,7 +286,8 @@ func (qs *Set) openQueues(records []*catalog.QueueRecord, old map[string]*Queue)
 func (qs *Set) applySettings(ctx context.Context, q *Queue) error {
 	err := qs.configure(ctx, q)
 	q.settingsError.Store(nil)
-	if q.settingsPending.Store(isTooFewInSync(err)); isTooFewInSync(err) {
+	q.settingsPending.Store(isTooFewInSync(err))
+	if isTooFewInSync(err) {
 		qs.settingsPending = true
 		return nil
 	}

@@ -100,17 +100,20 @@ func (qs *Set) Redrive(ctx context.Context, name string, o RedriveRequest) (r Re
 	for _, s := range stretches {
 		for at := s.first; err == nil && at < s.end && r.Moved+r.Dropped < o.Limit && time.Now().Before(until); {
 			var list []StoredMessage
-			if list, at, err = s.p.Peek(at, min(o.Limit-r.Moved-r.Dropped, redriveMessages), redriveBytes); len(list) == 0 {
+			list, at, err = s.p.Peek(at, min(o.Limit-r.Moved-r.Dropped, redriveMessages), redriveBytes)
+			if len(list) == 0 {
 				break
 			}
 			list = slices.DeleteFunc(list, func(k StoredMessage) bool { return k.Offset >= s.end })
 			for {
 				full, e := s.p.redriveBatch(ctx, to, chooseRedriveRoom(s.p, to), list, &r)
 				list = slices.DeleteFunc(list, func(k StoredMessage) bool { return !slices.Contains(full, k.Offset) })
-				if err = errors.Join(err, e, context.Cause(ctx)); err != nil || len(list) == 0 {
+				err = errors.Join(err, e, context.Cause(ctx))
+				if err != nil || len(list) == 0 {
 					break
 				}
-				if r.Waiting = !time.Now().Before(until); r.Waiting {
+				r.Waiting = !time.Now().Before(until)
+				if r.Waiting {
 					break
 				}
 				clock.Sleep(ctx, redrivePollInterval)
@@ -306,7 +309,8 @@ func (p *pendingRedrive) wait(ctx context.Context) (stored []uint64, err error) 
 func (p *Partition) originalMessage(k *StoredMessage) (m partition.Message, group string) {
 	m = k.Message
 	var expires int64
-	if m.Props, group, expires = cutDeadLetterProperties(m.Props); expires != 0 {
+	m.Props, group, expires = cutDeadLetterProperties(m.Props)
+	if expires != 0 {
 		m.Expires = expires
 	}
 	id := append([]byte("redrive\x00"), strconv.FormatUint(p.queue.ID, 10)...)
@@ -323,7 +327,8 @@ func cutDeadLetterProperties(props []byte) (rest []byte, group string, expires i
 	var value []byte
 	for _, key := range []string{PropReason, PropQueue, PropPartition, PropOffset, PropGroup} {
 		var ok bool
-		if value, props, ok = cutUserProperty(props, key); !ok {
+		value, props, ok = cutUserProperty(props, key)
+		if !ok {
 			return props, "", 0
 		}
 	}
@@ -343,7 +348,8 @@ func cutUserProperty(props []byte, key string) (value, rest []byte, ok bool) {
 		return nil, props, false
 	}
 	if name, after := message.CutString(props[1:]); string(name) == key {
-		if value, rest = message.CutString(after); value != nil {
+		value, rest = message.CutString(after)
+		if value != nil {
 			return value, rest, true
 		}
 	}

@@ -72,7 +72,8 @@ func (p *Partition) joinRemote(at remoteConsumerID, window int, group string) {
 		c.SetWindow(window, true)
 		joined := p.join(i)
 		p.mu.Unlock()
-		if p.Wake(); !joined {
+		p.Wake()
+		if !joined {
 			// The consumer group does not exist on the leader. This can also happen to a new group,
 			// if the consumer's node has applied the command that creates the group and the leader
 			// has not yet.
@@ -183,7 +184,8 @@ func (c *remoteConsumer) deliver(p *Partition, d *partition.Delivery) partition.
 // sendBarrier sends msgBarrier, which signals to the consumer's node that all earlier deliveries
 // have arrived. The caller must hold p.mu.
 func (c *remoteConsumer) sendBarrier(p *Partition) {
-	if c.barrierPending = !p.peers().Post(c.node, p.header(msgBarrier, c.number)); c.barrierPending {
+	c.barrierPending = !p.peers().Post(c.node, p.header(msgBarrier, c.number))
+	if c.barrierPending {
 		p.scheduleResend()
 	}
 }
@@ -193,7 +195,8 @@ func (c *remoteConsumer) sendBarrier(p *Partition) {
 // delivery then counts as an attempt only if the consumer was processing this message. The caller
 // must hold p.mu.
 func (c *remoteConsumer) overdue(p *Partition, o *partition.ExpiringLease, now int64) (until int64, begun bool) {
-	if until = c.settledAt + o.Lease; until > now {
+	until = c.settledAt + o.Lease
+	if until > now {
 		return until, false
 	}
 	last := byte(0)
@@ -202,8 +205,10 @@ func (c *remoteConsumer) overdue(p *Partition, o *partition.ExpiringLease, now i
 	}
 	p.peers().Post(c.node, append(p.header(msgLeaseExpired, c.number, p.mu.leads.Term, uint64(o.Token), o.Offset), last))
 	oldest := c.removeLease(o.Token)
-	if begun = c.stuck == o.Offset+1 || c.stuck == 0 && oldest; begun {
-		if c.stuck = o.Offset + 1; o.Last {
+	begun = c.stuck == o.Offset+1 || c.stuck == 0 && oldest
+	if begun {
+		c.stuck = o.Offset + 1
+		if o.Last {
 			c.stuck = 0
 		}
 	}

@@ -131,7 +131,10 @@ func (p *Partition) resetRemoteLeader(leader, term uint64) {
 		p.peers().Post(f.leader, p.header(msgLeave, 0))
 	}
 	p.mu.epoch++
-	f.leader, f.term, f.out, f.inbox = leader, term, nil, nil
+	f.leader = leader
+	f.term = term
+	f.out = nil
+	f.inbox = nil
 	for i := range p.mu.slots {
 		s := &p.mu.slots[i]
 		s.remote = remoteFlowControl{}
@@ -160,7 +163,9 @@ func (p *Partition) remoteJoin(i int) {
 		f.serial++
 		at.number = f.serial<<slotNumberBits | uint64(i)
 	}
-	at.full, at.barrierReceived, at.hasRoom = false, false, false
+	at.full = false
+	at.barrierReceived = false
+	at.hasRoom = false
 	// A consumer has one window for all partitions, so divide it among them. If each leader sent a
 	// full window, most messages would be returned for lack of room.
 	window := int64(max(0, s.consumer.Window()))
@@ -241,7 +246,8 @@ func (p *Partition) processInboxMessage(at int, a *messageFromLeader, now int64,
 	turn := &s.remote
 	switch {
 	case a.kind == msgBarrier:
-		if turn.barrierReceived = turn.full; turn.hasRoom {
+		turn.barrierReceived = turn.full
+		if turn.hasRoom {
 			p.remoteJoin(at)
 		}
 	case a.kind == msgLeaseExpired:
@@ -254,7 +260,9 @@ func (p *Partition) processInboxMessage(at int, a *messageFromLeader, now int64,
 		p.wakeAt(turn.holdDeadline(s.consumer))
 		return true
 	case turn.blocked || turn.full || s.leaving:
-		turn.blocked, turn.blockedSince, turn.full = false, 0, true
+		turn.blocked = false
+		turn.blockedSince = 0
+		turn.full = true
 		p.sendSettlement(a.number, a.term, a.Token, noRoom)
 	default:
 		return p.remoteDeliver(at, a, now, out)
@@ -278,7 +286,8 @@ func (p *Partition) remoteDeliver(at int, a *messageFromLeader, now int64, out D
 	d.Token = p.stampToken(a.Token)
 	verdict := out.Deliver(p, s.consumer, &d)
 	if verdict == partition.NoRoom {
-		if s.remote.blocked = true; s.remote.blockedSince == 0 {
+		s.remote.blocked = true
+		if s.remote.blockedSince == 0 {
 			s.remote.blockedSince = now
 		}
 		p.wakeAt(s.remote.holdDeadline(s.consumer))

@@ -38,7 +38,8 @@ func CutRetainMarker(m *partition.Message) (props []byte, retain bool) {
 	} else if m.IsSynced() {
 		return m.Props[:len(m.Props)-len(partition.SyncMarker)], true
 	}
-	if props, retain = bytes.CutSuffix(m.Props, markerRetained); !retain {
+	props, retain = bytes.CutSuffix(m.Props, markerRetained)
+	if !retain {
 		props = bytes.TrimSuffix(props, markerNotRetained)
 	}
 	return props, retain

@@ -45,7 +45,8 @@ func NewPostgres(tb testing.TB) *Postgres {
 	}
 	p := &Postgres{Addr: wire.FreeAddress(tb), Dir: dir, tb: tb}
 	tb.Cleanup(func() {
-		if p.Kill(); tb.Failed() {
+		p.Kill()
+		if tb.Failed() {
 			log, _ := os.ReadFile(filepath.Join(dir, "server.log"))
 			tb.Logf("end of the PostgreSQL log:\n%s", log[max(0, len(log)-3000):])
 		}
@@ -96,7 +97,9 @@ func (p *Postgres) Start(settings ...string) {
 	}
 	defer log.Close()
 	p.server = exec.Command(need.Program(p.tb, "postgres"), args...)
-	p.server.Dir, p.server.SysProcAttr, p.server.Stderr = p.Dir, p.user, log
+	p.server.Dir = p.Dir
+	p.server.SysProcAttr = p.user
+	p.server.Stderr = log
 	if err := p.server.Start(); err != nil {
 		p.server = nil
 		p.tb.Fatal(err)
@@ -137,7 +140,8 @@ func (p *Postgres) TryQuery(sql string) (rows [][]string, err error) {
 	for _, values := range results[len(results)-1].Rows {
 		row := make([]string, len(values))
 		for i, v := range values {
-			if row[i] = string(v); v == nil {
+			row[i] = string(v)
+			if v == nil {
 				row[i] = "NULL"
 			}
 		}

@@ -24,7 +24,8 @@ func OrdinaryUser(t testing.TB, program, dir string) *syscall.SysProcAttr {
 		{Cloneflags: syscall.CLONE_NEWUSER, UidMappings: asRoot, GidMappings: asRoot},
 	} {
 		c := exec.Command(program, "--version")
-		if c.Dir, c.SysProcAttr = "/", user; c.Run() == nil && (user.Credential == nil || os.Chown(dir, nobody, nobody) == nil) {
+		c.Dir, c.SysProcAttr = "/", user
+		if c.Run() == nil && (user.Credential == nil || os.Chown(dir, nobody, nobody) == nil) {
 			return user
 		}
 	}

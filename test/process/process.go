@@ -38,7 +38,8 @@ func Binary() (string, error) {
 	}
 	b := &binary
 	b.once.Do(func() {
-		if b.dir, b.err = os.MkdirTemp("", "millrace-process-"); b.err != nil {
+		b.dir, b.err = os.MkdirTemp("", "millrace-process-")
+		if b.err != nil {
 			return
 		}
 		args := []string{"build", "-o", filepath.Join(b.dir, "millrace")}

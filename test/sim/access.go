@@ -68,7 +68,8 @@ func (w *World) editDocument(name, form string, edit func(string) string) bool {
 			_, err := n.Replicas().UpdateDocument(ctx, name, func(d catalog.ConfigDocument) (catalog.ConfigDocument, error) {
 				return catalog.ConfigDocument{Form: form, Text: edit(d.Text)}, nil
 			})
-			if cancel(); err == nil {
+			cancel()
+			if err == nil {
 				return true
 			}
 		}
@@ -107,11 +108,13 @@ func (w *World) runDemotedUser(p *PlannedClient) {
 			if err != nil && !answered {
 				break
 			}
-			if accepted = err == nil; accepted && denied {
+			accepted = err == nil
+			if accepted && denied {
 				w.reportViolation(ruleAccess, p.Name, "a publish of %s is accepted after an earlier one was denied", p.Name)
 			}
 			denied = !accepted && (denied || refusal.Code == mqtt.NotAuthorized)
-			if wait(w.runCtx, p.Interval); w.publishCtx.Err() != nil {
+			wait(w.runCtx, p.Interval)
+			if w.publishCtx.Err() != nil {
 				wait(w.runCtx, time.Second)
 			}
 		}

@@ -144,7 +144,8 @@ func (w *World) receiveMessages(c *client.Client, v *subscriberConnection) {
 		}
 		w.recordDelivery(v, m)
 		if v.client.Interval > 0 && w.publishCtx.Err() == nil {
-			if wait(ctx, v.client.Interval); ctx.Err() != nil {
+			wait(ctx, v.client.Interval)
+			if ctx.Err() != nil {
 				return
 			}
 		}

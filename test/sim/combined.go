@@ -173,7 +173,8 @@ func (c combiner) addClient(kind string, one PlannedClient) {
 // newFault returns a fault at a random time and node.
 func (c combiner) newFault(kind faultKind, duration time.Duration) Fault {
 	f := Fault{Kind: kind, At: warmupTime + c.between(0, c.Length), For: duration, From: c.r.IntN(c.Nodes)}
-	if f.By = c.between(time.Millisecond, 500*time.Millisecond); kind == setDate {
+	f.By = c.between(time.Millisecond, 500*time.Millisecond)
+	if kind == setDate {
 		f.By = time.Duration(c.r.IntN(48)-24) * time.Hour
 	}
 	if c.Nodes > 1 {

@@ -335,7 +335,9 @@ func (c *connDirection) isReset() bool {
 func (c *connDirection) drop() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.closed, c.dropped, c.inFlight = true, true, nil
+	c.closed = true
+	c.dropped = true
+	c.inFlight = nil
 	c.changed.Broadcast()
 	c.net.removeWire(c)
 }

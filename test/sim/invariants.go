@@ -110,7 +110,8 @@ func (w *World) readRetained() {
 		err := c.SubscribeTo(ctx, 1, "kept/#", "is/#")
 		for err == nil {
 			m, e := c.Receive(ctx)
-			if err = e; err == nil {
+			err = e
+			if err == nil {
 				found[string(m.Topic)] = string(m.Payload)
 			}
 		}
@@ -250,7 +251,8 @@ func (w *World) checkCleanSession(v *subscriberConnection, all []*publishedMessa
 		if had[m] && w.forbidsDuplicate(p, m) {
 			w.report.addViolation(ruleTwice, p.Name+" "+m.by.Name, fmt.Sprintf("%s receives %q twice on one connection to %s", p.Name, m.text, nameOf(v.node)))
 		}
-		if had[m] = true; !m.wasResent() {
+		had[m] = true
+		if !m.wasResent() {
 			from := stream{m.by, m.attempts[0].connection}
 			first[from], last[from] = cmp.Or(first[from], m.number), max(last[from], m.number)
 		}
@@ -457,7 +459,8 @@ func (w *World) checkCapturedPresence(p *PlannedClient) {
 		}
 		// If the node that serves a client fails, its "down" event replaces the client's event.
 		if s.abrupt && (!p.Persistent || w.isQuiet(s.until)) {
-			if events--; events == -1 {
+			events--
+			if events == -1 {
 				w.report.addViolation(ruleWill, p.Name, fmt.Sprintf("the queue lacks a disconnect event of %s", p.Name))
 			}
 		}
@@ -530,11 +533,13 @@ func (w *World) mustPublishWill(s *presenceConnection) bool {
 		case lowDisk: // a node low on disk space cannot help declare another node down
 			lowPeer = lowPeer || t.fault.From != s.node
 		case kill, restart, move:
-			if ended++; len(w.nodes) == 1 && !s.client.Persistent {
+			ended++
+			if len(w.nodes) == 1 && !s.client.Persistent {
 				return false // the will was only in memory
 			}
 		case killAll:
-			if ended++; !s.client.Persistent {
+			ended++
+			if !s.client.Persistent {
 				return false
 			}
 		default:

@@ -48,7 +48,8 @@ func NewNet(seed uint64) *Net {
 func (n *Net) set(from, to netip.Addr, s pathState) {
 	n.mu.Lock()
 	old := n.path(from, to)
-	if s.since = old.since; !s.cut {
+	s.since = old.since
+	if !s.cut {
 		s.since = time.Time{}
 	} else if !old.cut {
 		s.since = time.Now()

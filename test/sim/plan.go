@@ -324,7 +324,9 @@ func (p PlannedClient) String() string {
 func (p *Plan) Smaller(w *Violation) (all []*Plan) {
 	with := func(people []PlannedClient, faults []Fault, length time.Duration) {
 		q := *p
-		q.Clients, q.Faults, q.Length = people, faults, length
+		q.Clients = people
+		q.Faults = faults
+		q.Length = length
 		all = append(all, &q)
 	}
 	concerned := slices.DeleteFunc(slices.Clone(p.Clients), func(one PlannedClient) bool {

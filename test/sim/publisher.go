@@ -79,10 +79,12 @@ type publisherState struct {
 func (w *World) runPublisher(p *PlannedClient) {
 	s := &publisherState{PlannedClient: p, w: w}
 	for hadSession := false; w.publishCtx.Err() == nil; hadSession = p.Persistent {
-		if s.conn, s.node = w.dial(p, w.publishCtx, p.session(client.Options{})); s.conn == nil {
+		s.conn, s.node = w.dial(p, w.publishCtx, p.session(client.Options{}))
+		if s.conn == nil {
 			return
 		}
-		if s.connection++; hadSession && !s.conn.Connack().SessionPresent {
+		s.connection++
+		if hadSession && !s.conn.Connack().SessionPresent {
 			w.reportViolation(ruleSession, p.Name, "%s reconnects to %s, which has lost its session", p.Name, nameOf(s.node))
 		}
 		backlog := len(s.open)
@@ -106,7 +108,8 @@ func (w *World) runPublisher(p *PlannedClient) {
 		}
 		w.recordLostConnection(p, s.node, s.conn.Err())
 		s.conn.Close()
-		if s.collectAnswers(); p.V311 && len(s.open) >= backlog {
+		s.collectAnswers()
+		if p.V311 && len(s.open) >= backlog {
 			// In MQTT 3.1.1, a closed connection may mean that a publish was rejected. Back off
 			// before reconnecting and resending it, unless the backlog is shrinking.
 			wait(w.publishCtx, retryPause)

@@ -154,7 +154,8 @@ func (w *World) start(m *Machine) {
 			lastError = err.Error()
 			w.logEvent("", "%s fails to start: %v", m.Name, err)
 		}
-		if wait(ctx, time.Second); ctx.Err() != nil {
+		wait(ctx, time.Second)
+		if ctx.Err() != nil {
 			w.reportViolation(ruleStart, "", "%s fails to start within %v: %v", m.Name, startTime, err)
 			return
 		}

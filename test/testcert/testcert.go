@@ -67,7 +67,8 @@ func generate(template *x509.Certificate, issuer *tls.Certificate, hosts []strin
 
 func signTemplate(key crypto.Signer, template *x509.Certificate, issuer *tls.Certificate, hosts []string) tls.Certificate {
 	template.SerialNumber = big.NewInt(lastSerial.Add(1))
-	if template.NotBefore = time.Now().Add(-time.Hour); template.NotAfter.IsZero() {
+	template.NotBefore = time.Now().Add(-time.Hour)
+	if template.NotAfter.IsZero() {
 		template.NotAfter = time.Now().Add(lifetime)
 	}
 	for _, host := range hosts {

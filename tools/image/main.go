@@ -81,7 +81,9 @@ func image(binary string) (v1.Image, error) {
 		return nil, err
 	}
 	conf = conf.DeepCopy()
-	conf.OS, conf.Architecture, conf.Variant = platform.OS, platform.Architecture, platform.Variant
+	conf.OS = platform.OS
+	conf.Architecture = platform.Architecture
+	conf.Variant = platform.Variant
 	conf.Config = v1.Config{
 		User: fmt.Sprintf("%d:%d", owner, owner), WorkingDir: "/data",
 		Entrypoint: []string{"/millrace"}, Cmd: []string{"serve"},

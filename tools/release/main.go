@@ -130,10 +130,12 @@ var (
 // publish builds the complete release in a staging directory, and renames the directory once every
 // step has succeeded.
 func (r *release) publish(ctx context.Context) error {
-	if r.version = strings.TrimPrefix(r.version, "v"); !versions.MatchString(r.version) {
+	r.version = strings.TrimPrefix(r.version, "v")
+	if !versions.MatchString(r.version) {
 		return fmt.Errorf("invalid version %q; use a version such as: make release VERSION=0.9.0", r.version)
 	}
-	if r.url = strings.TrimSuffix(r.url, "/"); !addresses.MatchString(r.url) {
+	r.url = strings.TrimSuffix(r.url, "/")
+	if !addresses.MatchString(r.url) {
 		return fmt.Errorf("invalid download URL %q; use an HTTP or HTTPS URL such as http://10.0.0.7:8000", r.url)
 	}
 	whole := filepath.Join(r.out, "v"+r.version)

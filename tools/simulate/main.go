@@ -156,7 +156,8 @@ func findViolations(dir string, s search, minutes float64) error {
 			failed = append(failed, r)
 			printFailure(r)
 		}
-		if cases++; cases%50 == 0 {
+		cases++
+		if cases%50 == 0 {
 			printProgress()
 		}
 		// A case that crashes adds no simulated time, so the time limit alone might never end the

@@ -51,7 +51,8 @@ func NewIndex(all []Ban) *Index {
 		case ban.User != "":
 			l.users[ban.User] = ban.Until
 		default:
-			if l.networks[ban.Network] = ban.Until; !slices.Contains(l.lengths, ban.Network.Bits()) {
+			l.networks[ban.Network] = ban.Until
+			if !slices.Contains(l.lengths, ban.Network.Bits()) {
 				l.lengths = append(l.lengths, ban.Network.Bits())
 			}
 		}

@@ -142,7 +142,8 @@ func (d *FlappingDetector) CountDisconnect(now int64, id string, cause session.D
 	if r.count != 1 || now-r.last >= shortConnection || r.source == (flappingSource{}) {
 		return
 	}
-	if d.short[r.source]++; d.short[r.source] >= l.Connects && d.refusedUntil[r.source] <= now && len(d.refusedUntil) < maxFlappingClients {
+	d.short[r.source]++
+	if d.short[r.source] >= l.Connects && d.refusedUntil[r.source] <= now && len(d.refusedUntil) < maxFlappingClients {
 		d.refusedUntil[r.source], d.short[r.source] = now+l.Ban.Milliseconds(), 0
 		log.Warn("refusing new sessions of a flapping user or address", "user", r.source.user, "address", r.source.address, "for", l.Ban, "setting", "limits.flapping_by")
 	}

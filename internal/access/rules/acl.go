@@ -93,7 +93,8 @@ func (f *aclFile) parseLine(text string, n int) error {
 	}
 	r := &Rule{Allow: true, Actions: f.access["readwrite"], Place: fmt.Sprintf("%s:%d", f.name, n), goAuth: f.goAuth, contained: f.goAuth}
 	if access, filter, ok := strings.Cut(rest, " "); ok {
-		if r.Actions = f.access[access]; r.Actions == 0 {
+		r.Actions = f.access[access]
+		if r.Actions == 0 {
 			return fmt.Errorf("%q is not a valid access type: expected read, write, readwrite or deny", access)
 		}
 		r.Allow = access != "deny"
@@ -111,10 +112,12 @@ func (f *aclFile) add(r *Rule, pattern bool) {
 	list := &f.patterns
 	if !pattern {
 		r.fixed, r.exact = true, true
-		if r.Users = []string{f.user}; f.user == "" {
+		r.Users = []string{f.user}
+		if f.user == "" {
 			r.Users, r.Anonymous = nil, Yes
 		}
-		if list = f.users[f.user]; list == nil {
+		list = f.users[f.user]
+		if list == nil {
 			list = new(aclList)
 			f.users[f.user] = list
 			f.order = append(f.order, f.user)

@@ -50,7 +50,8 @@ func convertPlaceholders(filter string, literal bool) (string, error) {
 		if name, _, _ := placeholder(filter); name != "" {
 			return "", fmt.Errorf("topic %q: a topic with a placeholder must not contain %%%s", filter, name)
 		}
-		if filter = rowPlaceholders.Replace(filter); strings.Contains(filter, "${") {
+		filter = rowPlaceholders.Replace(filter)
+		if strings.Contains(filter, "${") {
 			return "", fmt.Errorf("topic %q: only the placeholders ${username}, ${clientid} and ${client_attrs.NAME} are supported", filter)
 		}
 	}

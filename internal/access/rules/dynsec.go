@@ -29,7 +29,8 @@ func ParseDynamicSecurity(text []byte, name string) (*Set, error) {
 		if err != nil {
 			return nil, err
 		}
-		if s.firstUserRule = name; !c.Disabled {
+		s.firstUserRule = name
+		if !c.Disabled {
 			s.userTries[c.Name] = t
 		}
 	}
@@ -195,7 +196,9 @@ func (d *dynsec) rulesOf(role *dynsecRole) ([]*Rule, error) {
 		case "publishclientreceive":
 			r.Actions = Receive
 		case "subscribeliteral":
-			r.Actions, r.Topics, r.Filters = Subscribe, nil, []string{a.Topic}
+			r.Actions = Subscribe
+			r.Topics = nil
+			r.Filters = []string{a.Topic}
 			literal = append(literal, r)
 			continue
 		case "subscribepattern":

@@ -99,7 +99,8 @@ func (l *levelPattern) matches(level []byte, c *Client) bool {
 		p := &l.parts[i]
 		text := p.text
 		if p.placeholder != "" {
-			if text = c.value(p.placeholder); text == "" {
+			text = c.value(p.placeholder)
+			if text == "" {
 				return false
 			}
 		}

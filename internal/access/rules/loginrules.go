@@ -84,7 +84,8 @@ func (r *Rule) splitLiteral() (all []*Rule) {
 			all = append(all, &names)
 		}
 	}
-	if r.Filters = nil; len(r.Topics) > 0 {
+	r.Filters = nil
+	if len(r.Topics) > 0 {
 		all = append(all, r)
 	}
 	return all

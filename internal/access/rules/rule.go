@@ -66,7 +66,10 @@ func (r *Rule) withImpliedReceive() []*Rule {
 		return []*Rule{r}
 	}
 	given := *r
-	given.Actions, given.Topics, given.Filters, given.fixed = Receive, r.Filters, nil, true
+	given.Actions = Receive
+	given.Topics = r.Filters
+	given.Filters = nil
+	given.fixed = true
 	return []*Rule{r, &given}
 }
 

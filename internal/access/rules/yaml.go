@@ -261,7 +261,8 @@ func ParseNetwork(text string) (netip.Prefix, error) {
 	if err != nil {
 		return p, fmt.Errorf("invalid address %q: expected an IP address such as 10.0.0.7 or a network such as 10.0.0.0/8", text)
 	}
-	if p = p.Masked(); p.Addr().Is4In6() {
+	p = p.Masked()
+	if p.Addr().Is4In6() {
 		p = netip.PrefixFrom(p.Addr().Unmap(), p.Bits()-96)
 	}
 	return p, nil

@@ -138,10 +138,12 @@ func (r *Refusals) Record(peer net.Addr, who RefusalKey, subject, detail string,
 		c = new(refusalCount)
 		o.clients[who] = c
 	}
-	if c.times++; c.first == 0 {
+	c.times++
+	if c.first == 0 {
 		c.first = t.Node
 	}
-	if c.last = t.Node; c.about != subject || c.why != detail {
+	c.last = t.Node
+	if c.about != subject || c.why != detail {
 		c.about, c.why = Truncate(subject, MaxTopic), Truncate(detail, 2*MaxTopic)
 	}
 	// Two clients that share an identifier take the session over from each other indefinitely, so

@@ -170,7 +170,10 @@ func (t trafficCounts) merge(other trafficCounts) {
 			t[name] = new(*a) // a late watch or Count may still write to a
 			continue
 		}
-		sum.In, sum.Out, sum.BytesIn, sum.BytesOut = sum.In+a.In, sum.Out+a.Out, sum.BytesIn+a.BytesIn, sum.BytesOut+a.BytesOut
+		sum.In = sum.In + a.In
+		sum.Out = sum.Out + a.Out
+		sum.BytesIn = sum.BytesIn + a.BytesIn
+		sum.BytesOut = sum.BytesOut + a.BytesOut
 	}
 }
 

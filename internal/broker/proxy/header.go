@@ -78,13 +78,15 @@ func (h *Header) Decode(b []byte) error {
 	h.Tracks, h.Discards = b[0]&helloTracks != 0, b[0]&helloDiscards != 0
 	r := wire.Decoder{Rest: b[1:]}
 	h.Peer, h.Assigned, h.Step.Method, h.Step.Data = r.Bytes(), r.Text(), r.Text(), append([]byte(nil), r.Bytes()...)
-	if h.AccessVersion = r.Uvarint(); b[0]&helloRefusal != 0 {
+	h.AccessVersion = r.Uvarint()
+	if b[0]&helloRefusal != 0 {
 		h.Refusal = DecodeRefusal(&r)
 	}
 	if b[0]&helloReattach != 0 {
 		h.Reattach = decodeReattachRequest(&r)
 	}
-	if h.Connect = append([]byte(nil), r.Rest...); r.Bad {
+	h.Connect = append([]byte(nil), r.Rest...)
+	if r.Bad {
 		return errHello
 	}
 	return nil

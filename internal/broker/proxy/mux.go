@@ -158,7 +158,8 @@ const retiredPause = 10 * time.Second
 // closeWhenIdle closes a retired mux as soon as it has no streams.
 func (c *muxClient) closeWhenIdle(*netpoll.Turn) {
 	carries := false
-	if c.mux.Each(func(netpoll.Handler) { carries = true }); !carries {
+	c.mux.Each(func(netpoll.Handler) { carries = true })
+	if !carries {
 		c.mux.Close()
 		return
 	}

@@ -78,7 +78,8 @@ func (d *downstream) Data(t *netpoll.Turn, b []byte) (used int, err error) {
 		d.socket.Pause() // resumed by upstream.Drained, or after reattachment
 		return 0, nil
 	}
-	if used = len(b); d.tracker != nil {
+	used = len(b)
+	if d.tracker != nil {
 		used = d.tracker.ObserveStream(b, d.forwarder.host.InputOptions(t))
 	}
 	if d.tracker.IsLeaving() {
@@ -257,7 +258,8 @@ func (u *upstream) handleFrame(t *netpoll.Turn, frame []byte) error {
 	case FrameAccessVersion:
 		u.forwarder.host.ObserveAccessVersion(binary.LittleEndian.Uint64(frame[1:]))
 	case FramePause:
-		if u.pausing = true; u.partialInput == 0 {
+		u.pausing = true
+		if u.partialInput == 0 {
 			(*downstream)(u).confirmPause(t)
 		}
 	case FrameMoved:
@@ -287,7 +289,8 @@ var errPartialPacket = errors.New("forwarding was interrupted after the client h
 // Closed implements netpoll.Handler. If the owner has failed or changed, the client's connection is
 // reattached. Otherwise the client's connection is closed along with the stream.
 func (u *upstream) Closed(t *netpoll.Turn, _ error) {
-	if delete(u.via.streams[u.shard], u); len(u.via.streams[u.shard]) == 0 {
+	delete(u.via.streams[u.shard], u)
+	if len(u.via.streams[u.shard]) == 0 {
 		u.via.streams[u.shard] = nil
 	}
 	switch {

@@ -81,7 +81,8 @@ func (k *Tracker) IsLeaving() bool { return k != nil && k.leaving }
 func (k *Tracker) ObserveStream(b []byte, o InputOptions) (used int) {
 	for !k.ended {
 		h, ok, err := mqtt.ParseHeader(b[used:])
-		if k.ended = err != nil; !k.ended && (!ok || int(h.Len()) > len(b)-used) {
+		k.ended = err != nil
+		if !k.ended && (!ok || int(h.Len()) > len(b)-used) {
 			k.ObserveInput(b[:used], o)
 			return used
 		}
@@ -108,7 +109,8 @@ func (k *Tracker) recordInput(o *InputOptions, h mqtt.Header, packet []byte) {
 	rejected := len(body) > 2 && mqtt.ReasonCode(body[2]).IsError() // for acknowledgements
 	switch h.Type {
 	case mqtt.PUBLISH:
-		switch packet = k.resolveAlias(o, h, packet); h.Flags >> 1 & 3 {
+		packet = k.resolveAlias(o, h, packet)
+		switch h.Flags >> 1 & 3 {
 		case 1:
 			k.addRequest(o, packet, id, mqtt.PUBACK)
 		case 2:
@@ -193,7 +195,8 @@ func (k *Tracker) removeRequest(i int) {
 	k.requestBytes -= len(k.requests[i].packet)
 	copy(k.requests[1:], k.requests[:i])
 	k.requests[0] = unansweredRequest{}
-	if k.requests = k.requests[1:]; len(k.requests) == 0 {
+	k.requests = k.requests[1:]
+	if len(k.requests) == 0 {
 		k.requests = nil
 	}
 }
@@ -203,7 +206,8 @@ func (k *Tracker) completeDelivery(id uint16, from session.DeliveryStage, reject
 		return
 	}
 	d := &k.state.Deliveries[id-1]
-	if d.Stage = session.Completed; rejected {
+	d.Stage = session.Completed
+	if rejected {
 		d.Number = 0 // an owner must see the rejection in order to report the drop
 	}
 }
@@ -228,7 +232,8 @@ const bufferingTime = 5000
 func (k *Tracker) ObserveBuffering(awakeNow int64, kind byte) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if k.pinnedUntil = 0; kind == FrameBuffering {
+	k.pinnedUntil = 0
+	if kind == FrameBuffering {
 		k.pinnedUntil = awakeNow + bufferingTime
 	}
 }
@@ -263,7 +268,8 @@ func (k *Tracker) recordOutput(h mqtt.Header, id uint16) {
 		k.ended = true
 	default:
 		i := slices.IndexFunc(k.requests, func(r unansweredRequest) bool { return r.answer == h.Type && r.id == id })
-		if k.removeRequest(i); i < 0 && h.Type == mqtt.PUBREL { // resent for an earlier connection
+		k.removeRequest(i)
+		if i < 0 && h.Type == mqtt.PUBREL { // resent for an earlier connection
 			k.openDelivery(id, session.ObservedDelivery{Stage: session.OpenQoS2})
 		}
 	}
@@ -315,7 +321,11 @@ func (k *Tracker) TakeRequests(now int64) ([]byte, error) {
 		}
 		input = append(input, r.packet...)
 	}
-	k.requests, k.requestBytes, k.pings, k.leaving, k.next = nil, 0, 0, false, session.ObservedDelivery{}
+	k.requests = nil
+	k.requestBytes = 0
+	k.pings = 0
+	k.leaving = false
+	k.next = session.ObservedDelivery{}
 	return input, nil
 }
 

@@ -35,10 +35,12 @@ func (w *worker) orderedBatch(p *queues.Partition, admitted bool) *publishBatch 
 		w.closeOrdered(line[n-1])
 	}
 	t := w.newBatch(p, admitted)
-	if t.ordered = true; p.FencesOrigins() {
+	t.ordered = true
+	if p.FencesOrigins() {
 		t.queue.FenceOrigins()
 	}
-	if w.orderedBatches[p] = append(line, t); len(line) == 0 {
+	w.orderedBatches[p] = append(line, t)
+	if len(line) == 0 {
 		w.order = append(w.order, t)
 	}
 	return t
@@ -48,7 +50,8 @@ func (w *worker) orderedBatch(p *queues.Partition, admitted bool) *publishBatch 
 // partition.
 func (w *worker) closeOrdered(t *publishBatch) {
 	if !t.closed {
-		if t.closed = true; w.orderedBatches[t.p][0] == t {
+		t.closed = true
+		if w.orderedBatches[t.p][0] == t {
 			t.begin()
 		}
 	}
@@ -58,7 +61,8 @@ func (w *worker) closeOrdered(t *publishBatch) {
 // from the same publisher has failed and must be resent.
 func (b *publishBatch) begin() {
 	b.closed = true
-	if b.findDropped(); len(b.dropped) == len(b.publishers) {
+	b.findDropped()
+	if len(b.dropped) == len(b.publishers) {
 		b.loop.Post(b) // there is nothing to propose
 		return
 	}

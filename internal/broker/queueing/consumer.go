@@ -157,7 +157,8 @@ func (c *clientConsumers) Leave(returned []session.ReturnedMessage, ends bool) [
 // Review implements broker.QueueLeaseSource.
 func (c *consumer) Review() []session.ReturnedMessage {
 	had := c.sub.Reach
-	if c.sub.Reach = session.ReachAll; c.authorize(c.all, c.client, c.member.Group) != nil {
+	c.sub.Reach = session.ReachAll
+	if c.authorize(c.all, c.client, c.member.Group) != nil {
 		c.sub.Reach = session.ReachNone
 	}
 	switch {

@@ -123,7 +123,8 @@ func (q *Queues) join(cs *consumer) {
 	to := cs.member.Queue
 	if to.IsDeleted() {
 		q.absent.add(cs) // register before the lookup, because the queue may be opened concurrently
-		if to = q.set.Find([]byte(to.Name)); to == nil || to.IsDeleted() {
+		to = q.set.Find([]byte(to.Name))
+		if to == nil || to.IsDeleted() {
 			return
 		}
 		q.absent.remove(cs)

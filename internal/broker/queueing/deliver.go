@@ -126,13 +126,16 @@ func (w *worker) Overdue(p *queues.Partition, dc *queues.Consumer, o *partition.
 	if g == nil {
 		return now, false // the consumer is leaving
 	}
-	if until = g.lastSettledAt + o.Lease; until > now && c.Connection() != nil {
+	until = g.lastSettledAt + o.Lease
+	if until > now && c.Connection() != nil {
 		return until, false
 	}
 	oldest, known := c.Session().ExpireLease(cs, queues.PackToken(p, o.Token))
 	at := blockedMessagePosition{p, o.Offset}
-	if begun = g.stuck == at || g.stuck.p == nil && oldest && (c.Connection() != nil || g.lost); begun {
-		if g.stuck = at; o.Last {
+	begun = g.stuck == at || g.stuck.p == nil && oldest && (c.Connection() != nil || g.lost)
+	if begun {
+		g.stuck = at
+		if o.Last {
 			g.stuck = blockedMessagePosition{}
 		}
 	}
@@ -162,7 +165,8 @@ func (c *consumer) Settling(oldest bool, now int64) {
 	if g == nil {
 		return
 	}
-	if g.stuck = (blockedMessagePosition{}); oldest {
+	g.stuck = (blockedMessagePosition{})
+	if oldest {
 		g.lastSettledAt = now
 	}
 	c.releaseSlot(g)
@@ -215,7 +219,8 @@ func (c *consumer) Settled(bw *broker.Worker, s session.SettledDelivery) {
 	how := queues.Done
 	if s.Code.IsError() {
 		nextStep := "the message will be redelivered"
-		if how = queues.Retry; s.Code == mqtt.PayloadFormatInvalid || s.Code == mqtt.TopicNameInvalid {
+		how = queues.Retry
+		if s.Code == mqtt.PayloadFormatInvalid || s.Code == mqtt.TopicNameInvalid {
 			how, nextStep = queues.Rejected, "the message will not be redelivered"
 		}
 		if c.stream {

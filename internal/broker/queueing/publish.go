@@ -45,7 +45,8 @@ func (c *capturedMessage) messageFor(q *queues.Queue) *partition.Message {
 		return &c.m
 	}
 	// The consumers' filters and the partition key use local names.
-	if c.adapted = c.m; c.m.Captured {
+	c.adapted = c.m
+	if c.m.Captured {
 		c.adapted.Topic = owner.LocalTopic(c.m.Topic)
 	}
 	if q.Settings().RecordPublisher {
@@ -101,7 +102,8 @@ func (c *capturedMessage) Store(to broker.AckTarget) {
 // Capture implements broker.WorkerQueues.
 func (w *worker) Capture(m *message.Message, by queues.Publisher, publishProps *mqtt.Properties) (broker.QueueCapture, error) {
 	c := &w.capture
-	if c.to = w.all.set.Captures(m.Topic, &w.matches, c.to[:0]); len(c.to) == 0 || message.Reserved(m.Topic) {
+	c.to = w.all.set.Captures(m.Topic, &w.matches, c.to[:0])
+	if len(c.to) == 0 || message.Reserved(m.Topic) {
 		return nil, nil
 	}
 	return c, w.convertMessage(m, by, publishProps)

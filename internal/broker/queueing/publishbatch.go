@@ -133,11 +133,13 @@ func (w *worker) batch(p *queues.Partition, admitted bool) *publishBatch {
 func (w *worker) newBatch(p *queues.Partition, admitted bool) *publishBatch {
 	t := w.getBatch()
 	t.p = p
-	if t.loop = w.Turn().Loop(); t.loop == nil {
+	t.loop = w.Turn().Loop()
+	if t.loop == nil {
 		t.loop = w.all.b.Loop(0)
 	}
 	p.Begin(&t.queue, w.getBuf(), w.Turn().Now())
-	if t.admitted = admitted; admitted {
+	t.admitted = admitted
+	if admitted {
 		t.queue.ExemptFromLimits()
 	}
 	return t
@@ -267,7 +269,8 @@ func (w *worker) resumeThrottled() {
 
 // Proposed implements replog.Proposer.
 func (b *publishBatch) Proposed(o replog.Outcome) {
-	if b.outcome = o; o.Err == nil {
+	b.outcome = o
+	if o.Err == nil {
 		b.endReservation(&o)
 		b.setBirthsLost(false)
 	}
@@ -346,7 +349,8 @@ func (b *publishBatch) isRepeatable(i int) bool {
 // their messages in later batches cannot overtake the failed messages.
 func (b *publishBatch) fail(err error) {
 	b.setBirthsLost(true)
-	if b.outcome.Err = err; b.p.Queue().IsDeleted() {
+	b.outcome.Err = err
+	if b.p.Queue().IsDeleted() {
 		return
 	}
 	r := b.failure(err)

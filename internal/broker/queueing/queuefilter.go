@@ -34,14 +34,16 @@ func parseFilter(whole string) (f queueFilter, ok bool) {
 	}
 	prefix := queues.Prefix
 	if !strings.HasPrefix(rest, prefix) {
-		if prefix = queues.StreamPrefix; !strings.HasPrefix(rest, prefix) {
+		prefix = queues.StreamPrefix
+		if !strings.HasPrefix(rest, prefix) {
 			return f, false
 		}
 		f.stream = true
 	}
 	f.group = group
 	f.name, f.levels, _ = strings.Cut(rest[len(prefix):], "/")
-	if f.topic, f.omitSubtopic = prefix+f.name, f.levels == ""; f.omitSubtopic {
+	f.topic, f.omitSubtopic = prefix+f.name, f.levels == ""
+	if f.omitSubtopic {
 		f.topic = rest
 	}
 	return f, true

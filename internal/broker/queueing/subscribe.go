@@ -85,7 +85,9 @@ func (w *worker) validateSubscription(connection *broker.Connection, j *pendingQ
 		return invalid("$stream/ cannot be used in a shared subscription; remove the $share prefix, or keep the prefix and use $queue/" + name)
 	}
 	g := &j.group
-	g.Name, g.Filter, g.Stream = j.f.group, j.f.levels, j.f.stream
+	g.Name = j.f.group
+	g.Filter = j.f.levels
+	g.Stream = j.f.stream
 	if g.Stream {
 		g.Name = streamGroup(connection.Client().ID(), j.f.levels)
 	}
@@ -164,13 +166,15 @@ func (s *pendingSubscribe) begin() {
 			continue
 		}
 		s.w.all.set.FindOrCreate(j.f.name, by, func(q *queues.Queue, err error) {
-			if j.q, j.err = q, err; err != nil {
+			j.q, j.err = q, err
+			if err != nil {
 				s.finishJob()
 				return
 			}
 			moves := j.seek && q.HasGroup(j.group.Name)
 			q.EnsureGroup(&j.group, func(err error) {
-				if j.err = err; err != nil || !moves {
+				j.err = err
+				if err != nil || !moves {
 					s.finishJob()
 					return
 				}
@@ -211,7 +215,8 @@ func (s *pendingSubscribe) finish() {
 			}
 		} else {
 			connection.RecordQueueCreateFailure(err)
-			if code, s.reason = broker.SubscribeRefusal(err); code == mqtt.NotAuthorized && w.Limits().DisconnectOnDenial {
+			code, s.reason = broker.SubscribeRefusal(err)
+			if code == mqtt.NotAuthorized && w.Limits().DisconnectOnDenial {
 				connection.RefuseFilter(w.Worker, j.sub, err)
 				connection.Fail(w.Worker, err)
 				return
@@ -263,7 +268,8 @@ func (w *worker) join(connection *broker.Connection, j *pendingQueueFilter) (mqt
 	}
 	if err != nil || code.IsError() {
 		refusal := c.ExplainSubscribeRefusal(w.Worker, j.sub, code)
-		if c.Unlock(); err == nil {
+		c.Unlock()
+		if err == nil {
 			connection.RefuseFilter(w.Worker, j.sub, refusal)
 		}
 		if !same {

@@ -88,7 +88,8 @@ func (b *Buffer) Release(n int) {
 		b.releaseMessage(b.held[i].Message)
 	}
 	clear(b.held[:n])
-	if b.held = b.held[n:]; len(b.held) == 0 {
+	b.held = b.held[n:]
+	if len(b.held) == 0 {
 		b.held = nil
 	}
 }

@@ -99,7 +99,8 @@ func (f *Fetcher) RequestCutTimes(done func(*history.LiveCutover)) {
 	q := &f.boundaries
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.waiting = append(q.waiting, done); !q.running {
+	q.waiting = append(q.waiting, done)
+	if !q.running {
 		q.running = true
 		go f.serveCutTimes() // exits when no request is left or the broker stops
 	}

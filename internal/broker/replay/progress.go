@@ -52,7 +52,8 @@ func (p Progress) Bookmark(done bool) string {
 // ParseBookmark decodes a bookmark. It returns false if text is not one. A damaged bookmark gives a
 // finished replay that has missed everything until now.
 func ParseBookmark(text string, now int64) (p Progress, ok bool) {
-	if text, ok = strings.CutPrefix(text, bookmarkPrefix); !ok {
+	text, ok = strings.CutPrefix(text, bookmarkPrefix)
+	if !ok {
 		return p, false
 	}
 	if json.Unmarshal([]byte(text), &p) != nil {

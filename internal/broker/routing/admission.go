@@ -146,7 +146,8 @@ func (b *topicBackoff) add(name []byte, retainedOnly bool) {
 	time.AfterFunc(backoffTime, func() {
 		b.mu.Lock()
 		defer b.mu.Unlock()
-		if delete(b.topics, key); len(b.topics) == 0 {
+		delete(b.topics, key)
+		if len(b.topics) == 0 {
 			b.topics = nil
 			b.active.Store(false)
 		}

@@ -72,7 +72,8 @@ func (f *claimFilter) encodeBits() (b []byte) {
 func (r *frameReader) readClaimFilter() *claimFilter {
 	f := new(claimFilter)
 	for bit := uint64(0); len(r.Rest) > 0; f.setBit(bit) {
-		if bit += r.Uvarint(); r.Bad || bit >= claimFilterBits {
+		bit += r.Uvarint()
+		if r.Bad || bit >= claimFilterBits {
 			r.Fail()
 			return nil
 		}
@@ -97,7 +98,8 @@ func (c *localClaims) recordClaim(clientID string) {
 	bit := hashClientID(clientID)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.recent.setBit(bit); c.all.setBit(bit) {
+	c.recent.setBit(bit)
+	if c.all.setBit(bit) {
 		c.added++
 	}
 }

@@ -58,7 +58,8 @@ func (n *PeerNodes) Subscribed(owner int, filter string, by int) {
 		delete(o.counts, filter)
 	}
 	if o.partial {
-		if now = by; by < 0 {
+		now = by
+		if by < 0 {
 			return // an unloaded session may have the filter too
 		}
 	} else if (before > 0) != (now > 0) {
@@ -88,14 +89,16 @@ func (n *PeerNodes) AddStoredFilters(shard int, counts map[string]int) {
 		return
 	}
 	for filter, difference := range o.counts {
-		if counts[filter] += difference; counts[filter] <= 0 {
+		counts[filter] += difference
+		if counts[filter] <= 0 {
 			delete(counts, filter)
 		}
 	}
 	for filter := range counts {
 		o.digest ^= filterHash(filter)
 	}
-	if o.counts, o.partial = counts, false; o.announced {
+	o.counts, o.partial = counts, false
+	if o.announced {
 		n.announceLocked(&n.shards[shard])
 	}
 }
@@ -122,7 +125,8 @@ func (f *localFilters) appendAll(b []byte, owner int) []byte {
 
 // appendHeader is like appendAll without the filters. It also omits a digest that is not known yet.
 func (f *localFilters) appendHeader(b []byte, owner int) []byte {
-	if b = binary.AppendUvarint(append(b, byte(owner)), f.term); f.partial {
+	b = binary.AppendUvarint(append(b, byte(owner)), f.term)
+	if f.partial {
 		return b
 	}
 	return binary.LittleEndian.AppendUint64(b, f.digest)
@@ -149,7 +153,8 @@ func (n *PeerNodes) sendOwnership(to *peerNode, shard int) {
 // handleOwnership handles a frameOwner. It requests the shard's filters if its copy differs.
 func (n *PeerNodes) handleOwnership(o *peerNode, r *frameReader) {
 	shard, term := r.Limited(sessionstore.Shards-1), r.Uvarint()
-	if o.changesSeen++; r.Bad {
+	o.changesSeen++
+	if r.Bad {
 		return
 	}
 	s := &n.shards[shard]
@@ -157,14 +162,16 @@ func (n *PeerNodes) handleOwnership(o *peerNode, r *frameReader) {
 	current, digest := s.acceptSource(o, term), s.digest
 	s.filterMu.Unlock()
 	pending := o.requested&s.bit() != 0
-	switch o.requested &^= s.bit(); {
+	o.requested &^= s.bit()
+	switch {
 	case !current:
 		return
 	case len(r.Rest) < 8: // the digest follows when the owner has counted the filters
 	case binary.LittleEndian.Uint64(r.Rest) == digest:
 		n.knownShards.Or(s.bit())
 	default:
-		if o.requested |= s.bit(); !pending {
+		o.requested |= s.bit()
+		if !pending {
 			o.out.sendFrame(frameAskFilters, []byte{byte(shard)})
 		}
 	}
@@ -274,7 +281,8 @@ func (f *remoteFilters) change(filter string, subscriptions int) {
 	case err != nil:
 	case shared && subscriptions > 0:
 		f.router.SubscribeShared(group, rest, f.subscriber).State.Store(uint64(subscriptions))
-		if changed = !f.groups[filter]; changed && f.groups == nil {
+		changed = !f.groups[filter]
+		if changed && f.groups == nil {
 			f.groups = map[string]bool{}
 		}
 		f.groups[filter] = true
@@ -287,7 +295,8 @@ func (f *remoteFilters) change(filter string, subscriptions int) {
 		changed = f.router.Unsubscribe(filter, f.subscriber)
 	}
 	if f.current != nil {
-		if changed = (f.current[filter] > 0) != (subscriptions > 0); changed {
+		changed = (f.current[filter] > 0) != (subscriptions > 0)
+		if changed {
 			f.current[filter] = subscriptions
 		}
 	}
@@ -334,7 +343,8 @@ func (n *PeerNodes) removeStaleFilters() {
 	for i := range n.shards {
 		s := &n.shards[i]
 		s.filterMu.Lock()
-		if replacements[i] = s.replacements; s.current != nil {
+		replacements[i] = s.replacements
+		if s.current != nil {
 			stale |= s.bit()
 		}
 		s.filterMu.Unlock()

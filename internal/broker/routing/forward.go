@@ -66,7 +66,8 @@ func (n *PeerNodes) Worker(w *broker.Worker) broker.WorkerPeers {
 func (w *forwardingWorker) HasSubscribers(name []byte) bool {
 	for _, o := range *w.n.all.Load() {
 		if f := o.filters.Load(); f != nil {
-			if f.router.Match(name, &w.matches); len(w.matches.Sets)+len(w.matches.Groups) > 0 {
+			f.router.Match(name, &w.matches)
+			if len(w.matches.Sets)+len(w.matches.Groups) > 0 {
 				return true
 			}
 		}
@@ -96,7 +97,8 @@ func (w *forwardingWorker) Forward(p *broker.Publication, groups []*broker.Share
 	for i, o := range all {
 		to := &w.to[i]
 		*to = remoteRecipients{version: p.Version(), unmatched: unmatched, sharedGroups: to.sharedGroups[:0], shards: shards & o.out.serves.Load()}
-		if shards &^= to.shards; to.version != 0 && o.silent.Load() {
+		shards &^= to.shards
+		if to.version != 0 && o.silent.Load() {
 			to.version = 0
 		}
 		if p.DurableOnly() {
@@ -104,7 +106,8 @@ func (w *forwardingWorker) Forward(p *broker.Publication, groups []*broker.Share
 		}
 		if f := o.filters.Load(); f != nil {
 			f.router.Match(m.Topic, &w.matches)
-			if to.clean = len(w.matches.Sets) > 0; to.clean {
+			to.clean = len(w.matches.Sets) > 0
+			if to.clean {
 				nodes++
 			}
 			if len(w.matches.Groups) > 0 {
@@ -139,7 +142,8 @@ func (w *forwardingWorker) Forward(p *broker.Publication, groups []*broker.Share
 		sent, left := w.send(o, p, to)
 		shards |= left
 		for _, with := range to.sharedGroups {
-			if nodes++; !sent {
+			nodes++
+			if !sent {
 				// The link has just closed, so try another node.
 				w.n.queueForGroup(p, with, o.number)
 			}
@@ -190,7 +194,8 @@ func (w *forwardingWorker) remoteShards(p *broker.Publication) uint64 {
 		shards = ^w.n.knownShards.Load()
 	}
 	shards |= w.n.matchShards(m.Topic, &w.shardMatches)
-	if shards &= elsewhere; shards != 0 && !w.n.b.FitsSessionStore(m) {
+	shards &= elsewhere
+	if shards != 0 && !w.n.b.FitsSessionStore(m) {
 		if to := p.Waiter(); to != nil {
 			to.Expect()
 			to.Done(0, sessionstore.ErrTooLarge)

@@ -42,7 +42,9 @@ func (s *inboundPeerStream) init(n *PeerNodes, from *peerNode) {
 
 // begin resets the per-link state for a new link.
 func (s *inboundPeerStream) begin(link *mesh.Stream) {
-	s.link, s.arrived, s.acked = link, 0, 0
+	s.link = link
+	s.arrived = 0
+	s.acked = 0
 }
 
 // runTurn runs the callback, which processes a batch of frames, as one turn. It then reports to the
@@ -62,7 +64,8 @@ func (s *inboundPeerStream) handlePublishFrame(r *frameReader, counted bool) {
 	whom := r.readDestination(&s.to)
 	m := &s.m
 	s.to.Live = counted
-	if r.readMessage(m, s.Now()); r.Bad {
+	r.readMessage(m, s.Now())
+	if r.Bad {
 		return
 	}
 	skip := whom&deliveryQuery == 0 && s.from.willAlreadyPublished(&s.to.Origin)
@@ -73,7 +76,8 @@ func (s *inboundPeerStream) handlePublishFrame(r *frameReader, counted bool) {
 		s.Deliver(m, &s.to, func(broker.PeerDeliveryResult) {})
 		return
 	}
-	if s.arrived++; s.to.Clean {
+	s.arrived++
+	if s.to.Clean {
 		s.clean++
 	}
 	done := ackOwedToPeer{link: s.link, number: s.arrived, refusing: &s.refusing, shards: s.to.Shards, refused: s.to.Shards & s.refusing.Load()}
@@ -151,7 +155,9 @@ func (s *inboundPeerStream) answerQuery(d *ackOwedToPeer) {
 func (r *frameReader) readDestination(dst *broker.LocalRecipients) (whom byte) {
 	whom = r.Byte()
 	dst.Clean, dst.Version, dst.SharedGroups = whom&toClean != 0, r.Uvarint(), dst.SharedGroups[:0]
-	dst.Shards, dst.Unmatched, dst.Origin = 0, 0, sessionstore.OutboxOrigin{}
+	dst.Shards = 0
+	dst.Unmatched = 0
+	dst.Origin = sessionstore.OutboxOrigin{}
 	if dst.Version != 0 {
 		dst.Unmatched = r.Uvarint()
 	}
@@ -167,7 +173,8 @@ func (r *frameReader) readDestination(dst *broker.LocalRecipients) (whom byte) {
 	if whom&hasTerm != 0 {
 		dst.Origin.Term = r.Uvarint()
 	}
-	if dst.Stamp = 0; whom&stamped != 0 {
+	dst.Stamp = 0
+	if whom&stamped != 0 {
 		if b := r.Take(8); b != nil {
 			dst.Stamp = message.NodeTimestamp(binary.LittleEndian.Uint64(b))
 		}

@@ -87,7 +87,9 @@ func (r *frameReader) readResult() (a forwardResult) {
 	}
 	a.left = r.Uvarint()
 	flags := r.Byte()
-	a.unknown, a.refused, a.notRetained = flags&resultUnknown != 0, flags&resultRefused != 0, flags&resultNotRetained != 0
+	a.unknown = flags&resultUnknown != 0
+	a.refused = flags&resultRefused != 0
+	a.notRetained = flags&resultNotRetained != 0
 	for len(r.Rest) > 0 {
 		a.missed = append(a.missed, broker.EmptySharedGroup{Group: int(r.Uvarint()), Later: r.Byte() != 0})
 	}
@@ -140,7 +142,8 @@ func (f *inflightForwards) trim() {
 	if f.from < len(f.all) {
 		return
 	}
-	if f.all, f.from = f.all[:0], 0; cap(f.all) > limit {
+	f.all, f.from = f.all[:0], 0
+	if cap(f.all) > limit {
 		f.all = nil
 	}
 }

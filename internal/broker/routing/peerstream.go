@@ -67,7 +67,9 @@ const maxUnsent = 16 << 20
 func (ps *peerStream) link(s *mesh.Stream) {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
-	ps.stream, ps.changes, ps.known = s, 0, 0
+	ps.stream = s
+	ps.changes = 0
+	ps.known = 0
 	ps.sent.reset()
 	ps.linked.Store(true)
 }
@@ -129,7 +131,8 @@ func (n *PeerNodes) handleLinkLoss(node *peerNode) {
 		node.lost = n.connects.next(n.self) - uint64(time.Second.Microseconds())<<nodeBits
 	}
 	o.greeted = 0
-	if o.resendReceipt.Store(0); o.direct {
+	o.resendReceipt.Store(0)
+	if o.direct {
 		o.declaredDead.Store(false)
 	}
 	o.resend.restoreMissed(o.known)
@@ -206,19 +209,22 @@ func (n *PeerNodes) catchUp(node *peerNode) {
 	o, f := &node.out, node.filters.Load()
 	for more := true; more; {
 		o.mu.Lock()
-		if more = o.stream != nil && !o.direct; more {
+		more = o.stream != nil && !o.direct
+		if more {
 			for _, h := range o.resend.popFront(batch) {
 				// Discard a message that matches none of the peer's filters. Also discard a message
 				// that another node routes again because the publisher's connection has moved
 				// there. The buffered copy of such a message could overtake the publisher's earlier
 				// messages, which may not be in this buffer.
-				if f.router.Match(h.m.Topic, &node.matches); len(node.matches.Sets) > 0 && !h.from.IsRoutedAgain(h.ticket) {
+				f.router.Match(h.m.Topic, &node.matches)
+				if len(node.matches.Sets) > 0 && !h.from.IsRoutedAgain(h.ticket) {
 					n.sendBuffered(o, h)
 				} else {
 					o.resend.discarded = append(o.resend.discarded, h)
 				}
 			}
-			if o.direct = o.resend.empty(); o.direct {
+			o.direct = o.resend.empty()
+			if o.direct {
 				o.sendMissedTopics()
 				node.caughtUp = o.requestReceipt()
 				if o.buffering.Load() {
@@ -323,12 +329,14 @@ func (ps *peerStream) publish(head []byte, p *broker.Publication, recipients *re
 	// this message is not sent to them. The check must be made under mu, because resumeShard also
 	// holds mu. If resumeShard has just resumed a shard without the failed message, this check is
 	// certain to see the failure, so this message cannot overtake the failed one.
-	if unsentShards = recipients.shards; unsentShards != 0 && ps.stream != nil && !p.Sequence().Broken() {
+	unsentShards = recipients.shards
+	if unsentShards != 0 && ps.stream != nil && !p.Sequence().Broken() {
 		unsentShards &^= ps.serves.Load()
 	}
 	recipients.shards &^= unsentShards
 	if recipients.clean && !ps.direct {
-		if recipients.clean = false; m.QoS > 0 {
+		recipients.clean = false
+		if m.QoS > 0 {
 			l := published(p)
 			ps.resend.add(l.buffered())
 		}
@@ -427,7 +435,8 @@ func (n *PeerNodes) handleResult(node *peerNode, number uint64, a forwardResult)
 	for left := one.shards; left != 0; left &= left - 1 {
 		i := bits.TrailingZeros64(left)
 		if count := &o.sent.leaving[i]; *count > 0 {
-			if *count--; *count == 0 {
+			*count--
+			if *count == 0 {
 				gone |= 1 << i
 			}
 		}
@@ -496,7 +505,9 @@ func (n *PeerNodes) retryGroups(by *peerNode, s *unackedForward, a *forwardResul
 		case at >= 0:
 			seeks := unassignedShareMessage{outgoingMessage: s.clone(), group: with}
 			if s.memberSearch != nil {
-				seeks.triedNodes, seeks.later, seeks.owners = s.memberSearch.triedNodes, s.memberSearch.later, s.memberSearch.owners
+				seeks.triedNodes = s.memberSearch.triedNodes
+				seeks.later = s.memberSearch.later
+				seeks.owners = s.memberSearch.owners
 			}
 			seeks.triedNodes, seeks.later = append(seeks.triedNodes, by.number), seeks.later || a.missed[at].Later
 			n.groups.add(&seeks)
@@ -526,7 +537,8 @@ func (ps *peerStream) throttle(connection *broker.Connection) {
 	}
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
-	if ps.slow = append(ps.slow, connection); len(ps.slow) == 1 {
+	ps.slow = append(ps.slow, connection)
+	if len(ps.slow) == 1 {
 		time.AfterFunc(backlogPollInterval, ps.resumeThrottled)
 	}
 }

@@ -66,7 +66,9 @@ func (b *resendBuffer) dropMessages() {
 	for _, old := range b.list {
 		b.recordMissed(old)
 	}
-	b.list, b.bytes, b.unconfirmed = nil, 0, 0
+	b.list = nil
+	b.bytes = 0
+	b.unconfirmed = 0
 }
 
 // recordMissed records the topic of a message and discards the message.
@@ -75,7 +77,8 @@ func (b *resendBuffer) recordMissed(one outgoingMessage) {
 	if _, known := b.missed[string(one.m.Topic)]; known || b.missedBytes >= maxMissed {
 		return
 	}
-	if b.missedBytes += len(one.m.Topic) + bufferOverhead; b.missedBytes >= maxMissed {
+	b.missedBytes += len(one.m.Topic) + bufferOverhead
+	if b.missedBytes >= maxMissed {
 		clear(b.missed)
 		b.missed[broker.AllTopics] = struct{}{}
 		return
@@ -116,7 +119,8 @@ func (b *resendBuffer) popFront(n int) []outgoingMessage {
 	for i := range list {
 		b.bytes -= list[i].m.Size() + bufferOverhead
 	}
-	if b.list = b.list[n:]; len(b.list) == 0 {
+	b.list = b.list[n:]
+	if len(b.list) == 0 {
 		b.list = nil
 	}
 	return list

@@ -55,8 +55,11 @@ func (n *PeerNodes) Retain(m *message.Message, version *uint64, set func() error
 	v := *version
 	if v == 0 {
 		v = n.connects.next(n.self)
-	} else if n.connects.observe(v); v <= k.versions[string(m.Topic)] {
-		return broker.ErrOlder
+	} else {
+		n.connects.observe(v)
+		if v <= k.versions[string(m.Topic)] {
+			return broker.ErrOlder
+		}
 	}
 	if err := set(); err != nil {
 		return err
@@ -77,7 +80,8 @@ func (n *PeerNodes) Restored(m *message.Message, version uint64) bool {
 	k := n.retained.bucket(h)
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if version = max(version, unversioned); version <= k.versions[string(m.Topic)] {
+	version = max(version, unversioned)
+	if version <= k.versions[string(m.Topic)] {
 		return false
 	}
 	n.connects.observe(version) // keep new versions higher, even if the wall clock was set back
@@ -102,7 +106,8 @@ func (n *PeerNodes) Expired(topic []byte) (version uint64) {
 	k := n.retained.bucket(h)
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if version = k.versions[string(topic)]; version != 0 {
+	version = k.versions[string(topic)]
+	if version != 0 {
 		k.setVersion(h, topic, version, true)
 	}
 	return version

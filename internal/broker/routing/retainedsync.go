@@ -136,7 +136,8 @@ func (n *PeerNodes) sendDiffering(o *peerNode, link *mesh.Stream, request wire.D
 			if !n.sendRetained(link, bucket, topics) {
 				return
 			}
-			if unconfirmed += len(topics); unconfirmed >= retainedBatch {
+			unconfirmed += len(topics)
+			if unconfirmed >= retainedBatch {
 				if !o.out.sendFrame(frameAskReceipt, nil) || !n.WaitFiltersKnown(context.Background(), o.number) || o.out.current() != link {
 					return
 				}

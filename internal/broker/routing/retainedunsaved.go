@@ -88,7 +88,8 @@ func (n *PeerNodes) keepSavingRetained() {
 func (n *PeerNodes) saveRetained(from uint64) {
 	window := make(chan struct{}, saveWindow)
 	done := func(err error) {
-		if <-window; err != nil {
+		<-window
+		if err != nil {
 			n.markUnsaved(from)
 		}
 	}

@@ -185,7 +185,8 @@ func newPeerNodes(log *slog.Logger) *PeerNodes {
 // Use sets this node's number and whether durable sessions are enabled. It must be called before
 // any link opens.
 func (n *PeerNodes) Use(self uint64, keeps bool) {
-	if n.self = self; !keeps {
+	n.self = self
+	if !keeps {
 		n.knownShards.Store(allShards)
 	}
 }
@@ -429,7 +430,8 @@ func (n *PeerNodes) Frames(number uint64, frames iter.Seq2[byte, []byte]) {
 				o.inbound.refusing.And(^r.Uvarint())
 			case frameKnown:
 				known := r.Uvarint()
-				if o.out.handleFilterAck(known); o.caughtUp != 0 && known >= o.caughtUp {
+				o.out.handleFilterAck(known)
+				if o.caughtUp != 0 && known >= o.caughtUp {
 					o.caughtUp = 0
 					n.unsent.remove(number)
 				}

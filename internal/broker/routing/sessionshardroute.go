@@ -132,7 +132,9 @@ func (n *PeerNodes) Opening(shards []int) {
 	for _, i := range shards {
 		o := &n.own[i]
 		o.mu.Lock()
-		o.counts, o.digest, o.announced = map[string]int{}, 0, false
+		o.counts = map[string]int{}
+		o.digest = 0
+		o.announced = false
 		o.partial = true
 		o.mu.Unlock()
 	}
@@ -412,7 +414,8 @@ func (s *sessionShardRoute) flushBacklog() {
 	switch {
 	case s.former != nil || s.localDraining:
 	case s.owner != nil:
-		if s.failBroken(); s.phase == peerResuming || len(s.retries)+len(s.backlog) > 0 {
+		s.failBroken()
+		if s.phase == peerResuming || len(s.retries)+len(s.backlog) > 0 {
 			if s.owner.out.resumeShard(s.bit(), s.n.b.Now(), s.retries, s.backlog) {
 				s.drain()
 				s.phase = peerServing

@@ -63,12 +63,18 @@ func (r *nodeRotation) advancePosition(now int64, allowRuns bool) uint64 {
 		if second != r.second+1 {
 			r.currentCount, r.repeats = 0, 0
 		}
-		r.second, r.previousCount, r.currentCount = second, r.currentCount, 0
+		r.second = second
+		r.previousCount = r.currentCount
+		r.currentCount = 0
 	}
-	if r.currentCount++; r.repeats > 0 {
+	r.currentCount++
+	if r.repeats > 0 {
 		r.repeats--
-	} else if r.position++; allowRuns && max(r.currentCount, r.previousCount) >= busyShareRate {
-		r.repeats = shareRunLength - 1
+	} else {
+		r.position++
+		if allowRuns && max(r.currentCount, r.previousCount) >= busyShareRate {
+			r.repeats = shareRunLength - 1
+		}
 	}
 	return uint64(r.position)
 }

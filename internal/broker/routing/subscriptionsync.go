@@ -94,7 +94,8 @@ func (n *PeerNodes) WaitFiltersKnown(ctx context.Context, number uint64) bool {
 // waiters for those changes.
 func (ps *peerStream) handleFilterAck(changes uint64) {
 	ps.mu.Lock()
-	if ps.known = changes; changes >= ps.resendReceipt.Load() {
+	ps.known = changes
+	if changes >= ps.resendReceipt.Load() {
 		ps.resendReceipt.Store(0)
 	}
 	n := 0
@@ -102,7 +103,8 @@ func (ps *peerStream) handleFilterAck(changes uint64) {
 		n++
 	}
 	done := ps.syncWaiters[:n:n]
-	if ps.syncWaiters = ps.syncWaiters[n:]; len(ps.syncWaiters) == 0 {
+	ps.syncWaiters = ps.syncWaiters[n:]
+	if len(ps.syncWaiters) == 0 {
 		ps.syncWaiters = nil
 	}
 	ps.mu.Unlock()

@@ -57,7 +57,8 @@ func (q *unassignedShareQueue) add(m *unassignedShareMessage) {
 	m.outgoingMessage = q.n.beginWait(m.outgoingMessage)
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.list = append(q.list, m); !q.busy {
+	q.list = append(q.list, m)
+	if !q.busy {
 		q.busy = true
 		go q.run() // exits when the queue is empty; the caller may be inside a turn
 		return
@@ -71,7 +72,8 @@ func (q *unassignedShareQueue) run() {
 		q.mu.Lock()
 		all := append(left, q.list...)
 		q.list = nil
-		if q.busy = len(all) > 0; !q.busy {
+		q.busy = len(all) > 0
+		if !q.busy {
 			q.mu.Unlock()
 			return
 		}
@@ -165,7 +167,9 @@ func (n *PeerNodes) assignToMember(m *unassignedShareMessage) bool {
 	nodes, owners, sure := n.locateMembers(m)
 	sure = sure && heard
 	if m.owners != owners { // a shard has moved, so nodes that had no member may have one now
-		m.owners, m.triedNodes, m.later = owners, nil, false
+		m.owners = owners
+		m.triedNodes = nil
+		m.later = false
 	}
 	for _, o := range nodes {
 		if !slices.Contains(m.triedNodes, o.number) && o.out.sendToGroup(m, n.b.Now()) {

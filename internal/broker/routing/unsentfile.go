@@ -89,7 +89,8 @@ func (f *unsentFile) set(node, process uint64) <-chan struct{} {
 	if f.process[node] == process {
 		return f.written
 	}
-	if f.process[node] = process; process == 0 {
+	f.process[node] = process
+	if process == 0 {
 		delete(f.process, node)
 	}
 	text, _ := json.Marshal(f.process) // a map of integers always marshals

@@ -284,7 +284,8 @@ func (t *Tracker) deleteStatus(w Worker, name []byte, order presence.Order) {
 func (t *Tracker) ClearOffline(w Worker, name []byte) (cleared bool) {
 	t.withShard(w, name, func(w Worker, _ *clientShard) {
 		s := t.stored(name)
-		if cleared = s.Order != 0 && !s.Online; cleared {
+		cleared = s.Order != 0 && !s.Online
+		if cleared {
 			t.deleteStatus(w, name, s.Order)
 		}
 	})

@@ -136,7 +136,8 @@ func (t *Tracker) Disconnected(w Worker, socket Socket, clientID string, cause s
 	}
 	s := list[i].status
 	s.State, s.Since, s.Reason = presence.Offline, t.formatNow(w), cause.String()
-	if list[i].socket = nil; cause == session.TakenOver {
+	list[i].socket = nil
+	if cause == session.TakenOver {
 		// The client stays online, unless its new connection fails before the CONNACK.
 		t.checks.At(t.host.Awake()+checkDelay, scheduledCheck{topic: string(name), takenOver: s})
 		return

@@ -141,7 +141,8 @@ func (e *eventLoop) appendConnect(dst []byte, c *client) []byte {
 	p.ClientID = []byte(e.clientID(c))
 	p.HasUsername, p.Username = t.Username != "", []byte(strings.ReplaceAll(t.Username, "{n}", strconv.Itoa(n)))
 	p.HasPassword, p.Password = t.Password != "", []byte(t.Password)
-	if p.HasWill = g.Role == roleDevice && !e.stage.Purge; p.HasWill {
+	p.HasWill = g.Role == roleDevice && !e.stage.Purge
+	if p.HasWill {
 		p.Will = mqtt.Will{Topic: []byte(formatStatusTopic(g.Base, n)), Payload: makeFleetPayload(g, n, 0), QoS: g.QoS, Retain: true}
 	}
 	p.Properties.Has = 0

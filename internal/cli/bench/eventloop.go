@@ -331,7 +331,10 @@ func (e *eventLoop) closeClient(c *client, abruptly bool) {
 	if was == stateSecuring {
 		e.dialer.stopInline(e.number(c))
 	}
-	c.fd, c.state, c.flags, c.buffers = -1, stateClosed, 0, nil
+	c.fd = -1
+	c.state = stateClosed
+	c.flags = 0
+	c.buffers = nil
 	if was == stateUp {
 		e.up--
 	}

@@ -58,7 +58,8 @@ func (s *Scenario) findInvalidEvent() string {
 		if !slices.Contains(possible, event) {
 			return event
 		}
-		if possible = []string{EventBroadcast, EventDisconnect}; event == EventDisconnect {
+		possible = []string{EventBroadcast, EventDisconnect}
+		if event == EventDisconnect {
 			possible = []string{EventReconnect, EventStorm}
 		}
 	}
@@ -97,7 +98,8 @@ func (p *planner) buildFleet() {
 	groups := p.addFleetGroups()
 	p.plan.Devices = p.s.Clients
 	var devices, others []int
-	if others = groups; p.plan.Worker >= firstDeviceWorker {
+	others = groups
+	if p.plan.Worker >= firstDeviceWorker {
 		devices, others = groups, nil
 	}
 	p.stage(Stage{Name: "bystanders", Op: opOpen, Groups: others})
@@ -122,8 +124,11 @@ func (p *planner) buildFleet() {
 		case event == EventConnect:
 			s.Rate = p.rateForWorker(p.s.ConnectRate, devices...)
 		}
-		s.Name, s.Event, s.Unit = event, event, eventUnits[event]
-		if seen[event]++; seen[event] > 1 {
+		s.Name = event
+		s.Event = event
+		s.Unit = eventUnits[event]
+		seen[event]++
+		if seen[event] > 1 {
 			s.Name += " " + strconv.Itoa(seen[event])
 		}
 		p.stage(s)

@@ -230,7 +230,9 @@ func (p *planner) buildChurnOrStorm() {
 	if p.s.Kind == KindStorm {
 		p.open("crowd", true, crowd)
 		p.stage(Stage{Name: "loss", Op: opClose, Groups: []int{crowd}, Abrupt: true})
-		f.Name, f.StayConnected, f.Rate = "storm", true, 0
+		f.Name = "storm"
+		f.StayConnected = true
+		f.Rate = 0
 	}
 	p.stage(f)
 	p.stage(Stage{Name: "close", Op: opClose, Groups: []int{crowd, pubs, subs}})

@@ -48,7 +48,9 @@ func newPublishStage(e *eventLoop, start int64) *publishStage {
 		for n := range g.pubs {
 			p := &g.pubs[n]
 			p.done = p.seq
-			p.acks, p.confirm, p.limit = 0, 0, 0
+			p.acks = 0
+			p.confirm = 0
+			p.limit = 0
 			if g.QoS > 0 {
 				p.acks = 1
 			}

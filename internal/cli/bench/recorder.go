@@ -269,7 +269,9 @@ func (r *stageRecorder) fillBrokerUsage(s *StageResult) {
 	}
 	s.BrokerCPU = (r.last.use.CPU - r.first.use.CPU).Seconds()
 	s.BrokerWritten = r.last.use.Written - r.first.use.Written
-	s.RSSBefore, s.RSSAfter, s.BrokerThreads = r.first.use.RSS, r.last.use.RSS, r.last.use.Threads
+	s.RSSBefore = r.first.use.RSS
+	s.RSSAfter = r.last.use.RSS
+	s.BrokerThreads = r.last.use.Threads
 	if (r.stage.Op == opOpen && !r.stage.Deliver || r.stage.Event == EventConnect) && r.counts.Opened > 0 {
 		s.RSSPerConnection = (s.RSSAfter - s.RSSBefore) / int64(r.counts.Opened)
 	}

@@ -109,7 +109,8 @@ func (s *StageResult) writeConnectedOverTime(b *strings.Builder) {
 	var points []string
 	connected, step := 0.0, (len(s.Series)+7)/8
 	for i, p := range s.Series {
-		if connected += p.Opened * p.Seconds; (len(s.Series)-1-i)%step == 0 {
+		connected += p.Opened * p.Seconds
+		if (len(s.Series)-1-i)%step == 0 {
 			points = append(points, fmt.Sprintf("%.0f after %.0f s", connected, p.At+p.Seconds/2))
 		}
 	}

@@ -79,7 +79,8 @@ func (w *wsCodec) unwrap(b []byte) (plain, replies []byte, err error) {
 	for len(b) > 0 {
 		if w.left == 0 {
 			var ok bool
-			if b, ok = w.header(b); !ok {
+			b, ok = w.header(b)
+			if !ok {
 				break
 			}
 		}

@@ -89,7 +89,8 @@ func (b *Bridge) waitSubscribed(ctx context.Context, name string) error {
 				return nil
 			}
 		}
-		if clock.Sleep(ctx, 50*time.Millisecond); ctx.Err() != nil {
+		clock.Sleep(ctx, 50*time.Millisecond)
+		if ctx.Err() != nil {
 			return errors.Join(fmt.Errorf("inbound connection of connector %s did not come up: %w", name, context.Cause(ctx)), err)
 		}
 	}
@@ -145,7 +146,8 @@ func (b *Bridge) kill(ctx context.Context, nodes ...*Node) error {
 // accept messages again and then calls the say function.
 func (b *Bridge) Run(ctx context.Context, messages int, pause time.Duration, say func(fault string)) error {
 	for b.Acknowledged() < messages {
-		if clock.Sleep(ctx, pause); ctx.Err() != nil {
+		clock.Sleep(ctx, pause)
+		if ctx.Err() != nil {
 			return nil
 		}
 		f := BridgeFaults[b.rng.IntN(len(BridgeFaults))]

@@ -87,7 +87,8 @@ func Supervise(in io.Reader, out io.Writer) error {
 		}
 	}
 	for range 100 { // retry, because a dying process may still create files
-		if err = os.RemoveAll(dir); err == nil {
+		err = os.RemoveAll(dir)
+		if err == nil {
 			break
 		}
 		time.Sleep(10 * time.Millisecond)

@@ -146,7 +146,8 @@ func FreePorts(n int) (ports []int, err error) {
 		}
 		_ = l.Close()
 		taken[p] = true
-		if ports = append(ports, p); len(ports) == n {
+		ports = append(ports, p)
+		if len(ports) == n {
 			return ports, nil
 		}
 	}

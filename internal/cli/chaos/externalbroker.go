@@ -26,7 +26,8 @@ func ProbeBroker(ctx context.Context, urls []string) (*ExternalBroker, error) {
 	if err != nil {
 		t.Version = mqtt.V311
 		var older error
-		if c, older = t.Dial(ctx, 0, client.Options{CleanStart: true}); older != nil {
+		c, older = t.Dial(ctx, 0, client.Options{CleanStart: true})
+		if older != nil {
 			return nil, fmt.Errorf("%s: %w", urls[0], errors.Join(err, older))
 		}
 	}

@@ -14,7 +14,8 @@ type latencies struct {
 
 func (l *latencies) add(d time.Duration) {
 	l.ring[l.next] = d
-	if l.next++; l.next == len(l.ring) {
+	l.next++
+	if l.next == len(l.ring) {
 		l.next, l.full = 0, true
 	}
 }

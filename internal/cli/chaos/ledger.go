@@ -217,7 +217,8 @@ func (ledger *Ledger) recordAck(of, number, partition int, offset uint64, sent t
 			break // earlier outages have also ended, or never will
 		}
 		if _, ok := o.recovery[partition]; !ok && sent.After(o.At) {
-			if o.recovery[partition] = time.Since(o.At); len(o.recovery) == ledger.partitions {
+			o.recovery[partition] = time.Since(o.At)
+			if len(o.recovery) == ledger.partitions {
 				close(o.over)
 			}
 		}
@@ -280,7 +281,8 @@ func (ledger *Ledger) checkDelivery(of, number, receiver int) {
 	if ledger.guarantee == newest { // every new subscription receives the retained message again
 		return
 	}
-	switch ledger.counts.Redelivered++; {
+	ledger.counts.Redelivered++
+	switch {
 	case ledger.guarantee == sharedExactlyOnce && before&bit == 0:
 		ledger.violations.record(&ledger.violations.Duplicated, "message %s was delivered to shared subscription member %d at %.1f s, but another member had received it at %.1f s", nameOf(of, number), receiver, now.Seconds(), m.delivered.Seconds())
 	case ledger.guarantee == exactlyOnce || ledger.guarantee == sharedExactlyOnce:
@@ -369,7 +371,8 @@ type violations struct {
 
 func (v *violations) record(count *int, format string, args ...any) {
 	const limit = 10 // maximum examples per kind
-	if *count++; *count <= limit {
+	*count++
+	if *count <= limit {
 		v.examples = append(v.examples, fmt.Sprintf(format, args...))
 	}
 }

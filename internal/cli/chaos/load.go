@@ -294,7 +294,8 @@ func (c *reconnectingClient) get(ctx context.Context) (*client.Client, error) {
 		if c.beforeDial != nil {
 			c.beforeDial()
 		}
-		if c.conn, err = dial(ctx, c.at, c.opts); err == nil {
+		c.conn, err = dial(ctx, c.at, c.opts)
+		if err == nil {
 			return c.conn, nil
 		}
 		c.conn = nil
@@ -396,7 +397,8 @@ func (l *Load) send(c *reconnectingClient, lane int) (partition int, ok bool) {
 		if err == nil {
 			sent := time.Now()
 			var offset uint64
-			if partition, offset, err = l.publishOnce(conn, p); err == nil {
+			partition, offset, err = l.publishOnce(conn, p)
+			if err == nil {
 				l.recordAck(lane, number, partition, offset, sent)
 				return partition, true
 			}
@@ -443,7 +445,8 @@ func parsePosition(p *mqtt.Properties) (partition int, offset uint64, err error)
 	}
 	first, _ := p.User.Get("partition")
 	second, _ := p.User.Get("offset")
-	if partition, err = strconv.Atoi(string(first)); err == nil {
+	partition, err = strconv.Atoi(string(first))
+	if err == nil {
 		offset, err = strconv.ParseUint(string(second), 10, 64)
 	}
 	return partition, offset, err
@@ -460,7 +463,8 @@ func (l *Load) consume(node int) {
 		}
 		for err == nil {
 			var m *mqtt.Publish
-			if m, err = conn.Receive(l.consuming); err == nil {
+			m, err = conn.Receive(l.consuming)
+			if err == nil {
 				l.handleQueueMessage(m)
 			}
 		}

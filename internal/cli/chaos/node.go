@@ -99,7 +99,9 @@ func (n *Node) spawn() (ready, gone chan struct{}, err error) {
 	if err := cmd.Start(); err != nil {
 		return nil, nil, errors.Join(err, log.Close())
 	}
-	n.state, n.cmd, n.exited = Starting, cmd, gone
+	n.state = Starting
+	n.cmd = cmd
+	n.exited = gone
 	n.c.supervisor.register(cmd.Process.Pid)
 	go func() { // returns when the process exits
 		_ = cmd.Wait() // the node's log shows why it exited

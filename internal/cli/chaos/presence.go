@@ -248,7 +248,8 @@ func (p *presenceLoad) setState(one *presenceClient, number int, state presenceS
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	l := &one.attempts[number]
-	if l.state, l.changedAt = state, time.Since(p.began); state == disconnected && p.degraded {
+	l.state, l.changedAt = state, time.Since(p.began)
+	if state == disconnected && p.degraded {
 		l.state = disconnectUnconfirmed
 	}
 	p.waiveWill(one, l)
@@ -280,7 +281,8 @@ func (p *presenceLoad) Outage(cause string) *Outage {
 			if now-l.changedAt < noticeTime {
 				l.undisturbed = false
 			}
-			if p.waiveWill(one, l); l.state == disconnected && now-l.changedAt < noticeTime {
+			p.waiveWill(one, l)
+			if l.state == disconnected && now-l.changedAt < noticeTime {
 				l.state = disconnectUnconfirmed
 			}
 		}
@@ -304,7 +306,8 @@ func (p *presenceLoad) watch(c *reconnectingClient, node int, ready func()) {
 		}
 		for err == nil {
 			var m *mqtt.Publish
-			if m, err = conn.Receive(l.consuming); err == nil && !m.Retain {
+			m, err = conn.Receive(l.consuming)
+			if err == nil && !m.Retain {
 				p.recordStatus(string(m.Payload), node)
 			}
 		}
@@ -328,7 +331,8 @@ func (p *presenceLoad) recordStatus(what string, watcher int) {
 		return
 	}
 	p.counts.Redelivered++
-	if one.twice |= 1 << watcher; p.clients[i].persistent {
+	one.twice |= 1 << watcher
+	if p.clients[i].persistent {
 		p.violations.record(&p.violations.Duplicated, "subscriber %d received a duplicate will message from persistent client %d (connection %d) at %.1f s", watcher, i, number, time.Since(p.began).Seconds())
 	} else if one.twice == 1<<p.receivers-1 {
 		p.violations.record(&p.violations.Duplicated, "all subscribers received a duplicate will message from client %d (connection %d) at %.1f s", i, number, time.Since(p.began).Seconds())

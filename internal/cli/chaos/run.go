@@ -94,7 +94,8 @@ func (run *Run) Run(ctx context.Context, times int, from ...Fault) error {
 		if err := run.waitHealthy(ctx); err != nil {
 			return ignoreIfDone(ctx, err)
 		}
-		if clock.Sleep(ctx, run.Pause); ctx.Err() != nil {
+		clock.Sleep(ctx, run.Pause)
+		if ctx.Err() != nil {
 			return nil
 		}
 		if err := sides[run.rng.IntN(len(sides))].do(run, ctx); err != nil {

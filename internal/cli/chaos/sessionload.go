@@ -144,7 +144,8 @@ func (p *publisher) send(burst int) bool {
 				p.conn = conn
 				p.via++
 			}
-			if open = p.sendOnce(open); len(open) == 0 {
+			open = p.sendOnce(open)
+			if len(open) == 0 {
 				return true
 			}
 		}
@@ -171,7 +172,8 @@ func (p *publisher) sendOnce(open []*unackedPublish) (left []*unackedPublish) {
 	defer cancel()
 	var err error
 	for _, x := range open {
-		if x.token = nil; err != nil {
+		x.token = nil
+		if err != nil {
 			continue
 		}
 		m.recordConnection(p.lane, x.number, p.via)

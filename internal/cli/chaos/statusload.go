@@ -47,7 +47,8 @@ func (s *statusLoad) visit(i int) {
 	conn, err := l.o.Dial(l.consuming, i%l.o.Nodes, as)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.visitors[as.ClientID] = nil; err != nil {
+	s.visitors[as.ClientID] = nil
+	if err != nil {
 		return
 	}
 	s.visitors[as.ClientID] = conn

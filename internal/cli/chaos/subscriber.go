@@ -78,7 +78,9 @@ func (s *sessionLoad) beginConnection(box int) *subscriberConnection {
 // startChecking requires every message sent from now on to be delivered on v. It must be called
 // with mu held.
 func (s *sessionLoad) startChecking(v *subscriberConnection) {
-	v.begun, v.since, v.next = true, map[int]int{}, map[int]int{}
+	v.begun = true
+	v.since = map[int]int{}
+	v.next = map[int]int{}
 	for _, lane := range s.boxes[v.box].lanes {
 		v.since[lane] = len(s.lanes[lane].messages)
 		v.next[lane] = v.since[lane]

@@ -92,8 +92,13 @@ func (ledger *Ledger) Check() *Result {
 			w.record(&w.Reordered, "messages %s and %s are both stored at offset %d of partition %d", nameOf(a.name[0], a.name[1]), nameOf(b.name[0], b.name[1]), a.offset, a.partition)
 		}
 	}
-	result.Lost, result.Duplicated, result.Reordered, result.Unsent = w.Lost, w.Duplicated, w.Reordered, w.Unsent
-	result.Unexplained, result.SessionsLost, result.Examples = w.Unexplained, w.SessionsLost, w.examples
+	result.Lost = w.Lost
+	result.Duplicated = w.Duplicated
+	result.Reordered = w.Reordered
+	result.Unsent = w.Unsent
+	result.Unexplained = w.Unexplained
+	result.SessionsLost = w.SessionsLost
+	result.Examples = w.examples
 	for _, o := range ledger.outages {
 		f := FailoverTime{Cause: o.Cause, After: o.At.Sub(ledger.began).Seconds(), Took: -1}
 		if len(o.recovery) == ledger.partitions {

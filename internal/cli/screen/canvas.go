@@ -84,7 +84,8 @@ func (c *Canvas) put(x, end int, t StyledText) int {
 	style := c.style(t.Style)
 	for rest := t.Text; rest != "" && x < min(end, c.Width); {
 		var width int
-		if rest, width = c.screen.Put(x, c.line, rest, style); width == 0 {
+		rest, width = c.screen.Put(x, c.line, rest, style)
+		if width == 0 {
 			break
 		}
 		x += width

@@ -85,7 +85,8 @@ func (d *dashboard) topTalkersLoop() {
 		var err error
 		if d.needsTopTalkers.Load() {
 			var b TopTalkers
-			if b, err = MeasureTopTalkers(d.ctx, d.source.Node, d.interval); err == nil {
+			b, err = MeasureTopTalkers(d.ctx, d.source.Node, d.interval)
+			if err == nil {
 				d.mu.Lock()
 				d.busy = b
 				d.mu.Unlock()
@@ -99,7 +100,8 @@ func (d *dashboard) topTalkersLoop() {
 func (d *dashboard) recordSample(x *Sample, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.err = err; err != nil {
+	d.err = err
+	if err != nil {
 		return
 	}
 	if d.latest != nil { // the first sample has no rates
@@ -134,7 +136,9 @@ func (d *dashboard) refreshDetails() {
 func (d *dashboard) open(l *listTab, name string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.opened, d.openedTab, d.details = name, l, nil
+	d.opened = name
+	d.openedTab = l
+	d.details = nil
 	wake.Signal(d.changed)
 }
 

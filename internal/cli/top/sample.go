@@ -122,7 +122,9 @@ func (s *Sampler) Sample(ctx context.Context) (*Sample, error) {
 	if x.Queues, err = s.queues(ctx, x.Time.Sub(cmp.Or(s.sampled, x.Time))); err != nil {
 		return nil, err
 	}
-	x.Alarms, x.Missing, s.sampled = o.Alarms, o.Missing, x.Time
+	x.Alarms = o.Alarms
+	x.Missing = o.Missing
+	s.sampled = x.Time
 	var c admin.Cluster
 	if s.Node.Get(ctx, "/api/v1/cluster", &c) == nil { // fails on a standalone node
 		x.Nodes = c.Nodes
@@ -156,7 +158,9 @@ func (s *Sampler) measureCluster(o *admin.Overview) *Sample {
 		Subscriptions: o.Subscriptions, Retained: o.RetainedMessages, Dropped: o.Dropped, Refused: o.Refused, Load: o.Nodes,
 	}
 	x.Memory.Used, x.Memory.Limit = o.Memory.Used, o.Memory.Limit
-	x.Disk.Free, x.Disk.MinFree, x.Disk.Full = o.Disk.Free, o.Disk.MinFree, o.Disk.Full
+	x.Disk.Free = o.Disk.Free
+	x.Disk.MinFree = o.Disk.MinFree
+	x.Disk.Full = o.Disk.Full
 	// Rates are computed from the difference between two samples' totals. That difference is
 	// meaningful only if both samples cover the same nodes and none of them has restarted.
 	sameProcess := func(a, b admin.NodeSummary) bool { return a.Name == b.Name && a.Started == b.Started }

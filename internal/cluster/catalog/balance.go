@@ -248,7 +248,8 @@ func (c replicaPlacer) findMove(list []Replica, nodes []Node) (index int, to uin
 	for _, r := range worstFirst {
 		index = slices.Index(list, r)
 		rest := slices.Delete(slices.Clone(list), index, index+1)
-		if to = c.pickNode(nodes, rest); to == 0 {
+		to = c.pickNode(nodes, rest)
+		if to == 0 {
 			continue
 		}
 		gain := c.table.countZoneReplicas(rest, r.Node) - c.table.countZoneReplicas(rest, to)

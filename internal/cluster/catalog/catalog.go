@@ -356,7 +356,8 @@ func (t *Table) write(w *WriteConfigDocument) (uint64, error) {
 	if d.Version+1 != w.Version || upload.ID != w.Upload || len(upload.Parts) != w.Part {
 		return 0, ErrOutdated
 	}
-	if upload.Parts = append(slices.Clip(upload.Parts), w.Text); w.More {
+	upload.Parts = append(slices.Clip(upload.Parts), w.Text)
+	if w.More {
 		if t.Uploads == nil {
 			t.Uploads = map[string]DocumentUpload{}
 		}

@@ -234,9 +234,12 @@ func (t *Table) leave(c *LeaveNode) (uint64, error) {
 		delete(t.NodeSettings, c.Node)
 		t.Nodes = slices.DeleteFunc(slices.Clone(t.Nodes), is)
 		t.Drained = slices.DeleteFunc(slices.Clone(t.Drained), func(n uint64) bool { return n == c.Node })
-	} else if t.Leaving = append(t.Leaving, c.Node); len(t.activeNodes()) == 0 {
-		t.Leaving = t.Leaving[:len(t.Leaving)-1]
-		return 0, ErrLastNode
+	} else {
+		t.Leaving = append(t.Leaving, c.Node)
+		if len(t.activeNodes()) == 0 {
+			t.Leaving = t.Leaving[:len(t.Leaving)-1]
+			return 0, ErrLastNode
+		}
 	}
 	t.assignVoters()
 	t.adjustReplicas(c.Successor)

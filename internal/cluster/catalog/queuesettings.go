@@ -102,8 +102,11 @@ func cutPrefetch(text string) (group string, n int) {
 // operator handles them, so they do not expire and are not displaced by later ones.
 func (s *QueueSettings) ForDeadLetters() QueueSettings {
 	d := DefaultSettings()
-	d.ReplicationFactor, d.MinISR, d.ReplicaSync = s.ReplicationFactor, s.MinISR, s.ReplicaSync
-	if d.MaxMessageSize = s.MaxMessageSize; s.MaxBytes > 0 {
+	d.ReplicationFactor = s.ReplicationFactor
+	d.MinISR = s.MinISR
+	d.ReplicaSync = s.ReplicaSync
+	d.MaxMessageSize = s.MaxMessageSize
+	if s.MaxBytes > 0 {
 		// A small limit on a backlog is no reason to refuse dead letters, which accumulate for
 		// longer.
 		d.MaxBytes = max(s.MaxBytes, 16*config.MiB)

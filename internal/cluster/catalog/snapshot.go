@@ -49,7 +49,8 @@ func (t *Table) mapTexts(f func(text string) string) *Table {
 func (t *Table) Snapshot(dst []byte) ([]byte, error) {
 	long, index, size := map[uint64]string{}, uint64(0), 0
 	head, err := json.Marshal(t.mapTexts(func(text string) string {
-		if index++; len(text) < longText {
+		index++
+		if len(text) < longText {
 			return text
 		}
 		long[index], size = text, size+1+2*binary.MaxVarintLen64+len(text)
@@ -97,7 +98,8 @@ func (t *Table) restoreLongTexts(r wire.Decoder) (*Table, error) {
 		long[i] = r.Text()
 	}
 	next := t.mapTexts(func(text string) string {
-		if index++; long[index] != "" {
+		index++
+		if long[index] != "" {
 			text = long[index]
 			delete(long, index)
 		}

@@ -30,7 +30,8 @@ func newFrameReader(r io.Reader, longest int) *frameReader {
 // next reads the next frame, blocking if necessary. The body is valid until the next call.
 func (f *frameReader) next() (kind byte, body []byte, err error) {
 	_, _ = f.r.Discard(f.used) // cannot fail: the bytes are already buffered
-	if f.used = 0; cap(f.long) > 1<<20 {
+	f.used = 0
+	if cap(f.long) > 1<<20 {
 		f.long = nil
 	}
 	head, err := f.r.Peek(4)

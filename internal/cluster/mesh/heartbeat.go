@@ -66,13 +66,18 @@ func (l *link) tick(late byte) {
 	s, pace := &l.silence, &l.peer.detector
 	heard, frames, unread := l.heartbeatReads.Load(), l.peer.traffic.received.Load(), unreadBytes(l.conns[forBeats])
 	lives := heard != s.heard || frames != s.frames || unread > s.unread
-	s.heard, s.frames, s.unread = heard, frames, unread
+	s.heard = heard
+	s.frames = frames
+	s.unread = unread
 	if lives {
 		pace.recordBeat(s.beats)
 		s.beats = 0
-	} else if s.beats++; s.beats > pace.threshold() {
-		pace.markTimedOut()
-		l.end("silence")
+	} else {
+		s.beats++
+		if s.beats > pace.threshold() {
+			pace.markTimedOut()
+			l.end("silence")
+		}
 	}
 }
 

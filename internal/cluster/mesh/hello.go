@@ -181,7 +181,9 @@ func ReadHelloInfo(r io.Reader) HelloInfo {
 func (m *Mesh) clientHandshake(c net.Conn, p *peer, w connectRequest) error {
 	_ = c.SetDeadline(time.Now().Add(helloTimeout))
 	mine := m.hello(p.number)
-	mine.To, mine.connectRequest, mine.Token = p.number, w, m.o.Token
+	mine.To = p.number
+	mine.connectRequest = w
+	mine.Token = m.o.Token
 	if err := writeHello(c, mine); err != nil {
 		return err
 	}
@@ -192,7 +194,8 @@ func (m *Mesh) clientHandshake(c net.Conn, p *peer, w connectRequest) error {
 	if err := theirs.Check(); err != nil {
 		return fmt.Errorf("%w: %w", errRefused, err)
 	}
-	if m.checkRemoval(theirs); m.checkRollback(theirs) {
+	m.checkRemoval(theirs)
+	if m.checkRollback(theirs) {
 		return errOutdated
 	}
 	if theirs.Refusal != "" {
@@ -250,7 +253,8 @@ func (m *Mesh) validateHello(h *hello) (p *peer, why string) {
 	if err := h.Check(); err != nil {
 		return nil, err.Error()
 	}
-	switch p = m.peer(h.Node); {
+	p = m.peer(h.Node)
+	switch {
 	case h.Cluster != m.o.Cluster:
 		return nil, fmt.Sprintf("the nodes belong to different clusters: %s and %s", h.Cluster, m.o.Cluster)
 	case h.Supports < m.requiredLevel():

@@ -198,7 +198,8 @@ func (e *entryAllocation) parse(b []byte) error {
 			v, n = protowire.ConsumeVarint(b)
 		case protowire.BytesType:
 			var data []byte
-			if data, n = protowire.ConsumeBytes(b); field == fieldData {
+			data, n = protowire.ConsumeBytes(b)
+			if field == fieldData {
 				e.Data = data[:len(data):len(data)]
 			}
 		default:

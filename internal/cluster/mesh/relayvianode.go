@@ -133,7 +133,8 @@ func dialAnyRoute[T io.Closer](p *peer, try func(ctx context.Context, over *peer
 func tryRelays[T any](ctx context.Context, p *peer, try func(ctx context.Context, over *peer) (T, error)) (got T, err error) {
 	err = errNoRelay
 	for _, over := range p.relayCandidates() {
-		if got, err = try(ctx, over); err == nil {
+		got, err = try(ctx, over)
+		if err == nil {
 			break
 		}
 	}

@@ -167,7 +167,8 @@ func (p *peer) readSnapshot(c net.Conn, r io.Reader) error {
 		return err
 	}
 	contents := bufio.NewReader(&chunkReader{c: c, r: r})
-	if _, err = contents.Peek(1); err == nil {
+	_, err = contents.Peek(1)
+	if err == nil {
 		if err = p.mesh.groups.Import(group, contents); err != nil {
 			// Treat the failure as a refusal, which is logged only at debug level. The usual cause
 			// is that the Raft group is not open on this node yet.

@@ -82,7 +82,9 @@ func (t *socketTransfer) transferBytes(op string, b []byte, whenReady func(func(
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.buf, t.n, t.errno = b, 0, 0
+	t.buf = b
+	t.n = 0
+	t.errno = 0
 	err := whenReady(t.attempt)
 	t.buf = nil
 	if failed, ok := err.(*net.OpError); ok {

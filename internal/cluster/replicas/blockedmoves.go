@@ -52,7 +52,8 @@ func (con *Controller) explainBlock(l *ClusterLog, s *LogStatus) string {
 	l.mu.Unlock()
 	var wanted, awaited []uint64
 	for _, r := range place.Replicas() {
-		if wanted = append(wanted, r.Node); !s.hasReplica(r) {
+		wanted = append(wanted, r.Node)
+		if !s.hasReplica(r) {
 			awaited = append(awaited, r.Node)
 		}
 	}

@@ -109,7 +109,8 @@ func (c *catalogLog) Apply(entries []replog.Entry) error {
 				c.mu.err = fmt.Errorf("catalog entry %d: %w", entries[i].Index, err)
 				return c.mu.err
 			}
-			if cmd.Result.Value = id; err != nil {
+			cmd.Result.Value = id
+			if err != nil {
 				cmd.Result.Detail = &partition.CommandResult{Value: id, Err: err}
 			}
 		}

@@ -151,7 +151,8 @@ func (l *ClusterLog) send(p *proposal) error {
 		}
 		out.to = tracked
 	}
-	if err = l.dispatch(&out); err == nil && r != nil {
+	err = l.dispatch(&out)
+	if err == nil && r != nil {
 		r.open, r.to = r.open+1, l.leader
 	}
 	return err
@@ -281,8 +282,11 @@ func (l *ClusterLog) drain(line *[]proposal) (refused []rejectedProposal) {
 			// proposal from another node, close its fence. Count a local ordered proposal as failed
 			// and in flight, which holds back later proposals until its proposer has received the
 			// error.
-			if p.fence.close(err); p.ordered && !p.fromRemote() {
-				p.to, l.localInflight.open, l.localInflight.failed = &inflightProposer{log: l, route: &l.localInflight, to: p.to}, l.localInflight.open+1, true
+			p.fence.close(err)
+			if p.ordered && !p.fromRemote() {
+				p.to = &inflightProposer{log: l, route: &l.localInflight, to: p.to}
+				l.localInflight.open = l.localInflight.open + 1
+				l.localInflight.failed = true
 			}
 			refused = append(refused, rejectedProposal{p, err})
 		}
@@ -297,7 +301,9 @@ func (l *ClusterLog) drain(line *[]proposal) (refused []rejectedProposal) {
 func (l *ClusterLog) handleLocalLeadership(by replog.Leadership) {
 	l.mu.Lock()
 	led := l.leader == l.peers.node
-	l.leader, l.term, l.needsInitialCommands = by.Node, by.Term, by.Mine
+	l.leader = by.Node
+	l.term = by.Term
+	l.needsInitialCommands = by.Mine
 	if by.Node == l.peers.node && !by.Mine {
 		l.leader = 0 // elected, but not yet ready to accept proposals
 	}

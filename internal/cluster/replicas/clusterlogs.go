@@ -140,7 +140,8 @@ func (l *ClusterLog) openReplica() error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.local = local; l.isOrphan() {
+	l.local = local
+	if l.isOrphan() {
 		l.checkMembership(minOrphanCheckDelay)
 	}
 	return nil
@@ -150,7 +151,9 @@ func (l *ClusterLog) openReplica() error {
 // nodes.
 func (l *ClusterLog) deleteReplica() error {
 	l.mu.Lock()
-	l.local, l.leader, l.term = nil, 0, 0
+	l.local = nil
+	l.leader = 0
+	l.term = 0
 	l.scheduleFlush()
 	l.mu.Unlock()
 	if err := l.host.Remove(l.group); err != nil {
@@ -221,7 +224,8 @@ func (peers *Peers) runReconciler(stop <-chan struct{}, arrange func(*ClusterLog
 			stepped := make(chan struct{})
 			go func() { // exits when the step returns, at the latest when the log is closed
 				done := arrange(l)
-				if l.reconciling.Store(false); !done {
+				l.reconciling.Store(false)
+				if !done {
 					peers.scheduleReconcile(l)
 				}
 				close(stepped)

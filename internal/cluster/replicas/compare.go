@@ -178,10 +178,12 @@ func (l *ClusterLog) compare(from uint64, until time.Time) (c ReplicaComparison)
 	const attempts = 5
 	for range attempts {
 		var err error
-		if c, err = l.compareOnce(from, until); err == nil {
+		c, err = l.compareOnce(from, until)
+		if err == nil {
 			return c
 		}
-		if c.Problem = err.Error(); !errors.Is(err, errCompacted) {
+		c.Problem = err.Error()
+		if !errors.Is(err, errCompacted) {
 			break
 		}
 	}
@@ -220,7 +222,8 @@ func (l *ClusterLog) compareOnce(lo uint64, until time.Time) (c ReplicaCompariso
 		if err != nil {
 			return c, err
 		}
-		if lo = end; lo < hi && time.Now().After(until) {
+		lo = end
+		if lo < hi && time.Now().After(until) {
 			c.More = true
 			break
 		}

@@ -86,7 +86,8 @@ func Open(ctx context.Context, o Options) (*Controller, error) {
 		d.SetServing(false)
 	}
 	var err error
-	if d.catalog.log, err = o.Logs.Open(catalog.Group, d.catalog, ReplicationSettings{}, d.initialCatalogPlacement()); err == nil {
+	d.catalog.log, err = o.Logs.Open(catalog.Group, d.catalog, ReplicationSettings{}, d.initialCatalogPlacement())
+	if err == nil {
 		// Start the catalog's log first, because the catalog lists the other logs that must be
 		// opened.
 		err = o.Logs.Begin(catalog.Group)

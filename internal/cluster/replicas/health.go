@@ -74,13 +74,16 @@ func (con *Controller) monitorHealth() {
 		}
 		x.setOwnFlag(flagBusy, len(con.o.Sessions) > 0 && con.o.Sessions[0].IsNodeBusy())
 		x.setOwnFlag(flagLoading, len(con.o.Sessions) > 0 && con.o.Sessions[0].IsNodeLoading())
-		if lowChecks++; flags&(flagDiskLow|flagDiskSlow) == 0 {
+		lowChecks++
+		if flags&(flagDiskLow|flagDiskSlow) == 0 {
 			lowChecks = 0
 		}
-		if x.shedding.Store(lowChecks >= shedChecks); lowChecks == shedChecks {
+		x.shedding.Store(lowChecks >= shedChecks)
+		if lowChecks == shedChecks {
 			x.reconcileAll()
 		}
-		if x.shedsSessions.Store(start.check(x)); x.shedsSessions.Load() {
+		x.shedsSessions.Store(start.check(x))
+		if x.shedsSessions.Load() {
 			x.reconcileAll()
 		}
 		con.unavailable.Store(new(unavailable.update(logs, (*ClusterLog).isUnavailable, unavailableChecks)))
@@ -101,7 +104,8 @@ type slowStartDetector struct {
 }
 
 func (d *slowStartDetector) check(peers *Peers) (slow bool) {
-	if d.started = d.started || !peers.hasFlag(peers.node, flagNotServing); d.started {
+	d.started = d.started || !peers.hasFlag(peers.node, flagNotServing)
+	if d.started {
 		return false
 	}
 	for _, n := range peers.Nodes() {
@@ -126,7 +130,8 @@ func (s *logStreaks) update(logs []*ClusterLog, condition func(*ClusterLog) bool
 		if !condition(l) {
 			continue
 		}
-		if next[l] = (*s)[l] + 1; next[l] >= threshold {
+		next[l] = (*s)[l] + 1
+		if next[l] >= threshold {
 			names = append(names, l.name())
 		}
 	}

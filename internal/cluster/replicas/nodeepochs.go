@@ -211,7 +211,8 @@ func (e *nodeEpochTracker) confirmAlive() {
 	if now.Sub(e.lastCheck) > confirmDelay || 2*reachable <= len(e.all) {
 		e.lastDoubt = now
 	}
-	if e.lastCheck = now; e.active && now.Sub(e.lastDoubt) > confirmDelay {
+	e.lastCheck = now
+	if e.active && now.Sub(e.lastDoubt) > confirmDelay {
 		e.controller.o.Successor.ConfirmAlive()
 	}
 }
@@ -275,7 +276,8 @@ func (e *nodeEpochTracker) setWithin(limit time.Duration, node uint64, was, next
 	done := false
 	_, err := e.controller.UpdateDocument(ctx, epochsDocument, func(now catalog.ConfigDocument) (catalog.ConfigDocument, error) {
 		all := parseEpochs(&now)
-		if done = all[node] == was; !done {
+		done = all[node] == was
+		if !done {
 			return now, nil
 		}
 		all[node] = next
@@ -327,7 +329,8 @@ func (e *nodeEpochTracker) claimOrSettle(node uint64, is NodeEpoch) {
 		settled := is
 		settled.Last, settled.Settled = e.controller.o.Successor.SettleNode(node)
 		for settled.Settled && !e.set(node, is, settled) && e.controller.stopping.Err() == nil {
-			if e.refresh(); e.all[node] != is {
+			e.refresh()
+			if e.all[node] != is {
 				return
 			}
 		}
@@ -377,7 +380,8 @@ func (e *nodeEpochTracker) detectDeadNodes() {
 	// A node that has just become the catalog leader, or has just resumed from a process pause,
 	// does not declare any node dead yet. It first gives its peers time to report which nodes they
 	// can reach.
-	if e.pauses = stops; !leads || now.Sub(e.leaderSince) < 4*epochCheckInterval {
+	e.pauses = stops
+	if !leads || now.Sub(e.leaderSince) < 4*epochCheckInterval {
 		return
 	}
 	for _, node := range slices.SortedFunc(maps.Keys(e.all), cmp.Compare[uint64]) {

@@ -210,7 +210,8 @@ func (peers *Peers) awaitRelayedProposals() {
 	}
 	for polls, quiet := 0, 0; polls < 100 && quiet < 3 && len(peers.Nodes()) > 1; polls++ {
 		time.Sleep(10 * time.Millisecond)
-		if quiet++; slices.ContainsFunc(peers.allLogs(), relays) {
+		quiet++
+		if slices.ContainsFunc(peers.allLogs(), relays) {
 			quiet = 0
 		}
 	}

@@ -54,7 +54,8 @@ var ErrOvertakes = fmt.Errorf("%w: an earlier write failed", replog.ErrNotLeader
 // ErrOvertakes if the result is empty.
 func filterCommand(command []byte, to replog.Proposer) ([]byte, error) {
 	if o, ok := to.(OrderedProposer); ok {
-		if command = o.Filter(command); command == nil {
+		command = o.Filter(command)
+		if command == nil {
 			return nil, ErrOvertakes
 		}
 	}
@@ -195,7 +196,8 @@ func (l *ClusterLog) fenceFor(from orderingFenceKey, follows bool) *orderingFenc
 		// If the sender has earlier proposals in flight (follows is true), this node has no record
 		// of them: they were lost, or arrived on an earlier link. Close the new fence at once, so
 		// that this proposal fails and cannot overtake them.
-		if f = new(orderingFence); follows {
+		f = new(orderingFence)
+		if follows {
 			f.close(replog.ErrUnknown)
 		}
 		if l.fences == nil {

@@ -23,10 +23,12 @@ type slowDiskDetector struct{ streak, hold int }
 
 // recordLatency records the write latency at one check, and reports whether the disk is slow.
 func (d *slowDiskDetector) recordLatency(latency time.Duration) bool {
-	if d.streak++; latency < slowWrite {
+	d.streak++
+	if latency < slowWrite {
 		d.streak = 0
 	}
-	if d.hold = max(0, d.hold-1); d.streak >= slowChecks {
+	d.hold = max(0, d.hold-1)
+	if d.streak >= slowChecks {
 		d.hold = slowHoldChecks
 	}
 	return d.hold > 0

@@ -88,7 +88,8 @@ func (q quorumState) countSpareZones(settings map[uint64]catalog.NodeSettings) (
 	slices.Sort(sizes)
 	spare := q.countSpareNodes()
 	for _, size := range slices.Backward(sizes) {
-		if spare -= size; spare >= 0 {
+		spare -= size
+		if spare >= 0 {
 			zones++
 		}
 	}

@@ -51,7 +51,8 @@ func (s *raftStorage) entriesToSend(lo, hi, maxSize uint64) []*raftpb.Entry {
 	}
 	es := limitSize(w.entries, maxSize)
 	w.first += uint64(len(es))
-	if w.entries = w.entries[len(es):]; len(w.entries) == 0 {
+	w.entries = w.entries[len(es):]
+	if len(w.entries) == 0 {
 		s.dropWindows(func(o *catchUpWindow) bool { return o == w })
 	}
 	return es
@@ -96,7 +97,8 @@ func (s *raftStorage) finishWindowRead(w, got *catchUpWindow, err error) {
 	w.entries, w.snap = got.entries, got.snap
 	if err != nil {
 		s.dropWindows(func(o *catchUpWindow) bool { return o == w })
-		if _ = s.translateError(err); s.readErr != nil {
+		_ = s.translateError(err)
+		if s.readErr != nil {
 			s.g.failUnreadable(s.readErr)
 		}
 		return

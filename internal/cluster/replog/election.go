@@ -56,7 +56,8 @@ func (g *Group) campaignOrder(former uint64) []uint64 {
 		byRank := func(a, b uint64) int { return cmp.Compare(SuccessorRank(g.id, a), SuccessorRank(g.id, b)) }
 		slices.SortFunc(voters, byRank)
 		var isVoter bool
-		if at, isVoter = slices.BinarySearchFunc(voters, former, byRank); isVoter {
+		at, isVoter = slices.BinarySearchFunc(voters, former, byRank)
+		if isVoter {
 			at++
 		}
 	}
@@ -84,7 +85,8 @@ func (g *Group) quorumUp() bool {
 func (g *Group) tickLeaderless() {
 	s, v := g.raft.BasicStatus(), &g.election
 	if s.Lead != raft.None {
-		if v.ticks++; g.conf().isVoter(s.Lead) {
+		v.ticks++
+		if g.conf().isVoter(s.Lead) {
 			v.ticks = 0
 		} else if v.ticks > campaignGapTicks {
 			g.replaceLeader(s.Lead) // the leader left the group and its handover message was lost
@@ -109,7 +111,8 @@ func (g *Group) tickLeaderless() {
 	if v.ticks == turn {
 		g.startElection()
 	}
-	if v.ticks++; v.ticks >= end {
+	v.ticks++
+	if v.ticks >= end {
 		v.ticks = 0
 		v.rounds++
 	}
@@ -231,7 +234,8 @@ func (g *Group) promptSuccessors(in *groupInbox) {
 	if !in.ticked {
 		return
 	}
-	if g.idleTicks++; g.idleTicks%campaignGapTicks == 1 {
+	g.idleTicks++
+	if g.idleTicks%campaignGapTicks == 1 {
 		g.send(g.timeoutNow(g.successors[g.idleTicks/campaignGapTicks%len(g.successors)]))
 	}
 }

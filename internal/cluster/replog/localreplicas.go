@@ -42,7 +42,8 @@ func (g *Group) WaitCaughtUp(ctx context.Context) error {
 	applied, err := g.ReadIndex(ctx)
 	for err == nil {
 		var info wal.GroupInfo
-		if info, err = g.host.opt.Log.Info(g.id); err == nil && info.Last >= applied {
+		info, err = g.host.opt.Log.Info(g.id)
+		if err == nil && info.Last >= applied {
 			return nil
 		}
 		if !clock.Sleep(ctx, 10*time.Millisecond) {

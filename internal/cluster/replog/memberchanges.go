@@ -142,7 +142,8 @@ func (c *memberConfig) validateChange(cc *raftpb.ConfChangeV2) (*raftpb.ConfStat
 	}
 	changer := confchange.Changer{Tracker: tracker.MakeProgressTracker(1, 0)}
 	var err error
-	if changer.Tracker.Config, changer.Tracker.Progress, err = confchange.Restore(changer, c.state); err == nil {
+	changer.Tracker.Config, changer.Tracker.Progress, err = confchange.Restore(changer, c.state)
+	if err == nil {
 		changer.Tracker.Config, changer.Tracker.Progress, err = changer.EnterJoint(false, cc.GetChanges()...)
 	}
 	if err != nil {

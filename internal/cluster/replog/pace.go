@@ -136,7 +136,8 @@ func (w *pendingLogWrite) urgent() bool { return w.awaited || w.err != nil }
 func (g *Group) tickRaft() (flows bool) {
 	p, leads := &g.pace, g.leads()
 	flows, p.applied = g.appliedIndex > p.applied, g.appliedIndex
-	if p.stalled++; leads && (flows || g.appliedIndex == g.store.last) {
+	p.stalled++
+	if leads && (flows || g.appliedIndex == g.store.last) {
 		p.stalled = 0
 	}
 	switch {

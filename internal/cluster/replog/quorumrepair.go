@@ -157,7 +157,8 @@ func (g *Group) buildRepairEntries(survivors []uint64) (entries []*raftpb.Entry,
 	self := Member{Replica: g.replica, Node: g.host.opt.Node}
 	changes := []MemberChange{{Member: self}}
 	for _, m := range c.members() {
-		if m.Learner = true; m.Replica != self.Replica {
+		m.Learner = true
+		if m.Replica != self.Replica {
 			changes = append(changes, MemberChange{Member: m, Remove: m.Node == self.Node || !slices.Contains(survivors, m.Node)})
 		}
 	}

@@ -51,7 +51,8 @@ func (w *pendingLogWrite) Durable(err error) {
 func (g *Group) newWrite(responses []*raftpb.Message) *pendingLogWrite {
 	w := &pendingLogWrite{g: g}
 	if m := responses[0]; m.GetType() == raftpb.MsgAppResp && g.isForOther(m) && g.host.opt.Transport != nil {
-		if w.leader = g.nodeOf(m.GetTo()); w.leader != 0 {
+		w.leader = g.nodeOf(m.GetTo())
+		if w.leader != 0 {
 			w.leaderResponse, responses = m, responses[1:]
 		}
 	}
@@ -86,7 +87,10 @@ func (g *Group) persist(es []*raftpb.Entry, st *wal.HardState, snap *raftpb.Snap
 	if w == nil {
 		return g.check(g.host.opt.Log.Append(&u, nil))
 	}
-	g.writing, g.store.voted, u.Admitted, u.DeferSync = w, false, w.reserved, w.deferSync
+	g.writing = w
+	g.store.voted = false
+	u.Admitted = w.reserved
+	u.DeferSync = w.deferSync
 	switch {
 	case len(es) > 0:
 		last := es[len(es)-1]

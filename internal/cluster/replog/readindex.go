@@ -70,7 +70,8 @@ func (g *Group) checkQuorum() {
 // requestReadIndex requests the commit index from the leader. Raft may drop the request silently,
 // in which case tickReads resends it.
 func (g *Group) requestReadIndex(r *pendingReadIndex) {
-	if r.ticks = 0; g.leads() && !g.ready {
+	r.ticks = 0
+	if g.leads() && !g.ready {
 		return // a new leader may not yet have the commit index of earlier terms
 	}
 	g.raft.ReadIndex(binary.LittleEndian.AppendUint64(nil, r.id))
@@ -79,7 +80,8 @@ func (g *Group) requestReadIndex(r *pendingReadIndex) {
 // tickReads resends read index requests that have had no response for readTicks.
 func (g *Group) tickReads() {
 	for _, r := range g.reads {
-		if r.ticks++; r.index == 0 && r.ticks >= readTicks {
+		r.ticks++
+		if r.index == 0 && r.ticks >= readTicks {
 			g.requestReadIndex(r)
 		}
 	}

@@ -152,7 +152,8 @@ func (h *Host) runTurn(g *Group) {
 	if again && g.pace.on {
 		again = g.takeTurn()
 	}
-	if g.mu.run = idle; again {
+	g.mu.run = idle
+	if again {
 		g.wake()
 	}
 }
@@ -185,7 +186,8 @@ func (h *Host) tick() {
 		if h.advance() > 0 {
 			continue
 		}
-		if t.Stop(); h.opt.Transport != nil {
+		t.Stop()
+		if h.opt.Transport != nil {
 			t.Reset(quorumCheckTicks * h.opt.Tick)
 		}
 		select {

@@ -179,7 +179,8 @@ func readEntries(log *wal.Log, group, lo, hi uint64, maxBytes int) ([]*raftpb.En
 func limitSize(es []*raftpb.Entry, maxSize uint64) []*raftpb.Entry {
 	size := uint64(0)
 	for i, e := range es {
-		if size += uint64(len(e.GetData()) + 24); size > maxSize && i > 0 {
+		size += uint64(len(e.GetData()) + 24)
+		if size > maxSize && i > 0 {
 			return es[:i:i]
 		}
 	}
@@ -290,7 +291,8 @@ func (s *raftStorage) evictApplied(applied uint64, keep int) {
 func (s *raftStorage) drop(n int) {
 	s.recentSize -= dataSize(s.recent[:n])
 	// Do not clear the dropped elements, because messages in flight may use the same backing array.
-	if s.recent = s.recent[n:]; len(s.recent) == 0 {
+	s.recent = s.recent[n:]
+	if len(s.recent) == 0 {
 		s.recent = nil
 	}
 }
@@ -346,5 +348,7 @@ func (s *raftStorage) worthCompacting(index uint64) bool {
 func (s *raftStorage) reset(base wal.CompactionPoint) {
 	s.base = base
 	s.last, s.durable = base.Index, base.Index
-	s.recent, s.recentSize, s.lastTerm = nil, 0, 0
+	s.recent = nil
+	s.recentSize = 0
+	s.lastTerm = 0
 }

@@ -55,10 +55,12 @@ type leaderTimeouts struct {
 // lost quorum, a stuck disk and an unfinished joint configuration.
 func (g *Group) checkLeaderTimeouts() {
 	count := func(n *int, on bool, limit int) (due bool) {
-		if *n++; !on {
+		*n++
+		if !on {
 			*n = 0
 		}
-		if due = *n > limit; due {
+		due = *n > limit
+		if due {
 			*n = 0
 		}
 		return due
@@ -256,7 +258,8 @@ func (g *Group) status() Status {
 		r := ReplicaProgress{Member: m}
 		if g.leads() {
 			r.Match, r.InSync = match[m.Replica], !g.sync.isOutOfSync(m.Replica)
-			if r.Lag = s.Last - min(s.Last, r.Match); r.Lag > 0 {
+			r.Lag = s.Last - min(s.Last, r.Match)
+			if r.Lag > 0 {
 				r.LagBytes = g.host.opt.Log.Size(g.id, r.Match+1)
 				r.LagTime = g.growth.age(r.Match+1, g.host.now())
 			}

@@ -308,7 +308,8 @@ func convertAction(action, topics erlangTerm) ([]aclRule, error) {
 		}
 		switch {
 		case !exact:
-			if text = placeholders.Replace(text); strings.Contains(text, "${") {
+			text = placeholders.Replace(text)
+			if strings.Contains(text, "${") {
 				return nil, fmt.Errorf("%s has an unsupported placeholder; use ${username}, ${clientid} or ${client_attrs.NAME}", t)
 			}
 			r.Topics = append(r.Topics, text)

@@ -182,7 +182,8 @@ func (c *converter) listKeys(path string) (keys []string) {
 func (c *converter) takeList(path string) (values []string) {
 	for _, o := range c.findAll(path) {
 		for value := range strings.SplitSeq(o.Take(""), ",") {
-			if value = strings.TrimSpace(value); value != "" && value != emptyList {
+			value = strings.TrimSpace(value)
+			if value != "" && value != emptyList {
 				values = append(values, value)
 			}
 		}

@@ -37,12 +37,14 @@ type hoconDocument struct {
 // parse parses HOCON or JSON text and adds its entries under path. Substitutions and concatenated
 // values are errors, because the importer cannot resolve them reliably.
 func (d *hoconDocument) parse(text, name, path string) (err error) {
-	if d.files++; d.files > maxFiles {
+	d.files++
+	if d.files > maxFiles {
 		return fmt.Errorf("%s: more than %d files are included; check for an include cycle", name, maxFiles)
 	}
 	r := &hoconParser{termReader: termReader{name: name, rest: text, line: 1}, hoconDocument: d}
 	defer recoverSyntaxError(&err)
-	if r.skipChars(" \t\r\n"); r.consumePrefix("{") {
+	r.skipChars(" \t\r\n")
+	if r.consumePrefix("{") {
 		r.object(path, "}")
 	}
 	r.object(path, "")
@@ -163,7 +165,8 @@ func (p *hoconParser) include(path string) {
 }
 
 func (p *hoconParser) value(path string) {
-	if p.depth++; p.depth > maxDepth {
+	p.depth++
+	if p.depth > maxDepth {
 		p.fail("the value is nested too deeply")
 	}
 	defer func() { p.depth-- }()
@@ -202,7 +205,8 @@ func (p *hoconParser) scalar(path string) string {
 	if comment := strings.Index(p.rest[:n], " //"); comment >= 0 {
 		n = comment
 	}
-	switch value = strings.TrimSpace(p.advance(n)); {
+	value = strings.TrimSpace(p.advance(n))
+	switch {
 	case value == "":
 		p.fail("%s has no value", path)
 	case strings.Contains(value, "${"):
@@ -245,7 +249,8 @@ func (p *hoconParser) readString() (text string, ok bool) {
 		if end == `"` && p.rest[n:] != "" && p.rest[n] == '\\' {
 			n++
 		}
-		if n++; n > len(p.rest) {
+		n++
+		if n > len(p.rest) {
 			p.fail("unterminated string")
 		}
 	}

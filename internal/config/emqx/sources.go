@@ -100,7 +100,8 @@ func (c *converter) translatePostgreSQL(from, setting, placeholders string) {
 		c.checkClientTLS(from + "ssl")
 	}
 	u.RawQuery = parameters.Encode()
-	if c.database = cmp.Or(c.database, u.String()); c.database != u.String() {
+	c.database = cmp.Or(c.database, u.String())
+	if c.database != u.String() {
 		server.Refuse("a node uses one PostgreSQL database for users and ACL rules; give both the same server, database, credentials and TLS options")
 	}
 	c.Set(server, to+"url", strconv.Quote(u.String()))

@@ -44,7 +44,8 @@ func (c *converter) translateBridge(b *block) {
 			version.Note("a topic is bridged in both directions, so the remote broker must support MQTT 5.0 for loop detection")
 			break
 		}
-		if c.Set(version, key+"version", `"3.1.1"`); version.Value == "mqttv31" {
+		c.Set(version, key+"version", `"3.1.1"`)
+		if version.Value == "mqttv31" {
 			version.Note("connectors do not use MQTT 3.1, so the remote broker must support 3.1.1")
 		}
 	default:

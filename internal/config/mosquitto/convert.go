@@ -126,7 +126,8 @@ func (c *converter) assignOption(at *cursor, o *imported.Option) {
 		}
 		to = &at.plugin.block
 	case scope == bridgeScope:
-		if to = at.bridge; to == nil {
+		to = at.bridge
+		if to == nil {
 			o.Refuse("no connection line precedes this option in this file; move the option below its 'connection' line")
 		}
 	case scope == globalScope:

@@ -28,7 +28,8 @@ func (c *converter) translateGoAuth(all []*policy) bool {
 	}
 	backends := p.option("backends")
 	for name := range strings.SplitSeq(backends.Take(""), ",") {
-		switch name = strings.TrimSpace(name); name {
+		name = strings.TrimSpace(name)
+		switch name {
 		case "files":
 			c.translateGoAuthFiles(p)
 		case "postgres":
@@ -173,8 +174,11 @@ func (c *converter) translateGoAuthHTTP(p *plugin) {
 	base := "://" + strings.TrimSuffix(net.JoinHostPort(p.option("http_host").Take(""), p.option("http_port").Take("")), ":")
 	if verifies := p.option("http_verify_peer").TakeBool(false); !p.option("http_with_tls").TakeBool(false) {
 		base = "http" + base
-	} else if base = "https" + base; !verifies {
-		p.option("http_with_tls").Note("Millrace always verifies the server's certificate")
+	} else {
+		base = "https" + base
+		if !verifies {
+			p.option("http_with_tls").Note("Millrace always verifies the server's certificate")
+		}
 	}
 	c.Set(p.start, login+"url", strconv.Quote(base+p.option("http_getuser_uri").Take("")))
 	c.SetList(nil, login+"fields", []string{"username=${username}", "password=${password}", "clientid=${clientid}"})

@@ -56,9 +56,12 @@ func (c *converter) translateListeners() (open []*listener) {
 		if first.findAll("port") == nil && len(all) > 1 {
 			c.Note(first.start.Place, first.start.Name, "no listener line precedes this option in this file, so Millrace opens an additional default listener on port 1883, as Mosquitto does")
 		}
-	} else if first.localOnly = len(all) == 1; !first.localOnly {
-		first.reportUnopened()
-		all = all[1:]
+	} else {
+		first.localOnly = len(all) == 1
+		if !first.localOnly {
+			first.reportUnopened()
+			all = all[1:]
+		}
 	}
 	for _, l := range all {
 		if protocol := l.find("protocol"); protocol.Take("mqtt") == "http_api" {

@@ -55,7 +55,8 @@ func (c *converter) assignPlugin(at *cursor, o *imported.Option) {
 	case "global_plugin":
 		p.global = true
 	default:
-		if p.global = c.securityBlock(at, o) == &c.global; !p.global {
+		p.global = c.securityBlock(at, o) == &c.global
+		if !p.global {
 			at.listener.plugins = append(at.listener.plugins, p)
 		}
 	}
@@ -145,7 +146,8 @@ func addSource(source **imported.Option, o *imported.Option) {
 	if o == nil {
 		return
 	}
-	if o.Take(""); *source == nil {
+	o.Take("")
+	if *source == nil {
 		*source = o
 	} else if (*source).Value != o.Value {
 		o.Refuse("%s at %s names a different file than this line does, but Millrace supports only one file of this kind; merge the two files", (*source).Name, (*source).Place)
@@ -213,7 +215,8 @@ func (c *converter) translateFiles(all []*policy) (users, rules *imported.Option
 		if p.identity { // Mosquitto checks no password with use_identity_as_username
 			continue
 		}
-		if withPasswords = cmp.Or(withPasswords, p); p.users.Take("") != withPasswords.users.Take("") {
+		withPasswords = cmp.Or(withPasswords, p)
+		if p.users.Take("") != withPasswords.users.Take("") {
 			p.start.Refuse(conflict, withPasswords.start.Place)
 		}
 	}
@@ -256,7 +259,8 @@ func checkCertificateUsers(all []*policy) {
 		if !p.find("require_certificate").TakeBool(false) {
 			continue
 		}
-		if first = cmp.Or(first, p); first.identity != p.identity {
+		first = cmp.Or(first, p)
+		if first.identity != p.identity {
 			p.start.Refuse("this listener and the listener at %s have different values for use_identity_as_username; use the same value on both, because the Millrace equivalent (access.certificate_user) applies to all listeners", first.start.Place)
 		}
 	}

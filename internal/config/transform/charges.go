@@ -105,7 +105,8 @@ func newSplitter(split func(s, separator string, n int) []string) function {
 		text, separator, limit := a[1].(string), a[2].(string), -1
 		parts := strings.Count(text, separator) + 1
 		if len(a) > 3 {
-			if limit = runtime.ToInt(a[3]); limit >= 0 {
+			limit = runtime.ToInt(a[3])
+			if limit >= 0 {
 				parts = min(parts, limit)
 				limit = parts
 			}

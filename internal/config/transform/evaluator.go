@@ -52,7 +52,8 @@ type cachedInput struct {
 
 func (e *Evaluator) begin(p *Program, m *Input) {
 	e.evaluation = evaluation{program: p, message: m}
-	if clear(e.inputs); p != nil && len(e.inputs) < len(p.inputs) {
+	clear(e.inputs)
+	if p != nil && len(e.inputs) < len(p.inputs) {
 		e.inputs = make([]cachedInput, len(p.inputs))
 	}
 }
@@ -82,7 +83,8 @@ func (e *Evaluator) runColumn(x *expression) (any, error) {
 	if x.input < 0 || e.program.inputs[x.input].name != "payload" {
 		return e.run(x)
 	}
-	if e.classifyPayload(); !e.isJSON {
+	e.classifyPayload()
+	if !e.isJSON {
 		return e.run(x)
 	}
 	cached := &e.inputs[x.input]
@@ -129,7 +131,8 @@ func (e *Evaluator) findField(at int) (gjson.Result, error) {
 				}
 			}
 		}
-		if found = match.value; match.count > 1 {
+		found = match.value
+		if match.count > 1 {
 			return gjson.Result{}, newRepeatedNameError(step)
 		}
 	}
@@ -186,7 +189,8 @@ func (e *Evaluator) readInput(at int) (v any, err error) {
 }
 
 func (e *Evaluator) readPayload(at int) (any, error) {
-	switch e.classifyPayload(); {
+	e.classifyPayload()
+	switch {
 	case e.isJSON:
 		field, err := e.findField(at)
 		if err != nil {
@@ -238,7 +242,8 @@ func (e *Evaluator) readVariable(name string) any {
 		}
 		return levels
 	case "text":
-		if e.classifyPayload(); e.isText {
+		e.classifyPayload()
+		if e.isText {
 			return e.text
 		}
 	case "bytes":
@@ -294,14 +299,18 @@ func (e *Evaluator) decodeJSON(r gjson.Result, depth int) (v any, err error) {
 	r.ForEach(func(key, value gjson.Result) bool {
 		e.work++
 		// Decoded values take many times the size of their text.
-		if e.decoded++; e.decoded > maxWork || e.remainingWork() < 0 {
+		e.decoded++
+		if e.decoded > maxWork || e.remainingWork() < 0 {
 			err = errTooMuchWork
-		} else if v, err = e.decodeJSON(value, depth+1); isArray {
-			items = append(items, v)
-		} else if _, repeated := fields[key.Str]; repeated {
-			err = newRepeatedNameError(key.Str)
 		} else {
-			fields[key.Str] = v
+			v, err = e.decodeJSON(value, depth+1)
+			if isArray {
+				items = append(items, v)
+			} else if _, repeated := fields[key.Str]; repeated {
+				err = newRepeatedNameError(key.Str)
+			} else {
+				fields[key.Str] = v
+			}
 		}
 		return err == nil
 	})
@@ -315,7 +324,8 @@ func (e *Evaluator) remainingWork() int { return maxWork + len(e.message.Payload
 
 // charge counts work against the limits of the evaluation.
 func (e *Evaluator) charge(work int) error {
-	if e.work += work; e.remainingWork() < 0 {
+	e.work += work
+	if e.remainingWork() < 0 {
 		return errTooMuchWork
 	}
 	if e.firstCharged.IsZero() {

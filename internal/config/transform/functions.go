@@ -282,7 +282,8 @@ func newNumberReader(littleEndian bool, convert func(bits uint64, size int) (any
 		if size < 1 || size > 8 || offset < 0 || offset > len(b)-size {
 			return nil, fmt.Errorf("cannot read a %d-byte number at offset %d; the data is %d bytes long", size, offset, len(b))
 		}
-		if b = slices.Clone(b[offset : offset+size]); littleEndian {
+		b = slices.Clone(b[offset : offset+size])
+		if littleEndian {
 			slices.Reverse(b)
 		}
 		bits := uint64(0)

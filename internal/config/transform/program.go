@@ -143,7 +143,8 @@ func (e *Evaluator) Evaluate(p *Program, m *Input) (rows []Row, size int, err er
 	// expressions, so the message is rejected only if the second attempt times out too.
 	for range 2 {
 		e.begin(p, m)
-		if rows, err = e.evaluateRows(); !errors.Is(err, errTooSlow) {
+		rows, err = e.evaluateRows()
+		if !errors.Is(err, errTooSlow) {
 			break
 		}
 	}

@@ -170,7 +170,8 @@ func (c *ClusterSync) selectFile(p *syncedFile) error {
 		one := *p
 		one.path, one.text, one.exists = path, string(text), err == nil
 		if edited := c.edited(&one); edited || p.path == "" && (d.Version == 0 || formatOf(path) == d.Form) {
-			if *p = one; edited {
+			*p = one
+			if edited {
 				return nil
 			}
 		}
@@ -267,7 +268,8 @@ func (c *ClusterSync) UpdateFiles(cfg *config.Config) error {
 	}
 	for _, p := range own {
 		text, spare := wholeText(c.documents[p.name]), c.fallbackPath(p.name)
-		if c.files[p.name] = p.path; formatOf(p.path) != c.documents[p.name].Form {
+		c.files[p.name] = p.path
+		if formatOf(p.path) != c.documents[p.name].Form {
 			c.files[p.name] = spare
 		}
 		switch {
@@ -447,7 +449,8 @@ func (c *ClusterSync) PullUserChanges() []string {
 func (c *ClusterSync) ChangeUsers(ctx context.Context, changes string) error {
 	d := c.documents[datadir.Users]
 	w := catalog.WriteConfigDocument{Name: datadir.Users, ConfigDocument: catalog.ConfigDocument{Text: changes, Version: d.Version + 1}}
-	if w.Append = len(d.Text) >= access.LargeUserFile && d.TailSize+len(changes) < len(d.Text); !w.Append {
+	w.Append = len(d.Text) >= access.LargeUserFile && d.TailSize+len(changes) < len(d.Text)
+	if !w.Append {
 		w.Text = access.CompactUsers(d.Text, append(slices.Clip(d.Tail), changes)...)
 	}
 	ctx, cancel := context.WithTimeout(ctx, pushTimeout(len(w.Text)))

@@ -123,7 +123,8 @@ const recheckWait = 10 * time.Second
 
 // localInvalidate reports whether it has rechecked all affected clients within recheckWait.
 func (nc *NodeComponents) localInvalidate(ctx context.Context, in *Invalidation) (done *bool, err error) {
-	if nc.Users.Invalidate(in.User); in.User == "" {
+	nc.Users.Invalidate(in.User)
+	if in.User == "" {
 		nc.Broker.Access.RecheckRights()
 	} else {
 		nc.Broker.Access.RecheckUsers(map[string]bool{access.FoldName(in.User): true})
@@ -142,7 +143,8 @@ func (a *api) invalidate(ctx context.Context, in *Invalidation) (out Invalidated
 	callerFromContext(ctx).addAuditField("user", in.User)
 	all, missing, err := callNodes(ctx, &a.NodeComponents, peerCall{method: "Invalidate", node: in.Node, timeout: 2 * recheckWait}, in, a.localInvalidate)
 	for _, r := range all {
-		if out.Nodes = append(out.Nodes, r.node); !*r.value {
+		out.Nodes = append(out.Nodes, r.node)
+		if !*r.value {
 			out.Pending = append(out.Pending, r.node)
 			noteUnconfirmed(ctx, r.node)
 		}

@@ -146,7 +146,8 @@ func (a *api) listAccounts(_ context.Context, in *struct {
 	}
 	var some []Account
 	for u := range users {
-		if some = append(some, DescribeUser(u)); len(some) > in.Limit {
+		some = append(some, DescribeUser(u))
+		if len(some) > in.Limit {
 			break
 		}
 	}
@@ -256,7 +257,8 @@ func (a *api) editUsers(ctx context.Context, change func(*access.UserFile) error
 }
 
 func (a *api) getRules(context.Context, *struct{}) (f RuleFile, err error) {
-	if f.Path = a.Access().Rules; f.Path == "" {
+	f.Path = a.Access().Rules
+	if f.Path == "" {
 		return f, NotFound("no ACL file is configured; set access.rules")
 	}
 	text, err := os.ReadFile(f.Path)
@@ -312,7 +314,8 @@ func (a *api) testPermissions(_ context.Context, q *Question) (v Verdict, err er
 		Client:  rules.Client{ID: q.Client, User: q.User, Groups: q.Groups, Listener: q.Listener, Address: at, Tenant: q.Tenant},
 		Publish: q.Publish, Subscribe: q.Subscribe, Receive: q.Receive, ConsumerGroup: q.ConsumerGroup, QoS: q.QoS, Retain: q.Retain,
 	}
-	if asked.External = files.External; files.Large {
+	asked.External = files.External
+	if files.Large {
 		asked.AddUser(a.Users.CopyUsers())
 	} else if err := asked.LoadUser(files.Users); err != nil {
 		return v, err

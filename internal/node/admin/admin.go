@@ -192,7 +192,10 @@ func (s *Server) Serve(o Options) {
 // replaceHandler builds a handler from s.serving. The caller must hold servingMu.
 func (s *Server) replaceHandler() {
 	o := s.serving
-	o.conns, o.logins, o.audit, o.guesses = s.conns, s.logins, &s.audit, s.guesses
+	o.conns = s.conns
+	o.logins = s.logins
+	o.audit = &s.audit
+	o.guesses = s.guesses
 	s.handler.Store(routes(o))
 }
 
@@ -201,7 +204,9 @@ func (s *Server) SetTokens(admin, operator, viewer string) {
 	s.servingMu.Lock()
 	defer s.servingMu.Unlock()
 	if o := &s.serving; o.Token != admin || o.OperatorToken != operator || o.ViewerToken != viewer {
-		o.Token, o.OperatorToken, o.ViewerToken = admin, operator, viewer
+		o.Token = admin
+		o.OperatorToken = operator
+		o.ViewerToken = viewer
 		s.replaceHandler()
 	}
 }

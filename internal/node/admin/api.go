@@ -142,7 +142,8 @@ func decode(b []byte, v any) error {
 	d.DisallowUnknownFields()
 	err := d.Decode(v)
 	if err == nil {
-		if _, err = d.Token(); err == io.EOF {
+		_, err = d.Token()
+		if err == io.EOF {
 			return nil
 		} else if err == nil {
 			return Invalid("request body has extra data after the JSON value")

@@ -171,7 +171,8 @@ func (a *api) revokeKey(ctx context.Context, in *KeyParams) error {
 	found := false
 	return a.updateKeys(ctx, func(all []storedKey) ([]storedKey, error) {
 		rest := slices.DeleteFunc(slices.Clone(all), func(k storedKey) bool { return k.Name == in.Key })
-		if found = found || len(rest) < len(all); !found {
+		found = found || len(rest) < len(all)
+		if !found {
 			return nil, NotFound("API key %s not found", in.Key)
 		}
 		return rest, nil

@@ -120,7 +120,8 @@ func (a *api) listAudit(ctx context.Context, in *struct {
 	for _, r := range responses {
 		all = append(all, *r.value...)
 	}
-	if sortNewestFirst(all); len(all) > in.Limit {
+	sortNewestFirst(all)
+	if len(all) > in.Limit {
 		all, page.Next = all[:in.Limit], all[in.Limit-1].Key
 	}
 	page.Items, page.Missing = make([]Deed, len(all)), missing

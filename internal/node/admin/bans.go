@@ -103,7 +103,8 @@ func (a *api) addBan(ctx context.Context, in *struct {
 	if e.Purge {
 		c.addAuditField("purge", "true")
 	}
-	if err = a.Bans.Add(ctx, e); errors.Is(err, bans.ErrFull) {
+	err = a.Bans.Add(ctx, e)
+	if errors.Is(err, bans.ErrFull) {
 		err = Conflict(err)
 	}
 	return a.describeBan(&e), err

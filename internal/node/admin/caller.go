@@ -121,7 +121,10 @@ func (o *Options) applyLogin(ctx context.Context, c *caller, token string, in *l
 	}
 	role := o.loginRole(o.currentProof(ctx, in, token, c.method != http.MethodGet))
 	if role > Anyone {
-		c.name, c.role, c.authMethod, c.token = in.user, role, "login", token
+		c.name = in.user
+		c.role = role
+		c.authMethod = "login"
+		c.token = token
 	}
 	return role > Anyone
 }
@@ -142,7 +145,9 @@ func (o *Options) authenticateToken(ctx context.Context, c *caller, given string
 			held = true
 		case subtle.ConstantTimeCompare([]byte(given), []byte(t.token)) == 1:
 			o.guesses.RecordSuccess(try)
-			c.name, c.role, c.authMethod = t.name, t.role, "token"
+			c.name = t.name
+			c.role = t.role
+			c.authMethod = "token"
 			return nil
 		}
 	}

@@ -141,7 +141,8 @@ func (q *ClientQuery) parse(now int64) (err error) {
 			return err
 		}
 	}
-	if q.LeftBefore, err = parseAgeParam("offline_for", q.OfflineFor, now); err == nil {
+	q.LeftBefore, err = parseAgeParam("offline_for", q.OfflineFor, now)
+	if err == nil {
 		q.LeftAfter, err = parseAgeParam("offline_within", q.OfflineWithin, now)
 	}
 	return err
@@ -230,7 +231,8 @@ func (a *api) client(ctx context.Context, in *ClientParams) (out ClientDetail, e
 	if found == nil {
 		return out, cmp.Or(err, errNoClient(in.Client, missing...))
 	}
-	if found.Missing = missing; a.Member != nil {
+	found.Missing = missing
+	if a.Member != nil {
 		page, err := a.findRefusals(ctx, "", &refusalQuery{Client: in.Client, Limit: maxDetailItems})
 		if err == nil {
 			found.Refusals = page.Items

@@ -49,7 +49,8 @@ func encodeClientBatch(page *Page[Client]) []byte {
 	var record []byte
 	for i := range page.Items {
 		c := &page.Items[i]
-		if record = append(record[:0], 0); c.Connected {
+		record = append(record[:0], 0)
+		if c.Connected {
 			record[0] = 1
 		}
 		record = binary.AppendUvarint(record, uint64(c.SessionExpiry))

@@ -71,13 +71,15 @@ func (nc *NodeComponents) handleClientsRPC(ctx context.Context, q *clientsRPCReq
 	if list := q.listQuery(); list != nil {
 		limited, cancel := context.WithTimeout(ctx, peerRPCTimeout/3)
 		defer cancel()
-		if a.Loading = nc.Broker.Directory.PrepareList(limited, list) != nil; a.Loading {
+		a.Loading = nc.Broker.Directory.PrepareList(limited, list) != nil
+		if a.Loading {
 			return a, context.Cause(ctx)
 		}
 	}
 	switch s := q.Subscriptions; {
 	case q.Clients != nil:
-		if a.Clients, err = nc.localSortedClients(ctx, q.Clients, q.After, q.Limit); q.Batch {
+		a.Clients, err = nc.localSortedClients(ctx, q.Clients, q.After, q.Limit)
+		if q.Batch {
 			a.Batch, a.Clients = encodeClientBatch(&a.Clients), Page[Client]{}
 		}
 	case s != nil:
@@ -137,7 +139,8 @@ func (nc *NodeComponents) callClientsRPC(ctx context.Context, n *catalog.Node, q
 	for {
 		limited, cancel := context.WithTimeout(ctx, peerRPCTimeout)
 		a, err := membership.Call(limited, nc.Member, n, "Clients", q, func() (*clientsRPCResponse, error) { return nc.handleClientsRPC(ctx, q) })
-		if cancel(); err != nil || !a.Loading {
+		cancel()
+		if err != nil || !a.Loading {
 			return a, err
 		}
 	}
@@ -150,7 +153,8 @@ func paginateCluster[T any](p *NodeComponents, after string, limit int, get func
 	first, place, _ := strings.Cut(after, ":")
 	from := uint64(0)
 	if after != "" {
-		if from, err = strconv.ParseUint(first, 10, 64); err == nil {
+		from, err = strconv.ParseUint(first, 10, 64)
+		if err == nil {
 			_, err = parseCursor(place)
 		}
 		if err != nil {
@@ -222,11 +226,13 @@ func mergeClients(nodes int, after string, limit int, fetch func(after string, l
 	page := Page[Client]{Items: make([]Client, 0, want)}
 	for share := min(want, max(minClientShare, want/nodes*7/6)); ; share = want - len(page.Items) {
 		lists, missing, err := fetch(after, share)
-		if page.Missing = missing; err != nil {
+		page.Missing = missing
+		if err != nil {
 			return page, err
 		}
 		var more bool
-		if page.Items, more = appendMerged(page.Items, lists, share, want); !more {
+		page.Items, more = appendMerged(page.Items, lists, share, want)
+		if !more {
 			return page, nil
 		}
 		if len(page.Items) == want || len(missing) > 0 {

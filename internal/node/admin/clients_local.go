@@ -163,7 +163,8 @@ func parseCursor(text string) (p broker.SubscriptionCursor, err error) {
 	}
 	client, behind, _ := strings.Cut(text, ".")
 	id, err := base64.RawURLEncoding.DecodeString(client)
-	if p.Client = string(id); err == nil {
+	p.Client = string(id)
+	if err == nil {
 		p.Skip, err = strconv.Atoi(behind)
 	}
 	if err != nil || p.Client == "" || p.Skip < 0 || p.Skip > math.MaxInt32 {

@@ -195,7 +195,8 @@ type RepairResult struct {
 
 func (a *api) repairCluster(ctx context.Context, in *struct{ Body RepairRequest }) (out RepairResult, err error) {
 	run := a.Replicas.PlanRepair
-	if out.Applied = in.Body.Apply; out.Applied {
+	out.Applied = in.Body.Apply
+	if out.Applied {
 		run = a.Replicas.Repair
 	}
 	out.Groups, err = run(ctx, in.Body.Nodes)

@@ -143,7 +143,10 @@ func (a *api) describeConnector(s *connector.ConnectorStatus) ConnectorState {
 	if refused := a.Queues.Find([]byte(connector.RefusedQueue(s.Name))); refused != nil {
 		sum.DeadLetters += a.queueSummary(refused).Messages
 	}
-	c.Waiting, c.SetAside, c.Dropped, c.Oldest = sum.Messages, sum.DeadLetters, sum.Dropped, sum.Oldest
+	c.Waiting = sum.Messages
+	c.SetAside = sum.DeadLetters
+	c.Dropped = sum.Dropped
+	c.Oldest = sum.Oldest
 	if oldest, err := time.Parse(time.RFC3339, sum.Oldest); err == nil {
 		c.SecondsUntilFull = secondsUntilFull(time.Since(oldest), float64(sum.Bytes), float64(q.Settings().MaxBytes))
 	}

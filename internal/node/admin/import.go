@@ -143,7 +143,8 @@ func (nc *NodeComponents) runImport(ctx context.Context, db *mosquittodb.Databas
 		return total, err
 	}
 	q := &importRPCRequest{Task: task, FileID: upload.ID, Size: int64(len(upload.Data))}
-	if q.Shards = math.MaxUint64; nc.Member != nil {
+	q.Shards = math.MaxUint64
+	if nc.Member != nil {
 		q.From = nc.Member.ID().Node
 	}
 	local := func(ctx context.Context, q *importRPCRequest) (*importRPCResponse, error) {

@@ -135,7 +135,8 @@ func (s *SingleSignOn) chooseScopes() []string {
 		var metadata struct {
 			Scopes []string `json:"scopes_supported"`
 		}
-		if scopes = []string{"profile", "email"}; s.provider.Claims(&metadata) == nil && slices.Contains(metadata.Scopes, "groups") {
+		scopes = []string{"profile", "email"}
+		if s.provider.Claims(&metadata) == nil && slices.Contains(metadata.Scopes, "groups") {
 			scopes = append(scopes, "groups")
 		}
 	}

@@ -62,7 +62,10 @@ func (o *Overview) addNode(n *nodeOverview) {
 		Name: n.Node, Zone: n.Zone, Version: n.Version, Started: n.Started, Ready: n.Ready, Clients: n.Clients, Connections: n.Connections,
 		MessagesIn: n.Rates["messages_in"], MessagesOut: n.Rates["messages_out"], Latency: n.Latency, Memory: n.Memory, Disk: n.Disk,
 	})
-	o.Connections, o.Clients, o.Sessions, o.Subscriptions = o.Connections+n.Connections, o.Clients+n.Clients, o.Sessions+n.Sessions, o.Subscriptions+n.Subscriptions
+	o.Connections = o.Connections + n.Connections
+	o.Clients = o.Clients + n.Clients
+	o.Sessions = o.Sessions + n.Sessions
+	o.Subscriptions = o.Subscriptions + n.Subscriptions
 	// Use the maximum and not the sum, because every node has a copy of the retained messages.
 	o.RetainedMessages, o.RetainedBytes = max(o.RetainedMessages, n.RetainedMessages), max(o.RetainedBytes, n.RetainedBytes)
 	o.Latency = Latency{max(o.Latency.Loops, n.Latency.Loops), max(o.Latency.Disk, n.Latency.Disk)}
@@ -132,7 +135,8 @@ func (o *Overview) dropMinorityQuorumAlarms() {
 func (o *Overview) checkSettings(all []nodeResponse[nodeOverview]) {
 	count, usual := map[string]int{}, all[0].value
 	for _, r := range all {
-		if count[r.value.Settings]++; count[r.value.Settings] > count[usual.Settings] {
+		count[r.value.Settings]++
+		if count[r.value.Settings] > count[usual.Settings] {
 			usual = r.value
 		}
 	}

@@ -96,8 +96,11 @@ func callNodes[A, Q any](ctx context.Context, nc *NodeComponents, call peerCall,
 		calling.Go(func() { // exits when the RPC returns or times out
 			if nc.Member == nil || nodes[i].Number == nc.Member.ID().Node {
 				values[i], errs[i] = local(ctx, q)
-			} else if values[i], errs[i] = membership.Call[A](limited, nc.Member, &nodes[i], call.method, q, nil); errs[i] != nil {
-				errs[i] = fmt.Errorf("%w: %s: %w", errNodeUnreachable, nodes[i].Name, errs[i])
+			} else {
+				values[i], errs[i] = membership.Call[A](limited, nc.Member, &nodes[i], call.method, q, nil)
+				if errs[i] != nil {
+					errs[i] = fmt.Errorf("%w: %s: %w", errNodeUnreachable, nodes[i].Name, errs[i])
+				}
 			}
 		})
 	}

@@ -179,7 +179,8 @@ func (publish *Publish) message(name string, now int64) (*partition.Message, err
 	if p.Has.Contains(mqtt.PropMessageExpiry) {
 		m.Expires = now + 1000*int64(p.MessageExpiry)
 	}
-	if m.Props = message.AppendWithoutPath(nil, p.AppendForward(nil)); len(m.Props) > 0 {
+	m.Props = message.AppendWithoutPath(nil, p.AppendForward(nil))
+	if len(m.Props) > 0 {
 		if _, err := decodeProperties(m.Props); err != nil {
 			return nil, Invalid("invalid message properties: %v", err)
 		}
@@ -254,7 +255,8 @@ func (a *api) redrive(ctx context.Context, in *struct {
 	}
 	what := queues.RedriveRequest{Limit: redriveLimit, TimeLimit: redriveTimeLimit}
 	if in.Body != nil {
-		if what.Letters = in.Body.Letters; what.Letters != nil && len(what.Letters) == 0 {
+		what.Letters = in.Body.Letters
+		if what.Letters != nil && len(what.Letters) == 0 {
 			return out, Invalid(`field "letters" must not be an empty list; omit it to redrive all dead letters`)
 		}
 		if in.Body.Limit != nil {

@@ -76,7 +76,8 @@ func (a *api) listRetainedLevels(_ context.Context, in *struct {
 	for _, l := range a.Broker.Retained.Store().Levels(in.Under, after, in.Limit+1) {
 		list = append(list, Level{Level: l.Name, Topic: in.Under + l.Name, Retained: l.Retained, Below: l.Below})
 	}
-	if page.Items = list[:min(in.Limit, len(list))]; len(list) > in.Limit {
+	page.Items = list[:min(in.Limit, len(list))]
+	if len(list) > in.Limit {
 		page.Next = "/" + list[in.Limit-1].Level
 	}
 	return page, nil
@@ -104,7 +105,8 @@ func (a *api) listRetained(_ context.Context, in *struct {
 	c := a.Broker.Retained.Store().Walk(in.Filter)
 	if in.After != "" {
 		var ok bool
-		if c, ok = a.Broker.Retained.Store().Resume(in.Filter, in.After); !ok {
+		c, ok = a.Broker.Retained.Store().Resume(in.Filter, in.After)
+		if !ok {
 			return page, Invalid(`invalid cursor %q in parameter "after"; use the value of "next" from the previous page`, in.After)
 		}
 	}

@@ -32,7 +32,8 @@ func (a *api) retainedAt(ctx context.Context, in *struct {
 	}
 	out.Items, out.Gaps = make([]PastMessage, len(values)), a.describeGaps(gaps)
 	for i, v := range values {
-		if out.Items[i] = (PastMessage{Topic: v.Topic, Unknown: v.Unknown}); v.Message != nil {
+		out.Items[i] = (PastMessage{Topic: v.Topic, Unknown: v.Unknown})
+		if v.Message != nil {
 			out.Items[i] = a.describeHistoryMessage(v.Message)
 		}
 	}
@@ -46,7 +47,8 @@ func (nc *NodeComponents) findRetained(ctx context.Context, filter string, at ti
 		all, size := map[string]*history.PastMessage{}, 0
 		return all, nc.eachRetained(filter, func(m *history.PastMessage) error {
 			all[m.Topic] = m
-			if size += len(m.Topic) + len(m.Payload); size > history.MaxRetainedAtBytes {
+			size += len(m.Topic) + len(m.Payload)
+			if size > history.MaxRetainedAtBytes {
 				return history.ErrTooManyRetained
 			}
 			return nil

@@ -49,7 +49,8 @@ func (a *api) findBirths(ctx context.Context, list []messagePlace) []sparkplug.B
 	f := birthFinder{a: a, last: map[string]*history.PastMessage{}}
 	topics, order := make([]births.Topic, len(list)), []int{}
 	for i, m := range list {
-		if topics[i], _ = births.ParseTopic(m.topic); topics[i].UsesAliases() {
+		topics[i], _ = births.ParseTopic(m.topic)
+		if topics[i].UsesAliases() {
 			order = append(order, i)
 			f.last[topics[i].Birth().String()], f.last[topics[i].NodeBirth().String()] = unsearched, unsearched
 		}
@@ -106,7 +107,8 @@ var unsearched = &history.PastMessage{MessagePosition: history.MessagePosition{T
 func (f *birthFinder) findBefore(ctx context.Context, name string, at history.MessagePosition) *history.PastMessage {
 	for m := f.last[name]; m != nil && m.Compare(at) > 0; m = f.last[name] {
 		var err error
-		if f.queries++; f.failed || f.queries > maxBirthQueries {
+		f.queries++
+		if f.failed || f.queries > maxBirthQueries {
 			f.failed = true
 			return nil
 		} else if m.Time > at.Time {
@@ -144,7 +146,8 @@ func (f *birthFinder) searchIndex(ctx context.Context, until int64) error {
 // searchMessages replaces the certificate of a topic with the last one before a position.
 func (f *birthFinder) searchMessages(ctx context.Context, name string, at history.MessagePosition) error {
 	page, err := f.a.Past.Find(ctx, &history.Query{Filter: name, Until: at.Time + 1, Newest: true, After: at, Limit: 1})
-	if f.last[name] = nil; err == nil && len(page.List) > 0 {
+	f.last[name] = nil
+	if err == nil && len(page.List) > 0 {
 		f.last[name] = &page.List[0]
 	}
 	return err

@@ -116,7 +116,8 @@ func mergeNodeSeries(all []nodeResponse[History], missing []string, only string,
 		if only != "" && r.node != only {
 			continue
 		}
-		if found = true; slices.Contains(missing, r.node) {
+		found = true
+		if slices.Contains(missing, r.node) {
 			sum.Missing = append(sum.Missing, r.node)
 		}
 		one := grid.blank()

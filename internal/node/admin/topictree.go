@@ -85,7 +85,8 @@ func (a *api) topicTree(ctx context.Context, in *struct {
 		return out, err
 	}
 	out = TopicTree{Since: a.optionalDate(tree.Since), Now: Date(clock.Date(now)), Gaps: a.describeGaps(gaps)}
-	if out.Items = a.describeHistoryTopics(ctx, tree.Branches, values); tree.More {
+	out.Items = a.describeHistoryTopics(ctx, tree.Branches, values)
+	if tree.More {
 		out.Next = "/" + out.Items[len(out.Items)-1].Topic
 	}
 	return out, nil
@@ -109,7 +110,8 @@ func (nc *NodeComponents) addRetainedTopics(q *history.TopicTreeQuery) map[strin
 	}
 	err := nc.eachRetained(filter, func(m *history.PastMessage) error {
 		all[m.Topic] = m
-		if size += len(m.Topic); size > maxRetainedNames {
+		size += len(m.Topic)
+		if size > maxRetainedNames {
 			return history.ErrTooManyRetained
 		}
 		return nil

@@ -115,7 +115,8 @@ func (nc *NodeComponents) handleTracesRPC(ctx context.Context, q *tracesRPCReque
 		if q.ID != 0 && t.Number != q.ID {
 			continue
 		}
-		if a.Traces = append(a.Traces, nc.describeTrace(t)); q.Delete {
+		a.Traces = append(a.Traces, nc.describeTrace(t))
+		if q.Delete {
 			nc.Broker.Traces().End(t.Number)
 		} else if q.ID != 0 {
 			a.Records, a.Ended = nc.readTrace(ctx, t, q)
@@ -152,7 +153,9 @@ func mergeTraces(responses []nodeResponse[tracesRPCResponse]) []Trace {
 	for _, r := range responses {
 		for _, t := range r.value.Traces {
 			if at := slices.IndexFunc(all, func(other Trace) bool { return other.ID == t.ID }); at >= 0 {
-				all[at].Records, all[at].Lost, all[at].Ended = all[at].Records+t.Records, all[at].Lost+t.Lost, all[at].Ended && t.Ended
+				all[at].Records = all[at].Records + t.Records
+				all[at].Lost = all[at].Lost + t.Lost
+				all[at].Ended = all[at].Ended && t.Ended
 			} else {
 				all = append(all, t)
 			}
@@ -229,7 +232,8 @@ func (a *api) traceRecords(ctx context.Context, in *struct {
 			return out, cmp.Or(err, errNoTrace(in.Trace, missing...))
 		}
 		out = mergeRecords(responses, q)
-		if out.Next, out.Missing = q.After[a.Name], missing; len(out.Items) > 0 || out.Ended || !time.Now().Before(end) {
+		out.Next, out.Missing = q.After[a.Name], missing
+		if len(out.Items) > 0 || out.Ended || !time.Now().Before(end) {
 			return out, nil
 		}
 	}

@@ -238,7 +238,8 @@ func (l *List) RecordFlapping(ctx context.Context) {
 			}
 			return all
 		})
-		if cancel(); err != nil {
+		cancel()
+		if err != nil {
 			l.log.Warn("failed to ban flapping clients", "clients", len(batch), "error", err)
 		} else {
 			l.log.Warn("banned flapping clients", "clients", len(batch), "first", batch[0].Value, "reason", batch[0].Reason)

@@ -103,7 +103,8 @@ func (e *Eraser) run(ctx context.Context) {
 		case <-purge:
 			purge = nil
 		case <-erase:
-			if erase = nil; !e.erase(ctx) {
+			erase = nil
+			if !e.erase(ctx) {
 				erase = time.After(max(retryInterval, min(time.Until(e.settled), 3*retryInterval)))
 			}
 		case <-ctx.Done():
@@ -141,7 +142,8 @@ func (e *Eraser) erase(ctx context.Context) bool {
 	final := !time.Now().Before(e.settled)
 	done, err := e.erasure.Run(ctx)
 	if done && final {
-		if err = e.o.Dir.Write(datadir.ErasedFile, e.checksum()); err == nil {
+		err = e.o.Dir.Write(datadir.ErasedFile, e.checksum())
+		if err == nil {
 			e.o.Logger.Info("deleted history messages were erased from disk")
 			return true
 		}

@@ -212,7 +212,8 @@ func (l blockLog) Read(from, to uint64) (list []history.StoredBlock, err error) 
 				list = append(list, history.StoredBlock{Offset: m.Offset, Time: m.Time, Data: m.Message.Payload})
 			}
 		}
-		if from = next; len(found) == 0 {
+		from = next
+		if len(found) == 0 {
 			break
 		}
 	}

@@ -76,7 +76,8 @@ func (m *LocalMember) fetchEntry(ctx context.Context, node uint64, damaged wal.D
 		if err != nil {
 			return nil, err
 		}
-		if e.Tag, e.Data = a.Tag, append(e.Data, a.Data...); len(a.Data) < entryChunkSize {
+		e.Tag, e.Data = a.Tag, append(e.Data, a.Data...)
+		if len(a.Data) < entryChunkSize {
 			return e, nil
 		}
 	}

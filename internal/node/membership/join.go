@@ -110,7 +110,10 @@ func (m *LocalMember) tryJoin(ctx context.Context) (joined bool, err error) {
 
 // completeJoin adopts and saves the identity and node list from a join response.
 func (m *LocalMember) completeJoin(a *joinResponse) error {
-	m.id.Cluster, m.id.Node, m.nodes, m.justJoined = a.Cluster, a.Number, a.Nodes, true
+	m.id.Cluster = a.Cluster
+	m.id.Node = a.Number
+	m.nodes = a.Nodes
+	m.justJoined = true
 	if err := m.writeNodes(a.Nodes); err != nil {
 		return err
 	}

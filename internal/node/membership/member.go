@@ -265,7 +265,10 @@ func (m *LocalMember) Connect(host *replog.Host, nodes *routing.PeerNodes, serve
 	o.Peers = replicas.NewPeers(m.id.Node, m.mesh.Post, m.mesh.PauseCount)
 	m.visit, o.Settings = serveForwarded, m.settings
 	o.Logs = replicas.NewClusterLogs(host, o.Peers)
-	o.Self, o.Nodes, o.Successor, o.PeerLevel = &m.self, m.updateNodes, nodes, m.mesh.PeerLevel
+	o.Self = &m.self
+	o.Nodes = m.updateNodes
+	o.Successor = nodes
+	o.PeerLevel = m.mesh.PeerLevel
 	all := make([]mesh.Node, len(m.nodes))
 	for i, n := range m.nodes {
 		all[i] = mesh.Node(n)

@@ -66,7 +66,8 @@ func (c *converter) convertMessage(old *mosquittodb.StoredMessage) (*message.Mes
 	if len(props.ResponseTopic) > topic.MaxLength {
 		return nil, errors.New("the Response Topic is too long for the tenant")
 	}
-	if m.Props = message.VerifyPath(props.AppendForward(nil), old.Topic, m.Topic, m.Payload); old.Expires != 0 {
+	m.Props = message.VerifyPath(props.AppendForward(nil), old.Topic, m.Topic, m.Payload)
+	if old.Expires != 0 {
 		m.Expires = c.nodeTime(old.Expires)
 	}
 	return m, nil
@@ -250,7 +251,10 @@ func (c *converter) convertSession(old *mosquittodb.StoredSession) *session.Snap
 	for _, f := range old.Filters {
 		filter, _ := c.unmount(f.Filter) // checkMountPoint has accepted it
 		s := &session.Subscription{Filter: c.Tenant.Filter(filter)}
-		s.QoS, s.NoLocal, s.RetainAsPublished, s.ID = f.QoS, f.NoLocal, f.RetainAsPublished, f.ID
+		s.QoS = f.QoS
+		s.NoLocal = f.NoLocal
+		s.RetainAsPublished = f.RetainAsPublished
+		s.ID = f.ID
 		if err := c.Broker.Importer.CheckImportedFilter(c.Tenant, s.Filter); err != nil {
 			c.report.Subscriptions.Invalid++
 			c.report.addProblem("session %.200q: subscription %.200q: %v", old.ClientID, f.Filter, err)
@@ -297,7 +301,8 @@ func (c *converter) convertDelivery(d mosquittodb.SessionMessage) (o session.Sna
 	}
 	m, known := c.messages[d.Message]
 	if !known {
-		if m.Message, m.err = c.convertMessage(d.Message); m.err == nil {
+		m.Message, m.err = c.convertMessage(d.Message)
+		if m.err == nil {
 			m.err = c.Broker.Importer.CheckImportedMessage(c.Tenant, m.Message, false)
 		}
 		if m.err == nil && !c.hasMountPoint() {

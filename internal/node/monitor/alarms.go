@@ -314,7 +314,8 @@ func (a *alarms) checkClients(now int64, troubles []insight.Refusal) {
 			continue
 		}
 		seen[about{code, r.Client}] = true
-		if named[code]++; named[code] <= maxClientsPerCode {
+		named[code]++
+		if named[code] <= maxClientsPerCode {
 			a.add(code, "warning", r.Client, "%s", text)
 			a.active[len(a.active)-1].Since = r.First
 		}

@@ -52,7 +52,9 @@ func (m *Monitor) Measurement() *Measurement {
 		c := QueueCounters{Partitions: len(q.Partitions), Received: received[q.Name]}
 		for _, p := range q.Partitions {
 			if s := p.LocalStatus(); s.Leads {
-				c.Led, c.Depth, c.Stored = c.Led+1, c.Depth+s.Depth, c.Stored+s.End
+				c.Led = c.Led + 1
+				c.Depth = c.Depth + s.Depth
+				c.Stored = c.Stored + s.End
 			}
 		}
 		x.Queues[q.Name] = c
@@ -187,7 +189,10 @@ func (q *queueSeries) measure(now int64, name string, partitions int, nodes map[
 		return nil
 	}
 	before, at := q.sum, q.at
-	if q.sum, q.at, q.received = sum, now, received; at == 0 || sum.Stored < before.Stored {
+	q.sum = sum
+	q.at = now
+	q.received = received
+	if at == 0 || sum.Stored < before.Stored {
 		return nil // the queue is new, or was created again
 	}
 	seconds, in := float64(now-at)/1000, float64(sum.Stored-before.Stored)

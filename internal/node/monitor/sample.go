@@ -12,13 +12,17 @@ import (
 // Sample fills in s from the counters of the node's components.
 func (m *Monitor) Sample(s *metrics.Sample) {
 	state := m.sources.Broker.State()
-	s.Connections, s.Clients, s.Sessions = state.Connections, state.Clients, state.Sessions
+	s.Connections = state.Connections
+	s.Clients = state.Clients
+	s.Sessions = state.Sessions
 	s.LoadingShards = uint64(m.sources.Broker.Shards.LoadingShards())
 	s.Subscriptions = state.Subscriptions
 	s.RetainedMessages, s.RetainedBytes = state.RetainedMessages, state.RetainedBytes
 	s.Loops, s.LoopWait = uint64(len(m.sources.Poller.Loops())), m.loopWait.Load()
 	s.LongestTurn, s.Broadcasts = m.longestTurn.Load(), uint64(m.sources.Broker.PendingBroadcasts())
-	s.ListenerConnections, s.ListenerRefused, s.CertificateLeft = map[string]uint64{}, map[string]uint64{}, map[string]uint64{}
+	s.ListenerConnections = map[string]uint64{}
+	s.ListenerRefused = map[string]uint64{}
+	s.CertificateLeft = map[string]uint64{}
 	today := m.clock.Date(m.clock.Now())
 	for _, l := range m.sources.Listeners.Listeners() {
 		s.ListenerConnections[l.Name()] = uint64(l.Connections())
@@ -143,7 +147,9 @@ func (m *Monitor) sampleAccess(s *metrics.Sample) {
 	for _, source := range m.sources.Access.SourceStatus() {
 		s.AccessRequests[source.Setting], s.AccessFailures[source.Setting] = source.Requests, source.Failures
 	}
-	s.TenantClients, s.TenantMessages, s.TenantBytes = map[string]uint64{}, map[[2]string]uint64{}, map[[2]string]uint64{}
+	s.TenantClients = map[string]uint64{}
+	s.TenantMessages = map[[2]string]uint64{}
+	s.TenantBytes = map[[2]string]uint64{}
 	for i, u := range m.sources.Broker.TenantUsage() {
 		if i >= maxTenantLabels {
 			u.Tenant = broker.OtherTenants

@@ -8,7 +8,9 @@ import (
 
 // sampleCluster fills in the cluster metrics. They stay empty on a standalone node.
 func (m *Monitor) sampleCluster(s *metrics.Sample) {
-	s.NodeBytes, s.NodeRoundTrip, s.NodeSkew = map[[2]string]uint64{}, map[string]uint64{}, map[string]uint64{}
+	s.NodeBytes = map[[2]string]uint64{}
+	s.NodeRoundTrip = map[string]uint64{}
+	s.NodeSkew = map[string]uint64{}
 	s.ReplicasOutOfSync, s.ReplicaLag = map[string]uint64{}, map[string]uint64{}
 	s.ReplicaLagBytes, s.ReplicaLagTime = map[string]uint64{}, map[string]uint64{}
 	mesh, self := m.sources.Store.Member.Mesh(), m.sources.Store.Member.ID().Node

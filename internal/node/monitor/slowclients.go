@@ -44,7 +44,8 @@ func (a *alarms) checkSlowClients() {
 		if c.intervals < slowIntervals {
 			continue
 		}
-		if count++; count <= maxClientsPerCode {
+		count++
+		if count <= maxClientsPerCode {
 			a.add("slow_client", "warning", id, "the client acknowledges messages too slowly; its backlog is %d messages and is not shrinking", c.Messages)
 		}
 	}

@@ -142,11 +142,15 @@ func (s *Storage) captureImage() (i *backupImage, err error) {
 	}
 	i.addText(datadir.FormatFile, datadir.FormatText())
 	if s.Sessions == nil {
-		if err = hold(); err == nil {
+		err = hold()
+		if err == nil {
 			err = i.addDir(s.fs, filepath.Join(s.root, datadir.State))
 		}
-	} else if i.tables, err = s.Sessions.Tables.Checkpoint(filepath.Join(s.root, datadir.Checkpoint), hold); err == nil {
-		err = i.addTables()
+	} else {
+		i.tables, err = s.Sessions.Tables.Checkpoint(filepath.Join(s.root, datadir.Checkpoint), hold)
+		if err == nil {
+			err = i.addTables()
+		}
 	}
 	if err != nil {
 		return i, err

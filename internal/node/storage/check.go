@@ -102,7 +102,10 @@ func (c *dataChecker) checkLog(known wal.ExpectedEnd) error {
 	if err != nil {
 		return err
 	}
-	c.Log.Segments, c.Log.FreeSegments, c.Log.Records, c.Log.Bytes = rep.Segments, rep.Free, rep.Records, rep.Bytes
+	c.Log.Segments = rep.Segments
+	c.Log.FreeSegments = rep.Free
+	c.Log.Records = rep.Records
+	c.Log.Bytes = rep.Bytes
 	c.Log.Groups, c.Log.Interrupted = len(rep.Groups), rep.TornTail
 	for _, err := range rep.Problems {
 		var at *wal.CorruptError

@@ -88,7 +88,8 @@ func (s *Storage) keepRepairingLog(log *slog.Logger, peers *replicas.Peers) {
 		if s.repairRecords(log, peers, unreadable) > 0 {
 			delay = minRepairDelay
 		}
-		if retry = time.After(delay); len(s.WAL.ListDamage()) == 0 {
+		retry = time.After(delay)
+		if len(s.WAL.ListDamage()) == 0 {
 			retry = nil
 			h.repairs.Add(1)
 			h.lastRepair.Store(new(time.Now()))
@@ -115,12 +116,14 @@ func (s *Storage) repairRecords(log *slog.Logger, peers *replicas.Peers, records
 			}
 			log.Warn("failed to repair a log entry, retrying", "group", r.Group, "entry", r.Index, "error", err)
 		case g != nil:
-			if g.AdvancePast(r.Index); peers != nil {
+			g.AdvancePast(r.Index)
+			if peers != nil {
 				peers.RequestAdvance(r.Group, r.Index)
 			}
 		}
 		if !slices.Contains(blocked, r.Group) {
-			if blocked = append(blocked, r.Group); g != nil {
+			blocked = append(blocked, r.Group)
+			if g != nil {
 				g.ForceCompaction()
 			}
 		}
@@ -166,7 +169,8 @@ func (s *Storage) keepScrubbing(log *slog.Logger, cfg config.Storage) {
 func (s *Storage) scrubData(rate int64) error {
 	ctx, unpaced := s.healer.ctx, int64(0)
 	pace := func(bytes int64) error {
-		if unpaced += bytes; unpaced >= scrubBurst {
+		unpaced += bytes
+		if unpaced >= scrubBurst {
 			clock.Sleep(ctx, time.Duration(unpaced)*time.Second/time.Duration(rate))
 			unpaced = 0
 		}

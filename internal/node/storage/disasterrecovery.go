@@ -73,7 +73,8 @@ func convertToSingleNode(fs vfs.FS, dir string, o conversionOptions, begin func(
 	}
 	all, err := e.survey(o.keepAccess)
 	for i := 0; i < len(o.others) && err == nil && len(e.missing) > 0; i++ {
-		if err = e.copyMissing(fs, o.others[i]); err == nil {
+		err = e.copyMissing(fs, o.others[i])
+		if err == nil {
 			all, err = e.survey(o.keepAccess)
 		}
 	}
@@ -141,7 +142,8 @@ func (d *disasterRecovery) copyMissing(fs vfs.FS, dir string) error {
 	}
 	for _, m := range d.missing {
 		var ok bool
-		if ok, err = replog.Copy(from.wal, d.wal, m.Group); ok {
+		ok, err = replog.Copy(from.wal, d.wal, m.Group)
+		if ok {
 			if shard, is := isShard(m.Group); is {
 				err = d.copyShardState(from, shard)
 			}

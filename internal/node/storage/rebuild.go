@@ -95,7 +95,8 @@ func (s *Storage) quarantineIfRequested(ctx context.Context, o *Options, tables 
 			return err
 		}
 	}
-	if err = sessionstore.MoveStore(tables, filepath.Join(s.root, datadir.QuarantineName(datadir.State, node))); err == nil {
+	err = sessionstore.MoveStore(tables, filepath.Join(s.root, datadir.QuarantineName(datadir.State, node)))
+	if err == nil {
 		s.identity, err = s.Dir.QuarantineLog(node)
 	}
 	if err != nil {

@@ -63,7 +63,8 @@ func restore(fs vfs.FS, first io.Reader, dir string, progress func(done, total i
 	var m *backup.Manifest // manifest of the first backup
 	for i, r := range append([]io.Reader{first}, others...) {
 		t := &restoreTarget{fs: fs, dir: dir, progress: progress}
-		if targets[i] = t; i > 0 {
+		targets[i] = t
+		if i > 0 {
 			t.dir = path.Join(dir, fmt.Sprint("of-other-", i))
 			defer os.RemoveAll(t.dir) // best effort: leftovers only waste disk space
 			err = fs.MkdirAll(t.dir)
@@ -168,11 +169,13 @@ type restoredFile struct {
 }
 
 func (f *restoredFile) Write(b []byte) (n int, err error) {
-	if n = len(b); f.file != nil {
+	n = len(b)
+	if f.file != nil {
 		n, err = f.file.WriteAt(b, f.off)
 	}
 	f.off += int64(n)
-	if f.t.done += int64(n); f.t.progress != nil {
+	f.t.done += int64(n)
+	if f.t.progress != nil {
 		f.t.progress(f.t.done, f.t.total)
 	}
 	return n, err

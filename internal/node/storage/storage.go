@@ -221,7 +221,8 @@ func (s *Storage) openLogs(ctx context.Context, o *Options) error {
 		ro.Sessions, visit = owners.Machines(), owners.Visit
 	}
 	majority := "waiting for a majority of the nodes" + s.explainLowDisk()
-	if s.Member.Connect(s.logs, o.Routing, visit, &ro); ro.Peers != nil {
+	s.Member.Connect(s.logs, o.Routing, visit, &ro)
+	if ro.Peers != nil {
 		o.Step(majority)
 	}
 	// Start repairing the log before startup completes. Reaching a quorum may require sending an
@@ -406,7 +407,11 @@ func (s *Storage) historyQueue(h *config.PublishHistory) (catalog.QueueSettings,
 		}
 	}
 	q := catalog.DefaultSettings()
-	q.Retention, q.MaxAge, q.MaxBytes, q.MaxMessageSize, q.DedupWindow = "log", h.MaxAge, h.MaxBytes, 0, 0
+	q.Retention = "log"
+	q.MaxAge = h.MaxAge
+	q.MaxBytes = h.MaxBytes
+	q.MaxMessageSize = 0
+	q.DedupWindow = 0
 	if q.MaxBytes > 0 {
 		return q, nil
 	}

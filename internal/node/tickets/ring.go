@@ -109,7 +109,8 @@ func (r *Ring) mergeSecrets(other secretSet) (secretSet, int) {
 		all = slices.Insert(all, 0, secret{now.Unix(), make([]byte, secretSize)})
 		rand.Read(all[0].Value)
 	}
-	if all = all[:min(len(all), maxSecrets)]; slices.CompareFunc(all, r.set.Secrets, compareSecrets) != 0 {
+	all = all[:min(len(all), maxSecrets)]
+	if slices.CompareFunc(all, r.set.Secrets, compareSecrets) != 0 {
 		r.set = secretSet{all}
 		r.version++
 	}
@@ -117,7 +118,8 @@ func (r *Ring) mergeSecrets(other secretSet) (secretSet, int) {
 	// choose the oldest, because it is the most likely to have reached every node.
 	r.ordered = make([][32]byte, len(all))
 	for i, s := range all {
-		if r.ordered[i] = [32]byte(s.Value); age(s) < rotationInterval+sharingTime {
+		r.ordered[i] = [32]byte(s.Value)
+		if age(s) < rotationInterval+sharingTime {
 			r.ordered[0], r.ordered[i] = r.ordered[i], r.ordered[0]
 		}
 	}

@@ -138,7 +138,8 @@ func (c *Clock) Run(stop <-chan struct{}, saved bool, save func(set time.Duratio
 	for savedAt := time.Now(); ; {
 		if set := c.check(); set != 0 || time.Since(savedAt) >= time.Duration(pollsPerSave)*pollInterval || !saved {
 			c.suspendPolling() // do not mistake a slow save for a pause
-			if saved, savedAt = save(set), time.Now(); !saved {
+			saved, savedAt = save(set), time.Now()
+			if !saved {
 				c.NoteActivity()
 			}
 			c.poll()

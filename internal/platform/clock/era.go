@@ -85,7 +85,8 @@ func (c *Clock) restoreEras(m SavedTime) {
 	c.eras.Store(&m.Eras)
 	// Do not end the era if m has a pending Outage. The previous run then never confirmed its
 	// system date, and a new era would preserve that possibly wrong date.
-	if c.endsEra = c.rebooted(m) && m.Outage == nil; c.endsEra {
+	c.endsEra = c.rebooted(m) && m.Outage == nil
+	if c.endsEra {
 		c.addEra(Era{Until: m.Node, Next: m.Node, Offset: m.Date - m.Node})
 	}
 }
@@ -138,7 +139,8 @@ func (c *Clock) countOutage() {
 		c.dateOffset.Store(o.Offset)
 		// A small jump may only mean that the operating system restored its own saved date. Keep
 		// the outage pending in that case, because NTP may still correct the date.
-		if c.endsEra = false; missed > maxMarkAge {
+		c.endsEra = false
+		if missed > maxMarkAge {
 			c.outage = nil
 		}
 	}

@@ -98,7 +98,8 @@ func (c *Clock) pace(t *pacedTicker) (release func()) {
 	s := &c.idle
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.tickers = append(s.tickers, t); s.on.Load() {
+	s.tickers = append(s.tickers, t)
+	if s.on.Load() {
 		t.Reset(t.idle)
 	}
 	return func() {
@@ -126,7 +127,8 @@ func (c *Clock) check() (set time.Duration) {
 // pollLocked polls, and reports whether the system date has changed. The caller must hold idle.mu.
 func (c *Clock) pollLocked() bool {
 	set := c.poll()
-	if c.idle.step += set; c.idle.on.Load() {
+	c.idle.step += set
+	if c.idle.on.Load() {
 		c.lastPoll.Add((idlePollInterval - pollInterval).Milliseconds()) // the next poll is later
 	}
 	return set != 0

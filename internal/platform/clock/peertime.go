@@ -30,7 +30,8 @@ func (c *Clock) ContinueAmongPeers(m SavedTime) {
 	defer c.mu.Unlock()
 	c.allowFloor(m)
 	c.restoreEras(m)
-	if c.unconfirmed = &m; m.Node != 0 {
+	c.unconfirmed = &m
+	if m.Node != 0 {
 		c.moveTo(m.Node, m)
 	}
 }

@@ -45,7 +45,8 @@ func (t *Timer[T]) RemoveIf(obsolete func(T) bool) {
 	for i, more := 0, true; more; {
 		t.mu.Lock()
 		for range batch {
-			if more = i < len(t.mu.due); more && obsolete(t.mu.due[i].what) {
+			more = i < len(t.mu.due)
+			if more && obsolete(t.mu.due[i].what) {
 				heap.Remove(&t.mu.due, i)
 			} else {
 				i++

@@ -73,7 +73,8 @@ func (q *waitQueue) add(w *Waiter) {
 
 func (q *waitQueue) remove(w *Waiter) {
 	address := q.byAddress[w.from]
-	if address.waiters.Remove(w.inAddress); address.waiters.Len() == 0 {
+	address.waiters.Remove(w.inAddress)
+	if address.waiters.Len() == 0 {
 		q.order.Remove(address.element)
 		delete(q.byAddress, w.from)
 	}

@@ -105,7 +105,8 @@ func (l *Log) reportRepeated() {
 			reports = append(reports, r)
 			b.dropped = 0
 		}
-		if b.fill(now); b.tokens == Burst {
+		b.fill(now)
+		if b.tokens == Burst {
 			delete(l.limiter.seen, key)
 		}
 	}

@@ -45,7 +45,8 @@ func ReleaseWhenIdle(stop <-chan struct{}) {
 		case <-time.After(idleInterval):
 		}
 		before := r.last
-		if now, _ = usageNow(); r.shouldRelease(now) {
+		now, _ = usageNow()
+		if r.shouldRelease(now) {
 			runtime.GC() // sync.Pool releases its buffers only at the second collection
 			debug.FreeOSMemory()
 		}

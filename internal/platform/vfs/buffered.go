@@ -41,7 +41,8 @@ func (f *bufferedFile) WriteAt(b []byte, off int64) (int, error) {
 		if err := f.flushLocked(); err != nil {
 			return 0, err
 		}
-		if f.off = off; len(b) > maxBuffered {
+		f.off = off
+		if len(b) > maxBuffered {
 			return f.File.WriteAt(b, off)
 		}
 	}

@@ -42,7 +42,8 @@ func DataEnd(f File) (end int64, known bool) {
 		if err != nil {
 			return end, errors.Is(err, syscall.ENXIO) // ENXIO means that no data follows
 		}
-		if end, err = o.f.Seek(data, unix.SEEK_HOLE); err != nil || end <= data {
+		end, err = o.f.Seek(data, unix.SEEK_HOLE)
+		if err != nil || end <= data {
 			return 0, false
 		}
 	}

@@ -162,6 +162,10 @@ func (m *Message) copyWith(payload []byte) *Message {
 	// Limit each capacity so that appending to one field cannot overwrite the next.
 	k.Topic, k.Props, k.Payload = b[:t:t], b[t:p:p], b[p:len(b):len(b)]
 	k.Stamp = m.Stamp
-	k.Expires, k.Sender, k.Author, k.QoS, k.Retain = m.Expires, m.Sender, m.Author, m.QoS, m.Retain
+	k.Expires = m.Expires
+	k.Sender = m.Sender
+	k.Author = m.Author
+	k.QoS = m.QoS
+	k.Retain = m.Retain
 	return k
 }

@@ -39,7 +39,10 @@ func acquire(n int) *Message {
 
 // recycle returns a message with no remaining references to its pool.
 func recycle(m *Message) {
-	m.Topic, m.Props, m.Payload, m.Author = nil, nil, nil, ""
+	m.Topic = nil
+	m.Props = nil
+	m.Payload = nil
+	m.Author = ""
 	if m.class == noClass {
 		m.buf = nil
 		return

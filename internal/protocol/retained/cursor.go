@@ -87,7 +87,8 @@ func (c *Cursor) collect(found []WalkResult) (looked, n int, end bool) {
 		topic := leaf.records[i].topic()
 		looked++
 		var v matchResult
-		switch v, c.from = matchOrSkip(c.filter, topic, c.from[:0]); v {
+		v, c.from = matchOrSkip(c.filter, topic, c.from[:0])
+		switch v {
 		case noMoreMatches:
 			return looked, n, true
 		case skip:

@@ -110,19 +110,24 @@ func (r record) lend(m *message.Message) {
 	rest := r.rest()
 	flags := rest[0]
 	rest = rest[1:]
-	m.QoS, m.Retain, m.Expires = flags&qosBits, flags&hasRetain != 0, 0
+	m.QoS = flags & qosBits
+	m.Retain = flags&hasRetain != 0
+	m.Expires = 0
 	if flags&hasExpiry != 0 {
 		m.Expires = int64(binary.LittleEndian.Uint64(rest))
 		rest = rest[8:]
 	}
 	sender, w := binary.Uvarint(rest)
 	rest = rest[w:]
-	if m.Author = ""; flags&hasAuthor != 0 {
+	m.Author = ""
+	if flags&hasAuthor != 0 {
 		n, w := binary.Uvarint(rest)
 		end := w + int(n)
 		m.Author, rest = string(rest[w:end]), rest[end:]
 	}
 	n, w := binary.Uvarint(rest)
 	end := w + int(n)
-	m.Sender, m.Props, m.Payload = sender, rest[w:end:end], rest[end:]
+	m.Sender = sender
+	m.Props = rest[w:end:end]
+	m.Payload = rest[end:]
 }

@@ -70,7 +70,8 @@ func (sh *shard) level(under, from string) (l TopicLevel, found bool) {
 		return l, false
 	}
 	l.Name, _, l.Below = strings.Cut(string(first[len(under):]), "/")
-	if l.Retained = !l.Below; l.Retained {
+	l.Retained = !l.Below
+	if l.Retained {
 		below := under + l.Name + "/"
 		l.Below = bytes.HasPrefix(sh.tree.first([]byte(below)), []byte(below))
 	}

@@ -264,7 +264,10 @@ func (s *Session) End() *Will {
 	}
 	s.subs = nil
 	if r := s.rare; r != nil {
-		r.aliases, r.index, r.journal, r.will = nil, nil, nil, nil
+		r.aliases = nil
+		r.index = nil
+		r.journal = nil
+		r.will = nil
 	}
 	if s.state != fresh {
 		s.state = ended

@@ -59,7 +59,9 @@ func (s *Session) Connect(now int64, c *mqtt.Connect, resumed bool) (ConnectResu
 	if !resumed {
 		s.End()
 	}
-	s.state, s.version, s.flags = online, c.Version, s.flags&bridgeSubscription
+	s.state = online
+	s.version = c.Version
+	s.flags = s.flags & bridgeSubscription
 	if !resumed {
 		s.flags = 0
 	}
@@ -128,7 +130,8 @@ func (s *Session) negotiate(c *mqtt.Connect, a *ConnectResult) {
 	}
 	a.ResponseInformation = p.Has.Contains(mqtt.PropRequestResponseInfo) && p.RequestResponseInfo
 	_, a.Identity = p.User.Get(IdentityProperty)
-	if a.Identity = a.Identity && p.Has.Contains(mqtt.PropUser); a.Identity {
+	a.Identity = a.Identity && p.Has.Contains(mqtt.PropUser)
+	if a.Identity {
 		s.flags |= connector
 	}
 	if len(c.ClientID) == 0 {

@@ -251,7 +251,11 @@ func (s *Session) assignPacketID(now int64, e *outboundMessage, token uint64) ui
 // it is too large. id may be a placeholder if the caller assigns the packet identifier afterwards,
 // because its value does not affect the packet size.
 func (s *Session) preparePublish(now int64, e *outboundMessage, id uint16, d *Delivery) bool {
-	d.Verdict, d.QoS, d.Retain, d.PacketID, d.Expiry = Send, e.qos, e.retain, id, -1
+	d.Verdict = Send
+	d.QoS = e.qos
+	d.Retain = e.retain
+	d.PacketID = id
+	d.Expiry = -1
 	s.completeDelivery(now, e.m, e.id, e.more, d)
 	return d.Verdict == Send
 }
@@ -327,7 +331,8 @@ func (s *Session) enqueue(now int64, m *message.Message, o *SubOptions, deferred
 	e.m, e.deferred = m.Keep(), deferred
 	s.journalMessage(&e, 0, 0)
 	q := &s.out.queue
-	if q.push(e); exempt {
+	q.push(e)
+	if exempt {
 		q.extra.n, q.extra.bytes = q.n, q.bytes
 	}
 	s.updateLoad()

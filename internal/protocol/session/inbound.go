@@ -249,7 +249,9 @@ func (i *inboundWindow) recordResult(id uint16, v PublishAck) {
 	}
 	for n := i.first; n < i.next(); n++ {
 		if a := i.at(n); a.waiting && a.id == id {
-			a.done, a.waiting, a.answer = true, false, v
+			a.done = true
+			a.waiting = false
+			a.answer = v
 		}
 	}
 }

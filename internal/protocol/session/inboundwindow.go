@@ -71,7 +71,11 @@ func (i *inboundWindow) push(id uint16, qos2, repeats, waiting bool) AckTicket {
 	number := i.first + uint64(i.n)
 	i.n++
 	a := i.at(number)
-	a.id, a.qos2, a.done, a.repeats, a.waiting = id, qos2, false, repeats, waiting
+	a.id = id
+	a.qos2 = qos2
+	a.done = false
+	a.repeats = repeats
+	a.waiting = waiting
 	return newTicket(number, a)
 }
 

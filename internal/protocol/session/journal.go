@@ -89,7 +89,9 @@ func (s *Session) discard(id uint16, sl *inflightSlot, why drop.Reason) {
 func (s *Session) hold(now int64, e *outboundMessage, token uint64, d *Delivery) {
 	d.WasQueued = e.number != 0
 	d.PacketID = s.assignPacketID(now, e, token)
-	d.Verdict, d.QoS, d.Expiry = Held, e.qos, -1
+	d.Verdict = Held
+	d.QoS = e.qos
+	d.Expiry = -1
 	sl := &s.out.slots[d.PacketID-1]
 	sl.held = true
 	s.out.held++

@@ -97,8 +97,17 @@ func (o *outboundWindow) push(e *outboundMessage, token uint64) uint16 {
 	sl := &o.slots[id-1]
 	// Copy field by field into the zeroed slot. The fields of e were written just before this call,
 	// and copying the whole struct at once would stall the CPU until those writes complete.
-	sl.m, sl.more, sl.number, sl.id, sl.qos, sl.retain, sl.stored = e.m, e.more, e.number, e.id, e.qos, e.retain, e.stored
-	sl.token, sl.next, sl.state, sl.live = token, 0, sent, true
+	sl.m = e.m
+	sl.more = e.more
+	sl.number = e.number
+	sl.id = e.id
+	sl.qos = e.qos
+	sl.retain = e.retain
+	sl.stored = e.stored
+	sl.token = token
+	sl.next = 0
+	sl.state = sent
+	sl.live = true
 	o.append(id, sl)
 	o.used++
 	if e.stored {
@@ -113,7 +122,8 @@ func (o *outboundWindow) takeFreeID() uint16 {
 		o.grow(min(maxPacketID, max(4, 2*len(o.slots))))
 	}
 	id := o.freeFirst
-	if o.freeFirst = o.slots[id-1].next; o.freeFirst == 0 {
+	o.freeFirst = o.slots[id-1].next
+	if o.freeFirst == 0 {
 		o.freeLast = 0
 	}
 	return id
@@ -234,9 +244,14 @@ func (o *outboundWindow) disconnected() {
 	for i := 0; o.reattached && i < len(o.slots); i++ {
 		o.releaseReserved(uint16(i + 1))
 	}
-	o.used, o.held, o.resend, o.reattached = 0, 0, 0, false
+	o.used = 0
+	o.held = 0
+	o.resend = 0
+	o.reattached = false
 	if o.count == 0 {
-		o.slots, o.freeFirst, o.freeLast = nil, 0, 0
+		o.slots = nil
+		o.freeFirst = 0
+		o.freeLast = 0
 	}
 }
 

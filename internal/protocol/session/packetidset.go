@@ -94,7 +94,8 @@ func (s *packetIDSet) remove(id uint16) {
 		}
 	}
 	s.table[p] = 0
-	if s.n--; s.n == 0 && len(s.table) > maxIdleIDSlots {
+	s.n--
+	if s.n == 0 && len(s.table) > maxIdleIDSlots {
 		s.table = nil
 	}
 }

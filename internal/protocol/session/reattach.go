@@ -111,7 +111,8 @@ func (s *Session) Reattach(now int64, c *mqtt.Connect, seen *ConnectionState) (C
 		return result, err
 	}
 	r := s.mutableRare()
-	if r.will = will; will != nil {
+	r.will = will
+	if will != nil {
 		will.at = noDeadline
 		will.Disconnect = message.DisconnectWindow{}
 	}

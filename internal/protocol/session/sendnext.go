@@ -104,7 +104,8 @@ func (s *Session) DropUnauthorized(may func(*message.Message) bool) (n int) {
 	}
 	for id, next := o.first, uint16(0); id != 0; id = next {
 		sl := &o.slots[id-1]
-		if next = sl.next; sl.qos == 1 && !sl.live && !sl.held && sl.token == 0 && sl.m != nil && !may(sl.m) {
+		next = sl.next
+		if sl.qos == 1 && !sl.live && !sl.held && sl.token == 0 && sl.m != nil && !may(sl.m) {
 			s.discard(id, sl, drop.NotAuthorized)
 			n++
 		}

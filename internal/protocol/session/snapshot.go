@@ -59,7 +59,9 @@ func (s *Session) Snapshot() *Snapshot {
 		for id := o.first; id != 0; id = o.slots[id-1].next {
 			sl := &o.slots[id-1]
 			f := outbound(&sl.outboundMessage)
-			f.PacketID, f.Released, f.Token = id, sl.state == received, sl.token
+			f.PacketID = id
+			f.Released = sl.state == received
+			f.Token = sl.token
 			n.Inflight = append(n.Inflight, f)
 		}
 		for i := range o.queue.n {

@@ -236,7 +236,8 @@ func (i *subscriptionIndex) subtractTotals(sub *Subscription) {
 	}
 	filter := sub.sharedFilter()
 	i.forms.remove(filter, i.groups[filter])
-	if i.groups[filter]--; i.groups[filter] == 0 {
+	i.groups[filter]--
+	if i.groups[filter] == 0 {
 		delete(i.groups, filter)
 	}
 }

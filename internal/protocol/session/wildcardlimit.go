@@ -37,7 +37,8 @@ func eachForm(filter string, group int) iter.Seq[[]byte] {
 			if level == "+" || level == "#" {
 				kind = level[0]
 			}
-			if form = append(form, kind); !yield(form) {
+			form = append(form, kind)
+			if !yield(form) {
 				return
 			}
 		}

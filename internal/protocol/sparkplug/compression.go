@@ -39,7 +39,8 @@ func (d *Decoder) decompress(envelope *Payload) (b []byte, err error) {
 	if err == nil {
 		b, err = io.ReadAll(io.LimitReader(r, int64(maxDecompressed-d.decompressed+1)))
 	}
-	if d.decompressed += len(b); d.decompressed > maxDecompressed {
+	d.decompressed += len(b)
+	if d.decompressed > maxDecompressed {
 		return nil, errTooLarge
 	} else if err != nil {
 		return nil, fmt.Errorf("the Sparkplug B payload is not valid %s data: %w", algorithm, err)

@@ -81,7 +81,8 @@ func (p *Payload) Birth() Birth {
 	for i := range p.Metrics {
 		m := &p.Metrics[i]
 		declared := &declaration{unit: m.Unit, kind: m.kind}
-		if b.size += 128 + len(m.Name) + len(m.Unit); !m.isUnnamed {
+		b.size += 128 + len(m.Name) + len(m.Unit)
+		if !m.isUnnamed {
 			declared.name, b.byName[m.Name] = m.Name, declared
 		}
 		if m.Alias == nil {
@@ -141,7 +142,8 @@ func (d *Decoder) Decode(b []byte, birth Birth) (*Payload, error) {
 	if b, err = d.decompress(p); err != nil {
 		return nil, err
 	}
-	if p, err = d.decodePlain(b, birth); err == nil && p.UUID == compressedUUID {
+	p, err = d.decodePlain(b, birth)
+	if err == nil && p.UUID == compressedUUID {
 		return nil, errors.New("the Sparkplug B payload is compressed more than once")
 	}
 	return p, err
@@ -179,7 +181,8 @@ func (d *Decoder) decodePlain(b []byte, birth Birth) (*Payload, error) {
 
 // countValues adds n to the number of decoded values and reports whether decoding may continue.
 func (d *Decoder) countValues(n int) bool {
-	if d.values += n; d.values > maxValues {
+	d.values += n
+	if d.values > maxValues {
 		d.err = errTooMuch
 	}
 	return d.err == nil
@@ -204,7 +207,8 @@ func (d *Decoder) fields(b []byte) iter.Seq[protobufField] {
 			}
 			_, _, tag := protowire.ConsumeTag(b)
 			f, value := protobufField{number: number}, b[tag:size]
-			switch b = b[size:]; form {
+			b = b[size:]
+			switch form {
 			case protowire.VarintType:
 				f.bits, _ = protowire.ConsumeVarint(value)
 			case protowire.BytesType:
@@ -312,7 +316,8 @@ func (d *Decoder) unit(b []byte) (unit string) {
 		if f.number != 1 {
 			continue
 		}
-		if keys++; string(f.bytes) == "engUnit" {
+		keys++
+		if string(f.bytes) == "engUnit" {
 			at = keys
 		}
 	}
@@ -320,7 +325,8 @@ func (d *Decoder) unit(b []byte) (unit string) {
 		if f.number != 2 {
 			continue
 		}
-		if values++; values != at {
+		values++
+		if values != at {
 			continue
 		}
 		for v := range d.fields(f.bytes) {

@@ -119,7 +119,8 @@ func OpenReadOnly(fs vfs.FS, dir string) (*Dir, error) {
 	if err != nil {
 		return nil, err
 	}
-	if _, err = d.checkFormat(); errors.Is(err, vfs.ErrNotExist) {
+	_, err = d.checkFormat()
+	if errors.Is(err, vfs.ErrNotExist) {
 		err = errNoDataDir
 	}
 	return d.closeOnError(err)
@@ -321,7 +322,8 @@ func (d *Dir) Write(name, text string) error {
 	if err != nil {
 		return err
 	}
-	if _, err = f.WriteAt([]byte(text), 0); err == nil {
+	_, err = f.WriteAt([]byte(text), 0)
+	if err == nil {
 		err = f.Sync()
 	}
 	if err = errors.Join(err, f.Close()); err != nil {

@@ -34,7 +34,8 @@ type Rebuild struct {
 // returns the zero value if no Rebuild is stored, or if the directory has since joined another
 // cluster.
 func (d *Dir) ReadRebuild(id Identity) (r Rebuild, err error) {
-	if err = d.ReadJSON(rebuildFile, &r); id.IsMember() && id.Cluster != r.Cluster {
+	err = d.ReadJSON(rebuildFile, &r)
+	if id.IsMember() && id.Cluster != r.Cluster {
 		r = Rebuild{}
 	}
 	return r, err

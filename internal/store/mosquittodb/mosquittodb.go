@@ -213,7 +213,8 @@ func (p *parser) readChunk(b []byte, isFirst bool) (size int, err error) {
 	head, rest := body[:fixed], &fields{rest: body[fixed:]}
 	switch kind {
 	case chunkConfig:
-		if p.db.AtShutdown = head[8] != 0; head[9] != 8 { // the size of a message's ID
+		p.db.AtShutdown = head[8] != 0
+		if head[9] != 8 { // the size of a message's ID
 			err = errValue
 		}
 	case chunkMessage:
@@ -355,7 +356,8 @@ func (p *parser) readDelivery(head []byte, f *fields) (err error) {
 	d := SessionMessage{PacketID: be.Uint16(head[8:]), QoS: head[12], Retain: head[14]>>4 != 0, Stage: Sent}
 	if props := f.properties(); len(props) > 0 {
 		id, n := binary.Uvarint(props[1:])
-		if d.SubscriptionID = uint32(id); props[0] != subscriptionIDProperty || n != len(props)-1 || id > maxSubscriptionID {
+		d.SubscriptionID = uint32(id)
+		if props[0] != subscriptionIDProperty || n != len(props)-1 || id > maxSubscriptionID {
 			return errValue
 		}
 	}
@@ -365,7 +367,8 @@ func (p *parser) readDelivery(head []byte, f *fields) (err error) {
 	case stateResendPubrel, stateAwaitPubcomp:
 		d.Stage = Released
 	}
-	switch d.Message, err = p.use(head); {
+	d.Message, err = p.use(head)
+	switch {
 	case err != nil:
 		return err
 	case s == nil:

@@ -209,7 +209,8 @@ func (m *Machine) appendEach(index uint64, command uint32, info decodedBatchHead
 			flush()
 		}
 		if _, known := m.origins.find(origin); origin.Seq != 0 && out.Status != Full && !known {
-			if m.origins.add(origin, out.Offset); fenced {
+			m.origins.add(origin, out.Offset)
+			if fenced {
 				m.origins.raiseFloor(origin, out.Offset)
 			}
 		}

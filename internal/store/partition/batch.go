@@ -90,7 +90,10 @@ type Batch struct {
 func (b *Batch) Begin(buf []byte, s *Settings, now int64) {
 	b.b = append(buf[:0], commandVersion, kindAppend, 0, 0, 0, 0, 0, 0)
 	b.b = binary.LittleEndian.AppendUint64(b.b, uint64(now))
-	b.n, b.time, b.largest, b.origins = 0, now, s.MaxMessageSize, b.origins[:0]
+	b.n = 0
+	b.time = now
+	b.largest = s.MaxMessageSize
+	b.origins = b.origins[:0]
 }
 
 // SetGroup restricts the batch to one consumer group. It must be called after Begin and before Add.
@@ -227,7 +230,8 @@ func parseBatch(b []byte) (i decodedBatchHeader, ok bool) {
 	i.time = int64(binary.LittleEndian.Uint64(b[8:]))
 	if i.flags&batchGroup != 0 {
 		n, k := wire.Uvarint(b[batchHeader:])
-		if i.begin += k; k == 0 || n == 0 || n > uint64(min(maxGroupName, len(b)-i.begin)) {
+		i.begin += k
+		if k == 0 || n == 0 || n > uint64(min(maxGroupName, len(b)-i.begin)) {
 			return i, false
 		}
 		i.group = b[i.begin : i.begin+int(n)]
@@ -275,12 +279,14 @@ func (m *Message) decode(b []byte, time int64) (int, bool) {
 		m.Key, d = KeyHash(binary.LittleEndian.Uint64(d)), d[8:]
 	}
 	if flags&messageNotBefore != 0 {
-		if m.NotBefore, d, ok = decodeRelativeTime(d, time); !ok || m.NotBefore == time {
+		m.NotBefore, d, ok = decodeRelativeTime(d, time)
+		if !ok || m.NotBefore == time {
 			return 0, false
 		}
 	}
 	if flags&messageExpires != 0 {
-		if m.Expires, d, ok = decodeRelativeTime(d, time); !ok {
+		m.Expires, d, ok = decodeRelativeTime(d, time)
+		if !ok {
 			return 0, false
 		}
 	}
@@ -303,7 +309,9 @@ func (m *Message) decode(b []byte, time int64) (int, bool) {
 	if t > uint64(len(d)) || p > uint64(len(d))-t {
 		return 0, false
 	}
-	m.Topic, m.Props, m.Payload = d[:t:t], d[t:t+p:t+p], d[t+p:]
+	m.Topic = d[:t:t]
+	m.Props = d[t : t+p : t+p]
+	m.Payload = d[t+p:]
 	if flags&messageTopicKey != 0 {
 		m.Key = KeyOf(m.Topic)
 	}

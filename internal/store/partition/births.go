@@ -42,7 +42,8 @@ func eachBirth(b []byte, count uint32, visit func(position uint32, m *Message)) 
 		if !ok {
 			return // the dispatcher reports the malformed message when it reads it
 		}
-		if b = b[n:]; bytes.Contains(msg.Topic, []byte("BIRTH/")) {
+		b = b[n:]
+		if bytes.Contains(msg.Topic, []byte("BIRTH/")) {
 			visit(position, &msg)
 		}
 	}

@@ -113,7 +113,8 @@ func (r *retiredMessages) add(run *offsetRun) {
 	if r.count == 0 {
 		r.index.reset(run.first)
 	}
-	if r.index.add(run); r.count == 0 {
+	r.index.add(run)
+	if r.count == 0 {
 		r.head = r.index.find(run.first)
 	}
 	r.count, r.bytes = r.count+uint64(run.count), r.bytes+run.bytes
@@ -184,11 +185,13 @@ func (m *Machine) LocateAcknowledged(group string, from uint64) (offset uint64, 
 	from = max(from, m.start-m.retired.count)
 	first := sort.Search(len(g.acknowledged), func(i int) bool { return g.acknowledged[i].hi > from })
 	for _, s := range g.acknowledged[first:] {
-		if offset = max(from, s.lo); offset < m.start {
+		offset = max(from, s.lo)
+		if offset < m.start {
 			r := m.retired.index.find(offset).run
 			return offset, LogPosition{r.index, int(r.command), int(r.pos + uint32(offset-r.first)), r.time}, true
 		}
-		if offset = m.Next(offset); offset < s.hi {
+		offset = m.Next(offset)
+		if offset < s.hi {
 			at, ok = m.Locate(offset)
 			return offset, at, ok
 		}
@@ -206,7 +209,8 @@ func (m *Machine) appendCheckpointState(dst []byte) []byte {
 		}
 	}
 	r := &m.retired
-	if dst = binary.AppendUvarint(dst, r.count); r.count == 0 {
+	dst = binary.AppendUvarint(dst, r.count)
+	if r.count == 0 {
 		return dst
 	}
 	return r.index.appendAfter(r.head.run.append(dst, &offsetRun{}), &r.head)
@@ -226,7 +230,8 @@ func (m *Machine) decodeCheckpointState(d *wire.Decoder) {
 	}
 	for run := (offsetRun{first: m.start - d.Limited(m.start)}); run.end() < m.start && !d.Bad; {
 		n := run.readNext(d.Rest)
-		if d.Take(uint64(n)); n == 0 || run.end() > m.start {
+		d.Take(uint64(n))
+		if n == 0 || run.end() > m.start {
 			d.Fail()
 			return
 		}

@@ -350,7 +350,9 @@ func (d *Dispatcher) toggleKeyOrdering(c *groupDispatchState) {
 		}
 	}
 	for _, m := range append(c.members[:len(c.members):len(c.members)], &c.deadLetterHolder) {
-		m.slots, m.runFirst, m.runLast = 0, 0, 0
+		m.slots = 0
+		m.runFirst = 0
+		m.runLast = 0
 		for n := m.first; n != 0; n = d.leases.at(n).down {
 			d.leases.at(n).key = 0
 		}

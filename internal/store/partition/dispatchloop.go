@@ -193,7 +193,9 @@ func (d *Dispatcher) offer(c *groupDispatchState, m *GroupMember, it pendingDeli
 		return false
 	}
 	s := d.leases.at(n)
-	s.pendingDelivery, s.key, s.state = pendingDelivery{it.offset, it.count + 1}, key, leaseInFlight
+	s.pendingDelivery = pendingDelivery{it.offset, it.count + 1}
+	s.key = key
+	s.state = leaseInFlight
 	d.leases.link(n, m)
 	switch verdict {
 	case Done:

@@ -123,7 +123,8 @@ func (d *Dispatcher) sweepExpired(now int64, budget *int) error {
 			*budget--
 			msg := &d.delivery.Message
 			if _, err := d.read(&s.location, offset, msg); err != nil {
-				if s.retryAt = now + sweepPause; errors.Is(err, ErrLater) {
+				s.retryAt = now + sweepPause
+				if errors.Is(err, ErrLater) {
 					return nil
 				}
 				return err
@@ -139,7 +140,8 @@ func (d *Dispatcher) sweepExpired(now int64, budget *int) error {
 				s.current.due = min(cmp.Or(s.current.due, msg.Expires), msg.Expires)
 			}
 		}
-		if s.next++; s.next == s.current.to {
+		s.next++
+		if s.next == s.current.to {
 			*budget--
 			s.finishBlock(d.m.start, now)
 		}
@@ -150,7 +152,8 @@ func (d *Dispatcher) sweepExpired(now int64, budget *int) error {
 // beginBlock selects the next block to read, and reports whether there is one. start is the offset
 // of the oldest stored message.
 func (s *expirySweep) beginBlock(start uint64, now int64) bool {
-	switch s.scanned = max(s.scanned, start); {
+	s.scanned = max(s.scanned, start)
+	switch {
 	case len(s.blocks) > 0 && s.blocks[0].due <= now:
 		s.current = s.blocks.pop()
 	case s.scanned < s.target:
@@ -169,7 +172,8 @@ func (s *expirySweep) finishBlock(start uint64, now int64) {
 		return
 	}
 	s.current.due = max(s.current.due, now+sweepPause)
-	if s.blocks.push(s.current); len(s.blocks) < s.pruneAt {
+	s.blocks.push(s.current)
+	if len(s.blocks) < s.pruneAt {
 		return
 	}
 	s.blocks = slices.DeleteFunc(s.blocks, func(b expiryBlock) bool { return b.to <= start })

@@ -64,7 +64,8 @@ func (s *groupDispatchState) update(m *GroupMember) {
 
 // pick returns the next member with capacity, in round-robin order. There must be at least one.
 func (s *groupDispatchState) pick() *GroupMember {
-	if s.turn++; s.turn >= len(s.open) {
+	s.turn++
+	if s.turn >= len(s.open) {
 		s.turn = 0
 	}
 	return s.open[s.turn]
@@ -92,7 +93,8 @@ func (s *groupDispatchState) recordSettled(offset uint64, why settleCause) {
 // message.
 func (s *groupDispatchState) peekNext(end uint64) (it pendingDelivery, fresh, ok bool) {
 	for len(s.ready) > 0 {
-		if it = s.ready[0]; !s.contains(it.offset) {
+		it = s.ready[0]
+		if !s.contains(it.offset) {
 			return it, false, true
 		}
 		s.ready.pop() // purged, or dropped by retention

@@ -119,7 +119,8 @@ func (k *keyOrderedDispatch) head(n uint32) pendingDelivery {
 // unpark removes the first parked message of key number n.
 func (k *keyOrderedDispatch) unpark(n uint32) {
 	s := k.at(n)
-	if s.first = k.parked.clear(s.first); s.first == 0 {
+	s.first = k.parked.clear(s.first)
+	if s.first == 0 {
 		s.last = 0
 	}
 }
@@ -159,7 +160,8 @@ func (k *keyOrderedDispatch) makeRunnable(n uint32) {
 func (k *keyOrderedDispatch) popRunnable(m *GroupMember) uint32 {
 	n := m.runFirst
 	s := k.at(n)
-	if m.runFirst = s.next; m.runFirst == 0 {
+	m.runFirst = s.next
+	if m.runFirst == 0 {
 		m.runLast = 0
 	}
 	s.next, s.queuedOn = 0, nil
@@ -208,7 +210,9 @@ func (k *keyOrderedDispatch) leave(m *GroupMember, members []*GroupMember) {
 		k.owner[i] = members[to]
 		members[to].slots++
 	}
-	m.slots, m.runFirst, m.runLast = 0, 0, 0
+	m.slots = 0
+	m.runFirst = 0
+	m.runLast = 0
 	k.rebuildRunQueues(members)
 }
 

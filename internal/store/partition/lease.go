@@ -129,7 +129,8 @@ func (l *leaseTable) clearDeadline(n uint32) {
 		return
 	}
 	s.deadline, s.deadlineSeq = 0, 0
-	if l.stale++; l.stale > 64 && l.stale > len(l.due)/2 {
+	l.stale++
+	if l.stale > 64 && l.stale > len(l.due)/2 {
 		l.due = slices.DeleteFunc(l.due, func(d leaseExpiryHeapEntry) bool { return !l.isCurrent(&d) })
 		l.due.heapify()
 		l.stale = 0
@@ -158,7 +159,9 @@ func (l *leaseTable) first() uint32 {
 // link adds lease n to the list of member m.
 func (l *leaseTable) link(n uint32, m *GroupMember) {
 	s := l.at(n)
-	s.member, s.up, s.down = m, 0, m.first
+	s.member = m
+	s.up = 0
+	s.down = m.first
 	if m.first != 0 {
 		l.at(m.first).up = n
 	}

@@ -70,7 +70,8 @@ func (m *Machine) countExcluded(g *consumerGroup, s offsetRange) {
 	if x == nil {
 		return
 	}
-	if x.raise(g.floor, &m.pool); x.n == 0 && x.floor == g.floor {
+	x.raise(g.floor, &m.pool)
+	if x.n == 0 && x.floor == g.floor {
 		g.excluded = nil
 		return
 	}

@@ -221,7 +221,8 @@ func (m *Machine) Locate(offset uint64) (LogPosition, bool) {
 // result can be too high: if a command stored messages both inside and outside the range, all of
 // them may be counted.
 func (m *Machine) BytesBetween(from, to uint64) (bytes uint64) {
-	if from = max(from, m.start); from >= min(to, m.end) {
+	from = max(from, m.start)
+	if from >= min(to, m.end) {
 		return 0
 	}
 	for c, ok := m.index.find(from), true; ok && c.run.first < to; ok = m.index.next(&c) {
@@ -274,7 +275,8 @@ func (m *Machine) settle(d wire.Decoder) CommandResult {
 	m.applyCheckpoints(checkpoints)
 	done := uint64(0)
 	m.eachSpan(d, func(g *consumerGroup, c settleCause, s offsetRange) {
-		if m.countExcluded(g, s); c == causeSettled && g.checkpoint.Retains {
+		m.countExcluded(g, s)
+		if c == causeSettled && g.checkpoint.Retains {
 			m.forgetUnreadable(g)
 			g.recordAcknowledged(s)
 		}
@@ -305,7 +307,8 @@ func (m *Machine) eachSpan(d wire.Decoder, f func(*consumerGroup, settleCause, o
 		for spans := d.Uvarint(); spans > 0; spans-- {
 			s := offsetRange{lo: end + d.Uvarint()}
 			s.hi = s.lo + d.Uvarint()
-			if end = s.hi; g != nil && s.lo < m.end {
+			end = s.hi
+			if g != nil && s.lo < m.end {
 				f(g, c, offsetRange{s.lo, min(s.hi, m.end)})
 			}
 		}

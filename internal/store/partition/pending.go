@@ -165,7 +165,9 @@ func (r *offsetRun) bytesBefore(offset uint64) uint64 {
 // contain that offset. trim does not change the bytes field.
 func (r *offsetRun) trim(first uint64) {
 	gone := uint32(first - r.first)
-	r.first, r.count, r.pos = first, r.count-gone, r.pos+gone
+	r.first = first
+	r.count = r.count - gone
+	r.pos = r.pos + gone
 }
 
 // These constants keep size estimates accurate; see storeBySize. The sizes of the messages in one
@@ -189,11 +191,14 @@ func (m *Machine) storeBySize(r offsetRun, b []byte) {
 			if !ok {
 				break // the dispatcher reports the malformed message
 			}
-			if least, limit = min(least, n), max(limit, n); limit-least > spread {
+			least, limit = min(least, n), max(limit, n)
+			if limit-least > spread {
 				m.store(&part)
 				r.trim(part.end())
 				r.bytes -= part.bytes
-				part, least, limit = r, n, n
+				part = r
+				least = n
+				limit = n
 				part.count, part.bytes = 0, 0
 			}
 			part.count, part.bytes, b = part.count+1, part.bytes+uint64(n), b[n:]

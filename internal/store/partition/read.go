@@ -94,7 +94,10 @@ func (d *Dispatcher) read(p *messageLocation, offset uint64, msg *Message) (time
 	msg.Group = b.info.group
 	b.pos++
 	b.at += n
-	p.index, p.run, p.pos, p.at = b.index, b.run, b.pos, b.at
+	p.index = b.index
+	p.run = b.run
+	p.pos = b.pos
+	p.at = b.at
 	return r.time, nil
 }
 

@@ -7,7 +7,8 @@ import "math"
 // message that has not been removed. advance never lowers the start offset.
 func (m *Machine) advance(to uint64) {
 	m.removed.raise(to, &m.pool)
-	if to = m.removed.floor; to <= m.start {
+	to = m.removed.floor
+	if to <= m.start {
 		return
 	}
 	m.retire(to)

@@ -76,7 +76,8 @@ func (m *Machine) findSpareRoom(flags byte) spareRoom {
 			}
 		}
 	}
-	if room.empty = depth == 0; s.MaxDepth > 0 {
+	room.empty = depth == 0
+	if s.MaxDepth > 0 {
 		room.Messages = s.MaxDepth/2 - int64(depth)
 	}
 	if s.MaxBytes > 0 {

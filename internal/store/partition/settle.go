@@ -52,7 +52,8 @@ func (d *Dispatcher) RejectWithDetail(t LeaseToken, detail string) bool {
 		return false
 	}
 	c := d.leases.at(n).member.groupState
-	if d.makeDeadLetter(c, n, Rejected); detail != "" && d.lookup(t, leaseDeadLettering) == n {
+	d.makeDeadLetter(c, n, Rejected)
+	if detail != "" && d.lookup(t, leaseDeadLettering) == n {
 		if d.details == nil {
 			d.details = map[uint32]string{}
 		}

@@ -59,7 +59,9 @@ func (p *bitmapBlockPool) put(b *settledBitmapBlock) {
 // s.blocks if needed. The number must not be below s.front.
 func (s *settledOffsets) slot(number uint64) **settledBitmapBlock {
 	if s.head == len(s.blocks) {
-		s.blocks, s.head, s.front = s.blocks[:0], 0, s.floor/blockBits
+		s.blocks = s.blocks[:0]
+		s.head = 0
+		s.front = s.floor / blockBits
 	}
 	for number-s.front >= uint64(len(s.blocks)-s.head) {
 		s.blocks = append(s.blocks, nil)
@@ -243,7 +245,8 @@ func (s *settledOffsets) next(offset, limit uint64, want bool) uint64 {
 		if !want {
 			w = ^w
 		}
-		if w >>= offset % 64; w != 0 {
+		w >>= offset % 64
+		if w != 0 {
 			return min(limit, offset+uint64(bits.TrailingZeros64(w)))
 		}
 		if b == nil || b == fullBlock {

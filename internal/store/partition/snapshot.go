@@ -70,7 +70,8 @@ func (m *Machine) sections() (flags byte) {
 
 func (m *Machine) appendSections(dst []byte) []byte {
 	flags := m.sections()
-	if dst = append(dst, flags); flags&sectionCheckpoints != 0 {
+	dst = append(dst, flags)
+	if flags&sectionCheckpoints != 0 {
 		dst = m.appendCheckpointState(dst)
 	}
 	if flags&sectionBirths != 0 {

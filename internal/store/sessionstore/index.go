@@ -53,7 +53,8 @@ func findEnding(proposals []appliedProposal) map[uint64]bool {
 	for i := range proposals {
 		commands, err := parse(proposals[i].data) // applyProposal reports errors
 		for ok := err == nil; ok; {
-			if _, ok, _ = commands.next(&c); ok && c.op == opEnd {
+			_, ok, _ = commands.next(&c)
+			if ok && c.op == opEnd {
 				ending[c.session] = true
 			}
 		}

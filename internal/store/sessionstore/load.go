@@ -99,7 +99,8 @@ func decodeOwnedMessage(record []byte) (*message.Message, error) {
 // findSharedMessage returns a message that several sessions refer to. The loader keeps the
 // reference.
 func (l *loader) findSharedMessage(number uint64) (m *message.Message, err error) {
-	if m = l.messages[number]; m != nil {
+	m = l.messages[number]
+	if m != nil {
 		return m, nil
 	}
 	key := appendNumber(keyOf(l.shard.machine, kindMessage), number)

@@ -107,7 +107,9 @@ func (m *Machine) drainApplied() (commands []appliedProposal, size int64, index 
 	a := &m.applied
 	a.Lock()
 	defer a.Unlock()
-	commands, size, index = a.commands, a.size, a.index
+	commands = a.commands
+	size = a.size
+	index = a.index
 	a.commands, a.size = nil, 0
 	return commands, size, index
 }
@@ -122,7 +124,9 @@ func (m *Machine) write(batch *pebble.Batch, commands []appliedProposal, index u
 		if m.reader != nil {
 			_ = m.reader.Close() // scanRange has reported any error
 		}
-		m.batch, m.reader, m.ending = nil, nil, nil
+		m.batch = nil
+		m.reader = nil
+		m.ending = nil
 	}()
 	for i := range commands {
 		c := &commands[i]
@@ -291,7 +295,9 @@ func (m *Machine) applyMessage(c *command, buf []byte) {
 	m.highest = max(m.highest, c.number)
 	blob, ok := blobOf(c.body)
 	isCopy := m.copies.addMessage(c.number, c.body)
-	m.message.number, m.message.record, m.message.shared = c.number, c.body, c.refs > 1 || ok || isCopy
+	m.message.number = c.number
+	m.message.record = c.body
+	m.message.shared = c.refs > 1 || ok || isCopy
 	if ok {
 		m.blobs[c.number] = blob
 	}

@@ -85,7 +85,8 @@ func (ss *ShardSet) Blob(m *message.Message) *MessageBlob {
 		p.data = appendOp(p.data, opBlob, b.number, part)
 		p.data = appendSized(p.data, func(dst []byte) []byte { return append(dst, record[:n]...) })
 		var w CommitWaiters
-		if record = record[n:]; len(record) == 0 {
+		record = record[n:]
+		if len(record) == 0 {
 			b.generation, w.First = p.generation, b
 		}
 		s.afterAppend(p, w)
@@ -184,7 +185,8 @@ func (r *messageBlobRefCounts) release(blob uint64) {
 	if r.count == nil {
 		return
 	}
-	if r.count[blob]--; r.count[blob] == 0 {
+	r.count[blob]--
+	if r.count[blob] == 0 {
 		delete(r.count, blob)
 		r.unreferenced[blob] = struct{}{}
 	}
@@ -195,7 +197,8 @@ func (r *messageBlobRefCounts) releaseAll(proposal []byte) {
 	s, err := parse(proposal)
 	var c command
 	for ok := err == nil; ok; {
-		if _, ok, err = s.next(&c); ok && err == nil && c.op == opMessage {
+		_, ok, err = s.next(&c)
+		if ok && err == nil && c.op == opMessage {
 			if blob, is := blobOf(c.body); is {
 				r.release(blob)
 			}

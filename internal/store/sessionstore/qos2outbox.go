@@ -153,7 +153,8 @@ func decodeOutboxRecord(b []byte) (*message.Message, error) {
 	var stamp message.NodeTimestamp
 	if len(b) > 0 && b[0] == versioned {
 		r := recordDecoder{wire.Decoder{Rest: b[1:]}}
-		if stamp = message.NodeTimestamp(r.Uvarint()); r.Bad || stamp == 0 {
+		stamp = message.NodeTimestamp(r.Uvarint())
+		if r.Bad || stamp == 0 {
 			return nil, errMalformed
 		}
 		b = r.Rest

@@ -72,7 +72,12 @@ func appendRecord(dst []byte, m *message.Message, sender uint64) []byte {
 func decodeRecord(b []byte, m *message.Message) error {
 	r := recordDecoder{wire.Decoder{Rest: b}}
 	flags := r.Byte()
-	m.QoS, m.Retain, m.Expires, m.Props, m.Sender, m.Author = flags&recordQoS, flags&recordRetain != 0, 0, nil, 0, ""
+	m.QoS = flags & recordQoS
+	m.Retain = flags&recordRetain != 0
+	m.Expires = 0
+	m.Props = nil
+	m.Sender = 0
+	m.Author = ""
 	if flags&recordExpires != 0 {
 		at := r.Uvarint()
 		r.Check(at != 0 && at <= math.MaxInt64)
@@ -136,12 +141,14 @@ func decodeRetained(topic, b []byte, m *message.Message) (version uint64, err er
 		if r.Bad || version == 0 {
 			return 0, errMalformed
 		}
-		if b = r.Rest; len(b) == 0 {
+		b = r.Rest
+		if len(b) == 0 {
 			*m = message.Message{Topic: topic, Retain: true}
 			return version, nil
 		}
 	}
-	if err = decodeRecord(b, m); err == nil && string(m.Topic) != string(topic) {
+	err = decodeRecord(b, m)
+	if err == nil && string(m.Topic) != string(topic) {
 		err = fmt.Errorf("retained message is stored under the wrong topic: %w", errMalformed)
 	}
 	return version, err
@@ -228,7 +235,8 @@ func decodeItem(b []byte, o *session.SnapshotMessage) (rest []byte, shared bool,
 // identifiers reads a non-empty list of subscription identifiers.
 func (r *recordDecoder) identifiers() []uint32 {
 	n := r.Uvarint()
-	if r.Check(n > 0 && n <= uint64(len(r.Rest))); r.Bad {
+	r.Check(n > 0 && n <= uint64(len(r.Rest)))
+	if r.Bad {
 		return nil
 	}
 	ids := make([]uint32, 0, n)

@@ -514,7 +514,8 @@ func (s *Shard) Keep(w CommitWaiters, sid, last uint64, o *session.SnapshotMessa
 	}
 	stored.addReference(p.data)
 	from := len(p.data)
-	if p.data = appendKeep(p.data, sid, o, source); earlier != nil {
+	p.data = appendKeep(p.data, sid, o, source)
+	if earlier != nil {
 		p.interleaved.addKeep(earlier, byteRange{from, len(p.data)})
 	}
 	number = stored.number
@@ -528,7 +529,8 @@ func (s *Shard) storeMessage(p *proposal, w CommitWaiters, m *message.Message, b
 	p.last = storedMessage{m: m.Keep(), number: s.mu.next}
 	s.mu.next++
 	p.data, p.last.refsAt = appendMessage(p.data, p.last.number, m, blob.addReference(p))
-	if p.last.end = len(p.data); w.Interleaved {
+	p.last.end = len(p.data)
+	if w.Interleaved {
 		p.interleaved.addMessage(p.last)
 	}
 }

@@ -190,7 +190,8 @@ func (ss *ShardSet) startLingerTimer() {
 	if !ss.lingering.Load() && !ss.lingering.Swap(true) {
 		time.AfterFunc(lingerTime/2, func() { // flushes once, then returns
 			ss.flushAged()
-			if ss.lingering.Store(false); ss.dirty.Load() != 0 {
+			ss.lingering.Store(false)
+			if ss.dirty.Load() != 0 {
 				ss.startLingerTimer()
 			}
 		})

@@ -120,7 +120,8 @@ func (e *snapshotExport) nextRecord() error {
 	e.buf = binary.AppendUvarint(e.buf, uint64(len(v)))
 	e.put(e.buf)
 	e.sum.Write(v)
-	if e.value = v; len(v) == 0 {
+	e.value = v
+	if len(v) == 0 {
 		e.more = e.it.Next()
 	}
 	return nil

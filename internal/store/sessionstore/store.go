@@ -94,7 +94,9 @@ func OpenStore(o StoreOptions) (*Store, error) {
 	if err != nil {
 		return nil, fmt.Errorf("session store: failed to open the database: %w", classifyOpenError(err))
 	}
-	s.db, s.fs, s.dir = db, po.FS, o.Dir
+	s.db = db
+	s.fs = po.FS
+	s.dir = o.Dir
 	if err := removeImports(s.fs, s.dir); err != nil {
 		return nil, errors.Join(fmt.Errorf("session store: failed to remove temporary import files: %w", err), db.Close())
 	}

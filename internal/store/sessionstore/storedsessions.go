@@ -54,7 +54,8 @@ func (v *openViews) init() {
 func (v *openViews) add(view *StoredSessions) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if v.views = append(v.views, view); len(v.views) == 1 {
+	v.views = append(v.views, view)
+	if len(v.views) == 1 {
 		v.growCache()
 	}
 }
@@ -62,7 +63,8 @@ func (v *openViews) add(view *StoredSessions) {
 func (v *openViews) remove(view *StoredSessions) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if v.views = slices.DeleteFunc(v.views, func(other *StoredSessions) bool { return other == view }); len(v.views) == 0 {
+	v.views = slices.DeleteFunc(v.views, func(other *StoredSessions) bool { return other == view })
+	if len(v.views) == 0 {
 		v.growCache = v.cache.Reserve(viewCache)
 	}
 }
@@ -134,7 +136,8 @@ func (l *StoredSessions) LoadNext(limit int) (done bool, err error) {
 			}
 			sid := binary.BigEndian.Uint64(key[2:])
 			if sid >= l.next {
-				if limit--; limit < 0 {
+				limit--
+				if limit < 0 {
 					done = false
 					return errStopScan
 				}
@@ -165,7 +168,8 @@ func (l *StoredSessions) LoadEager() error { return l.loadIndexed(kindEager, nil
 func (l *StoredSessions) loadIndexed(kind byte, name []byte) error {
 	return l.read(func() error {
 		search := indexSearch{StoredSessions: l, limit: math.MaxInt}
-		if search.collect(kind, name); search.err != nil {
+		search.collect(kind, name)
+		if search.err != nil {
 			return search.err
 		}
 		return l.loadSessions(search.found)
@@ -177,7 +181,8 @@ func (l *StoredSessions) loadIndexed(kind byte, name []byte) error {
 func (l *StoredSessions) LoadSubscribers(name []byte, limit int) (done bool, err error) {
 	search := indexSearch{StoredSessions: l, limit: limit + 1}
 	err = l.read(func() error {
-		if search.collect(kindFilter, name); l.hasWildcards {
+		search.collect(kindFilter, name)
+		if l.hasWildcards {
 			search.walk(nil, name)
 		}
 		if search.err != nil {
@@ -194,7 +199,8 @@ func (l *StoredSessions) CountFilters(counts map[string]int, limit int) (done bo
 	const suffix = 1 + 8 // separator and session number
 	err = l.read(func() error {
 		from := l.nextFilter
-		if l.nextFilter, done = nil, true; from == nil {
+		l.nextFilter, done = nil, true
+		if from == nil {
 			return nil
 		}
 		var filter string
@@ -202,7 +208,8 @@ func (l *StoredSessions) CountFilters(counts map[string]int, limit int) (done bo
 			if len(key) < 2+suffix {
 				return errMalformed
 			}
-			if limit--; limit < 0 {
+			limit--
+			if limit < 0 {
 				l.nextFilter, done = bytes.Clone(key), false
 				return errStopScan
 			}
@@ -292,7 +299,8 @@ func (s *indexSearch) walk(prefix, rest []byte) {
 		} else if !s.isOver() {
 			var exists bool
 			filter = append(filter, '/')
-			if exists, s.err = s.hasWildcardBelow(filter); exists {
+			exists, s.err = s.hasWildcardBelow(filter)
+			if exists {
 				s.walk(filter, below)
 			}
 		}

@@ -102,7 +102,8 @@ func (ss *ShardSet) retryUnsaved() {
 			return
 		case <-time.After(delay):
 		}
-		if delay = unsavedCheckInterval; !ss.Full() {
+		delay = unsavedCheckInterval
+		if !ss.Full() {
 			delay = unsavedStepInterval
 			for i := range topicShards {
 				ss.Shard(i).storeUnsaved()
@@ -111,7 +112,8 @@ func (ss *ShardSet) retryUnsaved() {
 		if r.topics.Load() == 0 {
 			// Check again after clearing the running flag. markUnsaved may have added a topic while
 			// the flag was set, and would then not have started another goroutine.
-			if r.running.Store(false); r.topics.Load() == 0 || r.running.Swap(true) {
+			r.running.Store(false)
+			if r.topics.Load() == 0 || r.running.Swap(true) {
 				return
 			}
 		}

@@ -47,9 +47,15 @@ func (b *writeBatch) reset() {
 	clear(b.waiters)
 	clear(b.ops)
 	clear(b.parts)
-	b.buf, b.parts, b.ops = nil, b.parts[:0], b.ops[:0]
-	b.offs, b.waiters, b.err = b.offs[:0], b.waiters[:0], nil
-	b.deferrable, b.unsynced, b.earlier = 0, false, nil
+	b.buf = nil
+	b.parts = b.parts[:0]
+	b.ops = b.ops[:0]
+	b.offs = b.offs[:0]
+	b.waiters = b.waiters[:0]
+	b.err = nil
+	b.deferrable = 0
+	b.unsynced = false
+	b.earlier = nil
 }
 
 // Append adds an update to the log. If w is not nil, the update is written and synced immediately,
@@ -408,7 +414,8 @@ func (l *Log) write(s *segment, r *record) (off int64) {
 		b.parts = append(b.parts, segmentWrite{seg: s, off: s.off, from: len(b.buf), to: len(b.buf)})
 		// Start a new batch number, unless the previous write to this segment is still unsynced.
 		// Writes that are synced together share one batch number.
-		if r.first = l.mu.deferred.seg != s; r.first {
+		r.first = l.mu.deferred.seg != s
+		if r.first {
 			s.batch++
 		}
 	}

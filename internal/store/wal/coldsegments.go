@@ -43,7 +43,8 @@ func (l *Log) copyToCold(s *segment, hs []groupSegmentUsage) (ok bool, err error
 	var out []relocatedEntries
 	for _, h := range hs {
 		m := relocatedEntries{g: h.g}
-		if err = c.copyRuns(&m, s); err == nil && h.hasSnapshot {
+		err = c.copyRuns(&m, s)
+		if err == nil && h.hasSnapshot {
 			err = c.copySnapshot(&m)
 		}
 		if errors.Is(err, errGroupReset) {

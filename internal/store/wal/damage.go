@@ -41,7 +41,8 @@ func (l *Log) recordDamage(err error) error {
 		if s.name != damage.File {
 			continue
 		}
-		if s.evacuating.Store(false); s.damage.CompareAndSwap(nil, damage) {
+		s.evacuating.Store(false)
+		if s.damage.CompareAndSwap(nil, damage) {
 			l.opt.Logger.Error("write-ahead log segment is damaged", "segment", s.name, "offset", damage.Offset, "error", damage.What)
 			wake.Signal(l.damageFound)
 		}

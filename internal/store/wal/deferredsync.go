@@ -48,7 +48,8 @@ func (l *Log) mayStayUnsynced(b *writeBatch) bool {
 // planSync decides whether the writer syncs b, the batch that it has just taken. l.mu must be held.
 func (l *Log) planSync(b *writeBatch) {
 	d := &l.mu.deferred
-	if b.unsynced = l.mayStayUnsynced(b); !b.unsynced {
+	b.unsynced = l.mayStayUnsynced(b)
+	if !b.unsynced {
 		if d.timer != nil {
 			d.timer.Stop()
 		}

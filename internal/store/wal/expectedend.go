@@ -46,7 +46,8 @@ func (r *recovery) checkExpectedEnd(k *ExpectedEnd) error {
 			last = g.app.last
 		}
 		if applied := k.Applied[id]; applied > last {
-			if ahead++; ahead == 1 {
+			ahead++
+			if ahead == 1 {
 				example = fmt.Sprintf("the log of Raft group %d ends at entry %d, but entry %d was already applied", id, last, applied)
 			}
 		}

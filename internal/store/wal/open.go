@@ -54,7 +54,8 @@ func Open(opt Options) (*Log, error) {
 		fs: opt.FS, dir: opt.Dir, write: true, groups: l.tab.groups,
 		problem: func(err error) error { return err }, progress: opt.Progress,
 	}
-	if err = r.run(&opt.ExpectedEnd); err == nil {
+	err = r.run(&opt.ExpectedEnd)
+	if err == nil {
 		err = l.initFromRecovery(r)
 	}
 	if err != nil {
@@ -99,7 +100,9 @@ func (l *Log) initFromRecovery(r *recovery) error {
 		}
 	}
 	l.salt = saltOf(l.seed)
-	l.mu.hot, l.mu.cold, l.mu.free = r.hot, r.cold, r.free
+	l.mu.hot = r.hot
+	l.mu.cold = r.cold
+	l.mu.free = r.free
 	l.mu.epoch, l.mu.oldest = r.epoch, r.oldest
 	for _, s := range r.segs {
 		l.mu.num = max(l.mu.num, s.num)
@@ -234,7 +237,8 @@ func writeFormatFile(fs vfs.FS, dir string) error {
 	if err != nil {
 		return err
 	}
-	if _, err = f.WriteAt([]byte(formatFileText), 0); err == nil {
+	_, err = f.WriteAt([]byte(formatFileText), 0)
+	if err == nil {
 		err = f.Sync()
 	}
 	if err = errors.Join(err, f.Close()); err != nil {

@@ -74,7 +74,8 @@ func (p *CommitPacer) pause(began time.Time, size int) {
 	}
 	// The wake-up in the middle costs CPU time, so steady traffic is examined less often.
 	early := 0
-	if p.delays++; p.credit < maxCredit || p.delays%steadyCheckPeriod == 0 {
+	p.delays++
+	if p.credit < maxCredit || p.delays%steadyCheckPeriod == 0 {
 		time.Sleep(rest / 2)
 		early = p.takePublishers()
 	}
@@ -86,7 +87,8 @@ func (p *CommitPacer) pause(began time.Time, size int) {
 	case late > early/4 && size <= maxPacedBytes:
 		p.credit = min(p.credit+1, maxCredit)
 	default:
-		if p.credit -= 2; p.credit <= minCredit {
+		p.credit -= 2
+		if p.credit <= minCredit {
 			p.pacing, p.credit, p.resume = false, 0, p.counted.Add(pacingPause)
 		}
 	}

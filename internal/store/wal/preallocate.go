@@ -114,7 +114,8 @@ func (l *Log) acquireSegment(h segmentHeader, spare int) (*segment, error) {
 		l.stats.recycled.Add(1)
 	} else {
 		var err error
-		if s, err = l.newSegment(l.opt.SegmentSize); errors.Is(err, vfs.ErrNoSpace) && l.opt.OnFull != nil {
+		s, err = l.newSegment(l.opt.SegmentSize)
+		if errors.Is(err, vfs.ErrNoSpace) && l.opt.OnFull != nil {
 			if err := l.opt.OnFull(); err != nil {
 				return nil, err
 			}
@@ -246,7 +247,8 @@ func (l *Log) OnSpaceAvailable(f func()) { l.onSpaceAvailable.Store(&f) }
 func (l *Log) release(s *segment) error {
 	// During an erasure, zero the segment now. Otherwise it could be reused with its old data after
 	// the erasure has already visited it.
-	if s.wiped.Store(false); l.erasing.Load() && s.refs.Load() == 0 && s.damage.Load() == nil {
+	s.wiped.Store(false)
+	if l.erasing.Load() && s.refs.Load() == 0 && s.damage.Load() == nil {
 		if err := s.wipe(headerPage); err != nil {
 			return err
 		}

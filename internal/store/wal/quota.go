@@ -117,7 +117,8 @@ func (l *Log) QuotaTrimIndex() (index uint64) {
 		excess += s.size
 	}
 	for _, s := range l.mu.cold {
-		if charged[s] = live[s]; isMostlyLive(s, live) {
+		charged[s] = live[s]
+		if isMostlyLive(s, live) {
 			charged[s] = s.size
 		}
 		excess += charged[s]

@@ -155,7 +155,8 @@ func (g *groupLog) locate(r *Reader, lo, hi uint64, maxBytes int) error {
 func (r *Reader) planReads(s *entryRun, lo, hi uint64, budget int64) (next uint64, left int64) {
 	for ; lo < min(hi, s.end()); lo++ {
 		likely, safe := s.estimateLength(lo)
-		if budget -= likely - recordHeader; budget < 0 && len(r.planned) > 0 {
+		budget -= likely - recordHeader
+		if budget < 0 && len(r.planned) > 0 {
 			break // the entry would exceed the budget and be discarded
 		}
 		s.seg.refs.Add(1)
@@ -215,7 +216,8 @@ func (l *Log) fetch(r *Reader, id uint64, maxBytes int) error {
 			if err != nil {
 				return err
 			}
-			if total += len(e.Data); total > maxBytes && len(r.entries) > 0 {
+			total += len(e.Data)
+			if total > maxBytes && len(r.entries) > 0 {
 				return nil
 			}
 			r.entries = append(r.entries, e)

@@ -24,7 +24,9 @@ const readBufferSize = 1 << 20
 
 // setSegment switches the buffer to segment s.
 func (srb *segmentReadBuffer) setSegment(s *segment) (err error) {
-	srb.seg, srb.buf, srb.from = s, srb.buf[:0], 0
+	srb.seg = s
+	srb.buf = srb.buf[:0]
+	srb.from = 0
 	srb.size, err = s.file.Size()
 	return err
 }
@@ -75,7 +77,8 @@ func (srb *segmentReadBuffer) record(off int64, salt, epoch uint32) (r record, n
 	// If the buffer holds only part of the record, the rest is read below. Skip that read if the
 	// header claims a payload larger than a quarter of the segment, because no valid record is that
 	// large.
-	if r, n, f = decodeRecord(b, salt, epoch); f != faultShort || int64(leUint32(b[4:])) > srb.seg.size/4 {
+	r, n, f = decodeRecord(b, salt, epoch)
+	if f != faultShort || int64(leUint32(b[4:])) > srb.seg.size/4 {
 		return r, n, f, nil
 	}
 	if b, err = srb.at(off, recordHeader+int(leUint32(b[4:]))); err != nil {

@@ -168,7 +168,8 @@ func (l *Log) shortenChain() (more bool, err error) {
 		err = s.stamp()
 	default:
 		var ok bool
-		if ok, err = l.copyToCold(s, hs); err == nil && !ok {
+		ok, err = l.copyToCold(s, hs)
+		if err == nil && !ok {
 			return false, nil // no space for the copies
 		}
 	}
@@ -356,7 +357,9 @@ func (l *Log) rewriteMetadata(s *segment) error {
 					return err
 				}
 			} else {
-				g.app.horizon, g.app.snapHorizon, g.app.horizonSeg = staleSegmentHorizon{}, staleSegmentHorizon{}, nil
+				g.app.horizon = staleSegmentHorizon{}
+				g.app.snapHorizon = staleSegmentHorizon{}
+				g.app.horizonSeg = nil
 				g.mu.Lock()
 				g.mu.horizon = staleSegmentHorizon{}
 				g.mu.Unlock()

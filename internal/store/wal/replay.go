@@ -82,7 +82,8 @@ func (r *replayState) scanLog() error {
 	}
 	total, sparse := int64(0), make(map[*segment]bool)
 	for _, t := range todo {
-		if sparse[t.seg] = t.isSparse(); !t.isSparse() {
+		sparse[t.seg] = t.isSparse()
+		if !t.isSparse() {
 			total += t.to - t.from
 		}
 	}
@@ -218,7 +219,8 @@ func (r *replayState) readUpTo(s *replayProgress, end uint64) error {
 // deliver passes an entry to the callback, and reports whether the replay of its range continues.
 func (r *replayState) deliver(s *replayProgress, e *Entry) (more bool) {
 	s.First++
-	if more = r.each(s.Group, e) && s.First < s.End; !more {
+	more = r.each(s.Group, e) && s.First < s.End
+	if !more {
 		delete(r.open, s.Group)
 	}
 	return more

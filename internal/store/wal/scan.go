@@ -35,7 +35,8 @@ func (sc segmentScanner) scan(v *segmentReadBuffer, from int64, each func(off in
 	for {
 		var n int
 		var err error
-		if r, n, res.fault, err = v.record(res.end, sc.salt, v.epochAt(res.end)); err != nil || res.fault != decodeOK {
+		r, n, res.fault, err = v.record(res.end, sc.salt, v.epochAt(res.end))
+		if err != nil || res.fault != decodeOK {
 			return res, err
 		}
 		if r.kind == kindEnd {

@@ -154,7 +154,11 @@ func (s *segment) startUse(h segmentHeader) error {
 	h.size = s.size
 	// Copy the header field by field, leaving out size, because other goroutines may be reading
 	// s.size.
-	s.class, s.epoch, s.prev, s.oldest, s.salt = h.class, h.epoch, h.prev, h.oldest, h.salt
+	s.class = h.class
+	s.epoch = h.epoch
+	s.prev = h.prev
+	s.oldest = h.oldest
+	s.salt = h.salt
 	s.copies = h.class == classCold
 	s.off = headerPage
 	s.batch = 0
@@ -228,7 +232,9 @@ func (s *segment) readHeader() (ok bool, err error) {
 		if !sound || h.epoch <= s.epoch {
 			continue
 		}
-		s.segmentHeader, s.slot, ok = h, slot, true
+		s.segmentHeader = h
+		s.slot = slot
+		ok = true
 		s.copies = h.class == classCold
 		s.stamped = isStamped(at[stampAt:], h.epoch)
 	}

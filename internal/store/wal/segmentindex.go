@@ -111,7 +111,8 @@ func (s *segmentSummary) startSpan(r *record) *recordSpan {
 		s.spans = append(s.spans, p)
 	}
 	*p = recordSpan{record: *r, offs: p.offs[:0]}
-	if p.payload = nil; !r.hasData() {
+	p.payload = nil
+	if !r.hasData() {
 		p.payload = slices.Clone(r.payload)
 	}
 	switch r.kind {
@@ -243,7 +244,8 @@ func (r *recovery) eachSpan(s *segment, each func(p *recordSpan) error) (scanRes
 	}
 	s.indexed = true
 	for d := (wire.Decoder{Rest: spans}); len(d.Rest) > 0; {
-		if p.decode(&d); d.Bad {
+		p.decode(&d)
+		if d.Bad {
 			return res, s.corrupt(headerPage, "index file "+s.indexName()+" is invalid and can be deleted")
 		}
 		if err := each(p); err != nil {
@@ -285,7 +287,9 @@ func (r *recovery) readIndex(s *segment) (spans []byte, res scanResult) {
 	if err != nil || failure != decodeOK || last.kind != kindEnd || last.index != uint64(res.end-endSize) {
 		return nil, res
 	}
-	res.sealed, res.next, res.batch = true, last.term, last.batch
+	res.sealed = true
+	res.next = last.term
+	res.batch = last.batch
 	res.records, res.writes = int(binary.LittleEndian.Uint64(b[24:])), int64(binary.LittleEndian.Uint64(b[32:]))
 	return b[indexHead:], res
 }

@@ -101,7 +101,8 @@ func (l *Log) zeroPieces() func() int {
 	}
 	return func() int {
 		now := l.stats.written.Load()
-		if piece = min(2*piece, len(zeros)); now > before && now-before <= lightLoadBytes {
+		piece = min(2*piece, len(zeros))
+		if now > before && now-before <= lightLoadBytes {
 			piece = shortZeroPiece
 		}
 		before = now

@@ -230,7 +230,8 @@ func (c *Client) read() {
 		head, body, err := mqtt.ReadPacket(c.reader, 0)
 		if err == nil {
 			c.traceReceived(head, body)
-			if err = head.Check(c.o.Version); err == nil {
+			err = head.Check(c.o.Version)
+			if err == nil {
 				err = c.handlePacket(head, body)
 			}
 		}
@@ -255,7 +256,8 @@ func (c *Client) traceReceived(head mqtt.Header, body []byte) {
 	for more := true; more; {
 		b := byte(n & 0x7F)
 		n >>= 7
-		if more = n > 0; more {
+		more = n > 0
+		if more {
 			b |= 0x80
 		}
 		packet = append(packet, b)

@@ -313,7 +313,8 @@ func (l *Loop) adopt(ln *Listener, fd int32, a *AdoptedConn) {
 	if a == nil {
 		l.trackSilent(c)
 	}
-	if l.initHandler(c, a); c.handler == nil {
+	l.initHandler(c, a)
+	if c.handler == nil {
 		l.release(c)
 		return
 	}

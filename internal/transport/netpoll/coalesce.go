@@ -75,7 +75,9 @@ func (c *wakeupCoalescer) recordTurn(begin time.Time, interval time.Duration) {
 		c.sparse = 0
 	}
 	clear(c.seen[:])
-	c.since, c.conns, c.events = begin, 0, 0
+	c.since = begin
+	c.conns = 0
+	c.events = 0
 }
 
 // isActive reports whether wake-ups are being coalesced.

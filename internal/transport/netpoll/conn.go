@@ -130,7 +130,8 @@ func (c *Conn) queue(t *Turn, s ArenaSlice) {
 	mine := false
 	if n := len(o.segs); n > 0 {
 		last := &o.segs[n-1]
-		if mine = last.chunk.turn == t; mine && last.chunk == s.chunk && last.to == s.from {
+		mine = last.chunk.turn == t
+		if mine && last.chunk == s.chunk && last.to == s.from {
 			last.to = s.to
 			c.mu.Unlock()
 			return

@@ -104,7 +104,8 @@ func (q *bulkQueue) RunStep(t *Turn) bool {
 	for m := q.popTask(); m != nil; m = q.popTask() {
 		m.RunTask(t)
 		t.FlushIfFull()
-		if t.Spend(ConnCost); t.budget <= 0 {
+		t.Spend(ConnCost)
+		if t.budget <= 0 {
 			return false
 		}
 	}

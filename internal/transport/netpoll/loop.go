@@ -160,7 +160,9 @@ func (l *Loop) runTurn(now time.Time) {
 	l.poller.options.Clock.Refresh()
 	l.turn.now, l.turn.awake = l.poller.options.Clock.At(now)
 	l.wheel.setTime(l.turn.awake - l.poller.start)
-	l.turn.budget, l.inputWork, l.hangups = l.poller.options.TurnBudget, 0, 0
+	l.turn.budget = l.poller.options.TurnBudget
+	l.inputWork = 0
+	l.hangups = 0
 	conns := l.Connections()
 	l.poll.dispatch(l)
 	l.fireAlarms()

@@ -90,7 +90,9 @@ func (s *loopSharing) recordTurn(begin, end time.Time, rested bool) {
 		s.utilization.Store(use)
 		s.releasing = s.releasing || use > releaseAbove
 		s.meanTurn = s.busy / time.Duration(s.turns)
-		s.since, s.busy, s.turns = end, 0, 0
+		s.since = end
+		s.busy = 0
+		s.turns = 0
 	}
 }
 

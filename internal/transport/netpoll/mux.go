@@ -143,7 +143,9 @@ func (m *Mux) newStream(number uint32) *Conn {
 		muxStream
 	}{}
 	c := &all.Conn
-	c.loop, c.fd, c.ext = l, -1, &all.rareConnFields
+	c.loop = l
+	c.fd = -1
+	c.ext = &all.rareConnFields
 	c.flags.Store(uint32(ln.index) << listenerShift)
 	all.muxStream = muxStream{c: c, mux: m, number: number, window: muxWindowSize}
 	c.ext.stream = &all.muxStream
@@ -183,7 +185,8 @@ func (m *Mux) handleFrame(t *Turn, kind byte, number uint32, body []byte) {
 		m.handler.HandleControl(t, body)
 	case kind == muxOpen && v == nil:
 		c := m.newStream(number)
-		if c.handler = m.handler.Opened(c, body); c.handler == nil {
+		c.handler = m.handler.Opened(c, body)
+		if c.handler == nil {
 			l.release(c)
 		}
 	case v == nil: // the stream was closed locally, and the peer has been sent muxEnd
@@ -193,7 +196,8 @@ func (m *Mux) handleFrame(t *Turn, kind byte, number uint32, body []byte) {
 		v.growWindow(t, int(binary.LittleEndian.Uint32(body)))
 	case kind == muxEnd:
 		v.ended = true
-		if v.closeIfEnded(); v.c.handler != nil {
+		v.closeIfEnded()
+		if v.c.handler != nil {
 			// The peer has closed the stream, but the stream is still open here because it is
 			// paused. It might never resume, so set an alarm that gives its handler a chance to
 			// close it.

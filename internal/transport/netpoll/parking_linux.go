@@ -38,7 +38,8 @@ func (e *epoll) registerWithRuntime() error {
 	if err != nil {
 		return fmt.Errorf("timerfd: %w", err)
 	}
-	if e.gate, err = unix.EpollCreate1(unix.EPOLL_CLOEXEC); err == nil {
+	e.gate, err = unix.EpollCreate1(unix.EPOLL_CLOEXEC)
+	if err == nil {
 		e.file, e.raw, err = wrapDescriptor(e.gate)
 	}
 	if err == nil {
@@ -78,7 +79,8 @@ func (e *epoll) setMuted(muted bool) {
 
 func (e *epoll) pause(d time.Duration) {
 	e.setMuted(true)
-	if e.pauseFor = d; d > 0 {
+	e.pauseFor = d
+	if d > 0 {
 		_ = e.rawTimer.Read(e.timerFunc) // cannot fail: the file is open and has no deadline
 	}
 }

@@ -361,7 +361,8 @@ func (n *newConnTask) RunTask(t *Turn) {
 		s.pending = make(chan struct{}, 1)
 		go s.runWriter(s.pending) // exits when the connection is released
 	}
-	if l.initHandler(c, n.adopted); c.handler == nil {
+	l.initHandler(c, n.adopted)
+	if c.handler == nil {
 		l.release(c)
 		return
 	}

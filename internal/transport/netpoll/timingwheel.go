@@ -72,13 +72,18 @@ func (w *timingWheel) unlink(c *Conn) {
 	i := c.slot % wheelSlots
 	if c.prev != nil {
 		c.prev.next = c.next
-	} else if w.slots[i] = c.next; c.next == nil {
-		w.filled[i/64] &^= 1 << (i % 64)
+	} else {
+		w.slots[i] = c.next
+		if c.next == nil {
+			w.filled[i/64] &^= 1 << (i % 64)
+		}
 	}
 	if c.next != nil {
 		c.next.prev = c.prev
 	}
-	c.slot, c.prev, c.next = 0, nil, nil
+	c.slot = 0
+	c.prev = nil
+	c.next = nil
 }
 
 // setTime sets the current tick. The argument is the awake time (see Turn.Awake), in milliseconds

@@ -137,7 +137,8 @@ func (tl *tlsLayer) handshake(h *tlsHandshakeState, slot fairshare.Slot) {
 	tl.mu.Lock()
 	h.slot = slot
 	h.endWait()
-	if h.open, h.cancel = context.WithCancel(context.Background()); h.ended {
+	h.open, h.cancel = context.WithCancel(context.Background())
+	if h.ended {
 		h.cancel()
 	}
 	tl.conn = tls.Server((*tlsSocket)(tl), h.config)
@@ -216,7 +217,8 @@ func (l *Loop) decrypt(c *Conn, raw []byte) {
 	for c.handler != nil && c.flags.Load()&(flagsNoRead|flagHeld) == 0 {
 		b, have := l.readBuffer(c, 1)
 		n, err := x.read(&l.turn, b[have:])
-		if more = n == len(b)-have; n > 0 {
+		more = n == len(b)-have
+		if n > 0 {
 			l.processInput(c, b, have, n)
 			heard = true
 			continue
@@ -265,7 +267,9 @@ func (tl *tlsLayer) saveInput(raw []byte) {
 // drop discards the undecrypted input. The caller must hold mu.
 func (tl *tlsLayer) drop() {
 	putBuffer(tl.saved)
-	tl.saved, tl.src, tl.whole = nil, nil, 0
+	tl.saved = nil
+	tl.src = nil
+	tl.whole = 0
 }
 
 // movePartialRecord moves a buffered incomplete TLS record to the start of b, so that the next read

@@ -31,7 +31,8 @@ func (r *clientHelloReader) consume(b []byte) (limit int) {
 	for len(b) > 0 && !r.done {
 		if r.left == 0 {
 			n := min(len(b), recordHeader-len(r.header))
-			if r.header, b = append(r.header, b[:n]...), b[n:]; len(r.header) == recordHeader {
+			r.header, b = append(r.header, b[:n]...), b[n:]
+			if len(r.header) == recordHeader {
 				r.left, r.done = int(binary.BigEndian.Uint16(r.header[3:])), r.header[0] != recordHandshake
 				r.header = r.header[:0]
 			}
@@ -91,7 +92,8 @@ func cutVector(b []byte, width int) (vector, rest []byte) {
 	for _, c := range b[:width] {
 		n = n<<8 | int(c)
 	}
-	if b = b[width:]; len(b) < n {
+	b = b[width:]
+	if len(b) < n {
 		return nil, nil
 	}
 	return b[:n], b[n:]

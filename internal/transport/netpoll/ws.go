@@ -174,11 +174,13 @@ func (w *wsLayer) beginFrame() *wsError {
 	size := uint64(w.head[1] & 127)
 	switch size {
 	case 126:
-		if size = uint64(binary.BigEndian.Uint16(w.head[2:])); size < 126 {
+		size = uint64(binary.BigEndian.Uint16(w.head[2:]))
+		if size < 126 {
 			return &wsError{code: closeProtocol, reason: "frame length does not use the shortest encoding"}
 		}
 	case 127:
-		if size = binary.BigEndian.Uint64(w.head[2:]); size < 1<<16 {
+		size = binary.BigEndian.Uint64(w.head[2:])
+		if size < 1<<16 {
 			return &wsError{code: closeProtocol, reason: "frame length does not use the shortest encoding"}
 		}
 	}
@@ -189,7 +191,9 @@ func (w *wsLayer) beginFrame() *wsError {
 	if w.op < opClose {
 		w.inFragmented = w.head[0]&128 == 0
 	}
-	w.remaining, w.inBody, w.maskPos = size, true, 0
+	w.remaining = size
+	w.inBody = true
+	w.maskPos = 0
 	copy(w.mask[:], w.head[w.headLen-4:w.headLen])
 	w.headLen = 0
 	return nil

@@ -47,7 +47,8 @@ func (l *Loop) ping(c *Conn) (due bool) {
 		}
 	}
 	alarm := ws.alarm
-	if due = l.wheel.isDue(alarm); due {
+	due = l.wheel.isDue(alarm)
+	if due {
 		alarm = 0
 	}
 	l.wheel.move(c, ws.setAlarm(alarm))

@@ -30,11 +30,13 @@ var errRequest = errors.New("netpoll: malformed HTTP request")
 // parseRequest parses an HTTP request head. The input excludes the terminating empty line.
 func parseRequest(b []byte) (r upgradeRequest, err error) {
 	line, rest, _ := bytes.Cut(b, crlf)
-	if r.method, line, _ = bytes.Cut(line, space); !isToken(r.method) {
+	r.method, line, _ = bytes.Cut(line, space)
+	if !isToken(r.method) {
 		return r, errRequest
 	}
 	var found bool
-	if r.target, r.version, found = bytes.Cut(line, space); !found || len(r.target) == 0 || !isVersion(r.version) {
+	r.target, r.version, found = bytes.Cut(line, space)
+	if !found || len(r.target) == 0 || !isVersion(r.version) {
 		return r, errRequest
 	}
 	for _, c := range r.target {

@@ -23,7 +23,8 @@ func (w *WebSocketOptions) forwardedClient(r *upgradeRequest, remote net.Addr) n
 		if !ok {
 			break
 		}
-		if last = a; !w.isTrustedProxy(a) {
+		last = a
+		if !w.isTrustedProxy(a) {
 			break
 		}
 		rest = rest[:max(i, 0)]

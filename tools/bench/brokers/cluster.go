@@ -56,7 +56,8 @@ func (b *Builder) StartCluster(ctx context.Context, name string) (*Cluster, erro
 	c := &Cluster{Nodes: make([]*Process, clusterSize), builder: b, name: name, at: at, admin: loopback(at.admins[0])}
 	err = c.Start(ctx)
 	if err == nil && name == "millrace" {
-		if err = c.waitReady(ctx); err == nil {
+		err = c.waitReady(ctx)
+		if err == nil {
 			err = c.RunCLI(ctx, "cluster", "rebalance") // blocks until the cluster is balanced
 		}
 	}
@@ -78,7 +79,8 @@ func (c *Cluster) Start(ctx context.Context) error {
 			mine.n = n
 			p.command = func(h *Builder, dir string, _ int) (*exec.Cmd, error) { return clustered[c.name](h, dir, &mine) }
 			dir := filepath.Join(c.builder.dir, c.name+strconv.Itoa(mine.ports[n]))
-			if errs[n] = os.MkdirAll(dir, 0o700); errs[n] == nil {
+			errs[n] = os.MkdirAll(dir, 0o700)
+			if errs[n] == nil {
 				c.Nodes[n], errs[n] = c.builder.launch(ctx, c.name, p, dir, mine.ports[n])
 			}
 		})

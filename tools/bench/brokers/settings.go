@@ -185,7 +185,8 @@ func rabbitmqPID(r *Process) (int, error) {
 	var err error
 	for range 100 {
 		var b []byte
-		if b, err = os.ReadFile(filepath.Join(r.dir, pidFile)); err == nil && len(b) > 0 {
+		b, err = os.ReadFile(filepath.Join(r.dir, pidFile))
+		if err == nil && len(b) > 0 {
 			return strconv.Atoi(strings.TrimSpace(string(b)))
 		}
 		time.Sleep(50 * time.Millisecond)

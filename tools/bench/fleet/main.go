@@ -112,7 +112,8 @@ func compareBrokers(ctx context.Context) error {
 // prepareBinaries finds the two Millrace binaries, and builds the older one if it is a commit.
 func (c *comparison) prepareBinaries(ctx context.Context) (err error) {
 	b := c.builder
-	if b.Binary, err = filepath.Abs(*binary); err != nil || !slices.Contains(c.brokers, "before") {
+	b.Binary, err = filepath.Abs(*binary)
+	if err != nil || !slices.Contains(c.brokers, "before") {
 		return err
 	}
 	if info, statErr := os.Stat(*before); statErr == nil && !info.IsDir() {

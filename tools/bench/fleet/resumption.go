@@ -32,10 +32,12 @@ func (c *comparison) measureResumption(ctx context.Context, b *brokers.Builder, 
 		return err
 	}
 	resumed, err := countResumed(ctx, clients, p.Addr)
-	if p.Stop(); err != nil {
+	p.Stop()
+	if err != nil {
 		return err
 	}
-	if c.addValue(resumedAfterRestart, broker, resumed); program != "millrace" {
+	c.addValue(resumedAfterRestart, broker, resumed)
+	if program != "millrace" {
 		return nil
 	}
 	cluster, err := b.StartCluster(ctx, program)
@@ -78,10 +80,12 @@ func countResumed(ctx context.Context, clients []tls.Dialer, address string) (re
 		// Send a CONNECT and read the CONNACK, because a TLS 1.3 client stores its session ticket
 		// only when it reads from the connection after the handshake.
 		_ = conn.SetDeadline(time.Now().Add(time.Minute))
-		if _, err = conn.Write((&mqtt.Connect{CleanStart: true}).Append(nil, mqtt.V311)); err == nil {
+		_, err = conn.Write((&mqtt.Connect{CleanStart: true}).Append(nil, mqtt.V311))
+		if err == nil {
 			_, err = io.ReadFull(conn, make([]byte, 4))
 		}
-		if _ = conn.Close(); err != nil {
+		_ = conn.Close()
+		if err != nil {
 			return 0, err
 		}
 	}

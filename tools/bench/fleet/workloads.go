@@ -115,7 +115,11 @@ func (w *workload) makeScenario() (bench.Scenario, error) {
 		}, nil
 	}
 	s, err := bench.FindScenario("fleet")
-	s.Name, s.About, s.Clients, s.Events, s.Persistent = w.name, "", n, w.events, w.persistent
+	s.Name = w.name
+	s.About = ""
+	s.Clients = n
+	s.Events = w.events
+	s.Persistent = w.persistent
 	if w.events == bench.EventStorm {
 		s.StormLimit = *stormLimit
 	}

@@ -56,7 +56,8 @@ func (s *server) unsubscribeAll(c *conn) {
 		}
 		subs.all = without(subs.all, c)
 		for name, g := range subs.groups {
-			if g.members = without(g.members, c); len(g.members) == 0 {
+			g.members = without(g.members, c)
+			if len(g.members) == 0 {
 				delete(subs.groups, name)
 			}
 		}

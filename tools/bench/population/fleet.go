@@ -97,7 +97,8 @@ func (f *fleet) connectMore(t *netpoll.Turn) {
 	for ; len(f.waiting) > 0 && f.connecting < maxConnecting; f.waiting = f.waiting[1:] {
 		i := f.waiting[0]
 		d := &f.devices[i]
-		if d.number, d.socket = i, f.sockets[i%len(f.sockets)]; d.socket.closed {
+		d.number, d.socket = i, f.sockets[i%len(f.sockets)]
+		if d.socket.closed {
 			continue
 		}
 		f.connecting++
@@ -217,8 +218,11 @@ func (d *muxDevice) Closed(*netpoll.Turn, error) {
 	}
 	if !d.online {
 		f.connecting--
-	} else if f.online.Add(-1); d.socket.healthy {
-		f.probe.closed.Add(1)
+	} else {
+		f.online.Add(-1)
+		if d.socket.healthy {
+			f.probe.closed.Add(1)
+		}
 	}
 	d.conn, d.online = nil, false
 }

@@ -192,7 +192,8 @@ func (p *probe) reconnect(ctx context.Context, n *node, target func() string) {
 			if err != nil {
 				return
 			}
-			if p.record(due); !c.resumed {
+			p.record(due)
+			if !c.resumed {
 				p.missing.Add(1)
 			}
 			c.disconnect()

@@ -69,7 +69,8 @@ func fill(ctx context.Context, h *brokers.Builder, broker string, c *brokers.Clu
 		for _, p := range r.Problems {
 			fmt.Fprintln(os.Stderr, "problem while filling the queue:", p)
 		}
-		if messages -= int(stage(r, "enqueue").Units); messages < queuePublishers {
+		messages -= int(stage(r, "enqueue").Units)
+		if messages < queuePublishers {
 			r.Problems = nil
 			return r, nil
 		}

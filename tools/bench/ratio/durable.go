@@ -117,11 +117,18 @@ func (q queueVariant) scenario(o options, broker string) bench.Scenario {
 	}
 	switch {
 	case q.single:
-		s.Publishers, s.Subscribers, s.Members, s.Window, s.WarmUp, s.Duration = 1, 0, 0, 1, span/4, span
+		s.Publishers = 1
+		s.Subscribers = 0
+		s.Members = 0
+		s.Window = 1
+		s.WarmUp = span / 4
+		s.Duration = span
 	case q.both && broker == "jetstream" && !q.cluster:
 		// Use a smaller in-flight window. A single JetStream node syncs each message separately,
 		// and with a larger window it delivers no messages until it has stored all of them.
-		s.Window, s.WarmUp, s.Duration = queueWindow/16, span/2, span
+		s.Window = queueWindow / 16
+		s.WarmUp = span / 2
+		s.Duration = span
 	case q.both:
 		s.WarmUp, s.Duration = span/4, span
 	case q.groups > 0:
@@ -129,7 +136,8 @@ func (q queueVariant) scenario(o options, broker string) bench.Scenario {
 	default:
 		s.Messages = o.messages(broker, share)
 	}
-	if s.Keys = q.partitions; broker == "millrace" {
+	s.Keys = q.partitions
+	if broker == "millrace" {
 		s.Keys *= 4 // keys are hashed, so use enough of them to reach nearly every partition
 	}
 	return s

@@ -34,7 +34,8 @@ func (o *restartOptions) addFlags(flags *flag.FlagSet) {
 	addCount := func(n *int, name string, value int, usage string) {
 		*n = value
 		flags.Func(name, fmt.Sprintf("%s (restart suite; default %d)", usage, value), func(s string) (err error) {
-			if *n, err = strconv.Atoi(s); err != nil || *n < 1 {
+			*n, err = strconv.Atoi(s)
+			if err != nil || *n < 1 {
 				return fmt.Errorf("must be a positive integer, such as %d", value)
 			}
 			return nil

@@ -59,7 +59,10 @@ func p99(name, of string) figure {
 }
 
 func flow(name, about string, target float64, s bench.Scenario) workload {
-	s.Name, s.About, s.Kind, s.WarmUp = name, about, bench.KindFlow, time.Second
+	s.Name = name
+	s.About = about
+	s.Kind = bench.KindFlow
+	s.WarmUp = time.Second
 	figures := []figure{cost(name, "flow", true, target), p99(name, "flow")}
 	if s.Rate == 0 {
 		figures = append(figures, rate(name+" rate", "flow", 0))

@@ -87,7 +87,8 @@ func subscriber(addr, id string) (net.Conn, error) {
 	}
 	c := mqtt.Connect{Version: mqtt.V5, ClientID: []byte(id), CleanStart: true}
 	s := mqtt.Subscribe{PacketID: 1, Subscriptions: []mqtt.Subscription{{Filter: []byte("sites/" + id + "/commands/+"), QoS: 1}}}
-	if _, err = conn.Write(s.Append(c.Append(nil, mqtt.V5), mqtt.V5)); err == nil {
+	_, err = conn.Write(s.Append(c.Append(nil, mqtt.V5), mqtt.V5))
+	if err == nil {
 		_, err = io.ReadAtLeast(conn, make([]byte, 256), 12) // CONNACK and SUBACK
 	}
 	return conn, err
@@ -116,7 +117,8 @@ func send(ctx context.Context, conns []*client.Client, n int, message func(conn,
 					errs <- err
 					return
 				}
-				if waiting = append(waiting, token); len(waiting) == window {
+				waiting = append(waiting, token)
+				if len(waiting) == window {
 					if err := waiting[0].Wait(ctx); err != nil {
 						errs <- err
 						return
@@ -205,7 +207,8 @@ func (tc *testCluster) createDurableSessions(ctx context.Context) (list []client
 		}
 		_ = c.Close()
 		var now float64
-		if now, err = metric(ctx, tc.Nodes[0], "millrace_sessions"); now > before {
+		now, err = metric(ctx, tc.Nodes[0], "millrace_sessions")
+		if now > before {
 			list = append(list, as)
 		}
 		before = now
@@ -222,7 +225,9 @@ func (tc *testCluster) measureMessageCost(ctx context.Context, to []receiver) (m
 		// Messages to durable sessions cost more and are written to disk on other nodes too, so
 		// send fewer and measure all nodes. These sessions outlive the measurement, so they use
 		// separate topics.
-		n, topic, nodes = n/4, "kept/", tc.Nodes
+		n = n / 4
+		topic = "kept/"
+		nodes = tc.Nodes
 	}
 	var from []*client.Client
 	var got atomic.Int64

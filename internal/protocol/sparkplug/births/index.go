@@ -67,7 +67,8 @@ func (x *Index) Add(name string, payload []byte, offset, oldest uint64) {
 	}
 	c := &certificate{t, offset, noEnd, bytes.Clone(payload), overhead + len(name) + len(payload)}
 	x.insert(c)
-	if x.added += c.size; x.added >= trimInterval {
+	x.added += c.size
+	if x.added >= trimInterval {
 		x.trim(oldest)
 	}
 }
@@ -128,7 +129,8 @@ func (x *Index) trim(oldest uint64) {
 		}
 	}
 	kept := append(selectFairly(needed, MaxBytes), selectFairly(replaced, maxReplacedBytes)...)
-	if x.added = 0; len(kept) == len(x.all) {
+	x.added = 0
+	if len(kept) == len(x.all) {
 		return
 	}
 	slices.SortFunc(kept, func(a, b *certificate) int { return cmp.Compare(a.offset, b.offset) })

@@ -24,7 +24,8 @@ type Topic struct {
 // ParseTopic parses a global topic name. ok is false unless the topic carries Sparkplug B payloads.
 func ParseTopic(name string) (t Topic, ok bool) {
 	t.Tenant, name = tenant.Split(name)
-	if name, ok = strings.CutPrefix(name, Namespace+"/"); !ok {
+	name, ok = strings.CutPrefix(name, Namespace+"/")
+	if !ok {
 		return Topic{}, false
 	}
 	t.Group, name, _ = strings.Cut(name, "/")
@@ -63,7 +64,8 @@ func (t Topic) UsesAliases() bool {
 
 // Birth returns the topic of the birth certificates of t's device or edge node.
 func (t Topic) Birth() Topic {
-	if t.Type = "NBIRTH"; t.Device != "" {
+	t.Type = "NBIRTH"
+	if t.Device != "" {
 		t.Type = "DBIRTH"
 	}
 	return t

@@ -145,7 +145,10 @@ func (d *DeliveryChecker) checkRedelivery(group string, id uint64, r *messageDel
 	case r.term != term:
 		// After a failover, redelivery is expected for messages that were in flight, and for
 		// messages whose settlement or dead-lettering was not committed.
-		r.term, r.count, r.settled, r.dead = term, 0, false, false
+		r.term = term
+		r.count = 0
+		r.settled = false
+		r.dead = false
 	case r.settled:
 		d.mu.add("group %s received a redelivery of message %d, which it has settled", group, id)
 	case r.out:

@@ -84,7 +84,9 @@ func (l *LogChecker) Acknowledged(id uint64, at MessagePosition) {
 		if s.acknowledged && at.Offset == UnknownOffset {
 			at = s.ackedAt
 		}
-		s.acknowledged, s.refused, s.ackedAt = true, false, at
+		s.acknowledged = true
+		s.refused = false
+		s.ackedAt = at
 	}
 }
 

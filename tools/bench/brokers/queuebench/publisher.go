@@ -89,7 +89,8 @@ func (p *publisher) send(count uint64, stop <-chan struct{}) error {
 		if err := p.publishOne(); err != nil {
 			return err
 		}
-		if held++; held == flushEvery {
+		held++
+		if held == flushEvery {
 			held = 0
 			if err := p.link.Flush(); err != nil {
 				return err

@@ -189,7 +189,8 @@ func (r *run) await(done func() (bool, error), progress func() uint64) error {
 	seen, since := progress(), time.Now()
 	for {
 		ok, err := done()
-		if err = errors.Join(err, r.err()); ok || err != nil {
+		err = errors.Join(err, r.err())
+		if ok || err != nil {
 			return err
 		}
 		if now := progress(); now != seen {

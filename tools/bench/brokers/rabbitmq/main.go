@@ -41,7 +41,8 @@ func (b *broker) open() (*amqp.Connection, *amqp.Channel, error) {
 	var c *amqp.Connection
 	var err error
 	for range 100 {
-		if c, err = amqp.Dial(url); err == nil {
+		c, err = amqp.Dial(url)
+		if err == nil {
 			break
 		}
 		time.Sleep(100 * time.Millisecond)

@@ -83,7 +83,8 @@ func (b *broker) Create(queues, groups int) error {
 // elected first.
 func (b *broker) create(ctx context.Context, c jetstream.StreamConfig) (err error) {
 	for range 60 {
-		if _, err = b.js.CreateStream(ctx, c); err == nil || len(b.nodes) == 1 {
+		_, err = b.js.CreateStream(ctx, c)
+		if err == nil || len(b.nodes) == 1 {
 			break
 		}
 		time.Sleep(500 * time.Millisecond)
