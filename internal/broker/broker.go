@@ -206,7 +206,7 @@ func New(o Options, poller *netpoll.Poller) *Broker {
 	b.history.fetcher = replay.NewFetcher(b.clock)
 	b.tenants.index = map[string]int{}
 	b.expiry = clock.NewTimer(b.awake, b.onExpiry)
-	b.Presence = status.New(status.Options{Enabled: o.Presence.Enabled, Node: o.Node}, statusHost{b})
+	b.Presence = status.New(status.Options{Enabled: o.Presence.Enabled, Node: o.Node}, statusBroker{b})
 	if o.MemoryLimit > 0 {
 		b.burstMemory = new(atomic.Int64)
 		b.burstMemory.Store(o.MemoryLimit / 4)

@@ -45,7 +45,7 @@ func (dir *Directory) listDeparted() []string {
 		return ids
 	}
 	ids = nil
-	statusHost{dir.b}.EachStatus(func(_ status.Worker, m *message.Message) {
+	statusBroker{dir.b}.EachStatus(func(_ status.Worker, m *message.Message) {
 		if presence.Summarize(m.Payload).Online {
 			return
 		}

@@ -40,25 +40,29 @@ func (c *Client) resendStatuses(b *Broker) {
 // StartPresence runs status.Tracker.Start until Stop.
 func (b *Broker) StartPresence() { b.Presence.Start(b.clock.Now(), &b.running, b.stop) }
 
-// statusHost implements status.Host.
-type statusHost struct{ b *Broker }
+// statusBroker implements status.Broker.
+type statusBroker struct{ b *Broker }
 
-func (h statusHost) Retained(topic []byte) *message.Message { return h.b.Retained.Get(topic) }
-func (h statusHost) RetainedVersion(topic []byte) uint64    { return h.b.peers.RetainedVersion(topic) }
-func (h statusHost) Awake() int64                           { return h.b.awake() }
-func (h statusHost) Date(now int64) time.Time               { return h.b.clock.Date(now) }
-func (h statusHost) IsClustered() bool                      { return h.b.peers != nil }
-func (h statusHost) IsOwnClient(clientID string) bool       { return h.b.isOwnClient(clientID) }
+func (h statusBroker) Retained(topic []byte) *message.Message { return h.b.Retained.Get(topic) }
+func (h statusBroker) RetainedVersion(topic []byte) uint64    { return h.b.peers.RetainedVersion(topic) }
+func (h statusBroker) Awake() int64                           { return h.b.awake() }
+func (h statusBroker) Date(now int64) time.Time               { return h.b.clock.Date(now) }
+func (h statusBroker) IsClustered() bool                      { return h.b.peers != nil }
+func (h statusBroker) IsOwnClient(clientID string) bool       { return h.b.isOwnClient(clientID) }
 
-func (h statusHost) IsConfirmedAlive() bool { return h.b.peers == nil || h.b.peers.IsConfirmedAlive() }
+func (h statusBroker) IsConfirmedAlive() bool {
+	return h.b.peers == nil || h.b.peers.IsConfirmedAlive()
+}
 
-func (h statusHost) IsDiskLow() bool { return h.b.Retained.shards != nil && h.b.Retained.shards.Full() }
+func (h statusBroker) IsDiskLow() bool {
+	return h.b.Retained.shards != nil && h.b.Retained.shards.Full()
+}
 
-func (h statusHost) Turn(f func(status.Worker)) {
+func (h statusBroker) Turn(f func(status.Worker)) {
 	h.b.poller.Turn(func(t *netpoll.Turn) { f(statusWorker{h.b.worker(t)}) })
 }
 
-func (h statusHost) NextOrder() presence.Order {
+func (h statusBroker) NextOrder() presence.Order {
 	b := h.b
 	if b.peers != nil {
 		return presence.Order(b.peers.NextConnectionNumber())
@@ -68,7 +72,7 @@ func (h statusHost) NextOrder() presence.Order {
 
 // EachStatus calls visit for each retained status, until the broker stops. It pauses for as long
 // as it has worked, to yield to clients. The message is borrowed.
-func (h statusHost) EachStatus(visit func(status.Worker, *message.Message)) {
+func (h statusBroker) EachStatus(visit func(status.Worker, *message.Message)) {
 	b := h.b
 	found := make([]retained.WalkResult, replayStep)
 	var worked time.Duration

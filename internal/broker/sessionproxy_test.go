@@ -172,8 +172,9 @@ func TestStopEndsForwardedConnect(t *testing.T) {
 // A CONNECT larger than a mux frame is not forwarded, because it would corrupt the mux for all its
 // clients.
 func TestLongConnectIsNotForwarded(t *testing.T) {
+	r := newRig(t, nil)
 	for size, want := range map[int]error{1 << 20: nil, 16 << 20: errLongConnect} {
-		j := forwardedConnect{connection: &Connection{ListenerInfo: new(Broker).Listener("test")}, connect: &handshake{packet: &mqtt.Connect{}, body: make([]byte, size)}}
+		j := forwardedConnect{connection: &Connection{ListenerInfo: r.Listener("test")}, connect: &handshake{packet: &mqtt.Connect{}, body: make([]byte, size)}}
 		if _, err := j.encodeHeader(false); err != want {
 			t.Errorf("%d bytes: %v, want %v", size, err, want)
 		}

@@ -112,6 +112,3 @@ func (l *Index) HasClientID(id string) bool {
 	_, found := l.clients[id]
 	return found
 }
-
-// HasNetworks reports whether Check needs the client's address.
-func (l *Index) HasNetworks() bool { return len(l.lengths) > 0 }

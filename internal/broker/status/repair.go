@@ -51,13 +51,13 @@ func (t *Tracker) runCheck(_ int64, c scheduledCheck) {
 	case c.takenOver != nil:
 		t.inNewTurn(name, func(w Worker, shard *clientShard) { t.finishConnection(w, shard, name, c.takenOver) })
 	case c.withheld != 0 && c.withheld != t.stored(name).Order:
-	case c.withheld != 0 && t.host.IsDiskLow():
-		t.checks.At(t.host.Awake()+checkDelay, c)
+	case c.withheld != 0 && t.broker.IsDiskLow():
+		t.checks.At(t.broker.Awake()+checkDelay, c)
 	case c.withheld != 0:
 		t.inNewTurn(name, func(w Worker, _ *clientShard) { t.repeatStatus(w, name) })
-	case c.routed == 0 && !t.host.IsConfirmedAlive():
+	case c.routed == 0 && !t.broker.IsConfirmedAlive():
 		// A node that was declared dead is about to close its connections.
-		t.checks.At(t.host.Awake()+checkDelay, c)
+		t.checks.At(t.broker.Awake()+checkDelay, c)
 	case c.routed == 0:
 		t.inNewTurn(name, func(w Worker, shard *clientShard) { t.correctStatus(w, shard, name) })
 	default:
@@ -79,7 +79,7 @@ func (t *Tracker) checkRoutedStatus(name []byte, c scheduledCheck) {
 		t.inNewTurn(name, func(w Worker, _ *clientShard) { t.repeatStatus(w, name) })
 	case c.repeats > 0:
 		c.repeats--
-		t.checks.At(t.host.Awake()+recheckDelay, c)
+		t.checks.At(t.broker.Awake()+recheckDelay, c)
 	}
 }
 
@@ -93,7 +93,7 @@ func (t *Tracker) withShard(w Worker, name []byte, f func(Worker, *clientShard))
 // correctStatus replaces a retained status that this node knows to be wrong. The caller must hold
 // shard.mu.
 func (t *Tracker) correctStatus(w Worker, shard *clientShard, name []byte) {
-	m := t.host.Retained(name)
+	m := t.broker.Retained(name)
 	if m == nil {
 		return
 	}
@@ -104,7 +104,7 @@ func (t *Tracker) correctStatus(w Worker, shard *clientShard, name []byte) {
 		t.publishOnline(w, name, open)
 	} else if s, err := presence.Decode(m.Payload); orphaned && err == nil {
 		s.State, s.Since, s.Reason = presence.Offline, t.formatNow(w), session.NodeDown.String()
-		s.Order = s.Order.Plus(inferredOfflineStep, t.host.NextOrder().Node())
+		s.Order = s.Order.Plus(inferredOfflineStep, t.broker.NextOrder().Node())
 		t.publishStatus(w, name, &s)
 	}
 }
@@ -235,7 +235,7 @@ func (t *Tracker) sweepStatuses(nodes *liveNodes, isOfFailed func(presence.Summa
 	for _, m := range expired {
 		findNewest(presence.Summarize(m.Payload))
 	}
-	t.host.EachStatus(func(w Worker, m *message.Message) {
+	t.broker.EachStatus(func(w Worker, m *message.Message) {
 		s := presence.Summarize(m.Payload)
 		findNewest(s)
 		if s.Online && !t.nodes.Load().hasPeer(s.Order.Node()) && nodes.isResponsible(m.Topic, s.Order.Node()) {
@@ -253,7 +253,7 @@ func (t *Tracker) sweepStatuses(nodes *liveNodes, isOfFailed func(presence.Summa
 			t.inNewTurn(m.Topic, func(w Worker, _ *clientShard) { t.repeatExpired(w, m) })
 		}
 	}
-	t.host.EachStatus(func(w Worker, m *message.Message) {
+	t.broker.EachStatus(func(w Worker, m *message.Message) {
 		s := presence.Summarize(m.Payload)
 		if nodes != nil && s.Order.Node() != nodes.self && bytes.Contains(m.Payload, shutdown) {
 			return // that node has waited for its statuses, and repeats them when it returns
@@ -266,7 +266,7 @@ func (t *Tracker) sweepStatuses(nodes *liveNodes, isOfFailed func(presence.Summa
 
 // deleteStatuses deletes the statuses that would never be updated, because presence is disabled.
 func (t *Tracker) deleteStatuses() {
-	t.host.EachStatus(func(w Worker, m *message.Message) {
+	t.broker.EachStatus(func(w Worker, m *message.Message) {
 		if order := presence.Summarize(m.Payload).Order; !t.nodes.Load().hasPeer(order.Node()) {
 			t.withShard(w, m.Topic, func(w Worker, _ *clientShard) { t.deleteStatus(w, m.Topic, order) })
 		}

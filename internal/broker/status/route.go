@@ -20,18 +20,18 @@ func (t *Tracker) routeStatus(w Worker, o *Routing, order presence.Order) {
 	m := o.Message
 	m.QoS, m.Retain = 1, true
 	captured := w.Prepare(m)
-	if t.host.IsClustered() {
+	if t.broker.IsClustered() {
 		o.Version = uint64(order)
-	} else if t.host.IsDiskLow() && presence.Summarize(m.Payload).Online {
+	} else if t.broker.IsDiskLow() && presence.Summarize(m.Payload).Online {
 		o.Withheld = true
-		t.checks.At(t.host.Awake()+checkDelay, scheduledCheck{topic: string(m.Topic), withheld: order})
+		t.checks.At(t.broker.Awake()+checkDelay, scheduledCheck{topic: string(m.Topic), withheld: order})
 	}
 	// Without peers and queues, the shard's mutex orders all deliveries.
-	if t.o.Enabled && (t.host.IsClustered() || captured) {
-		c, began := scheduledCheck{topic: string(m.Topic), routed: order}, t.host.Awake()
+	if t.o.Enabled && (t.broker.IsClustered() || captured) {
+		c, began := scheduledCheck{topic: string(m.Topic), routed: order}, t.broker.Awake()
 		o.OnArrival = func(retried bool) {
-			now := t.host.Awake()
-			c.arrived, c.retried = t.host.NextOrder(), retried
+			now := t.broker.Awake()
+			c.arrived, c.retried = t.broker.NextOrder(), retried
 			if c.retried || now-began > checkDelay {
 				c.repeats = maxRechecks
 			}

@@ -26,7 +26,7 @@ type Options struct {
 // Tracker keeps the statuses of a node's clients. It is safe for concurrent use.
 type Tracker struct {
 	o      Options
-	host   Host
+	broker Broker
 	seed   maphash.Seed
 	shards [64]clientShard
 	checks *clock.Timer[scheduledCheck]
@@ -41,9 +41,9 @@ type Tracker struct {
 }
 
 // New returns a Tracker. Call Start for its background work.
-func New(o Options, host Host) *Tracker {
-	t := &Tracker{o: o, host: host, seed: maphash.MakeSeed(), nodesChanged: make(chan struct{}, 1)}
-	t.checks = clock.NewTimer(host.Awake, t.runCheck)
+func New(o Options, broker Broker) *Tracker {
+	t := &Tracker{o: o, broker: broker, seed: maphash.MakeSeed(), nodesChanged: make(chan struct{}, 1)}
+	t.checks = clock.NewTimer(broker.Awake, t.runCheck)
 	return t
 }
 
@@ -51,7 +51,7 @@ func New(o Options, host Host) *Tracker {
 // disabled, it instead deletes the statuses that no other live node has published. Call it once the
 // node has the cluster's retained messages, and before it accepts clients.
 func (t *Tracker) Start(now int64, running *sync.WaitGroup, stop <-chan struct{}) {
-	started := t.host.Date(now).UTC().AppendFormat(nil, presence.TimeLayout)
+	started := t.broker.Date(now).UTC().AppendFormat(nil, presence.TimeLayout)
 	if !t.o.Enabled {
 		running.Go(t.deleteStatuses)
 		return
@@ -139,7 +139,7 @@ func (t *Tracker) Disconnected(w Worker, socket Socket, clientID string, cause s
 	list[i].socket = nil
 	if cause == session.TakenOver {
 		// The client stays online, unless its new connection fails before the CONNACK.
-		t.checks.At(t.host.Awake()+checkDelay, scheduledCheck{topic: string(name), takenOver: s})
+		t.checks.At(t.broker.Awake()+checkDelay, scheduledCheck{topic: string(name), takenOver: s})
 		return
 	}
 	t.finishConnection(w, shard, name, s)
@@ -187,7 +187,7 @@ func (s *clientShard) findOpen(name []byte) *presence.Status {
 
 // stored returns the summary of a retained status without Since, or the zero value.
 func (t *Tracker) stored(name []byte) presence.Summary {
-	m := t.host.Retained(name)
+	m := t.broker.Retained(name)
 	if m == nil {
 		return presence.Summary{}
 	}
@@ -199,7 +199,7 @@ func (t *Tracker) stored(name []byte) presence.Summary {
 
 // publishOnline publishes s as the client's newest status. The caller must hold the shard's mutex.
 func (t *Tracker) publishOnline(w Worker, name []byte, s *presence.Status) {
-	next := t.host.NextOrder()
+	next := t.broker.NextOrder()
 	s.Order = max(next, t.stored(name).Order.Plus(observedOfflineStep+1, next.Node()))
 	t.publishStatus(w, name, s)
 }
@@ -211,7 +211,7 @@ func (t *Tracker) publishStatus(w Worker, name []byte, s *presence.Status) {
 // repeatStatus routes the retained status again, so that it is the last one that each destination
 // receives. The caller must hold the shard's mutex.
 func (t *Tracker) repeatStatus(w Worker, name []byte) {
-	if stored := t.host.Retained(name); stored != nil {
+	if stored := t.broker.Retained(name); stored != nil {
 		defer stored.Release()
 		t.routeAgain(w, stored)
 	}
@@ -227,7 +227,7 @@ func (t *Tracker) routeAgain(w Worker, m *message.Message) {
 // be stored and delivered. It schedules a check if this node knows better. version is 0 if the
 // status is not to be retained.
 func (t *Tracker) AcceptFromPeer(m *message.Message, version uint64) bool {
-	if len(m.Payload) == 0 && version != 0 && version < t.host.RetainedVersion(m.Topic) {
+	if len(m.Payload) == 0 && version != 0 && version < t.broker.RetainedVersion(m.Topic) {
 		return false
 	}
 	s := presence.Summarize(m.Payload)
@@ -238,7 +238,7 @@ func (t *Tracker) AcceptFromPeer(m *message.Message, version uint64) bool {
 	shard.mu.Lock()
 	defer shard.mu.Unlock()
 	if t.o.Enabled && (t.isOrphaned(shard, m.Topic, s) || !s.Online && shard.findOpen(m.Topic) != nil) {
-		t.checks.At(t.host.Awake()+checkDelay, scheduledCheck{topic: string(m.Topic)})
+		t.checks.At(t.broker.Awake()+checkDelay, scheduledCheck{topic: string(m.Topic)})
 	}
 	return true
 }
@@ -251,7 +251,7 @@ func (t *Tracker) topicOf(w Worker, clientID string) []byte {
 	}
 	s := w.Scratch()
 	s.topic = presence.AppendTopic(s.topic[:0], clientID)
-	if t.host.IsOwnClient(clientID) || len(s.topic) > topic.MaxLength {
+	if t.broker.IsOwnClient(clientID) || len(s.topic) > topic.MaxLength {
 		return nil
 	}
 	return s.topic
@@ -262,12 +262,12 @@ func (t *Tracker) formatNow(w Worker) string {
 	s, now := w.Scratch(), w.Now()
 	if now != s.formattedAt || s.formatted == "" {
 		s.formattedAt = now
-		s.formatted = t.host.Date(now).UTC().Format(presence.TimeLayout)
+		s.formatted = t.broker.Date(now).UTC().Format(presence.TimeLayout)
 	}
 	return s.formatted
 }
 
 // inNewTurn calls f in a turn of its own, with the mutex of the status's shard held.
 func (t *Tracker) inNewTurn(name []byte, f func(Worker, *clientShard)) {
-	t.host.Turn(func(w Worker) { t.withShard(w, name, f) })
+	t.broker.Turn(func(w Worker) { t.withShard(w, name, f) })
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 )
 
-// node is the Host and the Worker of a standalone node with one client.
+// node is the Broker and the Worker of a standalone node with one client.
 type node struct {
 	scratch     Scratch
 	writesAhead bool

@@ -10,8 +10,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/protocol/presence"
 )
 
-// Host is what a Tracker needs from the broker. It must be safe for concurrent use.
-type Host interface {
+// Broker is what a Tracker needs from the broker. It must be safe for concurrent use.
+type Broker interface {
 	// Retained returns a topic's retained message, which the caller releases, or nil.
 	Retained(topic []byte) *message.Message
 	// RetainedVersion returns the version of a topic in a cluster.
