@@ -227,7 +227,7 @@ func (t *Tracker) sweepStatuses(nodes *liveNodes, isOfFailed func(presence.Summa
 	shutdown := []byte(`"reason":"` + session.ShuttingDown.String() + `"`)
 	var newest []byte
 	findNewest := func(s presence.Summary) {
-		if isOfFailed(s) && bytes.Compare(s.Since, newest) > 0 {
+		if bytes.Compare(s.Since, newest) > 0 {
 			newest = bytes.Clone(s.Since)
 		}
 	}
@@ -237,7 +237,9 @@ func (t *Tracker) sweepStatuses(nodes *liveNodes, isOfFailed func(presence.Summa
 	}
 	t.broker.EachStatus(func(w Worker, m *message.Message) {
 		s := presence.Summarize(m.Payload)
-		findNewest(s)
+		if isOfFailed(s) {
+			findNewest(s)
+		}
 		if s.Online && !t.nodes.Load().hasPeer(s.Order.Node()) && nodes.isResponsible(m.Topic, s.Order.Node()) {
 			t.withShard(w, m.Topic, func(w Worker, shard *clientShard) { t.correctStatus(w, shard, m.Topic) })
 		}
@@ -247,9 +249,11 @@ func (t *Tracker) sweepStatuses(nodes *liveNodes, isOfFailed func(presence.Summa
 		return // there is no such status
 	}
 	from := at.Add(-unconfirmedStatusTime).AppendFormat(nil, presence.TimeLayout)
+	// This includes the statuses of other nodes. Such a node may have stored only the earlier
+	// online status, which it deletes when it learns of the expiry from this node.
 	for _, m := range expired {
 		s := presence.Summarize(m.Payload)
-		if isOfFailed(s) && bytes.Compare(s.Since, from) >= 0 {
+		if bytes.Compare(s.Since, from) >= 0 {
 			t.inNewTurn(m.Topic, func(w Worker, _ *clientShard) { t.repeatExpired(w, m) })
 		}
 	}
