@@ -236,7 +236,8 @@ func TestDocumentationLinksResolve(t *testing.T) {
 		for _, m := range link.FindAllStringSubmatch(fencedBlock.ReplaceAllString(text, ""), -1) {
 			target := page
 			if m[1] != "" {
-				target = filepath.Join(filepath.Dir(page), m[1])
+				// scripts/site moves the files of docs/site to the root of the guides.
+				target = filepath.Join(strings.TrimSuffix(filepath.Dir(page), "site"), m[1])
 			}
 			if _, err := os.Stat(target); err != nil {
 				t.Errorf("%s: %v", page, err)

@@ -190,7 +190,8 @@ func (l *sourceLookup) step() {
 	} else {
 		l.ops = l.ops[1:]
 		if len(l.ops) > 0 && !l.preempted.Load() {
-			if l.resume != nil { // the old rights apply during a review, so its total time is limited
+			// The old rights apply during a review, so its total time is limited.
+			if l.resume != nil {
 				l.deadline = time.Now().Add(lookupTimeout)
 			}
 			b.Access.lookups.add(l)

@@ -166,7 +166,7 @@ type handshake struct {
 	address      *netpoll.AddrBuffer // storage for the remote address in the client's identity
 	lastAuthStep session.AuthStep    // final step of enhanced authentication
 	rights       Rights              // nil allows everything
-	reviewCount  uint32              // AccessControl.recheckCount at the last review or login; 0 if none
+	reviewCount  uint32              // recheckCount at the last review or login; 0 if none
 	refusal      error               // why a review has refused the client, here or on the proxy
 	// accessVersion is the version of users and ACL rules that the session's owner must have.
 	accessVersion uint64

@@ -38,7 +38,7 @@ var handshakeWaits = map[string]func(*waitRig) (release func()){
 		p.AuthMethod, p.Has = []byte("test"), p.Has.With(mqtt.PropAuthMethod)
 		return func() {
 			response := session.AuthStep{Method: "test"}
-			_, _ = r.client.c.Write(response.Auth().Append(nil, mqtt.V5)) // the client may have closed
+			_, _ = r.client.c.Write(response.Auth().Append(nil, mqtt.V5)) // it may be closed
 		}
 	},
 	"will lookup": func(r *waitRig) func() {

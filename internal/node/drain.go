@@ -32,7 +32,8 @@ func (n *Node) drainForStop(ctx context.Context) {
 	if budget > 0 {
 		n.broker.Drain(ctx, n.drainOptions(budget/2))
 		n.store.Replicas.SetServing(false)
-		if n.broker.Shards.HasManySessions() { // moving shards one by one takes seconds over a slow link
+		// Moving shards one by one takes seconds over a slow link.
+		if n.broker.Shards.HasManySessions() {
 			n.store.Replicas.HandOverSessions(budget/4*3 - time.Since(began))
 		}
 		n.broker.Wills.AwaitHeld(ctx, budget/4*3-time.Since(began))

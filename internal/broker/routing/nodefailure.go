@@ -39,6 +39,16 @@ func (n *PeerNodes) EpochEnded(node uint64) {
 	}
 }
 
+// reconcileProxied is called when a peer links again and names its process. The sockets that it
+// proxied before are still open only if the process is the same.
+func (n *PeerNodes) reconcileProxied(o *peerNode, process uint64) {
+	if o.process == process {
+		n.b.SetLastAlive(o.number, 0)
+	} else {
+		n.b.DetachProxied(o.number)
+	}
+}
+
 // OnNodeDown sets a function that is called when an unreachable peer is declared stopped or dead.
 // OnNodeDown must be called before Start.
 func (n *PeerNodes) OnNodeDown(report func(node uint64)) { n.onNodeDown = report }

@@ -176,10 +176,7 @@ func (n *PeerNodes) handleLinkLoss(node *peerNode) {
 func (n *PeerNodes) handleProcessFrame(node *peerNode, process uint64, r *frameReader) {
 	o, same := &node.out, node.process == process
 	node.process = process
-	if same {
-		n.b.SetLastAlive(node.number, 0)
-	} else {
-		n.b.DetachProxied(node.number)
+	if !same {
 		node.inbound.clean = 0
 		node.filters.Store(nil)
 	}

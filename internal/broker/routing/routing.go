@@ -449,6 +449,7 @@ func (n *PeerNodes) Frames(number uint64, frames iter.Seq2[byte, []byte]) {
 				n.receiveTombstones(o, &r)
 			case frameProcess:
 				process := r.Uvarint()
+				n.reconcileProxied(o, process)
 				n.processSeen(o, process)
 				n.handleProcessFrame(o, process, &r)
 			case frameConnectionLost:

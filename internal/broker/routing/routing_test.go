@@ -14,6 +14,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/millrace-mq/millrace/internal/broker"
+	"github.com/millrace-mq/millrace/internal/broker/status"
 	"github.com/millrace-mq/millrace/internal/platform/wire"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
@@ -276,7 +277,7 @@ func TestStartWaitsForFilters(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			n, o := untimed(), &peerNode{number: 2, synced: make(chan struct{})}
 			close(o.synced) // as if the link had closed
-			n.b = new(broker.Broker)
+			n.b = &broker.Broker{Presence: new(status.Tracker)}
 			n.Use(1, true)
 			n.all.Store(&[]*peerNode{o})
 			n.SetLiveNodes([]uint64{1, 2}, 0)

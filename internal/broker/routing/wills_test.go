@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker"
+	"github.com/millrace-mq/millrace/internal/broker/status"
 	"github.com/millrace-mq/millrace/internal/platform/wire"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 )
@@ -55,7 +56,7 @@ func TestNewestConnectionHasTheWill(t *testing.T) {
 // Wills of later connections are not, even if the peer's wall clock was set back.
 func TestWillPublishedBySuccessorIsDuplicate(t *testing.T) {
 	n := newPeerNodes(slog.New(slog.DiscardHandler))
-	n.b = new(broker.Broker)
+	n.b = &broker.Broker{Presence: new(status.Tracker)}
 	n.all.Store(&[]*peerNode{{number: 3}})
 	before := n.connects.next(3)
 	last := before + uint64(time.Hour.Microseconds())<<nodeBits
