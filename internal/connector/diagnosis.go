@@ -5,10 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
-
-	"github.com/millrace-mq/millrace/internal/platform/wake"
 )
 
 // A failure can have three causes: the endpoint is down, the batch is too large, or a message is
@@ -66,34 +63,48 @@ type requestError struct {
 
 func (e *requestError) Unwrap() error { return e.error }
 
-// emptyWriter is a sink that can test its endpoint without sending a message.
-type emptyWriter interface {
-	// writeNothing returns a *requestError if the endpoint answers with an error that may only mean
-	// that it does not accept empty writes. It returns a *retryAfterError if the endpoint is down.
-	writeNothing(ctx context.Context) error
-}
-
 // suspicion is the evidence against one message.
 type suspicion struct {
 	inTrial  bool      // in flight while messages are parked
 	failures int       // failures while the message was sent alone
 	parked   bool      // later messages are tried first
-	accepted uint64    // partitionSender.acceptedTotal at the last failure
+	accepted uint64    // endpointRecord.acceptedTotal at the last failure
 	suspect  bool      // a control has succeeded since the message was parked
 	strikes  int       // failures as a suspect
 	retryAt  time.Time // when to retry a suspect
 }
 
-// diagnosis is a sender's state of the experiments. The zero value means that all is well.
+// phase is the stage of a diagnosis.
+type phase uint8
+
+const (
+	// phaseStarting sends messages in order. The endpoint has not shown that it works.
+	phaseStarting phase = iota
+	// phaseFlowing sends messages in order, to an endpoint that has accepted one.
+	phaseFlowing
+	// phaseControls sends other messages one at a time, because a message was parked.
+	phaseControls
+	// phaseSuspects retries the parked messages between the others. No message but a suspect has
+	// failed since one was accepted. Strikes count only while that is so.
+	phaseSuspects
+	// phaseOutage waits for the next round, because no control has succeeded.
+	phaseOutage
+)
+
+// diagnosis is the state machine of the experiments. Results go in through recordAccepted,
+// recordEmptyWrite, recordFailedRequest and recordFailedConnection, and the last two return a
+// verdict. nextTrial returns what to send. It does no I/O, takes no lock and reads no clock. Apart
+// from itself, it changes only the suspicion of messages. The zero value is ready to use.
 type diagnosis struct {
+	phase    phase
+	endpoint endpointRecord
+
 	failures int // failed attempts since a message was last accepted
 	limit    int // most messages in flight, which grows with each accepted one; 0 means no limit
 	ceiling  int // most messages in flight after a batch was too large; 0 means no limit
 	credit   int // accepted messages toward raising the ceiling
 
-	isolating bool  // some message is parked, so pickTrial selects the messages to send
-	inTrial   int   // messages that pickTrial has returned and that have no result yet
-	works     bool  // no message but a suspect has failed since one was accepted
+	inTrial   int   // messages that nextTrial has returned and that have no result yet
 	controls  int   // controls that have failed in this round
 	lastError error // of the last message that was parked
 	// retryFirst is the parked message at the front of a round's full batch, after that has failed.
@@ -104,12 +115,13 @@ type diagnosis struct {
 	proven    bool          // in this round, a message failed on a connection of provenAge
 	quiet     time.Duration // how long the next connection sends nothing
 	pause     time.Duration // between rounds in which no control succeeds
-	nextRound time.Time     // zero during a round
+	nextRound time.Time     // when phaseOutage ends
 }
 
-// endpointRecord is what a sender has learned about its endpoint. It outlasts a diagnosis.
+// endpointRecord is what a sender has learned about its endpoint. It outlasts a reset.
 type endpointRecord struct {
-	acceptsEmpty bool // an empty write has succeeded
+	acceptedTotal uint64 // messages accepted on all connections
+	acceptsEmpty  bool   // an empty write has succeeded
 	// convicted holds the error of the last dead letter for each key, until a message with that key
 	// is accepted. It applies only to messages below the offset controlledBelow, which were already
 	// queued when the endpoint last accepted a message.
@@ -118,53 +130,99 @@ type endpointRecord struct {
 	deadLetterBudget int // see deadLettersPerControl
 }
 
+// bufferView is the part of a sender's buffer that a diagnosis reads.
+type bufferView struct {
+	ring        []*outgoingMessage
+	first, next uint64 // see partitionSender
+	isFull      bool
+	scouted     *outgoingMessage // the scout's message, or nil
+}
+
+func (b bufferView) slot(position uint64) *outgoingMessage {
+	return b.ring[position%uint64(len(b.ring))]
+}
+
+// reset forgets the experiments, after the buffer was discarded.
+func (d *diagnosis) reset() { *d = diagnosis{endpoint: d.endpoint} }
+
+// isIsolating reports whether nextTrial selects the messages to send.
+func (d *diagnosis) isIsolating() bool { return d.phase != phaseStarting && d.phase != phaseFlowing }
+
+// endpointWorks reports whether no message but a suspect has failed since one was accepted.
+func (d *diagnosis) endpointWorks() bool { return d.phase == phaseFlowing || d.phase == phaseSuspects }
+
+// beginIsolation records that a message is parked.
+func (d *diagnosis) beginIsolation() {
+	switch d.phase {
+	case phaseStarting:
+		d.phase = phaseControls
+	case phaseFlowing:
+		d.phase = phaseSuspects
+	}
+}
+
+// endIsolation records that no message is parked any more.
+func (d *diagnosis) endIsolation() {
+	if d.endpointWorks() {
+		d.phase = phaseFlowing
+	} else {
+		d.phase = phaseStarting
+	}
+	d.overtakes = nil
+	d.retryFirst = nil
+}
+
+// recordFailedControl records a failure that puts the endpoint in doubt.
+func (d *diagnosis) recordFailedControl() {
+	d.controls++
+	switch d.phase {
+	case phaseFlowing:
+		d.phase = phaseStarting
+	case phaseSuspects:
+		d.phase = phaseControls
+	}
+}
+
 // inFlightLimit returns the maximum number of unacknowledged messages: the sink's window, or fewer
 // during experiments.
 func (d *diagnosis) inFlightLimit(window int) int {
 	return min(window, cmp.Or(d.limit, window), cmp.Or(d.ceiling, window))
 }
 
-// inFlightLimit is like diagnosis.inFlightLimit, but acquires mu.
-func (ps *partitionSender) inFlightLimit(window int) int {
-	ps.mu.Lock()
-	defer ps.mu.Unlock()
-	return ps.diagnosis.inFlightLimit(window)
+// beginTrial records that m, a message of a trial, is in flight.
+func (d *diagnosis) beginTrial(m *outgoingMessage) {
+	m.inTrial = true
+	d.inTrial++
 }
 
-// quietPeriod returns how long a new connection must stay open before it sends a message.
-func (ps *partitionSender) quietPeriod() time.Duration {
-	ps.mu.Lock()
-	defer ps.mu.Unlock()
-	return ps.diagnosis.quiet
-}
-
-// endTrial records that m is no longer in flight. The caller must hold mu.
-func (ps *partitionSender) endTrial(m *outgoingMessage) {
+// endTrial records that m is no longer in flight.
+func (d *diagnosis) endTrial(m *outgoingMessage) {
 	if m.inTrial {
 		m.inTrial = false
-		ps.diagnosis.inTrial--
+		d.inTrial--
 	}
-	if m.done && ps.diagnosis.retryFirst == m {
-		ps.diagnosis.retryFirst = nil
+	if m.done && d.retryFirst == m {
+		d.retryFirst = nil
 	}
 }
 
-// recordAccepted updates the diagnosis for an accepted message. The caller must hold mu.
-func (ps *partitionSender) recordAccepted(m *outgoingMessage) {
-	d, e := &ps.diagnosis, &ps.endpoint
-	ps.acceptedTotal++
-	e.controlledBelow = max(e.controlledBelow, ps.slot(ps.next-1).offset+1, m.offset)
+// recordAccepted updates the diagnosis for an accepted message.
+func (d *diagnosis) recordAccepted(b bufferView, m *outgoingMessage) {
+	e := &d.endpoint
+	e.acceptedTotal++
+	e.controlledBelow = max(e.controlledBelow, b.slot(b.next-1).offset+1, m.offset)
 	delete(e.convicted, m.key)
-	if d.isolating {
+	if d.isIsolating() {
 		e.deadLetterBudget = min(e.deadLetterBudget+deadLettersPerControl, maxSentAhead)
+		d.phase = phaseSuspects
+	} else {
+		d.phase = phaseFlowing
 	}
 	d.failures = 0
 	d.quiet = 0
 	d.pause = 0
 	d.controls = 0
-	d.works = true
 	d.overtakes = nil
-	d.nextRound = time.Time{}
 	if d.limit > 0 {
 		d.limit = (d.limit + 1) % bridgeWindow
 	}
@@ -174,82 +232,114 @@ func (ps *partitionSender) recordAccepted(m *outgoingMessage) {
 	}
 	if m.parked {
 		// The cause was not in this message, so it may not be in the others either.
-		for i := ps.first; i < ps.next; i++ {
-			ps.slot(i).suspicion = suspicion{inTrial: ps.slot(i).inTrial}
+		for i := b.first; i < b.next; i++ {
+			b.slot(i).suspicion = suspicion{inTrial: b.slot(i).inTrial}
 		}
 		d.limit = 0
 	}
 }
 
-// pickTrial returns the next messages to send while some are parked, and ends the isolation if none
-// is. One trial is in flight at a time, so that a failure can be attributed. All offsets are below
-// bound; see exactlyOnceState. The caller must hold mu.
-func (ps *partitionSender) pickTrial(window int, bound uint64) []*outgoingMessage {
-	d, now := &ps.diagnosis, time.Now()
-	if d.inTrial > 0 || window == 0 {
-		return nil
+// trialAction is what a sender must do next while messages are parked.
+type trialAction uint8
+
+const (
+	trialWait        trialAction = iota // wait for a result, a delivery or an earlier timer
+	trialSend                           // send the messages
+	trialSendScouted                    // send the scout's message
+	trialScan                           // look for a control beyond the buffer
+	trialSleep                          // wait until a suspect is due, at wakeAt
+	trialBackOff                        // report the outage, and wait until wakeAt
+	trialNewRound                       // send the messages, and let the scout start over
+	trialResume                         // send in order again
+)
+
+// trial is the result of nextTrial.
+type trial struct {
+	action   trialAction
+	messages []*outgoingMessage
+	wakeAt   time.Time
+	cause    error // of the outage
+}
+
+func sendTrial(messages ...*outgoingMessage) trial {
+	return trial{action: trialSend, messages: messages}
+}
+
+// trialConditions describes what a sender can do at the moment.
+type trialConditions struct {
+	now          time.Time
+	window       int                               // most messages in a trial
+	bound        uint64                            // exclusive limit of the offsets
+	isScoutReady bool                              // trialSendScouted is possible
+	canScan      bool                              // trialScan is possible
+	jitter       func(time.Duration) time.Duration // varies the pause between rounds
+}
+
+// nextTrial returns the next step while messages are parked, and ends the isolation if none is. One
+// trial is in flight at a time, so that a failure can be attributed.
+func (d *diagnosis) nextTrial(b bufferView, in trialConditions) trial {
+	if d.inTrial > 0 || in.window == 0 {
+		return trial{action: trialWait}
 	}
-	if ps.once != nil && ps.first < ps.next {
-		bound = min(bound, ps.slot(ps.first).offset+maxWindow)
-	}
-	c := ps.listCandidates(now, bound)
-	switch first := d.retryFirst; {
+	c := d.listCandidates(b, in.now, in.bound)
+	first := d.retryFirst
+	switch {
 	case !c.anyParked:
-		d.isolating = false
-		d.overtakes = nil
-		d.retryFirst = nil
-		d.nextRound = time.Time{}
-		if m := ps.scout.message; m != nil && !m.done { // scan again from the front
-			ps.scout.next = 0
-		}
-		ps.releaseScout()
-		return nil
+		d.endIsolation()
+		return trial{action: trialResume}
 	case first != nil:
 		d.retryFirst = nil
-		return []*outgoingMessage{first}
-	case d.works && c.due != nil:
-		return []*outgoingMessage{c.due}
-	case d.works && len(c.free) > 0:
-		return c.free[:min(len(c.free), d.inFlightLimit(window))]
+		return sendTrial(first)
+	case d.phase == phaseSuspects && c.due != nil:
+		return sendTrial(c.due)
+	case d.phase == phaseSuspects && len(c.free) > 0:
+		return sendTrial(c.free[:min(len(c.free), d.inFlightLimit(in.window))]...)
 	case d.controls >= maxControls:
 	case len(c.free) > 0:
-		return []*outgoingMessage{pickControl(c.free)}
-	case ps.scout.isReady(ps.slot(ps.next - 1).offset):
-		return []*outgoingMessage{ps.scout.take()}
-	case ps.needsScout(now):
-		return nil
+		return sendTrial(pickControl(c.free))
+	case in.isScoutReady:
+		return trial{action: trialSendScouted}
+	case in.canScan:
+		return trial{action: trialScan}
 	case c.follower != nil:
-		return []*outgoingMessage{c.follower}
+		return sendTrial(c.follower)
 	}
 	d.overtakes = nil
 	switch {
-	case d.works && !c.wake.IsZero():
-		ps.wakeAt(c.wake)
-	case d.nextRound.IsZero():
-		d.pause, d.works, ps.down = min(max(2*d.pause, 2*minBackoff), maxBackoff), false, true
-		d.nextRound = now.Add(addJitter(d.pause))
-		ps.recordFailure(d.lastError)
-		ps.wakeAt(d.nextRound)
-	case !now.Before(d.nextRound):
-		return ps.beginRound(window, bound)
+	case d.phase == phaseSuspects && !c.wake.IsZero():
+		return trial{action: trialSleep, wakeAt: c.wake}
+	case d.phase != phaseOutage:
+		d.phase = phaseOutage
+		d.pause = min(max(2*d.pause, 2*minBackoff), maxBackoff)
+		d.nextRound = in.now.Add(in.jitter(d.pause))
+		return trial{action: trialBackOff, wakeAt: d.nextRound, cause: d.lastError}
+	case !in.now.Before(d.nextRound):
+		return trial{action: trialNewRound, messages: d.beginRound(b, in.window, in.bound)}
 	}
-	return nil
+	return trial{action: trialWait}
+}
+
+// endWaits makes the next round and all suspects due.
+func (d *diagnosis) endWaits(b bufferView, now time.Time) {
+	if d.phase == phaseOutage {
+		d.nextRound, d.pause = now, 0
+	}
+	for i := b.first; i < b.next; i++ {
+		b.slot(i).retryAt = time.Time{}
+	}
 }
 
 // beginRound returns a full batch, because the failures may have been an outage that has ended.
-// Only the first message stays parked, so that the others can be controls again. The caller must
-// hold mu.
-func (ps *partitionSender) beginRound(window int, bound uint64) (list []*outgoingMessage) {
-	d := &ps.diagnosis
-	d.nextRound = time.Time{}
+// Only the first message stays parked, so that the others can be controls again.
+func (d *diagnosis) beginRound(b bufferView, window int, bound uint64) (list []*outgoingMessage) {
+	d.phase = phaseControls
 	d.controls = 0
 	d.limit = 0
 	d.ceiling = 0
 	d.proven = false
-	ps.scout.retryFailed()
-	for i := ps.first; i < ps.next; i++ {
-		m := ps.slot(i)
-		m.parked, m.accepted = i == ps.first, ps.acceptedTotal
+	for i := b.first; i < b.next; i++ {
+		m := b.slot(i)
+		m.parked, m.accepted = i == b.first, d.endpoint.acceptedTotal
 		if !m.done && m.offset < bound && len(list) < window {
 			list = append(list, m)
 		}
@@ -257,7 +347,7 @@ func (ps *partitionSender) beginRound(window int, bound uint64) (list []*outgoin
 	return list
 }
 
-// trialCandidates are the messages that pickTrial can choose from.
+// trialCandidates are the messages that nextTrial can choose from.
 type trialCandidates struct {
 	anyParked bool
 	due       *outgoingMessage   // the first suspect to retry now
@@ -266,22 +356,23 @@ type trialCandidates struct {
 	follower  *outgoingMessage   // the next message behind diagnosis.overtakes
 }
 
-// listCandidates scans the buffer. The caller must hold mu.
+// listCandidates scans the buffer.
 //
 // A message may overtake a parked one with the same key only immediately after that one has failed.
 // If the real cause is an outage, it is unlikely to have ended so soon, and the order is safe.
-func (ps *partitionSender) listCandidates(now time.Time, bound uint64) (c trialCandidates) {
-	blocked, overtakes := map[uint64]bool{}, ps.diagnosis.overtakes
-	for i := ps.first; i < ps.next; i++ {
-		switch m := ps.slot(i); {
+func (d *diagnosis) listCandidates(b bufferView, now time.Time, bound uint64) (c trialCandidates) {
+	blocked, overtakes := map[uint64]bool{}, d.overtakes
+	for i := b.first; i < b.next; i++ {
+		m := b.slot(i)
+		switch {
 		case m.done:
 		case m.parked:
-			fresh := m.accepted < ps.acceptedTotal
+			fresh := m.accepted < d.endpoint.acceptedTotal
 			m.suspect = m.suspect || fresh
 			if m.suspect && !blocked[m.key] {
 				// A parked message keeps the buffer from advancing. Once that holds up the queue,
 				// each new success is reason enough to retry.
-				if !now.Before(m.retryAt) || fresh && ps.isFull() {
+				if !now.Before(m.retryAt) || fresh && b.isFull {
 					c.due = cmp.Or(c.due, m)
 				} else if c.wake.IsZero() || m.retryAt.Before(c.wake) {
 					c.wake = m.retryAt
@@ -311,193 +402,121 @@ func pickControl(free []*outgoingMessage) (control *outgoingMessage) {
 	return control
 }
 
-// wakeAt wakes the sender at the given time, instead of at any time set earlier. The caller must
-// hold mu.
-func (ps *partitionSender) wakeAt(at time.Time) {
-	if ps.timer == nil {
-		ps.timer = time.AfterFunc(time.Until(at), ps.signalWake)
-	} else {
-		ps.timer.Reset(time.Until(at))
-	}
+// verdict is what a sender must do after a failure. The zero value means to retry as usual.
+type verdict struct {
+	deadLetter       error // if not nil, the reason to dead-letter the one message that failed
+	pauses           bool  // wait briefly before the batch is repeated
+	doublesTimeout   bool  // the transfer may only have been slow
+	reconnectsAtOnce bool  // skip the backoff, because the trials have their own
 }
 
-// retryNow ends all waits of the diagnosis.
-func (ps *partitionSender) retryNow() {
-	ps.mu.Lock()
-	defer ps.mu.Unlock()
-	if d := &ps.diagnosis; !d.nextRound.IsZero() {
-		d.nextRound, d.pause = time.Now(), 0
+// recordEmptyWrite takes the result of the empty write that followed a failed request. It returns
+// whether that failure still counts as a rejection, and an error if the endpoint is down.
+func (d *diagnosis) recordEmptyWrite(failure *requestError, result error) (rejects bool, outage error) {
+	refusal, ambiguous := errors.AsType[*requestError](result)
+	switch {
+	case result == nil:
+		d.endpoint.acceptsEmpty = true
+	case !ambiguous:
+		outage = result
+	case d.endpoint.acceptsEmpty:
+		outage = &retryAfterError{refusal.error, 0}
+	case refusal.answer == failure.answer:
+		return false, nil
 	}
-	for i := ps.first; i < ps.next; i++ {
-		ps.slot(i).retryAt = time.Time{}
-	}
+	return failure.rejects, outage
 }
 
-// handleFailedRequest runs the experiment for a failed request. It returns an error if the endpoint
-// is down. Otherwise the sender continues with the same sink.
-func (ps *partitionSender) handleFailedRequest(ctx context.Context, s sink, failure *requestError) error {
-	if err := ps.testEndpoint(ctx, s, failure); err != nil {
-		return err
-	}
-	ps.mu.Lock()
-	d, m, n := &ps.diagnosis, failure.messages[0], len(failure.messages)
-	ps.rewind()
-	var verdict error
-	repeats, maxStrikes := false, requestStrikes
+// recordFailedRequest judges a failed request to an endpoint that is not known to be down.
+func (d *diagnosis) recordFailedRequest(b bufferView, failure *requestError, now time.Time) (v verdict) {
+	m, n := failure.messages[0], len(failure.messages)
+	maxStrikes := requestStrikes
 	if errors.Is(failure, errNoResponse) {
 		maxStrikes = timeoutStrikes
 	}
 	d.failures++
 	switch {
 	case n == 1 && failure.rejects:
-		verdict = failure
+		v.deadLetter = failure
 		d.failures = 0
 		d.ceiling = 0
-	case n == 1 && (m.failures > 0 || d.isolating):
+	case n == 1 && (m.failures > 0 || d.isIsolating()):
 		// An endpoint that fails requests at random must not make messages overtake each other.
 		d.proven = !failure.isTransient && m.failures >= requestStrikes
 		if failure.isTransient {
 			d.overtakes = nil
 		}
-		verdict = ps.blame(m, failure, maxStrikes)
+		v.deadLetter = d.blame(b, m, failure, maxStrikes, now)
 	case n == 1:
 		m.failures++
 	case d.failures > 1 || failure.rejects || d.limit > 0 || d.ceiling > 0:
-		ps.narrow(m)
+		d.narrow(m)
 		d.ceiling, d.credit = n/2, 0
 	default:
-		repeats = true
+		v.pauses = true
 	}
-	ps.mu.Unlock()
-	if verdict != nil {
-		ps.handleResults([]sendResult{{at: m.at, err: verdict}}, nil)
-	} else if repeats {
-		sleepWithJitter(ctx, minBackoff)
-	}
-	return nil
+	return v
 }
 
-// testEndpoint sends an empty write, if the sink can. It returns an error if the endpoint is down.
-func (ps *partitionSender) testEndpoint(ctx context.Context, s sink, failure *requestError) error {
-	w, ok := s.(emptyWriter)
-	if !ok {
-		return nil
-	}
-	ps.recordActivity()
-	err := w.writeNothing(ctx)
-	ps.mu.Lock()
-	defer ps.mu.Unlock()
-	switch refusal, ambiguous := errors.AsType[*requestError](err); {
-	case err == nil:
-		ps.endpoint.acceptsEmpty = true
-	case !ambiguous:
-		return err
-	case ps.endpoint.acceptsEmpty:
-		return &retryAfterError{refusal.error, 0}
-	case refusal.answer == failure.answer:
-		failure.rejects = false
-	}
-	return nil
+// connectionFailure describes a connection that has ended.
+type connectionFailure struct {
+	why                    error
+	messages               []*outgoingMessage // those that may be the cause
+	openedAt, lastActivity time.Time
+	mayBeSlow              bool // the size of the batch can explain a timeout
 }
 
-// rewind makes the messages in flight available for sending again. The caller must hold mu.
-func (ps *partitionSender) rewind() {
-	for i := ps.first; ps.diagnosis.inTrial > 0 && i < ps.next; i++ {
-		ps.endTrial(ps.slot(i))
-	}
-	ps.sent = ps.first
-	if ps.scout.message != nil {
-		ps.endTrial(ps.scout.message)
-	}
-}
-
-// narrow starts over with one message after a batch that begins with first has failed. The caller
-// must hold mu.
-func (ps *partitionSender) narrow(first *outgoingMessage) {
-	ps.diagnosis.limit = 1
-	if first.parked {
-		ps.diagnosis.retryFirst = first
-	}
-}
-
-// listInFlight returns the messages that await their result. The caller must hold mu.
-func (ps *partitionSender) listInFlight() (list []*outgoingMessage) {
-	if m := ps.scout.message; m != nil && m.inTrial {
-		return []*outgoingMessage{m}
-	}
-	for i := ps.first; i < ps.next; i++ {
-		if m := ps.slot(i); !m.done && (m.inTrial || !ps.diagnosis.isolating && i < ps.sent) {
-			list = append(list, m)
-		}
-	}
-	return list
-}
-
-// handleFailedConnection runs the experiment for a connection that ended for the given reason, and
-// returns the error to report. A timeout is never attributed to a message, because a broker under
-// memory pressure stops responding to all messages.
-func (ps *partitionSender) handleFailedConnection(why error) error {
-	refusal, refused := errors.AsType[*messageRefusedError](why)
+// recordFailedConnection judges a connection that has ended. A timeout is never attributed to a
+// message, because a broker under memory pressure stops responding to all messages.
+func (d *diagnosis) recordFailedConnection(b bufferView, f connectionFailure, now time.Time) (v verdict) {
+	why, failed := f.why, f.messages
 	_, isOutage := errors.AsType[*retryAfterError](why)
-	ps.mu.Lock()
-	d, failed := &ps.diagnosis, ps.listInFlight()
-	if refused && slices.Contains(failed, ps.byIndex(refusal.at)) {
-		failed = []*outgoingMessage{ps.byIndex(refusal.at)}
-	}
-	var verdict error
-	blamed := false
 	switch {
 	case len(failed) == 0 || errors.Is(why, errNotLeader) || errors.Is(why, context.Canceled):
 	case isOutage:
 		d.limit, d.ceiling = 0, 0
 	case errors.Is(why, errNoResponse):
-		if ps.bytes > writeSize || ps.c.o.Postgres() {
-			ps.narrow(failed[0])
-			ps.doublings = min(ps.doublings+1, maxTimeoutDoublings)
+		if f.mayBeSlow {
+			d.narrow(failed[0])
+			v.doublesTimeout = true
 		}
 	case len(failed) > 1:
 		d.failures++
-		if d.failures > 2 || d.limit > 0 || d.isolating {
-			ps.narrow(failed[0])
+		if d.failures > 2 || d.limit > 0 || d.isIsolating() {
+			d.narrow(failed[0])
 		}
 	default:
 		m := failed[0]
-		d.proven = d.proven || ps.lastActivity.Sub(ps.openedAt) >= provenAge
+		d.proven = d.proven || f.lastActivity.Sub(f.openedAt) >= provenAge
 		if m.failures > 0 {
-			d.quiet = min(2*time.Since(ps.lastActivity), maxQuietPeriod)
+			d.quiet = min(2*now.Sub(f.lastActivity), maxQuietPeriod)
 		}
-		if m.failures >= overtakeAfter && d.pause >= provenAge && !d.works {
+		if m.failures >= overtakeAfter && d.pause >= provenAge && !d.endpointWorks() {
 			d.quiet = max(d.quiet, provenAge) // to become proven
 		}
-		blamed = m.failures > 1 || d.isolating
-		if blamed {
-			verdict = ps.blame(m, why, connectionStrikes)
+		if m.failures > 1 || d.isIsolating() {
+			v.deadLetter = d.blame(b, m, why, connectionStrikes, now)
+			v.reconnectsAtOnce = d.isIsolating()
 		} else {
 			m.failures++
 		}
 	}
-	ps.rewind()
-	atOnce := blamed && d.isolating
-	ps.mu.Unlock()
-	if verdict != nil {
-		ps.handleResults([]sendResult{{at: failed[0].at, err: verdict}}, nil)
-	}
-	if len(failed) > 0 && !isOutage && ps.usesSharedConnection() {
-		wake.Signal(ps.c.receiver.Load().retry) // the sender's backoff paces the experiment
-	}
-	if atOnce {
-		return &retryAtOnceError{why}
-	}
-	return why
+	return v
 }
 
-// blame records that m has failed alone. It parks m, or returns the reason to dead-letter it. The
-// caller must hold mu.
-func (ps *partitionSender) blame(m *outgoingMessage, why error, maxStrikes int) (verdict error) {
-	d, e := &ps.diagnosis, &ps.endpoint
-	if m == ps.scout.message {
-		d.controls = d.controls + 1
-		d.works = false
+// narrow starts over with one message after a batch that begins with first has failed.
+func (d *diagnosis) narrow(first *outgoingMessage) {
+	d.limit = 1
+	if first.parked {
+		d.retryFirst = first
+	}
+}
+
+// blame records that m has failed alone. It parks m, or returns the reason to dead-letter it.
+func (d *diagnosis) blame(b bufferView, m *outgoingMessage, why error, maxStrikes int, now time.Time) error {
+	e := &d.endpoint
+	if m == b.scouted {
+		d.recordFailedControl()
 		d.lastError = why
 		return nil
 	}
@@ -506,14 +525,14 @@ func (ps *partitionSender) blame(m *outgoingMessage, why error, maxStrikes int) 
 	if _, ok := errors.AsType[*requestError](why); ok {
 		cause = why.Error()
 	}
-	wasSuspect := m.suspect && d.works
-	if d.works && e.convicted[m.key] == cause && m.offset < e.controlledBelow && e.deadLetterBudget > deadLettersPerControl {
+	wasSuspect := m.suspect && d.endpointWorks()
+	if d.endpointWorks() && e.convicted[m.key] == cause && m.offset < e.controlledBelow && e.deadLetterBudget > deadLettersPerControl {
 		m.suspect, maxStrikes = true, repeatStrikes
 	}
 	if wasSuspect {
 		m.strikes++
-	} else if !m.suspect || !d.works {
-		d.controls, d.works = d.controls+1, false
+	} else if !m.suspect || !d.endpointWorks() {
+		d.recordFailedControl()
 		if e.convicted[m.key] != cause {
 			e.deadLetterBudget = 0
 		}
@@ -522,19 +541,21 @@ func (ps *partitionSender) blame(m *outgoingMessage, why error, maxStrikes int) 
 		if len(e.convicted) >= maxWindow || e.convicted == nil {
 			e.convicted = map[uint64]string{}
 		}
-		e.convicted[m.key], e.deadLetterBudget, d.ceiling = cause, max(0, e.deadLetterBudget-1), 0
+		e.convicted[m.key] = cause
+		e.deadLetterBudget = max(0, e.deadLetterBudget-1)
+		d.ceiling = 0
 		return fmt.Errorf("the endpoint fails every time this message is sent, but accepts others: %w", why)
 	}
 	m.parked = true
-	m.accepted = ps.acceptedTotal
+	m.accepted = d.endpoint.acceptedTotal
 	m.retryAt = time.Time{}
 	if wasSuspect {
-		m.retryAt = time.Now().Add(minBackoff << m.strikes)
+		m.retryAt = now.Add(minBackoff << m.strikes)
 	}
-	if d.overtakes != nil && d.overtakes.key == m.key || d.proven && m.failures >= overtakeAfter && !d.works {
+	if d.overtakes != nil && d.overtakes.key == m.key || d.proven && m.failures >= overtakeAfter && !d.endpointWorks() {
 		d.overtakes = m
 	}
-	d.isolating = true
+	d.beginIsolation()
 	d.limit = 1
 	d.ceiling = 0
 	d.lastError = why

@@ -152,15 +152,13 @@ type partitionSender struct {
 	// fullAt is nonzero while the queue is waiting for free space in the buffer: the sender
 	// declined a delivery and has not yet notified the queue to continue. The value is one more
 	// than the number of bytes that were buffered when the last delivery was declined.
-	fullAt        int
-	openedAt      time.Time // when the current connection was opened
-	lastActivity  time.Time // time of the last response, or of the first send after it
-	diagnosis     diagnosis
-	endpoint      endpointRecord
-	scout         scout
-	timer         *time.Timer // see wakeAt; nil until first needed
-	acceptedTotal uint64      // messages accepted on all connections
-	rejections    int         // messages rejected since a message was last accepted
+	fullAt       int
+	openedAt     time.Time // when the current connection was opened
+	lastActivity time.Time // time of the last response, or of the first send after it
+	diagnosis    diagnosis
+	scout        scout
+	timer        *time.Timer // see wakeAt; nil until first needed
+	rejections   int         // messages rejected since a message was last accepted
 	// doublings is the number of large transfers that timed out. Each one doubles the timeout for
 	// large transfers, because the transfer may only have been slow: a proxy can hide its progress
 	// from the sender.
@@ -240,7 +238,7 @@ func (ps *partitionSender) deliver(d *partition.Delivery) partition.OfferResult 
 		return ps.from.handleUnrouted(ps.p, d)
 	}
 	ps.next++
-	if ps.next-ps.sent == 1 || ps.next-ps.sent == maxWindow/2 || ps.diagnosis.isolating {
+	if ps.next-ps.sent == 1 || ps.next-ps.sent == maxWindow/2 || ps.diagnosis.isIsolating() {
 		ps.signalWake()
 	}
 	return partition.Leased
@@ -537,13 +535,13 @@ func (ps *partitionSender) nextBatch(toSend []*outgoingMessage, expiredResults [
 		}
 	}
 	d := &ps.diagnosis
-	if d.isolating {
+	if d.isIsolating() {
 		for _, m := range ps.pickTrial(min(window, ps.pace.Burst()), bound) {
-			m.inTrial, d.inTrial = true, d.inTrial+1
+			d.beginTrial(m)
 			add(m)
 		}
 	}
-	for window = d.inFlightLimit(window); !d.isolating && ps.sent < ps.next && ps.sent-ps.first < uint64(window) && len(toSend) < ps.pace.Burst(); ps.sent++ {
+	for window = d.inFlightLimit(window); !d.isIsolating() && ps.sent < ps.next && ps.sent-ps.first < uint64(window) && len(toSend) < ps.pace.Burst(); ps.sent++ {
 		m := ps.slot(ps.sent)
 		if m.offset >= bound {
 			break // wait for the PUBCOMP of an earlier message
@@ -624,7 +622,7 @@ func (ps *partitionSender) handleResults(list []sendResult, onSettled func()) {
 		ps.down = false
 		ps.recordConnected()
 	}
-	more, has := ps.sent < ps.next || ps.diagnosis.isolating, len(ps.unsettled)
+	more, has := ps.sent < ps.next || ps.diagnosis.isIsolating(), len(ps.unsettled)
 	ps.mu.Unlock()
 	if len(rejected) > 0 {
 		ps.c.deadLettered.Add(int64(len(rejected)))
@@ -647,7 +645,7 @@ func (ps *partitionSender) handleResults(list []sendResult, onSettled func()) {
 // recordResult applies the final result of a message. The caller must hold mu.
 func (ps *partitionSender) recordResult(m *outgoingMessage, a sendResult) {
 	m.done = true
-	ps.endTrial(m)
+	ps.diagnosis.endTrial(m)
 	switch {
 	case a.sentAhead:
 		delete(ps.scout.sentAhead, m.offset)
@@ -683,7 +681,7 @@ func (ps *partitionSender) recordResult(m *outgoingMessage, a sendResult) {
 func (ps *partitionSender) recordSent(m *outgoingMessage) {
 	ps.c.sent.Add(1)
 	ps.rejections = 0
-	ps.recordAccepted(m)
+	ps.diagnosis.recordAccepted(ps.view(), m)
 	if ps.down {
 		ps.down = false
 		ps.recordConnected()
@@ -734,7 +732,7 @@ func (ps *partitionSender) discardBuffer(tenure uint64) {
 	ps.sent = ps.next
 	ps.fullAt = 0
 	ps.releaseScout()
-	ps.diagnosis = diagnosis{}
+	ps.diagnosis.reset()
 	ps.scout = scout{}
 	ps.written = writeRecord{}
 }

@@ -52,12 +52,11 @@ func (s *scout) retryFailed() {
 	}
 }
 
-// needsScout reports whether the sender must call findScout before it picks another trial. At QoS
-// 2, a message beyond the buffer has no packet identifier yet. The caller must hold mu.
-func (ps *partitionSender) needsScout(now time.Time) bool {
+// canScan reports whether findScout may look for a control. At QoS 2, a message beyond the buffer
+// has no packet identifier yet. The caller must hold mu.
+func (ps *partitionSender) canScan(now time.Time) bool {
 	s := &ps.scout
-	s.isWanted = ps.isFull() && ps.once == nil && ps.from.isOwnQueue() && !now.Before(s.scanAt) && len(s.sentAhead) < maxSentAhead
-	return s.isWanted
+	return ps.isFull() && ps.once == nil && ps.from.isOwnQueue() && !now.Before(s.scanAt) && len(s.sentAhead) < maxSentAhead
 }
 
 // findScout loads the next message to send ahead, if that is wanted. It reports whether it was.
@@ -132,7 +131,7 @@ func (ps *partitionSender) releaseScout() {
 func (ps *partitionSender) recordScoutResult(result sendResult) {
 	s, m := &ps.scout, ps.scout.message
 	m.done = true
-	ps.endTrial(m)
+	ps.diagnosis.endTrial(m)
 	if result == (sendResult{at: m.at}) {
 		if s.sentAhead == nil {
 			s.sentAhead = map[uint64]bool{}

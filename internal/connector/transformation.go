@@ -112,11 +112,11 @@ func (ps *partitionSender) deferRest(rest []*outgoingMessage, late bool) bool {
 	if !late && !ps.hasTooManyRows() {
 		return false
 	}
-	if !ps.diagnosis.isolating {
+	if !ps.diagnosis.isIsolating() {
 		ps.sent = ps.first + (uint64(rest[0].at)+ps.capacity()-ps.first%ps.capacity())%ps.capacity()
 	}
 	for _, m := range rest {
-		ps.endTrial(m)
+		ps.diagnosis.endTrial(m)
 	}
 	return true
 }
@@ -217,5 +217,5 @@ func (ps *partitionSender) hasFullBatch() bool {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
 	full := uint64(ps.diagnosis.inFlightLimit(maxWindow / 2))
-	return ps.next-ps.sent >= full || ps.next > ps.sent && (ps.fullAt > 0 || ps.diagnosis.isolating)
+	return ps.next-ps.sent >= full || ps.next > ps.sent && (ps.fullAt > 0 || ps.diagnosis.isIsolating())
 }

@@ -1,0 +1,179 @@
+package connector
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/platform/wake"
+)
+
+// This file connects a sender to its diagnosis. It reports results, and carries out the trials and
+// verdicts.
+
+// emptyWriter is a sink that can test its endpoint without sending a message.
+type emptyWriter interface {
+	// writeNothing returns a *requestError if the endpoint answers with an error that may only mean
+	// that it does not accept empty writes. It returns a *retryAfterError if the endpoint is down.
+	writeNothing(ctx context.Context) error
+}
+
+// quietPeriod returns how long a new connection must stay open before it sends a message.
+func (ps *partitionSender) quietPeriod() time.Duration {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	return ps.diagnosis.quiet
+}
+
+// view returns the buffer for the diagnosis. The caller must hold mu while it uses the result.
+func (ps *partitionSender) view() bufferView {
+	return bufferView{ring: ps.ring, first: ps.first, next: ps.next, isFull: ps.isFull(), scouted: ps.scout.message}
+}
+
+// pickTrial carries out the next step of the diagnosis, and returns the messages to send. All
+// offsets are below bound; see exactlyOnceState. The caller must hold mu.
+func (ps *partitionSender) pickTrial(window int, bound uint64) []*outgoingMessage {
+	now := time.Now()
+	hasMessages := ps.first < ps.next
+	if ps.once != nil && hasMessages {
+		bound = min(bound, ps.slot(ps.first).offset+maxWindow)
+	}
+	next := ps.diagnosis.nextTrial(ps.view(), trialConditions{
+		now: now, window: window, bound: bound, jitter: addJitter,
+		isScoutReady: hasMessages && ps.scout.isReady(ps.slot(ps.next-1).offset),
+		canScan:      ps.canScan(now),
+	})
+	switch next.action {
+	case trialSendScouted:
+		return []*outgoingMessage{ps.scout.take()}
+	case trialScan:
+		ps.scout.isWanted = true
+	case trialSleep:
+		ps.wakeAt(next.wakeAt)
+	case trialBackOff:
+		ps.down = true
+		ps.recordFailure(next.cause)
+		ps.wakeAt(next.wakeAt)
+	case trialNewRound:
+		ps.scout.retryFailed()
+	case trialResume:
+		m := ps.scout.message
+		if m != nil && !m.done { // scan again from the front
+			ps.scout.next = 0
+		}
+		ps.releaseScout()
+	}
+	return next.messages
+}
+
+// wakeAt wakes the sender at the given time, instead of at any time set earlier. The caller must
+// hold mu.
+func (ps *partitionSender) wakeAt(at time.Time) {
+	if ps.timer == nil {
+		ps.timer = time.AfterFunc(time.Until(at), ps.signalWake)
+	} else {
+		ps.timer.Reset(time.Until(at))
+	}
+}
+
+// retryNow ends all waits of the diagnosis.
+func (ps *partitionSender) retryNow() {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	ps.diagnosis.endWaits(ps.view(), time.Now())
+}
+
+// handleFailedRequest runs the experiment for a failed request. It returns an error if the endpoint
+// is down. Otherwise the sender continues with the same sink.
+func (ps *partitionSender) handleFailedRequest(ctx context.Context, s sink, failure *requestError) error {
+	if err := ps.testEndpoint(ctx, s, failure); err != nil {
+		return err
+	}
+	ps.mu.Lock()
+	ps.rewind()
+	v := ps.diagnosis.recordFailedRequest(ps.view(), failure, time.Now())
+	ps.mu.Unlock()
+	if v.deadLetter != nil {
+		ps.handleResults([]sendResult{{at: failure.messages[0].at, err: v.deadLetter}}, nil)
+	} else if v.pauses {
+		sleepWithJitter(ctx, minBackoff)
+	}
+	return nil
+}
+
+// testEndpoint sends an empty write, if the sink can. It returns an error if the endpoint is down.
+func (ps *partitionSender) testEndpoint(ctx context.Context, s sink, failure *requestError) error {
+	w, ok := s.(emptyWriter)
+	if !ok {
+		return nil
+	}
+	ps.recordActivity()
+	err := w.writeNothing(ctx)
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	failure.rejects, err = ps.diagnosis.recordEmptyWrite(failure, err)
+	return err
+}
+
+// rewind makes the messages in flight available for sending again. The caller must hold mu.
+func (ps *partitionSender) rewind() {
+	for i := ps.first; ps.diagnosis.inTrial > 0 && i < ps.next; i++ {
+		ps.diagnosis.endTrial(ps.slot(i))
+	}
+	ps.sent = ps.first
+	if ps.scout.message != nil {
+		ps.diagnosis.endTrial(ps.scout.message)
+	}
+}
+
+// listInFlight returns the messages that await their result. The caller must hold mu.
+func (ps *partitionSender) listInFlight() (list []*outgoingMessage) {
+	if m := ps.scout.message; m != nil && m.inTrial {
+		return []*outgoingMessage{m}
+	}
+	for i := ps.first; i < ps.next; i++ {
+		if m := ps.slot(i); !m.done && (m.inTrial || !ps.diagnosis.isIsolating() && i < ps.sent) {
+			list = append(list, m)
+		}
+	}
+	return list
+}
+
+// handleFailedConnection runs the experiment for a connection that ended for the given reason, and
+// returns the error to report.
+func (ps *partitionSender) handleFailedConnection(why error) error {
+	refusal, refused := errors.AsType[*messageRefusedError](why)
+	_, isOutage := errors.AsType[*retryAfterError](why)
+	ps.mu.Lock()
+	failed := ps.listInFlight()
+	if refused && slices.Contains(failed, ps.byIndex(refusal.at)) {
+		failed = []*outgoingMessage{ps.byIndex(refusal.at)}
+	}
+	v := ps.diagnosis.recordFailedConnection(ps.view(), connectionFailure{
+		why: why, messages: failed, openedAt: ps.openedAt, lastActivity: ps.lastActivity,
+		mayBeSlow: ps.bytes > writeSize || ps.c.o.Postgres(),
+	}, time.Now())
+	if v.doublesTimeout {
+		ps.doublings = min(ps.doublings+1, maxTimeoutDoublings)
+	}
+	ps.rewind()
+	ps.mu.Unlock()
+	if v.deadLetter != nil {
+		ps.handleResults([]sendResult{{at: failed[0].at, err: v.deadLetter}}, nil)
+	}
+	if len(failed) > 0 && !isOutage && ps.usesSharedConnection() {
+		wake.Signal(ps.c.receiver.Load().retry) // the sender's backoff paces the experiment
+	}
+	if v.reconnectsAtOnce {
+		return &retryAtOnceError{why}
+	}
+	return why
+}
+
+// inFlightLimit is like diagnosis.inFlightLimit, but acquires mu.
+func (ps *partitionSender) inFlightLimit(window int) int {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	return ps.diagnosis.inFlightLimit(window)
+}
