@@ -103,9 +103,6 @@ func (c *Connector) Kind() string { return c.kind().name }
 // Bridge reports whether the connector's remote endpoint is an MQTT broker.
 func (c *Connector) Bridge() bool { return c.Kind() == KindBridge }
 
-// Webhook reports whether the connector sends messages over HTTP or HTTPS.
-func (c *Connector) Webhook() bool { return c.Kind() == KindWebhook }
-
 // Kafka reports whether the connector's remote endpoint is Kafka.
 func (c *Connector) Kafka() bool { return c.Kind() == KindKafka }
 

@@ -1,6 +1,7 @@
 package connector
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -15,8 +16,9 @@ import (
 func (c *connector) connectTimeout() time.Duration {
 	addresses := c.o.Addresses()
 	n := len(addresses)
-	if u, err := url.Parse(string(addresses[0])); err == nil && c.o.Postgres() && u.Query().Has("host") {
-		n = strings.Count(u.Query().Get("host"), ",") + 1 // the parameter replaces the URL's hosts
+	u, err := url.Parse(string(addresses[0]))
+	if err == nil && c.kind.listHosts != nil {
+		n = cmp.Or(len(c.kind.listHosts(u)), n)
 	}
 	return time.Duration(n) * c.o.Timeout
 }
@@ -61,20 +63,21 @@ func hostOf(address config.URL) string {
 // delivery, it fails only if every address fails.
 func (c *connector) tryAddresses(ctx context.Context) (string, error) {
 	addresses := c.o.Addresses()
-	if len(addresses) == 1 || !c.o.Bridge() && !c.o.Webhook() {
-		return c.try(ctx)
+	if len(addresses) == 1 || !c.kind.triesEachAddress {
+		return c.driver.try(ctx)
 	}
 	var results []string
 	works := false
 	for _, address := range addresses {
 		one := &connector{Name: c.Name, o: c.o, set: c.set, in: c.in}
 		one.o.URL = address
+		one.initDriver()
 		if address == addresses[c.currentAddress.Load()] {
 			one.sources = c.sources // see tryBroker
 			one.receiver.Store(c.receiver.Load())
 		}
 		ctx, cancel := context.WithTimeout(ctx, c.o.Timeout)
-		result, err := one.try(ctx)
+		result, err := one.driver.try(ctx)
 		cancel()
 		works = works || err == nil
 		if err != nil {

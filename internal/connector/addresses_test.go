@@ -21,6 +21,7 @@ import (
 func newConnectorFor(url string) *connector {
 	c := &connector{Name: "c", o: config.DefaultConnector(), set: &Connectors{self: "self", o: Options{Log: slog.New(slog.DiscardHandler)}}}
 	c.o.URL, c.o.Timeout = config.URL(url), time.Second
+	c.initDriver()
 	return c
 }
 
@@ -127,7 +128,7 @@ func TestBridgeUsesTheProxy(t *testing.T) {
 		{"mqtts://0.0.0.0:2", "status 403", "CONNECT 0.0.0.0:2 "}, // no retry with MQTT 3.1.1
 		{"wss://0.0.0.0:3", "dial tcp", ""},
 	} {
-		result, got := fmt.Sprint(newConnectorFor(c.url).try(t.Context())), ""
+		result, got := fmt.Sprint(newConnectorFor(c.url).driver.try(t.Context())), ""
 		for len(requests) > 0 {
 			got += <-requests
 		}

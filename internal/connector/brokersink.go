@@ -10,15 +10,12 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/platform/wake"
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 )
-
-func init() { drivers[config.KindBridge] = driver{(*connector).openBroker, (*connector).tryBroker} }
 
 // brokerSink sends messages to a remote broker or the local one, at QoS 1, or at QoS 2 with
 // exactly_once. If the broker supports only QoS 0, the sink sends a PINGREQ after the messages and
@@ -27,6 +24,7 @@ type brokerSink struct {
 	*brokerConnection
 	shared   *sharedConnection // nil if the sink has a connection of its own
 	w        *partitionSender
+	isLocal  bool              // see brokerOpener
 	once     *exactlyOnceState // nil at QoS 1
 	over     chan struct{}
 	closeErr error // why the connection ended; set before over is closed
@@ -57,13 +55,21 @@ type unconfirmedMessage struct {
 // that the remote broker has lost its data.
 const detectionExpiry = 30 * 24 * 60 * 60
 
-func (c *connector) openBroker(ctx context.Context, w *partitionSender) (sink, error) {
-	b := &brokerSink{w: w, over: make(chan struct{})}
+// brokerOpener opens the sinks of one sender.
+type brokerOpener struct {
+	ps         *partitionSender
+	isLocal    bool // the destination is the local broker
+	hadSession bool // the broker should have a persistent session
+}
+
+func (bo *brokerOpener) open(ctx context.Context) (sink, error) {
+	c, w := bo.ps.c, bo.ps
+	b := &brokerSink{w: w, isLocal: bo.isLocal, over: make(chan struct{})}
 	o := client.Options{ClientID: c.clientID(w.p), CleanStart: true}
 	group := w.groupStatus()
-	w.hadSession = w.hadSession || group.Settled > 0
-	detectsLoss := c.o.Bridge() && c.o.Retained && !c.o.CleanSession && w.from.isOwnQueue() && w.p.Number == 0
-	if c.o.ExactlyOnce && !c.downgraded.Load() {
+	bo.hadSession = bo.hadSession || group.Settled > 0
+	detectsLoss := !b.isLocal && c.o.Retained && !c.o.CleanSession && w.from.isOwnQueue() && w.p.Number == 0
+	if c.o.ExactlyOnce && !c.broker.downgraded.Load() {
 		w.once.waitForSettlements(ctx)
 		b.once = w.once.forNextConnection()
 		b.once.dropped, w.once = w.p.LocalStatus().Dropped+group.Expired, b.once
@@ -79,8 +85,8 @@ func (c *connector) openBroker(ctx context.Context, w *partitionSender) (sink, e
 		b.once = nil
 		c.downgradeToQoS1(fmt.Sprintf("the remote broker supports at most QoS %d", b.qos))
 	}
-	lost := w.hadSession && !b.resumed
-	w.once, w.hadSession = b.once, true
+	lost := bo.hadSession && !b.resumed
+	w.once, bo.hadSession = b.once, true
 	if b.once != nil {
 		c.warnAboutExpiry(b.brokerConnection)
 		if lost {
@@ -96,7 +102,7 @@ func (c *connector) openBroker(ctx context.Context, w *partitionSender) (sink, e
 		return b, nil
 	}
 	read := b.read
-	if c.o.Local() {
+	if b.isLocal {
 		read = b.readLocal
 	}
 	b.running.Go(read) // this goroutine and the next exit when the connection closes
@@ -111,14 +117,14 @@ func (c *connector) openBroker(ctx context.Context, w *partitionSender) (sink, e
 
 // connect takes the shared connection, or opens a connection with the options o.
 func (b *brokerSink) connect(ctx context.Context, o *client.Options) (err error) {
-	if b.w.c.o.Local() {
+	if b.isLocal {
 		b.brokerConnection, err = b.w.c.dialOwnBroker(ctx, o)
 		return err
 	} else if !b.w.usesSharedConnection() {
 		b.brokerConnection, err = b.w.dialAndAnnounce(ctx, o)
 		return err
 	}
-	b.shared = b.w.c.shared.Swap(nil)
+	b.shared = b.w.c.broker.shared.Swap(nil)
 	if b.shared == nil {
 		return errClosedBySender // the inbound bridge reports the cause
 	}
@@ -221,7 +227,7 @@ func (b *brokerSink) bufferPublish(m *outgoingMessage, now int64) (taken bool, e
 	if m.expires != 0 {
 		h.Expiry = max(1, (m.expires-now+999)/1000)
 	}
-	if b.w.c.o.Local() {
+	if b.isLocal {
 		if b.props, err = b.w.c.markLocalHop(b.props[:0], m); err != nil {
 			return false, err
 		}
@@ -236,7 +242,7 @@ func (b *brokerSink) bufferPublish(m *outgoingMessage, now int64) (taken bool, e
 		}
 		b.props = message.AppendHop(append(b.props[:0], m.props...), b.w.c.set.self, m.from, m.topic, m.payload)
 	}
-	if !b.w.c.o.Local() {
+	if !b.isLocal {
 		if err := b.confine(m); err != nil {
 			return false, err
 		}

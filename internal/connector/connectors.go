@@ -155,8 +155,9 @@ func (con *Connectors) Set(all map[string]config.Connector) {
 
 // start starts a connector. If resync is true, it resends the retained messages.
 func (con *Connectors) start(name string, k config.Connector, resync bool) *connector {
-	in, _ := config.ParseInRoutes(k.In, k.Kafka()) // already validated
+	in, _ := config.ParseInRoutes(k.In, kindOf(&k).hasNamedTopics) // already validated
 	c := &connector{Name: name, o: k, set: con, in: in, removed: con.listRemovedRoutes(name), resync: make(chan struct{}, 1)}
+	c.initDriver()
 	if resync {
 		wake.Signal(c.resync)
 	}
@@ -164,7 +165,7 @@ func (con *Connectors) start(name string, k config.Connector, resync bool) *conn
 		c.liveOnly = append(c.liveOnly, []byte(filter))
 	}
 	c.stopped, c.stop = context.WithCancel(context.Background())
-	if !k.Kafka() {
+	if !c.kind.hasNamedTopics {
 		c.receives = newTopicMappings(in, false)
 	}
 	c.key, _ = config.ParsePartitionKey(k.PartitionKey)
@@ -259,6 +260,9 @@ func (c *connector) awaitRecovery(ctx context.Context) error {
 type connector struct {
 	Name         string
 	o            config.Connector
+	kind         kind
+	driver       driver
+	broker       brokerState
 	set          *Connectors
 	sources      []*sourceQueue // queues to send from; the first is the connector's own queue
 	in           []config.ConnectorRoute
@@ -275,28 +279,11 @@ type connector struct {
 
 	// receiver manages the inbound connection. It is nil if the connector has no inbound routes or
 	// its queue is not open yet.
-	receiver atomic.Pointer[connectionKeeper]
-	// shared holds an open inbound connection that also carries the outbound messages (see
-	// sharedConnection). It becomes nil when the sender takes the connection.
-	shared atomic.Pointer[sharedConnection]
-	// keepsSeparate is set if the connector must keep using a separate inbound connection, because
-	// the remote broker still has a session from when the connector used two connections.
-	keepsSeparate  atomic.Bool
+	receiver       atomic.Pointer[connectionKeeper]
 	currentAddress atomic.Int32 // index of the address that last worked; see withFailover
-	spokeSCRAM256  atomic.Bool  // Kafka accepted SCRAM-SHA-256 after it rejected SCRAM-SHA-512
 
-	downgraded                   atomic.Bool // the remote broker does not support QoS 2
 	sent, received, deadLettered atomic.Int64
 	filtered                     atomic.Int64 // messages that the routes filtered out
-	sessionsLost                 atomic.Int64 // see reportMissingSession
-	rewritten, lost              atomic.Int64 // see ConnectorStatus
-	lostAt, forkedAt             atomic.Int64 // see ConnectorStatus
-	warnedExpiry                 atomic.Int64 // last interval logged by warnAboutExpiry, plus one
-	spokeMQTT5                   atomic.Bool  // the remote broker has accepted MQTT 5.0
-	// closesOnMQTT5 counts the times that the remote broker closed an MQTT 5.0 connection right
-	// after accepting an MQTT 3.1.1 connection. This is evidence that the broker lacks MQTT 5.0;
-	// see negotiateVersion.
-	closesOnMQTT5 atomic.Int32
 }
 
 // reportDrop reports a message that the connector neither delivers nor dead-letters.
@@ -340,8 +327,8 @@ func (c *connector) clientID(p *queues.Partition) string {
 	id := c.o.ClientID
 	if id == "" {
 		id = fmt.Sprintf("millrace-%s-%s", c.set.self, c.Name)
-		if c.o.Local() {
-			id = "connector/" + c.Name + ".local"
+		if c.kind.defaultClientID != nil {
+			id = c.kind.defaultClientID(c)
 		}
 		// With exactly_once, packet identifiers are derived from queue offsets, so a queue that is
 		// deleted and recreated reuses them. Add the queue ID, so that such a queue gets a new
@@ -377,10 +364,10 @@ func (c *connector) separateReceiverID() string {
 func (c *connector) address() string {
 	u, err := url.Parse(string(c.o.URL))
 	switch {
-	case err != nil || c.o.Kafka() || c.o.Local() || c.o.Program() != "" || strings.Contains(u.Path+u.Fragment, "@"):
+	case err != nil || strings.Contains(u.Path+u.Fragment, "@"):
 		return c.o.URL.String()
-	case c.o.Postgres() && !strings.Contains(u.Path, "="):
-		return u.Scheme + "://" + u.Host + u.Path
+	case c.kind.showAddress != nil:
+		return c.kind.showAddress(c.o.URL, u)
 	}
 	return u.Scheme + "://" + u.Host
 }
@@ -417,8 +404,11 @@ func (s *ConnectorStatus) Connections() []ConnectionState {
 }
 
 func (c *connector) status() ConnectorStatus {
-	s := ConnectorStatus{Name: c.Name, Address: c.address(), Out: c.o.Out, In: c.o.In, Sent: c.sent.Load(), Filtered: c.filtered.Load(), Received: c.received.Load(), SetAside: c.deadLettered.Load(), SessionsLost: c.sessionsLost.Load()}
-	s.Rewritten, s.Lost, s.LostAt, s.ForkedAt = c.rewritten.Load(), c.lost.Load(), c.lostAt.Load(), c.forkedAt.Load()
+	s := ConnectorStatus{Name: c.Name, Address: c.address(), Out: c.o.Out, In: c.o.In, Sent: c.sent.Load(), Filtered: c.filtered.Load(), Received: c.received.Load(), SetAside: c.deadLettered.Load()}
+	reporter, ok := c.driver.(statusReporter)
+	if ok {
+		reporter.addStatus(&s)
+	}
 	for _, k := range c.keepers() {
 		if k.wake != nil {
 			s.BirthBytes += k.p.BirthBytes()

@@ -9,7 +9,7 @@ import (
 )
 
 func TestEveryKindHasADriver(t *testing.T) {
-	if got, want := slices.Sorted(maps.Keys(drivers)), slices.Sorted(slices.Values(config.ConnectorKinds())); !slices.Equal(got, want) {
+	if got, want := slices.Sorted(maps.Keys(kinds)), slices.Sorted(slices.Values(config.ConnectorKinds())); !slices.Equal(got, want) {
 		t.Errorf("the drivers are %v, and connectorKinds in internal/config has %v", got, want)
 	}
 }

@@ -247,7 +247,7 @@ func (b *brokerSink) releaseLoop() {
 
 // downgradeToQoS1 switches the connector to QoS 1 because the remote broker does not support QoS 2.
 func (c *connector) downgradeToQoS1(why string) {
-	if !c.downgraded.Swap(true) {
+	if !c.broker.downgraded.Swap(true) {
 		c.set.o.Log.Warn("exactly-once delivery is unavailable, using QoS 1; messages may be duplicated after a reconnect", "connector", c.Name, "at", c.address(), "error", why)
 	}
 }

@@ -89,10 +89,10 @@ func (b *inboundBridge) connect(ctx context.Context) error {
 	running.Go(func() { b.remote.flushLoop(over) })
 	copying, stopCopying := context.WithCancel(ctx)
 	running.Go(func() { b.completeRetained(copying, fail) }) // exits after stopCopying
-	b.c.shared.Store(b.shared)
+	b.c.broker.shared.Store(b.shared)
 	local, err := b.supervise(ctx, fromLocal, fromRemote)
 	stopCopying()
-	b.c.shared.Store(nil)
+	b.c.broker.shared.Store(nil)
 	if b.shared != nil && b.shared.closed.Load() && !local {
 		err = errClosedBySender
 	}

@@ -261,7 +261,7 @@ func (b *inboundBridge) handleSuback(head mqtt.Header, body []byte) error {
 // or UNSUBSCRIBE. Further identifiers come from the following offsets. The offset is chosen so that
 // these identifiers do not collide with those of the in-flight outbound messages of p.
 func (c *connector) firstControlID(p *queues.Partition) uint64 {
-	if c.o.ExactlyOnce && !c.downgraded.Load() {
+	if c.o.ExactlyOnce && !c.broker.downgraded.Load() {
 		return groupStatus(p, c.sources[0].group).Floor + packetIDs/2
 	}
 	return packetIDs / 2

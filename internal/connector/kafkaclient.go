@@ -18,12 +18,13 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 )
 
-// connectKafka returns an authenticated Kafka client that uses extraOptions and opens its
-// connections through the given trafficMeter. connectKafka also returns the options that all
+// connect returns an authenticated Kafka client that uses extraOptions and opens its
+// connections through the given trafficMeter. connect also returns the options that all
 // clients of the connector share.
-func (c *connector) connectKafka(ctx context.Context, meter *trafficMeter, extraOptions ...kgo.Opt) (client *kgo.Client, common []kgo.Opt, err error) {
+func (d *kafkaDriver) connect(ctx context.Context, meter *trafficMeter, extraOptions ...kgo.Opt) (client *kgo.Client, common []kgo.Opt, err error) {
+	c := d.c
 	// Kafka does not report which SCRAM credential a user has, so try both SHA-256 and SHA-512.
-	for prefer256, attempt := c.spokeSCRAM256.Load(), 0; ; prefer256, attempt = !prefer256, attempt+1 {
+	for prefer256, attempt := d.spokeSCRAM256.Load(), 0; ; prefer256, attempt = !prefer256, attempt+1 {
 		if common, err = c.kafkaOptions(meter, prefer256); err != nil {
 			return nil, nil, err
 		}
@@ -32,7 +33,7 @@ func (c *connector) connectKafka(ctx context.Context, meter *trafficMeter, extra
 		}
 		err = client.Ping(ctx)
 		if err == nil {
-			c.spokeSCRAM256.Store(prefer256)
+			d.spokeSCRAM256.Store(prefer256)
 			return client, common, nil
 		}
 		client.Close()
@@ -124,9 +125,10 @@ func checkKafkaTopics(ctx context.Context, client *kgo.Client, names []string) e
 	}
 }
 
-// tryKafka connects to Kafka and checks the topics of all routes.
-func (c *connector) tryKafka(ctx context.Context) (string, error) {
-	client, _, err := c.connectKafka(ctx, new(trafficMeter))
+// try connects to Kafka and checks the topics of all routes.
+func (d *kafkaDriver) try(ctx context.Context) (string, error) {
+	c := d.c
+	client, _, err := d.connect(ctx, new(trafficMeter))
 	if err != nil {
 		return "", err
 	}

@@ -24,6 +24,7 @@ import (
 // Kafka consumer group, so a successor replaces its predecessor immediately.
 type kafkaConsumer struct {
 	connectionKeeper
+	driver *kafkaDriver
 	topics map[string]string // maps Kafka topics to local topics
 	local  *brokerConnection
 	// serialRemaining is the number of records still to publish one at a time, to find the record
@@ -32,12 +33,14 @@ type kafkaConsumer struct {
 	imported        time.Time // when records were last published
 }
 
-func (c *connector) newKafkaConsumer(p *queues.Partition) *kafkaConsumer {
-	k := &kafkaConsumer{connectionKeeper: newConnectionKeeper(c, p, "inbound"), topics: map[string]string{}}
+// newReceiver implements inboundDriver.
+func (d *kafkaDriver) newReceiver(p *queues.Partition) (*connectionKeeper, func(context.Context) error) {
+	c := d.c
+	k := &kafkaConsumer{connectionKeeper: newConnectionKeeper(c, p, "inbound"), driver: d, topics: map[string]string{}}
 	for _, r := range c.in {
 		k.topics[r.Filter] = r.Topic
 	}
-	return k
+	return &k.connectionKeeper, k.connect
 }
 
 // connect connects to Kafka and the local broker, and imports records until an error occurs or this
@@ -50,7 +53,7 @@ func (k *kafkaConsumer) connect(ctx context.Context) (err error) {
 	}
 	defer k.local.disconnect()
 	names, id := slices.Collect(maps.Keys(k.topics)), k.c.separateReceiverID()
-	client, _, err := k.c.connectKafka(opening, new(trafficMeter),
+	client, _, err := k.driver.connect(opening, new(trafficMeter),
 		kgo.ConsumerGroup(id), kgo.InstanceID(id), kgo.DisableAutoCommit(), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()),
 		kgo.ConsumeTopics(names...), kgo.FetchMaxBytes(maxFetchBytes), kgo.MaxConcurrentFetches(4))
 	if err != nil {

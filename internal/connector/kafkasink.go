@@ -13,14 +13,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/mqtt"
 )
-
-func init() { drivers[config.KindKafka] = driver{(*connector).openKafka, (*connector).tryKafka} }
 
 // kafkaSink produces records to Kafka, using the message's partition key as the record key. It
 // works in rounds. Each round produces one batch per Kafka partition, and the next round starts
@@ -29,13 +26,15 @@ func init() { drivers[config.KindKafka] = driver{(*connector).openKafka, (*conne
 // overtake the rejected batch.
 type kafkaSink struct {
 	w      *partitionSender
+	opener *kafkaOpener
 	client *kgo.Client
 	conns  *trafficMeter
 	once   *kafkaTransactions // nil for at-least-once delivery
 }
 
-func (c *connector) openKafka(ctx context.Context, w *partitionSender) (sink, error) {
-	k := &kafkaSink{w: w, conns: new(trafficMeter)}
+func (ko *kafkaOpener) open(ctx context.Context) (sink, error) {
+	c, w := ko.ps.c, ko.ps
+	k := &kafkaSink{w: w, opener: ko, conns: new(trafficMeter)}
 	// Kafka enforces the size limit of each topic, so the client must not apply a lower one.
 	own := []kgo.Opt{kgo.ManualFlushing(), kgo.BrokerMaxWriteBytes(1 << 30), kgo.ProducerBatchMaxBytes(1 << 29)}
 	if c.o.ExactlyOnce {
@@ -44,7 +43,8 @@ func (c *connector) openKafka(ctx context.Context, w *partitionSender) (sink, er
 	}
 	var common []kgo.Opt
 	var err error
-	if k.client, common, err = c.connectKafka(ctx, k.conns, own...); err != nil {
+	k.client, common, err = ko.driver.connect(ctx, k.conns, own...)
+	if err != nil {
 		return nil, err
 	}
 	if k.once != nil {
@@ -72,7 +72,7 @@ const (
 
 // send implements sink.
 func (k *kafkaSink) send(ctx context.Context, list []*outgoingMessage) error {
-	limit := cmp.Or(k.w.kafkaBatch, batchBytes)
+	limit := cmp.Or(k.opener.batchLimit, batchBytes)
 	for len(list) > 0 {
 		n, bytes := 1, list[0].size()+recordOverhead
 		for n < len(list) && bytes+list[n].size()+recordOverhead < limit {
@@ -82,7 +82,7 @@ func (k *kafkaSink) send(ctx context.Context, list []*outgoingMessage) error {
 		if err := k.produce(ctx, list[:n]); err != nil {
 			tooLarge := errors.Is(err, kerr.MessageTooLarge) || errors.Is(err, kerr.RecordListTooLarge)
 			if n > 1 && (tooLarge || errors.Is(context.Cause(ctx), errNoResponse) && bytes > writeSize) {
-				k.w.kafkaBatch = max(bytes/2, minBatchBytes)
+				k.opener.batchLimit = max(bytes/2, minBatchBytes)
 			}
 			return err
 		}

@@ -19,7 +19,28 @@ import (
 // take the same path as those of a client, so the broker applies its limits and protects its own
 // topics.
 
-func init() { drivers[config.KindLocal] = driver{(*connector).openBroker, (*connector).tryLocal} }
+func init() {
+	kinds[config.KindLocal] = kind{
+		newDriver:       func(c *connector) driver { return &localDriver{c: c} },
+		showAddress:     showWholeAddress,
+		defaultClientID: func(c *connector) string { return "connector/" + c.Name + ".local" },
+		routeID:         (*connector).routeID,
+		retainsMessages: true,
+	}
+}
+
+// localDriver is the driver of a connector with local routes.
+type localDriver struct {
+	c *connector
+}
+
+func (d *localDriver) newOpener(ps *partitionSender) sinkOpener {
+	return &brokerOpener{ps: ps, isLocal: true}
+}
+
+func (d *localDriver) try(ctx context.Context) (string, error) { return d.c.tryLocal(ctx) }
+
+func (d *localDriver) addStatus(s *ConnectorStatus) { s.SessionsLost = d.c.broker.sessionsLost.Load() }
 
 // dialOwnBroker opens the connection of a local route's sender. The caller sets the client ID and
 // session options in o.

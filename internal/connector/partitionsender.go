@@ -46,7 +46,7 @@ type outgoingMessage struct {
 	payload  []byte
 	retain   bool
 	key      uint64 // hash of the partition key
-	digest   int64  // identifies the content; PostgreSQL only
+	digest   int64  // see checkpointer
 	liveOnly bool   // the topic matches the connector's live_only setting
 
 	done      bool // the message has a final result; guarded by the sender's mu
@@ -126,18 +126,16 @@ type retryAtOnceError struct{ error }
 // on the current connection.
 type partitionSender struct {
 	connectionKeeper
-	from           *sourceQueue
-	consumer       *queues.Consumer
-	pace           *rate.Limiter
-	once           *exactlyOnceState // state of the last connection; nil unless it used QoS 2
-	hadSession     bool              // the remote broker should have a persistent session
-	connectedAt    atomic.Int64      // node time when the last connection began
-	pacing         atomic.Bool       // the sender is waiting for the rate limiter
-	verifying      atomic.Bool       // see postgresSink.verifyIfDue
-	builder        *rowBuilder       // nil if all routes forward messages unchanged
-	births         birthCache
-	writesPostgres bool
-	kafkaBatch     int // Kafka batch limit in bytes; 0 until a batch is too large
+	from        *sourceQueue
+	consumer    *queues.Consumer
+	opener      sinkOpener
+	checkpoints checkpointer
+	pace        *rate.Limiter
+	once        *exactlyOnceState // state of the last connection; nil unless it used QoS 2
+	connectedAt atomic.Int64      // node time when the last connection began
+	pacing      atomic.Bool       // the sender is waiting for the rate limiter
+	builder     *rowBuilder       // nil if all routes forward messages unchanged
+	births      birthCache
 
 	settling sync.Mutex // keeps checkpoints in order; acquired before mu
 
@@ -166,17 +164,21 @@ type partitionSender struct {
 	down      bool // the connection counts as down until a message is accepted
 	// Messages that were acknowledged or expired but are not settled yet.
 	unsettled []partition.LeaseToken
-	written   writeRecord // PostgreSQL only
 }
 
 func newPartitionSender(from *sourceQueue, consumer *queues.Consumer, p *queues.Partition) *partitionSender {
 	w := &partitionSender{connectionKeeper: newConnectionKeeper(from.c, p, "outbound"), from: from, consumer: consumer, pace: newRateLimiter(from.c.o.Rate)}
-	w.ring, w.writesPostgres = make([]*outgoingMessage, from.c.bufferSize()), from.c.o.Postgres()
+	w.ring = make([]*outgoingMessage, from.c.bufferSize())
+	w.opener = from.c.driver.newOpener(w)
+	w.checkpoints, _ = w.opener.(checkpointer)
+	if w.checkpoints == nil {
+		w.checkpoints = noCheckpoint{w}
+	}
 	w.wake, w.primary = make(chan struct{}, 1), p.Number == 0 && from == from.c.firstSource() && len(from.c.in) == 0
 	if needsRowBuilder(&from.c.o, from.out) {
 		w.builder = newRowBuilder(&from.c.o, from.out)
-		for i := 0; from.c.o.Local() && i < len(from.out); i++ {
-			w.builder.routeIDs = append(w.builder.routeIDs, from.c.routeID(&from.out[i]))
+		for i := 0; from.c.kind.routeID != nil && i < len(from.out); i++ {
+			w.builder.routeIDs = append(w.builder.routeIDs, from.c.kind.routeID(from.c, &from.out[i]))
 		}
 	}
 	return w
@@ -184,8 +186,8 @@ func newPartitionSender(from *sourceQueue, consumer *queues.Consumer, p *queues.
 
 // bufferSize returns the number of messages that a sender of the connector can buffer.
 func (c *connector) bufferSize() int {
-	if c.o.Bridge() && !c.o.ExactlyOnce {
-		return bridgeWindow
+	if c.kind.bufferSize != nil {
+		return c.kind.bufferSize(&c.o)
 	}
 	return maxWindow
 }
@@ -263,9 +265,7 @@ func (ps *partitionSender) load(m *outgoingMessage, stored *partition.Message, o
 	if ps.from.isOwnQueue() {
 		m.key = uint64(partition.KeyOf(queues.PartitionKey(&ps.c.key, m.from, m.props)))
 	}
-	if ps.writesPostgres {
-		m.digest = digestOf(stored, time)
-	}
+	m.digest = ps.checkpoints.digest(stored.Topic, stored.Payload, time)
 	m.liveOnly = ps.c.isLiveOnly(m.from)
 	ps.addBytes(m.size())
 	return true
@@ -314,10 +314,10 @@ func (ps *partitionSender) connect(ctx context.Context) error {
 	if !ps.waitForSharedConnection(ctx) {
 		return errNotLeader
 	}
-	ps.releaseUnverified()
+	ps.checkpoints.releaseUnverified()
 	began := ps.c.set.o.Queues.Clock().Now()
 	dialing, cancel := context.WithTimeout(ctx, ps.c.connectTimeout())
-	s, err := ps.c.open(dialing, ps)
+	s, err := ps.opener.open(dialing)
 	cancel()
 	if err != nil {
 		return err
@@ -326,7 +326,7 @@ func (ps *partitionSender) connect(ctx context.Context) error {
 	// resend messages with packet identifiers that the new leader has already released. One check
 	// is enough. Any later leader connects after this check with the same client ID, and the remote
 	// broker then closes this connection.
-	if ps.c.o.ExactlyOnce && !ps.c.downgraded.Load() {
+	if ps.c.o.ExactlyOnce && !ps.c.broker.downgraded.Load() {
 		if err := ps.p.ConfirmLeadership(); err != nil {
 			s.close()
 			return errNotLeader
@@ -390,10 +390,8 @@ func (ps *partitionSender) sendUntilFailure(ctx context.Context, s sink) error {
 		if ps.findScout() {
 			continue
 		}
-		if database, ok := s.(*postgresSink); ok {
-			if err := database.verifyIfDue(ctx); err != nil {
-				return err
-			}
+		if err := ps.checkpoints.verifyIfDue(ctx, s); err != nil {
+			return err
 		}
 		select {
 		case <-ps.wake:
@@ -438,7 +436,7 @@ func (ps *partitionSender) watch(ctx context.Context, traffic trafficFunc) error
 		ps.signalWake() // to notice a leadership change or the next round of isolation
 		_, held := ps.once.bounds()
 		ps.mu.Lock()
-		waiting, since, size := ps.hasInFlight() || held > 0 || ps.verifying.Load(), ps.lastActivity, ps.bytes
+		waiting, since, size := ps.hasInFlight() || held > 0 || ps.checkpoints.isVerifying(), ps.lastActivity, ps.bytes
 		timeout := ps.timeoutFor(size)
 		ps.mu.Unlock()
 		if waiting && traffic != nil && !ps.pacing.Load() && stall.stalledFor(since, size) > timeout {
@@ -694,7 +692,7 @@ func (ps *partitionSender) settle(onSettled func()) {
 	ps.settling.Lock()
 	defer ps.settling.Unlock()
 	ps.mu.Lock()
-	taken, checkpoint := ps.unsettled, ps.written.takeChange()
+	taken, checkpoint := ps.unsettled, ps.checkpoints.takeChange()
 	ps.unsettled = nil
 	ps.mu.Unlock()
 	if len(taken) > 0 || checkpoint != nil || onSettled != nil {
@@ -734,5 +732,5 @@ func (ps *partitionSender) discardBuffer(tenure uint64) {
 	ps.releaseScout()
 	ps.diagnosis.reset()
 	ps.scout = scout{}
-	ps.written = writeRecord{}
+	ps.checkpoints.reset()
 }

@@ -197,7 +197,7 @@ func (conn *postgresConn) prepareTables(ctx context.Context, o *config.Connector
 			return nil, fmt.Errorf("table %s does not exist; create it, for example with the statement that `millrace connector preview` suggests", r.Topic)
 		}
 		s := &insertStatement{table: r.Topic}
-		for _, c := range listColumns(o, r) {
+		for _, c := range rowFormatOf(o).listColumns(r) {
 			column, ok := existing[c.Name]
 			if !ok {
 				return nil, fmt.Errorf("table %s has no column %q; add it to the table, or change the route's columns", r.Topic, c.Name)

@@ -82,8 +82,8 @@ func (p *writeProgress) selectFresh(list []*outgoingMessage) (fresh []*outgoingM
 }
 
 // digestOf distinguishes the messages that two copies of a queue store at the same offset.
-func digestOf(m *partition.Message, storedAt int64) int64 {
-	return storedAt<<32 | int64(crc32.Update(crc32.ChecksumIEEE(m.Topic), crc32.IEEETable, m.Payload))
+func digestOf(topic, payload []byte, storedAt int64) int64 {
+	return storedAt<<32 | int64(crc32.Update(crc32.ChecksumIEEE(topic), crc32.IEEETable, payload))
 }
 
 // writeRecord is a sender's copy of its group's checkpoint.
@@ -111,17 +111,19 @@ func (w *writeRecord) takeChange() *queues.GroupCheckpoint {
 	return new(w.checkpoint)
 }
 
-func (ps *partitionSender) currentCheckpoint() (c queues.GroupCheckpoint, isDurable bool) {
+func (pw *postgresWriter) currentCheckpoint() (c queues.GroupCheckpoint, isDurable bool) {
+	ps := pw.ps
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
-	return ps.written.checkpoint, ps.written.isDurable
+	return pw.written.checkpoint, pw.written.isDurable
 }
 
 // recordWritten sets the checkpoint's count to that of the database.
-func (ps *partitionSender) recordWritten(count uint64) {
+func (pw *postgresWriter) recordWritten(count uint64) {
+	ps := pw.ps
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
-	w := &ps.written
+	w := &pw.written
 	w.checkpoint.Written, w.isChanged = count, w.isChanged || w.checkpoint.Written != count
 }
 
@@ -144,7 +146,8 @@ func (ps *partitionSender) commitSettlements(ctx context.Context) error {
 
 // loadCheckpoint reads the group's checkpoint. If that has no writer, or fork is true, it commits a
 // new one, which stands for a new row in progressTable.
-func (ps *partitionSender) loadCheckpoint(ctx context.Context, fork bool) error {
+func (pw *postgresWriter) loadCheckpoint(ctx context.Context, fork bool) error {
+	ps := pw.ps
 	if err := ps.commitSettlements(ctx); err != nil { // includes those of an earlier sender
 		return err
 	}
@@ -160,31 +163,31 @@ func (ps *partitionSender) loadCheckpoint(ctx context.Context, fork bool) error 
 		c.Retains, c.RetainFrom = keeps, group.Floor
 	}
 	ps.mu.Lock()
-	ps.written = writeRecord{checkpoint: c, isChanged: c.Checkpoint != group.Checkpoint}
+	pw.written = writeRecord{checkpoint: c, isChanged: c.Checkpoint != group.Checkpoint}
 	ps.mu.Unlock()
 	if err := ps.commitSettlements(ctx); err != nil {
 		return err
 	}
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
-	ps.written.isDurable = true
+	pw.written.isDurable = true
 	return nil
 }
 
-// releaseUnverified frees retained messages without asking the database: if the disk is running
-// full, or if the connector no longer has a PostgreSQL URL.
-func (ps *partitionSender) releaseUnverified() {
+// releaseUnverified frees retained messages without asking the database, if the disk is running
+// full.
+func (pw *postgresWriter) releaseUnverified() {
+	ps := pw.ps
 	group, isDiskLow := ps.groupStatus(), ps.c.set.o.IsDiskLow
 	c := queues.GroupCheckpoint{Checkpoint: group.Checkpoint, GroupID: group.ID, Tenure: ps.tenure}
-	switch _, isLoaded := ps.currentCheckpoint(); {
+	_, isLoaded := pw.currentCheckpoint()
+	switch {
 	case !c.Retains:
 		return
-	case !ps.writesPostgres:
-		c.Checkpoint = partition.Checkpoint{}
 	case isDiskLow == nil || !isDiskLow():
 		return
 	case isLoaded:
-		ps.releaseWritten(group.Floor)
+		pw.releaseWritten(group.Floor)
 		ps.settle(nil)
 		return
 	default:
@@ -195,14 +198,15 @@ func (ps *partitionSender) releaseUnverified() {
 
 // releaseWritten stops retaining the messages that were written more than keep_written ago, or all
 // of them if the disk is running full. Call it only after the database's count was verified.
-func (ps *partitionSender) releaseWritten(floor uint64) {
+func (pw *postgresWriter) releaseWritten(floor uint64) {
+	ps := pw.ps
 	now, keep, isDiskLow := time.Now(), ps.c.o.KeepWritten, ps.c.set.o.IsDiskLow
 	if isDiskLow != nil && isDiskLow() {
 		keep = 0
 	}
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
-	w := &ps.written
+	w := &pw.written
 	if n := len(w.marks); n == 0 || now.Sub(w.marks[n-1].at) >= keep/marksPerPeriod {
 		w.marks = append(w.marks, floorMark{now, floor})
 	}
@@ -215,7 +219,7 @@ func (ps *partitionSender) releaseWritten(floor uint64) {
 
 // source returns the key of the partition's row in progressTable.
 func (s *postgresSink) source() string {
-	c, _ := s.w.currentCheckpoint()
+	c, _ := s.writer.currentCheckpoint()
 	return fmt.Sprintf("%s/%d/%016x", s.w.c.Name, s.w.p.Number, c.Writer)
 }
 
@@ -226,9 +230,9 @@ func (s *postgresSink) beginVerified(ctx context.Context) (*batchTransaction, er
 	for ctx.Err() == nil {
 		// A seek resets the checkpoint, so messages that are delivered again are written again.
 		group := ps.groupStatus()
-		c, isDurable := ps.currentCheckpoint()
+		c, isDurable := s.writer.currentCheckpoint()
 		if !isDurable || c.GroupID != group.ID {
-			if err := ps.loadCheckpoint(ctx, false); err != nil {
+			if err := s.writer.loadCheckpoint(ctx, false); err != nil {
 				return nil, err
 			}
 			continue
@@ -245,7 +249,7 @@ func (s *postgresSink) beginVerified(ctx context.Context) (*batchTransaction, er
 		}
 		if isOwn {
 			t.floor, s.verifiedAt = group.Floor, time.Now()
-			ps.releaseWritten(group.Floor)
+			s.writer.releaseWritten(group.Floor)
 			return t, nil
 		}
 		err = s.rollBack(ctx)
@@ -271,7 +275,7 @@ func (s *postgresSink) verifyIfDue(ctx context.Context) error {
 	if c := group.Checkpoint; c.Written == 0 || !s.verifiedAt.IsZero() && (!c.Retains || c.RetainFrom >= group.Floor) {
 		return nil
 	}
-	if c, isDurable := s.w.currentCheckpoint(); isDurable {
+	if c, isDurable := s.writer.currentCheckpoint(); isDurable {
 		reading, cancel := context.WithTimeout(ctx, s.w.c.o.Timeout)
 		defer cancel()
 		rows, err := s.conn.query(reading, countWrittenSQL, s.source())
@@ -279,13 +283,13 @@ func (s *postgresSink) verifyIfDue(ctx context.Context) error {
 			return &retryAfterError{fmt.Errorf("table %s: %w", progressTable, err), 0}
 		} else if string(rows[0][0]) == fmt.Sprint(c.Written) {
 			s.verifiedAt = time.Now()
-			s.w.releaseWritten(group.Floor)
+			s.writer.releaseWritten(group.Floor)
 			s.w.settle(nil)
 			return nil
 		}
 	}
-	s.w.verifying.Store(true)
-	defer s.w.verifying.Store(false)
+	s.writer.verifying.Store(true)
+	defer s.writer.verifying.Store(false)
 	if _, err := s.write(ctx, nil, s.beginVerified); err != nil {
 		return &retryAfterError{errors.New(err.Error()), 0}
 	}
@@ -299,18 +303,18 @@ func (ps *partitionSender) hasMessage(offset uint64, digest int64) (bool, error)
 	if err == nil && (len(list) == 0 || list[0].Offset != offset) {
 		list, _, err = ps.p.PeekAcknowledged(ps.from.group, offset, 1, 1)
 	}
-	return len(list) == 1 && list[0].Offset == offset && digestOf(&list[0].Message, list[0].Time) == digest, err
+	return len(list) == 1 && list[0].Offset == offset && digestOf(list[0].Message.Topic, list[0].Message.Payload, list[0].Time) == digest, err
 }
 
 // fork moves the sender to a new row in progressTable.
 func (s *postgresSink) fork(ctx context.Context) error {
 	c, old := s.w.c, s.source()
-	if err := s.w.loadCheckpoint(ctx, true); err != nil {
+	if err := s.writer.loadCheckpoint(ctx, true); err != nil {
 		return err // a deposed leader ends here
 	}
 	// With deferred syncs, a power loss can take written messages from the queue.
 	if !c.set.o.DefersSyncs {
-		c.forkedAt.Store(c.set.o.Queues.Clock().Now())
+		s.writer.driver.forkedAt.Store(c.set.o.Queues.Clock().Now())
 	}
 	c.set.o.Log.Warn("the connector's progress row records messages that this node does not have, so it continues with a new row and skips nothing; "+
 		"if this data directory is a copy of another node's, stop the node and run `millrace data new-identity`",
@@ -325,7 +329,7 @@ func (s *postgresSink) rewriteLost(ctx context.Context, found writeProgress, wan
 	if err := ps.commitSettlements(ctx); err != nil {
 		return err
 	}
-	r := &rowRepair{postgresSink: s, want: want, batchSize: cmp.Or(ps.written.rewriteBatch, maxWindow)}
+	r := &rowRepair{postgresSink: s, want: want, batchSize: cmp.Or(s.writer.written.rewriteBatch, maxWindow)}
 	if err := r.run(ctx, &found); err != nil {
 		return fmt.Errorf("failed to rewrite rows that the database has lost: %s", err.Error())
 	}
@@ -338,10 +342,10 @@ func (s *postgresSink) rewriteLost(ctx context.Context, found writeProgress, wan
 		return err
 	}
 	lost := want - found.written - min(r.rewritten+r.deadLettered, want-found.written)
-	ps.written.rewriteBatch = 0
+	s.writer.written.rewriteBatch = 0
 	if lost > 0 {
-		ps.c.lost.Add(int64(lost))
-		ps.c.lostAt.Store(ps.c.set.o.Queues.Clock().Now())
+		s.writer.driver.lost.Add(int64(lost))
+		s.writer.driver.lostAt.Store(ps.c.set.o.Queues.Clock().Now())
 	}
 	ps.c.set.o.Log.Warn("the database has lost committed rows, probably in a failover or a restore",
 		"connector", ps.c.Name, "partition", ps.p.Number, "messages_rewritten", r.rewritten, "messages_dead_lettered", r.deadLettered, "messages_lost", lost)
@@ -375,7 +379,7 @@ func (r *rowRepair) run(ctx context.Context, found *writeProgress) error {
 		}
 		used, err := r.rewrite(ctx, stored)
 		if err != nil {
-			ps.written.rewriteBatch = max(1, len(stored)/2)
+			r.writer.written.rewriteBatch = max(1, len(stored)/2)
 			return err
 		} else if used > 0 {
 			from = stored[used-1].Offset + 1
@@ -408,7 +412,7 @@ func (r *rowRepair) rewrite(ctx context.Context, stored []queues.StoredMessage) 
 		return 0, err
 	}
 	r.batchSize, r.rewritten = min(r.batchSize+1+r.batchSize/ceilingCredit, maxWindow), r.rewritten+uint64(len(last.fresh))
-	r.w.c.rewritten.Add(int64(len(last.fresh)))
+	r.writer.driver.rewritten.Add(int64(len(last.fresh)))
 	for _, k := range stored[:used] {
 		if why := rejections[k.Offset]; why != nil {
 			r.failed = append(r.failed, failedRewrite{k, why})

@@ -20,10 +20,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/config/transform"
 )
 
-func init() {
-	drivers[config.KindPostgres] = driver{(*connector).openPostgres, (*connector).tryPostgres}
-}
-
 // postgresSink writes each message to PostgreSQL exactly once. Each batch is one transaction:
 //
 //  1. Lock the partition's row in progressTable, verify it (see beginVerified), and read the
@@ -38,6 +34,7 @@ func init() {
 type postgresSink struct {
 	conn       *postgresConn
 	w          *partitionSender
+	writer     *postgresWriter
 	statements map[*config.ConnectorRoute]*insertStatement
 	// The encoding of a value depends on the type of its column. Each batch uses these fields to
 	// check that the column types have not changed.
@@ -47,7 +44,8 @@ type postgresSink struct {
 	verifiedAt time.Time // when the progress last agreed with the checkpoint, or zero
 }
 
-func (c *connector) openPostgres(ctx context.Context, w *partitionSender) (sink, error) {
+func (pw *postgresWriter) open(ctx context.Context) (sink, error) {
+	c, w := pw.ps.c, pw.ps
 	identity := fnv.New32a()
 	fmt.Fprint(identity, c.set.self, c.Name, w.p.Queue().ID, "/", w.p.Number)
 	name := fmt.Sprintf("millrace %.40s %08x", c.Name, identity.Sum32())
@@ -63,7 +61,7 @@ func (c *connector) openPostgres(ctx context.Context, w *partitionSender) (sink,
 		SELECT pg_terminate_backend(pid) FROM pg_stat_activity
 		WHERE application_name = $1 AND usename = current_user AND xact_start < now() - $2::int * interval '1 ms'`,
 		name, fmt.Sprint(c.o.Timeout.Milliseconds()))
-	s := &postgresSink{conn: conn, w: w}
+	s := &postgresSink{conn: conn, w: w, writer: pw}
 	var tables []string
 	for _, r := range w.builder.routes {
 		tables = append(tables, quoteTable(r.Topic))
@@ -317,7 +315,7 @@ func (s *postgresSink) commit(ctx context.Context, t *batchTransaction, groups [
 	switch err := reader.Close(); {
 	case err == nil:
 		if t.maxWritten == 0 {
-			s.w.recordWritten(t.written)
+			s.writer.recordWritten(t.written)
 		}
 		return nil
 	case succeeded == 0:

@@ -2,8 +2,6 @@ package connector
 
 import (
 	"encoding/json"
-	"fmt"
-	"slices"
 	"strings"
 	"time"
 
@@ -78,7 +76,7 @@ func Preview(o *config.Connector, deadline time.Time, find func(filter string) (
 			return nil, err
 		}
 		p := routePreviewer{b: b, route: r, RoutePreview: RoutePreview{From: r.Filter, To: r.Topic, Rows: []PreviewRow{}, Errors: []PreviewError{}}}
-		for _, c := range listColumns(o, r) {
+		for _, c := range b.format.listColumns(r) {
 			p.Columns = append(p.Columns, c.Name)
 		}
 		if p.Columns == nil {
@@ -92,8 +90,8 @@ func Preview(o *config.Connector, deadline time.Time, find func(filter string) (
 				p.Errors = append(p.Errors, PreviewError{m.Topic, m.Time, err.Error()})
 			}
 		}
-		if o.Postgres() {
-			p.CreateTable = p.suggestTable()
+		if b.format.suggestTable != nil {
+			p.CreateTable = b.format.suggestTable(&p)
 		}
 		all = append(all, p.RoutePreview)
 	}
@@ -122,8 +120,8 @@ func (p *routePreviewer) addMessage(m *RecordedMessage) error {
 	var rows []PreviewRow
 	for _, row := range out.rows {
 		shown := PreviewRow{Topic: m.Topic}
-		if p.b.o.Format == config.FormatInflux {
-			line, err := appendPoints(nil, p.route, []transform.Row{row}, m.Time, pointPosition{})
+		if p.b.format.previewLine != nil {
+			line, err := p.b.format.previewLine(p.route, row, m.Time)
 			if err != nil {
 				return err
 			} else if len(line) == 0 {
@@ -153,76 +151,4 @@ func shortenText(text string) string {
 		return text
 	}
 	return strings.ToValidUTF8(text[:maxPreviewValueBytes], "") + "..."
-}
-
-// suggestType returns the SQL type for a value, or "" for nil. An integer gets a floating-point
-// type, because a device that sends 21 may send 21.5 next.
-func suggestType(value any) string {
-	switch v := value.(type) {
-	case nil:
-		return ""
-	case bool:
-		return "boolean"
-	case int:
-		if int64(max(v, -v)) > 1<<53 {
-			return "numeric"
-		}
-		return "double precision"
-	case float64:
-		return "double precision"
-	case []byte:
-		return "bytea"
-	case time.Time:
-		return "timestamptz"
-	case transform.JSON:
-		if v[0] != '{' && v[0] != '[' {
-			return "numeric"
-		}
-		return "jsonb"
-	case string:
-		if _, err := time.Parse(time.RFC3339, v); err == nil {
-			return "timestamptz"
-		}
-	}
-	return "text"
-}
-
-// widenType returns an SQL type that accepts the values of both types.
-func widenType(a, b string) string {
-	both := []string{a, b}
-	switch {
-	case a == "" || a == b:
-		return b
-	case b == "":
-		return a
-	case slices.Contains(both, "bytea"):
-		return "bytea"
-	case slices.Contains(both, "jsonb"):
-		return "jsonb"
-	case slices.Contains(both, "numeric") && slices.Contains(both, "double precision"):
-		return "numeric"
-	}
-	return "text"
-}
-
-// suggestTable returns a CREATE TABLE statement for the rows of the route.
-func (p *routePreviewer) suggestTable() string {
-	create := "CREATE TABLE " + quoteTable(p.To)
-	if !hasColumns(p.route) {
-		return create + " " + messagesDefinition + "; -- the connector creates this table"
-	}
-	var lines, key []string
-	for i, name := range p.Columns {
-		if p.types[i] == "" {
-			p.types[i] = "text /* no sample value to infer the type from; choose a type */"
-		}
-		lines = append(lines, quoteIdentifier(name)+" "+p.types[i])
-	}
-	for _, name := range p.route.Transform.Key {
-		key = append(key, quoteIdentifier(name))
-	}
-	if len(key) > 0 {
-		lines = append(lines, "PRIMARY KEY ("+strings.Join(key, ", ")+")")
-	}
-	return fmt.Sprintf("%s (\n  %s\n);", create, strings.Join(lines, ",\n  "))
 }

@@ -17,7 +17,23 @@ import (
 	"github.com/millrace-mq/millrace/internal/config"
 )
 
-func init() { drivers[config.KindProgram] = driver{(*connector).openProgram, (*connector).tryProgram} }
+func init() {
+	kinds[config.KindProgram] = kind{
+		newDriver:   func(c *connector) driver { return &programDriver{c: c} },
+		showAddress: showWholeAddress,
+	}
+}
+
+// programDriver is the driver of an exec connector.
+type programDriver struct {
+	c *connector
+}
+
+func (d *programDriver) newOpener(ps *partitionSender) sinkOpener {
+	return openerFunc(func(ctx context.Context) (sink, error) { return d.c.openProgram(ctx, ps) })
+}
+
+func (d *programDriver) try(ctx context.Context) (string, error) { return d.c.tryProgram(ctx) }
 
 // programSink starts a program and writes one line of JSON per message to its standard input. The
 // program responds to each message, in order, with one line: "ok", or "no" followed by the reason

@@ -25,19 +25,19 @@ func (c *connector) negotiateVersion(ctx context.Context, o *client.Options) (co
 		// connection and then closed an MQTT 5.0 connection. proofs is the required number of
 		// repetitions.
 		const proofs = 2
-		unexplained := func() bool { return isClosedByPeer(err) && !c.spokeMQTT5.Load() }
-		for unexplained() && c.closesOnMQTT5.Load() < proofs {
+		unexplained := func() bool { return isClosedByPeer(err) && !c.broker.spokeMQTT5.Load() }
+		for unexplained() && c.broker.closesOnMQTT5.Load() < proofs {
 			if !c.acceptsMQTT311(ctx, *o) {
-				c.closesOnMQTT5.Store(0)
+				c.broker.closesOnMQTT5.Store(0)
 				return nil, nil, err
 			}
 			conn, p, err = openConnection(ctx, o)
 			if isClosedByPeer(err) {
-				c.closesOnMQTT5.Add(1)
+				c.broker.closesOnMQTT5.Add(1)
 			}
 		}
 		if err == nil {
-			c.spokeMQTT5.Store(true)
+			c.broker.spokeMQTT5.Store(true)
 		}
 		if err == nil || c.o.Version != "5" || !unexplained() && !isVersionRefused(err) {
 			return conn, p, err

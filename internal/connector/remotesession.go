@@ -23,7 +23,7 @@ func requestPersistentSession(o *client.Options) {
 // warnAboutExpiry logs a warning if the remote broker has shortened the session's expiry interval.
 // The warning is repeated only if the granted interval changes.
 func (c *connector) warnAboutExpiry(conn *brokerConnection) {
-	if conn.grantedExpiry >= 0 && c.warnedExpiry.Swap(conn.grantedExpiry+1) != conn.grantedExpiry+1 {
+	if conn.grantedExpiry >= 0 && c.broker.warnedExpiry.Swap(conn.grantedExpiry+1) != conn.grantedExpiry+1 {
 		c.set.o.Log.Warn("remote broker shortened the session expiry interval; a longer outage ends the session and can lose or duplicate messages",
 			"connector", c.Name, "at", c.address(), "granted", time.Duration(conn.grantedExpiry)*time.Second)
 	}
@@ -31,7 +31,7 @@ func (c *connector) warnAboutExpiry(conn *brokerConnection) {
 
 // reportMissingSession counts and logs that the remote broker did not resume an existing session.
 func (c *connector) reportMissingSession(consequence string) {
-	c.sessionsLost.Add(1)
+	c.broker.sessionsLost.Add(1)
 	c.set.o.Log.Warn("remote broker reports no session for the connector; "+consequence,
 		"connector", c.Name, "at", c.address(), "detail", "the remote broker either discarded the session or never sets the Session Present flag")
 }

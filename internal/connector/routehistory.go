@@ -69,7 +69,7 @@ func listRoutes(all map[string]config.Connector) (list []routeRecord) {
 				list = append(list, routeRecord{Connector: name, Filter: r.Filter})
 			}
 		}
-		if !k.Kafka() {
+		if !kindOf(&k).hasNamedTopics {
 			in, _ := config.ParseInRoutes(k.In, false)
 			for _, r := range in {
 				list = append(list, routeRecord{Connector: name, Filter: r.Filter, Inbound: true})

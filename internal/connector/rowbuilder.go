@@ -19,7 +19,7 @@ import (
 // rowBuilder applies the outbound routes of a connector to messages. Senders and previews both use
 // it. It must not be used concurrently.
 type rowBuilder struct {
-	o        *config.Connector
+	format   *rowFormat
 	routes   []config.ConnectorRoute
 	mappings []topicMapping // parallel to routes
 	// Parallel to routes; see connector.routeID. Nil if loops are not detected.
@@ -27,23 +27,16 @@ type rowBuilder struct {
 	evaluator transform.Evaluator
 
 	decodesSparkplug bool
+	retainsMessages  bool // see kind
 }
 
 func newRowBuilder(o *config.Connector, routes []config.ConnectorRoute) *rowBuilder {
 	return &rowBuilder{
-		o: o, routes: routes, mappings: newTopicMappings(routes, hasFixedDestinations(o)),
+		format: rowFormatOf(o), retainsMessages: kindOf(o).retainsMessages,
+		routes: routes, mappings: newTopicMappings(routes, hasFixedDestinations(o)),
 		decodesSparkplug: slices.ContainsFunc(routes, func(r config.ConnectorRoute) bool { return r.DecodesSparkplug() }),
 	}
 }
-
-// hasFixedDestinations reports whether the destination of a route is a name, not a topic pattern.
-func hasFixedDestinations(o *config.Connector) bool {
-	return o.Kafka() || o.Postgres() || o.Format == config.FormatInflux
-}
-
-// writesRows reports whether the connector always converts messages to rows, even if a route
-// defines no columns.
-func writesRows(o *config.Connector) bool { return o.Postgres() || o.Format != "" }
 
 // routedMessage is the result of applying the routes to a message.
 type routedMessage struct {
@@ -78,7 +71,7 @@ func (b *rowBuilder) applyRoutes(m *transform.Input, props []byte, findBirth fun
 		}
 		// An empty retained message deletes the retained message at an MQTT destination. Forward it
 		// without applying the route's filter or transformation.
-		if m.Retain && len(m.Payload) == 0 && (b.o.Bridge() || b.o.Local()) {
+		if m.Retain && len(m.Payload) == 0 && b.retainsMessages {
 			return out, nil
 		}
 		if t != nil {
@@ -94,7 +87,7 @@ func (b *rowBuilder) applyRoutes(m *transform.Input, props []byte, findBirth fun
 		if !t.Reshapes() {
 			out.rows = nil
 		}
-		if writesRows(b.o) && !hasColumns(out.route) {
+		if b.format.writesRows() && !hasColumns(out.route) {
 			err = b.addDefaultColumns(&out, m)
 		}
 		return out, err
@@ -117,26 +110,6 @@ func hasColumns(r *config.ConnectorRoute) bool {
 	return r.Transform != nil && len(r.Transform.Columns) > 0
 }
 
-// The columns of a route that does not define any.
-var (
-	defaultTableColumns = []transform.Column{{Name: "time"}, {Name: "topic"}, {Name: "payload"}, {Name: "raw"}}
-	defaultLineColumns  = []transform.Column{{Name: "id"}, {Name: "time"}, {Name: "topic"}, {Name: "payload"}, {Name: "payload_base64"}}
-)
-
-// listColumns returns the columns of the rows that a route produces. It returns nil if the route
-// produces no named columns, because it sends whole payloads or the individual items of an array.
-func listColumns(o *config.Connector, r *config.ConnectorRoute) []transform.Column {
-	switch {
-	case hasColumns(r):
-		return r.Transform.Columns
-	case o.Postgres():
-		return defaultTableColumns
-	case o.Format != "":
-		return defaultLineColumns
-	}
-	return nil
-}
-
 // addDefaultColumns turns each item in out.rows into a row with the default columns. If out.rows is
 // nil, it builds a single row from the payload.
 func (b *rowBuilder) addDefaultColumns(out *routedMessage, m *transform.Input) error {
@@ -146,7 +119,7 @@ func (b *rowBuilder) addDefaultColumns(out *routedMessage, m *transform.Input) e
 		switch isText := utf8.Valid(m.Payload); {
 		case isText && json.Valid(m.Payload):
 			payload = transform.JSON(m.Payload)
-		case isText && !b.o.Postgres():
+		case isText && !b.format.requiresJSON:
 			payload = string(m.Payload)
 		default:
 			raw = append([]byte{}, m.Payload...)
@@ -154,7 +127,7 @@ func (b *rowBuilder) addDefaultColumns(out *routedMessage, m *transform.Input) e
 		out.rows, out.size = []transform.Row{{payload}}, len(m.Payload)
 	}
 	topic := m.Topic
-	if !b.o.Postgres() {
+	if !b.format.storesLocalTopic {
 		topic = string(out.destination)
 	}
 	out.size += len(out.rows) * (len(topic) + 128)
@@ -162,47 +135,14 @@ func (b *rowBuilder) addDefaultColumns(out *routedMessage, m *transform.Input) e
 		return err
 	}
 	for i, row := range out.rows {
-		if b.o.Postgres() {
-			out.rows[i] = transform.Row{m.Time, topic, row[0], raw}
-		} else {
-			out.rows[i] = transform.Row{m.ID, m.Time, topic, row[0], raw}
-		}
+		out.rows[i] = b.format.defaultRow(m, topic, row[0], raw)
 	}
 	return nil
 }
 
-// encodeRows returns the rows in the connector's format, which must not be PostgreSQL. The result
-// is empty if there is nothing to send. position is passed to appendPoints.
-func (b *rowBuilder) encodeRows(r *routedMessage, arrival time.Time, position pointPosition) (body []byte, err error) {
-	columns := listColumns(b.o, r.route)
-	if b.o.Format == config.FormatInflux {
-		body, err = appendPoints(nil, r.route, r.rows, arrival, position)
-		if err == nil {
-			err = transform.CheckRowSize(len(body), r.payloadSize)
-		}
-		if err != nil {
-			return nil, err
-		}
-		return body, nil
-	}
-	isArray := b.o.Format != config.FormatNDJSON && r.route.Transform.Each != ""
-	for i, row := range r.rows {
-		if isArray {
-			body = append(body, "[,"[min(i, 1)])
-		}
-		body = transform.AppendObject(body, columns, row)
-		if b.o.Format == config.FormatNDJSON {
-			body = append(body, '\n')
-		}
-		// Escaping can make a row several times larger than its values.
-		if err := transform.CheckRowSize(len(body), r.payloadSize); err != nil {
-			return nil, err
-		}
-	}
-	if isArray {
-		body = append(body, ']')
-	}
-	return body, nil
+// encodeRows returns the rows in the connector's format, which must have an encode function.
+func (b *rowBuilder) encodeRows(r *routedMessage, arrival time.Time, position pointPosition) ([]byte, error) {
+	return b.format.encode(r, b.format.listColumns(r.route), arrival, position)
 }
 
 // decodeUserProperties returns the user properties in props. If a name occurs more than once, its

@@ -152,7 +152,7 @@ func (ps *partitionSender) handleFailedConnection(why error) error {
 	}
 	v := ps.diagnosis.recordFailedConnection(ps.view(), connectionFailure{
 		why: why, messages: failed, openedAt: ps.openedAt, lastActivity: ps.lastActivity,
-		mayBeSlow: ps.bytes > writeSize || ps.c.o.Postgres(),
+		mayBeSlow: ps.bytes > writeSize || ps.c.kind.hasSlowBatches,
 	}, time.Now())
 	if v.doublesTimeout {
 		ps.doublings = min(ps.doublings+1, maxTimeoutDoublings)

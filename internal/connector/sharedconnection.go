@@ -32,7 +32,7 @@ type sharedConnection struct {
 // sharesConnection reports whether the inbound connection can also carry outbound messages. Such a
 // connection uses the configured client ID without a suffix.
 func (c *connector) sharesConnection() bool {
-	return c.o.ClientID != "" && len(c.in) > 0 && !c.o.SeparateInbound && !c.keepsSeparate.Load()
+	return c.o.ClientID != "" && len(c.in) > 0 && !c.o.SeparateInbound && !c.broker.keepsSeparate.Load()
 }
 
 // usesSharedConnection reports whether the sender must send on the inbound connection.
@@ -43,7 +43,7 @@ func (ps *partitionSender) usesSharedConnection() bool {
 // waitForSharedConnection blocks until the inbound connection is open, if the sender needs that
 // connection. It returns false if the sender must stop.
 func (ps *partitionSender) waitForSharedConnection(ctx context.Context) bool {
-	for ps.usesSharedConnection() && ps.c.shared.Load() == nil {
+	for ps.usesSharedConnection() && ps.c.broker.shared.Load() == nil {
 		if cause := ps.c.receiver.Load().currentState().Error; cause != "" && cause != ps.currentState().Error {
 			ps.recordFailure(errors.New(cause))
 		}
@@ -78,7 +78,7 @@ func (c *connector) checkSeparateSession(ctx context.Context) error {
 		local.disconnect()
 		return err
 	case err == nil && remote.resumed:
-		c.keepsSeparate.Store(true)
+		c.broker.keepsSeparate.Store(true)
 		c.set.o.Log.Info("connector keeps its separate inbound connection, because the remote broker has a session for that connection's client ID", "connector", c.Name, "client_id", o.ClientID)
 		remote.disconnect()
 		local.disconnect()

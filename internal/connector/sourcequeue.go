@@ -163,7 +163,7 @@ func (s *sourceQueue) serve(q *queues.Queue) {
 	ctx, cancel := context.WithCancel(c.stopped)
 	var running sync.WaitGroup
 	if s.isOwnQueue() && len(c.in) > 0 {
-		k, connect := c.newReceiver(q.Partitions[0])
+		k, connect := c.driver.(inboundDriver).newReceiver(q.Partitions[0])
 		c.receiver.Store(k)
 		running.Go(func() { k.run(ctx, k.shouldReceive, c.countTransfers, connect) })
 	}
@@ -180,8 +180,8 @@ func (s *sourceQueue) serve(q *queues.Queue) {
 	for _, w := range all {
 		running.Go(func() { w.run(ctx, w.shouldSend, c.countSettled, w.connect) })
 	}
-	if s.isOwnQueue() && len(s.out) > 0 && c.o.Retained && c.o.Bridge() {
-		running.Go(func() { c.resyncLoop(ctx, q) })
+	if s.isOwnQueue() && len(s.out) > 0 && c.o.Retained && c.kind.resyncRetained != nil {
+		running.Go(func() { c.kind.resyncRetained(c, ctx, q) })
 	}
 	s.retryHeld(ctx, consumer)
 	cancel()
@@ -190,17 +190,6 @@ func (s *sourceQueue) serve(q *queues.Queue) {
 	for _, w := range all {
 		w.discardBuffer(0) // returns the memory to the budget
 	}
-}
-
-// newReceiver creates the component that receives inbound messages: a Kafka consumer or an MQTT
-// bridge. It returns the component's connectionKeeper and connect function.
-func (c *connector) newReceiver(p *queues.Partition) (*connectionKeeper, func(context.Context) error) {
-	if c.o.Kafka() {
-		k := c.newKafkaConsumer(p)
-		return &k.connectionKeeper, k.connect
-	}
-	r := c.newInboundBridge(p)
-	return &r.connectionKeeper, r.connect
 }
 
 // Deliver implements queues.DeliveryHandler.

@@ -39,7 +39,7 @@ type transformState struct {
 	transformed bool
 	route       *config.ConnectorRoute
 	failure     string          // why the message goes to the route's else topic, or ""
-	rows        []transform.Row // PostgreSQL only; other types get their rows as the payload
+	rows        []transform.Row // nil if the rows are encoded as the payload
 	rowBytes    int             // approximate size of rows
 	original    []byte          // payload as published, if it was replaced and isStale needs it
 	addedBytes  int             // memory that the transformation added to the buffer
@@ -47,7 +47,7 @@ type transformState struct {
 
 // needsRowBuilder reports whether messages must pass through a rowBuilder before they are sent.
 func needsRowBuilder(o *config.Connector, routes []config.ConnectorRoute) bool {
-	return writesRows(o) || o.Local() || slices.ContainsFunc(routes, func(r config.ConnectorRoute) bool { return r.Transform != nil })
+	return rowFormatOf(o).writesRows() || kindOf(o).routeID != nil || slices.ContainsFunc(routes, func(r config.ConnectorRoute) bool { return r.Transform != nil })
 }
 
 // usesVariable reports whether an expression of the routes reads the named variable.
@@ -133,7 +133,7 @@ func (ps *partitionSender) transformMessage(m *outgoingMessage) (send bool, err 
 		Topic: string(m.from), Payload: m.payload, Time: ps.arrivalDate(m), ClientID: m.clientID, Username: m.username, Retain: m.retain, QoS: int(m.qos),
 		UserProperties: func() map[string]any { return decodeUserProperties(m.props) },
 	}
-	if ps.c.o.Format == config.FormatNDJSON || usesVariable(ps.builder.routes, "id") {
+	if ps.builder.format.needsID || usesVariable(ps.builder.routes, "id") {
 		in.ID = ps.messageID(m)
 	}
 	out, err := ps.builder.applyRoutes(&in, m.props, func(t births.Topic) sparkplug.Birth { return ps.findBirth(t, m) })
@@ -141,7 +141,7 @@ func (ps *partitionSender) transformMessage(m *outgoingMessage) (send bool, err 
 		return false, err
 	}
 	var body []byte
-	if out.rows != nil && !ps.c.o.Postgres() {
+	if out.rows != nil && ps.builder.format.encode != nil {
 		position := pointPosition{ps.p.Number, m.offset}
 		body, err = ps.builder.encodeRows(&out, in.Time, position)
 		if len(body) == 0 {
@@ -178,15 +178,10 @@ func (ps *partitionSender) arrivalDate(m *outgoingMessage) time.Time {
 		return time.UnixMilli(m.arrival).UTC()
 	}
 	date := ps.c.set.o.Queues.Clock().Date(m.time)
-	if ps.c.o.Format != config.FormatInflux {
+	if ps.builder == nil || ps.builder.format.stabilizeDate == nil {
 		return date
 	}
-	// A resent point overwrites the original in InfluxDB only if both have the same timestamp. The
-	// date is computed from node time plus an offset to wall-clock time, and that offset varies by
-	// a few milliseconds across nodes and restarts. Round the offset to whole seconds to keep the
-	// timestamp stable.
-	stored := time.UnixMilli(m.time).UTC()
-	return stored.Add(date.Sub(stored).Round(time.Second))
+	return ps.builder.format.stabilizeDate(date, m.time)
 }
 
 // awaitBatch waits until batchInterval has passed since the previous batch began, or until enough
@@ -194,7 +189,7 @@ func (ps *partitionSender) arrivalDate(m *outgoingMessage) time.Time {
 // rows. If s fails meanwhile, awaitBatch returns the error.
 func (ps *partitionSender) awaitBatch(ctx context.Context, s sink, last time.Time) error {
 	wait := batchInterval - time.Since(last)
-	if wait <= 0 || !writesRows(&ps.c.o) {
+	if wait <= 0 || ps.builder == nil || !ps.builder.format.writesRows() {
 		return nil
 	}
 	timer := time.NewTimer(wait)

@@ -12,8 +12,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/platform/wake"
 )
 
-func init() { drivers[config.KindWebhook] = driver{(*connector).openWebhook, (*connector).tryWebhook} }
-
 const (
 	defaultConcurrency = 64
 	// maxBatchBytes is the payload size above which a batch takes no more messages.
