@@ -8,41 +8,21 @@
 // and need no message store of their own. A sender's in-memory state can be lost safely, because
 // the next sender receives all unsettled messages.
 //
-//	connectors.go            starting, reloading and stopping connectors
-//	driver.go                the functions that each kind of connector registers
-//	sourcequeue.go           consuming from the connector's own queue or another queue
-//	connectionkeeper.go      reconnection and state of one connection
-//	progressconn.go          timeouts that measure the time without progress
-//	partitionsender.go       in-flight messages of one partition
-//	diagnosis.go             telling an outage from a large batch or a bad message
-//	scout.go                 sending messages from beyond a buffer that bad messages have filled
-//	routehistory.go          filters that were removed from the settings
-//	topicmapping.go          mapping between local and remote topics
-//	transformation.go        applying expressions before a message is sent
-//	rowbuilder.go            turning a message into rows
-//	sparkplug.go             decoding Sparkplug B messages for expressions
-//	preview.go               applying routes to recorded messages
-//	brokerconnection.go      MQTT client connection
-//	brokersink.go            sending to a remote broker
-//	localroutes.go           republishing on the local broker
-//	batchedread.go           reading acknowledgements in batches
-//	exactlyonce.go           exactly-once delivery to a remote broker at QoS 2
-//	inboundbridge.go         receiving from a remote broker
-//	inboundsubscriptions.go  subscribing, and refreshing retained messages
-//	sharedconnection.go      both directions on one connection
-//	statustopics.go          publishing the state of a bridge
-//	webhook.go               HTTP requests
-//	webhooksink.go           concurrency and batching of HTTP requests
-//	lineprotocol.go          encoding rows for InfluxDB
-//	postgres.go              connecting to PostgreSQL, tables and statements
-//	postgressink.go          exactly-once delivery to PostgreSQL
-//	postgresprogress.go      noticing lost rows and other writers
-//	kafkaclient.go           connecting to Kafka
-//	kafkasink.go             producing to Kafka
-//	kafkatransactions.go     exactly-once delivery to Kafka with transactions
-//	kafkaconsumer.go         consuming from Kafka
-//	programsink.go           sending to a local program
-//	retainedsync.go          sending existing retained messages
+//	connectors.go    starting, reloading and stopping connectors
+//	driver.go        what each kind of connector registers and implements
+//	sourcequeue.go   consuming from the connector's own queue or another queue
+//	sender*.go       in-flight messages of one partition
+//	diagnosis.go     telling an outage from a large batch or a bad message
+//	connection_*.go  reconnection, addresses, proxies and timeouts
+//	route_*.go       topic mappings, rows, previews and removed filters
+//	retained_*.go    sending and fetching existing retained messages
+//	broker_*.go      the MQTT connection and sink of bridges and local routes
+//	bridge_*.go      receiving from a remote broker, its sessions and status topics
+//	local_routes.go  republishing on the local broker
+//	webhook_*.go     HTTP requests, and rows for InfluxDB and NDJSON
+//	postgres_*.go    exactly-once delivery to PostgreSQL
+//	kafka_*.go       producing to and consuming from Kafka
+//	program_sink.go  sending to a local program
 //
 // To add a kind of connector, add an entry to the table in package config, and a file that
 // implements the sink interface and registers a driver. See CONTRIBUTING.md.
