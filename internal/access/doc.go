@@ -1,3 +1,3 @@
-// Package access implements client authentication, authorization and quotas. The broker calls it
-// through broker.Access. The package sees a connection only as a ClientIdentity.
+// Package access implements client authentication and authorization. The broker calls it through
+// broker.Access. The package sees a connection only as a ClientIdentity.
 package access

@@ -58,18 +58,18 @@ func (r *Rules) For(p *ClientIdentity) *Rights {
 	if p.Superuser || r.current.Load() == nil && p.Rules == nil {
 		return nil
 	}
-	return &Rights{rules: r, client: p.client()}
+	return &Rights{rules: r, client: p.RulesClient()}
 }
 
 // setLoginRules parses the ACL rules from a JWT or HTTP authentication response into the identity.
 // An empty list restricts the client to the operations that the node's rules explicitly allow.
 func (i *ClientIdentity) setLoginRules(text []byte) (err error) {
-	i.Rules, err = rules.ParseLoginRules(text, i.client())
+	i.Rules, err = rules.ParseLoginRules(text, i.RulesClient())
 	return err
 }
 
-// client converts the identity to the form that ACL rules are matched against.
-func (i *ClientIdentity) client() *rules.Client {
+// RulesClient converts the identity to the form that ACL rules are matched against.
+func (i *ClientIdentity) RulesClient() *rules.Client {
 	c := &rules.Client{ID: i.ClientID, User: i.User, Tenant: string(i.Tenant), Groups: i.Groups, Listener: i.Listener, Attributes: i.Attributes, Address: fairshare.AddressOf(i.Remote), Rules: i.Rules}
 	if leaf := i.Certificate(); leaf != nil {
 		c.Names = append(append([]string{leaf.Subject.CommonName}, leaf.DNSNames...), leaf.EmailAddresses...)

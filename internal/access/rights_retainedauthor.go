@@ -41,7 +41,7 @@ func (i *ClientIdentity) Author(will bool) string {
 	if i.IsExempt() && !will {
 		return ""
 	}
-	c := i.client()
+	c := i.RulesClient()
 	a := retainedAuthor{ID: c.ID, User: c.User, Tenant: i.Tenant, Groups: c.Groups, Names: c.Names, Address: c.Address, Listener: c.Listener, Attributes: c.Attributes, Rules: c.Rules}
 	a.Password = i.Method.usesPasswordFile()
 	if a.Password {

@@ -114,10 +114,10 @@ func (aut *Authenticator) SourceRights(p *ClientIdentity, node *Rules) *SourceRi
 	if w.sources == nil || p.Superuser || p.IsExempt() {
 		return nil
 	}
-	r := &SourceRights{settings: w, identity: p, client: p.client(), answers: new(clientAnswers)}
+	r := &SourceRights{settings: w, identity: p, client: p.RulesClient(), answers: new(clientAnswers)}
 	r.client.Rules = nil
 	if len(p.Rules) > 0 {
-		r.login = emptyRules.For(p.client())
+		r.login = emptyRules.For(p.RulesClient())
 	}
 	if set := node.current.Load(); set != nil {
 		r.node, r.lenient = set.For(r.client), set.Lenient()

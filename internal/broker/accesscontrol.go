@@ -7,10 +7,10 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/access/ban"
-	"github.com/millrace-mq/millrace/internal/broker/proxy"
-
 	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/access/ban"
+	"github.com/millrace-mq/millrace/internal/access/quota"
+	"github.com/millrace-mq/millrace/internal/broker/proxy"
 	"github.com/millrace-mq/millrace/internal/platform/fairshare"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
@@ -343,12 +343,12 @@ func (ac *AccessControl) limitsOf(who *ClientIdentity, id string) *session.Limit
 func (ac *AccessControl) QuotaHitCounts() map[[2]string]uint64 { return ac.b.o.Quotas.HitCounts() }
 
 // QuotaUsage returns the current usage of the quotas, in no particular order.
-func (ac *AccessControl) QuotaUsage() []access.QuotaUsage { return ac.b.o.Quotas.Usage(ac.b.awake()) }
+func (ac *AccessControl) QuotaUsage() []quota.AccountUsage { return ac.b.o.Quotas.Usage(ac.b.awake()) }
 
 // SetQuotas replaces the quotas. The new quotas also apply to connected clients, except for the
 // session limits that were announced to those clients in CONNACK. SetQuotas must not be called on
 // an event loop.
-func (ac *AccessControl) SetQuotas(list []*access.Quota) {
+func (ac *AccessControl) SetQuotas(list []*quota.Quota) {
 	b := ac.b
 	b.o.Quotas.Set(list)
 	b.clients.each(func(c *Client) {

@@ -24,12 +24,11 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/access/quota"
 	"github.com/millrace-mq/millrace/internal/broker/insight"
 	"github.com/millrace-mq/millrace/internal/broker/proxy"
 	"github.com/millrace-mq/millrace/internal/broker/replay"
 	"github.com/millrace-mq/millrace/internal/broker/status"
-
-	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/platform/telemetry"
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
@@ -110,7 +109,7 @@ type Options struct {
 	IsReservedClientID func(listener string, id []byte) bool
 	// Quotas holds the rate limits and quotas that apply to some clients in addition to Limits. It
 	// may be nil.
-	Quotas *access.Quotas
+	Quotas *quota.Quotas
 	// Mechanisms provides the methods for enhanced authentication. It may be nil.
 	Mechanisms session.MechanismOpener
 	// Presence holds the settings for the retained statuses of clients.

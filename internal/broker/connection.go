@@ -8,7 +8,7 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/access/quota"
 	"github.com/millrace-mq/millrace/internal/broker/proxy"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
@@ -60,9 +60,9 @@ type rareConnectionFields struct {
 	lookup      *sourceLookup      // set while the connection waits for an authorization source
 	peer        *ClientIdentity    // nil if the broker has no Access
 	user        string
-	exchange    *session.AuthExchange   // nil unless enhanced authentication is used
-	finalPacket []byte                  // delayed final packet; see closeWithPacket
-	quota       *access.ConnectionQuota // nil if no quota applies to the client
+	exchange    *session.AuthExchange  // nil unless enhanced authentication is used
+	finalPacket []byte                 // delayed final packet; see closeWithPacket
+	quota       *quota.ConnectionQuota // nil if no quota applies to the client
 	lookahead   pingLookahead
 	acks        ackStall
 	resend      expectedResend

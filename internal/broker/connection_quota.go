@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/access/quota"
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
@@ -70,7 +71,7 @@ func (q *quotaChangeTask) RunTask(t *netpoll.Turn) {
 	if connection.state != connLive {
 		return
 	}
-	var old *access.ConnectionQuota
+	var old *quota.ConnectionQuota
 	if connection.rare != nil {
 		old = connection.rare.quota
 	}

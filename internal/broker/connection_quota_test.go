@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/access/quota"
 	"github.com/millrace-mq/millrace/internal/access/rules"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -56,9 +56,9 @@ func TestBurstBeyondReceiveMaximumWaits(t *testing.T) {
 // its messages.
 func slowed(t *testing.T, keepAlive uint16) (r *rig, from, to *peer) {
 	t.Helper()
-	quota := &access.Quota{Name: "slow", ClientMatch: rules.ClientMatch{Clients: []string{"fast"}}}
-	quota.Client.Rates[access.Messages] = 10
-	r = newRig(t, func(o *Options) { o.Quotas = access.NewQuotas([]*access.Quota{quota}) })
+	slow := &quota.Quota{Name: "slow", ClientMatch: rules.ClientMatch{Clients: []string{"fast"}}}
+	slow.Client.Rates[quota.Messages] = 10
+	r = newRig(t, func(o *Options) { o.Quotas = quota.New([]*quota.Quota{slow}) })
 	to = r.dial(t, mqtt.V5, "to", nil)
 	to.subscribe("#", 0)
 	return r, r.dial(t, mqtt.V5, "fast", func(c *mqtt.Connect) { c.KeepAlive = keepAlive }), to

@@ -11,6 +11,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/access/ban"
+	"github.com/millrace-mq/millrace/internal/access/quota"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -46,9 +47,9 @@ var handshakeWaits = map[string]func(*waitRig) (release func()){
 		return r.hold("lookup")
 	},
 	"connect rate": func(r *waitRig) func() {
-		quota := &access.Quota{Name: "slow"}
-		quota.Together.Rates[access.Connects] = 1
-		r.o.Quotas.Set([]*access.Quota{quota})
+		slow := &quota.Quota{Name: "slow"}
+		slow.Together.Rates[quota.Connects] = 1
+		r.o.Quotas.Set([]*quota.Quota{slow})
 		for range 4 {
 			r.o.Quotas.Connect(new(ClientIdentity), r.awake())
 		}
@@ -142,7 +143,7 @@ func newWaitRig(t *testing.T) *waitRig {
 	o := access.LoginOptions{SourceOrder: []string{"http"}, Authorizer: access.HTTPAuthOptions{URL: service.URL, Method: http.MethodPost, Timeout: testTimeout}}
 	r.sources, _ = access.OpenLogins(o, nil)
 	r.sessionOwner = newOwnerWith(t, func(b *Broker) SessionOwners {
-		b.o.Access, b.Access.rechecker, b.o.Quotas = r, r, access.NewQuotas(nil)
+		b.o.Access, b.Access.rechecker, b.o.Quotas = r, r, quota.New(nil)
 		b.o.Mechanisms = func(string) (session.Mechanism, error) { return new(oneChallenge), nil }
 		b.o.OnConnectionEvent = func(ConnectionEvent) { r.hook("disconnect") }
 		cluster := &hookedCluster{downPeers: b.peers.(*downPeers), r: r}

@@ -5,7 +5,7 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/access/quota"
 	"github.com/millrace-mq/millrace/internal/access/rules"
 	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/config"
@@ -37,7 +37,7 @@ func brokerOptions(cfg *config.Config, log *slog.Logger, o *options) (broker.Opt
 		Access:            o.access,
 		Mechanisms:        o.mechanisms,
 		OnConnectionEvent: o.onEvent, IsReservedClientID: isReservedClientID,
-		Quotas:   access.NewQuotas(quotas(cfg)),
+		Quotas:   quota.New(quotas(cfg)),
 		Presence: broker.PresenceOptions{Enabled: cfg.Presence.Enabled, Expiry: cfg.Presence.Expiry},
 	}
 	if o.network != nil {
@@ -77,13 +77,13 @@ func listenerLimits(cfg *config.Config) listener.Limits {
 	return listener.Limits{MaxConnections: l.MaxConnections, AcceptRate: float64(l.AcceptRate), ConnectTimeout: l.ConnectTimeout}
 }
 
-// quotas converts the quotas section of the configuration to access.Quota values.
-func quotas(cfg *config.Config) []*access.Quota {
-	all := make([]*access.Quota, 0, len(cfg.Quotas))
+// quotas converts the quotas section of the configuration to quota.Quota values.
+func quotas(cfg *config.Config) []*quota.Quota {
+	all := make([]*quota.Quota, 0, len(cfg.Quotas))
 	for name, q := range cfg.Quotas {
-		a := &access.Quota{
+		a := &quota.Quota{
 			Name: name, ClientMatch: rules.ClientMatch{Users: q.Users, Groups: q.Groups, Clients: q.Clients, Listeners: q.Listeners, Tenants: q.Tenants},
-			Session: access.SessionQuota{
+			Session: quota.SessionQuota{
 				MaxSubscriptions: q.Client.MaxSubscriptions, MaxInflight: q.Client.MaxInflight,
 				MaxQueued: q.Client.MaxQueuedMessages, MaxQueuedBytes: int(q.Client.MaxQueuedBytes),
 			},
@@ -101,8 +101,8 @@ func quotas(cfg *config.Config) []*access.Quota {
 	return all
 }
 
-func quotaLimits(connections, connects, messages int, bytes config.Size) access.QuotaLimits {
-	return access.QuotaLimits{Connections: connections, Rates: [3]int64{access.Connects: int64(connects), access.Messages: int64(messages), access.Bytes: int64(bytes)}}
+func quotaLimits(connections, connects, messages int, bytes config.Size) quota.Limits {
+	return quota.Limits{Connections: connections, Rates: [3]int64{quota.Connects: int64(connects), quota.Messages: int64(messages), quota.Bytes: int64(bytes)}}
 }
 
 func sessionLimits(cfg *config.Config) session.Limits {

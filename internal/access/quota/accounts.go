@@ -1,4 +1,4 @@
-package access
+package quota
 
 import (
 	"cmp"
@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
@@ -18,46 +19,46 @@ type Quotas struct {
 	list atomic.Pointer[[]*Quota] // in matching order
 
 	mu       sync.Mutex
-	accounts map[quotaSubject]*quotaAccount // guarded by mu
-	hits     map[string]*quotaHitCounts     // guarded by mu; keyed by quota name
+	accounts map[subject]*account  // guarded by mu
+	hits     map[string]*hitCounts // guarded by mu; keyed by quota name
 	// sweepAt is the threshold for the next sweep: when there are this many accounts, the idle ones
 	// are deleted. It is guarded by mu.
 	sweepAt int
 }
 
-// quotaHitCounts counts how often each limit was hit, indexed by QuotaLimitKind.
-type quotaHitCounts [numLimits]atomic.Uint64
+// hitCounts counts how often each limit was hit, indexed by LimitKind.
+type hitCounts [numLimits]atomic.Uint64
 
-// quotaSubject identifies the owner of an account: one client, one user, or all clients of a quota
+// subject identifies the owner of an account: one client, one user, or all clients of a quota
 // combined.
-type quotaSubject struct {
+type subject struct {
 	quota string
-	scope QuotaScope
+	scope Scope
 	name  string // client ID, username or tenant
 }
 
-// QuotaScope specifies whether a limit applies per client, per user, or to all clients of a quota
+// Scope specifies whether a limit applies per client, per user, or to all clients of a quota
 // combined.
-type QuotaScope string
+type Scope string
 
 // The quota scopes, named as in the configuration.
 const (
-	OfClient QuotaScope = "client"
-	OfUser   QuotaScope = "user"
-	OfTenant QuotaScope = "tenant"
-	Together QuotaScope = "together"
+	OfClient Scope = "client"
+	OfUser   Scope = "user"
+	OfTenant Scope = "tenant"
+	Together Scope = "together"
 )
 
-// quotaAccount tracks the usage of one quotaSubject.
-type quotaAccount struct {
-	quotaSubject
+// account tracks the usage of one subject.
+type account struct {
+	subject
 	connections int // guarded by Quotas.mu
 	credit      [numRates]rateCredit
 }
 
 // idle reports whether the account is equivalent to a new one and can be deleted. It must be called
 // with Quotas.mu held.
-func (a *quotaAccount) idle(now int64) bool {
+func (a *account) idle(now int64) bool {
 	for i := range a.credit {
 		if a.credit[i].Load() > now*int64(time.Millisecond) {
 			return false
@@ -108,20 +109,20 @@ type ConnectionQuota struct {
 	all      *Quotas
 	quota    *Quota
 	ofTenant *Quota // see Quotas.forTenant; may be nil
-	hits     *quotaHitCounts
-	accounts []chargedQuotaAccount
+	hits     *hitCounts
+	accounts []chargedAccount
 }
 
-// chargedQuotaAccount is one account that a connection is charged to, with its limits.
-type chargedQuotaAccount struct {
-	*quotaAccount
-	*QuotaLimits
-	hits *quotaHitCounts
+// chargedAccount is one account that a connection is charged to, with its limits.
+type chargedAccount struct {
+	*account
+	*Limits
+	hits *hitCounts
 }
 
-// NewQuotas returns a Quotas that enforces the quotas in list.
-func NewQuotas(list []*Quota) *Quotas {
-	q := &Quotas{accounts: make(map[quotaSubject]*quotaAccount), hits: make(map[string]*quotaHitCounts), sweepAt: 1000}
+// New returns a Quotas that enforces the quotas in list.
+func New(list []*Quota) *Quotas {
+	q := &Quotas{accounts: make(map[subject]*account), hits: make(map[string]*hitCounts), sweepAt: 1000}
 	q.Set(list)
 	return q
 }
@@ -134,7 +135,7 @@ func (q *Quotas) Set(list []*Quota) {
 	defer q.mu.Unlock()
 	for _, one := range list {
 		if q.hits[one.Name] == nil {
-			q.hits[one.Name] = new(quotaHitCounts)
+			q.hits[one.Name] = new(hitCounts)
 		}
 	}
 	q.list.Store(&list)
@@ -144,11 +145,11 @@ func (q *Quotas) Set(list []*Quota) {
 func (q *Quotas) Empty() bool { return q == nil || len(*q.list.Load()) == 0 }
 
 // For returns the quota that applies to a client, or nil if none does.
-func (q *Quotas) For(p *ClientIdentity) *Quota {
+func (q *Quotas) For(p *access.ClientIdentity) *Quota {
 	if q.Empty() {
 		return nil
 	}
-	c := p.client()
+	c := p.RulesClient()
 	for _, one := range *q.list.Load() {
 		if one.Includes(c) {
 			return one
@@ -159,13 +160,13 @@ func (q *Quotas) For(p *ClientIdentity) *Quota {
 
 // forTenant returns the quota whose tenant limits apply to a client whichever ID it chooses, or
 // nil.
-func (q *Quotas) forTenant(p *ClientIdentity) *Quota {
+func (q *Quotas) forTenant(p *access.ClientIdentity) *Quota {
 	if p.Tenant == "" {
 		return nil
 	}
-	c := p.client()
+	c := p.RulesClient()
 	for _, one := range *q.list.Load() {
-		limitsTenants := one.Tenant != (QuotaLimits{}) || one.MaxTenantQueues > 0
+		limitsTenants := one.Tenant != (Limits{}) || one.MaxTenantQueues > 0
 		if limitsTenants && len(one.Clients) == 0 && one.Includes(c) {
 			return one
 		}
@@ -175,33 +176,33 @@ func (q *Quotas) forTenant(p *ClientIdentity) *Quota {
 
 // accountsFor finds or creates the accounts that a client is charged to. It must be called with mu
 // held.
-func (q *Quotas) accountsFor(one *Quota, p *ClientIdentity, now int64) *ConnectionQuota {
+func (q *Quotas) accountsFor(one *Quota, p *access.ClientIdentity, now int64) *ConnectionQuota {
 	q.sweep(now)
 	s := &ConnectionQuota{all: q, quota: one, ofTenant: q.forTenant(p), hits: q.hits[one.Name]}
-	s.addAccount(quotaSubject{one.Name, OfClient, p.Tenant.Qualify(p.ClientID)}, &one.Client)
-	s.addAccount(quotaSubject{one.Name, OfUser, p.Tenant.Qualify(p.User)}, &one.User)
+	s.addAccount(subject{one.Name, OfClient, p.Tenant.Qualify(p.ClientID)}, &one.Client)
+	s.addAccount(subject{one.Name, OfUser, p.Tenant.Qualify(p.User)}, &one.User)
 	if p.Tenant != "" && s.ofTenant != one {
-		s.addAccount(quotaSubject{one.Name, OfTenant, string(p.Tenant)}, &one.Tenant)
+		s.addAccount(subject{one.Name, OfTenant, string(p.Tenant)}, &one.Tenant)
 	}
 	if s.ofTenant != nil {
-		s.addAccount(quotaSubject{s.ofTenant.Name, OfTenant, string(p.Tenant)}, &s.ofTenant.Tenant)
+		s.addAccount(subject{s.ofTenant.Name, OfTenant, string(p.Tenant)}, &s.ofTenant.Tenant)
 	}
-	s.addAccount(quotaSubject{one.Name, Together, ""}, &one.Together)
+	s.addAccount(subject{one.Name, Together, ""}, &one.Together)
 	return s
 }
 
 // addAccount charges the connection to an account, unless that has no limits. It must be called
 // with Quotas.mu held.
-func (c *ConnectionQuota) addAccount(who quotaSubject, limits *QuotaLimits) {
-	if *limits == (QuotaLimits{}) {
+func (c *ConnectionQuota) addAccount(who subject, limits *Limits) {
+	if *limits == (Limits{}) {
 		return
 	}
 	a := c.all.accounts[who]
 	if a == nil {
-		a = &quotaAccount{quotaSubject: who}
+		a = &account{subject: who}
 		c.all.accounts[who] = a
 	}
-	c.accounts = append(c.accounts, chargedQuotaAccount{a, limits, c.all.hits[who.quota]})
+	c.accounts = append(c.accounts, chargedAccount{a, limits, c.all.hits[who.quota]})
 }
 
 // sweep deletes idle accounts once there are sweepAt accounts. It must be called with mu held.
@@ -209,14 +210,14 @@ func (q *Quotas) sweep(now int64) {
 	if len(q.accounts) < q.sweepAt {
 		return
 	}
-	maps.DeleteFunc(q.accounts, func(_ quotaSubject, a *quotaAccount) bool { return a.idle(now) })
+	maps.DeleteFunc(q.accounts, func(_ subject, a *account) bool { return a.idle(now) })
 	q.sweepAt = max(1000, 2*len(q.accounts))
 }
 
 // Connect charges a connection attempt to the client's connect rate and returns how long to delay
 // it. If the delay would exceed maxConnectDelay, nothing is charged, ok is false and the client
 // must retry later.
-func (q *Quotas) Connect(p *ClientIdentity, now int64) (wait time.Duration, ok bool) {
+func (q *Quotas) Connect(p *access.ClientIdentity, now int64) (wait time.Duration, ok bool) {
 	one := q.For(p)
 	if one == nil || p.Tenant == "" && one.Client.Rates[Connects]+one.User.Rates[Connects]+one.Tenant.Rates[Connects]+one.Together.Rates[Connects] == 0 {
 		return 0, true
@@ -247,7 +248,7 @@ func (q *Quotas) Connect(p *ClientIdentity, now int64) (wait time.Duration, ok b
 // AddConnection counts a new connection against the client's quota. It returns nil if no quota
 // applies, and an *mqtt.Error if a connection limit is reached. The caller must call Release when
 // the connection closes.
-func (q *Quotas) AddConnection(p *ClientIdentity, now int64) (*ConnectionQuota, error) {
+func (q *Quotas) AddConnection(p *access.ClientIdentity, now int64) (*ConnectionQuota, error) {
 	one := q.For(p)
 	if one == nil {
 		return nil, nil
@@ -275,7 +276,7 @@ func (c *ConnectionQuota) count(n int) {
 // Reassign moves an existing connection to the quota that applies to it now, without enforcing
 // connection limits. The first argument is the connection's previous ConnectionQuota, and may be
 // nil.
-func (q *Quotas) Reassign(old *ConnectionQuota, p *ClientIdentity, now int64) (s *ConnectionQuota) {
+func (q *Quotas) Reassign(old *ConnectionQuota, p *access.ClientIdentity, now int64) (s *ConnectionQuota) {
 	one := q.For(p)
 	if old != nil && old.quota == one {
 		return old
@@ -301,8 +302,8 @@ func (c *ConnectionQuota) Release(now int64) {
 	defer q.mu.Unlock()
 	c.count(-1)
 	for _, a := range c.accounts {
-		if a.idle(now) && q.accounts[a.quotaSubject] == a.quotaAccount {
-			delete(q.accounts, a.quotaSubject)
+		if a.idle(now) && q.accounts[a.subject] == a.account {
+			delete(q.accounts, a.subject)
 		}
 	}
 }
@@ -367,16 +368,16 @@ func (q *Quotas) HitCounts() map[[2]string]uint64 {
 	defer q.mu.Unlock()
 	for name, counts := range q.hits {
 		for what := range counts {
-			all[[2]string{name, QuotaLimitKind(what).String()}] = counts[what].Load()
+			all[[2]string{name, LimitKind(what).String()}] = counts[what].Load()
 		}
 	}
 	return all
 }
 
-// QuotaUsage is the current usage of one quota by a client, a user or all its clients combined.
-type QuotaUsage struct {
+// AccountUsage is the current usage of one quota by a client, a user or all its clients combined.
+type AccountUsage struct {
 	Quota       string
-	Scope       QuotaScope
+	Scope       Scope
 	Name        string // client ID, username or tenant
 	Connections int
 	// Behind is the time that the account needs to earn back the rate allowance that its published
@@ -386,13 +387,13 @@ type QuotaUsage struct {
 }
 
 // Usage returns the usage of every account, in no particular order.
-func (q *Quotas) Usage(now int64) []QuotaUsage {
+func (q *Quotas) Usage(now int64) []AccountUsage {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	all := make([]QuotaUsage, 0, len(q.accounts))
+	all := make([]AccountUsage, 0, len(q.accounts))
 	for _, a := range q.accounts {
-		u := QuotaUsage{Quota: a.quota, Scope: a.scope, Name: a.name, Connections: a.connections}
-		for _, what := range []QuotaLimitKind{Messages, Bytes} {
+		u := AccountUsage{Quota: a.quota, Scope: a.scope, Name: a.name, Connections: a.connections}
+		for _, what := range []LimitKind{Messages, Bytes} {
 			u.Behind = max(u.Behind, time.Duration(a.credit[what].Load()-now*int64(time.Millisecond)))
 		}
 		all = append(all, u)

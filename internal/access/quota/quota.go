@@ -1,4 +1,4 @@
-package access
+package quota
 
 import (
 	"cmp"
@@ -18,7 +18,7 @@ type Quota struct {
 	Session SessionQuota
 	// Client limits each client, User limits all connections of one user, Tenant those of one
 	// tenant, and Together all clients of the quota combined.
-	Client, User, Tenant, Together QuotaLimits
+	Client, User, Tenant, Together Limits
 	// MaxQueues is the number of queues that a user may create automatically by using them.
 	// MaxQueueBytes is the size limit of each such queue.
 	MaxQueues     int
@@ -26,27 +26,27 @@ type Quota struct {
 	// MaxTenantQueues, if not 0, replaces MaxQueues with a limit for all users of a tenant.
 	MaxTenantQueues int
 
-	derived atomic.Pointer[quotaSessionLimits]
+	derived atomic.Pointer[sessionLimits]
 }
 
 // SessionQuota holds the limits of one client's session.
 type SessionQuota struct{ MaxSubscriptions, MaxInflight, MaxQueued, MaxQueuedBytes int }
 
-// QuotaLimits holds the connection and rate limits for one client, one user, or all clients of a
+// Limits holds the connection and rate limits for one client, one user, or all clients of a
 // quota combined.
-type QuotaLimits struct {
+type Limits struct {
 	Connections int
 	Rates       [numRates]int64 // per second, indexed by Connects, Messages and Bytes
 }
 
-// QuotaLimitKind names one of the limits of a quota.
-type QuotaLimitKind int
+// LimitKind names one of the limits of a quota.
+type LimitKind int
 
 // The kinds of limits. Quotas counts how often each of them is hit. Session limits are not listed
 // here, because exceeding one is counted elsewhere, as a rejected or dropped message or
 // subscription.
 const (
-	Connects QuotaLimitKind = iota // connection attempts per second
+	Connects LimitKind = iota // connection attempts per second
 	Messages
 	Bytes
 	numRates
@@ -56,13 +56,13 @@ const (
 )
 
 // String returns the metric label value of the limit.
-func (l QuotaLimitKind) String() string {
+func (l LimitKind) String() string {
 	return [numLimits]string{"connect_rate", "message_rate", "byte_rate", "max_connections", "max_queues"}[l]
 }
 
-// quotaSessionLimits caches the session limits derived from a quota, and the node-wide limits that
+// sessionLimits caches the session limits derived from a quota, and the node-wide limits that
 // they were derived from.
-type quotaSessionLimits struct {
+type sessionLimits struct {
 	from *session.Limits
 	session.Limits
 }
@@ -75,7 +75,7 @@ func (q *Quota) Limits(all *session.Limits) *session.Limits {
 	}
 	d := q.derived.Load()
 	if d == nil || d.from != all {
-		d = &quotaSessionLimits{all, *all}
+		d = &sessionLimits{all, *all}
 		d.MaxSubscriptions = cmp.Or(q.Session.MaxSubscriptions, d.MaxSubscriptions)
 		d.MaxInflight = cmp.Or(uint16(q.Session.MaxInflight), d.MaxInflight)
 		if q.Session.MaxQueued != 0 {
