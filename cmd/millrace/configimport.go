@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/config/emqx"
 	"github.com/millrace-mq/millrace/internal/config/imported"
 	mosquittoconf "github.com/millrace-mq/millrace/internal/config/mosquitto"
@@ -95,10 +96,10 @@ func checkMosquittoFiles(r *imported.Result) error {
 		problems = append(problems, err)
 	}
 	if text, ok := read(files.Users, "access.users"); ok {
-		users, err := access.ParseUsers(string(text), files.Users)
+		byName, err := users.Parse(string(text), files.Users)
 		problems = append(problems, err)
-		for _, name := range slices.Sorted(maps.Keys(users)) {
-			if users[name].Superuser && (files.Rules != "" || files.PostgreSQL.ACLQuery != "" || files.Authorization.HTTP.URL != "") {
+		for _, name := range slices.Sorted(maps.Keys(byName)) {
+			if byName[name].Superuser && (files.Rules != "" || files.PostgreSQL.ACLQuery != "" || files.Authorization.HTTP.URL != "") {
 				problems = append(problems, fmt.Errorf("%s: user %s would bypass the ACL file because the user's line ends in \"superuser\". Mosquitto ignores that word, but Millrace grants the user full access. Remove the word from the line", files.Users, name))
 			}
 		}

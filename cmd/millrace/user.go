@@ -19,7 +19,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/node/accessfiles"
 	"github.com/millrace-mq/millrace/internal/node/admin"
 )
@@ -141,7 +141,7 @@ func sameFile(a, b string) bool {
 }
 
 // apply changes the users, and makes a running node use them.
-func (u *userOptions) apply(b *access.UserBatch) error {
+func (u *userOptions) apply(b *users.Batch) error {
 	if u.useAPI {
 		err := u.upload(b)
 		if failure, ok := errors.AsType[*apiError](err); !ok || failure.Code != "read_only" {
@@ -151,7 +151,7 @@ func (u *userOptions) apply(b *access.UserBatch) error {
 		}
 	}
 	first := false
-	edit := func(f *access.UserFile) error {
+	edit := func(f *users.File) error {
 		first = f.Len() == 0
 		if err := b.Apply(f); err != nil {
 			return fmt.Errorf("%w to %s", err, u.path)
@@ -161,7 +161,7 @@ func (u *userOptions) apply(b *access.UserBatch) error {
 	if err := os.MkdirAll(filepath.Dir(u.path), 0o700); err != nil {
 		return err
 	}
-	if err := access.EditUsers(u.path, edit); err != nil {
+	if err := users.Edit(u.path, edit); err != nil {
 		return err
 	}
 	if first {
@@ -179,14 +179,14 @@ func (u *userOptions) apply(b *access.UserBatch) error {
 
 func userAddCommand() *cobra.Command {
 	u := new(userOptions)
-	var user access.User
+	var user users.User
 	c := u.bind(&cobra.Command{
 		Use:     "add NAME...",
 		Short:   "Add a user, prompting for the password",
 		Args:    argRange(1, math.MaxInt),
 		Example: "  millrace user add anna --group operators\n  echo \"$PASSWORD\" | millrace user add --stdin anna",
 	}, func(names []string) error {
-		return u.setPasswords(&access.UserBatch{Mode: access.ImportCreate, Columns: access.UserColumns(), Rows: userRows(names, user)})
+		return u.setPasswords(&users.Batch{Mode: users.ImportCreate, Columns: users.Columns(), Rows: userRows(names, user)})
 	})
 	u.addPasswordFlags(c)
 	c.Flags().StringSliceVarP(&user.Groups, "group", "g", nil, "add the user to this `group` (repeatable)")
@@ -202,37 +202,37 @@ func userPasswordCommand() *cobra.Command {
 		Short: "Change a user's password",
 		Args:  argRange(1, math.MaxInt),
 	}, func(names []string) error {
-		return u.setPasswords(&access.UserBatch{Mode: access.ImportUpdate, Columns: []string{"username", "password_hash"}, Rows: userRows(names, access.User{})})
+		return u.setPasswords(&users.Batch{Mode: users.ImportUpdate, Columns: []string{"username", "password_hash"}, Rows: userRows(names, users.User{})})
 	})
 	u.addPasswordFlags(c)
 	return c
 }
 
 // userRows returns a copy of user for each name.
-func userRows(names []string, user access.User) (rows []access.UserRow) {
+func userRows(names []string, user users.User) (rows []users.BatchRow) {
 	for _, user.Name = range names {
-		rows = append(rows, access.UserRow{User: user})
+		rows = append(rows, users.BatchRow{User: user})
 	}
 	return rows
 }
 
 // setPasswords reads or generates a password for each row, and applies the batch. Prompting and
 // hashing, which are slow, finish before the file is edited.
-func (u *userOptions) setPasswords(b *access.UserBatch) (err error) {
+func (u *userOptions) setPasswords(b *users.Batch) (err error) {
 	if len(b.Rows) > 1 && !u.generate {
 		return errors.New("more than one username was given; pass a single username, or use --generate to generate a password for each")
 	}
 	u.warnAboutMosquitto(u.generate && !u.scram)
 	for i := range b.Rows {
-		row, password, hash := &b.Rows[i], []byte(nil), access.HashPassword
+		row, password, hash := &b.Rows[i], []byte(nil), users.HashPassword
 		if u.generate {
-			row.Generated = access.GeneratePassword()
-			password, hash = []byte(row.Generated), access.HashSecret
+			row.Generated = users.GeneratePassword()
+			password, hash = []byte(row.Generated), users.HashSecret
 		} else if password, err = u.readPassword(row.Name); err != nil {
 			return err
 		}
 		if u.scram {
-			row.Hash, err = access.HashSCRAM(password)
+			row.Hash, err = users.HashSCRAM(password)
 		} else {
 			row.Hash = hash(password)
 		}
@@ -302,7 +302,7 @@ func userRemoveCommand() *cobra.Command {
 		Args:    argRange(1, math.MaxInt),
 	}, func(names []string) error {
 		u.warnAboutMosquitto(true)
-		return u.apply(&access.UserBatch{Mode: access.ImportRemove, Columns: []string{"username"}, Rows: userRows(names, access.User{})})
+		return u.apply(&users.Batch{Mode: users.ImportRemove, Columns: []string{"username"}, Rows: userRows(names, users.User{})})
 	})
 }
 
@@ -332,11 +332,11 @@ func (u *userOptions) list(filter *userFilter) (all []admin.Account, err error) 
 		})
 		return all, err
 	}
-	f, err := access.OpenUsers(u.path)
+	f, err := users.Open(u.path)
 	if err != nil {
 		return nil, err
 	}
-	for user := range f.Users(filter.UserQuery) {
+	for user := range f.Users(filter.Query) {
 		all = append(all, admin.DescribeUser(user))
 	}
 	return all, nil

@@ -16,12 +16,12 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/node/admin"
 )
 
 // userFilter holds the flags that select users.
-type userFilter struct{ access.UserQuery }
+type userFilter struct{ users.Query }
 
 func (f *userFilter) addFlags(c *cobra.Command) {
 	c.Flags().StringVar(&f.Search, "search", "", "only users whose name contains this `text`")
@@ -37,7 +37,7 @@ func (f *userFilter) parameters() url.Values {
 
 func userImportCommand() *cobra.Command {
 	u := new(userOptions)
-	var o access.ImportOptions
+	var o users.ImportOptions
 	var output string
 	c := u.bind(&cobra.Command{
 		Use:   "import FILE",
@@ -89,7 +89,7 @@ A password in the file takes tens of milliseconds to hash, unless you pass --fas
 	return c
 }
 
-func (u *userOptions) readBatch(path string, o access.ImportOptions) (*access.UserBatch, error) {
+func (u *userOptions) readBatch(path string, o users.ImportOptions) (*users.Batch, error) {
 	in, progress := u.c.InOrStdin(), &byteProgress{line: newProgressLine(u.c.ErrOrStderr(), "reading users")}
 	defer progress.line.erase()
 	if path != "-" {
@@ -103,7 +103,7 @@ func (u *userOptions) readBatch(path string, o access.ImportOptions) (*access.Us
 		}
 		in = f
 	}
-	return access.ReadUserBatch(u.c.Context(), io.TeeReader(in, progress), o)
+	return users.ReadBatch(u.c.Context(), io.TeeReader(in, progress), o)
 }
 
 // byteProgress shows how many bytes have been written to it. total is 0 if it is unknown.
@@ -122,7 +122,7 @@ var linePrefix = regexp.MustCompile(`(?m)^line \d+: `)
 
 // upload applies a batch with at least one row through the admin API. An interrupt cancels only the
 // transfer. Afterwards the node may apply the batch, so generated passwords must not be lost.
-func (u *userOptions) upload(b *access.UserBatch) error {
+func (u *userOptions) upload(b *users.Batch) error {
 	progress := newProgressLine(u.c.ErrOrStderr(), "")
 	progress.showText("storing %d users", len(b.Rows))
 	defer progress.erase()
@@ -155,11 +155,11 @@ func userExportCommand() *cobra.Command {
 			out = io.MultiWriter(out, progress)
 		}
 		if !u.running {
-			f, err := access.OpenUsers(u.path)
+			f, err := users.Open(u.path)
 			if err != nil {
 				return err
 			}
-			return access.ExportUsers(out, f.Users(filter.UserQuery))
+			return users.Export(out, f.Users(filter.Query))
 		}
 		response, err := u.node.request(u.c.Context(), http.MethodGet, "/api/v1/user-export?"+filter.parameters().Encode(), nil)
 		if err != nil {

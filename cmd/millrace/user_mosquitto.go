@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/store/datadir"
 )
 
@@ -20,14 +20,14 @@ func (u *userOptions) warnAboutMosquitto(hashesAreReadable bool) {
 		return
 	}
 	defer f.Close()
-	start, _ := io.ReadAll(io.LimitReader(f, access.LargeUserFile)) // the edit reports errors
+	start, _ := io.ReadAll(io.LimitReader(f, users.LargeFileSize)) // the edit reports errors
 	text := string(start)
 	// Only Mosquitto writes $7$. Version 1.6 writes $6$, but so does --generate.
 	isMosquittos := strings.Contains(text, ":$7$") || strings.Contains(text, ":$6$") && filepath.Base(u.path) != datadir.Users
 	const warning = "warning: Mosquitto may no longer read %s after this change, because %s. If Mosquitto still needs the file, %s\n"
 	switch {
 	case !isMosquittos:
-	case len(text) == access.LargeUserFile && u.running:
+	case len(text) == users.LargeFileSize && u.running:
 		fmt.Fprintf(u.c.ErrOrStderr(), warning, u.path, "the node appends changes to a large file in its own format", "give it a separate copy")
 	case !hashesAreReadable:
 		fmt.Fprintf(u.c.ErrOrStderr(), warning, u.path, "it lacks the new hash algorithm", "set the password with mosquitto_passwd, or with --generate and without --scram")
@@ -35,8 +35,8 @@ func (u *userOptions) warnAboutMosquitto(hashesAreReadable bool) {
 }
 
 // hasOnlyMosquittoHashes reports whether every build of Mosquitto 2 can read the batch's hashes.
-func hasOnlyMosquittoHashes(b *access.UserBatch) bool {
-	return b.Mode == access.ImportRemove || !slices.ContainsFunc(b.Rows, func(row access.UserRow) bool {
+func hasOnlyMosquittoHashes(b *users.Batch) bool {
+	return b.Mode == users.ImportRemove || !slices.ContainsFunc(b.Rows, func(row users.BatchRow) bool {
 		hash := string(row.Hash)
 		return hash != "" && !strings.HasPrefix(hash, "$6$") && !strings.HasPrefix(hash, "$7$")
 	})

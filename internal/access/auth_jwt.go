@@ -23,6 +23,7 @@ import (
 	"github.com/golang-jwt/jwt/v5"
 	"golang.org/x/time/rate"
 
+	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/platform/fairshare"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -438,7 +439,7 @@ func parseGroupsClaim(claim any) (names []string, super bool) {
 			}
 		}
 	}
-	others := slices.DeleteFunc(names, func(g string) bool { return g == superuser })
+	others := slices.DeleteFunc(names, func(g string) bool { return g == users.SuperuserGroup })
 	return others, len(others) < len(names)
 }
 

@@ -7,22 +7,20 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"maps"
 	"os"
 	"runtime"
-	"slices"
-	"strings"
 	"sync/atomic"
 	"syscall"
 
+	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/platform/fairshare"
 )
 
 // passwordAuth authenticates clients against a password file.
 type passwordAuth struct {
-	users atomic.Pointer[userTable]
-	// externalSample is the last hash that was read from a database; see userTable.costs.
-	externalSample atomic.Pointer[PasswordHash]
+	users atomic.Pointer[users.Table]
+	// externalSample is the last hash that was read from a database; see users.Table.SampleHashes.
+	externalSample atomic.Pointer[users.PasswordHash]
 	cache          *passwordCache
 	// hashing limits password hashing to half of the CPU cores, so that the rest can serve clients.
 	hashing *fairshare.Semaphore
@@ -36,12 +34,12 @@ var errNoFile = errors.New("no such file")
 
 // loadUsers reads a password file, or parses text instead if it is not nil. It returns no users if
 // file is "".
-func loadUsers(file string, text *string) (map[string]*User, error) {
+func loadUsers(file string, text *string) (map[string]*users.User, error) {
 	switch {
 	case file == "":
 		return nil, nil
 	case text != nil:
-		return ParseUsers(*text, file)
+		return users.Parse(*text, file)
 	}
 	read, err := os.ReadFile(file)
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) {
@@ -50,16 +48,7 @@ func loadUsers(file string, text *string) (map[string]*User, error) {
 	if err != nil {
 		return nil, err
 	}
-	return ParseUsers(string(read), file)
-}
-
-// ParseUsers returns the users in the text of a password file, keyed by name. The extension of file
-// selects the format.
-func ParseUsers(text, file string) (map[string]*User, error) {
-	if isDynamicSecurity(file) {
-		return readDynamicSecurity(strings.NewReader(text), file)
-	}
-	return readUsers(strings.NewReader(text), file)
+	return users.Parse(string(read), file)
 }
 
 func (pa *passwordAuth) method() Method { return ByPassword }
@@ -67,22 +56,22 @@ func (pa *passwordAuth) method() Method { return ByPassword }
 func (pa *passwordAuth) semaphore() *fairshare.Semaphore { return pa.hashing }
 
 func (pa *passwordAuth) tryCached(p *ClientIdentity, password []byte) (a loginVerdict, known bool) {
-	return pa.cachedVerdict(pa.users.Load().find(p.User), p, password)
+	return pa.cachedVerdict(pa.users.Load().Find(p.User), p, password)
 }
 
 func (pa *passwordAuth) authenticate(_ context.Context, p *ClientIdentity, password []byte) (loginVerdict, error) {
-	return pa.verify(pa.users.Load().find(p.User), p, password), nil
+	return pa.verify(pa.users.Load().Find(p.User), p, password), nil
 }
 
 // cachedVerdict returns the verdict for user u if it needs no slow hashing. u is nil for an unknown
 // user.
-func (pa *passwordAuth) cachedVerdict(u *User, p *ClientIdentity, password []byte) (a loginVerdict, known bool) {
+func (pa *passwordAuth) cachedVerdict(u *users.User, p *ClientIdentity, password []byte) (a loginVerdict, known bool) {
 	switch {
 	case u == nil:
 		return pass, true
 	case password == nil || u.Hash == "":
 		return deny, true
-	case u.Hash.isFast():
+	case u.Hash.IsFast():
 		return pa.decide(u, p, u.Hash.Verify(password)), true
 	}
 	right, known := pa.cache.lookup(pa.cache.keyFor(u.Hash, password))
@@ -94,7 +83,7 @@ func (pa *passwordAuth) cachedVerdict(u *User, p *ClientIdentity, password []byt
 
 // verify hashes the password, caches the result and returns the verdict for user u, which may be
 // nil.
-func (pa *passwordAuth) verify(u *User, p *ClientIdentity, password []byte) loginVerdict {
+func (pa *passwordAuth) verify(u *users.User, p *ClientIdentity, password []byte) loginVerdict {
 	if u == nil {
 		return pass
 	}
@@ -103,8 +92,8 @@ func (pa *passwordAuth) verify(u *User, p *ClientIdentity, password []byte) logi
 	return pa.decide(u, p, right)
 }
 
-func (pa *passwordAuth) decide(u *User, p *ClientIdentity, right bool) loginVerdict {
-	if !right || u.clientID != "" && u.clientID != p.ClientID {
+func (pa *passwordAuth) decide(u *users.User, p *ClientIdentity, right bool) loginVerdict {
+	if !right || u.ClientID() != "" && u.ClientID() != p.ClientID {
 		return deny
 	}
 	p.Groups, p.Superuser = u.Groups, u.Superuser
@@ -133,9 +122,9 @@ func (uua unknownUserAuth) authenticate(_ context.Context, p *ClientIdentity, pa
 
 // decoyUser returns a fake user that no password matches: a real hash with its salt replaced. The
 // same name always yields the same decoy.
-func (uua unknownUserAuth) decoyUser(name string) *User {
-	u := &User{Name: name}
-	costs := slices.Sorted(maps.Values(uua.users.Load().costs))
+func (uua unknownUserAuth) decoyUser(name string) *users.User {
+	u := &users.User{Name: name}
+	costs := uua.users.Load().SampleHashes()
 	if sample := uua.externalSample.Load(); sample != nil {
 		costs = append(costs, *sample)
 	}
@@ -143,7 +132,7 @@ func (uua unknownUserAuth) decoyUser(name string) *User {
 		mac := hmac.New(sha512.New, uua.cache.key[:])
 		mac.Write([]byte("double of " + name))
 		sum := mac.Sum(nil)
-		u.Hash = costs[int(sum[0])%len(costs)].withSalt(sum[1:])
+		u.Hash = costs[int(sum[0])%len(costs)].WithSalt(sum[1:])
 	}
 	return u
 }

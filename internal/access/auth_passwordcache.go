@@ -5,6 +5,8 @@ import (
 	"crypto/rand"
 	"crypto/sha256"
 	"sync"
+
+	"github.com/millrace-mq/millrace/internal/access/users"
 )
 
 // passwordCache caches the results of verifying passwords against hashes. A client that reconnects
@@ -39,7 +41,7 @@ func newPasswordCache() *passwordCache {
 	return d
 }
 
-func (c *passwordCache) keyFor(h PasswordHash, password []byte) (v passwordCacheKey) {
+func (c *passwordCache) keyFor(h users.PasswordHash, password []byte) (v passwordCacheKey) {
 	m := hmac.New(sha256.New, c.key[:])
 	m.Write([]byte(h)) // a hash contains no NUL, so the separator is unambiguous
 	m.Write([]byte{0})

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/platform/fairshare"
 )
 
@@ -23,7 +24,7 @@ type postgresAuth struct {
 
 // databaseUser is the result of the user query.
 type databaseUser struct {
-	User
+	users.User
 	hasTenant bool  // the result has the column
 	badHash   error // why Hash is empty, as for an account that a web framework has locked
 }
@@ -82,7 +83,7 @@ func (a *postgresAuth) authenticate(ctx context.Context, p *ClientIdentity, pass
 // hashCheck is the loginMethod that verifies one user's hash within the CPU limits of passwordAuth.
 type hashCheck struct {
 	*passwordAuth
-	user *User
+	user *users.User
 }
 
 func (c hashCheck) tryCached(p *ClientIdentity, password []byte) (loginVerdict, bool) {
@@ -110,7 +111,7 @@ func (d *database) readUser(ctx context.Context, v *templateValues) (*databaseUs
 	if err == errNoHashColumn {
 		return nil, err
 	} else if err != nil {
-		return &databaseUser{User: User{Name: u.Name}, badHash: err}, nil
+		return &databaseUser{User: users.User{Name: u.Name}, badHash: err}, nil
 	}
 	if d.superuser != nil {
 		rows, err = d.query(ctx, d.superuser, v)
@@ -136,27 +137,27 @@ func splitArray(text string) (elements []any) {
 }
 
 // hashOf converts the hash in a row to a PasswordHash. It returns "" if the user has no password.
-func (d *database) hashOf(row sqlRow) (PasswordHash, error) {
+func (d *database) hashOf(row sqlRow) (users.PasswordHash, error) {
 	column := slices.IndexFunc(hashColumns, func(name string) bool { _, ok := row[name]; return ok })
 	if column < 0 {
 		return "", errNoHashColumn
 	}
 	text := strings.TrimSpace(row[hashColumns[column]])
 	fields := strings.Split(text, "$")
-	var hash PasswordHash
+	var hash users.PasswordHash
 	switch {
 	case text == "", text[0] == '!': // Django marks an account without a password with !
 		return "", nil
 	case d.o.SaltEncoding == "utf-8" && len(fields) == 5 && (fields[0] == "PBKDF2" || strings.HasPrefix(fields[1], "pbkdf2-")):
-		hash = joinHash(strings.Join(fields[:3], "$"), fields[3], fields[4])
-	case hexToBase64(text) == "": // the hash names its algorithm
-		hash = convertFrameworkHash(text)
+		hash = users.JoinHash(strings.Join(fields[:3], "$"), fields[3], fields[4])
+	case !users.IsHexHash(text): // the hash names its algorithm
+		hash = users.ConvertFrameworkHash(text)
 	case d.o.PasswordHash == "auto":
 		return "", errors.New("the hash does not name its algorithm; set access.postgresql.password_hash")
 	case strings.HasPrefix(d.o.PasswordHash, "pbkdf2-"):
-		hash = convertHexHash(d.o.PasswordHash+":"+strconv.Itoa(d.o.Iterations), row["salt"], text)
+		hash = users.ConvertHexHash(d.o.PasswordHash+":"+strconv.Itoa(d.o.Iterations), row["salt"], text)
 	default:
-		hash = convertHexHash(d.o.PasswordHash+":"+d.o.SaltPosition, row["salt"], text)
+		hash = users.ConvertHexHash(d.o.PasswordHash+":"+d.o.SaltPosition, row["salt"], text)
 	}
 	return hash, hash.Check()
 }

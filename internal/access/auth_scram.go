@@ -3,11 +3,10 @@ package access
 import (
 	"crypto/hmac"
 	"crypto/sha256"
-	"encoding/base64"
-	"fmt"
 
 	"github.com/xdg-go/scram"
 
+	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/platform/fairshare"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -15,31 +14,7 @@ import (
 
 // SCRAM-SHA-256 is the only supported method of MQTT 5 enhanced authentication. At login, the
 // client rather than the broker does the expensive hashing.
-const (
-	scramMethod = "SCRAM-SHA-256"
-	scramRounds = 15_000 // RFC 7677 requires at least 4096
-)
-
-// HashSCRAM hashes a password for SCRAM-SHA-256 (RFC 7677), which lets a client authenticate
-// without sending the password. The hash also works for ordinary password logins. It returns an
-// error if the password contains characters that SCRAM prohibits.
-func HashSCRAM(password []byte) (PasswordHash, error) {
-	salt := newSalt(saltSize)
-	c, err := scramKeys(password, salt, scramRounds)
-	if err != nil {
-		return "", err
-	}
-	std := base64.StdEncoding.EncodeToString
-	return PasswordHash(fmt.Sprintf("$scram-sha-256$%d$%s$%s$%s", scramRounds, std(salt), std(c.ServerKey), std(c.StoredKey))), nil
-}
-
-func scramKeys(password, salt []byte, rounds int) (scram.StoredCredentials, error) {
-	c, err := scram.SHA256.NewClient("user", string(password), "")
-	if err != nil {
-		return scram.StoredCredentials{}, err
-	}
-	return c.GetStoredCredentialsWithError(scram.KeyFactors{Salt: string(salt), Iters: rounds})
-}
+const scramMethod = "SCRAM-SHA-256"
 
 // BeginEnhancedAuth starts an MQTT 5 enhanced authentication exchange. If the exchange succeeds, it
 // fills in p.
@@ -62,16 +37,15 @@ func (aut *Authenticator) BeginEnhancedAuth(p *ClientIdentity, method string) (s
 // hash, it returns fake credentials with a stable salt. The exchange then fails at its last step,
 // exactly as for a wrong password.
 func (pa *passwordAuth) scram(user string) (scram.StoredCredentials, error) {
-	if u := pa.users.Load().find(user); u != nil {
-		if h, err := u.Hash.parse(); err == nil && h.serverKey != nil {
-			return scram.StoredCredentials{KeyFactors: scram.KeyFactors{Salt: string(h.salt), Iters: h.rounds}, StoredKey: h.sum, ServerKey: h.serverKey}, nil
+	if u := pa.users.Load().Find(user); u != nil {
+		credentials, ok := u.Hash.SCRAMCredentials()
+		if ok {
+			return credentials, nil
 		}
 	}
 	mac := hmac.New(sha256.New, pa.cache.key[:])
 	mac.Write([]byte("salt of " + user))
-	return scram.StoredCredentials{
-		KeyFactors: scram.KeyFactors{Salt: string(mac.Sum(nil)[:saltSize]), Iters: scramRounds}, StoredKey: newSalt(32), ServerKey: newSalt(32),
-	}, nil
+	return users.DecoySCRAMCredentials(mac.Sum(nil)), nil
 }
 
 // scramExchange is the server side of one SCRAM authentication.
@@ -97,9 +71,9 @@ func (e *scramExchange) Step(data []byte) (answer []byte, done bool, err error) 
 	if !e.Done() {
 		return []byte(text), false, nil
 	}
-	users := e.l.passwords
-	u := users.users.Load().find(e.Username())
-	if u == nil || users.decide(u, e.p, e.Valid()) != allow {
+	passwords := e.l.passwords
+	u := passwords.users.Load().Find(e.Username())
+	if u == nil || passwords.decide(u, e.p, e.Valid()) != allow {
 		return nil, false, errBadCredentials
 	}
 	e.p.User, e.p.Method = u.Name, BySCRAM

@@ -206,7 +206,7 @@ func (aut *Authenticator) SetUsers(file, text string, changes []string, version 
 // The caller must hold aut.reload.
 func (aut *Authenticator) install(w *loginMethods) error {
 	o := &w.o
-	users, err := aut.loadTable(o)
+	table, err := aut.loadTable(o)
 	hasFile := err == nil && o.Users != ""
 	// A password file that was loaded before must still exist. Otherwise losing the file would open
 	// the node to anonymous clients.
@@ -227,8 +227,8 @@ func (aut *Authenticator) install(w *loginMethods) error {
 	if len(w.methods) > 0 {
 		w.methods = append(w.methods, unknownUserAuth{aut.passwords})
 	}
-	aut.warnAboutLostTenants(aut.passwords.users.Load(), users)
-	aut.passwords.users.Store(users)
+	aut.warnAboutLostTenants(aut.passwords.users.Load(), table)
+	aut.passwords.users.Store(table)
 	aut.answers.resize(o.Cache.MaxEntries)
 	aut.current.Store(w)
 	old.stopUnused(w)
@@ -304,7 +304,7 @@ func (aut *Authenticator) AccessSummary() string {
 		who = "clients with valid credentials"
 		if len(w.methods) == 2 && aut.hasUsers() { // the second method is unknownUserAuth
 			who = "1 user"
-			if n := aut.passwords.users.Load().byName.Len(); n != 1 {
+			if n := aut.passwords.users.Load().Len(); n != 1 {
 				who = fmt.Sprintf("%d users", n)
 			}
 		}
@@ -451,7 +451,7 @@ func (aut *Authenticator) isOverloaded() bool {
 // PasswordFingerprint returns a digest of the user's password hash, or "" if the password file has
 // no such user. The digest changes when the password changes or the user is recreated.
 func (aut *Authenticator) PasswordFingerprint(user string) string {
-	u := aut.passwords.users.Load().find(user)
+	u := aut.passwords.users.Load().Find(user)
 	if u == nil {
 		return ""
 	}

@@ -18,6 +18,7 @@ import (
 
 	"github.com/xdg-go/scram"
 
+	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/platform/fairshare"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -62,7 +63,7 @@ func open(t *testing.T, o LoginOptions) *Authenticator {
 // The anonymous policy and the configured users determine which clients are accepted.
 func TestAnonymousPolicyAndUsers(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "users")
-	if err := os.WriteFile(file, []byte("anna:"+string(HashSecret([]byte("x")))+"\nben:"+string(HashPassword([]byte("y")))+":ops\n"), 0o600); err != nil {
+	if err := os.WriteFile(file, []byte("anna:"+string(users.HashSecret([]byte("x")))+"\nben:"+string(users.HashPassword([]byte("y")))+":ops\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	const yes, no, wrong = mqtt.Success, mqtt.NotAuthorized, mqtt.BadUserNameOrPassword
@@ -131,7 +132,7 @@ func TestReload(t *testing.T) {
 	}
 	anna := func() *ClientIdentity { return &ClientIdentity{User: "anna", Remote: outside} }
 	is("without users", &ClientIdentity{Remote: here}, "", mqtt.Success)
-	if err := write("anna:" + string(HashPassword([]byte("x")))); err != nil {
+	if err := write("anna:" + string(users.HashPassword([]byte("x")))); err != nil {
 		t.Fatal(err)
 	}
 	is("added", anna(), "x", mqtt.Success)
@@ -140,7 +141,7 @@ func TestReload(t *testing.T) {
 		t.Errorf("a broken file: %v", err)
 	}
 	is("with a broken file", anna(), "x", mqtt.Success)
-	if err := write("anna:" + string(HashPassword([]byte("y")))); err != nil {
+	if err := write("anna:" + string(users.HashPassword([]byte("y")))); err != nil {
 		t.Fatal(err)
 	}
 	is("after the password was changed", anna(), "x", mqtt.BadUserNameOrPassword)
@@ -161,10 +162,10 @@ func TestReload(t *testing.T) {
 
 // A password check waits for a CPU slot beyond the login timeout, but not without limit.
 func TestQueuedPasswordCheckOutlastsLoginTimeout(t *testing.T) {
-	users := "anna:" + string(HashPassword([]byte("x"))) + "\n"
+	text := "anna:" + string(users.HashPassword([]byte("x"))) + "\n"
 	for _, busy := range []time.Duration{time.Minute, time.Hour} {
 		synctest.Test(t, func(t *testing.T) {
-			l, slots := open(t, LoginOptions{Users: "users", UsersText: &users}), fairshare.NewSemaphore(1)
+			l, slots := open(t, LoginOptions{Users: "users", UsersText: &text}), fairshare.NewSemaphore(1)
 			l.UseCPUSlots(slots)
 			slot, _ := slots.Acquire(t.Context(), fairshare.Origin(outside), fairshare.Starting)
 			defer time.AfterFunc(busy, slot.Release).Stop()
@@ -185,8 +186,8 @@ func TestQueuedPasswordCheckOutlastsLoginTimeout(t *testing.T) {
 func TestPasswordGuessingIsThrottled(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "users")
 	// This hash matches no known password.
-	dear := PasswordHash("$7$1$YWFhYWFhYWFhYWFh$" + strings.Repeat("A", 86) + "==")
-	text := "anna:" + string(HashPassword([]byte("x"))) + "\nben:" + string(dear) + "\ncarl:" + string(HashSecret([]byte("y"))) + "\n"
+	dear := users.PasswordHash("$7$1$YWFhYWFhYWFhYWFh$" + strings.Repeat("A", 86) + "==")
+	text := "anna:" + string(users.HashPassword([]byte("x"))) + "\nben:" + string(dear) + "\ncarl:" + string(users.HashSecret([]byte("y"))) + "\n"
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -267,16 +268,16 @@ func (g *GuessLimiter) spendAll(from net.Addr) {
 // An unknown username costs as much to check as a wrong password, and the same each time, so timing
 // does not reveal which users exist.
 func TestUnknownUsersCostAsMuchAsKnownUsers(t *testing.T) {
-	scrammed, err := HashSCRAM([]byte("x"))
+	scrammed, err := users.HashSCRAM([]byte("x"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	users := map[string]*User{}
-	for i, h := range []PasswordHash{HashPassword([]byte("x")), HashPassword([]byte("y")), HashSecret([]byte("x")), "$7$101$MTIzNDU2Nzg5MDEy$" + PasswordHash(strings.Repeat("A", 86)) + "==", scrammed} {
-		users[fmt.Sprint(i)] = &User{Hash: h}
+	all := map[string]*users.User{}
+	for i, h := range []users.PasswordHash{users.HashPassword([]byte("x")), users.HashPassword([]byte("y")), users.HashSecret([]byte("x")), "$7$101$MTIzNDU2Nzg5MDEy$" + users.PasswordHash(strings.Repeat("A", 86)) + "==", scrammed} {
+		all[fmt.Sprint(i)] = &users.User{Hash: h}
 	}
 	m := unknownUserAuth{newPasswordAuth()}
-	m.users.Store(newUserTable(users))
+	m.users.Store(users.NewTable(all))
 	costs := map[string]bool{}
 	for i := range 200 {
 		name := fmt.Sprint("nobody ", i)
@@ -287,10 +288,10 @@ func TestUnknownUsersCostAsMuchAsKnownUsers(t *testing.T) {
 		if again := m.decoyUser(name); again.Hash != u.Hash {
 			t.Errorf("%s is %s, and then %s", name, u.Hash, again.Hash)
 		}
-		if u.Hash.isFast() && u.Hash.Verify([]byte("x")) {
+		if u.Hash.IsFast() && u.Hash.Verify([]byte("x")) {
 			t.Errorf("%s: a password of somebody is right", name)
 		}
-		costs[u.Hash.cost()] = true
+		costs[u.Hash.Cost()] = true
 	}
 	if len(costs) != 4 {
 		t.Errorf("checks cost %v", costs)
@@ -298,7 +299,7 @@ func TestUnknownUsersCostAsMuchAsKnownUsers(t *testing.T) {
 	// An unknown user costs a slow hash just like a known one, so neither is answered from the
 	// cache on an event loop.
 	file := filepath.Join(t.TempDir(), "users")
-	if err := os.WriteFile(file, []byte("anna:"+string(HashPassword([]byte("x")))+"\n"), 0o600); err != nil {
+	if err := os.WriteFile(file, []byte("anna:"+string(users.HashPassword([]byte("x")))+"\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	l := open(t, LoginOptions{Users: file})
@@ -311,8 +312,12 @@ func TestUnknownUsersCostAsMuchAsKnownUsers(t *testing.T) {
 
 // Guessing through SCRAM is throttled like guessing with plain passwords.
 func TestSCRAMGuessingIsThrottled(t *testing.T) {
-	salt := newSalt(saltSize)
-	c, err := scramKeys([]byte("sesame"), salt, 4096)
+	salt := []byte("0123456789abcdef")
+	hasher, err := scram.SHA256.NewClient("user", "sesame", "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	c, err := hasher.GetStoredCredentialsWithError(scram.KeyFactors{Salt: string(salt), Iters: 4096})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -7,18 +7,12 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
 // This file binds a client to its tenant and its client ID.
-
-const (
-	// AllTenants is the tenant of a backend, which reaches all tenants by their global names.
-	AllTenants = "*"
-	// UnsetTenant stands for an empty User.Tenant in requests, where an empty value is an error.
-	UnsetTenant = "-"
-)
 
 // ListenerBinding holds the settings tenant, client_id and address of a listener.
 type ListenerBinding struct{ Tenant, ClientID, Address string }
@@ -38,7 +32,7 @@ func parseBindings(o *LoginOptions) (b bindings, err error) {
 			return
 		}
 		t, failure := parseTemplate(text, ofIdentity|ofLoginResult)
-		if failure == nil && text != AllTenants {
+		if failure == nil && text != users.AllTenants {
 			failure = tenant.ID(strings.Join(t.texts, "x")).Check()
 		}
 		b.tenants[listener] = t
@@ -109,25 +103,25 @@ func (m *loginMethods) replacedID(p *ClientIdentity) (id string, replaces bool) 
 // AssignTenant sets the tenant of a client that has just logged in. An error refuses the client.
 func (aut *Authenticator) AssignTenant(p *ClientIdentity) error {
 	name, err := aut.current.Load().resolveTenant(p, aut.findUser(p))
-	p.Tenant, p.HasAllTenants = tenantID(name), name == AllTenants
+	p.Tenant, p.HasAllTenants = tenantID(name), name == users.AllTenants
 	return err
 }
 
 // findUser returns the entry in the password file for the client's verified name, or nil.
-func (aut *Authenticator) findUser(p *ClientIdentity) *User {
+func (aut *Authenticator) findUser(p *ClientIdentity) *users.User {
 	if !p.IsAuthenticated() {
 		return nil
 	}
-	return aut.passwords.users.Load().find(p.User)
+	return aut.passwords.users.Load().Find(p.User)
 }
 
 // tenantID converts a result of resolveTenant.
-func tenantID(name string) tenant.ID { return tenant.ID(strings.TrimPrefix(name, AllTenants)) }
+func tenantID(name string) tenant.ID { return tenant.ID(strings.TrimPrefix(name, users.AllTenants)) }
 
 // resolveTenant combines all sources of a client's tenant, and returns a name, AllTenants or "".
 // All names must be equal. AllTenants applies only if no source has a name, so no source can widen
 // another. u is the result of findUser.
-func (m *loginMethods) resolveTenant(p *ClientIdentity, u *User) (string, error) {
+func (m *loginMethods) resolveTenant(p *ClientIdentity, u *users.User) (string, error) {
 	login := p.grantedTenant
 	// Users may choose their own name in a token or a service, so that name grants nothing.
 	if u != nil && (p.Method.usesPasswordFile() || p.Method == ByCertificate) {
@@ -144,18 +138,18 @@ func (m *loginMethods) resolveTenant(p *ClientIdentity, u *User) (string, error)
 		case value == "" && !isAssigned && expectsValue(setting, p):
 			return "", errNoTenantValue
 		case value == "" || value == name:
-		case name == "" || name == AllTenants:
+		case name == "" || name == users.AllTenants:
 			name = value
-		case value != AllTenants:
+		case value != users.AllTenants:
 			return "", refuseTenant(fmt.Sprintf("one source gives %q, but another gives %q", name, value))
 		}
 	}
 	switch {
 	case name == "" && len(settings) > 0:
 		return "", errNoTenantValue
-	case u != nil && !u.allowsTenant(tenantID(name)):
+	case u != nil && !u.AllowsTenant(tenantID(name)):
 		return "", refuseTenant(fmt.Sprintf("the password file gives %q, but this login gives %q", u.Tenant, name))
-	case name == "" || name == AllTenants:
+	case name == "" || name == users.AllTenants:
 		return name, nil
 	}
 	if err := tenant.ID(name).Check(); err != nil {
@@ -218,20 +212,20 @@ func evaluateTenant(setting template, p *ClientIdentity, login string) (string, 
 		readsCredentials = readsCredentials || isAttribute || strings.HasPrefix(slot.name, "cert_")
 	}
 	// A backend has a username too, which must not make it a tenant.
-	if setting.lacksValue(v) || login == AllTenants && !readsCredentials {
+	if setting.lacksValue(v) || login == users.AllTenants && !readsCredentials {
 		return "", nil
 	}
 	value := setting.expand(v, nil)
-	if value == AllTenants {
+	if value == users.AllTenants {
 		return "", refuseTenant("a placeholder in the setting 'tenant' has the value *")
 	}
 	return value, nil
 }
 
 // reviewBindings returns an error unless a new login would get the same tenant and client ID.
-func (m *loginMethods) reviewBindings(p *ClientIdentity, u *User) error {
+func (m *loginMethods) reviewBindings(p *ClientIdentity, u *users.User) error {
 	name, err := m.resolveTenant(p, u)
-	if err != nil || tenantID(name) != p.Tenant || (name == AllTenants) != p.HasAllTenants {
+	if err != nil || tenantID(name) != p.Tenant || (name == users.AllTenants) != p.HasAllTenants {
 		return errTenantChanged
 	}
 	if id, replaces := m.replacedID(p); replaces && id != p.ClientID {
@@ -253,19 +247,19 @@ func (aut *Authenticator) MayHaveTenant(p *ClientIdentity) bool {
 	if u := aut.findUser(p); u != nil && (p.Method.usesPasswordFile() || tenantID(u.Tenant) != "") {
 		name = u.Tenant
 	}
-	return name != AllTenants && (name != "" || len(aut.current.Load().bindings.tenants) > 0)
+	return name != users.AllTenants && (name != "" || len(aut.current.Load().bindings.tenants) > 0)
 }
 
 // warnAboutLostTenants logs the users that have a tenant in old, but none in next.
-func (aut *Authenticator) warnAboutLostTenants(old, next *userTable) {
-	if old == nil || old.version > 0 && old.version == next.version { // only the API has changed it
+func (aut *Authenticator) warnAboutLostTenants(old, next *users.Table) {
+	if old == nil || old.HasVersion(next.Version) { // only the API has changed it
 		return
 	}
-	old.byName.Scan(func(name string, before *User) bool {
+	old.Scan(func(name string, before *users.User) bool {
 		if before.Tenant == "" {
 			return true
 		}
-		if after := next.find(name); after != nil && after.Tenant == "" {
+		if after := next.Find(name); after != nil && after.Tenant == "" {
 			aut.log.Warn("a user has lost its tenant; mosquitto_passwd removes tenants, so change passwords with `millrace user passwd`", "user", name, "tenant", before.Tenant)
 		}
 		return true
@@ -273,4 +267,4 @@ func (aut *Authenticator) warnAboutLostTenants(old, next *userTable) {
 }
 
 // GrantAllTenants gives one of the node's own clients the tenant *. It must precede AssignTenant.
-func (i *ClientIdentity) GrantAllTenants() { i.grantedTenant = AllTenants }
+func (i *ClientIdentity) GrantAllTenants() { i.grantedTenant = users.AllTenants }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/access/rules"
+	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/platform/wire"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -54,7 +55,7 @@ func (i *ClientIdentity) Encode() ([]byte, error) {
 		Groups: i.Groups, Superuser: i.Superuser, Attributes: i.Attributes, Rules: i.Rules, Expires: i.Expires, RequiredSources: i.RequiredSources,
 	}
 	if i.HasAllTenants {
-		t.Tenant = AllTenants
+		t.Tenant = users.AllTenants
 	}
 	if i.Remote != nil {
 		t.Remote = i.Remote.String()
@@ -117,7 +118,7 @@ func (aut *Authenticator) DecodeIdentity(b []byte) (*ClientIdentity, error) {
 	p := &ClientIdentity{
 		Listener: t.Listener, Version: t.Version, ClientID: t.ClientID, User: t.User, Tenant: tenantID(t.Tenant), Method: t.Method, Forwarded: true,
 		Groups: t.Groups, Superuser: t.Superuser, Attributes: t.Attributes, Rules: t.Rules, Expires: t.Expires,
-		HasAllTenants: t.Tenant == AllTenants, RequiredSources: t.RequiredSources,
+		HasAllTenants: t.Tenant == users.AllTenants, RequiredSources: t.RequiredSources,
 	}
 	if at, err := netip.ParseAddrPort(t.Remote); err == nil {
 		p.Remote = net.TCPAddrFromAddrPort(at)

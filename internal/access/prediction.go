@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 )
 
@@ -32,7 +33,7 @@ func (aut *Authenticator) PredictIdentity(ctx context.Context, clientID, user st
 	switch granted {
 	case "":
 		p.addTenantsOfListeners(w, v)
-	case AllTenants:
+	case users.AllTenants:
 		p.Tenants = []tenant.ID{""}
 	default:
 		p.Tenants = []tenant.ID{tenant.ID(granted)}
@@ -50,7 +51,7 @@ func (m *loginMethods) predictMethod(ctx context.Context, v *templateValues) (me
 		case unknownUserAuth:
 			continue
 		case *passwordAuth:
-			u := candidate.users.Load().find(v.User)
+			u := candidate.users.Load().Find(v.User)
 			if u == nil {
 				continue
 			}
@@ -81,7 +82,7 @@ func (p *Prediction) addTenantsOfListeners(m *loginMethods, v *templateValues) {
 		switch {
 		case t.lacksValue(v):
 			p.IsIncomplete = true
-		case name == AllTenants:
+		case name == users.AllTenants:
 			p.Tenants = append(p.Tenants, "")
 		case v.User == "" && !isOwn: // access.tenant does not apply with login: off
 			p.Tenants = append(p.Tenants, "", tenant.ID(name))

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/access/rules"
+	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
@@ -55,7 +56,7 @@ func (aut *Authenticator) Review(p *ClientIdentity) (*ClientIdentity, error) {
 	switch {
 	case err != nil:
 		return nil, err
-	case u != nil && !u.allowsTenant(p.Tenant):
+	case u != nil && !u.AllowsTenant(p.Tenant):
 		return nil, errTenantChanged
 	case u == nil || u.Superuser == p.Superuser && slices.Equal(u.Groups, p.Groups):
 		return p, nil
@@ -67,18 +68,18 @@ func (aut *Authenticator) Review(p *ClientIdentity) (*ClientIdentity, error) {
 
 // review checks an authenticated username against the password file. If mustExist is true, it
 // returns the user's entry or an error. Otherwise the entry is nil.
-func (pa *passwordAuth) review(user, clientID string, mustExist bool) (*User, error) {
-	switch u := pa.users.Load().restricted[user]; {
+func (pa *passwordAuth) review(user, clientID string, mustExist bool) (*users.User, error) {
+	switch u := pa.users.Load().FindRestricted(user); {
 	case u == nil:
-	case u.disabled:
+	case u.IsDisabled():
 		return nil, errUserDisabled
-	case u.clientID != clientID:
+	case u.ClientID() != clientID:
 		return nil, errOtherClientID
 	}
 	if !mustExist {
 		return nil, nil
 	}
-	if u := pa.users.Load().find(user); u != nil {
+	if u := pa.users.Load().Find(user); u != nil {
 		return u, nil
 	}
 	return nil, errUserRemoved
@@ -98,8 +99,8 @@ func (m *loginMethods) review(p *ClientIdentity) error {
 			}
 		case *passwordAuth:
 			// A user in the password file never reaches a later method.
-			users := method.users.Load()
-			if p.login != nil && users.find(p.User) != nil || p.Method == ByJWT && users.find(p.token.username) != nil {
+			table := method.users.Load()
+			if p.login != nil && table.Find(p.User) != nil || p.Method == ByJWT && table.Find(p.token.username) != nil {
 				return errLoginChanged
 			}
 		case *jwtAuth:

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/millrace-mq/millrace/internal/access/rules"
+	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/topic"
 )
@@ -41,10 +42,10 @@ type Decision struct {
 func (q *PermissionQuery) LoadUser(path string) error {
 	// There is nothing to load from a dynamic security file: the rules parsed from that file
 	// already include the roles of each user.
-	if path == "" || q.Client.User == "" || isDynamicSecurity(path) {
+	if path == "" || q.Client.User == "" || users.IsDynamicSecurity(path) {
 		return nil
 	}
-	f, err := OpenUsers(path)
+	f, err := users.Open(path)
 	if errors.Is(err, os.ErrPermission) {
 		return fmt.Errorf("%w: the password file is needed to look up the groups of user %s; run the command as the OS user that runs the node", err, q.Client.User)
 	}
@@ -56,7 +57,7 @@ func (q *PermissionQuery) LoadUser(path string) error {
 }
 
 // AddUser is like LoadUser for users that are in memory.
-func (q *PermissionQuery) AddUser(f *UserFile) {
+func (q *PermissionQuery) AddUser(f *users.File) {
 	if u := f.Find(q.Client.User); u != nil {
 		q.Client.Groups, q.Superuser = slices.Concat(q.Client.Groups, u.Groups), u.Superuser
 		q.Client.Tenant = cmp.Or(q.Client.Tenant, u.Tenant)

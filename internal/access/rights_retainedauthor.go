@@ -8,6 +8,7 @@ import (
 	"sync"
 
 	"github.com/millrace-mq/millrace/internal/access/rules"
+	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 )
 
@@ -91,7 +92,7 @@ func (aut *Authenticator) ReviewAuthor(author string) bool {
 		return true
 	}
 	u, err := aut.passwords.review(a.User, a.ID, a.Password)
-	return err == nil && (u == nil || u.allowsTenant(a.Tenant)) && (a.Chains == nil || slices.ContainsFunc(a.Chains, isValid))
+	return err == nil && (u == nil || u.AllowsTenant(a.Tenant)) && (a.Chains == nil || slices.ContainsFunc(a.Chains, isValid))
 }
 
 // IsExempt reports whether the client's publishes bypass ACL checks. The node exempts connectors,
@@ -109,7 +110,7 @@ type RetainedAuthorChecker struct {
 	rules  *Rules
 
 	mu       sync.Mutex
-	users    *userTable    // guarded by mu; the users that seen was computed from
+	users    *users.Table  // guarded by mu; the users that seen was computed from
 	set      *rules.Set    // guarded by mu; the rules that seen was computed from
 	settings *loginMethods // guarded by mu; likewise
 	// seen caches the rules of each encoded author. It is guarded by mu.
@@ -166,14 +167,14 @@ var allowAllPublishes = rules.New([]*rules.Rule{{Allow: true, Actions: rules.Pub
 
 // rulesForAuthor returns the rules that apply to an author, or nil if its user was removed from
 // its tenant.
-func rulesForAuthor(a *retainedAuthor, users *userTable, set *rules.Set) *rules.ClientRules {
+func rulesForAuthor(a *retainedAuthor, table *users.Table, set *rules.Set) *rules.ClientRules {
 	c := &rules.Client{ID: a.ID, User: a.User, Tenant: string(a.Tenant), Groups: a.Groups, Names: a.Names, Address: a.Address, Listener: a.Listener, Attributes: a.Attributes, Rules: a.Rules}
 	if a.Superuser || set == nil && a.Rules == nil { // no permission can be revoked
 		return allowAllPublishes.For(c)
 	}
 	if a.Password {
-		u := users.find(a.User)
-		if u == nil || !u.allowsTenant(a.Tenant) {
+		u := table.Find(a.User)
+		if u == nil || !u.AllowsTenant(a.Tenant) {
 			return nil
 		}
 		c.Groups = u.Groups

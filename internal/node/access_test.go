@@ -14,7 +14,7 @@ import (
 	"github.com/xdg-go/scram"
 
 	"github.com/millrace-mq/millrace"
-	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/testcert"
@@ -174,13 +174,13 @@ func TestNewNodeAcceptsOnlyLocalClients(t *testing.T) {
 		t.Errorf("without users: %#x here, %#x from elsewhere", here, outside)
 	}
 	file := filepath.Join(cfg.Node.DataDir, "users")
-	edit := func(change func(f *access.UserFile) error) {
-		if err := errors.Join(access.EditUsers(file, change), n.ReloadFiles()); err != nil {
+	edit := func(change func(f *users.File) error) {
+		if err := errors.Join(users.Edit(file, change), n.ReloadFiles()); err != nil {
 			t.Fatal(err)
 		}
 	}
-	edit(func(f *access.UserFile) error {
-		return f.Set(&access.User{Name: "anna", Hash: access.HashSecret([]byte("sesame"))})
+	edit(func(f *users.File) error {
+		return f.Set(&users.User{Name: "anna", Hash: users.HashSecret([]byte("sesame"))})
 	})
 	if here, outside := answer("127.0.0.1", anonymous), answer("192.0.2.1", anna); here != byte(mqtt.NotAuthorized) || outside != 0 {
 		t.Errorf("with a user: %#x for nobody here, %#x for anna from elsewhere", here, outside)
@@ -219,10 +219,10 @@ func TestTrustedProxyForwardsClientAddress(t *testing.T) {
 // connected, but only as the same user.
 func TestSCRAM(t *testing.T) {
 	cfg := config(t)
-	if err := access.EditUsers(filepath.Join(cfg.Node.DataDir, "users"), func(f *access.UserFile) (err error) {
+	if err := users.Edit(filepath.Join(cfg.Node.DataDir, "users"), func(f *users.File) (err error) {
 		for _, name := range []string{"anna", "ben"} {
-			h, e := access.HashSCRAM([]byte("sesame of " + name))
-			err = errors.Join(err, e, f.Set(&access.User{Name: name, Hash: h}))
+			h, e := users.HashSCRAM([]byte("sesame of " + name))
+			err = errors.Join(err, e, f.Set(&users.User{Name: name, Hash: h}))
 		}
 		return err
 	}); err != nil {
@@ -296,8 +296,8 @@ func TestSCRAM(t *testing.T) {
 // connection nor receive its queued messages, even after a restart.
 func TestSessionBelongsToItsUser(t *testing.T) {
 	cfg := config(t)
-	if err := access.EditUsers(filepath.Join(cfg.Node.DataDir, "users"), func(f *access.UserFile) error {
-		return errors.Join(f.Set(&access.User{Name: "anna", Hash: access.HashSecret([]byte("a"))}), f.Set(&access.User{Name: "ben", Hash: access.HashSecret([]byte("b"))}))
+	if err := users.Edit(filepath.Join(cfg.Node.DataDir, "users"), func(f *users.File) error {
+		return errors.Join(f.Set(&users.User{Name: "anna", Hash: users.HashSecret([]byte("a"))}), f.Set(&users.User{Name: "ben", Hash: users.HashSecret([]byte("b"))}))
 	}); err != nil {
 		t.Fatal(err)
 	}
@@ -359,9 +359,9 @@ func TestSessionBelongsToItsUser(t *testing.T) {
 // clients. Retained messages reappear when the permission is restored.
 func TestStoredMessagesAreRecheckedAgainstPublisherRights(t *testing.T) {
 	cfg := config(t)
-	if err := access.EditUsers(filepath.Join(cfg.Node.DataDir, "users"), func(f *access.UserFile) error {
-		return errors.Join(f.Set(&access.User{Name: "anna", Hash: access.HashSecret([]byte("a"))}), f.Set(&access.User{Name: "ben", Hash: access.HashSecret([]byte("b"))}),
-			f.Set(&access.User{Name: "carl", Hash: access.HashSecret([]byte("c"))}))
+	if err := users.Edit(filepath.Join(cfg.Node.DataDir, "users"), func(f *users.File) error {
+		return errors.Join(f.Set(&users.User{Name: "anna", Hash: users.HashSecret([]byte("a"))}), f.Set(&users.User{Name: "ben", Hash: users.HashSecret([]byte("b"))}),
+			f.Set(&users.User{Name: "carl", Hash: users.HashSecret([]byte("c"))}))
 	}); err != nil {
 		t.Fatal(err)
 	}

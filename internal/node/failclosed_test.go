@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/database"
@@ -152,7 +153,7 @@ func TestRowsOfOneUser(t *testing.T) {
 	t.Parallel()
 	db := database.StartPostgres(t)
 	db.Query(fmt.Sprintf(`CREATE TABLE account AS SELECT unnest(ARRAY['eve', 'door', 'locked', 'broken', '+', '$events', '%%c']) AS username,
-		'%s' AS password_hash, 'millrace-admin' AS groups, '/#' AS suffix`, access.HashSecret([]byte("sesame"))))
+		'%s' AS password_hash, 'millrace-admin' AS groups, '/#' AS suffix`, users.HashSecret([]byte("sesame"))))
 	db.Query("UPDATE account SET password_hash = '!locked' WHERE username = 'locked'; UPDATE account SET suffix = '/#/x' WHERE username = 'broken'")
 	r := &sourceRig{reviewRig: newReviewRig(t, func(_ *reviewRig, c *config.Config) {
 		o := &c.Access.PostgreSQL

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/millrace-mq/millrace"
-	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/testcert"
@@ -19,14 +19,14 @@ import (
 // authentication disabled.
 func TestLoginModePerListener(t *testing.T) {
 	dir := t.TempDir()
-	users, rules := filepath.Join(dir, "users"), filepath.Join(dir, "rules")
-	for path, text := range map[string]string{users: "anna:" + string(access.HashSecret([]byte("sesame"))) + "\n", rules: "topic a\n"} {
+	usersPath, rules := filepath.Join(dir, "users"), filepath.Join(dir, "rules")
+	for path, text := range map[string]string{usersPath: "anna:" + string(users.HashSecret([]byte("sesame"))) + "\n", rules: "topic a\n"} {
 		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
 	cfg := config(t)
-	cfg.Access.Users, cfg.Access.Rules, cfg.Access.Anonymous = users, rules, "true"
+	cfg.Access.Users, cfg.Access.Rules, cfg.Access.Anonymous = usersPath, rules, "true"
 	for name, login := range map[string]string{"auto": "auto", "required": "required", "off": "off"} {
 		cfg.Listeners[name] = millrace.Listener{Type: millrace.WS, Address: "127.0.0.1:0", Path: "/*", Login: login}
 	}
@@ -61,9 +61,9 @@ func TestLoginModePerListener(t *testing.T) {
 // With `login: certificate`, neither a password nor SCRAM replaces the certificate.
 func TestListenerAcceptsOnlyCertificates(t *testing.T) {
 	dir := t.TempDir()
-	cert, key, users := filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem"), filepath.Join(dir, "users")
-	hash, err := access.HashSCRAM([]byte("sesame"))
-	if err := errors.Join(err, testcert.WriteFiles(testcert.SelfSigned("127.0.0.1"), cert, key), os.WriteFile(users, []byte("anna:"+string(hash)+"\n"), 0o600)); err != nil {
+	cert, key, usersPath := filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem"), filepath.Join(dir, "users")
+	hash, err := users.HashSCRAM([]byte("sesame"))
+	if err := errors.Join(err, testcert.WriteFiles(testcert.SelfSigned("127.0.0.1"), cert, key), os.WriteFile(usersPath, []byte("anna:"+string(hash)+"\n"), 0o600)); err != nil {
 		t.Fatal(err)
 	}
 	own, err := tls.LoadX509KeyPair(cert, key)
@@ -71,7 +71,7 @@ func TestListenerAcceptsOnlyCertificates(t *testing.T) {
 		t.Fatal(err)
 	}
 	cfg := config(t)
-	cfg.Access.Users, cfg.Access.Anonymous, cfg.Access.CertificateUser = users, "true", "common_name"
+	cfg.Access.Users, cfg.Access.Anonymous, cfg.Access.CertificateUser = usersPath, "true", "common_name"
 	l := millrace.Listener{Type: millrace.MQTTS, Address: "127.0.0.1:0", Login: "certificate"}
 	l.TLS.Cert, l.TLS.Key, l.TLS.ClientCA, l.TLS.ClientAuth = cert, key, cert, "optional"
 	cfg.Listeners["tls"] = l

@@ -17,33 +17,33 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace"
-	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
 // nodeWithUsers starts a node with users u0 to u9, whose passwords are hashed by hash, and the user
 // carl, whose hash has the production cost. If hash is nil, the node has no users.
-func nodeWithUsers(b *testing.B, hash func([]byte) access.PasswordHash) string {
+func nodeWithUsers(b *testing.B, hash func([]byte) users.PasswordHash) string {
 	b.Helper()
 	if hash == nil {
 		return guardedBy(b, nil)
 	}
-	return guardedBy(b, func(f *access.UserFile) (err error) {
+	return guardedBy(b, func(f *users.File) (err error) {
 		for i := range 10 {
-			err = errors.Join(err, f.Set(&access.User{Name: fmt.Sprint("u", i), Hash: hash([]byte("sesame"))}))
+			err = errors.Join(err, f.Set(&users.User{Name: fmt.Sprint("u", i), Hash: hash([]byte("sesame"))}))
 		}
-		return errors.Join(err, f.Set(&access.User{Name: "carl", Hash: access.HashPassword([]byte("sesame"))}))
+		return errors.Join(err, f.Set(&users.User{Name: "carl", Hash: users.HashPassword([]byte("sesame"))}))
 	})
 }
 
-func guardedBy(b *testing.B, users func(f *access.UserFile) error) string {
+func guardedBy(b *testing.B, addUsers func(f *users.File) error) string {
 	b.Helper()
 	cfg := millrace.Defaults()
 	cfg.Node.DataDir, cfg.Admin.Address = b.TempDir(), ""
 	cfg.Limits.RefusalDelay = 0 // do not throttle the flood of logins
 	cfg.Listeners = map[string]millrace.Listener{"tcp": {Type: millrace.MQTT, Address: "127.0.0.1:0"}}
-	if users != nil {
-		if err := access.EditUsers(filepath.Join(cfg.Node.DataDir, "users"), users); err != nil {
+	if addUsers != nil {
+		if err := users.Edit(filepath.Join(cfg.Node.DataDir, "users"), addUsers); err != nil {
 			b.Fatal(err)
 		}
 	}
@@ -80,8 +80,8 @@ func tryConnectFrom(from byte, address string, i int, user, password string) (ne
 func BenchmarkLogin(b *testing.B) {
 	for _, c := range []struct {
 		name string
-		hash func([]byte) access.PasswordHash
-	}{{"nobody", nil}, {"drawn password", access.HashSecret}, {"known Argon2id", access.HashPassword}} {
+		hash func([]byte) users.PasswordHash
+	}{{"nobody", nil}, {"drawn password", users.HashSecret}, {"known Argon2id", users.HashPassword}} {
 		b.Run(c.name, func(b *testing.B) {
 			address := nodeWithUsers(b, c.hash)
 			for i := range 10 { // log in once so that the credentials are cached
@@ -114,7 +114,7 @@ func BenchmarkLogin(b *testing.B) {
 func BenchmarkBesideAFlood(b *testing.B) {
 	for _, c := range []struct{ guessers, addresses int }{{0, 1}, {200, 1}, {200, 200}} {
 		b.Run(fmt.Sprintf("%d guess from %d addresses", c.guessers, c.addresses), func(b *testing.B) {
-			address := nodeWithUsers(b, access.HashSecret)
+			address := nodeWithUsers(b, users.HashSecret)
 			conn, code, err := tryConnect(address, 0, "u0", "sesame")
 			if err != nil || code != 0 {
 				b.Fatal(code, err)
@@ -141,20 +141,20 @@ func BenchmarkStorm(b *testing.B) {
 	const clients, dialers = 9_000, 64 // two file descriptors per client; the limit is 20,000
 	// cheap returns a hash that is fast to generate but costs the node as much to verify as a real
 	// one.
-	cheap := func(password []byte) access.PasswordHash {
+	cheap := func(password []byte) users.PasswordHash {
 		sum, err := pbkdf2.Key(sha512.New, string(password), []byte("salt of a storm"), 1, sha512.Size)
 		if err != nil {
 			b.Fatal(err)
 		}
-		return access.PasswordHash("$7$1$" + base64.StdEncoding.EncodeToString([]byte("salt of a storm")) + "$" + base64.StdEncoding.EncodeToString(sum))
+		return users.PasswordHash("$7$1$" + base64.StdEncoding.EncodeToString([]byte("salt of a storm")) + "$" + base64.StdEncoding.EncodeToString(sum))
 	}
 	for _, flood := range []bool{false, true} {
 		b.Run(fmt.Sprintf("guesses beside it: %t", flood), func(b *testing.B) {
-			address := guardedBy(b, func(f *access.UserFile) (err error) {
+			address := guardedBy(b, func(f *users.File) (err error) {
 				for i := range clients {
-					err = errors.Join(err, f.Set(&access.User{Name: fmt.Sprint("u", i), Hash: cheap(fmt.Append(nil, "p", i))}))
+					err = errors.Join(err, f.Set(&users.User{Name: fmt.Sprint("u", i), Hash: cheap(fmt.Append(nil, "p", i))}))
 				}
-				return errors.Join(err, f.Set(&access.User{Name: "carl", Hash: access.HashPassword([]byte("sesame"))}))
+				return errors.Join(err, f.Set(&users.User{Name: "carl", Hash: users.HashPassword([]byte("sesame"))}))
 			})
 			conns := make([]net.Conn, clients)
 			all := func() {

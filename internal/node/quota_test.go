@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace"
-	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/wire"
 )
@@ -28,9 +28,9 @@ func quotaNode(t *testing.T, quotas map[string]millrace.Quota) *quotaRig {
 	r := &quotaRig{t: t, cfg: config(t)}
 	r.cfg.Listeners = map[string]millrace.Listener{"tcp": {Type: millrace.MQTT, Address: "127.0.0.1:0", ProxyProtocol: true}}
 	r.cfg.Quotas, r.cfg.Access.Anonymous = quotas, "true"
-	err := access.EditUsers(filepath.Join(r.cfg.Node.DataDir, "users"), func(f *access.UserFile) (err error) {
+	err := users.Edit(filepath.Join(r.cfg.Node.DataDir, "users"), func(f *users.File) (err error) {
 		for _, name := range []string{"anna", "bert"} {
-			err = errors.Join(err, f.Set(&access.User{Name: name, Hash: access.HashSecret([]byte("sesame"))}))
+			err = errors.Join(err, f.Set(&users.User{Name: name, Hash: users.HashSecret([]byte("sesame"))}))
 		}
 		return err
 	})

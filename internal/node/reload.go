@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/connector"
@@ -395,7 +396,7 @@ func (n *Node) applyAccessChanges() {
 			n.log.Error("failed to apply the cluster's users", "error", err)
 		}
 		n.staleMirror.Store(true)
-		n.broker.Access.RecheckUsers(access.ChangedUsers(changes...))
+		n.broker.Access.RecheckUsers(users.ChangedNames(changes...))
 	} else if c.HasRewrites() && c.PullChanges() {
 		n.updateMirror()
 		n.applySharedAccess()
@@ -406,7 +407,7 @@ func (n *Node) applyAccessChanges() {
 // EditUsers changes the users of the password file, on all nodes of a cluster, and applies the
 // result to the connected clients of this node. It may call change again after a concurrent edit.
 // If change fails, nothing is changed. The node must have a password file.
-func (n *Node) EditUsers(ctx context.Context, change func(*access.UserFile) error) error {
+func (n *Node) EditUsers(ctx context.Context, change func(*users.File) error) error {
 	path := n.accessFiles().Users
 	n.reload.Lock()
 	defer n.reload.Unlock()
@@ -433,7 +434,7 @@ func (n *Node) EditUsers(ctx context.Context, change func(*access.UserFile) erro
 			return nil
 		}
 	}
-	if err := access.EditUsers(path, change); err != nil {
+	if err := users.Edit(path, change); err != nil {
 		return err
 	}
 	return n.reloadCurrentAccess()

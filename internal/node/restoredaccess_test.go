@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"github.com/millrace-mq/millrace"
-	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/store/datadir"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -59,7 +59,7 @@ func TestRestoredNodeKeepsAccessControl(t *testing.T) {
 		}
 		return path
 	}
-	anna := "anna:" + string(access.HashSecret([]byte("sesame"))) + "\n"
+	anna := "anna:" + string(users.HashSecret([]byte("sesame"))) + "\n"
 	for name, c := range map[string]struct {
 		set func(*millrace.Config)
 		// Expected results for an anonymous client, for anna, and for ben (added through the API).

@@ -15,7 +15,7 @@ import (
 
 	"github.com/golang-jwt/jwt/v5"
 
-	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/testcert"
@@ -65,7 +65,7 @@ func (r *reviewRig) write(name, text string) (path string) {
 func (r *reviewRig) writeUsers(names ...string) (path string) {
 	var text strings.Builder
 	for _, name := range names {
-		fmt.Fprintf(&text, "%s:%s\n", name, access.HashSecret([]byte(name)))
+		fmt.Fprintf(&text, "%s:%s\n", name, users.HashSecret([]byte(name)))
 	}
 	return r.write("users", text.String())
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/access/rules"
+	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/store/datadir"
@@ -28,14 +29,14 @@ func TestFilesChangedOnTwoNodes(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	users := filepath.Join(n.config.Node.DataDir, datadir.Users)
+	usersPath := filepath.Join(n.config.Node.DataDir, datadir.Users)
 	line := func(name string) string {
-		return (&access.User{Name: name, Hash: access.HashSecret([]byte("x"))}).String() + "\n"
+		return (&users.User{Name: name, Hash: users.HashSecret([]byte("x"))}).String() + "\n"
 	}
 	add := func(name string) {
 		t.Helper()
-		old, _ := os.ReadFile(users) // the file may not exist yet
-		if err := os.WriteFile(users, []byte(string(old)+line(name)), 0o600); err != nil {
+		old, _ := os.ReadFile(usersPath) // the file may not exist yet
+		if err := os.WriteFile(usersPath, []byte(string(old)+line(name)), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -46,13 +47,13 @@ func TestFilesChangedOnTwoNodes(t *testing.T) {
 	}
 	add("ben")
 	elsewhere(datadir.Users, func(text string) string {
-		return access.MergeUsers(text, line("carl")+text[:strings.Index(text, "mallory")], text)
+		return users.Merge(text, line("carl")+text[:strings.Index(text, "mallory")], text)
 	})
 	if err := n.ReloadFiles(); err != nil {
 		t.Fatal(err)
 	}
-	text, err := os.ReadFile(users)
-	all, problems := access.ParseUsers(string(text), users)
+	text, err := os.ReadFile(usersPath)
+	all, problems := users.Parse(string(text), usersPath)
 	if err != nil || problems != nil || len(all) != 3 || all["anna"] == nil || all["ben"] == nil || all["carl"] == nil || n.store.Replicas.Document(datadir.Users).Text != string(text) {
 		t.Errorf("%v, %v\n%s", err, problems, text)
 	}

@@ -13,7 +13,7 @@ import (
 
 	"github.com/golang-jwt/jwt/v5"
 
-	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/node/admin"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -25,7 +25,7 @@ import (
 func newTenantRig(t *testing.T, change func(*config.Config)) *reviewRig {
 	return newReviewRig(t, func(r *reviewRig, c *config.Config) {
 		r.write("users", fmt.Sprintf("anna:%s::a\nben:%s:superuser,millrace-admin:b\nops:%s::*\n",
-			access.HashSecret([]byte("anna")), access.HashSecret([]byte("ben")), access.HashSecret([]byte("ops"))))
+			users.HashSecret([]byte("anna")), users.HashSecret([]byte("ben")), users.HashSecret([]byte("ops"))))
 		if c.Limits.RefusalDelay = 0; change != nil {
 			change(c)
 		}

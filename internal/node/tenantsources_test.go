@@ -14,7 +14,7 @@ import (
 	"github.com/golang-jwt/jwt/v5"
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 
-	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/database"
@@ -50,7 +50,7 @@ func TestSourcesOfATenant(t *testing.T) {
 		fmt.Fprint(w, request.Header.Get("X-Answer"))
 	}))
 	defer service.Close()
-	hash, _ := access.HashSCRAM([]byte("carl"))
+	hash, _ := users.HashSCRAM([]byte("carl"))
 	r := &tenantSourceRig{reviewRig: newTenantRig(t, nil), service: service.URL, database: database.StartPostgres(t).URL(), hash: hash}
 	for _, c := range tenantSourceCases {
 		for listener, want := range map[string]string{"": c.alone, "a": c.withA, "*": c.withAll} {
@@ -77,7 +77,7 @@ func TestSourcesOfATenant(t *testing.T) {
 type tenantSourceRig struct {
 	*reviewRig
 	service, database string
-	hash              access.PasswordHash
+	hash              users.PasswordHash
 	clients           int
 }
 

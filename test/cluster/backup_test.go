@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace"
-	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/process"
@@ -211,11 +211,11 @@ func TestRecoverKeepsRecentUserChanges(t *testing.T) {
 	tier.SkipInGate(t, "restarts or moves real nodes for many seconds")
 	c, ctx := start(t, 3), within(t)
 	const header = "username,password_hash\n"
-	hash, users := access.HashSecret([]byte("sesame")), bytes.NewBufferString(header)
-	for i := 0; users.Len() < 2*access.LargeUserFile; i++ {
-		fmt.Fprintf(users, "device-%d,%s\n", i, hash)
+	hash, batch := users.HashSecret([]byte("sesame")), bytes.NewBufferString(header)
+	for i := 0; batch.Len() < 2*users.LargeFileSize; i++ {
+		fmt.Fprintf(batch, "device-%d,%s\n", i, hash)
 	}
-	c.callAPI(ctx, 0, http.MethodPost, "/api/v1/user-import", users.String())
+	c.callAPI(ctx, 0, http.MethodPost, "/api/v1/user-import", batch.String())
 	c.callAPI(ctx, 0, http.MethodDelete, "/api/v1/users/device-7", "")
 	c.callAPI(ctx, 0, http.MethodPost, "/api/v1/user-import", fmt.Sprintf("%slatest,%s\n", header, hash))
 	c.admits(ctx, 1, "latest", "sesame", true)

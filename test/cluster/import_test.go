@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/node/admin"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/test/process"
@@ -81,10 +81,10 @@ func TestFleetMovesFromMosquitto(t *testing.T) {
 // to the tenant acme.
 func startForImport(t *testing.T, settings ...string) (n *process.Node, admin string) {
 	t.Helper()
-	hash := func(name string) access.PasswordHash { return access.HashSecret([]byte(name)) }
-	users := writeTempFile(t, fmt.Sprintf("anna:%s\nben:%s\ncleo:%s::acme\n", hash("anna"), hash("ben"), hash("cleo")))
+	hash := func(name string) users.PasswordHash { return users.HashSecret([]byte(name)) }
+	usersPath := writeTempFile(t, fmt.Sprintf("anna:%s\nben:%s\ncleo:%s::acme\n", hash("anna"), hash("ben"), hash("cleo")))
 	admin = wire.FreeAddress(t)
-	n = process.New(t, "", append([]string{"admin.address=" + admin, "access.users=" + users, "access.anonymous=true"}, settings...)...)
+	n = process.New(t, "", append([]string{"admin.address=" + admin, "access.users=" + usersPath, "access.anonymous=true"}, settings...)...)
 	n.Start()
 	return n, admin
 }

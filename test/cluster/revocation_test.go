@@ -23,7 +23,7 @@ import (
 	"github.com/golang-jwt/jwt/v5"
 	"github.com/xdg-go/scram"
 
-	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/node/admin"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
@@ -176,7 +176,7 @@ func newAccessRig(t *testing.T) *accessRig {
 	}))
 	t.Cleanup(r.service.Close)
 	r.database = database.StartPostgres(t)
-	r.database.Query("CREATE TABLE users AS SELECT '%-postgresql-%' AS name, '' AS removed, '" + string(access.HashSecret([]byte("sesame"))) + "' AS hash")
+	r.database.Query("CREATE TABLE users AS SELECT '%-postgresql-%' AS name, '' AS removed, '" + string(users.HashSecret([]byte("sesame"))) + "' AS hash")
 	for _, name := range []string{"auto", "required", "certificate"} {
 		r.listeners[name] = wire.FreeAddress(t)
 	}
@@ -238,23 +238,23 @@ func (r *accessRig) numberOf(name string) uint64 {
 }
 
 // scramHash is the hash of the password that all SCRAM users share. Computing it is slow.
-var scramHash, _ = access.HashSCRAM([]byte("sesame"))
+var scramHash, _ = users.HashSCRAM([]byte("sesame"))
 
 // writeFiles writes the configuration of n1 from before or after the changes. The users and ACL
 // rules, which the cluster replicates, change only if shared is true as well.
 func (r *accessRig) writeFiles(changed, shared bool) {
-	var users strings.Builder
+	var userLines strings.Builder
 	var staff []string
 	var revoked []tls.Certificate
 	for _, c := range r.clients {
 		is := func(change string) bool { return shared && c.change == change }
-		hash := map[string]access.PasswordHash{"password": access.HashSecret([]byte("sesame")), "tenant": access.HashSecret([]byte("sesame")), "scram": scramHash}[c.method]
+		hash := map[string]users.PasswordHash{"password": users.HashSecret([]byte("sesame")), "tenant": users.HashSecret([]byte("sesame")), "scram": scramHash}[c.method]
 		switch {
 		case hash != "" && is("removal"):
 		case hash != "" && is("group"):
-			fmt.Fprintln(&users, &access.User{Name: c.id, Hash: hash, Tenant: string(c.tenant())})
+			fmt.Fprintln(&userLines, &users.User{Name: c.id, Hash: hash, Tenant: string(c.tenant())})
 		case hash != "":
-			fmt.Fprintln(&users, &access.User{Name: c.id, Hash: hash, Groups: []string{"staff"}, Tenant: string(c.tenant())})
+			fmt.Fprintln(&userLines, &users.User{Name: c.id, Hash: hash, Groups: []string{"staff"}, Tenant: string(c.tenant())})
 		case !is("group"):
 			staff = append(staff, c.id)
 		}
@@ -278,7 +278,7 @@ func (r *accessRig) writeFiles(changed, shared bool) {
 			name, address, map[bool]string{false: "auto", true: name}[changed])
 	}
 	for name, text := range map[string]string{
-		"users": users.String(), "rules.yaml": rules + "  - {groups: staff, allow: all}\n  - {anonymous: true, allow: all, topics: ['#', '$tenants/#']}\n", "ca.pem": string(cas),
+		"users": userLines.String(), "rules.yaml": rules + "  - {groups: staff, allow: all}\n  - {anonymous: true, allow: all, topics: ['#', '$tenants/#']}\n", "ca.pem": string(cas),
 		"keys.pem": string(keys), "crl.pem": string(testcert.RevocationList(r.ca, revoked...)), "millrace.yaml": strings.ReplaceAll(config, "DIR", r.dir),
 	} {
 		r.must(os.WriteFile(filepath.Join(r.dir, name), []byte(text), 0o600))

@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/test/database"
 	"github.com/millrace-mq/millrace/test/tier"
 	"github.com/millrace-mq/millrace/tools/bench/chart"
@@ -43,7 +43,7 @@ func TestSoak(t *testing.T) {
 	db.Query("CREATE TABLE readings (id text, n int)")
 	c := start(t, 3, append(soakSettings, "connectors.db.url="+db.URL())...)
 	c.callAPI(within(t), 0, http.MethodPost, "/api/v1/user-import",
-		fmt.Sprintf("username,tenant,password_hash\nbackend,*,%s\nacme,acme,%[1]s\nglobex,globex,%[1]s\n", access.HashSecret([]byte(soakPassword))))
+		fmt.Sprintf("username,tenant,password_hash\nbackend,*,%s\nacme,acme,%[1]s\nglobex,globex,%[1]s\n", users.HashSecret([]byte(soakPassword))))
 	c.awaitUsers("", 3)
 	c.settle("jobs", 3)
 

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/test/database"
 	"github.com/millrace-mq/millrace/test/wire"
 )
@@ -33,9 +33,9 @@ func wantRefusedImport(t *testing.T, admin, want string, args ...string) {
 // One Mosquitto has served two tenants and a user without a tenant. Each gets only its own items.
 func TestImportKeepsTenantsApart(t *testing.T) {
 	t.Parallel()
-	users := []string{"a", "ab", "none"}
+	usernames := []string{"a", "ab", "none"}
 	file := writeMosquittoDB(t, func(address string) {
-		for _, user := range users {
+		for _, user := range usernames {
 			leaveCommand(t, address, user, user)
 			joinClean(t, address, "pub", user).Publish(wire.Publish{Topic: "state/" + user, Payload: "x", QoS: 1, Retain: true})
 		}
@@ -47,13 +47,13 @@ func TestImportKeepsTenantsApart(t *testing.T) {
 		for _, flag := range []string{"--tenant=a", "--tenant=ab", "--"} {
 			wantImport(t, admin, "{1 0 0 2} {1 0 0 2} {1 0 0 2} {1 0 0 3}", "--skip-invalid", flag, file)
 		}
-		for _, user := range users {
+		for _, user := range usernames {
 			c := mustResume(t, address, wire.V5, user, user)
 			c.Deliver("to/"+user, "command")
 			wantRetained(c, "state/"+user)
 		}
 	}
-	hashes := []any{access.HashSecret([]byte("a")), access.HashSecret([]byte("ab")), access.HashSecret([]byte("none"))}
+	hashes := []any{users.HashSecret([]byte("a")), users.HashSecret([]byte("ab")), users.HashSecret([]byte("none"))}
 	t.Run("password file", func(t *testing.T) {
 		c := start(t, 3)
 		c.callAPI(within(t), 0, http.MethodPost, "/api/v1/user-import", fmt.Sprintf("username,tenant,password_hash\na,a,%s\nab,ab,%s\nnone,-,%s\n", hashes...))

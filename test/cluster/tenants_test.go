@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/node/admin"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/tier"
@@ -23,7 +23,7 @@ func TestTenantsObserveWhatTheyObserveAlone(t *testing.T) {
 	t.Parallel()
 	remote, connectors := startCustomerBroker(t)
 	c := start(t, 3, connectors...)
-	hash := access.HashSecret([]byte("sesame"))
+	hash := users.HashSecret([]byte("sesame"))
 	c.callAPI(within(t), 0, http.MethodPost, "/api/v1/user-import",
 		fmt.Sprintf("username,tenant,password_hash\nbackend,*,%s\noutsider,-,%[1]s\nc,c,%[1]s\nalone,alone,%[1]s\na,a,%[1]s\nab,ab,%[1]s\n", hash))
 	c.awaitUsers("", 6)
@@ -184,7 +184,7 @@ func (r *tenantRun) die() {
 }
 
 func manyUsers(n int) string {
-	text, hash := []byte("username,password_hash\n"), access.HashSecret([]byte("sesame"))
+	text, hash := []byte("username,password_hash\n"), users.HashSecret([]byte("sesame"))
 	for i := range n {
 		text = fmt.Appendf(text, "device-%07d,%s\n", i, hash)
 	}

@@ -16,7 +16,7 @@ import (
 	"testing"
 
 	"github.com/millrace-mq/millrace"
-	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
@@ -67,9 +67,9 @@ func newHouse(t *testing.T, rules, name string, change func(*millrace.Config)) *
 	c.Access.Rules, c.Access.Users = filepath.Join(t.TempDir(), name), filepath.Join(t.TempDir(), "users")
 	h.rule(rules)
 	err := os.WriteFile(c.Access.Users, []byte("\n \n# people\n\n"), 0o600)
-	err = errors.Join(err, access.EditUsers(c.Access.Users, func(f *access.UserFile) (err error) {
+	err = errors.Join(err, users.Edit(c.Access.Users, func(f *users.File) (err error) {
 		for _, name := range []string{"anna", "ben", "carl", "+", "a/b"} {
-			err = errors.Join(err, f.Set(&access.User{Name: name, Hash: access.HashSecret([]byte("PASSWORD-OF-" + name))}))
+			err = errors.Join(err, f.Set(&users.User{Name: name, Hash: users.HashSecret([]byte("PASSWORD-OF-" + name))}))
 		}
 		return err
 	}))
@@ -249,7 +249,7 @@ func TestRow29RetainedAfterPermissionIsRevoked(t *testing.T) {
 	given("after a restart", false)
 	change(with)
 	given("with the right", true)
-	if err := access.EditUsers(h.cfg.Access.Users, func(f *access.UserFile) error { f.Remove("carl"); return nil }); err != nil {
+	if err := users.Edit(h.cfg.Access.Users, func(f *users.File) error { f.Remove("carl"); return nil }); err != nil {
 		t.Fatal(err)
 	}
 	change(with)

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/store/datadir"
 	"github.com/millrace-mq/millrace/internal/transport/client"
@@ -44,13 +44,13 @@ func (w *World) createUsers() {
 	if !w.plan.hasUsers() {
 		return
 	}
-	var users strings.Builder
+	var userLines strings.Builder
 	for _, p := range w.plan.Clients {
 		if p.Role == demotedUser {
-			fmt.Fprintf(&users, "%s:%s:staff\n", p.Name, access.HashSecret([]byte(p.Name)))
+			fmt.Fprintf(&userLines, "%s:%s:staff\n", p.Name, users.HashSecret([]byte(p.Name)))
 		}
 	}
-	w.editDocument(datadir.Users, "", func(string) string { return users.String() })
+	w.editDocument(datadir.Users, "", func(string) string { return userLines.String() })
 	w.editDocument(datadir.Rules, ".yaml", func(string) string { return accessRules })
 	w.sleep(time.Second)
 }

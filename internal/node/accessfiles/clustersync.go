@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/access/editfile"
+	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
 	"github.com/millrace-mq/millrace/internal/config"
@@ -109,12 +111,12 @@ func (c *ClusterSync) readLocalCopies(cfg *config.Config) ([]*syncedFile, error)
 	if c.root == "" {
 		return nil, nil
 	}
-	users := &syncedFile{name: datadir.Users, path: Users(cfg, true), check: func(text, path string) error {
-		_, err := access.ParseUsers(text, path)
+	userFile := &syncedFile{name: datadir.Users, path: Users(cfg, true), check: func(text, path string) error {
+		_, err := users.Parse(text, path)
 		return err
 	}}
-	if formatOf(users.path) == "" {
-		users.merge = access.MergeUsers
+	if formatOf(userFile.path) == "" {
+		userFile.merge = users.Merge
 	}
 	rules := &syncedFile{name: datadir.Rules, path: Rules(cfg, true), check: func(text, path string) error {
 		_, err := access.ParseRules([]byte(text), path)
@@ -128,7 +130,7 @@ func (c *ClusterSync) readLocalCopies(cfg *config.Config) ([]*syncedFile, error)
 	if _, known := c.seen[quotas.path]; !known && len(cfg.Quotas) == 0 {
 		quotas.exists = false
 	}
-	return []*syncedFile{users, rules, quotas}, errors.Join(c.selectFile(users), c.selectFile(rules))
+	return []*syncedFile{userFile, rules, quotas}, errors.Join(c.selectFile(userFile), c.selectFile(rules))
 }
 
 // formatOf returns the format of a file as a normalized extension: ".yaml", ".json" or "". It must
@@ -251,7 +253,7 @@ func (c *ClusterSync) pushFile(ctx context.Context, p *syncedFile, asked bool) e
 		return errors.New("this node is using the cluster's quotas, which differ from the quotas in its own configuration. To change the quotas on all nodes, edit them in this node's configuration and reload")
 	}
 	aside := p.path + ".mine"
-	err = access.EditFile(aside, func([]byte) ([]byte, error) { return []byte(p.text), nil })
+	err = editfile.Replace(aside, func([]byte) ([]byte, error) { return []byte(p.text), nil })
 	return errors.Join(fmt.Errorf("%s conflicts with the cluster's %s, so the cluster's version is used. The local version was saved as %s. Merge your changes from that file into %s and reload", p.path, p.name, aside, p.path), err)
 }
 
@@ -314,7 +316,7 @@ func (c *ClusterSync) UpdateFiles(cfg *config.Config) error {
 // write replaces the contents of a file with text. It returns errEdited if the file is not empty
 // and its contents differ from the argument old.
 func (c *ClusterSync) write(path, old, text string) error {
-	err := access.EditFile(path, func(now []byte) ([]byte, error) {
+	err := editfile.Replace(path, func(now []byte) ([]byte, error) {
 		if len(now) > 0 && string(now) != old {
 			return nil, errEdited
 		}
@@ -415,7 +417,7 @@ func wholeText(d catalog.ConfigDocument) string {
 	if d.Tail == nil {
 		return d.Text
 	}
-	return access.CompactUsers(d.Text, d.Tail...)
+	return users.Compact(d.Text, d.Tail...)
 }
 
 // UserChanges returns the changes that were appended to the text of the users, and the version of
@@ -444,14 +446,14 @@ func (c *ClusterSync) PullUserChanges() []string {
 	return d.Tail[len(old.Tail):]
 }
 
-// ChangeUsers replicates a result of access.UserFile.Changes. It returns catalog.ErrOutdated if the
+// ChangeUsers replicates a result of users.File.Changes. It returns catalog.ErrOutdated if the
 // users have changed since they were last pulled.
 func (c *ClusterSync) ChangeUsers(ctx context.Context, changes string) error {
 	d := c.documents[datadir.Users]
 	w := catalog.WriteConfigDocument{Name: datadir.Users, ConfigDocument: catalog.ConfigDocument{Text: changes, Version: d.Version + 1}}
-	w.Append = len(d.Text) >= access.LargeUserFile && d.TailSize+len(changes) < len(d.Text)
+	w.Append = len(d.Text) >= users.LargeFileSize && d.TailSize+len(changes) < len(d.Text)
 	if !w.Append {
-		w.Text = access.CompactUsers(d.Text, append(slices.Clip(d.Tail), changes)...)
+		w.Text = users.Compact(d.Text, append(slices.Clip(d.Tail), changes)...)
 	}
 	ctx, cancel := context.WithTimeout(ctx, pushTimeout(len(w.Text)))
 	defer cancel()

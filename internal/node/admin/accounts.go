@@ -14,7 +14,9 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/access/editfile"
 	"github.com/millrace-mq/millrace/internal/access/rules"
+	"github.com/millrace-mq/millrace/internal/access/users"
 )
 
 // Account is a user in the password file.
@@ -26,7 +28,7 @@ type Account struct {
 }
 
 // DescribeUser converts a user to its API form.
-func DescribeUser(u *access.User) Account {
+func DescribeUser(u *users.User) Account {
 	return Account{u.Name, append([]string{}, u.Groups...), u.Superuser, u.Tenant}
 }
 
@@ -44,7 +46,7 @@ type Imported struct {
 }
 
 // DescribeImport returns the result of a batch that has been applied.
-func DescribeImport(b *access.UserBatch) Imported {
+func DescribeImport(b *users.Batch) Imported {
 	out := Imported{Changed: len(b.Rows)}
 	for i := range b.Rows {
 		if row := &b.Rows[i]; row.Generated != "" {
@@ -124,12 +126,12 @@ var (
 )
 
 // findUsers returns the matching users whose names sort after a cursor.
-func (a *api) findUsers(in *UserFilter, after string) (iter.Seq[*access.User], error) {
-	q, files := access.UserQuery{After: after, Search: in.Search, Group: in.Group, Tenant: in.Tenant}, a.Access()
+func (a *api) findUsers(in *UserFilter, after string) (iter.Seq[*users.User], error) {
+	q, files := users.Query{After: after, Search: in.Search, Group: in.Group, Tenant: in.Tenant}, a.Access()
 	if files.Large {
 		return a.Users.CopyUsers().Users(q), nil
 	}
-	f, err := access.OpenUsers(files.Users) // without a password file, the list is empty
+	f, err := users.Open(files.Users) // without a password file, the list is empty
 	if err != nil {
 		return nil, Conflict(err)
 	}
@@ -155,14 +157,14 @@ func (a *api) listAccounts(_ context.Context, in *struct {
 }
 
 func (a *api) exportUsers(w http.ResponseWriter, r *http.Request, in *UserFilter) {
-	users, err := a.findUsers(in, "")
+	selected, err := a.findUsers(in, "")
 	if err != nil {
 		a.toFailure(r.Context(), err).write(w)
 		return
 	}
 	w.Header().Set("Content-Type", "text/csv; charset=utf-8")
 	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(time.Hour))
-	_ = access.ExportUsers(w, users) // the client may have disconnected
+	_ = users.Export(w, selected) // the client may have disconnected
 }
 
 // maxImportBytes limits the body of an import. A million exported users take about half of it.
@@ -174,12 +176,12 @@ func (a *api) importUsers(w http.ResponseWriter, r *http.Request, in *struct {
 	FastHash bool   `query:"fast_hash" doc:"Whether the given passwords are random and at least 20 characters long, so that they need no slow hash."`
 }) {
 	_ = http.NewResponseController(w).SetWriteDeadline(time.Time{})
-	ctx, o := r.Context(), access.ImportOptions{Mode: access.ImportMode(in.Mode), Generate: in.Generate, FastHash: in.FastHash}
-	b, err := access.ReadUserBatch(ctx, http.MaxBytesReader(w, r.Body, maxImportBytes), o)
+	ctx, o := r.Context(), users.ImportOptions{Mode: users.ImportMode(in.Mode), Generate: in.Generate, FastHash: in.FastHash}
+	b, err := users.ReadBatch(ctx, http.MaxBytesReader(w, r.Body, maxImportBytes), o)
 	if err != nil {
 		err = Invalid("%v", err)
 	} else if len(b.Rows) > 0 {
-		err = a.editUsers(ctx, func(f *access.UserFile) error {
+		err = a.editUsers(ctx, func(f *users.File) error {
 			if err := b.Apply(f); err != nil {
 				return Invalid("%v", err)
 			}
@@ -204,14 +206,14 @@ func (a *api) setAccount(ctx context.Context, in *struct {
 	if c.Tenant != nil && *c.Tenant == "" {
 		return errEmptyTenant()
 	}
-	var hash access.PasswordHash
+	var hash users.PasswordHash
 	if c.Password != "" { // hashing is slow, so do it before locking the file
-		hash = access.HashPassword([]byte(c.Password))
+		hash = users.HashPassword([]byte(c.Password))
 	}
-	return a.editUsers(ctx, func(f *access.UserFile) error {
-		u := &access.User{Name: name, Hash: hash, Groups: c.Groups, Superuser: c.Superuser}
+	return a.editUsers(ctx, func(f *users.File) error {
+		u := &users.User{Name: name, Hash: hash, Groups: c.Groups, Superuser: c.Superuser}
 		old := f.Find(name)
-		if c.Tenant != nil && *c.Tenant != access.UnsetTenant {
+		if c.Tenant != nil && *c.Tenant != users.UnsetTenant {
 			u.Tenant = *c.Tenant
 		} else if c.Tenant == nil && old != nil {
 			u.Tenant = old.Tenant
@@ -233,7 +235,7 @@ func (a *api) setAccount(ctx context.Context, in *struct {
 func (a *api) removeAccount(ctx context.Context, in *UserParams) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.editUsers(ctx, func(f *access.UserFile) error {
+	return a.editUsers(ctx, func(f *users.File) error {
 		if !f.Remove(in.User) {
 			return NotFound("user %s not found", in.User)
 		}
@@ -242,14 +244,14 @@ func (a *api) removeAccount(ctx context.Context, in *UserParams) error {
 }
 
 // editUsers edits the password file and applies the result.
-func (a *api) editUsers(ctx context.Context, change func(*access.UserFile) error) error {
+func (a *api) editUsers(ctx context.Context, change func(*users.File) error) error {
 	if a.Access().Users == "" {
 		return Conflict(errNoUserFile)
 	}
 	switch err := a.EditUsers(ctx, change); {
 	case errors.Is(err, os.ErrPermission), errors.Is(err, syscall.EROFS):
 		return &Failure{Message: "the node cannot write its password file: " + err.Error(), Code: "read_only", status: http.StatusConflict}
-	case errors.Is(err, access.ErrEditInProgress):
+	case errors.Is(err, editfile.ErrInProgress):
 		return Conflict(err)
 	default:
 		return err
@@ -282,7 +284,7 @@ func (a *api) setRules(ctx context.Context, in *struct{ Body RuleChange }) (f Ru
 	if _, err := access.ParseRules([]byte(c.Text), f.Path); err != nil {
 		return f, Invalid("%v", err)
 	}
-	err = access.EditFile(f.Path, func(old []byte) ([]byte, error) {
+	err = editfile.Replace(f.Path, func(old []byte) ([]byte, error) {
 		if contentVersion(old) != c.Version {
 			return nil, Conflict(errRulesChanged)
 		}

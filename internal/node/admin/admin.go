@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/broker/routing"
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
@@ -62,7 +63,7 @@ type Options struct {
 	// Access returns the paths of the password and ACL files. It must be set if Reload is set.
 	Access func() AccessInfo
 	// EditUsers changes the password file and applies the result. It must be set if Reload is set.
-	EditUsers func(ctx context.Context, change func(*access.UserFile) error) error
+	EditUsers func(ctx context.Context, change func(*users.File) error) error
 	// Enter opens an in-process connection to the broker. The connection may publish to any topic
 	// without authenticating.
 	Enter func() (net.Conn, error)

@@ -1,4 +1,4 @@
-package access
+package users
 
 import (
 	"fmt"
@@ -106,13 +106,13 @@ func TestEditUsers(t *testing.T) {
 	var all sync.WaitGroup
 	for i := range 20 {
 		all.Go(func() {
-			if err := EditUsers(file, func(f *UserFile) error { return f.Set(&User{Name: fmt.Sprint("u", i), Hash: HashSecret([]byte("y"))}) }); err != nil {
+			if err := Edit(file, func(f *File) error { return f.Set(&User{Name: fmt.Sprint("u", i), Hash: HashSecret([]byte("y"))}) }); err != nil {
 				t.Error(err)
 			}
 		})
 	}
 	all.Wait()
-	if err := EditUsers(file, func(f *UserFile) error { f.Remove("anna"); return fmt.Errorf("no") }); err == nil {
+	if err := Edit(file, func(f *File) error { f.Remove("anna"); return fmt.Errorf("no") }); err == nil {
 		t.Error("the error of a change is lost")
 	}
 	text, err := os.ReadFile(file)

@@ -1,21 +1,26 @@
 package access
 
 import (
-	"errors"
 	"fmt"
+	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/millrace-mq/millrace/internal/access/users"
 )
 
 // importUser imports the user anna from CSV, and reads it back from the password file.
-func importUser(t *testing.T, text, hexHash string) (*User, error) {
-	b, err := ReadUserBatch(t.Context(), strings.NewReader(text), ImportOptions{Mode: ImportCreate, HexHash: hexHash})
+func importUser(t *testing.T, text string) (*users.User, error) {
+	b, err := users.ReadBatch(t.Context(), strings.NewReader(text), users.ImportOptions{Mode: users.ImportCreate})
 	if err != nil {
 		return nil, err
 	}
-	f := userFile("")
-	err = b.Apply(f)
-	return userFile(f.Changes()).Find("anna"), err
+	path := filepath.Join(t.TempDir(), "users")
+	if err := users.Edit(path, b.Apply); err != nil {
+		return nil, err
+	}
+	all, err := loadUsers(path, nil)
+	return all["anna"], err
 }
 
 // Django 3.2 and 6.0, Werkzeug 2.2 and 3.1, and passlib 1.7 wrote these hashes of "sesame". The
@@ -43,59 +48,20 @@ func TestHashesOfWebFrameworks(t *testing.T) {
 			t.Errorf("%s does not accept exactly its password: %v", text, err)
 			continue
 		}
-		decoy := h.withSalt(make([]byte, 63))
-		if decoy.Check() != nil || decoy.cost() != h.cost() {
+		decoy := h.WithSalt(make([]byte, 63))
+		if decoy.Check() != nil || decoy.Cost() != h.Cost() {
 			t.Errorf("%s has the decoy %s", text, decoy)
 		}
-		u, err := importUser(t, fmt.Sprintf("username,password_hash\nanna,%q\n", text), "")
+		u, err := importUser(t, fmt.Sprintf("username,password_hash\nanna,%q\n", text))
 		if err != nil || u.Hash != h {
 			t.Errorf("%s is imported as %v: %v", text, u, err)
 		}
 	}
 }
 
-func TestUnusableHashes(t *testing.T) {
-	for _, text := range []string{
-		"bcrypt_sha256$$2b$04$0RdHXLQLKl9Z8mfdoHVtY.6VLV5Jb4NFlqBNp37RZyYOEZU7Mw3.6",
-		"md5$6XL0thslj4cVPVqVfzlzSi$3ae7a2cf42680695e978376304df1882",
-		"$bcrypt-sha256$v=2,t=2b,r=4$ca7shhq8lbAW/8O.tUfbru$ly4elOoCM/yyhtzjuNXmNzx6hwSzrJO",
-		"$6$PGliF6v8V.B6q9s1$.3hYSrM74w72AH0cotjKjHxcwZD9lcOMRsIjQZ9rLtBghJXK4om0E3G4gK8uiigDe2bVMuIOlskWQle8Z4l2n.",
-		"{noop}sesame",
-	} {
-		err := convertFrameworkHash(text).Check()
-		if !errors.Is(err, errHashFormat) {
-			t.Errorf("%s: %v", text, err)
-		}
-	}
-	for _, method := range []string{"scrypt:1000:8:1", "scrypt:2097152:8:1", "scrypt:4611686018427387904:8:1", "scrypt:16:0:1", "pbkdf2:sha256:0"} {
-		if convertFrameworkHash(method+"$salt$"+strings.Repeat("ab", 32)).Check() == nil {
-			t.Errorf("%s is accepted", method)
-		}
-	}
+func TestAccountWithoutPassword(t *testing.T) {
 	h, err := new(database).hashOf(sqlRow{"": "!Ucv2S7PTGIMoZIdFdAcTLRg6m5eIhfbY21sI3l8L"})
 	if h != "" || err != nil {
 		t.Errorf("a Django account without a password has %q: %v", h, err)
-	}
-}
-
-// Python's hashlib computed the sums.
-func TestImportOfEMQXUsers(t *testing.T) {
-	for format, sum := range map[string]string{
-		"sha256:prefix":      "7a96018957519a51986d9426bb499e5ad3b2e03b342af41e6205a68b29dc6912",
-		"sha256:suffix":      "a38fe59e3d040d478a79b89d1cd3648f7fca9d8ea2a115ae72998258cdc6ef94",
-		"sha512:disable":     "bb947e9c96a5620c696bd175a1b28eea6337fa8ca6c3dd19efb65e2cb1a4dfee0256cc87c21589354f1a9f5887af5d23ce05d72a143ae2f1efea9c455bf3d056",
-		"pbkdf2-sha256:4096": "76956fa89ee8eb0a90ab800784bfa39c53d3b5d677cd932315b7ef7f6af07956",
-	} {
-		text := "user_id,password_hash,salt,is_superuser\nanna," + sum + ",0a1b,true\n"
-		u, err := importUser(t, text, format)
-		if err != nil || !u.Superuser || !u.Hash.Verify([]byte("sesame")) || u.Hash.Verify([]byte("sesamo")) {
-			t.Errorf("%s: %v, %v", format, u, err)
-		}
-		for _, wrong := range []string{"", "sha256", "sha256:sufix"} {
-			_, err = importUser(t, text, wrong)
-			if err == nil {
-				t.Errorf("the algorithm %q is accepted", wrong)
-			}
-		}
 	}
 }

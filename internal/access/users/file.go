@@ -1,4 +1,4 @@
-package access
+package users
 
 import (
 	"bufio"
@@ -31,13 +31,26 @@ type User struct {
 	disabled bool   // the user may not connect, whichever method authenticates it
 }
 
-const superuser = "superuser"
+// SuperuserGroup is the group name that marks a superuser.
+const SuperuserGroup = "superuser"
+
+// AllTenants is the tenant of a backend, which reaches all tenants by their global names.
+const AllTenants = "*"
+
+// UnsetTenant stands for an empty User.Tenant in requests, where an empty value is an error.
+const UnsetTenant = "-"
+
+// ClientID returns the only client ID that the user may connect with, or "" if any is allowed.
+func (u *User) ClientID() string { return u.clientID }
+
+// IsDisabled reports whether the user may not connect, whichever method authenticates it.
+func (u *User) IsDisabled() bool { return u.disabled }
 
 // String returns the user's line in a password file.
 func (u *User) String() string {
 	groups := u.Groups
 	if u.Superuser {
-		groups = append([]string{superuser}, groups...)
+		groups = append([]string{SuperuserGroup}, groups...)
 	}
 	line := u.Name + ":" + string(u.Hash)
 	if len(groups) > 0 || u.Tenant != "" {
@@ -49,8 +62,8 @@ func (u *User) String() string {
 	return line
 }
 
-// allowsTenant reports whether the user's clients can be in a tenant, or in none if t is empty.
-func (u *User) allowsTenant(t tenant.ID) bool {
+// AllowsTenant reports whether the user's clients can be in a tenant, or in none if t is empty.
+func (u *User) AllowsTenant(t tenant.ID) bool {
 	return u.Tenant == "" || u.Tenant == AllTenants || u.Tenant == string(t)
 }
 
@@ -109,7 +122,7 @@ func parseUser(line string) (*User, error) {
 	if len(fields) >= 3 {
 		for g := range strings.SplitSeq(fields[2], ",") {
 			g = strings.TrimSpace(g)
-			if g == superuser {
+			if g == SuperuserGroup {
 				u.Superuser = true
 			} else if g != "" {
 				u.Groups = append(u.Groups, g)
@@ -173,9 +186,9 @@ func splitRecord(record string) (name, line string, overrides bool) {
 	return name, line, overrides
 }
 
-// CompactUsers joins the text of a password file and changes to it into a file without records. It
+// Compact joins the text of a password file and changes to it into a file without records. It
 // preserves comments, and lines that it cannot parse.
-func CompactUsers(text string, changes ...string) string {
+func Compact(text string, changes ...string) string {
 	var lines []string
 	places := map[string][]int{} // more than one only in an invalid file
 	for _, part := range append([]string{text}, changes...) {
@@ -196,15 +209,15 @@ func CompactUsers(text string, changes ...string) string {
 	return strings.Join(lines, "")
 }
 
-// UserFile holds the users of a password file, and records changes to them. It is not safe for
+// File holds the users of a password file, and records changes to them. It is not safe for
 // concurrent use.
-type UserFile struct {
+type File struct {
 	users   *btree.Map[string, *User] // the value is nil for an invalid line
 	changes strings.Builder
 }
 
-// OpenUsers reads a password file. A missing file is treated as empty.
-func OpenUsers(path string) (*UserFile, error) {
+// Open reads a password file. A missing file is treated as empty.
+func Open(path string) (*File, error) {
 	if err := checkPlain(path); err != nil {
 		return nil, err
 	}
@@ -218,14 +231,14 @@ func OpenUsers(path string) (*UserFile, error) {
 // checkPlain returns an error for a dynamic security file, which is not line-based and cannot be
 // edited.
 func checkPlain(path string) error {
-	if isDynamicSecurity(path) {
+	if IsDynamicSecurity(path) {
 		return fmt.Errorf("%s: %w", path, errDynamicSecurity)
 	}
 	return nil
 }
 
-func userFile(text string) *UserFile {
-	f := &UserFile{users: new(btree.Map[string, *User])}
+func userFile(text string) *File {
+	f := &File{users: new(btree.Map[string, *User])}
 	for record := range strings.Lines(text) {
 		name, line, _ := splitRecord(record)
 		switch u, err := parseUser(line); {
@@ -242,17 +255,17 @@ func userFile(text string) *UserFile {
 }
 
 // Len returns the number of users.
-func (f *UserFile) Len() int { return f.users.Len() }
+func (f *File) Len() int { return f.users.Len() }
 
-// UserQuery selects users. Empty fields match all of them.
-type UserQuery struct {
+// Query selects users. Empty fields match all of them.
+type Query struct {
 	After         string // only names that sort after this one
 	Search        string // text within the name
 	Group, Tenant string
 }
 
 // Users returns the valid users that match q, sorted by name. The caller must not modify them.
-func (f *UserFile) Users(q UserQuery) iter.Seq[*User] {
+func (f *File) Users(q Query) iter.Seq[*User] {
 	return func(yield func(*User) bool) {
 		f.users.Ascend(q.After, func(name string, u *User) bool {
 			matches := u != nil && name != q.After && strings.Contains(name, q.Search) &&
@@ -263,7 +276,7 @@ func (f *UserFile) Users(q UserQuery) iter.Seq[*User] {
 }
 
 // Find returns a copy of the user with the given name, or nil if there is none.
-func (f *UserFile) Find(name string) *User {
+func (f *File) Find(name string) *User {
 	if u, _ := f.users.Get(name); u != nil {
 		return new(*u)
 	}
@@ -271,7 +284,7 @@ func (f *UserFile) Find(name string) *User {
 }
 
 // Set validates a user and adds it, replacing any user with the same name.
-func (f *UserFile) Set(u *User) error {
+func (f *File) Set(u *User) error {
 	line := u.String() + "\n"
 	if err := u.Check(); err != nil {
 		return err
@@ -288,7 +301,7 @@ func (f *UserFile) Set(u *User) error {
 }
 
 // Remove deletes a user and reports whether it existed.
-func (f *UserFile) Remove(name string) bool {
+func (f *File) Remove(name string) bool {
 	_, existed := f.users.Delete(name)
 	if existed {
 		f.changes.WriteString(removeRecord + name + "\n")
@@ -298,14 +311,23 @@ func (f *UserFile) Remove(name string) bool {
 
 // Changes returns the lines that repeat the calls of Set and Remove if they are appended to the
 // file.
-func (f *UserFile) Changes() string { return f.changes.String() }
+func (f *File) Changes() string { return f.changes.String() }
 
-// ChangedUsers returns the names in results of UserFile.Changes.
-func ChangedUsers(changes ...string) map[string]bool {
+// ChangedNames returns the names in results of File.Changes.
+func ChangedNames(changes ...string) map[string]bool {
 	names := map[string]bool{}
 	for record := range strings.Lines(strings.Join(changes, "")) {
 		name, _, _ := splitRecord(record)
 		names[name] = true
 	}
 	return names
+}
+
+// Parse returns the users in the text of a password file, keyed by name. The extension of file
+// selects the format.
+func Parse(text, file string) (map[string]*User, error) {
+	if IsDynamicSecurity(file) {
+		return readDynamicSecurity(strings.NewReader(text), file)
+	}
+	return readUsers(strings.NewReader(text), file)
 }

@@ -1,4 +1,4 @@
-package access
+package users
 
 import (
 	"bufio"
@@ -15,7 +15,7 @@ import (
 	"strings"
 )
 
-// ImportMode determines what a UserBatch does with each of its users.
+// ImportMode determines what a Batch does with each of its users.
 type ImportMode string
 
 // The import modes.
@@ -26,7 +26,7 @@ const (
 	ImportRemove ImportMode = "remove" // the user must exist
 )
 
-// ImportOptions configure ReadUserBatch.
+// ImportOptions configure ReadBatch.
 type ImportOptions struct {
 	Mode     ImportMode
 	Generate bool // generate a password for each row without one
@@ -35,20 +35,20 @@ type ImportOptions struct {
 	HexHash string
 }
 
-// UserColumns returns the names of the CSV columns that describe a user completely.
-func UserColumns() []string {
+// Columns returns the names of the CSV columns that describe a user completely.
+func Columns() []string {
 	return []string{"username", "password_hash", "groups", "superuser", "tenant"}
 }
 
-// UserBatch is a change to many users that succeeds or fails as a whole.
-type UserBatch struct {
+// Batch is a change to many users that succeeds or fails as a whole.
+type Batch struct {
 	Mode    ImportMode
-	Columns []string // a subset of UserColumns; an existing user keeps its other fields
-	Rows    []UserRow
+	Columns []string // a subset of Columns; an existing user keeps its other fields
+	Rows    []BatchRow
 }
 
-// UserRow is one user of a UserBatch. With an empty Hash, an existing user keeps its password.
-type UserRow struct {
+// BatchRow is one user of a Batch. With an empty Hash, an existing user keeps its password.
+type BatchRow struct {
 	User
 	Line      int    // in the CSV input; 0 if there is none
 	Generated string // the password, if it was generated
@@ -69,10 +69,10 @@ func (e *BatchError) add(line int, err error) {
 	}
 }
 
-// ReadUserBatch reads users as CSV (RFC 4180), and hashes their passwords as it goes. The first row
-// names the columns: username, and any of password, salt and UserColumns. It returns a BatchError
+// ReadBatch reads users as CSV (RFC 4180), and hashes their passwords as it goes. The first row
+// names the columns: username, and any of password, salt and Columns. It returns a BatchError
 // for invalid input, and otherwise the error of r or ctx.
-func ReadUserBatch(ctx context.Context, r io.Reader, o ImportOptions) (*UserBatch, error) {
+func ReadBatch(ctx context.Context, r io.Reader, o ImportOptions) (*Batch, error) {
 	if !slices.Contains([]ImportMode{ImportCreate, ImportUpdate, ImportUpsert, ImportRemove}, o.Mode) {
 		return nil, BatchError{fmt.Sprintf("invalid mode %q: must be create, update, upsert or remove", o.Mode)}
 	}
@@ -83,7 +83,7 @@ func ReadUserBatch(ctx context.Context, r io.Reader, o ImportOptions) (*UserBatc
 	if mark, _ := buffered.Peek(3); string(mark) == "\ufeff" { // spreadsheets write it
 		_, _ = buffered.Discard(3)
 	}
-	in, b, lines := csv.NewReader(buffered), &UserBatch{Mode: o.Mode}, map[string]int{}
+	in, b, lines := csv.NewReader(buffered), &Batch{Mode: o.Mode}, map[string]int{}
 	var header []string
 	var problems BatchError
 	for len(problems) < maxBatchErrors && (header != nil || problems == nil) {
@@ -99,7 +99,7 @@ func ReadUserBatch(ctx context.Context, r io.Reader, o ImportOptions) (*UserBatc
 				return nil, err
 			}
 		}
-		var row UserRow
+		var row BatchRow
 		row.Line, _ = in.FieldPos(0)
 		if header == nil {
 			header, err = checkHeader(fields)
@@ -119,16 +119,16 @@ func ReadUserBatch(ctx context.Context, r io.Reader, o ImportOptions) (*UserBatc
 	if problems != nil {
 		return nil, problems
 	}
-	b.Columns = slices.DeleteFunc(UserColumns(), func(c string) bool { return c != "password_hash" && !slices.Contains(header, c) })
+	b.Columns = slices.DeleteFunc(Columns(), func(c string) bool { return c != "password_hash" && !slices.Contains(header, c) })
 	return b, nil
 }
 
-// emqxColumns maps the column names of EMQX's user files to those of UserColumns.
+// emqxColumns maps the column names of EMQX's user files to those of Columns.
 var emqxColumns = map[string]string{"user_id": "username", "is_superuser": "superuser"}
 
 // checkHeader does not quote the fields, because they may be a user and a password.
 func checkHeader(fields []string) ([]string, error) {
-	known := append(slices.Insert(UserColumns(), 1, "password"), "salt")
+	known := append(slices.Insert(Columns(), 1, "password"), "salt")
 	for i, name := range fields {
 		name = cmp.Or(emqxColumns[name], name)
 		fields[i] = name
@@ -142,7 +142,7 @@ func checkHeader(fields []string) ([]string, error) {
 	return fields, nil
 }
 
-func (row *UserRow) parse(header, fields []string, o ImportOptions) (err error) {
+func (row *BatchRow) parse(header, fields []string, o ImportOptions) (err error) {
 	const minRandomPassword = 20
 	var password []byte
 	var salt string
@@ -153,7 +153,7 @@ func (row *UserRow) parse(header, fields []string, o ImportOptions) (err error) 
 		case "password":
 			password = []byte(value)
 		case "password_hash":
-			row.Hash = convertFrameworkHash(value)
+			row.Hash = ConvertFrameworkHash(value)
 		case "salt":
 			salt = value
 		case "groups":
@@ -183,7 +183,7 @@ func (row *UserRow) parse(header, fields []string, o ImportOptions) (err error) 
 		if o.HexHash == "" {
 			return errors.New("the hash does not name its algorithm; name it as in millrace user import --hex-hash sha256:suffix")
 		}
-		row.Hash = convertHexHash(o.HexHash, salt, string(row.Hash))
+		row.Hash = ConvertHexHash(o.HexHash, salt, string(row.Hash))
 	case len(password) == 0:
 	case row.Hash != "":
 		return errors.New("set only one of password and password_hash")
@@ -201,7 +201,7 @@ func (row *UserRow) parse(header, fields []string, o ImportOptions) (err error) 
 
 // Apply makes the changes in f. It returns a BatchError if any of them is invalid, and f must then
 // be discarded.
-func (b *UserBatch) Apply(f *UserFile) error {
+func (b *Batch) Apply(f *File) error {
 	var problems BatchError
 	for i := 0; i < len(b.Rows) && len(problems) < maxBatchErrors; i++ {
 		problems.add(b.Rows[i].Line, b.applyRow(f, b.Rows[i].User))
@@ -212,7 +212,7 @@ func (b *UserBatch) Apply(f *UserFile) error {
 	return nil
 }
 
-func (b *UserBatch) applyRow(f *UserFile, u User) error {
+func (b *Batch) applyRow(f *File, u User) error {
 	switch old := f.Find(u.Name); {
 	case b.Mode == ImportRemove && f.Remove(u.Name):
 		return nil
@@ -237,9 +237,9 @@ func (b *UserBatch) applyRow(f *UserFile, u User) error {
 	return f.Set(&u)
 }
 
-// WriteCSV writes the batch for ReadUserBatch, with hashes in place of passwords. Each row keeps
+// WriteCSV writes the batch for ReadBatch, with hashes in place of passwords. Each row keeps
 // its line number.
-func (b *UserBatch) WriteCSV(w io.Writer) error {
+func (b *Batch) WriteCSV(w io.Writer) error {
 	out, line := csv.NewWriter(w), 1
 	_ = out.Write(b.Columns) // the writer keeps its first error
 	for i := range b.Rows {
@@ -252,9 +252,9 @@ func (b *UserBatch) WriteCSV(w io.Writer) error {
 	return out.Error()
 }
 
-// ExportUsers writes users as CSV with the columns UserColumns.
-func ExportUsers(w io.Writer, users iter.Seq[*User]) error {
-	out, columns := csv.NewWriter(w), UserColumns()
+// Export writes users as CSV with the columns Columns.
+func Export(w io.Writer, users iter.Seq[*User]) error {
+	out, columns := csv.NewWriter(w), Columns()
 	_ = out.Write(columns) // the writer keeps its first error
 	for u := range users {
 		if out.Write(u.fields(columns)) != nil {
@@ -269,7 +269,7 @@ func (u *User) fields(columns []string) []string {
 	values := [...]string{u.Name, string(u.Hash), strings.Join(u.Groups, ","), strconv.FormatBool(u.Superuser), cmp.Or(u.Tenant, UnsetTenant)}
 	fields := make([]string, len(columns))
 	for i, name := range columns {
-		fields[i] = values[slices.Index(UserColumns(), name)]
+		fields[i] = values[slices.Index(Columns(), name)]
 	}
 	return fields
 }

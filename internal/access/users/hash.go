@@ -1,4 +1,4 @@
-package access
+package users
 
 import (
 	"crypto/pbkdf2"
@@ -269,16 +269,16 @@ func (h PasswordHash) splitSalt() (before, salt, after string) {
 	return text[:at], text[at:end], text[end:]
 }
 
-// cost returns the prefix of the hash that determines how expensive Verify is: the algorithm and
+// Cost returns the prefix of the hash that determines how expensive Verify is: the algorithm and
 // its parameters.
-func (h PasswordHash) cost() string {
+func (h PasswordHash) Cost() string {
 	before, _, _ := h.splitSalt()
 	return before
 }
 
-// withSalt returns a copy of the hash with a different salt. The new salt is truncated to the
+// WithSalt returns a copy of the hash with a different salt. The new salt is truncated to the
 // length of the old one.
-func (h PasswordHash) withSalt(salt []byte) PasswordHash {
+func (h PasswordHash) WithSalt(salt []byte) PasswordHash {
 	before, old, after := h.splitSalt()
 	if h.isBcrypt() {
 		return PasswordHash(before + hex.EncodeToString(salt)[:len(old)] + after)
@@ -289,8 +289,8 @@ func (h PasswordHash) withSalt(salt []byte) PasswordHash {
 	return PasswordHash(before + text[:min(len(text), len(old)+3)/4*4] + after)
 }
 
-// isFast reports whether Verify takes only microseconds.
-func (h PasswordHash) isFast() bool {
+// IsFast reports whether Verify takes only microseconds.
+func (h PasswordHash) IsFast() bool {
 	return strings.HasPrefix(string(h), "$6$") || strings.HasPrefix(string(h), "$salted$")
 }
 

@@ -1,0 +1,2 @@
+// Package editfile changes password and ACL files atomically, under a lock that processes share.
+package editfile
