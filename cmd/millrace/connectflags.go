@@ -18,6 +18,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/millrace-mq/millrace/internal/cli/pubsub"
 	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -138,8 +139,8 @@ func (cf *connectFlags) applyHostAndPort() error {
 
 // brokers returns the broker addresses to dial. It must be called after the options method, which
 // builds the URL from --host and --port.
-func (cf *connectFlags) brokers(errs io.Writer) *brokerAddresses {
-	return &brokerAddresses{urls: cf.urls, backoff: initialBackoff, errs: errs}
+func (cf *connectFlags) brokers(errs io.Writer) *pubsub.Brokers {
+	return pubsub.NewBrokers(cf.urls, errs)
 }
 
 // protocol returns the MQTT version selected by --mqtt-version, or 0 if the value is invalid.

@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace"
+	"github.com/millrace-mq/millrace/internal/cli/pubsub"
 	"github.com/millrace-mq/millrace/internal/config"
 )
 
@@ -201,7 +202,7 @@ func TestJSONCarriesProperties(t *testing.T) {
 		default:
 		}
 	}
-	var got messageJSON
+	var got pubsub.MessageJSON
 	if err := json.Unmarshal([]byte(out.await(t, "\n")), &got); err != nil {
 		t.Fatal(err)
 	}

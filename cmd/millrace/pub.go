@@ -10,13 +10,14 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/millrace-mq/millrace/internal/cli/pubsub"
 	"github.com/millrace-mq/millrace/internal/node/admin"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/topic"
 )
 
-// pubOptions holds the flags and the state of `millrace pub`.
+// pubOptions holds the flags of `millrace pub`.
 type pubOptions struct {
 	connectFlags
 	qos      uint8
@@ -34,11 +35,6 @@ type pubOptions struct {
 	expiry                                  time.Duration
 	text                                    bool
 	properties                              []string
-
-	payloads chan payloadOrError // closed at the end of the input
-	unacked  []*unackedPublish   // unacknowledged messages, oldest first
-	started  bool                // true after the first publish
-	report   func(*client.Token) error
 }
 
 func pubCommand() *cobra.Command {
@@ -119,14 +115,21 @@ func (o *pubOptions) run(c *cobra.Command, args []string) error {
 	if err != nil {
 		return err
 	}
-	if o.report, err = o.reporter(args[0], c.OutOrStdout()); err != nil {
+	report, err := o.reporter(args[0], c.OutOrStdout())
+	if err != nil {
 		return err
 	}
 	ctx, stop := interruptible(c)
 	defer stop()
-	o.payloads = make(chan payloadOrError)
-	go o.readPayloads(ctx, next) // exits at the end of the input, or with the process
-	return o.publishWithReconnect(ctx, options, o.brokers(c.ErrOrStderr()), template)
+	publisher := pubsub.Publisher{
+		Next:        next,
+		Report:      report,
+		Interval:    o.interval,
+		Timeout:     o.timeout,
+		Reconnect:   o.lines,
+		KeepSession: o.flags.Changed("session-expiry") || o.flags.Changed("clean-start"),
+	}
+	return publisher.Run(ctx, options, o.brokers(c.ErrOrStderr()), template)
 }
 
 // template validates the flags and builds the PUBLISH packet, without a payload.

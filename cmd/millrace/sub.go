@@ -8,18 +8,18 @@ import (
 	"io"
 	"math"
 	"slices"
-	"strconv"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"github.com/millrace-mq/millrace/internal/cli/pubsub"
+	"github.com/millrace-mq/millrace/internal/history"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
-	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/topic"
 )
 
-// subOptions holds the flags and the state of `millrace sub`.
+// subOptions holds the flags of `millrace sub`.
 type subOptions struct {
 	connectFlags
 	qos               uint8
@@ -40,11 +40,6 @@ type subOptions struct {
 	properties        []string
 	code              uint8
 	since             pastTimeFlag
-
-	write      func(p *mqtt.Publish) error
-	warnings   io.Writer // receives warnings about history gaps
-	subscribed bool      // true after the first successful SUBSCRIBE
-	seen       int
 }
 
 func subCommand() *cobra.Command {
@@ -62,7 +57,7 @@ warns about gaps in the history on standard error. After a reconnect it resumes 
 before the last message, so some messages may be printed twice.
 
 Placeholders for --format:
-` + formatHelp,
+` + pubsub.FormatHelp,
 		Example: `  millrace sub '#'
   millrace sub -t -q 1 'readings/+' 'alerts/#'
   millrace sub --since 10m 'sensors/#'                       # replay history, then live messages
@@ -122,10 +117,10 @@ func (o *subOptions) run(c *cobra.Command, filters []string) error {
 		return err
 	}
 	out := bufio.NewWriter(c.OutOrStdout())
-	if o.write, err = o.writer(out); err != nil {
+	write, err := o.writer(out)
+	if err != nil {
 		return err
 	}
-	o.warnings = c.ErrOrStderr()
 	ctx, stop := interruptible(c)
 	defer stop()
 	if o.duration > 0 {
@@ -133,9 +128,19 @@ func (o *subOptions) run(c *cobra.Command, filters []string) error {
 		defer cancel()
 		ctx = limited
 	}
-	options.Session = client.NewSession()
-	options.ManualAck = true
-	err = o.receiveWithReconnect(ctx, options, o.brokers(c.ErrOrStderr()), subscribe, out)
+	subscriber := pubsub.Subscriber{
+		Write:        func(p *mqtt.Publish) error { return errors.Join(write(p), out.Flush()) },
+		ReportGap:    func(gap history.GapNotice) { warnAboutGap(c.ErrOrStderr(), gap) },
+		Timeout:      o.timeout,
+		Reconnect:    o.reconnect,
+		Since:        o.since.Time,
+		SkipRetained: o.noRetained && !o.retainAsPublished,
+		AckCode:      mqtt.ReasonCode(o.code),
+		Count:        o.count,
+		UntilNow:     o.untilNow,
+		RetainedOnly: o.retainedOnly,
+	}
+	err = subscriber.Run(ctx, options, o.brokers(c.ErrOrStderr()), subscribe)
 	if err != nil && o.retainedOnly && ctx.Err() != nil {
 		err = errors.New("stopped before the end of the retained messages, so the output may be incomplete; only Millrace brokers send an end marker")
 	} else if err != nil && ctx.Err() != nil {
@@ -170,7 +175,7 @@ func (o *subOptions) buildSubscribe(filters []string) (*mqtt.Subscribe, error) {
 	handling := o.retainHandling
 	if o.noRetained {
 		// Retain Handling 2 tells the broker not to send retained messages. MQTT 3.1.1 lacks this
-		// option, so the receive method also filters them out.
+		// option, so the subscriber also filters them out.
 		handling = 2
 	}
 	for _, f := range filters {
@@ -201,7 +206,7 @@ func (o *subOptions) writer(out *bufio.Writer) (func(p *mqtt.Publish) error, err
 	case format != "" && (o.output != "text" || o.topics):
 		return nil, errors.New("--format cannot be combined with --output or --topics")
 	case o.output == "json":
-		return func(p *mqtt.Publish) error { return writeJSON(out, newMessageJSON(p, time.Now())) }, nil
+		return func(p *mqtt.Publish) error { return writeJSON(out, pubsub.NewMessageJSON(p, time.Now())) }, nil
 	case o.output == "raw":
 		return func(p *mqtt.Publish) error { _, err := out.Write(p.Payload); return err }, nil
 	case o.output != "text":
@@ -211,106 +216,12 @@ func (o *subOptions) writer(out *bufio.Writer) (func(p *mqtt.Publish) error, err
 	case format == "":
 		format = "%p"
 	}
-	l, err := parseOutputFormat(format)
-	return func(p *mqtt.Publish) error { return l.write(out, p, time.Now()) }, err
+	l, err := pubsub.ParseFormat(format)
+	return func(p *mqtt.Publish) error { return l.Write(out, p, time.Now()) }, err
 }
 
-// receiveWithReconnect prints messages until the command is done, reconnecting as needed. It does
-// not retry if the first connection fails before the subscription is established.
-func (o *subOptions) receiveWithReconnect(ctx context.Context, options client.Options, at *brokerAddresses, s *mqtt.Subscribe, out *bufio.Writer) error {
-	for {
-		conn, err := at.dial(ctx, options)
-		if err == nil {
-			if err = o.receive(ctx, conn, s, out); err != nil {
-				_ = conn.Disconnect(nil) // err already reports a lost connection
-			}
-		}
-		var local *outputError
-		switch {
-		case err == nil || ctx.Err() != nil:
-			return ctx.Err()
-		case errors.As(err, &local):
-			return local.err
-		case !o.subscribed || !o.reconnect || isPermanentError(err):
-			return err
-		}
-		if err := at.waitToReconnect(ctx, err); err != nil {
-			return err
-		}
-	}
-}
-
-// outputError is a failure to print a message or to acknowledge the last message. After such an
-// error, the command exits instead of reconnecting.
-type outputError struct{ err error }
-
-func (o *outputError) Error() string { return o.err.Error() }
-
-// untilNowIdleTimeout is how long --until-now waits for another message before it exits.
-const untilNowIdleTimeout = 2 * time.Second
-
-// next waits for the next message. With --until-now, it gives up after untilNowIdleTimeout.
-func (o *subOptions) next(ctx context.Context, conn *client.Client) (*mqtt.Publish, error) {
-	if o.untilNow {
-		limit, cancel := context.WithTimeout(ctx, untilNowIdleTimeout)
-		defer cancel()
-		ctx = limit
-	}
-	return conn.Receive(ctx)
-}
-
-// storedAfter reports whether the queue stored p after the given time. The publisher may have set
-// its own "timestamp" user property. storedAfter reads the first property of that name, because the
-// queue puts its own properties before the publisher's.
-func storedAfter(p *mqtt.Publish, moment time.Time) bool {
-	if r := newMessageJSON(p, moment); r.Properties != nil {
-		for _, u := range r.Properties.User {
-			if u.Key == "timestamp" {
-				ms, err := strconv.ParseInt(u.Value, 10, 64)
-				return err == nil && ms > moment.UnixMilli()
-			}
-		}
-	}
-	return false
-}
-
-// receive subscribes and prints messages until --count, --until-now or --retained-only is
-// satisfied, or the connection is lost. If it returns nil, it has already disconnected.
-func (o *subOptions) receive(ctx context.Context, conn *client.Client, s *mqtt.Subscribe, out *bufio.Writer) error {
-	limit, cancel := context.WithTimeout(ctx, o.timeout)
-	err := conn.SubscribeAll(limit, o.withReplayStart(s))
-	cancel()
-	if err != nil {
-		return err
-	}
-	o.subscribed = true
-	began := time.Now()
-	for {
-		p, err := o.next(ctx, conn)
-		if o.untilNow && ctx.Err() == nil && (errors.Is(err, context.DeadlineExceeded) || err == nil && storedAfter(p, began)) {
-			return conn.Disconnect(nil) // leave p unacknowledged for other consumers
-		}
-		if err != nil {
-			return err
-		}
-		if o.retainedOnly && string(p.Topic) == message.EndMarkerTopic {
-			return conn.Disconnect(nil)
-		}
-		if !o.handleGapNotice(p) && (!o.noRetained || !p.Retain || o.retainAsPublished) {
-			o.advanceReplayStart(p)
-			if err := errors.Join(o.write(p), out.Flush()); err != nil {
-				return &outputError{err}
-			}
-			o.seen++
-			if o.seen == o.count {
-				if err := conn.AckLast(p, mqtt.ReasonCode(o.code)); err != nil {
-					return &outputError{fmt.Errorf("failed to acknowledge the last message: %w", err)}
-				}
-				return nil
-			}
-		}
-		if err := conn.Ack(p, mqtt.ReasonCode(o.code)); err != nil {
-			return err
-		}
-	}
+// warnAboutGap prints a warning about a gap in the history.
+func warnAboutGap(w io.Writer, gap history.GapNotice) {
+	_, _ = fmt.Fprintf(w, "%s: messages from %s to %s may be missing: %s\n",
+		printable(gap.Filter), gap.Since.Local().Format(time.DateTime), gap.Until.Local().Format(time.DateTime), printable(gap.Detail))
 }

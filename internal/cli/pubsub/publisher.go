@@ -1,4 +1,4 @@
-package main
+package pubsub
 
 import (
 	"cmp"
@@ -15,6 +15,20 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
+// Publisher publishes a sequence of payloads. Set its fields, and then call Run once.
+type Publisher struct {
+	Next        func() ([]byte, error)    // returns the next payload, or io.EOF after the last
+	Report      func(*client.Token) error // called for each accepted message, in order
+	Interval    time.Duration             // delay between messages
+	Timeout     time.Duration             // for each acknowledgement
+	Reconnect   bool                      // resend unacknowledged messages on a new connection
+	KeepSession bool                      // the user chose the session options, so never delete it
+
+	payloads chan payloadOrError // closed at the end of the input
+	unacked  []*unackedPublish   // unacknowledged messages, oldest first
+	started  bool                // true after the first publish
+}
+
 // payloadOrError is the next payload to publish, or the error from reading it.
 type payloadOrError struct {
 	bytes []byte
@@ -29,15 +43,15 @@ type unackedPublish struct {
 
 // readPayloads sends payloads to the payloads channel until the input ends, a read fails or ctx is
 // canceled. It runs in its own goroutine so that a blocked read does not hide a lost connection.
-func (o *pubOptions) readPayloads(ctx context.Context, next func() ([]byte, error)) {
-	defer close(o.payloads)
+func (pub *Publisher) readPayloads(ctx context.Context) {
+	defer close(pub.payloads)
 	for {
-		b, err := next()
+		b, err := pub.Next()
 		if err == io.EOF {
 			return
 		}
 		select {
-		case o.payloads <- payloadOrError{b, err}:
+		case pub.payloads <- payloadOrError{b, err}:
 		case <-ctx.Done():
 			return
 		}
@@ -47,19 +61,21 @@ func (o *pubOptions) readPayloads(ctx context.Context, next func() ([]byte, erro
 	}
 }
 
-// publishWithReconnect publishes until the broker has accepted all messages. With --lines, it
+// Run publishes until the broker has accepted all messages. With Reconnect, it
 // reconnects as often as needed, provided that the first connection succeeded.
-func (o *pubOptions) publishWithReconnect(ctx context.Context, options client.Options, at *brokerAddresses, template *mqtt.Publish) error {
-	kept := o.lines && o.qos == 2 // QoS 2 deduplication needs a persistent session
+func (pub *Publisher) Run(ctx context.Context, options client.Options, at *Brokers, template *mqtt.Publish) error {
+	pub.payloads = make(chan payloadOrError)
+	go pub.readPayloads(ctx)                   // exits at the end of the input, or with the process
+	kept := pub.Reconnect && template.QoS == 2 // QoS 2 deduplication needs a persistent session
 	if kept {
 		requestPersistentSession(&options)
 	}
 	for first := true; ; first = false {
 		conn, err := at.dial(ctx, options)
 		if err == nil {
-			err = o.publish(ctx, conn, template)
+			err = pub.publish(ctx, conn, template)
 			if err == nil || ctx.Err() != nil {
-				return errors.Join(err, o.disconnect(ctx, conn, options, at, kept))
+				return errors.Join(err, pub.disconnect(ctx, conn, options, at, kept))
 			}
 			_ = conn.Disconnect(nil) // report the publish error instead
 		}
@@ -67,12 +83,12 @@ func (o *pubOptions) publishWithReconnect(ctx context.Context, options client.Op
 		if conn != nil {
 			mends = errors.As(err, new(*connectionLostError))
 		}
-		if !mends || !o.lines || isPermanentError(err) {
+		if !mends || !pub.Reconnect || isPermanentError(err) {
 			return err
 		}
 		options.CleanStart = options.CleanStart && !kept
 		if err := at.waitToReconnect(ctx, err); err != nil {
-			return fmt.Errorf("%w: %d messages were not acknowledged", err, len(o.unacked))
+			return fmt.Errorf("%w: %d messages were not acknowledged", err, len(pub.unacked))
 		}
 	}
 }
@@ -91,8 +107,8 @@ func requestPersistentSession(o *client.Options) {
 
 // disconnect closes the connection. If pub requested a persistent session only so that it could
 // resume after a reconnect, disconnect also deletes that session.
-func (o *pubOptions) disconnect(ctx context.Context, conn *client.Client, options client.Options, at *brokerAddresses, kept bool) error {
-	if !kept || o.flags.Changed("session-expiry") || o.flags.Changed("clean-start") || ctx.Err() != nil {
+func (pub *Publisher) disconnect(ctx context.Context, conn *client.Client, options client.Options, at *Brokers, kept bool) error {
+	if !kept || pub.KeepSession || ctx.Err() != nil {
 		return conn.Disconnect(nil)
 	}
 	if options.Version != mqtt.V311 {
@@ -129,25 +145,25 @@ func wrapIfConnectionLost(conn *client.Client, err error) error {
 
 // publish resends the messages left unacknowledged by an earlier connection, then publishes the
 // remaining input. Messages are pipelined, and acknowledgements are processed in order.
-func (o *pubOptions) publish(ctx context.Context, conn *client.Client, template *mqtt.Publish) error {
-	if err := o.resend(ctx, conn); err != nil {
+func (pub *Publisher) publish(ctx context.Context, conn *client.Client, template *mqtt.Publish) error {
+	if err := pub.resend(ctx, conn); err != nil {
 		return wrapIfConnectionLost(conn, err)
 	}
 	for {
-		p, more, err := o.next(ctx, conn)
+		p, more, err := pub.next(ctx, conn)
 		if err != nil || !more {
 			return err
 		}
-		if o.started && o.interval > 0 {
-			if !clock.Sleep(ctx, o.interval) {
+		if pub.started && pub.Interval > 0 {
+			if !clock.Sleep(ctx, pub.Interval) {
 				return ctx.Err()
 			}
 		}
-		o.started = true
+		pub.started = true
 		s := &unackedPublish{m: new(mqtt.Publish)}
 		*s.m = *template
 		s.m.Payload = p
-		o.unacked = append(o.unacked, s)
+		pub.unacked = append(pub.unacked, s)
 		if s.token, err = conn.Start(ctx, s.m); err != nil {
 			return wrapIfConnectionLost(conn, err)
 		}
@@ -157,9 +173,9 @@ func (o *pubOptions) publish(ctx context.Context, conn *client.Client, template 
 // resend retransmits the messages left unacknowledged by an earlier connection. QoS 2 messages that
 // the broker may already hold must keep their packet identifiers. These messages are sent first,
 // before another message can be assigned one of their identifiers.
-func (o *pubOptions) resend(ctx context.Context, conn *client.Client) (err error) {
+func (pub *Publisher) resend(ctx context.Context, conn *client.Client) (err error) {
 	var anew []*unackedPublish
-	for _, s := range o.unacked {
+	for _, s := range pub.unacked {
 		switch {
 		case s.answered(ctx):
 		case s.m.QoS == 2 && s.token != nil && (s.token.Released() || conn.Connack().SessionPresent):
@@ -202,13 +218,13 @@ func (p *unackedPublish) done() <-chan struct{} {
 
 // next waits for the next payload and processes acknowledgements in the meantime. At the end of the
 // input, it waits for all outstanding acknowledgements and returns false as its bool result.
-func (o *pubOptions) next(ctx context.Context, conn *client.Client) (p []byte, more bool, err error) {
-	payloads := o.payloads
+func (pub *Publisher) next(ctx context.Context, conn *client.Client) (p []byte, more bool, err error) {
+	payloads := pub.payloads
 	for {
 		var answered <-chan struct{}
 		var late <-chan time.Time
-		if len(o.unacked) > 0 {
-			answered, late = o.unacked[0].done(), time.After(o.timeout)
+		if len(pub.unacked) > 0 {
+			answered, late = pub.unacked[0].done(), time.After(pub.Timeout)
 		} else if payloads == nil {
 			return nil, false, nil
 		}
@@ -219,15 +235,15 @@ func (o *pubOptions) next(ctx context.Context, conn *client.Client) (p []byte, m
 			}
 			payloads = nil
 		case <-answered:
-			if err := o.unacked[0].token.Wait(ctx); err != nil {
+			if err := pub.unacked[0].token.Wait(ctx); err != nil {
 				return nil, false, wrapIfConnectionLost(conn, err)
 			}
-			if err := o.report(o.unacked[0].token); err != nil {
+			if err := pub.Report(pub.unacked[0].token); err != nil {
 				return nil, false, err
 			}
-			o.unacked = o.unacked[1:]
+			pub.unacked = pub.unacked[1:]
 		case <-late:
-			return nil, false, &connectionLostError{fmt.Errorf("the broker did not acknowledge a publish within %v", o.timeout)}
+			return nil, false, &connectionLostError{fmt.Errorf("the broker did not acknowledge a publish within %v", pub.Timeout)}
 		case <-conn.Done():
 			return nil, false, &connectionLostError{conn.Err()}
 		case <-ctx.Done():

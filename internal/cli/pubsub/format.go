@@ -1,4 +1,4 @@
-package main
+package pubsub
 
 import (
 	"encoding/hex"
@@ -13,9 +13,9 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// messageJSON is a message in -o json output. Payload is set for text, and PayloadBase64 for binary
+// MessageJSON is a message in -o json output. Payload is set for text, and PayloadBase64 for binary
 // data.
-type messageJSON struct {
+type MessageJSON struct {
 	Time          string            `json:"time"`
 	Topic         string            `json:"topic"`
 	QoS           byte              `json:"qos"`
@@ -26,9 +26,9 @@ type messageJSON struct {
 	Properties    *admin.Properties `json:"properties,omitempty"`
 }
 
-// newMessageJSON converts a message received at time now to its JSON form.
-func newMessageJSON(p *mqtt.Publish, now time.Time) messageJSON {
-	r := messageJSON{
+// NewMessageJSON converts a message received at time now to its JSON form.
+func NewMessageJSON(p *mqtt.Publish, now time.Time) MessageJSON {
+	r := MessageJSON{
 		Time: now.Format(time.RFC3339Nano), Topic: string(p.Topic), QoS: p.QoS, Retain: p.Retain, Dup: p.Dup,
 		Properties: admin.PropertiesOf(&p.Properties),
 	}
@@ -36,22 +36,16 @@ func newMessageJSON(p *mqtt.Publish, now time.Time) messageJSON {
 	return r
 }
 
-// writeJSON writes v as one line of JSON.
-func writeJSON(w io.Writer, v any) error {
-	e := json.NewEncoder(w)
-	e.SetEscapeHTML(false)
-	return e.Encode(v)
-}
-
-const formatHelp = `  %t topic               %p payload             %x payload in hex
+// FormatHelp lists the placeholders of a Format.
+const FormatHelp = `  %t topic               %p payload             %x payload in hex
   %l payload length      %q QoS                 %r retain flag (0 or 1)
   %d DUP flag (0 or 1)   %c content type        %R response topic
   %D correlation data    %E expiry in seconds   %P user properties
   %I time (RFC 3339)     %U Unix time           %j whole message as JSON
   %% a percent sign      \n newline             \t tab`
 
-// outputFormat is a parsed --format.
-type outputFormat []func(w *strings.Builder, p *mqtt.Publish, now time.Time)
+// Format is a parsed --format.
+type Format []func(w *strings.Builder, p *mqtt.Publish, now time.Time)
 
 var verbs = map[byte]func(w *strings.Builder, p *mqtt.Publish, now time.Time){
 	't': func(w *strings.Builder, p *mqtt.Publish, _ time.Time) { w.Write(p.Topic) },
@@ -77,9 +71,9 @@ var verbs = map[byte]func(w *strings.Builder, p *mqtt.Publish, now time.Time){
 		w.WriteString(strconv.FormatInt(now.Unix(), 10))
 	},
 	'j': func(w *strings.Builder, p *mqtt.Publish, now time.Time) {
-		text, err := json.Marshal(newMessageJSON(p, now))
+		text, err := json.Marshal(NewMessageJSON(p, now))
 		if err != nil {
-			panic(err) // messageJSON can always be marshaled
+			panic(err) // MessageJSON can always be marshaled
 		}
 		w.Write(text)
 	},
@@ -101,10 +95,10 @@ func digit(b bool) byte {
 	return '0'
 }
 
-// parseOutputFormat parses the template of the --format flag.
-func parseOutputFormat(text string) (outputFormat, error) {
+// ParseFormat parses the template of the --format flag.
+func ParseFormat(text string) (Format, error) {
 	text = strings.NewReplacer(`\\`, `\`, `\n`, "\n", `\t`, "\t").Replace(text)
-	var l outputFormat
+	var l Format
 	for text != "" {
 		plain, rest, found := strings.Cut(text, "%")
 		if plain != "" {
@@ -114,7 +108,7 @@ func parseOutputFormat(text string) (outputFormat, error) {
 			break
 		}
 		if rest == "" || verbs[rest[0]] == nil {
-			return nil, fmt.Errorf("invalid --format: unknown placeholder %%%.1s; valid placeholders are:\n%s", rest, formatHelp)
+			return nil, fmt.Errorf("invalid --format: unknown placeholder %%%.1s; valid placeholders are:\n%s", rest, FormatHelp)
 		}
 		l = append(l, verbs[rest[0]])
 		text = rest[1:]
@@ -122,8 +116,8 @@ func parseOutputFormat(text string) (outputFormat, error) {
 	return l, nil
 }
 
-// write formats p and writes it to w, followed by a newline.
-func (f outputFormat) write(w io.Writer, p *mqtt.Publish, now time.Time) error {
+// Write formats p and writes it to w, followed by a newline.
+func (f Format) Write(w io.Writer, p *mqtt.Publish, now time.Time) error {
 	var b strings.Builder
 	for _, part := range f {
 		part(&b, p, now)

@@ -1,4 +1,4 @@
-package main
+package pubsub
 
 import (
 	"context"
@@ -13,11 +13,16 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// brokerAddresses holds the URLs of a broker's nodes and the reconnect backoff.
-type brokerAddresses struct {
+// Brokers holds the URLs of a broker's nodes and the reconnect backoff.
+type Brokers struct {
 	urls    []string      // in the order they will be tried
 	backoff time.Duration // backoff before the next pass over urls
 	errs    io.Writer     // receives reconnect notices
+}
+
+// NewBrokers returns the addresses to dial, in order. Reconnect notices are written to errs.
+func NewBrokers(urls []string, errs io.Writer) *Brokers {
+	return &Brokers{urls: urls, backoff: initialBackoff, errs: errs}
 }
 
 // Reconnect backoff between passes over all URLs. Up to 50% jitter is added so that clients do not
@@ -31,7 +36,7 @@ const (
 
 // dial tries the URLs in order and returns the first successful connection. The next call starts
 // with the URL after the successful one.
-func (b *brokerAddresses) dial(ctx context.Context, o client.Options) (*client.Client, error) {
+func (b *Brokers) dial(ctx context.Context, o client.Options) (*client.Client, error) {
 	var all []error
 	for i, url := range b.urls {
 		o.URL = url
@@ -54,7 +59,7 @@ func (b *brokerAddresses) dial(ctx context.Context, o client.Options) (*client.C
 
 // waitToReconnect prints why the connection failed, sleeps for the current backoff, and increases
 // the backoff.
-func (b *brokerAddresses) waitToReconnect(ctx context.Context, why error) error {
+func (b *Brokers) waitToReconnect(ctx context.Context, why error) error {
 	delay := b.backoff + rand.N(b.backoff/2)
 	fmt.Fprintf(b.errs, "millrace: %v; reconnecting in %v\n", why, delay.Round(10*time.Millisecond))
 	if !clock.Sleep(ctx, delay) {

@@ -1,4 +1,4 @@
-package main
+package pubsub
 
 import (
 	"encoding/json"
@@ -12,15 +12,15 @@ import (
 )
 
 // withReplayStart returns a copy of s that requests a history replay from the time given by
-// --since. It returns s itself if --since is not set. The start time is sent as a relative duration
+// Since. It returns s itself if Since is not set. The start time is sent as a relative duration
 // because the broker's clock may differ from the local one.
-func (o *subOptions) withReplayStart(s *mqtt.Subscribe) *mqtt.Subscribe {
-	if o.since.IsZero() {
+func (sub *Subscriber) withReplayStart(s *mqtt.Subscribe) *mqtt.Subscribe {
+	if sub.Since.IsZero() {
 		return s
 	}
 	with := *s
 	with.Properties.User = slices.Clone(s.Properties.User)
-	with.Properties.AddUser(history.SinceProperty, fmt.Sprint(max(0, time.Since(o.since.Time).Milliseconds())+1, "ms"))
+	with.Properties.AddUser(history.SinceProperty, fmt.Sprint(max(0, time.Since(sub.Since).Milliseconds())+1, "ms"))
 	return &with
 }
 
@@ -28,10 +28,10 @@ func (o *subOptions) withReplayStart(s *mqtt.Subscribe) *mqtt.Subscribe {
 // before the last printed message.
 const replayOverlap = 2 * time.Second
 
-// advanceReplayStart records that p has been received. If --since is set, the replay after the next
+// advanceReplayStart records that p has been received. If Since is set, the replay after the next
 // reconnect starts replayOverlap before the time of p. The start time never moves backward.
-func (o *subOptions) advanceReplayStart(p *mqtt.Publish) {
-	if o.since.IsZero() {
+func (sub *Subscriber) advanceReplayStart(p *mqtt.Publish) {
+	if sub.Since.IsZero() {
 		return
 	}
 	at := time.Now()
@@ -41,19 +41,18 @@ func (o *subOptions) advanceReplayStart(p *mqtt.Publish) {
 		}
 	}
 	at = at.Add(-replayOverlap)
-	if at.After(o.since.Time) {
-		o.since.Time = at
+	if at.After(sub.Since) {
+		sub.Since = at
 	}
 }
 
-// handleGapNotice reports whether p is a notice of a gap in the history. If so, it prints a
-// warning.
-func (o *subOptions) handleGapNotice(p *mqtt.Publish) bool {
+// handleGapNotice reports whether p is a notice of a gap in the history. If so, it calls
+// ReportGap.
+func (sub *Subscriber) handleGapNotice(p *mqtt.Publish) bool {
 	var gap history.GapNotice
 	if string(p.Topic) != history.GapTopic || json.Unmarshal(p.Payload, &gap) != nil {
 		return false
 	}
-	_, _ = fmt.Fprintf(o.warnings, "%s: messages from %s to %s may be missing: %s\n",
-		printable(gap.Filter), gap.Since.Local().Format(time.DateTime), gap.Until.Local().Format(time.DateTime), printable(gap.Detail))
+	sub.ReportGap(gap)
 	return true
 }
