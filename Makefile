@@ -34,7 +34,7 @@ export GO
 export PATH := $(PATH):$(CURDIR)/bin/deps/bin:$(CURDIR)/bin/conda/bin
 
 .DEFAULT_GOAL := help
-.PHONY: help build run demo image deb release release-test deps test test-short test-full test-slow test-variants race lint fuzz docs site page cover bench crash pages kubernetes upgrade storm soak bridge-proof postgres-proof chaos scenarios powerloss simulate simulate-new replay profile pgo ci clean
+.PHONY: help build run demo image deb release release-test deps test test-short test-full test-long test-slow test-variants race lint fuzz docs site page cover bench kubernetes simulate simulate-new replay profile pgo ci clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -89,7 +89,7 @@ test-variants: ## run the tests that need another build configuration: planted l
 	[ "$$($(GO) env GOOS)/$$($(GO) env GOARCH)" != linux/amd64 ] || GOARCH=386 $(GO) test -count=1 ./internal/config
 
 # These targets run tests of the full suite (see test/tier).
-test-slow test-variants release-test scenarios crash kubernetes pages upgrade storm soak powerloss: export MILLRACE_TEST_TIER = full
+test-slow test-variants release-test kubernetes: export MILLRACE_TEST_TIER = full
 
 # Tests that start many processes take minutes with the race detector, so `make race` skips them. Select them
 # explicitly, as in `make race RACE=./test/cluster`.
@@ -118,26 +118,12 @@ cover: ## report statement coverage per package
 bench: ## run the benchmark WORKLOAD with optional ARGS; without WORKLOAD, list the benchmarks
 	@BIN=$(BIN) tools/bench/run '$(WORKLOAD)' $(ARGS)
 
-scenarios: ## run all fault scenarios on real nodes: kills, pauses, network partitions, slowdowns and disk faults (several minutes)
-	$(GO) test -v -count 1 ./test/scenario
-
-KILLS ?= 200
-crash: ## kill a node under load KILLS times and verify the recovered data (SEED=n repeats the kill times of an earlier run)
-	MILLRACE_TEST_SEED=$(SEED) $(GO) test ./test/crash -v -count 1 -timeout 60m -run TestKills -kills $(KILLS)
+test-long: ## run the long test NAME, such as storm or soak; without NAME, list the tests
+	@BIN=$(BIN) scripts/test-long '$(NAME)'
 
 OLD ?= HEAD
 kubernetes: ## test Helm install, upgrade, drain, scaling and restore under load on a local Kubernetes cluster (needs root; 5 minutes)
 	$(GO) test -v -count 1 -timeout 30m -run TestKubernetes ./test/kubernetes -kubernetes $(ARGS)
-
-pages: deps ## check that eight idle MQTT.js clients behind nginx stay connected for 5 minutes
-	$(GO) test -v -count 1 -run TestIdlePages ./test/proxies -idle 5m
-
-upgrade: ## test a rolling upgrade under load to a build with one more feature level (FROM=commit: start from that commit)
-	$(GO) test ./test/cluster -v -count 1 -timeout 20m -run 'TestUpgrade$$' -old $(or $(FROM),.)
-
-SESSIONS ?= 100000
-storm: ## test a reconnect storm: kill one of three nodes, reconnect SESSIONS sessions at once and check that each receives its message
-	$(GO) test ./test/cluster -v -count 1 -timeout 30m -run 'TestStorm$$' -sessions $(SESSIONS)
 
 MINUTES ?= 200
 simulate: ## search MINUTES simulated minutes for violated delivery guarantees (SEED=60000000 SCHEDULE=0: first case; SCHEDULES=2: per seed; SEEDS=n replaces MINUTES)
@@ -149,26 +135,6 @@ simulate-new: ## run a short simulation search with seeds that change every day
 replay: ## run one case of the simulation and print its digest (SEED=n SCHEDULE=k; optional: TRACE=file, SHRINK=30s)
 	@test -n "$(SEED)" || { echo "replay: SEED is not set; run, for example, make replay SEED=60000000 SCHEDULE=0" >&2; exit 2; }
 	@$(GO) run ./tools/simulate -replay -seed $(SEED) -schedule $(or $(SCHEDULE),0) -trace '$(TRACE)' -shrink $(or $(SHRINK),0s)
-
-SOAK ?= 90m
-soak: deps ## run three nodes under mixed load and faults for SOAK, check for loss and leaks, and plot bin/soak.svg
-	$(GO) test ./test/cluster -v -count 1 -timeout 0 -run 'TestSoak$$' -soak $(SOAK) -soak-plot $(CURDIR)/bin/soak.svg
-
-HOURS ?= 1
-chaos: build ## kill, pause and restart nodes under load for HOURS hours
-	$(BIN) verify --minutes $$(awk 'BEGIN { print 60 * $(HOURS) }')
-
-MESSAGES ?= 10000000
-bridge-proof: build ## bridge MESSAGES messages in both directions while killing nodes and interrupting the network
-	$(BIN) verify --connectors --messages $(MESSAGES) --rate 20000 --rest 3s
-
-ROWS ?= 1000000
-postgres-proof: deps ## send ROWS messages through three nodes into PostgreSQL while killing nodes and killing, failing over and restoring the database, and count the rows
-	MILLRACE_TEST_MESSAGES=$(ROWS) $(GO) test -count=1 -v -timeout 60m -run TestPostgresGetsEachMessageOnce ./test/cluster
-
-CUTS ?= -1
-powerloss: ## simulate a power loss at every disk write of a node's workload (CUTS=24 tests only 24 of the writes)
-	MILLRACE_TEST_SEED=$(SEED) $(GO) test ./test/crash -v -count 1 -timeout 30m -run TestPowerLoss -cuts $(CUTS)
 
 SCENARIO ?= fanout
 profile: ## profile the broker under SCENARIO and write the profiles and a summary to profiles/SCENARIO

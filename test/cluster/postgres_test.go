@@ -60,8 +60,8 @@ func (no *nodes) tryPublishNumbers(ctx context.Context, node, first, end int) er
 }
 
 // Every message becomes exactly one row while nodes are killed or frozen and the database crashes,
-// fails over to a standby that lags, or is restored from a dump. `make postgres-proof` runs this
-// test with a million messages.
+// fails over to a standby that lags, or is restored from a dump.
+// `make test-long NAME=postgres-proof` runs this test with a million messages.
 func TestPostgresGetsEachMessageOnce(t *testing.T) {
 	total, _ := strconv.Atoi(os.Getenv("MILLRACE_TEST_MESSAGES"))
 	total = cmp.Or(total, tier.Choose(12_000, 100_000))

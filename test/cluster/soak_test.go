@@ -35,8 +35,8 @@ var soakSettings = []string{
 	"connectors.db.out={from: $tenants/+/telemetry/+, to: readings, columns: {id: id, n: payload.n}}",
 }
 
-// Under mixed load and faults, no acknowledged message is lost and no resource leaks. `make soak`
-// runs this test for 90 minutes.
+// Under mixed load and faults, no acknowledged message is lost and no resource leaks.
+// `make test-long NAME=soak` runs this test for 90 minutes.
 func TestSoak(t *testing.T) {
 	tier.SkipInGate(t, "runs for at least a minute")
 	db := database.StartPostgres(t)

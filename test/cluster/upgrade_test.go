@@ -29,7 +29,7 @@ var old = flag.String("old", "", "the `commit` that TestUpgrade upgrades from, o
 // After each restart, every node creates and alters a queue.
 func TestUpgrade(t *testing.T) {
 	if *old == "" {
-		t.Skip("make upgrade")
+		t.Skip("make test-long NAME=upgrade")
 	}
 	before, now := buildOld(t, *old), buildProgram(t, "../..", "nextlevel")
 	ctx, cancel := context.WithTimeout(t.Context(), 5*testTimeout)

@@ -10,7 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/test/tier"
 )
 
-// This is a small version of make bridge-proof, which sends ten million messages.
+// This is a small version of make test-long NAME=bridge-proof, which sends ten million messages.
 func TestShortBridgeProof(t *testing.T) {
 	tier.SkipInGate(t, "waits for servers, retries or restarts")
 	program, err := process.Binary()

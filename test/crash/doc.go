@@ -27,8 +27,8 @@
 //
 // power_test.go runs a complete node in the test process on simulated disks, one for the log and
 // one for the session state. Both lose power during a chosen write of the workload, and the node
-// restarts from the data that was synced. A normal test run tries a few writes; make powerloss
-// tries all of them.
+// restarts from the data that was synced. A normal test run tries a few writes;
+// make test-long NAME=powerloss tries all of them.
 //
 // # Full disk
 //

@@ -23,7 +23,7 @@ import (
 	"github.com/millrace-mq/millrace/test/tier"
 )
 
-var cutsWanted = flag.Int("cuts", 0, "number of writes at which to cut the power (make powerloss); 0 uses a small fixed set, -1 uses every write")
+var cutsWanted = flag.Int("cuts", 0, "number of writes at which to cut the power (make test-long NAME=powerloss); 0 uses a small fixed set, -1 uses every write")
 
 // machine is a simulated computer that runs a node. Its two disks, for the log and for the session
 // state, lose power at the same moment.
