@@ -30,7 +30,7 @@ type IgnorableWillError interface {
 // authorizePublish returns an error if the topic is reserved for the server ([MQTT-4.7.2-1]) or the
 // client's rights do not allow the message.
 func (c *Connection) authorizePublish(p *mqtt.Publish) error {
-	if message.Reserved(p.Topic) && (!c.b.isQueueTopic(p.Topic) && !c.isOwnBridgeState(p) || imitatesCapturedEvent(p.Topic)) || IsEventTopic(p.Topic) || isReservedForTenants(p.Topic) {
+	if isServerTopic(p.Topic) && !c.mayUseServerTopic(p) || isReservedForTenants(p.Topic) {
 		return &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "the topic is reserved for the server"}
 	}
 	if addressesTenant(p.Topic, &p.Properties) && c.client.IsOutsideTenants() {
@@ -42,13 +42,22 @@ func (c *Connection) authorizePublish(p *mqtt.Publish) error {
 	return nil
 }
 
+// isServerTopic reports whether a topic name is in one of the broker's own namespaces.
+func isServerTopic(name []byte) bool { return message.Reserved(name) || IsEventTopic(name) }
+
+// mayUseServerTopic reports whether a message has one of the server topics that clients publish to.
+func (c *Connection) mayUseServerTopic(p *mqtt.Publish) bool {
+	return c.b.isQueueTopic(p.Topic) && !imitatesCapturedEvent(p.Topic) || c.isOwnBridgeState(p)
+}
+
 // CheckTopic returns an error if no client can publish to the global topic name, other than to a
 // queue: the name is invalid, or only the broker may publish to it. It is safe for concurrent use.
 func (b *Broker) CheckTopic(name []byte) error {
 	limits := b.limits.Load()
 	if err := topic.ValidateName(name, limits.MaxTopicLevels); err != nil {
 		return errors.New(limits.DescribeTopicError(err))
-	} else if message.Reserved(name) || IsEventTopic(name) || isReservedForTenants(name) {
+	}
+	if isServerTopic(name) || isReservedForTenants(name) {
 		return errors.New("the topic is reserved for the server")
 	}
 	return nil

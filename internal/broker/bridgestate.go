@@ -3,12 +3,13 @@ package broker
 import (
 	"bytes"
 
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
 // sysPrefix is the prefix of the topics on which the node publishes its own status.
-var sysPrefix = []byte("$SYS/")
+var sysPrefix = []byte(message.SysPrefix)
 
 // A bridge publishes its connection state to the topic statePrefix + client identifier +
 // stateSuffix.

@@ -34,8 +34,6 @@ type Events struct {
 	sequence eventSequence
 }
 
-const eventPrefix = "$events/"
-
 // IsEventTopic reports whether a topic is reserved for events or for the statuses of clients.
 func IsEventTopic(name []byte) bool {
 	if len(name) == 0 || name[0] != '$' {
@@ -145,7 +143,7 @@ func (ev *Events) wantedSysTopic(w *Worker, c *Client, what string) []byte {
 // cluster and no queue would receive it. It does not allocate when it returns nil.
 func (ev *Events) wantedEventTopic(w *Worker, t tenant.ID, kind, name, what string) []byte {
 	e := &w.events
-	if !e.setName(t, eventPrefix, kind, name, what) {
+	if !e.setName(t, message.EventPrefix, kind, name, what) {
 		return nil
 	}
 	wanted := e.hasLocalSubscribers(w.b) || w.peers != nil && w.peers.HasSubscribers(e.name)

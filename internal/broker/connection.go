@@ -68,18 +68,6 @@ type rareConnectionFields struct {
 	resend      expectedResend
 }
 
-type connectionState uint8
-
-const (
-	connNew  connectionState = iota // waiting for CONNECT
-	connAuth                        // CONNECT received, waiting for AUTH
-	// connWaiting means that a CONNECT was received, and is waiting for authentication or for the
-	// client's session to become available.
-	connWaiting
-	connLive
-	connClosing // closing; further input is discarded
-)
-
 // Client returns the connection's client. It is nil before the CONNECT is accepted and after the
 // connection ends.
 func (c *Connection) Client() *Client { return c.client }
@@ -303,7 +291,7 @@ func (c *Connection) closeWithReason(w *Worker, code mqtt.ReasonCode, reason, se
 		c.sendDisconnect(w, code, reason, server)
 	}
 	c.flushAcks(w)
-	c.state = connClosing
+	c.becomeClosing()
 	c.recordCause(w, code)
 	c.conn.Close(w.turn)
 }
@@ -510,7 +498,7 @@ func (c *Connection) Alarm(t *netpoll.Turn) {
 		}
 		c.Log(slog.LevelInfo, "timed out waiting for CONNECT")
 		w.Count(ConnectsRefused, 1)
-		c.state = connClosing
+		c.becomeClosing()
 		c.conn.Abort()
 	case connLive:
 		if err := c.b.Access.checkExpiry(t, c.client.readRare().identity); err != nil {
@@ -572,7 +560,7 @@ func (c *Connection) Closed(t *netpoll.Turn, err error) {
 		c.rare.tracker.reportSocketClosed(err)
 	}
 	interrupted := c.state == connLive && c.conn.MuxFailed()
-	c.state = connClosing
+	c.becomeClosing()
 	c.cancelLogin()
 	if interrupted {
 		w.detachAfterProxyFailure(c)

@@ -30,7 +30,7 @@ func (c *Connection) onDisconnect(w *Worker, h mqtt.Header, body []byte) error {
 		}
 		c.end = session.ClientDisconnected
 	}
-	c.state = connClosing
+	c.becomeClosing()
 	c.detach(w)
 	return io.EOF
 }

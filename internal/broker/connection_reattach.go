@@ -200,7 +200,8 @@ func (c *Connection) leaveSession(t *netpoll.Turn) {
 		return
 	}
 	w := c.b.worker(t)
-	c.state, c.end = connClosing, session.ShuttingDown
+	c.end = session.ShuttingDown
+	c.becomeClosing()
 	c.detachClient(w, true)
 	c.reportIfFlushed(t)
 	if c.tracking == trackedHere && c.rare.tracker.Attachment.Token != 0 {
@@ -327,6 +328,6 @@ func (c *Connection) refuseReattach(w *Worker, clientID string, err error) {
 	if c.conn.Multiplexed() {
 		proxy.Send(w.turn, c.conn, []byte{proxy.FrameRefused})
 	}
-	c.state = connClosing
+	c.becomeClosing()
 	c.conn.Close(w.turn)
 }

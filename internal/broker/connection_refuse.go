@@ -120,7 +120,7 @@ func topicOf(h mqtt.Header, b []byte) []byte {
 // positive, both steps are postponed by that long, to slow down a client that reconnects
 // immediately. During the delay the connection is detached from its session and is not read.
 func (c *Connection) closeWithPacket(w *Worker, last []byte, delay time.Duration) {
-	c.state = connClosing
+	c.becomeClosing()
 	if delay > 0 {
 		c.ensureRare().finalPacket = slices.Clone(last)
 		c.conn.Pause()

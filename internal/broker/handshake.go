@@ -102,21 +102,18 @@ func (h *handshake) run(w *Worker, first handshakeStep) {
 // stop makes the current step the last one.
 func (h *handshake) stop() { h.next = stepNone }
 
-// wait suspends the handshake, which later resumes at the given step. It returns a handshake that
-// owns its bytes. The caller must continue with that one, and arrange a call of its resume method.
+// wait suspends the handshake, which later resumes at the given step. It returns a copy that owns
+// its bytes. The caller must continue with the copy, and arrange a call of its resume method.
 func (h *handshake) wait(resumeAt handshakeStep) *handshake {
 	h.stop()
 	own, c := h.ensureOwned(), h.c
 	own.resumeAt = resumeAt
-	c.ensureRare().handshake = own
 	if resumeAt == stepFinishExchange { // the handshake waits for the client
-		c.state = connAuth
-		c.conn.Resume()
+		c.becomeAuthenticating(own)
 		return own
 	}
 	own.hold = connectPaused
-	c.state = connWaiting
-	c.conn.Pause()
+	c.becomeWaiting(own)
 	return own
 }
 
@@ -132,8 +129,7 @@ func (h *handshake) resume(w *Worker, err error) {
 	if !h.isWaiting() {
 		return
 	}
-	h.c.rare.handshake = nil
-	h.c.state = connNew
+	h.c.becomeNew()
 	if err != nil {
 		h.c.refuseConnect(w, err, h.packet)
 		return

@@ -267,7 +267,7 @@ func (h *handshake) acquireQuota(client *Client, now int64) error {
 // must hold the client's mutex, which completeAttach releases.
 func (h *handshake) completeAttach(w *Worker, client *Client, owned *sessionstore.Shard, accept *session.ConnectResult, left disconnectLeftovers, resumed bool) {
 	c := h.c
-	c.client, c.state = client, connLive
+	c.becomeLive(client)
 	c.noteActivity()
 	c.sinceSeconds, c.sinceFraction = uint32(w.turn.Now()/1000), uint8(w.turn.Now()%1000/4)
 	client.setLoopIndex(c.conn.Loop().Index())
@@ -363,7 +363,8 @@ func (h *handshake) sendConnack(w *Worker, accept *session.ConnectResult) {
 	// DISCONNECT is not allowed before CONNACK ([MQTT-3.14.0-1]).
 	if !c.fits(s.Len()) {
 		c.Log(slog.LevelInfo, "CONNACK exceeds the client's maximum packet size", "bytes", s.Len())
-		c.state, c.end = connClosing, session.OverLimit
+		c.end = session.OverLimit
+		c.becomeClosing()
 		c.conn.Close(w.turn)
 		return
 	}
@@ -396,7 +397,7 @@ func (h *handshake) beginTracking(w *Worker) {
 }
 
 // beginSupervision counts an attached connection and starts its timer. It also checks for a
-// shutdown that began while the CONNECT was h.
+// shutdown that began while the CONNECT was pending.
 func (h *handshake) beginSupervision(w *Worker) {
 	c := h.c
 	w.countConnected(c.client, 1)

@@ -9,7 +9,6 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/platform/fairshare"
-	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/topic"
@@ -115,7 +114,7 @@ func (h *handshake) checkWill(p *mqtt.Connect) error {
 		if !isBridgeState(string(p.ClientID), name, p.Will.Payload) {
 			h.discardWill(p, "the will topic is reserved for the server")
 		}
-	case message.Reserved(name) || IsEventTopic(name) || isReservedForTenants(name):
+	case isServerTopic(name) || isReservedForTenants(name):
 		return h.invalidWillError("the will topic is reserved for the server")
 	}
 	return nil
@@ -153,7 +152,7 @@ func (h *handshake) authorizeWill() error {
 	if err == nil {
 		return nil
 	}
-	if e, ok := errors.AsType[IgnorableWillError](err); ok && e.Lenient() || message.Reserved(p.Will.Topic) || IsEventTopic(p.Will.Topic) {
+	if e, ok := errors.AsType[IgnorableWillError](err); ok && e.Lenient() || isServerTopic(p.Will.Topic) {
 		h.discardWill(p, denialDetail(err))
 		return nil
 	}

@@ -49,7 +49,7 @@ func (im *Importer) CheckImportedMessage(t tenant.ID, m *message.Message, asReta
 	switch err := topic.ValidateName(local, l.MaxTopicLevels); {
 	case err != nil:
 		return errors.New(l.DescribeTopicError(err))
-	case message.Reserved(local) || IsEventTopic(local) || beginsWithTenantRoot(local):
+	case isServerTopic(local) || beginsWithTenantRoot(local):
 		return errors.New("the topic is reserved for the server")
 	case t == "" && beginsWithTenantRoot(response):
 		return errors.New("the Response Topic is reserved for tenants")

@@ -302,7 +302,7 @@ type disconnectAfterMessageLoss Connection
 func (m *disconnectAfterMessageLoss) RunTask(t *netpoll.Turn) {
 	connection := (*Connection)(m)
 	if connection.state == connLive {
-		connection.state = connClosing
+		connection.becomeClosing()
 		connection.conn.Close(t)
 		connection.detach(connection.b.worker(t))
 	}

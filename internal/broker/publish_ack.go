@@ -414,7 +414,7 @@ func (w *Worker) AcknowledgeAll(to []AckTarget, result func(i int) PublishResult
 		}
 		if r.Answer.Code.IsError() && !r.Unknown && held.activeConn != nil && queue != "" {
 			who := insight.RefusalKey{Client: held.id(), What: "publish refused", Code: r.Answer.Code}
-			w.recordRefusal(held.activeConn, who, "$queue/"+queue, reasonOf(r.Answer), false)
+			w.recordRefusal(held.activeConn, who, message.QueuePrefix+queue, reasonOf(r.Answer), false)
 		}
 		if err := w.answerPublisher(held, p.ticket, r); err != nil {
 			connection := held.activeConn

@@ -46,7 +46,7 @@ var errLongConnect = errors.New("cannot forward a CONNECT of 16 MiB or more to a
 // that the client reconnects.
 func (c *Connection) closeForRetry(w *Worker) {
 	c.Log(slog.LevelDebug, "the client's session has moved to another node")
-	c.state = connClosing
+	c.becomeClosing()
 	c.conn.Close(w.turn)
 }
 

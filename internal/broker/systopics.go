@@ -5,6 +5,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/broker/insight"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 )
@@ -16,12 +17,12 @@ type sysTree struct {
 	since time.Time
 	last  map[string]string
 	// loads holds the 1, 5 and 15 minute moving averages of each rate.
-	loads  map[string]*[3]float64
-	before map[string]float64
+	loads    map[string]*insight.LoadAverage
+	maximums map[string]uint64
 }
 
 func newSysTree(b *Broker) *sysTree {
-	return &sysTree{b: b, since: time.Now(), last: map[string]string{}, loads: map[string]*[3]float64{}, before: map[string]float64{}}
+	return &sysTree{b: b, since: time.Now(), last: map[string]string{}, loads: map[string]*insight.LoadAverage{}, maximums: map[string]uint64{}}
 }
 
 // run publishes the statistics once per interval until stop is closed.
@@ -91,8 +92,8 @@ func (s *sysTree) values() map[string]string {
 }
 
 func (s *sysTree) updateMaximum(v map[string]string, name string, n uint64) {
-	s.before[name] = max(s.before[name], float64(n))
-	v[name] = strconv.FormatUint(uint64(s.before[name]), 10)
+	s.maximums[name] = max(s.maximums[name], n)
+	v[name] = strconv.FormatUint(s.maximums[name], 10)
 }
 
 // addRates adds the load/... topics to v. They are per-minute rates averaged over 1, 5 and 15
@@ -112,15 +113,12 @@ func (s *sysTree) addRates(v map[string]string, interval time.Duration) {
 	} {
 		avg := s.loads[name]
 		if avg == nil {
-			avg = new([3]float64)
+			avg = new(insight.LoadAverage)
 			s.loads[name] = avg
 		}
-		perMinute := (float64(total) - s.before["load/"+name]) * 60 / interval.Seconds()
-		s.before["load/"+name] = float64(total)
-		for i, minutes := range [3]float64{1, 5, 15} {
-			weight := min(1, interval.Minutes()/minutes)
-			avg[i] += (perMinute - avg[i]) * weight
-			v["load/"+name+"/"+strconv.Itoa(int(minutes))+"min"] = strconv.FormatFloat(avg[i], 'f', 2, 64)
+		avg.Update(total, interval)
+		for i, minutes := range insight.LoadWindows {
+			v["load/"+name+"/"+strconv.Itoa(minutes)+"min"] = strconv.FormatFloat(avg.PerMinute[i], 'f', 2, 64)
 		}
 	}
 }

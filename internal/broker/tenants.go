@@ -63,7 +63,7 @@ func reachOutsideTenants(filter string) session.FilterPermission {
 	switch {
 	case tenant.IsGlobal(filter):
 		return session.ReachNone
-	case strings.HasPrefix(filter, eventPrefix) || strings.HasPrefix(filter, "$SYS/"):
+	case strings.HasPrefix(filter, message.EventPrefix) || strings.HasPrefix(filter, message.SysPrefix):
 		return session.ReachSome
 	}
 	return session.ReachAll
@@ -108,7 +108,7 @@ func (c *Connection) globalizeFilter(filter *[]byte) error {
 // the tenants' roots, because the tenant itself could not publish to it.
 func isReservedForTenants(name []byte) bool {
 	local, underRoot := tenant.ParseTopic(name)
-	return underRoot && (local == nil || message.Reserved(local) || IsEventTopic(local))
+	return underRoot && (local == nil || isServerTopic(local))
 }
 
 // TenantUsage describes one tenant on one node. The totals count from the start of the node.

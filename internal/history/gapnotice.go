@@ -4,13 +4,14 @@ import (
 	"strings"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/topic"
 )
 
 // Names that MQTT clients use to replay messages from history. See docs/messaging/history.md.
 const (
 	// FilterPrefix is the prefix of a replay filter, $history/<since>/<filter>.
-	FilterPrefix = "$history/"
+	FilterPrefix = message.HistoryPrefix
 	// SinceProperty is the SUBSCRIBE user property that requests a replay from a given time.
 	SinceProperty = "history-since"
 	// TimeProperty is the user property of a replayed message that holds its publish time, in Unix

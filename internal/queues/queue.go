@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/store/partition"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -159,8 +160,8 @@ func (q *Queue) Publish(ctx context.Context, m *partition.Message) (number int, 
 
 // Topic prefixes that address queues and streams.
 const (
-	Prefix       = "$queue/"
-	StreamPrefix = "$stream/"
+	Prefix       = message.QueuePrefix
+	StreamPrefix = message.StreamPrefix
 )
 
 // MaxGroupName is the maximum length of a consumer group name, in bytes. The name must fit in the

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 )
 
 // ParseDynamicSecurity parses the file of Mosquitto's dynamic security plugin (versions 2.0 and
@@ -208,7 +210,7 @@ func (d *dynsec) rulesOf(role *dynsecRole) ([]*Rule, error) {
 			if a.Topic == "#" || a.Topic == "+/#" {
 				r.Topics = nil
 			} else if rest, ok := strings.CutPrefix(a.Topic, "+/"); ok { // + also matches $share
-				r.Topics = append(r.Topics, "$share/"+rest)
+				r.Topics = append(r.Topics, message.SharePrefix+rest)
 			}
 		case "unsubscribeliteral", "unsubscribepattern": // unsubscribing is always allowed
 			continue

@@ -3,6 +3,8 @@ package rules
 import (
 	"slices"
 	"strings"
+
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 )
 
 // ruleTrie indexes rules by topic level, so that a lookup does not scan all rules. Topics that
@@ -89,7 +91,7 @@ func (t *ruleTrie) add(e indexedRule) {
 		}
 	}
 	for _, q := range r.Queues {
-		e.filter = "$queue/" + q + "/#"
+		e.filter = message.QueuePrefix + q + "/#"
 		t.dollar.add(e.filter, starred, e)
 	}
 	for _, f := range r.Filters {

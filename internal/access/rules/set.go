@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 	"sync"
+
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 )
 
 // Set is an ordered list of ACL rules.
@@ -281,7 +283,7 @@ func (r *ClientRules) overlapping(filter string, q *accessRequest) []ruleMatch {
 	q.protected = ProtectedPrefix(filter)
 	checked := filter
 	if r.seesGroups && q.sharedGroup != "" {
-		checked = "$share/" + q.sharedGroup + "/" + filter
+		checked = message.SharePrefix + q.sharedGroup + "/" + filter
 	}
 	list := r.common.overlapping(checked, q, nil)
 	if r.ownSeesGroups {
@@ -345,11 +347,11 @@ func (r *ClientRules) ReceiveAll(filter string) Verdict {
 
 // QueueFilter returns the filter against which rules are matched for a queue or stream filter.
 func QueueFilter(filter string) string {
-	if rest, ok := strings.CutPrefix(filter, "$stream/"); ok {
-		filter = "$queue/" + rest
+	if rest, ok := strings.CutPrefix(filter, message.StreamPrefix); ok {
+		filter = message.QueuePrefix + rest
 	}
-	if name, below, _ := strings.Cut(strings.TrimPrefix(filter, "$queue/"), "/"); below == "" {
-		return "$queue/" + name + "/#"
+	if name, below, _ := strings.Cut(strings.TrimPrefix(filter, message.QueuePrefix), "/"); below == "" {
+		return message.QueuePrefix + name + "/#"
 	}
 	return filter
 }

@@ -10,6 +10,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/topic"
 )
 
@@ -196,10 +197,10 @@ func (p *yamlParser) filters(n *yaml.Node) []string {
 		if slices.Contains(strings.Split(f, "/"), "*") {
 			p.errorf(n, "%q: * is not a wildcard in a topic filter: use + for one level or # for all remaining levels", f)
 		}
-		if strings.HasPrefix(f, "$share/") {
+		if strings.HasPrefix(f, message.SharePrefix) {
 			p.errorf(n, "%q: remove the $share/GROUP/ prefix, because ACL rules match a shared subscription by its topic filter only", f)
 		}
-		if strings.HasPrefix(f, "$stream/") {
+		if strings.HasPrefix(f, message.StreamPrefix) {
 			p.errorf(n, "%q: a stream uses the ACL rules of its queue. Replace $stream/ with $queue/, or list the queue under the key \"queues\"", f)
 		}
 	}

@@ -43,7 +43,7 @@ func (n *PeerNodes) FindMember(m *message.Message, with broker.SharedGroupKey, p
 func (n *PeerNodes) findMember(m *unassignedShareMessage) {
 	s, shards := &qos2RecipientSearch{n: n, m: m}, n.memberShards(m.m.Topic, m.group)
 	s.left.Store(1)
-	of := m.origin.OfGroup("$share/" + m.group.Group + "/" + m.group.Filter)
+	of := m.origin.OfGroup(message.SharePrefix + m.group.Group + "/" + m.group.Filter)
 	s.found.Store(n.b.DeliveredHere(&of))
 	for _, o := range *n.all.Load() {
 		if serves := o.out.serves.Load(); serves&shards == 0 {

@@ -294,7 +294,7 @@ func (c *converter) convertDelivery(d mosquittodb.SessionMessage) (o session.Sna
 	case o.Released: // only PUBREL remains, so the content does not matter
 		o.Message = &message.Message{Topic: []byte("released"), QoS: 2}
 		return o, nil
-	case bytes.HasPrefix(d.Message.Topic, []byte("$SYS/")), d.Stage == mosquittodb.Queued && c.hasExpired(d.Message.Expires):
+	case bytes.HasPrefix(d.Message.Topic, []byte(message.SysPrefix)), d.Stage == mosquittodb.Queued && c.hasExpired(d.Message.Expires):
 		return o, nil
 	case d.QoS == 0:
 		return o, errors.New("QoS 0 messages are not queued for offline clients")

@@ -54,10 +54,10 @@ type Destination struct {
 func Client(id string) Destination { return Destination{"", id} }
 
 // SharedGroup returns the destination for a shared subscription, by its share name.
-func SharedGroup(name string) Destination { return Destination{"$share/", name} }
+func SharedGroup(name string) Destination { return Destination{message.SharePrefix, name} }
 
 // Queue returns the destination for a durable queue.
-func Queue(name string) Destination { return Destination{"$queue/", name} }
+func Queue(name string) Destination { return Destination{message.QueuePrefix, name} }
 
 // Connector returns the destination for a connector.
 func Connector(name string) Destination { return Destination{"$connector/", name} }

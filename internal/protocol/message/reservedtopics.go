@@ -5,6 +5,17 @@ import (
 	"strings"
 )
 
+// These prefixes begin the topic names and filters that have a meaning to the broker.
+const (
+	SysPrefix      = "$SYS/"      // statistics of a node
+	SharePrefix    = "$share/"    // shared subscriptions (MQTT 5.0, section 4.8.2)
+	QueuePrefix    = "$queue/"    // durable queues
+	StreamPrefix   = "$stream/"   // reading a queue without consuming it
+	HistoryPrefix  = "$history/"  // replays of the message history
+	EventPrefix    = "$events/"   // client and node events
+	PresencePrefix = "$presence/" // statuses of clients
+)
+
 // Reserved reports whether a topic name or filter is in a namespace reserved by the server: $SYS,
 // $share, $queue, $stream, $history or $CONTROL. In these namespaces, clients may publish only to
 // topics that the server defines. $CONTROL is reserved because Mosquitto's tools publish commands

@@ -14,7 +14,7 @@ import (
 )
 
 // Prefix begins the topic of a status. In a tenant, it begins the local form of the topic.
-const Prefix = "$presence/"
+const Prefix = message.PresencePrefix
 
 // Filters together match the global topics of all statuses.
 var Filters = [...]string{Prefix + "+", tenant.SysPrefix + "+/" + Prefix + "+"}

@@ -4,6 +4,7 @@ import (
 	"iter"
 	"strings"
 
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
@@ -76,11 +77,11 @@ type Subscription struct {
 }
 
 // Shared reports whether this is a shared subscription (4.8.2).
-func (s *Subscription) Shared() bool { return strings.HasPrefix(s.Filter, "$share/") }
+func (s *Subscription) Shared() bool { return strings.HasPrefix(s.Filter, message.SharePrefix) }
 
 // sharedFilter returns the filter of a shared subscription without its $share/<group>/ prefix.
 func (s *Subscription) sharedFilter() string {
-	_, filter, _ := strings.Cut(s.Filter[len("$share/"):], "/")
+	_, filter, _ := strings.Cut(s.Filter[len(message.SharePrefix):], "/")
 	return filter
 }
 

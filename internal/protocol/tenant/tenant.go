@@ -33,11 +33,7 @@ const (
 	// SysPrefix begins the global form of the tenants' topics that begin with $.
 	SysPrefix = "$tenants-sys/"
 
-	maxLength     = 64
-	queuePrefix   = "$queue/"
-	streamPrefix  = "$stream/"
-	sharePrefix   = "$share/"
-	historyPrefix = "$history/"
+	maxLength = 64
 )
 
 var errName = errors.New("a tenant name must be 1 to 64 characters from A-Z a-z 0-9 . _ -, starting with a letter or digit")
@@ -114,10 +110,10 @@ func (t ID) Filter(local string) string {
 	switch {
 	case err != nil || at == len(local):
 		return local
-	case hasPrefix(local, historyPrefix):
+	case hasPrefix(local, message.HistoryPrefix):
 		return string(t.appendUnderRoot([]byte(local[:at]), []byte(local[at:])))
-	case hasPrefix(local, sharePrefix) && queueNameOffset(local[at:]) == 0:
-		group := sharePrefix + string(t) + ":" + local[len(sharePrefix):at]
+	case hasPrefix(local, message.SharePrefix) && queueNameOffset(local[at:]) == 0:
+		group := message.SharePrefix + string(t) + ":" + local[len(message.SharePrefix):at]
 		return string(t.appendUnderRoot([]byte(group), []byte(local[at:])))
 	}
 	return string(t.AppendTopic([]byte(local[:at]), []byte(local[at:])))
@@ -139,8 +135,8 @@ func (t ID) LocalTopic(name []byte) []byte {
 // LocalFilter is like LocalTopic for a filter.
 func (t ID) LocalFilter(filter string) string {
 	from, to := findInsertion(t, filter)
-	if to > 0 && hasPrefix(filter, sharePrefix) && filter[to-1] == '/' {
-		return sharePrefix + t.LocalGroup(filter[len(sharePrefix):from]) + filter[to:]
+	if to > 0 && hasPrefix(filter, message.SharePrefix) && filter[to-1] == '/' {
+		return message.SharePrefix + t.LocalGroup(filter[len(message.SharePrefix):from]) + filter[to:]
 	}
 	return filter[:from] + filter[to:]
 }
@@ -233,7 +229,7 @@ func findInsertion[S string | []byte](t ID, name S) (from, to int) {
 // filterOffset returns the length of a leading $share/GROUP/ or $history/SINCE/. It returns
 // len(name) if that prefix is incomplete.
 func filterOffset[S string | []byte](name S) (at int) {
-	if !hasPrefix(name, sharePrefix) && !hasPrefix(name, historyPrefix) {
+	if !hasPrefix(name, message.SharePrefix) && !hasPrefix(name, message.HistoryPrefix) {
 		return 0
 	}
 	for levels := 0; at < len(name) && levels < 2; at++ {
@@ -247,10 +243,10 @@ func filterOffset[S string | []byte](name S) (at int) {
 // queueNameOffset returns the length of a leading $queue/ or $stream/, or 0.
 func queueNameOffset[S string | []byte](name S) int {
 	switch {
-	case hasPrefix(name, queuePrefix):
-		return len(queuePrefix)
-	case hasPrefix(name, streamPrefix):
-		return len(streamPrefix)
+	case hasPrefix(name, message.QueuePrefix):
+		return len(message.QueuePrefix)
+	case hasPrefix(name, message.StreamPrefix):
+		return len(message.StreamPrefix)
 	}
 	return 0
 }

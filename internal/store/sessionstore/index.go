@@ -7,6 +7,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/millrace-mq/millrace/internal/platform/wire"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 )
 
 // This file maintains the indexes that StoredSessions searches. Each replica derives them from the
@@ -15,7 +16,7 @@ import (
 // IsIndexed reports whether subscriptions with this filter can be found by topic. A session with
 // any other subscription is loaded by StoredSessions.LoadEager.
 func IsIndexed[T string | []byte](filter T) bool {
-	for _, prefix := range [...]string{"$share/", "$queue/", "$stream/", "$history/"} {
+	for _, prefix := range [...]string{message.SharePrefix, message.QueuePrefix, message.StreamPrefix, message.HistoryPrefix} {
 		if len(filter) >= len(prefix) && string(filter[:len(prefix)]) == prefix {
 			return false
 		}
