@@ -86,6 +86,8 @@ func (m *Machine) loadConfig(more ...string) (*config.Config, error) {
 	settings := append(m.plan.listSettings(),
 		"listeners.mqtt.address="+m.at(clientPort), "admin.address=", "node.name="+m.Name, "node.data_dir=/data", "node.loops=1",
 		"network.backend=portable", "limits.max_queued_messages=100000", "storage.min_free=256MiB",
+		// The broker delays each of the oversizedAttempts, and all of them must fit in answerTime.
+		"limits.refusal_delay=1s",
 	)
 	if !m.plan.Standalone {
 		join := make([]string, len(m.all))
