@@ -283,6 +283,8 @@ func (d *diagnosis) nextTrial(b bufferView, in trialConditions) trial {
 	}
 	c := d.listCandidates(b, in.now, in.bound)
 	first := d.retryFirst
+	// A burst can fill the buffer with more bad keys than a round has controls.
+	isScoutsTurn := d.controls >= maxControls/2 && (in.isScoutReady || in.canScan)
 	switch {
 	case !c.anyParked:
 		d.endIsolation()
@@ -295,7 +297,7 @@ func (d *diagnosis) nextTrial(b bufferView, in trialConditions) trial {
 	case d.phase == phaseSuspects && len(c.free) > 0:
 		return sendTrial(c.free[:min(len(c.free), d.inFlightLimit(in.window))]...)
 	case d.controls >= maxControls:
-	case len(c.free) > 0:
+	case len(c.free) > 0 && !isScoutsTurn:
 		return sendTrial(pickControl(c.free))
 	case in.isScoutReady:
 		return trial{action: trialSendScouted}

@@ -115,6 +115,12 @@ func TestDiagnosis(t *testing.T) {
 		{"a key keeps its order", "aa", slices.Concat(parked, steps{{"next", "back off", phaseOutage}})},
 		{"the newest key is the control", "abcc", slices.Concat(parked, steps{{"next", "send 2", phaseControls}})},
 		{"the scout finds a control", "aa", slices.Concat(parked, steps{{"next-scan", "scan", phaseControls}, {"next-scouted", "send scouted", phaseControls}})},
+		{"the scout gets half of a round", "abcdefghij", slices.Concat(parked, steps{
+			{"next-scan", "send 9", phaseControls}, {"fail 9", "retry", phaseControls},
+			{"next-scan", "send 8", phaseControls}, {"fail 8", "retry", phaseControls},
+			{"next-scan", "send 7", phaseControls}, {"fail 7", "retry", phaseControls},
+			{"next-scan", "scan", phaseControls}, {"next", "send 6", phaseControls},
+		})},
 		{"a stalled connection blames nothing", "a", slices.Repeat(steps{{"stall 0", "double timeout", phaseStarting}}, 20)},
 		{"a known cause blames nothing", "a", slices.Repeat(steps{{"down 0", "retry", phaseStarting}, {"depose 0", "retry", phaseStarting}}, 20)},
 	} {

@@ -22,6 +22,7 @@ type scout struct {
 	next      uint64          // offset at which the scan continues
 	skipped   map[uint64]bool // keys of the unsent messages below next
 	hasFailed bool            // one of those messages was skipped because it failed
+	isAtEnd   bool            // a scan has reached the end of the queue since the last restart
 	sentAhead map[uint64]bool // offsets that are accepted but not delivered yet
 }
 
@@ -43,9 +44,9 @@ func (s *scout) take() *outgoingMessage {
 }
 
 // retryFailed starts the next scan from the front if a message has failed. It may have met an
-// outage.
+// outage. That waits until all keys were tried, or each round would meet the same bad ones.
 func (s *scout) retryFailed() {
-	if s.hasFailed || s.message != nil && !s.message.done {
+	if s.isAtEnd && (s.hasFailed || s.message != nil && !s.message.done) {
 		s.next = 0
 		s.hasFailed = false
 		s.scanAt = time.Time{}
@@ -74,6 +75,7 @@ func (ps *partitionSender) findScout() bool {
 	}
 	if s.next <= end {
 		s.next, s.skipped = end, map[uint64]bool{}
+		s.isAtEnd = false
 	} else if m := s.message; m != nil && !m.done {
 		s.skipped[m.key], s.hasFailed = true, true
 	}
@@ -89,8 +91,10 @@ func (ps *partitionSender) findScout() bool {
 		list, _, _ := ps.p.Peek(from, count, minBytes) // after an error, the next scan tries again
 		ps.mu.Lock()
 		if len(list) == 0 {
+			s.isAtEnd = true
 			break
-		} else if ps.loadScout(list) {
+		}
+		if ps.loadScout(list) {
 			return true
 		}
 	}

@@ -125,6 +125,22 @@ func TestBadGatewayForOneMessage(t *testing.T) {
 	waitUntil(t, "the other messages are sent", func() bool { return s.state().Sent == 20 })
 }
 
+// The bad topics outnumber the controls of a round, both in the sender's buffer and after it.
+func TestBurstOfUnknownErrorsOnManyTopics(t *testing.T) {
+	t.Parallel()
+	e := &endpoint{received: map[string][]string{}}
+	settings := []string{"out=#", "url=http://" + startScriptedWebhook(t, e, func(topic, _ string) int {
+		return map[bool]int{false: http.StatusOK, true: http.StatusInternalServerError}[strings.HasPrefix(topic, "odd/")]
+	})}
+	s := startSite(t, append(settings, "paused=true")...)
+	for i := range 22 {
+		s.publish(fmt.Sprint("odd/", i), strings.Repeat("x", 800_000))
+	}
+	s.publishNumbers(20, 2)
+	s.reload(farSettings(settings...)...)
+	waitUntil(t, "the other messages are sent", func() bool { return s.state().Sent == 20 })
+}
+
 // A later message does not overtake one that gets "unavailable", however often that happens.
 func TestTransientErrorKeepsOrder(t *testing.T) {
 	t.Parallel()
