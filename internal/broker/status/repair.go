@@ -233,7 +233,9 @@ func (t *Tracker) sweepStatuses(nodes *liveNodes, isOfFailed func(presence.Summa
 	}
 	expired := t.takeExpired()
 	for _, m := range expired {
-		findNewest(presence.Summarize(m.Payload))
+		if s := presence.Summarize(m.Payload); isOfFailed(s) {
+			findNewest(s)
+		}
 	}
 	t.broker.EachStatus(func(w Worker, m *message.Message) {
 		s := presence.Summarize(m.Payload)
@@ -244,6 +246,11 @@ func (t *Tracker) sweepStatuses(nodes *liveNodes, isOfFailed func(presence.Summa
 			t.withShard(w, m.Topic, func(w Worker, shard *clientShard) { t.correctStatus(w, shard, m.Topic) })
 		}
 	})
+	if newest == nil { // otherwise newer statuses of other nodes would shorten the period
+		for _, m := range expired {
+			findNewest(presence.Summarize(m.Payload))
+		}
+	}
 	at, err := time.Parse(presence.TimeLayout, string(newest))
 	if err != nil {
 		return // there is no such status
