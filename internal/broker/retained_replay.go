@@ -302,6 +302,10 @@ func (r *retainedWalk) deliver(w *Worker, c *Client, m *message.Message) bool {
 	defer m.Return()
 	m, release := w.shareIfLarge(c, m, r.opts.QoS)
 	defer release()
+	if d := c.durable; d != nil && min(m.QoS, r.opts.QoS) == 2 {
+		d.waiter = absentWaiter{} // it is sent only once it is stored, also on a low disk
+		defer func() { d.waiter = nil }()
+	}
 	d := c.sess.Deliver(w.turn.Now(), m, &r.opts, true)
 	if d.Reason == session.NoRoom {
 		return false

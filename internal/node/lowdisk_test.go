@@ -86,3 +86,31 @@ func TestHistoryOnLowDisk(t *testing.T) {
 		t.Errorf("got the messages %v and the gaps %v, want only a not_stored gap", page.List, page.Gaps)
 	}
 }
+
+// A QoS 2 delivery is sent only after it is stored, and nobody would resend a retained message.
+func TestRetainedQoS2ReachesNewSubscriberOnLowDisk(t *testing.T) {
+	low := &tight{T: t, dir: t.TempDir(), disk: &limited{}}
+	low.disk.free.Store(4 << 30)
+	low.node = start(t, low.dir, func(c *config.Config) { c.Storage.MinFree = 1 << 30 }, OnDisk(storage.Disk{Log: low.disk}))
+	join(t, low.node, "p", false).Publish(wire.Publish{Topic: "state", Payload: "on", QoS: 2, Retain: true})
+	subscriber := join(t, low.node, "s", true)
+	low.setFreeSpace(3<<28, true)
+	subscriber.Subscribe("state", 2)
+	subscriber.Deliver("state", "on")
+}
+
+// Each message fits in a log entry of 64 KiB, but the messages of one turn do not.
+func TestBurstForAQueueExceedsALogEntry(t *testing.T) {
+	n := start(t, t.TempDir(), func(c *config.Config) { c.History.Enabled = false }, OnDisk(storage.Disk{Segment: 256 << 10}))
+	consumer, publisher := join(t, n, "consumer", false), join(t, n, "publisher", true)
+	consumer.Subscribe("$queue/jobs", 1)
+	const count = 40
+	var burst []byte
+	for id := range uint16(count) {
+		burst = append(burst, wire.Publish{Topic: "$queue/jobs", Payload: strings.Repeat("x", 20<<10), QoS: 2, ID: id + 1}.Bytes(wire.V5)...)
+	}
+	publisher.Write(burst)
+	for range count {
+		consumer.Acknowledge(consumer.Message())
+	}
+}

@@ -85,6 +85,9 @@ func PartitionKey(by *config.PartitionKey, topic, props []byte) []byte {
 // bytes.
 func (q *Queue) MaxMessage() int64 { return q.limits.Load().MaxMessageSize }
 
+// MaxCommand returns the size limit for a batch of messages, in bytes.
+func (p *Partition) MaxCommand() int { return p.set.logs.MaxCommand() }
+
 // Settings returns the current settings. The caller must not modify them.
 func (q *Queue) Settings() *catalog.QueueSettings { return q.settings.Load() }
 

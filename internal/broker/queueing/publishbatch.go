@@ -27,6 +27,7 @@ type publishBatch struct {
 	queue      partition.Batch
 	publishers []broker.AckTarget
 	size       int
+	maxSize    int // of queue, unless it has only one message
 	outcome    replog.Outcome
 	results    partition.CommandResult // valid only if outcome.Err is nil
 	stored     int                     // number of messages stored
@@ -68,11 +69,11 @@ func (w *worker) store(q *queues.Queue, m *partition.Message, to broker.AckTarge
 	if sparkplug.Type != "" {
 		p.PrepareSparkplug(sparkplug, w.Turn().Now())
 	}
-	var t *publishBatch
-	if !to.IsRetried() {
-		t = w.batch(p, admitted)
-	} else {
-		t = w.orderedBatch(p, admitted)
+	t := w.chooseBatch(p, to)
+	// The log would reject the whole batch, although its messages may already be acknowledged.
+	if t.queue.Len() > 0 && t.queue.Size()+int(m.StoredSize()) > t.maxSize {
+		w.propose(t)
+		t = w.chooseBatch(p, to)
 	}
 	had := t.queue.Size()
 	if _, err := t.queue.Add(m); err != nil {
@@ -101,6 +102,13 @@ func (w *worker) store(q *queues.Queue, m *partition.Message, to broker.AckTarge
 	if t.queue.Size() >= maxBatch || t.queue.Len() == partition.MaxBatch {
 		w.propose(t)
 	}
+}
+
+func (w *worker) chooseBatch(p *queues.Partition, to broker.AckTarget) *publishBatch {
+	if to.IsRetried() {
+		return w.orderedBatch(p, to.Admitted())
+	}
+	return w.batch(p, to.Admitted())
 }
 
 // failMessage reports to the publisher that the named queue did not store a message because of err.
@@ -133,6 +141,7 @@ func (w *worker) batch(p *queues.Partition, admitted bool) *publishBatch {
 func (w *worker) newBatch(p *queues.Partition, admitted bool) *publishBatch {
 	t := w.getBatch()
 	t.p = p
+	t.maxSize = p.MaxCommand() / 2 // leaves room for any headers
 	t.loop = w.Turn().Loop()
 	if t.loop == nil {
 		t.loop = w.all.b.Loop(0)
