@@ -29,9 +29,10 @@ type passwordCache struct {
 type passwordCacheKey [16]byte
 
 // Maximum numbers of cached correct and wrong passwords. An entry takes about 40 bytes. A full map
-// evicts an arbitrary entry.
+// evicts an arbitrary entry. Correct passwords take one entry per user, also of a database, and the
+// limit is above the size of any fleet.
 const (
-	maxRight = 200_000
+	maxRight = 5_000_000
 	maxWrong = 20_000
 )
 
