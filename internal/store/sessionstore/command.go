@@ -133,14 +133,14 @@ type commandIterator struct {
 }
 
 // parse checks the version of a proposal and returns an iterator over its commands.
-func parse(data []byte) (*commandIterator, error) {
+func parse(data []byte) (commandIterator, error) {
 	if len(data) == 0 {
-		return nil, errMalformed
+		return commandIterator{}, errMalformed
 	}
 	if data[0] != commandVersion {
-		return nil, feature.Unsupported(feature.Base, fmt.Errorf("%w: unsupported proposal version %d", errMalformed, data[0]))
+		return commandIterator{}, feature.Unsupported(feature.Base, fmt.Errorf("%w: unsupported proposal version %d", errMalformed, data[0]))
 	}
-	return &commandIterator{recordDecoder{wire.Decoder{Rest: data[1:]}}}, nil
+	return commandIterator{recordDecoder{wire.Decoder{Rest: data[1:]}}}, nil
 }
 
 // CheckProposal returns an error if the proposal is malformed or this version cannot apply it.

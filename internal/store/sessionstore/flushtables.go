@@ -26,7 +26,10 @@ const (
 	batchSize = memTable / 2
 	// maxBufferFactor limits the buffered commands: Machine.Commit blocks while they take
 	// maxBufferFactor*StoreOptions.FlushThreshold bytes or more.
-	maxBufferFactor = 4
+	maxBufferFactor = 6
+	// congestedFactor is the equivalent for Store.IsCongested. The difference leaves room for one
+	// proposal in flight per shard.
+	congestedFactor = 4
 )
 
 // addBuffered accounts for size bytes of newly applied commands. It starts writing tables when the
@@ -36,6 +39,7 @@ func (s *Store) addBuffered(size int64) error {
 	g.Lock()
 	defer g.Unlock()
 	g.size += size
+	s.updateCongestion()
 	if g.size >= s.flushThreshold && !g.writing && s.Err() == nil {
 		g.writing = true
 		// The goroutine exits when the buffer is below the threshold or the store fails.
@@ -45,6 +49,16 @@ func (s *Store) addBuffered(size int64) error {
 		g.less.Wait()
 	}
 	return s.Err()
+}
+
+// updateCongestion must be called with the buffer's mutex held.
+func (s *Store) updateCongestion() {
+	s.congested.Store(s.buffer.size >= congestedFactor*s.flushThreshold)
+}
+
+// IsCongested reports whether the logs must stop accepting commands until tables have been written.
+func (s *Store) IsCongested() bool {
+	return s.congested.Load() && s.Err() == nil && !s.writeFailure.isStopped()
 }
 
 // isBacklogged reports whether table writes are failing and the buffer is at least half full. New
@@ -58,7 +72,7 @@ func (s *Store) isHalfFull() bool {
 	}
 	s.buffer.Lock()
 	defer s.buffer.Unlock()
-	return s.buffer.size >= maxBufferFactor/2*s.flushThreshold
+	return s.buffer.size >= congestedFactor/2*s.flushThreshold
 }
 
 // writeTables calls Sync until the buffer is below the flush threshold or the store fails. It must
@@ -89,6 +103,7 @@ func (s *Store) releaseBuffered(size int64) {
 	s.buffer.Lock()
 	defer s.buffer.Unlock()
 	s.buffer.size -= size
+	s.updateCongestion()
 	s.buffer.less.Broadcast()
 }
 

@@ -46,26 +46,9 @@ func (m *Machine) clientKey(head []byte) []byte {
 	return m.indexKey(kindClient, r.Bytes())
 }
 
-// findEnding returns the sessions that the proposals delete. They get no new index entries, so
-// unindexSession finds all of theirs in the tables.
-func findEnding(proposals []appliedProposal) map[uint64]bool {
-	ending := map[uint64]bool{}
-	var c command
-	for i := range proposals {
-		commands, err := parse(proposals[i].data) // applyProposal reports errors
-		for ok := err == nil; ok; {
-			_, ok, _ = commands.next(&c)
-			if ok && c.op == opEnd {
-				ending[c.session] = true
-			}
-		}
-	}
-	return ending
-}
-
 // indexSubscription adds the index entries for an opSubscribe.
 func (m *Machine) indexSubscription(c *command) {
-	if m.ending[c.session] {
+	if m.ahead.ending[c.session] {
 		return
 	}
 	r := wire.Decoder{Rest: c.body}

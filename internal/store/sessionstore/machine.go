@@ -37,10 +37,10 @@ type Machine struct {
 	// The following fields are used to write tables, and are guarded by Store.write.
 	batch          *pebble.Batch
 	reader         *pebble.Iterator // shows the state before batch; nil until it is needed
-	ending         map[uint64]bool  // sessions that batch deletes
-	highestWritten uint64           // value of highest before batch
-	written        uint64           // last log index that is in tables or in a batch being written
-	highest        uint64           // highest session or message number in any command
+	ahead          lookahead
+	highestWritten uint64 // value of highest before batch
+	written        uint64 // last log index that is in tables or in a batch being written
+	highest        uint64 // highest session or message number in any command
 	// refs maps the number of each shared message to the count of sessions that refer to it. In the
 	// state machine for blobs, refs instead maps each blob number to the count of the blob's chunks
 	// in tables.
@@ -119,14 +119,14 @@ func (m *Machine) drainApplied() (commands []appliedProposal, size int64, index 
 // invalid proposal, and is fatal.
 func (m *Machine) write(batch *pebble.Batch, commands []appliedProposal, index uint64) error {
 	m.batch, m.highestWritten = batch, m.highest
-	m.ending = findEnding(commands)
+	m.ahead = lookAhead(commands, m.written)
 	defer func() {
 		if m.reader != nil {
 			_ = m.reader.Close() // scanRange has reported any error
 		}
 		m.batch = nil
 		m.reader = nil
-		m.ending = nil
+		m.ahead = lookahead{}
 	}()
 	for i := range commands {
 		c := &commands[i]
@@ -204,7 +204,9 @@ func (m *Machine) apply(c *command) error {
 		m.remove(appendNumber(m.sessionKey(buf, partItem), c.number))
 		m.unref(c.number)
 	case opDrop:
-		m.removeOnce(appendNumber(m.sessionKey(buf, partItem), c.number))
+		if !m.ahead.takeCanceled() {
+			m.removeOnce(appendNumber(m.sessionKey(buf, partItem), c.number))
+		}
 		m.unref(c.number)
 	case opDropSent:
 		m.remove(appendNumber(m.sessionKey(buf, partItem), c.number))
@@ -214,7 +216,7 @@ func (m *Machine) apply(c *command) error {
 		m.remove(appendNumber(m.sessionKey(buf, partAssigned), c.number))
 	case opHead:
 		m.set(m.sessionKey(buf, partHead), c.body)
-		if !m.ending[c.session] {
+		if !m.ahead.ending[c.session] {
 			m.set(m.clientKey(c.body))
 		}
 	case opEnd:
@@ -310,6 +312,9 @@ func (m *Machine) applyMessage(c *command, buf []byte) {
 func (m *Machine) applyKeep(c *command, buf []byte) error {
 	if m.message.record == nil || len(c.body) == 0 {
 		return errMalformed
+	}
+	if m.ahead.takeCanceled() {
+		return nil
 	}
 	key := appendNumber(m.sessionKey(buf, partItem), m.message.number)
 	if !m.message.shared {

@@ -245,6 +245,9 @@ func (ss *ShardSet) unblock() {
 // Pending returns the size in bytes of the sealed proposals and blob copies that are not on disk.
 func (ss *ShardSet) Pending() int64 { return ss.pending.Load() }
 
+// IsCongested returns Store.IsCongested.
+func (ss *ShardSet) IsCongested() bool { return ss.store.IsCongested() }
+
 // LimitProposals sets the maximum size in bytes of a proposal that the logs accept. It must be
 // called before the set is used.
 func (ss *ShardSet) LimitProposals(limit int) {

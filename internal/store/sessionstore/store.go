@@ -37,6 +37,7 @@ type Store struct {
 	writeFailure   *tableWriteFailure
 	syncLog        func() error  // see StoreOptions.SyncLog
 	flushes        chan struct{} // see Flushed
+	congested      atomic.Bool   // see IsCongested
 
 	flush   sync.Mutex // serializes writing tables
 	write   sync.Mutex // serializes batches; acquired after flush
@@ -63,7 +64,7 @@ type StoreOptions struct {
 	Dir string
 	Log *slog.Logger
 	// FlushThreshold is the size in bytes of applied commands that are buffered in memory before
-	// they are written to tables; 0 means 16 MiB. The buffer can grow to four times this size while
+	// they are written to tables; 0 means 16 MiB. The buffer can grow to six times this size while
 	// the disk is slow.
 	FlushThreshold int64
 	// SyncLog, if not nil, is called before applied commands are written to tables, and must sync
