@@ -83,6 +83,9 @@ $retained or $subscribers.`,
 		if err != nil {
 			return err
 		}
+		if !past.isSet() && (x.Client == nil || !x.Client.Connected) {
+			q.explainOverload(&x)
+		}
 		if len(x.Missing) > 0 {
 			x.addFinding("This result is partial, because %s did not respond.", strings.Join(x.Missing, " and "))
 		}
@@ -96,6 +99,19 @@ $retained or $subscribers.`,
 
 func (e *deliveryExplanation) addFinding(format string, args ...any) {
 	e.Findings = append(e.Findings, fmt.Sprintf(format, args...))
+}
+
+// explainOverload adds a finding if a node is delaying new connections.
+func (a *adminCommand) explainOverload(x *deliveryExplanation) {
+	var o admin.Overview
+	if err := a.call(a.ctx, http.MethodGet, withNode("/api/v1/overview", x.node), nil, &o); err != nil {
+		return // for example, a tenant's key cannot read alarms
+	}
+	for _, alarm := range o.Alarms {
+		if alarm.Code == "connect_overload" {
+			x.addFinding("A new connection may be waiting to be accepted: %s.", alarm.Text)
+		}
+	}
 }
 
 func (a *adminCommand) explainAddress(x *deliveryExplanation, address string) error {

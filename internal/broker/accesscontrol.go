@@ -97,6 +97,9 @@ func (ac *AccessControl) checkExpiry(t *netpoll.Turn, who *ClientIdentity) error
 // until the keep alive timeout in milliseconds, or 0 if there is none.
 func (c *Connection) resetTimer(t *netpoll.Turn, keepAliveLeft int64) {
 	keepAliveLeft = c.nextCheckDelay(keepAliveLeft)
+	if c.client.hasFlag(holdsWindows) {
+		keepAliveLeft = min(keepAliveLeft, 2*windowIdleTime.Milliseconds())
+	}
 	if who := c.client.readRare().identity; who != nil && !who.Expires.IsZero() {
 		if left := max(1, c.b.clock.FromDate(who.Expires)-t.Now()); left < keepAliveLeft {
 			keepAliveLeft = min(left, int64(24*time.Hour/time.Millisecond))

@@ -131,6 +131,7 @@ type Broker struct {
 	Events    Events
 	Directory Directory
 	Importer  Importer
+	Overload  Overload
 	Presence  *status.Tracker
 
 	o       Options
@@ -193,6 +194,7 @@ func New(o Options, poller *netpoll.Poller) *Broker {
 		o: o, poller: poller, loops: poller.Loops(), clients: newClientRegistry(), router: topic.NewRouter[subscription](),
 		refusals: insight.NewRefusals(o.RefusalDelay), clock: poller.Clock(), seed: maphash.MakeSeed(), stop: make(chan struct{}),
 	}
+	b.Overload.init(b)
 	b.Shards.init(b)
 	b.Access.init(b)
 	b.Wills.init(b)
@@ -200,7 +202,7 @@ func New(o Options, poller *netpoll.Poller) *Broker {
 	b.Events = Events{b: b}
 	b.Directory = Directory{b: b, ended: insight.NewRecentConnections()}
 	b.Importer = Importer{b: b}
-	b.forwarder = proxy.NewForwarder(b.loops, proxyHost{b})
+	b.forwarder = proxy.NewForwarder(b.loops, b.Overload.pacer, proxyHost{b})
 	b.drops = drop.NewReporter((*dropObserver)(b))
 	b.history.fetcher = replay.NewFetcher(b.clock)
 	b.tenants.index = map[string]int{}
@@ -275,6 +277,7 @@ func (b *Broker) Stop(ctx context.Context) error {
 	b.Wills.held.publishing.Lock()
 	b.closing.Store(true)
 	b.Wills.held.publishing.Unlock()
+	b.Overload.pacer.Stop()
 	b.history.fetcher.Stop()
 	b.clients.each(b.postShutdownDisconnect)
 	b.forwarder.AnnounceStop(b.o.ServerReference)

@@ -37,12 +37,13 @@ type Client struct {
 type clientFlag uint8
 
 const (
-	online            clientFlag = 1 << iota // the client has a connection
-	isDurable                                // Client.durable is not nil
-	willGuarded                              // a peer publishes the will if this node fails
-	willInGrace                              // any reconnect cancels the will; see will_grace.go
-	hasPrefixedFilter                        // a filter with a history prefix was subscribed to
-	proxyFailed                              // see Worker.detachAfterProxyFailure
+	online             clientFlag = 1 << iota // the client has a connection
+	isDurable                                 // Client.durable is not nil
+	willGuarded                               // a peer publishes the will if this node fails
+	willInGrace                               // any reconnect cancels the will; see will_grace.go
+	hasPrefixedFilter                         // a filter with a history prefix was subscribed to
+	holdsWindows                              // see Connection.noteWindowUse
+	deadlinesSuspended                        // see suspendedDeadlines
 	// The dead flag means that the client was removed from the registry. Code that sees this flag
 	// must look up the client identifier again.
 	dead

@@ -198,3 +198,29 @@ func (c *Connection) evict(w *Worker, why Counter) {
 	}
 	c.detach(w)
 }
+
+// windowIdleTime is how long a client must be quiet before its empty windows are freed.
+const windowIdleTime = time.Second
+
+// noteWindowUse makes the connection's timer fire soon, to free the session's windows.
+func (c *Connection) noteWindowUse(w *Worker) {
+	client := c.client
+	if client.hasFlag(holdsWindows) {
+		return
+	}
+	client.mu.Lock()
+	client.setFlag(holdsWindows, true)
+	client.mu.Unlock()
+	c.resetTimer(w.turn, c.keepAliveTimeout())
+}
+
+func (c *Connection) releaseIdleWindows(t *netpoll.Turn) {
+	client := c.client
+	if !client.hasFlag(holdsWindows) || c.quietTime(t) < windowIdleTime.Milliseconds() {
+		return
+	}
+	client.mu.Lock()
+	defer client.mu.Unlock()
+	client.sess.ReleaseIdleWindows()
+	client.setFlag(holdsWindows, client.sess.Unanswered() > 0)
+}

@@ -221,6 +221,9 @@ func (c *Connection) handlePacket(w *Worker, h mqtt.Header, body []byte) error {
 		// [MQTT-3.1.2-30]
 		return &mqtt.Error{Code: mqtt.ProtocolError, Reason: "only AUTH or DISCONNECT is allowed until enhanced authentication completes"}
 	}
+	if isAck(h.Type) || h.Type == mqtt.PUBLISH && h.Flags>>1&3 > 0 {
+		c.noteWindowUse(w)
+	}
 	if isAck(h.Type) {
 		return c.onAck(w, h, body)
 	}
@@ -492,7 +495,11 @@ func (c *Connection) Alarm(t *netpoll.Turn) {
 	}
 	switch c.state {
 	case connNew, connAuth, connWaiting:
-		if c.state != was || c.isLoginQueued() { // the client is waiting for the broker
+		if p := c.pacedConnect(); p != nil && c.state == was {
+			p.checkDeadline(w)
+			return
+		}
+		if c.state != was || c.isLoginQueued() || c.expectsOwner(w) { // it waits for the broker
 			c.conn.SetAlarm(connectGracePeriod)
 			return
 		}
@@ -508,6 +515,7 @@ func (c *Connection) Alarm(t *netpoll.Turn) {
 		if c.checkAckStall(w) {
 			return
 		}
+		c.releaseIdleWindows(t)
 		if left := c.keepAliveRemaining(t); c.keepAlive() == 0 || left > 0 {
 			c.resetTimer(t, max(0, left))
 			return
@@ -526,7 +534,12 @@ func (c *Connection) keepAliveRemaining(t *netpoll.Turn) int64 {
 	if c.pauseReasons != 0 || c.keepAlive() == 0 {
 		return c.keepAliveTimeout() // reading is paused, or keep alive is disabled
 	}
-	return c.keepAliveTimeout() - int64(int32(uint32(t.Awake())-c.lastSeen))
+	return c.keepAliveTimeout() - c.quietTime(t)
+}
+
+// quietTime returns the milliseconds since the client's last activity.
+func (c *Connection) quietTime(t *netpoll.Turn) int64 {
+	return int64(int32(uint32(t.Awake()) - c.lastSeen))
 }
 
 // keepAlive returns the negotiated keep alive in seconds. It returns 0 if keep alive is disabled or
@@ -562,11 +575,7 @@ func (c *Connection) Closed(t *netpoll.Turn, err error) {
 	interrupted := c.state == connLive && c.conn.MuxFailed()
 	c.becomeClosing()
 	c.cancelLogin()
-	if interrupted {
-		w.detachAfterProxyFailure(c)
-	} else {
-		c.detach(w)
-	}
+	c.detachClient(w, interrupted)
 	if c.rare != nil {
 		c.rare.tracker.announceUnattachedClose(t, c.conn, err)
 	}

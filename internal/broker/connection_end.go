@@ -52,7 +52,6 @@ func (c *Connection) detachClient(w *Worker, interrupted bool) {
 	client.mu.Lock()
 	w.deliverBroadcasts(client)
 	client.activeConn = nil
-	client.setFlag(proxyFailed, false)
 	if interrupted && c.tracking != untracked {
 		c.ensureRare().resend.movedAt.Store(uint64(client.sess.FirstUnanswered()))
 	}
@@ -132,21 +131,6 @@ func (k *connectionTracker) announceUnattachedClose(t *netpoll.Turn, socket *net
 	k.b.Presence.Disconnected(statusWorker{k.b.worker(t)}, socket, k.clientID, cause)
 }
 
-// detachAfterProxyFailure detaches a connection whose mux has failed. That affects all clients of a
-// node at once, so those that exceed the turn's budget are left to bulk tasks.
-func (w *Worker) detachAfterProxyFailure(c *Connection) {
-	if w.turn.Budget() > 0 {
-		w.turn.Spend(netpoll.ConnCost)
-		c.detachClient(w, true)
-		return
-	}
-	c.client.mu.Lock()
-	defer c.client.mu.Unlock()
-	c.client.setFlag(proxyFailed, true)
-	w.b.Wills.recordWillDisconnect(c.client, c.conn, true, c.chooseWillGrace(c.client, true))
-	c.conn.Loop().DoBulk(func(*netpoll.Turn) { c.detachClient(w, true) })
-}
-
 // closeSession takes the session offline. The second result is the client's connection number if
 // peers hold a copy of the will, and 0 otherwise. The caller must hold the client's mutex.
 func (c *Connection) closeSession(w *Worker, client *Client, interrupted bool) (end session.CloseResult, guarded uint64) {
@@ -162,6 +146,9 @@ func (c *Connection) closeSession(w *Worker, client *Client, interrupted bool) (
 			d.token = 0
 		}
 		d.expectReattach(w.turn.Now())
+		if d.mayBeParked() {
+			w.b.Shards.suspended.add(d)
+		}
 		if client.load() > 0 || client.Consumers() != nil {
 			d.requestReattach()
 		}

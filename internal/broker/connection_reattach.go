@@ -36,6 +36,8 @@ type connectionTracker struct {
 	identity       *ClientIdentity // nil if Connection.newIdentity can rebuild it
 	connect        []byte          // body of the CONNECT that reattaches the connection
 	hasWill        bool
+	timedOut       bool   // the keep alive expired while the connection was parked
+	keepAlive      uint16 // in seconds
 }
 
 // newTracker returns a tracker for the connection. identity may be nil.
@@ -46,6 +48,7 @@ func newTracker(c *Connection, pending *handshake, identity *ClientIdentity) *co
 	h, _, _ := mqtt.ParseHeader(packet)
 	k := &connectionTracker{ListenerInfo: c.ListenerInfo, clientID: pending.id(), user: c.ensureRare().user, connect: packet[h.Size:]}
 	k.Version, k.hasWill = c.version, pending.packet.HasWill
+	k.keepAlive = c.b.limits.Load().Session.KeepAliveOf(&p)
 	if identity != nil && needsIdentity(identity) {
 		k.identity = identity
 	}
@@ -61,13 +64,19 @@ func (b *Broker) canTrack(pending *handshake) bool {
 	return b.Shards.owners != nil && (b.o.Access == nil || b.Access.rechecker != nil) && b.limits.Load().Session.ExpiryOf(pending.packet) > 0
 }
 
-// newToken returns the reattachment token to store with the session for a new connection. It
-// returns 0 if the connection cannot be reattached.
+// newToken returns the reattachment token to store with the session for a new connection. Its low
+// byte names the node that has the socket. It is 0 if the connection cannot be reattached.
 func (b *Broker) newToken(pending *handshake) uint64 {
-	if pending.origin == fromTrackingProxy || pending.origin == fromSocket && b.canTrack(pending) {
-		return rand.Uint64() | 1
+	var node uint8
+	switch {
+	case pending.origin == fromTrackingProxy:
+		node = uint8(proxy.NodeOf(pending.c.conn))
+	case pending.origin == fromSocket && b.canTrack(pending):
+		node = uint8(b.peers.NextConnectionNumber())
+	default:
+		return 0
 	}
-	return 0
+	return (rand.Uint64()|1)<<8 | uint64(node)
 }
 
 // expectReattach lets an offline session queue more messages than its normal limit, up to the limit
@@ -243,7 +252,8 @@ func (w *Worker) beginReattach(socket *netpoll.Conn, k *connectionTracker, err e
 		w.reattaching = map[*Connection]struct{}{}
 	}
 	w.reattaching[c] = struct{}{}
-	w.reattachQueueOf(k).active++
+	k.Urgent = false
+	w.reattachQueueOf(k).addActive(1)
 	pending.run(w, stepReview)
 }
 
@@ -253,6 +263,27 @@ func (w *Worker) finishReattach(c *Connection) {
 	w.Count(Reattached, 1)
 	w.reattachQueueOf(c.rare.tracker).progressAt = w.turn.Awake()
 	w.endReattach(c)
+	if c.rare.tracker.timedOut { // the owner can now publish the will
+		c.end = session.KeepAliveExpired
+		c.conn.Close(w.turn)
+	}
+}
+
+// ownerPatience is how long reattachments wait for an owner that is reachable but accepts none.
+const ownerPatience = time.Minute
+
+// expectsOwner reports whether the connection is being reattached, and should keep waiting. A slow
+// owner is no reason to close it, because a reconnect would add to that owner's load.
+func (c *Connection) expectsOwner(w *Worker) bool {
+	if c.tracking != reattaching || c.conn.Multiplexed() {
+		return false
+	}
+	q := w.reattachQueueOf(c.rare.tracker)
+	now := w.turn.Awake()
+	if now-q.progressAt < proxy.Timeout.Milliseconds() {
+		return true
+	}
+	return now-max(q.progressAt, q.activeSince) < ownerPatience.Milliseconds() && w.b.peers.HasOwner(q.shard)
 }
 
 // endReattach passes the turn of a connection that has been reattached or closed to the next one.
@@ -265,7 +296,7 @@ func (w *Worker) endReattach(c *Connection) {
 		w.reattaching = nil
 	}
 	q := w.reattachQueueOf(c.rare.tracker)
-	q.active--
+	q.addActive(-1)
 	q.schedule()
 }
 

@@ -125,6 +125,9 @@ func TestBufferedMessagesPreventReattach(t *testing.T) {
 		c.write((&mqtt.Publish{Topic: []byte("b"), QoS: 1, PacketID: 1}).Append(nil, mqtt.V5))
 		c.read(mqtt.PUBACK, (&mqtt.Ack{Type: mqtt.PUBACK}).Decode)
 		buffers.Store(stillBuffered)
+		if c.owner.Shards.IsRecovering() != stillBuffered {
+			t.Error("a planned move must wait exactly while it would close publishers")
+		}
 		c.moveSession(func() {})
 		c.edge.until("the outcome is counted", func() bool { return c.edge.Count(want) == 1 })
 	}

@@ -34,8 +34,12 @@ func (w *Worker) storeConnect(c *Client, owned *sessionstore.Shard, expiry uint3
 // makeDurable attaches a journal to the client's session. The caller must hold c.mu, unless the
 // client is not registered yet.
 func (c *Client) makeDurable(b *Broker, shard *sessionstore.Shard, sid uint64) *durableSession {
-	c.durable = &durableSession{b: b, c: c, shard: shard, sid: sid}
-	c.sess.SetJournal(c.durable)
+	both := &struct {
+		durable durableSession
+		storage session.JournalStorage
+	}{durable: durableSession{b: b, c: c, shard: shard, sid: sid}}
+	c.durable = &both.durable
+	c.sess.SetJournal(c.durable, &both.storage)
 	c.setFlag(isDurable, true)
 	return c.durable
 }
@@ -63,6 +67,9 @@ func (d *durableSession) head() session.Snapshot {
 		head.User = who.User
 	}
 	head.Token, head.LastSeen = d.token, d.lastSeen
+	if d.c.hasFlag(deadlinesSuspended) {
+		head.EndsAt, head.WillAt = 0, 0
+	}
 	head.Shift(d.b.clock.Lag())
 	d.will, d.expiry = head.Will != nil, head.Expiry
 	return head
@@ -72,7 +79,7 @@ func (d *durableSession) head() session.Snapshot {
 func (c *Client) clearDurable() {
 	b := c.durable.b
 	c.durable = nil
-	c.sess.SetJournal(nil)
+	c.sess.SetJournal(nil, nil)
 	c.setFlag(isDurable, false)
 	if b.peers == nil {
 		return

@@ -28,6 +28,7 @@ const (
 	stepWillLookup
 	stepAdmit
 	stepConnectRate
+	stepPacing
 
 	// A proxied or reattached connection begins here. These steps can run repeatedly.
 	stepReview
@@ -56,6 +57,8 @@ func (h *handshake) runStep(w *Worker, step handshakeStep) error {
 		return h.admit(w)
 	case stepConnectRate: // can wait for the quota
 		return h.applyConnectRateLimit(w)
+	case stepPacing: // can wait while the cluster is overloaded
+		return h.awaitCapacity(w)
 	case stepReview:
 		return h.checkReview(w)
 	case stepFindOwner: // can wait for the session's owner, which may take the connection
@@ -152,8 +155,9 @@ type handshake struct {
 	c           *Connection
 	next        handshakeStep // follows the step that is running
 	resumeAt    handshakeStep
-	client      *Client // result of stepTakeover
-	isNewClient bool    // stepTakeover has just created the client
+	paced       *pacedConnect // set during the wait of stepPacing
+	client      *Client       // result of stepTakeover
+	isNewClient bool          // stepTakeover has just created the client
 
 	packet       *mqtt.Connect
 	body         []byte

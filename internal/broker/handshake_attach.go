@@ -61,7 +61,7 @@ func (h *handshake) attach(w *Worker, client *Client) bool {
 		w.expire(client, now)
 		return true
 	}
-	resumed := !p.CleanStart && client.sess.Persistent() && (h.reattach != nil || !client.sess.Ended(now)) && !h.ownedByOtherUser(client)
+	resumed := !p.CleanStart && client.sess.Persistent() && (h.reattach != nil || !client.hasExpired(now)) && !h.ownedByOtherUser(client)
 	err := checkReattach(h.reattach, client, resumed && expiry > 0)
 	if err == nil && h.prepareAttach(client, resumed) {
 		client.mu.Unlock()
@@ -227,6 +227,8 @@ func (h *handshake) openSession(w *Worker, client *Client, resumed bool) (accept
 	returned := client.hasFlag(willInGrace) && !h.ownedByOtherUser(client)
 	if !resumed {
 		left = w.endSession(client)
+	} else if client.sess.Ended(now) { // its connection was parked
+		client.sess.RestartExpiry(now)
 	}
 	switch {
 	case h.reattach != nil:
@@ -278,9 +280,10 @@ func (h *handshake) completeAttach(w *Worker, client *Client, owned *sessionstor
 	left.moved = append(left.moved, w.b.Access.applyRights(w, client, h.rights)...)
 	client.setWillAuthor(w.b, c)
 	client.activeConn = c
-	client.setFlag(willInGrace, false)
+	client.setFlag(willInGrace|holdsWindows|deadlinesSuspended, false)
 	moved := h.reattach != nil && client.connNumber == 0 // no disconnect was announced here
 	h.confirmConnect(w, owned, accept)
+	w.b.Shards.parkedMessages.release(w, client, h.reattach != nil)
 	if w.peers != nil {
 		will := w.b.Wills.failoverWill(client)
 		client.setFlag(willGuarded, will != nil)
@@ -329,7 +332,6 @@ func (h *handshake) confirmConnect(w *Worker, owned *sessionstore.Shard, accept 
 	}
 	if h.reattach != nil { // the token and the will are already committed
 		c.ensureRare().reattached = true
-		w.b.Shards.noteReattachProgress(owned.Index(), w.turn.Awake())
 		w.b.Directory.noteConnect(w, c.client, true)
 		c.client.durable.storeHead()
 		c.client.resendStatuses(w.b)

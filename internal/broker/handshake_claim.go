@@ -116,7 +116,7 @@ func (h *handshake) takeOver(w *Worker) error {
 // findReattachedClient is like takeOver, but never creates a session or closes another connection.
 func (h *handshake) findReattachedClient(w *Worker) {
 	client := w.b.clients.find(h.id())
-	if client != nil && (client.hasFlag(proxyFailed) || client.connection() == nil) {
+	if client != nil && !client.isReachable() {
 		h.client = client
 		h.wait(stepAttach)
 		w.b.loops[client.loopIndex()].Post(&sessionTakeover{c: client, to: h.c, keepOld: true})
@@ -127,6 +127,12 @@ func (h *handshake) findReattachedClient(w *Worker) {
 		h.stop()
 		h.c.refuseReattach(w, h.id(), errSessionTaken)
 	}
+}
+
+// isReachable reports whether the client has a connection whose proxy, if any, has not failed.
+func (c *Client) isReachable() bool {
+	connection := c.connection()
+	return connection != nil && !connection.conn.IsOrphaned()
 }
 
 // ownedByOtherUser reports whether the client's session belongs to a different user than the one
@@ -141,7 +147,7 @@ func (h *handshake) ownedByOtherUser(client *Client) bool {
 func (h *handshake) inUseByOtherUser(client *Client) bool {
 	client.mu.Lock()
 	defer client.mu.Unlock()
-	return h.ownedByOtherUser(client) && (client.activeConn != nil || h.c.b.awake() < client.durable.reattachDeadline())
+	return h.ownedByOtherUser(client) && (client.activeConn != nil || client.durable.mayReattach())
 }
 
 var errClientIDInUse = &mqtt.Error{Code: mqtt.ClientIdentifierNotValid, Reason: "another user is connected with this client identifier"}
@@ -164,8 +170,8 @@ func (s *sessionTakeover) RunTask(t *netpoll.Turn) {
 	var delay time.Duration
 	switch {
 	case old == nil || old.conn.Loop() != t.Loop():
-	case old.client != nil && s.c.hasFlag(proxyFailed):
-		old.detachClient(w, true)
+	case old.conn.IsOrphaned():
+		old.conn.Mux().AbortStream(old.conn.StreamNumber())
 	case !s.keepOld:
 		delay = old.closeForTakeover(w, describeEndpoint(s.to.conn.RemoteAddr(), s.user))
 	}

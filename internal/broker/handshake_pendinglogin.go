@@ -136,8 +136,15 @@ func (c *Connection) isLoginQueued() bool {
 // reading instead. Those packets must be processed even if the client has disconnected, so the
 // broker must not notice a disconnect until it has processed them.
 func (c *Connection) watchLogin(hasInput bool) {
+	if c.state != connWaiting {
+		return
+	}
+	paced := c.pacedConnect()
+	if paced != nil {
+		paced.hasInput = hasInput
+	}
 	switch {
-	case c.state != connWaiting || c.rare == nil || c.rare.login == nil:
+	case c.rare.login == nil && paced == nil:
 	case hasInput:
 		c.conn.Pause()
 	default:
@@ -147,6 +154,9 @@ func (c *Connection) watchLogin(hasInput bool) {
 
 // cancelLogin cancels the pending login, if any, of a closed connection.
 func (c *Connection) cancelLogin() {
+	if p := c.pacedConnect(); p != nil {
+		p.cancel()
+	}
 	if c.rare != nil && c.rare.lookup != nil {
 		c.rare.lookup.abandoned.Store(true)
 	}

@@ -55,6 +55,12 @@ var handshakeWaits = map[string]func(*waitRig) (release func()){
 		}
 		return nil
 	},
+	"pacing": func(r *waitRig) func() {
+		release := r.holdPacer()
+		for r.Overload.pacer.TryConnect() {
+		}
+		return release
+	},
 	"owner": func(r *waitRig) func() {
 		r.leaveSession()
 		shard := r.shut("camera")

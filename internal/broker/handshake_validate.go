@@ -62,7 +62,7 @@ func (h *handshake) applyConnectRateLimit(w *Worker) error {
 		return errConnectRate
 	}
 	if delay > 0 {
-		h.wait(stepReview)
+		h.wait(stepPacing)
 		c.conn.SetAlarm(delay + connectGracePeriod)
 		time.AfterFunc(delay, func() { c.resumeHandshake(nil) })
 	}

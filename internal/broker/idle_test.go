@@ -154,6 +154,7 @@ func TestConnectDisconnectAllocations(t *testing.T) {
 		leaving     = 1 // when the session ends
 	)
 	r := newRig(t, func(o *Options) { o.Access, o.SysInterval = allowAllAccess{}, time.Hour })
+	r.Overload.pacer.Stop() // all connections are made in one turn, so none may wait
 	r.dial(t, mqtt.V311, "host", nil)
 	packets := (&mqtt.Connect{Version: mqtt.V311, CleanStart: true, KeepAlive: 60, ClientID: []byte("visitor")}).Append(nil, mqtt.V311)
 	packets = (&mqtt.Subscribe{PacketID: 1, Subscriptions: []mqtt.Subscription{{Filter: []byte("a/b")}}}).Append(packets, mqtt.V311)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"time"
 
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/presence"
@@ -30,8 +31,17 @@ type Peers interface {
 	AddStoredFilters(shard int, counts map[string]int)
 	// KnowsFilters reports whether this node has a copy of the shard's filters.
 	KnowsFilters(shard int) bool
-	// RequestReattach calls Shards.HastenReattach on every node.
-	RequestReattach(token uint64)
+	// RequestReattach calls Shards.HastenReattach on the node that the token names.
+	RequestReattach(shard int, token uint64)
+	// ReportParked sends the result of Shards.ParkedShards to all nodes.
+	ReportParked()
+	// MayBeParked reports whether the node that a token names has reported the shard. The token 0
+	// means any node.
+	MayBeParked(shard int, token uint64) bool
+	// HasOwner reports whether this node is linked to the shard's owner and to a majority.
+	HasOwner(shard int) bool
+	// Lag returns the highest lag of a peer or its stream, like Overload.LocalLag.
+	Lag() time.Duration
 	// Opened completes the opening of a shard. It delivers the messages that were held while the
 	// shard had no owner, calls Shards.SetServing, and announces to the peers that this node owns
 	// the shard in the given Raft term. It blocks until those steps are complete or ctx is done.
@@ -90,7 +100,8 @@ type Peers interface {
 	ReportLostConnection(token uint64)
 	// WasConnectionLost reports whether any node has recently called ReportLostConnection.
 	WasConnectionLost(token uint64) bool
-	// NextConnectionNumber returns an unused connection number, with even microseconds.
+	// NextConnectionNumber returns an unused connection number, with even microseconds. Its low
+	// byte is that of this node's number.
 	NextConnectionNumber() uint64
 	// IsReassigning reports whether any messages are still being reassigned from members that have
 	// left a shared subscription group to other members.
@@ -332,9 +343,8 @@ func (b *Broker) newMemberDeliveryAck(m *message.Message, with SharedGroupKey, p
 }
 
 // PeerReceiver delivers the messages received from one peer. It is used by a single goroutine,
-// which writes to clients directly, as an event loop does. Delivering on that goroutine preserves
-// the order of the peer's messages. It also applies back pressure to the peer when the event loops
-// or the disk fall behind.
+// which writes to clients directly, as an event loop does. That applies back pressure to the peer
+// when the event loops or the disk fall behind.
 type PeerReceiver struct {
 	b    *Broker
 	turn netpoll.Turn
@@ -347,6 +357,15 @@ func (b *Broker) NewPeerReceiver(node uint64) *PeerReceiver {
 	a.w = b.newWorker(len(b.loops) + int(node%peerWorkerIndexes))
 	a.w.turn, a.turn.State = &a.turn, a.w
 	return a
+}
+
+// PeerParallelism returns the number of PeerReceivers that may work for one peer at a time, and the
+// fewest messages that are worth another one.
+func (b *Broker) PeerParallelism() (receivers, messagesEach int) {
+	if b.o.SlowFailover > 0 {
+		return 3, 1
+	}
+	return min(len(b.loops)/2, 16), 16
 }
 
 // Turn runs the deliver callback as one turn, and flushes the resulting output. The callback may

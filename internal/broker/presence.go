@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker/status"
+	"github.com/millrace-mq/millrace/internal/platform/fairshare"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/presence"
 	"github.com/millrace-mq/millrace/internal/protocol/retained"
@@ -95,6 +96,7 @@ func (h statusBroker) EachStatus(visit func(status.Worker, *message.Message)) {
 			worked += time.Since(began)
 			if worked > 2*time.Millisecond {
 				time.Sleep(min(worked, 100*time.Millisecond))
+				b.Overload.pacer.Wait(fairshare.Announcing, worked)
 				worked = 0
 			}
 		}

@@ -430,6 +430,9 @@ func (p *Publication) deliverLocked(c *Client, s *subscription, same *encodedPub
 		kept.origin = nil
 		kept.blob = nil
 		kept.inBroadcast = false
+		if d.Reason == session.ClientOffline && kept.mayReattach() {
+			d = w.b.Shards.parkedMessages.hold(w.b, c, p.m, s)
+		}
 	}
 	w.apply(c, p.m, &d, same)
 	if len(p.burst.rest) > 0 {

@@ -172,7 +172,9 @@ func (rm *RetainedMessages) sweepRetained(stop <-chan struct{}) {
 		case <-tick.C:
 			rm.store.Sweep(b.clock.Now(), sweepStep)
 			b.blobs.sweep(b.clock.Now())
-			b.Wills.topics.sweep(b.awake(), b.limits.Load().WillGrace+willWatchTime)
+			if b.Overload.Stats().WaitingTasks == 0 { // they may include wills
+				b.Wills.topics.sweep(b.awake(), b.limits.Load().WillGrace+willWatchTime)
+			}
 			b.flushState()
 		}
 	}

@@ -3,10 +3,10 @@ package broker
 import (
 	"errors"
 	"log/slog"
-	"math/rand/v2"
 	"net"
 
 	"github.com/millrace-mq/millrace/internal/broker/proxy"
+	"github.com/millrace-mq/millrace/internal/platform/fairshare"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
@@ -116,7 +116,7 @@ func (f *forwardedConnect) Accepted(t *netpoll.Turn) (stale bool) {
 }
 
 func (f *forwardedConnect) IsProgressing(t *netpoll.Turn) bool {
-	return f.connect.reattach != nil && t.Awake()-f.connection.b.worker(t).reattachQueueOf(f.tracker).progressAt < proxy.Timeout.Milliseconds()
+	return f.connection.expectsOwner(f.connection.b.worker(t))
 }
 
 func (f *forwardedConnect) TimedOut(t *netpoll.Turn) {
@@ -165,6 +165,7 @@ func (p *forwardedClient) Reattach(t *netpoll.Turn, socket *netpoll.Conn, err er
 // proxyHost implements proxy.Host.
 type proxyHost struct{ b *Broker }
 
+func (h proxyHost) AddWaiting(shard, delta int)         { h.b.Shards.addWaiting(shard, delta) }
 func (h proxyHost) IsStopping() bool                    { return h.b.closing.Load() }
 func (h proxyHost) ObserveAccessVersion(version uint64) { h.b.Access.versions.observe(version) }
 
@@ -180,7 +181,7 @@ func (b *Broker) Moved(shard int, node uint64) { b.forwarder.Moved(shard, node) 
 
 // ServeMux serves the clients that another node proxies over conn.
 func (b *Broker) ServeMux(node uint64, conn net.Conn) error {
-	return b.proxyServer.Serve(b.loops[rand.N(len(b.loops))], node, conn, ownedSessions{b})
+	return b.proxyServer.Serve(b.loops, node, conn, ownedSessions{b})
 }
 
 // SetLastAlive records a version at which an unreachable node still served its clients. The version
@@ -194,6 +195,24 @@ func (b *Broker) DetachProxied(node uint64) { b.proxyServer.CloseNode(node) }
 type ownedSessions struct{ b *Broker }
 
 func (s ownedSessions) Serves(shard int, done func(here bool)) { s.b.Shards.owners.Serves(shard, done) }
+
+func (s ownedSessions) NextVersion() uint64     { return s.b.Retained.nextVersion() }
+func (s ownedSessions) Pacer() *fairshare.Pacer { return s.b.Overload.pacer }
+
+func (s ownedSessions) IsIdle(handler netpoll.Handler) bool {
+	c := handler.(*Connection)
+	if c.state != connLive || c.tracking != trackedByProxy || c.client.load() > 0 {
+		return false
+	}
+	c.client.mu.Lock()
+	defer c.client.mu.Unlock()
+	for sub := range c.client.sess.All() {
+		if sub.More != nil {
+			return false
+		}
+	}
+	return c.client.sess.Unanswered() == 0 && !isHostState(c.client.sess.Will())
+}
 
 func (s ownedSessions) IsStored(clientID string) bool {
 	c := s.b.Shards.findClient(clientID)

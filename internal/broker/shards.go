@@ -23,11 +23,13 @@ import (
 type Shards struct {
 	b *Broker
 
-	serving       atomic.Pointer[servedShards]
-	loader        sessionLoader
-	unloader      sessionUnloader
-	owners        SessionOwners // nil if this node serves all sessions
-	reattachments reattachmentState
+	serving        atomic.Pointer[servedShards]
+	loader         sessionLoader
+	unloader       sessionUnloader
+	owners         SessionOwners // nil if this node serves all sessions
+	reattachments  reattachmentState
+	parkedMessages parkedMessages
+	suspended      suspendedDeadlines
 }
 
 func (sh *Shards) init(b *Broker) {
@@ -102,6 +104,7 @@ func (sh *Shards) Open(ctx context.Context, numbers []int, onOpen func()) ([]*se
 		return nil, err
 	}
 	for _, s := range shards {
+		sh.noteOpened(s.Index())
 		s.Term = sh.owners.Term(s.Index())
 		s.SkipLostSequences(replog.CountRepairs(s.Term))
 	}
@@ -128,7 +131,7 @@ func (sh *Shards) Open(ctx context.Context, numbers []int, onOpen func()) ([]*se
 				sh.SetServing(1<<s.Index(), true)
 			}
 			r.routeRecovered(r.outboxMessagesOf(s), nil)
-			sh.noteReattachProgress(s.Index(), b.awake())
+			sh.noteOpened(s.Index())
 			if s.Open() {
 				onOpen()
 				return
@@ -282,10 +285,11 @@ func (sh *Shards) releaseClient(c *Client) {
 		b.poller.Turn(func(t *netpoll.Turn) { b.worker(t).reassignReturned(c, left, nil) })
 	}
 	if link != nil {
-		sh.reattachments.waiting.Add(1)
+		shard := sessionstore.ShardOf(c.id())
+		sh.addWaiting(shard, 1)
 		link.conn.Loop().DoBulk(func(t *netpoll.Turn) {
 			link.leaveSession(t)
-			sh.reattachments.waiting.Add(-1)
+			sh.addWaiting(shard, -1)
 		})
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/platform/fairshare"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/topic"
@@ -93,8 +94,11 @@ func (r *shardRestorer) countFilters() error {
 	return err
 }
 
-// IsLoadingSessions reports whether any open shard is only partly in memory.
-func (sh *Shards) IsLoadingSessions() bool { return sh.loader.incomplete.Load() != 0 }
+// IsRecovering reports whether a planned move should wait. Either an open shard is only partly in
+// memory, or the move would close publishers whose messages are buffered for an unreachable node.
+func (sh *Shards) IsRecovering() bool {
+	return sh.LoadingShards() > 0 || sh.b.peers.BuffersForLivePeer()
+}
 
 // startBackgroundLoad starts loadInBackground, if it has work and is not running.
 func (sh *Shards) startBackgroundLoad() {
@@ -123,6 +127,8 @@ func (sh *Shards) loadInBackground() {
 		pause = max(time.Since(slice), b.o.SlowFailover/4)
 		if urgent {
 			pause /= 8
+		} else if more {
+			b.Overload.pacer.Wait(fairshare.Loading, time.Since(slice))
 		}
 	}
 	b.o.Log.Info("finished loading the sessions that were reassigned to this node", "sessions", sh.loader.loaded.Load()-before,
@@ -294,8 +300,9 @@ func (p *Publication) loadSubscribers(shards uint64) {
 				done, err := r.stored.LoadSubscribers(p.m.Topic, limit)
 				switch {
 				case done || err != nil:
-				case p.m.QoS == 0 && limit > 0: // offline sessions do not store it
-				case p.m.QoS > 0 && mayPostpone && len(r.postponed) < maxPostponed && !r.shard.Leaving.Load():
+				case p.m.QoS == 0 && limit > 0 && !b.peers.MayBeParked(index, 0):
+					// Offline sessions do not store it.
+				case mayPostpone && len(r.postponed) < maxPostponed && !r.shard.Leaving.Load():
 					p.unloaded |= 1 << index
 				default:
 					more = true
@@ -323,7 +330,10 @@ func (p *Publication) postponeForUnloaded() (count int) {
 		if r == nil { // the shard has become complete or has closed
 			continue
 		}
-		x := &postponedMessage{waiter: p.waiter()}
+		x := new(postponedMessage)
+		if p.m.QoS > 0 {
+			x.waiter = p.waiter()
+		}
 		if x.waiter != nil {
 			x.waiter.Expect()
 		}

@@ -133,7 +133,6 @@ func TestConnectionsWithTrafficAreReattachedFirst(t *testing.T) {
 	occupyWindow(idleReattachWindow)
 	h.open(h.shut(ids[0]))
 	h.awaitBulkTasks(nil)
-	h.Shards.noteReattachProgress(0, h.awake()+testTimeout.Milliseconds())
 	devices[3].quiet()
 	backend.publish(mqtt.Publish{Topic: []byte("cmd"), QoS: 1, PacketID: 1, Payload: []byte("1")})
 	devices[0].expectPayloads("1")

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/platform/fairshare"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -19,17 +20,20 @@ import (
 // An event loop starts to reattach a parked connection only while fewer reattachments than this are
 // in progress for the connection's shard.
 const (
-	idleReattachWindow   = 4
+	directReattachWindow = 4 // for connections that need not be parked at all
+	idleReattachWindow   = 16
 	urgentReattachWindow = 64
-	// From busyReattachments on the whole loop, the window for idle connections is 1.
-	busyReattachments = 8
 )
+
+// reattachCost is the nominal CPU time of a reattachment.
+const reattachCost = 150 * time.Microsecond
 
 // reattachmentState is the part of the reattachment order that the event loops share.
 type reattachmentState struct {
-	// progressAt holds, for each shard that this node owns, the awake time at which it opened or
-	// last accepted a reattachment.
-	progressAt [sessionstore.Shards]atomic.Int64
+	// openedAt holds, for each shard that this node owns, the awake time at which it opened.
+	openedAt [sessionstore.Shards]atomic.Int64
+	// unattached is positive for each shard in Shards.ParkedShards.
+	unattached [sessionstore.Shards]atomic.Int64
 	waiting    atomic.Int64 // see Shards.HasWaitingConnections
 
 	mu sync.Mutex
@@ -41,17 +45,55 @@ type reattachmentState struct {
 // a closed shard.
 func (sh *Shards) HasWaitingConnections() bool { return sh.reattachments.waiting.Load() > 0 }
 
-func (sh *Shards) noteReattachProgress(shard int, awake int64) {
-	sh.reattachments.progressAt[shard].Store(awake)
+// addWaiting counts connections for both HasWaitingConnections and ParkedShards.
+func (sh *Shards) addWaiting(shard, delta int) {
+	sh.reattachments.waiting.Add(int64(delta))
+	sh.addUnattached(shard, delta)
 }
 
-// reattachDeadline returns the awake time until which the session's connection may still be waiting
-// for its turn, or 0. d may be nil. The caller must hold the client's mutex.
-func (d *durableSession) reattachDeadline() int64 {
-	if d == nil || d.token == 0 {
-		return 0
+func (sh *Shards) addUnattached(shard, delta int) {
+	count := sh.reattachments.unattached[shard].Add(int64(delta))
+	if sh.b.peers != nil && (count == 0 || count == int64(delta)) {
+		sh.b.peers.ReportParked()
 	}
-	return d.b.Shards.reattachments.progressAt[d.shard.Index()].Load() + reattachGrace.Milliseconds()
+}
+
+// ParkedShards returns a bit mask of the shards for which this node has established connections
+// that no owner has accepted yet.
+func (sh *Shards) ParkedShards() (mask uint64) {
+	for i := range sh.reattachments.unattached {
+		if sh.reattachments.unattached[i].Load() > 0 {
+			mask |= 1 << i
+		}
+	}
+	return mask
+}
+
+func (sh *Shards) noteOpened(shard int) { sh.reattachments.openedAt[shard].Store(sh.b.awake()) }
+
+// reportDeadline returns the awake time by which all nodes have reported the connections that they
+// parked when the shard moved here.
+func (sh *Shards) reportDeadline(shard int) int64 {
+	return sh.reattachments.openedAt[shard].Load() + reattachGrace.Milliseconds()
+}
+
+// mayReattach reports whether the offline session's connection may still be open. d may be nil. The
+// caller must hold the client's mutex.
+func (d *durableSession) mayReattach() bool {
+	return d != nil && d.token != 0 && (d.b.awake() < d.b.Shards.reportDeadline(d.shard.Index()) || d.mayBeParked())
+}
+
+// mayBeParked is like mayReattach, but only if the socket's node has reported parked connections.
+func (d *durableSession) mayBeParked() bool {
+	if d == nil || d.token == 0 || d.b.peers == nil {
+		return false
+	}
+	return d.b.peers.MayBeParked(d.shard.Index(), d.token) && !d.b.peers.WasConnectionLost(d.token)
+}
+
+// hasExpired reports whether the session cannot be resumed. The caller must hold c.mu.
+func (c *Client) hasExpired(now int64) bool {
+	return c.sess.Ended(now) && (c.durable == nil || !c.hasFlag(deadlinesSuspended) && !c.durable.mayBeParked())
 }
 
 // requestReattach has the session's connection reattached ahead of the idle ones, if it is waiting
@@ -61,10 +103,10 @@ func (d *durableSession) requestReattach() {
 		return
 	}
 	if d.token != 0 && d.b.peers != nil {
-		if d.b.awake() < d.reattachDeadline() {
+		if d.mayReattach() {
 			d.expectReattach(d.b.clock.Now())
 		}
-		d.b.peers.RequestReattach(d.token)
+		d.b.peers.RequestReattach(d.shard.Index(), d.token)
 	}
 	d.awaitsReattach = false
 }
@@ -75,11 +117,13 @@ func (sh *Shards) cancelReattach(c *Client) bool {
 	defer sh.b.flushState()
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	c.restartDeadlines()
 	d := c.durable
-	if c.activeConn != nil || sh.b.awake() >= d.reattachDeadline() || d.ending {
+	if c.activeConn != nil || !d.mayReattach() || d.ending {
 		return false
 	}
 	d.requestReattach()
+	sh.ResumeDeadlines(d.token)
 	d.token = 0
 	d.storeHead()
 	return true
@@ -87,7 +131,7 @@ func (sh *Shards) cancelReattach(c *Client) bool {
 
 // HastenReattach reports that the session of the connection with the given token has a message. If
 // this node has parked that connection, it reattaches it ahead of the idle ones.
-func (sh *Shards) HastenReattach(token uint64) {
+func (sh *Shards) HastenReattach(shard int, token uint64) {
 	sh.reattachments.mu.Lock()
 	sh.reattachments.wanted.Add(token)
 	sh.reattachments.mu.Unlock()
@@ -95,6 +139,8 @@ func (sh *Shards) HastenReattach(token uint64) {
 		l.Do(func(t *netpoll.Turn) {
 			if p := sh.b.worker(t).parked[token]; p != nil {
 				p.hasten()
+			} else {
+				sh.b.forwarder.Hasten(t, shard, token)
 			}
 		})
 	}
@@ -109,17 +155,29 @@ func (sh *Shards) isWanted(token uint64) bool {
 // reattachQueue holds the parked connections of one event loop and shard.
 type reattachQueue struct {
 	w            *Worker
+	shard        int
 	urgent, idle []*parkedConnection // may include connections that are no longer parked
 	active       int                 // reattachments in progress
+	activeSince  int64               // awake time at which active rose from 0
 	progressAt   int64               // awake time of the last successful one
 	idleFrom     int64               // see Options.SlowFailover
 	posted       bool
+	paced        bool // it waits for the pacer
+}
+
+func (q *reattachQueue) addActive(delta int) {
+	if q.active == 0 {
+		q.activeSince = q.w.turn.Awake()
+	}
+	q.active += delta
+	q.w.b.Shards.addUnattached(q.shard, delta)
 }
 
 func (w *Worker) reattachQueueOf(k *connectionTracker) *reattachQueue {
-	q := &w.reattachQueues[sessionstore.ShardOf(k.clientID)]
+	shard := sessionstore.ShardOf(k.clientID)
+	q := &w.reattachQueues[shard]
 	if *q == nil {
-		*q = &reattachQueue{w: w}
+		*q = &reattachQueue{w: w, shard: shard}
 	}
 	return *q
 }
@@ -127,7 +185,7 @@ func (w *Worker) reattachQueueOf(k *connectionTracker) *reattachQueue {
 // park makes an idle connection wait for its turn. It returns false if it need not wait.
 func (w *Worker) park(socket *netpoll.Conn, k *connectionTracker) bool {
 	q, delay := w.reattachQueueOf(k), w.b.o.SlowFailover
-	if q.active < idleReattachWindow && delay == 0 || !k.IsIdle(w.turn.Awake()) {
+	if q.active < directReattachWindow && len(q.idle) == 0 && delay == 0 || !k.IsIdle(w.turn.Awake()) {
 		return false
 	}
 	p := &parkedConnection{queue: q, socket: socket, tracker: k}
@@ -135,12 +193,13 @@ func (w *Worker) park(socket *netpoll.Conn, k *connectionTracker) bool {
 		w.parked = map[uint64]*parkedConnection{}
 	}
 	w.parked[k.Attachment.Token], q.idle = p, append(q.idle, p)
-	w.b.Shards.reattachments.waiting.Add(1)
+	w.b.Shards.addWaiting(q.shard, 1)
 	socket.SetHandler(p)
-	socket.SetAlarm(0)
+	p.restartKeepAlive()
 	socket.Resume()
 	socket.LookAhead() // only an owner can process a close
-	if w.b.Shards.isWanted(k.Attachment.Token) {
+	q.schedule()
+	if k.Urgent || w.b.Shards.isWanted(k.Attachment.Token) {
 		p.hasten()
 	}
 	if delay > 0 {
@@ -160,17 +219,25 @@ func (q *reattachQueue) schedule() {
 // RunTask starts the reattachments that fit in the windows.
 func (q *reattachQueue) RunTask(t *netpoll.Turn) {
 	q.posted = false
-	q.urgent = q.begin(q.urgent, urgentReattachWindow)
-	if t.Awake() >= q.idleFrom {
-		window := idleReattachWindow
-		if len(q.w.reattaching) >= busyReattachments {
-			window = 1
-		}
-		q.idle = q.begin(q.idle, window)
+	q.urgent = q.begin(q.urgent, urgentReattachWindow-q.active)
+	count := min(idleReattachWindow-q.active, len(q.idle))
+	if count <= 0 || q.paced || t.Awake() < q.idleFrom {
+		return
 	}
+	q.paced = true
+	loop := t.Loop()
+	q.w.b.Overload.pacer.Submit(fairshare.Reattaching, time.Duration(count)*reattachCost, func() {
+		loop.Do(func(*netpoll.Turn) {
+			q.paced = false
+			q.idle = q.begin(q.idle, count)
+			q.schedule()
+		})
+	})
 }
 
-func (q *reattachQueue) begin(list []*parkedConnection, window int) (rest []*parkedConnection) {
+// begin starts up to count reattachments from the front of list.
+func (q *reattachQueue) begin(list []*parkedConnection, count int) (rest []*parkedConnection) {
+	window := q.active + count
 	for i, p := range list {
 		if q.active >= window {
 			return list[i:]
@@ -214,7 +281,6 @@ func (p *parkedConnection) unpark() bool {
 	if w.parked[token] != p {
 		return false
 	}
-	w.b.Shards.reattachments.waiting.Add(-1)
 	delete(w.parked, token)
 	if len(w.parked) == 0 {
 		w.parked = nil
@@ -227,6 +293,7 @@ func (p *parkedConnection) reattach(err error) {
 	if !p.unpark() {
 		return
 	}
+	defer p.queue.w.b.Shards.addWaiting(p.queue.shard, -1)
 	p.socket.Pause()
 	if p.hungUp {
 		p.socket.HoldClose()
@@ -235,6 +302,9 @@ func (p *parkedConnection) reattach(err error) {
 }
 
 func (p *parkedConnection) Data(t *netpoll.Turn, b []byte) (int, error) {
+	if len(b) > 0 {
+		p.restartKeepAlive()
+	}
 	if bytes.Equal(b, []byte{byte(mqtt.PINGREQ) << 4, 0}) && p.socket.Backlog() == 0 {
 		p.socket.Send(t, t.End((*mqtt.Pingresp)(nil).Append(t.Begin(len(b)), p.tracker.Version)))
 		return len(b), nil
@@ -256,11 +326,24 @@ func (p *parkedConnection) HungUp(*netpoll.Turn) {
 }
 
 func (p *parkedConnection) Drained(*netpoll.Turn) {}
-func (p *parkedConnection) Alarm(*netpoll.Turn)   {}
+
+// restartKeepAlive allows 1.5 times the keep alive for the next packet ([MQTT-3.1.2-22]).
+func (p *parkedConnection) restartKeepAlive() {
+	p.tracker.timedOut = false
+	p.socket.SetAlarm(time.Duration(p.tracker.keepAlive) * 1500 * time.Millisecond)
+}
+
+func (p *parkedConnection) Alarm(*netpoll.Turn) {
+	p.tracker.timedOut = !p.hasInput
+	p.socket.ReadNow() // the event loop may have stalled
+	p.hasten()
+}
 
 func (p *parkedConnection) Closed(t *netpoll.Turn, err error) {
 	p.tracker.announceUnattachedClose(t, p.socket, err)
-	p.unpark()
+	if p.unpark() {
+		p.queue.w.b.Shards.addWaiting(p.queue.shard, -1)
+	}
 	if !p.hasInput {
 		p.tracker.reportSocketClosed(err)
 	}

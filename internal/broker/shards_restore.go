@@ -334,7 +334,11 @@ func (r *shardRestorer) restore(sid uint64, n *session.Snapshot) bool {
 	}
 	r.activate(c, n)
 	grace := r.postponeRestoredWill(c, n)
-	if n.EndsAt == 0 { // the client was connected, so its expiry interval starts now
+	if n.EndsAt == 0 && d.mayBeParked() {
+		b.Shards.suspended.add(d)
+	}
+	// A later owner must know when the expiry interval began, and the rank of a retained will.
+	if n.EndsAt == 0 && (!c.hasFlag(deadlinesSuspended) || n.Will != nil && n.Will.Retain) {
 		d.storeHead()
 	}
 	c.mu.Unlock()

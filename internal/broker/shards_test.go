@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"net"
@@ -103,23 +104,35 @@ type downPeers struct {
 	mu      sync.Mutex
 	back    map[int][]func() // guarded by mu; requeued deliveries, by shard
 	hold    func(shard int)  // if not nil, a shard is not served until it returns
+
+	edge     atomic.Pointer[Broker] // has the sockets; nil means b
+	hasOwner atomic.Bool
 }
 
-func (*downPeers) Subscribed(int, string, int)                                  {}
-func (*downPeers) Opening([]int)                                                {}
-func (*downPeers) Leaving(int)                                                  {}
-func (p *downPeers) Closing(uint64)                                             { p.ends.Add(1) }
-func (p *downPeers) Closed(uint64)                                              { p.ends.Done() }
-func (*downPeers) Disconnected(string, uint64)                                  {}
-func (*downPeers) Restored(*message.Message, uint64) bool                       { return true }
-func (p *downPeers) IsInMinority() bool                                         { return false }
-func (p *downPeers) IsConfirmedAlive() bool                                     { return !p.doubts.Load() }
-func (p *downPeers) NextConnectionNumber() uint64                               { return 1<<32 + p.numbers.Add(1) }
-func (*downPeers) ReportLostConnection(uint64)                                  {}
-func (*downPeers) WasConnectionLost(uint64) bool                                { return false }
-func (*downPeers) AddStoredFilters(int, map[string]int)                         {}
-func (*downPeers) KnowsFilters(int) bool                                        { return true }
-func (p *downPeers) RequestReattach(token uint64)                               { p.b.Shards.HastenReattach(token) }
+func (*downPeers) Subscribed(int, string, int)            {}
+func (*downPeers) Opening([]int)                          {}
+func (*downPeers) Leaving(int)                            {}
+func (p *downPeers) Closing(uint64)                       { p.ends.Add(1) }
+func (p *downPeers) Closed(uint64)                        { p.ends.Done() }
+func (*downPeers) Disconnected(string, uint64)            {}
+func (*downPeers) Restored(*message.Message, uint64) bool { return true }
+func (p *downPeers) IsInMinority() bool                   { return false }
+func (p *downPeers) IsConfirmedAlive() bool               { return !p.doubts.Load() }
+func (p *downPeers) NextConnectionNumber() uint64         { return 1<<32 + p.numbers.Add(1) }
+func (*downPeers) ReportLostConnection(uint64)            {}
+func (*downPeers) WasConnectionLost(uint64) bool          { return false }
+func (*downPeers) AddStoredFilters(int, map[string]int)   {}
+func (*downPeers) KnowsFilters(int) bool                  { return true }
+func (p *downPeers) RequestReattach(shard int, token uint64) {
+	p.sockets().HastenReattach(shard, token)
+}
+func (p *downPeers) MayBeParked(shard int, _ uint64) bool {
+	return p.sockets().ParkedShards()>>shard&1 != 0
+}
+func (p *downPeers) sockets() *Shards                                           { return &cmp.Or(p.edge.Load(), p.b).Shards }
+func (*downPeers) ReportParked()                                                {}
+func (p *downPeers) HasOwner(int) bool                                          { return p.hasOwner.Load() }
+func (*downPeers) Lag() time.Duration                                           { return 0 }
 func (nobody) MatchShards([]byte) uint64                                        { return allShards }
 func (*downPeers) IsReassigning() bool                                          { return false }
 func (p *downPeers) BuffersForLivePeer() bool                                   { return p.buffers.Load() }

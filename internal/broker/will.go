@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/platform/fairshare"
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
@@ -278,19 +279,55 @@ func (b *Broker) scheduleExpiry(c *Client) {
 	}
 }
 
-// onExpiry publishes a client's delayed will message or expires its session, whichever is due. It
-// does nothing if the client has reconnected.
+// willCost is the nominal CPU time for publishing a will.
+const willCost = 150 * time.Microsecond
+
+// onExpiry is the callback of Broker.expiry. The connections that the broker has lost come due
+// together, so they wait for the pacer.
 func (b *Broker) onExpiry(due int64, c *Client) {
-	now := b.awake()
 	c.mu.Lock()
 	c.sess.TimerFired(due)
-	if c.hasFlag(dead) || c.activeConn != nil {
-		c.mu.Unlock()
-		return
+	isDue := b.confirmOffline(c)
+	d := c.durable
+	isPaced := d != nil && (d.token != 0 || c.hasFlag(willInGrace)) && !isHostState(c.sess.Will())
+	c.mu.Unlock()
+	switch {
+	case !isDue:
+	case isPaced:
+		b.Overload.pacer.Submit(fairshare.Announcing, willCost, func() {
+			if !b.closing.Load() { // otherwise the session's next owner does it
+				b.applyDeadlines(c)
+			}
+		})
+	default:
+		b.applyDeadlines(c)
 	}
-	if until := c.durable.reattachDeadline(); now < until {
+}
+
+// confirmOffline reports whether the client certainly has no connection. If that is still unknown,
+// it arranges another look. The caller must hold c.mu.
+func (b *Broker) confirmOffline(c *Client) bool {
+	if c.hasFlag(dead|deadlinesSuspended) || c.activeConn != nil {
+		return false
+	}
+	if !c.durable.mayReattach() {
+		return true
+	}
+	if deadline := b.Shards.reportDeadline(c.durable.shard.Index()); b.awake() < deadline {
+		b.expiry.At(deadline, c)
+	} else {
+		b.Shards.suspended.add(c.durable)
+	}
+	return false
+}
+
+// applyDeadlines publishes a client's delayed will message or expires its session, whichever is
+// due. It does nothing if the client has reconnected.
+func (b *Broker) applyDeadlines(c *Client) {
+	now := b.awake()
+	c.mu.Lock()
+	if !b.confirmOffline(c) {
 		c.mu.Unlock()
-		b.expiry.At(until, c)
 		return
 	}
 	will, ends := c.sess.Expire(now)
@@ -323,7 +360,7 @@ func (b *Broker) onExpiry(due int64, c *Client) {
 // expire removes a client whose session has expired and reports whether it did. It does nothing if
 // the client has reconnected.
 func (w *Worker) expire(c *Client, now int64) bool {
-	gone := func(c *Client) bool { return c.activeConn == nil && c.sess.Ended(now) }
+	gone := func(c *Client) bool { return c.activeConn == nil && c.hasExpired(now) }
 	if !w.b.clients.remove(c, gone) {
 		return false
 	}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker/proxy"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
@@ -21,18 +22,23 @@ import (
 const reattachGrace = 2 * time.Second
 
 // gracePeriodOf returns the grace period of a will, which may be nil.
-//
-// The STATE of a Sparkplug host application has none. While it says online, edge nodes send their
-// buffered data with QoS 0. Its topic has the namespace prefix in Sparkplug 3.0, and none in 2.2.
 func (ws *Wills) gracePeriodOf(will *session.Will) time.Duration {
-	if will != nil && will.Retain {
-		local := tenant.OfTopic(will.Topic).LocalTopic(will.Topic)
-		host, isState := bytes.CutPrefix(bytes.TrimPrefix(local, []byte("spBv1.0/")), []byte("STATE/"))
-		if isState && !bytes.Contains(host, []byte("/")) {
-			return 0
-		}
+	if isHostState(will) {
+		return 0
 	}
 	return ws.b.limits.Load().WillGrace
+}
+
+// isHostState reports whether a will, which may be nil, is the STATE of a Sparkplug host
+// application. It must not be delayed: while the STATE says online, edge nodes send their buffered
+// data with QoS 0. Its topic has the namespace prefix in Sparkplug 3.0, and none in 2.2.
+func isHostState(will *session.Will) bool {
+	if will == nil || !will.Retain {
+		return false
+	}
+	local := tenant.OfTopic(will.Topic).LocalTopic(will.Topic)
+	host, isState := bytes.CutPrefix(bytes.TrimPrefix(local, []byte("spBv1.0/")), []byte("STATE/"))
+	return isState && !bytes.Contains(host, []byte("/"))
 }
 
 // isDelayedByClient reports whether the Will Delay Interval, and not the broker, decides when a
@@ -49,10 +55,13 @@ func (ws *Wills) recordWillDisconnect(c *Client, conn *netpoll.Conn, interrupted
 		return
 	}
 	var earliest uint64
-	lastAlive := proxy.LastAlive(conn)
+	lastAlive, failedAt := proxy.LastAlive(conn), proxy.FailedAt(conn)
 	if interrupted || lastAlive != 0 {
-		lastAlive = cmp.Or(lastAlive, ws.b.Retained.nextVersion()-DetectionMargin)
+		lastAlive = cmp.Or(lastAlive, cmp.Or(failedAt, ws.b.Retained.nextVersion())-DetectionMargin)
 		earliest = max(c.connNumber, lastAlive)
+	}
+	if interrupted && failedAt != 0 { // the stream may have stayed open for long
+		will.Disconnect = message.DisconnectWindow{Earliest: min(earliest, failedAt), Latest: failedAt}
 	}
 	ws.recordDisconnect(will, earliest)
 	if grace > 0 {

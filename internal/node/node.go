@@ -273,6 +273,7 @@ func (n *Node) start(ctx context.Context, cfg *config.Config, o *options) (err e
 	if err != nil {
 		return errors.Join(err, n.poller.Stop(context.WithoutCancel(ctx)), n.store.Close(), n.stopAdmin())
 	}
+	n.broker.Overload.WatchRaft(n.store.RaftLag)
 	n.broker.SetIdentity(n.store.Member.ID().Cluster)
 	past := historyservice.Options{
 		Config: &cfg.History, Queues: n.store.Queues, Replicas: n.store.Replicas, Member: n.store.Member,

@@ -255,11 +255,11 @@ func (s *ownedShard) Resume() {
 	}
 }
 
-// IsNodeLoading implements replicas.SessionShard.
-func (s *ownedShard) IsNodeLoading() bool {
+// IsNodeRecovering implements replicas.SessionShard.
+func (s *ownedShard) IsNodeRecovering() bool {
 	s.in.mu.Lock()
 	defer s.in.mu.Unlock()
-	return s.in.broker != nil && s.in.broker.Shards.IsLoadingSessions()
+	return s.in.broker != nil && s.in.broker.Shards.IsRecovering()
 }
 
 // IsNodeBusy implements replicas.SessionShard.

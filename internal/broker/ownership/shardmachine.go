@@ -85,6 +85,9 @@ func (s *ShardMachine) Apply(entries []replog.Entry) error {
 	return nil
 }
 
+// IsCongested implements replog.CongestibleMachine.
+func (s *ShardMachine) IsCongested() bool { return s.store.IsCongested() }
+
 // snapshotHere is the first byte of a snapshot that does not contain the shard's state, because
 // that state is in this node's own store. The byte is followed by a uvarint: the index of the last
 // log entry that the store must contain.

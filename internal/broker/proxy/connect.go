@@ -36,7 +36,7 @@ type Connect interface {
 	Accepted(t *netpoll.Turn) (stale bool)
 	// Release ends the wait, so that IsPending returns false.
 	Release()
-	// IsProgressing reports whether others ahead of the client have succeeded within Timeout.
+	// IsProgressing reports whether the client should keep waiting after Timeout.
 	IsProgressing(t *netpoll.Turn) bool
 	// TimedOut closes the connection, because no owner has accepted it.
 	TimedOut(t *netpoll.Turn)
@@ -147,11 +147,8 @@ func (a *attempt) send(t *netpoll.Turn, via *muxClient) {
 	}
 	via.mux.Open(t, header, func(owner *netpoll.Conn) netpoll.Handler {
 		a.owner = owner
-		u := &upstream{via: via, forwarder: a.pool.forwarder, socket: a.Socket, upstream: owner, client: client, shard: a.shard, forwarded: a, tracker: a.Tracker}
-		if via.streams[a.shard] == nil {
-			via.streams[a.shard] = map[*upstream]struct{}{}
-		}
-		via.streams[a.shard][u] = struct{}{}
+		u := &upstream{group: via.groupOf(a.shard), forwarder: a.pool.forwarder, socket: a.Socket, upstream: owner, client: client, forwarded: a, tracker: a.Tracker}
+		u.group.add(u)
 		return u
 	})
 }

@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/platform/fairshare"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 )
@@ -24,6 +25,8 @@ type Host interface {
 	IsStopping() bool
 	// ObserveAccessVersion receives the content of a FrameAccessVersion.
 	ObserveAccessVersion(version uint64)
+	// AddWaiting counts the groups of connections that have lost the owner of a shard.
+	AddWaiting(shard, delta int)
 }
 
 // Forwarder proxies a node's clients to the owners of their sessions. A method that takes a turn
@@ -32,6 +35,7 @@ type Forwarder struct {
 	Owners Owners // must be set before the first call of Forward
 
 	host    Host
+	pacer   *fairshare.Pacer
 	pools   []*muxPool // by loop index
 	proxied atomic.Int64
 	// shardOwners holds, for each session shard, the node most recently announced as its new owner.
@@ -43,11 +47,12 @@ type muxPool struct {
 	forwarder *Forwarder
 	loop      *netpoll.Loop
 	muxes     []*muxClient
+	abandoned []*streamGroup // those that still have streams
 }
 
 // NewForwarder returns a Forwarder for all event loops of a poller.
-func NewForwarder(loops []*netpoll.Loop, host Host) *Forwarder {
-	f := &Forwarder{host: host}
+func NewForwarder(loops []*netpoll.Loop, pacer *fairshare.Pacer, host Host) *Forwarder {
+	f := &Forwarder{host: host, pacer: pacer}
 	for _, loop := range loops {
 		f.pools = append(f.pools, &muxPool{forwarder: f, loop: loop})
 	}
@@ -78,11 +83,9 @@ func (p *muxPool) retireMuxes(t *netpoll.Turn, node uint64) {
 		if m.mux == nil {
 			continue
 		}
-		m.mux.Each(func(h netpoll.Handler) {
-			if e := h.(*upstream); !e.confirmed {
-				e.upstream.Abort()
-			}
-		})
+		for _, g := range m.groups {
+			g.abortPending(func(u *upstream) bool { return !u.confirmed })
+		}
 		m.closeWhenIdle(t)
 	}
 }
@@ -97,9 +100,9 @@ const movedPause = 250 * time.Millisecond
 func (f *Forwarder) Moved(shard int, node uint64) {
 	f.shardOwners[shard].Store(node)
 	for _, p := range f.pools {
-		p.loop.Do(func(*netpoll.Turn) { p.ownerMoved(shard, false) })
+		p.loop.Do(func(t *netpoll.Turn) { p.ownerMoved(t, shard, false) })
 		time.AfterFunc(movedPause, func() { // runs once and returns
-			p.loop.Do(func(*netpoll.Turn) { p.ownerMoved(shard, true) })
+			p.loop.Do(func(t *netpoll.Turn) { p.ownerMoved(t, shard, true) })
 		})
 	}
 }
@@ -107,18 +110,19 @@ func (f *Forwarder) Moved(shard int, node uint64) {
 // ownerMoved redirects the CONNECTs that are being forwarded to a previous owner of the shard. If
 // includeEstablished is true, it also aborts this loop's established streams to previous owners. It
 // always does so for an owner that is unreachable.
-func (p *muxPool) ownerMoved(moved int, includeEstablished bool) {
+func (p *muxPool) ownerMoved(t *netpoll.Turn, moved int, includeEstablished bool) {
 	node := p.forwarder.shardOwners[moved].Load()
 	for _, m := range p.muxes {
 		if m.node == node {
 			continue
 		}
 		m.retryPending(func(shard int) bool { return shard == moved })
-		for u := range m.streams[moved] {
-			if includeEstablished || m.retired || u.forwarded != nil {
-				u.moved = true
-				u.upstream.Abort()
-			}
+		g := m.groups[moved]
+		if g != nil && (includeEstablished || m.retired) {
+			g.moved = true
+			g.abandon(t)
+		} else {
+			g.abortPending(func(u *upstream) bool { return u.forwarded != nil })
 		}
 	}
 }

@@ -14,7 +14,7 @@ import (
 // node. If a client on that loop has a session that the other node owns, its traffic goes over this
 // mux. A muxClient is created on first use, and only its event loop may use it.
 type muxClient struct {
-	streams [sessionstore.Shards]map[*upstream]struct{}
+	groups [sessionstore.Shards]*streamGroup // nil for a shard without streams
 
 	pool      *muxPool
 	node      uint64
@@ -132,6 +132,17 @@ func (c *muxClient) HandleControl(t *netpoll.Turn, control []byte) {
 	}
 }
 
+// Failed implements netpoll.LazyMuxHandler.
+func (c *muxClient) Failed(t *netpoll.Turn) {
+	c.retired = true
+	c.retryPending(func(int) bool { return true })
+	for _, g := range c.groups {
+		if g != nil {
+			g.abandon(t)
+		}
+	}
+}
+
 // Closed implements netpoll.MuxHandler. It is also called if dialing fails.
 func (c *muxClient) Closed(t *netpoll.Turn) {
 	c.pool.muxes = slices.DeleteFunc(c.pool.muxes, func(other *muxClient) bool { return other == c })
@@ -157,9 +168,7 @@ const retiredPause = 10 * time.Second
 
 // closeWhenIdle closes a retired mux as soon as it has no streams.
 func (c *muxClient) closeWhenIdle(*netpoll.Turn) {
-	carries := false
-	c.mux.Each(func(netpoll.Handler) { carries = true })
-	if !carries {
+	if c.mux.Len() == 0 {
 		c.mux.Close()
 		return
 	}

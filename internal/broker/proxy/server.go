@@ -6,7 +6,9 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
+	"github.com/millrace-mq/millrace/internal/platform/fairshare"
 	"github.com/millrace-mq/millrace/internal/platform/wire"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
@@ -27,17 +29,26 @@ type SessionHost interface {
 	Disconnect(t *netpoll.Turn, client netpoll.Handler, server string)
 	// Revoke disconnects a client that the node with its socket refuses.
 	Revoke(t *netpoll.Turn, client netpoll.Handler, refusal error)
+	// IsIdle reports whether no other client is affected while a client's stream stays open.
+	IsIdle(client netpoll.Handler) bool
+	// NextVersion returns the current time as a version of retained messages.
+	NextVersion() uint64
+	// Pacer returns the node's pacer.
+	Pacer() *fairshare.Pacer
 }
 
 // Server serves the clients that other nodes proxy to this one. The zero value is ready, and safe
 // for concurrent use.
 type Server struct {
+	served atomic.Uint64 // number of muxes so far
+
 	mu    sync.Mutex
 	muxes []*muxServer
 }
 
-// Serve serves the clients that a node proxies over conn.
-func (s *Server) Serve(loop *netpoll.Loop, node uint64, conn net.Conn, sessions SessionHost) error {
+// Serve serves the clients that a node proxies over conn. The loops take turns.
+func (s *Server) Serve(loops []*netpoll.Loop, node uint64, conn net.Conn, sessions SessionHost) error {
+	loop := loops[s.served.Add(1)%uint64(len(loops))]
 	return loop.Multiplex(conn, func(mux *netpoll.Mux) netpoll.MuxHandler {
 		m := &muxServer{server: s, sessions: sessions, loop: loop, mux: mux, node: node}
 		s.mu.Lock()
@@ -90,11 +101,56 @@ type muxServer struct {
 	mux       *netpoll.Mux
 	node      uint64
 	lastAlive atomic.Uint64
+	failedAt  uint64 // see FailedAt
 }
 
 // Opened implements netpoll.MuxHandler.
 func (s *muxServer) Opened(c *netpoll.Conn, header []byte) netpoll.Handler {
 	return s.sessions.Accept(c, header)
+}
+
+// NodeOf returns the number of the node that has the socket of a stream.
+func NodeOf(stream *netpoll.Conn) uint64 { return stream.Mux().Handler().(*muxServer).node }
+
+// FailedAt returns the version at which the mux of a stream failed, or 0. It must be called on the
+// stream's loop.
+func FailedAt(stream *netpoll.Conn) uint64 {
+	if !stream.Multiplexed() {
+		return 0
+	}
+	return stream.Mux().Handler().(*muxServer).failedAt
+}
+
+const (
+	// detachBatch is the number of streams of a failed mux that one task handles.
+	detachBatch = 16
+	// detachCost is the nominal CPU time for taking a session offline.
+	detachCost = 30 * time.Microsecond
+)
+
+// Failed implements netpoll.LazyMuxHandler.
+func (s *muxServer) Failed(*netpoll.Turn) {
+	s.failedAt = s.sessions.NextVersion()
+	for batch := range slices.Chunk(s.mux.StreamNumbers(), detachBatch) {
+		s.loop.DoBulk(func(t *netpoll.Turn) { s.abortBusy(t, batch) })
+	}
+}
+
+// abortBusy closes the streams that are not idle, and leaves the others to the pacer.
+func (s *muxServer) abortBusy(t *netpoll.Turn, numbers []uint32) {
+	for _, number := range numbers {
+		h := s.mux.Stream(number)
+		if h != nil && !s.sessions.IsIdle(unwrap(h)) {
+			s.mux.AbortStream(number)
+			t.Spend(netpoll.ConnCost)
+		}
+	}
+	abortAll := func(*netpoll.Turn) {
+		for _, number := range numbers {
+			s.mux.AbortStream(number)
+		}
+	}
+	s.sessions.Pacer().Submit(fairshare.Cleanup, time.Duration(len(numbers))*detachCost, func() { s.loop.Do(abortAll) })
 }
 
 // Closed implements netpoll.MuxHandler.

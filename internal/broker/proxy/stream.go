@@ -30,11 +30,10 @@ type ProxiedClient interface {
 // stream pairs a client's connection with a stream that leads to the owner of the
 // client's session. The connection and the stream belong to the same event loop.
 type stream struct {
-	via              *muxClient
+	group            *streamGroup
 	forwarder        *Forwarder
 	socket, upstream *netpoll.Conn // socket is nil once it has closed
 	client           ProxiedClient
-	shard            int
 	forwarded        *attempt // nil once the owner has accepted the client
 	tracker          *Tracker // nil if the connection cannot be reattached
 
@@ -51,6 +50,8 @@ type stream struct {
 	draining  bool // close the connection instead of reattaching it; see Drain
 	revoked   bool // a review on this node has refused the client, whose input is no longer read
 	moved     bool // the stream closes because the session has another owner
+	isRecent  bool // it is in streamGroup.recent
+	closed    bool
 
 	cause session.DisconnectCause // from FrameClosing
 }
@@ -72,6 +73,12 @@ type downstream stream
 // owner checks the packet's size and counts the bytes as keep alive activity.
 func (d *downstream) Data(t *netpoll.Turn, b []byte) (used int, err error) {
 	if d.tracker.IsLeaving() && len(b) == 0 {
+		return 0, nil
+	}
+	(*upstream)(d).noteActivity(t)
+	if d.group.abandoned {
+		d.socket.Pause()
+		d.socket.HoldClose() // the input is for the next owner
 		return 0, nil
 	}
 	if d.revoked || d.tracker.IsLeaving() || d.upstream.Backlog() >= maxBacklog || d.pausing && d.partialInput == 0 {
@@ -139,6 +146,9 @@ const ownerRequestsConfirm = 2
 // byte confirms that it has the CONNECT, so from then on the CONNECT of a new connection is never
 // forwarded again. A reattachment, in contrast, is retried until the owner accepts or refuses it.
 func (u *upstream) Data(t *netpoll.Turn, b []byte) (used int, err error) {
+	if u.group.abandoned {
+		return len(b), io.EOF
+	}
 	if a := u.forwarded; a != nil && (!a.Connect.IsPending() || u.forwarder.host.IsStopping()) {
 		u.endForwarding()
 		return len(b), io.EOF
@@ -207,6 +217,7 @@ func (r *review) RunTask(t *netpoll.Turn) {
 		return
 	}
 	r.revoked = true
+	(*upstream)(r).noteActivity(t)
 	r.socket.Pause()
 	r.socket.HoldClose()
 	r.socket.SetAlarm(Timeout)
@@ -243,6 +254,7 @@ func (u *upstream) handleFrame(t *netpoll.Turn, frame []byte) error {
 	case FrameAttached:
 		a, restored := DecodeAttached(frame)
 		u.tracker.Attachment, u.attached = a, true
+		u.group.attach(u)
 		if u.forwarded != nil {
 			u.tracker.ForgetNumbersAbove(restored)
 			u.adoptClient(t)
@@ -255,10 +267,12 @@ func (u *upstream) handleFrame(t *netpoll.Turn, frame []byte) error {
 		u.tracker.ObserveDescription(DecodeDescription(frame))
 	case FrameBuffering, FrameFlushed:
 		u.tracker.ObserveBuffering(t.Awake(), frame[0])
+		u.noteActivity(t)
 	case FrameAccessVersion:
 		u.forwarder.host.ObserveAccessVersion(binary.LittleEndian.Uint64(frame[1:]))
 	case FramePause:
 		u.pausing = true
+		u.noteActivity(t)
 		if u.partialInput == 0 {
 			(*downstream)(u).confirmPause(t)
 		}
@@ -289,15 +303,12 @@ var errPartialPacket = errors.New("forwarding was interrupted after the client h
 // Closed implements netpoll.Handler. If the owner has failed or changed, the client's connection is
 // reattached. Otherwise the client's connection is closed along with the stream.
 func (u *upstream) Closed(t *netpoll.Turn, _ error) {
-	delete(u.via.streams[u.shard], u)
-	if len(u.via.streams[u.shard]) == 0 {
-		u.via.streams[u.shard] = nil
-	}
+	defer u.group.remove(u) // after Reattach, so that the connection always counts as waiting
 	switch {
 	case u.forwarded != nil:
 		u.forwarded.retry()
 	case u.socket == nil:
-	case u.attached && !u.draining && (u.moved || u.upstream.MuxFailed()):
+	case u.attached && !u.draining && (u.moved || u.group.moved || u.upstream.MuxFailed()):
 		var err error
 		if u.streaming > 0 {
 			err = errPartialPacket
@@ -314,6 +325,7 @@ func (u *upstream) Closed(t *netpoll.Turn, _ error) {
 func Drain(t *netpoll.Turn, socket *netpoll.Conn, server string) {
 	if d, ok := socket.Handler().(*downstream); ok {
 		d.draining = true
+		(*upstream)(d).noteActivity(t)
 		d.upstream.Mux().SendControl(t, append(wire.AppendBytes([]byte{muxDrainClient}, d.client.ID()), server...))
 	}
 }

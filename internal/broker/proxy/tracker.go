@@ -20,6 +20,7 @@ import (
 type Tracker struct {
 	Version    mqtt.Version
 	Attachment Attachment // the token is 0 until an owner has stored it
+	Urgent     bool       // see Forwarder.Hasten
 
 	mu           sync.Mutex
 	ended        bool  // the session owner is closing the connection, or will after a bad packet

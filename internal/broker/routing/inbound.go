@@ -16,11 +16,10 @@ import (
 // goroutine of that peer's link.
 type inboundPeerStream struct {
 	*broker.PeerReceiver
-	n    *PeerNodes
-	b    *broker.Broker
-	from *peerNode
-	m    message.Message
-	to   broker.LocalRecipients
+	n        *PeerNodes
+	b        *broker.Broker
+	from     *peerNode
+	parallel parallelDelivery
 
 	link    *mesh.Stream
 	arrived uint64 // number of QoS 1 and 2 messages received on this link
@@ -38,6 +37,7 @@ type inboundPeerStream struct {
 
 func (s *inboundPeerStream) init(n *PeerNodes, from *peerNode) {
 	s.PeerReceiver, s.n, s.b, s.from = n.b.NewPeerReceiver(from.number), n, n.b, from
+	s.parallel.maxReceivers, s.parallel.messagesEach = n.b.PeerParallelism()
 }
 
 // begin resets the per-link state for a new link.
@@ -50,7 +50,10 @@ func (s *inboundPeerStream) begin(link *mesh.Stream) {
 // runTurn runs the callback, which processes a batch of frames, as one turn. It then reports to the
 // peer how many messages have been received so far.
 func (s *inboundPeerStream) runTurn(take func()) {
-	s.Turn(take)
+	s.Turn(func() {
+		take()
+		s.deliverBatch()
+	})
 	if s.acked != s.arrived {
 		s.acked = s.arrived
 		s.link.Add(frameReceived, binary.AppendUvarint(nil, s.acked))
@@ -58,44 +61,67 @@ func (s *inboundPeerStream) runTurn(take func()) {
 	}
 }
 
-// handlePublishFrame decodes and delivers a forwarded message. If counted is true, the peer expects
-// QoS 1 and 2 messages to be acknowledged.
+// inboundMessage is a forwarded message. It borrows the bytes of its frame.
+type inboundMessage struct {
+	m       message.Message
+	to      broker.LocalRecipients
+	isQuery bool
+	number  uint64 // on the link; 0 if the peer expects no acknowledgement
+}
+
+// handlePublishFrame decodes a forwarded message, and delivers it by the next deliverBatch. If
+// counted is true, the peer expects QoS 1 and 2 messages to be acknowledged.
 func (s *inboundPeerStream) handlePublishFrame(r *frameReader, counted bool) {
-	whom := r.readDestination(&s.to)
-	m := &s.m
-	s.to.Live = counted
-	r.readMessage(m, s.Now())
+	x := s.parallel.next()
+	x.isQuery = r.readDestination(&x.to)&deliveryQuery != 0
+	x.to.Live = counted
+	x.number = 0
+	r.readMessage(&x.m, s.Now())
 	if r.Bad {
 		return
 	}
-	skip := whom&deliveryQuery == 0 && s.from.willAlreadyPublished(&s.to.Origin)
-	if m.QoS == 0 || !counted {
-		if skip {
-			return
+	if x.m.QoS > 0 && counted {
+		s.arrived++
+		x.number = s.arrived
+		if x.to.Clean {
+			s.clean++
 		}
-		s.Deliver(m, &s.to, func(broker.PeerDeliveryResult) {})
+	}
+	if s.parallel.maxReceivers > 1 && x.isIndependent() {
+		s.parallel.count++
 		return
 	}
-	s.arrived++
-	if s.to.Clean {
-		s.clean++
+	s.deliverBatch()
+	s.deliver(s.PeerReceiver, x)
+}
+
+// deliver delivers a message within a turn of r.
+func (s *inboundPeerStream) deliver(r *broker.PeerReceiver, x *inboundMessage) {
+	to := &x.to
+	skip := !x.isQuery && s.from.willAlreadyPublished(&to.Origin)
+	if x.number == 0 {
+		if !skip {
+			r.Deliver(&x.m, to, func(broker.PeerDeliveryResult) {})
+		}
+		return
 	}
-	done := ackOwedToPeer{link: s.link, number: s.arrived, refusing: &s.refusing, shards: s.to.Shards, refused: s.to.Shards & s.refusing.Load()}
-	done.forSharedGroups, done.stored = len(s.to.SharedGroups) > 0, s.to.Shards != 0 || s.to.Version != 0 || len(s.to.SharedGroups) > 0
-	if s.n.isStaleOrigin(&s.to.Origin) {
+	done := ackOwedToPeer{link: s.link, number: x.number, stream: s, shards: to.Shards, refused: to.Shards & s.refusing.Load()}
+	done.forSharedGroups = len(to.SharedGroups) > 0
+	done.stored = to.Shards != 0 || to.Version != 0 || done.forSharedGroups
+	if s.n.isStaleOrigin(&to.Origin) {
 		done.sendResult(broker.PeerDeliveryResult{Err: errStaleOrigin})
 		return
 	}
-	if whom&deliveryQuery != 0 {
-		s.answerQuery(&done)
+	if x.isQuery {
+		s.answerQuery(to.Origin, &done)
 		return
 	}
 	if skip {
 		done.sendResult(broker.PeerDeliveryResult{})
 		return
 	}
-	s.to.Shards &^= done.refused
-	o, waits := s.Deliver(m, &s.to, func(o broker.PeerDeliveryResult) { done.sendResult(o) })
+	to.Shards &^= done.refused
+	o, waits := r.Deliver(&x.m, to, done.sendResult)
 	if refused := done.refused | o.UnservedShards; refused != 0 {
 		s.refusing.Or(refused)
 	}
@@ -106,9 +132,9 @@ func (s *inboundPeerStream) handlePublishFrame(r *frameReader, counted bool) {
 
 // ackOwedToPeer is a received message that has not been acknowledged to the sending node yet.
 type ackOwedToPeer struct {
-	link     *mesh.Stream // link the message arrived on; message numbers are per link
-	number   uint64
-	refusing *atomic.Uint64
+	link   *mesh.Stream // link the message arrived on; message numbers are per link
+	number uint64
+	stream *inboundPeerStream
 	// The shards field is a bit mask of the message's destination shards. The refused field is a
 	// bit mask of the shards that rejected the message.
 	shards, refused uint64
@@ -124,25 +150,24 @@ func (p *ackOwedToPeer) sendResult(o broker.PeerDeliveryResult) {
 	a, lost := forwardResult{left: p.refused | o.UnservedShards, missed: o.Missed}, isLost(o.Err)
 	if lost {
 		a.left = p.shards
-		p.refusing.Or(p.shards)
+		p.stream.refusing.Or(p.shards)
 	}
 	a.unknown = o.Err != nil && (!lost || p.forSharedGroups || p.shards == 0)
 	a.refused = o.Err != nil && !lost && !errors.Is(o.Err, errStaleOrigin) && !errors.Is(o.Err, broker.ErrDelivered)
 	a.notRetained = o.NotRetained
 	if p.stored {
-		p.link.Add(frameDone, a.append(binary.AppendUvarint(nil, p.number)))
-		p.link.Flush()
+		p.stream.parallel.sendResult(p.link, a.append(binary.AppendUvarint(nil, p.number)))
 	}
 }
 
 // answerQuery responds to a delivery query, which asks whether a shard has already received a given
 // outbox message.
-func (s *inboundPeerStream) answerQuery(d *ackOwedToPeer) {
+func (s *inboundPeerStream) answerQuery(origin sessionstore.OutboxOrigin, d *ackOwedToPeer) {
 	if d.refused != 0 {
 		d.sendResult(broker.PeerDeliveryResult{})
 		return
 	}
-	s.b.Delivered(s.to.Origin, bits.TrailingZeros64(d.shards), false, func(err error) {
+	s.b.Delivered(origin, bits.TrailingZeros64(d.shards), false, func(err error) {
 		if err != nil && !errors.Is(err, broker.ErrDelivered) {
 			err = sessionstore.ErrLost
 		}

@@ -8,6 +8,7 @@
 //	admission.go            rejecting messages that a peer cannot store
 //	forward.go              sending a message to peers
 //	inbound.go              receiving a message from a peer
+//	inbound_parallel.go     delivering the messages of one peer on several cores
 //	peerstream.go           outbound stream to a peer, and its acknowledgements
 //	inflight.go             messages that a peer has not acknowledged
 //	resendbuffer.go         messages buffered while a link is down
@@ -21,6 +22,7 @@
 //	clienttakeover.go       one connection per client identifier in the cluster
 //	claimfilter.go          connecting a durable session without waiting for peers
 //	wills.go                will messages of clients whose node fails
+//	overload.go             lag of peers, and their parked connections
 //	nodefailure.go          handling of nodes that are declared dead
 //	retained.go             replication of retained messages
 //	retainedsync.go         transfer of missing retained messages on a new link
@@ -100,6 +102,9 @@ type PeerNodes struct {
 	claimed          localClaims
 	copies           filterCopies
 
+	reportingParked sync.Mutex    // orders the reports; acquired before peerStream.mu
+	parked          atomic.Uint64 // the last report; see frameParked
+
 	onNodeDown func(node uint64) // see OnNodeDown; may be nil
 }
 
@@ -134,6 +139,8 @@ type peerNode struct {
 	// published the wills of the peer's connections up to this number. The field is 0 if that has
 	// never happened.
 	settled atomic.Uint64
+	parked  atomic.Uint64           // see frameParked
+	lag     atomic.Pointer[linkLag] // replaced for each link
 	out     peerStream
 	inbound inboundPeerStream
 	// tombstones is the peer's latest tombstone report, or nil. It is guarded by
@@ -320,7 +327,7 @@ const (
 	// the filter's length (uvarint) and the filter.
 	frameCopies         = 31
 	frameConnectionLost = 32 // token uvarint; see broker.Peers.ReportLostConnection
-	frameReattach       = 33 // token uvarint; see broker.Peers.RequestReattach
+	frameReattach       = 33 // shard u8 | token uvarint; see broker.Peers.RequestReattach
 	frameOwner          = 34 // the sender serves a shard; see localFilters.appendHeader
 	frameAskOwner       = 35 // requests a frameOwner: shard u8
 	frameDiffering      = 36 // bucket u8 each; see retainedsync.go
@@ -328,6 +335,9 @@ const (
 	// frameDisconnect reports the version at which a connection with a retained will has ended. The
 	// body is that of frameWill, followed by the version as a uvarint.
 	frameDisconnect = 38
+	frameParked     = 39 // result of broker.Shards.ParkedShards, as a uvarint
+	frameAskLag     = 49 // requests a frameLag
+	frameLag        = 50 // result of broker.Overload.LocalLag, as a uvarint
 )
 
 func (n *PeerNodes) node(number uint64) *peerNode {
@@ -364,8 +374,10 @@ func (n *PeerNodes) Linked(number uint64, s *mesh.Stream) {
 	}
 	o.changesSeen, o.changesAcked = 0, 0
 	o.inbound.begin(s)
+	o.lag.Store(new(linkLag))
 	o.out.link(s)
 	o.out.sendFrame(frameProcess, binary.AppendUvarint(binary.AppendUvarint(binary.AppendUvarint(nil, n.process), o.process), o.inbound.clean))
+	n.ReportParked()
 	n.sendFilters(o)
 	go n.sendDigests(o, s)       // exits when the link closes
 	go n.learnOwnerlessShards(s) // exits when all shards are known or the link closes
@@ -403,72 +415,10 @@ func (n *PeerNodes) Frames(number uint64, frames iter.Seq2[byte, []byte]) {
 	o.inbound.runTurn(func() {
 		for kind, body := range frames {
 			r := frameReader{wire.Decoder{Rest: body}}
-			switch kind {
-			case frameFilter:
-				n.handleFilterChange(o, &r)
-			case frameAskReceipt:
-				o.changesSeen++
-			case frameOwner:
-				n.handleOwnership(o, &r)
-			case frameAskOwner:
-				n.sendOwnership(o, int(r.Byte()))
-			case frameReattach:
-				n.b.Shards.HastenReattach(r.Uvarint())
-			case frameFilters:
-				n.handleFilterSet(o, &r)
-			case frameFiltersDigest:
-				n.handleFilterDigest(o, &r)
-			case frameAskFilters:
-				n.sendOwnerFilters(o, int(r.Byte()))
-			case frameAskCopies:
-				o.out.sendFrame(frameCopies, n.encodeCopies(r.Uvarint()))
-			case frameCopies:
-				n.handleCopies(o, &r)
-			case frameLeft:
-				n.handleShardsLeft(o, r.Uvarint())
-			case frameResume:
-				o.inbound.refusing.And(^r.Uvarint())
-			case frameKnown:
-				known := r.Uvarint()
-				o.out.handleFilterAck(known)
-				if o.caughtUp != 0 && known >= o.caughtUp {
-					o.caughtUp = 0
-					n.unsent.remove(number)
-				}
-			case framePublish:
-				o.inbound.handlePublishFrame(&r, true)
-			case frameRetained:
-				o.inbound.handlePublishFrame(&r, false)
-			case frameStarting:
-				n.wills.recordStarting(o, r.Uvarint())
-				o.isStarting.Store(true)
-				o.markSynced()
-			case frameDigest, frameDiffering, frameSliceDigests, frameComplete:
-				n.handleSyncFrame(o, kind, &r)
-			case frameCleared:
-				n.receiveTombstones(o, &r)
-			case frameProcess:
-				process := r.Uvarint()
-				n.reconcileProxied(o, process)
-				n.processSeen(o, process)
-				n.handleProcessFrame(o, process, &r)
-			case frameConnectionLost:
-				n.wills.addLostToken(r.Uvarint())
-			case frameDisconnect:
-				n.handleDisconnectFrame(&r)
-			case frameWill:
-				n.handleWillFrame(&r)
-			case frameConnected, frameClientsComplete, frameClaim, frameClaimed, frameClaimFilter, frameEvict:
-				n.handleClientFrame(o, kind, &r)
-			case frameReceived:
-				n.handleReceived(o, r.Uvarint())
-			case frameDone:
-				n.handleResult(o, r.Uvarint(), r.readResult())
-			case frameDiskState:
-				n.handleDiskState(o, r.Byte() != 0)
-			case frameMissed:
-				o.inbound.DisconnectSubscribers(string(r.Rest))
+			if kind != framePublish && kind != frameReceived && kind != frameDone {
+				o.inbound.deliverBatch() // the frame may depend on earlier messages
 			}
+			n.handleFrame(o, kind, &r)
 			if r.Bad {
 				n.log.Error("received a malformed frame from a peer", "node", number, "kind", kind)
 			}
@@ -476,4 +426,80 @@ func (n *PeerNodes) Frames(number uint64, frames iter.Seq2[byte, []byte]) {
 	})
 	o.ackChanges(&o.out)
 	n.beginRetainedSync(o)
+}
+
+func (n *PeerNodes) handleFrame(o *peerNode, kind byte, r *frameReader) {
+	switch kind {
+	case frameFilter:
+		n.handleFilterChange(o, r)
+	case frameAskReceipt:
+		o.changesSeen++
+	case frameOwner:
+		n.handleOwnership(o, r)
+	case frameAskOwner:
+		n.sendOwnership(o, int(r.Byte()))
+	case frameReattach:
+		n.b.Shards.HastenReattach(int(r.Byte()%sessionstore.Shards), r.Uvarint())
+	case frameParked:
+		o.parked.Store(r.Uvarint())
+	case frameAskLag:
+		o.out.sendFrame(frameLag, binary.AppendUvarint(nil, uint64(n.b.Overload.LocalLag())))
+	case frameLag:
+		o.lag.Load().recordResponse(r.Uvarint())
+	case frameFilters:
+		n.handleFilterSet(o, r)
+	case frameFiltersDigest:
+		n.handleFilterDigest(o, r)
+	case frameAskFilters:
+		n.sendOwnerFilters(o, int(r.Byte()))
+	case frameAskCopies:
+		o.out.sendFrame(frameCopies, n.encodeCopies(r.Uvarint()))
+	case frameCopies:
+		n.handleCopies(o, r)
+	case frameLeft:
+		n.handleShardsLeft(o, r.Uvarint())
+	case frameResume:
+		o.inbound.refusing.And(^r.Uvarint())
+	case frameKnown:
+		known := r.Uvarint()
+		o.out.handleFilterAck(known)
+		if o.caughtUp != 0 && known >= o.caughtUp {
+			o.caughtUp = 0
+			n.unsent.remove(o.number)
+		}
+	case framePublish:
+		o.inbound.handlePublishFrame(r, true)
+	case frameRetained:
+		o.inbound.handlePublishFrame(r, false)
+	case frameStarting:
+		n.wills.recordStarting(o, r.Uvarint())
+		o.isStarting.Store(true)
+		o.parked.Store(0)
+		o.markSynced()
+	case frameDigest, frameDiffering, frameSliceDigests, frameComplete:
+		n.handleSyncFrame(o, kind, r)
+	case frameCleared:
+		n.receiveTombstones(o, r)
+	case frameProcess:
+		process := r.Uvarint()
+		n.reconcileProxied(o, process)
+		n.processSeen(o, process)
+		n.handleProcessFrame(o, process, r)
+	case frameConnectionLost:
+		n.handleLostConnection(r.Uvarint())
+	case frameDisconnect:
+		n.handleDisconnectFrame(r)
+	case frameWill:
+		n.handleWillFrame(r)
+	case frameConnected, frameClientsComplete, frameClaim, frameClaimed, frameClaimFilter, frameEvict:
+		n.handleClientFrame(o, kind, r)
+	case frameReceived:
+		n.handleReceived(o, r.Uvarint())
+	case frameDone:
+		n.handleResult(o, r.Uvarint(), r.readResult())
+	case frameDiskState:
+		n.handleDiskState(o, r.Byte() != 0)
+	case frameMissed:
+		o.inbound.DisconnectSubscribers(string(r.Rest))
+	}
 }

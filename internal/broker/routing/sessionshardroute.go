@@ -118,14 +118,6 @@ func (s *sessionShardRoute) acceptSource(from *peerNode, term uint64) bool {
 	return true
 }
 
-// RequestReattach implements broker.Peers.
-func (n *PeerNodes) RequestReattach(token uint64) {
-	n.b.Shards.HastenReattach(token)
-	for _, o := range *n.all.Load() {
-		o.out.sendFrame(frameReattach, binary.AppendUvarint(nil, token))
-	}
-}
-
 // Opening implements broker.Peers.
 func (n *PeerNodes) Opening(shards []int) {
 	n.dropBuffersOfDeadPeers()

@@ -301,10 +301,15 @@ func (n *PeerNodes) handleDisconnectFrame(r *frameReader) {
 
 // ReportLostConnection implements broker.Peers.
 func (n *PeerNodes) ReportLostConnection(token uint64) {
-	n.wills.addLostToken(token)
+	n.handleLostConnection(token)
 	for _, o := range *n.all.Load() {
 		o.out.sendFrame(frameConnectionLost, binary.AppendUvarint(nil, token))
 	}
+}
+
+func (n *PeerNodes) handleLostConnection(token uint64) {
+	n.wills.addLostToken(token)
+	n.b.Shards.ResumeDeadlines(token)
 }
 
 func (w *remoteWills) addLostToken(token uint64) {

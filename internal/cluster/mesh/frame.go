@@ -27,7 +27,8 @@ func newFrameReader(r io.Reader, longest int) *frameReader {
 	return &frameReader{r: bufio.NewReaderSize(r, readSize), maxLength: longest}
 }
 
-// next reads the next frame, blocking if necessary. The body is valid until the next call.
+// next reads the next frame, blocking if necessary. The body is valid until a call for which
+// ready was false.
 func (f *frameReader) next() (kind byte, body []byte, err error) {
 	_, _ = f.r.Discard(f.used) // cannot fail: the bytes are already buffered
 	f.used = 0
@@ -42,7 +43,7 @@ func (f *frameReader) next() (kind byte, body []byte, err error) {
 	if n < 1 || n > f.maxLength {
 		return 0, nil, fmt.Errorf("invalid frame length: %d bytes", n)
 	}
-	if 4+n <= readSize {
+	if 4+n <= f.r.Size() {
 		frame, err := f.r.Peek(4 + n)
 		if err != nil {
 			return 0, nil, err

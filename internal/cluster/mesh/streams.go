@@ -1,6 +1,7 @@
 package mesh
 
 import (
+	"bufio"
 	"iter"
 	"sync"
 )
@@ -15,7 +16,7 @@ type StreamHandler interface {
 	// handler in order, unless the link is lost.
 	Linked(node uint64, s *Stream)
 	// Frames is called with the kind and body of each frame in a received batch, and must iterate
-	// over all of them. A body is valid only until the next iteration. While Frames blocks, the
+	// over all of them. The bodies are valid until Frames returns. While Frames blocks, the
 	// sending node queues further frames.
 	Frames(node uint64, frames iter.Seq2[byte, []byte])
 	// Lost is called when the link has ended. Frames in either direction may have been lost.
@@ -25,6 +26,9 @@ type StreamHandler interface {
 // maxStreamFrame is the maximum size of a stream frame, in bytes. It exceeds the largest MQTT
 // packet.
 const maxStreamFrame = 272 << 20
+
+// streamReadSize limits a batch of frames, in bytes. A handler can spread a large one over cores.
+const streamReadSize = 128 << 10
 
 // streamSet holds the streams of one StreamHandler to all nodes.
 type streamSet struct {
@@ -76,7 +80,7 @@ func (ss *streamSet) serve(l *link, s *Stream) error {
 		return nil
 	default:
 	}
-	f := newFrameReader(l.conns[ss.name], maxStreamFrame)
+	f := &frameReader{r: bufio.NewReaderSize(l.conns[ss.name], streamReadSize), maxLength: maxStreamFrame}
 	for {
 		kind, body, err := f.next()
 		if err != nil {

@@ -80,7 +80,7 @@ func TestShardMoveWaitsForAllNodes(t *testing.T) {
 		peers := NewPeers(1, nil, nil)
 		peers.nodes.Store(&[]catalog.Node{{Number: 1}, {Number: 2}})
 		shard, partition := &ClusterLog{peers: peers, machine: sessionMachine{}}, &ClusterLog{peers: peers}
-		for _, flag := range []healthFlags{flagMoving, flagBusy, flagLoading} {
+		for _, flag := range []healthFlags{flagMoving, flagBusy, flagRecovering} {
 			if peers.setHealth(2, flag); !shard.mustDelayMove() || partition.mustDelayMove() {
 				t.Errorf("flag %b must delay session shards, and only those", flag)
 			}

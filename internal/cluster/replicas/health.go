@@ -18,10 +18,10 @@ const (
 	flagNotServing                         // starting or stopping; see Controller.SetServing
 	flagMoving                             // handOverPaced is moving a session shard
 	flagBusy                               // see SessionShard.IsNodeBusy
-	flagLoading                            // see SessionShard.IsNodeLoading
+	flagRecovering                         // see SessionShard.IsNodeRecovering
 
 	// sessionFlags are the flags that setOwnFlag changes.
-	sessionFlags = flagNotServing | flagMoving | flagBusy | flagLoading
+	sessionFlags = flagNotServing | flagMoving | flagBusy | flagRecovering
 )
 
 const (
@@ -73,7 +73,7 @@ func (con *Controller) monitorHealth() {
 			}
 		}
 		x.setOwnFlag(flagBusy, len(con.o.Sessions) > 0 && con.o.Sessions[0].IsNodeBusy())
-		x.setOwnFlag(flagLoading, len(con.o.Sessions) > 0 && con.o.Sessions[0].IsNodeLoading())
+		x.setOwnFlag(flagRecovering, len(con.o.Sessions) > 0 && con.o.Sessions[0].IsNodeRecovering())
 		lowChecks++
 		if flags&(flagDiskLow|flagDiskSlow) == 0 {
 			lowChecks = 0

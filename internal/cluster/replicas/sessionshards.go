@@ -18,8 +18,9 @@ type SessionShard interface {
 	// IsNodeBusy reports whether connections on this node wait for a new owner of any shard, or
 	// the node is copying a large message to its shards.
 	IsNodeBusy() bool
-	// IsNodeLoading reports whether this node serves any shard that is only partly in memory.
-	IsNodeLoading() bool
+	// IsNodeRecovering reports whether this node serves a shard that is only partly in memory, or
+	// buffers messages for an unreachable node.
+	IsNodeRecovering() bool
 }
 
 // reconcileSessions opens the logs of the session shards on the first call, and later updates their
@@ -74,10 +75,10 @@ func (l *ClusterLog) mustDelayMove() bool {
 		return false
 	}
 	// A node reads from disk for each message and each partly loaded shard. Moves therefore also
-	// wait for loading, unless this node must give up its shards.
+	// wait for a recovery, unless this node must give up its shards.
 	flags := flagMoving | flagBusy
 	if l.rateLeader(peers.node) == healthyLeader {
-		flags |= flagLoading
+		flags |= flagRecovering
 	}
 	busy := slices.ContainsFunc(peers.Nodes(), func(n catalog.Node) bool { return peers.hasFlag(n.Number, flags) })
 	rank := slices.IndexFunc(peers.Nodes(), func(n catalog.Node) bool { return n.Number == peers.node })

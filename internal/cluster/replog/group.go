@@ -61,6 +61,7 @@ type Group struct {
 	state        raft.StateType
 	ready        bool             // this leader has applied the first entry of its term
 	dirty        bool             // Raft received input in this turn
+	awaitsRelief bool             // see holdsProposals
 	appliedIndex uint64           // all entries up to this index are applied
 	handedIndex  uint64           // index of the last entry passed to StateMachine.Apply
 	writing      *pendingLogWrite // the newest WAL write in progress
@@ -294,6 +295,8 @@ func (in *groupInbox) releaseInboundBytes() {
 // proposals never wait forever. It must be called with g.mu held.
 func (g *Group) shouldBatch() bool {
 	switch {
+	case g.holdsProposals():
+		return true
 	case len(g.inFlight) == 0:
 		return false
 	case g.pace.on && len(g.mu.in.frames) <= 1 && g.Settings().Mode != ModeLeader:
@@ -328,7 +331,7 @@ func (g *Group) turn(in *groupInbox) {
 		if len(in.messages) > 0 {
 			g.catchUpRaft(g.store.last)
 		}
-		for _, r := range g.withinQuota(in.messages) {
+		for _, r := range g.withinQuota(g.withoutCongestion(in.messages)) {
 			if _, ok := g.conf().nodes[r.m.GetFrom()]; !ok {
 				g.learnNode(r.m.GetFrom(), r.node)
 			}

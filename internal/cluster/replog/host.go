@@ -24,7 +24,7 @@ type Options struct {
 	// Transport can run only single-replica groups.
 	Node      uint64
 	Transport Transport
-	// Workers is the number of goroutines that run groups. The default is GOMAXPROCS, capped at 4.
+	// Workers is the number of goroutines that run groups. The default is GOMAXPROCS.
 	Workers int
 	// Tick is the interval of Raft's logical clock, which runs only for groups with pending work.
 	// The default is 20 ms. The election timeout is 50 to 100 ticks, and the heartbeat interval is
@@ -77,7 +77,7 @@ func (o *Options) setDefaults() {
 			*p = v
 		}
 	}
-	set(&o.Workers, min(4, runtime.GOMAXPROCS(0)))
+	set(&o.Workers, runtime.GOMAXPROCS(0))
 	set(&o.BatchBytes, 64<<10)
 	set(&o.MaxUncommitted, 16<<20)
 	set(&o.SnapshotBytes, 8<<20)

@@ -102,6 +102,15 @@ type DurableMachine interface {
 	Import(from io.Reader) error
 }
 
+// CongestibleMachine is a StateMachine that can fall behind. While it is congested, its replica
+// accepts no new entries, so that Apply need not block a worker.
+type CongestibleMachine interface {
+	StateMachine
+
+	// IsCongested must not block, and may be called from any goroutine.
+	IsCongested() bool
+}
+
 // SuccessPredictor is a StateMachine that can predict whether commands will succeed before they are
 // applied. Under ModeLeader, commands predicted to succeed are acknowledged as soon as they are on
 // the leader's disk. Other commands are acknowledged when they are applied. A state machine that

@@ -11,6 +11,7 @@ import (
 	"os"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
@@ -33,7 +34,11 @@ type list struct {
 	sum      uint64 // order-dependent checksum of all commands ever applied
 	lead     []Leadership
 	restored int
+
+	congested atomic.Bool
 }
+
+func (l *list) IsCongested() bool { return l.congested.Load() }
 
 type pos struct{ index, n uint64 }
 

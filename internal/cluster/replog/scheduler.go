@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/platform/fairshare"
 	"github.com/millrace-mq/millrace/internal/platform/wake"
 )
 
@@ -40,6 +41,9 @@ type runQueue struct {
 	n      int
 	length atomic.Int32 // copy of n that can be read without the mutex
 	closed bool
+
+	probe        fairshare.Probe
+	aheadOfProbe int // groups that workers must take before the probe finishes
 }
 
 // batchingQueueLength is the run queue length at which groups start to hold proposals back for
@@ -81,8 +85,30 @@ func (q *runQueue) pop(wait bool) *Group {
 	q.ring[q.head] = nil
 	q.head = (q.head + 1) % len(q.ring)
 	q.n--
+	if q.aheadOfProbe > 0 {
+		q.setAheadOfProbe(q.aheadOfProbe - 1)
+	}
 	q.length.Store(int32(q.n))
 	return g
+}
+
+// setAheadOfProbe must be called with the mutex held.
+func (q *runQueue) setAheadOfProbe(groups int) {
+	q.aheadOfProbe = groups
+	if groups == 0 {
+		q.probe.Finish()
+	}
+}
+
+// Lag returns how long groups have recently waited for a worker. Each call starts a measurement for
+// the next one. It is safe for concurrent use.
+func (h *Host) Lag() time.Duration {
+	q := &h.queue
+	return q.probe.Lag(func() {
+		q.Lock()
+		defer q.Unlock()
+		q.setAheadOfProbe(q.n)
+	})
 }
 
 func (q *runQueue) close() {

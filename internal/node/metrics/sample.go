@@ -20,6 +20,10 @@ type Sample struct {
 
 	TLSHandshakes     [2]uint64 `metric:"tls_handshakes_total" label:"kind" values:"full,resumed" help:"Completed TLS handshakes with clients. The 'kind' label separates full handshakes from resumed TLS sessions."`
 	ConnectQueue      uint64    `metric:"connect_queue_length" help:"TLS handshakes and password checks that are waiting for a free CPU core."`
+	ConnectsWaiting   uint64    `metric:"connects_waiting" help:"Authenticated clients that wait to be accepted, so that connected clients are not delayed."`
+	ConnectsDelayed   uint64    `metric:"connects_delayed_total" help:"Authenticated clients that had to wait to be accepted."`
+	AdmissionLag      uint64    `metric:"admission_lag_microseconds" help:"Highest recent wait in an event loop, a Raft worker, the session store or a link to another node. The node slows new connections while it exceeds 25 ms. It is 0 while few clients connect and no failover is in progress."`
+	BackgroundTasks   uint64    `metric:"background_tasks_waiting" help:"Tasks that yield to the traffic of connected clients after a failover, such as will messages."`
 	LoginsPending     uint64    `metric:"logins_pending" help:"Clients whose authentication is queued or in progress. When this number reaches 4,096, additional clients are refused and must retry."`
 	ConnectsAbandoned [2]uint64 `metric:"connects_abandoned_total" label:"stage" values:"tls,login" help:"Connections that closed while they waited for their TLS handshake or authentication, usually because the client timed out."`
 	ConnectsShed      [2]uint64 `metric:"connects_shed_total" label:"stage" values:"tls,login" help:"Connections that the node closed because it was overloaded, by stage. 'tls': queued TLS handshakes reached their memory limit, one eighth of node.memory_limit. 'login': too many clients were waiting for authentication, or authentication timed out."`

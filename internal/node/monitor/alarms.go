@@ -153,6 +153,8 @@ func (a *alarms) checkLoopLag(s *metrics.Sample) {
 func (a *alarms) checkConnectQueue(p *Sources, s *metrics.Sample) {
 	if p.Poller.CPUSlots().Overloaded() {
 		a.add("connect_overload", "warning", "", "clients connect faster than the node can accept them; %d are waiting for a free CPU core, and %d are waiting for authentication", s.ConnectQueue, s.LoginsPending)
+	} else if pacer := p.Broker.Overload.Stats(); pacer.Overloaded {
+		a.add("connect_overload", "warning", "", "clients connect faster than the node can accept them; %d are waiting so that connected clients are not delayed", pacer.WaitingConnects)
 	}
 }
 

@@ -37,6 +37,9 @@ func (m *Monitor) Sample(s *metrics.Sample) {
 	}
 	s.TLSHandshakes[0], s.TLSHandshakes[1] = m.sources.Poller.Handshakes()
 	s.ConnectQueue, s.LoginsPending = uint64(m.sources.Poller.CPUSlots().Waiting()), uint64(m.sources.Broker.Access.PendingLogins())
+	pacer := m.sources.Broker.Overload.Stats()
+	s.ConnectsWaiting, s.ConnectsDelayed = uint64(pacer.WaitingConnects), pacer.DelayedConnects
+	s.AdmissionLag, s.BackgroundTasks = uint64(pacer.Lag.Microseconds()), uint64(pacer.WaitingTasks)
 	abandoned, shed := m.sources.Broker.Access.UnfinishedLogins()
 	s.ConnectsAbandoned, s.ConnectsShed = [2]uint64{m.sources.Poller.AbandonedHandshakes(), abandoned}, [2]uint64{s.Refused[netpoll.Overloaded], shed}
 	m.sampleConnectors(s)

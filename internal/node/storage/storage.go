@@ -9,6 +9,7 @@ import (
 	"net"
 	"path/filepath"
 	"sync"
+	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker/ownership"
 	"github.com/millrace-mq/millrace/internal/broker/routing"
@@ -261,6 +262,9 @@ func (s *Storage) Owners() *ownership.Owners {
 
 // MinFree returns storage.min_free or its default for this disk, in bytes.
 func (s *Storage) MinFree() int64 { return s.minFree }
+
+// RaftLag returns replog.Host.Lag.
+func (s *Storage) RaftLag() time.Duration { return s.logs.Lag() }
 
 // IsDiskLow reports whether free disk space is less than twice MinFree.
 func (s *Storage) IsDiskLow() bool { return s.WAL.FreeBytes() < 2*s.minFree }

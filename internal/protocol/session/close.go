@@ -235,6 +235,16 @@ func (s *Session) ForceExpiry(now int64) {
 	}
 }
 
+// RestartExpiry lets the expiry interval of an offline session begin at the given time. It is for a
+// client that turns out to have been connected until then.
+func (s *Session) RestartExpiry(now int64) {
+	if s.state == offline {
+		willAt := s.Head().WillAt
+		s.setOfflineDeadlines(now)
+		s.PostponeWill(willAt)
+	}
+}
+
 // Ended reports whether the session has ended by the given time and so cannot be resumed. A session
 // that was never connected counts as ended.
 func (s *Session) Ended(now int64) bool {

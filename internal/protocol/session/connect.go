@@ -85,7 +85,7 @@ func (s *Session) Connect(now int64, c *mqtt.Connect, resumed bool) (ConnectResu
 // negotiate combines the CONNECT with the server's limits to determine the connection's parameters.
 func (s *Session) negotiate(c *mqtt.Connect, a *ConnectResult) {
 	l, p := s.limits, &c.Properties
-	a.KeepAlive = c.KeepAlive
+	a.KeepAlive = l.KeepAliveOf(c)
 	s.dropAliases()
 	if c.Version != mqtt.V5 {
 		s.window, s.maxPacket = l.window(maxPacketID), 0
@@ -95,12 +95,7 @@ func (s *Session) negotiate(c *mqtt.Connect, a *ConnectResult) {
 		s.setExpiry(a.SessionExpiry)
 		return
 	}
-	if l.KeepAliveMax != 0 && (c.KeepAlive == 0 || c.KeepAlive > l.KeepAliveMax) {
-		a.KeepAlive, a.sendKeepAlive = l.KeepAliveMax, true // [MQTT-3.2.2-21]
-	}
-	if l.KeepAliveServer != 0 {
-		a.KeepAlive, a.sendKeepAlive = l.KeepAliveServer, true // [MQTT-3.2.2-22]
-	}
+	a.sendKeepAlive = a.KeepAlive != c.KeepAlive || l.KeepAliveServer != 0
 	var expiry uint32
 	if p.Has.Contains(mqtt.PropSessionExpiry) {
 		expiry = p.SessionExpiry
@@ -194,4 +189,16 @@ func (r *ConnectResult) Fill(ack *mqtt.Connack) {
 		p.AssignedClientID = []byte(r.assigned)
 		tell(mqtt.PropAssignedClientID, true)
 	}
+}
+
+// KeepAliveOf returns the keep alive interval, in seconds, that Connect grants to c.
+func (l *Limits) KeepAliveOf(c *mqtt.Connect) uint16 {
+	switch {
+	case c.Version != mqtt.V5:
+	case l.KeepAliveServer != 0:
+		return l.KeepAliveServer // [MQTT-3.2.2-22]
+	case l.KeepAliveMax != 0 && (c.KeepAlive == 0 || c.KeepAlive > l.KeepAliveMax):
+		return l.KeepAliveMax // [MQTT-3.2.2-21]
+	}
+	return c.KeepAlive
 }

@@ -236,7 +236,7 @@ func (s *Session) entry(m *message.Message, o *SubOptions) outboundMessage {
 // must already hold a reference to its message.
 func (s *Session) assignPacketID(now int64, e *outboundMessage, token uint64) uint16 {
 	if s.out == nil {
-		s.out = new(outboundWindow)
+		s.out = outboundWindows.Get().(*outboundWindow)
 	}
 	if s.out.count == 0 {
 		s.out.unackedSince = now
@@ -325,7 +325,7 @@ func (s *Session) enqueue(now int64, m *message.Message, o *SubOptions, deferred
 		return
 	}
 	if s.out == nil {
-		s.out = new(outboundWindow)
+		s.out = outboundWindows.Get().(*outboundWindow)
 	}
 	e := s.entry(m, o)
 	e.m, e.deferred = m.Keep(), deferred

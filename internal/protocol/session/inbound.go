@@ -48,8 +48,9 @@ func (s *Session) Publish(p *mqtt.Publish) (PublishVerdict, error) {
 		return PublishVerdict{}, nil
 	}
 	if s.in == nil {
-		next := s.readRare().arrivals
-		s.in = &inboundWindow{first: next, firstTicket: next}
+		s.in = inboundWindows.Get().(*inboundWindow)
+		s.in.first = s.readRare().arrivals
+		s.in.firstTicket = s.in.first
 	}
 	return s.trackInbound(p)
 }

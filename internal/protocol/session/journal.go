@@ -36,12 +36,23 @@ type Journal interface {
 // after a crash, the session could assign the same packet identifier to another message, and the
 // client would discard that message as a duplicate. QoS 1 messages that would overtake a held
 // message are held too.
-func (s *Session) SetJournal(j Journal) {
+//
+// The session uses storage from now on. It may be nil if j is.
+func (s *Session) SetJournal(j Journal, storage *JournalStorage) {
 	if j != nil {
-		s.mutableRare().journal = &journalState{Journal: j}
+		*storage = JournalStorage{*s.readRare(), journalState{Journal: j}}
+		s.rare = &storage.rare
+		s.rare.journal = &storage.journal
 	} else if s.rare != nil {
 		s.rare.journal = nil
 	}
+}
+
+// JournalStorage is the memory that every session with a Journal needs. The caller provides it, so
+// that it can share an allocation with the Journal.
+type JournalStorage struct {
+	rare    rareFields
+	journal journalState
 }
 
 // journalState holds the state that only a session with a Journal needs. Most sessions have none.

@@ -54,7 +54,7 @@ func TestJournalRecordsEveryMessage(t *testing.T) {
 	r := newRig(t)
 	d := newDiary()
 	r.connect(connect5(true, sessionExpiry(100), receiveMaximum(3)))
-	r.SetJournal(d)
+	r.SetJournal(d, new(JournalStorage))
 	r.deliver("a", 0)
 	r.deliver("b", 1)
 	held := r.deliver("c", 2)
@@ -99,7 +99,7 @@ func TestJournalRecordsEveryMessage(t *testing.T) {
 	}
 	s := restored(r.now, &r.limits, r.Snapshot())
 	t.Cleanup(func() { s.End() })
-	s.SetJournal(d)
+	s.SetJournal(d, new(JournalStorage))
 	s.Connect(r.now, connect5(false, sessionExpiry(100)), true)
 	for range 2 {
 		next, _, _ := s.Next(r.now)
@@ -113,7 +113,7 @@ func TestJournalRecordsUndeliveredMessages(t *testing.T) {
 	r := newRig(t)
 	d := newDiary()
 	r.connect(connect5(true, sessionExpiry(100), maximumPacketSize(40)))
-	r.SetJournal(d)
+	r.SetJournal(d, new(JournalStorage))
 	held := r.deliver(strings.Repeat("x", 100), 2)
 	d.lines = nil
 	lost, _, ok := r.Release(r.now, held.PacketID, held.Number)
@@ -138,7 +138,7 @@ func TestJournalAndLeases(t *testing.T) {
 	r := newRig(t)
 	d := newDiary()
 	r.connect(connect5(true, sessionExpiry(100)))
-	r.SetJournal(d)
+	r.SetJournal(d, new(JournalStorage))
 	r.Lease(r.now, r.message("one", 1), &SubOptions{QoS: 1}, 77)
 	r.Lease(r.now, r.message("two", 2), &SubOptions{QoS: 2}, 78)
 	d.want(t, "keep 1 id 2 qos 2 two")

@@ -162,7 +162,7 @@ func (s *Session) Outgoing() (inflight, waiting int) {
 }
 
 // Settled returns a counter of the deliveries that the client has completed. The counter wraps
-// around, and may restart when the client disconnects.
+// around, and may restart when the client disconnects or has been idle.
 func (s *Session) Settled() uint32 {
 	if s.out == nil {
 		return 0

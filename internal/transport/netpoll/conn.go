@@ -307,7 +307,11 @@ func (c *Conn) ReadNow() {
 		if c.handler != nil && c.flags.Load()&flagHeld != 0 {
 			c.loop.resume(c)
 		}
-		c = c.ext.stream.mux.conn
+		c.ext.stream.mux.conn.ReadNow()
+		if c.IsOrphaned() {
+			c.loop.abort(c, ErrBroken)
+		}
+		return
 	}
 	if c.handler == nil || c.ext != nil && c.ext.std != nil {
 		return

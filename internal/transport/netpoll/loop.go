@@ -52,6 +52,7 @@ type Loop struct {
 	taskBatch       []Task             // tasks taken from the queue
 	flaggedConns    []*Conn            // connections with changed flags, taken from the queue
 	std             map[*Conn]struct{} // connections of the portable back end
+	failedMuxes     map[*Mux]bool      // those with open streams; see LazyMuxHandler
 	silent          []silentConn       // connections that have not sent a request yet, oldest first
 	// silentStart is the number of entries at the start of l.silent whose connections have since
 	// become active or closed.
@@ -221,6 +222,8 @@ func (l *Loop) handleAlarm(c *Conn) {
 	switch {
 	case c.handler == nil:
 		l.release(c)
+	case c.IsOrphaned():
+		l.abort(c, ErrBroken)
 	case c.flags.Load()&(flagClosing|flagAborting) != 0 || c.pingsEnabled() && !l.ping(c):
 	default:
 		c.handler.Alarm(&l.turn)
@@ -260,6 +263,10 @@ func (l *Loop) resume(c *Conn) {
 	held := c.flags.Load()&flagHeld != 0
 	c.mu.Unlock()
 	if held {
+		return
+	}
+	if c.IsOrphaned() { // the peer may already have sent the buffered input elsewhere
+		l.abort(c, ErrBroken)
 		return
 	}
 	if in := c.in.Load(); in != nil && c.handler != nil {

@@ -3,7 +3,10 @@ package netpoll
 import (
 	"encoding/binary"
 	"io"
+	"maps"
 	"net"
+	"slices"
+	"sync/atomic"
 )
 
 // Mux multiplexes many connections (streams) over one connection between two nodes. Each stream is
@@ -14,9 +17,9 @@ type Mux struct {
 	conn    *Conn
 	handler MuxHandler
 	streams map[uint32]*muxStream
-	last    uint32 // number of the most recently opened stream
-	closed  bool   // the underlying connection has closed
-	direct  bool   // the streams stand in for client sockets; see ServeStreams
+	last    uint32      // number of the most recently opened stream
+	closed  atomic.Bool // the underlying connection has closed
+	direct  bool        // the streams stand in for client sockets; see ServeStreams
 }
 
 // MuxHandler receives the events of one end of a Mux. Its methods are called on the mux's loop.
@@ -29,6 +32,13 @@ type MuxHandler interface {
 	HandleControl(t *Turn, what []byte)
 	// Closed is called when the mux has closed, after all of its streams have closed.
 	Closed(t *Turn)
+}
+
+// LazyMuxHandler is a MuxHandler that closes the streams of a failed Mux at its own pace. Such a
+// stream also closes when it is written to or read, and when its alarm fires.
+type LazyMuxHandler interface {
+	// Failed is called when the underlying connection has closed while streams are open.
+	Failed(t *Turn)
 }
 
 // Mux frame kinds. A frame header holds the kind (1 byte), the body length (3 bytes) and the stream
@@ -125,7 +135,9 @@ func (c *Conn) Mux() *Mux {
 
 // MuxFailed reports whether the connection is a stream whose Mux closed before the peer had closed
 // the stream. It must be called on the connection's loop.
-func (c *Conn) MuxFailed() bool { return c.Multiplexed() && c.Mux().closed && !c.ext.stream.ended }
+func (c *Conn) MuxFailed() bool {
+	return c.Multiplexed() && c.Mux().closed.Load() && !c.ext.stream.ended
+}
 
 // SetRemote sets the address that RemoteAddr returns. It must be called before the connection has a
 // handler.
@@ -214,11 +226,42 @@ func (m *Mux) Alarm(*Turn) {}
 
 // Closed implements Handler.
 func (m *Mux) Closed(t *Turn, err error) {
-	m.closed = true
+	l := m.conn.loop
+	m.closed.Store(true)
+	lazy, ok := m.handler.(LazyMuxHandler)
+	if ok && len(m.streams) > 0 && !l.poller.stopping.Load() {
+		l.failedMuxes[m] = true
+		lazy.Failed(t)
+		return
+	}
+	m.abortStreams(err)
+	m.handler.Closed(t)
+}
+
+func (m *Mux) abortStreams(err error) {
 	for _, v := range m.streams {
 		m.conn.loop.abort(v.c, err)
 	}
-	m.handler.Closed(t)
+}
+
+// Len returns the number of open streams.
+func (m *Mux) Len() int { return len(m.streams) }
+
+// StreamNumbers returns the numbers of the open streams, in no particular order.
+func (m *Mux) StreamNumbers() []uint32 {
+	return slices.AppendSeq(make([]uint32, 0, len(m.streams)), maps.Keys(m.streams))
+}
+
+// AbortStream closes a stream, if it is open, and calls its handler before it returns.
+func (m *Mux) AbortStream(number uint32) {
+	if v := m.streams[number]; v != nil {
+		m.conn.loop.abort(v.c, ErrBroken)
+	}
+}
+
+// IsOrphaned reports whether the connection is a stream whose Mux has closed.
+func (c *Conn) IsOrphaned() bool {
+	return c.ext != nil && c.ext.stream != nil && c.ext.stream.mux.closed.Load()
 }
 
 // handleData appends b to the stream's unconsumed input and passes it to the handler, unless the
@@ -277,6 +320,13 @@ func (m *muxStream) flush(t *Turn) {
 	}
 	if c.flags.Load()&(flagBroken|flagClosed) != 0 {
 		o.drop()
+		return
+	}
+	if m.mux.closed.Load() {
+		o.drop()
+		if c.setFlags(flagAborting | flagQueued) {
+			c.loop.enqueueConn(c)
+		}
 		return
 	}
 	n := 0
@@ -340,7 +390,11 @@ func (m *muxStream) growWindow(t *Turn, n int) {
 // close unregisters the stream and notifies the peer. It must be called on the loop with c.mu held.
 func (m *muxStream) close() {
 	delete(m.mux.streams, m.number)
-	if !m.ended && !m.mux.closed {
+	if l := m.c.loop; len(m.mux.streams) == 0 && l.failedMuxes[m.mux] {
+		delete(l.failedMuxes, m.mux)
+		l.Do(m.mux.handler.Closed)
+	}
+	if !m.ended && !m.mux.closed.Load() {
 		m.mux.send(&m.c.loop.turn, muxEnd, m.number, nil)
 	}
 }

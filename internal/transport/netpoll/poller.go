@@ -93,6 +93,7 @@ func newLoop(p *Poller, index int, poll pollBackend) *Loop {
 	l.turn.loop = l
 	l.sharing.released = make(chan struct{}, 1)
 	l.std = make(map[*Conn]struct{})
+	l.failedMuxes = map[*Mux]bool{}
 	return l
 }
 
@@ -180,6 +181,9 @@ func (p *Poller) Stop(ctx context.Context) error {
 func stopLoop(t *Turn) {
 	l := t.loop
 	l.queue.setClosed(true)
+	for m := range l.failedMuxes {
+		m.abortStreams(ErrStopped)
+	}
 	for c := range l.std {
 		l.abort(c, ErrStopped)
 	}
