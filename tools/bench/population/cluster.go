@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/cli/bench"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
 )
@@ -63,10 +64,24 @@ func (c *cluster) serveArgs(n *node) []string {
 	if c.o.multiplexed > 0 {
 		settings = append(settings, "listeners.benchmux.type=mqtt", "listeners.benchmux.address="+n.mux)
 	}
+	if c.o.logins {
+		settings = append(settings, "access.users="+c.usersFile(), "access.anonymous=true")
+	}
 	for _, s := range append(settings, c.o.settings...) {
 		args = append(args, "--set", s)
 	}
 	return args
+}
+
+func (c *cluster) usersFile() string { return filepath.Join(c.o.dir, "users") }
+
+// writeUsers writes a password file in which each multiplexed device's password is its name.
+func (c *cluster) writeUsers() error {
+	var text []byte
+	for i := range c.o.multiplexed {
+		text = fmt.Appendf(text, "%s:%s\n", muxID(i), users.HashSecret([]byte(muxID(i))))
+	}
+	return os.WriteFile(c.usersFile(), text, 0o600)
 }
 
 // launch starts the given nodes and waits until they are ready.

@@ -21,6 +21,8 @@ func storedID(i int) string { return fmt.Sprintf("device-%08d", i) }
 
 func commandTopic(id string) string { return "cmd/" + id }
 
+func telemetryTopic(id string) string { return "telemetry/" + id }
+
 func statusTopic(id string) string { return "status/" + id }
 
 // asDevice returns the CONNECT of a device, with a persistent session and a retained will.
@@ -55,6 +57,7 @@ func appendCommand(b []byte, topic string, id uint16, due time.Time) []byte {
 type conn struct {
 	net.Conn
 	reader  *bufio.Reader
+	topic   []byte      // of the last PUBLISH
 	resumed bool        // the session was present
 	release func() bool // detaches the connection from its context
 }
@@ -108,6 +111,7 @@ func (c *conn) read() (mqtt.Type, []byte) {
 	if p.QoS > 0 {
 		c.send(mqtt.AppendAck(nil, version, mqtt.PUBACK, p.PacketID, mqtt.Success))
 	}
+	c.topic = p.Topic
 	return h.Type, p.Payload
 }
 

@@ -2,13 +2,13 @@ package main
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
-	"fmt"
 	"math"
 	"math/rand/v2"
 	"net"
 	"runtime/debug"
-	"strconv"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -18,106 +18,225 @@ import (
 
 const (
 	socketsPerNode = 8    // so that the devices spread over a node's event loops
-	maxConnecting  = 1000 // devices that connect at the same time
+	maxConnecting  = 1000 // devices that the step "connect" connects at the same time
 	sendInterval   = time.Millisecond
-	packetSpace    = 256 // bytes; enough for any packets that a device sends at once
+	packetSpace    = 256 // bytes; enough for any packet other than telemetry
+	telemetrySize  = 1024
+	// closeRate is the number of devices of a failed socket that notice it per sendInterval. All at
+	// once would stall this process, which would count as the broker's latency.
+	closeRate = 20
 )
 
 // fleet runs the multiplexed devices on one event loop. They are spread over all members, but only
-// the devices of healthy nodes exchange messages. A device that loses its connection stays offline
-// until the next call to connect.
+// the devices of healthy nodes exchange commands.
 type fleet struct {
 	*cluster
-	probe  *probe
-	loop   *netpoll.Loop
-	online atomic.Int64
+	probe, telemetry *probe
+	ownLag           *probe // the delay of this process, which the other probes include
+	loop             *netpoll.Loop
+	online           atomic.Int64
+	// victimsReturn makes the devices of the failed node reconnect by themselves, like all others.
+	victimsReturn atomic.Bool
 
 	// The loop owns the remaining fields.
 	devices    []muxDevice
 	sockets    []*muxSocket // for new connections
+	failed     []*muxSocket // those with devices that have yet to notice
 	waiting    []int        // numbers of the devices that have yet to connect
 	connecting int
-	credit     float64 // messages that are due
+	tick       int           // increases once per sendInterval
+	retries    map[int][]int // numbers of the devices that reconnect, by tick
+	nextPing   int           // number of a device
+
+	commands, reports, pings schedule
+	unacked                  map[commandID]uint64 // sequence numbers
+	undelivered              map[uint64]time.Time // time of the PUBACK, by sequence number
+	sequence                 uint64
+}
+
+type commandID struct {
+	device   int
+	packetID uint16
+}
+
+// schedule spreads events evenly over the ticks.
+type schedule struct{ perSecond, credit float64 }
+
+// advance returns the number of events in the next tick.
+func (s *schedule) advance() int {
+	var due float64
+	due, s.credit = math.Modf(s.credit + s.perSecond*sendInterval.Seconds())
+	return int(due)
 }
 
 // startFleet connects the multiplexed devices and starts their traffic.
-func startFleet(ctx context.Context, c *cluster, p *probe) (*fleet, error) {
+func (b *benchmark) startFleet(ctx context.Context) error {
 	// A garbage collection in this process would count as the broker's latency, so avoid it.
 	debug.SetGCPercent(-1)
-	debug.SetMemoryLimit(1<<30 + int64(c.o.multiplexed)<<10)
+	debug.SetMemoryLimit(2<<30 + int64(b.o.multiplexed)<<10)
 	poller, err := netpoll.New(netpoll.Options{Loops: 1})
 	if err != nil {
-		return nil, err
+		return err
 	}
-	f := &fleet{cluster: c, probe: p, loop: poller.Loops()[0], devices: make([]muxDevice, c.o.multiplexed)}
-	if err := f.connect(ctx); err != nil {
-		return nil, err
+	f := &fleet{
+		cluster: b.cluster, probe: b.newProbe("multiplexed"), ownLag: b.newProbe("load-generator"), loop: poller.Loops()[0],
+		devices: make([]muxDevice, b.o.multiplexed), retries: map[int][]int{}, unacked: map[commandID]uint64{}, undelivered: map[uint64]time.Time{},
 	}
+	b.fleet = f
+	f.pings.perSecond = float64(len(f.devices)) / b.o.keepAlive.Seconds()
 	go every(ctx, sendInterval, func(due time.Time) { // exits when ctx is done
-		f.loop.Do(func(t *netpoll.Turn) { f.publish(t, due) })
+		f.loop.Do(func(t *netpoll.Turn) { f.runTick(t, due) })
 	})
-	return f, nil
+	if err := f.connect(ctx); err != nil {
+		return err
+	}
+	if b.o.telemetry > 0 {
+		f.telemetry = b.newProbe("telemetry")
+	}
+	f.call(func(*netpoll.Turn) {
+		f.commands.perSecond = float64(b.o.rate)
+		f.reports.perSecond = float64(b.o.telemetry)
+	})
+	return nil
 }
 
-// connect connects each offline device to its node, or to the first node if its own is down.
-func (f *fleet) connect(ctx context.Context) error {
-	ctx, fail := context.WithCancelCause(ctx)
-	defer fail(nil)
+// call runs task on the loop, and waits for it.
+func (f *fleet) call(task func(*netpoll.Turn)) {
+	done := make(chan struct{})
+	f.loop.Do(func(t *netpoll.Turn) {
+		task(t)
+		close(done)
+	})
+	<-done
+}
+
+// openSockets opens sockets for later connections. Like a load balancer, it divides those of the
+// node down, which may be nil, among the others.
+func (f *fleet) openSockets(down *node, fail func(error)) error {
+	up := slices.DeleteFunc(slices.Clone(f.members), func(n *node) bool { return n == down })
 	var sockets []*muxSocket
 	for i := range socketsPerNode * len(f.members) {
 		n := f.members[i/socketsPerNode]
-		if !n.running() {
-			n = f.members[0]
+		if n == down {
+			n = up[i%len(up)]
 		}
 		c, err := net.Dial("tcp", n.mux)
 		if err != nil {
 			return err
 		}
-		s, opened := &muxSocket{fleet: f, healthy: n != f.victim(), fail: fail}, make(chan struct{})
-		if err := f.loop.Multiplex(c, func(m *netpoll.Mux) netpoll.MuxHandler { s.mux = m; close(opened); return s }); err != nil {
+		s := &muxSocket{fleet: f, healthy: n != f.victim(), fail: fail}
+		opened := make(chan struct{})
+		err = f.loop.Multiplex(c, func(m *netpoll.Mux) netpoll.MuxHandler {
+			s.mux = m
+			close(opened)
+			return s
+		})
+		if err != nil {
 			return err
 		}
 		<-opened
 		sockets = append(sockets, s)
 	}
-	f.loop.Do(func(t *netpoll.Turn) {
-		f.sockets = sockets
+	f.call(func(*netpoll.Turn) { f.sockets = sockets })
+	return nil
+}
+
+// connect connects the devices that are offline.
+func (f *fleet) connect(ctx context.Context) error {
+	ctx, fail := context.WithCancelCause(ctx)
+	defer fail(nil)
+	var down *node
+	if !f.victim().running() {
+		down = f.victim()
+	}
+	if err := f.openSockets(down, fail); err != nil {
+		return err
+	}
+	f.call(func(t *netpoll.Turn) {
+		f.closeFailed(math.MaxInt)
 		for i := range f.devices {
 			if f.devices[i].conn == nil {
 				f.waiting = append(f.waiting, i)
 			}
 		}
-		f.connectMore(t)
 	})
+	return f.awaitOnline(ctx)
+}
+
+func (f *fleet) awaitOnline(ctx context.Context) error {
 	return awaitCount(ctx, "multiplexed devices connected", &f.online, len(f.devices))
 }
 
-// connectMore starts to connect waiting devices, up to maxConnecting.
-func (f *fleet) connectMore(t *netpoll.Turn) {
+// runTick does the work of one sendInterval.
+func (f *fleet) runTick(t *netpoll.Turn, due time.Time) {
+	f.ownLag.started.Add(1)
+	f.ownLag.record(due)
+	f.closeFailed(closeRate)
+	f.tick++
+	for _, number := range f.retries[f.tick] {
+		f.connectDevice(t, number)
+	}
+	delete(f.retries, f.tick)
 	for ; len(f.waiting) > 0 && f.connecting < maxConnecting; f.waiting = f.waiting[1:] {
-		i := f.waiting[0]
-		d := &f.devices[i]
-		d.number, d.socket = i, f.sockets[i%len(f.sockets)]
-		if d.socket.closed {
-			continue
+		f.connectDevice(t, f.waiting[0])
+	}
+	for range f.pings.advance() {
+		f.nextPing = (f.nextPing + 1) % len(f.devices)
+		if d := &f.devices[f.nextPing]; d.online {
+			d.conn.Send(t, t.End(new(mqtt.Pingreq).Append(t.Begin(packetSpace), version)))
 		}
-		f.connecting++
-		d.socket.mux.Open(t, nil, func(c *netpoll.Conn) netpoll.Handler { d.conn = c; return d })
-		as := asDevice(d.id())
-		as.CleanStart, as.HasWill, as.KeepAlive = f.o.clean, f.o.wills, uint16(f.o.keepAlive/time.Second)
-		d.conn.Send(t, t.End(appendSubscribe(as.Append(t.Begin(packetSpace), version), commandTopic(d.id()))))
+	}
+	for range f.commands.advance() {
+		f.sendCommand(t, due)
+	}
+	for range f.reports.advance() {
+		f.sendTelemetry(t, due)
 	}
 }
 
-// publish sends the messages of one sendInterval, each from one random device to another.
-func (f *fleet) publish(t *netpoll.Turn, due time.Time) {
-	for f.credit += float64(f.o.rate) * sendInterval.Seconds(); f.credit >= 1; f.credit-- {
-		f.probe.started.Add(1)
-		if from, to := f.pick(), f.pick(); from != nil && to != nil {
-			from.packetID = from.packetID%math.MaxUint16 + 1
-			from.conn.Send(t, t.End(appendCommand(t.Begin(packetSpace), commandTopic(to.id()), from.packetID, due)))
-		}
+// sendCommand sends a message from one random device to another.
+func (f *fleet) sendCommand(t *netpoll.Turn, due time.Time) {
+	f.probe.started.Add(1)
+	from, to := f.pick(), f.pick()
+	if from == nil || to == nil {
+		return
 	}
+	f.sequence++
+	var payload [16]byte
+	binary.BigEndian.PutUint64(payload[8:], f.sequence)
+	from.publish(t, commandTopic(to.id()), payload[:], due)
+	f.unacked[commandID{from.number, from.packetID}] = f.sequence
+	f.undelivered[f.sequence] = time.Time{}
+}
+
+func (f *fleet) sendTelemetry(t *netpoll.Turn, due time.Time) {
+	f.telemetry.started.Add(1)
+	if d := f.pick(); d != nil {
+		var payload [telemetrySize]byte
+		d.publish(t, telemetryTopic(d.id()), payload[:], due)
+	}
+}
+
+// recordAck starts the clock for the delivery of a command.
+func (f *fleet) recordAck(id commandID) {
+	sequence := f.unacked[id]
+	delete(f.unacked, id)
+	if _, ok := f.undelivered[sequence]; ok {
+		f.undelivered[sequence] = time.Now()
+	}
+}
+
+// countOverdue returns the number of commands that were acknowledged over two seconds ago, and have
+// not arrived.
+func (f *fleet) countOverdue() (count int) {
+	f.call(func(*netpoll.Turn) {
+		for _, acked := range f.undelivered {
+			if !acked.IsZero() && time.Since(acked) > 2*time.Second {
+				count++
+			}
+		}
+	})
+	return count
 }
 
 // pick returns a random online device of a healthy node, or nil if there are hardly any.
@@ -130,99 +249,38 @@ func (f *fleet) pick() *muxDevice {
 	return nil
 }
 
-// muxSocket is the netpoll.MuxHandler of a socket that carries many devices.
+// closeFailed closes up to limit connections of each failed socket.
+func (f *fleet) closeFailed(limit int) {
+	f.failed = slices.DeleteFunc(f.failed, func(s *muxSocket) bool {
+		count := min(limit, len(s.unclosed))
+		for _, number := range s.unclosed[:count] {
+			s.mux.AbortStream(number)
+		}
+		s.unclosed = s.unclosed[count:]
+		return len(s.unclosed) == 0
+	})
+}
+
+// muxSocket is the netpoll.LazyMuxHandler of a socket that carries many devices.
 type muxSocket struct {
 	fleet           *fleet
 	mux             *netpoll.Mux
 	healthy, closed bool
-	fail            func(error) // ends the call to connect that opened the socket
+	unclosed        []uint32    // stream numbers, after a failure
+	fail            func(error) // ends the step that opened the socket
 }
 
 func (*muxSocket) Opened(*netpoll.Conn, []byte) netpoll.Handler { return nil }
 
 func (*muxSocket) HandleControl(*netpoll.Turn, []byte) {}
 
+func (s *muxSocket) Failed(t *netpoll.Turn) {
+	s.Closed(t)
+	s.unclosed = s.mux.StreamNumbers()
+	s.fleet.failed = append(s.fleet.failed, s)
+}
+
 func (s *muxSocket) Closed(*netpoll.Turn) {
 	s.closed = true
 	s.fail(errors.New("a node closed a multiplexed socket; check that the binary has the build tag benchmux"))
-}
-
-// muxDevice is the netpoll.Handler of a multiplexed device.
-type muxDevice struct {
-	socket     *muxSocket
-	conn       *netpoll.Conn // nil while offline
-	number     int
-	packetID   uint16
-	online     bool // connected and subscribed
-	hasSession bool
-}
-
-func (d *muxDevice) id() string { return "mux-" + strconv.Itoa(d.number) }
-
-func (d *muxDevice) Data(t *netpoll.Turn, b []byte) (used int, err error) {
-	for {
-		h, ok, err := mqtt.ParseHeader(b[used:])
-		end := used + int(h.Len())
-		if !ok || end > len(b) {
-			return used, err
-		}
-		if err := d.handle(t, h, b[used+h.Size:end]); err != nil {
-			return used, err
-		}
-		used = end
-	}
-}
-
-func (d *muxDevice) handle(t *netpoll.Turn, h mqtt.Header, body []byte) error {
-	switch f := d.socket.fleet; h.Type {
-	case mqtt.CONNACK:
-		var ack mqtt.Connack
-		if err := ack.Decode(version, h.Flags, body); err != nil {
-			return err
-		}
-		if ack.Code != mqtt.Success {
-			return fmt.Errorf("connection refused: %v", ack.Code)
-		}
-		if d.hasSession && !ack.SessionPresent {
-			f.probe.missing.Add(1)
-		}
-	case mqtt.SUBACK:
-		d.online, d.hasSession = true, !f.o.clean
-		d.conn.SetAlarm(1 + rand.N(f.o.keepAlive)) // spread the pings evenly
-		f.online.Add(1)
-		f.connecting--
-		f.connectMore(t)
-	case mqtt.PUBLISH:
-		var p mqtt.Publish
-		if err := p.Decode(version, h.Flags, body); err != nil {
-			return err
-		}
-		f.probe.recordCommand(p.Payload)
-		d.conn.Send(t, t.End(mqtt.AppendAck(t.Begin(packetSpace), version, mqtt.PUBACK, p.PacketID, mqtt.Success)))
-	}
-	return nil
-}
-
-func (*muxDevice) Drained(*netpoll.Turn) {}
-
-func (d *muxDevice) Alarm(t *netpoll.Turn) {
-	d.conn.Send(t, t.End(new(mqtt.Pingreq).Append(t.Begin(packetSpace), version)))
-	d.conn.SetAlarm(d.socket.fleet.o.keepAlive)
-}
-
-func (d *muxDevice) Closed(*netpoll.Turn, error) {
-	f := d.socket.fleet
-	if f.connecting > 0 { // connect is waiting for all devices
-		f.waiting = append(f.waiting, d.number)
-		time.AfterFunc(200*time.Millisecond, func() { f.loop.Do(f.connectMore) })
-	}
-	if !d.online {
-		f.connecting--
-	} else {
-		f.online.Add(-1)
-		if d.socket.healthy {
-			f.probe.closed.Add(1)
-		}
-	}
-	d.conn, d.online = nil, false
 }

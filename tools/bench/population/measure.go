@@ -28,6 +28,7 @@ type result struct {
 	Note        string        `json:"note,omitempty"`
 	Longest     float64       `json:"longest_wait_ms"`
 	Multiplexed int64         `json:"multiplexed_online,omitempty"`
+	Overdue     int           `json:"acknowledged_undelivered"` // see fleet.countOverdue
 	Probes      []probeResult `json:"probes,omitempty"`
 	Nodes       []nodeResult  `json:"nodes"`
 }
@@ -45,9 +46,10 @@ type probeResult struct {
 }
 
 type nodeResult struct {
-	Name     string  `json:"name"`
-	CPU      float64 `json:"cpu_seconds"`
-	Resident int64   `json:"resident_bytes"`
+	Name       string          `json:"name"`
+	CPU        float64         `json:"cpu_seconds"`
+	Resident   int64           `json:"resident_bytes"`
+	Goroutines []goroutineTime `json:"goroutines,omitempty"`
 }
 
 func (b *benchmark) runningNodes() []*node {
@@ -66,6 +68,7 @@ func (b *benchmark) measure(ctx context.Context, s step) (*result, error) {
 	for _, n := range b.runningNodes() {
 		before[n.process] = n.usage().CPU
 	}
+	awaitProfiles := b.startProfiles(ctx, s)
 	began := time.Now()
 	note, err := s.run(b, ctx, s.arg)
 	if err != nil {
@@ -78,7 +81,7 @@ func (b *benchmark) measure(ctx context.Context, s step) (*result, error) {
 	for _, n := range b.nodes {
 		if n.running() {
 			u := n.usage()
-			r.Nodes = append(r.Nodes, nodeResult{n.name, (u.CPU - before[n.process]).Seconds(), u.RSS})
+			r.Nodes = append(r.Nodes, nodeResult{n.name, (u.CPU - before[n.process]).Seconds(), u.RSS, nil})
 		} else if n.process != nil {
 			return nil, fmt.Errorf("node %s exited unexpectedly (-dir keeps its log)", n.name)
 		}
@@ -89,6 +92,11 @@ func (b *benchmark) measure(ctx context.Context, s step) (*result, error) {
 	}
 	if b.fleet != nil {
 		r.Multiplexed = b.fleet.online.Load()
+		r.Overdue = b.fleet.countOverdue()
+	}
+	profiles := awaitProfiles()
+	for i := range r.Nodes {
+		r.Nodes[i].Goroutines = profiles[r.Nodes[i].Name]
 	}
 	return r, context.Cause(ctx)
 }
@@ -103,13 +111,16 @@ func (r *result) print(format string) error {
 		fmt.Fprintf(&b, "; longest wait %.1f ms", r.Longest)
 	}
 	if r.Multiplexed > 0 {
-		fmt.Fprintf(&b, "; %d multiplexed devices online", r.Multiplexed)
+		fmt.Fprintf(&b, "; %d multiplexed devices online; %d acknowledged messages undelivered", r.Multiplexed, r.Overdue)
 	}
 	if r.Note != "" {
 		b.WriteString("; " + r.Note)
 	}
 	for _, n := range r.Nodes {
 		fmt.Fprintf(&b, "\n  %-16s %.1f s CPU time, %d MiB resident", n.Name, n.CPU, n.Resident>>20)
+		for _, g := range n.Goroutines {
+			fmt.Fprintf(&b, "\n    %6.2f s  %s", g.CPU, g.Function)
+		}
 	}
 	for _, p := range r.Probes {
 		fmt.Fprintf(&b, "\n  %-16s %7d of %-7d p50 %6.1f  p99 %7.1f  max %7.1f ms  closed %d  missing sessions %d",

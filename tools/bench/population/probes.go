@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"encoding/binary"
+	"fmt"
 	"math"
 	"math/rand/v2"
 	"slices"
@@ -15,8 +16,9 @@ import (
 )
 
 const (
-	commandInterval   = 10 * time.Millisecond
-	reconnectInterval = 50 * time.Millisecond
+	commandInterval    = 10 * time.Millisecond
+	reconnectInterval  = 50 * time.Millisecond
+	telemetryConsumers = 4
 )
 
 // probe measures one kind of operation. Latency counts from the time at which an operation was due,
@@ -39,8 +41,7 @@ func (b *benchmark) newProbe(name string) *probe {
 // startProbes connects the probes' clients.
 func (b *benchmark) startProbes(ctx context.Context) error {
 	if b.o.multiplexed > 0 {
-		var err error
-		if b.fleet, err = startFleet(ctx, b.cluster, b.newProbe("multiplexed")); err != nil {
+		if err := b.startFleet(ctx); err != nil {
 			return err
 		}
 	}
@@ -66,6 +67,10 @@ func (b *benchmark) startProbes(ctx context.Context) error {
 		go b.newProbe("command-offline").publish(ctx, ends[0], anyStored, true)
 		go b.newProbe("reconnect").reconnect(ctx, ends[1], anyStored)
 	}
+	for i := 0; b.o.telemetry > 0 && i < telemetryConsumers; i++ {
+		// The receiver exits when ctx is done.
+		go b.fleet.telemetry.receive(ctx, ends[i%2], asService(fmt.Sprint("ingest-", i)), &subscribed, "$share/ingest/"+telemetryTopic("+"))
+	}
 	clock.Sleep(ctx, 3*time.Second)
 	for _, p := range b.probes {
 		p.take() // discard the warm-up
@@ -90,7 +95,7 @@ func (p *probe) record(due time.Time) {
 // recordCommand records the delivery of a message from appendCommand, unless an earlier run sent
 // it.
 func (p *probe) recordCommand(payload []byte) {
-	if len(payload) != 8 {
+	if len(payload) < 8 {
 		return
 	}
 	if due := time.Unix(0, int64(binary.BigEndian.Uint64(payload))); due.After(p.created) {
@@ -114,7 +119,8 @@ func (p *probe) take() probeResult {
 }
 
 // receive keeps a client connected and records the commands that it receives.
-func (p *probe) receive(ctx context.Context, n *node, as *mqtt.Connect, subscribed *atomic.Int64) {
+func (p *probe) receive(ctx context.Context, n *node, as *mqtt.Connect, subscribed *atomic.Int64, filters ...string) {
+	filters = append(filters, commandTopic(string(as.ClientID)))
 	for known := false; ; p.closed.Add(1) {
 		c, err := dial(ctx, n, as)
 		if err != nil {
@@ -123,7 +129,7 @@ func (p *probe) receive(ctx context.Context, n *node, as *mqtt.Connect, subscrib
 		if known && !as.CleanStart && !c.resumed {
 			p.missing.Add(1)
 		}
-		c.send(appendSubscribe(nil, commandTopic(string(as.ClientID))))
+		c.send(appendSubscribe(nil, filters...))
 		for kind, body := c.read(); kind != 0; kind, body = c.read() {
 			if kind == mqtt.PUBLISH {
 				p.recordCommand(body)

@@ -8,11 +8,14 @@ import (
 	"os"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"syscall"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/platform/clock"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
@@ -30,11 +33,13 @@ var steps = []step{
 	{name: "load", help: "store the devices", run: (*benchmark).load, unprobed: true},
 	{name: "quiet", help: "only observe", run: func(*benchmark, context.Context, string) (string, error) { return "", nil }},
 	{name: "kill", help: "kill the second node", run: signalVictim(os.Kill), clustered: true},
+	{name: "storm", help: "kill the second node, and let all its multiplexed devices reconnect at once", run: (*benchmark).storm, clustered: true},
 	{name: "stop", help: "stop the second node gracefully", run: signalVictim(syscall.SIGTERM), clustered: true},
 	{name: "return", help: "start the second node again", run: (*benchmark).startVictim, clustered: true},
 	{name: "add", help: "add a node and rebalance; later runs cannot reuse the directory", run: (*benchmark).add, clustered: true},
 	{name: "coldstart", help: "kill all nodes and start them again", run: (*benchmark).coldStart},
 	{name: "connect", help: "reconnect the multiplexed devices that are offline", run: (*benchmark).connectFleet},
+	{name: "wills", help: "wait for the wills of offline multiplexed devices, and fail on one of a device that stayed connected", run: (*benchmark).checkWills, unprobed: true},
 	{name: "list", help: "list the offline clients", run: (*benchmark).runCommand, arg: "client list --offline"},
 	{name: "broadcast", help: "publish one message to all stored devices, or to broadcast:TOPIC", run: (*benchmark).broadcast, arg: broadcastTopic},
 	{name: "replay", help: "receive the retained status of all stored devices", run: (*benchmark).replay},
@@ -57,6 +62,11 @@ func parseStep(text string, nodes int) (step, error) {
 }
 
 func (b *benchmark) start(ctx context.Context, _ string) (string, error) {
+	if b.o.logins {
+		if err := b.writeUsers(); err != nil {
+			return "", err
+		}
+	}
 	return b.launchAndBalance(ctx, b.members...)
 }
 
@@ -93,9 +103,63 @@ func (b *benchmark) coldStart(ctx context.Context, _ string) (string, error) {
 	return "", b.launch(ctx, running...)
 }
 
+var errNoFleet = errors.New("there are no multiplexed devices; set -multiplexed")
+
+func (b *benchmark) storm(ctx context.Context, _ string) (string, error) {
+	if b.fleet == nil {
+		return "", errNoFleet
+	}
+	ctx, fail := context.WithCancelCause(ctx)
+	defer fail(nil)
+	if err := b.fleet.openSockets(b.victim(), fail); err != nil {
+		return "", err
+	}
+	b.fleet.victimsReturn.Store(true)
+	defer b.fleet.victimsReturn.Store(false)
+	b.victim().terminate(os.Kill)
+	clock.Sleep(ctx, time.Second) // until the devices count as offline
+	return "", b.fleet.awaitOnline(ctx)
+}
+
+func (b *benchmark) checkWills(ctx context.Context, _ string) (string, error) {
+	if b.fleet == nil || !b.o.wills {
+		return "", errors.New("no device has a will; set -multiplexed and -wills, and run another step first")
+	}
+	c, err := dial(ctx, b.members[0], asService("monitor"))
+	if err != nil {
+		return "", err
+	}
+	defer c.close()
+	c.send(appendSubscribe(nil, statusTopic("#")))
+	published := make([]bool, b.o.multiplexed)
+	for c.SetReadDeadline(time.Now().Add(10*time.Second)) == nil && c.await(mqtt.PUBLISH) {
+		number, err := strconv.Atoi(strings.TrimPrefix(string(c.topic), statusTopic(muxIDPrefix)))
+		if err == nil && number < len(published) {
+			published[number] = true
+		}
+	}
+	var correct, missing, wrong int
+	b.fleet.call(func(*netpoll.Turn) {
+		for i, d := range b.fleet.devices {
+			switch {
+			case published[i] && d.wasClosed:
+				correct++
+			case published[i]:
+				wrong++
+			case d.conn == nil:
+				missing++
+			}
+		}
+	})
+	if missing+wrong > 0 {
+		return "", fmt.Errorf("%d offline devices have no will, and %d connected ones have one", missing, wrong)
+	}
+	return fmt.Sprint(correct, " wills, none missing or wrong"), nil
+}
+
 func (b *benchmark) connectFleet(ctx context.Context, _ string) (string, error) {
 	if b.fleet == nil {
-		return "", errors.New("there are no multiplexed devices; set -multiplexed")
+		return "", errNoFleet
 	}
 	return "", b.fleet.connect(ctx)
 }
