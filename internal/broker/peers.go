@@ -111,6 +111,8 @@ type Peers interface {
 	// because the link to the peer was down. A peer is live if the cluster considers it alive. The
 	// method takes no lock.
 	BuffersForLivePeer() bool
+	// IsOnlyNode reports whether this node is known to be the only node in the cluster.
+	IsOnlyNode() bool
 	// AwaitReceipts blocks until the linked peers have received all messages routed so far, or ctx
 	// is done.
 	AwaitReceipts(ctx context.Context)

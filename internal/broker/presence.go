@@ -55,6 +55,8 @@ func (h statusBroker) IsConfirmedAlive() bool {
 	return h.b.peers == nil || h.b.peers.IsConfirmedAlive()
 }
 
+func (h statusBroker) IsOnlyNode() bool { return h.b.peers == nil || h.b.peers.IsOnlyNode() }
+
 func (h statusBroker) IsDiskLow() bool {
 	return h.b.Retained.shards != nil && h.b.Retained.shards.Full()
 }

@@ -135,6 +135,7 @@ func (p *downPeers) HasOwner(int) bool                                          
 func (*downPeers) Lag() time.Duration                                           { return 0 }
 func (nobody) MatchShards([]byte) uint64                                        { return allShards }
 func (*downPeers) IsReassigning() bool                                          { return false }
+func (p *downPeers) IsOnlyNode() bool                                           { return false }
 func (p *downPeers) BuffersForLivePeer() bool                                   { return p.buffers.Load() }
 func (*downPeers) AwaitReceipts(context.Context)                                {}
 func (*downPeers) Expired([]byte) uint64                                        { return 0 }

@@ -10,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/history"
 	"github.com/millrace-mq/millrace/internal/node/storage"
+	"github.com/millrace-mq/millrace/internal/platform/vfs"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/wire"
 )
@@ -101,7 +102,7 @@ func TestRetainedQoS2ReachesNewSubscriberOnLowDisk(t *testing.T) {
 
 // Each message fits in a log entry of 64 KiB, but the messages of one turn do not.
 func TestBurstForAQueueExceedsALogEntry(t *testing.T) {
-	n := start(t, t.TempDir(), func(c *config.Config) { c.History.Enabled = false }, OnDisk(storage.Disk{Segment: 256 << 10}))
+	n := start(t, t.TempDir(), func(c *config.Config) { c.History.Enabled = false }, OnDisk(storage.Disk{Log: vfs.OS{}, Segment: 256 << 10}))
 	consumer, publisher := join(t, n, "consumer", false), join(t, n, "publisher", true)
 	consumer.Subscribe("$queue/jobs", 1)
 	const count = 40

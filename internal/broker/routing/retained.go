@@ -64,7 +64,7 @@ func (n *PeerNodes) Retain(m *message.Message, version *uint64, set func() error
 	if err := set(); err != nil {
 		return err
 	}
-	if len(m.Payload) == 0 && n.isOnlyNode() {
+	if len(m.Payload) == 0 && n.IsOnlyNode() {
 		*version = 0
 		k.remove(h, string(m.Topic))
 		return nil

@@ -50,8 +50,8 @@ type tombstoneSync struct {
 // are reachable. It must be called before any link opens.
 func (n *PeerNodes) SetPeerLister(others func() []uint64) { n.tombstones.others = others }
 
-// isOnlyNode reports whether this node is known to be the only node in the cluster.
-func (n *PeerNodes) isOnlyNode() bool {
+// IsOnlyNode implements broker.Peers.
+func (n *PeerNodes) IsOnlyNode() bool {
 	return n.tombstones.others != nil && len(n.tombstones.others()) == 0
 }
 

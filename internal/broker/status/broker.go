@@ -30,6 +30,8 @@ type Broker interface {
 	// IsConfirmedAlive is false while peers may have declared this node dead.
 	IsConfirmedAlive() bool
 	IsDiskLow() bool
+	// IsOnlyNode is true on a standalone node and in a cluster of one node.
+	IsOnlyNode() bool
 	IsOwnClient(clientID string) bool
 }
 

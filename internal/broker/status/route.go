@@ -22,7 +22,8 @@ func (t *Tracker) routeStatus(w Worker, o *Routing, order presence.Order) {
 	captured := w.Prepare(m)
 	if t.broker.IsClustered() {
 		o.Version = uint64(order)
-	} else if t.broker.IsDiskLow() && presence.Summarize(m.Payload).Online {
+	}
+	if t.broker.IsDiskLow() && t.broker.IsOnlyNode() && presence.Summarize(m.Payload).Online {
 		o.Withheld = true
 		t.checks.At(t.broker.Awake()+checkDelay, scheduledCheck{topic: string(m.Topic), withheld: order})
 	}

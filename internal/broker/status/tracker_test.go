@@ -32,6 +32,7 @@ func (*node) Now() int64                                   { return time.Now().U
 func (*node) Date(now int64) time.Time                     { return time.UnixMilli(now) }
 func (*node) IsClustered() bool                            { return false }
 func (*node) IsConfirmedAlive() bool                       { return true }
+func (*node) IsOnlyNode() bool                             { return true }
 func (*node) IsDiskLow() bool                              { return false }
 func (*node) IsOwnClient(string) bool                      { return false }
 func (n *node) Scratch() *Scratch                          { return &n.scratch }
