@@ -21,6 +21,8 @@ import (
 // Shards opens, loads and closes the session shards that this node serves.
 // It is safe for concurrent use.
 type Shards struct {
+	peerWaitEnd atomic.Int64 // see awaitsPeer; 0 while nothing is buffered
+
 	b *Broker
 
 	serving        atomic.Pointer[servedShards]

@@ -97,7 +97,23 @@ func (r *shardRestorer) countFilters() error {
 // IsRecovering reports whether a planned move should wait. Either an open shard is only partly in
 // memory, or the move would close publishers whose messages are buffered for an unreachable node.
 func (sh *Shards) IsRecovering() bool {
-	return sh.LoadingShards() > 0 || sh.b.peers.BuffersForLivePeer()
+	return sh.awaitsPeer() || sh.LoadingShards() > 0
+}
+
+// maxPeerWait limits how long an unreachable peer delays planned moves, in milliseconds. A peer
+// that other nodes can reach is never declared dead.
+const maxPeerWait = 10_000
+
+// awaitsPeer reports whether this node has recently begun to buffer messages for a live peer. It
+// must be called regularly.
+func (sh *Shards) awaitsPeer() bool {
+	if !sh.b.peers.BuffersForLivePeer() {
+		sh.peerWaitEnd.Store(0)
+		return false
+	}
+	now := sh.b.Now()
+	sh.peerWaitEnd.CompareAndSwap(0, now+maxPeerWait)
+	return now < sh.peerWaitEnd.Load()
 }
 
 // startBackgroundLoad starts loadInBackground, if it has work and is not running.

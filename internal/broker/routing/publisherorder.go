@@ -23,8 +23,15 @@ func (n *PeerNodes) isAlive(o *peerNode) bool {
 // BuffersForLivePeer implements broker.Peers.
 func (n *PeerNodes) BuffersForLivePeer() bool {
 	return slices.ContainsFunc(*n.all.Load(), func(o *peerNode) bool {
-		return (o.out.buffering.Load() || o.out.resendReceipt.Load() != 0) && n.isAlive(o)
+		return (o.out.buffering.Load() || o.out.resendReceipt.Load() != 0) && n.isAlive(o) && n.isMember(o)
 	})
+}
+
+// isMember reports whether peer o belongs to the cluster. A removed peer is declared dead only
+// seconds later, and a node that is leaving by then does not learn of that.
+func (n *PeerNodes) isMember(o *peerNode) bool {
+	others := n.tombstones.others
+	return others == nil || slices.Contains(others(), o.number)
 }
 
 // dropBuffersOfDeadPeers drops the messages that are buffered for dead peers. From then on, those
