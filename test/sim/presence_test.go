@@ -27,7 +27,11 @@ func presencePlan(nodes int, faults ...Fault) *Plan {
 }
 
 func TestStatusesEqualTheTruthAfterFaults(t *testing.T) {
+	clusterOfOne := presencePlan(1, Fault{Kind: lowDisk, At: time.Second, For: 10 * time.Second}, Fault{Kind: killAll, At: 7 * time.Second, For: time.Second})
+	clusterOfOne.Standalone = false
+	clusterOfOne.Clients = []PlannedClient{{Name: "visitor", Role: visitor, Burst: 1, ConnectDelay: 4 * time.Second}}
 	for name, p := range map[string]*Plan{
+		"a cluster of one crashes on a low disk":  clusterOfOne,
 		"a single node loses power":               presencePlan(1, Fault{Kind: killAll, At: 3 * time.Second, For: time.Second}),
 		"a single node restarts with a full disk": presencePlan(1, Fault{Kind: fullDisk, At: time.Second, For: 8 * time.Second}, Fault{Kind: restart, At: 7 * time.Second}),
 		"a node loses power":                      presencePlan(3, Fault{Kind: kill, At: 3 * time.Second, For: 6 * time.Second}),
