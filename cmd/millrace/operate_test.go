@@ -4,6 +4,8 @@ import (
 	"encoding/json"
 	"net/http"
 	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
 	"regexp"
 	"strings"
 	"testing"
@@ -32,6 +34,24 @@ func TestStatusListsNodesWithoutData(t *testing.T) {
 	defer api.Close()
 	out, err := command(t, "", "status", "--admin", api.URL)
 	if err != nil || !regexp.MustCompile(`n1 +no response .*\nn2 +ready .*\nn3 +no response `).MatchString(out) {
+		t.Errorf("got the error %v and the output:\n%s", err, out)
+	}
+}
+
+func TestExplainReportsDelayedConnects(t *testing.T) {
+	const alarm = "7 are waiting so that connected clients are not delayed"
+	b := broker(t)
+	node := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: strings.TrimPrefix(b.admin, "http://")})
+	api := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path != "/api/v1/overview" {
+			node.ServeHTTP(w, r)
+			return
+		}
+		_ = json.NewEncoder(w).Encode(admin.Overview{Alarms: []admin.Alarm{{Code: "connect_overload", Text: alarm}}})
+	}))
+	defer api.Close()
+	out, err := command(t, "", "explain", "meter", "--admin", api.URL)
+	if err != nil || !strings.Contains(out, alarm) {
 		t.Errorf("got the error %v and the output:\n%s", err, out)
 	}
 }

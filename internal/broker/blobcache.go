@@ -98,9 +98,13 @@ func (w *Worker) shareIfLarge(c *Client, m *message.Message, qos uint8) (*messag
 		return shared, shared.Release
 	}
 	shared, blob := w.b.blobs.share(m, w.b.sessions, w.turn.Now())
-	d.blob = blob
+	isNested := d.delivery != nil
+	d.beginDelivery(w).blob = blob
 	return shared, func() {
-		d.blob = nil
+		w.delivery.blob = nil
+		if !isNested {
+			d.endDelivery()
+		}
 		blob.Release()
 		shared.Release()
 	}

@@ -297,7 +297,7 @@ func (p *broadcastPass) finish(t *netpoll.Turn) {
 	}
 	p.b.worker(t).MarkDirty()
 	if waited {
-		p.b.sessions.FlushDirty() // see durableSession.inBroadcast
+		p.b.sessions.FlushDirty() // see deliveryContext.inBroadcast
 	}
 	q := &p.b.broadcasts
 	q.mu.Lock()

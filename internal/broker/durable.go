@@ -1,10 +1,10 @@
 package broker
 
 import (
+	"cmp"
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/internal/broker/insight"
-
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
@@ -34,60 +34,130 @@ import (
 // client's mutex unless they are immutable or atomic.
 type durableSession struct {
 	// These fields are immutable.
-	b          *Broker
+	*shardRef
 	c          *Client
-	shard      *sessionstore.Shard
 	sid        uint64
 	loadNumber uint64 // value of sessionLoader.loaded after loading; 0 for a new session
 
-	last           uint64 // session store's sequence number of the last stored message
-	gen            uint64 // newest shard generation (batch of commands) that must be committed
-	after          []afterCommitAction
-	refused        uint64 // last generation that the store rejected, for the error in reason
-	reason         error
-	ending         bool // the session's deletion was appended; no more changes are stored
-	deleted        bool // ending, and the deletion no longer waits for a deferredSessionCleanup
-	changed        bool // an unanswered SUBSCRIBE or UNSUBSCRIBE changed the session
-	awaitsReattach bool // offline with a token, and requestReattach has not been called
-	reattached     bool // the last connection was reattached; see Client.connectedSince
-	inputPaused    bool // the connection has stopped its input; see Shards.Pause
-	// inBroadcast is set while a broadcast is being delivered to the session. The writes of all
-	// steps of a broadcast are batched into shared log entries, which are flushed after the last
-	// step.
-	inBroadcast bool
-	// will and expiry mirror the stored session: whether it has a will message, and its expiry
-	// interval.
-	will   bool
-	expiry uint32
-
-	posted atomic.Bool // a task to run the due actions has been posted
-
-	lastSeen session.LastSeen
-
+	last uint64 // session store's sequence number of the last stored message
+	gen  uint64 // newest shard generation (batch of commands) that must be committed
 	// token identifies the connection that is attached to the session or may be reattached to it
 	// (see newToken). It is 0 if there is no such connection.
 	token uint64
 	// restored is the sequence number of the newest stored message, as recorded when the session
 	// was restored or last lost its connection.
 	restored uint64
+	lastSeen session.LastSeen
+
+	pending  *pendingChanges  // nil while the session is idle
+	delivery *deliveryContext // nil except while a message is being delivered to the session
+
+	ending         bool // the session's deletion was appended; no more changes are stored
+	deleted        bool // ending, and the deletion no longer waits for a deferredSessionCleanup
+	changed        bool // an unanswered SUBSCRIBE or UNSUBSCRIBE changed the session
+	awaitsReattach bool // offline with a token, and requestReattach has not been called
+	reattached     bool // the last connection was reattached; see Client.connectedSince
+	inputPaused    bool // the connection has stopped its input; see Shards.Pause
 
 	// lane is the index of the event loop that routes the client's messages from the outbox, where
 	// they are stored for exactly-once routing. The routing field counts the messages that this
 	// loop has not finished routing.
-	lane    int
+	lane    uint16
 	routing atomic.Int32
 	// unroutedWills counts the session's wills that are in the outbox and not yet published.
 	unroutedWills atomic.Int32
+	posted        atomic.Bool // a task to run the due actions has been posted
 
-	// waiter, origin and blob describe the message currently being delivered to the session. The
-	// Keep method passes them to the shard.
-	waiter sessionstore.CommitWaiter
-	origin *sessionstore.OutboxOrigin
-	blob   *sessionstore.MessageBlob
+	// expiryWithoutWill is the expiry interval of the stored session, or 0 if that has a will.
+	expiryWithoutWill uint32
+
+	// firstSubscription saves an allocation. It is free while its Owner is nil. It is never reused,
+	// because a publisher can still hold a subscription that was removed from the router.
+	firstSubscription subscription
+}
+
+// shardRef holds the pointers that all sessions of an open shard have in common.
+type shardRef struct {
+	b     *Broker
+	shard *sessionstore.Shard
+}
+
+// refTo returns a shardRef that is normally shared with the shard's other sessions.
+func (sh *Shards) refTo(shard *sessionstore.Shard) *shardRef {
+	slot := &sh.refs[shard.Index()]
+	ref := slot.Load()
+	if ref == nil || ref.shard != shard {
+		ref = &shardRef{sh.b, shard}
+		slot.Store(ref)
+	}
+	return ref
+}
+
+// pendingChanges is the part of a durableSession that exists only while work is unfinished.
+type pendingChanges struct {
+	actions []afterCommitAction
+	first   [1]afterCommitAction // the initial storage of actions
+	refused uint64               // last generation that the store rejected, for the error in reason
+	reason  error
 	// departure collects the messages that are being reassigned to other clients, so that their
 	// removal from this session is stored only after the reassignment. It is nil except while a
 	// disconnected or ending session is being cleaned up.
 	departure *deferredSessionCleanup
+}
+
+// ensurePending returns d.pending, and allocates it if necessary.
+func (d *durableSession) ensurePending() *pendingChanges {
+	if d.pending == nil {
+		d.pending = new(pendingChanges)
+		d.pending.actions = d.pending.first[:0]
+	}
+	return d.pending
+}
+
+// releasePending frees d.pending unless it is still needed.
+func (d *durableSession) releasePending() {
+	p := d.pending
+	if p != nil && len(p.actions) == 0 && p.departure == nil && (p.reason == nil || p.refused < d.gen) {
+		d.pending = nil
+	}
+}
+
+// actions returns the actions that wait for a commit, oldest first.
+func (d *durableSession) actions() []afterCommitAction {
+	if d.pending == nil {
+		return nil
+	}
+	return d.pending.actions
+}
+
+// deliveryContext describes the message that is being delivered to a durable session. The Keep
+// method passes it to the shard. A worker delivers to one client at a time, and so needs only one.
+type deliveryContext struct {
+	waiter sessionstore.CommitWaiter
+	origin *sessionstore.OutboxOrigin
+	blob   *sessionstore.MessageBlob
+	// inBroadcast is set for a broadcast. The writes of all steps of a broadcast are batched into
+	// shared log entries, which are flushed after the last step.
+	inBroadcast bool
+}
+
+var noDeliveryContext deliveryContext
+
+// beginDelivery returns the context of the current delivery for writing. The caller must call
+// endDelivery before it releases the client's mutex.
+func (d *durableSession) beginDelivery(w *Worker) *deliveryContext {
+	d.delivery = &w.delivery
+	return d.delivery
+}
+
+// endDelivery clears the context of the current delivery, if there is one, and returns its value.
+func (d *durableSession) endDelivery() (ended deliveryContext) {
+	if d.delivery != nil {
+		ended = *d.delivery
+		*d.delivery = deliveryContext{}
+		d.delivery = nil
+	}
+	return ended
 }
 
 // afterCommitAction is an action to run once a certain generation is committed. A generation is a
@@ -127,10 +197,11 @@ func (a *afterCommitAction) canFail(d *durableSession) bool {
 // client's mutex.
 func (d *durableSession) runAfterCommit(a afterCommitAction) {
 	a.gen, a.conn = d.gen, d.c.activeConn
-	if a.gen == d.refused && a.canFail(d) {
-		a.err = d.reason
+	p := d.ensurePending()
+	if a.gen == p.refused && a.canFail(d) {
+		a.err = p.reason
 	}
-	d.after = append(d.after, a)
+	p.actions = append(p.actions, a)
 	if a.err != nil || d.shard.Passed(a.gen) {
 		d.post()
 	}
@@ -146,7 +217,7 @@ func (d *durableSession) post() {
 
 // isCommitted reports whether all changes that the session waits for are committed and no action is
 // pending. The caller must hold the client's mutex.
-func (d *durableSession) isCommitted() bool { return len(d.after) == 0 && d.shard.Passed(d.gen) }
+func (d *durableSession) isCommitted() bool { return len(d.actions()) == 0 && d.shard.Passed(d.gen) }
 
 // Keep implements session.Journal. Like the other journal methods, it is called with the client's
 // mutex held.
@@ -160,12 +231,13 @@ func (d *durableSession) Keep(o *session.SnapshotMessage) uint64 {
 			source = from.whole
 		}
 	}
-	w := sessionstore.CommitWaiters{First: d.waiter, MayDelay: d.inBroadcast, Interleaved: d.inBroadcast}
+	delivery := cmp.Or(d.delivery, &noDeliveryContext)
+	w := sessionstore.CommitWaiters{First: delivery.waiter, MayDelay: delivery.inBroadcast, Interleaved: delivery.inBroadcast}
 	held := o.QoS == 2 && o.PacketID != 0
 	if held {
 		w.Second, w.MayDelay = d, false
 	}
-	number, gen := d.shard.Keep(w, d.sid, d.last, o, source, d.origin, d.blob)
+	number, gen := d.shard.Keep(w, d.sid, d.last, o, source, delivery.origin, delivery.blob)
 	if held {
 		d.gen = gen
 	}
@@ -189,8 +261,8 @@ func (d *durableSession) Received(number uint64, id uint16) {
 
 // Drop implements session.Journal.
 func (d *durableSession) Drop(number uint64, id uint16, received bool) {
-	if d.departure != nil {
-		d.departure.dropped = append(d.departure.dropped, droppedMessage{number, id, received})
+	if p := d.pending; p != nil && p.departure != nil {
+		p.departure.dropped = append(p.departure.dropped, droppedMessage{number, id, received})
 	} else if !d.ending {
 		d.shard.Drop(sessionstore.CommitWaiters{MayDelay: id == 0 || received}, d.sid, number, id != 0, received)
 	}
@@ -204,10 +276,11 @@ func (d *durableSession) Expect() {}
 func (d *durableSession) Done(gen uint64, err error) (again bool) {
 	if err != nil {
 		d.c.mu.Lock()
-		d.refused, d.reason = gen, err
+		p := d.ensurePending()
+		p.refused, p.reason = gen, err
 		again = true
-		for i := range d.after {
-			if a := &d.after[i]; a.gen == gen && a.canFail(d) {
+		for i := range p.actions {
+			if a := &p.actions[i]; a.gen == gen && a.canFail(d) {
 				a.err = err
 			}
 		}
@@ -224,16 +297,14 @@ func (d *durableSession) RunTask(t *netpoll.Turn) {
 	d.posted.Store(false)
 	c := d.c
 	c.mu.Lock()
-	for len(d.after) > 0 {
-		a := d.after[0]
+	for len(d.actions()) > 0 {
+		p := d.pending
+		a := p.actions[0]
 		if a.err == nil && !d.shard.Passed(a.gen) {
 			break
 		}
-		d.after[0] = afterCommitAction{}
-		d.after = d.after[1:]
-		if len(d.after) == 0 {
-			d.after = nil
-		}
+		p.actions[0] = afterCommitAction{}
+		p.actions = p.actions[1:]
 		if d.applyLocked(w, &a) {
 			continue
 		}
@@ -241,6 +312,7 @@ func (d *durableSession) RunTask(t *netpoll.Turn) {
 		w.applyAction(d, &a)
 		c.mu.Lock()
 	}
+	d.releasePending()
 	c.mu.Unlock()
 	w.MarkDirty()
 }

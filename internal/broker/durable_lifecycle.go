@@ -6,17 +6,18 @@ import (
 )
 
 // storeConnect stores the session of an accepted connection if the session has an expiry interval.
-// If the session is new, it is created in the given shard. token is the result of newToken.
+// If the session is new, it is created in the given shard. token is the result of newToken, and
+// spare is as for makeDurable.
 //
 // The CONNACK is delayed until the session and its will are committed, because until then they
 // could be lost: this node may crash, or may no longer lead the shard without having noticed. The
 // caller must hold c.mu.
-func (w *Worker) storeConnect(c *Client, owned *sessionstore.Shard, expiry uint32, token uint64) {
+func (w *Worker) storeConnect(c *Client, owned *sessionstore.Shard, expiry uint32, token uint64, spare *durableState) {
 	if expiry == 0 {
 		return
 	}
 	if c.durable == nil && w.b.sessions != nil {
-		c.makeDurable(w.b, owned, owned.NewSession())
+		c.makeDurable(w.b, owned, owned.NewSession(), spare)
 	}
 	w.b.Directory.noteConnect(w, c, false)
 	d := c.durable
@@ -31,15 +32,29 @@ func (w *Worker) storeConnect(c *Client, owned *sessionstore.Shard, expiry uint3
 	w.MarkDirty()
 }
 
-// makeDurable attaches a journal to the client's session. The caller must hold c.mu, unless the
-// client is not registered yet.
-func (c *Client) makeDurable(b *Broker, shard *sessionstore.Shard, sid uint64) *durableSession {
-	both := &struct {
-		durable durableSession
-		storage session.JournalStorage
-	}{durable: durableSession{b: b, c: c, shard: shard, sid: sid}}
-	c.durable = &both.durable
-	c.sess.SetJournal(c.durable, &both.storage)
+// durableState is the memory that every durable session needs.
+type durableState struct {
+	session durableSession
+	storage session.JournalStorage
+}
+
+// durableClient is the allocation of a client that is expected to become durable. The garbage
+// collector's work grows with the number of objects.
+type durableClient struct {
+	client Client
+	state  durableState
+}
+
+// makeDurable attaches a journal to the client's session. spare is memory that no session has
+// used, or nil. The caller must hold c.mu, unless the client is not registered yet.
+func (c *Client) makeDurable(b *Broker, shard *sessionstore.Shard, sid uint64, spare *durableState) *durableSession {
+	if spare == nil {
+		spare = new(durableState)
+	}
+	c.durable = &spare.session
+	c.durable.shardRef = b.Shards.refTo(shard)
+	c.durable.c, c.durable.sid = c, sid
+	c.sess.SetJournal(c.durable, &spare.storage)
 	c.setFlag(isDurable, true)
 	return c.durable
 }
@@ -52,14 +67,14 @@ func (c *Client) makeDurable(b *Broker, shard *sessionstore.Shard, sid uint64) *
 //
 // The caller must hold the client's mutex, unless the client is not registered yet.
 func (d *durableSession) storeHead() {
-	had, expiry := d.will, d.expiry
+	expiry := d.expiryWithoutWill
 	head := d.head()
-	left := head.EndsAt != 0 && !had && head.Expiry == expiry
+	left := head.EndsAt != 0 && expiry != 0 && head.Expiry == expiry
 	d.shard.Head(sessionstore.CommitWaiters{MayDelay: left}, d.sid, &head)
 }
 
 // head returns the session's header for storing, with its times converted from awake time to node
-// time (see package clock). It also updates the will and expiry fields. The caller must hold the
+// time (see package clock). It also updates expiryWithoutWill. The caller must hold the
 // client's mutex, unless the client is not registered yet.
 func (d *durableSession) head() session.Snapshot {
 	head := d.c.sess.Head()
@@ -71,7 +86,10 @@ func (d *durableSession) head() session.Snapshot {
 		head.EndsAt, head.WillAt = 0, 0
 	}
 	head.Shift(d.b.clock.Lag())
-	d.will, d.expiry = head.Will != nil, head.Expiry
+	d.expiryWithoutWill = head.Expiry
+	if head.Will != nil {
+		d.expiryWithoutWill = 0
+	}
 	return head
 }
 
@@ -133,14 +151,15 @@ func (c *Client) beginCleanup(ends bool) *deferredSessionCleanup {
 	if d == nil || d.ending {
 		return nil
 	}
-	d.departure = &deferredSessionCleanup{d: d, ends: ends}
+	departure := &deferredSessionCleanup{d: d, ends: ends}
+	d.ensurePending().departure = departure
 	if ends {
-		d.departure.numbers = c.pendingMessageNumbers()
+		departure.numbers = c.pendingMessageNumbers()
 		d.ending = true
 		c.durable = nil
 		c.setFlag(isDurable, false)
 	}
-	return d.departure
+	return departure
 }
 
 // store appends the collected updates to the session's shard. It may be called from any goroutine.
@@ -179,7 +198,10 @@ func (c *deferredSessionCleanup) begin() *pendingAck {
 		return nil
 	}
 	c.d.c.mu.Lock()
-	c.d.departure = nil
+	if p := c.d.pending; p != nil {
+		p.departure = nil
+		c.d.releasePending()
+	}
 	c.d.c.mu.Unlock()
 	s := newPendingAck(c.d.b, nil)
 	s.done = func(error) { c.store() }

@@ -120,10 +120,10 @@ func (p *Publication) appendToOutbox(c *Client, id uint16, resend *expectedResen
 // to preserve the order. The caller must hold the client's mutex.
 func (d *durableSession) newEntry(m *message.Message, loop int) *qos2OutboxEntry {
 	if d.routing.Load() == 0 { // switching loops while messages are being routed could reorder them
-		d.lane = loop
+		d.lane = uint16(loop)
 	}
 	d.routing.Add(1)
-	return &qos2OutboxEntry{d: d, m: m.Keep(), origin: d.shard.Origin(uint16(d.lane), 0)}
+	return &qos2OutboxEntry{d: d, m: m.Keep(), origin: d.shard.Origin(d.lane, 0)}
 }
 
 // Expect implements sessionstore.CommitWaiter.

@@ -155,9 +155,10 @@ type handshake struct {
 	c           *Connection
 	next        handshakeStep // follows the step that is running
 	resumeAt    handshakeStep
-	paced       *pacedConnect // set during the wait of stepPacing
-	client      *Client       // result of stepTakeover
-	isNewClient bool          // stepTakeover has just created the client
+	paced       *pacedConnect  // set during the wait of stepPacing
+	client      *Client        // result of stepTakeover
+	isNewClient bool           // stepTakeover has just created the client
+	allocated   *durableClient // see newClient
 
 	packet       *mqtt.Connect
 	body         []byte

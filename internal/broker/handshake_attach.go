@@ -153,7 +153,8 @@ func (h *handshake) deferConnect(w *Worker, client *Client, staysDurable bool) b
 	}
 	h.wait(stepAttach)
 	d.runAfterCommit(afterCommitAction{kind: actConnect})
-	d.after[len(d.after)-1].conn = c
+	actions := d.actions()
+	actions[len(actions)-1].conn = c
 	w.MarkDirty()
 	return true
 }
@@ -337,7 +338,7 @@ func (h *handshake) confirmConnect(w *Worker, owned *sessionstore.Shard, accept 
 		c.client.resendStatuses(w.b)
 		w.MarkDirty()
 	} else {
-		w.storeConnect(c.client, owned, accept.SessionExpiry, w.b.newToken(h))
+		w.storeConnect(c.client, owned, accept.SessionExpiry, w.b.newToken(h), h.takeSpareState(c.client))
 		h.sendConnack(w, accept)
 	}
 	h.beginTracking(w)

@@ -6,6 +6,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/access/ban"
 	"github.com/millrace-mq/millrace/internal/broker/proxy"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -97,7 +98,7 @@ func (h *handshake) takeOver(w *Worker) error {
 		return nil
 	}
 	id := h.id()
-	client, existed := w.b.clients.findOrCreate(id, func() *Client { return w.b.newClient(id) })
+	client, existed := w.b.clients.findOrCreate(id, func() *Client { return h.newClient(id) })
 	h.client, h.isNewClient = client, !existed
 	if !existed {
 		return nil
@@ -111,6 +112,28 @@ func (h *handshake) takeOver(w *Worker) error {
 	h.wait(stepAttach)
 	w.b.loops[client.loopIndex()].Post(&sessionTakeover{c: client, to: h.c, user: h.c.rare.user})
 	return nil
+}
+
+// newClient returns a client without a session.
+func (h *handshake) newClient(id string) *Client {
+	b := h.c.b
+	limits := &b.limits.Load().Session
+	if b.sessions == nil || limits.ExpiryOf(h.packet) == 0 {
+		return b.newClient(id)
+	}
+	h.allocated = new(durableClient)
+	h.allocated.client.sess = session.New(limits, id)
+	return &h.allocated.client
+}
+
+// takeSpareState returns the memory that newClient has allocated together with client, or nil.
+func (h *handshake) takeSpareState(client *Client) *durableState {
+	allocated := h.allocated
+	h.allocated = nil
+	if allocated == nil || client != &allocated.client {
+		return nil
+	}
+	return &allocated.state
 }
 
 // findReattachedClient is like takeOver, but never creates a session or closes another connection.

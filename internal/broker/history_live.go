@@ -7,7 +7,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
-	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/topic"
 )
 
@@ -31,22 +30,12 @@ func (p *Publication) deliverWithReplay(c *Client, s *subscription) {
 	} else if _, shared := sharedSource(s); !shared {
 		r = c.findOverlappingReplay(p.m.Topic)
 	}
-	// The fields d.waiter, d.origin and d.blob describe the current message, but the calls below
-	// may store older, buffered messages. Clear the fields for those calls, and restore them before
-	// delivering the current message.
-	var (
-		waiter sessionstore.CommitWaiter
-		place  *sessionstore.OutboxOrigin
-		blob   *sessionstore.MessageBlob
-	)
+	// The delivery context describes the current message, but the calls below may store older,
+	// buffered messages. Clear it for those calls, and restore it for the current message.
+	var current deliveryContext
 	d := c.durable
 	if d != nil {
-		waiter = d.waiter
-		place = d.origin
-		blob = d.blob
-		d.waiter = nil
-		d.origin = nil
-		d.blob = nil
+		current = d.endDelivery()
 	}
 	if r != nil && r.intercept(w, h) {
 		return
@@ -55,11 +44,11 @@ func (p *Publication) deliverWithReplay(c *Client, s *subscription) {
 		c.limitDeferred(w, r)
 	}
 	if d != nil {
-		d.waiter, d.origin = waiter, place
-		if r == nil || r.prefix == "" {
-			d.blob = blob // with a prefix the topic differs, so deliverLive finds another blob
+		if r != nil && r.prefix != "" {
+			current.blob = nil // the topic differs, so deliverLive finds another blob
 		}
-		defer func() { d.waiter, d.origin, d.blob = nil, nil, nil }()
+		*d.beginDelivery(w) = current
+		defer d.endDelivery()
 	}
 	c.deliverLive(w, r, &h)
 }

@@ -230,3 +230,34 @@ func TestQuietClientHoldsNoWindows(t *testing.T) {
 		o.until("the window is freed", func() bool { return !hasSettled() })
 	}
 }
+
+func TestUnreachablePeerDelaysPlannedMovesOnlyForAWhile(t *testing.T) {
+	o := newOwner(t)
+	buffers := &o.peers.(*downPeers).buffers
+	for range 2 {
+		buffers.Store(true)
+		if !o.Shards.IsRecovering() {
+			t.Fatal("a move does not wait for the peer")
+		}
+		o.Shards.peerWaitEnd.Add(-maxPeerWait)
+		if o.Shards.IsRecovering() {
+			t.Fatal("a move still waits after maxPeerWait")
+		}
+		buffers.Store(false)
+		o.Shards.IsRecovering()
+	}
+}
+
+func TestInheritedWillsWaitForThePacer(t *testing.T) {
+	o := newOwner(t)
+	release := o.holdPacer()
+	published := make(chan struct{})
+	o.Wills.Pace(1, func() { close(published) })
+	select {
+	case <-published:
+		t.Fatal("the will did not wait")
+	default:
+	}
+	release()
+	<-published
+}

@@ -410,9 +410,10 @@ func (p *Publication) deliverLocked(c *Client, s *subscription, same *encodedPub
 		if p.m.QoS > 0 && s.QoS > 0 {
 			// Set the waiter that is notified when the session has stored the message. An outbox
 			// message needs none here, because recordOutboxArrival registers its waiter.
-			kept.origin, kept.blob = p.origin, p.blob
+			delivery := kept.beginDelivery(w)
+			delivery.origin, delivery.blob = p.origin, p.blob
 			if p.origin == nil {
-				kept.waiter = p.waiterIn(kept.shard)
+				delivery.waiter = p.waiterIn(kept.shard)
 			}
 		}
 		w.MarkDirty()
@@ -421,15 +422,12 @@ func (p *Publication) deliverLocked(c *Client, s *subscription, same *encodedPub
 		p.deliverWithReplay(c, s)
 		return
 	}
-	if kept != nil {
-		kept.inBroadcast = p == w.broadcast.p
+	if kept != nil && p == w.broadcast.p {
+		kept.beginDelivery(w).inBroadcast = true
 	}
 	d := c.sess.Deliver(w.turn.Now(), p.m, &s.SubOptions, w.Ready(c))
 	if kept != nil {
-		kept.waiter = nil
-		kept.origin = nil
-		kept.blob = nil
-		kept.inBroadcast = false
+		kept.endDelivery()
 		if d.Reason == session.ClientOffline && kept.mayReattach() {
 			d = w.b.Shards.parkedMessages.hold(w.b, c, p.m, s)
 		}

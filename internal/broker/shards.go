@@ -26,6 +26,7 @@ type Shards struct {
 	b *Broker
 
 	serving        atomic.Pointer[servedShards]
+	refs           [sessionstore.Shards]atomic.Pointer[shardRef] // see refTo
 	loader         sessionLoader
 	unloader       sessionUnloader
 	owners         SessionOwners // nil if this node serves all sessions
@@ -277,7 +278,7 @@ func (sh *Shards) releaseClient(c *Client) {
 		left = g.Leave(nil, false)
 	}
 	link := c.activeConn
-	for _, a := range c.durable.after {
+	for _, a := range c.durable.actions() {
 		if a.kind == actConnect { // wake the waiting CONNECT, which looks the client up again
 			a.conn.resumeHandshake(nil)
 		}

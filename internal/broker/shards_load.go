@@ -407,12 +407,15 @@ const (
 
 // unloadSessions removes the sessions of closed shards from the registry, and returns their number.
 func (sh *Shards) unloadSessions(shards []*sessionstore.Shard) (sessions int) {
+	for _, shard := range shards {
+		sh.refs[shard.Index()].Store(nil)
+	}
 	var passive bool
 	isOf := func(c *Client) bool {
 		if c.durable == nil || !slices.Contains(shards, c.durable.shard) {
 			return false
 		}
-		passive = c.activeConn == nil && len(c.durable.after) == 0
+		passive = c.activeConn == nil && len(c.durable.actions()) == 0
 		for s := range c.sess.All() {
 			passive = passive && s.More == nil
 		}

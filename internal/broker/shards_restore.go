@@ -288,15 +288,21 @@ func (r *shardRestorer) displace(c *Client, sid uint64, n *session.Snapshot) boo
 // newClient returns the client of a stored session, without registering it.
 func (r *shardRestorer) newClient(sid uint64, n *session.Snapshot) *Client {
 	b, shard := r.b, r.shard
-	c := &Client{}
+	memory := new(durableClient)
+	c := &memory.client
 	if t, id := tenant.Split(n.ClientID); n.User != "" || t != "" {
 		c.ensureRare().identity = &ClientIdentity{ClientID: id, User: n.User, Tenant: t}
+	}
+	if len(n.Subscriptions) > 0 {
+		first := &memory.state.session.firstSubscription
+		*first = *n.Subscriptions[0]
+		n.Subscriptions[0] = first
 	}
 	r.resolveReferences(c, n)
 	n.Shift(-b.clock.Lag())
 	c.sess = session.New(b.Access.limitsOf(c.readRare().identity, n.ClientID), n.ClientID)
 	c.restoreSession(r.offlineSince(), n)
-	d := c.makeDurable(b, shard, sid)
+	d := c.makeDurable(b, shard, sid, &memory.state)
 	for _, list := range [][]session.SnapshotMessage{n.Inflight, n.Waiting} {
 		r.messages.Add(int64(len(list)))
 		for i := range list {

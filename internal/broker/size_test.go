@@ -10,8 +10,8 @@ func TestClientIsSmall(t *testing.T) {
 	if n := unsafe.Sizeof(Client{}); n > 128 {
 		t.Errorf("a client with its session takes %d bytes, more than 128", n)
 	}
-	if n := unsafe.Sizeof(durableSession{}); n > 224 {
-		t.Errorf("a durable session takes %d bytes, more than 224", n)
+	if n := unsafe.Sizeof(durableClient{}); n > 416 {
+		t.Errorf("a client with a durable session and a subscription takes %d bytes, more than 416", n)
 	}
 	if n := unsafe.Sizeof(rareClientFields{}); n > 144 {
 		t.Errorf("the rare fields of a client take %d bytes, more than 144", n)

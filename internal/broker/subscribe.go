@@ -79,9 +79,10 @@ func (c *Connection) Suback(w *Worker, ack *mqtt.Suback, done func()) {
 }
 
 // NewSubscription returns a subscription for filter f of SUBSCRIBE packet p. It does not add it to
-// the session.
+// the session. The caller must not hold c.mu.
 func (c *Client) NewSubscription(p *mqtt.Subscribe, f *mqtt.Subscription) *session.Subscription {
-	s := &subscription{Filter: string(f.Filter), Owner: c}
+	s := c.allocateSubscription()
+	s.Filter = string(f.Filter)
 	s.QoS = f.QoS
 	s.NoLocal = f.NoLocal
 	s.RetainAsPublished = f.RetainAsPublished
@@ -90,6 +91,19 @@ func (c *Client) NewSubscription(p *mqtt.Subscribe, f *mqtt.Subscription) *sessi
 		s.ID = p.Properties.SubscriptionIDs[0]
 	}
 	return s
+}
+
+// allocateSubscription returns an empty subscription of c. The caller must not hold c.mu.
+func (c *Client) allocateSubscription() *subscription {
+	if c.hasFlag(isDurable) {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		if d := c.durable; d != nil && d.firstSubscription.Owner == nil {
+			d.firstSubscription.Owner = c
+			return &d.firstSubscription
+		}
+	}
+	return &subscription{Owner: c}
 }
 
 // subscribe adds a subscription, or updates its options if the client already has the filter. If it

@@ -98,15 +98,26 @@ type GuardedWill struct {
 }
 
 // Publish publishes a will message that was held or inherited. The will is dropped if its
-// author is no longer authorized to publish it. A stopping node leaves the will to its peers.
-func (ws *Wills) Publish(will GuardedWill) {
+// author is no longer authorized to publish it. A stopping node leaves the will to its peers, and
+// returns false.
+func (ws *Wills) Publish(will GuardedWill) bool {
 	b := ws.b
 	if m := will.Message; !b.Access.IsStillAuthorized(m) || b.Access.isWillRevoked(will.ClientID, m.Author) || IsEventTopic(m.Topic) {
 		ws.reportDeniedWill(will.ClientID, m.Topic)
 		b.peers.Disconnected(will.ClientID, will.Connection)
-	} else if !b.closing.Load() {
-		b.poller.Turn(func(t *netpoll.Turn) { ws.publishGuardedWill(b.worker(t), will) })
+		return true
 	}
+	if b.closing.Load() {
+		return false
+	}
+	b.poller.Turn(func(t *netpoll.Turn) { ws.publishGuardedWill(b.worker(t), will) })
+	return true
+}
+
+// Pace calls publish once the lag allows for count wills. That can be before Pace returns, or on
+// another goroutine.
+func (ws *Wills) Pace(count int, publish func()) {
+	ws.b.Overload.pacer.Submit(fairshare.Announcing, time.Duration(count)*willCost, publish)
 }
 
 func (ws *Wills) publishGuardedWill(w *Worker, will GuardedWill) {

@@ -51,6 +51,8 @@ type Worker struct {
 	// afterAcks settles them.
 	leases []session.SettledDelivery
 
+	delivery deliveryContext // see durableSession.beginDelivery
+
 	current *Publication
 	inbound message.Message // the message most recently received from a client
 	props   []byte

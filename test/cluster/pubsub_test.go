@@ -39,7 +39,7 @@ func (no *nodes) willsOfTheDead(t *testing.T) {
 	if err := watch.SubscribeTo(ctx, 1, "gone/+"); err != nil {
 		t.Fatal(err)
 	}
-	const lost = 10
+	const lost = 40 // several paced steps
 	for i := range 2 * lost {
 		l, err := no.connect(ctx, 2, client.Options{CleanStart: true, Will: &mqtt.Will{Topic: fmt.Append(nil, "gone/", i), QoS: 1, Payload: []byte("x")}})
 		if err != nil {

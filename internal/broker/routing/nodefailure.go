@@ -110,10 +110,14 @@ func (n *PeerNodes) SettleNode(node uint64) (last uint64, done bool) {
 	if o == nil {
 		return 0, true
 	}
+	if o.isSettling.Load() {
+		return 0, false
+	}
 	n.wills.mu.Lock()
 	last = n.wills.ofNode(o).last
 	n.wills.mu.Unlock()
-	if len(n.wills.clients(o, last)) == 0 {
+	clientIDs := n.wills.clients(o, last)
+	if len(clientIDs) == 0 {
 		return last, true
 	}
 	if n.awaitsClientLists() {
@@ -123,8 +127,13 @@ func (n *PeerNodes) SettleNode(node uint64) (last uint64, done bool) {
 	if fence == nil {
 		return 0, false
 	}
-	n.publishWills(o, last, fence.version)
-	return last, true
+	o.isSettling.Store(true)
+	wills := &inheritedWills{
+		n: n, of: o, clientIDs: clientIDs, lastNumber: last,
+		lastAlive: n.wills.findLastAlive(o, fence.version), fence: fence.version,
+	}
+	wills.schedule()
+	return last, !o.isSettling.Load() && len(n.wills.clients(o, last)) == 0
 }
 
 // NodeSettled implements replicas.DeadNodeHandler.

@@ -139,10 +139,12 @@ type peerNode struct {
 	// published the wills of the peer's connections up to this number. The field is 0 if that has
 	// never happened.
 	settled atomic.Uint64
-	parked  atomic.Uint64           // see frameParked
-	lag     atomic.Pointer[linkLag] // replaced for each link
-	out     peerStream
-	inbound inboundPeerStream
+	// isSettling is set while this node publishes the wills of the peer's clients.
+	isSettling atomic.Bool
+	parked     atomic.Uint64           // see frameParked
+	lag        atomic.Pointer[linkLag] // replaced for each link
+	out        peerStream
+	inbound    inboundPeerStream
 	// tombstones is the peer's latest tombstone report, or nil. It is guarded by
 	// PeerNodes.tombstones.mu.
 	tombstones *tombstoneDigests

@@ -235,28 +235,57 @@ func (n *PeerNodes) recordLinkLoss(o *peerNode) {
 	t.downSince, t.listReceived = time.Now(), false
 }
 
-// publishWills publishes the will messages of o's connections with numbers up to lastNumber. It
-// skips clients that reconnect in the meantime. version is the latest at which they can have
-// disconnected; see willFence.
-func (n *PeerNodes) publishWills(o *peerNode, lastNumber, version uint64) {
-	lastAlive := n.wills.findLastAlive(o, version)
-	for _, id := range n.wills.clients(o, lastNumber) {
-		e := n.wills.pop(o, id, lastNumber)
-		if e == nil {
-			continue
-		}
-		r := frameReader{wire.Decoder{Rest: e.will}}
-		r.Bytes()
-		var m message.Message
-		r.readMessage(&m, n.b.Now())
-		disconnect := message.DisconnectWindow{Earliest: max(e.number, lastAlive), Latest: version}
-		if e.endedAt != 0 {
-			disconnect = message.DisconnectWindow{Earliest: e.endedAt, Latest: e.endedAt}
-		}
-		if !r.Bad {
-			n.b.Wills.Publish(broker.GuardedWill{Message: &m, ClientID: id, Connection: e.number, Disconnect: disconnect, Inherited: true})
-		}
+// willsPerStep is the number of inherited wills that one paced task publishes.
+const willsPerStep = 16
+
+// inheritedWills publishes the wills of a failed node's clients as the lag allows. It skips clients
+// that reconnect in the meantime. Its steps run one at a time.
+type inheritedWills struct {
+	n          *PeerNodes
+	of         *peerNode
+	clientIDs  []string // those that remain
+	lastNumber uint64   // later connections belong to the node's next epoch
+	// The clients disconnected between these versions; see willFence.
+	lastAlive, fence uint64
+}
+
+// schedule runs the next step. It clears peerNode.isSettling at the end, unless this node stops.
+func (w *inheritedWills) schedule() {
+	// Without the client list of a peer, it is unknown which clients have reconnected.
+	if len(w.clientIDs) == 0 || w.n.awaitsClientLists() {
+		w.of.isSettling.Store(false)
+		return
 	}
+	step := w.clientIDs[:min(len(w.clientIDs), willsPerStep)]
+	w.clientIDs = w.clientIDs[len(step):]
+	w.n.b.Wills.Pace(len(step), func() {
+		for _, id := range step {
+			if !w.publish(id) {
+				return
+			}
+		}
+		w.schedule()
+	})
+}
+
+// publish publishes one client's will. It returns false if this node is stopping.
+func (w *inheritedWills) publish(clientID string) bool {
+	e := w.n.wills.pop(w.of, clientID, w.lastNumber)
+	if e == nil {
+		return true
+	}
+	r := frameReader{wire.Decoder{Rest: e.will}}
+	r.Bytes()
+	var m message.Message
+	r.readMessage(&m, w.n.b.Now())
+	if r.Bad {
+		return true
+	}
+	disconnect := message.DisconnectWindow{Earliest: max(e.number, w.lastAlive), Latest: w.fence}
+	if e.endedAt != 0 {
+		disconnect = message.DisconnectWindow{Earliest: e.endedAt, Latest: e.endedAt}
+	}
+	return w.n.b.Wills.Publish(broker.GuardedWill{Message: &m, ClientID: clientID, Connection: e.number, Disconnect: disconnect, Inherited: true})
 }
 
 // Disconnected implements broker.Peers. It tells all peers to delete the connection's will message.

@@ -61,14 +61,15 @@ const (
 
 // muxStream drives a connection that is carried by a Mux and has no descriptor of its own.
 type muxStream struct {
-	c      *Conn
+	conn   Conn
+	ext    rareConnFields // of conn
 	mux    *Mux
 	number uint32
 	ended  bool // owned by the loop; the peer has closed the stream
 	// unacked is the number of received bytes not yet confirmed by a window update. It is owned by
 	// the loop.
-	unacked int
-	window  int // guarded by c.mu; remaining send window, in bytes
+	unacked int32
+	window  int32 // guarded by c.mu; remaining send window, in bytes
 }
 
 // Multiplex turns conn into one end of a Mux owned by the loop. The callback begin runs on the loop
@@ -102,8 +103,8 @@ func (m *Mux) Handler() MuxHandler { return m.handler }
 // Each calls visit with the handler of every open stream.
 func (m *Mux) Each(visit func(Handler)) {
 	for _, v := range m.streams {
-		if v.c.handler != nil {
-			visit(v.c.handler)
+		if v.conn.handler != nil {
+			visit(v.conn.handler)
 		}
 	}
 }
@@ -111,7 +112,7 @@ func (m *Mux) Each(visit func(Handler)) {
 // Stream returns the handler of the open stream with the given number, or nil.
 func (m *Mux) Stream(number uint32) Handler {
 	if v := m.streams[number]; v != nil {
-		return v.c.handler
+		return v.conn.handler
 	}
 	return nil
 }
@@ -149,19 +150,14 @@ func (m *Mux) newStream(number uint32) *Conn {
 	ln := l.poller.adoptedListener()
 	ln.conns.Add(1)
 	l.conns.Add(1)
-	all := &struct {
-		Conn
-		rareConnFields
-		muxStream
-	}{}
-	c := &all.Conn
+	stream := &muxStream{mux: m, number: number, window: muxWindowSize}
+	stream.ext.stream = stream
+	c := &stream.conn
 	c.loop = l
 	c.fd = -1
-	c.ext = &all.rareConnFields
+	c.ext = &stream.ext
 	c.flags.Store(uint32(ln.index) << listenerShift)
-	all.muxStream = muxStream{c: c, mux: m, number: number, window: muxWindowSize}
-	c.ext.stream = &all.muxStream
-	m.streams[number] = c.ext.stream
+	m.streams[number] = stream
 	return c
 }
 
@@ -209,11 +205,11 @@ func (m *Mux) handleFrame(t *Turn, kind byte, number uint32, body []byte) {
 	case kind == muxEnd:
 		v.ended = true
 		v.closeIfEnded()
-		if v.c.handler != nil {
+		if v.conn.handler != nil {
 			// The peer has closed the stream, but the stream is still open here because it is
 			// paused. It might never resume, so set an alarm that gives its handler a chance to
 			// close it.
-			l.wheel.set(v.c, l.poller.options.Linger)
+			l.wheel.set(&v.conn, l.poller.options.Linger)
 		}
 	}
 }
@@ -240,7 +236,7 @@ func (m *Mux) Closed(t *Turn, err error) {
 
 func (m *Mux) abortStreams(err error) {
 	for _, v := range m.streams {
-		m.conn.loop.abort(v.c, err)
+		m.conn.loop.abort(&v.conn, err)
 	}
 }
 
@@ -255,7 +251,7 @@ func (m *Mux) StreamNumbers() []uint32 {
 // AbortStream closes a stream, if it is open, and calls its handler before it returns.
 func (m *Mux) AbortStream(number uint32) {
 	if v := m.streams[number]; v != nil {
-		m.conn.loop.abort(v.c, ErrBroken)
+		m.conn.loop.abort(&v.conn, ErrBroken)
 	}
 }
 
@@ -267,12 +263,12 @@ func (c *Conn) IsOrphaned() bool {
 // handleData appends b to the stream's unconsumed input and passes it to the handler, unless the
 // stream is paused.
 func (m *muxStream) handleData(t *Turn, b []byte) {
-	c, l := m.c, m.mux.conn.loop
+	c, l := &m.conn, m.mux.conn.loop
 	flags := c.flags.Load()
 	if c.handler == nil || flags&flagsNoSend != 0 {
 		return
 	}
-	m.unacked += len(b)
+	m.unacked += int32(len(b))
 	if in := c.in.Load(); in != nil || flags&flagHeld != 0 {
 		if in == nil {
 			c.keepInput(b)
@@ -294,7 +290,7 @@ func (m *muxStream) handleData(t *Turn, b []byte) {
 // control window. It sends nothing if the stream is paused or closed. Afterwards, it closes the
 // stream if the peer has closed its end and no input remains.
 func (m *muxStream) sendWindowUpdate(t *Turn) {
-	if m.unacked >= muxWindowSize/2 && m.c.flags.Load()&(flagHeld|flagClosed) == 0 {
+	if m.unacked >= muxWindowSize/2 && m.conn.flags.Load()&(flagHeld|flagClosed) == 0 {
 		m.mux.send(t, muxWindow, m.number, binary.LittleEndian.AppendUint32(nil, uint32(m.unacked)))
 		m.unacked = 0
 	}
@@ -304,14 +300,14 @@ func (m *muxStream) sendWindowUpdate(t *Turn) {
 // closeIfEnded closes the stream if the peer has closed it and all input has been passed to the
 // handler.
 func (m *muxStream) closeIfEnded() {
-	if m.ended && m.c.flags.Load()&(flagHeld|flagClosed) == 0 {
-		m.mux.conn.loop.abort(m.c, io.EOF)
+	if m.ended && m.conn.flags.Load()&(flagHeld|flagClosed) == 0 {
+		m.mux.conn.loop.abort(&m.conn, io.EOF)
 	}
 }
 
 // flush sends as much pending output as the window allows.
 func (m *muxStream) flush(t *Turn) {
-	c := m.c
+	c := &m.conn
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	o := c.out
@@ -333,7 +329,7 @@ func (m *muxStream) flush(t *Turn) {
 	for _, s := range o.segs {
 		n += s.Len()
 	}
-	if o.size > 0 || n > m.window || c.flags.Load()&flagCorked != 0 {
+	if o.size > 0 || n > int(m.window) || c.flags.Load()&flagCorked != 0 {
 		c.moveSegmentsToBacklog(t, o)
 		m.sendBacklog(t)
 		return
@@ -343,7 +339,7 @@ func (m *muxStream) flush(t *Turn) {
 		b = append(b, s.Bytes()...)
 	}
 	m.mux.conn.queue(t, t.End(b))
-	m.window -= n
+	m.window -= int32(n)
 	o.dropSegments()
 	c.out = nil
 	t.putOutput(o)
@@ -351,13 +347,13 @@ func (m *muxStream) flush(t *Turn) {
 
 // sendBacklog sends as much of the backlog as the window allows. The caller must hold c.mu.
 func (m *muxStream) sendBacklog(t *Turn) {
-	c := m.c
+	c := &m.conn
 	o := c.out
 	for o.size > 0 && m.window > 0 && c.flags.Load()&flagCorked == 0 {
 		b := o.left[0].b[o.head:]
-		b = b[:min(len(b), m.window)]
+		b = b[:min(len(b), int(m.window))]
 		m.mux.send(t, muxData, m.number, b)
-		m.window -= len(b)
+		m.window -= int32(len(b))
 		o.advance(len(b))
 	}
 	c.backlogBytes.Store(clampSize(o.size))
@@ -369,9 +365,9 @@ func (m *muxStream) sendBacklog(t *Turn) {
 
 // growWindow adds n bytes to the send window and resumes sending.
 func (m *muxStream) growWindow(t *Turn, n int) {
-	c := m.c
+	c := &m.conn
 	c.mu.Lock()
-	m.window += n
+	m.window += int32(n)
 	waited := c.backlogBytes.Load() > 0
 	if waited {
 		m.sendBacklog(t)
@@ -390,11 +386,11 @@ func (m *muxStream) growWindow(t *Turn, n int) {
 // close unregisters the stream and notifies the peer. It must be called on the loop with c.mu held.
 func (m *muxStream) close() {
 	delete(m.mux.streams, m.number)
-	if l := m.c.loop; len(m.mux.streams) == 0 && l.failedMuxes[m.mux] {
+	if l := m.conn.loop; len(m.mux.streams) == 0 && l.failedMuxes[m.mux] {
 		delete(l.failedMuxes, m.mux)
 		l.Do(m.mux.handler.Closed)
 	}
 	if !m.ended && !m.mux.closed.Load() {
-		m.mux.send(&m.c.loop.turn, muxEnd, m.number, nil)
+		m.mux.send(&m.conn.loop.turn, muxEnd, m.number, nil)
 	}
 }
