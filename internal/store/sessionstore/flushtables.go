@@ -151,12 +151,19 @@ func (s *Store) awaitCompaction() {
 
 // WriteShard makes the applied commands of one shard visible to reads, such as Export. Unlike Sync,
 // it writes no table. An error is fatal for the store.
-func (s *Store) WriteShard(shard int) error {
+func (s *Store) WriteShard(shard int) error { return s.writeShards([]int{shard}) }
+
+// writeShards is like WriteShard for several shards, which share their syncs of the log.
+func (s *Store) writeShards(shards []int) error {
 	if err := s.Err(); err != nil {
 		return err
 	}
+	machines := make([]*Machine, len(shards))
+	for i, shard := range shards {
+		machines[i] = s.machines[shard]
+	}
 	w := tableWriter{store: s}
-	return w.writeAll([]*Machine{s.machines[shard]})
+	return w.writeAll(machines)
 }
 
 // tableWriter holds the state of one Sync call, which writes the machines' buffered commands to

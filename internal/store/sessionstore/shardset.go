@@ -94,11 +94,11 @@ func (ss *ShardSet) Prepare(ctx context.Context, numbers []int) ([]*Shard, error
 			return nil, context.Cause(ctx)
 		}
 	}
+	if err := ss.store.writeShards(numbers); err != nil {
+		return nil, err
+	}
 	shards := make([]*Shard, len(numbers))
 	for k, i := range numbers {
-		if err := ss.store.WriteShard(i); err != nil {
-			return nil, err
-		}
 		shards[k] = ss.newShard(i)
 		ss.latest[i].Store(shards[k])
 	}
