@@ -8,12 +8,14 @@ import (
 	"net/http"
 	"net/url"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 )
 
 const clientsPath, bansPath = "/api/v1/clients", "/api/v1/bans"
@@ -68,40 +70,31 @@ func newPagePrinter[T any](a *adminCommand, limit int, table *textTable, row fun
 func clientListCommand() *cobra.Command {
 	var q adminCommand
 	var connected, offline bool
-	var user, address, topic, node string
+	var user, address, topic, node, issuer string
 	var queued, limit int
-	var offlineFor, offlineWithin time.Duration
+	var offlineFor, offlineWithin, expiresWithin time.Duration
 	var c *cobra.Command
-	c = q.bind(&cobra.Command{
+	c = q.bindWithTenant(&cobra.Command{
 		Use: "list [PREFIX]", Aliases: []string{"ls"}, Short: "List clients, sorted by client ID", Args: argRange(0, 1),
-		Example: "  millrace client list sensor- --offline\n  millrace client list --offline-for 24h\n  millrace client list --min-queued 100",
+		Example: "  millrace client list sensor- --offline\n  millrace client list --offline-for 24h\n  millrace client list --min-queued 100\n  millrace client list --tenant acme --issuer 'Old CA'",
 	}, func(args []string) error {
 		v := url.Values{"waiting": {fmt.Sprint(queued)}}
-		for name, value := range map[string]string{"id": cmp.Or(args...), "user": user, "address": address, "topic": topic, "node": node} {
+		for name, value := range map[string]string{
+			"id": q.tenant.Qualify(cmp.Or(args...)), "user": user, "address": address, "topic": globalFilter(q.tenant, topic), "node": node, "issuer": issuer,
+		} {
 			if value != "" {
 				v.Set(name, value)
 			}
 		}
-		if c.Flags().Changed("offline-for") {
-			v.Set("offline_for", config.FormatDuration(offlineFor))
-		}
-		if c.Flags().Changed("offline-within") {
-			v.Set("offline_within", config.FormatDuration(offlineWithin))
+		for flag, d := range map[string]time.Duration{"offline-for": offlineFor, "offline-within": offlineWithin, "expires-within": expiresWithin} {
+			if c.Flags().Changed(flag) {
+				v.Set(strings.ReplaceAll(flag, "-", "_"), config.FormatDuration(d))
+			}
 		}
 		if connected != offline {
 			v.Set("connected", fmt.Sprint(connected))
 		}
-		table := newTextTable(q.out, "CLIENT", "STATE", "SINCE", "REASON", "USER", "ADDRESS", "NODE", "SUBSCRIPTIONS", "IN FLIGHT", "QUEUED")
-		return q.eachClientBatch(v, newPagePrinter(&q, limit, table, func(c *admin.Client) []string {
-			state := "offline"
-			if c.Connected {
-				state = "connected"
-			}
-			return []string{
-				c.ID, state, formatLocalDate(c.Since, "-"), cmp.Or(c.Reason, "-"), cmp.Or(c.User, "-"), cmp.Or(c.Address, "-"), cmp.Or(c.Node, "-"),
-				strconv.Itoa(c.Subscriptions), strconv.Itoa(c.InFlight), strconv.Itoa(c.Waiting),
-			}
-		}))
+		return q.listClients(v, limit)
 	})
 	f := c.Flags()
 	f.BoolVar(&connected, "connected", false, "list only connected clients")
@@ -114,14 +107,65 @@ func clientListCommand() *cobra.Command {
 	f.StringVar(&address, "address", "", "list only clients from this IP `address` or CIDR range")
 	f.StringVar(&topic, "topic", "", "list only clients that subscribe to this `topic`")
 	f.StringVar(&node, "node", "", "list only the clients whose sessions are on this `node`")
+	f.StringVar(&issuer, "issuer", "", "list only clients with a certificate whose issuer contains this `text`")
+	durationVar(f, &expiresWithin, "expires-within", "", 0, "list only clients with a certificate that expires within this duration")
 	f.IntVar(&queued, "min-queued", 0, "list only clients with at least this `number` of queued messages")
 	f.IntVarP(&limit, "limit", "n", 0, "stop after this `number` of clients (default: list all)")
 	return c
 }
 
+// listClients prints up to limit clients that match the query, or all if limit is 0.
+func (a *adminCommand) listClients(query url.Values, limit int) error {
+	headings := []string{"CLIENT", "STATE", "SINCE", "REASON", "USER", "ADDRESS", "NODE", "SUBSCRIPTIONS", "IN FLIGHT", "QUEUED", "CERTIFICATE EXPIRES", "ISSUER"}
+	if !query.Has("issuer") && !query.Has("expires_within") {
+		headings = headings[:len(headings)-2]
+	}
+	printPage := newPagePrinter(a, limit, newTextTable(a.out, headings...), func(c *admin.Client) []string {
+		state := "offline"
+		if c.Connected {
+			state = "connected"
+		}
+		return []string{
+			c.ID, state, formatLocalDate(c.Since, "-"), cmp.Or(c.Reason, "-"), cmp.Or(c.User, "-"), cmp.Or(c.Address, "-"), cmp.Or(c.Node, "-"),
+			strconv.Itoa(c.Subscriptions), strconv.Itoa(c.InFlight), strconv.Itoa(c.Waiting), formatLocalDate(c.CertificateExpires, "-"), c.Issuer,
+		}[:len(headings)]
+	})
+	found := 0
+	err := a.eachClientBatch(query, func(list []admin.Client) (bool, error) {
+		found += len(list)
+		for i := range list {
+			list[i].ID = a.localName(list[i].ID)
+		}
+		return printPage(list)
+	})
+	if err != nil || found > 0 {
+		return err
+	}
+	return a.explainEmptyClientList(query)
+}
+
+// explainEmptyClientList returns an error if a missing or wrong tenant made the list empty.
+func (a *adminCommand) explainEmptyClientList(query url.Values) error {
+	prefix := query.Get("id")
+	if a.tenant != "" || prefix == "" {
+		return a.checkTenantExists()
+	}
+	query.Del("id")
+	query.Set("local_id", prefix)
+	query.Set("limit", "1")
+	var page admin.Page[admin.Client]
+	if a.call(a.ctx, http.MethodGet, clientsPath+"?"+query.Encode(), nil, &page) != nil || len(page.Items) == 0 {
+		return nil
+	}
+	if t, _ := tenant.Split(page.Items[0].ID); t != "" {
+		return fmt.Errorf("no client ID outside the tenants starts with %s, but one in the tenant %s does; add --tenant %s", printable(prefix), t, t)
+	}
+	return nil
+}
+
 func clientShowCommand() *cobra.Command {
 	var q adminCommand
-	return q.bind(&cobra.Command{
+	return q.bindWithTenant(&cobra.Command{
 		Use: "show CLIENT", Short: "Show a client's connection or last disconnect, subscriptions and recent errors", Args: argRange(1, 1),
 		Example: "  millrace client show sensor-7",
 	}, func(args []string) error {
@@ -146,31 +190,31 @@ func clientShowCommand() *cobra.Command {
 		}
 		x.describeRefusals(d.Refusals)
 		for _, line := range x.Findings {
-			fmt.Fprintln(q.out, line)
+			fmt.Fprintln(q.out, q.localText(line))
 		}
 		if len(d.Filters) == 0 {
 			return nil
 		}
 		var rows [][]string
 		for _, s := range d.Filters {
-			rows = append(rows, []string{printable(s.Filter), fmt.Sprint(s.QoS)})
+			rows = append(rows, []string{printable(q.localName(s.Filter)), fmt.Sprint(s.QoS)})
 		}
 		fmt.Fprintln(q.out)
 		return newTextTable(q.out, "SUBSCRIPTION", "QOS").write(rows)
-	})
+	}, globalClient)
 }
 
 func clientDisconnectCommand() *cobra.Command {
 	var q adminCommand
-	return q.bind(&cobra.Command{
+	return q.bindWithTenant(&cobra.Command{
 		Use: "disconnect CLIENT", Aliases: []string{"kick"}, Short: "Disconnect a client and keep its session", Args: argRange(1, 1),
 		Example: "  millrace client disconnect sensor-7",
 	}, func(args []string) error {
 		if err := q.call(q.ctx, http.MethodDelete, admin.PathOf(clientsPath, args[0]), nil, nil); err != nil {
 			return err
 		}
-		return q.printResult(map[string]string{"disconnected": args[0]}, "disconnected %s; it can reconnect unless you ban it", printable(args[0]))
-	})
+		return q.printResult(map[string]string{"disconnected": args[0]}, "disconnected %s; it can reconnect unless you ban it", printable(q.localName(args[0])))
+	}, globalClient)
 }
 
 // banTarget holds the flags that select a ban.
@@ -182,7 +226,10 @@ func (b *banTarget) addFlags(c *cobra.Command) {
 }
 
 // resolve returns the kind and the value of the ban.
-func (b *banTarget) resolve(args []string) (kind, value string, err error) {
+func (b *banTarget) resolve(t tenant.ID, args []string) (kind, value string, err error) {
+	if t != "" && len(args) == 0 {
+		return "", "", errors.New(`--tenant needs a client ID, because a ban of a user or an address spans all tenants; to refuse a whole tenant, run "millrace tenant suspend"`)
+	}
 	given := 0
 	for k, v := range map[string]string{"client": cmp.Or(args...), "user": b.user, "address": b.address} {
 		if v != "" {
@@ -211,9 +258,9 @@ func clientBanCommand() *cobra.Command {
 	var target banTarget
 	var duration time.Duration
 	var reason string
-	var purge bool
+	var purge, force bool
 	var c *cobra.Command
-	c = q.bind(&cobra.Command{
+	c = q.bindWithTenant(&cobra.Command{
 		Use: "ban [CLIENT]", Short: "Ban a client ID, user or address range, and disconnect its clients", Args: argRange(0, 1),
 		Long: `Ban a client ID, a user or an address range. Matching clients are disconnected, and refused with
 Banned (0x8A). The ban applies to all nodes and survives restarts. Sessions are kept, and will
@@ -224,19 +271,20 @@ messages and their messages queued in sessions are deleted permanently. Messages
 and in the history always stay.`,
 		Example: "  millrace client ban sensor-7 --for 1h --reason 'floods the broker'\n  millrace client ban --user anna --purge\n  millrace client ban --address 203.0.113.0/24",
 	}, func(args []string) error {
-		kind, value, err := target.resolve(args)
+		kind, value, err := target.resolve(q.tenant, args)
 		var b admin.Ban
 		if err == nil {
-			err = q.call(q.ctx, http.MethodPut, admin.PathOf(bansPath, kind, value), admin.NewBan{Duration: formatLifetime(c, duration), Reason: reason, Purge: purge}, &b)
+			err = q.call(q.ctx, http.MethodPut, admin.PathOf(bansPath, kind, value), admin.NewBan{Duration: formatLifetime(c, duration), Reason: reason, Purge: purge, Force: force}, &b)
 		}
 		if err != nil {
 			return err
 		}
-		return q.printResult(b, "banned %s %s until %s", b.Kind, printable(b.Value), formatLocalDate(b.Expires, "you unban it"))
-	})
+		return q.printResult(b, "banned %s %s until %s", b.Kind, printable(q.localName(b.Value)), formatLocalDate(b.Expires, "you unban it"))
+	}, globalClient)
 	target.addFlags(c)
 	durationVar(c.Flags(), &duration, "for", "", 0, "end the ban after this duration (default: never)")
 	c.Flags().StringVar(&reason, "reason", "", "a `note` for other operators")
+	c.Flags().BoolVar(&force, "force", false, "ban the client ID outside the tenants, even if only tenants have such a client")
 	c.Flags().BoolVar(&purge, "purge", false, "also delete the clients' retained and undelivered messages")
 	return c
 }
@@ -254,19 +302,19 @@ func formatLocalDate(date, fallback string) string {
 func clientUnbanCommand() *cobra.Command {
 	var q adminCommand
 	var target banTarget
-	c := q.bind(&cobra.Command{
+	c := q.bindWithTenant(&cobra.Command{
 		Use: "unban [CLIENT]", Short: "Remove a ban", Args: argRange(0, 1),
 		Example: "  millrace client unban sensor-7\n  millrace client unban --user anna",
 	}, func(args []string) error {
-		kind, value, err := target.resolve(args)
+		kind, value, err := target.resolve(q.tenant, args)
 		if err == nil {
 			err = q.call(q.ctx, http.MethodDelete, admin.PathOf(bansPath, kind, value), nil, nil)
 		}
 		if err != nil {
 			return err
 		}
-		return q.printResult(map[string]string{"kind": kind, "value": value}, "unbanned %s %s", kind, printable(value))
-	})
+		return q.printResult(map[string]string{"kind": kind, "value": value}, "unbanned %s %s", kind, printable(q.localName(value)))
+	}, globalClient)
 	target.addFlags(c)
 	return c
 }

@@ -71,6 +71,9 @@ func connectorShowCommand() *cobra.Command {
 		for _, route := range d.In {
 			fmt.Fprintln(q.out, "in:", route)
 		}
+		if d.Note != "" {
+			fmt.Fprintln(q.out, "note:", d.Note)
+		}
 		if d.SecondsUntilFull > 0 {
 			fmt.Fprintf(q.out, "the queue will be full in %s at the current rate\n", (time.Duration(d.SecondsUntilFull) * time.Second).String())
 		}

@@ -13,7 +13,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/broker/insight"
 	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 )
 
 // deliveryExplanation is the output of `millrace explain`: the findings as sentences, and the data
@@ -67,10 +69,11 @@ $retained or $subscribers.`,
 	c.Flags().Var(&past.at, "at", "explain the message published closest to this time: "+timeFlagHelp)
 	c.Flags().StringVar(&past.payloadText, "payload", "", "explain the latest message whose payload contains this `text`")
 	c.Flags().StringVar(&node, "node", "", "list only the rejected requests and dropped messages recorded on this `node`")
-	return q.bind(c, func(args []string) error {
+	return q.bindWithTenant(c, func(args []string) error {
 		x := deliveryExplanation{node: node}
 		var err error
 		if past.isSet() {
+			past.filter = globalFilter(q.tenant, cmp.Or(past.filter, "#"))
 			err = q.explainPast(&x, &past, strings.Join(args, ""))
 		} else if _, notAddress := netip.ParseAddr(args[0]); notAddress == nil {
 			if len(args) > 1 {
@@ -89,12 +92,15 @@ $retained or $subscribers.`,
 		if len(x.Missing) > 0 {
 			x.addFinding("This result is partial, because %s did not respond.", strings.Join(x.Missing, " and "))
 		}
+		for i, finding := range x.Findings {
+			x.Findings[i] = q.localText(finding)
+		}
 		if q.json() {
 			return writeJSON(q.out, &x)
 		}
 		_, err = fmt.Fprintln(q.out, strings.Join(x.Findings, "\n"))
 		return err
-	})
+	}, globalClientOrAddress, globalFilter)
 }
 
 func (e *deliveryExplanation) addFinding(format string, args ...any) {
@@ -134,14 +140,20 @@ func (a *adminCommand) explainClient(x *deliveryExplanation, id, topic string) e
 		return err
 	}
 	err := a.call(a.ctx, http.MethodGet, admin.PathOf("/api/v1/clients", id), nil, &c)
-	if errors.As(err, &f) && f.Code == "not_found" {
+	if errors.As(err, &f) && (f.Code == "not_found" || f.Code == "in_tenant") {
 		var page admin.Page[admin.Refusal]
 		if err := a.call(a.ctx, http.MethodGet, withNode("/api/v1/refusals?client="+url.QueryEscape(id), x.node), nil, &page); err != nil {
 			return err
 		}
 		x.Missing = slices.Compact(slices.Sorted(slices.Values(append(f.Missing, page.Missing...))))
+		if f.Code == "in_tenant" && len(page.Items)+len(x.Connections) == 0 {
+			return f
+		} else if f.Code == "in_tenant" {
+			x.addFinding("Note: %s.", f.Message)
+		}
 		x.describeMissingSession(id, page.Items)
-		return nil
+		a.explainHandshakes(x)
+		return a.checkTenantExists()
 	}
 	if err != nil {
 		return err
@@ -150,10 +162,36 @@ func (a *adminCommand) explainClient(x *deliveryExplanation, id, topic string) e
 	c.Refusals = slices.DeleteFunc(c.Refusals, func(r admin.Refusal) bool { return x.node != "" && r.Node != x.node })
 	x.describeSession(&c)
 	x.describeRefusals(c.Refusals)
+	if !c.Connected {
+		a.explainHandshakes(x)
+	}
 	if topic != "" && c.HasSession() {
 		return a.explainMessage(x, topic)
 	}
 	return nil
+}
+
+// explainHandshakes adds the failed TLS handshakes from an offline client's last address. They have
+// no client ID.
+func (a *adminCommand) explainHandshakes(x *deliveryExplanation) {
+	address := ""
+	if x.Client != nil {
+		address = x.Client.Address
+	} else if len(x.Connections) > 0 {
+		address = x.Connections[0].Address
+	}
+	at, err := netip.ParseAddrPort(address)
+	var page admin.Page[admin.Refusal]
+	if err != nil || a.call(a.ctx, http.MethodGet, withNode("/api/v1/refusals?address="+url.QueryEscape(at.Addr().String()), x.node), nil, &page) != nil {
+		return // for example, a tenant's key cannot list refusals
+	}
+	failed := slices.DeleteFunc(page.Items, func(r admin.Refusal) bool { return r.What != insight.HandshakeFailed })
+	if len(failed) > 0 {
+		x.addFinding("Connections from its last address, %v, have failed before they could send a client ID:", at.Addr())
+		own := x.Refusals
+		x.describeRefusals(failed)
+		x.Refusals = append(own, failed...)
+	}
 }
 
 // describeMissingSession adds findings for a name that has no session on the node. The name is a
@@ -185,6 +223,7 @@ func (e *deliveryExplanation) describeSession(c *admin.ClientDetail) {
 		e.describeOffline(&c.Client)
 	}
 	e.describeConnections()
+	e.describeAccess(c)
 	switch {
 	case c.Waiting > 0 && c.Connected && c.InFlight > 0:
 		e.addFinding("%d messages are queued because the client has not acknowledged %d in-flight messages.", c.Waiting, c.InFlight)
@@ -195,6 +234,19 @@ func (e *deliveryExplanation) describeSession(c *admin.ClientDetail) {
 	}
 	if c.Subscriptions == 0 && c.HasSession() {
 		e.addFinding("The client has no subscriptions, so it receives no messages.")
+	}
+}
+
+// describeAccess adds findings about a client's certificate and quotas.
+func (e *deliveryExplanation) describeAccess(c *admin.ClientDetail) {
+	if c.CertificateExpires != "" {
+		e.addFinding("Its certificate was issued by %s, and is valid until %s.", printable(c.Issuer), formatLocalDate(c.CertificateExpires, c.CertificateExpires))
+	}
+	if len(c.Quotas) > 0 {
+		e.addFinding("Quotas: %s.", strings.Join(c.Quotas, ", "))
+	}
+	if c.Throttled != "" {
+		e.addFinding("Its publishes are throttled by %s.", c.Throttled)
 	}
 }
 
@@ -259,7 +311,11 @@ func (a *adminCommand) explainMessage(x *deliveryExplanation, topic string) erro
 	default:
 		x.addFinding("Messages on %s reach the client through its subscription %s, with maximum QoS %d.", printable(topic), printable(s.Filter), s.QoS)
 	}
-	x.addFinding("To trace the next message, run: millrace trace --client %s --topic '%s'", printable(c.ID), topic)
+	command := "millrace trace"
+	if a.tenant != "" {
+		command += " --tenant " + string(a.tenant)
+	}
+	x.addFinding("To trace the next message, run: %s --client %s --topic '%s'", command, printable(a.localName(c.ID)), a.localName(topic))
 	return nil
 }
 
@@ -267,7 +323,9 @@ func (a *adminCommand) explainMessage(x *deliveryExplanation, topic string) erro
 // deniedError if they do not.
 func (a *adminCommand) checkReceiveACL(c *admin.Client, topic string) error {
 	may := &accessTestOptions{node: a.adminFlags, from: "127.0.0.1", PermissionQuery: access.PermissionQuery{Receive: topic}}
-	may.Client.ID = c.ID
+	t, id := tenant.Split(c.ID)
+	may.Client.Tenant, may.Client.ID = string(t), id
+	may.Receive = t.LocalFilter(topic)
 	may.Client.User = c.User
 	may.Client.Listener = c.Listener
 	if host, err := netip.ParseAddrPort(c.Address); err == nil {

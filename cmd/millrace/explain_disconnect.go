@@ -23,6 +23,7 @@ var disconnectDescriptions = map[string]string{
 	session.ProtocolViolation.String():  "the client sent a packet that the broker rejected",
 	session.OverLimit.String():          "the client exceeded a limit, or did not keep up with its messages",
 	session.Kicked.String():             "an operator disconnected the client",
+	session.Revoked.String():            "its login was no longer valid, it was banned, or its tenant was suspended",
 	session.Redirected.String():         "the broker redirected the client to another server",
 	session.Removed.String():            "the broker deleted the session",
 	session.NodeDown.String():           "the client's node failed at or before that time",

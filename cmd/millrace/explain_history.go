@@ -66,7 +66,10 @@ func (a *adminCommand) explainPast(x *deliveryExplanation, s *pastMessageQuery, 
 		return err
 	case x.Message == nil:
 		x.describeNotFound(s, gaps.Items)
-		return nil
+		if a.findMessageTopic(historyPath, v.Get("filter")) != "" {
+			return nil
+		}
+		return a.reportOmittedTenants(historyPath, v.Get("filter"), false)
 	}
 	x.describePublish(x.Message)
 	if err := a.explainNonClientDrops(x); err != nil {

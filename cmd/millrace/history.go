@@ -18,6 +18,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/node/admin"
 )
 
+const historyPath = "/api/v1/history/messages"
+
 const timeFlagHelp = "a duration ago (10m, 2h), a time in the last 24 hours (14:32), or a date ('2026-12-24 14:32')"
 
 // pastTimeFlag is a flag value for a time in the past. The zero time means that the flag is not
@@ -89,10 +91,13 @@ Specify a time as ` + timeFlagHelp + `.`,
 	f.IntVarP(&last, "last", "n", 0, "show only this many of the newest messages (0 means all)")
 	f.Var(&at, "at", "show the last message on each topic as of this time")
 	c.AddCommand(historyForgetCommand())
-	return q.bind(c, func(args []string) (err error) {
+	return q.bindWithTenant(c, func(args []string) (err error) {
 		defer func() {
 			if err == nil && q.printed == 0 {
 				q.suggestWildcard(args[0])
+			}
+			if err == nil {
+				err = q.reportOmittedTenants(historyPath, args[0], q.printed > 0)
 			}
 		}()
 		if last < 0 {
@@ -108,7 +113,7 @@ Specify a time as ` + timeFlagHelp + `.`,
 			since.Time = cmp.Or(until.Time, time.Now()).Add(-time.Hour)
 		}
 		return q.printHistory(args[0], &since, &until, last)
-	})
+	}, globalFilter)
 }
 
 // suggestWildcard prints a hint to add a wildcard if subtopics of filter have messages. It is
@@ -120,7 +125,7 @@ func (a *adminCommand) suggestWildcard(filter string) {
 	below := strings.TrimSuffix(filter, "/") + "/+/#"
 	var page admin.Page[admin.PastMessage]
 	v := url.Values{"filter": {below}, "limit": {"1"}, "order": {"newest"}}
-	if a.call(a.ctx, http.MethodGet, "/api/v1/history/messages?"+v.Encode(), nil, &page) == nil && len(page.Items) > 0 {
+	if a.call(a.ctx, http.MethodGet, historyPath+"?"+v.Encode(), nil, &page) == nil && len(page.Items) > 0 {
 		fmt.Fprintf(a.errs, "millrace: no messages on %s, but there are messages on subtopics such as %s; try '%s'\n",
 			printable(filter), printable(page.Items[0].Topic), printable(strings.TrimSuffix(below, "+/#")+"#"))
 	}
@@ -140,15 +145,24 @@ sessions and queues are not affected.`,
 		Example: "  millrace history forget 'people/#'",
 	}
 	c.Flags().BoolVarP(&yes, "yes", "y", false, "skip the confirmation prompt")
-	return q.bind(c, func(args []string) error {
+	return q.bindWithTenant(c, func(args []string) error {
+		if err := q.checkForgottenFilter(args[0]); err != nil {
+			return err
+		}
 		if err := confirm(c, yes, "this permanently removes all messages matching %s from the history", args[0]); err != nil {
 			return err
 		}
-		if err := q.call(q.ctx, http.MethodDelete, "/api/v1/history/messages?filter="+url.QueryEscape(args[0]), nil, nil); err != nil {
+		if err := q.call(q.ctx, http.MethodDelete, historyPath+"?filter="+url.QueryEscape(args[0]), nil, nil); err != nil {
 			return err
 		}
 		return q.printResult(map[string]string{"forgotten": args[0]}, "removed messages matching %s from the history", args[0])
-	})
+	}, globalFilter)
+}
+
+// checkForgottenFilter returns an error if a filter to delete matches only messages that it would
+// omit, because they belong to tenants.
+func (a *adminCommand) checkForgottenFilter(filter string) error {
+	return a.reportOmittedTenants(historyPath, filter, a.findMessageTopic(historyPath, filter) != "")
 }
 
 func retainedCommand() *cobra.Command {
@@ -156,15 +170,22 @@ func retainedCommand() *cobra.Command {
 	var at pastTimeFlag
 	c := &cobra.Command{
 		Use: "retained [FILTER]", Short: "List current or past retained messages", Args: argRange(0, 1),
-		Long: `List the retained messages that match a topic filter, or all of them, sorted by topic. Use
---at to see the retained messages at an earlier time. See docs/messaging/history.md for details.
+		Long: `List the retained messages that match a topic filter, sorted by topic. The default filter is #,
+which omits tenants and topics that begin with $. Use --at to see the retained messages at an
+earlier time. See docs/messaging/history.md for details.
 
 Specify a time as ` + timeFlagHelp + `.`,
 		Example: `  millrace retained 'lights/#'
   millrace retained 'lights/#' --at 14:32`,
 	}
 	c.Flags().Var(&at, "at", "show the retained messages as of this time")
-	return q.bind(c, func(args []string) error { return q.retainedAt(append(args, "#")[0], &at) })
+	return q.bindWithTenant(c, func(args []string) error {
+		filter := cmp.Or(cmp.Or(args...), q.tenant.Filter("#"))
+		if err := q.retainedAt(filter, &at); err != nil {
+			return err
+		}
+		return q.reportOmittedTenants("/api/v1/retained/messages", filter, q.printed > 0)
+	}, globalFilter)
 }
 
 // printHistory prints the history messages that match filter in the given time range. If last is
@@ -176,11 +197,10 @@ func (a *adminCommand) printHistory(filter string, since, until *pastTimeFlag, l
 			v.Set(name, at.String())
 		}
 	}
-	const path = "/api/v1/history/messages"
 	asked := v.Encode()
 	v.Set("limit", "1000")
 	if last == 0 {
-		err := eachPage(a.ctx, &a.adminFlags, path, "after", v, func(list []admin.PastMessage) (bool, error) { return true, a.printMessages(list) })
+		err := eachPage(a.ctx, &a.adminFlags, historyPath, "after", v, func(list []admin.PastMessage) (bool, error) { return true, a.printMessages(list) })
 		if err == nil {
 			a.warnAboutGaps(asked)
 		}
@@ -188,7 +208,7 @@ func (a *adminCommand) printHistory(filter string, since, until *pastTimeFlag, l
 	}
 	v.Set("order", "newest")
 	var all []admin.PastMessage
-	err := eachPage(a.ctx, &a.adminFlags, path, "after", v, func(list []admin.PastMessage) (bool, error) {
+	err := eachPage(a.ctx, &a.adminFlags, historyPath, "after", v, func(list []admin.PastMessage) (bool, error) {
 		all = append(all, list[:min(len(list), last-len(all))]...)
 		return len(all) < last, nil
 	})
@@ -228,7 +248,8 @@ func (a *adminCommand) printMessages(list []admin.PastMessage) error {
 	a.printed += len(list)
 	table := csv.NewWriter(a.out)
 	for i := range list {
-		m := &list[i]
+		m := new(list[i])
+		m.Topic, m.Client = a.localName(m.Topic), a.localName(m.Client)
 		payload := string(m.PayloadBase64)
 		if m.Payload != nil {
 			payload = *m.Payload

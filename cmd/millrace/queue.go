@@ -18,6 +18,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/history"
 	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/internal/queues"
 )
 
@@ -25,6 +26,7 @@ import (
 // cluster and history.
 type adminCommand struct {
 	adminFlags
+	tenant  tenant.ID // see bindWithTenant
 	output  string
 	csv     bool // whether -o csv is supported
 	out     io.Writer
@@ -114,6 +116,9 @@ func (a *adminCommand) queueError(name string, err error) error {
 	case !errors.As(err, &f) || f.Code == "":
 		return err
 	case f.Message == "no such queue":
+		if t := a.findQueueInTenants(name); t != "" {
+			return fmt.Errorf("queue %s: %w; the tenant %s has one of that name, so add --tenant %s", name, err, t, t)
+		}
 		if near := a.suggestQueues(name); len(near) > 0 {
 			return fmt.Errorf("queue %s: %w; did you mean %s?", name, err, strings.Join(near, " or "))
 		}
@@ -176,18 +181,38 @@ func confirm(c *cobra.Command, yes bool, format string, args ...any) error {
 
 func queueListCommand() *cobra.Command {
 	var q adminCommand
-	return q.bind(&cobra.Command{
+	return q.bindQueue(&cobra.Command{
 		Use: "list", Aliases: []string{"ls"}, Short: "List queues", Args: argRange(0, 0),
 		Example: "  millrace queue list\n  millrace queue list -o json | jq -r .name",
 	}, func([]string) error {
 		t := newTextTable(q.out, "QUEUE", "PARTITIONS", "GROUPS", "MESSAGES", "DEPTH", "SIZE", "IN FLIGHT", "DEAD LETTERS", "STATE")
-		return printList(&q, queuesPath, url.Values{"limit": {"1000"}}, 0, t, func(s *admin.Queue) []string {
+		printPage := newPagePrinter(&q, 0, t, func(s *admin.Queue) []string {
 			return []string{
 				s.Name, fmt.Sprint(s.Partitions), fmt.Sprint(s.Groups), fmt.Sprint(s.Messages), fmt.Sprint(s.Depth), formatBytes(int64(s.Bytes)),
 				fmt.Sprint(s.InFlight), fmt.Sprint(s.DeadLetters), stateOf(s),
 			}
 		})
+		if err := q.checkTenantExists(); err != nil {
+			return err
+		}
+		return eachPage(q.ctx, &q.adminFlags, queuesPath, "after", url.Values{"limit": {"1000"}}, func(list []admin.Queue) (bool, error) {
+			return printPage(q.selectQueues(list))
+		})
 	})
+}
+
+// selectQueues returns the queues of the selected tenant with their local names, or all queues.
+func (a *adminCommand) selectQueues(list []admin.Queue) (selected []admin.Queue) {
+	if a.tenant == "" {
+		return list
+	}
+	for _, q := range list {
+		if t, local := tenant.SplitQueue(q.Name); t == a.tenant {
+			q.Name = local
+			selected = append(selected, q)
+		}
+	}
+	return selected
 }
 
 func stateOf(s *admin.Queue) string {
@@ -213,7 +238,7 @@ If a client keeps publishing to the queue, it is created again unless queues.aut
 		Example: "  millrace queue delete orders\n  millrace queue delete orders --yes",
 	}
 	c.Flags().BoolVarP(&yes, "yes", "y", false, "skip the confirmation prompt")
-	return q.bind(c, func(args []string) error {
+	return q.bindQueue(c, func(args []string) error {
 		name := args[0]
 		var s admin.Queue
 		if err := q.callQueue(http.MethodGet, name, queuePath(name), nil, &s); err != nil {
@@ -237,7 +262,7 @@ func queuePurgeCommand() *cobra.Command {
 		Example: "  millrace queue purge orders.dlq --yes",
 	}
 	c.Flags().BoolVarP(&yes, "yes", "y", false, "skip the confirmation prompt")
-	return q.bind(c, func(args []string) error {
+	return q.bindQueue(c, func(args []string) error {
 		name := args[0]
 		var s admin.Queue
 		if err := q.callQueue(http.MethodGet, name, queuePath(name), nil, &s); err != nil {
@@ -262,7 +287,7 @@ func queuePauseCommand(pause bool) *cobra.Command {
 		done = "paused"
 		short = "Pause delivery from a queue; publishing continues"
 	}
-	return q.bind(&cobra.Command{
+	return q.bindQueue(&cobra.Command{
 		Use: verb + " NAME", Short: short, Args: argRange(1, 1), Example: "  millrace queue " + verb + " orders",
 	}, func(args []string) error {
 		var s admin.Queue
@@ -294,7 +319,7 @@ You can interrupt it and run it again without losing messages.`,
 	}
 	c.Flags().IntVar(&limit, "limit", 0, "maximum number of dead letters to redrive (0 means all)")
 	c.Flags().StringArrayVar(&chosen, "letter", nil, "redrive only the message at this `PARTITION:OFFSET` of the dead-letter queue (repeatable)")
-	return q.bind(c, func(args []string) error {
+	return q.bindQueue(c, func(args []string) error {
 		if limit < 0 {
 			return fmt.Errorf("invalid --limit %d: must not be negative", limit)
 		}

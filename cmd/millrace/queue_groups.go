@@ -24,7 +24,7 @@ is created again when one of its consumers subscribes.`,
 	}
 	c.Flags().StringVar(&forget, "delete", "", "delete this consumer `group`")
 	c.Flags().BoolVarP(&yes, "yes", "y", false, "skip the confirmation prompt for --delete")
-	return q.bind(c, func(args []string) error {
+	return q.bindQueue(c, func(args []string) error {
 		name := args[0]
 		if c.Flags().Changed("delete") {
 			if err := confirm(c, yes, "this permanently deletes consumer group %s of queue %s", forget, name); err != nil {
@@ -77,7 +77,7 @@ func (a *adminCommand) printGroups(list []admin.Group) error {
 
 func queueSeekCommand() *cobra.Command {
 	var q adminCommand
-	return q.bind(&cobra.Command{
+	return q.bindQueue(&cobra.Command{
 		Use: "seek NAME GROUP POSITION", Short: "Reset a consumer group's offset to replay or skip messages", Args: argRange(3, 3),
 		Long: `Move a consumer group to a new position in every partition. All messages from that position
 on are treated as unacknowledged. POSITION is one of:

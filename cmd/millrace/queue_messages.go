@@ -38,7 +38,7 @@ offset. To publish many messages, "millrace pub" is faster.`,
 	durationVar(f, &expiry, "expiry", "e", 0, "message expiry interval (TTL)")
 	f.StringVar(&contentType, "content-type", "", "MIME `type` of the payload")
 	f.StringArrayVarP(&user, "user-property", "D", nil, "user property, as `key=value` (repeatable)")
-	return q.bind(c, func(args []string) error {
+	return q.bindQueue(c, func(args []string) error {
 		if err := loadPayload(&m, args[1:], file, c.InOrStdin()); err != nil {
 			return err
 		}
@@ -103,7 +103,7 @@ The table truncates long payloads. Use -o json for full payloads and all propert
 	c.Flags().IntVarP(&partition, "partition", "p", 0, "show only this partition `number` (default: all partitions, in order)")
 	c.Flags().Uint64Var(&offset, "offset", 0, "start at this `offset`")
 	c.Flags().IntVarP(&count, "count", "n", 10, "maximum number of messages to show (0 means all)")
-	return q.bind(c, func(args []string) error {
+	return q.bindQueue(c, func(args []string) error {
 		name := args[0]
 		var s admin.Queue
 		if err := q.callQueue(http.MethodGet, name, queuePath(name), nil, &s); err != nil {

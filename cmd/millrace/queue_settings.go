@@ -69,7 +69,7 @@ setting shows no default, its built-in default is 0, false or empty.`,
   millrace queue create audit --retention log --max-age 30d --capture 'orders/#' --capture 'payments/#'`,
 	}
 	s.addFlags(c.Flags(), true)
-	return q.bind(c, func(args []string) error {
+	return q.bindQueue(c, func(args []string) error {
 		var made admin.Queue
 		if err := q.callQueue(http.MethodPost, args[0], queuesPath, map[string]any{"name": args[0], "settings": &s}, &made); err != nil {
 			return err
@@ -102,7 +102,7 @@ when the node restarts.`,
 		Example: "  millrace queue set orders --max-depth 1000000 --overflow drop_oldest\n  millrace queue set audit --capture ''   # stop capturing topics",
 	}
 	s.addFlags(c.Flags(), false)
-	return q.bind(c, func(args []string) error {
+	return q.bindQueue(c, func(args []string) error {
 		if len(s.given) == 0 {
 			return fmt.Errorf("queue %s: nothing to set; pass at least one setting flag (see --help)", args[0])
 		}
@@ -124,7 +124,7 @@ type queueDetail struct {
 
 func queueShowCommand() *cobra.Command {
 	var q adminCommand
-	return q.bind(&cobra.Command{
+	return q.bindQueue(&cobra.Command{
 		Use: "show NAME", Short: "Show the settings, partitions and consumer groups of a queue", Args: argRange(1, 1),
 		Example: "  millrace queue show orders\n  millrace queue show orders -o json | jq .settings",
 	}, func(args []string) error {

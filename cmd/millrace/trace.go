@@ -23,7 +23,7 @@ func traceCommand() *cobra.Command {
 		duration time.Duration
 		node     string
 	)
-	c := q.bind(&cobra.Command{
+	c := q.bindWithTenant(&cobra.Command{
 		Use:   "trace [CLIENT|ADDRESS] [TOPIC]",
 		Short: "Trace live events for a client, topic or IP address",
 		Long: `Stream the decisions that a running node or cluster makes for a client, topic or IP address:
@@ -52,11 +52,18 @@ Tracing has negligible overhead. It stops after --for, or when you press Ctrl-C.
 				query.Client = word
 			}
 		}
+		query.Client, query.Topic = globalClient(q.tenant, query.Client), globalFilter(q.tenant, query.Topic)
+		if query == (admin.TraceQuery{}) && q.tenant != "" {
+			query.Topic = q.tenant.Filter("#")
+		}
 		if query == (admin.TraceQuery{}) {
 			return errors.New("nothing to trace: specify a client ID, an IP address or --topic")
 		}
 		if duration < time.Second || duration > time.Hour {
 			return fmt.Errorf("invalid --for %s: must be between 1s and 1h", config.FormatDuration(duration))
+		}
+		if err := q.checkTracedClient(query.Client); err != nil {
+			return err
 		}
 		return q.trace(admin.NewTrace{TraceQuery: query, Node: node, Duration: config.FormatDuration(duration)})
 	})
@@ -67,6 +74,19 @@ Tracing has negligible overhead. It stops after --for, or when you press Ctrl-C.
 	f.StringVar(&node, "node", "", "trace only on this `node` (default: all nodes)")
 	durationVar(f, &duration, "for", "", 5*time.Minute, "stop tracing after this duration (maximum 1h)")
 	return c
+}
+
+// checkTracedClient warns if a client ID, which may be empty, exists only in tenants. That is no
+// error, because a client outside them may be about to connect.
+func (a *adminCommand) checkTracedClient(id string) error {
+	if id == "" || a.tenant != "" {
+		return a.checkTenantExists()
+	}
+	err := a.call(a.ctx, http.MethodGet, admin.PathOf(clientsPath, id), nil, nil)
+	if f, ok := errors.AsType[*apiError](err); ok && f.Code == "in_tenant" {
+		fmt.Fprintln(a.errs, "warning:", f.Message)
+	}
+	return nil
 }
 
 // trace starts a trace on the node, prints its records until it ends, and then deletes it.
@@ -103,7 +123,9 @@ func (a *adminCommand) trace(n admin.NewTrace) error {
 			fmt.Fprintf(a.out, "skipped %d events that arrived too fast to read\n", r.Skipped)
 		}
 		for i := range r.Items {
-			if err := a.printResult(&r.Items[i], "%s", formatTraceRecord(&r.Items[i])); err != nil {
+			record := &r.Items[i]
+			record.Client, record.Topic = a.localName(record.Client), a.localName(record.Topic)
+			if err := a.printResult(record, "%s", formatTraceRecord(record)); err != nil {
 				return err
 			}
 		}

@@ -33,7 +33,7 @@ func (h *httpAuth) tryCached(p *ClientIdentity, password []byte) (a loginVerdict
 func (h *httpAuth) authenticate(ctx context.Context, p *ClientIdentity, password []byte) (loginVerdict, error) {
 	v := &templateValues{ClientIdentity: new(*p), password: password}
 	key := h.keyOf(0, append(slices.Clip(h.placeholders), usernameSlot), v)
-	a, err := h.ask(ctx, key, p.User, h.ttl, func(ctx context.Context) (any, int, error) {
+	a, err := h.ask(ctx, key, p.User, p.ShareKey(), h.ttl, func(ctx context.Context) (any, int, error) {
 		r, err := h.requestLogin(ctx, v)
 		if err != nil {
 			return nil, 0, err

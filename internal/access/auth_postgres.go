@@ -47,11 +47,11 @@ func (a *postgresAuth) authenticate(ctx context.Context, p *ClientIdentity, pass
 		u, err := a.readUser(ctx, v)
 		return u, 2, err
 	}
-	found, err := a.ask(ctx, key, p.User, a.ttl, read)
+	found, err := a.ask(ctx, key, p.User, p.ShareKey(), a.ttl, read)
 	if err == nil {
 		// An invalidation uses the name in the row, which can differ from the client's.
 		if u := found.value.(*databaseUser); u != nil && u.Name != "" && found.generation < a.cache.oldestValid(u.Name) {
-			found, err = a.ask(ctx, key, u.Name, a.ttl, read)
+			found, err = a.ask(ctx, key, u.Name, p.ShareKey(), a.ttl, read)
 		}
 	}
 	if err != nil || found.value.(*databaseUser) == nil {

@@ -262,9 +262,9 @@ func (aut *Authenticator) newMethod(name string, w *loginMethods, users bool) (m
 		}
 		return w.tokens, err
 	case name == "postgresql" && w.database != nil && w.database.users != nil:
-		return &postgresAuth{w.database, aut, w.o.Cache.LoginTTL, fairshare.NewSemaphore(max(maxCalls, cap(w.database.slots)))}, nil
+		return &postgresAuth{w.database, aut, w.o.Cache.LoginTTL, fairshare.NewSemaphore(max(maxCalls, w.database.concurrency))}, nil
 	case name == "http" && w.service != nil:
-		return &httpAuth{w.service, w.o.Cache.LoginTTL, fairshare.NewSemaphore(cap(w.service.slots)), w.o.Anonymous == AnonymousEverybody}, nil
+		return &httpAuth{w.service, w.o.Cache.LoginTTL, fairshare.NewSemaphore(w.service.concurrency), w.o.Anonymous == AnonymousEverybody}, nil
 	case !slices.Contains(DefaultOrder(), name):
 		return nil, fmt.Errorf("access.order: unknown authentication method %q: expected one of %s", name, strings.Join(DefaultOrder(), ", "))
 	}

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"hash/maphash"
 	"log/slog"
+	"net/netip"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -16,6 +17,7 @@ import (
 
 	"golang.org/x/sync/singleflight"
 
+	"github.com/millrace-mq/millrace/internal/platform/fairshare"
 	"github.com/millrace-mq/millrace/internal/platform/wire"
 )
 
@@ -127,8 +129,10 @@ type remote struct {
 	salt    string // keeps its keys apart from those of other sources and earlier settings
 	cache   *answerCache
 	timeout time.Duration
-	slots   chan struct{}
-	flights singleflight.Group
+	// slots serves the tenants in turn, and the addresses of clients whose tenant is not known.
+	slots       *fairshare.Semaphore
+	concurrency int
+	flights     singleflight.Group
 
 	requests, failures atomic.Uint64
 	lastFailure        atomic.Pointer[remoteFailure]
@@ -157,7 +161,7 @@ const (
 )
 
 func newRemote(setting string, cache *answerCache, concurrency int, timeout time.Duration) *remote {
-	return &remote{setting: setting, salt: rand.Text(), cache: cache, timeout: timeout, slots: make(chan struct{}, concurrency)}
+	return &remote{setting: setting, salt: rand.Text(), cache: cache, timeout: timeout, slots: fairshare.NewSemaphore(concurrency), concurrency: concurrency}
 }
 
 // keyOf returns the key of the request of the given kind that contains the placeholders.
@@ -173,12 +177,13 @@ func (r *remote) keyOf(kind byte, slots []slot, v *templateValues) requestKey {
 type requestFunc func(context.Context) (value any, weight int, err error)
 
 // ask returns a cached answer, joins an identical request, or starts one. It blocks until ctx is
-// done, and at most for maxSlotWait plus the source's timeout. Outages are not cached.
-func (r *remote) ask(ctx context.Context, key requestKey, user string, ttl time.Duration, request requestFunc) (*answer, error) {
+// done, and at most for maxSlotWait plus the source's timeout. Outages are not cached. from is the
+// result of ClientIdentity.ShareKey.
+func (r *remote) ask(ctx context.Context, key requestKey, user string, from netip.Addr, ttl time.Duration, request requestFunc) (*answer, error) {
 	// A request that began before the user's last invalidation must not be joined.
 	flight := binary.AppendUvarint(key[:], uint64(r.cache.oldestValid(user)))
 	select {
-	case result := <-r.flights.DoChan(string(flight), func() (any, error) { return r.perform(key, user, ttl, request) }):
+	case result := <-r.flights.DoChan(string(flight), func() (any, error) { return r.perform(key, user, from, ttl, request) }):
 		a := result.Val.(*answer)
 		if a != nil && a.fault != nil {
 			return nil, a.fault
@@ -189,15 +194,16 @@ func (r *remote) ask(ctx context.Context, key requestKey, user string, ttl time.
 	}
 }
 
-func (r *remote) perform(key requestKey, user string, ttl time.Duration, request requestFunc) (a *answer, err error) {
+func (r *remote) perform(key requestKey, user string, from netip.Addr, ttl time.Duration, request requestFunc) (a *answer, err error) {
 	a = r.cache.get(key, user)
 	if a != nil {
 		return a, nil
 	}
-	select {
-	case r.slots <- struct{}{}:
-	case <-time.After(maxSlotWait):
-		return nil, fmt.Errorf("%s: too many requests in progress (see max_concurrency): %w", r.setting, context.DeadlineExceeded)
+	waiting, cancelWait := context.WithTimeout(context.Background(), maxSlotWait)
+	defer cancelWait()
+	slot, err := r.slots.Acquire(waiting, from, fairshare.Continuing)
+	if err != nil {
+		return nil, fmt.Errorf("%s: too many requests in progress (see max_concurrency): %w", r.setting, err)
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), r.timeout)
 	defer cancel()
@@ -212,10 +218,10 @@ func (r *remote) perform(key requestKey, user string, ttl time.Duration, request
 		r.lastFailure.Store(&remoteFailure{time.Now(), err})
 	}
 	if err != nil && !isFault {
-		time.AfterFunc(failurePause, func() { <-r.slots })
+		time.AfterFunc(failurePause, slot.Release)
 		return nil, fmt.Errorf("%s: %w", r.setting, err)
 	}
-	<-r.slots
+	slot.Release()
 	if isFault {
 		a.fault, a.weight = fmt.Errorf("%s: %w", r.setting, err), 1
 		ttl = min(ttl, faultLifetime)
@@ -244,4 +250,14 @@ func (aut *Authenticator) SourceStatus() (all []SourceStatus) {
 		all = append(all, s)
 	}
 	return all
+}
+
+// ShareKey returns the key by which a fairshare.Semaphore divides its slots among clients: the
+// client's tenant or, if that is not known, its address.
+func (p *ClientIdentity) ShareKey() netip.Addr {
+	if p.Tenant == "" {
+		return fairshare.Origin(p.Remote)
+	}
+	sum := sha256.Sum256([]byte(p.Tenant))
+	return netip.AddrFrom16([16]byte(sum[:16]))
 }

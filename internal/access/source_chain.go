@@ -196,7 +196,7 @@ func (e *evaluation) obtain(from *remote, key requestKey, request requestFunc) *
 	if a == nil && e.ctx == nil {
 		e.failure = errNotCached
 	} else if a == nil {
-		a, e.failure = from.ask(e.ctx, key, e.identity.User, e.settings.o.Cache.TTL, request)
+		a, e.failure = from.ask(e.ctx, key, e.identity.User, e.identity.ShareKey(), e.settings.o.Cache.TTL, request)
 	}
 	if a != nil {
 		e.lifetime = min(e.lifetime, time.Until(a.expires))

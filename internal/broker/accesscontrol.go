@@ -10,9 +10,11 @@ import (
 	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/access/ban"
 	"github.com/millrace-mq/millrace/internal/access/quota"
+	"github.com/millrace-mq/millrace/internal/broker/insight"
 	"github.com/millrace-mq/millrace/internal/broker/proxy"
 	"github.com/millrace-mq/millrace/internal/platform/fairshare"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -232,7 +234,9 @@ func (c *Connection) noteRevocation(refusal error) (code mqtt.ReasonCode, reason
 		code = mqtt.NotAuthorized // likewise
 	}
 	c.Log(slog.LevelInfo, "client disconnected: login is no longer valid", "detail", reason)
-	c.end = session.Kicked
+	key := insight.RefusalKey{Client: c.clientID(), What: insight.AccessRevoked, Code: code}
+	c.b.refusals.Record(c.conn.RemoteAddr(), key, "", denialDetail(refusal), false, c.b.instant())
+	c.end = session.Revoked
 	return code, reason
 }
 
@@ -344,6 +348,14 @@ func (ac *AccessControl) limitsOf(who *ClientIdentity, id string) *session.Limit
 // QuotaHitCounts returns how often each quota limit was reached, keyed by quota name and limit
 // name.
 func (ac *AccessControl) QuotaHitCounts() map[[2]string]uint64 { return ac.b.o.Quotas.HitCounts() }
+
+// Quotas returns the quotas in effect. The result may be nil.
+func (ac *AccessControl) Quotas() *quota.Quotas { return ac.b.o.Quotas }
+
+// ChargeTenant is like quota.Quotas.ChargeTenant at the current time.
+func (ac *AccessControl) ChargeTenant(t tenant.ID, size int) bool {
+	return ac.b.o.Quotas.ChargeTenant(t, size, ac.b.awake())
+}
 
 // QuotaUsage returns the current usage of the quotas, in no particular order.
 func (ac *AccessControl) QuotaUsage() []quota.AccountUsage { return ac.b.o.Quotas.Usage(ac.b.awake()) }

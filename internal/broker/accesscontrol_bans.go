@@ -5,6 +5,7 @@ import (
 	"net/netip"
 
 	"github.com/millrace-mq/millrace/internal/access/ban"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 )
 
 // banList holds the bans in effect and their purges. It is immutable.
@@ -43,11 +44,29 @@ func (ac *AccessControl) SetBans(all []ban.Ban) {
 			}
 		}, l.index.HasClientID)
 	}
+	if tenants := l.index.NewTenants(old.index); len(tenants) > 0 {
+		ac.recheckTenants(tenants)
+	}
 	if purges {
 		ac.purgeRetained()
 		ac.purgeSessions()
 		ac.awaitPurge()
 	}
+}
+
+// recheckTenants is like RecheckRights for the clients of some tenants.
+func (ac *AccessControl) recheckTenants(tenants map[tenant.ID]bool) {
+	includes := func(clientID string) bool {
+		t, _ := tenant.Split(clientID)
+		return tenants[t]
+	}
+	ac.recheck(func(visit func(*Client)) {
+		ac.b.clients.each(func(c *Client) {
+			if tenants[c.tenant()] {
+				visit(c)
+			}
+		})
+	}, includes)
 }
 
 // SetFlappingLimit replaces the limit, and ends the refusals by user and address. It is safe for

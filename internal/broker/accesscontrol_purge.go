@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/access/ban"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 )
 
@@ -32,6 +33,7 @@ type purgeList struct {
 	// senders is like clients, keyed by session.SenderOf. It identifies the messages of anonymous
 	// clients, which have no author.
 	senders  map[uint64]purgeMatch
+	tenants  map[tenant.ID]purgeMatch
 	networks map[netip.Prefix]purgeMatch
 	lengths  []int // distinct prefix lengths in networks
 
@@ -56,7 +58,7 @@ func (m purgeMatch) merge(other purgeMatch) purgeMatch {
 func newPurgeList(all []ban.Ban) *purgeList {
 	l := &purgeList{
 		clients: map[string]purgeMatch{}, users: map[string]purgeMatch{}, senders: map[uint64]purgeMatch{},
-		networks: map[netip.Prefix]purgeMatch{}, authors: map[string]purgeMatch{},
+		tenants: map[tenant.ID]purgeMatch{}, networks: map[netip.Prefix]purgeMatch{}, authors: map[string]purgeMatch{},
 	}
 	for _, entry := range all {
 		m := purgeMatch{found: true, number: entry.PurgeNumber}
@@ -69,6 +71,8 @@ func newPurgeList(all []ban.Ban) *purgeList {
 			l.clients[entry.Client], l.senders[session.SenderOf(entry.Client)] = m, m
 		case entry.User != "":
 			l.users[entry.User] = m
+		case entry.Tenant != "":
+			l.tenants[entry.Tenant] = m
 		default:
 			l.networks[entry.Network] = m
 			if !slices.Contains(l.lengths, entry.Network.Bits()) {
@@ -77,7 +81,7 @@ func newPurgeList(all []ban.Ban) *purgeList {
 		}
 		l.latest = max(l.latest, entry.PurgeNumber)
 	}
-	if len(l.clients)+len(l.users)+len(l.networks) == 0 {
+	if len(l.clients)+len(l.users)+len(l.tenants)+len(l.networks) == 0 {
 		return nil
 	}
 	l.mark = message.PurgeMark(l.latest)
@@ -96,7 +100,8 @@ func (l *purgeList) match(b *Broker, identity string, sender uint64) purgeMatch 
 		return m
 	}
 	if id, user, address := access.DescribeAuthor(identity); !b.isOwnClient(id) {
-		m = l.clients[id].merge(l.users[user])
+		t, _ := tenant.Split(id)
+		m = l.clients[id].merge(l.users[user]).merge(l.tenants[t])
 		for _, bits := range l.lengths {
 			if network, err := address.Prefix(bits); err == nil && address.IsValid() {
 				m = m.merge(l.networks[network])

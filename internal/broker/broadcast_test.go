@@ -187,7 +187,7 @@ func TestBurstsAreReclaimedFirst(t *testing.T) {
 	}
 	fill("large", 11, 64<<10)
 	fill("burst", 31, 8<<10)
-	r.reclaim(1)
+	r.reclaim(1, false)
 	for _, id := range []string{"large", "burst"} {
 		c := r.clients.find(id)
 		c.mu.Lock()

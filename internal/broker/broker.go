@@ -132,6 +132,7 @@ type Broker struct {
 	Directory Directory
 	Importer  Importer
 	Overload  Overload
+	Tenants   Tenants
 	Presence  *status.Tracker
 
 	o       Options
@@ -184,7 +185,6 @@ type Broker struct {
 	relayed atomic.Int64
 
 	membership membershipLease
-	tenants    tenantCounters
 }
 
 // New returns a broker that runs on the event loops of poller. Call Start to start its background
@@ -205,7 +205,8 @@ func New(o Options, poller *netpoll.Poller) *Broker {
 	b.forwarder = proxy.NewForwarder(b.loops, b.Overload.pacer, proxyHost{b})
 	b.drops = drop.NewReporter((*dropObserver)(b))
 	b.history.fetcher = replay.NewFetcher(b.clock)
-	b.tenants.index = map[string]int{}
+	b.Tenants.init(b)
+	poller.OnFailedHandshake(b.recordFailedHandshake)
 	b.expiry = clock.NewTimer(b.awake, b.onExpiry)
 	b.Presence = status.New(status.Options{Enabled: o.Presence.Enabled, Node: o.Node}, statusBroker{b})
 	if o.MemoryLimit > 0 {

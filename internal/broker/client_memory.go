@@ -3,12 +3,14 @@ package broker
 import (
 	"cmp"
 	"log/slog"
+	"maps"
 	"runtime"
 	"slices"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/platform/memory"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -27,31 +29,40 @@ const (
 	maxLoggedReclaims = 5
 	// reclaimBackoff is the pause after a reclaim pass that found no client to reclaim memory from.
 	reclaimBackoff = 10 * time.Second
+	// sessionBytes is the estimated memory use of an idle session and its connection.
+	sessionBytes = 1 << 10
 )
 
 // watchMemory checks the heap size after each garbage collection and reclaims memory from clients
 // if the heap is too large. watchMemory returns when stop is closed.
 func (b *Broker) watchMemory(stop <-chan struct{}) {
 	collected := memory.Collections(stop)
+	limit := b.o.MemoryLimit
 	var next time.Time
-	for {
+	for wasCritical := false; ; {
 		select {
 		case <-stop:
 			return
 		case <-collected:
 		}
-		excess := b.o.MemoryInUse() - b.o.MemoryLimit/4*3
+		inUse := b.o.MemoryInUse()
+		excess, isCritical := inUse-limit/4*3, inUse > limit/8*7
 		b.memoryPressure.Store(excess > 0)
 		b.burstMemory.Store(-excess / 2) // the other half is for the messages themselves
-		if excess <= 0 || time.Now().Before(next) {
+		// Retained messages stop growing before they would cause any drop.
+		b.Tenants.retainedBudget.Store(b.Tenants.retainedMemory() - excess - limit/16)
+		if excess <= -limit/16 {
+			b.Tenants.heaviest.Store(nil)
+		}
+		if excess <= 0 || time.Now().Before(next) && isCritical == wasCritical {
 			continue
 		}
-		if b.reclaim(excess+b.o.MemoryLimit/16) > 0 {
+		if b.reclaim(excess+limit/16, isCritical) > 0 {
 			runtime.GC() // a finished collection triggers the next heap check
 			continue
 		}
-		next = time.Now().Add(reclaimBackoff)
-		b.o.Log.Warn("memory usage is high, but no single client uses enough memory to be worth reclaiming", "in_use", b.o.MemoryInUse(), "limit", b.o.MemoryLimit)
+		next, wasCritical = time.Now().Add(reclaimBackoff), isCritical
+		b.o.Log.Warn("memory usage is high, but no single client uses enough memory to be worth reclaiming", "in_use", inUse, "limit", limit)
 	}
 }
 
@@ -74,20 +85,76 @@ type memoryUse struct {
 	c     *Client
 	parts [5]int // bytes per category, in the order of memoryUseNames
 	total int
+	// offlineFilters is the memory of an offline client's subscriptions, which cannot be reclaimed.
+	offlineFilters int
 }
+
+// queuedPart is the index of the queued messages in memoryUse.parts.
+const queuedPart = 3
 
 var memoryUseNames = [...]string{"outbound buffer", "partial inbound packet", "unacknowledged messages", "queued messages", "subscriptions"}
 
-// reclaim frees memory from the clients that use the most, by dropping their queued messages or
-// disconnecting them. The argument is the approximate number of bytes to free. reclaim returns the
-// number of clients affected.
-func (b *Broker) reclaim(excess int64) (paid int) {
-	var all []memoryUse
+// tenantMemory is the memory used by one tenant, or by the clients outside all tenants.
+type tenantMemory struct {
+	tenant tenant.ID
+	total  int64       // bytes, including retained messages and idle sessions
+	large  []memoryUse // clients with at least minReclaimBytes
+	small  []memoryUse // the queued messages of a tenant's other clients
+}
+
+// measureMemory returns the memory use of the tenants, heaviest first. The result is never empty.
+func (b *Broker) measureMemory() []*tenantMemory {
+	all := map[tenant.ID]*tenantMemory{}
+	of := func(t tenant.ID) *tenantMemory {
+		if all[t] == nil {
+			all[t] = &tenantMemory{tenant: t, total: memoryOf(b.Retained.store.UsageOf(t))}
+		}
+		return all[t]
+	}
+	of("")
+	for t := range b.Retained.store.UsageByTenant() {
+		of(t)
+	}
 	b.clients.each(func(c *Client) {
-		if h := memoryUseOf(c); h.total >= minReclaimBytes {
-			all = append(all, h)
+		m, use := of(c.tenant()), memoryUseOf(c)
+		m.total += int64(sessionBytes + use.total + use.offlineFilters)
+		queued := use.parts[queuedPart]
+		switch {
+		case use.total >= minReclaimBytes:
+			m.large = append(m.large, use)
+		case queued > 0 && m.tenant != "":
+			m.small = append(m.small, memoryUse{c: c, parts: [5]int{queuedPart: queued}, total: queued})
 		}
 	})
+	return slices.SortedFunc(maps.Values(all), func(x, y *tenantMemory) int {
+		return cmp.Or(cmp.Compare(y.total, x.total), cmp.Compare(x.tenant, y.tenant))
+	})
+}
+
+// reclaim frees about excess bytes from the tenant that uses the most, and keeps that tenant from
+// growing. If it has nothing to reclaim, the next tenant is affected only if isCritical is true.
+// reclaim returns the number of clients affected.
+func (b *Broker) reclaim(excess int64, isCritical bool) (paid int) {
+	tenants := b.measureMemory()
+	heaviest := tenants[0]
+	if !b.Tenants.isHeaviest(heaviest.tenant) && heaviest.tenant != "" {
+		b.o.Log.Warn("memory usage is high; refusing new sessions, subscriptions and retained messages of a tenant", "tenant", heaviest.tenant, "bytes", heaviest.total)
+	}
+	b.Tenants.heaviest.Store(new(heaviest.tenant))
+	for _, m := range tenants {
+		if m.total >= b.o.MemoryLimit/16 { // many small queues can add up
+			m.large = append(m.large, m.small...)
+		}
+		if len(m.large) > 0 || !isCritical {
+			return b.reclaimFrom(m.large, excess)
+		}
+	}
+	return 0
+}
+
+// reclaimFrom implements reclaim. It drops the queued messages of the clients that use the most, or
+// disconnects those clients.
+func (b *Broker) reclaimFrom(all []memoryUse, excess int64) (paid int) {
 	slices.SortFunc(all, func(x, y memoryUse) int { return cmp.Compare(y.total, x.total) })
 	paid = b.shedBursts(all, excess)
 	if paid > 0 {
@@ -149,11 +216,12 @@ func memoryUseOf(c *Client) memoryUse {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	waiting, inflight := c.sess.Footprint()
+	filters := c.sess.FilterBytes() + c.sess.Subscriptions()*subscriptionBytes
 	if connection := c.activeConn; connection != nil {
-		filters := c.sess.FilterBytes() + c.sess.Subscriptions()*subscriptionBytes
 		h.parts = [5]int{connection.conn.Backlog() + c.rewindBytes(), connection.conn.InputBufferSize(), inflight, waiting, filters}
 	} else {
-		h.parts[3] = waiting // only queued messages can be reclaimed from an offline client
+		h.parts[queuedPart] = waiting // nothing else can be reclaimed from an offline client
+		h.offlineFilters = filters
 	}
 	for _, n := range h.parts {
 		h.total += n

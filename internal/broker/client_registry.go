@@ -20,6 +20,9 @@ const (
 type clientRegistry struct {
 	seed   maphash.Seed
 	shards [registryShards]clientRegistryShard
+	// onChange is called with 1 for each added client, and with -1 for each removed one. It may
+	// acquire only leaf locks.
+	onChange func(c *Client, delta int64)
 }
 
 type clientRegistryShard struct {
@@ -34,7 +37,7 @@ type clientRegistryShard struct {
 }
 
 func newClientRegistry() *clientRegistry {
-	return &clientRegistry{seed: maphash.MakeSeed()}
+	return &clientRegistry{seed: maphash.MakeSeed(), onChange: func(*Client, int64) {}}
 }
 
 // shard returns the registry shard for a client identifier, and the hash to use in that shard's
@@ -61,6 +64,7 @@ func (r *clientRegistry) findOrCreate(id string, create func() *Client) (c *Clie
 	c = create()
 	s.mu.clients.add(c, h, r.hash)
 	s.updateOrder(c, true)
+	r.onChange(c, 1)
 	return c, false
 }
 
@@ -86,6 +90,7 @@ func (r *clientRegistry) remove(c *Client, shouldRemove func(*Client) bool) bool
 	c.setFlag(dead, true)
 	s.mu.clients.remove(c, h, r.hash)
 	s.updateOrder(c, false)
+	r.onChange(c, -1)
 	return true
 }
 

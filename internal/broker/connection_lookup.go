@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/topic"
@@ -153,6 +154,7 @@ const (
 // sourceLookup fetches the answers that one connection waits for, one at a time.
 type sourceLookup struct {
 	c         *Connection
+	tenant    tenant.ID
 	sources   *access.SourceRights
 	abandoned atomic.Bool   // the connection has closed
 	preempted atomic.Bool   // a review must come first; the packet is read again afterwards
@@ -172,6 +174,7 @@ type sourceLookup struct {
 // other lookup.
 func (c *Connection) beginLookup(sources *access.SourceRights, ops []access.Operation, resume func(*Worker)) {
 	l := &sourceLookup{c: c, sources: sources, ops: ops, deadline: time.Now().Add(lookupTimeout), resume: resume}
+	l.tenant = c.quotaIdentity("").Tenant
 	c.ensureRare().lookup, l.ownsPause = l, c.state == connLive && c.PauseReading(StopAnswer)
 	c.b.Access.lookups.add(l)
 }
@@ -229,11 +232,18 @@ func (l *sourceLookup) RunTask(t *netpoll.Turn) {
 	}
 }
 
-// lookupQueue runs lookups in the order of their arrival. It holds at most one per connection.
+// lookupQueue runs the lookups of each tenant in the order of their arrival. It holds at most one
+// per connection.
 type lookupQueue struct {
 	reviews atomic.Int64 // see AccessControl.PendingReviews
 
-	mu      sync.Mutex
+	mu       sync.Mutex
+	byTenant map[tenant.ID]*tenantLookups // the tenants that have a worker
+	workers  int
+}
+
+// tenantLookups holds the lookups of one tenant, or of the clients outside all tenants.
+type tenantLookups struct {
 	waiting []*sourceLookup
 	workers int
 }
@@ -241,26 +251,42 @@ type lookupQueue struct {
 func (q *lookupQueue) add(l *sourceLookup) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.workers == maxLookupWorkers {
-		q.waiting = append(q.waiting, l)
+	if q.byTenant == nil {
+		q.byTenant = map[tenant.ID]*tenantLookups{}
+	}
+	t := l.tenant
+	own := q.byTenant[t]
+	if own == nil {
+		own = new(tenantLookups)
+		q.byTenant[t] = own
+	}
+	// Each tenant gets its first worker beyond the limit, so that it never waits for another's.
+	if q.workers >= maxLookupWorkers && own.workers > 0 {
+		own.waiting = append(own.waiting, l)
 		return
 	}
 	q.workers++
-	go func() { // exits when no lookup is waiting
-		for ; l != nil; l = q.next() {
+	own.workers++
+	go func() { // exits when no lookup of the tenant is waiting
+		for ; l != nil; l = q.next(t) {
 			l.step()
 		}
 	}()
 }
 
-// next returns the next lookup for a worker, or nil if the worker must exit.
-func (q *lookupQueue) next() (l *sourceLookup) {
+// next returns the next lookup for a worker of a tenant, or nil if the worker must exit.
+func (q *lookupQueue) next(t tenant.ID) (l *sourceLookup) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if len(q.waiting) == 0 {
-		q.waiting, q.workers = nil, q.workers-1
-		return nil
+	own := q.byTenant[t]
+	if len(own.waiting) > 0 {
+		l, own.waiting[0], own.waiting = own.waiting[0], nil, own.waiting[1:]
+		return l
 	}
-	l, q.waiting[0], q.waiting = q.waiting[0], nil, q.waiting[1:]
-	return l
+	q.workers--
+	own.workers--
+	if own.workers == 0 {
+		delete(q.byTenant, t)
+	}
+	return nil
 }

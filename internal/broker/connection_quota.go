@@ -98,7 +98,7 @@ func (c *Connection) QueueCreator(allowAnonymous bool) (by queues.AutoCreator) {
 	by.Name = "user " + c.client.tenant().Qualify(user)
 	if c.rare != nil {
 		if q := c.rare.quota.Quota(); q != nil {
-			by.Max, by.MaxBytes = q.MaxQueues, q.MaxQueueBytes
+			by.Max, by.MaxBytes = q.MaxQueues, c.rare.quota.MaxQueueBytes()
 			if t := c.client.tenant(); t != "" && c.rare.quota.MaxTenantQueues() > 0 {
 				by.Name, by.Max = "tenant "+string(t), c.rare.quota.MaxTenantQueues()
 			}

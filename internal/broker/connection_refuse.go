@@ -1,9 +1,12 @@
 package broker
 
 import (
+	"crypto/tls"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"log/slog"
+	"net"
 	"slices"
 	"strings"
 	"time"
@@ -208,4 +211,19 @@ func redirectConnack(v mqtt.Version, r *session.Redirect) (*mqtt.Connack, bool) 
 		return refusalConnack(v, mqtt.ServerUnavailable, "")
 	}
 	return r.Connack(), true
+}
+
+func (b *Broker) instant() insight.Instant {
+	now, awake := b.clock.At(time.Now())
+	return insight.Instant{Node: now, Awake: awake}
+}
+
+// recordFailedHandshake lists a failed TLS handshake among the refusals of its address.
+func (b *Broker) recordFailedHandshake(peer net.Addr, err error) {
+	subject := ""
+	if e, ok := errors.AsType[*tls.CertificateVerificationError](err); ok && len(e.UnverifiedCertificates) > 0 {
+		leaf := e.UnverifiedCertificates[0]
+		subject = fmt.Sprintf("certificate of %v, issued by %v", leaf.Subject, leaf.Issuer)
+	}
+	b.refusals.Record(peer, insight.RefusalKey{What: insight.HandshakeFailed, Code: mqtt.UnspecifiedError}, subject, err.Error(), false, b.instant())
 }

@@ -143,7 +143,7 @@ func (c *Connection) closeForIDConflict(t *netpoll.Turn) {
 		return
 	}
 	c.Log(slog.LevelInfo, "connection closed: client identifier conflict", "detail", errClientIDInUse.Reason)
-	c.end = session.Kicked
+	c.end = session.Revoked
 	// Send Not authorized (0x87), because Client Identifier not valid (0x85) is not allowed in
 	// DISCONNECT.
 	c.closeWithReason(c.b.worker(t), mqtt.NotAuthorized, errClientIDInUse.Reason, "")

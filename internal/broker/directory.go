@@ -1,18 +1,23 @@
 package broker
 
 import (
+	"cmp"
 	"context"
+	"crypto/x509"
 	"iter"
 	"net"
 	"net/netip"
 	"runtime"
 	"slices"
 	"strings"
+	"time"
 
+	"github.com/millrace-mq/millrace/internal/access/quota"
 	"github.com/millrace-mq/millrace/internal/broker/insight"
 	"github.com/millrace-mq/millrace/internal/history"
 	"github.com/millrace-mq/millrace/internal/platform/fairshare"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/topic"
 )
@@ -45,6 +50,9 @@ type ClientInfo struct {
 	Remote net.Addr // address of the current or last connection; nil if unknown
 	Node   string   // node that served an offline client without a session; otherwise empty
 
+	// Certificate is the verified certificate of the last login on this node, or nil.
+	Certificate *x509.Certificate
+
 	// These fields describe the current connection, if the client has one.
 	Listener  string
 	KeepAlive uint16 // in seconds
@@ -61,15 +69,18 @@ type ClientInfo struct {
 
 // ClientQuery selects clients. A client must match all fields that are set.
 type ClientQuery struct {
-	Prefix     string // prefix of the client identifier
-	ID         string
-	User       string
-	Address    netip.Prefix
-	Filter     string // exact filter of a subscription, as the client sent it
-	Topic      string // topic that one of the client's subscriptions must match
-	Connected  *bool
-	Persistent bool // only clients with a persistent session
-	Waiting    int  // minimum number of queued messages
+	Prefix        string    // prefix of the client identifier
+	LocalPrefix   string    // prefix of the client identifier without its tenant
+	Issuer        string    // part of the issuer of the client's certificate
+	ExpiresBefore time.Time // the client has a certificate that expires before this date
+	ID            string
+	User          string
+	Address       netip.Prefix
+	Filter        string // exact filter of a subscription, as the client sent it
+	Topic         string // topic that one of the client's subscriptions must match
+	Connected     *bool
+	Persistent    bool // only clients with a persistent session
+	Waiting       int  // minimum number of queued messages
 	// If LeftAfter or LeftBefore is not 0, only offline clients match, and their ClientInfo.Since
 	// must be known and within these inclusive bounds.
 	LeftAfter, LeftBefore int64
@@ -78,8 +89,28 @@ type ClientQuery struct {
 // wantsOffline reports whether q selects clients by their time offline.
 func (q *ClientQuery) wantsOffline() bool { return q.LeftAfter != 0 || q.LeftBefore != 0 }
 
-// matchesLastSeen reports whether a client satisfies the query's address and time offline.
-func (q *ClientQuery) matchesLastSeen(i *ClientInfo) bool {
+// matchesCertificate reports whether c, which may be nil, satisfies Issuer and ExpiresBefore.
+func (q *ClientQuery) matchesCertificate(c *x509.Certificate) bool {
+	if c == nil {
+		return q.Issuer == "" && q.ExpiresBefore.IsZero()
+	}
+	return (q.Issuer == "" || strings.Contains(c.Issuer.String(), q.Issuer)) && (q.ExpiresBefore.IsZero() || c.NotAfter.Before(q.ExpiresBefore))
+}
+
+func (q *ClientQuery) matchesLocalID(id string) bool {
+	if q.LocalPrefix == "" {
+		return true
+	}
+	_, local := tenant.Split(id)
+	return strings.HasPrefix(local, q.LocalPrefix)
+}
+
+// matchesInfo reports whether a client satisfies the query's local prefix, certificate, address and
+// time offline.
+func (q *ClientQuery) matchesInfo(i *ClientInfo) bool {
+	if !q.matchesLocalID(i.ID) || !q.matchesCertificate(i.Certificate) {
+		return false
+	}
 	if q.wantsOffline() && (i.Connected || i.Since == 0 || i.Since < q.LeftAfter || q.LeftBefore != 0 && i.Since > q.LeftBefore) {
 		return false
 	}
@@ -224,7 +255,7 @@ func (q *ClientQuery) mayMatch(c *Client) bool {
 			return false
 		}
 	}
-	return (q.Waiting == 0 || c.load() >= q.Waiting) && strings.HasPrefix(c.id(), q.Prefix) && (q.ID == "" || c.id() == q.ID)
+	return (q.Waiting == 0 || c.load() >= q.Waiting) && strings.HasPrefix(c.id(), q.Prefix) && (q.ID == "" || c.id() == q.ID) && q.matchesLocalID(c.id())
 }
 
 // inspect returns the ClientInfo of c and reports whether c matches q.
@@ -241,7 +272,7 @@ func (dir *Directory) inspect(c *Client, q *ClientQuery) (info ClientInfo, ok bo
 	head := c.sess.Head()
 	info = ClientInfo{ID: c.id(), Version: head.Version, Expiry: head.Expiry, Subscriptions: c.sess.Subscriptions()}
 	if who := c.readRare().identity; who != nil {
-		info.User = who.User
+		info.User, info.Certificate = who.User, who.Certificate()
 	}
 	if q.User != "" && info.User != q.User || q.Persistent && info.Expiry == 0 || !hasMatchingSubscription(&c.sess, q) {
 		return info, false
@@ -261,11 +292,11 @@ func (dir *Directory) inspect(c *Client, q *ClientQuery) (info ClientInfo, ok bo
 				info.Remote = net.TCPAddrFromAddrPort(at)
 			}
 		}
-		return info, q.matchesLastSeen(&info)
+		return info, q.matchesInfo(&info)
 	}
 	info.Connected, info.Listener, info.KeepAlive = true, connection.listener, c.sess.KeepAlive()
 	info.Since, info.Remote = c.connectedSince(connection), connection.conn.RemoteAddr()
-	return info, q.matchesLastSeen(&info)
+	return info, q.matchesInfo(&info)
 }
 
 // hasMatchingSubscription reports whether the session's subscriptions satisfy q.Filter and q.Topic.
@@ -336,6 +367,7 @@ type ClientDetail struct {
 	Will          *session.Will // nil if the client has no will message; must not be modified
 	Subscriptions []SubscriptionInfo
 	Messages      []MessageInfo
+	Quota         quota.ClientState
 	WaitingBytes  int // memory used by queued messages
 	// Window is the maximum number of in-flight messages, and MaxWaiting the maximum number of
 	// queued messages. Unacknowledged is a time in milliseconds on the node's clock; the client has
@@ -370,6 +402,7 @@ func (dir *Directory) Client(id string, limit int) *ClientDetail {
 	d := &ClientDetail{ClientInfo: info}
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	d.Quota = dir.b.o.Quotas.StateOf(cmp.Or(c.readRare().identity, &ClientIdentity{ClientID: id, Listener: info.Listener}), dir.b.awake())
 	d.WaitingBytes, _ = c.sess.Footprint()
 	d.Window, d.MaxWaiting, d.Unacknowledged = c.sess.Window(), c.sess.Limits().MaxQueued, c.sess.UnacknowledgedSince()
 	all := c.sess.Snapshot()

@@ -95,7 +95,7 @@ func (dir *Directory) addDeparted(ctx context.Context, list []ClientInfo, q *Cli
 		if len(list)-sessions == limit || sessions == limit && id > list[sessions-1].ID || !strings.HasPrefix(id, q.Prefix) || ctx.Err() != nil {
 			break
 		}
-		if info, ok := dir.inspectDeparted(id); ok && (q.ID == "" || q.ID == id) && (q.User == "" || q.User == info.User) && q.matchesLastSeen(&info) {
+		if info, ok := dir.inspectDeparted(id); ok && (q.ID == "" || q.ID == id) && (q.User == "" || q.User == info.User) && q.matchesInfo(&info) {
 			list = append(list, info)
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/access/ban"
 	"github.com/millrace-mq/millrace/internal/broker/proxy"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -98,6 +99,11 @@ func (h *handshake) takeOver(w *Worker) error {
 		return nil
 	}
 	id := h.id()
+	if t, _ := tenant.Split(id); t != "" && w.b.clients.find(id) == nil {
+		if err := w.b.Tenants.admitSession(t); err != nil {
+			return err
+		}
+	}
 	client, existed := w.b.clients.findOrCreate(id, func() *Client { return h.newClient(id) })
 	h.client, h.isNewClient = client, !existed
 	if !existed {

@@ -190,6 +190,9 @@ func (c *Connection) accept(p *Publication, id uint16, capture QueueCapture) (se
 // is dropped and acknowledged, as [MQTT-3.3.5-2] allows, because it would fail again after a
 // reconnect. Any other error closes the connection.
 func (c *Connection) rejectPublish(w *Worker, packet *mqtt.Publish, t session.AckTicket, err error) error {
+	if c.rare != nil && c.rare.connector && isTenantLimit(err) && len(message.ReadRoutes(w.inbound.Props)) > 0 {
+		err = errRefusedForTenant
+	}
 	answer := RefusedWith(err).Answer
 	if c.isRepeated(packet) && isTemporary(answer.Code) {
 		c.PauseReading(stopLeaving)
@@ -206,7 +209,7 @@ func (c *Connection) rejectPublish(w *Worker, packet *mqtt.Publish, t session.Ac
 	// failure on the connection, so that queues do not store its later messages ahead of the resent
 	// one. Earlier messages are already admitted, and must still be stored. A message that is too
 	// large would never be accepted, so its rejection is not temporary.
-	if c.rare != nil && c.rare.connector && why != message.TooLargeForQueue && why != message.TooLargeToStore {
+	if c.rare != nil && c.rare.connector && !message.IsFinalReason(why) {
 		AckTarget{ticket: t}.withConnection(c).failFrom(t, PublishResult{Answer: answer})
 	}
 	if c.version != mqtt.V5 && denied {

@@ -214,9 +214,13 @@ var publishRefusals = [...]struct {
 	{sessionstore.ErrFull, mqtt.QuotaExceeded, "the disk is full"},
 	{replog.ErrTooLarge, mqtt.QuotaExceeded, message.TooLargeToStore},
 	{sessionstore.ErrRefused, mqtt.ImplementationSpecificError, "the message could not be stored"},
-	{catalog.ErrTooManyMade, mqtt.QuotaExceeded, "the user has reached its quota of automatically created queues"},
+	{catalog.ErrTooManyMade, mqtt.QuotaExceeded, "the user or tenant has reached its quota of automatically created queues"},
 	{sessionstore.ErrTooLarge, mqtt.QuotaExceeded, message.TooLargeToStore},
 	{errTooFast, mqtt.QuotaExceeded, "publish rate quota exceeded; publish more slowly"},
+	{errRetainedQuota, mqtt.QuotaExceeded, "the tenant has reached its quota of retained messages"},
+	{errRetainedShare, mqtt.QuotaExceeded, "the tenant has used its share of the retained message store"},
+	{errRetainedMemory, mqtt.QuotaExceeded, "the server has too little memory for further retained messages"},
+	{errRefusedForTenant, mqtt.QuotaExceeded, message.RefusedForTenant},
 }
 
 var (

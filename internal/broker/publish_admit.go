@@ -80,7 +80,11 @@ func (p *Publication) reserveSpace(capture QueueCapture) (r *reservedSpace, err 
 	}
 	r = new(reservedSpace)
 	if p.m.Retain {
-		if r.retained, err = p.w.b.Retained.store.Reserve(p.m); err != nil {
+		err = p.w.b.Tenants.admitRetained(p.m)
+		if err == nil {
+			r.retained, err = p.w.b.Retained.store.Reserve(p.m)
+		}
+		if err != nil {
 			p.w.Count(RetainedRefused, 1)
 			return nil, err
 		}

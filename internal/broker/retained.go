@@ -208,7 +208,8 @@ func (rm *RetainedMessages) addStatusExpiry(m *message.Message) *message.Message
 		return m
 	}
 	expiry := rm.b.o.Presence.Expiry
-	if rm.store.ExceedsLimits() && (expiry == 0 || expiry > excessStatusExpiry) {
+	isExcess := rm.store.ExceedsLimits() || rm.b.Tenants.isOverRetainedLimits(m)
+	if isExcess && (expiry == 0 || expiry > excessStatusExpiry) {
 		expiry = excessStatusExpiry
 	}
 	if expiry == 0 {

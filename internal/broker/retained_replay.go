@@ -303,7 +303,8 @@ func (r *retainedWalk) deliver(w *Worker, c *Client, m *message.Message) bool {
 	m, release := w.shareIfLarge(c, m, r.opts.QoS)
 	defer release()
 	if d := c.durable; d != nil && min(m.QoS, r.opts.QoS) == 2 {
-		d.beginDelivery(w).waiter = absentWaiter{} // it is sent only once it is stored, also on a low disk
+		// It is sent only once it is stored, also on a low disk.
+		d.beginDelivery(w).waiter = absentWaiter{}
 		defer d.endDelivery()
 	}
 	d := c.sess.Deliver(w.turn.Now(), m, &r.opts, true)

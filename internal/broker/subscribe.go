@@ -129,6 +129,9 @@ func (c *Connection) subscribe(w *Worker, s *subscription, publishProps mqtt.Use
 	if err == nil && rewindOf(s) != nil {
 		err = client.authorizeReplay(rest)
 	}
+	if err == nil {
+		err = w.b.Tenants.admitSubscription(client, s.Filter)
+	}
 	if err != nil {
 		client.mu.Unlock()
 		return c.RefuseFilter(w, s, err), nil
@@ -240,6 +243,7 @@ func (b *Broker) addRoute(s *subscription) {
 		}
 		b.router.Subscribe(filter, s)
 	}
+	b.Tenants.countSubscription(s, 1)
 	b.announceSubscription(s)
 }
 
@@ -284,6 +288,9 @@ func (b *Broker) removeRoute(s *subscription) {
 	} else {
 		found = b.router.Unsubscribe(routingFilter(s.Filter), s)
 		owner(s).abortReplay(s)
+	}
+	if found {
+		b.Tenants.countSubscription(s, -1)
 	}
 	if found && b.peers != nil {
 		b.updatePeerInterest(s, s.Shard, -1)

@@ -130,7 +130,7 @@ const (
 	// OtherTenants is the name under which tenants are counted together once a limit is reached.
 	OtherTenants = "(other)"
 	// maxCountedTenants is the number of tenants that a node counts separately.
-	maxCountedTenants = 10_000
+	maxCountedTenants = 100_000
 )
 
 // tenantCounters holds the usage of the tenants, in the order in which they first connected.
@@ -140,11 +140,17 @@ type tenantCounters struct {
 	index map[string]int
 }
 
-// TenantUsage returns the usage of the tenants, in the order in which they first connected.
-func (b *Broker) TenantUsage() []TenantUsage {
-	b.tenants.mu.Lock()
-	defer b.tenants.mu.Unlock()
-	return slices.Clone(b.tenants.list)
+// Usage returns the usage of the tenants, in the order in which they first connected.
+func (ts *Tenants) Usage() []TenantUsage {
+	ts.traffic.mu.Lock()
+	defer ts.traffic.mu.Unlock()
+	return slices.Clone(ts.traffic.list)
+}
+
+// CountPublish counts a message with a payload of size bytes that has reached a tenant through the
+// admin API.
+func (ts *Tenants) CountPublish(t tenant.ID, size int) {
+	ts.traffic.add([]TenantUsage{{Tenant: string(t), MessagesIn: 1, BytesIn: int64(size)}})
 }
 
 // usageOf returns the record in which to count for a tenant. It is valid until the next call.
@@ -161,23 +167,26 @@ func (w *Worker) usageOf(t tenant.ID) *TenantUsage {
 
 // flushUsage adds the worker's counts to the node's.
 func (w *Worker) flushUsage() {
-	all := &w.b.tenants
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	for i := range w.usage {
-		name := w.usage[i].Tenant
-		at, ok := all.index[name]
-		if !ok && len(all.list) >= maxCountedTenants {
+	w.b.Tenants.traffic.add(w.usage)
+	w.usage = w.usage[:0]
+}
+
+func (c *tenantCounters) add(list []TenantUsage) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for i := range list {
+		name := list[i].Tenant
+		at, ok := c.index[name]
+		if !ok && len(c.list) >= maxCountedTenants {
 			name = OtherTenants
-			at, ok = all.index[name]
+			at, ok = c.index[name]
 		}
 		if !ok {
-			name, at = strings.Clone(name), len(all.list)
-			all.list, all.index[name] = append(all.list, TenantUsage{Tenant: name}), at
+			name, at = strings.Clone(name), len(c.list)
+			c.list, c.index[name] = append(c.list, TenantUsage{Tenant: name}), at
 		}
-		all.list[at].Add(&w.usage[i])
+		c.list[at].Add(&list[i])
 	}
-	w.usage = w.usage[:0]
 }
 
 // countConnected counts a client that has connected (1) or disconnected (-1).

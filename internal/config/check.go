@@ -163,7 +163,9 @@ func (c *Config) checkQuotas(ps *errorCollector) {
 			}
 			general = name
 		}
+		checkQuotaSelectors(ps, key, &q)
 	}
+	c.checkHiddenQuotas(ps)
 }
 
 // IsDefault reports whether q is the default quota, that is, whether it has no selectors such as

@@ -24,6 +24,9 @@ type ConnectorRoute struct {
 	// on. Only a local route can have one. If it is empty, later routes or the dead-letter queue
 	// get those messages.
 	Else string
+	// Retain, if not nil, replaces the retain flag of the messages that a local route publishes to
+	// Topic.
+	Retain *bool
 	// Transform is nil if the route forwards all of its messages unchanged.
 	Transform *RouteTransform
 }

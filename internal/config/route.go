@@ -35,7 +35,7 @@ type RouteTransform struct {
 func (t *RouteTransform) Reshapes() bool { return t != nil && (t.Each != "" || len(t.Columns) > 0) }
 
 // routeKeys lists the keys of a route in mapping form.
-var routeKeys = []string{"from", "to", "where", "each", "columns", "else", "key", "tags", "types"}
+var routeKeys = []string{"from", "to", "where", "each", "columns", "else", "retain", "key", "tags", "types"}
 
 // parseRouteMapping returns the YAML mapping in an item of Connector.Out, or nil if the item is a
 // topic filter.
@@ -287,6 +287,13 @@ func (p *routeParser) parseColumns(n *yaml.Node, setting string) (list []transfo
 	return list
 }
 
+func (p *routeParser) parseBool(n *yaml.Node, setting string) *bool {
+	if n.Value != "true" && n.Value != "false" {
+		p.addError(setting, "must be true or false")
+	}
+	return new(n.Value == "true")
+}
+
 func (p *routeParser) parseMapping(n *yaml.Node) (r ConnectorRoute) {
 	t, before := new(RouteTransform), len(p.ps.all)
 	var tags, types []transform.Column
@@ -298,8 +305,10 @@ func (p *routeParser) parseMapping(n *yaml.Node) (r ConnectorRoute) {
 			p.addError(key, "applies only to connectors with 'format: influx'")
 		case key == "key" && !p.c.Postgres():
 			p.addError(key, "applies only to PostgreSQL connectors")
-		case key == "else" && !p.c.Local():
+		case (key == "else" || key == "retain") && !p.c.Local():
 			p.addError(key, "applies only to local routes, whose connector has 'url: local://'")
+		case key == "retain":
+			r.Retain = p.parseBool(value, key)
 		case texts[key] != nil:
 			*texts[key] = p.parseString(value, key)
 		case lists[key] != nil:

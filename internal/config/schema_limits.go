@@ -171,7 +171,7 @@ type Quota struct {
 	// Tenants that the quota applies to; * matches every tenant.
 	Tenants []string `yaml:"tenants"`
 
-	// Client IDs that the quota applies to.
+	// Client IDs that the quota applies to, as the clients send them: without $tenants/NAME/.
 	Clients []string `yaml:"clients"`
 
 	// Names of the listeners that the quota applies to.
@@ -186,7 +186,7 @@ type Quota struct {
 	// Limits shared by all connections of one user. All anonymous clients count as one user.
 	User UserQuota `yaml:"user"`
 
-	// Limits shared by the clients of one tenant that have this quota.
+	// Limits shared by the clients of one tenant. They apply in addition to a client's own quota.
 	Tenant TenantQuota `yaml:"tenant"`
 
 	// Limits shared by all clients that have this quota.
@@ -268,6 +268,30 @@ type TenantQuota struct {
 	// Maximum number of durable queues that a tenant's clients may auto-create together. It
 	// replaces user.max_queues.
 	MaxQueues int `yaml:"max_queues" min:"0" max:"1000000"`
+
+	// Size limit (max_bytes) of each queue that a tenant's clients auto-create, unless
+	// queues.defaults.max_bytes or user.max_queue_bytes is lower.
+	MaxQueueBytes Size `yaml:"max_queue_bytes" min:"0" max:"1024TiB"`
+
+	// Maximum number of a tenant's retained messages in the cluster, including presence statuses.
+	// Enforced like limits.max_retained_messages.
+	MaxRetainedMessages int `yaml:"max_retained_messages" min:"0" max:"1000000000"`
+
+	// Maximum total size of a tenant's retained messages in the cluster, including presence
+	// statuses. Enforced like limits.max_retained_bytes.
+	MaxRetainedBytes Size `yaml:"max_retained_bytes" min:"0" max:"1TiB"`
+
+	// Maximum number of a tenant's sessions in the cluster, whether their clients are connected or
+	// offline. A client without a session is then refused with Quota exceeded (0x97).
+	MaxSessions int `yaml:"max_sessions" min:"0" max:"1000000000"`
+
+	// Maximum number of subscriptions of all a tenant's sessions in the cluster, except those to
+	// queues. Further ones are rejected with Quota exceeded (0x97).
+	MaxSubscriptions int `yaml:"max_subscriptions" min:"0" max:"1000000000"`
+
+	// Maximum size of the messages that are queued in all a tenant's sessions in the cluster. Above
+	// it, the sessions with the longest queues drop their oldest messages.
+	MaxQueuedBytes Size `yaml:"max_queued_bytes" min:"0" max:"1TiB"`
 }
 
 // SharedQuota holds the settings of a quota's "together" section.

@@ -474,7 +474,7 @@ func (b *inboundBridge) relayFromLocal() error {
 func (b *inboundBridge) handleLocalAck(ack *mqtt.Ack) error {
 	if ack.Code.IsError() && ack.Type != mqtt.PUBCOMP {
 		why := &client.PublishError{Code: ack.Code, Properties: ack.Properties}
-		if isPermanentRejection(ack.Code) || message.RejectedForSize(ack) {
+		if isPermanentRejection(ack.Code) || message.IsRejectedFinally(ack) {
 			return b.handleRejection(&messageRefusedError{why, ack.PacketID})
 		}
 		return fmt.Errorf("the local broker is not accepting messages: %w", why)

@@ -228,6 +228,9 @@ func (b *brokerSink) bufferPublish(m *outgoingMessage, now int64) (taken bool, e
 		h.Expiry = max(1, (m.expires-now+999)/1000)
 	}
 	if b.isLocal {
+		if m.route.Retain != nil && m.failure == "" {
+			h.Retain = *m.route.Retain
+		}
 		if b.props, err = b.w.c.markLocalHop(b.props[:0], m); err != nil {
 			return false, err
 		}
@@ -393,7 +396,7 @@ func (b *brokerSink) handleAck(list []sendResult, head mqtt.Header, body []byte)
 		refused = &client.PublishError{Code: ack.Code, Properties: ack.Properties}
 	}
 	switch {
-	case ack.Code == mqtt.TopicNameInvalid, ack.Code == mqtt.PayloadFormatInvalid, ack.Code == mqtt.NotAuthorized, message.RejectedForSize(ack):
+	case ack.Code == mqtt.TopicNameInvalid, ack.Code == mqtt.PayloadFormatInvalid, ack.Code == mqtt.NotAuthorized, message.IsRejectedFinally(ack):
 		return append(list, sendResult{at: at, err: refused}), nil
 	case ack.Code == mqtt.UnspecifiedError:
 		return list, &messageRefusedError{refused, at}

@@ -200,7 +200,7 @@ func (k *kafkaConsumer) waitForAck() error {
 			return err
 		}
 		why := &client.PublishError{Code: ack.Code, Properties: ack.Properties}
-		if isPermanentRejection(ack.Code) || message.RejectedForSize(&ack) {
+		if isPermanentRejection(ack.Code) || message.IsRejectedFinally(&ack) {
 			return &messageRefusedError{why, 0}
 		}
 		return fmt.Errorf("the local broker is not accepting messages: %w", why)

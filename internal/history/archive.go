@@ -376,7 +376,7 @@ func (a *Archive) search(p *pageBuilder, b *block) error {
 	filter, had := []byte(p.q.Filter), len(p.list)
 	err = b.each(messages, func(i int, time int64, e *blockEntry) {
 		at := MessagePosition{time, b.offset, i}
-		if p.inRange(at) && p.matches(filter, e) && !p.q.isDeleted(time, e.topic) {
+		if p.inRange(at) && p.matches(filter, e) && !p.q.isEntryDeleted(time, e) {
 			m := e.toMessage(at)
 			m.Node, m.Props, m.Payload = b.node, bytes.Clone(m.Props), bytes.Clone(m.Payload)
 			p.list = append(p.list, m)

@@ -9,6 +9,7 @@ import (
 	"github.com/klauspost/compress/s2"
 
 	"github.com/millrace-mq/millrace/internal/platform/wire"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/topic"
 )
 
@@ -17,6 +18,8 @@ import (
 type DeletionMark struct {
 	Filter string `json:"filter"`
 	Until  int64  `json:"until"`
+	// Tenant, if not empty, replaces Filter. It selects a tenant's topics and its clients' events.
+	Tenant tenant.ID `json:"tenant,omitempty"`
 	// All is true if the history was disabled. The mark then applies to all topics and events.
 	All bool `json:"all,omitempty"`
 	// End is set only if All is true. It is the offset after the log's last block at the time the
@@ -29,6 +32,9 @@ type DeletionMark struct {
 
 // covers reports whether the mark applies to a message with the given time and topic.
 func (m *DeletionMark) covers(time int64, name []byte) bool {
+	if m.Tenant != "" {
+		return time < m.Until && m.Tenant.OwnsBytes(name)
+	}
 	return time < m.Until && (m.All || topic.Match([]byte(m.Filter), name))
 }
 
@@ -49,6 +55,12 @@ func (q *Query) isDeleted(time int64, name []byte) bool {
 	return false
 }
 
+// isEntryDeleted is like isDeleted, and also covers the events of a deleted tenant's clients.
+func (q *Query) isEntryDeleted(time int64, e *blockEntry) bool {
+	isOfTenant := func(m DeletionMark) bool { return time < m.Until && m.Tenant.OwnsBytes(e.client) }
+	return q.isDeleted(time, e.topic) || string(e.topic) == EventTopic && slices.ContainsFunc(q.Forgotten, isOfTenant)
+}
+
 // erasedTopic is the topic of the placeholder for an erased message. No wildcard matches this
 // topic.
 var erasedTopic = []byte("$")
@@ -63,7 +75,7 @@ func RedactBlock(block []byte, marks []DeletionMark) []byte {
 	}
 	var q Query
 	for _, m := range marks {
-		if h.first < m.Until && (m.All || h.keys.mayMatch(m.Filter) || h.keys.mayMatch(EventTopic)) {
+		if h.first < m.Until && (m.All || m.Tenant != "" || h.keys.mayMatch(m.Filter) || h.keys.mayMatch(EventTopic)) {
 			q.Forgotten = append(q.Forgotten, m)
 		}
 	}
@@ -109,7 +121,7 @@ func (q *Query) mustErase(time int64, e *blockEntry) bool {
 			return true
 		}
 	}
-	return q.isDeleted(time, e.topic)
+	return q.isEntryDeleted(time, e)
 }
 
 // entryWriter encodes decoded entries again.

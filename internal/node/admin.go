@@ -46,7 +46,7 @@ func (n *Node) serveAdmin(cfg *config.Config) {
 	parts := admin.NodeComponents{
 		Name: n.name, Version: Version, Clock: n.poller.Clock(), Broker: n.broker, Listeners: n.listeners, Queues: n.store.Queues,
 		Replicas: n.Replicas(), Connectors: n.connectors, Past: n.history.Load(), Users: n.access.Authenticator, Routing: n.routing,
-		Zone: cfg.Node.Zone, Bans: n.bans, Monitor: n.newMonitor(), CheckReady: n.CheckReady, ReloadNode: n.reloadFiles,
+		Zone: cfg.Node.Zone, Bans: n.bans, Tenants: n.tenants, Monitor: n.newMonitor(), CheckReady: n.CheckReady, ReloadNode: n.reloadFiles,
 		Settings: func() []config.Setting { return *n.settings.Load() },
 	}
 	parts.Importer = &migration.Importer{Broker: n.broker, Clock: parts.Clock, Users: parts.Users, MemoryLimit: n.memory}
@@ -55,6 +55,8 @@ func (n *Node) serveAdmin(cfg *config.Config) {
 	}
 	n.access.OnRefusal(n.broker.Access.RecheckRights)
 	n.peerRPC.Serve(&parts)
+	n.watchers.Go(func() { parts.MeterTenants(n.watchCtx) })
+	n.watchers.Go(func() { parts.DeleteTenants(n.watchCtx) })
 	if n.admin == nil {
 		return
 	}

@@ -28,6 +28,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/node/bans"
 	"github.com/millrace-mq/millrace/internal/node/historyservice"
 	"github.com/millrace-mq/millrace/internal/node/membership"
+	"github.com/millrace-mq/millrace/internal/node/metering"
 	"github.com/millrace-mq/millrace/internal/node/storage"
 	"github.com/millrace-mq/millrace/internal/node/tickets"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
@@ -180,6 +181,8 @@ type Node struct {
 
 	missedInvalidation int64 // owned by watchAccessChanges; see admin.LastMissedInvalidation
 
+	ledger   *metering.Ledger
+	tenants  *admin.TenantWork
 	bans     *bans.List
 	settings atomic.Pointer[[]config.Setting] // config, for readers that must not wait for a reload
 }
@@ -265,6 +268,9 @@ func (n *Node) start(ctx context.Context, cfg *config.Config, o *options) (err e
 		n.store, err = storage.Open(ctx, n.storageOptions(cfg, o))
 	}
 	if err == nil {
+		err = n.openLedger()
+	}
+	if err == nil {
 		err = n.startAccessSync(ctx, cfg)
 	}
 	if err == nil {
@@ -281,7 +287,7 @@ func (n *Node) start(ctx context.Context, cfg *config.Config, o *options) (err e
 	}
 	n.history.Store(historyservice.Open(past))
 	n.eraser = historyservice.StartEraser(past)
-	n.bans = bans.Open(n.store.Replicas, n.broker, n.poller.Clock(), n.log)
+	n.openBans()
 	n.bans.SetFlappingPolicy(flappingPolicy(cfg))
 	n.broker.Start()
 	n.watchers.Go(n.watchAccessChanges)
@@ -490,6 +496,7 @@ func (n *Node) Stop(ctx context.Context) error {
 		n.watchers.Wait()
 		n.store.Owners().Stop()
 		err := n.broker.Stop(ctx)
+		n.tenants.Save(nil)
 		n.history.Load().Stop()
 		n.eraser.Stop()
 		n.store.Replicas.PrepareShutdown()

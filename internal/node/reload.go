@@ -348,6 +348,7 @@ func (n *Node) watchAccessChanges() {
 // applyDocuments puts the catalog's bans, users, ACL rules and quotas into effect.
 func (n *Node) applyDocuments() {
 	n.bans.Refresh()
+	n.tenants.Wake()
 	if missed := admin.LastMissedInvalidation(n.store.Replicas, n.name); missed != n.missedInvalidation {
 		n.missedInvalidation = missed
 		n.access.Invalidate("")

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/golang-jwt/jwt/v5"
 
@@ -125,7 +126,7 @@ func TestTenantAPIKey(t *testing.T) {
 			t.Errorf("%s: %d %s", line, status, body)
 		}
 	}
-	if _, body := r.request(key.Token, "GET tenants"); !strings.Contains(body, `[{"name":"a","clients":1,"queues":1,"messages_in":2,`) || strings.Contains(body, `"b"`) {
+	if _, body := r.request(key.Token, "GET tenants"); !strings.Contains(body, `[{"name":"a","state":"active","clients":1,"users":1,"keys":1,"queues":1,"messages_in":2,`) || strings.Contains(body, `"b"`) {
 		t.Errorf("tenants: %s", body)
 	}
 	refused := []string{
@@ -233,4 +234,79 @@ func TestAdminLoginWithListenerTenant(t *testing.T) {
 			t.Errorf("tenant %q: status %d", tenant, status)
 		}
 	}
+}
+
+// An operator can see who is left on an old CA, and what happened to a revoked client.
+func TestClientsByCertificate(t *testing.T) {
+	r := newTenantRig(t, nil)
+	r.join(persistentLogin("old", ""), r.issue("old"))
+	r.join(persistentLogin("new", ""), testcert.Issue(r.region, pkix.Name{CommonName: "new"}))
+	for query, want := range map[string]int{"issuer=factory": 1, "issuer=other": 0, "expires_within=1s": 0, "expires_within=876000h": 2} {
+		if _, body := r.request("", "GET clients?"+query); strings.Count(body, `"certificate_expires"`) != want {
+			t.Errorf("%s: got %s, want %d clients", query, body, want)
+		}
+	}
+	anna := r.join(persistentLogin("door", "anna"))
+	r.request("", "DELETE users/anna")
+	anna.Refused(byte(mqtt.NotAuthorized))
+	r.awaitResponse("GET clients?local_id=door", `"reason":"access revoked"`)
+
+	stranger := testcert.Issue(testcert.NewCA("factory"), pkix.Name{CommonName: "stranger"})
+	settings := &tls.Config{InsecureSkipVerify: true, GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &stranger, nil }}
+	c, err := tls.Dial("tcp", r.Addr("tls").String(), settings)
+	if err == nil { // TLS 1.3 fails later
+		defer c.Close()
+	}
+	r.awaitResponse("GET refusals", "TLS handshake failed")
+}
+
+func (r *reviewRig) awaitResponse(line, want string) {
+	r.t.Helper()
+	var body string
+	for range 1000 {
+		_, body = r.request("", line)
+		if strings.Contains(body, want) {
+			return
+		}
+		time.Sleep(10 * time.Millisecond)
+	}
+	r.t.Errorf("%s: got %s, want %s", line, body, want)
+}
+
+func TestSuspensionAppliesToEveryLoginMethod(t *testing.T) {
+	const secret = "a secret of at least thirty-two bytes"
+	token, _ := jwt.NewWithClaims(jwt.SigningMethodHS256, jwt.MapClaims{"sub": "carl"}).SignedString([]byte(secret))
+	r := newTenantRig(t, func(c *config.Config) {
+		l := c.Listeners["tls"]
+		l.Tenant = "a"
+		c.Listeners["tls"], c.Access.JWT.Secret = l, secret
+	})
+	withToken := persistentLogin("token", "jwt")
+	withToken.Password = &token
+	logins := map[string]func() (*wire.Conn, mqtt.ReasonCode){
+		"password": func() (*wire.Conn, mqtt.ReasonCode) { return r.connect(persistentLogin("password", "anna")) },
+		"token":    func() (*wire.Conn, mqtt.ReasonCode) { return r.connect(withToken) },
+		"certificate": func() (*wire.Conn, mqtt.ReasonCode) {
+			return r.connect(wire.Connect{ClientID: "meter"}, r.issue("meter"))
+		},
+		"listener": func() (*wire.Conn, mqtt.ReasonCode) { return r.connect(wire.Connect{Clean: true}) },
+	}
+	expect := func(want mqtt.ReasonCode) (all []*wire.Conn) {
+		for method, login := range logins {
+			c, code := login()
+			if code != want {
+				t.Errorf("%s: got %v, want %v", method, code, want)
+			}
+			all = append(all, c)
+		}
+		return all
+	}
+	connected := expect(mqtt.Success)
+	r.request("", "POST tenants/a/suspend {}")
+	for _, c := range connected {
+		c.Closed()
+	}
+	expect(mqtt.Banned)
+	r.request("", "POST tenants/a/resume")
+	expect(mqtt.Success)
 }

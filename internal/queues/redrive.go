@@ -254,14 +254,9 @@ func (p *Partition) redriveBatch(ctx context.Context, to *Queue, room redriveRoo
 		return full, err
 	}
 	slices.Sort(done)
-	errs := make(replicas.OutcomeChannel, 1)
-	if e := p.log.Propose(partition.AppendRemove(nil, done), true, errs); e != nil {
+	if e := p.remove(ctx, done); e != nil {
 		return full, errors.Join(err, e)
 	}
-	if e := errs.Wait(ctx); e != nil {
-		return full, errors.Join(err, e)
-	}
-	p.Wake()
 	r.Moved += moved
 	r.Dropped += len(done) - moved
 	return full, err

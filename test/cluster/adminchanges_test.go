@@ -40,6 +40,7 @@ var adminChecks = []adminCheck{
 	{"rules", (*adminRig).checkRules, false, []string{"PUT access/rules", "POST reload"}},
 	{"invalidation", (*adminRig).checkInvalidation, false, []string{"POST access/invalidate"}},
 	{"bans", (*adminRig).checkBanAndPurge, false, []string{"PUT bans/{kind}/{value}", "DELETE bans/{kind}/{value}"}},
+	{"tenants", (*adminRig).checkTenants, false, []string{"POST tenants/{tenant}/suspend", "POST tenants/{tenant}/resume", "DELETE tenants/{tenant}"}},
 	{"sessions", (*adminRig).checkSessions, false, []string{"DELETE clients/{client}", "DELETE sessions/{client}"}},
 	{"messages", (*adminRig).checkMessages, false, []string{"POST messages", "DELETE retained", "DELETE history/messages"}},
 	{"traces", (*adminRig).checkTraces, false, []string{"POST traces", "DELETE traces/{trace}"}},
@@ -318,6 +319,22 @@ func (r *adminRig) checkBanAndPurge() {
 	expectClosed(intruder)
 	r.change("DELETE bans/client/intruder", "")
 	r.join(r.other, wire.Connect{ClientID: "intruder", Clean: true})
+}
+
+func (r *adminRig) checkTenants() {
+	r.change("PUT users/tina", `{"password": "secret", "tenant": "acme"}`)
+	key := decodeAs[admin.APIKey](r, r.change("POST keys/portal", `{"role": "viewer", "tenant": "acme"}`))
+	device := r.join(r.other, wire.Connect{ClientID: "meter", Username: new("tina"), Password: new("secret")})
+	device.Publish(wire.Publish{Topic: "open/meter", Payload: "7", QoS: 1, Retain: true})
+	r.change("POST tenants/acme/suspend", "{}")
+	expectClosed(device)
+	r.expectLogin("tina", "secret", false)
+	r.change("POST tenants/acme/resume", "")
+	r.expectLogin("tina", "secret", true)
+	r.change("DELETE tenants/acme?wait=1m", "")
+	r.expectToken(key.Token, http.StatusUnauthorized)
+	r.expect("retained/message?topic=$tenants/acme/open/meter", "not_found")
+	r.expect("tenants/acme", "not_found")
 }
 
 func (r *adminRig) checkSessions() {

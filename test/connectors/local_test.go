@@ -192,3 +192,15 @@ func TestLocalRouteWaitsForFullDestination(t *testing.T) {
 	s.drain(0)
 	other.Quiet()
 }
+
+func TestLocalRouteSetsRetainFlag(t *testing.T) {
+	s := startLocalSite(t, `[{from: birth, to: out/birth, retain: true}, {from: state, to: out/state, retain: false}]`)
+	c := s.subscribe("out/#")
+	for topic, want := range map[string]bool{"birth": true, "state": false} {
+		s.publisher.Publish(wire.Publish{Topic: topic, Payload: "1", QoS: 1, Retain: !want})
+		if p := c.Deliver("out/"+topic, "1"); p.Retain() != want {
+			t.Errorf("got %v, want retain = %v", p, want)
+		}
+	}
+	s.subscribe("out/birth").Deliver("out/birth", "1")
+}

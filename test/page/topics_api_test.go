@@ -144,7 +144,7 @@ func TestPublishByTheAPI(t *testing.T) {
 		{"help", `{"topic": "$SYS/broker/version", "qos": 0}`, 400},
 		{"help", `{"topic": "a", "qos": 3}`, 400},
 		{"help", `{"topic": "a", "properties": {"response_topic": "a/#"}}`, 400},
-		{"help", `{"topic": "plant/config", "payload": "yes", "qos": 2, "properties": {"content_type": "text/plain"}}`, 204},
+		{"help", `{"topic": "plant/config", "payload": "yes", "qos": 2, "properties": {"content_type": "text/plain"}}`, 200},
 	} {
 		r, _ := http.NewRequestWithContext(t.Context(), "POST", s.url+"/api/v1/messages", strings.NewReader(c.body))
 		r.Header.Set("Authorization", "Bearer "+c.token)

@@ -193,5 +193,5 @@ func TestCommandsOfTheTenantsPage(t *testing.T) {
 		"PATH=" + filepath.Dir(program) + ":" + filepath.Dir(need.Program(t, "psql")) + ":" + os.Getenv("PATH"),
 		"DATABASE_URL=" + database.StartPostgres(t).URL(), "MILLRACE_BROKER=" + process.URL(mqtt), "MILLRACE_ADMIN_URL=http://" + admin,
 		"MILLRACE_LISTENERS__MQTT__ADDRESS=" + mqtt, "MILLRACE_ADMIN__ADDRESS=" + admin,
-	}, (*exec.Cmd).Start).runSteps(t, "security/tenants.md", page, 13)
+	}, (*exec.Cmd).Start).runSteps(t, "security/tenants.md", page, 21)
 }

@@ -9,13 +9,15 @@ import (
 	"net/netip"
 	"slices"
 
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// Ban keeps clients from connecting. Exactly one of Client, User and Network is set.
+// Ban keeps clients from connecting. Exactly one of Client, User, Tenant and Network is set.
 type Ban struct {
 	Client  string
 	User    string // an authenticated user name
+	Tenant  tenant.ID
 	Network netip.Prefix
 	Until   int64 // node time at which the ban ends, in milliseconds; 0 means never
 	// Purge deletes the retained messages and the messages queued in sessions that the matching
@@ -33,6 +35,7 @@ type Ban struct {
 type Index struct {
 	clients, users map[string]int64
 	flapping       map[string]bool // the keys of clients whose bans have Flapping set
+	tenants        map[tenant.ID]int64
 	networks       map[netip.Prefix]int64
 	lengths        []int // distinct prefix lengths in networks
 }
@@ -43,6 +46,7 @@ func NewIndex(all []Ban) *Index {
 		return nil
 	}
 	l := &Index{clients: map[string]int64{}, users: map[string]int64{}, networks: map[netip.Prefix]int64{}, flapping: map[string]bool{}}
+	l.tenants = map[tenant.ID]int64{}
 	for _, ban := range all {
 		switch {
 		case ban.Client != "":
@@ -50,6 +54,8 @@ func NewIndex(all []Ban) *Index {
 			l.flapping[ban.Client] = ban.Flapping
 		case ban.User != "":
 			l.users[ban.User] = ban.Until
+		case ban.Tenant != "":
+			l.tenants[ban.Tenant] = ban.Until
 		default:
 			l.networks[ban.Network] = ban.Until
 			if !slices.Contains(l.lengths, ban.Network.Bits()) {
@@ -76,12 +82,14 @@ func isInForce[K comparable](bans map[K]int64, key K, now int64) bool {
 	return ok && (until == 0 || now < until)
 }
 
-// Check returns an error if a ban of the client ID, user or address is in force at the given node
-// time. l may be nil, and the address may be invalid.
+// Check returns an error if a ban of the global client ID, its tenant, the user or the address is
+// in force at the given node time. l may be nil, and the address may be invalid.
 func (l *Index) Check(now int64, id, user string, address netip.Addr) error {
-	switch {
+	switch t, _ := tenant.Split(id); {
 	case l == nil:
 		return nil
+	case isInForce(l.tenants, t, now):
+		return &mqtt.Error{Code: mqtt.Banned, Reason: "the tenant is suspended"}
 	case isInForce(l.clients, id, now) && !l.flapping[id]:
 		return &mqtt.Error{Code: mqtt.Banned, Reason: "the client ID is banned"}
 	case isInForce(l.users, user, now):
@@ -102,6 +110,17 @@ func (l *Index) Check(now int64, id, user string, address netip.Addr) error {
 func (l *Index) Compare(old *Index) (ofClientIDs, ofOthers bool) {
 	old = cmp.Or(old, new(Index))
 	return hasNewEntry(l.clients, old.clients), hasNewEntry(l.users, old.users) || hasNewEntry(l.networks, old.networks)
+}
+
+// NewTenants returns the tenants whose bans are new or changed since old, which may be nil.
+func (l *Index) NewTenants(old *Index) map[tenant.ID]bool {
+	changed := map[tenant.ID]bool{}
+	for t, until := range l.tenants {
+		if before, ok := cmp.Or(old, new(Index)).tenants[t]; !ok || before != until {
+			changed[t] = true
+		}
+	}
+	return changed
 }
 
 // ClientIDs returns the client IDs that have a ban, even one that has ended.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"math"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -134,6 +135,7 @@ func (q *Quotas) Set(list []*Quota) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for _, one := range list {
+		one.Storage.Quota = one.Name
 		if q.hits[one.Name] == nil {
 			q.hits[one.Name] = new(hitCounts)
 		}
@@ -144,18 +146,23 @@ func (q *Quotas) Set(list []*Quota) {
 // Empty reports whether no quotas are configured.
 func (q *Quotas) Empty() bool { return q == nil || len(*q.list.Load()) == 0 }
 
-// For returns the quota that applies to a client, or nil if none does.
-func (q *Quotas) For(p *access.ClientIdentity) *Quota {
+// For returns the quota that applies to a client, or nil if none does. A quota that has only tenant
+// limits applies in addition to the result, and is the result only if no other quota matches.
+func (q *Quotas) For(p *access.ClientIdentity) (found *Quota) {
 	if q.Empty() {
 		return nil
 	}
 	c := p.RulesClient()
 	for _, one := range *q.list.Load() {
-		if one.Includes(c) {
+		switch {
+		case !one.Includes(c):
+		case !one.limitsOnlyTenants():
 			return one
+		case found == nil && p.Tenant != "":
+			found = one
 		}
 	}
-	return nil
+	return found
 }
 
 // forTenant returns the quota whose tenant limits apply to a client whichever ID it chooses, or
@@ -166,8 +173,7 @@ func (q *Quotas) forTenant(p *access.ClientIdentity) *Quota {
 	}
 	c := p.RulesClient()
 	for _, one := range *q.list.Load() {
-		limitsTenants := one.Tenant != (Limits{}) || one.MaxTenantQueues > 0
-		if limitsTenants && len(one.Clients) == 0 && one.Includes(c) {
+		if one.limitsTenantTraffic() && len(one.Clients) == 0 && one.Includes(c) {
 			return one
 		}
 	}
@@ -322,6 +328,14 @@ func (c *ConnectionQuota) MaxTenantQueues() int {
 		return c.quota.MaxTenantQueues
 	}
 	return cmp.Or(c.ofTenant.MaxTenantQueues, c.quota.MaxTenantQueues)
+}
+
+// MaxQueueBytes returns the size limit of a queue that the connection creates, or 0 for no limit.
+func (c *ConnectionQuota) MaxQueueBytes() int64 {
+	if c.ofTenant == nil || c.ofTenant.MaxTenantQueueBytes == 0 {
+		return c.quota.MaxQueueBytes
+	}
+	return min(c.ofTenant.MaxTenantQueueBytes, cmp.Or(c.quota.MaxQueueBytes, math.MaxInt64))
 }
 
 // Publish charges one message of size bytes. It returns how long to pause reading from the

@@ -25,8 +25,37 @@ type Quota struct {
 	MaxQueueBytes int64
 	// MaxTenantQueues, if not 0, replaces MaxQueues with a limit for all users of a tenant.
 	MaxTenantQueues int
+	// MaxTenantQueueBytes, if not 0, is like MaxQueueBytes for the queues of a tenant.
+	MaxTenantQueueBytes int64
+	// Storage limits each tenant. It applies only if the quota selects nothing but tenants.
+	Storage TenantStorage
 
 	derived atomic.Pointer[sessionLimits]
+}
+
+// TenantStorage holds the limits for what one tenant stores in the whole cluster.
+type TenantStorage struct {
+	Quota                           string // name of the quota; set by Quotas
+	RetainedMessages, RetainedBytes int64
+	Sessions, Subscriptions         int64
+	QueuedBytes                     int64
+}
+
+func (s TenantStorage) isEmpty() bool { return s == TenantStorage{Quota: s.Quota} }
+
+// LimitsSessions reports whether a limit depends on the sessions of all nodes.
+func (s *TenantStorage) LimitsSessions() bool { return s.Sessions+s.Subscriptions+s.QueuedBytes > 0 }
+
+// limitsTenantTraffic reports whether the quota has tenant limits other than Storage.
+func (q *Quota) limitsTenantTraffic() bool {
+	return q.Tenant != (Limits{}) || q.MaxTenantQueues > 0 || q.MaxTenantQueueBytes > 0
+}
+
+// limitsOnlyTenants reports whether the quota has tenant limits and no others.
+func (q *Quota) limitsOnlyTenants() bool {
+	var none Limits
+	hasOthers := q.Client != none || q.User != none || q.Together != none || q.Session != SessionQuota{} || q.MaxQueues > 0 || q.MaxQueueBytes > 0
+	return !hasOthers && (q.limitsTenantTraffic() || !q.Storage.isEmpty())
 }
 
 // SessionQuota holds the limits of one client's session.
@@ -52,12 +81,20 @@ const (
 	numRates
 	Connections = numRates // concurrent connections
 	Queues      = numRates + 1
-	numLimits   = Queues + 1
+	// These are the limits of TenantStorage.
+	Retained      = numRates + 2
+	Sessions      = numRates + 3
+	Subscriptions = numRates + 4
+	QueuedBytes   = numRates + 5
+	numLimits     = numRates + 6
 )
 
 // String returns the metric label value of the limit.
 func (l LimitKind) String() string {
-	return [numLimits]string{"connect_rate", "message_rate", "byte_rate", "max_connections", "max_queues"}[l]
+	return [numLimits]string{
+		"connect_rate", "message_rate", "byte_rate", "max_connections", "max_queues",
+		"max_retained", "max_sessions", "max_subscriptions", "max_queued_bytes",
+	}[l]
 }
 
 // sessionLimits caches the session limits derived from a quota, and the node-wide limits that
@@ -87,19 +124,22 @@ func (q *Quota) Limits(all *session.Limits) *session.Limits {
 	return &d.Limits
 }
 
-// isDefault reports whether the quota matches every client. Such a quota applies only if no more
-// specific one does.
-func (q *Quota) isDefault() bool { return q.MatchesAll() }
+// generality is 2 for the default quota, 1 for a quota of all tenants, and 0 for any other.
+func (q *Quota) generality() int {
+	rest := q.ClientMatch
+	rest.Tenants = nil
+	switch {
+	case q.MatchesAll():
+		return 2
+	case rest.MatchesAll() && slices.Contains(q.Tenants, "*"):
+		return 1
+	}
+	return 0
+}
 
-// sortQuotas sorts quotas into matching order: by name, with default quotas last.
+// sortQuotas sorts quotas into matching order: the more general ones last, and otherwise by name.
 func sortQuotas(all []*Quota) {
 	slices.SortFunc(all, func(a, b *Quota) int {
-		if a.isDefault() != b.isDefault() {
-			if a.isDefault() {
-				return 1
-			}
-			return -1
-		}
-		return cmp.Compare(a.Name, b.Name)
+		return cmp.Or(cmp.Compare(a.generality(), b.generality()), cmp.Compare(a.Name, b.Name))
 	})
 }

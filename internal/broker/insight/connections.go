@@ -6,6 +6,7 @@ import (
 	"sync"
 
 	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 )
 
 // RecentConnections stores the connections that ended last on this node, in about 1 MiB. It
@@ -29,6 +30,7 @@ type EndedConnection struct {
 	Since int64 // when it was accepted, in milliseconds on the node's clock
 	session.LastSeen
 	client uint64 // hash of the client identifier, which can be 64 KiB long
+	tenant uint64 // hash of the tenant
 }
 
 // NewRecentConnections returns an empty table.
@@ -36,7 +38,8 @@ func NewRecentConnections() *RecentConnections { return &RecentConnections{seed:
 
 // Record adds a connection of a client. If the table is full, it evicts an old connection.
 func (r *RecentConnections) Record(client string, c EndedConnection) {
-	c.client = maphash.String(r.seed, client)
+	t, _ := tenant.Split(client)
+	c.client, c.tenant = maphash.String(r.seed, client), maphash.String(r.seed, string(t))
 	b := &r.buckets[c.client%uint64(len(r.buckets))]
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -66,4 +69,15 @@ func (r *RecentConnections) List(client string) (list []EndedConnection) {
 		}
 	}
 	return list
+}
+
+// Forget deletes the connections of a tenant's clients.
+func (r *RecentConnections) Forget(t tenant.ID) {
+	hash := maphash.String(r.seed, string(t))
+	for i := range r.buckets {
+		b := &r.buckets[i]
+		b.mu.Lock()
+		b.list = slices.DeleteFunc(b.list, func(c EndedConnection) bool { return c.tenant == hash })
+		b.mu.Unlock()
+	}
 }

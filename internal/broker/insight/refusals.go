@@ -3,6 +3,7 @@ package insight
 import (
 	"cmp"
 	"hash/maphash"
+	"maps"
 	"net"
 	"net/netip"
 	"slices"
@@ -198,6 +199,8 @@ const (
 	TakenOver        = "session taken over"
 	MessagesDropped  = "messages dropped"
 	MessagesRejected = "messages rejected" // rejected by a queue consumer
+	AccessRevoked    = "access revoked"
+	HandshakeFailed  = "TLS handshake failed"
 	NotAcknowledged  = "nothing acknowledged"
 )
 
@@ -245,4 +248,22 @@ func (r *Refusals) List(client string, from netip.Addr, limit int) (list []Refus
 		return cmp.Or(cmp.Compare(b.Last, a.Last), cmp.Compare(a.Client, b.Client), cmp.Compare(a.What, b.What))
 	})
 	return list[:min(limit, len(list))]
+}
+
+// Forget deletes the refusals and drops that concern a tenant's clients, queues or topics.
+func (r *Refusals) Forget(t tenant.ID) {
+	r.mu.Lock()
+	for at, o := range r.mu.from {
+		maps.DeleteFunc(o.clients, func(who RefusalKey, c *refusalCount) bool { return t.Owns(who.Client) || t.Owns(c.about) })
+		if len(o.clients) == 0 {
+			delete(r.mu.from, at)
+		}
+	}
+	r.mu.Unlock()
+	for i := range r.drops {
+		s := &r.drops[i]
+		s.mu.Lock()
+		maps.DeleteFunc(s.stats, func(key dropStatKey, x *dropStat) bool { return t.Owns(key.to.String()) || t.Owns(x.topic) })
+		s.mu.Unlock()
+	}
 }

@@ -122,7 +122,7 @@ func (d *downstream) Closed(t *netpoll.Turn, err error) {
 	case d.tracker.IsLeaving():
 		d.cause = session.ClientDisconnected
 	case d.revoked:
-		d.cause = session.Kicked
+		d.cause = session.Revoked
 	case d.draining:
 		d.cause = session.ShuttingDown
 	}

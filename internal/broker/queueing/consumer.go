@@ -128,7 +128,7 @@ func (c *clientConsumers) Detach(end session.DisconnectCause) { c.lost = isAbnor
 // the message that the client was processing.
 func isAbnormalDisconnect(end session.DisconnectCause) bool {
 	switch end {
-	case session.ClientDisconnected, session.ShuttingDown, session.Kicked, session.Redirected, session.Removed:
+	case session.ClientDisconnected, session.ShuttingDown, session.Kicked, session.Revoked, session.Redirected, session.Removed:
 		return false
 	}
 	return true

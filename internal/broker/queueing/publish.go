@@ -2,6 +2,7 @@ package queueing
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"log/slog"
 	"time"
@@ -62,9 +63,14 @@ func (c *capturedMessage) Queues() int { return len(c.to) }
 // Admit implements broker.QueueCapture.
 func (c *capturedMessage) Admit() error {
 	for _, q := range c.to {
-		if err := c.partitionIn(q).CheckRoom(c.messageFor(q), c.w.Turn().Now()); err != nil {
-			return err
+		err := c.partitionIn(q).CheckRoom(c.messageFor(q), c.w.Turn().Now())
+		if err == nil {
+			continue
 		}
+		if t, _ := tenant.SplitQueue(q.Name); t != "" && errors.Is(err, partition.ErrFull) {
+			return broker.ErrTenantQueueFull
+		}
+		return err
 	}
 	return nil
 }

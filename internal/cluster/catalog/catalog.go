@@ -34,7 +34,7 @@ var (
 	ErrNotFound    = errors.New("queue: no such queue")
 	ErrPartitions  = errors.New("queue: the number of partitions of a queue cannot be changed")
 	ErrTooMany     = errors.New("queue: the maximum number of queues or partitions has been reached")
-	ErrTooManyMade = errors.New("queue: this user or client has reached its limit of automatically created queues")
+	ErrTooManyMade = errors.New("queue: this user or tenant has reached its limit of automatically created queues")
 	ErrCommand     = errors.New("queue: the catalog command is malformed or from a newer version")
 )
 
@@ -254,6 +254,9 @@ func (t *Table) create(c *CreateQueue) (uint64, error) {
 	if c.MaxPerCreator > 0 && made >= c.MaxPerCreator {
 		return 0, ErrTooManyMade
 	}
+	if c.Creator != "" && t.exceedsTenantShare(c, partitions) {
+		return 0, ErrTooManyMade
+	}
 	r := &QueueRecord{ID: t.NextID, Name: c.Name, Creator: c.Creator, Settings: c.Settings, Groups: make([]uint64, c.Settings.Partitions), Placements: t.placeNewQueue(&c.Settings)}
 	t.NextID++
 	for p := range r.Groups {
@@ -263,6 +266,26 @@ func (t *Table) create(c *CreateQueue) (uint64, error) {
 	t.Queues = slices.Insert(t.Queues, i, r)
 	t.markTenantData(r)
 	return r.ID, nil
+}
+
+// exceedsTenantShare reports whether a new queue would give its tenant more than its share of the
+// queues or partitions. partitions is the total, including the new ones.
+func (t *Table) exceedsTenantShare(c *CreateQueue, partitions int) bool {
+	owner, _ := tenant.SplitQueue(c.Name)
+	if owner == "" {
+		return false
+	}
+	ownQueues, ownPartitions := 0, 0
+	first, _ := t.find(string(owner) + ":")
+	for _, r := range t.Queues[first:] {
+		if !strings.HasPrefix(r.Name, string(owner)+":") {
+			break
+		}
+		ownQueues++
+		ownPartitions += len(r.Groups)
+	}
+	return c.MaxQueues > 0 && ownQueues > tenant.ShareFactor*(c.MaxQueues-len(t.Queues)-1) ||
+		c.MaxPartitions > 0 && ownPartitions > tenant.ShareFactor*(c.MaxPartitions-partitions)
 }
 
 func (t *Table) alter(c *AlterQueue) (uint64, error) {

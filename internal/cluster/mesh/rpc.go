@@ -33,7 +33,7 @@ func (jsonCodec) Name() string                       { return "json" }
 func (jsonCodec) Marshal(v any) ([]byte, error)      { return json.Marshal(v) }
 func (jsonCodec) Unmarshal(data []byte, v any) error { return json.Unmarshal(data, v) }
 
-// maxRPCResponse is the size limit of a response, in bytes. It fits a batch of clients with long
+// maxRPCResponse limits requests and responses, in bytes. It fits a batch of clients with long
 // IDs.
 const maxRPCResponse = 32 << 20
 
@@ -83,7 +83,7 @@ func newRPCServer(token string, methods []RPCMethod) *grpc.Server {
 		}
 		desc.Methods = append(desc.Methods, m.MethodDesc)
 	}
-	s := grpc.NewServer(grpc.ForceServerCodec(jsonCodec{}), grpc.ConnectionTimeout(helloTimeout))
+	s := grpc.NewServer(grpc.ForceServerCodec(jsonCodec{}), grpc.ConnectionTimeout(helloTimeout), grpc.MaxRecvMsgSize(maxRPCResponse))
 	s.RegisterService(&desc, nil)
 	return s
 }

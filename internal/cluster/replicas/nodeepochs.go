@@ -257,6 +257,14 @@ func (con *Controller) IsAlive(node uint64) bool {
 	return parseEpochs(&doc)[node].Up
 }
 
+// IsSettled reports whether the node's last epoch has ended, and the wills of its clients have been
+// published. That is also true of a node that has never had an epoch.
+func (con *Controller) IsSettled(node uint64) bool {
+	doc := con.Document(epochsDocument)
+	epoch := parseEpochs(&doc)[node]
+	return epoch.Settled || epoch.Number == 0
+}
+
 func parseEpochs(doc *catalog.ConfigDocument) map[uint64]NodeEpoch {
 	all := map[uint64]NodeEpoch{}
 	_ = json.Unmarshal([]byte(doc.Text), &all) // the document is empty before the first epoch

@@ -71,6 +71,7 @@ type Options struct {
 	NodeComponents
 
 	logins  *loginSessions
+	keys    *keyCache
 	audit   *auditLog
 	guesses *access.GuessLimiter // rate-limits attempts with invalid tokens
 	conns   *listener.UnauthenticatedConns
@@ -87,6 +88,7 @@ type NodeComponents struct {
 	Connectors    *connector.Connectors
 	Monitor       *monitor.Monitor // measures rates only if the node has an admin listener
 	Bans          *bans.List
+	Tenants       *TenantWork
 	Importer      *migration.Importer
 	Zone          string
 	CheckReady    func() error // like Options.Ready
@@ -257,6 +259,7 @@ func (s *Server) Stop(ctx context.Context) error {
 
 // routes returns the router for all requests of the admin listener.
 func routes(o Options) *router {
+	o.keys = new(keyCache)
 	mux := newRouter(&o)
 	mux.handle("GET /livez", Anyone, func(w http.ResponseWriter, _ *http.Request) { writeJSONField(w, http.StatusOK, "status", "live") })
 	mux.handle("GET /readyz", Anyone, func(w http.ResponseWriter, _ *http.Request) {

@@ -6,14 +6,17 @@ import (
 	"crypto/rand"
 	"encoding/hex"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/cluster/replicas"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 )
@@ -55,9 +58,10 @@ type storedKey struct {
 }
 
 const (
-	keysDocument = catalog.APIKeys // holds a JSON array of storedKey
-	keyPrefix    = "mrk_"          // lets secret scanners recognize a token
-	maxKeys      = 1000
+	// keysDocument holds a JSON array of storedKey. Each text of its Tail is a further storedKey.
+	keysDocument = catalog.APIKeys
+	keyPrefix    = "mrk_" // lets secret scanners recognize a token
+	maxKeys      = 50_000
 )
 
 var keyName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$`)
@@ -71,7 +75,68 @@ func (a *api) registerKeyEndpoints() {
 
 func decodeKeys(d catalog.ConfigDocument) (all []storedKey, err error) {
 	err = json.Unmarshal([]byte(cmp.Or(d.Text, "[]")), &all)
+	return appendKeys(all, d.Tail, err)
+}
+
+// appendKeys decodes texts of a document's Tail, unless err is not nil.
+func appendKeys(all []storedKey, tail []string, err error) ([]storedKey, error) {
+	for _, text := range tail {
+		var k storedKey
+		err = cmp.Or(err, json.Unmarshal([]byte(text), &k))
+		all = append(all, k)
+	}
 	return all, err
+}
+
+// keyCache holds the decoded keys. The zero value is ready, and safe for concurrent use.
+type keyCache struct {
+	mu      sync.Mutex
+	version uint64
+	tail    int         // length of the document's Tail
+	keys    []storedKey // only appended to
+	byHash  map[string]storedKey
+	err     error
+}
+
+// refresh brings the cache up to the node's version of the document. The caller must hold mu.
+func (c *keyCache) refresh(con *replicas.Controller) {
+	d := con.Document(keysDocument)
+	known := len(c.keys)
+	switch added := len(d.Tail) - c.tail; {
+	case c.byHash != nil && d.Version == c.version:
+		return
+	case c.byHash != nil && uint64(added) == d.Version-c.version: // every write since has appended
+		c.keys, c.err = appendKeys(c.keys, d.Tail[c.tail:], c.err)
+	default:
+		c.keys, c.err = decodeKeys(d)
+		c.byHash, known = map[string]storedKey{}, 0
+	}
+	c.version, c.tail = d.Version, len(d.Tail)
+	for _, k := range c.keys[known:] {
+		c.byHash[k.Hash] = k
+	}
+}
+
+// list returns all keys, in no particular order. The caller must not modify the result.
+func (c *keyCache) list(con *replicas.Controller) ([]storedKey, error) {
+	keys, _, err := c.listWithVersion(con)
+	return keys, err
+}
+
+func (c *keyCache) listWithVersion(con *replicas.Controller) ([]storedKey, uint64, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.refresh(con)
+	return slices.Clip(c.keys), c.version, c.err
+}
+
+// find returns the key with the given hash. An invalid document has none.
+func (c *keyCache) find(con *replicas.Controller, hash string) (k storedKey, found bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.refresh(con)
+	k, found = c.byHash[hash]
+	return k, found && c.err == nil
 }
 
 func hashKey(token string) string {
@@ -87,21 +152,18 @@ func (o *Options) applyKey(c *caller, token string) bool {
 	if o.Replicas == nil || !strings.HasPrefix(token, keyPrefix) {
 		return false
 	}
-	all, _ := decodeKeys(o.Replicas.Document(keysDocument)) // an invalid document grants nothing
-	hash := hashKey(token)
-	for _, k := range all {
-		if k.Hash == hash && (k.Expires == 0 || o.Clock.Now() < k.Expires) {
-			c.name, c.role, c.tenant, c.authMethod = "key "+k.Name, parseRole(k.Role), k.Tenant, "key"
-			return true
-		}
+	k, found := o.keys.find(o.Replicas, hashKey(token))
+	if !found || k.Expires != 0 && o.Clock.Now() >= k.Expires {
+		return false
 	}
-	return false
+	c.name, c.role, c.tenant, c.authMethod = "key "+k.Name, parseRole(k.Role), k.Tenant, "key"
+	return true
 }
 
 // updateKeys calls edit to change the list of API keys, and replicates the result. It waits until
 // this node has applied the change.
-func (a *api) updateKeys(ctx context.Context, edit func([]storedKey) ([]storedKey, error)) error {
-	d, err := a.Replicas.UpdateDocument(ctx, keysDocument, func(now catalog.ConfigDocument) (catalog.ConfigDocument, error) {
+func updateKeys(ctx context.Context, con *replicas.Controller, edit func([]storedKey) ([]storedKey, error)) error {
+	d, err := con.UpdateDocument(ctx, keysDocument, func(now catalog.ConfigDocument) (catalog.ConfigDocument, error) {
 		all, err := decodeKeys(now)
 		if err == nil {
 			all, err = edit(all)
@@ -110,7 +172,7 @@ func (a *api) updateKeys(ctx context.Context, edit func([]storedKey) ([]storedKe
 		text, _ := json.Marshal(all) // cannot fail for this type
 		return catalog.ConfigDocument{Text: string(text)}, err
 	})
-	for err == nil && a.Replicas.Document(keysDocument).Version < d.Version && clock.Sleep(ctx, time.Millisecond) {
+	for err == nil && con.Document(keysDocument).Version < d.Version && clock.Sleep(ctx, time.Millisecond) {
 	}
 	return err
 }
@@ -120,11 +182,12 @@ func (a *api) describeKey(k *storedKey) APIKey {
 }
 
 func (a *api) listKeys(_ context.Context, in *Paging) (Page[APIKey], error) {
-	stored, err := decodeKeys(a.Replicas.Document(keysDocument))
+	stored, err := a.keys.list(a.Replicas)
 	all := make([]APIKey, len(stored))
 	for i := range stored {
 		all[i] = a.describeKey(&stored[i])
 	}
+	slices.SortFunc(all, func(a, b APIKey) int { return cmp.Compare(a.Name, b.Name) })
 	return paginate(all, in, func(k APIKey) string { return k.Name }), err
 }
 
@@ -151,25 +214,38 @@ func (a *api) createKey(ctx context.Context, in *struct {
 		return out, err
 	}
 	c.addAuditField("key_role", k.Role)
-	err = a.updateKeys(ctx, func(all []storedKey) ([]storedKey, error) {
-		switch {
-		case slices.Contains(all, k): // an attempt with an unknown outcome has succeeded
-			return all, nil
-		case slices.ContainsFunc(all, func(other storedKey) bool { return other.Name == k.Name }):
-			return nil, &Failure{Message: "API key " + k.Name + " already exists; revoke it first, or choose another name", Code: "exists", status: http.StatusConflict}
-		case len(all) >= maxKeys:
-			return nil, Conflict(fmt.Errorf("there are already %d API keys; revoke unused ones", maxKeys))
-		}
-		return append(all, k), nil
-	})
 	out = a.describeKey(&k)
 	out.Token = token
-	return out, err
+	return out, a.addKey(ctx, k)
+}
+
+// addKey appends a key to the document, so that the cost does not depend on the number of keys.
+func (a *api) addKey(ctx context.Context, k storedKey) error {
+	text, _ := json.Marshal(k) // cannot fail for this type
+	for {
+		all, version, err := a.keys.listWithVersion(a.Replicas)
+		i := slices.IndexFunc(all, func(other storedKey) bool { return other.Name == k.Name })
+		switch {
+		case err != nil:
+			return err
+		case i >= 0 && all[i] == k: // an attempt with an unknown outcome has succeeded
+			return nil
+		case i >= 0:
+			return &Failure{Message: "API key " + k.Name + " already exists; revoke it first, or choose another name", Code: "exists", status: http.StatusConflict}
+		case len(all) >= maxKeys:
+			return Conflict(fmt.Errorf("there are already %d API keys; revoke unused ones", maxKeys))
+		}
+		added := catalog.ConfigDocument{Text: string(text), Version: version + 1}
+		err = a.Replicas.WriteDocument(ctx, catalog.WriteConfigDocument{Name: keysDocument, ConfigDocument: added, Append: true})
+		if !errors.Is(err, catalog.ErrOutdated) || ctx.Err() != nil {
+			return err
+		}
+	}
 }
 
 func (a *api) revokeKey(ctx context.Context, in *KeyParams) error {
 	found := false
-	return a.updateKeys(ctx, func(all []storedKey) ([]storedKey, error) {
+	return updateKeys(ctx, a.Replicas, func(all []storedKey) ([]storedKey, error) {
 		rest := slices.DeleteFunc(slices.Clone(all), func(k storedKey) bool { return k.Name == in.Key })
 		found = found || len(rest) < len(all)
 		if !found {

@@ -4,12 +4,15 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/access/rules"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/node/bans"
 	"github.com/millrace-mq/millrace/internal/platform/logging"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 )
 
 // Ban keeps a client ID, a user or an address range from connecting to any node.
@@ -28,6 +31,7 @@ type NewBan struct {
 	Duration string `json:"duration,omitempty" doc:"Duration of the ban, such as 30m or 7d. Omit it for a permanent ban."`
 	Reason   string `json:"reason,omitempty" doc:"Note for other operators, up to 200 bytes. Clients do not see it."`
 	Purge    bool   `json:"purge,omitempty" doc:"Also delete the retained messages that the matching clients have published, and their messages that are queued in sessions. Messages in durable queues and in the history stay."`
+	Force    bool   `json:"force,omitempty" doc:"Ban a client ID even if only tenants have a client with that ID. The ban does not apply to those clients."`
 }
 
 // BanParams holds the path parameters that identify a ban.
@@ -48,7 +52,8 @@ func (a *api) describeBan(e *bans.Record) Ban {
 }
 
 func (a *api) listBans(_ context.Context, in *Paging) (Page[Ban], error) {
-	entries := paginate(a.Bans.Entries(), in, func(e bans.Record) string { return e.Key() })
+	all := slices.DeleteFunc(a.Bans.Entries(), func(e bans.Record) bool { return e.Kind == bans.Tenant })
+	entries := paginate(all, in, func(e bans.Record) string { return e.Key() })
 	page := Page[Ban]{Items: []Ban{}, Next: entries.Next}
 	for i := range entries.Items {
 		page.Items = append(page.Items, a.describeBan(&entries.Items[i]))
@@ -99,6 +104,11 @@ func (a *api) addBan(ctx context.Context, in *struct {
 	if len(e.Reason) > 200 {
 		return out, Invalid(`field "reason" is longer than 200 bytes`)
 	}
+	if e.Kind == bans.Client && !in.Body.Force {
+		if err := a.checkBannedClient(ctx, e.Value); err != nil {
+			return out, err
+		}
+	}
 	c.addAuditField("duration", cmp.Or(in.Body.Duration, "permanent"))
 	if e.Purge {
 		c.addAuditField("purge", "true")
@@ -108,6 +118,25 @@ func (a *api) addBan(ctx context.Context, in *struct {
 		err = Conflict(err)
 	}
 	return a.describeBan(&e), err
+}
+
+// checkBannedClient returns an error if a ban of the client ID would miss the clients that it is
+// probably meant for.
+func (a *api) checkBannedClient(ctx context.Context, id string) error {
+	if strings.HasPrefix(id, tenant.Prefix) && strings.HasSuffix(id, "/*") {
+		return Invalid(`a ban has no wildcards; to refuse all clients of a tenant, run "millrace tenant suspend"`)
+	}
+	// A ban must not wait for a node that is down, so a partial response is enough.
+	limited, cancel := context.WithTimeout(ctx, peerRPCTimeout/3)
+	defer cancel()
+	responses, _, _ := a.callOwners(context.WithValue(limited, barrierContextKey{}, nil), "", &clientsRPCRequest{Client: id, Suggests: true})
+	if slices.ContainsFunc(responses, func(r nodeResponse[clientsRPCResponse]) bool { return r.value.Client != nil }) {
+		return nil
+	}
+	if hint := suggestTenants(id, responses); hint != "" {
+		return Conflict(errors.New("nothing was banned: " + hint + ". To ban the ID outside the tenants, add --force"))
+	}
+	return nil
 }
 
 func (a *api) removeBan(ctx context.Context, in *BanParams) error {

@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"crypto/subtle"
 	"mime"
@@ -218,7 +219,7 @@ func (o *Options) authorize(r *http.Request, least Role) (*caller, error) {
 		return &caller{method: c.method, path: c.path, remote: c.remote}, nil
 	}
 	if err == nil && c.tenant != "" {
-		err = checkTenantRequest(c.tenant, r)
+		err = cmp.Or(checkTenantRequest(c.tenant, r), o.checkSuspension(c.tenant, r))
 	}
 	if err == nil && c.role < least {
 		err = &Failure{Message: "this request requires the role " + least.String() + ", but your role is " + c.role.String(), Code: "role", status: http.StatusForbidden}

@@ -9,9 +9,12 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/millrace-mq/millrace/internal/access/rules"
 	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/platform/clock"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 )
 
 // Client describes a connected or offline client and its session.
@@ -26,6 +29,9 @@ type Client struct {
 	KeepAlive int    `json:"keep_alive,omitempty" doc:"Keep alive interval in seconds. Omitted if keep alive is disabled."`
 	Since     string `json:"since,omitempty" format:"date-time" doc:"Time when the client connected or, if it is offline, when it disconnected. Omitted if unknown."`
 	Reason    string `json:"reason,omitempty" example:"keep alive timeout" doc:"Cause of an offline client's last disconnect. See docs/operations/managing-clients.md for the values."`
+
+	Issuer             string `json:"certificate_issuer,omitempty" doc:"Issuer of the client's verified certificate. For an offline client, it is known until the session's node restarts or the session moves."`
+	CertificateExpires string `json:"certificate_expires,omitempty" format:"date-time" doc:"Time when that certificate expires."`
 
 	SessionExpiry uint32 `json:"session_expiry" doc:"Session expiry interval in seconds. 4294967295 means that the session never expires. An offline client with the value 0 has no session."`
 	Ends          string `json:"ends,omitempty" format:"date-time" doc:"Time when the session of an offline client expires."`
@@ -57,6 +63,8 @@ type ClientDetail struct {
 	MaxInFlight         int             `json:"max_in_flight" doc:"Maximum number of unacknowledged messages. It is the lower of the client's Receive Maximum and limits.max_inflight."`
 	MaxWaiting          int             `json:"max_waiting" doc:"Maximum number of queued messages, as set by limits.max_queued_messages or by the client's quota."`
 	UnacknowledgedSince string          `json:"silent,omitempty" format:"date-time" doc:"Time since which the client has had messages in flight without acknowledging any of them."`
+	Quotas              []string        `json:"quotas,omitempty" doc:"Names of the quotas that apply to the client: its own, and those of its tenant."`
+	Throttled           string          `json:"throttled,omitempty" example:"quotas.sensors.client.message_rate" doc:"The rate limit that currently slows down the client's publishes. Omitted if there is none."`
 	Will                *ClientMessage  `json:"will,omitempty"`
 	Filters             []Subscription  `json:"filters" doc:"The first 100 subscriptions. Use /subscriptions to list all of them."`
 	Messages            []ClientMessage `json:"messages" doc:"The first 100 in-flight and queued messages, oldest first."`
@@ -91,7 +99,7 @@ type Subscription struct {
 type Refusal struct {
 	Client  string `json:"client,omitempty" doc:"Client ID. Omitted if the connection had not sent one."`
 	Address string `json:"address,omitempty" doc:"IP address. For IPv6, only the first 64 bits."`
-	What    string `json:"what" example:"publish refused" doc:"Type of event. 'connect refused', 'publish refused' and 'subscribe refused': the broker rejected a CONNECT, PUBLISH or SUBSCRIBE packet. 'connection refused': the broker closed the connection because of a client error. 'session taken over': another connection used the same client ID. 'messages dropped': the broker discarded messages. 'messages rejected': a queue consumer rejected messages. 'nothing acknowledged': the client has stopped acknowledging messages."`
+	What    string `json:"what" example:"publish refused" doc:"Type of event. 'connect refused', 'publish refused' and 'subscribe refused': the broker rejected a CONNECT, PUBLISH or SUBSCRIBE packet. 'connection refused': the broker closed the connection because of a client error. 'session taken over': another connection used the same client ID. 'access revoked': the broker disconnected a client that could no longer log in. 'TLS handshake failed': the connection ended before it could send a client ID. 'messages dropped': the broker discarded messages. 'messages rejected': a queue consumer rejected messages. 'nothing acknowledged': the client has stopped acknowledging messages."`
 	Code    int    `json:"code" doc:"MQTT 5.0 reason code."`
 	Reason  string `json:"reason" doc:"Name of the reason code."`
 	Drop    string `json:"drop_reason,omitempty" doc:"Reason why messages were dropped. The values match the 'reason' label of millrace_messages_dropped_total. For dropped messages, the 'client' field holds their intended destination: a client ID, or a name such as $queue/jobs."`
@@ -115,13 +123,16 @@ type Usage struct {
 
 // ClientQuery holds the filters of a client list.
 type ClientQuery struct {
-	Prefix    string `query:"id" doc:"Only clients whose client ID starts with this prefix."`
-	User      string `query:"user"`
-	Address   string `query:"address" doc:"Only clients whose current or last connection is from this IP address or network, such as 10.0.0.0/8."`
-	Filter    string `query:"filter" doc:"Only clients that subscribe to exactly this topic filter."`
-	Topic     string `query:"topic" doc:"Only clients with a subscription that matches this topic."`
-	Connected string `query:"connected" enum:"true,false"`
-	Waiting   int    `query:"waiting" minimum:"0" doc:"Only clients with at least this many queued messages. Use it to find slow subscribers."`
+	Prefix        string `query:"id" doc:"Only clients whose client ID starts with this prefix."`
+	LocalID       string `query:"local_id" doc:"Only clients whose own client ID, without $tenants/NAME/, starts with this prefix."`
+	User          string `query:"user"`
+	Issuer        string `query:"issuer" doc:"Only clients with a certificate whose issuer contains this text."`
+	ExpiresWithin string `query:"expires_within" doc:"Only clients with a certificate that expires within this duration, such as 30d."`
+	Address       string `query:"address" doc:"Only clients whose current or last connection is from this IP address or network, such as 10.0.0.0/8."`
+	Filter        string `query:"filter" doc:"Only clients that subscribe to exactly this topic filter."`
+	Topic         string `query:"topic" doc:"Only clients with a subscription that matches this topic."`
+	Connected     string `query:"connected" enum:"true,false"`
+	Waiting       int    `query:"waiting" minimum:"0" doc:"Only clients with at least this many queued messages. Use it to find slow subscribers."`
 
 	OfflineFor    string `query:"offline_for" doc:"Only clients that have been offline for at least this duration, such as 30m or 7d."`
 	OfflineWithin string `query:"offline_within" doc:"Only offline clients that disconnected at most this duration ago."`
@@ -132,10 +143,19 @@ type ClientQuery struct {
 	Lasting bool         // match only persistent sessions
 	// These are the parsed forms of OfflineWithin and OfflineFor; see broker.ClientQuery.
 	LeftAfter, LeftBefore int64
+	ExpiresBefore         time.Time // parsed form of ExpiresWithin
 }
 
-// parse fills in the parsed forms of the parameters. now is in milliseconds on the node's clock.
-func (q *ClientQuery) parse(now int64) (err error) {
+// parse fills in the parsed forms of the parameters. c is the node's clock.
+func (q *ClientQuery) parse(c *clock.Clock) (err error) {
+	now := c.Now()
+	if q.ExpiresWithin != "" {
+		d, err := config.ParseDuration(q.ExpiresWithin)
+		if err != nil {
+			return Invalid("parameter expires_within: %v", err)
+		}
+		q.ExpiresBefore = c.Date(now).Add(d)
+	}
 	if q.Address != "" {
 		if q.Network, err = parseNetworkParam(q.Address); err != nil {
 			return err
@@ -205,14 +225,37 @@ func parseNetworkParam(text string) (netip.Prefix, error) {
 	return p, nil
 }
 
-// errNoClient returns the error for a client that was not found. The optional arguments name the
-// nodes that did not respond.
-func errNoClient(id string, missing ...string) error {
-	return errNotFoundOnNodes("client", id, missing)
+// errNoClient returns the error for a client that is in none of the responses.
+func errNoClient(id string, responses []nodeResponse[clientsRPCResponse], missing []string) *Failure {
+	f := errNotFoundOnNodes("client", id, missing)
+	if hint := suggestTenants(id, responses); hint != "" {
+		f.Message += "; " + hint
+		f.Code = "in_tenant"
+	}
+	return f
 }
 
+// suggestTenants names the tenants that have a client with the given ID, or returns "".
+func suggestTenants(id string, responses []nodeResponse[clientsRPCResponse]) string {
+	var names []string
+	for _, r := range responses {
+		names = append(names, r.value.InTenants...)
+	}
+	if len(names) == 0 {
+		return ""
+	}
+	names = slices.Compact(slices.Sorted(slices.Values(names)))
+	first, list := names[0], strings.Join(names[:min(len(names), maxSuggestedTenants)], ", ")
+	if len(names) > maxSuggestedTenants {
+		list += " and others"
+	}
+	return fmt.Sprintf("the client ID exists in the tenant %s, so add --tenant %s or use the ID %s", list, first, tenant.ID(first).Qualify(id))
+}
+
+const maxSuggestedTenants = 5
+
 // errNotFoundOnNodes returns the error for a resource that none of the responding nodes has.
-func errNotFoundOnNodes(kind string, id any, missing []string) error {
+func errNotFoundOnNodes(kind string, id any, missing []string) *Failure {
 	f := &Failure{Message: fmt.Sprintf("%s %#v not found", kind, id), Code: "not_found", Missing: missing, status: http.StatusNotFound}
 	if len(missing) > 0 {
 		f.Message += "; the result is partial, and the " + kind + " may be on a node that did not respond: " + strings.Join(missing, ", ")
@@ -221,7 +264,7 @@ func errNotFoundOnNodes(kind string, id any, missing []string) error {
 }
 
 func (a *api) client(ctx context.Context, in *ClientParams) (out ClientDetail, err error) {
-	all, missing, err := a.callOwners(ctx, "", &clientsRPCRequest{Client: in.Client})
+	all, missing, err := a.callOwners(ctx, "", &clientsRPCRequest{Client: in.Client, Suggests: true})
 	var found *ClientDetail
 	for _, r := range all {
 		if d := r.value.Client; d != nil && (found == nil || d.supersedes(&found.Client)) {
@@ -229,7 +272,7 @@ func (a *api) client(ctx context.Context, in *ClientParams) (out ClientDetail, e
 		}
 	}
 	if found == nil {
-		return out, cmp.Or(err, errNoClient(in.Client, missing...))
+		return out, cmp.Or(err, error(errNoClient(in.Client, all, missing)))
 	}
 	found.Missing = missing
 	if a.Member != nil {
@@ -250,7 +293,8 @@ func (a *api) disconnect(ends bool) func(context.Context, *ClientParams) error {
 	return func(ctx context.Context, in *ClientParams) error {
 		found, err := a.disconnectClient(ctx, in.Client, ends)
 		if err == nil && !found {
-			err = errNoClient(in.Client)
+			responses, _, _ := a.callOwners(ctx, "", &clientsRPCRequest{Client: in.Client, Suggests: true})
+			return errNoClient(in.Client, responses, nil)
 		}
 		return err
 	}

@@ -31,8 +31,8 @@ func (a *api) writeClientBatch(w http.ResponseWriter, r *http.Request, in *struc
 	_, _ = w.Write(encodeClientBatch(&page)) // the client may have disconnected
 }
 
-func (c *Client) textFields() [9]*string {
-	return [...]*string{&c.ID, &c.User, &c.Address, &c.Listener, &c.Node, &c.Protocol, &c.Since, &c.Ends, &c.Reason}
+func (c *Client) textFields() [11]*string {
+	return [...]*string{&c.ID, &c.User, &c.Address, &c.Listener, &c.Node, &c.Protocol, &c.Since, &c.Ends, &c.Reason, &c.Issuer, &c.CertificateExpires}
 }
 
 func (c *Client) numberFields() [4]*int {
@@ -72,7 +72,7 @@ func DecodeClientBatch(b []byte) (page Page[Client], err error) {
 	for range d.Count(1) {
 		page.Missing = append(page.Missing, d.Text())
 	}
-	page.Items = make([]Client, d.Count(16)) // one byte for the length and for each field
+	page.Items = make([]Client, d.Count(18)) // one byte for the length and for each field
 	for i := range page.Items {
 		c, record := &page.Items[i], wire.Decoder{Rest: d.Bytes()}
 		c.Connected, c.SessionExpiry = record.Byte() == 1, uint32(record.Limited(math.MaxUint32))

@@ -32,6 +32,7 @@ type clientsRPCRequest struct {
 	Batch         bool // the caller accepts the clients as a batch
 
 	Client     string
+	Suggests   bool // list the tenants that have a client with this ID
 	Disconnect bool
 	Ends       bool // if Disconnect is set, also delete the client's session
 }
@@ -43,6 +44,7 @@ type clientsRPCResponse struct {
 	Batch         []byte `json:",omitempty"` // replaces Clients; see encodeClientBatch
 	Subscriptions Page[Subscription]
 	Client        *ClientDetail
+	InTenants     []string `json:",omitempty"`
 	Found         bool
 	// Uncommitted means that the node could not confirm that a session's change was committed.
 	Uncommitted bool `json:",omitempty"`
@@ -91,6 +93,9 @@ func (nc *NodeComponents) handleClientsRPC(ctx context.Context, q *clientsRPCReq
 		a.Found, a.Uncommitted = found, err != nil
 	default:
 		a.Client = nc.localClient(q.Client)
+		if q.Suggests && a.Client == nil {
+			a.InTenants = nc.Broker.Tenants.FindClientID(q.Client, maxSuggestedTenants+1)
+		}
 	}
 	a.Shards &= nc.Broker.Shards.VisibleShards()
 	return a, err
@@ -189,7 +194,7 @@ func paginateCluster[T any](p *NodeComponents, after string, limit int, get func
 
 // findClients returns a page of the clients of all nodes, sorted by ID.
 func (nc *NodeComponents) findClients(ctx context.Context, q *ClientQuery, after string, limit int) (page Page[Client], err error) {
-	if err = q.parse(nc.Clock.Now()); err != nil {
+	if err = q.parse(nc.Clock); err != nil {
 		return page, err
 	}
 	nodes := 1

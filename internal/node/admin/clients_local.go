@@ -9,6 +9,7 @@ import (
 	"net/netip"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker/insight"
 
@@ -37,6 +38,7 @@ func (nc *NodeComponents) localSortedClients(ctx context.Context, q *ClientQuery
 
 func (q *ClientQuery) forBroker() *broker.ClientQuery {
 	look := &broker.ClientQuery{Prefix: q.Prefix, User: q.User, Address: q.Network, Filter: q.Filter, Topic: q.Topic, Persistent: q.Lasting, Waiting: q.Waiting}
+	look.LocalPrefix, look.Issuer, look.ExpiresBefore = q.LocalID, q.Issuer, q.ExpiresBefore
 	look.LeftAfter, look.LeftBefore = q.LeftAfter, q.LeftBefore
 	if q.Connected != "" {
 		look.Connected = new(q.Connected == "true")
@@ -61,6 +63,9 @@ func (nc *NodeComponents) describeClient(i *broker.ClientInfo) Client {
 	if !i.Connected && a.HasSession() && i.EndsIn >= 0 {
 		a.Ends = nc.date(nc.Clock.Now() + i.EndsIn)
 	}
+	if c := i.Certificate; c != nil {
+		a.Issuer, a.CertificateExpires = c.Issuer.String(), c.NotAfter.UTC().Format(time.RFC3339)
+	}
 	if i.Remote != nil {
 		a.Address = i.Remote.String()
 	}
@@ -84,6 +89,7 @@ func (nc *NodeComponents) localClient(id string) *ClientDetail {
 		Client: nc.describeClient(&d.ClientInfo), WaitingBytes: d.WaitingBytes, MaxInFlight: d.Window, MaxWaiting: d.MaxWaiting, Filters: describeSubscriptions(d.Subscriptions),
 		Messages: []ClientMessage{}, Refusals: nc.localRefusals(id, netip.Addr{}, maxDetailItems),
 	}
+	a.Quotas, a.Throttled = d.Quota.Quotas, d.Quota.Throttled
 	if d.Unacknowledged != 0 {
 		a.UnacknowledgedSince = nc.date(d.Unacknowledged)
 	}

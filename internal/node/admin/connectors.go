@@ -41,6 +41,7 @@ type ConnectorDetail struct {
 	OutYAML     string          `json:"out_yaml,omitempty" doc:"Outbound routes as a YAML list."`
 	In          []string        `json:"in,omitempty" doc:"Inbound routes."`
 	Connections []ConnectorLink `json:"connections"`
+	Note        string          `json:"note,omitempty" doc:"Set if the connector has a route for all topics, which omits those of tenants."`
 }
 
 // ConnectorLink is one connection of a connector.
@@ -209,6 +210,9 @@ func (a *api) connectorDetail(ctx context.Context, in *ConnectorParams) (d Conne
 			if len(s.Out) > 0 {
 				d.OutYAML = config.FormatRoutes(s.Out)
 			}
+			if a.omitsTenants(s.Name) {
+				d.Note = connector.OmittedTenantsNote
+			}
 		}
 		d.add(node, s)
 		for i, c := range s.Connections() {
@@ -255,4 +259,26 @@ func (a *api) testConnector(ctx context.Context, in *ConnectorParams) (out Tried
 func (a *api) syncConnector(ctx context.Context, in *ConnectorParams) (out Synced, err error) {
 	out.Messages, err = a.Connectors.Sync(ctx, in.Connector)
 	return out, err
+}
+
+// omitsTenants reports whether tenants are in use, and the named connector's route for all topics
+// omits them.
+func (nc *NodeComponents) omitsTenants(name string) bool {
+	settings, err := nc.Connectors.Settings(name)
+	return err == nil && connector.OmitsTenants(&settings) && nc.Broker.Tenants.IsInUse()
+}
+
+// warnAboutOmittedTenants logs a warning for each connector that omits tenants, unless it is in
+// warned. It returns those connectors.
+func (nc *NodeComponents) warnAboutOmittedTenants(warned []string) (names []string) {
+	for _, s := range nc.Connectors.Status() {
+		if !nc.omitsTenants(s.Name) {
+			continue
+		}
+		names = append(names, s.Name)
+		if !slices.Contains(warned, s.Name) {
+			nc.Tenants.log.Warn("connector omits tenants", "connector", s.Name, "detail", connector.OmittedTenantsNote)
+		}
+	}
+	return names
 }

@@ -84,7 +84,7 @@ type Alarm struct {
 	Severity string   `json:"severity" enum:"critical,warning"`
 	Subject  string   `json:"subject,omitempty" doc:"Name of the affected queue, client, connector, listener or node."`
 	Text     string   `json:"text"`
-	Since    string   `json:"since" format:"date-time" doc:"Time when the condition began, accurate to about a minute."`
+	Since    string   `json:"since" format:"date-time" doc:"Time when the condition began, accurate to 10 seconds. With thousands of queue partitions, it can be up to a minute late."`
 	Nodes    []string `json:"nodes,omitempty" doc:"Nodes that raise the alarm. Only set in a cluster."`
 }
 

@@ -9,6 +9,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/internal/store/partition"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -150,6 +151,9 @@ func (a *api) publish(ctx context.Context, in *struct {
 		return out, err
 	}
 	number, o, err := q.Publish(ctx, m)
+	if t, _ := tenant.SplitQueue(q.Name); t != "" && err == nil {
+		a.Broker.Tenants.CountPublish(t, len(m.Payload))
+	}
 	return Stored{number, o.Offset, o.Status == partition.Duplicate}, err
 }
 

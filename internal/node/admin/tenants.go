@@ -3,133 +3,320 @@ package admin
 import (
 	"cmp"
 	"context"
-	"encoding/json"
-	"fmt"
+	"errors"
 	"maps"
-	"net/http"
 	"slices"
 	"strings"
+	"time"
 
-	"github.com/millrace-mq/millrace/internal/broker"
+	"github.com/millrace-mq/millrace/internal/access/quota"
+	"github.com/millrace-mq/millrace/internal/access/users"
+	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/node/bans"
+	"github.com/millrace-mq/millrace/internal/node/metering"
+	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
+	"github.com/millrace-mq/millrace/internal/queues"
 )
 
-// Tenant describes a tenant that has connected or has a queue.
+// The values of Tenant.State.
+const TenantActive, TenantSuspended, TenantDeleting, TenantDeleted = "active", "suspended", "deleting", "deleted"
+
+// Tenant describes a tenant in the whole cluster. A tenant exists while it has a user, a key,
+// stored data, counted traffic or a suspension.
 type Tenant struct {
-	Name        string `json:"name" doc:"Name of the tenant. After its first 10,000 tenants, a node counts the rest as (other)."`
-	Clients     int64  `json:"clients" doc:"Number of connected clients."`
-	Queues      int    `json:"queues"`
-	MessagesIn  int64  `json:"messages_in" doc:"Messages received from the tenant's clients. Each node counts from its last start."`
-	MessagesOut int64  `json:"messages_out" doc:"Messages sent to the tenant's clients."`
-	BytesIn     int64  `json:"bytes_in" doc:"Payload bytes received."`
-	BytesOut    int64  `json:"bytes_out" doc:"Payload bytes sent."`
+	Name   string `json:"name" doc:"Name of the tenant. After 100,000 tenants, a node counts the traffic of further ones as (other) until it restarts."`
+	State  string `json:"state" enum:"active,suspended,deleting,deleted" doc:"Only the response to a deletion can have the state 'deleted'."`
+	Since  string `json:"since,omitempty" format:"date-time" doc:"Time when the suspension or deletion began."`
+	By     string `json:"by,omitempty" doc:"Caller who suspended or deleted the tenant."`
+	Reason string `json:"reason,omitempty" doc:"Note on the suspension. Omitted for the tenant's own API keys, like 'by'."`
+
+	Clients int64 `json:"clients" doc:"Number of connected clients."`
+	Users   int   `json:"users" doc:"Number of users in the password file."`
+	Keys    int   `json:"keys" doc:"Number of API keys."`
+	Queues  int   `json:"queues"`
+
+	MessagesIn  int64 `json:"messages_in" doc:"Messages that the tenant's clients have published, and those published to its topics and queues through this API. The four traffic counters fall only when the tenant is deleted."`
+	MessagesOut int64 `json:"messages_out" doc:"Messages sent to the tenant's clients."`
+	BytesIn     int64 `json:"bytes_in" doc:"Payload bytes received."`
+	BytesOut    int64 `json:"bytes_out" doc:"Payload bytes sent."`
+
+	Storage TenantStorage `json:"storage"`
+}
+
+// TenantStorage is what a tenant currently stores. Replicas are not counted.
+type TenantStorage struct {
+	Sessions         int64 `json:"sessions" doc:"Sessions of connected and offline clients."`
+	Subscriptions    int64 `json:"subscriptions" doc:"Subscriptions of those sessions, except those to queues."`
+	QueuedMessages   int64 `json:"queued_messages" doc:"Messages that are queued in those sessions."`
+	QueuedBytes      int64 `json:"queued_bytes"`
+	RetainedMessages int64 `json:"retained_messages" doc:"Retained messages, including presence statuses."`
+	RetainedBytes    int64 `json:"retained_bytes"`
+	QueueMessages    int64 `json:"queue_messages" doc:"Messages in durable queues."`
+	QueueBytes       int64 `json:"queue_bytes"`
+}
+
+// TenantDetail extends Tenant with its quotas and the progress of its deletion.
+type TenantDetail struct {
+	Tenant
+	Limits   []TenantLimit   `json:"limits" doc:"The limits of the quotas that select the whole tenant."`
+	Deletion *TenantDeletion `json:"deletion,omitempty"`
+	Missing  []string        `json:"missing,omitempty" doc:"Cluster nodes that did not respond. Their sessions and their latest traffic are not counted."`
+}
+
+// TenantLimit is one limit of a tenant's quota.
+type TenantLimit struct {
+	Quota   string `json:"quota" doc:"Name of the quota."`
+	Setting string `json:"setting" example:"max_sessions" doc:"Name of the limit in the quota's 'tenant' section."`
+	Limit   int64  `json:"limit"`
+	Used    *int64 `json:"used,omitempty" doc:"Current usage. Omitted for limits that apply to each node or each queue."`
+}
+
+// TenantDeletion is the progress of a deletion.
+type TenantDeletion struct {
+	Step  string `json:"step" example:"sessions" doc:"The kind of data that is being deleted."`
+	Error string `json:"error,omitempty" doc:"Reason why the last attempt at this step failed. The cluster keeps retrying."`
+}
+
+// TenantParams holds the path parameter that identifies a tenant.
+type TenantParams struct {
+	Tenant string `path:"tenant" doc:"Name of the tenant."`
+}
+
+// Suspension is the body of a request to suspend a tenant.
+type Suspension struct {
+	Reason string `json:"reason,omitempty" doc:"Note for other operators, up to 200 bytes."`
 }
 
 func (a *api) registerTenantEndpoints() {
-	registerJSON(a, endpoint{request: "GET " + prefix + "tenants", role: Viewer, summary: "List the tenants with their clients and traffic on all nodes, sorted by name"}, a.listTenants)
+	const t = prefix + "tenants"
+	registerJSON(a, endpoint{request: "GET " + t, role: Viewer, summary: "List the tenants with their traffic and storage on all nodes, sorted by name"}, a.listTenants)
+	registerJSON(a, endpoint{request: "GET " + t + "/{tenant}", role: Viewer, summary: "Get a tenant with its usage and quotas"}, a.getTenant)
+	registerJSON(a, endpoint{request: "POST " + t + "/{tenant}/suspend", role: Operator, summary: "Disconnect and refuse a tenant's clients and API keys, and keep its data"}, a.suspendTenant)
+	registerJSON(a, endpoint{request: "POST " + t + "/{tenant}/resume", role: Operator, summary: "End the suspension of a tenant"}, a.resumeTenant)
+	registerJSON(a, endpoint{request: "DELETE " + t + "/{tenant}", role: Admin, summary: "Delete a tenant with all its data; the deletion continues after the response and after a crash", timeout: longTimeout}, a.deleteTenant)
 }
 
-func (nc *NodeComponents) localTenants(context.Context, *struct{}) (*[]broker.TenantUsage, error) {
-	return new(append([]broker.TenantUsage{}, nc.Broker.TenantUsage()...)), nil
+// tenantSurvey is the state of one tenant or of all, without the sizes of their queues.
+type tenantSurvey struct {
+	tenants   map[tenant.ID]*Tenant
+	queues    map[tenant.ID][]*queues.Queue
+	deletions map[tenant.ID]TenantDeletion
+	missing   []string
 }
 
-func (a *api) listTenants(ctx context.Context, in *Paging) (Page[Tenant], error) {
-	responses, missing, err := callNodes(ctx, &a.NodeComponents, peerCall{method: "Tenants"}, &struct{}{}, a.localTenants)
-	usage, queues := map[string]broker.TenantUsage{}, map[string]int{}
+// surveyTenants describes the tenant named only, or all tenants if that is empty.
+func (a *api) surveyTenants(ctx context.Context, only tenant.ID) (*tenantSurvey, error) {
+	cluster, err := a.askAboutTenants(ctx, only)
+	if err != nil {
+		return nil, err
+	}
+	s := &tenantSurvey{tenants: map[tenant.ID]*Tenant{}, queues: map[tenant.ID][]*queues.Queue{}, deletions: cluster.deletions, missing: cluster.missing}
+	of := func(id tenant.ID) *Tenant {
+		if id == "" || id == users.AllTenants || only != "" && id != only {
+			return new(Tenant)
+		}
+		if s.tenants[id] == nil {
+			s.tenants[id] = &Tenant{Name: string(id), State: TenantActive}
+		}
+		return s.tenants[id]
+	}
+	for id, e := range cluster.traffic {
+		if total := e.Total(); total != (metering.Counters{}) {
+			t := of(id)
+			t.MessagesIn, t.MessagesOut = total[metering.MessagesIn], total[metering.MessagesOut]
+			t.BytesIn, t.BytesOut = total[metering.BytesIn], total[metering.BytesOut]
+		}
+	}
+	for id, u := range cluster.sessions {
+		of(id).Storage = TenantStorage{Sessions: u.Sessions, Subscriptions: u.Subscriptions, QueuedMessages: u.QueuedMessages, QueuedBytes: u.QueuedBytes}
+	}
+	for id, count := range cluster.clients {
+		of(id).Clients = count
+	}
+	for id, u := range a.Broker.Retained.Store().UsageByTenant() {
+		storage := &of(id).Storage
+		storage.RetainedMessages, storage.RetainedBytes = u.Messages, u.Bytes
+	}
 	for _, q := range a.Queues.Queues() {
-		if t, _ := tenant.SplitQueue(q.Name); t != "" {
-			usage[string(t)] = broker.TenantUsage{}
-			queues[string(t)]++
+		id, _ := tenant.SplitQueue(q.Name)
+		s.queues[id] = append(s.queues[id], q)
+		of(id).Queues++
+	}
+	if a.Users != nil {
+		for u := range a.Users.CopyUsers().Users(users.Query{Tenant: string(only)}) {
+			of(tenant.ID(u.Tenant)).Users++
 		}
 	}
-	for _, r := range responses {
-		for _, u := range *r.value {
-			u.Add(new(usage[u.Tenant]))
-			usage[u.Tenant] = u
+	keys, err := a.keys.list(a.Replicas)
+	for i := range keys {
+		of(keys[i].Tenant).Keys++
+	}
+	for id, ban := range a.Bans.Suspended() {
+		a.describeSuspension(ctx, of(id), &ban)
+	}
+	return s, err
+}
+
+func (a *api) describeSuspension(ctx context.Context, t *Tenant, ban *bans.Record) {
+	t.State, t.Since = TenantSuspended, a.date(ban.Created)
+	if ban.Deleting {
+		t.State = TenantDeleting
+	}
+	if callerFromContext(ctx).tenant == "" {
+		t.By, t.Reason = ban.By, ban.Reason
+	}
+}
+
+// describe returns a tenant of the survey with the sizes of its queues.
+func (s *tenantSurvey) describe(id tenant.ID) Tenant {
+	t := *s.tenants[id]
+	for _, q := range s.queues[id] {
+		for _, p := range q.Status() {
+			t.Storage.QueueMessages += int64(p.Messages)
+			t.Storage.QueueBytes += int64(p.Bytes)
 		}
 	}
-	var all []Tenant
-	for _, name := range slices.Sorted(maps.Keys(usage)) {
-		if own, u := callerFromContext(ctx).tenant, usage[name]; own == "" || string(own) == name {
-			all = append(all, Tenant{name, u.Clients, queues[name], u.MessagesIn, u.MessagesOut, u.BytesIn, u.BytesOut})
+	return t
+}
+
+func (a *api) listTenants(ctx context.Context, in *struct {
+	Search string `query:"search" doc:"Only tenants whose name contains this text, ignoring case."`
+	Paging
+}) (page Page[Tenant], err error) {
+	s, err := a.surveyTenants(ctx, callerFromContext(ctx).tenant)
+	if err != nil {
+		return page, err
+	}
+	isOmitted := func(id tenant.ID) bool {
+		return !strings.Contains(strings.ToLower(string(id)), strings.ToLower(in.Search))
+	}
+	names := slices.DeleteFunc(slices.Sorted(maps.Keys(s.tenants)), isOmitted)
+	some := paginate(names, &in.Paging, func(id tenant.ID) string { return string(id) })
+	page = Page[Tenant]{Items: []Tenant{}, Next: some.Next, Missing: s.missing}
+	for _, id := range some.Items {
+		page.Items = append(page.Items, s.describe(id))
+	}
+	return page, nil
+}
+
+// findTenant describes a tenant. Its State is TenantDeleted if it does not exist.
+func (a *api) findTenant(ctx context.Context, id tenant.ID) (d TenantDetail, err error) {
+	if err := id.Check(); err != nil {
+		return d, Invalid("invalid tenant %q: %v", id, err)
+	}
+	s, err := a.surveyTenants(ctx, id)
+	if err != nil {
+		return d, err
+	}
+	d = TenantDetail{Tenant: Tenant{Name: string(id), State: TenantDeleted}, Limits: []TenantLimit{}, Missing: s.missing}
+	if s.tenants[id] == nil {
+		return d, nil
+	}
+	d.Tenant = s.describe(id)
+	d.addLimits(a.Broker.Access.Quotas())
+	if d.State == TenantDeleting {
+		d.Deletion = new(cmp.Or(s.deletions[id], TenantDeletion{Step: deletionSteps[0].name}))
+	}
+	return d, nil
+}
+
+func (d *TenantDetail) addLimits(quotas *quota.Quotas) {
+	add := func(name, setting string, limit int64, used *int64) {
+		if limit > 0 {
+			d.Limits = append(d.Limits, TenantLimit{name, setting, limit, used})
 		}
 	}
-	page := paginate(all, in, func(t Tenant) string { return t.Name })
-	page.Missing = missing
-	return page, err
-}
-
-// tenantOperations lists all that a tenant's API key may request, with the parameter that must name
-// something of the tenant. If there is no such parameter, the handler applies caller.tenant.
-var tenantOperations = map[string]string{
-	"GET me": "", "GET tenants": "", "GET queues": "", "POST messages": "",
-
-	"GET clients": "id", "GET client-batches": "id", "GET sessions": "id", "GET subscriptions": "client",
-	"GET clients/{client}": "client", "GET clients/{client}/connections": "client", "DELETE clients/{client}": "client", "DELETE sessions/{client}": "client",
-
-	"GET retained": "under", "GET retained/messages": "filter", "GET retained/message": "topic", "DELETE retained": "filter",
-	"GET history/messages": "filter",
-
-	"GET queues/{queue}": "queue", "GET queues/{queue}/partitions": "queue", "GET queues/{queue}/messages": "queue",
-	"POST queues/{queue}/pause": "queue", "POST queues/{queue}/resume": "queue", "POST queues/{queue}/purge": "queue",
-	"GET queues/{queue}/groups": "queue", "DELETE queues/{queue}/groups/{group}": "queue", "POST queues/{queue}/groups/{group}/seek": "queue",
-}
-
-// checkTenantRequest returns a *Failure unless a key of the tenant may send r. It limits a list of
-// all clients to those of the tenant.
-func checkTenantRequest(t tenant.ID, r *http.Request) error {
-	parameter, listed := tenantOperations[strings.Replace(r.Pattern, prefix, "", 1)]
-	query := r.URL.Query()
-	switch name := cmp.Or(r.PathValue(parameter), query.Get(parameter)); {
-	case !listed:
-		return &Failure{Message: "a tenant's API key cannot make this request; docs/security/tenants.md lists its operations", Code: "role", status: http.StatusForbidden}
-	case parameter == "":
-	case parameter == "id" && name == "":
-		query.Set(parameter, t.Qualify(""))
-	case parameter == "queue" && !ownsQueue(t, name):
-		return errOutsideTenant(t, "the queue name", string(t)+":")
-	case parameter != "queue" && !ownsName(t, parameter, name):
-		return errOutsideTenant(t, "the parameter "+parameter, t.Qualify(""))
+	if q := quotas.TrafficOf(tenant.ID(d.Name)); q != nil {
+		add(q.Name, "max_connections", int64(q.Tenant.Connections), nil)
+		for kind, rate := range q.Tenant.Rates {
+			add(q.Name, quota.LimitKind(kind).String(), rate, nil)
+		}
+		add(q.Name, "max_queues", int64(q.MaxTenantQueues), new(int64(d.Queues)))
+		add(q.Name, "max_queue_bytes", q.MaxTenantQueueBytes, nil)
 	}
-	r.URL.RawQuery = query.Encode() // huma has its own parser, which must see the same values
-	return nil
+	limits, used := quotas.StorageOf(tenant.ID(d.Name)), d.Storage
+	add(limits.Quota, "max_retained_messages", limits.RetainedMessages, &used.RetainedMessages)
+	add(limits.Quota, "max_retained_bytes", limits.RetainedBytes, &used.RetainedBytes)
+	add(limits.Quota, "max_sessions", limits.Sessions, &used.Sessions)
+	add(limits.Quota, "max_subscriptions", limits.Subscriptions, &used.Subscriptions)
+	add(limits.Quota, "max_queued_bytes", limits.QueuedBytes, &used.QueuedBytes)
 }
 
-// ownsName reports whether the value of a parameter is a client ID, topic or filter of the tenant.
-func ownsName(t tenant.ID, parameter, name string) bool {
-	if parameter == "id" || parameter == "client" {
-		return strings.HasPrefix(name, t.Qualify(""))
+func (a *api) getTenant(ctx context.Context, in *TenantParams) (TenantDetail, error) {
+	d, err := a.findTenant(ctx, tenant.ID(in.Tenant))
+	if err != nil || d.State != TenantDeleted {
+		return d, err
 	}
-	return ownsTopics(t, name)
+	if len(d.Missing) > 0 {
+		return d, errNotFoundOnNodes("tenant", in.Tenant, d.Missing)
+	}
+	return d, NotFound(`tenant %q not found; names are case-sensitive, and "millrace tenant list" shows them`, in.Tenant)
 }
 
-// ownsTopics reports whether a topic or a filter is under one of the tenant's roots.
-func ownsTopics(t tenant.ID, name string) bool {
-	return strings.HasPrefix(name, t.Qualify("")) || strings.HasPrefix(name, tenant.SysPrefix+string(t)+"/")
-}
-
-// errEmptyTenant rejects a value that an unset variable produces, and that would select everything.
-func errEmptyTenant() error {
-	return Invalid(`"tenant" is empty; give the name of a tenant, or omit it`)
-}
-
-func ownsQueue(t tenant.ID, name string) bool {
-	owner, _ := tenant.SplitQueue(name)
-	return owner == t
-}
-
-func errOutsideTenant(t tenant.ID, what, start string) error {
-	return &Failure{Message: fmt.Sprintf("this API key is limited to the tenant %s, so %s must begin with %s", t, what, start), Code: "role", status: http.StatusForbidden}
-}
-
-// TenantField is a field that a request may omit, but must not leave empty or null.
-type TenantField string
-
-// UnmarshalJSON implements json.Unmarshaler.
-func (f *TenantField) UnmarshalJSON(text []byte) error {
-	err := json.Unmarshal(text, (*string)(f))
-	if err == nil && *f == "" {
-		return errEmptyTenant()
+// banTenant stores the ban e for an existing tenant.
+func (a *api) banTenant(ctx context.Context, in *TenantParams, e bans.Record) error {
+	if _, err := a.getTenant(ctx, in); err != nil {
+		return err
+	}
+	e.Kind, e.Value = bans.Tenant, in.Tenant
+	e.By, e.Created = callerFromContext(ctx).displayName(), a.Clock.Now()
+	err := a.Bans.Suspend(ctx, e)
+	if errors.Is(err, bans.ErrFull) || errors.Is(err, bans.ErrDeleting) {
+		return Conflict(err)
 	}
 	return err
+}
+
+func (a *api) suspendTenant(ctx context.Context, in *struct {
+	TenantParams
+	Body *Suspension
+}) (d TenantDetail, err error) {
+	reason := cmp.Or(in.Body, new(Suspension)).Reason
+	if len(reason) > 200 {
+		return d, Invalid(`field "reason" is longer than 200 bytes`)
+	}
+	if err := a.banTenant(ctx, &in.TenantParams, bans.Record{Reason: reason}); err != nil {
+		return d, err
+	}
+	a.Replicas.AwaitNodes(ctx) // so that the response counts no connected client
+	return a.findTenant(ctx, tenant.ID(in.Tenant))
+}
+
+func (a *api) resumeTenant(ctx context.Context, in *TenantParams) (d TenantDetail, err error) {
+	if d, err = a.getTenant(ctx, in); err != nil {
+		return d, err
+	}
+	found, err := a.Bans.Resume(ctx, tenant.ID(in.Tenant))
+	switch {
+	case errors.Is(err, bans.ErrDeleting):
+		return d, Conflict(err)
+	case err == nil && !found:
+		return d, Conflict(errors.New("the tenant " + in.Tenant + " is not suspended"))
+	}
+	d.State, d.Since, d.By, d.Reason = TenantActive, "", "", ""
+	return d, err
+}
+
+func (a *api) deleteTenant(ctx context.Context, in *struct {
+	TenantParams
+	KeepSuspended bool   `query:"keep_suspended" doc:"Keep refusing the tenant's clients afterwards. Otherwise a device whose token, certificate or database row is still valid creates the tenant again."`
+	Wait          string `query:"wait" default:"15s" doc:"How long to wait for the deletion, at most 1m. If it takes longer, the response has the state 'deleting'."`
+}) (d TenantDetail, err error) {
+	wait, err := config.ParseDuration(in.Wait)
+	if err != nil || wait > time.Minute {
+		return d, Invalid("parameter wait: %q is not a duration of at most 1m", in.Wait)
+	}
+	if err := a.banTenant(ctx, &in.TenantParams, bans.Record{Deleting: true, StaysSuspended: in.KeepSuspended}); err != nil {
+		return d, err
+	}
+	a.Tenants.Wake()
+	id := tenant.ID(in.Tenant)
+	for deadline := time.Now().Add(wait); a.Bans.Suspended()[id].Deleting && time.Now().Before(deadline); {
+		if !clock.Sleep(ctx, 20*time.Millisecond) {
+			return d, context.Cause(ctx)
+		}
+	}
+	a.Replicas.AwaitNodes(ctx)
+	return a.findTenant(ctx, id)
 }

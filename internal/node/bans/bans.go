@@ -13,6 +13,7 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/access/ban"
@@ -20,15 +21,16 @@ import (
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 )
 
-// The kinds of ban.
-const Client, User, Address = "client", "user", "address"
+// The kinds of ban. A ban of a tenant is its suspension.
+const Client, User, Address, Tenant = "client", "user", "address", "tenant"
 
 // Record is one ban. Times are node times in milliseconds.
 type Record struct {
 	Kind     string `json:"kind"`
-	Value    string `json:"value"` // client ID, user name, or network in canonical CIDR notation
+	Value    string `json:"value"` // client ID, user name, tenant, or canonical CIDR network
 	Reason   string `json:"reason,omitempty"`
 	By       string `json:"by,omitempty"`
 	Created  int64  `json:"created"`
@@ -38,6 +40,10 @@ type Record struct {
 	// PurgeNumber is the version of the document that added the latest purge for this key, or 0.
 	// List sets it, and keeps it when the ban ends or is replaced.
 	PurgeNumber uint64 `json:"purge_number,omitempty"`
+	// Deleting means that the tenant is being deleted. That ends with a purge, and also ends the
+	// ban unless StaysSuspended is set.
+	Deleting       bool `json:"deleting,omitempty"`
+	StaysSuspended bool `json:"stays_suspended,omitempty"`
 }
 
 // Key returns the string by which entries are identified and sorted.
@@ -65,16 +71,23 @@ type List struct {
 	broker   *broker.Broker
 	clock    *clock.Clock
 	log      *slog.Logger
-	flapping chan Record // bans that RecordFlapping has not stored yet
+	// onDeleted is called with mu held for each deleted tenant and the number of its purge, once
+	// for each process.
+	onDeleted func(t tenant.ID, number uint64)
+	flapping  chan Record // bans that RecordFlapping has not stored yet
+
+	suspended atomic.Pointer[map[tenant.ID]Record] // readable while bans are being applied
 
 	mu      sync.Mutex
 	version uint64   // of the applied document; guarded by mu, like entries
 	entries []Record // sorted by key
 }
 
-// Open applies the stored bans to b.
-func Open(all *replicas.Controller, b *broker.Broker, c *clock.Clock, log *slog.Logger) *List {
-	l := &List{replicas: all, broker: b, clock: c, log: log, flapping: make(chan Record, 1000)}
+// Open applies the stored bans to b. onDeleted receives each tenant whose deletion has finished,
+// with a number that increases from one deletion to the next. It must not call the List.
+func Open(all *replicas.Controller, b *broker.Broker, c *clock.Clock, log *slog.Logger, onDeleted func(tenant.ID, uint64)) *List {
+	l := &List{replicas: all, broker: b, clock: c, log: log, onDeleted: onDeleted, flapping: make(chan Record, 1000)}
+	l.indexTenants()
 	l.Refresh()
 	return l
 }
@@ -100,12 +113,18 @@ func (l *List) apply(d catalog.ConfigDocument) {
 			all = append(all, ban.Ban{Client: e.Value, Until: e.Until, Purge: e.Purge, PurgeNumber: e.PurgeNumber, Flapping: e.Flapping})
 		case e.Kind == User:
 			all = append(all, ban.Ban{User: e.Value, Until: e.Until, Purge: e.Purge, PurgeNumber: e.PurgeNumber})
+		case e.Kind == Tenant:
+			all = append(all, ban.Ban{Tenant: tenant.ID(e.Value), Until: e.Until, PurgeNumber: e.PurgeNumber})
+			if e.PurgeNumber > l.version {
+				l.onDeleted(tenant.ID(e.Value), e.PurgeNumber)
+			}
 		case e.Kind == Address && err == nil:
 			all = append(all, ban.Ban{Network: network, Until: e.Until, Purge: e.Purge, PurgeNumber: e.PurgeNumber})
 		}
 	}
 	l.version, l.entries = d.Version, entries
 	l.broker.Access.SetBans(all)
+	l.indexTenants()
 }
 
 func decode(d catalog.ConfigDocument) (entries []Record, err error) {
@@ -161,6 +180,7 @@ func keepPurges(previous, edited []Record, number uint64) []Record {
 		} else {
 			e.PurgeNumber = ended[e.Key()].PurgeNumber
 		}
+		e.Purge = e.Purge && e.Kind != Tenant // a tenant is purged once, at the end of its deletion
 		delete(ended, e.Key())
 	}
 	size := 0

@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
 	"github.com/millrace-mq/millrace/internal/history"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 )
 
 // decodeDeletionMarks returns the deletion marks in d, oldest first.
@@ -54,7 +55,16 @@ var ErrTooMany = fmt.Errorf("cannot delete messages from the history: the limit 
 // them from the node's disk. Forget returns ErrTooMany if there are already too many deletion
 // filters.
 func (h *History) Forget(ctx context.Context, filter string) error {
-	mark := history.DeletionMark{Filter: filter, Until: h.queues.Clock().Now() + 1}
+	return h.forget(ctx, history.DeletionMark{Filter: filter})
+}
+
+// ForgetTenant is like Forget for the topics of a tenant, and for the events of its clients.
+func (h *History) ForgetTenant(ctx context.Context, t tenant.ID) error {
+	return h.forget(ctx, history.DeletionMark{Tenant: t})
+}
+
+func (h *History) forget(ctx context.Context, mark history.DeletionMark) error {
+	mark.Until = h.queues.Clock().Now() + 1
 	if h.member.Mesh() != nil {
 		for _, t := range h.CutTimes(ctx).Times { // a peer's clock may be ahead
 			mark.Until = max(mark.Until, t)
@@ -79,7 +89,7 @@ func addDeletionMark(ctx context.Context, con *replicas.Controller, mark history
 			return now, err
 		}
 		list = slices.DeleteFunc(list, func(m history.DeletionMark) bool {
-			return m.Until <= mark.Until && (mark.All || !m.All && m.Filter == mark.Filter)
+			return m.Until <= mark.Until && (mark.All || !m.All && m.Filter == mark.Filter && m.Tenant == mark.Tenant)
 		})
 		if len(list) >= maxDeletionMarks {
 			if !isObsolete(list[0]) {

@@ -37,9 +37,8 @@ type Sources struct {
 	Access   *access.Authenticator
 }
 
-// Monitor observes a node. Every 10 seconds it reads a few counters into its time series, and
-// looks for slow clients. It takes a full sample, which includes the queues, once a minute and on
-// demand. Its methods are safe for concurrent use.
+// Monitor observes a node. Every 10 seconds it adds a point to its time series, looks for slow
+// clients and updates the alarms. Its methods are safe for concurrent use.
 type Monitor struct {
 	sources  Sources
 	clock    *clock.Clock
@@ -72,10 +71,12 @@ var seriesNames = [...]string{
 }
 
 const (
-	numCounters          = 9                // number of series derived from counters
-	measureInterval      = 10 * time.Second // time between points of the time series
-	sampleCacheMillis    = 2_000            // how long a sample is reused
-	sampleIntervalMillis = 60_000           // how often to take a full sample if none is requested
+	numCounters       = 9                // number of series derived from counters
+	measureInterval   = 10 * time.Second // time between points of the time series
+	sampleCacheMillis = 2_000            // how long a sample is reused
+	// A measurement takes a full sample too, unless the node has more than 1,000 queue partitions.
+	sampleMillisPerPartition = 10
+	maxSampleIntervalMillis  = 60_000
 )
 
 // New returns a Monitor for a node that has finished starting.
@@ -142,7 +143,7 @@ func (m *Monitor) measure(probes []time.Duration) {
 	if now <= m.mu.measured {
 		return
 	}
-	if now-m.mu.looked >= sampleIntervalMillis {
+	if now-m.mu.looked >= min(int64(m.mu.sample.QueuePartitions)*sampleMillisPerPartition, maxSampleIntervalMillis) {
 		m.refreshSample(now)
 	}
 	values := make([]float64, len(seriesNames))

@@ -153,7 +153,7 @@ func (m *Monitor) sampleAccess(s *metrics.Sample) {
 	s.TenantClients = map[string]uint64{}
 	s.TenantMessages = map[[2]string]uint64{}
 	s.TenantBytes = map[[2]string]uint64{}
-	for i, u := range m.sources.Broker.TenantUsage() {
+	for i, u := range m.sources.Broker.Tenants.Usage() {
 		if i >= maxTenantLabels {
 			u.Tenant = broker.OtherTenants
 		}

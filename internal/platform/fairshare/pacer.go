@@ -15,6 +15,7 @@ const (
 	Cleanup
 	Announcing
 	Reattaching
+	Deleting
 	priorities
 )
 

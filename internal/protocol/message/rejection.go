@@ -12,9 +12,17 @@ const (
 	TooLargeToStore  = "the message is larger than can be stored"
 )
 
-// RejectedForSize reports whether ack is a Millrace broker's rejection of a message that is too
-// large. Sending that message again would fail in the same way.
-func RejectedForSize(ack *mqtt.Ack) bool {
-	reason := string(ack.Properties.ReasonString)
-	return ack.Code == mqtt.QuotaExceeded && (reason == TooLargeForQueue || reason == TooLargeToStore)
+// RefusedForTenant is the reason string for a message from a local route that exceeds a limit of
+// its tenant. A route can serve many tenants, so it must not wait for one of them.
+const RefusedForTenant = "a queue of the tenant is full, or the tenant has too many retained messages"
+
+// IsFinalReason reports whether a connector gives up on a message after Quota exceeded (0x97) with
+// the given reason string.
+func IsFinalReason(reason string) bool {
+	return reason == TooLargeForQueue || reason == TooLargeToStore || reason == RefusedForTenant
+}
+
+// IsRejectedFinally reports whether ack is a Millrace broker's rejection with a final reason.
+func IsRejectedFinally(ack *mqtt.Ack) bool {
+	return ack.Code == mqtt.QuotaExceeded && IsFinalReason(string(ack.Properties.ReasonString))
 }

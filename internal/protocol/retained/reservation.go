@@ -19,14 +19,8 @@ func (s *Store) Reserve(m *message.Message) (Reservation, error) {
 	if len(m.Payload) == 0 {
 		return held, nil
 	}
-	messages, bytes := int64(1), int64(m.Size())
-	sh := s.shard(m.Topic)
-	sh.mu.RLock()
-	defer sh.mu.RUnlock()
-	if old := sh.tree.get(m.Topic); old != nil {
-		fewer, less := old.usage()
-		messages, bytes = messages-fewer, max(0, bytes-less)
-	}
+	growth := s.Growth(m)
+	messages, bytes := growth.Messages, max(0, growth.Bytes)
 	if !s.addUsage(messages, bytes) {
 		return held, ErrFull
 	}

@@ -28,6 +28,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/presence"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 )
 
 // ErrFull is returned by [Store.Set] if storing the message would exceed a limit. The topic's
@@ -37,7 +38,7 @@ var ErrFull = errors.New("retained: the limit on the number or total size of ret
 
 // Limits sets the capacity of a Store; 0 means no limit. An expired message counts until Sweep
 // removes it. The server's own messages on reserved topics such as $SYS do not count. The status
-// of a client counts, but is never refused.
+// of a client is never refused. It counts unless the client belongs to a tenant.
 type Limits struct {
 	MaxMessages int64
 	MaxBytes    int64 // total size of topics, properties and payloads
@@ -54,6 +55,8 @@ type Store struct {
 	bytes    atomic.Int64
 	// The usage of the statuses that were passed to Restore.
 	restoredStatuses, restoredStatusBytes atomic.Int64
+
+	tenants tenantUsage
 
 	seed   maphash.Seed
 	shards [shardCount]shard
@@ -76,6 +79,7 @@ type shard struct {
 func New(limits Limits) *Store {
 	s := &Store{seed: maphash.MakeSeed()}
 	s.limits.Store(&limits)
+	s.tenants.byTenant = map[tenant.ID]Amount{}
 	return s
 }
 
@@ -110,7 +114,10 @@ func (s *Store) Restore(m *message.Message) error {
 }
 
 // ExceedsLimits reports whether statuses or SetLimits have taken the store above its limits.
-func (s *Store) ExceedsLimits() bool { return s.limits.Load().areExceededBy(s.Len(), s.Bytes()) }
+func (s *Store) ExceedsLimits() bool {
+	free := s.Free()
+	return free.Messages < 0 || free.Bytes < 0
+}
 
 func (l *Limits) areExceededBy(messages, bytes int64) bool {
 	return exceeds(messages, l.MaxMessages, 1) || exceeds(bytes, l.MaxBytes, 1)
@@ -135,6 +142,8 @@ func (s *Store) set(m *message.Message, held *Reservation) error {
 		}
 		return ErrFull
 	}
+	s.tenants.count(r, 1)
+	s.tenants.count(old, -1)
 	sh.changes.Add(1)
 	if old == nil {
 		sh.recordCount.Add(1)
@@ -171,7 +180,8 @@ func (s *Store) accountReplacement(old, r record, held *Reservation) bool {
 // addUsage adds to the message and byte counters. If either would grow past its limit, it undoes
 // the change and returns false.
 func (s *Store) addUsage(more, size int64) bool {
-	messages, bytes := s.messages.Add(more), s.bytes.Add(size)
+	messages := s.messages.Add(more) - s.tenants.statuses.Load()
+	bytes := s.bytes.Add(size) - s.tenants.statusBytes.Load()
 	if l := s.limits.Load(); exceeds(messages, l.MaxMessages, more) || exceeds(bytes, l.MaxBytes, size) {
 		s.messages.Add(-more)
 		s.bytes.Add(-size)
@@ -232,6 +242,7 @@ func (s *Store) accountRemoval(sh *shard, old record) {
 	fewer, less := old.usage()
 	s.messages.Add(-fewer)
 	s.bytes.Add(-less)
+	s.tenants.count(old, -1)
 	sh.changes.Add(1)
 	sh.recordCount.Add(-1)
 	sh.expiring.Add(-countExpiry(old))

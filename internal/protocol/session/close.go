@@ -20,6 +20,7 @@ const (
 	Kicked       // an operator closed the connection
 	Redirected   // the server redirected the client to another server
 	Removed      // the server closed the connection and deleted the session
+	Revoked      // the client's login is no longer valid, or the client was banned
 	Causes       // number of causes
 )
 
@@ -30,7 +31,7 @@ const NodeDown DisconnectCause = 255
 var causeNames = [...]string{
 	Lost: "lost", ClientDisconnected: "disconnect", TakenOver: "taken over", KeepAliveExpired: "keep alive timeout",
 	ProtocolViolation: "protocol error", OverLimit: "over a limit", ShuttingDown: "server shutting down", Kicked: "kicked", Redirected: "redirected",
-	Removed: "removed",
+	Removed: "removed", Revoked: "access revoked",
 }
 
 func (c DisconnectCause) String() string {

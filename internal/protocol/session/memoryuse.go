@@ -25,14 +25,19 @@ const entryBytes = 64
 
 // Shed drops queued messages, oldest first, until about n bytes are freed, and returns the number
 // dropped. The broker calls it under memory pressure. The client never receives these messages.
-func (s *Session) Shed(n int) (dropped int) {
+func (s *Session) Shed(n int) (dropped int) { return s.dropOldest(n, drop.MemoryPressure) }
+
+// Trim is like Shed for a queue that exceeds a quota.
+func (s *Session) Trim(n int) (dropped int) { return s.dropOldest(n, drop.SessionQueueFull) }
+
+func (s *Session) dropOldest(n int, why drop.Reason) (dropped int) {
 	if s.out == nil {
 		return 0
 	}
 	for q := &s.out.queue; q.n > 0 && n > 0; dropped++ {
 		e := q.pop()
 		n -= e.m.Share() + entryBytes
-		s.reportDrop(&e, 0, drop.MemoryPressure)
+		s.reportDrop(&e, 0, why)
 		e.m.Release()
 	}
 	s.updateLoad()

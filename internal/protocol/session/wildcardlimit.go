@@ -78,3 +78,24 @@ func (c wildcardPatternCounts) remove(filter string, group int) {
 		}
 	}
 }
+
+// WildcardPatterns counts the wildcard patterns of several sessions, as Limits.MaxFilterForms does
+// for one. Filters must not have a $share prefix. The zero value is empty. It is not safe for
+// concurrent use.
+type WildcardPatterns struct{ counts wildcardPatternCounts }
+
+// Add counts the patterns of a filter.
+func (p *WildcardPatterns) Add(filter string) {
+	if p.counts == nil {
+		p.counts = wildcardPatternCounts{}
+	}
+	p.counts.add(filter, 0)
+}
+
+// Remove undoes a call of Add.
+func (p *WildcardPatterns) Remove(filter string) { p.counts.remove(filter, 0) }
+
+// WouldExceed reports whether the filter has a new pattern, which takes their number above limit.
+func (p *WildcardPatterns) WouldExceed(filter string, limit int) bool {
+	return p.counts.lenWith(filter, 0) > max(limit, len(p.counts))
+}

@@ -33,6 +33,11 @@ const (
 	// SysPrefix begins the global form of the tenants' topics that begin with $.
 	SysPrefix = "$tenants-sys/"
 
+	// ShareFactor is how many times more of a shared resource a tenant may hold than it leaves
+	// free. One tenant can thus use 80%, and several heavy ones always leave room for the others.
+	// See Choudhury and Hahne, "Dynamic queue length thresholds for shared-memory packet switches".
+	ShareFactor = 4
+
 	maxLength = 64
 )
 
@@ -57,6 +62,25 @@ func (t ID) Qualify(name string) string {
 		return name
 	}
 	return Prefix + string(t) + "/" + name
+}
+
+// Filters returns the topic filters that together match all topics of the tenant.
+func (t ID) Filters() []string {
+	return []string{Prefix + string(t) + "/#", SysPrefix + string(t) + "/#"}
+}
+
+// Owns reports whether a global topic, filter or client ID belongs to the tenant. That includes the
+// names of its queues after $queue/ or $stream/, and of its shared subscription groups.
+func (t ID) Owns(name string) bool { return owns(t, name) }
+
+// OwnsBytes is like Owns for a byte slice.
+func (t ID) OwnsBytes(name []byte) bool { return owns(t, name) }
+
+func owns[S string | []byte](t ID, name S) bool {
+	if _, to := findInsertion(t, name); to > 0 {
+		return true
+	}
+	return t != "" && hasPrefix(name, message.SharePrefix) && hasPrefix(name[len(message.SharePrefix):], string(t)+":")
 }
 
 // Split reverses Qualify.

@@ -36,6 +36,8 @@ const (
 	UnsentFile = "UNSENT"
 	// RoutesFile lists current and removed topic filters of connectors.
 	RoutesFile = "ROUTES"
+	// UsageFile holds the traffic counters of tenants.
+	UsageFile = "USAGE"
 	// TicketsFile holds the secrets for TLS session tickets.
 	TicketsFile = "TICKETS"
 

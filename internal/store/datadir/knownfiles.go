@@ -21,6 +21,7 @@ var Contents = []KnownFile{
 	{IdentityFile, "cluster ID, node number and data directory ID", false},
 	{NodesFile, "last known list of cluster members", false},
 	{PeersFile, "last known log position of each peer", false},
+	{UsageFile, "traffic counters of tenants", false},
 	{UnsentFile, "list of peer nodes for which this node may be buffering unsent messages", false},
 	{RoutesFile, "current and removed topic filters of connectors, as JSON", false},
 	{AccessFile, "copy of the password file and ACL rules as last synchronized with the cluster", false},

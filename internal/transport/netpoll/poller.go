@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"net"
 	"runtime"
 	"sync"
 	"sync/atomic"
@@ -15,6 +16,8 @@ import (
 
 // Poller is a set of event loops, together with the listeners and connections that they serve.
 type Poller struct {
+	onFailedHandshake atomic.Pointer[func(net.Addr, error)]
+
 	options Options
 	start   int64 // awake time at which the poller started, in milliseconds; see Turn.Awake
 	table   fdTable

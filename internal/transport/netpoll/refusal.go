@@ -36,6 +36,9 @@ var refusalTexts = [refusalsCount]string{
 // refuse counts a refused connection and logs the cause. Both peer and err may be nil.
 func (l *Listener) refuse(why RefusalCause, peer net.Addr, err error) {
 	l.refused[why].Add(1)
+	if report := l.poller.onFailedHandshake.Load(); report != nil && why == BadHandshake && err != nil {
+		(*report)(peer, err)
+	}
 	level := slog.LevelInfo
 	if why == OverLimit || why == Overloaded { // a server limit, so warn the operator
 		level = slog.LevelWarn
@@ -52,6 +55,12 @@ func (l *Listener) refuse(why RefusalCause, peer net.Addr, err error) {
 		args = append(args, "error", err)
 	}
 	log.Log(context.Background(), level, refusalTexts[why], args...)
+}
+
+// OnFailedHandshake sets a function that receives each BadHandshake, on any goroutine. It must not
+// block. The address may be nil.
+func (p *Poller) OnFailedHandshake(report func(peer net.Addr, err error)) {
+	p.onFailedHandshake.Store(&report)
 }
 
 // Refused returns the number of connections refused so far, by cause.

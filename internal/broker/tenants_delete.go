@@ -1,0 +1,91 @@
+package broker
+
+import (
+	"context"
+	"strings"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/platform/fairshare"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
+)
+
+// This file deletes the data of a suspended tenant, in steps that yield to traffic.
+
+const (
+	// deletionStep is the number of sessions or retained messages that one paced step deletes.
+	deletionStep = 64
+	// deletionCost is the nominal CPU time for deleting one of them, on all nodes together.
+	deletionCost = 100 * time.Microsecond
+)
+
+func (ts *Tenants) pace() { ts.b.Overload.pacer.Wait(fairshare.Deleting, deletionStep*deletionCost) }
+
+// DeleteSessions deletes a tenant's offline sessions on this node with their wills, and waits until
+// that is committed. It returns the number of sessions that it found, also if they are connected.
+// The tenant has no session in the shards that this node serves once a call returns 0 and nil.
+// DeleteSessions must not run on an event loop.
+func (ts *Tenants) DeleteSessions(ctx context.Context, t tenant.ID) (found int, err error) {
+	b := ts.b
+	if err := b.Shards.AwaitLoaded(ctx); err != nil {
+		return 0, err
+	}
+	b.Wills.discardHeld(t)
+	b.clients.each(func(c *Client) {
+		if c.tenant() != t || ctx.Err() != nil {
+			return
+		}
+		found++
+		if found%deletionStep == 0 {
+			ts.pace()
+		}
+		c.mu.Lock()
+		isOffline := c.activeConn == nil
+		c.sess.DropWill()
+		c.mu.Unlock()
+		if isOffline {
+			b.disconnectOffline(c, true)
+		}
+	})
+	if ctx.Err() != nil {
+		return found, context.Cause(ctx)
+	}
+	return found, b.Shards.waitForCommits(ctx)
+}
+
+// discardHeld discards the held wills of a tenant's clients, here and on the peers.
+func (ws *Wills) discardHeld(t tenant.ID) {
+	var discarded []heldWill
+	ws.dropHeldWills(func(h *heldWill) bool {
+		isOfTenant := strings.HasPrefix(h.clientID, t.Qualify(""))
+		if isOfTenant {
+			discarded = append(discarded, *h)
+		}
+		return isOfTenant
+	})
+	for _, h := range discarded {
+		if ws.b.peers != nil {
+			ws.b.peers.Disconnected(h.clientID, h.number)
+		}
+	}
+}
+
+// ClearRetained clears a tenant's retained messages and offline statuses, as RetainedMessages.Clear
+// does. It must not run on an event loop.
+func (ts *Tenants) ClearRetained(ctx context.Context, t tenant.ID) error {
+	for _, filter := range t.Filters() {
+		for done := false; !done; ts.pace() {
+			var err error
+			_, done, err = ts.b.Retained.Clear(ctx, filter, deletionStep)
+			if err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// ForgetDiagnostics deletes the refusals, drops and ended connections of a tenant on this node.
+func (ts *Tenants) ForgetDiagnostics(t tenant.ID) {
+	ts.b.refusals.Forget(t)
+	ts.b.Directory.ended.Forget(t)
+}

@@ -1,0 +1,53 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/millrace-mq/millrace/internal/access/users"
+	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/bans"
+	"github.com/millrace-mq/millrace/internal/node/metering"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
+)
+
+// openLedger reads the traffic counters of the tenants.
+func (n *Node) openLedger() (err error) {
+	n.ledger, err = metering.Open(n.store.Dir, n.store.Member.ID().Node, n.countTenantTraffic)
+	if err != nil {
+		return fmt.Errorf("failed to read the traffic counters of tenants: %w; restore the file, or delete it to count from zero", err)
+	}
+	n.tenants = admin.NewTenantWork(n.ledger, n.removeUsersOf, n.log)
+	return nil
+}
+
+func (n *Node) countTenantTraffic() map[tenant.ID]metering.Counters {
+	all := map[tenant.ID]metering.Counters{}
+	for _, u := range n.broker.Tenants.Usage() {
+		all[tenant.ID(u.Tenant)] = metering.Counters{u.MessagesIn, u.MessagesOut, u.BytesIn, u.BytesOut}
+	}
+	return all
+}
+
+// openBans applies the bans, and the suspensions and deletions of tenants.
+func (n *Node) openBans() {
+	n.bans = bans.Open(n.store.Replicas, n.broker, n.poller.Clock(), n.log, func(t tenant.ID, deletion uint64) {
+		n.ledger.Reset(t, deletion)
+		n.broker.Tenants.ForgetDiagnostics(t)
+	})
+}
+
+// removeUsersOf deletes a tenant's users from the password file.
+func (n *Node) removeUsersOf(ctx context.Context, t tenant.ID) error {
+	find := func(f *users.File) []*users.User { return slices.Collect(f.Users(users.Query{Tenant: string(t)})) }
+	if n.access.Authenticator == nil || n.accessFiles().Users == "" || len(find(n.access.CopyUsers())) == 0 {
+		return nil // the file may be read-only
+	}
+	return n.EditUsers(ctx, func(f *users.File) error {
+		for _, u := range find(f) {
+			f.Remove(u.Name)
+		}
+		return nil
+	})
+}
