@@ -19,13 +19,14 @@ func TestAccessible(t *testing.T) {
 	}
 	s := start(t, "connectors.cloud.url=mqtt://127.0.0.1:1", "connectors.cloud.out=#")
 	s.createQueue("orders", 3)
+	s.createQueue("acme:jobs", 0)
 	s.connects("lamp")
 	at := s.publishAndWait("plant/tank", `{"level": 40}`)
 	s.publishAndWait("plant/tank", `{"level": 41}`)
 	p := open(t, s.url, "/")
 	evaluate[chromedp.Void](p, "%s", axe)
 	for _, route := range []string{
-		"/", "/clients", "/clients/lamp", "/queues", "/queues/orders", "/queues/orders/messages", "/queues/orders/letters", "/queues/orders/partitions", "/queues/orders/settings", "/connectors", "/connectors/cloud", "/topics/retained", "/topics?topic=plant/tank&versus=" + at, "/access?publish=a", "/access/users", "/access/rules", "/access/bans", "/access/keys", "/access/audit", "/settings", "/cluster", "/try", "/explain",
+		"/", "/tenants", "/tenants/acme", "/clients?view=busiest", "/clients", "/clients/lamp", "/queues", "/queues/orders", "/queues/orders/messages", "/queues/orders/letters", "/queues/orders/partitions", "/queues/orders/settings", "/connectors", "/connectors/cloud", "/topics/retained", "/topics?topic=plant/tank&versus=" + at, "/access?publish=a", "/access/users", "/access/rules", "/access/bans", "/access/keys", "/access/audit", "/settings", "/cluster", "/try", "/explain",
 	} {
 		p.goes(route)
 		if !p.until(`document.querySelector('h1') && !document.querySelector('.waiting')`) {

@@ -84,18 +84,20 @@ func (t *tab) saveScreenshots(name string) {
 	if dir == "" {
 		return
 	}
-	for scheme, width := range map[string]int64{"light": 390, "dark": 1280} {
-		t.do(chromedp.EmulateViewport(width, 1100))
-		evaluate[bool](t, `(document.documentElement.style.colorScheme = %q, new Promise((done) => setTimeout(done, 500, true)))`, scheme)
+	for _, view := range []struct {
+		name, scheme string
+		width        int64
+	}{{"phone", "light", 390}, {"dark", "dark", 1280}, {"light", "light", 1280}} {
+		t.do(chromedp.EmulateViewport(view.width, 1100))
+		evaluate[bool](t, `(document.documentElement.style.colorScheme = %q, dispatchEvent(new Event('theme')), new Promise((done) => setTimeout(done, 500, true)))`, view.scheme)
 		shot, err := chromedp.Run(t.ctx, chromedp.CaptureScreenshot())
 		if err == nil {
-			err = os.WriteFile(filepath.Join(dir, name+"-"+scheme+".png"), shot, 0o644)
+			err = os.WriteFile(filepath.Join(dir, name+"-"+view.name+".png"), shot, 0o644)
 		}
 		if err != nil {
 			t.t.Fatal(err)
 		}
 	}
-	t.do(chromedp.EmulateViewport(1280, 1100))
 }
 
 // Behind a load balancer, the dashboard shows and manages the whole cluster.
@@ -139,6 +141,10 @@ func TestClusterBehindLoadBalancer(t *testing.T) {
 	}
 	p.sees("n3 down since")
 	p.saveScreenshots("partial")
+	p.goes("/cluster")
+	p.sees("n3: the node is unreachable", "Node failures tolerated now")
+	p.misses(".history")
+	p.saveScreenshots("node-down")
 	p.goes("/access/keys")
 	p.presses("New API key")
 	p.types("name", "late")

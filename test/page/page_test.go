@@ -42,6 +42,18 @@ func TestQueue(t *testing.T) {
 	}
 }
 
+// On a phone, the navigation is behind a button.
+func TestMenuOnPhone(t *testing.T) {
+	p := open(t, start(t).url, "/queues")
+	p.do(chromedp.EmulateViewport(390, 800))
+	p.misses("Diagnostics")
+	p.presses("Menu")
+	p.sees("Diagnostics")
+	p.presses("Tenants")
+	p.sees("No tenants")
+	p.misses("Diagnostics")
+}
+
 // An API error is shown together with its fix.
 func TestError(t *testing.T) {
 	s := start(t)
@@ -129,6 +141,7 @@ func TestClient(t *testing.T) {
 	s.connects("door")
 	p := open(t, s.url, "/clients")
 	p.sees(id, "door")
+	p.presses("More filters")
 	p.types("topic", "lamps/2")
 	p.presses("Search")
 	p.misses("door")

@@ -168,6 +168,26 @@ func TestManyTopics(t *testing.T) {
 	p.sees("site/2/meter-299 on")
 }
 
+// A large tree opens with its levels folded.
+func TestTopicLevelsFold(t *testing.T) {
+	s := start(t)
+	c := s.connects("fleet")
+	for i := range 60 {
+		if err := c.Publish(t.Context(), &mqtt.Publish{QoS: 1, Topic: fmt.Appendf(nil, "site/%d/meter-%d", i%3, i), Payload: []byte("on")}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	s.publishAndWait("door", "open")
+	p := open(t, s.url, "/topics")
+	p.sees("door open", "site /", "2 /")
+	p.misses("meter-")
+	p.clicks(`[aria-label="Expand site/1"]`)
+	p.sees("meter-58 on")
+	p.saveScreenshots("topics")
+	p.clicks(`[aria-label="Expand site"]`)
+	p.misses("meter-58", "2 /")
+}
+
 func TestWithoutHistory(t *testing.T) {
 	s := start(t, "history.enabled=false")
 	s.callAPI("POST", "messages", `{"topic": "lamp", "payload": "is on", "retain": true}`)

@@ -7,10 +7,11 @@ import { sentence } from './format'
 import { Keys } from './keys'
 import { useHasRole } from './me'
 import { NodeFilter, nodeOf } from './nodes'
-import { Pagination } from './queues'
+import { NameSearch, Pagination } from './queues'
 import { ReasonText } from './refusals'
-import { href, type Route } from './route'
-import { DialogButton, ErrorMessage, Field, Head, PartialNote, Table, Tabs, text, Time } from './ui'
+import { href, type Route, selectedTenant } from './route'
+import { TenantFilter } from './tenancy'
+import { DialogButton, ErrorMessage, Field, Head, Input, PartialNote, Table, Tabs, text, Time } from './ui'
 
 export function Access({ route }: { route: Route }) {
   const tab = route.path[1] ?? 'test'
@@ -19,7 +20,7 @@ export function Access({ route }: { route: Route }) {
   if (hasRole('admin')) names.push(['keys', 'API keys'], ['audit', 'Audit log'])
   return (
     <>
-      <Head title="Access control">{tab === 'audit' && <NodeFilter route={route} />}</Head>
+      <Head title="Access control">{tab === 'audit' && <NodeFilter route={route} />}{tab === 'users' && <TenantFilter path={route.path} />}</Head>
       <div>
         <Tabs label="Access control sections" current={tab} items={names.map(([name, title]) => [name, title, href(name === 'test' ? ['access'] : ['access', name])])} />
         {tab === 'test' && <Test route={route} />}
@@ -57,11 +58,11 @@ function Test({ route }: { route: Route }) {
           location.hash = href(['access'], { user: text(form, 'user'), client: text(form, 'client'), address: text(form, 'address'), [text(form, 'verb')]: text(form, 'topic') })
         }}
       >
-        <Field label="Username"><input name="user" defaultValue={q.get('user') ?? ''} autocomplete="off" autocapitalize="none" spellcheck={false} /></Field>
-        <Field label="Client ID"><input name="client" defaultValue={q.get('client') ?? ''} placeholder="any" autocomplete="off" autocapitalize="none" spellcheck={false} /></Field>
-        <Field label="IP address"><input name="address" defaultValue={q.get('address') ?? ''} placeholder="any" autocomplete="off" /></Field>
+        <Field label="Username"><Input name="user" defaultValue={q.get('user') ?? ''} /></Field>
+        <Field label="Client ID"><Input name="client" defaultValue={q.get('client') ?? ''} placeholder="any" /></Field>
+        <Field label="IP address"><Input name="address" defaultValue={q.get('address') ?? ''} placeholder="any" /></Field>
         <Field label="Action"><select name="verb">{verbs.map(([name, words]) => <option key={name} value={name} selected={name === verb}>{words}</option>)}</select></Field>
-        <Field label="Topic"><input name="topic" required defaultValue={q.get(verb) ?? ''} autocomplete="off" autocapitalize="none" spellcheck={false} /></Field>
+        <Field label="Topic"><Input name="topic" required defaultValue={q.get(verb) ?? ''} /></Field>
         <button class="main">Run test</button>
       </form>
       <ErrorMessage failure={failure} />
@@ -86,20 +87,11 @@ function Users({ route }: { route: Route }) {
   const hasRole = useHasRole()
   const after = route.query.get('after') ?? ''
   const search = route.query.get('search') ?? ''
-  const { data, failure } = useList<User>(withQuery('users', { limit: 100, after, search }), 100)
+  const { data, failure } = useList<User>(withQuery('users', { limit: 100, after, search, tenant: selectedTenant() }), 100)
   return (
     <>
       {hasRole('admin') && <div class="actions bar"><EditUser /></div>}
-      <form
-        class="filters bar" role="search" key={search}
-        onSubmit={(e) => {
-          e.preventDefault()
-          location.hash = href(['access', 'users'], { search: text(new FormData(e.currentTarget), 'search') })
-        }}
-      >
-        <Field label="Name contains"><input name="search" defaultValue={search} autocomplete="off" autocapitalize="none" spellcheck={false} /></Field>
-        <button>Search</button>
-      </form>
+      <div class="bar"><NameSearch search={search} path={['access', 'users']} /></div>
       <ErrorMessage failure={failure} />
       {(data || !failure) && (
         <Table
@@ -111,7 +103,7 @@ function Users({ route }: { route: Route }) {
             { head: 'Tenant', wide: true, cell: (u) => u.tenant ?? <span class="zero">–</span> },
             ...(hasRole('admin') ? [{ head: 'Actions', cell: (u: User) => <div class="actions"><EditUser user={u} /><RemoveUser name={u.name} /></div> }] : []),
           ]}
-          empty={search ? 'No user matches.' : <>No users. By default, only local clients can connect until you create a user: <code>millrace user add anna</code></>}
+          empty={search || selectedTenant() ? 'No user matches.' : <>No users. By default, only local clients can connect until you create a user: <code>millrace user add anna</code></>}
         />
       )}
       <Pagination after={after} next={data?.next} path={['access', 'users']} keep={{ search }} />
@@ -130,10 +122,10 @@ function EditUser({ user }: { user?: User }) {
         return `User ${name} saved.`
       }}
     >
-      {!user && <Field label="Username"><input name="name" required autocomplete="off" autocapitalize="none" spellcheck={false} /></Field>}
+      {!user && <Field label="Username"><Input name="name" required /></Field>}
       <Field label="Password" hint={user && 'Leave empty to keep the current password.'}><input name="password" type="password" required={!user} autocomplete="new-password" /></Field>
-      <Field label="Groups" hint="Separate with commas."><input name="groups" defaultValue={user?.groups?.join(', ')} autocomplete="off" autocapitalize="none" spellcheck={false} /></Field>
-      <Field label="Tenant" hint="Confines the user to the topics of this tenant. Enter * for a backend that needs all tenants. Optional."><input name="tenant" defaultValue={user?.tenant} autocomplete="off" autocapitalize="none" spellcheck={false} /></Field>
+      <Field label="Groups" hint="Separate with commas."><Input name="groups" defaultValue={user?.groups?.join(', ')} /></Field>
+      <Field label="Tenant" hint="Confines the user to the topics of this tenant. Enter * for a backend that needs all tenants. Optional."><Input name="tenant" defaultValue={user ? user.tenant : selectedTenant()} /></Field>
       <label class="check"><input type="checkbox" name="superuser" defaultChecked={user?.superuser} /> Superuser (bypasses all ACL rules)</label>
     </DialogButton>
   )

@@ -4,24 +4,27 @@ import { useEffect, useRef, useState } from 'preact/hooks'
 import { callApi, dismissUnconfirmed, hasToken, signOut } from './client'
 import { Access } from './access'
 import { Clients } from './clients'
+import { ClusterView } from './cluster'
 import { Connectors, ConnectorView } from './connectors'
 import { useData, useLink } from './data'
 import { Explain, TraceView } from './explain'
 import { shortTime } from './format'
 import { Login } from './login'
 import type { Me } from './me'
+import { NodesDown } from './nodes'
 import { onDemand } from './on-demand'
 import { OverviewPage } from './overview'
 import { QueueView } from './queue'
 import { Queues } from './queues'
-import { type Route, useRoute } from './route'
+import { href, type Route, useRoute } from './route'
+import { TenantFilter } from './tenancy'
 import { Announcements, Head } from './ui'
 
 const ClientView = onDemand(undefined, async () => (await import('./one-client')).ClientView)
-const ClusterView = onDemand(undefined, async () => (await import('./cluster')).ClusterView)
-const Topics = onDemand('Topics', async () => (await import('./topics')).Topics)
+const Topics = onDemand('Topics', async () => (await import('./topics')).Topics, (route) => <TenantFilter path={route.path} />)
 const Configuration = onDemand('Configuration', async () => (await import('./configuration')).Configuration)
 const Tenants = onDemand('Tenants', async () => (await import('./tenants')).Tenants)
+const TenantView = onDemand(undefined, async () => (await import('./tenants')).TenantView)
 const TryIt = onDemand('Test client', async () => (await import('./try')).TryIt)
 
 const pages: Record<string, [string, (route: Route) => ComponentChildren]> = {
@@ -30,9 +33,9 @@ const pages: Record<string, [string, (route: Route) => ComponentChildren]> = {
   queues: ['Queues', (route) => (route.path[1] ? <QueueView route={route} key={route.path[1]} /> : <Queues route={route} />)],
   connectors: ['Connectors', (route) => (route.path[1] ? <ConnectorView route={route} key={route.path[1]} /> : <Connectors route={route} />)],
   topics: ['Topics', (route) => <Topics route={route} />],
-  tenants: ['Tenants', (route) => <Tenants route={route} />],
+  tenants: ['Tenants', (route) => (route.path[1] ? <TenantView route={route} key={route.path[1]} /> : <Tenants route={route} />)],
   access: ['Access control', (route) => <Access route={route} />],
-  cluster: ['Cluster', (route) => <ClusterView route={route} />],
+  cluster: ['Cluster', () => <ClusterView />],
   settings: ['Configuration', (route) => <Configuration route={route} />],
   try: ['Test client', (route) => <TryIt route={route} />],
   explain: ['Diagnostics', (route) => (route.path[1] ? <TraceView id={route.path[1]} key={route.path[1]} /> : <Explain route={route} />)],
@@ -52,6 +55,7 @@ function App() {
   const here = route.path[0] ?? 'overview'
   const view = pages[here]
   const first = useRef(true)
+  const [menuOpen, setMenuOpen] = useState(false) // on narrow screens
   useEffect(() => { // After navigation, focus the heading so that screen readers announce the new view.
     if (!first.current) {
       scrollTo(0, 0)
@@ -64,13 +68,14 @@ function App() {
     <div class="frame">
       <header class="side">
         <a class="brand" href="#/"><img src="assets/icon.svg" alt="" />Millrace</a>
-        <nav class="pages" aria-label="Main navigation">
-          {Object.entries(pages).map(([name, [title]]) => <a key={name} href={name === 'overview' ? '#/' : '#/' + name} aria-current={name === here ? 'page' : undefined}>{title}</a>)}
+        <nav class={menuOpen ? 'pages' : 'pages wide'} aria-label="Main navigation" onClick={() => setMenuOpen(false)}>
+          {Object.entries(pages).map(([name, [title]]) => <a key={name} href={href(name === 'overview' ? [] : [name])} aria-current={name === here ? 'page' : undefined}>{title}</a>)}
         </nav>
         <div class="about">
           {me && <span class="version">{me.name || 'local user'}, {me.role}</span>}
           <Theme />
           {hasToken() && <button type="button" onClick={() => void logOut(me)}>Sign out</button>}
+          <button type="button" class="narrow menu" aria-expanded={menuOpen} onClick={() => setMenuOpen(!menuOpen)}>Menu</button>
         </div>
       </header>
       <main>
@@ -80,6 +85,7 @@ function App() {
             Your change was not confirmed by {link.unconfirmed} and may not be in effect there yet. <button type="button" onClick={dismissUnconfirmed}>Dismiss</button>
           </p>
         )}
+        {here !== 'overview' && <NodesDown />}
         {view ? view[1](route) : <><Head title="Page not found" /><p>This page does not exist. <a href="#/">Go to the overview.</a></p></>}
       </main>
       <Announcements />

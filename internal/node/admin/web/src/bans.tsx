@@ -4,7 +4,7 @@ import { useList } from './data'
 import { useHasRole } from './me'
 import { Pagination } from './queues'
 import type { Route } from './route'
-import { ActionButton, DialogButton, ErrorMessage, Field, Table, text, Time } from './ui'
+import { ActionButton, DialogButton, ErrorMessage, Field, Input, Table, text, Time } from './ui'
 
 interface Ban {
   kind: string
@@ -49,16 +49,17 @@ export function AddBan({ client }: { client?: string }) {
       label={client ? 'Ban…' : 'New ban'} title={client ? `Ban ${client}` : 'New ban'} verb="Ban" danger
       run={async (form) => {
         const value = client ?? text(form, 'value')
-        await callApi('PUT', pathOf('bans', text(form, 'kind') || 'client', value), { duration: text(form, 'duration'), reason: text(form, 'reason'), purge: form.has('purge') })
+        await callApi('PUT', pathOf('bans', text(form, 'kind') || 'client', value), { duration: text(form, 'duration'), reason: text(form, 'reason'), purge: form.has('purge'), force: form.has('force') })
         return `${value} is banned.`
       }}
     >
       <p>Matching clients are disconnected and cannot connect to any node. Their sessions are kept, and their will messages are not published.</p>
       {!client && <Field label="Ban by"><select name="kind">{Object.entries(kinds).map(([kind, name]) => <option key={kind} value={kind}>{name}</option>)}</select></Field>}
-      {!client && <Field label="Value"><input name="value" required autocomplete="off" autocapitalize="none" spellcheck={false} /></Field>}
-      <Field label="Duration" hint="For example 30m or 7d. Leave empty for a permanent ban."><input name="duration" defaultValue="1h" autocomplete="off" autocapitalize="none" /></Field>
+      {!client && <Field label="Value"><Input name="value" required /></Field>}
+      <Field label="Duration" hint="For example 30m or 7d. Leave empty for a permanent ban."><Input name="duration" defaultValue="1h" /></Field>
       <Field label="Reason"><input name="reason" maxLength={200} autocomplete="off" /></Field>
       <label class="check"><input type="checkbox" name="purge" /> Also delete their retained and undelivered messages</label>
+      {!client && <label class="check"><input type="checkbox" name="force" /> Force: ban a client ID that exists only in tenants. Their clients are not affected.</label>}
     </DialogButton>
   )
 }

@@ -4,6 +4,7 @@ import { useEffect, useRef, useState } from 'preact/hooks'
 import uPlot from 'uplot'
 import { withQuery } from './client'
 import { useData } from './data'
+import { bytes } from './format'
 import { href, type Route } from './route'
 import { ErrorMessage, Tabs } from './ui'
 
@@ -22,6 +23,7 @@ const hour = new Intl.DateTimeFormat('en-GB', { hour: '2-digit', minute: '2-digi
 const day = new Intl.DateTimeFormat('en-GB', { day: 'numeric', month: 'short' })
 const height = 132
 const minutes = [1, 2, 5, 10, 15, 30, 60, 120, 180, 360, 720, 1440] // allowed intervals between ticks on the time axis
+const powersOfTwo = Array.from({ length: 50 }, (_, i) => 2 ** i) // the same for an axis in bytes
 
 /** Resolves a CSS custom property on an element to a color value that a canvas accepts. */
 export function colour(at: HTMLElement, name: string): string {
@@ -48,7 +50,7 @@ export function useThemeVersion(): number {
 const axisWidth = (_: uPlot, labels: string[] | null) => Math.max(58, ...(labels ?? []).map((label) => 7 * label.length + 14))
 
 function options(at: HTMLElement, lines: Line[], show: (n: number) => string, moved: (index?: number) => void): uPlot.Options {
-  const line = colour(at, '--line'), quiet = colour(at, '--quiet'), accent = colour(at, '--accent')
+  const line = colour(at, '--line'), quiet = colour(at, '--quiet'), accent = colour(at, '--accent'), second = colour(at, '--second')
   const font = '11px system-ui, sans-serif'
   return {
     width: at.clientWidth, height, legend: { show: false }, padding: [8, 16, null, 0],
@@ -56,9 +58,9 @@ function options(at: HTMLElement, lines: Line[], show: (n: number) => string, mo
     scales: { y: { range: (_, __, most) => [0, Math.max(most * 1.08, 1)] } },
     axes: [
       { stroke: quiet, font, size: 24, gap: 4, grid: { show: false }, ticks: { show: false }, space: 64, incrs: minutes.map((m) => m * 60), values: (_, at) => at.map((s) => (new Date(s * 1000).getHours() + new Date(s * 1000).getMinutes() ? hour : day).format(s * 1000)) },
-      { stroke: quiet, font, size: axisWidth, gap: 6, grid: { stroke: line, width: 1 }, ticks: { show: false }, space: 34, values: (_, at) => at.map(show) },
+      { stroke: quiet, font, size: axisWidth, gap: 6, grid: { stroke: line, width: 1 }, ticks: { show: false }, space: 34, ...(show === bytes && { incrs: powersOfTwo }), values: (_, at) => at.map(show) },
     ],
-    series: [{}, ...lines.map((_, i) => ({ stroke: i ? quiet : accent, width: 1.5, points: { show: false }, fill: i || lines.length > 1 ? undefined : accent.replace(/^rgb\((.*)\)$/, 'rgba($1, .08)') }))],
+    series: [{}, ...lines.map((_, i) => ({ stroke: i ? second : accent, width: 1.5, points: { show: false }, fill: i || lines.length > 1 ? undefined : accent.replace(/^rgb\((.*)\)$/, 'rgba($1, .08)') }))],
     hooks: { setCursor: [(u) => moved(u.cursor.idx ?? undefined)] },
   }
 }
@@ -68,7 +70,10 @@ export function Chart({ title, span, lines, show }: { title: string; span: Span;
   const plot = useRef<uPlot>(undefined)
   const [index, setIndex] = useState<number>()
   const themeVersion = useThemeVersion()
-  const data = () => [lines[0].values.map((_, i) => span.start + i * span.step), ...lines.map((l) => l.values)] as uPlot.AlignedData
+  // The series lag by up to two steps, so end each line with the current value that its legend shows.
+  const live = lines.every((l) => l.now != null && l.values.length > 0)
+  const series = lines.map((l) => (live ? [...l.values, l.now!] : l.values))
+  const data = () => [series[0].map((_, i) => span.start + i * span.step), ...series] as uPlot.AlignedData
   useEffect(() => {
     const at = box.current!
     const u = (plot.current = new uPlot(options(at, lines, show, setIndex), data(), at))
@@ -76,9 +81,9 @@ export function Chart({ title, span, lines, show }: { title: string; span: Span;
     resized.observe(at)
     return () => { resized.disconnect(); u.destroy() }
   }, [themeVersion, lines.length])
-  useEffect(() => plot.current?.setData(data()), [span, lines[0].values])
-  const value = (l: Line) => (index !== undefined ? l.values[index] : l.now ?? l.values.at(-1))
-  const legend = lines.map((l) => { const v = value(l); return `${l.name} ${v == null ? '–' : show(v)}` })
+  useEffect(() => plot.current?.setData(data()), [span, lines[0].values, ...lines.map((l) => l.now)])
+  const value = (l: Line, i: number) => (index !== undefined ? series[i][index] : l.now ?? l.values.at(-1))
+  const legend = lines.map((l, i) => { const v = value(l, i); return `${l.name} ${v == null ? '–' : show(v)}` })
   return (
     <figure class="chart">
       <figcaption>
@@ -104,7 +109,7 @@ type Series = Record<string, (number | null)[]>
 /** Loads the time series at an API path for the selected time range, and lays out the charts that draw returns. */
 export function Charts({ route, path, draw }: { route: Route; path: string; draw: (series: Series, span: Span) => ComponentChildren }) {
   const last = rangeOf(route)
-  const { data: h, failure } = useData<{ start: string; step: number; series: Series }>(withQuery(path, { points: 240, last }), last === '10m' ? 5 : 15)
+  const { data: h, failure } = useData<{ start: string; step: number; series: Series }>(withQuery(path, { points: 240, last }), /^(10m|1h)$/.test(last) ? 5 : 15)
   return (
     <section aria-label="Metric charts">
       <RangeTabs route={route} />

@@ -8,6 +8,7 @@ import { brief, byteRate, bytes, count, duration, rate } from './format'
 import type { PastMessage } from './past'
 import { summary } from './payload'
 import { href, type Route } from './route'
+import { localName, rootOf, splitName } from './tenancy'
 import { ActionButton, ErrorMessage, Loading, Section, Table, Time } from './ui'
 
 interface Connection {
@@ -55,7 +56,8 @@ export function Traffic({ id, route, connected, until }: { id: string; route: Ro
   const [live, setLive] = useState('')
   const range = rangeSeconds[rangeOf(route)] ?? 3600
   const end = useMemo(() => (until ? Date.parse(until) + 1000 : Date.now()), [until, range, refreshes])
-  const filter = (/^\$tenants\/[^/]+\//.exec(id)?.[0] ?? '') + '#'
+  const [tenant] = splitName(id)
+  const filter = rootOf(tenant) + '#'
   const query = { filter, client: id, order: 'newest', limit: 1000, since: new Date(end - range * 1000).toISOString(), until: new Date(end).toISOString() }
   const { data, failure } = useData<Page<PastMessage>>(withQuery('history/messages', query)) // not polled, because the node scans the whole range
   const chart = useMemo(() => {
@@ -107,7 +109,7 @@ export function Traffic({ id, route, connected, until }: { id: string; route: Ro
             log label="Last messages" rows={data!.items.slice(0, shownMessages)} id={(m) => data!.items.indexOf(m)} empty=""
             columns={[
               { head: 'Time', cell: (m) => <Time at={m.time} /> },
-              { head: 'Topic', cell: (m) => <a class="mono" href={href(['topics'], { topic: m.topic })}>{m.topic}</a> },
+              { head: 'Topic', cell: (m) => <a class="mono" href={href(['topics'], { tenant, topic: m.topic })}>{localName(m.topic, tenant)}</a> },
               { head: 'QoS', num: true, wide: true, cell: (m) => m.qos },
               { head: 'Payload', cell: (m) => <span class="mono">{summary(m)}</span> },
             ]}

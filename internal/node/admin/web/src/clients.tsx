@@ -1,10 +1,14 @@
 // The list of connected clients and offline sessions, with server-side search.
-import { withQuery } from './client'
-import { useList } from './data'
-import { NodeFilter } from './nodes'
+import { useState } from 'preact/hooks'
+import { Busiest } from './busiest'
+import { pathOf, withQuery } from './client'
+import { useData, useList } from './data'
+import { count } from './format'
+import { NodeFilter, nodeOf } from './nodes'
 import { countCell, Pagination } from './queues'
-import { href, type Route } from './route'
-import { ErrorMessage, Field, Head, PartialNote, Table, text, Time } from './ui'
+import { href, type Route, selectedTenant } from './route'
+import { ClientLink, globalTopic, rootOf, TenantFilter } from './tenancy'
+import { ErrorMessage, Field, Head, Input, PartialNote, Table, Tabs, text, Time } from './ui'
 
 export interface Client {
   id: string
@@ -17,6 +21,8 @@ export interface Client {
   keep_alive: number
   since?: string // time of the connect or, if the client is offline, of the disconnect
   reason?: string
+  certificate_issuer?: string
+  certificate_expires?: string
   session_expiry: number
   ends?: string
   subscriptions: number
@@ -27,39 +33,70 @@ export interface Client {
 
 export const hasSession = (c: Client) => c.connected || c.session_expiry > 0
 
-const fields: [string, string, string][] = [
-  ['id', 'Client ID prefix', 'sensor-'],
-  ['user', 'Username', ''],
+// The search fields under "More filters", with their labels and examples.
+const fields: [string, string, string?][] = [
+  ['user', 'Username'],
   ['address', 'IP address', '10.0.0.0/8'],
   ['topic', 'Receives topic', 'plant/7/state'],
   ['filter', 'Subscription filter', 'plant/#'],
   ['waiting', 'Min. queued', '100'],
   ['offline_for', 'Offline for at least', '24h'],
   ['offline_within', 'Offline for at most', '10m'],
+  ['issuer', 'Certificate issuer'],
+  ['expires_within', 'Certificate expires within', '30d'],
 ]
 
 export function Clients({ route }: { route: Route }) {
-  const keep = Object.fromEntries([...fields.map(([name]) => name), 'connected', 'node'].map((name) => [name, route.query.get(name) ?? '']).filter(([, v]) => v))
-  const after = route.query.get('after') ?? ''
-  const searched = Object.keys(keep).length > 0
-  const { data, failure } = useList<Client>(withQuery('clients', { ...keep, limit: 50, after }), 50, searched ? 0 : 5) // a search may scan every client, so it is not polled
+  const busiest = route.query.get('view') === 'busiest'
+  const node = nodeOf(route)
   return (
     <>
-      <Head title="Clients"><a href={href(['access', 'bans'])}>Bans</a><NodeFilter route={route} /></Head>
+      <Head title="Clients"><a href={href(['access', 'bans'])}>Bans</a><TenantFilter path={['clients']} keep={{ node, view: busiest ? 'busiest' : '' }} /><NodeFilter route={route} /></Head>
+      <Tabs label="Client lists" current={busiest ? 'busiest' : 'all'} items={[['all', 'All clients', href(['clients'], { node })], ['busiest', 'Busiest clients', href(['clients'], { node, view: 'busiest' })]]} />
+      {busiest ? <Busiest route={route} /> : <ClientList route={route} />}
+    </>
+  )
+}
+
+/** Returns the API parameters for a search. The ID is a client's own, unless it names a tenant. */
+function searchQuery({ id = '', topic, filter, ...others }: Record<string, string>) {
+  const ids = id.startsWith('$tenants/') ? { id } : { id: rootOf(selectedTenant()), local_id: id }
+  return { ...others, ...ids, topic: globalTopic(topic), filter: globalTopic(filter) }
+}
+
+/** The number of connected clients and of sessions, in the selected tenant or in the whole cluster. */
+function Totals() {
+  const tenant = selectedTenant()
+  const { data } = useData<{ clients: number; sessions: number; storage?: { sessions: number } }>(tenant ? pathOf('tenants', tenant) : 'overview', 5)
+  return data ? <small>Total: {count(data.clients)} connected, {count((data.storage ?? data).sessions)} sessions</small> : null
+}
+
+function ClientList({ route }: { route: Route }) {
+  const keep: Record<string, string> = Object.fromEntries([...fields.map(([name]) => name), 'id', 'connected', 'node'].map((name) => [name, route.query.get(name) ?? '']).filter(([, v]) => v))
+  const after = route.query.get('after') ?? ''
+  const searched = Object.keys(keep).length > 0
+  const [more, setMore] = useState(false)
+  const expanded = more || fields.some(([name]) => keep[name])
+  const { data, failure } = useList<Client>(withQuery('clients', { ...searchQuery(keep), limit: 50, after }), 50, searched ? 0 : 5) // a search may scan every client, so it is not polled
+  return (
+    <>
       <form
-        class="filters" role="search" key={JSON.stringify(keep)}
+        class="search" role="search" key={JSON.stringify(keep)}
         onSubmit={(e) => {
           e.preventDefault()
           const form = new FormData(e.currentTarget)
           location.hash = href(['clients'], { node: keep.node, ...Object.fromEntries([...form.keys()].map((name) => [name, text(form, name)])) })
         }}
       >
-        {fields.map(([name, label, example]) => (
-          <Field label={label} key={name}><input name={name} defaultValue={keep[name]} placeholder={example} autocomplete="off" autocapitalize="none" spellcheck={false} /></Field>
-        ))}
-        <Field label="Status"><select name="connected"><option value="">any</option><option value="true" selected={keep.connected === 'true'}>connected</option><option value="false" selected={keep.connected === 'false'}>offline</option></select></Field>
-        <button class="main">Search</button>
-        {searched && <a class="reset" href={href(['clients'])}>Reset</a>}
+        <div class="filters">
+          <Field label="Client ID prefix"><Input name="id" defaultValue={keep.id} /></Field>
+          <Field label="Status"><select name="connected"><option value="">any</option><option value="true" selected={keep.connected === 'true'}>connected</option><option value="false" selected={keep.connected === 'false'}>offline</option></select></Field>
+          <button class="main">Search</button>
+          {!expanded && <button type="button" onClick={() => setMore(true)}>More filters</button>}
+          {searched && <a class="reset" href={href(['clients'])}>Reset</a>}
+          <Totals />
+        </div>
+        {expanded && <div class="fields">{fields.map(([name, label, example]) => <Field label={label} key={name}><Input name={name} defaultValue={keep[name]} placeholder={example && 'e.g. ' + example} /></Field>)}</div>}
       </form>
       <ErrorMessage failure={failure} />
       <PartialNote missing={data?.missing} />
@@ -68,10 +105,10 @@ export function Clients({ route }: { route: Route }) {
           <Table
             label="Clients" rows={data?.items} id={(c) => c.id}
             columns={[
-              { head: 'Client ID', cell: (c) => <a class="name" href={href(['clients', c.id])}>{c.id}</a> },
+              { head: 'Client ID', cell: (c) => <ClientLink id={c.id} /> },
               { head: 'Username', wide: true, cell: (c) => c.user || <span class="zero">–</span> },
               { head: 'Address', wide: true, cell: (c) => <span class="mono whole">{c.address}</span> },
-              ...(data?.items[0]?.node ? [{ head: 'Node', wide: true, cell: (c: Client) => c.node }] : []),
+              ...(data?.items[0]?.node ? [{ head: 'Session node', wide: true, cell: (c: Client) => c.node }] : []),
               { head: 'Status', cell: (c) => <>{c.connected ? 'connected' : <span class="warn">offline</span>}{c.since && <> since <Time at={c.since} /></>}{c.reason && <> <small class="whole">{c.reason}</small></>}</> },
               { head: 'Subscriptions', num: true, wide: true, cell: (c) => countCell(c.subscriptions) },
               { head: 'In flight', num: true, wide: true, cell: (c) => countCell(c.in_flight) },

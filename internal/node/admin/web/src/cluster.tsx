@@ -40,6 +40,14 @@ interface Moves {
 const nameOf = (n: Node) => n.name || String(n.number)
 const hasZones = (c: Cluster) => c.nodes.some((n) => n.zone)
 
+/** Describes a Raft group by what it stores. */
+function describeGroup(group: string): string {
+  if (group === 'catalog') return 'the cluster metadata'
+  if (group.startsWith('sessions ')) return 'persistent sessions'
+  if (group.startsWith('.history')) return 'the message history'
+  return 'the queue ' + group.split('/')[0]
+}
+
 function Tolerance({ cluster }: { cluster: Cluster }) {
   const t = cluster.fault_tolerance
   const figure = (n: number) => <strong class={n ? undefined : 'bad'}>{n}</strong>
@@ -47,7 +55,7 @@ function Tolerance({ cluster }: { cluster: Cluster }) {
     <p>
       Replication factor: <strong>{cluster.replication_factor}</strong>.
       Node failures tolerated now: {t ? figure(t.nodes) : `unknown (${cluster.fault_tolerance_error})`}
-      {t && 2 * t.nodes + 1 < cluster.replication_factor && ` (limited by ${t.limited_by})`}.
+      {t && 2 * t.nodes + 1 < cluster.replication_factor && ` (limited by ${describeGroup(t.limited_by)})`}.
       {t && hasZones(cluster) && <> Zone failures tolerated now: {figure(t.zones)}.</>}
     </p>
   )

@@ -4,7 +4,7 @@ import { callApi } from './client'
 import { useData } from './data'
 import { useHasRole } from './me'
 import { href, type Route, setQuery } from './route'
-import { ActionButton, ErrorMessage, Field, PartialNote, Table, Tabs } from './ui'
+import { ActionButton, ErrorMessage, Field, Input, PartialNote, Table, Tabs } from './ui'
 
 interface Setting {
   key: string
@@ -43,7 +43,7 @@ export function Configuration({ route }: { route: Route }) {
   return (
     <>
       <div class="filters">
-        {hasRole('admin') && <Field label="Search names and values"><input type="search" name="search" value={search} onInput={(e) => setQuery({ search: e.currentTarget.value })} autocomplete="off" spellcheck={false} /></Field>}
+        {hasRole('admin') && <Field label="Search names and values"><Input type="search" name="search" value={search} onInput={(e) => setQuery({ search: e.currentTarget.value })} /></Field>}
         {hasRole('operator') && <div class="actions"><ActionButton label="Reload configuration" run={reload} /></div>}
       </div>
       {reloaded && <ReloadResult result={reloaded} />}

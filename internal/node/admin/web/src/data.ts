@@ -5,6 +5,7 @@ import { callApi, collect, currentLink, Failure, type Link, type Page, watchLink
 class Source<T> {
   value?: T
   failure?: Failure
+  loaded = 0
   private watchers = new Map<() => void, number>() // maps each callback to its polling interval in seconds; 0 disables polling
   private timer = 0
   private request?: AbortController
@@ -33,6 +34,7 @@ class Source<T> {
       const value = await this.load(request.signal)
       if (request.signal.aborted) return
       this.value = value
+      this.loaded = Date.now()
       this.failure = undefined
     } catch (e) {
       if (request.signal.aborted) return
@@ -72,6 +74,7 @@ watchLink((l) => {
 export interface Data<T> {
   data?: T
   failure?: Failure
+  loaded?: number // Unix time in milliseconds when data was received
 }
 
 function useSource<T>(key: string | undefined, seconds: number, load: (signal: AbortSignal) => Promise<T>): Data<T> {
@@ -79,7 +82,7 @@ function useSource<T>(key: string | undefined, seconds: number, load: (signal: A
   const source = key === undefined ? undefined : ((sources.get(key) ?? new Source(load)) as Source<T>)
   if (source) sources.set(key!, source as Source<unknown>)
   useEffect(() => source?.watch(() => draw((n) => n + 1), seconds), [source, seconds])
-  return { data: source?.value, failure: source?.failure }
+  return { data: source?.value, failure: source?.failure, loaded: source?.loaded }
 }
 
 /** Returns the response to a GET request, polled at the given interval in seconds (0 loads once). An undefined path loads nothing. */

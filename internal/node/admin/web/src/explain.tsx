@@ -7,7 +7,8 @@ import { useHasRole } from './me'
 import { NodeFilter, nodeOf } from './nodes'
 import { type Refusal, Refusals } from './refusals'
 import { href, type Route } from './route'
-import { ActionButton, ErrorMessage, Field, Head, PartialNote, Section, Table, text, Time } from './ui'
+import { ClientLink } from './tenancy'
+import { ActionButton, ErrorMessage, Field, Head, Input, PartialNote, Section, Table, text, Time } from './ui'
 
 interface Trace {
   id: number
@@ -88,7 +89,7 @@ function StartTrace({ route }: { route: Route }) {
       }}
     >
       <Field label="Trace by"><select name="kind" onChange={(e) => choose(kinds[e.currentTarget.selectedIndex])}>{kinds.map((k) => <option key={k[0]} selected={k === kind}>{k[0]}</option>)}</select></Field>
-      <Field label={kind[1]}><input name="subject" required placeholder={kind[2]} defaultValue={route.query.get(kind[0]) ?? ''} autocomplete="off" autocapitalize="none" spellcheck={false} /></Field>
+      <Field label={kind[1]}><Input name="subject" required placeholder={kind[2]} defaultValue={route.query.get(kind[0]) ?? ''} /></Field>
       <Field label="Duration"><select name="lasting"><option value="1m">1 minute</option><option value="5m" selected>5 minutes</option><option value="1h">1 hour</option></select></Field>
       <button class="main">Start trace</button>
       <ErrorMessage failure={failure} />
@@ -161,7 +162,7 @@ export function TraceView({ id }: { id: string }) {
             { head: 'Time', cell: (d) => <Time at={d.time} exact /> },
             ...(list[0]?.node ? [{ head: 'Node', wide: true, cell: (d: Decision) => d.node }] : []),
             { head: 'Event', cell: (d) => <span class={isError(d) ? 'bad' : undefined}>{events[d.event] ?? d.event}</span> },
-            { head: 'Client ID', cell: (d) => (d.client ? <a class="name" href={href(['clients', d.client])}>{d.client}</a> : '–') },
+            { head: 'Client ID', cell: (d) => (d.client ? <ClientLink id={d.client} /> : '–') },
             { head: 'Topic', cell: (d) => d.topic && <span class="mono">{d.topic}</span> },
             { head: 'Details', cell: (d) => (d.detail || d.code ? <>{d.detail ?? d.reason} {d.code > 0 && <small>0x{d.code.toString(16)}{d.detail && ' ' + d.reason}</small>}</> : null) },
           ]}

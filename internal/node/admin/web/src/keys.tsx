@@ -2,7 +2,7 @@
 import { useState } from 'preact/hooks'
 import { callApi, pathOf } from './client'
 import { useList } from './data'
-import { DialogButton, ErrorMessage, Field, Table, text, Time } from './ui'
+import { DialogButton, ErrorMessage, Field, Input, Table, text, Time } from './ui'
 
 interface Key {
   name: string
@@ -31,10 +31,10 @@ export function Keys() {
     <>
       <div class="actions bar">
         <DialogButton label="New API key" title="New API key" verb="Create" run={create}>
-          <Field label="Name"><input name="name" required autocomplete="off" autocapitalize="none" spellcheck={false} /></Field>
+          <Field label="Name"><Input name="name" required /></Field>
           <Field label="Role"><select name="role">{['viewer', 'operator', 'admin'].map((role) => <option key={role}>{role}</option>)}</select></Field>
-          <Field label="Tenant" hint="Leave empty for a key that has access to all tenants."><input name="tenant" autocomplete="off" autocapitalize="none" spellcheck={false} /></Field>
-          <Field label="Lifetime" hint="For example 90d. Leave empty for a key that does not expire."><input name="duration" defaultValue="90d" autocomplete="off" autocapitalize="none" /></Field>
+          <Field label="Tenant" hint="Leave empty for a key that has access to all tenants."><Input name="tenant" /></Field>
+          <Field label="Lifetime" hint="For example 90d. Leave empty for a key that does not expire."><Input name="duration" defaultValue="90d" /></Field>
         </DialogButton>
       </div>
       {created && <p class="verdict" role="status">Copy the token of {created.name} now. It cannot be shown again: <code>{created.token}</code></p>}

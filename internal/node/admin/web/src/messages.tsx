@@ -6,7 +6,7 @@ import { count } from './format'
 import { useHasRole } from './me'
 import { type Queue } from './queues'
 import { href, type Route, setQuery } from './route'
-import { DialogButton, ErrorMessage, Field, Table, text, Time } from './ui'
+import { DialogButton, ErrorMessage, Field, Input, Table, text, Time } from './ui'
 
 export interface Properties {
   content_type?: string
@@ -188,9 +188,9 @@ export function PublishMessage({ name }: { name: string }) {
       }}
     >
       <Field label="Payload"><textarea name="payload" spellcheck={false} /></Field>
-      <Field label="Subtopic" hint={`Optional. Topic levels after $queue/${name}/, such as eu/paris.`}><input name="levels" autocomplete="off" spellcheck={false} /></Field>
-      <Field label="Partition key" hint="Messages with the same key stay in order."><input name="key" autocomplete="off" spellcheck={false} /></Field>
-      <Field label="Delay" hint="Optional. Delivery delay, such as 5s or 2h."><input name="delay" autocomplete="off" /></Field>
+      <Field label="Subtopic" hint={`Optional. Topic levels after $queue/${name}/, such as eu/paris.`}><Input name="levels" /></Field>
+      <Field label="Partition key" hint="Messages with the same key stay in order."><Input name="key" /></Field>
+      <Field label="Delay" hint="Optional. Delivery delay, such as 5s or 2h."><Input name="delay" /></Field>
     </DialogButton>
   )
 }

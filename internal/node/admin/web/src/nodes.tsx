@@ -1,5 +1,6 @@
 // The nodes of a cluster in cluster-wide views: their load, and the filter that restricts a view to one node.
 import type { ComponentChildren } from 'preact'
+import { Alarms } from './alarms'
 import { useData } from './data'
 import { bytes, count, rate } from './format'
 import type { Overview } from './overview'
@@ -33,6 +34,12 @@ export function NodeFilter({ route }: { route: Route }) {
       {namesOf(o).map((name) => <option key={name}>{name}</option>)}
     </select>
   )
+}
+
+/** Names the nodes that are down. Every view shows it except the overview, which lists all alarms. */
+export function NodesDown() {
+  const { data: o } = useData<Overview>('overview', 10)
+  return <Alarms list={o?.alarms.filter((a) => a.code === 'node_down') ?? []} />
 }
 
 /** Lists the nodes of a cluster with their load, including those that did not respond. */

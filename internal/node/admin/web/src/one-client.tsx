@@ -1,14 +1,15 @@
 // Client details: presence, traffic, session, subscriptions, queued messages and recent errors.
 import { AlarmsOf } from './alarms'
 import { AddBan } from './bans'
-import { callApi, pathOf } from './client'
+import { callApi, pathOf, withQuery } from './client'
 import { type Client, hasSession } from './clients'
 import { Connections, Traffic } from './client-activity'
 import { useData, useList } from './data'
-import { brief, bytes, count, duration } from './format'
+import { brief, bytes, count, duration, fullTime } from './format'
 import { useHasRole } from './me'
 import { type Refusal, Refusals } from './refusals'
 import { href, type Route } from './route'
+import { ClientLink, localName, splitName } from './tenancy'
 import { ActionButton, Age, DialogButton, ErrorMessage, Figure, Figures, Head, PartialNote, Section, Table, Time } from './ui'
 
 interface Subscription {
@@ -34,6 +35,8 @@ interface Detail extends Client {
   max_in_flight: number
   max_waiting: number
   silent?: string
+  quotas?: string[]
+  throttled?: string // the setting that slows down the client's publishes
   filters: Subscription[]
   messages: PendingMessage[]
   will?: { topic: string; qos: number; bytes: number }
@@ -58,21 +61,24 @@ function groupMessages(list: PendingMessage[]) {
 
 export function ClientView({ route }: { route: Route }) {
   const id = route.path[1]
+  const [tenant, local] = splitName(id)
   const hasRole = useHasRole()
   const path = pathOf('clients', id)
   const { data: c, failure } = useData<Detail>(path, 2)
   const gone = failure?.status === 404
+  const inTenant = failure?.code === 'in_tenant'
   const session = c && hasSession(c)
   const drops = c?.refusals?.filter((r) => r.what === 'messages dropped') ?? []
   const { data: refusals } = useList<Refusal>(gone ? 'refusals?limit=20&client=' + encodeURIComponent(id) : undefined, 20, 5)
   return (
     <>
-      <Head title={id} trail={['Clients', href(['clients'])]}>
+      <Head title={local} trail={['Clients', href(['clients'])]}>
+        {tenant && <a href={href(['tenants', tenant])}>Tenant {tenant}</a>}
         {hasRole('operator') && <a href={href(['explain'], { client: id })}>Trace client</a>}
         {c?.connected && hasRole('operator') && <ActionButton label="Disconnect" danger run={async () => { await callApi('DELETE', path); return `Client ${id} was disconnected. A persistent session is not deleted.` }} />}
-        {hasRole('operator') && <AddBan client={id} />}
+        {hasRole('operator') && !inTenant && <AddBan client={id} />}
         {session && hasRole('operator') && (
-          <DialogButton label="Delete session…" title={`Delete session of ${id}`} verb="Delete session" typed={id} danger run={async () => { await callApi('DELETE', pathOf('sessions', id)); location.hash = href(['clients']); return `Session of ${id} deleted.` }}>
+          <DialogButton label="Delete session…" title={`Delete session of ${id}`} verb="Delete session" typed={local} danger run={async () => { await callApi('DELETE', pathOf('sessions', id)); location.hash = href(['clients']); return `Session of ${id} deleted.` }}>
             <p>Disconnects the client and deletes its {c.subscriptions} subscriptions and {count(c.waiting + c.in_flight)} queued and in-flight messages.</p>
           </DialogButton>
         )}
@@ -81,15 +87,17 @@ export function ClientView({ route }: { route: Route }) {
       {gone
         ? <>
           <PartialNote missing={refusals?.missing} />
-          <p>No connected client or persistent session{refusals?.missing?.length ? ' on the other nodes' : ''} has this client ID.</p>
+          <p>No connected client or persistent session{refusals?.missing?.length ? ' on the other nodes' : ''} has this client ID{inTenant && ' outside the tenants'}.</p>
+          {inTenant && <Suggestions id={id} />}
         </>
         : <ErrorMessage failure={failure} />}
       <PartialNote missing={c?.missing} />
       {c && <Presence c={c} />}
+      {c?.throttled && <p class="notice" role="status"><b>Throttled.</b> Its publishes are delayed, because they exceed <code>{c.throttled}</code>.</p>}
       {session && (
         <>
           <Figures>
-            <Figure name="In flight" note={c.silent ? <>limit {brief(c.max_in_flight)}, no acknowledgment for <Age of={c.silent} /></> : `limit ${brief(c.max_in_flight)}`} alarm={c.in_flight >= c.max_in_flight}>{brief(c.in_flight)}</Figure>
+            <Figure name="In flight" note={!c.connected ? undefined : c.silent ? <>limit {brief(c.max_in_flight)}, no acknowledgment for <Age of={c.silent} /></> : `limit ${brief(c.max_in_flight)}`} alarm={c.connected && c.in_flight >= c.max_in_flight}>{brief(c.in_flight)}</Figure>
             <Figure name="Queued" note={`${bytes(c.waiting_bytes)}; limit ${brief(c.max_waiting)} messages`} alarm={c.waiting > 0 && c.connected}>{brief(c.waiting)}</Figure>
             <Figure name="Dropped" note={drops.length ? <>since <Time at={drops.map((r) => r.first).sort()[0]} /></> : 'in the last hour'} alarm={drops.length > 0}>{brief(drops.reduce((n, r) => n + r.times, 0))}</Figure>
             <Figure name="Subscriptions">{brief(c.subscriptions)}</Figure>
@@ -100,13 +108,17 @@ export function ClientView({ route }: { route: Route }) {
             {c.connected && <div><dt>Keep alive</dt><dd>{c.keep_alive ? duration(c.keep_alive) : 'none'}</dd></div>}
             <div><dt>Session expiry</dt><dd>{c.session_expiry === neverExpires ? 'never' : c.session_expiry ? duration(c.session_expiry) : 'on disconnect'}</dd></div>
             {c.ends && <div><dt>Session ends</dt><dd><Time at={c.ends} /></dd></div>}
-            {c.will && <div><dt>Will topic</dt><dd class="mono">{c.will.topic}</dd></div>}
+            {c.will && <div><dt>Will topic</dt><dd class="mono">{localName(c.will.topic, tenant)}</dd></div>}
+            <div><dt>Quotas</dt><dd>{c.quotas?.join(', ') || 'none'}</dd></div>
+            {c.connected && <div><dt>Throttled</dt><dd>{c.throttled ? 'yes' : 'no'}</dd></div>}
+            {c.certificate_issuer && <div><dt>Certificate issuer</dt><dd>{c.certificate_issuer}</dd></div>}
+            {c.certificate_expires && <div><dt>Certificate expires</dt><dd><Expiry at={new Date(c.certificate_expires)} /></dd></div>}
           </dl>
           <Section title="Subscriptions" note={c.filters.length < c.subscriptions ? `showing the first ${c.filters.length}` : undefined}>
             <Table
               label="Subscriptions" rows={c.filters} id={(s) => `${s.group} ${s.filter}`} empty="This client has no subscriptions."
               columns={[
-                { head: 'Topic filter', cell: (s) => <span class="mono">{s.filter}</span> },
+                { head: 'Topic filter', cell: (s) => <span class="mono">{localName(s.filter, tenant)}</span> },
                 { head: 'Shared subscription group', wide: true, cell: (s) => s.group || <span class="zero">–</span> },
                 { head: 'QoS', num: true, cell: (s) => s.qos },
                 { head: 'Options', wide: true, cell: (s) => [s.no_local && 'no local', s.retain_as_published && 'retain as published', s.id && `identifier ${s.id}`].filter(Boolean).join(', ') },
@@ -118,7 +130,7 @@ export function ClientView({ route }: { route: Route }) {
               <Table
                 label="Messages" rows={groupMessages(c.messages)} id={(m) => m.i} empty=""
                 columns={[
-                  { head: 'Topic', cell: (m) => <span class="mono">{m.topic}</span> },
+                  { head: 'Topic', cell: (m) => <span class="mono">{localName(m.topic, tenant)}</span> },
                   { head: 'State', cell: (m) => (m.state === 'in_flight' ? 'in flight' : 'queued') },
                   { head: 'QoS', num: true, wide: true, cell: (m) => m.qos },
                   { head: 'Messages', num: true, cell: (m) => count(m.times) },
@@ -138,6 +150,20 @@ export function ClientView({ route }: { route: Route }) {
       )}
     </>
   )
+}
+
+/** Links to the clients of tenants that have the given ID. */
+function Suggestions({ id }: { id: string }) {
+  const { data } = useList<Client>(withQuery('clients', { local_id: id, limit: 1000 }), 1000)
+  const matches = data?.items.filter((c) => splitName(c.id)[1] === id).slice(0, 5)
+  return <p class="actions">Found in a tenant: {matches?.map((c) => <span key={c.id}><ClientLink id={c.id} /></span>)} <a href={href(['clients'], { id, tenant: '' })}>View all matches</a></p>
+}
+
+const expiryWarningDays = 21 // as for the alarm about a listener's certificate
+
+function Expiry({ at }: { at: Date }) {
+  const days = Math.floor((at.getTime() - Date.now()) / 86_400_000)
+  return <span class={days < expiryWarningDays ? 'bad' : undefined} title={fullTime(at)}>{at.toLocaleDateString('en-GB', { dateStyle: 'medium' })}, {days < 0 ? 'expired' : `in ${days} d`}</span>
 }
 
 /** States whether a client is online, since when, why and from where. */

@@ -7,9 +7,10 @@ import { type Gap, iso, maxMessages, messagesOf, type PastMessage, timeOf, useLa
 import { copyRows, maxNumbers, nameOf, numbersOf, pathsOf, summary, textOf, valueOf } from './payload'
 import type { Series } from './plot'
 import { href } from './route'
+import { globalTopic, localName } from './tenancy'
 import { moment } from './timebar'
 import { Breakable } from './tree'
-import { ActionButton, type Column, Dialog, ErrorMessage, Field, Table, Time } from './ui'
+import { ActionButton, type Column, Dialog, ErrorMessage, Field, Input, Table, Time } from './ui'
 
 const page = 15 // number of messages loaded initially
 
@@ -35,7 +36,7 @@ export function usePaths(topic: string | undefined, list: PastMessage[] = []): s
 export function TopicHead({ topic, close }: { topic: string; close: string }) {
   const heading = useRef<HTMLHeadingElement>(null)
   useEffect(() => heading.current?.focus(), [topic])
-  return <div class="head"><h2 class="mono" tabIndex={-1} ref={heading}>{topic}</h2><a href={close}>Close</a></div>
+  return <div class="head"><h2 class="mono" tabIndex={-1} ref={heading}>{localName(topic)}</h2><a href={close}>Close</a></div>
 }
 
 /** Warns about gaps in a topic's history after the given time. Polls rarely, because each request makes all nodes flush their history. */
@@ -74,7 +75,7 @@ export function TopicMessages({ topic, messages, from, end, go }: { topic: strin
   const columns: Column<PastMessage>[] = [
     { head: 'Time', cell: (m) => <button type="button" class="link" title="Go to this time" onClick={() => go(timeOf(m))}><Time at={m.time} exact /></button> },
     { head: 'Payload', cell: (m) => <Content m={m} /> },
-    { head: 'Publisher', wide: true, cell: (m) => <small title={`QoS ${m.qos}`}>{m.client ?? 'broker'}{m.retain && ', retained'}</small> },
+    { head: 'Publisher', wide: true, cell: (m) => <small title={`QoS ${m.qos}`}>{localName(m.client ?? 'broker')}{m.retain && ', retained'}</small> },
   ]
   if (hasRole('operator')) columns.push({ head: 'Actions', num: true, cell: (m) => <button type="button" aria-label={`Republish message from ${moment(timeOf(m))}…`} onClick={() => choose(m)}>Republish…</button> })
   const copy = async () => {
@@ -107,13 +108,13 @@ function RepublishDialog({ m, closed }: { m: PastMessage; closed: () => void }) 
       title="Republish message" verb="Publish" closed={closed}
       run={async (form) => {
         const topic = String(form.get('topic')), { payload, payload_base64, properties } = m
-        await callApi('POST', 'messages', { topic, payload, payload_base64, properties, qos: Number(form.get('qos')), retain: form.has('retain') })
-        return `Published to ${topic}.`
+        const { matched } = await callApi<{ matched?: boolean }>('POST', 'messages', { topic: globalTopic(topic), payload, payload_base64, properties, qos: Number(form.get('qos')), retain: form.has('retain') })
+        return `Published to ${topic}.${matched === false ? ' No subscription or queue matched.' : ''}`
       }}
     >
       <p>Republishes the message from {moment(timeOf(m))} with the same payload and properties:</p>
       <pre>{summary(m) || '(empty payload)'}</pre>
-      <Field label="Topic" hint="Subscribers receive it as a new message and may act on it."><input name="topic" required defaultValue={m.topic} autocomplete="off" autocapitalize="none" spellcheck={false} /></Field>
+      <Field label="Topic" hint="Subscribers receive it as a new message and may act on it."><Input name="topic" required defaultValue={localName(m.topic)} /></Field>
       <div class="filters">
         <Field label="QoS" few><input name="qos" type="number" min={0} max={2} required defaultValue={m.qos} /></Field>
         <label class="check"><input type="checkbox" name="retain" /> Retain</label>

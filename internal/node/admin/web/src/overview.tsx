@@ -67,7 +67,7 @@ export function OverviewPage({ route }: { route: Route }) {
       {!o.ready && <p class="trouble" role="alert">{o.nodes ? `Node ${o.node}` : 'This node'} is not accepting connections: {o.trouble}</p>}
       <Alarms list={o.alarms} />
       <Figures>
-        <Figure name="Messages in" note={byteRate(o.rates.bytes_in)}>{rate(o.rates.messages_in)}</Figure>
+        <Figure name="Messages in" note={byteRate(o.rates.bytes_in)}><a href={href(['clients'], { view: 'busiest', node })} title="View the busiest clients">{rate(o.rates.messages_in)}</a></Figure>
         <Figure name="Messages out" note={byteRate(o.rates.bytes_out)}>{rate(o.rates.messages_out)}</Figure>
         <Figure name="Broker latency" note={`disk ${wait(o.latency.disk)}`}>{wait(o.latency.loops)}</Figure>
         <Figure name="Clients" note={`${brief(o.sessions)} sessions`}><a href={href(['clients'])}>{brief(o.clients)}</a></Figure>

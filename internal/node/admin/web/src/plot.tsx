@@ -5,6 +5,7 @@ import { colour, useThemeVersion } from './chart'
 import { count } from './format'
 import { maxMessages, messagesOf, type PastMessage, timeOf, useLatest } from './past'
 import { figure, numbersOf } from './payload'
+import { localName } from './tenancy'
 import { moment, type Moments } from './timebar'
 import { ErrorMessage } from './ui'
 
@@ -113,7 +114,7 @@ export function Plot({ series, plot, ...props }: Frame & { series: Series[]; plo
           {series.map((s, i) => (
             <li key={name(s)}>
               <i style={{ background: `var(--s${i})` }} />
-              <span class="mono">{s[0]} <span class="quiet">{s[1]}</span>{samplesByTopic?.get(s[0])?.cut && <small class="warn"> last {count(samplesByTopic.get(s[0])!.list.length)} messages only</small>}</span>
+              <span class="mono">{localName(s[0])} <span class="quiet">{s[1]}</span>{samplesByTopic?.get(s[0])?.cut && <small class="warn"> last {count(samplesByTopic.get(s[0])!.list.length)} messages only</small>}</span>
               <b>{value(points[i]) === undefined ? '–' : figure(value(points[i]))}</b>
               <button type="button" aria-label={`Remove ${name(s)} from the plot`} onClick={() => plot(series.filter((x) => x !== s))}>×</button>
             </li>

@@ -3,8 +3,9 @@ import { callApi, withQuery } from './client'
 import { useList } from './data'
 import { brief, bytes, count } from './format'
 import { useHasRole } from './me'
-import { href, type Route } from './route'
-import { Age, DialogButton, ErrorMessage, Field, Head, Table, text } from './ui'
+import { href, type Route, selectedTenant } from './route'
+import { TenantFilter } from './tenancy'
+import { Age, DialogButton, ErrorMessage, Field, Head, Input, Table, text } from './ui'
 
 export interface Queue {
   name: string
@@ -23,20 +24,25 @@ export interface Queue {
 
 export const countCell = (n: number, show = count) => (n ? show(n) : <span class="zero">0</span>)
 
+/** Returns the prefix of the names of the selected tenant's queues, or ''. */
+const queuePrefix = () => selectedTenant() && selectedTenant() + ':'
+
 export function Queues({ route }: { route: Route }) {
   const hasRole = useHasRole()
   const after = route.query.get('after') ?? ''
-  const { data, failure } = useList<Queue>(withQuery('queues', { limit: 100, after }), 100, 3)
+  const prefix = queuePrefix()
+  // Queues are sorted by name, so those of a tenant directly follow its prefix.
+  const { data, failure } = useList<Queue>(withQuery('queues', { limit: 100, after: after || prefix }), 100, 3)
   return (
     <>
-      <Head title="Queues">{hasRole('admin') && <CreateQueue />}</Head>
+      <Head title="Queues"><TenantFilter path={['queues']} />{hasRole('admin') && <CreateQueue />}</Head>
       <ErrorMessage failure={failure} />
       {(data || !failure) && (
         <div>
           <Table
-            label="Queues" rows={data?.items} id={(q) => q.name}
+            label="Queues" rows={data?.items.filter((q) => q.name.startsWith(prefix))} id={(q) => q.name}
             columns={[
-              { head: 'Queue', cell: (q) => <a href={href(['queues', q.name])}>{q.name}</a> },
+              { head: 'Queue', cell: (q) => <a href={href(['queues', q.name])}>{q.name.slice(prefix.length)}</a> },
               { head: 'Depth', num: true, cell: (q) => countCell(q.depth) },
               { head: 'Oldest message', num: true, wide: true, cell: (q) => <Age of={q.oldest} /> },
               { head: 'In flight', num: true, wide: true, cell: (q) => countCell(q.in_flight) },
@@ -47,9 +53,9 @@ export function Queues({ route }: { route: Route }) {
               { head: 'Size', num: true, cell: (q) => countCell(q.bytes, bytes) },
               { head: 'Delivery', wide: true, cell: (q) => (q.paused ? <span class="warn">paused</span> : 'active') },
             ]}
-            empty={<>No queues. To create one, publish to <code>$queue/NAME</code> from any MQTT client: <code>millrace pub -q 1 '$queue/orders' hello</code></>}
+            empty={prefix ? 'This tenant has no queues.' : <>No queues. To create one, publish to <code>$queue/NAME</code> from any MQTT client: <code>millrace pub -q 1 '$queue/orders' hello</code></>}
           />
-          <Pagination after={after} next={data?.next} path={['queues']} />
+          <Pagination after={after} next={data?.next?.startsWith(prefix) ? data.next : undefined} path={['queues']} />
         </div>
       )}
     </>
@@ -62,18 +68,34 @@ export function Pagination({ after, next, path, keep = {} }: { after: string; ne
   return <p class="more">{after && <a href={href(path, keep)}>First page</a>}{next && <a href={href(path, { ...keep, after: next })}>Next page</a>}</p>
 }
 
+/** A search form for the list at path. */
+export function NameSearch({ search, path }: { search: string; path: string[] }) {
+  return (
+    <form
+      class="filters" role="search" key={search}
+      onSubmit={(e) => {
+        e.preventDefault()
+        location.hash = href(path, { search: text(new FormData(e.currentTarget), 'search') })
+      }}
+    >
+      <Field label="Name contains"><Input name="search" defaultValue={search} /></Field>
+      <button>Search</button>
+    </form>
+  )
+}
+
 function CreateQueue() {
   return (
     <DialogButton
       label="New queue" title="New queue" verb="Create"
       run={async (form) => {
-        const name = text(form, 'name')
+        const name = queuePrefix() + text(form, 'name')
         await callApi('POST', 'queues', { name, settings: { partitions: Number(text(form, 'partitions')), retention: text(form, 'retention') } })
         location.hash = href(['queues', name])
         return `Queue ${name} created.`
       }}
     >
-      <Field label="Name" hint="Letters, digits, dots, hyphens and underscores. In a tenant: TENANT:NAME."><input name="name" required maxLength={128} pattern="[A-Za-z0-9._:\-]+" autocomplete="off" spellcheck={false} /></Field>
+      <Field label="Name" hint={`Letters, digits, dots, hyphens and underscores. ${selectedTenant() ? `The queue will belong to ${selectedTenant()}.` : 'In a tenant: TENANT:NAME.'}`}><Input name="name" required maxLength={128} pattern="[A-Za-z0-9._:\-]+" /></Field>
       <Field label="Partitions" hint="Messages are ordered within a partition. The number of partitions cannot be changed later."><input name="partitions" type="number" min={1} max={10000} value={1} required /></Field>
       <Field label="Retention"><select name="retention"><option value="work">Work queue (until processed)</option><option value="log">Log (by age and size)</option></select></Field>
     </DialogButton>

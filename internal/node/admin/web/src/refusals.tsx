@@ -1,6 +1,7 @@
 // The table of recent client errors and their reasons.
 import { count } from './format'
 import { href } from './route'
+import { ClientLink } from './tenancy'
 import { Table, Time } from './ui'
 
 export interface Refusal {
@@ -23,14 +24,17 @@ export function ReasonText({ text }: { text: string }) {
   return at ? <>{before}<a class="within" href={href(['access', 'rules'], { line })}>{at}</a>{rest}</> : <>{text}</>
 }
 
+/** Reports whether an entry is a local route that moved to another node, which takes over its own session. */
+const isRouteFailover = (r: Refusal) => r.what === 'session taken over' && /^connector\/.+\.local/.test(r.client ?? '')
+
 /** Lists client errors. Set one to omit the client column when all rows belong to the same client. */
 export function Refusals({ rows, one }: { rows?: Refusal[]; one?: boolean }) {
   return (
     <Table
-      log label="Client errors" rows={rows} id={(r) => [r.client, r.address, r.what, r.code, r.first, r.node].join('\n')} empty="No errors in the last hour."
+      log label="Client errors" rows={rows?.filter((r) => !isRouteFailover(r))} id={(r) => [r.client, r.address, r.what, r.code, r.first, r.node].join('\n')} empty="No errors in the last hour."
       columns={[
         { head: 'Last seen', cell: (r) => <Time at={r.last} /> },
-        ...(one ? [] : [{ head: 'Client ID', cell: (r: Refusal) => (r.client ? <a class="name" href={href(['clients', r.client])}>{r.client}</a> : '–') }]),
+        ...(one ? [] : [{ head: 'Client ID', cell: (r: Refusal) => (r.client ? <ClientLink id={r.client} /> : '–') }]),
         ...(rows?.[0]?.node ? [{ head: 'Node', wide: true, cell: (r: Refusal) => r.node }] : []),
         { head: 'Address', wide: true, cell: (r) => <span class="mono whole">{r.address}</span> },
         { head: 'Event', cell: (r) => <span class="bad whole">{r.what}</span> },

@@ -5,9 +5,10 @@ import { count } from './format'
 import { useHasRole } from './me'
 import { Payload, type Properties, UserProperties } from './messages'
 import { Pagination } from './queues'
-import { href, type Route } from './route'
+import { href, type Route, selectedTenant } from './route'
+import { globalTopic, localName, rootOf } from './tenancy'
 import { Breadcrumbs } from './tree'
-import { DialogButton, ErrorMessage, Field, Table, text, Time } from './ui'
+import { DialogButton, ErrorMessage, Field, Input, Table, text, Time } from './ui'
 
 interface Level {
   level: string
@@ -29,7 +30,7 @@ const here = ['topics', 'retained']
 
 export function RetainedTopics({ route }: { route: Route }) {
   const hasRole = useHasRole()
-  const under = route.query.get('under') ?? '' // topic prefix with a trailing slash; empty at the root
+  const under = route.query.get('under') || rootOf(selectedTenant()) // topic prefix with a trailing slash; empty at the root
   const after = route.query.get('after') ?? ''
   const topic = route.query.get('topic') ?? undefined
   const { data, failure } = useList<Level>(withQuery('retained', { under, after, limit: 100 }), 100, 5)
@@ -65,7 +66,7 @@ function RetainedMessage({ topic }: { topic: string }) {
   const { data: m, failure } = useData<Retained>('retained/message?topic=' + encodeURIComponent(topic), 3)
   return (
     <section aria-label="Retained message">
-      <h2 class="mono">{topic}</h2>
+      <h2 class="mono">{localName(topic)}</h2>
       <ErrorMessage failure={failure} />
       {m && (
         <>
@@ -95,17 +96,17 @@ interface Cleared {
 function Clear({ under }: { under: string }) {
   return (
     <DialogButton
-      label="Clear…" title="Clear retained messages" verb="Clear" danger typed="clear"
+      label="Clear…" title={'Clear retained messages' + (selectedTenant() && ` of ${selectedTenant()}`)} verb="Clear" danger typed="clear"
       run={async (form) => {
         let n = 0
         for (;;) {
-          const r = await callApi<Cleared>('DELETE', 'retained?filter=' + encodeURIComponent(text(form, 'filter')))
+          const r = await callApi<Cleared>('DELETE', 'retained?filter=' + encodeURIComponent(globalTopic(text(form, 'filter'))))
           n += r.cleared
           if (!r.left) return `${count(n)} retained messages cleared.`
         }
       }}
     >
-      <Field label="Topic filter" hint="Permanently deletes all retained messages that match this filter. Subscribers are not notified."><input name="filter" required defaultValue={under && under + '#'} placeholder="plant/#" autocomplete="off" autocapitalize="none" spellcheck={false} /></Field>
+      <Field label="Topic filter" hint="Permanently deletes all retained messages that match this filter. Subscribers are not notified."><Input name="filter" required defaultValue={under && localName(under + '#')} placeholder="plant/#" /></Field>
     </DialogButton>
   )
 }

@@ -33,7 +33,16 @@ export function useRoute(): Route {
 
 export type Query = Record<string, string | number | undefined>
 
-export const href = (path: (string | number)[], query: Query = {}) => '#/' + withQuery(pathOf(...path), query)
+/** Returns the tenant that the current view is restricted to, or ''. */
+export const selectedTenant = () => read().query.get('tenant') ?? ''
+
+const tenantViews = /^(clients|queues|topics|access\/users)/
+
+/** Returns the URL of a view. A view that has a tenant selector keeps the selected tenant, unless query sets another. */
+export function href(path: (string | number)[], query: Query = {}): string {
+  const to = pathOf(...path)
+  return '#/' + withQuery(to, { tenant: tenantViews.test(to) ? selectedTenant() : '', ...query })
+}
 
 /** Updates query parameters of the current URL without adding a browser history entry. */
 export function setQuery(query: Query) {

@@ -3,7 +3,7 @@ import { callApi, pathOf } from './client'
 import { useData } from './data'
 import { useHasRole } from './me'
 import type { Queue } from './queues'
-import { DialogButton, Field, Table } from './ui'
+import { DialogButton, Field, Input, Table } from './ui'
 
 type Value = string | number | boolean | string[]
 
@@ -47,7 +47,7 @@ export function Settings({ q }: { q: Queue }) {
                 <Field label={key} hint={describe(key)} key={key}>
                   {choices[key]
                     ? <select name={key}>{choices[key].map((w) => <option key={w} selected={w === v}>{w}</option>)}</select>
-                    : <input name={key} inputMode={typeof v === 'number' ? 'numeric' : 'text'} pattern={typeof v === 'number' ? '[0-9]+' : undefined} defaultValue={Array.isArray(v) ? v.join(', ') : String(v)} autocomplete="off" spellcheck={false} />}
+                    : <Input name={key} inputMode={typeof v === 'number' ? 'numeric' : 'text'} pattern={typeof v === 'number' ? '[0-9]+' : undefined} defaultValue={Array.isArray(v) ? v.join(', ') : String(v)} />}
                 </Field>
               ))}
             </div>

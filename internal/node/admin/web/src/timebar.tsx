@@ -3,7 +3,7 @@ import { useLayoutEffect, useState } from 'preact/hooks'
 import { duration } from './format'
 import { iso } from './past'
 import { type Route, setQuery } from './route'
-import { announce, text } from './ui'
+import { announce, Input, text } from './ui'
 
 /** The time selection, in milliseconds. at and end are undefined while they follow the current time. */
 export interface Moments {
@@ -78,7 +78,7 @@ export function TimeBar({ moments: m, move, since, now }: { moments: Moments; mo
         <div class="actions">
           {jumps.map(([ago, name]) => <button type="button" key={ago} onClick={() => go(now() - ago)}>{name}</button>)}
           <button type="button" aria-pressed={m.at === undefined} onClick={() => go()}>Now</button>
-          <form onSubmit={typed}><input name="moment" aria-label="Go to a time" placeholder="Go to 14:32" autocomplete="off" autocapitalize="none" enterkeyhint="go" /></form>
+          <form onSubmit={typed}><Input name="moment" aria-label="Go to a time" placeholder="Go to 14:32" enterkeyhint="go" /></form>
           <select aria-label="Time range" value={m.span} onChange={(e) => move(around({ ...m, span: Number(e.currentTarget.value) }, now()))}>
             {spans.map(([ms, name]) => <option key={ms} value={ms}>{name}</option>)}
           </select>

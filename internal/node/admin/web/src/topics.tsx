@@ -4,7 +4,8 @@ import { Gaps, Numbers, TopicHead, TopicMessages, useMessages, usePaths } from '
 import { mainPath } from './payload'
 import { maxSeries, Plot, type Series } from './plot'
 import { RetainedTopics } from './retained'
-import { href, type Query, type Route, setQuery } from './route'
+import { href, type Query, type Route, selectedTenant, setQuery } from './route'
+import { rootOf } from './tenancy'
 import { around, moment, queryOf, rangeOf, TimeBar, useMoments } from './timebar'
 import { TopicTree, useTree } from './tree'
 import { announce, ErrorMessage, Loading, Tabs } from './ui'
@@ -30,7 +31,7 @@ function seriesIn(text: string | null): Series[] | undefined {
 
 function MessageHistory({ route }: { route: Route }) {
   const given = (name: string) => route.query.get(name) ?? ''
-  const scope = { under: given('under'), contains: given('contains'), after: given('after') }, topic = given('topic') || undefined
+  const scope = { under: given('under') || rootOf(selectedTenant()), contains: given('contains'), after: given('after') }, topic = given('topic') || undefined
   const [moments, move] = useMoments(route)
   const { data: seen, failure, stale } = useTree(scope, moments)
   const messages = useMessages(failure?.status === 409 ? undefined : topic, moments.at)

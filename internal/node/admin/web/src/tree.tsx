@@ -5,9 +5,10 @@ import { bytes, count, duration } from './format'
 import { type Branch, iso, type Tree, useLatest } from './past'
 import { copyRows, difference, mainPath, pathsOf, summary, textOf } from './payload'
 import type { Series } from './plot'
-import { type Query, setQuery } from './route'
+import { type Query, selectedTenant, setQuery } from './route'
+import { rootOf, splitName } from './tenancy'
 import { moment, type Moments } from './timebar'
-import { ActionButton, type Column, Table } from './ui'
+import { ActionButton, type Column, Input, Table } from './ui'
 
 /** Selects the topics to list. under is a topic prefix with a trailing slash, or empty at the root. */
 export type Scope = { under: string; contains: string; after: string }
@@ -55,13 +56,16 @@ export function useTree(scope: Scope, { at, versus }: Moments) {
   })
 }
 
-/** Breadcrumb links for the levels of the current topic prefix. */
+/** Breadcrumb links for the levels of the current topic prefix. Within a tenant, they start at its root. */
 export function Breadcrumbs({ under, to }: { under: string; to: (under: string) => string }) {
   const levels = under.split('/').slice(0, -1)
+  const tenant = selectedTenant()
+  const hidden = tenant && splitName(under)[0] === tenant ? 2 : 0
   return (
     <p class="path mono">
-      <a href={to('')}>all</a>
-      {levels.map((level, i) => <span key={i}> / <a href={to(levels.slice(0, i + 1).join('/') + '/')} aria-current={i === levels.length - 1 || undefined}>{level || '(empty)'}</a></span>)}
+      <a href={to('')}>{tenant || 'all'}</a>
+      {under === rootOf(tenant) && tenant && <small> (<a href={to(`$tenants-sys/${tenant}/`)}>$ topics</a>)</small>}
+      {levels.map((level, i) => i >= hidden && <span key={i}> / <a href={to(levels.slice(0, i + 1).join('/') + '/')} aria-current={i === levels.length - 1 || undefined}>{level || '(empty)'}</a></span>)}
     </p>
   )
 }
@@ -74,6 +78,7 @@ interface Row {
   name: string
   indent: number
   parent: boolean
+  folded?: boolean
   branch?: Branch
 }
 
@@ -94,6 +99,28 @@ function rowsOf(list: Branch[], under: string): Row[] {
   }
   add(0, list.length, under.length, 0)
   return rows
+}
+
+const maxUnfolded = 40 // rows
+
+/** Returns the indent from which rows start folded, so that a large tree opens as a short list. */
+function foldingIndent(rows: Row[]): number {
+  const upTo = (indent: number) => rows.filter((r) => r.indent <= indent).length
+  if (rows.length <= maxUnfolded) return Infinity
+  let indent = 0
+  while (upTo(indent + 1) <= maxUnfolded) indent++
+  return upTo(indent) > indent + 1 && upTo(indent) <= maxUnfolded ? indent : Infinity // a single path would hide everything
+}
+
+/** Omits the rows below folded rows, and sets the field folded of each row that has rows below it. */
+function fold(rows: Row[], isFolded: (r: Row) => boolean): Row[] {
+  let deepest = Infinity
+  return rows.filter((r, i) => {
+    if (r.indent > deepest) return false
+    if (rows[i + 1]?.indent > r.indent) r.folded = isFolded(r)
+    deepest = r.folded ? r.indent : Infinity
+    return true
+  })
 }
 
 function LastValue({ branch }: { branch?: Branch }) {
@@ -126,9 +153,14 @@ export function TopicTree({ seen, stale, scope, topic, link, plotted, plot }: Pr
   if (compared) sides.splice(seen.versus! <= at ? 0 : 1, 0, { at: seen.versus!, of: (b) => b && other.get(b.topic) }) // earlier time first
   const change = (b?: Branch) => sides.some((s) => s.of(b)?.unknown) ? 'unknown' : sides[1].of(b)?.expired && sides[0].of(b)?.message ? 'expired' : difference(sides[0].of(b)?.message, sides[1].of(b)?.message)
   const branches = compared && differing ? seen.items.filter((b) => b.below || change(b)) : seen.items
+  const [toggled, setToggled] = useState(new Map<string, boolean>())
+  const all = rowsOf(branches, seen.under)
+  const folding = scope.contains || differing ? Infinity : foldingIndent(all)
+  const rows = fold(all, (r) => toggled.get(r.topic) ?? (r.indent >= folding && !topic?.startsWith(r.topic + '/')))
   const down = (under: string) => link({ under, after: undefined })
   const name = (r: Row) => (
-    <span class="mono" style={{ paddingLeft: `${Math.min(r.indent, 6) * 14}px` }}>
+    <span class="mono" style={{ paddingLeft: `${Math.min(r.indent, 6) * 14 + 18}px` }}>
+      {r.folded !== undefined && <button type="button" class="link fold" aria-label={`Expand ${r.topic}`} aria-expanded={!r.folded} onClick={() => setToggled(new Map(toggled).set(r.topic, !r.folded))} />}
       {r.branch?.known && <a href={link({ topic: r.topic })} aria-current={r.topic === topic || undefined}><Breakable text={r.name} /></a>}
       {r.parent && <a class="quiet" href={down(r.topic + '/')} aria-label={`Topics under ${r.topic}`}>{r.branch?.known ? '' : r.name} /</a>}
     </span>
@@ -159,7 +191,7 @@ export function TopicTree({ seen, stale, scope, topic, link, plotted, plot }: Pr
           <ActionButton label="Copy as CSV" disabled={!branches.some((b) => b.known)} run={copy} />
         </div>
       </div>
-      <Table label="Topics" rows={rowsOf(branches, seen.under)} id={(r) => r.topic} columns={columns} empty={seen.items.length ? 'No changes.' : scope.contains || scope.under ? 'No matching topics in the message history.' : emptyHistory} />
+      <Table label="Topics" rows={rows} id={(r) => r.topic} columns={columns} empty={seen.items.length ? 'No changes.' : scope.contains || scope.under ? 'No matching topics in the message history.' : emptyHistory} />
       {seen.gaps?.map((g) => <p class="quiet" role="status" key={g.cause}>Topics may be missing: {g.detail}.</p>)}
       {(scope.after || seen.next) && <p class="more">{scope.after && <a href={link({ after: undefined })}>First page</a>}{seen.next && <a href={link({ after: seen.next })}>Next page</a>}</p>}
     </section>
@@ -172,8 +204,8 @@ const emptyHistory = <>No messages have been recorded yet. Publish a message to 
 function Search({ given }: { given: string }) {
   const [typed, set] = useState<string>()
   return (
-    <input
-      type="search" name="contains" aria-label="Search topics" placeholder="Search topics" value={typed ?? given} autocomplete="off" autocapitalize="none" spellcheck={false}
+    <Input
+      type="search" name="contains" aria-label="Search topics" placeholder="Search topics" value={typed ?? given}
       onInput={(e) => { set(e.currentTarget.value); setQuery({ contains: e.currentTarget.value, after: undefined }) }} onBlur={() => set(undefined)}
     />
   )

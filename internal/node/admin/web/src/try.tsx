@@ -4,7 +4,7 @@ import { useData } from './data'
 import { count } from './format'
 import { Connection, type Message, type QoS, type Version } from './mqtt'
 import type { Listener, Overview } from './overview'
-import { ErrorMessage, Field, Section, Table, text, Time } from './ui'
+import { ErrorMessage, Field, Input, Section, Table, text, Time } from './ui'
 
 interface Entry {
   n: number
@@ -57,8 +57,8 @@ function Client({ listeners }: { listeners: Listener[] }) {
       <form class="filters" onSubmit={(e) => { e.preventDefault(); connect(new FormData(e.currentTarget)) }}>
         <Field label="Listener"><select name="url" disabled={state !== 'off'}>{listeners.map((l) => <option key={l.name} value={address(l)}>{address(l)}</option>)}</select></Field>
         <Field label="Version"><select name="version" disabled={state !== 'off'}><option value="5">MQTT 5.0</option><option value="4">MQTT 3.1.1</option></select></Field>
-        <Field label="Client ID"><input name="id" defaultValue={'page-' + Math.random().toString(36).slice(2, 8)} disabled={state !== 'off'} required autocomplete="off" spellcheck={false} /></Field>
-        <Field label="Username"><input name="user" disabled={state !== 'off'} autocomplete="off" autocapitalize="none" spellcheck={false} /></Field>
+        <Field label="Client ID"><Input name="id" defaultValue={'page-' + Math.random().toString(36).slice(2, 8)} disabled={state !== 'off'} required /></Field>
+        <Field label="Username"><Input name="user" disabled={state !== 'off'} /></Field>
         <Field label="Password"><input name="password" type="password" disabled={state !== 'off'} autocomplete="off" /></Field>
         {state === 'off' ? <button class="main">Connect</button> : <button type="button" onClick={() => connection.current?.close()}>Disconnect</button>}
       </form>
@@ -105,7 +105,7 @@ function SubscribeAndPublish({ connection, add }: { connection: Connection; add:
           add(leave ? `Unsubscribed from ${filter}: ${await connection.unsubscribe(filter)}.` : `Subscribed to ${filter}: ${await connection.subscribe(filter, Number(text(form, 'qos')) as QoS)}.`)
         }}
       >
-        <Field label="Topic filter"><input name="filter" defaultValue="#" required autocomplete="off" autocapitalize="none" spellcheck={false} /></Field>
+        <Field label="Topic filter"><Input name="filter" defaultValue="#" required /></Field>
         <Field label="QoS" few><select name="qos">{levels}</select></Field>
         <button class="main">Subscribe</button>
         <button value="leave">Unsubscribe</button>
@@ -119,9 +119,9 @@ function SubscribeAndPublish({ connection, add }: { connection: Connection; add:
           add(`Published to ${topic}: ${await connection.publish(topic, String(form.get('payload')), Number(text(form, 'qos')) as QoS, form.has('retain'), user)}.`)
         }}
       >
-        <Field label="Topic"><input name="topic" defaultValue="greetings/page" required autocomplete="off" autocapitalize="none" spellcheck={false} /></Field>
-        <Field label="Payload"><input name="payload" defaultValue="hello" autocomplete="off" /></Field>
-        <Field label="User properties"><input name="user" placeholder="key=value, …" autocomplete="off" spellcheck={false} /></Field>
+        <Field label="Topic"><Input name="topic" defaultValue="greetings/page" required /></Field>
+        <Field label="Payload"><Input name="payload" defaultValue="hello" /></Field>
+        <Field label="User properties"><Input name="user" placeholder="key=value, …" /></Field>
         <Field label="QoS" few><select name="qos">{levels}</select></Field>
         <label class="check"><input type="checkbox" name="retain" /> Retain</label>
         <button class="main">Publish</button>

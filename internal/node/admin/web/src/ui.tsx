@@ -1,5 +1,5 @@
 // UI components shared by all views.
-import type { ComponentChildren } from 'preact'
+import type { ComponentChildren, ComponentProps } from 'preact'
 import { useEffect, useId, useLayoutEffect, useRef, useState } from 'preact/hooks'
 import { Failure } from './client'
 import { refresh } from './data'
@@ -102,7 +102,7 @@ export function ErrorMessage({ failure }: { failure?: Failure }) {
 
 /** Warns that a result lacks the data of the given nodes. */
 export function PartialNote({ missing }: { missing?: string[] }) {
-  return missing?.length ? <p class="trouble" role="status">This result is partial: no response from {missing.join(', ')}.</p> : null
+  return missing?.length ? <p class="warn" role="status">This result is partial: no response from {missing.join(', ')}.</p> : null
 }
 
 let showAnnouncement = (_: string) => {}
@@ -174,7 +174,7 @@ export function Dialog({ title, verb, typed, danger, run, closed, children }: Di
       <form onSubmit={submit}>
         <h2 id={id}>{title}</h2>
         {children}
-        {typed && <Field label={<>Type <b>{typed}</b> to confirm</>}><input name="typed" autocomplete="off" spellcheck={false} value={text} onInput={(e) => setText(e.currentTarget.value)} /></Field>}
+        {typed && <Field label={<>Type <b>{typed}</b> to confirm</>}><Input name="typed" value={text} onInput={(e) => setText(e.currentTarget.value)} /></Field>}
         <ErrorMessage failure={failure} />
         <footer>
           <button type="button" onClick={() => dialog.current?.close()}>Cancel</button>
@@ -190,6 +190,9 @@ export function ActionButton({ label, disabled, danger, run }: { label: string; 
   const { busy, failure, act } = useAction()
   return <><button type="button" class={danger ? 'destructive' : undefined} disabled={busy || disabled} onClick={() => void act(run)}>{label}</button><ErrorMessage failure={failure} /></>
 }
+
+/** An input for names and other identifiers, which the browser must not complete or correct. */
+export const Input = (props: ComponentProps<'input'>) => <input autocomplete="off" autocapitalize="none" spellcheck={false} {...props} />
 
 export function Field({ label, hint, few, children }: Children & { label: ComponentChildren; hint?: ComponentChildren; few?: boolean }) {
   return <label class={few ? 'field few' : 'field'}><span>{label}</span>{children}{hint && <small>{hint}</small>}</label>
