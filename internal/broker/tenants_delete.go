@@ -12,13 +12,22 @@ import (
 // This file deletes the data of a suspended tenant, in steps that yield to traffic.
 
 const (
-	// deletionStep is the number of sessions or retained messages that one paced step deletes.
-	deletionStep = 64
+	// deletionStep is the number of sessions or retained messages that one step deletes, for each
+	// event loop.
+	deletionStep = 8
+	// deletionPause follows each step. The pacer alone would raise the lag to its target, which is
+	// several times the latency of a quiet cluster.
+	deletionPause = 10 * time.Millisecond
 	// deletionCost is the nominal CPU time for deleting one of them, on all nodes together.
-	deletionCost = 100 * time.Microsecond
+	deletionCost = 50 * time.Microsecond
 )
 
-func (ts *Tenants) pace() { ts.b.Overload.pacer.Wait(fairshare.Deleting, deletionStep*deletionCost) }
+func (ts *Tenants) stepSize() int { return deletionStep * len(ts.b.loops) }
+
+func (ts *Tenants) pace() {
+	time.Sleep(deletionPause)
+	ts.b.Overload.pacer.Wait(fairshare.Deleting, time.Duration(ts.stepSize())*deletionCost)
+}
 
 // DeleteSessions deletes a tenant's offline sessions on this node with their wills, and waits until
 // that is committed. It returns the number of sessions that it found, also if they are connected.
@@ -35,7 +44,7 @@ func (ts *Tenants) DeleteSessions(ctx context.Context, t tenant.ID) (found int, 
 			return
 		}
 		found++
-		if found%deletionStep == 0 {
+		if found%ts.stepSize() == 0 {
 			ts.pace()
 		}
 		c.mu.Lock()
@@ -75,7 +84,7 @@ func (ts *Tenants) ClearRetained(ctx context.Context, t tenant.ID) error {
 	for _, filter := range t.Filters() {
 		for done := false; !done; ts.pace() {
 			var err error
-			_, done, err = ts.b.Retained.Clear(ctx, filter, deletionStep)
+			_, done, err = ts.b.Retained.Clear(ctx, filter, ts.stepSize())
 			if err != nil {
 				return err
 			}
