@@ -112,9 +112,10 @@ func (t *Table) activeNodes() []Node {
 }
 
 // Members returns the replicas of the catalog itself. The ID of each replica equals its node
-// number.
+// number. A node that is being removed stays a learner, because its clients need the current
+// bans, users and queues.
 func (t *Table) Members() (list []Replica) {
-	for _, n := range t.activeNodes() {
+	for _, n := range t.Nodes {
 		list = append(list, Replica{ID: n.Number, Node: n.Number, Learner: !slices.Contains(t.Voters, n.Number)})
 	}
 	return list

@@ -72,7 +72,7 @@ func TestPlacement(t *testing.T) {
 		{"the same again", join("c"), "123: 132>3 132>1 31>3 21>2"},
 		{"a fourth one", join("d"), "123(4): 432>4 432>3 31>1 21>2"},
 		{"a queue with three", create("wide", auto), "123(4): 432>4 432>3 31>1 21>2 241>1 314>3"},
-		{"the second leaves", leave(2, false), "134: 431>4 431>3 31>1 13>3 413>1 314>4"},
+		{"the second leaves", leave(2, false), "1(2)34: 431>4 431>3 31>1 13>3 413>1 314>4"},
 		{"and has left", leave(2, true), "134: 431>4 431>3 31>1 13>3 413>1 314>4"},
 		{"the third has too", func() { leave(3, false)(); leave(3, true)() }, "14: 41>4 41>1 14>1 14>4 41>1 14>4"},
 		{"another one", join("e"), "145: 415>5 415>1 54>5 14>4 415>1 145>4"},
@@ -89,7 +89,7 @@ func TestPlacement(t *testing.T) {
 			if _, err := s.leave(&LeaveNode{Node: 1, Successor: 6}); err != nil {
 				t.Fatal(err)
 			}
-		}, "456: 654>6 465>4 64>6 46>4 456>5 456>6 654>5 654>4"},
+		}, "(1)456: 654>6 465>4 64>6 46>4 456>5 456>6 654>5 654>4"},
 	} {
 		step.do()
 		for _, r := range s.Queues {

@@ -218,8 +218,8 @@ func (con *Controller) RemoveNode(ctx context.Context, number, successor uint64)
 	return con.Change(ctx, &catalog.Change{Leave: &catalog.LeaveNode{Node: number, Done: true}})
 }
 
-// Evacuate is like RemoveNode, but returns as soon as the node has no replicas. The node is then
-// still a member.
+// Evacuate is like RemoveNode, but returns as soon as the node has no replicas of queues or
+// sessions. The node is then still a member, and a learner of the catalog.
 func (con *Controller) Evacuate(ctx context.Context, number, successor uint64) error {
 	if err := con.Change(ctx, &catalog.Change{Leave: &catalog.LeaveNode{Node: number, Successor: successor}}); err != nil {
 		return err
@@ -265,9 +265,9 @@ func (con *Controller) removalBlocker(node uint64) (left, blocked string) {
 		}
 	}
 	for _, r := range con.catalog.log.(*ClusterLog).replica().Status().Replicas {
-		if r.Node == node {
+		if r.Node == node && !r.Learner {
 			s, _ := con.o.Peers.logStatus(catalog.Group) // on error, the status has no leader
-			return "the catalog still has a replica on the node", con.explainBlock(con.catalog.log.(*ClusterLog), &s)
+			return "the node still votes in the catalog", con.explainBlock(con.catalog.log.(*ClusterLog), &s)
 		}
 	}
 	return "", ""
