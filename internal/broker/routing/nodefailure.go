@@ -105,7 +105,7 @@ func (n *PeerNodes) ProcessReplaced(node, process uint64) bool {
 }
 
 // SettleNode implements replicas.DeadNodeHandler.
-func (n *PeerNodes) SettleNode(node uint64) (last uint64, done bool) {
+func (n *PeerNodes) SettleNode(node, process uint64) (last uint64, done bool) {
 	o := n.findPeer(node)
 	if o == nil {
 		return 0, true
@@ -127,11 +127,14 @@ func (n *PeerNodes) SettleNode(node uint64) (last uint64, done bool) {
 	if fence == nil {
 		return 0, false
 	}
-	o.isSettling.Store(true)
 	wills := &inheritedWills{
-		n: n, of: o, clientIDs: clientIDs, lastNumber: last,
+		n: n, of: o, process: process, clientIDs: clientIDs, lastNumber: last,
 		lastAlive: n.wills.findLastAlive(o, fence.version), fence: fence.version,
 	}
+	if wills.hasReturned() {
+		return last, wills.publishAll(clientIDs)
+	}
+	o.isSettling.Store(true)
 	wills.schedule()
 	return last, !o.isSettling.Load() && len(n.wills.clients(o, last)) == 0
 }

@@ -243,6 +243,7 @@ const willsPerStep = 16
 type inheritedWills struct {
 	n          *PeerNodes
 	of         *peerNode
+	process    uint64   // the one that was declared dead
 	clientIDs  []string // those that remain
 	lastNumber uint64   // later connections belong to the node's next epoch
 	// The clients disconnected between these versions; see willFence.
@@ -252,20 +253,35 @@ type inheritedWills struct {
 // schedule runs the next step. It clears peerNode.isSettling at the end, unless this node stops.
 func (w *inheritedWills) schedule() {
 	// Without the client list of a peer, it is unknown which clients have reconnected.
-	if len(w.clientIDs) == 0 || w.n.awaitsClientLists() {
+	if len(w.clientIDs) == 0 || w.n.awaitsClientLists() || w.hasReturned() {
 		w.of.isSettling.Store(false)
 		return
 	}
 	step := w.clientIDs[:min(len(w.clientIDs), willsPerStep)]
 	w.clientIDs = w.clientIDs[len(step):]
 	w.n.b.Wills.Pace(len(step), func() {
-		for _, id := range step {
-			if !w.publish(id) {
-				return
-			}
+		if w.publishAll(step) {
+			w.schedule()
 		}
-		w.schedule()
 	})
+}
+
+// hasReturned reports whether the process is running after all. The wills must not be paced then:
+// until they are all published, it keeps serving their clients, and accepts new ones.
+func (w *inheritedWills) hasReturned() bool {
+	w.n.wills.mu.Lock()
+	defer w.n.wills.mu.Unlock()
+	return w.of.out.linked.Load() && w.n.wills.ofNode(w.of).newest == w.process
+}
+
+// publishAll is like publish for several clients.
+func (w *inheritedWills) publishAll(clientIDs []string) bool {
+	for _, id := range clientIDs {
+		if !w.publish(id) {
+			return false
+		}
+	}
+	return true
 }
 
 // publish publishes one client's will. It returns false if this node is stopping.

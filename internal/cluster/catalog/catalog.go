@@ -269,13 +269,14 @@ func (t *Table) create(c *CreateQueue) (uint64, error) {
 }
 
 // exceedsTenantShare reports whether a new queue would give its tenant more than its share of the
-// queues or partitions. partitions is the total, including the new ones.
+// queues or partitions. partitions is the total, including the new ones. Dead-letter queues are
+// never refused, so each queue reserves one, with one partition.
 func (t *Table) exceedsTenantShare(c *CreateQueue, partitions int) bool {
 	owner, _ := tenant.SplitQueue(c.Name)
 	if owner == "" {
 		return false
 	}
-	ownQueues, ownPartitions := 0, 0
+	ownQueues, ownPartitions, reserved := 0, 0, 1
 	first, _ := t.find(string(owner) + ":")
 	for _, r := range t.Queues[first:] {
 		if !strings.HasPrefix(r.Name, string(owner)+":") {
@@ -283,9 +284,14 @@ func (t *Table) exceedsTenantShare(c *CreateQueue, partitions int) bool {
 		}
 		ownQueues++
 		ownPartitions += len(r.Groups)
+		if !strings.HasSuffix(r.Name, DeadLetterSuffix) && t.FindQueue(r.Name+DeadLetterSuffix) == nil {
+			reserved++
+		}
 	}
-	return c.MaxQueues > 0 && ownQueues > tenant.ShareFactor*(c.MaxQueues-len(t.Queues)-1) ||
-		c.MaxPartitions > 0 && ownPartitions > tenant.ShareFactor*(c.MaxPartitions-partitions)
+	exceeds := func(own, total, limit int) bool {
+		return limit > 0 && own > 0 && own+reserved > tenant.ShareFactor*(limit-total-reserved)
+	}
+	return exceeds(ownQueues, len(t.Queues)+1, c.MaxQueues) || exceeds(ownPartitions, partitions, c.MaxPartitions)
 }
 
 func (t *Table) alter(c *AlterQueue) (uint64, error) {

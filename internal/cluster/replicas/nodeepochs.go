@@ -59,8 +59,8 @@ type DeadNodeHandler interface {
 	ProcessReplaced(node, process uint64) bool
 	// SettleNode publishes the will messages of a dead node's clients, and returns the highest
 	// connection number known for that node. It may postpone the work by returning false, and is
-	// then called again later.
-	SettleNode(node uint64) (last uint64, done bool)
+	// then called again later. process identifies the process that was declared dead.
+	SettleNode(node, process uint64) (last uint64, done bool)
 	// NodeSettled is called when the catalog records that the will messages of another node's
 	// clients have been published. The second argument is the highest connection number that those
 	// will messages cover.
@@ -335,7 +335,7 @@ func (e *nodeEpochTracker) advanceOwnEpoch() {
 func (e *nodeEpochTracker) claimOrSettle(node uint64, is NodeEpoch) {
 	if is.Successor == e.self && is.SuccessorProcess == e.process {
 		settled := is
-		settled.Last, settled.Settled = e.controller.o.Successor.SettleNode(node)
+		settled.Last, settled.Settled = e.controller.o.Successor.SettleNode(node, is.Process)
 		for settled.Settled && !e.set(node, is, settled) && e.controller.stopping.Err() == nil {
 			e.refresh()
 			if e.all[node] != is {
