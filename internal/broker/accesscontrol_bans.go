@@ -22,6 +22,12 @@ func (l *banList) check(b *Broker, now int64, id, user string, address netip.Add
 	return l.index.Check(now, id, user, address)
 }
 
+// isDeleting reports whether a tenant is being deleted.
+func (ac *AccessControl) isDeleting(t tenant.ID) bool {
+	l := ac.bans.Load()
+	return l != nil && l.index.IsDeleting(t)
+}
+
 // SetBans replaces all bans. It disconnects the clients that match new bans, and carries out new
 // purges on this node. It must not be called from an event loop, and calls must not overlap.
 func (ac *AccessControl) SetBans(all []ban.Ban) {

@@ -31,6 +31,11 @@ const (
 	reclaimBackoff = 10 * time.Second
 	// sessionBytes is the estimated memory use of an idle session and its connection.
 	sessionBytes = 1 << 10
+	// minDeletedBytes is the least memory for which a session of the heaviest tenant is deleted.
+	minDeletedBytes = 16 << 10
+	// negligibleDivisor divides the memory limit. Tenants that use less than that together cannot
+	// have caused memory pressure.
+	negligibleDivisor = 32
 )
 
 // watchMemory checks the heap size after each garbage collection and reclaims memory from clients
@@ -85,8 +90,9 @@ type memoryUse struct {
 	c     *Client
 	parts [5]int // bytes per category, in the order of memoryUseNames
 	total int
-	// offlineFilters is the memory of an offline client's subscriptions, which cannot be reclaimed.
-	offlineFilters int
+	// kept is memory that is freed only with the session: its will and, while the client is
+	// offline, its subscriptions and in-flight messages.
+	kept int
 }
 
 // queuedPart is the index of the queued messages in memoryUse.parts.
@@ -100,6 +106,7 @@ type tenantMemory struct {
 	total  int64       // bytes, including retained messages and idle sessions
 	large  []memoryUse // clients with at least minReclaimBytes
 	small  []memoryUse // the queued messages of a tenant's other clients
+	bulky  []memoryUse // a tenant's sessions that keep at least minDeletedBytes
 }
 
 // measureMemory returns the memory use of the tenants, heaviest first. The result is never empty.
@@ -117,7 +124,10 @@ func (b *Broker) measureMemory() []*tenantMemory {
 	}
 	b.clients.each(func(c *Client) {
 		m, use := of(c.tenant()), memoryUseOf(c)
-		m.total += int64(sessionBytes + use.total + use.offlineFilters)
+		m.total += int64(sessionBytes + use.total + use.kept)
+		if use.kept >= minDeletedBytes && m.tenant != "" {
+			m.bulky = append(m.bulky, use)
+		}
 		queued := use.parts[queuedPart]
 		switch {
 		case use.total >= minReclaimBytes:
@@ -135,7 +145,7 @@ func (b *Broker) measureMemory() []*tenantMemory {
 // growing. If it has nothing to reclaim, the next tenant is affected only if isCritical is true.
 // reclaim returns the number of clients affected.
 func (b *Broker) reclaim(excess int64, isCritical bool) (paid int) {
-	tenants := b.measureMemory()
+	tenants := b.dropNegligible(b.measureMemory())
 	heaviest := tenants[0]
 	if !b.Tenants.isHeaviest(heaviest.tenant) && heaviest.tenant != "" {
 		b.o.Log.Warn("memory usage is high; refusing new sessions, subscriptions and retained messages of a tenant", "tenant", heaviest.tenant, "bytes", heaviest.total)
@@ -148,8 +158,41 @@ func (b *Broker) reclaim(excess int64, isCritical bool) (paid int) {
 		if len(m.large) > 0 || !isCritical {
 			return b.reclaimFrom(m.large, excess)
 		}
+		if len(m.bulky) > 0 {
+			return b.deleteBulkySessions(m, excess)
+		}
 	}
 	return 0
+}
+
+// dropNegligible removes the lightest tenants from a result of measureMemory, as long as their sum
+// is negligible. It keeps the clients outside all tenants.
+func (b *Broker) dropNegligible(tenants []*tenantMemory) []*tenantMemory {
+	sum := int64(0)
+	for i, m := range slices.Backward(tenants) {
+		sum += m.total
+		if sum < b.o.MemoryLimit/negligibleDivisor && m.tenant != "" {
+			tenants[i] = nil
+		}
+	}
+	return slices.DeleteFunc(tenants, func(m *tenantMemory) bool { return m == nil })
+}
+
+// deleteBulkySessions frees about excess bytes by deleting a tenant's largest sessions, and
+// returns their number.
+func (b *Broker) deleteBulkySessions(m *tenantMemory, excess int64) (count int) {
+	slices.SortFunc(m.bulky, func(x, y memoryUse) int { return cmp.Compare(y.kept, x.kept) })
+	for ; count < len(m.bulky) && excess > 0; count++ {
+		use := &m.bulky[count]
+		if use.c.connection() != nil {
+			b.evict(use.c, ReclaimedFilters)
+		} else {
+			b.disconnectOffline(use.c, true)
+		}
+		excess -= int64(use.kept)
+	}
+	b.o.Log.Warn("memory is almost exhausted; deleting the largest sessions of a tenant", "tenant", m.tenant, "sessions", count)
+	return count
 }
 
 // reclaimFrom implements reclaim. It drops the queued messages of the clients that use the most, or
@@ -221,7 +264,10 @@ func memoryUseOf(c *Client) memoryUse {
 		h.parts = [5]int{connection.conn.Backlog() + c.rewindBytes(), connection.conn.InputBufferSize(), inflight, waiting, filters}
 	} else {
 		h.parts[queuedPart] = waiting // nothing else can be reclaimed from an offline client
-		h.offlineFilters = filters
+		h.kept = filters + inflight
+	}
+	if will := c.sess.Will(); will != nil {
+		h.kept += len(will.Topic) + len(will.Payload) + len(will.Props)
 	}
 	for _, n := range h.parts {
 		h.total += n

@@ -219,6 +219,7 @@ var publishRefusals = [...]struct {
 	{errTooFast, mqtt.QuotaExceeded, "publish rate quota exceeded; publish more slowly"},
 	{errRetainedQuota, mqtt.QuotaExceeded, "the tenant has reached its quota of retained messages"},
 	{errRetainedShare, mqtt.QuotaExceeded, "the tenant has used its share of the retained message store"},
+	{errTenantDeleting, mqtt.QuotaExceeded, "the tenant is being deleted"},
 	{errRetainedMemory, mqtt.QuotaExceeded, "the server has too little memory for further retained messages"},
 	{errRefusedForTenant, mqtt.QuotaExceeded, message.RefusedForTenant},
 }

@@ -150,21 +150,23 @@ func (p *Publication) setRetained(m *message.Message) (version uint64, err error
 	if p.reserved != nil {
 		return 0, p.reserved.retained.Set(m)
 	}
-	if p.addsRetained() {
-		if err := p.w.b.Tenants.admitRetained(m); err != nil {
-			return 0, err
-		}
+	err = p.admitRetained(m)
+	if err != nil {
+		return 0, err
 	}
 	return p.w.b.Retained.setRetained(m)
 }
 
-// addsRetained reports whether this node decides if the retained store may grow for the message.
-// A peer has already decided for its messages. A will may always replace a message.
-func (p *Publication) addsRetained() bool {
-	if p.will == nil {
-		return p.sender == senderClient && p.origin == nil
+// admitRetained returns an error if the retained store must not grow for m. A peer has already
+// decided that for its messages.
+func (p *Publication) admitRetained(m *message.Message) error {
+	switch {
+	case p.will != nil && p.w.b.Retained.store.Has(string(m.Topic)):
+		return p.w.b.Tenants.admitReplacingWill(m)
+	case p.will != nil || p.sender == senderClient && p.origin == nil:
+		return p.w.b.Tenants.admitRetained(m)
 	}
-	return !p.w.b.Retained.store.Has(string(p.m.Topic))
+	return nil
 }
 
 // These constants determine when a message for durable sessions is stored as a blob

@@ -212,7 +212,8 @@ const (
 
 var (
 	errRetainedQuota    = errors.New("the tenant has reached its quota of retained messages")
-	errRetainedShare    = errors.New("the tenant has used its share of limits.max_retained_messages or limits.max_retained_bytes")
+	errRetainedShare    = errors.New("the tenant has used its share of limits.max_retained_messages, limits.max_retained_bytes or node.memory_limit")
+	errTenantDeleting   = errors.New("the tenant is being deleted")
 	errRetainedMemory   = errors.New("further retained messages would exceed node.memory_limit")
 	errRefusedForTenant = errors.New(message.RefusedForTenant)
 
@@ -222,7 +223,7 @@ var (
 
 // isTenantLimit reports whether a rejection is unlikely to affect the messages of other tenants.
 func isTenantLimit(err error) bool {
-	return errors.Is(err, ErrTenantQueueFull) || errors.Is(err, errRetainedQuota) || errors.Is(err, errRetainedShare)
+	return errors.Is(err, ErrTenantQueueFull) || errors.Is(err, errRetainedQuota) || errors.Is(err, errRetainedShare) || errors.Is(err, errTenantDeleting)
 }
 
 func memoryOf(u retained.Amount) int64 { return u.Bytes + u.Messages*retainedOverhead }
@@ -236,47 +237,67 @@ func (ts *Tenants) retainedMemory() int64 {
 // own limits later. Concurrent publishers can each exceed a limit by one message.
 func (ts *Tenants) admitRetained(m *message.Message) error {
 	t := tenant.OfTopic(m.Topic)
-	if len(m.Payload) == 0 || ts.checkRetained(t, m, retained.Amount{Messages: 1, Bytes: int64(m.Size())}) == nil {
+	used := ts.b.Retained.store.UsageOf(t)
+	if len(m.Payload) == 0 || ts.checkRetained(t, m, used, amountOf(m)) == nil {
 		return nil
 	}
-	err := ts.checkRetained(t, m, ts.b.Retained.store.Growth(m))
+	err := ts.checkRetained(t, m, used, ts.b.Retained.store.Growth(m))
 	if err == errRetainedQuota {
 		ts.b.o.Quotas.RecordHit(ts.b.o.Quotas.StorageOf(t).Quota, quota.Retained)
 	}
 	return err
 }
 
+// admitReplacingWill is like admitRetained for a will whose topic has a retained message. A refusal
+// would leave a wrong state there, so a tenant may exceed its limits by a seventh.
+func (ts *Tenants) admitReplacingWill(m *message.Message) error {
+	t := tenant.OfTopic(m.Topic)
+	if t == "" || len(m.Payload) == 0 {
+		return nil
+	}
+	used := ts.b.Retained.store.UsageOf(t)
+	used.Bytes -= used.Bytes / 8
+	return ts.checkRetained(t, m, used, ts.b.Retained.store.Growth(m))
+}
+
+func amountOf(m *message.Message) retained.Amount {
+	return retained.Amount{Messages: 1, Bytes: int64(m.Size())}
+}
+
 // isOverRetainedLimits reports whether m is for a tenant that could not add a message like it.
 func (ts *Tenants) isOverRetainedLimits(m *message.Message) bool {
 	t := tenant.OfTopic(m.Topic)
-	return t != "" && ts.checkRetained(t, m, retained.Amount{Messages: 1, Bytes: int64(m.Size())}) != nil
+	return t != "" && ts.checkRetained(t, m, ts.b.Retained.store.UsageOf(t), amountOf(m)) != nil
 }
 
-// checkRetained implements admitRetained for a given growth of the store.
-func (ts *Tenants) checkRetained(t tenant.ID, m *message.Message, growth retained.Amount) error {
+// checkRetained implements admitRetained for a given usage of the tenant, and growth of the store.
+func (ts *Tenants) checkRetained(t tenant.ID, m *message.Message, used, growth retained.Amount) error {
 	b := ts.b
-	used := b.Retained.store.UsageOf(t).Plus(growth)
+	used = used.Plus(growth)
 	exceeds := func(maxMessages, maxBytes int64) bool {
 		return growth.Messages > 0 && used.Messages > maxMessages || growth.Bytes > 0 && used.Bytes > maxBytes
 	}
 	freeMemory := ts.retainedBudget.Load() - ts.retainedMemory()
-	isMemoryShort := memoryOf(growth) > freeMemory
+	isMemoryShort, errMemory := memoryOf(growth) > freeMemory, errRetainedMemory
 	if t != "" {
+		if b.Access.isDeleting(t) {
+			return errTenantDeleting
+		}
 		limits, free := b.o.Quotas.StorageOf(t), b.Retained.store.Free()
 		if exceeds(cmp.Or(limits.RetainedMessages, used.Messages), cmp.Or(limits.RetainedBytes, used.Bytes)) {
 			return errRetainedQuota
 		}
-		// A full store reports its own error.
-		isFull := growth.Messages > free.Messages || growth.Bytes > free.Bytes
-		if !isFull && exceeds(tenant.ShareFactor*free.Messages, tenant.ShareFactor*free.Bytes) {
+		// A store that is full for everyone reports its own error.
+		isFull := growth.Messages > free.Messages || min(growth.Bytes, smallRetained) > free.Bytes
+		if !isFull && exceeds(tenant.ShareFactor*free.Messages, tenant.ShareFactor*(free.Bytes-growth.Bytes)) {
 			return errRetainedShare
 		}
-		isMemoryShort = memoryOf(used) > tenant.ShareFactor*freeMemory
+		isMemoryShort, errMemory = memoryOf(used) > tenant.ShareFactor*freeMemory, errRetainedShare
 	}
 	isHarmless := growth.Messages == 0 && (growth.Bytes <= 0 || m.Size() <= smallRetained)
 	isLight := memoryOf(used) < b.o.MemoryLimit/lightTenantDivisor && !ts.isHeaviest(t)
 	if b.o.MemoryLimit > 0 && isMemoryShort && !isHarmless && !isLight {
-		return errRetainedMemory
+		return errMemory
 	}
 	return nil
 }

@@ -2,8 +2,10 @@ package node
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/node/admin"
@@ -18,7 +20,7 @@ func (n *Node) openLedger() (err error) {
 	if err != nil {
 		return fmt.Errorf("failed to read the traffic counters of tenants: %w; restore the file, or delete it to count from zero", err)
 	}
-	n.tenants = admin.NewTenantWork(n.ledger, n.removeUsersOf, n.log)
+	n.tenants = admin.NewTenantWork(n.ledger, admin.TenantUsers{CheckRemoval: n.checkUserRemoval, Remove: n.removeUsersOf}, n.log)
 	return nil
 }
 
@@ -38,14 +40,35 @@ func (n *Node) openBans() {
 	})
 }
 
+func usersOf(f *users.File, t tenant.ID) []*users.User {
+	return slices.Collect(f.Users(users.Query{Tenant: string(t)}))
+}
+
+func (n *Node) hasUsersOf(t tenant.ID) bool {
+	return n.access.Authenticator != nil && n.accessFiles().Users != "" && len(usersOf(n.access.CopyUsers(), t)) > 0
+}
+
+var errCertificatesEscape = errors.New("without the tenant's users, certificates with their names would log in outside the tenant; " +
+	"set access.tenant: ${tenant}, which refuses them, or revoke the certificates and remove the users first")
+
+// checkUserRemoval returns an error if only a tenant's users keep certificates inside the tenant.
+func (n *Node) checkUserRemoval(t tenant.ID) error {
+	n.reload.Lock()
+	settings := n.config.Access
+	n.reload.Unlock()
+	if settings.CertificateUser != "none" && !strings.Contains(settings.Tenant, "${") && n.hasUsersOf(t) {
+		return errCertificatesEscape
+	}
+	return nil
+}
+
 // removeUsersOf deletes a tenant's users from the password file.
 func (n *Node) removeUsersOf(ctx context.Context, t tenant.ID) error {
-	find := func(f *users.File) []*users.User { return slices.Collect(f.Users(users.Query{Tenant: string(t)})) }
-	if n.access.Authenticator == nil || n.accessFiles().Users == "" || len(find(n.access.CopyUsers())) == 0 {
+	if !n.hasUsersOf(t) {
 		return nil // the file may be read-only
 	}
 	return n.EditUsers(ctx, func(f *users.File) error {
-		for _, u := range find(f) {
+		for _, u := range usersOf(f, t) {
 			f.Remove(u.Name)
 		}
 		return nil

@@ -310,3 +310,64 @@ func TestSuspensionAppliesToEveryLoginMethod(t *testing.T) {
 	r.request("", "POST tenants/a/resume")
 	expect(mqtt.Success)
 }
+
+func TestTenantDeletionKeepsCertificatesOut(t *testing.T) {
+	r := newTenantRig(t, nil)
+	if status, body := r.request("", "DELETE tenants/a?keep_suspended=true"); status != http.StatusConflict {
+		t.Fatalf("got %d %s", status, body)
+	}
+	r.cfg.Access.Tenant = "${tenant}"
+	r.mustReload()
+	if _, body := r.request("", "DELETE tenants/a"); !strings.Contains(body, `"state":"deleted"`) {
+		t.Fatal(body)
+	}
+	if _, code := r.connect(wire.Connect{ClientID: "door"}, r.issue("anna")); code == mqtt.Success {
+		t.Error("the certificate of a deleted user is accepted")
+	}
+}
+
+func TestWillsCannotExceedRetainedQuota(t *testing.T) {
+	const limit = 16 << 10
+	r := newTenantRig(t, func(c *config.Config) {
+		c.Quotas = map[string]config.Quota{"each": {Tenants: []string{"*"}, Tenant: config.TenantQuota{MaxRetainedBytes: limit}}}
+	})
+	for i := range 20 {
+		login := persistentLogin("door", "anna")
+		login.Will = &wire.Will{Topic: fmt.Sprint("state/", i), Payload: strings.Repeat("x", 4<<10), Retain: true}
+		c := r.join(login)
+		c.Publish(wire.Publish{Topic: login.Will.Topic, Payload: "x", Retain: true})
+		c.Write(wire.Disconnect(wire.V5, byte(mqtt.DisconnectWithWill)))
+		c.Closed()
+	}
+	if got := r.broker.Retained.Store().UsageOf("a").Bytes; got < limit/2 || got > limit*8/7 {
+		t.Errorf("the tenant retains %d bytes", got)
+	}
+}
+
+// A message that is too large for the rest of the store does not make a route wait.
+func TestLargeRetainedMessageOfATenantStopsNoRoute(t *testing.T) {
+	r := newTenantRig(t, func(c *config.Config) { c.Limits.MaxRetainedBytes = 64 << 10 })
+	c := r.join(persistentLogin("door", "anna"))
+	c.Write(wire.Publish{Topic: "large", Payload: strings.Repeat("x", 70<<10), QoS: 1, ID: c.ID(), Retain: true}.Bytes(wire.V5))
+	if ack := c.Await(wire.PUBACK); !strings.Contains(ack.Props.Text(wire.ReasonString), "its share") {
+		t.Errorf("got %v, want a rejection that concerns only the tenant", ack)
+	}
+}
+
+// A backend or a bridge cannot keep a deletion from finishing.
+func TestTenantDeletionOutrunsRetainedMessages(t *testing.T) {
+	r := newTenantRig(t, func(c *config.Config) { c.Access.CertificateUser = "none" })
+	ops := r.join(persistentLogin("feed", "ops"))
+	publish := func(i int) {
+		ops.Write(wire.Publish{Topic: fmt.Sprint("$tenants/a/", i), Payload: "x", QoS: 1, ID: ops.ID(), Retain: true}.Bytes(wire.V5))
+		ops.Await(wire.PUBACK)
+	}
+	publish(0)
+	r.request("", "DELETE tenants/a?wait=0s")
+	for i := 0; r.bans.Suspended()["a"].Deleting; i++ {
+		if i == 100_000 {
+			t.Fatal("the deletion does not finish")
+		}
+		publish(i)
+	}
+}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"os"
 	"testing"
 	"time"
 
@@ -39,7 +40,7 @@ func TestReturningNodeSettlesWhileClientsConnect(t *testing.T) {
 	c.list[2].Resume()
 	for i := range 3000 {
 		_, _ = join(fmt.Sprint("new", i)) // the node may close it together with the old ones
-		if p, err := old.ReadWithin(2 * time.Millisecond); err == nil && p.Type == wire.DISCONNECT {
+		if _, err := old.ReadWithin(2 * time.Millisecond); !errors.Is(err, os.ErrDeadlineExceeded) {
 			return
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/node/admin"
@@ -104,7 +105,8 @@ func TestHostileNeighborHurtsOnlyItself(t *testing.T) {
 		run  func()
 	}{
 		{"route", n.blockRoute}, {"queues", n.createQueues}, {"wildcards", n.addWildcards}, {"quota", n.exceedQuota},
-		{"retained messages", n.retainMany}, {"presence", n.leaveStatuses}, {"retained memory", n.retainLarge}, {"queued memory", n.queueLarge},
+		{"retained messages", n.retainMany}, {"presence", n.leaveStatuses},
+		{"retained memory", n.retainLarge}, {"in-flight memory", n.leaveUnacknowledged}, {"queued memory", n.queueLarge},
 	} {
 		t.Run(attack.name, func(t *testing.T) {
 			n.t = t
@@ -158,7 +160,17 @@ func (n *neighbors) blockRoute() {
 
 func (n *neighbors) createQueues() {
 	c := n.joinDevice(n.t, 1, "hostile", "producer")
-	exhaust(n.t, 31, func(i int) byte { return publishCode(c, wire.Publish{Topic: fmt.Sprint("$queue/q", i)}) })
+	created := exhaust(n.t, 31, func(i int) byte { return publishCode(c, wire.Publish{Topic: fmt.Sprint("$queue/q", i)}) })
+	for i := range created { // each rejection creates a dead-letter queue
+		c.Subscribe(fmt.Sprint("$queue/q", i), 1)
+		c.Write(wire.AckCode(wire.PUBACK, c.Expect(wire.PUBLISH).ID, byte(mqtt.PayloadFormatInvalid)))
+	}
+	eventually(n.t, func(context.Context) error {
+		if got := n.tenant(n.t, 1, "hostile").Queues; got <= 2*created {
+			return fmt.Errorf("the tenant has %d queues, want the dead-letter queues of %d", got, created)
+		}
+		return nil
+	})
 }
 
 // Each session stays within its own limit of wildcard patterns.
@@ -231,6 +243,23 @@ func (n *neighbors) retainLarge() {
 	exhaust(n.t, 190, func(i int) byte {
 		return publishCode(c, wire.Publish{Topic: fmt.Sprint("large/", i), Payload: strings.Repeat("x", 1000<<10), Retain: true})
 	})
+}
+
+func (n *neighbors) leaveUnacknowledged() {
+	tier.SkipInGate(n.t, "fills the memory of three nodes")
+	c := n.joinDevice(n.t, 0, "hostile", "hoarder")
+	for i := range 100 {
+		name := fmt.Sprint("mute", i)
+		mute, ack := n.tryJoin(n.t, i, deviceLogin("hostile", name))
+		if ack.Code != 0 || subscribeCode(mute, name) > 2 {
+			return
+		}
+		for range 8 {
+			publishCode(c, wire.Publish{Topic: name, Payload: strings.Repeat("x", 256<<10)})
+			_, _ = mute.ReadWithin(time.Second) // the node may have closed the connection
+		}
+		mute.Close()
+	}
 }
 
 // Each of the hostile sessions stays smaller than that of the quiet tenant.

@@ -19,7 +19,9 @@ type Ban struct {
 	User    string // an authenticated user name
 	Tenant  tenant.ID
 	Network netip.Prefix
-	Until   int64 // node time at which the ban ends, in milliseconds; 0 means never
+	// Deleting means that the data of Tenant is being deleted, and must not grow.
+	Deleting bool
+	Until    int64 // node time at which the ban ends, in milliseconds; 0 means never
 	// Purge deletes the retained messages and the messages queued in sessions that the matching
 	// clients have published.
 	Purge bool
@@ -36,6 +38,7 @@ type Index struct {
 	clients, users map[string]int64
 	flapping       map[string]bool // the keys of clients whose bans have Flapping set
 	tenants        map[tenant.ID]int64
+	deleting       map[tenant.ID]bool
 	networks       map[netip.Prefix]int64
 	lengths        []int // distinct prefix lengths in networks
 }
@@ -46,7 +49,7 @@ func NewIndex(all []Ban) *Index {
 		return nil
 	}
 	l := &Index{clients: map[string]int64{}, users: map[string]int64{}, networks: map[netip.Prefix]int64{}, flapping: map[string]bool{}}
-	l.tenants = map[tenant.ID]int64{}
+	l.tenants, l.deleting = map[tenant.ID]int64{}, map[tenant.ID]bool{}
 	for _, ban := range all {
 		switch {
 		case ban.Client != "":
@@ -56,6 +59,7 @@ func NewIndex(all []Ban) *Index {
 			l.users[ban.User] = ban.Until
 		case ban.Tenant != "":
 			l.tenants[ban.Tenant] = ban.Until
+			l.deleting[ban.Tenant] = ban.Deleting
 		default:
 			l.networks[ban.Network] = ban.Until
 			if !slices.Contains(l.lengths, ban.Network.Bits()) {
@@ -111,6 +115,9 @@ func (l *Index) Compare(old *Index) (ofClientIDs, ofOthers bool) {
 	old = cmp.Or(old, new(Index))
 	return hasNewEntry(l.clients, old.clients), hasNewEntry(l.users, old.users) || hasNewEntry(l.networks, old.networks)
 }
+
+// IsDeleting reports whether a tenant has a ban with Deleting set.
+func (l *Index) IsDeleting(t tenant.ID) bool { return l.deleting[t] }
 
 // NewTenants returns the tenants whose bans are new or changed since old, which may be nil.
 func (l *Index) NewTenants(old *Index) map[tenant.ID]bool {

@@ -307,6 +307,9 @@ func (a *api) deleteTenant(ctx context.Context, in *struct {
 	if err != nil || wait > time.Minute {
 		return d, Invalid("parameter wait: %q is not a duration of at most 1m", in.Wait)
 	}
+	if err := a.Tenants.users.CheckRemoval(tenant.ID(in.Tenant)); err != nil {
+		return d, Conflict(err)
+	}
 	if err := a.banTenant(ctx, &in.TenantParams, bans.Record{Deleting: true, StaysSuspended: in.KeepSuspended}); err != nil {
 		return d, err
 	}

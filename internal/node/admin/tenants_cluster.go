@@ -25,19 +25,25 @@ const (
 // TenantWork holds the state of a node's background work for tenants. It is safe for concurrent
 // use.
 type TenantWork struct {
-	ledger      *metering.Ledger
-	removeUsers func(context.Context, tenant.ID) error
-	log         *slog.Logger
-	changed     chan struct{} // see Wake
+	ledger  *metering.Ledger
+	users   TenantUsers
+	log     *slog.Logger
+	changed chan struct{} // see Wake
 
 	mu        sync.Mutex
 	deletions map[tenant.ID]TenantDeletion // those that this node is coordinating
 }
 
-// NewTenantWork returns the state for NodeComponents.MeterTenants and DeleteTenants. removeUsers
-// deletes a tenant's users from the password file.
-func NewTenantWork(ledger *metering.Ledger, removeUsers func(context.Context, tenant.ID) error, log *slog.Logger) *TenantWork {
-	return &TenantWork{ledger: ledger, removeUsers: removeUsers, log: log, changed: make(chan struct{}, 1), deletions: map[tenant.ID]TenantDeletion{}}
+// TenantUsers changes the password file for the deletion of a tenant.
+type TenantUsers struct {
+	// CheckRemoval returns an error if removing the tenant's users would widen anyone's access.
+	CheckRemoval func(tenant.ID) error
+	Remove       func(context.Context, tenant.ID) error
+}
+
+// NewTenantWork returns the state for NodeComponents.MeterTenants and DeleteTenants.
+func NewTenantWork(ledger *metering.Ledger, users TenantUsers, log *slog.Logger) *TenantWork {
+	return &TenantWork{ledger: ledger, users: users, log: log, changed: make(chan struct{}, 1), deletions: map[tenant.ID]TenantDeletion{}}
 }
 
 // Wake reports that a deletion may have begun.

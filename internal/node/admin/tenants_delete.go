@@ -253,7 +253,7 @@ func (nc *NodeComponents) deleteTenantHistory(ctx context.Context, ban *bans.Rec
 
 func (nc *NodeComponents) deleteTenantLogins(ctx context.Context, ban *bans.Record) error {
 	id := tenant.ID(ban.Value)
-	if err := nc.Tenants.removeUsers(ctx, id); err != nil {
+	if err := nc.Tenants.users.Remove(ctx, id); err != nil {
 		return fmt.Errorf("failed to change the password file: %w", err)
 	}
 	return updateKeys(ctx, nc.Replicas, func(all []storedKey) ([]storedKey, error) {

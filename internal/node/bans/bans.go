@@ -114,7 +114,7 @@ func (l *List) apply(d catalog.ConfigDocument) {
 		case e.Kind == User:
 			all = append(all, ban.Ban{User: e.Value, Until: e.Until, Purge: e.Purge, PurgeNumber: e.PurgeNumber})
 		case e.Kind == Tenant:
-			all = append(all, ban.Ban{Tenant: tenant.ID(e.Value), Until: e.Until, PurgeNumber: e.PurgeNumber})
+			all = append(all, ban.Ban{Tenant: tenant.ID(e.Value), Deleting: e.Deleting, Until: e.Until, PurgeNumber: e.PurgeNumber})
 			if e.PurgeNumber > l.version {
 				l.onDeleted(tenant.ID(e.Value), e.PurgeNumber)
 			}
