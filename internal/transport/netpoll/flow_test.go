@@ -630,3 +630,33 @@ func TestTwoTurnsWriteLargeMessages(t *testing.T) {
 		}
 	})
 }
+
+type hangupScript struct {
+	*script
+	hungUp atomic.Bool
+}
+
+func (h *hangupScript) HungUp(*netpoll.Turn) { h.hungUp.Store(true) }
+
+// A parked connection depends on this to get its will published.
+func TestLookAheadReportsHangup(t *testing.T) {
+	everywhere(t, func(t *testing.T, b netpoll.Backend, tr transport) {
+		h := &hangupScript{script: new(script)}
+		var isLooking atomic.Bool
+		s, _ := accepted(t, b, tr, func(c *netpoll.Conn) *script {
+			return &script{data: func(_ *netpoll.Turn, b []byte) (int, error) {
+				c.SetHandler(h)
+				c.LookAhead()
+				isLooking.Store(true)
+				return len(b), nil
+			}}
+		})
+		conn := tr.dial(t, s.ln.Addr())
+		if _, err := conn.Write([]byte{1}); err != nil {
+			t.Fatal(err)
+		}
+		waitFor(t, "the look-ahead", isLooking.Load)
+		conn.Close()
+		waitFor(t, "the hangup", h.hungUp.Load)
+	})
+}

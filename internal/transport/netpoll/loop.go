@@ -344,13 +344,21 @@ func (l *Loop) closeAfterWriteError(c *Conn, flags uint32) {
 	l.abort(c, ErrBroken)
 }
 
+// deferHangup is like Conn.deferClose for the end of the peer's input, and tells a HangupHandler.
+func (l *Loop) deferHangup(c *Conn) bool {
+	if !c.deferClose() {
+		return false
+	}
+	if h, ok := c.handler.(HangupHandler); ok {
+		h.HungUp(&l.turn)
+	}
+	return true
+}
+
 // abort closes a connection immediately. For io.EOF, the close is deferred while the handler still
 // has input to consume.
 func (l *Loop) abort(c *Conn, err error) {
-	if err == io.EOF && c.deferClose() {
-		if h, ok := c.handler.(HangupHandler); ok {
-			h.HungUp(&l.turn)
-		}
+	if err == io.EOF && l.deferHangup(c) {
 		return
 	}
 	if h := c.handler; h != nil {
@@ -539,7 +547,7 @@ func (l *Loop) handleEmptyRead(c *Conn, err error) {
 	default:
 		// The close is deferred if the handler still has input to consume. In that case err is
 		// dropped: the next read reports the end of the stream, which closes the connection.
-		if !c.deferClose() {
+		if !l.deferHangup(c) {
 			l.abort(c, err)
 		}
 	}

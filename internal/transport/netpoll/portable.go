@@ -74,7 +74,7 @@ func (p *portableConn) processRead(t *Turn) {
 		if p.err != nil {
 			l.abort(c, p.err)
 		}
-	case flags&flagHeld != 0, p.err != nil && c.deferClose():
+	case flags&flagHeld != 0, p.err != nil && p.n == 0 && l.deferHangup(c), p.err != nil && c.deferClose():
 		p.held = true
 		return
 	default:

@@ -130,7 +130,7 @@ func (l *Loop) processInput(c *Conn, b []byte, have, n int) {
 	if wsErr != nil && c.handler != nil && c.flags.Load()&flagsNoSend == 0 {
 		c.ext.ws.code = wsErr.code
 		if wsErr.closing {
-			c.ext.ws.closeReceived = c.deferClose()
+			c.ext.ws.closeReceived = l.deferHangup(c)
 			if !c.ext.ws.closeReceived {
 				l.fail(c, io.EOF)
 			}
