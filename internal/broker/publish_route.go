@@ -58,6 +58,9 @@ func (p *Publication) publish() (receivers int, err error) {
 				return 0, err
 			}
 			p.reportNotRetained()
+			if isTenantLimit(err) { // peers do not check these limits, and would store a will
+				p.version = 0
+			}
 		}
 	}
 	receivers = p.route()

@@ -192,6 +192,7 @@ func (n *neighbors) exceedQuota() {
 	exhaust(n.t, 21, func(i int) byte {
 		return publishCode(app, wire.Publish{Topic: fmt.Sprint("state/", i), Payload: "on", Retain: true})
 	})
+	n.checkWillIsRetainedNowhere(app)
 	exhaust(n.t, 6, func(i int) byte { return subscribeCode(app, fmt.Sprint("filter/", i)) })
 	// Until the nodes have exchanged their counts, each of them admits the whole quota.
 	exhaust(n.t, 3*6, func(i int) byte {
@@ -206,6 +207,22 @@ func (n *neighbors) exceedQuota() {
 	})
 	n.awaitSessionRefusals()
 	n.joinDevice(n.t, 2, "capped", "sleeper") // an existing session is not refused
+}
+
+// checkWillIsRetainedNowhere publishes a retained will of a tenant that has reached its quota.
+func (n *neighbors) checkWillIsRetainedNowhere(watcher *wire.Conn) {
+	login := deviceLogin("capped", "mortal")
+	login.Will = &wire.Will{Topic: "gone", Payload: "excess", QoS: 1, Retain: true}
+	watcher.Subscribe("gone", 1)
+	mortal, _ := n.tryJoin(n.t, 0, login)
+	mortal.Close()
+	watcher.Deliver("gone", "excess")
+	n.callAPI(within(n.t), 0, http.MethodDelete, "/api/v1/sessions/$tenants%2Fcapped%2Fmortal", "") // also a barrier
+	for node := range 3 {
+		if got := n.sendWithKey(n.t, node, "", "GET retained/message?topic=$tenants/capped/gone"); strings.Contains(got, "excess") {
+			n.t.Errorf("node %d has %s", node+1, got)
+		}
+	}
 }
 
 // awaitSessionRefusals waits until all nodes know that the tenant capped has reached its quota.
