@@ -454,7 +454,8 @@ type EmptySharedGroup struct {
 // the final result later: when the durable sessions have the message on disk, or when the write
 // ends with an unknown outcome. The callback may run on any goroutine.
 func (r *PeerReceiver) Deliver(m *message.Message, to *LocalRecipients, done func(PeerDeliveryResult)) (o PeerDeliveryResult, waits bool) {
-	if presence.IsTopic(m.Topic) && !r.b.Presence.AcceptFromPeer(m, to.Version) {
+	isStatus := presence.IsTopic(m.Topic)
+	if isStatus && !r.b.Presence.AcceptFromPeer(m, to.Version, to.Live) {
 		return o, false
 	}
 	m.Stamp = to.Stamp
@@ -473,6 +474,9 @@ func (r *PeerReceiver) Deliver(m *message.Message, to *LocalRecipients, done fun
 		if err := p.retain(); err == nil && to.Live {
 			// The peer may not know a new subscriber yet, which has found the topic empty.
 			p.durableOnly, unmatched = false, to.Unmatched
+		} else if err == nil && isStatus {
+			// Any subscriber may have read the previous status while the link was down.
+			p.durableOnly, unmatched = false, allShards
 		} else if err != nil && err != ErrOlder {
 			o.NotRetained = true
 			p.w.Count(RetainedRefused, 1)

@@ -30,7 +30,18 @@ func TestStatusesEqualTheTruthAfterFaults(t *testing.T) {
 	clusterOfOne := presencePlan(1, Fault{Kind: lowDisk, At: time.Second, For: 10 * time.Second}, Fault{Kind: killAll, At: 7 * time.Second, For: time.Second})
 	clusterOfOne.Standalone = false
 	clusterOfOne.Clients = []PlannedClient{{Name: "visitor", Role: visitor, Burst: 1, ConnectDelay: 4 * time.Second}}
+	// The observer of n2 moves to n3, and returns just before n2 gets the statuses that it has missed.
+	lateObserver := presencePlan(3, Fault{Kind: restart, From: 1, At: time.Second, For: time.Second},
+		Fault{Kind: cutLink, From: 0, To: 1, At: 10240 * time.Millisecond, For: time.Second},
+		Fault{Kind: kill, From: 2, At: 10 * time.Second, For: 4 * time.Second})
+	lateObserver.Length = 15 * time.Second
+	lateObserver.Clients = nil
+	for i := range 8 {
+		leaves := 10240*time.Millisecond + time.Duration(i)*30*time.Millisecond
+		lateObserver.Clients = append(lateObserver.Clients, PlannedClient{Name: fmt.Sprint("visitor", i), Role: visitor, Burst: 1, OnlineFor: leaves})
+	}
 	for name, p := range map[string]*Plan{
+		"a client subscribes as a partition ends": lateObserver,
 		"a cluster of one crashes on a low disk":  clusterOfOne,
 		"a single node loses power":               presencePlan(1, Fault{Kind: killAll, At: 3 * time.Second, For: time.Second}),
 		"a single node restarts with a full disk": presencePlan(1, Fault{Kind: fullDisk, At: time.Second, For: 8 * time.Second}, Fault{Kind: restart, At: 7 * time.Second}),

@@ -60,6 +60,8 @@ type Routing struct {
 	Withheld        bool // queues and durable sessions do not get it
 	// OnArrival, if not nil, is called when all destinations have the status.
 	OnArrival func(retried bool)
+
+	isContested bool // see scheduledCheck
 }
 
 // Scratch holds the buffers of one Worker. The zero value is ready.

@@ -29,6 +29,8 @@ type scheduledCheck struct {
 	routed, arrived presence.Order
 	retried         bool  // a queue failed at first, so any later status may have passed it
 	repeats         uint8 // how often to check again
+	// isContested means that a peer has routed an older status after the retained one.
+	isContested bool
 }
 
 // A status that was slow to arrive may have crossed a network partition, and the newer one may
@@ -50,6 +52,8 @@ func (t *Tracker) runCheck(_ int64, c scheduledCheck) {
 	switch {
 	case c.takenOver != nil:
 		t.inNewTurn(name, func(w Worker, shard *clientShard) { t.finishConnection(w, shard, name, c.takenOver) })
+	case c.isContested:
+		t.inNewTurn(name, func(w Worker, _ *clientShard) { t.repeatContested(w, name) })
 	case c.withheld != 0 && c.withheld != t.stored(name).Order:
 	case c.withheld != 0 && t.broker.IsDiskLow():
 		t.checks.At(t.broker.Awake()+checkDelay, c)
@@ -212,7 +216,7 @@ func (t *Tracker) takeExpired() (expired []*message.Message) {
 // newer one. The caller must hold the shard's mutex.
 func (t *Tracker) repeatExpired(w Worker, m *message.Message) {
 	if t.stored(m.Topic).Order == 0 {
-		t.routeAgain(w, m)
+		t.routeAgain(w, m, false)
 	}
 }
 

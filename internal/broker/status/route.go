@@ -35,6 +35,7 @@ func (t *Tracker) routeStatus(w Worker, o *Routing, order presence.Order) {
 			c.arrived, c.retried = t.broker.NextOrder(), retried
 			if c.retried || now-began > checkDelay {
 				c.repeats = maxRechecks
+				c.isContested = o.isContested
 			}
 			t.checks.At(now+checkDelay, c)
 		}

@@ -213,25 +213,38 @@ func (t *Tracker) publishStatus(w Worker, name []byte, s *presence.Status) {
 func (t *Tracker) repeatStatus(w Worker, name []byte) {
 	if stored := t.broker.Retained(name); stored != nil {
 		defer stored.Release()
-		t.routeAgain(w, stored)
+		t.routeAgain(w, stored, false)
+	}
+}
+
+// repeatContested is like repeatStatus, and repeats the status until it arrives without a delay. A
+// queue that was unavailable may get the older status at the same time.
+func (t *Tracker) repeatContested(w Worker, name []byte) {
+	if stored := t.broker.Retained(name); stored != nil {
+		defer stored.Release()
+		t.routeAgain(w, stored, true)
 	}
 }
 
 // routeAgain routes a status that is or was retained. An offline status keeps its expiry.
-func (t *Tracker) routeAgain(w Worker, m *message.Message) {
+func (t *Tracker) routeAgain(w Worker, m *message.Message, isContested bool) {
 	s := presence.Summarize(m.Payload)
-	t.routeStatus(w, &Routing{Message: &message.Message{Topic: m.Topic, Payload: m.Payload}, AlreadyRetained: !s.Online}, s.Order)
+	again := &message.Message{Topic: m.Topic, Payload: m.Payload}
+	t.routeStatus(w, &Routing{Message: again, AlreadyRetained: !s.Online, isContested: isContested}, s.Order)
 }
 
 // AcceptFromPeer reports whether a status from another node is still current, and must therefore
 // be stored and delivered. It schedules a check if this node knows better. version is 0 if the
-// status is not to be retained.
-func (t *Tracker) AcceptFromPeer(m *message.Message, version uint64) bool {
-	if len(m.Payload) == 0 && version != 0 && version < t.broker.RetainedVersion(m.Topic) {
-		return false
-	}
+// status is not to be retained. isLive is false for a copy from the peer's retained store.
+func (t *Tracker) AcceptFromPeer(m *message.Message, version uint64, isLive bool) bool {
 	s := presence.Summarize(m.Payload)
-	if len(m.Payload) > 0 && s.Order < t.stored(m.Topic).Order {
+	isStale := len(m.Payload) == 0 && version != 0 && version < t.broker.RetainedVersion(m.Topic) ||
+		len(m.Payload) > 0 && s.Order < t.stored(m.Topic).Order
+	if isStale {
+		// A queue may get it last, and the peer may stop before it corrects that.
+		if t.o.Enabled && isLive && version != 0 {
+			t.checks.At(t.broker.Awake()+checkDelay, scheduledCheck{topic: string(m.Topic), isContested: true})
+		}
 		return false
 	}
 	shard := t.shardOf(m.Topic)

@@ -99,6 +99,11 @@ func TestStatusesOfOneClient(t *testing.T) {
 			n.held[1](n)
 			n.held[0](n)
 		}},
+		"a peer's older status is followed by the newer one": {want: "online, online", act: func(tracker *Tracker, n *node) {
+			tracker.Connected(n, first, "door", nil)
+			older := presence.Status{State: presence.Offline, Order: 1}
+			tracker.AcceptFromPeer(&message.Message{Topic: n.retained.Topic, Payload: older.Encode()}, 1, true)
+		}},
 		"a restart corrects the previous process": {want: "online, offline node down", act: func(_ *Tracker, n *node) {
 			New(Options{Enabled: true}, n).Connected(n, first, "door", nil)
 		}},
