@@ -61,17 +61,20 @@ func (b *Broker) disconnectOffline(c *Client, ends bool) (found bool) {
 	if !ends {
 		return found
 	}
-	b.poller.Turn(func(t *netpoll.Turn) {
-		w := b.worker(t)
-		c.mu.Lock()
-		c.sess.ForceExpiry(t.Awake())
-		number := w.b.Events.eventNumber(w, c)
-		c.mu.Unlock()
-		found = w.expire(c, t.Awake())
-		if found {
-			w.b.Events.announceExpiry(w, c, number)
-		}
-	})
+	b.poller.Turn(func(t *netpoll.Turn) { found = b.worker(t).deleteOffline(c) })
+	return found
+}
+
+// deleteOffline deletes the session of an offline client, and reports whether there was one.
+func (w *Worker) deleteOffline(c *Client) (found bool) {
+	c.mu.Lock()
+	c.sess.ForceExpiry(w.turn.Awake())
+	number := w.b.Events.eventNumber(w, c)
+	c.mu.Unlock()
+	found = w.expire(c, w.turn.Awake())
+	if found {
+		w.b.Events.announceExpiry(w, c, number)
+	}
 	return found
 }
 

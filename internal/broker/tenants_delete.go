@@ -2,18 +2,20 @@ package broker
 
 import (
 	"context"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/platform/fairshare"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 )
 
 // This file deletes the data of a suspended tenant, in steps that yield to traffic.
 
 const (
-	// deletionStep is the number of sessions or retained messages that one step deletes, for each
-	// event loop.
+	// deletionStep times the number of event loops is the number of sessions or retained messages
+	// that one step deletes.
 	deletionStep = 8
 	// deletionPause follows each step. The pacer alone would raise the lag to its target, which is
 	// several times the latency of a quiet cluster.
@@ -39,26 +41,45 @@ func (ts *Tenants) DeleteSessions(ctx context.Context, t tenant.ID) (found int, 
 		return 0, err
 	}
 	b.Wills.discardHeld(t)
+	var step []*Client
 	b.clients.each(func(c *Client) {
 		if c.tenant() != t || ctx.Err() != nil {
 			return
 		}
 		found++
-		if found%ts.stepSize() == 0 {
+		step = append(step, c)
+		if len(step) == ts.stepSize() {
+			ts.deleteOffline(step)
+			step = step[:0]
 			ts.pace()
 		}
-		c.mu.Lock()
-		isOffline := c.activeConn == nil
-		c.sess.DropWill()
-		c.mu.Unlock()
-		if isOffline {
-			b.disconnectOffline(c, true)
-		}
 	})
+	ts.deleteOffline(step)
 	if ctx.Err() != nil {
 		return found, context.Cause(ctx)
 	}
 	return found, b.Shards.waitForCommits(ctx)
+}
+
+// deleteOffline drops the clients' wills, and deletes the sessions of the offline ones. It uses one
+// turn, so that the sessions of a shard share a log entry.
+func (ts *Tenants) deleteOffline(clients []*Client) {
+	b := ts.b
+	isConnected := func(c *Client) bool {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.sess.DropWill()
+		return c.activeConn != nil
+	}
+	offline := slices.DeleteFunc(clients, isConnected)
+	for _, c := range offline {
+		b.Shards.cancelReattach(c)
+	}
+	b.poller.Turn(func(t *netpoll.Turn) {
+		for _, c := range offline {
+			b.worker(t).deleteOffline(c)
+		}
+	})
 }
 
 // discardHeld discards the held wills of a tenant's clients, here and on the peers.

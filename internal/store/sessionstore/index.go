@@ -3,6 +3,7 @@ package sessionstore
 import (
 	"bytes"
 	"errors"
+	"slices"
 
 	"github.com/cockroachdb/pebble/v2"
 
@@ -62,18 +63,30 @@ func (m *Machine) indexSubscription(c *command) {
 	}
 }
 
-// unindexSession deletes the index entries of the current command's session.
-func (m *Machine) unindexSession() (err error) {
-	if m.cmd.session > m.highestWritten {
+// unindexDeleted deletes the index entries of the sessions that the batch has deleted. It reads in
+// the order of the keys, so that each block of a table is decompressed only once.
+func (m *Machine) unindexDeleted() error {
+	if len(m.deleted) == 0 {
 		return nil
 	}
-	if m.reader == nil {
-		if m.reader, err = m.store.db.NewIter(nil); err != nil {
-			return err
+	reader, err := m.store.db.NewIter(nil) // shows the state before the batch
+	if err != nil {
+		return err
+	}
+	slices.Sort(m.deleted)
+	for _, unindex := range []func(*pebble.Iterator) error{m.unindexEager, m.unindexNames} {
+		for i := 0; i < len(m.deleted) && err == nil; i++ {
+			m.cmd.session = m.deleted[i]
+			err = unindex(reader)
 		}
 	}
+	return errors.Join(err, reader.Close())
+}
+
+// unindexNames deletes the entries for the client and the filters of the current command's session.
+func (m *Machine) unindexNames(reader *pebble.Iterator) error {
 	from := m.sessionKey(nil, partHead)
-	err = scanRange(m.reader, from, m.sessionKey(nil, partFilter+1), func(key, value []byte) error {
+	return scanRange(reader, from, m.sessionKey(nil, partFilter+1), func(key, value []byte) error {
 		if len(key) == len(from) {
 			m.remove(m.clientKey(value))
 		} else {
@@ -81,12 +94,16 @@ func (m *Machine) unindexSession() (err error) {
 		}
 		return nil
 	})
-	// Opening a shard would have to skip needless tombstones, so delete only an existing key.
+}
+
+// unindexEager deletes the session's kindEager entry only if it exists, because opening a shard
+// would have to skip needless tombstones.
+func (m *Machine) unindexEager(reader *pebble.Iterator) error {
 	eager := bytes.Clone(m.indexKey(kindEager, nil))
-	return errors.Join(err, scanRange(m.reader, eager, append(eager, 0), func(key, _ []byte) error {
+	return scanRange(reader, eager, append(eager, 0), func(key, _ []byte) error {
 		m.remove(key)
 		return nil
-	}))
+	})
 }
 
 // errStopScan ends scanRange without an error.

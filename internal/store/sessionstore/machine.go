@@ -36,7 +36,7 @@ type Machine struct {
 
 	// The following fields are used to write tables, and are guarded by Store.write.
 	batch          *pebble.Batch
-	reader         *pebble.Iterator // shows the state before batch; nil until it is needed
+	deleted        []uint64 // sessions in tables that batch deletes
 	ahead          lookahead
 	highestWritten uint64 // value of highest before batch
 	written        uint64 // last log index that is in tables or in a batch being written
@@ -121,11 +121,8 @@ func (m *Machine) write(batch *pebble.Batch, commands []appliedProposal, index u
 	m.batch, m.highestWritten = batch, m.highest
 	m.ahead = lookAhead(commands, m.written)
 	defer func() {
-		if m.reader != nil {
-			_ = m.reader.Close() // scanRange has reported any error
-		}
 		m.batch = nil
-		m.reader = nil
+		m.deleted = nil
 		m.ahead = lookahead{}
 	}()
 	for i := range commands {
@@ -136,6 +133,9 @@ func (m *Machine) write(batch *pebble.Batch, commands []appliedProposal, index u
 		if err := m.applyProposal(c.data); err != nil {
 			return fmt.Errorf("session store: shard %d: failed to apply log entry %d: %w", m.shard, c.index, err)
 		}
+	}
+	if err := m.unindexDeleted(); err != nil {
+		return fmt.Errorf("session store: shard %d: failed to read deleted sessions: %w", m.shard, err)
 	}
 	m.removeBlobs()
 	var v [16]byte
@@ -366,8 +366,8 @@ func (m *Machine) deleteSession(c *command) error {
 		}
 		m.unref(n)
 	}
-	if err := m.unindexSession(); err != nil {
-		return err
+	if c.session <= m.highestWritten {
+		m.deleted = append(m.deleted, c.session)
 	}
 	from := m.sessionKey(nil, 0)
 	c.session++

@@ -152,3 +152,24 @@ func TestLookupsUseTheBlockCache(t *testing.T) {
 		t.Error("blocks stay in memory after the last view has closed")
 	}
 }
+
+// A mass deletion would otherwise keep a core busy when its tables are written.
+func TestDeletingSessionsReadsEachBlockOnce(t *testing.T) {
+	store := newStored(t, vfs.NewMem())
+	s := store.set.Shard(0)
+	sessions := make([]uint64, 1000)
+	for i := range sessions {
+		sessions[i] = s.NewSession()
+		s.Head(CommitWaiters{}, sessions[i], &session.Snapshot{ClientID: fmt.Sprint(i), Version: mqtt.V5, Expiry: 9})
+	}
+	store.sync()
+	before := store.db.Metrics().BlockCache
+	for i := range sessions {
+		s.DeleteSession(CommitWaiters{}, sessions[i*389%len(sessions)], nil)
+	}
+	store.sync()
+	after := store.db.Metrics().BlockCache
+	if reads := after.Hits + after.Misses - before.Hits - before.Misses; reads > 100 {
+		t.Errorf("deleting %d sessions read %d blocks", len(sessions), reads)
+	}
+}
