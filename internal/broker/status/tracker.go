@@ -242,7 +242,7 @@ func (t *Tracker) AcceptFromPeer(m *message.Message, version uint64, isLive bool
 		len(m.Payload) > 0 && s.Order < t.stored(m.Topic).Order
 	if isStale {
 		// A queue may get it last, and the peer may stop before it corrects that.
-		if t.o.Enabled && isLive && version != 0 {
+		if t.o.Enabled && isLive {
 			t.checks.At(t.broker.Awake()+checkDelay, scheduledCheck{topic: string(m.Topic), isContested: true})
 		}
 		return false
