@@ -367,7 +367,7 @@ func (b *Broker) PeerParallelism() (receivers, messagesEach int) {
 	if b.o.SlowFailover > 0 {
 		return 3, 1
 	}
-	return min(len(b.loops)/2, 16), 16
+	return min(len(b.loops)/2, 16), 4
 }
 
 // Turn runs the deliver callback as one turn, and flushes the resulting output. The callback may

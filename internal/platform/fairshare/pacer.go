@@ -27,8 +27,6 @@ const (
 	restIntervals = 20
 	// maxRate is above 1 because nominal costs can exceed the real ones.
 	maxRate = 20
-	// rateDecrease is the factor by which a rate falls in an interval with too much lag.
-	rateDecrease = 0.875
 )
 
 // pacePolicy holds the constants of a tokenBucket. Rates are in nominal CPU seconds per second, and
@@ -38,11 +36,12 @@ type pacePolicy struct {
 	burst                time.Duration
 	minRate, initialRate float64
 	rateIncrease         float64 // factor per interval
+	rateDecrease         float64 // factor per interval with too much lag
 }
 
 var (
-	connectPolicy    = pacePolicy{targetLag: 25 * time.Millisecond, burst: 25 * time.Millisecond, minRate: 0.1, initialRate: 1, rateIncrease: 1.06}
-	backgroundPolicy = pacePolicy{targetLag: 8 * time.Millisecond, burst: 2 * time.Millisecond, minRate: 0.05, initialRate: 0.05, rateIncrease: 1.03}
+	connectPolicy    = pacePolicy{targetLag: 25 * time.Millisecond, burst: 25 * time.Millisecond, minRate: 0.1, initialRate: 1, rateIncrease: 1.06, rateDecrease: 0.875}
+	backgroundPolicy = pacePolicy{targetLag: 5 * time.Millisecond, burst: 2 * time.Millisecond, minRate: 0.05, initialRate: 0.05, rateIncrease: 1.03, rateDecrease: 0.75}
 )
 
 // tokenBucket admits work while its credit is positive. The last task may overdraw it.
@@ -64,7 +63,7 @@ func (b *tokenBucket) refill(lag time.Duration) {
 	grant := func() float64 { return b.rate * b.cores * float64(paceInterval) }
 	switch {
 	case lag > b.targetLag:
-		b.rate = max(b.minRate, b.rate*rateDecrease)
+		b.rate = max(b.minRate, b.rate*b.rateDecrease)
 	case float64(b.credit) < grant()/2: // most of the credit was used
 		b.rate = min(maxRate, b.rate*b.rateIncrease)
 	}
