@@ -239,7 +239,7 @@ func (no *nodes) checkPartialResults(t *testing.T) {
 type clientEvent struct{ Event, Client, Order, Node string }
 
 // onlineTracker derives the online state of clients from events, as
-// docs/operations/managing-clients.md describes. It is safe for concurrent use.
+// docs/messaging/presence.md describes. It is safe for concurrent use.
 type onlineTracker struct {
 	mu      sync.Mutex
 	clients map[string]clientEvent
