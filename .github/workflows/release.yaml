@@ -1,5 +1,5 @@
 # Publishes a release when a tag such as v0.9.0 is pushed. The files are the output of
-# `make release VERSION=0.9.0`. See docs/get-started/install.md for which of them are reproducible.
+# `make release VERSION=0.9.0`. See CONTRIBUTING.md for which of them are reproducible.
 name: release
 
 on:
@@ -37,7 +37,7 @@ jobs:
         env:
           RELEASE_KEY: ${{ secrets.RELEASE_KEY }}
         run: |
-          test -n "$RELEASE_KEY" || { echo "the secret RELEASE_KEY is not set; see docs/get-started/install.md" >&2; exit 1; }
+          test -n "$RELEASE_KEY" || { echo "the secret RELEASE_KEY is not set; see CONTRIBUTING.md" >&2; exit 1; }
           make release VERSION="$VERSION"
       - name: Publish the image
         env:

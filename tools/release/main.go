@@ -158,7 +158,7 @@ func (r *release) publish(ctx context.Context) error {
 		return err
 	}
 	if r.key == nil {
-		log.Print("the release is unsigned because RELEASE_KEY is not set; see docs/get-started/install.md to create a key")
+		log.Print("the release is unsigned because RELEASE_KEY is not set; see CONTRIBUTING.md to create a key")
 	}
 	log.Printf("%s contains release %s; serve its parent directory or upload its files", whole, r.version)
 	return nil
