@@ -99,7 +99,7 @@ type Peer struct {
 	Groups     []string          // matched by ACL rules and quotas
 	Attributes map[string]string // available to ACL rules as %{name}; never nil
 	// Expires is when the node disconnects the client. Zero means never. It cannot extend the
-	// lifetime of a JWT. The disconnect is reported with the reason "kicked".
+	// lifetime of a JWT. The disconnect is reported with the reason "access revoked".
 	Expires time.Time
 }
 

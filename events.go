@@ -23,7 +23,7 @@ type ClientEvent struct {
 
 	// Reason is the cause of a disconnect: "disconnect" (the client sent DISCONNECT), "lost",
 	// "taken over", "keep alive timeout", "protocol error", "over a limit", "server shutting down",
-	// "kicked", "redirected" or "removed". It is empty for a connect.
+	// "kicked", "access revoked", "redirected" or "removed". It is empty for a connect.
 	Reason string
 }
 
