@@ -34,14 +34,13 @@ export GO
 export PATH := $(PATH):$(CURDIR)/bin/deps/bin:$(CURDIR)/bin/conda/bin
 
 .DEFAULT_GOAL := help
-.PHONY: help build run demo image deb release release-test deps test test-short test-full test-long test-slow test-variants race lint fuzz docs site page cover bench kubernetes simulate simulate-new replay profile pgo ci clean
+.PHONY: help build run demo image deb release release-test deps test test-sim test-short test-full test-long test-slow test-variants race lint fuzz docs site page cover bench kubernetes simulate simulate-new replay profile pgo ci clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 build: ## build bin/millrace
-	@test -e $(BIN) || echo "The first build also compiles the dependencies. This takes a minute or two and prints no progress."
-	$(GO) build -pgo $(PGO) -ldflags '$(LDFLAGS)' -o $(BIN) ./cmd/millrace
+	@scripts/build $(BIN) -pgo $(PGO) -ldflags '$(LDFLAGS)'
 
 run: build ## build and start a broker: MQTT on :1883, admin on 127.0.0.1:18083
 	$(BIN) serve
@@ -67,11 +66,14 @@ deps: ## unpack the servers and clients that tests need under bin/; as root, als
 
 # go test starts packages in the order given, so the longest ones come first. Many tests mostly wait, so more
 # packages run at once than there are cores.
-LONGEST     := ./test/cluster ./test/sim ./test/clients ./test/spec ./test/page ./test/connectors ./test/hostile ./test/lint ./test/upkeep ./test/tutorial ./test/durable
-PACKAGES    ?= $(LONGEST) ./...
+LONGEST     := ./test/cluster ./test/clients ./test/spec ./test/page ./test/connectors ./test/hostile ./test/lint ./test/upkeep ./test/tutorial ./test/durable
+PACKAGES    ?= $(LONGEST) $$($(GO) list ./... | grep -v '/test/sim$$')
 
-test: deps ## run the gate's tests: all fast tests and end-to-end tests of each area (PACKAGES=./internal/broker selects packages)
+test: deps ## run all fast tests and end-to-end tests of each area (PACKAGES=./internal/broker selects packages)
 	@scripts/test '-p 4 -timeout 60m' $(PACKAGES)
+
+test-sim: ## run the simulation's fixed cases; the first run compiles all dependencies again
+	@TEST_RESULTS=bin/sim-results.json scripts/test '-timeout 60m' ./test/sim
 
 test-short: ## run the gate's tests outside test/, and the project rules in test/lint; needs only Go
 	@scripts/test '' $$($(GO) list ./... | grep -v '/millrace/test/') ./test/lint
@@ -80,7 +82,7 @@ test-full: ## run everything: slow tests, release and cross builds, the race det
 	@scripts/steps test-slow test-variants race fuzz simulate-new
 
 test-slow: ## run the gate's tests and the slow ones, with larger sizes and new random seeds
-	@$(MAKE) --no-print-directory test
+	@$(MAKE) --no-print-directory -k test test-sim
 
 test-variants: ## run the tests that need another build configuration: planted log bugs, a further feature level, 32-bit platforms and the benchmarks' modules
 	for module in tools/bench/brokers/*/go.mod; do $(GO) -C "$${module%/*}" list -deps ./... >/dev/null || exit; done
@@ -143,7 +145,7 @@ profile: ## profile the broker under SCENARIO and write the profiles and a summa
 pgo: build ## regenerate the PGO profile for releases; run it after changing hot paths (1 minute)
 	scripts/pgo $(BIN) cmd/millrace/release.pgo
 
-ci: ## run the gate as continuous integration does: build, lint, documentation checks and `make test`
+ci: ## run the gate as continuous integration does: build, lint, documentation checks, `make test` and `make test-sim`
 	bash .ci/run
 
 clean: ## remove build output

@@ -239,6 +239,10 @@ func TestArchivedFolders(t *testing.T) {
 		name := strings.TrimSuffix(filepath.Base(archive), ".tar.gz")
 		t.Run(name, func(t *testing.T) {
 			dir := unpack(t, name)
+			if strings.HasSuffix(name, threeNodesKind) {
+				checkThreeNodes(t, dir)
+				return
+			}
 			if strings.Contains(name, "-backup-") {
 				dir = restoreFile(t, filepath.Join(dir, "backup"))
 			}
@@ -249,14 +253,18 @@ func TestArchivedFolders(t *testing.T) {
 			}
 			cfg.Access.Rules = writeRules(t)
 			node, _ := start(t, cfg)
-			for life := range lives {
-				relive(t, node.Addr("tcp").String(), life)
-			}
-			checkCaptured(t, node.Addr("tcp").String())
-			checkTenant(t, node.Addr("tcp").String())
-			checkBan(t, node.Addr("tcp").String())
+			checkEverything(t, node.Addr("tcp").String())
 		})
 	}
+}
+
+func checkEverything(t *testing.T, address string) {
+	for life := range lives {
+		relive(t, address, life)
+	}
+	checkCaptured(t, address)
+	checkTenant(t, address)
+	checkBan(t, address)
 }
 
 func restoreFile(t *testing.T, file string) (dir string) {
@@ -291,16 +299,9 @@ func TestMakeFolders(t *testing.T) {
 	}
 	for kind, settings := range kinds {
 		admin, backup := wire.FreeAddress(t), t.TempDir()
-		node := process.New(t, "", slices.Concat(settings, captureQueue, []string{
-			"access.rules=" + writeRules(t), "sys.enabled=false", "admin.address=" + admin, "presence.enabled=true", "presence.expiry=0",
-			fmt.Sprint("history.max_age=", forever), fmt.Sprint("limits.max_session_expiry=", forever),
-		})...)
-		node.Spawn = func(c *exec.Cmd) error {
-			c.Path = *program
-			return c.Start()
-		}
-		runProgram(t, "user", "add", "--stdin", "--data", node.Dir, "anna")
-		runProgram(t, "user", "add", "--stdin", "--data", node.Dir, "tina", "--tenant", "acme")
+		node := process.New(t, "", slices.Concat(settings, captureQueue, archiveSettings(t), []string{"admin.address=" + admin})...)
+		node.Spawn = spawnProgram
+		addUsers(t, node.Dir)
 		for life := range lives {
 			node.Start()
 			live(t, node.Addr, life)
@@ -316,6 +317,25 @@ func TestMakeFolders(t *testing.T) {
 		pack(t, node.Dir, filepath.Join("testdata", *build+"-"+kind+".tar.gz"))
 		pack(t, backup, filepath.Join("testdata", *build+"-backup-"+kind+".tar.gz"))
 	}
+	archiveThreeNodes(t)
+}
+
+// archiveSettings returns the settings with which nothing in an archive expires.
+func archiveSettings(t *testing.T) []string {
+	return []string{
+		"access.rules=" + writeRules(t), "sys.enabled=false", "presence.enabled=true", "presence.expiry=0",
+		fmt.Sprint("history.max_age=", forever), fmt.Sprint("limits.max_session_expiry=", forever),
+	}
+}
+
+func spawnProgram(c *exec.Cmd) error {
+	c.Path = *program
+	return c.Start()
+}
+
+func addUsers(t *testing.T, dir string) {
+	runProgram(t, "user", "add", "--stdin", "--data", dir, "anna")
+	runProgram(t, "user", "add", "--stdin", "--data", dir, "tina", "--tenant", "acme")
 }
 
 func runProgram(t *testing.T, args ...string) {

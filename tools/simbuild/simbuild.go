@@ -74,6 +74,7 @@ func Build(dir string, o Options) (*Binary, error) {
 	build := exec.Command(filepath.Join(tools.GOROOT, "bin/go"), "test", "-c", "-vet=off", "-ldflags=-w", "-overlay", overlay,
 		"-tags", strings.Join(tags, ","), "-o", b.path, "github.com/millrace-mq/millrace/test/sim")
 	build.Env = append(os.Environ(), "GOROOT="+tools.GOROOT, "GOTOOLCHAIN=local", "CGO_ENABLED=0")
+	build.Env = append(build.Env, "GOGC=400", "GOMEMLIMIT=1GiB") // as in scripts/compiler-env
 	if out, err := build.CombinedOutput(); err != nil {
 		return nil, fmt.Errorf("cannot build the simulation: %w\n%s", err, out)
 	}

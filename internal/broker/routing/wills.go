@@ -235,7 +235,7 @@ func (n *PeerNodes) recordLinkLoss(o *peerNode) {
 	t.downSince, t.listReceived = time.Now(), false
 }
 
-// willsPerStep is the number of inherited wills that one paced task publishes.
+// willsPerStep is the number of inherited wills per paced task.
 const willsPerStep = 16
 
 // inheritedWills publishes the wills of a failed node's clients as the lag allows. It skips clients
