@@ -217,7 +217,8 @@ func (n *neighbors) checkWillIsRetainedNowhere(watcher *wire.Conn) {
 	mortal, _ := n.tryJoin(n.t, 0, login)
 	mortal.Close()
 	watcher.Deliver("gone", "excess")
-	n.callAPI(within(n.t), 0, http.MethodDelete, "/api/v1/sessions/$tenants%2Fcapped%2Fmortal", "") // also a barrier
+	// The response also waits until all nodes have caught up.
+	n.callAPI(within(n.t), 0, http.MethodDelete, "/api/v1/sessions/$tenants%2Fcapped%2Fmortal", "")
 	for node := range 3 {
 		if got := n.sendWithKey(n.t, node, "", "GET retained/message?topic=$tenants/capped/gone"); strings.Contains(got, "excess") {
 			n.t.Errorf("node %d has %s", node+1, got)

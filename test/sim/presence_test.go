@@ -30,7 +30,7 @@ func TestStatusesEqualTheTruthAfterFaults(t *testing.T) {
 	clusterOfOne := presencePlan(1, Fault{Kind: lowDisk, At: time.Second, For: 10 * time.Second}, Fault{Kind: killAll, At: 7 * time.Second, For: time.Second})
 	clusterOfOne.Standalone = false
 	clusterOfOne.Clients = []PlannedClient{{Name: "visitor", Role: visitor, Burst: 1, ConnectDelay: 4 * time.Second}}
-	// The observer of n2 moves to n3, and returns just before n2 gets the statuses that it has missed.
+	// The observer of n2 moves to n3, and returns just before n2 gets the missed statuses.
 	lateObserver := presencePlan(3, Fault{Kind: restart, From: 1, At: time.Second, For: time.Second},
 		Fault{Kind: cutLink, From: 0, To: 1, At: 10240 * time.Millisecond, For: time.Second},
 		Fault{Kind: kill, From: 2, At: 10 * time.Second, For: 4 * time.Second})

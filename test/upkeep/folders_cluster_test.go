@@ -80,7 +80,7 @@ func archiveThreeNodes(t *testing.T) {
 	}
 	c.start()
 	live(t, c.nodes[2].Addr, 1)
-	time.Sleep(2 * time.Second) // there is no signal for when settlements and history reach the disk
+	time.Sleep(2 * time.Second) // until settlements and history are on disk
 	runProgram(t, "backup", "-f", filepath.Join(backup, "backup"), "--admin", c.admin)
 	for _, node := range c.nodes {
 		node.Kill()

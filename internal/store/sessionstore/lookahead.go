@@ -3,7 +3,7 @@ package sessionstore
 // lookahead holds the writes of a batch that a later command of the same batch would undo.
 type lookahead struct {
 	// ending holds the sessions that the batch deletes. They get no new index entries, so
-	// unindexSession finds all of theirs in the tables.
+	// unindexDeleted finds all of theirs in the tables.
 	ending map[uint64]bool
 	// canceled has one entry for each opKeep and opDrop, in order. It is true for both commands of
 	// a message that the client has already acknowledged, which therefore never reaches a table.
