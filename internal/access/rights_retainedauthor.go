@@ -35,6 +35,10 @@ type retainedAuthor struct {
 	Chains [][]byte `json:"chains,omitempty"`
 }
 
+func (a *retainedAuthor) rulesClient() *rules.Client {
+	return &rules.Client{ID: a.ID, User: a.User, Tenant: string(a.Tenant), Groups: a.Groups, Names: a.Names, Address: a.Address, Listener: a.Listener, Attributes: a.Attributes, Rules: a.Rules}
+}
+
 // Author encodes a client for a RetainedAuthorChecker. The will parameter is true if the result is
 // stored with a will message. For other messages, Author returns "" if the client is exempt from
 // ACL checks.
@@ -168,7 +172,7 @@ var allowAllPublishes = rules.New([]*rules.Rule{{Allow: true, Actions: rules.Pub
 // rulesForAuthor returns the rules that apply to an author, or nil if its user was removed from
 // its tenant.
 func rulesForAuthor(a *retainedAuthor, table *users.Table, set *rules.Set) *rules.ClientRules {
-	c := &rules.Client{ID: a.ID, User: a.User, Tenant: string(a.Tenant), Groups: a.Groups, Names: a.Names, Address: a.Address, Listener: a.Listener, Attributes: a.Attributes, Rules: a.Rules}
+	c := a.rulesClient()
 	if a.Superuser || set == nil && a.Rules == nil { // no permission can be revoked
 		return allowAllPublishes.For(c)
 	}

@@ -78,6 +78,15 @@ type RetainedAuthorCheck interface {
 	StillMay(author string, topic []byte, qos byte, retain bool) bool
 }
 
+// RightsRestorer is an optional interface for an Access whose rights outlive a restart. Rights that
+// have a method Encode() string are stored with their session.
+type RightsRestorer interface {
+	// RestoreRights decodes stored rights. It returns nil if they no longer apply.
+	RestoreRights(encoded string) *access.StoredRights
+	// ImportedRights returns the encoded rights for a session from another broker, or "".
+	ImportedRights(p *ClientIdentity) string
+}
+
 // CachingAccess is an optional interface for an Access that can authenticate some clients
 // immediately, from memory.
 type CachingAccess interface {

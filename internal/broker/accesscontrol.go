@@ -144,6 +144,8 @@ func (ac *AccessControl) recheck(each func(func(*Client)), includes func(clientI
 	each(func(c *Client) {
 		if conn := c.connection(); conn != nil {
 			conn.conn.Loop().PostBulk((*connectionReview)(conn))
+		} else {
+			ac.reviewOffline(c)
 		}
 	})
 	b.awaitBulkTasks(b.stop)

@@ -130,7 +130,7 @@ func checkSubscription(granted Rights, s *subscription, filter string) (whole bo
 // authorizeSubscription authorizes s and returns whether the client may receive all, some or none
 // of the matching messages. filter is the filter of s without the $share/<group>/ prefix. The
 // caller must hold c.mu.
-func (ac *AccessControl) authorizeSubscription(w *Worker, c *Client, s *subscription, filter string) (session.FilterPermission, error) {
+func (ac *AccessControl) authorizeSubscription(c *Client, s *subscription, filter string) (session.FilterPermission, error) {
 	reach, err := c.findReach(s, filter)
 	if reach != session.ReachAll && s.Shared() {
 		ac.hasRestrictedSubs.Store(true)
@@ -273,12 +273,9 @@ func (ac *AccessControl) applyRights(w *Worker, c *Client, r Rights) (left []ses
 			left = append(left, lessor.Review()...)
 			continue
 		}
-		filter := routingFilter(s.Filter)
-		if from, shared := sharedSource(s); shared {
-			filter = from.filter
-		}
+		filter := authorizedFilter(s)
 		had := s.Reach
-		s.Reach, _ = ac.authorizeSubscription(w, c, s, filter)
+		s.Reach, _ = ac.authorizeSubscription(c, s, filter)
 		if s.Reach != had {
 			w.b.router.Touch(filter)
 		}
@@ -296,8 +293,9 @@ func (ac *AccessControl) dropUnauthorized(w *Worker, c *Client, r Rights) {
 	if r == nil && ac.authorCheck == nil && ac.bans.Load() == nil {
 		return
 	}
+	filters := c.findDeniedFilters()
 	if c.sess.DropUnauthorized(func(m *message.Message) bool {
-		if c.isHidden(originalTopic(m.Topic)) {
+		if c.isHidden(originalTopic(m.Topic)) || filters.excludes(m.Topic) {
 			return false
 		}
 		name := c.tenant().LocalTopic(originalTopic(m.Topic))

@@ -81,6 +81,7 @@ func (d *durableSession) head() session.Snapshot {
 	if who := d.c.readRare().identity; who != nil {
 		head.User = who.User
 	}
+	d.b.Access.storeRights(d.c, &head)
 	head.Token, head.LastSeen = d.token, d.lastSeen
 	if d.c.hasFlag(deadlinesSuspended) {
 		head.EndsAt, head.WillAt = 0, 0

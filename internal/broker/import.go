@@ -293,6 +293,7 @@ func (im *Importer) serveImported(w *Worker, s *stagedSession, writes *pendingAc
 	b := w.b
 	w.b.Shards.loadClient(w, s.ClientID)
 	r := &shardRestorer{sessionRestorer: b.Shards.newRestorer(), shard: s.shard}
+	b.Access.importRights(s.Snapshot)
 	c := r.newClient(s.sid, s.Snapshot)
 	c.durable.loadNumber = 0 // no postponed message waits for this session
 	if _, existed := b.clients.findOrCreate(s.ClientID, func() *Client { c.mu.Lock(); return c }); existed {

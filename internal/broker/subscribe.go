@@ -125,7 +125,7 @@ func (c *Connection) subscribe(w *Worker, s *subscription, publishProps mqtt.Use
 		client.mu.Unlock()
 		return mqtt.UnspecifiedError, nil
 	}
-	s.Reach, err = w.b.Access.authorizeSubscription(w, client, s, rest)
+	s.Reach, err = w.b.Access.authorizeSubscription(client, s, rest)
 	if err == nil && rewindOf(s) != nil {
 		err = client.authorizeReplay(rest)
 	}

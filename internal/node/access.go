@@ -235,6 +235,22 @@ func (a defaultAccess) StillMay(author string, topic []byte, qos byte, retain bo
 	return a.authors.CanPublish(author, topic, qos, retain)
 }
 
+// RestoreRights implements broker.RightsRestorer.
+func (a defaultAccess) RestoreRights(encoded string) *access.StoredRights {
+	if a.HasExternalSources() {
+		return nil
+	}
+	return a.rules.Restore(encoded)
+}
+
+// ImportedRights implements broker.RightsRestorer.
+func (a defaultAccess) ImportedRights(p *broker.ClientIdentity) string {
+	if a.listeners.hasMode("off") { // the client may be exempt from the rules
+		return ""
+	}
+	return a.Authenticator.ImportedRights(p, a.rules)
+}
+
 // reload applies new access settings and rereads the password and ACL files. On error, the previous
 // configuration stays in effect. The argument keeps is true if the node has a data directory.
 func (a defaultAccess) reload(cfg *config.Config, keeps bool, shared *accessfiles.ClusterSync) error {

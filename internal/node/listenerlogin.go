@@ -2,6 +2,8 @@ package node
 
 import (
 	"bytes"
+	"maps"
+	"slices"
 	"strings"
 	"sync/atomic"
 
@@ -38,6 +40,11 @@ func (l *listenerLogins) set(cfg *config.Config) {
 // modeOf returns the login mode of a listener. It returns "" for a pseudo-listener that has no
 // login mode. A pseudo-listener is the listener name given to a kind of in-process connection.
 func (l *listenerLogins) modeOf(listener string) string { return (*l.modes.Load())[listener] }
+
+// hasMode reports whether any listener has the given login mode.
+func (l *listenerLogins) hasMode(mode string) bool {
+	return slices.Contains(slices.Collect(maps.Values(*l.modes.Load())), mode)
+}
 
 func loginSetting(listener string) string { return "listeners." + listener + ".login" }
 

@@ -97,6 +97,7 @@ func (l *loginRule) rule(expand func(filter string, literal bool) (string, error
 	if !r.Allow && l.Permission != "deny" {
 		return nil, fmt.Errorf("invalid permission %q: expected allow or deny", l.Permission)
 	}
+	r.IncludesDollar = !r.Allow // as in EMQX
 	switch l.Action {
 	case "publish", "pub":
 		r.Actions = Publish

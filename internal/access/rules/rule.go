@@ -45,6 +45,9 @@ type Rule struct {
 	// IncludesProtected lets an approval cover protected names without naming them.
 	IncludesProtected bool `json:",omitempty"`
 
+	// IncludesDollar lets a wildcard in the first level match a level that begins with $.
+	IncludesDollar bool `json:",omitempty"`
+
 	// Flags that implement Mosquitto's semantics.
 
 	fixed     bool // % in Topics is a literal character
@@ -91,10 +94,18 @@ func (r *Rule) applies(q *accessRequest) bool {
 	switch {
 	case r.Actions&q.action == 0, r.wild && !q.wild, len(r.ConsumerGroups) > 0 && !(q.queue && matchAny(r.ConsumerGroups, q.group)):
 		return false
+	case q.action == Receive && !q.queue && r.deniesSomeQoS():
+		return false // see ClientRules.SubscribeShared
 	case q.action == Receive, q.action == History:
 		return true
 	}
 	return (len(r.QoS) == 0 || slices.Contains(r.QoS, q.qos)) && (q.action != Publish || r.Retain.matches(q.retain))
+}
+
+// deniesSomeQoS reports whether the rule denies subscriptions at some QoS levels, but not at all.
+func (r *Rule) deniesSomeQoS() bool {
+	hasAll := slices.Contains(r.QoS, 0) && slices.Contains(r.QoS, 1) && slices.Contains(r.QoS, 2)
+	return !r.Allow && r.Actions&Subscribe != 0 && len(r.QoS) > 0 && !hasAll
 }
 
 const connectorQueues = "$queue/connector."

@@ -86,7 +86,7 @@ func (t *ruleTrie) add(e indexedRule) {
 			f = "#"
 		}
 		n.add(f, d, e)
-		if r.goAuth {
+		if r.goAuth || r.IncludesDollar {
 			t.addForDollarTopics(f, d, e)
 		}
 	}

@@ -323,6 +323,10 @@ func (r *ClientRules) Subscribe(filter string, qos byte) (answer Verdict, whole 
 func (r *ClientRules) SubscribeShared(group, filter string, qos byte) (answer Verdict, whole bool) {
 	q := &accessRequest{action: Subscribe, qos: qos, wild: strings.ContainsAny(filter, "+#"), sharedGroup: group}
 	for _, t := range r.overlapping(filter, q) {
+		// A message is checked without its subscription's QoS, so such a denial cannot be partial.
+		if t.rule.deniesSomeQoS() && t.rule.Actions&Receive != 0 && (!t.covers || answer.Rule != nil) {
+			return verdictOf(t.indexedRule), false
+		}
 		if t.covers {
 			if answer.Rule == nil {
 				answer = verdictOf(t.indexedRule)

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"regexp"
+	"slices"
 	"strings"
 
 	"go.yaml.in/yaml/v3"
@@ -98,6 +99,9 @@ func (d Deployment) convertRule(t erlangTerm) ([]aclRule, error) {
 	for _, c := range clients {
 		for _, r := range what {
 			r.aclClientMatch = c
+			if permission == "deny" && (slices.Contains(r.Topics, "#") || slices.Contains(r.Topics, "+/#")) {
+				r.Topics = nil // in EMQX's rules, # also matches topics that begin with $
+			}
 			if permission == "deny" {
 				r.Allow, r.Deny = "", r.Allow
 			}

@@ -41,6 +41,11 @@ func TestRules(t *testing.T) {
       retain: false
     - deny: all
 `,
+		`{deny, {user, "a"}, publish, ["#"]}. {allow, all}.`: `rules:
+    - users: [a]
+      deny: publish
+    - allow: all
+`,
 		`{allow, {username, {re, "^(map|viewer)$"}}, pubsub, ["mesh/#"]}. {deny, all, all, [{eq, "a/b"}]}. {deny, all}.`: `rules:
     - users: [map, viewer]
       allow: all

@@ -241,3 +241,11 @@ listeners.tcp.default.mountpoint = "site/a/"`, "c", Deployment{})
 		t.Errorf("got  %swant %s", got, want)
 	}
 }
+
+func TestIndentedString(t *testing.T) {
+	for text, want := range map[string]string{"~\n  SELECT a\n    FROM b~": "SELECT a\n  FROM b", "~/certs": "~/certs"} {
+		if got := unindent(text); got != want {
+			t.Errorf("%q: got %q, want %q", text, got, want)
+		}
+	}
+}

@@ -240,7 +240,6 @@ func (p *hoconParser) readString() (text string, ok bool) {
 	switch {
 	case p.consumePrefix(`"""`):
 		end = `"""`
-		p.consumePrefix("~") // in EMQX, """~ begins an indented string
 	case !p.consumePrefix(`"`):
 		return "", false
 	}
@@ -258,6 +257,26 @@ func (p *hoconParser) readString() (text string, ok bool) {
 	p.advance(len(end))
 	if end == `"` {
 		text = strings.NewReplacer(`\\`, `\`, `\"`, `"`, `\n`, "\n", `\t`, "\t").Replace(text)
+		return text, true
 	}
-	return text, true
+	return unindent(text), true
+}
+
+// unindent decodes a string between """~ and ~""", and returns any other string unchanged.
+func unindent(text string) string {
+	body, isIndented := strings.CutPrefix(strings.ReplaceAll(text, "\r\n", "\n"), "~\n")
+	if !isIndented {
+		return text
+	}
+	lines := strings.Split(strings.TrimSuffix(body, "~"), "\n")
+	indent := len(body)
+	for _, line := range lines {
+		if content := strings.TrimLeft(line, " "); content != "" {
+			indent = min(indent, len(line)-len(content))
+		}
+	}
+	for i, line := range lines {
+		lines[i] = line[min(indent, len(line)):]
+	}
+	return strings.Join(lines, "\n")
 }

@@ -3,6 +3,7 @@ package mosquitto
 import (
 	"cmp"
 	"net"
+	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -37,11 +38,15 @@ func (c *converter) translateBridge(b *block) {
 	c.Set(address, key+"url", strconv.Quote(scheme+strings.Join(addresses, ",")))
 	loops := c.translateRoutes(b, key)
 	c.translateNotifications(b, key)
+	const needsMQTT5 = "a topic is bridged in both directions, so the remote broker must support MQTT 5.0 for loop detection"
 	switch version := b.find("bridge_protocol_version"); version.Take("mqttv50") {
 	case "mqttv50":
+		if loops && version == nil { // Mosquitto has used MQTT 3.1.1
+			b.start.Note(needsMQTT5)
+		}
 	case "mqttv311", "mqttv31":
 		if loops {
-			version.Note("a topic is bridged in both directions, so the remote broker must support MQTT 5.0 for loop detection")
+			version.Note(needsMQTT5)
 			break
 		}
 		c.Set(version, key+"version", `"3.1.1"`)
@@ -55,10 +60,26 @@ func (c *converter) translateBridge(b *block) {
 		c.Set(o, key+"strip_retain", "true")
 	}
 	c.SetString(b.find("remote_username"), key+"username")
-	c.SetString(b.find("remote_clientid"), key+"client_id")
+	c.translateRemoteSession(b, name)
 	if o := b.find("remote_password"); o != nil {
 		c.Set(o, key+"password_file", strconv.Quote(name+".password"))
 		o.Note("write the password to the file %s.password, and make it readable only by the node", name)
+	}
+}
+
+// translateRemoteSession makes a connector continue the bridge's session at the remote broker,
+// which holds the inbound messages that arrive during the migration.
+func (c *converter) translateRemoteSession(b *block, name string) {
+	key, id := "connectors."+name+".client_id", b.find("remote_clientid")
+	c.SetString(id, key)
+	isInbound := func(o *imported.Option) bool { return translateTopic(o).in != "" }
+	if b.find("cleansession").TakeBool(false) || !slices.ContainsFunc(b.findAll("topic"), isInbound) {
+		return
+	}
+	b.start.Note("until `millrace import` has loaded the sessions, start the node with --set connectors.%s.paused=true; otherwise they miss the messages that the remote broker has queued", name)
+	if host, err := os.Hostname(); id == nil && err == nil {
+		c.Set(b.start, key, strconv.Quote(host+"."+b.start.Value))
+		b.start.Note("client_id is Mosquitto's default on this machine, HOSTNAME.NAME; correct it if Mosquitto ran under another hostname")
 	}
 }
 
@@ -124,7 +145,7 @@ func (c *converter) translateNotifications(b *block, key string) {
 		name.Take("")
 		return
 	case name == nil:
-		enabled.Note("Millrace does not publish the bridge's state under $SYS; to publish the state, set status_topic and remote_status_topic on the connector")
+		cmp.Or(enabled, b.start).Note("Millrace does not publish the bridge's state under $SYS; to publish the state, set status_topic and remote_status_topic on the connector")
 		return
 	case config.IsReservedTopic(name.Value):
 		name.Note("the bridge's state cannot be published locally on a reserved topic; set status_topic on the connector")

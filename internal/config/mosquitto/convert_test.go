@@ -85,8 +85,12 @@ topic # both
 			t.Errorf("%s:\n%s", what, r.YAML())
 		}
 	}
+	if host, _ := os.Hostname(); !strings.Contains(r.YAML(), `"`+host+`.up"`) || !strings.Contains(r.YAML(), "max_queued_bytes: 0") {
+		t.Errorf("Mosquitto's defaults are missing in\n%s", r.YAML())
+	}
 	notes := strings.Join(r.Notes, "\n")
-	if len(r.Notes) != 3 || !strings.Contains(notes, "remove the connector's live_only setting") || !strings.Contains(notes, "m.conf:23: pid_file: ignored") || !strings.Contains(notes, "a.conf:1: max_queued_messages: replaced by") {
+	if len(r.Notes) != 7 || !strings.Contains(notes, "must support MQTT 5.0") || !strings.Contains(notes, "connectors.up.paused=true") ||
+		!strings.Contains(notes, "remove the connector's live_only setting") || !strings.Contains(notes, "m.conf:23: pid_file: ignored") || !strings.Contains(notes, "a.conf:1: max_queued_messages: replaced by") {
 		t.Errorf("%d notes:\n%s", len(r.Notes), notes)
 	}
 }
@@ -122,7 +126,7 @@ topic x in 1 there/ ""
 	if len(listens.Out) != 0 || !slices.Equal(listens.In, []string{"x -> there/x"}) {
 		t.Errorf("%+v in\n%s", listens, r.YAML())
 	}
-	if notes := strings.Join(r.Notes, "\n"); len(r.Notes) != 5 || !strings.Contains(notes, "must support MQTT 5.0") || strings.Contains(notes+r.YAML(), "secret") {
+	if notes := strings.Join(r.Notes, "\n"); len(r.Notes) != 12 || !strings.Contains(notes, "must support MQTT 5.0") || strings.Contains(notes+r.YAML(), "secret") {
 		t.Errorf("%d notes:\n%s", len(r.Notes), notes)
 	}
 }

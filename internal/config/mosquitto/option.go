@@ -235,7 +235,7 @@ func (c *converter) translateGlobal() {
 	} {
 		o := c.global.find(n.name)
 		switch value := o.TakeInt(0); {
-		case o == nil:
+		case o == nil && n.name != "max_queued_bytes": // Mosquitto has no such limit by default
 		case value > 0:
 			c.Set(o, n.key, strconv.Itoa(value)+n.unit)
 		default:

@@ -25,6 +25,10 @@ type Snapshot struct {
 	WillAt int64 // when the will is published; same units and special values as EndsAt
 	// LastSeen is set by the caller, and ignored by Restore and Shift.
 	LastSeen LastSeen
+	// Rights holds the client's encoded rights, or "". AccessVersion is the cluster's version of
+	// the ACL rules when they were stored. The caller sets both, and Restore ignores them.
+	Rights        string
+	AccessVersion uint64
 
 	Subscriptions []*Subscription
 	Inflight      []SnapshotMessage // sent but not acknowledged, in send order

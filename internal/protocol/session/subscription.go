@@ -31,7 +31,7 @@ type SubOptions struct {
 	// the retain flag set ([MQTT-3.3.1-8]).
 	Retained bool
 	// Reach is the client's permission for the filter. It is not persisted, and is recomputed when
-	// the client connects.
+	// the session is loaded and when the client connects.
 	Reach FilterPermission
 	// Shard is the session shard under which the broker announced the subscription to other nodes.
 	// The session does not use it.

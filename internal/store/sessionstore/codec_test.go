@@ -95,6 +95,7 @@ func TestHeadRoundTrip(t *testing.T) {
 		{ClientID: "c", Version: mqtt.V5, Expiry: 1, LastSeen: seen(1<<41, session.Lost, "[2001:db8::7]:1")},
 		{ClientID: "c", Version: mqtt.V5, Expiry: 1, LastSeen: session.LastSeen{At: 5, Cause: session.Kicked}},
 		{ClientID: "c", Version: mqtt.V311, Expiry: session.Never},
+		{ClientID: "c", Version: mqtt.V311, Expiry: 1, Rights: `{"id":"c"}`, AccessVersion: 300},
 		{ClientID: "bridge", Version: mqtt.V31, Bridge: true, Expiry: session.Never},
 		{ClientID: "c", User: "anna", Version: mqtt.V5, Bridge: true, Expiry: 1},
 		{ClientID: "", Version: mqtt.V5, Expiry: 1, EndsAt: 1<<63 - 1, WillAt: 9, Will: &session.Will{

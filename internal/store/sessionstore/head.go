@@ -25,6 +25,7 @@ const (
 	tagWillAuthor
 	tagLastSeen       // start uvarint | end uvarint | cause u8 | [port u16 | IP address]
 	tagWillDisconnect // earliest version uvarint | latest version uvarint
+	tagRights         // access version uvarint | encoded rights
 	tagUnknown        // the first undefined tag; decodeHead skips such fields
 )
 
@@ -57,6 +58,9 @@ func appendHead(dst []byte, n *session.Snapshot) []byte {
 	}
 	if n.Will != nil && n.Will.Disconnect.Latest != 0 {
 		dst = appendField(dst, tagWillDisconnect, appendDisconnect(nil, n.Will.Disconnect))
+	}
+	if n.Rights != "" {
+		dst = appendField(dst, tagRights, append(binary.AppendUvarint(nil, n.AccessVersion), n.Rights...))
 	}
 	return dst
 }
@@ -160,6 +164,10 @@ func decodeField(n *session.Snapshot, tag byte, value []byte) bool {
 	case tagWillDisconnect:
 		n.Will.Disconnect = r.disconnect()
 		return r.Done()
+	case tagRights:
+		n.AccessVersion = r.Uvarint()
+		n.Rights = string(r.Rest)
+		return !r.Bad && n.Rights != ""
 	case tagLastSeen:
 		return decodeLastSeen(&n.LastSeen, &r)
 	default:

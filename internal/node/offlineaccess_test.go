@@ -1,0 +1,79 @@
+package node_test
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/millrace-mq/millrace"
+	"github.com/millrace-mq/millrace/test/wire"
+)
+
+func writeRulesFile(t *testing.T, cfg *millrace.Config, text string) {
+	t.Helper()
+	cfg.Access.Rules = filepath.Join(filepath.Dir(cfg.Node.DataDir), "rules.yaml")
+	if err := os.WriteFile(cfg.Access.Rules, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func resume(r *adminRig, id string) *wire.Conn {
+	c := wire.Dial(r.t, "tcp", r.mqtt, 4, id)
+	c.Join(wire.Connect{ClientID: id})
+	return c
+}
+
+func publishAll(r *adminRig, topics ...string) {
+	backend := resume(r, "backend")
+	for _, topic := range topics {
+		backend.Publish(wire.Publish{Topic: topic, Payload: "x", QoS: 1})
+	}
+	backend.Leave()
+}
+
+func TestForbiddenMessagesDoNotFillARestoredSession(t *testing.T) {
+	cfg := config(t)
+	cfg.Limits.MaxQueuedMessages = 2
+	writeRulesFile(t, cfg, `rules: [{allow: publish}, {allow: subscribe, topics: ["cmd/%c"]}]`)
+	withRunningNode(t, cfg, func(r *adminRig, _ *millrace.Node) {
+		door := resume(r, "door")
+		door.Subscribe("cmd/#", 1)
+		door.Leave()
+	})
+	withRunningNode(t, cfg, func(r *adminRig, _ *millrace.Node) {
+		publishAll(r, "cmd/door", "cmd/gate", "cmd/gate", "cmd/gate")
+		resume(r, "door").Deliver("cmd/door", "x")
+	})
+}
+
+func TestDeniedSubscriptionOfAnOfflineSessionDeliversNothing(t *testing.T) {
+	cfg := config(t)
+	withRunningNode(t, cfg, func(r *adminRig, _ *millrace.Node) {
+		door := resume(r, "door")
+		door.Subscribe("secret/#", 1)
+		door.Subscribe("open", 1)
+		door.Leave()
+	})
+	writeRulesFile(t, cfg, `rules: [{allow: [publish, receive]}, {allow: subscribe, topics: [open]}]`)
+	withRunningNode(t, cfg, func(r *adminRig, _ *millrace.Node) {
+		publishAll(r, "secret/a", "open")
+		resume(r, "door").Deliver("open", "x")
+	})
+}
+
+func TestDenialOfOneQoSLeavesTheOthers(t *testing.T) {
+	cfg := config(t)
+	writeRulesFile(t, cfg, `rules: [{deny: subscribe, topics: ["a/#"], qos: [2]}, {allow: all}]`)
+	withRunningNode(t, cfg, func(r *adminRig, _ *millrace.Node) {
+		door := resume(r, "door")
+		for _, filter := range []string{"a/b", "#"} {
+			door.Write(wire.Subscribe(4, door.ID(), []wire.Sub{{Filter: filter, Options: 2}}))
+			if code := door.Expect(wire.SUBACK).Codes[0]; code != 0x80 {
+				t.Errorf("%s at QoS 2: %#x", filter, code)
+			}
+		}
+		door.Subscribe("a/#", 1)
+		publishAll(r, "a/b")
+		door.Deliver("a/b", "x")
+	})
+}
