@@ -100,7 +100,7 @@ func (a *adminFlags) request(ctx context.Context, method, path string, body io.R
 	}
 	answer, err := client.Do(r)
 	if errors.Is(err, syscall.ECONNREFUSED) {
-		return nil, fmt.Errorf("connection refused by %s: check that the node is running, or pass its admin address with --admin", a.url)
+		return nil, fmt.Errorf("%w by %s: check that the node is running, or pass its admin address with --admin", syscall.ECONNREFUSED, a.url)
 	}
 	if _, ok := errors.AsType[x509.UnknownAuthorityError](err); ok {
 		if a.ca != "" {

@@ -15,6 +15,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -30,7 +31,6 @@ type userOptions struct {
 	path      string // path of the password file
 	node      adminFlags
 	running   bool // whether a running node uses the password file
-	useAPI    bool // whether to go through that node instead of the file
 	fromStdin bool
 	generate  bool
 	scram     bool
@@ -43,12 +43,9 @@ func userCommand() *cobra.Command {
 		Short: "Manage users and passwords for client authentication",
 		Long: `Manage the usernames and passwords that MQTT clients authenticate with.
 
-By default, the commands edit the password file of the node running on this machine, and the
-node reloads it immediately. Use --config, --data or --file to edit a different file.
-
-The reload is the same as "millrace reload", so it also applies any pending changes to the
-node's configuration file, ACL rules and certificates. Imports, and changes to a password file
-of 1 MiB or more, go through the node's admin API instead and reload no settings.`,
+By default, the commands change the users of the running node through its admin API, which
+takes effect immediately. If no node is running, they edit its password file. Use --config,
+--data or --file to edit a different file.`,
 		Example: `  millrace user add anna
   millrace pub -u anna greetings/world hello        # prompts for the password
   millrace user add --generate sensor-1 sensor-2    # prints NAME PASSWORD`,
@@ -97,6 +94,10 @@ func (u *userOptions) locate(ctx context.Context) error {
 		if !explicit {
 			u.node.url, u.node.token = dialAddress(conf.Admin.Address), string(conf.Admin.Token)
 		}
+		usesTLS := !explicit && conf.Admin.TLS.Cert != ""
+		if usesTLS {
+			u.node.url = "https://" + u.node.url
+		}
 		ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 		defer cancel()
 		var info admin.AccessInfo
@@ -104,10 +105,12 @@ func (u *userOptions) locate(ctx context.Context) error {
 		if errors.Is(err, errAdminCAWithoutTLS) || err != nil && chosen == "" && (u.c.Flags().Changed("admin") || errors.Is(err, context.DeadlineExceeded)) {
 			return err
 		}
+		if usesTLS && err != nil && !errors.Is(err, syscall.ECONNREFUSED) && u.path == "" {
+			return err
+		}
 		if err == nil && info.Users != "" && (chosen == "" || sameFile(chosen, info.Users)) {
 			u.path = info.Users
 			u.running = true
-			u.useAPI = info.Large
 			return nil
 		}
 	}
@@ -142,7 +145,7 @@ func sameFile(a, b string) bool {
 
 // apply changes the users, and makes a running node use them.
 func (u *userOptions) apply(b *users.Batch) error {
-	if u.useAPI {
+	if u.running {
 		err := u.upload(b)
 		if failure, ok := errors.AsType[*apiError](err); !ok || failure.Code != "read_only" {
 			return err
@@ -323,7 +326,7 @@ func userListCommand() *cobra.Command {
 }
 
 func (u *userOptions) list(filter *userFilter) (all []admin.Account, err error) {
-	if u.useAPI {
+	if u.running {
 		parameters := filter.parameters()
 		parameters.Set("limit", "1000")
 		err = eachPage(u.c.Context(), &u.node, "/api/v1/users", "after", parameters, func(page []admin.Account) (bool, error) {

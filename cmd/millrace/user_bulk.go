@@ -59,7 +59,6 @@ A password in the file takes tens of milliseconds to hash, unless you pass --fas
 			return fmt.Errorf("invalid --output %s: must be text or json", output)
 		}
 		b, err := u.readBatch(args[0], o)
-		u.useAPI = u.running
 		if err == nil && len(b.Rows) > 0 {
 			u.warnAboutMosquitto(hasOnlyMosquittoHashes(b))
 			err = u.apply(b)

@@ -21,7 +21,7 @@ const scramMethod = "SCRAM-SHA-256"
 func (aut *Authenticator) BeginEnhancedAuth(p *ClientIdentity, method string) (session.Mechanism, error) {
 	w := aut.current.Load()
 	switch {
-	case method != scramMethod || !aut.hasUsers():
+	case method != scramMethod || !aut.HasUsers():
 		return nil, &mqtt.Error{Code: mqtt.BadAuthenticationMethod, Reason: "unsupported authentication method"}
 	case w.revoked.coversAll(p.Chains):
 		return nil, errRevoked

@@ -210,7 +210,7 @@ func (aut *Authenticator) install(w *loginMethods) error {
 	hasFile := err == nil && o.Users != ""
 	// A password file that was loaded before must still exist. Otherwise losing the file would open
 	// the node to anonymous clients.
-	if err != nil && (!o.MayLack || !errors.Is(err, errNoFile) || aut.hasUsers()) {
+	if err != nil && (!o.MayLack || !errors.Is(err, errNoFile) || aut.HasUsers()) {
 		return fmt.Errorf("access.users: %w", err)
 	}
 	old := aut.current.Load()
@@ -284,7 +284,8 @@ func (o LoginOptions) Check() error {
 	return err
 }
 
-func (aut *Authenticator) hasUsers() bool {
+// HasUsers reports whether a password file is in effect.
+func (aut *Authenticator) HasUsers() bool {
 	w := aut.current.Load()
 	return w != nil && slices.Contains(w.methods, loginMethod(aut.passwords))
 }
@@ -302,7 +303,7 @@ func (aut *Authenticator) AccessSummary() string {
 	who := map[AnonymousPolicy]string{AnonymousEverybody: "any client", AnonymousAuto: "this machine only, until a user is created", AnonymousNobody: "no clients"}[w.o.Anonymous]
 	if len(w.methods) > 0 {
 		who = "clients with valid credentials"
-		if len(w.methods) == 2 && aut.hasUsers() { // the second method is unknownUserAuth
+		if len(w.methods) == 2 && aut.HasUsers() { // the second method is unknownUserAuth
 			who = "1 user"
 			if n := aut.passwords.users.Load().Len(); n != 1 {
 				who = fmt.Sprintf("%d users", n)

@@ -35,7 +35,7 @@ const (
 	minDeletedBytes = 16 << 10
 	// negligibleDivisor divides the memory limit. Tenants that use less than that together cannot
 	// have caused memory pressure.
-	negligibleDivisor = 32
+	negligibleDivisor = 8
 )
 
 // watchMemory checks the heap size after each garbage collection and reclaims memory from clients
@@ -98,7 +98,7 @@ type memoryUse struct {
 // queuedPart is the index of the queued messages in memoryUse.parts.
 const queuedPart = 3
 
-var memoryUseNames = [...]string{"outbound buffer", "partial inbound packet", "unacknowledged messages", "queued messages", "subscriptions"}
+var memoryUseNames = [...]string{"outbound buffer", "partial inbound packet or topic aliases", "unacknowledged messages", "queued messages", "subscriptions"}
 
 // tenantMemory is the memory used by one tenant, or by the clients outside all tenants.
 type tenantMemory struct {
@@ -261,7 +261,7 @@ func memoryUseOf(c *Client) memoryUse {
 	waiting, inflight := c.sess.Footprint()
 	filters := c.sess.FilterBytes() + c.sess.Subscriptions()*subscriptionBytes
 	if connection := c.activeConn; connection != nil {
-		h.parts = [5]int{connection.conn.Backlog() + c.rewindBytes(), connection.conn.InputBufferSize(), inflight, waiting, filters}
+		h.parts = [5]int{connection.conn.Backlog() + c.rewindBytes(), connection.conn.InputBufferSize() + c.sess.AliasBytes(), inflight, waiting, filters}
 	} else {
 		h.parts[queuedPart] = waiting // nothing else can be reclaimed from an offline client
 		h.kept = filters + inflight

@@ -145,8 +145,12 @@ func (h *handshake) authorizeWill() error {
 	if p.HasWill && addressesTenant(p.Will.Topic, &p.Will.Properties) && (h.c.rare == nil || isOutsideTenants(h.c.rare.peer)) {
 		return access.ErrOutsideTenants
 	}
-	if h.rights == nil || !p.HasWill {
+	if !p.HasWill {
 		return nil
+	}
+	t, _ := tenant.Split(h.id())
+	if err := h.c.b.checkProperties(t, &p.Will.Properties); err != nil || h.rights == nil {
+		return err
 	}
 	err := h.rights.Publish(p.Will.Topic, p.Will.QoS, p.Will.Retain)
 	if err == nil {

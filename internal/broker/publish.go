@@ -63,6 +63,9 @@ func (c *Connection) publish(w *Worker, packet *mqtt.Publish, in session.Publish
 	if err := c.authorizePublish(packet); err != nil {
 		return c.rejectPublish(w, packet, in.Ticket, err)
 	}
+	if err := w.b.checkProperties(c.client.tenant(), &packet.Properties); err != nil {
+		return c.rejectPublish(w, packet, in.Ticket, err)
+	}
 	if t := c.client.tenant(); t != "" {
 		var err error
 		if w.global, err = globalizeMessage(t, w.global[:0], &packet.Topic, &packet.Properties); err != nil {

@@ -19,6 +19,8 @@ type overlapMerger struct {
 	index map[*Client]int // maps a client to its index in list
 	list  []matchedClient
 	all   []matchedSubscription // subscriptions of clients with more than one match
+	// prefixed counts the matching $history/ subscriptions of each client.
+	prefixed map[*Client]int
 	// sender is the publisher. Its own No Local subscriptions are skipped.
 	sender uint64
 
@@ -60,7 +62,13 @@ func (m *overlapMerger) add(s *subscription) bool {
 	// The subscription replays message history under a prefixed topic, so it cannot be merged with
 	// the client's other subscriptions. Give it its own entry.
 	case rewindOf(s) != nil && rewindOf(s).prefix != "":
-		m.list = append(m.list, matchedClient{one: s, count: 1})
+		if m.prefixed == nil {
+			m.prefixed = map[*Client]int{}
+		}
+		m.prefixed[m.client]++
+		if m.prefixed[m.client] <= maxOverlapCopies {
+			m.list = append(m.list, matchedClient{one: s, count: 1})
+		}
 		return true
 	case m.at < 0:
 		m.at = len(m.list)
@@ -104,6 +112,7 @@ func (m *overlapMerger) switchClient(c *Client) {
 // reset clears the merger for reuse after all copies have been delivered.
 func (m *overlapMerger) reset() {
 	clear(m.index)
+	clear(m.prefixed)
 	clear(m.list)
 	clear(m.all)
 	m.list, m.all = m.list[:0], m.all[:0]

@@ -40,7 +40,9 @@ const replayBacklog = 256 << 10
 // While the client is connected, only its event loop may use the retainedReplay. Otherwise the
 // client's mutex guards it.
 type retainedReplay struct {
-	walks []*retainedWalk
+	// walks includes canceled walks, until they are the majority or reach the front.
+	walks    []*retainedWalk
+	byFilter map[string]*retainedWalk // the walks that are not canceled
 	// posted is set while a task to run the next step is pending.
 	posted bool
 	// suback is the newest SUBACK that waits for the other nodes, or nil. Until they know the
@@ -115,7 +117,7 @@ func (c *Client) scheduleRetained(b *Broker, s *subscription) {
 	c.cancelRetained(s.Filter)
 	x := c.ensureRare()
 	if x.replay == nil {
-		x.replay = new(retainedReplay)
+		x.replay = &retainedReplay{byFilter: map[string]*retainedWalk{}}
 	}
 	if x.sentDuringReplay == nil {
 		x.sentDuringReplay = &topicsSentDuringReplay{byTopic: map[uint64]int{}}
@@ -133,22 +135,30 @@ func (c *Client) scheduleRetained(b *Broker, s *subscription) {
 		}
 	}
 	x.replay.walks = slices.Insert(x.replay.walks, at, wk)
+	x.replay.byFilter[s.Filter] = wk
 }
 
 // hasPendingRetained reports whether retained messages are still to be sent for a filter. The
 // caller must hold c.mu.
 func (c *Client) hasPendingRetained(filter string) bool {
 	r := c.readRare().replay
-	return r != nil && slices.ContainsFunc(r.walks, func(wk *retainedWalk) bool { return wk.filter == filter })
+	return r != nil && r.byFilter[filter] != nil
 }
 
 // cancelRetained cancels the pending delivery of retained messages for a filter. The caller must
 // hold c.mu.
 func (c *Client) cancelRetained(filter string) {
-	if r := c.readRare().replay; r != nil {
-		r.walks = slices.DeleteFunc(r.walks, func(wk *retainedWalk) bool { return wk.filter == filter })
+	r := c.readRare().replay
+	if r == nil {
+		return
+	}
+	delete(r.byFilter, filter)
+	if len(r.walks) > 2*len(r.byFilter) {
+		r.walks = slices.DeleteFunc(r.walks, r.isCanceled)
 	}
 }
+
+func (r *retainedReplay) isCanceled(wk *retainedWalk) bool { return r.byFilter[wk.filter] != wk }
 
 // cancelAllRetained cancels all pending deliveries of retained messages to the client. The caller
 // must hold c.mu.
@@ -160,10 +170,8 @@ func (c *Client) cancelAllRetained() {
 
 // updatePermission applies the current authorization of s to its pending retained messages.
 func (r *retainedReplay) updatePermission(s *subscription) {
-	for _, wk := range r.walks {
-		if wk.filter == s.Filter {
-			wk.opts.Reach = s.Reach
-		}
+	if wk := r.byFilter[s.Filter]; wk != nil {
+		wk.opts.Reach = s.Reach
 	}
 }
 
@@ -181,6 +189,9 @@ func (r *retainedReplay) advance(w *Worker, connection *Connection) {
 	if s := r.suback.Load(); r.posted || s != nil && s.connection == connection {
 		return
 	}
+	for len(r.walks) > 0 && r.isCanceled(r.walks[0]) {
+		r.walks = r.walks[1:]
+	}
 	if len(r.walks) > 0 {
 		wk := r.walks[0]
 		if !wk.proceed(w, connection) {
@@ -188,6 +199,9 @@ func (r *retainedReplay) advance(w *Worker, connection *Connection) {
 		}
 		if wk.over && len(wk.pendingResults) == 0 {
 			r.walks = r.walks[1:]
+			connection.client.mu.Lock() // other goroutines call hasPendingRetained
+			delete(r.byFilter, wk.filter)
+			connection.client.mu.Unlock()
 			connection.client.recordRetainedSent(wk.filter)
 			w.MarkDirty()
 		}

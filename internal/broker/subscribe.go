@@ -14,6 +14,9 @@ import (
 // onSubscribe handles a SUBSCRIBE packet. It returns one reason code per filter, in order
 // ([MQTT-3.8.4-6], [MQTT-3.9.3-1]), and then starts sending the matching retained messages.
 func (c *Connection) onSubscribe(w *Worker, h mqtt.Header, body []byte) error {
+	if err := c.checkFilterCount(body, 1); err != nil {
+		return err
+	}
 	p := &w.subscribe
 	if err := p.Decode(c.version, h.Flags, body); err != nil {
 		return err
@@ -36,6 +39,9 @@ func (c *Connection) onSubscribe(w *Worker, h mqtt.Header, body []byte) error {
 			continue
 		}
 		if f := p.Subscriptions[i].Filter; w.queues != nil && len(f) > 0 && f[0] == '$' && w.b.queues.Has(string(f)) {
+			if len(ofQueues) == maxPacketQueueFilters {
+				return errQueueFilters
+			}
 			ofQueues = append(ofQueues, i)
 			ack.Codes = append(ack.Codes, mqtt.UnspecifiedError)
 			continue
@@ -127,7 +133,7 @@ func (c *Connection) subscribe(w *Worker, s *subscription, publishProps mqtt.Use
 	}
 	s.Reach, err = w.b.Access.authorizeSubscription(client, s, rest)
 	if err == nil && rewindOf(s) != nil {
-		err = client.authorizeReplay(rest)
+		err = client.admitReplay(rest)
 	}
 	if err == nil {
 		err = w.b.Tenants.admitSubscription(client, s.Filter)
@@ -317,6 +323,9 @@ func sharedSource(s *subscription) (*sharedSubscriptionSource, bool) {
 // onUnsubscribe handles an UNSUBSCRIBE packet. Messages already queued or in flight for the removed
 // subscriptions are still delivered (section 3.10.4).
 func (c *Connection) onUnsubscribe(w *Worker, h mqtt.Header, body []byte) error {
+	if err := c.checkFilterCount(body, 0); err != nil {
+		return err
+	}
 	p := &w.unsubscribe
 	if err := p.Decode(c.version, h.Flags, body); err != nil {
 		return err

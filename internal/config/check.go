@@ -86,6 +86,9 @@ func (a *Access) check(ps *errorCollector) {
 	case db.UserQuery != "" && !slices.Contains(a.Order, "postgresql"):
 		ps.add("access.order", "the list lacks postgresql, so access.postgresql.user_query would have no effect; add it")
 	}
+	if len(a.Order) == 0 {
+		ps.add("access.order", "the list is empty, so no password or token would be checked; list the authentication methods, or remove the setting")
+	}
 	needed := map[string]bool{"rules": true, "postgresql": db.ACLQuery != "", "http": z.HTTP.URL != ""}
 	if z.NoMatch == "allow" && !needed["postgresql"] && !needed["http"] {
 		ps.add("access.authorization.no_match", "allow requires an external source; with only a rules file, add the last rule `- allow: all` instead")

@@ -50,6 +50,7 @@ func Queue(k *config.Connector, defaults config.Queue) config.Queue {
 	q.PartitionKey = k.PartitionKey
 	q.ReplicationFactor = 0 // follow cluster.replication_factor
 	q.Partitions = k.Partitions
+	q.MaxDepth = 0
 	q.MaxBytes = k.MaxBytes
 	q.MaxAge = k.MaxAge
 	q.Overflow = k.Overflow
@@ -60,6 +61,16 @@ func Queue(k *config.Connector, defaults config.Queue) config.Queue {
 	q.MaxMessageSize = 0
 	q.GroupExpiry = 0 // keep the backlog no matter how long the connector is down
 	return q
+}
+
+// UncapturedFilters returns the filters of connector k that its queue q does not capture. It
+// returns nil if q is nil.
+func UncapturedFilters(k *config.Connector, q *queues.Queue) []string {
+	if q == nil {
+		return nil
+	}
+	isCaptured := func(filter string) bool { return slices.Contains(q.Settings().Capture, filter) }
+	return slices.DeleteFunc(Queue(k, config.Queue{}).Capture, isCaptured)
 }
 
 // Options holds the node services that connectors depend on.

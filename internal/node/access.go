@@ -100,7 +100,7 @@ func (n *Node) accessFilesForBackup() ([]storage.BackupTextFile, error) {
 	var users, rules storage.BackupTextFile
 	var err, rulesErr error
 	users.Name, users.Text, err = n.accessSync.ForBackup(datadir.Users, accessfiles.Users(n.config, n.hasDataDir))
-	if errors.Is(err, fs.ErrNotExist) {
+	if errors.Is(err, fs.ErrNotExist) && !n.access.HasUsers() {
 		err = nil
 	}
 	if users.Name == "" && (n.access.HasLoginMethods() || n.config.Access.Anonymous == "false" && !n.access.hasExternal) {

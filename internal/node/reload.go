@@ -119,6 +119,7 @@ func (n *Node) applySettings(cfg *config.Config) (report admin.ReloadReport, err
 			taken = slices.DeleteFunc(taken, func(key string) bool { return key == "connectors" })
 		}
 	}
+	unreplicated = errors.Join(unreplicated, n.restoreCaptures(now))
 	n.config = now
 	report.Applied = taken
 	report.RestartRequired = restart
@@ -213,6 +214,11 @@ func (n *Node) setConnectors(cfg *config.Config) error {
 	ctx, cancel := context.WithTimeout(context.Background(), declareTimeout)
 	defer cancel()
 	for name, k := range cfg.Connectors {
+		if q := n.store.Queues.Find([]byte(connector.QueueOf(name))); q != nil && len(q.Partitions) != k.Partitions {
+			return fmt.Errorf("connectors.%s: %w: the queue's partition count is %d, but the configuration declares %d", name, catalog.ErrPartitions, len(q.Partitions), k.Partitions)
+		}
+	}
+	for name, k := range cfg.Connectors {
 		previous, existed := n.config.Connectors[name]
 		if reflect.DeepEqual(k, previous) {
 			continue
@@ -227,6 +233,27 @@ func (n *Node) setConnectors(cfg *config.Config) error {
 	}
 	n.connectors.Set(cfg.Connectors)
 	return nil
+}
+
+// restoreCaptures makes the queue of each connector capture all of its routes. A failed reload, or
+// a node with an outdated configuration, may have removed some. The caller must hold n.reload.
+func (n *Node) restoreCaptures(cfg *config.Config) (err error) {
+	ctx, cancel := context.WithTimeout(context.Background(), declareTimeout)
+	defer cancel()
+	for name, k := range cfg.Connectors {
+		q := n.store.Queues.Find([]byte(connector.QueueOf(name)))
+		missing := connector.UncapturedFilters(&k, q)
+		if len(missing) == 0 {
+			continue
+		}
+		previous := q.Settings()
+		s := catalog.QueueSettings{Queue: previous.Clone()}
+		s.Capture = append(s.Capture, missing...)
+		if failure := n.store.Queues.AlterFrom(ctx, q.Name, previous, s); failure != nil {
+			err = errors.Join(err, fmt.Errorf("connectors.%s: queue %s: %w", name, q.Name, failure))
+		}
+	}
+	return err
 }
 
 // reloadAccess rereads the users and ACL rules, replicates local changes to the cluster, and

@@ -196,7 +196,7 @@ func (qs *Set) alterDeadLetterLimits(ctx context.Context, name string, s *catalo
 	if next.Equal(letters.Settings()) {
 		return nil
 	}
-	return qs.alter(ctx, letters.Name, next)
+	return qs.alter(ctx, letters.Name, nil, next)
 }
 
 // IsOverflowing reports whether q is a dead-letter queue that had no room for the last dead letter

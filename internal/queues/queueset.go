@@ -80,6 +80,7 @@ type Set struct {
 	// and reconcile access these two fields.
 	opened          map[uint64]*Queue
 	settingsPending bool
+	recreations     recreations
 
 	mu struct {
 		sync.Mutex
@@ -224,6 +225,7 @@ func (qs *Set) reconcile(ctx context.Context) error {
 			}
 		}
 	}
+	withheld := qs.recreations.withhold(old, now, qs.o.Replicas.NotifyWatchers, qs.peers != nil)
 	qs.queues.Store(&now)
 	qs.rebuildCaptures(now)
 	kept := make(map[uint64]bool, len(records))
@@ -240,6 +242,9 @@ func (qs *Set) reconcile(ctx context.Context) error {
 		if old[name] != q {
 			qs.runner.QueueOpened(q)
 		}
+	}
+	for _, q := range withheld {
+		qs.runner.QueueOpened(q)
 	}
 	if len(now) == len(records) { // every queue is usable
 		qs.o.Replicas.MarkReconciled()
@@ -678,6 +683,12 @@ func (qs *Set) whenOpen(name string, id uint64, done func(*Queue, error)) {
 // are then retried on the next call to Alter or the next change to any queue. If several changes
 // are made concurrently, the last one in the catalog's log takes effect.
 func (qs *Set) Alter(ctx context.Context, name string, s catalog.QueueSettings) error {
+	return qs.AlterFrom(ctx, name, nil, s)
+}
+
+// AlterFrom is like Alter, but returns catalog.ErrOutdated if previous is not nil and differs from
+// the queue's settings in the catalog.
+func (qs *Set) AlterFrom(ctx context.Context, name string, previous *catalog.QueueSettings, s catalog.QueueSettings) error {
 	if err := s.Check(); err != nil {
 		return err
 	}
@@ -686,7 +697,7 @@ func (qs *Set) Alter(ctx context.Context, name string, s catalog.QueueSettings) 
 			return err
 		}
 	}
-	return qs.alter(ctx, name, s)
+	return qs.alter(ctx, name, previous, s)
 }
 
 // MarkTenantData keeps clients without a tenant from consuming a queue, until it is deleted.
@@ -699,12 +710,12 @@ func (qs *Set) MarkTenantData(ctx context.Context, q *Queue) error {
 	return err
 }
 
-// alter is like Alter, but does not validate the settings or the replica count.
-func (qs *Set) alter(ctx context.Context, name string, s catalog.QueueSettings) error {
+// alter is like AlterFrom, but does not validate the settings or the replica count.
+func (qs *Set) alter(ctx context.Context, name string, previous *catalog.QueueSettings, s catalog.QueueSettings) error {
 	if err := qs.alterDeadLetterLimits(ctx, name, &s); err != nil {
 		return err
 	}
-	index, err := qs.o.Replicas.CommitChange(ctx, &catalog.Change{Alter: &catalog.AlterQueue{Name: name, Settings: s}})
+	index, err := qs.o.Replicas.CommitChange(ctx, &catalog.Change{Alter: &catalog.AlterQueue{Name: name, Settings: s, Previous: previous}})
 	if err != nil {
 		return err
 	}

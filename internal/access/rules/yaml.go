@@ -277,5 +277,8 @@ func (p *yamlParser) attributes(n *yaml.Node) map[string]string {
 		}
 		all[key] = value.Value
 	})
+	if n.Kind == yaml.MappingNode && len(all) == 0 {
+		p.errorf(n, "attributes is empty, so the rule would apply to all clients; add an attribute, or remove the key")
+	}
 	return all
 }

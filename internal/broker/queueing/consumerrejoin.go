@@ -123,7 +123,7 @@ func (q *Queues) join(cs *consumer) {
 	to := cs.member.Queue
 	if to.IsDeleted() {
 		q.absent.add(cs) // register before the lookup, because the queue may be opened concurrently
-		to = q.set.Find([]byte(to.Name))
+		to = q.set.FindForRejoin(to.Name)
 		if to == nil || to.IsDeleted() {
 			return
 		}

@@ -30,6 +30,10 @@ const (
 // defaultGroup is the consumer group of subscribers that do not specify one.
 const defaultGroup = "default"
 
+// maxGroupFilter limits the filter of a consumer group, in bytes. Every replica of every partition
+// keeps it in memory, also after the client has left.
+const maxGroupFilter = 512
+
 // pendingSubscribe is a SUBSCRIBE with queue filters. Its SUBACK is delayed until the consumer
 // groups have been created.
 type pendingSubscribe struct {
@@ -80,6 +84,9 @@ func (w *worker) validateSubscription(connection *broker.Connection, j *pendingQ
 	// dropped.
 	if !j.f.stream && catalog.IsDeadLetterQueue(j.f.name) && j.f.levels != "" && j.f.levels != "#" {
 		return invalid("a dead-letter queue cannot be consumed with a topic filter; to read only some of its messages, use $stream/" + name)
+	}
+	if len(j.f.levels) > maxGroupFilter {
+		return invalid("the topic filter of a queue subscription is longer than " + strconv.Itoa(maxGroupFilter) + " bytes")
 	}
 	if j.f.stream && j.f.group != "" {
 		return invalid("$stream/ cannot be used in a shared subscription; remove the $share prefix, or keep the prefix and use $queue/" + name)

@@ -66,13 +66,16 @@ type inboundMessage struct {
 	m       message.Message
 	to      broker.LocalRecipients
 	isQuery bool
+	tried   uint64 // see PeerNodes.relayToGroup
 	number  uint64 // on the link; 0 if the peer expects no acknowledgement
 }
 
 // handlePublishFrame decodes a forwarded message, and delivers it by the next deliverBatch. If
-// counted is true, the peer expects QoS 1 and 2 messages to be acknowledged.
-func (s *inboundPeerStream) handlePublishFrame(r *frameReader, counted bool) {
+// counted is true, the peer expects QoS 1 and 2 messages to be acknowledged. tried is 0 unless the
+// frame is a frameRelayed.
+func (s *inboundPeerStream) handlePublishFrame(r *frameReader, counted bool, tried uint64) {
 	x := s.parallel.next()
+	x.tried = tried
 	x.isQuery = r.readDestination(&x.to)&deliveryQuery != 0
 	x.to.Live = counted
 	x.number = 0
@@ -100,8 +103,12 @@ func (s *inboundPeerStream) deliver(r *broker.PeerReceiver, x *inboundMessage) {
 	to := &x.to
 	skip := !x.isQuery && s.from.willAlreadyPublished(&to.Origin)
 	if x.number == 0 {
-		if !skip {
-			r.Deliver(&x.m, to, func(broker.PeerDeliveryResult) {})
+		if skip {
+			return
+		}
+		o, _ := r.Deliver(&x.m, to, func(broker.PeerDeliveryResult) {})
+		for _, missed := range o.Missed {
+			s.n.relayToGroup(&x.m, to.SharedGroups[missed.Group], x.tried)
 		}
 		return
 	}

@@ -27,6 +27,7 @@ func (n *PeerNodes) EpochEnded(node uint64) {
 	if o == nil {
 		return
 	}
+	n.wills.recordEpochEnd(o)
 	if !o.out.linked.Load() {
 		o.filters.Store(nil) // ignore the peer's shared subscription members from now on
 		n.b.DetachProxied(node)

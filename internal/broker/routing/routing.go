@@ -277,13 +277,14 @@ const (
 
 // Frame kinds. Never reuse a number.
 const (
-	frameFilter   = 1 // one filter change: owner u8 | entry (see appendFilter)
-	frameFilters  = 2 // complete filter set; see localFilters.appendAll
-	frameKnown    = 3 // acknowledges filter changes: total count uvarint
-	framePublish  = 4 // see appendDestination and appendHead
-	frameRetained = 7 // a retained message that the receiver may lack; encoded like framePublish
-	frameDigest   = 8 // see retainedVersions.digest
-	frameComplete = 9 // all retained messages that the receiver may lack have been sent
+	frameFilter   = 1  // one filter change: owner u8 | entry (see appendFilter)
+	frameFilters  = 2  // complete filter set; see localFilters.appendAll
+	frameKnown    = 3  // acknowledges filter changes: total count uvarint
+	framePublish  = 4  // see appendDestination and appendHead
+	frameRetained = 7  // a retained message that the receiver may lack; encoded like framePublish
+	frameRelayed  = 51 // mask uvarint | like framePublish; see relayToGroup
+	frameDigest   = 8  // see retainedVersions.digest
+	frameComplete = 9  // all retained messages that the receiver may lack have been sent
 	// frameAskReceipt requests a frameKnown, in which it counts like a filter change. It has no
 	// body.
 	frameAskReceipt = 5
@@ -470,9 +471,11 @@ func (n *PeerNodes) handleFrame(o *peerNode, kind byte, r *frameReader) {
 			n.unsent.remove(o.number)
 		}
 	case framePublish:
-		o.inbound.handlePublishFrame(r, true)
+		o.inbound.handlePublishFrame(r, true, 0)
 	case frameRetained:
-		o.inbound.handlePublishFrame(r, false)
+		o.inbound.handlePublishFrame(r, false, 0)
+	case frameRelayed:
+		o.inbound.handlePublishFrame(r, false, r.Uvarint())
 	case frameStarting:
 		n.wills.recordStarting(o, r.Uvarint())
 		o.isStarting.Store(true)

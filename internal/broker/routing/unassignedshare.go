@@ -1,6 +1,7 @@
 package routing
 
 import (
+	"encoding/binary"
 	"math/bits"
 	"slices"
 	"sync"
@@ -112,10 +113,10 @@ func (q *unassignedShareQueue) run() {
 }
 
 // queueForGroup queues the message for delivery to a member of a shared subscription group. The
-// first attempt skips the nodes listed in skipNodes. A QoS 0 message is dropped instead of queued.
+// first attempt skips the nodes listed in skipNodes. A QoS 0 message is relayed instead of queued.
 func (n *PeerNodes) queueForGroup(p *broker.Publication, with broker.SharedGroupKey, skipNodes ...uint64) {
 	if p.Message().QoS == 0 {
-		n.reportNoMember(p.Message(), with)
+		n.relayToGroup(p.Message(), with, 0)
 		return
 	}
 	l := newOutgoingMessage(p)
@@ -124,6 +125,29 @@ func (n *PeerNodes) queueForGroup(p *broker.Publication, with broker.SharedGroup
 		l.to.Expect()
 	}
 	n.groups.add(&unassignedShareMessage{outgoingMessage: l, group: with, triedNodes: skipNodes})
+}
+
+// relayToGroup passes a QoS 0 message, for which this node has no member, to a peer that may have
+// one. The members here may lack the permission for its topic. tried has a bit for each node that
+// has relayed the message before.
+func (n *PeerNodes) relayToGroup(m *message.Message, with broker.SharedGroupKey, tried uint64) {
+	tried |= 1 << (n.self % 64)
+	isGroup := func(g *topic.Group[remoteSubscriber]) bool { return broker.KeyOf(g) == with }
+	var matches topic.Matches[remoteSubscriber]
+	for _, o := range *n.all.Load() {
+		f, link := o.filters.Load(), o.out.current()
+		if f == nil || link == nil || tried>>(o.number%64)&1 != 0 || link.QueuedBytes() > maxUnsent {
+			continue
+		}
+		f.router.Match(m.Topic, &matches)
+		if slices.ContainsFunc(matches.Groups, isGroup) {
+			head := appendDestination(binary.AppendUvarint(nil, tried), &remoteRecipients{sharedGroups: []broker.SharedGroupKey{with}, timestamp: m.Stamp})
+			link.Add(frameRelayed, appendHead(head, m, m.Author, n.b.Now()), m.Topic, m.Props, m.Payload)
+			link.Flush()
+			return
+		}
+	}
+	n.reportNoMember(m, with)
 }
 
 // reassignedShareCounter counts the messages that are being reassigned because their group member

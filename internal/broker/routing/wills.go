@@ -70,6 +70,7 @@ type nodeWills struct {
 	round           int       // incremented for each new link
 	downSince       time.Time // when the link closed; zero while it is up
 	lostAt          uint64    // connection number at which the last link with a client list closed
+	endedLast       uint64    // value of last when the peer's epoch ended
 }
 
 // ofNode returns the state for peer o, creating it if necessary. The caller must hold w.mu.
@@ -101,6 +102,12 @@ func (w *remoteWills) recordConnection(o *peerNode, clientID, user string, e *re
 		t := w.ofNode(o)
 		t.last = max(t.last, e.number)
 		e.by, e.round = o, t.round
+		// A node that was declared dead announces its connections again. A will that is missing
+		// here has been published, or its client has reconnected.
+		isHeld := func(held remoteWill) bool { return held.number == e.number }
+		if e.number <= t.endedLast && !slices.ContainsFunc(w.byClient[clientID], isHeld) {
+			e.will = nil
+		}
 	}
 	w.deleteIf(clientID, func(old remoteWill) bool { return old.number <= e.number && !old.blocks(user) })
 	list := w.byClient[clientID]
@@ -156,6 +163,15 @@ func (w *remoteWills) finishClientList(o *peerNode) {
 	t.completeProcess, t.listReceived = t.process, true
 	for id := range w.byClient {
 		w.deleteIf(id, func(e remoteWill) bool { return e.by == o && e.round != t.round })
+	}
+}
+
+// recordEpochEnd records that the catalog has ended the epoch of o.
+func (w *remoteWills) recordEpochEnd(o *peerNode) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if t := w.nodes[o]; t != nil && t.completeProcess == t.process {
+		t.endedLast = t.last
 	}
 }
 
@@ -257,9 +273,13 @@ func (w *inheritedWills) schedule() {
 		w.of.isSettling.Store(false)
 		return
 	}
-	step := w.clientIDs[:min(len(w.clientIDs), willsPerStep)]
+	factor := 1
+	if w.isAwaited() {
+		factor = awaitedSpeedup
+	}
+	step := w.clientIDs[:min(len(w.clientIDs), factor*willsPerStep)]
 	w.clientIDs = w.clientIDs[len(step):]
-	w.n.b.Wills.Pace(len(step), func() {
+	w.n.b.Wills.Pace(min(len(step), willsPerStep), func() {
 		if w.publishAll(step) {
 			w.schedule()
 		}
@@ -272,6 +292,17 @@ func (w *inheritedWills) hasReturned() bool {
 	w.n.wills.mu.Lock()
 	defer w.n.wills.mu.Unlock()
 	return w.of.out.linked.Load() && w.n.wills.ofNode(w.of).newest == w.process
+}
+
+// awaitedSpeedup multiplies the rate of the wills of a node that has restarted.
+const awaitedSpeedup = 16
+
+// isAwaited reports whether the node has a new process, which accepts no clients until the wills
+// have been published.
+func (w *inheritedWills) isAwaited() bool {
+	w.n.wills.mu.Lock()
+	defer w.n.wills.mu.Unlock()
+	return w.n.wills.ofNode(w.of).newest != w.process
 }
 
 // publishAll is like publish for several clients.

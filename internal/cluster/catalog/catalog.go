@@ -100,7 +100,11 @@ type CreateQueue struct {
 type AlterQueue struct {
 	Name     string        `json:"name"`
 	Settings QueueSettings `json:"settings"`
-	// HasTenantData sets QueueRecord.HasTenantData, whatever the queue captures.
+	// Previous, if not nil, makes the change fail with ErrOutdated unless the queue has these
+	// settings.
+	Previous *QueueSettings `json:"previous,omitempty"`
+	// HasTenantData sets QueueRecord.HasTenantData, whatever the queue captures. Such a change
+	// leaves the settings as they are.
 	HasTenantData bool `json:"has_tenant_data,omitempty"`
 }
 
@@ -306,8 +310,13 @@ func (t *Table) alter(c *AlterQueue) (uint64, error) {
 	if c.Settings.Partitions != len(old.Groups) {
 		return 0, ErrPartitions
 	}
+	if c.Previous != nil && !c.Previous.Equal(&old.Settings) {
+		return 0, ErrOutdated
+	}
 	r := *old // copy the record, because readers may hold the old one
-	r.Settings = c.Settings
+	if !c.HasTenantData {
+		r.Settings = c.Settings
+	}
 	r.HasTenantData = r.HasTenantData || c.HasTenantData
 	t.Queues[i] = &r
 	t.markTenantData(&r)

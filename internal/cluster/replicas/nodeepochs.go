@@ -336,6 +336,7 @@ func (e *nodeEpochTracker) claimOrSettle(node uint64, is NodeEpoch) {
 	if is.Successor == e.self && is.SuccessorProcess == e.process {
 		settled := is
 		settled.Last, settled.Settled = e.controller.o.Successor.SettleNode(node, is.Process)
+		settled.Last = max(settled.Last, is.Last)
 		for settled.Settled && !e.set(node, is, settled) && e.controller.stopping.Err() == nil {
 			e.refresh()
 			if e.all[node] != is {
@@ -354,7 +355,8 @@ func (e *nodeEpochTracker) claimOrSettle(node uint64, is NodeEpoch) {
 	case once:
 		timeout = staleStateClaimDelay
 	}
-	if time.Since(e.since[node]) < timeout {
+	// The delay starts again when a successor's own epoch ends.
+	if time.Since(e.since[node]) < timeout || time.Since(e.since[is.Successor]) < timeout {
 		return
 	}
 	claimed := is

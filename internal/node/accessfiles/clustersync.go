@@ -184,7 +184,39 @@ func (c *ClusterSync) selectFile(p *syncedFile) error {
 // edited reports whether the file has changed since it was last synchronized.
 func (c *ClusterSync) edited(p *syncedFile) bool {
 	seen, known := c.seen[p.path]
-	return p.exists && (!known || seen != p.text)
+	return p.exists && (!known || seen != p.text) && !c.isEmptied(p)
+}
+
+// isEmptied reports whether a file is blank although its document is not. That is the result of a
+// failed write or deployment, and would delete all users or rules of the cluster.
+func (c *ClusterSync) isEmptied(p *syncedFile) bool {
+	d := c.documents[p.name]
+	return p.exists && strings.TrimSpace(p.text) == "" && (d.Tail != nil || strings.TrimSpace(d.Text) != "")
+}
+
+// formerMirror replaces the entry of ClusterSync.seen for a file that had the cluster's text when
+// it was last configured. That text may not be the operator's, so it conflicts with a newer one.
+const formerMirror = "\x00"
+
+// forgetUnusedFiles makes the files that cfg no longer names count as edited if they return.
+func (c *ClusterSync) forgetUnusedFiles(cfg *config.Config) {
+	used := []string{quotasDocument, Users(cfg, true), Rules(cfg, true)}
+	for path, text := range c.seen {
+		switch {
+		case text == formerMirror || slices.Contains(used, path):
+		case filepath.Dir(path) == filepath.Clean(c.root) && isFallbackName(filepath.Base(path)):
+		case text == wholeText(c.documents[datadir.Rules]) || text == wholeText(c.documents[datadir.Users]):
+			c.seen[path] = formerMirror
+		default:
+			delete(c.seen, path)
+		}
+	}
+}
+
+// isFallbackName reports whether a file name is that of a fallbackPath in any format.
+func isFallbackName(name string) bool {
+	name = strings.TrimSuffix(name, formatOf(name))
+	return name == datadir.Users || name == datadir.Rules
 }
 
 // Check validates the local files that have been edited.
@@ -219,6 +251,8 @@ func (c *ClusterSync) PushChanges(ctx context.Context, cfg *config.Config, asked
 	for _, p := range own {
 		if c.edited(p) {
 			err = errors.Join(err, c.pushFile(ctx, p, asked))
+		} else if c.isEmptied(p) {
+			err = errors.Join(err, fmt.Errorf("%s is empty, so the cluster's %s were restored to it. To delete them all, leave a comment line in the file and reload", p.path, p.name))
 		}
 	}
 	return errors.Join(err, c.UpdateFiles(cfg))
@@ -235,7 +269,7 @@ func (c *ClusterSync) pushFile(ctx context.Context, p *syncedFile, asked bool) e
 		switch {
 		case now.Version == 0, alike && text == mine.Text, asked && !known, known && alike && text == base:
 			return mine, nil
-		case known && alike && p.merge != nil:
+		case known && alike && p.merge != nil && base != formerMirror:
 			return catalog.ConfigDocument{Form: now.Form, Text: p.merge(base, mine.Text, text)}, nil
 		}
 		outdone = true
@@ -306,6 +340,7 @@ func (c *ClusterSync) UpdateFiles(cfg *config.Config) error {
 		}
 		c.files[p.name] = spare
 	}
+	c.forgetUnusedFiles(cfg)
 	b, err := json.Marshal(c.seen)
 	if err == nil {
 		err = c.dir.Write(datadir.AccessFile, string(b))

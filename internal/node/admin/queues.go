@@ -2,11 +2,13 @@ package admin
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/danielgtaylor/huma/v2"
 
@@ -14,6 +16,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/connector"
+	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/queues"
 )
 
@@ -232,11 +235,25 @@ func (a *api) pause(paused bool) func(context.Context, *QueueParams) (Queue, err
 func (a *api) updateQueueSettings(ctx context.Context, name string, lay func(*catalog.QueueSettings) error) (out Queue, err error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+	for {
+		out, err = a.tryQueueUpdate(ctx, name, lay)
+		if !errors.Is(err, catalog.ErrOutdated) || !clock.Sleep(ctx, outdatedRetryDelay) {
+			return out, err
+		}
+	}
+}
+
+// outdatedRetryDelay gives this node time to apply the change that another node has made.
+const outdatedRetryDelay = 20 * time.Millisecond
+
+// tryQueueUpdate makes one attempt of updateQueueSettings.
+func (a *api) tryQueueUpdate(ctx context.Context, name string, lay func(*catalog.QueueSettings) error) (out Queue, err error) {
 	q, err := a.findQueue(name)
 	if err != nil {
 		return out, err
 	}
-	s := catalog.QueueSettings{Queue: q.Settings().Clone()}
+	previous := q.Settings()
+	s := catalog.QueueSettings{Queue: previous.Clone()}
 	if err := lay(&s); err != nil {
 		return out, err
 	}
@@ -246,7 +263,7 @@ func (a *api) updateQueueSettings(ctx context.Context, name string, lay func(*ca
 	if err := s.Check(); err != nil {
 		return out, Invalid("%s", stripPackagePrefixes(err.Error()))
 	}
-	if err := a.Queues.Alter(ctx, q.Name, s); err != nil {
+	if err := a.Queues.AlterFrom(ctx, q.Name, previous, s); err != nil {
 		return out, err
 	}
 	return a.queueDetail(q), nil

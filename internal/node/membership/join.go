@@ -1,9 +1,11 @@
 package membership
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
@@ -106,6 +108,25 @@ func (m *LocalMember) tryJoin(ctx context.Context) (joined bool, err error) {
 		return true, m.bootstrap()
 	}
 	return false, errors.Join(missing...)
+}
+
+// checkContacts returns an error if a node in cluster.join belongs to another cluster. It is for a
+// node that has run alone, and would otherwise serve clients as a separate broker.
+func (m *LocalMember) checkContacts(ctx context.Context) error {
+	errs := make([]error, len(m.cfg.Join))
+	var asking sync.WaitGroup
+	for i, address := range m.cfg.Join {
+		asking.Go(func() {
+			who, err := callWithTimeout[identityResponse](ctx, &m.caller, address, "Who", &identityRequest{})
+			if err == nil && who.Cluster != "" && who.Cluster != m.id.Cluster {
+				errs[i] = fmt.Errorf("cluster.join: %s belongs to another cluster, and this node has already run on its own. "+
+					"To join that cluster, move this node's data directory away and start again; its sessions and messages are not merged. "+
+					"To keep this node separate, remove cluster.join", address)
+			}
+		})
+	}
+	asking.Wait()
+	return cmp.Or(errs...)
 }
 
 // completeJoin adopts and saves the identity and node list from a join response.

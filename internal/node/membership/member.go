@@ -96,6 +96,8 @@ func Open(ctx context.Context, o *Options, dir *datadir.Dir, id datadir.Identity
 		return m, fmt.Errorf("cluster.address: %w", err)
 	}
 	switch {
+	case m.id.IsMember() && len(m.nodes) <= 1:
+		err = m.checkContacts(ctx)
 	case m.id.IsMember():
 	case len(m.cfg.Join) == 0 && m.rebuild.Cluster == "":
 		err = m.bootstrap()

@@ -80,6 +80,7 @@ func (a *alarms) update(p *Sources, s *metrics.Sample, now int64) {
 	a.checkClients(now, troubles)
 	a.checkSlowClients()
 	a.checkConnectors(p.Connectors.Status(), p.Poller.Clock().Now())
+	a.checkCaptures(p)
 	a.checkCluster(p)
 	for i := range a.active {
 		x := &a.active[i]
@@ -361,6 +362,18 @@ func (a *alarms) list() []Alarm {
 
 // connectorDownThreshold is how long a connector may be disconnected before an alarm is raised.
 const connectorDownThreshold = 25 * time.Second
+
+func (a *alarms) checkCaptures(p *Sources) {
+	for _, c := range p.Connectors.Status() {
+		k, err := p.Connectors.Settings(c.Name)
+		if err != nil {
+			continue // it has just been removed
+		}
+		if missing := connector.UncapturedFilters(&k, p.Store.Queues.Find([]byte(connector.QueueOf(c.Name)))); len(missing) > 0 {
+			a.add("connector_misses_topics", "critical", c.Name, "messages on %s are not forwarded, because the queue does not capture them; give all nodes the same routes, and reload", missing[0])
+		}
+	}
+}
 
 func (a *alarms) checkConnectors(all []connector.ConnectorStatus, now int64) {
 	isRecent := func(at int64) bool { return at != 0 && now-at < (24*time.Hour).Milliseconds() }

@@ -238,7 +238,7 @@ func (s *Storage) openLogs(ctx context.Context, o *Options) error {
 		return err
 	}
 	if ro.Peers != nil {
-		o.Step(majority)
+		o.Step(majority + ", and for the wills of this node's earlier clients")
 	}
 	if err := s.Replicas.StartEpoch(ctx); err != nil {
 		return err

@@ -100,7 +100,14 @@ func (r record) usage() (messages, bytes int64) {
 	if m.Sender == 0 && message.Reserved(m.Topic) {
 		return 0, 0
 	}
-	return 1, int64(m.Size())
+	return 1, countedSize(&m)
+}
+
+// countedSize returns the bytes that m counts against Limits. An author of ordinary length is
+// free, but a client could choose values that make it much larger than the message.
+func countedSize(m *message.Message) int64 {
+	const freeAuthorBytes = 512
+	return int64(m.Size() + max(0, len(m.Author)-freeAuthorBytes))
 }
 
 // lend decodes the record into m as a borrowed message. Its slices alias the record, which is

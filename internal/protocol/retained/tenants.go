@@ -90,7 +90,7 @@ func (s *Store) Free() Amount {
 
 // Growth returns how storing m, which must have a payload, would change the usage.
 func (s *Store) Growth(m *message.Message) Amount {
-	growth := Amount{1, int64(m.Size())}
+	growth := Amount{1, countedSize(m)}
 	sh := s.shard(m.Topic)
 	sh.mu.RLock()
 	defer sh.mu.RUnlock()

@@ -136,3 +136,18 @@ func (s *Session) dropAliases() {
 		s.rare.aliases = nil
 	}
 }
+
+// AliasBytes returns the total size of the topics of the connection's aliases.
+func (s *Session) AliasBytes() (size int) {
+	a := s.readRare().aliases
+	if a == nil {
+		return 0
+	}
+	for _, name := range a.in {
+		size += len(name)
+	}
+	for i := range a.out {
+		size += cap(a.out[i].topic)
+	}
+	return size
+}

@@ -118,23 +118,27 @@ func (b Birth) complete(m *Metric) {
 type Decoder struct {
 	values       int
 	decompressed int // bytes
+	received     int // bytes passed to Decode
 	err          error
 }
 
 const (
 	maxValues = 250_000
-	maxDepth  = 16 // maximum nesting of templates
+	// A compressed payload may have freeValues, and valuesPerByte more for each of its bytes.
+	freeValues, valuesPerByte = 2000, 8
+	maxDepth                  = 16 // maximum nesting of templates
 )
 
 var (
 	errMalformed = errors.New("the payload is not a valid Sparkplug B payload")
-	errTooMuch   = errors.New("the Sparkplug B payload exceeds the limit of 250,000 values or 16 nested templates")
+	errTooMuch   = errors.New("the Sparkplug B payload exceeds the limit of 250,000 values, 8 values per compressed byte or 16 nested templates")
 )
 
 // Decode decodes the payload b, using birth to resolve aliases. If b is compressed, the result is
 // the payload that it contains. The result aliases b. Decode returns an error if b is not a
 // Sparkplug B Protocol Buffers message or exceeds the decoder's limits.
 func (d *Decoder) Decode(b []byte, birth Birth) (*Payload, error) {
+	d.received += len(b)
 	p, err := d.decodePlain(b, birth)
 	if err != nil || p.UUID != compressedUUID {
 		return p, err
@@ -182,7 +186,7 @@ func (d *Decoder) decodePlain(b []byte, birth Birth) (*Payload, error) {
 // countValues adds n to the number of decoded values and reports whether decoding may continue.
 func (d *Decoder) countValues(n int) bool {
 	d.values += n
-	if d.values > maxValues {
+	if d.values > maxValues || d.decompressed > 0 && d.values > freeValues+valuesPerByte*d.received {
 		d.err = errTooMuch
 	}
 	return d.err == nil

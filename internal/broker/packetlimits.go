@@ -1,0 +1,78 @@
+package broker
+
+import (
+	"encoding/binary"
+	"fmt"
+
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
+	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/topic"
+)
+
+// A packet is handled in one turn. These limits keep a packet of many small parts from blocking its
+// event loop. See "Fixed limits" in docs/messaging/clients.md.
+const (
+	maxPacketFilters      = 10_000 // in a SUBSCRIBE or UNSUBSCRIBE
+	maxPacketQueueFilters = 1000   // each can create a queue and a consumer group
+	maxUserProperties     = 1000   // they are scanned for each receiver
+	maxUnfinishedReplays  = 1000   // of one client
+)
+
+var (
+	errPacketFilters = &mqtt.Error{Code: mqtt.QuotaExceeded, Reason: fmt.Sprintf("the packet has more than %d topic filters; divide them among several packets", maxPacketFilters)}
+	errQueueFilters  = &mqtt.Error{Code: mqtt.QuotaExceeded, Reason: fmt.Sprintf("the SUBSCRIBE has more than %d queue filters; divide them among several packets", maxPacketQueueFilters)}
+	errProperties    = &mqtt.Error{Code: mqtt.QuotaExceeded, Reason: fmt.Sprintf("the message has more than %d user properties", maxUserProperties)}
+	errManyReplays   = &mqtt.Error{Code: mqtt.QuotaExceeded, Reason: fmt.Sprintf("the client has %d unfinished history replays; wait until some have ended", maxUnfinishedReplays)}
+	errResponseTopic = &mqtt.Error{Code: mqtt.TopicNameInvalid, Reason: "the Response Topic has too many levels for a responder; see limits.max_topic_levels"}
+)
+
+// checkFilterCount returns errPacketFilters for the body of a SUBSCRIBE or UNSUBSCRIBE with too
+// many filters. optionBytes is the number of bytes after each filter. It leaves malformed packets
+// to the decoder.
+func (c *Connection) checkFilterCount(body []byte, optionBytes int) error {
+	const idBytes, lengthBytes = 2, 2
+	if len(body) <= maxPacketFilters*lengthBytes {
+		return nil
+	}
+	at := idBytes
+	if c.version == mqtt.V5 {
+		size, width := binary.Uvarint(body[at:])
+		at += max(width, 0) + int(min(size, uint64(len(body))))
+	}
+	for count := 0; at+lengthBytes <= len(body); count++ {
+		if count == maxPacketFilters {
+			return errPacketFilters
+		}
+		at += lengthBytes + int(binary.BigEndian.Uint16(body[at:])) + optionBytes
+	}
+	return nil
+}
+
+// checkProperties returns an error for the properties of a message or will from tenant t that
+// would slow down its delivery, or disconnect a client that responds to it.
+func (b *Broker) checkProperties(t tenant.ID, p *mqtt.Properties) error {
+	const minPropertyBytes = 5
+	if len(p.User) > maxUserProperties*minPropertyBytes && p.User.Len() > maxUserProperties {
+		return errProperties
+	}
+	if !p.Has.Contains(mqtt.PropResponseTopic) {
+		return nil
+	}
+	const tenantLevels = 2 // a backend responds to $tenants/NAME/TOPIC
+	levels := b.limits.Load().MaxTopicLevels
+	if t != "" && levels > tenantLevels {
+		levels -= tenantLevels
+	}
+	if topic.ValidateName(p.ResponseTopic, levels) != nil && topic.ValidateName(p.ResponseTopic, 0) == nil {
+		return errResponseTopic
+	}
+	return nil
+}
+
+// admitReplay returns an error if the client may not begin a replay. The caller must hold c.mu.
+func (c *Client) admitReplay(filter string) error {
+	if len(c.readRare().rewinding) >= maxUnfinishedReplays {
+		return errManyReplays
+	}
+	return c.authorizeReplay(filter)
+}
