@@ -38,6 +38,15 @@ func TestNewestConnectionHasTheWill(t *testing.T) {
 			w.recordConnection(b, "c", "bob", &remoteWill{number: 6})
 			w.recordConnection(b, "c", "anna", &remoteWill{number: 7})
 		}, nil},
+		"has moved here, and is announced again by a node that was declared dead": {func(w *remoteWills) {
+			w.recordEpochEnd(a)
+			w.recordConnection(nil, "c", "anna", &remoteWill{number: 6})
+			w.recordConnection(a, "c", "anna", &remoteWill{number: 5, will: will("anna", "x")})
+		}, nil},
+		"is announced again by a node that was declared dead": {func(w *remoteWills) {
+			w.recordEpochEnd(a)
+			w.recordConnection(a, "c", "anna", &remoteWill{number: 5, will: will("anna", "x")})
+		}, []string{"c"}},
 		"has gone while there was no link": {func(w *remoteWills) {
 			w.ofNode(a).round++
 			w.recordConnection(a, "d", "", &remoteWill{number: 7, will: will("", "x")})

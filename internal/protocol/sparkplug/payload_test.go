@@ -132,6 +132,7 @@ func TestCompressedPayloads(t *testing.T) {
 		{compress("", plain), "a=-5"}, {compress("GZIP", plain), "a=-5"}, {compress("deflate", plain), "a=-5"},
 		{compress("LZ4", plain), "only GZIP and DEFLATE"}, {compress("gzip", plain), "not valid GZIP data"},
 		{compress("", compress("", plain)), "more than once"}, {compress("GZIP", make([]byte, maxDecompressed+1)), "limit of 16 MiB"},
+		{compress("GZIP", bytes.Repeat([]byte{0x12, 0}, 100_000)), "per compressed byte"},
 	} {
 		p, err := new(Decoder).Decode(c.payload, Birth{})
 		if got := fmt.Sprint(p, err); !strings.Contains(got, c.want) {

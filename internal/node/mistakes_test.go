@@ -1,0 +1,68 @@
+package node_test
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/millrace-mq/millrace"
+	"github.com/millrace-mq/millrace/test/wire"
+)
+
+func TestClusterKeepsItsRulesThroughMistakes(t *testing.T) {
+	const strictText = "rules: [{allow: publish, topics: [a]}]\n"
+	strict, open := filepath.Join(t.TempDir(), "strict.yaml"), filepath.Join(t.TempDir(), "open.yaml")
+	write := func(path, text string) {
+		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	write(strict, strictText)
+	write(open, "rules: [{allow: all}]\n")
+	cfg := config(t)
+	cfg.Cluster.Address, cfg.Access.Rules = "127.0.0.1:0", strict
+	withRunningNode(t, cfg, func(r *adminRig, n *millrace.Node) {
+		for _, cfg.Access.Rules = range []string{open, strict} {
+			if err := n.Reload(cfg); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if got := loginOutcome(r, "", ""); got != "obeys" {
+			t.Errorf("after a rollback: %s", got)
+		}
+		write(strict, "")
+		if err := n.Reload(cfg); err == nil || !strings.Contains(err.Error(), "is empty") {
+			t.Errorf("reload of an empty file: %v", err)
+		}
+		if text, _ := os.ReadFile(strict); string(text) != strictText {
+			t.Errorf("the file has %q", text)
+		}
+	})
+}
+
+func TestSmallPartsOfAPacketAreLimited(t *testing.T) {
+	withRunningNode(t, config(t), func(r *adminRig, _ *millrace.Node) {
+		c := wire.Dial(t, "tcp", r.mqtt, 5, "hostile")
+		c.Join(wire.Connect{ClientID: "hostile", Clean: true})
+		many := make([]wire.Prop, 1001)
+		for i := range many {
+			many[i] = wire.User("", "")
+		}
+		deep := []wire.Prop{wire.Text(0x08, strings.Repeat("a/", 300)+"a")}
+		for code, props := range map[byte][]wire.Prop{0x97: many, 0x90: deep} {
+			c.Write(wire.Publish{Topic: "t", QoS: 1, ID: c.ID(), Props: props}.Bytes(5))
+			if ack := c.Expect(wire.PUBACK); ack.Code != code {
+				t.Errorf("got %v, want %#x", ack, code)
+			}
+		}
+		filters := make([]wire.Sub, 10_001)
+		for i := range filters {
+			filters[i].Filter = "t"
+		}
+		c.Write(wire.Subscribe(5, c.ID(), filters[1:]))
+		c.Expect(wire.SUBACK)
+		c.Write(wire.Subscribe(5, c.ID(), filters))
+		c.Refused(0x97)
+	})
+}

@@ -1,0 +1,84 @@
+package cluster
+
+import (
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/millrace-mq/millrace/test/process"
+	"github.com/millrace-mq/millrace/test/tier"
+	"github.com/millrace-mq/millrace/test/wire"
+)
+
+func (no *nodes) joinClean(node int, id string) *wire.Conn {
+	c := wire.Dial(no.t, "tcp", no.addr(node), 5, id)
+	c.Join(wire.Connect{ClientID: id, Clean: true})
+	return c
+}
+
+func TestNodeThatRanAloneRefusesToFormASecondCluster(t *testing.T) {
+	addresses := freeAddresses(t, 2)
+	process.New(t, "", "cluster.address="+addresses[0]).Start()
+	second := process.New(t, "")
+	second.Start()
+	second.Stop()
+	second.Set("cluster.address=" + addresses[1])
+	second.Set("cluster.join=" + strings.Join(addresses, ","))
+	if err := second.TryStart(); err == nil || !strings.Contains(err.Error(), "belongs to another cluster") {
+		t.Errorf("got %v", err)
+	}
+}
+
+func TestRestrictedMemberTakesNoMessagesOfOthers(t *testing.T) {
+	rules := filepath.Join(t.TempDir(), "rules.yaml")
+	text := `rules: [{allow: publish}, {allow: subscribe, clients: backend}, {allow: subscribe, topics: ["d/%c"]}]`
+	if err := os.WriteFile(rules, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	c := start(t, 3, "access.rules="+rules)
+	var backend *wire.Conn
+	for node, id := range []string{"door", "gate", "backend"} {
+		backend = c.joinClean(node, id)
+		backend.Subscribe("$share/g/d/+", 0)
+	}
+	meter := c.joinClean(0, "meter")
+	for i := range 6 {
+		meter.Publish(wire.Publish{Topic: "d/meter", Payload: fmt.Sprint(i)})
+		backend.Deliver("d/meter", fmt.Sprint(i))
+	}
+}
+
+func TestQueueChangesOverSlowLinks(t *testing.T) {
+	tier.SkipInGate(t, "waits for slow links")
+	c := startWithLatency(t, 3, 50*time.Millisecond, func() []string { return nil })
+	ctx := within(t)
+	var groups []*wire.Conn
+	for node := range 3 {
+		groups = append(groups, c.joinClean(node, fmt.Sprint("consumer", node)))
+		groups[node].Subscribe(fmt.Sprintf("$share/g%d/$queue/jobs", node), 1)
+	}
+	c.callAPI(ctx, 0, http.MethodDelete, "/api/v1/queues/jobs", "")
+	c.joinClean(0, "producer").Publish(wire.Publish{Topic: "$queue/jobs", Payload: "first", QoS: 1})
+	for _, consumer := range groups {
+		consumer.Deliver("$queue/jobs", "first")
+	}
+
+	var racing sync.WaitGroup
+	racing.Go(func() { c.callAPI(ctx, 1, http.MethodPatch, "/api/v1/queues/jobs", `{"capture":["orders"]}`) })
+	racing.Go(func() { c.callAPI(ctx, 2, http.MethodPost, "/api/v1/queues/jobs/pause", "") })
+	racing.Wait()
+	var queue struct {
+		Settings struct {
+			Capture []string
+			Paused  bool
+		}
+	}
+	if err := get(ctx, "http://"+c.admin[0]+"/api/v1/queues/jobs", &queue); err != nil || len(queue.Settings.Capture) != 1 || !queue.Settings.Paused {
+		t.Errorf("one change has undone the other: %+v, %v", queue, err)
+	}
+}
