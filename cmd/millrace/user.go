@@ -45,7 +45,10 @@ func userCommand() *cobra.Command {
 
 By default, the commands change the users of the running node through its admin API, which
 takes effect immediately. If no node is running, they edit its password file. Use --config,
---data or --file to edit a different file.`,
+--data or --file to edit a different file.
+
+If the node cannot write its password file, the commands edit the file and reload the node.
+Like "millrace reload", that also applies any pending changes to its configuration.`,
 		Example: `  millrace user add anna
   millrace pub -u anna greetings/world hello        # prompts for the password
   millrace user add --generate sensor-1 sensor-2    # prints NAME PASSWORD`,
@@ -143,10 +146,23 @@ func sameFile(a, b string) bool {
 	return a == b || errA == nil && errB == nil && os.SameFile(infoA, infoB)
 }
 
+const firstUserNotice = "Clients must now authenticate with a username and password. To also allow anonymous clients, set access.anonymous: true."
+
+// hasNoUsers reports whether the running node is known to have no users.
+func (u *userOptions) hasNoUsers() bool {
+	var page admin.Page[admin.Account]
+	err := u.node.call(u.c.Context(), http.MethodGet, "/api/v1/users?limit=1", nil, &page)
+	return err == nil && len(page.Items) == 0
+}
+
 // apply changes the users, and makes a running node use them.
 func (u *userOptions) apply(b *users.Batch) error {
 	if u.running {
+		isFirst := u.hasNoUsers()
 		err := u.upload(b)
+		if err == nil && isFirst {
+			fmt.Fprintln(u.c.ErrOrStderr(), firstUserNotice)
+		}
 		if failure, ok := errors.AsType[*apiError](err); !ok || failure.Code != "read_only" {
 			return err
 		} else if _, missing := os.Stat(u.path); missing != nil { // the node is on another machine
@@ -168,7 +184,7 @@ func (u *userOptions) apply(b *users.Batch) error {
 		return err
 	}
 	if first {
-		defer fmt.Fprintln(u.c.ErrOrStderr(), "Clients must now authenticate with a username and password. To also allow anonymous clients, set access.anonymous: true.")
+		defer fmt.Fprintln(u.c.ErrOrStderr(), firstUserNotice)
 	}
 	if !u.running {
 		fmt.Fprintf(u.c.ErrOrStderr(), "updated %s; found no running node that uses this file. The change takes effect when you start the node or run millrace reload\n", u.path)

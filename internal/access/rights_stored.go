@@ -44,7 +44,8 @@ func (s *StoredRights) rights() *Rights {
 	if r := s.decoded.Load(); r != nil {
 		return r
 	}
-	r := &Rights{rules: new(Rules), client: new(rules.Client)} // leaves the checks to the next login
+	// Without rules, the checks are left to the next login.
+	r := &Rights{rules: new(Rules), client: new(rules.Client)}
 	var a retainedAuthor
 	if json.Unmarshal([]byte(s.encoded), &a) == nil {
 		r = &Rights{rules: s.rules, client: a.rulesClient()}
@@ -85,7 +86,8 @@ func (aut *Authenticator) HasExternalSources() bool { return aut.current.Load().
 // username are known. It returns "" unless those two determine the rights.
 func (aut *Authenticator) ImportedRights(p *ClientIdentity, node *Rules) string {
 	set, user := node.current.Load(), aut.passwords.users.Load().Find(p.User)
-	if set == nil || !set.Lenient() || user == nil || user.Superuser { // Mosquitto's formats are lenient
+	// Only Mosquitto's formats are lenient.
+	if set == nil || !set.Lenient() || user == nil || user.Superuser {
 		return ""
 	}
 	return node.For(p).Encode()

@@ -109,10 +109,6 @@ func (c *Config) applyEnvironment(env []string, ps *errorCollector) {
 		}
 		key := strings.ToLower(strings.ReplaceAll(rest, "__", "."))
 		at := settingOrigin{source: name}
-		if value == "" && strings.HasPrefix(key, "access.") {
-			ps.addAt(at, key, "the variable is empty, which could turn off a protection; give it a value, or remove it")
-			continue
-		}
 		if secret, ok := strings.CutSuffix(key, "_file"); ok {
 			if f, _, found := c.find(secret); found && (f.value.Type() == typeSecret || f.value.Type() == typeURL) {
 				text, err := readSecretFile(value)
@@ -122,6 +118,10 @@ func (c *Config) applyEnvironment(env []string, ps *errorCollector) {
 				}
 				key, value = secret, text
 			}
+		}
+		if value == "" && strings.HasPrefix(key, "access.") {
+			ps.addAt(at, key, "the variable is empty, which could turn off a protection; give it a value, or remove it")
+			continue
 		}
 		c.set(key, value, at, ps)
 	}

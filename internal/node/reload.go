@@ -249,7 +249,7 @@ func (n *Node) restoreCaptures(cfg *config.Config) (err error) {
 		previous := q.Settings()
 		s := catalog.QueueSettings{Queue: previous.Clone()}
 		s.Capture = append(s.Capture, missing...)
-		if failure := n.store.Queues.AlterFrom(ctx, q.Name, previous, s); failure != nil {
+		if failure := n.store.Queues.Alter(ctx, q.Name, previous, s); failure != nil {
 			err = errors.Join(err, fmt.Errorf("connectors.%s: queue %s: %w", name, q.Name, failure))
 		}
 	}

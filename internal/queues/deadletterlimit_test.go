@@ -15,7 +15,7 @@ func (r *rig) alterSettings(name string, change func(*catalog.QueueSettings)) {
 	r.t.Helper()
 	s := *r.Find([]byte(name)).Settings()
 	change(&s)
-	if err := r.Alter(r.t.Context(), name, s); err != nil {
+	if err := r.Alter(r.t.Context(), name, nil, s); err != nil {
 		r.t.Fatal(err)
 	}
 }

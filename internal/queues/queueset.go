@@ -680,15 +680,9 @@ func (qs *Set) whenOpen(name string, id uint64, done func(*Queue, error)) {
 // waiting if a partition cannot apply the settings yet because it has too few in-sync replicas.
 //
 // If a partition rejects the settings for another reason, Alter returns that error. The settings
-// are then retried on the next call to Alter or the next change to any queue. If several changes
-// are made concurrently, the last one in the catalog's log takes effect.
-func (qs *Set) Alter(ctx context.Context, name string, s catalog.QueueSettings) error {
-	return qs.AlterFrom(ctx, name, nil, s)
-}
-
-// AlterFrom is like Alter, but returns catalog.ErrOutdated if previous is not nil and differs from
-// the queue's settings in the catalog.
-func (qs *Set) AlterFrom(ctx context.Context, name string, previous *catalog.QueueSettings, s catalog.QueueSettings) error {
+// are then retried on the next call to Alter or the next change to any queue. Alter returns
+// catalog.ErrOutdated if previous is not nil and differs from the settings in the catalog.
+func (qs *Set) Alter(ctx context.Context, name string, previous *catalog.QueueSettings, s catalog.QueueSettings) error {
 	if err := s.Check(); err != nil {
 		return err
 	}
@@ -710,7 +704,7 @@ func (qs *Set) MarkTenantData(ctx context.Context, q *Queue) error {
 	return err
 }
 
-// alter is like AlterFrom, but does not validate the settings or the replica count.
+// alter is like Alter, but does not validate the settings or the replica count.
 func (qs *Set) alter(ctx context.Context, name string, previous *catalog.QueueSettings, s catalog.QueueSettings) error {
 	if err := qs.alterDeadLetterLimits(ctx, name, &s); err != nil {
 		return err

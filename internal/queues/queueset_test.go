@@ -100,7 +100,7 @@ func TestConcurrentAltersReturn(t *testing.T) {
 		settings := *q.Settings()
 		settings.MaxDepth = 100 + i
 		alters.Go(func() {
-			if err := r.Alter(ctx, "orders", settings); err != nil {
+			if err := r.Alter(ctx, "orders", nil, settings); err != nil {
 				t.Errorf("max_depth %d: %v", settings.MaxDepth, err)
 			}
 		})
@@ -203,12 +203,12 @@ func TestRejectedSettingsLoseNoMessages(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
 	for range 2 {
-		if err := r.Alter(ctx, "orders", settings); !errors.Is(err, replog.ErrBusy) {
+		if err := r.Alter(ctx, "orders", nil, settings); !errors.Is(err, replog.ErrBusy) {
 			t.Errorf("a partition refuses the settings, and Alter says %v", err)
 		}
 	}
 	s.refuses.Store(false)
-	if err := r.Alter(ctx, "orders", settings); err != nil {
+	if err := r.Alter(ctx, "orders", nil, settings); err != nil {
 		t.Errorf("no partition refuses the settings any more, and Alter says %v", err)
 	}
 	if q.IsDeleted() || r.Find([]byte("orders")) != q {

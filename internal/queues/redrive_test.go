@@ -228,7 +228,7 @@ func TestRedriveToAFullQueue(t *testing.T) {
 	s.MaxDepth = 3
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
-	if err := r.Alter(ctx, "orders", s); err != nil {
+	if err := r.Alter(ctx, "orders", nil, s); err != nil {
 		t.Fatal(err)
 	}
 	done, err := r.Redrive(ctx, "orders.dlq", queues.RedriveRequest{Limit: 100, TimeLimit: 300 * time.Millisecond})
@@ -347,7 +347,7 @@ func TestQueueWithTooFewReplicasRejectsPublishes(t *testing.T) {
 		t.Errorf("a publish: %v", err)
 	}
 	s.MinISR, s.MaxDepth = 1, 1
-	if err := r.Alter(ctx, "orders", s); err != nil {
+	if err := r.Alter(ctx, "orders", nil, s); err != nil {
 		t.Fatal(err)
 	}
 	var err error

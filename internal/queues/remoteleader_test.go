@@ -167,7 +167,7 @@ func TestNewSettingsKeepRemoteBackPressure(t *testing.T) {
 	leader.unsettled(q[0], "g", 1) // the leader has now received noRoom
 	s := *q[0].Settings()
 	s.Prefetch++
-	if err := leader.Alter(t.Context(), "orders", s); err != nil {
+	if err := leader.Alter(t.Context(), "orders", nil, s); err != nil {
 		t.Fatal(err)
 	}
 	q[0].Partitions[0].Pump(time.Now().UnixMilli(), leader)
@@ -228,7 +228,7 @@ func TestHeldMessageIsDiscardedAfterLeaseExpiry(t *testing.T) {
 	leader, other, q, _, _ := nodes(t)
 	s := *q[0].Settings()
 	s.Lease = 30 * time.Millisecond // shorter than the hold time for a consumer without room
-	if err := leader.Alter(t.Context(), "orders", s); err != nil {
+	if err := leader.Alter(t.Context(), "orders", nil, s); err != nil {
 		t.Fatal(err)
 	}
 	offered, room := false, false

@@ -263,7 +263,7 @@ func (a *api) tryQueueUpdate(ctx context.Context, name string, lay func(*catalog
 	if err := s.Check(); err != nil {
 		return out, Invalid("%s", stripPackagePrefixes(err.Error()))
 	}
-	if err := a.Queues.AlterFrom(ctx, q.Name, previous, s); err != nil {
+	if err := a.Queues.Alter(ctx, q.Name, previous, s); err != nil {
 		return out, err
 	}
 	return a.queueDetail(q), nil
