@@ -105,7 +105,8 @@ func (u *userOptions) locate(ctx context.Context) error {
 		defer cancel()
 		var info admin.AccessInfo
 		err = u.node.call(ctx, http.MethodGet, "/api/v1/access", nil, &info)
-		if errors.Is(err, errAdminCAWithoutTLS) || err != nil && chosen == "" && (u.c.Flags().Changed("admin") || errors.Is(err, context.DeadlineExceeded)) {
+		_, isRefused := errors.AsType[*apiError](err)
+		if errors.Is(err, errAdminCAWithoutTLS) || err != nil && chosen == "" && (u.c.Flags().Changed("admin") || isRefused || errors.Is(err, context.DeadlineExceeded)) {
 			return err
 		}
 		if usesTLS && err != nil && !errors.Is(err, syscall.ECONNREFUSED) && u.path == "" {

@@ -75,6 +75,9 @@ func (r *httpResponse) applyTo(p *ClientIdentity) (loginVerdict, error) {
 	case r.ExpireAt > 0:
 		p.Expires = time.Unix(r.ExpireAt, 0)
 	}
+	if err := checkClientIDOverride(p, r.ClientID); err != nil {
+		return deny, err
+	}
 	p.Groups, p.Superuser = parseGroupsClaim(r.Groups)
 	p.Superuser = p.Superuser || isTrue(fmt.Sprint(r.Superuser))
 	p.Attributes = make(map[string]string, len(r.Attributes))

@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net/url"
 	"os"
 	"slices"
@@ -357,6 +358,9 @@ func (j *jwtAuth) verify(p *ClientIdentity, token string, keys jwt.Keyfunc) (log
 	case j.o.MatchUser && p.User != user:
 		return j.rejectToken(p, "token claim "+j.o.UserClaim+" does not match the username")
 	}
+	if err := checkClientIDOverride(p, stringClaim(claims["clientid_override"])); err != nil {
+		return deny, err
+	}
 	p.User = user
 	p.Groups, p.Superuser = parseGroupsClaim(claims[j.o.GroupsClaim])
 	p.Attributes, p.blankAttributes = claimAttributes(claims)
@@ -419,6 +423,15 @@ func (j *jwtAuth) rejectToken(p *ClientIdentity, cause string) (loginVerdict, er
 	return deny, &RefusalError{errBadToken, "JWT rejected: " + cause}
 }
 
+// checkClientIDOverride refuses a client whose ID differs from the clientid_override of its login,
+// if there is one. EMQX would replace the ID, and rules for EMQX rely on that.
+func checkClientIDOverride(p *ClientIdentity, override string) error {
+	if override == "" || override == p.ClientID {
+		return nil
+	}
+	return &RefusalError{errOtherClientID, fmt.Sprintf("the login has the clientid_override %.100q, so the client must connect with that ID", override)}
+}
+
 // stringClaim returns the claim if it is a string, and "" otherwise.
 func stringClaim(claim any) string {
 	s, _ := claim.(string)
@@ -444,8 +457,13 @@ func parseGroupsClaim(claim any) (names []string, super bool) {
 }
 
 // claimAttributes returns the string claims as client attributes, and the names of the claims that
-// are empty or not strings. It omits those that describe the token itself.
+// are empty or not strings. It omits those that describe the token itself. As in EMQX, the fields of
+// the claim client_attrs are attributes too, and take priority.
 func claimAttributes(claims map[string]any) (all map[string]string, blank []string) {
+	if nested, ok := claims["client_attrs"].(map[string]any); ok {
+		claims = maps.Clone(claims)
+		maps.Copy(claims, nested)
+	}
 	all = make(map[string]string)
 	for name, value := range claims {
 		if slices.Contains([]string{"iss", "aud", "jti", "exp", "iat", "nbf"}, name) {

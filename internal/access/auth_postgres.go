@@ -25,8 +25,9 @@ type postgresAuth struct {
 // databaseUser is the result of the user query.
 type databaseUser struct {
 	users.User
-	hasTenant bool  // the result has the column
-	badHash   error // why Hash is empty, as for an account that a web framework has locked
+	clientIDOverride string
+	hasTenant        bool  // the result has the column
+	badHash          error // why Hash is empty, as for an account that a web framework has locked
 }
 
 func (a *postgresAuth) method() Method { return ByPostgreSQL }
@@ -72,6 +73,9 @@ func (a *postgresAuth) authenticate(ctx context.Context, p *ClientIdentity, pass
 	if verdict != allow {
 		return verdict, err
 	}
+	if err := checkClientIDOverride(p, u.clientIDOverride); err != nil {
+		return deny, err
+	}
 	if u.hasTenant && u.Tenant == "" {
 		return deny, refuseTenant("the column tenant of the user's row is empty")
 	}
@@ -104,6 +108,7 @@ func (d *database) readUser(ctx context.Context, v *templateValues) (*databaseUs
 	}
 	row, u := rows[0], new(databaseUser)
 	u.Tenant, u.hasTenant = row["tenant"]
+	u.clientIDOverride = row["clientid_override"]
 	u.Groups, u.Superuser = parseGroupsClaim(splitArray(row["groups"]))
 	u.Superuser = u.Superuser || isTrue(row["is_superuser"])
 	u.Name = strings.TrimRight(row["username"], " ") // char(n) is padded

@@ -224,7 +224,9 @@ func (aut *Authenticator) install(w *loginMethods) error {
 			w.methods = append(w.methods, m)
 		}
 	}
-	if len(w.methods) > 0 {
+	// If no method checks passwords, a username does not keep a client from being anonymous.
+	checksPasswords := slices.ContainsFunc(w.methods, func(m loginMethod) bool { return m.method() != ByCertificate })
+	if checksPasswords || len(w.methods) > 0 && o.Anonymous != AnonymousEverybody {
 		w.methods = append(w.methods, unknownUserAuth{aut.passwords})
 	}
 	aut.warnAboutLostTenants(aut.passwords.users.Load(), table)

@@ -212,6 +212,7 @@ type httpResponse struct {
 	Tenant     json.RawMessage `json:"tenant"`
 	Attributes map[string]any  `json:"client_attrs"`
 	ACL        json.RawMessage `json:"acl"`
+	ClientID   string          `json:"clientid_override"`
 	ExpireAt   int64           `json:"expire_at"` // Unix time, in seconds
 
 	size int // of the body, in bytes

@@ -145,13 +145,18 @@ func (b *Broker) measureMemory() []*tenantMemory {
 // growing. If it has nothing to reclaim, the next tenant is affected only if isCritical is true.
 // reclaim returns the number of clients affected.
 func (b *Broker) reclaim(excess int64, isCritical bool) (paid int) {
-	tenants := b.dropNegligible(b.measureMemory())
+	tenants := b.measureMemory()
+	hasTenants := len(tenants) > 1
+	tenants = b.dropNegligible(tenants)
 	heaviest := tenants[0]
 	if !b.Tenants.isHeaviest(heaviest.tenant) && heaviest.tenant != "" {
 		b.o.Log.Warn("memory usage is high; refusing new sessions, subscriptions and retained messages of a tenant", "tenant", heaviest.tenant, "bytes", heaviest.total)
 	}
 	b.Tenants.heaviest.Store(new(heaviest.tenant))
 	for _, m := range tenants {
+		if hasTenants && m.total < b.o.MemoryLimit/negligibleDivisor && m.tenant == "" {
+			continue // backends hold the messages of all tenants
+		}
 		if m.total >= b.o.MemoryLimit/16 { // many small queues can add up
 			m.large = append(m.large, m.small...)
 		}

@@ -147,7 +147,7 @@ func (c *Connection) readPackets(w *Worker, b []byte) (int, error) {
 		w.current.burst.follows = false
 		c.trackInput(w, b[used:used+size])
 		err = c.handlePacket(w, h, body)
-		if err == session.ErrQuota || err == errLookupPending || err == errLeaseExpired {
+		if err == session.ErrQuota || err == errLookupPending || err == errLeaseExpired || err == errRateDebt {
 			c.leaveUnread(h, err)
 			break
 		}

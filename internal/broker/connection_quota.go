@@ -38,6 +38,22 @@ func (c *Connection) releaseQuota(now int64) {
 	}
 }
 
+// errRateDebt means that a PUBLISH must be read again after a pause.
+var errRateDebt = errors.New("broker: waiting for the rate limit")
+
+// awaitsRateDebt pauses before a connection's first PUBLISH if its accounts are over their rates,
+// and reports whether it did. A client could otherwise avoid each pause by reconnecting.
+func (c *Connection) awaitsRateDebt(w *Worker) bool {
+	if c.rare == nil || c.rare.quota == nil {
+		return false
+	}
+	debt := c.rare.quota.TakeInitialDebt(w.turn.Awake())
+	if debt > 0 && c.PauseReading(stopRate) {
+		time.AfterFunc(debt, func() { c.Post((*resumeAfterQuota)(c)) })
+	}
+	return debt > 0
+}
+
 // chargePublish counts a published message against the client's rate limit, and pauses reading for
 // a while if the limit is exceeded. If it returns an error, the message must be rejected.
 func (c *Connection) chargePublish(w *Worker, qos byte, size int) error {

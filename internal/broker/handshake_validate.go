@@ -148,8 +148,11 @@ func (h *handshake) authorizeWill() error {
 	if !p.HasWill {
 		return nil
 	}
-	t, _ := tenant.Split(h.id())
-	if err := h.c.b.checkProperties(t, &p.Will.Properties); err != nil || h.rights == nil {
+	var t tenant.ID
+	if h.c.rare != nil && h.c.rare.peer != nil {
+		t = h.c.rare.peer.Tenant
+	}
+	if err := h.c.checkProperties(t, &p.Will.Properties); err != nil || h.rights == nil {
 		return err
 	}
 	err := h.rights.Publish(p.Will.Topic, p.Will.QoS, p.Will.Retain)

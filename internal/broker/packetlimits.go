@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/topic"
@@ -15,13 +16,14 @@ const (
 	maxPacketFilters      = 10_000 // in a SUBSCRIBE or UNSUBSCRIBE
 	maxPacketQueueFilters = 1000   // each can create a queue and a consumer group
 	maxUserProperties     = 1000   // they are scanned for each receiver
+	connectorProperties   = 100    // further ones for the connectors that a message has passed
 	maxUnfinishedReplays  = 1000   // of one client
 )
 
 var (
 	errPacketFilters = &mqtt.Error{Code: mqtt.QuotaExceeded, Reason: fmt.Sprintf("the packet has more than %d topic filters; divide them among several packets", maxPacketFilters)}
 	errQueueFilters  = &mqtt.Error{Code: mqtt.QuotaExceeded, Reason: fmt.Sprintf("the SUBSCRIBE has more than %d queue filters; divide them among several packets", maxPacketQueueFilters)}
-	errProperties    = &mqtt.Error{Code: mqtt.QuotaExceeded, Reason: fmt.Sprintf("the message has more than %d user properties", maxUserProperties)}
+	errProperties    = &mqtt.Error{Code: mqtt.QuotaExceeded, Reason: message.TooManyProperties}
 	errManyReplays   = &mqtt.Error{Code: mqtt.QuotaExceeded, Reason: fmt.Sprintf("the client has %d unfinished history replays; wait until some have ended", maxUnfinishedReplays)}
 	errResponseTopic = &mqtt.Error{Code: mqtt.TopicNameInvalid, Reason: "the Response Topic has too many levels for a responder; see limits.max_topic_levels"}
 )
@@ -50,16 +52,20 @@ func (c *Connection) checkFilterCount(body []byte, optionBytes int) error {
 
 // checkProperties returns an error for the properties of a message or will from tenant t that
 // would slow down its delivery, or disconnect a client that responds to it.
-func (b *Broker) checkProperties(t tenant.ID, p *mqtt.Properties) error {
+func (c *Connection) checkProperties(t tenant.ID, p *mqtt.Properties) error {
+	limit := maxUserProperties
+	if c.rare != nil && c.rare.connector {
+		limit += connectorProperties
+	}
 	const minPropertyBytes = 5
-	if len(p.User) > maxUserProperties*minPropertyBytes && p.User.Len() > maxUserProperties {
+	if len(p.User) > limit*minPropertyBytes && p.User.Len() > limit {
 		return errProperties
 	}
 	if !p.Has.Contains(mqtt.PropResponseTopic) {
 		return nil
 	}
 	const tenantLevels = 2 // a backend responds to $tenants/NAME/TOPIC
-	levels := b.limits.Load().MaxTopicLevels
+	levels := c.b.limits.Load().MaxTopicLevels
 	if t != "" && levels > tenantLevels {
 		levels -= tenantLevels
 	}

@@ -25,6 +25,9 @@ func (c *Connection) onPublish(w *Worker, h mqtt.Header, body []byte) error {
 			return err
 		}
 	}
+	if c.awaitsRateDebt(w) {
+		return errRateDebt
+	}
 	client := c.client
 	if sources := client.readRare().sources; sources != nil {
 		if err := c.preparePublish(w, sources, p); err != nil {
@@ -40,7 +43,8 @@ func (c *Connection) onPublish(w *Worker, h mqtt.Header, body []byte) error {
 	if err != nil {
 		return err
 	}
-	if err := c.chargePublish(w, p.QoS, int(h.Len())); err != nil {
+	size := max(int(h.Len()), len(p.Topic)+len(p.Payload)) // the topic may be from an alias
+	if err := c.chargePublish(w, p.QoS, size); err != nil {
 		return c.rejectPublish(w, p, in.Ticket, err)
 	}
 	w.countReceived(client.tenant(), p.QoS, 1, len(p.Payload))
@@ -63,7 +67,7 @@ func (c *Connection) publish(w *Worker, packet *mqtt.Publish, in session.Publish
 	if err := c.authorizePublish(packet); err != nil {
 		return c.rejectPublish(w, packet, in.Ticket, err)
 	}
-	if err := w.b.checkProperties(c.client.tenant(), &packet.Properties); err != nil {
+	if err := c.checkProperties(c.client.tenant(), &packet.Properties); err != nil {
 		return c.rejectPublish(w, packet, in.Ticket, err)
 	}
 	if t := c.client.tenant(); t != "" {
@@ -193,7 +197,7 @@ func (c *Connection) accept(p *Publication, id uint16, capture QueueCapture) (se
 // is dropped and acknowledged, as [MQTT-3.3.5-2] allows, because it would fail again after a
 // reconnect. Any other error closes the connection.
 func (c *Connection) rejectPublish(w *Worker, packet *mqtt.Publish, t session.AckTicket, err error) error {
-	if c.rare != nil && c.rare.connector && isTenantLimit(err) && len(message.ReadRoutes(w.inbound.Props)) > 0 {
+	if c.rare != nil && c.rare.connector && isTenantLimit(err) && (c.client.tenant() == "" || len(message.ReadRoutes(w.inbound.Props)) > 0) {
 		err = errRefusedForTenant
 	}
 	answer := RefusedWith(err).Answer

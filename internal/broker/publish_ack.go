@@ -222,6 +222,7 @@ var publishRefusals = [...]struct {
 	{errTenantDeleting, mqtt.QuotaExceeded, "the tenant is being deleted"},
 	{errRetainedMemory, mqtt.QuotaExceeded, "the server has too little memory for further retained messages"},
 	{errRefusedForTenant, mqtt.QuotaExceeded, message.RefusedForTenant},
+	{errProperties, mqtt.QuotaExceeded, message.TooManyProperties},
 }
 
 var (
@@ -232,7 +233,7 @@ var (
 // RefusedWith returns the rejection result for err. The error must guarantee that the message was
 // not stored.
 func RefusedWith(err error) PublishResult {
-	if e, ok := errors.AsType[*mqtt.Error](err); ok {
+	if e, ok := errors.AsType[*mqtt.Error](err); ok && e != errProperties {
 		return PublishResult{Answer: session.PublishAck{Code: e.Code}}
 	}
 	for i := 1; i < len(publishRefusals); i++ {

@@ -75,10 +75,10 @@ func (c *Connection) subackFailure(code mqtt.ReasonCode) mqtt.ReasonCode {
 	return code
 }
 
-// Suback sends ack once the subscriptions are on disk and their replays from history, if any, are
-// ready to start. It then runs the callback.
+// Suback sends ack once the subscriptions are on disk and known to the other nodes, and their
+// replays from history are ready to start. It then runs the callback.
 func (c *Connection) Suback(w *Worker, ack *mqtt.Suback, done func()) {
-	c.answerAfterBoundaries(w, ack, (*Connection).replyAfterCommit, func(c *Connection, w *Worker) {
+	c.answerAfterBoundaries(w, ack, (*Connection).subackAfterPropagation, func(c *Connection, w *Worker) {
 		done()
 		c.pump(w)
 	})

@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"net"
 	"net/http"
+	"slices"
 	"strconv"
 	"sync"
 
@@ -168,7 +170,7 @@ func (s *webhookSink) complete(lanes []*lane, list []*outgoingMessage, err error
 func (h *webhookClient) classify(err error, list []*outgoingMessage) error {
 	response, responded := errors.AsType[*webhookResponse](err)
 	switch {
-	case !responded && list != nil && (errors.Is(err, errNoResponse) || isClosedByPeer(err)):
+	case !responded && list != nil && (errors.Is(err, errNoResponse) || isClosedByPeer(err) || mayBeTooLarge(err, list)):
 		return &requestError{error: err, messages: list, isTransient: true}
 	case !responded:
 		return &retryAfterError{err, 0}
@@ -180,6 +182,16 @@ func (h *webhookClient) classify(err error, list []*outgoingMessage) error {
 		return &requestError{error: err, messages: list, rejects: response.blamesContent(), answer: err.Error()}
 	}
 	return &requestError{error: err, messages: list, rejects: response.blamesContent(), answer: strconv.Itoa(response.status)}
+}
+
+// mayBeTooLarge reports whether a request may have failed because of its size. An HTTP/2 server
+// rejects large headers with a protocol error instead of a response.
+func mayBeTooLarge(err error, list []*outgoingMessage) bool {
+	const commonHeaderLimit = 8 << 10
+	if e, ok := errors.AsType[*net.OpError](err); ok && e.Op == "dial" {
+		return false
+	}
+	return slices.ContainsFunc(list, func(m *outgoingMessage) bool { return m.size() > commonHeaderLimit })
 }
 
 // writeNothing implements emptyWriter.

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/millrace-mq/millrace"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
@@ -54,6 +55,8 @@ func TestSmallPartsOfAPacketAreLimited(t *testing.T) {
 			c.Write(wire.Publish{Topic: "t", QoS: 1, ID: c.ID(), Props: props}.Bytes(5))
 			if ack := c.Expect(wire.PUBACK); ack.Code != code {
 				t.Errorf("got %v, want %#x", ack, code)
+			} else if code == 0x97 && !strings.Contains(ack.String(), message.TooManyProperties) {
+				t.Errorf("%v lacks the reason that keeps connectors from retrying", ack)
 			}
 		}
 		filters := make([]wire.Sub, 10_001)
@@ -64,5 +67,16 @@ func TestSmallPartsOfAPacketAreLimited(t *testing.T) {
 		c.Expect(wire.SUBACK)
 		c.Write(wire.Subscribe(5, c.ID(), filters))
 		c.Refused(0x97)
+	})
+}
+
+func TestEmptiedRulesFileIsRefused(t *testing.T) {
+	cfg := config(t)
+	writeRulesFile(t, cfg, "rules: [{allow: all}]")
+	withRunningNode(t, cfg, func(r *adminRig, n *millrace.Node) {
+		writeRulesFile(t, cfg, "")
+		if err := n.Reload(cfg); err == nil || loginOutcome(r, "", "") != "may all" {
+			t.Errorf("the reload has taken effect, or reported no error: %v", err)
+		}
 	})
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"reflect"
 	"slices"
 	"strings"
@@ -194,9 +195,17 @@ func (n *Node) reloadCurrentAccess() error {
 }
 
 // checkRulesRemain returns an error if the ACL file in the data directory was loaded and has since
-// disappeared, because a node without rules allows everything. The caller must hold n.reload.
+// disappeared, because a node without rules allows everything. On a standalone node, an emptied
+// file is an error too. The caller must hold n.reload.
 func (n *Node) checkRulesRemain(next *config.Config) error {
-	if n.config.Access.Rules != "" || n.access.rules.For(new(access.ClientIdentity)) == nil {
+	if n.access.rules.For(new(access.ClientIdentity)) == nil {
+		return nil
+	}
+	path := accessfiles.Rules(next, n.hasDataDir)
+	if text, err := os.ReadFile(path); err == nil && n.accessSync == nil && len(text) == 0 && !n.access.rules.IsEmpty() {
+		return fmt.Errorf("access.rules: %s is empty, so the previous rules stay in effect. To deny everything, leave a comment line in the file", path)
+	}
+	if n.config.Access.Rules != "" {
 		return nil
 	}
 	if set, err := readRules(next, n.hasDataDir, n.accessSync); set != nil || err != nil {

@@ -95,7 +95,7 @@ func newDeadLetter(p *Partition, l *partition.DeadLetter) *deadLetter {
 	m.Payload = append([]byte(nil), m.Payload...)
 	m.Expires, m.NotBefore = 0, 0
 	// The deduplication ID ensures that retries store the dead letter only once.
-	id := append([]byte(nil), p.queue.Name...)
+	id := strconv.AppendUint(nil, p.queue.ID, 10) // offsets start again in a recreated queue
 	id = append(id, 0)
 	id = strconv.AppendInt(id, int64(p.Number), 10)
 	id = append(id, 0)

@@ -406,19 +406,29 @@ func (q *Queue) updatePlacement(r *catalog.QueueRecord) error {
 	return errors.Join(errs...)
 }
 
+// maxLeaderWait limits how long a queue whose replicas are down delays changes of other queues.
+const maxLeaderWait = 3 * time.Second
+
 // configure waits until the partitions of q have leaders. It then proposes the queue's settings to
 // each partition that this node leads, unless the partition already has those settings. Other nodes
 // configure the partitions that they lead.
 //
-// While a cluster node is starting, configure does not wait for the leaders. Instead, any command
+// A cluster node waits for at most maxLeaderWait, and not at all while it is starting. Any command
 // that is proposed to a partition later waits until that partition has a leader.
 func (qs *Set) configure(ctx context.Context, q *Queue) error {
 	answers := make(chan error, len(q.Partitions))
 	proposed := 0
+	var leaderless <-chan struct{}
+	if qs.peers != nil {
+		waiting, cancel := context.WithTimeout(context.Background(), maxLeaderWait)
+		defer cancel()
+		leaderless = waiting.Done()
+	}
 	for _, p := range q.Partitions {
 		if qs.peers == nil || qs.startedAt != 0 {
 			select {
 			case <-p.ready:
+			case <-leaderless:
 			case <-ctx.Done():
 				return fmt.Errorf("partition %d: %w", p.Number, context.Cause(ctx))
 			}
@@ -595,6 +605,9 @@ func (qs *Set) FindOrCreate(name string, by AutoCreator, done func(*Queue, error
 	s := qs.o.Defaults
 	if limit := config.Size(by.MaxBytes); limit > 0 && (s.MaxBytes == 0 || s.MaxBytes > limit) {
 		s.MaxBytes = limit
+	}
+	if declared, ok := qs.o.Declared[name]; ok { // it was deleted, and the next start expects these
+		s = declared
 	}
 	qs.create(name, s, by, true, done)
 }

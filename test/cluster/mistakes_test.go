@@ -68,6 +68,12 @@ func TestQueueChangesOverSlowLinks(t *testing.T) {
 		consumer.Deliver("$queue/jobs", "first")
 	}
 
+	mixed, sensor := c.joinClean(0, "mixed"), c.joinClean(2, "sensor")
+	mixed.Write(wire.Subscribe(5, mixed.ID(), []wire.Sub{{Filter: "t", Options: 1}, {Filter: "$share/g0/$queue/jobs", Options: 1}}))
+	mixed.Expect(wire.SUBACK)
+	sensor.Publish(wire.Publish{Topic: "t", Payload: "after the SUBACK", QoS: 1})
+	mixed.Deliver("t", "after the SUBACK")
+
 	var racing sync.WaitGroup
 	racing.Go(func() { c.callAPI(ctx, 1, http.MethodPatch, "/api/v1/queues/jobs", `{"capture":["orders"]}`) })
 	racing.Go(func() { c.callAPI(ctx, 2, http.MethodPost, "/api/v1/queues/jobs/pause", "") })

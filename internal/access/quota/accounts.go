@@ -107,11 +107,12 @@ func (c *rateCredit) charge(now, n, rate int64) time.Duration {
 
 // ConnectionQuota ties a connection to the accounts that its traffic is charged to.
 type ConnectionQuota struct {
-	all      *Quotas
-	quota    *Quota
-	ofTenant *Quota // see Quotas.forTenant; may be nil
-	hits     *hitCounts
-	accounts []chargedAccount
+	all       *Quotas
+	quota     *Quota
+	ofTenant  *Quota // see Quotas.forTenant; may be nil
+	hits      *hitCounts
+	accounts  []chargedAccount
+	hasWaited bool // see TakeInitialDebt
 }
 
 // chargedAccount is one account that a connection is charged to, with its limits.
@@ -370,6 +371,22 @@ func (c *ConnectionQuota) OverRate(now int64) bool {
 		}
 	}
 	return false
+}
+
+// TakeInitialDebt returns how long the connection must pause for what other connections of its
+// accounts have published. Only the first call can return more than 0.
+func (c *ConnectionQuota) TakeInitialDebt(now int64) (debt time.Duration) {
+	for i := 0; i < len(c.accounts) && !c.hasWaited; i++ {
+		a := &c.accounts[i]
+		for what := Messages; what < numRates; what++ {
+			if rate := a.Rates[what]; rate > 0 {
+				_, _, wait := a.credit[what].preview(now, 0, rate)
+				debt = max(debt, wait)
+			}
+		}
+	}
+	c.hasWaited = true
+	return min(debt, maxPause)
 }
 
 // RecordQueueLimitHit counts a queue that was not created because the user has reached MaxQueues.

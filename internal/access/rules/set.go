@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/topic"
 )
 
 // Set is an ordered list of ACL rules.
@@ -20,6 +21,8 @@ type Set struct {
 	// name.
 	byUser      map[string][]int
 	conditional []int // indexes of all other rules with client conditions
+	// patternDenials holds the indexes of the denials that have a placeholder.
+	patternDenials []int
 
 	// literalSubstitution selects the semantics of Mosquitto's ACL files: placeholder values are
 	// substituted into the filter as text and may contain /. A client whose username or ID contains
@@ -57,6 +60,9 @@ func New(list []*Rule, groups map[string][]string) *Set {
 		if s.firstUserRule == "" && len(r.Users)+len(r.Groups) > 0 {
 			s.firstUserRule = r.Place
 		}
+		if !r.Allow && !r.fixed && slices.ContainsFunc(r.Topics, hasPlaceholder) {
+			s.patternDenials = append(s.patternDenials, i)
+		}
 		switch {
 		case r.MatchesAll():
 			s.common.add(indexedRule{order: i, rule: r})
@@ -80,6 +86,9 @@ func (m *ClientMatch) onlyExactUsers() bool {
 // FirstUserRule returns the location of the first rule that names users or groups, or "" if there
 // is none. Such a rule works only if the node authenticates clients.
 func (s *Set) FirstUserRule() string { return s.firstUserRule }
+
+// IsEmpty reports whether the set has no rules.
+func (s *Set) IsEmpty() bool { return len(s.rules) == 0 && s.userTries == nil }
 
 // Lenient reports whether a client with an unauthorized will message is accepted and the will
 // discarded. This is true for Mosquitto's file formats, to match its behavior.
@@ -156,8 +165,8 @@ func (s *Set) selectRules(c *Client) *ClientRules {
 	case s.literalSubstitution && strings.Contains(c.User+c.ID, "/"):
 		common = s.expandedTrie(c)
 	}
-	if len(c.Rules) > 0 {
-		return newClientRules(c, common, s.privateTrie(c.Rules, mine))
+	if expanded := s.expandDenials(c); len(c.Rules)+len(expanded) > 0 {
+		return newClientRules(c, common, s.privateTrie(c.Rules, mine, expanded...))
 	}
 	if len(mine) > 0 {
 		return newClientRules(c, common, s.sharedTrie(mine))
@@ -165,15 +174,44 @@ func (s *Set) selectRules(c *Client) *ClientRules {
 	return newClientRules(c, common, nil)
 }
 
+func hasPlaceholder(filter string) bool {
+	name, _, _ := placeholder(filter)
+	return name != ""
+}
+
+// expandDenials returns the denials in which a value of client c adds a level, with that value
+// substituted as text. A placeholder matches within one level, so the client would evade them.
+func (s *Set) expandDenials(c *Client) (expanded []indexedRule) {
+	for _, i := range s.patternDenials {
+		r := s.rules[i]
+		if s.literalSubstitution || !r.Includes(c) {
+			continue
+		}
+		for _, f := range r.Topics {
+			text, _ := expand(f, c)
+			if strings.Count(text, "/") > strings.Count(f, "/") && topic.ValidateFilter([]byte(text), 0) == nil {
+				own := *r
+				own.Topics, own.Queues, own.Filters, own.fixed = []string{text}, nil, nil, true
+				expanded = append(expanded, indexedRule{order: i, rule: &own})
+			}
+		}
+	}
+	return expanded
+}
+
 // privateTrie builds a trie for one client. It holds the rules from the client's JWT or HTTP
-// authentication response, followed by the set's rules at the given indexes.
-func (s *Set) privateTrie(brought []*Rule, mine []int) *ruleTrie {
+// authentication response, followed by the set's rules at the given indexes and by further ones.
+func (s *Set) privateTrie(brought []*Rule, mine []int, further ...indexedRule) *ruleTrie {
 	t := new(ruleTrie)
 	for i, r := range brought {
 		t.add(indexedRule{order: i - len(brought), rule: r})
 	}
 	for _, i := range mine {
-		t.add(indexedRule{order: i, rule: s.rules[i]})
+		further = append(further, indexedRule{order: i, rule: s.rules[i]})
+	}
+	slices.SortStableFunc(further, func(a, b indexedRule) int { return a.order - b.order })
+	for _, e := range further {
+		t.add(e)
 	}
 	t.personal = true
 	return t

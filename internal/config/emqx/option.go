@@ -20,7 +20,7 @@ var directOptions = []struct {
 	{"mqtt.max_subscriptions", "limits.max_subscriptions", replaceValue("infinity", "0")},
 	{"mqtt.max_inflight", "limits.max_inflight", nil},
 	{"mqtt.max_mqueue_len", "limits.max_queued_messages", convertQueueLength},
-	{"mqtt.session_expiry_interval", "limits.mqtt3_session_expiry", convertDuration},
+	{"mqtt.session_expiry_interval", "limits.mqtt3_session_expiry", convertSessionExpiry},
 	{"mqtt.idle_timeout", "limits.connect_timeout", replaceValue("infinity", "10m")},
 	{"mqtt.server_keepalive", "limits.server_keep_alive", convertSeconds},
 	{"mqtt.max_qos_allowed", "mqtt.max_qos", nil},
@@ -256,6 +256,14 @@ func convertSeconds(value string) string {
 		return ""
 	}
 	return value + "s"
+}
+
+// convertSessionExpiry replaces 0, which in Millrace would keep a session forever.
+func convertSessionExpiry(value string) string {
+	if strings.TrimRight(value, "dhms") == "0" {
+		return "1s"
+	}
+	return convertDuration(value)
 }
 
 // convertDuration rewrites a number of days as hours, and returns any other duration unchanged.

@@ -67,16 +67,15 @@ func (c *converter) translateBridge(b *block) {
 	}
 }
 
-// translateRemoteSession makes a connector continue the bridge's session at the remote broker,
-// which holds the inbound messages that arrive during the migration.
+// translateRemoteSession makes a connector use the bridge's client ID. The remote broker's ACL may
+// depend on it, and its session holds the inbound messages that arrive during the migration.
 func (c *converter) translateRemoteSession(b *block, name string) {
 	key, id := "connectors."+name+".client_id", b.find("remote_clientid")
 	c.SetString(id, key)
 	isInbound := func(o *imported.Option) bool { return translateTopic(o).in != "" }
-	if b.find("cleansession").TakeBool(false) || !slices.ContainsFunc(b.findAll("topic"), isInbound) {
-		return
+	if !b.find("cleansession").TakeBool(false) && slices.ContainsFunc(b.findAll("topic"), isInbound) {
+		b.start.Note("until `millrace import` has loaded the sessions, start the node with --set connectors.%s.paused=true; otherwise they miss the messages that the remote broker has queued", name)
 	}
-	b.start.Note("until `millrace import` has loaded the sessions, start the node with --set connectors.%s.paused=true; otherwise they miss the messages that the remote broker has queued", name)
 	if host, err := os.Hostname(); id == nil && err == nil {
 		c.Set(b.start, key, strconv.Quote(host+"."+b.start.Value))
 		b.start.Note("client_id is Mosquitto's default on this machine, HOSTNAME.NAME; correct it if Mosquitto ran under another hostname")

@@ -126,7 +126,7 @@ topic x in 1 there/ ""
 	if len(listens.Out) != 0 || !slices.Equal(listens.In, []string{"x -> there/x"}) {
 		t.Errorf("%+v in\n%s", listens, r.YAML())
 	}
-	if notes := strings.Join(r.Notes, "\n"); len(r.Notes) != 12 || !strings.Contains(notes, "must support MQTT 5.0") || strings.Contains(notes+r.YAML(), "secret") {
+	if notes := strings.Join(r.Notes, "\n"); len(r.Notes) != 13 || !strings.Contains(notes, "must support MQTT 5.0") || strings.Contains(notes+r.YAML(), "secret") {
 		t.Errorf("%d notes:\n%s", len(r.Notes), notes)
 	}
 }

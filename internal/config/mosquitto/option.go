@@ -71,7 +71,7 @@ var specs = map[string]optionSpec{
 	"max_packet_size":              {scope: globalScope},
 	"max_queued_bytes":             {scope: globalScope},
 	"max_queued_messages":          {scope: globalScope},
-	"memory_limit":                 {scope: globalScope},
+	"memory_limit":                 {scope: globalScope, same: []string{"0"}, note: "not imported, because node.memory_limit covers the whole process and needs a much larger value; see docs/operations/sizing.md"},
 	"message_size_limit":           {scope: globalScope},
 	"persistence":                  {scope: globalScope},
 	"persistence_location":         {scope: globalScope, text: true},
@@ -231,7 +231,6 @@ func (c *converter) translateGlobal() {
 		{"max_queued_messages", "limits.max_queued_messages", "", "100000000"},
 		{"max_queued_bytes", "limits.max_queued_bytes", "", "0"},
 		{"max_keepalive", "limits.max_keep_alive", "s", "0s"},
-		{"memory_limit", "node.memory_limit", "", "0"},
 	} {
 		o := c.global.find(n.name)
 		switch value := o.TakeInt(0); {

@@ -169,6 +169,10 @@ func (c *ClusterSync) selectFile(p *syncedFile) error {
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
+		// An unknown file at the fallback path is a leftover, as from a restore, and not an edit.
+		if _, known := c.seen[path]; !known && err == nil && paths[0] != "" && path != paths[0] {
+			c.seen[path] = string(text)
+		}
 		one := *p
 		one.path, one.text, one.exists = path, string(text), err == nil
 		if edited := c.edited(&one); edited || p.path == "" && (d.Version == 0 || formatOf(path) == d.Form) {
@@ -309,6 +313,10 @@ func (c *ClusterSync) UpdateFiles(cfg *config.Config) error {
 			c.files[p.name] = spare
 		}
 		switch {
+		case p.exists && p.text == text && formatOf(p.path) == c.documents[p.name].Form && c.documents[p.name].Version > 0:
+			// Another node has replicated the same edit, so it must not be merged again later.
+			c.seen[p.path] = text
+			continue
 		case c.edited(p), p.path == "":
 			continue
 		case p.path == quotasDocument:

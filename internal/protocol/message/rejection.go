@@ -8,18 +8,19 @@ import "github.com/millrace-mq/millrace/mqtt"
 // to recognize that the rejection is permanent. The strings must not change, because the connectors
 // of other Millrace versions check them too.
 const (
-	TooLargeForQueue = "the message is larger than the queue's max_message_size"
-	TooLargeToStore  = "the message is larger than can be stored"
+	TooLargeForQueue  = "the message is larger than the queue's max_message_size"
+	TooLargeToStore   = "the message is larger than can be stored"
+	TooManyProperties = "the message has too many user properties"
 )
 
-// RefusedForTenant is the reason string for a message from a local route that exceeds a limit of
+// RefusedForTenant is the reason string for a message from a connector that exceeds a limit of
 // its tenant. A route can serve many tenants, so it must not wait for one of them.
 const RefusedForTenant = "a queue of the tenant is full, or the tenant has too many retained messages"
 
 // IsFinalReason reports whether a connector gives up on a message after Quota exceeded (0x97) with
 // the given reason string.
 func IsFinalReason(reason string) bool {
-	return reason == TooLargeForQueue || reason == TooLargeToStore || reason == RefusedForTenant
+	return reason == TooLargeForQueue || reason == TooLargeToStore || reason == RefusedForTenant || reason == TooManyProperties
 }
 
 // IsRejectedFinally reports whether ack is a Millrace broker's rejection with a final reason.

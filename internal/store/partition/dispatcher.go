@@ -117,8 +117,8 @@ const (
 	pumpBudget = 4096
 	readAhead  = 8192
 
-	// maxWaiting is the maximum number of messages per group that wait for a backoff or a delivery
-	// delay. At the limit, deliveries to the group pause until one of them is due.
+	// maxWaiting is the maximum number of messages that wait for a backoff or a delivery delay.
+	// Each group has an equal share, at which its deliveries pause until one of them is due.
 	maxWaiting = 1 << 20
 )
 

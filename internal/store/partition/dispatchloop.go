@@ -50,7 +50,8 @@ func (d *Dispatcher) deliver(c *groupDispatchState, now int64, budget *int) erro
 			return err
 		}
 	}
-	for len(c.open) > 0 && *budget > 0 && d.leases.used < MaxLeases && len(c.waiting) < maxWaiting &&
+	waitingLimit := maxWaiting / max(1, len(d.m.groups))
+	for len(c.open) > 0 && *budget > 0 && d.leases.used < MaxLeases && len(c.waiting) < waitingLimit &&
 		(c.keys == nil || c.keys.parked.used < d.ahead) {
 		it, fresh, ok := c.peekNext(d.m.end)
 		if !ok {
