@@ -457,8 +457,8 @@ func parseGroupsClaim(claim any) (names []string, super bool) {
 }
 
 // claimAttributes returns the string claims as client attributes, and the names of the claims that
-// are empty or not strings. It omits those that describe the token itself. As in EMQX, the fields of
-// the claim client_attrs are attributes too, and take priority.
+// are empty or not strings. It omits those that describe the token itself. As in EMQX, the fields
+// of the claim client_attrs are attributes too, and take priority.
 func claimAttributes(claims map[string]any) (all map[string]string, blank []string) {
 	if nested, ok := claims["client_attrs"].(map[string]any); ok {
 		claims = maps.Clone(claims)
