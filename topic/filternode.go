@@ -56,11 +56,12 @@ type Group[S any] struct {
 	Name    string // the <group> in $share/<group>/<filter>
 	Filter  string // without the prefix $share/<group>/
 	Members Set[S]
-	// State and Last are reserved for the caller's load balancing, typically a round-robin counter
-	// and the member selected last. The router never accesses them, so Last may point to a member
-	// that has unsubscribed.
-	State atomic.Uint64
-	Last  atomic.Pointer[S]
+	// The remaining fields are reserved for the caller's load balancing, typically a round-robin
+	// counter, the member selected last, and the number of connected members. The router never
+	// accesses them, so Last may point to a member that has unsubscribed.
+	State  atomic.Uint64
+	Last   atomic.Pointer[S]
+	Online atomic.Int32
 }
 
 // sharedGroups holds the shared subscription groups of one filter. They are stored in a set, which

@@ -109,6 +109,9 @@ func (u *userOptions) locate(ctx context.Context) error {
 		if errors.Is(err, errAdminCAWithoutTLS) || err != nil && chosen == "" && (u.c.Flags().Changed("admin") || isRefused || errors.Is(err, context.DeadlineExceeded)) {
 			return err
 		}
+		if isRefused && u.path == "" {
+			return fmt.Errorf("%w; to edit the file without the running node, pass --file %s", err, chosen)
+		}
 		if usesTLS && err != nil && !errors.Is(err, syscall.ECONNREFUSED) && u.path == "" {
 			return err
 		}

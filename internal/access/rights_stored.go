@@ -2,23 +2,106 @@ package access
 
 import (
 	"encoding/json"
+	"strings"
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/internal/access/rules"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 )
 
-// Encode returns the properties of the client that ACL rules depend on, for Rules.Restore.
+// Encode returns the properties of the client that ACL rules depend on, for RestoreRights.
 func (r *Rights) Encode() string {
-	c := r.client
-	encoded, err := json.Marshal(&retainedAuthor{
+	return newStoredClient(r.client).encode()
+}
+
+// storedClient is the encoded form of a session's rights.
+type storedClient struct {
+	HasSources bool `json:"sources,omitempty"` // the first field; see sourcesPrefix
+	retainedAuthor
+	Rows json.RawMessage `json:"rows,omitempty"` // see aclResult
+}
+
+// sourcesPrefix begins a result of SourceRights.Encode.
+const sourcesPrefix = `{"sources":true`
+
+func newStoredClient(c *rules.Client) *storedClient {
+	return &storedClient{retainedAuthor: retainedAuthor{
 		ID: c.ID, User: c.User, Tenant: tenant.ID(c.Tenant), Groups: c.Groups, Names: c.Names,
 		Address: c.Address, Listener: c.Listener, Attributes: c.Attributes, Rules: c.Rules,
-	})
+	}}
+}
+
+func (c *storedClient) encode() string {
+	encoded, err := json.Marshal(c)
 	if err != nil {
 		return "" // not reached: the struct holds only strings and numbers
 	}
 	return string(encoded)
+}
+
+// Encode is like Rights.Encode, and includes the client's rows from PostgreSQL. It returns "" if
+// the client may receive all messages of its subscriptions.
+func (r *SourceRights) Encode() string {
+	if !r.answers.isRestricted.Load() {
+		return ""
+	}
+	stored := newStoredClient(r.identity.RulesClient())
+	stored.HasSources = true
+	r.answers.mu.Lock()
+	defer r.answers.mu.Unlock()
+	if rows := r.answers.rows; rows != nil {
+		stored.Rows = rows.value.(*aclResult).encoded
+	}
+	return stored.encode()
+}
+
+// RestoreRights returns the rights for a result of Rights.Encode or SourceRights.Encode. It returns
+// nil if they are unknown until the next login.
+func (aut *Authenticator) RestoreRights(encoded string, node *Rules) *StoredRights {
+	settings := aut.current.Load()
+	s := &StoredRights{rules: node, encoded: encoded}
+	if settings.sources == nil {
+		return s
+	}
+	var stored storedClient
+	if !strings.HasPrefix(encoded, sourcesPrefix) || json.Unmarshal([]byte(encoded), &stored) != nil {
+		return nil
+	}
+	s.sources = newSourceRights(settings, stored.rulesClient(), node)
+	var rows []aclRow
+	if json.Unmarshal(stored.Rows, &rows) != nil {
+		return s
+	}
+	if list, err := parseRows(rows, stored.User); err == nil {
+		s.sources.answers.rowRules = rules.New(list, nil).ForRows(s.sources.client)
+	}
+	return s
+}
+
+// receiveFromSources is like SourceRights.Receive, but returns true once a source has no answer.
+func (s *StoredRights) receiveFromSources(name []byte) bool {
+	r := s.sources
+	for _, from := range r.settings.sources {
+		list := r.localRules(from)
+		switch {
+		case from == fromHTTP, from == fromPostgreSQL && r.answers.rowRules == nil:
+			return true
+		case from == fromPostgreSQL:
+			list = r.answers.rowRules
+		case from == fromRules:
+			list = nil
+			if current := s.rights().currentRules(); current != nil {
+				list = current.ClientRules
+			}
+		}
+		if list == nil {
+			continue
+		}
+		if v := list.Receive(name); v.Rule != nil {
+			return v.Allowed
+		}
+	}
+	return r.settings.allowsUnmatched(string(name))
 }
 
 // StoredRights decides what an offline session from disk receives, under the current ACL rules. It
@@ -27,14 +110,10 @@ type StoredRights struct {
 	rules   *Rules
 	encoded string
 	decoded atomic.Pointer[Rights]
+	sources *SourceRights // nil unless the node has external sources
 }
 
-// Restore returns the rights for a result of Rights.Encode.
-func (r *Rules) Restore(encoded string) *StoredRights {
-	return &StoredRights{rules: r, encoded: encoded}
-}
-
-// Encode returns the argument of Rules.Restore.
+// Encode returns the argument of Authenticator.RestoreRights.
 func (s *StoredRights) Encode() string { return s.encoded }
 
 // Compact frees the memory of the decoded rights, until the next check.
@@ -62,25 +141,30 @@ func (*StoredRights) Consume(string, string) error { return nil }
 
 // Subscribe is like Rights.Subscribe.
 func (s *StoredRights) Subscribe(filter string, qos byte) (whole bool, err error) {
-	return s.rights().Subscribe(filter, qos)
+	return s.SubscribeShared("", filter, qos)
 }
 
 // SubscribeShared is like Rights.SubscribeShared.
 func (s *StoredRights) SubscribeShared(group, filter string, qos byte) (whole bool, err error) {
+	if s.sources != nil {
+		return false, nil
+	}
 	return s.rights().SubscribeShared(group, filter, qos)
 }
 
 // Receive is like Rights.Receive.
-func (s *StoredRights) Receive(topic []byte) bool { return s.rights().Receive(topic) }
+func (s *StoredRights) Receive(topic []byte) bool {
+	if s.sources != nil {
+		return s.receiveFromSources(topic)
+	}
+	return s.rights().Receive(topic)
+}
 
 // Rewind is like Rights.Rewind.
 func (s *StoredRights) Rewind(filter string) error { return s.rights().Rewind(filter) }
 
 // ReceivePast is like Rights.ReceivePast.
 func (s *StoredRights) ReceivePast(topic []byte) bool { return s.rights().ReceivePast(topic) }
-
-// HasExternalSources reports whether an HTTP service or a database takes part in authorization.
-func (aut *Authenticator) HasExternalSources() bool { return aut.current.Load().sources != nil }
 
 // ImportedRights returns the encoded rights of a session of which only the client ID and the
 // username are known. It returns "" unless those two determine the rights.

@@ -214,15 +214,15 @@ func (e *evaluation) rulesFromDatabase() *rules.ClientRules {
 	}
 	v := &templateValues{ClientIdentity: e.identity}
 	a = e.obtain(d.remote, d.keyOf('a', d.acl.parameters, v), func(ctx context.Context) (any, int, error) {
-		set, count, err := d.readRules(ctx, *v)
-		return set, 1 + count, err
+		result, count, err := d.readRules(ctx, *v)
+		return result, 1 + count, err
 	})
 	if a == nil {
 		return nil
 	}
 	own.mu.Lock()
 	defer own.mu.Unlock()
-	own.rows, own.rowRules = a, a.value.(*rules.Set).ForRows(e.client)
+	own.rows, own.rowRules = a, a.value.(*aclResult).set.ForRows(e.client)
 	return own.rowRules
 }
 

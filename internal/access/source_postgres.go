@@ -3,6 +3,7 @@ package access
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -200,9 +201,25 @@ func readRows(result *pgconn.ResultReader) (rows []sqlRow, err error) {
 	return rows, err
 }
 
+// aclRow is a row of acl_query.
+type aclRow struct {
+	Columns sqlRow          `json:"columns"` // nil if the query cannot use the client's values
+	Actions rules.Operation `json:"actions"` // see rules.ParseRow
+	Number  int             `json:"-"`       // starts at 1
+}
+
+// aclResult is the value of an answer from acl_query.
+type aclResult struct {
+	set     *rules.Set
+	encoded json.RawMessage // the rows, or nil if they exceed maxStoredRowBytes
+}
+
+// maxStoredRowBytes limits the rows that are stored with a session; see SourceRights.Encode.
+const maxStoredRowBytes = 8 << 10
+
 // readRules returns a client's ACL rules and their number.
-func (d *database) readRules(ctx context.Context, v templateValues) (*rules.Set, int, error) {
-	var list []*rules.Rule
+func (d *database) readRules(ctx context.Context, v templateValues) (*aclResult, int, error) {
+	all := []aclRow{}
 	for _, kind := range []struct {
 		acc    int
 		action rules.Operation
@@ -215,18 +232,37 @@ func (d *database) readRules(ctx context.Context, v templateValues) (*rules.Set,
 		if err != nil && err != errUnusableValue {
 			return nil, 0, err
 		} else if err != nil {
-			list = append(list, &rules.Rule{Actions: kind.action, Place: "access.postgresql.acl_query, which cannot use this client's values,"})
+			all = append(all, aclRow{Actions: kind.action})
 		}
 		for i, row := range rows {
-			more, err := rules.ParseRow(row, kind.action, fmt.Sprintf("row %d of access.postgresql.acl_query", i+1))
-			list = append(list, more...)
-			if err != nil {
-				return nil, 0, userDataFault(fmt.Errorf("acl_query: row %d for user %q: %w", i+1, v.User, err))
-			}
+			all = append(all, aclRow{Columns: row, Actions: kind.action, Number: i + 1})
 		}
 		if !usesAcc(d.acl.parameters) {
 			break
 		}
 	}
-	return rules.New(list, nil), len(list), nil
+	list, err := parseRows(all, v.User)
+	if err != nil {
+		return nil, 0, userDataFault(err)
+	}
+	result := &aclResult{set: rules.New(list, nil)}
+	if encoded, err := json.Marshal(all); err == nil && len(encoded) <= maxStoredRowBytes {
+		result.encoded = encoded
+	}
+	return result, len(list), nil
+}
+
+func parseRows(rows []aclRow, user string) (list []*rules.Rule, err error) {
+	for _, row := range rows {
+		if row.Columns == nil {
+			list = append(list, &rules.Rule{Actions: row.Actions, Place: "access.postgresql.acl_query, which cannot use this client's values,"})
+			continue
+		}
+		more, err := rules.ParseRow(row.Columns, row.Actions, fmt.Sprintf("row %d of access.postgresql.acl_query", row.Number))
+		if err != nil {
+			return nil, fmt.Errorf("acl_query: row %d for user %q: %w", row.Number, user, err)
+		}
+		list = append(list, more...)
+	}
+	return list, nil
 }

@@ -106,6 +106,8 @@ type clientAnswers struct {
 	lasting     map[Operation]*answer // from the HTTP service, for subscriptions and the will
 	publish     *answer
 	publishedTo Operation
+	// isRestricted is set once a subscription may not receive all of its messages.
+	isRestricted atomic.Bool
 }
 
 // SourceRights returns the rights of a reviewed client, or nil if no external source applies to it.
@@ -114,11 +116,18 @@ func (aut *Authenticator) SourceRights(p *ClientIdentity, node *Rules) *SourceRi
 	if w.sources == nil || p.Superuser || p.IsExempt() {
 		return nil
 	}
-	r := &SourceRights{settings: w, identity: p, client: p.RulesClient(), answers: new(clientAnswers)}
-	r.client.Rules = nil
-	if len(p.Rules) > 0 {
-		r.login = emptyRules.For(p.RulesClient())
+	r := newSourceRights(w, p.RulesClient(), node)
+	r.identity = p
+	return r
+}
+
+// newSourceRights returns rights without an identity. It takes ownership of client.
+func newSourceRights(w *loginMethods, client *rules.Client, node *Rules) *SourceRights {
+	r := &SourceRights{settings: w, client: client, answers: new(clientAnswers)}
+	if len(client.Rules) > 0 {
+		r.login = emptyRules.For(new(*client))
 	}
+	client.Rules = nil
 	if set := node.current.Load(); set != nil {
 		r.node, r.lenient = set.For(r.client), set.Lenient()
 	}
@@ -235,6 +244,9 @@ func (r *SourceRights) Subscribe(filter string, qos byte) (whole bool, err error
 // SubscribeShared implements broker.SharedRights.
 func (r *SourceRights) SubscribeShared(group, filter string, qos byte) (whole bool, err error) {
 	e := r.evaluate(Operation{Kind: opSubscribe, Topic: filter, QoS: qos, group: group}, asPrepared)
+	if e.denial == nil && e.restricted {
+		r.answers.isRestricted.Store(true)
+	}
 	return e.denial == nil && !e.restricted, e.denial
 }
 

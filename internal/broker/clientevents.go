@@ -256,8 +256,14 @@ func (ev *Events) announceDisconnect(w *Worker, c *Connection, client *Client, w
 	ev.publishClientEvent(w, client, "disconnected", describe)
 }
 
-// announceFilter publishes the event for an added or removed subscription. qos is the granted QoS,
-// or negative for a removal.
+// wantsFilterEvents reports whether the client's subscriptions cause events.
+func (ev *Events) wantsFilterEvents(w *Worker, c *Client) bool {
+	t, id := tenant.Split(c.id())
+	return ev.wantedEventTopic(w, "", "clients", c.id(), "subscribed") != nil || t != "" && ev.wantedEventTopic(w, t, "clients", id, "subscribed") != nil
+}
+
+// announceFilter publishes the event for an added or removed subscription, which counts against the
+// client's rate limits. qos is the granted QoS, or negative for a removal.
 func (ev *Events) announceFilter(w *Worker, c *Connection, filter []byte, qos int) {
 	client, what := c.client, "subscribed"
 	if qos < 0 {
@@ -267,6 +273,7 @@ func (ev *Events) announceFilter(w *Worker, c *Connection, filter []byte, qos in
 		return
 	}
 	ev.publishClientEvent(w, client, what, func() *event {
+		_ = c.chargePublish(w, 1, len(filter)) // only QoS 0 is rejected
 		client.mu.Lock()
 		number := ev.eventNumber(w, client)
 		client.mu.Unlock()

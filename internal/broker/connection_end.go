@@ -59,7 +59,7 @@ func (c *Connection) detachClient(w *Worker, interrupted bool) {
 	w.b.Events.reportConnection(w, c, client, ConnectionEvent{Cause: c.end})
 	if client.hasFlag(dead) { // the session has moved to another node
 		client.sess.Close(now, c.end) // so that late deliveries see the session as offline
-		client.setFlag(online, false)
+		client.setOnline(w.b, false)
 		client.mu.Unlock()
 		w.countConnected(client, -1)
 		w.Count(Disconnects+Counter(c.end), 1)
@@ -69,7 +69,7 @@ func (c *Connection) detachClient(w *Worker, interrupted bool) {
 	if owed := client.readRare().replay; owed != nil {
 		owed.posted = false // a pending resumeRetainedReplay task will do nothing
 	}
-	client.setFlag(online, false)
+	client.setOnline(w.b, false)
 	w.endSpans(client)
 	w.recordConnection(history.Disconnected, client)
 	end, guarded := c.closeSession(w, client, interrupted)

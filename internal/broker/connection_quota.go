@@ -38,10 +38,10 @@ func (c *Connection) releaseQuota(now int64) {
 	}
 }
 
-// errRateDebt means that a PUBLISH must be read again after a pause.
+// errRateDebt means that a packet must be read again after a pause.
 var errRateDebt = errors.New("broker: waiting for the rate limit")
 
-// awaitsRateDebt pauses before a connection's first PUBLISH if its accounts are over their rates,
+// awaitsRateDebt pauses before a connection's first message if its accounts are over their rates,
 // and reports whether it did. A client could otherwise avoid each pause by reconnecting.
 func (c *Connection) awaitsRateDebt(w *Worker) bool {
 	if c.rare == nil || c.rare.quota == nil {

@@ -94,8 +94,12 @@ func (d *durableSession) head() session.Snapshot {
 	return head
 }
 
-// clearDurable undoes makeDurable.
-func (c *Client) clearDurable() {
+// shardAddressGrace is how long, in milliseconds, peers may still address a session by its shard
+// after it has stopped being durable. A peer that lags further is declared dead.
+const shardAddressGrace = 10_000
+
+// clearDurable undoes makeDurable. now is the awake time.
+func (c *Client) clearDurable(now int64) {
 	b := c.durable.b
 	c.durable = nil
 	c.sess.SetJournal(nil, nil)
@@ -105,6 +109,7 @@ func (c *Client) clearDurable() {
 	}
 	// The session is no longer durable, so announce its subscriptions to peers as belonging to this
 	// node instead of the shard.
+	c.ensureRare().addressedByShardUntil = now + shardAddressGrace
 	for s := range c.sess.All() {
 		if was := s.Shard; leaseSourceOf(s) == nil {
 			b.announceSubscription(s)

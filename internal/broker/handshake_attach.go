@@ -148,7 +148,7 @@ func (h *handshake) deferConnect(w *Worker, client *Client, staysDurable bool) b
 		d.gen = d.shard.DeleteSession(sessionstore.CommitWaiters{First: d}, d.sid, numbers)
 		d.deleted = true
 	case d.isCommitted():
-		client.clearDurable()
+		client.clearDurable(w.turn.Awake())
 		return false
 	}
 	h.wait(stepAttach)
@@ -291,7 +291,7 @@ func (h *handshake) completeAttach(w *Worker, client *Client, owned *sessionstor
 		client.connNumber = w.peers.Connected(client.id(), client.user(), will)
 		w.b.Wills.forgetHeldWill(client.id(), client.user(), client.connNumber)
 	}
-	client.setFlag(online, true)
+	client.setOnline(w.b, true)
 	w.recordConnection(history.Resumed, client)
 	w.b.Events.reportConnection(w, c, client, ConnectionEvent{Connected: true, Resumed: resumed})
 	number := w.b.Events.eventNumber(w, client)

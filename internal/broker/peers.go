@@ -22,6 +22,8 @@ type Peers interface {
 	// other session, it is sessionstore.Shards, a special value that stands for this node.
 	// Subscribed is called with the client's mutex held.
 	Subscribed(owner int, filter string, delta int)
+	// CountOnlineMember is like Subscribed for the connected members of a shared subscription.
+	CountOnlineMember(filter string, delta int)
 	// Opening announces that this node is about to serve the given shards. The broker then calls
 	// Opened and AddStoredFilters for each, in either order.
 	Opening(shards []int)
@@ -139,6 +141,9 @@ type WorkerPeers interface {
 	// mask of the session shards that this node began serving after the message was matched against
 	// the subscriptions. The caller must deliver to those shards locally.
 	Forward(p *Publication, groups []*SharedGroup) (nodes int, localGroups []*SharedGroup, gainedShards uint64)
+	// HasOnlineMember reports whether a member of the group, whose filter must match the topic
+	// name, is connected to a peer.
+	HasOnlineMember(name []byte, with SharedGroupKey) bool
 	// ForwardToMember handles a QoS 1 or 2 message for a shared subscription group that currently
 	// has no local member. The message goes to a member on another node, or to a member that later
 	// appears on this node.

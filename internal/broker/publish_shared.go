@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"hash/maphash"
 	"math/rand/v2"
+	"slices"
 
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
@@ -165,7 +166,38 @@ func leastLoaded(g *SharedGroup, accept func(*subscription) bool) *subscription 
 // session.RareSubOptions.Source.
 type sharedSubscriptionSource struct {
 	group, filter, whole string
-	left                 bool // whether the subscription has been removed; guarded by Client.mu
+	// The remaining fields are guarded by Client.mu.
+	members  *SharedGroup // nil until the subscription is in the router
+	left     bool         // whether the subscription has been removed
+	isOnline bool         // whether members.Online and the peers count it
+}
+
+// setOnline tells the group and the peers whether this member is connected. The caller must hold
+// the client's mutex.
+func (from *sharedSubscriptionSource) setOnline(b *Broker, isOnline bool) {
+	if b.peers == nil || from.members == nil || isOnline == from.isOnline {
+		return
+	}
+	from.isOnline = isOnline
+	delta := -1
+	if isOnline {
+		delta = 1
+	}
+	from.members.Online.Add(int32(delta))
+	b.peers.CountOnlineMember(from.whole, delta)
+}
+
+// setOnline records whether the client has a connection. The caller must hold c.mu.
+func (c *Client) setOnline(b *Broker, isOnline bool) {
+	c.setFlag(online, isOnline)
+	if b.peers == nil {
+		return
+	}
+	for s := range c.sess.All() {
+		if from, ok := sharedSource(s); ok && !from.left {
+			from.setOnline(b, isOnline)
+		}
+	}
 }
 
 // reassignReturned reassigns the messages that a departing client's session has returned. Shared
@@ -199,6 +231,8 @@ func (p *Publication) reassignToGroup(source *sharedSubscriptionSource) {
 	defer p.end()
 	with := SharedGroupKey{source.group, source.filter}
 	switch {
+	case p.w.peers != nil && p.m.QoS > 0 && !p.hasOnlineMember(with) && p.w.peers.HasOnlineMember(p.m.Topic, with):
+		p.w.peers.ForwardToMember(p, with)
 	case p.deliverToGroup(with) == MemberFound:
 		p.w.Count(SharedMoved, 1)
 	case p.w.peers != nil:
@@ -209,6 +243,12 @@ func (p *Publication) reassignToGroup(source *sharedSubscriptionSource) {
 			p.w.ReportDrop(drop.Event{Reason: drop.NoGroupMember, To: drop.SharedGroup(source.group), Message: p.m})
 		}
 	}
+}
+
+// hasOnlineMember reports whether a member of the group is connected to this node of a cluster.
+func (p *Publication) hasOnlineMember(with SharedGroupKey) bool {
+	p.match()
+	return slices.ContainsFunc(p.matches.Groups, func(g *SharedGroup) bool { return KeyOf(g) == with && g.Online.Load() > 0 })
 }
 
 // SharedMemberLookup is the result of delivering a message to a local member of a shared

@@ -109,6 +109,7 @@ type downPeers struct {
 	hasOwner atomic.Bool
 }
 
+func (*downPeers) CountOnlineMember(string, int)          {}
 func (*downPeers) Subscribed(int, string, int)            {}
 func (*downPeers) Opening([]int)                          {}
 func (*downPeers) Leaving(int)                            {}
@@ -187,6 +188,7 @@ type nobody struct{}
 func (nobody) Forward(_ *Publication, groups []*SharedGroup) (int, []*SharedGroup, uint64) {
 	return 0, groups, 0
 }
+func (nobody) HasOnlineMember([]byte, SharedGroupKey) bool       { return false }
 func (nobody) ForwardToMember(*Publication, SharedGroupKey)      {}
 func (nobody) Connected(string, string, *message.Message) uint64 { return 1 }
 func (nobody) Claim(string, string, bool, func(bool)) bool       { return false }

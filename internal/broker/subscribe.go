@@ -17,6 +17,13 @@ func (c *Connection) onSubscribe(w *Worker, h mqtt.Header, body []byte) error {
 	if err := c.checkFilterCount(body, 1); err != nil {
 		return err
 	}
+	var announced map[string]bool // nil unless the client's events are rate limited
+	if c.rare != nil && c.rare.quota != nil && w.b.Events.wantsFilterEvents(w, c.client) {
+		if c.awaitsRateDebt(w) {
+			return errRateDebt
+		}
+		announced = map[string]bool{}
+	}
 	p := &w.subscribe
 	if err := p.Decode(c.version, h.Flags, body); err != nil {
 		return err
@@ -51,7 +58,7 @@ func (c *Connection) onSubscribe(w *Worker, h mqtt.Header, body []byte) error {
 			return err
 		}
 		if !code.IsError() {
-			w.b.Events.announceFilter(w, c, p.Subscriptions[i].Filter, int(code))
+			c.announceOnce(w, p.Subscriptions[i].Filter, code, announced)
 		} else if code == mqtt.NotAuthorized && c.disconnectsOnDenial() {
 			return errDenied
 		} else {
@@ -65,6 +72,18 @@ func (c *Connection) onSubscribe(w *Worker, h mqtt.Header, body []byte) error {
 	}
 	c.answerAfterBoundaries(w, ack, (*Connection).subackAfterPropagation, (*Connection).pump)
 	return nil
+}
+
+// announceOnce publishes the event for a subscription, unless its filter is in announced, which may
+// be nil. A packet that repeats a filter could otherwise cause far more events than the rate limit.
+func (c *Connection) announceOnce(w *Worker, filter []byte, granted mqtt.ReasonCode, announced map[string]bool) {
+	if announced[string(filter)] {
+		return
+	}
+	if announced != nil {
+		announced[string(filter)] = true
+	}
+	w.b.Events.announceFilter(w, c, filter, int(granted))
 }
 
 // subackFailure converts a failure code for the client's protocol version.
@@ -152,9 +171,15 @@ func (c *Connection) subscribe(w *Worker, s *subscription, publishProps mqtt.Use
 		return c.RefuseFilter(w, s, errLowDisk), nil
 	}
 	w.deliverBroadcasts(client)
+	if same := client.sess.Subscription(s.Filter); same != nil && group != "" {
+		s.More = same.More // the membership continues
+	}
 	code, old, err := client.sess.Subscribe(s)
 	if err == nil && !code.IsError() {
 		client.beginSubscription(w, s, old)
+		if client.durable != nil && s.Reach == session.ReachSome && client.readRare().sources != nil {
+			client.durable.storeHead() // see access.SourceRights.Encode
+		}
 	} else if err == nil {
 		refusal := client.ExplainSubscribeRefusal(w, s, code)
 		client.mu.Unlock()
@@ -241,7 +266,8 @@ func (b *Broker) addRoute(s *subscription) {
 		return
 	}
 	if from, ok := sharedSource(s); ok {
-		b.router.SubscribeShared(from.group, from.filter, s)
+		from.members = b.router.SubscribeShared(from.group, from.filter, s)
+		from.setOnline(b, owner(s).hasFlag(online))
 	} else {
 		filter := routingFilter(s.Filter)
 		if filter != s.Filter {
@@ -290,6 +316,7 @@ func (b *Broker) removeRoute(s *subscription) {
 	found := false
 	if from, ok := sharedSource(s); ok {
 		from.left = true
+		from.setOnline(b, false)
 		found = b.router.UnsubscribeShared(from.group, from.filter, s)
 	} else {
 		found = b.router.Unsubscribe(routingFilter(s.Filter), s)

@@ -237,10 +237,7 @@ func (a defaultAccess) StillMay(author string, topic []byte, qos byte, retain bo
 
 // RestoreRights implements broker.RightsRestorer.
 func (a defaultAccess) RestoreRights(encoded string) *access.StoredRights {
-	if a.HasExternalSources() {
-		return nil
-	}
-	return a.rules.Restore(encoded)
+	return a.Authenticator.RestoreRights(encoded, a.rules)
 }
 
 // ImportedRights implements broker.RightsRestorer.

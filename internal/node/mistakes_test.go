@@ -1,12 +1,14 @@
 package node_test
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 
 	"github.com/millrace-mq/millrace"
+	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/test/wire"
 )
@@ -79,4 +81,51 @@ func TestEmptiedRulesFileIsRefused(t *testing.T) {
 			t.Errorf("the reload has taken effect, or reported no error: %v", err)
 		}
 	})
+}
+
+func TestReloadKeepsAccessThroughMistakes(t *testing.T) {
+	cfg := config(t)
+	writeRulesFile(t, cfg, "rules: [{allow: publish, topics: [a]}]")
+	cfg.Access.Users = filepath.Join(t.TempDir(), "users")
+	writeUsers := func(text string) {
+		if err := os.WriteFile(cfg.Access.Users, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	both := fmt.Sprintf("anna:%[1]s\nben:%[1]s\n", users.HashSecret([]byte("sesame")))
+	writeUsers(both)
+	withRunningNode(t, cfg, func(r *adminRig, n *millrace.Node) {
+		expectRefusal := func(reason string) {
+			t.Helper()
+			if err := n.Reload(cfg); err == nil || !strings.Contains(err.Error(), reason) {
+				t.Errorf("got the error %v, want %q", err, reason)
+			}
+			if got := loginOutcome(r, "anna", "sesame"); got != "obeys" {
+				t.Errorf("after %q: %s", reason, got)
+			}
+		}
+		writeUsers("")
+		expectRefusal("the previous users stay")
+		writeUsers(both)
+		writeRulesFile(t, cfg, "rules: [{allow: all}]\n---\nrules: [{deny: all}]")
+		expectRefusal("second YAML document")
+		cfg.Access.Rules = ""
+		expectRefusal("the setting is missing")
+	})
+}
+
+func TestMessageThatFailsAgainAfterASeekIsDeadLetteredAgain(t *testing.T) {
+	r := adminNode(t, nil)
+	r.want(201, "POST", "/api/v1/queues", `{"name":"q","settings":{"retention":"log","partitions":1}}`)
+	worker, letters := r.joinAs("worker", ""), r.joinAs("letters", "")
+	worker.Subscribe("$share/g/$queue/q", 1)
+	letters.Publish(wire.Publish{Topic: "$queue/q", Payload: "bad", QoS: 1})
+	for round := range 2 {
+		worker.Write(wire.AckCode(wire.PUBACK, worker.Expect(wire.PUBLISH).ID, 0x99))
+		if round == 0 {
+			letters.Subscribe("$queue/q.dlq", 1)
+		}
+		letters.Deliver("$queue/q.dlq", "bad")
+		r.do("POST", "/api/v1/queues/q/groups/g/seek", `{"to":"earliest"}`)
+	}
 }

@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"github.com/millrace-mq/millrace"
+	settings "github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/test/database"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
@@ -75,5 +77,32 @@ func TestDenialOfOneQoSLeavesTheOthers(t *testing.T) {
 		door.Subscribe("a/#", 1)
 		publishAll(r, "a/b")
 		door.Deliver("a/b", "x")
+	})
+}
+
+func TestRowsFromPostgreSQLProtectARestoredSession(t *testing.T) {
+	cfg := config(t)
+	cfg.Limits.MaxQueuedMessages = 2
+	cfg.Access.PostgreSQL.URL = settings.URL(database.StartPostgres(t).URL())
+	cfg.Access.PostgreSQL.ACLQuery = "SELECT 'allow' AS permission, * FROM (VALUES ('publish', '#'), ('subscribe', 'cmd/' || ${clientid})) AS t (action, topic)"
+	withRunningNode(t, cfg, func(r *adminRig, _ *millrace.Node) {
+		door := resume(r, "door")
+		door.Subscribe("cmd/#", 1)
+		door.Leave()
+	})
+	withRunningNode(t, cfg, func(r *adminRig, _ *millrace.Node) {
+		publishAll(r, "cmd/door", "cmd/gate", "cmd/gate", "cmd/gate")
+		resume(r, "door").Deliver("cmd/door", "x")
+	})
+}
+
+func TestDenialCanCoverDollarTopics(t *testing.T) {
+	cfg := config(t)
+	writeRulesFile(t, cfg, `rules: [{deny: publish, topics: [+/secret], dollar_topics: true}, {allow: all}]`)
+	withRunningNode(t, cfg, func(r *adminRig, _ *millrace.Node) {
+		door := resume(r, "door")
+		door.Subscribe("$aws/#", 1)
+		publishAll(r, "$aws/secret", "$aws/open")
+		door.Deliver("$aws/open", "x")
 	})
 }

@@ -168,7 +168,7 @@ func (n *Node) mergeSettings(cfg *config.Config) (merged *config.Config, taken, 
 	if n.config.Admin.Token != "" && merged.Admin.Token == "" {
 		return nil, nil, nil, errors.New("admin.token: the setting is missing; restore it, or restart the node to run the admin API without a token")
 	}
-	return merged, taken, restart, errors.Join(connector.CheckFiles(merged.Connectors), n.checkRulesRemain(merged))
+	return merged, taken, restart, errors.Join(connector.CheckFiles(merged.Connectors), n.checkRulesRemain(merged), n.checkUsersRemain(merged))
 }
 
 // ReloadAccessFiles rereads the files that the current access settings name: users, ACL rules, keys
@@ -183,7 +183,7 @@ func (n *Node) ReloadAccessFiles() error {
 // reloadCurrentAccess implements ReloadAccessFiles. The caller must hold n.reload.
 func (n *Node) reloadCurrentAccess() error {
 	var unreplicated error
-	err := n.checkRulesRemain(n.config)
+	err := errors.Join(n.checkRulesRemain(n.config), n.checkUsersRemain(n.config))
 	if err == nil {
 		unreplicated, err = n.reloadAccess(n.config)
 	}
@@ -194,9 +194,9 @@ func (n *Node) reloadCurrentAccess() error {
 	return err
 }
 
-// checkRulesRemain returns an error if the ACL file in the data directory was loaded and has since
-// disappeared, because a node without rules allows everything. On a standalone node, an emptied
-// file is an error too. The caller must hold n.reload.
+// checkRulesRemain returns an error if ACL rules are in effect and next has none, because a node
+// without rules allows everything. On a standalone node, an emptied file is an error too. The
+// caller must hold n.reload.
 func (n *Node) checkRulesRemain(next *config.Config) error {
 	if n.access.rules.For(new(access.ClientIdentity)) == nil {
 		return nil
@@ -205,13 +205,24 @@ func (n *Node) checkRulesRemain(next *config.Config) error {
 	if text, err := os.ReadFile(path); err == nil && n.accessSync == nil && len(text) == 0 && !n.access.rules.IsEmpty() {
 		return fmt.Errorf("access.rules: %s is empty, so the previous rules stay in effect. To deny everything, leave a comment line in the file", path)
 	}
-	if n.config.Access.Rules != "" {
-		return nil
-	}
 	if set, err := readRules(next, n.hasDataDir, n.accessSync); set != nil || err != nil {
 		return nil // reloadAccess reports the error
 	}
+	if n.config.Access.Rules != "" {
+		return errors.New("access.rules: the setting is missing or empty; restore it, or restart the node to run without ACL rules")
+	}
 	return fmt.Errorf("access.rules: the rules file in %s is missing; restore it, or restart the node to run without ACL rules", next.Node.DataDir)
+}
+
+// checkUsersRemain returns an error if the password file of a standalone node has lost several
+// users at once, and is now empty. A failed deployment does that. The caller must hold n.reload.
+func (n *Node) checkUsersRemain(next *config.Config) error {
+	path := accessfiles.Users(next, n.hasDataDir)
+	info, err := os.Stat(path)
+	if err != nil || !info.Mode().IsRegular() || info.Size() > 0 || n.accessSync != nil || n.access.CopyUsers().Len() < 2 {
+		return nil
+	}
+	return fmt.Errorf("access.users: %s is empty, so the previous users stay in effect. To remove all users, leave a comment line in the file", path)
 }
 
 // declareTimeout is how long a reload waits for connector queues to be created or updated.

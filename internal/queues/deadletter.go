@@ -3,6 +3,7 @@ package queues
 import (
 	"context"
 	"errors"
+	"fmt"
 	"strconv"
 	"strings"
 	"unicode"
@@ -95,13 +96,8 @@ func newDeadLetter(p *Partition, l *partition.DeadLetter) *deadLetter {
 	m.Payload = append([]byte(nil), m.Payload...)
 	m.Expires, m.NotBefore = 0, 0
 	// The deduplication ID ensures that retries store the dead letter only once.
-	id := strconv.AppendUint(nil, p.queue.ID, 10) // offsets start again in a recreated queue
-	id = append(id, 0)
-	id = strconv.AppendInt(id, int64(p.Number), 10)
-	id = append(id, 0)
-	id = strconv.AppendUint(id, l.Offset, 10)
-	id = append(append(id, 0), l.Group...)
-	m.Dedup = partition.DedupOf(id)
+	// Offsets start again in a recreated queue, and a repair can give one to a later message.
+	m.Dedup = partition.DedupOf(fmt.Appendln(nil, p.queue.ID, p.Number, l.Offset, l.Time, l.GroupID))
 	about := []any{"queue", p.queue.Name, "partition", p.Number, "offset", l.Offset, "group", l.Group, "reason", reason}
 	return &deadLetter{p: p, token: l.Token, message: m, logFields: about}
 }
@@ -109,7 +105,10 @@ func newDeadLetter(p *Partition, l *partition.DeadLetter) *deadLetter {
 // DeadLetterAcknowledged stores a copy of a message from PeekAcknowledged in the dead-letter queue,
 // and waits until it is committed. detail says why the group has rejected the message after all.
 func (p *Partition) DeadLetterAcknowledged(ctx context.Context, group string, k *StoredMessage, detail string) error {
-	l := newDeadLetter(p, &partition.DeadLetter{Group: group, Offset: k.Offset, Time: k.Time, Reason: partition.Rejected, Detail: detail, Message: k.Message})
+	p.mu.Lock()
+	info, _ := p.mu.machine.Group(group)
+	p.mu.Unlock()
+	l := newDeadLetter(p, &partition.DeadLetter{Group: group, GroupID: info.ID, Offset: k.Offset, Time: k.Time, Reason: partition.Rejected, Detail: detail, Message: k.Message})
 	result := make(chan error, 1)
 	store := func(q *Queue, err error) {
 		if err != nil {

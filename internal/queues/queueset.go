@@ -652,6 +652,7 @@ func checkName(name string) error {
 func (qs *Set) create(name string, s catalog.QueueSettings, by AutoCreator, found bool, done func(*Queue, error)) {
 	c := catalog.Change{Create: &catalog.CreateQueue{
 		Name: name, Settings: s, Creator: by.Name, MaxPerCreator: by.Max, MaxQueues: qs.catalogLimit(name, qs.o.MaxQueues), MaxPartitions: qs.catalogLimit(name, qs.o.MaxPartitions),
+		Unreachable: qs.o.Replicas.UnreachableNodes(),
 	}}
 	qs.o.Replicas.Propose(&c, func(id, _ uint64, err error) {
 		if err != nil && !(found && errors.Is(err, catalog.ErrExists)) {

@@ -88,3 +88,75 @@ func TestQueueChangesOverSlowLinks(t *testing.T) {
 		t.Errorf("one change has undone the other: %+v, %v", queue, err)
 	}
 }
+
+func TestNodesMustAgreeOnDurableSessions(t *testing.T) {
+	tier.SkipInGate(t, "restarts a real node")
+	c := start(t, 3)
+	c.kill(2)
+	odd := c.list[2]
+	odd.Set("sessions.durable=false")
+	odd.Launch()
+	for end := time.Now().Add(30 * time.Second); !strings.Contains(odd.Log(), "different values for sessions.durable"); time.Sleep(50 * time.Millisecond) {
+		if time.Now().After(end) {
+			t.Fatalf("the node does not report the conflict:\n%s", odd.Log())
+		}
+	}
+	odd.Kill()
+}
+
+func (no *nodes) joinPersistent(node int, id string, expiry uint32) *wire.Conn {
+	c := wire.Dial(no.t, "tcp", no.addr(node), 5, id)
+	c.Join(wire.Connect{ClientID: id, Props: []wire.Prop{wire.Num(wire.SessionExpiry, expiry)}})
+	return c
+}
+
+func TestSharedSubscriptionPrefersConnectedMembersOnAnyNode(t *testing.T) {
+	c := start(t, 3)
+	for i := range 8 { // their sessions are on all nodes
+		away := c.joinPersistent(i%3, fmt.Sprint("away", i), 3600)
+		away.Subscribe("$share/g/work", 1)
+		away.Subscribe("$share/g/work", 1)
+		away.Leave()
+	}
+	worker := c.joinClean(0, "worker")
+	worker.Subscribe("$share/g/work", 1)
+	for node := range 3 { // after a SUBACK, the peers know the node's members
+		c.joinClean(node, "sync").Subscribe(fmt.Sprint("sync", node), 0)
+	}
+	for node := range 3 {
+		producer := c.joinClean(node, "producer")
+		for i := range 6 {
+			producer.Publish(wire.Publish{Topic: "work", Payload: fmt.Sprint(i), QoS: 1})
+			worker.Deliver("work", fmt.Sprint(i))
+		}
+	}
+}
+
+func TestSessionThatStopsBeingPersistentMissesNothing(t *testing.T) {
+	tier.SkipInGate(t, "waits for slow links")
+	c := startWithLatency(t, 3, 50*time.Millisecond, func() []string { return nil })
+	const count = 100
+	device := c.joinPersistent(0, "device", 3600)
+	device.Subscribe("t/+", 1)
+	device.Leave()
+	var publishing sync.WaitGroup
+	for node := range 3 {
+		sensor := c.joinClean(node, fmt.Sprint("sensor", node))
+		publishing.Go(func() {
+			for i := range count {
+				sensor.Write(wire.Publish{Topic: fmt.Sprint("t/", node), Payload: fmt.Sprint(i), QoS: 1, ID: sensor.ID()}.Bytes(5))
+				time.Sleep(10 * time.Millisecond)
+			}
+		})
+	}
+	defer publishing.Wait()
+	device = c.joinPersistent(0, "device", 0)
+	next := map[string]int{}
+	for range 3 * count {
+		m := device.Message()
+		if string(m.Payload) != fmt.Sprint(next[m.Topic]) {
+			t.Fatalf("got %v, want message %d", m, next[m.Topic])
+		}
+		next[m.Topic]++
+	}
+}

@@ -1,8 +1,10 @@
 package rules
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"net/netip"
 	"slices"
@@ -18,10 +20,12 @@ import (
 // in errors. The error lists every problem with its line number.
 func ParseYAML(text []byte, name string) (*Set, error) {
 	var doc yaml.Node
-	if err := yaml.Unmarshal(text, &doc); err != nil {
+	decoder := yaml.NewDecoder(bytes.NewReader(text))
+	if err := decoder.Decode(&doc); err != nil && err != io.EOF {
 		return nil, fmt.Errorf("%s: %w", name, err)
 	}
 	p := &yamlParser{name: name}
+	p.refuseFurtherDocuments(decoder)
 	f := ruleFile{groups: map[string][]string{}}
 	if len(doc.Content) > 0 {
 		p.mapping(doc.Content[0], "rules file", map[string]func(*yaml.Node){
@@ -66,6 +70,21 @@ type yamlParser struct {
 
 func (p *yamlParser) errorf(n *yaml.Node, format string, a ...any) {
 	p.errs = append(p.errs, fmt.Errorf("%s:%d: %s", p.name, n.Line, fmt.Sprintf(format, a...)))
+}
+
+func (p *yamlParser) refuseFurtherDocuments(decoder *yaml.Decoder) {
+	for {
+		var doc yaml.Node
+		if err := decoder.Decode(&doc); err == io.EOF {
+			return
+		} else if err != nil {
+			p.errs = append(p.errs, fmt.Errorf("%s: %w", p.name, err))
+			return
+		}
+		if len(doc.Content) > 0 && doc.Content[0].Tag != "!!null" {
+			p.errorf(&doc, "the file has a second YAML document: remove the line ---, and merge the two")
+		}
+	}
 }
 
 // entries calls f for each key of a mapping, and reports duplicate keys.
@@ -144,14 +163,15 @@ func (p *yamlParser) rule(n *yaml.Node) *Rule {
 		"allow": decide(true), "deny": decide(false),
 		"users": texts(&r.Users), "groups": texts(&r.Groups), "clients": texts(&r.Clients), "certificates": texts(&r.Certificates),
 		"tenants": texts(&r.Tenants), "listeners": texts(&r.Listeners), "consumer_groups": texts(&r.ConsumerGroups),
-		"anonymous":  func(n *yaml.Node) { r.Anonymous = p.optionalBool(n) },
-		"retain":     func(n *yaml.Node) { r.Retain = p.optionalBool(n) },
-		"topics":     func(n *yaml.Node) { r.Topics = p.filters(n) },
-		"filters":    func(n *yaml.Node) { r.Filters = withEquivalentFilter(p.filters(n)) },
-		"queues":     func(n *yaml.Node) { r.Queues = p.queues(n) },
-		"qos":        func(n *yaml.Node) { r.QoS = p.qos(n) },
-		"addresses":  func(n *yaml.Node) { r.Addresses = p.addresses(n) },
-		"attributes": func(n *yaml.Node) { r.Attributes = p.attributes(n) },
+		"anonymous":     func(n *yaml.Node) { r.Anonymous = p.optionalBool(n) },
+		"retain":        func(n *yaml.Node) { r.Retain = p.optionalBool(n) },
+		"dollar_topics": func(n *yaml.Node) { r.IncludesDollar = p.optionalBool(n) == Yes },
+		"topics":        func(n *yaml.Node) { r.Topics = p.filters(n) },
+		"filters":       func(n *yaml.Node) { r.Filters = withEquivalentFilter(p.filters(n)) },
+		"queues":        func(n *yaml.Node) { r.Queues = p.queues(n) },
+		"qos":           func(n *yaml.Node) { r.QoS = p.qos(n) },
+		"addresses":     func(n *yaml.Node) { r.Addresses = p.addresses(n) },
+		"attributes":    func(n *yaml.Node) { r.Attributes = p.attributes(n) },
 	})
 	switch {
 	case n.Kind != yaml.MappingNode:

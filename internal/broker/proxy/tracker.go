@@ -269,9 +269,23 @@ func (k *Tracker) recordOutput(h mqtt.Header, id uint16) {
 		k.ended = true
 	default:
 		i := slices.IndexFunc(k.requests, func(r unansweredRequest) bool { return r.answer == h.Type && r.id == id })
+		if h.Type == mqtt.UNSUBACK {
+			k.dropSubscribeCopies(k.requests[:max(i, 0)])
+		}
 		k.removeRequest(i)
 		if i < 0 && h.Type == mqtt.PUBREL { // resent for an earlier connection
 			k.openDelivery(id, session.ObservedDelivery{Stage: session.OpenQoS2})
+		}
+	}
+}
+
+// dropSubscribeCopies prevents reattachment until the SUBSCRIBE packets among the requests are
+// answered. Repeating them could undo a later UNSUBSCRIBE.
+func (k *Tracker) dropSubscribeCopies(requests []unansweredRequest) {
+	for i := range requests {
+		if r := &requests[i]; r.answer == mqtt.SUBACK {
+			k.requestBytes -= len(r.packet)
+			r.packet = nil
 		}
 	}
 }
@@ -286,7 +300,7 @@ func (k *Tracker) openDelivery(id uint16, d session.ObservedDelivery) {
 var (
 	errConnectionEnding = errors.New("the connection was already closing")
 	errMayReorder       = errors.New("messages could be reordered: the node that previously owned the session may still be waiting to forward this client's messages to an unreachable node")
-	errRequestNotCopied = errors.New("the client's unanswered packets could not be resent to the session's new node because they were too large to buffer")
+	errRequestNotCopied = errors.New("the client's unanswered packets could not be resent to the session's new node because they were too large to buffer, or would undo a later packet")
 )
 
 // IsIdle reports whether the client waits for no response, and could be reattached at the awake

@@ -7,8 +7,10 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/cluster/mesh"
 	"github.com/millrace-mq/millrace/internal/platform/wire"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/topic"
 )
@@ -30,6 +32,8 @@ type localFilters struct {
 	// subscriptions. It is nil if the owner is a shard that this node does not serve. mu guards
 	// counts and the fields below.
 	counts map[string]int
+	// online maps the node's shared subscription filters to their numbers of connected members.
+	online map[string]int
 	// partial is set until AddStoredFilters. counts then holds only differences, which may be
 	// negative, and digest is invalid.
 	partial   bool
@@ -64,8 +68,8 @@ func (n *PeerNodes) Subscribed(owner int, filter string, by int) {
 		}
 	} else if (before > 0) != (now > 0) {
 		o.digest ^= filterHash(filter)
-	} else if owner != nodeItself || !isShared(filter) {
-		return // peers need exact counts only for a node's shared subscription groups
+	} else {
+		return
 	}
 	if !o.announced {
 		return
@@ -73,12 +77,48 @@ func (n *PeerNodes) Subscribed(owner int, filter string, by int) {
 	if owner != nodeItself {
 		n.shards[owner].applyLocalChange(filter, now)
 	}
+	n.sendFilterChange(owner, filter, now > 0)
+}
+
+// CountOnlineMember implements broker.Peers.
+func (n *PeerNodes) CountOnlineMember(filter string, by int) {
+	o := &n.own[nodeItself]
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.online[filter] += by
+	if o.online[filter] == 0 {
+		delete(o.online, filter)
+	}
+	if o.counts[filter] > 0 {
+		n.sendFilterChange(nodeItself, filter, true)
+	}
+}
+
+// hasOnlineMember reports whether a member of the group is connected to this node.
+func (n *PeerNodes) hasOnlineMember(group broker.SharedGroupKey) bool {
+	o := &n.own[nodeItself]
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.online[message.SharePrefix+group.Group+"/"+group.Filter] > 0
+}
+
+// sendFilterChange tells all peers whether an owner has a filter. The caller must hold the owner's
+// mutex.
+func (n *PeerNodes) sendFilterChange(owner int, filter string, isSubscribed bool) {
+	weight := 0
+	if isSubscribed {
+		weight = n.own[owner].weightOf(filter)
+	}
 	var room [128]byte
-	b := appendFilter(append(room[:0], byte(owner)), filter, now)
+	b := appendFilter(append(room[:0], byte(owner)), filter, weight)
 	for _, to := range *n.all.Load() {
 		to.out.sendFrame(frameFilter, b)
 	}
 }
+
+// weightOf returns the number that is announced for a subscribed filter: 1, plus the connected
+// members if it is a shared subscription of the node. The caller must hold f.mu.
+func (f *localFilters) weightOf(filter string) int { return 1 + f.online[filter] }
 
 // AddStoredFilters implements broker.Peers.
 func (n *PeerNodes) AddStoredFilters(shard int, counts map[string]int) {
@@ -106,10 +146,10 @@ func (n *PeerNodes) AddStoredFilters(shard int, counts map[string]int) {
 // KnowsFilters implements broker.Peers.
 func (n *PeerNodes) KnowsFilters(shard int) bool { return n.knownShards.Load()>>shard&1 != 0 }
 
-// appendFilter appends one filter entry to b. The entry holds the number of subscriptions and the
-// length of the filter, both as uvarints, followed by the filter.
-func appendFilter(b []byte, filter string, subscriptions int) []byte {
-	return wire.AppendBytes(binary.AppendUvarint(b, uint64(subscriptions)), filter)
+// appendFilter appends one filter entry to b. The entry holds the filter's weight and length, both
+// as uvarints, followed by the filter. The weight 0 removes the filter; see localFilters.weightOf.
+func appendFilter(b []byte, filter string, weight int) []byte {
+	return wire.AppendBytes(binary.AppendUvarint(b, uint64(weight)), filter)
 }
 
 // appendAll appends the owner's complete filter set to b. It writes the owner index (u8), the Raft
@@ -117,8 +157,8 @@ func appendFilter(b []byte, filter string, subscriptions int) []byte {
 // must hold f.mu.
 func (f *localFilters) appendAll(b []byte, owner int) []byte {
 	b = f.appendHeader(b, owner)
-	for filter, count := range f.counts {
-		b = appendFilter(b, filter, count)
+	for filter := range f.counts {
+		b = appendFilter(b, filter, f.weightOf(filter))
 	}
 	return b
 }
@@ -267,20 +307,15 @@ type remoteFilters struct {
 }
 
 // remoteSubscriber represents an owner on another node in a topic.Router. For a node's shared
-// subscription group, topic.Group.State holds the number of members.
+// subscription group, topic.Group.Online holds the number of connected members.
 type remoteSubscriber struct{ shard uint8 }
 
-func isShared(filter string) bool {
-	_, _, shared, _ := topic.ParseShared(filter)
-	return shared
-}
-
-func (f *remoteFilters) change(filter string, subscriptions int) {
+func (f *remoteFilters) change(filter string, weight int) {
 	changed := false
 	switch group, rest, shared, err := topic.ParseShared(filter); {
 	case err != nil:
-	case shared && subscriptions > 0:
-		f.router.SubscribeShared(group, rest, f.subscriber).State.Store(uint64(subscriptions))
+	case shared && weight > 0:
+		f.router.SubscribeShared(group, rest, f.subscriber).Online.Store(int32(weight - 1))
 		changed = !f.groups[filter]
 		if changed && f.groups == nil {
 			f.groups = map[string]bool{}
@@ -289,15 +324,15 @@ func (f *remoteFilters) change(filter string, subscriptions int) {
 	case shared:
 		changed = f.router.UnsubscribeShared(group, rest, f.subscriber)
 		delete(f.groups, filter)
-	case subscriptions > 0:
+	case weight > 0:
 		changed = f.router.Subscribe(filter, f.subscriber)
 	default:
 		changed = f.router.Unsubscribe(filter, f.subscriber)
 	}
 	if f.current != nil {
-		changed = (f.current[filter] > 0) != (subscriptions > 0)
+		changed = (f.current[filter] > 0) != (weight > 0)
 		if changed {
-			f.current[filter] = subscriptions
+			f.current[filter] = weight
 		}
 	}
 	if changed {
@@ -306,12 +341,12 @@ func (f *remoteFilters) change(filter string, subscriptions int) {
 }
 
 // readFilters decodes the rest of the frame as filter entries (see appendFilter) and returns the
-// subscription count of each filter.
+// weight of each filter.
 func (r *frameReader) readFilters() map[string]int {
 	all := make(map[string]int)
 	for len(r.Rest) > 0 {
-		subscriptions := int(r.Uvarint())
-		all[r.Text()] = subscriptions
+		weight := int(r.Uvarint())
+		all[r.Text()] = weight
 	}
 	return all
 }
@@ -325,8 +360,8 @@ func (f *remoteFilters) replace(all map[string]int) {
 		}
 	}
 	var digest uint64
-	for filter, subscriptions := range all {
-		f.change(filter, subscriptions)
+	for filter, weight := range all {
+		f.change(filter, weight)
 		digest ^= filterHash(filter)
 	}
 	if f.digest != digest {
@@ -388,15 +423,15 @@ type peerFilterReport struct {
 
 // handleFilterChange applies a single filter change received from a peer.
 func (n *PeerNodes) handleFilterChange(o *peerNode, r *frameReader) {
-	owner, subscriptions, filter := int(r.Byte()), int(r.Uvarint()), r.Text()
+	owner, weight, filter := int(r.Byte()), int(r.Uvarint()), r.Text()
 	o.changesSeen++
 	switch {
 	case r.Bad || owner > nodeItself:
 		r.Fail()
 	case owner != nodeItself:
-		n.shards[owner].applyRemoteChange(o, filter, subscriptions)
+		n.shards[owner].applyRemoteChange(o, filter, weight)
 	case o.filters.Load() != nil:
-		o.filters.Load().change(filter, subscriptions)
+		o.filters.Load().change(filter, weight)
 	}
 }
 

@@ -169,7 +169,7 @@ func (w *forwardingWorker) addCandidates(o *peerNode, at int) (linked bool) {
 	linked = o.out.linked.Load()
 	for _, g := range w.matches.Groups {
 		if with := broker.KeyOf(g); linked {
-			w.choice.add(with, o.number, at, g.State.Load())
+			w.choice.add(with, o.number, at, uint64(g.Online.Load()))
 		} else {
 			w.choice.unreachable = append(w.choice.unreachable, with)
 		}

@@ -184,6 +184,7 @@ func newPeerNodes(log *slog.Logger) *PeerNodes {
 	n.shardFilters = topic.NewRouter[remoteSubscriber]()
 	n.groups = unassignedShareQueue{n: n, more: make(chan struct{}, 1)}
 	n.own[nodeItself].counts, n.own[nodeItself].announced = map[string]int{}, true
+	n.own[nodeItself].online = map[string]int{}
 	for i := range n.shards {
 		s := &n.shards[i]
 		s.n, s.number, s.remoteFilters = n, i, remoteFilters{router: n.shardFilters, subscriber: &remoteSubscriber{uint8(i)}}

@@ -12,15 +12,15 @@ import (
 )
 
 // A message for a shared subscription goes to one member in the whole cluster. The publisher's node
-// chooses a node, weighted by the number of members on each, and that node chooses the member. Both
-// choices use the configured strategy.
+// chooses a node, weighted by the number of connected members on each, and that node chooses the
+// member. Both choices use the configured strategy.
 
 // shareCandidateNode is a node with members of a shared subscription group.
 type shareCandidateNode struct {
 	group   broker.SharedGroupKey
 	node    uint64
-	at      int // index in the list of peers, or localNodeIndex for this node
-	members uint64
+	at      int    // index in the list of peers, or localNodeIndex for this node
+	members uint64 // connected members
 }
 
 const localNodeIndex = -1
@@ -88,7 +88,7 @@ func (c *shareNodeChoice) add(with broker.SharedGroupKey, node uint64, at int, m
 func (w *forwardingWorker) assignGroups(m *message.Message, groups []*broker.SharedGroup) []*broker.SharedGroup {
 	r := &w.choice
 	for _, g := range groups {
-		r.add(broker.KeyOf(g), w.n.self, localNodeIndex, uint64(g.Members.Len()))
+		r.add(broker.KeyOf(g), w.n.self, localNodeIndex, uint64(g.Online.Load()))
 	}
 	slices.SortFunc(r.candidates, func(a, b shareCandidateNode) int { // same order on every node
 		return cmp.Or(cmp.Compare(a.group.Group, b.group.Group), cmp.Compare(a.group.Filter, b.group.Filter), cmp.Compare(a.node, b.node))
@@ -120,8 +120,14 @@ func (w *forwardingWorker) choose(m *message.Message, bids []shareCandidateNode)
 	for i := range bids {
 		total += bids[i].members
 	}
-	if len(bids) == 1 || total == 0 {
+	if len(bids) == 1 {
 		return &bids[0]
+	}
+	if total == 0 { // the sessions of the offline members share the messages
+		for i := range bids {
+			bids[i].members = 1
+		}
+		total = uint64(len(bids))
 	}
 	turn := uint64(0)
 	switch w.n.b.SharedStrategy() {
@@ -176,6 +182,20 @@ func (w *forwardingWorker) queueUnservedGroups(p *broker.Publication, groups []*
 func (w *forwardingWorker) isServed(with broker.SharedGroupKey, groups []*broker.SharedGroup) bool {
 	return slices.ContainsFunc(w.choice.candidates, func(b shareCandidateNode) bool { return b.group == with }) ||
 		slices.ContainsFunc(groups, func(g *broker.SharedGroup) bool { return broker.KeyOf(g) == with })
+}
+
+// HasOnlineMember implements broker.WorkerPeers.
+func (w *forwardingWorker) HasOnlineMember(name []byte, with broker.SharedGroupKey) bool {
+	isOnline := func(g *topic.Group[remoteSubscriber]) bool { return broker.KeyOf(g) == with && g.Online.Load() > 0 }
+	for _, o := range *w.n.all.Load() {
+		if f := o.filters.Load(); f != nil && o.out.linked.Load() {
+			f.router.Match(name, &w.matches)
+			if slices.ContainsFunc(w.matches.Groups, isOnline) {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // ForwardToMember implements broker.WorkerPeers.

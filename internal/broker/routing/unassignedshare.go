@@ -188,25 +188,19 @@ func (n *PeerNodes) assignToMember(m *unassignedShareMessage) bool {
 		}
 		return heard
 	}
-	nodes, owners, sure := n.locateMembers(m)
+	nodes, online, owners, sure := n.locateMembers(m)
 	sure = sure && heard
 	if m.owners != owners { // a shard has moved, so nodes that had no member may have one now
 		m.owners = owners
 		m.triedNodes = nil
 		m.later = false
 	}
-	for _, o := range nodes {
-		if !slices.Contains(m.triedNodes, o.number) && o.out.sendToGroup(m, n.b.Now()) {
-			return true
-		}
+	preferred := len(nodes) // the peers that are tried before this node
+	if n.hasOnlineMember(m.group) {
+		preferred = online
 	}
-	if !slices.Contains(m.triedNodes, n.self) {
-		switch n.b.DeliverToGroup(m.m, m.group, m.origin, m.to) {
-		case broker.MemberFound:
-			return true
-		case broker.MemberPending:
-			m.later = true
-		}
+	if n.sendToPeer(m, nodes[:preferred]) || n.deliverHere(m) || n.sendToPeer(m, nodes[preferred:]) {
+		return true
 	}
 	if sure && !m.later {
 		n.reportNoMember(m.m, m.group)
@@ -215,6 +209,28 @@ func (n *PeerNodes) assignToMember(m *unassignedShareMessage) bool {
 	}
 	m.triedNodes, m.later = nil, false
 	return false
+}
+
+// sendToPeer sends m to the first of the peers that has not been tried, and reports whether it did.
+func (n *PeerNodes) sendToPeer(m *unassignedShareMessage, nodes []*peerNode) bool {
+	for _, o := range nodes {
+		if !slices.Contains(m.triedNodes, o.number) && o.out.sendToGroup(m, n.b.Now()) {
+			return true
+		}
+	}
+	return false
+}
+
+// deliverHere delivers m to a member on this node, and reports whether it did.
+func (n *PeerNodes) deliverHere(m *unassignedShareMessage) bool {
+	if slices.Contains(m.triedNodes, n.self) {
+		return false
+	}
+	found := n.b.DeliverToGroup(m.m, m.group, m.origin, m.to)
+	if found == broker.MemberPending {
+		m.later = true
+	}
+	return found == broker.MemberFound
 }
 
 // reportNoMember reports that m is dropped because its shared subscription has no member left.
@@ -236,22 +252,26 @@ func (n *PeerNodes) queueForNewGroups(m *unassignedShareMessage) bool {
 	return true
 }
 
-// locateMembers returns the peers that may have members of m's group. The owners result is a hash
-// that changes whenever a shard with members gets a new owner. The sure result reports whether the
-// list of peers is known to be complete.
-func (n *PeerNodes) locateMembers(m *unassignedShareMessage) (nodes []*peerNode, owners uint64, sure bool) {
+// locateMembers returns the peers that may have members of m's group. The list starts with those
+// that have connected members, and online is their number. The owners result is a hash that changes
+// whenever a shard with members gets a new owner. The sure result reports whether the list of peers
+// is known to be complete.
+func (n *PeerNodes) locateMembers(m *unassignedShareMessage) (nodes []*peerNode, online int, owners uint64, sure bool) {
 	var matches topic.Matches[remoteSubscriber]
 	owners, sure = 1, true
 	for _, o := range *n.all.Load() {
 		if f := o.filters.Load(); f != nil {
 			f.router.Match(m.m.Topic, &matches)
-			if !slices.ContainsFunc(matches.Groups, func(g *topic.Group[remoteSubscriber]) bool { return broker.KeyOf(g) == m.group }) {
-				continue
-			}
-			if o.out.linked.Load() {
+			i := slices.IndexFunc(matches.Groups, func(g *topic.Group[remoteSubscriber]) bool { return broker.KeyOf(g) == m.group })
+			switch {
+			case i < 0:
+			case !o.out.linked.Load():
+				sure = sure && !n.mayReturn(o)
+			case matches.Groups[i].Online.Load() > 0:
+				nodes = slices.Insert(nodes, online, o)
+				online++
+			default:
 				nodes = append(nodes, o)
-			} else if n.mayReturn(o) {
-				sure = false
 			}
 		}
 	}
@@ -266,7 +286,7 @@ func (n *PeerNodes) locateMembers(m *unassignedShareMessage) (nodes []*peerNode,
 			sure = false
 		}
 	}
-	return nodes, owners, sure
+	return nodes, online, owners, sure
 }
 
 // memberShards returns a bit mask of the shards that have members of the given shared subscription

@@ -94,6 +94,9 @@ type CreateQueue struct {
 	// limits the number of queues with that Creator; 0 means no limit.
 	Creator       string `json:"maker,omitempty"`
 	MaxPerCreator int    `json:"max_made,omitempty"`
+	// Unreachable lists the nodes to which the proposing node has no link. They are the last choice
+	// for replicas.
+	Unreachable []uint64 `json:"unreachable,omitempty"`
 }
 
 // AlterQueue is the change that replaces the settings of a queue.
@@ -261,7 +264,7 @@ func (t *Table) create(c *CreateQueue) (uint64, error) {
 	if c.Creator != "" && t.exceedsTenantShare(c, partitions) {
 		return 0, ErrTooManyMade
 	}
-	r := &QueueRecord{ID: t.NextID, Name: c.Name, Creator: c.Creator, Settings: c.Settings, Groups: make([]uint64, c.Settings.Partitions), Placements: t.placeNewQueue(&c.Settings)}
+	r := &QueueRecord{ID: t.NextID, Name: c.Name, Creator: c.Creator, Settings: c.Settings, Groups: make([]uint64, c.Settings.Partitions), Placements: t.placeNewQueue(&c.Settings, c.Unreachable)}
 	t.NextID++
 	for p := range r.Groups {
 		r.Groups[p] = t.NextGroup

@@ -345,12 +345,15 @@ func (t *Table) newPlacer(successor uint64) replicaPlacer {
 // Package replog chooses the first leader of a Raft group by its index in the replica list: the
 // group number modulo the number of replicas. placeNewQueue therefore orders the replicas so that
 // the preferred leader is at that index.
-func (t *Table) placeNewQueue(q *QueueSettings) []Placement {
+func (t *Table) placeNewQueue(q *QueueSettings, unreachable []uint64) []Placement {
 	nodes := t.activeNodes()
 	if len(nodes) == 0 {
 		return nil
 	}
 	l, lead := t.newPlacer(0), t.countLeaders()
+	for _, node := range unreachable {
+		l.load[node] += placementBias / 2
+	}
 	list := make([]Placement, q.Partitions)
 	replicas, _ := t.replicaRange(q, len(nodes))
 	for i := range list {

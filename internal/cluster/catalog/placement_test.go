@@ -196,3 +196,18 @@ func TestJoinReplacesPredecessor(t *testing.T) {
 		}
 	}
 }
+
+func TestNewQueueAvoidsUnreachableNodes(t *testing.T) {
+	s := Empty()
+	for _, folder := range []string{"a", "b", "c"} {
+		s.join(&JoinNode{Folder: folder})
+	}
+	single := DefaultSettings()
+	single.Partitions, single.ReplicationFactor, single.MinISR = 6, 1, 1
+	if _, err := s.create(&CreateQueue{Name: "q", Settings: single, Unreachable: []uint64{3}}); err != nil {
+		t.Fatal(err)
+	}
+	if got := s.countReplicas(); got[1] != 3 || got[2] != 3 {
+		t.Errorf("replicas by node: %v", got)
+	}
+}

@@ -22,6 +22,20 @@ var ErrNoCluster = errors.New("queue: this node is not part of a cluster")
 // caller must not modify it.
 func (con *Controller) Nodes() []catalog.Node { return con.catalog.state().Nodes }
 
+// UnreachableNodes returns the numbers of the peers to which this node has no link.
+func (con *Controller) UnreachableNodes() (list []uint64) {
+	peers := con.o.Peers
+	if peers == nil {
+		return nil
+	}
+	for _, n := range con.Nodes() {
+		if _, up := peers.linkedSince(n.Number); !up && n.Number != peers.node {
+			list = append(list, n.Number)
+		}
+	}
+	return list
+}
+
 // IsRemoved reports whether a node was a member of the cluster and has been removed.
 func (con *Controller) IsRemoved(node uint64) bool {
 	t := con.Table()

@@ -20,9 +20,10 @@ type aclRule struct {
 	Deny           string   `yaml:"deny,omitempty"`
 	Topics         []string `yaml:"topics,omitempty,flow"`
 	// Filters match a subscription's topic filter literally, without expanding wildcards.
-	Filters []string `yaml:"filters,omitempty,flow"`
-	QoS     []int    `yaml:"qos,omitempty,flow"`
-	Retain  *bool    `yaml:"retain,omitempty"`
+	Filters      []string `yaml:"filters,omitempty,flow"`
+	QoS          []int    `yaml:"qos,omitempty,flow"`
+	Retain       *bool    `yaml:"retain,omitempty"`
+	DollarTopics bool     `yaml:"dollar_topics,omitempty"`
 }
 
 // aclClientMatch selects the clients that a rule applies to. A client must match every non-empty
@@ -104,6 +105,7 @@ func (d Deployment) convertRule(t erlangTerm) ([]aclRule, error) {
 			}
 			if permission == "deny" {
 				r.Allow, r.Deny = "", r.Allow
+				r.DollarTopics = slices.ContainsFunc(r.Topics, func(filter string) bool { return strings.HasPrefix(filter, "+") })
 			}
 			all = append(all, r)
 		}

@@ -114,8 +114,8 @@ func Open(ctx context.Context, o *Options, dir *datadir.Dir, id datadir.Identity
 	}
 	m.mesh = mesh.New(mesh.Options{
 		Cluster: m.id.Cluster, Self: mesh.Node(m.self), Token: string(m.cfg.Token), TLS: m.caller.TLS, Network: m.network, Log: m.log, RollbackDetector: m.logEnds.RollbackDetector, Contacts: m.cfg.Join, AdvertisedAddress: m.advertisedAddress,
-		OnRemoved: func() { o.Halt(removedReason) },
-		Clock:     m.clock, ServeConn: func(node uint64, c net.Conn) {
+		OnRemoved: func() { o.Halt(removedReason) }, NoSessionShards: m.settings.NoSessionShards,
+		Clock: m.clock, ServeConn: func(node uint64, c net.Conn) {
 			if m.visit != nil {
 				m.visit(node, c)
 			}

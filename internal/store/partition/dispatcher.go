@@ -67,10 +67,12 @@ func (r DeadLetterReason) String() string {
 
 // DeadLetter is a message to be published to the dead-letter queue.
 type DeadLetter struct {
-	Token  LeaseToken
-	Group  string
-	Offset uint64
-	Time   int64
+	Token LeaseToken
+	Group string
+	// GroupID is the group's GroupInfo.ID. It changes when the group may get the message again.
+	GroupID uint64
+	Offset  uint64
+	Time    int64
 	// Count is the number of times the message was delivered to the group.
 	Count   uint32
 	Reason  DeadLetterReason

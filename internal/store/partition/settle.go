@@ -223,7 +223,7 @@ func (d *Dispatcher) sendDeadLetters(c *groupDispatchState) error {
 			return err
 		}
 		l.Token, l.Group, l.Offset, l.Time, l.Count, l.Reason = d.leases.token(n), c.name, s.offset, time, s.count, s.reason
-		l.Detail = d.details[n]
+		l.GroupID, l.Detail = c.number, d.details[n]
 		d.sink.DeadLetter(l)
 	}
 	c.deadLetters = c.deadLetters[:0]
