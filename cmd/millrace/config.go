@@ -57,6 +57,8 @@ func (c *configFlags) load() (*config.Config, error) {
 			c.hadContent.Store(true)
 		} else if err == nil && c.hadContent.Load() {
 			return nil, fmt.Errorf("%s is empty; restore its content, or restart the node to use the default settings", c.file)
+		} else if err == nil && len(text) == 0 {
+			fmt.Fprintf(os.Stderr, "millrace: warning: %s is empty, so the default settings apply\n", c.file)
 		}
 	}
 	var flags []config.Flag

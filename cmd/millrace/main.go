@@ -91,7 +91,7 @@ To get started, run each of these commands in its own terminal:
 		SilenceErrors: true,
 		RunE:          func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
-	root.PersistentPreRunE = checkTenantFlag
+	root.PersistentPreRunE = checkEmptyFlags
 	root.CompletionOptions.HiddenDefaultCmd = true
 	root.SetFlagErrorFunc(describeFlagError)
 	root.AddCommand(accessCommand(), auditCommand(), clientCommand(), keyCommand(), statusCommand(), backupCommand(), benchCommand(), clusterCommand(), configCommand(), dataCommand(), demoCommand(), explainCommand(), historyCommand(), importCommand(), kubernetesCommand(), pubCommand(), queueCommand(), connectorCommand(), reloadCommand(),

@@ -20,11 +20,18 @@ import (
 // errEmptyTenant keeps an unset shell variable from granting access to all tenants.
 var errEmptyTenant = errors.New("--tenant is empty; give the name of a tenant, or omit the flag")
 
-// checkTenantFlag runs before every command. An unset shell variable must not select all tenants.
-func checkTenantFlag(c *cobra.Command, _ []string) error {
-	f := c.Flags().Lookup("tenant")
-	if f != nil && f.Changed && f.Value.String() == "" {
-		return errEmptyTenant
+// checkEmptyFlags runs before every command. An unset shell variable must not select all tenants,
+// or the default settings.
+func checkEmptyFlags(c *cobra.Command, _ []string) error {
+	for _, name := range []string{"tenant", "config", "data", "file", "token-file"} {
+		f := c.Flags().Lookup(name)
+		switch {
+		case f == nil || !f.Changed || f.Value.String() != "":
+		case name == "tenant":
+			return errEmptyTenant
+		default:
+			return fmt.Errorf("--%s is empty; give a path, or omit the flag", name)
+		}
 	}
 	return nil
 }

@@ -3,6 +3,8 @@ package access
 import (
 	"context"
 	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/asn1"
 
 	"github.com/millrace-mq/millrace/internal/platform/fairshare"
 )
@@ -16,7 +18,7 @@ type certificateAuth struct {
 // certificateFields maps each value of LoginOptions.CertificateUser to a function that extracts the
 // username from a certificate.
 var certificateFields = map[string]func(*x509.Certificate) string{
-	"common_name": func(c *x509.Certificate) string { return c.Subject.CommonName },
+	"common_name": func(c *x509.Certificate) string { return commonName(c.Subject) },
 	"dns":         func(c *x509.Certificate) string { return first(c.DNSNames) },
 	"email":       func(c *x509.Certificate) string { return first(c.EmailAddresses) },
 	"uri": func(c *x509.Certificate) string {
@@ -25,6 +27,17 @@ var certificateFields = map[string]func(*x509.Certificate) string{
 		}
 		return c.URIs[0].String()
 	},
+}
+
+// commonName returns the first common name of a subject, as Mosquitto does. pkix.Name.CommonName
+// is the last one, which a CA may not have checked.
+func commonName(subject pkix.Name) string {
+	for _, attribute := range subject.Names {
+		if name, ok := attribute.Value.(string); ok && attribute.Type.Equal(asn1.ObjectIdentifier{2, 5, 4, 3}) {
+			return name
+		}
+	}
+	return subject.CommonName
 }
 
 func first(list []string) string {

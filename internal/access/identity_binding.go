@@ -93,7 +93,7 @@ func (m *loginMethods) replacedID(p *ClientIdentity) (id string, replaces bool) 
 		return p.User, true
 	case "common_name":
 		if leaf := p.Certificate(); leaf != nil {
-			id = leaf.Subject.CommonName
+			id = commonName(leaf.Subject)
 		}
 		return id, true
 	}

@@ -78,7 +78,7 @@ func (i *ClientIdentity) setLoginRules(text []byte) (err error) {
 func (i *ClientIdentity) RulesClient() *rules.Client {
 	c := &rules.Client{ID: i.ClientID, User: i.User, Tenant: string(i.Tenant), Groups: i.Groups, Listener: i.Listener, Attributes: i.Attributes, Address: fairshare.AddressOf(i.Remote), Rules: i.Rules}
 	if leaf := i.Certificate(); leaf != nil {
-		c.Names = append(append([]string{leaf.Subject.CommonName}, leaf.DNSNames...), leaf.EmailAddresses...)
+		c.Names = append(append([]string{commonName(leaf.Subject)}, leaf.DNSNames...), leaf.EmailAddresses...)
 		for _, u := range leaf.URIs {
 			c.Names = append(c.Names, u.String())
 		}

@@ -63,7 +63,7 @@ var placeholders = map[string]placeholder{
 	"username":          {ofIdentity, func(v *templateValues) string { return v.User }},
 	"listener":          {ofIdentity, func(v *templateValues) string { return v.Listener }},
 	"cert_subject":      fromSubject(pkix.Name.String),
-	"cert_common_name":  fromSubject(func(n pkix.Name) string { return n.CommonName }),
+	"cert_common_name":  fromSubject(commonName),
 	"cert_organization": fromSubject(func(n pkix.Name) string { return first(n.Organization) }),
 	"cert_unit":         fromSubject(func(n pkix.Name) string { return first(n.OrganizationalUnit) }),
 	"tenant":            {ofLoginResult, func(v *templateValues) string { return string(v.Tenant) }},

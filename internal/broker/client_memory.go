@@ -103,7 +103,7 @@ var memoryUseNames = [...]string{"outbound buffer", "partial inbound packet or t
 // tenantMemory is the memory used by one tenant, or by the clients outside all tenants.
 type tenantMemory struct {
 	tenant tenant.ID
-	total  int64       // bytes, including retained messages and idle sessions
+	total  int64       // bytes, including retained messages, queues and idle sessions
 	large  []memoryUse // clients with at least minReclaimBytes
 	small  []memoryUse // the queued messages of a tenant's other clients
 	bulky  []memoryUse // a tenant's sessions that keep at least minDeletedBytes
@@ -121,6 +121,11 @@ func (b *Broker) measureMemory() []*tenantMemory {
 	of("")
 	for t := range b.Retained.store.UsageByTenant() {
 		of(t)
+	}
+	if b.queues != nil {
+		for t, bytes := range b.queues.MemoryByTenant() {
+			of(t).total += bytes
+		}
 	}
 	b.clients.each(func(c *Client) {
 		m, use := of(c.tenant()), memoryUseOf(c)

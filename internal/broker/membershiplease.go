@@ -4,6 +4,7 @@ import (
 	"errors"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 )
@@ -39,6 +40,17 @@ func (b *Broker) RenewMembership(until int64) {
 	for _, h := range held {
 		h.loop.Post(h.task)
 	}
+}
+
+// AwaitMembership blocks after a pause of the process, until the node has caught up with the
+// cluster's changes. It returns false if that takes more than 5 seconds.
+func (b *Broker) AwaitMembership() bool {
+	for end := time.Now().Add(5 * time.Second); b.membership.hasExpired(b.clock.Now()); time.Sleep(10 * time.Millisecond) {
+		if time.Now().After(end) {
+			return false
+		}
+	}
+	return true
 }
 
 func (l *membershipLease) hasExpired(now int64) bool {

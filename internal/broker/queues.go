@@ -5,6 +5,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/internal/store/partition"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
@@ -22,6 +23,8 @@ type Queues interface {
 	// Restore reattaches a stored queue subscription at startup, even if the queue no longer
 	// exists. group is the consumer group.
 	Restore(c *Client, s *session.Subscription, group string) bool
+	// MemoryByTenant estimates the bytes that the queues of each tenant use on this node.
+	MemoryByTenant() map[tenant.ID]int64
 }
 
 // WorkerQueues performs queue operations for one worker. Only that worker may call its methods.

@@ -283,6 +283,9 @@ func (sh *Shards) findClient(id string) *Client {
 // LoadingShards returns the number of served shards whose sessions are not all in memory yet.
 func (sh *Shards) LoadingShards() int { return bits.OnesCount64(sh.loader.incomplete.Load()) }
 
+// LoadedShards returns a bit mask of the served shards whose sessions are all in memory.
+func (sh *Shards) LoadedShards() uint64 { return sh.ServedShards() &^ sh.loader.incomplete.Load() }
+
 // AwaitLoaded blocks until LoadingShards is 0 or the broker stops. It returns an error if ctx is
 // done first.
 func (sh *Shards) AwaitLoaded(ctx context.Context) error {

@@ -155,7 +155,7 @@ func (c *Connection) subscribe(w *Worker, s *subscription, publishProps mqtt.Use
 		err = client.admitReplay(rest)
 	}
 	if err == nil {
-		err = w.b.Tenants.admitSubscription(client, s.Filter)
+		err = w.b.Tenants.admitSubscription(client, s.Filter, 0)
 	}
 	if err != nil {
 		client.mu.Unlock()
@@ -218,7 +218,28 @@ func (c *Client) beginSubscription(w *Worker, s, old *subscription) {
 }
 
 // CountQueueSubscription counts a new subscription to a queue, which the session has accepted.
-func (w *Worker) CountQueueSubscription() { w.b.queueSubscriptions.Add(1) }
+func (w *Worker) CountQueueSubscription(s *session.Subscription) {
+	if !owner(s).hasFlag(dead) { // otherwise nothing would end it
+		w.b.countQueueSubscription(s, 1)
+	}
+}
+
+// countQueueSubscription counts a subscription that has begun (1) or ended (-1), and is not in the
+// router.
+func (b *Broker) countQueueSubscription(s *subscription, delta int64) {
+	if s.IsCounted == (delta > 0) {
+		return
+	}
+	s.IsCounted = delta > 0
+	b.queueSubscriptions.Add(delta)
+	b.Tenants.countSubscription(s, delta)
+}
+
+// AdmitQueueSubscription returns an error if the tenant of c may not have a subscription with the
+// filter, after the pending ones. The caller must hold the client's mutex.
+func (w *Worker) AdmitQueueSubscription(c *Client, filter string, pending int) error {
+	return w.b.Tenants.admitSubscription(c, filter, pending)
+}
 
 // RefuseFilter logs and records a rejected filter, and returns its SUBACK reason code.
 func (c *Connection) RefuseFilter(w *Worker, s *subscription, err error) mqtt.ReasonCode {
@@ -262,7 +283,7 @@ func (c *Connection) checkFilter(filter string) (group, rest string, err error) 
 // the client's mutex, which keeps the router and the session consistent.
 func (b *Broker) addRoute(s *subscription) {
 	if leaseSourceOf(s) != nil {
-		b.queueSubscriptions.Add(1) // queue subscriptions are not in the router
+		b.countQueueSubscription(s, 1)
 		return
 	}
 	if from, ok := sharedSource(s); ok {
@@ -310,7 +331,7 @@ func (b *Broker) updatePeerInterest(s *subscription, shard uint8, delta int) {
 // caller must hold the client's mutex.
 func (b *Broker) removeRoute(s *subscription) {
 	if leaseSourceOf(s) != nil {
-		b.queueSubscriptions.Add(-1)
+		b.countQueueSubscription(s, -1)
 		return
 	}
 	found := false

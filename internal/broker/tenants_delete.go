@@ -14,8 +14,7 @@ import (
 // This file deletes the data of a suspended tenant, in steps that yield to traffic.
 
 const (
-	// deletionStep times the number of event loops is the number of sessions or retained messages
-	// that one step deletes.
+	// deletionStep is the number of sessions or retained messages per step and event loop.
 	deletionStep = 8
 	// deletionPause follows each step. The pacer alone would raise the lag to its target, which is
 	// several times the latency of a quiet cluster.
@@ -34,14 +33,21 @@ func (ts *Tenants) pace() {
 // DeleteSessions deletes a tenant's offline sessions on this node with their wills, and waits until
 // that is committed. It returns the number of sessions that it found, also if they are connected.
 // The tenant has no session in the shards that this node serves once a call returns 0 and nil.
-// DeleteSessions must not run on an event loop.
-func (ts *Tenants) DeleteSessions(ctx context.Context, t tenant.ID) (found int, err error) {
+// It calls check before each step, which may cancel ctx. It must not run on an event loop.
+func (ts *Tenants) DeleteSessions(ctx context.Context, t tenant.ID, check func()) (found int, err error) {
 	b := ts.b
 	if err := b.Shards.AwaitLoaded(ctx); err != nil {
 		return 0, err
 	}
 	b.Wills.discardHeld(t)
 	var step []*Client
+	deleteStep := func() {
+		check()
+		if ctx.Err() == nil {
+			ts.deleteOffline(step)
+		}
+		step = step[:0]
+	}
 	b.clients.each(func(c *Client) {
 		if c.tenant() != t || ctx.Err() != nil {
 			return
@@ -49,12 +55,11 @@ func (ts *Tenants) DeleteSessions(ctx context.Context, t tenant.ID) (found int, 
 		found++
 		step = append(step, c)
 		if len(step) == ts.stepSize() {
-			ts.deleteOffline(step)
-			step = step[:0]
+			deleteStep()
 			ts.pace()
 		}
 	})
-	ts.deleteOffline(step)
+	deleteStep()
 	if ctx.Err() != nil {
 		return found, context.Cause(ctx)
 	}
@@ -100,10 +105,14 @@ func (ws *Wills) discardHeld(t tenant.ID) {
 }
 
 // ClearRetained clears a tenant's retained messages and offline statuses, as RetainedMessages.Clear
-// does. It must not run on an event loop.
-func (ts *Tenants) ClearRetained(ctx context.Context, t tenant.ID) error {
+// does. check is as for DeleteSessions. It must not run on an event loop.
+func (ts *Tenants) ClearRetained(ctx context.Context, t tenant.ID, check func()) error {
 	for _, filter := range t.Filters() {
 		for done := false; !done; ts.pace() {
+			check()
+			if ctx.Err() != nil {
+				return context.Cause(ctx)
+			}
 			var err error
 			_, done, err = ts.b.Retained.Clear(ctx, filter, ts.stepSize())
 			if err != nil {

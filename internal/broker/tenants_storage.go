@@ -45,7 +45,7 @@ type tenantAccount struct {
 }
 
 // SessionUsage is what the sessions of a tenant hold. It includes sessions that end with their
-// connection, and excludes subscriptions to queues.
+// connection.
 type SessionUsage struct {
 	Sessions       int64 `json:",omitempty"`
 	Subscriptions  int64 `json:",omitempty"`
@@ -92,13 +92,15 @@ func (ts *Tenants) countSession(c *Client, delta int64) {
 	ts.update(c.tenant(), func(a *tenantAccount) { a.sessions += delta })
 }
 
-// countSubscription counts a subscription that has entered (1) or left (-1) the router.
+// countSubscription counts a subscription that has begun (1) or ended (-1).
 func (ts *Tenants) countSubscription(s *subscription, delta int64) {
 	ts.update(owner(s).tenant(), func(a *tenantAccount) {
 		a.subscriptions += delta
-		if delta > 0 {
+		switch {
+		case leaseSourceOf(s) != nil: // not in the router
+		case delta > 0:
 			a.patterns.Add(plainFilter(s.Filter))
-		} else {
+		default:
 			a.patterns.Remove(plainFilter(s.Filter))
 		}
 	})
@@ -175,8 +177,9 @@ func (ts *Tenants) admitSession(t tenant.ID) error {
 const tenantPatternFactor = 4
 
 // admitSubscription returns an error if the client's tenant may not have another subscription with
-// the given filter. The caller must hold c.mu.
-func (ts *Tenants) admitSubscription(c *Client, filter string) error {
+// the given filter, in addition to pending ones that are not counted yet. The caller must hold
+// c.mu.
+func (ts *Tenants) admitSubscription(c *Client, filter string, pending int) error {
 	t := c.tenant()
 	if t == "" || c.sess.Subscription(filter) != nil {
 		return nil
@@ -185,7 +188,7 @@ func (ts *Tenants) admitSubscription(c *Client, filter string) error {
 		return errTenantMemory
 	}
 	maxPatterns := tenantPatternFactor * c.sess.Limits().MaxFilterForms
-	subscriptions, isTooCostly := ts.usageElsewhere(t).Subscriptions, false
+	subscriptions, isTooCostly := ts.usageElsewhere(t).Subscriptions+int64(pending), false
 	ts.update(t, func(a *tenantAccount) {
 		subscriptions += a.subscriptions
 		isTooCostly = maxPatterns > 0 && a.patterns.WouldExceed(plainFilter(filter), maxPatterns)

@@ -329,11 +329,23 @@ func (c *Connector) checkHeaders(ps *errorCollector, key string) {
 	}
 }
 
+// splitsInboundRoute reports whether a live_only filter overlaps an inbound route, and applies to
+// no route.
+func (c *Connector) splitsInboundRoute(filter string) bool {
+	in, _ := ParseInRoutes(c.In, c.Kafka()) // Connector.check reports invalid routes
+	overlaps := slices.ContainsFunc(in, func(r ConnectorRoute) bool { return FiltersOverlap(filter, r.Topic) })
+	covers := slices.ContainsFunc(in, func(r ConnectorRoute) bool { return FilterCovers(filter, r.Topic) })
+	isOutbound := slices.ContainsFunc(c.OutRoutes(), func(r ConnectorRoute) bool { return FiltersOverlap(filter, r.Filter) })
+	return overlaps && !covers && !isOutbound
+}
+
 // checkTopics validates the live_only filters and the status topics.
 func (c *Connector) checkTopics(ps *errorCollector, key string) {
 	for _, filter := range c.LiveOnly {
 		if _, err := wildcards(filter); err != nil {
 			ps.add(key+".live_only", err.Error())
+		} else if c.splitsInboundRoute(filter) {
+			ps.add(key+".live_only", filter+" covers only part of an inbound route, and would have no effect; give those topics a route that overlaps no other")
 		}
 	}
 	if strings.ContainsAny(c.StatusTopic, "+#") || IsReservedTopic(c.StatusTopic) {

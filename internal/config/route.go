@@ -394,7 +394,7 @@ func (p *routeParser) compile(t *RouteTransform) {
 // messages.
 func (p *routeParser) checkReachable(r *ConnectorRoute, earlier []ConnectorRoute) {
 	for _, other := range earlier {
-		if (!other.isConditional() || other.Else != "") && filterCovers(other.Filter, r.Filter) {
+		if (!other.isConditional() || other.Else != "") && FilterCovers(other.Filter, r.Filter) {
 			p.ps.add(p.key, fmt.Sprintf("this route never applies, because the earlier route for %s takes all of its messages; "+
 				"reorder the routes, or use a second connector to send a message to two destinations", other.Filter))
 			return
@@ -402,8 +402,8 @@ func (p *routeParser) checkReachable(r *ConnectorRoute, earlier []ConnectorRoute
 	}
 }
 
-// filterCovers reports whether every topic that matches inner also matches outer.
-func filterCovers(outer, inner string) bool {
+// FilterCovers reports whether every topic that matches inner also matches outer.
+func FilterCovers(outer, inner string) bool {
 	x, y := strings.Split(outer, "/"), strings.Split(inner, "/")
 	for i, level := range x {
 		if level == "#" {

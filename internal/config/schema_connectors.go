@@ -30,7 +30,7 @@ type Connector struct {
 
 	// Local topic filters whose messages are not stored for later. Outbound messages are dropped if
 	// the remote endpoint was unreachable when they were published, except for the current retained
-	// message of a topic. An inbound route whose local topic matches subscribes at QoS 0. Use it
+	// message of a topic. An inbound route whose local topics all match subscribes at QoS 0. Use it
 	// for setpoints and commands that must not arrive late.
 	LiveOnly []string `yaml:"live_only"`
 

@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -223,7 +224,7 @@ func (b *inboundBridge) subscribeNext() {
 // subscriptionQoS returns the QoS to request for the route with the given local topic.
 func (b *inboundBridge) subscriptionQoS(local string) byte {
 	switch {
-	case b.c.isLiveOnly([]byte(local)):
+	case slices.ContainsFunc(b.c.o.LiveOnly, func(filter string) bool { return config.FilterCovers(filter, local) }):
 		return 0
 	case b.c.o.ExactlyOnce:
 		return min(2, b.remote.qos)

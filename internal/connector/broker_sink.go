@@ -68,13 +68,13 @@ func (bo *brokerOpener) open(ctx context.Context) (sink, error) {
 	o := client.Options{ClientID: c.clientID(w.p), CleanStart: true}
 	group := w.groupStatus()
 	bo.hadSession = bo.hadSession || group.Settled > 0
-	detectsLoss := !b.isLocal && c.o.Retained && !c.o.CleanSession && w.from.isOwnQueue() && w.p.Number == 0
+	keepsRetained := !b.isLocal && c.o.Retained && w.from.isOwnQueue() && w.p.Number == 0
 	if c.o.ExactlyOnce && !c.broker.downgraded.Load() {
 		w.once.waitForSettlements(ctx)
 		b.once = w.once.forNextConnection()
 		b.once.dropped, w.once = w.p.LocalStatus().Dropped+group.Expired, b.once
 		requestPersistentSession(&o)
-	} else if detectsLoss {
+	} else if keepsRetained && !c.o.CleanSession {
 		requestPersistentSession(&o)
 		o.Properties.SessionExpiry = detectionExpiry
 	}
@@ -94,7 +94,7 @@ func (bo *brokerOpener) open(ctx context.Context) (sink, error) {
 		}
 		b.running.Go(b.releaseLoop) // exits when the connection closes
 	}
-	if lost && detectsLoss && b.retain {
+	if lost && keepsRetained && b.retain { // with clean_session, after each reconnect
 		wake.Signal(c.resync)
 	}
 	if b.shared != nil {

@@ -397,8 +397,9 @@ func (n *Node) restore(ctx context.Context) error {
 			return err
 		}
 	}
-	// In a cluster, stream cursors may belong to sessions on other nodes, so keep them.
+	// In a cluster, stream cursors may belong to sessions on other nodes, so ask those first.
 	if n.store.Queues.IsClustered() || n.store.Owners() != nil {
+		n.store.Queues.ExpireCursors(n.broker.Shards.LoadedShards)
 		return nil
 	}
 	if err := n.queueing.ForgetCursors(ctx); err != nil {

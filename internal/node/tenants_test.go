@@ -371,3 +371,22 @@ func TestTenantDeletionOutrunsRetainedMessages(t *testing.T) {
 		publish(i)
 	}
 }
+
+func TestQueueSubscriptionsCountForTheirTenant(t *testing.T) {
+	r := newTenantRig(t, func(c *config.Config) {
+		c.Quotas = map[string]config.Quota{"each": {Tenants: []string{"*"}, Tenant: config.TenantQuota{MaxSubscriptions: 2}}}
+	})
+	anna := r.join(persistentLogin("x", "anna"))
+	anna.Write(wire.Subscribe(wire.V5, anna.ID(), []wire.Sub{{Filter: "$share/a/$queue/q", Options: 1}, {Filter: "$share/b/$queue/q", Options: 1}, {Filter: "$share/c/$queue/q", Options: 1}}))
+	if got := anna.Expect(wire.SUBACK).Codes; string(got) != "\x01\x01\x97" {
+		t.Errorf("got the codes %x", got)
+	}
+	if code := trySubscribe(anna, "t"); code != mqtt.QuotaExceeded {
+		t.Errorf("a third subscription gets %v", code)
+	}
+	anna.Unsubscribe("$share/a/$queue/q")
+	anna.Subscribe("t", 1)
+	if memory := r.store.Queues.MemoryByTenant(); memory["a"] == 0 || len(memory) != 1 {
+		t.Errorf("the consumer groups use %v", memory)
+	}
+}

@@ -251,7 +251,11 @@ func (q *Queue) Purge(done func(dropped uint64, err error)) {
 	a.left.Store(int32(len(q.Partitions)))
 	a.done = func(err error) { done(a.sum.Load(), err) }
 	for _, p := range q.Partitions {
-		a.propose(p, partition.AppendPurge(nil, p.Status().End))
+		before := uint64(math.MaxUint64) // only the leader knows the end
+		if s := p.Status(); s.Leads {
+			before = s.End
+		}
+		a.propose(p, partition.AppendPurge(nil, before))
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
+	"time"
 	"unicode"
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
@@ -75,6 +76,40 @@ type deadLetter struct {
 	token     partition.LeaseToken
 	message   partition.Message
 	logFields []any // key-value pairs that identify the message in log records
+}
+
+// Limits of the dead letters in progress, in bytes. Each consumer group makes its own copy of a
+// message, so they can be far larger than the queue.
+const (
+	maxPartitionLetterBytes = 4 << 20
+	maxNodeLetterBytes      = 32 << 20
+)
+
+// failedLetterTime is how long a dead letter that could not be stored counts toward the limits.
+// That bounds the rate of retries.
+const failedLetterTime = time.Second
+
+// hasLetterRoom reports whether the partition may begin another dead letter.
+func (p *Partition) hasLetterRoom() bool {
+	own := p.letterBytes.Load()
+	return own == 0 || own < maxPartitionLetterBytes && p.set.letterBytes.Load() < maxNodeLetterBytes
+}
+
+func (p *Partition) addLetterBytes(bytes int64) {
+	p.letterBytes.Add(bytes)
+	p.set.letterBytes.Add(bytes)
+}
+
+// size estimates the memory of l, in bytes.
+func (l *deadLetter) size() int64 {
+	const overhead = 512
+	return int64(overhead + len(l.message.Topic) + len(l.message.Props) + len(l.message.Payload))
+}
+
+// endLetter makes room for further dead letters.
+func (p *Partition) endLetter(bytes int64) {
+	p.addLetterBytes(-bytes)
+	p.Wake()
 }
 
 // newDeadLetter copies the message of l. The copy never expires, so that an operator can inspect
@@ -237,7 +272,7 @@ func (l *deadLetter) discard(q *Queue) {
 		p.reportDrop(drop.Event{Reason: drop.QueueOverflow, Detail: "the dead-letter queue " + q.Name + " is full"}, 1)
 	}
 	p.mu.Unlock()
-	p.Wake()
+	p.endLetter(l.size())
 }
 
 // complete reports the result of storing the dead letter to the dispatcher of the source partition.
@@ -252,10 +287,13 @@ func (l *deadLetter) complete(err error) {
 		}
 	}
 	p.mu.Unlock()
+	size := l.size()
 	if err == nil {
 		p.set.log.Warn("message moved to the dead-letter queue", l.logFields...)
-	} else {
-		p.set.log.Warn("failed to store dead letter, retrying", append(l.logFields, "error", err)...)
+		p.endLetter(size)
+		return
 	}
+	p.set.log.Warn("failed to store dead letter, retrying", append(l.logFields, "error", err)...)
 	p.Wake()
+	time.AfterFunc(failedLetterTime, func() { p.endLetter(size) })
 }

@@ -31,6 +31,8 @@ type Partition struct {
 	woken  atomic.Bool   // Wake was called and Pump has not run since
 	tenure atomic.Uint64 // identifies this node's period as leader (see Tenure); written under mu
 
+	letterBytes atomic.Int64 // see hasLetterRoom
+
 	admission  admission
 	lostBirths lostBirths
 
@@ -253,6 +255,7 @@ func (p *Partition) Lead(l replog.Leadership) {
 	case p.mu.dispatcher == nil && !p.mu.closed:
 		p.handleLeaderChange(&l)
 		p.mu.dispatcher = partition.NewDispatcher(p.mu.machine, (*partitionBatchSource)(p), (*partitionDispatchSink)(p))
+		p.mu.dispatcher.LimitDeadLetters(p.hasLetterRoom)
 		p.tenure.Store(p.mu.epoch + 1)
 		for i := range p.mu.slots {
 			if !p.mu.slots[i].leaving && !p.join(i) {
@@ -770,5 +773,7 @@ func (s *partitionDispatchSink) Overdue(o *partition.ExpiringLease, now int64) (
 // DeadLetter implements partition.DispatchSink.
 func (s *partitionDispatchSink) DeadLetter(l *partition.DeadLetter) {
 	p := (*Partition)(s)
-	p.mu.deadLetters = append(p.mu.deadLetters, newDeadLetter(p, l))
+	letter := newDeadLetter(p, l)
+	p.addLetterBytes(letter.size())
+	p.mu.deadLetters = append(p.mu.deadLetters, letter)
 }

@@ -49,6 +49,7 @@ const (
 	queryKindPeek        = 2
 	queryKindSubscribers = 4 // takes a consumer group name; returns groupExpiryInfo
 	queryKindRoom        = 7 // returns roomResponse
+	queryKindCursors     = 8 // returns cursorReport
 )
 
 // peekResponse carries the results of Peek from the leader to another node.
@@ -81,6 +82,8 @@ func (p *Partition) AnswerQuery(what byte, about []byte) (answer any, ok bool) {
 		return p.statusAsLeader(), true
 	case queryKindRoom:
 		return p.reportRoom(), true
+	case queryKindCursors:
+		return p.queue.reportCursors(), true
 	case queryKindSubscribers:
 		return p.queue.localExpiryInfo(string(about)), true
 	case queryKindPeek:

@@ -71,6 +71,9 @@ type Set struct {
 	serials   atomic.Int64
 	startedAt int64 // node time when Open finished loading the catalog
 
+	letterBytes  atomic.Int64                  // the sum of Partition.letterBytes
+	loadedShards atomic.Pointer[func() uint64] // see ExpireCursors
+
 	// queues and captures are copy-on-write, so readers need no lock.
 	queues   atomic.Pointer[map[string]*Queue]
 	captures atomic.Pointer[topic.Router[Queue]] // nil if no queue captures topics
@@ -133,6 +136,9 @@ func Open(ctx context.Context, o Options) (*Set, error) {
 	d.startedAt = d.clock.Now()
 	d.running.Go(d.watchCatalog)
 	d.running.Go(d.expireGroups)
+	if d.peers != nil {
+		d.running.Go(d.expireCursors)
+	}
 	return d, d.declare(ctx)
 }
 

@@ -3,6 +3,7 @@ package queues
 import (
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/internal/store/partition"
 )
 
@@ -86,6 +87,32 @@ func (p *Partition) LocalStatus() PartitionStatus {
 		s.Groups = append(s.Groups, g)
 	}
 	return s
+}
+
+// MemoryByTenant estimates the bytes that the queues of each tenant use on this node, apart from
+// the read cache. It omits the queues that belong to no tenant.
+func (qs *Set) MemoryByTenant() map[tenant.ID]int64 {
+	all := map[tenant.ID]int64{}
+	for _, q := range qs.Queues() {
+		t, _ := tenant.SplitQueue(q.Name)
+		if t == "" {
+			continue
+		}
+		for _, p := range q.Partitions {
+			all[t] += p.memory()
+		}
+	}
+	return all
+}
+
+func (p *Partition) memory() int64 {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	bytes := p.mu.machine.Memory() + p.letterBytes.Load()
+	if d := p.mu.dispatcher; d != nil {
+		bytes += d.Memory()
+	}
+	return bytes
 }
 
 // Defaults returns a copy of the settings for automatically created queues.

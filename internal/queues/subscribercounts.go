@@ -1,6 +1,9 @@
 package queues
 
-import "sync"
+import (
+	"slices"
+	"sync"
+)
 
 // groupSubscriberCounts counts the subscribers of each consumer group of a queue, including
 // sessions that are offline.
@@ -47,6 +50,19 @@ func (c *groupSubscriberCounts) get(group string) subscriberCount {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.groups[group]
+}
+
+// list returns the sorted names of the selected groups that have subscribers.
+func (c *groupSubscriberCounts) list(selects func(group string) bool) (names []string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for name, count := range c.groups {
+		if count.n > 0 && selects(name) {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	return names
 }
 
 // beginDelete marks a group as being deleted. It returns false if the group has subscribers or is

@@ -160,3 +160,23 @@ func TestSessionThatStopsBeingPersistentMissesNothing(t *testing.T) {
 		next[m.Topic]++
 	}
 }
+
+func TestCrashLeavesNoStreamCursor(t *testing.T) {
+	tier.SkipInGate(t, "waits for two sweeps")
+	c, ctx := start(t, 3), within(t)
+	c.callAPI(ctx, 0, http.MethodPost, "/api/v1/queues", `{"name":"log","settings":{"retention":"log"}}`)
+	away := c.joinPersistent(1, "away", 3600)
+	away.Subscribe("$stream/log", 1)
+	away.Leave()
+	c.joinClean(0, "staying").Subscribe("$stream/log", 1)
+	c.joinClean(1, "crashing").Subscribe("$stream/log", 1)
+	c.kill(1)
+	c.up(1)
+	var groups struct{ Items []struct{ Name string } }
+	for end := time.Now().Add(time.Minute); len(groups.Items) != 2 && time.Now().Before(end); time.Sleep(time.Second) {
+		_ = get(t.Context(), "http://"+c.admin[0]+"/api/v1/queues/log/groups", &groups)
+	}
+	if names := fmt.Sprint(groups.Items); len(groups.Items) != 2 || strings.Contains(names, "crashing") {
+		t.Errorf("the cursors are %s", names)
+	}
+}

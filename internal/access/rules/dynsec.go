@@ -205,8 +205,7 @@ func (d *dynsec) rulesOf(role *dynsecRole) ([]*Rule, error) {
 			continue
 		case "subscribepattern":
 			r.Actions, r.contained = Subscribe, true
-			// In a dynamic security file, the filters # and +/# also match topics that begin with
-			// $.
+			r.IncludesDollar = true // a wildcard matches any first level in these files
 			if a.Topic == "#" || a.Topic == "+/#" {
 				r.Topics = nil
 			} else if rest, ok := strings.CutPrefix(a.Topic, "+/"); ok { // + also matches $share

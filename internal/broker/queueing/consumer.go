@@ -5,6 +5,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/internal/store/partition"
 )
@@ -120,6 +121,9 @@ func (q *Queues) Restore(c *broker.Client, s *session.Subscription, group string
 	cs.add()
 	return true
 }
+
+// MemoryByTenant implements broker.Queues.
+func (q *Queues) MemoryByTenant() map[tenant.ID]int64 { return q.set.MemoryByTenant() }
 
 // Detach implements broker.QueueConsumers.
 func (c *clientConsumers) Detach(end session.DisconnectCause) { c.lost = isAbnormalDisconnect(end) }

@@ -43,6 +43,7 @@ type pendingSubscribe struct {
 	codes      []mqtt.ReasonCode
 	reason     string
 	jobs       []*pendingQueueFilter
+	added      int // the jobs that add a subscription
 	left       atomic.Int32
 }
 
@@ -65,9 +66,28 @@ func (w *worker) Subscribe(connection *broker.Connection, packet *mqtt.Subscribe
 		j := &pendingQueueFilter{index: i, sub: connection.Client().NewSubscription(packet, f)}
 		j.f, _ = parseFilter(j.sub.Filter)
 		j.err = w.validateSubscription(connection, j, &packet.Properties)
+		if j.err == nil {
+			j.err = s.admit(j)
+		}
 		s.jobs = append(s.jobs, j)
 	}
 	s.begin()
+}
+
+// admit applies the tenant's limits to a valid filter, before its queue or group is created.
+func (s *pendingSubscribe) admit(j *pendingQueueFilter) error {
+	c := s.connection.Client()
+	c.Lock()
+	defer c.Unlock()
+	if c.Session().Subscription(j.sub.Filter) != nil {
+		return nil
+	}
+	if err := s.w.AdmitQueueSubscription(c, j.sub.Filter, s.added); err != nil {
+		return err
+	}
+	s.added++
+	j.seek = j.f.stream // an existing cursor is from a session that has ended
+	return nil
 }
 
 // validateSubscription validates and authorizes a queue subscription, and fills in j.group.
@@ -271,7 +291,7 @@ func (w *worker) join(connection *broker.Connection, j *pendingQueueFilter) (mqt
 	j.sub.More = &session.RareSubOptions{Source: cs}
 	code, old, err := c.Session().Subscribe(j.sub)
 	if err == nil && !code.IsError() && old == nil {
-		w.CountQueueSubscription()
+		w.CountQueueSubscription(j.sub)
 	}
 	if err != nil || code.IsError() {
 		refusal := c.ExplainSubscribeRefusal(w.Worker, j.sub, code)

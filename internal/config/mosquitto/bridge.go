@@ -93,7 +93,7 @@ func (c *converter) translateRoutes(b *block, key string) (loops bool) {
 	}
 	cleanLocally := b.find("local_cleansession").TakeBool(clean)
 	var out, in, live, queued []string
-	for _, o := range b.findAll("topic") {
+	for _, o := range remappingFirst(b.findAll("topic")) {
 		t := translateTopic(o)
 		c.refuseBridgedMountPoints(o, t.local)
 		if t.out != "" {
@@ -115,7 +115,7 @@ func (c *converter) translateRoutes(b *block, key string) (loops bool) {
 	live = slices.DeleteFunc(live, func(filter string) bool {
 		overlaps := slices.ContainsFunc(queued, func(other string) bool { return config.FiltersOverlap(filter, other) })
 		if overlaps {
-			b.start.Note("messages that match %s will be queued during an outage, because that filter overlaps another filter with QoS 1 or 2. To prevent late delivery on specific topics, list those topics in live_only", filter)
+			b.start.Note("messages that match %s will be queued during an outage, because that filter overlaps another filter with QoS 1 or 2. To prevent late delivery on specific outbound topics, list them in live_only", filter)
 		}
 		return overlaps
 	})
@@ -124,6 +124,21 @@ func (c *converter) translateRoutes(b *block, key string) (loops bool) {
 		b.start.Note("as in Mosquitto, messages bridged with QoS 0 or with a clean session are not queued during an outage; to queue these messages, remove the connector's live_only setting")
 	}
 	return (&config.Connector{Out: out, In: in}).LoopingRoute() != ""
+}
+
+// remappingFirst moves the topic options with a prefix to the front. Mosquitto remaps a message by
+// the first of those that matches, and a connector by its first matching route.
+func remappingFirst(topics []*imported.Option) []*imported.Option {
+	var remapping, plain []*imported.Option
+	for _, o := range topics {
+		words := strings.Fields(o.Value)
+		if slices.ContainsFunc(words[min(3, len(words)):], func(prefix string) bool { return prefix != `""` }) {
+			remapping = append(remapping, o)
+		} else {
+			plain = append(plain, o)
+		}
+	}
+	return append(remapping, plain...)
 }
 
 // refuseBridgedMountPoints refuses a bridge's topic if its local filter reaches into a mount point.

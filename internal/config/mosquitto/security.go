@@ -154,6 +154,10 @@ func addSource(source **imported.Option, o *imported.Option) {
 	}
 }
 
+func replacesClientID(o *imported.Option) bool {
+	return o.Name == "use_username_as_clientid" && o.Value == "true"
+}
+
 // translateSecurity writes the access section and the login setting of each listener.
 func (c *converter) translateSecurity(open []*listener, file string) {
 	for _, p := range c.plugins {
@@ -163,6 +167,8 @@ func (c *converter) translateSecurity(open []*listener, file string) {
 	prefix := c.global.find("clientid_prefixes")
 	if strings.ContainsAny(prefix.Take(""), "*$") {
 		prefix.Refuse("a prefix with * or $ is not supported; shorten it")
+	} else if prefix != nil && slices.ContainsFunc(c.Options, replacesClientID) {
+		prefix.Refuse("with use_username_as_clientid, Millrace would check the username instead of the client's own ID; remove this line")
 	} else if prefix != nil {
 		c.Set(prefix, "access.client_id_pattern", strconv.Quote(prefix.Value+"*"))
 	}

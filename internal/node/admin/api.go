@@ -29,6 +29,8 @@ type api struct {
 	huma           huma.API
 	router         *router
 	largeBodySlots [Admin + 1]chan struct{} // per-role semaphore for requests with large bodies
+	tenantSlots    chan struct{}            // the same for the keys of tenants
+	slotOfTenant   sync.Map                 // by tenant.ID, a semaphore with one slot
 	mu             sync.Mutex               // serializes read-modify-write updates
 }
 
@@ -36,6 +38,7 @@ type api struct {
 const (
 	maxLargeBody       = queues.MaxMessage/3*4 + 1<<20 // maximum body size, in bytes
 	maxConcurrentLarge = 2                             // concurrent large bodies per role
+	maxTenantsLarge    = 8                             // the same for all keys of tenants
 )
 
 // A Page is one page of a paginated list.
@@ -71,6 +74,7 @@ func paginate[T any](all []T, in *Paging, name func(T) string) Page[T] {
 // newAPI creates the API and registers all its endpoints with mux.
 func newAPI(o Options, mux *router) *api {
 	a := &api{Options: o, router: mux}
+	a.tenantSlots = make(chan struct{}, maxTenantsLarge)
 	for role := range a.largeBodySlots {
 		a.largeBodySlots[role] = make(chan struct{}, maxConcurrentLarge)
 	}

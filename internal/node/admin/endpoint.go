@@ -148,24 +148,34 @@ func (a *api) limitMiddleware(e *endpoint) func(huma.Context, func(huma.Context)
 		_ = control.SetWriteDeadline(end)
 		_ = control.SetReadDeadline(end)
 		if e.maxBodyBytes > maxBody && (r.ContentLength < 0 || r.ContentLength > maxBody) {
-			// Each role has its own limit on concurrent large bodies, so slow uploads by one role
-			// cannot block the others.
-			room := a.largeBodySlots[callerFromContext(ctx.Context()).role]
-			select {
-			case room <- struct{}{}:
-				defer func() { <-room }()
-			case <-time.After(defaultTimeout / 2):
-				ctx.SetStatus(errTooManyLargeBodies.status)
-				_ = encode(w, errTooManyLargeBodies)
-				return
-			case <-r.Context().Done():
-				return
+			timeout := time.After(defaultTimeout / 2)
+			for _, room := range a.slotsFor(callerFromContext(ctx.Context())) {
+				select {
+				case room <- struct{}{}:
+					defer func() { <-room }()
+				case <-timeout:
+					ctx.SetStatus(errTooManyLargeBodies.status)
+					_ = encode(w, errTooManyLargeBodies)
+					return
+				case <-r.Context().Done():
+					return
+				}
 			}
 		}
 		limited, cancel := context.WithTimeout(r.Context(), e.timeout)
 		defer cancel()
 		next(huma.WithContext(ctx, limited))
 	}
+}
+
+// slotsFor returns the semaphores that a large body needs, in order. Slow uploads by one role or
+// tenant cannot block the others.
+func (a *api) slotsFor(who *caller) []chan struct{} {
+	if who.tenant == "" {
+		return []chan struct{}{a.largeBodySlots[who.role]}
+	}
+	own, _ := a.slotOfTenant.LoadOrStore(who.tenant, make(chan struct{}, 1))
+	return []chan struct{}{own.(chan struct{}), a.tenantSlots}
 }
 
 // validateRequest rejects empty or repeated query parameters, a missing required body, and a body

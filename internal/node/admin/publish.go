@@ -44,7 +44,7 @@ func (a *api) publishToTopic(ctx context.Context, in *struct{ Body TopicMessage 
 	if t, response := who.tenant, p.Properties.ResponseTopic; t != "" && (!ownsTopics(t, in.Body.Topic) || len(response) > 0 && !ownsTopics(t, string(response))) {
 		return out, errOutsideTenant(t, "the topic and the response topic", t.Qualify(""))
 	}
-	if who.tenant != "" && !a.Broker.Access.ChargeTenant(who.tenant, len(p.Topic)+len(p.Payload)) {
+	if who.tenant != "" && !a.Broker.Access.ChargeTenant(who.tenant, len(p.Topic)+len(p.Properties.AppendForward(nil))+len(p.Payload)) {
 		return out, errTenantTooFast
 	}
 	who.addAuditField("topic", in.Body.Topic)

@@ -87,7 +87,11 @@ func (nc *NodeComponents) coordinatesDeletions() bool {
 }
 
 // isDeleting reports whether the deletion that began with the given ban is in effect on this node.
+// During a pause of this node, another one may have finished it, and the name may be in use again.
 func (nc *NodeComponents) isDeleting(ban *bans.Record) bool {
+	if !nc.Broker.AwaitMembership() {
+		return false
+	}
 	current := nc.Bans.Suspended()[tenant.ID(ban.Value)]
 	return current.Deleting && current.Created == ban.Created
 }
@@ -150,16 +154,21 @@ func (nc *NodeComponents) handleDeletionRPC(ctx context.Context, q *deletionRPCR
 	}
 	limited, cancel := context.WithTimeout(ctx, deletionRound)
 	defer cancel()
+	check := func() {
+		if !nc.isDeleting(&q.Ban) {
+			cancel()
+		}
+	}
 	var err error
 	if q.Retained {
 		a.IsClear = nc.Broker.Retained.Store().UsageOf(id).Messages == 0
-		err = nc.Broker.Tenants.ClearRetained(limited, id)
+		err = nc.Broker.Tenants.ClearRetained(limited, id, check)
 		if nc.Member != nil {
 			nc.awaitForwarded(limited)
 		}
 	} else {
 		var found int
-		found, err = nc.Broker.Tenants.DeleteSessions(limited, id)
+		found, err = nc.Broker.Tenants.DeleteSessions(limited, id, check)
 		a.IsClear = found == 0
 	}
 	a.Shards &= nc.Broker.Shards.VisibleShards()
@@ -221,6 +230,9 @@ func (nc *NodeComponents) deleteTenantQueues(ctx context.Context, ban *bans.Reco
 		if !ownsQueue(tenant.ID(ban.Value), q.Name) {
 			continue
 		}
+		if !nc.isDeleting(ban) {
+			return errNotDeleting
+		}
 		// A dead-letter queue may have been deleted together with its source.
 		if err := nc.Queues.Delete(ctx, q.Name); err != nil && !errors.Is(err, catalog.ErrNotFound) {
 			return fmt.Errorf("queue %s: %w", q.Name, err)
@@ -231,7 +243,14 @@ func (nc *NodeComponents) deleteTenantQueues(ctx context.Context, ban *bans.Reco
 
 // deleteTenantBacklogs deletes the tenant's messages from the queues that serve several tenants.
 func (nc *NodeComponents) deleteTenantBacklogs(ctx context.Context, ban *bans.Record) error {
-	isOfTenant := func(m *partition.Message) bool { return tenant.ID(ban.Value).OwnsBytes(m.Topic) }
+	isStale := false
+	isOfTenant := func(m *partition.Message) bool {
+		if isStale || !tenant.ID(ban.Value).OwnsBytes(m.Topic) {
+			return false
+		}
+		isStale = !nc.isDeleting(ban)
+		return !isStale
+	}
 	for _, q := range nc.Queues.Queues() {
 		owner, _ := tenant.SplitQueue(q.Name)
 		if owner != "" || !q.HasTenantData() && !strings.HasPrefix(q.Name, connector.QueueOf("")) {
@@ -240,6 +259,9 @@ func (nc *NodeComponents) deleteTenantBacklogs(ctx context.Context, ban *bans.Re
 		if err := q.RemoveIf(ctx, isOfTenant); err != nil {
 			return fmt.Errorf("queue %s: %w", q.Name, err)
 		}
+	}
+	if isStale {
+		return errNotDeleting
 	}
 	return nil
 }

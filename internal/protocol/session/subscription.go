@@ -36,6 +36,8 @@ type SubOptions struct {
 	// Shard is the session shard under which the broker announced the subscription to other nodes.
 	// The session does not use it.
 	Shard uint8
+	// IsCounted is for the broker's count of queue subscriptions.
+	IsCounted bool
 	// ID is the subscription identifier, or 0 for none.
 	ID uint32
 	// More holds rarely used options and is usually nil. Queued and in-flight messages share the

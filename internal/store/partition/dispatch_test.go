@@ -643,3 +643,20 @@ func TestUnroutableBacklog(t *testing.T) {
 	info, _ := r.m.Group("g")
 	want(t, "settled", []uint64{info.Unsettled, info.DeadLetters}, []uint64{0, total})
 }
+
+func TestDeadLettersWaitForRoom(t *testing.T) {
+	r := newRig(t, Settings{DeadLetters: true})
+	limit := 2
+	r.d.LimitDeadLetters(func() bool { return len(r.dead) < limit })
+	r.verdict = func(*Delivery) OfferResult { return Unfit }
+	for _, name := range []string{"a", "b", "c"} {
+		r.group(name)
+		r.join(name, uint64(name[0]), 10)
+	}
+	r.texts(0, 3)
+	r.pump()
+	want(t, "dead letters without room", len(r.dead), 2)
+	limit = 100
+	r.pump()
+	want(t, "dead letters with room", len(r.dead), 9)
+}

@@ -146,6 +146,7 @@ type Dispatcher struct {
 	trimmed        int64             // time of the last proposal that triggered MaxAge retention
 	held           bool              // deliveries are suspended; see Hold
 	sweep          expirySweep
+	hasLetterRoom  func() bool // see LimitDeadLetters; may be nil
 }
 
 // NewDispatcher returns a Dispatcher for the messages in m, with no members and no leases.
@@ -161,6 +162,10 @@ func NewDispatcher(m *Machine, log BatchSource, sink DispatchSink) *Dispatcher {
 // A node cannot receive acknowledgements while it is paused. After each pause, the caller therefore
 // increases the lag by the length of the pause, which extends all leases by that amount.
 func (d *Dispatcher) SetLag(ms int64) { d.lag = ms }
+
+// LimitDeadLetters makes Pump pass dead letters to the sink only while hasRoom returns true. The
+// caller must call Pump again once there is room.
+func (d *Dispatcher) LimitDeadLetters(hasRoom func() bool) { d.hasLetterRoom = hasRoom }
 
 // Hold(true) suspends deliveries, and Hold(false) resumes them.
 func (d *Dispatcher) Hold(on bool) { d.held = on }
@@ -372,6 +377,16 @@ func (d *Dispatcher) closeGroup(c *groupDispatchState) {
 		}
 		*m = GroupMember{id: m.id, window: m.window, openIndex: -1}
 	}
+}
+
+// Memory estimates the bytes of the dispatch state.
+func (d *Dispatcher) Memory() int64 {
+	const groupBytes, messageBytes = 500, 64
+	messages := d.leases.used
+	for _, c := range d.groups {
+		messages += len(c.waiting) + len(c.ready)
+	}
+	return int64(len(d.groups)*groupBytes + messages*messageBytes)
 }
 
 // GroupStatus describes the dispatch state of a consumer group on the leader.

@@ -488,3 +488,13 @@ func (m *Machine) configure(d *wire.Decoder) CommandResult {
 	m.enforceLimits()
 	return CommandResult{}
 }
+
+// Memory estimates the bytes that consumer groups, deduplication and birth certificates use.
+func (m *Machine) Memory() int64 {
+	const groupBytes, dedupBytes = 600, 100
+	bytes := m.dedup.len()*dedupBytes + m.births.Bytes()
+	for _, g := range m.groups {
+		bytes += groupBytes + len(g.name) + len(g.filter)
+	}
+	return int64(bytes)
+}

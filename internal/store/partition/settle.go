@@ -128,8 +128,8 @@ func (d *Dispatcher) free(c *groupDispatchState, n uint32) {
 }
 
 // maxPendingDeadLetters is the number of dead letters in progress at which a group stops
-// dead-lettering unroutable messages. The limit bounds memory use: each pending dead letter is a
-// copy of its message, and a whole backlog can become unroutable at once.
+// dead-lettering unroutable messages. Each holds a lease, and a whole backlog can become unroutable
+// at once.
 const maxPendingDeadLetters = 128
 
 // release ends lease n without settling the message. The parameter begun is true if the member had
@@ -215,6 +215,10 @@ func (d *Dispatcher) sendDeadLetters(c *groupDispatchState) error {
 		if c.contains(s.offset) { // purged, or dropped by retention
 			d.settleLease(c, n, causeDeadLetter)
 			continue
+		}
+		if d.hasLetterRoom != nil && !d.hasLetterRoom() {
+			c.deadLetters = slices.Delete(c.deadLetters, 0, i)
+			return nil
 		}
 		l := &d.deadLetter
 		time, err := d.read(&c.retryLocation, s.offset, &l.Message)
