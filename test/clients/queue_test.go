@@ -273,9 +273,10 @@ func TestReplay(t *testing.T) {
 	queues(t, only5, func(r *run) {
 		topic := "$queue/history"
 		r.put(topic, "m0", "m1", "m2")
-		time.Sleep(20 * time.Millisecond)
+		const margin = 250 * time.Millisecond // node time ignores small changes of the system date
+		time.Sleep(margin)
 		middle := time.Now().UTC().Format(time.RFC3339Nano)
-		time.Sleep(20 * time.Millisecond)
+		time.Sleep(margin)
 		r.put(topic, "m3", "m4")
 		all := []string{"m0", "m1", "m2", "m3", "m4"}
 		for _, name := range r.installed("paho-go5", "mqttjs", "paho-python") {

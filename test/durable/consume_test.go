@@ -130,6 +130,7 @@ func TestUnmatchedMessagesDoNotFillQueue(t *testing.T) {
 			put(c, e.topic("asia/1"), "for nobody")
 			put(c, e.topic("us/1"), n)
 			us.Deliver(e.topic("us/1"), n)
+			us.Ping() // the broker has read the acknowledgement
 		}
 		back := e.client()
 		back.Subscribe("$share/eu/"+e.topic("eu/#"), 1)

@@ -142,6 +142,7 @@ func (s *Session) Subscribe(sub *Subscription) (code mqtt.ReasonCode, old *Subsc
 	link := s.find(sub.Filter)
 	if link != nil {
 		old = *link
+		sub.Shard, sub.IsCounted = old.Shard, old.IsCounted // they are not the client's options
 		old.SubOptions = sub.SubOptions
 		s.detectBridge(sub)
 		return mqtt.ReasonCode(sub.QoS), old, nil
