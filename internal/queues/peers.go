@@ -47,9 +47,9 @@ const (
 	queryKindStatus = 1 // returns PartitionStatus
 	// Takes an offset, a message limit and a byte limit as uvarints; returns peekResponse.
 	queryKindPeek        = 2
-	queryKindSubscribers = 4 // takes a consumer group name; returns groupExpiryInfo
-	queryKindRoom        = 7 // returns roomResponse
-	queryKindCursors     = 8 // returns cursorReport
+	queryKindSubscribers = 4  // takes a consumer group name; returns groupExpiryInfo
+	queryKindRoom        = 7  // returns roomResponse
+	queryKindCursors     = 12 // returns cursorReport
 )
 
 // peekResponse carries the results of Peek from the leader to another node.

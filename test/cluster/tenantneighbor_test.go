@@ -263,6 +263,17 @@ func (n *neighbors) retainLarge() {
 	})
 }
 
+// isEvictedBy publishes p, and reports whether the node has closed the connection instead of
+// responding. It may do so to any client of the heaviest tenant.
+func isEvictedBy(c *wire.Conn, p wire.Publish) bool {
+	p.QoS, p.ID = 1, c.ID()
+	if c.TryWrite(p.Bytes(wire.V5)) != nil {
+		return true
+	}
+	response, err := c.Answer()
+	return err != nil || response.Type == wire.DISCONNECT
+}
+
 func (n *neighbors) leaveUnacknowledged() {
 	tier.SkipInGate(n.t, "fills the memory of three nodes")
 	c := n.joinDevice(n.t, 0, "hostile", "hoarder")
@@ -273,7 +284,9 @@ func (n *neighbors) leaveUnacknowledged() {
 			return
 		}
 		for range 8 {
-			publishCode(c, wire.Publish{Topic: name, Payload: strings.Repeat("x", 256<<10)})
+			if isEvictedBy(c, wire.Publish{Topic: name, Payload: strings.Repeat("x", 256<<10)}) {
+				return
+			}
 			_, _ = mute.ReadWithin(time.Second) // the node may have closed the connection
 		}
 		mute.Close()
@@ -291,6 +304,8 @@ func (n *neighbors) queueLarge() {
 			return
 		}
 		sleeper.Leave()
-		publishCode(c, wire.Publish{Topic: name, Payload: strings.Repeat("x", 128<<10)})
+		if isEvictedBy(c, wire.Publish{Topic: name, Payload: strings.Repeat("x", 128<<10)}) {
+			return
+		}
 	}
 }

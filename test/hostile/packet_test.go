@@ -269,12 +269,14 @@ func TestRow11ThousandsOfUserProperties(t *testing.T) {
 				c.Answer() // the server may accept or refuse, but must respond promptly
 				c.Close()
 				p := h.join(wire.V5, "p")
-				p.TryWrite(wire.Publish{Topic: h.topic("a"), Payload: "x", Props: props}.Bytes(wire.V5), wire.Pingreq())
-				got, err := p.Answer()
-				// if accepted, it must be delivered intact.
-				if err == nil && got.Type == wire.PINGRESP {
-					if m := s.Deliver(h.topic("a"), "x"); len(m.Props.All(wire.UserProperty)) != len(props) {
-						h.Errorf("%d of %d user properties came", len(m.Props), len(props))
+				for _, some := range [][]wire.Prop{props, props[:1000]} {
+					p.Write(wire.Publish{Topic: h.topic("a"), Payload: "x", QoS: 1, ID: p.ID(), Props: some}.Bytes(wire.V5))
+					if p.Expect(wire.PUBACK).Code >= 0x80 && len(some) == len(props) {
+						continue
+					}
+					// if accepted, it must be delivered intact.
+					if m := s.Deliver(h.topic("a"), "x"); len(m.Props.All(wire.UserProperty)) != len(some) {
+						h.Errorf("%d of %d user properties came", len(m.Props), len(some))
 					}
 				}
 				c = h.join(wire.V5, "sub")
