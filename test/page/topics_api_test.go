@@ -33,11 +33,18 @@ func read[T any](s *server, path string) (answer T) {
 	return answer
 }
 
-// publishAndWait publishes a message and returns its timestamp. It waits until the history has the
-// message and the node's clock has advanced, so the next message gets a later timestamp.
+// publishAndWait publishes a message and returns the result of waitForHistory.
 func (s *server) publishAndWait(topic, payload string) string {
 	s.t.Helper()
 	s.callAPI("POST", "messages", fmt.Sprintf(`{"topic": %q, "payload_base64": %q}`, topic, base64.StdEncoding.EncodeToString([]byte(payload))))
+	return s.waitForHistory(topic, payload)
+}
+
+// waitForHistory returns the timestamp of the latest message of topic. It waits until that message
+// has payload and the node's clock has advanced, so the next message gets a later timestamp.
+// Messages of different publishers have no order within a millisecond.
+func (s *server) waitForHistory(topic, payload string) string {
+	s.t.Helper()
 	for deadline := time.Now().Add(testTimeout); time.Now().Before(deadline); time.Sleep(time.Millisecond) {
 		list := read[admin.Page[admin.PastMessage]](s, "history/messages?order=newest&limit=1&filter="+url.QueryEscape(topic)).Items
 		if len(list) == 0 || read[admin.Overview](s, "overview").Now <= list[0].Time {
@@ -111,6 +118,7 @@ func TestSparkplugAliasesFollowTheOrderOfMessages(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+	s.waitForHistory(prefix+"NBIRTH/n", wire.SparkplugMetric("e", 1, 9))
 	s.publishAndWait("$tenants/other/spBv1.0/g/NDATA/n", wire.SparkplugMetric("", 1, 10))
 	var got []string
 	for _, m := range read[admin.Page[admin.PastMessage]](s, "history/messages?filter=$tenants/%23").Items {
