@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -29,6 +28,7 @@ type kafkaSink struct {
 	opener *kafkaOpener
 	client *kgo.Client
 	conns  *trafficMeter
+	round  roundBarrier
 	once   *kafkaTransactions // nil for at-least-once delivery
 }
 
@@ -36,7 +36,7 @@ func (ko *kafkaOpener) open(ctx context.Context) (sink, error) {
 	c, w := ko.ps.c, ko.ps
 	k := &kafkaSink{w: w, opener: ko, conns: new(trafficMeter)}
 	// Kafka enforces the size limit of each topic, so the client must not apply a lower one.
-	own := []kgo.Opt{kgo.ManualFlushing(), kgo.BrokerMaxWriteBytes(1 << 30), kgo.ProducerBatchMaxBytes(1 << 29)}
+	own := []kgo.Opt{kgo.ManualFlushing(), kgo.WithHooks(&k.round), kgo.BrokerMaxWriteBytes(1 << 30), kgo.ProducerBatchMaxBytes(1 << 29)}
 	if c.o.ExactlyOnce {
 		k.once = &kafkaTransactions{kafkaSink: k, id: c.clientID(w.p)}
 		own = append(own, k.once.options()...)
@@ -105,7 +105,8 @@ func (k *kafkaSink) produce(ctx context.Context, list []*outgoingMessage) error 
 // were accepted or permanently rejected, and an error if any others must be retried.
 func (k *kafkaSink) produceRecords(ctx context.Context, list []*outgoingMessage) (final []sendResult, later error) {
 	answers, why := make([]sendResult, len(list)), make([]error, len(list))
-	var running sync.WaitGroup
+	records := make([]*kgo.Record, 0, len(list))
+	indexes := make([]int, 0, len(list)) // of each record's message in list
 	for i, m := range list {
 		answers[i].at = m.at
 		r, err := k.encodeRecord(m)
@@ -113,18 +114,18 @@ func (k *kafkaSink) produceRecords(ctx context.Context, list []*outgoingMessage)
 			answers[i].err = err
 			continue
 		}
-		running.Add(1)
-		k.client.Produce(ctx, r, func(r *kgo.Record, err error) {
-			if err != nil {
-				answers[i].err, why[i] = classifyKafkaError(fmt.Errorf("topic %s: %w", r.Topic, err), len(list) == 1)
-			}
-			running.Done()
-		})
+		records = append(records, r)
+		indexes = append(indexes, i)
 	}
-	if err := k.client.Flush(ctx); err != nil {
+	errs, err := k.round.produce(ctx, k.client, records)
+	if err != nil {
 		return nil, err
 	}
-	running.Wait()
+	for j, i := range indexes {
+		if errs[j] != nil {
+			answers[i].err, why[i] = classifyKafkaError(fmt.Errorf("topic %s: %w", records[j].Topic, errs[j]), len(list) == 1)
+		}
+	}
 	var failed []*outgoingMessage
 	for i, a := range answers {
 		if why[i] == nil {
