@@ -240,7 +240,7 @@ func (c *oneChallenge) Step([]byte) ([]byte, bool, error) {
 // hookedCluster answers claims and the search for an owner after a hook.
 type hookedCluster struct {
 	*downPeers
-	nobody
+	noWorkerPeers
 	noRemoteOwners
 	r *waitRig
 }

@@ -29,7 +29,7 @@ func TestNoDeliveryAfterMissedMessage(t *testing.T) {
 
 // CheckPeers simulates a peer that is low on disk space and would have to store messages to
 // "peer/low".
-func (nobody) CheckPeers(m *message.Message) error {
+func (noWorkerPeers) CheckPeers(m *message.Message) error {
 	if string(m.Topic) == "peer/low" {
 		return sessionstore.ErrFull
 	}

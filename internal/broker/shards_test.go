@@ -134,14 +134,14 @@ func (p *downPeers) sockets() *Shards                                           
 func (*downPeers) ReportParked()                                                {}
 func (p *downPeers) HasOwner(int) bool                                          { return p.hasOwner.Load() }
 func (*downPeers) Lag() time.Duration                                           { return 0 }
-func (nobody) MatchShards([]byte) uint64                                        { return allShards }
+func (noWorkerPeers) MatchShards([]byte) uint64                                 { return allShards }
 func (*downPeers) IsReassigning() bool                                          { return false }
 func (p *downPeers) IsOnlyNode() bool                                           { return false }
 func (p *downPeers) BuffersForLivePeer() bool                                   { return p.buffers.Load() }
 func (*downPeers) AwaitReceipts(context.Context)                                {}
 func (*downPeers) Expired([]byte) uint64                                        { return 0 }
 func (*downPeers) Retain(_ *message.Message, _ *uint64, set func() error) error { return set() }
-func (*downPeers) Worker(*Worker) WorkerPeers                                   { return nobody{} }
+func (*downPeers) Worker(*Worker) WorkerPeers                                   { return noWorkerPeers{} }
 
 func (p *downPeers) Opened(_ context.Context, shard int, _ uint64) {
 	p.ends.Wait()
@@ -183,19 +183,19 @@ func (p *downPeers) FindMember(m *message.Message, with SharedGroupKey, place se
 	}()
 }
 
-type nobody struct{}
+type noWorkerPeers struct{}
 
-func (nobody) Forward(_ *Publication, groups []*SharedGroup) (int, []*SharedGroup, uint64) {
+func (noWorkerPeers) Forward(_ *Publication, groups []*SharedGroup) (int, []*SharedGroup, uint64) {
 	return 0, groups, 0
 }
-func (nobody) HasOnlineMember([]byte, SharedGroupKey) bool       { return false }
-func (nobody) ForwardToMember(*Publication, SharedGroupKey)      {}
-func (nobody) Connected(string, string, *message.Message) uint64 { return 1 }
-func (nobody) Claim(string, string, bool, func(bool)) bool       { return false }
-func (nobody) HasSubscribers([]byte) bool                        { return false }
-func (nobody) Pace()                                             {}
-func (nobody) WhenKnown(func()) bool                             { return false }
-func (nobody) EndTurn()                                          {}
+func (noWorkerPeers) HasOnlineMember([]byte, SharedGroupKey) bool       { return false }
+func (noWorkerPeers) ForwardToMember(*Publication, SharedGroupKey)      {}
+func (noWorkerPeers) Connected(string, string, *message.Message) uint64 { return 1 }
+func (noWorkerPeers) Claim(string, string, bool, func(bool)) bool       { return false }
+func (noWorkerPeers) HasSubscribers([]byte) bool                        { return false }
+func (noWorkerPeers) Pace()                                             {}
+func (noWorkerPeers) WhenKnown(func()) bool                             { return false }
+func (noWorkerPeers) EndTurn()                                          {}
 
 // noRemoteOwners is a SessionOwners that finds no owner on any other node.
 type noRemoteOwners struct{}

@@ -33,10 +33,10 @@ func publishAll(r *adminRig, topics ...string) {
 	backend.Leave()
 }
 
-func TestForbiddenMessagesDoNotFillARestoredSession(t *testing.T) {
-	cfg := config(t)
+// checkRestoredSessionKeepsAllowed checks that forbidden messages do not displace an allowed one
+// after a restart. cfg must let each client receive only cmd/ followed by its ID.
+func checkRestoredSessionKeepsAllowed(t *testing.T, cfg *millrace.Config) {
 	cfg.Limits.MaxQueuedMessages = 2
-	writeRulesFile(t, cfg, `rules: [{allow: publish}, {allow: subscribe, topics: ["cmd/%c"]}]`)
 	withRunningNode(t, cfg, func(r *adminRig, _ *millrace.Node) {
 		door := resume(r, "door")
 		door.Subscribe("cmd/#", 1)
@@ -46,6 +46,12 @@ func TestForbiddenMessagesDoNotFillARestoredSession(t *testing.T) {
 		publishAll(r, "cmd/door", "cmd/gate", "cmd/gate", "cmd/gate")
 		resume(r, "door").Deliver("cmd/door", "x")
 	})
+}
+
+func TestForbiddenMessagesDoNotFillARestoredSession(t *testing.T) {
+	cfg := config(t)
+	writeRulesFile(t, cfg, `rules: [{allow: publish}, {allow: subscribe, topics: ["cmd/%c"]}]`)
+	checkRestoredSessionKeepsAllowed(t, cfg)
 }
 
 func TestDeniedSubscriptionOfAnOfflineSessionDeliversNothing(t *testing.T) {
@@ -82,18 +88,9 @@ func TestDenialOfOneQoSLeavesTheOthers(t *testing.T) {
 
 func TestRowsFromPostgreSQLProtectARestoredSession(t *testing.T) {
 	cfg := config(t)
-	cfg.Limits.MaxQueuedMessages = 2
 	cfg.Access.PostgreSQL.URL = settings.URL(database.StartPostgres(t).URL())
 	cfg.Access.PostgreSQL.ACLQuery = "SELECT 'allow' AS permission, * FROM (VALUES ('publish', '#'), ('subscribe', 'cmd/' || ${clientid})) AS t (action, topic)"
-	withRunningNode(t, cfg, func(r *adminRig, _ *millrace.Node) {
-		door := resume(r, "door")
-		door.Subscribe("cmd/#", 1)
-		door.Leave()
-	})
-	withRunningNode(t, cfg, func(r *adminRig, _ *millrace.Node) {
-		publishAll(r, "cmd/door", "cmd/gate", "cmd/gate", "cmd/gate")
-		resume(r, "door").Deliver("cmd/door", "x")
-	})
+	checkRestoredSessionKeepsAllowed(t, cfg)
 }
 
 func TestDenialCanCoverDollarTopics(t *testing.T) {
