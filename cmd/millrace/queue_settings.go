@@ -98,7 +98,7 @@ func queueSetCommand() *cobra.Command {
 cannot be changed.
 
 If the queue is declared in the node's configuration, the declared settings are applied again
-when the node restarts.`,
+when the node restarts. In a cluster, that happens only if the declaration has changed.`,
 		Example: "  millrace queue set orders --max-depth 1000000 --overflow drop_oldest\n  millrace queue set audit --capture ''   # stop capturing topics",
 	}
 	s.addFlags(c.Flags(), false)

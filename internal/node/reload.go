@@ -20,6 +20,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/node/admin"
 	"github.com/millrace-mq/millrace/internal/node/bans"
 	"github.com/millrace-mq/millrace/internal/node/membership"
+	"github.com/millrace-mq/millrace/internal/node/storage"
 )
 
 // reloadLock serializes reloads. Its holder waits for the event loops and for other nodes, which
@@ -251,12 +252,13 @@ func (n *Node) setConnectors(cfg *config.Config) error {
 			return fmt.Errorf("connectors.%s: queue %s: %w", name, connector.QueueOf(name), err)
 		}
 	}
+	n.store.Queues.SaveDeclarations(storage.DeclaredQueues(cfg))
 	n.connectors.Set(cfg.Connectors)
 	return nil
 }
 
 // restoreCaptures makes the queue of each connector capture all of its routes. A failed reload, or
-// a node with an outdated configuration, may have removed some. The caller must hold n.reload.
+// the reload of another node, may have removed some. The caller must hold n.reload.
 func (n *Node) restoreCaptures(cfg *config.Config) (err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), declareTimeout)
 	defer cancel()

@@ -20,6 +20,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
+	"github.com/millrace-mq/millrace/internal/store/datadir"
 	"github.com/millrace-mq/millrace/internal/store/partition"
 	"github.com/millrace-mq/millrace/topic"
 )
@@ -40,6 +41,8 @@ type Options struct {
 	Defaults   catalog.QueueSettings
 	// Declared holds the queues that must exist, with their settings.
 	Declared map[string]catalog.QueueSettings
+	// Dir holds datadir.DeclaredFile. It is nil without a cluster.
+	Dir *datadir.Dir
 	// MaxQueues and MaxPartitions limit the number of queues and their total number of partitions.
 	// They are checked when a queue is created. 0 means no limit.
 	MaxQueues, MaxPartitions int

@@ -180,3 +180,41 @@ func TestCrashLeavesNoStreamCursor(t *testing.T) {
 		t.Errorf("the cursors are %s", names)
 	}
 }
+
+func TestOutdatedNodeKeepsNewerQueueSettings(t *testing.T) {
+	tier.SkipInGate(t, "restarts real nodes")
+	c := start(t, 3, "queues.declared.audit.capture=old", "queues.declared.audit.max_depth=1",
+		"connectors.cloud.url=mqtt://127.0.0.1:1", "connectors.cloud.out=old")
+	restart := func(node int, settings ...string) {
+		c.list[node].Stop()
+		for _, setting := range settings {
+			c.list[node].Set(setting)
+		}
+		c.up(node)
+	}
+	expect := func(node int, name, want string) {
+		t.Helper()
+		var queue struct {
+			Settings struct {
+				Capture  []string
+				MaxDepth int `json:"max_depth"`
+			}
+		}
+		err := get(within(t), "http://"+c.admin[node]+"/api/v1/queues/"+name, &queue)
+		if got := fmt.Sprint(queue.Settings); err != nil || got != want {
+			t.Errorf("%s on node %d: got %s, %v; want %s", name, node+1, got, err, want)
+		}
+	}
+	newer := []string{"queues.declared.audit.capture=new", "queues.declared.audit.max_depth=100", "connectors.cloud.out=new"}
+	restart(0, newer...)
+	restart(1)
+	expect(1, "audit", "{[old new] 100}")
+	expect(1, "connector.cloud", "{[old new] 0}")
+
+	restart(1, newer...)
+	expect(1, "audit", "{[new] 100}")
+	expect(1, "connector.cloud", "{[new] 0}")
+
+	c.add(1) // with the first settings, and no earlier declarations
+	expect(3, "connector.cloud", "{[old new] 0}")
+}

@@ -373,20 +373,29 @@ func (s *Storage) queuesOptions(from *Options) (queues.Options, error) {
 	q := &cfg.Queues
 	o := queues.Options{
 		Log: from.Log, Clock: from.Clock, Runner: from.Runner, AutoCreate: q.AutoCreate != "false", Defaults: catalog.QueueSettings{Queue: q.Defaults},
-		Declared: map[string]catalog.QueueSettings{}, MaxQueues: q.MaxQueues, MaxPartitions: q.MaxPartitions, Memory: int64(q.ReadCache),
+		Declared: DeclaredQueues(cfg), MaxQueues: q.MaxQueues, MaxPartitions: q.MaxPartitions, Memory: int64(q.ReadCache),
 		SetQuota: s.WAL.SetQuota, Drops: from.Drops,
 	}
-	for name, d := range q.Declared {
-		o.Declared[name] = catalog.QueueSettings{Queue: d}
-	}
-	for name, k := range cfg.Connectors {
-		o.Declared[connector.QueueOf(name)] = catalog.QueueSettings{Queue: connector.Queue(&k, q.Defaults)}
+	if s.clustered {
+		o.Dir = s.Dir
 	}
 	var err error
 	if cfg.History.Enabled {
 		o.Declared[catalog.History], err = s.historyQueue(&cfg.History)
 	}
 	return o, err
+}
+
+// DeclaredQueues returns the settings of the declared queues and the connectors' queues, by name.
+func DeclaredQueues(cfg *config.Config) map[string]catalog.QueueSettings {
+	all := map[string]catalog.QueueSettings{}
+	for name, q := range cfg.Queues.Declared {
+		all[name] = catalog.QueueSettings{Queue: q}
+	}
+	for name, k := range cfg.Connectors {
+		all[connector.QueueOf(name)] = catalog.QueueSettings{Queue: connector.Queue(&k, cfg.Queues.Defaults)}
+	}
+	return all
 }
 
 // If history.max_bytes is not set, the size of the message history is at most one of these values:

@@ -36,6 +36,8 @@ const (
 	UnsentFile = "UNSENT"
 	// RoutesFile lists current and removed topic filters of connectors.
 	RoutesFile = "ROUTES"
+	// DeclaredFile holds the queue settings that a node last applied from its configuration.
+	DeclaredFile = "DECLARED"
 	// UsageFile holds the traffic counters of tenants.
 	UsageFile = "USAGE"
 	// TicketsFile holds the secrets for TLS session tickets.

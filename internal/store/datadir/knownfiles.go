@@ -24,6 +24,7 @@ var Contents = []KnownFile{
 	{UsageFile, "traffic counters of tenants", false},
 	{UnsentFile, "list of peer nodes for which this node may be buffering unsent messages", false},
 	{RoutesFile, "current and removed topic filters of connectors, as JSON", false},
+	{DeclaredFile, "queue settings that a cluster node last applied from its configuration, as JSON", false},
 	{AccessFile, "copy of the password file and ACL rules as last synchronized with the cluster", false},
 	{TicketsFile, "secrets for [TLS session tickets](../security/tls.md#tls-session-resumption-and-session-tickets), as JSON; protect it like a private key", false},
 	{ErasedFile, "checksum of the [history deletions](../messaging/history.md#delete-messages-from-the-history) that this node has erased from its disk", false},
