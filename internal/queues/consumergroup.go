@@ -245,17 +245,37 @@ func (q *Queue) DeleteCursors(keep func(name string) bool, done func(error)) {
 	a.complete(nil)
 }
 
-// Purge drops all messages currently in the queue, for all consumer groups.
+// Purge drops all messages currently in the queue, for all consumer groups. It blocks while it
+// queries the leaders. If one is unreachable, it drops nothing and reports replog.ErrNotLeader.
 func (q *Queue) Purge(done func(dropped uint64, err error)) {
+	// A command without an end could be delayed, and would then drop later messages.
+	ends := make([]uint64, len(q.Partitions))
+	for i, p := range q.Partitions {
+		var err error
+		ends[i], err = p.endOnLeader()
+		if err != nil {
+			done(0, err)
+			return
+		}
+	}
 	a := &allPartitionsProposal{}
 	a.left.Store(int32(len(q.Partitions)))
 	a.done = func(err error) { done(a.sum.Load(), err) }
-	for _, p := range q.Partitions {
-		before := uint64(math.MaxUint64) // only the leader knows the end
+	for i, p := range q.Partitions {
+		a.propose(p, partition.AppendPurge(nil, ends[i]))
+	}
+}
+
+// endOnLeader returns the offset after the partition's last message. It waits for an election.
+func (p *Partition) endOnLeader() (uint64, error) {
+	deadline := time.Now().Add(electionTime)
+	for {
 		if s := p.Status(); s.Leads {
-			before = s.End
+			return s.End, nil
 		}
-		a.propose(p, partition.AppendPurge(nil, before))
+		if time.Now().After(deadline) || !clock.Sleep(p.set.stopping, leaderPollInterval) {
+			return 0, fmt.Errorf("the leader of partition %d is unreachable; try again: %w", p.Number, replog.ErrNotLeader)
+		}
 	}
 }
 

@@ -1,6 +1,7 @@
 package queues_test
 
 import (
+	"errors"
 	"slices"
 	"strings"
 	"sync"
@@ -269,4 +270,15 @@ func TestRemoteDeliveryPreservesPayloadsOfAllSizes(t *testing.T) {
 		want = append(want, payload+"#1")
 	}
 	other.want("delivery", want...)
+}
+
+func TestPurgeFailsWithoutTheLeader(t *testing.T) {
+	_, _, q, back, _ := nodes(t)
+	back.held.Lock()
+	defer back.held.Unlock()
+	result := make(chan error, 1)
+	q[1].Purge(func(_ uint64, err error) { result <- err })
+	if err := <-result; !errors.Is(err, replog.ErrNotLeader) {
+		t.Errorf("got %v", err)
+	}
 }
