@@ -60,7 +60,9 @@ func (c *Connection) detachClient(w *Worker, interrupted bool) {
 	if client.hasFlag(dead) { // the session has moved to another node
 		client.sess.Close(now, c.end) // so that late deliveries see the session as offline
 		client.setOnline(w.b, false)
+		late := client.releaseConsumers() // from a SUBSCRIBE that finished during the move
 		client.mu.Unlock()
+		w.reassignReturned(client, late, nil)
 		w.countConnected(client, -1)
 		w.Count(Disconnects+Counter(c.end), 1)
 		c.announceDetach(w, client, interrupted)

@@ -80,6 +80,9 @@ type QueueConsumers interface {
 	// RequeueTarget.Return. Leave returns the extended list. The caller must hold the client's
 	// mutex, and must process the list after releasing the mutex.
 	Leave(list []session.ReturnedMessage, sessionEnds bool) []session.ReturnedMessage
+	// Release is like a permanent Leave for a session that continues on another node. Its unsettled
+	// messages return to their queues, and its stream cursors remain.
+	Release() []session.ReturnedMessage
 }
 
 // QueueLeaseSource is the queue consumer through which messages are leased to a client. It is

@@ -273,10 +273,7 @@ func (sh *Shards) releaseClient(c *Client) {
 		b.removeRoute(s)
 	}
 	c.cancelAllRetained()
-	var left []session.ReturnedMessage
-	if g := c.Consumers(); g != nil {
-		left = g.Leave(nil, false)
-	}
+	left := c.releaseConsumers()
 	link := c.activeConn
 	for _, a := range c.durable.actions() {
 		if a.kind == actConnect { // wake the waiting CONNECT, which looks the client up again
@@ -295,6 +292,14 @@ func (sh *Shards) releaseClient(c *Client) {
 			sh.addWaiting(shard, -1)
 		})
 	}
+}
+
+// releaseConsumers calls QueueConsumers.Release, if c has consumers. The caller must hold c.mu.
+func (c *Client) releaseConsumers() []session.ReturnedMessage {
+	if g := c.Consumers(); g != nil {
+		return g.Release()
+	}
+	return nil
 }
 
 // ownedShard returns the shard that stores the client's session, or nil if the session is not

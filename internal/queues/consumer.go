@@ -1,13 +1,14 @@
 package queues
 
 import (
+	"sync"
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/internal/store/partition"
 )
 
 // Consumer receives messages from all partitions of a queue as a member of a consumer group. Its
-// exported fields do not change after creation.
+// exported fields do not change after creation, and it is safe for concurrent use.
 type Consumer struct {
 	Queue *Queue
 	Group string
@@ -20,9 +21,10 @@ type Consumer struct {
 	explicitWindow atomic.Bool
 	subscribed     atomic.Bool  // the consumer is included in its group's subscriber count
 	settledAt      atomic.Int64 // node time of the last acknowledgement or rejection
+
+	mu sync.Mutex // guards slots; lock it before a partition
 	// slots holds, by partition number, the consumer's index in that partition's list of consumers,
-	// or -1 if it is not attached. No lock guards slots, so calls to Attach and Detach must not
-	// overlap.
+	// or -1 if it is not attached.
 	slots []int
 }
 
@@ -57,8 +59,14 @@ func (c *Consumer) RecordSettlement(now int64) { c.settledAt.Store(now) }
 // Queue.EnsureGroup); that partition then delivers nothing to the consumer.
 //
 // The caller should check Queue.IsDeleted afterwards. If the queue was deleted before Attach, there
-// is no guarantee that PumpScheduler.ConsumerLost is called.
+// is no guarantee that PumpScheduler.ConsumerLost is called. After Detach(false), Attach does
+// nothing and returns false.
 func (c *Consumer) Attach() (complete bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !c.subscribed.Load() {
+		return false
+	}
 	parts := c.Queue.Partitions
 	if c.slots == nil {
 		c.slots = make([]int, len(parts))
@@ -79,6 +87,8 @@ func (c *Consumer) Attach() (complete bool) {
 // redelivery immediately. If keep is true, the consumer may still settle them until Detach(false)
 // is called.
 func (c *Consumer) Detach(keep bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	if !keep {
 		defer c.unsubscribe()
 	}
@@ -92,6 +102,8 @@ func (c *Consumer) Detach(keep bool) {
 // NotifyRoom resumes delivery from p after the consumer declined a message with partition.NoRoom.
 // The caller must arrange for Pump to run afterwards.
 func (c *Consumer) NotifyRoom(p *Partition) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	if c.slots == nil || c.slots[p.Number] < 0 {
 		return
 	}

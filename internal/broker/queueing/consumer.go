@@ -149,13 +149,24 @@ func (c *clientConsumers) Leave(returned []session.ReturnedMessage, ends bool) [
 	}
 	for _, cs := range c.list {
 		cs.waiting = nil
-		returned = append(returned, session.ReturnedMessage{Source: &leavingConsumer{cs, !ends}})
+		returned = append(returned, session.ReturnedMessage{Source: &leavingConsumer{cs: cs, keep: !ends}})
 	}
 	c.blocked = nil
 	if ends {
 		c.client.SetConsumers(nil)
 	}
 	return returned
+}
+
+// Release implements broker.QueueConsumers.
+func (c *clientConsumers) Release() (leaving []session.ReturnedMessage) {
+	for _, cs := range c.list {
+		cs.waiting = nil
+		leaving = append(leaving, session.ReturnedMessage{Source: &leavingConsumer{cs: cs, keepsCursor: true}})
+	}
+	c.blocked = nil
+	c.client.SetConsumers(nil)
+	return leaving
 }
 
 // Review implements broker.QueueLeaseSource.
@@ -168,7 +179,7 @@ func (c *consumer) Review() []session.ReturnedMessage {
 	switch {
 	case had == c.sub.Reach || c.client.Connection() == nil:
 	case c.sub.Reach == session.ReachNone:
-		return []session.ReturnedMessage{{Source: &leavingConsumer{c, true}}}
+		return []session.ReturnedMessage{{Source: &leavingConsumer{cs: c, keep: true}}}
 	default:
 		c.all.joinSoon(c)
 	}
@@ -193,6 +204,8 @@ type leavingConsumer struct {
 	cs *consumer
 	// keep is set if the session continues and may still settle the messages that it holds.
 	keep bool
+	// keepsCursor is set if the session continues on another node.
+	keepsCursor bool
 }
 
 // Return implements broker.RequeueTarget. It removes the consumer from its consumer group.
@@ -200,7 +213,7 @@ func (c *leavingConsumer) Return(_ *broker.Worker, _ *session.ReturnedMessage) {
 	member := c.cs.member
 	c.cs.all.absent.remove(c.cs)
 	member.Detach(c.keep)
-	if c.cs.stream && !c.keep {
+	if c.cs.stream && !c.keep && !c.keepsCursor {
 		// A stream cursor does not outlive its session.
 		member.Queue.DeleteGroup(member.Group, func(error) {})
 	}

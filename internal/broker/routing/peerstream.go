@@ -494,7 +494,8 @@ func (f *unackedForward) failure(a *forwardResult) error {
 }
 
 // retryGroups looks for another member of each shared subscription group that may not have received
-// s. It returns an error instead if a retry could duplicate a QoS 2 message.
+// s. It returns an error instead if a retry could duplicate a QoS 2 message that its publisher can
+// resend.
 func (n *PeerNodes) retryGroups(by *peerNode, s *unackedForward, a *forwardResult) (err error) {
 	for i, with := range s.sharedGroups {
 		at := slices.IndexFunc(a.missed, func(m broker.EmptySharedGroup) bool { return m.Group == i })
@@ -510,7 +511,7 @@ func (n *PeerNodes) retryGroups(by *peerNode, s *unackedForward, a *forwardResul
 			n.groups.add(&seeks)
 		case !a.unknown:
 		case a.refused && s.isResent(): // no retry: the client will resend the message
-		case s.origin.Seq != 0 || s.m.QoS == 1:
+		case s.origin.Seq != 0 || s.m.QoS == 1 || s.lastAttempt:
 			again := unassignedShareMessage{outgoingMessage: s.clone(), group: with, search: s.origin.Seq != 0}
 			if a.refused { // back off, because each attempt may deliver another copy to a member
 				again.notBefore = time.Now().Add(backoffTime)
