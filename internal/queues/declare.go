@@ -64,7 +64,8 @@ func mergeDeclaration(current, previous, declared *catalog.QueueSettings) catalo
 			continue
 		}
 		next.Capture = append(next.Capture, filter)
-		next.RecordPublisher = next.RecordPublisher || current.RecordPublisher // its route may use it
+		// The route of that filter may need the publisher.
+		next.RecordPublisher = next.RecordPublisher || current.RecordPublisher
 	}
 	return next
 }
