@@ -2,6 +2,7 @@ package access
 
 import (
 	"encoding/json"
+	"reflect"
 	"strings"
 	"sync/atomic"
 
@@ -19,6 +20,25 @@ type storedClient struct {
 	HasSources bool `json:"sources,omitempty"` // the first field; see sourcesPrefix
 	retainedAuthor
 	Rows json.RawMessage `json:"rows,omitempty"` // see aclResult
+	// Results maps topic filters to the results of the HTTP service.
+	Results map[string]string `json:"results,omitempty"`
+}
+
+// maxStoredAnswerBytes limits the answers of one source that are stored with a session.
+const maxStoredAnswerBytes = 8 << 10
+
+// SameClient reports whether two rights depend on equal client properties. If they do not, the
+// result of Encode for one is wrong for the other. Either may be nil or of a type without Encode.
+func SameClient(a, b any) bool { return reflect.DeepEqual(clientOf(a), clientOf(b)) }
+
+func clientOf(rights any) *rules.Client {
+	switch r := rights.(type) {
+	case *Rights:
+		return r.client
+	case *SourceRights:
+		return r.loginClient
+	}
+	return nil
 }
 
 // sourcesPrefix begins a result of SourceRights.Encode.
@@ -39,20 +59,58 @@ func (c *storedClient) encode() string {
 	return string(encoded)
 }
 
-// Encode is like Rights.Encode, and includes the client's rows from PostgreSQL. It returns "" if
-// the client may receive all messages of its subscriptions.
+// Encode is like Rights.Encode, and includes the answers of the external sources. It returns "" if
+// the client may receive all messages of its subscriptions. It resets HasChanged.
 func (r *SourceRights) Encode() string {
 	if !r.answers.isRestricted.Load() {
 		return ""
 	}
-	stored := newStoredClient(r.identity.RulesClient())
+	stored := newStoredClient(r.loginClient)
 	stored.HasSources = true
 	r.answers.mu.Lock()
 	defer r.answers.mu.Unlock()
-	if rows := r.answers.rows; rows != nil {
-		stored.Rows = rows.value.(*aclResult).encoded
-	}
+	r.answers.hasChanged.Store(false)
+	stored.Rows = encodedRows(r.answers.rows)
+	stored.Results = r.answers.resultsByFilter()
 	return stored.encode()
+}
+
+// HasChanged reports whether new answers have changed the result of Encode since its last call.
+func (r *SourceRights) HasChanged() bool {
+	return r.answers.isRestricted.Load() && r.answers.hasChanged.Load()
+}
+
+// MarkRestricted records that a subscription may not receive all of its messages.
+func (r *SourceRights) MarkRestricted() {
+	if !r.answers.isRestricted.Swap(true) {
+		r.answers.hasChanged.Store(true)
+	}
+}
+
+// encodedRows returns the stored form of an answer from PostgreSQL, which may be nil.
+func encodedRows(rows *answer) json.RawMessage {
+	if rows == nil {
+		return nil
+	}
+	return rows.value.(*aclResult).encoded
+}
+
+// resultsByFilter returns the HTTP service's most permissive result for each filter, or nil if they
+// exceed maxStoredAnswerBytes. The caller must hold a.mu.
+func (a *clientAnswers) resultsByFilter() map[string]string {
+	results, size := map[string]string{}, 0
+	for op, found := range a.lasting {
+		if op.Kind != opSubscribe {
+			continue
+		}
+		result := found.value.(string)
+		size += len(op.Topic) + len(result)
+		if size > maxStoredAnswerBytes {
+			return nil
+		}
+		results[op.Topic] = morePermissive(results[op.Topic], result)
+	}
+	return results
 }
 
 // RestoreRights returns the rights for a result of Rights.Encode or SourceRights.Encode. It returns
@@ -68,6 +126,10 @@ func (aut *Authenticator) RestoreRights(encoded string, node *Rules) *StoredRigh
 		return nil
 	}
 	s.sources = newSourceRights(settings, stored.rulesClient(), node)
+	s.sources.answers.lasting = make(map[Operation]*answer, len(stored.Results))
+	for filter, result := range stored.Results {
+		s.sources.answers.lasting[Operation{Kind: opSubscribe, Topic: filter}] = &answer{value: result}
+	}
 	var rows []aclRow
 	if json.Unmarshal(stored.Rows, &rows) != nil {
 		return s
@@ -80,11 +142,18 @@ func (aut *Authenticator) RestoreRights(encoded string, node *Rules) *StoredRigh
 
 // receiveFromSources is like SourceRights.Receive, but returns true once a source has no answer.
 func (s *StoredRights) receiveFromSources(name []byte) bool {
-	r := s.sources
+	r := s.sources // its answers never change, so they need no lock
+	byDefault := r.settings.allowsUnmatched(string(name))
 	for _, from := range r.settings.sources {
 		list := r.localRules(from)
 		switch {
-		case from == fromHTTP, from == fromPostgreSQL && r.answers.rowRules == nil:
+		case from == fromHTTP:
+			result := r.answers.resultFor(name)
+			if result != resultIgnore && result != resultRejected {
+				return result != resultDeny
+			}
+			byDefault = byDefault && result == resultIgnore
+		case from == fromPostgreSQL && r.answers.rowRules == nil:
 			return true
 		case from == fromPostgreSQL:
 			list = r.answers.rowRules
@@ -101,7 +170,7 @@ func (s *StoredRights) receiveFromSources(name []byte) bool {
 			return v.Allowed
 		}
 	}
-	return r.settings.allowsUnmatched(string(name))
+	return byDefault
 }
 
 // StoredRights decides what an offline session from disk receives, under the current ACL rules. It

@@ -222,6 +222,9 @@ func (e *evaluation) rulesFromDatabase() *rules.ClientRules {
 	}
 	own.mu.Lock()
 	defer own.mu.Unlock()
+	if !slices.Equal(encodedRows(own.rows), encodedRows(a)) {
+		own.hasChanged.Store(true)
+	}
 	own.rows, own.rowRules = a, a.value.(*aclResult).set.ForRows(e.client)
 	return own.rowRules
 }
@@ -252,6 +255,9 @@ func (e *evaluation) resultFromHTTP() string {
 	}
 	own.mu.Lock()
 	defer own.mu.Unlock()
+	if old := own.lasting[op]; op.Kind == opSubscribe && (old == nil || old.value != a.value) {
+		own.hasChanged.Store(true)
+	}
 	switch {
 	case op.Kind == OpPublish:
 		own.publish, own.publishedTo = a, op

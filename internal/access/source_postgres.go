@@ -211,11 +211,8 @@ type aclRow struct {
 // aclResult is the value of an answer from acl_query.
 type aclResult struct {
 	set     *rules.Set
-	encoded json.RawMessage // the rows, or nil if they exceed maxStoredRowBytes
+	encoded json.RawMessage // the rows, or nil if they exceed maxStoredAnswerBytes
 }
-
-// maxStoredRowBytes limits the rows that are stored with a session; see SourceRights.Encode.
-const maxStoredRowBytes = 8 << 10
 
 // readRules returns a client's ACL rules and their number.
 func (d *database) readRules(ctx context.Context, v templateValues) (*aclResult, int, error) {
@@ -246,7 +243,7 @@ func (d *database) readRules(ctx context.Context, v templateValues) (*aclResult,
 		return nil, 0, userDataFault(err)
 	}
 	result := &aclResult{set: rules.New(list, nil)}
-	if encoded, err := json.Marshal(all); err == nil && len(encoded) <= maxStoredRowBytes {
+	if encoded, err := json.Marshal(all); err == nil && len(encoded) <= maxStoredAnswerBytes {
 		result.encoded = encoded
 	}
 	return result, len(list), nil

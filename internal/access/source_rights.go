@@ -70,6 +70,7 @@ type SourceRights struct {
 	settings    *loginMethods
 	identity    *ClientIdentity
 	client      *rules.Client
+	loginClient *rules.Client      // like client, but with the rules of its login
 	login, node *rules.ClientRules // nil if there are no such rules
 	lenient     bool
 	answers     *clientAnswers
@@ -108,6 +109,7 @@ type clientAnswers struct {
 	publishedTo Operation
 	// isRestricted is set once a subscription may not receive all of its messages.
 	isRestricted atomic.Bool
+	hasChanged   atomic.Bool // see SourceRights.HasChanged
 }
 
 // SourceRights returns the rights of a reviewed client, or nil if no external source applies to it.
@@ -123,9 +125,10 @@ func (aut *Authenticator) SourceRights(p *ClientIdentity, node *Rules) *SourceRi
 
 // newSourceRights returns rights without an identity. It takes ownership of client.
 func newSourceRights(w *loginMethods, client *rules.Client, node *Rules) *SourceRights {
-	r := &SourceRights{settings: w, client: client, answers: new(clientAnswers)}
+	r := &SourceRights{settings: w, client: client, loginClient: client, answers: new(clientAnswers)}
 	if len(client.Rules) > 0 {
-		r.login = emptyRules.For(new(*client))
+		r.loginClient = new(*client)
+		r.login = emptyRules.For(r.loginClient)
 	}
 	client.Rules = nil
 	if set := node.current.Load(); set != nil {
@@ -245,7 +248,7 @@ func (r *SourceRights) Subscribe(filter string, qos byte) (whole bool, err error
 func (r *SourceRights) SubscribeShared(group, filter string, qos byte) (whole bool, err error) {
 	e := r.evaluate(Operation{Kind: opSubscribe, Topic: filter, QoS: qos, group: group}, asPrepared)
 	if e.denial == nil && e.restricted {
-		r.answers.isRestricted.Store(true)
+		r.MarkRestricted()
 	}
 	return e.denial == nil && !e.restricted, e.denial
 }
@@ -295,7 +298,7 @@ func (r *SourceRights) receive(name []byte, queued bool) bool {
 // resultFor returns the most permissive of the HTTP service's results for the filters that match a
 // topic, or "". The caller must hold a.mu.
 func (a *clientAnswers) resultFor(name []byte) string {
-	ranks, best := []string{"", resultDeny, resultRejected, resultIgnore, resultAllow}, 0
+	best := ""
 	for qos := range byte(3) {
 		if found := a.lasting[Operation{Kind: opSubscribe, Topic: string(name), QoS: qos}]; found != nil && found.value == resultAllow {
 			return resultAllow
@@ -303,10 +306,16 @@ func (a *clientAnswers) resultFor(name []byte) string {
 	}
 	for op, found := range a.lasting {
 		if op.Kind == opSubscribe && topic.Match([]byte(op.Topic), name) {
-			best = max(best, slices.Index(ranks, found.value.(string)))
+			best = morePermissive(best, found.value.(string))
 		}
 	}
-	return ranks[best]
+	return best
+}
+
+// morePermissive returns one of two results of the HTTP service. Either may be "".
+func morePermissive(a, b string) string {
+	ranks := []string{"", resultDeny, resultRejected, resultIgnore, resultAllow}
+	return ranks[max(slices.Index(ranks, a), slices.Index(ranks, b))]
 }
 
 // Rewind implements broker.HistoryRights. Only the node's rules can grant access to the history.

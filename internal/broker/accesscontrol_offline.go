@@ -17,6 +17,17 @@ func (ac *AccessControl) storeRights(c *Client, head *session.Snapshot) {
 	}
 }
 
+// storeChangedAnswers stores the session header if an external source has changed its answers. With
+// the old ones, the session would refuse newly allowed messages after a crash. The caller must hold
+// c.mu.
+func (c *Client) storeChangedAnswers(w *Worker) {
+	sources, isEncoded := c.readRare().rights.(*access.SourceRights)
+	if d := c.durable; isEncoded && d != nil && !d.ending && sources.HasChanged() {
+		d.storeHead()
+		w.MarkDirty()
+	}
+}
+
 // importRights adds the rights that are known for a session from another broker.
 func (ac *AccessControl) importRights(n *session.Snapshot) {
 	if restorer, ok := ac.b.o.Access.(RightsRestorer); ok {

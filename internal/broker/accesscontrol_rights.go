@@ -279,6 +279,9 @@ func (ac *AccessControl) applyRights(w *Worker, c *Client, r Rights) (left []ses
 		if s.Reach != had {
 			w.b.router.Touch(filter)
 		}
+		if sources := c.readRare().sources; sources != nil && s.Reach == session.ReachNone {
+			sources.MarkRestricted()
+		}
 		if owed := c.readRare().replay; owed != nil {
 			owed.updatePermission(s)
 		}

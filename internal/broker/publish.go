@@ -29,12 +29,16 @@ func (c *Connection) onPublish(w *Worker, h mqtt.Header, body []byte) error {
 		return errRateDebt
 	}
 	client := c.client
-	if sources := client.readRare().sources; sources != nil {
+	sources := client.readRare().sources
+	if sources != nil {
 		if err := c.preparePublish(w, sources, p); err != nil {
 			return err
 		}
 	}
 	client.mu.Lock()
+	if sources != nil {
+		client.storeChangedAnswers(w)
+	}
 	in, err := client.sess.Publish(p)
 	if in.Freed && client.durable != nil {
 		client.durable.storePubrel(p.PacketID)

@@ -176,10 +176,8 @@ func (c *Connection) subscribe(w *Worker, s *subscription, publishProps mqtt.Use
 	}
 	code, old, err := client.sess.Subscribe(s)
 	if err == nil && !code.IsError() {
+		client.storeChangedAnswers(w) // first, so that the SUBACK waits for them
 		client.beginSubscription(w, s, old)
-		if client.durable != nil && s.Reach == session.ReachSome && client.readRare().sources != nil {
-			client.durable.storeHead() // see access.SourceRights.Encode
-		}
 	} else if err == nil {
 		refusal := client.ExplainSubscribeRefusal(w, s, code)
 		client.mu.Unlock()
