@@ -313,7 +313,10 @@ func TestReplay(t *testing.T) {
 			r.put(topic, payload)
 			all = append(all, payload)
 			for _, reader := range readers {
-				r.await(fmt.Sprintf("%s to hear what is new", name), func() bool { return reader.has(payload) })
+				r.await(fmt.Sprintf("%s to hear what is new", name), func() bool { return reader.has(payload) || reader.err() != nil })
+				if err := reader.err(); err != nil {
+					r.Fatal(err)
+				}
 				reader.stop(false)
 			}
 		}

@@ -37,7 +37,8 @@ if (v5) {
 }
 
 const fail = (err) => { console.error(err); process.exit(1) }
-setTimeout(() => fail('timeout'), 120000).unref()
+// This only ends an orphaned process. On a busy machine, a test can need a client for minutes.
+setTimeout(() => fail('timeout'), 1800000).unref()
 const tell = (topic, payload, packet) => console.log('message ' + JSON.stringify({
   topic, payload: payload.toString('hex'), qos: packet.qos, retain: packet.retain ? 1 : 0, user: packet.properties?.userProperties ?? {},
 }))
