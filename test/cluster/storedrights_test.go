@@ -17,7 +17,7 @@ import (
 )
 
 // rightsRig is a node with a connected client, door, which has subscribed to cmd/#. Its session has
-// room for two messages.
+// room for few messages.
 type rightsRig struct {
 	*nodes
 	door *wire.Conn
@@ -52,8 +52,9 @@ func (r *rightsRig) checkAfterCrash(allowed, forbidden string) {
 	r.kill(0)
 	r.up(0)
 	backend := r.resume("backend")
-	for _, topic := range []string{allowed, forbidden, forbidden, forbidden} {
-		backend.Publish(wire.Publish{Topic: topic, Payload: "x", QoS: 1})
+	backend.Publish(wire.Publish{Topic: allowed, Payload: "x", QoS: 1})
+	for range 20 {
+		backend.Publish(wire.Publish{Topic: forbidden, Payload: "x", QoS: 1})
 	}
 	r.resume("door").Deliver(allowed, "x")
 }
