@@ -57,6 +57,12 @@ func (n *PeerNodes) OnNodeDown(report func(node uint64)) { n.onNodeDown = report
 // NextConnectionNumber returns a number above that of every connection known to this node.
 func (n *PeerNodes) NextConnectionNumber() uint64 { return n.connects.next(n.self) }
 
+// SetEpochs implements replicas.DeadNodeHandler.
+func (n *PeerNodes) SetEpochs(own uint64, ended map[uint64]uint64) {
+	n.epoch.Store(own)
+	n.endedEpochs.Store(&ended)
+}
+
 // SetLiveNodes implements replicas.DeadNodeHandler.
 func (n *PeerNodes) SetLiveNodes(nodes []uint64, last uint64) {
 	n.connects.observe(last)

@@ -45,6 +45,8 @@ type peerStream struct {
 	// The received field counts the messages for non-durable sessions whose receipt the peer has
 	// confirmed since the peer last started.
 	received uint64
+	// fencedEpoch is the peer's epoch in the latest frameFence, or 0.
+	fencedEpoch uint64
 	// direct is set once the resend buffer has drained. New messages are then sent without
 	// buffering.
 	direct    bool

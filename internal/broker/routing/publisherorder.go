@@ -2,6 +2,7 @@ package routing
 
 import (
 	"context"
+	"encoding/binary"
 	"slices"
 )
 
@@ -34,21 +35,43 @@ func (n *PeerNodes) isMember(o *peerNode) bool {
 	return others == nil || slices.Contains(others(), o.number)
 }
 
-// dropBuffersOfDeadPeers drops the messages that are buffered for dead peers. From then on, those
-// buffers record only the topics of new messages. It is called when a shard moves to or from this
-// node.
+// fenceDeadPeers drops the messages that are buffered for dead peers. From then on, those buffers
+// record only the topics of new messages. It is called when a shard moves to or from this node.
 //
 // After such a move, one publisher's messages could be split across the resend buffers of two
 // nodes. If the dead peer came back, its clients could receive messages from both buffers, out of
 // order. The peer does disconnect those clients, but the messages could arrive first.
-func (n *PeerNodes) dropBuffersOfDeadPeers() {
+//
+// This node may also have a link to a dead peer for which the shard's other owner has dropped
+// messages. A frameFence keeps that peer's clients from receiving the messages after the gap.
+func (n *PeerNodes) fenceDeadPeers() {
+	ended := n.endedEpochs.Load()
 	for _, o := range *n.all.Load() {
 		o.out.mu.Lock()
 		if o.out.buffering.Load() && !n.isAlive(o) {
 			o.out.resend.dropMessages()
 		}
+		if ended != nil && (*ended)[o.number] > o.out.fencedEpoch {
+			o.out.fencedEpoch = (*ended)[o.number]
+			o.out.sendFence()
+		}
 		o.out.unlock()
 	}
+}
+
+// sendFence sends the latest frameFence, if there is one. The caller must hold mu.
+func (ps *peerStream) sendFence() {
+	if ps.stream != nil && ps.fencedEpoch != 0 {
+		ps.stream.Add(frameFence, binary.AppendUvarint(nil, ps.fencedEpoch))
+		ps.stream.Flush()
+	}
+}
+
+// repeatFence calls sendFence for a new link.
+func (ps *peerStream) repeatFence() {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	ps.sendFence()
 }
 
 // AwaitReceipts implements broker.Peers.

@@ -102,6 +102,9 @@ type PeerNodes struct {
 	claimed          localClaims
 	copies           filterCopies
 
+	epoch       atomic.Uint64                     // see SetEpochs
+	endedEpochs atomic.Pointer[map[uint64]uint64] // see SetEpochs
+
 	reportingParked sync.Mutex    // orders the reports; acquired before peerStream.mu
 	parked          atomic.Uint64 // the last report; see frameParked
 
@@ -320,6 +323,9 @@ const (
 	// frameMissed reports that messages for non-durable sessions were dropped. Body: a topic name
 	// or broker.AllTopics.
 	frameMissed = 22
+	// frameFence is like a frameMissed for all topics, but applies only while the receiver is in an
+	// epoch that the cluster has ended. Body: the number of that epoch as a uvarint.
+	frameFence = 52
 	// frameDiskState reports whether the sender is low on disk space. The body is one byte, which
 	// is 1 if space is low.
 	frameDiskState = 25
@@ -381,6 +387,7 @@ func (n *PeerNodes) Linked(number uint64, s *mesh.Stream) {
 	o.lag.Store(new(linkLag))
 	o.out.link(s)
 	o.out.sendFrame(frameProcess, binary.AppendUvarint(binary.AppendUvarint(binary.AppendUvarint(nil, n.process), o.process), o.inbound.clean))
+	o.out.repeatFence()
 	n.ReportParked()
 	n.sendFilters(o)
 	go n.sendDigests(o, s)       // exits when the link closes
@@ -507,5 +514,9 @@ func (n *PeerNodes) handleFrame(o *peerNode, kind byte, r *frameReader) {
 		n.handleDiskState(o, r.Byte() != 0)
 	case frameMissed:
 		o.inbound.DisconnectSubscribers(string(r.Rest))
+	case frameFence:
+		if r.Uvarint() == n.epoch.Load() {
+			o.inbound.DisconnectSubscribers(broker.AllTopics)
+		}
 	}
 }

@@ -449,3 +449,15 @@ func TestShardWithUnknownFiltersMatches(t *testing.T) {
 		t.Errorf("shards %b match, want 100", got)
 	}
 }
+
+// A shard move fences a dead peer even if this node buffers nothing for it, because the shard's
+// other owner may have dropped messages.
+func TestShardMoveFencesOnlyDeadPeers(t *testing.T) {
+	n, dead, live := untimed(), &peerNode{number: 2}, &peerNode{number: 3}
+	n.all.Store(&[]*peerNode{dead, live})
+	n.SetEpochs(1, map[uint64]uint64{dead.number: 7})
+	n.Opening([]int{3})
+	if dead.out.fencedEpoch != 7 || live.out.fencedEpoch != 0 {
+		t.Errorf("the fenced epochs are %d and %d, want 7 and 0", dead.out.fencedEpoch, live.out.fencedEpoch)
+	}
+}

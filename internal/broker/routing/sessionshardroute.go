@@ -120,7 +120,7 @@ func (s *sessionShardRoute) acceptSource(from *peerNode, term uint64) bool {
 
 // Opening implements broker.Peers.
 func (n *PeerNodes) Opening(shards []int) {
-	n.dropBuffersOfDeadPeers()
+	n.fenceDeadPeers()
 	for _, i := range shards {
 		o := &n.own[i]
 		o.mu.Lock()
@@ -229,7 +229,7 @@ func (n *PeerNodes) Leaving(shard int) {
 
 // Closing implements broker.Peers.
 func (n *PeerNodes) Closing(shards uint64) {
-	n.dropBuffersOfDeadPeers()
+	n.fenceDeadPeers()
 	for left := shards; left != 0; left &= left - 1 {
 		i := bits.TrailingZeros64(left)
 		s, o := &n.shards[i], &n.own[i]

@@ -45,6 +45,9 @@ type DeadNodeHandler interface {
 	Process() uint64
 	// EpochEnded is called when the epoch of another node has ended.
 	EpochEnded(node uint64)
+	// SetEpochs is called before each SetLiveNodes. own is the number of this node's latest epoch.
+	// ended maps each node that has no active epoch to the number of its last one.
+	SetEpochs(own uint64, ended map[uint64]uint64)
 	// SetLiveNodes is called whenever the epoch of any node changes. The first argument lists the
 	// nodes whose epoch is active. The second is the highest NodeEpoch.Last of all nodes. New
 	// client connections must get numbers above that value.
@@ -226,13 +229,17 @@ func (e *nodeEpochTracker) refresh() {
 	was := e.all
 	e.version, e.all = doc.Version, parseEpochs(&doc)
 	var living []uint64
+	ended := map[uint64]uint64{}
 	last := uint64(0)
 	for node, is := range e.all {
 		last = max(last, is.Last)
 		if is.Up {
 			living = append(living, node)
+		} else {
+			ended[node] = is.Number
 		}
 	}
+	e.controller.o.Successor.SetEpochs(e.all[e.self].Number, ended)
 	e.controller.o.Successor.SetLiveNodes(living, last)
 	for node, is := range e.all {
 		old, known := was[node]
