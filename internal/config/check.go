@@ -167,6 +167,7 @@ func (c *Config) checkQuotas(ps *errorCollector) {
 			general = name
 		}
 		checkQuotaSelectors(ps, key, &q)
+		rejectEmptySelectors(ps, key, &q)
 	}
 	c.checkHiddenQuotas(ps)
 }

@@ -49,6 +49,12 @@ type errorCollector struct {
 // setOrigin records that key, or the section that key names, was set at p.
 func (c *errorCollector) setOrigin(key string, p settingOrigin) { c.origins[key] = p }
 
+// isPresent reports whether a file, a variable or a flag has set key.
+func (c *errorCollector) isPresent(key string) bool {
+	_, found := c.origins[key]
+	return found
+}
+
 // addAt records an error for key at the origin p.
 func (c *errorCollector) addAt(p settingOrigin, key, reason string) {
 	c.all = append(c.all, &Error{p.source, p.line, key, reason})

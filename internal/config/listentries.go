@@ -25,6 +25,20 @@ func (c *Config) newEntry(t reflect.Type) reflect.Value {
 	return v
 }
 
+// inheritQueueDefaults gives each declared queue the final queues.defaults for the settings that it
+// omits. A variable or a flag may have changed them since newEntry.
+func (c *Config) inheritQueueDefaults(ps *errorCollector) {
+	for name, q := range c.Queues.Declared {
+		defaults := fields(reflect.ValueOf(c.Queues.Defaults.Clone()))
+		for i, f := range fields(reflect.ValueOf(&q).Elem()) {
+			if !ps.isPresent("queues.declared." + name + "." + f.key) {
+				f.value.Set(defaults[i].value)
+			}
+		}
+		c.Queues.Declared[name] = q
+	}
+}
+
 // entryNameProblem returns the reason why name is not valid for an entry of type t, or "" if it is
 // valid.
 func entryNameProblem(t reflect.Type, name string) string {

@@ -41,6 +41,7 @@ func Load(src Source) (*Config, error) {
 	for _, f := range src.Flags {
 		c.set(f.Key, f.Value, settingOrigin{source: f.Name}, ps)
 	}
+	c.inheritQueueDefaults(ps)
 	c.complete()
 	c.check(ps)
 	c.requireListener(ps)
@@ -214,7 +215,7 @@ func (c *Config) deepestSection(key string) (section, word string, v reflect.Val
 // in a template leaves them.
 func (c *Config) rejectEmptyTenants(ps *errorCollector) {
 	check := func(key, value string) {
-		if _, isPresent := ps.origins[key]; isPresent && value == "" {
+		if ps.isPresent(key) && value == "" {
 			ps.add(key, "the tenant is empty; give a value, or remove the setting")
 		}
 	}

@@ -54,3 +54,27 @@ func TestQueueSet(t *testing.T) {
 		t.Errorf("%q: %v", q.Capture, err)
 	}
 }
+
+func TestDeclaredQueuesInheritDefaultsFromEverySource(t *testing.T) {
+	c, err := Load(Source{
+		File: file(t, "queues:\n  declared:\n    in.file: {partitions: 1}\n"),
+		Env: []string{
+			"MILLRACE_QUEUES__DECLARED__ENV__PARTITIONS=1",
+			"MILLRACE_QUEUES__DEFAULTS__PARTITIONS=4",
+			"MILLRACE_QUEUES__DEFAULTS__REPLICA_SYNC=all",
+		},
+		Flags: []Flag{
+			{"--set", "queues.declared.flag.partitions", "1"},
+			{"--set", "queues.defaults.retention", "log"},
+		},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, name := range []string{"in.file", "env", "flag"} {
+		q := c.Queues.Declared[name]
+		if q.Partitions != 1 || q.ReplicaSync != "all" || q.Retention != "log" {
+			t.Errorf("%s: got %d, %s and %s, want 1, all and log", name, q.Partitions, q.ReplicaSync, q.Retention)
+		}
+	}
+}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"reflect"
 	"regexp"
 	"slices"
 	"strings"
@@ -31,6 +32,29 @@ func checkQuotaSelectors(ps *errorCollector, key string, q *Quota) {
 	}
 	if q.limitsTenantStorage() && !q.selectsWholeTenants() {
 		ps.add(key+".tenant", "limits on retained messages, sessions, subscriptions and queued bytes apply to a whole tenant; move them to a quota whose only selector is 'tenants'")
+	}
+}
+
+// rejectEmptySelectors reports selectors that are present but empty, because they look as if they
+// matched no client. It accepts a quota that lists all selectors, as `millrace config print` does.
+func rejectEmptySelectors(ps *errorCollector, key string, q *Quota) {
+	var empty []string
+	listsAll := true
+	for _, f := range fields(reflect.ValueOf(*q)) {
+		selector := joinKey(key, f.key)
+		switch {
+		case f.value.Kind() != reflect.Slice:
+		case !ps.isPresent(selector):
+			listsAll = false
+		case f.value.Len() == 0:
+			empty = append(empty, selector)
+		}
+	}
+	if listsAll {
+		return
+	}
+	for _, selector := range empty {
+		ps.add(selector, "an empty list would match every client; remove the quota to limit none, or remove this key to match all")
 	}
 }
 
