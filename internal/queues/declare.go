@@ -111,7 +111,7 @@ func (qs *Set) Declare(ctx context.Context, name string, s catalog.QueueSettings
 		})
 		return err
 	case s.Partitions != len(q.Partitions):
-		return fmt.Errorf("%w: the queue's partition count is %d, but the configuration declares %d", catalog.ErrPartitions, len(q.Partitions), s.Partitions)
+		return fmt.Errorf("%w: the queue's partition count is %d, but the configuration declares %d; set 'partitions: %[2]d' in its declaration", catalog.ErrPartitions, len(q.Partitions), s.Partitions)
 	case !s.Equal(q.Settings()):
 		return qs.alter(ctx, name, nil, s)
 	}

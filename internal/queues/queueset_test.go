@@ -84,7 +84,7 @@ func TestDeclareCannotChangePartitionCount(t *testing.T) {
 	s := catalog.DefaultSettings()
 	s.Partitions = 4
 	r.o.Declared = map[string]catalog.QueueSettings{"orders": s}
-	r.refusal = "queue orders: queue: the number of partitions of a queue cannot be changed: the queue's partition count is 1, but the configuration declares 4"
+	r.refusal = "queue orders: queue: the number of partitions of a queue cannot be changed: the queue's partition count is 1, but the configuration declares 4; set 'partitions: 1' in its declaration"
 	r.restart()
 }
 
