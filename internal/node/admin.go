@@ -16,9 +16,11 @@ import (
 
 // openAdmin starts the admin listener if admin.address is set. Until serveAdmin is called, the
 // listener reports startup progress and does not serve the API.
-func (n *Node) openAdmin(cfg *config.Config) (err error) {
+func (n *Node) openAdmin(cfg *config.Config, listen func(network, address string) (net.Listener, error)) (err error) {
 	if cfg.Admin.Address != "" {
-		n.admin, err = admin.Start(n.adminOptions(cfg))
+		o := n.adminOptions(cfg)
+		o.Listen = listen
+		n.admin, err = admin.Start(o)
 	}
 	n.peerRPC = admin.NewPeerRPCHandlers(n.admin)
 	return err

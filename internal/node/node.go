@@ -263,7 +263,7 @@ func startNode(ctx context.Context, cfg *config.Config, log *slog.Logger, o opti
 // has started.
 func (n *Node) start(ctx context.Context, cfg *config.Config, o *options) (err error) {
 	defer n.starting.end()
-	err = n.openAdmin(cfg)
+	err = n.openAdmin(cfg, o.listen())
 	if err == nil {
 		n.store, err = storage.Open(ctx, n.storageOptions(cfg, o))
 	}

@@ -15,7 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// clientsHost is the address of all clients. No faults are injected between it and the nodes.
+// clientsHost is the address of all clients. Only an unplug fault separates it from a node.
 var clientsHost = netip.AddrFrom4([4]byte{127, 0, 2, 1})
 
 // subscriberConnection records one connection of a subscriber, a member of a shared subscription

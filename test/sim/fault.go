@@ -48,6 +48,9 @@ const (
 
 	logDamage     // bits flip in the log of a running node
 	offlineDamage // bits flip in the log while the node is stopped
+
+	freeze // the process pauses, and its kernel continues
+	unplug // the machine can reach neither nodes nor clients
 )
 
 // randomFault returns a fault with a random kind, time and target.
@@ -120,6 +123,10 @@ func (f Fault) String() string {
 		return fmt.Sprintf("bits flip in %s's log", from)
 	case offlineDamage:
 		return fmt.Sprintf("%s is stopped, and started %v later with flipped bits in its log", from, long)
+	case freeze:
+		return fmt.Sprintf("%s is frozen for %v", from, long)
+	case unplug:
+		return fmt.Sprintf("%s is isolated from all other nodes and clients for %v", from, long)
 	case reload:
 		return fmt.Sprintf("%s reloads its settings", from)
 	}
@@ -149,7 +156,7 @@ func nameOf(node int) string { return fmt.Sprint("n", node+1) }
 func (f *Fault) applyToPath(from, to int, s *pathState) {
 	there, back := from == f.From && to == f.To, from == f.To && to == f.From
 	switch {
-	case f.Kind == cutNode:
+	case f.Kind == cutNode, f.Kind == unplug:
 		s.cut = s.cut || from == f.From || to == f.From
 	case f.Kind == cutPair:
 		s.cut = s.cut || (from == f.From || from == f.To) != (to == f.From || to == f.To)
@@ -207,6 +214,15 @@ func (w *World) injectFault(f *Fault) {
 		m.setDiskDelay(f.By / 50)
 		w.sleep(f.For)
 		m.setDiskDelay(0)
+	case freeze:
+		if freezeProcess(m.processNumber()) {
+			w.sleep(f.For)
+			freezeProcess(0)
+		}
+	case unplug:
+		w.setUnplugged(f, true)
+		w.sleep(f.For)
+		w.setUnplugged(f, false)
 	case badDisk:
 		m.failNextSync()
 	case logDamage, offlineDamage:
@@ -246,6 +262,14 @@ func (w *World) restartMajorityFirst(last *Machine, pause time.Duration) {
 		others.Wait()
 	})
 	others.Wait() // needed if another fault made restartNode return early
+}
+
+// setUnplugged starts or ends an unplug fault.
+func (w *World) setUnplugged(f *Fault, begins bool) {
+	w.setLinkFault(f, begins)
+	host, s := w.nodes[f.From].host(), pathState{cut: begins, delay: usualDelay}
+	w.net.set(host, clientsHost, s)
+	w.net.set(clientsHost, host, s)
 }
 
 // setLinkFault starts or ends a link fault and recomputes the state of all paths.

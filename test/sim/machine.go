@@ -96,6 +96,9 @@ func (m *Machine) loadConfig(more ...string) (*config.Config, error) {
 		}
 		settings = append(settings, "cluster.address="+m.at(clusterPort), "cluster.join="+strings.Join(join, ","))
 	}
+	if q := m.plan.Sequence; q != nil {
+		settings = append(settings, q.listSettings(m)...)
+	}
 	var flags []config.Flag
 	for _, s := range slices.Concat(settings, m.plan.Settings, more) {
 		key, value, _ := strings.Cut(s, "=")
@@ -118,7 +121,9 @@ func (m *Machine) Start(ctx context.Context) error {
 	if m.plan.SmallTurns {
 		options = append(options, node.WithSmallTurns())
 	}
+	setProcess(m.processNumber())
 	n, err := node.Start(ctx, cfg, m.log, options...)
+	setProcess(0)
 	if err != nil {
 		process.Kill()
 		return err
@@ -127,6 +132,36 @@ func (m *Machine) Start(ctx context.Context) error {
 	m.node, m.process = n, process
 	m.mu.Unlock()
 	return nil
+}
+
+// processNumber identifies the node's goroutines; see setProcess.
+func (m *Machine) processNumber() int { return 1 + slices.Index(m.all, m) }
+
+// isUp reports whether the node has started, and has not begun to stop.
+func (m *Machine) isUp() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.node != nil
+}
+
+// replaceDisks gives a machine that is down empty disks.
+func (m *Machine) replaceDisks() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.logs, m.state = memdisk.NewFaulty(m.rng.Uint64()), pebblefs.NewCrashableMem()
+}
+
+// discardPacketsInFlight loses the data that the node has written and that has not arrived. The
+// node must be killed next.
+func (m *Machine) discardPacketsInFlight() {
+	m.mu.Lock()
+	p := m.process
+	m.mu.Unlock()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for c := range p.conns {
+		c.out.drop()
+	}
 }
 
 // clock returns the node's time source.

@@ -16,6 +16,8 @@ type Plan struct {
 	Length  time.Duration // length of the period in which faults start
 	Clients []PlannedClient
 	Faults  []Fault
+	// Sequence, if it is not nil, replaces the clients and faults, and the model checks the run.
+	Sequence *Sequence
 
 	History     bool // enables message history
 	HistoryRate int  // history.max_rate in bytes per second; 0 means the default
@@ -81,6 +83,9 @@ const topics = 2
 
 // Make returns the plan for a seed.
 func Make(seed uint64) *Plan {
+	if seed >= firstSequenceSeed {
+		return generateSequence(seed)
+	}
 	if seed >= firstCombinedSeed {
 		return combineFeatures(seed)
 	}
@@ -160,6 +165,7 @@ const (
 	firstDamageSeed          = 80_000_000
 	firstAccessSeed          = 90_000_000
 	firstRaceSeed            = 100_000_000
+	firstSequenceSeed        = 200_000_000
 )
 
 // addBadLinkRestart adds faults on both links of one node, and restarts a node at about the same
@@ -269,9 +275,12 @@ func withReconnects(r *rand.Rand, of int, p PlannedClient) PlannedClient {
 // String describes the nodes and clients of the plan.
 func (p *Plan) String() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "            %d nodes (standalone: %t) with %s\n", p.Nodes, p.Standalone, strings.Join(p.listSettings(), " "))
+	fmt.Fprintf(&b, "            %d nodes (standalone: %t) with %s\n", p.Nodes, p.Standalone, strings.Join(append(p.listSettings(), p.Settings...), " "))
 	for _, one := range p.Clients {
 		fmt.Fprintf(&b, "            %v\n", one)
+	}
+	if p.Sequence != nil {
+		b.WriteString(p.Sequence.String())
 	}
 	return b.String()
 }

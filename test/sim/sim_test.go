@@ -111,6 +111,9 @@ func runWithLog(t *testing.T, p *Plan, w io.Writer) (s *RunReport) {
 // smaller shrinks a plan for a limited time. It returns the smallest plan found that violates the
 // same invariant, and its report.
 func smaller(t *testing.T, p *Plan, s *RunReport) (*Plan, *RunReport) {
+	if p.Sequence != nil {
+		return shrinkSequence(t, p, s)
+	}
 	for end := time.Now().Add(*shrink); ; {
 		found := false
 		for _, q := range p.Smaller(&s.Violations[0]) {
@@ -126,6 +129,21 @@ func smaller(t *testing.T, p *Plan, s *RunReport) (*Plan, *RunReport) {
 			return p, s
 		}
 	}
+}
+
+// shrinkSequence is like smaller for a sequence. It removes ever shorter runs of steps.
+func shrinkSequence(t *testing.T, p *Plan, s *RunReport) (*Plan, *RunReport) {
+	end := time.Now().Add(*shrink)
+	for count := len(p.Sequence.Steps) / 2; count > 0; count /= 2 {
+		for last := len(p.Sequence.Steps); last > 0 && time.Now().Before(end); last -= count {
+			q := *p
+			q.Sequence = p.Sequence.without(max(0, last-count), last)
+			if again := run(t, &q); again.Violates(s.Violations[0].Rule) {
+				p, s = &q, again
+			}
+		}
+	}
+	return p, s
 }
 
 // TestReplay runs the case that -seed and -schedule select. Package simbuild parses its output.

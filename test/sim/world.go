@@ -67,6 +67,7 @@ func (p *Plan) Run(log *slog.Logger) *RunReport {
 	w.report.began = time.Now()
 	life, home := context.WithCancel(context.Background())
 	talk, hush := context.WithCancel(life)
+	defer hush()
 	w.runCtx, w.publishCtx = life, talk
 	w.clientProcess = w.net.Run(clientsHost)
 	for i := range p.Nodes {
@@ -83,6 +84,25 @@ func (p *Plan) Run(log *slog.Logger) *RunReport {
 	w.logEvent("", "%d nodes are ready", p.Nodes)
 	w.createUsers()
 	w.epoch = time.Now()
+	var awaitClients func()
+	if p.Sequence != nil {
+		awaitClients = w.runSequence()
+	} else {
+		awaitClients = w.runClients(hush)
+	}
+	home()
+	awaitClients()
+	w.forEachNode(w.stop)
+	w.clientProcess.Kill()
+	w.report.Took = time.Since(w.report.began)
+	w.sleep(time.Second) // some goroutines of a stopped node exit at their next tick
+	return &w.report
+}
+
+// runClients runs the clients and faults of the plan, and checks the invariants. hush ends the
+// publishing phase. The result waits for the clients, which exit when the run ends.
+func (w *World) runClients(hush func()) (wait func()) {
+	p := w.plan
 	var people, faults sync.WaitGroup
 	if p.Presence {
 		w.watchStatuses(&people)
@@ -124,12 +144,7 @@ func (p *Plan) Run(log *slog.Logger) *RunReport {
 	}
 	w.forEachNode(w.checkDamage)
 	w.checkInvariants()
-	home()
-	people.Wait()
-	w.forEachNode(w.stop)
-	w.clientProcess.Kill()
-	w.report.Took = time.Since(w.report.began)
-	return &w.report
+	return people.Wait
 }
 
 // sleep blocks for d of simulated time.

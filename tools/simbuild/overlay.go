@@ -54,6 +54,10 @@ var edits = []edit{
 	// Do not let a garbage collection empty a sync.Pool, because collections happen at different
 	// times in each run.
 	{file: "mgc.go", before: "false && ", anchor: "poolcleanup != nil"},
+	// Record the simulated process of each goroutine, and do not wake those of a frozen process.
+	{file: "runtime2.go", anchor: "\tbubble  *synctestBubble\n", after: "\tsimProcess int\n"},
+	{file: "proc.go", anchor: "\t\tnewg.bubble = callergp.bubble\n", after: "\t\tnewg.simProcess = callergp.simProcess\n"},
+	{file: "proc.go", anchor: "\nfunc ready(gp *g, traceskip int, next bool) {\n", after: "\tif simHold(gp) {\n\t\treturn\n\t}\n"},
 }
 
 // hasherCall matches the calls of a key's hash function in the implementation of maps.

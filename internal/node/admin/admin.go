@@ -37,6 +37,8 @@ import (
 // Options configures the admin listener.
 type Options struct {
 	Address string // HOST:PORT
+	// Listen opens the listener. If it is nil, net.Listen does.
+	Listen func(network, address string) (net.Listener, error)
 	// Token grants the admin role. If it is set, protected endpoints require a token; /livez and
 	// /readyz never do.
 	Token string
@@ -132,7 +134,10 @@ const (
 
 // Start opens the admin listener and serves requests until Stop is called.
 func Start(o Options) (*Server, error) {
-	l, err := net.Listen("tcp", o.Address)
+	if o.Listen == nil {
+		o.Listen = net.Listen
+	}
+	l, err := o.Listen("tcp", o.Address)
 	if err != nil {
 		return nil, fmt.Errorf("admin: %w", err)
 	}

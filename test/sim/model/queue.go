@@ -1,0 +1,392 @@
+package model
+
+import (
+	"slices"
+	"strings"
+	"time"
+)
+
+// The model has one durable queue and its dead-letter queue; see docs/messaging/queues.md.
+const (
+	QueueName    = "jobs"
+	QueueTopic   = "$queue/" + QueueName
+	StreamTopic  = "$stream/" + QueueName
+	DeadLetters  = QueueTopic + ".dlq"
+	defaultGroup = "default"
+)
+
+// QueueSettings holds the settings that decide what consumers receive.
+type QueueSettings struct {
+	Log           bool   // retention: log
+	Capture       string // a topic filter, or ""
+	MaxAge        time.Duration
+	MaxDeliveries int
+	Lease         time.Duration
+	Backoff       time.Duration // also max_backoff
+}
+
+type queue struct {
+	settings register[QueueSettings]
+	paused   register[bool]
+	// removals drop messages for all groups. They include the deletions.
+	removals, deletions, redrives []*Operation
+	groups                        []*consumerGroup
+	letters                       []position // the dead letters that were received
+}
+
+// position identifies a stored copy of a message.
+type position struct {
+	partition, offset int
+	isKnown           bool
+	payload           string
+}
+
+// consumerGroup is a consumer group, or the stream cursor of a session.
+type consumerGroup struct {
+	name   string
+	reader *session // nil unless it is a stream cursor
+	joins  []write[Subscription]
+	// skips drop messages for the group, and rewinds repeat them. Deleting it does both.
+	skips, rewinds, seeks, deletions []*Operation
+	leases                           []*Lease
+	deadLetters                      map[*Message]time.Duration // when the last one was received
+	// busyAt is the last time at which a lease or a backoff may have begun.
+	busyAt time.Duration
+}
+
+// A Lease is a delivery from the queue.
+type Lease struct {
+	position
+	message           *Message
+	group             *consumerGroup
+	conn              *Connection
+	received, settled time.Duration
+	result            Result
+}
+
+// Result is a consumer's response to a message.
+type Result uint8
+
+// The responses of a consumer.
+const (
+	Withheld Result = iota
+	Acknowledged
+	Failed   // the message is retried
+	Poisoned // the message is dead-lettered at once
+)
+
+func (q *queue) findGroup(name string, reader *session) *consumerGroup {
+	i := slices.IndexFunc(q.groups, func(g *consumerGroup) bool { return g.name == name && g.reader == reader })
+	if i < 0 {
+		i, q.groups = len(q.groups), append(q.groups, &consumerGroup{name: name, reader: reader, deadLetters: map[*Message]time.Duration{}})
+	}
+	return q.groups[i]
+}
+
+// groupOf returns the group that a filter of session s joins, or nil.
+func (q *queue) groupOf(s *session, filter string) *consumerGroup {
+	group, rest := splitShared(filter)
+	switch {
+	case strings.HasPrefix(rest, StreamTopic+"/"):
+		return q.findGroup("stream", s)
+	case !strings.HasPrefix(rest, QueueTopic+"/"):
+		return nil
+	case group == "":
+		group = defaultGroup
+	}
+	return q.findGroup(group, nil)
+}
+
+func (b *Broker) noteJoin(op *Operation, sub Subscription) {
+	if g := b.queue.groupOf(op.conn.session, sub.Filter); g != nil {
+		g.joins = append(g.joins, write[Subscription]{op, sub})
+		if g.reader != nil { // it may move the cursor
+			g.rewinds = append(g.rewinds, op)
+		}
+	}
+}
+
+// noteDeparture records that the session may leave messages behind.
+func (b *Broker) noteDeparture(s *session) {
+	for _, filter := range s.filters {
+		if g := b.queue.groupOf(s, filter); g != nil {
+			g.busyAt = b.now()
+		}
+	}
+}
+
+// ConfigureQueue begins to create or alter the queue.
+func (b *Broker) ConfigureQueue(settings QueueSettings) *Operation {
+	op := b.start(nil)
+	b.queue.settings.set(op, settings)
+	return op
+}
+
+// PauseQueue begins to pause or resume delivery.
+func (b *Broker) PauseQueue(paused bool) *Operation {
+	op := b.start(nil)
+	b.queue.paused.set(op, paused)
+	return op
+}
+
+// PurgeQueue begins to drop all messages.
+func (b *Broker) PurgeQueue() *Operation {
+	op := b.start(nil)
+	b.queue.removals = append(b.queue.removals, op)
+	return op
+}
+
+// DeleteQueue begins to delete the queue. A client can create it again, with the given defaults.
+func (b *Broker) DeleteQueue(defaults QueueSettings) *Operation {
+	op := b.PurgeQueue()
+	b.queue.deletions = append(b.queue.deletions, op)
+	b.queue.settings.set(op, defaults)
+	return op
+}
+
+// Redrive begins to move the dead letters back.
+func (b *Broker) Redrive() *Operation {
+	op := b.start(nil)
+	b.queue.redrives = append(b.queue.redrives, op)
+	return op
+}
+
+// Seek begins to move a group to the oldest stored message, or past the newest one.
+func (b *Broker) Seek(group string, toEarliest bool) *Operation {
+	op, g := b.start(nil), b.queue.findGroup(group, nil)
+	if toEarliest {
+		g.rewinds, g.seeks = append(g.rewinds, op), append(g.seeks, op)
+	} else {
+		g.skips = append(g.skips, op)
+	}
+	return op
+}
+
+// DeleteGroup begins to delete a consumer group.
+func (b *Broker) DeleteGroup(group string) *Operation {
+	op, g := b.Seek(group, false), b.queue.findGroup(group, nil)
+	g.rewinds, g.deletions = append(g.rewinds, op), append(g.deletions, op)
+	return op
+}
+
+// levels returns the topic levels of a message after the queue's name.
+func (m *Message) levels() string { return strings.TrimPrefix(m.Topic, QueueTopic+"/") }
+
+// isStoredBy reports whether a queue with the given settings stores the message.
+func (m *Message) isStoredBy(s QueueSettings) bool {
+	return m.from.Tenant == "" && (m.levels() != m.Topic || s.Capture != "" && matches(s.Capture, m.Topic))
+}
+
+// selectsStored reports whether a subscription to the queue selects a stored message.
+func (sub Subscription) selectsStored(m *Message) bool {
+	_, rest := splitShared(sub.Filter)
+	return sub.exists() && matches(strings.SplitN(rest, "/", 3)[2], m.levels())
+}
+
+// receiveFromQueue checks a delivery from the queue, its stream or its dead-letter queue.
+func (b *Broker) receiveFromQueue(c *Connection, m *Message, d Delivery) *Lease {
+	q, s := &b.queue, c.session
+	at := position{d.Partition, d.Offset, !c.V311, m.Payload}
+	if !q.settings.may(m.begin, m.end, m.isStoredBy) {
+		b.violate(RuleUnexpected, "%s receives %s from the queue, which does not capture it", c.Client, m.Payload)
+	}
+	if strings.HasPrefix(d.Topic, DeadLetters) {
+		if !slices.Contains(q.letters, at) || len(q.deletions) > 0 {
+			q.letters = append(q.letters, at)
+			q.findGroup(d.DeadLetterGroup, nil).deadLetters[m] = b.now()
+		}
+		return nil
+	}
+	var g *consumerGroup // a client is in one group at most
+	for _, filter := range s.filters {
+		_, rest := splitShared(filter)
+		if matches(rest, d.Topic) && s.subscriptions[filter].may(b.idleBefore(min(m.begin, c.begin)), never, Subscription.exists) {
+			g = q.groupOf(s, filter)
+		}
+	}
+	if g == nil {
+		b.violate(RuleUnexpected, "%s receives %s on %s without a subscription", c.Client, m.Payload, d.Topic)
+		return nil
+	}
+	l := &Lease{position: at, message: m, group: g, conn: c, received: b.now()}
+	if at.isKnown && !d.Dup && !anyMayFollow(q.redrives, m.begin) {
+		b.checkRedelivery(l, d.Count)
+		b.checkPosition(m, at)
+	}
+	g.leases = append(g.leases, l)
+	return l
+}
+
+// Settle records a consumer's response to a lease, which may be nil.
+func (b *Broker) Settle(l *Lease, result Result) {
+	if l == nil {
+		return
+	}
+	l.result, l.settled = result, b.now()
+	if result != Acknowledged {
+		l.group.busyAt = l.settled
+	}
+}
+
+// isRecorded reports whether the broker has certainly stored the consumer's response, and the lease
+// was still valid.
+func (b *Broker) isRecorded(l *Lease) bool {
+	i, _ := slices.BinarySearch(b.idleAt, l.settled)
+	if l.result == Withheld || i == len(b.idleAt) || l.settled-l.received > time.Millisecond {
+		return false
+	}
+	isDuring := func(f *Operation) bool { return f.end > l.received && f.begin < b.idleAt[i] }
+	return l.conn.closed > b.idleAt[i] && !slices.ContainsFunc(b.faults, isDuring)
+}
+
+// checkRedelivery checks a delivery against the earlier responses to the same stored message; see
+// queues.md, "Acknowledgements, retries and redelivery". count is its delivery-count.
+func (b *Broker) checkRedelivery(l *Lease, count int) {
+	q, m, name := &b.queue, l.message, l.conn.Client
+	for _, purge := range q.removals {
+		if purge.outcome == Accepted && m.end < purge.begin && purge.end < b.idleBefore(l.received) {
+			b.violate(RuleUnexpected, "%s receives %s, which was purged", name, m.Payload)
+		}
+	}
+	failures := 0
+	for _, old := range l.group.leases {
+		if old.position != l.position || !b.isRecorded(old) || anyMayFollow(slices.Concat(l.group.rewinds, l.group.skips, q.deletions), b.idleBefore(old.received)) {
+			continue
+		}
+		isEarly := func(s QueueSettings) bool { return l.received+2*time.Millisecond < old.settled+s.Backoff }
+		switch {
+		case old.result != Failed && !b.hadFault(old.received):
+			b.violate(RuleTwice, "%s receives %s, which its group has settled", name, m.Payload)
+		case old.result == Failed && q.settings.must(old.received, never, isEarly):
+			b.violate(RuleRetries, "%s receives %s before its backoff has passed", name, m.Payload)
+		case old.result == Failed:
+			failures++
+		}
+	}
+	if count <= failures || q.settings.must(m.begin, never, func(s QueueSettings) bool { return failures >= s.MaxDeliveries }) {
+		b.violate(RuleRetries, "%s receives %s with the delivery-count %d after %d failures", name, m.Payload, count, failures)
+	}
+}
+
+// checkPosition checks that the queue stores a connection's messages on one topic in order, and
+// once unless they may repeat.
+func (b *Broker) checkPosition(m *Message, at position) {
+	if anyMayFollow(b.queue.deletions, m.begin) || m.isWill || b.mayRepeat(m, 2) {
+		return
+	}
+	if m.offset.isKnown && m.offset != at {
+		b.violate(RuleTwice, "the queue has stored %s twice", m.Payload)
+	}
+	m.offset = at
+	for _, other := range b.messages {
+		isComparable := other.offset.isKnown && other.from == m.from && other.Topic == m.Topic && !anyMayFollow(b.queue.deletions, other.begin)
+		if isComparable && (other.begin < m.begin) != (other.offset.offset < at.offset) {
+			b.violate(RuleOrder, "the queue has stored %s and %s in the wrong order", m.Payload, other.Payload)
+		}
+	}
+}
+
+// QueueDelay returns the time until all leases and backoffs that have begun so far have passed.
+func (b *Broker) QueueDelay() (longest time.Duration) {
+	for _, g := range b.queue.groups {
+		longest = max(longest, b.findDelay(g))
+	}
+	return longest
+}
+
+func (b *Broker) findDelay(g *consumerGroup) (longest time.Duration) {
+	for _, s := range b.queue.settings.values(g.busyAt, never) {
+		if g.busyAt > 0 {
+			longest = max(longest, g.busyAt+max(s.Lease, s.Backoff)+time.Second-b.now())
+		}
+	}
+	return longest
+}
+
+// hasConsumer reports whether a client that can receive is subscribed to a matching filter, and no
+// such client withholds acknowledgements.
+func (b *Broker) hasConsumer(selects func(s *session, filter string) bool) (found bool) {
+	for _, s := range b.sessions {
+		for _, filter := range s.filters {
+			if s.ended || !s.conn.isOpen() || !selects(s, filter) {
+				continue
+			}
+			if s.conn.withholds {
+				return false
+			}
+			found = found || s.subscriptions[filter].must(b.now(), never, Subscription.exists)
+		}
+	}
+	return found
+}
+
+// checkQueue checks that each group with a consumer has acknowledged or dead-lettered its messages.
+func (b *Broker) checkQueue() {
+	q := &b.queue
+	if q.paused.may(b.idleBefore(b.now()), never, func(paused bool) bool { return paused }) {
+		return
+	}
+	seesDeadLetters := b.hasConsumer(func(_ *session, filter string) bool { return strings.HasPrefix(filter, DeadLetters) })
+	for _, g := range q.groups {
+		if b.findDelay(g) > 0 || !b.hasConsumer(func(s *session, filter string) bool { return q.groupOf(s, filter) == g }) {
+			continue
+		}
+		for _, m := range b.messages {
+			mayBeDeadLetter := g.busyAt > m.begin || b.hadFault(m.begin)
+			if b.isOwed(g, m) && !b.isFinished(g, m) && (seesDeadLetters || !mayBeDeadLetter) {
+				b.violate(RuleLost, "the group %s has neither acknowledged nor dead-lettered %s", g.name, m.Payload)
+			}
+		}
+	}
+}
+
+// isOwed reports whether the queue must deliver a message to a group.
+func (b *Broker) isOwed(g *consumerGroup, m *Message) bool {
+	q := &b.queue
+	if m.outcome != Accepted || m.Payload == "" || m.Expiry > 0 || !q.settings.must(m.begin, m.end, m.isStoredBy) ||
+		q.settings.may(m.begin, never, func(s QueueSettings) bool { return s.MaxAge > 0 }) || anyMayFollow(slices.Concat(q.removals, g.skips), m.begin) {
+		return false
+	}
+	if m.QoS == 0 && (g.busyAt > m.begin || b.hadFault(m.begin)) { // it is settled when it is sent
+		return false
+	}
+	isLog := q.settings.must(m.begin, never, func(s QueueSettings) bool { return s.Log })
+	for _, join := range g.joins {
+		s, selects := join.conn.session, func(sub Subscription) bool { return sub.selectsStored(m) }
+		if join.outcome != Accepted || !selects(join.value) {
+			continue
+		}
+		// A group outlives its members, and a subscription outlives the queue.
+		isSubscribed := s.subscriptions[join.value.Filter].must(m.begin, never, selects) && s.isReceiving() && !anyMayFollow(g.deletions, join.begin)
+		exists := !anyMayFollow(slices.Concat(q.deletions, g.deletions), join.begin)
+		isFirst := !slices.ContainsFunc(q.groups, func(other *consumerGroup) bool {
+			return other != g && other.reader == nil && len(other.joins) > 0 && other.joins[0].begin < join.end
+		})
+		if g.reader != nil && isLog && isSubscribed || g.reader == nil && (isSubscribed || exists && (join.end < m.begin || isLog || isFirst)) {
+			return true
+		}
+	}
+	return false
+}
+
+// isFinished reports whether a group has acknowledged a message, or has dead-lettered it after its
+// last delivery. In a log, only what followed the last seek counts.
+func (b *Broker) isFinished(g *consumerGroup, m *Message) bool {
+	var since, lastDelivery time.Duration
+	for _, seek := range g.seeks {
+		if seek.outcome == Accepted && m.end < seek.begin && b.queue.settings.must(m.begin, never, func(s QueueSettings) bool { return s.Log }) {
+			since = seek.begin
+		}
+	}
+	for _, l := range g.leases {
+		if l.message == m && l.result == Acknowledged && l.settled > since {
+			return true
+		}
+		if l.message == m {
+			lastDelivery = l.received
+		}
+	}
+	// After a fault, a message can be delivered again although its dead letter is stored.
+	letter, ok := g.deadLetters[m]
+	return ok && (letter > max(since, lastDelivery) || b.hadFault(b.idleBefore(letter)))
+}

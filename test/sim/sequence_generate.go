@@ -1,0 +1,353 @@
+package sim
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
+	"github.com/millrace-mq/millrace/test/sim/model"
+)
+
+// The names that sequences use. There are few, so that operations meet.
+var (
+	sequenceTopics = []string{"t/a", "t/b"}
+	queueTopics    = []string{model.QueueTopic + "/a", model.QueueTopic + "/b"}
+	groupNames     = []string{"default", "workers"}
+)
+
+const (
+	sequenceTenant = "acme"
+	longExpiry     = time.Hour
+	// deadLetterReader is the index of the client that consumes the dead-letter queue. It takes no
+	// other steps.
+	deadLetterReader = 0
+)
+
+// generator builds the sequence for a seed. Each sequence has a random subset of the features,
+// because many bugs need the same few operations several times, and other operations hide them.
+type generator struct {
+	combiner
+	*Sequence
+	features map[string]bool
+	filters  []string // for ordinary and shared subscriptions
+	choices  []func() // each appends a few steps
+	faults   []func() // likewise
+	sent     int
+
+	// The focus of the current episode.
+	client        int
+	topic, filter string
+}
+
+// generateSequence returns the plan for a seed that is at least firstSequenceSeed. Half of the
+// plans have faults.
+func generateSequence(seed uint64) *Plan {
+	p := &Plan{Seed: seed, Sequence: new(Sequence)}
+	g := &generator{combiner: combiner{p, rand.New(rand.NewPCG(seed, 9))}, Sequence: p.Sequence, features: map[string]bool{}}
+	p.Nodes = pick(g.r, 1, 3, 3, 3)
+	p.Standalone = p.Nodes == 1 && !g.oneIn(4)
+	p.Settings = []string{"mqtt.shared_strategy=" + pick(g.r, "least_inflight", "least_inflight", "round_robin", "sticky", "hash_client", "hash_topic", "random")}
+	g.chooseClients()
+	g.chooseClientSteps()
+	if g.has("queue") {
+		g.chooseQueueSteps()
+	}
+	g.chooseOperatorSteps()
+	if g.oneIn(2) {
+		g.chooseFaults()
+	}
+	for g.client = 1; g.client < len(g.Sequence.Clients); g.client++ {
+		g.filter = pick(g.r, g.filters...)
+		g.connect()
+		if g.HasQueue && !g.oneIn(3) {
+			g.joinQueue()
+		} else if !g.oneIn(3) {
+			g.subscribe()
+		}
+	}
+	g.Steps[len(g.Steps)-1].Gap = untilIdle
+	for range 4 + g.r.IntN(12) {
+		g.addEpisode()
+	}
+	return p
+}
+
+// has reports whether the sequence has a feature, which half of the sequences have.
+func (g *generator) has(feature string) bool {
+	if _, ok := g.features[feature]; !ok {
+		g.features[feature] = g.oneIn(2)
+	}
+	return g.features[feature]
+}
+
+// sometimes is true in one of n calls if the sequence has the feature.
+func (g *generator) sometimes(feature string, n int) bool { return g.has(feature) && g.oneIn(n) }
+
+// offer adds a choice with the given weight to half of the sequences.
+func (g *generator) offer(to *[]func(), weight int, add func()) {
+	if g.oneIn(2) {
+		*to = append(*to, slices.Repeat([]func(){add}, weight)...)
+	}
+}
+
+// chooseClients names the clients so that they often share a session shard.
+func (g *generator) chooseClients() {
+	shards := []int{0, g.r.IntN(sessionstore.Shards), g.r.IntN(sessionstore.Shards)}
+	hasTenant := !g.Standalone && g.oneIn(6)
+	g.Sequence.Clients = []SequenceClient{{Name: "reader"}}
+	for i := range pick(g.r, 2, 3, 3, 4) {
+		var c SequenceClient
+		for n, shard := 0, pick(g.r, shards...); n == 0 || sessionstore.ShardOf(c.Name) != shard; n++ {
+			c.Name = fmt.Sprintf("%c%d", 'a'+i, n)
+		}
+		if hasTenant && i < 2 {
+			c.Tenant = sequenceTenant
+		}
+		g.Sequence.Clients = append(g.Sequence.Clients, c)
+	}
+}
+
+// addEpisode appends steps that mostly concern one client, one topic and one filter, and overlap.
+func (g *generator) addEpisode() {
+	g.topic, g.filter = pick(g.r, sequenceTopics...), pick(g.r, g.filters...)
+	length := 1 + g.r.IntN(6)
+	faultAt := -1
+	if len(g.faults) > 0 && g.oneIn(3) {
+		faultAt = g.r.IntN(length)
+	}
+	gaps := []time.Duration{0, 0, 0, 0, 200 * time.Microsecond, time.Millisecond, 20 * time.Millisecond}
+	for i := range length {
+		if i == 0 || g.oneIn(4) {
+			g.client = 1 + g.r.IntN(len(g.Sequence.Clients)-1)
+		}
+		if i == faultAt {
+			pick(g.r, g.faults...)()
+			g.Steps[len(g.Steps)-1].Gap = pick(g.r, gaps...)
+			gaps = append(gaps, 300*time.Millisecond, 1500*time.Millisecond)
+		}
+		pick(g.r, g.choices...)()
+		if last := &g.Steps[len(g.Steps)-1]; last.Gap == 0 {
+			last.Gap = pick(g.r, gaps...)
+		}
+	}
+	if g.oneIn(2) {
+		g.Steps[len(g.Steps)-1].Gap = untilIdle
+	}
+}
+
+func (g *generator) add(s Step) {
+	s.Client, s.Node = g.client, g.r.IntN(g.Nodes)
+	g.Steps = append(g.Steps, s)
+}
+
+// step returns a choice that appends a step of the given kind.
+func (g *generator) step(kind stepKind) func() { return func() { g.add(Step{Kind: kind}) } }
+
+func (g *generator) chooseClientSteps() {
+	g.filters = []string{pick(g.r, "t/a", "t/#")}
+	if g.has("overlap") {
+		g.filters = []string{"t/a", "t/+", "t/#", "#"}
+	}
+	if g.has("share") {
+		g.filters = append(g.filters, slices.Repeat([]string{"$share/g/t/#"}, pick(g.r, 1, 8))...)
+	}
+	g.choices = []func(){g.publish, g.publish, g.publish, g.publish, g.subscribe, g.connect}
+	g.offer(&g.choices, 3, g.publish)
+	g.offer(&g.choices, 3, g.subscribe)
+	g.offer(&g.choices, 2, g.connect)
+	g.offer(&g.choices, 3, func() { g.add(Step{Kind: unsubscribes, Subscription: model.Subscription{Filter: g.filter}}) })
+	g.offer(&g.choices, 2, g.step(disconnects))
+	g.offer(&g.choices, 1, g.step(dropsSocket))
+	g.offer(&g.choices, 1, func() {
+		g.add(Step{Kind: changeExpiry, Connect: model.Connect{Expiry: pick(g.r, 0, 3*time.Second, longExpiry)}})
+	})
+	g.offer(&g.choices, 2, func() { g.add(Step{Kind: responds, Result: pick(g.r, model.Withheld, model.Acknowledged)}) })
+}
+
+func (g *generator) connect() {
+	s := Step{Kind: connects, Aliases: g.sometimes("aliases", 2)}
+	p := &s.Connect
+	p.V311, p.CleanStart, p.Expiry = g.sometimes("3.1.1", 3), g.sometimes("clean start", 3), longExpiry
+	if g.sometimes("clean session", 2) {
+		p.Expiry = 0
+	} else if g.sometimes("short expiry", 3) {
+		p.Expiry = 3 * time.Second
+	}
+	if p.V311 {
+		p.CleanStart, p.Expiry = p.Expiry == 0, min(p.Expiry, 1)*longExpiry
+	}
+	if g.sometimes("window", 2) {
+		s.Window = 1 + g.r.IntN(2)
+	}
+	if g.sometimes("will", 3) {
+		g.sent++
+		p.Will = model.Publish{Topic: "t/will", Payload: fmt.Sprint("will", g.sent), QoS: byte(g.r.IntN(3))}
+	}
+	g.add(s)
+}
+
+func (g *generator) subscribe() {
+	if g.oneIn(3) {
+		g.filter = pick(g.r, g.filters...)
+	}
+	sub := model.Subscription{Filter: g.filter, QoS: qos(g.r), RetainAsPublished: g.sometimes("options", 2)}
+	isShared := g.filter[0] == '$'
+	if sub.NoLocal = !isShared && g.sometimes("options", 4); g.has("options") {
+		sub.RetainHandling = byte(g.r.IntN(3))
+	}
+	if isShared {
+		sub.ID = 9
+	} else if g.has("identifiers") {
+		sub.ID = pick[uint32](g.r, 0, 1, 1, 2)
+	}
+	g.add(Step{Kind: subscribes, Subscription: sub})
+}
+
+func (g *generator) publish() { g.publishTo(g.topic) }
+
+func (g *generator) publishTo(topic string) {
+	for range pick(g.r, 1, 1, 2, 3) {
+		g.sent++
+		s := Step{Kind: publishes, Publish: model.Publish{Topic: topic, Payload: fmt.Sprint("m", g.sent), QoS: qos(g.r)}}
+		p := &s.Publish
+		p.Retain = g.has("retain") && !g.oneIn(4)
+		if g.sometimes("message expiry", 10) {
+			p.Expiry = pick(g.r, 2*time.Second, longExpiry)
+		}
+		if p.Retain && topic[0] != '$' && !g.HasQueue && g.oneIn(6) {
+			p.Payload = ""
+		} else if g.sometimes("large", 8) {
+			s.Padding = 17 << 10
+		}
+		g.add(s)
+	}
+}
+
+func (g *generator) chooseQueueSteps() {
+	g.HasQueue, g.Partitions, g.KeyOrdered = true, pick(g.r, 1, 1, 2), g.oneIn(3)
+	g.Defaults = model.QueueSettings{Log: g.oneIn(2), MaxDeliveries: 5, Lease: 2 * time.Second, Backoff: 100 * time.Millisecond}
+	if g.oneIn(3) {
+		g.Defaults.MaxAge = time.Second
+	}
+	g.Queue = g.chooseQueueSettings()
+	publish := func() {
+		if g.Sequence.Clients[g.client].Tenant == "" {
+			g.publishTo(pick(g.r, queueTopics...))
+		}
+	}
+	inGroup := func(kind stepKind) func() {
+		return func() { g.add(Step{Kind: kind, Name: pick(g.r, groupNames...)}) }
+	}
+	configure := func() { g.add(Step{Kind: configureQueue, Queue: g.chooseQueueSettings()}) }
+	if g.oneIn(2) { // leave out most ordinary messages
+		g.choices = slices.Clone(g.choices[4:])
+	}
+	g.choices = append(g.choices, publish, publish, publish, publish, publish, g.joinQueue)
+	g.offer(&g.choices, 1, func() { g.add(Step{Kind: unsubscribes, Subscription: g.chooseQueueSubscription()}) })
+	g.offer(&g.choices, 4, func() {
+		g.add(Step{Kind: responds, Result: pick(g.r, model.Failed, model.Failed, model.Poisoned, model.Acknowledged)})
+	})
+	g.offer(&g.choices, 1, g.step(purgeQueue))
+	g.offer(&g.choices, 2, inGroup(seekEarliest))
+	g.offer(&g.choices, 1, inGroup(pick(g.r, seekLatest, deleteGroup)))
+	g.offer(&g.choices, 1, g.step(redrive))
+	g.offer(&g.choices, 1, configure)
+	g.offer(&g.choices, 1, func() { g.step(pick(g.r, pauseQueue, resumeQueue, resumeQueue))() })
+	g.offer(&g.choices, 1, func() {
+		g.add(Step{Kind: deleteQueue, Gap: pick(g.r, 20*time.Millisecond, untilIdle)})
+		pick(g.r, configure, configure, publish)()
+	})
+	if g.oneIn(2) {
+		g.Steps = append(g.Steps, readDeadLetters)
+	}
+}
+
+// readDeadLetters is the step with which deadLetterReader subscribes.
+var readDeadLetters = Step{Kind: subscribes, Client: deadLetterReader, Subscription: model.Subscription{Filter: model.DeadLetters + "/#", QoS: 1}}
+
+func (g *generator) chooseQueueSettings() model.QueueSettings {
+	s := g.Defaults
+	s.MaxAge, s.MaxDeliveries, s.Backoff = 0, pick(g.r, 2, 3), pick(g.r, 100*time.Millisecond, 100*time.Millisecond, 4*time.Second)
+	if g.has("capture") {
+		s.Capture = pick(g.r, "t/#", "t/#", "t/a", "")
+	}
+	return s
+}
+
+// groupFilter returns the filter with which clients join a consumer group.
+func groupFilter(group string) string {
+	if group == groupNames[0] {
+		return model.QueueTopic + "/#"
+	}
+	return "$share/" + group + "/" + model.QueueTopic + "/#"
+}
+
+// chooseQueueSubscription returns a subscription to the stream, or to the client's own group. A
+// delivery does not name its group.
+func (g *generator) chooseQueueSubscription() model.Subscription {
+	sub := model.Subscription{Filter: groupFilter(groupNames[0]), QoS: pick[byte](g.r, 1, 1, 2)}
+	if g.sometimes("stream", 2) {
+		sub.Filter = model.StreamTopic + "/#"
+	} else if g.has("two groups") {
+		sub.Filter = groupFilter(groupNames[g.client%2])
+	}
+	return sub
+}
+
+func (g *generator) joinQueue() {
+	if g.Sequence.Clients[g.client].Tenant == "" {
+		g.add(Step{Kind: subscribes, Subscription: g.chooseQueueSubscription()})
+	}
+}
+
+// inspections are API requests that change nothing.
+var inspections = []string{
+	"overview", "clients", "clients?connected=false", "sessions", "subscriptions", "subscriptions?topic=t/a", "clients/{client}", "clients/{client}/connections",
+	"refusals", "retained", "retained/messages?filter=%23", "tenants", "usage", "busiest?seconds=1&by=clients", "busiest?seconds=1&by=topics", "cluster/check/retained",
+	"queues", "queues/jobs", "queues/jobs/groups", "queues/jobs/partitions", "queues/jobs/messages", "queues/jobs.dlq/messages",
+}
+
+func (g *generator) chooseOperatorSteps() {
+	if g.has("retain") {
+		g.choices = append(g.choices, g.step(checkRetained))
+		g.offer(&g.choices, 1, func() { g.add(Step{Kind: clearRetained, Name: pick(g.r, "t/a", "#")}) })
+	}
+	if g.Sequence.Clients[1].Tenant != "" {
+		g.choices = append(g.choices, g.step(deleteTenant))
+	} else if !g.Standalone && g.oneIn(4) {
+		g.choices = append(g.choices, slices.Repeat([]func(){func() {
+			s := Step{Kind: setRules}
+			if !g.oneIn(3) {
+				s.Denial = model.Denial{Client: g.Sequence.Clients[g.client].Name, Action: pick(g.r, "publish", "receive"), Topic: g.topic}
+			}
+			g.add(s)
+		}}, 2)...)
+	}
+	g.offer(&g.choices, 1, func() { g.step(pick(g.r, deleteSession, kickClient))() })
+	g.offer(&g.choices, 1, func() { g.add(Step{Kind: inspect, Name: pick(g.r, inspections...)}) })
+}
+
+func (g *generator) chooseFaults() {
+	fault := func(kinds ...faultKind) func() {
+		return func() {
+			f := Fault{Kind: pick(g.r, kinds...), From: g.r.IntN(g.Nodes), By: pick[time.Duration](g.r, 20, 80, 300) * time.Millisecond}
+			f.To, f.For = (f.From+1+g.r.IntN(2))%g.Nodes, pick[time.Duration](g.r, 100, 1500, 1500, 6000)*time.Millisecond
+			g.add(Step{Kind: injectFault, Fault: f})
+		}
+	}
+	g.faults = []func(){fault(kill, restart)}
+	if g.Nodes == 1 {
+		g.offer(&g.faults, 1, fault(slowDisk, freeze))
+		return
+	}
+	g.offer(&g.faults, 1, fault(killAll, rolling, slowDisk))
+	g.offer(&g.faults, 2, fault(cutNode, cutNode, cutLink, oneWay, lossy))
+	g.offer(&g.faults, 3, fault(freeze, freeze, unplug))
+	g.offer(&g.faults, 2, g.step(drainNode))
+	g.offer(&g.faults, 3, func() { g.step(pick(g.r, loseNode, loseNode, loseNode, stopNode, startNode, replaceNode))() })
+	if g.oneIn(2) { // a slow link widens the races of the faults that follow it
+		g.faults = append(g.faults, slices.Repeat([]func(){fault(slow)}, len(g.faults)/2+1)...)
+	}
+}
