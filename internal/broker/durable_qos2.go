@@ -38,6 +38,27 @@ type qos2OutboxEntry struct {
 	disconnect message.DisconnectWindow // set for a retained will
 }
 
+// awaitsEarlierPublishes reports whether a PUBLISH must stay unread until the client's earlier ones
+// are acknowledged, so that all of them take effect in the order sent. That is the case when the
+// client changes to or from QoS 2. A QoS 2 message waits for the outbox, where a later message could
+// overtake it. After a failure, it is also not repeated, whereas an earlier QoS 1 message is.
+//
+// The caller must hold the client's mutex, and must treat true like session.ErrQuota.
+func (d *durableSession) awaitsEarlierPublishes(qos byte) bool {
+	if d.sentQoS2 != (qos == 2) && d.c.sess.AwaitAcks() {
+		return true
+	}
+	d.sentQoS2 = qos == 2
+	return false
+}
+
+// isRouting reports whether a message of the client is in the outbox, and has not been routed.
+func (c *Client) isRouting() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.durable != nil && c.durable.routing.Load() > 0
+}
+
 // publishOnce publishes a message from the client. A QoS 2 message from a durable session is
 // recorded on disk before any destination stores a durable copy of the message. A message that goes
 // through the outbox is routed later; publishOnce then returns -1 as the number of receivers.
@@ -46,7 +67,7 @@ func (c *Connection) publishOnce(p *Publication, id uint16, capture QueueCapture
 	if p.m.QoS < 2 || !client.hasFlag(isDurable) {
 		return p.publish()
 	}
-	if p.needsOutbox(client) {
+	if p.needsOutbox(client) || client.isRouting() && c.b.sessions.Fits(p.m.Size()) {
 		if p.reserved, err = p.reserveSpace(capture); err != nil {
 			return 0, err
 		}

@@ -39,6 +39,10 @@ func (c *Connection) onPublish(w *Worker, h mqtt.Header, body []byte) error {
 	if sources != nil {
 		client.storeChangedAnswers(w)
 	}
+	if d := client.durable; d != nil && d.awaitsEarlierPublishes(p.QoS) {
+		client.mu.Unlock()
+		return session.ErrQuota
+	}
 	in, err := client.sess.Publish(p)
 	if in.Freed && client.durable != nil {
 		client.durable.storePubrel(p.PacketID)

@@ -1,0 +1,80 @@
+package sim
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/millrace-mq/millrace/test/sim/model"
+)
+
+// script builds a sequence by hand. Its six clients have sessions on all nodes.
+type script struct {
+	Sequence
+	sent int
+}
+
+func newScript() *script {
+	s := &script{Sequence: Sequence{Clients: []SequenceClient{{Name: "reader"}}}}
+	for i := range 6 {
+		s.Clients = append(s.Clients, SequenceClient{Name: fmt.Sprint("client", i+1)})
+	}
+	return s
+}
+
+func (s *script) add(step Step) *script {
+	s.Steps = append(s.Steps, step)
+	return s
+}
+
+func (s *script) wait(gap time.Duration) *script {
+	s.Steps[len(s.Steps)-1].Gap = gap
+	return s
+}
+
+func (s *script) connect(client, node int, expiry time.Duration) *script {
+	return s.add(Step{Kind: connects, Client: client, Node: node, Connect: model.Connect{Expiry: expiry}})
+}
+
+func (s *script) subscribe(client int, sub model.Subscription) *script {
+	return s.add(Step{Kind: subscribes, Client: client, Subscription: sub})
+}
+
+// publish publishes a retained message.
+func (s *script) publish(client int, topic string, qos byte) *script {
+	s.sent++
+	return s.add(Step{Kind: publishes, Client: client, Publish: model.Publish{Topic: topic, Payload: fmt.Sprint("m", s.sent), QoS: qos, Retain: true}})
+}
+
+func (s *script) fault(f Fault) *script { return s.add(Step{Kind: injectFault, Fault: f}) }
+
+// check runs the script on one standalone node or on a cluster.
+func (s *script) check(t *testing.T, nodes int) {
+	t.Helper()
+	p := &Plan{Seed: 1, Nodes: nodes, Standalone: nodes == 1, Sequence: &s.Sequence}
+	if report := run(t, p); len(report.Violations) > 0 {
+		t.Errorf("%v%v", p, report)
+	}
+}
+
+// A connection's publishes take effect in the order sent, although only QoS 2 messages wait for the
+// outbox.
+func TestPublishesKeepTheirOrderAcrossQoS(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	for _, nodes := range []int{1, 3} {
+		s := newScript()
+		s.HasQueue, s.Partitions, s.Queue = true, 1, model.QueueSettings{Capture: "t/#", MaxDeliveries: 5}
+		s.subscribe(2, model.Subscription{Filter: "t/#", QoS: 1}).subscribe(3, model.Subscription{Filter: groupFilter("default"), QoS: 1}).wait(untilIdle)
+		for qos := range byte(2) {
+			s.publish(1, "t/a", 2).publish(1, "t/a", qos).publish(1, "t/b", qos).publish(1, "t/b", 2).add(Step{Kind: checkRetained})
+		}
+		s.check(t, nodes)
+	}
+	// Without a durable destination, a single node needs the outbox only for a retained message.
+	s := newScript().connect(2, 0, 0).subscribe(2, model.Subscription{Filter: "t/#", QoS: 2}).wait(untilIdle)
+	s.publish(1, "t/a", 2).publish(1, "t/a", 2)
+	s.Steps[len(s.Steps)-1].Publish.Retain = false
+	s.check(t, 1)
+}
