@@ -54,7 +54,6 @@ type durableSession struct {
 
 	ending         bool // the session's deletion was appended; no more changes are stored
 	deleted        bool // ending, and the deletion no longer waits for a deferredSessionCleanup
-	changed        bool // an unanswered SUBSCRIBE or UNSUBSCRIBE changed the session
 	awaitsReattach bool // offline with a token, and requestReattach has not been called
 	reattached     bool // the last connection was reattached; see Client.connectedSince
 	inputPaused    bool // the connection has stopped its input; see Shards.Pause
@@ -416,7 +415,7 @@ func (c *Client) RecordSubscribe(w *Worker, s *session.Subscription, group strin
 	}
 	o := s.SubOptions
 	o.Retained = c.hasPendingRetained(s.Filter)
-	d.gen, d.changed = d.shard.Subscribe(sessionstore.CommitWaiters{First: d}, d.sid, s.Filter, &o, group), true
+	d.gen = d.shard.Subscribe(sessionstore.CommitWaiters{First: d}, d.sid, s.Filter, &o, group)
 	w.MarkDirty()
 }
 
@@ -424,7 +423,7 @@ func (c *Client) RecordSubscribe(w *Worker, s *session.Subscription, group strin
 // hold c.mu.
 func (c *Client) recordUnsubscribe(w *Worker, filter string) {
 	if d := c.durable; d != nil && !d.ending {
-		d.gen, d.changed = d.shard.Unsubscribe(sessionstore.CommitWaiters{First: d}, d.sid, filter), true
+		d.gen = d.shard.Unsubscribe(sessionstore.CommitWaiters{First: d}, d.sid, filter)
 		w.MarkDirty()
 	}
 }
@@ -440,16 +439,15 @@ type encodedPacket []byte
 
 func (e encodedPacket) Append(dst []byte, _ mqtt.Version) []byte { return append(dst, e...) }
 
-// replyAfterCommit sends a SUBACK or UNSUBACK once the subscription changes are committed. After
-// that it calls the done callback, which may be nil.
+// replyAfterCommit sends a SUBACK or UNSUBACK once all of the session's changes so far are
+// committed. After that it calls the done callback, which may be nil.
 func (c *Connection) replyAfterCommit(w *Worker, p encodablePacket, done func(*Connection, *Worker)) {
 	client := c.client
 	if client.hasFlag(isDurable) {
 		client.mu.Lock()
 		d := client.durable
-		waits := d != nil && d.changed
+		waits := d != nil && !d.isCommitted()
 		if waits {
-			d.changed = false
 			d.runAfterCommit(afterCommitAction{kind: actReply, reply: &deferredSuback{p.Append(nil, c.version), done}})
 		}
 		client.mu.Unlock()

@@ -531,7 +531,7 @@ func (r *historyRewind) setBoundary(w *Worker, b *history.Boundary) {
 	})
 	if d := owner(r.s).durable; d != nil && !d.ending {
 		// The SUBACK waits until the boundary and these messages are on disk.
-		d.gen, d.changed = d.shard.Subscribe(sessionstore.CommitWaiters{First: d}, d.sid, r.s.Filter, &r.s.SubOptions, r.bookmark()), true
+		d.gen = d.shard.Subscribe(sessionstore.CommitWaiters{First: d}, d.sid, r.s.Filter, &r.s.SubOptions, r.bookmark())
 		w.MarkDirty()
 	}
 }

@@ -78,3 +78,20 @@ func TestPublishesKeepTheirOrderAcrossQoS(t *testing.T) {
 	s.Steps[len(s.Steps)-1].Publish.Retain = false
 	s.check(t, 1)
 }
+
+// Each of several SUBACKs waits until its subscription is committed. Otherwise the session's next
+// owner does not have a subscription that the client was granted.
+func TestEverySubackWaitsForItsCommit(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	s := newScript()
+	for client := 1; client < len(s.Clients); client++ {
+		s.connect(client, 0, longExpiry)
+	}
+	s.wait(untilIdle).fault(Fault{Kind: cutNode, For: 3 * time.Second}).wait(time.Millisecond)
+	for client := 1; client < len(s.Clients); client++ {
+		s.subscribe(client, model.Subscription{Filter: "t/b", QoS: 1}).subscribe(client, model.Subscription{Filter: "t/a", QoS: 1})
+	}
+	s.check(t, 3)
+}
