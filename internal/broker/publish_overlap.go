@@ -1,7 +1,9 @@
 package broker
 
 import (
+	"cmp"
 	"iter"
+	"slices"
 
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 )
@@ -10,15 +12,17 @@ import (
 // ([MQTT-3.3.4-2] and, for 3.1.1, [MQTT-3.3.5-1]).
 //
 // If the subscriptions have different subscription identifiers, the client gets one copy per
-// subscription instead ([MQTT-3.3.4-5]). Clients look up their handler by identifier, and some,
-// such as Node-RED, drop a message that carries several identifiers. If more than maxOverlapCopies
-// such subscriptions match, the client gets a single copy with all identifiers ([MQTT-3.3.4-4]).
+// identifier instead ([MQTT-3.3.4-5]). Clients look up their handler by identifier, and some, such
+// as Node-RED, drop a message that carries several identifiers. If more than maxOverlapCopies
+// identifiers match, the client gets a single copy with all identifiers ([MQTT-3.3.4-4]).
 // This limit keeps a subscriber from making the broker send any number of copies of another
 // client's message.
 type overlapMerger struct {
 	index map[*Client]int // maps a client to its index in list
 	list  []matchedClient
 	all   []matchedSubscription // subscriptions of clients with more than one match
+	// copies is the scratch space of splitByIdentifier.
+	copies []*subscription
 	// prefixed counts the matching $history/ subscriptions of each client.
 	prefixed map[*Client]int
 	// sender is the publisher. Its own No Local subscriptions are skipped.
@@ -168,21 +172,50 @@ func (m *overlapMerger) mergeClient(subs []*subscription, sender uint64, give fu
 // copies.
 func (m *overlapMerger) each(give func(*subscription) bool) (copies int) {
 	for i := range m.list {
-		switch o := &m.list[i]; {
-		case !o.several:
+		o := &m.list[i]
+		if !o.several {
 			give(o.one)
 			copies++
-		case o.count > maxOverlapCopies:
-			give(m.mergeAll(o))
-			copies++
-		default:
-			for s := range m.subscriptionsOf(o) {
-				give(s)
-			}
-			copies += o.count
+			continue
 		}
+		m.splitByIdentifier(o)
+		for _, s := range m.copies {
+			give(s)
+		}
+		copies += len(m.copies)
+		clear(m.copies)
 	}
 	return copies
+}
+
+// splitByIdentifier sets m.copies to one merged subscription for each identifier of a client's
+// matches. A subscription without an identifier is merged into all of them.
+func (m *overlapMerger) splitByIdentifier(o *matchedClient) {
+	if c := owner(o.one); c != m.client {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+	}
+	m.copies = m.copies[:0]
+	var unnumbered *subscription
+	for s := range m.subscriptionsOf(o) {
+		switch i := slices.IndexFunc(m.copies, func(other *subscription) bool { return other.ID == s.ID }); {
+		case s.ID == 0:
+			unnumbered = mergeSubscriptions(cmp.Or(unnumbered, s), s)
+		case i >= 0:
+			m.copies[i] = mergeSubscriptions(m.copies[i], s)
+		case len(m.copies) < maxOverlapCopies:
+			m.copies = append(m.copies, s)
+		default:
+			clear(m.copies)
+			m.copies = append(m.copies[:0], m.mergeAll(o))
+			return
+		}
+	}
+	if unnumbered != nil {
+		for i, s := range m.copies {
+			m.copies[i] = mergeSubscriptions(s, unnumbered)
+		}
+	}
 }
 
 // subscriptionsOf iterates over the matching subscriptions of a client that has more than one.
@@ -195,14 +228,9 @@ func (m *overlapMerger) subscriptionsOf(o *matchedClient) iter.Seq[*subscription
 }
 
 // mergeAll returns one subscription that covers all of a client's matches and carries all their
-// identifiers.
+// identifiers. The caller must hold the client's mutex.
 func (m *overlapMerger) mergeAll(o *matchedClient) *subscription {
-	c := owner(o.one)
-	if c != m.client {
-		c.mu.Lock()
-		defer c.mu.Unlock()
-	}
-	one, more := &subscription{Filter: o.one.Filter, Owner: c, SubOptions: o.one.SubOptions}, new(session.RareSubOptions)
+	one, more := &subscription{Filter: o.one.Filter, Owner: o.one.Owner, SubOptions: o.one.SubOptions}, new(session.RareSubOptions)
 	for s := range m.subscriptionsOf(o) {
 		mergeOptions(&one.SubOptions, &s.SubOptions)
 		if s.ID != 0 {

@@ -95,3 +95,18 @@ func TestEverySubackWaitsForItsCommit(t *testing.T) {
 	}
 	s.check(t, 3)
 }
+
+// Overlapping subscriptions give one copy for each identifier, at the highest QoS of the
+// subscriptions that have this identifier or none.
+func TestEqualIdentifiersGiveOneCopy(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	s := newScript()
+	for client, identifiers := range [][3]uint32{{1, 2, 1}, {1, 1, 2}, {0, 1, 2}, {1, 2, 0}} {
+		for i, filter := range []string{"t/a", "t/+", "t/#"} {
+			s.subscribe(client+1, model.Subscription{Filter: filter, QoS: byte(2 - i), ID: identifiers[i]})
+		}
+	}
+	s.wait(untilIdle).publish(5, "t/a", 2).check(t, 1)
+}
