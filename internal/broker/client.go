@@ -34,7 +34,7 @@ type Client struct {
 }
 
 // clientFlag is a bit in the flags of a Client.
-type clientFlag uint8
+type clientFlag uint16
 
 const (
 	online             clientFlag = 1 << iota // the client has a connection
@@ -44,6 +44,7 @@ const (
 	hasPrefixedFilter                         // a filter with a history prefix was subscribed to
 	holdsWindows                              // see Connection.noteWindowUse
 	deadlinesSuspended                        // see suspendedDeadlines
+	takenOver                                 // a connection to another node has replaced the current one
 	// The dead flag means that the client was removed from the registry. Code that sees this flag
 	// must look up the client identifier again.
 	dead
@@ -60,9 +61,9 @@ func (c *Client) setFlag(t clientFlag, holds bool) {
 	}
 }
 
-// Client.state holds 8 bits of flags, 12 bits of loop index and 44 bits of broadcast number.
+// Client.state holds 9 bits of flags, 12 bits of loop index and 43 bits of broadcast number.
 const (
-	loopShift, broadcastShift = 8, 20
+	loopShift, broadcastShift = 9, 21
 	loopMask                  = 1<<broadcastShift - 1<<loopShift
 )
 

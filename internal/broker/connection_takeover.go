@@ -65,7 +65,7 @@ func (b *Broker) ReleaseClientID(clientID, user string, done func(contested bool
 		return
 	}
 	connection.do(func(t *netpoll.Turn) {
-		connection.closeForRemoteTakeover(b.worker(t), c, false, release)
+		connection.closeForRemoteTakeover(b.worker(t), c, release)
 	})
 }
 
@@ -83,6 +83,10 @@ func (b *Broker) TakeOver(clientID, user string, number uint64) bool {
 	c.mu.Lock()
 	connection, owner := c.activeConn, c.user()
 	older := connection != nil && c.connNumber < number
+	if older && !BlocksTakeover(owner, user) {
+		c.setFlag(takenOver, true) // at once, because the new connection's messages follow
+		c.sess.DropWill()
+	}
 	c.mu.Unlock()
 	if !older {
 		return true
@@ -90,19 +94,15 @@ func (b *Broker) TakeOver(clientID, user string, number uint64) bool {
 	if BlocksTakeover(owner, user) {
 		return false
 	}
-	connection.do(func(t *netpoll.Turn) { connection.closeForRemoteTakeover(b.worker(t), c, true, nil) })
+	connection.do(func(t *netpoll.Turn) { connection.closeForRemoteTakeover(b.worker(t), c, nil) })
 	return true
 }
 
-// closeForRemoteTakeover closes the connection of a client that has connected to another node. If
-// discardWill is true, the will message is discarded. The done callback, if not nil, is called
-// when the new connection may proceed.
-func (c *Connection) closeForRemoteTakeover(w *Worker, client *Client, discardWill bool, done func()) {
+// closeForRemoteTakeover closes the connection of a client that has connected to another node. The
+// done callback, if not nil, is called when the new connection may proceed.
+func (c *Connection) closeForRemoteTakeover(w *Worker, client *Client, done func()) {
 	wait := time.Duration(0)
 	if c.client == client { // false if the connection has closed in the meantime
-		if discardWill {
-			client.dropWill()
-		}
 		wait = c.closeForTakeover(w, "a new client connection on another node")
 	}
 	switch {
@@ -112,12 +112,6 @@ func (c *Connection) closeForRemoteTakeover(w *Worker, client *Client, discardWi
 	default:
 		done()
 	}
-}
-
-func (c *Client) dropWill() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.sess.DropWill()
 }
 
 // Evict closes the client's connection if it has the given connection number. It is used when two
@@ -212,6 +206,8 @@ func describeEndpoint(at net.Addr, user string) string {
 	return text
 }
 
+var errTakenOver = &mqtt.Error{Code: mqtt.SessionTakenOver, Reason: "another connection is using the same client identifier"}
+
 // closeForTakeover closes the connection because a new connection uses the same client identifier.
 // newPeer describes the new connection for the log. The result is how long to delay the new
 // connection's CONNACK; the delay throttles repeated takeovers.
@@ -230,7 +226,7 @@ func (c *Connection) closeForTakeover(w *Worker, newPeer string) (wait time.Dura
 	wait = c.recordRefusal(w, insight.TakenOver, c.clientID(), mqtt.SessionTakenOver, false, "detail", detail)
 	// Close the old connection ([MQTT-3.1.4-3]). The reason string omits the new connection's
 	// address, which only operators may see.
-	c.closeWithReason(w, mqtt.SessionTakenOver, "another connection is using the same client identifier", "")
+	c.closeWithReason(w, errTakenOver.Code, errTakenOver.Reason, "")
 	c.detach(w)
 	return wait
 }

@@ -281,7 +281,7 @@ func (h *handshake) completeAttach(w *Worker, client *Client, owned *sessionstor
 	left.moved = append(left.moved, w.b.Access.applyRights(w, client, h.rights)...)
 	client.setWillAuthor(w.b, c)
 	client.activeConn = c
-	client.setFlag(willInGrace|holdsWindows|deadlinesSuspended, false)
+	client.setFlag(willInGrace|holdsWindows|deadlinesSuspended|takenOver, false)
 	moved := h.reattach != nil && client.connNumber == 0 // no disconnect was announced here
 	h.confirmConnect(w, owned, accept)
 	w.b.Shards.parkedMessages.release(w, client, h.reattach != nil)

@@ -9,8 +9,9 @@ import (
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 )
 
-// membershipLease keeps a cluster node from acknowledging messages after a pause of its process,
-// during which it may have been removed. See docs/design/admin-changes.md.
+// membershipLease keeps a cluster node from accepting messages after a pause of its process,
+// during which it may have been removed, and its connections replaced. See
+// docs/design/admin-changes.md.
 type membershipLease struct {
 	until atomic.Int64 // node time in milliseconds; 0 if no lease is needed; written under mu
 
@@ -27,7 +28,7 @@ type heldTask struct {
 // errLeaseExpired means that a packet has had no effect, and must be read again after a renewal.
 var errLeaseExpired = errors.New("broker: waiting for the node to confirm its cluster membership")
 
-// RenewMembership lets the broker accept and acknowledge QoS 1 and 2 messages until the given node
+// RenewMembership lets the broker accept and acknowledge messages until the given node
 // time, in milliseconds. After that time, publishers wait for the next call. The initial value, 0,
 // means no limit. It is safe for concurrent use.
 func (b *Broker) RenewMembership(until int64) {

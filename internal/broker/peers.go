@@ -76,8 +76,9 @@ type Peers interface {
 	// Retain stores or clears a retained message by calling the set function. Each retained message
 	// has a version, and the newest version of a topic wins across the cluster. If the topic
 	// already has a newer version than *version, Retain does not call set. For a message published
-	// on this node, *version is 0 and Retain assigns the version.
-	Retain(m *message.Message, version *uint64, set func() error) error
+	// on this node, *version is 0 and Retain assigns the version. connection is the number of the
+	// client connection from which the message was just read, and otherwise 0.
+	Retain(m *message.Message, connection uint64, version *uint64, set func() error) error
 	// DeferRetained is called after a retained message from a peer has been stored in memory. It
 	// returns true if this node is low on disk space, in which case the message must not be written
 	// to disk now. The implementation of Peers then calls RetainedMessages.Save once there is
@@ -214,7 +215,7 @@ var ErrOlder = errors.New("broker: the topic already has a newer retained messag
 // setRetainedIfNewest is the cluster variant of setRetained. It stores m only if the topic has no
 // newer version. It returns errWriteDeferred if m was stored but must not be written to disk yet.
 func (p *Publication) setRetainedIfNewest(m *message.Message) (version uint64, err error) {
-	err = p.w.b.peers.Retain(m, &p.version, func() error {
+	err = p.w.b.peers.Retain(m, p.connection, &p.version, func() error {
 		_, err := p.setRetained(m)
 		return err
 	})

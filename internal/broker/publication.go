@@ -56,6 +56,8 @@ type publicationState struct {
 	// version orders a topic's retained messages across the cluster. It is 0 if the message is not
 	// retained or the node is standalone.
 	version uint64
+	// connection is the number of the client connection from which the message was just read, or 0.
+	connection uint64
 	// writesAhead is set for a status that must be on disk before it is routed.
 	writesAhead bool
 

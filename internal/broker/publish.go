@@ -20,7 +20,7 @@ func (c *Connection) onPublish(w *Worker, h mqtt.Header, body []byte) error {
 	if err := p.Decode(c.version, h.Flags, body); err != nil {
 		return err
 	}
-	if p.QoS > 0 && w.peers != nil && !w.work.isMember {
+	if w.peers != nil && !w.work.isMember {
 		if err := c.checkMembership(w); err != nil {
 			return err
 		}
@@ -38,6 +38,10 @@ func (c *Connection) onPublish(w *Worker, h mqtt.Header, body []byte) error {
 	client.mu.Lock()
 	if sources != nil {
 		client.storeChangedAnswers(w)
+	}
+	if client.hasFlag(takenOver) {
+		client.mu.Unlock()
+		return errTakenOver
 	}
 	if d := client.durable; d != nil && d.awaitsEarlierPublishes(p.QoS) {
 		client.mu.Unlock()
@@ -174,7 +178,7 @@ func (c *Connection) beginPublication(w *Worker, packet *mqtt.Publish) *Publicat
 		}
 	}
 	p := w.Begin(m)
-	p.sender, p.waits = senderClient, true
+	p.sender, p.waits, p.connection = senderClient, true, c.client.connNumber
 	return p
 }
 

@@ -312,7 +312,7 @@ func (n *Node) start(ctx context.Context, cfg *config.Config, o *options) (err e
 	if n.store.Member.Mesh() != nil {
 		n.awaitClusterReadiness()
 		n.watchers.Go(n.watchHalt)
-		n.watchers.Go(func() { n.store.Member.KeepLease(n.watchCtx, n.broker.RenewMembership) })
+		n.watchers.Go(func() { n.store.Member.KeepLease(n.watchCtx, n.broker.RenewMembership, n.routing.KnowsTakeovers) })
 		if n.drainRate > 0 {
 			n.watchers.Go(n.watchDrainedState)
 		}

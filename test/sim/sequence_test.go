@@ -110,3 +110,32 @@ func TestEqualIdentifiersGiveOneCopy(t *testing.T) {
 	}
 	s.wait(untilIdle).publish(5, "t/a", 2).check(t, 1)
 }
+
+// A node that returns reads a retained message from a connection that its client has replaced. The
+// client's newer message must stay.
+func TestReplacedConnectionChangesNothing(t *testing.T) {
+	for name, f := range map[string]Fault{
+		"short freeze": {Kind: freeze, For: 1500 * time.Millisecond},
+		"long freeze":  {Kind: freeze, For: 6 * time.Second},
+		"short outage": {Kind: unplug, For: 2500 * time.Millisecond},
+		"long outage":  {Kind: unplug, For: 6 * time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			if delegate(t) {
+				return
+			}
+			s := newScript()
+			for client := 1; client < len(s.Clients); client++ {
+				expiry := time.Duration(client/3) * longExpiry
+				s.connect(client, 0, expiry).wait(untilIdle).fault(f).wait(time.Millisecond)
+				s.publish(client, "t/a", 0).publish(client, "t/b", 1).wait(time.Millisecond)
+				s.connect(client, 1, expiry).publish(client, "t/a", 1).publish(client, "t/b", 1)
+				if client%2 == 0 {
+					s.add(Step{Kind: disconnects, Client: client})
+				}
+				s.add(Step{Kind: checkRetained})
+			}
+			s.check(t, 3)
+		})
+	}
+}

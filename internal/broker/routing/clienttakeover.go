@@ -83,6 +83,8 @@ func (w *forwardingWorker) Connected(clientID, user string, will *message.Messag
 	for _, o := range *n.all.Load() {
 		if s := o.out.add(frameConnected, w.head); s != nil {
 			w.touch(s)
+		} else if living := n.living.Load(); living != nil && slices.Contains(*living, o.number) {
+			o.missed.add(n.appendConnected(nil, clientID, user, number, nil))
 		}
 	}
 	return number
@@ -106,6 +108,9 @@ func (n *PeerNodes) announceClients(o *peerNode) {
 	since := o.lost
 	if since == 0 {
 		since = n.connects.next(n.self) - uint64(recentTime.Microseconds())<<nodeBits
+	}
+	for _, frame := range o.missed.take() {
+		o.out.add(frameConnected, frame)
 	}
 	n.b.EachConnected(func(clientID, user string, number uint64, will *message.Message) {
 		if will != nil || number >= since {

@@ -28,6 +28,7 @@ func (n *PeerNodes) EpochEnded(node uint64) {
 		return
 	}
 	n.wills.recordEpochEnd(o)
+	o.missed.take()
 	if !o.out.linked.Load() {
 		o.filters.Store(nil) // ignore the peer's shared subscription members from now on
 		n.b.DetachProxied(node)

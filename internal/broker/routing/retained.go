@@ -47,14 +47,14 @@ func hashOf(topic []byte) uint64 {
 }
 
 // Retain implements broker.Peers.
-func (n *PeerNodes) Retain(m *message.Message, version *uint64, set func() error) error {
+func (n *PeerNodes) Retain(m *message.Message, connection uint64, version *uint64, set func() error) error {
 	h := hashOf(m.Topic)
 	k := n.retained.bucket(h)
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	v := *version
 	if v == 0 {
-		v = n.connects.next(n.self)
+		v = n.assignVersion(connection, k.versions[string(m.Topic)])
 	} else {
 		n.connects.observe(v)
 		if v <= k.versions[string(m.Topic)] {

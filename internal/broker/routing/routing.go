@@ -146,6 +146,8 @@ type peerNode struct {
 	isSettling atomic.Bool
 	parked     atomic.Uint64           // see frameParked
 	lag        atomic.Pointer[linkLag] // replaced for each link
+	watermark  atomic.Uint64           // see frameWatermark
+	missed     missedConnections
 	out        peerStream
 	inbound    inboundPeerStream
 	// tombstones is the peer's latest tombstone report, or nil. It is guarded by
@@ -394,6 +396,7 @@ func (n *PeerNodes) Linked(number uint64, s *mesh.Stream) {
 	go n.learnOwnerlessShards(s) // exits when all shards are known or the link closes
 	go n.reportDiskState(s)      // exits when the link closes
 	n.announceClients(o)
+	go n.sendWatermarks(s) // exits when the link closes
 	n.claimed.sendFilter(o)
 	o.owesDigest = true
 	n.beginRetainedSync(o)
@@ -510,6 +513,8 @@ func (n *PeerNodes) handleFrame(o *peerNode, kind byte, r *frameReader) {
 		n.handleReceived(o, r.Uvarint())
 	case frameDone:
 		n.handleResult(o, r.Uvarint(), r.readResult())
+	case frameWatermark:
+		n.handleWatermark(o, r.Uvarint())
 	case frameDiskState:
 		n.handleDiskState(o, r.Byte() != 0)
 	case frameMissed:

@@ -65,7 +65,7 @@ func TestNewestIsRetained(t *testing.T) {
 	keep := func() error { return nil }
 	for i := range 200 {
 		s := set{topic: string(rune('a' + i%7))}
-		if err := nodes[i%3].Retain(&message.Message{Topic: []byte(s.topic)}, &s.version, keep); err != nil {
+		if err := nodes[i%3].Retain(&message.Message{Topic: []byte(s.topic)}, 0, &s.version, keep); err != nil {
 			t.Fatal(err)
 		}
 		all = append(all, s)
@@ -77,7 +77,7 @@ func TestNewestIsRetained(t *testing.T) {
 	for i, n := range nodes {
 		for _, at := range rng.Perm(len(all)) {
 			s := all[at]
-			if err := n.Retain(&message.Message{Topic: []byte(s.topic)}, &s.version, keep); err != nil && !errors.Is(err, broker.ErrOlder) {
+			if err := n.Retain(&message.Message{Topic: []byte(s.topic)}, 0, &s.version, keep); err != nil && !errors.Is(err, broker.ErrOlder) {
 				t.Fatal(err)
 			}
 		}

@@ -26,7 +26,7 @@ func TestAgreedTombstonesAreDeleted(t *testing.T) {
 	keep := func() error { return nil }
 	retain := func(m *message.Message) (version uint64) {
 		for _, n := range nodes {
-			if err := n.Retain(m, &version, keep); err != nil {
+			if err := n.Retain(m, 0, &version, keep); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -72,7 +72,7 @@ func TestVersionsIncreaseAfterClockIsSetBack(t *testing.T) {
 	m, old, now := clearing("a"), uint64(0), uint64(0)
 	m.Payload = []byte("x")
 	keep := func() error { return nil }
-	if err := before.Retain(m, &old, keep); err != nil {
+	if err := before.Retain(m, 0, &old, keep); err != nil {
 		t.Fatal(err)
 	}
 	if !after.Restored(m, old) {
@@ -84,7 +84,7 @@ func TestVersionsIncreaseAfterClockIsSetBack(t *testing.T) {
 	if err := before.Retain(clearing("a"), &now, keep); err != nil {
 		t.Errorf("version %d is not newer than %d: %v", now, old, err)
 	}
-	if err := after.Retain(m, &old, keep); !errors.Is(err, broker.ErrOlder) {
+	if err := after.Retain(m, 0, &old, keep); !errors.Is(err, broker.ErrOlder) {
 		t.Errorf("a cleared topic takes an old value: %v", err)
 	}
 }

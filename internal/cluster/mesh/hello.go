@@ -20,7 +20,7 @@ import (
 // protocol versions of the previous release. Development builds used the versions below
 // firstProtocol.
 const (
-	firstProtocol  = 17
+	firstProtocol  = 18
 	oldestProtocol = firstProtocol
 	newestProtocol = firstProtocol
 )

@@ -22,9 +22,10 @@ const (
 
 // KeepLease calls renew periodically with the node time, in milliseconds, until which this cluster
 // node may acknowledge messages. After a pause of the process, it first checks with the peers that
-// the node is still a member. If it is not, KeepLease halts the node and returns. Otherwise it runs
-// until ctx is done, and finally calls renew with 0.
-func (m *LocalMember) KeepLease(ctx context.Context, renew func(until int64)) {
+// the node is still a member, and waits until knowsTakeovers returns true. If it is no member,
+// KeepLease halts the node and returns. Otherwise it runs until ctx is done, and finally calls
+// renew with 0.
+func (m *LocalMember) KeepLease(ctx context.Context, renew func(until int64), knowsTakeovers func() bool) {
 	for checked := m.clock.Now(); ctx.Err() == nil; {
 		now := m.clock.Now()
 		if now-checked <= leaseTime.Milliseconds() {
@@ -34,7 +35,7 @@ func (m *LocalMember) KeepLease(ctx context.Context, renew func(until int64)) {
 			continue
 		}
 		var removed bool
-		checked, removed = m.confirm(ctx)
+		checked, removed = m.confirm(ctx, knowsTakeovers)
 		if removed {
 			m.halt(removedReason)
 			return
@@ -48,7 +49,7 @@ func (m *LocalMember) KeepLease(ctx context.Context, renew func(until int64)) {
 // the peers. It gives up after confirmTimeout, or at another pause.
 //
 // checked is the node time up to which there was no further pause.
-func (m *LocalMember) confirm(ctx context.Context) (checked int64, removed bool) {
+func (m *LocalMember) confirm(ctx context.Context, knowsTakeovers func() bool) (checked int64, removed bool) {
 	checked = m.clock.Now()
 	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
 	defer cancel()
@@ -72,7 +73,7 @@ func (m *LocalMember) confirm(ctx context.Context) (checked int64, removed bool)
 			break
 		}
 		checked = now
-		if (needed <= 0 || pending == 0) && m.replicas.Load().IsInEffect(index) {
+		if (needed <= 0 || pending == 0) && m.replicas.Load().IsInEffect(index) && knowsTakeovers() {
 			break
 		}
 	}

@@ -1,0 +1,116 @@
+package routing
+
+import (
+	"encoding/binary"
+	"sync"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/cluster/mesh"
+)
+
+// A client that gets no response connects to another node. Its previous node may read older packets
+// afterwards, when it resumes after a pause or its network returns. These packets must not replace
+// what the client has published since.
+//
+// Each node therefore sends its clock on the stream that also announces its connections. The last
+// value from a peer is that peer's watermark: this node knows every connection that the peer
+// accepted before it. While a watermark is late, any local connection may have been replaced.
+
+const (
+	// frameWatermark carries the sender's next connection number, as a uvarint.
+	frameWatermark    = 45
+	watermarkInterval = 200 * time.Millisecond
+	// watermarkLifetime is how long after its watermark a peer replaces no connection without this
+	// node's response, as a difference of connection numbers. The peer first has to detect a
+	// failure or to wait for claimTime, and both take longer.
+	watermarkLifetime = 500_000 << nodeBits
+)
+
+// sendWatermarks sends this node's clock until the link closes. The link's announcements of clients
+// must precede it.
+func (n *PeerNodes) sendWatermarks(s *mesh.Stream) {
+	tick := time.NewTicker(watermarkInterval)
+	defer tick.Stop()
+	for {
+		s.Add(frameWatermark, binary.AppendUvarint(nil, n.connects.next(n.self)))
+		s.Flush()
+		select {
+		case <-s.Ended():
+			return
+		case <-tick.C:
+		}
+	}
+}
+
+// handleWatermark records a peer's clock. The peers do not announce their connections to a node
+// that they have declared dead, because it closes all of its own.
+func (n *PeerNodes) handleWatermark(o *peerNode, number uint64) {
+	n.connects.observe(number)
+	if n.IsConfirmedAlive() {
+		o.watermark.Store(number)
+	}
+}
+
+// lastKnown returns the connection number up to which this node knows all connections that have
+// replaced one of its own. now is the current number, and the highest result.
+func (n *PeerNodes) lastKnown(now uint64) uint64 {
+	if living := n.living.Load(); living != nil {
+		for _, node := range *living {
+			if o := n.findPeer(node); o != nil {
+				now = min(now, o.watermark.Load()+watermarkLifetime)
+			}
+		}
+	}
+	return now
+}
+
+// KnowsTakeovers reports whether this node has learned of every connection on another node that has
+// replaced one of its own. It is safe for concurrent use.
+func (n *PeerNodes) KnowsTakeovers() bool {
+	now := n.connects.next(n.self)
+	return n.lastKnown(now) == now
+}
+
+// assignVersion returns the version of a retained message that replaces the version current.
+// connection is the number of the client connection from which it was just read, or 0.
+//
+// If that connection may have been replaced, the message ranks at the last moment at which it had
+// not been. It then loses against the client's later messages, which this node does not know yet.
+func (n *PeerNodes) assignVersion(connection, current uint64) uint64 {
+	now := n.connects.next(n.self)
+	known := n.lastKnown(now)
+	if connection == 0 || known == now {
+		return now
+	}
+	micros := (max(known, connection, current)>>nodeBits | 1) + 1 // odd values are for wills
+	version := micros<<nodeBits | now&(1<<nodeBits-1)
+	n.connects.observe(version)
+	return version
+}
+
+// maxMissedConnections limits the memory for a peer that the cluster cannot declare dead.
+const maxMissedConnections = 1 << 16
+
+// missedConnections holds the announcements that a live peer has missed because its link was down.
+// The clients may have left again when it returns. It is safe for concurrent use.
+type missedConnections struct {
+	mu     sync.Mutex
+	frames [][]byte // bodies of frameConnected, without wills
+}
+
+func (m *missedConnections) add(frame []byte) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if len(m.frames) < maxMissedConnections {
+		m.frames = append(m.frames, frame)
+	}
+}
+
+// take removes and returns the announcements.
+func (m *missedConnections) take() [][]byte {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	frames := m.frames
+	m.frames = nil
+	return frames
+}
