@@ -139,3 +139,18 @@ func TestReplacedConnectionChangesNothing(t *testing.T) {
 		})
 	}
 }
+
+// A machine is lost while its retained messages have reached only one of the other nodes.
+func TestSurvivorsAgreeOnRetainedMessages(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	s := newScript()
+	for client := 1; client < len(s.Clients); client++ {
+		s.connect(client, 0, longExpiry).wait(untilIdle)
+		s.fault(Fault{Kind: slow, To: 2, By: 80 * time.Millisecond, For: time.Second}).wait(time.Millisecond)
+		s.publish(client, "t/a", 2).publish(client, "t/b", 1).wait(20 * time.Millisecond)
+		s.add(Step{Kind: loseNode}).add(Step{Kind: checkRetained}).add(Step{Kind: startNode}).wait(untilIdle)
+	}
+	s.check(t, 3)
+}

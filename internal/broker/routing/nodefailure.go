@@ -29,6 +29,11 @@ func (n *PeerNodes) EpochEnded(node uint64) {
 	}
 	n.wills.recordEpochEnd(o)
 	o.missed.take()
+	for _, survivor := range *n.all.Load() {
+		if survivor != o {
+			survivor.owesDigest.Store(true)
+		}
+	}
 	if !o.out.linked.Load() {
 		o.filters.Store(nil) // ignore the peer's shared subscription members from now on
 		n.b.DetachProxied(node)

@@ -18,7 +18,9 @@ import (
 //	frameSliceDigests  -> for each of those buckets, a digest for each slice of a few topics
 //	frameRetained      <- the topics of the slices that differ, and then frameComplete
 //
-// A node pulls from one peer at a time, so a joining node receives each message about once.
+// A node pulls from one peer at a time, so a joining node receives each message about once. The
+// exchange is repeated when a node fails, because its last messages may have reached only some of
+// its peers.
 
 const (
 	topicsPerSlice = 8
@@ -67,8 +69,8 @@ func (b *retainedVersionBucket) listDiffering(theirs []byte) (topics []string) {
 // beginRetainedSync sends the link's frameDigest if that is due. The peer's clients depend on this
 // node's responses from then on, so a starting node first applies the peer's filters.
 func (n *PeerNodes) beginRetainedSync(o *peerNode) {
-	if o.owesDigest && (n.serves.Load() || o.filters.Load() != nil && o.requested == 0) {
-		o.owesDigest = false
+	if !o.isPulling && (n.serves.Load() || o.filters.Load() != nil && o.requested == 0) && o.owesDigest.CompareAndSwap(true, false) {
+		o.isPulling = true
 		o.out.sendFrame(frameDigest, n.retained.digest())
 	}
 }
@@ -96,6 +98,7 @@ func (n *PeerNodes) handleSyncFrame(o *peerNode, kind byte, r *frameReader) {
 	case frameSliceDigests:
 		go n.sendDiffering(o, link, wire.Decoder{Rest: slices.Clone(r.Rest)}) // exits likewise
 	case frameComplete:
+		o.isPulling = false
 		wake.Signal(o.pulled)
 		o.markSynced()
 	}

@@ -146,6 +146,7 @@ type peerNode struct {
 	isSettling atomic.Bool
 	parked     atomic.Uint64           // see frameParked
 	lag        atomic.Pointer[linkLag] // replaced for each link
+	owesDigest atomic.Bool             // retained messages must be compared; see beginRetainedSync
 	watermark  atomic.Uint64           // see frameWatermark
 	missed     missedConnections
 	out        peerStream
@@ -155,9 +156,9 @@ type peerNode struct {
 	tombstones *tombstoneDigests
 
 	// The following fields are accessed only by the link's goroutine.
-	process    uint64        // the peer's process ID; 0 if unknown
-	owesDigest bool          // frameDigest has not been sent on this link
-	pulled     chan struct{} // tells pullRetained that the peer has sent frameComplete
+	process   uint64        // the peer's process ID; 0 if unknown
+	isPulling bool          // frameDigest was sent, and frameComplete has not arrived
+	pulled    chan struct{} // tells pullRetained that the peer has sent frameComplete
 	// served is set if this node was already serving clients when the link opened.
 	served  bool
 	matches topic.Matches[remoteSubscriber] // scratch space for catchUp
@@ -398,7 +399,8 @@ func (n *PeerNodes) Linked(number uint64, s *mesh.Stream) {
 	n.announceClients(o)
 	go n.sendWatermarks(s) // exits when the link closes
 	n.claimed.sendFilter(o)
-	o.owesDigest = true
+	o.isPulling = false
+	o.owesDigest.Store(true)
 	n.beginRetainedSync(o)
 	o.out.endGreeting()
 }
