@@ -302,9 +302,9 @@ func TestPartitionsTakeTurns(t *testing.T) {
 		e.fill(e.client(), e.topic(""), 0, 100)
 		s := e.client(wire.Num(wire.ReceiveMaximum, 3))
 		s.Subscribe(e.topic("#"), 1)
-		// Partitions learn of the consumer on different event loops. Publish to each, so that all
-		// of them wait for the window before it opens.
-		e.fill(e.client(), e.topic(""), 100, 120)
+		// A partition joins the rotation when its event loop first offers a message, and nothing
+		// shows when another loop has done that. With one loop, this round trip comes after it.
+		put(e.client(), e.topic(""), "last")
 		seen := map[int]int{}
 		for range 35 { // a partition may fill all three window slots at a time
 			p, _ := place(e, s.Message())
@@ -313,7 +313,7 @@ func TestPartitionsTakeTurns(t *testing.T) {
 		if len(seen) < 10 {
 			e.Errorf("after 35 messages only some of ten partitions had a turn: %v", seen)
 		}
-	}, ten)
+	}, ten, "node.loops=1")
 }
 
 // Clients select a handler by subscription filter, so a delivered message has a topic that matches
