@@ -98,7 +98,7 @@ func checkThreeNodes(t *testing.T, dir string) {
 	t.Cleanup(webhook.Close)
 	c := newThreeNodes(t, dir, webhook.URL, nil)
 	c.start()
-	checkEverything(t, c.nodes[0].Addr)
+	checkEverything(t, c.nodes[0].Addr, true)
 	for missing := slices.Clone(connectorBacklog); len(missing) > 0; {
 		select {
 		case topic := <-received:

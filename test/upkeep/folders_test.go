@@ -52,7 +52,12 @@ const forever = 876000 * time.Hour
 type visitor struct {
 	*client.Client
 	t *testing.T
+	// received holds the QoS 0 and QoS 1 messages so far, if the broker may repeat them.
+	received map[string]bool
 }
+
+// visitFunc connects a visitor to the broker under test.
+type visitFunc func(id string, o client.Options) visitor
 
 func visit(t *testing.T, address, id string, o client.Options) visitor {
 	t.Helper()
@@ -63,7 +68,7 @@ func visit(t *testing.T, address, id string, o client.Options) visitor {
 		t.Fatal(id, err)
 	}
 	t.Cleanup(func() { c.Close() })
-	return visitor{c, t}
+	return visitor{Client: c, t: t}
 }
 
 func (v visitor) publishMessage(topic, payload string, qos byte, retain bool) {
@@ -83,13 +88,19 @@ func (v visitor) expectMessages(what string, want ...string) {
 	ctx, cancel := context.WithTimeout(v.t.Context(), testTimeout)
 	defer cancel()
 	var got []string
-	for range want {
+	for len(got) < len(want) {
 		m, err := v.Receive(ctx)
 		if err != nil {
 			v.t.Errorf("%s: after %q: %v", what, got, err)
 			return
 		}
-		got = append(got, fmt.Sprintf("%s %.9s %d %v %s %v", m.Topic, m.Payload, m.QoS, m.Retain, m.Properties.ContentType, m.Properties.SubscriptionIDs))
+		text := fmt.Sprintf("%s %.9s %d %v %s %v", m.Topic, m.Payload, m.QoS, m.Retain, m.Properties.ContentType, m.Properties.SubscriptionIDs)
+		if !v.received[text] {
+			got = append(got, text)
+		}
+		if v.received != nil && m.QoS < 2 {
+			v.received[text] = true
+		}
 	}
 	slices.Sort(got)
 	if slices.Sort(want); !slices.Equal(got, want) {
@@ -113,7 +124,7 @@ func live(t *testing.T, address string, life int) {
 	sleeper.Close()
 	elder := visit(t, address, name("elder"), client.Options{Version: mqtt.V311})
 	worker := visit(t, address, name("worker"), client.Options{})
-	for v, filter := range map[visitor]string{elder: name("t/") + "/#", worker: "$share/worker/$queue/" + name("orders")} {
+	for filter, v := range map[string]visitor{name("t/") + "/#": elder, "$share/worker/$queue/" + name("orders"): worker} {
 		if err := v.SubscribeTo(t.Context(), 1, filter); err != nil {
 			t.Fatal(err)
 		}
@@ -154,7 +165,7 @@ func storeTenant(t *testing.T, address string) {
 }
 
 // checkTenant checks the data of storeTenant, with its history and presence.
-func checkTenant(t *testing.T, address string) {
+func checkTenant(t *testing.T, visit visitFunc) {
 	for filter, want := range map[string][]string{
 		"t/#":                {"t/tenant 4 1 true text []"},
 		"$queue/orders0":     {"$queue/orders0 5 1 false text []"},
@@ -162,13 +173,13 @@ func checkTenant(t *testing.T, address string) {
 		// The gap is the time before the node's first start.
 		"$history/876000h/t/#": {`$history/gap {"filter" 0 false  []`, "$history/876000h/t/tenant 4 1 true text []"},
 	} {
-		reader := visit(t, address, "reader", client.Options{Username: "tina", CleanStart: true})
+		reader := visit("reader", client.Options{Username: "tina", CleanStart: true})
 		if err := reader.SubscribeTo(t.Context(), 1, filter); err != nil {
 			t.Fatal(filter, err)
 		}
 		reader.expectMessages(filter, want...)
 	}
-	visit(t, address, "sleeper0", client.Options{Username: "tina"}).expectMessages("a tenant's session", "t/tenant 4 1 false text []")
+	visit("sleeper0", client.Options{Username: "tina"}).expectMessages("a tenant's session", "t/tenant 4 1 false text []")
 }
 
 func checkBan(t *testing.T, address string) {
@@ -184,8 +195,8 @@ func checkBan(t *testing.T, address string) {
 var captureQueue = []string{"queues.declared.captured.capture=t/+/one", "queues.declared.captured.max_bytes=1MiB"}
 
 // checkCaptured checks that the queue of captureQueue has one message from each run.
-func checkCaptured(t *testing.T, address string) {
-	consumer := visit(t, address, "captured", client.Options{CleanStart: true})
+func checkCaptured(t *testing.T, visit visitFunc) {
+	consumer := visit("captured", client.Options{CleanStart: true})
 	if err := consumer.SubscribeTo(t.Context(), 1, "$queue/captured/#"); err != nil {
 		t.Fatal(err)
 	}
@@ -197,9 +208,9 @@ func checkCaptured(t *testing.T, address string) {
 }
 
 // relive checks the data that the function live stored.
-func relive(t *testing.T, address string, life int) {
+func relive(t *testing.T, visit visitFunc, life int) {
 	name := func(s string) string { return fmt.Sprint(s, life) }
-	fresh := visit(t, address, "fresh", client.Options{CleanStart: true})
+	fresh := visit("fresh", client.Options{CleanStart: true})
 	if err := fresh.SubscribeTo(t.Context(), 2, "t/#", "r/#", "will/#"); err != nil {
 		t.Fatal(err)
 	}
@@ -209,17 +220,17 @@ func relive(t *testing.T, address string, life int) {
 	}
 	fresh.expectMessages("retained", retained...)
 	// Ending the old session publishes its will.
-	visit(t, address, name("testator"), client.Options{CleanStart: true})
+	visit(name("testator"), client.Options{CleanStart: true})
 	fresh.expectMessages("the will", name("will/")+" gone 1 false  []")
 	fresh.Disconnect(nil)
 
-	sleeper, elder := visit(t, address, name("sleeper"), client.Options{}), visit(t, address, name("elder"), client.Options{Version: mqtt.V311})
+	sleeper, elder := visit(name("sleeper"), client.Options{}), visit(name("elder"), client.Options{Version: mqtt.V311})
 	sleeper.expectMessages("a session", name("t/")+"/one 1 1 false text [7]", name("t/")+"/two 2 2 true text [7]", name("t/")+"/long long long 1 false text [7]")
 	elder.expectMessages("one of 3.1.1", name("t/")+"/one 1 1 false  []", name("t/")+"/two 2 1 false  []", name("t/")+"/long long long 1 false  []")
 	sleeper.publishMessage(name("t/")+"/new", "3", 1, false)
 	elder.expectMessages("a subscription", name("t/")+"/new 3 1 false  []")
 
-	worker := visit(t, address, name("worker"), client.Options{})
+	worker := visit(name("worker"), client.Options{})
 	var left []string
 	for i := settled; i < orders; i++ {
 		left = append(left, fmt.Sprintf("$queue/%s %-9d 1 false text []", name("orders"), i))
@@ -253,17 +264,26 @@ func TestArchivedFolders(t *testing.T) {
 			}
 			cfg.Access.Rules = writeRules(t)
 			node, _ := start(t, cfg)
-			checkEverything(t, node.Addr("tcp").String())
+			checkEverything(t, node.Addr("tcp").String(), false)
 		})
 	}
 }
 
-func checkEverything(t *testing.T, address string) {
-	for life := range lives {
-		relive(t, address, life)
+// checkEverything checks the data of an archive. After the start of a cluster, sessions and
+// partitions move to their preferred nodes, which can repeat QoS 0 and QoS 1 messages.
+func checkEverything(t *testing.T, address string, mayRepeat bool) {
+	dial := func(id string, o client.Options) visitor {
+		v := visit(t, address, id, o)
+		if mayRepeat {
+			v.received = map[string]bool{}
+		}
+		return v
 	}
-	checkCaptured(t, address)
-	checkTenant(t, address)
+	for life := range lives {
+		relive(t, dial, life)
+	}
+	checkCaptured(t, dial)
+	checkTenant(t, dial)
 	checkBan(t, address)
 }
 
