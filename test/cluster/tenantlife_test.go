@@ -215,6 +215,7 @@ func TestSuspendedTenantKeepsItsData(t *testing.T) {
 	c.joinAs(2, "backend").Publish(wire.Publish{Topic: "$tenants/acme/command", Payload: "open", QoS: 1})
 	c.kill(0, 1, 2)
 	c.up(0, 1, 2)
+	c.moved(0) // a session that moves can get its message twice
 	for node := range 3 {
 		if _, ack := c.tryJoin(t, node, login); mqtt.ReasonCode(ack.Code) != mqtt.Banned {
 			t.Errorf("node %d responds with %v", node+1, ack)

@@ -97,9 +97,10 @@ func TestDelayedMessagesAreDeliveredLater(t *testing.T) {
 	only5(t, func(e *env) {
 		c, s := e.client(), e.client()
 		s.Subscribe(e.topic("#"), 1)
+		put(c, e.topic("k"), "much later", wire.User("delay", "1h"))
+		put(c, e.topic("k"), "now")
 		begin := time.Now()
 		put(c, e.topic("k"), "later", wire.User("delay", "300ms"))
-		put(c, e.topic("k"), "now")
 		same(e, "order", receivePayloads(s, 2), []string{"now", "later"}, false)
 		// The broker's clock has millisecond resolution.
 		if took := time.Since(begin); took < 299*time.Millisecond {
