@@ -168,7 +168,7 @@ func (s *sourceQueue) serve(q *queues.Queue) {
 		running.Go(func() { k.run(ctx, k.shouldReceive, c.countTransfers, connect) })
 	}
 	var all []*partitionSender
-	consumer := queues.NewConsumer(q, s.group, s)
+	consumer := queues.NewConsumer(q, s.group, "", s)
 	consumer.SetWindow(c.bufferSize(), true)
 	if len(s.routes) > 0 {
 		for _, p := range q.Partitions {

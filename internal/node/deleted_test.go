@@ -114,6 +114,53 @@ func TestConsumersAttachToRecreatedQueue(t *testing.T) {
 	}
 }
 
+// A recreated queue begins with the groups that still have subscribers, even offline ones, and with
+// no others.
+func TestRecreatedQueueKeepsMessagesForOfflineGroups(t *testing.T) {
+	dir := t.TempDir()
+	n := start(t, dir, nil)
+	for _, group := range []string{"offline", "abandoned"} {
+		c := join(t, n, group, true)
+		c.Subscribe("$share/"+group+"/$queue/q/eu/#", 1)
+		c.Leave()
+	}
+	n.deleteQueue(t, "q")
+	join(t, n, "abandoned", false).Ping() // ends the session while the queue does not exist
+	for _, restarts := range []bool{false, true} {
+		if restarts {
+			if err := n.Stop(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+			n = start(t, dir, nil)
+			if err := n.broker.Shards.AwaitLoaded(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+		}
+		s := catalog.DefaultSettings()
+		s.Partitions = 3
+		q, err := n.store.Queues.Create(t.Context(), "q", s)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, p := range q.Status() {
+			if g := p.Groups; len(g) != 1 || g[0].Name != "offline" || g[0].Filter != "eu/#" {
+				t.Fatalf("partition %d begins with the groups %+v", p.Partition, g)
+			}
+			if _, expires := q.Expires(&p.Groups[0].GroupInfo); expires {
+				t.Error("the group expires although it has a subscriber")
+			}
+		}
+		if !restarts {
+			n.deleteQueue(t, "q")
+		}
+	}
+	other := join(t, n, "other", false)
+	other.Subscribe("$queue/q", 0)
+	join(t, n, "publisher", false).Publish(wire.Publish{Topic: "$queue/q/eu/1", Payload: "m", QoS: 1})
+	other.Deliver("$queue/q", "m")
+	join(t, n, "offline", true).Deliver("$queue/q/eu/1", "m")
+}
+
 // Consumers do not recreate a deleted queue. A publish to it is rejected, or creates a new queue if
 // auto-creation is enabled.
 func TestPublishingToADeletedQueue(t *testing.T) {

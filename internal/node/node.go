@@ -397,9 +397,9 @@ func (n *Node) restore(ctx context.Context) error {
 			return err
 		}
 	}
+	n.store.Queues.UseSessions(n.broker.Shards.LoadedShards)
 	// In a cluster, stream cursors may belong to sessions on other nodes, so ask those first.
 	if n.store.Queues.IsClustered() || n.store.Owners() != nil {
-		n.store.Queues.ExpireCursors(n.broker.Shards.LoadedShards)
 		return nil
 	}
 	if err := n.queueing.ForgetCursors(ctx); err != nil {

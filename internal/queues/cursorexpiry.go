@@ -1,11 +1,10 @@
 package queues
 
 import (
-	"math"
 	"slices"
-	"strings"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/store/partition"
 )
@@ -15,28 +14,6 @@ import (
 
 // cursorSweepInterval is the minimum time between two sweeps.
 const cursorSweepInterval = 10 * time.Second
-
-// cursorReport is a node's response to queryKindCursors.
-type cursorReport struct {
-	Names  []string `json:"names"`  // the cursors of the node's sessions
-	Shards uint64   `json:"shards"` // bit mask of the shards whose sessions Names covers
-}
-
-// ExpireCursors starts the deletion of stream cursors without a session in a cluster. loadedShards
-// returns a bit mask of the session shards that this node serves and has in memory.
-func (qs *Set) ExpireCursors(loadedShards func() uint64) { qs.loadedShards.Store(&loadedShards) }
-
-func (q *Queue) reportCursors() (r cursorReport) {
-	loaded := q.Partitions[0].set.loadedShards.Load()
-	if loaded != nil {
-		r.Shards = (*loaded)()
-	}
-	r.Names = q.subscribers.list(func(group string) bool { return strings.HasPrefix(group, StreamPrefix) })
-	if loaded != nil {
-		r.Shards &= (*loaded)()
-	}
-	return r
-}
 
 // sweepCursors deletes the cursors in suspects that still have no session, and returns the suspects
 // for the next sweep. A suspect is a group ID, which changes when a new session uses the cursor.
@@ -60,27 +37,14 @@ func (q *Queue) findUnclaimedCursors() []partition.GroupInfo {
 		return nil
 	}
 	cursors := slices.DeleteFunc(first.groups(), func(g partition.GroupInfo) bool { return !g.Stream })
-	var covered uint64
-	for _, n := range first.peers().Nodes() {
-		var r cursorReport
-		switch {
-		case len(cursors) == 0:
-			return nil
-		case n.Number == first.peers().Node():
-			r = q.reportCursors()
-		case first.peers().Query(n.Number, first.group, &r, queryKindCursors, nil) != nil:
-			return nil
-		}
-		covered |= r.Shards
-		cursors = slices.DeleteFunc(cursors, func(g partition.GroupInfo) bool {
-			_, isClaimed := slices.BinarySearch(r.Names, g.Name)
-			return isClaimed
-		})
-	}
-	if covered != math.MaxUint64 {
+	if len(cursors) == 0 {
 		return nil
 	}
-	return cursors
+	s := q.set.findSubscribers(q.Name)
+	if !s.IsComplete {
+		return nil
+	}
+	return slices.DeleteFunc(cursors, func(g partition.GroupInfo) bool { return catalog.ContainsGroup(s.Groups, g.Name) })
 }
 
 // expireCursors sweeps the queues of a cluster until Stop is called.

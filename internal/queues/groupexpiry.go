@@ -29,7 +29,7 @@ const resubscribeGrace = time.Hour
 // false if the group has subscribers, if group expiry does not apply to it, or if the node is part
 // of a cluster.
 func (q *Queue) Expires(g *partition.GroupInfo) (at int64, ok bool) {
-	if q.Partitions[0].set.IsClustered() { // the group may have subscribers on other nodes
+	if q.set.IsClustered() { // the group may have subscribers on other nodes
 		return 0, false
 	}
 	return q.expires(g, q.localExpiryInfo(g.Name))
@@ -44,8 +44,8 @@ type groupExpiryInfo struct {
 }
 
 func (q *Queue) localExpiryInfo(group string) groupExpiryInfo {
-	f := q.subscribers.get(group)
-	return groupExpiryInfo{Now: f.n > 0, Since: f.since, Began: q.Partitions[0].set.startedAt}
+	f := q.set.subscribers.get(q.Name, group)
+	return groupExpiryInfo{Now: f.n > 0, Since: f.since, Began: q.set.startedAt}
 }
 
 // expires returns the time at which consumer group g expires. It considers only the subscribers on
@@ -140,13 +140,13 @@ func (q *Queue) expireGroups(now int64) {
 // deleteUnusedGroup deletes the named consumer group if it has no subscribers. The parameter why is
 // the text to log on success.
 func (q *Queue) deleteUnusedGroup(name, why string) {
-	if !q.subscribers.beginDelete(name) {
+	if !q.set.subscribers.beginDelete(q.Name, name) {
 		return
 	}
 	left := q.groupTotals(name).Unsettled
-	log := q.Partitions[0].set.log
+	log := q.set.log
 	q.DeleteGroup(name, func(err error) {
-		q.subscribers.finishDelete(name)
+		q.set.subscribers.finishDelete(q.Name, name)
 		if err != nil {
 			log.Warn("failed to delete a consumer group that has no members", "queue", q.Name, "group", name, "error", err)
 			return
@@ -155,7 +155,7 @@ func (q *Queue) deleteUnusedGroup(name, why string) {
 		if left > 0 {
 			level = slog.LevelWarn
 		}
-		log.Log(q.Partitions[0].set.stopping, level, why, "queue", q.Name, "group", name, "unsettled", left)
+		log.Log(q.set.stopping, level, why, "queue", q.Name, "group", name, "unsettled", left)
 	})
 }
 
@@ -189,7 +189,7 @@ func (p *Partition) idleGroups() (names []string, others bool) {
 	for _, g := range p.groups() {
 		switch {
 		case g.Stream:
-		case p.queue.subscribers.get(g.Name).n == 0 && p.queue.groupTotals(g.Name).Settled == 0:
+		case p.set.subscribers.get(p.queue.Name, g.Name).n == 0 && p.queue.groupTotals(g.Name).Settled == 0:
 			names = append(names, g.Name)
 		default:
 			others = true

@@ -1,6 +1,11 @@
 package queues
 
-import "github.com/millrace-mq/millrace/internal/store/partition"
+import (
+	"slices"
+
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/store/partition"
+)
 
 // InitialCommands implements replicas.PartitionMachine. It returns the commands that configure the
 // state machine, or nil if it is already configured. Until then, the state machine enforces no
@@ -14,10 +19,10 @@ func (p *Partition) InitialCommands() [][]byte {
 	return append(commands, partition.AppendConfigure(nil, p.queue.limits.Load()))
 }
 
-// inheritGroups returns commands that create the consumer groups of the queue's other partitions,
-// unless the state machine is already configured. A partition that has lost all its replicas
-// restarts empty. Without these commands, the first group to return would consume its new messages
-// alone.
+// inheritGroups returns commands that create the consumer groups of the queue's other partitions
+// and its initial groups, unless the state machine is already configured. Without them, the first
+// group to join would consume the new messages alone, in a recreated queue or in a partition that
+// restarts empty after it has lost all its replicas.
 func (p *Partition) inheritGroups() (commands [][]byte, configured bool) {
 	p.mu.Lock()
 	configured = p.mu.machine.Settings() != partition.Settings{}
@@ -26,7 +31,7 @@ func (p *Partition) inheritGroups() (commands [][]byte, configured bool) {
 	if configured {
 		return nil, true
 	}
-	for _, g := range p.queue.collectGroups((*Partition).LocalStatus, inherited) {
+	for _, g := range addGroups(p.queue.collectGroups((*Partition).LocalStatus, inherited), p.queue.initialGroups) {
 		commands = append(commands, partition.AppendCreateGroup(nil, &partition.GroupSpec{Name: g.Name, Filter: g.Filter}))
 	}
 	return commands, false
@@ -42,19 +47,28 @@ func (p *Partition) PrepareEmptyRestart() {
 }
 
 // collectGroups returns each consumer group once that is in known or in the status of a partition.
-// It omits stream cursors.
-func (q *Queue) collectGroups(status func(*Partition) PartitionStatus, known []GroupStatus) (groups []GroupStatus) {
-	seen := map[string]bool{}
-	add := func(list []GroupStatus) {
-		for _, g := range list {
-			if !g.Stream && !seen[g.Name] {
-				seen[g.Name], groups = true, append(groups, g)
-			}
+func (q *Queue) collectGroups(status func(*Partition) PartitionStatus, known []catalog.ConsumerGroup) []catalog.ConsumerGroup {
+	for _, p := range q.Partitions {
+		known = addGroups(known, status(p).consumerGroups())
+	}
+	return known
+}
+
+// addGroups returns list and those of more that have a new name. It modifies neither slice.
+func addGroups(list, more []catalog.ConsumerGroup) []catalog.ConsumerGroup {
+	seen := make(map[string]bool, len(list))
+	for _, g := range list {
+		seen[g.Name] = true
+	}
+	return slices.Concat(list, slices.DeleteFunc(slices.Clone(more), func(g catalog.ConsumerGroup) bool { return seen[g.Name] }))
+}
+
+// consumerGroups returns the groups that are not stream cursors.
+func (s PartitionStatus) consumerGroups() (list []catalog.ConsumerGroup) {
+	for _, g := range s.Groups {
+		if !g.Stream {
+			list = append(list, catalog.ConsumerGroup{Name: g.Name, Filter: g.Filter})
 		}
 	}
-	add(known)
-	for _, p := range q.Partitions {
-		add(status(p).Groups)
-	}
-	return groups
+	return list
 }

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
 	"github.com/millrace-mq/millrace/internal/cluster/replog"
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
@@ -44,7 +45,7 @@ type Partition struct {
 		began      bool // the ready channel has been closed
 		closed     bool // the queue was deleted
 		// inherited holds the consumer groups that PrepareEmptyRestart found on other nodes.
-		inherited []GroupStatus
+		inherited []catalog.ConsumerGroup
 		// awaitingQueue holds dead letters while the dead-letter queue is being created. It is
 		// non-nil during that time.
 		awaitingQueue []*deadLetter
@@ -332,6 +333,7 @@ func (p *Partition) close() (lost []*Consumer) {
 	p.reportDrop(drop.Event{Reason: drop.QueuePurged, Detail: "the queue was deleted"}, p.mu.machine.Pending())
 	p.mu.closed = true
 	p.clearLeaderState()
+	p.dropRemotes() // their own nodes notice the deletion
 	for i := range p.mu.slots {
 		s := &p.mu.slots[i]
 		s.member = nil

@@ -47,9 +47,8 @@ const (
 	queryKindStatus = 1 // returns PartitionStatus
 	// Takes an offset, a message limit and a byte limit as uvarints; returns peekResponse.
 	queryKindPeek        = 2
-	queryKindSubscribers = 4  // takes a consumer group name; returns groupExpiryInfo
-	queryKindRoom        = 7  // returns roomResponse
-	queryKindCursors     = 12 // returns cursorReport
+	queryKindSubscribers = 4 // takes a consumer group name; returns groupExpiryInfo
+	queryKindRoom        = 7 // returns roomResponse
 )
 
 // peekResponse carries the results of Peek from the leader to another node.
@@ -82,8 +81,6 @@ func (p *Partition) AnswerQuery(what byte, about []byte) (answer any, ok bool) {
 		return p.statusAsLeader(), true
 	case queryKindRoom:
 		return p.reportRoom(), true
-	case queryKindCursors:
-		return p.queue.reportCursors(), true
 	case queryKindSubscribers:
 		return p.queue.localExpiryInfo(string(about)), true
 	case queryKindPeek:

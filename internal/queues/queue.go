@@ -16,9 +16,11 @@ import (
 // Queue is a queue that is open on this node.
 type Queue struct {
 	// These fields do not change after the queue is opened.
-	Name       string
-	ID         uint64
-	Partitions []*Partition
+	Name          string
+	ID            uint64
+	Partitions    []*Partition
+	set           *Set
+	initialGroups []catalog.ConsumerGroup
 
 	record        *catalog.QueueRecord // latest catalog record; accessed only by reconcile
 	hasTenantData atomic.Bool
@@ -37,7 +39,6 @@ type Queue struct {
 	// overflowing is true if this is a dead-letter queue that had no room for the last dead letter
 	// from this node.
 	overflowing atomic.Bool
-	subscribers groupSubscriberCounts
 	key         atomic.Pointer[config.PartitionKey]
 }
 
@@ -104,8 +105,8 @@ func (q *Queue) Deduplicates(m *partition.Message, d time.Duration) bool {
 func (q *Queue) IsDeleted() bool { return q.deleted.Load() }
 
 // DeletedQueue returns a placeholder for a deleted queue. It has only a name.
-func DeletedQueue(name string) *Queue {
-	q := &Queue{Name: name}
+func (qs *Set) DeletedQueue(name string) *Queue {
+	q := &Queue{Name: name, set: qs}
 	q.deleted.Store(true)
 	return q
 }

@@ -75,7 +75,8 @@ type Set struct {
 	startedAt int64 // node time when Open finished loading the catalog
 
 	letterBytes  atomic.Int64                  // the sum of Partition.letterBytes
-	loadedShards atomic.Pointer[func() uint64] // see ExpireCursors
+	loadedShards atomic.Pointer[func() uint64] // see UseSessions
+	subscribers  subscriberCounts
 
 	// queues and captures are copy-on-write, so readers need no lock.
 	queues   atomic.Pointer[map[string]*Queue]
@@ -86,7 +87,6 @@ type Set struct {
 	// and reconcile access these two fields.
 	opened          map[uint64]*Queue
 	settingsPending bool
-	recreations     recreations
 
 	mu struct {
 		sync.Mutex
@@ -124,7 +124,11 @@ func Open(ctx context.Context, o Options) (*Set, error) {
 		o: o, log: o.Log, runner: o.Runner, caches: newCacheBudget(o.Memory), clock: o.Clock, opened: map[uint64]*Queue{},
 		logs: o.Replicas.Logs(), peers: o.Replicas.Peers(), changed: o.Replicas.Changed(),
 	}
+	d.subscribers.queues = map[string]map[string]subscriberCount{}
 	o.Replicas.UsePartitions(d.partitions)
+	if d.peers != nil {
+		d.peers.UseSubscribers(func(queue string) any { return d.reportSubscribers(queue) })
+	}
 	d.timer = clock.NewTimer(d.clock.Now, func(at int64, p *Partition) { p.handleTimer(at) })
 	d.stopping, d.stop = context.WithCancel(context.Background())
 	d.queues.Store(&map[string]*Queue{})
@@ -234,7 +238,6 @@ func (qs *Set) reconcile(ctx context.Context) error {
 			}
 		}
 	}
-	withheld := qs.recreations.withhold(old, now, qs.o.Replicas.NotifyWatchers, qs.peers != nil)
 	qs.queues.Store(&now)
 	qs.rebuildCaptures(now)
 	kept := make(map[uint64]bool, len(records))
@@ -251,9 +254,6 @@ func (qs *Set) reconcile(ctx context.Context) error {
 		if old[name] != q {
 			qs.runner.QueueOpened(q)
 		}
-	}
-	for _, q := range withheld {
-		qs.runner.QueueOpened(q)
 	}
 	if len(now) == len(records) { // every queue is usable
 		qs.o.Replicas.MarkReconciled()
@@ -322,6 +322,7 @@ func (qs *Set) remove(q *Queue) error {
 			errs = append(errs, fmt.Errorf("queue %s: partition %d: %w", q.Name, p.Number, err))
 		}
 	}
+	qs.subscribers.forgetUnused(q.Name)
 	return errors.Join(errs...)
 }
 
@@ -374,7 +375,7 @@ const maxConcurrentOpens = 32
 
 // openQueue opens the logs of a queue.
 func (qs *Set) openQueue(r *catalog.QueueRecord) (*Queue, error) {
-	q := &Queue{Name: r.Name, ID: r.ID, Partitions: make([]*Partition, len(r.Groups)), record: r}
+	q := &Queue{Name: r.Name, ID: r.ID, Partitions: make([]*Partition, len(r.Groups)), set: qs, initialGroups: r.InitialGroups, record: r}
 	q.storeSettings(&r.Settings, qs.logs.MaxCommand())
 	qs.setQuota(r)
 	errs := make([]error, len(r.Groups))
@@ -663,13 +664,23 @@ func (qs *Set) create(name string, s catalog.QueueSettings, by AutoCreator, foun
 		Name: name, Settings: s, Creator: by.Name, MaxPerCreator: by.Max, MaxQueues: qs.catalogLimit(name, qs.o.MaxQueues), MaxPartitions: qs.catalogLimit(name, qs.o.MaxPartitions),
 		Unreachable: qs.o.Replicas.UnreachableNodes(),
 	}}
-	qs.o.Replicas.Propose(&c, func(id, _ uint64, err error) {
-		if err != nil && !(found && errors.Is(err, catalog.ErrExists)) {
-			done(nil, err)
-			return
-		}
-		qs.whenOpen(name, id, done)
-	})
+	propose := func() {
+		qs.o.Replicas.Propose(&c, func(id, _ uint64, err error) {
+			if err != nil && !(found && errors.Is(err, catalog.ErrExists)) {
+				done(nil, err)
+				return
+			}
+			qs.whenOpen(name, id, done)
+		})
+	}
+	if !qs.o.Replicas.Table().WasDeleted(name) {
+		propose()
+		return
+	}
+	go func() { // exits when the other nodes have responded or timed out
+		c.Create.Subscribers = qs.findRemainingSubscribers(name)
+		propose()
+	}()
 }
 
 // whenOpen calls done once the queue with the given ID is usable. If id is 0, it looks up the ID by
@@ -778,10 +789,14 @@ func (qs *Set) afterReconcile(id uint64, done func(*Queue, error)) {
 	qs.o.Replicas.NotifyWatchers()
 }
 
-// Delete deletes a queue and all its messages. It waits until the queue is gone on this node.
+// Delete deletes a queue and all its messages. It waits until the queue is gone on this node. The
+// next queue with this name begins with those of its consumer groups that still have subscribers.
 func (qs *Set) Delete(ctx context.Context, name string) error {
-	q := qs.find(name)
-	if err := qs.o.Replicas.Change(ctx, &catalog.Change{Delete: &catalog.DeleteQueue{Name: name}}); err != nil {
+	q, change := qs.find(name), &catalog.DeleteQueue{Name: name}
+	if q != nil {
+		change.Groups = q.listGroups()
+	}
+	if err := qs.o.Replicas.Change(ctx, &catalog.Change{Delete: change}); err != nil {
 		return err
 	}
 	for q != nil && qs.find(name) == q {

@@ -1,72 +1,83 @@
 package queues
 
 import (
-	"sync/atomic"
-	"time"
+	"context"
+	"math"
+	"slices"
+	"strings"
+
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 )
 
-// When a deleted queue is created again, each node creates the groups of its own waiting consumers.
-// The first group could settle a message before the others exist. A cluster therefore keeps such a
-// queue from publishers for a moment.
-
-const (
-	// rejoinTime is how long the nodes get to create their consumer groups.
-	rejoinTime = time.Second
-	// maxDeletedNames limits recreations.deleted. A full set is cleared.
-	maxDeletedNames = 10_000
-)
-
-// recreations tracks the queues that replace a deleted one. Only reconcile may call withhold.
-type recreations struct {
-	deleted  map[string]deletedQueue // by name
-	withheld atomic.Pointer[map[string]*Queue]
+// subscriberReport is a node's response to replicas.Peers.QuerySubscribers.
+type subscriberReport struct {
+	Groups []catalog.ConsumerGroup `json:"groups"` // including stream cursors
+	Shards uint64                  `json:"shards"` // bit mask of the shards that Groups covers
 }
 
-type deletedQueue struct {
-	id       uint64
-	usableAt time.Time // of its replacement; zero until that is open
+// UseSessions tells the Set which sessions it knows the subscriptions of. Until then, it assumes
+// that every consumer group and stream cursor may have subscribers. loadedShards returns a bit mask
+// of the session shards that this node serves and has in memory.
+func (qs *Set) UseSessions(loadedShards func() uint64) { qs.loadedShards.Store(&loadedShards) }
+
+func (qs *Set) reportSubscribers(queue string) (r subscriberReport) {
+	loaded := qs.loadedShards.Load()
+	if loaded != nil {
+		r.Shards = (*loaded)()
+	}
+	r.Groups = qs.subscribers.list(queue)
+	if loaded != nil {
+		r.Shards &= (*loaded)()
+	}
+	return r
 }
 
-// withhold removes the queues that are not usable yet from now, and returns them. old holds the
-// queues that were usable before. wake is called when another reconcile is due.
-func (r *recreations) withhold(old, now map[string]*Queue, wake func(), isClustered bool) map[string]*Queue {
-	if !isClustered {
-		return nil
-	}
-	if r.deleted == nil || len(r.deleted) >= maxDeletedNames {
-		r.deleted = map[string]deletedQueue{}
-	}
-	for name, q := range old {
-		if now[name] != q {
-			r.deleted[name] = deletedQueue{id: q.ID}
+// findSubscribers returns the consumer groups and stream cursors of the named queue that have
+// subscribers on any node. It blocks for up to two seconds for each node that does not respond.
+func (qs *Set) findSubscribers(queue string) catalog.Subscribers {
+	all, isAnswered := qs.reportSubscribers(queue), true
+	if qs.peers != nil {
+		for _, n := range qs.peers.Nodes() {
+			var r subscriberReport
+			if n.Number != qs.peers.Node() && qs.peers.QuerySubscribers(n.Number, queue, &r) != nil {
+				isAnswered = false
+			}
+			all.Groups, all.Shards = append(all.Groups, r.Groups...), all.Shards|r.Shards
 		}
 	}
-	withheld := map[string]*Queue{}
-	for name, d := range r.deleted {
-		q := now[name]
-		if q == nil {
-			continue
-		}
-		if d.usableAt.IsZero() {
-			d.usableAt = time.Now().Add(rejoinTime)
-			r.deleted[name] = d
-			time.AfterFunc(rejoinTime, wake) // fires once
-		}
-		if q.ID == d.id || !time.Now().Before(d.usableAt) {
-			delete(r.deleted, name)
-			continue
-		}
-		withheld[name] = q
-		delete(now, name)
-	}
-	r.withheld.Store(&withheld)
-	return withheld
+	return catalog.Subscribers{Groups: all.Groups, IsComplete: isAnswered && all.Shards == math.MaxUint64}
 }
 
-// FindForRejoin is like Find, but also returns a queue that publishers cannot use yet.
-func (qs *Set) FindForRejoin(name string) *Queue {
-	if withheld := qs.recreations.withheld.Load(); withheld != nil && (*withheld)[name] != nil {
-		return (*withheld)[name]
+// findRemainingSubscribers is like findSubscribers, but omits stream cursors, which keep no
+// messages.
+func (qs *Set) findRemainingSubscribers(queue string) catalog.Subscribers {
+	s := qs.findSubscribers(queue)
+	s.Groups = slices.DeleteFunc(s.Groups, func(g catalog.ConsumerGroup) bool { return strings.HasPrefix(g.Name, StreamPrefix) })
+	fitting := qs.limitGroups(s.Groups)
+	return catalog.Subscribers{Groups: fitting, IsComplete: s.IsComplete && len(fitting) == len(s.Groups)}
+}
+
+// listGroups returns the consumer groups of q. It blocks while it queries a leader.
+func (q *Queue) listGroups() []catalog.ConsumerGroup {
+	return q.set.limitGroups(q.collectGroups((*Partition).LocalStatus, q.Partitions[0].Status().consumerGroups()))
+}
+
+// limitGroups returns the first groups, as many as surely fit in a catalog command.
+func (qs *Set) limitGroups(groups []catalog.ConsumerGroup) []catalog.ConsumerGroup {
+	const overhead, expansion = 24, 8 // JSON needs up to six bytes for one
+	room := qs.logs.MaxCommand() / expansion
+	for i, g := range groups {
+		room -= overhead + len(g.Name) + len(g.Filter)
+		if room < 0 {
+			return groups[:i]
+		}
 	}
-	return qs.Find([]byte(name))
+	return groups
+}
+
+// ForgetDeletedQueues removes the names and consumer groups of a tenant's deleted queues from the
+// catalog. It blocks until the change is committed.
+func (qs *Set) ForgetDeletedQueues(ctx context.Context, of tenant.ID) error {
+	return qs.o.Replicas.Change(ctx, &catalog.Change{Forget: &catalog.ForgetQueues{Tenant: of}})
 }

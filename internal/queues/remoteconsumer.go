@@ -83,7 +83,7 @@ func (p *Partition) joinRemote(at remoteConsumerID, window int, group string) {
 	}
 	p.mu.Unlock()
 	g := &remoteConsumer{remoteConsumerID: at, p: p}
-	c := NewConsumer(p.queue, group, g)
+	c := NewConsumer(p.queue, group, "", g)
 	c.SetWindow(window, true)
 	p.mu.Lock()
 	g.sendBarrier(p)
@@ -94,6 +94,9 @@ func (p *Partition) joinRemote(at remoteConsumerID, window int, group string) {
 		p.mu.remotes.slots = map[remoteConsumerID]int{}
 	}
 	p.mu.remotes.slots[at] = i
+	if p.mu.closed {
+		p.dropRemotes()
+	}
 	p.mu.Unlock()
 	if !ok {
 		g.sendGroupLost()
@@ -121,8 +124,8 @@ func (p *Partition) leaveRemote(at remoteConsumerID) {
 	}
 }
 
-// dropRemotes removes all consumers on other nodes after this replica has lost leadership. They
-// register again with the next leader. The caller must hold p.mu.
+// dropRemotes removes all consumers on other nodes after this replica has lost leadership or was
+// closed. They register again with the next leader. The caller must hold p.mu.
 func (p *Partition) dropRemotes() {
 	for s, i := range p.mu.remotes.slots {
 		p.mu.slots[i].consumer.unsubscribe()

@@ -95,7 +95,7 @@ func TestRemoteBackPressurePreservesOrder(t *testing.T) {
 		}
 		return partition.NoRoom
 	}
-	c := queues.NewConsumer(q[1], "g", nil)
+	c := queues.NewConsumer(q[1], "g", "", nil)
 	c.SetWindow(10, true)
 	c.Attach()
 	leader.store(q[0], "k", "a")
@@ -118,7 +118,7 @@ func TestRemoteBackPressurePreservesOrder(t *testing.T) {
 // leader for lack of room.
 func halfway(t *testing.T) (leader, other *rig, q [2]*queues.Queue, back *wire, answers *atomic.Int32, c *queues.Consumer) {
 	leader, other, q, back, answers = nodes(t)
-	c = queues.NewConsumer(q[1], "g", nil)
+	c = queues.NewConsumer(q[1], "g", "", nil)
 	c.SetWindow(10, true)
 	c.Attach()
 	leader.store(q[0], "k", "a")
@@ -183,7 +183,7 @@ func TestNewSettingsKeepRemoteBackPressure(t *testing.T) {
 // group before the leader has created it.
 func TestMissingGroupIsReportedOnEveryJoin(t *testing.T) {
 	leader, other, q, _, _ := nodes(t)
-	c := queues.NewConsumer(q[1], "new", nil)
+	c := queues.NewConsumer(q[1], "new", "", nil)
 	c.SetWindow(10, true)
 	for i := range 3 {
 		c.Attach()
@@ -205,7 +205,7 @@ func TestRemoteMessageIsHeldWhileConsumerProgresses(t *testing.T) {
 		offered = true
 		return partition.NoRoom
 	}
-	c := queues.NewConsumer(q[1], "g", nil)
+	c := queues.NewConsumer(q[1], "g", "", nil)
 	c.SetWindow(10, true)
 	c.RecordSettlement(time.Now().Add(time.Hour).UnixMilli())
 	c.Attach()
@@ -239,7 +239,7 @@ func TestHeldMessageIsDiscardedAfterLeaseExpiry(t *testing.T) {
 		}
 		return partition.NoRoom
 	}
-	c := queues.NewConsumer(q[1], "g", nil)
+	c := queues.NewConsumer(q[1], "g", "", nil)
 	c.SetWindow(1, true)
 	c.RecordSettlement(time.Now().Add(time.Hour).UnixMilli())
 	c.Attach()

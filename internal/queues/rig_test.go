@@ -225,7 +225,7 @@ func (r *rig) consume(q *queues.Queue, g partition.GroupSpec, window int) *queue
 	if err := wait(r.t, "a group", errs); err != nil {
 		r.t.Fatal(err)
 	}
-	c := queues.NewConsumer(q, g.Name, nil)
+	c := queues.NewConsumer(q, g.Name, g.Filter, nil)
 	c.SetWindow(window, true)
 	c.Attach()
 	return c

@@ -1,15 +1,19 @@
 package queues
 
 import (
+	"maps"
 	"slices"
+	"strings"
 	"sync"
+
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 )
 
-// groupSubscriberCounts counts the subscribers of each consumer group of a queue, including
-// sessions that are offline.
-type groupSubscriberCounts struct {
+// subscriberCounts counts the subscribers of each consumer group, including sessions that are
+// offline. Like a subscription, a count belongs to the name of a queue, and outlives its deletion.
+type subscriberCounts struct {
 	mu     sync.Mutex
-	groups map[string]subscriberCount
+	queues map[string]map[string]subscriberCount // by queue name and group name
 }
 
 // subscriberCount counts the subscribers of a consumer group. When the count drops to 0, it also
@@ -18,73 +22,93 @@ type groupSubscriberCounts struct {
 type subscriberCount struct {
 	n      int
 	since  int64
-	ending bool // the group is being deleted
+	filter string // of the latest subscriber
+	ending bool   // the group is being deleted
 }
 
-// NewConsumer returns a consumer of q. It counts as a subscriber of the group until Detach(false)
-// is called.
-func NewConsumer(q *Queue, group string, owner any) *Consumer {
+// NewConsumer returns a consumer of q with the given group and topic filter. It counts as a
+// subscriber of the group until Detach(false) is called.
+func NewConsumer(q *Queue, group, filter string, owner any) *Consumer {
 	c := &Consumer{Queue: q, Group: group, Owner: owner}
 	c.subscribed.Store(true)
-	q.subscribers.add(group, 1, 0)
+	q.set.subscribers.update(q.Name, group, func(s *subscriberCount) { *s = subscriberCount{n: s.n + 1, filter: filter} })
 	return c
 }
 
 // unsubscribe removes the consumer from the subscriber count of its group. It is idempotent.
 func (c *Consumer) unsubscribe() {
-	if c.subscribed.Swap(false) && len(c.Queue.Partitions) > 0 {
-		c.Queue.subscribers.add(c.Group, -1, c.Queue.Partitions[0].set.clock.Now())
+	if !c.subscribed.Swap(false) {
+		return
+	}
+	qs := c.Queue.set
+	qs.subscribers.update(c.Queue.Name, c.Group, func(s *subscriberCount) {
+		s.n, s.since = s.n-1, qs.clock.Now()
+		if s.n == 0 && qs.find(c.Queue.Name) == nil {
+			*s = subscriberCount{}
+		}
+	})
+}
+
+// update calls change with the lock held. A zero count is deleted.
+func (c *subscriberCounts) update(queue, group string, change func(*subscriberCount)) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	s := c.queues[queue][group]
+	change(&s)
+	if c.queues[queue] == nil {
+		c.queues[queue] = map[string]subscriberCount{}
+	}
+	c.queues[queue][group] = s
+	if s == (subscriberCount{}) {
+		delete(c.queues[queue], group)
+	}
+	if len(c.queues[queue]) == 0 {
+		delete(c.queues, queue)
 	}
 }
 
-func (c *groupSubscriberCounts) add(group string, by int, now int64) {
+func (c *subscriberCounts) get(queue, group string) subscriberCount {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.groups == nil {
-		c.groups = map[string]subscriberCount{}
-	}
-	c.groups[group] = subscriberCount{n: c.groups[group].n + by, since: now}
+	return c.queues[queue][group]
 }
 
-func (c *groupSubscriberCounts) get(group string) subscriberCount {
+// list returns the groups of a queue that have subscribers, sorted by name.
+func (c *subscriberCounts) list(queue string) (groups []catalog.ConsumerGroup) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.groups[group]
-}
-
-// list returns the sorted names of the selected groups that have subscribers.
-func (c *groupSubscriberCounts) list(selects func(group string) bool) (names []string) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for name, count := range c.groups {
-		if count.n > 0 && selects(name) {
-			names = append(names, name)
+	for name, count := range c.queues[queue] {
+		if count.n > 0 {
+			groups = append(groups, catalog.ConsumerGroup{Name: name, Filter: count.filter})
 		}
 	}
-	slices.Sort(names)
-	return names
+	slices.SortFunc(groups, func(a, b catalog.ConsumerGroup) int { return strings.Compare(a.Name, b.Name) })
+	return groups
+}
+
+// forgetUnused removes the groups without subscribers of a queue that was deleted.
+func (c *subscriberCounts) forgetUnused(queue string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	maps.DeleteFunc(c.queues[queue], func(_ string, s subscriberCount) bool { return s.n == 0 })
+	if len(c.queues[queue]) == 0 {
+		delete(c.queues, queue)
+	}
 }
 
 // beginDelete marks a group as being deleted. It returns false if the group has subscribers or is
 // already marked.
-func (c *groupSubscriberCounts) beginDelete(group string) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if g := c.groups[group]; g.n > 0 || g.ending {
-		return false
-	}
-	if c.groups == nil {
-		c.groups = map[string]subscriberCount{}
-	}
-	c.groups[group] = subscriberCount{ending: true}
-	return true
+func (c *subscriberCounts) beginDelete(queue, group string) (ok bool) {
+	c.update(queue, group, func(s *subscriberCount) {
+		ok = s.n == 0 && !s.ending
+		if ok {
+			*s = subscriberCount{ending: true}
+		}
+	})
+	return ok
 }
 
 // finishDelete removes the entry of a group that beginDelete marked.
-func (c *groupSubscriberCounts) finishDelete(group string) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.groups[group].ending {
-		delete(c.groups, group)
-	}
+func (c *subscriberCounts) finishDelete(queue, group string) {
+	c.update(queue, group, func(s *subscriberCount) { s.ending = false })
 }

@@ -113,10 +113,10 @@ func (q *Queues) Restore(c *broker.Client, s *session.Subscription, group string
 	}
 	to := q.set.Find([]byte(f.name))
 	if to == nil {
-		to = queues.DeletedQueue(f.name)
+		to = q.set.DeletedQueue(f.name)
 	}
 	cs := &consumer{all: q, client: c, sub: s, queueFilter: f}
-	cs.member = queues.NewConsumer(to, group, cs)
+	cs.member = queues.NewConsumer(to, group, f.levels, cs)
 	s.More = &session.RareSubOptions{Source: cs}
 	cs.add()
 	return true

@@ -66,10 +66,7 @@ func (a *consumersAwaitingQueue) popAll(name string) []*consumer {
 // ConsumerLost implements queues.PumpScheduler.
 func (q *Queues) ConsumerLost(c *queues.Consumer) { q.joinSoon(c.Owner.(*consumer)) }
 
-// QueueOpened implements queues.PumpScheduler. If consumers are waiting for the queue, it starts
-// creating their consumer groups immediately, before publishers can find the queue. A group that is
-// created later could miss messages, because a message is deleted once all existing groups have
-// settled it.
+// QueueOpened implements queues.PumpScheduler. It rejoins the consumers that wait for the queue.
 func (q *Queues) QueueOpened(made *queues.Queue) {
 	for _, cs := range q.absent.popAll(made.Name) {
 		q.join(cs)
@@ -123,7 +120,7 @@ func (q *Queues) join(cs *consumer) {
 	to := cs.member.Queue
 	if to.IsDeleted() {
 		q.absent.add(cs) // register before the lookup, because the queue may be opened concurrently
-		to = q.set.FindForRejoin(to.Name)
+		to = q.set.Find([]byte(to.Name))
 		if to == nil || to.IsDeleted() {
 			return
 		}
@@ -146,7 +143,7 @@ func (r *rejoiningConsumer) attach() {
 	}
 	if r.q != cs.member.Queue {
 		cs = &consumer{all: r.all, client: c, sub: cs.sub, queueFilter: cs.queueFilter}
-		cs.member = queues.NewConsumer(r.q, r.cs.member.Group, cs)
+		cs.member = queues.NewConsumer(r.q, r.cs.member.Group, cs.levels, cs)
 		more := session.RareSubOptions{Source: cs}
 		if old := cs.sub.More; old != nil {
 			more.IDs = old.IDs

@@ -285,7 +285,7 @@ func (w *worker) join(connection *broker.Connection, j *pendingQueueFilter) (mqt
 	if same {
 		cs = replaced
 	} else {
-		cs.member = queues.NewConsumer(j.q, j.group.Name, cs)
+		cs.member = queues.NewConsumer(j.q, j.group.Name, j.f.levels, cs)
 		cs.resize()
 	}
 	j.sub.More = &session.RareSubOptions{Source: cs}

@@ -52,6 +52,8 @@ type QueueRecord struct {
 	Creator string `json:"maker,omitempty"`
 	// HasTenantData is set, permanently, once the queue can get the messages of tenants.
 	HasTenantData bool `json:"has_tenant_data,omitempty"`
+	// InitialGroups lists the consumer groups that each partition creates before its first message.
+	InitialGroups []ConsumerGroup `json:"initial_groups,omitempty"`
 }
 
 // Place returns the placement of a partition's replicas.
@@ -65,11 +67,12 @@ func (r *QueueRecord) Place(partition int) *Placement {
 // Change is a catalog command. Exactly one field is set. Changes are rare, so they are encoded
 // simply as a version byte followed by JSON.
 type Change struct {
-	Create *CreateQueue `json:"create,omitempty"`
-	Alter  *AlterQueue  `json:"alter,omitempty"`
-	Delete *DeleteQueue `json:"delete,omitempty"`
-	Join   *JoinNode    `json:"join,omitempty"`
-	Leave  *LeaveNode   `json:"leave,omitempty"`
+	Create *CreateQueue  `json:"create,omitempty"`
+	Alter  *AlterQueue   `json:"alter,omitempty"`
+	Delete *DeleteQueue  `json:"delete,omitempty"`
+	Forget *ForgetQueues `json:"forget,omitempty"`
+	Join   *JoinNode     `json:"join,omitempty"`
+	Leave  *LeaveNode    `json:"leave,omitempty"`
 
 	Configure *ConfigureNode `json:"configure,omitempty"`
 
@@ -97,6 +100,8 @@ type CreateQueue struct {
 	// Unreachable lists the nodes to which the proposing node has no link. They are the last choice
 	// for replicas.
 	Unreachable []uint64 `json:"unreachable,omitempty"`
+	// Subscribers holds the subscribers that remain from a deleted queue with this name.
+	Subscribers Subscribers `json:"subscribers,omitzero"`
 }
 
 // AlterQueue is the change that replaces the settings of a queue.
@@ -114,6 +119,8 @@ type AlterQueue struct {
 // DeleteQueue is the change that removes a queue.
 type DeleteQueue struct {
 	Name string `json:"name"`
+	// Groups lists the queue's consumer groups, for the next queue with this name.
+	Groups []ConsumerGroup `json:"groups,omitempty"`
 }
 
 const catalogVersion = 1
@@ -135,6 +142,8 @@ type Table struct {
 	NextID    uint64         `json:"next_id"`
 	NextGroup uint64         `json:"next_group"`
 	Queues    []*QueueRecord `json:"queues"` // sorted by name
+	// Deleted lists the deleted queues whose names are still free, oldest first.
+	Deleted []*DeleteQueue `json:"deleted,omitempty"`
 	// Nodes lists the cluster's nodes, sorted by number. It is empty on a standalone node.
 	//
 	// NextNode is the number for the next node that joins. As an exception, it is 0 before the
@@ -175,7 +184,7 @@ func (t *Table) Next() *Table {
 // keepAccess is true, the only documents in it are HistoryDeletions, Bans and APIKeys, so that the
 // node takes users, ACL rules and quotas from its files.
 func (t *Table) Standalone(keepAccess bool) *Table {
-	alone := &Table{Level: t.Level, NextID: t.NextID, NextGroup: t.NextGroup}
+	alone := &Table{Level: t.Level, NextID: t.NextID, NextGroup: t.NextGroup, Deleted: t.Deleted}
 	alone.Documents = maps.Clone(t.Documents)
 	maps.DeleteFunc(alone.Documents, func(name string, _ ConfigDocument) bool {
 		return !keepAccess && name != HistoryDeletions && name != Bans && name != APIKeys
@@ -204,6 +213,9 @@ func (t *Table) Apply(data []byte) (uint64, error) {
 		return t.alter(c.Alter)
 	case c.Delete != nil:
 		return t.remove(c.Delete)
+	case c.Forget != nil:
+		t.forget(c.Forget)
+		return 0, nil
 	case c.Join != nil:
 		if err := t.CheckNodeLevel(c.Join.Name, c.Join.Supports); err != nil {
 			return 0, err
@@ -265,6 +277,7 @@ func (t *Table) create(c *CreateQueue) (uint64, error) {
 		return 0, ErrTooManyMade
 	}
 	r := &QueueRecord{ID: t.NextID, Name: c.Name, Creator: c.Creator, Settings: c.Settings, Groups: make([]uint64, c.Settings.Partitions), Placements: t.placeNewQueue(&c.Settings, c.Unreachable)}
+	r.InitialGroups = t.takeInitialGroups(c.Name, c.Subscribers)
 	t.NextID++
 	for p := range r.Groups {
 		r.Groups[p] = t.NextGroup
@@ -352,6 +365,7 @@ func (t *Table) remove(c *DeleteQueue) (uint64, error) {
 	}
 	r := t.Queues[i]
 	t.Queues = slices.Delete(t.Queues, i, i+1)
+	t.rememberDeleted(c)
 	return r.ID, nil
 }
 

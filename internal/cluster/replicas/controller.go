@@ -257,7 +257,7 @@ func (con *Controller) Propose(change *catalog.Change, done func(id, index uint6
 	// The message history cannot be enabled while a node runs, so its queue must be created even if
 	// the disk is low.
 	essential := change.Create != nil && change.Create.Name == catalog.History || change.Delete != nil || change.Join != nil || change.Raise != nil || change.Configure != nil ||
-		change.Leave != nil || change.Write != nil && slices.Contains(essentialDocuments, change.Write.Name)
+		change.Forget != nil || change.Leave != nil || change.Write != nil && slices.Contains(essentialDocuments, change.Write.Name)
 	if err := con.catalog.log.Propose(command, essential, ended); err != nil {
 		done(0, 0, con.explainNoLeader(err))
 	}

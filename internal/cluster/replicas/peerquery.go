@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/cluster/replog"
 	"github.com/millrace-mq/millrace/internal/platform/wire"
 )
@@ -41,7 +42,8 @@ const (
 	queryAdvance       = 21 // takes an index as a uvarint; see RequestAdvance
 	// queryReconciled may be sent to any node, and is addressed to the catalog's Raft group. The
 	// response is the node's Peers.effectiveIndex.
-	queryReconciled = 22
+	queryReconciled  = 22
+	querySubscribers = 23 // see Peers.QuerySubscribers
 )
 
 // queryTimeout is how long a query waits for a response.
@@ -74,6 +76,18 @@ func (peers *Peers) Query(leader, group uint64, answer any, what byte, about []b
 	defer peers.mu.Unlock()
 	delete(peers.mu.queries, id)
 	return errNoAnswer
+}
+
+// UseSubscribers sets the function that responds to QuerySubscribers on this node. It is called on
+// any goroutine, and its result is encoded as JSON.
+func (peers *Peers) UseSubscribers(report func(queue string) any) {
+	peers.reportSubscribers.Store(&report)
+}
+
+// QuerySubscribers is like Query, and requests a node's subscribers of a queue, which need not
+// exist.
+func (peers *Peers) QuerySubscribers(node uint64, queue string, answer any) error {
+	return peers.Query(node, catalog.Group, answer, querySubscribers, []byte(queue))
 }
 
 // queryNode is like Peers.Query, but the node may also be this node.
@@ -115,6 +129,11 @@ func (l *ClusterLog) answer(what byte, about []byte) (answer any, ok bool) {
 		return l.peers.listQuorums(), true
 	case what == queryReconciled:
 		return l.peers.effectiveIndex(), true
+	case what == querySubscribers:
+		if report := l.peers.reportSubscribers.Load(); report != nil {
+			return (*report)(string(about)), true
+		}
+		return nil, true // the node is starting, and has no sessions yet
 	case what == queryConfirmQuorum:
 		return l.confirmQuorum(), true
 	case what == queryAdvance:

@@ -38,6 +38,8 @@ type Peers struct {
 	shedding      atomic.Bool   // true while this node gives up leaderships because of its disk
 	shedsSessions atomic.Bool   // see slowStartDetector
 
+	reportSubscribers atomic.Pointer[func(queue string) any] // see UseSubscribers
+
 	mu struct {
 		sync.Mutex
 		logs      map[uint64]*ClusterLog // keyed by Raft group

@@ -238,7 +238,7 @@ func (nc *NodeComponents) deleteTenantQueues(ctx context.Context, ban *bans.Reco
 			return fmt.Errorf("queue %s: %w", q.Name, err)
 		}
 	}
-	return nil
+	return nc.Queues.ForgetDeletedQueues(ctx, tenant.ID(ban.Value))
 }
 
 // deleteTenantBacklogs deletes the tenant's messages from the queues that serve several tenants.
