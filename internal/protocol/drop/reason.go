@@ -85,7 +85,7 @@ var reasons = [Reasons]struct {
 	Undeliverable: {"undeliverable", "undeliverable", false,
 		"The message was already in a dead-letter queue, and a consumer rejected it or could not receive it. A message cannot be dead-lettered twice."},
 	QueueFiltered: {"queue_filtered", "excluded by filter", true,
-		"A pending message in a work queue did not match the filter of any consumer group."},
+		"A message in a work queue did not match the filter of any consumer group."},
 }
 
 // Label returns the value of the reason label of millrace_messages_dropped_total.

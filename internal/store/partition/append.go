@@ -295,5 +295,6 @@ func (m *Machine) applyFilters(r *offsetRun, b []byte, info *decodedBatchHeader)
 				g.done[causeSettled] += g.set(offsetRange{offset, offset + 1}, &m.pool)
 			}
 		}
+		m.countExcluded(nil, offset)
 	}
 }

@@ -143,11 +143,22 @@ func AppendConfigure(dst []byte, s *Settings) []byte {
 type settleCause uint8
 
 const (
-	causeSettled settleCause = iota // acknowledged by a member, or excluded by the filter
+	causeSettled settleCause = iota // acknowledged by a member
 	causeExpired
 	causeDeadLetter // stored in the dead-letter queue, or dropped if none is configured
+	causeExcluded   // by the filter of the group or of its member
 	causes
+
+	countedCauses = causeExcluded // the number of counters in a group
 )
+
+// counted returns the cause under which a group counts a message.
+func (c settleCause) counted() settleCause {
+	if c == causeExcluded {
+		return causeSettled
+	}
+	return c
+}
 
 // offsetRange is the half-open range of offsets [lo, hi).
 type offsetRange struct{ lo, hi uint64 }

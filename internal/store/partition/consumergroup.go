@@ -14,15 +14,12 @@ type consumerGroup struct {
 	// active is the Machine's time, in Unix milliseconds, when the group was last created, moved by
 	// a seek, or named in a settle command.
 	active int64
-	// done holds the number of settled messages for each settleCause.
-	done       [causes]uint64
+	// done holds the number of settled messages for each settleCause; see counted.
+	done       [countedCauses]uint64
 	checkpoint Checkpoint
 	// acknowledged holds the sorted offsets that members have acknowledged while the checkpoint
 	// retained messages. Unlike settledOffsets, it omits dead letters and dropped messages.
 	acknowledged []offsetRange
-	// excluded holds the offsets of messages that this group skipped and that no other group
-	// accepts; see recordExcluded. It may be nil. It is not replicated and affects only Losses.
-	excluded *settledOffsets
 }
 
 // GroupInfo describes the replicated state of a consumer group.

@@ -24,7 +24,7 @@ const (
 	// is instead offered again later.
 	Unroutable
 	// Excluded means that the member applies the group's filter itself and the message does not
-	// match. The message is settled, and counts as lost if no other group accepts it.
+	// match. The message is settled, and counts as lost if no other group processes it.
 	Excluded
 )
 

@@ -79,9 +79,8 @@ func (d *Dispatcher) serveNext(c *groupDispatchState, it pendingDelivery, fresh 
 	case err != nil:
 		return err
 	case fresh && !c.accepts(msg):
-		d.m.recordExcluded(c.consumerGroup, it.offset, msg)
 		c.consumeNext(fresh)
-		c.recordSettled(it.offset, causeSettled)
+		c.recordSettled(it.offset, causeExcluded)
 		return nil
 	case d.isExpired(msg, time, now):
 		c.consumeNext(fresh)
@@ -202,8 +201,7 @@ func (d *Dispatcher) offer(c *groupDispatchState, m *GroupMember, it pendingDeli
 	case Done:
 		d.settleLease(c, n, causeSettled)
 	case Excluded:
-		d.m.recordExcluded(c.consumerGroup, it.offset, &l.Message)
-		d.settleLease(c, n, causeSettled)
+		d.settleLease(c, n, causeExcluded)
 	case Unfit:
 		s.count-- // the message was not sent, so this is not a delivery
 		d.makeDeadLetter(c, n, TooLarge)

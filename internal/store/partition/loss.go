@@ -15,7 +15,7 @@ const (
 	LostToSeek
 	// Delivery failed permanently and there is no dead-letter queue.
 	LostUndeliverable
-	LostToFilter // a pending message matched no group's filter
+	LostToFilter // every group excluded the message
 	LossCauses   // the number of causes
 )
 
@@ -24,9 +24,8 @@ type Losses [LossCauses]uint64
 
 // TakeLosses returns and resets the counts of discarded pending messages. Every replica counts the
 // same losses, including while it replays its log, so the caller reports them only on the leader.
-// Two kinds of loss are not counted on every replica. LostToFilter is counted only on the replica
-// that dispatched the message, and expired messages that the sweep removes are counted only on the
-// replica that ran the sweep. Losses are not part of a snapshot.
+// Expired messages that the sweep removes are counted only on the replica that ran the sweep. Losses
+// are not part of a snapshot.
 func (m *Machine) TakeLosses() Losses {
 	l := m.losses
 	m.losses = Losses{}
@@ -43,42 +42,25 @@ func (m *Machine) countSettleLoss(c settleCause, n uint64) {
 	}
 }
 
-// recordExcluded records that consumer group g is about to skip the pending message msg, because g
-// does not accept it. If no other group accepts the message, countExcluded counts it as lost once
-// the settle command is committed.
-func (m *Machine) recordExcluded(g *consumerGroup, offset uint64, msg *Message) {
-	if g.stream || m.settings.Retention != RetainWork {
+// accountFor updates Machine.accounted before group g settles the range s.
+func (m *Machine) accountFor(g *consumerGroup, c settleCause, s offsetRange) {
+	if g.stream || !m.tracksPending() {
 		return
 	}
-	for _, other := range m.groups {
-		if other != g && !other.stream && other.accepts(msg) {
-			return
-		}
+	if c != causeExcluded {
+		m.accounted.set(s, &m.pool)
+		return
 	}
-	if g.excluded == nil {
-		g.excluded = &settledOffsets{floor: g.floor}
+	for at := g.next(s.lo, s.hi, false); at < s.hi; at = g.next(at+1, s.hi, false) {
+		m.countExcluded(g, at)
 	}
-	g.excluded.set(offsetRange{offset, offset + 1}, &m.pool)
 }
 
-// countExcluded counts the messages in the range s that are lost because no consumer group accepted
-// them. A message counts if g has skipped it and no other group still needs it. countExcluded must
-// be called before g settles the range. Each message is then counted only once, by the last group
-// that settles it.
-func (m *Machine) countExcluded(g *consumerGroup, s offsetRange) {
-	x := g.excluded
-	if x == nil {
-		return
-	}
-	x.raise(g.floor, &m.pool)
-	if x.n == 0 && x.floor == g.floor {
-		g.excluded = nil
-		return
-	}
-	for at := x.next(max(s.lo, g.floor), s.hi, true); at < s.hi; at = x.next(at+1, s.hi, true) {
-		if !g.contains(at) && !m.heldByOther(g, at) {
-			m.losses[LostToFilter]++
-		}
+// countExcluded counts the message at offset as lost if no group other than g, which may be nil,
+// still needs it, and no group has settled it for another cause.
+func (m *Machine) countExcluded(g *consumerGroup, offset uint64) {
+	if m.tracksPending() && !m.heldByOther(g, offset) {
+		m.losses[LostToFilter] += m.accounted.set(offsetRange{offset, offset + 1}, &m.pool)
 	}
 }
 

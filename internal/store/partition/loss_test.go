@@ -53,3 +53,58 @@ func TestExcludedMessageThatAnotherGroupHoldsIsNotLost(t *testing.T) {
 	want(t, "losses", r.m.TakeLosses(), Losses{})
 	want(t, "pending", r.m.Pending(), 3)
 }
+
+// A work queue counts each message that no group processes exactly once, however the groups came to
+// skip it, and on a new leader too.
+func TestEveryUnprocessedMessageIsCounted(t *testing.T) {
+	create := func(r *rig, g GroupSpec) { r.apply(AppendCreateGroup(nil, &g)) }
+	consume := func(r *rig, group string, verdict OfferResult) {
+		r.verdict = func(*Delivery) OfferResult { return verdict }
+		member := r.join(group, 1, 10)
+		r.pump()
+		r.d.Leave(member)
+		r.commit()
+	}
+	for name, c := range map[string]struct {
+		play func(r *rig)
+		want uint64
+	}{
+		"on arrival": {func(r *rig) {
+			create(r, GroupSpec{Name: "a", Filter: "x"})
+			create(r, GroupSpec{Name: "s", Stream: true})
+			r.texts(0, 3)
+		}, 3},
+		"on arrival, and again by a later group": {func(r *rig) {
+			create(r, GroupSpec{Name: "a", Filter: "x"})
+			r.publish(Message{Topic: []byte("x")})
+			r.texts(0, 3)
+			create(r, GroupSpec{Name: "b", Filter: "y"})
+			consume(r, "b", Done)
+		}, 3},
+		"the matching group starts later": {func(r *rig) {
+			r.texts(0, 3)
+			create(r, GroupSpec{Name: "a", Filter: "x"})
+			create(r, GroupSpec{Name: "b", From: StartPosition{Kind: Latest}})
+			consume(r, "a", Done)
+		}, 3},
+		"the members of two groups filter": {func(r *rig) {
+			r.group("a")
+			r.group("b")
+			r.texts(0, 3)
+			consume(r, "a", Excluded)
+			consume(r, "b", Excluded)
+		}, 3},
+		"processed under an earlier leader": {func(r *rig) {
+			r.group("a")
+			r.group("b")
+			r.texts(0, 3)
+			consume(r, "a", Done)
+			r.failOver()
+			consume(r, "b", Excluded)
+		}, 0},
+	} {
+		r := newRig(t, Settings{})
+		c.play(r)
+		want(t, name, r.m.TakeLosses(), Losses{LostToFilter: c.want})
+	}
+}

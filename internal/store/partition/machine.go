@@ -30,8 +30,11 @@ type Machine struct {
 	// these offsets as settled. The value of removed.floor always equals the partition's start
 	// offset.
 	removed settledOffsets
-	nextID  uint64
-	dedup   dedupWindow
+	// accounted holds the offsets of a work queue that a group has processed, dead-lettered or found
+	// expired, or that are counted as LostToFilter. Its floor is at least the start offset.
+	accounted settledOffsets
+	nextID    uint64
+	dedup     dedupWindow
 	// origins deduplicates retried messages. Unlike entries in dedup, its entries do not expire
 	// over time.
 	origins dedupOriginTable
@@ -275,13 +278,13 @@ func (m *Machine) settle(d wire.Decoder) CommandResult {
 	m.applyCheckpoints(checkpoints)
 	done := uint64(0)
 	m.eachSpan(d, func(g *consumerGroup, c settleCause, s offsetRange) {
-		m.countExcluded(g, s)
-		if c == causeSettled && g.checkpoint.Retains {
+		m.accountFor(g, c, s)
+		if c.counted() == causeSettled && g.checkpoint.Retains {
 			m.forgetUnreadable(g)
 			g.recordAcknowledged(s)
 		}
 		fresh := g.set(s, &m.pool)
-		g.done[c] += fresh
+		g.done[c.counted()] += fresh
 		done += fresh
 		m.countSettleLoss(c, fresh)
 	})
@@ -422,7 +425,7 @@ func (m *Machine) seek(d *wire.Decoder) CommandResult {
 		m.losses[LostToSeek] += floor - g.floor - g.count(g.floor, floor)
 	}
 	m.unregisterGroup(g)
-	g.settledOffsets, g.excluded = settledOffsets{floor: floor}, nil
+	g.settledOffsets = settledOffsets{floor: floor}
 	g.checkpoint, g.acknowledged = Checkpoint{}, nil
 	m.registerGroup(g)
 	m.groupChanged(g)

@@ -315,7 +315,7 @@ func (n *naive) settle(now int64, id uint64, c settleCause, offsets []uint64) {
 		for _, o := range offsets {
 			if o >= n.start && o < n.end() && !g.settled[o] {
 				g.settled[o] = true
-				g.done[c]++
+				g.done[c.counted()]++
 			}
 		}
 	}

@@ -446,7 +446,7 @@ func (r *referee) proposed(id uint64, why settleCause, offsets []uint64) {
 			switch {
 			case o < r.n.start || g.settled[o]:
 			case some && expected == why:
-			case !some && why == causeSettled && !g.wants(m):
+			case !some && why == causeExcluded && !g.wants(m):
 			case !some && why == causeExpired && (r.over(m) || c.late[o]):
 				c.flights[o] = &flight{stage: over}
 			default:

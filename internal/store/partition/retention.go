@@ -13,6 +13,7 @@ func (m *Machine) advance(to uint64) {
 	}
 	m.retire(to)
 	m.forgetSettled(to)
+	m.accounted.raise(to, &m.pool)
 	m.start = to
 	if to == m.end {
 		m.bytes = 0

@@ -134,6 +134,16 @@ func (r *rig) commit() {
 	}
 }
 
+// failOver continues on a new leader that has restored a snapshot.
+func (r *rig) failOver() {
+	r.t.Helper()
+	m := New()
+	if err := m.Restore(r.m.Applied(), r.m.Snapshot(nil)); err != nil {
+		r.t.Fatal(err)
+	}
+	r.m, r.d = m, NewDispatcher(m, r, r)
+}
+
 // payloads formats each delivery as "payload>member#count".
 func payloads(ds []Delivery) (list []string) {
 	for _, d := range ds {

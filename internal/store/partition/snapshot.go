@@ -55,6 +55,7 @@ func (m *Machine) Snapshot(dst []byte) []byte {
 const (
 	sectionCheckpoints = 1 << iota
 	sectionBirths
+	sectionAccounted
 )
 
 // sections returns the flags of the optional sections that the state needs.
@@ -64,6 +65,9 @@ func (m *Machine) sections() (flags byte) {
 	}
 	if m.births.Bytes() > 0 {
 		flags |= sectionBirths
+	}
+	if m.accounted.floor > m.start || m.accounted.n > 0 {
+		flags |= sectionAccounted
 	}
 	return flags
 }
@@ -77,6 +81,9 @@ func (m *Machine) appendSections(dst []byte) []byte {
 	if flags&sectionBirths != 0 {
 		dst = m.births.Append(dst)
 	}
+	if flags&sectionAccounted != 0 {
+		dst = m.accounted.append(binary.AppendUvarint(dst, m.accounted.floor-m.start), m.end)
+	}
 	return dst
 }
 
@@ -87,6 +94,11 @@ func (m *Machine) decodeSections(d *wire.Decoder) {
 	}
 	if flags&sectionBirths != 0 {
 		m.births.Decode(d, m.end)
+	}
+	m.accounted.floor = m.start
+	if flags&sectionAccounted != 0 && !d.Bad {
+		m.accounted.floor += d.Limited(m.end - m.start)
+		m.accounted.decode(d, m)
 	}
 	d.Check(flags == m.sections())
 }
@@ -180,7 +192,7 @@ func (m *Machine) decode(d *wire.Decoder) {
 		d.Fail()
 	}
 	m.decodeRuns(d, messages)
-	for n := d.Count(8 + int(causes)); n > 0 && !d.Bad; n-- {
+	for n := d.Count(8 + int(countedCauses)); n > 0 && !d.Bad; n-- {
 		g := &consumerGroup{}
 		g.decode(d, m)
 		if len(m.groups) > 0 && m.groups[len(m.groups)-1].id >= g.id || m.names[g.name] != nil {
