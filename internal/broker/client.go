@@ -97,9 +97,6 @@ type rareClientFields struct {
 	// spans holds the telemetry spans of the client's unacknowledged publishes. It is nil if
 	// tracing is disabled.
 	spans *[]openSpan
-	// addressedByShardUntil is the awake time until which the client receives messages that are
-	// addressed to its shard, although its session is no longer durable.
-	addressedByShardUntil int64
 	// lastSeen is set for a persistent session that is not durable; see Client.lastSeen.
 	lastSeen *session.LastSeen
 	// identity is the identity of the client's last login, or nil for an anonymous client.

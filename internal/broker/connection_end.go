@@ -60,9 +60,9 @@ func (c *Connection) detachClient(w *Worker, interrupted bool) {
 	if client.hasFlag(dead) { // the session has moved to another node
 		client.sess.Close(now, c.end) // so that late deliveries see the session as offline
 		client.setOnline(w.b, false)
-		late := client.releaseConsumers() // from a SUBSCRIBE that finished during the move
+		late := w.b.leave(w, client, SessionMoved) // a SUBSCRIBE may have finished during the move
 		client.mu.Unlock()
-		w.reassignReturned(client, late, nil)
+		w.processLeftovers(client, late)
 		w.countConnected(client, -1)
 		w.Count(Disconnects+Counter(c.end), 1)
 		c.announceDetach(w, client, interrupted)
@@ -78,13 +78,11 @@ func (c *Connection) detachClient(w *Worker, interrupted bool) {
 	if g := client.Consumers(); g != nil {
 		g.Detach(c.end)
 	}
-	var left disconnectLeftovers
+	reason := SessionOffline
 	if end.Ends {
-		left = w.endSession(client)
-	} else {
-		left.departure = client.beginCleanup(false)
-		left.moved = client.removeSharedMessages(false)
+		reason = SessionEnded
 	}
+	left := w.b.leave(w, client, reason)
 	left.will, left.guarded = end.Will, guarded
 	who, number := client.readRare().identity, w.b.Events.eventNumber(w, client)
 	client.mu.Unlock()
@@ -164,40 +162,4 @@ func (c *Connection) closeSession(w *Worker, client *Client, interrupted bool) (
 	client.setFlag(willGuarded, false)
 	client.setFlag(willInGrace, grace > 0)
 	return end, guarded
-}
-
-// endSession removes the client's subscriptions from the router and discards the session. It
-// returns the will and the messages to redistribute, which the caller passes to processLeftovers.
-// The caller must hold c.mu.
-func (w *Worker) endSession(c *Client) (left disconnectLeftovers) {
-	w.deliverBroadcasts(c)
-	for s := range c.sess.All() {
-		w.b.removeRoute(s)
-		w.recordSubscription(history.Unsubscribed, s)
-	}
-	c.cancelAllRetained()
-	left.departure = c.beginCleanup(true)
-	left.moved = c.removeSharedMessages(true)
-	w.reportBacklog(c)
-	left.will = w.b.Access.filterDueWill(c, c.sess.End())
-	return left
-}
-
-// removeSharedMessages takes out of the session the messages that can be reassigned to other
-// clients, and returns them. It also removes the client's queue consumers from their consumer
-// groups. The caller must hold c.mu.
-//
-// In a cluster, if a durable session is not ending, it keeps its queued QoS 2 messages from shared
-// subscriptions. Moving such a message to another session would take a write to each of two Raft
-// logs, and the leader of either log could change between the two writes.
-func (c *Client) removeSharedMessages(ends bool) []session.ReturnedMessage {
-	var stays func(any) bool
-	if !ends && c.durable != nil && c.durable.shard.Shared() {
-		stays = func(source any) bool { _, shared := source.(*sharedSubscriptionSource); return shared }
-	}
-	taken := c.sess.TakeShared(ends, stays)
-	if g := c.Consumers(); g != nil {
-		taken = g.Leave(taken, ends)
-	}
-	return taken
 }

@@ -6,14 +6,15 @@ import (
 )
 
 // storeConnect stores the session of an accepted connection if the session has an expiry interval.
-// If the session is new, it is created in the given shard. token is the result of newToken, and
-// spare is as for makeDurable.
+// If the session is new, it is created in the given shard. A resumed session stays in its shard
+// until it ends, even without an expiry interval, because other nodes address it there. token is
+// the result of newToken, and spare is as for makeDurable.
 //
 // The CONNACK is delayed until the session and its will are committed, because until then they
 // could be lost: this node may crash, or may no longer lead the shard without having noticed. The
 // caller must hold c.mu.
 func (w *Worker) storeConnect(c *Client, owned *sessionstore.Shard, expiry uint32, token uint64, spare *durableState) {
-	if expiry == 0 {
+	if expiry == 0 && c.durable == nil {
 		return
 	}
 	if c.durable == nil && w.b.sessions != nil {
@@ -94,30 +95,6 @@ func (d *durableSession) head() session.Snapshot {
 	return head
 }
 
-// shardAddressGrace is how long, in milliseconds, peers may still address a session by its shard
-// after it has stopped being durable. A peer that lags further is declared dead.
-const shardAddressGrace = 10_000
-
-// clearDurable undoes makeDurable. now is the awake time.
-func (c *Client) clearDurable(now int64) {
-	b := c.durable.b
-	c.durable = nil
-	c.sess.SetJournal(nil, nil)
-	c.setFlag(isDurable, false)
-	if b.peers == nil {
-		return
-	}
-	// The session is no longer durable, so announce its subscriptions to peers as belonging to this
-	// node instead of the shard.
-	c.ensureRare().addressedByShardUntil = now + shardAddressGrace
-	for s := range c.sess.All() {
-		if was := s.Shard; leaseSourceOf(s) == nil {
-			b.announceSubscription(s)
-			b.updatePeerInterest(s, was, -1)
-		}
-	}
-}
-
 // pendingMessageNumbers returns the session store's numbers of the messages that the client has not
 // received yet.
 func (c *Client) pendingMessageNumbers() []uint64 {
@@ -154,6 +131,10 @@ type droppedMessage struct {
 // nil if the session is not durable or is already ending. The caller must hold c.mu.
 func (c *Client) beginCleanup(ends bool) *deferredSessionCleanup {
 	d := c.durable
+	if ends {
+		c.durable = nil
+		c.setFlag(isDurable, false)
+	}
 	if d == nil || d.ending {
 		return nil
 	}
@@ -162,8 +143,6 @@ func (c *Client) beginCleanup(ends bool) *deferredSessionCleanup {
 	if ends {
 		departure.numbers = c.pendingMessageNumbers()
 		d.ending = true
-		c.durable = nil
-		c.setFlag(isDurable, false)
 	}
 	return departure
 }

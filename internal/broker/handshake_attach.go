@@ -61,14 +61,14 @@ func (h *handshake) attach(w *Worker, client *Client) bool {
 		w.expire(client, now)
 		return true
 	}
-	resumed := !p.CleanStart && client.sess.Persistent() && (h.reattach != nil || !client.hasExpired(now)) && !h.ownedByOtherUser(client)
+	resumed := h.resumes(client, now)
 	err := checkReattach(h.reattach, client, resumed && expiry > 0)
 	if err == nil && h.prepareAttach(client, resumed) {
 		client.mu.Unlock()
 		w.expire(client, now) // in case takeOver has just created it
 		return true
 	}
-	if err == nil && client.durable != nil && h.deferConnect(w, client, resumed && expiry > 0) {
+	if err == nil && client.durable != nil && h.deferConnect(w, client, resumed) {
 		client.mu.Unlock()
 		return true
 	}
@@ -102,6 +102,13 @@ func (h *handshake) attach(w *Worker, client *Client) bool {
 	return true
 }
 
+// resumes reports whether the CONNECT continues the client's session. The caller must hold the
+// client's mutex.
+func (h *handshake) resumes(client *Client, now int64) bool {
+	exists := client.sess.Persistent() && (client.durable == nil || !client.durable.ending) && (h.reattach != nil || !client.hasExpired(now))
+	return exists && !h.packet.CleanStart && !h.ownedByOtherUser(client)
+}
+
 // prepareAttach reports whether a CONNECT must wait for a lookup of the session's subscriptions and
 // will. The session stays offline meanwhile, so its messages are neither delivered nor dropped. The
 // caller must hold the client's mutex.
@@ -120,14 +127,14 @@ func (h *handshake) prepareAttach(client *Client, resumed bool) (waits bool) {
 }
 
 // deferConnect reports whether the connection must wait before it attaches to a client with a
-// durable session. If so, it suspends the CONNECT and schedules a retry. staysDurable is true if
-// the session is resumed and remains durable. The caller must hold the client's mutex.
+// durable session. If so, it suspends the CONNECT and schedules a retry. The caller must hold
+// the client's mutex.
 //
-// If staysDurable is true, the connection waits until the previous connection's changes are
+// If the session is resumed, the connection waits until the previous connection's changes are
 // committed, because the client may repeat the requests that made those changes. Otherwise it waits
 // until the stored session is deleted from disk, which must happen before the client receives the
 // CONNACK.
-func (h *handshake) deferConnect(w *Worker, client *Client, staysDurable bool) bool {
+func (h *handshake) deferConnect(w *Worker, client *Client, resumed bool) bool {
 	c := h.c
 	d := client.durable
 	switch {
@@ -138,7 +145,7 @@ func (h *handshake) deferConnect(w *Worker, client *Client, staysDurable bool) b
 		h.wait(stepAttach)
 		w.b.loops[d.lane].Post(&sessionTakeover{c: client, to: c, keepOld: true})
 		return true
-	case staysDurable && !d.ending:
+	case resumed:
 		if d.isCommitted() {
 			return false
 		}
@@ -148,7 +155,6 @@ func (h *handshake) deferConnect(w *Worker, client *Client, staysDurable bool) b
 		d.gen = d.shard.DeleteSession(sessionstore.CommitWaiters{First: d}, d.sid, numbers)
 		d.deleted = true
 	case d.isCommitted():
-		client.clearDurable(w.turn.Awake())
 		return false
 	}
 	h.wait(stepAttach)
@@ -206,7 +212,7 @@ func (h *handshake) revokeReattaching(w *Worker, client *Client) {
 // discardSession releases.
 func (h *handshake) discardSession(w *Worker, client *Client) {
 	returned := client.hasFlag(willInGrace) && !h.ownedByOtherUser(client)
-	left := w.endSession(client)
+	left := w.b.leave(w, client, SessionEnded)
 	client.mu.Unlock()
 	if returned {
 		left.will = nil
@@ -227,7 +233,7 @@ func (h *handshake) openSession(w *Worker, client *Client, resumed bool) (accept
 	w.recordArrival(client)
 	returned := client.hasFlag(willInGrace) && !h.ownedByOtherUser(client)
 	if !resumed {
-		left = w.endSession(client)
+		left = w.b.leave(w, client, SessionEnded)
 	} else if client.sess.Ended(now) { // its connection was parked
 		client.sess.RestartExpiry(now)
 	}

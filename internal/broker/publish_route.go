@@ -465,16 +465,9 @@ func (p *Publication) deliverLocked(c *Client, s *subscription, same *encodedPub
 // must hold c.mu.
 func (p *Publication) isRecipient(c *Client) bool {
 	if c.durable == nil {
-		return !p.durableOnly || p.addressesFormerShard(c)
+		return !p.durableOnly
 	}
 	return p.shards&p.localShards>>c.durable.shard.Index()&1 != 0 && !p.postponed.includes(c.durable)
-}
-
-// addressesFormerShard reports whether the message is for the shard in which c's session was stored
-// until a moment ago. The caller must hold c.mu.
-func (p *Publication) addressesFormerShard(c *Client) bool {
-	until := c.readRare().addressedByShardUntil
-	return until != 0 && p.w.turn.Awake() < until && p.shards&p.localShards>>sessionstore.ShardOf(c.id())&1 != 0
 }
 
 // Send carries out a session's delivery decision for a message that has a single receiver. The

@@ -72,17 +72,14 @@ type QueueConsumers interface {
 	CapacityAvailable(w *Worker)
 	// Detach records why the client's connection ended. The caller must hold the client's mutex.
 	Detach(end session.DisconnectCause)
-	// Leave removes the client's consumers from their consumer groups. The removal is permanent if
-	// sessionEnds is true, and otherwise lasts until the session resumes.
+	// Leave removes the client's consumers from their consumer groups. For SessionOffline, that
+	// lasts until the session resumes. Stream cursors are deleted only for SessionEnded.
 	//
 	// The list parameter holds the messages that the session is returning to their sources. For
 	// each consumer, Leave appends an entry that carries out the removal when it is passed to
 	// RequeueTarget.Return. Leave returns the extended list. The caller must hold the client's
 	// mutex, and must process the list after releasing the mutex.
-	Leave(list []session.ReturnedMessage, sessionEnds bool) []session.ReturnedMessage
-	// Release is like a permanent Leave for a session that continues on another node. Its unsettled
-	// messages return to their queues, and its stream cursors remain.
-	Release() []session.ReturnedMessage
+	Leave(list []session.ReturnedMessage, reason LeaveReason) []session.ReturnedMessage
 }
 
 // QueueLeaseSource is the queue consumer through which messages are leased to a client. It is

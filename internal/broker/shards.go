@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/cluster/replog"
-	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 )
@@ -261,19 +260,14 @@ func (sh *Shards) removeIfInShard(c *Client, s *sessionstore.Shard) {
 }
 
 // releaseClient releases the subscriptions, queue consumers and connection of a client that was
-// removed from the registry. It leaves the session intact, so that a concurrent delivery still
-// tries to write to the closed shard. That delivery is then reported as having an unknown outcome.
+// removed from the registry.
 func (sh *Shards) releaseClient(c *Client) {
 	b := sh.b
 	if b.PendingBroadcasts() > 0 {
 		b.poller.Turn(func(t *netpoll.Turn) { b.worker(t).flushBroadcastsTo(c) })
 	}
 	c.mu.Lock()
-	for s := range c.sess.All() {
-		b.removeRoute(s)
-	}
-	c.cancelAllRetained()
-	left := c.releaseConsumers()
+	left := b.leave(nil, c, SessionMoved)
 	link := c.activeConn
 	for _, a := range c.durable.actions() {
 		if a.kind == actConnect { // wake the waiting CONNECT, which looks the client up again
@@ -281,8 +275,8 @@ func (sh *Shards) releaseClient(c *Client) {
 		}
 	}
 	c.mu.Unlock()
-	if len(left) > 0 {
-		b.poller.Turn(func(t *netpoll.Turn) { b.worker(t).reassignReturned(c, left, nil) })
+	if len(left.moved) > 0 {
+		b.poller.Turn(func(t *netpoll.Turn) { b.worker(t).processLeftovers(c, left) })
 	}
 	if link != nil {
 		shard := sessionstore.ShardOf(c.id())
@@ -292,14 +286,6 @@ func (sh *Shards) releaseClient(c *Client) {
 			sh.addWaiting(shard, -1)
 		})
 	}
-}
-
-// releaseConsumers calls QueueConsumers.Release, if c has consumers. The caller must hold c.mu.
-func (c *Client) releaseConsumers() []session.ReturnedMessage {
-	if g := c.Consumers(); g != nil {
-		return g.Release()
-	}
-	return nil
 }
 
 // ownedShard returns the shard that stores the client's session, or nil if the session is not

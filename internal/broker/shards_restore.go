@@ -275,8 +275,8 @@ func (r *shardRestorer) displace(c *Client, sid uint64, n *session.Snapshot) boo
 	switch {
 	case removed && isStored(c): // the older session ended, but its deletion was not stored
 		r.shard.DeleteSession(sessionstore.CommitWaiters{}, c.durable.sid, c.pendingMessageNumbers())
-		for s := range c.sess.All() {
-			r.b.removeRoute(s)
+		if left := r.b.leave(nil, c, SessionMoved); len(left.moved) > 0 {
+			r.b.loops[0].Do(func(t *netpoll.Turn) { r.b.worker(t).processLeftovers(c, left) })
 		}
 		c.sess.End()
 	case !c.hasFlag(dead) && !isStored(c):

@@ -130,18 +130,20 @@ func (p *downPeers) RequestReattach(shard int, token uint64) {
 func (p *downPeers) MayBeParked(shard int, _ uint64) bool {
 	return p.sockets().ParkedShards()>>shard&1 != 0
 }
-func (p *downPeers) sockets() *Shards                                           { return &cmp.Or(p.edge.Load(), p.b).Shards }
-func (*downPeers) ReportParked()                                                {}
-func (p *downPeers) HasOwner(int) bool                                          { return p.hasOwner.Load() }
-func (*downPeers) Lag() time.Duration                                           { return 0 }
-func (noWorkerPeers) MatchShards([]byte) uint64                                 { return allShards }
-func (*downPeers) IsReassigning() bool                                          { return false }
-func (p *downPeers) IsOnlyNode() bool                                           { return false }
-func (p *downPeers) BuffersForLivePeer() bool                                   { return p.buffers.Load() }
-func (*downPeers) AwaitReceipts(context.Context)                                {}
-func (*downPeers) Expired([]byte) uint64                                        { return 0 }
-func (*downPeers) Retain(_ *message.Message, _ *uint64, set func() error) error { return set() }
-func (*downPeers) Worker(*Worker) WorkerPeers                                   { return noWorkerPeers{} }
+func (p *downPeers) sockets() *Shards            { return &cmp.Or(p.edge.Load(), p.b).Shards }
+func (*downPeers) ReportParked()                 {}
+func (p *downPeers) HasOwner(int) bool           { return p.hasOwner.Load() }
+func (*downPeers) Lag() time.Duration            { return 0 }
+func (noWorkerPeers) MatchShards([]byte) uint64  { return allShards }
+func (*downPeers) IsReassigning() bool           { return false }
+func (p *downPeers) IsOnlyNode() bool            { return false }
+func (p *downPeers) BuffersForLivePeer() bool    { return p.buffers.Load() }
+func (*downPeers) AwaitReceipts(context.Context) {}
+func (*downPeers) Expired([]byte) uint64         { return 0 }
+func (*downPeers) Retain(_ *message.Message, _ uint64, _ *uint64, set func() error) error {
+	return set()
+}
+func (*downPeers) Worker(*Worker) WorkerPeers { return noWorkerPeers{} }
 
 func (p *downPeers) Opened(_ context.Context, shard int, _ uint64) {
 	p.ends.Wait()

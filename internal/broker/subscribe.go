@@ -295,34 +295,27 @@ func (b *Broker) addRoute(s *subscription) {
 		b.router.Subscribe(filter, s)
 	}
 	b.Tenants.countSubscription(s, 1)
-	b.announceSubscription(s)
-}
-
-// announceSubscription announces a new subscription to the peers. It is attributed to the session's
-// shard if the session is durable, and to this node otherwise.
-func (b *Broker) announceSubscription(s *subscription) {
-	if b.peers == nil {
-		return
-	}
-	s.Shard = sessionstore.Shards
-	if d := owner(s).durable; d != nil {
-		s.Shard = uint8(d.shard.Index())
-	}
-	b.updatePeerInterest(s, s.Shard, 1)
+	b.updatePeerInterest(s, 1)
 }
 
 // updatePeerInterest announces to the peers that a subscription was added or removed. delta is 1
-// for an addition and -1 for a removal. For a durable session, the shard parameter is the session's
-// shard. Otherwise it is sessionstore.Shards, which stands for this node.
+// for an addition and -1 for a removal. A session has one address for its whole life: its shard if
+// it is durable, and otherwise sessionstore.Shards, which stands for this node.
 //
 // A shared subscription is always attributed to this node, because this node picks among the
 // group's local members. If the session is durable, the subscription is also attributed to the
 // shard, so that peers still know of the subscription while the shard has no owner.
-func (b *Broker) updatePeerInterest(s *subscription, shard uint8, delta int) {
-	if s.Shared() && shard != sessionstore.Shards {
-		b.peers.Subscribed(sessionstore.Shards, s.Filter, delta)
+func (b *Broker) updatePeerInterest(s *subscription, delta int) {
+	if b.peers == nil {
+		return
 	}
-	b.peers.Subscribed(int(shard), routingFilter(s.Filter), delta)
+	d := owner(s).durable
+	if d == nil || s.Shared() {
+		b.peers.Subscribed(sessionstore.Shards, routingFilter(s.Filter), delta)
+	}
+	if d != nil {
+		b.peers.Subscribed(d.shard.Index(), routingFilter(s.Filter), delta)
+	}
 }
 
 // removeRoute removes a subscription from the router and announces the removal to the peers. The
@@ -343,9 +336,7 @@ func (b *Broker) removeRoute(s *subscription) {
 	}
 	if found {
 		b.Tenants.countSubscription(s, -1)
-	}
-	if found && b.peers != nil {
-		b.updatePeerInterest(s, s.Shard, -1)
+		b.updatePeerInterest(s, -1)
 	}
 }
 

@@ -376,34 +376,10 @@ func (w *Worker) expire(c *Client, now int64) bool {
 		return false
 	}
 	c.mu.Lock()
-	left := w.endSession(c)
+	left := w.b.leave(w, c, SessionEnded)
 	c.mu.Unlock()
 	w.processLeftovers(c, left)
 	return true
-}
-
-// disconnectLeftovers holds the work that remains when a connection or session ends and that must
-// be done after the client's mutex is released.
-type disconnectLeftovers struct {
-	will    *session.Will
-	guarded uint64 // connection number if peers also have the will
-	// moved holds the shared subscription and queue messages to reassign.
-	moved     []session.ReturnedMessage
-	departure *deferredSessionCleanup // session store update to make afterward; may be nil
-}
-
-// processLeftovers publishes a departed client's will message and reassigns its shared subscription
-// and queue messages.
-func (w *Worker) processLeftovers(c *Client, left disconnectLeftovers) {
-	s := left.departure.begin()
-	if left.will != nil {
-		w.b.Wills.publishWill(w, c, &left, s)
-	}
-	w.reassignReturned(c, left.moved, s)
-	if s != nil {
-		s.Done(0, nil)
-		w.MarkDirty()
-	}
 }
 
 // AwaitHeld blocks until the wills that are held in memory have been published or their

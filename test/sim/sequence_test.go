@@ -154,3 +154,19 @@ func TestSurvivorsAgreeOnRetainedMessages(t *testing.T) {
 	}
 	s.check(t, 3)
 }
+
+// A session keeps its routes when it is resumed without an expiry interval, and when another
+// session repeats and removes the same filter.
+func TestSessionKeepsItsAddress(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	s, sub := newScript(), model.Subscription{Filter: "t/#", QoS: 1}
+	for client := 1; client < len(s.Clients); client++ {
+		s.subscribe(client, sub).subscribe(client, sub).wait(untilIdle)
+	}
+	for client := 1; client < 4; client++ {
+		s.connect(client, client%3, 0).publish(5, "t/a", 1).publish(6, "t/b", 1).wait(untilIdle)
+	}
+	s.add(Step{Kind: unsubscribes, Client: 1, Subscription: sub}).add(Step{Kind: unsubscribes, Client: 4, Subscription: sub}).check(t, 3)
+}

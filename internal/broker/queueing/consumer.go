@@ -139,7 +139,7 @@ func isAbnormalDisconnect(end session.DisconnectCause) bool {
 }
 
 // Leave implements broker.QueueConsumers.
-func (c *clientConsumers) Leave(returned []session.ReturnedMessage, ends bool) []session.ReturnedMessage {
+func (c *clientConsumers) Leave(returned []session.ReturnedMessage, reason broker.LeaveReason) []session.ReturnedMessage {
 	for i := range returned {
 		t := &returned[i]
 		if cs, ok := t.Source.(*consumer); ok && t.Token != 0 {
@@ -149,24 +149,13 @@ func (c *clientConsumers) Leave(returned []session.ReturnedMessage, ends bool) [
 	}
 	for _, cs := range c.list {
 		cs.waiting = nil
-		returned = append(returned, session.ReturnedMessage{Source: &leavingConsumer{cs: cs, keep: !ends}})
+		returned = append(returned, session.ReturnedMessage{Source: &leavingConsumer{cs, reason}})
 	}
 	c.blocked = nil
-	if ends {
+	if reason != broker.SessionOffline {
 		c.client.SetConsumers(nil)
 	}
 	return returned
-}
-
-// Release implements broker.QueueConsumers.
-func (c *clientConsumers) Release() (leaving []session.ReturnedMessage) {
-	for _, cs := range c.list {
-		cs.waiting = nil
-		leaving = append(leaving, session.ReturnedMessage{Source: &leavingConsumer{cs: cs, keepsCursor: true}})
-	}
-	c.blocked = nil
-	c.client.SetConsumers(nil)
-	return leaving
 }
 
 // Review implements broker.QueueLeaseSource.
@@ -179,7 +168,7 @@ func (c *consumer) Review() []session.ReturnedMessage {
 	switch {
 	case had == c.sub.Reach || c.client.Connection() == nil:
 	case c.sub.Reach == session.ReachNone:
-		return []session.ReturnedMessage{{Source: &leavingConsumer{cs: c, keep: true}}}
+		return []session.ReturnedMessage{{Source: &leavingConsumer{c, broker.SessionOffline}}}
 	default:
 		c.all.joinSoon(c)
 	}
@@ -195,25 +184,24 @@ func (c *consumer) Unsubscribe() session.ReturnedMessage {
 			c.client.SetConsumers(nil)
 		}
 	}
-	return session.ReturnedMessage{Source: &leavingConsumer{cs: c}}
+	return session.ReturnedMessage{Source: &leavingConsumer{c, broker.SessionEnded}}
 }
 
 // leavingConsumer is a consumer that is leaving its consumer group. Its partitions are notified
 // after the client's mutex is released.
 type leavingConsumer struct {
 	cs *consumer
-	// keep is set if the session continues and may still settle the messages that it holds.
-	keep bool
-	// keepsCursor is set if the session continues on another node.
-	keepsCursor bool
+	// reason is what happens to the subscription. While it is only offline, the session may still
+	// settle the messages that it holds.
+	reason broker.LeaveReason
 }
 
 // Return implements broker.RequeueTarget. It removes the consumer from its consumer group.
 func (c *leavingConsumer) Return(_ *broker.Worker, _ *session.ReturnedMessage) {
 	member := c.cs.member
 	c.cs.all.absent.remove(c.cs)
-	member.Detach(c.keep)
-	if c.cs.stream && !c.keep && !c.keepsCursor {
+	member.Detach(c.reason == broker.SessionOffline)
+	if c.cs.stream && c.reason == broker.SessionEnded {
 		// A stream cursor does not outlive its session.
 		member.Queue.DeleteGroup(member.Group, func(error) {})
 	}

@@ -78,7 +78,7 @@ func TestVersionsIncreaseAfterClockIsSetBack(t *testing.T) {
 	if !after.Restored(m, old) {
 		t.Fatal("what the disk has is not known")
 	}
-	if err := after.Retain(clearing("a"), &now, keep); err != nil {
+	if err := after.Retain(clearing("a"), 0, &now, keep); err != nil {
 		t.Fatal(err)
 	}
 	if err := before.Retain(clearing("a"), &now, keep); err != nil {

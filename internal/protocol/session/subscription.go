@@ -33,9 +33,6 @@ type SubOptions struct {
 	// Reach is the client's permission for the filter. It is not persisted, and is recomputed when
 	// the session is loaded and when the client connects.
 	Reach FilterPermission
-	// Shard is the session shard under which the broker announced the subscription to other nodes.
-	// The session does not use it.
-	Shard uint8
 	// IsCounted is for the broker's count of queue subscriptions.
 	IsCounted bool
 	// ID is the subscription identifier, or 0 for none.
@@ -142,7 +139,7 @@ func (s *Session) Subscribe(sub *Subscription) (code mqtt.ReasonCode, old *Subsc
 	link := s.find(sub.Filter)
 	if link != nil {
 		old = *link
-		sub.Shard, sub.IsCounted = old.Shard, old.IsCounted // they are not the client's options
+		sub.IsCounted = old.IsCounted // it is not one of the client's options
 		old.SubOptions = sub.SubOptions
 		s.detectBridge(sub)
 		return mqtt.ReasonCode(sub.QoS), old, nil

@@ -200,14 +200,3 @@ func TestLimitsOfManySubscriptions(t *testing.T) {
 		want(t, "in its place", subscribe("456"), mqtt.GrantedQoS0)
 	}
 }
-
-// A subscription that is removed from the wrong shard cancels the route of another session.
-func TestRepeatedSubscribeKeepsTheShard(t *testing.T) {
-	r := newRig(t)
-	r.connect(connect5(true))
-	r.Subscribe(&Subscription{Filter: "a", SubOptions: SubOptions{Shard: 7}})
-	_, old, _ := r.Subscribe(&Subscription{Filter: "a", SubOptions: SubOptions{QoS: 1}})
-	if old.Shard != 7 || old.QoS != 1 {
-		t.Errorf("got %+v", old.SubOptions)
-	}
-}

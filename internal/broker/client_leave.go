@@ -1,0 +1,88 @@
+package broker
+
+import (
+	"github.com/millrace-mq/millrace/internal/history"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+)
+
+// LeaveReason is why a session stops receiving messages on this node.
+type LeaveReason uint8
+
+// The reasons to leave.
+const (
+	SessionOffline LeaveReason = iota // its connection has ended, and it can be resumed
+	SessionEnded
+	SessionMoved // it continues on its shard's next owner
+)
+
+// leave gives up what a session holds on this node, as far as the reason requires. It is the only
+// function that does so. The caller must hold c.mu, and must pass the result to processLeftovers
+// after releasing it. For SessionMoved, w may be nil, and the caller delivers pending broadcasts.
+//
+// A moved session stays intact, so that a concurrent delivery still tries to write to its closed
+// shard, and is reported as having an unknown outcome.
+func (b *Broker) leave(w *Worker, c *Client, reason LeaveReason) (left disconnectLeftovers) {
+	ends := reason == SessionEnded
+	if ends {
+		w.deliverBroadcasts(c)
+	}
+	if reason != SessionOffline {
+		for s := range c.sess.All() {
+			b.removeRoute(s)
+			if ends {
+				w.recordSubscription(history.Unsubscribed, s)
+			}
+		}
+		c.cancelAllRetained()
+	}
+	if reason != SessionMoved {
+		left.departure = c.beginCleanup(ends)
+		left.moved = c.takeSharedMessages(ends)
+	}
+	if g := c.Consumers(); g != nil {
+		left.moved = g.Leave(left.moved, reason)
+	}
+	if ends {
+		w.reportBacklog(c)
+		left.will = b.Access.filterDueWill(c, c.sess.End())
+	}
+	return left
+}
+
+// takeSharedMessages takes out of the session the messages that can be reassigned to other clients.
+// The caller must hold c.mu.
+//
+// In a cluster, if a durable session is not ending, it keeps its queued QoS 2 messages from shared
+// subscriptions. Moving such a message to another session would take a write to each of two Raft
+// logs, and the leader of either log could change between the two writes.
+func (c *Client) takeSharedMessages(ends bool) []session.ReturnedMessage {
+	var stays func(any) bool
+	if !ends && c.durable != nil && c.durable.shard.Shared() {
+		stays = func(source any) bool { _, shared := source.(*sharedSubscriptionSource); return shared }
+	}
+	return c.sess.TakeShared(ends, stays)
+}
+
+// disconnectLeftovers holds the work that remains when a connection or session ends and that must
+// be done after the client's mutex is released.
+type disconnectLeftovers struct {
+	will    *session.Will
+	guarded uint64 // connection number if peers also have the will
+	// moved holds the shared subscription and queue messages to reassign.
+	moved     []session.ReturnedMessage
+	departure *deferredSessionCleanup // session store update to make afterward; may be nil
+}
+
+// processLeftovers publishes a departed client's will message and reassigns its shared subscription
+// and queue messages.
+func (w *Worker) processLeftovers(c *Client, left disconnectLeftovers) {
+	s := left.departure.begin()
+	if left.will != nil {
+		w.b.Wills.publishWill(w, c, &left, s)
+	}
+	w.reassignReturned(c, left.moved, s)
+	if s != nil {
+		s.Done(0, nil)
+		w.MarkDirty()
+	}
+}
