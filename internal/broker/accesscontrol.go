@@ -184,14 +184,8 @@ func (c *Connection) reviewAttached(w *Worker, previous *access.SourceRights) {
 		return
 	}
 	w.deliverBroadcasts(client)
-	previousRights := client.readRare().rights
 	left := w.b.Access.applyRights(w, client, rights)
-	hasNewAuthor := client.setWillAuthor(w.b, c)
-	if d := client.durable; d != nil && !d.ending && (hasNewAuthor || !access.SameClient(previousRights, rights)) {
-		d.storeHead()
-		w.MarkDirty()
-	}
-	client.storeChangedAnswers(w)
+	client.setWillAuthor(w, c)
 	client.mu.Unlock()
 	w.processLeftovers(client, disconnectLeftovers{moved: left})
 }

@@ -17,14 +17,13 @@ func (ac *AccessControl) storeRights(c *Client, head *session.Snapshot) {
 	}
 }
 
-// storeChangedAnswers stores the session header if an external source has changed its answers. With
+// noteChangedAnswers marks the session header if an external source has changed its answers. With
 // the old ones, the session would refuse newly allowed messages after a crash. The caller must hold
 // c.mu.
-func (c *Client) storeChangedAnswers(w *Worker) {
+func (c *Client) noteChangedAnswers(w *Worker) {
 	sources, isEncoded := c.readRare().rights.(*access.SourceRights)
-	if d := c.durable; isEncoded && d != nil && !d.ending && sources.HasChanged() {
-		d.storeHead()
-		w.MarkDirty()
+	if isEncoded && c.durable != nil && sources.HasChanged() {
+		c.markHeader(w)
 	}
 }
 

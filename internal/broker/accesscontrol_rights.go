@@ -91,19 +91,23 @@ func (c *Client) author(b *Broker, connection *Connection) string {
 	return author.text
 }
 
-// setWillAuthor stores the client's identity with its will message, if it has one, and reports
-// whether that changed the will. connection is the client's connection. The caller must hold c.mu.
-func (c *Client) setWillAuthor(b *Broker, connection *Connection) bool {
+// setWillAuthor stores the client's identity with its will message, if it has one. connection is
+// the client's connection. The caller must hold c.mu.
+func (c *Client) setWillAuthor(w *Worker, connection *Connection) {
+	if c.sess.Will() != nil && c.sess.SetWillAuthor(c.findWillAuthor(w.b, connection)) {
+		c.markHeader(w)
+	}
+}
+
+func (c *Client) findWillAuthor(b *Broker, connection *Connection) string {
 	switch who := c.readRare().identity; {
-	case c.sess.Will() == nil:
-		return false
 	case b.Access.authorCheck == nil:
 	case who != nil && (who.Chains != nil || c.sess.Will().Delay > 0):
-		return c.sess.SetWillAuthor(b.Access.MarkAuthor(b.Access.authorCheck.Author(who, true), c.sess.Sender()))
+		return b.Access.MarkAuthor(b.Access.authorCheck.Author(who, true), c.sess.Sender())
 	case connection != nil && c.sess.Will().Delay > 0: // its address may be banned meanwhile
-		return c.sess.SetWillAuthor(b.Access.MarkAuthor(b.Access.authorCheck.Author(connection.newIdentity(c.id(), ""), true), c.sess.Sender()))
+		return b.Access.MarkAuthor(b.Access.authorCheck.Author(connection.newIdentity(c.id(), ""), true), c.sess.Sender())
 	}
-	return c.sess.SetWillAuthor(c.author(b, connection))
+	return c.author(b, connection)
 }
 
 // IsStillAuthorized reports whether the publisher of a stored message (retained, will or queued in
@@ -262,6 +266,9 @@ func (ac *AccessControl) isWillRevoked(clientID, author string) bool {
 func (ac *AccessControl) applyRights(w *Worker, c *Client, r Rights) (left []session.ReturnedMessage) {
 	hasRights := c.readRare().rights != nil || r != nil
 	if hasRights {
+		if !access.SameClient(c.readRare().rights, r) {
+			c.markHeader(w)
+		}
 		c.ensureRare().rights, c.ensureRare().sources = r, sourcesOf(r)
 		c.ensureRare().cachedAuthor.Store(nil)
 	}
@@ -287,6 +294,7 @@ func (ac *AccessControl) applyRights(w *Worker, c *Client, r Rights) (left []ses
 		}
 	}
 	ac.dropUnauthorized(w, c, r)
+	c.noteChangedAnswers(w)
 	return left
 }
 

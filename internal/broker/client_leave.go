@@ -36,7 +36,7 @@ func (b *Broker) leave(w *Worker, c *Client, reason LeaveReason) (left disconnec
 		c.cancelAllRetained()
 	}
 	if reason != SessionMoved {
-		left.departure = c.beginCleanup(ends)
+		left.departure = c.beginCleanup(w, ends)
 		left.moved = c.takeSharedMessages(ends)
 	}
 	if g := c.Consumers(); g != nil {

@@ -143,7 +143,7 @@ func (c *Connection) closeSession(w *Worker, client *Client, interrupted bool) (
 		}
 		d.restored = d.last
 		if !interrupted {
-			d.token = 0
+			d.setToken(w, 0)
 		}
 		d.expectReattach(w.turn.Now())
 		if d.mayBeParked() {

@@ -16,6 +16,7 @@ import (
 //
 //	durable.go            the session journal, and actions that wait for a commit
 //	durable_lifecycle.go  creating, updating and ending durable sessions
+//	durable_header.go     storing the session header
 //	publish_ack.go        acknowledgements that wait for the disk or for queues
 //	durable_qos2.go       exactly-once routing of QoS 2 messages through the outbox
 //	shards_restore.go    restoring sessions
@@ -54,6 +55,7 @@ type durableSession struct {
 
 	ending         bool // the session's deletion was appended; no more changes are stored
 	deleted        bool // ending, and the deletion no longer waits for a deferredSessionCleanup
+	headerChanged  bool // see Client.markHeader
 	awaitsReattach bool // offline with a token, and requestReattach has not been called
 	reattached     bool // the last connection was reattached; see Client.connectedSince
 	inputPaused    bool // the connection has stopped its input; see Shards.Pause
@@ -413,6 +415,7 @@ func (c *Client) RecordSubscribe(w *Worker, s *session.Subscription, group strin
 	if d == nil || d.ending {
 		return
 	}
+	d.flushHeader() // so that the SUBACK waits for the rights that allowed the subscription
 	o := s.SubOptions
 	o.Retained = c.hasPendingRetained(s.Filter)
 	d.gen = d.shard.Subscribe(sessionstore.CommitWaiters{First: d}, d.sid, s.Filter, &o, group)

@@ -25,9 +25,8 @@ func (w *Worker) storeConnect(c *Client, owned *sessionstore.Shard, expiry uint3
 	if d == nil {
 		return
 	}
-	d.token = token
-	head := d.head()
-	d.gen = d.shard.Head(sessionstore.CommitWaiters{First: d}, d.sid, &head)
+	d.setToken(w, token)
+	d.gen = d.storeHeader(d)
 	c.activeConn.conn.Cork()
 	d.runAfterCommit(afterCommitAction{kind: actConnack, number: token})
 	w.MarkDirty()
@@ -58,41 +57,6 @@ func (c *Client) makeDurable(b *Broker, shard *sessionstore.Shard, sid uint64, s
 	c.sess.SetJournal(c.durable, &spare.storage)
 	c.setFlag(isDurable, true)
 	return c.durable
-}
-
-// storeHead stores the session's header, which excludes subscriptions and messages.
-//
-// If the only change is that the client went offline, the write may be delayed. Losing that write
-// is harmless: the next shard owner just restarts the expiry interval, and reports
-// session.NodeDown as the cause of the disconnect.
-//
-// The caller must hold the client's mutex, unless the client is not registered yet.
-func (d *durableSession) storeHead() {
-	expiry := d.expiryWithoutWill
-	head := d.head()
-	left := head.EndsAt != 0 && expiry != 0 && head.Expiry == expiry
-	d.shard.Head(sessionstore.CommitWaiters{MayDelay: left}, d.sid, &head)
-}
-
-// head returns the session's header for storing, with its times converted from awake time to node
-// time (see package clock). It also updates expiryWithoutWill. The caller must hold the
-// client's mutex, unless the client is not registered yet.
-func (d *durableSession) head() session.Snapshot {
-	head := d.c.sess.Head()
-	if who := d.c.readRare().identity; who != nil {
-		head.User = who.User
-	}
-	d.b.Access.storeRights(d.c, &head)
-	head.Token, head.LastSeen = d.token, d.lastSeen
-	if d.c.hasFlag(deadlinesSuspended) {
-		head.EndsAt, head.WillAt = 0, 0
-	}
-	head.Shift(d.b.clock.Lag())
-	d.expiryWithoutWill = head.Expiry
-	if head.Will != nil {
-		d.expiryWithoutWill = 0
-	}
-	return head
 }
 
 // pendingMessageNumbers returns the session store's numbers of the messages that the client has not
@@ -129,7 +93,7 @@ type droppedMessage struct {
 
 // beginCleanup starts to collect the messages that the session drops for redistribution. It returns
 // nil if the session is not durable or is already ending. The caller must hold c.mu.
-func (c *Client) beginCleanup(ends bool) *deferredSessionCleanup {
+func (c *Client) beginCleanup(w *Worker, ends bool) *deferredSessionCleanup {
 	d := c.durable
 	if ends {
 		c.durable = nil
@@ -144,6 +108,7 @@ func (c *Client) beginCleanup(ends bool) *deferredSessionCleanup {
 		departure.numbers = c.pendingMessageNumbers()
 		d.ending = true
 	}
+	c.markHeader(w) // the session has gone offline, or has given up its will
 	return departure
 }
 
@@ -160,11 +125,6 @@ func (c *deferredSessionCleanup) store() {
 	for _, x := range c.dropped {
 		d.shard.Drop(sessionstore.CommitWaiters{}, d.sid, x.number, x.id != 0, x.received)
 	}
-	d.c.mu.Lock()
-	if d.c.durable == d && !d.ending {
-		d.storeHead()
-	}
-	d.c.mu.Unlock()
 }
 
 // continuingSession returns the durable session that is being cleaned up. It returns nil if that

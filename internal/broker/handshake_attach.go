@@ -187,9 +187,7 @@ func (h *handshake) revokeReattaching(w *Worker, client *Client) {
 	c := h.c
 	code, reason := c.noteRevocation(h.refusal)
 	c.b.Access.withholdWill(client, h.refusal)
-	client.durable.token = 0
-	client.durable.storeHead()
-	w.MarkDirty()
+	client.durable.setToken(w, 0)
 	moved := client.connNumber == 0 // no disconnect was announced here
 	if moved {
 		client.connNumber = w.peers.Connected(client.id(), client.user(), nil)
@@ -285,7 +283,7 @@ func (h *handshake) completeAttach(w *Worker, client *Client, owned *sessionstor
 		client.ensureRare().cachedAuthor.Store(nil)
 	}
 	left.moved = append(left.moved, w.b.Access.applyRights(w, client, h.rights)...)
-	client.setWillAuthor(w.b, c)
+	client.setWillAuthor(w, c)
 	client.activeConn = c
 	client.setFlag(willInGrace|holdsWindows|deadlinesSuspended|takenOver, false)
 	moved := h.reattach != nil && client.connNumber == 0 // no disconnect was announced here
@@ -340,7 +338,7 @@ func (h *handshake) confirmConnect(w *Worker, owned *sessionstore.Shard, accept 
 	if h.reattach != nil { // the token and the will are already committed
 		c.ensureRare().reattached = true
 		w.b.Directory.noteConnect(w, c.client, true)
-		c.client.durable.storeHead()
+		c.client.markHeader(w)
 		c.client.resendStatuses(w.b)
 		w.MarkDirty()
 	} else {

@@ -300,8 +300,7 @@ func (im *Importer) serveImported(w *Worker, s *stagedSession, writes *pendingAc
 		c.sess.End()
 		return false
 	}
-	head := c.durable.head()
-	c.durable.gen = s.shard.Head(sessionstore.CommitWaiters{First: writes}, s.sid, &head)
+	c.durable.gen = c.durable.storeHeader(writes)
 	r.activate(c, s.Snapshot)
 	c.mu.Unlock()
 	b.scheduleExpiry(c)

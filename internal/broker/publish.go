@@ -37,7 +37,7 @@ func (c *Connection) onPublish(w *Worker, h mqtt.Header, body []byte) error {
 	}
 	client.mu.Lock()
 	if sources != nil {
-		client.storeChangedAnswers(w)
+		client.noteChangedAnswers(w)
 	}
 	if client.hasFlag(takenOver) {
 		client.mu.Unlock()

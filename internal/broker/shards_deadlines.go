@@ -107,6 +107,6 @@ func (c *Client) restartDeadlines() {
 	c.setFlag(deadlinesSuspended, false)
 	if d := c.durable; wasSuspended && d != nil && !d.ending && !c.hasFlag(dead) {
 		c.sess.RestartExpiry(d.b.awake())
-		d.storeHead()
+		c.markHeader(nil)
 	}
 }

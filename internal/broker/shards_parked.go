@@ -124,8 +124,7 @@ func (sh *Shards) cancelReattach(c *Client) bool {
 	}
 	d.requestReattach()
 	sh.ResumeDeadlines(d.token)
-	d.token = 0
-	d.storeHead()
+	d.setToken(nil, 0)
 	return true
 }
 

@@ -346,7 +346,7 @@ func (r *shardRestorer) restore(sid uint64, n *session.Snapshot) bool {
 	}
 	// A later owner must know when the expiry interval began, and the rank of a retained will.
 	if n.EndsAt == 0 && (!c.hasFlag(deadlinesSuspended) || n.Will != nil && n.Will.Retain) {
-		d.storeHead()
+		c.markHeader(nil)
 	}
 	c.mu.Unlock()
 	r.startTimer(restoredClient{c, grace})

@@ -176,7 +176,7 @@ func (c *Connection) subscribe(w *Worker, s *subscription, publishProps mqtt.Use
 	}
 	code, old, err := client.sess.Subscribe(s)
 	if err == nil && !code.IsError() {
-		client.storeChangedAnswers(w) // first, so that the SUBACK waits for them
+		client.noteChangedAnswers(w)
 		client.beginSubscription(w, s, old)
 	} else if err == nil {
 		refusal := client.ExplainSubscribeRefusal(w, s, code)

@@ -72,7 +72,7 @@ func (ws *Wills) publishWill(w *Worker, c *Client, left *disconnectLeftovers, s 
 	t.id, t.disconnect = sessionstore.WillID, disconnect
 	ws.watchWillTopic(m.Topic, disconnect)
 	d.unroutedWills.Add(1)
-	head := d.head()
+	head := d.takeHeader()
 	t.sid, t.origin.Seq, d.gen = d.shard.PostWill(sessionstore.CommitWaiters{First: t, Second: d}, d.sid, &head, t.origin.Lane, t.m, disconnect)
 	m.Return()
 	w.MarkDirty()
@@ -352,7 +352,7 @@ func (b *Broker) applyDeadlines(c *Client) {
 			w := b.worker(t)
 			if will != nil {
 				c.mu.Lock()
-				left := disconnectLeftovers{will: will, departure: c.beginCleanup(false)}
+				left := disconnectLeftovers{will: will, departure: c.beginCleanup(w, false)}
 				c.mu.Unlock()
 				w.processLeftovers(c, left)
 			}

@@ -118,9 +118,9 @@ func (ws *Wills) publishLostWill(w *Worker, c *Client) {
 	c.mu.Lock()
 	d, will := c.durable, c.sess.Will()
 	if d != nil && d.token != 0 && !d.ending && !c.hasFlag(dead) && c.activeConn == nil && will != nil && will.Delay == 0 && w.b.peers.WasConnectionLost(d.token) {
-		d.token = 0
+		d.setToken(w, 0)
 		c.sess.DropWill()
-		left = disconnectLeftovers{will: w.b.Access.filterDueWill(c, will), departure: c.beginCleanup(false)}
+		left = disconnectLeftovers{will: w.b.Access.filterDueWill(c, will), departure: c.beginCleanup(w, false)}
 	}
 	c.mu.Unlock()
 	w.processLeftovers(c, left)

@@ -52,6 +52,8 @@ type Worker struct {
 	leases []session.SettledDelivery
 
 	delivery deliveryContext // see durableSession.beginDelivery
+	// changedHeaders lists the sessions whose header EndTurn must store; see Client.markHeader.
+	changedHeaders []*durableSession
 
 	current *Publication
 	inbound message.Message // the message most recently received from a client
@@ -142,6 +144,7 @@ func (w *Worker) MarkDirty() { w.dirty = true }
 func (w *Worker) EndTurn() {
 	for w.dirty {
 		w.dirty = false
+		w.flushHeaders()
 		w.b.flushState()
 		if w.queues != nil {
 			w.queues.EndTurn()

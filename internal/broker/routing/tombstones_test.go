@@ -81,7 +81,7 @@ func TestVersionsIncreaseAfterClockIsSetBack(t *testing.T) {
 	if err := after.Retain(clearing("a"), 0, &now, keep); err != nil {
 		t.Fatal(err)
 	}
-	if err := before.Retain(clearing("a"), &now, keep); err != nil {
+	if err := before.Retain(clearing("a"), 0, &now, keep); err != nil {
 		t.Errorf("version %d is not newer than %d: %v", now, old, err)
 	}
 	if err := after.Retain(m, 0, &old, keep); !errors.Is(err, broker.ErrOlder) {
