@@ -332,7 +332,7 @@ You can interrupt it and run it again without losing messages.`,
 		total, err := q.redrive(source+catalog.DeadLetterSuffix, limit, letters, p)
 		p.erase()
 		if total.Stuck > 0 {
-			fmt.Fprintf(c.ErrOrStderr(), "skipped %s whose consumer group no longer exists; subscribe with that group name to recreate the group, or purge the dead-letter queue\n", pluralize(total.Stuck, "dead letter"))
+			fmt.Fprintf(c.ErrOrStderr(), "skipped %s whose consumer group no longer exists or has another filter; subscribe with that group name and a matching filter, or purge the dead-letter queue\n", pluralize(total.Stuck, "dead letter"))
 		}
 		if total.Moved+total.Dropped > 0 || err == nil {
 			text := "moved %s back to %s; %s left"

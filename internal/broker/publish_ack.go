@@ -568,7 +568,7 @@ func SubscribeRefusal(err error) (mqtt.ReasonCode, string) {
 	}
 	switch err {
 	case partition.ErrFilter:
-		return mqtt.TopicFilterInvalid, "the consumer group already exists with a different filter"
+		return mqtt.TopicFilterInvalid, "the consumer group has members with a different filter; disconnect or unsubscribe them first"
 	case partition.ErrTooManyGroups:
 		return mqtt.QuotaExceeded, "the queue has too many consumer groups"
 	}

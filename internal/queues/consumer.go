@@ -10,8 +10,9 @@ import (
 // Consumer receives messages from all partitions of a queue as a member of a consumer group. Its
 // exported fields do not change after creation, and it is safe for concurrent use.
 type Consumer struct {
-	Queue *Queue
-	Group string
+	Queue  *Queue
+	Group  string
+	filter string // the consumer is a member only while its group has this filter
 	// Owner is the value that was passed to NewConsumer. It identifies the receiver of deliveries.
 	Owner any
 	// window is the maximum number of messages in flight to the consumer. explicitWindow is true if
@@ -55,8 +56,8 @@ func (c *Consumer) Window() int {
 func (c *Consumer) RecordSettlement(now int64) { c.settledAt.Store(now) }
 
 // Attach starts delivery to the consumer, or resumes it after Detach(true). It also schedules a
-// Pump of each partition. It returns false if the consumer's group is missing from a partition (see
-// Queue.EnsureGroup); that partition then delivers nothing to the consumer.
+// Pump of each partition. It returns false if the consumer's group is missing from a partition or
+// has a different filter (see Queue.EnsureGroup); that partition then delivers nothing to it.
 //
 // The caller should check Queue.IsDeleted afterwards. If the queue was deleted before Attach, there
 // is no guarantee that PumpScheduler.ConsumerLost is called. After Detach(false), Attach does

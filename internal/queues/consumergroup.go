@@ -18,11 +18,11 @@ import (
 	"github.com/millrace-mq/millrace/internal/store/partition"
 )
 
-// EnsureGroup creates the consumer group in every partition that lacks it. It passes the result to
-// the callback done, either immediately or later on any goroutine. The error is partition.ErrFilter
-// if the group exists with a different filter, partition.ErrTooManyGroups, or an error from the
-// log. If several members create a group with different filters concurrently, the first partition
-// decides which filter the group gets.
+// EnsureGroup creates the consumer group in every partition that lacks it, or gives it the filter
+// of g. It passes the result to the callback done, either immediately or later on any goroutine. The
+// error is partition.ErrFilter if the group has connected members with a different filter,
+// partition.ErrTooManyGroups, or an error from the log. If several members request different
+// filters concurrently, the first partition decides which filter the group gets.
 //
 // The group is created even if the disk is full, because consuming frees disk space.
 //
@@ -73,7 +73,7 @@ func (q *Queue) ensureGroupWithoutLeaders(g *partition.GroupSpec, missing []*Par
 
 // findGroupOnLeaders reports whether the group exists in every partition that has a leader. It
 // returns false if no partition has a leader. The error is partition.ErrFilter if the existing
-// group's filter or kind differs from g. findGroupOnLeaders blocks while it queries the leaders.
+// group's filter differs from g. findGroupOnLeaders blocks while it queries the leaders.
 func (q *Queue) findGroupOnLeaders(g *partition.GroupSpec) (found bool, err error) {
 	for _, p := range q.Partitions {
 		if p.LacksLeader() {
@@ -85,16 +85,16 @@ func (q *Queue) findGroupOnLeaders(g *partition.GroupSpec) (found bool, err erro
 		if !found {
 			return false, nil
 		}
-		if !matchesSpec(&groups[i].GroupInfo, g) {
+		if !hasFilter(&groups[i].GroupInfo, g.Filter) {
 			return true, partition.ErrFilter
 		}
 	}
 	return found, nil
 }
 
-// matchesSpec reports whether an existing group has the filter and kind of g.
-func matchesSpec(info *partition.GroupInfo, g *partition.GroupSpec) bool {
-	return info.Filter == cmp.Or(g.Filter, "#") && info.Stream == g.Stream
+// hasFilter reports whether an existing group has the given filter.
+func hasFilter(info *partition.GroupInfo, filter string) bool {
+	return info.Filter == cmp.Or(filter, "#")
 }
 
 // maxAttempts is the maximum number of times that an idempotent command is proposed. The command is
@@ -109,25 +109,34 @@ func (q *Queue) createGroup(g *partition.GroupSpec, tries int, report func(error
 		}
 		report(err)
 	}
-	missing, err := q.partitionsWithoutGroup(g)
-	if g.Stream && err == nil {
+	missing, differs := q.partitionsWithoutGroup(g)
+	if g.Stream || differs {
 		missing = q.Partitions
 	}
-	if err != nil || len(missing) == 0 {
-		done(err)
+	if len(missing) == 0 {
+		done(nil)
+		return
+	}
+	// Of two members that create a group at the same time, the second must not change its filter.
+	command := partition.AppendCreateGroup(nil, g)
+	if differs || slices.ContainsFunc(missing, (*Partition).lacksReplica) {
+		command = partition.AppendSetGroup(nil, g)
+	}
+	if q.Partitions[0].hasOtherMembers(g) { // a remote leader checks this in Admit
+		done(partition.ErrFilter)
 		return
 	}
 	first, rest := missing[:1], missing[1:]
 	if missing[0].Number != 0 {
 		first, rest = missing, nil
 	}
-	proposeToAll(first, partition.AppendCreateGroup(nil, g), func(err error) {
+	proposeToAll(first, command, func(err error) {
 		if errors.Is(err, partition.ErrTooManyGroups) {
 			if names, _ := first[0].idleGroups(); len(names) > 0 {
 				q.deleteUnusedGroup(names[0], "deleted an unused consumer group because the queue reached its limit of groups")
 				// Propose the new group again. The log applies this command after the deletion that
 				// was just proposed, so the new group no longer exceeds the limit on groups.
-				proposeToAll(missing, partition.AppendCreateGroup(nil, g), done)
+				proposeToAll(missing, command, done)
 				return
 			}
 		}
@@ -135,25 +144,40 @@ func (q *Queue) createGroup(g *partition.GroupSpec, tries int, report func(error
 			done(err)
 			return
 		}
-		proposeToAll(rest, partition.AppendCreateGroup(nil, g), done)
+		proposeToAll(rest, command, done)
 	})
 }
 
-// partitionsWithoutGroup returns the partitions that lack the group g. It returns
-// partition.ErrFilter if the group exists with a different filter or kind.
-func (q *Queue) partitionsWithoutGroup(g *partition.GroupSpec) (missing []*Partition, err error) {
+// partitionsWithoutGroup returns the partitions whose local replica lacks the group g. differs is
+// true if one has the group with a different filter.
+func (q *Queue) partitionsWithoutGroup(g *partition.GroupSpec) (missing []*Partition, differs bool) {
 	for _, p := range q.Partitions {
 		p.mu.Lock()
 		info, ok := p.mu.machine.Group(g.Name)
 		p.mu.Unlock()
-		switch {
-		case !ok:
+		if !ok {
 			missing = append(missing, p)
-		case !matchesSpec(&info, g):
-			return nil, partition.ErrFilter
 		}
+		differs = differs || ok && !hasFilter(&info, g.Filter)
 	}
-	return missing, nil
+	return missing, differs
+}
+
+// hasOtherMembers reports whether this replica is the leader, and the group g has a connected
+// member with a different filter.
+func (p *Partition) hasOtherMembers(g *partition.GroupSpec) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	info, ok := p.mu.machine.Group(g.Name)
+	return ok && !hasFilter(&info, g.Filter) && slices.ContainsFunc(p.mu.slots, func(s consumerSlot) bool {
+		return s.member != nil && !s.member.Removed() && !s.leaving && s.consumer.Group == g.Name && s.consumer.Window() > 0
+	})
+}
+
+// lacksReplica reports whether the partition is stored only on other nodes.
+func (p *Partition) lacksReplica() bool {
+	l, ok := p.log.(*replicas.ClusterLog)
+	return ok && !l.HasReplica()
 }
 
 // HasGroup reports whether the first partition has the named consumer group. A node without a
@@ -161,7 +185,7 @@ func (q *Queue) partitionsWithoutGroup(g *partition.GroupSpec) (missing []*Parti
 // fails at the leader.
 func (q *Queue) HasGroup(name string) bool {
 	p := q.Partitions[0]
-	if l, ok := p.log.(*replicas.ClusterLog); ok && !l.HasReplica() {
+	if p.lacksReplica() {
 		return true
 	}
 	p.mu.Lock()

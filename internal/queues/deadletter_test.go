@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/internal/store/partition"
 )
 
 // lines is a writer that sends each log record to a channel.
@@ -32,4 +33,25 @@ func TestDeadLettersAreLogged(t *testing.T) {
 			}
 		}
 	}
+}
+
+// A redrive does not move a message to a group that would drop it.
+func TestRedriveSkipsMessagesOutsideTheFilter(t *testing.T) {
+	r := newRig(t, nil)
+	q := r.use("orders")
+	r.consume(q, partition.GroupSpec{Name: "g"}, 0).Detach(false)
+	r.store(q, "us", "m")
+	c := r.consume(q, partition.GroupSpec{Name: "g", Filter: "eu"}, 1)
+	r.unsettled(q, "g", 0)
+	redrive := func(want queues.RedriveResult) {
+		t.Helper()
+		if got, err := r.Redrive(t.Context(), "orders.dlq", queues.RedriveRequest{Limit: 10, TimeLimit: testTimeout}); got != want || err != nil {
+			t.Errorf("got %+v, %v, want %+v", got, err, want)
+		}
+	}
+	redrive(queues.RedriveResult{Stuck: 1, Left: 1})
+	c.Detach(false)
+	r.consume(q, partition.GroupSpec{Name: "g"}, 1)
+	redrive(queues.RedriveResult{Moved: 1})
+	r.want("after the redrive", "m#1")
 }

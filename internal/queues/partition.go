@@ -278,8 +278,8 @@ func (p *Partition) Lead(l replog.Leadership) {
 }
 
 // join adds the consumer in slot i to its consumer group or, if it is already a member, resumes
-// delivery with its current window. It returns false if the group does not exist. The caller must
-// hold p.mu.
+// delivery with its current window. It returns false if the group does not exist or has a different
+// filter. The caller must hold p.mu.
 func (p *Partition) join(i int) (ok bool) {
 	s := &p.mu.slots[i]
 	s.leaving = false // also without a leader, so that the consumer registers with the next one
@@ -287,6 +287,9 @@ func (p *Partition) join(i int) (ok bool) {
 	if s.consumer == nil || d == nil {
 		p.remoteJoin(i)
 		return true
+	}
+	if info, ok := p.mu.machine.Group(s.consumer.Group); !ok || !hasFilter(&info, s.consumer.filter) {
+		return false
 	}
 	if s.member != nil && !s.member.Removed() {
 		d.Resize(s.member, s.consumer.Window())
@@ -363,13 +366,16 @@ func (p *Partition) Propose(batch []byte, to replog.Proposer) error {
 
 // Admit implements replicas.PartitionMachine. Essential commands are the ones that are accepted
 // even on a full disk. Admit rejects an essential command only if it would delete a consumer group
-// that has members.
+// that has members, or change their filter. The first partition decides about a filter.
 func (p *Partition) Admit(command []byte, essential bool) error {
 	if !essential {
 		return p.checkBatch(command)
 	}
 	if partition.IsBatch(command) { // a batch that is exempt from the limits; see ProposeAdmitted
 		return nil
+	}
+	if g, ok := partition.ParseSetGroup(command); ok && p.Number == 0 && p.hasOtherMembers(&g) {
+		return partition.ErrFilter
 	}
 	for _, g := range p.groups() {
 		if bytes.Equal(command, partition.AppendDeleteGroup(nil, g.Name)) && p.memberCount(g.Name) > 0 {
@@ -480,7 +486,7 @@ func (p *Partition) Pump(now int64, out DeliverySink) (more bool) {
 	return more
 }
 
-// lostConsumers returns the consumers whose group was deleted. The caller must hold p.mu.
+// lostConsumers returns the consumers whose group was deleted or has a new filter. The caller must hold p.mu.
 func (p *Partition) lostConsumers() (list []*Consumer) {
 	p.mu.gone = p.mu.dispatcher.DrainRemovedMembers(p.mu.gone[:0])
 	for _, i := range p.mu.gone {

@@ -20,7 +20,7 @@ const (
 	// and the slot number that identifies the consumer on its node.
 
 	// Registers a consumer or updates its window. The body is the window as a uvarint, followed by
-	// the consumer group name.
+	// the name and the filter of the consumer group, each preceded by its length.
 	msgJoin  = 16
 	msgLeave = 17 // removes a consumer, or all of the node's consumers if the slot number is 0
 	// Ends a delivery. The body is the Raft term, the lease token and the Settlement, as uvarints.
@@ -34,7 +34,7 @@ const (
 	// Reports that a lease has expired. The body is the Raft term, the lease token and the offset
 	// as uvarints, followed by a byte that is 1 if this was the last delivery attempt.
 	msgLeaseExpired = 33
-	msgGroupMissing = 34 // reports that the consumer group does not exist
+	msgGroupMissing = 34 // reports that the consumer group does not exist, or has a different filter
 	// The leader sends a barrier when a consumer registers, or when a consumer's node returns a
 	// message because the consumer has no room (noRoom). The barrier arrives after all earlier
 	// deliveries to that consumer. Once it has arrived, none of those deliveries is still in

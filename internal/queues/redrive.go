@@ -45,7 +45,7 @@ type RedriveRequest struct {
 type RedriveResult struct {
 	Moved   int    // dead letters moved back to the source queue
 	Dropped int    // dead letters dropped because all consumer groups had settled them
-	Stuck   int    // dead letters not moved because their consumer group no longer exists
+	Stuck   int    // dead letters not moved because their consumer group is gone or excludes them
 	Left    uint64 // dead letters remaining in the dead-letter queue, including Stuck
 	Waiting bool   // the time limit ended a wait for room in the source queue
 }
@@ -196,7 +196,7 @@ func (p *Partition) redriveBatch(ctx context.Context, to *Queue, room redriveRoo
 	}
 	var done []uint64 // offsets of the dead letters to remove: redriven or already settled
 	moved := 0        // number of redriven dead letters in done
-	batches := map[target]*pendingRedrive{}
+	batches, groups := map[target]*pendingRedrive{}, to.Partitions[0].Status().Groups
 	for i := range list {
 		k := &list[i]
 		if k.Settled {
@@ -204,6 +204,10 @@ func (p *Partition) redriveBatch(ctx context.Context, to *Queue, room redriveRoo
 			continue
 		}
 		m, group := p.originalMessage(k)
+		if slices.ContainsFunc(groups, func(g GroupStatus) bool { return g.Name == group && !g.Matches(m.Topic) }) {
+			r.Stuck++ // the source queue would drop it
+			continue
+		}
 		t := target{to.Partition(m.PartitionKey()), group}
 		b := batches[t]
 		if b == nil {

@@ -47,8 +47,8 @@ func (p *Partition) handleConsumerMessage(node uint64, kind byte, r *wire.Decode
 	at := remoteConsumerID{node, r.Uvarint()}
 	switch kind {
 	case msgJoin:
-		if window := int(r.Uvarint()); !r.Bad {
-			p.joinRemote(at, window, string(r.Rest))
+		if window, group, filter := int(r.Uvarint()), r.Text(), r.Text(); !r.Bad {
+			p.joinRemote(at, window, group, filter)
 		}
 	case msgLeave:
 		p.leaveRemote(at)
@@ -63,7 +63,7 @@ func (p *Partition) handleConsumerMessage(node uint64, kind byte, r *wire.Decode
 }
 
 // joinRemote allocates a slot for a remote consumer, or updates its window if it already has one.
-func (p *Partition) joinRemote(at remoteConsumerID, window int, group string) {
+func (p *Partition) joinRemote(at remoteConsumerID, window int, group, filter string) {
 	p.mu.Lock()
 	if i, ok := p.mu.remotes.slots[at]; ok {
 		c := p.mu.slots[i].consumer
@@ -83,7 +83,7 @@ func (p *Partition) joinRemote(at remoteConsumerID, window int, group string) {
 	}
 	p.mu.Unlock()
 	g := &remoteConsumer{remoteConsumerID: at, p: p}
-	c := NewConsumer(p.queue, group, "", g)
+	c := NewConsumer(p.queue, group, filter, g)
 	c.SetWindow(window, true)
 	p.mu.Lock()
 	g.sendBarrier(p)

@@ -169,9 +169,13 @@ func (p *Partition) remoteJoin(i int) {
 	// A consumer has one window for all partitions, so divide it among them. If each leader sent a
 	// full window, most messages would be returned for lack of room.
 	window := int64(max(0, s.consumer.Window()))
-	b := p.header(msgJoin, at.number, uint64(perPartitionLimit(window, len(p.queue.Partitions))))
-	// If the send fails, the consumer registers again when the link is reestablished.
-	p.peers().Post(f.leader, append(b, s.consumer.Group...))
+	p.sendJoin(s, perPartitionLimit(window, len(p.queue.Partitions)))
+}
+
+// sendJoin sends msgJoin. If that fails, the consumer registers again when the link is back.
+func (p *Partition) sendJoin(s *consumerSlot, window int64) {
+	b := p.header(msgJoin, s.remote.number, uint64(window))
+	p.peers().Post(p.mu.remote.leader, wire.AppendBytes(wire.AppendBytes(b, s.consumer.Group), s.consumer.filter))
 }
 
 // remoteDetach unregisters the consumer in slot i from the remote leader. If keep is set and the
@@ -187,7 +191,7 @@ func (p *Partition) remoteDetach(i int, keep bool) (stays bool) {
 		}
 		if keep {
 			s.leaving, s.remote.hasRoom = true, false
-			p.peers().Post(f.leader, append(p.header(msgJoin, s.remote.number, 0), s.consumer.Group...))
+			p.sendJoin(s, 0)
 			return true
 		}
 		delete(f.out, t)

@@ -195,6 +195,25 @@ func TestMissingGroupIsReportedOnEveryJoin(t *testing.T) {
 	other.want("delivery", "a#1")
 }
 
+// The leader admits no change of a filter under a connected member, and no member with another
+// filter.
+func TestLeaderGuardsTheFilterOfAGroup(t *testing.T) {
+	leader, other, q, _, _ := nodes(t)
+	change := partition.AppendSetGroup(nil, &partition.GroupSpec{Name: "g", Filter: "eu/#"})
+	member := leader.consume(q[0], partition.GroupSpec{Name: "g"}, 1)
+	if err := q[0].Partitions[0].Admit(change, true); !errors.Is(err, partition.ErrFilter) {
+		t.Errorf("with a member: %v", err)
+	}
+	member.Detach(false)
+	if err := q[0].Partitions[0].Admit(change, true); err != nil {
+		t.Errorf("without a member: %v", err)
+	}
+	c := queues.NewConsumer(q[1], "g", "eu/#", nil)
+	c.SetWindow(10, true)
+	c.Attach()
+	other.until("the consumer is told", func() bool { return slices.Contains(other.mu.lost, c) })
+}
+
 // A message is held for a remote consumer without room while that consumer makes progress, but not
 // indefinitely.
 func TestRemoteMessageIsHeldWhileConsumerProgresses(t *testing.T) {

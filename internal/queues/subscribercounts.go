@@ -29,7 +29,7 @@ type subscriberCount struct {
 // NewConsumer returns a consumer of q with the given group and topic filter. It counts as a
 // subscriber of the group until Detach(false) is called.
 func NewConsumer(q *Queue, group, filter string, owner any) *Consumer {
-	c := &Consumer{Queue: q, Group: group, Owner: owner}
+	c := &Consumer{Queue: q, Group: group, filter: filter, Owner: owner}
 	c.subscribed.Store(true)
 	q.set.subscribers.update(q.Name, group, func(s *subscriberCount) { *s = subscriberCount{n: s.n + 1, filter: filter} })
 	return c

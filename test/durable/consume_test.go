@@ -118,6 +118,34 @@ func TestAGroupHasOneFilter(t *testing.T) {
 	})
 }
 
+// A group without connected members takes the filter of the next one. It keeps its backlog, and the
+// part that the new filter excludes becomes dead letters.
+func TestTheFilterOfAGroupCanChange(t *testing.T) {
+	only5(t, func(e *env) {
+		filter := func(levels string) string { return "$share/g/" + e.topic(levels) }
+		c, s := e.client(), e.client()
+		s.Subscribe(filter("+/created"), 1)
+		s.Unsubscribe(filter("+/created"))
+		put(c, e.topic("eu/created"), "kept")
+		put(c, e.topic("us/created"), "displaced")
+		s.Subscribe(filter("eu/+"), 1)
+		s.Deliver(e.topic("eu/created"), "kept")
+		put(c, e.topic("eu/canceled"), "new")
+		s.Deliver(e.topic("eu/canceled"), "new")
+		e.denied(e.client(), filter("+/created"), 0x8F)
+
+		letters := e.client()
+		letters.Subscribe("$queue/"+e.queue+".dlq", 1)
+		if m := letters.Message(); string(m.Payload) != "displaced" || user(m, "dlq-reason") != "filter_changed" {
+			e.Errorf("the dead letter is %v", m)
+		}
+		s.Unsubscribe(filter("eu/+"))
+		e.subscribeAll(s, []mixed{{text: filter("a"), qos: 1, code: 1}, {text: filter("b"), qos: 1, code: 0x8F}})
+		put(c, e.topic("a"), "last")
+		s.Deliver(e.topic("a"), "last")
+	}, ten)
+}
+
 // Messages that do not match the filter of an offline group do not fill the queue.
 func TestUnmatchedMessagesDoNotFillQueue(t *testing.T) {
 	both(t, func(e *env) {

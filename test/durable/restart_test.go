@@ -34,17 +34,17 @@ func TestRestartKeepsMessagesGroupsAndSettlements(t *testing.T) {
 		s.Ping()
 		settled()
 		e.restart(dir)
-		e.denied(e.client(), "$share/g/"+e.topic("#"), 0x8F) // the group keeps its filter
+		put(e.client(), e.topic("us/k"), "excluded") // the group keeps its filter
 		s = e.client()
-		s.Subscribe("$share/g/"+e.topic("eu/#"), 1)
+		s.Subscribe("$share/g/"+e.topic("#"), 1)
 		same(e, "after the restart", receivePayloads(s, 3), []string{"m0", "m2", "m4"}, false)
 		e.fill(e.client(), e.topic("eu/k"), 5, 7)
 		same(e, "and on", receivePayloads(s, 2), numbers(5, 7), false)
 		if !e.v5() {
 			return
 		}
-		if _, o := place(e, put(e.client(), e.topic("eu/k"), "m")); o != 7 {
-			e.Errorf("offsets go on at %d, want 7", o)
+		if _, o := place(e, put(e.client(), e.topic("eu/k"), "m")); o != 8 {
+			e.Errorf("offsets go on at %d, want 8", o)
 		}
 	})
 }

@@ -166,7 +166,7 @@ func (q *Queues) attach(cs *consumer) {
 	switch j := (&rejoiningConsumer{all: q, cs: cs}); {
 	case cs.member.Queue.IsDeleted():
 		q.joinSoon(cs)
-	case !complete: // the group was deleted concurrently
+	case !complete: // the group was deleted or given another filter concurrently
 		j.retryLater()
 	}
 }

@@ -231,7 +231,8 @@ type Redriven struct {
 	// Dropped counts dead letters that were discarded instead of redriven, because every consumer
 	// group of the dead-letter queue had already finished processing them.
 	Dropped int `json:"dropped"`
-	// Stuck counts dead letters that remain because their original consumer group no longer exists.
+	// Stuck counts dead letters that remain because their original consumer group no longer exists,
+	// or has a filter that excludes them.
 	Stuck   int    `json:"stuck"`
 	Left    uint64 `json:"left"`
 	Waiting bool   `json:"waiting,omitempty" doc:"Whether the request ended while it waited for room in the source queue. Repeat the request to continue. Selected dead letters are processed in order, so omit as many as the response counts."`

@@ -24,6 +24,7 @@ const (
 	kindPurge
 	kindConfigure
 	kindRemove
+	kindSetGroup
 )
 
 // These errors are returned in CommandResult.Err. A command that fails with one of them has no
@@ -93,7 +94,34 @@ const (
 // group's ID. If the group already exists, g.From is ignored. The command can fail with ErrFilter
 // or ErrTooManyGroups.
 func AppendCreateGroup(dst []byte, g *GroupSpec) []byte {
-	dst = append(dst, commandVersion, kindCreateGroup)
+	return g.append(append(dst, commandVersion, kindCreateGroup))
+}
+
+// AppendSetGroup is like AppendCreateGroup, but gives an existing consumer group the filter of g.
+// The group keeps its ID and its settlements, and loses its members. Under RetainWork, its
+// unsettled messages that the new filter excludes are dead-lettered when they are due.
+func AppendSetGroup(dst []byte, g *GroupSpec) []byte {
+	return g.append(append(dst, commandVersion, kindSetGroup))
+}
+
+// ParseSetGroup returns the argument of AppendSetGroup. ok is false for any other command.
+func ParseSetGroup(command []byte) (g GroupSpec, ok bool) {
+	if len(command) < 2 || command[0] != commandVersion || command[1] != kindSetGroup {
+		return g, false
+	}
+	ok = g.decode(&wire.Decoder{Rest: command[2:]})
+	return g, ok
+}
+
+// decode reads the rest of d, and reports whether it is a valid group.
+func (g *GroupSpec) decode(d *wire.Decoder) bool {
+	stream := d.Byte()
+	g.Stream, g.Name, g.Filter = stream == 1, d.Text(), d.Text()
+	g.From.decode(d)
+	return d.Done() && stream <= 1 && g.Name != "" && len(g.Name) <= maxGroupName && validFilter([]byte(g.Filter))
+}
+
+func (g *GroupSpec) append(dst []byte) []byte {
 	if g.Stream {
 		dst = append(dst, 1)
 	} else {

@@ -9,7 +9,10 @@ type consumerGroup struct {
 	id     uint64
 	name   string
 	filter []byte
-	stream bool
+	// filterSince is the end offset at the last change of the filter, or 0 if there was none since
+	// the group was created or moved.
+	filterSince uint64
+	stream      bool
 	settledOffsets
 	// active is the Machine's time, in Unix milliseconds, when the group was last created, moved by
 	// a seek, or named in a settle command.
@@ -53,13 +56,29 @@ func (g *consumerGroup) unsettled(end uint64) uint64 { return end - g.floor - g.
 // accepts reports whether the group should receive m, based on the message's target group and the
 // group's filter.
 func (g *consumerGroup) accepts(m *Message) bool {
-	return (len(m.Group) == 0 || string(m.Group) == g.name) && g.matches(m.Topic)
+	return g.isAddressed(m) && g.matches(m.Topic)
 }
+
+// isAddressed reports whether m is for all groups or for g.
+func (g *consumerGroup) isAddressed(m *Message) bool {
+	return len(m.Group) == 0 || string(m.Group) == g.name
+}
+
+// isDisplaced reports whether the unsettled message at offset may have been kept for g under an
+// earlier filter, and does not match the current one.
+func (g *consumerGroup) isDisplaced(offset uint64, m *Message) bool {
+	return offset < g.filterSince && g.isAddressed(m) && !g.matches(m.Topic)
+}
+
+// Matches reports whether the group's filter matches the Message.Topic of a message.
+func (g *GroupInfo) Matches(name []byte) bool { return matchesFilter([]byte(g.Filter), name) }
 
 // matches reports whether the group's filter matches the topic name. The filter is never empty,
 // because it comes from normalFilter.
-func (g *consumerGroup) matches(name []byte) bool {
-	return string(g.filter) == matchAllFilter || len(name) > 0 && topic.Match(g.filter, name)
+func (g *consumerGroup) matches(name []byte) bool { return matchesFilter(g.filter, name) }
+
+func matchesFilter(filter, name []byte) bool {
+	return string(filter) == matchAllFilter || len(name) > 0 && topic.Match(filter, name)
 }
 
 // hasFilter reports whether the group has a filter that can exclude messages. It returns false for

@@ -50,6 +50,7 @@ const (
 	Rejected
 	TooLarge
 	NoRoute
+	FilterChanged
 )
 
 // String returns the value of the dead letter's dlq-reason property.
@@ -61,6 +62,8 @@ func (r DeadLetterReason) String() string {
 		return "too_large"
 	case NoRoute:
 		return "no_route"
+	case FilterChanged:
+		return "filter_changed"
 	}
 	return "max_deliveries"
 }
@@ -258,7 +261,7 @@ func (d *Dispatcher) Resize(m *GroupMember, window int) {
 }
 
 // sync updates the dispatch state after the Machine has created or deleted consumer groups, applied
-// a seek, or changed its settings.
+// a seek, or changed a filter or its settings.
 func (d *Dispatcher) sync() {
 	if d.configVersion == d.m.configVersion {
 		return
@@ -281,14 +284,22 @@ func (d *Dispatcher) sync() {
 		case c == nil:
 			c = d.newGroupState(g)
 		case c.number != g.id: // a seek gave the group a new ID
-			members := c.members
+			members, filter := c.members, c.joinedFilter
 			d.closeGroup(c)
 			c = d.newGroupState(g)
+			c.joinedFilter = filter
 			for _, m := range members {
 				c.addMember(m)
 			}
 		case (c.keys != nil) != d.isKeyOrdered(g):
 			d.toggleKeyOrdering(c)
+		}
+		if c.joinedFilter != string(g.filter) {
+			c.joinedFilter = string(g.filter)
+			for _, m := range slices.Clone(c.members) {
+				d.Leave(m)
+				d.removedMembers = append(d.removedMembers, m.id)
+			}
 		}
 		d.groups = append(d.groups, c)
 	}
@@ -302,8 +313,8 @@ func (d *Dispatcher) sync() {
 	}
 }
 
-// DrainRemovedMembers appends to dst the IDs of the members whose group was deleted. Each ID is
-// returned only once. Call it after Pump, which detects deleted groups.
+// DrainRemovedMembers appends to dst the IDs of the members whose group was deleted or has a new
+// filter. Each ID is returned only once. Call it after Pump, which detects such groups.
 func (d *Dispatcher) DrainRemovedMembers(dst []uint64) []uint64 {
 	dst = append(dst, d.removedMembers...)
 	d.removedMembers = d.removedMembers[:0]
@@ -415,5 +426,5 @@ func (d *Dispatcher) Status(group string) (s GroupStatus, ok bool) {
 	return s, true
 }
 
-// Removed reports whether the member has left or its group was deleted.
+// Removed reports whether the member has left, or its group was deleted or has a new filter.
 func (m *GroupMember) Removed() bool { return m.groupState == nil }

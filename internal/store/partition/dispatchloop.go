@@ -78,7 +78,7 @@ func (d *Dispatcher) serveNext(c *groupDispatchState, it pendingDelivery, fresh 
 	switch {
 	case err != nil:
 		return err
-	case fresh && !c.accepts(msg):
+	case fresh && !c.accepts(msg) && !c.isDisplaced(it.offset, msg):
 		c.consumeNext(fresh)
 		c.recordSettled(it.offset, causeExcluded)
 		return nil
@@ -182,7 +182,15 @@ func (d *Dispatcher) offer(c *groupDispatchState, m *GroupMember, it pendingDeli
 	n := d.leases.allocate()
 	l := &d.delivery
 	l.Member, l.Token, l.Offset, l.Time, l.Count = m.id, d.leases.token(n), it.offset, time, it.count+1
-	verdict := d.sink.Deliver(l)
+	verdict, why := Unroutable, NoRoute
+	switch {
+	case !c.isDisplaced(it.offset, &l.Message):
+		verdict = d.sink.Deliver(l)
+	case d.m.settings.Retention == RetainLog: // a seek can still reach the message
+		verdict = Excluded
+	default:
+		why = FilterChanged
+	}
 	if verdict == Unroutable && c.deadLetterHolder.leased >= maxPendingDeadLetters {
 		verdict, c.throttled = NoRoom, true
 	}
@@ -207,7 +215,7 @@ func (d *Dispatcher) offer(c *groupDispatchState, m *GroupMember, it pendingDeli
 		d.makeDeadLetter(c, n, TooLarge)
 	case Unroutable:
 		s.count--
-		d.makeDeadLetter(c, n, NoRoute)
+		d.makeDeadLetter(c, n, why)
 	default:
 		if lease := d.m.settings.Lease; lease > 0 && !c.stream {
 			d.leases.setDeadline(n, now-d.lag+lease)

@@ -90,6 +90,8 @@
 //     that predate the group, and expired messages, are settled when the dispatcher reaches them.
 //     In a work queue with a size limit, expired messages are removed even if the dispatcher never
 //     reaches them.
+//   - A change of a group's filter removes its members. In a work queue, the group's backlog outside
+//     the new filter is dead-lettered.
 //   - A stream cursor (GroupSpec.Stream) does not delay retention or log compaction. Its leases do
 //     not expire, and any acknowledgement settles the message.
 //   - A settle command affects only the offsets that it lists. A seek gives the group a new ID, so

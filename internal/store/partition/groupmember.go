@@ -30,6 +30,7 @@ type groupDispatchState struct {
 	ready         offsetHeap      // deliverable messages with offsets below next
 	waiting       timerHeap
 	members       []*GroupMember
+	joinedFilter  string // the group's filter when the members joined
 
 	unproposedCheckpoint *Checkpoint // nil if there is none
 

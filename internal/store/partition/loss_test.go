@@ -108,3 +108,43 @@ func TestEveryUnprocessedMessageIsCounted(t *testing.T) {
 		want(t, name, r.m.TakeLosses(), Losses{LostToFilter: c.want})
 	}
 }
+
+// No member receives a message outside the filter that it joined with, and no backlog is lost.
+func TestChangeOfAFilter(t *testing.T) {
+	for _, s := range []Settings{{}, {Dispatch: KeyOrdered}, {Retention: RetainLog}} {
+		for _, failsOver := range []bool{false, true} {
+			s.DeadLetters = true
+			r := newRig(t, s)
+			publish := func(topics ...string) {
+				for _, topic := range topics {
+					r.publish(Message{Topic: []byte(topic), Payload: []byte(topic), Key: KeyOf([]byte(topic))})
+				}
+			}
+			r.apply(AppendSetGroup(nil, &GroupSpec{Name: "g", Filter: "a/+"}))
+			r.join("g", 1, 3)
+			publish("a/1", "a/2", "a/1", "b/1", "a/2")
+			r.d.Ack(r.pump()[0].Token) // not yet committed
+			r.apply(AppendSetGroup(nil, &GroupSpec{Name: "g", Filter: "+/1"}))
+			publish("b/1", "a/2")
+			want(t, "for the old member", payloads(r.pump()), nil)
+			want(t, "removed", r.d.DrainRemovedMembers(nil), []uint64{1})
+			r.commit()
+			if failsOver {
+				r.failOver()
+			}
+			r.join("g", 2, 10)
+			want(t, "for the new member", payloads(r.pump()), []string{"a/1>2#1", "b/1>2#1"})
+			var dead []string
+			for i := 0; i < len(r.dead); i++ { //nolint:intrange // the slice grows
+				dead = append(dead, fmt.Sprint(r.dead[i].Offset, " ", r.dead[i].Reason))
+				r.d.DeadLetterStored(r.dead[i].Token)
+				r.pump()
+			}
+			if s.Retention == RetainWork {
+				want(t, "dead letters", dead, []string{"1 filter_changed", "4 filter_changed"})
+			} else {
+				want(t, "dead letters of a log", dead, nil)
+			}
+		}
+	}
+}

@@ -48,7 +48,7 @@ type Machine struct {
 	applied uint64 // log index of the last applied entry
 	filters int    // number of groups for which hasFilter is true
 	// configVersion is incremented when a consumer group is added, deleted or moved by a seek, or
-	// the settings change.
+	// its filter or the settings change.
 	configVersion uint64
 	pool          bitmapBlockPool
 	losses        Losses
@@ -128,8 +128,8 @@ func (m *Machine) applyCommand(index uint64, n int, data []byte) CommandResult {
 		return m.appendBatch(index, uint32(n), data)
 	case kindSettle:
 		return m.settle(d)
-	case kindCreateGroup:
-		return m.createGroup(&d)
+	case kindCreateGroup, kindSetGroup:
+		return m.createGroup(&d, data[1] == kindSetGroup)
 	case kindDeleteGroup:
 		return m.deleteGroup(&d)
 	case kindSeek:
@@ -318,26 +318,26 @@ func (m *Machine) eachSpan(d wire.Decoder, f func(*consumerGroup, settleCause, o
 	}
 }
 
-func (m *Machine) createGroup(d *wire.Decoder) CommandResult {
-	g := &consumerGroup{}
-	stream := d.Byte()
-	g.stream, g.name, g.filter = stream == 1, d.Text(), []byte(d.Text())
-	var from StartPosition
-	from.decode(d)
-	if !d.Done() || stream > 1 || len(g.name) == 0 || len(g.name) > maxGroupName || !validFilter(g.filter) {
+func (m *Machine) createGroup(d *wire.Decoder, mayChangeFilter bool) CommandResult {
+	var spec GroupSpec
+	if !spec.decode(d) {
 		return CommandResult{Err: ErrMalformed}
 	}
-	g.filter = normalFilter(g.filter)
+	g := &consumerGroup{name: spec.Name, filter: normalFilter([]byte(spec.Filter)), stream: spec.Stream}
 	if old := m.names[g.name]; old != nil {
-		if !bytes.Equal(old.filter, g.filter) || old.stream != g.stream {
+		differs := !bytes.Equal(old.filter, g.filter)
+		if old.stream != g.stream || differs && (g.stream || !mayChangeFilter) {
 			return CommandResult{Value: old.id, Err: ErrFilter}
+		}
+		if differs {
+			m.changeFilter(old, g.filter)
 		}
 		return CommandResult{Value: old.id}
 	}
 	if len(m.groups) >= m.settings.maxGroups() {
 		return CommandResult{Err: ErrTooManyGroups}
 	}
-	g.floor = m.Resolve(from)
+	g.floor = m.Resolve(spec.From)
 	if !g.stream && m.settings.Retention == RetainWork && !m.hasHolder() {
 		// This is the queue's first consumer group. No group will receive the pending messages
 		// before its start position, so they are lost.
@@ -346,6 +346,17 @@ func (m *Machine) createGroup(d *wire.Decoder) CommandResult {
 	m.registerGroup(g)
 	m.groupChanged(g)
 	return CommandResult{Value: g.id}
+}
+
+func (m *Machine) changeFilter(g *consumerGroup, filter []byte) {
+	if g.hasFilter() {
+		m.filters--
+	}
+	g.filter, g.filterSince = filter, m.end
+	if g.hasFilter() {
+		m.filters++
+	}
+	m.configVersion++
 }
 
 // groupChanged drops the messages that no consumer group needs any more and recomputes the pending
@@ -425,7 +436,7 @@ func (m *Machine) seek(d *wire.Decoder) CommandResult {
 		m.losses[LostToSeek] += floor - g.floor - g.count(g.floor, floor)
 	}
 	m.unregisterGroup(g)
-	g.settledOffsets = settledOffsets{floor: floor}
+	g.settledOffsets, g.filterSince = settledOffsets{floor: floor}, 0
 	g.checkpoint, g.acknowledged = Checkpoint{}, nil
 	m.registerGroup(g)
 	m.groupChanged(g)

@@ -56,6 +56,7 @@ const (
 	sectionCheckpoints = 1 << iota
 	sectionBirths
 	sectionAccounted
+	sectionFilterChanges
 )
 
 // sections returns the flags of the optional sections that the state needs.
@@ -68,6 +69,11 @@ func (m *Machine) sections() (flags byte) {
 	}
 	if m.accounted.floor > m.start || m.accounted.n > 0 {
 		flags |= sectionAccounted
+	}
+	for _, g := range m.groups {
+		if g.filterSince > g.floor {
+			flags |= sectionFilterChanges
+		}
 	}
 	return flags
 }
@@ -84,6 +90,11 @@ func (m *Machine) appendSections(dst []byte) []byte {
 	if flags&sectionAccounted != 0 {
 		dst = m.accounted.append(binary.AppendUvarint(dst, m.accounted.floor-m.start), m.end)
 	}
+	if flags&sectionFilterChanges != 0 {
+		for _, g := range m.groups {
+			dst = binary.AppendUvarint(dst, max(g.filterSince, g.floor)-g.floor)
+		}
+	}
 	return dst
 }
 
@@ -99,6 +110,11 @@ func (m *Machine) decodeSections(d *wire.Decoder) {
 	if flags&sectionAccounted != 0 && !d.Bad {
 		m.accounted.floor += d.Limited(m.end - m.start)
 		m.accounted.decode(d, m)
+	}
+	if flags&sectionFilterChanges != 0 && !d.Bad {
+		for _, g := range m.groups {
+			g.filterSince = g.floor + d.Limited(m.end-g.floor)
+		}
 	}
 	d.Check(flags == m.sections())
 }

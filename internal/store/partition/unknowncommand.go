@@ -24,7 +24,7 @@ func usesUnknownEncoding(command []byte) bool {
 			unknown = settleCause(d.Byte()) >= causes
 			skipUvarints(&d, 2*d.Count(2))
 		}
-	case kindCreateGroup:
+	case kindCreateGroup, kindSetGroup:
 		unknown = d.Byte() > 1
 		d.Bytes() // name
 		d.Bytes() // filter

@@ -171,7 +171,7 @@ async function redrive(dead: string, chosen: Message[], total: number, report: (
     stuck = r.stuck + (letters.length ? stuck : 0)
     done += step
     if (done >= goal || (step === 0 && !r.waiting) || !report(`${count(done)} of ${count(goal)} redriven.` + (r.waiting ? ' Waiting for room in the queue.' : ''))) {
-      return `${count(moved)} messages redriven.` + (stuck ? ` ${count(stuck)} skipped because their consumer group no longer exists.` : '')
+      return `${count(moved)} messages redriven.` + (stuck ? ` ${count(stuck)} skipped because their consumer group no longer exists or has another filter.` : '')
     }
   }
 }
