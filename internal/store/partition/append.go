@@ -123,7 +123,7 @@ func (m *Machine) Succeeds(command []byte, before, size uint64) (messages, bytes
 	if len(command) < 2 || command[0] != commandVersion {
 		return 0, 0, false
 	}
-	if command[1] == kindSettle {
+	if command[1] == kindSettle || command[1] == kindFailAndSettle {
 		return 0, 0, true
 	}
 	info, ok := parseBatch(command)

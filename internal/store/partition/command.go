@@ -25,6 +25,7 @@ const (
 	kindConfigure
 	kindRemove
 	kindSetGroup
+	kindFailAndSettle // see Dispatcher.appendProposalHead
 )
 
 // These errors are returned in CommandResult.Err. A command that fails with one of them has no

@@ -14,6 +14,7 @@ type consumerGroup struct {
 	filterSince uint64
 	stream      bool
 	settledOffsets
+	failures failures // of unsettled messages
 	// active is the Machine's time, in Unix milliseconds, when the group was last created, moved by
 	// a seek, or named in a settle command.
 	active int64

@@ -1,6 +1,9 @@
 package partition
 
-import "slices"
+import (
+	"maps"
+	"slices"
+)
 
 // OfferResult is the result of offering a message to a group member with DispatchSink.Deliver.
 type OfferResult uint8
@@ -128,7 +131,7 @@ const (
 )
 
 // Dispatcher delivers the messages of a partition to consumers. It runs only on the leader. Its
-// state, such as leases and delivery counts, is not replicated and is lost when leadership ends.
+// leases are not replicated and are lost when leadership ends.
 type Dispatcher struct {
 	m             *Machine
 	log           BatchSource
@@ -186,7 +189,7 @@ func (d *Dispatcher) Idle() bool {
 	return !d.Unproposed()
 }
 
-// Unproposed reports whether there are settlements that Proposal has not returned yet.
+// Unproposed reports whether there are settlements or failures that Proposal has not returned.
 func (d *Dispatcher) Unproposed() bool {
 	for _, c := range d.groups {
 		for why := range c.done {
@@ -195,7 +198,7 @@ func (d *Dispatcher) Unproposed() bool {
 			}
 		}
 	}
-	return d.hasCheckpoints()
+	return d.hasCheckpoints() || d.countFailingGroups() > 0
 }
 
 // Join adds a consumer to a group. window is the maximum number of messages that the consumer may
@@ -333,7 +336,7 @@ func (d *Dispatcher) findGroup(group string) *groupDispatchState {
 }
 
 func (d *Dispatcher) newGroupState(g *consumerGroup) *groupDispatchState {
-	c := &groupDispatchState{consumerGroup: g, number: g.id, next: g.floor}
+	c := &groupDispatchState{consumerGroup: g, number: g.id, next: g.floor, inheritedFailures: maps.Clone(g.failures)}
 	if d.isKeyOrdered(g) {
 		c.keys = newKeys()
 	}
@@ -395,7 +398,7 @@ func (d *Dispatcher) Memory() int64 {
 	const groupBytes, messageBytes = 500, 64
 	messages := d.leases.used
 	for _, c := range d.groups {
-		messages += len(c.waiting) + len(c.ready)
+		messages += len(c.waiting) + len(c.ready) + len(c.inheritedFailures)
 	}
 	return int64(len(d.groups)*groupBytes + messages*messageBytes)
 }

@@ -179,6 +179,13 @@ func (d *Dispatcher) serveRunnableKey(c *groupDispatchState, m *GroupMember, now
 // offer offers the message in Dispatcher.delivery to member m through the sink, and handles the
 // result. If the member has no capacity, offer marks it as blocked and returns false.
 func (d *Dispatcher) offer(c *groupDispatchState, m *GroupMember, it pendingDelivery, time, now int64, key uint32) bool {
+	if f, ok := c.inheritedFailures[it.offset]; ok {
+		it.count = f.count
+		if f.retryAt > now || d.exhausted(f.count) {
+			d.resumeFailure(c, m, it, key, f)
+			return true
+		}
+	}
 	n := d.leases.allocate()
 	l := &d.delivery
 	l.Member, l.Token, l.Offset, l.Time, l.Count = m.id, d.leases.token(n), it.offset, time, it.count+1
@@ -200,11 +207,7 @@ func (d *Dispatcher) offer(c *groupDispatchState, m *GroupMember, it pendingDeli
 		c.update(m)
 		return false
 	}
-	s := d.leases.at(n)
-	s.pendingDelivery = pendingDelivery{it.offset, it.count + 1}
-	s.key = key
-	s.state = leaseInFlight
-	d.leases.link(n, m)
+	s := d.beginLease(c, m, n, pendingDelivery{it.offset, it.count + 1}, key)
 	switch verdict {
 	case Done:
 		d.settleLease(c, n, causeSettled)
@@ -223,6 +226,17 @@ func (d *Dispatcher) offer(c *groupDispatchState, m *GroupMember, it pendingDeli
 		c.update(m)
 	}
 	return true
+}
+
+// beginLease gives the allocated lease n to member m.
+func (d *Dispatcher) beginLease(c *groupDispatchState, m *GroupMember, n uint32, it pendingDelivery, key uint32) *lease {
+	s := d.leases.at(n)
+	s.pendingDelivery, s.key, s.state = it, key, leaseInFlight
+	d.leases.link(n, m)
+	if c.inheritedFailures != nil {
+		c.inheritedFailures.forget(offsetRange{it.offset, it.offset + 1})
+	}
+	return s
 }
 
 // fireTimers handles the group's backoff, delay and dead-letter retry timers that are due.

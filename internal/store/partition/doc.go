@@ -74,8 +74,9 @@
 //
 // The files in testdata/scenarios demonstrate these rules step by step.
 //
-//   - Only the leader tracks leases: the member, the deadline and the delivery count. A new leader
-//     delivers every unsettled message and restarts delivery counts at 1.
+//   - Only the leader tracks leases: the member and the deadline. A new leader delivers every
+//     unsettled message. It continues the delivery count and the backoff of the last failed delivery
+//     that was committed.
 //   - A message is redelivered to a group only after Nack, Release, Fail, Leave, lease expiry, a
 //     leader change or a seek. A delivery does not count if the message was released or the member
 //     had not started on it. After MaxDeliveries deliveries, the message is dead-lettered.
@@ -110,6 +111,7 @@
 //   - Each stored message: 5 to 8 bytes in single-message batches, and well under 1 byte in batches
 //     of 16 or more.
 //   - Each group: about 200 bytes, plus one bit per message after its oldest unsettled message.
+//   - Each unsettled message with a failed delivery: about 50 bytes per group.
 //   - Each ID in the deduplication window: about 90 bytes.
 //   - On the leader: 80 bytes per message in flight, and 40 bytes per message that waits for a
 //     timer.

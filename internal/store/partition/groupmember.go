@@ -33,6 +33,9 @@ type groupDispatchState struct {
 	joinedFilter  string // the group's filter when the members joined
 
 	unproposedCheckpoint *Checkpoint // nil if there is none
+	unproposedFailures   failures
+	// inheritedFailures holds the failures under earlier leaders, until the message is next leased.
+	inheritedFailures failures
 
 	open []*GroupMember      // members that can accept another message
 	turn int                 // round-robin position in the open list

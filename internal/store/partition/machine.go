@@ -128,6 +128,8 @@ func (m *Machine) applyCommand(index uint64, n int, data []byte) CommandResult {
 		return m.appendBatch(index, uint32(n), data)
 	case kindSettle:
 		return m.settle(d)
+	case kindFailAndSettle:
+		return m.failAndSettle(d)
 	case kindCreateGroup, kindSetGroup:
 		return m.createGroup(&d, data[1] == kindSetGroup)
 	case kindDeleteGroup:
@@ -283,6 +285,7 @@ func (m *Machine) settle(d wire.Decoder) CommandResult {
 			m.forgetUnreadable(g)
 			g.recordAcknowledged(s)
 		}
+		g.failures.forget(s)
 		fresh := g.set(s, &m.pool)
 		g.done[c.counted()] += fresh
 		done += fresh
@@ -437,7 +440,7 @@ func (m *Machine) seek(d *wire.Decoder) CommandResult {
 	}
 	m.unregisterGroup(g)
 	g.settledOffsets, g.filterSince = settledOffsets{floor: floor}, 0
-	g.checkpoint, g.acknowledged = Checkpoint{}, nil
+	g.checkpoint, g.acknowledged, g.failures = Checkpoint{}, nil, nil
 	m.registerGroup(g)
 	m.groupChanged(g)
 	return CommandResult{Value: g.id}
@@ -475,6 +478,7 @@ func (m *Machine) remove(d wire.Decoder) CommandResult {
 		m.dropped += m.removed.set(offsetRange{at, at + 1}, &m.pool)
 		for _, g := range m.groups {
 			g.set(offsetRange{at, at + 1}, &m.pool)
+			delete(g.failures, at)
 		}
 		m.markSettled(at, at+1)
 		at++
@@ -505,10 +509,10 @@ func (m *Machine) configure(d *wire.Decoder) CommandResult {
 
 // Memory estimates the bytes that consumer groups, deduplication and birth certificates use.
 func (m *Machine) Memory() int64 {
-	const groupBytes, dedupBytes = 600, 100
+	const groupBytes, dedupBytes, failureBytes = 600, 100, 48
 	bytes := m.dedup.len()*dedupBytes + m.births.Bytes()
 	for _, g := range m.groups {
-		bytes += groupBytes + len(g.name) + len(g.filter)
+		bytes += groupBytes + len(g.name) + len(g.filter) + len(g.failures)*failureBytes
 	}
 	return int64(bytes)
 }

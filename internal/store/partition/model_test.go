@@ -174,6 +174,9 @@ func (s *simulation) lead() {
 		return rapid.SampledFrom([]int64{0, 0, 10, 100}).Draw(s.t, "longer"), s.chance(50, "begun")
 	}
 	s.d = NewDispatcher(s.m, s, s.f)
+	for _, c := range s.d.groups { // the referee follows one leader; see TestFailuresSurviveANewLeader
+		c.inheritedFailures = nil
+	}
 	s.d.ahead = s.f.ahead
 	s.d.budget = rapid.SampledFrom([]int{1, 3, pumpBudget}).Draw(s.t, "budget")
 	s.f.sync()
@@ -485,7 +488,10 @@ type section struct {
 
 func parseSettle(t *rapid.T, data []byte) (now int64, list []section) {
 	d := wire.Decoder{Rest: data[2:]}
-	if _, ok := checkSettle(d); data[1] != kindSettle || !ok {
+	if data[1] == kindFailAndSettle {
+		d = skipFailures(d)
+	}
+	if _, ok := checkSettle(d); data[1] != kindSettle && data[1] != kindFailAndSettle || !ok {
 		t.Fatalf("bad settle command %x", data)
 	}
 	now = d.Number()

@@ -30,16 +30,24 @@ func (d *Dispatcher) Nack(t LeaseToken, now int64) bool {
 	case d.exhausted(s.count):
 		d.makeDeadLetter(c, n, MaxDeliveries)
 	default:
-		w := dispatchTimer{due: now + d.m.settings.backoff(s.count), item: s.pendingDelivery}
-		if s.key != 0 {
-			c.keys.parkFirst(s.key, s.pendingDelivery)
-			c.keys.at(s.key).mode = keyWaiting
-			w.kind, w.ref = waitKey, s.key
-		}
-		c.waiting.push(w)
-		d.free(c, n)
+		due := now + d.m.settings.backoff(s.count)
+		c.recordFailure(s.pendingDelivery, due)
+		d.postpone(c, n, due)
 	}
 	return true
+}
+
+// postpone frees lease n. Its message, and later ones with its key, wait until the time due.
+func (d *Dispatcher) postpone(c *groupDispatchState, n uint32, due int64) {
+	s := d.leases.at(n)
+	w := dispatchTimer{due: due, item: s.pendingDelivery}
+	if s.key != 0 {
+		c.keys.parkFirst(s.key, s.pendingDelivery)
+		c.keys.at(s.key).mode = keyWaiting
+		w.kind, w.ref = waitKey, s.key
+	}
+	c.waiting.push(w)
+	d.free(c, n)
 }
 
 // Reject dead-letters a leased message immediately.
@@ -142,6 +150,8 @@ func (d *Dispatcher) release(c *groupDispatchState, n uint32, begun bool) {
 	case d.exhausted(s.count) && !c.stream:
 		d.makeDeadLetter(c, n, MaxDeliveries)
 		return
+	default:
+		c.recordFailure(s.pendingDelivery, 0)
 	}
 	d.requeue(c, n)
 }
@@ -196,6 +206,9 @@ func (d *Dispatcher) makeDeadLetter(c *groupDispatchState, n uint32, why DeadLet
 		return
 	}
 	s := d.leases.at(n)
+	if why == MaxDeliveries || why == Rejected { // the dead-letter queue may have no room for long
+		c.recordFailure(s.pendingDelivery, 0)
+	}
 	m := s.member
 	d.leases.clearDeadline(n)
 	d.leases.unlink(n)
@@ -268,8 +281,8 @@ const (
 	trimPause = 1000
 )
 
-// Proposal appends to dst a settle command for the messages settled since the previous call. It
-// returns nil if there is nothing to propose. The second result is true if further settlements
+// Proposal appends to dst a settle command for the settlements and failed deliveries since the
+// previous call. It returns nil if there is nothing to propose. The second result is true if more
 // remain for another call. If the expiry sweep has found expired messages, Proposal instead appends
 // a command that removes them, and leaves the settlements for the next call.
 //
@@ -290,12 +303,13 @@ func (d *Dispatcher) Proposal(dst []byte, now int64) (command []byte, more bool)
 			}
 		}
 	}
-	if due, ok := d.m.retentionDue(); sections == 0 && !d.hasCheckpoints() && (!ok || due > now || now < d.trimmed+trimPause) {
+	if due, ok := d.m.retentionDue(); sections == 0 && !d.Unproposed() && (!ok || due > now || now < d.trimmed+trimPause) {
 		return nil, false
 	} else if ok && due <= now {
 		d.trimmed = now
 	}
-	dst = appendSettleHead(dst, now, sections)
+	dst = d.appendProposalHead(dst, now, sections)
+	more = d.countFailingGroups() > 0
 	room = maxSpans
 	for _, c := range d.groups {
 		for why := range c.done {

@@ -4,7 +4,9 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"maps"
 	"math"
+	"slices"
 
 	"github.com/millrace-mq/millrace/internal/platform/wire"
 )
@@ -57,6 +59,7 @@ const (
 	sectionBirths
 	sectionAccounted
 	sectionFilterChanges
+	sectionFailures
 )
 
 // sections returns the flags of the optional sections that the state needs.
@@ -73,6 +76,9 @@ func (m *Machine) sections() (flags byte) {
 	for _, g := range m.groups {
 		if g.filterSince > g.floor {
 			flags |= sectionFilterChanges
+		}
+		if len(g.failures) > 0 {
+			flags |= sectionFailures
 		}
 	}
 	return flags
@@ -95,6 +101,11 @@ func (m *Machine) appendSections(dst []byte) []byte {
 			dst = binary.AppendUvarint(dst, max(g.filterSince, g.floor)-g.floor)
 		}
 	}
+	if flags&sectionFailures != 0 {
+		for _, g := range m.groups {
+			dst = g.failures.append(dst, slices.Sorted(maps.Keys(g.failures)))
+		}
+	}
 	return dst
 }
 
@@ -114,6 +125,14 @@ func (m *Machine) decodeSections(d *wire.Decoder) {
 	if flags&sectionFilterChanges != 0 && !d.Bad {
 		for _, g := range m.groups {
 			g.filterSince = g.floor + d.Limited(m.end-g.floor)
+		}
+	}
+	if flags&sectionFailures != 0 && !d.Bad {
+		for _, g := range m.groups {
+			eachFailure(d, func(offset uint64, f failure) {
+				d.Check(!g.stream && offset < m.end && !g.contains(offset) && f.count > 0)
+				g.failures.put(offset, f)
+			})
 		}
 	}
 	d.Check(flags == m.sections())

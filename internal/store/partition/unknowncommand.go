@@ -17,6 +17,9 @@ func usesUnknownEncoding(command []byte) bool {
 	case kindConfigure:
 		return Retention(d.Byte()) > RetainLog || OverflowPolicy(d.Byte()) > DropOldest || DispatchMode(d.Byte()) > KeyOrdered ||
 			d.Byte()&^(settingDeadLetters|settingPaused) != 0
+	case kindFailAndSettle:
+		d = skipFailures(d)
+		fallthrough
 	case kindSettle:
 		d.Uvarint() // time
 		for sections := d.Count(3); sections > 0 && !unknown; sections-- {

@@ -120,7 +120,7 @@ func (d *DeliveryChecker) Delivered(group string, id uint64, at MessagePosition,
 		r = &messageDeliveries{term: term}
 		a.got[id] = r
 	} else {
-		d.checkRedelivery(group, id, r, term)
+		d.checkRedelivery(group, id, r, term, count)
 	}
 	r.out = true
 	r.count++
@@ -136,7 +136,7 @@ func (d *DeliveryChecker) Delivered(group string, id uint64, at MessagePosition,
 }
 
 // checkRedelivery reports a violation if the message should not have been redelivered.
-func (d *DeliveryChecker) checkRedelivery(group string, id uint64, r *messageDeliveries, term int) {
+func (d *DeliveryChecker) checkRedelivery(group string, id uint64, r *messageDeliveries, term, count int) {
 	switch {
 	case r.final:
 		d.mu.add("group %s received message %d again after its settlement was committed", group, id)
@@ -146,7 +146,7 @@ func (d *DeliveryChecker) checkRedelivery(group string, id uint64, r *messageDel
 		// After a failover, redelivery is expected for messages that were in flight, and for
 		// messages whose settlement or dead-lettering was not committed.
 		r.term = term
-		r.count = 0
+		r.count = min(r.count, max(0, count-1)) // the last failures may not have been committed
 		r.settled = false
 		r.dead = false
 	case r.settled:
@@ -235,7 +235,7 @@ func (d *DeliveryChecker) deadLetter(group string, id uint64, now bool) {
 }
 
 // Failover records that a partition has a new leader. Messages in flight may be redelivered once,
-// and their delivery counts restart at 1.
+// and a delivery count may omit the latest attempts.
 func (d *DeliveryChecker) Failover(partition int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
