@@ -45,6 +45,7 @@ const (
 	holdsWindows                              // see Connection.noteWindowUse
 	deadlinesSuspended                        // see suspendedDeadlines
 	takenOver                                 // a connection to another node has replaced the current one
+	sentQoS2                                  // the last PUBLISH had QoS 2; see awaitsEarlierPublishes
 	// The dead flag means that the client was removed from the registry. Code that sees this flag
 	// must look up the client identifier again.
 	dead
@@ -61,9 +62,9 @@ func (c *Client) setFlag(t clientFlag, holds bool) {
 	}
 }
 
-// Client.state holds 9 bits of flags, 12 bits of loop index and 43 bits of broadcast number.
+// Client.state holds 10 bits of flags, 12 bits of loop index and 42 bits of broadcast number.
 const (
-	loopShift, broadcastShift = 9, 21
+	loopShift, broadcastShift = 10, 22
 	loopMask                  = 1<<broadcastShift - 1<<loopShift
 )
 

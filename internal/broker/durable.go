@@ -59,7 +59,6 @@ type durableSession struct {
 	awaitsReattach bool // offline with a token, and requestReattach has not been called
 	reattached     bool // the last connection was reattached; see Client.connectedSince
 	inputPaused    bool // the connection has stopped its input; see Shards.Pause
-	sentQoS2       bool // the client's last PUBLISH had QoS 2; see awaitsEarlierPublishes
 
 	// lane is the index of the event loop that routes the client's messages from the outbox, where
 	// they are stored for exactly-once routing. The routing field counts the messages that this

@@ -40,15 +40,18 @@ type qos2OutboxEntry struct {
 
 // awaitsEarlierPublishes reports whether a PUBLISH must stay unread until the client's earlier ones
 // are acknowledged, so that all of them take effect in the order sent. That is the case when the
-// client changes to or from QoS 2. A QoS 2 message waits for the outbox, where a later message could
-// overtake it. After a failure, it is also not repeated, whereas an earlier QoS 1 message is.
+// client changes to or from QoS 2. A QoS 2 message waits for the outbox, where a later message
+// could overtake it. After a failure, it is also not repeated, whereas an earlier QoS 1 message is.
 //
 // The caller must hold the client's mutex, and must treat true like session.ErrQuota.
-func (d *durableSession) awaitsEarlierPublishes(qos byte) bool {
-	if d.sentQoS2 != (qos == 2) && d.c.sess.AwaitAcks() {
+func (c *Client) awaitsEarlierPublishes(qos byte) bool {
+	if c.durable == nil || c.hasFlag(sentQoS2) == (qos == 2) {
+		return false
+	}
+	if c.sess.AwaitAcks() {
 		return true
 	}
-	d.sentQoS2 = qos == 2
+	c.setFlag(sentQoS2, qos == 2)
 	return false
 }
 

@@ -43,7 +43,7 @@ func (c *Connection) onPublish(w *Worker, h mqtt.Header, body []byte) error {
 		client.mu.Unlock()
 		return errTakenOver
 	}
-	if d := client.durable; d != nil && d.awaitsEarlierPublishes(p.QoS) {
+	if client.awaitsEarlierPublishes(p.QoS) {
 		client.mu.Unlock()
 		return session.ErrQuota
 	}
