@@ -747,15 +747,22 @@ func (qs *Set) alter(ctx context.Context, name string, previous *catalog.QueueSe
 	if err != nil {
 		return err
 	}
+	for !qs.o.Replicas.HasApplied(index) {
+		if qs.stopping.Err() != nil {
+			return ErrStopped
+		}
+		if !clock.Sleep(ctx, time.Millisecond) {
+			return context.Cause(ctx)
+		}
+	}
 	for {
-		applied := qs.o.Replicas.HasApplied(index)
 		q, r := qs.find(name), qs.o.Replicas.Table().FindQueue(name)
 		if q == nil || r == nil {
 			return catalog.ErrNotFound
 		}
 		// Check whether the queue has the catalog's current settings. Do not compare with s,
 		// because a later change may already have replaced s in the catalog.
-		set := applied && r.Settings.Equal(q.Settings())
+		set := r.Settings.Equal(q.Settings())
 		if _, err := qs.await(ctx, func(done func(*Queue, error)) { qs.afterReconcile(q.ID, done) }); err != nil {
 			return err
 		}

@@ -170,3 +170,19 @@ func TestSessionKeepsItsAddress(t *testing.T) {
 	}
 	s.add(Step{Kind: unsubscribes, Client: 1, Subscription: sub}).add(Step{Kind: unsubscribes, Client: 4, Subscription: sub}).check(t, 3)
 }
+
+// A node waits for its copy of the catalog without spinning, which would stop simulated time.
+func TestAlterWaitsForTheCatalog(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	s := newScript()
+	s.HasQueue, s.Partitions, s.Queue = true, 1, model.QueueSettings{MaxDeliveries: 5}
+	for link := range 3 {
+		s.fault(Fault{Kind: lossy, From: link, To: (link + 1) % 3, For: 5 * time.Second})
+		for i := range 12 {
+			s.add(Step{Kind: configureQueue, Node: i % 3, Queue: model.QueueSettings{MaxDeliveries: 1 + i}}).wait(400 * time.Millisecond)
+		}
+	}
+	s.check(t, 3)
+}
