@@ -186,3 +186,20 @@ func TestAlterWaitsForTheCatalog(t *testing.T) {
 	}
 	s.check(t, 3)
 }
+
+// Applying a ban waits for the event loops, and another change of the bans waits for that.
+func TestOverlappingTenantDeletions(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	s := newScript()
+	s.Clients[1].Tenant = sequenceTenant
+	s.publish(1, "t/a", 1).wait(untilIdle)
+	for node := range 6 {
+		s.add(Step{Kind: deleteTenant, Node: node % 3})
+	}
+	p := &Plan{Seed: 1, Nodes: 3, SmallTurns: true, Sequence: &s.Sequence}
+	if report := run(t, p); len(report.Violations) > 0 {
+		t.Errorf("%v%v", p, report)
+	}
+}

@@ -12,7 +12,6 @@ import (
 	"maps"
 	"net/netip"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -71,22 +70,23 @@ type List struct {
 	broker   *broker.Broker
 	clock    *clock.Clock
 	log      *slog.Logger
-	// onDeleted is called with mu held for each deleted tenant and the number of its purge, once
+	// onDeleted is called with lock held for each deleted tenant and the number of its purge, once
 	// for each process.
 	onDeleted func(t tenant.ID, number uint64)
 	flapping  chan Record // bans that RecordFlapping has not stored yet
 
 	suspended atomic.Pointer[map[tenant.ID]Record] // readable while bans are being applied
 
-	mu      sync.Mutex
-	version uint64   // of the applied document; guarded by mu, like entries
+	// lock is a semaphore, because applying a change waits for the event loops.
+	lock    chan struct{}
+	version uint64   // of the applied document; guarded by lock, like entries
 	entries []Record // sorted by key
 }
 
 // Open applies the stored bans to b. onDeleted receives each tenant whose deletion has finished,
 // with a number that increases from one deletion to the next. It must not call the List.
 func Open(all *replicas.Controller, b *broker.Broker, c *clock.Clock, log *slog.Logger, onDeleted func(tenant.ID, uint64)) *List {
-	l := &List{replicas: all, broker: b, clock: c, log: log, onDeleted: onDeleted, flapping: make(chan Record, 1000)}
+	l := &List{replicas: all, broker: b, clock: c, log: log, onDeleted: onDeleted, flapping: make(chan Record, 1000), lock: make(chan struct{}, 1)}
 	l.indexTenants()
 	l.Refresh()
 	return l
@@ -96,8 +96,8 @@ func Open(all *replicas.Controller, b *broker.Broker, c *clock.Clock, log *slog.
 func (l *List) Refresh() { l.apply(l.replicas.Document(document)) }
 
 func (l *List) apply(d catalog.ConfigDocument) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+	l.lock <- struct{}{}
+	defer func() { <-l.lock }()
 	if d.Version <= l.version {
 		return
 	}
@@ -136,8 +136,8 @@ func (l *List) hasEnded(e Record) bool { return e.Until != 0 && e.Until <= l.clo
 
 // Entries returns the bans that are in force, sorted by key.
 func (l *List) Entries() []Record {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+	l.lock <- struct{}{}
+	defer func() { <-l.lock }()
 	return slices.DeleteFunc(slices.Clone(l.entries), l.hasEnded)
 }
 

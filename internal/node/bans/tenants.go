@@ -11,7 +11,7 @@ import (
 // ErrDeleting is returned for a change of a tenant that is being deleted.
 var ErrDeleting = errors.New("the tenant is being deleted; wait until that has finished")
 
-// indexTenants updates l.suspended. The caller must hold l.mu, unless l is new.
+// indexTenants updates l.suspended. The caller must hold l.lock, unless l is new.
 func (l *List) indexTenants() {
 	suspended := map[tenant.ID]Record{}
 	for _, e := range l.entries {
