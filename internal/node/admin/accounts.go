@@ -200,8 +200,7 @@ func (a *api) setAccount(ctx context.Context, in *struct {
 	Create bool `query:"create" doc:"Whether to fail with status 409 if the user already exists."`
 	Body   AccountChange
 }) error {
-	a.mu.Lock()
-	defer a.mu.Unlock()
+	defer a.beginUpdate()()
 	name, c := in.User, &in.Body
 	if c.Tenant != nil && *c.Tenant == "" {
 		return errEmptyTenant()
@@ -233,8 +232,7 @@ func (a *api) setAccount(ctx context.Context, in *struct {
 }
 
 func (a *api) removeAccount(ctx context.Context, in *UserParams) error {
-	a.mu.Lock()
-	defer a.mu.Unlock()
+	defer a.beginUpdate()()
 	return a.editUsers(ctx, func(f *users.File) error {
 		if !f.Remove(in.User) {
 			return NotFound("user %s not found", in.User)
@@ -275,8 +273,7 @@ func contentVersion(text []byte) string {
 }
 
 func (a *api) setRules(ctx context.Context, in *struct{ Body RuleChange }) (f RuleFile, err error) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
+	defer a.beginUpdate()()
 	c := &in.Body
 	if f, err = a.getRules(ctx, nil); err != nil {
 		return f, err

@@ -31,7 +31,14 @@ type api struct {
 	largeBodySlots [Admin + 1]chan struct{} // per-role semaphore for requests with large bodies
 	tenantSlots    chan struct{}            // the same for the keys of tenants
 	slotOfTenant   sync.Map                 // by tenant.ID, a semaphore with one slot
-	mu             sync.Mutex               // serializes read-modify-write updates
+	updateSlot     chan struct{}            // see beginUpdate
+}
+
+// beginUpdate waits for other read-modify-write updates, which may wait for the cluster. The result
+// ends the update.
+func (a *api) beginUpdate() (end func()) {
+	a.updateSlot <- struct{}{}
+	return func() { <-a.updateSlot }
 }
 
 // Limits for publish requests, whose body is mostly a base64-encoded payload.
@@ -73,7 +80,7 @@ func paginate[T any](all []T, in *Paging, name func(T) string) Page[T] {
 
 // newAPI creates the API and registers all its endpoints with mux.
 func newAPI(o Options, mux *router) *api {
-	a := &api{Options: o, router: mux}
+	a := &api{Options: o, router: mux, updateSlot: make(chan struct{}, 1)}
 	a.tenantSlots = make(chan struct{}, maxTenantsLarge)
 	for role := range a.largeBodySlots {
 		a.largeBodySlots[role] = make(chan struct{}, maxConcurrentLarge)

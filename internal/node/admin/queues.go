@@ -233,8 +233,7 @@ func (a *api) pause(paused bool) func(context.Context, *QueueParams) (Queue, err
 // updateQueueSettings calls the function lay to modify a copy of the queue's settings. It then
 // validates and applies the result.
 func (a *api) updateQueueSettings(ctx context.Context, name string, lay func(*catalog.QueueSettings) error) (out Queue, err error) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
+	defer a.beginUpdate()()
 	for {
 		out, err = a.tryQueueUpdate(ctx, name, lay)
 		if !errors.Is(err, catalog.ErrOutdated) || !clock.Sleep(ctx, outdatedRetryDelay) {
