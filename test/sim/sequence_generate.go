@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
@@ -293,8 +294,14 @@ func (g *generator) chooseQueueSubscription() model.Subscription {
 	} else if g.has("two groups") {
 		sub.Filter = groupFilter(groupNames[g.client%2])
 	}
+	if sub.Filter == groupFilter(groupNames[1]) && g.sometimes("group filters", 2) {
+		sub.Filter = narrowFilter
+	}
 	return sub
 }
+
+// narrowFilter joins the second group, and selects only some messages.
+var narrowFilter = strings.TrimSuffix(groupFilter(groupNames[1]), "#") + "a"
 
 func (g *generator) joinQueue() {
 	if g.Sequence.Clients[g.client].Tenant == "" {

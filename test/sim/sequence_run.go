@@ -422,6 +422,11 @@ func (r *sequenceRun) finish() {
 		steps = append(steps, Step{Kind: responds, Client: i, Result: model.Acknowledged}, Step{Client: i})
 	}
 	if r.HasQueue {
+		for _, s := range r.Steps {
+			if s.Kind == subscribes && s.Subscription.Filter == narrowFilter {
+				steps = append(steps, Step{Kind: unsubscribes, Client: s.Client, Subscription: s.Subscription, Gap: idleTime})
+			}
+		}
 		steps = append(steps, Step{Kind: resumeQueue}, readDeadLetters)
 		for _, group := range groupNames {
 			steps = append(steps, Step{Kind: subscribes, Client: r.addClient(SequenceClient{Name: group}), Subscription: model.Subscription{Filter: groupFilter(group), QoS: 1}})
@@ -442,4 +447,16 @@ func (r *sequenceRun) finish() {
 	wait(r.runCtx, delay)
 	r.takeAll(Step{Kind: checkRetained})
 	r.pending.Wait()
+	if r.hasViolation() {
+		return
+	}
+	dropped := 0
+	for _, m := range r.nodes {
+		for _, count := range m.node.ReadMetrics().Dropped {
+			dropped += int(count)
+		}
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.model.CheckDrops(dropped)
 }

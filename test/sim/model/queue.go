@@ -328,15 +328,65 @@ func (b *Broker) checkQueue() {
 	}
 	seesDeadLetters := b.hasConsumer(func(_ *session, filter string) bool { return strings.HasPrefix(filter, DeadLetters) })
 	for _, g := range q.groups {
-		if b.findDelay(g) > 0 || !b.hasConsumer(func(s *session, filter string) bool { return q.groupOf(s, filter) == g }) {
+		if b.findDelay(g) > 0 || b.hasRivalFilters(g) || !b.hasConsumer(func(s *session, filter string) bool { return q.groupOf(s, filter) == g }) {
 			continue
 		}
 		for _, m := range b.messages {
-			mayBeDeadLetter := g.busyAt > m.begin || b.hadFault(m.begin)
+			mayBeDeadLetter := g.busyAt > m.begin || b.hadFault(m.begin) || b.mayExclude(g, m, never)
 			if b.isOwed(g, m) && !b.isFinished(g, m) && (seesDeadLetters || !mayBeDeadLetter) {
 				b.violate(RuleLost, "the group %s has neither acknowledged nor dead-lettered %s", g.name, m.Payload)
 			}
 		}
+	}
+}
+
+// isJoined reports whether the subscription of a join may have existed since the given time.
+func isJoined(join write[Subscription], since time.Duration) bool {
+	s := join.conn.session
+	return (slices.Contains(s.sessions, s) || s.conn.closed > since) && s.subscriptions[join.value.Filter].may(since, never, Subscription.exists)
+}
+
+// hasRivalFilters reports whether members with different filters may be taking turns with a group.
+func (b *Broker) hasRivalFilters(g *consumerGroup) bool {
+	filters := map[string]bool{}
+	for _, join := range g.joins {
+		if isJoined(join, b.idleBefore(b.now())) {
+			filters[join.value.Filter] = true
+		}
+	}
+	return len(filters) > 1
+}
+
+// mayExclude reports whether the group may have had a filter that excludes a message, at some time
+// between its publish and until; see queues.md, "Consumer group filters".
+func (b *Broker) mayExclude(g *consumerGroup, m *Message, until time.Duration) bool {
+	return slices.ContainsFunc(g.joins, func(join write[Subscription]) bool {
+		replaces := func(next write[Subscription]) bool {
+			return next.outcome == Accepted && next.value.selectsStored(m) && join.end < next.begin && next.end < m.begin && !isJoined(join, b.idleBefore(next.begin))
+		}
+		return join.outcome != Rejected && join.begin < until && !join.value.selectsStored(m) && !slices.ContainsFunc(g.joins, replaces)
+	})
+}
+
+// CheckDrops checks that the broker has counted at least as many drops as there are messages that
+// the queue has accepted and no group has received. Groups without a filter must have consumed the
+// queue.
+func (b *Broker) CheckDrops(counted int) {
+	q := &b.queue
+	if q.settings.may(0, never, func(s QueueSettings) bool { return s.Log }) { // a log need not have readers
+		return
+	}
+	var missing []string
+	for _, m := range b.messages {
+		isHandled := slices.ContainsFunc(q.groups, func(g *consumerGroup) bool {
+			return g.reader == nil && (g.deadLetters[m] > 0 || slices.ContainsFunc(g.leases, func(l *Lease) bool { return l.message == m }))
+		})
+		if m.outcome == Accepted && m.QoS > 0 && !isHandled && q.settings.must(m.begin, m.end, m.isStoredBy) && !anyMayFollow(q.deletions, m.begin) {
+			missing = append(missing, m.Payload)
+		}
+	}
+	if counted < len(missing) && !b.hadFault(0) { // a restart resets the counters
+		b.violate(RuleLost, "no group has received %v, but only %d drops are counted", missing, counted)
 	}
 }
 
@@ -353,7 +403,8 @@ func (b *Broker) isOwed(g *consumerGroup, m *Message) bool {
 	isLog := q.settings.must(m.begin, never, func(s QueueSettings) bool { return s.Log })
 	for _, join := range g.joins {
 		s, selects := join.conn.session, func(sub Subscription) bool { return sub.selectsStored(m) }
-		if join.outcome != Accepted || !selects(join.value) {
+		// A change of the filter makes dead letters of a work queue's backlog, and skips a log's.
+		if join.outcome != Accepted || !selects(join.value) || b.mayExclude(g, m, max(m.end, join.end)) || isLog && b.mayExclude(g, m, never) {
 			continue
 		}
 		// A group outlives its members, and a subscription outlives the queue.
