@@ -161,6 +161,7 @@ func (p *Partition) detach(i int, keep bool) bool {
 	if m := s.member; m != nil && p.mu.dispatcher != nil {
 		if keep && m.Leased() > 0 {
 			p.mu.dispatcher.Resize(m, 0)
+			p.mu.dispatcher.SetSuspended(m, true)
 			s.leaving = true
 			p.mu.Unlock()
 			return false

@@ -294,14 +294,13 @@ func (p *Partition) join(i int) (ok bool) {
 	if s.member != nil && !s.member.Removed() {
 		d.Resize(s.member, s.consumer.Window())
 		d.Unblock(s.member)
-		return true
+	} else {
+		var err error
+		if s.member, err = d.Join(s.consumer.Group, uint64(i), s.consumer.Window()); err != nil {
+			return false
+		}
 	}
-	m, err := d.Join(s.consumer.Group, uint64(i), s.consumer.Window())
-	if err != nil {
-		s.member = nil
-		return false
-	}
-	s.member = m
+	d.SetSuspended(s.member, s.consumer.Window() == 0) // see remoteDetach
 	return true
 }
 
@@ -486,7 +485,8 @@ func (p *Partition) Pump(now int64, out DeliverySink) (more bool) {
 	return more
 }
 
-// lostConsumers returns the consumers whose group was deleted or has a new filter. The caller must hold p.mu.
+// lostConsumers returns the consumers whose group was deleted or has a new filter. The caller must
+// hold p.mu.
 func (p *Partition) lostConsumers() (list []*Consumer) {
 	p.mu.gone = p.mu.dispatcher.DrainRemovedMembers(p.mu.gone[:0])
 	for _, i := range p.mu.gone {

@@ -203,3 +203,22 @@ func TestOverlappingTenantDeletions(t *testing.T) {
 		t.Errorf("%v%v", p, report)
 	}
 }
+
+// A member that goes offline with an open QoS 2 delivery gives up its keys.
+func TestOfflineMemberKeepsNoKeys(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	s, sub := newScript(), model.Subscription{Filter: groupFilter("default"), QoS: 2}
+	s.HasQueue, s.Partitions, s.KeyOrdered, s.Queue = true, 1, true, model.QueueSettings{MaxDeliveries: 5, Lease: time.Second}
+	s.add(readDeadLetters)
+	for client := 1; client < 5; client++ { // some are on the leader's node
+		s.add(Step{Kind: responds, Client: client}).subscribe(client, sub).wait(idleTime).publish(5, queueTopics[0], 2).wait(idleTime)
+		s.add(Step{Kind: disconnects, Client: client}).wait(idleTime).subscribe(6, sub)
+		for key := range 20 {
+			s.publish(5, fmt.Sprint(model.QueueTopic, "/", key), 1)
+		}
+		s.wait(3 * time.Second).add(Step{Kind: checkRetained}).add(Step{Kind: unsubscribes, Client: 6, Subscription: sub}).wait(idleTime)
+	}
+	s.check(t, 3)
+}

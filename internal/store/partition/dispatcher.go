@@ -218,9 +218,14 @@ func (s *groupDispatchState) addMember(m *GroupMember) {
 	m.groupState, m.openIndex = s, -1
 	s.members = append(s.members, m)
 	s.update(m)
-	if s.keys != nil {
-		s.keys.join(m, s.members)
+	if s.keys != nil && !m.suspended {
+		s.keys.join(m, s.keyOwners())
 	}
+}
+
+// keyOwners returns the members among which the keys are divided.
+func (s *groupDispatchState) keyOwners() []*GroupMember {
+	return slices.DeleteFunc(slices.Clone(s.members), func(m *GroupMember) bool { return m.suspended })
 }
 
 // Leave removes a member from its group and releases its leases without counting them as
@@ -238,7 +243,7 @@ func (d *Dispatcher) Leave(m *GroupMember) {
 		c.members = append(c.members[:i], c.members[i+1:]...)
 	}
 	if c.keys != nil {
-		c.keys.leave(m, c.members)
+		c.keys.leave(m, c.keyOwners())
 	}
 	for m.first != 0 {
 		d.release(c, m.first, false)
@@ -251,6 +256,22 @@ func (d *Dispatcher) Unblock(m *GroupMember) {
 	m.blocked = false
 	if m.groupState != nil {
 		m.groupState.update(m)
+	}
+}
+
+// SetSuspended records whether a member is offline. It then keeps its leases, which it may still
+// settle, but its keys go to the other members. The caller must also set its window.
+func (d *Dispatcher) SetSuspended(m *GroupMember, suspended bool) {
+	if m.suspended == suspended {
+		return
+	}
+	m.suspended = suspended
+	switch c := m.groupState; {
+	case c == nil || c.keys == nil:
+	case suspended:
+		c.keys.leave(m, c.keyOwners())
+	default:
+		c.keys.join(m, c.keyOwners())
 	}
 }
 
@@ -352,8 +373,9 @@ func (d *Dispatcher) isKeyOrdered(g *consumerGroup) bool {
 func (d *Dispatcher) toggleKeyOrdering(c *groupDispatchState) {
 	if c.keys == nil {
 		c.keys = newKeys()
-		for i, m := range c.members {
-			c.keys.join(m, c.members[:i+1])
+		owners := c.keyOwners()
+		for i, m := range owners {
+			c.keys.join(m, owners[:i+1])
 		}
 		return
 	}

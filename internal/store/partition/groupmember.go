@@ -2,6 +2,8 @@ package partition
 
 // GroupMember is one consumer in a consumer group of one partition. Dispatcher.Join creates it.
 type GroupMember struct {
+	suspended bool // see Dispatcher.SetSuspended
+
 	id         uint64
 	groupState *groupDispatchState // nil after the member has left or its group was deleted
 	window     int
