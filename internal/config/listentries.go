@@ -3,6 +3,7 @@ package config
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"reflect"
 	"slices"
 	"strings"
@@ -26,10 +27,18 @@ func (c *Config) newEntry(t reflect.Type) reflect.Value {
 }
 
 // inheritQueueDefaults gives each declared queue the final queues.defaults for the settings that it
-// omits. A variable or a flag may have changed them since newEntry.
+// omits. A variable or a flag may have changed them since newEntry. A dead-letter queue derives them
+// from its source instead.
 func (c *Config) inheritQueueDefaults(ps *errorCollector) {
-	for name, q := range c.Queues.Declared {
-		defaults := fields(reflect.ValueOf(c.Queues.Defaults.Clone()))
+	for _, name := range slices.Sorted(maps.Keys(c.Queues.Declared)) { // a source comes first
+		q, base := c.Queues.Declared[name], c.Queues.Defaults.Clone()
+		if source, ok := strings.CutSuffix(name, DeadLetterSuffix); ok {
+			if declared, ok := c.Queues.Declared[source]; ok {
+				base = declared
+			}
+			base = base.ForDeadLetters()
+		}
+		defaults := fields(reflect.ValueOf(base))
 		for i, f := range fields(reflect.ValueOf(&q).Elem()) {
 			if !ps.isPresent("queues.declared." + name + "." + f.key) {
 				f.value.Set(defaults[i].value)

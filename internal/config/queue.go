@@ -100,6 +100,29 @@ func queueKeySuggestion(key string) string {
 	return ""
 }
 
+// DeadLetterSuffix is appended to a queue's name to form the name of its dead-letter queue.
+const DeadLetterSuffix = ".dlq"
+
+// ForDeadLetters returns the settings for this queue's dead-letter queue. It inherits only the
+// replication settings, the limits on bytes and RecordPublisher. Dead letters must stay until an
+// operator handles them, so they do not expire and are not displaced by later ones.
+func (q *Queue) ForDeadLetters() Queue {
+	d := Default().Queues.Defaults
+	d.ReplicationFactor = q.ReplicationFactor
+	d.MinISR = q.MinISR
+	d.ReplicaSync = q.ReplicaSync
+	d.MaxMessageSize = q.MaxMessageSize
+	if q.MaxBytes > 0 {
+		// A small limit on a backlog is no reason to refuse dead letters, which accumulate for
+		// longer.
+		d.MaxBytes = max(q.MaxBytes, 16*MiB)
+	}
+	// Record the publisher in the dead-letter queue too. Otherwise a client could publish there
+	// with forged publisher properties, and a redrive would carry them into this queue.
+	d.RecordPublisher = q.RecordPublisher
+	return d
+}
+
 // Clone returns a deep copy of the settings.
 func (q *Queue) Clone() Queue {
 	c := *q

@@ -78,3 +78,19 @@ func TestDeclaredQueuesInheritDefaultsFromEverySource(t *testing.T) {
 		}
 	}
 }
+
+func TestDeclaredDeadLetterQueueInheritsFromItsSource(t *testing.T) {
+	c, err := Load(Source{File: file(t, `
+queues:
+  defaults: {max_age: 1h, max_message_size: 2MiB}
+  declared: {orders: {max_message_size: 4MiB}, orders.dlq: {max_depth: 7}, other.dlq: {max_depth: 7}}
+`)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, want := range map[string]Size{"orders.dlq": 4 * MiB, "other.dlq": 2 * MiB} {
+		if q := c.Queues.Declared[name]; q.MaxAge != 0 || q.MaxMessageSize != want || q.MaxDepth != 7 {
+			t.Errorf("%s: %+v", name, q)
+		}
+	}
+}

@@ -71,10 +71,16 @@ type roomResponse struct {
 // it returns partition.ErrTooLarge, partition.ErrFull or an error from package replog. It does not
 // block and does not reserve capacity.
 func (p *Partition) CheckRoom(m *partition.Message, now int64) error {
+	if int64(m.Size()) > p.queue.MaxMessage() {
+		return partition.ErrTooLarge
+	}
+	return p.checkSpace(m, now)
+}
+
+// checkSpace is like CheckRoom, but ignores max_message_size.
+func (p *Partition) checkSpace(m *partition.Message, now int64) error {
 	a, limits, leads := &p.admission, p.queue.limits.Load(), p.Leads()
 	switch refusal := a.refusal.Load(); {
-	case int64(m.Size()) > limits.MaxMessageSize:
-		return partition.ErrTooLarge
 	case p.queue.settingsPending.Load():
 		return replog.ErrTooFewInSync
 	case leads:

@@ -91,8 +91,12 @@ var errFull = errors.New("queue: partition is full")
 // Store stores the message m and passes the result to the callback done. The callback runs either
 // immediately, or later on any goroutine. The caller must not modify m until the callback runs.
 func (p *Partition) Store(m *partition.Message, now int64, done func(partition.AppendOutcome, error)) {
+	p.storeWithin(p.queue.limits.Load(), m, now, done)
+}
+
+func (p *Partition) storeWithin(limits *partition.Settings, m *partition.Message, now int64, done func(partition.AppendOutcome, error)) {
 	var b partition.Batch
-	p.Begin(&b, nil, now)
+	b.Begin(nil, limits, now)
 	if _, err := b.Add(m); err != nil {
 		done(partition.AppendOutcome{}, err)
 		return

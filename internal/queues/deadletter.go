@@ -150,7 +150,7 @@ func (p *Partition) DeadLetterAcknowledged(ctx context.Context, group string, k 
 			result <- err
 			return
 		}
-		q.Partition(l.message.Key).Store(&l.message, p.set.clock.Now(), func(o partition.AppendOutcome, err error) {
+		q.Partition(l.message.Key).storeLetter(&l.message, p.set.clock.Now(), func(o partition.AppendOutcome, err error) {
 			if err == nil && o.Status == partition.Full {
 				err = partition.ErrFull
 			}
@@ -161,7 +161,7 @@ func (p *Partition) DeadLetterAcknowledged(ctx context.Context, group string, k 
 	if q := p.set.Find([]byte(name)); q != nil {
 		store(q, nil)
 	} else {
-		p.set.create(name, p.queue.Settings().ForDeadLetters(), AutoCreator{}, true, store)
+		p.set.createOnFirstUse(name, AutoCreator{}, store)
 	}
 	select {
 	case err := <-result:
@@ -188,7 +188,7 @@ func (qs *Set) storeDeadLetter(l *deadLetter) {
 	case q != nil:
 		l.storeIn(q)
 	default:
-		qs.create(name, p.queue.Settings().ForDeadLetters(), AutoCreator{}, true, p.storeAwaitingLetters)
+		qs.createOnFirstUse(name, AutoCreator{}, p.storeAwaitingLetters)
 	}
 }
 
@@ -216,21 +216,12 @@ func (p *Partition) storeAwaitingLetters(q *Queue, err error) {
 	}
 }
 
-// alterDeadLetterLimits applies the new size limits s of the named queue to its dead-letter queue.
-// A limit that differs from the inherited one was set explicitly, and is kept.
-func (qs *Set) alterDeadLetterLimits(ctx context.Context, name string, s *catalog.QueueSettings) error {
-	source, letters := qs.find(name), qs.find(name+catalog.DeadLetterSuffix)
-	if _, declared := qs.o.Declared[name+catalog.DeadLetterSuffix]; source == nil || letters == nil || declared {
-		return nil
-	}
-	next := *letters.Settings()
-	if next.MaxBytes == source.Settings().ForDeadLetters().MaxBytes {
-		next.MaxBytes = s.ForDeadLetters().MaxBytes
-	}
-	if next.Equal(letters.Settings()) {
-		return nil
-	}
-	return qs.alter(ctx, letters.Name, nil, next)
+// storeLetter is like Store, but ignores max_message_size. The source queue has accepted the
+// message, and could otherwise never get rid of it.
+func (p *Partition) storeLetter(m *partition.Message, now int64, done func(partition.AppendOutcome, error)) {
+	limits := *p.queue.limits.Load()
+	limits.MaxMessageSize = int64(p.MaxCommand()) - commandOverhead + deadLetterOverhead
+	p.storeWithin(&limits, m, now, done)
 }
 
 // IsOverflowing reports whether q is a dead-letter queue that had no room for the last dead letter
@@ -243,8 +234,8 @@ func (l *deadLetter) storeIn(q *Queue) {
 	to, now := q.Partition(l.message.Key), l.p.set.clock.Now()
 	// A partition is also full while it has too many deduplication IDs. That passes, so it is no
 	// reason to drop the message.
-	atLimit := errors.Is(to.CheckRoom(&l.message, now), partition.ErrFull)
-	to.Store(&l.message, now, func(o partition.AppendOutcome, err error) {
+	atLimit := errors.Is(to.checkSpace(&l.message, now), partition.ErrFull)
+	to.storeLetter(&l.message, now, func(o partition.AppendOutcome, err error) {
 		if err == nil && o.Status == partition.Full {
 			err = partition.ErrFull
 		}

@@ -1,7 +1,9 @@
 package queues_test
 
 import (
+	"errors"
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -129,5 +131,58 @@ func TestRedriveFromFullQueueToFullQueue(t *testing.T) {
 	r.settle(r.want("the message", "m#1")[0], queues.Rejected)
 	if done, err := r.Redrive(t.Context(), "orders.dlq", queues.RedriveRequest{Limit: 1, TimeLimit: 2 * time.Second}); err != nil || done.Moved != 1 {
 		t.Errorf("%+v, %v", done, err)
+	}
+}
+
+// A dead-letter queue has the settings that derive from its source, in whichever order the two are
+// created and changed.
+func TestDeadLetterQueueFollowsItsSource(t *testing.T) {
+	change := func(s *catalog.QueueSettings) {
+		s.MaxMessageSize, s.MaxBytes, s.RecordPublisher, s.ReplicaSync = 4*config.MiB, config.GiB, true, "all"
+	}
+	steps := map[rune]func(*rig){
+		'r': func(r *rig) { r.use("orders.dlq") }, // a reader
+		'u': func(r *rig) { r.use("orders") },
+		'l': func(r *rig) { r.makeDeadLetters(r.use("orders"), 1) },
+		'a': func(r *rig) { r.alterSettings("orders", change) },
+		'c': func(r *rig) {
+			s := r.o.Defaults
+			change(&s)
+			if _, err := r.Create(t.Context(), "orders", s); err != nil {
+				t.Fatal(err)
+			}
+		},
+		'd': func(r *rig) {
+			if err := r.Delete(t.Context(), "orders"); err != nil {
+				t.Fatal(err)
+			}
+		},
+	}
+	for _, order := range []string{"r", "ru", "ur", "rc", "cr", "rua", "la", "ldc"} {
+		r := newRig(t, func(o *queues.Options) {
+			o.Defaults.MaxAge, o.Defaults.Overflow, o.Defaults.Partitions = time.Hour, "drop_oldest", 2
+		})
+		for _, step := range order {
+			steps[step](r)
+		}
+		want := r.use("orders").Settings().ForDeadLetters()
+		if got := r.use("orders.dlq").Settings(); !got.Equal(&want) {
+			t.Errorf("%s:\ngot  %+v\nwant %+v", order, *got, want)
+		}
+	}
+}
+
+// A message that a queue has accepted can become a dead letter, whatever the size limits are now.
+func TestDeadLetterIsNeverTooLarge(t *testing.T) {
+	r := newRig(t, nil)
+	q := r.use("orders")
+	r.consume(q, partition.GroupSpec{Name: "g"}, 1)
+	large := strings.Repeat("m", 10_000)
+	r.store(q, "k", large)
+	r.alterSettings("orders", func(s *catalog.QueueSettings) { s.MaxMessageSize = 100 })
+	r.settle(r.want("the message", large+"#1")[0], queues.Rejected)
+	r.unsettled(q, "g", 0)
+	if _, _, err := r.use("orders.dlq").Publish(t.Context(), &partition.Message{Payload: []byte(large)}); !errors.Is(err, partition.ErrTooLarge) {
+		t.Errorf("a publish to the dead-letter queue: %v", err)
 	}
 }

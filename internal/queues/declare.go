@@ -107,7 +107,7 @@ func (qs *Set) Declare(ctx context.Context, name string, s catalog.QueueSettings
 		_, err := qs.await(ctx, func(done func(*Queue, error)) {
 			// In a cluster, other nodes may declare the same queue at the same time, so it is not
 			// an error if the queue already exists.
-			qs.create(name, s, AutoCreator{}, qs.peers != nil, done)
+			qs.create(&catalog.CreateQueue{Name: name, Settings: s}, qs.peers != nil, done)
 		})
 		return err
 	case s.Partitions != len(q.Partitions):

@@ -612,23 +612,55 @@ func (qs *Set) FindOrCreate(name string, by AutoCreator, done func(*Queue, error
 		done(nil, by.Refused)
 		return
 	}
-	s := qs.o.Defaults
-	if limit := config.Size(by.MaxBytes); limit > 0 && (s.MaxBytes == 0 || s.MaxBytes > limit) {
-		s.MaxBytes = limit
-	}
+	qs.createOnFirstUse(name, by, done)
+}
+
+// createOnFirstUse is like create for a queue that may exist, and whose settings nobody has given.
+func (qs *Set) createOnFirstUse(name string, by AutoCreator, done func(*Queue, error)) {
+	c := &catalog.CreateQueue{Name: name, Creator: by.Name, MaxPerCreator: by.Max}
 	if declared, ok := qs.o.Declared[name]; ok { // it was deleted, and the next start expects these
-		s = declared
+		c.Settings = declared
+	} else {
+		c.Settings = qs.defaultsFor(name, config.Size(by.MaxBytes))
+		if catalog.IsDeadLetterQueue(name) {
+			c.Inherited = &c.Settings
+		}
 	}
-	qs.create(name, s, by, true, done)
+	qs.create(c, true, done)
+}
+
+// DefaultsFor returns a copy of the settings that a new queue gets unless others are given. Those of
+// a dead-letter queue derive from its source.
+func (qs *Set) DefaultsFor(name string) catalog.QueueSettings { return qs.defaultsFor(name, 0) }
+
+// defaultsFor implements DefaultsFor. maxBytes, unless 0, caps the max_bytes of Options.Defaults.
+func (qs *Set) defaultsFor(name string, maxBytes config.Size) catalog.QueueSettings {
+	s := catalog.QueueSettings{Queue: qs.o.Defaults.Clone()}
+	if maxBytes > 0 && (s.MaxBytes == 0 || s.MaxBytes > maxBytes) {
+		s.MaxBytes = maxBytes
+	}
+	source, isDeadLetterQueue := strings.CutSuffix(name, catalog.DeadLetterSuffix)
+	if !isDeadLetterQueue {
+		return s
+	}
+	if q := qs.find(source); q != nil {
+		s = *q.Settings()
+	}
+	return s.ForDeadLetters()
 }
 
 // Create creates a queue and waits until it is usable on this node. The error is one of the catalog
 // errors ErrExists, ErrName, ErrTooMany and ErrReplicas, or a validation error for the settings.
 func (qs *Set) Create(ctx context.Context, name string, s catalog.QueueSettings) (*Queue, error) {
-	if err := errors.Join(checkName(name), s.CheckReplicas(qs.logs.Nodes(), &qs.o.Defaults)); err != nil {
+	defaults := qs.DefaultsFor(name)
+	if err := errors.Join(checkName(name), s.CheckReplicas(qs.logs.Nodes(), &defaults)); err != nil {
 		return nil, err
 	}
-	return qs.await(ctx, func(done func(*Queue, error)) { qs.create(name, s, AutoCreator{}, false, done) })
+	c := &catalog.CreateQueue{Name: name, Settings: s}
+	if catalog.IsDeadLetterQueue(name) {
+		c.Inherited = &defaults
+	}
+	return qs.await(ctx, func(done func(*Queue, error)) { qs.create(c, false, done) })
 }
 
 // await runs an asynchronous operation and waits for its result. It starts the operation by calling
@@ -659,13 +691,12 @@ func checkName(name string) error {
 // create proposes a new queue to the catalog and calls done once it is usable. The parameter found
 // determines what happens if the queue already exists: if found is true, done receives the existing
 // queue; otherwise done receives catalog.ErrExists.
-func (qs *Set) create(name string, s catalog.QueueSettings, by AutoCreator, found bool, done func(*Queue, error)) {
-	c := catalog.Change{Create: &catalog.CreateQueue{
-		Name: name, Settings: s, Creator: by.Name, MaxPerCreator: by.Max, MaxQueues: qs.catalogLimit(name, qs.o.MaxQueues), MaxPartitions: qs.catalogLimit(name, qs.o.MaxPartitions),
-		Unreachable: qs.o.Replicas.UnreachableNodes(),
-	}}
+func (qs *Set) create(c *catalog.CreateQueue, found bool, done func(*Queue, error)) {
+	name := c.Name
+	c.MaxQueues, c.MaxPartitions = qs.catalogLimit(name, qs.o.MaxQueues), qs.catalogLimit(name, qs.o.MaxPartitions)
+	c.Unreachable = qs.o.Replicas.UnreachableNodes()
 	propose := func() {
-		qs.o.Replicas.Propose(&c, func(id, _ uint64, err error) {
+		qs.o.Replicas.Propose(&catalog.Change{Create: c}, func(id, _ uint64, err error) {
 			if err != nil && !(found && errors.Is(err, catalog.ErrExists)) {
 				done(nil, err)
 				return
@@ -678,7 +709,7 @@ func (qs *Set) create(name string, s catalog.QueueSettings, by AutoCreator, foun
 		return
 	}
 	go func() { // exits when the other nodes have responded or timed out
-		c.Create.Subscribers = qs.findRemainingSubscribers(name)
+		c.Subscribers = qs.findRemainingSubscribers(name)
 		propose()
 	}()
 }
@@ -740,9 +771,6 @@ func (qs *Set) MarkTenantData(ctx context.Context, q *Queue) error {
 
 // alter is like Alter, but does not validate the settings or the replica count.
 func (qs *Set) alter(ctx context.Context, name string, previous *catalog.QueueSettings, s catalog.QueueSettings) error {
-	if err := qs.alterDeadLetterLimits(ctx, name, &s); err != nil {
-		return err
-	}
 	index, err := qs.o.Replicas.CommitChange(ctx, &catalog.Change{Alter: &catalog.AlterQueue{Name: name, Settings: s, Previous: previous}})
 	if err != nil {
 		return err

@@ -1,7 +1,6 @@
 package queues
 
 import (
-	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/internal/store/partition"
@@ -113,11 +112,6 @@ func (p *Partition) memory() int64 {
 		bytes += d.Memory()
 	}
 	return bytes
-}
-
-// Defaults returns a copy of the settings for automatically created queues.
-func (qs *Set) Defaults() catalog.QueueSettings {
-	return catalog.QueueSettings{Queue: qs.o.Defaults.Clone()}
 }
 
 // Leader returns the node number of the last known leader of the partition. It returns 0 if there

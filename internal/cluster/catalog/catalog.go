@@ -52,6 +52,9 @@ type QueueRecord struct {
 	Creator string `json:"maker,omitempty"`
 	// HasTenantData is set, permanently, once the queue can get the messages of tenants.
 	HasTenantData bool `json:"has_tenant_data,omitempty"`
+	// Inherited holds the settings that a dead-letter queue last derived from its source. It is nil
+	// for a queue that follows no source.
+	Inherited *QueueSettings `json:"inherited,omitempty"`
 	// InitialGroups lists the consumer groups that each partition creates before its first message.
 	InitialGroups []ConsumerGroup `json:"initial_groups,omitempty"`
 }
@@ -100,6 +103,8 @@ type CreateQueue struct {
 	// Unreachable lists the nodes to which the proposing node has no link. They are the last choice
 	// for replicas.
 	Unreachable []uint64 `json:"unreachable,omitempty"`
+	// Inherited makes a dead-letter queue follow its source, in the settings that equal these.
+	Inherited *QueueSettings `json:"inherited,omitempty"`
 	// Subscribers holds the subscribers that remain from a deleted queue with this name.
 	Subscribers Subscribers `json:"subscribers,omitzero"`
 }
@@ -276,7 +281,7 @@ func (t *Table) create(c *CreateQueue) (uint64, error) {
 	if c.Creator != "" && t.exceedsTenantShare(c, partitions) {
 		return 0, ErrTooManyMade
 	}
-	r := &QueueRecord{ID: t.NextID, Name: c.Name, Creator: c.Creator, Settings: c.Settings, Groups: make([]uint64, c.Settings.Partitions), Placements: t.placeNewQueue(&c.Settings, c.Unreachable)}
+	r := &QueueRecord{ID: t.NextID, Name: c.Name, Creator: c.Creator, Settings: c.Settings, Inherited: c.Inherited, Groups: make([]uint64, c.Settings.Partitions), Placements: t.placeNewQueue(&c.Settings, c.Unreachable)}
 	r.InitialGroups = t.takeInitialGroups(c.Name, c.Subscribers)
 	t.NextID++
 	for p := range r.Groups {
@@ -285,6 +290,10 @@ func (t *Table) create(c *CreateQueue) (uint64, error) {
 	}
 	t.Queues = slices.Insert(t.Queues, i, r)
 	t.markTenantData(r)
+	if t.updateDeadLetterQueue(r.Name) && len(t.Nodes) > 0 {
+		t.adjustReplicas(0)
+		t.assignLeaders(false)
+	}
 	return r.ID, nil
 }
 
@@ -336,11 +345,29 @@ func (t *Table) alter(c *AlterQueue) (uint64, error) {
 	r.HasTenantData = r.HasTenantData || c.HasTenantData
 	t.Queues[i] = &r
 	t.markTenantData(&r)
+	t.updateDeadLetterQueue(r.Name)
 	if len(t.Nodes) > 0 {
 		t.adjustReplicas(0)
 		t.assignLeaders(false)
 	}
 	return r.ID, nil
+}
+
+// updateDeadLetterQueue makes a dead-letter queue follow its source, if both exist. name is that of
+// either. It reports whether the settings have changed.
+func (t *Table) updateDeadLetterQueue(name string) bool {
+	name = strings.TrimSuffix(name, DeadLetterSuffix)
+	source := t.FindQueue(name)
+	i, exists := t.find(name + DeadLetterSuffix)
+	if source == nil || !exists || t.Queues[i].Inherited == nil {
+		return false
+	}
+	old := t.Queues[i]
+	r := *old // copy the record, because readers may hold the old one
+	r.Inherited = new(source.Settings.ForDeadLetters())
+	r.Settings = old.Settings.follow(old.Inherited, r.Inherited)
+	t.Queues[i] = &r
+	return !r.Settings.Equal(&old.Settings)
 }
 
 // markTenantData updates HasTenantData in a new or copied record, and in its dead-letter queue.

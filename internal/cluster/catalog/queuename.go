@@ -4,6 +4,7 @@ import (
 	"errors"
 	"strings"
 
+	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 )
 
@@ -11,7 +12,7 @@ import (
 const maxName = 128
 
 // DeadLetterSuffix is appended to a queue's name to form the name of its dead-letter queue.
-const DeadLetterSuffix = ".dlq"
+const DeadLetterSuffix = config.DeadLetterSuffix
 
 // History is the name of the internal queue that stores the message history. It is hidden from
 // clients and operators; see queues.Set.History.

@@ -97,24 +97,32 @@ func cutPrefetch(text string) (group string, n int) {
 	return text[:i], n
 }
 
-// ForDeadLetters returns the settings for this queue's dead-letter queue. It inherits only the
-// replication settings, the limits on bytes and RecordPublisher. Dead letters must stay until an
-// operator handles them, so they do not expire and are not displaced by later ones.
+// ForDeadLetters returns the settings for this queue's dead-letter queue.
 func (s *QueueSettings) ForDeadLetters() QueueSettings {
-	d := DefaultSettings()
-	d.ReplicationFactor = s.ReplicationFactor
-	d.MinISR = s.MinISR
-	d.ReplicaSync = s.ReplicaSync
-	d.MaxMessageSize = s.MaxMessageSize
-	if s.MaxBytes > 0 {
-		// A small limit on a backlog is no reason to refuse dead letters, which accumulate for
-		// longer.
-		d.MaxBytes = max(s.MaxBytes, 16*config.MiB)
+	return QueueSettings{s.Queue.ForDeadLetters()}
+}
+
+// follow returns the settings of a dead-letter queue after its inherited settings have changed from
+// old to now. A setting that differs from the inherited one was set explicitly, and is kept.
+func (s *QueueSettings) follow(old, now *QueueSettings) QueueSettings {
+	next := *s
+	// The replication settings are valid only in combination.
+	if s.ReplicationFactor == old.ReplicationFactor && s.MinISR == old.MinISR && s.ReplicaSync == old.ReplicaSync {
+		next.ReplicationFactor, next.MinISR, next.ReplicaSync = now.ReplicationFactor, now.MinISR, now.ReplicaSync
 	}
-	// Record the publisher in the dead-letter queue too. Otherwise a client could publish there
-	// with forged publisher properties, and a redrive would carry them into this queue.
-	d.RecordPublisher = s.RecordPublisher
-	return d
+	if s.MaxMessageSize == old.MaxMessageSize {
+		next.MaxMessageSize = now.MaxMessageSize
+	}
+	if s.MaxBytes == old.MaxBytes {
+		next.MaxBytes = now.MaxBytes
+	}
+	if s.RecordPublisher == old.RecordPublisher {
+		next.RecordPublisher = now.RecordPublisher
+	}
+	if next.Check() != nil {
+		return *s
+	}
+	return next
 }
 
 // Equal reports whether two sets of settings are identical.

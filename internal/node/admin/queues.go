@@ -200,7 +200,7 @@ func (a *api) createQueue(ctx context.Context, in *struct{ Body newQueue }) (out
 	if err := catalog.CheckName(in.Body.Name); err != nil {
 		return out, err
 	}
-	s := a.Queues.Defaults()
+	s := a.Queues.DefaultsFor(in.Body.Name)
 	if err := in.Body.Settings.applyTo(&s); err != nil {
 		return out, err
 	}
