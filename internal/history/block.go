@@ -11,7 +11,7 @@
 //
 //	version (2)
 //	header, length-prefixed: first time, duration, flags, node, losses, topicBloomFilter
-//	  losses, count-prefixed, each: time, duration, flags, topic prefix
+//	  losses, count-prefixed, each: time, duration, flags, topic prefix (or recordOfMembers)
 //	messages, compressed with S2, each:
 //	  flags (QoS: 2 bits, retain, new, receivers: 4 bits), time since previous message
 //	  client and topic (only if the new flag is set), properties, payload

@@ -80,6 +80,9 @@ const (
 	// lossOfFilter marks a period in which the node did not record the topics that match a filter.
 	// The prefix field holds the filter.
 	lossOfFilter
+	// recordOfMembers marks a record that is no loss, and whose time range is empty. The prefix
+	// field lists the cluster's nodes at that time, as uvarints.
+	recordOfMembers
 	// maxTopicLosses limits per-topic loss records. Until a block has this many records, each topic
 	// gets its own. After that, topics can share a record with a common prefix.
 	maxTopicLosses = 32
@@ -116,6 +119,24 @@ func (d *blockDraft) recordOmitted(now int64, name []byte, sender, at int) int {
 		}
 	}
 	return at
+}
+
+func newMembersRecord(now int64, members []uint16) lossRecord {
+	l := lossRecord{since: now, until: now, flags: recordOfMembers}
+	for _, node := range members {
+		l.prefix = binary.AppendUvarint(l.prefix, uint64(node))
+	}
+	return l
+}
+
+// hasMember reports whether a record with the flag recordOfMembers lists the node.
+func (l *lossRecord) hasMember(node uint16) bool {
+	for d := (wire.Decoder{Rest: l.prefix}); len(d.Rest) > 0 && !d.Bad; {
+		if d.Uvarint() == uint64(node) {
+			return true
+		}
+	}
+	return false
 }
 
 func appendLosses(b []byte, list []lossRecord) []byte {

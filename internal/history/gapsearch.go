@@ -125,7 +125,8 @@ type gapSearch struct {
 	last   map[uint16]*indexedBlock // latest block seen from each node
 	// opened holds the blocks with the headOpens flag, each of which is a node's first block after
 	// it started. A block stays in the list until the scan finds the same node's previous block.
-	opened []*indexedBlock
+	opened  []*indexedBlock
+	members []*lossRecord // the records with the flag recordOfMembers, in log order
 }
 
 func newGapSearch(q *Query) *gapSearch {
@@ -192,7 +193,11 @@ func (s *gapSearch) addFilterGaps() {
 
 func (s *gapSearch) visit(b *block) (bool, error) {
 	for i := range b.losses {
-		s.add(b.losses[i].gap(), &b.losses[i])
+		if l := &b.losses[i]; l.flags&recordOfMembers != 0 {
+			s.members = append(s.members, l)
+		} else {
+			s.add(l.gap(), l)
+		}
 	}
 	if before := s.last[b.node]; b.flags&headOpens != 0 && before == nil {
 		s.opened = append(s.opened, b.indexedBlock)
@@ -238,7 +243,20 @@ func (s *gapSearch) addSilentNodeGaps() {
 	}
 	for node, last := range s.last {
 		if _, answered := s.q.Cut.Times[node]; !answered && !slices.Contains(s.q.Cut.DiskFull, node) {
-			s.checkCleanShutdown(last, s.q.Until)
+			s.checkCleanShutdown(last, s.findRemoval(node))
 		}
 	}
+}
+
+// findRemoval returns the time since which the log has listed the members without the node, or the
+// end of the query if the node may still be a member.
+func (s *gapSearch) findRemoval(node uint16) int64 {
+	at := s.q.Until
+	for _, l := range slices.Backward(s.members) {
+		if l.hasMember(node) || slices.Contains(s.q.Cut.Silent, node) {
+			break
+		}
+		at = l.since
+	}
+	return at
 }

@@ -59,6 +59,9 @@ type Options struct {
 	// called concurrently with itself or with Store.
 	Usage  func() Usage
 	MaxAge time.Duration
+	// Members returns the numbers of the cluster's nodes, including this one. It is called on any
+	// goroutine, and may be nil. See Recorder.MembersChanged.
+	Members func() []uint16
 	// HasRetained is true if the node has retained messages before it records any message.
 	HasRetained bool
 	// MaxBatch limits the bytes in one call to Store, including the log's overhead. Messages larger
@@ -87,6 +90,8 @@ type Recorder struct {
 		waiting []sealedBlock // blocks queued for the log, in order for each event loop
 		bytes   int
 		lost    lossRecord // time range of dropped blocks not yet reported in a block header
+		// membersChanged is true if no queued or stored block has the current members.
+		membersChanged bool
 	}
 
 	// These channels wake the run goroutine: draftStarted when a new block is started, and
@@ -109,6 +114,7 @@ type sealedBlock struct {
 	messages     int   // number of published messages, excluding client events and topic summaries
 	since, until int64 // time range covered by its messages and loss records
 	opens        bool  // the block has the headOpens flag
+	hasMembers   bool  // the block has a record with the flag recordOfMembers
 }
 
 // size returns the block's size in bytes, including the log's overhead.
@@ -181,6 +187,7 @@ func NewRecorder(o Options) *Recorder {
 			r.lanes[i].charges = new(accounts)
 		}
 	}
+	r.mu.membersChanged = true
 	if o.HasRetained {
 		r.queueMarker(headOpens | headRetainedBefore)
 	} else {
@@ -261,6 +268,15 @@ func (r *Recorder) AddGap(now int64, name []byte) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.drop(sealedBlock{since: now, until: now + 1})
+}
+
+// MembersChanged records the result of Options.Members with the next flush. That ends the gap of a
+// node that failed and was removed, which can never report its own return.
+func (r *Recorder) MembersChanged() {
+	r.mu.Lock()
+	r.mu.membersChanged = true
+	r.mu.Unlock()
+	wake.Signal(r.draftStarted)
 }
 
 // AddAll calls AddFrom once for each payload. It overwrites m.Payload, so m must not be shared.
@@ -348,8 +364,9 @@ func (r *Recorder) endDraft(l *recorderLane) {
 // that filled the draft, because the data is still in the CPU cache and compressed blocks need far
 // less memory while queued.
 func (r *Recorder) seal(d *blockDraft) sealedBlock {
-	b := sealedBlock{d.encode(r.o.Node), d.count - d.internal, d.first, d.last + 1, d.flags&headOpens != 0}
+	b := sealedBlock{d.encode(r.o.Node), d.count - d.internal, d.first, d.last + 1, d.flags&headOpens != 0, false}
 	for _, l := range d.losses {
+		b.hasMembers = b.hasMembers || l.flags&recordOfMembers != 0
 		b.since, b.until = min(b.since, l.since), max(b.until, l.until)
 	}
 	return b
@@ -379,6 +396,7 @@ func (r *Recorder) queue(d *blockDraft) {
 // that the next flush stores, so that readers see a gap. The caller must hold mu.
 func (r *Recorder) drop(b sealedBlock) {
 	r.counts[dropped].Add(uint64(b.messages))
+	r.mu.membersChanged = r.mu.membersChanged || b.hasMembers
 	l := &r.mu.lost
 	if l.until == 0 {
 		*l = lossRecord{since: b.since, flags: lossOfLog}
@@ -386,8 +404,9 @@ func (r *Recorder) drop(b sealedBlock) {
 	l.since, l.until = min(l.since, b.since), max(l.until, b.until)
 }
 
-// queueMarker queues a block that has a header but no messages. The header carries the given flags
-// and the time range of any dropped blocks. It does nothing if flags is 0 and no block was dropped.
+// queueMarker queues a block that has a header but no messages. The header carries the given flags,
+// the time range of any dropped blocks, and the members if they have changed. It does nothing if
+// the header would be empty.
 func (r *Recorder) queueMarker(flags byte) {
 	now := r.o.Now()
 	r.mu.Lock()
@@ -395,7 +414,11 @@ func (r *Recorder) queueMarker(flags byte) {
 	d := &blockDraft{first: now, last: now, flags: flags}
 	if lost := r.mu.lost; lost.until != 0 {
 		d.losses, r.mu.lost = []lossRecord{lost}, lossRecord{}
-	} else if flags == 0 {
+	}
+	if r.mu.membersChanged && r.o.Members != nil {
+		d.losses, r.mu.membersChanged = append(d.losses, newMembersRecord(now, r.o.Members())), false
+	}
+	if flags == 0 && len(d.losses) == 0 {
 		return
 	}
 	if flags&headCloses != 0 { // the next run may exclude other topics
@@ -478,8 +501,8 @@ func (r *Recorder) flushFor(ctx context.Context, waiting ...chan<- flushResult) 
 	return err
 }
 
-// flush stores all queued and partly filled blocks. It then stores a header-only block if flags is
-// not 0 or blocks were dropped; see queueMarker.
+// flush stores all queued and partly filled blocks. It then stores a header-only block if one is
+// needed; see queueMarker.
 func (r *Recorder) flush(ctx context.Context, flags byte) error {
 	for i := range r.lanes {
 		l := &r.lanes[i]

@@ -36,7 +36,8 @@ type rig struct {
 	stores  int
 	exclude []string
 	marks   []DeletionMark
-	faulty  bool // the test makes the history lose messages
+	faulty  bool   // the test makes the history lose messages
+	removed uint16 // the node that is no longer a member, or 0
 }
 
 func inRig(t *testing.T, test func(g *rig)) {
@@ -51,6 +52,11 @@ func inRig(t *testing.T, test func(g *rig)) {
 
 func (r *rig) start(node uint16, o Options) *Recorder {
 	o.Node, o.Now, o.Loops, r.exclude = node, now, 2, o.Exclude
+	o.Members = func() []uint16 {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		return slices.DeleteFunc([]uint16{1, 2, 3}, func(n uint16) bool { return n == r.removed })
+	}
 	o.Store = func(_ context.Context, seq uint64, blocks [][]byte) (uint64, error) {
 		r.mu.Lock()
 		defer r.mu.Unlock()
@@ -388,4 +394,41 @@ func TestBatchesAreBounded(t *testing.T) {
 		t.Error(r.Counts(), err)
 	}
 	r.Stop()
+}
+
+// The gap of a failed node ends when a remaining node learns of its removal.
+func TestGapOfARemovedNodeEnds(t *testing.T) {
+	for name, learn := range map[string]func(g *rig){
+		"while running": func(g *rig) { g.nodes[1].MembersChanged() },
+		"at a start": func(g *rig) {
+			g.nodes[1].Stop()
+			g.start(1, Options{})
+		},
+		"while the log is unavailable": func(g *rig) {
+			g.refuse(errors.New("no leader"), false)
+			g.nodes[1].MembersChanged()
+			time.Sleep(2 * retryTime)
+			g.refuse(nil, false)
+		},
+	} {
+		inRig(t, func(g *rig) {
+			g.start(1, Options{})
+			g.start(2, Options{})
+			g.kill(2)
+			time.Sleep(time.Minute)
+			g.mu.Lock()
+			g.removed = 2
+			g.mu.Unlock()
+			removedAt := now()
+			learn(g)
+			time.Sleep(time.Minute)
+			published := now()
+			g.add(1, "a", "x")
+			q := &Query{Filter: "#", Until: now(), Cut: g.Cut(g.t.Context()), Spans: []TopicSpan{{"a", removedAt - 1, removedAt}, {"a", published, now()}}}
+			page, err := g.Find(g.t.Context(), q)
+			if err != nil || !slices.Equal(page.Causes, []GapCause{NodeLost, ""}) {
+				t.Errorf("%s: %+v, %v", name, page, err)
+			}
+		})
+	}
 }

@@ -9,12 +9,14 @@ import (
 	"log/slog"
 	"math"
 	"runtime"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/broker/routing"
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/cluster/mesh"
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
 	"github.com/millrace-mq/millrace/internal/cluster/replog"
@@ -101,9 +103,10 @@ func Open(o Options) *History {
 	// gets no summary.
 	completed := make(chan uint64, 1)
 	opened := false // whether the first block of this run is synced
+	changed, members := o.Replicas.Changed(), p.listMembers()
 	p.Recorder = history.NewRecorder(history.Options{
 		Node: node, Now: o.Queues.Clock().Now, Loops: o.Loops, Exclude: h.Exclude, MaxRate: int(h.MaxRate), Budgets: budgets, MaxBatch: o.Log.QuotaMaxEntry(),
-		Usage: usage, MaxAge: h.MaxAge, HasRetained: o.Broker.Retained.Store().Len() > 0,
+		Members: p.listMembers, Usage: usage, MaxAge: h.MaxAge, HasRetained: o.Broker.Retained.Store().Len() > 0,
 		Store: func(ctx context.Context, seq uint64, blocks [][]byte) (uint64, error) {
 			p.trim(ctx) // trim first, so that the node stores no faster than it frees space
 			end, err := log.Append(ctx, partition.DedupOrigin{Lane: uint32(node), Seq: seq, Floor: seq}, blocks)
@@ -126,6 +129,7 @@ func Open(o Options) *History {
 	ctx, stop := context.WithCancel(context.Background())
 	p.stop = stop
 	p.running.Go(func() { p.enforceQuota(ctx) })
+	p.running.Go(func() { p.watchMembers(ctx, changed, members) })
 	p.running.Go(func() { p.summarize(ctx, completed) })
 	o.Broker.UseHistory(p.Recorder, p, node)
 	return p
@@ -138,6 +142,37 @@ func (h *History) Stop() {
 		h.stop()
 		h.running.Wait()
 		h.Recorder.Stop()
+	}
+}
+
+// listMembers returns the numbers of the cluster's nodes, or only this node's if it is standalone.
+func (h *History) listMembers() (list []uint16) {
+	for _, n := range h.listNodes() {
+		list = append(list, uint16(n.Number))
+	}
+	return list
+}
+
+func (h *History) listNodes() []catalog.Node {
+	if h.member.Mesh() == nil {
+		return []catalog.Node{{Number: h.member.ID().Node}}
+	}
+	return h.member.Nodes()
+}
+
+// watchMembers records each change of the members, until ctx is done. changed signals changes of
+// the catalog, and recorded is not newer than the members that the Recorder began with.
+func (h *History) watchMembers(ctx context.Context, changed <-chan struct{}, recorded []uint16) {
+	for {
+		select {
+		case <-changed:
+			if members := h.listMembers(); !slices.Equal(members, recorded) {
+				recorded = members
+				h.MembersChanged()
+			}
+		case <-ctx.Done():
+			return
+		}
 	}
 }
 

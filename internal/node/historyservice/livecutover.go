@@ -85,10 +85,7 @@ func (h *History) collectCut(ctx context.Context, timeout time.Duration, q *cutR
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	cut := &history.LiveCutover{Times: history.NodeTimes{}, Asked: h.queues.Clock().Now() + 1}
-	nodes := []catalog.Node{{Number: h.member.ID().Node}}
-	if h.member.Mesh() != nil {
-		nodes = h.member.Nodes()
-	}
+	nodes := h.listNodes()
 	parts, errs := make([]*nodeCutover, len(nodes)), make([]error, len(nodes))
 	var asking sync.WaitGroup
 	for i := range nodes {
