@@ -27,8 +27,8 @@ func (c *Config) newEntry(t reflect.Type) reflect.Value {
 }
 
 // inheritQueueDefaults gives each declared queue the final queues.defaults for the settings that it
-// omits. A variable or a flag may have changed them since newEntry. A dead-letter queue derives them
-// from its source instead.
+// omits. A variable or a flag may have changed them since newEntry. A dead-letter queue derives
+// them from its source instead.
 func (c *Config) inheritQueueDefaults(ps *errorCollector) {
 	for _, name := range slices.Sorted(maps.Keys(c.Queues.Declared)) { // a source comes first
 		q, base := c.Queues.Declared[name], c.Queues.Defaults.Clone()

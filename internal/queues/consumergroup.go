@@ -19,8 +19,8 @@ import (
 )
 
 // EnsureGroup creates the consumer group in every partition that lacks it, or gives it the filter
-// of g. It passes the result to the callback done, either immediately or later on any goroutine. The
-// error is partition.ErrFilter if the group has connected members with a different filter,
+// of g. It passes the result to the callback done, either immediately or later on any goroutine.
+// The error is partition.ErrFilter if the group has connected members with a different filter,
 // partition.ErrTooManyGroups, or an error from the log. If several members request different
 // filters concurrently, the first partition decides which filter the group gets.
 //

@@ -34,7 +34,7 @@ const (
 	// Reports that a lease has expired. The body is the Raft term, the lease token and the offset
 	// as uvarints, followed by a byte that is 1 if this was the last delivery attempt.
 	msgLeaseExpired = 33
-	msgGroupMissing = 34 // reports that the consumer group does not exist, or has a different filter
+	msgGroupMissing = 34 // reports that the group does not exist, or has a different filter
 	// The leader sends a barrier when a consumer registers, or when a consumer's node returns a
 	// message because the consumer has no room (noRoom). The barrier arrives after all earlier
 	// deliveries to that consumer. Once it has arrived, none of those deliveries is still in

@@ -629,8 +629,8 @@ func (qs *Set) createOnFirstUse(name string, by AutoCreator, done func(*Queue, e
 	qs.create(c, true, done)
 }
 
-// DefaultsFor returns a copy of the settings that a new queue gets unless others are given. Those of
-// a dead-letter queue derive from its source.
+// DefaultsFor returns a copy of the settings that a new queue gets unless others are given. Those
+// of a dead-letter queue derive from its source.
 func (qs *Set) DefaultsFor(name string) catalog.QueueSettings { return qs.defaultsFor(name, 0) }
 
 // defaultsFor implements DefaultsFor. maxBytes, unless 0, caps the max_bytes of Options.Defaults.

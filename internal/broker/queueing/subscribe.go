@@ -77,7 +77,7 @@ func (w *worker) Subscribe(connection *broker.Connection, packet *mqtt.Subscribe
 // admit checks a valid filter against the packet's earlier ones and the tenant's limits, before its
 // queue or group is created.
 func (s *pendingSubscribe) admit(j *pendingQueueFilter) error {
-	for _, o := range s.jobs { // a later filter of the packet must not take the group from an earlier one
+	for _, o := range s.jobs { // a later filter must not take the group from an earlier one
 		if o.err == nil && o.f.name == j.f.name && o.group.Name == j.group.Name && cmp.Or(o.f.levels, "#") != cmp.Or(j.f.levels, "#") {
 			return partition.ErrFilter
 		}

@@ -75,8 +75,8 @@
 // The files in testdata/scenarios demonstrate these rules step by step.
 //
 //   - Only the leader tracks leases: the member and the deadline. A new leader delivers every
-//     unsettled message. It continues the delivery count and the backoff of the last failed delivery
-//     that was committed.
+//     unsettled message. It continues the delivery count and the backoff of the last failed
+//     delivery that was committed.
 //   - A message is redelivered to a group only after Nack, Release, Fail, Leave, lease expiry, a
 //     leader change or a seek. A delivery does not count if the message was released or the member
 //     had not started on it. After MaxDeliveries deliveries, the message is dead-lettered.
@@ -91,8 +91,8 @@
 //     that predate the group, and expired messages, are settled when the dispatcher reaches them.
 //     In a work queue with a size limit, expired messages are removed even if the dispatcher never
 //     reaches them.
-//   - A change of a group's filter removes its members. In a work queue, the group's backlog outside
-//     the new filter is dead-lettered.
+//   - A change of a group's filter removes its members. In a work queue, the group's backlog
+//     outside the new filter is dead-lettered.
 //   - A stream cursor (GroupSpec.Stream) does not delay retention or log compaction. Its leases do
 //     not expire, and any acknowledgement settles the message.
 //   - A settle command affects only the offsets that it lists. A seek gives the group a new ID, so

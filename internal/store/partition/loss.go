@@ -24,8 +24,8 @@ type Losses [LossCauses]uint64
 
 // TakeLosses returns and resets the counts of discarded pending messages. Every replica counts the
 // same losses, including while it replays its log, so the caller reports them only on the leader.
-// Expired messages that the sweep removes are counted only on the replica that ran the sweep. Losses
-// are not part of a snapshot.
+// Expired messages that the sweep removes are counted only on the replica that ran the sweep.
+// Losses are not part of a snapshot.
 func (m *Machine) TakeLosses() Losses {
 	l := m.losses
 	m.losses = Losses{}

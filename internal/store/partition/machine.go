@@ -30,8 +30,8 @@ type Machine struct {
 	// these offsets as settled. The value of removed.floor always equals the partition's start
 	// offset.
 	removed settledOffsets
-	// accounted holds the offsets of a work queue that a group has processed, dead-lettered or found
-	// expired, or that are counted as LostToFilter. Its floor is at least the start offset.
+	// accounted holds the offsets of a work queue that a group has processed, dead-lettered or
+	// found expired, or that are counted as LostToFilter. Its floor is at least the start offset.
 	accounted settledOffsets
 	nextID    uint64
 	dedup     dedupWindow

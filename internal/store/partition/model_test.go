@@ -174,7 +174,8 @@ func (s *simulation) lead() {
 		return rapid.SampledFrom([]int64{0, 0, 10, 100}).Draw(s.t, "longer"), s.chance(50, "begun")
 	}
 	s.d = NewDispatcher(s.m, s, s.f)
-	for _, c := range s.d.groups { // the referee follows one leader; see TestFailuresSurviveANewLeader
+	// The referee follows one leader. TestFailuresSurviveANewLeader covers the next one.
+	for _, c := range s.d.groups {
 		c.inheritedFailures = nil
 	}
 	s.d.ahead = s.f.ahead

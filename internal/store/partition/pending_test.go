@@ -71,7 +71,8 @@ func TestSnapshotEncodingIsStable(t *testing.T) {
 	r.group("a")
 	r.publish(sized(10), sized(1000), sized(1000))
 	r.settleRange("a", causeSettled, 1, 2)
-	want(t, "written", hex.EncodeToString(r.m.Snapshot(nil)), hex.EncodeToString(data[:len(data)-1])+"0400010101") // with sectionAccounted
+	const accountedSection = "0400010101" // data has no optional section
+	want(t, "written", hex.EncodeToString(r.m.Snapshot(nil)), hex.EncodeToString(data[:len(data)-1])+accountedSection)
 	m := New()
 	want(t, "restored", m.Restore(5, data), nil)
 	want(t, "bytes", [2]uint64{m.Bytes(), m.PendingBytes()}, [2]uint64{2024, 1019})
