@@ -233,7 +233,7 @@ func (o *outage) load(m *machine, q *trial, s *sessions) (cut bool) {
 	case <-done:
 	}
 	close(end)
-	q.part() // a graceful shutdown redelivers a member's messages to the remaining members
+	q.part(m.off) // a graceful shutdown redelivers a member's messages to the remaining members
 	m.stop()
 	q.crashed()
 	if s != nil {

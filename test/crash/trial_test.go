@@ -158,11 +158,32 @@ func (t *trial) consume(addr string, end <-chan struct{}) {
 	}
 }
 
-// part disconnects every consumer before the node stops. Later deliveries are ignored.
-func (t *trial) part() {
+// part disconnects every consumer before the node stops. Later deliveries are ignored. A broken
+// connection would count as a failed delivery after the restart, so part breaks one only once off
+// is closed and the node can store nothing.
+func (t *trial) part(off <-chan struct{}) {
 	t.parting.Store(true) // consumers must ignore messages redelivered from departing members
+	ended := make(chan struct{})
+	go func() { // exits when the node stops, at the latest
+		defer close(ended)
+		t.running.Wait() // a roaming consumer may be reconnecting
+	}()
+	select {
+	case <-ended:
+	case <-off:
+	}
 	for _, c := range t.consumers {
-		c.d.Drop()
+		left := make(chan struct{})
+		go func() { // exits when the connection has ended
+			defer close(left)
+			c.d.Disconnect()
+		}()
+		select {
+		case <-left:
+		case <-off:
+			c.d.Drop()
+			<-left
+		}
 	}
 }
 
