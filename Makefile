@@ -133,6 +133,7 @@ simulate: ## search MINUTES simulated minutes for violated delivery guarantees (
 
 simulate-new: ## run a short simulation search with seeds that change every day
 	@$(MAKE) --no-print-directory simulate MINUTES=100 SEED=$$((60000000 + $$(date +%s) / 86400 % 10000 * 100))
+	@$(MAKE) --no-print-directory simulate SEEDS=500 SCHEDULES=1 SEED=$$((200000000 + $$(date +%s) / 86400 % 10000 * 500))
 
 replay: ## run one case of the simulation and print its digest (SEED=n SCHEDULE=k; optional: TRACE=file, SHRINK=30s)
 	@test -n "$(SEED)" || { echo "replay: SEED is not set; run, for example, make replay SEED=60000000 SCHEDULE=0" >&2; exit 2; }

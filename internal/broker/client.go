@@ -44,8 +44,8 @@ const (
 	hasPrefixedFilter                         // a filter with a history prefix was subscribed to
 	holdsWindows                              // see Connection.noteWindowUse
 	deadlinesSuspended                        // see suspendedDeadlines
-	takenOver                                 // a connection to another node has replaced the current one
-	sentQoS2                                  // the last PUBLISH had QoS 2; see awaitsEarlierPublishes
+	takenOver                                 // the connection was replaced on another node
+	sentQoS2                                  // see awaitsEarlierPublishes
 	// The dead flag means that the client was removed from the registry. Code that sees this flag
 	// must look up the client identifier again.
 	dead

@@ -241,7 +241,8 @@ func (r *sequenceRun) request(node int, method, path string, body any) (model.Ou
 	if body != nil {
 		text, _ = json.Marshal(body) // cannot fail for maps of plain values
 	}
-	request, _ := http.NewRequestWithContext(r.runCtx, method, "http://"+m.at(adminPort)+"/api/v1/"+path, bytes.NewReader(text)) // the URL is valid
+	address := "http://" + m.at(adminPort) + "/api/v1/" + path
+	request, _ := http.NewRequestWithContext(r.runCtx, method, address, bytes.NewReader(text))
 	request.Header = http.Header{"Authorization": {"Bearer " + adminToken}, "Content-Type": {"application/json"}}
 	response, err := r.api.Do(request)
 	if err != nil {

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/test/sim/model"
+	"github.com/millrace-mq/millrace/test/tier"
+	"github.com/millrace-mq/millrace/tools/simbuild"
 )
 
 // script builds a sequence by hand. Its six clients have sessions on all nodes.
@@ -221,4 +223,15 @@ func TestOfflineMemberKeepsNoKeys(t *testing.T) {
 		s.wait(3 * time.Second).add(Step{Kind: checkRetained}).add(Step{Kind: unsubscribes, Client: 6, Subscription: sub}).wait(idleTime)
 	}
 	s.check(t, 3)
+}
+
+// Random sequences agree with the reference model. "make simulate SEED=200000000" runs many more.
+func TestSequences(t *testing.T) {
+	t.Parallel()
+	for i := range tier.Choose[uint64](40, 400) {
+		t.Run(fmt.Sprint(firstSequenceSeed+i), func(t *testing.T) {
+			t.Parallel()
+			checkCase(t, simbuild.Case{Seed: firstSequenceSeed + i, Schedule: tier.Seed(t) - 1})
+		})
+	}
 }

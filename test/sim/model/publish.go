@@ -178,8 +178,10 @@ func (b *Broker) explain(s *session, m *Message, d Delivery) *receipt {
 	if len(r.live) > 0 { // subscriptions without an identifier share the copies of the others
 		r.live = append(r.live, unnumbered...)
 	}
-	// [MQTT-3.3.1-12], [MQTT-3.3.1-13]
-	explainsFlag := func(sub Subscription) bool { return d.Retain == (m.Retain && sub.RetainAsPublished) }
+	// [MQTT-3.3.1-12], [MQTT-3.3.1-13]. MQTT 3.1.1 has no Retain As Published.
+	explainsFlag := func(sub Subscription) bool {
+		return d.Retain == (m.Retain && sub.RetainAsPublished) || !d.Retain && s.sawV311
+	}
 	if !slices.ContainsFunc(r.live, explainsFlag) {
 		r.live = nil
 	}

@@ -373,8 +373,8 @@ func (b *Broker) mayExclude(g *consumerGroup, m *Message, until time.Duration) b
 // queue.
 func (b *Broker) CheckDrops(counted int) {
 	q := &b.queue
-	if q.settings.may(0, never, func(s QueueSettings) bool { return s.Log }) { // a log need not have readers
-		return
+	if q.settings.may(0, never, func(s QueueSettings) bool { return s.Log }) {
+		return // a log need not have readers
 	}
 	var missing []string
 	for _, m := range b.messages {
