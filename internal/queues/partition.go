@@ -460,6 +460,9 @@ func (p *Partition) Pump(now int64, out DeliverySink) (more bool) {
 		p.mu.read.clear(p.set.caches)
 	}
 	command := p.nextSettleCommand(now)
+	if command == nil {
+		d.PostponeTrim(now)
+	}
 	p.setAlarm()
 	if err != nil {
 		if p.mu.failure == nil {

@@ -235,3 +235,14 @@ func TestSequences(t *testing.T) {
 		})
 	}
 }
+
+// A partition does not spin while an old message waits for a command that cannot be proposed yet.
+func TestMaxAgeWaitsForThePreviousCommand(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	s := newScript()
+	s.HasQueue, s.Partitions, s.Queue = true, 1, model.QueueSettings{MaxDeliveries: 5, MaxAge: time.Second}
+	s.publish(1, queueTopics[0], 1).wait(100 * time.Millisecond).fault(Fault{Kind: slowDisk, By: 100 * time.Second, For: 2 * time.Second})
+	s.check(t, 1)
+}

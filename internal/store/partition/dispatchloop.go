@@ -278,3 +278,11 @@ func (d *Dispatcher) NextDue() (due int64, ok bool) {
 	}
 	return due, ok
 }
+
+// PostponeTrim records that the caller cannot use Proposal now, for example because an earlier
+// command is in flight. If messages have exceeded MaxAge, NextDue then names a later time for them.
+func (d *Dispatcher) PostponeTrim(now int64) {
+	if due, ok := d.m.retentionDue(); ok && now >= max(due, d.trimmed+trimPause) {
+		d.trimmed = now
+	}
+}
