@@ -254,8 +254,8 @@ func notAuthorized(e *env) {
 	e.absent(e.join("p"), s)
 }
 
-// overlapIDs first checks the behavior that the specification allows. It then requires at most one
-// subscription identifier per packet, which clients that select a handler by identifier depend on.
+// overlapIDs first checks the behavior that the specification allows. It then requires one copy for
+// each subscription identifier, which clients that select a handler by identifier depend on.
 func overlapIDs(e *env) {
 	topic := e.topic("a/b")
 	s, p := e.join("s"), e.join("p")
@@ -279,8 +279,8 @@ func overlapIDs(e *env) {
 		if seen[1] == 0 || seen[268435455] != 1 || len(seen) != 2 {
 			e.Errorf("the identifiers are %v in %d copies, want 1 and 268435455", seen, len(got))
 		}
-		if len(got) > 1 && len(got) != 4 {
-			e.Errorf("%d copies for 4 subscriptions", len(got))
+		if len(got) != 2 {
+			e.Errorf("%d copies for 2 identifiers", len(got))
 		}
 	}
 }
