@@ -327,12 +327,12 @@ func TestPrefetch(t *testing.T) {
 // to a member that has already received later messages with the same key.
 func TestPartitionsTakeTurns(t *testing.T) {
 	only5(t, func(e *env) {
-		e.fill(e.client(), e.topic(""), 0, 100)
 		s := e.client(wire.Num(wire.ReceiveMaximum, 3))
 		s.Subscribe(e.topic("#"), 1)
-		// A partition joins the rotation when its event loop first offers a message, and nothing
-		// shows when another loop has done that. With one loop, this round trip comes after it.
-		put(e.client(), e.topic(""), "last")
+		// A partition joins the rotation when it first offers a message. It offers a new message
+		// from memory, on the only event loop, before the next publish is acknowledged. A backlog
+		// from before the SUBSCRIBE would first be read from disk, which nothing waits for.
+		e.fill(e.client(), e.topic(""), 0, 100)
 		seen := map[int]int{}
 		for range 35 { // a partition may fill all three window slots at a time
 			p, _ := place(e, s.Message())
