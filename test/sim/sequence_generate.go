@@ -32,9 +32,10 @@ type generator struct {
 	combiner
 	*Sequence
 	features map[string]bool
-	filters  []string // for ordinary and shared subscriptions
-	choices  []func() // each appends a few steps
-	faults   []func() // likewise
+	filters  []string    // for ordinary and shared subscriptions
+	choices  []func()    // each appends a few steps
+	faults   []func()    // likewise
+	nodeOf   map[int]int // where each client has connected
 	sent     int
 
 	// The focus of the current episode.
@@ -46,7 +47,7 @@ type generator struct {
 // plans have faults.
 func generateSequence(seed uint64) *Plan {
 	p := &Plan{Seed: seed, Sequence: new(Sequence)}
-	g := &generator{combiner: combiner{p, rand.New(rand.NewPCG(seed, 9))}, Sequence: p.Sequence, features: map[string]bool{}}
+	g := &generator{combiner: combiner{p, rand.New(rand.NewPCG(seed, 9))}, Sequence: p.Sequence, features: map[string]bool{}, nodeOf: map[int]int{}}
 	p.Nodes = pick(g.r, 1, 3, 3, 3)
 	p.Standalone = p.Nodes == 1 && !g.oneIn(4)
 	p.Settings = []string{"mqtt.shared_strategy=" + pick(g.r, "least_inflight", "least_inflight", "round_robin", "sticky", "hash_client", "hash_topic", "random")}
@@ -64,13 +65,22 @@ func generateSequence(seed uint64) *Plan {
 		g.connect()
 		if g.HasQueue && !g.oneIn(3) {
 			g.joinQueue()
+			if g.sometimes("failing consumers", 2) {
+				g.add(Step{Kind: responds, Result: pick(g.r, model.Withheld, model.Failed, model.Failed, model.Poisoned)})
+			}
 		} else if !g.oneIn(3) {
 			g.subscribe()
 		}
 	}
 	g.Steps[len(g.Steps)-1].Gap = untilIdle
 	for range 4 + g.r.IntN(12) {
-		g.addEpisode()
+		g.client = 1 + g.r.IntN(len(g.Sequence.Clients)-1)
+		g.topic, g.filter = pick(g.r, sequenceTopics...), pick(g.r, g.filters...)
+		if len(g.faults) > 0 && g.Nodes > 1 && g.sometimes("failover", 3) {
+			g.addFailover()
+		} else {
+			g.addEpisode()
+		}
 	}
 	return p
 }
@@ -112,7 +122,6 @@ func (g *generator) chooseClients() {
 
 // addEpisode appends steps that mostly concern one client, one topic and one filter, and overlap.
 func (g *generator) addEpisode() {
-	g.topic, g.filter = pick(g.r, sequenceTopics...), pick(g.r, g.filters...)
 	length := 1 + g.r.IntN(6)
 	faultAt := -1
 	if len(g.faults) > 0 && g.oneIn(3) {
@@ -120,7 +129,7 @@ func (g *generator) addEpisode() {
 	}
 	gaps := []time.Duration{0, 0, 0, 0, 200 * time.Microsecond, time.Millisecond, 20 * time.Millisecond}
 	for i := range length {
-		if i == 0 || g.oneIn(4) {
+		if i > 0 && g.oneIn(4) {
 			g.client = 1 + g.r.IntN(len(g.Sequence.Clients)-1)
 		}
 		if i == faultAt {
@@ -138,8 +147,47 @@ func (g *generator) addEpisode() {
 	}
 }
 
+// addFailover appends an episode in which a node fails around a client's requests. Independent
+// steps would rarely meet in this order, and on the same node.
+func (g *generator) addFailover() {
+	node := g.nodeOf[g.client]
+	if g.oneIn(3) { // the owner of its session may be another node
+		node = g.r.IntN(g.Nodes)
+	}
+	request := pick(g.r, g.publish, g.publish, g.subscribe, func() {
+		g.subscribe()
+		g.unsubscribe()
+	})
+	fault := func(kind faultKind) {
+		f := Fault{Kind: kind, From: node, To: (node + 1 + g.r.IntN(2)) % g.Nodes, By: 300 * time.Millisecond, For: pick[time.Duration](g.r, 1500, 6000) * time.Millisecond}
+		g.add(Step{Kind: injectFault, Fault: f, Gap: time.Millisecond})
+	}
+	g.Steps[len(g.Steps)-1].Gap = untilIdle
+	if g.oneIn(2) { // the requests reach only some nodes
+		fault(slow)
+		request()
+		g.Steps[len(g.Steps)-1].Gap = 20 * time.Millisecond
+		if g.oneIn(2) {
+			g.Steps = append(g.Steps, Step{Kind: loseNode, Node: node}, Step{Kind: checkRetained}, Step{Kind: pick(g.r, startNode, replaceNode)})
+		} else {
+			fault(pick(g.r, kill, restart))
+		}
+	} else { // they get no response, and the client may try another node
+		fault(pick(g.r, cutNode, cutNode, freeze, unplug))
+		request()
+		if g.oneIn(2) {
+			g.connect()
+		}
+		request()
+	}
+	g.add(Step{Kind: checkRetained})
+}
+
 func (g *generator) add(s Step) {
 	s.Client, s.Node = g.client, g.r.IntN(g.Nodes)
+	if s.Kind == connects {
+		g.nodeOf[s.Client] = s.Node
+	}
 	g.Steps = append(g.Steps, s)
 }
 
@@ -147,7 +195,7 @@ func (g *generator) add(s Step) {
 func (g *generator) step(kind stepKind) func() { return func() { g.add(Step{Kind: kind}) } }
 
 func (g *generator) chooseClientSteps() {
-	g.filters = []string{pick(g.r, "t/a", "t/#")}
+	g.filters = pick(g.r, []string{"t/#"}, []string{"t/a", "t/b"})
 	if g.has("overlap") {
 		g.filters = []string{"t/a", "t/+", "t/#", "#"}
 	}
@@ -158,7 +206,7 @@ func (g *generator) chooseClientSteps() {
 	g.offer(&g.choices, 3, g.publish)
 	g.offer(&g.choices, 3, g.subscribe)
 	g.offer(&g.choices, 2, g.connect)
-	g.offer(&g.choices, 3, func() { g.add(Step{Kind: unsubscribes, Subscription: model.Subscription{Filter: g.filter}}) })
+	g.offer(&g.choices, 3, g.unsubscribe)
 	g.offer(&g.choices, 2, g.step(disconnects))
 	g.offer(&g.choices, 1, g.step(dropsSocket))
 	g.offer(&g.choices, 1, func() {
@@ -190,7 +238,7 @@ func (g *generator) connect() {
 }
 
 func (g *generator) subscribe() {
-	if g.oneIn(3) {
+	if g.oneIn(2) {
 		g.filter = pick(g.r, g.filters...)
 	}
 	sub := model.Subscription{Filter: g.filter, QoS: qos(g.r), RetainAsPublished: g.sometimes("options", 2)}
@@ -204,6 +252,10 @@ func (g *generator) subscribe() {
 		sub.ID = pick[uint32](g.r, 0, 1, 1, 2)
 	}
 	g.add(Step{Kind: subscribes, Subscription: sub})
+}
+
+func (g *generator) unsubscribe() {
+	g.add(Step{Kind: unsubscribes, Subscription: model.Subscription{Filter: g.filter}})
 }
 
 func (g *generator) publish() { g.publishTo(g.topic) }
@@ -262,6 +314,10 @@ func (g *generator) chooseQueueSteps() {
 	})
 	if g.oneIn(2) {
 		g.Steps = append(g.Steps, readDeadLetters)
+		if g.oneIn(3) {
+			g.Steps[0].Gap = untilIdle
+			g.Steps = append(g.Steps, Step{Kind: disconnects, Client: deadLetterReader})
+		}
 	}
 }
 

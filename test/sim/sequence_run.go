@@ -437,8 +437,10 @@ func (r *sequenceRun) finish() {
 	for _, tenant := range slices.Compact([]string{"", r.Clients[1].Tenant}) {
 		for node, m := range r.nodes {
 			probe := r.addClient(SequenceClient{tenant, tenant + "probe-" + m.Name})
-			payload := r.clients[probe].Name
-			steps = append(steps, Step{Kind: connects, Client: probe, Node: node}, Step{Kind: publishes, Client: probe, Publish: model.Publish{Topic: "t/a", Payload: payload, QoS: 1}})
+			steps = append(steps, Step{Kind: connects, Client: probe, Node: node})
+			for _, topic := range sequenceTopics {
+				steps = append(steps, Step{Kind: publishes, Client: probe, Publish: model.Publish{Topic: topic, Payload: r.clients[probe].Name + "-" + topic, QoS: 2}})
+			}
 		}
 	}
 	r.takeAll(steps...)
