@@ -40,12 +40,21 @@ type Options struct {
 	Stock bool
 	// Replace holds new contents for source files, by absolute path.
 	Replace map[string]string
+	// CoverDir, unless it is "", is a directory to which each run adds its statement coverage of
+	// coveredPackages. Build creates it. It cannot be combined with Replace.
+	CoverDir string
+}
+
+// coveredPackages are the packages below internal that decide what a client receives.
+var coveredPackages = []string{
+	"broker", "broker/routing", "broker/queueing", "broker/proxy", "broker/status", "queues", "protocol/session", "store/partition", "store/sessionstore",
 }
 
 // Binary is a built test binary. It is safe for concurrent use.
 type Binary struct {
 	path  string
 	stock bool
+	flags []string // for every run
 }
 
 // Build compiles the simulation into dir, which must exist. The working directory must be inside
@@ -72,7 +81,16 @@ func Build(dir string, o Options) (*Binary, error) {
 	}
 	b := &Binary{path: filepath.Join(dir, "sim.test"), stock: o.Stock}
 	build := exec.Command(filepath.Join(tools.GOROOT, "bin/go"), "test", "-c", "-vet=off", "-ldflags=-w", "-overlay", overlay,
-		"-tags", strings.Join(tags, ","), "-o", b.path, "github.com/millrace-mq/millrace/test/sim")
+		"-tags", strings.Join(tags, ","), "-o", b.path)
+	if o.CoverDir != "" {
+		if err := os.MkdirAll(o.CoverDir, 0o755); err != nil {
+			return nil, err
+		}
+		const internal = "github.com/millrace-mq/millrace/internal/"
+		build.Args = append(build.Args, "-coverpkg="+internal+strings.Join(coveredPackages, ","+internal))
+		b.flags = []string{"-test.gocoverdir=" + o.CoverDir}
+	}
+	build.Args = append(build.Args, "github.com/millrace-mq/millrace/test/sim")
 	build.Env = append(os.Environ(), "GOROOT="+tools.GOROOT, "GOTOOLCHAIN=local", "CGO_ENABLED=0")
 	build.Env = append(build.Env, "GOGC=400", "GOMEMLIMIT=1GiB") // as in scripts/compiler-env
 	if out, err := build.CombinedOutput(); err != nil {
@@ -145,7 +163,7 @@ func writeOverlay(dir string, files map[string]string) (string, error) {
 func (b *Binary) Run(flags ...string) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), timeLimit)
 	defer cancel()
-	c := exec.CommandContext(ctx, b.path, append([]string{"-test.timeout=0"}, flags...)...)
+	c := exec.CommandContext(ctx, b.path, slices.Concat([]string{"-test.timeout=0"}, b.flags, flags)...)
 	c.Cancel, c.WaitDelay = func() error { return c.Process.Signal(syscall.SIGQUIT) }, 10*time.Second
 	if b.stock {
 		c.Env = append(os.Environ(), StockVariable+"=stock", "GOGC=400") // the live heap is small

@@ -45,6 +45,7 @@ func main() {
 	shrink := flag.Duration("shrink", 0, "with -replay, spend this long on finding a smaller plan with the same violation")
 	planted := flag.Bool("planted", false, "inject known bugs and report how many seeds it takes to detect each")
 	only := flag.String("only", "", "with -planted, inject only the bugs whose name contains this `text`")
+	cover := flag.String("cover", "", "add the coverage of the messaging packages to this `directory`, for go tool covdata")
 	flag.Parse()
 	if s.schedules == 0 || s.workers < 1 || s.first.Seed == 0 {
 		fmt.Fprintln(os.Stderr, "simulate: -seed, -schedules and -workers must be at least 1")
@@ -59,7 +60,7 @@ func main() {
 		case *replay:
 			err = replayCase(dir, s.first, *trace, *shrink)
 		default:
-			err = findViolations(dir, s, *minutes)
+			err = findViolations(dir, s, *minutes, *cover)
 		}
 		_ = os.RemoveAll(dir) // a leftover temporary directory is harmless
 	}
@@ -69,17 +70,18 @@ func main() {
 	}
 }
 
-// build compiles the simulation. The map holds replacement contents for source files.
-func build(dir string, replace map[string]string) (*simbuild.Binary, error) {
+// build compiles the simulation. The environment selects the runtime.
+func build(dir string, o simbuild.Options) (*simbuild.Binary, error) {
 	notice := time.AfterFunc(15*time.Second, func() {
 		fmt.Fprintln(os.Stderr, "Building the simulation. The first build compiles all dependencies again and takes a few minutes.")
 	})
 	defer notice.Stop()
-	return simbuild.Build(dir, simbuild.Options{Stock: os.Getenv(simbuild.StockVariable) == "stock", Replace: replace})
+	o.Stock = os.Getenv(simbuild.StockVariable) == "stock"
+	return simbuild.Build(dir, o)
 }
 
 func replayCase(dir string, c simbuild.Case, trace string, shrink time.Duration) error {
-	binary, err := build(dir, nil)
+	binary, err := build(dir, simbuild.Options{})
 	if err != nil {
 		return err
 	}
@@ -125,8 +127,8 @@ func (s search) run(binary *simbuild.Binary, report func(simbuild.Result) bool) 
 // findViolations runs the search until it has simulated the given number of minutes. If the search
 // has a fixed number of seeds, it runs all of them instead. It prints the events of the first
 // violation of each invariant.
-func findViolations(dir string, s search, minutes float64) error {
-	binary, err := build(dir, nil)
+func findViolations(dir string, s search, minutes float64, coverDir string) error {
+	binary, err := build(dir, simbuild.Options{CoverDir: coverDir})
 	if err != nil {
 		return err
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/millrace-mq/millrace/tools/simbuild"
@@ -74,31 +75,55 @@ func (f plantedFault) source(root string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if n := strings.Count(string(text), f.correctCode); n != 1 {
-		return "", fmt.Errorf("%s contains %q %d times, expected once; update the fault %q in tools/simulate/planted.go", f.file, f.correctCode, n, f.name)
+	return f.apply(string(text))
+}
+
+// apply returns the content of the fault's file, text, with the fault applied.
+func (f plantedFault) apply(text string) (string, error) {
+	if n := strings.Count(text, f.correctCode); n != 1 {
+		return "", fmt.Errorf("%s contains %q %d times, expected once; update the fault %q in tools/simulate", f.file, f.correctCode, n, f.name)
 	}
-	return strings.Replace(string(text), f.correctCode, f.faultyCode, 1), nil
+	return strings.Replace(text, f.correctCode, f.faultyCode, 1), nil
+}
+
+// build compiles the simulation with one of the plantedFaults.
+func (f plantedFault) build(dir string) (*simbuild.Binary, error) {
+	source, err := f.source(".")
+	if err != nil {
+		return nil, err
+	}
+	path, err := filepath.Abs(f.file)
+	if err != nil {
+		return nil, err
+	}
+	return build(dir, simbuild.Options{Replace: map[string]string{path: source}})
 }
 
 // findPlanted injects one fault at a time and prints a table of how many seeds it took to detect
 // each. It injects only the faults whose name contains the second argument, and returns an error if
-// any of them goes undetected. The repository is not modified.
+// any of them goes undetected. The seed selects plantedFaults or modelFaults. The repository is not
+// modified.
 func findPlanted(dir, only string, s search) (missed error) {
 	s.seeds, s.schedules = cmp.Or(s.seeds, plantedSeeds), 1
+	faults, prepare := plantedFaults, func(f plantedFault) (*simbuild.Binary, error) { return f.build(dir) }
+	if s.first.Seed >= firstSequenceSeed {
+		files, err := plantModelFaults(".")
+		if err != nil {
+			return err
+		}
+		binary, err := build(dir, simbuild.Options{Replace: files})
+		if err != nil {
+			return err
+		}
+		faults = slices.CompactFunc(slices.Clone(modelFaults), func(a, b plantedFault) bool { return a.name == b.name })
+		prepare = func(f plantedFault) (*simbuild.Binary, error) { return binary, os.Setenv(plantedVariable, f.name) }
+	}
 	fmt.Println("| Planted bug | Seeds until detection | Seed | Detecting rule |\n| --- | --- | --- | --- |")
-	for _, f := range plantedFaults {
+	for _, f := range faults {
 		if !strings.Contains(f.name, only) {
 			continue
 		}
-		source, err := f.source(".")
-		if err != nil {
-			return err
-		}
-		path, err := filepath.Abs(f.file)
-		if err != nil {
-			return err
-		}
-		binary, err := build(dir, map[string]string{path: source})
+		binary, err := prepare(f)
 		if err != nil {
 			return err
 		}

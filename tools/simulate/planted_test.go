@@ -10,4 +10,7 @@ func TestPlantedFaultsHaveTheirPlaces(t *testing.T) {
 			t.Error(err)
 		}
 	}
+	if _, err := plantModelFaults("../.."); err != nil {
+		t.Error(err)
+	}
 }
