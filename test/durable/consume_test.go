@@ -390,7 +390,8 @@ func TestDeliveredTopicMatchesFilter(t *testing.T) {
 func TestDeliveryIncludesPartitionAndOffset(t *testing.T) {
 	only5(t, func(e *env) {
 		c := e.client()
-		before := time.Now().UnixMilli()
+		const clockError = 1000 // a node's clock ignores differences from the date below a second
+		before := time.Now().UnixMilli() - clockError
 		a := put(c, e.topic("eu/1"), "m", wire.User("color", "red"), wire.Text(wire.ContentType, "text/plain"))
 		s := e.client()
 		s.Subscribe(e.topic("#"), 1)
@@ -401,7 +402,7 @@ func TestDeliveryIncludesPartitionAndOffset(t *testing.T) {
 			e.Errorf("delivered from %d of partition %d, stored at %d of %d", o2, p2, o1, p1)
 		}
 		var at int64
-		if _, err := fmt.Sscan(user(m, "timestamp"), &at); err != nil || at < before || at > time.Now().UnixMilli() {
+		if _, err := fmt.Sscan(user(m, "timestamp"), &at); err != nil || at < before || at > time.Now().UnixMilli()+clockError {
 			e.Errorf("timestamp of %v", m)
 		}
 		if user(m, "color") != "red" || m.Props.Text(wire.ContentType) != "text/plain" || m.Topic != e.topic("eu/1") {
