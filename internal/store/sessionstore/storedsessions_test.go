@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -119,7 +120,9 @@ func checkIndexes(t *testing.T, s *Shard, model map[uint64]map[string]bool, name
 }
 
 // Memtables must not displace the blocks that lookups need, and an idle store must free them.
-func TestLookupsUseTheBlockCache(t *testing.T) {
+func TestLookupsUseTheBlockCache(t *testing.T) { synctest.Test(t, checkBlockCache) }
+
+func checkBlockCache(t *testing.T) {
 	store := newStored(t, vfs.NewMem())
 	s := store.set.Shard(0)
 	for range 300 { // grow the memtables to their full size
@@ -135,6 +138,7 @@ func TestLookupsUseTheBlockCache(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	synctest.Wait() // compactions and table statistics use the cache too
 	lookUp := func() (misses int64) {
 		before := store.db.Metrics().BlockCache.Misses
 		for i := range 8 {
