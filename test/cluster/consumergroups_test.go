@@ -35,6 +35,8 @@ func TestConsumerGroupsChangeThroughAnyNode(t *testing.T) {
 		}
 	}
 
+	// The API returns when all nodes know the queue. A SUBSCRIBE that creates it does not.
+	c.callAPI(within(t), 0, http.MethodPost, "/api/v1/queues", `{"name": "jobs"}`)
 	offline, _ := joinPersistent(t, c.addr(1), wire.V5, "offline", "")
 	offline.Subscribe("$share/offline/$queue/jobs", 1)
 	offline.Leave()
