@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/store/partition"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/test/wire"
 )
 
 // idle is a queues.PumpScheduler without consumers.
@@ -104,5 +105,28 @@ func leaveCursors(t *testing.T, cfg *config.Config) {
 	}
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
+	}
+}
+
+// Each session has a cursor of its own, so the end of one cannot delete that of its successor. A
+// subscription that is repeated or refused adds no cursor.
+func TestCursorIsNotInherited(t *testing.T) {
+	n := start(t, t.TempDir(), func(c *config.Config) { c.Limits.MaxSubscriptions = 1 })
+	join(t, n, "publisher", false).Publish(wire.Publish{Topic: "$queue/jobs/a", Payload: "m", QoS: 1})
+	previous := ""
+	for range 2 {
+		c := join(t, n, "reader", false)
+		c.Write(wire.Subscribe(wire.V5, c.ID(), []wire.Sub{{Filter: "$stream/jobs/b"}, {Filter: "$stream/jobs/b"}, {Filter: "$stream/jobs/c"}}))
+		c.Expect(wire.SUBACK)
+		c.Subscribe("$stream/jobs/b", 0)
+		var cursors []queues.GroupStatus
+		for began := time.Now(); len(cursors) != 1 && time.Since(began) < 20*time.Second; time.Sleep(time.Millisecond) {
+			cursors = n.store.Queues.Find([]byte("jobs")).Status()[0].Groups
+		}
+		if len(cursors) != 1 || cursors[0].Name == previous {
+			t.Fatalf("the cursors are %+v, and the previous session had %q", cursors, previous)
+		}
+		previous = cursors[0].Name
+		c.Leave()
 	}
 }

@@ -16,7 +16,7 @@ import (
 const cursorSweepInterval = 10 * time.Second
 
 // sweepCursors deletes the cursors in suspects that still have no session, and returns the suspects
-// for the next sweep. A suspect is a group ID, which changes when a new session uses the cursor.
+// for the next sweep, by group ID.
 func (q *Queue) sweepCursors(suspects map[uint64]bool) map[uint64]bool {
 	next := map[uint64]bool{}
 	for _, g := range q.findUnclaimedCursors() {
@@ -27,6 +27,14 @@ func (q *Queue) sweepCursors(suspects map[uint64]bool) map[uint64]bool {
 		}
 	}
 	return next
+}
+
+// DeleteUnusedCursor deletes a stream cursor unless a subscription on this node has it. It does not
+// wait for the result.
+func (q *Queue) DeleteUnusedCursor(name string) {
+	if q.set.subscribers.get(q.Name, name).n == 0 {
+		q.DeleteGroup(name, func(error) {}) // a sweep or the next start deletes what is left
+	}
 }
 
 // findUnclaimedCursors returns the cursors of no session. It returns nil unless this node leads the

@@ -3,7 +3,6 @@ package queueing
 import (
 	"cmp"
 	"log/slog"
-	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -56,6 +55,8 @@ type pendingQueueFilter struct {
 	seek  bool // move an existing stream cursor to the requested position
 	q     *queues.Queue
 	err   error // set before finishJob is called
+
+	isNewCursor bool
 }
 
 // Subscribe implements broker.WorkerQueues.
@@ -65,6 +66,9 @@ func (w *worker) Subscribe(connection *broker.Connection, packet *mqtt.Subscribe
 		f := &packet.Subscriptions[i]
 		j := &pendingQueueFilter{index: i, sub: connection.Client().NewSubscription(packet, f)}
 		j.f, _ = parseFilter(j.sub.Filter)
+		if j.f.stream {
+			j.group.Name, j.isNewCursor = s.nameCursor(j.sub.Filter)
+		}
 		j.err = w.validateSubscription(connection, j, &packet.Properties)
 		if j.err == nil {
 			j.err = s.admit(j)
@@ -92,7 +96,6 @@ func (s *pendingSubscribe) admit(j *pendingQueueFilter) error {
 		return err
 	}
 	s.added++
-	j.seek = j.f.stream // an existing cursor is from a session that has ended
 	return nil
 }
 
@@ -118,19 +121,12 @@ func (w *worker) validateSubscription(connection *broker.Connection, j *pendingQ
 		return invalid("$stream/ cannot be used in a shared subscription; remove the $share prefix, or keep the prefix and use $queue/" + name)
 	}
 	g := &j.group
-	g.Name = j.f.group
-	g.Filter = j.f.levels
-	g.Stream = j.f.stream
-	if g.Stream {
-		g.Name = streamGroup(connection.Client().ID(), j.f.levels)
-	}
+	g.Name, g.Filter, g.Stream = cmp.Or(g.Name, j.f.group), j.f.levels, j.f.stream
 	if err := j.readProperties(w.all.set, props); err != nil {
 		return err
 	}
 	g.Name = cmp.Or(g.Name, defaultGroup)
 	switch n := len(g.Name); {
-	case g.Stream && n > math.MaxUint16:
-		return invalid("the combined length of the stream filter and the client ID is too long")
 	case !g.Stream && (g.Name == "." || g.Name == ".."):
 		return invalid("invalid consumer group name '" + g.Name + "': a group cannot be named '.' or '..', because these have a special meaning in URL paths")
 	case !g.Stream && n > queues.MaxGroupName:
@@ -236,6 +232,7 @@ func (s *pendingSubscribe) RunTask(*netpoll.Turn) { s.finish() }
 // finish adds the subscriptions that succeeded and sends the SUBACK.
 func (s *pendingSubscribe) finish() {
 	w, connection := s.w, s.connection
+	defer s.deleteUnusedCursors()
 	if !connection.Live() {
 		return
 	}
