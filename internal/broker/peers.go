@@ -73,6 +73,9 @@ type Peers interface {
 	ReportDisconnect(clientID string, number, version uint64)
 	// LastServed returns a version at which the previous owner of a shard still served its clients.
 	LastServed(shard int) uint64
+	// LastHadSocket returns a version at which a node still had the socket of a connection of the
+	// given age, if the node has failed since then. Otherwise it returns 0. node is as in a token.
+	LastHadSocket(node uint8, age time.Duration) uint64
 	// Retain stores or clears a retained message by calling the set function. Each retained message
 	// has a version, and the newest version of a topic wins across the cluster. If the topic
 	// already has a newer version than *version, Retain does not call set. For a message published

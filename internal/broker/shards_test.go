@@ -673,3 +673,5 @@ func (*downPeers) RetainedVersion([]byte) uint64 { return 0 }
 func (*downPeers) ReportDisconnect(string, uint64, uint64) {}
 
 func (*downPeers) LastServed(int) uint64 { return 0 }
+
+func (*downPeers) LastHadSocket(uint8, time.Duration) uint64 { return 0 }

@@ -179,13 +179,26 @@ func (r *shardRestorer) postponeRestoredWill(c *Client, n *session.Snapshot) int
 	}
 	c.setFlag(willInGrace, inGrace && r.b.Wills.gracePeriodOf(n.Will) > 0)
 	if inGrace && n.Will.Retain && n.Will.Disconnect.Latest == 0 && !isDelayedByClient(&c.sess, grace.Milliseconds()) {
-		n.Will.Disconnect = r.disconnect
+		n.Will.Disconnect = r.inferDisconnect(n)
 	}
 	r.b.Wills.watchWillTopic(n.Will.Topic, n.Will.Disconnect)
 	if grace > 0 {
 		c.sess.PostponeWill(now + grace.Milliseconds())
 	}
 	return grace.Milliseconds()
+}
+
+// inferDisconnect returns when the connection of a session that was stored as connected has ended.
+// That was before the previous owner was lost if an earlier failure took its socket.
+func (r *shardRestorer) inferDisconnect(n *session.Snapshot) message.DisconnectWindow {
+	window := r.disconnect
+	if n.Token != 0 && n.LastSeen.ConnectedAt != 0 && r.b.peers != nil {
+		age := time.Duration(r.b.clock.Now()-int64(n.LastSeen.ConnectedAt)*1000) * time.Millisecond
+		if version := r.b.peers.LastHadSocket(uint8(n.Token), max(age, 0)); version != 0 {
+			window.Earliest = min(window.Earliest, version)
+		}
+	}
+	return window
 }
 
 // startTimer schedules the will and the expiry of a restored session, once its shard is served.

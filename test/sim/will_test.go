@@ -258,3 +258,40 @@ func TestEventSurvivesStopOnLowDisk(t *testing.T) {
 		Faults: []Fault{{Kind: lowDisk, At: 2 * s, For: 14 * s}, {Kind: restart, At: 13 * s, For: s}},
 	})
 }
+
+// A node fails, and its devices return under new client IDs. The next owner of their old sessions
+// fails before it has loaded them. The wills must still rank before the new statuses.
+func TestWillRanksAtTheLossOfItsSocket(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	const devices, s = 100, time.Second
+	p := &Plan{Seed: 1, Nodes: 3, SmallTurns: true, Length: 30 * s, Faults: []Fault{{Kind: kill, At: 10 * s, For: s / 10}, {Kind: kill, At: 11*s + s*6/10, For: 10 * s, From: 1}}}
+	p.script = func(w *World) {
+		var running sync.WaitGroup
+		for i := range devices {
+			running.Go(func() {
+				topic := []byte(fmt.Sprint("is/device", i))
+				for attempt, node := range []int{0, 2} {
+					device := &PlannedClient{Name: fmt.Sprint("device", i, "-", attempt), Node: node, Persistent: true}
+					will := []*mqtt.Will{{Topic: topic, QoS: 1, Retain: true, Payload: []byte("offline")}, nil}[attempt]
+					c, _ := w.dial(device, w.runCtx, device.session(client.Options{Will: will}))
+					context.AfterFunc(w.runCtx, func() { _ = c.Close() })
+					if err := c.Publish(w.runCtx, &mqtt.Publish{Topic: topic, QoS: 1, Retain: true, Payload: []byte("online")}); err != nil {
+						t.Errorf("%s: %v", device.Name, err)
+					}
+					time.Sleep(time.Until(w.epoch.Add(10*s + s/10)))
+				}
+			})
+		}
+		running.Wait()
+	}
+	p.plant = func(w *World) {
+		for topic, status := range w.retained[2] {
+			if status != "online" {
+				t.Errorf("the device is connected, but %s retains %q", topic, status)
+			}
+		}
+	}
+	checkPlan(t, p)
+}

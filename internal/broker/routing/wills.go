@@ -71,6 +71,14 @@ type nodeWills struct {
 	downSince       time.Time // when the link closed; zero while it is up
 	lostAt          uint64    // connection number at which the last link with a client list closed
 	endedLast       uint64    // value of last when the peer's epoch ended
+	previousLostAt  uint64    // value of lostAt when the newest process replaced another one
+}
+
+func (t *nodeWills) setNewest(process uint64) {
+	if t.newest != 0 && t.newest != process {
+		t.previousLostAt = t.lostAt
+	}
+	t.newest = process
 }
 
 // ofNode returns the state for peer o, creating it if necessary. The caller must hold w.mu.
@@ -179,7 +187,7 @@ func (w *remoteWills) recordEpochEnd(o *peerNode) {
 func (w *remoteWills) recordStarting(o *peerNode, process uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.ofNode(o).newest = process
+	w.ofNode(o).setNewest(process)
 }
 
 // knowsClientsOf reports whether this node has received o's complete client list on the current
@@ -233,7 +241,8 @@ func (n *PeerNodes) processSeen(o *peerNode, process uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	t := w.ofNode(o)
-	t.process, t.newest, t.downSince = process, process, time.Time{}
+	t.setNewest(process)
+	t.process, t.downSince = process, time.Time{}
 	t.round++
 }
 
@@ -349,6 +358,30 @@ func (w *remoteWills) findLastAlive(o *peerNode, now uint64) uint64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return cmp.Or(w.ofNode(o).lostAt, now) - broker.DetectionMargin
+}
+
+// LastHadSocket implements broker.Peers.
+func (n *PeerNodes) LastHadSocket(node uint8, age time.Duration) uint64 {
+	if node == uint8(n.self) {
+		if age < time.Since(n.connects.began) {
+			return 0
+		}
+		return max(unversioned, n.newestRestored.Load())
+	}
+	connectedAt := n.connects.next(n.self) - uint64(age.Microseconds())<<nodeBits
+	w := &n.wills
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for o, t := range w.nodes {
+		switch {
+		case uint8(o.number) != node:
+		case connectedAt < t.previousLostAt:
+			return t.previousLostAt - broker.DetectionMargin
+		case connectedAt < t.lostAt && o.out.declaredDead.Load():
+			return t.lostAt - broker.DetectionMargin
+		}
+	}
+	return 0
 }
 
 // ReportDisconnect implements broker.Peers.
