@@ -160,7 +160,7 @@ These losses are not counted:
 - QoS 0 messages that were already handed to a connection when it closed.
 - Retained messages that expire or are replaced.
 - Messages that a queue with ` + "`retention: log`" + ` removes after all of its consumer groups and stream readers have read them.
-- Messages that one consumer group of a work queue skips, because of its filter or its start position, and that another group receives.
+- Messages outside the filter or start position of one consumer group, if another group of the work queue receives them.
 - Messages that a queue discards at the moment its leader changes. Only the leader counts drops, so that replication and log replay do not count them twice.
 
 | Label | Name in traces and logs | Logged | Cause |
