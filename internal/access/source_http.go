@@ -12,6 +12,7 @@ import (
 	"io"
 	"maps"
 	"mime"
+	"net"
 	"net/http"
 	"net/url"
 	"os"
@@ -42,6 +43,13 @@ type HTTPAuthOptions struct {
 	// PEM file with the server's CA certificates; "" uses the system roots.
 	CA              string
 	DeniesWildcards bool
+	// Dialer replaces the operating system's network, unless it is nil.
+	Dialer Dialer
+}
+
+// Dialer opens connections, like net.Dialer.
+type Dialer interface {
+	DialContext(ctx context.Context, network, address string) (net.Conn, error)
 }
 
 const (
@@ -76,6 +84,9 @@ func openHTTPService(setting string, o HTTPAuthOptions, scope templateScope, cac
 	t.MaxIdleConns = concurrency
 	t.MaxIdleConnsPerHost = concurrency
 	t.MaxConnsPerHost = concurrency
+	if o.Dialer != nil {
+		t.DialContext = o.Dialer.DialContext
+	}
 	if o.CA != "" {
 		text, err := os.ReadFile(o.CA)
 		if err != nil {

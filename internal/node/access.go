@@ -129,7 +129,7 @@ func openAccess(cfg *config.Config, log *slog.Logger, o *options) (defaultAccess
 		return defaultAccess{}, errNoForwardedRights
 	}
 	logins := loginOptions(cfg, o.disk.IsOnOS())
-	logins.External = o.access != nil
+	logins.External, logins.Callout.Dialer, logins.Authorizer.Dialer = o.access != nil, o.network, o.network
 	l, err := access.OpenLogins(logins, log)
 	if err != nil {
 		return defaultAccess{}, err
@@ -138,7 +138,7 @@ func openAccess(cfg *config.Config, log *slog.Logger, o *options) (defaultAccess
 	if err != nil {
 		return defaultAccess{}, err
 	}
-	c := defaultAccess{Authenticator: l, rules: new(access.Rules), listeners: newListenerLogins(cfg), hasExternal: o.access != nil}
+	c := defaultAccess{Authenticator: l, rules: new(access.Rules), listeners: newListenerLogins(cfg), hasExternal: o.access != nil, dialer: o.network}
 	c.authors = access.NewRetainedAuthorChecker(l, c.rules)
 	c.rules.Set(set)
 	if c.hasExternal {
@@ -174,6 +174,7 @@ type defaultAccess struct {
 	listeners *listenerLogins
 	// hasExternal reports whether an embedding program also authenticates clients.
 	hasExternal bool
+	dialer      access.Dialer // nil means the operating system's network
 }
 
 // skipLogin begins a login. It reports whether the client's listener skips authentication, and if
@@ -256,7 +257,7 @@ func (a defaultAccess) reload(cfg *config.Config, keeps bool, shared *accessfile
 		return err
 	}
 	o := loginOptions(cfg, keeps)
-	o.External = a.hasExternal
+	o.External, o.Callout.Dialer, o.Authorizer.Dialer = a.hasExternal, a.dialer, a.dialer
 	if text, path := shared.Text(datadir.Users); text != nil {
 		o.Users, o.UsersText = path, text
 		o.UsersChanges, o.UsersVersion = shared.UserChanges()
