@@ -2,6 +2,7 @@ package sim
 
 import (
 	"io"
+	"math"
 	"net"
 	"net/netip"
 	"os"
@@ -64,7 +65,7 @@ func (c *conn) Progress() (arrived uint64, more bool) {
 	if heard {
 		w.acked = w.delivered
 	}
-	return w.acked, (len(w.inFlight) > 0 || w.acked < w.delivered) && w.size < bufferSize
+	return w.acked, (len(w.inFlight) > 0 || w.acked < w.delivered) && w.size < w.limit
 }
 
 // GiveUpAfter implements mesh.TCPProgressReporter.
@@ -137,6 +138,7 @@ type connDirection struct {
 	changed         sync.Cond
 	inFlight        []packetInFlight
 	size            int       // total bytes in inFlight and arrived
+	limit           int       // the size at which write blocks
 	stuck           time.Time // when the path began to block a packet; zero if none is blocked
 	arrived         []byte
 	ended           error // returned by read once arrived is empty
@@ -151,7 +153,7 @@ type connDirection struct {
 }
 
 func newConnDirection(n *Net, w networkPath) *connDirection {
-	x := &connDirection{net: n, path: w}
+	x := &connDirection{net: n, path: w, limit: bufferSize}
 	x.changed.L = &x.mu
 	n.mu.Lock()
 	n.wireCount++
@@ -159,6 +161,13 @@ func newConnDirection(n *Net, w networkPath) *connDirection {
 	n.wires[x] = struct{}{}
 	n.mu.Unlock()
 	return x
+}
+
+// removeLimit lets write buffer any amount of data.
+func (c *connDirection) removeLimit() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.limit = math.MaxInt
 }
 
 func (c *connDirection) write(b []byte) (int, error) {
@@ -172,8 +181,8 @@ func (c *connDirection) write(b []byte) (int, error) {
 			return sent, syscall.EPIPE
 		case sent == len(b):
 			return sent, nil
-		case c.size < bufferSize:
-			n := min(bufferSize-c.size, len(b)-sent)
+		case c.size < c.limit:
+			n := min(c.limit-c.size, len(b)-sent)
 			c.send(packetInFlight{data: append([]byte(nil), b[sent:sent+n]...)})
 			sent += n
 		case c.wait(c.writeBy):

@@ -20,7 +20,10 @@ type Sequence struct {
 	// Defaults apply if a client creates the queue again. They share its Log and Lease.
 	Defaults   model.QueueSettings
 	Partitions int
-	KeyOrdered bool
+	MaxDepth   int // never reached
+
+	Login       loginMethod
+	AsksService bool // an HTTP service authorizes the clients
 }
 
 // SequenceClient is a client identifier within a tenant, which may be "".
@@ -44,7 +47,8 @@ type Step struct {
 	Result       model.Result
 	Denial       model.Denial
 	Queue        model.QueueSettings
-	Name         string // a consumer group, a topic filter or an API path
+	Name         string // a consumer group, a topic filter, an API request or a mistake
+	Position     string // of a seek
 	Fault        Fault
 }
 
@@ -57,14 +61,16 @@ type stepKind string
 
 // The steps of clients.
 const (
-	connects     stepKind = "connects"
-	disconnects  stepKind = "disconnects"
-	changeExpiry stepKind = "disconnects with a new expiry"
-	dropsSocket  stepKind = "closes its socket"
-	subscribes   stepKind = "subscribes"
-	unsubscribes stepKind = "unsubscribes"
-	publishes    stepKind = "publishes"
-	responds     stepKind = "responds from now on"
+	connects        stepKind = "connects"
+	disconnects     stepKind = "disconnects"
+	changeExpiry    stepKind = "disconnects with a new expiry"
+	dropsSocket     stepKind = "closes its socket"
+	subscribes      stepKind = "subscribes"
+	unsubscribes    stepKind = "unsubscribes"
+	publishes       stepKind = "publishes"
+	responds        stepKind = "responds from now on"
+	pings           stepKind = "pings"
+	reauthenticates stepKind = "authenticates again"
 )
 
 // The steps of operators.
@@ -83,8 +89,18 @@ const (
 	clearRetained  stepKind = "clear retained messages"
 	deleteTenant   stepKind = "delete the tenant"
 	setRules       stepKind = "change the ACL rules"
-	inspect        stepKind = "inspect"
+	callAPI        stepKind = "call"
+	publishToAPI   stepKind = "publish"
+	purgeClient    stepKind = "ban and purge"
+	suspendTenant  stepKind = "suspend and resume the tenant"
+	importSessions stepKind = "import a mosquitto.db"
 	checkRetained  stepKind = "compare the retained messages"
+)
+
+// The steps of other clients, which must not affect those of the model.
+const (
+	makeMistake stepKind = "a stranger sends"
+	watchEvents stepKind = "a stranger watches the client events"
 )
 
 // The steps that move sessions and partitions.
@@ -98,7 +114,7 @@ const (
 )
 
 func (k stepKind) isOfClient() bool {
-	return slices.Contains([]stepKind{connects, disconnects, changeExpiry, dropsSocket, subscribes, unsubscribes, publishes, responds}, k)
+	return slices.Contains([]stepKind{connects, disconnects, changeExpiry, dropsSocket, subscribes, unsubscribes, publishes, responds, pings, reauthenticates}, k)
 }
 
 // describe formats a step.
@@ -111,7 +127,7 @@ func (q *Sequence) describe(s Step) string {
 		text += fmt.Sprint(" of ", s.Connect.Expiry)
 	case subscribes, unsubscribes:
 		text += " " + formatFields(s.Subscription)
-	case publishes:
+	case publishes, publishToAPI:
 		text += " " + formatFields(s.Publish)
 	case responds:
 		text += " with " + []string{"nothing", "success", "a failure", "Payload format invalid"}[s.Result]
@@ -119,7 +135,7 @@ func (q *Sequence) describe(s Step) string {
 		text += " " + formatFields(s.Queue)
 	case setRules:
 		text += " to deny " + formatFields(s.Denial)
-	case deleteSession, kickClient:
+	case deleteSession, kickClient, purgeClient:
 		text += " " + who
 	case injectFault:
 		return s.Fault.String()
@@ -145,7 +161,10 @@ func formatFields(v any) string {
 func (q *Sequence) String() string {
 	var b strings.Builder
 	if q.HasQueue {
-		fmt.Fprintf(&b, "            queue %s with %d partitions, key_ordered: %t\n", formatFields(q.Queue), q.Partitions, q.KeyOrdered)
+		fmt.Fprintf(&b, "            queue %s with %d partitions\n", formatFields(q.Queue), q.Partitions)
+	}
+	if q.Login != anonymous || q.AsksService {
+		fmt.Fprintf(&b, "            login: %q, HTTP authorization: %t\n", q.Login, q.AsksService)
 	}
 	for i, s := range q.Steps {
 		fmt.Fprintf(&b, "%10d. %s", i+1, q.describe(s))

@@ -11,6 +11,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/xdg-go/scram"
+
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/sim/model"
 	"github.com/millrace-mq/millrace/test/wire"
@@ -49,9 +51,15 @@ type scriptedSocket struct {
 	withheld   []func()
 	aliases    map[uint32]string // inbound
 	aliased    []string          // outbound topics, by alias minus 1
-	isClosed   bool              // by the broker
+	pings      []*model.Operation
+	exchange   *scram.ClientConversation // the last SCRAM exchange, or nil
+	login      *model.Operation          // the last reauthentication
+	// bypass is the next socket, if the owner of the session may not have learned of it.
+	bypass   *scriptedSocket
+	isClosed bool // by the broker
 }
 
+// send must not block, because the caller holds sequenceRun.mu. The socket has no buffer limit.
 func (s *scriptedSocket) send(packet []byte) { _, _ = s.Write(packet) } // read reports a failure
 
 func (s *scriptedSocket) read() (wire.Packet, error) {
@@ -83,10 +91,18 @@ func (r *sequenceRun) open(m *Machine, tenant string, p wire.Connect) (*scripted
 	if err != nil {
 		return nil, wire.Packet{}, err
 	}
+	socket.(*conn).out.removeLimit()
 	s := &scriptedSocket{Conn: socket, in: bufio.NewReader(socket), version: p.Version, requests: map[uint16]*model.Operation{}, aliases: map[uint32]string{}}
+	if p.Username != nil && r.Login == withSCRAM && p.Version == wire.V5 {
+		p.Password, p.Props = nil, append(p.Props, r.beginExchange(s)...)
+	}
 	s.send(p.Bytes())
 	_ = s.SetReadDeadline(time.Now().Add(startTime))
 	ack, err := s.read()
+	if err == nil && ack.Type == wire.AUTH {
+		s.continueExchange(ack)
+		ack, err = s.read()
+	}
 	_ = s.SetReadDeadline(time.Time{})
 	if err == nil && ack.Code != 0 {
 		err = &mqtt.Error{Code: mqtt.ReasonCode(ack.Code)}
@@ -101,6 +117,9 @@ func (c *scriptedClient) encodeConnect(s Step) wire.Connect {
 	p := wire.Connect{Version: wire.V5, ClientID: c.Name, Clean: s.Connect.CleanStart, Props: []wire.Prop{wire.Num(wire.SessionExpiry, uint32(s.Connect.Expiry.Seconds()))}}
 	if s.Connect.V311 {
 		p.Version = wire.V311
+	}
+	if c.run.Login != anonymous {
+		p.Username, p.Password, p.KeepAlive = new(sequenceUser), new(sequencePassword), 3600
 	}
 	if s.Window > 0 {
 		p.Props = append(p.Props, wire.Num(wire.ReceiveMaximum, uint32(s.Window)))
@@ -117,7 +136,8 @@ func (c *scriptedClient) encodeConnect(s Step) wire.Connect {
 // connect tries the nodes in turn until one accepts the client. It releases the mutex meanwhile.
 func (c *scriptedClient) connect(s Step) {
 	r := c.run
-	if old := c.socket; old != nil {
+	old := c.socket
+	if old != nil {
 		c.leave(model.Abandoned)
 		r.abandoned = append(r.abandoned, old)
 	}
@@ -138,6 +158,9 @@ func (c *scriptedClient) connect(s Step) {
 		}
 		r.logEvent("", "  %s is connected to %s, session present: %d", c.Name, m.Name, ack.Present)
 		c.socket, socket.connection = socket, connection
+		if old != nil && r.model.MayBypass(connection) {
+			old.bypass = socket
+		}
 		if !r.model.Connected(connection, ack.Present == 1, retried) {
 			c.published, c.received = nil, map[uint16]*model.Lease{}
 		}
@@ -212,6 +235,14 @@ func (c *scriptedClient) take(s Step) {
 		socket.send(wire.Unsubscribe(socket.version, c.packetID, []string{s.Subscription.Filter}))
 	case publishes:
 		c.publish(s)
+	case pings:
+		socket.pings = append(socket.pings, m.Request(socket.connection))
+		socket.send(wire.Pingreq())
+	case reauthenticates:
+		if socket.exchange != nil && socket.login == nil {
+			socket.login = m.Request(socket.connection)
+			socket.send(wire.Auth(byte(mqtt.ReAuthenticate), c.run.beginExchange(socket)...))
+		}
 	}
 }
 
@@ -239,6 +270,15 @@ func (c *scriptedClient) publish(step Step) {
 	packet := wire.Publish{Topic: p.Topic, Payload: p.Payload + strings.Repeat(" ", step.Padding), QoS: p.QoS, Retain: p.Retain, ID: c.packetID}
 	if p.Expiry > 0 {
 		packet.Props = append(packet.Props, wire.Num(wire.MessageExpiry, uint32(p.Expiry.Seconds())))
+	}
+	if s.version != wire.V5 {
+		p.HasDedupID, p.Delay = false, 0
+	}
+	if p.HasDedupID {
+		packet.Props = append(packet.Props, wire.User("dedup-id", p.Payload))
+	}
+	if p.Delay > 0 {
+		packet.Props = append(packet.Props, wire.User("delay", p.Delay.String()))
 	}
 	message := c.run.model.Publish(s.connection, p)
 	if p.QoS > 0 {
@@ -305,6 +345,20 @@ func (c *scriptedClient) handle(s *scriptedSocket, p wire.Packet) {
 	case wire.PUBREL:
 		delete(c.received, p.ID)
 		s.send(wire.Ack(wire.PUBCOMP, p.ID))
+	case wire.PINGRESP:
+		if len(s.pings) == 0 {
+			c.run.reportViolation(model.RuleUnexpected, "", "%s receives %v without a request", c.Name, p)
+			return
+		}
+		c.run.model.Answer(s.pings[0], model.Accepted)
+		s.pings = s.pings[1:]
+	case wire.AUTH:
+		if p.Code == byte(mqtt.ContinueAuthentication) {
+			s.continueExchange(p)
+			return
+		}
+		c.run.model.Answer(s.login, model.Accepted)
+		s.login = nil
 	case wire.SUBACK, wire.UNSUBACK:
 		c.run.model.Answer(s.requests[p.ID], outcomeOf(append(p.Codes, 0)[0]))
 	case wire.PUBACK, wire.PUBREC, wire.PUBCOMP:

@@ -2,6 +2,7 @@ package sim
 
 import (
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -15,11 +16,14 @@ import (
 var (
 	sequenceTopics = []string{"t/a", "t/b"}
 	queueTopics    = []string{model.QueueTopic + "/a", model.QueueTopic + "/b"}
-	groupNames     = []string{"default", "workers"}
+	// quietTopics are for the subscriptions of a failover, so that few other filters match them.
+	quietTopics = []string{"u/a", "u/b"}
+	groupNames  = []string{"default", "workers"}
 )
 
 const (
 	sequenceTenant = "acme"
+	sharedFilter   = "$share/g/t/#"
 	longExpiry     = time.Hour
 	// deadLetterReader is the index of the client that consumes the dead-letter queue. It takes no
 	// other steps.
@@ -35,6 +39,9 @@ type generator struct {
 	filters  []string    // for ordinary and shared subscriptions
 	choices  []func()    // each appends a few steps
 	faults   []func()    // likewise
+	commands []func()    // likewise; the operator's commands for the queue
+	scenes   []func()    // each appends an episode; see sequence_scenes.go
+	groups   []string    // the consumer groups that clients join
 	nodeOf   map[int]int // where each client has connected
 	sent     int
 
@@ -52,6 +59,7 @@ func generateSequence(seed uint64) *Plan {
 	p.Standalone = p.Nodes == 1 && !g.oneIn(4)
 	p.Settings = []string{"mqtt.shared_strategy=" + pick(g.r, "least_inflight", "least_inflight", "round_robin", "sticky", "hash_client", "hash_topic", "random")}
 	g.chooseClients()
+	g.chooseSettings()
 	g.chooseClientSteps()
 	if g.has("queue") {
 		g.chooseQueueSteps()
@@ -60,6 +68,7 @@ func generateSequence(seed uint64) *Plan {
 	if g.oneIn(2) {
 		g.chooseFaults()
 	}
+	g.chooseScenes()
 	for g.client = 1; g.client < len(g.Sequence.Clients); g.client++ {
 		g.filter = pick(g.r, g.filters...)
 		g.connect()
@@ -73,14 +82,10 @@ func generateSequence(seed uint64) *Plan {
 		}
 	}
 	g.Steps[len(g.Steps)-1].Gap = untilIdle
-	for range 4 + g.r.IntN(12) {
+	for range 4 + g.r.IntN(10) {
 		g.client = 1 + g.r.IntN(len(g.Sequence.Clients)-1)
 		g.topic, g.filter = pick(g.r, sequenceTopics...), pick(g.r, g.filters...)
-		if len(g.faults) > 0 && g.Nodes > 1 && g.sometimes("failover", 3) {
-			g.addFailover()
-		} else {
-			g.addEpisode()
-		}
+		pick(g.r, g.scenes...)()
 	}
 	return p
 }
@@ -109,16 +114,43 @@ func (g *generator) chooseClients() {
 	hasTenant := !g.Standalone && g.oneIn(6)
 	g.Sequence.Clients = []SequenceClient{{Name: "reader"}}
 	for i := range pick(g.r, 2, 3, 3, 4) {
-		var c SequenceClient
-		for n, shard := 0, pick(g.r, shards...); n == 0 || sessionstore.ShardOf(c.Name) != shard; n++ {
-			c.Name = fmt.Sprintf("%c%d", 'a'+i, n)
-		}
+		c := SequenceClient{Name: nameInShard(string(rune('a'+i)), pick(g.r, shards...))}
 		if hasTenant && i < 2 {
 			c.Tenant = sequenceTenant
 		}
 		g.Sequence.Clients = append(g.Sequence.Clients, c)
 	}
 }
+
+// nameInShard returns a client ID with the prefix whose session is in the shard.
+func nameInShard(prefix string, shard int) string {
+	for n := 0; ; n++ {
+		if name := fmt.Sprint(prefix, n); sessionstore.ShardOf(name) == shard {
+			return name
+		}
+	}
+}
+
+// chooseSettings enables features that must not change what clients receive.
+func (g *generator) chooseSettings() {
+	g.History = g.oneIn(8)
+	if g.oneIn(4) {
+		g.Settings = append(g.Settings, "presence.enabled=true")
+	}
+	if g.oneIn(4) {
+		for _, limit := range strings.Fields(`client.connect_rate client.message_rate user.max_connections user.message_rate user.max_queues
+			tenant.max_connections tenant.max_retained_messages tenant.max_sessions tenant.max_subscriptions together.max_connections together.message_rate`) {
+			g.Settings = append(g.Settings, "quotas.default."+limit+"=10000")
+		}
+		g.Settings = append(g.Settings, "quotas.default.client.byte_rate=1GiB", "quotas.default.tenant.max_queued_bytes=1GiB")
+	}
+	if !g.Standalone && !g.hasTenant() {
+		g.Login = pick(g.r, anonymous, anonymous, anonymous, withPassword, withSCRAM)
+	}
+	g.AsksService = g.oneIn(5)
+}
+
+func (g *generator) hasTenant() bool { return g.Sequence.Clients[1].Tenant != "" }
 
 // addEpisode appends steps that mostly concern one client, one topic and one filter, and overlap.
 func (g *generator) addEpisode() {
@@ -147,42 +179,6 @@ func (g *generator) addEpisode() {
 	}
 }
 
-// addFailover appends an episode in which a node fails around a client's requests. Independent
-// steps would rarely meet in this order, and on the same node.
-func (g *generator) addFailover() {
-	node := g.nodeOf[g.client]
-	if g.oneIn(3) { // the owner of its session may be another node
-		node = g.r.IntN(g.Nodes)
-	}
-	request := pick(g.r, g.publish, g.publish, g.subscribe, func() {
-		g.subscribe()
-		g.unsubscribe()
-	})
-	fault := func(kind faultKind) {
-		f := Fault{Kind: kind, From: node, To: (node + 1 + g.r.IntN(2)) % g.Nodes, By: 300 * time.Millisecond, For: pick[time.Duration](g.r, 1500, 6000) * time.Millisecond}
-		g.add(Step{Kind: injectFault, Fault: f, Gap: time.Millisecond})
-	}
-	g.Steps[len(g.Steps)-1].Gap = untilIdle
-	if g.oneIn(2) { // the requests reach only some nodes
-		fault(slow)
-		request()
-		g.Steps[len(g.Steps)-1].Gap = 20 * time.Millisecond
-		if g.oneIn(2) {
-			g.Steps = append(g.Steps, Step{Kind: loseNode, Node: node}, Step{Kind: checkRetained}, Step{Kind: pick(g.r, startNode, replaceNode)})
-		} else {
-			fault(pick(g.r, kill, restart))
-		}
-	} else { // they get no response, and the client may try another node
-		fault(pick(g.r, cutNode, cutNode, freeze, unplug))
-		request()
-		if g.oneIn(2) {
-			g.connect()
-		}
-		request()
-	}
-	g.add(Step{Kind: checkRetained})
-}
-
 func (g *generator) add(s Step) {
 	s.Client, s.Node = g.client, g.r.IntN(g.Nodes)
 	if s.Kind == connects {
@@ -200,7 +196,7 @@ func (g *generator) chooseClientSteps() {
 		g.filters = []string{"t/a", "t/+", "t/#", "#"}
 	}
 	if g.has("share") {
-		g.filters = append(g.filters, slices.Repeat([]string{"$share/g/t/#"}, pick(g.r, 1, 8))...)
+		g.filters = append(g.filters, slices.Repeat([]string{sharedFilter}, pick(g.r, 1, 8))...)
 	}
 	g.choices = []func(){g.publish, g.publish, g.publish, g.publish, g.subscribe, g.connect}
 	g.offer(&g.choices, 3, g.publish)
@@ -209,6 +205,10 @@ func (g *generator) chooseClientSteps() {
 	g.offer(&g.choices, 3, g.unsubscribe)
 	g.offer(&g.choices, 2, g.step(disconnects))
 	g.offer(&g.choices, 1, g.step(dropsSocket))
+	g.offer(&g.choices, 1, g.step(pings))
+	if g.Login == withSCRAM {
+		g.offer(&g.choices, 1, g.step(reauthenticates))
+	}
 	g.offer(&g.choices, 1, func() {
 		g.add(Step{Kind: changeExpiry, Connect: model.Connect{Expiry: pick(g.r, 0, 3*time.Second, longExpiry)}})
 	})
@@ -241,6 +241,11 @@ func (g *generator) subscribe() {
 	if g.oneIn(2) {
 		g.filter = pick(g.r, g.filters...)
 	}
+	g.subscribeAgain()
+}
+
+// subscribeAgain subscribes to the filter of the episode, with new options.
+func (g *generator) subscribeAgain() {
 	sub := model.Subscription{Filter: g.filter, QoS: qos(g.r), RetainAsPublished: g.sometimes("options", 2)}
 	isShared := g.filter[0] == '$'
 	if sub.NoLocal = !isShared && g.sometimes("options", 4); g.has("options") {
@@ -272,26 +277,30 @@ func (g *generator) publishTo(topic string) {
 		if p.Retain && topic[0] != '$' && !g.HasQueue && g.oneIn(6) {
 			p.Payload = ""
 		} else if g.sometimes("large", 8) {
-			s.Padding = 17 << 10
+			s.Padding = pick(g.r, 17, 17, 70) << 10
+		}
+		if topic[0] == '$' {
+			if p.HasDedupID = g.sometimes("dedup-id", 2); g.sometimes("delay", 10) {
+				p.Delay = 2 * time.Second
+			}
 		}
 		g.add(s)
 	}
 }
 
 func (g *generator) chooseQueueSteps() {
-	g.HasQueue, g.Partitions, g.KeyOrdered = true, pick(g.r, 1, 1, 2), g.oneIn(3)
+	g.HasQueue, g.Partitions, g.MaxDepth = true, pick(g.r, 1, 1, 2), pick(g.r, 0, 10_000)
+	g.groups = pick(g.r, groupNames[:1], groupNames[1:], groupNames, groupNames)
 	g.Defaults = model.QueueSettings{Log: g.oneIn(2), MaxDeliveries: 5, Lease: 2 * time.Second, Backoff: 100 * time.Millisecond}
 	if g.oneIn(3) {
 		g.Defaults.MaxAge = time.Second
 	}
 	g.Queue = g.chooseQueueSettings()
-	publish := func() {
-		if g.Sequence.Clients[g.client].Tenant == "" {
-			g.publishTo(pick(g.r, queueTopics...))
-		}
-	}
+	publish := g.publishToQueue
 	inGroup := func(kind stepKind) func() {
-		return func() { g.add(Step{Kind: kind, Name: pick(g.r, groupNames...)}) }
+		return func() {
+			g.add(Step{Kind: kind, Name: pick(g.r, g.groups...), Position: pick(g.r, "earliest", "time:1999-01-01T00:00:00Z")})
+		}
 	}
 	configure := func() { g.add(Step{Kind: configureQueue, Queue: g.chooseQueueSettings()}) }
 	if g.oneIn(2) { // leave out most ordinary messages
@@ -302,22 +311,29 @@ func (g *generator) chooseQueueSteps() {
 	g.offer(&g.choices, 4, func() {
 		g.add(Step{Kind: responds, Result: pick(g.r, model.Failed, model.Failed, model.Poisoned, model.Acknowledged)})
 	})
-	g.offer(&g.choices, 1, g.step(purgeQueue))
-	g.offer(&g.choices, 2, inGroup(seekEarliest))
-	g.offer(&g.choices, 1, inGroup(pick(g.r, seekLatest, deleteGroup)))
-	g.offer(&g.choices, 1, g.step(redrive))
-	g.offer(&g.choices, 1, configure)
-	g.offer(&g.choices, 1, func() { g.step(pick(g.r, pauseQueue, resumeQueue, resumeQueue))() })
-	g.offer(&g.choices, 1, func() {
+	g.offer(&g.commands, 1, g.step(purgeQueue))
+	g.offer(&g.commands, 2, inGroup(seekEarliest))
+	g.offer(&g.commands, 1, inGroup(pick(g.r, seekLatest, deleteGroup)))
+	g.offer(&g.commands, 2, g.step(redrive))
+	g.offer(&g.commands, 1, configure)
+	g.offer(&g.commands, 1, func() { g.step(pick(g.r, pauseQueue, resumeQueue, resumeQueue))() })
+	g.offer(&g.commands, 1, func() {
 		g.add(Step{Kind: deleteQueue, Gap: pick(g.r, 20*time.Millisecond, untilIdle)})
 		pick(g.r, configure, configure, publish)()
 	})
-	if g.oneIn(2) {
+	g.choices = append(g.choices, g.commands...)
+	if !g.oneIn(4) {
 		g.Steps = append(g.Steps, readDeadLetters)
-		if g.oneIn(3) {
+		if g.oneIn(5) {
 			g.Steps[0].Gap = untilIdle
 			g.Steps = append(g.Steps, Step{Kind: disconnects, Client: deadLetterReader})
 		}
+	}
+}
+
+func (g *generator) publishToQueue() {
+	if g.Sequence.Clients[g.client].Tenant == "" {
+		g.publishTo(pick(g.r, queueTopics...))
 	}
 }
 
@@ -327,6 +343,7 @@ var readDeadLetters = Step{Kind: subscribes, Client: deadLetterReader, Subscript
 func (g *generator) chooseQueueSettings() model.QueueSettings {
 	s := g.Defaults
 	s.MaxAge, s.MaxDeliveries, s.Backoff = 0, pick(g.r, 2, 3), pick(g.r, 100*time.Millisecond, 100*time.Millisecond, 4*time.Second)
+	s.KeyOrdered = g.has("key order") && !g.oneIn(3)
 	if g.has("capture") {
 		s.Capture = pick(g.r, "t/#", "t/#", "t/a", "")
 	}
@@ -344,13 +361,11 @@ func groupFilter(group string) string {
 // chooseQueueSubscription returns a subscription to the stream, or to the client's own group. A
 // delivery does not name its group.
 func (g *generator) chooseQueueSubscription() model.Subscription {
-	sub := model.Subscription{Filter: groupFilter(groupNames[0]), QoS: pick[byte](g.r, 1, 1, 2)}
+	sub := model.Subscription{Filter: groupFilter(g.groups[g.client%len(g.groups)]), QoS: pick[byte](g.r, 1, 1, 2)}
 	if g.sometimes("stream", 2) {
 		sub.Filter = model.StreamTopic + "/#"
-	} else if g.has("two groups") {
-		sub.Filter = groupFilter(groupNames[g.client%2])
 	}
-	if sub.Filter == groupFilter(groupNames[1]) && g.sometimes("group filters", 2) {
+	if sub.Filter == groupFilter(groupNames[1]) && g.has("group filters") && !g.sometimes("changing filters", 2) {
 		sub.Filter = narrowFilter
 	}
 	return sub
@@ -365,21 +380,29 @@ func (g *generator) joinQueue() {
 	}
 }
 
-// inspections are API requests that change nothing.
-var inspections = []string{
-	"overview", "clients", "clients?connected=false", "sessions", "subscriptions", "subscriptions?topic=t/a", "clients/{client}", "clients/{client}/connections",
-	"refusals", "retained", "retained/messages?filter=%23", "tenants", "usage", "busiest?seconds=1&by=clients", "busiest?seconds=1&by=topics", "cluster/check/retained",
-	"queues", "queues/jobs", "queues/jobs/groups", "queues/jobs/partitions", "queues/jobs/messages", "queues/jobs.dlq/messages",
+// harmlessRequests are API requests that must not change what clients receive. Each has a method, a
+// path and optionally a body.
+var harmlessRequests = []string{
+	"GET overview", "GET clients", "GET clients?connected=false", "GET clients?topic=t/a&waiting=1", "GET sessions", "GET subscriptions", "GET subscriptions?topic=t/a",
+	"GET clients/{client}", "GET clients/{client}/connections", "GET refusals", "GET retained", "GET retained/messages?filter=%23", "GET tenants", "GET usage",
+	"GET busiest?seconds=1&by=clients", "GET busiest?seconds=1&by=topics", "GET cluster/check/retained",
+	"GET queues", "GET queues/jobs", "GET queues/jobs/groups", "GET queues/jobs/partitions", "GET queues/jobs/messages", "GET queues/jobs.dlq/messages",
+	`POST traces {"topic":"#"}`, `POST traces {"client":"{client}"}`, "POST access/invalidate",
 }
+
+// historyRequests are like harmlessRequests, for a cluster with a message history.
+var historyRequests = []string{"GET history/messages?filter=%23", "GET history/retained?filter=%23", "DELETE history/messages?filter=t/a"}
 
 func (g *generator) chooseOperatorSteps() {
 	if g.has("retain") {
 		g.choices = append(g.choices, g.step(checkRetained))
 		g.offer(&g.choices, 1, func() { g.add(Step{Kind: clearRetained, Name: pick(g.r, "t/a", "#")}) })
 	}
-	if g.Sequence.Clients[1].Tenant != "" {
-		g.choices = append(g.choices, g.step(deleteTenant))
-	} else if !g.Standalone && g.oneIn(4) {
+	if g.hasTenant() {
+		g.choices = append(g.choices, g.step(pick(g.r, deleteTenant, deleteTenant, suspendTenant)))
+	} else if g.oneIn(8) {
+		g.choices = append(g.choices, g.step(purgeClient))
+	} else if !g.Standalone && !g.AsksService && g.oneIn(4) {
 		g.choices = append(g.choices, slices.Repeat([]func(){func() {
 			s := Step{Kind: setRules}
 			if !g.oneIn(3) {
@@ -389,7 +412,25 @@ func (g *generator) chooseOperatorSteps() {
 		}}, 2)...)
 	}
 	g.offer(&g.choices, 1, func() { g.step(pick(g.r, deleteSession, kickClient))() })
-	g.offer(&g.choices, 1, func() { g.add(Step{Kind: inspect, Name: pick(g.r, inspections...)}) })
+	g.offer(&g.choices, 2, func() { g.add(Step{Kind: callAPI, Name: pick(g.r, harmlessRequests...)}) })
+	g.offer(&g.choices, 2, func() { g.add(Step{Kind: makeMistake, Name: pick(g.r, slices.Sorted(maps.Keys(mistakes))...)}) })
+	g.offer(&g.choices, 1, func() {
+		g.sent++
+		p := model.Publish{Topic: g.topic, Payload: fmt.Sprint("m", g.sent), QoS: 1, Retain: g.has("retain")}
+		if g.HasQueue && g.oneIn(2) {
+			p.Topic, p.Retain = pick(g.r, queueTopics...), false
+		}
+		g.add(Step{Kind: publishToAPI, Publish: p})
+	})
+	if g.History {
+		g.choices = append(g.choices, func() { g.add(Step{Kind: callAPI, Name: pick(g.r, historyRequests...)}) })
+	}
+	if !slices.Contains(g.filters, "#") && g.oneIn(4) { // that filter would match the imported topics
+		g.choices = append(g.choices, g.step(importSessions))
+	}
+	if g.oneIn(4) {
+		g.add(Step{Kind: watchEvents})
+	}
 }
 
 func (g *generator) chooseFaults() {

@@ -2,6 +2,7 @@ package sim
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -12,7 +13,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/store/datadir"
+	"github.com/xdg-go/scram"
+
 	"github.com/millrace-mq/millrace/test/sim/model"
 	"github.com/millrace-mq/millrace/test/wire"
 )
@@ -31,6 +33,9 @@ func (q *Sequence) listSettings(m *Machine) []string {
 		"admin.address=" + m.at(adminPort), "admin.token=" + adminToken, "access.anonymous=true", "queues.auto_create=true",
 		"listeners.tenant.type=mqtt", "listeners.tenant.address=" + m.at(tenantPort), "listeners.tenant.tenant=" + sequenceTenant,
 	}
+	if q.AsksService {
+		settings = append(settings, "access.authorization.http.url=http://"+serviceAddress.String())
+	}
 	if q.HasQueue {
 		for key, value := range q.encodeSettings(q.Defaults) {
 			if key != "capture" {
@@ -45,10 +50,10 @@ func (q *Sequence) listSettings(m *Machine) []string {
 // encodeSettings returns the settings of the queue by their names in the API.
 func (q *Sequence) encodeSettings(s model.QueueSettings) map[string]any {
 	return map[string]any{
-		"partitions": q.Partitions, "dispatch": map[bool]string{false: "shared", true: "key_ordered"}[q.KeyOrdered],
+		"partitions": q.Partitions, "dispatch": map[bool]string{false: "shared", true: "key_ordered"}[s.KeyOrdered],
 		"retention": map[bool]string{false: "work", true: "log"}[s.Log], "capture": append([]string{}, strings.Fields(s.Capture)...),
 		"max_age": s.MaxAge.String(), "max_deliveries": s.MaxDeliveries, "lease": s.Lease.String(),
-		"backoff": s.Backoff.String(), "max_backoff": s.Backoff.String(), "max_message_size": "1MiB",
+		"backoff": s.Backoff.String(), "max_backoff": s.Backoff.String(), "max_message_size": "1MiB", "max_depth": q.MaxDepth,
 	}
 }
 
@@ -57,6 +62,7 @@ type sequenceRun struct {
 	*World
 	*Sequence
 	api     *http.Client
+	scram   *scram.Client  // nil unless clients use it
 	pending sync.WaitGroup // steps in progress
 	readers sync.WaitGroup
 
@@ -69,6 +75,7 @@ type sequenceRun struct {
 	model     *model.Broker
 	clients   []*scriptedClient
 	abandoned []*scriptedSocket
+	hasImport bool // an import has succeeded
 }
 
 // runSequence runs the steps of the plan, and then has every client receive what is left for it.
@@ -82,6 +89,7 @@ func (w *World) runSequence() (wait func()) {
 	for _, id := range r.Clients {
 		r.addClient(id)
 	}
+	stopService := r.setUpAccess()
 	r.awaitMoves()
 	if r.HasQueue { // the dead-letter queue must follow the change of max_message_size
 		settings := r.encodeSettings(r.Queue)
@@ -97,6 +105,7 @@ func (w *World) runSequence() (wait func()) {
 		for _, c := range r.clients {
 			close(c.steps)
 		}
+		stopService()
 		r.readers.Wait()
 	}
 }
@@ -153,6 +162,12 @@ func (r *sequenceRun) take(s Step) {
 		}
 		r.pending.Add(1)
 		r.clients[s.Client].steps <- s
+	case s.Kind == makeMistake:
+		r.logStep(s)
+		r.pending.Go(func() { r.makeMistake(r.nodes[s.Node], s.Name) })
+	case s.Kind == watchEvents:
+		r.logStep(s)
+		r.readers.Go(func() { r.watchEvents(r.nodes[s.Node]) })
 	case s.Kind == checkRetained:
 		r.awaitIdle()
 		r.checkRetained()
@@ -191,7 +206,7 @@ func (r *sequenceRun) command(s Step) (*model.Operation, func() model.Outcome) {
 	case purgeQueue:
 		return m.PurgeQueue(), call(http.MethodPost, queue+"/purge", nil)
 	case seekEarliest:
-		return m.Seek(s.Name, true), call(http.MethodPost, queue+"/groups/"+s.Name+"/seek", map[string]any{"to": "earliest"})
+		return m.Seek(s.Name, true), call(http.MethodPost, queue+"/groups/"+s.Name+"/seek", map[string]any{"to": cmp.Or(s.Position, "earliest")})
 	case seekLatest:
 		return m.Seek(s.Name, false), call(http.MethodPost, queue+"/groups/"+s.Name+"/seek", map[string]any{"to": "latest"})
 	case deleteGroup:
@@ -216,18 +231,37 @@ func (r *sequenceRun) command(s Step) (*model.Operation, func() model.Outcome) {
 	case kickClient:
 		return m.Command(), call(http.MethodDelete, "clients/"+id, nil)
 	case clearRetained:
-		topics := slices.DeleteFunc(slices.Clone(sequenceTopics), func(topic string) bool { return !matchTopic(s.Name, topic) })
+		topics := slices.DeleteFunc(slices.Concat(sequenceTopics, quietTopics), func(topic string) bool { return !matchTopic(s.Name, topic) })
 		return m.ClearRetained("", topics), call(http.MethodDelete, "retained?filter="+url.QueryEscape(s.Name), nil)
 	case deleteTenant:
 		var names []string
 		for _, c := range r.clients {
 			names = append(names, c.Name)
 		}
-		return m.DeleteTenant(sequenceTenant, names, sequenceTopics), call(http.MethodDelete, "tenants/"+sequenceTenant+"?wait=50s", nil)
+		return m.DeleteTenant(sequenceTenant, names, slices.Concat(sequenceTopics, quietTopics)), call(http.MethodDelete, "tenants/"+sequenceTenant+"?wait=50s", nil)
 	case setRules:
 		return m.SetRules(s.Denial), func() model.Outcome { return r.setRules(s.Denial) }
+	case publishToAPI:
+		p := s.Publish
+		if levels, ok := strings.CutPrefix(p.Topic, model.QueueTopic+"/"); ok {
+			return m.PublishThroughAPI(p), call(http.MethodPost, queue+"/messages", map[string]any{"levels": levels, "payload": p.Payload})
+		}
+		return m.PublishThroughAPI(p), call(http.MethodPost, "messages", map[string]any{"topic": p.Topic, "payload": p.Payload, "retain": p.Retain})
+	case purgeClient:
+		return m.PurgeClient(c.Name), func() model.Outcome {
+			defer r.sleep(3 * time.Second)
+			return call(http.MethodPut, "bans/client/"+id, map[string]any{"duration": "2s", "purge": true})()
+		}
+	case suspendTenant:
+		return m.Command(), func() model.Outcome { return r.suspendTenant(s.Node) }
+	case importSessions:
+		return nil, func() model.Outcome { return r.importSessions(s.Node) }
 	}
-	return nil, call(http.MethodGet, strings.ReplaceAll(s.Name, "{client}", id), nil)
+	words := strings.SplitN(strings.ReplaceAll(s.Name, "{client}", id), " ", 3)
+	if len(words) == 3 {
+		return nil, call(words[0], words[1], json.RawMessage(words[2]))
+	}
+	return nil, call(words[0], words[1], nil)
 }
 
 // request sends a request to the admin API of the first node that is up, and returns the body of
@@ -237,13 +271,16 @@ func (r *sequenceRun) request(node int, method, path string, body any) (model.Ou
 	for i := 1; !m.isUp() && i < len(r.nodes); i++ {
 		m = r.nodes[(node+i)%len(r.nodes)]
 	}
-	var text []byte
-	if body != nil {
+	text, isFile := body.([]byte)
+	if body != nil && !isFile {
 		text, _ = json.Marshal(body) // cannot fail for maps of plain values
 	}
 	address := "http://" + m.at(adminPort) + "/api/v1/" + path
 	request, _ := http.NewRequestWithContext(r.runCtx, method, address, bytes.NewReader(text))
 	request.Header = http.Header{"Authorization": {"Bearer " + adminToken}, "Content-Type": {"application/json"}}
+	if isFile {
+		request.Header.Set("Content-Type", "application/octet-stream")
+	}
 	response, err := r.api.Do(request)
 	if err != nil {
 		r.logEvent("", "  %s %s fails: %v", method, path, err)
@@ -263,18 +300,6 @@ func (r *sequenceRun) request(node int, method, path string, body any) (model.Ou
 		r.reportViolation(ruleAnswer, "", "%s %s returns %d %s", method, path, status, text)
 	}
 	return model.Unknown, text
-}
-
-// setRules replaces the ACL rules in the catalog. The API would write a file on the real disk.
-func (r *sequenceRun) setRules(d model.Denial) model.Outcome {
-	rules := "rules:\n"
-	if d.Client != "" {
-		rules += fmt.Sprintf("  - {clients: %s, deny: %s, topics: [%s]}\n", d.Client, d.Action, d.Topic)
-	}
-	rules += "  - {allow: all}\n  - {allow: all, queues: '*'}\n"
-	r.editDocument(datadir.Rules, ".yaml", func(string) string { return rules })
-	r.sleep(idleTime)
-	return model.Accepted
 }
 
 // disturb starts a step that moves sessions and partitions. Outages do not overlap, and there is
@@ -365,6 +390,11 @@ func (r *sequenceRun) awaitIdle() {
 	r.isRecovering, r.hasOutage = false, false
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	for _, s := range r.abandoned { // if the newer connection has ended, the older one is the only one
+		if s.bypass != nil && s.bypass.isClosed {
+			_ = s.Close()
+		}
+	}
 	for end, isBusy := time.Now().Add(answerTime), true; isBusy && time.Now().Before(end); {
 		isBusy = r.model.AwaitsResponse()
 		r.mu.Unlock()
@@ -444,6 +474,7 @@ func (r *sequenceRun) finish() {
 		}
 	}
 	r.takeAll(steps...)
+	r.checkImport()
 	r.mu.Lock()
 	delay := r.model.QueueDelay()
 	r.mu.Unlock()

@@ -164,13 +164,18 @@ func TestSessionKeepsItsAddress(t *testing.T) {
 		return
 	}
 	s, sub := newScript(), model.Subscription{Filter: "t/#", QoS: 1}
+	s.Clients[6].Name = nameInShard("f", 0)
 	for client := 1; client < len(s.Clients); client++ {
 		s.subscribe(client, sub).subscribe(client, sub).wait(untilIdle)
 	}
 	for client := 1; client < 4; client++ {
 		s.connect(client, client%3, 0).publish(5, "t/a", 1).publish(6, "t/b", 1).wait(untilIdle)
 	}
-	s.add(Step{Kind: unsubscribes, Client: 1, Subscription: sub}).add(Step{Kind: unsubscribes, Client: 4, Subscription: sub}).check(t, 3)
+	s.add(Step{Kind: unsubscribes, Client: 1, Subscription: sub})
+	for client := 2; client < 6; client++ {
+		s.add(Step{Kind: unsubscribes, Client: client, Subscription: sub})
+	}
+	s.check(t, 3)
 }
 
 // A node waits for its copy of the catalog without spinning, which would stop simulated time.
@@ -185,6 +190,18 @@ func TestAlterWaitsForTheCatalog(t *testing.T) {
 		for i := range 12 {
 			s.add(Step{Kind: configureQueue, Node: i % 3, Queue: model.QueueSettings{MaxDeliveries: 1 + i}}).wait(400 * time.Millisecond)
 		}
+	}
+	s.check(t, 3)
+}
+
+// A change of a queue waits for the cluster, and another change on the same node waits for that.
+func TestOverlappingQueueChanges(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	s := newQueueScript(model.QueueSettings{})
+	for _, kind := range []stepKind{configureQueue, pauseQueue, configureQueue, resumeQueue} {
+		s.add(Step{Kind: kind, Queue: s.Queue})
 	}
 	s.check(t, 3)
 }
@@ -212,7 +229,7 @@ func TestOfflineMemberKeepsNoKeys(t *testing.T) {
 		return
 	}
 	s, sub := newScript(), model.Subscription{Filter: groupFilter("default"), QoS: 2}
-	s.HasQueue, s.Partitions, s.KeyOrdered, s.Queue = true, 1, true, model.QueueSettings{MaxDeliveries: 5, Lease: time.Second}
+	s.HasQueue, s.Partitions, s.Queue = true, 1, model.QueueSettings{KeyOrdered: true, MaxDeliveries: 5, Lease: time.Second}
 	s.add(readDeadLetters)
 	for client := 1; client < 5; client++ { // some are on the leader's node
 		s.add(Step{Kind: responds, Client: client}).subscribe(client, sub).wait(idleTime).publish(5, queueTopics[0], 2).wait(idleTime)
@@ -245,4 +262,58 @@ func TestMaxAgeWaitsForThePreviousCommand(t *testing.T) {
 	s.HasQueue, s.Partitions, s.Queue = true, 1, model.QueueSettings{MaxDeliveries: 5, MaxAge: time.Second}
 	s.publish(1, queueTopics[0], 1).wait(100 * time.Millisecond).fault(Fault{Kind: slowDisk, By: 100 * time.Second, For: 2 * time.Second})
 	s.check(t, 1)
+}
+
+func (s *script) enqueue(client int, topic string) *script {
+	s.publish(client, topic, 1).Steps[len(s.Steps)-1].Publish.Retain = false
+	return s
+}
+
+func newQueueScript(settings model.QueueSettings) *script {
+	s := newScript()
+	settings.MaxDeliveries, settings.Lease = 2, 2*time.Second
+	s.HasQueue, s.Partitions, s.Queue, s.Defaults = true, 1, settings, settings
+	return s
+}
+
+// A queue loses no message in silence.
+func TestQueueAccountsForEachMessage(t *testing.T) {
+	workers, stream := model.Subscription{Filter: groupFilter("workers"), QoS: 1}, model.Subscription{Filter: model.StreamTopic + "/#", QoS: 1}
+	for name, build := range map[string]func() *script{
+		"outside the filter": func() *script {
+			s := newQueueScript(model.QueueSettings{})
+			return s.subscribe(1, model.Subscription{Filter: narrowFilter, QoS: 1}).wait(untilIdle).enqueue(2, queueTopics[1])
+		},
+		"offline group": func() *script {
+			s := newQueueScript(model.QueueSettings{})
+			s.subscribe(1, workers).subscribe(2, model.Subscription{Filter: groupFilter("default"), QoS: 1}).wait(untilIdle)
+			s.add(Step{Kind: disconnects, Client: 1, Gap: untilIdle}).add(Step{Kind: deleteQueue, Gap: untilIdle})
+			return s.add(Step{Kind: configureQueue, Queue: s.Queue, Gap: untilIdle}).enqueue(2, queueTopics[0]).wait(untilIdle)
+		},
+		"second failure": func() *script {
+			s := newQueueScript(model.QueueSettings{Log: true})
+			s.add(readDeadLetters).add(Step{Kind: responds, Client: 1, Result: model.Poisoned}).subscribe(1, workers).wait(untilIdle).enqueue(2, queueTopics[0]).wait(untilIdle)
+			return s.add(Step{Kind: seekEarliest, Name: "workers", Gap: untilIdle})
+		},
+		"moved reader": func() *script {
+			s := newQueueScript(model.QueueSettings{Log: true})
+			for client := 1; client < 6; client++ {
+				s.add(Step{Kind: responds, Client: client}).subscribe(client, stream)
+			}
+			s.wait(untilIdle).enqueue(6, queueTopics[0]).enqueue(6, queueTopics[0]).wait(untilIdle)
+			for node := range 3 {
+				s.add(Step{Kind: drainNode, Node: node, Gap: untilIdle})
+			}
+			for client := 1; client < 6; client++ {
+				s.connect(client, 0, longExpiry)
+			}
+			return s
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			if !delegate(t) {
+				build().check(t, 3)
+			}
+		})
+	}
 }

@@ -93,6 +93,9 @@ func (p *Plan) Run(log *slog.Logger) *RunReport {
 	home()
 	awaitClients()
 	w.forEachNode(w.stop)
+	if p.Sequence != nil {
+		w.forEachNode(w.checkSessionStore)
+	}
 	w.clientProcess.Kill()
 	w.report.Took = time.Since(w.report.began)
 	w.sleep(time.Second) // some goroutines of a stopped node exit at their next tick

@@ -13,6 +13,10 @@ type Publish struct {
 	QoS            byte
 	Retain         bool
 	Expiry         time.Duration // 0 means none
+
+	// These options apply to a topic of the queue, with MQTT 5.0.
+	HasDedupID bool
+	Delay      time.Duration
 }
 
 // A Message is a published message.
@@ -21,14 +25,27 @@ type Message struct {
 	*Operation
 	from   *Connection // where it was first sent
 	isWill bool
-	offset position // in the queue; the zero value until a consumer has received it
+	// losesOptions is set if it was resent with MQTT 3.1.1, which has no properties.
+	losesOptions bool
+	offset       position // in the queue; the zero value until a consumer has received it
+	// isStoredInOrder is set if it was received from the queue before any fault or resend.
+	isStoredInOrder bool
 }
 
 func (m *Message) wasResent() bool { return m.conn != nil && m.conn != m.from }
 
 // Publish begins to publish a message.
 func (b *Broker) Publish(c *Connection, p Publish) *Message {
-	m := &Message{Publish: p, Operation: b.start(c), from: c}
+	return b.publish(c, b.start(c), p)
+}
+
+// PublishThroughAPI begins an operator's publish at QoS 1. Its result is passed to Answer.
+func (b *Broker) PublishThroughAPI(p Publish) *Operation {
+	return b.publish(&Connection{client: new(client)}, b.start(nil), p).Operation
+}
+
+func (b *Broker) publish(from *Connection, op *Operation, p Publish) *Message {
+	m := &Message{Publish: p, Operation: op, from: from}
 	m.answered = p.QoS == 0
 	b.messages = append(b.messages, m)
 	if p.Retain && !strings.HasPrefix(p.Topic, "$") {
@@ -41,6 +58,7 @@ func (b *Broker) Publish(c *Connection, p Publish) *Message {
 func (b *Broker) Resend(c *Connection, m *Message) {
 	m.conn, m.lastSent, m.end = c, b.now(), never
 	b.open = append(b.open, m.Operation)
+	m.losesOptions = m.losesOptions || c.V311
 }
 
 // Acknowledge records the PUBACK or PUBREC of a message.
@@ -77,7 +95,7 @@ func (b *Broker) settleUnacknowledged(m *Message) {
 // mayBeDropped reports whether an accepted message may have been removed on its way to a client;
 // see guarantees.md, "Dropped messages".
 func (b *Broker) mayBeDropped(m *Message, to *client) bool {
-	return m.Expiry > 0 && b.now() > m.begin+m.Expiry-expirySlack ||
+	return m.Expiry > 0 && b.now() > m.begin+m.Expiry-expirySlack || anyMayFollow(m.from.client.purges, m.begin) ||
 		b.mayBeDenied(Denial{m.from.Client, "publish", m.Topic}, m.begin) || b.mayBeDenied(Denial{to.name, "receive", m.Topic}, m.begin)
 }
 

@@ -18,6 +18,7 @@ const (
 // QueueSettings holds the settings that decide what consumers receive.
 type QueueSettings struct {
 	Log           bool   // retention: log
+	KeyOrdered    bool   // dispatch: key_ordered
 	Capture       string // a topic filter, or ""
 	MaxAge        time.Duration
 	MaxDeliveries int
@@ -209,6 +210,9 @@ func (b *Broker) receiveFromQueue(c *Connection, m *Message, d Delivery) *Lease 
 		return nil
 	}
 	l := &Lease{position: at, message: m, group: g, conn: c, received: b.now()}
+	if g.reader == nil && !m.losesOptions && m.Delay > 0 && l.received < m.begin+m.Delay-expirySlack {
+		b.violate(RuleUnexpected, "%s receives %s before its delay has passed", c.Client, m.Payload)
+	}
 	if at.isKnown && !d.Dup && !anyMayFollow(q.redrives, m.begin) {
 		b.checkRedelivery(l, d.Count)
 		b.checkPosition(m, at)
@@ -235,9 +239,21 @@ func (b *Broker) isRecorded(l *Lease) bool {
 	if l.result == Withheld || i == len(b.idleAt) || l.settled-l.received > time.Millisecond {
 		return false
 	}
+	s := l.conn.session
+	isLeaving := func(filter string) bool { // an UNSUBSCRIBE ends its leases
+		return b.queue.groupOf(s, filter) == l.group && slices.ContainsFunc(s.subscriptions[filter].writes, func(w write[Subscription]) bool {
+			return !w.value.exists() && w.begin < l.settled && w.end > l.received
+		})
+	}
+	if slices.ContainsFunc(s.filters, isLeaving) {
+		return false
+	}
 	isDuring := func(f *Operation) bool { return f.end > l.received && f.begin < b.idleAt[i] }
 	return l.conn.closed > b.idleAt[i] && !slices.ContainsFunc(b.faults, isDuring)
 }
+
+// clockSlack is the difference between the clocks of two nodes, which count milliseconds.
+const clockSlack = 5 * time.Millisecond
 
 // checkRedelivery checks a delivery against the earlier responses to the same stored message; see
 // queues.md, "Acknowledgements, retries and redelivery". count is its delivery-count.
@@ -253,7 +269,7 @@ func (b *Broker) checkRedelivery(l *Lease, count int) {
 		if old.position != l.position || !b.isRecorded(old) || anyMayFollow(slices.Concat(l.group.rewinds, l.group.skips, q.deletions), b.idleBefore(old.received)) {
 			continue
 		}
-		isEarly := func(s QueueSettings) bool { return l.received+2*time.Millisecond < old.settled+s.Backoff }
+		isEarly := func(s QueueSettings) bool { return l.received+clockSlack < old.settled+s.Backoff }
 		switch {
 		case old.result != Failed && !b.hadFault(old.received):
 			b.violate(RuleTwice, "%s receives %s, which its group has settled", name, m.Payload)
@@ -271,22 +287,22 @@ func (b *Broker) checkRedelivery(l *Lease, count int) {
 // checkPosition checks that the queue stores a connection's messages on one topic in order, and
 // once unless they may repeat.
 func (b *Broker) checkPosition(m *Message, at position) {
-	if anyMayFollow(b.queue.deletions, m.begin) || m.isWill || b.mayRepeat(m, 2) {
+	if anyMayFollow(b.queue.deletions, m.begin) || m.isWill || b.mayRepeat(m, 2) && (!m.HasDedupID || m.losesOptions) {
 		return
 	}
 	if m.offset.isKnown && m.offset != at {
 		b.violate(RuleTwice, "the queue has stored %s twice", m.Payload)
 	}
-	m.offset = at
+	m.offset, m.isStoredInOrder = at, m.isStoredInOrder || !b.mayRepeat(m, 2)
 	for _, other := range b.messages {
-		isComparable := other.offset.isKnown && other.from == m.from && other.Topic == m.Topic && !anyMayFollow(b.queue.deletions, other.begin)
+		isComparable := m.isStoredInOrder && other.isStoredInOrder && other.from == m.from && other.Topic == m.Topic && !anyMayFollow(b.queue.deletions, other.begin)
 		if isComparable && (other.begin < m.begin) != (other.offset.offset < at.offset) {
 			b.violate(RuleOrder, "the queue has stored %s and %s in the wrong order", m.Payload, other.Payload)
 		}
 	}
 }
 
-// QueueDelay returns the time until all leases and backoffs that have begun so far have passed.
+// QueueDelay returns the time until all leases, backoffs and delays that have begun have passed.
 func (b *Broker) QueueDelay() (longest time.Duration) {
 	for _, g := range b.queue.groups {
 		longest = max(longest, b.findDelay(g))
@@ -295,6 +311,11 @@ func (b *Broker) QueueDelay() (longest time.Duration) {
 }
 
 func (b *Broker) findDelay(g *consumerGroup) (longest time.Duration) {
+	for _, m := range b.messages {
+		if m.Delay > 0 {
+			longest = max(longest, min(m.end, b.now())+m.Delay+expirySlack-b.now())
+		}
+	}
 	for _, s := range b.queue.settings.values(g.busyAt, never) {
 		if g.busyAt > 0 {
 			longest = max(longest, g.busyAt+max(s.Lease, s.Backoff)+time.Second-b.now())

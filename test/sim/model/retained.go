@@ -52,7 +52,12 @@ func (b *Broker) retainedValues(to *client, topic string, since time.Duration) [
 	if slices.ContainsFunc(values, func(m *Message) bool { return m != nil && b.mayBeDropped(m, to) }) {
 		values = append(values, nil)
 	}
-	return values
+	return slices.DeleteFunc(values, func(m *Message) bool { return m != nil && m.isPurged(since) })
+}
+
+// isPurged reports whether a purge of its publisher has deleted the message before the given time.
+func (m *Message) isPurged(before time.Duration) bool {
+	return slices.ContainsFunc(m.from.client.purges, func(op *Operation) bool { return op.outcome == Accepted && m.end < op.begin && op.end < before })
 }
 
 // CheckRetained checks the payload that a node retains for a topic, or "" for none. The cluster

@@ -12,6 +12,7 @@ type client struct {
 	// served a clean session while the stored one had no owner.
 	sessions  []*session
 	deletions []*Operation
+	purges    []*Operation  // of the messages that it has published
 	connectAt time.Duration // begin of the last CONNECT
 }
 
@@ -111,8 +112,7 @@ func (b *Broker) Connected(c *Connection, present, retried bool) (resumed bool) 
 		}
 		mayBeNew = mayBeNew && mayBeGone
 	}
-	// A client without an expiry interval does not wait for a session that has no owner.
-	mayBypass := c.Expiry == 0 && b.hadFault(c.begin)
+	mayBypass := b.MayBypass(c)
 	switch {
 	case present && len(found) == 0 && (!retried || c.CleanStart):
 		b.violate(RuleSession, "%s resumes a session that has ended", c.Client)
@@ -144,6 +144,10 @@ func (b *Broker) Connected(c *Connection, present, retried bool) (resumed bool) 
 	c.session.expiry.set(&Operation{begin: c.begin, end: c.accepted, outcome: Accepted, conn: c, lastSent: c.begin}, c.Expiry)
 	return resumed
 }
+
+// MayBypass reports whether a connection may have been accepted without its stored session. A
+// client without an expiry interval does not wait for an owner that is unreachable.
+func (b *Broker) MayBypass(c *Connection) bool { return c.Expiry == 0 && b.hadFault(c.begin) }
 
 // inherit makes s stand for any of the given sessions, or for a new one.
 func (s *session) inherit(candidates []*session) {
@@ -232,6 +236,17 @@ func (b *Broker) DeleteTenant(tenant string, clients, topics []string) *Operatio
 	}
 	return op
 }
+
+// PurgeClient begins a ban that deletes the client's retained and queued messages; see
+// revoking-access.md. It must be answered after the ban has ended.
+func (b *Broker) PurgeClient(name string) *Operation {
+	op, c := b.start(nil), b.findClient("", name)
+	c.purges = append(c.purges, op)
+	return op
+}
+
+// Request begins a client's request that has a response and no effect, such as a PINGREQ.
+func (b *Broker) Request(c *Connection) *Operation { return b.start(c) }
 
 // Command begins an operator's command that may close connections, and has no other effect.
 func (b *Broker) Command() *Operation { return b.start(nil) }

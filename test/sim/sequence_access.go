@@ -1,0 +1,94 @@
+package sim
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"net/netip"
+	"time"
+
+	"github.com/xdg-go/scram"
+
+	"github.com/millrace-mq/millrace/internal/access/users"
+	"github.com/millrace-mq/millrace/internal/store/datadir"
+	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/test/sim/model"
+	"github.com/millrace-mq/millrace/test/wire"
+)
+
+// loginMethod is how the clients of a sequence authenticate. A login or an authorization that takes
+// time makes the broker pause a connection, which must not reorder its packets.
+type loginMethod string
+
+const (
+	anonymous    loginMethod = ""
+	withPassword loginMethod = "password"
+	withSCRAM    loginMethod = "SCRAM-SHA-256" // MQTT 3.1.1 clients send the password
+)
+
+const sequenceUser, sequencePassword = "device", "password of the simulation"
+
+// serviceAddress is the address of the HTTP authorization service.
+var serviceAddress = netip.AddrPortFrom(clientsHost, 9000)
+
+// setUpAccess creates the user and starts the authorization service, if the sequence has them. The
+// result stops the service.
+func (r *sequenceRun) setUpAccess() (stop func()) {
+	if r.Login != anonymous {
+		// Neither call can fail for this password.
+		hash, _ := users.HashSCRAM([]byte(sequencePassword))
+		r.scram, _ = scram.SHA256.NewClient(sequenceUser, sequencePassword, "")
+		r.editDocument(datadir.Users, "", func(string) string { return fmt.Sprintf("%s:%s\n", sequenceUser, hash) })
+		r.sleep(idleTime)
+	}
+	if !r.AsksService {
+		return func() {}
+	}
+	listener, _ := r.clientProcess.Listen("tcp", serviceAddress.String()) // nothing else listens there
+	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		r.sleep(time.Millisecond)
+		w.Header().Set("Content-Type", "application/json")
+		_, _ = io.WriteString(w, `{"result": "allow"}`)
+	})}
+	r.readers.Go(func() { _ = server.Serve(listener) })
+	return func() { _ = server.Close() }
+}
+
+// beginExchange returns the properties that begin a SCRAM exchange on the socket.
+func (r *sequenceRun) beginExchange(s *scriptedSocket) []wire.Prop {
+	s.exchange = r.scram.NewConversation()
+	return s.answerChallenge("")
+}
+
+// continueExchange responds to the broker's AUTH.
+func (s *scriptedSocket) continueExchange(p wire.Packet) {
+	s.send(wire.Auth(byte(mqtt.ContinueAuthentication), s.answerChallenge(p.Props.Text(wire.AuthData))...))
+}
+
+func (s *scriptedSocket) answerChallenge(challenge string) []wire.Prop {
+	response, _ := s.exchange.Step(challenge) // after an error, the broker refuses the login
+	return []wire.Prop{wire.Text(wire.AuthMethod, string(withSCRAM)), wire.Text(wire.AuthData, response)}
+}
+
+// setRules replaces the ACL rules in the catalog. The API would write a file on the real disk.
+func (r *sequenceRun) setRules(d model.Denial) model.Outcome {
+	rules := "rules:\n"
+	if d.Client != "" {
+		rules += fmt.Sprintf("  - {clients: %s, deny: %s, topics: [%s]}\n", d.Client, d.Action, d.Topic)
+	}
+	rules += "  - {allow: all}\n  - {allow: all, queues: '*'}\n"
+	r.editDocument(datadir.Rules, ".yaml", func(string) string { return rules })
+	r.sleep(idleTime)
+	return model.Accepted
+}
+
+// suspendTenant suspends the tenant, and resumes it as soon as it can.
+func (r *sequenceRun) suspendTenant(node int) model.Outcome {
+	r.request(node, http.MethodPost, "tenants/"+sequenceTenant+"/suspend", nil)
+	for end := time.Now().Add(startTime); time.Now().Before(end); r.sleep(idleTime) {
+		if outcome, _ := r.request(node, http.MethodPost, "tenants/"+sequenceTenant+"/resume", nil); outcome != model.Unknown {
+			return outcome
+		}
+	}
+	return model.Unknown
+}
