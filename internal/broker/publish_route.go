@@ -47,7 +47,7 @@ func (p *Publication) publish() (receivers int, err error) {
 		p.w.retaining.Add(1)
 		defer p.w.retaining.Add(1)
 		err = p.retain()
-		if err == ErrOlder { // a late will is delivered, but the newer retained message stays
+		if err == ErrOlder { // it is delivered, but the newer retained message stays
 			p.version, err = 0, nil
 		} else {
 			p.w.b.Retained.bridged.onRetained(p.m)

@@ -142,6 +142,35 @@ func TestReplacedConnectionChangesNothing(t *testing.T) {
 	}
 }
 
+// The other nodes accept a client as soon as they have lost the link to its node. That node reads
+// an older retained message before it learns of the new connection, and sometimes after a third
+// node has sent it the newer message.
+func TestQuicklyReplacedConnectionChangesNothing(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	s := newScript()
+	for outage := 300 * time.Millisecond; outage < 2*time.Second; outage += 110 * time.Millisecond {
+		s.connect(1, 0, 0).wait(untilIdle).fault(Fault{Kind: slow, To: 1, By: 80 * time.Millisecond, For: 3 * time.Second})
+		s.fault(Fault{Kind: unplug, For: outage}).wait(time.Millisecond)
+		s.publish(1, "t/a", 1).wait(time.Millisecond).connect(1, 1, 0).publish(1, "t/a", 1).add(Step{Kind: checkRetained})
+	}
+	s.check(t, 3)
+}
+
+// A node is unreachable for just long enough that its client is accepted by another node.
+func TestShortOutageReplacesNoRetainedMessage(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	s := newScript()
+	for outage := 200 * time.Millisecond; outage < 500*time.Millisecond; outage += 35 * time.Millisecond {
+		s.connect(1, 0, 0).wait(time.Minute).fault(Fault{Kind: unplug, For: outage}).wait(time.Millisecond)
+		s.publish(1, "t/a", 1).wait(time.Millisecond).connect(1, 1, 0).publish(1, "t/a", 1).add(Step{Kind: checkRetained})
+	}
+	s.check(t, 3)
+}
+
 // A machine is lost while its retained messages have reached only one of the other nodes.
 func TestSurvivorsAgreeOnRetainedMessages(t *testing.T) {
 	if delegate(t) {

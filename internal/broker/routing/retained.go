@@ -53,7 +53,9 @@ func (n *PeerNodes) Retain(m *message.Message, connection uint64, version *uint6
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	v := *version
-	if v == 0 {
+	if v == 0 && n.isSuperseded(m, connection, k.versions[string(m.Topic)]) {
+		return broker.ErrOlder
+	} else if v == 0 {
 		v = n.assignVersion(connection, k.versions[string(m.Topic)])
 	} else {
 		n.connects.observe(v)

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/cluster/mesh"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 )
 
 // A client that gets no response connects to another node. Its previous node may read older packets
@@ -19,11 +20,12 @@ import (
 const (
 	// frameWatermark carries the sender's next connection number, as a uvarint.
 	frameWatermark    = 45
-	watermarkInterval = 200 * time.Millisecond
-	// watermarkLifetime is how long after its watermark a peer replaces no connection without this
-	// node's response, as a difference of connection numbers. The peer first has to detect a
-	// failure or to wait for claimTime, and both take longer.
-	watermarkLifetime = 500_000 << nodeBits
+	watermarkInterval = 100 * time.Millisecond
+	// watermarkLifetime is how long after its watermark a linked peer replaces no connection
+	// without this node's response. The peer first has to close the link or to wait for claimTime.
+	watermarkLifetime = mesh.MinSilence
+	// recentWatermark is the age up to which a watermark is from after a pause of this process.
+	recentWatermark = 500 * time.Millisecond
 )
 
 // sendWatermarks sends this node's clock until the link closes. The link's announcements of clients
@@ -52,23 +54,47 @@ func (n *PeerNodes) handleWatermark(o *peerNode, number uint64) {
 }
 
 // lastKnown returns the connection number up to which this node knows all connections that have
-// replaced one of its own. now is the current number, and the highest result.
-func (n *PeerNodes) lastKnown(now uint64) uint64 {
+// replaced one of its own, if a watermark holds for the given time. now is the current number, and
+// the highest result.
+func (n *PeerNodes) lastKnown(now uint64, lifetime time.Duration) uint64 {
 	if living := n.living.Load(); living != nil {
 		for _, node := range *living {
 			if o := n.findPeer(node); o != nil {
-				now = min(now, o.watermark.Load()+watermarkLifetime)
+				known := o.watermark.Load()
+				if o.out.linked.Load() {
+					known += uint64(lifetime.Microseconds()) << nodeBits
+				}
+				now = min(now, known)
 			}
 		}
 	}
 	return now
 }
 
-// KnowsTakeovers reports whether this node has learned of every connection on another node that has
-// replaced one of its own. It is safe for concurrent use.
+// KnowsTakeovers reports whether this node has learned of the connections on other nodes that have
+// replaced its own during a pause. It is safe for concurrent use.
 func (n *PeerNodes) KnowsTakeovers() bool {
 	now := n.connects.next(n.self)
-	return n.lastKnown(now) == now
+	return n.lastKnown(now, recentWatermark) == now
+}
+
+// isSuperseded reports whether the client of a connection has since retained a message on the topic
+// of m through another node. A third node can relay that message before its connection is
+// announced. current is the version of the topic.
+func (n *PeerNodes) isSuperseded(m *message.Message, connection, current uint64) bool {
+	const isWill = 1 << nodeBits
+	if connection == 0 || current <= connection || uint8(current) == uint8(n.self) || current&isWill != 0 {
+		return false
+	}
+	if n.lastKnown(current, watermarkLifetime) == current { // its connection would be known
+		return false
+	}
+	stored := n.b.Retained.Get(m.Topic)
+	if stored == nil {
+		return false
+	}
+	defer stored.Release()
+	return stored.Sender == m.Sender
 }
 
 // assignVersion returns the version of a retained message that replaces the version current.
@@ -78,7 +104,7 @@ func (n *PeerNodes) KnowsTakeovers() bool {
 // not been. It then loses against the client's later messages, which this node does not know yet.
 func (n *PeerNodes) assignVersion(connection, current uint64) uint64 {
 	now := n.connects.next(n.self)
-	known := n.lastKnown(now)
+	known := n.lastKnown(now, watermarkLifetime)
 	if connection == 0 || known == now {
 		return now
 	}

@@ -17,6 +17,9 @@ const (
 	gapRetention = time.Minute
 )
 
+// MinSilence is the shortest time without data from a peer after which a node closes its link.
+const MinSilence = (minMissedBeats - 1) * heartbeatInterval
+
 // failureDetector adapts a peer's timeout to how regularly its heartbeats arrive. A live node on an
 // overloaded machine sends heartbeats late. It needs a longer timeout, because wrongly declaring it
 // dead causes elections. A gap between heartbeats that is longer than maxMissedBeats intervals
