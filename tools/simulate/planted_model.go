@@ -25,7 +25,7 @@ var modelFaults = []plantedFault{
 		"case i >= 0:", "case !PLANTED && i >= 0:"},
 	{"a new leader forgets delivery counts", partition + "failures.go",
 		"g != nil && !g.stream && offset < m.end", "!PLANTED && g != nil && !g.stream && offset < m.end"},
-	{"a dead-letter queue gets the default settings", queues + "queueset.go",
+	{"a dead-letter queue gets the default settings", queues + "queueset_changes.go",
 		"if !isDeadLetterQueue {", "if PLANTED || !isDeadLetterQueue {"},
 	{"a recreated queue begins without its consumer groups", queues + "recreation.go",
 		"\tfitting := ", "if PLANTED {\nreturn catalog.Subscribers{IsComplete: true}\n}\nfitting := "},
