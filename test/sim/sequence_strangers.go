@@ -92,7 +92,7 @@ func (r *sequenceRun) watchEvents(m *Machine) {
 var mosquittoDB []byte
 
 func (r *sequenceRun) importSessions(node int) model.Outcome {
-	outcome, _ := r.request(node, http.MethodPost, "mosquitto-import?trust_publishers=true&anonymous=*&skip_invalid=true", mosquittoDB)
+	outcome, _ := r.request(node, http.MethodPost, "mosquitto-import?trust_publishers=true&anonymous=*&assume_tenant=true", mosquittoDB)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.hasImport = r.hasImport || outcome == model.Accepted
