@@ -44,7 +44,7 @@ func (r *sequenceRun) setUpAccess() (stop func()) {
 	if !r.AsksService {
 		return func() {}
 	}
-	listener, _ := r.clientProcess.Listen("tcp", serviceAddress.String()) // nothing else listens there
+	listener, _ := r.clientProcess.Listen("tcp", serviceAddress.String()) // the port is free
 	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		r.sleep(time.Millisecond)
 		w.Header().Set("Content-Type", "application/json")

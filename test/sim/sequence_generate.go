@@ -425,7 +425,7 @@ func (g *generator) chooseOperatorSteps() {
 	if g.History {
 		g.choices = append(g.choices, func() { g.add(Step{Kind: callAPI, Name: pick(g.r, historyRequests...)}) })
 	}
-	if !slices.Contains(g.filters, "#") && g.oneIn(4) { // that filter would match the imported topics
+	if !slices.Contains(g.filters, "#") && g.oneIn(4) { // # matches the imported topics
 		g.choices = append(g.choices, g.step(importSessions))
 	}
 	if g.oneIn(4) {

@@ -390,7 +390,7 @@ func (r *sequenceRun) awaitIdle() {
 	r.isRecovering, r.hasOutage = false, false
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for _, s := range r.abandoned { // if the newer connection has ended, the older one is the only one
+	for _, s := range r.abandoned { // it may stay open if the newer connection has ended
 		if s.bypass != nil && s.bypass.isClosed {
 			_ = s.Close()
 		}
