@@ -346,3 +346,24 @@ func TestQueueAccountsForEachMessage(t *testing.T) {
 		})
 	}
 }
+
+// The successor of a lost node sends its wills to other nodes and awaits their results, even at QoS
+// 0. The results of the later messages on those links must not be mistaken for them.
+func TestWillAtQoS0KeepsLaterAcknowledgementsInStep(t *testing.T) {
+	for member := range 2 {
+		t.Run(fmt.Sprint("member on n", member+1), func(t *testing.T) {
+			if delegate(t) {
+				return
+			}
+			s := newScript()
+			s.connect(0, member, 0).subscribe(0, model.Subscription{Filter: "$share/g/t/#", QoS: 1})
+			for client := 1; client < len(s.Clients); client++ {
+				will := model.Publish{Topic: "t/will", Payload: fmt.Sprint("will", client)}
+				s.add(Step{Kind: connects, Client: client, Node: 2, Connect: model.Connect{Will: will}})
+			}
+			s.wait(untilIdle).fault(Fault{Kind: kill, From: 2, For: 400 * time.Millisecond}).wait(untilIdle)
+			s.connect(1, 1-member, 0).publish(1, "t/a", 1).wait(untilIdle)
+			s.check(t, 3)
+		})
+	}
+}

@@ -47,6 +47,8 @@ type remoteRecipients struct {
 	// isQuery is set if the message is a delivery query. A query is not delivered: it only asks
 	// whether a shard has already received a certain outbox message. See findMember.
 	isQuery bool
+	// isNumbered is set if the peer must acknowledge the message. See peerStream.track.
+	isNumbered bool
 }
 
 func (r *remoteRecipients) none() bool { return !r.clean && !r.needsResult() }
@@ -290,8 +292,9 @@ const (
 	// deliveryQuery marks a message that is not delivered, but only asks whether a shard has
 	// already received a certain outbox message. See findMember.
 	deliveryQuery
-	hasTerm // a Raft term follows
-	stamped // a timestamp follows
+	hasTerm  // a Raft term follows
+	stamped  // a timestamp follows
+	numbered // see remoteRecipients.isNumbered
 )
 
 func appendDestination(b []byte, to *remoteRecipients) []byte {
@@ -307,6 +310,9 @@ func appendDestination(b []byte, to *remoteRecipients) []byte {
 	}
 	if to.isQuery {
 		whom |= deliveryQuery
+	}
+	if to.isNumbered {
+		whom |= numbered
 	}
 	if to.term != 0 {
 		whom |= hasTerm

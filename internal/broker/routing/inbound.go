@@ -22,7 +22,7 @@ type inboundPeerStream struct {
 	parallel parallelDelivery
 
 	link    *mesh.Stream
-	arrived uint64 // number of QoS 1 and 2 messages received on this link
+	arrived uint64 // count of the numbered messages received on this link
 	acked   uint64 // value of arrived that was last acknowledged to the peer
 	// clean counts the QoS 1 and 2 messages that the peer's current process has sent to this node's
 	// non-durable sessions. The count includes messages received on earlier links.
@@ -70,20 +70,19 @@ type inboundMessage struct {
 	number  uint64 // on the link; 0 if the peer expects no acknowledgement
 }
 
-// handlePublishFrame decodes a forwarded message, and delivers it by the next deliverBatch. If
-// counted is true, the peer expects QoS 1 and 2 messages to be acknowledged. tried is 0 unless the
-// frame is a frameRelayed.
-func (s *inboundPeerStream) handlePublishFrame(r *frameReader, counted bool, tried uint64) {
+// handlePublishFrame decodes a forwarded message, and delivers it by the next deliverBatch.
+// isLive is true for a framePublish. tried is 0 unless the frame is a frameRelayed.
+func (s *inboundPeerStream) handlePublishFrame(r *frameReader, isLive bool, tried uint64) {
 	x := s.parallel.next()
 	x.tried = tried
-	x.isQuery = r.readDestination(&x.to)&deliveryQuery != 0
-	x.to.Live = counted
+	whom := r.readDestination(&x.to)
+	x.isQuery, x.to.Live = whom&deliveryQuery != 0, isLive
 	x.number = 0
 	r.readMessage(&x.m, s.Now())
 	if r.Bad {
 		return
 	}
-	if x.m.QoS > 0 && counted {
+	if whom&numbered != 0 {
 		s.arrived++
 		x.number = s.arrived
 		if x.to.Clean {

@@ -7,8 +7,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 )
 
-// unackedForward is a message of QoS 1 or 2 that was forwarded to another node and is not
-// acknowledged yet.
+// unackedForward is a message that was forwarded to another node and is not acknowledged yet.
 type unackedForward struct {
 	outgoingMessage // its m field is nil once the peer has acknowledged the message
 	// The clean field is set if the message is for the peer's non-durable sessions. It is cleared

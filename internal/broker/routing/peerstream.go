@@ -264,9 +264,16 @@ func (ps *peerStream) unlock() {
 // sendBuffered adds a message from the resend buffer to the stream. The caller must hold o.mu and
 // flush the stream.
 func (n *PeerNodes) sendBuffered(o *peerStream, h outgoingMessage) {
-	b := appendHead(appendDestination(nil, &remoteRecipients{clean: true, origin: h.origin, timestamp: h.m.Stamp}), h.m, h.m.Author, n.b.Now())
-	o.stream.Add(framePublish, b, h.m.Topic, h.m.Props, h.m.Payload)
-	o.sent.add(unackedForward{outgoingMessage: h, clean: true})
+	to := remoteRecipients{clean: true, origin: h.origin, timestamp: h.m.Stamp}
+	o.track(&to, unackedForward{outgoingMessage: h, clean: true})
+	o.stream.Add(framePublish, appendHead(appendDestination(nil, &to), h.m, h.m.Author, n.b.Now()), h.m.Topic, h.m.Props, h.m.Payload)
+}
+
+// track gives a message the link's next number, and marks its destination so that the peer does the
+// same. The caller must hold mu, and must then add the message to the stream.
+func (ps *peerStream) track(to *remoteRecipients, f unackedForward) {
+	to.isNumbered = true
+	ps.sent.add(f)
 }
 
 // removeShard stops sending a shard's messages to this peer. It reports whether any messages for
@@ -303,9 +310,9 @@ func (ps *peerStream) resumeShard(shard uint64, now int64, waits ...[]outgoingMe
 			to := remoteRecipients{shards: shard, origin: l.origin, isQuery: l.isQuery}
 			ps.setFencingTerm(&to)
 			to.timestamp = l.m.Stamp
+			ps.track(&to, unackedForward{outgoingMessage: l, shards: shard, needsResult: true})
 			b = appendHead(appendDestination(b[:0], &to), l.m, l.m.Author, now)
 			ps.stream.Add(framePublish, b, l.m.Topic, l.m.Props, l.m.Payload)
-			ps.sent.add(unackedForward{outgoingMessage: l, shards: shard, needsResult: true})
 		}
 	}
 	ps.serves.Or(shard)
@@ -348,7 +355,7 @@ func (ps *peerStream) publish(head []byte, p *broker.Publication, recipients *re
 		return nil, true, unsentShards
 	}
 	if m.QoS > 0 {
-		ps.sent.add(unackedForward{outgoingMessage: newOutgoingMessage(p), clean: recipients.clean, needsResult: recipients.needsResult(), shards: recipients.shards, sharedGroups: slices.Clone(recipients.sharedGroups)})
+		ps.track(recipients, unackedForward{outgoingMessage: newOutgoingMessage(p), clean: recipients.clean, needsResult: recipients.needsResult(), shards: recipients.shards, sharedGroups: slices.Clone(recipients.sharedGroups)})
 	}
 	ps.setFencingTerm(recipients)
 	recipients.timestamp = m.Stamp
@@ -378,8 +385,8 @@ func (ps *peerStream) sendToGroup(m *unassignedShareMessage, now int64) bool {
 		return false
 	}
 	ps.setFencingTerm(&to)
+	ps.track(&to, unackedForward{outgoingMessage: *l, needsResult: true, sharedGroups: to.sharedGroups, memberSearch: m})
 	ps.stream.Add(framePublish, appendHead(appendDestination(nil, &to), l.m, l.m.Author, now), l.m.Topic, l.m.Props, l.m.Payload)
-	ps.sent.add(unackedForward{outgoingMessage: *l, needsResult: true, sharedGroups: to.sharedGroups, memberSearch: m})
 	ps.stream.Flush()
 	return true
 }

@@ -318,7 +318,7 @@ const (
 	// sender resends the rejected messages, followed by newer ones. The body is a bit mask of the
 	// shards, encoded as a uvarint.
 	frameResume = 14
-	// frameReceived acknowledges QoS 1 and 2 messages. The body is a uvarint: the total number of
+	// frameReceived acknowledges numbered messages. The body is a uvarint: the total number of
 	// such messages received on this link. Some messages also get an individual result in a
 	// frameDone.
 	frameReceived = 20

@@ -16,8 +16,8 @@ import (
 	"github.com/millrace-mq/millrace/topic"
 )
 
-// unassignedShareMessage is a QoS 1 or 2 message that could not be assigned to a member of its
-// shared subscription group immediately. The publisher's node tries the candidate nodes one at a
+// unassignedShareMessage is a QoS 1 or 2 message, or a lost node's will, that has no member of its
+// shared subscription group yet. The publisher's node tries the candidate nodes one at a
 // time. The message waits until a member is found, or until it is certain that the group has no
 // member on any node.
 type unassignedShareMessage struct {
