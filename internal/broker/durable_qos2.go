@@ -222,6 +222,7 @@ type reliableRouting struct {
 	arrived    bool                     // all destinations have the will
 	repeats    uint8                    // see repeatNewerRetained
 	disconnect message.DisconnectWindow // zero unless the will is retained
+	rankedAt   uint64                   // the current version at the last call of rankWill
 
 	// version is that of a retained status or will, or 0. It is also 0 for a will that is older
 	// than the topic's retained message.

@@ -73,6 +73,10 @@ type Peers interface {
 	ReportDisconnect(clientID string, number, version uint64)
 	// LastServed returns a version at which the previous owner of a shard still served its clients.
 	LastServed(shard int) uint64
+	// RankDisconnect returns a version for the end of a connection that the client may have
+	// replaced without this node's knowledge yet. If that is impossible, it returns 0. will is the
+	// connection's retained will, of which only the topic and the sender are used.
+	RankDisconnect(will *message.Message, connection uint64) uint64
 	// LastHadSocket returns a version at which a node still had the socket of a connection of the
 	// given age, if the node has failed since then. Otherwise it returns 0. node is as in a token.
 	LastHadSocket(node uint8, age time.Duration) uint64

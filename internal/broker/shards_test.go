@@ -674,4 +674,6 @@ func (*downPeers) ReportDisconnect(string, uint64, uint64) {}
 
 func (*downPeers) LastServed(int) uint64 { return 0 }
 
+func (*downPeers) RankDisconnect(*message.Message, uint64) uint64 { return 0 }
+
 func (*downPeers) LastHadSocket(uint8, time.Duration) uint64 { return 0 }

@@ -63,6 +63,11 @@ func (ws *Wills) recordWillDisconnect(c *Client, conn *netpoll.Conn, interrupted
 	if interrupted && failedAt != 0 { // the stream may have stayed open for long
 		will.Disconnect = message.DisconnectWindow{Earliest: min(earliest, failedAt), Latest: failedAt}
 	}
+	if earliest == 0 && c.hasFlag(willGuarded) && will.Disconnect.Latest == 0 {
+		if version := ws.b.peers.RankDisconnect(&message.Message{Topic: will.Topic, Sender: c.sess.Sender()}, c.connNumber); version != 0 {
+			will.Disconnect = message.DisconnectWindow{Earliest: version - 1, Latest: version}
+		}
+	}
 	ws.recordDisconnect(will, earliest)
 	if grace > 0 {
 		ws.watchWillTopic(will.Topic, will.Disconnect)

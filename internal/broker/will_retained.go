@@ -126,7 +126,7 @@ func (o *reliableRouting) rankWill() error {
 	}
 	isOwn := stored != nil && stored.Sender == o.m.Sender
 	newerFrom := o.disconnect.Earliest
-	o.version = o.disconnect.Latest | willVersionBit
+	o.version, o.rankedAt = o.disconnect.Latest|willVersionBit, o.b.Retained.nextVersion()
 	switch {
 	case isOwn && o.guarded: // the client may have reconnected to another node
 		newerFrom = o.version
@@ -147,9 +147,14 @@ func (o *reliableRouting) rankWill() error {
 }
 
 // mayFollowNewer reports whether a destination may have received the retained will after a newer
-// message. That needs a newer message that was known, or a will that was late or slow.
+// message. That needs a late will, or a disconnect at an uncertain time.
 func (o *reliableRouting) mayFollowNewer() bool {
-	return o.disconnect.Latest != 0 && (o.version == 0 || o.b.Retained.nextVersion() > o.disconnect.Earliest+DetectionMargin)
+	return o.disconnect.Latest != 0 && (o.isLate() || o.disconnect.Earliest != o.disconnect.Latest)
+}
+
+// isLate reports whether a newer message than the will was known, or the will was delayed or slow.
+func (o *reliableRouting) isLate() bool {
+	return o.version == 0 || o.b.Retained.nextVersion() > o.disconnect.Earliest+DetectionMargin
 }
 
 // maxRetainedRepeats limits how often a retained message is repeated after one will. A repeat can
@@ -236,7 +241,8 @@ func (ws *Wills) repeatNewerRetained(w *Worker, will *reliableRouting) {
 		m.Sender, m.Author = stored.Sender, stored.Author
 	}
 	isNewer := current > max(will.version, will.disconnect.Earliest) && current&willVersionBit == 0
-	if !isNewer || will.repeats == maxRetainedRepeats || !b.Access.IsStillAuthorized(m) {
+	hasFollowed := current > will.rankedAt && !will.isLate()
+	if !isNewer || hasFollowed || will.repeats == maxRetainedRepeats || !b.Access.IsStillAuthorized(m) {
 		if will.arrived {
 			will.complete(nil)
 		} else {

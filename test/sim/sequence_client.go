@@ -128,7 +128,7 @@ func (c *scriptedClient) encodeConnect(s Step) wire.Connect {
 		p.Props = append(p.Props, wire.Num(wire.TopicAliasMaximum, 2))
 	}
 	if will := s.Connect.Will; will.Topic != "" {
-		p.Will = &wire.Will{Topic: will.Topic, Payload: will.Payload, QoS: will.QoS}
+		p.Will = &wire.Will{Topic: will.Topic, Payload: will.Payload, QoS: will.QoS, Retain: will.Retain}
 	}
 	return p
 }

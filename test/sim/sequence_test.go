@@ -367,3 +367,19 @@ func TestWillAtQoS0KeepsLaterAcknowledgementsInStep(t *testing.T) {
 		})
 	}
 }
+
+// A node that resumes after a pause reads the end of a connection before it learns that the client
+// has returned through another node.
+func TestWillOfPausedNodeKeepsNewerRetainedMessage(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	s := newScript()
+	for i, ms := range []int{140, 200, 400, 700, 1500} {
+		client, will := i+1, model.Publish{Topic: "t/a", Payload: fmt.Sprint("will", i), QoS: 1, Retain: true}
+		s.add(Step{Kind: connects, Client: client, Connect: model.Connect{Will: will}}).wait(untilIdle)
+		s.fault(Fault{Kind: freeze, For: time.Duration(ms) * time.Millisecond}).wait(time.Millisecond).add(Step{Kind: dropsSocket, Client: client})
+		s.connect(client, 1, 0).publish(client, "t/a", 1).wait(untilIdle).add(Step{Kind: checkRetained})
+	}
+	s.check(t, 3)
+}

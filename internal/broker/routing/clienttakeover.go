@@ -9,6 +9,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/platform/wire"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/presence"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
 )
 
 // A client identifier has at most one connection in the cluster. On CONNECT, the node first sends
@@ -34,7 +35,7 @@ const (
 	// published if the client's node fails.
 	frameConnected       = 40
 	frameClientsComplete = 41 // all connected clients have been announced
-	frameClaim           = 42 // claim ID uvarint | client ID | username
+	frameClaim           = 42 // claim ID uvarint | client ID | username | sender's clock uvarint
 	// frameClaimed is the response to frameClaim. The body holds the claim ID as a uvarint,
 	// followed by one byte: 1 if another user holds the client ID, and 0 otherwise.
 	frameClaimed = 43
@@ -141,7 +142,7 @@ func (n *PeerNodes) handleClientFrame(o *peerNode, kind byte, r *frameReader) {
 	case frameClientsComplete:
 		n.wills.finishClientList(o)
 	case frameClaim:
-		question, id, user := r.Uvarint(), r.Text(), r.Text()
+		question, id, user, clock := r.Uvarint(), r.Text(), r.Text(), r.Uvarint()
 		if r.Bad {
 			return
 		}
@@ -149,7 +150,9 @@ func (n *PeerNodes) handleClientFrame(o *peerNode, kind byte, r *frameReader) {
 			f.setBit(hashClientID(id))
 		}
 		n.wills.removeIfSameUser(id, user)
+		end := n.releases.begin(session.SenderOf(id), clock)
 		n.b.ReleaseClientID(id, user, func(contested bool) {
+			end()
 			o.out.sendFrame(frameClaimed, appendBool(binary.AppendUvarint(nil, question), contested))
 		})
 	case frameClaimed:
@@ -191,18 +194,19 @@ func (w *forwardingWorker) Claim(clientID, user string, durable bool, done func(
 	}
 	w.n.claimed.recordClaim(clientID)
 	var asked []*peerNode
+	clock := w.n.connects.next(w.n.self)
 	for _, o := range *w.n.all.Load() {
 		if o.responds() {
 			asked = append(asked, o)
 		} else if o.out.linked.Load() { // its copy of the claim filter must stay complete
-			o.out.sendFrame(frameClaim, wire.AppendBytes(appendClient(nil, clientID, 0), user))
+			o.out.sendFrame(frameClaim, appendClaim(nil, 0, clientID, user, clock))
 		}
 	}
 	if len(asked) == 0 {
 		return false
 	}
 	question := w.n.claims.begin(&pendingClientIDClaim{asked: slices.Clone(asked), done: done}, claimTime)
-	w.head = wire.AppendBytes(wire.AppendBytes(binary.AppendUvarint(w.head[:0], question), clientID), user)
+	w.head = appendClaim(w.head[:0], question, clientID, user, clock)
 	for _, o := range asked {
 		if s := o.out.add(frameClaim, w.head); s != nil {
 			w.touch(s)
@@ -211,6 +215,10 @@ func (w *forwardingWorker) Claim(clientID, user string, durable bool, done func(
 		}
 	}
 	return true
+}
+
+func appendClaim(b []byte, question uint64, clientID, user string, clock uint64) []byte {
+	return binary.AppendUvarint(wire.AppendBytes(appendClient(b, clientID, question), user), clock)
 }
 
 // begin registers a claim and returns its ID. The claim's callback runs once: when all peers have

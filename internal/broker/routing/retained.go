@@ -56,7 +56,7 @@ func (n *PeerNodes) Retain(m *message.Message, connection uint64, version *uint6
 	if v == 0 && n.isSuperseded(m, connection, k.versions[string(m.Topic)]) {
 		return broker.ErrOlder
 	} else if v == 0 {
-		v = n.assignVersion(connection, k.versions[string(m.Topic)])
+		v = n.assignVersion(m.Sender, connection, k.versions[string(m.Topic)])
 	} else {
 		n.connects.observe(v)
 		if v <= k.versions[string(m.Topic)] {

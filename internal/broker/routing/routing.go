@@ -74,6 +74,7 @@ type PeerNodes struct {
 	self           uint64 // this node's number; constant after Use
 	process        uint64 // random ID of this process; differs on each start
 	connects       connectionSequencer
+	releases       pendingReleases
 	retained       retainedVersions
 	newestRestored atomic.Uint64 // highest version that this node has read from its disk
 	tombstones     tombstoneSync

@@ -1,8 +1,10 @@
 package routing
 
 import (
+	"cmp"
 	"encoding/binary"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/cluster/mesh"
@@ -34,7 +36,8 @@ func (n *PeerNodes) sendWatermarks(s *mesh.Stream) {
 	tick := time.NewTicker(watermarkInterval)
 	defer tick.Stop()
 	for {
-		s.Add(frameWatermark, binary.AppendUvarint(nil, n.connects.next(n.self)))
+		// The clock stops while the peer is silent, so that it expires before the link is closed.
+		s.Add(frameWatermark, binary.AppendUvarint(nil, n.connects.next(n.self)-uint64(s.Silence().Microseconds())<<nodeBits))
 		s.Flush()
 		select {
 		case <-s.Ended():
@@ -71,6 +74,47 @@ func (n *PeerNodes) lastKnown(now uint64, lifetime time.Duration) uint64 {
 	return now
 }
 
+// pendingReleases holds the clocks of the claims whose local connections are being closed, by the
+// client's message.Message.Sender. The claiming node may have stopped waiting for the response. It
+// is safe for concurrent use.
+type pendingReleases struct {
+	count atomic.Int64 // len(since)
+
+	mu    sync.Mutex
+	since map[uint64]uint64
+}
+
+// begin adds a claim until end is called. It keeps an earlier claim for the same client.
+func (p *pendingReleases) begin(sender, clock uint64) (end func()) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.since[sender] != 0 {
+		return func() {}
+	}
+	if p.since == nil {
+		p.since = map[uint64]uint64{}
+	}
+	p.since[sender] = clock
+	p.count.Add(1)
+	return func() {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		delete(p.since, sender)
+		p.count.Add(-1)
+	}
+}
+
+// lastOwned is like lastKnown for the connection of one client, which a claim may have replaced.
+func (n *PeerNodes) lastOwned(sender, now uint64) uint64 {
+	known := n.lastKnown(now, watermarkLifetime)
+	if p := &n.releases; p.count.Load() > 0 {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		known = min(known, cmp.Or(p.since[sender], known))
+	}
+	return known
+}
+
 // KnowsTakeovers reports whether this node has learned of the connections on other nodes that have
 // replaced its own during a pause. It is safe for concurrent use.
 func (n *PeerNodes) KnowsTakeovers() bool {
@@ -86,7 +130,7 @@ func (n *PeerNodes) isSuperseded(m *message.Message, connection, current uint64)
 	if connection == 0 || current <= connection || uint8(current) == uint8(n.self) || current&isWill != 0 {
 		return false
 	}
-	if n.lastKnown(current, watermarkLifetime) == current { // its connection would be known
+	if n.lastOwned(m.Sender, current) == current { // its connection would be known
 		return false
 	}
 	stored := n.b.Retained.Get(m.Topic)
@@ -102,9 +146,9 @@ func (n *PeerNodes) isSuperseded(m *message.Message, connection, current uint64)
 //
 // If that connection may have been replaced, the message ranks at the last moment at which it had
 // not been. It then loses against the client's later messages, which this node does not know yet.
-func (n *PeerNodes) assignVersion(connection, current uint64) uint64 {
+func (n *PeerNodes) assignVersion(sender, connection, current uint64) uint64 {
 	now := n.connects.next(n.self)
-	known := n.lastKnown(now, watermarkLifetime)
+	known := n.lastOwned(sender, now)
 	if connection == 0 || known == now {
 		return now
 	}
@@ -112,6 +156,18 @@ func (n *PeerNodes) assignVersion(connection, current uint64) uint64 {
 	version := micros<<nodeBits | now&(1<<nodeBits-1)
 	n.connects.observe(version)
 	return version
+}
+
+// RankDisconnect implements broker.Peers. The will ranks like a last PUBLISH of its connection.
+func (n *PeerNodes) RankDisconnect(will *message.Message, connection uint64) uint64 {
+	if now := n.connects.next(n.self); n.lastOwned(will.Sender, now) == now {
+		return 0
+	}
+	current := n.RetainedVersion(will.Topic)
+	if n.isSuperseded(will, connection, current) {
+		current = 0
+	}
+	return n.assignVersion(will.Sender, connection, current)
 }
 
 // maxMissedConnections limits the memory for a peer that the cluster cannot declare dead.

@@ -3,8 +3,6 @@ package routing
 import (
 	"slices"
 	"time"
-
-	"github.com/millrace-mq/millrace/internal/platform/wire"
 )
 
 // A will is published late if it was held back, or if another node publishes it for a dead node. By
@@ -86,7 +84,7 @@ func (n *PeerNodes) beginWillFence() *willFence {
 	question := n.claims.begin(claim, fenceTime)
 	for _, o := range asked {
 		announced := o.out.add(frameConnected, n.appendConnected(nil, "", "", f.version, nil))
-		claimed := o.out.add(frameClaim, wire.AppendBytes(appendClient(nil, "", question), ""))
+		claimed := o.out.add(frameClaim, appendClaim(nil, question, "", "", n.connects.next(n.self)))
 		if announced == nil || announced != claimed { // the link is down, or has just been replaced
 			n.claims.end(question, true)
 			break

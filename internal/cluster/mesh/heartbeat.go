@@ -79,6 +79,7 @@ func (l *link) tick(late byte) {
 			l.end("silence")
 		}
 	}
+	l.missedBeats.Store(s.beats)
 }
 
 // sendHeartbeat writes one heartbeat or, if the link has a heartbeatQueue, refills that queue.

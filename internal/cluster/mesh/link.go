@@ -28,6 +28,7 @@ type link struct {
 	conns          map[connectionPurpose]net.Conn // read-only once the link is complete
 	frames         *writeQueue                    // send queue of the forFrames connection
 	heartbeatReads atomic.Uint32                  // number of reads on the heartbeat connection
+	missedBeats    atomic.Int32                   // copy of silence.beats for other goroutines
 	silence        linkSilence                    // owned by the heartbeat goroutine
 	beats          *heartbeatQueue                // nil if heartbeats are written directly
 	// Last LogEnd sent; owned by the goroutine that writes frames.

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"iter"
 	"sync"
+	"time"
 )
 
 // StreamHandler exchanges frames with the handler of the same name on other nodes. It has a
@@ -122,6 +123,12 @@ func (s *Stream) QueuedBytes() int {
 	s.out.mu.Lock()
 	defer s.out.mu.Unlock()
 	return s.out.waiting.size
+}
+
+// Silence returns how long the peer has sent nothing, in whole heartbeat intervals. This node does
+// not close the link for silence before that has reached MinSilence.
+func (s *Stream) Silence() time.Duration {
+	return time.Duration(s.l.missedBeats.Load()) * heartbeatInterval
 }
 
 // Flush starts sending the queued frames. It does not block.
