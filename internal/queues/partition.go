@@ -630,8 +630,9 @@ type pendingSettle struct {
 }
 
 // MayDeferSync implements replog.DeferringProposer. The disk sync may be deferred unless a callback
-// is waiting for it, because a settlement that is lost in a crash only causes a redelivery.
-func (s *pendingSettle) MayDeferSync() bool { return !s.awaited }
+// is waiting for it, because a settlement that is lost in a crash only causes a redelivery. A
+// lost failure would give its message another attempt, without a backoff.
+func (s *pendingSettle) MayDeferSync() bool { return !s.awaited && !partition.HasFailures(s.command) }
 
 // Proposed implements replog.Proposer.
 func (s *pendingSettle) Proposed(o replog.Outcome) { s.complete(o.Err) }

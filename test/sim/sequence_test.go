@@ -383,3 +383,17 @@ func TestWillOfPausedNodeKeepsNewerRetainedMessage(t *testing.T) {
 	}
 	s.check(t, 3)
 }
+
+// A single node syncs acknowledgements late, but a power loss must not undo a failed delivery.
+func TestDeliveryCountSurvivesPowerLoss(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	s := newQueueScript(model.QueueSettings{Backoff: 4 * time.Second})
+	s.add(readDeadLetters).add(Step{Kind: responds, Client: 1, Result: model.Failed})
+	for range 8 {
+		s.subscribe(1, model.Subscription{Filter: groupFilter("workers"), QoS: 1}).wait(untilIdle)
+		s.enqueue(2, queueTopics[0]).wait(untilIdle).fault(Fault{Kind: kill, For: 100 * time.Millisecond}).wait(untilIdle)
+	}
+	s.check(t, 1)
+}

@@ -73,6 +73,9 @@ func eachGroupFailure(d *wire.Decoder, visit func(group, offset uint64, f failur
 	}
 }
 
+// HasFailures reports whether a result of Dispatcher.Proposal records a failed delivery.
+func HasFailures(command []byte) bool { return len(command) > 1 && command[1] == kindFailAndSettle }
+
 // skipFailures returns d after the failures of a command, where the fields of a settle command
 // follow.
 func skipFailures(d wire.Decoder) wire.Decoder {
