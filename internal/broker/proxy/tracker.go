@@ -46,6 +46,9 @@ type unansweredRequest struct {
 	packet []byte // nil if it was not copied
 	id     uint16
 	answer mqtt.Type
+	// successor is the last retained QoS 0 message that has followed a retained QoS 1 message on
+	// its topic, or nil. It is repeated too, so that it stays the topic's last message.
+	successor []byte
 }
 
 // maxRequestBytes is the maximum total size of the unanswered packets that are copied for one
@@ -112,6 +115,8 @@ func (k *Tracker) recordInput(o *InputOptions, h mqtt.Header, packet []byte) {
 	case mqtt.PUBLISH:
 		packet = k.resolveAlias(o, h, packet)
 		switch h.Flags >> 1 & 3 {
+		case 0:
+			k.addSuccessor(o, packet)
 		case 1:
 			k.addRequest(o, packet, id, mqtt.PUBACK)
 		case 2:
@@ -143,9 +148,9 @@ func (k *Tracker) recordInput(o *InputOptions, h mqtt.Header, packet []byte) {
 	}
 }
 
-// resolveAlias records the topic alias of a PUBLISH, if it has one. For QoS 1 and 2, it returns the
-// packet with its full topic, because the client may remap the alias before the session's next
-// owner processes the packet again.
+// resolveAlias records the topic alias of a PUBLISH, if it has one. If the packet may be repeated,
+// it returns it with its full topic, because the client may remap the alias before the session's
+// next owner processes the packet again.
 func (k *Tracker) resolveAlias(o *InputOptions, h mqtt.Header, packet []byte) []byte {
 	p := o.Scratch
 	if k.Version != mqtt.V5 || p.Decode(k.Version, h.Flags, packet[h.Size:]) != nil || !p.Properties.Has.Contains(mqtt.PropTopicAlias) {
@@ -163,7 +168,7 @@ func (k *Tracker) resolveAlias(o *InputOptions, h mqtt.Header, packet []byte) []
 	if len(p.Topic) > 0 && !bytes.Equal(p.Topic, aliases[n-1]) {
 		aliases[n-1] = bytes.Clone(p.Topic)
 	}
-	if p.QoS == 0 || aliases[n-1] == nil || len(packet) > maxRequestBytes {
+	if p.QoS == 0 && !p.Retain || aliases[n-1] == nil || len(packet) > maxRequestBytes {
 		return packet
 	}
 	p.Topic, p.Properties.Has = aliases[n-1], p.Properties.Has.Without(mqtt.PropTopicAlias)
@@ -176,6 +181,35 @@ func (k *Tracker) addRequest(o *InputOptions, packet []byte, id uint16, answer m
 		r.packet, k.requestBytes = bytes.Clone(packet), size
 	}
 	k.requests = append(k.requests, r)
+}
+
+// retainedTopic returns the topic of a retained PUBLISH, or nil for any other packet.
+func retainedTopic(packet []byte) []byte {
+	h, ok, _ := mqtt.ParseHeader(packet)
+	if !ok || h.Type != mqtt.PUBLISH || h.Flags&retainFlag == 0 || len(packet) < h.Size+2 {
+		return nil
+	}
+	body := packet[h.Size:]
+	return body[2:min(len(body), 2+int(binary.BigEndian.Uint16(body)))]
+}
+
+const retainFlag = 0x01
+
+// addSuccessor records a QoS 0 PUBLISH if it replaces the retained message of a request.
+func (k *Tracker) addSuccessor(o *InputOptions, packet []byte) {
+	topic := retainedTopic(packet)
+	for i := len(k.requests) - 1; i >= 0 && len(topic) > 0; i-- {
+		r := &k.requests[i]
+		if r.answer != mqtt.PUBACK || !bytes.Equal(retainedTopic(r.packet), topic) {
+			continue
+		}
+		k.requestBytes -= len(r.successor)
+		if r.successor = nil; k.requestBytes+len(packet) <= maxRequestBytes && !o.SavesMemory {
+			r.successor = bytes.Clone(packet)
+			k.requestBytes += len(packet)
+		}
+		return
+	}
 }
 
 // RemoveLastRequest undoes ObserveInput for the most recent SUBSCRIBE or QoS 1 or 2 PUBLISH. It is
@@ -193,7 +227,7 @@ func (k *Tracker) removeRequest(i int) {
 	if i < 0 {
 		return
 	}
-	k.requestBytes -= len(k.requests[i].packet)
+	k.requestBytes -= len(k.requests[i].packet) + len(k.requests[i].successor)
 	copy(k.requests[1:], k.requests[:i])
 	k.requests[0] = unansweredRequest{}
 	k.requests = k.requests[1:]
@@ -334,7 +368,7 @@ func (k *Tracker) TakeRequests(now int64) ([]byte, error) {
 			const dup = 0x08
 			r.packet[0] |= dup // see Connection.isRepeated
 		}
-		input = append(input, r.packet...)
+		input = append(append(input, r.packet...), r.successor...)
 	}
 	k.requests = nil
 	k.requestBytes = 0
