@@ -53,6 +53,9 @@ type rareConnectionFields struct {
 	pauseRequested bool // proxy.FramePause was sent to the proxy
 	lookedUp       bool // the next packet has waited for a lookup, whose result is valid for it
 	loginFailed    bool // logFailedLogin has logged the refusal
+	awaitsOrder    bool // reading is paused by awaitsEarlierPublishes
+
+	lastOutboxEntry *qos2OutboxEntry // see followOutbox
 
 	tracker     *connectionTracker // nil unless this node can reattach the connection
 	handshake   *handshake         // set between CONNECT and CONNACK

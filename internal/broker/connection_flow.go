@@ -143,15 +143,21 @@ func (c *Connection) yield(w *Worker) {
 	}
 }
 
-// readLastPackets processes the pending input of a connection that is about to be taken over.
-// Reading is not paused for broadcasts during this call. The connection closes next, so a pause
-// would lose the unread messages and any DISCONNECT.
+// readLastPackets processes the pending input of a connection that is about to end. Reading is
+// not paused for broadcasts or for the order of publishes during this call, because that would lose
+// the unread messages and any DISCONNECT.
 func (c *Connection) readLastPackets(w *Worker) {
 	w.closing = c
 	c.ResumeReading(stopQuantum)
+	if c.rare != nil && c.rare.awaitsOrder {
+		c.ResumeReading(stopQuota)
+	}
 	c.conn.ReadNow()
 	w.closing = nil
 }
+
+// ReadLastInput implements netpoll.LastInputHandler.
+func (c *Connection) ReadLastInput(t *netpoll.Turn) { c.readLastPackets(c.b.worker(t)) }
 
 // resumeAfterYield resumes reading from a connection that was paused with stopQuantum.
 type resumeAfterYield Connection

@@ -36,6 +36,10 @@ type qos2OutboxEntry struct {
 	resend   *expectedResend // see AckTarget; nil unless a queue may reject the message
 
 	disconnect message.DisconnectWindow // set for a retained will
+
+	// The client's mutex guards these fields; see followOutbox.
+	followers []*message.Message
+	isRouted  bool
 }
 
 // awaitsEarlierPublishes reports whether a PUBLISH must stay unread until the client's earlier ones
@@ -43,16 +47,50 @@ type qos2OutboxEntry struct {
 // client changes to or from QoS 2. A QoS 2 message waits for the outbox, where a later message
 // could overtake it. After a failure, it is also not repeated, whereas an earlier QoS 1 message is.
 //
-// The caller must hold the client's mutex, and must treat true like session.ErrQuota.
-func (c *Client) awaitsEarlierPublishes(qos byte) bool {
-	if c.durable == nil || c.hasFlag(sentQoS2) == (qos == 2) {
+// A connection that is about to end cannot wait; see followOutbox. The caller must hold the
+// client's mutex, and must treat true like session.ErrQuota.
+func (c *Connection) awaitsEarlierPublishes(w *Worker, qos byte) bool {
+	client := c.client
+	if client.durable == nil || client.hasFlag(sentQoS2) == (qos == 2) {
 		return false
 	}
-	if c.sess.AwaitAcks() {
-		return true
+	waits := w.closing != c && client.sess.AwaitAcks()
+	if c.ensureRare().awaitsOrder = waits; !waits {
+		client.setFlag(sentQoS2, qos == 2)
 	}
-	c.setFlag(sentQoS2, qos == 2)
-	return false
+	return waits
+}
+
+// followOutbox has a QoS 0 or 1 message routed after the connection's last outbox message, and
+// returns true. It returns false if that one has been routed. The message is not acknowledged, so
+// the connection must be about to end.
+func (c *Connection) followOutbox(m *message.Message) bool {
+	c.client.mu.Lock()
+	defer c.client.mu.Unlock()
+	e := c.ensureRare().lastOutboxEntry
+	if e == nil || e.isRouted {
+		return false
+	}
+	e.followers = append(e.followers, m.Keep())
+	m.Return()
+	return true
+}
+
+// routeFollowers routes the messages from followOutbox.
+func (e *qos2OutboxEntry) routeFollowers(w *Worker) {
+	c := e.d.c
+	c.mu.Lock()
+	followers, user := e.followers, c.user()
+	e.followers, e.isRouted = nil, true
+	c.mu.Unlock()
+	for _, m := range followers {
+		if !w.b.isQueueTopic(m.Topic) {
+			w.setTimestamp(m)
+			w.recordMessage(c.id(), user, m, -1)
+		}
+		w.routeOwn(&reliableRouting{m: m, clientID: c.id(), origin: w.b.Wills.newWillOrigin()}, firstRouting)
+		m.Release()
+	}
 }
 
 // isRouting reports whether a message of the client is in the outbox, and has not been routed.
@@ -129,6 +167,9 @@ func (p *Publication) appendToOutbox(c *Client, id uint16, resend *expectedResen
 	t.s = p.pending
 	t.reserved = p.reserved
 	t.resend = resend
+	if c.activeConn != nil && c.activeConn == p.w.reading {
+		c.activeConn.ensureRare().lastOutboxEntry = t
+	}
 	t.origin.Seq, d.gen = d.shard.Post(sessionstore.CommitWaiters{First: d, Second: t}, d.sid, id, t.origin.Lane, t.m)
 	p.m.Return()
 	p.inOutbox = true
@@ -165,6 +206,8 @@ func (e *qos2OutboxEntry) RunTask(turn *netpoll.Turn) {
 	w, d := e.d.b.worker(turn), e.d
 	if e.s == nil {
 		defer d.unroutedWills.Add(-1)
+	} else {
+		defer e.routeFollowers(w)
 	}
 	if e.err == nil {
 		w.routeReliably(&reliableRouting{

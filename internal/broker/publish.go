@@ -43,7 +43,7 @@ func (c *Connection) onPublish(w *Worker, h mqtt.Header, body []byte) error {
 		client.mu.Unlock()
 		return errTakenOver
 	}
-	if client.awaitsEarlierPublishes(p.QoS) {
+	if c.awaitsEarlierPublishes(w, p.QoS) {
 		client.mu.Unlock()
 		return session.ErrQuota
 	}
@@ -103,6 +103,9 @@ func (c *Connection) publishAuthorized(w *Worker, packet *mqtt.Publish, in sessi
 	p.ticket = in.Ticket
 	if w.b.topTalkers.Running() != nil {
 		w.countTraffic(c.client, p.m, true)
+	}
+	if w.closing == c && p.m.QoS < 2 && c.followOutbox(p.m) {
+		return nil
 	}
 	if w.b.isQueueTopic(packet.Topic) {
 		p.m.Retain = false // queues do not retain messages

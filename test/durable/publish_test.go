@@ -254,6 +254,33 @@ func TestQoS2IsStoredOnce(t *testing.T) {
 	})
 }
 
+// A persistent client's change to or from QoS 2 waits for its earlier acknowledgements. The packets
+// that wait must still take effect if the client does not stay for those.
+func TestLastPacketsAfterQoS2TakeEffect(t *testing.T) {
+	only5(t, func(e *env) {
+		s := e.client()
+		s.Subscribe(e.queue+"/#", 0)
+		for i, levels := range [][]byte{{2, 0}, {1, 2, 0}, {2, 1, 2, 0}, {2, 0}, {1, 2, 0}, {2, 1, 2, 0}} {
+			c := wire.Dial(e, wire.TCP, e.node.TCP, e.version, "p")
+			connect := wire.Connect{ClientID: e.queue + "-p", Props: []wire.Prop{wire.Num(wire.SessionExpiry, 300)}}
+			connect.Will = &wire.Will{Topic: e.queue + "/will", Payload: "will"}
+			c.Join(connect)
+			var packets []byte
+			for n, qos := range levels {
+				p := wire.Publish{Topic: e.queue + "/state", Payload: numbers(n, n+1)[0], QoS: qos, Retain: true, ID: uint16(10*i + n + 1)}
+				packets = append(packets, p.Bytes(e.version)...)
+			}
+			c.Write(append(packets, wire.Disconnect(e.version, 0)...))
+			c.Close()
+			if i >= 3 {
+				e.stay("p")
+			}
+			same(e, "delivered", receivePayloads(s, len(levels)), numbers(0, len(levels)), false)
+		}
+		quiet(s, 50*time.Millisecond)
+	})
+}
+
 func TestQoS0IsStored(t *testing.T) {
 	both(t, func(e *env) {
 		c := e.client()

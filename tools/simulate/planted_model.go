@@ -13,7 +13,7 @@ import (
 // the same name form one bug.
 var modelFaults = []plantedFault{
 	{"a later publish overtakes a QoS 2 message", broker + "publish.go",
-		"if client.awaitsEarlierPublishes(", "if !PLANTED && client.awaitsEarlierPublishes("},
+		"if c.awaitsEarlierPublishes(", "if !PLANTED && c.awaitsEarlierPublishes("},
 	{replacedConnection, broker + "publish.go", "if client.hasFlag(takenOver) {", "if !PLANTED && client.hasFlag(takenOver) {"},
 	{replacedConnection, broker + "publish.go", "if w.peers != nil && !w.work.isMember {", "if (!PLANTED || p.QoS > 0) && w.peers != nil && !w.work.isMember {"},
 	{replacedConnection, routing + "watermark.go", "if o := n.findPeer(node); o != nil {", "if o := n.findPeer(node); !PLANTED && o != nil {"},

@@ -203,7 +203,7 @@ func (l *Loop) handleEvents(c *Conn, events uint32) {
 		l.readInput(c)
 	case flags&flagPaused == 0: // the loop is about to resume
 	case events&(unix.EPOLLHUP|unix.EPOLLERR) != 0 && flags&flagLookAhead == 0:
-		l.abort(c, ErrBroken) // paused, so the remaining input would never be read
+		l.abortBroken(c)
 	case events&unix.EPOLLRDHUP != 0 && flags&flagHoldClose == 0 && c.hungUp():
 		l.abort(c, io.EOF)
 	default:

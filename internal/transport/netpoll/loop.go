@@ -340,7 +340,16 @@ func (l *Loop) closeAfterWriteError(c *Conn, flags uint32) {
 	if flags&(flagPortable|flagHeld) == flagPortable {
 		return // the reader goroutine continues until the end of the stream
 	}
-	c.ReadNow()
+	l.abortBroken(c)
+}
+
+// abortBroken closes a connection that can no longer be written to, after its remaining input.
+func (l *Loop) abortBroken(c *Conn) {
+	if h, ok := c.handler.(LastInputHandler); ok {
+		h.ReadLastInput(&l.turn)
+	} else {
+		c.ReadNow()
+	}
 	l.abort(c, ErrBroken)
 }
 
@@ -565,6 +574,12 @@ func (l *Loop) discard(c *Conn) {
 // ErrBroken is reported when a write failed and reading did not return a more specific error, or
 // when a paused connection was reset. Some input may not have been read.
 var ErrBroken = errors.New("netpoll: connection lost while writing")
+
+// LastInputHandler is a Handler that can end a pause when its connection breaks.
+type LastInputHandler interface {
+	// ReadLastInput must call Conn.ReadNow. The connection is closed afterwards.
+	ReadLastInput(t *Turn)
+}
 
 // HangupHandler is a Handler that learns early of a close that Conn.LookAhead postpones.
 type HangupHandler interface {
