@@ -397,3 +397,24 @@ func TestDeliveryCountSurvivesPowerLoss(t *testing.T) {
 	}
 	s.check(t, 1)
 }
+
+// A member that its leaders reject must not answer each rejection with a join for every partition.
+// The simulation would then not get past that moment.
+func TestMembersRaceWithDifferentFilters(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	s := newQueueScript(model.QueueSettings{})
+	s.Partitions = 2
+	wide, narrow := model.Subscription{Filter: groupFilter("workers"), QoS: 1}, model.Subscription{Filter: narrowFilter, QoS: 1}
+	for round := range 36 {
+		first, second := 1+round%6, 1+(round+1+round/18)%6
+		s.connect(first, round%3, longExpiry).connect(second, round/3%3, longExpiry).wait(untilIdle)
+		s.subscribe(first, wide).wait(time.Duration(round/6)*200*time.Microsecond).subscribe(second, narrow).wait(untilIdle)
+		for _, client := range []int{first, second} {
+			s.add(Step{Kind: connects, Client: client, Connect: model.Connect{CleanStart: true}}).wait(untilIdle)
+		}
+		s.add(Step{Kind: deleteQueue, Gap: untilIdle}).add(Step{Kind: configureQueue, Queue: s.Queue, Gap: untilIdle})
+	}
+	s.check(t, 3)
+}

@@ -2,6 +2,7 @@ package queueing
 
 import (
 	"slices"
+	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
@@ -34,6 +35,8 @@ type consumer struct {
 	waiting        []*queues.Partition
 	serving        *queues.Partition
 	remainingQuota int // number of messages that the partition being served may still deliver
+
+	losses atomic.Int32 // see joinAfterLoss
 }
 
 // resize updates the consumer's window, which is the maximum number of unsettled messages that the

@@ -64,7 +64,27 @@ func (a *consumersAwaitingQueue) popAll(name string) []*consumer {
 }
 
 // ConsumerLost implements queues.PumpScheduler.
-func (q *Queues) ConsumerLost(c *queues.Consumer) { q.joinSoon(c.Owner.(*consumer)) }
+func (q *Queues) ConsumerLost(c *queues.Consumer) {
+	if cs := c.Owner.(*consumer); cs.losses.Add(1) == 1 {
+		q.joinAfterLoss(cs)
+	}
+}
+
+// rejoinInterval is the shortest time between two rejoins that losses cause.
+const rejoinInterval = 100 * time.Millisecond
+
+// joinAfterLoss rejoins the consumer now, and once more for all losses in the next rejoinInterval.
+// A rejoin goes to every partition, and each one that lacks the group reports another loss. One
+// rejoin for each loss would multiply them until this node's replicas have caught up.
+func (q *Queues) joinAfterLoss(cs *consumer) {
+	q.joinSoon(cs)
+	time.AfterFunc(rejoinInterval, func() {
+		if !cs.losses.CompareAndSwap(1, 0) {
+			cs.losses.Store(1)
+			q.joinAfterLoss(cs)
+		}
+	})
+}
 
 // QueueOpened implements queues.PumpScheduler. It rejoins the consumers that wait for the queue.
 func (q *Queues) QueueOpened(made *queues.Queue) {
