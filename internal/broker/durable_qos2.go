@@ -61,9 +61,9 @@ func (c *Connection) awaitsEarlierPublishes(w *Worker, qos byte) bool {
 	return waits
 }
 
-// followOutbox has a QoS 0 or 1 message routed after the connection's last outbox message, and
-// returns true. It returns false if that one has been routed. The message is not acknowledged, so
-// the connection must be about to end.
+// followOutbox queues a QoS 0 or 1 message behind the connection's last outbox message, and returns
+// true. It returns false if the outbox message is already routed. A queued message gets no
+// acknowledgement, so the connection must be about to end.
 func (c *Connection) followOutbox(m *message.Message) bool {
 	c.client.mu.Lock()
 	defer c.client.mu.Unlock()
