@@ -418,7 +418,8 @@ func (b *Broker) isOwed(g *consumerGroup, m *Message) bool {
 		q.settings.may(m.begin, never, func(s QueueSettings) bool { return s.MaxAge > 0 }) || anyMayFollow(slices.Concat(q.removals, g.skips), m.begin) {
 		return false
 	}
-	if m.QoS == 0 && (g.busyAt > m.begin || b.hadFault(m.begin)) { // it is settled when it is sent
+	// A QoS 0 message is settled when it is sent, even to a connection that its client has left.
+	if m.QoS == 0 && (g.busyAt > b.idleBefore(m.begin) || b.hadFault(m.begin)) {
 		return false
 	}
 	isLog := q.settings.must(m.begin, never, func(s QueueSettings) bool { return s.Log })
