@@ -9,8 +9,8 @@ type consumerGroup struct {
 	id     uint64
 	name   string
 	filter []byte
-	// filterSince is the end offset at the last change of the filter, or 0 if there was none since
-	// the group was created or moved.
+	// filterSince is the end offset at the last change of the filter, or 0 if there was none. It
+	// has no effect once the floor has reached it.
 	filterSince uint64
 	stream      bool
 	settledOffsets

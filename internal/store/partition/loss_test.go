@@ -148,3 +148,15 @@ func TestChangeOfAFilter(t *testing.T) {
 		}
 	}
 }
+
+// A seek does not turn the backlog of an earlier filter into messages that no group wanted.
+func TestSeekAfterAChangeOfAFilter(t *testing.T) {
+	r := newRig(t, Settings{DeadLetters: true})
+	r.apply(AppendSetGroup(nil, &GroupSpec{Name: "g", Filter: "a"}))
+	r.publish(Message{Topic: []byte("a"), Payload: []byte("a")})
+	r.apply(AppendSetGroup(nil, &GroupSpec{Name: "g", Filter: "b"}))
+	r.apply(AppendSeek(nil, "g", StartPosition{Kind: Earliest}))
+	r.join("g", 1, 10)
+	want(t, "deliveries", payloads(r.pump()), nil)
+	want(t, "dead letters", len(r.dead), 1)
+}

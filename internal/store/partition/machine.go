@@ -439,7 +439,10 @@ func (m *Machine) seek(d *wire.Decoder) CommandResult {
 		m.losses[LostToSeek] += floor - g.floor - g.count(g.floor, floor)
 	}
 	m.unregisterGroup(g)
-	g.settledOffsets, g.filterSince = settledOffsets{floor: floor}, 0
+	if g.filterSince <= g.floor { // a snapshot would not have kept it
+		g.filterSince = 0
+	}
+	g.settledOffsets = settledOffsets{floor: floor}
 	g.checkpoint, g.acknowledged, g.failures = Checkpoint{}, nil, nil
 	m.registerGroup(g)
 	m.groupChanged(g)
