@@ -21,6 +21,7 @@ type Sequence struct {
 	Defaults   model.QueueSettings
 	Partitions int
 	MaxDepth   int // never reached
+	MaxBytes   int // likewise
 
 	Login       loginMethod
 	AsksService bool // an HTTP service authorizes the clients
@@ -99,8 +100,9 @@ const (
 
 // The steps of other clients, which must not affect those of the model.
 const (
-	makeMistake stepKind = "a stranger sends"
-	watchEvents stepKind = "a stranger watches the client events"
+	makeMistake      stepKind = "a stranger sends"
+	watchEvents      stepKind = "a stranger watches the client events"
+	matchManyFilters stepKind = "a stranger publishes to many of its own filters"
 )
 
 // The steps that move sessions and partitions.

@@ -134,6 +134,7 @@ func nameInShard(prefix string, shard int) string {
 // chooseSettings enables features that must not change what clients receive.
 func (g *generator) chooseSettings() {
 	g.History = g.oneIn(8)
+	g.SegmentSize = pick[int64](g.r, 0, 512<<10) // a message must fit in a quarter
 	if g.oneIn(4) {
 		g.Settings = append(g.Settings, "presence.enabled=true")
 	}
@@ -266,6 +267,10 @@ func (g *generator) unsubscribe() {
 func (g *generator) publish() { g.publishTo(g.topic) }
 
 func (g *generator) publishTo(topic string) {
+	if g.sometimes("bursts", 4) {
+		g.publishBurst(topic)
+		return
+	}
 	for range pick(g.r, 1, 1, 2, 3) {
 		g.sent++
 		s := Step{Kind: publishes, Publish: model.Publish{Topic: topic, Payload: fmt.Sprint("m", g.sent), QoS: qos(g.r)}}
@@ -288,6 +293,17 @@ func (g *generator) publishTo(topic string) {
 	}
 }
 
+// publishBurst publishes messages that differ only in their payloads, which the broker routes
+// together.
+func (g *generator) publishBurst(topic string) {
+	p := model.Publish{Topic: topic, QoS: byte(g.r.IntN(3))}
+	for range 3 + g.r.IntN(5) {
+		g.sent++
+		p.Payload = fmt.Sprint("m", g.sent)
+		g.add(Step{Kind: publishes, Publish: p, Padding: pick(g.r, 0, 0, 1000)})
+	}
+}
+
 func (g *generator) chooseQueueSteps() {
 	g.HasQueue, g.Partitions, g.MaxDepth = true, pick(g.r, 1, 1, 2), pick(g.r, 0, 10_000)
 	g.groups = pick(g.r, groupNames[:1], groupNames[1:], groupNames, groupNames)
@@ -295,7 +311,7 @@ func (g *generator) chooseQueueSteps() {
 	if g.oneIn(3) {
 		g.Defaults.MaxAge = time.Second
 	}
-	g.Queue = g.chooseQueueSettings()
+	g.Queue, g.MaxBytes = g.chooseQueueSettings(), pick(g.r, 0, 1<<30)
 	publish := g.publishToQueue
 	inGroup := func(kind stepKind) func() {
 		return func() {
@@ -427,6 +443,9 @@ func (g *generator) chooseOperatorSteps() {
 	}
 	if !slices.Contains(g.filters, "#") && g.oneIn(4) { // # matches the imported topics
 		g.choices = append(g.choices, g.step(importSessions))
+	}
+	if !slices.Contains(g.filters, "#") && g.oneIn(6) {
+		g.choices = append(g.choices, g.step(matchManyFilters))
 	}
 	if g.oneIn(4) {
 		g.add(Step{Kind: watchEvents})

@@ -54,6 +54,7 @@ func (q *Sequence) encodeSettings(s model.QueueSettings) map[string]any {
 		"retention": map[bool]string{false: "work", true: "log"}[s.Log], "capture": append([]string{}, strings.Fields(s.Capture)...),
 		"max_age": s.MaxAge.String(), "max_deliveries": s.MaxDeliveries, "lease": s.Lease.String(),
 		"backoff": s.Backoff.String(), "max_backoff": s.Backoff.String(), "max_message_size": "1MiB", "max_depth": q.MaxDepth,
+		"max_bytes": q.MaxBytes,
 	}
 }
 
@@ -165,6 +166,9 @@ func (r *sequenceRun) take(s Step) {
 	case s.Kind == makeMistake:
 		r.logStep(s)
 		r.pending.Go(func() { r.makeMistake(r.nodes[s.Node], s.Name) })
+	case s.Kind == matchManyFilters:
+		r.logStep(s)
+		r.pending.Go(func() { r.matchManyFilters(r.nodes[s.Node]) })
 	case s.Kind == watchEvents:
 		r.logStep(s)
 		r.readers.Go(func() { r.watchEvents(r.nodes[s.Node]) })

@@ -72,6 +72,44 @@ func (r *sequenceRun) makeMistake(m *Machine, name string) {
 	}
 }
 
+// matchManyFilters publishes to a topic whose matches are worth caching, and checks that the next
+// message after an UNSUBSCRIBE is not routed by the cache.
+func (r *sequenceRun) matchManyFilters(m *Machine) {
+	s, _, err := r.open(m, "", wire.Connect{Version: wire.V5, Clean: true})
+	if err != nil {
+		return
+	}
+	defer s.Close()
+	root := "many/" + s.LocalAddr().String()
+	filters := []string{root}
+	for range 5 {
+		var longer []string
+		for _, filter := range filters {
+			longer = append(longer, filter+"/a", filter+"/+")
+		}
+		filters = longer
+	}
+	for _, filter := range filters {
+		s.send(wire.Subscribe(wire.V5, 1, []wire.Sub{{Filter: filter}}))
+	}
+	for _, payload := range []string{"1", "2", "3", "late"} {
+		if payload == "late" {
+			s.send(wire.Unsubscribe(wire.V5, 2, filters))
+		}
+		s.send(wire.Publish{Topic: filters[0], Payload: payload}.Bytes(wire.V5))
+	}
+	_ = s.SetReadDeadline(time.Now().Add(idleTime))
+	last := ""
+	for p, err := s.read(); err == nil; p, err = s.read() {
+		if payload := string(p.Payload); p.Type == wire.PUBLISH {
+			if payload <= last || payload == "late" {
+				r.reportViolation(model.RuleUnexpected, "", "a stranger receives %q after %q", payload, last)
+			}
+			last = payload
+		}
+	}
+}
+
 // watchEvents reads the client events until the run or the connection ends.
 func (r *sequenceRun) watchEvents(m *Machine) {
 	s, _, err := r.open(m, "", wire.Connect{Version: wire.V5, Clean: true})

@@ -418,3 +418,24 @@ func TestMembersRaceWithDifferentFilters(t *testing.T) {
 	}
 	s.check(t, 3)
 }
+
+// While a node is unreachable, nothing proves that an offline group has no subscribers. It must
+// also outlive a queue that is deleted before its partitions have had a leader.
+func TestOfflineGroupOutlivesTwoRecreations(t *testing.T) {
+	for node := range 3 {
+		t.Run(nameOf(node), func(t *testing.T) {
+			if delegate(t) {
+				return
+			}
+			s := newQueueScript(model.QueueSettings{})
+			s.subscribe(1, model.Subscription{Filter: groupFilter("workers"), QoS: 1})
+			s.subscribe(2, model.Subscription{Filter: groupFilter("default"), QoS: 1}).wait(untilIdle)
+			s.add(Step{Kind: disconnects, Client: 1, Gap: untilIdle}).add(Step{Kind: deleteQueue, Gap: untilIdle})
+			create := Step{Kind: configureQueue, Node: (node + 1) % 3, Queue: s.Queue, Gap: 20 * time.Millisecond}
+			s.add(Step{Kind: loseNode, Node: node}).add(create)
+			s.add(Step{Kind: deleteQueue, Node: create.Node, Gap: create.Gap}).add(create)
+			s.wait(untilIdle).add(Step{Kind: configureQueue, Queue: s.Queue, Gap: untilIdle}).enqueue(2, queueTopics[0]).wait(untilIdle)
+			s.check(t, 3)
+		})
+	}
+}
