@@ -52,9 +52,9 @@ var coveredPackages = []string{
 
 // Binary is a built test binary. It is safe for concurrent use.
 type Binary struct {
-	path  string
-	stock bool
-	flags []string // for every run
+	path     string
+	stock    bool
+	coverDir string
 }
 
 // Build compiles the simulation into dir, which must exist. The working directory must be inside
@@ -88,7 +88,7 @@ func Build(dir string, o Options) (*Binary, error) {
 		}
 		const internal = "github.com/millrace-mq/millrace/internal/"
 		build.Args = append(build.Args, "-coverpkg="+internal+strings.Join(coveredPackages, ","+internal))
-		b.flags = []string{"-test.gocoverdir=" + o.CoverDir}
+		b.coverDir = o.CoverDir
 	}
 	build.Args = append(build.Args, "github.com/millrace-mq/millrace/test/sim")
 	build.Env = append(os.Environ(), "GOROOT="+tools.GOROOT, "GOTOOLCHAIN=local", "CGO_ENABLED=0")
@@ -158,12 +158,29 @@ func writeOverlay(dir string, files map[string]string) (string, error) {
 	return path, os.WriteFile(path, index, 0o644)
 }
 
+// moveFiles moves the files of a directory, and removes it. A failure only lowers the coverage.
+func moveFiles(from, to string) {
+	files, _ := os.ReadDir(from)
+	for _, f := range files {
+		_ = os.Rename(filepath.Join(from, f.Name()), filepath.Join(to, f.Name()))
+	}
+	_ = os.Remove(from)
+}
+
 // Run runs the binary with the given flags, and returns its combined output. A process that exceeds
 // ten minutes is stopped, and its output then has the stacks of all goroutines.
 func (b *Binary) Run(flags ...string) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), timeLimit)
 	defer cancel()
-	c := exec.CommandContext(ctx, b.path, slices.Concat([]string{"-test.timeout=0"}, b.flags, flags)...)
+	c := exec.CommandContext(ctx, b.path, slices.Concat([]string{"-test.timeout=0"}, flags)...)
+	if b.coverDir != "" { // a test binary reads all files of its directory when it exits
+		dir, err := os.MkdirTemp(b.coverDir, "run")
+		if err != nil {
+			return nil, err
+		}
+		defer moveFiles(dir, b.coverDir)
+		c.Args = append(c.Args, "-test.gocoverdir="+dir)
+	}
 	c.Cancel, c.WaitDelay = func() error { return c.Process.Signal(syscall.SIGQUIT) }, 10*time.Second
 	if b.stock {
 		c.Env = append(os.Environ(), StockVariable+"=stock", "GOGC=400") // the live heap is small
