@@ -195,15 +195,24 @@ func (n *Node) Failed() <-chan struct{} { return n.inner.Failed() }
 // Err returns the error that closed the [Node.Failed] channel, or nil if the node has not failed.
 func (n *Node) Err() error { return n.inner.Err() }
 
-// Reload applies the reloadable settings of cfg: access, limits, quotas, connectors and the log
-// level. It rereads the password and ACL files. Other changed settings are logged and require a
-// restart. Limits that a client received when it connected apply until it reconnects. As with
-// [Start], do not modify cfg afterwards.
+// Reload makes cfg the node's own configuration, and rereads the password and ACL files. A
+// standalone node applies all of it. A cluster node applies only its node settings; see
+// [Node.ApplyConfig]. Changed settings that require a restart are logged. As with [Start], do not
+// modify cfg afterwards.
 //
-// If cfg or one of the files is invalid, Reload returns an error and applies nothing. If a
-// connector's queue cannot be created or updated, it returns an error and leaves all connectors
-// unchanged.
+// If cfg or one of the files is invalid, Reload returns an error and applies nothing.
 func (n *Node) Reload(cfg *Config) error { return n.inner.Reload(cfg) }
+
+// ApplyConfig is like [Node.Reload], and then makes the cluster settings of cfg those of all nodes.
+// It returns when the nodes that respond have them in effect. If a node rejects them, nothing
+// changes. Unlike "millrace config apply", it does not ask before a lower limit drops messages.
+func (n *Node) ApplyConfig(ctx context.Context, cfg *Config) error {
+	return n.inner.ApplyConfig(ctx, cfg)
+}
+
+// Config returns the settings in effect. In a cluster, they can differ from those that were passed
+// to [Start]. The caller must not modify them.
+func (n *Node) Config() *Config { return n.inner.Config() }
 
 // ReloadFiles rereads the TLS certificates and the password and ACL files, and reloads the settings
 // if the node was started with [WithSettings]. Certificates and settings are reloaded

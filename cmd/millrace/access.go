@@ -1,21 +1,23 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net/http"
 	"net/netip"
 	"net/url"
 	"os"
+	"slices"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/millrace-mq/millrace/internal/access"
-	"github.com/millrace-mq/millrace/internal/node/accessfiles"
 	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/configuration"
 )
 
 func accessCommand() *cobra.Command {
@@ -46,7 +48,7 @@ func accessTestCommand() *cobra.Command {
 		Long: `Check whether a client is authorized to publish, subscribe or receive a message, and show
 the ACL rule that decides.
 
-By default, the command uses the rules of the node running on this machine. To test a rules
+By default, the command uses the rules and users of a running node. To test a rules
 file before you deploy it, pass --rules or --config.
 
 The exit status is 1 if the operation is denied.`,
@@ -98,14 +100,12 @@ func (t *accessTestOptions) evaluate(ctx context.Context, explicit bool) (string
 	if t.Client.Address, err = netip.ParseAddr(t.from); err != nil {
 		return "", fmt.Errorf("invalid --address %s: must be an IP address, such as 10.0.0.7", t.from)
 	}
-	users, file, err := t.locateFiles(ctx, explicit)
-	if err != nil {
-		return "", err
+	var d access.Decision
+	if t.rules != "" || t.data != "" || t.file != "" && !explicit {
+		d, err = t.evaluateFiles(ctx, explicit)
+	} else {
+		d, err = t.askNode(ctx, explicit)
 	}
-	if err := t.LoadUser(users); err != nil {
-		return "", err
-	}
-	d, err := t.Evaluate(file)
 	switch {
 	case err != nil:
 		return "", err
@@ -117,35 +117,67 @@ func (t *accessTestOptions) evaluate(ctx context.Context, explicit bool) (string
 	return "allowed: " + d.Why, nil
 }
 
-// locateFiles returns the paths of the password file and the ACL file. It takes them from the flags
-// and the configuration if possible, and otherwise queries the running node.
-func (t *accessTestOptions) locateFiles(ctx context.Context, explicit bool) (users, file string, err error) {
+// evaluateFiles tests the operation against the files that the flags and the configuration name. If
+// usesNode is true, the user comes from the running node.
+func (t *accessTestOptions) evaluateFiles(ctx context.Context, usesNode bool) (d access.Decision, err error) {
 	conf, err := t.load()
 	if err != nil {
-		return "", "", err
+		return d, err
 	}
-	users, file = accessfiles.Users(conf, true), accessfiles.Rules(conf, true)
-	if t.rules != "" {
-		file = t.rules
-	}
-	if t.rules != "" && !explicit || t.file != "" || t.data != "" {
+	if usesNode {
+		err = t.fetchUser(ctx)
+	} else {
 		t.External = conf.Access.Authorization.HTTP.URL != "" || conf.Access.PostgreSQL.ACLQuery != ""
-		return users, file, nil
+		err = t.LoadUser(configuration.Path(conf, configuration.UsersKey))
 	}
-	if !explicit && os.Getenv("MILLRACE_ADMIN_URL") == "" {
-		t.node.url, t.node.token = dialAddress(conf.Admin.Address), string(conf.Admin.Token)
+	file, text := cmp.Or(t.rules, configuration.Path(conf, configuration.RulesKey)), []byte(nil)
+	if err == nil && file != "" {
+		text, err = os.ReadFile(file)
 	}
-	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
-	defer cancel()
+	if err != nil {
+		return d, err
+	}
+	return t.Evaluate(file, string(text))
+}
+
+// fetchUser completes the query with what the running node knows about the user.
+func (t *accessTestOptions) fetchUser(ctx context.Context) error {
 	var info admin.AccessInfo
-	if err = t.node.call(ctx, http.MethodGet, "/api/v1/access", nil, &info); err != nil {
-		return "", "", fmt.Errorf("%w; to test without a running node, pass --config or --rules", err)
+	if err := t.node.call(ctx, http.MethodGet, "/api/v1/access", nil, &info); err != nil || t.Client.User == "" {
+		t.External = info.External
+		return err
 	}
 	t.External = info.External
-	if t.rules != "" {
-		info.Rules = t.rules
+	return eachPage(ctx, &t.node, "/api/v1/users", "after", url.Values{"search": {t.Client.User}, "limit": {"1000"}}, func(page []admin.Account) (bool, error) {
+		i := slices.IndexFunc(page, func(u admin.Account) bool { return u.Name == t.Client.User })
+		if i >= 0 {
+			u := &page[i]
+			t.Client.Groups, t.Client.Tenant, t.Superuser = append(t.Client.Groups, u.Groups...), cmp.Or(t.Client.Tenant, u.Tenant), u.Superuser
+		}
+		return i < 0, nil
+	})
+}
+
+// askNode lets the running node test the operation.
+func (t *accessTestOptions) askNode(ctx context.Context, hasAddress bool) (d access.Decision, err error) {
+	if err := t.locateNode(&t.node, hasAddress); err != nil {
+		return d, err
 	}
-	return info.Users, info.Rules, nil
+	c := &t.Client
+	query := url.Values{
+		"user": {c.User}, "client": {c.ID}, "address": {t.from}, "listener": {c.Listener}, "group": c.Groups, "tenant": {c.Tenant}, "certificate": c.Names,
+		"publish": {t.Publish}, "subscribe": {t.Subscribe}, "receive": {t.Receive}, "consumer_group": {t.ConsumerGroup},
+		"qos": {fmt.Sprint(t.QoS)}, "retain": {fmt.Sprint(t.Retain)},
+	}
+	for name, value := range c.Attributes {
+		query.Add("attribute", name+"="+value)
+	}
+	maps.DeleteFunc(query, func(_ string, values []string) bool { return cmp.Or(values...) == "" })
+	var v admin.Verdict
+	if err := t.node.call(ctx, http.MethodGet, "/api/v1/access/test?"+query.Encode(), nil, &v); err != nil {
+		return d, fmt.Errorf("%w; to test without a running node, pass --config or --rules", err)
+	}
+	return access.Decision{Allowed: v.Allowed, Part: v.Partial, Rule: v.Rule, Why: v.Why}, nil
 }
 
 func accessInvalidateCommand() *cobra.Command {

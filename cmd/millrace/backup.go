@@ -15,8 +15,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/millrace-mq/millrace"
-	"github.com/millrace-mq/millrace/internal/node/accessfiles"
 	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/configuration"
 	"github.com/millrace-mq/millrace/internal/platform/vfs"
 )
 
@@ -212,7 +212,8 @@ func warnUnusedAccessFiles(p *progressLine, conf *millrace.Config) {
 	own := *conf
 	own.Access.Users, own.Access.Rules = "", ""
 	for _, f := range []struct{ key, named, restored string }{
-		{"access.users", conf.Access.Users, accessfiles.Users(&own, true)}, {"access.rules", conf.Access.Rules, accessfiles.Rules(&own, true)},
+		{configuration.UsersKey, conf.Access.Users, configuration.Path(&own, configuration.UsersKey)},
+		{configuration.RulesKey, conf.Access.Rules, configuration.Path(&own, configuration.RulesKey)},
 	} {
 		if f.named != "" && f.restored != "" {
 			p.printLine("%s is set to %s, so the node will ignore the restored file %s; copy the restored file to the configured path, or remove the setting", f.key, f.named, f.restored)

@@ -100,11 +100,14 @@ func (c *configFlags) load() (*config.Config, error) {
 func configCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "config",
-		Short: "Validate, print or import a configuration",
+		Short: "Validate, show or change the configuration",
 		Args:  argRange(0, 0),
 		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
-	c.AddCommand(configShowCommand(), configDiffCommand(), configCheckCommand(), configImportCommand(), configPrintCommand())
+	c.AddCommand(
+		configApplyCommand(), configDiffCommand(), configSetCommand(), configUnsetCommand(), configRollbackCommand(), configHistoryCommand(),
+		configExportCommand(), configShowCommand(), configCheckCommand(), configImportCommand(), configPrintCommand(),
+	)
 	return c
 }
 

@@ -107,7 +107,7 @@ func (cf *connectFlags) defineFlags(f *pflag.FlagSet) {
 	durationVar(f, &cf.timeout, "timeout", "", 10*time.Second, "timeout for connecting and for each response from the broker")
 	f.StringArrayVar(&cf.userProperties, "connect-user", nil, "user property for the CONNECT packet, as `key=value` (repeatable; MQTT 5)")
 	f.StringVar(&cf.willTopic, "will-topic", "", "`topic` of the will message (Last Will and Testament)")
-	f.StringVar(&cf.willMessage, "will-message", "", "payload of the will message")
+	f.StringVar(&cf.willMessage, "will-message", "", `payload of the will message; "" is an empty payload`)
 	f.Uint8Var(&cf.willQoS, "will-qos", 0, "QoS level of the will message")
 	f.BoolVar(&cf.willRetain, "will-retain", false, "retain the will message")
 	durationVar(f, &cf.willDelay, "will-delay", "", 0, "delay between losing the connection and publishing the will message (MQTT 5)")

@@ -57,7 +57,7 @@ func TestTLSFlagsRequireTLS(t *testing.T) {
 		{"pub -b mqtts://" + address + "," + b.url + " --ca ca.pem a b", "--ca requires TLS"},
 		{"pub -h " + strings.Replace(address, ":", " -p ", 1) + " --insecure a b", "use --broker mqtts://"},
 		{"sub -b " + b.url + " --for 1ms --server-name x a", "--server-name requires TLS"},
-		{"pub -b " + b.url + " --insecure=false --ca= a b", ""},
+		{"pub -b " + b.url + " --insecure=false a b", ""},
 		{"bench pairs -b " + address + " --ca ca.pem --pid 99999999", "--ca requires TLS"},
 		{"status -a " + b.admin + " --admin-ca ca.pem", "--admin-ca requires TLS"},
 		{"user list -a " + b.admin + " --admin-ca ca.pem", "--admin-ca requires TLS"},

@@ -17,6 +17,9 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
 	"github.com/millrace-mq/millrace"
 	"github.com/millrace-mq/millrace/internal/cli/pubsub"
 	"github.com/millrace-mq/millrace/internal/config"
@@ -460,11 +463,31 @@ func TestSubscriberExitsAfterRetainedMessages(t *testing.T) {
 	}
 }
 
-func TestEmptyTenantFlagIsAnError(t *testing.T) {
-	for _, line := range []string{"user export", "user list", "user add anna", "key create k --role admin", "access test --publish t", "import file"} {
-		err := run(append(strings.Fields(line), "--tenant", ""), nil, io.Discard, io.Discard)
-		if err != errEmptyTenant {
-			t.Errorf("%s: %v", line, err)
+// Every flag and its variable reject an empty value, unless the usage gives it a meaning.
+func TestEmptyFlags(t *testing.T) {
+	var visit func(c *cobra.Command)
+	visit = func(c *cobra.Command) {
+		for _, child := range c.Commands() {
+			if visit(child); child.PersistentPreRunE != nil || child.PersistentPreRun != nil {
+				t.Errorf("%s replaces the check", child.CommandPath())
+			}
 		}
+		c.Flags().VisitAll(func(f *pflag.Flag) {
+			for _, name := range flagVariable.FindAllString(f.Usage, -1) {
+				t.Run(name, func(t *testing.T) {
+					t.Setenv(name, "")
+					if err := checkEmptyFlags(c, nil); err == nil || !strings.Contains(err.Error(), name) {
+						t.Errorf("%s: %v", c.CommandPath(), err)
+					}
+				})
+			}
+			if allowsEmpty(f) || c.Flags().Set(f.Name, "") != nil {
+				return
+			}
+			if err := checkEmptyFlags(c, nil); err == nil || !strings.Contains(err.Error(), "--"+f.Name+" is empty") {
+				t.Errorf("%s accepts an empty --%s (%s)", c.CommandPath(), f.Name, f.Usage)
+			}
+		})
 	}
+	visit(rootCommand())
 }

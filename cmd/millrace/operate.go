@@ -44,7 +44,11 @@ func reloadCommand() *cobra.Command {
 		Use:   "reload",
 		Short: "Reload the configuration, users and certificates of a running node",
 		Long: `Reload the configuration, users and TLS certificates of a running node. This is equivalent to
-sending SIGHUP. In a cluster, each node reads its own files; use --all to reload every node.
+sending SIGHUP.
+
+A standalone node applies its whole configuration. A cluster node applies only its node settings
+and certificates; the cluster settings change only with "millrace config apply". Use --all to
+reload every node.
 
 The command prints the settings that it applied and those that require a restart. It exits with
 status 1 if any changed setting is not in effect. If a file is invalid, the node keeps its
@@ -66,6 +70,8 @@ previous settings.`,
 		switch r.Status {
 		case "restart_required":
 			return errors.New("some changed settings take effect only after you restart the node")
+		case "unapplied":
+			return errors.New(`a reload does not change the cluster settings; run "millrace config apply"`)
 		case "incomplete":
 			return errors.New("not all nodes have reloaded their configuration")
 		}
@@ -83,14 +89,17 @@ func describeReload(r *admin.Reloaded) string {
 		switch {
 		case n.Error != "":
 			lines = append(lines, n.Node+": failed: "+n.Error)
-		case len(n.Applied)+len(n.RestartRequired) == 0:
-			lines = append(lines, n.Node+": reloaded users, ACL rules and certificates; no settings changed")
+		case len(n.Applied)+len(n.RestartRequired)+len(n.Unapplied) == 0:
+			lines = append(lines, n.Node+": reloaded its files; no settings changed")
 		}
 		if len(n.Applied) > 0 {
 			lines = append(lines, n.Node+": applied "+strings.Join(n.Applied, ", "))
 		}
 		if len(n.RestartRequired) > 0 {
 			lines = append(lines, n.Node+": restart required for "+strings.Join(n.RestartRequired, ", "))
+		}
+		if len(n.Unapplied) > 0 {
+			lines = append(lines, n.Node+": not applied: "+strings.Join(n.Unapplied, ", "))
 		}
 	}
 	for _, name := range r.Missing {
@@ -102,48 +111,25 @@ func describeReload(r *admin.Reloaded) string {
 func configShowCommand() *cobra.Command {
 	var q adminCommand
 	var node string
+	var differing bool
 	c := q.bind(&cobra.Command{
 		Use: "show [PREFIX]", Short: "Show the settings in effect on a running node or cluster, with secrets masked", Args: argRange(0, 1),
 		Example: "  millrace config show limits.\n  millrace config show --node n2",
 	}, func(args []string) error {
-		_, err := q.printSettings(withNode("/api/v1/config", node), func(s *admin.Setting) bool { return strings.HasPrefix(s.Key, cmp.Or(args...)) })
-		return err
+		return q.printSettings(withNode("/api/v1/config", node), func(s *admin.Setting) bool {
+			return strings.HasPrefix(s.Key, cmp.Or(args...)) && (s.Differs || !differing)
+		})
 	})
+	c.Flags().BoolVar(&differing, "differing", false, "show only the settings that differ between nodes")
 	c.Flags().StringVar(&node, "node", "", "show only this `node`")
 	return c
 }
 
-func configDiffCommand() *cobra.Command {
-	var q adminCommand
-	var all bool
-	c := q.bind(&cobra.Command{
-		Use: "diff", Short: "Show the settings that differ between the nodes of a running cluster", Args: argRange(0, 0),
-		Long: `Show the settings that differ between the nodes of a running cluster. Secrets are compared, but
-not shown. The command exits with status 1 if there are differences, or if a node does not
-respond.`,
-		Example: "  millrace config diff",
-	}, func([]string) error {
-		count, err := q.printSettings("/api/v1/config?differing=true", func(s *admin.Setting) bool { return all || !s.PerNode })
-		if err == nil && count > 0 {
-			return fmt.Errorf("the nodes differ in %s", pluralize(uint64(count), "setting"))
-		}
-		if err == nil && q.warnedPartial {
-			return errors.New("some nodes did not respond; the nodes that responded have the same settings")
-		}
-		if err == nil && !q.json() {
-			fmt.Fprintln(q.out, "the nodes have the same settings")
-		}
-		return err
-	})
-	c.Flags().BoolVar(&all, "all", false, "include settings that normally differ, such as names, addresses and file locations")
-	return c
-}
-
-// printSettings prints the selected settings with one column per node, and returns their number.
-func (a *adminCommand) printSettings(path string, selected func(*admin.Setting) bool) (int, error) {
+// printSettings prints the selected settings with one column per node.
+func (a *adminCommand) printSettings(path string, selected func(*admin.Setting) bool) error {
 	var all admin.Settings
 	if err := a.call(a.ctx, http.MethodGet, path, nil, &all); err != nil {
-		return 0, err
+		return err
 	}
 	a.warnIfPartial(all.Missing)
 	all.Items = slices.DeleteFunc(all.Items, func(s admin.Setting) bool { return !selected(&s) })
@@ -151,11 +137,11 @@ func (a *adminCommand) printSettings(path string, selected func(*admin.Setting) 
 	for _, s := range all.Items {
 		if a.json() {
 			if err := writeJSON(a.out, &s); err != nil {
-				return 0, err
+				return err
 			}
 			continue
 		}
-		row := []string{s.Key}
+		row := []string{s.Key, s.Scope}
 		for _, node := range all.Nodes {
 			value, set := s.Values[node]
 			if !set {
@@ -166,9 +152,9 @@ func (a *adminCommand) printSettings(path string, selected func(*admin.Setting) 
 		rows = append(rows, row)
 	}
 	if len(rows) == 0 {
-		return len(all.Items), nil
+		return nil
 	}
-	return len(rows), newTextTable(a.out, append([]string{"SETTING"}, all.Nodes...)...).write(rows)
+	return newTextTable(a.out, append([]string{"SETTING", "SCOPE"}, all.Nodes...)...).write(rows)
 }
 
 func statusCommand() *cobra.Command {

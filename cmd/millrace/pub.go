@@ -81,7 +81,7 @@ messages.`,
 	f.BoolVar(&o.text, "utf8", false, "mark the payload as UTF-8 text (MQTT 5)")
 	f.StringArrayVarP(&o.properties, "user-property", "D", nil, "user property, as `key=value` (repeatable; MQTT 5)")
 	f.StringVarP(&o.topic, "topic", "t", "", "topic, as an alternative to the TOPIC argument")
-	f.StringVarP(&o.message, "message", "m", "", "payload, as an alternative to the MESSAGE argument")
+	f.StringVarP(&o.message, "message", "m", "", `payload, as an alternative to the MESSAGE argument; "" is an empty payload`)
 	o.addTo(c)
 	foreignFlagHints{"-c": "use --clean-start=false", "-L": "use -b mqtt://HOST TOPIC", "-n": "use --empty to publish an empty payload", "-s": "use --file -"}.attachTo(c)
 	return c

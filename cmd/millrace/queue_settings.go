@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
@@ -30,6 +31,9 @@ func (s *queueSettings) addFlags(f *pflag.FlagSet, fresh bool) {
 		if value := defaults.Get(setting.Key); fresh && !slices.Contains([]string{"", "0", "0s", "false"}, value) {
 			setting.Help += " (built-in default: " + value + ")"
 		}
+		if !fresh && (setting.Kind == "list" || setting.Key == "partition_key") {
+			setting.Help += `; "" removes the setting`
+		}
 		if setting.Flag != "" && (fresh || setting.Key != "partitions") {
 			f.Var(settingFlag{s, setting}, setting.Flag, setting.Help)
 		}
@@ -51,8 +55,14 @@ func (f settingFlag) Set(text string) error {
 	return f.settings.Queue.Set(f.Key, text)
 }
 
-// String implements pflag.Value. It returns "" because the defaults come from the node.
-func (f settingFlag) String() string { return "" }
+// String implements pflag.Value. It returns "" unless the flag is set, because the defaults come
+// from the node.
+func (f settingFlag) String() string {
+	if !slices.Contains(f.settings.given, f.Key) {
+		return ""
+	}
+	return f.settings.Get(f.Key)
+}
 
 // Type implements pflag.Value.
 func (f settingFlag) Type() string { return f.Kind }
@@ -97,17 +107,24 @@ func queueSetCommand() *cobra.Command {
 		Long: `Change the settings of a queue. Settings that you omit stay unchanged. The number of partitions
 cannot be changed.
 
-If the queue is declared in the node's configuration, the declared settings are applied again
-when the node restarts. In a cluster, that happens only if the declaration has changed.`,
+If the configuration declares the queue, the command makes a new version of the cluster settings,
+and asks before it drops messages. What the file of a standalone node sets cannot be changed.`,
 		Example: "  millrace queue set orders --max-depth 1000000 --overflow drop_oldest\n  millrace queue set audit --capture ''   # stop capturing topics",
 	}
 	s.addFlags(c.Flags(), false)
+	yes := c.Flags().BoolP("yes", "y", false, "change a declared queue without asking, even if that drops messages")
 	return q.bindQueue(c, func(args []string) error {
 		if len(s.given) == 0 {
 			return fmt.Errorf("queue %s: nothing to set; pass at least one setting flag (see --help)", args[0])
 		}
 		var now admin.Queue
-		if err := q.callQueue(http.MethodPatch, args[0], queuePath(args[0]), &s, &now); err != nil {
+		err := q.callQueue(http.MethodPatch, args[0], queuePath(args[0]), &s, &now)
+		if failure, ok := errors.AsType[*apiError](err); ok && failure.Code == "unconfirmed" {
+			if err = confirm(c, *yes, "%s", strings.TrimSuffix(failure.Message, admin.ConfirmHint)); err == nil {
+				err = q.callQueue(http.MethodPatch, args[0], queuePath(args[0])+"?confirm=true", &s, &now)
+			}
+		}
+		if err != nil {
 			return err
 		}
 		return q.printResult(now, "updated %s", now.Name)

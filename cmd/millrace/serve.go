@@ -42,10 +42,9 @@ SIGINT or SIGTERM starts a graceful shutdown: the broker finishes sending to its
 disconnects them, waiting up to node.drain_timeout. A second signal, at least half a second
 later, stops the process immediately.
 
-SIGHUP reloads the configuration, like "millrace reload". It applies changes to certificates,
-users, ACL rules, other access settings, limits, quotas, connectors, admin tokens, the login
-mode of listeners, the replication factor and the log level. It logs any other changed
-settings, which require a restart.`,
+SIGHUP reloads the configuration, like "millrace reload". The node logs any changed settings
+that require a restart. In a cluster, the settings that all nodes share change only with
+"millrace config apply".`,
 		Example: `  millrace serve
   millrace serve --ws :8083
   millrace serve -c /etc/millrace/millrace.yaml
@@ -139,6 +138,7 @@ func runNode(ctx context.Context, conf *config.Config, load func() (*config.Conf
 	if err != nil {
 		return err
 	}
+	conf = node.Config() // the cluster's settings may differ from the file's
 	if conf.Log.Format == "text" {
 		logs.Print(startupSummary(conf, node))
 	} else {

@@ -17,25 +17,6 @@ import (
 // With --tenant, a command takes and prints the names that the tenant's clients use. The admin API
 // has only global names.
 
-// errEmptyTenant keeps an unset shell variable from granting access to all tenants.
-var errEmptyTenant = errors.New("--tenant is empty; give the name of a tenant, or omit the flag")
-
-// checkEmptyFlags runs before every command. An unset shell variable must not select all tenants,
-// or the default settings.
-func checkEmptyFlags(c *cobra.Command, _ []string) error {
-	for _, name := range []string{"tenant", "config", "data", "file", "token-file"} {
-		f := c.Flags().Lookup(name)
-		switch {
-		case f == nil || !f.Changed || f.Value.String() != "":
-		case name == "tenant":
-			return errEmptyTenant
-		default:
-			return fmt.Errorf("--%s is empty; give a path, or omit the flag", name)
-		}
-	}
-	return nil
-}
-
 // globalizer returns the global form of a command's argument.
 type globalizer func(t tenant.ID, local string) string
 

@@ -142,8 +142,8 @@ func TestMosquittoFlags(t *testing.T) {
 // The help states the facts that users need, and has meaningful placeholders.
 func TestHelpTexts(t *testing.T) {
 	for _, c := range []struct{ command, want string }{
-		{"serve", "users, ACL rules"},
-		{"user", "pending changes"},
+		{"serve", "millrace config apply"},
+		{"user", "read-only in the API"},
 		{"verify", "--minutes number"},
 		{"verify", "--messages number"},
 		{"verify", "--kills number"},

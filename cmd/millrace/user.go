@@ -16,21 +16,18 @@ import (
 	"slices"
 	"strings"
 	"syscall"
-	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/millrace-mq/millrace/internal/access/users"
-	"github.com/millrace-mq/millrace/internal/node/accessfiles"
 	"github.com/millrace-mq/millrace/internal/node/admin"
 )
 
 // userOptions holds the flags and state shared by the `millrace user` subcommands.
 type userOptions struct {
 	configFlags
-	path      string // path of the password file
+	path      string // of the password file, or "" for the users of a running node
 	node      adminFlags
-	running   bool // whether a running node uses the password file
 	fromStdin bool
 	generate  bool
 	scram     bool
@@ -43,12 +40,12 @@ func userCommand() *cobra.Command {
 		Short: "Manage users and passwords for client authentication",
 		Long: `Manage the usernames and passwords that MQTT clients authenticate with.
 
-By default, the commands change the users of the running node through its admin API, which
-takes effect immediately. If no node is running, they edit its password file. Use --config,
---data or --file to edit a different file.
+The commands change the users of a running node or cluster through the admin API, which takes
+effect immediately.
 
-If the node cannot write its password file, the commands edit the file and reload the node.
-Like "millrace reload", that also applies any pending changes to its configuration.`,
+With --file, they edit a password file instead. The users of that file are read-only in the API.
+A change of the file takes effect when a standalone node starts or reloads, and in a cluster
+with "millrace config apply".`,
 		Example: `  millrace user add anna
   millrace pub -u anna greetings/world hello        # prompts for the password
   millrace user add --generate sensor-1 sensor-2    # prints NAME PASSWORD`,
@@ -59,18 +56,25 @@ Like "millrace reload", that also applies any pending changes to its configurati
 	return c
 }
 
-// bind adds the shared flags to c and returns c. When c runs, it locates the password file and then
-// calls runCommand with the command's arguments.
+// bind adds the shared flags to c and returns c. When c runs, it calls runCommand with the
+// command's arguments.
 func (u *userOptions) bind(c *cobra.Command, runCommand func(args []string) error) *cobra.Command {
-	u.addLocationFlags(c.Flags())
+	c.Flags().StringVarP(&u.file, "config", "c", os.Getenv("MILLRACE_CONFIG"), "take the admin API's address and token from this configuration `file` (env: MILLRACE_CONFIG)")
 	u.node.addFlags(c.Flags())
-	c.Flags().StringVarP(&u.path, "file", "f", "", "password `file` to use; Mosquitto password files are supported")
+	c.Flags().StringVarP(&u.path, "file", "f", "", "use this password `file` instead of the admin API; Mosquitto password files are supported")
+	c.MarkFlagsMutuallyExclusive("file", "admin")
 	c.RunE = func(c *cobra.Command, args []string) error {
 		u.c, u.node.errs = c, c.ErrOrStderr()
-		if err := u.locate(c.Context()); err != nil {
-			return err
+		if u.path == "" {
+			if err := u.locateNode(&u.node, c.Flags().Changed("admin")); err != nil {
+				return err
+			}
 		}
-		return runCommand(args)
+		err := runCommand(args)
+		if errors.Is(err, syscall.ECONNREFUSED) {
+			return fmt.Errorf("%w; to use a password file instead, pass --file", err)
+		}
+		return err
 	}
 	return c
 }
@@ -83,47 +87,22 @@ func (u *userOptions) addPasswordFlags(c *cobra.Command) {
 	c.MarkFlagsMutuallyExclusive("stdin", "generate")
 }
 
-// locate determines the path of the password file and whether a running node uses it.
-func (u *userOptions) locate(ctx context.Context) error {
-	conf, err := u.load()
+// locateNode takes the admin API's address and token from the configuration, unless the user has
+// given an address.
+func (c *configFlags) locateNode(node *adminFlags, hasAddress bool) error {
+	if hasAddress || os.Getenv("MILLRACE_ADMIN_URL") != "" {
+		return nil
+	}
+	conf, err := c.load()
 	if err != nil {
 		return err
 	}
-	chosen := u.path
-	if chosen == "" && (u.file != "" || u.data != "") {
-		chosen = accessfiles.Users(conf, true)
+	if conf.Admin.Address == "" {
+		return errors.New("the configuration disables the admin API; pass --admin, or work on a file")
 	}
-	if explicit := u.c.Flags().Changed("admin") || os.Getenv("MILLRACE_ADMIN_URL") != ""; explicit || conf.Admin.Address != "" {
-		if !explicit {
-			u.node.url, u.node.token = dialAddress(conf.Admin.Address), string(conf.Admin.Token)
-		}
-		usesTLS := !explicit && conf.Admin.TLS.Cert != ""
-		if usesTLS {
-			u.node.url = "https://" + u.node.url
-		}
-		ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
-		defer cancel()
-		var info admin.AccessInfo
-		err = u.node.call(ctx, http.MethodGet, "/api/v1/access", nil, &info)
-		_, isRefused := errors.AsType[*apiError](err)
-		if errors.Is(err, errAdminCAWithoutTLS) || err != nil && chosen == "" && (u.c.Flags().Changed("admin") || isRefused || errors.Is(err, context.DeadlineExceeded)) {
-			return err
-		}
-		if isRefused && u.path == "" {
-			return fmt.Errorf("%w; to edit the file without the running node, pass --file %s", err, chosen)
-		}
-		if usesTLS && err != nil && !errors.Is(err, syscall.ECONNREFUSED) && u.path == "" {
-			return err
-		}
-		if err == nil && info.Users != "" && (chosen == "" || sameFile(chosen, info.Users)) {
-			u.path = info.Users
-			u.running = true
-			return nil
-		}
-	}
-	u.path = chosen
-	if chosen == "" {
-		u.path = accessfiles.Users(conf, true)
+	node.url, node.token = dialAddress(conf.Admin.Address), string(conf.Admin.Token)
+	if conf.Admin.TLS.Cert != "" {
+		node.url = "https://" + node.url
 	}
 	return nil
 }
@@ -138,18 +117,6 @@ func dialAddress(address string) string {
 	return address
 }
 
-// sameFile reports whether two paths refer to the same file. The file does not have to exist.
-func sameFile(a, b string) bool {
-	a, errA := filepath.Abs(a)
-	b, errB := filepath.Abs(b)
-	if errA != nil || errB != nil {
-		return false
-	}
-	infoA, errA := os.Stat(a)
-	infoB, errB := os.Stat(b)
-	return a == b || errA == nil && errB == nil && os.SameFile(infoA, infoB)
-}
-
 const firstUserNotice = "Clients must now authenticate with a username and password. To also allow anonymous clients, set access.anonymous: true."
 
 // hasNoUsers reports whether the running node is known to have no users.
@@ -159,45 +126,29 @@ func (u *userOptions) hasNoUsers() bool {
 	return err == nil && len(page.Items) == 0
 }
 
-// apply changes the users, and makes a running node use them.
+// apply changes the users of the node, or of the password file.
 func (u *userOptions) apply(b *users.Batch) error {
-	if u.running {
+	if u.path == "" {
 		isFirst := u.hasNoUsers()
 		err := u.upload(b)
 		if err == nil && isFirst {
 			fmt.Fprintln(u.c.ErrOrStderr(), firstUserNotice)
 		}
-		if failure, ok := errors.AsType[*apiError](err); !ok || failure.Code != "read_only" {
-			return err
-		} else if _, missing := os.Stat(u.path); missing != nil { // the node is on another machine
-			return err
-		}
-	}
-	first := false
-	edit := func(f *users.File) error {
-		first = f.Len() == 0
-		if err := b.Apply(f); err != nil {
-			return fmt.Errorf("%w to %s", err, u.path)
-		}
-		return context.Cause(u.c.Context())
+		return err
 	}
 	if err := os.MkdirAll(filepath.Dir(u.path), 0o700); err != nil {
 		return err
 	}
-	if err := users.Edit(u.path, edit); err != nil {
-		return err
+	err := users.Edit(u.path, func(f *users.File) error {
+		if err := b.Apply(f); err != nil {
+			return fmt.Errorf("%w to %s", err, u.path)
+		}
+		return context.Cause(u.c.Context())
+	})
+	if err == nil {
+		fmt.Fprintf(u.c.ErrOrStderr(), "updated %s; a running node uses the change after \"millrace reload\", and a cluster after \"millrace config apply\"\n", u.path)
 	}
-	if first {
-		defer fmt.Fprintln(u.c.ErrOrStderr(), firstUserNotice)
-	}
-	if !u.running {
-		fmt.Fprintf(u.c.ErrOrStderr(), "updated %s; found no running node that uses this file. The change takes effect when you start the node or run millrace reload\n", u.path)
-		return nil
-	}
-	if err := u.node.call(context.WithoutCancel(u.c.Context()), http.MethodPost, "/api/v1/reload", nil, nil); err != nil {
-		return fmt.Errorf("updated %s, but the reload failed and the node is still using the previous users: %w", u.path, err)
-	}
-	return nil
+	return err
 }
 
 func userAddCommand() *cobra.Command {
@@ -346,7 +297,7 @@ func userListCommand() *cobra.Command {
 }
 
 func (u *userOptions) list(filter *userFilter) (all []admin.Account, err error) {
-	if u.running {
+	if u.path == "" {
 		parameters := filter.parameters()
 		parameters.Set("limit", "1000")
 		err = eachPage(u.c.Context(), &u.node, "/api/v1/users", "after", parameters, func(page []admin.Account) (bool, error) {
@@ -360,7 +311,9 @@ func (u *userOptions) list(filter *userFilter) (all []admin.Account, err error) 
 		return nil, err
 	}
 	for user := range f.Users(filter.Query) {
-		all = append(all, admin.DescribeUser(user))
+		account := admin.DescribeUser(user)
+		account.Source = "file"
+		all = append(all, account)
 	}
 	return all, nil
 }
@@ -376,7 +329,7 @@ func printUsers(w io.Writer, output string, users []admin.Account) error {
 		}
 		return nil
 	case "text":
-		columns := []string{"USER", "GROUPS", "SUPERUSER"}
+		columns := []string{"USER", "SOURCE", "GROUPS", "SUPERUSER"}
 		if slices.ContainsFunc(users, func(u admin.Account) bool { return u.Tenant != "" }) {
 			columns = append(columns, "TENANT")
 		}
@@ -386,7 +339,7 @@ func printUsers(w io.Writer, output string, users []admin.Account) error {
 			if u.Superuser {
 				may = "yes"
 			}
-			rows[i] = []string{u.Name, strings.Join(u.Groups, ","), may, u.Tenant}[:len(columns)]
+			rows[i] = []string{u.Name, u.Source, strings.Join(u.Groups, ","), may, u.Tenant}[:len(columns)]
 		}
 		return newTextTable(w, columns...).write(rows)
 	}

@@ -153,7 +153,7 @@ func userExportCommand() *cobra.Command {
 			defer progress.line.erase()
 			out = io.MultiWriter(out, progress)
 		}
-		if !u.running {
+		if u.path != "" {
 			f, err := users.Open(u.path)
 			if err != nil {
 				return err

@@ -16,7 +16,7 @@ import (
 // can make it unreadable for Mosquitto.
 func (u *userOptions) warnAboutMosquitto(hashesAreReadable bool) {
 	f, err := os.Open(u.path)
-	if err != nil { // the file is new, or on another machine
+	if err != nil { // the file is new, or the command uses the API
 		return
 	}
 	defer f.Close()
@@ -24,13 +24,9 @@ func (u *userOptions) warnAboutMosquitto(hashesAreReadable bool) {
 	text := string(start)
 	// Only Mosquitto writes $7$. Version 1.6 writes $6$, but so does --generate.
 	isMosquittos := strings.Contains(text, ":$7$") || strings.Contains(text, ":$6$") && filepath.Base(u.path) != datadir.Users
-	const warning = "warning: Mosquitto may no longer read %s after this change, because %s. If Mosquitto still needs the file, %s\n"
-	switch {
-	case !isMosquittos:
-	case len(text) == users.LargeFileSize && u.running:
-		fmt.Fprintf(u.c.ErrOrStderr(), warning, u.path, "the node appends changes to a large file in its own format", "give it a separate copy")
-	case !hashesAreReadable:
-		fmt.Fprintf(u.c.ErrOrStderr(), warning, u.path, "it lacks the new hash algorithm", "set the password with mosquitto_passwd, or with --generate and without --scram")
+	if isMosquittos && !hashesAreReadable {
+		fmt.Fprintf(u.c.ErrOrStderr(), "warning: Mosquitto may no longer read %s after this change, because it lacks the new hash algorithm. "+
+			"If Mosquitto still needs the file, set the password with mosquitto_passwd, or with --generate and without --scram\n", u.path)
 	}
 }
 

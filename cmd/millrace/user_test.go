@@ -46,7 +46,7 @@ func TestUsers(t *testing.T) {
 	if err := publish("-u", "s2", "-P", words[3]); err != nil {
 		t.Errorf("s2: %v", err)
 	}
-	if list, err := user("", "list", "-o", "json"); err != nil || !strings.Contains(list, `{"name":"s1","groups":["sensors"],"superuser":false}`) || strings.Contains(list, "$") {
+	if list, err := user("", "list", "-o", "json"); err != nil || !strings.Contains(list, `{"name":"s1","groups":["sensors"],"superuser":false,"source":"api"}`) || strings.Contains(list, "$") {
 		t.Errorf("%v\n%s", err, list)
 	}
 	if _, err := user("", "remove", "s2"); err != nil {
@@ -79,7 +79,10 @@ func TestMosquittoPasswordFileStaysCompatible(t *testing.T) {
 	if err := publish("anna", "sesamo"); err == nil {
 		t.Error("a wrong password")
 	}
-	if _, err := command(t, "oak", "user", "add", "-a", b.admin, "--stdin", "-g", "staff", "ben"); err != nil {
+	if _, err := command(t, "oak", "user", "add", "--file", file, "--stdin", "-g", "staff", "ben"); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := command(t, "", "reload", "-a", b.admin); err != nil {
 		t.Fatal(err)
 	}
 	if err := publish("ben", "oak"); err != nil {

@@ -95,7 +95,7 @@ func TestLocalUserReplacesHTTPLogin(t *testing.T) {
 		t.Fatal(err)
 	}
 	for user, want := range map[string]error{"ben": nil, "anna": errLoginChanged} {
-		o.Users, o.UsersText = "users", new(user+":"+string(users.HashSecret([]byte("local"))))
+		o.Users = users.Input{File: "users", FileText: user + ":" + string(users.HashSecret([]byte("local")))}
 		if err := l.Reload(o); err != nil {
 			t.Fatal(err)
 		}

@@ -362,7 +362,9 @@ func (j *jwtAuth) verify(p *ClientIdentity, token string, keys jwt.Keyfunc) (log
 		return deny, err
 	}
 	p.User = user
-	p.Groups, p.Superuser = parseGroupsClaim(claims[j.o.GroupsClaim])
+	if j.o.GroupsClaim != "none" {
+		p.Groups, p.Superuser = parseGroupsClaim(claims[j.o.GroupsClaim])
+	}
 	p.Attributes, p.blankAttributes = claimAttributes(claims)
 	if acl := claims["acl"]; acl != nil {
 		text, err := json.Marshal(acl)

@@ -4,13 +4,8 @@ import (
 	"context"
 	"crypto/hmac"
 	"crypto/sha512"
-	"errors"
-	"fmt"
-	"io/fs"
-	"os"
 	"runtime"
 	"sync/atomic"
-	"syscall"
 
 	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/platform/fairshare"
@@ -28,27 +23,6 @@ type passwordAuth struct {
 
 func newPasswordAuth() *passwordAuth {
 	return &passwordAuth{cache: newPasswordCache(), hashing: fairshare.NewSemaphore(max(1, runtime.GOMAXPROCS(0)/2))}
-}
-
-var errNoFile = errors.New("no such file")
-
-// loadUsers reads a password file, or parses text instead if it is not nil. It returns no users if
-// file is "".
-func loadUsers(file string, text *string) (map[string]*users.User, error) {
-	switch {
-	case file == "":
-		return nil, nil
-	case text != nil:
-		return users.Parse(*text, file)
-	}
-	read, err := os.ReadFile(file)
-	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) {
-		return nil, fmt.Errorf("%s: %w; correct the path, or create the file with `millrace user add NAME --file %[1]s`", file, errNoFile)
-	}
-	if err != nil {
-		return nil, err
-	}
-	return users.Parse(string(read), file)
 }
 
 func (pa *passwordAuth) method() Method { return ByPassword }

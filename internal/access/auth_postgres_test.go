@@ -19,7 +19,8 @@ func importUser(t *testing.T, text string) (*users.User, error) {
 	if err := users.Edit(path, b.Apply); err != nil {
 		return nil, err
 	}
-	all, err := loadUsers(path, nil)
+	source := readUsers(t, path)
+	all, err := users.Parse(source.FileText, path)
 	return all["anna"], err
 }
 

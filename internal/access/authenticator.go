@@ -15,6 +15,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/platform/fairshare"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -35,16 +36,7 @@ const (
 // LoginOptions configure an Authenticator.
 type LoginOptions struct {
 	Anonymous AnonymousPolicy
-	// Users is the path of the password file, or "" for none. If MayLack is set, a missing file is
-	// not an error and means that there are no users.
-	Users   string
-	MayLack bool
-	// UsersText, if not nil, is used instead of the contents of the password file.
-	UsersText *string
-	// UsersChanges are applied to UsersText; see UserFile.Changes. While UsersVersion is the same
-	// and not 0, the text must be the same, and the list may only grow.
-	UsersChanges []string
-	UsersVersion uint64
+	Users     users.Input
 	// CertificateUser selects the field of a client certificate that holds the username:
 	// common_name, dns, email or uri. If it is empty, certificates do not authenticate clients.
 	CertificateUser string
@@ -189,16 +181,13 @@ func (m *loginMethods) openSources(cache *answerCache, old *loginMethods) error 
 // HasAuthorizationSources reports whether an HTTP service or PostgreSQL authorizes clients.
 func (aut *Authenticator) HasAuthorizationSources() bool { return aut.current.Load().sources != nil }
 
-// SetUsers replaces the users with those in the text of a password file. Unlike Reload, it reads no
-// file, so a damaged file on one node cannot keep a removed user valid there.
-func (aut *Authenticator) SetUsers(file, text string, changes []string, version uint64) error {
+// SetUsers replaces the users. Unlike Reload, it reads no file, so a damaged file on one node
+// cannot keep a removed user valid there.
+func (aut *Authenticator) SetUsers(s users.Input) error {
 	aut.reload.Lock()
 	defer aut.reload.Unlock()
 	w := *aut.current.Load()
-	w.o.Users = file
-	w.o.UsersText = &text
-	w.methods = nil
-	w.o.UsersChanges, w.o.UsersVersion = changes, version
+	w.o.Users, w.methods = s, nil
 	return aut.install(&w)
 }
 
@@ -206,16 +195,14 @@ func (aut *Authenticator) SetUsers(file, text string, changes []string, version 
 // The caller must hold aut.reload.
 func (aut *Authenticator) install(w *loginMethods) error {
 	o := &w.o
-	table, err := aut.loadTable(o)
-	hasFile := err == nil && o.Users != ""
-	// A password file that was loaded before must still exist. Otherwise losing the file would open
-	// the node to anonymous clients.
-	if err != nil && (!o.MayLack || !errors.Is(err, errNoFile) || aut.HasUsers()) {
+	hasUsers := o.Users.File != "" || o.Users.HasText
+	table, err := o.Users.Load(aut.passwords.users.Load())
+	if err != nil {
 		return fmt.Errorf("access.users: %w", err)
 	}
 	old := aut.current.Load()
 	for _, name := range o.Order {
-		m, err := aut.newMethod(name, w, hasFile)
+		m, err := aut.newMethod(name, w, hasUsers)
 		if err != nil {
 			w.stopUnused(old)
 			return err
@@ -250,9 +237,9 @@ func (m *loginMethods) stopUnused(next *loginMethods) {
 
 // newMethod creates the authentication method with the given name. It returns nil if that method is
 // not configured.
-func (aut *Authenticator) newMethod(name string, w *loginMethods, users bool) (m loginMethod, err error) {
+func (aut *Authenticator) newMethod(name string, w *loginMethods, hasUsers bool) (m loginMethod, err error) {
 	switch old := aut.current.Load(); {
-	case name == "users" && users:
+	case name == "users" && hasUsers:
 		return aut.passwords, nil
 	case name == "certificate" && w.o.CertificateUser != "":
 		return &certificateAuth{certificateFields[w.o.CertificateUser]}, nil
@@ -286,7 +273,7 @@ func (o LoginOptions) Check() error {
 	return err
 }
 
-// HasUsers reports whether a password file is in effect.
+// HasUsers reports whether there is a password file, or the API has ever created a user.
 func (aut *Authenticator) HasUsers() bool {
 	w := aut.current.Load()
 	return w != nil && slices.Contains(w.methods, loginMethod(aut.passwords))

@@ -96,7 +96,7 @@ func TestAnonymousPolicyAndUsers(t *testing.T) {
 		{AnonymousEverybody, file, outside, "carl", "x", wrong},
 		{AnonymousEverybody, file, outside, "anna", "y", wrong},
 	} {
-		l := open(t, LoginOptions{Anonymous: c.anonymous, Users: c.users})
+		l := open(t, LoginOptions{Anonymous: c.anonymous, Users: readUsers(t, c.users)})
 		p := &ClientIdentity{User: c.user, Remote: c.from}
 		if got := logIn(t, l, p, c.password); got != c.want {
 			t.Errorf("anonymous: %s, users: %t, %s:%s from %v: %v, want %v", c.anonymous, c.users != "", c.user, c.password, c.from, got, c.want)
@@ -110,18 +110,22 @@ func TestAnonymousPolicyAndUsers(t *testing.T) {
 	}
 }
 
-func TestReload(t *testing.T) {
-	file := filepath.Join(t.TempDir(), "users")
-	o := LoginOptions{Anonymous: AnonymousAuto, Users: file, Order: DefaultOrder()}
-	if _, err := OpenLogins(o, slog.New(slog.DiscardHandler)); err == nil || !strings.Contains(err.Error(), file) {
-		t.Errorf("a file that was asked for is not there: %v", err)
+// readUsers returns the users of a password file, or none if path is "".
+func readUsers(t testing.TB, path string) users.Input {
+	t.Helper()
+	text, err := os.ReadFile(path)
+	if err != nil && path != "" {
+		t.Fatal(err)
 	}
-	o.MayLack = true
+	return users.Input{File: path, FileText: string(text)}
+}
+
+func TestReload(t *testing.T) {
+	const file = "users"
+	o := LoginOptions{Anonymous: AnonymousAuto, Order: DefaultOrder()}
 	l := open(t, o)
 	write := func(text string) error {
-		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		o.Users = users.Input{File: file, FileText: text}
 		return l.Reload(o)
 	}
 	is := func(when string, p *ClientIdentity, password string, want mqtt.ReasonCode) {
@@ -151,13 +155,6 @@ func TestReload(t *testing.T) {
 	}
 	is("when the last one was removed", anna(), "y", mqtt.BadUserNameOrPassword)
 	is("when the last one was removed", &ClientIdentity{Remote: here}, "", mqtt.NotAuthorized)
-	if err := os.Remove(file); err != nil {
-		t.Fatal(err)
-	}
-	if err := l.Reload(o); err == nil {
-		t.Error("a node whose users were lost opens itself")
-	}
-	is("when the file was lost", &ClientIdentity{Remote: here}, "", mqtt.NotAuthorized)
 }
 
 // A password check waits for a CPU slot beyond the login timeout, but not without limit.
@@ -165,7 +162,7 @@ func TestQueuedPasswordCheckOutlastsLoginTimeout(t *testing.T) {
 	text := "anna:" + string(users.HashPassword([]byte("x"))) + "\n"
 	for _, busy := range []time.Duration{time.Minute, time.Hour} {
 		synctest.Test(t, func(t *testing.T) {
-			l, slots := open(t, LoginOptions{Users: "users", UsersText: &text}), fairshare.NewSemaphore(1)
+			l, slots := open(t, LoginOptions{Users: users.Input{File: "users", FileText: text}}), fairshare.NewSemaphore(1)
 			l.UseCPUSlots(slots)
 			slot, _ := slots.Acquire(t.Context(), fairshare.Origin(outside), fairshare.Starting)
 			defer time.AfterFunc(busy, slot.Release).Stop()
@@ -204,10 +201,10 @@ func TestPasswordGuessingIsThrottled(t *testing.T) {
 		guessed, known, password string
 		o                        LoginOptions
 	}{
-		{"ben", "anna", "x", LoginOptions{Users: file}},
-		{"carl", "anna", "x", LoginOptions{Users: file}},
-		{"carl", "carl", "y", LoginOptions{Users: file}},
-		{"nobody", "carl", "y", LoginOptions{Users: file}},
+		{"ben", "anna", "x", LoginOptions{Users: readUsers(t, file)}},
+		{"carl", "anna", "x", LoginOptions{Users: readUsers(t, file)}},
+		{"carl", "carl", "y", LoginOptions{Users: readUsers(t, file)}},
+		{"nobody", "carl", "y", LoginOptions{Users: readUsers(t, file)}},
 		{"eve", "dora", "z", LoginOptions{Callout: asked}},
 	} {
 		t.Run(c.guessed+" and "+c.known, func(t *testing.T) {
@@ -302,7 +299,7 @@ func TestUnknownUsersCostAsMuchAsKnownUsers(t *testing.T) {
 	if err := os.WriteFile(file, []byte("anna:"+string(users.HashPassword([]byte("x")))+"\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	l := open(t, LoginOptions{Users: file})
+	l := open(t, LoginOptions{Users: readUsers(t, file)})
 	for _, user := range []string{"anna", "nobody"} {
 		if known, _ := l.LoginCached(&ClientIdentity{User: user, Remote: outside}, []byte("wrong")); known {
 			t.Errorf("%s: a wrong password is answered without work", user)
@@ -327,7 +324,7 @@ func TestSCRAMGuessingIsThrottled(t *testing.T) {
 	if err := os.WriteFile(file, []byte("anna:"+h+"\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	l := open(t, LoginOptions{Anonymous: AnonymousAuto, Users: file})
+	l := open(t, LoginOptions{Anonymous: AnonymousAuto, Users: readUsers(t, file)})
 	prove := func(from net.Addr, password string) mqtt.ReasonCode {
 		t.Helper()
 		c, err := scram.SHA256.NewClient("anna", password, "")

@@ -252,7 +252,7 @@ func (aut *Authenticator) MayHaveTenant(p *ClientIdentity) bool {
 
 // warnAboutLostTenants logs the users that have a tenant in old, but none in next.
 func (aut *Authenticator) warnAboutLostTenants(old, next *users.Table) {
-	if old == nil || old.HasVersion(next.Version) { // only the API has changed it
+	if old == nil || old.HasSameTexts(next) { // only the API has changed it
 		return
 	}
 	old.Scan(func(name string, before *users.User) bool {

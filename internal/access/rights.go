@@ -1,7 +1,6 @@
 package access
 
 import (
-	"os"
 	"path/filepath"
 	"strings"
 	"sync/atomic"
@@ -16,18 +15,9 @@ type Rules struct {
 	current atomic.Pointer[rules.Set] // nil if there is no rules file, which allows everything
 }
 
-// ReadRules reads an ACL rules file. The extension selects the format: .yaml or .yml for Millrace
-// rules, .json for Mosquitto's dynamic security plugin, and any other for a Mosquitto ACL file.
-func ReadRules(path string) (*rules.Set, error) {
-	text, err := os.ReadFile(path)
-	if err != nil {
-		return nil, err
-	}
-	return ParseRules(text, path)
-}
-
-// ParseRules parses the text of a rules file. The extension of path selects the format, as in
-// ReadRules.
+// ParseRules parses the text of an ACL rules file. The extension of path selects the format: .yaml
+// or .yml for Millrace rules, .json for Mosquitto's dynamic security plugin, and any other for a
+// Mosquitto ACL file.
 func ParseRules(text []byte, path string) (*rules.Set, error) {
 	switch strings.ToLower(filepath.Ext(path)) {
 	case ".yaml", ".yml":

@@ -64,9 +64,9 @@ func (q *PermissionQuery) AddUser(f *users.File) {
 	}
 }
 
-// Evaluate checks the query against a rules file. If file is "", there are no rules and everything
-// is allowed.
-func (q *PermissionQuery) Evaluate(file string) (d Decision, err error) {
+// Evaluate checks the query against the text of a rules file. If file is "", there are no rules and
+// everything is allowed.
+func (q *PermissionQuery) Evaluate(file, text string) (d Decision, err error) {
 	name := cmp.Or(q.Publish, q.Receive, SubscribeOperation(q.Subscribe, 0).Topic)
 	switch {
 	case q.Client.Tenant == "" && tenant.IsGlobal(name):
@@ -77,14 +77,14 @@ func (q *PermissionQuery) Evaluate(file string) (d Decision, err error) {
 		static := *q
 		static.External, d.Why = false, "no ACL rules are configured"
 		if file != "" {
-			d, err = static.Evaluate(file)
+			d, err = static.Evaluate(file, text)
 		}
 		d.Why += "; this test does not query the HTTP service or PostgreSQL, which can change the result"
 		return d, err
 	case file == "":
 		return Decision{Allowed: true, Why: "no ACL rules are configured (access.rules), so every connected client has full access"}, nil
 	}
-	set, err := ReadRules(file)
+	set, err := ParseRules([]byte(text), file)
 	if err != nil {
 		return d, err
 	}

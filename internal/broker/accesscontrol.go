@@ -363,14 +363,8 @@ func (ac *AccessControl) QuotaUsage() []quota.AccountUsage { return ac.b.o.Quota
 // session limits that were announced to those clients in CONNACK. SetQuotas must not be called on
 // an event loop.
 func (ac *AccessControl) SetQuotas(list []*quota.Quota) {
-	b := ac.b
-	b.o.Quotas.Set(list)
-	b.clients.each(func(c *Client) {
-		if connection := c.connection(); connection != nil {
-			connection.conn.Loop().PostBulk((*quotaChangeTask)(connection))
-		}
-	})
-	b.awaitBulkTasks(b.stop)
+	ac.b.o.Quotas.Set(list)
+	ac.b.updateSessionLimits()
 }
 
 // encodeIdentity encodes a client's identity for another node. It returns nil if the broker has no

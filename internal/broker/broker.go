@@ -66,15 +66,21 @@ type Limits struct {
 	WillGrace time.Duration
 	// DisconnectOnDenial closes a connection whose publish or subscription is not authorized.
 	DisconnectOnDenial bool
+	SharedStrategy     ShareStrategy
+	// ResponseInfo is sent in CONNACK to clients that request response information. It may be
+	// empty.
+	ResponseInfo string
+	// OutageReasonCodes sends a reason code to clients that are disconnected by a shutdown or a
+	// failover, instead of only closing the connection.
+	OutageReasonCodes bool
 }
 
 // Options are the fixed settings of a broker, and its initial limits.
 type Options struct {
 	Limits
-	Log            *slog.Logger
-	Version        string
-	Node           string // name of the node
-	SharedStrategy ShareStrategy
+	Log     *slog.Logger
+	Version string
+	Node    string // name of the node
 	// BroadcastFrom is the minimum number of subscribers for a message to be delivered as a
 	// broadcast. A broadcast is delivered in steps, by all event loops. A value of 0 means 128.
 	BroadcastFrom int
@@ -87,15 +93,9 @@ type Options struct {
 	MemoryInUse func() int64
 	// SysInterval is how often the $SYS topics are published; 0 disables them.
 	SysInterval time.Duration
-	// ResponseInfo is sent in CONNACK to clients that request response information. It may be
-	// empty.
-	ResponseInfo string
 	// ServerReference is the server that clients are redirected to when the node shuts down. It may
 	// be empty.
 	ServerReference string
-	// OutageReasonCodes sends a reason code to clients that are disconnected by a shutdown or a
-	// failover, instead of only closing the connection.
-	OutageReasonCodes bool
 	// SlowFailover, if not 0, delays the background loading of sessions and the reattachment of
 	// idle connections by about this time. Tests use it to meet these states with few sessions.
 	SlowFailover time.Duration
@@ -233,11 +233,21 @@ func (b *Broker) MaxTopicLevels() int { return b.limits.Load().MaxTopicLevels }
 
 // SetLimits replaces the limits. Limits that were negotiated with a client in CONNECT and CONNACK
 // stay in effect until that client reconnects. All other limits apply immediately, but existing
-// data that exceeds the new limits is kept. The caller must not modify l afterwards.
+// data that exceeds the new limits is kept. The caller must not modify l afterwards, and
+// must not be on an event loop.
 func (b *Broker) SetLimits(l *Limits) {
 	l.Session.Observer, l.Session.BurstMemory = (*sessionDropObserver)(b), b.burstMemory
 	b.limits.Store(l)
 	b.Retained.store.SetLimits(l.Retained)
+	b.updateSessionLimits()
+}
+
+// SetStartOptions replaces the Options of the same names, which a node learns only from its
+// catalog. It must be called before sessions are restored.
+func (b *Broker) SetStartOptions(refusalDelay, sysInterval time.Duration, presence PresenceOptions) {
+	b.o.SysInterval, b.o.Presence = sysInterval, presence
+	b.refusals.SetMaxDelay(refusalDelay)
+	b.Presence.SetEnabled(presence.Enabled)
 }
 
 // Start starts the background goroutines for expiry, memory monitoring and $SYS topics. They run

@@ -47,8 +47,8 @@ func newRig(tb testing.TB, change func(*Options)) *rig {
 func startRig(tb testing.TB, change func(*Options), prepare func(*Broker)) *rig {
 	tb.Helper()
 	o := Options{
-		Log: slog.New(slog.DiscardHandler), Version: "test", OutageReasonCodes: true,
-		Limits: Limits{Session: sessionLimits, MaxConnectSize: 64 << 10, MaxTopicLevels: 64, MaxOutboundBuffer: 1 << 20},
+		Log: slog.New(slog.DiscardHandler), Version: "test",
+		Limits: Limits{OutageReasonCodes: true, Session: sessionLimits, MaxConnectSize: 64 << 10, MaxTopicLevels: 64, MaxOutboundBuffer: 1 << 20},
 	}
 	if change != nil {
 		change(&o)

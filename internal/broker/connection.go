@@ -314,14 +314,14 @@ func (c *Connection) recordCause(w *Worker, code mqtt.ReasonCode) {
 
 // hidesReason reports whether the connection closes without a DISCONNECT for this reason code. The
 // DISCONNECT is omitted for a shutdown and for a publish with an unknown outcome, unless
-// Options.OutageReasonCodes is set or the client is a connector.
+// Limits.OutageReasonCodes is set or the client is a connector.
 //
 // In both situations the client must reconnect, but libmosquitto 2.0.11 never reconnects after a
 // DISCONNECT from the server. A connector does reconnect, and it needs the code to tell an outage
 // from a bad message.
 func (c *Connection) hidesReason(code mqtt.ReasonCode) bool {
 	isOutage := code == mqtt.ServerShuttingDown || code == mqtt.ImplementationSpecificError
-	return isOutage && !c.b.o.OutageReasonCodes && (c.rare == nil || !c.rare.connector)
+	return isOutage && !c.b.limits.Load().OutageReasonCodes && (c.rare == nil || !c.rare.connector)
 }
 
 func (c *Connection) sendDisconnect(w *Worker, code mqtt.ReasonCode, reason, server string) {

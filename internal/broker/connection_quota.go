@@ -91,9 +91,17 @@ func (q *quotaChangeTask) RunTask(t *netpoll.Turn) {
 	if connection.rare != nil {
 		old = connection.rare.quota
 	}
-	if share := connection.b.o.Quotas.Reassign(old, connection.quotaIdentity(connection.client.id()), t.Awake()); share != old {
+	b, client := connection.b, connection.client
+	share := old
+	if old != nil || !b.o.Quotas.Empty() {
+		share = b.o.Quotas.Reassign(old, connection.quotaIdentity(client.id()), t.Awake())
+	}
+	if share != old {
 		connection.ensureRare().quota = share
 	}
+	client.mu.Lock()
+	defer client.mu.Unlock()
+	b.worker(t).mergedLimits.apply(&client.sess, share.Quota().Limits(&b.limits.Load().Session))
 }
 
 // errAnonymousAutoCreate refuses to create a queue automatically for an anonymous client.

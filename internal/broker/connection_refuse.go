@@ -167,7 +167,7 @@ func (c *Connection) refuseConnect(w *Worker, err error, p *mqtt.Connect) {
 		reason = "" // the client's Maximum Packet Size is unknown
 	}
 	ack, ok := refusalConnack(c.version, code, reason)
-	ok = ok && !later && (code != mqtt.ServerShuttingDown || c.b.o.OutageReasonCodes)
+	ok = ok && !later && (code != mqtt.ServerShuttingDown || c.b.limits.Load().OutageReasonCodes)
 	if r, moved := errors.AsType[*session.Redirect](err); moved {
 		ack, ok = redirectConnack(c.version, r)
 	}

@@ -357,7 +357,7 @@ func (h *handshake) sendConnack(w *Worker, accept *session.ConnectResult) {
 	if h.lastAuthStep.Done {
 		h.lastAuthStep.Fill(&ack.Properties)
 	}
-	if info := w.b.o.ResponseInfo; accept.ResponseInformation && info != "" {
+	if info := w.b.limits.Load().ResponseInfo; accept.ResponseInformation && info != "" {
 		ack.Properties.ResponseInfo = message.TextProperty(info)
 		ack.Properties.Has = ack.Properties.Has.With(mqtt.PropResponseInfo)
 	}

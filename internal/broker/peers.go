@@ -248,7 +248,7 @@ func (b *Broker) FitsSessionStore(m *message.Message) bool {
 func (b *Broker) Now() int64 { return b.clock.Now() }
 
 // SharedStrategy returns the configured load balancing strategy for shared subscriptions.
-func (b *Broker) SharedStrategy() ShareStrategy { return b.o.SharedStrategy }
+func (b *Broker) SharedStrategy() ShareStrategy { return b.limits.Load().SharedStrategy }
 
 // DeliverToGroup delivers m to a local member of a shared subscription group. If there is such a
 // member, the waiter s is notified of the outcome and m is released. The place parameter is the

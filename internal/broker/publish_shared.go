@@ -60,7 +60,7 @@ const memberSampleSize = 8
 // connected members ([MQTT-4.8.2-4] leaves the choice to the server). It returns nil if no member
 // is eligible, for example if the only member is p.avoid, the client that is leaving the group.
 func (p *Publication) pick(g *SharedGroup) *subscription {
-	if p.w.b.o.SharedStrategy == Sticky {
+	if p.w.b.limits.Load().SharedStrategy == Sticky {
 		return p.pickSticky(g)
 	}
 	for _, accept := range [2]func(*subscription) bool{p.isOnline, p.isEligible} {
@@ -72,7 +72,7 @@ func (p *Publication) pick(g *SharedGroup) *subscription {
 }
 
 func (p *Publication) pickFrom(g *SharedGroup, accept func(*subscription) bool) *subscription {
-	switch p.w.b.o.SharedStrategy {
+	switch p.w.b.limits.Load().SharedStrategy {
 	case RoundRobin:
 		return g.Members.Pick(g.State.Add(1), accept)
 	case Random:

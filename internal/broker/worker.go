@@ -33,9 +33,11 @@ type Worker struct {
 	subscribe   mqtt.Subscribe
 	unsubscribe mqtt.Unsubscribe
 	disconnect  mqtt.Disconnect
-	auth        mqtt.Auth
-	suback      mqtt.Suback
-	unsuback    mqtt.Unsuback
+
+	mergedLimits mergedLimits
+	auth         mqtt.Auth
+	suback       mqtt.Suback
+	unsuback     mqtt.Unsuback
 
 	found  []retained.WalkResult // scratch buffer for retainedWalk.step
 	stored message.Message       // the retained message being sent

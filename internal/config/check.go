@@ -11,13 +11,15 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/millrace-mq/millrace/topic"
 )
 
 // Validate applies the checks of Load to a configuration that a program built or modified. Unlike
 // Load, it allows a node without listeners, because the program can connect in process. It does not
 // modify c. The error joins one *Error for each problem.
 func (c *Config) Validate() error {
-	ps := &errorCollector{origins: map[string]settingOrigin{}}
+	ps := newErrorCollector()
 	c.Completed().check(ps)
 	return ps.err()
 }
@@ -57,6 +59,9 @@ func (c *Config) check(ps *errorCollector) {
 	c.History.check(ps)
 	c.Cluster.check(ps)
 	c.checkSyncInterval(ps)
+	if c.Cluster.Address != "" && !c.Sessions.Durable {
+		ps.add("sessions.durable", "false is not supported in a cluster; remove the setting")
+	}
 	if c.Node.Name == "" {
 		ps.add("node.name", "missing value, and the host name is not available as a default; set a node name")
 	}
@@ -130,6 +135,7 @@ func isURL(text string) bool {
 // check validates the entries of history.topics. Each entry needs a filter and at least one limit,
 // and its max_age must not exceed history.max_age.
 func (h *PublishHistory) check(ps *errorCollector) {
+	checkFilters(ps, "history.exclude", h.Exclude)
 	for _, name := range entryNames(reflect.ValueOf(h.Topics)) {
 		t, key := h.Topics[name], "history.topics."+name
 		checkBounds(ps, key, reflect.ValueOf(t))
@@ -139,8 +145,17 @@ func (h *PublishHistory) check(ps *errorCollector) {
 		if t.MaxAge == 0 && t.MaxBytes == 0 {
 			ps.add(key, "the entry sets no limit; set max_age or max_bytes")
 		}
+		checkFilters(ps, key+".filters", t.Filters)
 		if t.MaxAge > h.MaxAge {
 			ps.add(key+".max_age", "must not exceed history.max_age; lower this value or raise history.max_age")
+		}
+	}
+}
+
+func checkFilters(ps *errorCollector, key string, filters []string) {
+	for _, f := range filters {
+		if err := topic.ValidateFilter([]byte(f), 0); err != nil {
+			ps.add(key, fmt.Sprintf("%q: %v", f, err))
 		}
 	}
 }

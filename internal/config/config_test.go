@@ -265,10 +265,10 @@ func TestReloaded(t *testing.T) {
 	next := load("listeners:\n  a: {type: mqtt, max_connections: 5}\n  c: {type: wss, tls: {cert: c, key: k}}\nlimits:\n  max_inflight: 7\n" +
 		"log: {level: debug, format: json}\nqueues:\n  declared:\n    q: {partitions: 2}\n")
 	now, taken, restart := old.Reloaded(next)
-	if got := strings.Join(taken, " "); got != "limits.max_inflight log.level" || now.Limits.MaxInflight != 7 || now.Log.Level != "debug" {
+	if got := strings.Join(taken, " "); got != "limits.max_inflight queues.declared log.level" || now.Limits.MaxInflight != 7 || now.Log.Level != "debug" {
 		t.Errorf("taken: %s", got)
 	}
-	const want = "listeners.a.max_connections listeners.b listeners.c queues.declared.q log.format"
+	const want = "listeners.a.max_connections listeners.b listeners.c log.format"
 	if got := strings.Join(restart, " "); got != want || now.Log.Format != "text" || old.Limits.MaxInflight == 7 {
 		t.Errorf("need a restart: %s", got)
 	}
@@ -334,18 +334,7 @@ func TestWriteYAMLRoundTrips(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%v in\n%s", err, out.String())
 		}
-		for name, l := range again.Listeners { // nil and empty lists are equivalent
-			for _, list := range []*[]string{&l.AllowedOrigins, &l.ForwardedBy, &l.TLS.CipherSuites} {
-				if len(*list) == 0 {
-					*list = nil
-				}
-			}
-			again.Listeners[name] = l
-		}
-		if len(again.Admin.OIDC.Scopes) == 0 {
-			again.Admin.OIDC.Scopes = nil
-		}
-		if !reflect.DeepEqual(again, c) {
+		if !equalValues(reflect.ValueOf(*again), reflect.ValueOf(*c)) {
 			t.Errorf("comments %v: read back\n%+v\nwant\n%+v", comments, again, c)
 		}
 	}
@@ -427,7 +416,7 @@ func FuzzFile(f *testing.F) {
 	f.Add("listeners: {x: off, y: [1]}\n? [a]\n: b\n")
 	f.Fuzz(func(t *testing.T, text string) {
 		c := Default()
-		ps := &errorCollector{origins: map[string]settingOrigin{}}
+		ps := newErrorCollector()
 		decode(c, "f", []byte(text), ps)
 		c.complete()
 		c.check(ps)

@@ -131,7 +131,7 @@ func (d *decoder) decodeSection(n *yaml.Node, v reflect.Value, path string) {
 				}
 				before := len(d.all)
 				d.decodeField(value, f, joinKey(path, key))
-				if reason := f.secretProblem(); reason != "" && len(d.all) == before {
+				if reason := f.givenProblem(); reason != "" && len(d.all) == before {
 					d.addAt(d.originOf(at), joinKey(path, key), reason)
 				}
 				return

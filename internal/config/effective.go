@@ -4,15 +4,15 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
-	"path"
 	"reflect"
-	"slices"
+	"strings"
 )
 
 // Setting is one setting of a configuration, prepared for display and comparison.
 type Setting struct {
 	Key   string // full name, such as limits.max_inflight
-	Value string // with secrets masked
+	Scope string // cluster or node
+	Value string // with secrets masked, or their references
 	// Digest is a hash of the value, which allows secret values to be compared too. It must not be
 	// shown, because a weak secret could be guessed from it.
 	Digest string
@@ -23,44 +23,39 @@ type Setting struct {
 }
 
 // ListSettings returns all settings of c, in the order of the schema.
-func (c *Config) ListSettings() []Setting {
-	return c.appendSettings(nil, reflect.ValueOf(c).Elem(), reflect.ValueOf(Default().Completed()).Elem(), "")
-}
-
-// appendSettings appends the settings of a section. defaults has the same type as section.
-func (c *Config) appendSettings(list []Setting, section, defaults reflect.Value, above string) []Setting {
-	usual := fields(defaults)
-	for i, f := range fields(section) {
-		switch key := joinKey(above, f.key); f.value.Kind() {
-		case reflect.Struct:
-			list = c.appendSettings(list, f.value, usual[i].value, key)
-		case reflect.Map:
-			for _, name := range entryNames(f.value) {
-				entry := f.value.MapIndex(reflect.ValueOf(name))
-				list = c.appendSettings(list, entry, c.defaultsOf(entry), joinKey(key, name))
-			}
-		default:
-			digest := sha256.Sum256([]byte(key + "=" + format(f.value)))
-			s := Setting{Key: key, Value: maskValue(f), Digest: hex.EncodeToString(digest[:8])}
-			s.Changed = format(f.value) != format(usual[i].value)
-			if s.Changed {
-				s.Default = maskValue(usual[i])
-			}
-			list = append(list, s)
+func (c *Config) ListSettings() (list []Setting) {
+	c.walk(func(key string, f schemaField, usual reflect.Value) {
+		if !usual.IsValid() {
+			return
 		}
-	}
+		s := Setting{Key: key, Scope: f.scope(), Value: maskValue(f), Digest: digestOf(key, f.value), Changed: format(f.value) != format(usual)}
+		if given := c.given[key]; given.digest == s.Digest {
+			s.Value = given.reference
+		}
+		if s.Changed {
+			s.Default = maskValue(schemaField{value: usual})
+		}
+		list = append(list, s)
+	})
 	return list
 }
 
-// defaultsOf returns the default settings of a list entry. Those of a listener depend on its type.
-func (c *Config) defaultsOf(entry reflect.Value) reflect.Value {
-	l, ok := entry.Interface().(Listener)
-	if !ok {
-		return c.newEntry(entry.Type())
+func digestOf(key string, v reflect.Value) string {
+	digest := sha256.Sum256([]byte(key + "=" + format(v)))
+	return hex.EncodeToString(digest[:8])
+}
+
+// defaultsOf returns the default settings of an entry. Those of a listener depend on its type.
+func (c *Config) defaultsOf(name string, entry reflect.Value) reflect.Value {
+	switch e := entry.Interface().(type) {
+	case Listener:
+		e = defaultListener(e.Type)
+		e.Type = TypeMQTT
+		return reflect.ValueOf(e)
+	case Queue:
+		return reflect.ValueOf(c.Queues.inheritedBy(name))
 	}
-	l = defaultListener(l.Type)
-	l.Type = TypeMQTT
-	return reflect.ValueOf(l)
+	return c.newEntry(entry.Type())
 }
 
 // maskValue formats a setting with its secrets masked.
@@ -72,19 +67,36 @@ func maskValue(f schemaField) string {
 	return format(f.value)
 }
 
-// perNodeSettings holds patterns for the settings that normally differ between the nodes of a
-// cluster: names, addresses, file locations and sizing.
-var perNodeSettings = []string{
-	"node.*", "log.*", "network.*", "telemetry.*", "cluster.address", "cluster.advertise", "cluster.join", "admin.address", "admin.pprof",
-	"admin.oidc.url", "*.address", "*.cert", "*.key", "*.ca", "*.client_ca", "*.max_connections", "*_file", "*_files", "access.users", "access.rules",
-	"access.crl", "access.jwt.keys", "mqtt.server_reference", "queues.read_cache",
-	"quotas.*", // the catalog replicates them
+// A Description documents a setting.
+type Description struct {
+	Key      string   `json:"key" doc:"A * stands for the name of an entry."`
+	Scope    string   `json:"scope" enum:"cluster,node"`
+	Restart  bool     `json:"restart,omitempty" doc:"Whether a change takes effect only when a node restarts."`
+	Kind     string   `json:"kind" enum:"number,size,duration,text,list,true|false"`
+	Choices  []string `json:"choices,omitempty"`
+	Accepted string   `json:"accepted"`
+	Default  string   `json:"default,omitempty"`
+	Text     string   `json:"text"`
 }
 
-// IsPerNode reports whether a setting normally differs between the nodes of a cluster.
-func IsPerNode(key string) bool {
-	return slices.ContainsFunc(perNodeSettings, func(pattern string) bool {
-		matched, _ := path.Match(pattern, key) // the patterns are valid
-		return matched
+// Describe returns the descriptions of all settings, in the order of the schema.
+func Describe() (all []Description) {
+	forEachSetting(func(key string, f schemaField) {
+		choices := strings.FieldsFunc(f.tag.Get("one"), func(r rune) bool { return r == '|' })
+		all = append(all, Description{key, f.scope(), !f.isReloadable, f.kind(), choices, f.accepted(), maskValue(f), f.doc})
 	})
+	return all
+}
+
+func (f schemaField) scope() string {
+	if f.isOfCluster {
+		return "cluster"
+	}
+	return "node"
+}
+
+// IsOfCluster reports whether a key names a setting or an entry that belongs to the cluster.
+func IsOfCluster(key string) bool {
+	f, _, _ := Default().find(key)
+	return f.isOfCluster
 }

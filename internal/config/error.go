@@ -46,6 +46,8 @@ type errorCollector struct {
 	origins map[string]settingOrigin
 }
 
+func newErrorCollector() *errorCollector { return &errorCollector{origins: map[string]settingOrigin{}} }
+
 // setOrigin records that key, or the section that key names, was set at p.
 func (c *errorCollector) setOrigin(key string, p settingOrigin) { c.origins[key] = p }
 

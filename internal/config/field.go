@@ -54,15 +54,26 @@ type schemaField struct {
 	value reflect.Value
 	tag   reflect.StructTag
 	doc   string
+
+	// These fields are valid only after inherit.
+	isOfCluster, isReloadable bool
+	isEntry                   bool // the value is an entry of a map
+}
+
+// inherit derives the field's scope and reload from its tags and from its section.
+func (f *schemaField) inherit(section schemaField) {
+	f.isOfCluster = f.tag.Get("scope") == "cluster" || section.isOfCluster && f.tag.Get("scope") != "node"
+	f.isReloadable = f.tag.Get("reload") != "" || section.isReloadable
 }
 
 // fields returns the fields of the schema struct v, in source order.
 func fields(v reflect.Value) []schemaField {
 	t := v.Type()
-	all := make([]schemaField, t.NumField())
-	for i := range all {
-		f := t.Field(i)
-		all[i] = schemaField{f.Tag.Get("yaml"), v.Field(i), f.Tag, schemaDocs()[t.Name()+"."+f.Name]}
+	all := make([]schemaField, 0, t.NumField())
+	for i := range t.NumField() {
+		if f := t.Field(i); f.IsExported() {
+			all = append(all, schemaField{key: f.Tag.Get("yaml"), value: v.Field(i), tag: f.Tag, doc: schemaDocs()[t.Name()+"."+f.Name]})
+		}
 	}
 	return all
 }
@@ -71,20 +82,49 @@ func fields(v reflect.Value) []schemaField {
 // a user-chosen entry name, as in listeners.*.type.
 func forEachSetting(f func(key string, s schemaField)) {
 	c := Default()
-	var walk func(path string, v reflect.Value)
-	walk = func(path string, v reflect.Value) {
-		for _, s := range fields(v) {
+	var walk func(path string, section schemaField)
+	walk = func(path string, section schemaField) {
+		for _, s := range fields(section.value) {
+			s.inherit(section)
 			switch key := joinKey(path, s.key); s.value.Kind() {
 			case reflect.Struct:
-				walk(key, s.value)
+				walk(key, s)
 			case reflect.Map:
-				walk(key+".*", c.newEntry(s.value.Type().Elem()))
+				s.value = c.newEntry(s.value.Type().Elem())
+				walk(key+".*", s)
 			default:
 				f(key, s)
 			}
 		}
 	}
-	walk("", reflect.ValueOf(c).Elem())
+	walk("", schemaField{value: reflect.ValueOf(c).Elem()})
+}
+
+// isEmptyText reports whether the setting is a string without content.
+func (f schemaField) isEmptyText() bool {
+	return f.value.Kind() == reflect.String && strings.TrimSpace(f.value.String()) == ""
+}
+
+// allowsEmpty reports whether the setting documents a meaning for an empty value.
+func (f schemaField) allowsEmpty() bool { return strings.Contains(f.doc, "Empty: ") }
+
+// errEmptyValue is the reason for rejecting an empty value. One is usually the result of a failed
+// script or template, and can turn off a protection.
+const errEmptyValue = "the value is empty; give a value, or remove the setting"
+
+// givenProblem returns the reason why a value that a file, a variable or a flag has just set is not
+// usable, or "".
+func (f schemaField) givenProblem() string {
+	switch f.value.Interface().(type) {
+	case Secret, URL, SecretPairs:
+		if strings.Contains(format(f.value), hidden) {
+			return hidden + " is the placeholder for a masked secret; replace it with the real value, or with a reference such as ${file:PATH}"
+		}
+	}
+	if f.isEmptyText() && !f.allowsEmpty() {
+		return errEmptyValue
+	}
+	return ""
 }
 
 func keys(v reflect.Value) []string {

@@ -31,14 +31,7 @@ func (c *Config) newEntry(t reflect.Type) reflect.Value {
 // them from its source instead.
 func (c *Config) inheritQueueDefaults(ps *errorCollector) {
 	for _, name := range slices.Sorted(maps.Keys(c.Queues.Declared)) { // a source comes first
-		q, base := c.Queues.Declared[name], c.Queues.Defaults.Clone()
-		if source, ok := strings.CutSuffix(name, DeadLetterSuffix); ok {
-			if declared, ok := c.Queues.Declared[source]; ok {
-				base = declared
-			}
-			base = base.ForDeadLetters()
-		}
-		defaults := fields(reflect.ValueOf(base))
+		q, defaults := c.Queues.Declared[name], fields(reflect.ValueOf(c.Queues.inheritedBy(name)))
 		for i, f := range fields(reflect.ValueOf(&q).Elem()) {
 			if !ps.isPresent("queues.declared." + name + "." + f.key) {
 				f.value.Set(defaults[i].value)
@@ -46,6 +39,17 @@ func (c *Config) inheritQueueDefaults(ps *errorCollector) {
 		}
 		c.Queues.Declared[name] = q
 	}
+}
+
+// inheritedBy returns the defaults of a declared queue.
+func (q *Queues) inheritedBy(name string) Queue {
+	source, isDeadLetterQueue := strings.CutSuffix(name, DeadLetterSuffix)
+	if declared, ok := q.Declared[source]; isDeadLetterQueue && ok {
+		return declared.ForDeadLetters()
+	} else if isDeadLetterQueue {
+		return q.Defaults.ForDeadLetters()
+	}
+	return q.Defaults.Clone()
 }
 
 // entryNameProblem returns the reason why name is not valid for an entry of type t, or "" if it is

@@ -28,12 +28,32 @@ type Flag struct {
 // Load applies src to the defaults, validates the result and returns it. The error joins one *Error
 // for each problem, unless the file cannot be read.
 func Load(src Source) (*Config, error) {
-	c := Default()
-	ps := &errorCollector{origins: map[string]settingOrigin{}}
+	c, ps, err := src.read()
+	if err != nil {
+		return nil, err
+	}
+	return c.finish(ps)
+}
+
+// LoadDocument returns the cluster settings of src. Unlike Load, it resolves no references, and
+// checks only that each value has the right type.
+func LoadDocument(src Source) (Document, error) {
+	c, ps, err := src.read()
+	if err != nil {
+		return nil, err
+	}
+	c.inheritQueueDefaults(ps)
+	c.recordGiven(ps)
+	return c.Document(), ps.err()
+}
+
+// read applies the sources to the defaults.
+func (src Source) read() (*Config, *errorCollector, error) {
+	c, ps := Default(), newErrorCollector()
 	if src.File != "" {
 		text, err := os.ReadFile(src.File)
 		if err != nil {
-			return nil, err // the error includes the file name
+			return nil, nil, err // the error includes the file name
 		}
 		decode(c, src.File, text, ps)
 	}
@@ -41,27 +61,33 @@ func Load(src Source) (*Config, error) {
 	for _, f := range src.Flags {
 		c.set(f.Key, f.Value, settingOrigin{source: f.Name}, ps)
 	}
-	c.inheritQueueDefaults(ps)
-	c.complete()
-	c.check(ps)
-	c.requireListener(ps)
-	c.rejectEmptyTenants(ps)
-	if err := ps.err(); err != nil {
-		return nil, err
+	c.lookUp = func(name string) string {
+		for _, assignment := range slices.Backward(src.Env) {
+			if value, ok := strings.CutPrefix(assignment, name+"="); ok {
+				return value
+			}
+		}
+		return os.Getenv(name)
 	}
-	return c, nil
+	return c, ps, nil
 }
 
 // Parse returns the settings from the defaults and the YAML in text. name identifies the text in
 // errors. The error joins one *Error for each problem.
 func Parse(name string, text []byte) (*Config, error) {
-	c := Default()
-	ps := &errorCollector{origins: map[string]settingOrigin{}}
+	c, ps := Default(), newErrorCollector()
 	decode(c, name, text, ps)
+	return c.finish(ps)
+}
+
+// finish completes and validates settings that have been read.
+func (c *Config) finish(ps *errorCollector) (*Config, error) {
+	c.inheritQueueDefaults(ps)
 	c.complete()
+	c.recordGiven(ps)
+	c.resolve(ps)
 	c.check(ps)
 	c.requireListener(ps)
-	c.rejectEmptyTenants(ps)
 	if err := ps.err(); err != nil {
 		return nil, err
 	}
@@ -110,19 +136,20 @@ func (c *Config) applyEnvironment(env []string, ps *errorCollector) {
 		}
 		key := strings.ToLower(strings.ReplaceAll(rest, "__", "."))
 		at := settingOrigin{source: name}
-		if secret, ok := strings.CutSuffix(key, "_file"); ok {
-			if f, _, found := c.find(secret); found && (f.value.Type() == typeSecret || f.value.Type() == typeURL) {
-				text, err := readSecretFile(value)
-				if err != nil {
-					ps.addAt(at, secret, err.Error())
-					continue
-				}
-				key, value = secret, text
+		// A secret becomes a reference, so that the cluster does not store it.
+		secret, isFile := strings.CutSuffix(key, "_file")
+		if f, _, found := c.find(secret); found && f.mayBeReference() {
+			key = secret
+			switch {
+			case strings.TrimSpace(value) == "" && isFile:
+				ps.addAt(at, key, errEmptyValue)
+				continue
+			case isFile:
+				value = "${file:" + value + "}"
+			case strings.TrimSpace(value) == "", strings.Contains(value, hidden), referenceSyntax.MatchString(value):
+			case f.value.Type() == typeSecret || URL(value).String() != value:
+				value = "${env:" + name + "}"
 			}
-		}
-		if value == "" && strings.HasPrefix(key, "access.") {
-			ps.addAt(at, key, "the variable is empty, which could turn off a protection; give it a value, or remove it")
-			continue
 		}
 		c.set(key, value, at, ps)
 	}
@@ -135,9 +162,18 @@ func (c *Config) set(key, value string, at settingOrigin, ps *errorCollector) {
 		return
 	}
 	f, store, found := c.find(key)
+	if found && f.isEntry && strings.HasPrefix(key, declaredPrefix) && strings.Count(key, ".") > 2 {
+		section, last := key[:strings.LastIndexByte(key, '.')], key[strings.LastIndexByte(key, '.')+1:]
+		ps.addAt(at, key, unknownKeyReason(last, section, f.value))
+		return
+	}
 	if !found {
 		section, last, v := c.deepestSection(key)
 		ps.addAt(at, key, unknownKeyReason(last, section, v))
+		return
+	}
+	if strings.TrimSpace(value) == "" && !f.allowsEmpty() { // an empty list is written []
+		ps.addAt(at, key, errEmptyValue)
 		return
 	}
 	if routes, ok := splitRoutes(value); ok && f.tag.Get("routes") != "" {
@@ -146,7 +182,7 @@ func (c *Config) set(key, value string, at settingOrigin, ps *errorCollector) {
 		ps.addAt(at, key, fmt.Sprintf("%v (accepted: %s)", err, f.accepted()))
 		return
 	}
-	if reason := f.secretProblem(); reason != "" {
+	if reason := f.givenProblem(); reason != "" {
 		ps.addAt(at, key, reason)
 	}
 	ps.setOrigin(key, at)
@@ -158,7 +194,7 @@ func (c *Config) set(key, value string, at settingOrigin, ps *errorCollector) {
 // store writes the copy back to the map.
 func (c *Config) find(key string) (f schemaField, store func(), ok bool) {
 	v, store := reflect.ValueOf(c).Elem(), func() {}
-	for part := range strings.SplitSeq(key, ".") {
+	for _, part := range splitKey(key) {
 		if v.Kind() == reflect.Map {
 			t := v.Type().Elem()
 			if entryNameProblem(t, part) != "" {
@@ -175,7 +211,7 @@ func (c *Config) find(key string) (f schemaField, store func(), ok bool) {
 				}
 				all.SetMapIndex(reflect.ValueOf(part), entry)
 			}
-			f, v = schemaField{value: entry}, entry
+			f, v = schemaField{value: entry, isOfCluster: f.isOfCluster, isReloadable: f.isReloadable, isEntry: true}, entry
 			continue
 		}
 		if v.Kind() != reflect.Struct {
@@ -186,6 +222,7 @@ func (c *Config) find(key string) (f schemaField, store func(), ok bool) {
 		if at < 0 {
 			return schemaField{}, nil, false
 		}
+		all[at].inherit(f)
 		f = all[at]
 		v = f.value
 	}
@@ -211,16 +248,17 @@ func (c *Config) deepestSection(key string) (section, word string, v reflect.Val
 	}
 }
 
-// rejectEmptyTenants reports the tenant settings that are present but empty, as an unset variable
-// in a template leaves them.
-func (c *Config) rejectEmptyTenants(ps *errorCollector) {
-	check := func(key, value string) {
-		if ps.isPresent(key) && value == "" {
-			ps.add(key, "the tenant is empty; give a value, or remove the setting")
-		}
+const declaredPrefix = "queues.declared."
+
+// splitKey returns the components of a key. The name of a queue may contain dots.
+func splitKey(key string) []string {
+	parts := strings.Split(key, ".")
+	if len(parts) < 4 || !strings.HasPrefix(key, declaredPrefix) {
+		return parts
 	}
-	check("access.tenant", c.Access.Tenant)
-	for name, l := range c.Listeners {
-		check("listeners."+name+".tenant", l.Tenant)
+	last := len(parts) - 1
+	if slices.Contains(keys(reflect.ValueOf(Queue{})), parts[last]) {
+		return []string{parts[0], parts[1], strings.Join(parts[2:last], "."), parts[last]}
 	}
+	return []string{parts[0], parts[1], strings.Join(parts[2:], ".")}
 }

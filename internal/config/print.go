@@ -13,19 +13,24 @@ import (
 // WriteYAML writes all settings in the format that Load reads. If comments is true, each setting is
 // preceded by its documentation. Secrets are masked, or omitted if they are not set.
 func (c *Config) WriteYAML(w io.Writer, comments bool) error {
-	p := &yamlPrinter{bufio.NewWriter(w), comments}
-	p.section(reflect.ValueOf(c).Elem(), 0)
+	p := &yamlPrinter{w: bufio.NewWriter(w), comments: comments}
+	p.section(reflect.ValueOf(c).Elem(), "", 0)
 	return p.w.Flush()
 }
 
 type yamlPrinter struct {
 	w        *bufio.Writer // write errors are sticky and returned by Flush
 	comments bool
+	only     Document // selects the keys, unless it is nil
 }
 
-func (p *yamlPrinter) section(v reflect.Value, depth int) {
+func (p *yamlPrinter) section(v reflect.Value, path string, depth int) {
 	indent := strings.Repeat("  ", depth)
 	for i, f := range fields(v) {
+		key := joinKey(path, f.key)
+		if p.only != nil && !p.only.includes(key) {
+			continue
+		}
 		if p.comments && (i > 0 || depth > 0) {
 			p.w.WriteByte('\n')
 		}
@@ -35,24 +40,24 @@ func (p *yamlPrinter) section(v reflect.Value, depth int) {
 		switch f.value.Kind() {
 		case reflect.Struct:
 			fmt.Fprintf(p.w, "%s%s:\n", indent, f.key)
-			p.section(f.value, depth+1)
+			p.section(f.value, key, depth+1)
 		case reflect.Map:
 			fmt.Fprintf(p.w, "%s%s:\n", indent, f.key)
-			p.entries(f.value, depth+1)
+			p.entries(f.value, key, depth+1)
 		default:
-			if f.value.Type() != typeSecret && f.key != "tenant" || !f.value.IsZero() {
+			if !f.isEmptyText() || f.allowsEmpty() {
 				fmt.Fprintf(p.w, "%s%s: %s\n", indent, f.key, scalar(f))
-			} else if p.comments { // Load rejects an empty secret or tenant
+			} else if p.comments { // Load rejects the empty value
 				fmt.Fprintf(p.w, "%s# %s:\n", indent, f.key)
 			}
 		}
 	}
 }
 
-func (p *yamlPrinter) entries(all reflect.Value, depth int) {
+func (p *yamlPrinter) entries(all reflect.Value, path string, depth int) {
 	for _, name := range entryNames(all) {
 		fmt.Fprintf(p.w, "%s%s:\n", strings.Repeat("  ", depth), name)
-		p.section(all.MapIndex(reflect.ValueOf(name)), depth+1)
+		p.section(all.MapIndex(reflect.ValueOf(name)), joinKey(path, name), depth+1)
 	}
 }
 

@@ -133,7 +133,7 @@ func (q *Queue) Clone() Queue {
 // Check reports out-of-range values and contradictory settings. The error joins one *Error for each
 // problem.
 func (q *Queue) Check() error {
-	ps := &errorCollector{origins: map[string]settingOrigin{}}
+	ps := newErrorCollector()
 	checkBounds(ps, "", reflect.ValueOf(*q))
 	q.check(ps, "")
 	return ps.err()

@@ -8,13 +8,12 @@ import (
 	"strings"
 )
 
-// referenceHead is the introduction of the configuration reference. WriteReference replaces
-// RELOADED with the list of reloadable settings.
+// referenceHead is the introduction of the configuration reference.
 const referenceHead = `# Configuration
 
 <!-- Generated from internal/config by "make docs". Change the comments there. -->
 
-This page lists every setting of a node, with its default and accepted values.
+This page lists every setting, with its default and accepted values.
 
 - ` + "`millrace config print --defaults`" + ` prints the defaults as a commented YAML file that you can edit.
 - ` + "`millrace config check -c FILE`" + ` validates a configuration file.
@@ -47,13 +46,22 @@ millrace.yaml:12: limits.max_packt_size: unknown setting; closest match: max_pac
 
 An environment variable that looks like a misspelled setting, for example with one underscore instead of two, is also an error.
 
-## Reloading the configuration
+## Node settings and cluster settings
 
-On SIGHUP (` + "`kill -HUP`" + `), a node reloads its certificates, its configuration file and the environment. These settings take effect
-without a restart: RELOADED.
+The column "Scope" says where a setting belongs, and whether a change needs a restart.
 
-Values that a client received in its CONNACK stay in effect until it reconnects. If any other setting has changed, the node logs that it
-requires a restart. If the file is invalid, the node logs the error with its line number and keeps all current settings.
+| Scope | On a standalone node | In a cluster |
+| --- | --- | --- |
+| node | Edit the file, then reload or restart. | The same, on each node. |
+| cluster | The same. | Run ` + "`millrace config apply FILE`" + `. All nodes get the change. |
+
+See [Change the configuration](../operations/configuration.md). Values that a client received in its CONNACK stay in effect until it reconnects.
+
+## Empty values and secrets
+
+An empty value is an error, unless the description gives it a meaning after "Empty:". Write an empty list as ` + "`[]`" + `.
+
+A token, a secret or a URL can be a reference, ` + "`${file:PATH}`" + ` or ` + "`${env:NAME}`" + `, which each node resolves.
 
 ## Examples
 
@@ -91,63 +99,42 @@ listeners:
 // WriteReference writes the configuration reference, docs/reference/configuration.md, as Markdown.
 func WriteReference(w io.Writer) error {
 	out := bufio.NewWriter(w) // write errors are sticky and returned by Flush
-	out.WriteString(strings.Replace(referenceHead, "RELOADED", reloadableSettings(), 1))
+	out.WriteString(referenceHead)
 	for _, f := range fields(reflect.ValueOf(Default()).Elem()) {
 		fmt.Fprintf(out, "\n## %s\n\n%s\n", f.key, markdownEscaper.Replace(f.doc))
-		v := f.value
-		if v.Kind() == reflect.Map {
-			v = Default().newEntry(v.Type().Elem())
+		if f.inherit(schemaField{}); f.value.Kind() == reflect.Map {
+			f.value = Default().newEntry(f.value.Type().Elem())
 			fmt.Fprintf(out, "\n%s Each entry has these settings:\n", map[string]string{"listeners": "The default is one listener, `mqtt`, of type mqtt.", "quotas": "No quota is configured by default.", "connectors": "No connector is configured by default."}[f.key])
 		}
-		out.WriteString("\n| Setting | Default | Accepted values | Description |\n| --- | --- | --- | --- |\n")
-		referenceRows(out, v, "")
+		out.WriteString("\n| Setting | Scope | Default | Accepted values | Description |\n| --- | --- | --- | --- | --- |\n")
+		referenceRows(out, f, "")
 	}
 	return out.Flush()
-}
-
-// reloadableSettings returns a Markdown list of the settings that a reload applies. The limits
-// section is abbreviated to limits.* and its exceptions.
-func reloadableSettings() string {
-	words, except := []string{"`limits.*`"}, []string(nil)
-	forEachSetting(func(key string, f schemaField) {
-		reloaded, limit := f.tag.Get("reload") != "", strings.HasPrefix(key, "limits.")
-		if limit && !reloaded {
-			except = append(except, "`"+key+"`")
-		} else if reloaded && !limit {
-			words = append(words, "`"+key+"`")
-		}
-	})
-	if len(except) > 0 {
-		words[0] += " (except " + strings.Join(except, ", ") + ")"
-	}
-	// Add the maps that are reloaded as a whole. forEachSetting does not report the reload tag of a
-	// map.
-	for _, f := range fields(reflect.ValueOf(Default()).Elem()) {
-		if f.value.Kind() == reflect.Map && f.tag.Get("reload") != "" {
-			words = append(words, "`"+f.key+"`")
-		}
-	}
-	last := len(words) - 1
-	return strings.Join(words[:last], ", ") + " and " + words[last]
 }
 
 // markdownEscaper escapes a field comment for a Markdown table, where | would end the cell and
 // <name> would be hidden as an HTML tag.
 var markdownEscaper = strings.NewReplacer("|", `\|`, "<", `\<`)
 
-func referenceRows(out *bufio.Writer, v reflect.Value, above string) {
-	for _, f := range fields(v) {
+func referenceRows(out *bufio.Writer, section schemaField, above string) {
+	for _, f := range fields(section.value) {
+		f.inherit(section)
+		scope := f.scope()
+		if !f.isReloadable {
+			scope += ", restart"
+		}
 		if f.value.Kind() == reflect.Struct {
-			referenceRows(out, f.value, joinKey(above, f.key))
+			referenceRows(out, f, joinKey(above, f.key))
 			continue
 		}
 		if f.value.Type() == reflect.TypeFor[map[string]HistoryTopics]() {
-			fmt.Fprintf(out, "| `%s.NAME` | | the settings below | %s |\n", joinKey(above, f.key), markdownEscaper.Replace(f.doc))
-			referenceRows(out, Default().newEntry(f.value.Type().Elem()), joinKey(above, f.key)+".NAME")
+			fmt.Fprintf(out, "| `%s.NAME` | %s | | the settings below | %s |\n", joinKey(above, f.key), scope, markdownEscaper.Replace(f.doc))
+			f.value = Default().newEntry(f.value.Type().Elem())
+			referenceRows(out, f, joinKey(above, f.key)+".NAME")
 			continue
 		}
 		if f.value.Kind() == reflect.Map {
-			fmt.Fprintf(out, "| `%s.NAME` | | the settings of `defaults` | %s |\n", joinKey(above, f.key), markdownEscaper.Replace(f.doc))
+			fmt.Fprintf(out, "| `%s.NAME` | %s | | the settings of `defaults` | %s |\n", joinKey(above, f.key), scope, markdownEscaper.Replace(f.doc))
 			continue
 		}
 		value := format(f.value)
@@ -156,6 +143,6 @@ func referenceRows(out *bufio.Writer, v reflect.Value, above string) {
 		} else {
 			value = ""
 		}
-		fmt.Fprintf(out, "| `%s` | %s | %s | %s |\n", joinKey(above, f.key), value, f.accepted(), markdownEscaper.Replace(f.doc))
+		fmt.Fprintf(out, "| `%s` | %s | %s | %s | %s |\n", joinKey(above, f.key), scope, value, f.accepted(), markdownEscaper.Replace(f.doc))
 	}
 }

@@ -14,6 +14,7 @@ import (
 func (c *Config) Reloaded(next *Config) (now *Config, taken, restart []string) {
 	whole := *c
 	reloadSection(reflect.ValueOf(&whole).Elem(), reflect.ValueOf(next).Elem(), "", &taken, &restart)
+	whole.given, whole.lookUp = next.given, next.lookUp
 	return &whole, taken, restart
 }
 
@@ -25,7 +26,7 @@ func reloadSection(section, next reflect.Value, path string, taken, restart *[]s
 	for i, f := range fields(section) {
 		key, value := joinKey(path, f.key), after[i].value
 		switch {
-		case f.value.Kind() == reflect.Struct:
+		case f.value.Kind() == reflect.Struct && f.tag.Get("reload") == "":
 			reloadSection(f.value, value, key, taken, restart)
 		case f.value.Kind() == reflect.Map && f.tag.Get("reload") == "":
 			reloadEntries(f.value, value, key, taken, restart)
@@ -65,6 +66,21 @@ func reloadEntries(old, next reflect.Value, path string, taken, restart *[]strin
 func equalValues(a, b reflect.Value) bool {
 	if a.Kind() == reflect.Slice && a.Len() == 0 && b.Len() == 0 {
 		return true
+	}
+	if a.Kind() == reflect.Struct {
+		others := fields(b)
+		for i, f := range fields(a) {
+			if !equalValues(f.value, others[i].value) {
+				return false
+			}
+		}
+		return true
+	}
+	if a.Kind() == reflect.Map {
+		names := entryNames(a)
+		return slices.Equal(names, entryNames(b)) && !slices.ContainsFunc(names, func(name string) bool {
+			return !equalValues(a.MapIndex(reflect.ValueOf(name)), b.MapIndex(reflect.ValueOf(name)))
+		})
 	}
 	return reflect.DeepEqual(a.Interface(), b.Interface())
 }

@@ -97,7 +97,7 @@ func FormatRoutes(out []string) string {
 // WithRoutes returns a copy of c whose outbound routes are the YAML list in text. The error joins
 // one *Error for each problem in the routes; source names the text in those errors.
 func (c *Connector) WithRoutes(source, text string) (*Connector, error) {
-	changed, d := *c, &decoder{source: source, errorCollector: &errorCollector{origins: map[string]settingOrigin{}}}
+	changed, d := *c, &decoder{source: source, errorCollector: newErrorCollector()}
 	var document yaml.Node
 	if err := yaml.Unmarshal([]byte(text), &document); err != nil {
 		d.addSyntaxError(err, []byte(text))
@@ -163,7 +163,7 @@ func splitRoutes(text string) (list []string, ok bool) {
 
 // OutRoutes parses Out and compiles its expressions. It omits invalid routes, which Load reports.
 func (c *Connector) OutRoutes() []ConnectorRoute {
-	return c.parseOut(&errorCollector{origins: map[string]settingOrigin{}}, "out")
+	return c.parseOut(newErrorCollector(), "out")
 }
 
 // parseOut returns the valid outbound routes, and adds errors for the others to ps.

@@ -9,17 +9,18 @@ type Access struct {
 	// send are ignored.
 	Anonymous string `yaml:"anonymous" one:"auto|true|false" reload:"yes"`
 
-	// Password file, with one user and password hash per line. Manage it with `millrace user`.
-	// Mosquitto password files and dynamic-security.json work without conversion. Reloaded on
-	// SIGHUP. Empty: the file named users in node.data_dir, if it exists.
+	// Password file, with one user and password hash per line. Mosquitto password files and
+	// dynamic-security.json work without conversion. A node never writes this file; users from
+	// `millrace user add` are stored separately. A cluster stores the content that the file had at
+	// `millrace config apply`. Unset: the file named users in node.data_dir, if it exists.
 	Users string `yaml:"users" reload:"yes"`
 
 	// File with the ACL rules that authorize publishes and subscriptions; see
 	// docs/security/authorization.md. The extension selects the format: .yaml for Millrace rules,
-	// .json for Mosquitto's dynamic-security.json, and any other for a Mosquitto ACL file. Reloaded
-	// on SIGHUP. Empty: the file named rules, rules.yaml or rules.json in node.data_dir, which is
-	// where restoring a backup puts it. Without a rules file, every accepted client may publish and
-	// subscribe to all topics.
+	// .json for Mosquitto's dynamic-security.json, and any other for a Mosquitto ACL file. A
+	// cluster stores its content, as for users. Unset: the file named rules, rules.yaml or
+	// rules.json in node.data_dir, which is where restoring a backup puts it. Without a rules file,
+	// every accepted client may publish and subscribe to all topics.
 	Rules string `yaml:"rules" reload:"yes"`
 
 	// Field of the client certificate that provides the user name (mTLS authentication): the
@@ -33,7 +34,7 @@ type Access struct {
 	// certificate are refused. The file is reloaded on SIGHUP, which also disconnects clients whose
 	// certificate has been revoked. The signature of a list is verified if its CA's certificate is
 	// in a listener's client_ca file or in this file.
-	CRL string `yaml:"crl" reload:"yes"`
+	CRL string `yaml:"crl" reload:"yes" file:"yes"`
 
 	// JSON Web Token (JWT) authentication. Clients send the token as their password or user name.
 	JWT JWT `yaml:"jwt"`
@@ -56,7 +57,7 @@ type Access struct {
 
 	// Pattern that each client ID must match, such as ${username}, ${cert_common_name} or sensor-*.
 	// A * at the end matches any text. Other clients are refused with Client Identifier not valid
-	// (0x85). It does not apply to listeners with login: off. Empty: any client ID.
+	// (0x85). It does not apply to listeners with login: off. Unset: any client ID.
 	ClientIDPattern string `yaml:"client_id_pattern" reload:"yes"`
 
 	// Tenant of each client; see docs/security/tenants.md. Use ${client_attrs.NAME} for a JWT claim
@@ -75,12 +76,12 @@ type JWT struct {
 	// Public keys that verify JWTs signed with RS, PS, ES or EdDSA algorithms: a file with PEM
 	// blocks or a JWK Set (JWKS), or a JWKS URL. The URL is fetched every five minutes, and when a
 	// token uses an unknown key. Set either keys or secret.
-	Keys URL `yaml:"keys" reload:"yes"`
+	Keys URL `yaml:"keys" reload:"yes" file:"yes"`
 
-	// Required issuer (iss claim) of a token. Empty: any issuer.
+	// Required issuer (iss claim) of a token. Unset: any issuer.
 	Issuer string `yaml:"issuer" reload:"yes"`
 
-	// Required audience (aud claim) of a token. Empty: any audience.
+	// Required audience (aud claim) of a token. Unset: any audience.
 	Audience string `yaml:"audience" reload:"yes"`
 
 	// JWT claim that contains the user name, or several separated by commas. The first one that a
@@ -91,17 +92,17 @@ type JWT struct {
 	// replaces the user name.
 	MatchUser bool `yaml:"match_user" reload:"yes"`
 
-	// JWT claim that contains the only client ID that may use the token. Empty: any client ID may
+	// JWT claim that contains the only client ID that may use the token. Unset: any client ID may
 	// use it.
 	ClientClaim string `yaml:"client_claim" reload:"yes"`
 
 	// JWT claim that identifies a device if its token lacks user_claim. The client ID must equal
 	// the claim's value, and the user name is "device:" followed by that value. It has no effect
-	// with match_user. Empty: tokens without user_claim are refused.
+	// with match_user. Unset: tokens without user_claim are refused.
 	DeviceClaim string `yaml:"device_claim" reload:"yes"`
 
 	// JWT claim that contains the user's groups, as a list or a space-separated string. Members of
-	// the group superuser bypass all ACL rules.
+	// the group superuser bypass all ACL rules. The value none gives tokens no groups.
 	GroupsClaim string `yaml:"groups_claim" reload:"yes"`
 }
 
@@ -112,7 +113,7 @@ type HTTPAuth struct {
 	// with the fields result (allow, deny or ignore), is_superuser, groups, tenant, client_attrs,
 	// acl and expire_at. Most other statuses below 500 are treated as ignore; see
 	// docs/security/external-auth.md. If the service is unavailable, the client is refused with a
-	// temporary error so that it retries. Empty: HTTP authentication is disabled.
+	// temporary error so that it retries. Unset: HTTP authentication is disabled.
 	URL URL `yaml:"url" reload:"yes"`
 
 	// HTTP method of the request. POST sends the fields as a JSON object, and GET sends them as
@@ -124,16 +125,16 @@ type HTTPAuth struct {
 	// with the values of the connecting client.
 	Fields SecretPairs `yaml:"fields" reload:"yes"`
 
-	// Value of the Authorization header, which authenticates the node to the service. Empty: the
+	// Value of the Authorization header, which authenticates the node to the service. Unset: the
 	// header is not sent.
 	Authorization Secret `yaml:"authorization" reload:"yes"`
 
 	// Timeout of an authentication request.
 	Timeout time.Duration `yaml:"timeout" min:"100ms" max:"5s" reload:"yes"`
 
-	// PEM file with the CA certificates that verify the service's certificate. Empty: the system's
+	// PEM file with the CA certificates that verify the service's certificate. Unset: the system's
 	// CA certificates.
-	CA string `yaml:"ca" reload:"yes"`
+	CA string `yaml:"ca" reload:"yes" file:"yes"`
 
 	// Encoding of the body of a POST request: a JSON object (json) or an HTML form (form).
 	Encoding string `yaml:"encoding" one:"json|form" reload:"yes"`
@@ -149,13 +150,13 @@ type HTTPAuth struct {
 
 	// HTTP headers with secret values, as a mapping from names to files, such as {X-Api-Key:
 	// auth.key}. The first line of the file is the value. Reloaded on SIGHUP.
-	HeaderFiles []string `yaml:"header_files" pairs:"yes" reload:"yes"`
+	HeaderFiles []string `yaml:"header_files" pairs:"yes" reload:"yes" file:"yes"`
 
 	// Maximum number of concurrent requests from this node. Further clients wait.
 	MaxConcurrency int `yaml:"max_concurrency" min:"1" max:"1000" reload:"yes"`
 
 	// URL that is called with the field username after a successful login, as by
-	// mosquitto-go-auth. If it approves, the client is a superuser. Empty: no second request.
+	// mosquitto-go-auth. If it approves, the client is a superuser. Unset: no second request.
 	SuperuserURL URL `yaml:"superuser_url" reload:"yes"`
 }
 
@@ -183,7 +184,7 @@ type HTTPAuthorization struct {
 	// URL of the HTTP authorization service, which is called for publishes, subscriptions and wills
 	// whose decision is not cached. The service responds with status 204 to allow the operation, or
 	// with status 200 and a JSON object with the field result (allow, deny or ignore). While the
-	// service is unavailable, the client waits. Empty: HTTP authorization is disabled.
+	// service is unavailable, the client waits. Unset: HTTP authorization is disabled.
 	URL URL `yaml:"url" reload:"yes"`
 
 	// HTTP method of the request. POST sends the fields in the body, and GET as query parameters.
@@ -196,9 +197,9 @@ type HTTPAuthorization struct {
 	// Timeout of an authorization request.
 	Timeout time.Duration `yaml:"timeout" min:"100ms" max:"30s" reload:"yes"`
 
-	// PEM file with the CA certificates that verify the service's certificate. Empty: the system's
+	// PEM file with the CA certificates that verify the service's certificate. Unset: the system's
 	// CA certificates.
-	CA string `yaml:"ca" reload:"yes"`
+	CA string `yaml:"ca" reload:"yes" file:"yes"`
 
 	// Encoding of the body of a POST request: a JSON object (json) or an HTML form (form).
 	Encoding string `yaml:"encoding" one:"json|form" reload:"yes"`
@@ -214,7 +215,7 @@ type HTTPAuthorization struct {
 
 	// HTTP headers with secret values, as a mapping from names to files, such as {X-Api-Key:
 	// auth.key}. The first line of the file is the value. Reloaded on SIGHUP.
-	HeaderFiles []string `yaml:"header_files" pairs:"yes" reload:"yes"`
+	HeaderFiles []string `yaml:"header_files" pairs:"yes" reload:"yes" file:"yes"`
 
 	// Maximum number of concurrent requests from this node. Further clients wait.
 	MaxConcurrency int `yaml:"max_concurrency" min:"1" max:"1000" reload:"yes"`
@@ -225,21 +226,21 @@ type HTTPAuthorization struct {
 
 	// URL that is called with the field username before each request to url, as by
 	// mosquitto-go-auth. If it approves, the operation is allowed, even with wildcards. Use it for
-	// users that access.http does not authenticate. Empty: no such request.
+	// users that access.http does not authenticate. Unset: no such request.
 	SuperuserURL URL `yaml:"superuser_url" reload:"yes"`
 }
 
 // PostgreSQLAccess holds the settings of the access.postgresql section.
 type PostgreSQLAccess struct {
 	// Connection URL, such as postgres://millrace@db.example.com/iot?sslmode=verify-full. It
-	// accepts the parameters of libpq. Empty: PostgreSQL is not used for access control.
+	// accepts the parameters of libpq. Unset: PostgreSQL is not used for access control.
 	URL URL `yaml:"url" reload:"yes"`
 
 	// File whose first line is the password of the database user. Reloaded on SIGHUP.
-	PasswordFile string `yaml:"password_file" reload:"yes"`
+	PasswordFile string `yaml:"password_file" reload:"yes" file:"yes"`
 
 	// Query that returns a user's column password_hash, and optionally salt, is_superuser, groups
-	// and tenant. Placeholders such as ${username} are sent as bound parameters. Empty: the
+	// and tenant. Placeholders such as ${username} are sent as bound parameters. Unset: the
 	// database does not authenticate clients.
 	UserQuery string `yaml:"user_query" reload:"yes"`
 
@@ -248,7 +249,7 @@ type PostgreSQLAccess struct {
 
 	// Query that returns a client's ACL rules in order, with the columns permission, action and
 	// topic, and optionally qos and retain. For mosquitto-go-auth's tables, it returns one column
-	// of allowed filters and uses ${acc}. Empty: the database does not authorize clients.
+	// of allowed filters and uses ${acc}. Unset: the database does not authorize clients.
 	ACLQuery string `yaml:"acl_query" reload:"yes"`
 
 	// Algorithm of password hashes that are stored as hexadecimal digits, as by EMQX. The other

@@ -39,12 +39,12 @@ type Connector struct {
 
 	// File whose first line is the password for username. It is read on each connection
 	// attempt.
-	PasswordFile string `yaml:"password_file"`
+	PasswordFile string `yaml:"password_file" file:"yes"`
 
 	// File whose first line is the secret that signs webhook requests, in the Standard Webhooks
-	// format: whsec_ followed by Base64. It is read on each connection attempt. Empty: requests are
+	// format: whsec_ followed by Base64. It is read on each connection attempt. Unset: requests are
 	// not signed.
-	SecretFile string `yaml:"secret_file"`
+	SecretFile string `yaml:"secret_file" file:"yes"`
 
 	// HTTP headers for webhook requests, as a mapping from names to values. They replace the
 	// default headers of the same name.
@@ -52,7 +52,7 @@ type Connector struct {
 
 	// HTTP headers with secret values, as a mapping from names to files, such as {Authorization:
 	// hook.token}. The first line of the file is the value. It is read on each connection attempt.
-	HeaderFiles []string `yaml:"header_files" pairs:"yes"`
+	HeaderFiles []string `yaml:"header_files" pairs:"yes" file:"yes"`
 
 	// Maximum number of webhook requests in flight, per partition. Messages with the same partition
 	// key are never in two requests at once. 0: 64.
@@ -154,13 +154,13 @@ type Connector struct {
 // ConnectorTLS holds the settings of a connector's tls section.
 type ConnectorTLS struct {
 	// CA certificates that verify the remote certificate: a PEM file, or a directory prepared with
-	// `openssl rehash`, such as /etc/ssl/certs. Empty: the system's CA certificates.
-	CA string `yaml:"ca"`
+	// `openssl rehash`, such as /etc/ssl/certs. Unset: the system's CA certificates.
+	CA string `yaml:"ca" file:"yes"`
 
-	// PEM file with the client certificate and its chain, for mutual TLS (mTLS). Empty: no client
+	// PEM file with the client certificate and its chain, for mutual TLS (mTLS). Unset: no client
 	// certificate.
-	Cert string `yaml:"cert"`
+	Cert string `yaml:"cert" file:"yes"`
 
 	// PEM file with the private key of the client certificate.
-	Key string `yaml:"key"`
+	Key string `yaml:"key" file:"yes"`
 }

@@ -11,15 +11,15 @@ type Admin struct {
 	Pprof bool `yaml:"pprof"`
 
 	// Bearer token with the admin role. If it is set, every request except /livez and /readyz must
-	// be authenticated. Empty: no token is required, and /api/ grants the admin role to local
+	// be authenticated. Unset: no token is required, and /api/ grants the admin role to local
 	// requests from root and from the operating system user that runs the node.
 	Token Secret `yaml:"token" reload:"yes"`
 
 	// Bearer token with the operator role, which can view, disconnect, pause, purge and redrive,
-	// but cannot create or delete resources. Empty: no operator token.
+	// but cannot create or delete resources. Unset: no operator token.
 	OperatorToken Secret `yaml:"operator_token" reload:"yes"`
 
-	// Bearer token with the read-only viewer role. Empty: no viewer token.
+	// Bearer token with the read-only viewer role. Unset: no viewer token.
 	ViewerToken Secret `yaml:"viewer_token" reload:"yes"`
 
 	// Whether /metrics is served without authentication, for Prometheus scrapers that have no
@@ -36,7 +36,7 @@ type Admin struct {
 // AdminTLS holds the settings of the admin.tls section.
 type AdminTLS struct {
 	// PEM file with the HTTPS certificate and its chain. If it is set, the admin listener accepts
-	// only HTTPS. Reloaded on SIGHUP. Empty: plain HTTP.
+	// only HTTPS. Reloaded on SIGHUP. Unset: plain HTTP.
 	Cert string `yaml:"cert"`
 
 	// PEM file with the private key of the HTTPS certificate. Reloaded on SIGHUP.
@@ -47,13 +47,13 @@ type AdminTLS struct {
 type OIDC struct {
 	// Issuer URL of the OpenID Connect (OIDC) provider for dashboard single sign-on (SSO), such as
 	// Keycloak, Entra ID or Okta. Omit the suffix /.well-known/openid-configuration. A user's
-	// groups at the provider determine their role. Empty: SSO is disabled.
+	// groups at the provider determine their role. Unset: SSO is disabled.
 	Issuer string `yaml:"issuer"`
 
 	// OAuth client ID under which Millrace is registered with the provider.
 	ClientID string `yaml:"client_id"`
 
-	// OAuth client secret. Leave it empty if the provider does not require one.
+	// OAuth client secret. Omit it if the provider does not require one.
 	ClientSecret Secret `yaml:"client_secret"`
 
 	// External URL of the dashboard, such as https://mqtt.example.com:18083. At the provider,

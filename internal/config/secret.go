@@ -15,10 +15,10 @@ const hidden = "<hidden>"
 // YAML, print it masked. Convert it to a string to use its value.
 type Secret string
 
-// String returns a placeholder, or "" if s is empty.
+// String returns a placeholder, unless s is empty or a reference.
 func (s Secret) String() string {
-	if s == "" {
-		return ""
+	if s == "" || referenceSyntax.MatchString(string(s)) {
+		return string(s)
 	}
 	return hidden
 }
@@ -47,7 +47,7 @@ var (
 // without credentials unchanged, and a placeholder for anything else.
 func (u URL) String() string {
 	switch m := urlParts.FindStringSubmatch(string(u)); {
-	case plainPath.MatchString(string(u)), m != nil && m[2] == "" && len(m[4]) <= 1, plainDatabase.MatchString(string(u)):
+	case referenceSyntax.MatchString(string(u)), plainPath.MatchString(string(u)), m != nil && m[2] == "" && len(m[4]) <= 1, plainDatabase.MatchString(string(u)):
 		return string(u)
 	case m != nil:
 		return m[1] + m[3] + "/" + hidden
@@ -107,23 +107,7 @@ func readSecretFile(path string) (string, error) {
 		return "", fmt.Errorf("failed to read the secret: %w", err)
 	}
 	if strings.TrimSpace(string(text)) == "" {
-		return "", fmt.Errorf("%s is empty; write the secret to the file, or remove the variable", path)
+		return "", fmt.Errorf("%s is empty; write the secret to the file, or remove the reference to it", path)
 	}
 	return strings.TrimRight(string(text), "\r\n"), nil
-}
-
-// secretProblem returns the reason why a setting that was given explicitly is not usable as a
-// secret, or "". An empty secret is usually the result of a failed script or template, and would
-// turn authentication off.
-func (f schemaField) secretProblem() string {
-	switch f.value.Interface().(type) {
-	case Secret, URL, SecretPairs:
-		if strings.Contains(format(f.value), hidden) {
-			return hidden + " is the placeholder for a masked secret; replace it with the real value"
-		}
-	}
-	if f.value.Type() == typeSecret && strings.TrimSpace(f.value.String()) == "" {
-		return "the secret is empty; set a value, or remove the setting"
-	}
-	return ""
 }

@@ -78,7 +78,7 @@ func TestNoOutputShowsASecret(t *testing.T) {
 		for _, key := range secretKeys(kind) {
 			for _, value := range list {
 				c := Default()
-				c.set(key, value, settingOrigin{}, &errorCollector{origins: map[string]settingOrigin{}})
+				c.set(key, value, settingOrigin{}, newErrorCollector())
 				var out bytes.Buffer
 				for _, verb := range []string{"%v", "%+v", "%#v", "%s", "%q", "%d"} {
 					fmt.Fprintf(&out, verb+"\n", *c)

@@ -24,7 +24,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/retained"
 	"github.com/millrace-mq/millrace/internal/queues"
-	"github.com/millrace-mq/millrace/internal/store/datadir"
 )
 
 // QueueOf returns the name of the queue that buffers the outbound messages of the named connector.
@@ -63,22 +62,11 @@ func Queue(k *config.Connector, defaults config.Queue) config.Queue {
 	return q
 }
 
-// UncapturedFilters returns the filters of connector k that its queue q does not capture. It
-// returns nil if q is nil.
-func UncapturedFilters(k *config.Connector, q *queues.Queue) []string {
-	if q == nil {
-		return nil
-	}
-	isCaptured := func(filter string) bool { return slices.Contains(q.Settings().Capture, filter) }
-	return slices.DeleteFunc(Queue(k, config.Queue{}).Capture, isCaptured)
-}
-
 // Options holds the node services that connectors depend on.
 type Options struct {
 	Log      *slog.Logger
 	Queues   *queues.Set // contains the connectors' queues
 	Retained *retained.Store
-	Dir      *datadir.Dir // holds datadir.RoutesFile
 	Drops    *drop.Reporter
 	// Enter opens an in-process connection to the local broker, which the named connector uses to
 	// publish inbound messages and those of local routes.
@@ -87,6 +75,11 @@ type Options struct {
 	CheckTopic func(name []byte) error
 	// IsStillAuthorized reports whether the publisher of a retained message may still publish it.
 	IsStillAuthorized func(*message.Message) bool
+	// IsCurrent reports whether the last call of Set has the settings in this node's catalog. It
+	// must not block. Sync waits until that catalog has all changes that were committed before the
+	// call.
+	IsCurrent func() bool
+	Sync      func(context.Context) error
 	// Identity identifies the cluster, or the node if it is standalone.
 	Identity string
 	// MemoryLimit is the node's memory limit in bytes, or 0 if it is unknown. All connectors
@@ -122,19 +115,18 @@ func (con *Connectors) isOverBudget() bool {
 // is long enough to distinguish brokers.
 func shortIdentity(identity string) string { return identity[:min(len(identity), 12)] }
 
-// Start starts the given connectors. They run until Stop is called.
-func Start(o Options, all map[string]config.Connector) *Connectors {
-	s := &Connectors{o: o, self: shortIdentity(o.Identity)}
+// New returns a set without connectors. routes is the result of NextRoutes for the settings with
+// which they last ran.
+func New(o Options, routes []byte) *Connectors {
+	s := &Connectors{o: o, self: shortIdentity(o.Identity), routes: decodeRoutes(routes)}
 	s.all.Store(new([]*connector))
-	s.loadRoutes()
-	s.Set(all)
 	return s
 }
 
 // Set replaces the running connectors with the given ones, whose queues must already exist.
 // Connectors with unchanged settings keep running. Changed connectors reconnect and resend their
-// unacknowledged messages.
-func (con *Connectors) Set(all map[string]config.Connector) {
+// unacknowledged messages. routes is the result of NextRoutes for these settings.
+func (con *Connectors) Set(all map[string]config.Connector, routes []byte) {
 	con.changing.Lock()
 	defer con.changing.Unlock()
 	if con.stopped {
@@ -153,7 +145,7 @@ func (con *Connectors) Set(all map[string]config.Connector) {
 			c.running.Wait()
 		}
 	}
-	changed := con.recordRoutes(all)
+	changed := con.replaceRoutes(decodeRoutes(routes))
 	var next []*connector
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		if going[name] == nil {

@@ -2,21 +2,17 @@ package connector
 
 import (
 	"cmp"
-	"context"
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
 	"fmt"
 	"slices"
-	"time"
 
-	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/config"
-	"github.com/millrace-mq/millrace/internal/store/datadir"
 )
 
-// routeRecord is a current or former topic filter of a connector on this node. Records are kept in
-// the data directory, because two kinds of filter still matter after they are removed from the
+// routeRecord is a current or former topic filter of a connector. Records are kept in
+// the catalog, because two kinds of filter still matter after they are removed from the
 // settings:
 //   - An inbound filter stays subscribed at the remote broker.
 //   - An outbound filter on a queue other than the connector's own can leave a backlog. Those
@@ -82,71 +78,41 @@ func listRoutes(all map[string]config.Connector) (list []routeRecord) {
 	return list
 }
 
-// loadRoutes reads the records of the previous run.
-func (con *Connectors) loadRoutes() {
-	if err := con.o.Dir.ReadJSON(datadir.RoutesFile, &con.routes); err != nil {
-		con.o.Log.Error("failed to read the saved connector filters; cannot detect filters that were removed since the last run", "error", err)
-	}
+func decodeRoutes(text []byte) (list []routeRecord) {
+	_ = json.Unmarshal(text, &list) // it is empty, or from NextRoutes
+	return list
 }
 
-// recordRoutes updates and saves the filter records after the settings have changed. It also stops
-// the queues of removed connectors from capturing. It returns the connectors whose URL or outbound
-// routes have changed. The caller must hold the changing mutex.
-func (con *Connectors) recordRoutes(all map[string]config.Connector) (changed []string) {
-	current := listRoutes(all)
+// NextRoutes returns the encoded records of the connectors' filters after a change of the settings
+// at the given node time. previous is its last result, or nil.
+func NextRoutes(previous []byte, all map[string]config.Connector, now int64) []byte {
+	old, current := decodeRoutes(previous), listRoutes(all)
 	var removed []routeRecord
-	now := con.o.Queues.Clock().Now()
-	for _, r := range con.routes {
-		if _, exists := all[r.Connector]; r.Summary && exists {
-			if !slices.Contains(current, r) {
-				changed = append(changed, r.Connector)
-			}
-			continue
-		} else if r.Summary && con.stopCapturing(r.Connector) {
-			continue
-		}
+	for _, r := range old {
 		at := r.Removed
-		if at == 0 || isReplacedNow(r, con.routes, current) {
+		if at == 0 || isReplacedNow(r, old, current) {
 			at = now
 		}
-		r.Removed = 0
-		if !slices.Contains(current, r) {
+		if r.Removed = 0; !r.Summary && !slices.Contains(current, r) {
 			r.Removed = at
 			removed = append(removed, r)
 		}
 	}
-	next := slices.Concat(removed[max(0, len(removed)-maxRemovedRoutes):], current)
-	if slices.Equal(next, con.routes) {
-		return changed
-	}
-	con.routes = next
-	text, err := json.Marshal(next)
-	if err == nil {
-		err = con.o.Dir.Write(datadir.RoutesFile, string(text)+"\n")
-	}
-	if err != nil {
-		con.o.Log.Error("failed to save the connector filters; removed filters will not be detected after a restart", "error", err)
-	}
-	return changed
+	// Cannot fail.
+	text, _ := json.Marshal(slices.Concat(removed[max(0, len(removed)-maxRemovedRoutes):], current))
+	return text
 }
 
-// stopCapturing removes the capture filters from the queue of a removed connector, and reports
-// whether that succeeded. The backlog stays in the queue.
-func (con *Connectors) stopCapturing(name string) bool {
-	q := con.o.Queues.Find([]byte(QueueOf(name)))
-	if q == nil || len(q.Settings().Capture) == 0 {
-		return true
+// replaceRoutes replaces the records, and returns the connectors whose URL or outbound routes have
+// changed. The caller must hold the changing mutex.
+func (con *Connectors) replaceRoutes(next []routeRecord) (changed []string) {
+	for _, r := range con.routes {
+		if r.Summary && !slices.Contains(next, r) {
+			changed = append(changed, r.Connector)
+		}
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
-	defer cancel()
-	s := catalog.QueueSettings{Queue: q.Settings().Clone()}
-	s.Capture = []string{}
-	if err := con.o.Queues.Declare(ctx, q.Name, s); err != nil {
-		con.o.Log.Error("the queue of a removed connector still captures messages; delete the queue, or restart the node to retry", "queue", q.Name, "error", err)
-		return false
-	}
-	con.o.Log.Info("connector removed; its queue keeps the backlog until you delete the queue or restore the connector", "queue", q.Name)
-	return true
+	con.routes = next
+	return changed
 }
 
 // listRemovedRoutes returns the filters that a connector no longer has. The caller must hold the

@@ -10,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/platform/wake"
 	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/internal/store/partition"
@@ -31,8 +32,8 @@ type sourceQueue struct {
 
 	// Signaled when a message without a route is held back.
 	held chan struct{}
-	// When handleUnrouted first held back a message; nil if never.
-	heldSince atomic.Pointer[time.Time]
+	// confirmedAt is a node time after which the routes were still those of the cluster.
+	confirmedAt atomic.Int64
 }
 
 // newSources returns the connector's own queue, followed by the queues named in the given outbound
@@ -203,15 +204,17 @@ func (s *sourceQueue) Deliver(p *queues.Partition, d *partition.Delivery) partit
 	return s.handleUnrouted(p, d) // the connector has no outbound routes
 }
 
-// reloadGrace is how long a message that matches no route is held back. The route may be missing
-// only because this node has not reloaded its configuration yet.
-const reloadGrace = 30 * time.Second
-
 // handleUnrouted handles a message that matches no route. If the message was queued for this
 // connector, it is dead-lettered. The caller must hold the partition's lock.
 func (s *sourceQueue) handleUnrouted(p *queues.Partition, d *partition.Delivery) partition.OfferResult {
 	name := s.appendName(nil, d.Message.Topic)
 	matches := func(filter string) bool { return topic.Match([]byte(filter), name) }
+	// The publisher's node may have had a new route before this one, so the routes are confirmed
+	// first. A publisher to another queue does not depend on the routes.
+	if !s.c.set.o.IsCurrent() || s.isOwnQueue() && d.Time >= s.confirmedAt.Load() {
+		wake.Signal(s.held)
+		return partition.NoRoom
+	}
 	if !s.isOwnQueue() {
 		wasRouted := func(r routeRecord) bool { return !r.Inbound && d.Time <= r.Removed && matches(r.Filter) }
 		if redriven := len(d.Message.Group) > 0; redriven || slices.ContainsFunc(s.c.removed, wasRouted) {
@@ -221,21 +224,11 @@ func (s *sourceQueue) handleUnrouted(p *queues.Partition, d *partition.Delivery)
 		// message was stored. It is therefore not meant for this connector.
 		return partition.Excluded
 	}
-	// The queue captures this topic, but this node has no route for it. The node's routes may be
-	// outdated, because a reload updates the queue for the whole cluster before it updates the
-	// routes of each node. Hold the message back for up to reloadGrace.
-	if slices.ContainsFunc(p.Queue().Settings().Capture, matches) {
-		s.heldSince.CompareAndSwap(nil, new(time.Now()))
-		if time.Since(*s.heldSince.Load()) < reloadGrace {
-			wake.Signal(s.held)
-			return partition.NoRoom
-		}
-	}
 	return partition.Unroutable
 }
 
-// retryHeld periodically retries the messages that handleUnrouted has held back. It runs until the
-// queue or the consumer group is deleted, or ctx is done.
+// retryHeld confirms the routes, and retries the messages that handleUnrouted has held back. It
+// runs until the queue or the consumer group is deleted, or ctx is done.
 func (s *sourceQueue) retryHeld(ctx context.Context, consumer *queues.Consumer) {
 	for {
 		select {
@@ -245,7 +238,13 @@ func (s *sourceQueue) retryHeld(ctx context.Context, consumer *queues.Consumer) 
 			return
 		case <-s.held:
 		}
-		sleepWithJitter(ctx, queueRetryInterval)
+		o := &s.c.set.o
+		clock.Sleep(ctx, time.Millisecond) // so that began is after the message's time
+		if began := o.Queues.Clock().Now(); o.Sync(ctx) == nil && o.IsCurrent() {
+			s.confirmedAt.Store(began)
+		} else {
+			sleepWithJitter(ctx, queueRetryInterval)
+		}
 		for _, p := range consumer.Queue.Partitions {
 			consumer.NotifyRoom(p)
 			p.Wake()

@@ -2,30 +2,27 @@ package node
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"io/fs"
 	"log/slog"
 	"path/filepath"
-	"slices"
+	"strings"
 
 	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/access/rules"
+	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/config"
-	"github.com/millrace-mq/millrace/internal/node/accessfiles"
-	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/configuration"
 	"github.com/millrace-mq/millrace/internal/node/storage"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/store/datadir"
 )
 
-// loginOptions converts the access settings to access.LoginOptions. The argument keeps is true if
-// the node has a data directory. Without a data directory, there is no default password file.
-func loginOptions(cfg *config.Config, keeps bool) access.LoginOptions {
+// loginOptions converts the access settings to access.LoginOptions, without the users.
+func loginOptions(cfg *config.Config) access.LoginOptions {
 	a, t, c, z := &cfg.Access, &cfg.Access.JWT, &cfg.Access.HTTP, &cfg.Access.Authorization.HTTP
 	o := access.LoginOptions{
-		Anonymous: access.AnonymousPolicy(a.Anonymous), Users: a.Users, Revoked: a.CRL, Order: a.Order,
+		Anonymous: access.AnonymousPolicy(a.Anonymous), Revoked: a.CRL, Order: a.Order,
 		Token: access.JWTOptions{
 			Secret: string(t.Secret), Keys: string(t.Keys), Issuer: t.Issuer, Audience: t.Audience,
 			UserClaim: t.UserClaim, ClientClaim: t.ClientClaim, GroupsClaim: t.GroupsClaim,
@@ -53,38 +50,7 @@ func loginOptions(cfg *config.Config, keeps bool) access.LoginOptions {
 	if a.CertificateUser != "none" {
 		o.CertificateUser = a.CertificateUser
 	}
-	if o.Users == "" && keeps {
-		o.Users, o.MayLack = accessfiles.Users(cfg, true), true
-	}
 	return o
-}
-
-// accessFiles returns the absolute paths of the password file and the ACL file, so that the admin
-// API and the CLI can edit them.
-func (n *Node) accessFiles() (files admin.AccessInfo) {
-	n.reload.Lock()
-	defer n.reload.Unlock()
-	files.Users = absPath(accessfiles.Users(n.config, n.hasDataDir))
-	files.Rules = absPath(accessfiles.Rules(n.config, n.hasDataDir))
-	if text, path := n.accessSync.Text(datadir.Users); text != nil {
-		files.Users = absPath(path)
-	}
-	if text, path := n.accessSync.Text(datadir.Rules); text != nil {
-		files.Rules = absPath(path)
-	}
-	files.Large, files.External = n.access.HasLargeUserFile(), n.access.HasAuthorizationSources()
-	return files
-}
-
-// absPath returns path as an absolute path. It returns "" if path is empty or cannot be resolved.
-func absPath(path string) string {
-	if path == "" {
-		return ""
-	}
-	if whole, err := filepath.Abs(path); err == nil {
-		return whole
-	}
-	return ""
 }
 
 // emptyUsersFile is the content of a password file with no users. A node that has such a file
@@ -97,18 +63,30 @@ const emptyUsersFile = "# The backed-up node had no users of its own and refused
 func (n *Node) accessFilesForBackup() ([]storage.BackupTextFile, error) {
 	n.reload.Lock()
 	defer n.reload.Unlock()
-	var users, rules storage.BackupTextFile
-	var err, rulesErr error
-	users.Name, users.Text, err = n.accessSync.ForBackup(datadir.Users, accessfiles.Users(n.config, n.hasDataDir))
-	if errors.Is(err, fs.ErrNotExist) && !n.access.HasUsers() {
-		err = nil
+	var all []storage.BackupTextFile
+	add := func(name string, f configuration.AccessFile) {
+		if f.Name != "" {
+			all = append(all, storage.BackupTextFile{Name: name + formatOf(f.Name), Text: f.Text})
+		}
 	}
-	if users.Name == "" && (n.access.HasLoginMethods() || n.config.Access.Anonymous == "false" && !n.access.hasExternal) {
-		users = storage.BackupTextFile{Name: datadir.Users, Text: emptyUsersFile}
+	add(datadir.Users, n.applied.users)
+	if !n.access.HasUsers() && (n.access.HasLoginMethods() || n.config.Access.Anonymous == "false" && !n.access.hasExternal) {
+		add(datadir.Users, configuration.AccessFile{Name: datadir.Users, Text: emptyUsersFile})
 	}
-	rules.Name, rules.Text, rulesErr = n.accessSync.ForBackup(datadir.Rules, accessfiles.Rules(n.config, n.hasDataDir))
-	all := slices.DeleteFunc([]storage.BackupTextFile{users, rules}, func(f storage.BackupTextFile) bool { return f.Name == "" })
-	return all, errors.Join(err, rulesErr)
+	add(datadir.Rules, n.applied.rules)
+	return all, nil
+}
+
+// formatOf returns the format of a file as a normalized extension: ".yaml", ".json" or "". It must
+// agree with package access.
+func formatOf(path string) string {
+	switch format := strings.ToLower(filepath.Ext(path)); format {
+	case ".yaml", ".yml":
+		return ".yaml"
+	case ".json":
+		return format
+	}
+	return ""
 }
 
 // Admits returns a short description of the clients that may connect.
@@ -128,42 +106,19 @@ func openAccess(cfg *config.Config, log *slog.Logger, o *options) (defaultAccess
 	if o.access != nil && o.forwarded == nil && cfg.Cluster.Address != "" {
 		return defaultAccess{}, errNoForwardedRights
 	}
-	logins := loginOptions(cfg, o.disk.IsOnOS())
-	logins.External, logins.Callout.Dialer, logins.Authorizer.Dialer = o.access != nil, o.network, o.network
-	l, err := access.OpenLogins(logins, log)
-	if err != nil {
-		return defaultAccess{}, err
-	}
-	set, err := readRules(cfg, o.disk.IsOnOS(), nil)
+	// Until Node.configure.
+	l, err := access.OpenLogins(access.LoginOptions{Anonymous: access.AnonymousNobody}, log)
 	if err != nil {
 		return defaultAccess{}, err
 	}
 	c := defaultAccess{Authenticator: l, rules: new(access.Rules), listeners: newListenerLogins(cfg), hasExternal: o.access != nil, dialer: o.network}
 	c.authors = access.NewRetainedAuthorChecker(l, c.rules)
-	c.rules.Set(set)
 	if c.hasExternal {
 		o.access = &externalAccess{builtin: c, program: o.access, forwarded: o.forwarded}
 	} else {
 		o.access = c
 	}
 	return c, nil
-}
-
-// readRules returns the cluster's ACL rules if there are any, and otherwise reads the node's own
-// ACL file. It returns nil if no rules are configured.
-func readRules(cfg *config.Config, keeps bool, shared *accessfiles.ClusterSync) (*rules.Set, error) {
-	if text, path := shared.Text(datadir.Rules); text != nil {
-		return access.ParseRules([]byte(*text), path)
-	}
-	path := accessfiles.Rules(cfg, keeps)
-	if path == "" {
-		return nil, nil
-	}
-	s, err := access.ReadRules(path)
-	if err != nil {
-		return nil, fmt.Errorf("access.rules: %w", err)
-	}
-	return s, nil
 }
 
 // defaultAccess is the built-in broker.Access. An embedding program can extend it with WithAccess.
@@ -249,50 +204,17 @@ func (a defaultAccess) ImportedRights(p *broker.ClientIdentity) string {
 	return a.Authenticator.ImportedRights(p, a.rules)
 }
 
-// reload applies new access settings and rereads the password and ACL files. On error, the previous
-// configuration stays in effect. The argument keeps is true if the node has a data directory.
-func (a defaultAccess) reload(cfg *config.Config, keeps bool, shared *accessfiles.ClusterSync) error {
-	set, err := readRules(cfg, keeps, shared)
-	if err != nil {
-		return err
-	}
-	o := loginOptions(cfg, keeps)
-	o.External, o.Callout.Dialer, o.Authorizer.Dialer = a.hasExternal, a.dialer, a.dialer
-	if text, path := shared.Text(datadir.Users); text != nil {
-		o.Users, o.UsersText = path, text
-		o.UsersChanges, o.UsersVersion = shared.UserChanges()
-	}
-	if err = a.Reload(o); err != nil {
+// reload applies new access settings, users and ACL rules. On error, the previous ones stay in
+// effect.
+func (a defaultAccess) reload(cfg *config.Config, source users.Input, set *rules.Set) error {
+	o := loginOptions(cfg)
+	o.Users, o.External, o.Callout.Dialer, o.Authorizer.Dialer = source, a.hasExternal, a.dialer, a.dialer
+	if err := a.Reload(o); err != nil {
 		return err
 	}
 	a.rules.Set(set)
 	a.listeners.set(cfg)
 	return nil
-}
-
-// applyShared puts the cluster's users and ACL rules into effect. It reads no local file, so it
-// works on a node whose other access settings cannot be reloaded.
-func (a defaultAccess) applyShared(shared *accessfiles.ClusterSync) error {
-	if err := a.applySharedUsers(shared); err != nil {
-		return err
-	}
-	if text, path := shared.Text(datadir.Rules); text != nil {
-		set, err := access.ParseRules([]byte(*text), path)
-		if err != nil {
-			return err
-		}
-		a.rules.Set(set)
-	}
-	return nil
-}
-
-func (a defaultAccess) applySharedUsers(shared *accessfiles.ClusterSync) error {
-	text, path := shared.Text(datadir.Users)
-	if text == nil {
-		return nil
-	}
-	changes, version := shared.UserChanges()
-	return a.SetUsers(path, *text, changes, version)
 }
 
 // warnIfNoUsers logs a warning if an ACL rule names users or groups but no authentication method is

@@ -74,14 +74,12 @@ func TestAdminAPIEnforcesRoles(t *testing.T) {
 // immediately, for MQTT clients and for admin logins.
 func TestUsersAndRulesOverTheAdminAPI(t *testing.T) {
 	dir := t.TempDir()
-	file, users := filepath.Join(dir, "rules.yaml"), filepath.Join(dir, "users")
-	if err := os.WriteFile(file, []byte("rules:\n  - allow: subscribe\n    topics: [\"a/#\"]\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	file, users := "rules.yaml", filepath.Join(dir, "users")
 	if err := os.WriteFile(users, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	r := adminNode(t, func(c *millrace.Config) { c.Access.Rules, c.Access.Users = file, users })
+	r := adminNode(t, func(c *millrace.Config) { c.Access.Users = users })
+	r.want(200, "POST", "/api/v1/config", map[string]any{"set": map[string]string{"access.rules": file}, "rules": "rules: [{allow: subscribe, topics: ['a/#']}]"})
 	const u = "/api/v1/users"
 	r.want(400, "PUT", u+"/anna", `{"groups":["x"]}`, "code=invalid")
 	r.want(204, "PUT", u+"/anna", `{"password":"sesame","groups":["millrace-operator"]}`)
@@ -160,17 +158,15 @@ func TestPasswordChangeInvalidatesLogin(t *testing.T) {
 // For a Mosquitto dynamic security file, the API hides the password hashes, and an update changes
 // everything except them.
 func TestRulesEndpointHidesPasswordHashes(t *testing.T) {
-	file := filepath.Join(t.TempDir(), "dynamic-security.json")
+	const file = "dynamic-security.json"
 	const sum, salt = "pRkEzjzvQi+SgSF9b9H3/Y3xGoFyuRZBjv+rnVEsDclWkqAz7qZltJcza1Tp6/YHsBQl7AjqW0S1sq1So4PTEQ==", "MTIzNDU2Nzg5MDEy"
 	const boss = `{"username": "boss", "password": "` + sum + `", "salt":"` + salt + `", "iterations": 101, "roles": []}`
 	const anna = `{"username": "anna", "encoded_password": "$7$101$` + salt + `$` + sum + `", "roles": []}`
 	write := func(users, access string) string {
 		return `{"defaultACLAccess": {"subscribe": ` + access + `}, "clients": [` + users + `], "groups": [], "roles": []}`
 	}
-	if err := os.WriteFile(file, []byte(write(boss+", "+anna, "false")), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	r := adminNode(t, func(c *millrace.Config) { c.Access.Rules, c.Access.Users = file, file })
+	r, first := adminNode(t, nil), write(boss+", "+anna, "false")
+	r.want(200, "POST", "/api/v1/config", map[string]any{"set": map[string]string{"access.rules": file, "access.users": file}, "rules": first, "users": first})
 	const rules = "/api/v1/access/rules"
 	shown := r.want(200, "GET", rules, nil)
 	text := shown["text"].(string)
@@ -191,12 +187,8 @@ func TestRulesEndpointHidesPasswordHashes(t *testing.T) {
 	}
 	r.want(400, "PUT", rules, change(`{"username": "eve", "encoded_password": "hidden 9"}`), "code=invalid")
 	r.want(200, "PUT", rules, change(as("anna")+", "+as("boss")))
-	got, err := os.ReadFile(file)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if want := write(anna+", "+boss, "true"); string(got) != want {
-		t.Errorf("written:\n%s\nwant:\n%s", got, want)
+	if got := r.want(200, "GET", rules, nil)["text"].(string); !strings.Contains(got, `"subscribe": true`) || strings.Contains(got, salt) {
+		t.Errorf("shown after the change: %s", got)
 	}
 }
 

@@ -44,17 +44,17 @@ func (n *Node) adminOptions(cfg *config.Config) admin.Options {
 // serveAdmin connects the fully started node to the admin API. From then on, the node handles admin
 // RPCs from peers. If it has an admin listener, it also serves API requests there.
 func (n *Node) serveAdmin(cfg *config.Config) {
-	n.settings.Store(new(cfg.ListSettings()))
 	parts := admin.NodeComponents{
 		Name: n.name, Version: Version, Clock: n.poller.Clock(), Broker: n.broker, Listeners: n.listeners, Queues: n.store.Queues,
 		Replicas: n.Replicas(), Connectors: n.connectors, Past: n.history.Load(), Users: n.access.Authenticator, Routing: n.routing,
 		Zone: cfg.Node.Zone, Bans: n.bans, Tenants: n.tenants, Monitor: n.newMonitor(), CheckReady: n.CheckReady, ReloadNode: n.reloadFiles,
-		Settings: func() []config.Setting { return *n.settings.Load() },
+		Config: nodeConfig{n},
 	}
 	parts.Importer = &migration.Importer{Broker: n.broker, Clock: parts.Clock, Users: parts.Users, MemoryLimit: n.memory}
 	if n.store.Member.Mesh() != nil {
 		parts.Member = n.store.Member
 	}
+	n.parts = parts
 	n.access.OnRefusal(n.broker.Access.RecheckRights)
 	n.peerRPC.Serve(&parts)
 	n.watchers.Go(func() { parts.MeterTenants(n.watchCtx) })
@@ -68,8 +68,6 @@ func (n *Node) serveAdmin(cfg *config.Config) {
 	n.watchers.Go(func() { parts.CollectSeries(n.watchCtx) })
 	o.Metrics = metrics.Handler(Version, n.name, o.Monitor.Sample, n.log)
 	o.Backup = n.Backup
-	o.Reload = n.ReloadAccessFiles
-	o.Access = n.accessFiles
 	o.EditUsers = n.EditUsers
 	o.Enter = func() (net.Conn, error) { return n.connectInProcess(adminListenerName) }
 	n.admin.Serve(o)
@@ -79,6 +77,10 @@ func (n *Node) newMonitor() *monitor.Monitor {
 	parts := monitor.Sources{
 		Poller: n.poller, Broker: n.broker, Listeners: n.listeners, Store: n.store, Connectors: n.connectors, Log: n.logs,
 		Routing: n.routing, MemoryLimit: n.memory, StaleCRL: n.staleCRL.Load, Access: n.access.Authenticator,
+		Settings: func() monitor.Settings {
+			s := n.status.Load()
+			return monitor.Settings{RestartRequired: s.RestartRequired, Unapplied: s.Unapplied, Error: s.Error}
+		},
 	}
 	if past := n.history.Load(); past != nil {
 		parts.Recorder = past.Recorder

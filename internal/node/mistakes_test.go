@@ -27,16 +27,14 @@ func TestClusterKeepsItsRulesThroughMistakes(t *testing.T) {
 	cfg.Cluster.Address, cfg.Access.Rules = "127.0.0.1:0", strict
 	withRunningNode(t, cfg, func(r *adminRig, n *millrace.Node) {
 		for _, cfg.Access.Rules = range []string{open, strict} {
-			if err := n.Reload(cfg); err != nil {
+			if err := n.ApplyConfig(t.Context(), cfg); err != nil {
 				t.Fatal(err)
 			}
 		}
-		if got := loginOutcome(r, "", ""); got != "obeys" {
-			t.Errorf("after a rollback: %s", got)
-		}
-		write(strict, "")
-		if err := n.Reload(cfg); err == nil || !strings.Contains(err.Error(), "is empty") {
-			t.Errorf("reload of an empty file: %v", err)
+		for _, cfg.Access.Rules = range []string{open, strict + ".mistyped"} {
+			if err := n.Reload(cfg); (err == nil) != (cfg.Access.Rules == open) || loginOutcome(r, "", "") != "obeys" {
+				t.Errorf("a reload of %s has changed the rules, or returned %v", cfg.Access.Rules, err)
+			}
 		}
 		if text, _ := os.ReadFile(strict); string(text) != strictText {
 			t.Errorf("the file has %q", text)
@@ -110,7 +108,7 @@ func TestReloadKeepsAccessThroughMistakes(t *testing.T) {
 		writeRulesFile(t, cfg, "rules: [{allow: all}]\n---\nrules: [{deny: all}]")
 		expectRefusal("second YAML document")
 		cfg.Access.Rules = ""
-		expectRefusal("the setting is missing")
+		expectRefusal("is missing")
 	})
 }
 

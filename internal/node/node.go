@@ -23,9 +23,9 @@ import (
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/connector"
-	"github.com/millrace-mq/millrace/internal/node/accessfiles"
 	"github.com/millrace-mq/millrace/internal/node/admin"
 	"github.com/millrace-mq/millrace/internal/node/bans"
+	"github.com/millrace-mq/millrace/internal/node/configuration"
 	"github.com/millrace-mq/millrace/internal/node/historyservice"
 	"github.com/millrace-mq/millrace/internal/node/membership"
 	"github.com/millrace-mq/millrace/internal/node/metering"
@@ -139,28 +139,36 @@ type Node struct {
 	drainRate    int           // node.drain_rate
 	disconnected chan struct{} // closed by watchHalt
 
-	log         *slog.Logger
-	logs        *logging.Log // the asynchronous sink that log writes to
-	poller      *netpoll.Poller
-	broker      *broker.Broker
-	queueing    *queueing.Queues
-	routing     *routing.PeerNodes // nil on a standalone node
-	listeners   *listener.Set
-	starting    *startProgress
-	store       *storage.Storage
-	connectors  *connector.Connectors // nil until the listeners are open
-	peerRPC     *admin.PeerRPCHandlers
-	admin       *admin.Server // nil if the admin listener is disabled
-	name        string
-	access      defaultAccess                  // the configured authentication and ACL
-	memory      int64                          // memory limit of the process, in bytes
-	hasDataDir  bool                           // whether node.data_dir is on a persistent disk
-	source      func() (*config.Config, error) // loads the settings for a reload; may be nil
-	reload      reloadLock                     // guards config and accessSync
-	config      *config.Config                 // the settings currently in effect
-	accessSync  *accessfiles.ClusterSync       // nil on a standalone node
-	staleMirror atomic.Bool                    // the local password file lacks changes
-	stopping    atomic.Bool
+	log        *slog.Logger
+	logs       *logging.Log // the asynchronous sink that log writes to
+	poller     *netpoll.Poller
+	broker     *broker.Broker
+	queueing   *queueing.Queues
+	routing    *routing.PeerNodes // nil on a standalone node
+	listeners  *listener.Set
+	starting   *startProgress
+	store      *storage.Storage
+	connectors *connector.Connectors // runs none until the listeners are open
+	peerRPC    *admin.PeerRPCHandlers
+	admin      *admin.Server // nil if the admin listener is disabled
+	name       string
+	access     defaultAccess                  // the configured authentication and ACL
+	memory     int64                          // memory limit of the process, in bytes
+	hasDataDir bool                           // whether node.data_dir is on a persistent disk
+	source     func() (*config.Config, error) // loads the settings for a reload; may be nil
+	settings   *configuration.VersionStore
+	own        atomic.Pointer[configuration.Own]  // written under reload
+	status     atomic.Pointer[admin.ConfigStatus] // written under reload
+	parts      admin.NodeComponents               // set when the node has started
+
+	reload        reloadLock     // guards the next five fields
+	config        *config.Config // the settings currently in effect
+	routes        []byte         // those of config.Connectors
+	applied       accessState
+	isServing     bool   // the listeners are open
+	failedVersion uint64 // the last version of the cluster settings that could not be applied
+
+	stopping atomic.Bool
 	// The reason why the node is not ready although it has started. It is nil or "" once the node
 	// is ready.
 	notReadyReason atomic.Pointer[string]
@@ -179,12 +187,11 @@ type Node struct {
 	// certificate revocation lists may then be outdated.
 	staleCRL atomic.Pointer[error]
 
-	missedInvalidation int64 // owned by watchAccessChanges; see admin.LastMissedInvalidation
+	missedInvalidation int64 // owned by watchDocuments; see admin.LastMissedInvalidation
 
-	ledger   *metering.Ledger
-	tenants  *admin.TenantWork
-	bans     *bans.List
-	settings atomic.Pointer[[]config.Setting] // config, for readers that must not wait for a reload
+	ledger  *metering.Ledger
+	tenants *admin.TenantWork
+	bans    *bans.List
 }
 
 // Start starts a node and returns once every listener accepts connections. It does not modify cfg.
@@ -209,10 +216,11 @@ func Start(ctx context.Context, cfg *config.Config, log *slog.Logger, opts ...Op
 
 // startNode makes one attempt to start a node.
 func startNode(ctx context.Context, cfg *config.Config, log *slog.Logger, o options) (*Node, error) {
-	if err := checkSettings(cfg); err != nil {
+	own, err := checkOwn(cfg, o.disk.IsOnOS())
+	if err != nil {
 		return nil, err
 	}
-	cfg = cfg.Completed()
+	cfg = own.Config
 	logs := logging.FromLogger(log)
 	log = logs.Logger()
 	access, err := openAccess(cfg, log, &o)
@@ -247,8 +255,9 @@ func startNode(ctx context.Context, cfg *config.Config, log *slog.Logger, o opti
 		poller: poller, broker: broker.New(bo, poller), starting: newStartProgress(ctx, log), memory: bo.MemoryLimit, tracer: bo.Tracer,
 		drainRate: cfg.Node.DrainRate, disconnected: make(chan struct{}), reload: make(reloadLock, 1), pacer: bo.Pacer,
 	}
+	n.own.Store(own)
 	n.watchCtx, n.stopWatchers = context.WithCancel(context.Background())
-	n.queueing = queueing.New(n.broker, queueing.Options{Log: log, Clock: now, MaxUnderWay: int(cfg.Queues.MaxUnsynced) / len(poller.Loops()), Open: cfg.Queues.AutoCreate == "true"})
+	n.queueing = queueing.New(n.broker, queueing.Options{Log: log, Clock: now, MaxUnderWay: int(cfg.Queues.MaxUnsynced) / len(poller.Loops())})
 	if cfg.Cluster.Address != "" {
 		n.routing = routing.New(n.broker, log)
 	}
@@ -270,8 +279,9 @@ func (n *Node) start(ctx context.Context, cfg *config.Config, o *options) (err e
 	if err == nil {
 		err = n.openLedger()
 	}
+	var previousRoutes []byte
 	if err == nil {
-		err = n.startAccessSync(ctx, cfg)
+		previousRoutes, err = n.configure(ctx)
 	}
 	if err == nil {
 		err = n.restore(ctx)
@@ -279,6 +289,7 @@ func (n *Node) start(ctx context.Context, cfg *config.Config, o *options) (err e
 	if err != nil {
 		return errors.Join(err, n.poller.Stop(context.WithoutCancel(ctx)), n.store.Close(), n.stopAdmin())
 	}
+	cfg = n.config
 	n.broker.Overload.WatchRaft(n.store.RaftLag)
 	n.broker.SetIdentity(n.store.Member.ID().Cluster)
 	past := historyservice.Options{
@@ -289,8 +300,13 @@ func (n *Node) start(ctx context.Context, cfg *config.Config, o *options) (err e
 	n.eraser = historyservice.StartEraser(past)
 	n.openBans()
 	n.bans.SetFlappingPolicy(flappingPolicy(cfg))
+	n.connectors = connector.New(connector.Options{
+		Log: n.log, Queues: n.store.Queues, Retained: n.broker.Retained.Store(), Enter: n.connectAsConnector, Identity: n.store.Member.ID().Cluster,
+		Drops: n.broker.Drops(), MemoryLimit: n.memory, DefersSyncs: cfg.Storage.SyncInterval > 0, IsCurrent: n.isCurrent, Sync: n.syncSettings,
+		IsDiskLow: n.store.IsDiskLow, CheckTopic: n.broker.CheckTopic, IsStillAuthorized: n.broker.Access.IsStillAuthorized,
+	}, previousRoutes)
 	n.broker.Start()
-	n.watchers.Go(n.watchAccessChanges)
+	n.watchers.Go(n.watchDocuments)
 	if err := n.startRouting(ctx); err != nil {
 		return errors.Join(err, n.Stop(ctx))
 	}
@@ -304,11 +320,11 @@ func (n *Node) start(ctx context.Context, cfg *config.Config, o *options) (err e
 		return errors.Join(err, n.Stop(ctx))
 	}
 	n.access.listeners.open.Store(n.listeners)
-	n.connectors = connector.Start(connector.Options{
-		Log: n.log, Queues: n.store.Queues, Retained: n.broker.Retained.Store(), Enter: n.connectAsConnector, Identity: n.store.Member.ID().Cluster,
-		Dir: n.store.Dir, Drops: n.broker.Drops(), MemoryLimit: n.memory, DefersSyncs: cfg.Storage.SyncInterval > 0,
-		IsDiskLow: n.store.IsDiskLow, CheckTopic: n.broker.CheckTopic, IsStillAuthorized: n.broker.Access.IsStillAuthorized,
-	}, cfg.Connectors)
+	n.reload.Lock() // the settings may have changed in the meantime
+	n.listeners.SetLimits(listenerLimits(n.config))
+	n.connectors.Set(n.config.Connectors, n.routes)
+	n.isServing = true
+	n.reload.Unlock()
 	if n.store.Member.Mesh() != nil {
 		n.awaitClusterReadiness()
 		n.watchers.Go(n.watchHalt)
@@ -317,7 +333,6 @@ func (n *Node) start(ctx context.Context, cfg *config.Config, o *options) (err e
 			n.watchers.Go(n.watchDrainedState)
 		}
 	}
-	n.access.warnIfNoUsers(n.log)
 	n.watchers.Go(func() { n.bans.RecordFlapping(n.watchCtx) })
 	n.serveAdmin(cfg)
 	return nil
@@ -337,7 +352,7 @@ func (n *Node) storageOptions(cfg *config.Config, o *options) *storage.Options {
 		Pacer: n.pacer,
 		Options: membership.Options{
 			Config: cfg, Log: n.log, Clock: n.poller.Clock(), Network: o.network, Step: n.starting.setStep, Halt: n.starting.halt, AwaitDisconnected: n.awaitDisconnected,
-			Answers: slices.Concat(n.peerRPC.Methods(), historyservice.Answers(&n.history, cfg.History.Enabled), []mesh.RPCMethod{tickets.NewRPCMethod(&n.tickets)}),
+			Answers: slices.Concat(n.peerRPC.Methods(), historyservice.Answers(&n.history), []mesh.RPCMethod{tickets.NewRPCMethod(&n.tickets)}),
 		},
 		Disk: o.disk, Runner: n.queueing, Drops: n.broker.Drops(), Routing: n.routing, Reading: n.starting.progress, MustRebuild: o.mustRebuild,
 	}

@@ -11,7 +11,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/connector"
-	"github.com/millrace-mq/millrace/internal/node/accessfiles"
+	"github.com/millrace-mq/millrace/internal/node/configuration"
 	"github.com/millrace-mq/millrace/internal/node/storage"
 	"github.com/millrace-mq/millrace/internal/platform/vfs"
 	"github.com/millrace-mq/millrace/internal/store/datadir"
@@ -24,7 +24,8 @@ func Check(cfg *config.Config) error {
 	if err := cfg.Validate(); err != nil {
 		return err
 	}
-	errs := []error{checkSettings(cfg)}
+	_, err := checkOwn(cfg, true)
+	errs := []error{err}
 	for _, err := range probeResources(cfg.Completed()) {
 		if !isInUse(err) {
 			errs = append(errs, err)
@@ -35,13 +36,16 @@ func Check(cfg *config.Config) error {
 
 // Warnings describes the settings in cfg that are valid but probably unintended.
 func Warnings(cfg *config.Config) (all []string) {
-	cfg = cfg.Completed()
+	own, err := configuration.ReadOwn(cfg, true)
+	if err != nil {
+		return nil // Check reports it
+	}
+	// Determine whether any authentication method is configured. Assume so on a node that has run
+	// before or joins a cluster, because the API may have created users.
 	a := &cfg.Access
-	_, err := os.Stat(accessfiles.Users(cfg, true))
-	// Determine whether any authentication method is configured. Assume so on a cluster node, which
-	// may get its users from other nodes.
-	knows := err == nil || a.JWT.Secret != "" || a.JWT.Keys+a.HTTP.URL != "" || a.CertificateUser != "none" || cfg.Cluster.Address != ""
-	if set, err := readRules(cfg, true, nil); err == nil && set != nil && !knows && set.FirstUserRule() != "" {
+	_, err = os.Stat(filepath.Join(cfg.Node.DataDir, datadir.FormatFile))
+	knows := err == nil || own.Files[configuration.UsersKey].Name != "" || a.JWT.Secret != "" || a.JWT.Keys+a.HTTP.URL != "" || a.CertificateUser != "none" || cfg.Cluster.Address != ""
+	if set, err := parseRules(own.Files[configuration.RulesKey]); err == nil && set != nil && !knows && set.FirstUserRule() != "" {
 		all = append(all, fmt.Sprintf(noUsersWarning, set.FirstUserRule()))
 	}
 	return all
@@ -94,26 +98,31 @@ func probeResources(cfg *config.Config) (errs []error) {
 	return errs
 }
 
-// checkSettings verifies that the settings are consistent and that the files they name are usable.
-// Start calls it before opening anything.
-func checkSettings(cfg *config.Config) error {
+// checkOwn verifies that a node's own settings are consistent and that the files they name are
+// usable, and returns them. Start calls it before opening anything.
+func checkOwn(cfg *config.Config, hasDataDir bool) (*configuration.Own, error) {
 	if err := cfg.Validate(); err != nil {
-		return err
+		return nil, err
+	}
+	own, err := configuration.ReadOwn(cfg, hasDataDir)
+	if err == nil {
+		err = own.CheckFiles(configuration.Content{})
 	}
 	cfg = cfg.Completed()
-	errs := []error{connector.CheckFiles(cfg.Connectors)}
+	errs := []error{err, checkClusterSettings(cfg)}
 	for _, name := range cfg.ListenerNames() {
 		l := cfg.Listeners[name]
 		if err := listenerOptions(name, &l, &cfg.Network).Check(); err != nil {
 			errs = append(errs, fmt.Errorf("listeners.%s: %w", name, err))
 		}
 	}
-	if err := loginOptions(cfg, true).Check(); err != nil {
-		errs = append(errs, err)
-	}
-	if _, err := readRules(cfg, true, nil); err != nil {
-		errs = append(errs, err)
-	}
+	return own, errors.Join(errs...)
+}
+
+// checkClusterSettings makes the checks of the cluster settings that config.Config.Validate cannot
+// make, such as reading their files.
+func checkClusterSettings(cfg *config.Config) error {
+	errs := []error{connector.CheckFiles(cfg.Connectors), loginOptions(cfg).Check()}
 	queue := func(key string, q *config.Queue) {
 		s := catalog.QueueSettings{Queue: *q}
 		if err := s.Check(); err != nil {

@@ -8,45 +8,36 @@ import (
 	"github.com/millrace-mq/millrace/internal/access/quota"
 	"github.com/millrace-mq/millrace/internal/access/rules"
 	"github.com/millrace-mq/millrace/internal/broker"
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/platform/memory"
 	"github.com/millrace-mq/millrace/internal/platform/telemetry"
 	"github.com/millrace-mq/millrace/internal/protocol/retained"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/internal/transport/listener"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 )
 
 // brokerOptions converts the configuration to broker.Options, and starts the tracer if one is
-// configured.
+// configured. Node.configure sets the cluster settings later.
 func brokerOptions(cfg *config.Config, log *slog.Logger, o *options) (broker.Options, error) {
-	strategy, err := broker.ParseStrategy(string(cfg.MQTT.SharedStrategy))
-	if err != nil {
-		return broker.Options{}, err
-	}
+	var err error
 	b := broker.Options{
 		Limits: brokerLimits(cfg),
 		Log:    log, Version: Version, Node: cfg.Node.Name,
-		SharedStrategy:    strategy,
 		MemoryLimit:       memory.Limit(int64(cfg.Node.MemoryLimit)),
 		MemoryInUse:       memory.InUse,
-		ResponseInfo:      cfg.MQTT.ResponseInformation,
 		ServerReference:   cfg.MQTT.ServerReference,
-		OutageReasonCodes: cfg.MQTT.OutageReasonCodes,
-		RefusalDelay:      cfg.Limits.RefusalDelay,
 		Access:            o.access,
 		Mechanisms:        o.mechanisms,
 		OnConnectionEvent: o.onEvent, IsReservedClientID: isReservedClientID,
-		Quotas:   quota.New(quotas(cfg)),
-		Presence: broker.PresenceOptions{Enabled: cfg.Presence.Enabled, Expiry: cfg.Presence.Expiry},
+		Quotas: quota.New(nil),
 	}
 	if o.network != nil {
 		// Disable the memory limit in simulations: the garbage collector reports the heap of the
 		// whole process, not of one simulated node.
 		b.MemoryLimit = 0
-	}
-	if cfg.Sys.Enabled {
-		b.SysInterval = cfg.Sys.Interval
 	}
 	if t := &cfg.Telemetry; t.Endpoint != "" {
 		b.Tracer, err = telemetry.Start(context.Background(), telemetry.Options{Endpoint: string(t.Endpoint), OneIn: t.OneIn, Node: cfg.Node.Name, Version: Version, Log: log})
@@ -58,7 +49,11 @@ func brokerOptions(cfg *config.Config, log *slog.Logger, o *options) (broker.Opt
 // reload tag in config/schema*.go.
 func brokerLimits(cfg *config.Config) broker.Limits {
 	l := &cfg.Limits
+	strategy, _ := broker.ParseStrategy(string(cfg.MQTT.SharedStrategy)) // already validated
 	return broker.Limits{
+		SharedStrategy:     strategy,
+		ResponseInfo:       cfg.MQTT.ResponseInformation,
+		OutageReasonCodes:  cfg.MQTT.OutageReasonCodes,
 		Session:            sessionLimits(cfg),
 		Retained:           retained.Limits{MaxMessages: int64(l.MaxRetainedMessages), MaxBytes: int64(l.MaxRetainedBytes)},
 		MaxConnectSize:     uint32(l.MaxConnectSize),
@@ -68,6 +63,22 @@ func brokerLimits(cfg *config.Config) broker.Limits {
 		AckTimeout:         l.AckTimeout,
 		WillGrace:          cfg.MQTT.WillGracePeriod,
 		DisconnectOnDenial: cfg.Access.Authorization.OnDenial == "disconnect",
+	}
+}
+
+// startOptions returns the arguments of broker.Broker.SetStartOptions that derive from a section.
+func startOptions(cfg *config.Config) (sysInterval time.Duration, presence broker.PresenceOptions) {
+	if cfg.Sys.Enabled {
+		sysInterval = cfg.Sys.Interval
+	}
+	return sysInterval, broker.PresenceOptions{Enabled: cfg.Presence.Enabled, Expiry: cfg.Presence.Expiry}
+}
+
+func queuePolicy(cfg *config.Config) queues.Policy {
+	q := &cfg.Queues
+	return queues.Policy{
+		AutoCreate: q.AutoCreate != "false", IsOpen: q.AutoCreate == "true", Defaults: catalog.QueueSettings{Queue: q.Defaults},
+		MaxQueues: q.MaxQueues, MaxPartitions: q.MaxPartitions,
 	}
 }
 

@@ -45,27 +45,33 @@ func usersOf(f *users.File, t tenant.ID) []*users.User {
 }
 
 func (n *Node) hasUsersOf(t tenant.ID) bool {
-	return n.access.Authenticator != nil && n.accessFiles().Users != "" && len(usersOf(n.access.CopyUsers(), t)) > 0
+	return n.access.Authenticator != nil && len(usersOf(n.access.CopyUsers(), t)) > 0
 }
 
 var errCertificatesEscape = errors.New("without the tenant's users, certificates with their names would log in outside the tenant; " +
 	"set access.tenant: ${tenant}, which refuses them, or revoke the certificates and remove the users first")
 
-// checkUserRemoval returns an error if only a tenant's users keep certificates inside the tenant.
+// checkUserRemoval returns an error if the password file has users of a tenant, or if only its
+// users keep certificates inside the tenant.
 func (n *Node) checkUserRemoval(t tenant.ID) error {
 	n.reload.Lock()
-	settings := n.config.Access
+	settings, file := n.config.Access, n.applied.users.Name
 	n.reload.Unlock()
+	for _, u := range usersOf(n.access.CopyUsers(), t) {
+		if u.IsFromFile {
+			return fmt.Errorf("the tenant's user %s comes from the password file %s; to remove it first, %s", u.Name, file, n.explainFileChange())
+		}
+	}
 	if settings.CertificateUser != "none" && !strings.Contains(settings.Tenant, "${") && n.hasUsersOf(t) {
 		return errCertificatesEscape
 	}
 	return nil
 }
 
-// removeUsersOf deletes a tenant's users from the password file.
+// removeUsersOf deletes a tenant's users. It fails if the password file has one.
 func (n *Node) removeUsersOf(ctx context.Context, t tenant.ID) error {
 	if !n.hasUsersOf(t) {
-		return nil // the file may be read-only
+		return nil
 	}
 	return n.EditUsers(ctx, func(f *users.File) error {
 		for _, u := range usersOf(f, t) {

@@ -24,13 +24,27 @@ import (
 
 // newTenantRig returns a node with anna in the tenant a, ben in the tenant b, and ops in all.
 func newTenantRig(t *testing.T, change func(*config.Config)) *reviewRig {
-	return newReviewRig(t, func(r *reviewRig, c *config.Config) {
-		r.write("users", fmt.Sprintf("anna:%s::a\nben:%s:superuser,millrace-admin:b\nops:%s::*\n",
-			users.HashSecret([]byte("anna")), users.HashSecret([]byte("ben")), users.HashSecret([]byte("ops"))))
+	r := newReviewRig(t, func(r *reviewRig, c *config.Config) {
+		r.write("users", "")
 		if c.Limits.RefusalDelay = 0; change != nil {
 			change(c)
 		}
 	})
+	csv := fmt.Sprintf("username,password_hash,groups,superuser,tenant\nanna,%s,,false,a\nben,%s,millrace-admin,true,b\nops,%s,,false,*\n",
+		users.HashSecret([]byte("anna")), users.HashSecret([]byte("ben")), users.HashSecret([]byte("ops")))
+	request, _ := http.NewRequest(http.MethodPost, "http://"+r.AdminAddr().String()+"/api/v1/user-import", strings.NewReader(csv))
+	if request.Header.Set("Content-Type", "text/csv"); r.cfg.Admin.Token != "" {
+		request.Header.Set("Authorization", "Bearer "+string(r.cfg.Admin.Token))
+	}
+	response, err := http.DefaultClient.Do(request)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer response.Body.Close()
+	if text, _ := io.ReadAll(response.Body); response.StatusCode != http.StatusOK {
+		t.Fatalf("the import fails: %s", text)
+	}
+	return r
 }
 
 // request sends "METHOD PATH [BODY]" to the admin API. token may be empty.

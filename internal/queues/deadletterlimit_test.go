@@ -146,7 +146,7 @@ func TestDeadLetterQueueFollowsItsSource(t *testing.T) {
 		'l': func(r *rig) { r.makeDeadLetters(r.use("orders"), 1) },
 		'a': func(r *rig) { r.alterSettings("orders", change) },
 		'c': func(r *rig) {
-			s := r.o.Defaults
+			s := r.Policy().Defaults
 			change(&s)
 			if _, err := r.Create(t.Context(), "orders", s); err != nil {
 				t.Fatal(err)

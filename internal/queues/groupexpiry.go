@@ -99,7 +99,7 @@ func (qs *Set) expireGroups() {
 				pause = min(pause, max(expiry/4, 10*time.Millisecond))
 			}
 		}
-		soon(qs.o.Defaults.GroupExpiry) // covers queues that are created during the pause
+		soon(qs.Policy().Defaults.GroupExpiry) // covers queues that are created during the pause
 		for _, q := range qs.Queues() {
 			if expiry := q.Settings().GroupExpiry; expiry > 0 {
 				soon(expiry)

@@ -19,10 +19,21 @@ import (
 	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
-	"github.com/millrace-mq/millrace/internal/store/datadir"
 	"github.com/millrace-mq/millrace/internal/store/partition"
 	"github.com/millrace-mq/millrace/topic"
 )
+
+// Policy holds the settings that apply when a queue is created.
+type Policy struct {
+	// AutoCreate enables creating a queue on first use, with Defaults as its settings.
+	AutoCreate bool
+	// IsOpen lets anonymous clients on other machines cause that too.
+	IsOpen   bool
+	Defaults catalog.QueueSettings
+	// MaxQueues and MaxPartitions limit the number of queues and their total number of partitions.
+	// 0 means no limit.
+	MaxQueues, MaxPartitions int
+}
 
 // Options are the fixed settings of a Set.
 type Options struct {
@@ -35,16 +46,8 @@ type Options struct {
 	Runner PumpScheduler
 	// Drops receives reports of discarded messages. It may be nil.
 	Drops *drop.Reporter
-	// AutoCreate enables creating a queue on first use, with Defaults as its settings.
-	AutoCreate bool
-	Defaults   catalog.QueueSettings
-	// Declared holds the queues that must exist, with their settings.
-	Declared map[string]catalog.QueueSettings
-	// Dir holds datadir.DeclaredFile. It is nil without a cluster.
-	Dir *datadir.Dir
-	// MaxQueues and MaxPartitions limit the number of queues and their total number of partitions.
-	// They are checked when a queue is created. 0 means no limit.
-	MaxQueues, MaxPartitions int
+	// Policy applies until the first call of SetPolicy.
+	Policy
 	// Memory limits the log data that all partitions together cache for consumers, in bytes. Each
 	// reader may exceed it by one chunk. 0 means 64 MiB.
 	Memory int64
@@ -61,6 +64,7 @@ type Options struct {
 // Set holds the queues of a node. It is safe for concurrent use.
 type Set struct {
 	o         Options
+	policy    atomic.Pointer[Policy]
 	log       *slog.Logger
 	runner    PumpScheduler
 	caches    *cacheBudget
@@ -110,8 +114,8 @@ const configureRetryInterval = time.Second
 // ErrStopped is returned after the Set has been stopped.
 var ErrStopped = errors.New("queue: stopped")
 
-// Open opens every queue in the catalog, then creates or alters queues to match o.Declared. ctx
-// limits how long it waits. The caller must call Stop, even if Open returns an error.
+// Open opens every queue in the catalog. ctx limits how long it waits. The caller must call Stop,
+// even if Open returns an error.
 func Open(ctx context.Context, o Options) (*Set, error) {
 	o.Memory = cmp.Or(o.Memory, 64<<20)
 	o.Readers = cmp.Or(o.Readers, 4)
@@ -123,6 +127,7 @@ func Open(ctx context.Context, o Options) (*Set, error) {
 		o: o, log: o.Log, runner: o.Runner, caches: newCacheBudget(o.Memory), clock: o.Clock, opened: map[uint64]*Queue{},
 		logs: o.Replicas.Logs(), peers: o.Replicas.Peers(), changed: o.Replicas.Changed(),
 	}
+	d.SetPolicy(o.Policy)
 	d.subscribers.queues = map[string]map[string]subscriberCount{}
 	o.Replicas.UsePartitions(d.partitions)
 	if d.peers != nil {
@@ -145,7 +150,35 @@ func Open(ctx context.Context, o Options) (*Set, error) {
 	if d.peers != nil {
 		d.running.Go(d.expireCursors)
 	}
-	return d, d.declare(ctx)
+	return d, nil
+}
+
+// SetPolicy replaces the policy.
+func (qs *Set) SetPolicy(p Policy) { qs.policy.Store(&p) }
+
+// Policy returns the current policy. The caller must not modify it.
+func (qs *Set) Policy() *Policy { return qs.policy.Load() }
+
+// AwaitCatalog waits until this node has tried to put the queues of its catalog into effect.
+func (qs *Set) AwaitCatalog(ctx context.Context) error {
+	for _, r := range qs.o.Replicas.Table().Queues {
+		if q := qs.find(r.Name); r.Declaration == nil && q == nil || q != nil && q.ID == r.ID && q.Settings().Equal(&r.Settings) {
+			continue
+		}
+		_, err := qs.await(ctx, func(done func(*Queue, error)) { qs.afterReconcile(r.ID, done) })
+		if err != nil && !errors.Is(err, catalog.ErrNotFound) {
+			return fmt.Errorf("queue %s: %w", r.Name, err)
+		}
+	}
+	return nil
+}
+
+// setQuota passes the disk quota of the message history to Options.SetQuota if r describes the
+// history queue.
+func (qs *Set) setQuota(r *catalog.QueueRecord) {
+	if r.Name == catalog.History && qs.o.SetQuota != nil {
+		qs.o.SetQuota(r.Groups[0], int64(r.Settings.MaxBytes))
+	}
 }
 
 // Clock returns the clock that timestamps stored messages.

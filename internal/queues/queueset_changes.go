@@ -36,7 +36,7 @@ func (qs *Set) FindOrCreate(name string, by AutoCreator, done func(*Queue, error
 		done(nil, err)
 		return
 	}
-	if !qs.o.AutoCreate {
+	if !qs.Policy().AutoCreate {
 		done(nil, catalog.ErrNotFound)
 		return
 	}
@@ -50,13 +50,9 @@ func (qs *Set) FindOrCreate(name string, by AutoCreator, done func(*Queue, error
 // createOnFirstUse is like create with the default settings. The queue may already exist.
 func (qs *Set) createOnFirstUse(name string, by AutoCreator, done func(*Queue, error)) {
 	c := &catalog.CreateQueue{Name: name, Creator: by.Name, MaxPerCreator: by.Max}
-	if declared, ok := qs.o.Declared[name]; ok { // it was deleted, and the next start expects these
-		c.Settings = declared
-	} else {
-		c.Settings = qs.defaultsFor(name, config.Size(by.MaxBytes))
-		if catalog.IsDeadLetterQueue(name) {
-			c.Inherited = &c.Settings
-		}
+	c.Settings = qs.defaultsFor(name, config.Size(by.MaxBytes))
+	if catalog.IsDeadLetterQueue(name) {
+		c.Inherited = &c.Settings
 	}
 	qs.create(c, true, done)
 }
@@ -67,7 +63,7 @@ func (qs *Set) DefaultsFor(name string) catalog.QueueSettings { return qs.defaul
 
 // defaultsFor implements DefaultsFor. maxBytes, unless 0, caps the max_bytes of Options.Defaults.
 func (qs *Set) defaultsFor(name string, maxBytes config.Size) catalog.QueueSettings {
-	s := catalog.QueueSettings{Queue: qs.o.Defaults.Clone()}
+	s := catalog.QueueSettings{Queue: qs.Policy().Defaults.Clone()}
 	if maxBytes > 0 && (s.MaxBytes == 0 || s.MaxBytes > maxBytes) {
 		s.MaxBytes = maxBytes
 	}
@@ -125,7 +121,8 @@ func checkName(name string) error {
 // queue; otherwise done receives catalog.ErrExists.
 func (qs *Set) create(c *catalog.CreateQueue, found bool, done func(*Queue, error)) {
 	name := c.Name
-	c.MaxQueues, c.MaxPartitions = qs.catalogLimit(name, qs.o.MaxQueues), qs.catalogLimit(name, qs.o.MaxPartitions)
+	table, policy := qs.o.Replicas.Table(), qs.Policy()
+	c.MaxQueues, c.MaxPartitions = table.LimitFor(name, policy.MaxQueues), table.LimitFor(name, policy.MaxPartitions)
 	c.Unreachable = qs.o.Replicas.UnreachableNodes()
 	propose := func() {
 		qs.o.Replicas.Propose(&catalog.Change{Create: c}, func(id, _ uint64, err error) {
@@ -141,7 +138,7 @@ func (qs *Set) create(c *catalog.CreateQueue, found bool, done func(*Queue, erro
 		return
 	}
 	go func() { // exits when the other nodes have responded or timed out
-		c.Subscribers = qs.findRemainingSubscribers(name)
+		c.Subscribers = qs.FindRemainingSubscribers(name)
 		propose()
 	}()
 }

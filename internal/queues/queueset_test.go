@@ -76,20 +76,7 @@ func TestExpiredLeaseRedeliversMessage(t *testing.T) {
 	r.want("two deliveries", "m#1", "m#2")
 }
 
-// The configuration cannot change the number of partitions, and the error states the current
-// number.
-func TestDeclareCannotChangePartitionCount(t *testing.T) {
-	r := newRig(t, nil)
-	r.use("orders")
-	s := catalog.DefaultSettings()
-	s.Partitions = 4
-	r.o.Declared = map[string]catalog.QueueSettings{"orders": s}
-	r.refusal = "queue orders: queue: the number of partitions of a queue cannot be changed: the queue's partition count is 1, but the configuration declares 4; set 'partitions: 1' in its declaration"
-	r.restart()
-}
-
-// Alter returns even if another change replaces its settings before they take effect. Nodes with
-// different disks declare the history queue in that way when they start together.
+// Alter returns even if another change replaces its settings before they take effect.
 func TestConcurrentAltersReturn(t *testing.T) {
 	r := newRig(t, nil)
 	q := r.use("orders")

@@ -49,9 +49,9 @@ func (qs *Set) findSubscribers(queue string) catalog.Subscribers {
 	return catalog.Subscribers{Groups: all.Groups, IsComplete: isAnswered && all.Shards == math.MaxUint64}
 }
 
-// findRemainingSubscribers is like findSubscribers, but omits stream cursors, which keep no
+// FindRemainingSubscribers is like findSubscribers, but omits stream cursors, which keep no
 // messages.
-func (qs *Set) findRemainingSubscribers(queue string) catalog.Subscribers {
+func (qs *Set) FindRemainingSubscribers(queue string) catalog.Subscribers {
 	s := qs.findSubscribers(queue)
 	s.Groups = slices.DeleteFunc(s.Groups, func(g catalog.ConsumerGroup) bool { return strings.HasPrefix(g.Name, StreamPrefix) })
 	fitting := qs.limitGroups(s.Groups)

@@ -32,8 +32,6 @@ type rig struct {
 	wal  *wal.Log
 	host *replog.Host
 	wrap func(replicas.ReplicatedLogs) replicas.ReplicatedLogs // wraps the logs; may be nil
-	// refusal is the text of the error that Open is expected to return.
-	refusal string
 
 	wake    chan *queues.Partition
 	pumping sync.WaitGroup
@@ -67,7 +65,7 @@ func newRig(t testing.TB, change func(*queues.Options)) *rig {
 func newRigOf(t testing.TB, of replicas.Options, change func(*queues.Options)) *rig {
 	t.Helper()
 	r := &rig{t: t, disk: memdisk.New(), of: of}
-	r.o = queues.Options{Log: slog.New(slog.DiscardHandler), AutoCreate: true, Defaults: catalog.DefaultSettings()}
+	r.o = queues.Options{Log: slog.New(slog.DiscardHandler), Policy: queues.Policy{AutoCreate: true, Defaults: catalog.DefaultSettings()}}
 	if change != nil {
 		change(&r.o)
 	}
@@ -99,8 +97,8 @@ func (r *rig) start() {
 	if r.o.Replicas, err = replicas.Open(ctx, r.of); err != nil {
 		r.t.Fatal(err)
 	}
-	if r.Set, err = queues.Open(ctx, r.o); err != nil && err.Error() != r.refusal || err == nil && r.refusal != "" {
-		r.t.Fatalf("open: %v, want %q", err, r.refusal)
+	if r.Set, err = queues.Open(ctx, r.o); err != nil {
+		r.t.Fatal(err)
 	}
 }
 

@@ -37,7 +37,7 @@ type adminCheck struct {
 var adminChecks = []adminCheck{
 	{"keys", (*adminRig).checkKeys, false, []string{"POST keys/{key}", "DELETE keys/{key}"}},
 	{"users", (*adminRig).checkUsers, false, []string{"PUT users/{user}", "DELETE users/{user}", "POST user-import", "POST login", "DELETE login"}},
-	{"rules", (*adminRig).checkRules, false, []string{"PUT access/rules", "POST reload"}},
+	{"rules", (*adminRig).checkRules, false, []string{"PUT access/rules", "POST config"}},
 	{"invalidation", (*adminRig).checkInvalidation, false, []string{"POST access/invalidate"}},
 	{"bans", (*adminRig).checkBanAndPurge, false, []string{"PUT bans/{kind}/{value}", "DELETE bans/{kind}/{value}"}},
 	{"tenants", (*adminRig).checkTenants, false, []string{"POST tenants/{tenant}/suspend", "POST tenants/{tenant}/resume", "DELETE tenants/{tenant}"}},
@@ -59,8 +59,8 @@ var adminChecks = []adminCheck{
 	{"repair", (*adminRig).checkRepair, true, []string{"POST cluster/repair"}},
 }
 
-// readOnlyOperations use POST, but change nothing.
-var readOnlyOperations = []string{"POST backup", "POST connectors/{connector}/try", "POST connectors/{connector}/preview"}
+// readOnlyOperations use POST, but change nothing that other nodes depend on.
+var readOnlyOperations = []string{"POST reload", "POST backup", "POST connectors/{connector}/try", "POST connectors/{connector}/preview"}
 
 func TestEveryAdminChangeAppliesOnOtherNodes(t *testing.T) {
 	rig := newAdminRig(t, 3, 50*time.Millisecond)
@@ -298,9 +298,7 @@ func (r *adminRig) checkRules() {
 	file := decodeAs[admin.RuleFile](r, r.change("GET access/rules", ""))
 	r.change("PUT access/rules", fmt.Sprintf(`{"version": %q, "text": %q}`, file.Version, grant("first")))
 	expectGrant("first")
-	file = decodeAs[admin.RuleFile](r, r.send(r.last, "", "GET access/rules", "").body)
-	r.must(os.WriteFile(file.Path, []byte(grant("second")), 0o600))
-	r.change(fmt.Sprint("POST reload?node=n", r.last+1), "")
+	r.change("POST config", fmt.Sprintf(`{"rules": %q}`, grant("second")))
 	expectGrant("second")
 }
 

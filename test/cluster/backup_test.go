@@ -132,17 +132,6 @@ func TestBackup(t *testing.T) {
 	e.found(again)
 }
 
-func TestBackupWithoutDurableSessions(t *testing.T) {
-	c := start(t, 3, "sessions.durable=false")
-	b, err := c.backup(2, "")
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := millrace.Restore(b, filepath.Join(t.TempDir(), "restored"), nil); err != nil {
-		t.Fatal(err)
-	}
-}
-
 // If no node has a replica of everything, the backups of several nodes together contain all data.
 func TestPartialBackupsCombine(t *testing.T) {
 	c := start(t, 2, "queues.defaults.partitions=4") // with two nodes, each log has one replica

@@ -89,19 +89,11 @@ func TestQueueChangesOverSlowLinks(t *testing.T) {
 	}
 }
 
-func TestNodesMustAgreeOnDurableSessions(t *testing.T) {
-	tier.SkipInGate(t, "restarts a real node")
-	c := start(t, 3)
-	c.kill(2)
-	odd := c.list[2]
-	odd.Set("sessions.durable=false")
-	odd.Launch()
-	for end := time.Now().Add(30 * time.Second); !strings.Contains(odd.Log(), "different values for sessions.durable"); time.Sleep(50 * time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatalf("the node does not report the conflict:\n%s", odd.Log())
-		}
+func TestClusterNodeNeedsDurableSessions(t *testing.T) {
+	err := process.New(t, "", "cluster.address=127.0.0.1:0", "sessions.durable=false").TryStart()
+	if err == nil || !strings.Contains(err.Error(), "sessions.durable") {
+		t.Errorf("the start returns %v", err)
 	}
-	odd.Kill()
 }
 
 func (no *nodes) joinPersistent(node int, id string, expiry uint32) *wire.Conn {

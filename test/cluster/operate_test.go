@@ -214,7 +214,6 @@ func (no *nodes) checkTrace(t *testing.T) {
 
 // checkPartialResults stops a node and restarts it with a different setting.
 func (no *nodes) checkPartialResults(t *testing.T) {
-	no.awaitOutput(t, 0, "config diff", "the nodes have the same settings")
 	no.awaitOutput(t, 0, "client ban forever", "banned")
 	no.kill(2)
 	for _, command := range []string{"status", "client list", "audit", "explain noisy", "config show limits."} {
@@ -225,15 +224,10 @@ func (no *nodes) checkPartialResults(t *testing.T) {
 	if status, body, err := request(within(t), "GET", "http://"+no.admin[0]+"/api/v1/clients/elsewhere", ""); status != http.StatusNotFound || !strings.Contains(string(body), `"missing":["n3"]`) {
 		t.Errorf("an unknown client: got %d %s, %v", status, body, err)
 	}
-	if out, ok := no.command(within(t), 0, "config", "diff"); ok {
-		t.Errorf("config diff succeeded without comparing all nodes: %s", out)
-	}
-	no.list[2].Set("limits.max_queued_messages=77")
 	no.list[2].Set("storage.scrub_rate=77MiB")
 	no.up(2)
 	no.awaitConnack(t, 2, "forever", mqtt.Banned)
-	no.awaitOutput(t, 0, "status", "settings differ")
-	no.awaitOutput(t, 1, "config diff", "limits.max_queued_messages", "77", "storage.scrub_rate")
+	no.awaitOutput(t, 1, "config show --differing", "storage.scrub_rate", "77")
 }
 
 type clientEvent struct{ Event, Client, Order, Node string }

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -10,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/millrace-mq/millrace/test/need"
 	"github.com/millrace-mq/millrace/test/process"
 	"github.com/millrace-mq/millrace/test/tier"
 )
@@ -47,7 +49,12 @@ func TestCommandsOfTheClusteringPage(t *testing.T) {
 // with digit, which must be at most 3 because ports above 32767 are ephemeral.
 func run(t *testing.T, script, digit, jobs string) string {
 	t.Helper()
-	script = strings.NewReplacer("189", digit+"189", "1809", digit+"180", "794", digit+"179").Replace(script)
+	return runScript(t, strings.NewReplacer("189", digit+"189", "1809", digit+"180", "794", digit+"179").Replace(script), jobs)
+}
+
+// runScript is like run, but leaves the ports as they are.
+func runScript(t *testing.T, script, jobs string) string {
+	t.Helper()
 	program, err := process.Binary()
 	if err != nil {
 		t.Fatal(err)
@@ -74,4 +81,40 @@ func run(t *testing.T, script, digit, jobs string) string {
 		t.Error(err)
 	}
 	return string(out)
+}
+
+// The page works as written, with three directories in place of its machines.
+func TestCommandsOfTheProductionPage(t *testing.T) {
+	need.Program(t, "openssl")
+	page, err := os.ReadFile("../../docs/high-availability/production-cluster.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	addresses := freeAddresses(t, 9)
+	cluster, mqtt, admin := addresses[:3], addresses[3:6], addresses[6:]
+	var serve string
+	for i, host := range []string{"a", "b", "c"} {
+		serve += fmt.Sprintf("(cd %s && exec millrace serve -c millrace.yaml --cluster %s --admin %s --set listeners.mqtts.address=%s --set node.name=%[1]s) 2> node%[1]s.log &\n",
+			host, cluster[i], admin[i], mqtt[i])
+	}
+	serve += "for a in " + strings.Join(admin, " ") + "; do until millrace cluster status -a $a; do sleep 0.2; done; done\n"
+	text := strings.NewReplacer(
+		"millrace serve -c /etc/millrace/millrace.yaml\n", serve, "scp ", "cp ", "$host.example.com:/etc/millrace", "$host",
+		"millrace user add --file /etc/millrace/", "cd a; millrace user add --file ", "/etc/millrace/", "", "/var/lib/millrace", "data",
+		"a.example.com:7946", cluster[0], "b.example.com:7946", cluster[1], "c.example.com:7946", cluster[2],
+		"mqtt.example.com:8883", mqtt[1], "DNS:mqtt.example.com", "IP:127.0.0.1",
+	).Replace(string(page))
+	script, files := "set -e\nmkdir a b c\nexport MILLRACE_ADMIN_URL="+admin[0]+"\n", []string{"millrace.yaml", "rules.yaml"}
+	for _, block := range regexp.MustCompile("(?ms)^```(sh|yaml)\n(.*?)^```$").FindAllStringSubmatch(text, -1) {
+		if block[1] == "yaml" {
+			block[2], files = "cat > "+files[0]+" <<'END'\n"+block[2]+"END\n", files[1:]
+		}
+		script += block[2]
+	}
+	out := runScript(t, script+"millrace user list -a "+admin[2]+" | grep sensor-2\nmillrace status\n", "%1 %2 %3")
+	for _, output := range []string{"21.5", "applied version 2", "no alarms"} {
+		if !strings.Contains(out, output) {
+			t.Errorf("the output lacks %q", output)
+		}
+	}
 }

@@ -61,7 +61,7 @@ var outcomes = map[string][8]string{
 // A connected client has the access that a new login with the same credentials would get, for each
 // login method, kind of change and place of its session. Only an expiry publishes the will.
 //
-// All sockets are on n1, the only node with TLS listeners, a CRL, JWT keys and an HTTP service. The
+// All sockets are on n1, the only node with TLS listeners. The
 // sessions are on n1 (local), n2 (proxied) and n3, which hands them over during the change.
 func TestConnectedClientsFollowAccessChanges(t *testing.T) {
 	t.Parallel()
@@ -78,10 +78,10 @@ func TestConnectedClientsFollowAccessChanges(t *testing.T) {
 			time.Sleep(time.Until(r.expiry))
 			if ctx := within(t); move == "failover" {
 				r.list[2].Pause()
-				r.applyChanges(0, 1)
+				r.applyChanges()
 			} else {
 				r.callAPI(ctx, 2, http.MethodPut, fmt.Sprintf("/api/v1/cluster/nodes/%d/drain", r.numberOf("n3")), "")
-				r.applyChanges(0, 1, 2)
+				r.applyChanges()
 			}
 			for _, c := range r.clients {
 				c.sendPublishes()
@@ -180,7 +180,7 @@ func newAccessRig(t *testing.T) *accessRig {
 	for _, name := range []string{"auto", "required", "certificate"} {
 		r.listeners[name] = wire.FreeAddress(t)
 	}
-	r.nodes = start(t, 3, "access.anonymous=true", "limits.refusal_delay=0s", "mqtt.will_grace_period=1s")
+	r.nodes = start(t, 3, "access.anonymous=true", "limits.refusal_delay=0s", "mqtt.will_grace_period=1s", "node.allowed_files="+r.dir+"/*")
 	for place, shard := range r.findShards() {
 		for change, list := range outcomes {
 			for i, method := range loginMethods {
@@ -201,7 +201,7 @@ func newAccessRig(t *testing.T) *accessRig {
 	}
 	r.up(0)
 	r.moved(0)
-	r.reload(0, 1, 2)
+	r.applyFiles()
 	return r
 }
 
@@ -290,29 +290,20 @@ func publicKeyPEM(key ed25519.PrivateKey) []byte {
 	return pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: der})
 }
 
-// reload reloads the first node, and waits until the others have its users and rules.
-func (r *accessRig) reload(nodes ...int) {
-	ctx := within(r.t)
-	text, err := os.ReadFile(filepath.Join(r.dir, "rules.yaml"))
-	r.must(err)
-	for _, i := range nodes {
-		for have := (struct{ Text string }{}); have.Text != string(text); {
-			r.callAPI(ctx, i, http.MethodPost, "/api/v1/reload", "")
-			r.must(get(ctx, "http://"+r.admin[i]+"/api/v1/access/rules", &have))
-		}
-		r.callAPI(ctx, i, http.MethodPost, "/api/v1/reload", "") // returns once they are in effect
-	}
+// applyFiles makes the first node's files the cluster settings.
+func (r *accessRig) applyFiles() {
+	r.callAPI(within(r.t), 0, http.MethodPost, "/api/v1/config", `{"own": true}`)
 }
 
 // applyChanges makes all changes. Those of n1's own settings are first, because they need no
 // election and therefore take effect before a paused node has lost its sessions.
-func (r *accessRig) applyChanges(nodes ...int) {
+func (r *accessRig) applyChanges() {
 	r.removed.Store(true)
 	r.database.Query("UPDATE users SET removed = 'removal%'")
 	r.writeFiles(true, false)
-	r.reload(0)
+	r.callAPI(within(r.t), 0, http.MethodPost, "/api/v1/reload", "")
 	r.writeFiles(true, true)
-	r.reload(nodes...)
+	r.applyFiles()
 	r.callAPI(within(r.t), 0, http.MethodPost, "/api/v1/access/invalidate?node=n1", "")
 	for _, c := range r.clients {
 		if c.change == "ban" {
@@ -489,19 +480,21 @@ func TestProxiedClientsKeepTheirLogin(t *testing.T) {
 
 	// Rules that are added later withdraw its retained messages.
 	r.must(os.WriteFile(filepath.Join(r.dir, "rules.yaml"), []byte("rules:\n  - {allow: all}\n"), 0o600))
-	r.reload(0, 1, 2)
+	r.applyFiles()
 	for _, method := range loginMethods {
 		find("acl-" + method + "-proxied").Publish(wire.Publish{Topic: "door/" + method, Payload: "open", QoS: 1, Retain: true})
 	}
 
 	// A node whose own files cannot be reloaded still applies a change from another node.
-	removed := find("removal-password-local")
+	r.callAPI(within(t), 1, http.MethodPut, "/api/v1/users/visitor", `{"password": "sesame"}`)
+	removed := wire.Dial(t, wire.TCP, r.addr(0), wire.V5, "visitor")
+	removed.Join(wire.Connect{ClientID: "visitor", Clean: true, Username: new("visitor"), Password: new("sesame")})
 	r.must(os.Remove(filepath.Join(r.dir, "crl.pem")))
-	r.callAPI(within(t), 1, http.MethodDelete, "/api/v1/users/"+removed.id, "")
+	r.callAPI(within(t), 1, http.MethodDelete, "/api/v1/users/visitor", "")
 	removed.Refused(byte(mqtt.NotAuthorized))
 
 	r.writeFiles(false, true)
-	r.reload(0, 1, 2)
+	r.applyFiles()
 	c := find("none-anonymous-local")
 	c.Subscribe("door/#", 1)
 	c.Subscribe("$tenants/#", 1)

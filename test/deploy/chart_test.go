@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"path"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -49,7 +50,7 @@ func TestChart(t *testing.T) {
 // starts runs the binary as the rendered objects specify.
 func starts(t *testing.T, objects string) {
 	t.Helper()
-	dir, env := t.TempDir(), []string(nil)
+	dir, env, hasApplyJob := t.TempDir(), []string(nil), false
 	for d := yaml.NewDecoder(strings.NewReader(objects)); ; {
 		var o object
 		if err := d.Decode(&o); err != nil {
@@ -59,7 +60,11 @@ func starts(t *testing.T, objects string) {
 			write(t, filepath.Join(dir, name), []byte(text))
 		}
 		for _, c := range o.Spec.Template.Spec.Containers {
-			if o.Kind == "Job" {
+			switch {
+			case o.Kind != "Job":
+			case slices.Contains(c.Args, "apply"): // the test on Kubernetes runs it
+				hasApplyJob = true
+			default:
 				prepare(t, dir, c.Args...)
 			}
 			for _, e := range c.Env {
@@ -69,6 +74,9 @@ func starts(t *testing.T, objects string) {
 				}
 			}
 		}
+	}
+	if isCluster := !strings.Contains(objects, "replicas: 1\n"); hasApplyJob != isCluster {
+		t.Errorf("a Job applies the settings: %v, want %v", hasApplyJob, isCluster)
 	}
 	if len(env) < 3 {
 		t.Fatalf("the chart sets only %v", env)

@@ -45,6 +45,18 @@ func TestKubernetes(t *testing.T) {
 	if waited := m.step("upgrade", func() { m.helm("upgrade", "--reuse-values", "--set", "image.tag=new") }); waited > *pause {
 		t.Errorf("a message waited %v for its acknowledgement, -pause is %v", waited, *pause)
 	}
+	const limit = "max_queued_messages: 4321"
+	m.step("new value", func() { m.helm("upgrade", "--reuse-values", "--set", "config.limits.max_queued_messages=4321") })
+	if text := m.millrace("config", "export", token); !strings.Contains(text, limit) {
+		t.Errorf("the upgrade has not applied its value:\n%s", text)
+	}
+	m.step("rollback", func() {
+		m.run("in", "helm", "rollback", "broker", "--wait", "--timeout", "180s")
+		m.settle()
+	})
+	if text := m.millrace("config", "export", token); strings.Contains(text, limit) || !strings.Contains(text, "partitions: 12") {
+		t.Errorf("the rollback has not restored the values:\n%s", text)
+	}
 	m.step("drain", func() {
 		node := m.kubectl("get", "pod", "broker-millrace-1", "-o", "jsonpath={.spec.nodeName}")
 		m.kubectl("drain", node, "--ignore-daemonsets", "--delete-emptydir-data", "--timeout=120s")

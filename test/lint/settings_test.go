@@ -31,7 +31,7 @@ func checkFieldsUsed(t *testing.T, pkg, tag, complaint string) (seen int) {
 	var schema *packages.Package
 	for _, p := range typedPackages(t) {
 		switch internalPath(p) {
-		case "node", "node/storage", "node/membership", "node/accessfiles", "node/historyservice", "node/monitor",
+		case "node", "node/storage", "node/membership", "node/configuration", "node/historyservice", "node/monitor",
 			"queues", "cluster/catalog", "connector", "access":
 			collectUsedFields(p, touched)
 		case pkg:

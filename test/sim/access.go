@@ -1,16 +1,15 @@
 package sim
 
 import (
-	"context"
 	"errors"
 	"fmt"
+	"io"
+	"net/http"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/access/users"
-	"github.com/millrace-mq/millrace/internal/cluster/catalog"
-	"github.com/millrace-mq/millrace/internal/store/datadir"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -47,30 +46,33 @@ func (w *World) createUsers() {
 	var userLines strings.Builder
 	for _, p := range w.plan.Clients {
 		if p.Role == demotedUser {
-			fmt.Fprintf(&userLines, "%s:%s:staff\n", p.Name, users.HashSecret([]byte(p.Name)))
+			fmt.Fprintf(&userLines, "%s,%s,staff\n", p.Name, users.HashSecret([]byte(p.Name)))
 		}
 	}
-	w.editDocument(datadir.Users, "", func(string) string { return userLines.String() })
-	w.editDocument(datadir.Rules, ".yaml", func(string) string { return accessRules })
+	w.importUsers("upsert", "username,password_hash,groups\n"+userLines.String())
+	w.applyRules(accessRules)
 	w.sleep(time.Second)
 }
 
-// editDocument changes a document in the catalog through the first node that can, as a reload does.
-// It reports whether it succeeded before the publishing phase ended.
-func (w *World) editDocument(name, form string, edit func(string) string) bool {
-	for i := 0; w.publishCtx.Err() == nil; i++ {
-		m := w.nodes[i%len(w.nodes)]
-		m.mu.Lock()
-		n := m.node
-		m.mu.Unlock()
-		if n != nil {
-			ctx, cancel := context.WithTimeout(w.publishCtx, time.Second)
-			_, err := n.Replicas().UpdateDocument(ctx, name, func(d catalog.ConfigDocument) (catalog.ConfigDocument, error) {
-				return catalog.ConfigDocument{Form: form, Text: edit(d.Text)}, nil
-			})
-			cancel()
-			if err == nil {
+// post repeats an idempotent request on the nodes in turn. It reports whether it succeeded before
+// the publishing phase ended.
+func (w *World) post(path, contentType, body string) bool {
+	const maxAttempts = 10_000
+	api := &http.Client{Timeout: 2 * time.Second, Transport: &http.Transport{DialContext: w.clientProcess.DialContext, DisableKeepAlives: true}}
+	for i := 0; i < maxAttempts && w.publishCtx.Err() == nil; i++ {
+		address := "http://" + w.nodes[i%len(w.nodes)].at(adminPort) + "/api/v1/" + path
+		// The URL is valid.
+		request, _ := http.NewRequestWithContext(w.publishCtx, http.MethodPost, address, strings.NewReader(body))
+		request.Header = http.Header{"Authorization": {"Bearer " + adminToken}, "Content-Type": {contentType}}
+		if response, err := api.Do(request); err == nil {
+			text, _ := io.ReadAll(response.Body) // the status is enough
+			response.Body.Close()
+			switch status := response.StatusCode; {
+			case status == http.StatusOK:
 				return true
+			case status < http.StatusInternalServerError && status != http.StatusConflict:
+				w.reportViolation(ruleAnswer, "", "POST %s returns %d %s", path, status, text)
+				return false
 			}
 		}
 		wait(w.publishCtx, 10*time.Millisecond)
@@ -78,17 +80,17 @@ func (w *World) editDocument(name, form string, edit func(string) string) bool {
 	return false
 }
 
+func (w *World) importUsers(mode, csv string) bool {
+	return w.post("user-import?mode="+mode, "text/csv", csv)
+}
+
+func (w *World) applyRules(rules string) {
+	w.post("config", "application/json", fmt.Sprintf(`{"set": {"access.rules": "rules.yaml"}, "rules": %q}`, rules))
+}
+
 // demote removes a user from its group.
 func (w *World) demote(user string) bool {
-	return w.editDocument(datadir.Users, "", func(text string) string {
-		lines := strings.Split(text, "\n")
-		for i, line := range lines {
-			if strings.HasPrefix(line, user+":") {
-				lines[i] = strings.TrimSuffix(line, ":staff")
-			}
-		}
-		return strings.Join(lines, "\n")
-	})
+	return w.importUsers("update", "username,groups\n"+user+",\n")
 }
 
 // runDemotedUser publishes until the run ends, and checks ruleAccess.

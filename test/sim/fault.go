@@ -238,7 +238,7 @@ func (w *World) injectFault(f *Fault) {
 		w.sleep(f.For)
 		w.stalls.Add(-1)
 	case reload:
-		if err := m.reloadLimits(); err != nil {
+		if err := w.changeLimits(m); err != nil {
 			w.reportViolation(ruleStart, "", "%s fails to reload its settings: %v", m.Name, err)
 		}
 	default:

@@ -43,8 +43,9 @@ type Machine struct {
 	boots     int
 	low, full int // number of lowDisk and fullDisk faults in progress
 	reloads   int
-	damaged   bool // a fault has flipped bits on the disks
-	rebuilt   bool // the node has quarantined its data; set by checkDamage
+	file      string // a key of editedFiles, or ""
+	damaged   bool   // a fault has flipped bits on the disks
+	rebuilt   bool   // the node has quarantined its data; set by checkDamage
 	process   *Process
 	node      *node.Node // nil while the node is down
 }
@@ -84,7 +85,8 @@ func (m *Machine) move() {
 // KEY=VALUE.
 func (m *Machine) loadConfig(more ...string) (*config.Config, error) {
 	settings := append(m.plan.listSettings(),
-		"listeners.mqtt.address="+m.at(clientPort), "admin.address=", "node.name="+m.Name, "node.data_dir=/data", "node.loops=1",
+		"listeners.mqtt.address="+m.at(clientPort), "admin.address="+m.at(adminPort), "admin.token="+adminToken,
+		"node.name="+m.Name, "node.data_dir=/data", "node.loops=1",
 		"network.backend=portable", "limits.max_queued_messages=100000", "storage.min_free=256MiB",
 		// The broker delays each of the oversizedAttempts, and all of them must fit in answerTime.
 		"limits.refusal_delay=1s",
@@ -126,6 +128,7 @@ func (m *Machine) Start(ctx context.Context) error {
 	setProcess(0)
 	if err != nil {
 		process.Kill()
+		m.repairFile()
 		return err
 	}
 	m.mu.Lock()
@@ -235,18 +238,19 @@ func (m *Machine) limitSpace(kind faultKind, by int) {
 	}
 }
 
-// reloadLimits reloads the node with different flow control limits, none of which permits dropping
-// a message. It does nothing if the node is down.
-func (m *Machine) reloadLimits() error {
+// changeLimits sets other flow control limits, none of which permits dropping a message. A
+// standalone node reloads them, unless it is down.
+func (w *World) changeLimits(m *Machine) error {
 	m.mu.Lock()
 	m.reloads++
 	n, window := m.node, []int{256, 4, 32}[m.reloads%3]
 	m.mu.Unlock()
-	if n == nil {
+	if !m.plan.Standalone {
+		w.post("config", "application/json", fmt.Sprintf(`{"set": {"limits.max_inflight": "%d", "limits.receive_maximum": "%d"}}`, window, 64+window))
 		return nil
 	}
 	cfg, err := m.loadConfig(fmt.Sprint("limits.max_inflight=", window), fmt.Sprint("limits.receive_maximum=", 64+window))
-	if err != nil {
+	if err != nil || n == nil {
 		return err
 	}
 	return n.Reload(cfg)

@@ -218,7 +218,8 @@ func expectLastOffline(t *testing.T, receiver string, statuses map[string][]stri
 func TestStoredStatusesEndOfflineAfterCrash(t *testing.T) {
 	for _, setting := range []string{"presence.expiry=1h", "presence.expiry=2s", "sessions.durable=false", "limits.max_retained_messages=3", "storage.sync_interval=1s"} {
 		for _, nodes := range []int{1, 3} {
-			if nodes > 1 && strings.HasPrefix(setting, "storage") { // only a single node accepts it
+			// Only a single node accepts it.
+			if nodes > 1 && (strings.HasPrefix(setting, "storage") || setting == "sessions.durable=false") {
 				continue
 			}
 			t.Run(fmt.Sprint(setting, ",", nodes), func(t *testing.T) {
@@ -326,14 +327,6 @@ func TestNewerStatusIsRepeatedWhileNodeIsDown(t *testing.T) {
 		}
 	}
 	checkPlan(t, p)
-}
-
-func TestClusterRetainsWithoutDurableSessions(t *testing.T) {
-	if delegate(t) {
-		return
-	}
-	checkPlan(t, &Plan{Seed: 1, Nodes: 3, Length: time.Second, Settings: []string{"sessions.durable=false"},
-		Clients: []PlannedClient{{Name: "writer", Role: retainedWriter, QoS: 1, Topic: "kept/writer", Interval: time.Second}}})
 }
 
 // The connections between the nodes stay open in a partition, and these clients have no keep alive.

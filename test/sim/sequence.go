@@ -23,6 +23,9 @@ type Sequence struct {
 	MaxDepth   int // never reached
 	MaxBytes   int // likewise
 
+	// HasLedger is true if steps change the cluster settings; see model.Settings.
+	HasLedger bool
+
 	Login       loginMethod
 	AsksService bool // an HTTP service authorizes the clients
 }
@@ -48,7 +51,9 @@ type Step struct {
 	Result       model.Result
 	Denial       model.Denial
 	Queue        model.QueueSettings
-	Name         string // a consumer group, a topic filter, an API request or a mistake
+	Settings     model.Settings
+	IsConfirmed  bool   // the change of the settings may drop messages
+	Name         string // a consumer group, a topic filter, an API request, a mistake or a file
 	Position     string // of a seek
 	Fault        Fault
 }
@@ -98,6 +103,14 @@ const (
 	checkRetained  stepKind = "compare the retained messages"
 )
 
+// The steps for the cluster settings.
+const (
+	applySettings    stepKind = "apply the settings"
+	rollBackSettings stepKind = "roll back the settings"
+	editFile         stepKind = "reload a file that is"
+	publishToLedger  stepKind = "publish to the ledger"
+)
+
 // The steps of other clients, which must not affect those of the model.
 const (
 	makeMistake      stepKind = "a stranger sends"
@@ -135,6 +148,8 @@ func (q *Sequence) describe(s Step) string {
 		text += " with " + []string{"nothing", "success", "a failure", "Payload format invalid"}[s.Result]
 	case configureQueue:
 		text += " " + formatFields(s.Queue)
+	case applySettings, rollBackSettings:
+		text += fmt.Sprintf(" %s, confirmed: %t", formatFields(s.Settings), s.IsConfirmed)
 	case setRules:
 		text += " to deny " + formatFields(s.Denial)
 	case deleteSession, kickClient, purgeClient:

@@ -10,7 +10,6 @@ import (
 	"github.com/xdg-go/scram"
 
 	"github.com/millrace-mq/millrace/internal/access/users"
-	"github.com/millrace-mq/millrace/internal/store/datadir"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/sim/model"
 	"github.com/millrace-mq/millrace/test/wire"
@@ -38,7 +37,7 @@ func (r *sequenceRun) setUpAccess() (stop func()) {
 		// Neither call can fail for this password.
 		hash, _ := users.HashSCRAM([]byte(sequencePassword))
 		r.scram, _ = scram.SHA256.NewClient(sequenceUser, sequencePassword, "")
-		r.editDocument(datadir.Users, "", func(string) string { return fmt.Sprintf("%s:%s\n", sequenceUser, hash) })
+		r.importUsers("upsert", fmt.Sprintf("username,password_hash\n%s,%q\n", sequenceUser, hash))
 		r.sleep(idleTime)
 	}
 	if !r.AsksService {
@@ -70,14 +69,14 @@ func (s *scriptedSocket) answerChallenge(challenge string) []wire.Prop {
 	return []wire.Prop{wire.Text(wire.AuthMethod, string(withSCRAM)), wire.Text(wire.AuthData, response)}
 }
 
-// setRules replaces the ACL rules in the catalog. The API would write a file on the real disk.
+// setRules replaces the ACL rules.
 func (r *sequenceRun) setRules(d model.Denial) model.Outcome {
 	rules := "rules:\n"
 	if d.Client != "" {
 		rules += fmt.Sprintf("  - {clients: %s, deny: %s, topics: [%s]}\n", d.Client, d.Action, d.Topic)
 	}
 	rules += "  - {allow: all}\n  - {allow: all, queues: '*'}\n"
-	r.editDocument(datadir.Rules, ".yaml", func(string) string { return rules })
+	r.applyRules(rules)
 	r.sleep(idleTime)
 	return model.Accepted
 }

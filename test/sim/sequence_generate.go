@@ -426,6 +426,8 @@ func (g *generator) chooseOperatorSteps() {
 			}
 			g.add(s)
 		}}, 2)...)
+	} else if !g.Standalone && g.oneIn(3) { // a rollback would also undo a change of the rules
+		g.chooseSettingsSteps()
 	}
 	g.offer(&g.choices, 1, func() { g.step(pick(g.r, deleteSession, kickClient))() })
 	g.offer(&g.choices, 2, func() { g.add(Step{Kind: callAPI, Name: pick(g.r, harmlessRequests...)}) })

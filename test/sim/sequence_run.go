@@ -30,7 +30,7 @@ const (
 // listSettings returns the settings that a machine needs for the sequence.
 func (q *Sequence) listSettings(m *Machine) []string {
 	settings := []string{
-		"admin.address=" + m.at(adminPort), "admin.token=" + adminToken, "access.anonymous=true", "queues.auto_create=true",
+		"access.anonymous=true", "queues.auto_create=true",
 		"listeners.tenant.type=mqtt", "listeners.tenant.address=" + m.at(tenantPort), "listeners.tenant.tenant=" + sequenceTenant,
 	}
 	if q.AsksService {
@@ -42,6 +42,9 @@ func (q *Sequence) listSettings(m *Machine) []string {
 				settings = append(settings, fmt.Sprint("queues.defaults.", key, "=", value))
 			}
 		}
+	}
+	if q.HasLedger {
+		settings = append(settings, m.listFile()...)
 	}
 	slices.Sort(settings)
 	return settings
@@ -76,7 +79,8 @@ type sequenceRun struct {
 	model     *model.Broker
 	clients   []*scriptedClient
 	abandoned []*scriptedSocket
-	hasImport bool // an import has succeeded
+	versions  []settingsVersion // oldest first
+	hasImport bool              // an import has succeeded
 }
 
 // runSequence runs the steps of the plan, and then has every client receive what is left for it.
@@ -89,6 +93,9 @@ func (w *World) runSequence() (wait func()) {
 	})
 	for _, id := range r.Clients {
 		r.addClient(id)
+	}
+	if r.HasLedger {
+		r.setUpSettings()
 	}
 	stopService := r.setUpAccess()
 	r.awaitMoves()
@@ -169,6 +176,12 @@ func (r *sequenceRun) take(s Step) {
 	case s.Kind == matchManyFilters:
 		r.logStep(s)
 		r.pending.Go(func() { r.matchManyFilters(r.nodes[s.Node]) })
+	case s.Kind == applySettings || s.Kind == rollBackSettings:
+		r.logStep(s)
+		r.pending.Go(func() { r.changeSettings(s) })
+	case s.Kind == editFile:
+		r.logStep(s)
+		r.pending.Go(func() { r.editFile(r.nodes[s.Node], s.Name) })
 	case s.Kind == watchEvents:
 		r.logStep(s)
 		r.readers.Go(func() { r.watchEvents(r.nodes[s.Node]) })
@@ -251,6 +264,8 @@ func (r *sequenceRun) command(s Step) (*model.Operation, func() model.Outcome) {
 			return m.PublishThroughAPI(p), call(http.MethodPost, queue+"/messages", map[string]any{"levels": levels, "payload": p.Payload})
 		}
 		return m.PublishThroughAPI(p), call(http.MethodPost, "messages", map[string]any{"topic": p.Topic, "payload": p.Payload, "retain": p.Retain})
+	case publishToLedger:
+		return m.PublishToLedger(), call(http.MethodPost, "queues/ledger/messages", map[string]any{"payload": "entry"})
 	case purgeClient:
 		return m.PurgeClient(c.Name), func() model.Outcome {
 			defer r.sleep(3 * time.Second)
@@ -407,6 +422,9 @@ func (r *sequenceRun) awaitIdle() {
 	}
 	r.mu.Unlock()
 	r.sleep(idleTime)
+	if r.HasLedger {
+		r.checkSettings()
+	}
 	r.mu.Lock()
 	r.logEvent("", "the cluster is idle")
 	r.model.Idle()

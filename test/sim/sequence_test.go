@@ -439,3 +439,19 @@ func TestOfflineGroupOutlivesTwoRecreations(t *testing.T) {
 		})
 	}
 }
+
+// Only a command changes the cluster settings, whatever the file of a starting node contains.
+func TestFilesDoNotChangeTheSettings(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	s := newScript()
+	s.HasLedger = true
+	s.add(Step{Kind: applySettings, Settings: model.Settings{Label: 501}, Gap: untilIdle})
+	for i, name := range []string{"old", "new", "conflicting", "invalid"} {
+		s.add(Step{Kind: publishToLedger}).add(Step{Kind: editFile, Node: i % 3, Name: name, Gap: untilIdle})
+		s.add(Step{Kind: loseNode, Node: i % 3, Gap: untilIdle}).add(Step{Kind: []stepKind{replaceNode, startNode}[i%2], Gap: untilIdle})
+	}
+	s.add(Step{Kind: rollBackSettings, Gap: untilIdle}).add(Step{Kind: rollBackSettings, IsConfirmed: true, Gap: untilIdle})
+	s.check(t, 3)
+}

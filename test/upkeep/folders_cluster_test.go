@@ -99,6 +99,13 @@ func checkThreeNodes(t *testing.T, dir string) {
 	c := newThreeNodes(t, dir, webhook.URL, nil)
 	c.start()
 	checkEverything(t, c.nodes[0].Addr, true)
+	binary, err := process.Binary()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if out, err := exec.Command(binary, "config", "set", "connectors.hook.url="+webhook.URL, "--admin", c.admin).CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
 	for missing := slices.Clone(connectorBacklog); len(missing) > 0; {
 		select {
 		case topic := <-received:

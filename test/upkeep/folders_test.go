@@ -354,8 +354,8 @@ func spawnProgram(c *exec.Cmd) error {
 }
 
 func addUsers(t *testing.T, dir string) {
-	runProgram(t, "user", "add", "--stdin", "--data", dir, "anna")
-	runProgram(t, "user", "add", "--stdin", "--data", dir, "tina", "--tenant", "acme")
+	runProgram(t, "user", "add", "--stdin", "--file", filepath.Join(dir, "users"), "anna")
+	runProgram(t, "user", "add", "--stdin", "--file", filepath.Join(dir, "users"), "tina", "--tenant", "acme")
 }
 
 func runProgram(t *testing.T, args ...string) {

@@ -86,28 +86,3 @@ func Rewrite(path string, change func([]byte) ([]byte, error)) error {
 	}
 	return err
 }
-
-// AppendLine adds a line to a file of the given size, which is not 0. The line is a comment until
-// all of it is on disk, so neither a reader nor a crash can see a user without its tenant.
-func AppendLine(path string, size int64, line string) error {
-	f, err := os.OpenFile(path, os.O_RDWR, 0)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	var last [1]byte
-	_, err = f.ReadAt(last[:], size-1)
-	write := func(text string) {
-		if err == nil {
-			_, err = f.WriteAt([]byte(text), size)
-			err = errors.Join(err, f.Sync())
-		}
-	}
-	if last[0] != '\n' {
-		write("\n")
-		size++
-	}
-	write("#" + line[1:])
-	write(line[:1])
-	return err
-}

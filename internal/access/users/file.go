@@ -27,6 +27,9 @@ type User struct {
 	Superuser bool
 	Tenant    string // a name, AllTenants, or "" to follow the settings
 
+	// IsFromFile is true unless the user was created through the admin API.
+	IsFromFile bool
+
 	clientID string // the only client ID that the user may connect with; "" allows any
 	disabled bool   // the user may not connect, whichever method authenticates it
 }
@@ -253,9 +256,6 @@ func userFile(text string) *File {
 	}
 	return f
 }
-
-// Len returns the number of users.
-func (f *File) Len() int { return f.users.Len() }
 
 // Query selects users. Empty fields match all of them.
 type Query struct {

@@ -18,23 +18,3 @@ func Edit(path string, change func(*File) error) error {
 		return []byte(Compact(text, f.Changes())), nil
 	})
 }
-
-// Merge performs a three-way merge of password files and returns the merged contents. Each
-// argument holds the contents of one file: "base" is the original, "mine" is an edited copy of it,
-// and "text" is the file to merge into. Each user that the edit added, changed or removed is also
-// added, changed or removed in the merged file.
-func Merge(base, mine, text string) string {
-	was, is := userFile(base), userFile(mine)
-	var changes []string
-	for u := range is.Users(Query{}) {
-		if old := was.Find(u.Name); old == nil || old.String() != u.String() {
-			changes = append(changes, setRecord+u.String())
-		}
-	}
-	for u := range was.Users(Query{}) {
-		if is.Find(u.Name) == nil {
-			changes = append(changes, removeRecord+u.Name)
-		}
-	}
-	return Compact(text, changes...)
-}

@@ -1,15 +1,11 @@
 package users
 
 import (
-	"io/fs"
 	"maps"
-	"os"
 	"slices"
 	"strings"
 
 	"github.com/tidwall/btree"
-
-	"github.com/millrace-mq/millrace/internal/access/editfile"
 )
 
 // LargeFileSize is the size in bytes from which a change is appended to the users instead of
@@ -17,21 +13,64 @@ import (
 const LargeFileSize = 1 << 20
 
 // Table is an immutable snapshot of the users in effect. It is safe for concurrent use, but
-// calls of Copy, WithChanges and EditLargeFile must not overlap.
+// calls of Copy and Load must not overlap.
 type Table struct {
 	byName     *btree.Map[string, *User] // users with a password
 	restricted map[string]*User          // users that are disabled or bound to a client ID
 	// costs holds one hash for each algorithm and cost in use, from which decoys are made.
 	costs map[string]PasswordHash
 
-	LargeFile fs.FileInfo // of a large file when it was read; otherwise nil
-	Version   uint64      // identifies the text that was read; 0 if unknown
-	changes   int         // number of changes since the whole text was read
+	replaced map[string]bool // see RemovalOfReplaced
+	version  string          // Input.Version
+	changes  int             // number of Input.Changes that the table includes
+}
+
+// Input holds the users of a node.
+type Input struct {
+	// File is the name of the password file, or "" if there is none. FileText is its content.
+	File, FileText string
+	// Text holds the users from the admin API, and Changes later results of File.Changes. HasText
+	// is true if the API has ever created one. A user of the file replaces one with the same name.
+	Text    string
+	Changes []string
+	HasText bool
+	// While Version is the same and not "", the texts must be the same, and Changes may only grow.
+	Version string
+}
+
+// Load returns the table for s. If only s.Changes has grown since the previous table, which may be
+// nil, the time that it takes depends only on their size.
+func (s *Input) Load(previous *Table) (*Table, error) {
+	if previous != nil && previous.version != "" && previous.version == s.Version {
+		return previous.with(s.Changes[previous.changes:]...), nil
+	}
+	all, err := Parse(s.FileText, s.File)
+	if err != nil {
+		return nil, err
+	}
+	for _, u := range all {
+		u.IsFromFile = true
+	}
+	created, err := Parse(s.Text, "users")
+	if err != nil {
+		return nil, err
+	}
+	replaced := map[string]bool{}
+	for name, u := range created {
+		if all[name] != nil {
+			replaced[name] = true
+		} else {
+			all[name] = u
+		}
+	}
+	t := NewTable(all)
+	t.version, t.replaced = s.Version, replaced
+	return t.with(s.Changes...), nil
 }
 
 // NewTable returns a table of the given users, which are keyed by name.
 func NewTable(users map[string]*User) *Table {
-	t := &Table{byName: new(btree.Map[string, *User]), restricted: map[string]*User{}, costs: map[string]PasswordHash{}}
+	t := &Table{byName: new(btree.Map[string, *User]), restricted: map[string]*User{}, costs: map[string]PasswordHash{}, replaced: map[string]bool{}}
 	for _, name := range slices.Sorted(maps.Keys(users)) {
 		u := users[name]
 		if u.disabled || u.clientID != "" {
@@ -45,15 +84,14 @@ func NewTable(users map[string]*User) *Table {
 	return t
 }
 
+// HasSameTexts reports whether the tables differ only in Input.Changes.
+func (t *Table) HasSameTexts(other *Table) bool { return t.version != "" && t.version == other.version }
+
 // Len returns the number of users with a password.
 func (t *Table) Len() int { return t.byName.Len() }
 
 // Scan calls visit for each user with a password, sorted by name, until it returns false.
 func (t *Table) Scan(visit func(name string, u *User) bool) { t.byName.Scan(visit) }
-
-// HasVersion reports whether the table was read from the text with the given version, unless that
-// is unknown.
-func (t *Table) HasVersion(version uint64) bool { return t.Version > 0 && t.Version == version }
 
 // SampleHashes returns one hash for each algorithm and cost in use, sorted.
 func (t *Table) SampleHashes() []PasswordHash { return slices.Sorted(maps.Values(t.costs)) }
@@ -72,9 +110,14 @@ func (t *Table) Find(name string) *User {
 func (t *Table) with(changes ...string) *Table {
 	next := *t
 	next.byName, next.costs, next.changes = t.byName.Copy(), maps.Clone(t.costs), t.changes+len(changes)
+	next.replaced = maps.Clone(t.replaced)
 	for record := range strings.Lines(strings.Join(changes, "")) {
 		name, line, _ := splitRecord(record)
-		if u, err := parseUser(line); u == nil || err != nil {
+		if u, err := parseUser(line); t.isFromFile(name) && u != nil {
+			next.replaced[name] = true
+		} else if t.isFromFile(name) || next.replaced[name] {
+			delete(next.replaced, name)
+		} else if u == nil || err != nil {
 			next.byName.Delete(name)
 		} else {
 			next.byName.Set(name, u)
@@ -84,42 +127,30 @@ func (t *Table) with(changes ...string) *Table {
 	return &next
 }
 
-// WithChanges returns a copy of the table that includes all changes since the whole text was read.
-// They are results of File.Changes, of which the table may already have the first ones.
-func (t *Table) WithChanges(all []string) *Table { return t.with(all[t.changes:]...) }
-
 // Copy returns the users in constant time. Changes to the copy do not affect the table.
 func (t *Table) Copy() *File { return &File{users: t.byName.Copy()} }
 
-// EditLargeFile changes the file that the table was read from, usually without reading it. It
-// passes the new table to install while the file is locked, and returns the names of the changed
-// users. It does nothing and returns nil if the file is small or has been edited since it was read.
-func (t *Table) EditLargeFile(path string, change func(*File) error, install func(*Table)) (names map[string]bool, err error) {
-	if t.LargeFile == nil {
-		return nil, nil
+// FindFileUser returns a name in a result of File.Changes that belongs to the password file, or "".
+func (t *Table) FindFileUser(changes string) string {
+	for name := range ChangedNames(changes) {
+		if t.isFromFile(name) {
+			return name
+		}
 	}
-	err = editfile.WithLock(path, func(path string) error {
-		info, err := os.Stat(path)
-		if err != nil || !os.SameFile(info, t.LargeFile) || info.Size() != t.LargeFile.Size() || !info.ModTime().Equal(t.LargeFile.ModTime()) {
-			return err
-		}
-		f := t.Copy()
-		if err := change(f); err != nil {
-			return err
-		}
-		next := t.with(f.Changes())
-		if strings.Count(f.Changes(), "\n") == 1 && next.changes < f.Len()/4 {
-			err = editfile.AppendLine(path, info.Size(), f.Changes())
-		} else {
-			next.changes = 0
-			err = editfile.Rewrite(path, func(old []byte) ([]byte, error) { return []byte(Compact(string(old), f.Changes())), nil })
-		}
-		if err == nil {
-			next.LargeFile, _ = os.Stat(path) // after an error, the next edit reads the file
-			install(next)
-			names = ChangedNames(f.Changes())
-		}
-		return err
-	})
-	return names, err
+	return ""
+}
+
+func (t *Table) isFromFile(name string) bool {
+	u := t.Find(name)
+	return u != nil && u.IsFromFile
+}
+
+// RemovalOfReplaced returns the changes that remove those users from Input.Text that the password
+// file defines too.
+func (t *Table) RemovalOfReplaced() string {
+	var changes strings.Builder
+	for _, name := range slices.Sorted(maps.Keys(t.replaced)) {
+		changes.WriteString(removeRecord + name + "\n")
+	}
+	return changes.String()
 }

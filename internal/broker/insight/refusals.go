@@ -267,3 +267,6 @@ func (r *Refusals) Forget(t tenant.ID) {
 		s.mu.Unlock()
 	}
 }
+
+// SetMaxDelay replaces the argument of NewRefusals. It must be called before the first refusal.
+func (r *Refusals) SetMaxDelay(maxDelay time.Duration) { r.maxDelay = maxDelay }

@@ -48,9 +48,6 @@ type Options struct {
 	// MaxUnderWay is the maximum number of bytes that one event loop may have in flight to queues.
 	// Above it, publishers are paused.
 	MaxUnderWay int
-	// Open lets any client create a queue by using it. If Open is false, an anonymous client can
-	// create a queue only if it connects from the local machine.
-	Open bool
 }
 
 // New returns a Queues and registers it with b, which must not have clients yet. Call Use to supply

@@ -183,7 +183,7 @@ func parseStartPosition(all *queues.Set, key, text string) (partition.StartPosit
 func (s *pendingSubscribe) begin() {
 	s.connection.PauseReading(broker.StopAnswer)
 	s.left.Store(int32(len(s.jobs)) + 1)
-	by := s.connection.QueueCreator(s.w.all.o.Open)
+	by := s.connection.QueueCreator(s.w.all.set.Policy().IsOpen)
 	for _, j := range s.jobs {
 		if j.f.stream && j.err == nil && !s.w.all.set.Known(j.f.name) {
 			// Subscribing to a stream does not create the underlying queue. A new queue would have

@@ -284,3 +284,6 @@ func (t *Tracker) formatNow(w Worker) string {
 func (t *Tracker) inNewTurn(name []byte, f func(Worker, *clientShard)) {
 	t.broker.Turn(func(w Worker) { t.withShard(w, name, f) })
 }
+
+// SetEnabled replaces Options.Enabled. It must be called before statuses are restored.
+func (t *Tracker) SetEnabled(enabled bool) { t.o.Enabled = enabled }

@@ -55,6 +55,9 @@ type QueueRecord struct {
 	// Inherited holds the settings that a dead-letter queue last derived from its source. It is nil
 	// for a queue that follows no source.
 	Inherited *QueueSettings `json:"inherited,omitempty"`
+	// Declaration holds the settings that the configuration gives the queue, or nil if it does not
+	// define it. Settings can differ from them only in Paused.
+	Declaration *QueueSettings `json:"declaration,omitempty"`
 	// InitialGroups lists the consumer groups that each partition creates before its first message.
 	InitialGroups []ConsumerGroup `json:"initial_groups,omitempty"`
 }
@@ -84,6 +87,7 @@ type Change struct {
 	Rebalance *Rebalance      `json:"rebalance,omitempty"`
 
 	Write *WriteConfigDocument `json:"write,omitempty"`
+	Apply *ApplyConfiguration  `json:"apply,omitempty"`
 
 	Raise *RaiseLevel `json:"raise,omitempty"`
 }
@@ -121,7 +125,7 @@ type AlterQueue struct {
 	HasTenantData bool `json:"has_tenant_data,omitempty"`
 }
 
-// DeleteQueue is the change that removes a queue.
+// DeleteQueue is the change that removes a queue. A declared queue is replaced with an empty one.
 type DeleteQueue struct {
 	Name string `json:"name"`
 	// Groups lists the queue's consumer groups, for the next queue with this name.
@@ -167,6 +171,8 @@ type Table struct {
 	Sessions *QueueRecord `json:"sessions,omitempty"`
 	// Drained lists the nodes that should not lead any log.
 	Drained []uint64 `json:"drained,omitempty"`
+	// Configuration holds the cluster settings.
+	Configuration Configuration `json:"configuration,omitzero"`
 	// Documents holds the documents shared by all nodes, keyed by name.
 	Documents map[string]ConfigDocument `json:"documents,omitempty"`
 	// Uploads holds at most one unfinished write per document. The next write discards it.
@@ -186,14 +192,16 @@ func (t *Table) Next() *Table {
 }
 
 // Standalone returns a copy of the table for a single node, without nodes or placements. Unless
-// keepAccess is true, the only documents in it are HistoryDeletions, Bans and APIKeys, so that the
-// node takes users, ACL rules and quotas from its files.
-func (t *Table) Standalone(keepAccess bool) *Table {
-	alone := &Table{Level: t.Level, NextID: t.NextID, NextGroup: t.NextGroup, Deleted: t.Deleted}
+// staysCluster is true, the node's own file replaces the cluster settings.
+func (t *Table) Standalone(staysCluster bool) *Table {
+	alone := &Table{Level: t.Level, NextID: t.NextID, NextGroup: t.NextGroup, Deleted: t.Deleted, Configuration: t.Configuration}
 	alone.Documents = maps.Clone(t.Documents)
-	maps.DeleteFunc(alone.Documents, func(name string, _ ConfigDocument) bool {
-		return !keepAccess && name != HistoryDeletions && name != Bans && name != APIKeys
-	})
+	if !staysCluster {
+		alone.Configuration = t.Configuration.forStandalone()
+		maps.DeleteFunc(alone.Documents, func(name string, _ ConfigDocument) bool {
+			return !strings.HasPrefix(name, FilePrefix) && !slices.Contains([]string{HistoryDeletions, Bans, APIKeys, Users}, name)
+		})
+	}
 	for _, r := range t.Queues {
 		here := *r
 		here.Placements = nil
@@ -239,6 +247,8 @@ func (t *Table) Apply(data []byte) (uint64, error) {
 		return 0, nil
 	case c.Write != nil:
 		return t.write(c.Write)
+	case c.Apply != nil:
+		return t.applyConfiguration(c.Apply)
 	case c.Raise != nil:
 		return 0, t.raiseLevel(c.Raise)
 	}
@@ -338,6 +348,12 @@ func (t *Table) alter(c *AlterQueue) (uint64, error) {
 	if c.Previous != nil && !c.Previous.Equal(&old.Settings) {
 		return 0, ErrOutdated
 	}
+	if old.Declaration != nil && !c.HasTenantData {
+		declared := *old.Declaration
+		if declared.Paused = c.Settings.Paused; !declared.Equal(&c.Settings) {
+			return 0, ErrDeclared
+		}
+	}
 	r := *old // copy the record, because readers may hold the old one
 	if !c.HasTenantData {
 		r.Settings = c.Settings
@@ -393,11 +409,20 @@ func (t *Table) remove(c *DeleteQueue) (uint64, error) {
 	r := t.Queues[i]
 	t.Queues = slices.Delete(t.Queues, i, i+1)
 	t.rememberDeleted(c)
+	if r.Declaration != nil { // it must always exist, so it only loses its data
+		// They were valid before.
+		_, _ = t.create(&CreateQueue{Name: r.Name, Settings: *r.Declaration})
+		t.setDeclaration(r.Name, r.Declaration)
+	}
 	return r.ID, nil
 }
 
+// Users names the document with the users that were created through the admin API, in the format of
+// a password file.
+const Users = "users"
+
 // ConfigDocument is a text document shared by all nodes of a cluster, such as the user list or the
-// ACL rules. The catalog stores it without interpreting it.
+// bans. The catalog stores it without interpreting it.
 type ConfigDocument struct {
 	Form    string `json:"form,omitempty"` // the format of Text
 	Text    string `json:"text"`

@@ -51,6 +51,12 @@ func (c *Change) RequiredLevel() (level feature.Level, what string) {
 		level, key = feature.OfQueue(&c.Create.Settings.Queue)
 	case c.Alter != nil:
 		level, key = feature.OfQueue(&c.Alter.Settings.Queue)
+	case c.Apply != nil:
+		for _, s := range c.Apply.Queues {
+			if l, k := feature.OfQueue(&s.Queue); l > level {
+				level, key = l, k
+			}
+		}
 	}
 	return level, "queue setting " + key
 }

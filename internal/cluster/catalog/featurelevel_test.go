@@ -70,9 +70,9 @@ func TestRaiseAndJoinExcludeEachOther(t *testing.T) {
 	}
 }
 
-func TestRecoveryKeepsBansAndKeys(t *testing.T) {
+func TestRecoveryKeepsBansKeysAndUsers(t *testing.T) {
 	cluster := Table{Documents: map[string]ConfigDocument{Bans: {Version: 1}, APIKeys: {Version: 2}, "users": {Version: 3}}}
-	if got := cluster.Standalone(false).Documents; len(got) != 2 || got[Bans].Version != 1 || got[APIKeys].Version != 2 || len(cluster.Documents) != 3 {
+	if got := cluster.Standalone(false).Documents; len(got) != 3 || got["users"].Version != 3 || got[Bans].Version != 1 || got[APIKeys].Version != 2 || len(cluster.Documents) != 3 {
 		t.Errorf("the recovered catalog has the documents %v", got)
 	}
 }

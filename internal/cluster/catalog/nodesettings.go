@@ -2,18 +2,13 @@ package catalog
 
 import "slices"
 
-// DefaultReplicationFactor is the replication factor of a cluster in which no node sets one.
+// DefaultReplicationFactor is the replication factor of a cluster that does not set one.
 const DefaultReplicationFactor = 3
 
 // NodeSettings holds the part of a node's configuration that affects replica placement.
 type NodeSettings struct {
 	// Zone is the node's failure domain. If it is empty, the node shares a zone with no other node.
 	Zone string `json:"zone,omitempty"`
-	// ReplicationFactor is the replication factor that this node's configuration requests for the
-	// cluster; 0 means the default. Table.ReplicationFactor combines the values of all nodes.
-	ReplicationFactor int `json:"replication_factor,omitempty"`
-	// NoSessionShards is true if sessions.durable is off, so that the node opens no session shard.
-	NoSessionShards bool `json:"no_session_shards,omitempty"`
 }
 
 // ConfigureNode is the change that replaces the settings of a node, and moves replicas accordingly.
@@ -26,9 +21,9 @@ func (t *Table) configureNode(c *ConfigureNode) (uint64, error) {
 	if !slices.ContainsFunc(t.Nodes, func(n Node) bool { return n.Number == c.Node }) {
 		return 0, ErrNoNode
 	}
-	zone, factor := t.NodeSettings[c.Node].Zone, t.ReplicationFactor()
+	zone := t.NodeSettings[c.Node].Zone
 	t.storeNodeSettings(c.Node, c.Settings)
-	if zone != c.Settings.Zone || factor != t.ReplicationFactor() {
+	if zone != c.Settings.Zone {
 		t.assignVoters()
 		t.adjustReplicas(0)
 		t.rebalance()
@@ -47,21 +42,9 @@ func (t *Table) storeNodeSettings(node uint64, s NodeSettings) {
 	}
 }
 
-// ReplicationFactor returns the cluster's replication factor, which is the highest value that any
-// node requests. Using the highest value has two effects. The factor changes only once while a new
-// configuration is rolled out node by node. And a node with an outdated configuration cannot cause
-// replicas to be deleted.
+// ReplicationFactor returns the cluster's replication factor.
 func (t *Table) ReplicationFactor() int {
-	factor := DefaultReplicationFactor
-	for _, s := range t.NodeSettings {
-		factor = max(factor, s.ReplicationFactor)
-	}
-	return factor
-}
-
-// HasSessionShards reports whether any node stores durable sessions.
-func (t *Table) HasSessionShards() bool {
-	return slices.ContainsFunc(t.Nodes, func(n Node) bool { return !t.NodeSettings[n.Number].NoSessionShards })
+	return max(DefaultReplicationFactor, t.Configuration.ReplicationFactor)
 }
 
 // countZoneReplicas returns how many replicas in list are in the same zone as the given node. A

@@ -26,7 +26,11 @@ func applyChange(t rapid.TB, s *Table, c Change) *Table {
 	return s
 }
 
-func TestHighestReplicationFactorApplies(t *testing.T) {
+func setFactor(s *Table, factor int) Change {
+	return Change{Apply: &ApplyConfiguration{Previous: s.Configuration.Current().Number, ReplicationFactor: factor, Version: &ConfigVersion{Number: s.Configuration.Current().Number + 1}}}
+}
+
+func TestReplicationFactorApplies(t *testing.T) {
 	s := Empty()
 	for i := range 7 {
 		s = applyChange(t, s, Change{Join: &JoinNode{Folder: fmt.Sprint(i), Supports: s.Level}})
@@ -37,23 +41,21 @@ func TestHighestReplicationFactorApplies(t *testing.T) {
 		s = applyChange(t, s, Change{Create: &CreateQueue{Name: name, Settings: q}})
 	}
 	for _, step := range []struct {
-		node   uint64
 		factor int
 		want   []int // catalog voters, then the replicas of the three queues and of a session shard
 	}{
-		{1, 5, []int{5, 5, 2, 5, 5}},
-		{2, 7, []int{7, 7, 2, 7, 7}},
-		{3, 0, []int{7, 7, 2, 7, 7}},
-		{2, 0, []int{7, 5, 2, 5, 5}},
-		{1, 0, []int{7, 3, 2, 4, 3}},
+		{5, []int{5, 5, 2, 5, 5}},
+		{7, []int{7, 7, 2, 7, 7}},
+		{5, []int{7, 5, 2, 5, 5}},
+		{0, []int{7, 3, 2, 4, 3}},
 	} {
-		s = applyChange(t, s, Change{Configure: &ConfigureNode{Node: step.node, Settings: NodeSettings{ReplicationFactor: step.factor}}})
+		s = applyChange(t, s, setFactor(s, step.factor))
 		got := []int{len(s.Voters)}
 		for _, q := range append(slices.Clone(s.Queues), s.Sessions) {
 			got = append(got, len(q.Place(0).Replicas()))
 		}
 		if !slices.Equal(got, step.want) {
-			t.Errorf("node %d requests %d: got %v, want %v", step.node, step.factor, got, step.want)
+			t.Errorf("factor %d: got %v, want %v", step.factor, got, step.want)
 		}
 	}
 }
@@ -63,14 +65,12 @@ func TestReplicasAreSpreadOverZones(t *testing.T) {
 	tier.CheckProperty(t, func(t *rapid.T) {
 		s := Empty()
 		for step := range rapid.IntRange(3, 20).Draw(t, "steps") {
-			settings := NodeSettings{
-				Zone:              rapid.SampledFrom([]string{"a", "b", "c"}).Draw(t, "zone"),
-				ReplicationFactor: rapid.SampledFrom([]int{0, 0, 0, 5}).Draw(t, "factor"),
-			}
+			settings := NodeSettings{Zone: rapid.SampledFrom([]string{"a", "b", "c"}).Draw(t, "zone")}
 			changes := []Change{{Join: &JoinNode{Folder: fmt.Sprint(step), Supports: s.Level, Settings: settings}}}
 			if len(s.Nodes) > 3 {
 				node := rapid.SampledFrom(s.Nodes).Draw(t, "node").Number
-				changes = append(changes, changes[0], Change{Configure: &ConfigureNode{Node: node, Settings: settings}},
+				changes = append(changes, changes[0], setFactor(s, rapid.SampledFrom([]int{0, 5}).Draw(t, "factor")),
+					Change{Configure: &ConfigureNode{Node: node, Settings: settings}},
 					Change{Leave: &LeaveNode{Node: node, Done: true}}, Change{Create: &CreateQueue{Name: fmt.Sprint(step), Settings: DefaultSettings()}})
 			}
 			s = applyChange(t, s, rapid.SampledFrom(changes).Draw(t, "change"))
@@ -82,20 +82,6 @@ func TestReplicasAreSpreadOverZones(t *testing.T) {
 			}
 		}
 	})
-}
-
-// Removing the only node that requests five replicas also lowers the replication factor, so the
-// node's replicas are not simply replaced.
-func TestRemovalThatLowersFactorKeepsZonesSpread(t *testing.T) {
-	s := Empty()
-	for i, zone := range "aabbcc" {
-		s = applyChange(t, s, Change{Join: &JoinNode{Folder: fmt.Sprint(i), Supports: s.Level, Settings: NodeSettings{Zone: string(zone)}}})
-	}
-	s = applyChange(t, s, Change{Configure: &ConfigureNode{Node: 1, Settings: NodeSettings{Zone: "a", ReplicationFactor: 5}}})
-	s = applyChange(t, s, Change{Leave: &LeaveNode{Node: 1, Done: true}})
-	for i := range s.Sessions.Groups {
-		checkSpread(t, s, s.Sessions.Place(i).Replicas())
-	}
 }
 
 func checkSpread(t rapid.TB, s *Table, voters []Replica) {

@@ -20,7 +20,7 @@ import (
 // protocol versions of the previous release. Development builds used the versions below
 // firstProtocol.
 const (
-	firstProtocol  = 19
+	firstProtocol  = 20
 	oldestProtocol = firstProtocol
 	newestProtocol = firstProtocol
 )
@@ -96,8 +96,6 @@ type hello struct {
 	// Removed is set in a hello response to notify the dialing node that it is no longer a member
 	// of the cluster.
 	Removed bool `json:"removed,omitempty"`
-	// NoSessionShards is the sender's Options.NoSessionShards.
-	NoSessionShards bool `json:"no_session_shards,omitempty"`
 	// Time is the sender's clock reading.
 	Time clock.Reading `json:"time,omitzero"`
 	// Supports is the highest feature level that the sender's binary supports.
@@ -116,16 +114,13 @@ var (
 	errOutdated = errors.New("the data directory of this node is an outdated copy")
 )
 
-// ErrMixedDurability means that two nodes differ in Options.NoSessionShards.
-var ErrMixedDurability = errors.New("the nodes have different values for sessions.durable; give all nodes the same value, and stop all of them to change it")
-
 // hello returns this node's hello for the node with the given number.
 func (m *Mesh) hello(to uint64) *hello {
 	id := &m.o.Self
 	return &hello{
 		ProtocolRange: SupportedProtocols(), Cluster: m.o.Cluster, Node: id.Number, Folder: id.Folder, Address: m.o.AdvertisedAddress(),
 		Start: m.o.RollbackDetector.start, ReceiverEnd: m.o.RollbackDetector.peerEnd(to), LacksMajority: !m.hasMajority(), Time: m.o.Clock.Reading(), Padding: helloPadding,
-		Supports: feature.Supported(), NoSessionShards: m.o.NoSessionShards,
+		Supports: feature.Supported(),
 	}
 }
 
@@ -270,11 +265,6 @@ func (m *Mesh) validateHello(h *hello) (p *peer, why string) {
 		return nil, fmt.Sprintf("node %d is not a known cluster member: it was removed, or joined only a moment ago", h.Node)
 	case p.folder != h.Folder:
 		return nil, fmt.Sprintf("node %d has a different data directory than when it joined; a node that lost its data must join as a new node", h.Node)
-	case h.NoSessionShards != m.o.NoSessionShards:
-		if !p.durabilityLogged.Swap(true) {
-			m.o.Log.Error("refused a connection from another node", "node", h.Node, "name", p.name, "error", ErrMixedDurability)
-		}
-		return nil, ErrMixedDurability.Error()
 	}
 	if before := m.o.RollbackDetector.peerEnd(h.Node); h.Start.rolledBackFrom(&before) {
 		if !p.rollbackLogged.Swap(true) {

@@ -78,9 +78,6 @@ type Options struct {
 	// OnRemoved, if not nil, is called once when a peer reports that this node was removed from the
 	// cluster. The mesh has no links from then on.
 	OnRemoved func()
-	// NoSessionShards is true if sessions.durable is off. Nodes that differ in it do not link,
-	// because one of them would not route messages to the other's sessions.
-	NoSessionShards bool
 	// MaxQueuedBytes limits the bytes queued for sending to one node; 0 means 64 MiB.
 	MaxQueuedBytes int
 }

@@ -28,8 +28,6 @@ type peer struct {
 	// rollbackLogged is true once a warning has been logged that the peer's data directory is
 	// outdated.
 	rollbackLogged atomic.Bool
-	// durabilityLogged is the same for ErrMixedDurability.
-	durabilityLogged atomic.Bool
 
 	traffic  trafficCounters
 	notifyMu sync.Mutex // held while handlers are notified of a link change; lock it before mu

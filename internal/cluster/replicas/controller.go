@@ -7,8 +7,10 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/cluster/replog"
@@ -220,6 +222,22 @@ func (con *Controller) CommitChange(ctx context.Context, change *catalog.Change)
 // HasApplied reports whether Table includes the catalog entry with the given index.
 func (con *Controller) HasApplied(index uint64) bool { return con.catalog.applied() >= index }
 
+// ChangeAndAwait is like Change, but also waits until Table includes the change.
+func (con *Controller) ChangeAndAwait(ctx context.Context, change *catalog.Change) error {
+	index, err := con.CommitChange(ctx, change)
+	for err == nil && !con.HasApplied(index) {
+		if !clock.Sleep(ctx, time.Millisecond) {
+			return errors.Join(replog.ErrUnknown, context.Cause(ctx))
+		}
+	}
+	return err
+}
+
+// Sync waits until Table includes all changes that were committed before the call.
+func (con *Controller) Sync(ctx context.Context) error {
+	return con.ChangeAndAwait(ctx, &catalog.Change{Forget: new(catalog.ForgetQueues)})
+}
+
 // commit is like Change, but also returns the number of the affected queue or node and the index of
 // the catalog entry.
 func (con *Controller) commit(ctx context.Context, change *catalog.Change) (id, index uint64, err error) {
@@ -254,10 +272,9 @@ func (con *Controller) Propose(change *catalog.Change, done func(id, index uint6
 		r := ResultOf(&o)
 		done(r.Value, o.Index, con.explainNoLeader(errors.Join(o.Err, r.Err)))
 	})
-	// The message history cannot be enabled while a node runs, so its queue must be created even if
-	// the disk is low.
-	essential := change.Create != nil && change.Create.Name == catalog.History || change.Delete != nil || change.Join != nil || change.Raise != nil || change.Configure != nil ||
-		change.Forget != nil || change.Leave != nil || change.Write != nil && slices.Contains(essentialDocuments, change.Write.Name)
+	// A change of the configuration may be what frees the disk.
+	essential := change.Apply != nil || change.Delete != nil || change.Join != nil || change.Raise != nil || change.Configure != nil ||
+		change.Forget != nil || change.Leave != nil || change.Write != nil && (slices.Contains(essentialDocuments, change.Write.Name) || strings.HasPrefix(change.Write.Name, catalog.FilePrefix))
 	if err := con.catalog.log.Propose(command, essential, ended); err != nil {
 		done(0, 0, con.explainNoLeader(err))
 	}

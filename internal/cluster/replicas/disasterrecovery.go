@@ -15,10 +15,10 @@ import (
 // that it can run as a standalone node. See replog.DisasterRecovery.
 type DisasterRecovery struct{ catalog recoveredCatalog }
 
-// NewDisasterRecovery returns a DisasterRecovery with an empty catalog. For keepAccess, see
+// NewDisasterRecovery returns a DisasterRecovery with an empty catalog. For staysCluster, see
 // catalog.Table.Standalone.
-func NewDisasterRecovery(keepAccess bool) *DisasterRecovery {
-	return &DisasterRecovery{recoveredCatalog{newCatalogLog(), keepAccess}}
+func NewDisasterRecovery(staysCluster bool) *DisasterRecovery {
+	return &DisasterRecovery{recoveredCatalog{newCatalogLog(), staysCluster}}
 }
 
 // Machine returns the state machine with which to recover a Raft group, or nil if that Raft group
@@ -56,7 +56,7 @@ func (d *DisasterRecovery) Missing(kept []uint64) (list []MissingLog) {
 			add(group, r.Name+"/", i)
 		}
 	}
-	if r := now.Sessions; r != nil && now.HasSessionShards() {
+	if r := now.Sessions; r != nil {
 		for i, group := range r.Groups {
 			add(group, "sessions ", i)
 		}
@@ -68,12 +68,12 @@ func (d *DisasterRecovery) Missing(kept []uint64) (list []MissingLog) {
 // cluster's nodes.
 type recoveredCatalog struct {
 	*catalogLog
-	keepAccess bool
+	staysCluster bool
 }
 
 // Snapshot implements replog.StateMachine.
 func (c recoveredCatalog) Snapshot(dst []byte) ([]byte, error) {
-	return c.state().Standalone(c.keepAccess).Snapshot(dst)
+	return c.state().Standalone(c.staysCluster).Snapshot(dst)
 }
 
 // recoveredPartition is a partition's state machine during disaster recovery. It does not deliver

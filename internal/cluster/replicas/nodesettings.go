@@ -35,7 +35,7 @@ func (con *Controller) publishSettings(ctx context.Context) (proposed bool) {
 	case errors.Is(err, catalog.ErrNoNode): // this node was removed from the cluster
 		return false
 	case err != nil && !errors.Is(err, context.Canceled):
-		con.log.Warn("failed to apply node.zone and cluster.replication_factor, retrying", "error", err)
+		con.log.Warn("failed to apply node.zone, retrying", "error", err)
 	}
 	return true
 }

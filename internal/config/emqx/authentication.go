@@ -253,7 +253,7 @@ func (c *converter) translateJWT(from string) {
 	}
 	// Disable the groups claim. Otherwise a token with the group "superuser" would bypass the ACL
 	// rules, whereas EMQX applies the rules to such a token.
-	c.Set(nil, "access.jwt.groups_claim", `""`)
+	c.Set(nil, "access.jwt.groups_claim", "none")
 	c.find(from + "from").Note("Millrace accepts the token in either the password or the user name field")
 	if o := c.find(from + "acl_claim_name"); o.Take("acl") != "acl" {
 		o.Refuse("ACL rules are read only from the claim 'acl'; rename your claim to 'acl'")

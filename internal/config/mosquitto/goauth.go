@@ -156,7 +156,9 @@ func (c *converter) translateGoAuthPostgreSQL(p *plugin) {
 		Path: "/" + p.option("pg_dbname").Take(""), RawQuery: parameters.Encode(),
 	}
 	c.Set(p.start, to+"url", strconv.Quote(u.String()))
-	c.Set(p.start, to+"user_query", strconv.Quote(goAuthParameters.Replace(p.option("pg_userquery").Take(""))))
+	if query := p.option("pg_userquery").Take(""); query != "" {
+		c.Set(p.start, to+"user_query", strconv.Quote(goAuthParameters.Replace(query)))
+	}
 	if query := p.option("pg_superquery").Take(""); !p.option("disable_superuser").TakeBool(false) && query != "" {
 		c.Set(p.start, to+"superuser_query", strconv.Quote(goAuthParameters.Replace(query)))
 	}

@@ -7,17 +7,14 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/node/configuration"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
 )
 
-// AccessInfo holds the paths of the files that configure authentication and authorization.
+// AccessInfo describes the sources of users and permissions.
 type AccessInfo struct {
-	// Users is the path of the password file, which may not exist yet. It is empty if none is
-	// configured.
-	Users string `json:"users"`
-	// Rules is the path of the ACL file. It is empty if none is configured.
-	Rules    string `json:"rules"`
-	Large    bool   `json:"large,omitempty" doc:"Whether the password file is so large that tools should use the API instead of the file."`
+	Users    string `json:"users" doc:"Name of the password file, or empty. Users can also be created through the API."`
+	Rules    string `json:"rules" doc:"Name of the ACL file, or empty if there are no rules."`
 	External bool   `json:"external,omitempty" doc:"Whether an HTTP service or PostgreSQL also authorizes clients."`
 }
 
@@ -26,49 +23,42 @@ type ReloadReport struct {
 	Node            string   `json:"node"`
 	Applied         []string `json:"applied,omitempty" doc:"Changed settings that are now in effect."`
 	RestartRequired []string `json:"restart_required,omitempty" doc:"Changed settings that keep their old value until the node restarts."`
+	Unapplied       []string `json:"unapplied,omitempty" doc:"Cluster settings in the node's own configuration that were never applied. A reload in a cluster does not apply them."`
 	Certificates    []string `json:"certificates,omitempty" doc:"Listeners whose certificates were reloaded."`
 	Error           string   `json:"error,omitempty" doc:"Reason why the reload failed on this node."`
 }
 
 // Reloaded is the response to a reload request.
 type Reloaded struct {
-	Status  string         `json:"status" enum:"reloaded,restart_required,incomplete" doc:"Result of the reload. 'restart_required': some changed settings take effect only after a restart. 'incomplete': a node failed to reload or did not respond."`
+	Status  string         `json:"status" enum:"reloaded,restart_required,unapplied,incomplete" doc:"Result of the reload. 'restart_required': some changed settings take effect only after a restart. 'unapplied': a file has cluster settings that need 'millrace config apply'. 'incomplete': a node failed to reload or did not respond."`
 	Nodes   []ReloadReport `json:"nodes"`
 	Missing []string       `json:"missing,omitempty" doc:"Cluster nodes that did not respond. They may not have reloaded."`
 }
 
 func (a *api) registerNodeEndpoints() {
 	registerJSON(a, endpoint{request: "GET " + prefix + "me", role: Viewer, summary: "Get the caller's name and role"}, a.me)
-	registerJSON(a, endpoint{request: "POST " + prefix + "reload", role: Operator, summary: "Reload settings, users and certificates (same as SIGHUP)", timeout: 2 * reloadTimeout}, a.reload)
-	registerJSON(a, endpoint{request: "GET " + prefix + "config", role: Admin, summary: "List the settings in effect on each node, with secrets masked"}, a.listSettings)
-	registerJSON(a, endpoint{request: "GET " + prefix + "access", role: Viewer, summary: "Get the paths of the password file and the ACL file"}, a.access)
+	registerJSON(a, endpoint{request: "POST " + prefix + "reload", noBarrier: true, role: Operator, summary: "Reload settings, users and certificates (same as SIGHUP)", timeout: 2 * reloadTimeout}, a.reload)
+	a.registerConfigEndpoints()
+	registerJSON(a, endpoint{request: "GET " + prefix + "access", role: Viewer, summary: "Get the names of the password file and the ACL file"}, a.access)
 	registerJSON(a, endpoint{request: "POST " + prefix + "access/invalidate", role: Operator, summary: "Discard cached answers of HTTP services and PostgreSQL on all nodes, and recheck the connected clients", timeout: 2 * reloadTimeout}, a.invalidate)
 	registerStream(a, endpoint{request: "POST " + prefix + "backup", noBarrier: true, role: Admin, summary: "Create a backup of the node and stream it", timeout: noTimeout}, "application/zstd", a.backup)
 }
 
-// access returns the paths of the password and ACL files, for local tools that read or edit them.
-func (a *api) access(context.Context, *struct{}) (AccessInfo, error) { return a.Access(), nil }
+func (a *api) access(context.Context, *struct{}) (AccessInfo, error) {
+	files := a.Config.Read().Files
+	return AccessInfo{files[configuration.UsersKey].Name, files[configuration.RulesKey].Name, a.Users.HasAuthorizationSources()}, nil
+}
 
 // reloadTimeout is how long a node may take to reload.
 const reloadTimeout = 30 * time.Second
 
-// reloadRPCResponse is one node's result of a reload.
-type reloadRPCResponse struct {
-	ReloadReport
-	CatalogIndex uint64 // covers the changes that the reload has replicated; 0 on a standalone node
-}
-
-func (nc *NodeComponents) localReload(context.Context, *struct{}) (*reloadRPCResponse, error) {
+func (nc *NodeComponents) localReload(context.Context, *struct{}) (*ReloadReport, error) {
 	report, err := nc.ReloadNode()
-	response := &reloadRPCResponse{ReloadReport: report}
-	response.Node = nc.Name
+	report.Node = nc.Name
 	if err != nil {
-		response.Error = err.Error()
+		report.Error = err.Error()
 	}
-	if nc.Member != nil {
-		response.CatalogIndex = nc.Replicas.CommittedIndex()
-	}
-	return response, nil
+	return &report, nil
 }
 
 // reload makes nodes reload their files. It responds with status 422 if the request addressed only
@@ -91,12 +81,11 @@ func (a *api) reload(ctx context.Context, in *struct {
 		if r.value.Error != "" && !in.All {
 			return out, &Failure{Message: r.value.Error, Code: "invalid", status: http.StatusUnprocessableEntity}
 		}
-		if a.Member != nil {
-			a.Replicas.NoteCommitted(r.value.CatalogIndex)
-		}
-		out.Nodes = append(out.Nodes, r.value.ReloadReport)
+		out.Nodes = append(out.Nodes, *r.value)
 		failed = failed || r.value.Error != ""
-		if len(r.value.RestartRequired) > 0 {
+		if len(r.value.Unapplied) > 0 {
+			out.Status = "unapplied"
+		} else if len(r.value.RestartRequired) > 0 && out.Status == "reloaded" {
 			out.Status = "restart_required"
 		}
 	}

@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -8,28 +9,32 @@ import (
 	"iter"
 	"net/http"
 	"net/netip"
-	"os"
 	"slices"
-	"syscall"
+	"strings"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/access"
-	"github.com/millrace-mq/millrace/internal/access/editfile"
 	"github.com/millrace-mq/millrace/internal/access/rules"
 	"github.com/millrace-mq/millrace/internal/access/users"
+	"github.com/millrace-mq/millrace/internal/node/configuration"
 )
 
-// Account is a user in the password file.
+// Account is a user.
 type Account struct {
 	Name      string   `json:"name"`
 	Groups    []string `json:"groups"`
 	Superuser bool     `json:"superuser" doc:"Whether the user bypasses all ACL rules."`
 	Tenant    string   `json:"tenant,omitempty" doc:"Tenant of the user's clients, or * for all tenants. Omitted if the settings decide."`
+	Source    string   `json:"source" enum:"file,api" doc:"Where the user is defined. The API cannot change a user of the password file."`
 }
 
 // DescribeUser converts a user to its API form.
 func DescribeUser(u *users.User) Account {
-	return Account{u.Name, append([]string{}, u.Groups...), u.Superuser, u.Tenant}
+	source := "api"
+	if u.IsFromFile {
+		source = "file"
+	}
+	return Account{u.Name, append([]string{}, u.Groups...), u.Superuser, u.Tenant, source}
 }
 
 // UserFilter holds the query parameters that select users.
@@ -66,26 +71,30 @@ type AccountChange struct {
 
 // RuleFile is the path and content of the ACL file.
 type RuleFile struct {
-	Path    string `json:"path"`
-	Text    string `json:"text"`
-	Version string `json:"version" doc:"Version of the file content. Send it with an update so that concurrent changes are detected."`
+	Path     string `json:"path"`
+	Text     string `json:"text"`
+	ReadOnly bool   `json:"read_only,omitempty" doc:"Whether only an edit of the file can change the rules."`
+	Version  string `json:"version" doc:"Version of the file content. Send it with an update so that concurrent changes are detected."`
 }
 
 // RuleChange is a request to replace the content of the ACL file.
 type RuleChange struct {
 	Text    string `json:"text"`
-	Version string `json:"version" doc:"Version of the content being replaced. The request fails if the file has changed since."`
+	Version string `json:"version" doc:"Version of the content being replaced. The request fails if the file has changed since. Omit it for the first rules."`
+	Confirm bool   `json:"confirm,omitempty" doc:"Whether to accept a text without any rule."`
 }
 
 // Question holds the parameters of a permission test. Exactly one of Publish, Subscribe and Receive
 // must be set.
 type Question struct {
-	User          string   `query:"user" doc:"User name. The user's groups are taken from the password file."`
+	User          string   `query:"user" doc:"User name. The user's groups are looked up."`
 	Client        string   `query:"client" default:"client"`
 	Address       string   `query:"address" default:"127.0.0.1"`
 	Listener      string   `query:"listener" default:"mqtt"`
 	Groups        []string `query:"group" doc:"Additional groups of the user."`
-	Tenant        string   `query:"tenant" doc:"Tenant of the client. The default is taken from the password file."`
+	Tenant        string   `query:"tenant" doc:"Tenant of the client. The default is the user's."`
+	Names         []string `query:"certificate" doc:"Names in the client's TLS certificate."`
+	Attributes    []string `query:"attribute" doc:"Client attributes, such as token claims, as NAME=VALUE."`
 	Publish       string   `query:"publish" doc:"Topic to test publishing to."`
 	Subscribe     string   `query:"subscribe" doc:"Topic filter to test subscribing to."`
 	Receive       string   `query:"receive" doc:"Topic to test receiving a message from."`
@@ -109,10 +118,10 @@ type UserParams struct {
 
 func (a *api) registerAccountEndpoints() {
 	const u, r = prefix + "users", prefix + "access/rules"
-	registerJSON(a, endpoint{request: "GET " + u, role: Viewer, summary: "List the users in the password file, sorted by name"}, a.listAccounts)
+	registerJSON(a, endpoint{request: "GET " + u, role: Viewer, summary: "List the users, sorted by name"}, a.listAccounts)
 	registerStream(a, endpoint{request: "POST " + prefix + "user-import", role: Admin, summary: "Create, update or remove the users in a CSV file, all or none", accepts: "text/csv", timeout: noTimeout}, "application/json", a.importUsers)
 	registerStream(a, endpoint{request: "GET " + prefix + "user-export", role: Admin, summary: "Export users with their password hashes as CSV", timeout: noTimeout}, "text/csv", a.exportUsers)
-	registerAction(a, endpoint{request: "PUT " + u + "/{user}", role: Admin, summary: "Create or update a user in the password file; takes effect immediately", timeout: longTimeout}, a.setAccount)
+	registerAction(a, endpoint{request: "PUT " + u + "/{user}", role: Admin, summary: "Create or update a user; takes effect immediately", timeout: longTimeout}, a.setAccount)
 	registerAction(a, endpoint{request: "DELETE " + u + "/{user}", role: Admin, summary: "Delete a user and close the user's connections", timeout: longTimeout}, a.removeAccount)
 	registerJSON(a, endpoint{request: "GET " + r, role: Viewer, summary: "Get the ACL file"}, a.getRules)
 	registerJSON(a, endpoint{request: "PUT " + r, role: Admin, summary: "Validate, save and apply new ACL rules", maxBodyBytes: 1 << 20}, a.setRules)
@@ -120,34 +129,19 @@ func (a *api) registerAccountEndpoints() {
 	registerJSON(a, endpoint{request: "GET " + prefix + "audit", role: Admin, summary: "List the audit log: changes made through the admin API on all nodes, newest first. Each node reports only the changes made since its last start"}, a.listAudit)
 }
 
-var (
-	errNoUserFile   = errors.New("the node has no password file; set access.users")
-	errRulesChanged = errors.New("the ACL rules have changed since you read them; fetch them and try again")
-)
+var errRulesChanged = errors.New("the ACL rules have changed since you read them; fetch them and try again")
 
 // findUsers returns the matching users whose names sort after a cursor.
-func (a *api) findUsers(in *UserFilter, after string) (iter.Seq[*users.User], error) {
-	q, files := users.Query{After: after, Search: in.Search, Group: in.Group, Tenant: in.Tenant}, a.Access()
-	if files.Large {
-		return a.Users.CopyUsers().Users(q), nil
-	}
-	f, err := users.Open(files.Users) // without a password file, the list is empty
-	if err != nil {
-		return nil, Conflict(err)
-	}
-	return f.Users(q), nil
+func (a *api) findUsers(in *UserFilter, after string) iter.Seq[*users.User] {
+	return a.Users.CopyUsers().Users(users.Query{After: after, Search: in.Search, Group: in.Group, Tenant: in.Tenant})
 }
 
 func (a *api) listAccounts(_ context.Context, in *struct {
 	UserFilter
 	Paging
 }) (page Page[Account], err error) {
-	users, err := a.findUsers(&in.UserFilter, in.After)
-	if err != nil {
-		return page, err
-	}
 	var some []Account
-	for u := range users {
+	for u := range a.findUsers(&in.UserFilter, in.After) {
 		some = append(some, DescribeUser(u))
 		if len(some) > in.Limit {
 			break
@@ -156,15 +150,10 @@ func (a *api) listAccounts(_ context.Context, in *struct {
 	return paginate(some, &in.Paging, func(u Account) string { return u.Name }), nil
 }
 
-func (a *api) exportUsers(w http.ResponseWriter, r *http.Request, in *UserFilter) {
-	selected, err := a.findUsers(in, "")
-	if err != nil {
-		a.toFailure(r.Context(), err).write(w)
-		return
-	}
+func (a *api) exportUsers(w http.ResponseWriter, _ *http.Request, in *UserFilter) {
 	w.Header().Set("Content-Type", "text/csv; charset=utf-8")
 	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(time.Hour))
-	_ = users.Export(w, selected) // the client may have disconnected
+	_ = users.Export(w, a.findUsers(in, "")) // the client may have disconnected
 }
 
 // maxImportBytes limits the body of an import. A million exported users take about half of it.
@@ -181,7 +170,7 @@ func (a *api) importUsers(w http.ResponseWriter, r *http.Request, in *struct {
 	if err != nil {
 		err = Invalid("%v", err)
 	} else if len(b.Rows) > 0 {
-		err = a.editUsers(ctx, func(f *users.File) error {
+		err = a.EditUsers(ctx, func(f *users.File) error {
 			if err := b.Apply(f); err != nil {
 				return Invalid("%v", err)
 			}
@@ -209,7 +198,7 @@ func (a *api) setAccount(ctx context.Context, in *struct {
 	if c.Password != "" { // hashing is slow, so do it before locking the file
 		hash = users.HashPassword([]byte(c.Password))
 	}
-	return a.editUsers(ctx, func(f *users.File) error {
+	return a.EditUsers(ctx, func(f *users.File) error {
 		u := &users.User{Name: name, Hash: hash, Groups: c.Groups, Superuser: c.Superuser}
 		old := f.Find(name)
 		if c.Tenant != nil && *c.Tenant != users.UnsetTenant {
@@ -233,7 +222,7 @@ func (a *api) setAccount(ctx context.Context, in *struct {
 
 func (a *api) removeAccount(ctx context.Context, in *UserParams) error {
 	defer a.beginUpdate()()
-	return a.editUsers(ctx, func(f *users.File) error {
+	return a.EditUsers(ctx, func(f *users.File) error {
 		if !f.Remove(in.User) {
 			return NotFound("user %s not found", in.User)
 		}
@@ -241,29 +230,13 @@ func (a *api) removeAccount(ctx context.Context, in *UserParams) error {
 	})
 }
 
-// editUsers edits the password file and applies the result.
-func (a *api) editUsers(ctx context.Context, change func(*users.File) error) error {
-	if a.Access().Users == "" {
-		return Conflict(errNoUserFile)
+func (a *api) getRules(context.Context, *struct{}) (RuleFile, error) {
+	current := a.Config.Read()
+	f := current.Files[configuration.RulesKey]
+	if f.Name == "" {
+		return RuleFile{}, NotFound("there are no ACL rules; set access.rules, or save the first ones")
 	}
-	switch err := a.EditUsers(ctx, change); {
-	case errors.Is(err, os.ErrPermission), errors.Is(err, syscall.EROFS):
-		return &Failure{Message: "the node cannot write its password file: " + err.Error(), Code: "read_only", status: http.StatusConflict}
-	case errors.Is(err, editfile.ErrInProgress):
-		return Conflict(err)
-	default:
-		return err
-	}
-}
-
-func (a *api) getRules(context.Context, *struct{}) (f RuleFile, err error) {
-	f.Path = a.Access().Rules
-	if f.Path == "" {
-		return f, NotFound("no ACL file is configured; set access.rules")
-	}
-	text, err := os.ReadFile(f.Path)
-	f.Text, f.Version = access.RedactRules(string(text), f.Path), contentVersion(text)
-	return f, err
+	return RuleFile{f.Name, access.RedactRules(f.Text, f.Name), current.IsFromFile(configuration.RulesKey), contentVersion([]byte(f.Text))}, nil
 }
 
 // contentVersion returns a short hash of text, which is used to detect concurrent edits.
@@ -272,30 +245,27 @@ func contentVersion(text []byte) string {
 	return hex.EncodeToString(sum[:8])
 }
 
-func (a *api) setRules(ctx context.Context, in *struct{ Body RuleChange }) (f RuleFile, err error) {
-	defer a.beginUpdate()()
+func (a *api) setRules(ctx context.Context, in *struct{ Body RuleChange }) (RuleFile, error) {
 	c := &in.Body
-	if f, err = a.getRules(ctx, nil); err != nil {
-		return f, err
-	}
-	if _, err := access.ParseRules([]byte(c.Text), f.Path); err != nil {
-		return f, Invalid("%v", err)
-	}
-	err = editfile.Replace(f.Path, func(old []byte) ([]byte, error) {
-		if contentVersion(old) != c.Version {
-			return nil, Conflict(errRulesChanged)
+	_, err := a.ChangeConfig(ctx, callerFromContext(ctx).describe(), c.Confirm, func(current *configuration.State) (configuration.Content, error) {
+		next, old := current.Clone(), current.Files[configuration.RulesKey]
+		if old.Name != "" && contentVersion([]byte(old.Text)) != c.Version || old.Name == "" && c.Version != "" {
+			return next, Conflict(errRulesChanged)
 		}
-		text, err := access.UnredactRules(c.Text, string(old), f.Path)
+		name := cmp.Or(old.Name, "rules.yaml")
+		text, err := access.UnredactRules(c.Text, old.Text, name)
 		if err != nil {
-			return nil, Invalid("%v", err)
+			return next, Invalid("%v", err)
 		}
-		return []byte(text), nil
+		next.SetFile(configuration.RulesKey, configuration.NewFile(name, text))
+		// A dynamic security file has both.
+		if next.Files[configuration.UsersKey] == old && old.Name != "" {
+			next.SetFile(configuration.UsersKey, next.Files[configuration.RulesKey])
+		}
+		return next, nil
 	})
-	if err == nil {
-		err = a.Reload()
-	}
 	if err != nil {
-		return f, err
+		return RuleFile{}, err
 	}
 	return a.getRules(ctx, nil)
 }
@@ -308,17 +278,18 @@ func (a *api) testPermissions(_ context.Context, q *Question) (v Verdict, err er
 	if err != nil {
 		return v, Invalid("parameter address: %q is not an IP address such as 10.0.0.7", q.Address)
 	}
-	files := a.Access()
 	asked := access.PermissionQuery{
 		Client:  rules.Client{ID: q.Client, User: q.User, Groups: q.Groups, Listener: q.Listener, Address: at, Tenant: q.Tenant},
 		Publish: q.Publish, Subscribe: q.Subscribe, Receive: q.Receive, ConsumerGroup: q.ConsumerGroup, QoS: q.QoS, Retain: q.Retain,
 	}
-	asked.External = files.External
-	if files.Large {
-		asked.AddUser(a.Users.CopyUsers())
-	} else if err := asked.LoadUser(files.Users); err != nil {
-		return v, err
+	asked.Client.Names, asked.Client.Attributes = q.Names, map[string]string{}
+	for _, attribute := range q.Attributes {
+		name, value, _ := strings.Cut(attribute, "=")
+		asked.Client.Attributes[name] = value
 	}
-	d, err := asked.Evaluate(files.Rules)
+	asked.External = a.Users.HasAuthorizationSources()
+	asked.AddUser(a.Users.CopyUsers())
+	f := a.Config.Read().Files[configuration.RulesKey]
+	d, err := asked.Evaluate(f.Name, f.Text)
 	return Verdict{Allowed: d.Allowed, Partial: d.Part, Rule: d.Rule, Why: d.Why}, err
 }

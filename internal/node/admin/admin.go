@@ -21,7 +21,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/broker/routing"
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
-	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/connector"
 	"github.com/millrace-mq/millrace/internal/node/admin/web"
 	"github.com/millrace-mq/millrace/internal/node/bans"
@@ -60,11 +59,7 @@ type Options struct {
 	// Backup writes a backup of the node; see storage.Storage.Backup. It is nil if backups are
 	// unavailable.
 	Backup func(ctx context.Context, w io.Writer, partial bool) error
-	// Reload reloads settings, users and certificates. It is nil if reloading is unavailable.
-	Reload func() error
-	// Access returns the paths of the password and ACL files. It must be set if Reload is set.
-	Access func() AccessInfo
-	// EditUsers changes the password file and applies the result. It must be set if Reload is set.
+	// EditUsers changes the users that were created through the API, and applies the result.
 	EditUsers func(ctx context.Context, change func(*users.File) error) error
 	// Enter opens an in-process connection to the broker. The connection may publish to any topic
 	// without authenticating.
@@ -94,9 +89,9 @@ type NodeComponents struct {
 	Importer      *migration.Importer
 	Zone          string
 	CheckReady    func() error // like Options.Ready
-	// ReloadNode is like Options.Reload, and also returns what changed.
+	// ReloadNode reloads settings, users and certificates, and returns what changed.
 	ReloadNode func() (ReloadReport, error)
-	Settings   func() []config.Setting // returns the settings in effect
+	Config     Configurator
 	Past       *historyservice.History // nil if message history is disabled
 	// Users authenticates password logins. It is nil if an embedding program replaced
 	// authentication; password login is then unavailable.

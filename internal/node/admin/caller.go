@@ -226,3 +226,6 @@ func (o *Options) authorize(r *http.Request, least Role) (*caller, error) {
 	}
 	return c, err
 }
+
+// describe returns the caller's name for the history of the settings.
+func (c *caller) describe() string { return cmp.Or(c.name, "local caller") }

@@ -97,6 +97,7 @@ var errorStatuses = []struct {
 	{catalog.ErrReplicas, http.StatusBadRequest, "invalid"},
 	{replicas.ErrInvalidPosition, http.StatusBadRequest, "invalid"},
 	{catalog.ErrExists, http.StatusConflict, "exists"},
+	{catalog.ErrDeclared, http.StatusConflict, "read_only"},
 	{catalog.ErrPartitions, http.StatusConflict, "conflict"},
 	{feature.ErrNotEnabled, http.StatusConflict, "conflict"},
 	{queues.ErrRedriving, http.StatusConflict, "conflict"},

@@ -80,7 +80,7 @@ type Listener struct {
 
 // Alarm is a condition that needs an operator's attention.
 type Alarm struct {
-	Code     string   `json:"code" doc:"Machine-readable alarm code: disk_failed, disk_full, disk_low, disk_slow, tables_failing, data_damaged, data_repaired, data_quarantined, memory, loop_lag, connect_overload, crl_stale, access_source_failing, queue_full, queue_grows, no_members, dead_letters, dead_letters_full, certificate, contested_client, denied_client, losing_client, slow_client, stuck_client, connector_waits, connector_misses_topics, connector_lost_rows, connector_shared_progress, node_down, node_lagging, no_quorum, config_differs."`
+	Code     string   `json:"code" doc:"Machine-readable alarm code: disk_failed, disk_full, disk_low, disk_slow, tables_failing, data_damaged, data_repaired, data_quarantined, memory, loop_lag, connect_overload, crl_stale, access_source_failing, queue_full, queue_grows, no_members, dead_letters, dead_letters_full, certificate, contested_client, denied_client, losing_client, slow_client, stuck_client, connector_waits, connector_lost_rows, connector_shared_progress, node_down, node_lagging, no_quorum, config_not_in_effect, config_unapplied, restart_required."`
 	Severity string   `json:"severity" enum:"critical,warning"`
 	Subject  string   `json:"subject,omitempty" doc:"Name of the affected queue, client, connector, listener or node."`
 	Text     string   `json:"text"`
@@ -122,8 +122,7 @@ func (a *api) registerMonitorEndpoints() {
 // nodeOverview is one node's part of the overview.
 type nodeOverview struct {
 	Overview
-	Zone     string
-	Settings string // digest of the settings that all nodes should share
+	Zone string
 }
 
 func (nc *NodeComponents) localOverview(context.Context, *struct{}) (*nodeOverview, error) {
@@ -152,5 +151,5 @@ func (nc *NodeComponents) localOverview(context.Context, *struct{}) (*nodeOvervi
 	for _, x := range r.Alarms {
 		o.Alarms = append(o.Alarms, Alarm{Code: x.Code, Severity: x.Severity, Subject: x.Subject, Text: x.Text, Since: nc.date(x.Since)})
 	}
-	return &nodeOverview{o, nc.Zone, digestSharedSettings(nc.Settings())}, nil
+	return &nodeOverview{o, nc.Zone}, nil
 }

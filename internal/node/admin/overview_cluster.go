@@ -49,7 +49,6 @@ func (a *api) overview(ctx context.Context, in *NodeParam) (o Overview, err erro
 		}
 	}
 	o.dropMinorityQuorumAlarms()
-	o.checkSettings(all)
 	// Put critical alarms first. Alphabetical order achieves that, because "critical" sorts before
 	// "warning".
 	slices.SortStableFunc(o.Alarms, func(x, y Alarm) int { return strings.Compare(x.Severity, y.Severity) })
@@ -126,26 +125,5 @@ func (o *Overview) dropMinorityQuorumAlarms() {
 	}
 	if 2*reporting < len(o.Nodes) {
 		o.Alarms = slices.DeleteFunc(o.Alarms, isQuorumAlarm)
-	}
-}
-
-// checkSettings raises an alarm if nodes that run the same version differ in settings that should
-// be identical. It groups the nodes by their settings, and the alarm names the nodes outside the
-// largest group.
-func (o *Overview) checkSettings(all []nodeResponse[nodeOverview]) {
-	count, usual := map[string]int{}, all[0].value
-	for _, r := range all {
-		count[r.value.Settings]++
-		if count[r.value.Settings] > count[usual.Settings] {
-			usual = r.value
-		}
-	}
-	for _, r := range all {
-		if n := r.value; n.Version == usual.Version && n.Settings != usual.Settings {
-			o.addAlarm(n.Node, Alarm{
-				Code: "config_differs", Severity: "warning", Subject: n.Node, Since: o.Now,
-				Text: "the node's settings differ from those of " + usual.Node + `; to list the differences, run "millrace config diff"`,
-			})
-		}
 	}
 }

@@ -45,6 +45,8 @@ func (h *PeerRPCHandlers) Methods() []mesh.RPCMethod {
 		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "Busiest", (*NodeComponents).localBusiest),
 		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "Traces", (*NodeComponents).handleTracesRPC),
 		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "Settings", (*NodeComponents).localSettings),
+		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "CheckConfig", (*NodeComponents).localCheckConfig),
+		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "ConfigStatus", (*NodeComponents).localConfigStatus),
 		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "Reload", (*NodeComponents).localReload),
 		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "Invalidate", (*NodeComponents).localInvalidate),
 		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "Tenants", (*NodeComponents).handleTenantsRPC),

@@ -115,7 +115,7 @@ func (a *api) registerQueueEndpoints() {
 	registerJSON(a, endpoint{request: "POST " + q, role: Admin, summary: "Create a queue; omitted settings default to queues.defaults", status: http.StatusCreated, timeout: longTimeout}, a.createQueue)
 	registerJSON(a, endpoint{request: "GET " + q + "/{queue}", role: Viewer, summary: "Get a queue with its settings"}, a.getQueue)
 	registerJSON(a, endpoint{request: "PATCH " + q + "/{queue}", role: Admin, summary: "Update the queue settings given in the body; the number of partitions cannot be changed"}, a.alterQueue)
-	registerAction(a, endpoint{request: "DELETE " + q + "/{queue}", role: Admin, summary: "Delete a queue and all its messages"}, a.deleteQueue)
+	registerAction(a, endpoint{request: "DELETE " + q + "/{queue}", role: Admin, summary: "Delete a queue and all its messages; a declared queue is replaced with an empty one"}, a.deleteQueue)
 	registerJSON(a, endpoint{request: "POST " + q + "/{queue}/pause", role: Operator, summary: "Pause delivery from a queue; publishes are still accepted"}, a.pause(true))
 	registerJSON(a, endpoint{request: "POST " + q + "/{queue}/resume", role: Operator, summary: "Resume delivery from a queue"}, a.pause(false))
 	registerJSON(a, endpoint{request: "POST " + q + "/{queue}/purge", role: Operator, summary: "Purge all messages currently in a queue"}, a.purge)
@@ -216,9 +216,33 @@ func (a *api) createQueue(ctx context.Context, in *struct{ Body newQueue }) (out
 
 func (a *api) alterQueue(ctx context.Context, in *struct {
 	QueueParams
-	Body settings
+	Confirm bool `query:"confirm" doc:"Whether to change a declared queue even if that drops messages."`
+	Body    settings
 }) (Queue, error) {
-	return a.updateQueueSettings(ctx, in.Queue, in.Body.applyTo)
+	r := a.Replicas.Table().FindQueue(in.Queue)
+	if r == nil || r.Declaration == nil || in.Queue == catalog.History {
+		return a.updateQueueSettings(ctx, in.Queue, in.Body.applyTo)
+	}
+	// The settings of a declared queue belong to the cluster settings. A pause does not.
+	next := catalog.QueueSettings{Queue: r.Settings.Clone()}
+	if err := in.Body.applyTo(&next); err != nil {
+		return Queue{}, err
+	}
+	paused := next.Paused
+	next.Paused = r.Settings.Paused
+	values := config.DeclareQueue(r.Name, &r.Settings.Queue, &next.Queue)
+	if name, ok := strings.CutPrefix(r.Name, connector.QueueOf("")); ok && len(values) > 0 && a.Config.Read().Settings["connectors."+name] != "" {
+		return Queue{}, ReadOnly("connector %s defines this queue; change the settings in connectors.%[1]s", name)
+	}
+	if len(values) > 0 {
+		if err := a.setKeys(ctx, in.Confirm, values); err != nil {
+			return Queue{}, err
+		}
+	}
+	if paused != r.Settings.Paused {
+		return a.pause(paused)(ctx, &in.QueueParams)
+	}
+	return a.getQueue(ctx, &in.QueueParams)
 }
 
 func (a *api) pause(paused bool) func(context.Context, *QueueParams) (Queue, error) {
@@ -275,7 +299,7 @@ func (a *api) deleteQueue(ctx context.Context, in *QueueParams) error {
 	}
 	if name, ok := strings.CutPrefix(q.Name, connector.QueueOf("")); ok {
 		if _, err := a.Connectors.Settings(name); err == nil {
-			return Conflict(fmt.Errorf("cannot delete the queue, because connector %s needs it to capture messages; purge the queue instead, or first remove the connector and reload", name))
+			return Conflict(fmt.Errorf("cannot delete the queue, because connector %s needs it to capture messages; purge the queue instead, or first remove the connector", name))
 		}
 	}
 	return a.Queues.Delete(ctx, q.Name)

@@ -2,8 +2,6 @@ package admin
 
 import (
 	"context"
-	"crypto/sha256"
-	"encoding/hex"
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/config"
@@ -11,34 +9,33 @@ import (
 
 // Setting holds the values of one setting on the nodes.
 type Setting struct {
-	Key     string            `json:"key"`
-	Values  map[string]string `json:"values" doc:"Value in effect, by node name. Secrets are masked. A node that does not have the setting is omitted."`
-	Differs bool              `json:"differs" doc:"Whether the value differs between nodes. Differences in masked secrets are also detected."`
-	Changed bool              `json:"changed" doc:"Whether the value differs from the default on any node."`
-	Default string            `json:"default,omitempty" doc:"Default value. Only set if the value is changed."`
-	PerNode bool              `json:"per_node" doc:"Whether the setting is expected to differ between nodes. Examples are names, addresses and file locations."`
+	Key      string            `json:"key"`
+	Values   map[string]string `json:"values" doc:"Value in effect, by node name. Secrets are masked. A node that does not have the setting is omitted."`
+	Differs  bool              `json:"differs" doc:"Whether the value differs between nodes. Differences in masked secrets are also detected."`
+	Changed  bool              `json:"changed" doc:"Whether the value differs from the default on any node."`
+	Default  string            `json:"default,omitempty" doc:"Default value. Only set if the value is changed."`
+	Scope    string            `json:"scope" enum:"cluster,node"`
+	ReadOnly bool              `json:"read_only" doc:"Whether only a node's own configuration can change the setting."`
 }
 
 // Settings lists the settings in effect.
 type Settings struct {
-	Nodes   []string  `json:"nodes" doc:"Nodes that responded."`
-	Items   []Setting `json:"items"`
-	Missing []string  `json:"missing,omitempty" doc:"Cluster nodes that did not respond."`
+	Version uint64         `json:"version" doc:"Current version of the cluster settings."`
+	Nodes   []string       `json:"nodes" doc:"Nodes that responded."`
+	Status  []ConfigStatus `json:"status" doc:"State of each of those nodes."`
+	Items   []Setting      `json:"items"`
+	Missing []string       `json:"missing,omitempty" doc:"Cluster nodes that did not respond."`
 }
 
-func (nc *NodeComponents) localSettings(context.Context, *struct{}) (*[]config.Setting, error) {
-	return new(nc.Settings()), nil
+// nodeSettings is one node's part of Settings.
+type nodeSettings struct {
+	Status   ConfigStatus
+	Settings []config.Setting
 }
 
-// digestSharedSettings returns a digest of the settings that all nodes should have in common.
-func digestSharedSettings(all []config.Setting) string {
-	h := sha256.New()
-	for _, s := range all {
-		if !config.IsPerNode(s.Key) {
-			_, _ = h.Write([]byte(s.Digest))
-		}
-	}
-	return hex.EncodeToString(h.Sum(nil))
+func (nc *NodeComponents) localSettings(context.Context, *struct{}) (*nodeSettings, error) {
+	status := nc.Config.Status()
+	return &nodeSettings{*status, status.Settings}, nil
 }
 
 func (a *api) listSettings(ctx context.Context, in *struct {
@@ -46,14 +43,15 @@ func (a *api) listSettings(ctx context.Context, in *struct {
 	Differing bool `query:"differing" doc:"Whether to list only the settings that differ between nodes."`
 }) (out Settings, err error) {
 	all, missing, err := callNodes(ctx, &a.NodeComponents, peerCall{method: "Settings", node: in.Node}, &struct{}{}, a.localSettings)
-	out = Settings{Items: []Setting{}, Missing: missing}
+	current := a.Config.Read()
+	out = Settings{Version: current.Version.Number, Items: []Setting{}, Missing: missing}
 	index, digests := map[string]int{}, map[string]string{}
 	for _, r := range all {
-		out.Nodes = append(out.Nodes, r.node)
-		for _, s := range *r.value {
+		out.Nodes, out.Status = append(out.Nodes, r.node), append(out.Status, r.value.Status)
+		for _, s := range r.value.Settings {
 			if _, known := index[s.Key]; !known {
 				index[s.Key], digests[s.Key] = len(out.Items), s.Digest
-				out.Items = append(out.Items, Setting{Key: s.Key, Values: map[string]string{}, PerNode: config.IsPerNode(s.Key)})
+				out.Items = append(out.Items, Setting{Key: s.Key, Values: map[string]string{}, Scope: s.Scope, ReadOnly: s.Scope == "node" || current.IsFromFile(s.Key)})
 			}
 			item := &out.Items[index[s.Key]]
 			item.Values[r.node], item.Differs = s.Value, item.Differs || s.Digest != digests[s.Key]

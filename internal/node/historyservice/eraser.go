@@ -13,7 +13,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/cluster/replog"
 	"github.com/millrace-mq/millrace/internal/history"
-	"github.com/millrace-mq/millrace/internal/node/membership"
 	"github.com/millrace-mq/millrace/internal/store/datadir"
 	"github.com/millrace-mq/millrace/internal/store/partition"
 	"github.com/millrace-mq/millrace/internal/store/wal"
@@ -32,7 +31,7 @@ const (
 )
 
 // Eraser removes deleted messages from this node's disk and from its backups. If the history is
-// disabled on all nodes, it deletes all messages. Its methods are safe for concurrent use.
+// disabled, it deletes all messages. Its methods are safe for concurrent use.
 type Eraser struct {
 	o       Options
 	stop    context.CancelFunc
@@ -155,11 +154,11 @@ func (e *Eraser) erase(ctx context.Context) bool {
 	return false
 }
 
-// purgeIfDisabled deletes all messages if the history is disabled on all nodes. It returns false if
-// it must be called again later.
+// purgeIfDisabled deletes all messages if the history is disabled, in the catalog and on this node.
+// It returns false if it must be called again later.
 func (e *Eraser) purgeIfDisabled(ctx context.Context) bool {
 	q := e.o.Queues.History()
-	if e.o.Config.Enabled || q == nil {
+	if r := e.o.Replicas.Table().FindQueue(catalog.History); e.o.Config.Enabled || q == nil || r.Declaration != nil {
 		return true
 	}
 	// Nothing remains to do if the log was never written, or if it is empty and a deletion mark
@@ -173,9 +172,6 @@ func (e *Eraser) purgeIfDisabled(ctx context.Context) bool {
 	}
 	ctx, cancel := context.WithTimeout(ctx, retryInterval)
 	defer cancel()
-	if !e.isDisabledOnPeers(ctx) {
-		return false
-	}
 	mark := history.DeletionMark{Filter: "#", All: true, End: local.End, Until: e.o.Queues.Clock().Now() + 1}
 	err := addDeletionMark(ctx, e.o.Replicas, mark, func(history.DeletionMark) bool { return true })
 	if err == nil {
@@ -187,18 +183,4 @@ func (e *Eraser) purgeIfDisabled(ctx context.Context) bool {
 		e.o.Logger.Warn("failed to delete the disabled message history, retrying", "error", err)
 	}
 	return false // check again, in case the local replica was behind
-}
-
-// isDisabledOnPeers reports whether all other nodes confirm that their history is disabled.
-func (e *Eraser) isDisabledOnPeers(ctx context.Context) bool {
-	if e.o.Member.Mesh() == nil {
-		return true
-	}
-	for _, n := range e.o.Member.Nodes() {
-		enabled, err := membership.Call(ctx, e.o.Member, &n, "HistoryEnabled", &struct{}{}, func() (*bool, error) { return new(false), nil })
-		if err != nil || *enabled {
-			return false
-		}
-	}
-	return true
 }

@@ -219,11 +219,9 @@ func (h *History) trim(ctx context.Context) {
 var ErrOff = errors.New("message history is not available on this node: set history.enabled to true, or check the node's log for the cause")
 
 // Answers returns the RPC methods that serve history requests from peers. Each RPC loads the
-// current History from p, and fails with ErrOff if there is none. The argument enabled is the value
-// of the setting history.enabled.
-func Answers(p *atomic.Pointer[History], enabled bool) []mesh.RPCMethod {
+// current History from p, and fails with ErrOff if there is none.
+func Answers(p *atomic.Pointer[History]) []mesh.RPCMethod {
 	return []mesh.RPCMethod{
-		mesh.NewRPCMethod("HistoryEnabled", func(context.Context, *struct{}) (*bool, error) { return &enabled, nil }),
 		mesh.NewLateBoundRPCMethod(p, ErrOff, "History", (*History).runLocalQuery),
 		mesh.NewLateBoundRPCMethod(p, ErrOff, "Tree", (*History).runLocalTreeQuery),
 		mesh.NewLateBoundRPCMethod(p, ErrOff, "HistoryCut", (*History).localCutover),

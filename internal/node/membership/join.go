@@ -47,9 +47,6 @@ func (m *LocalMember) handleJoin(ctx context.Context, q *joinRequest) (*joinResp
 	if all == nil {
 		return nil, ErrStarting
 	}
-	if q.Settings.NoSessionShards != m.settings.NoSessionShards {
-		return nil, mesh.ErrMixedDurability
-	}
 	number, err := all.AddNode(ctx, &q.Node, q.Supports, q.Settings, q.Replaces...)
 	if err != nil {
 		return nil, err

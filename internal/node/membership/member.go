@@ -78,7 +78,7 @@ var errMissingAddress = errors.New("the data directory belongs to a member of a 
 // after an error.
 func Open(ctx context.Context, o *Options, dir *datadir.Dir, id datadir.Identity, w *wal.Log) (*LocalMember, error) {
 	cfg := o.Config
-	m := &LocalMember{cfg: &cfg.Cluster, settings: PlacementSettings(cfg), log: o.Log, dir: dir, wal: w, id: id, clock: o.Clock, network: o.Network, halt: o.Halt}
+	m := &LocalMember{cfg: &cfg.Cluster, settings: catalog.NodeSettings{Zone: cfg.Node.Zone}, log: o.Log, dir: dir, wal: w, id: id, clock: o.Clock, network: o.Network, halt: o.Halt}
 	err := dir.ReadJSON(datadir.NodesFile, &m.nodes)
 	if err == nil {
 		m.rebuild, err = dir.ReadRebuild(id)
@@ -114,26 +114,14 @@ func Open(ctx context.Context, o *Options, dir *datadir.Dir, id datadir.Identity
 	}
 	m.mesh = mesh.New(mesh.Options{
 		Cluster: m.id.Cluster, Self: mesh.Node(m.self), Token: string(m.cfg.Token), TLS: m.caller.TLS, Network: m.network, Log: m.log, RollbackDetector: m.logEnds.RollbackDetector, Contacts: m.cfg.Join, AdvertisedAddress: m.advertisedAddress,
-		OnRemoved: func() { o.Halt(removedReason) }, NoSessionShards: m.settings.NoSessionShards,
-		Clock: m.clock, ServeConn: func(node uint64, c net.Conn) {
+		OnRemoved: func() { o.Halt(removedReason) },
+		Clock:     m.clock, ServeConn: func(node uint64, c net.Conn) {
 			if m.visit != nil {
 				m.visit(node, c)
 			}
 		},
 	})
 	return m, nil
-}
-
-// PlacementSettings returns the settings of cfg that affect the placement of replicas.
-func PlacementSettings(cfg *config.Config) catalog.NodeSettings {
-	s := catalog.NodeSettings{Zone: cfg.Node.Zone, NoSessionShards: !cfg.Sessions.Durable}
-	// If no replication factor is set for the cluster, use the default factor of queues, rounded up
-	// to an odd number. Ignore a result below catalog.DefaultReplicationFactor, so that it cannot
-	// reduce the number of session replicas.
-	if factor := cmp.Or(cfg.Cluster.ReplicationFactor, cfg.Queues.Defaults.ReplicationFactor|1); factor > catalog.DefaultReplicationFactor {
-		s.ReplicationFactor = factor
-	}
-	return s
 }
 
 // ID returns the node's identity, including the cluster ID and the node number.

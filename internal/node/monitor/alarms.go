@@ -80,7 +80,7 @@ func (a *alarms) update(p *Sources, s *metrics.Sample, now int64) {
 	a.checkClients(now, troubles)
 	a.checkSlowClients()
 	a.checkConnectors(p.Connectors.Status(), p.Poller.Clock().Now())
-	a.checkCaptures(p)
+	a.checkSettings(p.Settings())
 	a.checkCluster(p)
 	for i := range a.active {
 		x := &a.active[i]
@@ -363,16 +363,25 @@ func (a *alarms) list() []Alarm {
 // connectorDownThreshold is how long a connector may be disconnected before an alarm is raised.
 const connectorDownThreshold = 25 * time.Second
 
-func (a *alarms) checkCaptures(p *Sources) {
-	for _, c := range p.Connectors.Status() {
-		k, err := p.Connectors.Settings(c.Name)
-		if err != nil {
-			continue // it has just been removed
-		}
-		if missing := connector.UncapturedFilters(&k, p.Store.Queues.Find([]byte(connector.QueueOf(c.Name)))); len(missing) > 0 {
-			a.add("connector_misses_topics", "critical", c.Name, "messages on %s are not forwarded, because the queue does not capture them; give all nodes the same routes, and reload", missing[0])
-		}
+func (a *alarms) checkSettings(s Settings) {
+	if s.Error != "" {
+		a.add("config_not_in_effect", "critical", "", "the current cluster settings are not in effect on this node; fix the error and reload: %s", s.Error)
 	}
+	if len(s.Unapplied) > 0 {
+		a.add("config_unapplied", "warning", "", "the node's own configuration has changes that were never applied (%s); run \"millrace config apply FILE\"", listKeys(s.Unapplied))
+	}
+	if len(s.RestartRequired) > 0 {
+		a.add("restart_required", "warning", "", "changed settings take effect when the node restarts: %s", listKeys(s.RestartRequired))
+	}
+}
+
+// listKeys lists the first few keys.
+func listKeys(keys []string) string {
+	const shown = 5
+	if len(keys) > shown {
+		return fmt.Sprintf("%s and %d more", strings.Join(keys[:shown], ", "), len(keys)-shown)
+	}
+	return strings.Join(keys, ", ")
 }
 
 func (a *alarms) checkConnectors(all []connector.ConnectorStatus, now int64) {

@@ -35,6 +35,13 @@ type Sources struct {
 	// StaleCRL returns the error that kept the revocation lists from being reloaded, or nil.
 	StaleCRL func() *error
 	Access   *access.Authenticator
+	Settings func() Settings
+}
+
+// Settings lists the settings that are not in effect on a node.
+type Settings struct {
+	RestartRequired, Unapplied []string // keys
+	Error                      string   // why the current cluster settings are not in effect
 }
 
 // Monitor observes a node. Every 10 seconds it adds a point to its time series, looks for slow

@@ -17,7 +17,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
 	"github.com/millrace-mq/millrace/internal/cluster/replog"
 	"github.com/millrace-mq/millrace/internal/config"
-	"github.com/millrace-mq/millrace/internal/connector"
 	"github.com/millrace-mq/millrace/internal/node/membership"
 	"github.com/millrace-mq/millrace/internal/platform/vfs"
 	"github.com/millrace-mq/millrace/internal/platform/vfs/memdisk"
@@ -27,7 +26,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/store/feature"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/store/wal"
-	"github.com/millrace-mq/millrace/topic"
 )
 
 // Options configure Open.
@@ -66,6 +64,7 @@ type Storage struct {
 	fs       vfs.FS
 	root     string // path of the data directory
 	minFree  int64
+	diskSize int64 // in bytes
 	logs     *replog.Host
 	backup   sync.Mutex // held during a backup
 	// failed is closed on a fatal storage error. stopped is closed by Close.
@@ -138,6 +137,7 @@ func (s *Storage) openFiles(ctx context.Context, o *Options) (err error) {
 	if err != nil {
 		return err
 	}
+	s.diskSize = int64(space.Total)
 	sizes := chooseDiskSizes(space.Total)
 	s.minFree, s.ballast = cmp.Or(int64(cfg.Storage.MinFree), sizes.minFree), s.Dir.Ballast(min(d.Ballast, sizes.ballast))
 	so := sessionstore.StoreOptions{FS: d.State, Dir: filepath.Join(s.root, datadir.State), Log: o.Log, OnFull: s.ballast.Release, FlushThreshold: sizes.flush}
@@ -212,10 +212,6 @@ func (s *Storage) openLogs(ctx context.Context, o *Options) error {
 	if err := s.Sessions.open(s.logs, node); err != nil {
 		return err
 	}
-	qo, err := s.queuesOptions(o)
-	if err != nil {
-		return err
-	}
 	ro := replicas.Options{Log: o.Log, Clock: o.Clock, Disk: s.WAL}
 	var visit func(uint64, net.Conn)
 	if owners := s.Owners(); owners != nil {
@@ -229,10 +225,13 @@ func (s *Storage) openLogs(ctx context.Context, o *Options) error {
 	// Start repairing the log before startup completes. Reaching a quorum may require sending an
 	// entry to a follower, and that entry may be damaged.
 	s.healer.running.Go(func() { s.keepRepairingLog(o.Log, ro.Peers) })
+	var err error
 	if s.Replicas, err = replicas.Open(ctx, ro); err != nil {
 		return err
 	}
-	qo.Replicas = s.Replicas
+	qo := queues.Options{
+		Replicas: s.Replicas, Log: o.Log, Clock: o.Clock, Runner: o.Runner, Memory: int64(o.Config.Queues.ReadCache), SetQuota: s.WAL.SetQuota, Drops: o.Drops,
+	}
 	o.Step("replaying the write-ahead log")
 	if s.Queues, err = queues.Open(ctx, qo); err != nil {
 		return err
@@ -368,36 +367,6 @@ func (s *Storage) Close() error {
 	return err
 }
 
-func (s *Storage) queuesOptions(from *Options) (queues.Options, error) {
-	cfg := from.Config
-	q := &cfg.Queues
-	o := queues.Options{
-		Log: from.Log, Clock: from.Clock, Runner: from.Runner, AutoCreate: q.AutoCreate != "false", Defaults: catalog.QueueSettings{Queue: q.Defaults},
-		Declared: DeclaredQueues(cfg), MaxQueues: q.MaxQueues, MaxPartitions: q.MaxPartitions, Memory: int64(q.ReadCache),
-		SetQuota: s.WAL.SetQuota, Drops: from.Drops,
-	}
-	if s.clustered {
-		o.Dir = s.Dir
-	}
-	var err error
-	if cfg.History.Enabled {
-		o.Declared[catalog.History], err = s.historyQueue(&cfg.History)
-	}
-	return o, err
-}
-
-// DeclaredQueues returns the settings of the declared queues and the connectors' queues, by name.
-func DeclaredQueues(cfg *config.Config) map[string]catalog.QueueSettings {
-	all := map[string]catalog.QueueSettings{}
-	for name, q := range cfg.Queues.Declared {
-		all[name] = catalog.QueueSettings{Queue: q}
-	}
-	for name, k := range cfg.Connectors {
-		all[connector.QueueOf(name)] = catalog.QueueSettings{Queue: connector.Queue(&k, cfg.Queues.Defaults)}
-	}
-	return all
-}
-
 // If history.max_bytes is not set, the size of the message history is at most one of these values:
 // the first on a real disk, the second on an in-memory Disk.
 const (
@@ -405,34 +374,10 @@ const (
 	maxHistoryInMemory = 16 * config.MiB
 )
 
-// historyQueue validates the history filters and returns the settings of the internal queue that
-// stores the message history.
-func (s *Storage) historyQueue(h *config.PublishHistory) (catalog.QueueSettings, error) {
-	filters := map[string][]string{"exclude": h.Exclude}
-	for name, t := range h.Topics {
-		filters["topics."+name+".filters"] = t.Filters
-	}
-	for key, list := range filters {
-		for _, f := range list {
-			if err := topic.ValidateFilter([]byte(f), 0); err != nil {
-				return catalog.QueueSettings{}, fmt.Errorf("history.%s: %q: %w", key, f, err)
-			}
-		}
-	}
-	q := catalog.DefaultSettings()
-	q.Retention = "log"
-	q.MaxAge = h.MaxAge
-	q.MaxBytes = h.MaxBytes
-	q.MaxMessageSize = 0
-	q.DedupWindow = 0
-	if q.MaxBytes > 0 {
-		return q, nil
-	}
+// HistorySize returns the size of the message history on this disk if history.max_bytes is not set.
+func (s *Storage) HistorySize() config.Size {
 	if _, inMemory := s.fs.(*memdisk.Memory); inMemory {
-		q.MaxBytes = maxHistoryInMemory
-		return q, nil
+		return maxHistoryInMemory
 	}
-	disk, err := s.fs.Space(s.root)
-	q.MaxBytes = max(1, min(maxHistory, config.Size(disk.Total/100)))
-	return q, err
+	return max(1, min(maxHistory, config.Size(s.diskSize/100)))
 }

@@ -339,6 +339,23 @@ func (s *Session) enqueue(now int64, m *message.Message, o *SubOptions, deferred
 	d.Verdict, d.QoS = Queued, e.qos
 }
 
+// CountExcess returns the number of queued messages that later messages would displace under the
+// limits l, but not under the current ones.
+func (s *Session) CountExcess(l *Limits) int {
+	if s.out == nil || l.Overflow == DropNewest {
+		return 0
+	}
+	q, excess := &s.out.queue, 0
+	n, bytes := q.n-q.stored.n, q.bytes-q.stored.bytes
+	if l.MaxQueued < s.limits.MaxQueued {
+		excess = max(0, n-l.MaxQueued)
+	}
+	if isLower := l.MaxQueuedBytes > 0 && (s.limits.MaxQueuedBytes == 0 || l.MaxQueuedBytes < s.limits.MaxQueuedBytes); isLower && bytes > l.MaxQueuedBytes {
+		excess = max(excess, n-n*l.MaxQueuedBytes/bytes) // assumes equal sizes
+	}
+	return excess
+}
+
 // makeRoom makes space in the queue for a message of size bytes, and returns false if it cannot. It
 // drops expired messages first and then applies the overflow policy.
 func (s *Session) makeRoom(now int64, size int, d *Delivery) bool {

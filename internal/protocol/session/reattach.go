@@ -87,6 +87,21 @@ func (l *Limits) DigestAnnounced(v mqtt.Version) uint32 {
 	return crc32.ChecksumIEEE(b)
 }
 
+// WithAnnounced returns the limits l, except for those that a connection has negotiated under the
+// limits old.
+func (l *Limits) WithAnnounced(old *Limits) *Limits {
+	kept := *l
+	kept.ReceiveMaximum, kept.MaxPacketSize, kept.MaximumQoS = old.ReceiveMaximum, old.MaxPacketSize, old.MaximumQoS
+	kept.TopicAliasMaximum, kept.TopicAliasMaximumOut = old.TopicAliasMaximum, old.TopicAliasMaximumOut
+	kept.KeepAliveMax, kept.KeepAliveServer, kept.MaxSessionExpiry = old.KeepAliveMax, old.KeepAliveServer, old.MaxSessionExpiry
+	kept.RetainAvailable, kept.WildcardAvailable = old.RetainAvailable, old.WildcardAvailable
+	kept.SubscriptionIDAvailable, kept.SharedAvailable = old.SubscriptionIDAvailable, old.SharedAvailable
+	if kept == *l {
+		return l
+	}
+	return &kept
+}
+
 var (
 	errNotResumable     = errors.New("the session has ended or is in use")
 	errDeliveryConflict = errors.New("the in-flight messages on the connection do not match the stored session")

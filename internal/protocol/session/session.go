@@ -138,8 +138,8 @@ func SenderOf(clientID string) uint64 {
 // Limits returns the session's limits.
 func (s *Session) Limits() *Limits { return s.limits }
 
-// SetLimits replaces the session's limits. Call it only between connections, because the limits
-// announced in CONNACK apply until the connection ends. l must outlive the session.
+// SetLimits replaces the session's limits. During a connection, the announced limits must stay the
+// same; see Limits.WithAnnounced.
 func (s *Session) SetLimits(l *Limits) { s.limits = l }
 
 // KeepAlive returns the negotiated keep alive interval in seconds, or 0 if keep alive is disabled.

@@ -25,19 +25,12 @@ const (
 	// NodesFile lists the last known cluster members, so that a node can contact its peers before
 	// the catalog is available.
 	NodesFile = "NODES"
-	// AccessFile records the contents of the users and rules files when they were last in sync with
-	// the cluster.
-	AccessFile = "ACCESS"
 
 	// PeersFile records the last known log position of each peer.
 	PeersFile = "PEERS"
 	// UnsentFile lists peer nodes. For each of them, this node may be holding messages in memory
 	// that have not been delivered to the peer's clients.
 	UnsentFile = "UNSENT"
-	// RoutesFile lists current and removed topic filters of connectors.
-	RoutesFile = "ROUTES"
-	// DeclaredFile holds the queue settings that a node last applied from its configuration.
-	DeclaredFile = "DECLARED"
 	// UsageFile holds the traffic counters of tenants.
 	UsageFile = "USAGE"
 	// TicketsFile holds the secrets for TLS session tickets.
@@ -66,7 +59,7 @@ const (
 // highest feature level that the node has ever supported. A version that supports only a lower
 // level refuses to open the directory. A node therefore never goes back to a lower level. Other
 // nodes rely on this when they raise the level of the cluster.
-const Format = 8
+const Format = 9
 
 // FileNames returns the possible names of the Users or Rules file, one for each file format.
 func FileNames(name string) []string { return []string{name, name + ".yaml", name + ".json"} }

@@ -240,14 +240,3 @@ func TestOpenAfterAnyPowerCut(t *testing.T) {
 		}
 	}
 }
-
-// The file holds all users, which take 120 MB per million.
-func TestReadReturnsWholeFile(t *testing.T) {
-	d := must[*Dir](t)(Open(vfs.OS{}, t.TempDir()))
-	defer d.Close()
-	text := strings.Repeat("x", 65<<20)
-	check(t, d.Write(AccessFile, text))
-	if got := must[string](t)(d.Read(AccessFile)); got != text {
-		t.Errorf("read %d of %d bytes", len(got), len(text))
-	}
-}

@@ -14,7 +14,7 @@ type KnownFile struct {
 var Contents = []KnownFile{
 	{Log + "/", "write-ahead log ([format](../internals/format-wal.md)): queues and streams with their messages, consumer groups and positions; in a cluster, also the replicated users, ACL rules and quotas", true},
 	{State + "/", "session store ([format](../internals/format-state.md)): sessions with their subscriptions and messages, and retained messages", true},
-	{Users, "password file, managed with `millrace user`, the dashboard or the admin API; `access.users` can set another location", true},
+	{Users, "password file, which the node only reads; `access.users` can set another location", true},
 	{Rules, "ACL rules; `access.rules` can set another location. In YAML or JSON format, the file is named `" + Rules + ".yaml` or `" + Rules + ".json`", true},
 	{ClockFile, "last saved value of the node's clock; the clock resumes from this value after a restart", true},
 	{FormatFile, "format version and feature level of the data directory", true},
@@ -23,9 +23,6 @@ var Contents = []KnownFile{
 	{PeersFile, "last known log position of each peer", false},
 	{UsageFile, "traffic counters of tenants", false},
 	{UnsentFile, "list of peer nodes for which this node may be buffering unsent messages", false},
-	{RoutesFile, "current and removed topic filters of connectors, as JSON", false},
-	{DeclaredFile, "queue settings that a cluster node last applied from its configuration, as JSON", false},
-	{AccessFile, "copy of the password file and ACL rules as last synchronized with the cluster", false},
 	{TicketsFile, "secrets for [TLS session tickets](../security/tls.md#tls-session-resumption-and-session-tickets), as JSON; protect it like a private key", false},
 	{ErasedFile, "checksum of the [history deletions](../messaging/history.md#delete-messages-from-the-history) that this node has erased from its disk", false},
 	{LogEnd, "end position of the write-ahead log when the node last started or stopped", false},

@@ -33,6 +33,7 @@ const (
 	RuleAccess     = "access"
 	RuleWill       = "will"
 	RuleRetries    = "retries"
+	RuleSettings   = "settings"
 )
 
 // never is the end of something that has not ended.
@@ -56,6 +57,7 @@ type Broker struct {
 	retained map[string]*register[*Message] // by topic, with its tenant's prefix
 	denial   register[Denial]
 	queue    queue
+	settings clusterSettings
 }
 
 // New returns a broker without sessions or messages. clock returns the time since the start, and

@@ -32,11 +32,11 @@ func TestDistIsCurrent(t *testing.T) {
 	for name, text := range want {
 		size[first[name]] += len(text)
 	}
-	if size[true] > 155_000 {
-		t.Errorf("the page loads %d bytes at first, more than 155,000", size[true])
+	if size[true] > 150_000 {
+		t.Errorf("the page loads %d bytes at first, more than 150,000", size[true])
 	}
-	if size[false] > 55_000 {
-		t.Errorf("the page loads %d bytes on demand, more than 55,000", size[false])
+	if size[false] > 75_000 {
+		t.Errorf("the page loads %d bytes on demand, more than 75,000", size[false])
 	}
 }
 

@@ -80,6 +80,7 @@ interface User {
   name: string
   groups: string[]
   superuser: boolean
+  source: 'file' | 'api'
   tenant?: string
 }
 
@@ -101,7 +102,7 @@ function Users({ route }: { route: Route }) {
             { head: 'Groups', cell: (u) => u.groups?.join(', ') || <span class="zero">–</span> },
             { head: 'Superuser', wide: true, cell: (u) => (u.superuser ? 'yes' : 'no') },
             { head: 'Tenant', wide: true, cell: (u) => u.tenant ?? <span class="zero">–</span> },
-            ...(hasRole('admin') ? [{ head: 'Actions', cell: (u: User) => <div class="actions"><EditUser user={u} /><RemoveUser name={u.name} /></div> }] : []),
+            ...(hasRole('admin') ? [{ head: 'Actions', cell: (u: User) => u.source === 'file' ? <small class="quiet">from the password file</small> : <div class="actions"><EditUser user={u} /><RemoveUser name={u.name} /></div> }] : []),
           ]}
           empty={search || selectedTenant() ? 'No user matches.' : <>No users. By default, only local clients can connect until you create a user: <code>millrace user add anna</code></>}
         />
@@ -140,6 +141,7 @@ function RemoveUser({ name }: { name: string }) {
 }
 
 interface RuleFile {
+  read_only?: boolean
   path: string
   text: string
   version: string
@@ -164,7 +166,8 @@ function Rules({ line }: { line: number }) {
     <>
       <div class="actions bar">
         <span class="mono">{r.path}</span>
-        {hasRole('admin') && (
+        {r.read_only && <small class="quiet">To change the rules, edit this file and reload.</small>}
+        {hasRole('admin') && !r.read_only && (
           <DialogButton label="Edit…" title="Edit ACL rules" verb="Validate and apply" main run={async (form) => { await callApi('PUT', 'access/rules', { text: String(form.get('text')), version: r.version }); return 'ACL rules applied.' }}>
             <Field label={r.path}><textarea class="tall" name="text" defaultValue={r.text} spellcheck={false} /></Field>
           </DialogButton>

@@ -20,7 +20,7 @@ const clientAlarm = /client/
 /** Returns the URL of the view that shows the cause of an alarm, if there is one. */
 function alarmLink(a: Alarm): string | undefined {
   if (a.code.startsWith('connector_') && a.subject) return href(['connectors', a.subject])
-  if (a.code === 'config_differs') return href(['settings'], { differing: 'true' })
+  if (a.code.startsWith('config_') || a.code === 'restart_required') return href(['settings'], { history: 'true' })
   if (queueAlarm.test(a.code)) return href(['queues', a.subject!, ...(a.code === 'dead_letters' ? ['letters'] : [])])
   if (clientAlarm.test(a.code)) return a.subject ? href(['clients', a.subject]) : href(['explain'])
   if (['node_down', 'node_lagging', 'no_quorum'].includes(a.code) || (a.code === 'disk_full' && a.subject)) return href(['cluster'])

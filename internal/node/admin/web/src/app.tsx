@@ -2,7 +2,6 @@
 import { type ComponentChildren, render } from 'preact'
 import { useEffect, useRef, useState } from 'preact/hooks'
 import { callApi, dismissUnconfirmed, hasToken, signOut } from './client'
-import { Access } from './access'
 import { Clients } from './clients'
 import { ClusterView } from './cluster'
 import { Connectors, ConnectorView } from './connectors'
@@ -23,6 +22,7 @@ import { Announcements, Head } from './ui'
 const ClientView = onDemand(undefined, async () => (await import('./one-client')).ClientView)
 const Topics = onDemand('Topics', async () => (await import('./topics')).Topics, (route) => <TenantFilter path={route.path} />)
 const Configuration = onDemand('Configuration', async () => (await import('./configuration')).Configuration)
+const Access = onDemand(undefined, async () => (await import('./access')).Access)
 const Tenants = onDemand('Tenants', async () => (await import('./tenants')).Tenants)
 const TenantView = onDemand(undefined, async () => (await import('./tenants')).TenantView)
 const TryIt = onDemand('Test client', async () => (await import('./try')).TryIt)

@@ -1,4 +1,5 @@
 // Connectors, which exchange messages with remote brokers and endpoints.
+import { useEffect, useState } from 'preact/hooks'
 import { callApi, pathOf, withQuery } from './client'
 import { useData, useList } from './data'
 import { count, duration } from './format'
@@ -8,6 +9,13 @@ import { QueueCharts } from './queue'
 import { countCell } from './queues'
 import { href, type Route } from './route'
 import { ActionButton, Age, DialogButton, ErrorMessage, Figure, Figures, Head, Section, Table, Time } from './ui'
+
+/** The buttons that add, edit and remove a connector. Only an admin needs their code. */
+function ConnectorButtons({ name }: { name?: string }) {
+  const [loaded, setLoaded] = useState<typeof import('./config-change')>()
+  useEffect(() => { import('./config-change').then(setLoaded, () => {}) }, []) // the page reports an unreachable node
+  return loaded ? <loaded.ConnectorButtons name={name} /> : null
+}
 
 interface Connector {
   name: string
@@ -47,11 +55,12 @@ const DeadLetterCount = ({ c }: { c: Connector }) => (c.set_aside ? <a class="ba
 const TimeUntilFull = ({ c }: { c: Connector }) => (c.waiting && c.room_seconds ? <>{duration(c.room_seconds)}</> : <span class="zero">–</span>)
 
 export function Connectors({ route }: { route: Route }) {
+  const hasRole = useHasRole()
   const after = route.query.get('after') ?? ''
   const { data, failure } = useList<Connector>(withQuery('connectors', { limit: 100, after }), 100, 3)
   return (
     <>
-      <Head title="Connectors" />
+      <Head title="Connectors">{hasRole('admin') && <ConnectorButtons />}</Head>
       <ErrorMessage failure={failure} />
       {(data || !failure) && (
         <Table
@@ -80,7 +89,7 @@ export function ConnectorView({ route }: { route: Route }) {
   const { data: c, failure } = useData<Connector & { connections: Connection[]; out?: string[]; out_yaml?: string; in?: string[] }>(path, 2)
   return (
     <>
-      <Head title={name} trail={['Connectors', href(['connectors'])]}>{c && hasRole('operator') && <Actions c={c} path={path} />}</Head>
+      <Head title={name} trail={['Connectors', href(['connectors'])]}>{c && hasRole('operator') && <Actions c={c} path={path} />}{c && hasRole('admin') && <ConnectorButtons name={name} />}</Head>
       <ErrorMessage failure={failure} />
       {c && (
         <>

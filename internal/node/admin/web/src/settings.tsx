@@ -51,7 +51,7 @@ export function Settings({ q }: { q: Queue }) {
                 </Field>
               ))}
             </div>
-            <small>Enter durations such as 90s or 2h30m, and sizes in bytes. Values set in the configuration file can override these changes at the next restart.</small>
+            <small>Enter durations such as 90s or 2h30m, and sizes in bytes. For a declared queue, this makes a new version of the cluster settings.</small>
           </DialogButton>
         </div>
       )}

@@ -124,12 +124,13 @@ export function Announcements() {
 export function useAction() {
   const [busy, setBusy] = useState(false)
   const [failure, setFailure] = useState<Failure>()
-  const act = async (f: () => Promise<string>) => {
+  const act = async (f: () => Promise<string | undefined>) => {
     setBusy(true)
     setFailure(undefined)
     try {
-      announce(await f())
-      return true
+      const message = await f()
+      if (message !== undefined) announce(message)
+      return message !== undefined
     } catch (e) {
       setFailure(e instanceof Failure ? e : new Failure(String(e), 0))
       return false
@@ -141,7 +142,7 @@ export function useAction() {
   return { busy, failure, act }
 }
 
-type DialogProps = Children & { title: string; verb: string; typed?: string; danger?: boolean; run: (form: FormData) => Promise<string> }
+type DialogProps = Children & { title: string; verb: string; typed?: string; danger?: boolean; run: (form: FormData) => Promise<string | undefined> }
 
 /** A button that opens a dialog. */
 export function DialogButton({ label, main, disabled, ...question }: DialogProps & { label: string; main?: boolean; disabled?: boolean }) {
@@ -155,7 +156,7 @@ export function DialogButton({ label, main, disabled, ...question }: DialogProps
 }
 
 /**
- * A modal form. verb labels the submit button, and run performs the action and returns the message to announce.
+ * A modal form. verb labels the submit button, and run performs the action and returns the message to announce, or undefined to keep the form open.
  * For destructive actions, set typed to the text that the user must enter to confirm.
  */
 export function Dialog({ title, verb, typed, danger, run, closed, children }: DialogProps & { closed: () => void }) {

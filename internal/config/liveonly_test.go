@@ -5,13 +5,6 @@ import (
 	"testing"
 )
 
-func TestEmptyVariableCannotDisableAccessControl(t *testing.T) {
-	_, err := Load(Source{Env: []string{"MILLRACE_ACCESS__RULES="}})
-	if err == nil || !strings.Contains(err.Error(), "the variable is empty") {
-		t.Errorf("got %v", err)
-	}
-}
-
 func TestLiveOnlyMustHaveAnEffect(t *testing.T) {
 	for filter, isValid := range map[string]bool{"site/#": true, "site/+": false, "site/setpoint": false} {
 		_, err := Load(Source{Env: []string{

@@ -1,0 +1,304 @@
+package main
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"math"
+	"net/http"
+	"strconv"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/configuration"
+)
+
+// This file has the commands that read and change the versions of the cluster settings.
+
+const configPath = "/api/v1/config"
+
+// configChangeCommand holds the flags of a command that changes the cluster settings.
+type configChangeCommand struct {
+	adminCommand
+	change      admin.ConfigChange
+	isConfirmed bool
+}
+
+// bindChange is like bind. prepare fills in the change, which the command then previews and
+// applies.
+func (a *configChangeCommand) bindChange(c *cobra.Command, prepare func(args []string) error) *cobra.Command {
+	f := c.Flags()
+	f.BoolVarP(&a.isConfirmed, "yes", "y", false, "apply the change without asking, even if it drops messages or removes all users or rules")
+	f.BoolVar(&a.change.DryRun, "dry-run", false, "validate and preview the change without applying it")
+	f.StringVarP(&a.change.Comment, "message", "m", "", "`note` for the history")
+	version := f.Uint64("if-version", 0, "fail unless this `number` is the current version")
+	return a.bind(c, func(args []string) error {
+		if f.Changed("if-version") {
+			a.change.Version = version
+		}
+		if err := prepare(args); err != nil {
+			return err
+		}
+		return a.apply(c)
+	})
+}
+
+// preview validates the change on all nodes, and prints what it would do unless the output is JSON.
+func (a *configChangeCommand) preview() (result admin.ConfigResult, err error) {
+	change := a.change
+	change.DryRun = true
+	if err := a.call(a.ctx, http.MethodPost, configPath, &change, &result); err != nil || a.json() {
+		return result, err
+	}
+	for _, c := range result.Changes {
+		fmt.Fprintln(a.out, describeChange(&c))
+	}
+	for _, loss := range result.Losses {
+		fmt.Fprintln(a.out, "!", loss)
+	}
+	return result, nil
+}
+
+func (a *configChangeCommand) apply(c *cobra.Command) error {
+	preview, err := a.preview()
+	switch {
+	case err != nil:
+		return err
+	case a.change.DryRun:
+		a.warnIfPartial(preview.Missing)
+		return a.printResult(preview, "%s; nothing was applied", pluralize(len(preview.Changes), "change"))
+	case len(preview.Losses) > 0:
+		if err := confirm(c, a.isConfirmed, "the change %s", strings.Join(preview.Losses, ", and ")); err != nil {
+			return err
+		}
+	}
+	// The answer holds only for the version that was previewed.
+	a.change.Version, a.change.Confirm = &preview.Previous, a.isConfirmed || len(preview.Losses) > 0
+	var result admin.ConfigResult
+	if err := a.call(a.ctx, http.MethodPost, configPath, &a.change, &result); err != nil {
+		return err
+	}
+	lines := []string{fmt.Sprintf("applied version %d", result.Version)}
+	if result.Version == result.Previous {
+		lines[0] = fmt.Sprintf("no changes; version %d stays in effect", result.Version)
+	}
+	var failures []error
+	for _, n := range result.Nodes {
+		if len(n.RestartRequired) > 0 {
+			lines = append(lines, n.Node+": restart required for "+strings.Join(n.RestartRequired, ", "))
+		}
+		if n.Error != "" {
+			failures = append(failures, fmt.Errorf("version %d is not in effect on %s: %s", result.Version, n.Node, n.Error))
+		}
+	}
+	for _, name := range result.Missing {
+		lines = append(lines, name+": no response; it applies the version when it catches up")
+	}
+	return cmp.Or(a.printResult(result, "%s", strings.Join(lines, "\n")), errors.Join(failures...))
+}
+
+// describeChange returns one line of a preview.
+func describeChange(c *config.Change) string {
+	var line string
+	switch c.Action {
+	case "add":
+		line = strings.TrimSuffix("+ "+c.Key+": "+c.New, ": ")
+	case "remove":
+		line = strings.TrimSuffix("- "+c.Key+": "+c.Old, ": ")
+	default:
+		line = fmt.Sprintf("~ %s: %s -> %s", c.Key, cmp.Or(c.Old, "(unset)"), cmp.Or(c.New, "(unset)"))
+	}
+	if c.Restart {
+		line += " (needs a restart)"
+	}
+	return printable(line)
+}
+
+// readFile makes the change replace all cluster settings with those of a configuration file.
+// Without one, the node reads its own.
+func (a *configChangeCommand) readFile(args []string) error {
+	if len(args) == 0 {
+		a.change.Own = true
+		return nil
+	}
+	settings, err := config.LoadDocument(config.Source{File: args[0]})
+	if err != nil {
+		return err
+	}
+	a.change.Settings = map[string]any{}
+	for key, value := range settings {
+		a.change.Settings[key] = json.RawMessage(value)
+	}
+	return a.attachFiles(settings)
+}
+
+// attachFiles adds the content of the password file and the ACL file that the settings name.
+func (a *configChangeCommand) attachFiles(settings config.Document) error {
+	content, err := configuration.ReadContent(settings)
+	if f, ok := content.Files[configuration.UsersKey]; ok {
+		a.change.Users = &f.Text
+	}
+	if f, ok := content.Files[configuration.RulesKey]; ok {
+		a.change.Rules = &f.Text
+	}
+	return err
+}
+
+func configApplyCommand() *cobra.Command {
+	a := new(configChangeCommand)
+	return a.bindChange(&cobra.Command{
+		Use: "apply [FILE]", Short: "Replace the cluster settings with those of a file", Args: argRange(0, 1),
+		Long: `Replace the cluster settings with those of a configuration file, including the password file and
+the ACL rules that it names. Settings that the file omits return to their defaults. The file's
+node settings are ignored. Without FILE, the node at the --admin address uses its own file,
+variables and flags.
+
+Every node validates the change first. Either all of it is applied, or nothing. The command asks
+before it drops messages, or removes all users or rules.`,
+		Example: "  millrace config apply millrace.yaml\n  millrace config apply millrace.yaml --yes -m 'raise the limits'",
+	}, a.readFile)
+}
+
+func configDiffCommand() *cobra.Command {
+	a := new(configChangeCommand)
+	return a.bind(&cobra.Command{
+		Use: "diff [FILE]", Short: "Show what applying a file would change", Args: argRange(0, 1),
+		Long: `Validate a configuration file on all nodes, and show what "millrace config apply" would change
+and delete. The exit status is 1 if there are differences.`,
+		Example: "  millrace config diff millrace.yaml",
+	}, func(args []string) error {
+		if err := a.readFile(args); err != nil {
+			return err
+		}
+		result, err := a.preview()
+		if err != nil {
+			return err
+		}
+		a.warnIfPartial(result.Missing)
+		if len(result.Changes) == 0 {
+			return a.printResult(result, "no differences from version %d", result.Version)
+		}
+		if a.json() {
+			err = writeJSON(a.out, result)
+		}
+		return cmp.Or(err, fmt.Errorf("%s from version %d", pluralize(len(result.Changes), "difference"), result.Version))
+	})
+}
+
+func configSetCommand() *cobra.Command {
+	a := new(configChangeCommand)
+	return a.bindChange(&cobra.Command{
+		Use: "set KEY=VALUE...", Short: "Change single cluster settings", Args: argRange(1, math.MaxInt),
+		Long: `Change cluster settings in one step. The next "millrace config apply" replaces the change unless
+its file has it too. What the file of a standalone node sets cannot be changed.`,
+		Example: "  millrace config set limits.max_queued_messages=50000\n  millrace config set access.rules=rules.yaml",
+	}, func(assignments []string) error {
+		a.change.Set = map[string]string{}
+		given := config.Document{}
+		for _, assignment := range assignments {
+			key, value, ok := strings.Cut(assignment, "=")
+			if !ok {
+				return fmt.Errorf("invalid argument %s: must be section.key=value", assignment)
+			}
+			if err := given.Set(key, value); err != nil {
+				return err
+			}
+			a.change.Set[key] = value
+		}
+		return a.attachFiles(given)
+	})
+}
+
+func configUnsetCommand() *cobra.Command {
+	a := new(configChangeCommand)
+	return a.bindChange(&cobra.Command{
+		Use: "unset KEY...", Short: "Reset cluster settings to their defaults, or remove entries", Args: argRange(1, math.MaxInt),
+		Example: "  millrace config unset limits.max_queued_messages\n  millrace config unset connectors.warehouse",
+	}, func(keys []string) error {
+		a.change.Unset = keys
+		return nil
+	})
+}
+
+func parseConfigVersion(text string) (uint64, error) {
+	number, err := strconv.ParseUint(text, 10, 64)
+	if err != nil {
+		return 0, fmt.Errorf("invalid version %s: must be a number from \"millrace config history\"", text)
+	}
+	return number, nil
+}
+
+func configRollbackCommand() *cobra.Command {
+	a := new(configChangeCommand)
+	return a.bindChange(&cobra.Command{
+		Use: "rollback [VERSION]", Short: "Restore an earlier version of the cluster settings", Args: argRange(0, 1),
+		Long: `Make a new version with the settings, password file and ACL rules of an earlier one. The default
+is the version before the current one. Messages that were dropped do not return.`,
+		Example: "  millrace config rollback\n  millrace config rollback 12",
+	}, func(args []string) error {
+		if len(args) > 0 {
+			number, err := parseConfigVersion(args[0])
+			a.change.Rollback = &number
+			return err
+		}
+		var history admin.Page[admin.ConfigVersion]
+		if err := a.call(a.ctx, http.MethodGet, configPath+"/history", nil, &history); err != nil {
+			return err
+		}
+		if len(history.Items) == 0 {
+			return errors.New("the cluster settings have never been changed")
+		}
+		current := history.Items[0].Version
+		a.change.Version, a.change.Rollback = cmp.Or(a.change.Version, &current), new(current-1)
+		return nil
+	})
+}
+
+func configHistoryCommand() *cobra.Command {
+	var q adminCommand
+	return q.bind(&cobra.Command{
+		Use: "history", Short: "List the recent versions of the cluster settings, newest first", Args: argRange(0, 0),
+		Example: "  millrace config history",
+	}, func([]string) error {
+		return printList(&q, configPath+"/history", nil, 0, newTextTable(q.out, "VERSION", "TIME", "AUTHOR", "CHANGED", "NOTE"), func(v *admin.ConfigVersion) []string {
+			return []string{fmt.Sprint(v.Version), formatLocalDate(v.Time, "-"), v.Author, summarizeChanges(v.Changes), v.Comment}
+		})
+	})
+}
+
+// summarizeChanges names the first keys.
+func summarizeChanges(all []config.Change) string {
+	const maxKeys = 2
+	var keys []string
+	for _, c := range all[:min(len(all), maxKeys)] {
+		keys = append(keys, c.Key)
+	}
+	if len(all) > maxKeys {
+		return fmt.Sprintf("%s and %d more", strings.Join(keys, ", "), len(all)-maxKeys)
+	}
+	return cmp.Or(strings.Join(keys, ", "), "-")
+}
+
+func configExportCommand() *cobra.Command {
+	var q adminCommand
+	return q.bind(&cobra.Command{
+		Use: "export [VERSION]", Short: "Print the cluster settings as YAML", Args: argRange(0, 1),
+		Long: `Print the cluster settings that were given explicitly, in the format of "millrace config apply".
+Secrets are masked unless they are references, such as ${env:NAME}.`,
+		Example: "  millrace config export > millrace.yaml",
+	}, func(args []string) error {
+		number, err := parseConfigVersion(cmp.Or(cmp.Or(args...), "0"))
+		if err != nil {
+			return err
+		}
+		var export admin.ConfigExport
+		if err := q.call(q.ctx, http.MethodGet, fmt.Sprint(configPath, "/export?version=", number), nil, &export); err != nil {
+			return err
+		}
+		return q.printResult(export, "# Version %d of the cluster settings\n%s", export.Version, strings.TrimSuffix(export.Text, "\n"))
+	})
+}

@@ -1,0 +1,56 @@
+package broker
+
+import "github.com/millrace-mq/millrace/internal/protocol/session"
+
+// updateSessionLimits gives every session the current limits and quota. A connected client keeps
+// the limits that its CONNACK has announced. It must not be called on an event loop.
+func (b *Broker) updateSessionLimits() {
+	isAnyConnected := false
+	b.clients.each(func(c *Client) {
+		if connection := c.connection(); connection != nil {
+			isAnyConnected = true
+			connection.conn.Loop().PostBulk((*quotaChangeTask)(connection))
+		}
+	})
+	if isAnyConnected {
+		b.awaitBulkTasks(b.stop)
+	}
+	var merged mergedLimits
+	b.clients.each(func(c *Client) { // including those that have left in the meantime
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		switch limits := b.Access.limitsOf(c.readRare().identity, c.id()); {
+		case c.activeConn != nil:
+		case c.durable.mayReattach(): // its connection has a CONNACK too
+			merged.apply(&c.sess, limits)
+		default:
+			c.sess.SetLimits(limits)
+		}
+	})
+}
+
+// mergedLimits caches the last result of session.Limits.WithAnnounced, which most sessions share.
+type mergedLimits struct{ from, to, result *session.Limits }
+
+// apply gives a session new limits, except for those that its connection has negotiated.
+func (m *mergedLimits) apply(s *session.Session, limits *session.Limits) {
+	if m.from != s.Limits() || m.to != limits {
+		*m = mergedLimits{s.Limits(), limits, limits.WithAnnounced(s.Limits())}
+	}
+	s.SetLimits(m.result)
+}
+
+// CountExcess returns the number of queued messages beyond the given limits, over all sessions.
+// Later messages would displace them. limitsOf returns the limits for a client.
+func (b *Broker) CountExcess(limitsOf func(*ClientIdentity) *session.Limits) (messages int) {
+	b.clients.each(func(c *Client) {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		who := c.readRare().identity
+		if who == nil {
+			who = &ClientIdentity{ClientID: c.id()}
+		}
+		messages += c.sess.CountExcess(limitsOf(who))
+	})
+	return messages
+}

@@ -1,0 +1,355 @@
+package admin
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/node/configuration"
+)
+
+// A Configurator gives the API access to a node's settings. It is safe for concurrent use.
+type Configurator interface {
+	Store() *configuration.VersionStore
+	// Read returns this node's copy of the current cluster settings.
+	Read() *configuration.State
+	// ReadOwn loads the node's own configuration again, without applying it.
+	ReadOwn() (*configuration.Own, error)
+	// Check validates cluster settings on this node.
+	Check(config.Document) (ConfigCheck, error)
+	// Apply returns when this node has tried to put its copy into effect.
+	Apply()
+	Status() *ConfigStatus
+}
+
+// ConfigCheck is the result of validating cluster settings on one node.
+type ConfigCheck struct {
+	Error  string
+	Excess int            // queued messages of sessions beyond the new limits
+	Config *config.Config `json:"-"` // the node's settings after the change
+}
+
+// ConfigStatus describes the settings of one node.
+type ConfigStatus struct {
+	Node            string   `json:"node"`
+	Version         uint64   `json:"version" doc:"Version of the cluster settings that is in effect."`
+	RestartRequired []string `json:"restart_required,omitempty" doc:"Changed settings that keep their old value until the node restarts."`
+	Unapplied       []string `json:"unapplied,omitempty" doc:"Cluster settings in the node's own configuration that were never applied."`
+	Error           string   `json:"error,omitempty" doc:"Reason why the current version is not in effect."`
+
+	Settings []config.Setting `json:"-"`
+}
+
+// ConfigChange is a request to change the cluster settings. At most one of Settings, Own and
+// Rollback replaces them all. Unset and Set apply afterwards.
+type ConfigChange struct {
+	Version  *uint64           `json:"version,omitempty" doc:"Version that the change is based on. The request fails if that is not the current one."`
+	Settings map[string]any    `json:"settings,omitzero" doc:"All cluster settings, by key. An entry, such as quotas.NAME, has the value {}."`
+	Own      bool              `json:"own,omitempty" doc:"Whether to take all cluster settings from the configuration of the node that receives the request."`
+	Rollback *uint64           `json:"rollback,omitempty" doc:"Earlier version whose settings to restore."`
+	Unset    []string          `json:"unset,omitempty" doc:"Keys of settings to reset to their defaults, or of entries to remove."`
+	Set      map[string]string `json:"set,omitempty" doc:"Values by key, in the syntax of the flag --set."`
+	Users    *string           `json:"users,omitempty" doc:"Content of the file that access.users names. Required if that name changes."`
+	Rules    *string           `json:"rules,omitempty" doc:"Content of the file that access.rules names. Required if that name changes."`
+	DryRun   bool              `json:"dry_run,omitempty" doc:"Whether to validate and preview the change without applying it."`
+	Confirm  bool              `json:"confirm,omitempty" doc:"Whether to apply the change even if it has losses."`
+	Comment  string            `json:"comment,omitempty" doc:"Note for the history, up to 200 bytes."`
+}
+
+// ConfigResult is the preview or the result of a ConfigChange.
+type ConfigResult struct {
+	Previous uint64          `json:"previous" doc:"Version that the change is based on."`
+	Version  uint64          `json:"version" doc:"Current version. It equals 'previous' unless the change was applied."`
+	Changes  []config.Change `json:"changes"`
+	Losses   []string        `json:"losses,omitempty" doc:"Messages and protections that the change removes. The change needs 'confirm' then."`
+	Nodes    []ConfigStatus  `json:"nodes,omitempty" doc:"State of each node after the change."`
+	Missing  []string        `json:"missing,omitempty" doc:"Cluster nodes that did not respond. They apply the change when they catch up."`
+}
+
+// ConfigVersion is an entry in the history of the cluster settings.
+type ConfigVersion struct {
+	Version uint64          `json:"version"`
+	Time    string          `json:"time" format:"date-time"`
+	Author  string          `json:"author"`
+	Comment string          `json:"comment,omitempty"`
+	Changes []config.Change `json:"changes" doc:"Changes since the previous version. Empty if that one is no longer kept."`
+}
+
+// ConfigExport holds one version of the cluster settings.
+type ConfigExport struct {
+	Version uint64 `json:"version"`
+	Text    string `json:"text" doc:"The settings as YAML. Secrets are masked unless they are references."`
+}
+
+// ConfirmHint ends the message of a Failure with the code "unconfirmed".
+const ConfirmHint = "; confirm it to apply it"
+
+const maxConfigComment = 200
+
+func (a *api) registerConfigEndpoints() {
+	const c = prefix + "config"
+	registerJSON(a, endpoint{request: "GET " + c, role: Admin, summary: "List the settings in effect on each node, with secrets masked"}, a.listSettings)
+	registerJSON(a, endpoint{request: "POST " + c, role: Admin, summary: "Preview or apply a change of the cluster settings, all or nothing", maxBodyBytes: maxImportBytes, timeout: longTimeout}, a.changeConfig)
+	registerJSON(a, endpoint{request: "GET " + c + "/history", role: Admin, summary: "List the recent versions of the cluster settings, newest first"}, a.listVersions)
+	registerJSON(a, endpoint{request: "GET " + c + "/export", role: Admin, summary: "Get the cluster settings as YAML"}, a.exportConfig)
+	registerJSON(a, endpoint{request: "GET " + c + "/schema", role: Viewer, summary: "Describe all settings"}, func(context.Context, *struct{}) (Page[config.Description], error) {
+		return Page[config.Description]{Items: config.Describe()}, nil
+	})
+}
+
+// ReadOnly returns a Failure with status 409, for a change of something that a file defines.
+func ReadOnly(format string, args ...any) error {
+	return &Failure{Message: fmt.Sprintf(format, args...), Code: "read_only", status: http.StatusConflict}
+}
+
+var errConfigChanged = &Failure{Message: "another change of the settings came first; review the current version and try again", Code: "conflict", status: http.StatusConflict}
+
+// An Edit returns the next cluster settings.
+type Edit func(current *configuration.State) (configuration.Content, error)
+
+func (a *api) changeConfig(ctx context.Context, in *struct{ Body ConfigChange }) (ConfigResult, error) {
+	c := &in.Body
+	if len(c.Comment) > maxConfigComment {
+		return ConfigResult{}, Invalid("the comment is longer than %d bytes", maxConfigComment)
+	}
+	p, result, err := a.propose(ctx, func(current *configuration.State) (configuration.Content, error) { return a.edit(current, c) })
+	if err != nil || c.DryRun {
+		return result, err
+	}
+	p.Author, p.Comment = callerFromContext(ctx).describe(), c.Comment
+	return result, a.commit(ctx, p, c.Confirm, &result)
+}
+
+// edit returns the settings that a request asks for.
+func (a *api) edit(current *configuration.State, c *ConfigChange) (next configuration.Content, err error) {
+	if c.Version != nil && *c.Version != current.Version.Number {
+		return next, errConfigChanged
+	}
+	next = current.Clone()
+	switch {
+	case c.Settings != nil && c.Own || c.Rollback != nil && (c.Settings != nil || c.Own):
+		return next, Invalid("set at most one of 'settings', 'own' and 'rollback'")
+	case c.Settings != nil:
+		clear(next.Settings)
+		for key, value := range c.Settings {
+			text, _ := json.Marshal(value) // it was decoded from JSON
+			next.Settings[key] = string(text)
+		}
+	case c.Own:
+		own, err := a.Config.ReadOwn()
+		if err != nil {
+			return next, Invalid("%v", err)
+		}
+		next = own.Clone()
+	case c.Rollback != nil:
+		old, found := current.FindVersion(*c.Rollback)
+		if !found {
+			return next, NotFound("version %d of the settings is not kept; to list the versions, run `millrace config history`", *c.Rollback)
+		}
+		next = old
+		// The file of a standalone node stays as it is.
+		for _, key := range current.Version.FileKeys {
+			next.Settings[key] = current.Settings[key]
+			if f, isFile := current.Files[key]; isFile {
+				next.Files[key] = f
+			}
+		}
+	}
+	for _, key := range c.Unset {
+		if !next.Settings.Unset(key) && !config.IsOfCluster(key) {
+			return next, Invalid("%s is not a cluster setting", key)
+		}
+	}
+	for _, key := range slices.Sorted(maps.Keys(c.Set)) {
+		if err := next.Settings.Set(key, c.Set[key]); err != nil {
+			return next, Invalid("%v", err)
+		}
+	}
+	names := next.Settings.Unresolved().Access
+	return next, errors.Join(attachFile(next, configuration.UsersKey, names.Users, c.Users), attachFile(next, configuration.RulesKey, names.Rules, c.Rules))
+}
+
+// attachFile gives c the content of the file that a key names. The node never reads that file.
+func attachFile(c configuration.Content, key, name string, text *string) error {
+	switch {
+	case name == "" && text != nil:
+		return Invalid("%s: the request has the content of a file, but the setting does not name one", key)
+	case name == "":
+		delete(c.Files, key)
+	case text != nil:
+		c.Files[key] = configuration.NewFile(name, *text)
+	case c.Files[key].Name != name:
+		return Invalid("%s: the request lacks the content of %s", key, name)
+	}
+	return nil
+}
+
+// ChangeConfig validates a change of the cluster settings on all nodes, and applies it. Unless
+// isConfirmed is true, it refuses a change with losses.
+func (nc *NodeComponents) ChangeConfig(ctx context.Context, author string, isConfirmed bool, edit Edit) (ConfigResult, error) {
+	p, result, err := nc.propose(ctx, edit)
+	if err != nil {
+		return result, err
+	}
+	p.Author = author
+	return result, nc.commit(ctx, p, isConfirmed, &result)
+}
+
+type checkConfigRequest struct{ Settings config.Document }
+
+func (nc *NodeComponents) localCheckConfig(_ context.Context, q *checkConfigRequest) (*ConfigCheck, error) {
+	check, err := nc.Config.Check(q.Settings)
+	if err != nil {
+		check.Error = err.Error()
+	}
+	return &check, nil
+}
+
+// checkTimeout is how long a node may take to validate or apply settings.
+const checkTimeout = 20 * time.Second
+
+// propose validates a change on all nodes that respond, and returns it with its preview.
+func (nc *NodeComponents) propose(ctx context.Context, edit Edit) (p *configuration.Proposal, result ConfigResult, err error) {
+	if nc.Member != nil {
+		if err := nc.Replicas.Sync(ctx); err != nil {
+			return nil, result, err
+		}
+	}
+	current := nc.Config.Read()
+	p = &configuration.Proposal{From: current}
+	if p.Content, err = edit(current); err != nil {
+		return nil, result, err
+	}
+	if nc.Member == nil {
+		p.FileKeys = current.Version.FileKeys
+	}
+	for _, key := range p.FileKeys {
+		if p.Settings[key] != current.Settings[key] || p.Files[key] != current.Files[key] {
+			return nil, result, ReadOnly("%s is set by the node's own configuration; change it there, and reload", key)
+		}
+	}
+	if err := p.CheckFiles(current.Content); err != nil {
+		return nil, result, Invalid("%v", err)
+	}
+	all, missing, err := callNodes(ctx, nc, peerCall{method: "CheckConfig", timeout: checkTimeout}, &checkConfigRequest{p.Settings}, nc.localCheckConfig)
+	if err = cmp.Or(err, nc.reportProblems(all)); err != nil {
+		return nil, result, err
+	}
+	known := current.Settings.References()
+	for r, key := range p.Settings.References() {
+		if known[r] == "" && len(missing) > 0 {
+			text := fmt.Sprintf("%s: every node must allow the %s %s; try again when all nodes are up, or remove those that are gone", key, r.Kind, r.Name)
+			return nil, result, &Failure{Message: text, Code: "unavailable", Missing: missing, status: http.StatusServiceUnavailable}
+		}
+	}
+	excess := 0
+	for _, r := range all {
+		excess, p.Config = excess+r.value.Excess, cmp.Or(p.Config, r.value.Config)
+	}
+	number := current.Version.Number
+	result = ConfigResult{Previous: number, Version: number, Changes: append([]config.Change{}, current.Diff(p.Content)...), Missing: missing}
+	if result.Losses, err = nc.Config.Store().ListLosses(p); err != nil {
+		return nil, result, Invalid("%s", stripPackagePrefixes(err.Error()))
+	}
+	if excess > 0 {
+		result.Losses = append(result.Losses, fmt.Sprintf("lets new messages displace %d messages that sessions have queued", excess))
+	}
+	return p, result, nil
+}
+
+// reportProblems returns the validation errors of the nodes, or nil. It names the nodes unless all
+// agree.
+func (nc *NodeComponents) reportProblems(all []nodeResponse[ConfigCheck]) error {
+	var lines []string
+	for _, r := range all {
+		if !slices.ContainsFunc(all, func(other nodeResponse[ConfigCheck]) bool { return other.value.Error != r.value.Error }) && r.value.Error != "" {
+			return Invalid("%s", r.value.Error)
+		}
+		for line := range strings.Lines(r.value.Error) {
+			lines = append(lines, r.node+": "+strings.TrimSpace(line))
+		}
+	}
+	if len(lines) == 0 {
+		return nil
+	}
+	return Invalid("%s", strings.Join(lines, "\n"))
+}
+
+// commit applies a proposal, and completes its preview.
+func (nc *NodeComponents) commit(ctx context.Context, p *configuration.Proposal, isConfirmed bool, result *ConfigResult) (err error) {
+	if len(result.Losses) > 0 && !isConfirmed {
+		text := "the change " + strings.Join(result.Losses, ", and ") + ConfirmHint
+		return &Failure{Message: text, Code: "unconfirmed", status: http.StatusConflict}
+	}
+	if result.Version, err = nc.Config.Store().Commit(ctx, p); errors.Is(err, catalog.ErrOutdated) {
+		return errConfigChanged
+	} else if err != nil {
+		return err
+	}
+	callerFromContext(ctx).addAuditField("version", result.Version)
+	nc.Config.Apply()
+	nc.Replicas.AwaitNodes(ctx)
+	// This node responds.
+	all, missing, _ := callNodes(ctx, nc, peerCall{method: "ConfigStatus"}, &struct{}{}, nc.localConfigStatus)
+	result.Missing = missing
+	for _, r := range all {
+		result.Nodes = append(result.Nodes, *r.value)
+		if r.value.Version < result.Version {
+			noteUnconfirmed(ctx, r.node)
+		}
+	}
+	return nil
+}
+
+func (nc *NodeComponents) localConfigStatus(context.Context, *struct{}) (*ConfigStatus, error) {
+	return nc.Config.Status(), nil
+}
+
+// setKeys changes single settings for a request that is about something else, such as a queue.
+func (a *api) setKeys(ctx context.Context, isConfirmed bool, values config.Document) error {
+	_, err := a.ChangeConfig(ctx, callerFromContext(ctx).describe(), isConfirmed, func(current *configuration.State) (configuration.Content, error) {
+		next := current.Clone()
+		maps.Copy(next.Settings, values)
+		return next, nil
+	})
+	return err
+}
+
+func (a *api) listVersions(context.Context, *struct{}) (page Page[ConfigVersion], err error) {
+	current := a.Config.Read()
+	page.Items = []ConfigVersion{}
+	for _, v := range current.Versions() {
+		item := ConfigVersion{Version: v.Number, Time: a.date(v.Time), Author: v.Author, Comment: v.Comment, Changes: []config.Change{}}
+		if previous, found := current.FindVersion(v.Number - 1); found {
+			content, _ := current.FindVersion(v.Number)
+			item.Changes = append(item.Changes, previous.Diff(content)...)
+		}
+		page.Items = append(page.Items, item)
+	}
+	return page, nil
+}
+
+func (a *api) exportConfig(_ context.Context, in *struct {
+	Version uint64 `query:"version" doc:"An earlier version. The default is the current one."`
+}) (out ConfigExport, err error) {
+	current := a.Config.Read()
+	out.Version = cmp.Or(in.Version, current.Version.Number)
+	content, found := current.FindVersion(out.Version)
+	if !found {
+		return out, NotFound("version %d of the settings is not kept", out.Version)
+	}
+	var text bytes.Buffer
+	err = content.Settings.WriteYAML(&text)
+	out.Text = text.String()
+	return out, err
+}

@@ -1,0 +1,263 @@
+package node
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/millrace-mq/millrace/internal/access/quota"
+	"github.com/millrace-mq/millrace/internal/broker"
+	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/bans"
+	"github.com/millrace-mq/millrace/internal/node/configuration"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+)
+
+// This file puts the catalog's version of the cluster settings into effect. A start, a reload and a
+// change through any node all end in applySettings.
+
+// configure seeds the cluster settings if this node's decide, and gives the components the settings
+// to start with. It returns the routes that the connectors had before. Sessions must not have been
+// restored yet.
+func (n *Node) configure(ctx context.Context) (previousRoutes []byte, err error) {
+	n.reload.Lock()
+	defer n.reload.Unlock()
+	own := n.own.Load()
+	n.settings = &configuration.VersionStore{Replicas: n.store.Replicas, Queues: n.store.Queues, IsStandalone: n.routing == nil, HistorySize: n.store.HistorySize()}
+	previousRoutes = n.settings.Read(own).Routes()
+	if err := n.settings.Seed(ctx, own, n.store.Member.ID().Node == 1); err != nil {
+		return nil, err
+	}
+	state := n.settings.Read(own)
+	if n.config, err = own.Config.With(state.Settings); err == nil {
+		err = checkClusterSettings(n.config)
+	}
+	if err == nil {
+		sysInterval, presence := startOptions(n.config)
+		n.broker.SetStartOptions(n.config.Limits.RefusalDelay, sysInterval, presence)
+		_, err = n.applySettings(ctx, own, state, n.config)
+	}
+	if err != nil && !n.settings.IsStandalone {
+		return nil, fmt.Errorf("this node cannot use version %d of the cluster settings: %w", state.Version.Number, err)
+	}
+	n.warnIfUnapplied()
+	return previousRoutes, err
+}
+
+// applyVersion puts the catalog's current version into effect, together with the node settings of
+// own. The caller must hold n.reload.
+func (n *Node) applyVersion(ctx context.Context, own *configuration.Own) (admin.ReloadReport, error) {
+	state := n.settings.Read(own)
+	next, err := own.Config.With(state.Settings)
+	if err != nil {
+		return admin.ReloadReport{}, err
+	}
+	return n.applySettings(ctx, own, state, next)
+}
+
+// A settingsChange is the result of mergeSettings.
+type settingsChange struct {
+	merged         *config.Config
+	taken, restart []string // the keys that have changed in merged, and those that need a restart
+}
+
+// mergeSettings returns the current settings with the reloadable ones of next. The caller must hold
+// n.reload.
+func (n *Node) mergeSettings(next *config.Config) (c settingsChange, err error) {
+	c.merged, c.taken, c.restart = n.config.Reloaded(next)
+	if err := c.merged.Validate(); err != nil {
+		return c, fmt.Errorf("some changed settings need a restart (%s), and their current values conflict with the other new settings: %w", strings.Join(c.restart, ", "), err)
+	}
+	return c, nil
+}
+
+// applySettings puts next into effect, which consists of the node settings of own and the cluster
+// settings of state. The caller must hold n.reload.
+func (n *Node) applySettings(ctx context.Context, own *configuration.Own, state *configuration.State, next *config.Config) (admin.ReloadReport, error) {
+	c, err := n.mergeSettings(next)
+	if err == nil {
+		err = n.applyAccess(c.merged, state)
+	}
+	if err != nil {
+		return admin.ReloadReport{}, err
+	}
+	cfg, isStarting := c.merged, n.status.Load() == nil
+	n.config = cfg
+	n.own.Store(own)
+	n.store.Queues.SetPolicy(queuePolicy(cfg))
+	if isStarting || len(c.taken) > 0 {
+		n.broker.SetLimits(new(brokerLimits(cfg)))
+	}
+	if isStarting || slices.Contains(c.taken, "quotas") {
+		n.broker.Access.SetQuotas(quotas(cfg))
+	}
+	if err = n.store.Queues.AwaitCatalog(ctx); err != nil && !n.settings.IsStandalone {
+		n.log.Warn("a queue of the cluster settings is not available yet", "error", err)
+		err = nil // it depends on other nodes, and is retried
+	}
+	if !isStarting {
+		n.bans.SetFlappingPolicy(flappingPolicy(cfg))
+	}
+	if n.isServing {
+		n.listeners.SetLimits(listenerLimits(cfg))
+		n.connectors.Set(cfg.Connectors, state.Routes())
+		if n.admin != nil {
+			n.admin.SetTokens(string(cfg.Admin.Token), string(cfg.Admin.OperatorToken), string(cfg.Admin.ViewerToken))
+		}
+	}
+	if slices.Contains(c.taken, "log.level") {
+		err = errors.Join(err, n.logs.SetLevel(cfg.Log.Level))
+	}
+	status := &admin.ConfigStatus{Node: n.name, Version: state.Version.Number, RestartRequired: c.restart, Settings: cfg.ListSettings()}
+	if !n.settings.IsStandalone {
+		status.Unapplied = state.ListUnapplied(own)
+	}
+	n.status.Store(status)
+	n.routes = state.Routes()
+	return admin.ReloadReport{Applied: c.taken, RestartRequired: c.restart}, err
+}
+
+// isCurrent reports whether the version in this node's catalog is in effect. It does not block.
+func (n *Node) isCurrent() bool {
+	return n.status.Load().Version == n.store.Replicas.Table().Configuration.Current().Number
+}
+
+func (n *Node) warnIfUnapplied() {
+	if keys := n.status.Load().Unapplied; len(keys) > 0 {
+		n.log.Warn("this node's configuration has cluster settings that were never applied; run `millrace config apply FILE`", "settings", keys)
+	}
+}
+
+// watchDocuments applies changes of the cluster settings, the users and the bans, until the node
+// stops.
+func (n *Node) watchDocuments() {
+	for {
+		select {
+		case <-n.watchCtx.Done():
+			return
+		case <-n.store.Replicas.DocumentsChanged():
+			n.store.Replicas.ApplyDocuments(n.applyDocuments)
+		}
+	}
+}
+
+// applyDocuments puts the catalog's documents into effect.
+func (n *Node) applyDocuments() {
+	n.bans.Refresh()
+	n.tenants.Wake()
+	if missed := admin.LastMissedInvalidation(n.store.Replicas, n.name); missed != n.missedInvalidation {
+		n.missedInvalidation = missed
+		n.access.Invalidate("")
+		n.broker.Access.RecheckRights()
+	}
+	n.applyChanges()
+	n.removeReplacedUsers()
+}
+
+// applyChanges puts a new version of the cluster settings and changed users into effect.
+func (n *Node) applyChanges() {
+	n.reload.Lock()
+	defer n.reload.Unlock()
+	number := n.store.Replicas.Table().Configuration.Current().Number
+	if status := n.status.Load(); status.Version != number && n.failedVersion != number {
+		ctx, cancel := context.WithTimeout(n.watchCtx, commitTimeout)
+		defer cancel()
+		report, err := n.applyVersion(ctx, n.own.Load())
+		if err == nil {
+			n.log.Info("cluster settings changed", "version", n.status.Load().Version, "changed", report.Applied, "restart_required", report.RestartRequired)
+		} else {
+			n.log.Error("failed to apply the cluster settings; only their users and ACL rules are in effect", "version", number, "error", err)
+			failed := *n.status.Load()
+			failed.Error, n.failedVersion = err.Error(), number
+			n.status.Store(&failed)
+		}
+	}
+	n.applyUsersAndRules()
+}
+
+// checkSettingsChange validates proposed cluster settings on this node, and changes nothing.
+func (n *Node) checkSettingsChange(settings config.Document) (check admin.ConfigCheck, err error) {
+	own := n.own.Load()
+	current := n.store.Replicas.Table().Configuration.Current().Settings
+	if configuration.CheckReferences(settings, current, own.Config) != nil {
+		// The operator may have edited the node's file without a reload.
+		edited, err := n.loadOwn()
+		if err == nil {
+			err = configuration.CheckReferences(settings, current, edited)
+		}
+		if err != nil {
+			return check, err
+		}
+	}
+	next, err := own.Config.With(settings)
+	if err != nil {
+		return check, err
+	}
+	n.reload.Lock()
+	c, err := n.mergeSettings(next)
+	n.reload.Unlock()
+	if err = cmp.Or(err, checkClusterSettings(next)); err != nil {
+		return check, err
+	}
+	limits, store := brokerLimits(next), n.broker.Retained.Store()
+	if limit := limits.Retained.MaxMessages; limit > 0 && int64(store.Len()) > limit && slices.Contains(c.taken, "limits.max_retained_messages") {
+		return check, fmt.Errorf("limits.max_retained_messages: %d messages are already retained; clear some first, or raise the value", store.Len())
+	}
+	if limit := limits.Retained.MaxBytes; limit > 0 && store.Bytes() > limit && slices.Contains(c.taken, "limits.max_retained_bytes") {
+		return check, fmt.Errorf("limits.max_retained_bytes: %d bytes are already retained; clear some first, or raise the value", store.Bytes())
+	}
+	if slices.ContainsFunc(c.taken, func(key string) bool { return key == "quotas" || strings.HasPrefix(key, "limits.") }) {
+		all := quota.New(quotas(next))
+		check.Excess = n.broker.CountExcess(func(who *broker.ClientIdentity) *session.Limits { return all.For(who).Limits(&limits.Session) })
+	}
+	check.Config = next
+	return check, nil
+}
+
+// nodeConfig implements admin.Configurator.
+type nodeConfig struct{ n *Node }
+
+func (c nodeConfig) Store() *configuration.VersionStore { return c.n.settings }
+func (c nodeConfig) Read() *configuration.State         { return c.n.settings.Read(c.n.own.Load()) }
+func (c nodeConfig) Status() *admin.ConfigStatus        { return c.n.status.Load() }
+func (c nodeConfig) Apply()                             { c.n.applyChanges() }
+
+func (c nodeConfig) Check(settings config.Document) (admin.ConfigCheck, error) {
+	return c.n.checkSettingsChange(settings)
+}
+
+func (c nodeConfig) ReadOwn() (*configuration.Own, error) {
+	cfg, err := c.n.loadOwn()
+	if err != nil {
+		return nil, err
+	}
+	return configuration.ReadOwn(cfg, c.n.hasDataDir)
+}
+
+// Config returns the settings in effect. The caller must not modify them.
+func (n *Node) Config() *config.Config {
+	n.reload.Lock()
+	defer n.reload.Unlock()
+	return n.config
+}
+
+// syncSettings waits until the cluster settings that were committed before the call are in this
+// node's catalog.
+func (n *Node) syncSettings(ctx context.Context) error {
+	if n.settings.IsStandalone {
+		return nil
+	}
+	return n.store.Replicas.Sync(ctx)
+}
+
+func flappingPolicy(cfg *config.Config) bans.FlappingPolicy {
+	l := &cfg.Limits
+	return bans.FlappingPolicy{
+		Connects: l.FlappingConnects, Window: l.FlappingWindow, Ban: l.FlappingBan,
+		ByUser: strings.Contains(l.FlappingBy, "user"), ByAddress: strings.Contains(l.FlappingBy, "address"),
+	}
+}

@@ -1,0 +1,157 @@
+package configuration
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/access/users"
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/store/datadir"
+)
+
+// The settings that name a file whose content belongs to the cluster settings.
+const (
+	UsersKey = "access.users"
+	RulesKey = "access.rules"
+)
+
+// defaultNames holds the name that each of those files can have in the data directory.
+var defaultNames = map[string]string{UsersKey: datadir.Users, RulesKey: datadir.Rules}
+
+// An AccessFile is the content of a password file or of ACL rules. The zero value means that there
+// is none.
+type AccessFile struct {
+	Name string // as configured; the extension selects the format
+	Text string
+	// Document is the name of the catalog's document for Text, which contains its digest.
+	Document string
+}
+
+// NewFile returns a file with the given name and content.
+func NewFile(name, text string) AccessFile {
+	digest := sha256.Sum256([]byte(text))
+	return AccessFile{name, text, catalog.FilePrefix + hex.EncodeToString(digest[:16])}
+}
+
+// Content is a complete set of cluster settings.
+type Content struct {
+	Settings config.Document
+	Files    map[string]AccessFile // by UsersKey and RulesKey, if Settings has them
+}
+
+// Clone returns a copy that the caller may modify.
+func (c Content) Clone() Content {
+	clone := Content{config.Document{}, map[string]AccessFile{}}
+	maps.Copy(clone.Settings, c.Settings)
+	maps.Copy(clone.Files, c.Files)
+	return clone
+}
+
+// SetFile replaces the password file or the ACL rules.
+func (c Content) SetFile(key string, f AccessFile) {
+	_ = c.Settings.Set(key, f.Name) // fails only for an empty name
+	c.Files[key] = f
+}
+
+// Path returns the path of the password file or the ACL rules in a node's own configuration, or ""
+// if it has none. Without the setting, that is a file in the data directory, such as a restore
+// leaves.
+func Path(cfg *config.Config, key string) string {
+	if path := pathIn(cfg, key); path != "" {
+		return path
+	}
+	for _, name := range datadir.FileNames(defaultNames[key]) {
+		path := filepath.Join(cfg.Node.DataDir, name)
+		if info, err := os.Stat(path); err == nil && info.Mode().IsRegular() {
+			return path
+		}
+	}
+	return ""
+}
+
+func pathIn(cfg *config.Config, key string) string {
+	if key == UsersKey {
+		return cfg.Access.Users
+	}
+	return cfg.Access.Rules
+}
+
+// ReadContent returns the settings together with the files that they name.
+func ReadContent(settings config.Document) (Content, error) {
+	c, cfg := Content{Settings: settings}.Clone(), settings.Unresolved()
+	for key := range defaultNames {
+		if err := c.readFile(key, pathIn(cfg, key)); err != nil {
+			return c, err
+		}
+	}
+	return c, nil
+}
+
+func (c Content) readFile(key, path string) error {
+	if path == "" {
+		return nil
+	}
+	text, err := os.ReadFile(path)
+	if errors.Is(err, fs.ErrNotExist) && key == UsersKey {
+		return fmt.Errorf("%s: %s: no such file; correct the path, or create the file with `millrace user add NAME --file %[2]s`", key, path)
+	} else if err != nil {
+		return fmt.Errorf("%s: %w", key, err)
+	}
+	c.SetFile(key, NewFile(path, string(text)))
+	return nil
+}
+
+// CheckFiles parses the files, except for those that previous has too.
+func (c Content) CheckFiles(previous Content) error {
+	var errs []error
+	for _, key := range []string{UsersKey, RulesKey} {
+		var err error
+		switch f := c.Files[key]; {
+		case f.Name == "" || f == previous.Files[key]:
+		case key == UsersKey:
+			_, err = users.Parse(f.Text, f.Name)
+		default:
+			_, err = access.ParseRules([]byte(f.Text), f.Name)
+		}
+		if err != nil {
+			errs = append(errs, fmt.Errorf("%s: %w", key, err))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// Own is a node's own configuration, from its file, variables and flags.
+type Own struct {
+	Config *config.Config
+	Content
+}
+
+// ReadOwn reads the files that cfg names. hasDataDir is false if node.data_dir is not on a disk.
+func ReadOwn(cfg *config.Config, hasDataDir bool) (*Own, error) {
+	cfg = cfg.Completed()
+	own := &Own{cfg, Content{Settings: cfg.Document()}.Clone()}
+	for key := range defaultNames {
+		path := pathIn(cfg, key)
+		if hasDataDir {
+			path = Path(cfg, key)
+		}
+		if err := own.readFile(key, path); err != nil {
+			return nil, err
+		}
+	}
+	return own, nil
+}
+
+// isDefaultPath reports whether path is where Path finds a file without a setting.
+func isDefaultPath(path, dataDir, name string) bool {
+	return slices.ContainsFunc(datadir.FileNames(name), func(name string) bool { return path == filepath.Join(dataDir, name) })
+}
