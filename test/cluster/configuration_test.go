@@ -16,6 +16,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/millrace-mq/millrace"
 	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/node/admin"
@@ -318,4 +319,24 @@ func TestLostPasswordFileDoesNotOpenTheNode(t *testing.T) {
 	if err := n.TryStart(); err == nil || !strings.Contains(err.Error(), file+" is missing") {
 		t.Errorf("the start returns %v", err)
 	}
+}
+
+func TestRestoredClusterKeepsItsSettings(t *testing.T) {
+	file := []string{"queues.declared.orders.capture=orders/#", "queues.declared.orders.max_depth=2", "queues.declared.orders.overflow=drop_oldest"}
+	no := start(t, 1, file...)
+	no.mustRun(t, 0, true, "config set queues.declared.orders.max_depth=100")
+	no.publishNumbered(t, 0, "orders/new", 5)
+	backup, err := no.backup(0, "")
+	dir := filepath.Join(t.TempDir(), "restored")
+	if err == nil {
+		_, err = millrace.Restore(backup, dir, nil)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	no.kill(0)
+	no.list[0] = process.New(t, dir, append(file, "cluster.address="+wire.FreeAddress(t), "admin.address="+no.admin[0])...)
+	no.up(0)
+	no.mustRun(t, 0, true, "config export", "max_depth: 100")
+	no.mustRun(t, 0, true, "queue list -o json", `"messages":5`)
 }

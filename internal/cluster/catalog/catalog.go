@@ -192,12 +192,11 @@ func (t *Table) Next() *Table {
 }
 
 // Standalone returns a copy of the table for a single node, without nodes or placements. Unless
-// staysCluster is true, the node's own file replaces the cluster settings.
+// staysCluster is true, it has only the documents that a backup restores.
 func (t *Table) Standalone(staysCluster bool) *Table {
 	alone := &Table{Level: t.Level, NextID: t.NextID, NextGroup: t.NextGroup, Deleted: t.Deleted, Configuration: t.Configuration}
 	alone.Documents = maps.Clone(t.Documents)
 	if !staysCluster {
-		alone.Configuration = t.Configuration.forStandalone()
 		maps.DeleteFunc(alone.Documents, func(name string, _ ConfigDocument) bool {
 			return !strings.HasPrefix(name, FilePrefix) && !slices.Contains([]string{HistoryDeletions, Bans, APIKeys, Users}, name)
 		})

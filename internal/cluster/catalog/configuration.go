@@ -222,13 +222,3 @@ func (t *Table) addVersion(c *ApplyConfiguration) {
 	}
 	config.Replaced = replaced
 }
-
-// forStandalone returns the configuration for a standalone node, whose own file replaces all of it.
-// A node that is restored from the backup of a cluster must not run that cluster's connectors.
-func (c Configuration) forStandalone() Configuration {
-	if current := *c.Current(); current.Number > 0 && !current.IsStandalone {
-		current.FileKeys, current.IsStandalone = slices.Sorted(maps.Keys(current.Settings)), true
-		c.Versions = slices.Concat([]*ConfigVersion{&current}, c.Versions[1:])
-	}
-	return c
-}

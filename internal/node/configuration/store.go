@@ -42,6 +42,12 @@ type State struct {
 func (s *VersionStore) Read(own *Own) *State {
 	table := s.Replicas.Table()
 	state := &State{Version: table.Configuration.Current(), table: table}
+	if s.IsStandalone && !state.Version.IsStandalone {
+		// The node is restored from a cluster's backup, and must not run that cluster's connectors.
+		// Its own file therefore replaces all settings.
+		state.Version = new(*state.Version)
+		state.Version.FileKeys = slices.Sorted(maps.Keys(state.Version.Settings))
+	}
 	state.Content = readVersion(table, state.Version)
 	for key, f := range own.Files {
 		if state.IsFromFile(key) {
