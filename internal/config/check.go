@@ -62,6 +62,9 @@ func (c *Config) check(ps *errorCollector) {
 	if c.Cluster.Address != "" && !c.Sessions.Durable {
 		ps.add("sessions.durable", "false is not supported in a cluster; remove the setting")
 	}
+	if c.Cluster.Address != "" && !c.Node.RunConnectors {
+		ps.add("node.run_connectors", "false is not supported in a cluster; pause the connectors instead")
+	}
 	if c.Node.Name == "" {
 		ps.add("node.name", "missing value, and the host name is not available as a default; set a node name")
 	}

@@ -10,8 +10,9 @@ import (
 func Default() *Config {
 	return &Config{
 		Node: Node{
-			DataDir:      "millrace-data",
-			DrainTimeout: 10 * time.Second,
+			DataDir:       "millrace-data",
+			RunConnectors: true,
+			DrainTimeout:  10 * time.Second,
 		},
 		Listeners: map[string]Listener{"mqtt": defaultListener(TypeMQTT)},
 		Access: Access{

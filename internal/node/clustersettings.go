@@ -104,7 +104,7 @@ func (n *Node) applySettings(ctx context.Context, own *configuration.Own, state 
 	}
 	if n.isServing {
 		n.listeners.SetLimits(listenerLimits(cfg))
-		n.connectors.Set(cfg.Connectors, state.Routes())
+		n.connectors.Set(connectorsToRun(cfg), state.Routes())
 		if n.admin != nil {
 			n.admin.SetTokens(string(cfg.Admin.Token), string(cfg.Admin.OperatorToken), string(cfg.Admin.ViewerToken))
 		}
@@ -119,6 +119,13 @@ func (n *Node) applySettings(ctx context.Context, own *configuration.Own, state 
 	n.status.Store(status)
 	n.routes = state.Routes()
 	return admin.ReloadReport{Applied: c.taken, RestartRequired: c.restart}, err
+}
+
+func connectorsToRun(cfg *config.Config) map[string]config.Connector {
+	if !cfg.Node.RunConnectors {
+		return nil
+	}
+	return cfg.Connectors
 }
 
 // isCurrent reports whether the version in this node's catalog is in effect. It does not block.

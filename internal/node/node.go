@@ -322,7 +322,7 @@ func (n *Node) start(ctx context.Context, cfg *config.Config, o *options) (err e
 	n.access.listeners.open.Store(n.listeners)
 	n.reload.Lock() // the settings may have changed in the meantime
 	n.listeners.SetLimits(listenerLimits(n.config))
-	n.connectors.Set(n.config.Connectors, n.routes)
+	n.connectors.Set(connectorsToRun(n.config), n.routes)
 	n.isServing = true
 	n.reload.Unlock()
 	if n.store.Member.Mesh() != nil {

@@ -340,3 +340,22 @@ func TestRestoredClusterKeepsItsSettings(t *testing.T) {
 	no.mustRun(t, 0, true, "config export", "max_depth: 100")
 	no.mustRun(t, 0, true, "queue list -o json", `"messages":5`)
 }
+
+func TestSpareNodeRunsNoConnectors(t *testing.T) {
+	no := standalone(t)
+	no.mustRun(t, 0, true, "config set connectors.hook.url=http://"+wire.FreeAddress(t)+" connectors.hook.out=a")
+	no.mustRun(t, 0, true, "connector list -o json", "hook")
+	no.kill(0)
+	no.list[0].Set("node.run_connectors=false")
+	no.up(0)
+	if out, ok := no.command(within(t), 0, "connector", "list", "-o", "json"); !ok || strings.Contains(out, "hook") {
+		t.Errorf("millrace connector list: success = %v, with the output %s", ok, out)
+	}
+}
+
+func standalone(t *testing.T, settings ...string) *nodes {
+	no := &nodes{t: t, addrs: make([]string, 1), admin: []string{wire.FreeAddress(t)}}
+	no.list = []*process.Node{process.New(t, "", append(settings, "admin.address="+no.admin[0])...)}
+	no.up(0)
+	return no
+}
