@@ -359,3 +359,12 @@ func standalone(t *testing.T, settings ...string) *nodes {
 	no.up(0)
 	return no
 }
+
+func TestLowerGroupExpiryNeedsConfirmation(t *testing.T) {
+	no := standalone(t, "queues.declared.jobs.partitions=1")
+	worker := no.joinClean(0, "worker")
+	worker.Subscribe("$share/workers/$queue/jobs", 1)
+	worker.Leave()
+	no.publishNumbered(t, 0, "$queue/jobs", 3)
+	no.mustRun(t, 0, false, "config set queues.defaults.group_expiry=1s", "drops up to 3 messages of jobs")
+}

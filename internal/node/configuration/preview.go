@@ -118,6 +118,7 @@ func (s *VersionStore) countDrops(q *queues.Queue, old, next *catalog.QueueSetti
 	isLower := func(next, old int64) bool { return next > 0 && (old == 0 || next < old) }
 	limitsDepth := dropsOldest(next) && next.MaxDepth > 0 && (!dropsOldest(old) || isLower(int64(next.MaxDepth), int64(old.MaxDepth)))
 	limitsBytes := dropsOldest(next) && next.MaxBytes > 0 && (!dropsOldest(old) || isLower(int64(next.MaxBytes), int64(old.MaxBytes)))
+	mayExpire := func(g queues.GroupStatus) bool { return !g.Stream && g.Unsettled > 0 && g.Members == 0 }
 	isExact = true
 	parts := uint64(len(q.Partitions))
 	for _, p := range q.Partitions {
@@ -128,6 +129,8 @@ func (s *VersionStore) countDrops(q *queues.Queue, old, next *catalog.QueueSetti
 			n, isExact = n+max(1, status.Messages), false // its status may be outdated
 		case isLower(int64(next.MaxAge), int64(old.MaxAge)) && isTooOld, old.Retention == "log" && next.Retention != "log" && status.Messages > 0,
 			limitsBytes && status.PendingBytes > uint64(next.MaxBytes)/parts:
+			n, isExact = n+status.Messages, false
+		case isLower(int64(next.GroupExpiry), int64(old.GroupExpiry)) && slices.ContainsFunc(status.Groups, mayExpire):
 			n, isExact = n+status.Messages, false
 		case limitsDepth:
 			n += status.Depth - min(status.Depth, (uint64(next.MaxDepth)+parts-1)/parts)
