@@ -19,7 +19,9 @@ func (b *Broker) updateSessionLimits() {
 	b.clients.each(func(c *Client) { // including those that have left in the meantime
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		switch limits := b.Access.limitsOf(c.readRare().identity, c.id()); {
+		limits := b.Access.limitsOf(c.readRare().identity, c.id())
+		c.sess.ExtendExpiry(limits)
+		switch {
 		case c.activeConn != nil:
 		case c.durable.mayReattach(): // its connection has a CONNACK too
 			merged.apply(&c.sess, limits)

@@ -302,6 +302,7 @@ func (r *shardRestorer) newClient(sid uint64, n *session.Snapshot) *Client {
 	n.Shift(-b.clock.Lag())
 	c.sess = session.New(b.Access.limitsOf(c.readRare().identity, n.ClientID), n.ClientID)
 	c.restoreSession(r.offlineSince(), n)
+	c.sess.ExtendExpiry(c.sess.Limits())
 	b.Access.restoreRights(c, n)
 	d := c.makeDurable(b, shard, sid, &memory.state)
 	for _, list := range [][]session.SnapshotMessage{n.Inflight, n.Waiting} {

@@ -15,6 +15,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/millrace-mq/millrace"
 	"github.com/millrace-mq/millrace/internal/access/users"
@@ -367,4 +368,24 @@ func TestLowerGroupExpiryNeedsConfirmation(t *testing.T) {
 	worker.Leave()
 	no.publishNumbered(t, 0, "$queue/jobs", 3)
 	no.mustRun(t, 0, false, "config set queues.defaults.group_expiry=1s", "drops up to 3 messages of jobs")
+}
+
+func TestLongerExpiryReachesOfflineSessions(t *testing.T) {
+	no := standalone(t)
+	no.mustRun(t, 0, true, "config set limits.max_session_expiry=3s")
+	join := func() *wire.Conn {
+		c := wire.Dial(t, wire.TCP, no.addr(0), wire.V311, "device")
+		c.Join(wire.Connect{ClientID: "device"})
+		return c
+	}
+	device := join()
+	device.Subscribe("commands", 1)
+	no.mustRun(t, 0, true, "config set limits.max_session_expiry=4s") // while it is connected
+	device.Leave()
+	no.mustRun(t, 0, true, "config set limits.max_session_expiry=1h")
+	no.publishNumbered(t, 0, "commands", 1)
+	time.Sleep(4500 * time.Millisecond)
+	no.kill(0) // the stored session has the earlier deadline
+	no.up(0)
+	join().Deliver("commands", "0")
 }

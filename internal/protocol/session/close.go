@@ -159,6 +159,22 @@ func (s *Session) setOfflineDeadlines(now int64) {
 	}
 }
 
+// ExtendExpiry gives a persistent MQTT 3.1.1 session the expiry interval of l, if that is longer.
+// Such a client has neither requested nor been told an interval. A timer that was set for the
+// earlier deadline finds the session unexpired.
+func (s *Session) ExtendExpiry(l *Limits) {
+	expiry := l.mqtt3Expiry()
+	if s.version == mqtt.V5 || !s.Persistent() || expiry <= s.rare.expiry {
+		return
+	}
+	if r := s.rare; s.state == offline && expiry == Never {
+		r.endsAt = noDeadline
+	} else if s.state == offline {
+		r.endsAt = addSeconds(r.endsAt, expiry-r.expiry)
+	}
+	s.rare.expiry = expiry
+}
+
 // addSeconds adds seconds to now, which is in milliseconds.
 func addSeconds(now int64, seconds uint32) int64 { return now + int64(seconds)*1000 }
 
