@@ -44,6 +44,8 @@ type settingOrigin struct {
 type errorCollector struct {
 	all     []*Error
 	origins map[string]settingOrigin
+	// secrets holds pairs of a resolved value and its reference, which an error shows instead.
+	secrets []string
 }
 
 func newErrorCollector() *errorCollector { return &errorCollector{origins: map[string]settingOrigin{}} }
@@ -59,6 +61,12 @@ func (c *errorCollector) isPresent(key string) bool {
 
 // addAt records an error for key at the origin p.
 func (c *errorCollector) addAt(p settingOrigin, key, reason string) {
+	for pair := range slices.Chunk(c.secrets, 2) {
+		const minSecret = 6 // a shorter text would also match ordinary words
+		if len(pair[0]) >= minSecret {
+			reason = strings.ReplaceAll(reason, pair[0], pair[1])
+		}
+	}
 	c.all = append(c.all, &Error{p.source, p.line, key, reason})
 }
 

@@ -8,6 +8,7 @@ import (
 	"reflect"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 )
 
@@ -48,6 +49,7 @@ func (c *Config) resolve(ps *errorCollector) {
 			continue
 		}
 		f.value.SetString(value)
+		ps.secrets = append(ps.secrets, strconv.Quote(value), reference, value, reference)
 		if reason := f.givenProblem(); reason != "" {
 			ps.add(key, reason)
 		}

@@ -389,3 +389,15 @@ func TestLongerExpiryReachesOfflineSessions(t *testing.T) {
 	no.up(0)
 	join().Deliver("commands", "0")
 }
+
+func TestErrorsShowReferencesInPlaceOfSecrets(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "secret")
+	if err := os.WriteFile(file, []byte("open-sesame"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	no := standalone(t, "node.allowed_files="+file)
+	out, ok := no.command(within(t), 0, "config", "set", "connectors.x.url=${file:"+file+"}", "connectors.x.out=a")
+	if ok || strings.Contains(out, "open-sesame") || !strings.Contains(out, "connectors.x.url") {
+		t.Errorf("success = %v, with the output %s", ok, out)
+	}
+}
