@@ -24,10 +24,28 @@ func (c Content) Diff(next Content) []config.Change {
 		}
 		all = slices.DeleteFunc(all, func(change config.Change) bool { return change.Key == key })
 		added, removed := countChangedLines(old.Text, f.Text)
-		all = append(all, config.Change{Key: key, Action: "change", Old: old.Name, New: fmt.Sprintf("%s (lines: +%d -%d)", f.Name, added, removed)})
+		summary := fmt.Sprintf("lines: +%d -%d", added, removed)
+		if key == UsersKey {
+			summary += describeUsers("adds", f, old) + describeUsers("removes", old, f)
+		}
+		all = append(all, config.Change{Key: key, Action: "change", Old: old.Name, New: fmt.Sprintf("%s (%s)", f.Name, summary)})
 	}
 	slices.SortFunc(all, func(a, b config.Change) int { return strings.Compare(a.Key, b.Key) })
 	return all
+}
+
+// describeUsers names the first users of the password file f that other lacks, or returns "".
+func describeUsers(verb string, f, other AccessFile) string {
+	const maxNames = 10
+	all, _ := users.Parse(f.Text, f.Name) // CheckFiles reports errors
+	known, _ := users.Parse(other.Text, other.Name)
+	names := slices.DeleteFunc(slices.Sorted(maps.Keys(all)), func(name string) bool { return known[name] != nil })
+	if len(names) > maxNames {
+		names = append(names[:maxNames:maxNames], fmt.Sprintf("and %d more", len(names)-maxNames))
+	} else if len(names) == 0 {
+		return ""
+	}
+	return "; " + verb + " " + strings.Join(names, ", ")
 }
 
 // countChangedLines ignores the order of the lines.
