@@ -320,6 +320,13 @@ func TestLostPasswordFileDoesNotOpenTheNode(t *testing.T) {
 	if err := n.TryStart(); err == nil || !strings.Contains(err.Error(), file+" is missing") {
 		t.Errorf("the start returns %v", err)
 	}
+	moved := filepath.Join(t.TempDir(), "moved")
+	if err := os.Rename(n.Dir, moved); err != nil {
+		t.Fatal(err)
+	}
+	if err := process.New(t, moved).TryStart(); err == nil || !strings.Contains(err.Error(), "users is missing") {
+		t.Errorf("after a move, the start returns %v", err)
+	}
 }
 
 func TestRestoredClusterKeepsItsSettings(t *testing.T) {

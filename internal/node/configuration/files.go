@@ -151,7 +151,9 @@ func ReadOwn(cfg *config.Config, hasDataDir bool) (*Own, error) {
 	return own, nil
 }
 
-// isDefaultPath reports whether path is where Path finds a file without a setting.
-func isDefaultPath(path, dataDir, name string) bool {
-	return slices.ContainsFunc(datadir.FileNames(name), func(name string) bool { return path == filepath.Join(dataDir, name) })
+// mayBeLost reports whether path no longer exists, and has a name under which Path finds a file
+// without a setting. The data directory may have moved since.
+func mayBeLost(path, name string) bool {
+	_, err := os.Stat(path)
+	return err != nil && slices.Contains(datadir.FileNames(name), filepath.Base(path))
 }

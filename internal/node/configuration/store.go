@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"path/filepath"
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
@@ -286,8 +287,8 @@ func (s *State) checkFilesRemain(own *Own) error {
 	previous := s.Settings.Unresolved()
 	for key, name := range defaultNames {
 		path := pathIn(previous, key)
-		if s.IsFromFile(key) && own.Files[key].Name == "" && isDefaultPath(path, own.Config.Node.DataDir, name) {
-			return fmt.Errorf("%s: %s is missing; restore it, or set %[1]s to another file", key, path)
+		if s.IsFromFile(key) && own.Files[key].Name == "" && mayBeLost(path, name) {
+			return fmt.Errorf("%s: %s is missing; restore it, or set %[1]s to another file", key, filepath.Join(own.Config.Node.DataDir, filepath.Base(path)))
 		}
 	}
 	return nil
