@@ -378,8 +378,9 @@ func TestLowerGroupExpiryNeedsConfirmation(t *testing.T) {
 }
 
 func TestLongerExpiryReachesOfflineSessions(t *testing.T) {
+	t.Parallel()
 	no := standalone(t)
-	no.mustRun(t, 0, true, "config set limits.max_session_expiry=3s")
+	no.mustRun(t, 0, true, "config set limits.max_session_expiry=7s")
 	join := func() *wire.Conn {
 		c := wire.Dial(t, wire.TCP, no.addr(0), wire.V311, "device")
 		c.Join(wire.Connect{ClientID: "device"})
@@ -387,11 +388,11 @@ func TestLongerExpiryReachesOfflineSessions(t *testing.T) {
 	}
 	device := join()
 	device.Subscribe("commands", 1)
-	no.mustRun(t, 0, true, "config set limits.max_session_expiry=4s") // while it is connected
+	no.mustRun(t, 0, true, "config set limits.max_session_expiry=8s") // while it is connected
 	device.Leave()
 	no.mustRun(t, 0, true, "config set limits.max_session_expiry=1h")
 	no.publishNumbered(t, 0, "commands", 1)
-	time.Sleep(4500 * time.Millisecond)
+	time.Sleep(8500 * time.Millisecond)
 	no.kill(0) // the stored session has the earlier deadline
 	no.up(0)
 	join().Deliver("commands", "0")
