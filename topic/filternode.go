@@ -62,6 +62,9 @@ type Group[S any] struct {
 	State  atomic.Uint64
 	Last   atomic.Pointer[S]
 	Online atomic.Int32
+	// IsBusy and IsWatched are reserved too, for whether all members lack capacity and whether the
+	// caller is waiting for that to change.
+	IsBusy, IsWatched atomic.Bool
 }
 
 // sharedGroups holds the shared subscription groups of one filter. They are stored in a set, which

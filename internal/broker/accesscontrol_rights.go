@@ -221,7 +221,13 @@ func (p *Publication) memberMayReceive(s *subscription) bool {
 	c := owner(s)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return s.Reach == session.ReachAll || c.mayReceive(s.Reach, p.m.Topic)
+	return c.MayReceive(s, p.m.Topic)
+}
+
+// MayReceive reports whether the client may receive a message on the global topic name through its
+// subscription s. The caller must hold the client's mutex.
+func (c *Client) MayReceive(s *session.Subscription, name []byte) bool {
+	return s.Reach == session.ReachAll || c.mayReceive(s.Reach, name)
 }
 
 // filterDueWill returns the given will message, which is due for publication, if the client is
@@ -285,6 +291,9 @@ func (ac *AccessControl) applyRights(w *Worker, c *Client, r Rights) (left []ses
 		s.Reach, _ = ac.authorizeSubscription(c, s, filter)
 		if s.Reach != had {
 			w.b.router.Touch(filter)
+		}
+		if member := c.memberOf(s); member != nil {
+			left = append(left, member.Review()...)
 		}
 		if sources := c.readRare().sources; sources != nil && s.Reach == session.ReachNone {
 			sources.MarkRestricted()

@@ -258,13 +258,16 @@ type turnMeter struct {
 	most  atomic.Uint64
 }
 
+// MatchBacklogs implements WorkerQueues.
+func (*turnMeter) MatchBacklogs(*message.Message, []*queues.Queue) []*queues.Queue { return nil }
+
 // Capture implements WorkerQueues.
-func (*turnMeter) Capture(*message.Message, queues.Publisher, *mqtt.Properties) (QueueCapture, error) {
+func (*turnMeter) Capture(*message.Message, []*queues.Queue, queues.Publisher, *mqtt.Properties) (QueueCapture, error) {
 	return nil, nil
 }
 
 // Relay implements WorkerQueues.
-func (*turnMeter) Relay(*message.Message, queues.Publisher, partition.DedupOrigin, AckTarget) bool {
+func (*turnMeter) Relay(*message.Message, []*queues.Queue, queues.Publisher, partition.DedupOrigin, AckTarget) bool {
 	return false
 }
 

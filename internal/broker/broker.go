@@ -155,6 +155,7 @@ type Broker struct {
 	sessions   *sessionstore.ShardSet // nil if sessions and retained messages are only in memory
 	// delivered detects duplicate QoS 2 deliveries to non-durable sessions.
 	delivered sessionstore.QoS2DedupCache
+	balancer  groupBalancer
 	// identity is the cluster's identifier, which is sent to connectors. It is set by SetIdentity.
 	identity string
 

@@ -37,7 +37,7 @@ func (b *Broker) leave(w *Worker, c *Client, reason LeaveReason) (left disconnec
 	}
 	if reason != SessionMoved {
 		left.departure = c.beginCleanup(w, ends)
-		left.moved = c.takeSharedMessages(ends)
+		left.moved = c.sess.TakeShared(ends)
 	}
 	if g := c.Consumers(); g != nil {
 		left.moved = g.Leave(left.moved, reason)
@@ -47,20 +47,6 @@ func (b *Broker) leave(w *Worker, c *Client, reason LeaveReason) (left disconnec
 		left.will = b.Access.filterDueWill(c, c.sess.End())
 	}
 	return left
-}
-
-// takeSharedMessages takes out of the session the messages that can be reassigned to other clients.
-// The caller must hold c.mu.
-//
-// In a cluster, if a durable session is not ending, it keeps its queued QoS 2 messages from shared
-// subscriptions. Moving such a message to another session would take a write to each of two Raft
-// logs, and the leader of either log could change between the two writes.
-func (c *Client) takeSharedMessages(ends bool) []session.ReturnedMessage {
-	var stays func(any) bool
-	if !ends && c.durable != nil && c.durable.shard.Shared() {
-		stays = func(source any) bool { _, shared := source.(*sharedSubscriptionSource); return shared }
-	}
-	return c.sess.TakeShared(ends, stays)
 }
 
 // disconnectLeftovers holds the work that remains when a connection or session ends and that must
@@ -80,7 +66,7 @@ func (w *Worker) processLeftovers(c *Client, left disconnectLeftovers) {
 	if left.will != nil {
 		w.b.Wills.publishWill(w, c, &left, s)
 	}
-	w.reassignReturned(c, left.moved, s)
+	w.reassignReturned(c, left.moved)
 	if s != nil {
 		s.Done(0, nil)
 		w.MarkDirty()

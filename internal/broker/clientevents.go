@@ -149,7 +149,7 @@ func (ev *Events) wantedEventTopic(w *Worker, t tenant.ID, kind, name, what stri
 	wanted := e.hasLocalSubscribers(w.b) || w.peers != nil && w.peers.HasSubscribers(e.name)
 	if !wanted && w.queues != nil {
 		e.probe.Topic = e.name
-		capture, _ := w.queues.Capture(&e.probe, queues.Publisher{}, nil)
+		capture, _ := w.queues.Capture(&e.probe, w.queues.MatchBacklogs(&e.probe, nil), queues.Publisher{}, nil)
 		wanted = capture != nil
 	}
 	if !wanted {

@@ -37,7 +37,7 @@ func (c *Connection) checkAckStall(w *Worker) bool {
 		return false
 	}
 	client.mu.Lock()
-	since := client.sess.StalledSince()
+	since := client.sess.StalledSince(client.Consumers() != nil && client.Consumers().HoldsBacklogMessages())
 	inflight, waiting := client.sess.Outgoing()
 	client.mu.Unlock()
 	if since == 0 {

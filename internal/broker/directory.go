@@ -180,6 +180,30 @@ func (dir *Directory) Backlogs(minMessages, limit int) map[string]Backlog {
 	return found
 }
 
+// FindFillingSessions returns up to limit offline sessions that use at least the given part of
+// their queue's limit, with that part, keyed by client ID. It is like Backlogs otherwise.
+func (dir *Directory) FindFillingSessions(minUsed float64, limit int) map[string]float64 {
+	found := map[string]float64{}
+	var batch []*Client
+	for i := 0; i < registryShards && len(found) < limit; i++ {
+		batch = dir.b.clients.appendShard(batch[:0], i)
+		for _, c := range batch {
+			if len(found) == limit || c.load() == 0 || c.hasFlag(online) || dir.b.isOwnClient(c.id()) {
+				continue
+			}
+			c.mu.Lock()
+			if used := c.sess.QueueUsage(); used >= minUsed {
+				found[c.id()] = used
+			}
+			c.mu.Unlock()
+		}
+		if len(batch) >= yieldAfterClients {
+			runtime.Gosched()
+		}
+	}
+	return found
+}
+
 // yieldAfterClients is a threshold for Backlogs, which yields the processor after scanning a
 // registry shard with at least this many clients. It does not yield after smaller shards, because
 // yielding wakes other threads, which an idle node should avoid.

@@ -100,10 +100,6 @@ type pendingChanges struct {
 	first   [1]afterCommitAction // the initial storage of actions
 	refused uint64               // last generation that the store rejected, for the error in reason
 	reason  error
-	// departure collects the messages that are being reassigned to other clients, so that their
-	// removal from this session is stored only after the reassignment. It is nil except while a
-	// disconnected or ending session is being cleaned up.
-	departure *deferredSessionCleanup
 }
 
 // ensurePending returns d.pending, and allocates it if necessary.
@@ -118,7 +114,7 @@ func (d *durableSession) ensurePending() *pendingChanges {
 // releasePending frees d.pending unless it is still needed.
 func (d *durableSession) releasePending() {
 	p := d.pending
-	if p != nil && len(p.actions) == 0 && p.departure == nil && (p.reason == nil || p.refused < d.gen) {
+	if p != nil && len(p.actions) == 0 && (p.reason == nil || p.refused < d.gen) {
 		d.pending = nil
 	}
 }
@@ -226,19 +222,13 @@ func (d *durableSession) Keep(o *session.SnapshotMessage) uint64 {
 	if d.ending {
 		return 0
 	}
-	source := ""
-	if o.More != nil {
-		if from, ok := o.More.Source.(*sharedSubscriptionSource); ok {
-			source = from.whole
-		}
-	}
 	delivery := cmp.Or(d.delivery, &noDeliveryContext)
 	w := sessionstore.CommitWaiters{First: delivery.waiter, MayDelay: delivery.inBroadcast, Interleaved: delivery.inBroadcast}
 	held := o.QoS == 2 && o.PacketID != 0
 	if held {
 		w.Second, w.MayDelay = d, false
 	}
-	number, gen := d.shard.Keep(w, d.sid, d.last, o, source, delivery.origin, delivery.blob)
+	number, gen := d.shard.Keep(w, d.sid, d.last, o, delivery.origin, delivery.blob)
 	if held {
 		d.gen = gen
 	}
@@ -262,9 +252,7 @@ func (d *durableSession) Received(number uint64, id uint16) {
 
 // Drop implements session.Journal.
 func (d *durableSession) Drop(number uint64, id uint16, received bool) {
-	if p := d.pending; p != nil && p.departure != nil {
-		p.departure.dropped = append(p.departure.dropped, droppedMessage{number, id, received})
-	} else if !d.ending {
+	if !d.ending {
 		d.shard.Drop(sessionstore.CommitWaiters{MayDelay: id == 0 || received}, d.sid, number, id != 0, received)
 	}
 }
@@ -315,7 +303,7 @@ func (d *durableSession) RunTask(t *netpoll.Turn) {
 	}
 	d.releasePending()
 	c.mu.Unlock()
-	w.MarkDirty()
+	w.afterAcks()
 }
 
 // applyLocked runs an action that needs the client's mutex, which the caller must hold. It returns
@@ -328,17 +316,14 @@ func (d *durableSession) applyLocked(w *Worker, a *afterCommitAction) bool {
 		if a.err != nil && d.shard.Closed() {
 			break // not a drop: the message is stored, or is routed to the shard's next owner
 		}
+		claim, lease := c.sess.UnresolvedClaim(a.id, a.number)
 		if a.err != nil {
+			lease.IsUnstored = true
+			w.endLease(c, lease)
 			c.sess.DropHeld(a.id, a.number) // the publisher has been notified of the failure
-			// Dropping the message freed space in the in-flight window. No acknowledgement will
-			// arrive to trigger sending, so resume sending here.
-			if connection := c.activeConn; connection != nil {
-				connection.do(func(t *netpoll.Turn) {
-					if connection.state == connLive {
-						connection.pump(d.b.worker(t))
-					}
-				})
-			}
+			c.pumpSoon(d.b)                 // the in-flight window has space again
+		} else if claim != nil {
+			d.beginClaim(claim, a.id, a.number)
 		} else if del, m, ok := c.sess.Release(w.turn.Now(), a.id, a.number); ok && c.activeConn != nil {
 			w.Send(c, m, &del)
 		}

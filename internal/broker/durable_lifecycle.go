@@ -74,24 +74,15 @@ func (c *Client) pendingMessageNumbers() []uint64 {
 	return list
 }
 
-// deferredSessionCleanup holds the session store updates for a client that disconnects or whose
-// session ends. The updates are written only after the client's shared subscription messages are
-// stored at their new destinations. If the session ends, the updates also wait until the will is
-// stored. A crash before the updates are written can duplicate those messages but cannot lose them.
+// deferredSessionCleanup holds the deletion of a session that has ended, which waits until its will
+// is stored. For a session that continues, it only identifies the session.
 type deferredSessionCleanup struct {
 	d       *durableSession
 	numbers []uint64 // messages to delete if the session ends
 	ends    bool
-	dropped []droppedMessage // messages to delete if the session continues
 }
 
-type droppedMessage struct {
-	number   uint64
-	id       uint16
-	received bool
-}
-
-// beginCleanup starts to collect the messages that the session drops for redistribution. It returns
+// beginCleanup records that the session goes offline or ends. It returns
 // nil if the session is not durable or is already ending. The caller must hold c.mu.
 func (c *Client) beginCleanup(w *Worker, ends bool) *deferredSessionCleanup {
 	d := c.durable
@@ -103,7 +94,6 @@ func (c *Client) beginCleanup(w *Worker, ends bool) *deferredSessionCleanup {
 		return nil
 	}
 	departure := &deferredSessionCleanup{d: d, ends: ends}
-	d.ensurePending().departure = departure
 	if ends {
 		departure.numbers = c.pendingMessageNumbers()
 		d.ending = true
@@ -112,7 +102,7 @@ func (c *Client) beginCleanup(w *Worker, ends bool) *deferredSessionCleanup {
 	return departure
 }
 
-// store appends the collected updates to the session's shard. It may be called from any goroutine.
+// store deletes a session that has ended from its shard. It may be called from any goroutine.
 func (c *deferredSessionCleanup) store() {
 	d := c.d
 	if c.ends {
@@ -120,10 +110,6 @@ func (c *deferredSessionCleanup) store() {
 		d.c.mu.Lock()
 		d.deleted = true
 		d.c.mu.Unlock()
-		return
-	}
-	for _, x := range c.dropped {
-		d.shard.Drop(sessionstore.CommitWaiters{}, d.sid, x.number, x.id != 0, x.received)
 	}
 }
 
@@ -136,18 +122,12 @@ func (c *deferredSessionCleanup) continuingSession() *durableSession {
 	return c.d
 }
 
-// begin stops collecting dropped messages. It returns a waiter that calls the store method once the
-// reassigned messages and the will are on disk. If the receiver is nil, begin returns nil.
+// begin returns a waiter that calls the store method once the will is on disk. If the receiver is
+// nil, begin returns nil.
 func (c *deferredSessionCleanup) begin() *pendingAck {
 	if c == nil {
 		return nil
 	}
-	c.d.c.mu.Lock()
-	if p := c.d.pending; p != nil {
-		p.departure = nil
-		c.d.releasePending()
-	}
-	c.d.c.mu.Unlock()
 	s := newPendingAck(c.d.b, nil)
 	s.done = func(error) { c.store() }
 	return s

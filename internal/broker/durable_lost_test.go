@@ -26,20 +26,17 @@ func (o *sessionOwner) leave(id string, p *peer) *sessionstore.Shard {
 }
 
 // No publisher resends a will, so the broker must requeue it when a subscriber's shard is lost.
-// This applies to both ordinary and shared subscriptions.
 func TestWillIsDeliveredAfterSubscriberShardIsLost(t *testing.T) {
-	for _, filter := range []string{"a", "$share/g/a"} {
-		h := newOwner(t)
-		watcher := h.dial(t, mqtt.V5, "watcher", keep)
-		watcher.subscribe(filter, 1)
-		s := h.leave("watcher", watcher)
-		h.logs[s.Index()].set(lost)
-		h.dial(t, mqtt.V5, "camera", withWill("a", "gone")).c.Close()
-		h.until("the shard is lost", s.Ended)
-		h.open(h.shut("watcher"))
-		if m := h.resume("watcher").next(); string(m.Payload) != "gone" {
-			t.Errorf("%s got %s", filter, m.Payload)
-		}
+	h := newOwner(t)
+	watcher := h.dial(t, mqtt.V5, "watcher", keep)
+	watcher.subscribe("a", 1)
+	s := h.leave("watcher", watcher)
+	h.logs[s.Index()].set(lost)
+	h.dial(t, mqtt.V5, "camera", withWill("a", "gone")).c.Close()
+	h.until("the shard is lost", s.Ended)
+	h.open(h.shut("watcher"))
+	if m := h.resume("watcher").next(); string(m.Payload) != "gone" {
+		t.Errorf("the watcher got %s", m.Payload)
 	}
 }
 
@@ -51,8 +48,8 @@ func TestMemberOfLostShardReceivesNoMessages(t *testing.T) {
 	member.subscribe("$share/g/a", 1)
 	h.leave("member", member).Close()
 	m := &message.Message{Topic: []byte("a"), QoS: 1}
-	if found := h.DeliverToGroup(m.Keep(), SharedGroupKey{"g", "a"}, sessionstore.OutboxOrigin{}, nil); found != MemberPending {
-		t.Errorf("the search for a member ends with %d, want Later", found)
+	if h.DeliverToGroup(m.Keep(), SharedGroupKey{"g", "a"}, sessionstore.OutboxOrigin{}, nil) {
+		t.Error("the member has received the message")
 	}
 }
 
@@ -74,45 +71,4 @@ func TestWillWaitsUntilItsRemovalIsStored(t *testing.T) {
 		t.Error("the next owner has the will")
 	}
 	watcher.quiet()
-}
-
-// When a durable group member disconnects, it keeps its queued QoS 2 messages. Its QoS 1 messages
-// move to another member, and move again if that member's shard is lost.
-func TestOfflineMemberKeepsQoS2AndHandsOverQoS1(t *testing.T) {
-	h := newOwner(t)
-	slow := h.dial(t, mqtt.V5, "slow", func(c *mqtt.Connect) {
-		keep(c)
-		c.Properties.Has, c.Properties.ReceiveMaximum = c.Properties.Has.With(mqtt.PropReceiveMaximum), 1
-	})
-	slow.subscribe("$share/g/a", 2)
-	pub := h.dial(t, mqtt.V5, "pub", nil)
-	pub.publish(mqtt.Publish{Topic: []byte("a"), QoS: 1, PacketID: 1, Payload: []byte("sent")})
-	slow.read(mqtt.PUBLISH, new(mqtt.Publish).Decode) // never acknowledged
-	exact, ack := mqtt.Publish{Topic: []byte("a"), QoS: 2, PacketID: 2, Payload: []byte("stays")}, mqtt.NewPubrec(0, 0)
-	pub.write(exact.Append(nil, pub.v))
-	pub.read(mqtt.PUBREC, ack.Decode)
-	pub.publish(mqtt.Publish{Topic: []byte("a"), QoS: 1, PacketID: 3, Payload: []byte("moves")})
-	other := h.dial(t, mqtt.V5, "other", keep)
-	other.subscribe("$share/g/a", 2)
-	s := h.leave("other", other)
-	h.logs[s.Index()].set(lost)
-	slow.c.Close()
-	h.until("the shard is lost", s.Ended)
-	h.open(h.shut("other"))
-
-	got := map[string]string{}
-	h.until("both wait for a member", func() bool {
-		for _, id := range []string{"slow", "other"} {
-			c := h.find(id)
-			c.mu.Lock()
-			for _, o := range c.sess.Snapshot().Waiting {
-				got[string(o.Message.Payload)] = id
-			}
-			c.mu.Unlock()
-		}
-		return len(got) == 2
-	})
-	if got["stays"] != "slow" {
-		t.Errorf("the messages are with %v", got)
-	}
 }

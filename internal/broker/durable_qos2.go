@@ -257,7 +257,8 @@ type reliableRouting struct {
 
 	reserved *reservedSpace
 	resend   *expectedResend
-	arrival  *pendingAck // completes when all destinations have stored the message
+	backlogs []*queues.Queue // see publicationState.backlogs
+	arrival  *pendingAck     // completes when all destinations have stored the message
 
 	// These fields are for a will.
 	isWill     bool
@@ -340,7 +341,11 @@ func (w *Worker) routeReliably(o *reliableRouting, repeat repeatKind) {
 		if o.s != nil { // the message history requires the timestamp of the current turn
 			w.setTimestamp(o.m)
 		}
+		if w.queues != nil && !o.withheld {
+			o.backlogs = w.queues.MatchBacklogs(o.m, nil)
+		}
 		p := o.begin(w, repeat)
+		p.backlogs = o.backlogs
 		n, err := p.publish()
 		switch {
 		case err != nil:
@@ -489,7 +494,7 @@ func (o *reliableRouting) enqueue(w *Worker, r PublishResult) {
 			Floor: o.shard.Floor(o.origin.Lane),
 		}
 	}
-	if !w.queues.Relay(o.m, o.findPublisher(), from, to) {
+	if !w.queues.Relay(o.m, o.backlogs, o.findPublisher(), from, to) {
 		o.handleResult(w, r)
 	}
 }

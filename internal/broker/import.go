@@ -262,7 +262,7 @@ func (s *stagedSession) write(b *Broker, w sessionstore.CommitWaiters) {
 			} else {
 				o.Message = o.Message.Keep()
 			}
-			o.Number, _ = s.shard.Keep(w, s.sid, last, o, "", nil, blob)
+			o.Number, _ = s.shard.Keep(w, s.sid, last, o, nil, blob)
 			blob.Release()
 			last = o.Number
 			if o.Released {

@@ -24,6 +24,8 @@ type Peers interface {
 	Subscribed(owner int, filter string, delta int)
 	// CountOnlineMember is like Subscribed for the connected members of a shared subscription.
 	CountOnlineMember(filter string, delta int)
+	// SetGroupBusy announces whether all local members of a shared subscription lack room.
+	SetGroupBusy(filter string, isBusy bool)
 	// Opening announces that this node is about to serve the given shards. The broker then calls
 	// Opened and AddStoredFilters for each, in either order.
 	Opening(shards []int)
@@ -61,10 +63,6 @@ type Peers interface {
 	// message that may not have been stored because this node stopped leading the shard. The waiter
 	// s, if not nil, is notified when the message has arrived.
 	Requeue(shard int, m *message.Message, place sessionstore.OutboxOrigin, s sessionstore.CommitWaiter)
-	// FindMember delivers a message to a member of a shared subscription group. An outbox message
-	// is delivered only if no member has received it yet. On completion, the message is released
-	// and the waiter s, if not nil, is notified.
-	FindMember(m *message.Message, with SharedGroupKey, place sessionstore.OutboxOrigin, s sessionstore.CommitWaiter)
 	// Disconnected has the peers delete their copies of a connection's will message. number is the
 	// result of WorkerPeers.Connected.
 	Disconnected(clientID string, number uint64)
@@ -149,9 +147,9 @@ type WorkerPeers interface {
 	// mask of the session shards that this node began serving after the message was matched against
 	// the subscriptions. The caller must deliver to those shards locally.
 	Forward(p *Publication, groups []*SharedGroup) (nodes int, localGroups []*SharedGroup, gainedShards uint64)
-	// HasOnlineMember reports whether a member of the group, whose filter must match the topic
-	// name, is connected to a peer.
-	HasOnlineMember(name []byte, with SharedGroupKey) bool
+	// CountMembersWithRoom returns the number of a group's connected members on the peers that are
+	// not busy. The group's filter must match the topic name.
+	CountMembersWithRoom(name []byte, with SharedGroupKey) int
 	// ForwardToMember handles a QoS 1 or 2 message for a shared subscription group that currently
 	// has no local member. The message goes to a member on another node, or to a member that later
 	// appears on this node.
@@ -253,8 +251,14 @@ func (b *Broker) SharedStrategy() ShareStrategy { return b.limits.Load().SharedS
 // DeliverToGroup delivers m to a local member of a shared subscription group. If there is such a
 // member, the waiter s is notified of the outcome and m is released. The place parameter is the
 // message's position in its outbox; place.Seq is 0 if the message is not from an outbox.
-func (b *Broker) DeliverToGroup(m *message.Message, with SharedGroupKey, place sessionstore.OutboxOrigin, s sessionstore.CommitWaiter) (found SharedMemberLookup) {
-	a := b.newMemberDeliveryAck(m, with, place, s)
+func (b *Broker) DeliverToGroup(m *message.Message, with SharedGroupKey, place sessionstore.OutboxOrigin, s sessionstore.CommitWaiter) (found bool) {
+	a := newPendingAck(b, nil)
+	a.done = func(err error) {
+		m.Release()
+		if s != nil {
+			s.Done(0, err)
+		}
+	}
 	b.poller.Turn(func(t *netpoll.Turn) {
 		p := b.worker(t).Begin(m)
 		p.pending, p.waits = a, true
@@ -262,12 +266,11 @@ func (b *Broker) DeliverToGroup(m *message.Message, with SharedGroupKey, place s
 			p.setOrigin(&place)
 		}
 		found = p.deliverToGroup(with)
-		if found == MemberFound {
+		if found {
 			p.w.Count(SharedMoved, 1)
 		}
-		p.end()
 	})
-	if found == MemberFound {
+	if found {
 		a.Done(0, nil)
 	}
 	return found
@@ -332,29 +335,6 @@ func (m *disconnectAfterMessageLoss) RunTask(t *netpoll.Turn) {
 		connection.conn.Close(t)
 		connection.detach(connection.b.worker(t))
 	}
-}
-
-// newMemberDeliveryAck returns a pendingAck for the delivery of m to a member of a shared
-// subscription group. On completion, the pendingAck releases m and notifies the waiter in
-// resultWaiter, which may be nil.
-//
-// If this node loses the member's shard, it is unknown whether the member has m. For an outbox
-// message or a QoS 1 message, the pendingAck then does not complete. It passes m and the waiter to
-// Peers.FindMember, which delivers m again. An outbox message is redelivered only if no member has
-// it; a QoS 1 message is always redelivered.
-func (b *Broker) newMemberDeliveryAck(m *message.Message, with SharedGroupKey, place sessionstore.OutboxOrigin, resultWaiter sessionstore.CommitWaiter) *pendingAck {
-	a := newPendingAck(b, nil)
-	a.done = func(err error) {
-		if (place.Seq != 0 || m.QoS == 1) && errors.Is(err, sessionstore.ErrLost) && !b.closing.Load() {
-			b.peers.FindMember(m, with, place, resultWaiter)
-			return
-		}
-		m.Release()
-		if resultWaiter != nil {
-			resultWaiter.Done(0, err)
-		}
-	}
-	return a
 }
 
 // PeerReceiver delivers the messages received from one peer. It is used by a single goroutine,
@@ -444,20 +424,14 @@ type LocalRecipients struct {
 // recipients have it.
 type PeerDeliveryResult struct {
 	UnservedShards uint64 // bit mask of the requested shards that this node does not serve
-	// Requested shared subscription groups that have no member on this node.
-	Missed []EmptySharedGroup
+	// Missed holds the indexes of the LocalRecipients.SharedGroups that have no member on this
+	// node.
+	Missed []int
 	// Err is non-nil if it is unknown whether the message was stored on disk. It applies to the
 	// recipients that are not listed in UnservedShards or Missed.
 	Err error
 	// NotRetained reports that the retained store was full.
 	NotRetained bool
-}
-
-// EmptySharedGroup identifies a shared subscription group that has no member on this node. Group is
-// an index into LocalRecipients.SharedGroups.
-type EmptySharedGroup struct {
-	Group int
-	Later bool // a member may become available shortly
 }
 
 // Deliver delivers m to the given recipients. The bytes of m may be borrowed from a read buffer.
@@ -507,8 +481,8 @@ func (r *PeerReceiver) Deliver(m *message.Message, to *LocalRecipients, done fun
 	}
 	for i, with := range to.SharedGroups {
 		// If the group has no member here, report that, so that the sender tries another node.
-		if found := p.deliverToGroup(with); found != MemberFound {
-			o.Missed = append(o.Missed, EmptySharedGroup{i, found == MemberPending})
+		if !p.deliverToGroup(with) {
+			o.Missed = append(o.Missed, i)
 		}
 	}
 	p.end()
@@ -578,41 +552,6 @@ func (b *Broker) DeliverHeld(m *message.Message, place sessionstore.OutboxOrigin
 // DeliveredHere reports whether the message at the given outbox position was delivered to a
 // non-durable session on this node.
 func (b *Broker) DeliveredHere(place *sessionstore.OutboxOrigin) bool { return b.delivered.Has(place) }
-
-// ErrDelivered indicates that an outbox message has already been delivered.
-var ErrDelivered = errors.New("broker: message was already delivered to the shard")
-
-// Delivered checks whether the message at the given outbox position was delivered to the shard or
-// to a non-durable session on this node. This node must serve the shard. If allowOpening is true,
-// the shard may also still be opening.
-//
-// The callback runs from any goroutine. It receives ErrDelivered if the message was delivered, nil
-// if it was not, or sessionstore.ErrLost if the caller must query another node.
-func (b *Broker) Delivered(place sessionstore.OutboxOrigin, shard int, allowOpening bool, done func(error)) {
-	if b.DeliveredHere(&place) {
-		done(ErrDelivered)
-		return
-	}
-	s := b.sessions.Latest(shard)
-	if s == nil || s.Closed() || !allowOpening && b.Shards.serving.Load().shards>>shard&1 == 0 {
-		done(sessionstore.ErrLost)
-		return
-	}
-	if !s.Delivered(&place) {
-		done(nil)
-		return
-	}
-	a := newPendingAck(b, nil)
-	a.done = func(err error) {
-		if err == nil {
-			err = ErrDelivered
-		}
-		done(err)
-	}
-	place.Arrive(func(*sessionstore.Shard) sessionstore.CommitWaiter { return a })
-	b.sessions.FlushDirty()
-	a.Done(0, nil)
-}
 
 // Throttle pauses reading from the connection whose packets the worker is processing, and returns
 // that connection. It returns nil if there is no such connection, or if this call did not pause the

@@ -116,7 +116,7 @@ func (s statusWorker) Prepare(m *message.Message) (captured bool) {
 	if s.w.queues == nil {
 		return false
 	}
-	capture, _ := s.w.queues.Capture(m, queues.Publisher{}, nil)
+	capture, _ := s.w.queues.Capture(m, s.w.queues.MatchBacklogs(m, nil), queues.Publisher{}, nil)
 	return capture != nil
 }
 

@@ -3,6 +3,7 @@ package broker
 import (
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/topic"
 )
@@ -33,8 +34,10 @@ type Publication struct {
 	burst   burstState
 	filters []string // scratch buffer for listMatchedFilters
 
+	backlogBuffer []*queues.Queue // memory for publicationState.backlogs
+
 	// Method values, bound once to avoid allocations.
-	deliver, merge, isOnline, isEligible, isDurable func(*subscription) bool
+	deliver, merge, hasRoom, isOnline, isEligible, isDurable func(*subscription) bool
 }
 
 // publicationState is the part of a Publication that belongs to one message.
@@ -69,6 +72,10 @@ type publicationState struct {
 	// The avoid field is a client that has left a shared subscription group. That client must not
 	// be picked to receive the message.
 	avoid *Client
+	// backlogs lists the backlogs that the caller stores the message in. Routing skips their
+	// groups. They are looked up only once, because one may be created at any time.
+	backlogs     []*queues.Queue
+	backlogIndex map[SharedGroupKey]bool // built on demand if there are many
 
 	// What routing has found or done so far.
 	matched   bool   // Publication.matches is valid for this message
@@ -101,8 +108,7 @@ type repeatKind uint8
 const (
 	firstRouting  repeatKind = iota
 	maybeRepeated            // shards detect a duplicate by its outbox position
-	// maybeInherited: a previous owner of the publisher's shard may have routed the message, also
-	// to members of shared subscription groups.
+	// maybeInherited: a previous owner of the publisher's shard may have routed the message.
 	maybeInherited
 )
 
@@ -115,6 +121,7 @@ func newPublication(w *Worker) *Publication {
 	p := &Publication{w: w}
 	p.merged.index = make(map[*Client]int)
 	p.deliver, p.merge = p.deliverTo, p.merged.add
+	p.hasRoom = p.isMemberWithRoom
 	p.isOnline = p.isOnlineMember
 	p.isEligible = p.isEligibleMember
 	p.isDurable = p.countDurable
@@ -129,11 +136,6 @@ func (w *Worker) Begin(m *message.Message) *Publication {
 	p.plain.reset()
 	return p
 }
-
-// Inherited reports whether the message may already have been routed by a previous owner of the
-// publisher's shard. If so, members of shared subscription groups may already have received the
-// message.
-func (p *Publication) Inherited() bool { return p.repeat == maybeInherited }
 
 // LastAttempt reports whether the message has no publisher that would resend it after a failure.
 func (p *Publication) LastAttempt() bool { return p.sender == senderGone }

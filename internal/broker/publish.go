@@ -121,7 +121,9 @@ func (c *Connection) publishAuthorized(w *Worker, packet *mqtt.Publish, in sessi
 	}
 	var capture QueueCapture
 	if w.queues != nil {
-		if capture, err = w.queues.Capture(p.m, c.Publisher(), &packet.Properties); err != nil {
+		p.backlogBuffer = w.queues.MatchBacklogs(p.m, p.backlogBuffer[:0])
+		p.backlogs = p.backlogBuffer
+		if capture, err = w.queues.Capture(p.m, p.backlogs, c.Publisher(), &packet.Properties); err != nil {
 			return c.rejectPublish(w, packet, in.Ticket, err)
 		}
 		p.captured = capture != nil

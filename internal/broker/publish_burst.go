@@ -180,7 +180,7 @@ func (c *Connection) routeAndAckBurst(p *Publication, only *subscription, payloa
 			// Otherwise the receiver is a shared subscription group. Pick a member for each
 			// message, because each delivery changes the members' load.
 		} else if s := p.pick(p.matches.Groups[0]); s != nil {
-			p.deliverTo(s)
+			p.offerToMember(s, false)
 		}
 		if c.ackWhenSaved(p, p.unsaved(), AckTarget{client: client, ticket: *ticket}, answer) {
 			*ticket = 0

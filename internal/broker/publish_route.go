@@ -3,6 +3,7 @@ package broker
 import (
 	"cmp"
 	"fmt"
+	"slices"
 
 	"github.com/millrace-mq/millrace/internal/platform/telemetry"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
@@ -230,12 +231,6 @@ func (p *Publication) matchesDurable(many int) bool {
 			return true
 		}
 	}
-	for _, g := range p.matches.Groups {
-		g.Members.Each(p.isDurable)
-		if p.missing == 0 {
-			return true
-		}
-	}
 	return false
 }
 
@@ -294,6 +289,8 @@ func (p *Publication) route() int {
 	groups := p.matches.Groups
 	if p.durableOnly {
 		groups = nil
+	} else if len(p.backlogs) > 0 {
+		n, groups = n+len(p.backlogs), slices.DeleteFunc(groups, func(g *SharedGroup) bool { return p.HasBacklog(KeyOf(g)) })
 	}
 	n += len(groups) + p.routeSets()
 	var moved uint64
@@ -303,9 +300,7 @@ func (p *Publication) route() int {
 		n, p.forwarded = n+nodes, p.forwarded || nodes > 0
 	}
 	for _, g := range groups {
-		if s := p.pick(g); s != nil {
-			p.deliverToMember(s)
-		} else if p.w.peers != nil {
+		if !p.deliverToMember(g) && !p.storeInBacklog(KeyOf(g)) && p.w.peers != nil {
 			p.w.peers.ForwardToMember(p, KeyOf(g))
 		}
 	}
@@ -347,55 +342,6 @@ func (p *Publication) routeSets() int {
 func (p *Publication) end() {
 	p.blob.Release()
 	p.blob = nil
-}
-
-// deliverToMember delivers the message to the chosen member of a shared subscription group. The
-// member receives the message even if the publication is restricted to other shards.
-func (p *Publication) deliverToMember(s *subscription) {
-	p.shards = allShards
-	p.localShards = allShards
-	p.durableOnly = false
-	from, ok := sharedSource(s)
-	if p.origin == nil && p.sender != senderGone || p.w.peers == nil || !ok {
-		p.deliverTo(s)
-		return
-	}
-	with := SharedGroupKey{from.group, from.filter}
-	if p.origin == nil {
-		p.deliverOrMove(s, with, sessionstore.OutboxOrigin{})
-		return
-	}
-	place, again, had, of := p.origin, p.repeat, p.delivered, p.origin.OfGroup(from.whole)
-	p.setOrigin(&of)
-	p.delivered = deliveryUnchecked
-	if p.sender == senderPeer {
-		p.deliverTo(s)
-		p.recordOutboxArrival()
-	} else {
-		p.deliverOrMove(s, with, place.Copy())
-	}
-	p.origin = place
-	p.repeat = again
-	p.delivered = had
-}
-
-// deliverOrMove delivers the message to s, a member of a shared subscription group. If this node
-// loses the member's shard before the message is stored, the message is reassigned to another
-// member.
-func (p *Publication) deliverOrMove(s *subscription, with SharedGroupKey, place sessionstore.OutboxOrigin) {
-	to := p.waiter()
-	if to != nil {
-		to.Expect()
-	}
-	pending, waits := p.pending, p.waits
-	routing := p.routing
-	p.pending, p.waits = p.w.b.newMemberDeliveryAck(p.m.Keep(), with, place, to), true
-	p.routing = nil // p.pending repeats the delivery
-	p.deliverTo(s)
-	p.recordOutboxArrival()
-	p.pending.Done(0, nil)
-	p.pending, p.waits = pending, waits
-	p.routing = routing
 }
 
 // deliverTo delivers the message to one subscription, after any earlier broadcasts. It returns true

@@ -3,11 +3,16 @@ package broker
 import (
 	"fmt"
 	"hash/maphash"
+	"math"
 	"math/rand/v2"
 	"slices"
+	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/queues"
+	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/topic"
 )
 
@@ -45,8 +50,38 @@ func ParseStrategy(name string) (ShareStrategy, error) {
 	return s, nil
 }
 
+// IsHash reports whether the strategy gives all messages with one key to one member, even if that
+// member has no room.
+func (s ShareStrategy) IsHash() bool { return s == HashClient || s == HashTopic }
+
 // SharedGroupKey identifies a shared subscription group by its name and topic filter.
 type SharedGroupKey struct{ Group, Filter string }
+
+// Name returns the group's subscription filter, $share/<group>/<filter>.
+func (k SharedGroupKey) Name() string { return message.SharePrefix + k.Group + "/" + k.Filter }
+
+// HasBacklog reports whether the message goes to the backlog of a group, and not to a member.
+func (p *Publication) HasBacklog(with SharedGroupKey) bool {
+	keyOf := func(q *queues.Queue) SharedGroupKey {
+		group, filter, _, _ := topic.ParseShared(q.Name)
+		return SharedGroupKey{group, filter}
+	}
+	const maxScanned = 8
+	if len(p.backlogs) <= maxScanned {
+		return slices.ContainsFunc(p.backlogs, func(q *queues.Queue) bool { return keyOf(q) == with })
+	}
+	if p.backlogIndex == nil {
+		p.backlogIndex = make(map[SharedGroupKey]bool, len(p.backlogs))
+		for _, q := range p.backlogs {
+			p.backlogIndex[keyOf(q)] = true
+		}
+	}
+	return p.backlogIndex[with]
+}
+
+// NeedsBacklog reports whether the shared subscription s receives QoS 1 and 2 messages only from
+// its group's backlog.
+func (c *Client) NeedsBacklog(s *session.Subscription) bool { return s.QoS > 0 && c.hasFlag(isDurable) }
 
 // KeyOf returns the key of a router group.
 func KeyOf[S any](g *topic.Group[S]) SharedGroupKey { return SharedGroupKey{g.Name, g.Filter} }
@@ -56,25 +91,27 @@ func KeyOf[S any](g *topic.Group[S]) SharedGroupKey { return SharedGroupKey{g.Na
 // for each message.
 const memberSampleSize = 8
 
-// pick chooses the member of a shared subscription group that receives the message, preferring
-// connected members ([MQTT-4.8.2-4] leaves the choice to the server). It returns nil if no member
-// is eligible, for example if the only member is p.avoid, the client that is leaving the group.
+// pick chooses the member of a shared subscription group that receives the message. It prefers
+// members with room, and then connected ones ([MQTT-4.8.2-4] leaves the choice to the server). It
+// returns nil if no member is eligible, for example if the only one is p.avoid.
 func (p *Publication) pick(g *SharedGroup) *subscription {
-	if p.w.b.limits.Load().SharedStrategy == Sticky {
-		return p.pickSticky(g)
-	}
-	for _, accept := range [2]func(*subscription) bool{p.isOnline, p.isEligible} {
-		if s := p.pickFrom(g, accept); s != nil {
+	if !g.IsBusy.Load() && !p.w.b.SharedStrategy().IsHash() {
+		if s := p.pickFrom(g, p.hasRoom); s != nil {
 			return s
 		}
 	}
-	return nil
+	if s := p.pickFrom(g, p.isOnline); s != nil {
+		return s
+	}
+	return p.pickFrom(g, p.isEligible)
 }
 
 func (p *Publication) pickFrom(g *SharedGroup, accept func(*subscription) bool) *subscription {
 	switch p.w.b.limits.Load().SharedStrategy {
 	case RoundRobin:
 		return g.Members.Pick(g.State.Add(1), accept)
+	case Sticky:
+		return pickSticky(g, accept)
 	case Random:
 		return g.Members.Pick(rand.Uint64(), accept)
 	case HashClient:
@@ -90,59 +127,125 @@ func (p *Publication) pickFrom(g *SharedGroup, accept func(*subscription) bool) 
 // is connected. While a cluster node is shutting down, its non-durable sessions are not eligible,
 // because they end with the node.
 func (p *Publication) isEligibleMember(s *subscription) bool {
-	c := owner(s)
-	return c != p.avoid && p.w.b.Shards.serves(c) && (p.w.peers == nil || c.hasFlag(isDurable) || !p.w.b.closing.Load()) && p.memberMayReceive(s)
+	c, b := owner(s), p.w.b
+	if !c.hasFlag(isDurable) {
+		return c != p.avoid && (p.w.peers == nil || !b.closing.Load()) && p.memberMayReceive(s)
+	}
+	from, _ := sharedSource(s)
+	return c != p.avoid && (p.m.QoS == 0 || !from.needsBacklog.Load()) && b.Shards.serves(c) && p.memberMayReceive(s)
 }
 
 func (p *Publication) isOnlineMember(s *subscription) bool {
 	return owner(s).hasFlag(online) && p.isEligibleMember(s)
 }
 
-// pickSticky picks the member that received the previous message, as long as that member has
-// capacity. It keeps this choice even if other members join or leave. If the previous member has no
-// capacity, pickSticky switches to a member that has capacity. If it finds none, it prefers the
-// previous member.
-func (p *Publication) pickSticky(g *SharedGroup) *subscription {
-	last := g.Last.Load()
-	if last != nil {
-		member, free := p.memberStatus(last)
-		if free && p.isOnlineMember(last) {
-			return last
-		}
-		if !member {
-			last = nil
-		}
-	}
-	start := rand.Uint64()
-	for i := range min(memberSampleSize, uint64(g.Members.Len())) {
-		if s := g.Members.Pick(start+i, p.isOnline); s == nil {
-			break
-		} else if _, free := p.memberStatus(s); free {
-			g.Last.Store(s)
-			return s
-		}
-	}
-	for _, accept := range [2]func(*subscription) bool{p.isOnline, p.isEligible} {
-		if last != nil && accept(last) {
-			return last
-		}
-		if s := g.Members.Pick(start, accept); s != nil {
-			g.Last.Store(s)
-			return s
-		}
-	}
-	return nil
+// isMemberWithRoom reports whether s would receive the message at once, as of the last call of
+// Broker.measureRoom. It takes no lock.
+func (p *Publication) isMemberWithRoom(s *subscription) bool {
+	from, _ := sharedSource(s)
+	window := int(from.window.Load())
+	return window > 0 && (p.m.QoS == 0 || owner(s).load() < window) && p.isOnlineMember(s)
 }
 
-// memberStatus reports whether s is still a member of its group, and whether a message to it would
-// be sent immediately.
-func (p *Publication) memberStatus(s *subscription) (member, free bool) {
-	c := owner(s)
+// pickSticky picks the member that received the previous message, as long as it is acceptable.
+func pickSticky(g *SharedGroup, accept func(*subscription) bool) *subscription {
+	if last := g.Last.Load(); last != nil && accept(last) {
+		return last
+	}
+	s := g.Members.Pick(rand.Uint64(), accept)
+	if s != nil {
+		g.Last.Store(s)
+	}
+	return s
+}
+
+// deliverToMember delivers the message to a local member of g, and reports whether there was one.
+func (p *Publication) deliverToMember(g *SharedGroup) bool {
+	for attempts := g.Members.Len(); ; attempts-- {
+		s := p.pick(g)
+		if s == nil || p.passToPeer(g, s) || p.offerToMember(s, attempts > 0) {
+			return s != nil
+		}
+	}
+}
+
+// passToPeer forwards the message to another node, and returns true, if the session of the chosen
+// member s is filling up while a member there has room.
+func (p *Publication) passToPeer(g *SharedGroup, s *subscription) bool {
+	b := p.w.b
+	from, _ := sharedSource(s)
+	limits := b.limits.Load()
+	isFilling := p.m.QoS > 0 && owner(s).load()-int(from.window.Load()) >= limits.Session.MaxQueued/2
+	if !isFilling || p.w.peers == nil || p.origin != nil || limits.SharedStrategy.IsHash() {
+		return false
+	}
+	b.setBusy(g, true) // first, so that the peer does not pass the message back
+	b.watchGroup(g)
+	if p.w.peers.CountMembersWithRoom(p.m.Topic, KeyOf(g)) == 0 {
+		return false
+	}
+	p.w.peers.ForwardToMember(p, KeyOf(g))
+	return true
+}
+
+// offerToMember delivers the message to s, even if the publication is restricted to other shards.
+// If mayDecline is set, it returns false instead if s has just left or run out of buffer space.
+func (p *Publication) offerToMember(s *subscription, mayDecline bool) bool {
+	b, c := p.w.b, owner(s)
+	from, _ := sharedSource(s)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	from, shared := sharedSource(s)
-	member = shared && !from.left
-	return member, member && c.ready(p.w.b.limits.Load().MaxOutboundBuffer) && (s.QoS == 0 || c.sess.FreeWindow() > 0)
+	hadRoom := from.window.Load() > 0
+	b.measureRoom(s)
+	if from.left {
+		from.members.Last.CompareAndSwap(s, nil)
+	}
+	if mayDecline && (from.left || hadRoom && from.window.Load() == 0) {
+		return false
+	}
+	p.shards, p.localShards, p.durableOnly = allShards, allShards, false
+	place, again, had := p.origin, p.repeat, p.delivered
+	switch {
+	case place == nil || p.w.peers == nil:
+	case c.durable != nil: // the delivery has QoS 0, so the shard need not recognize it
+		p.origin, p.repeat = nil, firstRouting
+	default:
+		p.setOrigin(new(place.OfGroup(from.whole)))
+		p.delivered = deliveryUnchecked
+	}
+	p.w.deliverBroadcasts(c)
+	p.deliverLocked(c, s, &p.plain)
+	p.origin, p.repeat, p.delivered = place, again, had
+	if c.sess.HasQueued() {
+		b.watchGroup(from.members)
+	}
+	return true
+}
+
+// storeInBacklog stores a message that has found no member, and returns true, if its group has a
+// backlog by now. The message was then published before that existed, or on a node that lags.
+func (p *Publication) storeInBacklog(with SharedGroupKey) bool {
+	b := p.w.b
+	if p.m.QoS == 0 || b.queues == nil || message.Reserved(p.m.Topic) {
+		return false
+	}
+	return b.queues.StoreInBacklog(with.Name(), p.m, func() func(error) {
+		to, isResent := p.waiter(), p.sender != senderGone && p.origin == nil
+		if to != nil {
+			to.Expect()
+		}
+		return func(err error) {
+			if err != nil && (to == nil || !isResent) {
+				b.drops.Report(drop.Event{Reason: drop.StorageError, To: drop.SharedGroup(with.Group), Topic: with.Filter, Count: 1})
+				err = nil
+			} else if err != nil {
+				err = sessionstore.ErrRefused
+			}
+			if to != nil {
+				to.Done(0, err)
+			}
+		}
+	})
 }
 
 // leastLoaded returns the least loaded member of a sample. Each call starts at a different member,
@@ -166,10 +269,20 @@ func leastLoaded(g *SharedGroup, accept func(*subscription) bool) *subscription 
 // session.RareSubOptions.Source.
 type sharedSubscriptionSource struct {
 	group, filter, whole string
+	// window is the number of messages that the member accepts; see Broker.measureRoom.
+	window atomic.Int32
+	// needsBacklog is Client.NeedsBacklog, for use without the client's mutex.
+	needsBacklog atomic.Bool
 	// The remaining fields are guarded by Client.mu.
 	members  *SharedGroup // nil until the subscription is in the router
 	left     bool         // whether the subscription has been removed
 	isOnline bool         // whether members.Online and the peers count it
+}
+
+func newSharedSource(group, filter, whole string) *sharedSubscriptionSource {
+	from := &sharedSubscriptionSource{group: group, filter: filter, whole: whole}
+	from.window.Store(math.MaxInt32)
+	return from
 }
 
 // setOnline tells the group and the peers whether this member is connected. The caller must hold
@@ -190,11 +303,9 @@ func (from *sharedSubscriptionSource) setOnline(b *Broker, isOnline bool) {
 // setOnline records whether the client has a connection. The caller must hold c.mu.
 func (c *Client) setOnline(b *Broker, isOnline bool) {
 	c.setFlag(online, isOnline)
-	if b.peers == nil {
-		return
-	}
 	for s := range c.sess.All() {
 		if from, ok := sharedSource(s); ok && !from.left {
+			from.window.Store(math.MaxInt32)
 			from.setOnline(b, isOnline)
 		}
 	}
@@ -202,9 +313,8 @@ func (c *Client) setOnline(b *Broker, isOnline bool) {
 
 // reassignReturned reassigns the messages that a departing client's session has returned. Shared
 // subscription messages go to other group members, and queue messages go back to their queues.
-// reassignReturned releases each message. If s is not nil, it tracks the disk writes that the
-// reassignment causes.
-func (w *Worker) reassignReturned(from *Client, left []session.ReturnedMessage, s *pendingAck) {
+// reassignReturned releases each message.
+func (w *Worker) reassignReturned(from *Client, left []session.ReturnedMessage) {
 	for _, t := range left {
 		switch source := t.Source.(type) {
 		case RequeueTarget:
@@ -213,7 +323,6 @@ func (w *Worker) reassignReturned(from *Client, left []session.ReturnedMessage, 
 			if t.Message != nil {
 				p := w.Begin(t.Message)
 				p.sender, p.avoid = senderGone, from
-				p.waits, p.pending = s != nil, s
 				p.reassignToGroup(source)
 			}
 		}
@@ -231,54 +340,24 @@ func (p *Publication) reassignToGroup(source *sharedSubscriptionSource) {
 	defer p.end()
 	with := SharedGroupKey{source.group, source.filter}
 	switch {
-	case p.w.peers != nil && p.m.QoS > 0 && !p.hasOnlineMember(with) && p.w.peers.HasOnlineMember(p.m.Topic, with):
-		p.w.peers.ForwardToMember(p, with)
-	case p.deliverToGroup(with) == MemberFound:
+	case p.deliverToGroup(with):
 		p.w.Count(SharedMoved, 1)
 	case p.w.peers != nil:
 		p.w.peers.ForwardToMember(p, with)
 	default:
 		p.avoid = nil
-		if p.deliverToGroup(with) != MemberFound {
+		if !p.deliverToGroup(with) {
 			p.w.ReportDrop(drop.Event{Reason: drop.NoGroupMember, To: drop.SharedGroup(source.group), Message: p.m})
 		}
 	}
 }
 
-// hasOnlineMember reports whether a member of the group is connected to this node of a cluster.
-func (p *Publication) hasOnlineMember(with SharedGroupKey) bool {
+// deliverToGroup delivers the message to a local member of a shared subscription group, or to its
+// backlog. It returns false if there is neither.
+func (p *Publication) deliverToGroup(with SharedGroupKey) bool {
 	p.match()
-	return slices.ContainsFunc(p.matches.Groups, func(g *SharedGroup) bool { return KeyOf(g) == with && g.Online.Load() > 0 })
-}
-
-// SharedMemberLookup is the result of delivering a message to a local member of a shared
-// subscription group.
-type SharedMemberLookup uint8
-
-const (
-	NoMember SharedMemberLookup = iota
-	// MemberPending means that no member is available now because sessions are moving between
-	// nodes. The caller should retry shortly.
-	MemberPending
-	MemberFound // a member received the message
-)
-
-// deliverToGroup delivers the message to a local member of the given shared subscription group.
-func (p *Publication) deliverToGroup(with SharedGroupKey) SharedMemberLookup {
-	p.match()
-	for _, g := range p.matches.Groups {
-		if KeyOf(g) != with {
-			continue
-		}
-		if s := p.pick(g); s != nil {
-			p.deliverToMember(s)
-			return MemberFound
-		}
-		if p.w.b.closing.Load() || g.Members.Pick(0, func(s *subscription) bool { return !p.w.b.Shards.serves(owner(s)) }) != nil {
-			return MemberPending
-		}
-	}
-	return NoMember
+	i := slices.IndexFunc(p.matches.Groups, func(g *SharedGroup) bool { return KeyOf(g) == with })
+	return i >= 0 && p.deliverToMember(p.matches.Groups[i]) || p.storeInBacklog(with)
 }
 
 // mix scrambles a sender ID into a well-distributed hash, using the splitmix64 finalizer.

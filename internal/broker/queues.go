@@ -23,6 +23,15 @@ type Queues interface {
 	// Restore reattaches a stored queue subscription at startup, even if the queue no longer
 	// exists. group is the consumer group.
 	Restore(c *Client, s *session.Subscription, group string) bool
+	// AddMember gives the shared subscription s a consumer for its group's backlog. Unless it is
+	// restored, WorkerQueues.JoinGroup must follow. The caller must hold the client's mutex.
+	AddMember(c *Client, s *session.Subscription, isRestored bool)
+	// StoreInBacklog stores m in the backlog of the named group, and reports whether there is one.
+	// If so, it calls begin, and later passes the outcome to its result, on any goroutine.
+	StoreInBacklog(name string, m *message.Message, begin func() (done func(error))) bool
+	// Claim calls done, on any goroutine, with whether the claim is the first for its message. The
+	// caller must not hold a client's mutex.
+	Claim(claim *session.Claim, done func(isWon bool))
 	// MemoryByTenant estimates the bytes that the queues of each tenant use on this node.
 	MemoryByTenant() map[tenant.ID]int64
 }
@@ -33,19 +42,24 @@ type WorkerQueues interface {
 	// PUBLISH packet. An error rejects the message. Otherwise the outcome is reported to the
 	// AckTarget later.
 	Publish(connection *Connection, p *Publication, props *mqtt.Properties, to AckTarget) error
-	// Capture prepares m for storage in the queues that capture its topic. It returns nil if no
-	// queue captures the topic. The result is valid until the next call. The publishProps parameter
-	// holds the properties of the PUBLISH packet, which contain the publisher's queue options, and
-	// may be nil. Capture returns an error if the options are invalid.
-	Capture(m *message.Message, by queues.Publisher, publishProps *mqtt.Properties) (QueueCapture, error)
+	// MatchBacklogs appends to dst the backlogs of shared subscriptions that must store m.
+	MatchBacklogs(m *message.Message, dst []*queues.Queue) []*queues.Queue
+	// Capture prepares m for storage in the backlogs and in the queues that capture its topic. It
+	// returns nil if there are none. The result is valid until the next call. The publishProps
+	// parameter holds the properties of the PUBLISH packet, which contain the publisher's queue
+	// options, and may be nil. Capture returns an error if the options are invalid.
+	Capture(m *message.Message, backlogs []*queues.Queue, by queues.Publisher, publishProps *mqtt.Properties) (QueueCapture, error)
 	// Relay stores an outbox message in its destination queues. It returns false if the message has
 	// no such queue. The queues use dedupOrigin to detect duplicates. m must remain valid
 	// until the outcome is reported to the AckTarget.
-	Relay(m *message.Message, by queues.Publisher, dedupOrigin partition.DedupOrigin, to AckTarget) bool
+	Relay(m *message.Message, backlogs []*queues.Queue, by queues.Publisher, dedupOrigin partition.DedupOrigin, to AckTarget) bool
 	// Throttle pauses reading from a publisher while too many queue writes are pending.
 	Throttle(connection *Connection)
-	// Subscribe processes the queue filters of a SUBSCRIBE and then sends the SUBACK. queueIndexes
-	// lists the indexes of those filters, and codes holds the reason codes for the other filters.
+	// JoinGroup completes an accepted shared subscription, and returns true, if that needs no wait.
+	JoinGroup(c *Client, filter string) bool
+	// Subscribe processes the queue filters of a SUBSCRIBE, and those for which JoinGroup returned
+	// false, and then sends the SUBACK. queueIndexes lists the indexes of those filters, and codes
+	// holds the reason codes so far.
 	Subscribe(connection *Connection, packet *mqtt.Subscribe, queueIndexes []int, codes []mqtt.ReasonCode)
 	// EndTurn submits the work buffered since the previous call.
 	EndTurn()
@@ -70,6 +84,12 @@ type QueueConsumers interface {
 	// CapacityAvailable signals that the client may be able to accept more messages. The caller
 	// must hold the client's mutex.
 	CapacityAvailable(w *Worker)
+	// Member returns the consumer that Queues.AddMember has made for s, or nil. The caller must
+	// hold the client's mutex.
+	Member(s *session.Subscription) QueueLeaseSource
+	// HoldsBacklogMessages reports whether the client has messages of a backlog in flight. The
+	// caller must hold the client's mutex.
+	HoldsBacklogMessages() bool
 	// Detach records why the client's connection ended. The caller must hold the client's mutex.
 	Detach(end session.DisconnectCause)
 	// Leave removes the client's consumers from their consumer groups. For SessionOffline, that

@@ -376,6 +376,14 @@ func (r *shardRestorer) activate(c *Client, n *session.Snapshot) {
 			r.storeBookmark() // restoreRewind may have changed the replay's boundary
 		}
 		b.addRoute(s)
+		if _, ok := sharedSource(s); ok && b.queues != nil {
+			b.queues.AddMember(c, s, true)
+		}
+	}
+	for i := range n.Inflight {
+		if o := &n.Inflight[i]; o.More != nil && o.More.Claim != nil && !o.Released {
+			c.durable.beginClaim(o.More.Claim, o.PacketID, o.Number)
+		}
 	}
 	b.Access.dropPurged(c, b.Access.bans.Load())
 	for _, l := range r.purges {
@@ -401,10 +409,9 @@ func undeliveredNumbers(n *session.Snapshot) (list []uint64) {
 	return list
 }
 
-// resolveReferences links the subscriptions and messages of a stored session to their client,
+// resolveReferences links the subscriptions of a stored session to their client,
 // shared subscription groups, queues and history replays.
 func (r *shardRestorer) resolveReferences(c *Client, n *session.Snapshot) {
-	sources := map[string]*session.RareSubOptions{}
 	subs := n.Subscriptions[:0]
 	for _, s := range n.Subscriptions {
 		s.Owner = c
@@ -420,24 +427,10 @@ func (r *shardRestorer) resolveReferences(c *Client, n *session.Snapshot) {
 		}
 		if s.Shared() {
 			s.More = sharedSubOptions(s.Filter)
-			sources[s.Filter] = s.More
 		}
 		subs = append(subs, s)
 	}
 	n.Subscriptions = subs
-	for _, list := range [][]session.SnapshotMessage{n.Inflight, n.Waiting} {
-		for i := range list {
-			o := &list[i]
-			name, ok := sourceName(o.More)
-			if !ok {
-				continue
-			}
-			if sources[name] == nil {
-				sources[name] = sharedSubOptions(name)
-			}
-			o.More = &session.RareSubOptions{IDs: o.More.IDs, Source: sources[name].Source}
-		}
-	}
 }
 
 func sourceName(m *session.RareSubOptions) (string, bool) {
@@ -451,7 +444,7 @@ func sourceName(m *session.RareSubOptions) (string, bool) {
 // sharedSubOptions returns the options that identify the group of a shared subscription filter.
 func sharedSubOptions(filter string) *session.RareSubOptions {
 	group, rest, _, _ := topic.ParseShared(filter)
-	return &session.RareSubOptions{Source: &sharedSubscriptionSource{group: group, filter: rest, whole: filter}}
+	return &session.RareSubOptions{Source: newSharedSource(group, rest, filter)}
 }
 
 // Retained implements sessionstore.LoadVisitor.

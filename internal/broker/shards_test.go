@@ -110,6 +110,7 @@ type downPeers struct {
 }
 
 func (*downPeers) CountOnlineMember(string, int)          {}
+func (*downPeers) SetGroupBusy(string, bool)              {}
 func (*downPeers) Subscribed(int, string, int)            {}
 func (*downPeers) Opening([]int)                          {}
 func (*downPeers) Leaving(int)                            {}
@@ -179,7 +180,7 @@ func (p *downPeers) Requeue(shard int, m *message.Message, place sessionstore.Ou
 
 func (p *downPeers) FindMember(m *message.Message, with SharedGroupKey, place sessionstore.OutboxOrigin, s sessionstore.CommitWaiter) {
 	go func() { // exits when a group member has the message
-		for p.b.DeliverToGroup(m, with, place, s) != MemberFound {
+		for !p.b.DeliverToGroup(m, with, place, s) {
 			time.Sleep(time.Millisecond)
 		}
 	}()
@@ -190,7 +191,7 @@ type noWorkerPeers struct{}
 func (noWorkerPeers) Forward(_ *Publication, groups []*SharedGroup) (int, []*SharedGroup, uint64) {
 	return 0, groups, 0
 }
-func (noWorkerPeers) HasOnlineMember([]byte, SharedGroupKey) bool       { return false }
+func (noWorkerPeers) CountMembersWithRoom([]byte, SharedGroupKey) int   { return 0 }
 func (noWorkerPeers) ForwardToMember(*Publication, SharedGroupKey)      {}
 func (noWorkerPeers) Connected(string, string, *message.Message) uint64 { return 1 }
 func (noWorkerPeers) Claim(string, string, bool, func(bool)) bool       { return false }

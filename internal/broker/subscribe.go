@@ -38,7 +38,8 @@ func (c *Connection) onSubscribe(w *Worker, h mqtt.Header, body []byte) error {
 	}
 	ack := &w.suback
 	ack.PacketID, ack.Codes = p.PacketID, ack.Codes[:0]
-	var ofQueues []int // indexes of the filters that refer to queues
+	// These hold the indexes of the filters that refer to queues, and that wait for a backlog.
+	var ofQueues, ofBacklogs []int
 	for i := range p.Subscriptions {
 		if i >= c.maxFiltersPerPacket() {
 			code := c.RefuseFilter(w, c.client.NewSubscription(p, &p.Subscriptions[i]), errTooManyFilters)
@@ -53,12 +54,16 @@ func (c *Connection) onSubscribe(w *Worker, h mqtt.Header, body []byte) error {
 			ack.Codes = append(ack.Codes, mqtt.UnspecifiedError)
 			continue
 		}
-		code, err := c.subscribe(w, c.client.NewSubscription(p, &p.Subscriptions[i]), p.Properties.User)
+		s := c.client.NewSubscription(p, &p.Subscriptions[i])
+		code, err := c.subscribe(w, s, p.Properties.User)
 		if err != nil {
 			return err
 		}
 		if !code.IsError() {
 			c.announceOnce(w, p.Subscriptions[i].Filter, code, announced)
+			if s.Shared() && w.queues != nil && !w.queues.JoinGroup(c.client, s.Filter) {
+				ofBacklogs = append(ofBacklogs, i)
+			}
 		} else if code == mqtt.NotAuthorized && c.disconnectsOnDenial() {
 			return errDenied
 		} else {
@@ -66,8 +71,8 @@ func (c *Connection) onSubscribe(w *Worker, h mqtt.Header, body []byte) error {
 		}
 		ack.Codes = append(ack.Codes, code)
 	}
-	if ofQueues != nil {
-		w.queues.Subscribe(c, p, ofQueues, slices.Clone(ack.Codes))
+	if ofQueues != nil || ofBacklogs != nil {
+		w.queues.Subscribe(c, p, append(ofQueues, ofBacklogs...), slices.Clone(ack.Codes))
 		return nil
 	}
 	c.answerAfterBoundaries(w, ack, (*Connection).subackAfterPropagation, (*Connection).pump)
@@ -142,7 +147,7 @@ func (c *Connection) subscribe(w *Worker, s *subscription, publishProps mqtt.Use
 		return c.RefuseFilter(w, s, err), nil
 	}
 	if group != "" {
-		s.More = &session.RareSubOptions{Source: &sharedSubscriptionSource{group: group, filter: rest, whole: s.Filter}}
+		s.More = &session.RareSubOptions{Source: newSharedSource(group, rest, s.Filter)}
 	}
 	client := c.client
 	client.mu.Lock()
@@ -197,9 +202,15 @@ func (c *Connection) subscribe(w *Worker, s *subscription, publishProps mqtt.Use
 func (c *Client) beginSubscription(w *Worker, s, old *subscription) {
 	if old == nil {
 		w.b.addRoute(s)
+		if _, ok := sharedSource(s); ok && w.b.queues != nil {
+			w.b.queues.AddMember(c, s, false)
+		}
 		w.recordSubscription(history.Subscribed, s)
 	} else { // the existing subscription stays in the router; only its options changed
 		w.b.router.Touch(routingFilter(old.Filter))
+		if from, ok := sharedSource(old); ok {
+			from.needsBacklog.Store(w.b.queues != nil && c.NeedsBacklog(old))
+		}
 	}
 	r := rewindOf(s)
 	if r == nil && old != nil {
@@ -285,6 +296,7 @@ func (b *Broker) addRoute(s *subscription) {
 		return
 	}
 	if from, ok := sharedSource(s); ok {
+		from.needsBacklog.Store(b.queues != nil && owner(s).NeedsBacklog(s))
 		from.members = b.router.SubscribeShared(from.group, from.filter, s)
 		from.setOnline(b, owner(s).hasFlag(online))
 	} else {
@@ -303,17 +315,14 @@ func (b *Broker) addRoute(s *subscription) {
 // it is durable, and otherwise sessionstore.Shards, which stands for this node.
 //
 // A shared subscription is always attributed to this node, because this node picks among the
-// group's local members. If the session is durable, the subscription is also attributed to the
-// shard, so that peers still know of the subscription while the shard has no owner.
+// group's local members. Its backlog takes the messages while a member's shard has no owner.
 func (b *Broker) updatePeerInterest(s *subscription, delta int) {
 	if b.peers == nil {
 		return
 	}
-	d := owner(s).durable
-	if d == nil || s.Shared() {
+	if d := owner(s).durable; d == nil || s.Shared() {
 		b.peers.Subscribed(sessionstore.Shards, routingFilter(s.Filter), delta)
-	}
-	if d != nil {
+	} else {
 		b.peers.Subscribed(d.shard.Index(), routingFilter(s.Filter), delta)
 	}
 }
@@ -328,6 +337,9 @@ func (b *Broker) removeRoute(s *subscription) {
 	found := false
 	if from, ok := sharedSource(s); ok {
 		from.left = true
+		if from.members != nil {
+			from.members.Last.CompareAndSwap(s, nil)
+		}
 		from.setOnline(b, false)
 		found = b.router.UnsubscribeShared(from.group, from.filter, s)
 	} else {
@@ -347,6 +359,14 @@ func leaseSourceOf(s *subscription) QueueLeaseSource {
 	}
 	lessor, _ := s.More.Source.(QueueLeaseSource)
 	return lessor
+}
+
+// memberOf returns the consumer of a shared subscription, or nil. The caller must hold c.mu.
+func (c *Client) memberOf(s *subscription) QueueLeaseSource {
+	if g := c.Consumers(); g != nil && s.Shared() {
+		return g.Member(s)
+	}
+	return nil
 }
 
 func sharedSource(s *subscription) (*sharedSubscriptionSource, bool) {
@@ -375,7 +395,7 @@ func (c *Connection) onUnsubscribe(w *Worker, h mqtt.Header, body []byte) error 
 	ack := &w.unsuback
 	ack.PacketID, ack.Codes = p.PacketID, ack.Codes[:0]
 	for _, f := range p.Filters {
-		code := c.unsubscribe(w, string(f))
+		code := c.Unsubscribe(w, string(f))
 		ack.Codes = append(ack.Codes, code)
 		if code == mqtt.Success {
 			w.b.Events.announceFilter(w, c, f, -1)
@@ -385,7 +405,9 @@ func (c *Connection) onUnsubscribe(w *Worker, h mqtt.Header, body []byte) error 
 	return nil
 }
 
-func (c *Connection) unsubscribe(w *Worker, filter string) mqtt.ReasonCode {
+// Unsubscribe removes a subscription and returns the reason code for UNSUBACK. It must be called on
+// the connection's event loop, without the client's mutex.
+func (c *Connection) Unsubscribe(w *Worker, filter string) mqtt.ReasonCode {
 	client := c.client
 	client.mu.Lock()
 	w.deliverBroadcasts(client)
@@ -399,7 +421,7 @@ func (c *Connection) unsubscribe(w *Worker, filter string) mqtt.ReasonCode {
 	client.recordUnsubscribe(w, filter)
 	w.recordSubscription(history.Unsubscribed, s)
 	var left session.ReturnedMessage
-	lessor := leaseSourceOf(s)
+	lessor := cmp.Or(leaseSourceOf(s), client.memberOf(s))
 	if lessor != nil {
 		left = lessor.Unsubscribe()
 	}

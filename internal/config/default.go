@@ -39,6 +39,8 @@ func Default() *Config {
 			MaxQueuedMessages:    1000,
 			MaxBurstMessages:     100_000,
 			MaxQueuedBytes:       16 * MiB,
+			MaxGroupBacklogs:     10_000,
+			MaxGroupBacklogBytes: 256 * MiB,
 			QueueOverflow:        DropOldest,
 			MaxOutboundBuffer:    4 * MiB,
 			TopicAliasMaximum:    32,

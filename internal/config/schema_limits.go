@@ -122,6 +122,18 @@ type Limits struct {
 	// exceeded (0x97). 0: no limit.
 	MaxGroupsPerFilter int `yaml:"max_groups_per_filter" min:"0" max:"100000000" reload:"yes"`
 
+	// Maximum number of shared subscription groups that have a backlog, which is every group with a
+	// persistent member at QoS 1 or 2. A subscription that needs another one is rejected with Quota
+	// exceeded (0x97). 0: no limit.
+	MaxGroupBacklogs int `yaml:"max_group_backlogs" min:"0" max:"1000000" reload:"yes"`
+
+	// Maximum size of the backlog of one shared subscription group, on disk. Above it, the oldest
+	// messages are dropped and counted. 0: no limit.
+	MaxGroupBacklogBytes Size `yaml:"max_group_backlog_bytes" min:"0" max:"1024TiB" reload:"yes"`
+
+	// Maximum number of messages in that backlog, including those in flight. 0: no limit.
+	MaxGroupBacklogMessages int `yaml:"max_group_backlog_messages" min:"0" max:"1000000000" reload:"yes"`
+
 	// Maximum number of distinct wildcard patterns (forms) among one client's filters and their
 	// prefixes. A form depends only on the positions of the wildcards: a/+/c and b/+/d both have
 	// the form x/+/x, whose prefixes are x/+ and x. Each form adds one lookup to every publish,

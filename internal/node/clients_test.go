@@ -81,8 +81,11 @@ func TestClientsOverTheAdminAPI(t *testing.T) {
 	}
 	r.want(404, "DELETE", path, nil, "code=not_found")
 	r.dial("c1").Publish(t.Context(), &mqtt.Publish{Topic: []byte("rooms/1/lamp"), QoS: 1, Payload: []byte("on")})
-	out = r.want(200, "GET", path, nil, "connected=false", "waiting=2")
-	if m := out["messages"].([]any); len(m) != 2 || m[0].(map[string]any)["topic"] != "rooms/1/lamp" || out["ends"] == nil {
+	out = r.want(200, "GET", path, nil, "connected=false", "waiting=1")
+	if groups := r.want(200, "GET", "/api/v1/shared-groups", nil); !strings.Contains(fmt.Sprint(groups), "depth:1") {
+		t.Errorf("the backlog of its group: %v", groups)
+	}
+	if m := out["messages"].([]any); len(m) != 1 || m[0].(map[string]any)["topic"] != "rooms/1/lamp" || out["ends"] == nil {
 		t.Errorf("a client that is away: %v", out)
 	}
 	r.want(204, "DELETE", strings.Replace(path, "clients", "sessions", 1), nil)

@@ -55,7 +55,8 @@ func TestReloadedSettingsReachTheNode(t *testing.T) {
 			next := config.Default().Completed()
 			changeSetting(reflect.ValueOf(next).Elem().FieldByName(section).Field(i), fields.Field(i).Tag)
 			now, taken, restart := old.Reloaded(next)
-			applied := !reflect.DeepEqual(brokerLimits(old), brokerLimits(now)) || listenerLimits(old) != listenerLimits(now) || old.Log.Level != now.Log.Level || flappingPolicy(old) != flappingPolicy(now)
+			applied := !reflect.DeepEqual(brokerLimits(old), brokerLimits(now)) || listenerLimits(old) != listenerLimits(now) || old.Log.Level != now.Log.Level || flappingPolicy(old) != flappingPolicy(now) ||
+				catalog.BacklogPolicyOf(old) != catalog.BacklogPolicyOf(now)
 			could := !reflect.DeepEqual(brokerLimits(old), brokerLimits(next)) || listenerLimits(old) != listenerLimits(next)
 			if len(taken)+len(restart) != 1 || (len(taken) == 1) != applied || could && !applied {
 				t.Errorf("%s.%s: taken %v, need a restart %v, the node is told: %v", section, fields.Field(i).Name, taken, restart, applied)

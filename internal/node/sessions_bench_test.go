@@ -164,7 +164,7 @@ func BenchmarkKeptOffline(b *testing.B) {
 				for n := range b.N {
 					w, i := fl.next(n, set), n%sessions
 					m := (&message.Message{Topic: []byte("to/device"), Payload: payload, QoS: 1}).Keep()
-					last[i], _ = shards[i].Keep(sessionstore.CommitWaiters{First: w}, ids[i], last[i], &session.SnapshotMessage{QoS: 1, Message: m}, "", nil, nil)
+					last[i], _ = shards[i].Keep(sessionstore.CommitWaiters{First: w}, ids[i], last[i], &session.SnapshotMessage{QoS: 1, Message: m}, nil, nil)
 					m.Release()
 					if owed[i] = append(owed[i], last[i]); drained && len(owed[i]) > 20 {
 						shards[i].Drop(sessionstore.CommitWaiters{}, ids[i], owed[i][0], false, false)

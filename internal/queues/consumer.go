@@ -20,8 +20,10 @@ type Consumer struct {
 	// capped by the prefetch setting.
 	window         atomic.Int32
 	explicitWindow atomic.Bool
-	subscribed     atomic.Bool  // the consumer is included in its group's subscriber count
+	subscribed     atomic.Bool  // Attach is allowed
 	settledAt      atomic.Int64 // node time of the last acknowledgement or rejection
+
+	state subscriptionState // guarded by the mutex of subscriberCounts
 
 	mu sync.Mutex // guards slots; lock it before a partition
 	// slots holds, by partition number, the consumer's index in that partition's list of consumers,
@@ -91,7 +93,7 @@ func (c *Consumer) Detach(keep bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if !keep {
-		defer c.unsubscribe()
+		defer c.Unsubscribe()
 	}
 	for i, p := range c.Queue.Partitions {
 		if c.slots != nil && c.slots[i] >= 0 && p.detach(c.slots[i], keep) {

@@ -4,6 +4,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/internal/store/partition"
+	"github.com/millrace-mq/millrace/topic"
 )
 
 // lossEvents maps each cause of message loss to the reason and detail that are reported for it.
@@ -35,5 +36,25 @@ func (p *Partition) reportDrop(e drop.Event, n uint64) {
 		return
 	}
 	e.Count, e.To, e.Topic = int(n), drop.Queue(p.queue.Name), Prefix+p.queue.Name
+	if p.queue.IsBacklog() {
+		e = describeBacklogLoss(e, p.queue.Name)
+	}
 	p.set.o.Drops.Report(e)
+}
+
+// describeBacklogLoss converts the drop of a queue to that of a shared subscription group.
+func describeBacklogLoss(e drop.Event, name string) drop.Event {
+	group, filter, _, _ := topic.ParseShared(name)
+	e.To, e.Topic = drop.SharedGroup(group), filter
+	switch e.Reason {
+	case drop.QueueOverflow:
+		e.Reason = drop.GroupBacklogFull
+	case drop.QueueExpired:
+		e.Reason = drop.Expired
+	case drop.QueueFiltered:
+		e.Reason, e.Detail = drop.NoGroupMember, "no member is authorized to receive the message"
+	case drop.QueuePurged:
+		e.Detail = "the group's backlog was purged"
+	}
+	return e
 }

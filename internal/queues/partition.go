@@ -332,7 +332,11 @@ func (p *Partition) resizeWindows() {
 func (p *Partition) close() (lost []*Consumer) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.reportDrop(drop.Event{Reason: drop.QueuePurged, Detail: "the queue was deleted"}, p.mu.machine.Pending())
+	if d := p.mu.dispatcher; d != nil && p.queue.IsBacklog() {
+		p.reportDrop(drop.Event{Reason: drop.NoGroupMember, Detail: "the group's last subscription has ended"}, d.CountUnsettled(catalog.BacklogGroup))
+	} else {
+		p.reportDrop(drop.Event{Reason: drop.QueuePurged, Detail: "the queue was deleted"}, p.mu.machine.Pending())
+	}
 	p.mu.closed = true
 	p.clearLeaderState()
 	p.dropRemotes() // their own nodes notice the deletion
@@ -681,6 +685,7 @@ const (
 	// Failed means that the consumer was lost while processing the message. The message is
 	// redelivered immediately.
 	Failed
+	Denied // the consumer may not receive the message; see partition.Dispatcher.Deny
 )
 
 // Settle ends the delivery identified by t. A stale token is ignored. No further messages are
@@ -742,6 +747,8 @@ func (p *Partition) settleLocal(t partition.LeaseToken, s Settlement, now int64)
 		d.Release(t)
 	case Failed:
 		d.Fail(t)
+	case Denied:
+		d.Deny(t)
 	}
 }
 

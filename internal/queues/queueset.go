@@ -85,6 +85,9 @@ type Set struct {
 	queues   atomic.Pointer[map[string]*Queue]
 	captures atomic.Pointer[topic.Router[Queue]] // nil if no queue captures topics
 
+	backlogs    backlogSet
+	hasBacklogs atomic.Bool // a backlog has been opened since the start
+
 	// opened holds, by ID, the queues whose logs are open, including queues that are not usable
 	// yet. settingsPending is true if any queue still has to apply its settings. Only watchCatalog
 	// and reconcile access these two fields.
@@ -128,6 +131,7 @@ func Open(ctx context.Context, o Options) (*Set, error) {
 		logs: o.Replicas.Logs(), peers: o.Replicas.Peers(), changed: o.Replicas.Changed(),
 	}
 	d.SetPolicy(o.Policy)
+	d.backlogs.router, d.backlogs.wake = topic.NewRouter[Queue](), make(chan struct{}, 1)
 	d.subscribers.queues = map[string]map[string]subscriberCount{}
 	o.Replicas.UsePartitions(d.partitions)
 	if d.peers != nil {
@@ -147,6 +151,7 @@ func Open(ctx context.Context, o Options) (*Set, error) {
 	d.startedAt = d.clock.Now()
 	d.running.Go(d.watchCatalog)
 	d.running.Go(d.expireGroups)
+	d.running.Go(d.endBacklogs)
 	if d.peers != nil {
 		d.running.Go(d.expireCursors)
 	}
@@ -208,7 +213,7 @@ func (qs *Set) Stop() {
 // flushSettles commits the pending settlements of all partitions, waiting at most settleTimeout.
 func (qs *Set) flushSettles() {
 	var left []*Partition
-	for _, q := range qs.Queues() {
+	for _, q := range append(qs.Queues(), qs.Backlogs()...) {
 		left = append(left, q.Partitions...)
 	}
 	for limit := time.Now().Add(settleTimeout); time.Now().Before(limit); time.Sleep(settlePollInterval) {
@@ -270,6 +275,7 @@ func (qs *Set) reconcile(ctx context.Context) error {
 			}
 		}
 	}
+	qs.routeBacklogs(old, now)
 	qs.queues.Store(&now)
 	qs.rebuildCaptures(now)
 	kept := make(map[uint64]bool, len(records))
@@ -300,6 +306,7 @@ func (qs *Set) openQueues(records []*catalog.QueueRecord, old map[string]*Queue)
 	now = make(map[string]*Queue, len(records))
 	for _, r := range records {
 		q := qs.opened[r.ID]
+		isUnchanged := q != nil && q.record == r
 		if q == nil {
 			var err error
 			if q, err = qs.openQueue(r); err != nil {
@@ -311,7 +318,7 @@ func (qs *Set) openQueues(records []*catalog.QueueRecord, old map[string]*Queue)
 			errs = append(errs, err)
 		}
 		q.hasTenantData.Store(r.HasTenantData)
-		changed := !q.Settings().Equal(&r.Settings)
+		changed := !isUnchanged && !q.Settings().Equal(&r.Settings)
 		if changed {
 			q.storeSettings(&r.Settings, qs.logs.MaxCommand())
 			qs.setQuota(r)
@@ -569,13 +576,16 @@ func (qs *Set) notifyWaiters(now map[string]*Queue, failure error) {
 
 // Find returns the named queue, or nil if it does not exist.
 func (qs *Set) Find(name []byte) *Queue {
-	if string(name) == catalog.History {
-		return nil
+	if q := qs.find(string(name)); q != nil && !q.isInternal() {
+		return q
 	}
-	return qs.find(string(name))
+	return nil
 }
 
-// find is like Find, but can also return the internal history queue.
+// isInternal reports whether users cannot address the queue by its name.
+func (q *Queue) isInternal() bool { return q.Name == catalog.History || q.IsBacklog() }
+
+// find is like Find, but can also return an internal queue.
 func (qs *Set) find(name string) *Queue { return (*qs.queues.Load())[name] }
 
 // History returns the internal queue that stores the message history, or nil if there is none.
@@ -589,12 +599,14 @@ func (qs *Set) Known(name string) bool {
 	return all[name] != nil || all[strings.TrimSuffix(name, catalog.DeadLetterSuffix)] != nil
 }
 
-// Queues returns all queues except the internal history queue, sorted by name.
+// Queues returns all queues except the history and the backlogs, sorted by name.
 func (qs *Set) Queues() []*Queue {
-	return slices.DeleteFunc(qs.all(), func(q *Queue) bool { return q.Name == catalog.History })
+	list := slices.DeleteFunc(slices.Collect(maps.Values(*qs.queues.Load())), (*Queue).isInternal)
+	slices.SortFunc(list, func(a, b *Queue) int { return strings.Compare(a.Name, b.Name) })
+	return list
 }
 
-// all returns all queues, including the internal history queue, sorted by name.
+// all returns all queues, including the internal ones, sorted by name.
 func (qs *Set) all() []*Queue {
 	all := *qs.queues.Load()
 	return slices.SortedFunc(maps.Values(all), func(a, b *Queue) int { return strings.Compare(a.Name, b.Name) })

@@ -14,6 +14,8 @@ import (
 type subscriberReport struct {
 	Groups []catalog.ConsumerGroup `json:"groups"` // including stream cursors
 	Shards uint64                  `json:"shards"` // bit mask of the shards that Groups covers
+	// Members replaces Groups if the request names backlogs. It has the subscribers of each.
+	Members []int `json:"members,omitempty"`
 }
 
 // UseSessions tells the Set which sessions it knows the subscriptions of. Until then, it assumes
@@ -26,7 +28,13 @@ func (qs *Set) reportSubscribers(queue string) (r subscriberReport) {
 	if loaded != nil {
 		r.Shards = (*loaded)()
 	}
-	r.Groups = qs.subscribers.list(queue)
+	if catalog.IsBacklog(queue) {
+		for name := range strings.SplitSeq(queue, "\x00") {
+			r.Members = append(r.Members, qs.subscribers.get(name, catalog.BacklogGroup).n)
+		}
+	} else {
+		r.Groups = qs.subscribers.list(queue)
+	}
 	if loaded != nil {
 		r.Shards &= (*loaded)()
 	}
@@ -36,17 +44,27 @@ func (qs *Set) reportSubscribers(queue string) (r subscriberReport) {
 // findSubscribers returns the consumer groups and stream cursors of the named queue that have
 // subscribers on any node. It blocks for up to two seconds for each node that does not respond.
 func (qs *Set) findSubscribers(queue string) catalog.Subscribers {
-	all, isAnswered := qs.reportSubscribers(queue), true
+	var groups []catalog.ConsumerGroup
+	shards, isAnswered := qs.queryAll(queue, func(r *subscriberReport) { groups = append(groups, r.Groups...) })
+	return catalog.Subscribers{Groups: groups, IsComplete: isAnswered && shards == math.MaxUint64}
+}
+
+// queryAll calls add with each node's report, and returns the session shards that they cover.
+func (qs *Set) queryAll(about string, add func(*subscriberReport)) (shards uint64, isAnswered bool) {
+	own := qs.reportSubscribers(about)
+	add(&own)
+	shards, isAnswered = own.Shards, true
 	if qs.peers != nil {
 		for _, n := range qs.peers.Nodes() {
 			var r subscriberReport
-			if n.Number != qs.peers.Node() && qs.peers.QuerySubscribers(n.Number, queue, &r) != nil {
+			if n.Number != qs.peers.Node() && qs.peers.QuerySubscribers(n.Number, about, &r) != nil {
 				isAnswered = false
 			}
-			all.Groups, all.Shards = append(all.Groups, r.Groups...), all.Shards|r.Shards
+			add(&r)
+			shards |= r.Shards
 		}
 	}
-	return catalog.Subscribers{Groups: all.Groups, IsComplete: isAnswered && all.Shards == math.MaxUint64}
+	return shards, isAnswered
 }
 
 // FindRemainingSubscribers is like findSubscribers, but omits stream cursors, which keep no

@@ -83,7 +83,10 @@ func (p *Partition) joinRemote(at remoteConsumerID, window int, group, filter st
 	}
 	p.mu.Unlock()
 	g := &remoteConsumer{remoteConsumerID: at, p: p}
-	c := NewConsumer(p.queue, group, filter, g)
+	c := &Consumer{Queue: p.queue, Group: group, filter: filter, Owner: g}
+	if !p.queue.IsBacklog() { // a member counts only on its own node
+		c.Subscribe()
+	}
 	c.SetWindow(window, true)
 	p.mu.Lock()
 	g.sendBarrier(p)
@@ -120,7 +123,7 @@ func (p *Partition) leaveRemote(at remoteConsumerID) {
 	p.mu.Unlock()
 	for n, i := range list {
 		p.detach(i, false)
-		consumers[n].unsubscribe()
+		consumers[n].Unsubscribe()
 	}
 }
 
@@ -128,7 +131,7 @@ func (p *Partition) leaveRemote(at remoteConsumerID) {
 // closed. They register again with the next leader. The caller must hold p.mu.
 func (p *Partition) dropRemotes() {
 	for s, i := range p.mu.remotes.slots {
-		p.mu.slots[i].consumer.unsubscribe()
+		p.mu.slots[i].consumer.Unsubscribe()
 		p.freeSlot(i)
 		delete(p.mu.remotes.slots, s)
 	}

@@ -306,6 +306,8 @@ func (p *Partition) remoteDeliver(at int, a *messageFromLeader, now int64, out D
 		f.out[a.Token] = remoteLease{at, a.term}
 	case partition.Unfit:
 		p.sendSettlement(a.number, a.term, a.Token, Rejected)
+	case partition.Denied:
+		p.sendSettlement(a.number, a.term, a.Token, Denied)
 	default: // the message needs no acknowledgement, or it expired in transit
 		p.sendSettlement(a.number, a.term, a.Token, Done)
 	}

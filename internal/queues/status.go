@@ -1,6 +1,7 @@
 package queues
 
 import (
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/internal/store/partition"
@@ -92,8 +93,11 @@ func (p *Partition) LocalStatus() PartitionStatus {
 // the read cache. It omits the queues that belong to no tenant.
 func (qs *Set) MemoryByTenant() map[tenant.ID]int64 {
 	all := map[tenant.ID]int64{}
-	for _, q := range qs.Queues() {
+	for _, q := range qs.all() {
 		t, _ := tenant.SplitQueue(q.Name)
+		if q.IsBacklog() {
+			t = catalog.TenantOfBacklog(q.Name)
+		}
 		if t == "" {
 			continue
 		}

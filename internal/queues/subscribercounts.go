@@ -24,29 +24,67 @@ type subscriberCount struct {
 	since  int64
 	filter string // of the latest subscriber
 	ending bool   // the group is being deleted
+	// joining counts the calls of JoinBacklog in progress.
+	joining int
 }
 
 // NewConsumer returns a consumer of q with the given group and topic filter. It counts as a
 // subscriber of the group until Detach(false) is called.
 func NewConsumer(q *Queue, group, filter string, owner any) *Consumer {
 	c := &Consumer{Queue: q, Group: group, filter: filter, Owner: owner}
-	c.subscribed.Store(true)
-	q.set.subscribers.update(q.Name, group, func(s *subscriberCount) { *s = subscriberCount{n: s.n + 1, filter: filter} })
+	c.Subscribe()
 	return c
 }
 
-// unsubscribe removes the consumer from the subscriber count of its group. It is idempotent.
-func (c *Consumer) unsubscribe() {
-	if !c.subscribed.Swap(false) {
-		return
-	}
-	qs := c.Queue.set
-	qs.subscribers.update(c.Queue.Name, c.Group, func(s *subscriberCount) {
-		s.n, s.since = s.n-1, qs.clock.Now()
-		if s.n == 0 && qs.find(c.Queue.Name) == nil {
-			*s = subscriberCount{}
+// A subscriptionState says whether a Consumer counts as a subscriber of its group.
+type subscriptionState uint8
+
+const (
+	notYetSubscribed subscriptionState = iota
+	subscribed
+	unsubscribed
+)
+
+// Subscribe adds the consumer to the subscriber count of its group, unless it has been added or
+// removed before. It takes only leaf locks.
+func (c *Consumer) Subscribe() { c.subscribeIf(nil) }
+
+// subscribeIf is like Subscribe, and returns true, unless the condition is false. It may be nil.
+func (c *Consumer) subscribeIf(condition func(*subscriberCount) bool) (ok bool) {
+	c.Queue.set.subscribers.update(c.Queue.Name, c.Group, func(s *subscriberCount) {
+		ok = condition == nil || condition(s)
+		if ok && c.state == notYetSubscribed {
+			c.state = subscribed
+			c.subscribed.Store(true)
+			*s = subscriberCount{n: s.n + 1, filter: c.filter, joining: s.joining}
 		}
 	})
+	return ok
+}
+
+// IsSubscribed reports whether the consumer counts as a subscriber of its group.
+func (c *Consumer) IsSubscribed() bool { return c.subscribed.Load() }
+
+// Unsubscribe removes the consumer from the subscriber count of its group, permanently. It is
+// idempotent, and takes only leaf locks.
+func (c *Consumer) Unsubscribe() {
+	qs, isLast := c.Queue.set, false
+	qs.subscribers.update(c.Queue.Name, c.Group, func(s *subscriberCount) {
+		wasCounted := c.state == subscribed
+		c.state = unsubscribed
+		c.subscribed.Store(false)
+		if !wasCounted {
+			return
+		}
+		s.n, s.since = s.n-1, qs.clock.Now()
+		isLast = s.n == 0 && c.Queue.IsBacklog()
+		if isLast || s.n == 0 && qs.find(c.Queue.Name) == nil {
+			*s = subscriberCount{joining: s.joining}
+		}
+	})
+	if isLast && qs.find(c.Queue.Name) != nil {
+		qs.noteAbandoned(c.Queue.Name)
+	}
 }
 
 // update calls change with the lock held. A zero count is deleted.
@@ -90,7 +128,7 @@ func (c *subscriberCounts) list(queue string) (groups []catalog.ConsumerGroup) {
 func (c *subscriberCounts) forgetUnused(queue string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	maps.DeleteFunc(c.queues[queue], func(_ string, s subscriberCount) bool { return s.n == 0 })
+	maps.DeleteFunc(c.queues[queue], func(_ string, s subscriberCount) bool { return s.n == 0 && s.joining == 0 })
 	if len(c.queues[queue]) == 0 {
 		delete(c.queues, queue)
 	}

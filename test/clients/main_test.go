@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/millrace-mq/millrace/test/process"
 	"github.com/millrace-mq/millrace/test/target"
 	"github.com/millrace-mq/millrace/test/tier"
 	"github.com/millrace-mq/millrace/test/wire"
@@ -26,6 +27,7 @@ func TestMain(m *testing.M) {
 	}
 	code := m.Run()
 	target.StopAll()
+	process.RemoveBinary()
 	os.Exit(code)
 }
 

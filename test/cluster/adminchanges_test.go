@@ -51,6 +51,7 @@ var adminChecks = []adminCheck{
 	{"groups", (*adminRig).checkGroups, false, []string{
 		"POST queues/{queue}/messages", "POST queues/{queue}/redrive", "POST queues/{queue}/groups/{group}/seek", "DELETE queues/{queue}/groups/{group}",
 	}},
+	{"backlogs", (*adminRig).checkBacklogs, false, []string{"POST shared-groups/purge"}},
 	{"connectors", (*adminRig).checkConnectors, false, []string{"POST connectors/{connector}/sync"}},
 	{"placement", (*adminRig).checkPlacement, true, []string{
 		"POST cluster/transfer", "POST cluster/rebalance", "PUT cluster/nodes/{node}/drain", "DELETE cluster/nodes/{node}/drain",
@@ -403,6 +404,16 @@ func (r *adminRig) checkGroups() {
 	r.expect("queues/jobs/groups", `"lag":0`)
 	r.change("DELETE queues/jobs/groups/default", "")
 	r.expect("queues/jobs/groups", `"items":[]`)
+}
+
+func (r *adminRig) checkBacklogs() {
+	worker := r.join(r.other, wire.Connect{Version: wire.V311, ClientID: "member"})
+	worker.Subscribe("$share/g/open/job", 1)
+	worker.Leave()
+	r.change("POST messages", `{"topic": "open/job", "payload": "x", "qos": 1}`)
+	r.expect("shared-groups", `"depth":1`)
+	r.change("POST shared-groups/purge", `{"name": "$share/g/open/job"}`)
+	r.expect("shared-groups", `"depth":0`)
 }
 
 func (r *adminRig) checkConnectors() {

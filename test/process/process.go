@@ -60,10 +60,15 @@ func Binary() (string, error) {
 // from TestMain.
 func Main(m *testing.M) {
 	code := m.Run()
+	RemoveBinary()
+	os.Exit(code)
+}
+
+// RemoveBinary removes the binary that Binary has built, if any.
+func RemoveBinary() {
 	if binary.dir != "" {
 		_ = os.RemoveAll(binary.dir) // a leftover temporary directory is harmless
 	}
-	os.Exit(code)
 }
 
 // Node is a node that runs in its own process, always on the same data directory. It is not safe

@@ -41,13 +41,13 @@ var modelFaults = []plantedFault{
 		if expiry == 0 && c.durable == nil {`},
 	{"a reattachment repeats a SUBSCRIBE after its UNSUBSCRIBE", broker + "proxy/tracker.go",
 		"if h.Type == mqtt.UNSUBACK {", "if !PLANTED && h.Type == mqtt.UNSUBACK {"},
-	{offlineMembers, routing + "forward.go", "uint64(g.Online.Load())", "map[bool]uint64{false: uint64(g.Online.Load()), true: 1}[PLANTED]"},
-	{offlineMembers, routing + "sharedsubscription.go", "uint64(g.Online.Load())", "map[bool]uint64{false: uint64(g.Online.Load()), true: 1}[PLANTED]"},
+	{"an offline member keeps its unacknowledged messages", "internal/protocol/session/requeue.go",
+		"return ended || leased", "return ended || leased && !PLANTED"},
 	{"a message that fails again after a seek gets no dead letter", queues + "deadletter.go",
 		"l.Time, l.GroupID))", "l.Time, map[bool]any{false: l.GroupID, true: l.Group}[PLANTED]))"},
 	{wrongShard, broker + "subscribe.go", "w.b.router.Touch(routingFilter(old.Filter))", "w.b.router.Touch(routingFilter(old.Filter))\nold.IsCounted = PLANTED"},
-	{wrongShard, broker + "subscribe.go", "\td := owner(s).durable\n",
-		"if PLANTED && s.IsCounted {\nb.peers.Subscribed(0, s.Filter, delta)\nreturn\n}\nd := owner(s).durable\n"},
+	{wrongShard, broker + "subscribe.go", "if d := owner(s).durable; d == nil ||",
+		"if PLANTED && s.IsCounted {\nb.peers.Subscribed(0, s.Filter, delta)\nreturn\n}\nif d := owner(s).durable; d == nil ||"},
 	{"a moved session keeps its leases", broker + "queueing/consumer.go",
 		"member.Detach(c.reason == broker.SessionOffline)", "member.Detach(c.reason == broker.SessionOffline || PLANTED && c.reason == broker.SessionMoved)"},
 }
@@ -56,7 +56,6 @@ const (
 	queues, partition = "internal/queues/", "internal/store/partition/"
 
 	replacedConnection = "a replaced connection overwrites a retained message"
-	offlineMembers     = "offline members get shared messages while another is connected"
 	wrongShard         = "removing a repeated subscription cancels another session's route"
 
 	firstSequenceSeed = 200_000_000 // as in test/sim

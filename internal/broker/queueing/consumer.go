@@ -19,6 +19,9 @@ type consumer struct {
 	client *broker.Client
 	member *queues.Consumer
 	queueFilter
+	// source marks the deliveries from a backlog. It is nil unless sub is a shared subscription of
+	// an ordinary topic, which has its own source for direct deliveries.
+	source *session.RareSubOptions
 
 	// The following fields are guarded by the client's mutex.
 	sub    *session.Subscription // the session's entry for this subscription
@@ -36,6 +39,12 @@ type consumer struct {
 	serving        *queues.Partition
 	remainingQuota int // number of messages that the partition being served may still deliver
 
+	// These fields are for a member of a shared subscription group.
+	reach          session.FilterPermission // of sub at the last review or attachment
+	isCreating     bool                     // see ensureBacklog
+	isUnsubscribed bool                     // see unsubscribeMember
+	isFinishing    atomic.Bool              // isUnsubscribed, for use without the mutex
+
 	losses atomic.Int32 // see joinAfterLoss
 }
 
@@ -44,7 +53,7 @@ type consumer struct {
 // other consumer competes for the stream's messages. The caller must hold the client's mutex.
 func (c *consumer) resize() {
 	s := c.client.Session()
-	c.member.SetWindow(s.Window(), c.stream || s.HasReceiveMaximum())
+	c.member.SetWindow(s.Window(), c.stream || c.isMember() || s.HasReceiveMaximum())
 }
 
 // partition decodes a delivery token into its partition and lease token. The partition is nil if
@@ -106,7 +115,14 @@ func (c *consumer) add() {
 }
 
 // contains reports whether cs is still one of the client's consumers. The receiver may be nil.
-func (c *clientConsumers) contains(cs *consumer) bool { return c != nil && slices.Contains(c.list, cs) }
+func (c *clientConsumers) contains(cs *consumer) bool {
+	return c != nil && !cs.isUnsubscribed && slices.Contains(c.list, cs)
+}
+
+// HoldsBacklogMessages implements broker.QueueConsumers.
+func (c *clientConsumers) HoldsBacklogMessages() bool {
+	return slices.ContainsFunc(c.list, func(cs *consumer) bool { return cs.isMember() && cs.leased > 0 })
+}
 
 // Restore implements broker.Queues. Delivery starts when the client reconnects.
 func (q *Queues) Restore(c *broker.Client, s *session.Subscription, group string) bool {
@@ -147,13 +163,18 @@ func (c *clientConsumers) Leave(returned []session.ReturnedMessage, reason broke
 		t := &returned[i]
 		if cs, ok := t.Source.(*consumer); ok && t.Token != 0 {
 			cs.leased--
-			t.Oldest = t.Oldest && c.lost
+			t.Oldest = t.Oldest && c.lost && !cs.isMember() // a backlog counts no failures
 		}
 	}
 	for _, cs := range c.list {
 		cs.waiting = nil
-		returned = append(returned, session.ReturnedMessage{Source: &leavingConsumer{cs, reason}})
+		leaving := &leavingConsumer{cs, reason}
+		if cs.isUnsubscribed {
+			leaving.reason = broker.SessionEnded
+		}
+		returned = append(returned, session.ReturnedMessage{Source: leaving})
 	}
+	c.list = slices.DeleteFunc(c.list, func(cs *consumer) bool { return cs.isUnsubscribed })
 	c.blocked = nil
 	if reason != broker.SessionOffline {
 		c.client.SetConsumers(nil)
@@ -163,6 +184,9 @@ func (c *clientConsumers) Leave(returned []session.ReturnedMessage, reason broke
 
 // Review implements broker.QueueLeaseSource.
 func (c *consumer) Review() []session.ReturnedMessage {
+	if c.isMember() {
+		return c.reviewMember()
+	}
 	had := c.sub.Reach
 	c.sub.Reach = session.ReachAll
 	if c.authorize(c.all, c.client, c.member.Group) != nil {
@@ -180,6 +204,15 @@ func (c *consumer) Review() []session.ReturnedMessage {
 
 // Unsubscribe implements broker.QueueLeaseSource.
 func (c *consumer) Unsubscribe() session.ReturnedMessage {
+	if c.isMember() {
+		return c.unsubscribeMember()
+	}
+	c.remove()
+	return session.ReturnedMessage{Source: &leavingConsumer{c, broker.SessionEnded}}
+}
+
+// remove reverses add. The caller must hold the client's mutex.
+func (c *consumer) remove() {
 	if g := consumersOf(c.client); g != nil {
 		g.list = slices.DeleteFunc(g.list, func(o *consumer) bool { return o == c })
 		g.blocked = slices.DeleteFunc(g.blocked, func(b blockedConsumer) bool { return b.cs == c })
@@ -187,7 +220,6 @@ func (c *consumer) Unsubscribe() session.ReturnedMessage {
 			c.client.SetConsumers(nil)
 		}
 	}
-	return session.ReturnedMessage{Source: &leavingConsumer{c, broker.SessionEnded}}
 }
 
 // leavingConsumer is a consumer that is leaving its consumer group. Its partitions are notified

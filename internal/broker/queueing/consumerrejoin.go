@@ -26,19 +26,20 @@ import (
 // with that name is created.
 type consumersAwaitingQueue struct {
 	mu      sync.Mutex
-	waiting map[string][]*consumer // keyed by queue name
+	waiting map[string]map[*consumer]bool // keyed by queue name
 }
 
 func (a *consumersAwaitingQueue) add(cs *consumer) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.waiting == nil {
-		a.waiting = map[string][]*consumer{}
+		a.waiting = map[string]map[*consumer]bool{}
 	}
 	name := cs.member.Queue.Name
-	if !slices.Contains(a.waiting[name], cs) {
-		a.waiting[name] = append(a.waiting[name], cs)
+	if a.waiting[name] == nil {
+		a.waiting[name] = map[*consumer]bool{}
 	}
+	a.waiting[name][cs] = true
 }
 
 // remove removes cs from the waiting consumers.
@@ -46,21 +47,19 @@ func (a *consumersAwaitingQueue) remove(cs *consumer) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	name := cs.member.Queue.Name
-	list := slices.DeleteFunc(a.waiting[name], func(o *consumer) bool { return o == cs })
-	if len(list) == 0 {
+	delete(a.waiting[name], cs)
+	if len(a.waiting[name]) == 0 {
 		delete(a.waiting, name)
-		return
 	}
-	a.waiting[name] = list
 }
 
 // popAll removes and returns all consumers that are waiting for the named queue.
-func (a *consumersAwaitingQueue) popAll(name string) []*consumer {
+func (a *consumersAwaitingQueue) popAll(name string) map[*consumer]bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	list := a.waiting[name]
+	all := a.waiting[name]
 	delete(a.waiting, name)
-	return list
+	return all
 }
 
 // ConsumerLost implements queues.PumpScheduler.
@@ -88,7 +87,7 @@ func (q *Queues) joinAfterLoss(cs *consumer) {
 
 // QueueOpened implements queues.PumpScheduler. It rejoins the consumers that wait for the queue.
 func (q *Queues) QueueOpened(made *queues.Queue) {
-	for _, cs := range q.absent.popAll(made.Name) {
+	for cs := range q.absent.popAll(made.Name) {
 		q.join(cs)
 	}
 }
@@ -132,7 +131,10 @@ func (r *rejoiningConsumer) retryLater() {
 func (q *Queues) join(cs *consumer) {
 	c := cs.client
 	c.Lock()
-	here := c.Connection() != nil && consumersOf(c).contains(cs) && cs.sub.Reach != session.ReachNone
+	here := c.Connection() != nil && consumersOf(c).contains(cs) && cs.sub.Reach != session.ReachNone && cs.member.IsSubscribed()
+	if here && cs.isMember() {
+		q.ensureBacklog(cs)
+	}
 	c.Unlock()
 	if !here {
 		return // join is called again when the client reconnects or regains access
@@ -140,14 +142,26 @@ func (q *Queues) join(cs *consumer) {
 	to := cs.member.Queue
 	if to.IsDeleted() {
 		q.absent.add(cs) // register before the lookup, because the queue may be opened concurrently
-		to = q.set.Find([]byte(to.Name))
+		to = q.find(cs)
 		if to == nil || to.IsDeleted() {
 			return
 		}
 		q.absent.remove(cs)
 	}
+	if cs.isMember() && to.HasGroup(cs.member.Group) { // a backlog begins with its group
+		q.b.Post(c, &rejoiningConsumer{all: q, cs: cs, q: to})
+		return
+	}
 	g := partition.GroupSpec{Name: cs.member.Group, Filter: cs.levels, Stream: cs.stream}
 	to.EnsureGroup(&g, func(err error) { q.b.Post(c, &rejoiningConsumer{all: q, cs: cs, q: to, err: err}) })
+}
+
+// find returns the queue that now has the name of the consumer's queue, or nil.
+func (q *Queues) find(cs *consumer) *queues.Queue {
+	if cs.isMember() {
+		return q.set.FindBacklog(cs.member.Queue.Name)
+	}
+	return q.set.Find([]byte(cs.member.Queue.Name))
 }
 
 // attach starts delivery to the consumer. If the queue has been recreated, attach replaces the
@@ -162,22 +176,34 @@ func (r *rejoiningConsumer) attach() {
 		return
 	}
 	if r.q != cs.member.Queue {
-		cs = &consumer{all: r.all, client: c, sub: cs.sub, queueFilter: cs.queueFilter}
-		cs.member = queues.NewConsumer(r.q, r.cs.member.Group, cs.levels, cs)
-		more := session.RareSubOptions{Source: cs}
-		if old := cs.sub.More; old != nil {
-			more.IDs = old.IDs
-		}
-		cs.sub.More = &more
+		cs = r.cs.replace(r.q)
 		g.list[slices.Index(g.list, r.cs)] = cs
 		g.blocked = slices.DeleteFunc(g.blocked, func(b blockedConsumer) bool { return b.cs == r.cs })
 	}
 	cs.resize()
+	cs.reach = cs.sub.Reach
 	c.Unlock()
 	if cs != r.cs {
 		r.cs.member.Detach(false)
 	}
 	r.all.attach(cs)
+}
+
+// replace returns a consumer of q that takes over the subscription. The caller must hold the
+// client's mutex.
+func (c *consumer) replace(q *queues.Queue) *consumer {
+	cs := &consumer{all: c.all, client: c.client, sub: c.sub, queueFilter: c.queueFilter}
+	more := &session.RareSubOptions{Source: cs}
+	if c.isMember() {
+		cs.source = more
+	} else {
+		if old := cs.sub.More; old != nil {
+			more.IDs = old.IDs
+		}
+		cs.sub.More = more
+	}
+	cs.member = queues.NewConsumer(q, c.member.Group, cs.levels, cs)
+	return cs
 }
 
 // attach starts delivery to a consumer whose group has been created.

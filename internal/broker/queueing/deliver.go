@@ -30,6 +30,8 @@ func (w *worker) Deliver(p *queues.Partition, dc *queues.Consumer, d *partition.
 		return partition.NoRoom
 	case !cs.serves(p) && cs.hasBlockedPartitions():
 		return cs.block(p)
+	case cs.isMember():
+		return w.deliverToMember(cs, p, d)
 	case p.Queue().HasTenantData() && c.IsOutsideTenants(): // marked after the SUBSCRIBE
 		c.Connection().ReviewSoon()
 		return partition.NoRoom
@@ -214,6 +216,10 @@ func (c *consumer) Settled(bw *broker.Worker, s session.SettledDelivery) {
 	w := bw.Queues().(*worker)
 	p, token := c.partition(s.Token)
 	if p == nil {
+		return
+	}
+	if c.isMember() {
+		w.settleMember(c, p, token, s)
 		return
 	}
 	how := queues.Done

@@ -33,6 +33,8 @@ type capturedMessage struct {
 	to []*queues.Queue
 	m  partition.Message
 	by queues.Publisher
+	// published is the message in its original form, if it goes to a backlog.
+	published *message.Message
 
 	adapted partition.Message // m as one queue stores it; see messageFor
 	props   []byte            // buffer for adapted.Props
@@ -41,6 +43,11 @@ type capturedMessage struct {
 // messageFor returns the message in the form that q stores. The result is valid until the next
 // call.
 func (c *capturedMessage) messageFor(q *queues.Queue) *partition.Message {
+	if q.IsBacklog() {
+		c.adapted, c.props = q.AppendBacklogMessage(c.props[:0], c.published)
+		c.adapted.Origin, c.adapted.Dedup = c.m.Origin, c.m.Dedup
+		return &c.adapted
+	}
 	owner, _ := tenant.SplitQueue(q.Name)
 	if !q.Settings().RecordPublisher && owner == "" {
 		return &c.m
@@ -106,9 +113,9 @@ func (c *capturedMessage) Store(to broker.AckTarget) {
 }
 
 // Capture implements broker.WorkerQueues.
-func (w *worker) Capture(m *message.Message, by queues.Publisher, publishProps *mqtt.Properties) (broker.QueueCapture, error) {
+func (w *worker) Capture(m *message.Message, backlogs []*queues.Queue, by queues.Publisher, publishProps *mqtt.Properties) (broker.QueueCapture, error) {
 	c := &w.capture
-	c.to = w.all.set.Captures(m.Topic, &w.matches, c.to[:0])
+	c.to, c.published = append(w.all.set.Captures(m.Topic, &w.matches, c.to[:0]), backlogs...), m
 	if len(c.to) == 0 || message.Reserved(m.Topic) {
 		return nil, nil
 	}
@@ -233,12 +240,12 @@ func (q *publishAwaitingQueue) RunTask(t *netpoll.Turn) {
 }
 
 // Relay implements broker.WorkerQueues.
-func (w *worker) Relay(m *message.Message, by queues.Publisher, from partition.DedupOrigin, to broker.AckTarget) bool {
+func (w *worker) Relay(m *message.Message, backlogs []*queues.Queue, by queues.Publisher, from partition.DedupOrigin, to broker.AckTarget) bool {
 	var publishProps mqtt.Properties
 	_ = publishProps.DecodeForward(m.Props) // validated when the message was received
 	rest, named := bytes.CutPrefix(m.Topic, queuePrefix)
 	if !named {
-		c, _ := w.Capture(m, by, &publishProps)
+		c, _ := w.Capture(m, backlogs, by, &publishProps)
 		if c == nil {
 			return false
 		}

@@ -452,8 +452,8 @@ func (b *publishBatch) result(i int) broker.PublishResult {
 		return full
 	}
 	b.stored++
-	if b.outcome.Early {
-		return broker.PublishResult{} // the offset is not known yet
+	if b.outcome.Early || b.p.Queue().IsBacklog() {
+		return broker.PublishResult{} // the offset is not known yet, or is internal
 	}
 	return broker.StoredAt(b.p, b.results.Outcome(i).Offset)
 }

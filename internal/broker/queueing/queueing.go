@@ -10,6 +10,7 @@
 //	consumer.go        consumer state across connections and sessions
 //	deliver.go         delivery and settlement
 //	consumerrejoin.go  rejoining after a queue or group is deleted
+//	backlog.go         members of shared subscription groups, as consumers of their backlog
 //	streamcursor.go    stream cursors, which are deleted with their sessions
 //
 // The package implements broker.Queues and queues.PumpScheduler. An event loop collects its work
@@ -28,6 +29,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/topic"
@@ -99,6 +101,8 @@ type worker struct {
 	pump         []*queues.Partition
 	readyClients []*clientConsumers // clients with free capacity and blocked partitions
 	leased       message.Message
+	shared       message.Message    // like leased, from a backlog
+	options      session.SubOptions // of the delivery of shared
 	topic        []byte
 	user         []byte
 	props        []byte // scratch space for the properties of a captured message

@@ -42,7 +42,8 @@ type pendingSubscribe struct {
 	codes      []mqtt.ReasonCode
 	reason     string
 	jobs       []*pendingQueueFilter
-	added      int // the jobs that add a subscription
+	members    []*pendingQueueFilter // the jobs of shared subscriptions; see joinBacklog
+	added      int                   // the jobs that add a subscription
 	left       atomic.Int32
 }
 
@@ -65,7 +66,11 @@ func (w *worker) Subscribe(connection *broker.Connection, packet *mqtt.Subscribe
 	for _, i := range at {
 		f := &packet.Subscriptions[i]
 		j := &pendingQueueFilter{index: i, sub: connection.Client().NewSubscription(packet, f)}
-		j.f, _ = parseFilter(j.sub.Filter)
+		var isQueue bool
+		if j.f, isQueue = parseFilter(j.sub.Filter); !isQueue {
+			s.members = append(s.members, j)
+			continue
+		}
 		if j.f.stream {
 			j.group.Name, j.isNewCursor = s.nameCursor(j.sub.Filter)
 		}
@@ -182,7 +187,10 @@ func parseStartPosition(all *queues.Set, key, text string) (partition.StartPosit
 // the SUBACK has been sent.
 func (s *pendingSubscribe) begin() {
 	s.connection.PauseReading(broker.StopAnswer)
-	s.left.Store(int32(len(s.jobs)) + 1)
+	s.left.Store(int32(len(s.jobs)+len(s.members)) + 1)
+	for _, j := range s.members {
+		s.joinBacklog(j)
+	}
 	by := s.connection.QueueCreator(s.w.all.set.Policy().IsOpen)
 	for _, j := range s.jobs {
 		if j.f.stream && j.err == nil && !s.w.all.set.Known(j.f.name) {
@@ -235,6 +243,14 @@ func (s *pendingSubscribe) finish() {
 	defer s.deleteUnusedCursors()
 	if !connection.Live() {
 		return
+	}
+	for _, j := range s.members {
+		if err := s.finishMember(j); err != nil {
+			connection.Fail(w.Worker, err)
+			return
+		} else if j.err != nil {
+			s.jobs = append(s.jobs, j) // which reports the refusal
+		}
 	}
 	for _, j := range s.jobs {
 		code, err := mqtt.UnspecifiedError, j.err

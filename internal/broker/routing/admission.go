@@ -88,7 +88,7 @@ func (w *forwardingWorker) CheckPeers(m *message.Message) error {
 		lowShards |= ^(peerShards | w.n.localShards())
 	}
 	if tooLarge := !w.n.b.FitsSessionStore(m); tooLarge || lowShards != 0 {
-		switch shards := w.subscribedShards(m.Topic); {
+		switch shards := w.n.matchShards(m.Topic, &w.shardMatches); {
 		case tooLarge && shards != 0:
 			return sessionstore.ErrTooLarge
 		case shards&lowShards != 0:
@@ -104,18 +104,6 @@ func (w *forwardingWorker) CheckPeers(m *message.Message) error {
 // clearsRetained reports whether m deletes a retained message. Such a message frees space, so it is
 // accepted even if disk space is low.
 func clearsRetained(m *message.Message) bool { return m.Retain && len(m.Payload) == 0 }
-
-// subscribedShards returns a bit mask of the session shards that have a subscription, shared or
-// not, matching the topic name.
-func (w *forwardingWorker) subscribedShards(name []byte) (shards uint64) {
-	shards = w.n.matchShards(name, &w.shardMatches)
-	for _, g := range w.shardMatches.Groups {
-		for s := range g.Members.Each {
-			shards |= 1 << s.shard
-		}
-	}
-	return shards
-}
 
 // topicBackoff holds the topics that are rejected because a node has recently failed to store one
 // of their messages. It is safe for concurrent use.

@@ -75,7 +75,6 @@ func TestLowDiskOnPeerRejects(t *testing.T) {
 	low.out.serves.Store(1 << 2)
 	healthy.out.serves.Store(1 << 3)
 	n.shards[2].change("session", 1)
-	n.shards[2].change("$share/g/group", 1)
 	n.shards[3].change("elsewhere", 1)
 	n.shards[4].change("here", 1)
 	n.shards[5].change("ownerless", 1)
@@ -87,7 +86,7 @@ func TestLowDiskOnPeerRejects(t *testing.T) {
 			topic, payload   string
 			retain, needsLow bool
 		}{
-			{"session", "x", false, true}, {"group", "x", false, true}, {"nobody", "x", true, false},
+			{"session", "x", false, true}, {"nobody", "x", true, false},
 			{"elsewhere", "x", false, false}, {"nobody", "x", false, false}, {"session", "", true, false},
 			{"here", "x", false, false}, {"ownerless", "x", false, true},
 		} {

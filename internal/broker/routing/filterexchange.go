@@ -7,10 +7,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/cluster/mesh"
 	"github.com/millrace-mq/millrace/internal/platform/wire"
-	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/topic"
 )
@@ -34,6 +32,7 @@ type localFilters struct {
 	counts map[string]int
 	// online maps the node's shared subscription filters to their numbers of connected members.
 	online map[string]int
+	busy   map[string]bool // see broker.Peers.SetGroupBusy
 	// partial is set until AddStoredFilters. counts then holds only differences, which may be
 	// negative, and digest is invalid.
 	partial   bool
@@ -94,12 +93,21 @@ func (n *PeerNodes) CountOnlineMember(filter string, by int) {
 	}
 }
 
-// hasOnlineMember reports whether a member of the group is connected to this node.
-func (n *PeerNodes) hasOnlineMember(group broker.SharedGroupKey) bool {
+// SetGroupBusy implements broker.Peers.
+func (n *PeerNodes) SetGroupBusy(filter string, isBusy bool) {
 	o := &n.own[nodeItself]
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return o.online[message.SharePrefix+group.Group+"/"+group.Filter] > 0
+	if o.busy == nil {
+		o.busy = map[string]bool{}
+	}
+	o.busy[filter] = true
+	if !isBusy {
+		delete(o.busy, filter)
+	}
+	if o.counts[filter] > 0 {
+		n.sendFilterChange(nodeItself, filter, true)
+	}
 }
 
 // sendFilterChange tells all peers whether an owner has a filter. The caller must hold the owner's
@@ -116,9 +124,14 @@ func (n *PeerNodes) sendFilterChange(owner int, filter string, isSubscribed bool
 	}
 }
 
-// weightOf returns the number that is announced for a subscribed filter: 1, plus the connected
-// members if it is a shared subscription of the node. The caller must hold f.mu.
-func (f *localFilters) weightOf(filter string) int { return 1 + f.online[filter] }
+// weightOf returns the number that is announced for a subscribed filter. That is 1, plus twice the
+// connected members of a shared subscription, plus 1 if they are busy. The caller must hold f.mu.
+func (f *localFilters) weightOf(filter string) int {
+	if f.busy[filter] {
+		return 2 + 2*f.online[filter]
+	}
+	return 1 + 2*f.online[filter]
+}
 
 // AddStoredFilters implements broker.Peers.
 func (n *PeerNodes) AddStoredFilters(shard int, counts map[string]int) {
@@ -315,7 +328,9 @@ func (f *remoteFilters) change(filter string, weight int) {
 	switch group, rest, shared, err := topic.ParseShared(filter); {
 	case err != nil:
 	case shared && weight > 0:
-		f.router.SubscribeShared(group, rest, f.subscriber).Online.Store(int32(weight - 1))
+		g := f.router.SubscribeShared(group, rest, f.subscriber)
+		g.Online.Store(int32(weight-1) / 2)
+		g.IsBusy.Store(weight%2 == 0)
 		changed = !f.groups[filter]
 		if changed && f.groups == nil {
 			f.groups = map[string]bool{}

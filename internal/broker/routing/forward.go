@@ -44,9 +44,6 @@ type remoteRecipients struct {
 	// a message from a former owner (see isStaleOrigin). It is 0 if that check is not needed.
 	term      uint64
 	timestamp message.NodeTimestamp // 0 means that no timestamp is sent
-	// isQuery is set if the message is a delivery query. A query is not delivered: it only asks
-	// whether a shard has already received a certain outbox message. See findMember.
-	isQuery bool
 	// isNumbered is set if the peer must acknowledge the message. See peerStream.track.
 	isNumbered bool
 }
@@ -74,7 +71,7 @@ func (w *forwardingWorker) HasSubscribers(name []byte) bool {
 			}
 		}
 	}
-	return w.subscribedShards(name) != 0
+	return w.n.matchShards(name, &w.shardMatches) != 0
 }
 
 // MatchShards implements broker.WorkerPeers.
@@ -113,7 +110,7 @@ func (w *forwardingWorker) Forward(p *broker.Publication, groups []*broker.Share
 				nodes++
 			}
 			if len(w.matches.Groups) > 0 {
-				shared = w.addCandidates(o, i) || shared
+				shared = w.addCandidates(p, o, i) || shared
 			}
 		}
 		to.clean = to.clean || m.QoS > 0 && o.out.buffering.Load()
@@ -121,17 +118,9 @@ func (w *forwardingWorker) Forward(p *broker.Publication, groups []*broker.Share
 	if w.n.isStaleOrigin(p.Origin()) {
 		groups = nil
 	} else if !p.DurableOnly() {
-		if m.QoS > 0 && w.n.knownShards.Load() != allShards {
-			w.n.groups.add(&unassignedShareMessage{outgoingMessage: newOutgoingMessage(p), exceptGroups: w.knownGroups(groups), search: p.Inherited()})
-		}
-		if p.Inherited() {
-			w.findMembers(p, groups)
-			groups = nil
-		} else {
-			nodes += w.queueUnservedGroups(p, groups)
-			if shared {
-				groups = w.assignGroups(m, groups)
-			}
+		nodes += w.queueUnservedGroups(p, groups)
+		if shared {
+			groups = w.assignGroups(m, groups)
 		}
 	}
 	w.head = w.head[:0]
@@ -165,18 +154,22 @@ func (w *forwardingWorker) Forward(p *broker.Publication, groups []*broker.Share
 	return nodes, groups, moved
 }
 
-// addCandidates records the matching shared subscription groups that have members on peer o, and
-// reports whether the link to o is up. If it is down, the groups are recorded as unreachable.
-func (w *forwardingWorker) addCandidates(o *peerNode, at int) (linked bool) {
-	linked = o.out.linked.Load()
+// addCandidates records the matching shared subscription groups that have members on peer o and no
+// backlog, and reports whether there are any. If the link to o is down, it records them as
+// unreachable instead.
+func (w *forwardingWorker) addCandidates(p *broker.Publication, o *peerNode, at int) (found bool) {
+	linked := o.out.linked.Load()
 	for _, g := range w.matches.Groups {
-		if with := broker.KeyOf(g); linked {
-			w.choice.add(with, o.number, at, uint64(g.Online.Load()))
-		} else {
+		switch with := broker.KeyOf(g); {
+		case p.HasBacklog(with):
+		case linked:
+			addCandidate(&w.choice, g, o.number, at)
+			found = true
+		default:
 			w.choice.unreachable = append(w.choice.unreachable, with)
 		}
 	}
-	return linked
+	return found
 }
 
 // Pace implements broker.WorkerPeers.
@@ -289,12 +282,9 @@ const (
 	toClean    = 1 << iota // see remoteRecipients.clean
 	toShards               // a shard mask follows
 	fromOutbox             // an outbox position follows
-	// deliveryQuery marks a message that is not delivered, but only asks whether a shard has
-	// already received a certain outbox message. See findMember.
-	deliveryQuery
-	hasTerm  // a Raft term follows
-	stamped  // a timestamp follows
-	numbered // see remoteRecipients.isNumbered
+	hasTerm                // a Raft term follows
+	stamped                // a timestamp follows
+	numbered               // see remoteRecipients.isNumbered
 )
 
 func appendDestination(b []byte, to *remoteRecipients) []byte {
@@ -307,9 +297,6 @@ func appendDestination(b []byte, to *remoteRecipients) []byte {
 	}
 	if to.origin.Seq != 0 {
 		whom |= fromOutbox
-	}
-	if to.isQuery {
-		whom |= deliveryQuery
 	}
 	if to.isNumbered {
 		whom |= numbered

@@ -3,7 +3,6 @@ package routing
 import (
 	"encoding/binary"
 	"errors"
-	"math/bits"
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/internal/broker"
@@ -63,11 +62,10 @@ func (s *inboundPeerStream) runTurn(take func()) {
 
 // inboundMessage is a forwarded message. It borrows the bytes of its frame.
 type inboundMessage struct {
-	m       message.Message
-	to      broker.LocalRecipients
-	isQuery bool
-	tried   uint64 // see PeerNodes.relayToGroup
-	number  uint64 // on the link; 0 if the peer expects no acknowledgement
+	m      message.Message
+	to     broker.LocalRecipients
+	tried  uint64 // see PeerNodes.relayToGroup
+	number uint64 // on the link; 0 if the peer expects no acknowledgement
 }
 
 // handlePublishFrame decodes a forwarded message, and delivers it by the next deliverBatch.
@@ -76,7 +74,7 @@ func (s *inboundPeerStream) handlePublishFrame(r *frameReader, isLive bool, trie
 	x := s.parallel.next()
 	x.tried = tried
 	whom := r.readDestination(&x.to)
-	x.isQuery, x.to.Live = whom&deliveryQuery != 0, isLive
+	x.to.Live = isLive
 	x.number = 0
 	r.readMessage(&x.m, s.Now())
 	if r.Bad {
@@ -100,14 +98,14 @@ func (s *inboundPeerStream) handlePublishFrame(r *frameReader, isLive bool, trie
 // deliver delivers a message within a turn of r.
 func (s *inboundPeerStream) deliver(r *broker.PeerReceiver, x *inboundMessage) {
 	to := &x.to
-	skip := !x.isQuery && s.from.willAlreadyPublished(&to.Origin)
+	skip := s.from.willAlreadyPublished(&to.Origin)
 	if x.number == 0 {
 		if skip {
 			return
 		}
 		o, _ := r.Deliver(&x.m, to, func(broker.PeerDeliveryResult) {})
 		for _, missed := range o.Missed {
-			s.n.relayToGroup(&x.m, to.SharedGroups[missed.Group], x.tried)
+			s.n.relayToGroup(&x.m, to.SharedGroups[missed], x.tried)
 		}
 		return
 	}
@@ -116,10 +114,6 @@ func (s *inboundPeerStream) deliver(r *broker.PeerReceiver, x *inboundMessage) {
 	done.stored = to.Shards != 0 || to.Version != 0 || done.forSharedGroups
 	if s.n.isStaleOrigin(&to.Origin) {
 		done.sendResult(broker.PeerDeliveryResult{Err: errStaleOrigin})
-		return
-	}
-	if x.isQuery {
-		s.answerQuery(to.Origin, &done)
 		return
 	}
 	if skip {
@@ -159,26 +153,11 @@ func (p *ackOwedToPeer) sendResult(o broker.PeerDeliveryResult) {
 		p.stream.refusing.Or(p.shards)
 	}
 	a.unknown = o.Err != nil && (!lost || p.forSharedGroups || p.shards == 0)
-	a.refused = o.Err != nil && !lost && !errors.Is(o.Err, errStaleOrigin) && !errors.Is(o.Err, broker.ErrDelivered)
+	a.refused = o.Err != nil && !lost && !errors.Is(o.Err, errStaleOrigin)
 	a.notRetained = o.NotRetained
 	if p.stored {
 		p.stream.parallel.sendResult(p.link, a.append(binary.AppendUvarint(nil, p.number)))
 	}
-}
-
-// answerQuery responds to a delivery query, which asks whether a shard has already received a given
-// outbox message.
-func (s *inboundPeerStream) answerQuery(origin sessionstore.OutboxOrigin, d *ackOwedToPeer) {
-	if d.refused != 0 {
-		d.sendResult(broker.PeerDeliveryResult{})
-		return
-	}
-	s.b.Delivered(origin, bits.TrailingZeros64(d.shards), false, func(err error) {
-		if err != nil && !errors.Is(err, broker.ErrDelivered) {
-			err = sessionstore.ErrLost
-		}
-		d.sendResult(broker.PeerDeliveryResult{Err: err})
-	})
 }
 
 // readDestination decodes the output of appendDestination into dst and returns the destination

@@ -30,7 +30,7 @@ type heldResult struct {
 
 // isIndependent reports whether the message has an order only among those of its publisher.
 func (x *inboundMessage) isIndependent() bool {
-	return x.m.Sender != 0 && !x.m.Retain && x.to.Origin.Seq == 0 && !x.isQuery && !broker.IsEventTopic(x.m.Topic)
+	return x.m.Sender != 0 && !x.m.Retain && x.to.Origin.Seq == 0 && !broker.IsEventTopic(x.m.Topic)
 }
 
 // next returns the storage after the undelivered messages.

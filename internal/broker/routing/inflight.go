@@ -32,7 +32,7 @@ type forwardResult struct {
 	// The unknown field is set if some other destination, apart from the shards in the left field,
 	// may have missed the message.
 	unknown bool
-	missed  []broker.EmptySharedGroup // shared subscription groups that have no member on the peer
+	missed  []int // see broker.PeerDeliveryResult
 	// The refused field is set if the peer's storage rejected the message. The unknown field is
 	// then set too. An immediate retry on that peer would fail again.
 	refused     bool
@@ -50,7 +50,7 @@ const (
 // encoded as follows:
 //
 //	bit mask of the shards in r.left (uvarint) | flags (u8)
-//	for each group without a member: index (uvarint) | member expected soon (u8, 0 or 1)
+//	for each group without a member: index (uvarint)
 func (r *forwardResult) append(b []byte) []byte {
 	flags := byte(0)
 	if r.unknown {
@@ -67,7 +67,7 @@ func (r *forwardResult) append(b []byte) []byte {
 	}
 	b = append(binary.AppendUvarint(b, r.left), flags)
 	for _, m := range r.missed {
-		b = appendBool(binary.AppendUvarint(b, uint64(m.Group)), m.Later)
+		b = binary.AppendUvarint(b, uint64(m))
 	}
 	return b
 }
@@ -90,7 +90,7 @@ func (r *frameReader) readResult() (a forwardResult) {
 	a.refused = flags&resultRefused != 0
 	a.notRetained = flags&resultNotRetained != 0
 	for len(r.Rest) > 0 {
-		a.missed = append(a.missed, broker.EmptySharedGroup{Group: int(r.Uvarint()), Later: r.Byte() != 0})
+		a.missed = append(a.missed, int(r.Uvarint()))
 	}
 	return a
 }

@@ -184,13 +184,12 @@ func (s *sessionShardRoute) adoptFilters(copies []*filterCopy) bool {
 
 // releaseUnmatched is called once the shard's filters are known. It completes the waiting messages
 // that match none of the filters, because those messages waited only in case they would match.
-// Messages for shared subscriptions wait separately; see queueForNewGroups.
 func (s *sessionShardRoute) releaseUnmatched() {
 	var matches topic.Matches[remoteSubscriber]
 	var released []outgoingMessage
 	s.mu.Lock()
 	s.backlog = slices.DeleteFunc(s.backlog, func(l outgoingMessage) bool {
-		if l.isQuery || s.n.matchShards(l.m.Topic, &matches)&s.bit() != 0 {
+		if s.n.matchShards(l.m.Topic, &matches)&s.bit() != 0 {
 			return false
 		}
 		released = append(released, l)

@@ -307,8 +307,7 @@ func (ps *peerStream) resumeShard(shard uint64, now int64, waits ...[]outgoingMe
 	var b []byte
 	for _, list := range waits {
 		for _, l := range list {
-			to := remoteRecipients{shards: shard, origin: l.origin, isQuery: l.isQuery}
-			ps.setFencingTerm(&to)
+			to := remoteRecipients{shards: shard, origin: l.origin}
 			to.timestamp = l.m.Stamp
 			ps.track(&to, unackedForward{outgoingMessage: l, shards: shard, needsResult: true})
 			b = appendHead(appendDestination(b[:0], &to), l.m, l.m.Author, now)
@@ -366,11 +365,11 @@ func (ps *peerStream) publish(head []byte, p *broker.Publication, recipients *re
 	return ps.stream, ps.congested && !droppable, unsentShards
 }
 
-// setFencingTerm adds the Raft term of the outbox's owner to a delivery query or a shared
+// setFencingTerm adds the Raft term of the outbox's owner to a shared
 // subscription message. The peer uses the term to reject the message if the outbox has since
 // changed owner. The caller must hold mu.
 func (ps *peerStream) setFencingTerm(to *remoteRecipients) {
-	if to.isQuery || len(to.sharedGroups) > 0 {
+	if len(to.sharedGroups) > 0 {
 		to.term = to.origin.Term
 	}
 }
@@ -482,8 +481,6 @@ func (n *PeerNodes) completeForward(by *peerNode, s *unackedForward, number uint
 // failure returns the error for the destinations that will not be retried, or nil.
 func (f *unackedForward) failure(a *forwardResult) error {
 	switch {
-	case f.isQuery && a.unknown:
-		return broker.ErrDelivered
 	case f.isResent() && (a.refused || a.notRetained):
 		return errPeerRefused
 	case !a.unknown:
@@ -507,21 +504,18 @@ func (f *unackedForward) failure(a *forwardResult) error {
 // resend.
 func (n *PeerNodes) retryGroups(by *peerNode, s *unackedForward, a *forwardResult) (err error) {
 	for i, with := range s.sharedGroups {
-		at := slices.IndexFunc(a.missed, func(m broker.EmptySharedGroup) bool { return m.Group == i })
 		switch {
-		case at >= 0:
+		case slices.Contains(a.missed, i):
 			seeks := unassignedShareMessage{outgoingMessage: s.clone(), group: with}
 			if s.memberSearch != nil {
 				seeks.triedNodes = s.memberSearch.triedNodes
-				seeks.later = s.memberSearch.later
-				seeks.owners = s.memberSearch.owners
 			}
-			seeks.triedNodes, seeks.later = append(seeks.triedNodes, by.number), seeks.later || a.missed[at].Later
+			seeks.triedNodes = append(seeks.triedNodes, by.number)
 			n.groups.add(&seeks)
 		case !a.unknown:
 		case a.refused && s.isResent(): // no retry: the client will resend the message
 		case s.origin.Seq != 0 || s.m.QoS == 1 || s.lastAttempt:
-			again := unassignedShareMessage{outgoingMessage: s.clone(), group: with, search: s.origin.Seq != 0}
+			again := unassignedShareMessage{outgoingMessage: s.clone(), group: with}
 			if a.refused { // back off, because each attempt may deliver another copy to a member
 				again.notBefore = time.Now().Add(backoffTime)
 			}

@@ -18,7 +18,6 @@
 //	waitingmessages.go      size and time limits for waiting messages
 //	sharedsubscription.go   choosing a node for a shared subscription message
 //	unassignedshare.go      retrying when the chosen node has no group member
-//	qos2recipientsearch.go  checking whether a member already has a QoS 2 message
 //	clienttakeover.go       one connection per client identifier in the cluster
 //	claimfilter.go          connecting a durable session without waiting for peers
 //	wills.go                will messages of clients whose node fails

@@ -504,9 +504,5 @@ func (s *sessionShardRoute) deliverLocally(l outgoingMessage, opening chan struc
 			s.clearOwner()
 		}
 	}
-	if l.isQuery {
-		s.n.b.Delivered(l.origin, s.number, true, done)
-	} else {
-		s.n.b.DeliverHeld(l.m, l.origin, s.number, done)
-	}
+	s.n.b.DeliverHeld(l.m, l.origin, s.number, done)
 }

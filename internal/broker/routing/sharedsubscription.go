@@ -21,6 +21,7 @@ type shareCandidateNode struct {
 	node    uint64
 	at      int    // index in the list of peers, or localNodeIndex for this node
 	members uint64 // connected members
+	isBusy  bool   // none of them has room
 }
 
 const localNodeIndex = -1
@@ -79,8 +80,8 @@ func (r *nodeRotation) advancePosition(now int64, allowRuns bool) uint64 {
 	return uint64(r.position)
 }
 
-func (c *shareNodeChoice) add(with broker.SharedGroupKey, node uint64, at int, members uint64) {
-	c.candidates = append(c.candidates, shareCandidateNode{with, node, at, members})
+func addCandidate[S any](c *shareNodeChoice, g *topic.Group[S], node uint64, at int) {
+	c.candidates = append(c.candidates, shareCandidateNode{broker.KeyOf(g), node, at, uint64(g.Online.Load()), g.IsBusy.Load()})
 }
 
 // assignGroups assigns each matching shared subscription group to one node. It returns the local
@@ -88,7 +89,7 @@ func (c *shareNodeChoice) add(with broker.SharedGroupKey, node uint64, at int, m
 func (w *forwardingWorker) assignGroups(m *message.Message, groups []*broker.SharedGroup) []*broker.SharedGroup {
 	r := &w.choice
 	for _, g := range groups {
-		r.add(broker.KeyOf(g), w.n.self, localNodeIndex, uint64(g.Online.Load()))
+		addCandidate(r, g, w.n.self, localNodeIndex)
 	}
 	slices.SortFunc(r.candidates, func(a, b shareCandidateNode) int { // same order on every node
 		return cmp.Or(cmp.Compare(a.group.Group, b.group.Group), cmp.Compare(a.group.Filter, b.group.Filter), cmp.Compare(a.node, b.node))
@@ -116,14 +117,18 @@ func (w *forwardingWorker) assignGroups(m *message.Message, groups []*broker.Sha
 
 // choose picks one of the nodes that have members of a shared subscription group.
 func (w *forwardingWorker) choose(m *message.Message, bids []shareCandidateNode) *shareCandidateNode {
-	total := uint64(0)
-	for i := range bids {
-		total += bids[i].members
-	}
 	if len(bids) == 1 {
 		return &bids[0]
 	}
-	if total == 0 { // the sessions of the offline members share the messages
+	total := uint64(0)
+	skipsBusy := slices.ContainsFunc(bids, func(b shareCandidateNode) bool { return b.members > 0 && !b.isBusy })
+	for i := range bids {
+		if skipsBusy && bids[i].isBusy {
+			bids[i].members = 0
+		}
+		total += bids[i].members
+	}
+	if total == 0 { // the members are about to connect or to leave
 		for i := range bids {
 			bids[i].members = 1
 		}
@@ -159,19 +164,11 @@ func hash(x uint64) uint64 {
 	return x ^ x>>32
 }
 
-// queueUnservedGroups queues the message for each matching shared subscription group that has no
-// reachable member now. A member is unreachable if no node serves its shard, or if the link to its
-// node is down. It returns the number of such groups.
+// queueUnservedGroups queues the message for each matching shared subscription group whose members
+// are all on unreachable nodes. It returns the number of such groups.
 func (w *forwardingWorker) queueUnservedGroups(p *broker.Publication, groups []*broker.SharedGroup) (n int) {
-	for _, g := range w.shardMatches.Groups {
-		if with := broker.KeyOf(g); !w.isServed(with, groups) {
-			w.n.queueForGroup(p, with)
-			n++
-		}
-	}
 	for i, with := range w.choice.unreachable {
-		if !w.isServed(with, groups) && !slices.Contains(w.choice.unreachable[:i], with) &&
-			!slices.ContainsFunc(w.shardMatches.Groups, func(g *topic.Group[remoteSubscriber]) bool { return broker.KeyOf(g) == with }) {
+		if !w.isServed(with, groups) && !slices.Contains(w.choice.unreachable[:i], with) {
 			w.n.queueForGroup(p, with)
 			n++
 		}
@@ -184,18 +181,28 @@ func (w *forwardingWorker) isServed(with broker.SharedGroupKey, groups []*broker
 		slices.ContainsFunc(groups, func(g *broker.SharedGroup) bool { return broker.KeyOf(g) == with })
 }
 
-// HasOnlineMember implements broker.WorkerPeers.
-func (w *forwardingWorker) HasOnlineMember(name []byte, with broker.SharedGroupKey) bool {
-	isOnline := func(g *topic.Group[remoteSubscriber]) bool { return broker.KeyOf(g) == with && g.Online.Load() > 0 }
+// CountMembersWithRoom implements broker.WorkerPeers.
+func (w *forwardingWorker) CountMembersWithRoom(name []byte, with broker.SharedGroupKey) (members int) {
 	for _, o := range *w.n.all.Load() {
-		if f := o.filters.Load(); f != nil && o.out.linked.Load() {
-			f.router.Match(name, &w.matches)
-			if slices.ContainsFunc(w.matches.Groups, isOnline) {
-				return true
+		if g := o.findGroup(name, with, &w.matches); g != nil && o.out.linked.Load() && !g.IsBusy.Load() {
+			members += int(g.Online.Load())
+		}
+	}
+	return members
+}
+
+// findGroup returns what the peer has announced about a group whose filter matches the topic name,
+// or nil if it has no member. into is scratch space.
+func (o *peerNode) findGroup(name []byte, with broker.SharedGroupKey, into *topic.Matches[remoteSubscriber]) *topic.Group[remoteSubscriber] {
+	if f := o.filters.Load(); f != nil {
+		f.router.Match(name, into)
+		for _, g := range into.Groups {
+			if broker.KeyOf(g) == with {
+				return g
 			}
 		}
 	}
-	return false
+	return nil
 }
 
 // ForwardToMember implements broker.WorkerPeers.

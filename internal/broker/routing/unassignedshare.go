@@ -2,7 +2,6 @@ package routing
 
 import (
 	"encoding/binary"
-	"math/bits"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -22,19 +21,9 @@ import (
 // member on any node.
 type unassignedShareMessage struct {
 	outgoingMessage
-	group broker.SharedGroupKey
-	// exceptGroups is used if the message has no specific group, that is, if group.Group is empty.
-	// The message is then for every matching shared subscription group that is not in exceptGroups.
-	// Such a message waits until the filters of all shards are known.
-	exceptGroups []broker.SharedGroupKey
-	search       bool     // a member may already have the message; see findMember
-	triedNodes   []uint64 // nodes that were tried and had no member
-	later        bool     // one of the tried nodes may have a member shortly
-	// owners is the hash of the shard owners that locateMembers returned when the nodes in
-	// triedNodes were tried. A different hash means that members may have moved to other nodes
-	// since then.
-	owners    uint64
-	notBefore time.Time // earliest time to retry, after a node failed to store the message
+	group      broker.SharedGroupKey
+	triedNodes []uint64  // nodes that were tried and had no member
+	notBefore  time.Time // earliest time to retry, after a node failed to store the message
 }
 
 // unassignedShareQueue holds the shared subscription messages for which no group member has been
@@ -132,15 +121,13 @@ func (n *PeerNodes) queueForGroup(p *broker.Publication, with broker.SharedGroup
 // has relayed the message before.
 func (n *PeerNodes) relayToGroup(m *message.Message, with broker.SharedGroupKey, tried uint64) {
 	tried |= 1 << (n.self % 64)
-	isGroup := func(g *topic.Group[remoteSubscriber]) bool { return broker.KeyOf(g) == with }
 	var matches topic.Matches[remoteSubscriber]
 	for _, o := range *n.all.Load() {
-		f, link := o.filters.Load(), o.out.current()
-		if f == nil || link == nil || tried>>(o.number%64)&1 != 0 || link.QueuedBytes() > maxUnsent {
+		link := o.out.current()
+		if link == nil || tried>>(o.number%64)&1 != 0 || link.QueuedBytes() > maxUnsent {
 			continue
 		}
-		f.router.Match(m.Topic, &matches)
-		if slices.ContainsFunc(matches.Groups, isGroup) {
+		if o.findGroup(m.Topic, with, &matches) != nil {
 			head := appendDestination(binary.AppendUvarint(nil, tried), &remoteRecipients{sharedGroups: []broker.SharedGroupKey{with}, timestamp: m.Stamp})
 			link.Add(frameRelayed, appendHead(head, m, m.Author, n.b.Now()), m.Topic, m.Props, m.Payload)
 			link.Flush()
@@ -176,38 +163,19 @@ func (n *PeerNodes) assignToMember(m *unassignedShareMessage) bool {
 		m.end(sessionstore.ErrLost)
 		return true
 	}
-	heard := n.knownShards.Load() == allShards
-	switch {
-	case time.Now().Before(m.notBefore):
+	if time.Now().Before(m.notBefore) {
 		return false
-	case m.group.Group == "":
-		return heard && n.queueForNewGroups(m)
-	case m.search:
-		if heard {
-			n.findMember(m)
-		}
-		return heard
 	}
-	nodes, online, owners, sure := n.locateMembers(m)
-	sure = sure && heard
-	if m.owners != owners { // a shard has moved, so nodes that had no member may have one now
-		m.owners = owners
-		m.triedNodes = nil
-		m.later = false
-	}
-	preferred := len(nodes) // the peers that are tried before this node
-	if n.hasOnlineMember(m.group) {
-		preferred = online
-	}
-	if n.sendToPeer(m, nodes[:preferred]) || n.deliverHere(m) || n.sendToPeer(m, nodes[preferred:]) {
+	nodes, withRoom, sure := n.locateMembers(m)
+	if n.sendToPeer(m, nodes[:withRoom]) || n.deliverHere(m) || n.sendToPeer(m, nodes[withRoom:]) {
 		return true
 	}
-	if sure && !m.later {
+	if sure {
 		n.reportNoMember(m.m, m.group)
 		m.end(nil)
 		return true
 	}
-	m.triedNodes, m.later = nil, false
+	m.triedNodes = nil
 	return false
 }
 
@@ -223,14 +191,7 @@ func (n *PeerNodes) sendToPeer(m *unassignedShareMessage, nodes []*peerNode) boo
 
 // deliverHere delivers m to a member on this node, and reports whether it did.
 func (n *PeerNodes) deliverHere(m *unassignedShareMessage) bool {
-	if slices.Contains(m.triedNodes, n.self) {
-		return false
-	}
-	found := n.b.DeliverToGroup(m.m, m.group, m.origin, m.to)
-	if found == broker.MemberPending {
-		m.later = true
-	}
-	return found == broker.MemberFound
+	return n.b.DeliverToGroup(m.m, m.group, m.origin, m.to)
 }
 
 // reportNoMember reports that m is dropped because its shared subscription has no member left.
@@ -238,68 +199,23 @@ func (n *PeerNodes) reportNoMember(m *message.Message, with broker.SharedGroupKe
 	n.b.Drops().Report(drop.Event{Reason: drop.NoGroupMember, To: drop.SharedGroup(with.Group), Message: m})
 }
 
-// queueForNewGroups queues m for each matching shared subscription group that was not known when m
-// was published. It always returns true.
-func (n *PeerNodes) queueForNewGroups(m *unassignedShareMessage) bool {
-	var matches topic.Matches[remoteSubscriber]
-	n.shardFilters.Match(m.m.Topic, &matches)
-	for _, g := range matches.Groups {
-		if with := broker.KeyOf(g); !slices.Contains(m.exceptGroups, with) {
-			n.groups.add(&unassignedShareMessage{outgoingMessage: m.clone(), group: with, search: m.search})
-		}
-	}
-	m.end(nil)
-	return true
-}
-
-// locateMembers returns the peers that may have members of m's group. The list starts with those
-// that have connected members, and online is their number. The owners result is a hash that changes
-// whenever a shard with members gets a new owner. The sure result reports whether the list of peers
+// locateMembers returns the linked peers that have members of m's group. The list starts with those
+// whose members have room, and withRoom is their number. The sure result reports whether the list
 // is known to be complete.
-func (n *PeerNodes) locateMembers(m *unassignedShareMessage) (nodes []*peerNode, online int, owners uint64, sure bool) {
+func (n *PeerNodes) locateMembers(m *unassignedShareMessage) (nodes []*peerNode, withRoom int, sure bool) {
 	var matches topic.Matches[remoteSubscriber]
-	owners, sure = 1, true
+	sure = true
 	for _, o := range *n.all.Load() {
-		if f := o.filters.Load(); f != nil {
-			f.router.Match(m.m.Topic, &matches)
-			i := slices.IndexFunc(matches.Groups, func(g *topic.Group[remoteSubscriber]) bool { return broker.KeyOf(g) == m.group })
-			switch {
-			case i < 0:
-			case !o.out.linked.Load():
-				sure = sure && !n.mayReturn(o)
-			case matches.Groups[i].Online.Load() > 0:
-				nodes = slices.Insert(nodes, online, o)
-				online++
-			default:
-				nodes = append(nodes, o)
-			}
+		switch g := o.findGroup(m.m.Topic, m.group, &matches); {
+		case g == nil:
+		case !o.out.linked.Load():
+			sure = sure && !n.mayReturn(o)
+		case g.Online.Load() > 0 && !g.IsBusy.Load():
+			nodes = slices.Insert(nodes, withRoom, o)
+			withRoom++
+		default:
+			nodes = append(nodes, o)
 		}
 	}
-	for shards := n.memberShards(m.m.Topic, m.group); shards != 0; shards &= shards - 1 {
-		s := &n.shards[bits.TrailingZeros64(shards)]
-		owner, here := s.currentOwner()
-		owners = hash(owners^uint64(s.number)<<56^s.term.Load()) | 1
-		switch {
-		case owner != nil && !slices.Contains(nodes, owner):
-			nodes = append(nodes, owner)
-		case owner == nil && !here:
-			sure = false
-		}
-	}
-	return nodes, online, owners, sure
-}
-
-// memberShards returns a bit mask of the shards that have members of the given shared subscription
-// group.
-func (n *PeerNodes) memberShards(name []byte, with broker.SharedGroupKey) (shards uint64) {
-	var matches topic.Matches[remoteSubscriber]
-	n.shardFilters.Match(name, &matches)
-	for _, g := range matches.Groups {
-		if broker.KeyOf(g) == with {
-			for s := range g.Members.Each {
-				shards |= 1 << s.shard
-			}
-		}
-	}
-	return shards
+	return nodes, withRoom, sure
 }

@@ -22,9 +22,8 @@ type outgoingMessage struct {
 	origin sessionstore.OutboxOrigin
 	// The from field tracks failures on the publisher's connection. It is nil if no client would
 	// resend the message.
-	from    *broker.PublishSequence
-	ticket  session.AckTicket // position of the message on that connection
-	isQuery bool              // the message is a delivery query; see findMember
+	from   *broker.PublishSequence
+	ticket session.AckTicket // position of the message on that connection
 	// lastAttempt is set if the source will not resend the message when delivery fails.
 	lastAttempt bool
 	since       time.Time // when the message began to wait for a shard owner or a group member

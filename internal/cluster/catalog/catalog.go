@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/internal/store/feature"
 )
@@ -60,6 +61,9 @@ type QueueRecord struct {
 	Declaration *QueueSettings `json:"declaration,omitempty"`
 	// InitialGroups lists the consumer groups that each partition creates before its first message.
 	InitialGroups []ConsumerGroup `json:"initial_groups,omitempty"`
+	// Joins counts the JoinBacklog changes of a backlog. ByteQuota, unless 0, caps its max_bytes.
+	Joins     uint64      `json:"joins,omitempty"`
+	ByteQuota config.Size `json:"byte_quota,omitempty"`
 }
 
 // Place returns the placement of a partition's replicas.
@@ -79,6 +83,9 @@ type Change struct {
 	Forget *ForgetQueues `json:"forget,omitempty"`
 	Join   *JoinNode     `json:"join,omitempty"`
 	Leave  *LeaveNode    `json:"leave,omitempty"`
+
+	JoinBacklog *JoinBacklog `json:"join_backlog,omitempty"`
+	EndBacklog  *EndBacklog  `json:"end_backlog,omitempty"`
 
 	Configure *ConfigureNode `json:"configure,omitempty"`
 
@@ -225,6 +232,10 @@ func (t *Table) Apply(data []byte) (uint64, error) {
 		return t.alter(c.Alter)
 	case c.Delete != nil:
 		return t.remove(c.Delete)
+	case c.JoinBacklog != nil:
+		return t.joinBacklog(c.JoinBacklog)
+	case c.EndBacklog != nil:
+		return t.endBacklog(c.EndBacklog)
 	case c.Forget != nil:
 		t.forget(c.Forget)
 		return 0, nil
@@ -274,14 +285,15 @@ func (t *Table) create(c *CreateQueue) (uint64, error) {
 	if err := errors.Join(CheckName(c.Name), c.Settings.Check()); err != nil {
 		return 0, err
 	}
-	partitions, made := c.Settings.Partitions, 0
+	backlogs := len(t.Backlogs()) // they have their own limit
+	partitions, made := c.Settings.Partitions-backlogs, 0
 	for _, r := range t.Queues {
 		partitions += len(r.Groups)
 		if r.Creator == c.Creator {
 			made++
 		}
 	}
-	if c.MaxQueues > 0 && len(t.Queues) >= c.MaxQueues || c.MaxPartitions > 0 && partitions > c.MaxPartitions {
+	if c.MaxQueues > 0 && len(t.Queues)-backlogs >= c.MaxQueues || c.MaxPartitions > 0 && partitions > c.MaxPartitions {
 		return 0, ErrTooMany
 	}
 	if c.MaxPerCreator > 0 && made >= c.MaxPerCreator {
@@ -329,12 +341,12 @@ func (t *Table) exceedsTenantShare(c *CreateQueue, partitions int) bool {
 	exceeds := func(own, total, limit int) bool {
 		return limit > 0 && own > 0 && own+reserved > tenant.ShareFactor*(limit-total-reserved)
 	}
-	return exceeds(ownQueues, len(t.Queues)+1, c.MaxQueues) || exceeds(ownPartitions, partitions, c.MaxPartitions)
+	return exceeds(ownQueues, len(t.Queues)-len(t.Backlogs())+1, c.MaxQueues) || exceeds(ownPartitions, partitions, c.MaxPartitions)
 }
 
 func (t *Table) alter(c *AlterQueue) (uint64, error) {
 	i, exists := t.find(c.Name)
-	if !exists {
+	if !exists || IsBacklog(c.Name) {
 		return 0, ErrNotFound
 	}
 	if err := c.Settings.Check(); err != nil {
@@ -402,7 +414,7 @@ func (t *Table) markTenantData(r *QueueRecord) {
 
 func (t *Table) remove(c *DeleteQueue) (uint64, error) {
 	i, exists := t.find(c.Name)
-	if !exists {
+	if !exists || IsBacklog(c.Name) {
 		return 0, ErrNotFound
 	}
 	r := t.Queues[i]

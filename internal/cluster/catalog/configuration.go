@@ -22,6 +22,8 @@ type Configuration struct {
 	ReplicationFactor int `json:"replication_factor,omitempty"`
 	// Routes holds the current and former topic filters of connectors; see connector.NextRoutes.
 	Routes json.RawMessage `json:"routes,omitempty"`
+	// Backlogs applies to the backlogs of shared subscriptions.
+	Backlogs BacklogPolicy `json:"backlogs,omitzero"`
 }
 
 // ConfigVersion is one version of the cluster settings. It is immutable.
@@ -71,6 +73,7 @@ type ApplyConfiguration struct {
 	Unreachable       []uint64        `json:"unreachable,omitempty"` // as in CreateQueue
 	ReplicationFactor int             `json:"replication_factor,omitempty"`
 	Routes            json.RawMessage `json:"routes,omitempty"`
+	Backlogs          BacklogPolicy   `json:"backlogs,omitzero"`
 }
 
 // ErrDeclared means that a queue cannot be changed or deleted, because the configuration defines
@@ -94,6 +97,7 @@ func (t *Table) Preview(c *ApplyConfiguration) (*Table, error) {
 	}
 	next := t.Next()
 	next.Configuration.ReplicationFactor, next.Configuration.Routes = c.ReplicationFactor, c.Routes
+	next.setBacklogPolicy(c.Backlogs)
 	if err := next.declareQueues(c); err != nil {
 		return nil, err
 	}

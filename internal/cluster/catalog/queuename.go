@@ -54,4 +54,6 @@ func checkName[T string | []byte](name T) error {
 
 // IsDeadLetterQueue reports whether name is the name of a dead-letter queue. A dead-letter queue
 // has no dead-letter queue of its own.
-func IsDeadLetterQueue(name string) bool { return strings.HasSuffix(name, DeadLetterSuffix) }
+func IsDeadLetterQueue(name string) bool {
+	return strings.HasSuffix(name, DeadLetterSuffix) && !IsBacklog(name)
+}

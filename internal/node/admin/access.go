@@ -39,6 +39,7 @@ func (a *api) registerNodeEndpoints() {
 	registerJSON(a, endpoint{request: "GET " + prefix + "me", role: Viewer, summary: "Get the caller's name and role"}, a.me)
 	registerJSON(a, endpoint{request: "POST " + prefix + "reload", noBarrier: true, role: Operator, summary: "Reload settings, users and certificates (same as SIGHUP)", timeout: 2 * reloadTimeout}, a.reload)
 	a.registerConfigEndpoints()
+	a.registerSharedGroupEndpoints()
 	registerJSON(a, endpoint{request: "GET " + prefix + "access", role: Viewer, summary: "Get the names of the password file and the ACL file"}, a.access)
 	registerJSON(a, endpoint{request: "POST " + prefix + "access/invalidate", role: Operator, summary: "Discard cached answers of HTTP services and PostgreSQL on all nodes, and recheck the connected clients", timeout: 2 * reloadTimeout}, a.invalidate)
 	registerStream(a, endpoint{request: "POST " + prefix + "backup", noBarrier: true, role: Admin, summary: "Create a backup of the node and stream it", timeout: noTimeout}, "application/zstd", a.backup)

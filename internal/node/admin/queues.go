@@ -315,6 +315,10 @@ func (a *api) purge(ctx context.Context, in *QueueParams) (out Purged, err error
 	if err != nil {
 		return out, err
 	}
+	return purgeQueue(ctx, q)
+}
+
+func purgeQueue(ctx context.Context, q *queues.Queue) (out Purged, err error) {
 	type outcome struct {
 		dropped uint64
 		err     error

@@ -11,6 +11,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/access/quota"
 	"github.com/millrace-mq/millrace/internal/access/users"
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/node/bans"
 	"github.com/millrace-mq/millrace/internal/node/metering"
@@ -142,6 +143,12 @@ func (a *api) surveyTenants(ctx context.Context, only tenant.ID) (*tenantSurvey,
 		id, _ := tenant.SplitQueue(q.Name)
 		s.queues[id] = append(s.queues[id], q)
 		of(id).Queues++
+	}
+	for _, q := range a.Queues.Backlogs() { // they count as storage
+		if id := catalog.TenantOfBacklog(q.Name); id != "" {
+			of(id)
+			s.queues[id] = append(s.queues[id], q)
+		}
 	}
 	if a.Users != nil {
 		for u := range a.Users.CopyUsers().Users(users.Query{Tenant: string(only)}) {

@@ -15,6 +15,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/platform/clock"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/internal/store/partition"
+	"github.com/millrace-mq/millrace/topic"
 )
 
 // A deletion is a ban in the catalog, which keeps the tenant's clients out until it ends. The live
@@ -258,6 +259,13 @@ func (nc *NodeComponents) deleteTenantBacklogs(ctx context.Context, ban *bans.Re
 		}
 		if err := q.RemoveIf(ctx, isOfTenant); err != nil {
 			return fmt.Errorf("queue %s: %w", q.Name, err)
+		}
+	}
+	for _, q := range nc.Queues.Backlogs() { // the tenant's own groups end with its sessions
+		if _, filter, _, _ := topic.ParseShared(q.Name); tenant.IsGlobal(filter) {
+			if err := q.RemoveIf(ctx, isOfTenant); err != nil && !q.IsDeleted() {
+				return fmt.Errorf("backlog of %s: %w", q.Name, err)
+			}
 		}
 	}
 	if isStale {

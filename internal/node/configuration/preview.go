@@ -100,6 +100,8 @@ func (s *VersionStore) ListLosses(p *Proposal) (losses []string, err error) {
 		r, q := next.FindQueue(old.Name), s.Queues.Find([]byte(old.Name))
 		if old.Name == catalog.History {
 			q = s.Queues.History()
+		} else if catalog.IsBacklog(old.Name) {
+			q = s.Queues.FindBacklog(old.Name)
 		}
 		switch {
 		case r == old || q == nil:

@@ -173,6 +173,7 @@ func (s *VersionStore) encode(p *Proposal) *catalog.ApplyConfiguration {
 		Unreachable: s.Replicas.UnreachableNodes(), Routes: connector.NextRoutes(p.From.Routes(), cfg.Connectors, now),
 		// The default factor of queues is rounded up to an odd number.
 		ReplicationFactor: cmp.Or(cfg.Cluster.ReplicationFactor, cfg.Queues.Defaults.ReplicationFactor|1),
+		Backlogs:          catalog.BacklogPolicyOf(cfg),
 	}
 	v := &catalog.ConfigVersion{
 		Number: previous.Number + 1, ID: rand.Text(), Time: now, Author: p.Author, Comment: p.Comment,
@@ -244,8 +245,11 @@ func (s *VersionStore) Commit(ctx context.Context, p *Proposal) (number uint64, 
 	return c.Version.Number, nil
 }
 
-// changesQueues reports whether two tables differ in a queue. A change replaces its record.
-func changesQueues(old, next *catalog.Table) bool { return !slices.Equal(old.Queues, next.Queues) }
+// changesQueues reports whether two tables differ in a queue, whose record a change replaces, or in
+// the settings of backlogs.
+func changesQueues(old, next *catalog.Table) bool {
+	return !slices.Equal(old.Queues, next.Queues) || old.Configuration.Backlogs != next.Configuration.Backlogs
+}
 
 // Seed commits the cluster settings of a starting node if they decide. They do on a standalone
 // node, on a node that has just become the first of a cluster, and in a cluster without settings.

@@ -25,6 +25,8 @@ type alarms struct {
 	minute int64               // the minute when depths was last updated
 	// backlogs holds the connected clients that had a backlog at the last measurement.
 	backlogs map[string]slowClient
+	// filling holds the used part of the queue of offline sessions that are near their limit.
+	filling map[string]float64
 }
 
 // Alarm is a condition that needs an operator's attention.
@@ -68,6 +70,7 @@ func (a *alarms) update(p *Sources, s *metrics.Sample, now int64) {
 	troubles := p.Broker.Refusals().List("", netip.Addr{}, 1000)
 	a.checkQueues(p, s, now, troubles)
 	a.checkDeadLetterQueues(p)
+	a.checkBacklogs(p)
 	a.checkCertificates(p, p.Poller.Clock().Date(now))
 	if err := p.StaleCRL(); err != nil {
 		a.add("crl_stale", "critical", "", "the certificate revocation lists (CRLs) could not be reloaded, so newly revoked certificates are still accepted; fix the error and reload: %v", *err)

@@ -32,8 +32,17 @@ func (s *queueSample) add(messages uint64, oldest int64) {
 	}
 }
 
+// age returns the age of the oldest message in seconds, or 0 if there is none.
+func (s *queueSample) age(now int64) uint64 {
+	if s.oldest == 0 {
+		return 0
+	}
+	return uint64(max(0, now-s.oldest) / 1000)
+}
+
 // sampleQueues fills in the queue and consumer group metrics.
 func (m *Monitor) sampleQueues(s *metrics.Sample) {
+	m.sampleBacklogs(s)
 	var perQueue, perGroup []queueSample
 	letters := map[string]uint64{} // message count by dead-letter queue name
 	status := map[string][]queues.PartitionStatus{}
@@ -59,16 +68,10 @@ func (m *Monitor) sampleQueues(s *metrics.Sample) {
 		perQueue, status[q.Name] = append(perQueue, x), list
 	}
 	now := m.sources.Store.Queues.Clock().Now()
-	age := func(x *queueSample) uint64 {
-		if x.oldest == 0 {
-			return 0
-		}
-		return uint64(max(0, now-x.oldest) / 1000)
-	}
 	s.OneQueueDepth, s.OneQueueBytes = map[string]uint64{}, map[string]uint64{}
 	s.OneQueueOldest, s.OneQueueDeadLetters = map[string]uint64{}, map[string]uint64{}
 	for _, x := range largestBacklogs(perQueue, maxSampledQueues) {
-		s.OneQueueDepth[x.queue], s.OneQueueBytes[x.queue], s.OneQueueOldest[x.queue] = x.left, x.bytes, age(&x)
+		s.OneQueueDepth[x.queue], s.OneQueueBytes[x.queue], s.OneQueueOldest[x.queue] = x.left, x.bytes, x.age(now)
 		if !catalog.IsDeadLetterQueue(x.queue) {
 			s.OneQueueDeadLetters[x.queue] = letters[x.queue+catalog.DeadLetterSuffix]
 		}
@@ -78,7 +81,7 @@ func (m *Monitor) sampleQueues(s *metrics.Sample) {
 	s.GroupMembers, s.GroupDeadLetters = map[[2]string]uint64{}, map[[2]string]uint64{}
 	for _, x := range largestBacklogs(perGroup, maxSampledGroups) {
 		key := [2]string{x.queue, x.group}
-		s.GroupLag[key], s.GroupOldest[key], s.GroupMembers[key], s.GroupDeadLetters[key] = x.messages, age(&x), uint64(x.members), x.dead
+		s.GroupLag[key], s.GroupOldest[key], s.GroupMembers[key], s.GroupDeadLetters[key] = x.messages, x.age(now), uint64(x.members), x.dead
 	}
 }
 

@@ -20,6 +20,7 @@ const (
 	Unacknowledged
 	ReplayOverflow
 	NoGroupMember
+	GroupBacklogFull
 	RetainedFull
 	StorageError
 	NodeUnreachable
@@ -68,6 +69,8 @@ var reasons = [Reasons]struct {
 		"A live QoS 0 message could not be buffered during a history replay. If the message is in the history, the subscriber receives it from there instead."},
 	NoGroupMember: {"no_group_member", "no group member", true,
 		"The shared subscription group had no remaining member that could receive the message."},
+	GroupBacklogFull: {"group_backlog_full", "group backlog full", true,
+		"The backlog of a shared subscription group reached limits.max_group_backlog_bytes or max_group_backlog_messages, and its oldest messages were removed."},
 	RetainedFull: {"retained_full", "retained store full", false,
 		"The retained store was full. The message was delivered to current subscribers but not retained."},
 	StorageError: {"storage_error", "refused", false,

@@ -60,7 +60,7 @@
 // # Closing
 //
 //	connection closed  end = Close(now, cause); publish end.Will;
-//	                   redistribute the messages from TakeShared(end.Ends, nil)
+//	                   redistribute the messages from TakeShared(end.Ends)
 //	  end.Ends         remove All from the router; End(); remove the client
 //	  Due() is ok      at that time, unless the client has reconnected:
 //	                   will, ends = Expire(now); publish will; if ends, proceed

@@ -67,7 +67,7 @@ type journalState struct {
 // connection.
 func (s *Session) Release(now int64, id uint16, number uint64) (Delivery, *message.Message, bool) {
 	sl := s.out.at(id)
-	if sl == nil || sl.number != number || sl.state != sent || !sl.held || s.state != online {
+	if sl == nil || sl.number != number || sl.state != sent || !sl.held || sl.awaitsClaim() || s.state != online {
 		return Delivery{}, nil, false
 	}
 	sl.held = false

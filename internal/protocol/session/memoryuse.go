@@ -20,6 +20,21 @@ func (s *Session) Footprint() (waiting, inflight int) {
 	return waiting, inflight
 }
 
+// QueueUsage returns the used part of the queue's limit on messages or on bytes, whichever is
+// higher.
+func (s *Session) QueueUsage() (used float64) {
+	if s.out == nil {
+		return 0
+	}
+	if l := s.limits; l.MaxQueued > 0 {
+		used = float64(s.out.queue.n-s.out.queue.stored.n) / float64(l.MaxQueued)
+	}
+	if l := s.limits; l.MaxQueuedBytes > 0 {
+		used = max(used, float64(s.out.queue.bytes-s.out.queue.stored.bytes)/float64(l.MaxQueuedBytes))
+	}
+	return used
+}
+
 // entryBytes is the approximate memory overhead of one queue entry.
 const entryBytes = 64
 

@@ -146,7 +146,7 @@ func (m *model) close(t *rapid.T) {
 
 func (m *model) takeShared(t *rapid.T, ended bool) {
 	var numbers, wanted []int
-	for _, taken := range m.s.TakeShared(ended, nil) {
+	for _, taken := range m.s.TakeShared(ended) {
 		numbers = append(numbers, numberOf(taken.Message))
 		taken.Message.Release()
 	}

@@ -21,8 +21,7 @@ type ReturnedMessage struct {
 // now that this client has disconnected. Only messages from a shared subscription group or durable
 // queue (RareSubOptions.Source) qualify. The parameter ended is true if the session has ended, and
 // false if the client may still reconnect.
-//   - Queued messages are removed. However, a QoS 2 message remains queued if the optional
-//     callback, named stays, returns true for the message's source.
+//   - Queued messages are removed.
 //   - In-flight QoS 1 messages are removed if they are leased or the session has ended
 //     ([MQTT-4.8.2-3]).
 //   - In-flight QoS 2 messages must be completed by this client and are never passed to another
@@ -30,7 +29,7 @@ type ReturnedMessage struct {
 //     message is the exception: it is removed, but only once the session has ended. Until then, the
 //     client may have stored the packet identifier and would treat another message with that
 //     identifier as a duplicate.
-func (s *Session) TakeShared(ended bool, stays func(source any) bool) []ReturnedMessage {
+func (s *Session) TakeShared(ended bool) []ReturnedMessage {
 	o := s.out
 	if o == nil {
 		return nil
@@ -50,10 +49,31 @@ func (s *Session) TakeShared(ended bool, stays func(source any) bool) []Returned
 	}
 	o.queue.filter(func(e *outboundMessage) bool {
 		source := e.more.source()
-		if source == nil || e.qos == 2 && stays != nil && stays(source) {
+		if source == nil {
 			return true
 		}
 		taken = append(taken, ReturnedMessage{Message: e.m, Source: source, QoS: e.qos})
+		s.journalDrop(e, 0)
+		return false
+	})
+	s.updateLoad()
+	return taken
+}
+
+// HasQueued reports whether the session has messages that are not in flight.
+func (s *Session) HasQueued() bool { return s.out != nil && s.out.queue.n > 0 }
+
+// TakeQueued removes and returns the oldest queued messages with the given source, at most limit.
+// The caller must release them.
+func (s *Session) TakeQueued(source any, limit int) (taken []*message.Message) {
+	if !s.HasQueued() || limit <= 0 {
+		return nil
+	}
+	s.out.queue.filter(func(e *outboundMessage) bool {
+		if len(taken) == limit || e.more.source() != source {
+			return true
+		}
+		taken = append(taken, e.m)
 		s.journalDrop(e, 0)
 		return false
 	})

@@ -9,7 +9,7 @@ import (
 
 // taken formats and releases the messages that TakeShared returns.
 func (r *rig) taken(ended bool) (log []string) {
-	for _, t := range r.TakeShared(ended, nil) {
+	for _, t := range r.TakeShared(ended) {
 		payload := "nothing"
 		if t.Message != nil {
 			payload = string(t.Message.Payload)
@@ -130,7 +130,7 @@ func TestOldestLeaseIsReported(t *testing.T) {
 	want(t, "what ran out names nothing", settle(4), "token 0 oldest false <nil>")
 	r.Close(r.now, Lost)
 	var list []string
-	for _, m := range r.TakeShared(false, nil) {
+	for _, m := range r.TakeShared(false) {
 		list = append(list, fmt.Sprint(m.Token, m.Oldest))
 		m.Message.Release()
 	}

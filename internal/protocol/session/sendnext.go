@@ -63,7 +63,7 @@ func (s *Session) retransmit(now int64) (Delivery, *message.Message, bool) {
 		o.markSent(id, sl)
 		return Delivery{Verdict: SendPubrel, PacketID: id, QoS: 2}, nil, true
 	}
-	if o.used >= s.window {
+	if o.used >= s.window || sl.awaitsClaim() {
 		return Delivery{}, nil, false
 	}
 	var d Delivery

@@ -21,6 +21,8 @@ type Outcome struct {
 	// Oldest reports that the acknowledged message was the client's oldest leased message. The
 	// client is then assumed to start processing its next message now.
 	Oldest bool
+	// IsUnstored is for the caller, to report that the journal has rejected a Held message.
+	IsUnstored bool
 }
 
 var (

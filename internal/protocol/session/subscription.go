@@ -51,6 +51,8 @@ type RareSubOptions struct {
 	// of this subscription. It is returned by TakeShared and in SettledDelivery. It is nil for
 	// ordinary subscriptions.
 	Source any
+	// Claim is set only in the options of one QoS 2 delivery.
+	Claim *Claim
 }
 
 // source returns Source, or nil if the receiver is nil.

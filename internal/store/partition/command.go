@@ -26,6 +26,7 @@ const (
 	kindRemove
 	kindSetGroup
 	kindFailAndSettle // see Dispatcher.appendProposalHead
+	kindClaim
 )
 
 // These errors are returned in CommandResult.Err. A command that fails with one of them has no

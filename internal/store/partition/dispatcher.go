@@ -29,6 +29,8 @@ const (
 	// Excluded means that the member applies the group's filter itself and the message does not
 	// match. The message is settled, and counts as lost if no other group processes it.
 	Excluded
+	// Denied means that the member may not receive the message; see Dispatcher.Deny.
+	Denied
 )
 
 // Delivery is a message that is offered to a group member.
@@ -217,6 +219,7 @@ func (d *Dispatcher) Join(group string, id uint64, window int) (*GroupMember, er
 func (s *groupDispatchState) addMember(m *GroupMember) {
 	m.groupState, m.openIndex = s, -1
 	s.members = append(s.members, m)
+	s.forgetDenials()
 	s.update(m)
 	if s.keys != nil && !m.suspended {
 		s.keys.join(m, s.keyOwners())
@@ -237,7 +240,7 @@ func (d *Dispatcher) Leave(m *GroupMember) {
 	if c == nil {
 		return
 	}
-	m.window = 0
+	m.window, c.denied.hasOpened = 0, true
 	c.update(m)
 	if i := slices.Index(c.members, m); i >= 0 {
 		c.members = append(c.members[:i], c.members[i+1:]...)
@@ -266,6 +269,9 @@ func (d *Dispatcher) SetSuspended(m *GroupMember, suspended bool) {
 		return
 	}
 	m.suspended = suspended
+	if m.groupState != nil {
+		m.groupState.forgetDenials()
+	}
 	switch c := m.groupState; {
 	case c == nil || c.keys == nil:
 	case suspended:
@@ -318,6 +324,9 @@ func (d *Dispatcher) sync() {
 		case (c.keys != nil) != d.isKeyOrdered(g):
 			d.toggleKeyOrdering(c)
 		}
+		if c.keys != nil {
+			c.keys.isPipelined = d.m.settings.Dispatch == KeyPipelined
+		}
 		if c.joinedFilter != string(g.filter) {
 			c.joinedFilter = string(g.filter)
 			for _, m := range slices.Clone(c.members) {
@@ -365,7 +374,7 @@ func (d *Dispatcher) newGroupState(g *consumerGroup) *groupDispatchState {
 }
 
 func (d *Dispatcher) isKeyOrdered(g *consumerGroup) bool {
-	return d.m.settings.Dispatch == KeyOrdered && !g.stream
+	return (d.m.settings.Dispatch == KeyOrdered || d.m.settings.Dispatch == KeyPipelined) && !g.stream
 }
 
 // toggleKeyOrdering turns key-ordered dispatch on or off for a group. Existing leases stay valid,
@@ -427,12 +436,15 @@ func (d *Dispatcher) Memory() int64 {
 
 // GroupStatus describes the dispatch state of a consumer group on the leader.
 type GroupStatus struct {
-	Members int
+	Members   int
+	Suspended int // the members that are offline
 	// These fields count messages. Leased messages are in flight. Waiting messages wait for a
 	// backoff or a delivery delay. Ready messages can be delivered as soon as a member has
 	// capacity. Parked messages are blocked by key ordering or by a member whose window is full.
 	// Dying messages are being dead-lettered.
 	Leased, Waiting, Ready, Parked, Dying int
+	// Unwanted counts the messages that no connected member may receive.
+	Unwanted int
 }
 
 // Status returns the status of a group. ok is false if the group does not exist.
@@ -442,13 +454,30 @@ func (d *Dispatcher) Status(group string) (s GroupStatus, ok bool) {
 		return s, false
 	}
 	s = GroupStatus{Members: len(c.members), Waiting: len(c.waiting), Ready: len(c.ready), Dying: c.deadLetterHolder.leased}
+	s.Unwanted = len(c.denied.unwanted)
 	for _, m := range c.members {
 		s.Leased += m.leased
+		if m.suspended {
+			s.Suspended++
+		}
 	}
 	if c.keys != nil {
 		s.Parked = c.keys.parked.used
 	}
 	return s, true
+}
+
+// CountUnsettled returns the number of messages that a group has not settled. Unlike
+// GroupInfo.Unsettled, it omits those whose settlement is not committed yet.
+func (d *Dispatcher) CountUnsettled(group string) uint64 {
+	s, ok := d.Status(group)
+	if !ok {
+		return 0
+	}
+	c := d.findGroup(group)
+	from := max(c.next, c.floor)
+	examined := s.Leased + s.Waiting + s.Ready + s.Parked + s.Dying + s.Unwanted + len(c.denied.deferred)
+	return min(c.unsettled(d.m.end), d.m.end-from-c.count(from, d.m.end)+uint64(examined))
 }
 
 // Removed reports whether the member has left, or its group was deleted or has a new filter.

@@ -50,9 +50,10 @@ func (d *Dispatcher) deliver(c *groupDispatchState, now int64, budget *int) erro
 			return err
 		}
 	}
+	c.retryDeferred()
 	waitingLimit := maxWaiting / max(1, len(d.m.groups))
 	for len(c.open) > 0 && *budget > 0 && d.leases.used < MaxLeases && len(c.waiting) < waitingLimit &&
-		(c.keys == nil || c.keys.parked.used < d.ahead) {
+		(c.keys == nil || c.keys.parked.used < d.ahead) && len(c.denied.deferred) < d.ahead {
 		it, fresh, ok := c.peekNext(d.m.end)
 		if !ok {
 			return nil
@@ -90,9 +91,13 @@ func (d *Dispatcher) serveNext(c *groupDispatchState, it pendingDelivery, fresh 
 		c.consumeNext(fresh)
 		c.waiting.push(dispatchTimer{due: msg.NotBefore, item: it})
 		return nil
+	case !fresh && len(c.denied.by) > 0 && c.denied.by[it.offset] != nil:
+		d.serveDenied(c, it, time, now)
+		return nil
 	case c.keys == nil || msg.Key == 0:
-		if d.offer(c, c.pick(), it, time, now, 0) {
-			c.consumeNext(fresh)
+		c.consumeNext(fresh) // first, because a denied message becomes available again
+		if !d.offer(c, c.pick(d.m.settings.Dispatch, it.offset), it, time, now, 0) {
+			c.restoreNext(it, fresh)
 		}
 		return nil
 	}
@@ -114,17 +119,15 @@ func (d *Dispatcher) serveKey(c *groupDispatchState, it pendingDelivery, fresh b
 	k := c.keys
 	key := d.delivery.Message.Key
 	c.consumeNext(fresh)
-	if n := k.lookup(key); n != 0 {
-		k.park(n, it)
-		return
+	n, m := k.lookup(key), k.memberOf(key)
+	if n == 0 {
+		n = k.add(key, keyInFlight)
 	}
-	n := k.add(key, keyInFlight)
-	m := k.memberOf(key)
-	if m.openIndex >= 0 && d.offer(c, m, it, time, now, n) {
+	if s := k.at(n); s.first == 0 && k.mayLease(s) && m.openIndex >= 0 && d.offer(c, m, it, time, now, n) {
 		return
 	}
 	k.park(n, it)
-	k.makeRunnable(n)
+	k.advance(n)
 }
 
 // serveRunQueues delivers messages that were blocked by key ordering and have become deliverable.
@@ -150,10 +153,14 @@ func (d *Dispatcher) serveRunnableKey(c *groupDispatchState, m *GroupMember, now
 	k := c.keys
 	n := m.runFirst
 	it := k.head(n)
+	if !k.mayLease(k.at(n)) { // the key has just moved, and its previous member has leases
+		k.popRunnable(m)
+		return nil
+	}
 	if c.contains(it.offset) { // purged, or dropped by retention
 		k.popRunnable(m)
 		k.unpark(n)
-		k.settle(n)
+		k.advance(n)
 		return nil
 	}
 	msg := &d.delivery.Message
@@ -165,14 +172,10 @@ func (d *Dispatcher) serveRunnableKey(c *groupDispatchState, m *GroupMember, now
 	k.unpark(n)
 	if d.isExpired(msg, time, now) {
 		c.recordSettled(it.offset, causeExpired)
-		k.settle(n)
-		return nil
+	} else if !d.offer(c, m, it, time, now, n) {
+		k.parkInOrder(n, it)
 	}
-	k.at(n).mode = keyInFlight
-	if !d.offer(c, m, it, time, now, n) {
-		k.parkFirst(n, it)
-		k.makeRunnable(n)
-	}
+	k.advance(n)
 	return nil
 }
 
@@ -213,6 +216,8 @@ func (d *Dispatcher) offer(c *groupDispatchState, m *GroupMember, it pendingDeli
 		d.settleLease(c, n, causeSettled)
 	case Excluded:
 		d.settleLease(c, n, causeExcluded)
+	case Denied:
+		d.deny(c, n)
 	case Unfit:
 		s.count-- // the message was not sent, so this is not a delivery
 		d.makeDeadLetter(c, n, TooLarge)
@@ -233,6 +238,10 @@ func (d *Dispatcher) beginLease(c *groupDispatchState, m *GroupMember, n uint32,
 	s := d.leases.at(n)
 	s.pendingDelivery, s.key, s.state = it, key, leaseInFlight
 	d.leases.link(n, m)
+	if key != 0 {
+		state := c.keys.at(key)
+		state.leased, state.holder = state.leased+1, m
+	}
 	if c.inheritedFailures != nil {
 		c.inheritedFailures.forget(offsetRange{it.offset, it.offset + 1})
 	}

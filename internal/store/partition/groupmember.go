@@ -41,12 +41,15 @@ type groupDispatchState struct {
 
 	open []*GroupMember      // members that can accept another message
 	turn int                 // round-robin position in the open list
+	last *GroupMember        // the previous result of pick
 	keys *keyOrderedDispatch // nil unless dispatch is key-ordered
 	// deadLetterHolder is a placeholder member that holds the leases of the messages being
 	// dead-lettered.
 	deadLetterHolder GroupMember
 	throttled        bool     // a member is blocked by maxPendingDeadLetters
 	deadLetters      []uint32 // leases of dead letters not yet passed to the sink
+
+	denied deniedMessages
 
 	done [causes][]offsetRange // settled offsets, by cause, that Proposal has not returned yet
 }
@@ -58,7 +61,7 @@ func (s *groupDispatchState) update(m *GroupMember) {
 	switch {
 	case open && m.openIndex < 0:
 		m.openIndex = len(s.open)
-		s.open = append(s.open, m)
+		s.open, s.denied.hasOpened = append(s.open, m), true
 	case !open && m.openIndex >= 0:
 		last := s.open[len(s.open)-1]
 		s.open[m.openIndex], last.openIndex = last, m.openIndex
@@ -68,18 +71,38 @@ func (s *groupDispatchState) update(m *GroupMember) {
 	}
 }
 
-// pick returns the next member with capacity, in round-robin order. There must be at least one.
-func (s *groupDispatchState) pick() *GroupMember {
+// pickSample is the number of members that LeastInflight compares. The best of a small sample is
+// nearly optimal.
+const pickSample = 8
+
+// pick returns a member with capacity for the message at offset. There must be at least one.
+func (s *groupDispatchState) pick(mode DispatchMode, offset uint64) *GroupMember {
+	if mode == Sticky && s.last != nil && s.last.openIndex >= 0 {
+		return s.last
+	}
 	s.turn++
-	if s.turn >= len(s.open) {
+	if mode == Random {
+		const multiplier = 0x9e3779b97f4a7c15 // 2^64 divided by the golden ratio
+		h := offset * multiplier
+		s.turn = KeyHash((h ^ h>>29) * multiplier).Partition(len(s.open))
+	} else if s.turn >= len(s.open) {
 		s.turn = 0
 	}
-	return s.open[s.turn]
+	s.last = s.open[s.turn]
+	for i := 1; mode == LeastInflight && i < min(pickSample, len(s.open)) && s.last.leased > 0; i++ {
+		if m := s.open[(s.turn+i)%len(s.open)]; m.leased < s.last.leased {
+			s.last = m
+		}
+	}
+	return s.last
 }
 
 // recordSettled records that the message at offset is settled, so that the next call to Proposal
 // includes it.
 func (s *groupDispatchState) recordSettled(offset uint64, why settleCause) {
+	if len(s.denied.by) > 0 {
+		delete(s.denied.by, offset)
+	}
 	spans := s.done[why]
 	if n := len(spans); n > 0 {
 		switch last := &spans[n-1]; offset {
@@ -104,6 +127,7 @@ func (s *groupDispatchState) peekNext(end uint64) (it pendingDelivery, fresh, ok
 			return it, false, true
 		}
 		s.ready.pop() // purged, or dropped by retention
+		delete(s.denied.by, it.offset)
 	}
 	s.next = s.consumerGroup.next(s.next, end, false)
 	return pendingDelivery{offset: s.next}, true, s.next < end
@@ -115,5 +139,14 @@ func (s *groupDispatchState) consumeNext(fresh bool) {
 		s.next++
 	} else {
 		s.ready.pop()
+	}
+}
+
+// restoreNext undoes consumeNext.
+func (s *groupDispatchState) restoreNext(it pendingDelivery, fresh bool) {
+	if fresh {
+		s.next--
+	} else {
+		s.ready.push(it)
 	}
 }

@@ -18,6 +18,9 @@ type keyOrderedDispatch struct {
 	free   uint32
 	parked parkedMessages
 	owner  [keySlots]*GroupMember // owner of each hash slot; all nil if the group has no members
+	// isPipelined is set under KeyPipelined. A key with messages in flight can then be runnable
+	// too.
+	isPipelined bool
 }
 
 type keyPhase uint8
@@ -34,6 +37,8 @@ type keyState struct {
 	first, last uint32       // ends of the key's list of parked messages
 	queuedOn    *GroupMember // member whose run queue holds the key, or nil
 	next        uint32       // next key in the run queue or the free list
+	leased      uint32       // number of messages in flight
+	holder      *GroupMember // the member that has them
 	mode        keyPhase
 }
 
@@ -103,12 +108,18 @@ func (k *keyOrderedDispatch) park(n uint32, it pendingDelivery) {
 	s.last = p
 }
 
-func (k *keyOrderedDispatch) parkFirst(n uint32, it pendingDelivery) {
-	s := k.at(n)
-	s.first = k.parked.put(it, s.first)
-	if s.last == 0 {
-		s.last = s.first
+// parkInOrder returns a message to key number n, ahead of the parked messages with higher offsets.
+// Under KeyOrdered, it was the first one and stays so, even if a delayed message is now behind it.
+func (k *keyOrderedDispatch) parkInOrder(n uint32, it pendingDelivery) {
+	s, node := k.at(n), k.parked.put(it, 0)
+	link := &s.first
+	for k.isPipelined && *link != 0 && k.parked.nodes[*link-1].offset < it.offset {
+		link = &k.parked.nodes[*link-1].next
 	}
+	if *link == 0 {
+		s.last = node
+	}
+	k.parked.nodes[node-1].next, *link = *link, node
 }
 
 // head returns the first parked message of key number n, which must have one.
@@ -125,17 +136,29 @@ func (k *keyOrderedDispatch) unpark(n uint32) {
 	}
 }
 
-// settle is called when the current message of key number n is settled. It makes the key runnable
-// if another message is parked, and stops tracking the key otherwise.
-func (k *keyOrderedDispatch) settle(n uint32) {
-	s := k.at(n)
-	if s.first != 0 {
+// mayLease reports whether the messages that a key has in flight allow another one.
+func (k *keyOrderedDispatch) mayLease(s *keyState) bool {
+	return s.leased == 0 || k.isPipelined && s.holder == k.memberOf(s.key)
+}
+
+// endLease is called when a message of key number n is no longer in flight.
+func (k *keyOrderedDispatch) endLease(n uint32) {
+	k.at(n).leased--
+	k.advance(n)
+}
+
+// advance makes key number n runnable if its next message may be delivered, and stops tracking it
+// if it has no messages.
+func (k *keyOrderedDispatch) advance(n uint32) {
+	switch s := k.at(n); {
+	case s.mode != keyInFlight:
+	case s.first != 0 && k.mayLease(s):
 		k.makeRunnable(n)
-		return
+	case s.first == 0 && s.leased == 0:
+		delete(k.byKey, s.key)
+		*s = keyState{next: k.free}
+		k.free = n
 	}
-	delete(k.byKey, s.key)
-	*s = keyState{next: k.free}
-	k.free = n
 }
 
 // makeRunnable marks key number n as ready for delivery and appends it to the run queue of the
@@ -164,7 +187,7 @@ func (k *keyOrderedDispatch) popRunnable(m *GroupMember) uint32 {
 	if m.runFirst == 0 {
 		m.runLast = 0
 	}
-	s.next, s.queuedOn = 0, nil
+	s.next, s.queuedOn, s.mode = 0, nil, keyInFlight
 	return n
 }
 

@@ -266,7 +266,7 @@ func TestStaleSettleCommandsAreIgnored(t *testing.T) {
 
 func TestSettingsAreChecked(t *testing.T) {
 	for _, s := range []Settings{
-		{MaxAge: -1}, {MaxDepth: 1 << 61}, {Retention: 2}, {Overflow: 2}, {Dispatch: 2}, {Retention: RetainLog, Overflow: DropOldest},
+		{MaxAge: -1}, {MaxDepth: 1 << 61}, {Retention: 2}, {Overflow: 2}, {Dispatch: Random + 1}, {Retention: RetainLog, Overflow: DropOldest},
 		{Backoff: 2, BackoffMax: 1},
 	} {
 		if s.Check() == nil {

@@ -40,6 +40,15 @@ const (
 	// is delivered after the previous one is settled. A key stays assigned to the same member until
 	// a member joins or leaves.
 	KeyOrdered
+	// KeyPipelined is like KeyOrdered, but a member can have several messages of a key in flight. A
+	// key moves to another member once it has none in flight.
+	KeyPipelined
+	// LeastInflight is like Shared, and prefers the member with the fewest messages in flight.
+	LeastInflight
+	// Sticky is like Shared, and stays with a member while it has capacity.
+	Sticky
+	// Random is like Shared, and chooses the member by a hash of the offset.
+	Random
 )
 
 // Settings holds a queue's settings as they apply to one partition. The caller divides queue-wide
@@ -121,7 +130,7 @@ func (s *Settings) Check() error {
 		}
 	}
 	switch {
-	case s.Retention > RetainLog || s.Overflow > DropOldest || s.Dispatch > KeyOrdered:
+	case s.Retention > RetainLog || s.Overflow > DropOldest || s.Dispatch > Random:
 		return errSettingRange
 	case s.Retention == RetainLog && s.Overflow != Reject:
 		return errSettingOverflow

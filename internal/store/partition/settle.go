@@ -42,8 +42,9 @@ func (d *Dispatcher) postpone(c *groupDispatchState, n uint32, due int64) {
 	s := d.leases.at(n)
 	w := dispatchTimer{due: due, item: s.pendingDelivery}
 	if s.key != 0 {
-		c.keys.parkFirst(s.key, s.pendingDelivery)
+		c.keys.parkInOrder(s.key, s.pendingDelivery)
 		c.keys.at(s.key).mode = keyWaiting
+		c.keys.endLease(s.key)
 		w.kind, w.ref = waitKey, s.key
 	}
 	c.waiting.push(w)
@@ -111,7 +112,7 @@ func (d *Dispatcher) settleLease(c *groupDispatchState, n uint32, why settleCaus
 	s := d.leases.at(n)
 	c.recordSettled(s.offset, why)
 	if s.key != 0 {
-		c.keys.settle(s.key)
+		c.keys.endLease(s.key)
 	}
 	d.free(c, n)
 }
@@ -160,8 +161,8 @@ func (d *Dispatcher) release(c *groupDispatchState, n uint32, begun bool) {
 func (d *Dispatcher) requeue(c *groupDispatchState, n uint32) {
 	s := d.leases.at(n)
 	if s.key != 0 {
-		c.keys.parkFirst(s.key, s.pendingDelivery)
-		c.keys.makeRunnable(s.key)
+		c.keys.parkInOrder(s.key, s.pendingDelivery)
+		c.keys.endLease(s.key)
 	} else {
 		c.ready.push(s.pendingDelivery)
 	}

@@ -15,7 +15,7 @@ func usesUnknownEncoding(command []byte) bool {
 	case kindAppend:
 		return d.Byte()&^knownBatchFlags != 0 || d.Byte() != 0
 	case kindConfigure:
-		return Retention(d.Byte()) > RetainLog || OverflowPolicy(d.Byte()) > DropOldest || DispatchMode(d.Byte()) > KeyOrdered ||
+		return Retention(d.Byte()) > RetainLog || OverflowPolicy(d.Byte()) > DropOldest || DispatchMode(d.Byte()) > Random ||
 			d.Byte()&^(settingDeadLetters|settingPaused) != 0
 	case kindFailAndSettle:
 		d = skipFailures(d)
@@ -39,6 +39,8 @@ func usesUnknownEncoding(command []byte) bool {
 		unknown = hasUnknownStart(&d)
 	case kindPurge:
 		d.Uvarint()
+	case kindClaim:
+		skipUvarints(&d, 3)
 	case kindRemove:
 		skipUvarints(&d, d.Count(1))
 	}

@@ -24,7 +24,7 @@ func TestExtendedCommandsAreUnknown(t *testing.T) {
 		"remove field":        append(AppendRemove(nil, []uint64{1, 2}), 7),
 		"retention":           AppendConfigure(nil, &Settings{Retention: RetainLog + 1}),
 		"overflow":            AppendConfigure(nil, &Settings{Overflow: DropOldest + 1}),
-		"dispatch":            AppendConfigure(nil, &Settings{Dispatch: KeyOrdered + 1}),
+		"dispatch":            AppendConfigure(nil, &Settings{Dispatch: Random + 1}),
 	} {
 		want(t, name, New().Apply(1, 0, command).Err, ErrUnknown)
 	}

@@ -89,7 +89,7 @@ func (o *owner) keep(shard int, m *message.Message, blob *MessageBlob) (sid, num
 	s := o.shards[shard]
 	sid = s.NewSession()
 	s.Head(CommitWaiters{}, sid, &session.Snapshot{ClientID: "c", Version: mqtt.V5, Expiry: 9})
-	number, _ = s.Keep(CommitWaiters{}, sid, 0, &session.SnapshotMessage{QoS: 1, Message: m}, "", nil, blob)
+	number, _ = s.Keep(CommitWaiters{}, sid, 0, &session.SnapshotMessage{QoS: 1, Message: m}, nil, blob)
 	return sid, number
 }
 

@@ -36,22 +36,19 @@ func TestRecordRoundTrip(t *testing.T) {
 }
 
 func TestItemRoundTrip(t *testing.T) {
-	for _, c := range []struct {
-		o      session.SnapshotMessage
-		source string
-	}{
-		{session.SnapshotMessage{QoS: 1}, ""},
-		{session.SnapshotMessage{QoS: 2, PacketID: 65535, Retain: true, ID: 7}, ""},
-		{session.SnapshotMessage{QoS: 1, More: &session.RareSubOptions{IDs: []uint32{1, 268_435_455}}}, ""},
-		{session.SnapshotMessage{QoS: 1, ID: 3, More: &session.RareSubOptions{Source: "$share/g/f"}}, "$share/g/f"},
+	for _, o := range []session.SnapshotMessage{
+		{QoS: 1},
+		{QoS: 2, PacketID: 65535, Retain: true, ID: 7},
+		{QoS: 1, More: &session.RareSubOptions{IDs: []uint32{1, 268_435_455}}},
+		{QoS: 2, ID: 3, More: &session.RareSubOptions{Claim: &session.Claim{Queue: 1, Offset: 2, Claimant: 3}}},
 	} {
 		var got session.SnapshotMessage
-		rest, shared, err := decodeItem(append(appendItem(nil, &c.o, c.source), "rest"...), &got)
+		rest, shared, err := decodeItem(append(appendItem(nil, &o), "rest"...), &got)
 		if err != nil || shared || string(rest) != "rest" {
 			t.Fatalf("%v %v %q", err, shared, rest)
 		}
-		if !reflect.DeepEqual(got, c.o) {
-			t.Errorf("%+v came back as %+v", c.o, got)
+		if !reflect.DeepEqual(got, o) {
+			t.Errorf("%+v came back as %+v", o, got)
 		}
 	}
 }
@@ -118,7 +115,7 @@ func TestHeadRoundTrip(t *testing.T) {
 // omitted at its zero value.
 func TestValueEncodingIsStable(t *testing.T) {
 	record := &message.Message{Topic: []byte("t"), Payload: []byte("p"), Props: []byte{1, 1}, Expires: 300, Author: "a", QoS: 1}
-	item := &session.SnapshotMessage{QoS: 2, PacketID: 5, Retain: true, More: &session.RareSubOptions{IDs: []uint32{6, 7}}}
+	item := &session.SnapshotMessage{QoS: 2, PacketID: 5, Retain: true, More: &session.RareSubOptions{IDs: []uint32{6, 7}, Claim: &session.Claim{Queue: 1, Offset: 2, Claimant: 3}}}
 	head := &session.Snapshot{ClientID: "c", User: "u", Token: 9, Bridge: true, Version: mqtt.V5, Expiry: 1, EndsAt: 2, WillAt: 3, Will: &session.Will{
 		Topic: []byte("w"), Props: []byte{1, 0}, Payload: []byte("p"), QoS: 2, Retain: true, HasExpiry: true, Expiry: 5, Delay: 4, Author: "a",
 	}}
@@ -130,7 +127,7 @@ func TestValueEncodingIsStable(t *testing.T) {
 		stored string
 	}{
 		{"record", appendRecord(nil, record, 8), "b9ac020801610174020101 70"},
-		{"item", appendItem(nil, item, "s"), "76000502060701 73"},
+		{"item", appendItem(nil, item), "760005020607 010203"},
 		{"head", appendHead(nil, head), "05 01 02 0163 0100 020175 03080000000000000009 04040e030405 050177 06020100 070170 080161 0909 05 06 03 0050 0a000007"},
 		{"options", appendOptions(nil, &session.SubOptions{QoS: 1, NoLocal: true, RetainAsPublished: true, RetainHandling: 2, Retained: true, ID: 9}, "g"), "6d0967"},
 	} {
@@ -160,7 +157,7 @@ func TestShardHashIsStable(t *testing.T) {
 
 func FuzzValues(f *testing.F) {
 	f.Add(appendRecord(nil, &message.Message{Topic: []byte("a/b"), Payload: []byte("x"), Props: []byte{1, 1}, Expires: 77, QoS: 1}, 9))
-	f.Add(appendItem(nil, &session.SnapshotMessage{QoS: 2, PacketID: 1, ID: 5}, "$share/g/f"))
+	f.Add(appendItem(nil, &session.SnapshotMessage{QoS: 2, PacketID: 1, ID: 5}))
 	f.Add(appendHead(nil, &session.Snapshot{ClientID: "c", Version: mqtt.V5, Will: &session.Will{Topic: []byte("w")}}))
 	f.Add(appendOptions(nil, &session.SubOptions{QoS: 2, NoLocal: true, ID: 9}, "group"))
 	f.Fuzz(func(t *testing.T, b []byte) {
@@ -170,11 +167,7 @@ func FuzzValues(f *testing.F) {
 		}
 		var o session.SnapshotMessage
 		if rest, shared, err := decodeItem(b, &o); err == nil {
-			source := ""
-			if o.More != nil && o.More.Source != nil {
-				source = o.More.Source.(string)
-			}
-			head := appendItem(nil, &o, source)
+			head := appendItem(nil, &o)
 			if shared {
 				head[0] |= itemShared
 			}
@@ -198,7 +191,7 @@ func FuzzCommands(f *testing.F) {
 	m := &message.Message{Topic: []byte("t"), Payload: []byte("p"), QoS: 1}
 	b, at := appendMessage([]byte{commandVersion}, 5, m, nil)
 	b[at] = 1
-	b = appendKeep(b, 3, &session.SnapshotMessage{QoS: 1}, "")
+	b = appendKeep(b, 3, &session.SnapshotMessage{QoS: 1})
 	for op := byte(opAssign); op < opCount; op++ {
 		b = appendOp(b, op, 1, 2, 3)
 	}

@@ -86,9 +86,9 @@ func appendSized(dst []byte, fill func([]byte) []byte) []byte {
 
 const lengthPrefixSize = 4
 
-func appendKeep(dst []byte, sid uint64, o *session.SnapshotMessage, source string) []byte {
+func appendKeep(dst []byte, sid uint64, o *session.SnapshotMessage) []byte {
 	dst = binary.AppendUvarint(append(dst, opKeep), sid)
-	return appendSized(dst, func(b []byte) []byte { return appendItem(b, o, source) })
+	return appendSized(dst, func(b []byte) []byte { return appendItem(b, o) })
 }
 
 // appendOp appends a command whose operands are all uvarints.

@@ -67,10 +67,6 @@
 // event loop routes all of them, each when the publisher's shard reports that it is on disk, and
 // the shard makes these reports in command order.
 //
-// A delivery through a shared subscription uses a separate position; see OutboxOrigin.OfGroup. The
-// broker can therefore check with Shard.Delivered whether any member of the group already has the
-// message, and pick another member only if none does.
-//
 // In a cluster, the messages of one lane can arrive from two nodes at once: a failed or stalled
 // node and its successor. The highest sequence number is then not enough. Each lane has a floor,
 // the lowest sequence number that may be sent again, and a shard records every position that it has

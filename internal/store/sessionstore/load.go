@@ -18,8 +18,7 @@ import (
 // LoadVisitor receives the contents of a shard when it is loaded.
 type LoadVisitor interface {
 	// Session receives one session. The visitor must call Keep on any message that it uses after
-	// the call. For a message delivered through a shared subscription,
-	// session.RareSubOptions.Source is the subscription's filter as a string.
+	// the call.
 	Session(sid uint64, n *session.Snapshot) error
 	// Retained receives a retained message, which is valid only during the call. A message without
 	// a payload is a tombstone for a cleared topic. version is the version stored by Shard.Retain.

@@ -16,7 +16,7 @@ func TestAcknowledgedMessagesReachNoTable(t *testing.T) {
 	sid, last := s.NewSession(), uint64(0)
 	keep := func() uint64 {
 		m := (&message.Message{Topic: []byte("t"), QoS: 1, Payload: make([]byte, 1000)}).Keep()
-		last, _ = s.Keep(none, sid, last, &session.SnapshotMessage{Message: m, QoS: 1}, "", nil, nil)
+		last, _ = s.Keep(none, sid, last, &session.SnapshotMessage{Message: m, QoS: 1}, nil, nil)
 		return last
 	}
 	written := keep()

@@ -44,7 +44,7 @@ func (st *stored) keepBlob(size int) (b *MessageBlob, sids, numbers [2]uint64) {
 		s := st.set.Shard(5 + i)
 		sids[i] = s.NewSession()
 		s.Head(CommitWaiters{}, sids[i], &session.Snapshot{ClientID: "c", Version: mqtt.V5, Expiry: 9})
-		numbers[i], _ = s.Keep(CommitWaiters{}, sids[i], 0, &session.SnapshotMessage{QoS: 1, Message: m}, "", nil, b)
+		numbers[i], _ = s.Keep(CommitWaiters{}, sids[i], 0, &session.SnapshotMessage{QoS: 1, Message: m}, nil, b)
 	}
 	return b, sids, numbers
 }

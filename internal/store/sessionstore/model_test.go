@@ -170,7 +170,7 @@ func (w *world) publish(t *rapid.T) {
 	for _, id := range ids {
 		n := w.sessions[id]
 		for range rapid.IntRange(0, 2).Draw(t, "times") {
-			number, _ := w.shard.Keep(CommitWaiters{}, id, n.last, &session.SnapshotMessage{QoS: 1, Message: m}, "", nil, nil)
+			number, _ := w.shard.Keep(CommitWaiters{}, id, n.last, &session.SnapshotMessage{QoS: 1, Message: m}, nil, nil)
 			if n.items[number] != "" || number <= n.last {
 				t.Fatalf("number %d again", number)
 			}
@@ -190,7 +190,7 @@ func (w *world) broadcast(t *rapid.T) {
 	for range 5 {
 		id, n := w.pick()
 		for _, m := range batch[rapid.IntRange(0, len(batch)-1).Draw(t, "first"):] {
-			number, _ := w.shard.Keep(CommitWaiters{Interleaved: true}, id, n.last, &session.SnapshotMessage{QoS: 1, Message: m}, "", nil, nil)
+			number, _ := w.shard.Keep(CommitWaiters{Interleaved: true}, id, n.last, &session.SnapshotMessage{QoS: 1, Message: m}, nil, nil)
 			if number <= n.last {
 				t.Fatalf("message number %d follows %d", number, n.last)
 			}

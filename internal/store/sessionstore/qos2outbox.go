@@ -458,16 +458,9 @@ func (s *QoS2DedupCache) Has(at *OutboxOrigin) bool {
 	return s.lanes.contains(at)
 }
 
-// Delivered reports whether the shard has already seen the message. Unlike Repeated, it never marks
-// the message as seen. If Delivered returns true, the waiter that the caller later provides to
-// Arrive is notified once the earlier copy is on disk.
-func (s *Shard) Delivered(at *OutboxOrigin) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.deliveredLocked(at)
-}
-
-// deliveredLocked implements Delivered. The caller must hold mu.
+// deliveredLocked reports whether the shard has already seen the message. If so, the waiter that
+// the caller later provides to Arrive is notified once the earlier copy is on disk. The caller must
+// hold mu.
 func (s *Shard) deliveredLocked(at *OutboxOrigin) bool {
 	if !s.mu.arrived.contains(at) {
 		return false

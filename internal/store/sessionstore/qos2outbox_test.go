@@ -43,7 +43,7 @@ func TestOutboxMessageIsAcceptedOnce(t *testing.T) {
 	take := func(at *OutboxOrigin) (taken bool) {
 		if taken = !s.Repeated(at); taken {
 			m := (&message.Message{Topic: []byte("t"), QoS: 2}).Keep()
-			last, _ = s.Keep(CommitWaiters{}, id, last, &session.SnapshotMessage{QoS: 2, Message: m}, "", at, nil)
+			last, _ = s.Keep(CommitWaiters{}, id, last, &session.SnapshotMessage{QoS: 2, Message: m}, at, nil)
 			m.Release()
 		}
 		return taken
@@ -104,20 +104,10 @@ func TestOutboxMessageIsAcceptedOnce(t *testing.T) {
 // Two clients publish to a shared subscription group through different lanes. An earlier message
 // that arrives late on one lane is not treated as a duplicate.
 func TestGroupLanesAreIndependent(t *testing.T) {
-	store := newStored(t, vfs.NewMem())
-	set := NewShared(store.Store, slog.New(slog.DiscardHandler), func(int) ShardLog { return &entryLog{machine: store.Machine(0)} }, func(int) {})
-	shards, err := set.Prepare(t.Context(), []int{0})
-	if err != nil {
-		t.Fatal(err)
-	}
+	var delivered QoS2DedupCache
 	for _, from := range []OutboxOrigin{{Shard: 5, Lane: 0, Seq: 10, Floor: 10}, {Shard: 5, Lane: 1, Seq: 9, Floor: 9}} {
-		at := from.OfGroup("$share/g/t")
-		if shards[0].Delivered(&at) || shards[0].Repeated(&at) {
-			t.Errorf("message %d counts as one that was here", at.Seq)
-		}
-		at.Arrive(func(*Shard) CommitWaiter { return nil })
-		if !shards[0].Delivered(&at) {
-			t.Errorf("message %d was here", at.Seq)
+		if at := from.OfGroup("$share/g/t"); !delivered.Add(&at) || delivered.Add(&at) {
+			t.Errorf("message %d is not accepted exactly once", at.Seq)
 		}
 	}
 }
@@ -141,7 +131,7 @@ func TestProposalsRespectSizeLimit(t *testing.T) {
 	for i, size := range []int{10, 60_000, 20_000, 20_000, 20_000, 70_000, 100} {
 		m := (&message.Message{Topic: []byte("t"), QoS: 2, Payload: make([]byte, size)}).Keep()
 		at := &OutboxOrigin{Shard: 5, Lane: 1, Seq: uint64(i + 1), Floor: 1}
-		last, _ = s.Keep(CommitWaiters{}, id, last, &session.SnapshotMessage{QoS: 2, Message: m}, "", at, nil)
+		last, _ = s.Keep(CommitWaiters{}, id, last, &session.SnapshotMessage{QoS: 2, Message: m}, at, nil)
 		at.Arrive(func(*Shard) CommitWaiter { return &toldOf{func(err error) { told[i] = err }} })
 		m.Release()
 	}

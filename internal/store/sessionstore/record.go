@@ -162,12 +162,11 @@ const (
 	itemShared = 0x08 // the message is stored separately, under its message number
 	itemID     = 0x10 // a packet identifier follows
 	itemIDs    = 0x20 // subscription identifiers follow
-	itemSource = 0x40 // the filter of a shared subscription follows
+	itemClaim  = 0x40 // the three numbers of a session.Claim follow
 )
 
-// appendItem encodes the delivery options of a message. source is the filter of the shared
-// subscription through which the message was delivered, or "".
-func appendItem(dst []byte, o *session.SnapshotMessage, source string) []byte {
+// appendItem encodes the delivery options of a message.
+func appendItem(dst []byte, o *session.SnapshotMessage) []byte {
 	at := len(dst)
 	dst = append(dst, o.QoS&itemQoS)
 	if o.Retain {
@@ -188,9 +187,10 @@ func appendItem(dst []byte, o *session.SnapshotMessage, source string) []byte {
 		dst[at] |= itemIDs
 		dst = binary.AppendUvarint(append(dst, 1), uint64(o.ID))
 	}
-	if source != "" {
-		dst[at] |= itemSource
-		dst = wire.AppendBytes(dst, source)
+	if o.More != nil && o.More.Claim != nil {
+		c := o.More.Claim
+		dst[at] |= itemClaim
+		dst = binary.AppendUvarint(binary.AppendUvarint(binary.AppendUvarint(dst, c.Queue), c.Offset), c.Claimant)
 	}
 	return dst
 }
@@ -210,24 +210,21 @@ func decodeItem(b []byte, o *session.SnapshotMessage) (rest []byte, shared bool,
 	if flags&itemIDs != 0 {
 		ids = r.identifiers()
 	}
-	var source string
-	if flags&itemSource != 0 {
-		source = r.Text()
-		r.Check(source != "")
+	var claim *session.Claim
+	if flags&itemClaim != 0 {
+		claim = &session.Claim{Queue: r.Uvarint(), Offset: r.Uvarint(), Claimant: r.Uvarint()}
+		r.Check(claim.Claimant != 0 && o.QoS == 2)
 	}
 	r.Check(o.QoS == 1 || o.QoS == 2)
-	r.Check(flags&^(itemQoS|itemRetain|itemShared|itemID|itemIDs|itemSource) == 0)
+	r.Check(flags&^(itemQoS|itemRetain|itemShared|itemID|itemIDs|itemClaim) == 0)
 	if r.Bad {
 		return nil, false, errMalformed
 	}
 	if len(ids) == 1 {
 		o.ID, ids = ids[0], nil
 	}
-	if ids != nil || source != "" {
-		o.More = &session.RareSubOptions{IDs: ids}
-		if source != "" {
-			o.More.Source = source
-		}
+	if ids != nil || claim != nil {
+		o.More = &session.RareSubOptions{IDs: ids, Claim: claim}
 	}
 	return r.Rest, flags&itemShared != 0, nil
 }

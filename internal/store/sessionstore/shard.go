@@ -489,12 +489,10 @@ func (s *Shard) Unsubscribe(w CommitWaiters, sid uint64, filter string) uint64 {
 //
 //   - o.Message must be a reference-counted copy from Message.Keep.
 //   - last is the number of the session's previous message. The returned number is always higher.
-//   - source is the filter of the shared subscription through which the message was delivered, or
-//     "".
 //   - at is the message's outbox position, or nil. If it is not nil, the proposal stays open until
 //     at.Arrive is called.
 //   - blob is nil unless the message is already stored as a blob.
-func (s *Shard) Keep(w CommitWaiters, sid, last uint64, o *session.SnapshotMessage, source string, at *OutboxOrigin, blob *MessageBlob) (number, generation uint64) {
+func (s *Shard) Keep(w CommitWaiters, sid, last uint64, o *session.SnapshotMessage, at *OutboxOrigin, blob *MessageBlob) (number, generation uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if blob == nil {
@@ -514,7 +512,7 @@ func (s *Shard) Keep(w CommitWaiters, sid, last uint64, o *session.SnapshotMessa
 	}
 	stored.addReference(p.data)
 	from := len(p.data)
-	p.data = appendKeep(p.data, sid, o, source)
+	p.data = appendKeep(p.data, sid, o)
 	if earlier != nil {
 		p.interleaved.addKeep(earlier, byteRange{from, len(p.data)})
 	}

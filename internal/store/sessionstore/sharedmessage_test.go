@@ -25,7 +25,7 @@ func TestInterleavedMessagesAreStoredOnce(t *testing.T) {
 			sid, last := s.NewSession(), uint64(0)
 			s.Head(CommitWaiters{}, sid, &session.Snapshot{ClientID: fmt.Sprint(i), Version: mqtt.V5, Expiry: 9})
 			for _, m := range batch {
-				last, _ = s.Keep(CommitWaiters{Interleaved: true}, sid, last, &session.SnapshotMessage{QoS: 1, Message: m}, "", nil, nil)
+				last, _ = s.Keep(CommitWaiters{Interleaved: true}, sid, last, &session.SnapshotMessage{QoS: 1, Message: m}, nil, nil)
 			}
 		}
 		return true

@@ -86,7 +86,7 @@ func (st *stored) fill(shard, n int, seed uint64) {
 		case 3, 4:
 			m := (&message.Message{Topic: []byte("t"), Payload: bytes.Repeat([]byte{byte(i)}, r.IntN(2000)), QoS: 1}).Keep()
 			for range 1 + r.IntN(2) { // some messages go to two sessions
-				last[id], _ = s.Keep(CommitWaiters{}, id, last[id], &session.SnapshotMessage{QoS: 1, Message: m}, "", nil, nil)
+				last[id], _ = s.Keep(CommitWaiters{}, id, last[id], &session.SnapshotMessage{QoS: 1, Message: m}, nil, nil)
 				id = ids[r.IntN(len(ids))]
 			}
 			m.Release()

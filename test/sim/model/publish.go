@@ -117,6 +117,7 @@ type receipt struct {
 	Delivery
 	message *Message
 	at      time.Duration
+	conn    *Connection
 	live    []Subscription // not shared
 	shared  []Subscription
 	replays []*replay
@@ -173,7 +174,7 @@ func (b *Broker) Receive(c *Connection, d Delivery) *Lease {
 
 // explain finds the subscriptions that can have caused a delivery.
 func (b *Broker) explain(s *session, m *Message, d Delivery) *receipt {
-	r := &receipt{Delivery: d, message: m, at: b.now(), replays: b.findReplays(s, m, d)}
+	r := &receipt{Delivery: d, message: m, at: b.now(), conn: s.conn, replays: b.findReplays(s, m, d)}
 	var unnumbered []Subscription
 	for _, filter := range s.filters {
 		group, _ := splitShared(filter)
@@ -239,12 +240,18 @@ func (b *Broker) mayRepeat(m *Message, qos byte) bool {
 	return m.wasResent() && !isExactlyOnce || b.hadFault(m.begin) && !(isExactlyOnce && qos == 2)
 }
 
+// mayHaveReturned reports whether a QoS 1 message of a group may have been unacknowledged when its
+// connection ended. It is then delivered again, to any member.
+func (b *Broker) mayHaveReturned(r *receipt) bool {
+	return r.QoS == 1 && len(r.shared) > 0 && !r.conn.isOpen() && (r.conn.hasWithheld || b.idleBefore(r.conn.closed) <= r.at)
+}
+
 // checkCopies checks that a client receives one copy for each subscription identifier, each group,
 // and each SUBSCRIBE that sends retained messages.
 func (b *Broker) checkCopies(s *session, r *receipt) {
 	copies, causes := 0, map[any]bool{}
 	for _, other := range append(s.receiptsOf(r.message), r) {
-		if other.Dup && other.QoS == 1 || other.ID != r.ID && !s.sawV311 {
+		if other.Dup && other.QoS == 1 || other.ID != r.ID && !s.sawV311 || other != r && b.mayHaveReturned(other) {
 			continue
 		}
 		copies++
@@ -315,17 +322,24 @@ func (b *Broker) checkOwed(s *session) {
 	}
 }
 
-// checkGroups checks that each message has reached one member of each shared subscription.
+// checkGroups checks that no message of a shared subscription waits while a member has room, even
+// if that member has joined after the message was published.
 func (b *Broker) checkGroups() {
 	for _, m := range b.messages {
+		hasMember := func(filter string, since time.Duration, isWanted func(*session) bool) bool {
+			return slices.ContainsFunc(b.sessions, func(s *session) bool {
+				r := s.subscriptions[filter]
+				return r != nil && isWanted(s) && r.must(since, never, func(sub Subscription) bool { return sub.selects(s, m) })
+			})
+		}
 		var checked []string
 		for _, s := range b.sessions {
 			for _, filter := range s.filters {
-				group, _ := splitShared(filter)
-				isMember := func(sub Subscription) bool { return sub.selects(s, m) }
-				if group != "" && m.outcome == Accepted && m.Payload != "" && s.isReceiving() && !slices.Contains(checked, filter) &&
-					s.subscriptions[filter].must(m.begin, never, isMember) {
-					checked = append(checked, filter)
+				if group, _ := splitShared(filter); group == "" || m.outcome != Accepted || m.Payload == "" || slices.Contains(checked, filter) {
+					continue
+				}
+				checked = append(checked, filter)
+				if hasMember(filter, m.begin, func(s *session) bool { return !s.ended }) && hasMember(filter, b.now(), (*session).isReceiving) {
 					b.checkGroup(m, filter)
 				}
 			}
@@ -349,17 +363,18 @@ func (b *Broker) checkGroup(m *Message, filter string) {
 		hasQoS := func(qos byte) bool {
 			return slices.ContainsFunc(options, func(sub Subscription) bool { return sub.exists() && min(sub.QoS, m.QoS) == qos })
 		}
-		if b.mayBeDropped(m, s.client) || s.conn.isOpen() && s.conn.withholds {
+		if b.mayBeDropped(m, s.client) {
 			return
 		}
 		isSteady = isSteady && (s.conn.closed < since || len(options) == 1 && s.conn.isOpen() && s.conn.accepted < since)
 		mayEnd := s.ended || s.expiry.may(since, never, func(d time.Duration) bool { return d == 0 })
 		mayBeLost = mayBeLost || hasQoS(0) || mayEnd && (hasQoS(2) || b.hadFault(since))
-		mayWait = mayWait || !s.conn.isOpen() && (!s.ended || slices.Contains(s.sessions, s))
+		// A QoS 2 message that was sent stays with its member, even if that has not read it.
+		mayWait = mayWait || hasQoS(2) && !s.conn.isOpen() && s.conn.closed >= since && (!s.ended || slices.Contains(s.sessions, s))
 		for _, r := range s.receiptsOf(m) {
 			if slices.ContainsFunc(r.shared, func(sub Subscription) bool { return sub.Filter == filter }) {
 				received++
-				if !r.Dup && len(r.live)+len(r.replays) == 0 && len(r.shared) == 1 {
+				if !r.Dup && len(r.live)+len(r.replays) == 0 && len(r.shared) == 1 && !b.mayHaveReturned(r) {
 					certain++
 				}
 			}

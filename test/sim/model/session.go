@@ -62,6 +62,7 @@ type Connection struct {
 	begin, accepted, closed time.Duration
 	ending                  Ending
 	withholds, isSettled    bool
+	hasWithheld             bool
 }
 
 func (c *Connection) isOpen() bool { return c.closed == never }
@@ -162,7 +163,9 @@ func (s *session) inherit(candidates []*session) {
 }
 
 // Withhold records whether the client withholds its acknowledgements from now on.
-func (b *Broker) Withhold(c *Connection, withholds bool) { c.withholds = withholds }
+func (b *Broker) Withhold(c *Connection, withholds bool) {
+	c.withholds, c.hasWithheld = withholds, c.hasWithheld || withholds
+}
 
 // Ending is the way in which a connection ends.
 type Ending uint8

@@ -23,6 +23,7 @@ const ClientView = onDemand(undefined, async () => (await import('./one-client')
 const Topics = onDemand('Topics', async () => (await import('./topics')).Topics, (route) => <TenantFilter path={route.path} />)
 const Configuration = onDemand('Configuration', async () => (await import('./configuration')).Configuration)
 const Access = onDemand(undefined, async () => (await import('./access')).Access)
+const Groups = onDemand('Shared subscriptions', async () => (await import('./groups')).Groups)
 const Tenants = onDemand('Tenants', async () => (await import('./tenants')).Tenants)
 const TenantView = onDemand(undefined, async () => (await import('./tenants')).TenantView)
 const TryIt = onDemand('Test client', async () => (await import('./try')).TryIt)
@@ -31,6 +32,7 @@ const pages: Record<string, [string, (route: Route) => ComponentChildren]> = {
   overview: ['Overview', (route) => <OverviewPage route={route} />],
   clients: ['Clients', (route) => (route.path[1] ? <ClientView route={route} key={route.path[1]} /> : <Clients route={route} />)],
   queues: ['Queues', (route) => (route.path[1] ? <QueueView route={route} key={route.path[1]} /> : <Queues route={route} />)],
+  groups: ['Shared subscriptions', (route) => <Groups route={route} />],
   connectors: ['Connectors', (route) => (route.path[1] ? <ConnectorView route={route} key={route.path[1]} /> : <Connectors route={route} />)],
   topics: ['Topics', (route) => <Topics route={route} />],
   tenants: ['Tenants', (route) => (route.path[1] ? <TenantView route={route} key={route.path[1]} /> : <Tenants route={route} />)],

@@ -124,6 +124,7 @@ const drops: Record<string, string> = {
   queue_full: 'session queue full',
   expired: 'message expired',
   too_large: 'message too large',
+  group_backlog_full: 'group backlog full',
   slow_node: 'slow cluster node',
   offline: 'QoS 0 message for an offline subscriber',
   memory_pressure: 'memory pressure',

@@ -1,0 +1,69 @@
+package main
+
+import (
+	"fmt"
+	"net/http"
+	"net/url"
+
+	"github.com/spf13/cobra"
+
+	"github.com/millrace-mq/millrace/internal/node/admin"
+)
+
+const sharedGroupsPath = "/api/v1/shared-groups"
+
+func groupCommand() *cobra.Command {
+	c := &cobra.Command{
+		Use:   "group",
+		Short: "Show and purge the backlogs of shared subscriptions",
+		Long: `Manage the backlogs of shared subscription groups. A group has one if a persistent session has
+subscribed to it with QoS 1 or 2. See docs/messaging/shared-subscriptions.md.
+
+For the consumer groups of a durable queue, see "millrace queue".`,
+		Example: "  millrace group list\n  millrace group purge '$share/workers/jobs'",
+		Args:    argRange(0, 0),
+		RunE:    func(c *cobra.Command, _ []string) error { return c.Help() },
+	}
+	c.AddCommand(groupListCommand(), groupPurgeCommand())
+	return c
+}
+
+func groupListCommand() *cobra.Command {
+	var q adminCommand
+	return q.bind(&cobra.Command{
+		Use: "list [TEXT]", Aliases: []string{"ls"}, Short: "List the groups with their members and backlogs", Args: argRange(0, 1),
+		Example: "  millrace group list\n  millrace group list workers -o json",
+	}, func(args []string) error {
+		query := url.Values{"limit": {"1000"}}
+		if len(args) > 0 {
+			query.Set("search", args[0])
+		}
+		table := newTextTable(q.out, "GROUP", "MEMBERS", "CONNECTED", "DEPTH", "IN FLIGHT", "SIZE", "DROPPED", "OLDEST")
+		return printList(&q, sharedGroupsPath, query, 0, table, func(g *admin.SharedGroup) []string {
+			return []string{
+				printable(g.Name), fmt.Sprint(g.Members), fmt.Sprint(g.Connected), fmt.Sprint(g.Depth), fmt.Sprint(g.InFlight),
+				formatBytes(int64(g.Bytes)), fmt.Sprint(g.Dropped), formatLocalDate(g.Oldest, "-"),
+			}
+		})
+	})
+}
+
+func groupPurgeCommand() *cobra.Command {
+	var q adminCommand
+	var yes bool
+	c := &cobra.Command{
+		Use: "purge GROUP", Short: "Delete all messages in a group's backlog", Args: argRange(1, 1),
+		Example: "  millrace group purge '$share/workers/jobs' --yes",
+	}
+	c.Flags().BoolVarP(&yes, "yes", "y", false, "skip the confirmation prompt")
+	return q.bind(c, func(args []string) error {
+		if err := confirm(c, yes, "this permanently deletes the backlog of %s", args[0]); err != nil {
+			return err
+		}
+		var p admin.Purged
+		if err := q.call(q.ctx, http.MethodPost, sharedGroupsPath+"/purge", admin.PurgeSharedGroup{Name: args[0]}, &p); err != nil {
+			return err
+		}
+		return q.printResult(p, "purged %s from %s", pluralize(p.Dropped, "message"), args[0])
+	})
+}

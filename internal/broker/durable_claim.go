@@ -1,0 +1,82 @@
+package broker
+
+import (
+	"github.com/millrace-mq/millrace/internal/protocol/drop"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
+)
+
+// messageClaim decides whether a session may send a QoS 2 message that it has stored from the
+// backlog of a shared subscription. After a failure, another member may have stored it too. It runs
+// twice on the client's event loop: to make the claim, and with the result.
+type messageClaim struct {
+	d      *durableSession
+	claim  *session.Claim
+	id     uint16 // packet identifier
+	number uint64 // journal number
+
+	isDecided, isWon bool
+}
+
+// beginClaim starts the claim of a stored message. It takes no lock.
+func (d *durableSession) beginClaim(claim *session.Claim, id uint16, number uint64) {
+	d.b.Post(d.c, &messageClaim{d: d, claim: claim, id: id, number: number})
+}
+
+func (m *messageClaim) RunTask(t *netpoll.Turn) {
+	d, c := m.d, m.d.c
+	if !m.isDecided {
+		d.b.queues.Claim(m.claim, func(isWon bool) {
+			m.isDecided, m.isWon = true, isWon
+			d.b.Post(c, m)
+		})
+		return
+	}
+	w := d.b.worker(t)
+	c.mu.Lock()
+	switch {
+	case d.ending && m.isWon:
+		w.ReportDrop(drop.Event{Reason: drop.SessionEnded, To: drop.Client(c.id()), Count: 1})
+	case !d.ending && !d.shard.Closed(): // otherwise the next owner repeats the claim
+		m.apply(w)
+	}
+	c.mu.Unlock()
+	w.afterAcks()
+}
+
+// apply sends or discards the message. The caller must hold the client's mutex.
+func (m *messageClaim) apply(w *Worker) {
+	c := m.d.c
+	w.endLease(c, c.sess.ResolveClaim(m.id, m.number, m.isWon))
+	if del, message, ok := c.sess.Release(w.turn.Now(), m.id, m.number); ok && c.activeConn != nil {
+		w.Send(c, message, &del)
+	} else {
+		c.pumpSoon(w.b)
+	}
+}
+
+// endLease has afterAcks pass the end of a claimed message's lease to its backlog, if it has one.
+// The caller must hold the client's mutex.
+func (w *Worker) endLease(c *Client, lease session.SettledDelivery) {
+	lessor, ok := lease.Source.(QueueLeaseSource)
+	if !ok || lease.Token == 0 {
+		return
+	}
+	lessor.Settling(false, 0)
+	w.leases = append(w.leases, lease)
+	if g := c.Consumers(); g != nil {
+		g.CapacityAvailable(w)
+	}
+}
+
+// pumpSoon resumes sending to a connected client, when no acknowledgement will cause that. The
+// caller must hold c.mu.
+func (c *Client) pumpSoon(b *Broker) {
+	if connection := c.activeConn; connection != nil {
+		connection.do(func(t *netpoll.Turn) {
+			if connection.state == connLive {
+				connection.pump(b.worker(t))
+			}
+		})
+	}
+}

@@ -1,0 +1,157 @@
+package catalog
+
+import (
+	"errors"
+	"slices"
+	"strings"
+
+	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
+	"github.com/millrace-mq/millrace/topic"
+)
+
+// A backlog is the internal queue of a shared subscription group. Its name is the subscription's
+// global filter, $share/<group>/<filter>. See docs/design/shared-subscriptions.md.
+
+// BacklogGroup names the only consumer group of a backlog.
+const BacklogGroup = "members"
+
+// MaxBacklogName is the maximum length of a backlog's name, in bytes.
+const MaxBacklogName = 2048
+
+// ErrTooManyBacklogs means that a shared subscription group cannot get a backlog.
+var ErrTooManyBacklogs = errors.New("queue: the maximum number of shared subscription backlogs has been reached")
+
+// IsBacklog reports whether a queue's name is that of a backlog.
+func IsBacklog(name string) bool { return strings.HasPrefix(name, message.SharePrefix) }
+
+// BacklogPolicy holds the cluster settings that apply to backlogs. A limit of 0 means none.
+type BacklogPolicy struct {
+	MaxBacklogs int         `json:"max_backlogs,omitempty"`
+	MaxMessages int         `json:"max_messages,omitempty"`
+	MaxBytes    config.Size `json:"max_bytes,omitempty"`
+	Strategy    string      `json:"strategy,omitempty"` // a value of mqtt.shared_strategy
+}
+
+// BacklogPolicyOf returns the policy that a configuration sets.
+func BacklogPolicyOf(cfg *config.Config) BacklogPolicy {
+	return BacklogPolicy{
+		MaxBacklogs: cfg.Limits.MaxGroupBacklogs, MaxMessages: cfg.Limits.MaxGroupBacklogMessages, MaxBytes: cfg.Limits.MaxGroupBacklogBytes,
+		Strategy: string(cfg.MQTT.SharedStrategy),
+	}
+}
+
+// settingsOf returns the settings of a backlog whose creator has the given quota, or 0.
+func (p *BacklogPolicy) settingsOf(maxBytes config.Size) QueueSettings {
+	s := QueueSettings{config.Queue{
+		Partitions: 1, Retention: "work", Overflow: "drop_oldest", ReplicaSync: "quorum", Dispatch: p.Strategy,
+		MaxDepth: p.MaxMessages, MaxBytes: p.MaxBytes,
+	}}
+	if maxBytes > 0 && (s.MaxBytes == 0 || maxBytes < s.MaxBytes) {
+		s.MaxBytes = maxBytes
+	}
+	return s
+}
+
+// JoinBacklog is the change that records a new subscriber of a backlog, so that an EndBacklog from
+// before it fails. The error is ErrNotFound if the backlog does not exist, unless Create is set.
+type JoinBacklog struct {
+	Name   string `json:"name"`
+	Create bool   `json:"create,omitempty"`
+	// MaxBytes and Unreachable apply to a new backlog; see QueueRecord.ByteQuota and CreateQueue.
+	MaxBytes    config.Size `json:"max_bytes,omitempty"`
+	Unreachable []uint64    `json:"unreachable,omitempty"`
+}
+
+// EndBacklog is the change that deletes a backlog without subscribers. It fails with ErrOutdated
+// unless the record has the given ID and Joins.
+type EndBacklog struct {
+	Name  string `json:"name"`
+	ID    uint64 `json:"id"`
+	Joins uint64 `json:"joins"`
+}
+
+// findPrefix returns the range of the queues whose names begin with prefix, which must end with a
+// punctuation character.
+func (t *Table) findPrefix(prefix string) (from, to int) {
+	last := len(prefix) - 1
+	from, _ = t.find(prefix)
+	to, _ = t.find(prefix[:last] + string(prefix[last]+1))
+	return from, to
+}
+
+// Backlogs returns the records of the backlogs. The caller must not modify them.
+func (t *Table) Backlogs() []*QueueRecord {
+	from, to := t.findPrefix(message.SharePrefix)
+	return t.Queues[from:to]
+}
+
+// TenantOfBacklog returns the tenant whose clients form the group, or "".
+func TenantOfBacklog(name string) tenant.ID {
+	group, filter, _, _ := topic.ParseShared(name)
+	if t, _ := tenant.SplitQueue(group); t != "" && t.Owns(filter) {
+		return t
+	}
+	return ""
+}
+
+func (t *Table) joinBacklog(c *JoinBacklog) (uint64, error) {
+	i, exists := t.find(c.Name)
+	switch {
+	case !IsBacklog(c.Name) || len(c.Name) > MaxBacklogName:
+		return 0, ErrName
+	case exists:
+		r := *t.Queues[i] // copy the record, because readers may hold the old one
+		r.Joins++
+		t.Queues[i] = &r
+		return r.ID, nil
+	case !c.Create:
+		return 0, ErrNotFound
+	case !t.hasRoomForBacklog(TenantOfBacklog(c.Name)):
+		return 0, ErrTooManyBacklogs
+	}
+	r := &QueueRecord{
+		ID: t.NextID, Name: c.Name, Settings: t.Configuration.Backlogs.settingsOf(c.MaxBytes), ByteQuota: c.MaxBytes,
+		Groups: []uint64{t.NextGroup}, InitialGroups: []ConsumerGroup{{Name: BacklogGroup}},
+	}
+	r.Placements = t.placeNewQueue(&r.Settings, c.Unreachable)
+	t.NextID++
+	t.NextGroup++
+	t.Queues = slices.Insert(t.Queues, i, r)
+	return r.ID, nil
+}
+
+// hasRoomForBacklog reports whether the limit, and a tenant's share of it, allow another backlog.
+func (t *Table) hasRoomForBacklog(of tenant.ID) bool {
+	limit, own := t.Configuration.Backlogs.MaxBacklogs, 0
+	if of != "" {
+		from, to := t.findPrefix(message.SharePrefix + string(of) + ":")
+		own = to - from
+	}
+	free := limit - len(t.Backlogs())
+	return limit == 0 || free > 0 && own <= tenant.ShareFactor*(free-1)
+}
+
+func (t *Table) endBacklog(c *EndBacklog) (uint64, error) {
+	i, exists := t.find(c.Name)
+	if !exists || !IsBacklog(c.Name) || t.Queues[i].ID != c.ID || t.Queues[i].Joins != c.Joins {
+		return 0, ErrOutdated
+	}
+	t.Queues = slices.Delete(t.Queues, i, i+1)
+	return c.ID, nil
+}
+
+// setBacklogPolicy applies a policy to the existing backlogs too.
+func (t *Table) setBacklogPolicy(p BacklogPolicy) {
+	if t.Configuration.Backlogs == p {
+		return
+	}
+	t.Configuration.Backlogs = p
+	all := t.Backlogs()
+	for i, old := range all {
+		r := *old // copy the record, because readers may hold the old one
+		r.Settings = p.settingsOf(r.ByteQuota)
+		all[i] = &r
+	}
+}

@@ -1,0 +1,73 @@
+package admin
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/millrace-mq/millrace/internal/queues"
+)
+
+// SharedGroup describes a shared subscription group that has a backlog.
+type SharedGroup struct {
+	Name        string `json:"name" doc:"The subscription's filter, $share/GROUP/FILTER. That of a tenant has global names."`
+	Members     int    `json:"members" doc:"Sessions that have the subscription, connected or not."`
+	Connected   int    `json:"connected" doc:"Members that are connected."`
+	Depth       uint64 `json:"depth" doc:"Messages in the backlog, including those in flight."`
+	InFlight    int    `json:"in_flight"`
+	Bytes       uint64 `json:"bytes"`
+	MaxMessages int    `json:"max_messages" doc:"Depth at which the oldest messages are dropped. 0: no limit."`
+	MaxBytes    int64  `json:"max_bytes" doc:"Size at which the oldest messages are dropped. 0: no limit."`
+	Dropped     uint64 `json:"dropped" doc:"Messages that limits and purges have removed."`
+	Oldest      string `json:"oldest,omitempty" doc:"Time at which the oldest message was stored."`
+	Leaderless  bool   `json:"leaderless,omitempty" doc:"Whether the backlog has no leader. The other fields may then be outdated."`
+}
+
+// PurgeSharedGroup is the request to delete the messages in a group's backlog.
+type PurgeSharedGroup struct {
+	Name string `json:"name" doc:"The subscription's filter, $share/GROUP/FILTER."`
+}
+
+func (a *api) registerSharedGroupEndpoints() {
+	const g = prefix + "shared-groups"
+	registerJSON(a, endpoint{request: "GET " + g, role: Viewer, summary: "List the shared subscription groups that have a backlog"}, a.listSharedGroups)
+	registerJSON(a, endpoint{request: "POST " + g + "/purge", role: Operator, summary: "Purge the backlog of a shared subscription group"}, a.purgeSharedGroup)
+}
+
+func (a *api) listSharedGroups(_ context.Context, in *struct {
+	Search string `query:"search" doc:"Only groups whose name contains this text."`
+	Paging
+}) (Page[SharedGroup], error) {
+	all := slices.DeleteFunc(a.Queues.Backlogs(), func(q *queues.Queue) bool { return !strings.Contains(q.Name, in.Search) })
+	some := paginate(all, &in.Paging, func(q *queues.Queue) string { return q.Name })
+	page := Page[SharedGroup]{Items: make([]SharedGroup, 0, len(some.Items)), Next: some.Next}
+	var names []string
+	for _, q := range some.Items {
+		p, limits := q.Partitions[0], q.Settings()
+		s := p.Status()
+		g := SharedGroup{
+			Name: q.Name, Depth: s.Depth, Bytes: s.PendingBytes, MaxMessages: limits.MaxDepth, MaxBytes: int64(limits.MaxBytes),
+			Dropped: s.Dropped, Oldest: a.optionalDate(s.Oldest), Leaderless: p.LacksLeader(),
+		}
+		for _, members := range s.Groups {
+			g.Connected, g.InFlight = members.Members-members.Suspended, members.Leased
+		}
+		page.Items, names = append(page.Items, g), append(names, q.Name)
+	}
+	if len(names) > 0 {
+		counts, _ := a.Queues.CountMembers(names)
+		for i := range page.Items {
+			page.Items[i].Members = counts[i]
+		}
+	}
+	return page, nil
+}
+
+func (a *api) purgeSharedGroup(ctx context.Context, in *struct{ Body PurgeSharedGroup }) (Purged, error) {
+	q := a.Queues.FindBacklog(in.Body.Name)
+	if q == nil {
+		return Purged{}, NotFound("no shared subscription group %s has a backlog; to list the groups, run `millrace group list`", in.Body.Name)
+	}
+	callerFromContext(ctx).addAuditField("group", q.Name)
+	return purgeQueue(ctx, q)
+}

@@ -1,0 +1,53 @@
+// The list of shared subscription groups that have a backlog.
+import { callApi, withQuery } from './client'
+import { useList } from './data'
+import { brief, bytes, count } from './format'
+import { useHasRole } from './me'
+import { countCell, NameSearch, Pagination } from './queues'
+import type { Route } from './route'
+import { Age, DialogButton, ErrorMessage, Table } from './ui'
+
+interface Group extends Record<'members' | 'connected' | 'depth' | 'in_flight' | 'bytes' | 'dropped', number> {
+  name: string
+  oldest?: string
+}
+
+export function Groups({ route }: { route: Route }) {
+  const hasRole = useHasRole()
+  const after = route.query.get('after') ?? '', search = route.query.get('search') ?? ''
+  const { data, failure } = useList<Group>(withQuery('shared-groups', { limit: 100, after, search }), 100, 3)
+  const purge = (g: Group) => hasRole('operator') && g.depth > 0 && (
+    <DialogButton
+      label="Purge…" title="Purge the backlog" verb="Purge backlog" typed={g.name} danger
+      run={async () => `${count((await callApi<{ dropped: number }>('POST', 'shared-groups/purge', { name: g.name })).dropped)} messages purged.`}
+    >
+      <p>Deletes all {count(g.depth)} messages ({bytes(g.bytes)}) that wait for the group. This cannot be undone.</p>
+    </DialogButton>
+  )
+  return (
+    <>
+      <NameSearch search={search} path={['groups']} />
+      <ErrorMessage failure={failure} />
+      {(data || !failure) && (
+        <div>
+          <Table
+            label="Shared subscriptions" rows={data?.items} id={(g) => g.name}
+            columns={[
+              { head: 'Group', cell: (g) => g.name },
+              { head: 'Members', num: true, wide: true, cell: (g) => countCell(g.members) },
+              { head: 'Connected', num: true, cell: (g) => (g.connected || !g.depth ? countCell(g.connected) : <span class="warn">0</span>) },
+              { head: 'Depth', num: true, cell: (g) => countCell(g.depth) },
+              { head: 'Oldest message', num: true, wide: true, cell: (g) => <Age of={g.oldest} /> },
+              { head: 'In flight', num: true, wide: true, cell: (g) => countCell(g.in_flight) },
+              { head: 'Dropped', num: true, wide: true, cell: (g) => countCell(g.dropped, brief) },
+              { head: 'Size', num: true, wide: true, cell: (g) => countCell(g.bytes, bytes) },
+              { head: 'Actions', cell: purge },
+            ]}
+            empty={search ? 'No group matches.' : <>No group has a backlog. One gets it when a persistent session subscribes to <code>$share/GROUP/FILTER</code> with QoS 1 or 2.</>}
+          />
+          <Pagination after={after} next={data?.next} path={['groups']} keep={{ search }} />
+        </div>
+      )}
+    </>
+  )
+}

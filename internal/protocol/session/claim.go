@@ -1,0 +1,38 @@
+package session
+
+// A Claim identifies one delivery of a QoS 2 message from the backlog of a shared subscription. The
+// session stores it with the message, and does not send the message before ResolveClaim.
+type Claim struct {
+	Queue, Offset uint64 // the backlog's ID, and the message's position in it
+	Claimant      uint64 // random, and never 0
+	isWon         bool   // not stored
+}
+
+// UnresolvedClaim returns the claim of an in-flight message that waits for ResolveClaim, or nil,
+// and its lease. The arguments are as for Release.
+func (s *Session) UnresolvedClaim(id uint16, number uint64) (*Claim, SettledDelivery) {
+	if sl := s.out.at(id); sl != nil && sl.number == number && sl.awaitsClaim() {
+		return sl.more.Claim, SettledDelivery{Token: sl.lease(), Source: sl.more.Source}
+	}
+	return nil, SettledDelivery{}
+}
+
+func (sl *inflightSlot) awaitsClaim() bool {
+	return sl.more != nil && sl.more.Claim != nil && !sl.more.Claim.isWon && sl.state == sent
+}
+
+// ResolveClaim makes a message the session's own, or removes it because another session has it. It
+// returns the message's lease, which has ended. The caller must then call Release or Next.
+func (s *Session) ResolveClaim(id uint16, number uint64, isWon bool) SettledDelivery {
+	claim, lease := s.UnresolvedClaim(id, number)
+	switch sl := s.out.at(id); {
+	case claim == nil:
+	case isWon:
+		claim.isWon, sl.token = true, 0
+	default:
+		s.journalDrop(&sl.outboundMessage, id)
+		s.out.remove(id)
+		s.updateLoad()
+	}
+	return lease
+}

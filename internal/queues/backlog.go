@@ -1,0 +1,326 @@
+package queues
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"math"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/cluster/replicas"
+	"github.com/millrace-mq/millrace/internal/cluster/replog"
+	"github.com/millrace-mq/millrace/internal/config"
+	"github.com/millrace-mq/millrace/internal/platform/clock"
+	"github.com/millrace-mq/millrace/internal/platform/wake"
+	"github.com/millrace-mq/millrace/internal/platform/wire"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/store/partition"
+	"github.com/millrace-mq/millrace/topic"
+)
+
+// This file creates and ends the backlogs of shared subscription groups. See
+// docs/design/shared-subscriptions.md.
+
+// backlogSet is the part of a Set that is about backlogs.
+type backlogSet struct {
+	router *topic.Router[Queue] // the open backlogs, by their topic filters
+	byID   sync.Map             // the same, as *Queue
+	// ended counts the backlogs that this node has closed, and confirmed is the count at the last
+	// barrier. Other nodes may still write to a backlog that was closed since.
+	ended, confirmed atomic.Uint64
+	wake             chan struct{} // signals endBacklogs; capacity 1
+
+	mu        sync.Mutex
+	abandoned []string // backlogs whose last subscriber on this node has just left
+}
+
+// IsBacklog reports whether q is the backlog of a shared subscription group.
+func (q *Queue) IsBacklog() bool { return catalog.IsBacklog(q.Name) }
+
+// FindBacklog returns the backlog of the group with the given global filter, or nil.
+func (qs *Set) FindBacklog(name string) *Queue {
+	if !catalog.IsBacklog(name) {
+		return nil
+	}
+	return qs.find(name)
+}
+
+// Backlogs returns all backlogs, sorted by name.
+func (qs *Set) Backlogs() []*Queue {
+	return slices.DeleteFunc(qs.all(), func(q *Queue) bool { return !q.IsBacklog() })
+}
+
+// MatchBacklogs appends to dst the backlogs whose filter matches a topic name. into is scratch
+// space that the caller can reuse.
+func (qs *Set) MatchBacklogs(name []byte, into *topic.Matches[Queue], dst []*Queue) []*Queue {
+	if !qs.hasBacklogs.Load() {
+		return dst
+	}
+	qs.backlogs.router.Match(name, into)
+	for _, set := range into.Sets {
+		for q := range set.Each {
+			dst = append(dst, q)
+		}
+	}
+	return dst
+}
+
+// routeBacklogs updates the router after the open queues have changed.
+func (qs *Set) routeBacklogs(old, now map[string]*Queue) {
+	for name, q := range now {
+		if q.IsBacklog() && old[name] != q {
+			_, filter, _, _ := topic.ParseShared(name)
+			qs.backlogs.router.Subscribe(filter, q)
+			qs.backlogs.byID.Store(q.ID, q)
+			qs.hasBacklogs.Store(true)
+		}
+	}
+	for name, q := range old {
+		if q.IsBacklog() && now[name] != q {
+			_, filter, _, _ := topic.ParseShared(name)
+			qs.backlogs.ended.Add(1)
+			qs.backlogs.byID.Delete(q.ID)
+			qs.backlogs.router.Unsubscribe(filter, q)
+		}
+	}
+}
+
+// NewMember returns a consumer for a member of a shared subscription group. Its queue counts as
+// deleted. It is no subscriber until Subscribe, JoinAtOnce or JoinBacklog has made it one.
+func (qs *Set) NewMember(name string, owner any) *Consumer {
+	return &Consumer{Queue: qs.DeletedQueue(name), Group: catalog.BacklogGroup, Owner: owner}
+}
+
+// JoinAtOnce does the work of JoinBacklog if that needs no wait, and reports whether it has. It
+// takes only leaf locks.
+func (qs *Set) JoinAtOnce(c *Consumer, needsBacklog bool) bool {
+	name := c.Queue.Name
+	if qs.o.Replicas.Table().FindQueue(name) != nil {
+		// Another subscriber here keeps the backlog from ending.
+		return qs.find(name) != nil && c.subscribeIf(func(s *subscriberCount) bool { return s.n > s.joining })
+	}
+	b := &qs.backlogs
+	return !needsBacklog && qs.find(name) == nil && b.ended.Load() == b.confirmed.Load() && c.subscribeIf(nil)
+}
+
+// JoinBacklog makes c, from NewMember, a subscriber of its group, and waits until all later
+// messages of the group can reach it. If needsBacklog is set, the group gets a backlog, whose size
+// maxBytes caps unless it is 0.
+//
+// The error is catalog.ErrTooManyBacklogs, catalog.ErrName, or one of the catalog's log. c is a
+// subscriber even then.
+func (qs *Set) JoinBacklog(c *Consumer, needsBacklog bool, maxBytes int64) error {
+	ctx, cancel := context.WithTimeout(qs.stopping, joinTimeout)
+	defer cancel()
+	name := c.Queue.Name
+	qs.reviewBacklogs(ctx, []string{name}) // a new group must not inherit from one that has ended
+	qs.subscribers.update(name, c.Group, func(s *subscriberCount) { s.joining++ })
+	defer qs.subscribers.update(name, c.Group, func(s *subscriberCount) { s.joining-- })
+	c.Subscribe()
+	known, ended := qs.find(name), qs.backlogs.ended.Load()
+	if needsBacklog || known != nil || qs.o.Replicas.Table().FindQueue(name) != nil {
+		q, err := qs.commitJoin(ctx, &catalog.JoinBacklog{Name: name, Create: needsBacklog, MaxBytes: config.Size(maxBytes)})
+		if err != nil && (needsBacklog || !errors.Is(err, catalog.ErrNotFound)) {
+			return err
+		}
+		if q != nil && q == known && ended == qs.backlogs.confirmed.Load() {
+			return nil
+		}
+		for q == nil && known != nil && qs.find(name) == known && clock.Sleep(ctx, time.Millisecond) {
+			// It has ended, and still takes the group's messages until this node has closed it.
+		}
+	}
+	qs.o.Replicas.AwaitNodes(ctx)
+	qs.backlogs.confirmed.Store(ended)
+	return nil
+}
+
+// joinTimeout limits JoinBacklog. It is shorter than the time that clients wait for a SUBACK.
+const joinTimeout = 8 * time.Second
+
+// commitJoin commits the change, and returns the backlog once it is open on this node.
+func (qs *Set) commitJoin(ctx context.Context, c *catalog.JoinBacklog) (*Queue, error) {
+	c.Unreachable = qs.o.Replicas.UnreachableNodes()
+	for attempt := 1; ; attempt++ {
+		q, err := qs.await(ctx, func(done func(*Queue, error)) {
+			qs.o.Replicas.Propose(&catalog.Change{JoinBacklog: c}, func(id, _ uint64, err error) {
+				if err != nil {
+					done(nil, err)
+					return
+				}
+				qs.whenOpen(c.Name, id, done)
+			})
+		})
+		if !errors.Is(err, replog.ErrUnknown) || attempt == maxAttempts {
+			return q, err
+		}
+	}
+}
+
+// noteAbandoned has endBacklogs review a backlog whose last subscriber on this node has left.
+func (qs *Set) noteAbandoned(name string) {
+	b := &qs.backlogs
+	b.mu.Lock()
+	b.abandoned = append(b.abandoned, name)
+	b.mu.Unlock()
+	wake.Signal(b.wake)
+}
+
+// reviewInterval is how often a leader reviews its backlogs. That finds a group whose last
+// subscriber was lost with its node, or has left while a node was unreachable.
+const reviewInterval = 5 * time.Second
+
+// endBacklogs deletes the backlogs that have no subscriber, until Stop is called.
+func (qs *Set) endBacklogs() {
+	tick := time.NewTicker(reviewInterval)
+	defer tick.Stop()
+	for b := &qs.backlogs; ; {
+		var names []string
+		select {
+		case <-qs.stopping.Done():
+			return
+		case <-b.wake:
+			b.mu.Lock()
+			names, b.abandoned = b.abandoned, nil
+			b.mu.Unlock()
+		case <-tick.C:
+			for _, r := range qs.o.Replicas.Table().Backlogs() {
+				if q := qs.find(r.Name); q != nil && q.Partitions[0].needsReview() {
+					names = append(names, r.Name)
+				}
+			}
+		}
+		const namesPerQuery = 256
+		for chunk := range slices.Chunk(names, namesPerQuery) {
+			ctx, cancel := context.WithTimeout(qs.stopping, joinTimeout)
+			qs.reviewBacklogs(ctx, chunk)
+			cancel()
+		}
+	}
+}
+
+// needsReview reports whether this node leads the backlog, and it has no connected member or has
+// messages that none of them may receive.
+func (p *Partition) needsReview() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.mu.dispatcher == nil {
+		return false
+	}
+	s, _ := p.mu.dispatcher.Status(catalog.BacklogGroup)
+	return s.Members == 0 || s.Unwanted > 0
+}
+
+// reviewBacklogs ends those of the named backlogs that have no subscriber, and drops the messages
+// that no subscriber may receive. It does nothing unless it can count all subscribers.
+func (qs *Set) reviewBacklogs(ctx context.Context, names []string) {
+	table := qs.o.Replicas.Table() // from before the count, so that a later join prevents the end
+	names = slices.DeleteFunc(names, func(name string) bool { return table.FindQueue(name) == nil })
+	if len(names) == 0 {
+		return
+	}
+	counts, isComplete := qs.CountMembers(names)
+	if !isComplete {
+		return
+	}
+	var ending sync.WaitGroup
+	defer ending.Wait()
+	for i, name := range names {
+		if r, q := table.FindQueue(name), qs.find(name); counts[i] == 0 {
+			ending.Go(func() {
+				// After a failure, the backlog is in use again or the next review ends it.
+				_ = qs.o.Replicas.ChangeAndAwait(ctx, &catalog.Change{EndBacklog: &catalog.EndBacklog{Name: name, ID: r.ID, Joins: r.Joins}})
+			})
+		} else if q != nil {
+			q.Partitions[0].dropUnwanted(counts[i])
+		}
+	}
+}
+
+func (p *Partition) dropUnwanted(subscribers int) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if d := p.mu.dispatcher; d != nil {
+		d.DropUnwanted(catalog.BacklogGroup, subscribers)
+		if d.Unproposed() {
+			p.Wake()
+		}
+	}
+}
+
+// CountMembers returns the number of subscribers of each named backlog, connected or not, on all
+// nodes. isComplete is false if a node or a session shard is missing from the counts. It blocks for
+// up to two seconds for each node that does not respond.
+func (qs *Set) CountMembers(names []string) (counts []int, isComplete bool) {
+	counts = make([]int, len(names))
+	shards, isAnswered := qs.queryAll(strings.Join(names, "\x00"), func(r *subscriberReport) {
+		for i := range min(len(counts), len(r.Members)) {
+			counts[i] += r.Members[i]
+		}
+	})
+	return counts, isAnswered && shards == math.MaxUint64
+}
+
+// Claim settles a message of the backlog with the given ID for a claimant, and calls done, on any
+// goroutine, with whether no other claimant has come first. It retries until it knows that, or the
+// Set stops.
+func (qs *Set) Claim(id, offset, claimant uint64, done func(isWon bool)) {
+	q, isOpen := qs.backlogs.byID.Load(id)
+	table := qs.o.Replicas.Table()
+	if !isOpen && id < table.NextID && !slices.ContainsFunc(table.Backlogs(), func(r *catalog.QueueRecord) bool { return r.ID == id }) {
+		done(true) // it has ended
+		return
+	}
+	finish := replog.ProposerFunc(func(o replog.Outcome) {
+		if r := replicas.ResultOf(&o); o.Err == nil && r.Err == nil {
+			done(r.Value != 0)
+		} else if qs.stopping.Err() == nil {
+			time.AfterFunc(retryPause*time.Millisecond, func() { qs.Claim(id, offset, claimant, done) })
+		}
+	})
+	err := replog.ErrNotLeader // until this node has opened it
+	if isOpen {
+		err = q.(*Queue).Partitions[0].log.Propose(partition.AppendClaim(nil, qs.clock.Now(), offset, claimant), true, finish)
+	}
+	if err != nil {
+		finish(replog.Outcome{Err: err})
+	}
+}
+
+// AppendBacklogMessage converts m to the form that a backlog stores, and returns it with dst, to
+// which it has appended its properties. They begin with what the queue format has no field for:
+// the retain flag (u8), the sender (u64) and the length-prefixed author.
+func (q *Queue) AppendBacklogMessage(dst []byte, m *message.Message) (partition.Message, []byte) {
+	at, flag := len(dst), byte(0)
+	if m.Retain {
+		flag = 1
+	}
+	dst = binary.LittleEndian.AppendUint64(append(dst, flag), m.Sender)
+	dst = append(wire.AppendBytes(dst, m.Author), m.Props...)
+	stored := partition.Message{Topic: m.Topic, Props: dst[at:], Payload: m.Payload, Expires: m.Expires, QoS: m.QoS, Captured: true}
+	if q.Settings().Dispatch == string(config.HashClient) {
+		stored.Key = partition.KeyOf(dst[at+1 : at+9])
+	} else {
+		stored.Key = partition.KeyOf(m.Topic)
+	}
+	return stored, dst
+}
+
+// ReadBacklogMessage reverses AppendBacklogMessage. m borrows the bytes of stored. It keeps its
+// Author if that is equal, which avoids an allocation.
+func ReadBacklogMessage(m *message.Message, stored *partition.Message) {
+	d := wire.Decoder{Rest: stored.Props}
+	m.Retain, m.Sender = d.Byte() != 0, 0
+	if b := d.Take(8); b != nil {
+		m.Sender = binary.LittleEndian.Uint64(b)
+	}
+	if author := d.Bytes(); string(author) != m.Author {
+		m.Author = string(author)
+	}
+	m.Topic, m.Props, m.Payload, m.QoS, m.Expires = stored.Topic, d.Rest, stored.Payload, stored.QoS, stored.Expires
+}

@@ -1,0 +1,74 @@
+package partition
+
+import "testing"
+
+func TestPipelinedKeyMovesInOrder(t *testing.T) {
+	r := newRig(t, Settings{Dispatch: KeyPipelined})
+	r.group("g")
+	first := r.join("g", 1, 3)
+	r.publish(keyed("x", "0"), keyed("x", "1"), keyed("x", "2"), keyed("x", "3"), keyed("x", "4"))
+	got := r.pump()
+	want(t, "a full window", payloads(got), []string{"0>1#1", "1>1#1", "2>1#1"})
+	r.d.Ack(got[0].Token)
+	want(t, "one more", payloads(r.pump()), []string{"3>1#1"})
+	r.join("g", 2, 10)
+	r.d.Resize(first, 0)
+	r.d.SetSuspended(first, true)
+	r.d.Release(got[1].Token)
+	want(t, "while the first member has messages", len(r.pump()), 0)
+	r.d.Leave(first)
+	want(t, "the rest", payloads(r.pump()), []string{"1>2#1", "2>2#1", "3>2#1", "4>2#1"})
+}
+
+func TestStickyAndLeastInflight(t *testing.T) {
+	for mode, expected := range map[DispatchMode][]string{
+		Sticky:        {"0>2#1", "1>2#1", "2>2#1", "3>1#1"},
+		LeastInflight: {"0>2#1", "1>1#1", "2>2#1", "3>1#1"},
+	} {
+		r := newRig(t, Settings{Dispatch: mode})
+		r.group("g")
+		r.join("g", 1, 3)
+		r.join("g", 2, 3)
+		r.texts(0, 4)
+		want(t, "deliveries", payloads(r.pump()), expected)
+	}
+}
+
+func TestDeniedMessageWaitsForAnotherMember(t *testing.T) {
+	r := newRig(t, Settings{})
+	r.group("g")
+	r.join("g", 1, 10)
+	r.texts(0, 3)
+	got := r.pump()
+	r.d.Deny(got[0].Token)
+	r.d.Deny(got[1].Token)
+	want(t, "to the same member", len(r.pump()), 0)
+	r.d.DropUnwanted("g", 2) // one member is offline
+	r.join("g", 2, 1)
+	var taken []string
+	for range 4 {
+		for _, d := range r.pump() {
+			if d.Member == 1 {
+				r.d.Deny(d.Token)
+			} else if r.d.Ack(d.Token) {
+				taken = append(taken, string(d.Message.Payload))
+			}
+		}
+	}
+	want(t, "messages of the second member", len(taken), 2)
+}
+
+func TestFirstClaimWins(t *testing.T) {
+	r := newRig(t, Settings{DedupWindow: 1000})
+	r.group("g")
+	r.texts(0, 2)
+	claim := func(offset, claimant uint64) uint64 { return r.apply(AppendClaim(nil, r.now, offset, claimant)).Value }
+	want(t, "first", claim(0, 7), 1)
+	want(t, "depth", r.m.Depth(), 1)
+	restored := New()
+	want(t, "restore", restored.Restore(r.m.Applied(), r.m.Snapshot(nil)), error(nil))
+	r.m = restored
+	want(t, "second", claim(0, 8), 0)
+	want(t, "first again", claim(0, 7), 1)
+	want(t, "another message", claim(1, 8), 1)
+}

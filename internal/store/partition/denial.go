@@ -1,0 +1,91 @@
+package partition
+
+import "slices"
+
+// Members of a shared subscription can have different permissions. A message that one of them may
+// not receive goes to another, and is then exempt from key ordering.
+
+// deniedMessages holds the messages of a consumer group that a member may not receive.
+type deniedMessages struct {
+	by map[uint64][]*GroupMember // the members that were denied a message, by its offset
+	// deferred messages wait until another member has capacity. hasOpened is set when one has.
+	deferred  []pendingDelivery
+	hasOpened bool
+	// unwanted messages were denied to all connected members, and wait for the next one.
+	unwanted []pendingDelivery
+}
+
+// Deny ends a lease because its member may not receive the message. The delivery does not count.
+func (d *Dispatcher) Deny(t LeaseToken) bool {
+	n := d.lookup(t, leaseInFlight)
+	if n != 0 {
+		d.deny(d.leases.at(n).member.groupState, n)
+	}
+	return n != 0
+}
+
+func (d *Dispatcher) deny(c *groupDispatchState, n uint32) {
+	s := d.leases.at(n)
+	if c.denied.by == nil {
+		c.denied.by = map[uint64][]*GroupMember{}
+	}
+	c.denied.by[s.offset] = append(c.denied.by[s.offset], s.member)
+	if s.key != 0 {
+		c.keys.endLease(s.key)
+		s.key = 0
+	}
+	d.release(c, n, false)
+}
+
+// serveDenied offers the next message, which some members may not receive, to another member.
+func (d *Dispatcher) serveDenied(c *groupDispatchState, it pendingDelivery, time, now int64) {
+	c.consumeNext(false)
+	mayReceive := func(m *GroupMember) bool { return !m.suspended && !slices.Contains(c.denied.by[it.offset], m) }
+	switch i := slices.IndexFunc(c.open, mayReceive); {
+	case i >= 0:
+		if !d.offer(c, c.open[i], it, time, now, 0) {
+			c.ready.push(it)
+		}
+	case slices.ContainsFunc(c.members, mayReceive):
+		c.denied.deferred = append(c.denied.deferred, it)
+	default:
+		delete(c.denied.by, it.offset)
+		list := c.denied.unwanted
+		if len(list) == cap(list) { // some may have been purged, or dropped by retention
+			list = slices.DeleteFunc(list, func(old pendingDelivery) bool { return c.contains(old.offset) })
+			list = slices.Grow(list, len(list))
+		}
+		c.denied.unwanted = append(list, it)
+	}
+}
+
+// retryDeferred makes the deferred messages available if a member may now take them.
+func (s *groupDispatchState) retryDeferred() {
+	if s.denied.hasOpened {
+		for _, it := range s.denied.deferred {
+			s.ready.push(it)
+		}
+		s.denied.deferred, s.denied.hasOpened = nil, false
+	}
+}
+
+// forgetDenials makes all denied messages available, because the members have changed.
+func (s *groupDispatchState) forgetDenials() {
+	for _, it := range slices.Concat(s.denied.deferred, s.denied.unwanted) {
+		s.ready.push(it)
+	}
+	s.denied = deniedMessages{}
+}
+
+// DropUnwanted settles the messages that no connected member may receive, as if the group's filter
+// had excluded them. It does nothing unless the number of those members equals subscribers.
+func (d *Dispatcher) DropUnwanted(group string, subscribers int) {
+	c := d.findGroup(group)
+	if c == nil || len(c.keyOwners()) != subscribers {
+		return
+	}
+	for _, it := range c.denied.unwanted {
+		c.recordSettled(it.offset, causeExcluded)
+	}
+	c.denied.unwanted = nil
+}
