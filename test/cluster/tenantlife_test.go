@@ -194,9 +194,9 @@ func TestTenantUsageSurvivesRestarts(t *testing.T) {
 	expect(0, 15)
 	publish()
 	expect(0, 30)
-	c.kill(0)
+	c.kill(0, 2)
 	expect(1, 30)
-	c.kill(1, 2)
+	c.kill(1)
 	c.up(0, 1, 2)
 	expect(2, 30)
 }

@@ -118,21 +118,24 @@ type clusterTenants struct {
 }
 
 // askAboutTenants asks all nodes about the tenant named only, or about all tenants if that is
-// empty. Two nodes then have each counter of the result, so the failure of one cannot make it fall.
+// empty. Every node that has responded then has the counters of the result, so they cannot fall.
 func (nc *NodeComponents) askAboutTenants(ctx context.Context, only tenant.ID) (*clusterTenants, error) {
 	q := &tenantsRPCRequest{Traffic: selectTenant(nc.Tenants.Save(nil), only), Reports: true, Tenant: only}
 	responses, missing, err := callNodes(ctx, nc, peerCall{method: "Tenants"}, q, nc.localTenants)
 	all := &clusterTenants{q.Traffic, map[tenant.ID]broker.SessionUsage{}, map[tenant.ID]int64{}, map[tenant.ID]TenantDeletion{}, missing}
+	hasRisen := false
 	for _, r := range responses {
-		all.traffic.Merge(r.value.Traffic)
+		hasRisen = all.traffic.Merge(r.value.Traffic) || hasRisen
 		addSessions(all.sessions, r.value.Sessions)
 		maps.Copy(all.deletions, r.value.Deletions)
 		for t, count := range r.value.Clients {
 			all.clients[t] += count
 		}
 	}
-	if len(responses) > 1 {
+	if hasRisen {
 		nc.Tenants.Save(all.traffic)
+		// A node that fails now gets the counters with the next periodic exchange.
+		_, _, _ = callNodes(ctx, nc, peerCall{method: "Tenants"}, &tenantsRPCRequest{Traffic: all.traffic}, nc.localTenants)
 	}
 	return all, err
 }
