@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/millrace-mq/millrace/internal/protocol/message"
@@ -71,4 +72,31 @@ func TestWillWaitsUntilItsRemovalIsStored(t *testing.T) {
 		t.Error("the next owner has the will")
 	}
 	watcher.quiet()
+}
+
+// A shard stores all copies of an outbox message in one log entry, which must not exceed its limit.
+func TestManyCopiesOfAnOutboxMessageFitOneEntry(t *testing.T) {
+	const limit, size, copies = 128 << 10, 20 << 10, 8
+	h := newOwner(t)
+	h.sessions.LimitProposals(limit)
+	for i := range h.logs {
+		h.logs[i].limit = limit
+	}
+	reader := h.dial(t, mqtt.V5, "reader", keep)
+	for i := range copies {
+		levels := []string{"a", "a", "a", "a"}
+		for bit := range levels {
+			if i>>bit&1 != 0 {
+				levels[bit] = "+"
+			}
+		}
+		s := mqtt.Subscribe{PacketID: 1, Subscriptions: []mqtt.Subscription{{Filter: []byte(strings.Join(levels, "/")), QoS: 2}}}
+		s.Properties.Has, s.Properties.SubscriptionIDs = s.Properties.Has.With(mqtt.PropSubscriptionID), []uint32{uint32(i + 1)}
+		reader.write(s.Append(nil, reader.v))
+		reader.read(mqtt.SUBACK, new(mqtt.Suback).Decode)
+	}
+	h.dial(t, mqtt.V5, "writer", keep).publish(mqtt.Publish{Topic: []byte("a/a/a/a"), QoS: 2, PacketID: 1, Payload: make([]byte, size)})
+	for range copies {
+		reader.next()
+	}
 }

@@ -205,6 +205,9 @@ func (p *Publication) storeBlob() {
 	}
 	many := 1
 	switch {
+	case p.w.b.sessions.Shared() && p.origin != nil:
+		// A shard stores all copies of an outbox message in one proposal, which cannot be split.
+		many += max(1, p.w.b.sessions.Headroom()/size)
 	case p.w.b.sessions.Shared() && size < clusterBlobLeast:
 		return
 	case p.w.b.sessions.Shared():

@@ -28,6 +28,7 @@ type fakeRaftLog struct {
 	fate     proposalOutcome
 	refusals int
 	held     chan struct{} // if not nil, outcomes of proposals are delayed until it is closed
+	limit    int           // if not 0, the size of the largest proposal
 	late     bool          // also delay applying proposals until held is closed
 }
 
@@ -47,6 +48,9 @@ const (
 func (l *fakeRaftLog) Propose(data []byte, essential bool, done sessionstore.ProposalWaiter) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	if l.limit > 0 && len(data) > l.limit {
+		return sessionstore.ErrTooLarge
+	}
 	if l.fate == refused {
 		if l.refusals++; essential && l.refusals > 1 {
 			l.fate = stored // the retry succeeds

@@ -255,6 +255,9 @@ func (ss *ShardSet) LimitProposals(limit int) {
 	ss.sealSize = min(maxSealSize, limit/2)
 }
 
+// Headroom returns how many bytes of messages can always be added to an open proposal.
+func (ss *ShardSet) Headroom() int { return ss.sealSize / 2 }
+
 // Fits reports whether a message of the given size in bytes fits in one proposal.
 func (ss *ShardSet) Fits(size int) bool {
 	return ss.longest == 0 || size <= ss.longest
