@@ -41,6 +41,10 @@ const never = time.Duration(math.MaxInt64)
 
 // Broker is the reference broker for one cluster.
 type Broker struct {
+	// HashesGroups is set if shared subscriptions use a hash strategy. A message then waits for the
+	// member that its key selects.
+	HashesGroups bool
+
 	clock  func() time.Duration
 	report func(rule, text string)
 	last   time.Duration // the latest result of now

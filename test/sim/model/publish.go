@@ -352,7 +352,7 @@ func (b *Broker) checkGroups() {
 func (b *Broker) checkGroup(m *Message, filter string) {
 	since := b.idleBefore(m.begin)
 	// While the group is steady, the broker knows which members are connected, and prefers them.
-	isSteady, mayBeLost, mayWait := !b.hadFault(since), m.QoS == 0, false
+	isSteady, mayBeLost, mayWait, awaitsKey := !b.hadFault(since), m.QoS == 0, false, false
 	received, certain := 0, 0
 	for _, s := range b.sessions {
 		r := s.subscriptions[filter]
@@ -366,6 +366,7 @@ func (b *Broker) checkGroup(m *Message, filter string) {
 		if b.mayBeDropped(m, s.client) {
 			return
 		}
+		awaitsKey = awaitsKey || b.HashesGroups && s.conn.isOpen() && s.conn.withholds
 		isSteady = isSteady && (s.conn.closed < since || len(options) == 1 && s.conn.isOpen() && s.conn.accepted < since)
 		mayEnd := s.ended || s.expiry.may(since, never, func(d time.Duration) bool { return d == 0 })
 		mayBeLost = mayBeLost || hasQoS(0) || mayEnd && (hasQoS(2) || b.hadFault(since))
@@ -381,7 +382,7 @@ func (b *Broker) checkGroup(m *Message, filter string) {
 		}
 	}
 	switch {
-	case received == 0 && (isSteady || !mayBeLost && !mayWait):
+	case received == 0 && !awaitsKey && (isSteady || !mayBeLost && !mayWait):
 		b.violate(RuleGroup, "no member of %s has received %s", filter, m.Payload)
 	case certain > 1 && isSteady && !m.wasResent():
 		b.violate(RuleTwice, "%d members of %s have received %s", certain, filter, m.Payload)
