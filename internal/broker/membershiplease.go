@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
+	"github.com/millrace-mq/millrace/mqtt"
 )
 
 // membershipLease keeps a cluster node from accepting messages after a pause of its process,
@@ -83,4 +84,29 @@ func (c *Connection) checkMembership(w *Worker) error {
 	}
 	w.work.isMember = true
 	return nil
+}
+
+// checkContested pauses reading and returns errLeaseExpired while Peers.IsContested holds for a
+// retained message. A connection that is about to end cannot wait.
+func (c *Connection) checkContested(w *Worker, p *mqtt.Publish) error {
+	client := c.client
+	if p.Properties.Has.Contains(mqtt.PropTopicAlias) {
+		client.mu.Lock()
+		err := client.sess.ResolveAlias(p)
+		client.mu.Unlock()
+		if err != nil {
+			return err
+		}
+	}
+	name := p.Topic
+	if t := client.tenant(); t != "" {
+		name = t.AppendTopic(nil, name)
+	}
+	if w.closing == c || !c.b.peers.IsContested(name, client.sess.Sender(), client.connNumber) {
+		return nil
+	}
+	const recheckAfter = 20 * time.Millisecond
+	c.PauseReading(StopPeers)
+	time.AfterFunc(recheckAfter, c.ResumeReadingLater) // fires once
+	return errLeaseExpired
 }

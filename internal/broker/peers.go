@@ -101,6 +101,10 @@ type Peers interface {
 	// IsConfirmedAlive reports whether this node is certain that its peers consider it alive. If
 	// so, the peers do not publish the will messages of this node's clients.
 	IsConfirmedAlive() bool
+	// IsContested reports whether a retained message from the given connection cannot be ranked
+	// yet, because its client may have connected to another node before the topic got its current
+	// value. That ends when all live nodes have been heard from.
+	IsContested(topic []byte, sender, connection uint64) bool
 	// IsInMinority reports whether this node and its linked peers lack a majority.
 	IsInMinority() bool
 	// ReportLostConnection tells all nodes that the client has caused the end of the connection

@@ -25,6 +25,11 @@ func (c *Connection) onPublish(w *Worker, h mqtt.Header, body []byte) error {
 			return err
 		}
 	}
+	if p.Retain && w.peers != nil {
+		if err := c.checkContested(w, p); err != nil {
+			return err
+		}
+	}
 	if c.awaitsRateDebt(w) {
 		return errRateDebt
 	}

@@ -673,6 +673,8 @@ func TestWillOnceAcrossLostShard(t *testing.T) {
 
 func (*downPeers) DeferRetained(uint64) bool { return false }
 
+func (*downPeers) IsContested([]byte, uint64, uint64) bool { return false }
+
 func (*downPeers) RetainedVersion([]byte) uint64 { return 0 }
 
 func (*downPeers) ReportDisconnect(string, uint64, uint64) {}

@@ -158,6 +158,21 @@ func TestQuicklyReplacedConnectionChangesNothing(t *testing.T) {
 	s.check(t, 3)
 }
 
+// As before, but the third node has a later value than the client's, from another client.
+func TestReplacedConnectionLosesAgainstOtherClients(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	s := newScript()
+	for outage := 300 * time.Millisecond; outage < 2*time.Second; outage += 110 * time.Millisecond {
+		s.connect(1, 0, 0).connect(2, 2, 0).wait(untilIdle).fault(Fault{Kind: slow, To: 1, By: 80 * time.Millisecond, For: 3 * time.Second})
+		s.fault(Fault{Kind: unplug, For: outage + time.Second}).wait(time.Millisecond)
+		s.publish(1, "t/a", 1).wait(time.Millisecond).connect(1, 1, 0).publish(1, "t/a", 1).wait(time.Second)
+		s.publish(2, "t/a", 1).add(Step{Kind: checkRetained})
+	}
+	s.check(t, 3)
+}
+
 // A node is unreachable for just long enough that its client is accepted by another node.
 func TestShortOutageReplacesNoRetainedMessage(t *testing.T) {
 	if delegate(t) {

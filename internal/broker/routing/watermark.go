@@ -122,15 +122,23 @@ func (n *PeerNodes) KnowsTakeovers() bool {
 	return n.lastKnown(now, recentWatermark) == now
 }
 
+// IsContested implements broker.Peers.
+func (n *PeerNodes) IsContested(topic []byte, sender, connection uint64) bool {
+	return n.followsUnknownTakeover(sender, connection, n.RetainedVersion(topic)) && !n.IsInMinority()
+}
+
+// followsUnknownTakeover reports whether another node has retained the version current at a time
+// when it may already have replaced the connection.
+func (n *PeerNodes) followsUnknownTakeover(sender, connection, current uint64) bool {
+	const isWill = 1 << nodeBits
+	return connection != 0 && current > connection && uint8(current) != uint8(n.self) && current&isWill == 0 && n.lastOwned(sender, current) != current
+}
+
 // isSuperseded reports whether the client of a connection has since retained a message on the topic
 // of m through another node. A third node can relay that message before its connection is
 // announced. current is the version of the topic.
 func (n *PeerNodes) isSuperseded(m *message.Message, connection, current uint64) bool {
-	const isWill = 1 << nodeBits
-	if connection == 0 || current <= connection || uint8(current) == uint8(n.self) || current&isWill != 0 {
-		return false
-	}
-	if n.lastOwned(m.Sender, current) == current { // its connection would be known
+	if !n.followsUnknownTakeover(m.Sender, connection, current) {
 		return false
 	}
 	stored := n.b.Retained.Get(m.Topic)
