@@ -7,9 +7,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/millrace-mq/millrace/internal/history"
 	"github.com/millrace-mq/millrace/internal/node/admin"
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/topic"
 )
 
@@ -86,7 +86,7 @@ func summarizeClientEvents(m *admin.PastMessage, client string, events []admin.P
 	if m.Payload != nil {
 		payload = []byte(*m.Payload)
 	}
-	r, sum := clientEventSummary{complete: whole}, history.Checksum(payload)
+	r, sum := clientEventSummary{complete: whole}, message.ChecksumOf(payload)
 	for i := range events {
 		switch e := &events[i]; {
 		case e.Client != client && e.Client != "":

@@ -85,7 +85,7 @@ groups:
           description: "Group {{ $labels.group }} failed to process messages. They are in {{ $labels.queue }}.dlq with the failure reason. To redrive them, run: millrace queue redrive {{ $labels.queue }}"
 
       - alert: MillraceSubscribersLoseMessages
-        expr: sum by (instance, reason) (rate(millrace_messages_dropped_total{reason=~"slow_consumer|queue_full|memory_pressure"}[5m])) > 0
+        expr: sum by (instance, reason) (rate(millrace_messages_dropped_total{reason=~"slow_consumer|queue_full"}[5m])) > 0
         for: 10m
         labels: {severity: warning}
         annotations:

@@ -137,7 +137,8 @@ func (c *Connection) pump(w *Worker) {
 	if len(client.readRare().rewinding) > 0 {
 		client.catchUp(w)
 	}
-	if client.durable != nil {
+	if d := client.durable; d != nil {
+		d.readAhead(0)
 		w.MarkDirty()
 	}
 	client.mu.Unlock()

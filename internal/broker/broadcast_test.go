@@ -173,31 +173,6 @@ func TestTakeoverOfWaitingPublisher(t *testing.T) {
 	}
 }
 
-// Under memory pressure, a burst is dropped before a larger queue that is within its limits.
-func TestBurstsAreReclaimedFirst(t *testing.T) {
-	r := newRig(t, func(o *Options) { o.Session.MaxQueued, o.Session.MaxBurst = 10, 100 })
-	pub := r.dial(t, mqtt.V5, "pub", nil)
-	fill := func(id string, messages, size int) {
-		r.dial(t, mqtt.V5, id, func(c *mqtt.Connect) {
-			c.Properties.ReceiveMaximum, c.Properties.Has = 1, c.Properties.Has.With(mqtt.PropReceiveMaximum)
-		}).subscribe(id, 1)
-		for range messages {
-			pub.publish(mqtt.Publish{Topic: []byte(id), Payload: make([]byte, size), QoS: 1, PacketID: 1})
-		}
-	}
-	fill("large", 11, 64<<10)
-	fill("burst", 31, 8<<10)
-	r.reclaim(1, false)
-	for _, id := range []string{"large", "burst"} {
-		c := r.clients.find(id)
-		c.mu.Lock()
-		if _, n := c.sess.Outgoing(); n != 10 {
-			t.Errorf("client %s has %d queued messages, want 10", id, n)
-		}
-		c.mu.Unlock()
-	}
-}
-
 // Messages without a publisher to pause are delivered at once at the limit, and still in order.
 func TestPendingBroadcastsAreLimited(t *testing.T) {
 	b := startHalfDoneBroadcast(t)

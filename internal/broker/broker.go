@@ -16,6 +16,7 @@
 package broker
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"hash/maphash"
@@ -84,6 +85,9 @@ type Options struct {
 	// BroadcastFrom is the minimum number of subscribers for a message to be delivered as a
 	// broadcast. A broadcast is delivered in steps, by all event loops. A value of 0 means 128.
 	BroadcastFrom int
+	// ReadAhead is how many bytes of queued messages a connected durable session keeps in memory. 0
+	// selects 1 MiB.
+	ReadAhead int64
 	// Pacer is told about the publishers whose messages wait for the disk. It may be nil.
 	Pacer *wal.CommitPacer
 	// MemoryLimit is the memory limit of the process in bytes; 0 means no limit. MemoryInUse
@@ -165,7 +169,10 @@ type Broker struct {
 	closing        atomic.Bool
 	blobs          blobCache
 	proxyServer    proxy.Server
-	memoryPressure atomic.Bool   // true while memory use is above the threshold
+	memoryPressure atomic.Bool  // true while memory use is above the threshold
+	isMemoryFull   atomic.Bool  // true while memory use is close to the limit
+	readAhead      atomic.Int64 // see session.Limits.ReadAhead
+	pager          *pager
 	burstMemory    *atomic.Int64 // see session.Limits.BurstMemory; nil without a memory limit
 
 	drops      *drop.Reporter
@@ -214,7 +221,9 @@ func New(o Options, poller *netpoll.Poller) *Broker {
 		b.burstMemory = new(atomic.Int64)
 		b.burstMemory.Store(o.MemoryLimit / 4)
 	}
-	o.Limits.Session.Observer, o.Limits.Session.BurstMemory = (*sessionDropObserver)(b), b.burstMemory
+	b.o.ReadAhead, b.pager = cmp.Or(o.ReadAhead, defaultReadAhead), newPager()
+	b.readAhead.Store(b.o.ReadAhead)
+	o.Limits.Session.Observer, o.Limits.Session.BurstMemory, o.Limits.Session.ReadAhead = (*sessionDropObserver)(b), b.burstMemory, &b.readAhead
 	b.limits.Store(&o.Limits)
 	if o.BroadcastFrom <= 0 {
 		b.o.BroadcastFrom = defaultBroadcastFrom
@@ -237,7 +246,7 @@ func (b *Broker) MaxTopicLevels() int { return b.limits.Load().MaxTopicLevels }
 // data that exceeds the new limits is kept. The caller must not modify l afterwards, and
 // must not be on an event loop.
 func (b *Broker) SetLimits(l *Limits) {
-	l.Session.Observer, l.Session.BurstMemory = (*sessionDropObserver)(b), b.burstMemory
+	l.Session.Observer, l.Session.BurstMemory, l.Session.ReadAhead = (*sessionDropObserver)(b), b.burstMemory, &b.readAhead
 	b.limits.Store(l)
 	b.Retained.store.SetLimits(l.Retained)
 	b.updateSessionLimits()

@@ -39,6 +39,9 @@ func (b *Broker) leave(w *Worker, c *Client, reason LeaveReason) (left disconnec
 		left.departure = c.beginCleanup(w, ends)
 		left.moved = c.sess.TakeShared(ends)
 	}
+	if reason == SessionOffline {
+		c.sess.PageOut()
+	}
 	if g := c.Consumers(); g != nil {
 		left.moved = g.Leave(left.moved, reason)
 	}

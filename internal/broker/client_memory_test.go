@@ -3,14 +3,15 @@ package broker
 import (
 	"fmt"
 	"runtime"
+	"sync/atomic"
 	"testing"
 
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
-// Under memory pressure, memory is reclaimed only from the clients that use the most, in every
-// category of use.
+// Under memory pressure, only the connections that use the most are closed, in every category of
+// use.
 func TestMemoryIsReclaimedFromLargestClients(t *testing.T) {
 	away := func(c *mqtt.Connect) {
 		c.Properties.SessionExpiry = 3600
@@ -41,22 +42,22 @@ func TestMemoryIsReclaimedFromLargestClients(t *testing.T) {
 			return p
 		}},
 		{ReclaimedFilters, "subscriber", func(r *rig) *peer {
-			p := r.dial(t, mqtt.V5, "subscriber", away)
+			p := r.dial(t, mqtt.V5, "subscriber", nil)
 			p.subscribe(fmt.Sprintf("%060000d", 1), 0)
 			p.subscribe(fmt.Sprintf("%060000d", 2), 0)
 			return p
 		}},
-		{ReclaimedWaiting, "away", func(r *rig) *peer {
-			p := r.dial(t, mqtt.V5, "away", away)
+		{ReclaimedWaiting, "slow", func(r *rig) *peer {
+			p := r.dial(t, mqtt.V5, "slow", func(c *mqtt.Connect) {
+				c.Properties.ReceiveMaximum, c.Properties.Has = 1, c.Properties.Has.With(mqtt.PropReceiveMaximum)
+			})
 			p.subscribe("jobs", 1)
-			p.write((&mqtt.Disconnect{}).Append(nil, mqtt.V5))
-			p.closed()
 			for range 100 {
 				if _, err := r.Publish(&message.Message{Topic: []byte("jobs"), QoS: 1, Payload: make([]byte, 10_000)}); err != nil {
 					t.Fatal(err)
 				}
 			}
-			return nil
+			return p
 		}},
 	} {
 		t.Run(c.id, func(t *testing.T) {
@@ -89,15 +90,7 @@ func TestMemoryIsReclaimedFromLargestClients(t *testing.T) {
 			for r.Count(c.pays) == 0 {
 				runtime.GC()
 			}
-			if greedy != nil {
-				greedy.closed()
-				// Subscriptions are freed only when the session ends, so wait for that.
-				for c.pays == ReclaimedFilters && r.find(c.id) != nil {
-					runtime.Gosched()
-				}
-			} else if n := r.find(c.id).load(); n > 50 {
-				t.Errorf("%d of 100 messages still wait", n)
-			}
+			greedy.closed()
 			for n := range 3 {
 				if m := modest.next(); string(m.Payload) != fmt.Sprint(n) {
 					t.Errorf("the modest client got %q", m.Payload)
@@ -110,6 +103,38 @@ func TestMemoryIsReclaimedFromLargestClients(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+// A full memory refuses new work for persistent sessions, and takes nothing from them.
+func TestFullMemoryKeepsPersistentSessions(t *testing.T) {
+	var inUse atomic.Int64
+	r := newRig(t, func(o *Options) { o.MemoryLimit, o.MemoryInUse = 1<<20, inUse.Load })
+	device := r.dial(t, mqtt.V5, "device", keep)
+	device.subscribe("jobs", 1)
+	device.write((&mqtt.Disconnect{}).Append(nil, mqtt.V5))
+	device.closed()
+	writer := r.dial(t, mqtt.V5, "writer", nil)
+	publish := func() mqtt.ReasonCode {
+		writer.write((&mqtt.Publish{Topic: []byte("jobs"), QoS: 1, PacketID: 1, Payload: make([]byte, 10_000)}).Append(nil, mqtt.V5))
+		ack := mqtt.NewPuback(0, 0)
+		writer.read(mqtt.PUBACK, ack.Decode)
+		return ack.Code
+	}
+	for range 100 {
+		publish()
+	}
+	for inUse.Store(1 << 20); !r.IsMemoryFull(); {
+		runtime.GC()
+	}
+	if code, queued := publish(), r.find("device").load(); code != mqtt.QuotaExceeded || queued != 100 {
+		t.Errorf("a publish gets %v, and %d of 100 messages are left", code, queued)
+	}
+	for inUse.Store(0); r.IsMemoryFull(); {
+		runtime.GC()
+	}
+	if code := publish(); code != mqtt.Success {
+		t.Errorf("with free memory, a publish gets %v", code)
 	}
 }
 

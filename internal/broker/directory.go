@@ -427,7 +427,7 @@ func (dir *Directory) Client(id string, limit int) *ClientDetail {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	d.Quota = dir.b.o.Quotas.StateOf(cmp.Or(c.readRare().identity, &ClientIdentity{ClientID: id, Listener: info.Listener}), dir.b.awake())
-	d.WaitingBytes, _ = c.sess.Footprint()
+	_, d.WaitingBytes = c.sess.Backlog()
 	d.Window, d.MaxWaiting, d.Unacknowledged = c.sess.Window(), c.sess.Limits().MaxQueued, c.sess.UnacknowledgedSince()
 	all := c.sess.Snapshot()
 	d.Will = all.Will
@@ -438,7 +438,7 @@ func (dir *Directory) Client(id string, limit int) *ClientDetail {
 	for _, o := range messages[:min(limit, len(messages))] {
 		m := MessageInfo{QoS: o.QoS, PacketID: o.PacketID}
 		if o.Message != nil {
-			m.Topic, m.Bytes, m.Published = string(o.Message.Topic), o.Message.Size(), o.Message.Stamp.Time()
+			m.Topic, m.Bytes, m.Published = string(o.Message.Topic), o.Message.FullSize(), o.Message.Stamp.Time()
 		}
 		d.Messages = append(d.Messages, m)
 	}

@@ -17,6 +17,7 @@ import (
 //	durable.go            the session journal, and actions that wait for a commit
 //	durable_lifecycle.go  creating, updating and ending durable sessions
 //	durable_header.go     storing the session header
+//	durable_paging.go     reading queued messages back from disk
 //	publish_ack.go        acknowledgements that wait for the disk or for queues
 //	durable_qos2.go       exactly-once routing of QoS 2 messages through the outbox
 //	shards_restore.go    restoring sessions

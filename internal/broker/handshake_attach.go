@@ -238,6 +238,8 @@ func (h *handshake) openSession(w *Worker, client *Client, resumed bool) (accept
 	switch {
 	case h.reattach != nil:
 		accept, err = applyReattach(h.reattach, client, now, p)
+	case !resumed && w.b.isMemoryFull.Load() && w.b.limits.Load().Session.ExpiryOf(p) != 0:
+		err = ErrMemoryFull
 	case client.durable != nil || w.b.sessions == nil || w.b.limits.Load().Session.ExpiryOf(p) == 0 || w.b.sessions.Grow(len(p.ClientID)+len(p.Will.Topic)+len(p.Will.Payload)):
 		accept, err = client.sess.Connect(now, p, resumed)
 	default:

@@ -211,6 +211,7 @@ var publishRefusals = [...]struct {
 	{replog.ErrNotLeader, mqtt.ImplementationSpecificError, "the partition leader is not available from this node"},
 	{replog.ErrStopped, mqtt.ImplementationSpecificError, "the queue is being stopped"},
 	{retained.ErrFull, mqtt.QuotaExceeded, "the retained message store is full"},
+	{ErrMemoryFull, mqtt.QuotaExceeded, ErrMemoryFull.Reason},
 	{sessionstore.ErrFull, mqtt.QuotaExceeded, "the disk is full"},
 	{replog.ErrTooLarge, mqtt.QuotaExceeded, message.TooLargeToStore},
 	{sessionstore.ErrRefused, mqtt.ImplementationSpecificError, "the message could not be stored"},
@@ -233,7 +234,7 @@ var (
 // RefusedWith returns the rejection result for err. The error must guarantee that the message was
 // not stored.
 func RefusedWith(err error) PublishResult {
-	if e, ok := errors.AsType[*mqtt.Error](err); ok && e != errProperties {
+	if e, ok := errors.AsType[*mqtt.Error](err); ok && e != errProperties && e != ErrMemoryFull {
 		return PublishResult{Answer: session.PublishAck{Code: e.Code}}
 	}
 	for i := 1; i < len(publishRefusals); i++ {

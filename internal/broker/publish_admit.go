@@ -25,6 +25,9 @@ func (p *Publication) admit(publisher *Client, capture QueueCapture) error {
 	if p.m.QoS == 0 {
 		return nil
 	}
+	if p.w.b.isMemoryFull.Load() && p.matchesPersistent() {
+		return ErrMemoryFull
+	}
 	if err := p.checkSessionStore(publisher); err != nil {
 		return err
 	}
@@ -37,6 +40,16 @@ func (p *Publication) admit(publisher *Client, capture QueueCapture) error {
 		return capture.Admit()
 	}
 	return nil
+}
+
+// matchesPersistent reports whether a persistent session on this node may have to keep the message.
+// Without a session store, it cannot tell them from the other sessions.
+func (p *Publication) matchesPersistent() bool {
+	if p.w.b.sessions != nil {
+		return p.matchesDurable(1)
+	}
+	p.match()
+	return p.countMatches()+len(p.matches.Groups) > 0
 }
 
 // checkSessionStore returns an error if this node's session store must hold the message and cannot,

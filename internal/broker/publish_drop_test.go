@@ -41,7 +41,6 @@ func TestDropsAreReported(t *testing.T) {
 		{"overflow", "t", "s", func(_ *testing.T, _ *rig, _, p *peer) {
 			p.publish(mqtt.Publish{Topic: []byte("t"), QoS: 1, PacketID: 1})
 		}, losses{drop.SessionQueueFull: 1}},
-		{"memory", "t", "s", func(_ *testing.T, r *rig, _, _ *peer) { r.shed(r.find("s"), 1<<20) }, losses{drop.MemoryPressure: 2}},
 		{"rejected", "t", "s", func(_ *testing.T, _ *rig, s, _ *peer) {
 			var m mqtt.Publish
 			s.read(mqtt.PUBLISH, m.Decode)

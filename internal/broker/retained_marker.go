@@ -15,7 +15,7 @@ type endMarker struct {
 	reached bool // all earlier walks have finished
 	// last is the result of Session.LastRetained at that time. It covers the live messages that
 	// made a walk skip their topics, and the messages of a restored session.
-	last *message.Message
+	last session.MessageRef
 }
 
 // isEndMarker reports whether a global filter of the client requests an end marker.

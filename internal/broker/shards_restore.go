@@ -311,6 +311,7 @@ func (r *shardRestorer) newClient(sid uint64, n *session.Snapshot) *Client {
 			d.last = max(d.last, list[i].Number)
 		}
 	}
+	c.sess.PageOut()
 	d.loadNumber = b.Shards.loader.loaded.Add(1)
 	d.token = n.Token
 	d.restored = d.last

@@ -171,6 +171,10 @@ func (c *Connection) subscribe(w *Worker, s *subscription, publishProps mqtt.Use
 		w.Count(ReclaimedFilters, 1)
 		return c.RefuseFilter(w, s, &mqtt.Error{Code: mqtt.QuotaExceeded, Reason: nameSetting(errLowMemory.Reason, "node.memory_limit", w.b.o.MemoryLimit)}), nil
 	}
+	if w.b.isMemoryFull.Load() && client.sess.ExpiryInterval() != 0 && client.sess.Subscription(s.Filter) == nil {
+		client.mu.Unlock()
+		return c.RefuseFilter(w, s, ErrMemoryFull), nil
+	}
 	if w.lacksSpaceForFilter(client, s.Filter) {
 		client.mu.Unlock()
 		return c.RefuseFilter(w, s, errLowDisk), nil

@@ -321,8 +321,7 @@ func (ts *Tenants) listQueues(selects func(tenant.ID) bool) map[tenant.ID][]sess
 		}
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		if _, messages := c.sess.Outgoing(); messages > 0 {
-			bytes, _ := c.sess.Footprint()
+		if messages, bytes := c.sess.Backlog(); messages > 0 {
 			all[t] = append(all[t], sessionQueue{c, int64(messages), int64(bytes)})
 		}
 	})

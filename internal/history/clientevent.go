@@ -2,7 +2,6 @@ package history
 
 import (
 	"encoding/binary"
-	"hash/crc32"
 	"slices"
 
 	"github.com/millrace-mq/millrace/internal/platform/wire"
@@ -60,10 +59,6 @@ func (k ClientEventKind) String() string {
 	return [...]string{"subscribed", "unsubscribed", "disconnected", "resumed", "dropped", "unrecorded"}[k]
 }
 
-// Checksum returns the CRC-32C of a payload. It distinguishes messages that have the same topic and
-// time.
-func Checksum(payload []byte) uint32 { return crc32.Checksum(payload, castagnoli) }
-
 // Each event loop limits the rate at which it records client events. The rates are in bytes per
 // second, and the burst sizes are in bytes. Session events get a large burst because many clients
 // may connect at once. Drop events have a separate limit because one slow subscriber can cause any
@@ -110,7 +105,7 @@ func (r *Recorder) RecordDrop(loop int, now int64, to drop.Destination, name []b
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if size := eventSize + len(client) + len(name); l.events.drops.allow(now, size, dropRate, dropBurst) {
-		r.addEvent(l, now, client, &ClientEvent{Kind: Dropped, Published: m.Stamp.Time(), Checksum: Checksum(m.Payload), Why: why, NotClient: !to.IsClient()}, name)
+		r.addEvent(l, now, client, &ClientEvent{Kind: Dropped, Published: m.Stamp.Time(), Checksum: m.Checksum(), Why: why, NotClient: !to.IsClient()}, name)
 	} else {
 		r.skipEvent(l, now, client)
 	}

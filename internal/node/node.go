@@ -108,6 +108,7 @@ func WithNetworkAndClock(n mesh.Network, c clock.TimeSource) Option {
 // subscribers as a broadcast, and run long jobs one client at a time with pauses in between. Other
 // events can then interleave with these jobs even if the simulation has only a few clients. It
 // also sets broker.Options.SlowFailover.
+// Sessions then also read only a few messages ahead.
 func WithSmallTurns() Option {
 	return func(o *options) { o.smallTurns = true }
 }
@@ -237,7 +238,7 @@ func startNode(ctx context.Context, cfg *config.Config, log *slog.Logger, o opti
 		CoalesceInterval: cfg.Network.CoalesceInterval,
 	}
 	if o.smallTurns {
-		po.TurnBudget, po.JobPause, bo.BroadcastFrom = 1, 2*time.Millisecond, 2
+		po.TurnBudget, po.JobPause, bo.BroadcastFrom, bo.ReadAhead = 1, 2*time.Millisecond, 2, 32
 		bo.SlowFailover = time.Second
 	}
 	poller, err := netpoll.New(po)

@@ -107,7 +107,7 @@ func (s *dropShard) makeRoom(now int64) bool {
 
 // dropCodes maps each drop reason to the closest MQTT reason code, if there is one.
 var dropCodes = [drop.Reasons]mqtt.ReasonCode{
-	drop.SlowConsumer: mqtt.QuotaExceeded, drop.SessionQueueFull: mqtt.QuotaExceeded, drop.MemoryPressure: mqtt.QuotaExceeded,
+	drop.SlowConsumer: mqtt.QuotaExceeded, drop.SessionQueueFull: mqtt.QuotaExceeded,
 	drop.SlowNode: mqtt.QuotaExceeded, drop.RetainedFull: mqtt.QuotaExceeded, drop.QueueOverflow: mqtt.QuotaExceeded,
 	drop.TooLarge: mqtt.PacketTooLarge, drop.NotAuthorized: mqtt.NotAuthorized,
 }

@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/cluster/mesh"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
@@ -34,15 +35,15 @@ const (
 // must be called before Start, and low must be safe for concurrent use.
 func (n *PeerNodes) WatchDisk(low func() bool) { n.diskLow = low }
 
-// reportDiskState notifies a peer whenever this node's free disk space becomes low or recovers. A
-// link starts in the state "not low". The function returns when the link closes.
+// reportDiskState notifies a peer whenever this node's free disk space or memory becomes low or
+// recovers. A link starts in the state "not low". The function returns when the link closes.
 func (n *PeerNodes) reportDiskState(s *mesh.Stream) {
 	tick := time.NewTicker(diskCheckInterval)
 	defer tick.Stop()
-	for reported := false; ; {
-		if low := n.diskLow(); low != reported {
-			reported = low
-			s.Add(frameDiskState, appendBool(nil, low))
+	for wasLow, wasFull := false, false; ; {
+		if low, isFull := n.diskLow(), n.b.IsMemoryFull(); low != wasLow || isFull != wasFull {
+			wasLow, wasFull = low, isFull
+			s.Add(frameDiskState, appendBool(appendBool(nil, low), isFull))
 			s.Flush()
 		}
 		select {
@@ -72,6 +73,9 @@ func (w *forwardingWorker) CheckPeers(m *message.Message) error {
 	lowShards, peerShards, anyLow := uint64(0), uint64(0), w.n.diskLow()
 	for _, o := range *w.n.all.Load() {
 		peerShards |= o.out.serves.Load()
+		if o.isMemoryFull.Load() && o.out.linked.Load() && w.n.matchShards(m.Topic, &w.shardMatches)&o.out.serves.Load() != 0 {
+			return broker.ErrMemoryFull
+		}
 		if !o.diskLow.Load() {
 			continue
 		}

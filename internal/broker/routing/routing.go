@@ -124,8 +124,9 @@ type peerNode struct {
 	// silent is set from the start of a link until the peer's frameDigest. The peer may be
 	// restoring its data, and reads no frames meanwhile, so no client waits for it. It catches up
 	// on the stream and pulls the retained messages before it serves clients.
-	silent  atomic.Bool
-	diskLow atomic.Bool // the peer has reported low disk space on the current link
+	silent       atomic.Bool
+	isMemoryFull atomic.Bool // like diskLow, for broker.Broker.IsMemoryFull
+	diskLow      atomic.Bool // the peer has reported low disk space on the current link
 	// The field lost is the time at which the link to the peer last closed, expressed as a
 	// connection number. The clients that connected after that time are announced on the next link.
 	// The field is 0 if no link has closed yet.
@@ -329,8 +330,8 @@ const (
 	// frameFence is like a frameMissed for all topics, but applies only while the receiver is in an
 	// epoch that the cluster has ended. Body: the number of that epoch as a uvarint.
 	frameFence = 52
-	// frameDiskState reports whether the sender is low on disk space. The body is one byte, which
-	// is 1 if space is low.
+	// frameDiskState reports whether the sender is low on disk space, and whether its memory
+	// is full. The body has one byte for each, which is 1 if so.
 	frameDiskState = 25
 	// frameAskCopies requests the receiver's copies of the filters of shards that have no owner.
 	// The body is a bit mask of those shards, encoded as a uvarint.
@@ -409,6 +410,7 @@ func (n *PeerNodes) Linked(number uint64, s *mesh.Stream) {
 func (n *PeerNodes) Lost(number uint64) {
 	o := n.node(number)
 	o.diskLow.Store(false)
+	o.isMemoryFull.Store(false)
 	n.handleShardsLeft(o, allShards)
 	if o.process != 0 {
 		// From now on, messages for this peer are buffered in memory and acknowledged to their
@@ -519,6 +521,7 @@ func (n *PeerNodes) handleFrame(o *peerNode, kind byte, r *frameReader) {
 		n.handleWatermark(o, r.Uvarint())
 	case frameDiskState:
 		n.handleDiskState(o, r.Byte() != 0)
+		o.isMemoryFull.Store(r.Byte() != 0)
 	case frameMissed:
 		o.inbound.DisconnectSubscribers(string(r.Rest))
 	case frameFence:

@@ -68,8 +68,8 @@ type Sample struct {
 	AwaitingOwner uint64 `metric:"messages_awaiting_home" help:"QoS 1 and 2 messages published on this node that are waiting for a persistent session to fail over. The messages are delivered once a cluster node takes over the session. If the failover takes more than five seconds, the publisher is disconnected without an acknowledgement."`
 
 	MemoryLimit   uint64    `metric:"memory_limit_bytes" help:"Memory limit of the process (node.memory_limit); 0 means no limit."`
-	MemoryInUse   uint64    `metric:"memory_in_use_bytes" help:"Heap memory in use at the last garbage collection. When this value exceeds three quarters of node.memory_limit, the broker reclaims memory from the clients that use the most."`
-	MemoryReclaim [5]uint64 `metric:"memory_reclaimed_total" label:"from" values:"unread_output,unfinished_packets,unacknowledged_messages,waiting_messages,subscriptions" help:"Times that the broker reclaimed memory from a client because the node was low on memory. The 'from' label shows what used most of that client's memory. The node's log lists the affected clients."`
+	MemoryInUse   uint64    `metric:"memory_in_use_bytes" help:"Heap memory in use at the last garbage collection. Above three quarters of node.memory_limit, the broker frees caches and closes connections with large buffers. Above seven eighths, it refuses new work for persistent sessions."`
+	MemoryReclaim [5]uint64 `metric:"memory_reclaimed_total" label:"from" values:"unread_output,unfinished_packets,unacknowledged_messages,waiting_messages,subscriptions" help:"Connections that the broker closed because the node was low on memory. The 'from' label shows what used most of that connection's memory. No persistent session loses a message. The node's log lists the affected clients."`
 
 	Subscriptions  uint64 `metric:"subscriptions" help:"Current subscriptions across all sessions."`
 	Subscribes     uint64 `metric:"subscribes_total" help:"Subscriptions made by clients, counted once per topic filter."`

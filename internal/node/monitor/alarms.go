@@ -141,7 +141,7 @@ func (a *alarms) checkDiskAndMemory(p *Sources, s *metrics.Sample) {
 		a.add("tables_failing", "critical", "", "failed to write session state to disk; retrying")
 	}
 	if s.MemoryLimit > 0 && s.MemoryInUse > s.MemoryLimit/4*3 {
-		a.add("memory", "critical", "", "memory use is above three quarters of node.memory_limit; the broker is reclaiming memory from the clients that use the most")
+		a.add("memory", "critical", "", "memory use is above three quarters of node.memory_limit; the broker closes the connections that use the most, and above seven eighths rejects messages for persistent sessions")
 	}
 }
 

@@ -13,7 +13,6 @@ const (
 	TooLarge
 	SlowNode
 	Offline
-	MemoryPressure
 	NotAuthorized
 	Rejected
 	SessionEnded
@@ -55,8 +54,6 @@ var reasons = [Reasons]struct {
 		"A QoS 0 message could not be forwarded to another node, because that node was reading too slowly."},
 	Offline: {"offline", "offline", true,
 		"The subscriber was offline, and QoS 0 messages are not queued."},
-	MemoryPressure: {"memory_pressure", "no room", false,
-		"The node was low on memory and dropped messages from the largest session queues (node.memory_limit)."},
 	NotAuthorized: {"not_authorized", "denied", true,
 		"The subscriber or the publisher lost its authorization before the message was sent."},
 	Rejected: {"rejected", "rejected", true,

@@ -55,6 +55,8 @@ type Message struct {
 	// during the event loop turn in which the message is borrowed.
 	kept *Message
 	buf  []byte
+	// residue is set by Residue.Describe.
+	residue *Residue
 }
 
 // NodeTimestamp packs a time in milliseconds on a node's clock (high 48 bits) with the low 16 bits

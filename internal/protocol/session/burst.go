@@ -1,7 +1,5 @@
 package session
 
-import "math/bits"
-
 // During a burst, the queue of a connected client may exceed Limits.MaxQueued. A burst begins when
 // the queue reaches that limit, and ends when the queue is empty. The times below are in
 // milliseconds.
@@ -63,21 +61,4 @@ func (s *Session) hasConnection(now int64) bool {
 func (l *Limits) reserveBurstMemory(n int) bool {
 	left := l.BurstMemory
 	return left == nil || left.Load() >= int64(n) && left.Add(-int64(n)) >= 0
-}
-
-// ShedBurst drops the oldest queued messages until the queue is down to Limits.MaxQueued. The queue
-// cannot exceed that limit again until it has been empty. ShedBurst returns the approximate number
-// of bytes freed, or 0 if the queue has not grown in a burst.
-func (s *Session) ShedBurst() (freed int) {
-	if s.out == nil || s.out.queue.burstUntil == 0 || s.out.queue.n <= s.limits.MaxQueued {
-		return 0
-	}
-	q := &s.out.queue
-	for q.n > s.limits.MaxQueued {
-		freed += q.at(0).m.Share() + entryBytes
-		s.Shed(1)
-	}
-	q.burstUntil = 1 // in the past
-	q.resizeRing(1 << bits.Len(uint(q.n)))
-	return freed
 }

@@ -21,7 +21,6 @@ func TestBurstAllowance(t *testing.T) {
 		"acknowledging": {func(r *rig) { r.now += maxBurstSilence; acknowledge(r) }, 20, 69},
 		"message limit": {func(*rig) {}, 200, 110},
 		"byte limit":    {func(r *rig) { r.limits.MaxQueuedBytes = 60 }, 20, 60},
-		"low memory":    {func(r *rig) { r.ShedBurst() }, 20, 10},
 		"memory for one doubling": {func(r *rig) {
 			r.limits.MaxBurst, r.limits.BurstMemory = 1000, new(atomic.Int64)
 			r.limits.BurstMemory.Store(256 * entryBytes)

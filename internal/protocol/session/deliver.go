@@ -330,6 +330,7 @@ func (s *Session) enqueue(now int64, m *message.Message, o *SubOptions, deferred
 	e := s.entry(m, o)
 	e.m, e.deferred = m.Keep(), deferred
 	s.journalMessage(&e, 0, 0)
+	s.pageOutIfDistant(now, &e)
 	q := &s.out.queue
 	q.push(e)
 	if exempt {

@@ -59,6 +59,9 @@ type Limits struct {
 	// grow beyond MaxQueued. Sessions subtract what they allocate, and the caller replenishes the
 	// value. Nil means no limit.
 	BurstMemory *atomic.Int64
+	// ReadAhead is how many bytes of queued messages a connected session with a Journal keeps in
+	// memory. If it is nil, sessions keep all their messages in memory.
+	ReadAhead *atomic.Int64
 	// MaxQueuedBytes limits the total size of the topics, properties and payloads in the queue; 0
 	// means no limit. The same limit applies separately to in-flight messages, which may exceed it
 	// by one message.

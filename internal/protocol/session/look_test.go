@@ -34,9 +34,6 @@ func (s *Session) QueuedBytes() int {
 	return s.out.queue.bytes
 }
 
-// ExpiryInterval returns the granted session expiry interval in seconds, or Never.
-func (s *Session) ExpiryInterval() uint32 { return s.readRare().expiry }
-
 // Journal returns the journal set by SetJournal, or nil.
 func (s *Session) Journal() Journal {
 	if s.readRare().journal == nil {

@@ -3,7 +3,7 @@ package session
 import "github.com/millrace-mq/millrace/internal/protocol/drop"
 
 // Footprint estimates the memory, in bytes, used by the session's queued and in-flight messages.
-// The size of a shared message is divided among its references.
+// The size of a shared message or stub is divided among its references.
 func (s *Session) Footprint() (waiting, inflight int) {
 	o := s.out
 	if o == nil {
@@ -38,21 +38,16 @@ func (s *Session) QueueUsage() (used float64) {
 // entryBytes is the approximate memory overhead of one queue entry.
 const entryBytes = 64
 
-// Shed drops queued messages, oldest first, until about n bytes are freed, and returns the number
-// dropped. The broker calls it under memory pressure. The client never receives these messages.
-func (s *Session) Shed(n int) (dropped int) { return s.dropOldest(n, drop.MemoryPressure) }
-
-// Trim is like Shed for a queue that exceeds a quota.
-func (s *Session) Trim(n int) (dropped int) { return s.dropOldest(n, drop.SessionQueueFull) }
-
-func (s *Session) dropOldest(n int, why drop.Reason) (dropped int) {
+// Trim drops queued messages, oldest first, until their size has fallen by n bytes, and returns the
+// number dropped. The broker calls it for a queue that exceeds a quota.
+func (s *Session) Trim(n int) (dropped int) {
 	if s.out == nil {
 		return 0
 	}
 	for q := &s.out.queue; q.n > 0 && n > 0; dropped++ {
 		e := q.pop()
-		n -= e.m.Share() + entryBytes
-		s.reportDrop(&e, 0, why)
+		n -= e.size()
+		s.reportDrop(&e, 0, drop.SessionQueueFull)
 		e.m.Release()
 	}
 	s.updateLoad()

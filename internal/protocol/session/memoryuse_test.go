@@ -7,10 +7,10 @@ import (
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 )
 
-func TestShedDropsOldestFirst(t *testing.T) {
+func TestTrimDropsOldestFirst(t *testing.T) {
 	r := newRig(t)
 	r.connect(connect5(true))
-	if n := r.Shed(1000); n != 0 {
+	if n := r.Trim(1000); n != 0 {
 		t.Fatalf("%d messages of none were dropped", n)
 	}
 	o := &SubOptions{QoS: 1}
@@ -24,8 +24,8 @@ func TestShedDropsOldestFirst(t *testing.T) {
 	if waiting < 900_000 || waiting > 1_000_000 || inflight < 100_000 || inflight > 110_000 {
 		t.Errorf("9 waiting messages of 100 KB take %d bytes, and one in flight %d", waiting, inflight)
 	}
-	if n := r.Shed(waiting/2 - 1); n != 5 || r.Queued() != 4 || r.Load() != 5 {
-		t.Errorf("for half of the memory %d messages were dropped, %d wait", n, r.Queued())
+	if n := r.Trim(450_000); n != 5 || r.Queued() != 4 || r.Load() != 5 {
+		t.Errorf("for half of the bytes %d messages were dropped, %d wait", n, r.Queued())
 	}
 	if r.out.queue.at(0).m.Payload[0] != 6 {
 		t.Error("others than the oldest were dropped")

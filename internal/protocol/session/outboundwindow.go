@@ -13,6 +13,9 @@ type outboundMessage struct {
 	stored bool // a retained message sent because of a new subscription
 	// deferred marks a queued message that is not sent before Session.Resume.
 	deferred bool
+
+	// residue is zero unless the message is paged out, and m is a stub.
+	residue message.Residue
 }
 
 // inflightState is the delivery stage of an in-flight message (4.3).
@@ -143,7 +146,7 @@ func (o *outboundWindow) append(id uint16, sl *inflightSlot) {
 		o.leaseScanFrom = id
 	}
 	if sl.m != nil {
-		o.bytes += sl.m.Size()
+		o.bytes += sl.size()
 	}
 }
 
@@ -173,8 +176,8 @@ func (o *outboundWindow) recycle(id uint16) {
 func (o *outboundWindow) detachMessage(sl *inflightSlot) *message.Message {
 	m := sl.m
 	if m != nil {
-		o.bytes -= m.Size()
-		sl.m = nil
+		o.bytes -= sl.size()
+		sl.m, sl.residue = nil, message.Residue{}
 	}
 	return m
 }

@@ -1,7 +1,5 @@
 package session
 
-import "github.com/millrace-mq/millrace/internal/protocol/message"
-
 // queue is a FIFO of messages waiting to be sent to the client. It is a ring buffer that doubles
 // when full and, if large, is freed when empty.
 type queue struct {
@@ -13,6 +11,10 @@ type queue struct {
 	// counted separately because they have their own limits. They are also included in the queue's
 	// totals, queue.n and queue.bytes.
 	stored struct{ n, bytes int }
+	// paged counts the entries that are paged out. They are included in the totals too.
+	paged struct{ n, bytes int }
+	// isPagingIn is set from Session.BeginPageIn until Session.EndPageIn.
+	isPagingIn bool
 	// deferred is the number of entries that wait for Session.Resume.
 	deferred int
 	// extra is the amount by which the queue limits are raised while a backlog of deferred messages
@@ -37,7 +39,7 @@ func (q *queue) push(e outboundMessage) {
 	q.n++
 	*q.at(q.n - 1) = e
 	q.count(&e, 1)
-	q.trackExpiry(e.m)
+	q.trackExpiry(&e)
 }
 
 // resizeRing moves the entries to a ring of the given size, which must be a power of two.
@@ -49,16 +51,20 @@ func (q *queue) resizeRing(size int) {
 	q.ring, q.head = ring, 0
 }
 
-func (q *queue) trackExpiry(m *message.Message) {
-	if m.Expires != 0 && (q.expires == 0 || m.Expires < q.expires) {
-		q.expires = m.Expires
+func (q *queue) trackExpiry(e *outboundMessage) {
+	if at := e.expires(); at != 0 && (q.expires == 0 || at < q.expires) {
+		q.expires = at
 	}
 }
 
 // count adds an entry to the totals if n is 1, or subtracts it if n is -1.
 func (q *queue) count(e *outboundMessage, n int) {
-	size := n * e.m.Size()
+	size := n * e.size()
 	q.bytes += size
+	if e.isPagedOut() {
+		q.paged.n += n
+		q.paged.bytes += size
+	}
 	if e.deferred {
 		q.deferred += n
 	}

@@ -59,13 +59,7 @@ func (s *Session) DescribeDelivery(id uint16) ObservedDelivery {
 	if sl == nil || sl.number == 0 {
 		return ObservedDelivery{Stage: OpenQoS1}
 	}
-	return ObservedDelivery{sl.number, checksumMessage(sl.m), OpenQoS1}
-}
-
-// checksumMessage hashes the topic, the payload's length and both ends of the payload.
-func checksumMessage(m *message.Message) uint32 {
-	n := min(len(m.Payload), 256)
-	return hash(m.Topic) + 3*hash(m.Payload[:n]) + 5*hash(m.Payload[len(m.Payload)-n:]) + uint32(len(m.Payload))
+	return ObservedDelivery{sl.number, sl.checksum(), OpenQoS1}
 }
 
 // DigestAnnounced returns a checksum of the limits that CONNACK announces to a client with protocol
@@ -191,7 +185,7 @@ func (s *Session) matchDeliveries(seen *ConnectionState) (open, unsent []numbere
 	matchQoS1 := func(e *outboundMessage) bool {
 		id := ids[e.number]
 		switch {
-		case id == 0 || e.qos != 1 || seen.Deliveries[id-1].Checksum != checksumMessage(e.m):
+		case id == 0 || e.qos != 1 || seen.Deliveries[id-1].Checksum != e.checksum():
 			return false
 		case seen.stage(id) == Completed:
 			s.journalDrop(e, 0)

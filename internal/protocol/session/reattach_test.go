@@ -15,7 +15,7 @@ func newStoredMessage(number uint64, qos byte, id uint16) SnapshotMessage {
 }
 
 func observeMessage(number uint64, stage DeliveryStage) ObservedDelivery {
-	return ObservedDelivery{number, checksumMessage(newStoredMessage(number, 1, 0).Message), stage}
+	return ObservedDelivery{number, (&outboundMessage{m: newStoredMessage(number, 1, 0).Message}).checksum(), stage}
 }
 
 // reattachStored restores a session with a window of two messages, and reattaches a connection.

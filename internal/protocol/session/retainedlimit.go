@@ -58,29 +58,42 @@ func (s *Session) RetainedCapacity() int {
 	return share - waiting
 }
 
-// LastRetained returns the newest queued or in-flight message that was published as retained, or
-// nil. The result is valid only as an argument of AwaitsRetainedAck.
-func (s *Session) LastRetained() *message.Message {
+// MessageRef identifies a message of a session, also while it is paged out. The zero value is none.
+type MessageRef struct {
+	m      *message.Message // nil if it has a journal number
+	number uint64
+}
+
+func (e *outboundMessage) ref() MessageRef {
+	if e.number != 0 && e.m != nil {
+		return MessageRef{number: e.number}
+	}
+	return MessageRef{m: e.m}
+}
+
+// LastRetained returns the newest queued or in-flight message that was published as retained, if
+// any, for AwaitsRetainedAck.
+func (s *Session) LastRetained() MessageRef {
 	o := s.out
 	if o == nil {
-		return nil
+		return MessageRef{}
 	}
 	for i := o.queue.n - 1; i >= 0; i-- {
 		if e := o.queue.at(i); e.retain || e.m.Retain {
-			return e.m
+			return e.ref()
 		}
 	}
 	for id := o.last; id != 0; id = o.slots[id-1].prev {
 		if sl := &o.slots[id-1]; sl.m != nil && (sl.retain || sl.m.Retain) {
-			return sl.m
+			return sl.ref()
 		}
 	}
-	return nil
+	return MessageRef{}
 }
 
 // AwaitsRetainedAck reports whether the client has yet to acknowledge a retained message for a new
-// subscription, or the message last, which may be nil.
-func (s *Session) AwaitsRetainedAck(last *message.Message) bool {
+// subscription, or the message last.
+func (s *Session) AwaitsRetainedAck(last MessageRef) bool {
 	o := s.out
 	if o == nil {
 		return false
@@ -89,12 +102,12 @@ func (s *Session) AwaitsRetainedAck(last *message.Message) bool {
 		return true
 	}
 	for id := o.first; id != 0; id = o.slots[id-1].next {
-		if sl := &o.slots[id-1]; sl.stored || last != nil && sl.m == last {
+		if sl := &o.slots[id-1]; sl.stored || last != (MessageRef{}) && sl.ref() == last {
 			return true
 		}
 	}
-	for i := 0; last != nil && i < o.queue.n; i++ {
-		if o.queue.at(i).m == last {
+	for i := 0; last != (MessageRef{}) && i < o.queue.n; i++ {
+		if o.queue.at(i).ref() == last {
 			return true
 		}
 	}

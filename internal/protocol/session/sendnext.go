@@ -11,7 +11,8 @@ import (
 //
 // After a reconnect, it first returns the in-flight messages in their original order, as PUBLISH
 // with DUP set or as PUBREL ([MQTT-4.4.0-1], [MQTT-4.6.0-1], [MQTT-3.3.1-1]). It then returns
-// queued messages until the window is full.
+// queued messages until the window is full. It stops at a message that is paged out; see
+// BeginPageIn.
 //
 // A message that expired in the queue or is too large for the client is reported to the
 // DropObserver and returned as Dropped with a nil message. If the result is Send, the session owns
@@ -30,8 +31,11 @@ func (s *Session) Next(now int64) (Delivery, *message.Message, bool) {
 	if o.queue.n == 0 || o.queue.blocked() || o.full(s.window, s.limits.MaxQueuedBytes) {
 		return Delivery{}, nil, false
 	}
+	if next := o.queue.at(0); next.isPagedOut() && !next.isExpired(now) {
+		return Delivery{}, nil, false
+	}
 	e := o.queue.pop()
-	if e.m.Expired(now) {
+	if e.isExpired(now) {
 		s.reportDrop(&e, 0, drop.Expired)
 		e.m.Release()
 		s.updateLoad()
@@ -63,7 +67,7 @@ func (s *Session) retransmit(now int64) (Delivery, *message.Message, bool) {
 		o.markSent(id, sl)
 		return Delivery{Verdict: SendPubrel, PacketID: id, QoS: 2}, nil, true
 	}
-	if o.used >= s.window || sl.awaitsClaim() {
+	if o.used >= s.window || sl.awaitsClaim() || sl.isPagedOut() {
 		return Delivery{}, nil, false
 	}
 	var d Delivery
@@ -84,19 +88,20 @@ const purgeInterval = 1000
 func (s *Session) purge(now int64) (n int) {
 	q := &s.out.queue
 	q.expires, q.purged = 0, now
-	return s.filterQueue(drop.Expired, func(m *message.Message) bool {
-		if m.Expired(now) {
+	return s.filterQueue(drop.Expired, func(e *outboundMessage) bool {
+		if e.isExpired(now) {
 			return false
 		}
-		q.trackExpiry(m)
+		q.trackExpiry(e)
 		return true
 	})
 }
 
-// DropUnauthorized drops the messages for which the given function returns false. It examines the
-// queued messages, and the QoS 1 messages that were in flight on an earlier connection and have not
-// been retransmitted. A QoS 2 exchange that has begun must be completed (4.3.3). Each drop is
-// reported with the reason drop.NotAuthorized. DropUnauthorized returns the number of drops.
+// DropUnauthorized drops the messages for which the given function returns false. It may be passed
+// a stub. It examines the queued messages, and the QoS 1 messages that were in flight on an earlier
+// connection and have not been retransmitted. A QoS 2 exchange that has begun must be completed
+// (4.3.3). Each drop is reported with the reason drop.NotAuthorized. DropUnauthorized returns the
+// number of drops.
 func (s *Session) DropUnauthorized(may func(*message.Message) bool) (n int) {
 	o := s.out
 	if o == nil {
@@ -111,7 +116,7 @@ func (s *Session) DropUnauthorized(may func(*message.Message) bool) (n int) {
 		}
 	}
 	if o.queue.n > 0 {
-		n += s.filterQueue(drop.NotAuthorized, may)
+		n += s.filterQueue(drop.NotAuthorized, func(e *outboundMessage) bool { return may(e.m) })
 	}
 	return n
 }
@@ -132,9 +137,9 @@ func (s *Session) HasInflightQoS2(matches func(topic []byte) bool) bool {
 
 // filterQueue drops the queued messages for which keep returns false and returns how many it
 // dropped.
-func (s *Session) filterQueue(why drop.Reason, keep func(*message.Message) bool) (n int) {
+func (s *Session) filterQueue(why drop.Reason, keep func(*outboundMessage) bool) (n int) {
 	s.out.queue.filter(func(e *outboundMessage) bool {
-		if keep(e.m) {
+		if keep(e) {
 			return true
 		}
 		s.reportDrop(e, 0, why)

@@ -146,6 +146,9 @@ func (s *Session) SetLimits(l *Limits) { s.limits = l }
 // Only Connect changes it.
 func (s *Session) KeepAlive() uint16 { return s.keepAlive }
 
+// ExpiryInterval returns the session expiry interval in seconds, or Never.
+func (s *Session) ExpiryInterval() uint32 { return s.readRare().expiry }
+
 // ClientID returns the client identifier, whether chosen by the client or assigned by the server.
 func (s *Session) ClientID() string { return s.id }
 

@@ -21,11 +21,11 @@ func TestIdleSessionIsSmall(t *testing.T) {
 	if n := unsafe.Sizeof(Subscription{}); n > 64 {
 		t.Errorf("a subscription is %d bytes, more than 64", n)
 	}
-	if n := unsafe.Sizeof(outboundMessage{}); n > 32 {
-		t.Errorf("a message that waits takes %d bytes, more than 32", n)
+	if n := unsafe.Sizeof(outboundMessage{}); n > 48 {
+		t.Errorf("a message that waits takes %d bytes, more than 48", n)
 	}
-	if n := unsafe.Sizeof(inflightSlot{}); n > 48 {
-		t.Errorf("a message in flight takes %d bytes, more than 48", n)
+	if n := unsafe.Sizeof(inflightSlot{}); n > 64 {
+		t.Errorf("a message in flight takes %d bytes, more than 64", n)
 	}
 }
 

@@ -42,7 +42,7 @@ type Snapshot struct {
 // SnapshotMessage is one message for the client in a snapshot.
 type SnapshotMessage struct {
 	PacketID uint16           // 0 if the message is queued
-	Message  *message.Message // nil when Released
+	Message  *message.Message // nil when Released; see also message.Residue.Describe
 	QoS      byte
 	Retain   bool
 	Released bool // QoS 2 only: PUBREC was received and PUBREL sent
@@ -97,7 +97,7 @@ func (s *Session) Head() Snapshot {
 }
 
 func outbound(e *outboundMessage) SnapshotMessage {
-	return SnapshotMessage{Message: e.m, QoS: e.qos, Retain: e.retain, ID: e.id, More: e.more, Number: e.number}
+	return SnapshotMessage{Message: e.describe(), QoS: e.qos, Retain: e.retain, ID: e.id, More: e.more, Number: e.number}
 }
 
 func (m *SnapshotMessage) entry() outboundMessage {

@@ -121,7 +121,9 @@ func (s *Store) Sync() error {
 		return err
 	}
 	w := tableWriter{store: s, preallocates: true}
+	s.write.Lock()
 	s.machines[blobShard].unreferenced = s.blobs.drainUnreferenced()
+	s.write.Unlock()
 	// s.machines lists the state machine for blobs after those of the shards, so the blobs are
 	// written after the shards. A blob is always applied before any reference to it. By the time
 	// the blobs are written, they therefore include every blob that the written shards refer to.

@@ -7,6 +7,7 @@ import (
 	"math"
 	"slices"
 	"unique"
+	"weak"
 
 	"github.com/cockroachdb/pebble/v2"
 
@@ -67,15 +68,20 @@ func (s *Shard) BeginLoad(v LoadVisitor) (*StoredSessions, error) {
 
 // loader reassembles the sessions and other contents of a shard from their keys.
 type loader struct {
-	shard    *Shard
-	store    *Store
-	v        LoadVisitor
-	lookup   *pebble.Iterator            // for reading indexes and shared messages
-	messages map[uint64]*message.Message // the shared messages read so far, by number
+	shard  *Shard
+	store  *Store
+	v      LoadVisitor
+	lookup *pebble.Iterator // for reading indexes and shared messages
+	// messages holds the shared messages that were read and are still in memory, by number.
+	messages map[uint64]weak.Pointer[message.Message]
 
 	sid     uint64
 	current *session.Snapshot // session being loaded, or nil
 	items   []loadedMessage   // messages of the current session, sorted by number
+}
+
+func newLoader(s *Shard, v LoadVisitor) loader {
+	return loader{shard: s, store: s.set.store, v: v, messages: map[uint64]weak.Pointer[message.Message]{}}
 }
 
 // loadedMessage is an in-flight or queued message of the session being loaded.
@@ -95,10 +101,10 @@ func decodeOwnedMessage(record []byte) (*message.Message, error) {
 	return kept, nil
 }
 
-// findSharedMessage returns a message that several sessions refer to. The loader keeps the
-// reference.
+// findSharedMessage returns a message that several sessions refer to. Its reference is never
+// released, so that the garbage collector frees it.
 func (l *loader) findSharedMessage(number uint64) (m *message.Message, err error) {
-	m = l.messages[number]
+	m = l.messages[number].Value()
 	if m != nil {
 		return m, nil
 	}
@@ -120,7 +126,7 @@ func (l *loader) findSharedMessage(number uint64) (m *message.Message, err error
 	if err != nil || m == nil {
 		return nil, cmp.Or(err, fmt.Errorf("message %d is referenced by a session but is missing", number))
 	}
-	l.messages[number] = m
+	l.messages[number] = weak.Make(m)
 	return m, nil
 }
 
@@ -182,20 +188,27 @@ func (l *loader) loadPacketID(number uint64, value []byte) error {
 	return r.end()
 }
 
-func (l *loader) loadItem(number uint64, value []byte) error {
-	var o session.SnapshotMessage
-	record, shared, err := decodeItem(value, &o)
+// decodeItem decodes a session's message into o. The caller must release o.Message.
+func (l *loader) decodeItem(number uint64, value []byte, o *session.SnapshotMessage) error {
+	record, shared, err := decodeItem(value, o)
 	if err != nil {
 		return err
 	}
 	o.Number = number
-	if shared {
-		m, err := l.findSharedMessage(number)
-		if err != nil {
-			return err
-		}
+	if !shared {
+		o.Message, err = decodeOwnedMessage(record)
+		return err
+	}
+	m, err := l.findSharedMessage(number)
+	if err == nil {
 		o.Message = m.Keep()
-	} else if o.Message, err = decodeOwnedMessage(record); err != nil {
+	}
+	return err
+}
+
+func (l *loader) loadItem(number uint64, value []byte) error {
+	var o session.SnapshotMessage
+	if err := l.decodeItem(number, value, &o); err != nil {
 		return err
 	}
 	i, ok := slices.BinarySearchFunc(l.items, number, func(e loadedMessage, n uint64) int {
@@ -217,6 +230,7 @@ func (l *loader) finish() error {
 		return nil
 	}
 	l.splitMessages(n)
+	clear(l.items)
 	l.current, l.items = nil, l.items[:0]
 	if err := l.v.Session(l.sid, n); err != nil {
 		return fmt.Errorf("session %d: %w", l.sid, err)

@@ -286,21 +286,31 @@ func readBlob(db pebble.Reader, blob uint64) (record []byte, err error) {
 	return record, err
 }
 
-// loadedMessageBlobs caches the blobs read during startup, so that sessions in all shards share one
-// copy of each message.
+// loadedMessageBlobs tracks the blobs that were read and are still in memory, so that sessions in
+// all shards share one copy of each message.
 type loadedMessageBlobs struct {
 	mu       sync.Mutex
-	messages map[uint64]*message.Message
+	messages map[uint64]weak.Pointer[message.Message] // by blob number
 	interned map[uint32]weak.Pointer[message.Message] // by the checksum of their records
 }
+
+// forgetEvery is the growth of a map in loadedMessageBlobs after which it is cleaned.
+const forgetEvery = 1024
 
 // loadBlob returns the message stored in a blob. The caller must release it.
 func (ss *ShardSet) loadBlob(number uint64) (*message.Message, error) {
 	l := &ss.loading
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if m := l.messages[number]; m != nil {
+	if m := l.messages[number].Value(); m != nil {
 		return m.Keep(), nil
+	}
+	// A shard's reference can reach Pebble before the blob's last chunk does.
+	if err := ss.store.WriteShard(blobShard); err != nil {
+		return nil, err
+	}
+	if len(l.messages)%forgetEvery == forgetEvery-1 {
+		l.forgetCollected()
 	}
 	record, err := readBlob(ss.store.db, number)
 	if err != nil {
@@ -311,9 +321,9 @@ func (ss *ShardSet) loadBlob(number uint64) (*message.Message, error) {
 		return nil, err
 	}
 	if l.messages == nil {
-		l.messages = map[uint64]*message.Message{}
+		l.messages = map[uint64]weak.Pointer[message.Message]{}
 	}
-	l.messages[number] = m
+	l.messages[number] = weak.Make(m)
 	return m.Keep(), nil
 }
 
@@ -323,9 +333,5 @@ func (ss *ShardSet) Loaded() {
 	l := &ss.loading
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for _, m := range l.messages {
-		m.Release()
-	}
-	l.messages = nil
 	l.forgetCollected()
 }

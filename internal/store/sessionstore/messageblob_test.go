@@ -2,9 +2,11 @@ package sessionstore
 
 import (
 	"bytes"
+	"runtime"
 	"strings"
 	"testing"
 	"time"
+	"weak"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
@@ -93,12 +95,12 @@ func TestBlobIsSharedByShards(t *testing.T) {
 			t.Errorf("%d pieces when %d sessions have it, want %d", n, 1-i, left)
 		}
 	}
-	if v.got[0].Release(); !v.got[1].Kept() {
-		t.Error("the message was released too often")
+	loaded := weak.Make(v.got[0])
+	v.got = nil
+	if runtime.GC(); loaded.Value() != nil {
+		t.Error("the store keeps the message in memory")
 	}
-	if v.got[1].Release(); v.got[1].Kept() {
-		t.Error("the message was not released")
-	}
+	runtime.KeepAlive(w)
 }
 
 // A proposal that refers to a blob, including its other commands, waits until the blob is on disk.

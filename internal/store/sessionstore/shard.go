@@ -60,6 +60,10 @@ const maxSealSize = 512 << 10
 // state appends a command to it, registers the CommitWaiters passed as w, and returns the
 // proposal's generation (its sequence number in the shard).
 type Shard struct {
+	// The messages with a number below rejectedBelow are in the generations up to rejectedUntil,
+	// one of which the log has rejected.
+	rejectedBelow, rejectedUntil atomic.Uint64
+
 	// Term is the Raft term in which this node leads the shard. It is used to detect stale outbox
 	// messages from a previous owner. Term must be set before Load, and is 0 if no other node can
 	// lead the shard.
@@ -414,6 +418,7 @@ func (s *Shard) handleRejection(p *proposal, err error) bool {
 		s.mu.Unlock()
 		return true
 	}
+	s.noteRejection()
 	if !errors.Is(err, ErrTooLarge) {
 		s.markUnsaved(p)
 	}

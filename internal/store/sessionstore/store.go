@@ -23,6 +23,9 @@ import (
 // Store holds the applied state of all shards in one Pebble instance, with Pebble's write-ahead log
 // disabled. It is safe for concurrent use.
 type Store struct {
+	reading  sync.RWMutex // is held for reading by Shard.ReadMessages, and guards isClosed
+	isClosed bool
+
 	db       *pebble.DB
 	fs       vfs.FS
 	dir      string
@@ -327,6 +330,9 @@ func (s *Store) Close() error {
 	closed := make(chan error, 1)
 	go func() { // exits when the final flush completes, or with the process
 		s.writers.Wait()
+		s.reading.Lock()
+		s.isClosed = true
+		s.reading.Unlock()
 		for _, view := range s.views.list() {
 			view.Close()
 		}

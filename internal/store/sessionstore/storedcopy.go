@@ -93,7 +93,7 @@ func (l *loader) releaseInheritedHold(key, _ []byte) error {
 
 // loadCopy returns the message in a copy. The caller must release it.
 func (l *loader) loadCopy(number uint64) (*message.Message, error) {
-	if m := l.messages[number]; m != nil {
+	if m := l.messages[number].Value(); m != nil {
 		return m.Keep(), nil
 	}
 	var chunks [][]byte
@@ -108,7 +108,7 @@ func (l *loader) loadCopy(number uint64) (*message.Message, error) {
 	if err != nil {
 		return nil, fmt.Errorf("message blob %d: %w", number, err)
 	}
-	l.messages[number] = m
+	l.messages[number] = weak.Make(m)
 	return m.Keep(), nil
 }
 
@@ -127,6 +127,9 @@ func (l *loadedMessageBlobs) intern(record []byte) (*message.Message, error) {
 	if err != nil {
 		return nil, err
 	}
+	if len(l.interned)%forgetEvery == forgetEvery-1 {
+		l.forgetCollected()
+	}
 	if l.interned == nil {
 		l.interned = map[uint32]weak.Pointer[message.Message]{}
 	}
@@ -137,4 +140,5 @@ func (l *loadedMessageBlobs) intern(record []byte) (*message.Message, error) {
 // forgetCollected removes the interned messages that no session has. The caller must hold mu.
 func (l *loadedMessageBlobs) forgetCollected() {
 	maps.DeleteFunc(l.interned, func(_ uint32, m weak.Pointer[message.Message]) bool { return m.Value() == nil })
+	maps.DeleteFunc(l.messages, func(_ uint64, m weak.Pointer[message.Message]) bool { return m.Value() == nil })
 }

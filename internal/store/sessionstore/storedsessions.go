@@ -10,8 +10,6 @@ import (
 	"sync"
 
 	"github.com/cockroachdb/pebble/v2"
-
-	"github.com/millrace-mq/millrace/internal/protocol/message"
 )
 
 // StoredSessions holds the sessions that a shard had when Shard.BeginLoad was called. Its methods
@@ -79,7 +77,7 @@ var errViewClosed = errors.New("the shard is closed")
 
 func newStoredSessions(s *Shard, v LoadVisitor) (l *StoredSessions, err error) {
 	l = &StoredSessions{early: map[uint64]bool{}, nextFilter: keyOf(s.machine, kindFilter)}
-	l.loader = loader{shard: s, store: s.set.store, v: v, messages: map[uint64]*message.Message{}}
+	l.loader = newLoader(s, v)
 	// Unlike a Pebble snapshot, an iterator is not affected by Store.Import.
 	if l.sessions, err = l.store.db.NewIter(nil); err != nil {
 		return nil, err
@@ -103,9 +101,6 @@ func (l *StoredSessions) Close() {
 		return
 	}
 	_, _ = l.sessions.Close(), l.lookup.Close() // scanRange has reported any error
-	for _, m := range l.messages {
-		m.Release()
-	}
 	l.sessions, l.messages = nil, nil
 	l.store.views.remove(l)
 }

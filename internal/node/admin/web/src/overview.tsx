@@ -127,7 +127,6 @@ const drops: Record<string, string> = {
   group_backlog_full: 'group backlog full',
   slow_node: 'slow cluster node',
   offline: 'QoS 0 message for an offline subscriber',
-  memory_pressure: 'memory pressure',
   not_authorized: 'authorization revoked',
   rejected: 'rejected by the subscriber',
   session_ended: 'session ended with queued messages',
