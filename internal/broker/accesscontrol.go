@@ -53,7 +53,7 @@ func (ac *AccessControl) init(b *Broker) {
 	ac.authorCheck, _ = b.o.Access.(RetainedAuthorCheck)
 	ac.rechecker, _ = b.o.Access.(RightsRechecker)
 	ac.recheckCount.Store(1)
-	ac.logins.from = make(map[netip.Addr]int)
+	ac.logins.limit, ac.logins.from = maxLogins, map[netip.Addr][]*pendingLogin{}
 }
 
 // RightsRechecker is an optional interface for an Access whose decisions about connected clients
@@ -353,7 +353,7 @@ func (ac *AccessControl) Quotas() *quota.Quotas { return ac.b.o.Quotas }
 
 // ChargeTenant is like quota.Quotas.ChargeTenant at the current time.
 func (ac *AccessControl) ChargeTenant(t tenant.ID, size int) bool {
-	return ac.b.o.Quotas.ChargeTenant(t, size, ac.b.awake())
+	return ac.b.o.Quotas.ChargeTenant(t, size, ac.b.awake(), true)
 }
 
 // QuotaUsage returns the current usage of the quotas, in no particular order.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"net"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -153,6 +154,35 @@ func TestLoginsAreBounded(t *testing.T) {
 	}
 	if n := len(a.asked); n != 0 {
 		t.Errorf("%d logins too many", n)
+	}
+}
+
+// Two addresses that hold all places give way to a third.
+func TestBusiestAddressGivesWayToOtherLogins(t *testing.T) {
+	r, a := thinking(t)
+	knockFrom := func(host byte) *peer {
+		conn, err := (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, host)}}).Dial("tcp", r.open(t, mqtt.V311).c.RemoteAddr().String())
+		if err != nil {
+			t.Skip("needs several loopback addresses: ", err)
+		}
+		t.Cleanup(func() { conn.Close() })
+		p := &peer{tb: t, c: conn}
+		p.write((&mqtt.Connect{Version: mqtt.V311, CleanStart: true}).Append(nil, mqtt.V311))
+		return p
+	}
+	r.Access.logins.mu.Lock()
+	r.Access.logins.limit = 4
+	r.Access.logins.mu.Unlock()
+	for _, host := range []byte{2, 2, 3, 3, 4} {
+		knockFrom(host)
+		select {
+		case <-a.asked:
+		case <-time.After(testTimeout):
+			t.Fatalf("the login from address %d does not begin", host)
+		}
+	}
+	if n := r.Access.PendingLogins(); n != 4 {
+		t.Errorf("%d logins are in progress", n)
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net/netip"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -18,9 +19,11 @@ import (
 // pendingLogins counts the calls to Access.Connect that are in progress. Each runs on its own
 // goroutine while the input of its connection waits.
 type pendingLogins struct {
-	mu   sync.Mutex
-	all  int                // guarded by mu
-	from map[netip.Addr]int // guarded by mu; keyed by IPv4 address or IPv6 /64 prefix
+	mu    sync.Mutex
+	all   int // guarded by mu
+	limit int // of all; guarded by mu
+	// from is guarded by mu, and keyed by IPv4 address or IPv6 /64 prefix. Logins are oldest first.
+	from map[netip.Addr][]*pendingLogin
 
 	abandoned atomic.Uint64 // logins whose connection closed first
 	shed      atomic.Uint64 // logins that exceeded maxLogins or their time limit
@@ -60,24 +63,60 @@ var errTooManyLogins = &authUnavailableError{"too many concurrent login attempts
 func (p *pendingLogins) begin(h *handshake, password []byte) error {
 	connection := h.c
 	j := &pendingLogin{to: connection, from: fairshare.Origin(connection.rare.peer.Remote), peer: connection.rare.peer, password: password}
-	p.mu.Lock()
-	full := p.all >= maxLogins || p.from[j.from] >= maxLoginsPerAddress
-	if !full {
-		p.all++
-		p.from[j.from]++
-	}
-	p.mu.Unlock()
-	if full {
+	j.ctx, j.cancel = access.NewLoginContext(loginTimeout)
+	if !p.add(j) {
+		j.cancel()
 		p.shed.Add(1)
 		return errTooManyLogins
 	}
-	j.ctx, j.cancel = access.NewLoginContext(loginTimeout)
 	connection.rare.login = j
 	h.wait(stepBeginExchange)
 	connection.conn.SetAlarm(connectGracePeriod) // in case Access ignores the context's deadline
 	// Exits when Access.Connect returns; ctx limits how long that takes.
 	go j.run()
 	return nil
+}
+
+// add reports whether j may begin. If all places are taken, the address with the most logins loses
+// its newest one, so that a few addresses cannot keep the others out.
+func (p *pendingLogins) add(j *pendingLogin) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	own := p.from[j.from]
+	if len(own) >= maxLoginsPerAddress {
+		return false
+	}
+	if p.all >= p.limit {
+		busiest := own
+		for _, list := range p.from {
+			if len(list) > len(busiest) {
+				busiest = list
+			}
+		}
+		if len(busiest) <= len(own)+1 {
+			return false
+		}
+		newest := busiest[len(busiest)-1]
+		newest.cancel()
+		p.remove(newest)
+		p.shed.Add(1)
+	}
+	p.all++
+	p.from[j.from] = append(own, j)
+	return true
+}
+
+// remove frees the place of j, unless it has lost it. The caller must hold mu.
+func (p *pendingLogins) remove(j *pendingLogin) {
+	list := p.from[j.from]
+	i := slices.Index(list, j)
+	if i < 0 {
+		return
+	}
+	p.all--
+	if p.from[j.from] = slices.Delete(list, i, i+1); len(list) == 1 {
+		delete(p.from, j.from)
+	}
 }
 
 func (p *pendingLogin) run() {
@@ -89,11 +128,7 @@ func (p *pendingLogin) run() {
 		g.shed.Add(1)
 	}
 	g.mu.Lock()
-	g.all--
-	g.from[p.from]--
-	if g.from[p.from] == 0 {
-		delete(g.from, p.from)
-	}
+	g.remove(p)
 	g.mu.Unlock()
 	p.to.conn.Loop().Post(p)
 }
