@@ -22,6 +22,12 @@ func (l *banList) check(b *Broker, now int64, id, user string, address netip.Add
 	return l.index.Check(now, id, user, address)
 }
 
+// IsUserBanned reports whether a ban of the user is in force. It is safe for concurrent use.
+func (ac *AccessControl) IsUserBanned(user string) bool {
+	l := ac.bans.Load()
+	return l != nil && l.index.Check(ac.b.clock.Now(), "", user, netip.Addr{}) != nil
+}
+
 // isDeleting reports whether a tenant is being deleted.
 func (ac *AccessControl) isDeleting(t tenant.ID) bool {
 	l := ac.bans.Load()

@@ -2,12 +2,14 @@ package node_test
 
 import (
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/millrace-mq/millrace"
 	"github.com/millrace-mq/millrace/internal/transport/client"
@@ -212,4 +214,36 @@ func TestSlowUploadsDoNotBlockOtherRoles(t *testing.T) {
 	for range 50 { // repeat, so that the stalled requests have time to start
 		r.want(201, "POST", path, large)
 	}
+}
+
+func TestBannedUserCannotUseTheAdminAPI(t *testing.T) {
+	r := adminNode(t, nil)
+	const credentials = `{"user":"anna","password":"secret"}`
+	r.want(204, "PUT", "/api/v1/users/anna", `{"password":"secret","groups":["millrace-admin"]}`)
+	anna := *r
+	anna.token = r.want(200, "POST", "/api/v1/login", credentials)["token"].(string)
+	r.do("PUT", "/api/v1/bans/user/anna", `{}`)
+	anna.want(401, "DELETE", "/api/v1/bans/user/anna", nil)
+	r.want(401, "POST", "/api/v1/login", credentials)
+}
+
+func TestRevokedKeyCannotFinishARequest(t *testing.T) {
+	r := adminNode(t, nil)
+	_, key := r.do("POST", "/api/v1/keys/ci", `{"role":"admin"}`)
+	body, rest := io.Pipe()
+	request, _ := http.NewRequest(http.MethodPost, r.base+"/api/v1/user-import", body)
+	request.Header = http.Header{"Authorization": {"Bearer " + key["token"].(string)}, "Content-Type": {"text/csv"}, "Expect": {"100-continue"}}
+	go func() { // exits when the node has read the body
+		io.WriteString(rest, "username,password,groups\n") // returns once the request is authorized
+		r.do("DELETE", "/api/v1/keys/ci", nil)
+		io.WriteString(rest, "late,secret,millrace-admin\n")
+		rest.Close()
+	}()
+	client := http.Client{Transport: &http.Transport{ExpectContinueTimeout: time.Minute, DisableKeepAlives: true}}
+	response, err := client.Do(request)
+	if err != nil {
+		t.Fatal(err)
+	}
+	response.Body.Close()
+	r.want(401, "POST", "/api/v1/login", `{"user":"late","password":"secret"}`)
 }

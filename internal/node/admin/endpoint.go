@@ -135,6 +135,12 @@ func (a *api) limitMiddleware(e *endpoint) func(huma.Context, func(huma.Context)
 			_ = encode(w, f)
 			return
 		}
+		if e.role > Anyone && (e.timeout == noTimeout || e.maxBodyBytes > maxBody) && r.Body != http.NoBody {
+			r.Body = &reauthorizedBody{ReadCloser: r.Body, authorize: func() error {
+				_, err := a.authorize(r, e.role)
+				return err
+			}}
+		}
 		control := http.NewResponseController(w)
 		if e.timeout == noTimeout {
 			// This endpoint has no timeout. Clear the server's read deadline, because its expiry
@@ -166,6 +172,21 @@ func (a *api) limitMiddleware(e *endpoint) func(huma.Context, func(huma.Context)
 		defer cancel()
 		next(huma.WithContext(ctx, limited))
 	}
+}
+
+// reauthorizedBody is a request body that may take long to arrive. It ends with an error if its
+// sender has lost its role meanwhile.
+type reauthorizedBody struct {
+	io.ReadCloser
+	authorize func() error
+}
+
+func (b *reauthorizedBody) Read(p []byte) (int, error) {
+	n, err := b.ReadCloser.Read(p)
+	if err == io.EOF {
+		err = cmp.Or(b.authorize(), err)
+	}
+	return n, err
 }
 
 // slotsFor returns the semaphores that a large body needs, in order. Slow uploads by one role or

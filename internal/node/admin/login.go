@@ -235,7 +235,7 @@ func (nc *NodeComponents) verifyPassword(ctx context.Context, from net.Addr, use
 	secret := nc.Users.PasswordFingerprint(user)
 	who := &broker.ClientIdentity{Listener: "admin", Remote: from, Version: mqtt.V5, ClientID: "admin", User: user}
 	err = nc.Users.Login(ctx, who, password)
-	if refused := new(mqtt.Error); errors.As(err, &refused) || err == nil && !who.IsAuthenticated() {
+	if refused := new(mqtt.Error); errors.As(err, &refused) || err == nil && (!who.IsAuthenticated() || nc.Broker.Access.IsUserBanned(who.User)) {
 		return nil, errBadCredentials
 	}
 	if err != nil {
@@ -259,7 +259,7 @@ func (nc *NodeComponents) verifyPassword(ctx context.Context, from net.Addr, use
 }
 
 // roleOfUser returns the current role of the user who logged in with proof. It returns Anyone if
-// the user was removed, the password has changed or the credentials have expired.
+// the user was removed or is banned, the password has changed or the credentials have expired.
 func (nc *NodeComponents) roleOfUser(proof []byte) Role {
 	var in passwordLoginProof
 	if err := json.Unmarshal(proof, &in); err != nil || nc.Users == nil {
@@ -270,6 +270,9 @@ func (nc *NodeComponents) roleOfUser(proof []byte) Role {
 		who, err = nc.Users.Review(who)
 	}
 	if err != nil || in.Secret != "" && nc.Users.MayHaveTenant(who) || nc.Users.PasswordFingerprint(who.User) != in.Secret || !who.Expires.IsZero() && who.Expires.Before(nc.Clock.Date(nc.Clock.Now())) {
+		return Anyone
+	}
+	if nc.Broker.Access.IsUserBanned(who.User) {
 		return Anyone
 	}
 	for _, r := range roleGroups {
