@@ -27,10 +27,11 @@ func TestDeletedTenantLeavesNothing(t *testing.T) {
 	}
 	first := c.indexOfNode(t, 1)
 	other := (first + 1) % 3
-	c.callAPI(within(t), other, http.MethodDelete, "/api/v1/tenants/acme?wait=0s", "")
 	c.kill(first)
-	c.awaitOutput(t, other, "tenant show acme", "not found")
+	c.callAPI(within(t), other, http.MethodDelete, "/api/v1/tenants/acme?wait=0s", "")
+	c.awaitOutput(t, other, "tenant show acme", "has not confirmed the deletion")
 	c.up(first)
+	c.awaitOutput(t, other, "tenant show acme", "not found")
 	c.moved(first)
 
 	if got := c.sendWithKey(t, first, oldKey, "GET me"); !strings.HasPrefix(got, "401") {

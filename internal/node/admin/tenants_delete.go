@@ -100,8 +100,14 @@ func (nc *NodeComponents) isDeleting(ban *bans.Record) bool {
 // runDeletion runs the steps until one fails.
 func (nc *NodeComponents) runDeletion(ctx context.Context, ban *bans.Record) {
 	w, id := nc.Tenants, tenant.ID(ban.Value)
-	for _, step := range deletionSteps {
+	// A node that does not know of the ban can add data after any step, for the name's next owner.
+	unconfirmed := nc.Replicas.AwaitNodes(ctx)
+	for i, step := range deletionSteps {
 		if !nc.isDeleting(ban) || !nc.coordinatesDeletions() {
+			return
+		}
+		if i == len(deletionSteps)-1 && len(unconfirmed) > 0 {
+			w.setProgress(id, step.name, fmt.Errorf("%s has not confirmed the deletion; start that node, or remove it from the cluster", strings.Join(unconfirmed, ", ")))
 			return
 		}
 		w.setProgress(id, step.name, nil)
