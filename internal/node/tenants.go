@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/millrace-mq/millrace/internal/access/users"
+	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/node/admin"
 	"github.com/millrace-mq/millrace/internal/node/bans"
 	"github.com/millrace-mq/millrace/internal/node/metering"
@@ -49,7 +50,27 @@ func (n *Node) hasUsersOf(t tenant.ID) bool {
 }
 
 var errCertificatesEscape = errors.New("without the tenant's users, certificates with their names would log in outside the tenant; " +
-	"set access.tenant: ${tenant}, which refuses them, or revoke the certificates and remove the users first")
+	"set access.tenant: ${tenant}, which refuses them")
+
+// certificatesCanEscape reports whether a certificate has a tenant only while its user exists.
+func certificatesCanEscape(settings *config.Access) bool {
+	return settings.CertificateUser != "none" && !strings.Contains(settings.Tenant, "${")
+}
+
+// checkRemovedUsers returns an error if edited lacks a user that keeps a certificate inside its
+// tenant. The caller must hold n.reload.
+func (n *Node) checkRemovedUsers(edited *users.File) error {
+	if !certificatesCanEscape(&n.config.Access) {
+		return nil
+	}
+	for u := range n.access.CopyUsers().Users(users.Query{}) {
+		if u.Tenant != "" && u.Tenant != "*" && edited.Find(u.Name) == nil {
+			return admin.Conflict(fmt.Errorf("without the user %s, a certificate with that name would log in outside the tenant %s; "+
+				"ban the user, or first set access.tenant: ${tenant}, which refuses such a certificate", u.Name, u.Tenant))
+		}
+	}
+	return nil
+}
 
 // checkUserRemoval returns an error if the password file has users of a tenant, or if only its
 // users keep certificates inside the tenant.
@@ -62,7 +83,7 @@ func (n *Node) checkUserRemoval(t tenant.ID) error {
 			return fmt.Errorf("the tenant's user %s comes from the password file %s; to remove it first, %s", u.Name, file, n.explainFileChange())
 		}
 	}
-	if settings.CertificateUser != "none" && !strings.Contains(settings.Tenant, "${") && n.hasUsersOf(t) {
+	if certificatesCanEscape(&settings) && n.hasUsersOf(t) {
 		return errCertificatesEscape
 	}
 	return nil

@@ -261,6 +261,8 @@ func TestClientsByCertificate(t *testing.T) {
 		}
 	}
 	anna := r.join(persistentLogin("door", "anna"))
+	r.cfg.Access.Tenant = "${tenant}" // see TestRemovedUserKeepsItsCertificateOut
+	r.mustReload()
 	r.request("", "DELETE users/anna")
 	anna.Refused(byte(mqtt.NotAuthorized))
 	r.awaitResponse("GET clients?local_id=door", `"reason":"access revoked"`)
@@ -337,6 +339,21 @@ func TestTenantDeletionKeepsCertificatesOut(t *testing.T) {
 	}
 	if _, code := r.connect(wire.Connect{ClientID: "door"}, r.issue("anna")); code == mqtt.Success {
 		t.Error("the certificate of a deleted user is accepted")
+	}
+}
+
+func TestRemovedUserKeepsItsCertificateOut(t *testing.T) {
+	r := newTenantRig(t, nil)
+	if status, body := r.request("", "DELETE users/anna"); status != http.StatusConflict {
+		t.Fatalf("got %d %s", status, body)
+	}
+	r.cfg.Access.Tenant = "${tenant}"
+	r.mustReload()
+	if status, body := r.request("", "DELETE users/anna"); status >= http.StatusMultipleChoices {
+		t.Fatalf("got %d %s", status, body)
+	}
+	if _, code := r.connect(wire.Connect{ClientID: "door"}, r.issue("anna")); code == mqtt.Success {
+		t.Error("the certificate of a removed user is accepted")
 	}
 }
 

@@ -122,6 +122,9 @@ func (n *Node) EditUsers(ctx context.Context, change func(*users.File) error) er
 			return admin.ReadOnly("user %s comes from the password file %s; %s", name, n.applied.users.Name, n.explainFileChange())
 		}
 		if err == nil && f.Changes() != "" {
+			err = n.checkRemovedUsers(f)
+		}
+		if err == nil && f.Changes() != "" {
 			err = n.storeUsers(ctx, f.Changes())
 		}
 		if !errors.Is(err, catalog.ErrOutdated) {
