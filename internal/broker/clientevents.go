@@ -262,8 +262,8 @@ func (ev *Events) wantsFilterEvents(w *Worker, c *Client) bool {
 	return ev.wantedEventTopic(w, "", "clients", c.id(), "subscribed") != nil || t != "" && ev.wantedEventTopic(w, t, "clients", id, "subscribed") != nil
 }
 
-// announceFilter publishes the event for an added or removed subscription, which counts against the
-// client's rate limits. qos is the granted QoS, or negative for a removal.
+// announceFilter publishes the event for an added or removed subscription. qos is the granted QoS,
+// or negative for a removal.
 func (ev *Events) announceFilter(w *Worker, c *Connection, filter []byte, qos int) {
 	client, what := c.client, "subscribed"
 	if qos < 0 {
@@ -273,7 +273,6 @@ func (ev *Events) announceFilter(w *Worker, c *Connection, filter []byte, qos in
 		return
 	}
 	ev.publishClientEvent(w, client, what, func() *event {
-		_ = c.chargePublish(w, 1, len(filter)) // only QoS 0 is rejected
 		client.mu.Lock()
 		number := ev.eventNumber(w, client)
 		client.mu.Unlock()

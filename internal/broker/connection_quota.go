@@ -7,6 +7,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/access/quota"
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -41,36 +42,58 @@ func (c *Connection) releaseQuota(now int64) {
 // errRateDebt means that a packet must be read again after a pause.
 var errRateDebt = errors.New("broker: waiting for the rate limit")
 
-// awaitsRateDebt pauses before a connection's first message if its accounts are over their rates,
-// and reports whether it did. A client could otherwise avoid each pause by reconnecting.
-func (c *Connection) awaitsRateDebt(w *Worker) bool {
-	if c.rare == nil || c.rare.quota == nil {
-		return false
-	}
-	debt := c.rare.quota.TakeInitialDebt(w.turn.Awake())
-	if debt > 0 && c.PauseReading(stopRate) {
-		time.AfterFunc(debt, func() { c.Post((*resumeAfterQuota)(c)) })
-	}
-	return debt > 0
-}
+// errMessageQuota rejects a message that is too large for its tenant's quota.
+var errMessageQuota = errors.New("broker: the message exceeds tenant.max_message_size")
 
-// chargePublish counts a published message against the client's rate limit, and pauses reading for
-// a while if the limit is exceeded. If it returns an error, the message must be rejected.
-func (c *Connection) chargePublish(w *Worker, qos byte, size int) error {
-	if c.rare == nil || c.rare.quota == nil {
+// awaitTurn charges a packet that causes count messages to the rate limits. It pauses reading and
+// returns errRateDebt until it is the packet's turn. A connection that is about to end cannot wait.
+// The caller must then call ConnectionQuota.EndReservation.
+func (c *Connection) awaitTurn(w *Worker, count, size int) error {
+	pause := c.rare.quota.Reserve(count, size, w.turn.Awake())
+	if pause == 0 || w.closing == c {
 		return nil
 	}
+	if c.PauseReading(stopRate) {
+		time.AfterFunc(pause, func() { c.Post((*resumeAfterQuota)(c)) })
+	}
+	return errRateDebt
+}
+
+// hasQuota reports whether the connection is charged to an account.
+func (c *Connection) hasQuota() bool { return c.rare != nil && c.rare.quota != nil }
+
+// checkPublishQuota returns errRateDebt if a PUBLISH of the given size must be read again later. If
+// rejection is not nil, the message must be rejected. The connection must have a quota.
+func (c *Connection) checkPublishQuota(w *Worker, h mqtt.Header, p *mqtt.Publish) (rejection, err error) {
 	share, now := c.rare.quota, w.turn.Awake()
+	size := max(int(h.Len()), len(p.Topic)+len(p.Payload)) // the topic may be from an alias
 	// If an unread PINGREQ may be overdue, enforce the rate limit for QoS 0 by rejecting messages
 	// instead of by pausing.
-	rejecting := qos == 0 && c.rare.lookahead.overdue(c, now)
-	if rejecting && share.OverRate(now) {
-		return errTooFast
+	if p.QoS == 0 && c.rare.lookahead.overdue(c, now) {
+		if share.OverRate(now) {
+			return errTooFast, nil
+		}
+		share.Reserve(1, size, now)
+	} else if err := c.awaitTurn(w, 1, size); err != nil {
+		return nil, err
 	}
-	if rest := share.Publish(size, now); rest > 0 && !rejecting && c.PauseReading(stopRate) {
-		time.AfterFunc(rest, func() { c.Post((*resumeAfterQuota)(c)) })
+	if limit := share.MaxMessageSize(); limit > 0 && int(h.Remaining) > limit {
+		return errMessageQuota, nil
 	}
-	return nil
+	return nil, nil
+}
+
+// chargeFilterEvents is like awaitTurn for the events of a SUBSCRIBE or UNSUBSCRIBE, if something
+// receives them.
+func (c *Connection) chargeFilterEvents(w *Worker, filters, size int) error {
+	if !c.hasQuota() || !w.b.Events.wantsFilterEvents(w, c.client) {
+		return nil
+	}
+	err := c.awaitTurn(w, filters, size)
+	if err == nil {
+		c.rare.quota.EndReservation()
+	}
+	return err
 }
 
 // resumeAfterQuota is a task that resumes reading from a connection that was paused by its rate
@@ -110,7 +133,7 @@ var errAnonymousAutoCreate = &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "the 
 // QueueCreator returns the identity and limits under which queues are automatically created for
 // this client. Unless allowAnonymous is true, an anonymous client may create queues only if it
 // connects from the local machine.
-func (c *Connection) QueueCreator(allowAnonymous bool) (by queues.AutoCreator) {
+func (c *Connection) QueueCreator(owner tenant.ID, allowAnonymous bool) (by queues.AutoCreator) {
 	user := ""
 	if who := c.client.readRare().identity; who != nil {
 		user = who.User
@@ -120,6 +143,13 @@ func (c *Connection) QueueCreator(allowAnonymous bool) (by queues.AutoCreator) {
 		return by
 	}
 	by.Name = "user " + c.client.tenant().Qualify(user)
+	// A tenant can make a backend create a queue, for example with a Response Topic.
+	if owner != "" && owner != c.client.tenant() && !c.b.o.Quotas.Empty() {
+		if q := c.b.o.Quotas.TrafficOf(owner); q != nil {
+			by.Name, by.Max, by.MaxBytes = "tenant "+string(owner), q.MaxTenantQueues, q.MaxTenantQueueBytes
+			return by
+		}
+	}
 	if c.rare != nil {
 		if q := c.rare.quota.Quota(); q != nil {
 			by.Max, by.MaxBytes = q.MaxQueues, c.rare.quota.MaxQueueBytes()

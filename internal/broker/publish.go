@@ -30,8 +30,12 @@ func (c *Connection) onPublish(w *Worker, h mqtt.Header, body []byte) error {
 			return err
 		}
 	}
-	if c.awaitsRateDebt(w) {
-		return errRateDebt
+	var overQuota error
+	if c.hasQuota() {
+		var err error
+		if overQuota, err = c.checkPublishQuota(w, h, p); err != nil {
+			return err
+		}
 	}
 	client := c.client
 	sources := client.readRare().sources
@@ -60,11 +64,13 @@ func (c *Connection) onPublish(w *Worker, h mqtt.Header, body []byte) error {
 	if err != nil {
 		return err
 	}
-	size := max(int(h.Len()), len(p.Topic)+len(p.Payload)) // the topic may be from an alias
-	if err := c.chargePublish(w, p.QoS, size); err != nil {
-		return c.rejectPublish(w, p, in.Ticket, err)
+	if c.hasQuota() {
+		c.rare.quota.EndReservation()
 	}
-	w.countReceived(client.tenant(), p.QoS, 1, len(p.Payload))
+	if overQuota != nil {
+		return c.rejectPublish(w, p, in.Ticket, overQuota)
+	}
+	w.countReceived(p.QoS, 1, len(p.Payload))
 	if w.traced() {
 		w.traceEvent(c, insight.TraceEvent{What: "publish", Client: client.id(), Topic: string(client.tenant().AppendTopic(nil, p.Topic)), QoS: p.QoS, ID: p.PacketID, Detail: fmt.Sprint(len(p.Payload), " bytes"), Inbound: true})
 	}
@@ -119,6 +125,7 @@ func (c *Connection) publishAuthorized(w *Worker, packet *mqtt.Publish, in sessi
 			w.ReportQueueFailure(to, RefusedWith(err), string(name))
 			return c.rejectPublish(w, packet, in.Ticket, err)
 		}
+		w.billReceived(c.client.tenant(), 1, len(packet.Payload))
 		return nil
 	}
 	if p.m.Retain && w.b.Retained.isRedundantEcho(p.m) {
@@ -140,6 +147,7 @@ func (c *Connection) publishAuthorized(w *Worker, packet *mqtt.Publish, in sessi
 	if err != nil {
 		return c.rejectPublish(w, packet, in.Ticket, err)
 	}
+	w.billReceived(c.client.tenant(), 1, len(packet.Payload))
 	p.burst.follows = true
 	to.admitted = !p.inOutbox // an outbox message can still be rejected by the outbox
 	unsaved := p.unsaved()

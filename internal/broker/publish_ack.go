@@ -217,6 +217,7 @@ var publishRefusals = [...]struct {
 	{sessionstore.ErrRefused, mqtt.ImplementationSpecificError, "the message could not be stored"},
 	{catalog.ErrTooManyMade, mqtt.QuotaExceeded, "the user or tenant has reached its quota of automatically created queues"},
 	{sessionstore.ErrTooLarge, mqtt.QuotaExceeded, message.TooLargeToStore},
+	{errMessageQuota, mqtt.QuotaExceeded, "the message is larger than the tenant's quota allows (tenant.max_message_size)"},
 	{errTooFast, mqtt.QuotaExceeded, "publish rate quota exceeded; publish more slowly"},
 	{errRetainedQuota, mqtt.QuotaExceeded, "the tenant has reached its quota of retained messages"},
 	{errRetainedShare, mqtt.QuotaExceeded, "the tenant has used its share of the retained message store"},

@@ -89,7 +89,9 @@ func (c *Connection) publishBurst(w *Worker, body, b []byte) (used int) {
 		return 0
 	}
 	c.trackInput(w, b[:used])
-	w.countReceived(c.client.tenant(), p.m.QoS, len(payloads), totalLen(payloads))
+	size := totalLen(payloads)
+	w.countReceived(p.m.QoS, len(payloads), size)
+	w.billReceived(c.client.tenant(), len(payloads), size)
 	var n int
 	if p.m.QoS == 0 {
 		n = p.routeBurst(payloads)

@@ -17,13 +17,6 @@ func (c *Connection) onSubscribe(w *Worker, h mqtt.Header, body []byte) error {
 	if err := c.checkFilterCount(body, 1); err != nil {
 		return err
 	}
-	var announced map[string]bool // nil unless the client's events are rate limited
-	if c.rare != nil && c.rare.quota != nil && w.b.Events.wantsFilterEvents(w, c.client) {
-		if c.awaitsRateDebt(w) {
-			return errRateDebt
-		}
-		announced = map[string]bool{}
-	}
 	p := &w.subscribe
 	if err := p.Decode(c.version, h.Flags, body); err != nil {
 		return err
@@ -34,6 +27,9 @@ func (c *Connection) onSubscribe(w *Worker, h mqtt.Header, body []byte) error {
 		}
 	}
 	if err := c.prepareSubscribe(p); err != nil {
+		return err
+	}
+	if err := c.chargeFilterEvents(w, len(p.Subscriptions), len(body)); err != nil {
 		return err
 	}
 	ack := &w.suback
@@ -60,7 +56,7 @@ func (c *Connection) onSubscribe(w *Worker, h mqtt.Header, body []byte) error {
 			return err
 		}
 		if !code.IsError() {
-			c.announceOnce(w, p.Subscriptions[i].Filter, code, announced)
+			w.b.Events.announceFilter(w, c, p.Subscriptions[i].Filter, int(code))
 			if s.Shared() && w.queues != nil && !w.queues.JoinGroup(c.client, s.Filter) {
 				ofBacklogs = append(ofBacklogs, i)
 			}
@@ -77,18 +73,6 @@ func (c *Connection) onSubscribe(w *Worker, h mqtt.Header, body []byte) error {
 	}
 	c.answerAfterBoundaries(w, ack, (*Connection).subackAfterPropagation, (*Connection).pump)
 	return nil
-}
-
-// announceOnce publishes the event for a subscription, unless its filter is in announced, which may
-// be nil. A packet that repeats a filter could otherwise cause far more events than the rate limit.
-func (c *Connection) announceOnce(w *Worker, filter []byte, granted mqtt.ReasonCode, announced map[string]bool) {
-	if announced[string(filter)] {
-		return
-	}
-	if announced != nil {
-		announced[string(filter)] = true
-	}
-	w.b.Events.announceFilter(w, c, filter, int(granted))
 }
 
 // subackFailure converts a failure code for the client's protocol version.
@@ -395,6 +379,9 @@ func (c *Connection) onUnsubscribe(w *Worker, h mqtt.Header, body []byte) error 
 		if err := c.globalizeFilter(&p.Filters[i]); err != nil {
 			return err
 		}
+	}
+	if err := c.chargeFilterEvents(w, len(p.Filters), len(body)); err != nil {
+		return err
 	}
 	ack := &w.unsuback
 	ack.PacketID, ack.Codes = p.PacketID, ack.Codes[:0]

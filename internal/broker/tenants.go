@@ -198,16 +198,20 @@ func (w *Worker) countConnected(c *Client, delta int64) {
 }
 
 // countReceived counts messages from a client, and the total size of their payloads.
-func (w *Worker) countReceived(t tenant.ID, qos byte, messages, size int) {
+func (w *Worker) countReceived(qos byte, messages, size int) {
 	w.Count(PublishReceived0+Counter(qos), messages)
 	w.Count(PublishBytesReceived, size)
+}
+
+// billReceived adds accepted messages to the traffic counters of a tenant, if there is one.
+func (w *Worker) billReceived(t tenant.ID, messages, size int) {
 	if t != "" {
 		u := w.usageOf(t)
 		u.MessagesIn, u.BytesIn = u.MessagesIn+int64(messages), u.BytesIn+int64(size)
 	}
 }
 
-// countSent is like countReceived for messages to a client.
+// countSent is like countReceived and billReceived for messages to a client.
 func (w *Worker) countSent(t tenant.ID, qos byte, messages, size int) {
 	w.Count(PublishSent0+Counter(qos), messages)
 	w.Count(PacketsSent, messages)

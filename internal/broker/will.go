@@ -12,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 )
@@ -140,6 +141,12 @@ func (ws *Wills) publishGuardedWill(w *Worker, will GuardedWill) {
 // the history.
 func (ws *Wills) countWill(w *Worker, client string, m *message.Message) {
 	w.Count(WillsPublished, 1)
+	if t, _ := tenant.Split(client); t != "" {
+		w.billReceived(t, 1, len(m.Payload))
+		if quotas := ws.b.o.Quotas; !quotas.Empty() { // it cannot wait, so later publishes do
+			quotas.ChargeTenant(t, m.Size(), w.turn.Awake(), false)
+		}
+	}
 	w.setTimestamp(m)
 	w.recordMessage(client, "", m, -1)
 }

@@ -71,7 +71,8 @@ func (q *Quota) limitsTenantStorage() bool {
 // it selects.
 func (q *Quota) limitsTenantTraffic() bool {
 	t := &q.Tenant
-	hasLimits := t.MaxConnections > 0 || t.ConnectRate > 0 || t.MessageRate > 0 || t.ByteRate > 0 || t.MaxQueues > 0 || t.MaxQueueBytes > 0
+	hasLimits := t.MaxConnections > 0 || t.ConnectRate > 0 || t.MessageRate > 0 || t.ByteRate > 0 || t.MaxQueues > 0 || t.MaxQueueBytes > 0 ||
+		t.MaxMessageSize > 0
 	return hasLimits && len(q.Clients) == 0
 }
 

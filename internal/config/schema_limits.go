@@ -281,6 +281,10 @@ type TenantQuota struct {
 	// replaces user.max_queues.
 	MaxQueues int `yaml:"max_queues" min:"0" max:"1000000"`
 
+	// Maximum size of a message from a tenant's clients, counting its topic, properties and
+	// payload. A larger one is rejected with Quota exceeded (0x97).
+	MaxMessageSize Size `yaml:"max_message_size" min:"0" max:"256MiB"`
+
 	// Size limit (max_bytes) of each queue that a tenant's clients auto-create, unless
 	// queues.defaults.max_bytes or user.max_queue_bytes is lower.
 	MaxQueueBytes Size `yaml:"max_queue_bytes" min:"0" max:"1024TiB"`

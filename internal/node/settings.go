@@ -103,7 +103,7 @@ func quotas(cfg *config.Config) []*quota.Quota {
 			Tenant:    quotaLimits(q.Tenant.MaxConnections, q.Tenant.ConnectRate, q.Tenant.MessageRate, q.Tenant.ByteRate),
 			Together:  quotaLimits(q.Together.MaxConnections, q.Together.ConnectRate, q.Together.MessageRate, q.Together.ByteRate),
 			MaxQueues: q.User.MaxQueues, MaxQueueBytes: int64(q.User.MaxQueueBytes), MaxTenantQueues: q.Tenant.MaxQueues,
-			MaxTenantQueueBytes: int64(q.Tenant.MaxQueueBytes),
+			MaxTenantQueueBytes: int64(q.Tenant.MaxQueueBytes), MaxTenantMessageSize: int(q.Tenant.MaxMessageSize),
 			Storage: quota.TenantStorage{
 				RetainedMessages: int64(q.Tenant.MaxRetainedMessages), RetainedBytes: int64(q.Tenant.MaxRetainedBytes),
 				Sessions: int64(q.Tenant.MaxSessions), Subscriptions: int64(q.Tenant.MaxSubscriptions), QueuedBytes: int64(q.Tenant.MaxQueuedBytes),

@@ -421,3 +421,54 @@ func TestQueueSubscriptionsCountForTheirTenant(t *testing.T) {
 		t.Errorf("the consumer groups use %v", memory)
 	}
 }
+
+func TestUserRemovalKeepsCertificatesInTheirTenant(t *testing.T) {
+	r := newTenantRig(t, nil)
+	if status, body := r.request("", "DELETE users/anna"); status != http.StatusConflict || !strings.Contains(body, "access.tenant") {
+		t.Fatalf("got %d %s", status, body)
+	}
+	r.cfg.Access.Tenant = "${tenant}"
+	r.mustReload()
+	if status, body := r.request("", "DELETE users/anna"); status != http.StatusNoContent {
+		t.Fatalf("got %d %s", status, body)
+	}
+}
+
+func withTenantQuota(q config.TenantQuota) func(*config.Config) {
+	return func(c *config.Config) {
+		c.Quotas = map[string]config.Quota{"each": {Tenants: []string{"*"}, Tenant: q}}
+	}
+}
+
+// A backend that responds to a tenant creates queues within that tenant's quota.
+func TestQueuesOfATenantCountWhoeverCreatesThem(t *testing.T) {
+	r := newTenantRig(t, withTenantQuota(config.TenantQuota{MaxQueues: 1}))
+	ops := r.join(persistentLogin("backend", "ops"))
+	if first, second := tryPublish(ops, "$queue/a:one"), tryPublish(ops, "$queue/a:two"); first.IsError() || second != mqtt.QuotaExceeded {
+		t.Errorf("the publishes get %v and %v", first, second)
+	}
+}
+
+// Wills are billed, and rejected messages are not.
+func TestTenantIsBilledForWhatItPublishes(t *testing.T) {
+	r := newTenantRig(t, withTenantQuota(config.TenantQuota{MaxMessageSize: 100}))
+	ops := r.join(persistentLogin("backend", "ops"))
+	ops.Subscribe("$tenants/a/#", 1)
+	login := persistentLogin("door", "anna")
+	login.Will = &wire.Will{Topic: "gone", Payload: "12345", QoS: 1}
+	door := r.join(login)
+	if code := tryPublish(door, strings.Repeat("x", 101)); code != mqtt.QuotaExceeded {
+		t.Errorf("a large message gets %v", code)
+	}
+	door.Close()
+	ops.Deliver("$tenants/a/gone", "12345")
+	ops.Ping()
+	for end := time.Now().Add(time.Minute); ; time.Sleep(10 * time.Millisecond) {
+		_, body := r.request("", "GET tenants/a")
+		if strings.Contains(body, `"messages_in":1,`) && strings.Contains(body, `"bytes_in":5,`) {
+			return
+		} else if time.Now().After(end) {
+			t.Fatal(body)
+		}
+	}
+}

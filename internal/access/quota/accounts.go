@@ -74,12 +74,12 @@ type rateCredit struct{ atomic.Int64 }
 
 const (
 	burst           = time.Second     // bucket capacity, as time at the configured rate
-	maxDebt         = time.Minute     // cap on the delay that an account can accumulate
+	maxDebt         = time.Hour       // cap on the delay that an account can accumulate
 	maxConnectDelay = 4 * time.Second // longest delay of a CONNECT before it is refused
 	// minPause is the shortest time for which reading from a publisher is paused. It keeps the
 	// number of timers low.
 	minPause = 20 * time.Millisecond
-	maxPause = 10 * time.Second // longest pause, so that keep-alive packets are still read
+	maxPause = 10 * time.Second // longest pause, after which a changed quota applies
 )
 
 // preview computes the effect of consuming n tokens, without consuming them. It returns the
@@ -107,12 +107,14 @@ func (c *rateCredit) charge(now, n, rate int64) time.Duration {
 
 // ConnectionQuota ties a connection to the accounts that its traffic is charged to.
 type ConnectionQuota struct {
-	all       *Quotas
-	quota     *Quota
-	ofTenant  *Quota // see Quotas.forTenant; may be nil
-	hits      *hitCounts
-	accounts  []chargedAccount
-	hasWaited bool // see TakeInitialDebt
+	all      *Quotas
+	quota    *Quota
+	ofTenant *Quota // see Quotas.forTenant; may be nil
+	hits     *hitCounts
+	accounts []chargedAccount
+	// hasReserved is set from Reserve until EndReservation. turn is when the packet may be handled.
+	hasReserved bool
+	turn        int64
 }
 
 // chargedAccount is one account that a connection is charged to, with its limits.
@@ -140,6 +142,10 @@ func (q *Quotas) Set(list []*Quota) {
 		if q.hits[one.Name] == nil {
 			q.hits[one.Name] = new(hitCounts)
 		}
+	}
+	for _, a := range q.accounts { // a debt depends on the rate
+		a.credit[Messages].Store(0)
+		a.credit[Bytes].Store(0)
 	}
 	q.list.Store(&list)
 }
@@ -339,21 +345,47 @@ func (c *ConnectionQuota) MaxQueueBytes() int64 {
 	return min(c.ofTenant.MaxTenantQueueBytes, cmp.Or(c.quota.MaxQueueBytes, math.MaxInt64))
 }
 
-// Publish charges one message of size bytes. It returns how long to pause reading from the
-// publisher, or 0 if no rate limit is exceeded.
-func (c *ConnectionQuota) Publish(size int, now int64) (rest time.Duration) {
-	for i := range c.accounts {
-		a := &c.accounts[i]
-		for what, n := range [numRates]int64{Messages: 1, Bytes: int64(size)} {
-			if rate := a.Rates[what]; rate > 0 && n > 0 {
-				if wait := a.credit[what].charge(now, n, rate); wait > 0 {
-					a.hits[what].Add(1)
-					rest = max(rest, wait, minPause)
+// Reserve charges a packet that causes count messages of size bytes in total, before it has any
+// effect. It returns how long to pause before calling Reserve again, or 0 if it is the packet's
+// turn. The calls until EndReservation are for the same packet, and charge nothing more.
+//
+// A packet's turn comes when its accounts have paid for all earlier packets, and for all but the
+// last of its messages. The connections of an account therefore take turns.
+func (c *ConnectionQuota) Reserve(count, size int, now int64) (pause time.Duration) {
+	if !c.hasReserved {
+		c.hasReserved, c.turn = true, now
+		for i := range c.accounts {
+			a := &c.accounts[i]
+			for what, n := range [numRates]int64{Messages: int64(count), Bytes: int64(size)} {
+				if rate := a.Rates[what]; rate > 0 && n > 0 {
+					last := time.Duration(n / int64(count) * int64(time.Second) / rate)
+					if wait := a.credit[what].charge(now, n, rate) - last; wait > 0 {
+						a.hits[what].Add(1)
+						c.turn = max(c.turn, now+wait.Milliseconds())
+					}
 				}
 			}
 		}
 	}
-	return min(rest, maxPause)
+	if now >= c.turn {
+		return 0
+	}
+	return min(max(time.Duration(c.turn-now)*time.Millisecond, minPause), maxPause)
+}
+
+// EndReservation records that the packet from Reserve is handled or rejected, and reports whether
+// there was one.
+func (c *ConnectionQuota) EndReservation() (had bool) {
+	had, c.hasReserved = c.hasReserved, false
+	return had
+}
+
+// MaxMessageSize returns the size limit of the connection's messages in bytes, or 0 for none.
+func (c *ConnectionQuota) MaxMessageSize() int {
+	if c.ofTenant == nil {
+		return 0
+	}
+	return c.ofTenant.MaxTenantMessageSize
 }
 
 // OverRate reports whether the connection currently exceeds a message or byte rate limit. If so, it
@@ -371,22 +403,6 @@ func (c *ConnectionQuota) OverRate(now int64) bool {
 		}
 	}
 	return false
-}
-
-// TakeInitialDebt returns how long the connection must pause for what other connections of its
-// accounts have published. Only the first call can return more than 0.
-func (c *ConnectionQuota) TakeInitialDebt(now int64) (debt time.Duration) {
-	for i := 0; i < len(c.accounts) && !c.hasWaited; i++ {
-		a := &c.accounts[i]
-		for what := Messages; what < numRates; what++ {
-			if rate := a.Rates[what]; rate > 0 {
-				_, _, wait := a.credit[what].preview(now, 0, rate)
-				debt = max(debt, wait)
-			}
-		}
-	}
-	c.hasWaited = true
-	return min(debt, maxPause)
 }
 
 // RecordQueueLimitHit counts a queue that was not created because the user has reached MaxQueues.

@@ -27,6 +27,9 @@ type Quota struct {
 	MaxTenantQueues int
 	// MaxTenantQueueBytes, if not 0, is like MaxQueueBytes for the queues of a tenant.
 	MaxTenantQueueBytes int64
+	// MaxTenantMessageSize, if not 0, limits the topic and payload of a tenant's messages, in
+	// bytes.
+	MaxTenantMessageSize int
 	// Storage limits each tenant. It applies only if the quota selects nothing but tenants.
 	Storage TenantStorage
 
@@ -48,7 +51,7 @@ func (s *TenantStorage) LimitsSessions() bool { return s.Sessions+s.Subscription
 
 // limitsTenantTraffic reports whether the quota has tenant limits other than Storage.
 func (q *Quota) limitsTenantTraffic() bool {
-	return q.Tenant != (Limits{}) || q.MaxTenantQueues > 0 || q.MaxTenantQueueBytes > 0
+	return q.Tenant != (Limits{}) || q.MaxTenantQueues > 0 || q.MaxTenantQueueBytes > 0 || q.MaxTenantMessageSize > 0
 }
 
 // limitsOnlyTenants reports whether the quota has tenant limits and no others.

@@ -57,8 +57,8 @@ func (q *Quotas) RecordHit(name string, kind LimitKind) {
 }
 
 // ChargeTenant charges a message of size bytes that has no connection to a tenant's rate limits. It
-// returns false, and charges nothing, while the tenant exceeds one of them.
-func (q *Quotas) ChargeTenant(t tenant.ID, size int, now int64) bool {
+// returns false, and charges nothing, if mayReject is set and the tenant exceeds one of them.
+func (q *Quotas) ChargeTenant(t tenant.ID, size int, now int64, mayReject bool) bool {
 	one := q.TrafficOf(t)
 	if one == nil {
 		return true
@@ -68,10 +68,10 @@ func (q *Quotas) ChargeTenant(t tenant.ID, size int, now int64) bool {
 	q.sweep(now)
 	c := &ConnectionQuota{all: q}
 	c.addAccount(subject{one.Name, OfTenant, string(t)}, &one.Tenant)
-	if c.OverRate(now) {
+	if mayReject && c.OverRate(now) {
 		return false
 	}
-	c.Publish(size, now)
+	c.Reserve(1, size, now)
 	return true
 }
 

@@ -83,7 +83,7 @@ func (w *worker) JoinGroup(c *broker.Client, filter string) bool {
 // joinBacklog begins the job of a shared subscription for which JoinGroup has returned false.
 func (s *pendingSubscribe) joinBacklog(j *pendingQueueFilter) {
 	cs, needsBacklog := lockedMember(s.connection.Client(), j.sub.Filter)
-	maxBytes := s.connection.QueueCreator(true).MaxBytes
+	maxBytes := s.connection.QueueCreator(catalog.TenantOfBacklog(j.sub.Filter), true).MaxBytes
 	go func() { // exits within the timeout of JoinBacklog
 		defer s.finishJob()
 		if cs == nil {

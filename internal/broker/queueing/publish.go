@@ -206,7 +206,8 @@ func (w *worker) publishLater(connection *broker.Connection, name string, m *mes
 	m.Return()
 	d.m.Topic, d.m.Props, d.m.Payload = d.whole.Topic[len(m.Topic)-len(d.m.Topic):], d.whole.Props, d.whole.Payload
 	connection.PauseReading(broker.StopAnswer)
-	w.all.set.FindOrCreate(name, connection.QueueCreator(w.all.set.Policy().IsOpen), func(q *queues.Queue, err error) {
+	owner, _ := tenant.SplitQueue(name)
+	w.all.set.FindOrCreate(name, connection.QueueCreator(owner, w.all.set.Policy().IsOpen), func(q *queues.Queue, err error) {
 		d.q, d.err = q, err
 		connection.Post(d)
 	})

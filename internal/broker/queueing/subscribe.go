@@ -12,6 +12,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/internal/store/partition"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
@@ -191,8 +192,9 @@ func (s *pendingSubscribe) begin() {
 	for _, j := range s.members {
 		s.joinBacklog(j)
 	}
-	by := s.connection.QueueCreator(s.w.all.set.Policy().IsOpen)
 	for _, j := range s.jobs {
+		owner, _ := tenant.SplitQueue(j.f.name)
+		by := s.connection.QueueCreator(owner, s.w.all.set.Policy().IsOpen)
 		if j.f.stream && j.err == nil && !s.w.all.set.Known(j.f.name) {
 			// Subscribing to a stream does not create the underlying queue. A new queue would have
 			// nothing to read, and the name may be a typo.

@@ -1,0 +1,34 @@
+package quota
+
+import (
+	"testing"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/access"
+	"github.com/millrace-mq/millrace/internal/access/rules"
+)
+
+// The connections of a tenant take turns, however many they are and however large their packets.
+func TestRateHoldsOverManyConnections(t *testing.T) {
+	const rate, size, connections = 1000, 30_000, 20
+	q := New([]*Quota{{Name: "each", ClientMatch: rules.ClientMatch{Tenants: []string{"*"}}, Tenant: Limits{Rates: [numRates]int64{Bytes: rate}}}})
+	for i := range int64(connections) {
+		c, err := q.AddConnection(&access.ClientIdentity{ClientID: "device", Tenant: "acme"}, 0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		turn := max(0, i*size*1000/rate-burst.Milliseconds())
+		if turn > 0 && c.Reserve(1, size, 0) == 0 || turn > 0 && c.Reserve(1, size, turn-1) == 0 || c.Reserve(1, size, turn) != 0 {
+			t.Errorf("connection %d does not get its turn after %v", i, time.Duration(turn)*time.Millisecond)
+		}
+	}
+}
+
+// Many events in one packet wait for all but the last of them.
+func TestBatchWaitsForItsOwnCost(t *testing.T) {
+	q := New([]*Quota{{Name: "each", ClientMatch: rules.ClientMatch{Tenants: []string{"*"}}, Tenant: Limits{Rates: [numRates]int64{Messages: 10}}}})
+	c, _ := q.AddConnection(&access.ClientIdentity{ClientID: "device", Tenant: "acme"}, 0)
+	if wait := c.Reserve(51, 0, 0); wait != 4*time.Second {
+		t.Errorf("51 messages at 10 per second wait for %v", wait)
+	}
+}
