@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strconv"
 	"testing"
+	"time"
 
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/wire"
@@ -53,6 +54,7 @@ func TestSharedSubscriptionBacklog(t *testing.T) {
 	for name, test := range map[string]func(groupRig){
 		"renamed": groupRig.checkNewMembers, "unacknowledged": groupRig.checkUnacknowledged, "sent": groupRig.checkSentQoS2,
 		"hung": func(g groupRig) { g.checkHungMember(3600) }, "hungclean": func(g groupRig) { g.checkHungMember(0) },
+		"peek": groupRig.checkQoS0Member,
 		"will": groupRig.checkWill, "ended": groupRig.checkEnd, "mixed": groupRig.checkMixedGroup, "unchanged": groupRig.checkMessageIsUnchanged,
 	} {
 		t.Run(name, func(t *testing.T) { test(groupRig{no, t, name}) })
@@ -98,6 +100,19 @@ func (g groupRig) checkHungMember(expiry uint32) {
 	g.publishNumbered(g.t, 0, g.name, total)
 	numbers := g.take(healthy, total-window)
 	g.expectAll(append(numbers, g.take(hung, window)...), total)
+}
+
+// A member with QoS 0 has no window, and would take the whole backlog with it.
+func (g groupRig) checkQoS0Member() {
+	g.join(0, "worker", 1, 3600, 10).Leave()
+	g.publishNumbered(g.t, 1, g.name, 30)
+	time.Sleep(100 * time.Millisecond) // exceeds the difference of the nodes' clocks
+	peek := g.join(2, "peek", 0, 0, 10)
+	time.Sleep(100 * time.Millisecond)
+	g.joinClean(1, g.name).Publish(wire.Publish{Topic: g.name, Payload: "new", QoS: 1})
+	peek.Deliver(g.name, "new")
+	peek.Leave()
+	g.expectAll(g.take(g.join(0, "worker", 1, 3600, 10), 30), 30)
 }
 
 func (g groupRig) checkWill() {

@@ -27,7 +27,7 @@ func (c *consumer) isMember() bool { return c.source != nil }
 
 // AddMember implements broker.Queues.
 func (q *Queues) AddMember(c *broker.Client, s *session.Subscription, isRestored bool) {
-	cs := &consumer{all: q, client: c, sub: s}
+	cs := &consumer{all: q, client: c, sub: s, presentSince: q.o.Clock.Now()}
 	cs.source = &session.RareSubOptions{Source: cs}
 	cs.member = q.set.NewMember(s.Filter, cs)
 	cs.add()
@@ -162,7 +162,8 @@ func (q *Queues) StoreInBacklog(name string, m *message.Message, begin func() (d
 func (w *worker) deliverToMember(cs *consumer, p *queues.Partition, d *partition.Delivery) partition.OfferResult {
 	c, m := cs.client, &w.shared
 	queues.ReadBacklogMessage(m, &d.Message)
-	if !c.MayReceive(cs.sub, m.Topic) {
+	// QoS 0 has no window, so such a member would take all waiting messages, and could lose them.
+	if !c.MayReceive(cs.sub, m.Topic) || cs.sub.QoS == 0 && d.Time < cs.presentSince {
 		return partition.Denied
 	}
 	if !w.all.b.Access.IsStillAuthorized(m) {

@@ -41,6 +41,7 @@ type consumer struct {
 
 	// These fields are for a member of a shared subscription group.
 	reach          session.FilterPermission // of sub at the last review or attachment
+	presentSince   int64                    // node time of its SUBSCRIBE or later CONNECT
 	isCreating     bool                     // see ensureBacklog
 	isUnsubscribed bool                     // see unsubscribeMember
 	isFinishing    atomic.Bool              // isUnsubscribed, for use without the mutex

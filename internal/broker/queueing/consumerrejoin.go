@@ -192,7 +192,7 @@ func (r *rejoiningConsumer) attach() {
 // replace returns a consumer of q that takes over the subscription. The caller must hold the
 // client's mutex.
 func (c *consumer) replace(q *queues.Queue) *consumer {
-	cs := &consumer{all: c.all, client: c.client, sub: c.sub, queueFilter: c.queueFilter}
+	cs := &consumer{all: c.all, client: c.client, sub: c.sub, queueFilter: c.queueFilter, presentSince: c.presentSince}
 	more := &session.RareSubOptions{Source: cs}
 	if c.isMember() {
 		cs.source = more
@@ -221,6 +221,9 @@ func (q *Queues) attach(cs *consumer) {
 func (c *clientConsumers) Attach(w *broker.Worker) {
 	c.client.Lock()
 	list := slices.Clone(c.list)
+	for _, cs := range list {
+		cs.presentSince = w.Turn().Now()
+	}
 	c.client.Unlock()
 	for _, cs := range list {
 		w.Queues().(*worker).all.join(cs)
