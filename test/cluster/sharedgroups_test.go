@@ -61,6 +61,7 @@ func TestSharedSubscriptionBacklog(t *testing.T) {
 	}
 	t.Run("limit", func(t *testing.T) { groupRig{no, t, "limit"}.checkLimit() })
 	t.Run("hash", func(t *testing.T) { groupRig{no, t, "hash"}.checkHashOrder() })
+	t.Run("hashqos2", func(t *testing.T) { groupRig{no, t, "hashqos2"}.checkHashOrderAtQoS2() })
 	t.Run("denied", func(t *testing.T) { groupRig{no, t, "denied"}.checkPermissions() })
 }
 
@@ -113,6 +114,32 @@ func (g groupRig) checkQoS0Member() {
 	peek.Deliver(g.name, "new")
 	peek.Leave()
 	g.expectAll(g.take(g.join(0, "worker", 1, 3600, 10), 30), 30)
+}
+
+func (g groupRig) checkHashOrderAtQoS2() {
+	g.mustRun(g.t, 0, true, "config set mqtt.shared_strategy=hash_topic")
+	defer g.mustRun(g.t, 0, true, "config unset mqtt.shared_strategy")
+	const keys = 16
+	publisher := g.joinClean(1, g.name)
+	publish := func() {
+		for key := range keys {
+			publisher.Publish(wire.Publish{Topic: fmt.Sprint(g.name, "/", key), Payload: fmt.Sprint(key), QoS: 2})
+		}
+	}
+	first := g.join(0, "first", 2, 3600, keys)
+	publish()
+	for range keys {
+		first.Expect(wire.PUBLISH)
+	}
+	second := g.join(2, "second", 2, 3600, keys)
+	publish()
+	publish()
+	g.awaitOutput(g.t, 1, "group list hashqos2 -o json", fmt.Sprintf(`"depth":%d,`, 2*keys))
+	second.Quiet()
+	first.Close() // it keeps its messages, but not their keys
+	for range keys {
+		second.Expect(wire.PUBLISH)
+	}
 }
 
 func (g groupRig) checkWill() {

@@ -179,7 +179,7 @@ func (w *worker) deliverToMember(cs *consumer, p *queues.Partition, d *partition
 	case c.NeedsBacklog(cs.sub):
 		w.options.More = &session.RareSubOptions{Source: cs, Claim: &session.Claim{Queue: p.Queue().ID, Offset: d.Offset, Claimant: rand.Uint64() | 1}}
 	default:
-		token = 0
+		w.options.More = &session.RareSubOptions{Source: cs, Claim: session.WonClaim()}
 	}
 	s := c.Session().Lease(w.Turn().Now(), m, &w.options, token)
 	w.Send(c, m, &s)
@@ -189,7 +189,7 @@ func (w *worker) deliverToMember(cs *consumer, p *queues.Partition, d *partition
 		return cs.block(p)
 	case s.Verdict == session.Dropped: // expired or too large ([MQTT-3.1.2-25]), and reported
 		return queues.MessageExpired
-	case s.QoS == 0 || token == 0:
+	case s.QoS == 0:
 		return partition.Done
 	}
 	cs.leased++

@@ -247,7 +247,9 @@ func (c *leavingConsumer) Return(_ *broker.Worker, _ *session.ReturnedMessage) {
 func (c *consumer) Return(w *broker.Worker, t *session.ReturnedMessage) {
 	if p, token := c.partition(t.Token); p != nil {
 		how := queues.Released
-		if t.Oldest {
+		if t.IsKept {
+			how = queues.Done
+		} else if t.Oldest {
 			how = queues.Failed
 		}
 		p.Settle(token, how, w.Turn().Now())

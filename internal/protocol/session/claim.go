@@ -1,11 +1,21 @@
 package session
 
+import "github.com/millrace-mq/millrace/internal/protocol/message"
+
 // A Claim identifies one delivery of a QoS 2 message from the backlog of a shared subscription. The
 // session stores it with the message, and does not send the message before ResolveClaim.
 type Claim struct {
 	Queue, Offset uint64 // the backlog's ID, and the message's position in it
 	Claimant      uint64 // random, and never 0
 	isWon         bool   // not stored
+}
+
+// WonClaim returns the claim of a message that needs no decision, because its session has no Journal.
+func WonClaim() *Claim { return &Claim{isWon: true} }
+
+// ownsLeased reports whether the message belongs to the session, although its lease goes on.
+func (sl *inflightSlot) ownsLeased() bool {
+	return sl.token != 0 && sl.more != nil && sl.more.Claim != nil && sl.more.Claim.isWon
 }
 
 // UnresolvedClaim returns the claim of an in-flight message that waits for ResolveClaim, or nil,
@@ -21,12 +31,24 @@ func (sl *inflightSlot) awaitsClaim() bool {
 	return sl.more != nil && sl.more.Claim != nil && !sl.more.Claim.isWon && sl.state == sent
 }
 
+// UnsentMessage returns the message of an unresolved claim if it has certainly not been sent, and
+// otherwise nil. That is unknown after a Restore.
+func (s *Session) UnsentMessage(id uint16, number uint64) *message.Message {
+	if claim, lease := s.UnresolvedClaim(id, number); claim == nil || lease.Token == 0 {
+		return nil
+	}
+	return s.out.at(id).m
+}
+
 // ResolveClaim makes a message the session's own, or removes it because another session has it. It
-// returns the message's lease, which has ended. The caller must then call Release or Next.
+// returns the message's lease if that has ended. For a connected client, the lease lasts until the
+// message is acknowledged, so that its key does not move. The caller must then call Release or Next.
 func (s *Session) ResolveClaim(id uint16, number uint64, isWon bool) SettledDelivery {
 	claim, lease := s.UnresolvedClaim(id, number)
 	switch sl := s.out.at(id); {
 	case claim == nil:
+	case isWon && s.state == online:
+		claim.isWon, lease = true, SettledDelivery{}
 	case isWon:
 		claim.isWon, sl.token = true, 0
 	default:

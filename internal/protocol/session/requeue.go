@@ -15,6 +15,8 @@ type ReturnedMessage struct {
 	// Oldest reports that this was the client's oldest leased message, and so the one it was most
 	// likely processing.
 	Oldest bool
+	// IsKept reports that only the lease ends. The session keeps the message, and Message is nil.
+	IsKept bool
 }
 
 // TakeShared removes and returns, in order, the messages that can be redelivered to another client
@@ -39,7 +41,10 @@ func (s *Session) TakeShared(ended bool) []ReturnedMessage {
 	for id := o.first; id != 0; {
 		sl := &o.slots[id-1]
 		next := sl.next
-		if source := sl.more.source(); source != nil && returnsToSource(sl, ended) {
+		if source := sl.more.source(); sl.ownsLeased() {
+			taken = append(taken, ReturnedMessage{Source: source, Token: sl.lease(), QoS: sl.qos, Sent: true, IsKept: true})
+			sl.token = 0
+		} else if source != nil && returnsToSource(sl, ended) {
 			taken = append(taken, ReturnedMessage{Message: sl.m, Source: source, Token: sl.lease(), QoS: sl.qos, Sent: true, Oldest: id == oldest})
 			s.journalDrop(&sl.outboundMessage, id)
 			o.detachMessage(sl)
