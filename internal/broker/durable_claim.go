@@ -8,7 +8,8 @@ import (
 
 // messageClaim decides whether a session may send a QoS 2 message that it has stored from the
 // backlog of a shared subscription. After a failure, another member may have stored it too. It runs
-// twice on the client's event loop: to make the claim, and with the result.
+// twice on the client's event loop: to make the claim, and with the result. If the client has left
+// meanwhile, it gives the message back, and runs a third time.
 type messageClaim struct {
 	d      *durableSession
 	claim  *session.Claim
@@ -16,6 +17,7 @@ type messageClaim struct {
 	number uint64 // journal number
 
 	isDecided, isWon bool
+	isFinal          bool // Unclaim has decided
 }
 
 // beginClaim starts the claim of a stored message. It takes no lock.
@@ -34,6 +36,16 @@ func (m *messageClaim) RunTask(t *netpoll.Turn) {
 	}
 	w := d.b.worker(t)
 	c.mu.Lock()
+	if unsent := c.sess.UnsentMessage(m.id, m.number); unsent != nil && m.isWon && !m.isFinal && c.activeConn == nil && !d.shard.Closed() {
+		unsent = unsent.Keep()
+		c.mu.Unlock()
+		d.b.queues.Unclaim(m.claim, unsent, func(isKept bool) {
+			unsent.Release()
+			m.isFinal, m.isWon = true, isKept
+			d.b.Post(c, m)
+		})
+		return
+	}
 	switch {
 	case d.ending && m.isWon:
 		w.ReportDrop(drop.Event{Reason: drop.SessionEnded, To: drop.Client(c.id()), Count: 1})

@@ -32,6 +32,9 @@ type Queues interface {
 	// Claim calls done, on any goroutine, with whether the claim is the first for its message. The
 	// caller must not hold a client's mutex.
 	Claim(claim *session.Claim, done func(isWon bool))
+	// Unclaim is like Claim, and gives the unsent message of a claim that was won back to its
+	// backlog. isKept is true if the backlog has ended.
+	Unclaim(claim *session.Claim, m *message.Message, done func(isKept bool))
 	// MemoryByTenant estimates the bytes that the queues of each tenant use on this node.
 	MemoryByTenant() map[tenant.ID]int64
 }

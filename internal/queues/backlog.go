@@ -270,10 +270,9 @@ func (qs *Set) CountMembers(names []string) (counts []int, isComplete bool) {
 // goroutine, with whether no other claimant has come first. It retries until it knows that, or the
 // Set stops.
 func (qs *Set) Claim(id, offset, claimant uint64, done func(isWon bool)) {
-	q, isOpen := qs.backlogs.byID.Load(id)
-	table := qs.o.Replicas.Table()
-	if !isOpen && id < table.NextID && !slices.ContainsFunc(table.Backlogs(), func(r *catalog.QueueRecord) bool { return r.ID == id }) {
-		done(true) // it has ended
+	q, hasEnded := qs.findBacklogByID(id)
+	if hasEnded {
+		done(true)
 		return
 	}
 	finish := replog.ProposerFunc(func(o replog.Outcome) {
@@ -284,11 +283,46 @@ func (qs *Set) Claim(id, offset, claimant uint64, done func(isWon bool)) {
 		}
 	})
 	err := replog.ErrNotLeader // until this node has opened it
-	if isOpen {
-		err = q.(*Queue).Partitions[0].log.Propose(partition.AppendClaim(nil, qs.clock.Now(), offset, claimant), true, finish)
+	if q != nil {
+		err = q.Partitions[0].log.Propose(partition.AppendClaim(nil, qs.clock.Now(), offset, claimant), true, finish)
 	}
 	if err != nil {
 		finish(replog.Outcome{Err: err})
+	}
+}
+
+// findBacklogByID returns nil if the backlog has ended, or is not open on this node yet.
+func (qs *Set) findBacklogByID(id uint64) (q *Queue, hasEnded bool) {
+	if open, isOpen := qs.backlogs.byID.Load(id); isOpen {
+		return open.(*Queue), false
+	}
+	table := qs.o.Replicas.Table()
+	return nil, id < table.NextID && !slices.ContainsFunc(table.Backlogs(), func(r *catalog.QueueRecord) bool { return r.ID == id })
+}
+
+// Unclaim appends the message m of a claim that was won to its backlog again. It calls done, on any
+// goroutine, with whether the claimant keeps m, because the backlog has ended. It retries like Claim.
+func (qs *Set) Unclaim(id, offset, claimant uint64, m *message.Message, done func(isKept bool)) {
+	retry := func() {
+		if qs.stopping.Err() == nil {
+			time.AfterFunc(retryPause*time.Millisecond, func() { qs.Unclaim(id, offset, claimant, m, done) })
+		}
+	}
+	switch q, hasEnded := qs.findBacklogByID(id); {
+	case hasEnded:
+		done(true)
+	case q == nil:
+		retry()
+	default:
+		stored, _ := q.AppendBacklogMessage(nil, m)
+		stored.Dedup = partition.ReturnID(offset, claimant)
+		q.Partitions[0].Store(&stored, qs.clock.Now(), func(_ partition.AppendOutcome, err error) {
+			if err != nil {
+				retry()
+			} else {
+				done(false)
+			}
+		})
 	}
 }
 

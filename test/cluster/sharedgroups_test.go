@@ -249,3 +249,31 @@ func TestTooManyBacklogs(t *testing.T) {
 	g.up(0)
 	g.expectAll(g.take(g.join(0, "successor", 1, 3600, 10), 30), 30)
 }
+
+// Members leave while their sessions store and claim QoS 2 messages, which takes two commits.
+func TestUnsentQoS2MessagesReturnToTheBacklog(t *testing.T) {
+	const total, leavers, window = 100, 20, 2
+	g := groupRig{standalone(t), t, "jobs"}
+	g.join(0, "founder", 2, 3600, 1).Leave()
+	publisher := g.joinClean(0, "publisher")
+	for i := range total {
+		publisher.Publish(wire.Publish{Topic: g.name, Payload: fmt.Sprint(i), QoS: 2})
+	}
+	sent := 0
+	for i := range leavers {
+		c := wire.Dial(t, wire.TCP, g.addr(0), wire.V5, "leaver")
+		c.Join(wire.Connect{ClientID: fmt.Sprint("leaver", i), Props: []wire.Prop{wire.Num(wire.ReceiveMaximum, window), wire.Num(wire.SessionExpiry, 3600)}})
+		c.Write(wire.Subscribe(wire.V5, c.ID(), []wire.Sub{{Filter: g.filter(), Options: 2}}))
+		first := c.Read()
+		c.Write(wire.Disconnect(wire.V5, 0))
+		for _, p := range append(c.Closed(), first) {
+			if p.Type == wire.PUBLISH {
+				sent++
+			}
+		}
+	}
+	successor := g.join(0, "successor", 2, 3600, total)
+	for range total - sent {
+		successor.Expect(wire.PUBLISH)
+	}
+}

@@ -207,6 +207,11 @@ func (q *Queues) Claim(c *session.Claim, done func(isWon bool)) {
 	q.set.Claim(c.Queue, c.Offset, c.Claimant, done)
 }
 
+// Unclaim implements broker.Queues.
+func (q *Queues) Unclaim(c *session.Claim, m *message.Message, done func(isKept bool)) {
+	q.set.Unclaim(c.Queue, c.Offset, c.Claimant, m, done)
+}
+
 // settleMember ends a delivery from a backlog.
 func (w *worker) settleMember(cs *consumer, p *queues.Partition, token partition.LeaseToken, s session.SettledDelivery) {
 	switch {

@@ -71,4 +71,9 @@ func TestFirstClaimWins(t *testing.T) {
 	want(t, "second", claim(0, 8), 0)
 	want(t, "first again", claim(0, 7), 1)
 	want(t, "another message", claim(1, 8), 1)
+	var returned Batch
+	returned.Begin(nil, &r.m.settings, r.now)
+	returned.Add(&Message{Dedup: ReturnID(0, 7)})
+	r.apply(returned.Command())
+	want(t, "after its return", claim(0, 7), 0)
 }

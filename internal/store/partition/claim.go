@@ -26,12 +26,18 @@ func claimID(offset, claimant uint64) (id DedupID) {
 	return id
 }
 
+// ReturnID returns the Message.Dedup with which a claimant appends a message again that it has won
+// but not sent. Its claim is lost from then on.
+func ReturnID(offset, claimant uint64) DedupID { return claimID(offset, ^claimant) }
+
 func (m *Machine) claim(d wire.Decoder) CommandResult {
 	now, offset, claimant := d.Number(), d.Uvarint(), d.Uvarint()
 	if !d.Done() || claimant == 0 || now >= maxTime {
 		return CommandResult{Err: ErrMalformed}
 	}
-	if _, isOwn := m.dedup.find(claimID(offset, claimant)); isOwn {
+	if _, isReturned := m.dedup.find(ReturnID(offset, claimant)); isReturned {
+		return CommandResult{}
+	} else if _, isOwn := m.dedup.find(claimID(offset, claimant)); isOwn {
 		return CommandResult{Value: 1}
 	} else if _, isClaimed := m.dedup.find(claimID(offset, 0)); isClaimed {
 		return CommandResult{}
