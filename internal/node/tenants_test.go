@@ -449,6 +449,13 @@ func TestQueuesOfATenantCountWhoeverCreatesThem(t *testing.T) {
 	}
 }
 
+func TestBacklogsOfATenantAreLimited(t *testing.T) {
+	anna := newTenantRig(t, withTenantQuota(config.TenantQuota{MaxQueues: 1})).join(persistentLogin("worker", "anna"))
+	if first, second := trySubscribe(anna, "$share/one/t"), trySubscribe(anna, "$share/two/t"); first.IsError() || second != mqtt.QuotaExceeded {
+		t.Errorf("the subscriptions get %v and %v", first, second)
+	}
+}
+
 // Wills are billed, and rejected messages are not.
 func TestTenantIsBilledForWhatItPublishes(t *testing.T) {
 	r := newTenantRig(t, withTenantQuota(config.TenantQuota{MaxMessageSize: 100}))

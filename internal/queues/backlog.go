@@ -109,12 +109,12 @@ func (qs *Set) JoinAtOnce(c *Consumer, needsBacklog bool) bool {
 }
 
 // JoinBacklog makes c, from NewMember, a subscriber of its group, and waits until all later
-// messages of the group can reach it. If needsBacklog is set, the group gets a backlog, whose size
-// maxBytes caps unless it is 0.
+// messages of the group can reach it. If needsBacklog is set, the group gets a backlog within the
+// limits of by.
 //
 // The error is catalog.ErrTooManyBacklogs, catalog.ErrName, or one of the catalog's log. c is a
 // subscriber even then.
-func (qs *Set) JoinBacklog(c *Consumer, needsBacklog bool, maxBytes int64) error {
+func (qs *Set) JoinBacklog(c *Consumer, needsBacklog bool, by AutoCreator) error {
 	ctx, cancel := context.WithTimeout(qs.stopping, joinTimeout)
 	defer cancel()
 	name := c.Queue.Name
@@ -124,7 +124,7 @@ func (qs *Set) JoinBacklog(c *Consumer, needsBacklog bool, maxBytes int64) error
 	c.Subscribe()
 	known, ended := qs.find(name), qs.backlogs.ended.Load()
 	if needsBacklog || known != nil || qs.o.Replicas.Table().FindQueue(name) != nil {
-		q, err := qs.commitJoin(ctx, &catalog.JoinBacklog{Name: name, Create: needsBacklog, MaxBytes: config.Size(maxBytes)})
+		q, err := qs.commitJoin(ctx, &catalog.JoinBacklog{Name: name, Create: needsBacklog, MaxBytes: config.Size(by.MaxBytes), MaxOfTenant: by.Max})
 		if err != nil && (needsBacklog || !errors.Is(err, catalog.ErrNotFound)) {
 			return err
 		}
@@ -301,7 +301,8 @@ func (qs *Set) findBacklogByID(id uint64) (q *Queue, hasEnded bool) {
 }
 
 // Unclaim appends the message m of a claim that was won to its backlog again. It calls done, on any
-// goroutine, with whether the claimant keeps m, because the backlog has ended. It retries like Claim.
+// goroutine, with whether the claimant keeps m, because the backlog has ended. It retries like
+// Claim.
 func (qs *Set) Unclaim(id, offset, claimant uint64, m *message.Message, done func(isKept bool)) {
 	retry := func() {
 		if qs.stopping.Err() == nil {

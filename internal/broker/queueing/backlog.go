@@ -83,14 +83,14 @@ func (w *worker) JoinGroup(c *broker.Client, filter string) bool {
 // joinBacklog begins the job of a shared subscription for which JoinGroup has returned false.
 func (s *pendingSubscribe) joinBacklog(j *pendingQueueFilter) {
 	cs, needsBacklog := lockedMember(s.connection.Client(), j.sub.Filter)
-	maxBytes := s.connection.QueueCreator(catalog.TenantOfBacklog(j.sub.Filter), true).MaxBytes
+	by := s.connection.QueueCreator(catalog.TenantOfBacklog(j.sub.Filter), true)
 	go func() { // exits within the timeout of JoinBacklog
 		defer s.finishJob()
 		if cs == nil {
 			return
 		}
 		// A clean session also works without the catalog, and attaches when it can.
-		if err := cs.all.set.JoinBacklog(cs.member, needsBacklog, maxBytes); needsBacklog {
+		if err := cs.all.set.JoinBacklog(cs.member, needsBacklog, by); needsBacklog {
 			j.err = err
 		}
 	}()
@@ -108,7 +108,7 @@ func (s *pendingSubscribe) finishMember(j *pendingQueueFilter) error {
 		}
 		return nil
 	case errors.Is(j.err, catalog.ErrTooManyBacklogs):
-		j.err = &mqtt.Error{Code: mqtt.QuotaExceeded, Reason: "too many shared subscription groups have persistent members; raise limits.max_group_backlogs"}
+		j.err = &mqtt.Error{Code: mqtt.QuotaExceeded, Reason: "too many shared subscription groups have persistent members; raise limits.max_group_backlogs or the tenant's max_queues"}
 	case errors.Is(j.err, catalog.ErrName):
 		j.err = invalid("a shared subscription of a persistent session must not be longer than 2048 bytes")
 	case !errors.Is(j.err, replog.ErrFull):
@@ -126,7 +126,7 @@ func (q *Queues) ensureBacklog(cs *consumer) {
 	}
 	cs.isCreating = true
 	go func() { // exits within the timeout of JoinBacklog
-		err := q.set.JoinBacklog(cs.member, true, 0)
+		err := q.set.JoinBacklog(cs.member, true, queues.AutoCreator{})
 		if err != nil && !errors.Is(err, queues.ErrStopped) {
 			q.o.Log.Warn("failed to create the backlog of a shared subscription", "client", cs.client.ID(), "filter", cs.member.Queue.Name, "error", err)
 			(&rejoiningConsumer{all: q, cs: cs}).retryLater()

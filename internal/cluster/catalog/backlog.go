@@ -60,8 +60,10 @@ type JoinBacklog struct {
 	Name   string `json:"name"`
 	Create bool   `json:"create,omitempty"`
 	// MaxBytes and Unreachable apply to a new backlog; see QueueRecord.ByteQuota and CreateQueue.
-	MaxBytes    config.Size `json:"max_bytes,omitempty"`
-	Unreachable []uint64    `json:"unreachable,omitempty"`
+	MaxBytes config.Size `json:"max_bytes,omitempty"`
+	// MaxOfTenant, unless 0, limits the backlogs of the group's tenant.
+	MaxOfTenant int      `json:"max_of_tenant,omitempty"`
+	Unreachable []uint64 `json:"unreachable,omitempty"`
 }
 
 // EndBacklog is the change that deletes a backlog without subscribers. It fails with ErrOutdated
@@ -108,7 +110,7 @@ func (t *Table) joinBacklog(c *JoinBacklog) (uint64, error) {
 		return r.ID, nil
 	case !c.Create:
 		return 0, ErrNotFound
-	case !t.hasRoomForBacklog(TenantOfBacklog(c.Name)):
+	case !t.hasRoomForBacklog(TenantOfBacklog(c.Name), c.MaxOfTenant):
 		return 0, ErrTooManyBacklogs
 	}
 	r := &QueueRecord{
@@ -122,15 +124,16 @@ func (t *Table) joinBacklog(c *JoinBacklog) (uint64, error) {
 	return r.ID, nil
 }
 
-// hasRoomForBacklog reports whether the limit, and a tenant's share of it, allow another backlog.
-func (t *Table) hasRoomForBacklog(of tenant.ID) bool {
+// hasRoomForBacklog reports whether the limit, a tenant's share of it and its quota allow another
+// backlog.
+func (t *Table) hasRoomForBacklog(of tenant.ID, quota int) bool {
 	limit, own := t.Configuration.Backlogs.MaxBacklogs, 0
 	if of != "" {
 		from, to := t.findPrefix(message.SharePrefix + string(of) + ":")
 		own = to - from
 	}
 	free := limit - len(t.Backlogs())
-	return limit == 0 || free > 0 && own <= tenant.ShareFactor*(free-1)
+	return (quota == 0 || own < quota) && (limit == 0 || free > 0 && own <= tenant.ShareFactor*(free-1))
 }
 
 func (t *Table) endBacklog(c *EndBacklog) (uint64, error) {

@@ -10,7 +10,8 @@ type Claim struct {
 	isWon         bool   // not stored
 }
 
-// WonClaim returns the claim of a message that needs no decision, because its session has no Journal.
+// WonClaim returns the claim of a message that needs no decision, because its session has no
+// Journal.
 func WonClaim() *Claim { return &Claim{isWon: true} }
 
 // ownsLeased reports whether the message belongs to the session, although its lease goes on.
@@ -42,7 +43,8 @@ func (s *Session) UnsentMessage(id uint16, number uint64) *message.Message {
 
 // ResolveClaim makes a message the session's own, or removes it because another session has it. It
 // returns the message's lease if that has ended. For a connected client, the lease lasts until the
-// message is acknowledged, so that its key does not move. The caller must then call Release or Next.
+// message is acknowledged, so that its key does not move. The caller must then call Release or
+// Next.
 func (s *Session) ResolveClaim(id uint16, number uint64, isWon bool) SettledDelivery {
 	claim, lease := s.UnresolvedClaim(id, number)
 	switch sl := s.out.at(id); {
