@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/platform/fairshare"
+	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 )
@@ -64,6 +65,36 @@ func (ts *Tenants) DeleteSessions(ctx context.Context, t tenant.ID, check func()
 		return found, context.Cause(ctx)
 	}
 	return found, b.Shards.waitForCommits(ctx)
+}
+
+// DropDeliveries drops the undelivered messages with a tenant's topics, including its events, from
+// the sessions that this node serves, and waits until that is committed. check is as for
+// DeleteSessions. It must not run on an event loop.
+func (ts *Tenants) DropDeliveries(ctx context.Context, t tenant.ID, check func()) error {
+	b := ts.b
+	if err := b.Shards.AwaitLoaded(ctx); err != nil {
+		return err
+	}
+	isOfOthers := func(m *message.Message) bool { return !t.OwnsBytes(m.Topic) }
+	b.clients.each(func(c *Client) {
+		if c.tenant() != "" || c.load() == 0 {
+			return
+		}
+		if check(); ctx.Err() != nil {
+			return
+		}
+		b.poller.Turn(func(turn *netpoll.Turn) {
+			c.mu.Lock()
+			defer c.mu.Unlock()
+			if !c.hasFlag(dead) && c.sess.DropUnauthorized(isOfOthers) > 0 {
+				b.worker(turn).MarkDirty()
+			}
+		})
+	})
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	return b.Shards.waitForCommits(ctx)
 }
 
 // deleteOffline drops the clients' wills, and deletes the sessions of the offline ones. It uses one

@@ -357,6 +357,29 @@ func TestRemovedUserKeepsItsCertificateOut(t *testing.T) {
 	}
 }
 
+func TestDeletedTenantLeavesNothingWithABackend(t *testing.T) {
+	r := newTenantRig(t, func(c *config.Config) { c.Access.CertificateUser = "none" })
+	backend := r.join(persistentLogin("backend", "ops"))
+	for _, filter := range []string{"$tenants/#", "$tenants-sys/a/#", "$share/workers/$tenants/+/jobs"} {
+		backend.Subscribe(filter, 1)
+	}
+	backend.Leave()
+	r.join(persistentLogin("door", "anna"))
+	for _, topic := range []string{"$tenants/a/state", "$tenants/a/jobs", "$tenants/b/state"} {
+		if status, body := r.request("", `POST messages {"qos":1,"payload":"x","topic":"`+topic+`"}`); status >= http.StatusMultipleChoices {
+			t.Fatalf("got %d %s", status, body)
+		}
+	}
+	if _, body := r.request("", "DELETE tenants/a"); !strings.Contains(body, `"state":"deleted"`) {
+		t.Fatal(body)
+	}
+	backend = r.join(persistentLogin("backend", "ops"))
+	backend.Deliver("$tenants/b/state", "x")
+	r.request("", `POST messages {"qos":1,"payload":"last","topic":"$tenants/b/jobs"}`)
+	backend.Deliver("$tenants/b/jobs", "last")
+	backend.Deliver("$tenants/b/jobs", "last")
+}
+
 func TestWillsCannotExceedRetainedQuota(t *testing.T) {
 	const limit = 16 << 10
 	r := newTenantRig(t, func(c *config.Config) {

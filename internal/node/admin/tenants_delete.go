@@ -33,6 +33,7 @@ type deletionStep struct {
 var deletionSteps = []deletionStep{
 	{"sessions", (*NodeComponents).deleteTenantSessions},
 	{"retained messages", (*NodeComponents).deleteTenantRetained},
+	{"sessions of backends", (*NodeComponents).deleteTenantDeliveries},
 	{"queues", (*NodeComponents).deleteTenantQueues},
 	{"connector backlogs", (*NodeComponents).deleteTenantBacklogs},
 	{"history", (*NodeComponents).deleteTenantHistory},
@@ -143,10 +144,18 @@ func indexOfStep(name string) int {
 	return slices.IndexFunc(deletionSteps, func(s deletionStep) bool { return s.name == name })
 }
 
-// deletionRPCRequest makes a node delete a tenant's sessions or retained messages.
+// deletionTarget is what a node deletes of a tenant.
+type deletionTarget uint8
+
+const (
+	tenantSessions   deletionTarget = iota
+	tenantRetained                  // its retained messages
+	tenantDeliveries                // its messages in the sessions of backends
+)
+
 type deletionRPCRequest struct {
-	Ban      bans.Record
-	Retained bool
+	Ban    bans.Record
+	Target deletionTarget
 }
 
 type deletionRPCResponse struct {
@@ -167,13 +176,16 @@ func (nc *NodeComponents) handleDeletionRPC(ctx context.Context, q *deletionRPCR
 		}
 	}
 	var err error
-	if q.Retained {
+	switch q.Target {
+	case tenantRetained:
 		a.IsClear = nc.Broker.Retained.Store().UsageOf(id).Messages == 0
 		err = nc.Broker.Tenants.ClearRetained(limited, id, check)
 		if nc.Member != nil {
 			nc.awaitForwarded(limited)
 		}
-	} else {
+	case tenantDeliveries:
+		a.IsClear, err = true, nc.Broker.Tenants.DropDeliveries(limited, id, check)
+	default:
 		var found int
 		found, err = nc.Broker.Tenants.DeleteSessions(limited, id, check)
 		a.IsClear = found == 0
@@ -189,7 +201,7 @@ func (nc *NodeComponents) handleDeletionRPC(ctx context.Context, q *deletionRPCR
 // once the wills of its clients have been published.
 func (nc *NodeComponents) repeatUntilClear(ctx context.Context, q *deletionRPCRequest) error {
 	for nc.isDeleting(&q.Ban) {
-		if q.Retained { // the other nodes need not publish the same removals
+		if q.Target == tenantRetained { // the other nodes need not publish the same removals
 			if _, err := nc.handleDeletionRPC(ctx, q); err != nil {
 				return err
 			}
@@ -207,7 +219,7 @@ func (nc *NodeComponents) repeatUntilClear(ctx context.Context, q *deletionRPCRe
 		case !isClear:
 		case !nc.areSettled(missing):
 			return fmt.Errorf("%w: %s", errNodeUnreachable, strings.Join(missing, ", "))
-		case uncovered != 0 && !q.Retained:
+		case uncovered != 0 && q.Target != tenantRetained:
 			return errors.New("no response from the " + describeOwners(uncovered))
 		default:
 			return nil
@@ -229,7 +241,11 @@ func (nc *NodeComponents) deleteTenantSessions(ctx context.Context, ban *bans.Re
 }
 
 func (nc *NodeComponents) deleteTenantRetained(ctx context.Context, ban *bans.Record) error {
-	return nc.repeatUntilClear(ctx, &deletionRPCRequest{Ban: *ban, Retained: true})
+	return nc.repeatUntilClear(ctx, &deletionRPCRequest{Ban: *ban, Target: tenantRetained})
+}
+
+func (nc *NodeComponents) deleteTenantDeliveries(ctx context.Context, ban *bans.Record) error {
+	return nc.repeatUntilClear(ctx, &deletionRPCRequest{Ban: *ban, Target: tenantDeliveries})
 }
 
 func (nc *NodeComponents) deleteTenantQueues(ctx context.Context, ban *bans.Record) error {
