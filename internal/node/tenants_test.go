@@ -380,6 +380,27 @@ func TestDeletedTenantLeavesNothingWithABackend(t *testing.T) {
 	backend.Deliver("$tenants/b/jobs", "last")
 }
 
+func TestQuotaLimitsTheSettledMessagesOfAQueue(t *testing.T) {
+	const limit, size = 64 << 10, 16 << 10
+	r := newTenantRig(t, func(c *config.Config) {
+		c.Quotas = map[string]config.Quota{"each": {Tenants: []string{"*"}, Tenant: config.TenantQuota{MaxQueueBytes: limit}}}
+	})
+	writer, reader := r.join(persistentLogin("writer", "anna")), r.join(persistentLogin("reader", "anna"))
+	reader.Subscribe("$queue/jobs", 1)
+	publish := func(payload string, props ...wire.Prop) bool {
+		writer.Write(wire.Publish{Topic: "$queue/jobs", Payload: payload, QoS: 1, ID: writer.ID(), Props: props}.Bytes(wire.V5))
+		return !mqtt.ReasonCode(writer.Await(wire.PUBACK).Code).IsError()
+	}
+	publish("pins the log", wire.User("delay", "8760h"))
+	payload := strings.Repeat("x", size)
+	for stored := size; publish(payload); stored += size {
+		if stored > 5*limit {
+			t.Fatalf("a queue with a quota of %d bytes keeps %d", limit, stored)
+		}
+		reader.Deliver("$queue/jobs", payload)
+	}
+}
+
 func TestWillsCannotExceedRetainedQuota(t *testing.T) {
 	const limit = 16 << 10
 	r := newTenantRig(t, func(c *config.Config) {

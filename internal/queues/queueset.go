@@ -414,7 +414,7 @@ const maxConcurrentOpens = 32
 
 // openQueue opens the logs of a queue.
 func (qs *Set) openQueue(r *catalog.QueueRecord) (*Queue, error) {
-	q := &Queue{Name: r.Name, ID: r.ID, Partitions: make([]*Partition, len(r.Groups)), set: qs, initialGroups: r.InitialGroups, record: r}
+	q := &Queue{Name: r.Name, ID: r.ID, Partitions: make([]*Partition, len(r.Groups)), set: qs, initialGroups: r.InitialGroups, record: r, hasQuota: r.ByteQuota > 0}
 	q.storeSettings(&r.Settings, qs.logs.MaxCommand())
 	qs.setQuota(r)
 	errs := make([]error, len(r.Groups))

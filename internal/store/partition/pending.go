@@ -1,6 +1,7 @@
 package partition
 
 import (
+	"cmp"
 	"math"
 	"slices"
 )
@@ -22,7 +23,8 @@ type pendingState struct {
 //
 //	MaxBytes + max(settledFactor*MaxBytes, minSettledBytes)
 //
-// Without this limit, one delayed message would let a publisher fill the disk despite the quota.
+// Without this limit, one delayed message would let a publisher fill the disk.
+// Settings.MaxStoredBytes replaces it, and also applies with DropOldest.
 const (
 	settledFactor   = 4
 	minSettledBytes = 1 << 30
@@ -47,7 +49,8 @@ func (m *Machine) freeBytes() int64 {
 	if limit == 0 {
 		return math.MaxInt64
 	}
-	return min(limit-int64(m.PendingBytes()), limit+max(settledFactor*limit, minSettledBytes)-int64(m.bytes))
+	stored := cmp.Or(m.settings.MaxStoredBytes, limit+max(settledFactor*limit, minSettledBytes))
+	return min(limit-int64(m.PendingBytes()), stored-int64(m.bytes))
 }
 
 // holds reports whether g keeps messages pending until it has settled them. A consumer group always

@@ -122,12 +122,13 @@ func (m *Machine) enforceLimits() {
 			m.discard(m.startForDepth(limit), LostToOverflow)
 		}
 	}
+	stored := s.MaxBytes
 	if s.MaxBytes > 0 && m.tracksPending() {
 		m.dropPendingBytes()
-	} else if s.MaxBytes > 0 {
-		for m.bytes > uint64(s.MaxBytes) && m.head.run.end() < m.end {
-			m.discard(m.head.run.end(), LostToOverflow)
-		}
+		stored = s.MaxStoredBytes
+	}
+	for stored > 0 && m.bytes > uint64(stored) && m.head.run.end() < m.end {
+		m.discard(m.head.run.end(), LostToOverflow)
 	}
 }
 
