@@ -1,6 +1,7 @@
 package routing
 
 import (
+	"crypto/sha256"
 	"encoding/binary"
 	"maps"
 	"sync"
@@ -89,7 +90,7 @@ func (n *PeerNodes) CountOnlineMember(filter string, by int) {
 		delete(o.online, filter)
 	}
 	if o.counts[filter] > 0 {
-		n.sendFilterChange(nodeItself, filter, true)
+		n.sendWeight(filter)
 	}
 }
 
@@ -106,8 +107,35 @@ func (n *PeerNodes) SetGroupBusy(filter string, isBusy bool) {
 		delete(o.busy, filter)
 	}
 	if o.counts[filter] > 0 {
-		n.sendFilterChange(nodeItself, filter, true)
+		n.sendWeight(filter)
 	}
+}
+
+// groupKey names a shared subscription filter to a peer that has received it. Clients choose
+// filters, so the hash must resist collisions.
+type groupKey [16]byte
+
+func keyOfGroup(filter string) groupKey {
+	sum := sha256.Sum256([]byte(filter))
+	return groupKey(sum[:])
+}
+
+// weightOnly replaces the owner index in a frameFilter that changes the weight of one of the node's
+// shared subscriptions. The entry has the groupKey instead of the filter, which may be long.
+const weightOnly = nodeItself + 1
+
+// sendWeight tells all peers the new weight of a shared subscription filter that they have. The
+// caller must hold the mutex of the owner nodeItself.
+func (n *PeerNodes) sendWeight(filter string) {
+	b := n.own[nodeItself].encodeWeight(filter)
+	for _, to := range *n.all.Load() {
+		to.out.sendFrame(frameFilter, b)
+	}
+}
+
+func (f *localFilters) encodeWeight(filter string) []byte {
+	key := keyOfGroup(filter)
+	return appendFilter([]byte{weightOnly}, string(key[:]), f.weightOf(filter))
 }
 
 // sendFilterChange tells all peers whether an owner has a filter. The caller must hold the owner's
@@ -310,8 +338,8 @@ func (n *PeerNodes) sendOwnerFilters(to *peerNode, owner int) {
 type remoteFilters struct {
 	router     *topic.Router[remoteSubscriber] // may be shared with other owners
 	subscriber *remoteSubscriber               // represents the owner in the router
-	// groups is the set of shared subscription filters for which the owner has members.
-	groups map[string]bool
+	// groups holds the shared subscription filters for which the owner has members.
+	groups map[groupKey]string
 	digest uint64
 	// current is nil unless the router has stale filters of this owner. It is then the owner's true
 	// set, which digest covers. A stale filter only causes needless forwarding.
@@ -331,14 +359,15 @@ func (f *remoteFilters) change(filter string, weight int) {
 		g := f.router.SubscribeShared(group, rest, f.subscriber)
 		g.Online.Store(int32(weight-1) / 2)
 		g.IsBusy.Store(weight%2 == 0)
-		changed = !f.groups[filter]
+		key := keyOfGroup(filter)
+		changed = f.groups[key] == ""
 		if changed && f.groups == nil {
-			f.groups = map[string]bool{}
+			f.groups = map[groupKey]string{}
 		}
-		f.groups[filter] = true
+		f.groups[key] = filter
 	case shared:
 		changed = f.router.UnsubscribeShared(group, rest, f.subscriber)
-		delete(f.groups, filter)
+		delete(f.groups, keyOfGroup(filter))
 	case weight > 0:
 		changed = f.router.Subscribe(filter, f.subscriber)
 	default:
@@ -369,7 +398,7 @@ func (r *frameReader) readFilters() map[string]int {
 // replace replaces the owner's filters with the given set. It may leave stale filters in the
 // router, because finding them requires a scan; see removeStaleFilters.
 func (f *remoteFilters) replace(all map[string]int) {
-	for filter := range f.groups {
+	for _, filter := range f.groups {
 		if all[filter] == 0 {
 			f.change(filter, 0)
 		}
@@ -441,8 +470,12 @@ func (n *PeerNodes) handleFilterChange(o *peerNode, r *frameReader) {
 	owner, weight, filter := int(r.Byte()), int(r.Uvarint()), r.Text()
 	o.changesSeen++
 	switch {
-	case r.Bad || owner > nodeItself:
+	case r.Bad || owner > weightOnly || owner == weightOnly && len(filter) != len(groupKey{}):
 		r.Fail()
+	case owner == weightOnly:
+		if f, key := o.filters.Load(), groupKey([]byte(filter)); f != nil && f.groups[key] != "" {
+			f.change(f.groups[key], weight)
+		}
 	case owner != nodeItself:
 		n.shards[owner].applyRemoteChange(o, filter, weight)
 	case o.filters.Load() != nil:

@@ -101,7 +101,7 @@ func (n *PeerNodes) encodeCopies(shards uint64) []byte {
 			continue
 		}
 		s.filterMu.Lock()
-		for filter := range s.groups {
+		for _, filter := range s.groups {
 			entries = wire.AppendBytes(append(entries, byte(s.number)), filter)
 		}
 		s.filterMu.Unlock()
