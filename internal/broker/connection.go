@@ -216,6 +216,9 @@ func (c *Connection) checkHeader(h mqtt.Header) error {
 	if uint64(h.Size)+uint64(h.Remaining) > uint64(limit) {
 		return &mqtt.Error{Code: mqtt.PacketTooLarge, Reason: nameSetting(fmt.Sprintf("packet size of %d bytes exceeds the maximum", h.Len()), setting, limit)}
 	}
+	if h.Len() > maxControlPacket && h.Type != mqtt.PUBLISH && h.Type != mqtt.CONNECT {
+		return errControlPacket
+	}
 	return nil
 }
 
@@ -234,9 +237,13 @@ func (c *Connection) handlePacket(w *Worker, h mqtt.Header, body []byte) error {
 	switch h.Type {
 	case mqtt.PUBLISH:
 		return c.onPublish(w, h, body)
-	case mqtt.SUBSCRIBE:
-		return c.onSubscribe(w, h, body)
-	case mqtt.UNSUBSCRIBE:
+	case mqtt.SUBSCRIBE, mqtt.UNSUBSCRIBE:
+		if err := c.checkFilterCount(h.Type, body); err != nil {
+			return err
+		}
+		if h.Type == mqtt.SUBSCRIBE {
+			return c.onSubscribe(w, h, body)
+		}
 		return c.onUnsubscribe(w, h, body)
 	case mqtt.PINGREQ:
 		return c.onPing(w, h, body)

@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"fmt"
 	"slices"
 	"time"
 
@@ -9,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
+	"github.com/millrace-mq/millrace/mqtt"
 )
 
 // historyRewind replays the history to a subscription that starts in the past.
@@ -566,4 +568,17 @@ func (c *Connection) answerAfterBoundaries(w *Worker, suback encodablePacket, an
 	}
 	client.mu.Unlock()
 	answer(c, w, suback, done)
+}
+
+// maxUnfinishedReplays limits the replays of one client.
+const maxUnfinishedReplays = 1000
+
+var errManyReplays = &mqtt.Error{Code: mqtt.QuotaExceeded, Reason: fmt.Sprintf("the client has %d unfinished history replays; wait until some have ended", maxUnfinishedReplays)}
+
+// admitReplay returns an error if the client may not begin a replay. The caller must hold c.mu.
+func (c *Client) admitReplay(filter string) error {
+	if len(c.readRare().rewinding) >= maxUnfinishedReplays {
+		return errManyReplays
+	}
+	return c.authorizeReplay(filter)
 }

@@ -11,29 +11,29 @@ import (
 )
 
 // A packet is handled in one turn. These limits keep a packet of many small parts from blocking its
-// event loop. See "Fixed limits" in docs/messaging/clients.md.
+// event loop. They apply before any part has an effect. See "Fixed limits" in
+// docs/messaging/clients.md.
 const (
-	maxPacketFilters      = 10_000 // in a SUBSCRIBE or UNSUBSCRIBE
-	maxPacketQueueFilters = 1000   // each can create a queue and a consumer group
-	maxUserProperties     = 1000   // they are scanned for each receiver
-	connectorProperties   = 100    // further ones for the connectors that a message has passed
-	maxUnfinishedReplays  = 1000   // of one client
+	maxControlPacket      = 1 << 20 // bytes of a packet other than CONNECT and PUBLISH
+	maxPacketFilters      = 10_000  // in a SUBSCRIBE or UNSUBSCRIBE
+	maxPacketQueueFilters = 1000    // each can create a queue and a consumer group
+	maxUserProperties     = 1000    // they are scanned for each receiver
+	connectorProperties   = 100     // further ones for the connectors that a message has passed
 )
 
 var (
+	errControlPacket = &mqtt.Error{Code: mqtt.PacketTooLarge, Reason: "only a PUBLISH may be larger than 1 MiB; divide topic filters among several packets"}
 	errPacketFilters = &mqtt.Error{Code: mqtt.QuotaExceeded, Reason: fmt.Sprintf("the packet has more than %d topic filters; divide them among several packets", maxPacketFilters)}
-	errQueueFilters  = &mqtt.Error{Code: mqtt.QuotaExceeded, Reason: fmt.Sprintf("the SUBSCRIBE has more than %d queue filters; divide them among several packets", maxPacketQueueFilters)}
+	errQueueFilters  = &mqtt.Error{Code: mqtt.QuotaExceeded, Reason: fmt.Sprintf("the packet has more than %d queue filters; divide them among several packets", maxPacketQueueFilters)}
 	errProperties    = &mqtt.Error{Code: mqtt.QuotaExceeded, Reason: message.TooManyProperties}
-	errManyReplays   = &mqtt.Error{Code: mqtt.QuotaExceeded, Reason: fmt.Sprintf("the client has %d unfinished history replays; wait until some have ended", maxUnfinishedReplays)}
 	errResponseTopic = &mqtt.Error{Code: mqtt.TopicNameInvalid, Reason: "the Response Topic has too many levels for a responder; see limits.max_topic_levels"}
 )
 
-// checkFilterCount returns errPacketFilters for the body of a SUBSCRIBE or UNSUBSCRIBE with too
-// many filters. optionBytes is the number of bytes after each filter. It leaves malformed packets
-// to the decoder.
-func (c *Connection) checkFilterCount(body []byte, optionBytes int) error {
+// checkFilterCount returns an error for the body of a SUBSCRIBE or UNSUBSCRIBE with too many
+// filters. It leaves malformed packets to the decoder.
+func (c *Connection) checkFilterCount(kind mqtt.Type, body []byte) error {
 	const idBytes, lengthBytes = 2, 2
-	if len(body) <= maxPacketFilters*lengthBytes {
+	if len(body) <= maxPacketQueueFilters*lengthBytes {
 		return nil
 	}
 	at := idBytes
@@ -41,11 +41,21 @@ func (c *Connection) checkFilterCount(body []byte, optionBytes int) error {
 		size, width := binary.Uvarint(body[at:])
 		at += max(width, 0) + int(min(size, uint64(len(body))))
 	}
-	for count := 0; at+lengthBytes <= len(body); count++ {
-		if count == maxPacketFilters {
-			return errPacketFilters
+	for filters, ofQueues := 1, 0; at+lengthBytes < len(body); filters++ {
+		start := at + lengthBytes
+		at = start + int(binary.BigEndian.Uint16(body[at:]))
+		if kind == mqtt.SUBSCRIBE {
+			if body[start] == '$' && c.b.queues != nil && c.b.queues.Has(string(body[start:min(at, len(body))])) {
+				ofQueues++
+			}
+			at++ // the subscription options
 		}
-		at += lengthBytes + int(binary.BigEndian.Uint16(body[at:])) + optionBytes
+		switch {
+		case filters > maxPacketFilters:
+			return errPacketFilters
+		case ofQueues > maxPacketQueueFilters:
+			return errQueueFilters
+		}
 	}
 	return nil
 }
@@ -73,12 +83,4 @@ func (c *Connection) checkProperties(t tenant.ID, p *mqtt.Properties) error {
 		return errResponseTopic
 	}
 	return nil
-}
-
-// admitReplay returns an error if the client may not begin a replay. The caller must hold c.mu.
-func (c *Client) admitReplay(filter string) error {
-	if len(c.readRare().rewinding) >= maxUnfinishedReplays {
-		return errManyReplays
-	}
-	return c.authorizeReplay(filter)
 }

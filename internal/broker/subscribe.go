@@ -14,9 +14,6 @@ import (
 // onSubscribe handles a SUBSCRIBE packet. It returns one reason code per filter, in order
 // ([MQTT-3.8.4-6], [MQTT-3.9.3-1]), and then starts sending the matching retained messages.
 func (c *Connection) onSubscribe(w *Worker, h mqtt.Header, body []byte) error {
-	if err := c.checkFilterCount(body, 1); err != nil {
-		return err
-	}
 	p := &w.subscribe
 	if err := p.Decode(c.version, h.Flags, body); err != nil {
 		return err
@@ -43,9 +40,6 @@ func (c *Connection) onSubscribe(w *Worker, h mqtt.Header, body []byte) error {
 			continue
 		}
 		if f := p.Subscriptions[i].Filter; w.queues != nil && len(f) > 0 && f[0] == '$' && w.b.queues.Has(string(f)) {
-			if len(ofQueues) == maxPacketQueueFilters {
-				return errQueueFilters
-			}
 			ofQueues = append(ofQueues, i)
 			ack.Codes = append(ack.Codes, mqtt.UnspecifiedError)
 			continue
@@ -368,9 +362,6 @@ func sharedSource(s *subscription) (*sharedSubscriptionSource, bool) {
 // onUnsubscribe handles an UNSUBSCRIBE packet. Messages already queued or in flight for the removed
 // subscriptions are still delivered (section 3.10.4).
 func (c *Connection) onUnsubscribe(w *Worker, h mqtt.Header, body []byte) error {
-	if err := c.checkFilterCount(body, 0); err != nil {
-		return err
-	}
 	p := &w.unsubscribe
 	if err := p.Decode(c.version, h.Flags, body); err != nil {
 		return err

@@ -1,6 +1,7 @@
 package node_test
 
 import (
+	"encoding/binary"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -10,6 +11,7 @@ import (
 	"github.com/millrace-mq/millrace"
 	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/wire"
 )
 
@@ -67,6 +69,13 @@ func TestSmallPartsOfAPacketAreLimited(t *testing.T) {
 		c.Expect(wire.SUBACK)
 		c.Write(wire.Subscribe(5, c.ID(), filters))
 		c.Refused(0x97)
+
+		for _, kind := range []mqtt.Type{mqtt.SUBSCRIBE, mqtt.UNSUBSCRIBE, mqtt.PUBREL} {
+			c = wire.Dial(t, "tcp", r.mqtt, 5, "hostile")
+			c.Join(wire.Connect{ClientID: "hostile", Clean: true})
+			c.Write(binary.AppendUvarint([]byte{byte(kind)<<4 | 2}, 1<<20)) // only the header
+			c.Refused(0x95)
+		}
 	})
 }
 
