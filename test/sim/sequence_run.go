@@ -71,9 +71,11 @@ type sequenceRun struct {
 	readers sync.WaitGroup
 
 	// Only the goroutine that starts the steps uses these fields.
-	isRecovering bool     // a fault has begun since the cluster was last idle
-	hasOutage    bool     // one of these faults was more than a slow link
-	down         *Machine // the node that is down until a step starts it
+	isRecovering  bool           // a fault has begun since the cluster was last idle
+	hasOutage     bool           // one of these faults was more than a slow link
+	down          *Machine       // the node that is down until a step starts it
+	deletesTenant bool           // a deletion may have begun since the cluster was last idle
+	stopping      sync.WaitGroup // counts the stop of the node that is down
 
 	mu        sync.Mutex // guards the fields below, and the clients
 	model     *model.Broker
@@ -193,6 +195,7 @@ func (r *sequenceRun) take(s Step) {
 		r.disturb(s)
 	default:
 		r.logStep(s)
+		r.deletesTenant = r.deletesTenant || s.Kind == deleteTenant
 		r.mu.Lock()
 		op, send := r.command(s)
 		r.mu.Unlock()
@@ -332,6 +335,12 @@ func (r *sequenceRun) disturb(s Step) {
 	if r.hasOutage {
 		r.awaitIdle()
 	}
+	if ends == (r.down != nil) || isSlowLink { // awaitIdle may have started the node
+		r.beginDisturbance(s, isSlowLink)
+	}
+}
+
+func (r *sequenceRun) beginDisturbance(s Step, isSlowLink bool) {
 	r.isRecovering, r.hasOutage = true, !isSlowLink
 	r.mu.Lock()
 	r.model.BeginFault()
@@ -356,7 +365,7 @@ func (r *sequenceRun) disturb(s Step) {
 	case stopNode:
 		r.down = m
 		m.busy <- struct{}{}
-		r.pending.Go(func() { r.stop(m) })
+		r.stopping.Go(func() { r.stop(m) })
 	default:
 		m, r.down = r.down, nil
 		<-m.busy
@@ -398,6 +407,11 @@ func (r *sequenceRun) awaitMoves() {
 
 // awaitIdle waits until all steps and faults have ended, and has the model check for lost messages.
 func (r *sequenceRun) awaitIdle() {
+	r.stopping.Wait()
+	if r.deletesTenant && r.down != nil { // only then does the deletion end; see tenants.md
+		r.beginDisturbance(Step{Kind: startNode}, false)
+	}
+	r.deletesTenant = false
 	r.pending.Wait()
 	if r.hasOutage {
 		r.sleep(recoveryTime)
