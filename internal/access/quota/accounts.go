@@ -112,9 +112,12 @@ type ConnectionQuota struct {
 	ofTenant *Quota // see Quotas.forTenant; may be nil
 	hits     *hitCounts
 	accounts []chargedAccount
-	// hasReserved is set from Reserve until EndReservation. turn is when the packet may be handled.
-	hasReserved bool
+	// From Reserve until EndReservation, the first charged accounts have paid cost. turn is when
+	// the next one pays, or the packet is handled.
+	cost        [numRates]int64
 	turn        int64
+	charged     uint8
+	hasReserved bool
 }
 
 // chargedAccount is one account that a connection is charged to, with its limits.
@@ -310,6 +313,7 @@ func (c *ConnectionQuota) Release(now int64) {
 	if c == nil {
 		return
 	}
+	c.refund()
 	q := c.all
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -350,19 +354,21 @@ func (c *ConnectionQuota) MaxQueueBytes() int64 {
 // turn. The calls until EndReservation are for the same packet, and charge nothing more.
 //
 // A packet's turn comes when its accounts have paid for all earlier packets, and for all but the
-// last of its messages. The connections of an account therefore take turns.
+// last of its messages. The connections of an account therefore take turns. A packet waits for
+// one account at a time, the narrowest first, so its own debt never delays a wider one.
 func (c *ConnectionQuota) Reserve(count, size int, now int64) (pause time.Duration) {
 	if !c.hasReserved {
-		c.hasReserved, c.turn = true, now
-		for i := range c.accounts {
-			a := &c.accounts[i]
-			for what, n := range [numRates]int64{Messages: int64(count), Bytes: int64(size)} {
-				if rate := a.Rates[what]; rate > 0 && n > 0 {
-					last := time.Duration(n / int64(count) * int64(time.Second) / rate)
-					if wait := a.credit[what].charge(now, n, rate) - last; wait > 0 {
-						a.hits[what].Add(1)
-						c.turn = max(c.turn, now+wait.Milliseconds())
-					}
+		c.hasReserved, c.turn, c.charged = true, now, 0
+		c.cost = [numRates]int64{Messages: int64(count), Bytes: int64(size)}
+	}
+	for ; now >= c.turn && int(c.charged) < len(c.accounts); c.charged++ {
+		a := &c.accounts[c.charged]
+		for what, n := range c.cost {
+			if rate := a.Rates[what]; rate > 0 && n > 0 {
+				last := time.Duration(n / c.cost[Messages] * int64(time.Second) / rate)
+				if wait := a.credit[what].charge(now, n, rate) - last; wait > 0 {
+					a.hits[what].Add(1)
+					c.turn = max(c.turn, now+wait.Milliseconds())
 				}
 			}
 		}
@@ -371,6 +377,20 @@ func (c *ConnectionQuota) Reserve(count, size int, now int64) (pause time.Durati
 		return 0
 	}
 	return min(max(time.Duration(c.turn-now)*time.Millisecond, minPause), maxPause)
+}
+
+// refund returns the cost of a packet that will never be handled.
+func (c *ConnectionQuota) refund() {
+	if !c.EndReservation() {
+		return
+	}
+	for _, a := range c.accounts[:c.charged] {
+		for what, n := range c.cost {
+			if rate := a.Rates[what]; rate > 0 {
+				a.credit[what].Add(-min(n*int64(time.Second)/rate, int64(maxDebt)))
+			}
+		}
+	}
 }
 
 // EndReservation records that the packet from Reserve is handled or rejected, and reports whether

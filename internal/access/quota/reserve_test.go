@@ -6,6 +6,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/access"
 	"github.com/millrace-mq/millrace/internal/access/rules"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 )
 
 // The connections of a tenant take turns, however many they are and however large their packets.
@@ -30,5 +31,35 @@ func TestBatchWaitsForItsOwnCost(t *testing.T) {
 	c, _ := q.AddConnection(&access.ClientIdentity{ClientID: "device", Tenant: "acme"}, 0)
 	if wait := c.Reserve(51, 0, 0); wait != 4*time.Second {
 		t.Errorf("51 messages at 10 per second wait for %v", wait)
+	}
+}
+
+// A packet that waits for its own user, or is never handled, does not delay other tenants.
+func TestWaitingPacketDelaysNoOtherTenant(t *testing.T) {
+	const size = 1 << 20
+	q := New([]*Quota{{
+		Name: "each", ClientMatch: rules.ClientMatch{Tenants: []string{"*"}},
+		User: Limits{Rates: [numRates]int64{Bytes: size / 100}}, Together: Limits{Rates: [numRates]int64{Bytes: size}},
+	}})
+	connect := func(t tenant.ID) *ConnectionQuota {
+		c, _ := q.AddConnection(&access.ClientIdentity{ClientID: "device", User: "user", Tenant: t}, 0)
+		return c
+	}
+	var waiting []*ConnectionQuota
+	for range 60 {
+		c := connect("acme")
+		if c.Reserve(1, size, 0) == 0 {
+			c.EndReservation()
+		}
+		waiting = append(waiting, c)
+	}
+	if wait := connect("globex").Reserve(1, 1, 0); wait > minPause {
+		t.Errorf("another tenant waits for %v", wait)
+	}
+	for _, c := range waiting {
+		c.Release(0)
+	}
+	if wait := connect("acme").Reserve(1, 1, 100_000); wait != 0 {
+		t.Errorf("the user waits %v for packets that were never handled", wait)
 	}
 }
