@@ -83,9 +83,27 @@ func (b *Broker) setMemoryPressure(excess int64) {
 	}
 }
 
-// IsMemoryFull reports whether the node refuses messages for its persistent sessions for lack of
-// memory. It is safe for concurrent use.
-func (b *Broker) IsMemoryFull() bool { return b.isMemoryFull.Load() }
+// MemoryRefusal says which messages a node refuses for its persistent sessions, for lack of memory.
+type MemoryRefusal struct {
+	IsFull bool      // it refuses all
+	Tenant tenant.ID // it refuses those of this tenant, unless that is ""
+}
+
+// Includes reports whether messages on a global topic name are refused. r may be nil.
+func (r *MemoryRefusal) Includes(name []byte) bool {
+	return r != nil && (r.IsFull || r.Tenant != "" && r.Tenant.OwnsBytes(name))
+}
+
+// MemoryRefusal returns nil if the node refuses no message. It is safe for concurrent use.
+func (b *Broker) MemoryRefusal() *MemoryRefusal {
+	if b.isMemoryFull.Load() {
+		return &MemoryRefusal{IsFull: true}
+	}
+	if t := b.Tenants.heaviest.Load(); t != nil && *t != "" {
+		return &MemoryRefusal{Tenant: *t}
+	}
+	return nil
+}
 
 // ErrMemoryFull rejects a message, a persistent session or a subscription while a node's memory is
 // full. Nothing was stored.
@@ -168,7 +186,7 @@ func (b *Broker) findHeaviestTenant(use map[tenant.ID]int64) {
 		heaviest = ""
 	}
 	if heaviest != "" && !b.Tenants.isHeaviest(heaviest) {
-		b.o.Log.Warn("memory usage is high; refusing new sessions, subscriptions and retained messages of a tenant", "tenant", heaviest, "bytes", use[heaviest])
+		b.o.Log.Warn("memory usage is high; refusing new sessions, subscriptions and stored messages of a tenant", "tenant", heaviest, "bytes", use[heaviest])
 	}
 	b.Tenants.heaviest.Store(&heaviest)
 }

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/millrace-mq/millrace/internal/protocol/message"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
@@ -124,13 +125,13 @@ func TestFullMemoryKeepsPersistentSessions(t *testing.T) {
 	for range 100 {
 		publish()
 	}
-	for inUse.Store(1 << 20); !r.IsMemoryFull(); {
+	for inUse.Store(1 << 20); !r.isMemoryFull.Load(); {
 		runtime.GC()
 	}
 	if code, queued := publish(), r.find("device").load(); code != mqtt.QuotaExceeded || queued != 100 {
 		t.Errorf("a publish gets %v, and %d of 100 messages are left", code, queued)
 	}
-	for inUse.Store(0); r.IsMemoryFull(); {
+	for inUse.Store(0); r.isMemoryFull.Load(); {
 		runtime.GC()
 	}
 	if code := publish(); code != mqtt.Success {
@@ -188,5 +189,16 @@ func TestMemoryPressureLimitsUnauthenticatedConnections(t *testing.T) {
 	few.read(mqtt.CONNACK, few.ack.Decode)
 	if few.ack.Code != mqtt.Success {
 		t.Errorf("when there is memory again: %v", few.ack.Code)
+	}
+}
+
+// Under memory pressure, the largest tenant is refused before all others are.
+func TestHeaviestTenantIsRefusedFirst(t *testing.T) {
+	r := newRig(t, nil)
+	r.Tenants.heaviest.Store(new(tenant.ID("acme")))
+	for name, want := range map[string]bool{"$tenants/acme/jobs": true, "$tenants/globex/jobs": false, "jobs": false} {
+		if got := r.MemoryRefusal().Includes([]byte(name)); got != want {
+			t.Errorf("%s is refused: %t", name, got)
+		}
 	}
 }

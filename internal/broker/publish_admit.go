@@ -25,7 +25,7 @@ func (p *Publication) admit(publisher *Client, capture QueueCapture) error {
 	if p.m.QoS == 0 {
 		return nil
 	}
-	if p.w.b.isMemoryFull.Load() && p.matchesPersistent() {
+	if p.w.b.MemoryRefusal().Includes(p.m.Topic) && p.matchesPersistent() {
 		return ErrMemoryFull
 	}
 	if err := p.checkSessionStore(publisher); err != nil {

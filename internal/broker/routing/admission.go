@@ -1,6 +1,7 @@
 package routing
 
 import (
+	"cmp"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -40,10 +41,10 @@ func (n *PeerNodes) WatchDisk(low func() bool) { n.diskLow = low }
 func (n *PeerNodes) reportDiskState(s *mesh.Stream) {
 	tick := time.NewTicker(diskCheckInterval)
 	defer tick.Stop()
-	for wasLow, wasFull := false, false; ; {
-		if low, isFull := n.diskLow(), n.b.IsMemoryFull(); low != wasLow || isFull != wasFull {
-			wasLow, wasFull = low, isFull
-			s.Add(frameDiskState, appendBool(appendBool(nil, low), isFull))
+	for wasLow, refused := false, (broker.MemoryRefusal{}); ; {
+		if low, refuses := n.diskLow(), *cmp.Or(n.b.MemoryRefusal(), new(broker.MemoryRefusal)); low != wasLow || refuses != refused {
+			wasLow, refused = low, refuses
+			s.Add(frameDiskState, append(appendBool(appendBool(nil, low), refuses.IsFull), refuses.Tenant...))
 			s.Flush()
 		}
 		select {
@@ -73,7 +74,7 @@ func (w *forwardingWorker) CheckPeers(m *message.Message) error {
 	lowShards, peerShards, anyLow := uint64(0), uint64(0), w.n.diskLow()
 	for _, o := range *w.n.all.Load() {
 		peerShards |= o.out.serves.Load()
-		if o.isMemoryFull.Load() && o.out.linked.Load() && w.n.matchShards(m.Topic, &w.shardMatches)&o.out.serves.Load() != 0 {
+		if o.memoryRefusal.Load().Includes(m.Topic) && o.out.linked.Load() && w.n.matchShards(m.Topic, &w.shardMatches)&o.out.serves.Load() != 0 {
 			return broker.ErrMemoryFull
 		}
 		if !o.diskLow.Load() {

@@ -48,6 +48,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/broker"
 	"github.com/millrace-mq/millrace/internal/cluster/mesh"
 	"github.com/millrace-mq/millrace/internal/platform/wire"
+	"github.com/millrace-mq/millrace/internal/protocol/tenant"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/topic"
 )
@@ -124,9 +125,10 @@ type peerNode struct {
 	// silent is set from the start of a link until the peer's frameDigest. The peer may be
 	// restoring its data, and reads no frames meanwhile, so no client waits for it. It catches up
 	// on the stream and pulls the retained messages before it serves clients.
-	silent       atomic.Bool
-	isMemoryFull atomic.Bool // like diskLow, for broker.Broker.IsMemoryFull
-	diskLow      atomic.Bool // the peer has reported low disk space on the current link
+	silent  atomic.Bool
+	diskLow atomic.Bool // the peer has reported low disk space on the current link
+	// memoryRefusal is the last one that the peer has reported on the current link, or nil.
+	memoryRefusal atomic.Pointer[broker.MemoryRefusal]
 	// The field lost is the time at which the link to the peer last closed, expressed as a
 	// connection number. The clients that connected after that time are announced on the next link.
 	// The field is 0 if no link has closed yet.
@@ -410,7 +412,7 @@ func (n *PeerNodes) Linked(number uint64, s *mesh.Stream) {
 func (n *PeerNodes) Lost(number uint64) {
 	o := n.node(number)
 	o.diskLow.Store(false)
-	o.isMemoryFull.Store(false)
+	o.memoryRefusal.Store(nil)
 	n.handleShardsLeft(o, allShards)
 	if o.process != 0 {
 		// From now on, messages for this peer are buffered in memory and acknowledged to their
@@ -521,7 +523,8 @@ func (n *PeerNodes) handleFrame(o *peerNode, kind byte, r *frameReader) {
 		n.handleWatermark(o, r.Uvarint())
 	case frameDiskState:
 		n.handleDiskState(o, r.Byte() != 0)
-		o.isMemoryFull.Store(r.Byte() != 0)
+		isFull := r.Byte() != 0
+		o.memoryRefusal.Store(&broker.MemoryRefusal{IsFull: isFull, Tenant: tenant.ID(r.Rest)})
 	case frameMissed:
 		o.inbound.DisconnectSubscribers(string(r.Rest))
 	case frameFence:
