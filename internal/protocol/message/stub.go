@@ -40,7 +40,7 @@ func (m *Message) Stub(earlier *Message) (*Message, Residue) {
 			recent.Store(stub)
 		}
 	}
-	return stub.Keep(), Residue{uint32(m.Size()), m.Checksum(), uint32(m.Expires - stub.Expires), uint32(m.Stamp.Time() - stub.Stamp.Time())}
+	return stub.Keep(), Residue{uint32(m.FullSize()), m.Checksum(), uint32(m.Expires - stub.Expires), uint32(m.Stamp.Time() - stub.Stamp.Time())}
 }
 
 // IsStubFor reports whether the stub m can stand in for other.
@@ -64,6 +64,9 @@ func (r Residue) Describe(stub *Message) *Message {
 	m.refs.Store(1)
 	return m
 }
+
+// IsDescription reports whether m is a result of Residue.Describe.
+func (m *Message) IsDescription() bool { return m.residue != nil }
 
 // FullSize is like Size, but includes what a result of Residue.Describe omits.
 func (m *Message) FullSize() int {

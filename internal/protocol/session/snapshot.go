@@ -102,7 +102,9 @@ func outbound(e *outboundMessage) SnapshotMessage {
 
 func (m *SnapshotMessage) entry() outboundMessage {
 	e := outboundMessage{m: m.Message, more: m.More, number: m.Number, id: m.ID, qos: m.QoS, retain: m.Retain}
-	if e.m != nil {
+	if e.m != nil && e.m.IsDescription() {
+		e.m, e.residue = e.m.Stub(nil)
+	} else if e.m != nil {
 		e.m = e.m.Keep()
 	}
 	return e

@@ -19,7 +19,7 @@ import (
 // LoadVisitor receives the contents of a shard when it is loaded.
 type LoadVisitor interface {
 	// Session receives one session. The visitor must call Keep on any message that it uses after
-	// the call.
+	// the call. Most messages of a long backlog are descriptions; see maxLoadedBytes.
 	Session(sid uint64, n *session.Snapshot) error
 	// Retained receives a retained message, which is valid only during the call. A message without
 	// a payload is a tombstone for a cleared topic. version is the version stored by Shard.Retain.
@@ -78,7 +78,12 @@ type loader struct {
 	sid     uint64
 	current *session.Snapshot // session being loaded, or nil
 	items   []loadedMessage   // messages of the current session, sorted by number
+	bytes   int               // size of those messages
 }
+
+// maxLoadedBytes is the size of a session's messages from which further ones are loaded without
+// their properties and payloads, as by message.Residue.Describe.
+const maxLoadedBytes = 1 << 20
 
 func newLoader(s *Shard, v LoadVisitor) loader {
 	return loader{shard: s, store: s.set.store, v: v, messages: map[uint64]weak.Pointer[message.Message]{}}
@@ -211,6 +216,13 @@ func (l *loader) loadItem(number uint64, value []byte) error {
 	if err := l.decodeItem(number, value, &o); err != nil {
 		return err
 	}
+	// The visitor needs the properties of a replayed message, and the payload of a claimed one.
+	if m := o.Message; l.bytes >= maxLoadedBytes && !o.Retain && (o.More == nil || o.More.Claim == nil) {
+		stub, residue := m.Stub(nil)
+		o.Message = residue.Describe(stub)
+		m.Release()
+	}
+	l.bytes += o.Message.FullSize()
 	i, ok := slices.BinarySearchFunc(l.items, number, func(e loadedMessage, n uint64) int {
 		return cmp.Compare(e.Number, n)
 	})
@@ -231,7 +243,7 @@ func (l *loader) finish() error {
 	}
 	l.splitMessages(n)
 	clear(l.items)
-	l.current, l.items = nil, l.items[:0]
+	l.current, l.items, l.bytes = nil, l.items[:0], 0
 	if err := l.v.Session(l.sid, n); err != nil {
 		return fmt.Errorf("session %d: %w", l.sid, err)
 	}

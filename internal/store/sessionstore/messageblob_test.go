@@ -166,3 +166,31 @@ func TestExportInlinesBlobs(t *testing.T) {
 		t.Errorf("%d messages came", len(v.got))
 	}
 }
+
+// Loading a session keeps only the beginning of its backlog in memory.
+func TestLongBacklogIsLoadedWithoutPayloads(t *testing.T) {
+	const count, size = 100, 100 << 10
+	fs := vfs.NewCrashableMem()
+	w := newStored(t, fs)
+	s := w.set.Shard(0)
+	sid := s.NewSession()
+	s.Head(CommitWaiters{}, sid, &session.Snapshot{ClientID: "c", Version: mqtt.V5, Expiry: 9})
+	for range count {
+		m := (&message.Message{Topic: []byte("picture"), Payload: make([]byte, size), QoS: 1}).Keep()
+		s.Keep(CommitWaiters{}, sid, 0, &session.SnapshotMessage{QoS: 1, Message: m}, nil, nil)
+		w.settle()
+	}
+	w.close()
+	v, inMemory := &messages{}, 0
+	if err := newStored(t, fs.CrashClone(vfs.CrashCloneCfg{})).set.Shard(0).Load(v); err != nil || len(v.got) != count {
+		t.Fatalf("%d messages came back: %v", len(v.got), err)
+	}
+	for _, m := range v.got {
+		if inMemory += len(m.Payload); m.FullSize() < size {
+			t.Fatalf("a message has the size %d", m.FullSize())
+		}
+	}
+	if inMemory > 2<<20 {
+		t.Errorf("%d bytes of payloads are in memory", inMemory)
+	}
+}
