@@ -50,8 +50,7 @@ type RedriveResult struct {
 	Waiting bool   // the time limit ended a wait for room in the source queue
 }
 
-// Limits for one batch of Redrive. The last message of a batch may exceed redriveBytes by any
-// amount, as in the broker's publish batches.
+// Limits for one batch of Redrive. Its last message may exceed redriveBytes; see countFitting.
 const (
 	redriveMessages     = 256
 	redriveBytes        = 256 << 10
@@ -105,6 +104,9 @@ func (qs *Set) Redrive(ctx context.Context, name string, o RedriveRequest) (r Re
 				break
 			}
 			list = slices.DeleteFunc(list, func(k StoredMessage) bool { return k.Offset >= s.end })
+			if n := countFitting(list, s.p.MaxCommand()/2); n < len(list) {
+				list, at = list[:n], list[n].Offset
+			}
 			for {
 				full, e := s.p.redriveBatch(ctx, to, chooseRedriveRoom(s.p, to), list, &r)
 				list = slices.DeleteFunc(list, func(k StoredMessage) bool { return !slices.Contains(full, k.Offset) })
@@ -124,6 +126,16 @@ func (qs *Set) Redrive(ctx context.Context, name string, o RedriveRequest) (r Re
 		r.Left += s.Messages
 	}
 	return r, err
+}
+
+// countFitting returns how many of the first messages fit in size bytes, but at least one.
+func countFitting(list []StoredMessage, size int) int {
+	for i := range list {
+		if size -= int(list[i].Message.StoredSize()); size < 0 && i > 0 {
+			return i
+		}
+	}
+	return len(list)
 }
 
 // redriveRoom says how much of the source queue a batch of dead letters may fill.

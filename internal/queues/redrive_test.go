@@ -363,3 +363,19 @@ func TestQueueWithTooFewReplicasRejectsPublishes(t *testing.T) {
 		t.Errorf("one message too many: %v", err)
 	}
 }
+
+// A small dead letter and a large one do not fit in one command.
+func TestRedriveOfLargeMessages(t *testing.T) {
+	r := newRig(t, nil)
+	q := r.use("orders")
+	r.alterSettings("orders", func(s *catalog.QueueSettings) { s.MaxMessageSize = 0 })
+	dead := r.use("orders" + catalog.DeadLetterSuffix)
+	for _, size := range []int{200 << 10, int(q.MaxMessage()) - 100} {
+		if _, _, err := dead.Publish(t.Context(), &partition.Message{Key: 1, Payload: make([]byte, size), QoS: 1}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if done := r.redrive(dead.Name, 10); done.Moved != 2 {
+		t.Errorf("got %+v", done)
+	}
+}
