@@ -237,7 +237,8 @@ func (b *Broker) checkQoS(s *session, r *receipt) {
 // guarantees.md, "Duplicates".
 func (b *Broker) mayRepeat(m *Message, qos byte) bool {
 	isExactlyOnce := m.QoS == 2 && m.from.Expiry > 0 && m.conn != nil && m.conn.Expiry > 0
-	return m.wasResent() && !isExactlyOnce || b.hadFault(m.begin) && !(isExactlyOnce && qos == 2)
+	isOfTwoAttempts := m.isWill && m.from.wasRetried
+	return isOfTwoAttempts || m.wasResent() && !isExactlyOnce || b.hadFault(m.begin) && !(isExactlyOnce && qos == 2)
 }
 
 // mayHaveReturned reports whether a QoS 1 message of a group may have been unacknowledged when its

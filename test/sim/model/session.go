@@ -63,6 +63,7 @@ type Connection struct {
 	ending                  Ending
 	withholds, isSettled    bool
 	hasWithheld             bool
+	wasRetried              bool // an earlier attempt with the same will got no response
 }
 
 func (c *Connection) isOpen() bool { return c.closed == never }
@@ -140,7 +141,7 @@ func (b *Broker) Connected(c *Connection, present, retried bool) (resumed bool) 
 		}
 	}
 	c.client.sessions = append(c.client.sessions, c.session)
-	c.accepted = b.now()
+	c.accepted, c.wasRetried = b.now(), retried
 	c.session.conn, c.session.sawV311 = c, c.session.sawV311 || c.V311
 	c.session.expiry.set(&Operation{begin: c.begin, end: c.accepted, outcome: Accepted, conn: c, lastSent: c.begin}, c.Expiry)
 	return resumed
@@ -214,6 +215,7 @@ func (b *Broker) settleConnection(c *Connection) {
 	m := c.will
 	switch {
 	case m == nil || b.hadFault(c.begin):
+	case c.wasRetried && b.commandAt >= b.idleBefore(c.begin): // it may have ended an attempt
 	case b.isDrained(c, c.begin):
 		if slices.ContainsFunc(b.sessions, func(s *session) bool { return len(s.receiptsOf(m)) > 0 }) {
 			b.violate(RuleWill, "the will %s is published, although %s has not lost its connection", m.Payload, c.Client)
