@@ -75,7 +75,7 @@ func (ts *Tenants) DropDeliveries(ctx context.Context, t tenant.ID, check func()
 	if err := b.Shards.AwaitLoaded(ctx); err != nil {
 		return err
 	}
-	isOfOthers := func(m *message.Message) bool { return !t.OwnsBytes(m.Topic) }
+	isOfOthers := func(m *message.Message) bool { return !t.OwnsBytes(m.Topic) && !t.OwnsGlobalEvent(m.Topic) }
 	b.clients.each(func(c *Client) {
 		if c.tenant() != "" || c.load() == 0 {
 			return

@@ -360,11 +360,11 @@ func TestRemovedUserKeepsItsCertificateOut(t *testing.T) {
 func TestDeletedTenantLeavesNothingWithABackend(t *testing.T) {
 	r := newTenantRig(t, func(c *config.Config) { c.Access.CertificateUser = "none" })
 	backend := r.join(persistentLogin("backend", "ops"))
-	for _, filter := range []string{"$tenants/#", "$tenants-sys/a/#", "$share/workers/$tenants/+/jobs"} {
+	for _, filter := range []string{"$tenants/#", "$tenants-sys/a/#", "$events/clients/$tenants%2Fa%2Fdoor/#", "$share/workers/$tenants/+/jobs"} {
 		backend.Subscribe(filter, 1)
 	}
 	backend.Leave()
-	r.join(persistentLogin("door", "anna"))
+	r.join(persistentLogin("door", "anna")).Subscribe("secret", 1)
 	for _, topic := range []string{"$tenants/a/state", "$tenants/a/jobs", "$tenants/b/state"} {
 		if status, body := r.request("", `POST messages {"qos":1,"payload":"x","topic":"`+topic+`"}`); status >= http.StatusMultipleChoices {
 			t.Fatalf("got %d %s", status, body)

@@ -268,7 +268,7 @@ func (nc *NodeComponents) deleteTenantQueues(ctx context.Context, ban *bans.Reco
 func (nc *NodeComponents) deleteTenantBacklogs(ctx context.Context, ban *bans.Record) error {
 	isStale := false
 	isOfTenant := func(m *partition.Message) bool {
-		if isStale || !tenant.ID(ban.Value).OwnsBytes(m.Topic) {
+		if id := tenant.ID(ban.Value); isStale || !id.OwnsBytes(m.Topic) && !id.OwnsGlobalEvent(m.Topic) {
 			return false
 		}
 		isStale = !nc.isDeleting(ban)

@@ -46,6 +46,12 @@ func IsGlobalEvent[S string | []byte](name S) bool {
 	return hasPrefix(name, "$events/clients/$tenants%2F") || hasPrefix(name, "$SYS/broker/clients/$tenants%2F")
 }
 
+// OwnsGlobalEvent is like IsGlobalEvent for the clients of t.
+func (t ID) OwnsGlobalEvent(name []byte) bool {
+	_, id, _ := bytes.Cut(name, []byte("/$tenants%2F"))
+	return IsGlobalEvent(name) && hasPrefix(id, string(t)+"%2F")
+}
+
 // IsBrokerName reports whether the first level of a topic name or filter has a meaning to the
 // broker. Other names that begin with $, such as $aws, are ordinary.
 func IsBrokerName(name string) bool {
