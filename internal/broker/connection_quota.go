@@ -46,11 +46,11 @@ var errRateDebt = errors.New("broker: waiting for the rate limit")
 var errMessageQuota = errors.New("broker: the message exceeds tenant.max_message_size")
 
 // awaitTurn charges a packet that causes count messages to the rate limits. It pauses reading and
-// returns errRateDebt until it is the packet's turn. A connection that is about to end cannot wait.
-// The caller must then call ConnectionQuota.EndReservation.
+// returns errRateDebt until it is the packet's turn. The caller must then call
+// ConnectionQuota.EndReservation.
 func (c *Connection) awaitTurn(w *Worker, count, size int) error {
 	pause := c.rare.quota.Reserve(count, size, w.turn.Awake())
-	if pause == 0 || w.closing == c {
+	if pause == 0 {
 		return nil
 	}
 	if c.PauseReading(stopRate) {

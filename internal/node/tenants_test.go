@@ -1,6 +1,7 @@
 package node
 
 import (
+	"bytes"
 	"crypto/tls"
 	"crypto/x509/pkix"
 	"encoding/json"
@@ -378,6 +379,30 @@ func TestDeletedTenantLeavesNothingWithABackend(t *testing.T) {
 	r.request("", `POST messages {"qos":1,"payload":"last","topic":"$tenants/b/jobs"}`)
 	backend.Deliver("$tenants/b/jobs", "last")
 	backend.Deliver("$tenants/b/jobs", "last")
+}
+
+func TestTakeoverDoesNotLiftTheRateLimit(t *testing.T) {
+	const sent = 500
+	r := newTenantRig(t, func(c *config.Config) {
+		c.Quotas = map[string]config.Quota{"each": {Tenants: []string{"*"}, Tenant: config.TenantQuota{MessageRate: 1}}}
+	})
+	reader := r.join(persistentLogin("reader", "ops"))
+	reader.Subscribe("$tenants/a/state", 0)
+	flood := bytes.Repeat(wire.Publish{Topic: "state", Payload: "x"}.Bytes(wire.V5), sent)
+	old := r.join(persistentLogin("door", "anna"))
+	for range 20 {
+		written := make(chan error)
+		go func() { written <- old.TryWrite(flood) }() // races with the takeover
+		next := r.join(persistentLogin("door", "anna"))
+		<-written
+		old = next
+	}
+	r.request("", `POST messages {"payload":"end","topic":"$tenants/a/state"}`)
+	for received := 0; string(reader.Message().Payload) != "end"; received++ {
+		if received == sent {
+			t.Fatalf("%d messages pass a limit of one per second", received)
+		}
+	}
 }
 
 func TestQuotaLimitsTheSettledMessagesOfAQueue(t *testing.T) {
