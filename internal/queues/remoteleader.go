@@ -277,6 +277,9 @@ func (p *Partition) processInboxMessage(at int, a *messageFromLeader, now int64,
 // holdDeadline returns the node time, in milliseconds, until which a message is held for consumer c
 // while c has no room. After that time, the message is returned to the leader.
 func (r *remoteFlowControl) holdDeadline(c *Consumer) int64 {
+	if c.Queue.IsBacklog() && c.Queue.limits.Load().Dispatch != partition.KeyPipelined {
+		return r.blockedSince // another member may have room, and no order applies between members
+	}
 	limit := int64(maxHoldTime)
 	if s := c.Queue.Settings(); s != nil && s.Lease > 0 {
 		limit = min(limit, s.Lease.Milliseconds()/2)

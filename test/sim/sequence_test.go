@@ -267,6 +267,27 @@ func TestOverlappingTenantDeletions(t *testing.T) {
 	}
 }
 
+// A member whose window is filled by another subscription keeps no message of its group waiting.
+func TestFullMemberHoldsNoMessage(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	s, sub := newScript(), model.Subscription{Filter: "$share/g/t/#", QoS: 1}
+	s.subscribe(6, sub)
+	for client := 1; client < 5; client++ { // some are not on the leader's node
+		s.add(Step{Kind: connects, Client: client, Window: 1, Connect: model.Connect{Expiry: longExpiry}}).add(Step{Kind: responds, Client: client})
+		s.subscribe(client, model.Subscription{Filter: "t/b", QoS: 1}).wait(untilIdle)
+	}
+	s.publish(5, "t/b", 1).wait(untilIdle)
+	for client := 1; client < 5; client++ {
+		s.subscribe(client, sub).wait(untilIdle)
+	}
+	for range 10 {
+		s.publish(5, "t/a", 1)
+	}
+	s.wait(untilIdle).check(t, 3)
+}
+
 // A member that goes offline with an open QoS 2 delivery gives up its keys.
 func TestOfflineMemberKeepsNoKeys(t *testing.T) {
 	if delegate(t) {
