@@ -340,12 +340,17 @@ func (b *Broker) checkGroups() {
 					continue
 				}
 				checked = append(checked, filter)
-				if hasMember(filter, m.begin, func(s *session) bool { return !s.ended }) && hasMember(filter, b.now(), (*session).isReceiving) {
+				if hasMember(filter, m.begin, (*session).lasts) && hasMember(filter, b.now(), (*session).isReceiving) {
 					b.checkGroup(m, filter)
 				}
 			}
 		}
 	}
+}
+
+// lasts reports whether the session has neither been replaced nor ended with its connection.
+func (s *session) lasts() bool {
+	return !s.ended && (s.conn.isOpen() || s.expiry.must(s.conn.closed, never, func(d time.Duration) bool { return d > 0 }))
 }
 
 // checkGroup checks one message and a group that has had a member ever since; see guarantees.md,
