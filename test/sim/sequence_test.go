@@ -288,6 +288,21 @@ func TestFullMemberHoldsNoMessage(t *testing.T) {
 	s.wait(untilIdle).check(t, 3)
 }
 
+// A QoS 2 message stays with a clean member when the backlog gets a new leader.
+func TestCleanMemberKeepsQoS2Message(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	s, sub := newScript(), model.Subscription{Filter: "$share/g/t/#", QoS: 2}
+	s.subscribe(1, sub).wait(untilIdle).add(Step{Kind: disconnects, Client: 1})
+	s.connect(2, 0, 0).add(Step{Kind: responds, Client: 2}).subscribe(2, sub).wait(untilIdle)
+	s.publish(3, "t/a", 2).wait(untilIdle)
+	for node := range 3 {
+		s.add(Step{Kind: drainNode, Node: node}).wait(untilIdle)
+	}
+	s.check(t, 3)
+}
+
 // A member that goes offline with an open QoS 2 delivery gives up its keys.
 func TestOfflineMemberKeepsNoKeys(t *testing.T) {
 	if delegate(t) {

@@ -14,6 +14,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/queues"
 	"github.com/millrace-mq/millrace/internal/store/partition"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/topic"
 )
@@ -192,9 +193,22 @@ func (w *worker) deliverToMember(cs *consumer, p *queues.Partition, d *partition
 	case s.QoS == 0:
 		return partition.Done
 	}
+	if s.QoS == 2 && !c.NeedsBacklog(cs.sub) { // or the next leader would offer it
+		w.all.b.Post(c, &lateClaim{w.all.set, p.Queue().ID, d.Offset})
+	}
 	cs.leased++
 	cs.remainingQuota--
 	return partition.Leased
+}
+
+// lateClaim claims a message that was already sent, outside of its partition's lock.
+type lateClaim struct {
+	set           *queues.Set
+	queue, offset uint64
+}
+
+func (c *lateClaim) RunTask(*netpoll.Turn) {
+	c.set.Claim(c.queue, c.offset, rand.Uint64()|1, func(bool) {})
 }
 
 func (c *consumer) destination() drop.Destination {

@@ -247,12 +247,19 @@ func (b *Broker) mayHaveReturned(r *receipt) bool {
 	return r.QoS == 1 && len(r.shared) > 0 && !r.conn.isOpen() && (r.conn.hasWithheld || b.idleBefore(r.conn.closed) <= r.at)
 }
 
+// mayBeUnclaimed reports whether a fault may have kept a group from recording that a clean member
+// has a QoS 2 message; see guarantees.md, "Shared subscriptions".
+func (b *Broker) mayBeUnclaimed(r *receipt) bool {
+	overlaps := func(fault *Operation) bool { return fault.end >= r.at && b.idleBefore(fault.begin+1) <= r.at }
+	return r.QoS == 2 && len(r.shared) > 0 && r.conn.Expiry == 0 && slices.ContainsFunc(b.faults, overlaps)
+}
+
 // checkCopies checks that a client receives one copy for each subscription identifier, each group,
 // and each SUBSCRIBE that sends retained messages.
 func (b *Broker) checkCopies(s *session, r *receipt) {
 	copies, causes := 0, map[any]bool{}
 	for _, other := range append(s.receiptsOf(r.message), r) {
-		if other.Dup && other.QoS == 1 || other.ID != r.ID && !s.sawV311 || other != r && b.mayHaveReturned(other) {
+		if other.Dup && other.QoS == 1 || other.ID != r.ID && !s.sawV311 || other != r && (b.mayHaveReturned(other) || b.mayBeUnclaimed(other)) {
 			continue
 		}
 		copies++
