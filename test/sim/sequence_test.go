@@ -303,6 +303,12 @@ func TestCleanMemberKeepsQoS2Message(t *testing.T) {
 	s.check(t, 3)
 }
 
+// A dead node keeps no message in an outbox, from which later subscriptions would receive it.
+func TestOutboxDoesNotWaitForADeadNode(t *testing.T) {
+	t.Parallel()
+	checkCase(t, simbuild.Case{Seed: 200323190})
+}
+
 // A member that goes offline with an open QoS 2 delivery gives up its keys.
 func TestOfflineMemberKeepsNoKeys(t *testing.T) {
 	if delegate(t) {

@@ -18,9 +18,8 @@ const clientListFreshTime = 6 * time.Second
 func (n *PeerNodes) Process() uint64 { return n.process }
 
 // EpochEnded implements replicas.DeadNodeHandler. It is called when a peer has stopped or has been
-// declared dead. The messages buffered for the peer's clients are kept, because the peer may in
-// fact still be running. If it comes back, its clients receive those messages before they are
-// disconnected, and so see no gap.
+// declared dead. Of the messages that are buffered for the peer's clients, only the topics are
+// kept. If the peer comes back, their subscribers are disconnected before they get a later message.
 func (n *PeerNodes) EpochEnded(node uint64) {
 	n.log.Info("the cluster marked a node as stopped or dead", "node", node)
 	o := n.findPeer(node)
@@ -43,6 +42,13 @@ func (n *PeerNodes) EpochEnded(node uint64) {
 	}
 	if o.out.buffering.Load() {
 		o.out.declaredDead.Store(true)
+		// The peer will disconnect its clients anyway. A buffered message would stay in its outbox,
+		// whose next owner would route it again, to subscriptions that were made long after it.
+		o.out.mu.Lock()
+		if o.out.buffering.Load() {
+			o.out.resend.dropMessages()
+		}
+		o.out.unlock()
 	}
 }
 
