@@ -364,6 +364,7 @@ func (ac *AccessControl) QuotaUsage() []quota.AccountUsage { return ac.b.o.Quota
 // an event loop.
 func (ac *AccessControl) SetQuotas(list []*quota.Quota) {
 	ac.b.o.Quotas.Set(list)
+	ac.recheckCount.Add(1) // for publishers
 	ac.b.updateSessionLimits()
 }
 

@@ -144,6 +144,7 @@ type Broker struct {
 	poller  *netpoll.Poller
 	loops   []*netpoll.Loop
 	clients *clientRegistry
+	sockets socketRegistry
 	router  *topic.Router[subscription]
 	clock   *clock.Clock
 	// expiry is the timer for session expiry and delayed wills. It uses the time from Broker.awake,

@@ -92,6 +92,9 @@ func (c *Connection) do(f func(*netpoll.Turn)) { c.conn.Loop().Do(f) }
 // acknowledgements for those packets are buffered and sent together at the end.
 func (c *Connection) Data(t *netpoll.Turn, b []byte) (int, error) {
 	w := c.b.worker(t)
+	if c.isUnattachedSocket() {
+		return c.readWhileReattaching(w, b)
+	}
 	w.reading = c
 	w.work = connectionWorkMeter{}
 	used, err := c.readPackets(w, b)
@@ -118,6 +121,12 @@ func (c *Connection) noteActivity() { c.lastSeen = uint32(c.b.awake() + 1) }
 func (c *Connection) readPackets(w *Worker, b []byte) (int, error) {
 	used := 0
 	for c.state != connWaiting && c.state != connClosing && c.pauseReasons == 0 {
+		if c.tracking == publishing {
+			if used == len(b) || !isForPublisher(b[used]) {
+				break
+			}
+			c.rare.tracker.notePublish(b[used])
+		}
 		h, ok, err := mqtt.ParseHeader(b[used:])
 		if err != nil && c.acceptPause(b[used:]) {
 			used++
@@ -314,8 +323,11 @@ func (c *Connection) recordCause(w *Worker, code mqtt.ReasonCode) {
 	if c.end == session.Lost {
 		c.end = session.CauseOf(code)
 	}
-	if c.tracking == trackedByProxy {
+	switch c.tracking {
+	case trackedByProxy:
 		proxy.Send(w.turn, c.conn, []byte{proxy.FrameClosing, byte(c.end)})
+	case publishing:
+		c.rare.tracker.Cause, c.rare.tracker.HasWillGrace = c.end, c.client.hasFlag(willInGrace)
 	}
 }
 
@@ -396,6 +408,10 @@ func (c *Connection) writeNow(w *Worker, s netpoll.ArenaSlice) {
 		c.rare.tracker.ObserveOutput(s.Bytes())
 	case replaced: // drop a late response; the session's next owner sends it again
 		return
+	case publishing:
+		if c.rare.tracker.HoldOutput(s.Bytes()) {
+			return
+		}
 	}
 	w.Count(BytesSent, s.Len())
 	c.conn.Send(w.turn, s)
@@ -530,9 +546,14 @@ func (c *Connection) Alarm(t *netpoll.Turn) {
 			c.resetTimer(t, max(0, left))
 			return
 		}
-		c.Log(slog.LevelInfo, "keep alive timeout")
-		c.closeWithReason(w, mqtt.KeepAliveTimeout, "no packet received within 1.5 times the keep alive interval", "")
+		c.timeOut(w)
 	}
+}
+
+// timeOut closes a connection whose keep alive has expired.
+func (c *Connection) timeOut(w *Worker) {
+	c.Log(slog.LevelInfo, "keep alive timeout")
+	c.closeWithReason(w, mqtt.KeepAliveTimeout, "no packet received within 1.5 times the keep alive interval", "")
 }
 
 // connectGracePeriod is the extra time allowed to process a CONNECT or an authentication step, so
@@ -541,8 +562,8 @@ const connectGracePeriod = 10 * time.Second
 
 // keepAliveRemaining returns the milliseconds until the keep alive timeout.
 func (c *Connection) keepAliveRemaining(t *netpoll.Turn) int64 {
-	if c.pauseReasons != 0 || c.keepAlive() == 0 {
-		return c.keepAliveTimeout() // reading is paused, or keep alive is disabled
+	if c.pauseReasons != 0 || c.keepAlive() == 0 || c.tracking == trackedByProxy {
+		return c.keepAliveTimeout() // reading is paused, or this node does not enforce a keep alive
 	}
 	return c.keepAliveTimeout() - c.quietTime(t)
 }
@@ -588,6 +609,7 @@ func (c *Connection) Closed(t *netpoll.Turn, err error) {
 	c.detachClient(w, interrupted)
 	if c.rare != nil {
 		c.rare.tracker.announceUnattachedClose(t, c.conn, err)
+		c.rare.tracker.noteClosed(w)
 	}
 }
 

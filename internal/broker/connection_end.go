@@ -43,7 +43,7 @@ func (c *Connection) detach(w *Worker) { c.detachClient(w, false) }
 // the link to the proxying node has failed. In both cases the client's socket may still be open.
 func (c *Connection) detachClient(w *Worker, interrupted bool) {
 	client := c.client
-	if client == nil {
+	if client == nil || c.tracking == publishing {
 		return
 	}
 	c.client = nil

@@ -24,7 +24,7 @@ const (
 // reason. It returns false if reading was already paused for that reason. Both methods must be
 // called on the connection's event loop.
 func (c *Connection) PauseReading(why uint8) bool {
-	if c.pauseReasons&why != 0 || c.tracking == replaced {
+	if c.pauseReasons&why != 0 || c.tracking == replaced || c.tracking == publishing && c.state != connLive {
 		return false
 	}
 	was := c.pauseReasons
@@ -54,10 +54,13 @@ func (c *Connection) ResumeReading(why uint8) {
 	if c.pauseReasons&^stopRate == 0 && c.rare != nil {
 		c.rare.lookahead.longPause = false
 	}
-	switch c.pauseReasons {
-	case 0:
+	switch {
+	case c.tracking == publishing && c.state != connLive: // the socket may have another reader
+	case c.tracking == publishing && c.pauseReasons == 0:
+		c.rare.tracker.resumeInput()
+	case c.pauseReasons == 0:
 		c.conn.Resume()
-	case stopRate:
+	case c.pauseReasons == stopRate:
 		c.conn.LookAhead()
 	}
 }

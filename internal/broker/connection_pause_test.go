@@ -19,17 +19,16 @@ func (p bufferingPeers) BuffersForLivePeer() bool { return p.buffers }
 func TestPauseForMoveReportsEmptyBuffers(t *testing.T) {
 	for _, buffers := range []bool{false, true} {
 		r := newRig(t, nil)
-		r.dial(t, mqtt.V5, "c", nil)
+		stream := r.dial(t, mqtt.V5, "c", nil)
 		r.onLoop("c", func(live *Connection, turn *netpoll.Turn) {
-			c, tracker := *live, new(connectionTracker)
+			c := *live
 			c.ListenerInfo = &ListenerInfo{b: &Broker{peers: bufferingPeers{buffers: buffers}}}
-			c.tracking, c.rare = trackedHere, &rareConnectionFields{tracker: tracker}
-			c.reportBuffering(turn, proxy.FrameBuffering)
+			c.tracking, c.rare = trackedByProxy, nil
 			c.pauseForMove(turn)
-			c.conn.Resume()
-			if _, err := tracker.TakeRequests(turn.Awake()); (err != nil) != buffers {
-				t.Errorf("buffers: %t; reattaching returned %v", buffers, err)
-			}
 		})
+		var first [1]byte
+		if _, err := stream.c.Read(first[:]); err != nil || (first[0] == proxy.FrameFlushed) == buffers {
+			t.Errorf("buffers: %t; the first frame is %d: %v", buffers, first[0], err)
+		}
 	}
 }

@@ -2,6 +2,7 @@ package broker
 
 import (
 	"errors"
+	"io"
 	"log/slog"
 	"math/rand/v2"
 	"time"
@@ -25,6 +26,7 @@ const (
 	trackedByProxy                     // another node has the socket, and expects proxy frames
 	reattaching                        // established, but not attached to its session
 	replaced                           // another handler has taken over the socket
+	publishing                         // it is a publisher, and not the socket's handler
 )
 
 // connectionTracker is a proxy.Tracker, together with what the node needs to rebuild the
@@ -32,12 +34,14 @@ const (
 type connectionTracker struct {
 	proxy.Tracker
 	*ListenerInfo
+	publisherState
+	registeredAt   uint64 // guarded by socketRegistry
+	negotiated     session.Negotiated
 	clientID, user string
 	identity       *ClientIdentity // nil if Connection.newIdentity can rebuild it
 	connect        []byte          // body of the CONNECT that reattaches the connection
 	hasWill        bool
-	timedOut       bool   // the keep alive expired while the connection was parked
-	keepAlive      uint16 // in seconds
+	timedOut       bool // the keep alive expired while the connection was parked
 }
 
 // newTracker returns a tracker for the connection. identity may be nil.
@@ -48,7 +52,8 @@ func newTracker(c *Connection, pending *handshake, identity *ClientIdentity) *co
 	h, _, _ := mqtt.ParseHeader(packet)
 	k := &connectionTracker{ListenerInfo: c.ListenerInfo, clientID: pending.id(), user: c.ensureRare().user, connect: packet[h.Size:]}
 	k.Version, k.hasWill = c.version, pending.packet.HasWill
-	k.keepAlive = c.b.limits.Load().Session.KeepAliveOf(&p)
+	k.socket, k.limits = c.conn, &c.b.limits.Load().Session
+	k.KeepAlive, k.negotiated = k.limits.KeepAliveOf(&p), k.limits.Negotiate(&p)
 	if identity != nil && needsIdentity(identity) {
 		k.identity = identity
 	}
@@ -127,21 +132,10 @@ func (c *Connection) describeDelivery(w *Worker, d session.ObservedDelivery) {
 	}
 }
 
-// reportBuffering tells the connection's tracker whether this node may still have to send some of
-// the client's acknowledged messages to another node. kind is proxy.FrameBuffering if so, and
-// proxy.FrameFlushed otherwise.
-func (c *Connection) reportBuffering(t *netpoll.Turn, kind byte) {
-	if c.tracking == trackedHere {
-		c.rare.tracker.ObserveBuffering(t.Awake(), kind)
-	} else {
-		proxy.Send(t, c.conn, []byte{kind})
-	}
-}
-
 // reportIfFlushed permits reattachment if this node buffers no messages for another node.
 func (c *Connection) reportIfFlushed(t *netpoll.Turn) {
-	if c.tracking != untracked && !c.b.peers.BuffersForLivePeer() {
-		c.reportBuffering(t, proxy.FrameFlushed)
+	if c.tracking == trackedByProxy && !c.b.peers.BuffersForLivePeer() {
+		proxy.Send(t, c.conn, []byte{proxy.FrameFlushed})
 	}
 }
 
@@ -215,6 +209,8 @@ func (c *Connection) leaveSession(t *netpoll.Turn) {
 	c.reportIfFlushed(t)
 	if c.tracking == trackedHere && c.rare.tracker.Attachment.Token != 0 {
 		c.tracking, c.pauseReasons = replaced, 0
+		c.rare.tracker.isUnflushed, c.rare.tracker.hasQoS0 = true, true
+		c.b.sockets.add(c.rare.tracker)
 		w.reattach(c.conn, c.rare.tracker, nil)
 		return
 	}
@@ -269,6 +265,27 @@ func (w *Worker) finishReattach(c *Connection) {
 	}
 }
 
+// readWhileReattaching implements Data for a socket that waits for an owner.
+func (c *Connection) readWhileReattaching(w *Worker, b []byte) (int, error) {
+	used, forOwner, err := c.rare.tracker.readPublishes(w, b, false)
+	if forOwner > 0 {
+		c.rare.tracker.pause()
+	}
+	return used, err
+}
+
+// HungUp implements netpoll.HangupHandler.
+func (c *Connection) HungUp(*netpoll.Turn) {
+	if c.isUnattachedSocket() && c.conn.InputBufferSize() == 0 {
+		c.rare.tracker.reportSocketClosed(io.EOF)
+	}
+}
+
+// isUnattachedSocket reports whether c is being reattached, and this node has its socket.
+func (c *Connection) isUnattachedSocket() bool {
+	return c.tracking == reattaching && c.rare.tracker != nil && c.state == connWaiting
+}
+
 // ownerPatience is how long reattachments wait for an owner that is reachable but accepts none.
 const ownerPatience = time.Minute
 
@@ -314,6 +331,7 @@ func (c *Connection) prepareReattach(k *connectionTracker) (*handshake, error) {
 	}
 	c.conn.Pause()
 	c.conn.Unread(input)
+	k.repeats = k.repeats || len(input) > 0
 	pending := &handshake{c: c, packet: new(mqtt.Connect), body: k.connect, hold: connectPaused, reattach: k.NewRequest()}
 	c.rare.peer = k.identity
 	if k.identity == nil {

@@ -57,7 +57,7 @@ func (c *proxiedClient) moveSession(meanwhile func()) {
 // The next owner receives the whole packet, and its delivery is streamed to the client.
 func TestReattachInTheMiddleOfALargePacket(t *testing.T) {
 	c := newProxiedClient(t)
-	p := mqtt.Publish{Topic: []byte("a"), Payload: bytes.Repeat([]byte{proxy.FrameMoved}, 3*proxy.StreamFrom)}
+	p := mqtt.Publish{Topic: []byte("a"), QoS: 2, PacketID: 1, Payload: bytes.Repeat([]byte{proxy.FrameMoved}, 3*proxy.StreamFrom)}
 	packet := p.Append(nil, mqtt.V5)
 	c.write(packet[:1000])
 	c.owner.until("the owner has a part", func() bool { return c.owner.link("camera").conn.InputBufferSize() > 0 })
@@ -67,6 +67,7 @@ func TestReattachInTheMiddleOfALargePacket(t *testing.T) {
 	if got := c.next().Payload; !bytes.Equal(got, p.Payload) {
 		t.Errorf("received %d bytes that differ from the payload", len(got))
 	}
+	c.read(mqtt.PUBREC, (&mqtt.Ack{Type: mqtt.PUBREC}).Decode)
 	c.quiet()
 }
 
@@ -76,8 +77,8 @@ func TestReattachWaitsForAccessVersion(t *testing.T) {
 	c := newProxiedClient(t)
 	apply := func(version uint64) { _ = c.owner.Access.ApplyAccessVersion(version, func() error { return nil }) }
 	apply(2)
-	c.write((&mqtt.Publish{Topic: []byte("$SYS/denied"), QoS: 1, PacketID: 1}).Append(nil, mqtt.V5))
-	c.read(mqtt.PUBACK, (&mqtt.Ack{Type: mqtt.PUBACK}).Decode)
+	c.write((&mqtt.Publish{Topic: []byte("$SYS/denied"), QoS: 2, PacketID: 1}).Append(nil, mqtt.V5))
+	c.read(mqtt.PUBREC, (&mqtt.Ack{Type: mqtt.PUBREC}).Decode)
 	c.moveSession(func() { c.owner.Access.versions.applied.Store(1) })
 	c.gate.attempts.Store(0)
 	c.edge.until("the proxy has retried", func() bool { return c.gate.attempts.Load() >= 2 || c.edge.Count(Reattached) > 0 })
@@ -122,8 +123,8 @@ func TestBufferedMessagesPreventReattach(t *testing.T) {
 		c := newProxiedClient(t)
 		buffers := &c.owner.peers.(*downPeers).buffers
 		buffers.Store(true)
-		c.write((&mqtt.Publish{Topic: []byte("b"), QoS: 1, PacketID: 1}).Append(nil, mqtt.V5))
-		c.read(mqtt.PUBACK, (&mqtt.Ack{Type: mqtt.PUBACK}).Decode)
+		c.write((&mqtt.Publish{Topic: []byte("b"), QoS: 2, PacketID: 1}).Append(nil, mqtt.V5))
+		c.read(mqtt.PUBREC, (&mqtt.Ack{Type: mqtt.PUBREC}).Decode)
 		buffers.Store(stillBuffered)
 		if c.owner.Shards.IsRecovering() != stillBuffered {
 			t.Error("a planned move must wait exactly while it would close publishers")

@@ -97,7 +97,8 @@ func (c *Connection) rejectPacket(w *Worker, err error, h mqtt.Header, b []byte)
 		about = append(about, "topic", string(topicOf(h, b)), "size", h.Len())
 	}
 	wait := c.recordRefusal(w, "connection refused", c.clientID(), code, true, about...)
-	if wait == 0 {
+	c.notePublisherFailure()
+	if wait == 0 || c.tracking == publishing { // a publisher has no timer
 		c.closeWithReason(w, code, reason, "")
 		return err
 	}

@@ -29,6 +29,9 @@ func (c *Connection) becomeWaiting(h *handshake) {
 	c.ensureRare().handshake = h
 	c.state = connWaiting
 	c.conn.Pause()
+	if c.isUnattachedSocket() {
+		c.rare.tracker.lookAhead()
+	}
 }
 
 // becomeNew ends the suspension of a handshake.

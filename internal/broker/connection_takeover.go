@@ -42,6 +42,10 @@ func BlocksTakeover(currentUser, newUser string) bool {
 // callback once that connection's will is published and queued. If the local connection belongs
 // to a different user, the connection stays open and the callback receives true.
 func (b *Broker) ReleaseClientID(clientID, user string, done func(contested bool)) {
+	b.sockets.release(clientID, user, func() { b.releaseConnection(clientID, user, done) })
+}
+
+func (b *Broker) releaseConnection(clientID, user string, done func(contested bool)) {
 	release := func() {
 		waits := b.Wills.inFlight.await(session.SenderOf(clientID), func() { done(false) })
 		if !waits {
@@ -76,6 +80,7 @@ func (b *Broker) ReleaseClientID(clientID, user string, done func(contested bool
 // newer connection must then be closed.
 func (b *Broker) TakeOver(clientID, user string, number uint64) bool {
 	b.Wills.forgetHeldWill(clientID, user, number)
+	b.sockets.findReplaced(clientID, user).noteReplacement(number)
 	c := b.clients.find(clientID)
 	if c == nil {
 		return true
@@ -151,6 +156,7 @@ const disconnectAllTimeout = 5 * time.Second
 // number is at most lastPublished, the peers have already published its will, so that will is
 // discarded.
 func (b *Broker) DisconnectNonDurable(lastPublished uint64) {
+	b.sockets.declaredDeadAt.Store(b.peers.NextConnectionNumber())
 	b.Wills.dropHeldWills(func(h *heldWill) bool { return h.number <= lastPublished })
 	var all sync.WaitGroup
 	b.clients.each(func(c *Client) {

@@ -290,13 +290,14 @@ func (h *handshake) completeAttach(w *Worker, client *Client, owned *sessionstor
 	client.setFlag(willInGrace|holdsWindows|deadlinesSuspended|takenOver, false)
 	moved := h.reattach != nil && client.connNumber == 0 // no disconnect was announced here
 	h.confirmConnect(w, owned, accept)
-	w.b.Shards.parkedMessages.release(w, client, h.reattach != nil)
 	if w.peers != nil {
 		will := w.b.Wills.failoverWill(client)
 		client.setFlag(willGuarded, will != nil)
 		client.connNumber = w.peers.Connected(client.id(), client.user(), will)
 		w.b.Wills.forgetHeldWill(client.id(), client.user(), client.connNumber)
 	}
+	h.beginTracking(w)
+	w.b.Shards.parkedMessages.release(w, client, h.reattach != nil)
 	client.setOnline(w.b, true)
 	w.recordConnection(history.Resumed, client)
 	w.b.Events.reportConnection(w, c, client, ConnectionEvent{Connected: true, Resumed: resumed})
@@ -307,6 +308,9 @@ func (h *handshake) completeAttach(w *Worker, client *Client, owned *sessionstor
 	}
 	if h.hold == connectPaused {
 		c.conn.Resume()
+	}
+	if c.tracking == trackedHere {
+		c.takeOverFromPublisher(w)
 	}
 	h.beginSupervision(w)
 	h.logConnect(w, client, resumed, accept)
@@ -347,7 +351,6 @@ func (h *handshake) confirmConnect(w *Worker, owned *sessionstore.Shard, accept 
 		w.storeConnect(c.client, owned, accept.SessionExpiry, w.b.newToken(h), h.takeSpareState(c.client))
 		h.sendConnack(w, accept)
 	}
-	h.beginTracking(w)
 }
 
 // sendConnack sends the CONNACK for an accepted CONNECT. The caller must hold the client's mutex,
@@ -391,9 +394,12 @@ func (h *handshake) beginTracking(w *Worker) {
 	}
 	a := proxy.Attachment{Token: d.token, Term: d.shard.Term, Limits: client.sess.Limits().DigestAnnounced(c.version)}
 	d.inputPaused, d.awaitsReattach = false, false
+	// A publisher could overtake the outbox, and would not free an abandoned packet identifier.
+	needsOwner := d.routing.Load() > 0 || client.sess.HasUnreleased() || c.rare != nil && c.rare.connector
 	if h.isForwarded() {
 		c.tracking = trackedByProxy
-		c.conn.Send(w.turn, w.turn.End(proxy.AppendAttached(w.turn.Begin(proxy.FrameSizes[proxy.FrameAttached]), a, d.restored)))
+		attached := proxy.Attached{Attachment: a, Restored: d.restored, ConnectionNumber: client.connNumber, NeedsOwner: needsOwner}
+		c.conn.Send(w.turn, w.turn.End(proxy.AppendAttached(w.turn.Begin(proxy.FrameSizes[proxy.FrameAttached]), attached)))
 		return
 	}
 	if c.tracking == reattaching {
@@ -402,7 +408,8 @@ func (h *handshake) beginTracking(w *Worker) {
 		c.ensureRare().tracker = newTracker(c, h, client.readRare().identity)
 		a.Token = 0 // set by releaseConnack
 	}
-	c.tracking, c.rare.tracker.Attachment = trackedHere, a
+	k := c.rare.tracker
+	c.tracking, k.Attachment, k.ConnectionNumber, k.ViaOwner = trackedHere, a, client.connNumber, k.ViaOwner || needsOwner
 }
 
 // beginSupervision counts an attached connection and starts its timer. It also checks for a

@@ -85,10 +85,22 @@ func (h *handshake) claimFromPeers(w *Worker) {
 	// the identifier. That shortcut is not safe for an identifier with insight.AssignedPrefix,
 	// because a peer that assigns an identifier does not claim it.
 	durable := c.b.Shards.owners != nil && c.b.limits.Load().Session.ExpiryOf(h.packet) > 0 && !h.looksAssigned()
-	h.claimed = w.peers.Claim(h.id(), h.loginUser(), durable, answered)
+	w.b.sockets.release(h.id(), h.loginUser(), func() {})
+	h.claimed = w.peers.Claim(h.id(), h.loginUser(), durable && !w.b.mayPublishElsewhere(h.id()), answered)
 	if h.claimed {
 		h.wait(stepReview) // no race: the answer runs on this event loop, after this handler
 	}
+}
+
+// mayPublishElsewhere reports whether a client's connection may be open on another node.
+func (b *Broker) mayPublishElsewhere(clientID string) bool {
+	c := b.clients.find(clientID)
+	if c == nil {
+		return false
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.durable != nil && c.durable.token != 0 && uint8(c.durable.token) != uint8(b.peers.NextConnectionNumber())
 }
 
 // takeOver finds or creates the client. For an existing one, it waits for a sessionTakeover on the

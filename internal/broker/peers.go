@@ -166,6 +166,8 @@ type WorkerPeers interface {
 	// goroutine. If the peers are already up to date, WhenKnown returns false and does not run the
 	// callback.
 	WhenKnown(done func()) bool
+	// WhenReceived is like WhenKnown for the messages that this node has routed so far.
+	WhenReceived(done func()) bool
 	// Claim asks the peers to close their connections for clientID, so that this node can accept
 	// the client. The user parameter is the client's username. Once the peers have responded, the
 	// callback runs, on any goroutine. The callback's contested argument is true if a peer keeps

@@ -120,7 +120,9 @@ func (c *Connection) publishAuthorized(w *Worker, packet *mqtt.Publish, in sessi
 	}
 	if w.b.isQueueTopic(packet.Topic) {
 		p.m.Retain = false // queues do not retain messages
-		if err = w.queues.Publish(c, p, &packet.Properties, to.withConnection(c)); err != nil {
+		to = to.withConnection(c)
+		if err = w.queues.Publish(c, p, &packet.Properties, to); err != nil {
+			to.endStoring()
 			name, _ := queues.Split(packet.Topic[len(queuePrefix):])
 			w.ReportQueueFailure(to, RefusedWith(err), string(name))
 			return c.rejectPublish(w, packet, in.Ticket, err)
@@ -156,7 +158,8 @@ func (c *Connection) publishAuthorized(w *Worker, packet *mqtt.Publish, in sessi
 		if unsaved != nil { // also wait for the durable sessions that store the message
 			to = to.WithDestinations(capture.Queues() + 1)
 		}
-		capture.Store(to.withConnection(c))
+		to = to.withConnection(c)
+		capture.Store(to)
 		w.queues.Throttle(c)
 	}
 	if c.ackWhenSaved(p, unsaved, to, answer) || stored {

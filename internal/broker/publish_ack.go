@@ -65,6 +65,8 @@ type expectedResend struct {
 	// from is 0 until a message fails. It is then the lowest session.AckTicket that must not be
 	// stored.
 	from atomic.Uint64
+	// unstored counts the QoS 0 messages that are on their way to a queue.
+	unstored atomic.Int32
 	// onRefusal is set if a temporary rejection also closes the connection. That applies to MQTT
 	// 3.1.1, which has no negative acknowledgement, and to connectors, which reconnect on their
 	// own. onRefusal is written before any AckTarget refers to this expectedResend.
@@ -81,8 +83,16 @@ func (t AckTarget) withConnection(c *Connection) AckTarget {
 		}
 	} else if t.client != nil && c.tracking != untracked {
 		t.resend, t.unacknowledged = &c.ensureRare().resend, true
+		t.resend.unstored.Add(1)
 	}
 	return t
+}
+
+// endStoring must be called once for each result of withConnection that reaches a queue.
+func (t AckTarget) endStoring() {
+	if t.unacknowledged {
+		t.resend.unstored.Add(-1)
+	}
 }
 
 // Failed records that the message has failed, so that Overtakes returns true for later messages
@@ -408,6 +418,7 @@ func (w *Worker) AcknowledgeAll(to []AckTarget, result func(i int) PublishResult
 			}
 			r = j.result
 		}
+		p.endStoring()
 		if p.relay != nil {
 			release()
 			p.relay.handleResult(w, r)
@@ -488,11 +499,13 @@ func explainRejection(err error) error {
 // failConnection closes connection with an error, on the event loop that owns it. connection may be
 // nil.
 func (w *Worker) failConnection(connection *Connection, err error) {
-	switch {
-	case connection == nil:
-	case connection.conn.Loop() == w.turn.Loop():
+	if connection == nil {
+		return
+	}
+	connection.notePublisherFailure()
+	if connection.conn.Loop() == w.turn.Loop() {
 		_ = connection.Fail(w, err) // the result only signals that the connection is closing
-	default:
+	} else {
 		connection.failSoon(err)
 	}
 }
@@ -512,8 +525,8 @@ func (c *Connection) failSoon(err error) {
 // 3.1.2.11.7) or if they make the packet too large.
 func (c *Connection) answerPublish(w *Worker, kind mqtt.Type, id uint16, v session.PublishAck) {
 	s := &w.emitFor.sess
-	if c.tracking != untracked && w.b.peers.BuffersForLivePeer() {
-		c.reportBuffering(w.turn, proxy.FrameBuffering)
+	if c.tracking == trackedByProxy && w.b.peers.BuffersForLivePeer() {
+		proxy.Send(w.turn, c.conn, []byte{proxy.FrameBuffering})
 	}
 	if w.traced() {
 		w.tracePublishAck(c, id, v)

@@ -141,15 +141,30 @@ type forwardedClient struct {
 func (p *forwardedClient) ID() string       { return p.id }
 func (p *forwardedClient) Listener() string { return p.listener }
 
-func (p *forwardedClient) Connected(t *netpoll.Turn, socket *netpoll.Conn) {
-	if !p.hasNewID {
+func (p *forwardedClient) Attached(t *netpoll.Turn, socket *netpoll.Conn, isNew bool) {
+	p.b.sockets.add(p.tracker)
+	if isNew && !p.hasNewID {
 		p.b.Presence.Connected(statusWorker{p.b.worker(t)}, socket, p.id, p.identity)
 	}
+}
+
+func (p *forwardedClient) ReadPublishes(t *netpoll.Turn, b []byte) (used, forOwner int, err error) {
+	return p.tracker.readPublishes(p.b.worker(t), b, true)
+}
+
+func (p *forwardedClient) WhenFlushed(t *netpoll.Turn, done func(*netpoll.Turn)) {
+	p.tracker.whenFlushed(p.b.worker(t), done)
+}
+
+func (p *forwardedClient) TimeOut(t *netpoll.Turn) {
+	w := p.b.worker(t)
+	p.tracker.ensurePublisher(w).timeOut(w)
 }
 
 func (p *forwardedClient) SocketClosed(t *netpoll.Turn, socket *netpoll.Conn, cause session.DisconnectCause, err error) {
 	p.b.Presence.Disconnected(statusWorker{p.b.worker(t)}, socket, p.id, cause)
 	p.tracker.reportSocketClosed(err)
+	p.tracker.noteClosed(p.b.worker(t))
 	p.b.connections.Add(-1)
 }
 
@@ -234,6 +249,25 @@ func (s ownedSessions) Disconnect(t *netpoll.Turn, client netpoll.Handler, serve
 
 func (s ownedSessions) Revoke(t *netpoll.Turn, client netpoll.Handler, refusal error) {
 	client.(*Connection).revoke(s.b.worker(t), refusal)
+}
+
+func (s ownedSessions) Closing(handler netpoll.Handler, cause session.DisconnectCause, hasWillGrace bool) {
+	if c := handler.(*Connection); c.state == connLive {
+		c.end = cause
+		c.client.mu.Lock()
+		defer c.client.mu.Unlock()
+		c.client.setFlag(willInGrace, hasWillGrace)
+	}
+}
+
+func (s ownedSessions) SetTopicAlias(handler netpoll.Handler, alias uint16, topic []byte) {
+	if c := handler.(*Connection); c.state == connLive {
+		p := mqtt.Publish{Topic: topic}
+		p.Properties.Has, p.Properties.TopicAlias = p.Properties.Has.With(mqtt.PropTopicAlias), alias
+		c.client.mu.Lock()
+		defer c.client.mu.Unlock()
+		_ = c.client.sess.ResolveAlias(&p) // the packet that uses an invalid alias is refused
+	}
 }
 
 // Accept sets up a Connection for a client that the proxying node has authenticated.

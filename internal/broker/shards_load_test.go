@@ -136,7 +136,8 @@ func TestConnectionsWithTrafficAreReattachedFirst(t *testing.T) {
 	devices[3].quiet()
 	backend.publish(mqtt.Publish{Topic: []byte("cmd"), QoS: 1, PacketID: 1, Payload: []byte("1")})
 	devices[0].expectPayloads("1")
-	devices[1].publish(mqtt.Publish{Topic: []byte("status"), QoS: 1, PacketID: 1})
+	devices[3].publish(mqtt.Publish{Topic: []byte("status"), QoS: 1, PacketID: 1}) // needs no owner
+	devices[1].subscribe("status", 0)
 	_ = devices[2].c.Close()
 	backend.expectPayloads(ids[2])
 	if got := h.Count(Reattached); got != 3 {

@@ -1,7 +1,6 @@
 package broker
 
 import (
-	"bytes"
 	"errors"
 	"io"
 	"slices"
@@ -12,7 +11,6 @@ import (
 	"github.com/millrace-mq/millrace/internal/platform/fairshare"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
-	"github.com/millrace-mq/millrace/mqtt"
 )
 
 // This file decides the order in which connections are reattached. See docs/design/reattach.md.
@@ -257,7 +255,7 @@ func (q *reattachQueue) closeAll() {
 }
 
 // parkedConnection is the netpoll.HangupHandler of a socket that waits for its turn to be
-// reattached. It answers PINGREQ. Any other input makes the reattachment urgent.
+// reattached. Input that needs the session makes the reattachment urgent.
 type parkedConnection struct {
 	queue    *reattachQueue
 	socket   *netpoll.Conn
@@ -304,16 +302,13 @@ func (p *parkedConnection) Data(t *netpoll.Turn, b []byte) (int, error) {
 	if len(b) > 0 {
 		p.restartKeepAlive()
 	}
-	if bytes.Equal(b, []byte{byte(mqtt.PINGREQ) << 4, 0}) && p.socket.Backlog() == 0 {
-		p.socket.Send(t, t.End((*mqtt.Pingresp)(nil).Append(t.Begin(len(b)), p.tracker.Version)))
-		return len(b), nil
-	}
-	p.hasInput = len(b) > 0
-	if p.hasInput {
+	used, forOwner, err := p.tracker.readPublishes(p.queue.w, b, false)
+	p.hasInput = used < len(b)
+	if forOwner > 0 {
 		p.socket.Pause()
 		p.hasten()
 	}
-	return 0, nil
+	return used, err
 }
 
 func (p *parkedConnection) HungUp(*netpoll.Turn) {
@@ -329,7 +324,7 @@ func (p *parkedConnection) Drained(*netpoll.Turn) {}
 // restartKeepAlive allows 1.5 times the keep alive for the next packet ([MQTT-3.1.2-22]).
 func (p *parkedConnection) restartKeepAlive() {
 	p.tracker.timedOut = false
-	p.socket.SetAlarm(time.Duration(p.tracker.keepAlive) * 1500 * time.Millisecond)
+	p.socket.SetAlarm(time.Duration(p.tracker.KeepAlive) * 1500 * time.Millisecond)
 }
 
 func (p *parkedConnection) Alarm(*netpoll.Turn) {
@@ -346,6 +341,7 @@ func (p *parkedConnection) Closed(t *netpoll.Turn, err error) {
 	if !p.hasInput {
 		p.tracker.reportSocketClosed(err)
 	}
+	p.tracker.noteClosed(p.queue.w)
 	p.queue.w.b.connections.Add(-1)
 	p.queue.w.Count(ReattachFailures, 1)
 }

@@ -201,6 +201,7 @@ func (noWorkerPeers) Connected(string, string, *message.Message) uint64 { return
 func (noWorkerPeers) Claim(string, string, bool, func(bool)) bool       { return false }
 func (noWorkerPeers) HasSubscribers([]byte) bool                        { return false }
 func (noWorkerPeers) Pace()                                             {}
+func (noWorkerPeers) WhenReceived(func()) bool                          { return false }
 func (noWorkerPeers) WhenKnown(func()) bool                             { return false }
 func (noWorkerPeers) EndTurn()                                          {}
 

@@ -87,6 +87,8 @@ type Worker struct {
 	reattaching    map[*Connection]struct{}     // connections that wait for their next owner
 	parked         map[uint64]*parkedConnection // by token
 	reattachQueues [sessionstore.Shards]*reattachQueue
+	publishers     []*connectionTracker // see watchPublisher
+	flushes        []pendingFlush
 	trackedPublish mqtt.Publish // scratch space for connectionTracker
 
 	detailedAck mqtt.Ack

@@ -54,6 +54,7 @@ const (
 type account struct {
 	subject
 	connections int // guarded by Quotas.mu
+	publishers  int // likewise; see ReassignPublisher
 	credit      [numRates]rateCredit
 }
 
@@ -65,7 +66,7 @@ func (a *account) idle(now int64) bool {
 			return false
 		}
 	}
-	return a.connections == 0
+	return a.connections == 0 && a.publishers == 0
 }
 
 // rateCredit is a token bucket. Its value is the time, in nanoseconds, at which the bucket is full
@@ -118,6 +119,7 @@ type ConnectionQuota struct {
 	turn        int64
 	charged     uint8
 	hasReserved bool
+	isPublisher bool // see ReassignPublisher
 }
 
 // chargedAccount is one account that a connection is charged to, with its limits.
@@ -285,14 +287,28 @@ func (q *Quotas) AddConnection(p *access.ClientIdentity, now int64) (*Connection
 // count adds n to the connection count of each account. It must be called with Quotas.mu held.
 func (c *ConnectionQuota) count(n int) {
 	for _, a := range c.accounts {
-		a.connections += n
+		if c.isPublisher {
+			a.publishers += n
+		} else {
+			a.connections += n
+		}
 	}
 }
 
 // Reassign moves an existing connection to the quota that applies to it now, without enforcing
 // connection limits. The first argument is the connection's previous ConnectionQuota, and may be
 // nil.
-func (q *Quotas) Reassign(old *ConnectionQuota, p *access.ClientIdentity, now int64) (s *ConnectionQuota) {
+func (q *Quotas) Reassign(old *ConnectionQuota, p *access.ClientIdentity, now int64) *ConnectionQuota {
+	return q.reassign(old, p, now, false)
+}
+
+// ReassignPublisher is like Reassign for a connection that another node counts. The result applies
+// its rates, but does not count against max_connections.
+func (q *Quotas) ReassignPublisher(old *ConnectionQuota, p *access.ClientIdentity, now int64) *ConnectionQuota {
+	return q.reassign(old, p, now, true)
+}
+
+func (q *Quotas) reassign(old *ConnectionQuota, p *access.ClientIdentity, now int64, isPublisher bool) (s *ConnectionQuota) {
 	one := q.For(p)
 	if old != nil && old.quota == one {
 		return old
@@ -304,6 +320,7 @@ func (q *Quotas) Reassign(old *ConnectionQuota, p *access.ClientIdentity, now in
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	s = q.accountsFor(one, p, now)
+	s.isPublisher = isPublisher
 	s.count(1)
 	return s
 }

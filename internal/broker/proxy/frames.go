@@ -15,8 +15,8 @@ import (
 // because it would have the reserved packet type 0. Numbers are little-endian.
 const (
 	// FrameAttached is sent by the owner after the CONNACK, or to accept a reattachment. The body
-	// holds an encoded attachment (see attachmentSize), followed by the number of the last restored
-	// message as a u64.
+	// holds an encoded attachment (see attachmentSize), the number of the last restored
+	// message and the connection number as u64, and Attached.NeedsOwner as a u8.
 	FrameAttached = 1
 	// FrameDescription describes the QoS 1 PUBLISH that follows it. The body holds the message's
 	// number as a u64 and its checksum as a u32.
@@ -41,7 +41,7 @@ const (
 
 // FrameSizes holds the total size in bytes of each kind of proxy frame.
 var FrameSizes = [...]int{
-	FrameAttached: 1 + attachmentSize + 8, FrameDescription: 13, FramePause: 1, FrameMoved: 1, FrameRefused: 1, FrameBuffering: 1, FrameFlushed: 1,
+	FrameAttached: 1 + attachmentSize + 17, FrameDescription: 13, FramePause: 1, FrameMoved: 1, FrameRefused: 1, FrameBuffering: 1, FrameFlushed: 1,
 	FrameAccessVersion: 9, FrameClosing: 2,
 }
 
@@ -57,14 +57,31 @@ func decodeAttachment(b []byte) Attachment {
 	return Attachment{binary.LittleEndian.Uint64(b), binary.LittleEndian.Uint64(b[8:]), binary.LittleEndian.Uint32(b[16:])}
 }
 
+// Attached is the content of a FrameAttached.
+type Attached struct {
+	Attachment
+	Restored         uint64 // see Tracker.ForgetNumbersAbove
+	ConnectionNumber uint64
+	NeedsOwner       bool // see Tracker.ViaOwner
+}
+
 // AppendAttached appends a FrameAttached.
-func AppendAttached(b []byte, a Attachment, restored uint64) []byte {
-	return binary.LittleEndian.AppendUint64(appendAttachment(append(b, FrameAttached), a), restored)
+func AppendAttached(b []byte, a Attached) []byte {
+	b = binary.LittleEndian.AppendUint64(appendAttachment(append(b, FrameAttached), a.Attachment), a.Restored)
+	return appendFlag(binary.LittleEndian.AppendUint64(b, a.ConnectionNumber), a.NeedsOwner)
 }
 
 // DecodeAttached decodes a complete FrameAttached.
-func DecodeAttached(frame []byte) (a Attachment, restored uint64) {
-	return decodeAttachment(frame[1:]), binary.LittleEndian.Uint64(frame[1+attachmentSize:])
+func DecodeAttached(frame []byte) Attached {
+	rest := frame[1+attachmentSize:]
+	return Attached{decodeAttachment(frame[1:]), binary.LittleEndian.Uint64(rest), binary.LittleEndian.Uint64(rest[8:]), rest[16] != 0}
+}
+
+func appendFlag(b []byte, isSet bool) []byte {
+	if isSet {
+		return append(b, 1)
+	}
+	return append(b, 0)
 }
 
 // AppendDescription appends a FrameDescription.

@@ -42,6 +42,12 @@ const (
 	// muxRevokeClient reports that the proxying node refuses a client. The body holds the number of
 	// the client's stream as a uint32, followed by the refusal; see AppendRefusal.
 	muxRevokeClient = 7
+	// muxClientClosing precedes the end of a stream whose socket the proxying node has closed. The
+	// body holds the stream's number, and Tracker.Cause and Tracker.HasWillGrace as u8.
+	muxClientClosing = 8
+	// muxTopicAlias precedes a PUBLISH that may use an alias which the owner has not seen. The body
+	// holds the stream's number, the alias as a uint16, and the topic.
+	muxTopicAlias = 9
 )
 
 // muxTo returns the loop's mux to a node, and starts dialing if there is none.

@@ -10,6 +10,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/platform/fairshare"
 	"github.com/millrace-mq/millrace/internal/platform/wire"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 )
@@ -29,6 +30,10 @@ type SessionHost interface {
 	Disconnect(t *netpoll.Turn, client netpoll.Handler, server string)
 	// Revoke disconnects a client that the node with its socket refuses.
 	Revoke(t *netpoll.Turn, client netpoll.Handler, refusal error)
+	// Closing reports why the node with the socket has closed it. The stream ends next.
+	Closing(client netpoll.Handler, cause session.DisconnectCause, hasWillGrace bool)
+	// SetTopicAlias maps one of the client's topic aliases.
+	SetTopicAlias(client netpoll.Handler, alias uint16, topic []byte)
 	// IsIdle reports whether no other client is affected while a client's stream stays open.
 	IsIdle(client netpoll.Handler) bool
 	// NextVersion returns the current time as a version of retained messages.
@@ -179,6 +184,14 @@ func (s *muxServer) HandleControl(t *netpoll.Turn, control []byte) {
 	case kind == muxRevokeClient && len(control) > muxHeaderSize:
 		if h := s.mux.Stream(binary.LittleEndian.Uint32(body)); h != nil {
 			s.sessions.Revoke(t, unwrap(h), DecodeRefusal(&wire.Decoder{Rest: control[muxHeaderSize:]}))
+		}
+	case (kind == muxClientClosing || kind == muxTopicAlias) && len(control) >= muxHeaderSize+2:
+		switch h, rest := s.mux.Stream(binary.LittleEndian.Uint32(body)), control[muxHeaderSize:]; {
+		case h == nil:
+		case kind == muxClientClosing:
+			s.sessions.Closing(unwrap(h), session.DisconnectCause(rest[0]), rest[1] != 0)
+		default:
+			s.sessions.SetTopicAlias(unwrap(h), binary.LittleEndian.Uint16(rest), rest[2:])
 		}
 	case kind == muxProbeSession && len(control) >= muxHeaderSize:
 		loop, number, id := t.Loop(), binary.LittleEndian.Uint32(body), string(control[muxHeaderSize:])

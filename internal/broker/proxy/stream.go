@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"io"
+	"time"
 
 	"github.com/millrace-mq/millrace/internal/platform/wire"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
@@ -15,8 +16,17 @@ import (
 type ProxiedClient interface {
 	ID() string
 	Listener() string
-	// Connected reports that the owner has accepted the CONNECT of a tracked connection.
-	Connected(t *netpoll.Turn, socket *netpoll.Conn)
+	// Attached reports that an owner has accepted a tracked connection. isNew is false for a
+	// reattachment.
+	Attached(t *netpoll.Turn, socket *netpoll.Conn, isNew bool)
+	// ReadPublishes handles the packets at the start of b that need no session. It returns their
+	// size, and how many bytes after them the owner may get now. The connection must be tracked.
+	ReadPublishes(t *netpoll.Turn, b []byte) (used, forOwner int, err error)
+	// WhenFlushed calls done on the socket's loop once those packets have taken effect on all
+	// nodes.
+	WhenFlushed(t *netpoll.Turn, done func(*netpoll.Turn))
+	// TimeOut closes a tracked connection whose keep alive has expired.
+	TimeOut(t *netpoll.Turn)
 	// SocketClosed reports that the socket has closed while it was proxied. The cause is known only
 	// for a tracked connection.
 	SocketClosed(t *netpoll.Turn, socket *netpoll.Conn, cause session.DisconnectCause, err error)
@@ -44,6 +54,12 @@ type stream struct {
 	// streaming is the number of bytes of a large packet that still have to be passed to the
 	// client.
 	streaming int
+	// lastInput is nil until the socket breaks. It then collects the input that had to wait.
+	lastInput *[]byte
+	// lastSeen is the awake time of the client's last activity in milliseconds, modulo 2^32. parts
+	// is the size of its incomplete packet at that time, in units of partSize.
+	lastSeen  uint32
+	parts     uint16
 	confirmed bool // the owner's first byte has arrived
 	attached  bool // the owner has sent FrameAttached
 	pausing   bool // the owner has sent FramePause
@@ -64,29 +80,76 @@ const (
 	// passing the packet to the client. That is enough for the longest topic and the packet
 	// identifier.
 	StreamFrom = 72 << 10
+	// partSize is the number of bytes of an incomplete packet that count as keep alive activity.
+	partSize = 64
 )
 
 // downstream is the netpoll.Handler for the client side of a proxied connection.
 type downstream stream
 
-// Data forwards the client's input to the owner. It forwards even an incomplete packet, because the
-// owner checks the packet's size and counts the bytes as keep alive activity.
+// Data divides the client's input between this node and the owner.
 func (d *downstream) Data(t *netpoll.Turn, b []byte) (used int, err error) {
+	if d.lastInput == nil || len(*d.lastInput) == 0 {
+		used, err = d.divide(t, b)
+	}
+	if parts := uint16((len(b) - used) / partSize); used > 0 || parts != d.parts {
+		d.lastSeen, d.parts = uint32(t.Awake()+1), parts
+	}
+	if d.lastInput != nil {
+		*d.lastInput = append(*d.lastInput, b[used:]...)
+		d.socket.Resume()
+		return len(b), err
+	}
+	return used, err
+}
+
+func (d *downstream) divide(t *netpoll.Turn, b []byte) (used int, err error) {
+	if d.tracker == nil || d.revoked || d.tracker.IsLeaving() {
+		return d.forward(t, b), nil
+	}
+	for used < len(b) {
+		n, forOwner, err := d.client.ReadPublishes(t, b[used:])
+		used += n
+		if err != nil || forOwner == 0 {
+			return used, err
+		}
+		n = d.forward(t, b[used:used+forOwner])
+		used += n
+		if n < forOwner || d.pausing {
+			break
+		}
+	}
+	return used, nil
+}
+
+// ReadLastInput implements netpoll.LastInputHandler.
+func (d *downstream) ReadLastInput(*netpoll.Turn) {
+	if d.tracker != nil && !d.pausing && !d.revoked && !d.tracker.IsLeaving() && d.lastInput == nil {
+		d.lastInput = new([]byte)
+		d.socket.Resume()
+	}
+	d.socket.ReadNow()
+}
+
+// forward passes input to the owner, and returns the number of bytes consumed. It forwards even an
+// incomplete packet, because the owner checks the packet's size.
+func (d *downstream) forward(t *netpoll.Turn, b []byte) (used int) {
 	if d.tracker.IsLeaving() && len(b) == 0 {
-		return 0, nil
+		return 0
 	}
 	(*upstream)(d).noteActivity(t)
 	if d.group.abandoned {
 		d.socket.Pause()
 		d.socket.HoldClose() // the input is for the next owner
-		return 0, nil
+		return 0
 	}
 	if d.revoked || d.tracker.IsLeaving() || d.upstream.Backlog() >= maxBacklog || d.pausing && d.partialInput == 0 {
 		d.socket.Pause() // resumed by upstream.Drained, or after reattachment
-		return 0, nil
+		return 0
 	}
 	used = len(b)
 	if d.tracker != nil {
+		d.sendNewAliases(t)
 		used = d.tracker.ObserveStream(b, d.forwarder.host.InputOptions(t))
 	}
 	if d.tracker.IsLeaving() {
@@ -100,11 +163,37 @@ func (d *downstream) Data(t *netpoll.Turn, b []byte) (used int, err error) {
 		Send(t, d.upstream, b[d.partialInput:used])
 		d.partialInput = 0
 		d.confirmPause(t)
-		return used, nil
+		return used
 	}
 	Send(t, d.upstream, b[d.partialInput:])
 	d.partialInput = len(b) - used
-	return used, nil
+	return used
+}
+
+// sendNewAliases tells the owner the client's topic aliases before it gets a PUBLISH.
+func (d *downstream) sendNewAliases(t *netpoll.Turn) {
+	k := d.tracker
+	if !k.ViaOwner || !k.hasNewAliases {
+		return
+	}
+	k.hasNewAliases = false
+	for i, topic := range k.state.Aliases {
+		if topic != nil {
+			d.upstream.Mux().SendControl(t, append(binary.LittleEndian.AppendUint16(d.beginControl(muxTopicAlias), uint16(i+1)), topic...))
+		}
+	}
+}
+
+func (d *downstream) beginControl(kind byte) []byte {
+	return binary.LittleEndian.AppendUint32([]byte{kind}, d.upstream.StreamNumber())
+}
+
+// Resume ends a pause that ProxiedClient.ReadPublishes has begun. It does nothing unless the socket
+// is proxied.
+func Resume(socket *netpoll.Conn) {
+	if d, ok := socket.Handler().(*downstream); ok && !d.revoked && !d.tracker.IsLeaving() && (!d.pausing || d.partialInput > 0) {
+		socket.Resume()
+	}
 }
 
 // confirmPause stops reading from the client and notifies the owner.
@@ -115,10 +204,49 @@ func (d *downstream) confirmPause(t *netpoll.Turn) {
 }
 
 func (d *downstream) Drained(*netpoll.Turn) { d.upstream.Resume() }
-func (d *downstream) Alarm(t *netpoll.Turn) { d.socket.Close(t) }
+
+// Alarm closes a connection that should have ended, or whose keep alive has expired
+// ([MQTT-3.1.2-22]). The owner does not see all packets of a tracked connection.
+func (d *downstream) Alarm(t *netpoll.Turn) {
+	if d.revoked || d.tracker == nil || d.tracker.IsLeaving() {
+		d.socket.Close(t)
+		return
+	}
+	if d.keepAliveLeft(t) <= 0 {
+		d.socket.ReadNow() // the event loop may have stalled
+	}
+	switch {
+	case d.socket == nil || d.tracker.IsLeaving():
+	case d.keepAliveLeft(t) > 0:
+		d.socket.SetAlarm(d.keepAliveLeft(t))
+	default:
+		d.client.TimeOut(t)
+	}
+}
+
+func (d *downstream) keepAliveLeft(t *netpoll.Turn) time.Duration {
+	left := time.Duration(d.tracker.KeepAlive) * 1500 * time.Millisecond
+	if d.socket.IsPaused() {
+		return left
+	}
+	return left - time.Duration(int32(uint32(t.Awake())-d.lastSeen))*time.Millisecond
+}
+
+// Closed ends the stream after the client's last messages, so that its will follows them.
 func (d *downstream) Closed(t *netpoll.Turn, err error) {
+	k := d.tracker
+	var lastInput []byte
+	if d.lastInput != nil && len(*d.lastInput) > 0 {
+		k.ViaOwner = true
+		d.sendNewAliases(t)
+		k.ObserveStream(*d.lastInput, d.forwarder.host.InputOptions(t))
+		lastInput = (*d.lastInput)[d.partialInput:]
+	}
 	switch {
 	case d.cause != session.Lost:
+	case k != nil && k.Cause != session.Lost:
+		d.cause = k.Cause
+		d.upstream.Mux().SendControl(t, appendFlag(append(d.beginControl(muxClientClosing), byte(k.Cause)), k.HasWillGrace))
 	case d.tracker.IsLeaving():
 		d.cause = session.ClientDisconnected
 	case d.revoked:
@@ -129,7 +257,10 @@ func (d *downstream) Closed(t *netpoll.Turn, err error) {
 	d.client.SocketClosed(t, d.socket, d.cause, err)
 	d.forwarder.proxied.Add(-1)
 	d.socket = nil
-	d.upstream.Close(t)
+	d.client.WhenFlushed(t, func(t *netpoll.Turn) {
+		Send(t, d.upstream, lastInput)
+		d.upstream.Close(t)
+	})
 }
 
 // upstream is the netpoll.Handler for the stream to the session's owner.
@@ -194,6 +325,7 @@ func (u *upstream) endForwarding() {
 func (u *upstream) adoptClient(t *netpoll.Turn) {
 	stale := u.forwarded.Connect.Accepted(t)
 	u.endForwarding()
+	u.socket.Pause()
 	u.socket.SetHandler((*downstream)(u))
 	u.socket.SetAlarm(0)
 	u.socket.Resume()
@@ -221,8 +353,7 @@ func (r *review) RunTask(t *netpoll.Turn) {
 	r.socket.Pause()
 	r.socket.HoldClose()
 	r.socket.SetAlarm(Timeout)
-	request := binary.LittleEndian.AppendUint32([]byte{muxRevokeClient}, r.upstream.StreamNumber())
-	r.upstream.Mux().SendControl(t, AppendRefusal(request, refusal))
+	r.upstream.Mux().SendControl(t, AppendRefusal((*downstream)(r).beginControl(muxRevokeClient), refusal))
 }
 
 // handleOutput handles the packet or proxy frame at the start of b, and returns the number of bytes
@@ -241,10 +372,19 @@ func (u *upstream) handleOutput(t *netpoll.Turn, b []byte) (int, error) {
 		}
 		u.streaming = int(h.Len())
 		u.tracker.ObserveOutput(b[:min(len(b), u.streaming)])
+		if (h.Type == mqtt.SUBACK || h.Type == mqtt.UNSUBACK) && u.socket.IsPaused() {
+			Resume(u.socket) // a PUBLISH may have waited
+		}
 	}
 	n := min(len(b), u.streaming)
 	u.streaming -= n
 	Send(t, u.socket, b[:n])
+	if k := u.tracker; u.streaming > 0 && k.heldOutput == nil {
+		k.heldOutput = new([]byte)
+	} else if u.streaming == 0 && k.heldOutput != nil {
+		Send(t, u.socket, *k.heldOutput)
+		k.heldOutput = nil
+	}
 	return n, nil
 }
 
@@ -252,15 +392,7 @@ func (u *upstream) handleOutput(t *netpoll.Turn, b []byte) (int, error) {
 func (u *upstream) handleFrame(t *netpoll.Turn, frame []byte) error {
 	switch frame[0] {
 	case FrameAttached:
-		a, restored := DecodeAttached(frame)
-		u.tracker.Attachment, u.attached = a, true
-		u.group.attach(u)
-		if u.forwarded != nil {
-			u.tracker.ForgetNumbersAbove(restored)
-			u.adoptClient(t)
-		} else {
-			u.client.Connected(t, u.socket)
-		}
+		u.attach(t, DecodeAttached(frame))
 	case FrameClosing:
 		u.cause = session.DisconnectCause(frame[1])
 	case FrameDescription:
@@ -286,6 +418,23 @@ func (u *upstream) handleFrame(t *netpoll.Turn, frame []byte) error {
 		return io.EOF
 	}
 	return nil
+}
+
+// attach handles a FrameAttached.
+func (u *upstream) attach(t *netpoll.Turn, a Attached) {
+	k, isNew := u.tracker, u.forwarded == nil
+	k.Attachment, k.ConnectionNumber, k.ViaOwner = a.Attachment, a.ConnectionNumber, k.ViaOwner || a.NeedsOwner
+	u.attached = true
+	u.group.attach(u)
+	if !isNew {
+		k.ForgetNumbersAbove(a.Restored)
+		u.adoptClient(t)
+	}
+	u.client.Attached(t, u.socket, isNew)
+	if !u.revoked && !k.IsLeaving() && k.KeepAlive > 0 {
+		u.lastSeen = uint32(t.Awake() + 1)
+		u.socket.SetAlarm((*downstream)(u).keepAliveLeft(t))
+	}
 }
 
 func (u *upstream) Drained(*netpoll.Turn) {

@@ -8,6 +8,7 @@ import (
 	"sync"
 
 	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
@@ -20,7 +21,20 @@ import (
 type Tracker struct {
 	Version    mqtt.Version
 	Attachment Attachment // the token is 0 until an owner has stored it
-	Urgent     bool       // see Forwarder.Hasten
+	// ConnectionNumber is from the latest attachment, or 0.
+	ConnectionNumber uint64
+	KeepAlive        uint16 // in seconds
+	Urgent           bool   // see Forwarder.Hasten
+	// ViaOwner is set once the owner handles all packets, including QoS 0 and QoS 1 publishes.
+	ViaOwner bool
+	// Cause is set if this node has closed the socket. HasWillGrace is set if the cluster was at
+	// fault.
+	Cause        session.DisconnectCause
+	HasWillGrace bool
+
+	hasNewAliases bool // the owner may lack some of the inbound aliases
+	// heldOutput is not nil while the client has only a part of a packet; see Write.
+	heldOutput *[]byte
 
 	mu           sync.Mutex
 	ended        bool  // the session owner is closing the connection, or will after a bad packet
@@ -120,6 +134,7 @@ func (k *Tracker) recordInput(o *InputOptions, h mqtt.Header, packet []byte) {
 		case 1:
 			k.addRequest(o, packet, id, mqtt.PUBACK)
 		case 2:
+			k.ViaOwner = true
 			k.addRequest(o, packet, id, mqtt.PUBREC)
 		}
 	case mqtt.PUBACK:
@@ -336,6 +351,36 @@ var (
 	errMayReorder       = errors.New("messages could be reordered: the node that previously owned the session may still be waiting to forward this client's messages to an unreachable node")
 	errRequestNotCopied = errors.New("the client's unanswered packets could not be resent to the session's new node because they were too large to buffer, or would undo a later packet")
 )
+
+// AwaitsSubscriptions reports whether a SUBSCRIBE or UNSUBSCRIBE is unanswered.
+func (k *Tracker) AwaitsSubscriptions() bool {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return slices.ContainsFunc(k.requests, func(r unansweredRequest) bool { return r.answer == mqtt.SUBACK || r.answer == mqtt.UNSUBACK })
+}
+
+// InboundAliases returns the client's topic aliases, as in session.ConnectionState.
+func (k *Tracker) InboundAliases() [][]byte { return k.state.Aliases }
+
+// SetInboundAliases records the client's topic aliases after packets that k has not observed.
+func (k *Tracker) SetInboundAliases(aliases [][]byte) {
+	k.state.Aliases, k.hasNewAliases = aliases, aliases != nil
+}
+
+// Write sends a copy of complete packets to the client, but not within a packet from the owner.
+func (k *Tracker) Write(t *netpoll.Turn, socket *netpoll.Conn, packets []byte) {
+	if !k.HoldOutput(packets) {
+		Send(t, socket, packets)
+	}
+}
+
+// HoldOutput is like Write, but does nothing and returns false if the packets can be sent now.
+func (k *Tracker) HoldOutput(packets []byte) bool {
+	if k.heldOutput != nil {
+		*k.heldOutput = append(*k.heldOutput, packets...)
+	}
+	return k.heldOutput != nil
+}
 
 // IsIdle reports whether the client waits for no response, and could be reattached at the awake
 // time now.

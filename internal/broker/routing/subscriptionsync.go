@@ -63,6 +63,14 @@ func (w *forwardingWorker) WhenKnown(done func()) bool {
 	return true
 }
 
+// WhenReceived implements broker.WorkerPeers.
+func (w *forwardingWorker) WhenReceived(done func()) bool {
+	for _, o := range *w.n.all.Load() {
+		o.out.sendFrame(frameAskReceipt, nil)
+	}
+	return w.WhenKnown(done)
+}
+
 // filterAckPollInterval is the polling interval of WaitFiltersKnown.
 const filterAckPollInterval = 2 * time.Millisecond
 

@@ -108,8 +108,12 @@ const noDeadline = 1<<63 - 1
 // value so that it can be embedded in the caller's per-client struct; it must not be copied after
 // first use.
 func New(l *Limits, clientID string) Session {
+	return Session{limits: l, id: clientID, sender: SenderOf(clientID), version: mqtt.V5, tenantLen: measureTenant(clientID)}
+}
+
+func measureTenant(clientID string) uint8 {
 	t, _ := tenant.Split(clientID)
-	return Session{limits: l, id: clientID, sender: SenderOf(clientID), version: mqtt.V5, tenantLen: uint8(len(t))}
+	return uint8(len(t))
 }
 
 // Tenant returns the tenant that the client identifier belongs to. It is safe for concurrent use.

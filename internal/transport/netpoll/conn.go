@@ -219,6 +219,9 @@ func (c *Conn) Pause() {
 	}
 }
 
+// IsPaused reports whether Pause or LookAhead is in effect.
+func (c *Conn) IsPaused() bool { return c.flags.Load()&(flagHeld|flagLookAhead) != 0 }
+
 // HoldClose keeps a paused connection open if the peer closes its side. The handler is notified of
 // the close after the next call to Resume. A reset still closes the connection at once.
 func (c *Conn) HoldClose() { c.flags.Or(flagHoldClose) }

@@ -1,0 +1,382 @@
+package broker
+
+import (
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/broker/proxy"
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
+	"github.com/millrace-mq/millrace/mqtt"
+)
+
+// A QoS 0 or QoS 1 PUBLISH needs nothing from the session. The node with the socket handles it,
+// also while the session is on another node or has no owner. See docs/design/publishing.md.
+
+// publisher runs the ordinary publish path for a socket that is not attached to a session on this
+// node. Its client is in no registry, and has no subscriptions and no will. The socket's handler
+// passes input to it.
+type publisher struct {
+	Connection
+	ownClient Client
+	ownRare   rareConnectionFields
+}
+
+// publisherState is what a tracked connection needs to publish without its session. The socket's
+// event loop owns it, except for replacedAt.
+type publisherState struct {
+	socket    *netpoll.Conn
+	publisher *publisher        // nil while it would be idle
+	limits    *session.Limits   // as announced in CONNACK
+	access    *rareClientFields // the client's rights; nil if it is anonymous and has all
+	// replacedAt is the newest connection number that a peer has announced for the client ID.
+	replacedAt  atomic.Uint64
+	reviewCount uint32 // AccessControl.recheckCount when access was derived
+	// isUnflushed is set while a message may still be on its way. hasQoS0 is set if that may be one
+	// that has no acknowledgement.
+	isUnflushed, hasQoS0 bool
+	isFlushing           bool // the input waits in Worker.flushes
+	repeats              bool // see Connection.isRepeated
+}
+
+// isForPublisher reports whether a packet with the given first byte needs no session.
+func isForPublisher(first byte) bool {
+	const qos2 = 0x04
+	kind := mqtt.Type(first >> 4)
+	return kind == mqtt.PUBLISH && first&qos2 == 0 || kind == mqtt.PINGREQ
+}
+
+// isCurrent reports whether this node knows of no connection that may have replaced this one.
+func (k *connectionTracker) isCurrent() bool {
+	return k.ConnectionNumber != 0 && k.ConnectionNumber >= max(k.replacedAt.Load(), k.b.sockets.declaredDeadAt.Load())
+}
+
+// readPublishes handles the packets at the start of b that need no session. forOwner is the number
+// of bytes after them that the session's owner may now get. If it is 0, the socket has been paused
+// or needs more input. isAttached is false while the connection waits for an owner.
+func (k *connectionTracker) readPublishes(w *Worker, b []byte, isAttached bool) (used, forOwner int, err error) {
+	if isAttached && !k.isCurrent() {
+		k.ViaOwner = true
+	}
+	if k.publisher == nil && len(b) >= len(pingreq) && [2]byte(b) == pingreq && !(isAttached && k.ViaOwner) {
+		used = len(pingreq)
+		k.Write(w.turn, k.socket, pingresp[:])
+		w.Count(PacketsReceived, 1)
+		w.Count(PacketsSent, 1)
+	}
+	if used == len(b) {
+		return used, 0, nil
+	}
+	if isForPublisher(b[used]) && !k.ViaOwner && k.isCurrent() && k.review(w) {
+		if k.isFlushing || k.AwaitsSubscriptions() {
+			k.pause()
+			return used, 0, nil
+		}
+		n, err := k.ensurePublisher(w).read(w, b[used:])
+		used += n
+		if err != nil || used == len(b) || isForPublisher(b[used]) {
+			return used, 0, err
+		}
+	}
+	// It loses its place in the input; a second PINGRESP is harmless.
+	if p := k.publisher; p != nil {
+		p.rare.lookahead.scanned, p.rare.lookahead.pings = 0, 0
+	}
+	return used, k.passToOwner(w, b[used:], isAttached), nil
+}
+
+var pingreq, pingresp = [2]byte{byte(mqtt.PINGREQ) << 4}, [2]byte{byte(mqtt.PINGRESP) << 4}
+
+// passToOwner returns how many bytes at the start of b the owner may get. Unless those are
+// acknowledgements, it first waits until the earlier messages have arrived.
+func (k *connectionTracker) passToOwner(w *Worker, b []byte, isAttached bool) (n int) {
+	for n < len(b) && isAck(mqtt.Type(b[n]>>4)) && !k.ViaOwner {
+		h, ok, err := mqtt.ParseHeader(b[n:])
+		if !ok || err != nil {
+			return len(b)
+		}
+		n = min(n+int(h.Len()), len(b))
+	}
+	switch kind := mqtt.Type(b[0] >> 4); {
+	case n > 0:
+		return n
+	case !isAttached:
+		return len(b)
+	case !k.isFlushed():
+		k.pause()
+		if !k.isFlushing {
+			k.isFlushing = true
+			w.awaitFlush(k, func(*netpoll.Turn) {
+				k.isFlushing = false
+				k.resumeInput()
+			})
+		}
+		return 0
+	case kind != mqtt.SUBSCRIBE && kind != mqtt.UNSUBSCRIBE || k.ViaOwner:
+		k.ViaOwner = true
+		return len(b)
+	}
+	if h, ok, _ := mqtt.ParseHeader(b); ok {
+		return min(int(h.Len()), len(b))
+	}
+	return len(b)
+}
+
+func (k *connectionTracker) pause() {
+	k.socket.Pause()
+	k.socket.HoldClose()
+}
+
+// resumeInput has the socket's handler read the input again, unless that has its own reason to
+// wait.
+func (k *connectionTracker) resumeInput() {
+	switch h := k.socket.Handler().(type) {
+	case nil:
+	case *parkedConnection:
+		k.lookAhead()
+	case *Connection:
+		if h.tracking == reattaching {
+			k.lookAhead()
+		}
+	default:
+		proxy.Resume(k.socket)
+	}
+}
+
+// lookAhead reads from a socket that has no owner, which is needed to process a close.
+func (k *connectionTracker) lookAhead() {
+	k.socket.Resume()
+	k.socket.LookAhead()
+}
+
+// review derives the client's rights if they may have changed. It returns false if the client is
+// refused. The owner of its session then disconnects it.
+func (k *connectionTracker) review(w *Worker) bool {
+	count := k.b.Access.recheckCount.Load()
+	if count == k.reviewCount {
+		return k.b.Access.checkExpiry(w.turn, k.identity) == nil
+	}
+	rights, err := k.ListenerInfo.review(w.turn, k.socket, k.clientID, k.identity)
+	if err != nil {
+		return false
+	}
+	previous := k.access
+	k.reviewCount, k.access = count, nil
+	if rights != nil || k.identity != nil {
+		k.access = &rareClientFields{rights: rights, sources: sourcesOf(rights), identity: k.identity}
+	}
+	if previous != nil && k.access != nil {
+		k.access.sources.Inherit(previous.sources)
+	}
+	if p := k.publisher; p != nil {
+		p.applyAccess(w)
+	}
+	return true
+}
+
+// applyAccess gives the publisher the rights of its connection, and the current quota.
+func (p *publisher) applyAccess(w *Worker) {
+	p.client.mu.Lock()
+	p.client.rare = p.rare.tracker.access
+	p.client.mu.Unlock()
+	if quotas := p.b.o.Quotas; p.rare.quota != nil || !quotas.Empty() {
+		p.rare.quota = quotas.ReassignPublisher(p.rare.quota, p.quotaIdentity(p.client.id()), w.turn.Awake())
+	}
+}
+
+func (k *connectionTracker) ensurePublisher(w *Worker) *publisher {
+	if k.publisher != nil {
+		return k.publisher
+	}
+	p := new(publisher)
+	p.Connection = Connection{ListenerInfo: k.ListenerInfo, conn: k.socket, rare: &p.ownRare, version: k.Version, tracking: publishing}
+	p.rare.user, p.rare.tracker = k.user, k
+	client := &p.ownClient
+	client.sess = session.NewPublisher(k.limits, k.clientID, k.negotiated, k.InboundAliases())
+	client.activeConn, client.connNumber = &p.Connection, k.ConnectionNumber
+	client.setFlag(holdsWindows, true) // the socket's timer belongs to its handler
+	p.becomeLive(client)
+	p.applyAccess(w)
+	k.publisher = p
+	w.watchPublisher(k)
+	return p
+}
+
+// read is like Connection.Data, and stops before a packet that needs the session.
+func (p *publisher) read(w *Worker, b []byte) (used int, err error) {
+	k := p.rare.tracker
+	p.rare.reattached = k.repeats
+	p.repeatPause()
+	used, err = p.Data(w.turn, b)
+	k.SetInboundAliases(p.client.sess.InboundAliases())
+	return used, err
+}
+
+// repeatPause undoes a Resume by the socket's handler, if the publisher has paused reading.
+func (p *publisher) repeatPause() {
+	switch {
+	case p.pauseReasons == 0:
+	case p.pauseReasons == stopRate || p.rare.lookahead.longPause:
+		p.conn.LookAhead()
+	default:
+		p.conn.Pause()
+	}
+}
+
+// notePublish records that a packet with the given first byte is about to be handled.
+func (k *connectionTracker) notePublish(first byte) {
+	const qos1 = 0x02
+	if mqtt.Type(first>>4) == mqtt.PUBLISH {
+		k.isUnflushed, k.hasQoS0 = true, k.hasQoS0 || first&qos1 == 0
+	}
+}
+
+// isBusy reports whether a message of the publisher has no outcome yet. p may be nil.
+func (p *publisher) isBusy() bool {
+	if p == nil || p.ownClient.hasFlag(dead) { // see notePublisherFailure
+		return false
+	}
+	p.ownClient.mu.Lock()
+	defer p.ownClient.mu.Unlock()
+	return p.ownClient.sess.Unanswered() > 0 || p.rare.resend.unstored.Load() > 0
+}
+
+// notePublisherFailure records that a publisher will never acknowledge its remaining messages. It
+// may be called from any goroutine, and for any connection.
+func (c *Connection) notePublisherFailure() {
+	if c.tracking == publishing {
+		c.client.setFlag(dead, true)
+	}
+}
+
+// endPublisher stops the publisher's reading, if there is one. Its messages are still acknowledged.
+func (k *connectionTracker) endPublisher(w *Worker) {
+	if p := k.publisher; p != nil {
+		p.becomeClosing()
+		p.cancelLogin()
+		p.releaseQuota(w.turn.Awake())
+	}
+}
+
+// watchPublisher frees the connection's publisher once it is idle.
+func (w *Worker) watchPublisher(k *connectionTracker) {
+	w.publishers = append(w.publishers, k)
+	if loop, b := w.turn.Loop(), w.b; len(w.publishers) == 1 {
+		time.AfterFunc(publisherLifetime, func() { loop.Do(b.freeIdlePublishers) }) // fires once
+	}
+}
+
+// publisherLifetime is the interval in which idle publishers are freed.
+const publisherLifetime = 100 * time.Millisecond
+
+func (b *Broker) freeIdlePublishers(t *netpoll.Turn) {
+	w := b.worker(t)
+	list := w.publishers
+	w.publishers = list[:0]
+	for _, k := range list {
+		switch p := k.publisher; {
+		case p == nil || p.state != connLive || p.rare.quota != nil: // a rate limit has state
+		case p.isBusy() || p.pauseReasons != 0 || p.rare.lookahead.pings > 0 || p.rare.lookedUp:
+			w.watchPublisher(k)
+		default:
+			p.ownClient.sess.ReleaseIdleWindows()
+			k.endPublisher(w)
+			k.publisher = nil
+		}
+	}
+	clear(list[len(w.publishers):])
+}
+
+// takeOverFromPublisher lets a connection that was just attached on this node continue after its
+// publisher.
+func (c *Connection) takeOverFromPublisher(w *Worker) {
+	k := c.rare.tracker
+	k.endPublisher(w)
+	if k.isFlushed() {
+		k.publisher = nil
+		return
+	}
+	k.isFlushing = true
+	c.PauseReading(StopAnswer)
+	c.conn.HoldClose()
+	w.awaitFlush(k, func(*netpoll.Turn) {
+		k.publisher, k.isFlushing = nil, false
+		c.ResumeReading(StopAnswer)
+		k.resumeInput() // the session may have moved again
+	})
+}
+
+// isStored reports whether all messages that the publisher has read are stored or sent.
+func (k *connectionTracker) isStored() bool {
+	return !k.publisher.isBusy() && !k.b.peers.BuffersForLivePeer()
+}
+
+// isFlushed reports whether no message from another node can overtake the publisher's.
+func (k *connectionTracker) isFlushed() bool {
+	if k.isUnflushed && !k.hasQoS0 && k.isStored() {
+		k.isUnflushed = false
+	}
+	return !k.isUnflushed
+}
+
+// pendingFlush is a call of awaitFlush.
+type pendingFlush struct {
+	tracker *connectionTracker
+	done    func(*netpoll.Turn)
+}
+
+// flushPollInterval is how often an event loop checks its pending flushes.
+const flushPollInterval = time.Millisecond
+
+// awaitFlush calls done on the event loop, once isFlushed is true. The connection must not publish
+// meanwhile.
+func (w *Worker) awaitFlush(k *connectionTracker, done func(*netpoll.Turn)) {
+	w.flushes = append(w.flushes, pendingFlush{k, done})
+	if len(w.flushes) == 1 {
+		w.turn.Loop().Do(w.b.advanceFlushes)
+	}
+}
+
+// advanceFlushes requests one receipt from each peer for all flushes whose messages are stored.
+func (b *Broker) advanceFlushes(t *netpoll.Turn) {
+	w, loop := b.worker(t), t.Loop()
+	var stored []pendingFlush
+	needsReceipts := false
+	w.flushes = slices.DeleteFunc(w.flushes, func(f pendingFlush) bool {
+		if !f.tracker.isStored() {
+			return false
+		}
+		stored, needsReceipts = append(stored, f), needsReceipts || f.tracker.hasQoS0
+		return true
+	})
+	if len(w.flushes) > 0 { // polling stops when the event loop stops
+		time.AfterFunc(flushPollInterval, func() { loop.Do(b.advanceFlushes) })
+	}
+	finish := func(t *netpoll.Turn) {
+		for _, f := range stored {
+			f.tracker.isUnflushed, f.tracker.hasQoS0 = false, false
+			f.done(t)
+		}
+	}
+	if !needsReceipts || !w.peers.WhenReceived(func() { loop.Do(finish) }) {
+		finish(t)
+	}
+}
+
+// whenFlushed calls done on the event loop, now or once isFlushed is true. k may be nil.
+func (k *connectionTracker) whenFlushed(w *Worker, done func(*netpoll.Turn)) {
+	if k == nil || k.isFlushed() {
+		done(w.turn)
+	} else {
+		w.awaitFlush(k, done)
+	}
+}
+
+// noteClosed ends the publishing of a connection whose socket has closed. k may be nil.
+func (k *connectionTracker) noteClosed(w *Worker) {
+	if k != nil && k.socket != nil {
+		k.endPublisher(w)
+		k.whenFlushed(w, func(*netpoll.Turn) { k.b.sockets.remove(k) })
+	}
+}

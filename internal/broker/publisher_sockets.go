@@ -1,0 +1,94 @@
+package broker
+
+import (
+	"sync"
+	"sync/atomic"
+
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
+)
+
+// socketRegistry finds the connections that can have a publisher, by client ID. A connection that
+// may have been replaced publishes only through the owner of its session, which knows. The registry
+// is safe for concurrent use, and its mutexes are leaves.
+type socketRegistry struct {
+	// declaredDeadAt is a connection number from after the peers last declared this node dead. They
+	// announce no connections to a dead node.
+	declaredDeadAt atomic.Uint64
+
+	shards [256]socketShard
+}
+
+type socketShard struct {
+	mu       sync.Mutex
+	trackers map[string]*connectionTracker
+}
+
+func (r *socketRegistry) lock(clientID string) *socketShard {
+	s := &r.shards[session.SenderOf(clientID)%uint64(len(r.shards))]
+	s.mu.Lock()
+	return s
+}
+
+// add registers a connection that an owner has accepted, unless a newer one has the client ID.
+func (r *socketRegistry) add(k *connectionTracker) {
+	s := r.lock(k.clientID)
+	defer s.mu.Unlock()
+	if s.trackers == nil {
+		s.trackers = map[string]*connectionTracker{}
+	}
+	if old := s.trackers[k.clientID]; old != nil && old != k {
+		if old.registeredAt > k.ConnectionNumber {
+			k.noteReplacement(old.registeredAt)
+			return
+		}
+		old.noteReplacement(k.ConnectionNumber)
+	}
+	s.trackers[k.clientID], k.registeredAt = k, k.ConnectionNumber
+}
+
+func (r *socketRegistry) remove(k *connectionTracker) {
+	s := r.lock(k.clientID)
+	defer s.mu.Unlock()
+	if s.trackers[k.clientID] == k {
+		delete(s.trackers, k.clientID)
+	}
+}
+
+// findReplaced returns the connection that one of the given user replaces, or nil.
+func (r *socketRegistry) findReplaced(clientID, user string) *connectionTracker {
+	s := r.lock(clientID)
+	defer s.mu.Unlock()
+	if k := s.trackers[clientID]; k != nil && !BlocksTakeover(k.user, user) {
+		return k
+	}
+	return nil
+}
+
+// noteReplacement records a connection with the same client ID. k may be nil.
+func (k *connectionTracker) noteReplacement(number uint64) {
+	for k != nil {
+		if old := k.replacedAt.Load(); old >= number || k.replacedAt.CompareAndSwap(old, number) {
+			return
+		}
+	}
+}
+
+// release stops the publisher of a client that is connecting again. It calls done, on any
+// goroutine, once the publisher's messages have arrived.
+func (r *socketRegistry) release(clientID, user string, done func()) {
+	k := r.findReplaced(clientID, user)
+	if k == nil {
+		done()
+		return
+	}
+	k.socket.Loop().Do(func(t *netpoll.Turn) {
+		k.socket.ReadNow()
+		k.ViaOwner = true
+		k.whenFlushed(k.b.worker(t), func(*netpoll.Turn) {
+			k.resumeInput()
+			k.socket.ReadNow() // a DISCONNECT must reach the owner before the takeover
+			done()
+		})
+	})
+}

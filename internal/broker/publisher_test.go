@@ -1,0 +1,71 @@
+package broker
+
+import (
+	"testing"
+
+	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/mqtt"
+)
+
+func TestPublishNeedsNoOwner(t *testing.T) {
+	c := newProxiedClient(t)
+	reader := c.edge.dial(t, mqtt.V5, "", nil)
+	reader.subscribe("b", 0)
+	c.moveSession(func() {
+		c.edge.until("no socket is proxied", func() bool { return c.edge.forwarder.Proxied() == 0 })
+		c.publish(mqtt.Publish{Topic: []byte("b"), QoS: 1, PacketID: 1})
+		reader.next()
+		c.quiet()
+	})
+	c.edge.until("the connection is reattached", func() bool { return c.edge.Count(Reattached) == 1 })
+}
+
+// The owner learns the aliases that the publisher has seen, and gets all messages after QoS 2.
+func TestQoS2MovesPublishingToTheOwner(t *testing.T) {
+	c := newProxiedClient(t)
+	reader := c.owner.dial(t, mqtt.V5, "reader", nil)
+	reader.subscribe("b", 0)
+	p := mqtt.Publish{Topic: []byte("b"), Payload: []byte("first")}
+	p.Properties.Has, p.Properties.TopicAlias = p.Properties.Has.With(mqtt.PropTopicAlias), 1
+	c.write(p.Append(nil, mqtt.V5))
+	p.Topic, p.QoS, p.PacketID, p.Payload = nil, 2, 1, []byte("second")
+	c.write(p.Append(nil, mqtt.V5))
+	p.QoS, p.PacketID, p.Payload = 0, 0, []byte("third")
+	c.write(p.Append(nil, mqtt.V5))
+	for _, want := range []string{"second", "third"} { // the rig routes nothing between its nodes
+		if got := reader.next(); string(got.Payload) != want {
+			t.Fatalf("the owner has routed %q, want %q", got.Payload, want)
+		}
+	}
+}
+
+func TestWillWaitsForThePublisher(t *testing.T) {
+	c := newProxiedClient(t)
+	device := c.edge.dial(t, mqtt.V5, "camera", func(c *mqtt.Connect) {
+		keep(c)
+		c.HasWill, c.Will = true, mqtt.Will{Topic: []byte("status")}
+	})
+	buffers := &c.edge.peers.(*downPeers).buffers
+	buffers.Store(true)
+	device.publish(mqtt.Publish{Topic: []byte("b"), QoS: 1, PacketID: 1})
+	device.c.Close()
+	c.edge.until("the socket is closed", func() bool { return c.edge.forwarder.Proxied() == 0 })
+	c.owner.dial(t, mqtt.V5, "bystander", nil)
+	if c.owner.Count(WillsPublished) != 0 {
+		t.Fatal("the will can overtake a buffered message")
+	}
+	buffers.Store(false)
+	c.owner.until("the will is published", func() bool { return c.owner.Count(WillsPublished) == 1 })
+}
+
+func TestOwnerLearnsOfAKeepAliveTimeout(t *testing.T) {
+	c := newProxiedClient(t)
+	device := c.edge.dial(t, mqtt.V5, "camera", func(c *mqtt.Connect) {
+		keep(c)
+		c.KeepAlive = 1
+	})
+	if last, _ := device.closed(); last.Type != mqtt.DISCONNECT {
+		t.Errorf("the last packet is %v", last.Type)
+	}
+	c.owner.until("it counts the cause", func() bool { return c.owner.Count(Disconnects+Counter(session.KeepAliveExpired)) == 1 })
+}
