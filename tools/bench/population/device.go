@@ -57,6 +57,7 @@ func appendCommand(b []byte, topic string, id uint16, due time.Time) []byte {
 type conn struct {
 	net.Conn
 	reader  *bufio.Reader
+	acks    []byte      // not sent yet
 	topic   []byte      // of the last PUBLISH
 	resumed bool        // the session was present
 	release func() bool // detaches the connection from its context
@@ -92,12 +93,31 @@ func dialOnce(ctx context.Context, n *node, as *mqtt.Connect) (*conn, error) {
 }
 
 // send writes packets. If that fails, the next read fails too.
-func (c *conn) send(packets []byte) { _, _ = c.Write(packets) }
+func (c *conn) send(packets []byte) {
+	if len(c.acks) > 0 { // never on a connection that only publishes, which two goroutines use
+		packets, c.acks = append(c.acks, packets...), c.acks[:0]
+	}
+	_, _ = c.Write(packets)
+}
+
+// readPacket is like mqtt.ReadPacket, but the body is valid only until the next call. It sends the
+// acknowledgements before it waits, so that many messages need one read and one write.
+func (c *conn) readPacket() (mqtt.Header, []byte, error) {
+	buffered, _ := c.reader.Peek(c.reader.Buffered())
+	if h, ok, _ := mqtt.ParseHeader(buffered); ok && int(h.Len()) <= len(buffered) {
+		_, err := c.reader.Discard(int(h.Len()))
+		return h, buffered[h.Size:h.Len()], err
+	}
+	if len(c.acks) > 0 {
+		c.send(nil)
+	}
+	return mqtt.ReadPacket(c.reader, 1<<20)
+}
 
 // read returns the next packet, or type 0 if the connection has ended. It acknowledges a PUBLISH,
 // and returns only its payload.
 func (c *conn) read() (mqtt.Type, []byte) {
-	h, body, err := mqtt.ReadPacket(c.reader, 1<<20)
+	h, body, err := c.readPacket()
 	if err != nil {
 		return 0, nil
 	}
@@ -109,7 +129,7 @@ func (c *conn) read() (mqtt.Type, []byte) {
 		return 0, nil
 	}
 	if p.QoS > 0 {
-		c.send(mqtt.AppendAck(nil, version, mqtt.PUBACK, p.PacketID, mqtt.Success))
+		c.acks = mqtt.AppendAck(c.acks, version, mqtt.PUBACK, p.PacketID, mqtt.Success)
 	}
 	c.topic = p.Topic
 	return h.Type, p.Payload

@@ -52,6 +52,8 @@ type fleet struct {
 	unacked                  map[commandID]uint64 // sequence numbers
 	undelivered              map[uint64]time.Time // time of the PUBACK, by sequence number
 	sequence                 uint64
+	topic                    []byte              // scratch buffer
+	report                   [telemetrySize]byte // payload of telemetry
 }
 
 type commandID struct {
@@ -204,7 +206,8 @@ func (f *fleet) sendCommand(t *netpoll.Turn, due time.Time) {
 	f.sequence++
 	var payload [16]byte
 	binary.BigEndian.PutUint64(payload[8:], f.sequence)
-	from.publish(t, commandTopic(to.id()), payload[:], due)
+	from.publish(t, commandTopic(muxIDPrefix), to.number, payload[:], due)
+	from.awaitsCommandAcks++
 	f.unacked[commandID{from.number, from.packetID}] = f.sequence
 	f.undelivered[f.sequence] = time.Time{}
 }
@@ -212,18 +215,18 @@ func (f *fleet) sendCommand(t *netpoll.Turn, due time.Time) {
 func (f *fleet) sendTelemetry(t *netpoll.Turn, due time.Time) {
 	f.telemetry.started.Add(1)
 	if d := f.pick(); d != nil {
-		var payload [telemetrySize]byte
-		d.publish(t, telemetryTopic(d.id()), payload[:], due)
+		d.publish(t, telemetryTopic(muxIDPrefix), d.number, f.report[:], due)
 	}
 }
 
-// recordAck starts the clock for the delivery of a command.
-func (f *fleet) recordAck(id commandID) {
-	sequence := f.unacked[id]
+// recordAck starts the clock for the delivery of a command. It returns false for another message.
+func (f *fleet) recordAck(id commandID) bool {
+	sequence, isCommand := f.unacked[id]
 	delete(f.unacked, id)
 	if _, ok := f.undelivered[sequence]; ok {
 		f.undelivered[sequence] = time.Now()
 	}
+	return isCommand
 }
 
 // countOverdue returns the number of commands that were acknowledged over two seconds ago, and have

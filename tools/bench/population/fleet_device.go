@@ -22,14 +22,15 @@ const (
 
 // muxDevice is the netpoll.Handler of a multiplexed device.
 type muxDevice struct {
-	socket     *muxSocket
-	conn       *netpoll.Conn // nil while offline
-	number     int
-	packetID   uint16
-	failures   uint8
-	online     bool // connected and subscribed
-	hasSession bool
-	wasClosed  bool // it has lost a connection, so its will may have been published
+	socket            *muxSocket
+	conn              *netpoll.Conn // nil while offline
+	number            int
+	packetID          uint16
+	awaitsCommandAcks uint16 // saves a lookup for each report
+	failures          uint8
+	online            bool // connected and subscribed
+	hasSession        bool
+	wasClosed         bool // it has lost a connection, so its will may have been published
 }
 
 func muxID(number int) string { return muxIDPrefix + strconv.Itoa(number) }
@@ -59,11 +60,14 @@ func (f *fleet) connectDevice(t *netpoll.Turn, number int) {
 	d.conn.SetAlarm(connectTimeout)
 }
 
-// publish sends a QoS 1 message whose payload begins with the time at which it was due.
-func (d *muxDevice) publish(t *netpoll.Turn, topic string, payload []byte, due time.Time) {
+// publish sends a QoS 1 message whose payload begins with the time at which it was due. Its
+// topic is prefix, followed by number.
+func (d *muxDevice) publish(t *netpoll.Turn, prefix string, number int, payload []byte, due time.Time) {
+	f := d.socket.fleet
+	f.topic = strconv.AppendInt(append(f.topic[:0], prefix...), int64(number), 10)
 	binary.BigEndian.PutUint64(payload, uint64(due.UnixNano()))
 	d.packetID = d.packetID%math.MaxUint16 + 1
-	p := mqtt.Publish{QoS: 1, PacketID: d.packetID, Topic: []byte(topic), Payload: payload}
+	p := mqtt.Publish{QoS: 1, PacketID: d.packetID, Topic: f.topic, Payload: payload}
 	d.conn.Send(t, t.End(p.Append(t.Begin(packetSpace+len(payload)), version)))
 }
 
@@ -102,7 +106,9 @@ func (d *muxDevice) handle(t *netpoll.Turn, h mqtt.Header, body []byte) error {
 		f.online.Add(1)
 		f.connecting--
 	case mqtt.PUBACK:
-		f.recordAck(commandID{d.number, binary.BigEndian.Uint16(body)})
+		if d.awaitsCommandAcks > 0 && f.recordAck(commandID{d.number, binary.BigEndian.Uint16(body)}) {
+			d.awaitsCommandAcks--
+		}
 	case mqtt.PUBLISH:
 		var p mqtt.Publish
 		if err := p.Decode(version, h.Flags, body); err != nil {

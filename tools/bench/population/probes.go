@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bufio"
 	"context"
 	"encoding/binary"
 	"fmt"
@@ -19,6 +20,7 @@ const (
 	commandInterval    = 10 * time.Millisecond
 	reconnectInterval  = 50 * time.Millisecond
 	telemetryConsumers = 4
+	consumerBuffer     = 256 << 10 // bytes that a consumer of telemetry reads at once
 )
 
 // probe measures one kind of operation. Latency counts from the time at which an operation was due,
@@ -68,8 +70,10 @@ func (b *benchmark) startProbes(ctx context.Context) error {
 		go b.newProbe("reconnect").reconnect(ctx, ends[1], anyStored)
 	}
 	for i := 0; b.o.telemetry > 0 && i < telemetryConsumers; i++ {
+		as := asService(fmt.Sprint("ingest-", i))
+		as.CleanStart = !b.o.persistentConsumers
 		// The receiver exits when ctx is done.
-		go b.fleet.telemetry.receive(ctx, ends[i%2], asService(fmt.Sprint("ingest-", i)), &subscribed, "$share/ingest/"+telemetryTopic("+"))
+		go b.fleet.telemetry.receive(ctx, ends[i%2], as, &subscribed, "$share/ingest/"+telemetryTopic("+"))
 	}
 	clock.Sleep(ctx, 3*time.Second)
 	for _, p := range b.probes {
@@ -128,6 +132,9 @@ func (p *probe) receive(ctx context.Context, n *node, as *mqtt.Connect, subscrib
 		}
 		if known && !as.CleanStart && !c.resumed {
 			p.missing.Add(1)
+		}
+		if len(filters) > 1 {
+			c.reader = bufio.NewReaderSize(c.reader, consumerBuffer)
 		}
 		c.send(appendSubscribe(nil, filters...))
 		for kind, body := c.read(); kind != 0; kind, body = c.read() {
