@@ -244,6 +244,20 @@ func (c *Connection) noteWindowUse(w *Worker) {
 	c.resetTimer(w.turn, c.keepAliveTimeout())
 }
 
+// releaseInboundWindow frees the window of a device whose occasional message was acknowledged at
+// once. That takes no timer, and the next device finds the window in the processor's cache.
+func (c *Connection) releaseInboundWindow(w *Worker) {
+	if c.state != connLive {
+		return
+	}
+	c.client.mu.Lock()
+	isReleased := c.client.sess.ReleaseSmallInboundWindow()
+	c.client.mu.Unlock()
+	if !isReleased {
+		c.noteWindowUse(w)
+	}
+}
+
 func (c *Connection) releaseIdleWindows(t *netpoll.Turn) {
 	client := c.client
 	if !client.hasFlag(holdsWindows) || c.quietTime(t) < windowIdleTime.Milliseconds() {

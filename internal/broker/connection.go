@@ -99,6 +99,9 @@ func (c *Connection) Data(t *netpoll.Turn, b []byte) (int, error) {
 	w.work = connectionWorkMeter{}
 	used, err := c.readPackets(w, b)
 	c.pumpAfterAcks(w)
+	if w.work.usesInboundWindow {
+		c.releaseInboundWindow(w)
+	}
 	if parts := uint16((len(b) - used) / partSize); used > 0 || parts != c.parts {
 		c.parts = parts
 		c.noteActivity()
@@ -236,10 +239,9 @@ func (c *Connection) handlePacket(w *Worker, h mqtt.Header, body []byte) error {
 		// [MQTT-3.1.2-30]
 		return &mqtt.Error{Code: mqtt.ProtocolError, Reason: "only AUTH or DISCONNECT is allowed until enhanced authentication completes"}
 	}
-	if isAck(h.Type) || h.Type == mqtt.PUBLISH && h.Flags>>1&3 > 0 {
-		c.noteWindowUse(w)
-	}
+	w.work.usesInboundWindow = w.work.usesInboundWindow || h.Type == mqtt.PUBLISH && h.Flags>>1&3 > 0
 	if isAck(h.Type) {
+		c.noteWindowUse(w)
 		return c.onAck(w, h, body)
 	}
 	c.pumpAfterAcks(w)

@@ -133,7 +133,8 @@ const quantum = 32 << 10
 // connectionWorkMeter measures the work that a worker has done for the connection that it is
 // reading.
 type connectionWorkMeter struct {
-	isMember bool // checkMembership has succeeded since the read
+	isMember          bool // checkMembership has succeeded since the read
+	usesInboundWindow bool // it has handled a QoS 1 or 2 PUBLISH
 
 	packets int // packets handled
 	work    int // see quantum

@@ -20,6 +20,20 @@ func (s *Session) ReleaseIdleWindows() {
 		o.reset()
 		outboundWindows.Put(o)
 	}
+	s.releaseInboundWindow()
+}
+
+// ReleaseSmallInboundWindow frees the inbound window if it is empty and has never held more than a
+// few messages. Unlike ReleaseIdleWindows, it can be called after each read. It reports whether the
+// session has no inbound window now.
+func (s *Session) ReleaseSmallInboundWindow() bool {
+	if s.in != nil && len(s.in.ring) <= pooledSlots {
+		s.releaseInboundWindow()
+	}
+	return s.in == nil
+}
+
+func (s *Session) releaseInboundWindow() {
 	if i := s.in; i != nil && i.n == 0 && i.ids.n == 0 {
 		s.discardInboundWindow()
 		i.reset()
