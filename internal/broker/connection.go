@@ -53,6 +53,7 @@ type rareConnectionFields struct {
 	pauseRequested bool // proxy.FramePause was sent to the proxy
 	lookedUp       bool // the next packet has waited for a lookup, whose result is valid for it
 	loginFailed    bool // logFailedLogin has logged the refusal
+	isStopped      bool // see endPublisher
 	awaitsOrder    bool // reading is paused by awaitsEarlierPublishes
 
 	lastOutboxEntry *qos2OutboxEntry // see followOutbox
@@ -604,6 +605,9 @@ func (c *Connection) Closed(t *netpoll.Turn, err error) {
 	}
 	if c.rare != nil && c.state != connClosing && (c.client == nil || c.client.hasFlag(dead)) {
 		c.rare.tracker.reportSocketClosed(err)
+	}
+	if c.tracking == trackedHere && c.rare.tracker.Cause != session.Lost { // its publisher has failed
+		ownedSessions{c.b}.Closing(c, c.rare.tracker.Cause, c.rare.tracker.HasWillGrace)
 	}
 	interrupted := c.state == connLive && c.conn.MuxFailed()
 	c.becomeClosing()

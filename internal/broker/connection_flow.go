@@ -24,7 +24,7 @@ const (
 // reason. It returns false if reading was already paused for that reason. Both methods must be
 // called on the connection's event loop.
 func (c *Connection) PauseReading(why uint8) bool {
-	if c.pauseReasons&why != 0 || c.tracking == replaced || c.tracking == publishing && c.state != connLive {
+	if c.pauseReasons&why != 0 || c.tracking == replaced || c.tracking == publishing && c.rare.isStopped {
 		return false
 	}
 	was := c.pauseReasons
@@ -55,7 +55,7 @@ func (c *Connection) ResumeReading(why uint8) {
 		c.rare.lookahead.longPause = false
 	}
 	switch {
-	case c.tracking == publishing && c.state != connLive: // the socket may have another reader
+	case c.tracking == publishing && c.rare.isStopped: // the socket may have another reader
 	case c.tracking == publishing && c.pauseReasons == 0:
 		c.rare.tracker.resumeInput()
 	case c.pauseReasons == 0:

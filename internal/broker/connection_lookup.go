@@ -212,7 +212,7 @@ func (l *sourceLookup) RunTask(t *netpoll.Turn) {
 		defer c.b.Access.lookups.reviews.Add(-1)
 	}
 	switch {
-	case c.state == connClosing:
+	case c.state == connClosing || c.rare.isStopped:
 	case l.err != nil && c.state == connWaiting:
 		c.rare.handshake.resume(w, &authUnavailableError{"authorization is unavailable: " + l.err.Error()})
 	case l.err != nil:

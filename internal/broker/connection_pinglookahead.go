@@ -48,7 +48,7 @@ func (c *Connection) watchPause() {
 // checkPause starts scanning ahead for pings if reading is still paused.
 func (c *Connection) checkPause(*netpoll.Turn) {
 	c.rare.lookahead.checkScheduled = false
-	if c.state == connLive && c.pauseReasons&^stopRate != 0 {
+	if c.state == connLive && c.pauseReasons&^stopRate != 0 && !c.rare.isStopped {
 		c.rare.lookahead.longPause = true
 		c.conn.LookAhead()
 	}

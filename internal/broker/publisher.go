@@ -250,10 +250,11 @@ func (c *Connection) notePublisherFailure() {
 	}
 }
 
-// endPublisher stops the publisher's reading, if there is one. Its messages are still acknowledged.
+// endPublisher stops the publisher's reading, if there is one. Its messages are still acknowledged,
+// and a failure still closes the socket.
 func (k *connectionTracker) endPublisher(w *Worker) {
 	if p := k.publisher; p != nil {
-		p.becomeClosing()
+		p.rare.isStopped = true
 		p.cancelLogin()
 		p.releaseQuota(w.turn.Awake())
 	}
@@ -276,7 +277,7 @@ func (b *Broker) freeIdlePublishers(t *netpoll.Turn) {
 	w.publishers = list[:0]
 	for _, k := range list {
 		switch p := k.publisher; {
-		case p == nil || p.state != connLive || p.rare.quota != nil: // a rate limit has state
+		case p == nil || p.state != connLive || p.rare.isStopped || p.rare.quota != nil: // a rate limit has state
 		case p.isBusy() || p.pauseReasons != 0 || p.rare.lookahead.pings > 0 || p.rare.lookedUp:
 			w.watchPublisher(k)
 		default:

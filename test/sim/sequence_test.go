@@ -309,6 +309,12 @@ func TestOutboxDoesNotWaitForADeadNode(t *testing.T) {
 	checkCase(t, simbuild.Case{Seed: 200323190})
 }
 
+// A publisher's failure closes the socket, also if its session has just been attached on that node.
+func TestPublisherFailsAfterReattachment(t *testing.T) {
+	t.Parallel()
+	checkCase(t, simbuild.Case{Seed: 62000061})
+}
+
 // A member that goes offline with an open QoS 2 delivery gives up its keys.
 func TestOfflineMemberKeepsNoKeys(t *testing.T) {
 	if delegate(t) {
