@@ -606,7 +606,8 @@ func (c *Connection) Closed(t *netpoll.Turn, err error) {
 	if c.rare != nil && c.state != connClosing && (c.client == nil || c.client.hasFlag(dead)) {
 		c.rare.tracker.reportSocketClosed(err)
 	}
-	if c.tracking == trackedHere && c.rare.tracker.Cause != session.Lost { // its publisher has failed
+	// Its publisher has failed.
+	if c.tracking == trackedHere && c.rare.tracker.Cause != session.Lost {
 		ownedSessions{c.b}.Closing(c, c.rare.tracker.Cause, c.rare.tracker.HasWillGrace)
 	}
 	interrupted := c.state == connLive && c.conn.MuxFailed()

@@ -56,9 +56,6 @@ func (k *connectionTracker) isCurrent() bool {
 // of bytes after them that the session's owner may now get. If it is 0, the socket has been paused
 // or needs more input. isAttached is false while the connection waits for an owner.
 func (k *connectionTracker) readPublishes(w *Worker, b []byte, isAttached bool) (used, forOwner int, err error) {
-	if isAttached && !k.isCurrent() {
-		k.ViaOwner = true
-	}
 	if k.publisher == nil && len(b) >= len(pingreq) && [2]byte(b) == pingreq && !(isAttached && k.ViaOwner) {
 		used = len(pingreq)
 		k.Write(w.turn, k.socket, pingresp[:])
@@ -277,7 +274,8 @@ func (b *Broker) freeIdlePublishers(t *netpoll.Turn) {
 	w.publishers = list[:0]
 	for _, k := range list {
 		switch p := k.publisher; {
-		case p == nil || p.state != connLive || p.rare.isStopped || p.rare.quota != nil: // a rate limit has state
+		// A rate limit has state.
+		case p == nil || p.state != connLive || p.rare.isStopped || p.rare.quota != nil:
 		case p.isBusy() || p.pauseReasons != 0 || p.rare.lookahead.pings > 0 || p.rare.lookedUp:
 			w.watchPublisher(k)
 		default:
