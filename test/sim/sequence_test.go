@@ -309,6 +309,12 @@ func TestOutboxDoesNotWaitForADeadNode(t *testing.T) {
 	checkCase(t, simbuild.Case{Seed: 200323190})
 }
 
+// A node that stops is marked as stopped while its links are still open.
+func TestOutboxDoesNotWaitForAStoppedNode(t *testing.T) {
+	t.Parallel()
+	checkCase(t, simbuild.Case{Seed: 200151813})
+}
+
 // A publisher's failure closes the socket, also if its session has just been attached on that node.
 func TestPublisherFailsAfterReattachment(t *testing.T) {
 	t.Parallel()

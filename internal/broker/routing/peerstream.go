@@ -145,6 +145,9 @@ func (n *PeerNodes) handleLinkLoss(node *peerNode) {
 	o.linked.Store(false)
 	if resumed {
 		o.resend.putBack(sentMessages)
+		if !n.isAlive(node) { // a node that stops ends its epoch before its links; see EpochEnded
+			o.resend.dropMessages()
+		}
 	}
 	o.unlock()
 	for _, q := range syncWaiters {
