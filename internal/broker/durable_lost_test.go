@@ -77,11 +77,12 @@ func TestWillWaitsUntilItsRemovalIsStored(t *testing.T) {
 // A shard stores all copies of an outbox message in one log entry, which must not exceed its limit.
 func TestManyCopiesOfAnOutboxMessageFitOneEntry(t *testing.T) {
 	const limit, size, copies = 128 << 10, 20 << 10, 8
-	h := newOwner(t)
-	h.sessions.LimitProposals(limit)
-	for i := range h.logs {
-		h.logs[i].limit = limit
-	}
+	h := newOwner(t, func(h *sessionOwner, shards *sessionstore.ShardSet) {
+		shards.LimitProposals(limit)
+		for i := range h.logs {
+			h.logs[i].limit = limit
+		}
+	})
 	reader := h.dial(t, mqtt.V5, "reader", keep)
 	for i := range copies {
 		levels := []string{"a", "a", "a", "a"}

@@ -220,13 +220,16 @@ type sessionOwner struct {
 	logs [sessionstore.Machines]fakeRaftLog
 }
 
-func newOwner(t *testing.T) *sessionOwner {
+func newOwner(t *testing.T, options ...ownerOption) *sessionOwner {
 	t.Helper()
-	return newOwnerWith(t, func(*Broker) SessionOwners { return noRemoteOwners{} })
+	return newOwnerWith(t, func(*Broker) SessionOwners { return noRemoteOwners{} }, options...)
 }
 
+// ownerOption changes a sessionOwner before it starts.
+type ownerOption func(*sessionOwner, *sessionstore.ShardSet)
+
 // newOwnerWith is like newOwner but uses the given SessionOwners.
-func newOwnerWith(t *testing.T, others func(*Broker) SessionOwners) *sessionOwner {
+func newOwnerWith(t *testing.T, others func(*Broker) SessionOwners, options ...ownerOption) *sessionOwner {
 	t.Helper()
 	log := slog.New(slog.DiscardHandler)
 	store, err := sessionstore.OpenStore(sessionstore.StoreOptions{FS: vfs.NewMem(), Dir: "db", Log: log})
@@ -244,6 +247,9 @@ func newOwnerWith(t *testing.T, others func(*Broker) SessionOwners) *sessionOwne
 	}
 	shared := sessionstore.NewShared(store, log, func(i int) sessionstore.ShardLog { return &h.logs[i] }, func(int) {})
 	local := sessionstore.NewLocal(store, log, func(i int) sessionstore.ShardLog { return &h.logs[sessionstore.LocalMachine+i] })
+	for _, option := range options {
+		option(h, shared)
+	}
 	h.rig = startRig(t, nil, func(b *Broker) {
 		b.UsePeers(&downPeers{b: b})
 		b.sessions = shared
