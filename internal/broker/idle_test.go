@@ -172,3 +172,14 @@ func TestConnectDisconnectAllocations(t *testing.T) {
 		}
 	})
 }
+
+// An occasional message leaves nothing behind that a timer would have to free.
+func TestAcknowledgedPublishHoldsNoWindow(t *testing.T) {
+	h := newOwner(t)
+	device := h.dial(t, mqtt.V5, "camera", keep)
+	device.publish(mqtt.Publish{Topic: []byte("a"), QoS: 1, PacketID: 1})
+	device.quiet()
+	if h.find("camera").hasFlag(holdsWindows) {
+		t.Error("the connection has a timer for its inbound window")
+	}
+}

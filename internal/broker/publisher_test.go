@@ -69,3 +69,19 @@ func TestOwnerLearnsOfAKeepAliveTimeout(t *testing.T) {
 	}
 	c.owner.until("it counts the cause", func() bool { return c.owner.Count(Disconnects+Counter(session.KeepAliveExpired)) == 1 })
 }
+
+// A SUBSCRIBE that follows the CONNECT at once is read before the owner has attached the session.
+func TestEarlySubscribeKeepsThePublisher(t *testing.T) {
+	c := newProxiedClient(t)
+	device := c.edge.rig.open(t, mqtt.V5)
+	connect := mqtt.Connect{Version: mqtt.V5, ClientID: []byte("camera")}
+	keep(&connect)
+	subscribe := mqtt.Subscribe{PacketID: 1, Subscriptions: []mqtt.Subscription{{Filter: []byte("c")}}}
+	device.write(subscribe.Append(connect.Append(nil, mqtt.V5), mqtt.V5))
+	device.read(mqtt.CONNACK, device.ack.Decode)
+	device.read(mqtt.SUBACK, new(mqtt.Suback).Decode)
+	reader := c.edge.dial(t, mqtt.V5, "", nil)
+	reader.subscribe("b", 0)
+	device.publish(mqtt.Publish{Topic: []byte("b"), QoS: 1, PacketID: 1})
+	reader.next() // the rig routes nothing between its nodes
+}
