@@ -42,6 +42,7 @@ var steps = []step{
 	{name: "wills", help: "wait for the wills of offline multiplexed devices, and fail on one of a device that stayed connected", run: (*benchmark).checkWills, unprobed: true},
 	{name: "list", help: "list the offline clients", run: (*benchmark).runCommand, arg: "client list --offline"},
 	{name: "broadcast", help: "publish one message to all stored devices, or to broadcast:TOPIC", run: (*benchmark).broadcast, arg: broadcastTopic},
+	{name: "telemetry", help: "change the rate of -telemetry, as in telemetry:50000", run: (*benchmark).setTelemetry},
 	{name: "replay", help: "receive the retained status of all stored devices", run: (*benchmark).replay},
 	{name: "heap", help: "report the live heap, and save heap profiles in the directory", run: (*benchmark).heap, unprobed: true},
 	{name: "run", help: "run a millrace command, as in 'run:cluster drain n1'", run: (*benchmark).runCommand, arg: "status"},
@@ -211,6 +212,15 @@ func (b *benchmark) broadcast(ctx context.Context, topic string) (string, error)
 	_ = c.SetReadDeadline(time.Now().Add(patience))
 	c.send(appendCommand(nil, topic, 1, time.Now()))
 	return fmt.Sprint("acknowledged: ", c.await(mqtt.PUBACK)), nil
+}
+
+func (b *benchmark) setTelemetry(_ context.Context, rate string) (string, error) {
+	perSecond, err := strconv.ParseUint(rate, 10, 32)
+	if err != nil || b.o.telemetry == 0 {
+		return "", errors.New("step telemetry needs the flag -telemetry, and a rate as in telemetry:50000")
+	}
+	b.fleet.call(func(*netpoll.Turn) { b.fleet.reports.perSecond = float64(perSecond) })
+	return "", nil
 }
 
 func (b *benchmark) replay(ctx context.Context, _ string) (string, error) {
