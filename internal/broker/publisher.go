@@ -279,6 +279,7 @@ func (b *Broker) freeIdlePublishers(t *netpoll.Turn) {
 		case p.isBusy() || p.pauseReasons != 0 || p.rare.lookahead.pings > 0 || p.rare.lookedUp:
 			w.watchPublisher(k)
 		default:
+			k.isFlushed() // so that a later outage of a peer does not delay a SUBSCRIBE
 			p.ownClient.sess.ReleaseIdleWindows()
 			k.endPublisher(w)
 			k.publisher = nil
@@ -288,22 +289,22 @@ func (b *Broker) freeIdlePublishers(t *netpoll.Turn) {
 }
 
 // takeOverFromPublisher lets a connection that was just attached on this node continue after its
-// publisher.
+// publisher. Both have the same routes, so it waits only for the outcomes of the messages.
 func (c *Connection) takeOverFromPublisher(w *Worker) {
 	k := c.rare.tracker
 	k.endPublisher(w)
-	if k.isFlushed() {
-		k.publisher = nil
+	if !k.publisher.isBusy() {
+		k.publisher, k.isUnflushed, k.hasQoS0 = nil, false, false
 		return
 	}
 	k.isFlushing = true
 	c.PauseReading(StopAnswer)
 	c.conn.HoldClose()
-	w.awaitFlush(k, func(*netpoll.Turn) {
+	w.addFlush(pendingFlush{tracker: k, isLocal: true, done: func(*netpoll.Turn) {
 		k.publisher, k.isFlushing = nil, false
 		c.ResumeReading(StopAnswer)
 		k.resumeInput() // the session may have moved again
-	})
+	}})
 }
 
 // isStored reports whether all messages that the publisher has read are stored or sent.
@@ -323,6 +324,7 @@ func (k *connectionTracker) isFlushed() bool {
 type pendingFlush struct {
 	tracker *connectionTracker
 	done    func(*netpoll.Turn)
+	isLocal bool // the next messages leave from this node too, so its peers do not matter
 }
 
 // flushPollInterval is how often an event loop checks its pending flushes.
@@ -331,7 +333,11 @@ const flushPollInterval = time.Millisecond
 // awaitFlush calls done on the event loop, once isFlushed is true. The connection must not publish
 // meanwhile.
 func (w *Worker) awaitFlush(k *connectionTracker, done func(*netpoll.Turn)) {
-	w.flushes = append(w.flushes, pendingFlush{k, done})
+	w.addFlush(pendingFlush{tracker: k, done: done})
+}
+
+func (w *Worker) addFlush(f pendingFlush) {
+	w.flushes = append(w.flushes, f)
 	if len(w.flushes) == 1 {
 		w.turn.Loop().Do(w.b.advanceFlushes)
 	}
@@ -340,9 +346,13 @@ func (w *Worker) awaitFlush(k *connectionTracker, done func(*netpoll.Turn)) {
 // advanceFlushes requests one receipt from each peer for all flushes whose messages are stored.
 func (b *Broker) advanceFlushes(t *netpoll.Turn) {
 	w, loop := b.worker(t), t.Loop()
-	var stored []pendingFlush
+	var stored, local []pendingFlush
 	needsReceipts := false
 	w.flushes = slices.DeleteFunc(w.flushes, func(f pendingFlush) bool {
+		if f.isLocal && !f.tracker.publisher.isBusy() {
+			local = append(local, f)
+			return true
+		}
 		if !f.tracker.isStored() {
 			return false
 		}
@@ -351,6 +361,9 @@ func (b *Broker) advanceFlushes(t *netpoll.Turn) {
 	})
 	if len(w.flushes) > 0 { // polling stops when the event loop stops
 		time.AfterFunc(flushPollInterval, func() { loop.Do(b.advanceFlushes) })
+	}
+	for _, f := range local {
+		f.done(t)
 	}
 	finish := func(t *netpoll.Turn) {
 		for _, f := range stored {

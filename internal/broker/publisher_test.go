@@ -85,3 +85,14 @@ func TestEarlySubscribeKeepsThePublisher(t *testing.T) {
 	device.publish(mqtt.Publish{Topic: []byte("b"), QoS: 1, PacketID: 1})
 	reader.next() // the rig routes nothing between its nodes
 }
+
+// A session that arrives on the socket's node has the same routes as the publisher, so its messages
+// need not wait for a peer that is down.
+func TestLocalReattachDoesNotWaitForAPeer(t *testing.T) {
+	h := newOwnerWith(t, func(*Broker) SessionOwners { return new(localOwners) })
+	device := h.dial(t, mqtt.V5, "camera", keep)
+	h.peers.(*downPeers).buffers.Store(true)
+	h.open(h.shut("camera"))
+	h.until("the connection is reattached", func() bool { return h.Count(Reattached) == 1 })
+	device.publish(mqtt.Publish{Topic: []byte("b"), QoS: 1, PacketID: 1})
+}
