@@ -13,6 +13,8 @@ type Consumer struct {
 	Queue  *Queue
 	Group  string
 	filter string // the consumer is a member only while its group has this filter
+	// Name is the client ID, for dead letters. It may be set before Attach.
+	Name string
 	// Owner is the value that was passed to NewConsumer. It identifies the receiver of deliveries.
 	Owner any
 	// window is the maximum number of messages in flight to the consumer. explicitWindow is true if

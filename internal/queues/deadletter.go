@@ -18,7 +18,10 @@ import (
 
 // Names of the user properties that are prepended to a message when it is dead-lettered.
 const (
-	PropReason    = "dlq-reason"
+	PropReason = "dlq-reason"
+	// PropConsumer and PropCause hold a partition.FailedDelivery. Both are optional.
+	PropConsumer  = "dlq-consumer"
+	PropCause     = "dlq-cause"
 	PropQueue     = "source-queue"
 	PropPartition = "source-partition"
 	PropOffset    = "source-offset"
@@ -121,6 +124,12 @@ func newDeadLetter(p *Partition, l *partition.DeadLetter) *deadLetter {
 		reason += ": " + SanitizeReason(l.Detail)
 	}
 	props = props.Append(PropReason, reason)
+	if l.Last.Consumer != "" {
+		props = props.Append(PropConsumer, SanitizeReason(l.Last.Consumer))
+		if l.Last.Cause != "" {
+			props = props.Append(PropCause, l.Last.Cause)
+		}
+	}
 	props = props.Append(PropQueue, p.queue.Name)
 	props = props.Append(PropPartition, strconv.Itoa(p.Number))
 	props = props.Append(PropOffset, strconv.FormatUint(l.Offset, 10))

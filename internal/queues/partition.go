@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/internal/store/feature"
 	"github.com/millrace-mq/millrace/internal/store/partition"
+	"github.com/millrace-mq/millrace/mqtt"
 )
 
 // Partition is one partition of a queue on this node. It holds the state machine that the
@@ -299,6 +300,7 @@ func (p *Partition) join(i int) (ok bool) {
 		if s.member, err = d.Join(s.consumer.Group, uint64(i), s.consumer.Window()); err != nil {
 			return false
 		}
+		s.member.Name = s.consumer.Name
 	}
 	d.SetSuspended(s.member, s.consumer.Window() == 0) // see remoteDetach
 	return true
@@ -691,6 +693,11 @@ const (
 // Settle ends the delivery identified by t. A stale token is ignored. No further messages are
 // delivered until Pump is called.
 func (p *Partition) Settle(t partition.LeaseToken, s Settlement, now int64) {
+	p.SettleWithCode(t, s, mqtt.Success, now)
+}
+
+// SettleWithCode is like Settle. A dead letter records the consumer's reason code.
+func (p *Partition) SettleWithCode(t partition.LeaseToken, s Settlement, code mqtt.ReasonCode, now int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	t, ok := p.unstampToken(t)
@@ -698,10 +705,10 @@ func (p *Partition) Settle(t partition.LeaseToken, s Settlement, now int64) {
 		return
 	}
 	if p.mu.dispatcher == nil {
-		p.remoteSettle(t, s)
+		p.remoteSettle(t, s, code)
 		return
 	}
-	p.settleLocal(t, s, now)
+	p.settleLocal(t, s, code, now)
 }
 
 // GroupCheckpoint is a new checkpoint for a consumer group.
@@ -726,7 +733,7 @@ func (p *Partition) SettleAll(list []partition.LeaseToken, s Settlement, now int
 	}
 	for _, t := range list {
 		if t, ok := p.unstampToken(t); ok && p.mu.dispatcher != nil {
-			p.settleLocal(t, s, now)
+			p.settleLocal(t, s, mqtt.Success, now)
 		}
 	}
 	p.mu.Unlock()
@@ -734,7 +741,7 @@ func (p *Partition) SettleAll(list []partition.LeaseToken, s Settlement, now int
 }
 
 // settleLocal ends a delivery while this replica is the leader. The caller must hold p.mu.
-func (p *Partition) settleLocal(t partition.LeaseToken, s Settlement, now int64) {
+func (p *Partition) settleLocal(t partition.LeaseToken, s Settlement, code mqtt.ReasonCode, now int64) {
 	d := p.mu.dispatcher
 	switch s {
 	case Done:
@@ -749,6 +756,9 @@ func (p *Partition) settleLocal(t partition.LeaseToken, s Settlement, now int64)
 		d.Fail(t)
 	case Denied:
 		d.Deny(t)
+	}
+	if code.IsError() {
+		d.SetFailureCause(t, fmt.Sprintf("0x%02X", byte(code)))
 	}
 }
 

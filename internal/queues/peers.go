@@ -20,10 +20,11 @@ const (
 	// and the slot number that identifies the consumer on its node.
 
 	// Registers a consumer or updates its window. The body is the window as a uvarint, followed by
-	// the name and the filter of the consumer group, each preceded by its length.
+	// the consumer group, its filter and Consumer.Name, each preceded by its length.
 	msgJoin  = 16
 	msgLeave = 17 // removes a consumer, or all of the node's consumers if the slot number is 0
-	// Ends a delivery. The body is the Raft term, the lease token and the Settlement, as uvarints.
+	// Ends a delivery. The body is the Raft term, the lease token, the Settlement and the
+	// consumer's reason code, as uvarints.
 	msgSettle = 18
 
 	// Messages from the leader to a consumer's node.

@@ -336,10 +336,10 @@ func (p *Partition) originalMessage(k *StoredMessage) (m partition.Message, grou
 // Unix milliseconds, or 0 if the message does not expire.
 func cutDeadLetterProperties(props []byte) (rest []byte, group string, expires int64) {
 	var value []byte
-	for _, key := range []string{PropReason, PropQueue, PropPartition, PropOffset, PropGroup} {
+	for _, key := range []string{PropReason, PropConsumer, PropCause, PropQueue, PropPartition, PropOffset, PropGroup} {
 		var ok bool
 		value, props, ok = cutUserProperty(props, key)
-		if !ok {
+		if !ok && key != PropConsumer && key != PropCause {
 			return props, "", 0
 		}
 	}

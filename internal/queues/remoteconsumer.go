@@ -5,6 +5,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/platform/wire"
 	"github.com/millrace-mq/millrace/internal/store/partition"
+	"github.com/millrace-mq/millrace/mqtt"
 )
 
 // remoteConsumers tracks the consumers on other nodes while this node leads the partition.
@@ -47,8 +48,8 @@ func (p *Partition) handleConsumerMessage(node uint64, kind byte, r *wire.Decode
 	at := remoteConsumerID{node, r.Uvarint()}
 	switch kind {
 	case msgJoin:
-		if window, group, filter := int(r.Uvarint()), r.Text(), r.Text(); !r.Bad {
-			p.joinRemote(at, window, group, filter)
+		if window, group, filter, name := int(r.Uvarint()), r.Text(), r.Text(), r.Text(); !r.Bad {
+			p.joinRemote(at, window, group, filter, name)
 		}
 	case msgLeave:
 		p.leaveRemote(at)
@@ -63,7 +64,7 @@ func (p *Partition) handleConsumerMessage(node uint64, kind byte, r *wire.Decode
 }
 
 // joinRemote allocates a slot for a remote consumer, or updates its window if it already has one.
-func (p *Partition) joinRemote(at remoteConsumerID, window int, group, filter string) {
+func (p *Partition) joinRemote(at remoteConsumerID, window int, group, filter, name string) {
 	p.mu.Lock()
 	if i, ok := p.mu.remotes.slots[at]; ok {
 		c := p.mu.slots[i].consumer
@@ -83,7 +84,7 @@ func (p *Partition) joinRemote(at remoteConsumerID, window int, group, filter st
 	}
 	p.mu.Unlock()
 	g := &remoteConsumer{remoteConsumerID: at, p: p}
-	c := &Consumer{Queue: p.queue, Group: group, filter: filter, Owner: g}
+	c := &Consumer{Queue: p.queue, Group: group, filter: filter, Name: name, Owner: g}
 	if !p.queue.IsBacklog() { // a member counts only on its own node
 		c.Subscribe()
 	}
@@ -143,6 +144,7 @@ func (p *Partition) handleSettlement(i int, r *wire.Decoder) {
 	s, d := &p.mu.slots[i], p.mu.dispatcher
 	g := s.consumer.Owner.(*remoteConsumer)
 	term, t, how := r.Uvarint(), partition.LeaseToken(r.Uvarint()), Settlement(r.Uvarint())
+	code := mqtt.ReasonCode(r.Uvarint())
 	if r.Bad || term != p.mu.leads.Term {
 		return
 	}
@@ -161,7 +163,7 @@ func (p *Partition) handleSettlement(i int, r *wire.Decoder) {
 	case Done, Retry, Rejected:
 		g.settledAt, g.stuck = now-p.set.clock.Lag(), 0
 	}
-	p.settleLocal(t, how, now)
+	p.settleLocal(t, how, code, now)
 }
 
 func (c *remoteConsumer) removeLease(t partition.LeaseToken) (oldest bool) {

@@ -10,6 +10,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/cluster/replog"
 	"github.com/millrace-mq/millrace/internal/platform/wire"
 	"github.com/millrace-mq/millrace/internal/store/partition"
+	"github.com/millrace-mq/millrace/mqtt"
 )
 
 // This file serves local consumers of a partition whose leader is another node.
@@ -175,7 +176,7 @@ func (p *Partition) remoteJoin(i int) {
 // sendJoin sends msgJoin. If that fails, the consumer registers again when the link is back.
 func (p *Partition) sendJoin(s *consumerSlot, window int64) {
 	b := p.header(msgJoin, s.remote.number, uint64(window))
-	p.peers().Post(p.mu.remote.leader, wire.AppendBytes(wire.AppendBytes(b, s.consumer.Group), s.consumer.filter))
+	p.peers().Post(p.mu.remote.leader, wire.AppendBytes(wire.AppendBytes(wire.AppendBytes(b, s.consumer.Group), s.consumer.filter), s.consumer.Name))
 }
 
 // remoteDetach unregisters the consumer in slot i from the remote leader. If keep is set and the
@@ -201,20 +202,20 @@ func (p *Partition) remoteDetach(i int, keep bool) (stays bool) {
 }
 
 // remoteSettle sends the settlement of a message to the remote leader.
-func (p *Partition) remoteSettle(t partition.LeaseToken, how Settlement) {
+func (p *Partition) remoteSettle(t partition.LeaseToken, how Settlement, code mqtt.ReasonCode) {
 	f := &p.mu.remote
 	l, ok := f.out[t]
 	if !ok {
 		return
 	}
 	delete(f.out, t)
-	p.sendSettlement(p.mu.slots[l.slot].remote.number, l.term, t, how)
+	p.sendSettlement(p.mu.slots[l.slot].remote.number, l.term, t, how, code)
 }
 
-func (p *Partition) sendSettlement(number, term uint64, t partition.LeaseToken, how Settlement) {
+func (p *Partition) sendSettlement(number, term uint64, t partition.LeaseToken, how Settlement, code mqtt.ReasonCode) {
 	buf := shortBuffers.Get().(*shortBuffer)
 	defer shortBuffers.Put(buf)
-	p.peers().Post(p.mu.remote.leader, p.appendHeader(buf[:0], msgSettle, number, term, uint64(t), uint64(how)))
+	p.peers().Post(p.mu.remote.leader, p.appendHeader(buf[:0], msgSettle, number, term, uint64(t), uint64(how), uint64(code)))
 }
 
 // remotePump delivers the messages received from the remote leader, and returns the consumers whose
@@ -267,7 +268,7 @@ func (p *Partition) processInboxMessage(at int, a *messageFromLeader, now int64,
 		turn.blocked = false
 		turn.blockedSince = 0
 		turn.full = true
-		p.sendSettlement(a.number, a.term, a.Token, noRoom)
+		p.sendSettlement(a.number, a.term, a.Token, noRoom, mqtt.Success)
 	default:
 		return p.remoteDeliver(at, a, now, out)
 	}
@@ -308,11 +309,11 @@ func (p *Partition) remoteDeliver(at int, a *messageFromLeader, now int64, out D
 		}
 		f.out[a.Token] = remoteLease{at, a.term}
 	case partition.Unfit:
-		p.sendSettlement(a.number, a.term, a.Token, Rejected)
+		p.sendSettlement(a.number, a.term, a.Token, Rejected, mqtt.Success)
 	case partition.Denied:
-		p.sendSettlement(a.number, a.term, a.Token, Denied)
+		p.sendSettlement(a.number, a.term, a.Token, Denied, mqtt.Success)
 	default: // the message needs no acknowledgement, or it expired in transit
-		p.sendSettlement(a.number, a.term, a.Token, Done)
+		p.sendSettlement(a.number, a.term, a.Token, Done, mqtt.Success)
 	}
 	return false
 }

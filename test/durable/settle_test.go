@@ -1,6 +1,7 @@
 package durable
 
 import (
+	"fmt"
 	"testing"
 	"time"
 
@@ -82,7 +83,7 @@ func TestRejectedMessagesBecomeDeadLetters(t *testing.T) {
 			d.Subscribe("$queue/"+e.queue+".dlq/#", 1)
 			l := d.Deliver("$queue/"+e.queue+".dlq/k", "m1")
 			if user(l, "dlq-reason") != "rejected" || user(l, "source-queue") != e.queue || user(l, "source-partition") != "0" ||
-				user(l, "source-offset") != "1" || offset != 1 || user(l, "color") != "red" {
+				user(l, "source-offset") != "1" || offset != 1 || user(l, "color") != "red" || user(l, "dlq-cause") != fmt.Sprintf("0x%X", code) {
 				e.Errorf("dead letter %v", l)
 			}
 			quiet(s, 50*time.Millisecond)
@@ -123,7 +124,7 @@ func TestMaxDeliveries(t *testing.T) {
 		}
 		d := e.client()
 		d.Subscribe("$queue/"+e.queue+".dlq", 1)
-		if l := d.Message(); user(l, "dlq-reason") != "max_deliveries" {
+		if l := d.Message(); user(l, "dlq-reason") != "max_deliveries" || user(l, "dlq-cause") != "0x80" || user(l, "dlq-consumer") == "" {
 			e.Errorf("dead letter %v", l)
 		}
 		quiet(s, 50*time.Millisecond)
@@ -143,7 +144,7 @@ func TestLostConnectionsUseUpDeliveries(t *testing.T) {
 		}
 		d := e.join(wire.V5)
 		d.Subscribe("$queue/"+e.queue+".dlq", 1)
-		if l := d.Message(); user(l, "dlq-reason") != "max_deliveries" || string(l.Payload) != "m" {
+		if l := d.Message(); user(l, "dlq-reason") != "max_deliveries" || string(l.Payload) != "m" || user(l, "dlq-cause") != "disconnected" {
 			e.Errorf("dead letter %v", l)
 		}
 	}, slow, "queues.defaults.max_deliveries=2")

@@ -136,7 +136,7 @@ func (q *Queues) Restore(c *broker.Client, s *session.Subscription, group string
 		to = q.set.DeletedQueue(f.name)
 	}
 	cs := &consumer{all: q, client: c, sub: s, queueFilter: f}
-	cs.member = queues.NewConsumer(to, group, f.levels, cs)
+	cs.setMember(to, group, f.levels)
 	s.More = &session.RareSubOptions{Source: cs}
 	cs.add()
 	return true
@@ -221,6 +221,12 @@ func (c *consumer) remove() {
 			c.client.SetConsumers(nil)
 		}
 	}
+}
+
+// setMember creates the consumer's member, under the client ID that its tenant knows.
+func (c *consumer) setMember(q *queues.Queue, group, filter string) {
+	c.member = queues.NewConsumer(q, group, filter, c)
+	_, c.member.Name = tenant.Split(c.client.ID())
 }
 
 // leavingConsumer is a consumer that is leaving its consumer group. Its partitions are notified

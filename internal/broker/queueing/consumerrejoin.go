@@ -202,7 +202,7 @@ func (c *consumer) replace(q *queues.Queue) *consumer {
 		}
 		cs.sub.More = more
 	}
-	cs.member = queues.NewConsumer(q, c.member.Group, cs.levels, cs)
+	cs.setMember(q, c.member.Group, cs.levels)
 	return cs
 }
 

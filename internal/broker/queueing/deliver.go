@@ -237,7 +237,7 @@ func (c *consumer) Settled(bw *broker.Worker, s session.SettledDelivery) {
 	w.Count(broker.QueueSettled, 1)
 	now := w.Turn().Now()
 	c.member.RecordSettlement(now)
-	p.Settle(token, how, now)
+	p.SettleWithCode(token, how, s.Code, now)
 	w.pumpLater(p)
 }
 

@@ -306,7 +306,7 @@ func (w *worker) join(connection *broker.Connection, j *pendingQueueFilter) (mqt
 	if same {
 		cs = replaced
 	} else {
-		cs.member = queues.NewConsumer(j.q, j.group.Name, j.f.levels, cs)
+		cs.setMember(j.q, j.group.Name, j.f.levels)
 		cs.resize()
 	}
 	j.sub.More = &session.RareSubOptions{Source: cs}

@@ -34,7 +34,7 @@ func (d *Dispatcher) deny(c *groupDispatchState, n uint32) {
 		c.keys.endLease(s.key)
 		s.key = 0
 	}
-	d.release(c, n, false)
+	d.release(c, n, "")
 }
 
 // serveDenied offers the next message, which some members may not receive, to another member.

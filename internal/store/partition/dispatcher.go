@@ -85,7 +85,22 @@ type DeadLetter struct {
 	Count   uint32
 	Reason  DeadLetterReason
 	Detail  string // explanation passed to RejectWithDetail; may be empty
+	Last    FailedDelivery
 	Message Message
+}
+
+// FailedDelivery describes the delivery that made a message a dead letter. It is zero if there was
+// none, or if it failed under an earlier leader.
+type FailedDelivery struct {
+	Consumer string // GroupMember.Name
+	// Cause is "disconnected", "lease_expired", or a value passed to Dispatcher.SetFailureCause.
+	Cause string
+}
+
+// letterDetails is what a lease lacks for its DeadLetter.
+type letterDetails struct {
+	detail string
+	last   FailedDelivery
 }
 
 // ExpiringLease describes a lease that has reached its deadline.
@@ -149,10 +164,10 @@ type Dispatcher struct {
 	batch          lastReadBatch
 	delivery       Delivery
 	deadLetter     DeadLetter
-	details        map[uint32]string // DeadLetter.Detail by lease number
-	lag            int64             // in milliseconds; see SetLag
-	trimmed        int64             // time of the last proposal that triggered MaxAge retention
-	held           bool              // deliveries are suspended; see Hold
+	details        map[uint32]letterDetails // by lease number
+	lag            int64                    // in milliseconds; see SetLag
+	trimmed        int64                    // time of the last proposal that triggered MaxAge retention
+	held           bool                     // deliveries are suspended; see Hold
 	sweep          expirySweep
 	hasLetterRoom  func() bool // see LimitDeadLetters; may be nil
 }
@@ -249,7 +264,7 @@ func (d *Dispatcher) Leave(m *GroupMember) {
 		c.keys.leave(m, c.keyOwners())
 	}
 	for m.first != 0 {
-		d.release(c, m.first, false)
+		d.release(c, m.first, "")
 	}
 	m.groupState = nil
 }

@@ -2,6 +2,9 @@ package partition
 
 // GroupMember is one consumer in a consumer group of one partition. Dispatcher.Join creates it.
 type GroupMember struct {
+	// Name identifies the member in dead letters. The caller of Join may set it.
+	Name string
+
 	suspended bool // see Dispatcher.SetSuspended
 
 	id         uint64

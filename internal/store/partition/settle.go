@@ -28,7 +28,7 @@ func (d *Dispatcher) Nack(t LeaseToken, now int64) bool {
 	case c.stream:
 		d.settleLease(c, n, causeSettled)
 	case d.exhausted(s.count):
-		d.makeDeadLetter(c, n, MaxDeliveries)
+		d.failLastDelivery(c, n, MaxDeliveries, letterDetails{})
 	default:
 		due := now + d.m.settings.backoff(s.count)
 		c.recordFailure(s.pendingDelivery, due)
@@ -60,15 +60,32 @@ func (d *Dispatcher) RejectWithDetail(t LeaseToken, detail string) bool {
 	if n == 0 {
 		return false
 	}
-	c := d.leases.at(n).member.groupState
-	d.makeDeadLetter(c, n, Rejected)
-	if detail != "" && d.lookup(t, leaseDeadLettering) == n {
-		if d.details == nil {
-			d.details = map[uint32]string{}
-		}
-		d.details[n] = detail
-	}
+	d.failLastDelivery(d.leases.at(n).member.groupState, n, Rejected, letterDetails{detail: detail})
 	return true
+}
+
+// failLastDelivery is like makeDeadLetter, for a message that the member of lease n has failed.
+func (d *Dispatcher) failLastDelivery(c *groupDispatchState, n uint32, why DeadLetterReason, x letterDetails) {
+	t := d.leases.token(n)
+	x.last.Consumer = d.leases.at(n).member.Name
+	d.makeDeadLetter(c, n, why)
+	if d.leases.lookup(t, leaseDeadLettering) != n {
+		return
+	}
+	if d.details == nil {
+		d.details = map[uint32]letterDetails{}
+	}
+	d.details[n] = x
+}
+
+// SetFailureCause sets FailedDelivery.Cause after a Nack or Reject. It does nothing unless that has
+// made the message a dead letter.
+func (d *Dispatcher) SetFailureCause(t LeaseToken, cause string) {
+	n := d.lookup(t, leaseDeadLettering)
+	if x, ok := d.details[n]; ok && x.last.Cause == "" {
+		x.last.Cause = cause
+		d.details[n] = x
+	}
 }
 
 // Release ends the lease of a message that the member has not started processing, and makes the
@@ -79,7 +96,7 @@ func (d *Dispatcher) Release(t LeaseToken) bool {
 	if n == 0 {
 		return false
 	}
-	d.release(d.leases.at(n).member.groupState, n, false)
+	d.release(d.leases.at(n).member.groupState, n, "")
 	return true
 }
 
@@ -90,7 +107,7 @@ func (d *Dispatcher) Fail(t LeaseToken) bool {
 	if n == 0 {
 		return false
 	}
-	d.release(d.leases.at(n).member.groupState, n, true)
+	d.release(d.leases.at(n).member.groupState, n, "disconnected")
 	return true
 }
 
@@ -141,15 +158,15 @@ func (d *Dispatcher) free(c *groupDispatchState, n uint32) {
 // at once.
 const maxPendingDeadLetters = 128
 
-// release ends lease n without settling the message. The parameter begun is true if the member had
-// started processing the message. In that case the delivery counts toward MaxDeliveries, and the
-// message is dead-lettered if it reaches that limit.
-func (d *Dispatcher) release(c *groupDispatchState, n uint32, begun bool) {
+// release ends lease n without settling the message. cause is a FailedDelivery.Cause if the member
+// had started processing the message, and otherwise empty. With a cause, the delivery counts toward
+// MaxDeliveries, and the message is dead-lettered if it reaches that limit.
+func (d *Dispatcher) release(c *groupDispatchState, n uint32, cause string) {
 	switch s := d.leases.at(n); {
-	case !begun:
+	case cause == "":
 		s.count--
 	case d.exhausted(s.count) && !c.stream:
-		d.makeDeadLetter(c, n, MaxDeliveries)
+		d.failLastDelivery(c, n, MaxDeliveries, letterDetails{last: FailedDelivery{Cause: cause}})
 		return
 	default:
 		c.recordFailure(s.pendingDelivery, 0)
@@ -188,7 +205,11 @@ func (d *Dispatcher) expireLeases(now int64, budget *int) {
 			d.leases.setDeadline(n, until)
 			continue
 		}
-		d.release(s.member.groupState, n, begun)
+		cause := ""
+		if begun {
+			cause = "lease_expired"
+		}
+		d.release(s.member.groupState, n, cause)
 	}
 }
 
@@ -241,7 +262,7 @@ func (d *Dispatcher) sendDeadLetters(c *groupDispatchState) error {
 			return err
 		}
 		l.Token, l.Group, l.Offset, l.Time, l.Count, l.Reason = d.leases.token(n), c.name, s.offset, time, s.count, s.reason
-		l.GroupID, l.Detail = c.number, d.details[n]
+		l.GroupID, l.Detail, l.Last = c.number, d.details[n].detail, d.details[n].last
 		d.sink.DeadLetter(l)
 	}
 	c.deadLetters = c.deadLetters[:0]
