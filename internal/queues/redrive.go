@@ -270,7 +270,7 @@ func (p *Partition) redriveBatch(ctx context.Context, to *Queue, room redriveRoo
 		return full, err
 	}
 	slices.Sort(done)
-	if e := p.remove(ctx, done); e != nil {
+	if e := p.remove(ctx, partition.AppendMove, done); e != nil {
 		return full, errors.Join(err, e)
 	}
 	r.Moved += moved

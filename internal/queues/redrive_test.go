@@ -137,7 +137,7 @@ func (n noRemove) Open(group uint64, m replog.StateMachine, rep replicas.Replica
 type noRemoveLog struct{ replicas.ReplicatedLog }
 
 func (n noRemoveLog) Propose(data []byte, essential bool, to replog.Proposer) error {
-	if remove := partition.AppendRemove(nil, nil); data[1] == remove[1] {
+	if remove := partition.AppendMove(nil, nil); data[1] == remove[1] {
 		return errNoRemove
 	}
 	return n.ReplicatedLog.Propose(data, essential, to)

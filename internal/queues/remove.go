@@ -33,7 +33,7 @@ func (p *Partition) removeIf(ctx context.Context, match func(*partition.Message)
 				offsets = append(offsets, list[i].Offset)
 			}
 		}
-		err = p.remove(ctx, offsets)
+		err = p.remove(ctx, partition.AppendRemove, offsets)
 		if err != nil || list[len(list)-1].Time > began+removeClockMargin {
 			return err
 		}
@@ -45,13 +45,14 @@ func (p *Partition) removeIf(ctx context.Context, match func(*partition.Message)
 // removeClockMargin allows for the clock of a partition's leader, in milliseconds.
 const removeClockMargin = 1000
 
-// remove deletes the messages at the given ascending offsets, and waits for the commit.
-func (p *Partition) remove(ctx context.Context, offsets []uint64) error {
+// remove deletes the messages at the given ascending offsets, and waits for the commit. encode is
+// partition.AppendRemove or partition.AppendMove.
+func (p *Partition) remove(ctx context.Context, encode func([]byte, []uint64) []byte, offsets []uint64) error {
 	if len(offsets) == 0 {
 		return nil
 	}
 	outcome := make(replicas.OutcomeChannel, 1)
-	if err := p.log.Propose(partition.AppendRemove(nil, offsets), true, outcome); err != nil {
+	if err := p.log.Propose(encode(nil, offsets), true, outcome); err != nil {
 		return err
 	}
 	defer p.Wake()

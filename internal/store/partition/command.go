@@ -27,6 +27,7 @@ const (
 	kindSetGroup
 	kindFailAndSettle // see Dispatcher.appendProposalHead
 	kindClaim
+	kindMove
 )
 
 // These errors are returned in CommandResult.Err. A command that fails with one of them has no
@@ -154,7 +155,17 @@ func AppendPurge(dst []byte, before uint64) []byte {
 // AppendRemove appends a command that drops the messages at the given offsets, which must be in
 // ascending order. CommandResult.Value is the number of messages that existed and were dropped.
 func AppendRemove(dst []byte, offsets []uint64) []byte {
-	dst = binary.AppendUvarint(append(dst, commandVersion, kindRemove), uint64(len(offsets)))
+	return appendOffsets(append(dst, commandVersion, kindRemove), offsets)
+}
+
+// AppendMove is like AppendRemove for messages that another queue has stored. They do not count as
+// dropped.
+func AppendMove(dst []byte, offsets []uint64) []byte {
+	return appendOffsets(append(dst, commandVersion, kindMove), offsets)
+}
+
+func appendOffsets(dst []byte, offsets []uint64) []byte {
+	dst = binary.AppendUvarint(dst, uint64(len(offsets)))
 	next := uint64(0)
 	for _, o := range offsets {
 		dst = binary.AppendUvarint(dst, o-next)

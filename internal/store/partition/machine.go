@@ -144,6 +144,10 @@ func (m *Machine) applyCommand(index uint64, n int, data []byte) CommandResult {
 		return m.claim(d)
 	case kindRemove:
 		return m.remove(d)
+	case kindMove:
+		r := m.remove(d)
+		m.dropped -= r.Value
+		return r
 	}
 	return CommandResult{Err: ErrUnknown}
 }

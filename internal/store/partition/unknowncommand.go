@@ -41,7 +41,7 @@ func usesUnknownEncoding(command []byte) bool {
 		d.Uvarint()
 	case kindClaim:
 		skipUvarints(&d, 3)
-	case kindRemove:
+	case kindRemove, kindMove:
 		skipUvarints(&d, d.Count(1))
 	}
 	return unknown || len(d.Rest) > 0
