@@ -52,7 +52,7 @@ With -o json, each command prints one JSON object per line.`,
 	c.AddCommand(
 		queueCreateCommand(), queueSetCommand(), queueListCommand(), queueShowCommand(), queueDeleteCommand(), queuePurgeCommand(),
 		queuePauseCommand(true), queuePauseCommand(false), queuePublishCommand(), queuePeekCommand(),
-		queueGroupsCommand(), queueSeekCommand(), queueRedriveCommand(),
+		queueGroupsCommand(), queueSeekCommand(), queueRedriveCommand(), queueDiscardCommand(),
 	)
 	return c
 }
@@ -360,7 +360,7 @@ func parseLetters(texts []string) (letters []queues.MessageID, err error) {
 			l.Offset, err = strconv.ParseUint(offset, 10, 64)
 		}
 		if !ok || err != nil {
-			return nil, fmt.Errorf("invalid --letter %q: must be PARTITION:OFFSET, as shown by millrace queue peek", text)
+			return nil, fmt.Errorf("invalid dead letter %q: must be PARTITION:OFFSET, as shown by millrace queue peek", text)
 		}
 		letters = append(letters, l)
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/node/admin"
 )
 
@@ -167,4 +168,27 @@ func messageRow(m *admin.Message) []string {
 		}
 	}
 	return []string{fmt.Sprint(m.Partition), fmt.Sprint(m.Offset), m.Time, m.Levels, payload, strings.Join(user, " ")}
+}
+
+func queueDiscardCommand() *cobra.Command {
+	var q adminCommand
+	c := &cobra.Command{
+		Use: "discard NAME PARTITION:OFFSET...", Short: "Delete selected dead letters", Args: argRange(2, 1000),
+		Long: `Delete dead letters without redriving them. NAME is either the source queue or its dead-letter
+queue, NAME.dlq. Select each dead letter by the position that "millrace queue peek NAME.dlq"
+shows. If one does not exist, none is deleted.`,
+		Example: "  millrace queue peek orders.dlq\n  millrace queue discard orders 0:17 0:21",
+	}
+	return q.bindQueue(c, func(args []string) error {
+		letters, err := parseLetters(args[1:])
+		if err != nil {
+			return err
+		}
+		name := strings.TrimSuffix(args[0], catalog.DeadLetterSuffix) + catalog.DeadLetterSuffix
+		var result admin.Purged
+		if err := q.callQueue(http.MethodPost, name, queuePath(name, "discard"), &admin.Discard{Letters: letters}, &result); err != nil {
+			return err
+		}
+		return q.printResult(result, "discarded %s", pluralize(result.Dropped, "dead letter"))
+	})
 }

@@ -114,6 +114,19 @@ func TestQueueCommands(t *testing.T) {
 	q.until("orders", "messages", 0)
 	q.does(`(?s)GROUP .*\ng +group +# +0 +0 +0 +0 +2 +2 +20\S+Z`, "groups", "orders")
 
+	// Discard one of two dead letters.
+	q.does("created jobs: .*", "create", "jobs")
+	q.does("stored .*", "publish", "jobs", "poison")
+	q.does("stored .*", "publish", "jobs", "other")
+	q.consumes("g", "jobs", "2", "--reason-code", "0x99")
+	q.until("jobs", "dead_letters", 2)
+	q.refuses("no such dead letter", "discard", "jobs", "0:0", "0:7")
+	q.does("discarded 1 dead letter", "discard", "jobs", "0:0", "0:0")
+	q.does(`[^\n]*\n[^\n]* other [^\n]*dlq-cause=0x99[^\n]*`, "peek", "jobs.dlq")
+	for _, name := range []string{"jobs", "jobs.dlq"} {
+		q.does(".*", "delete", name, "--yes")
+	}
+
 	// Replay, pause and purge.
 	q.does("created audit: 2 partitions", "create", "audit", "--retention", "log", "--partitions", "2")
 	for _, m := range []string{"a", "b", "c"} {

@@ -13,6 +13,7 @@ import (
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
 	"github.com/millrace-mq/millrace/internal/cluster/replog"
 	"github.com/millrace-mq/millrace/internal/platform/clock"
+	"github.com/millrace-mq/millrace/internal/protocol/drop"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/store/partition"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -365,4 +366,34 @@ func cutUserProperty(props []byte, key string) (value, rest []byte, ok bool) {
 		}
 	}
 	return nil, props, false
+}
+
+// Discard deletes the given dead letters, and reports them as dropped. It returns ErrNoDeadLetter,
+// and deletes nothing, if one does not exist. After another error, some may have been deleted.
+func (q *Queue) Discard(ctx context.Context, letters []MessageID) (count int, err error) {
+	if !catalog.IsDeadLetterQueue(q.Name) {
+		return 0, ErrNotDeadLetterQueue
+	}
+	if q.redriving.Swap(true) {
+		return 0, ErrRedriving
+	}
+	defer q.redriving.Store(false)
+	ranges, err := q.deadLetterRanges(append([]MessageID{}, letters...))
+	if err != nil {
+		return 0, err
+	}
+	offsets := make([][]uint64, len(q.Partitions))
+	for _, r := range ranges {
+		offsets[r.p.Number] = append(offsets[r.p.Number], r.first)
+	}
+	for i, list := range offsets {
+		list = slices.Compact(slices.Sorted(slices.Values(list)))
+		if err := q.Partitions[i].remove(ctx, partition.AppendRemove, list); err != nil {
+			return count, err
+		}
+		if count += len(list); len(list) > 0 {
+			q.Partitions[i].set.o.Drops.Report(drop.Event{Reason: drop.QueuePurged, To: drop.Queue(q.Name), Topic: Prefix + q.Name, Count: len(list), Detail: "an operator discarded the dead letter"})
+		}
+	}
+	return count, nil
 }

@@ -69,6 +69,7 @@ func (a *api) registerQueueMessageEndpoints() {
 	registerJSON(a, endpoint{request: "GET " + q + "messages", role: Viewer, summary: "Browse the messages in a queue without consuming them"}, a.peek)
 	registerJSON(a, endpoint{request: "POST " + q + "messages", noBarrier: true, role: Operator, summary: "Publish a message to a queue and wait until it is stored", status: http.StatusCreated, maxBodyBytes: maxLargeBody}, a.publish)
 	registerJSON(a, endpoint{request: "POST " + q + "redrive", role: Operator, summary: "Redrive the messages in a dead-letter queue (NAME.dlq), oldest first. Each message returns to the consumer group that failed to process it"}, a.redrive)
+	registerJSON(a, endpoint{request: "POST " + q + "discard", role: Operator, summary: "Delete selected dead letters"}, a.discard)
 }
 
 func (a *api) peek(_ context.Context, in *struct {
@@ -280,4 +281,25 @@ func (a *api) redrive(ctx context.Context, in *struct {
 		return out, f
 	}
 	return out, nil
+}
+
+// Discard selects the dead letters to delete.
+type Discard struct {
+	Letters []queues.MessageID `json:"letters" doc:"Positions in the dead-letter queue."`
+}
+
+func (a *api) discard(ctx context.Context, in *struct {
+	QueueParams
+	Body Discard
+}) (out Purged, err error) {
+	q, err := a.findQueue(in.Queue)
+	if err != nil {
+		return out, err
+	}
+	if len(in.Body.Letters) == 0 {
+		return out, Invalid(`field "letters" must list at least one dead letter; to delete all, purge the queue`)
+	}
+	count, err := q.Discard(ctx, in.Body.Letters)
+	callerFromContext(ctx).addAuditField("messages", count)
+	return Purged{uint64(count)}, err
 }

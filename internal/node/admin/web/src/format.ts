@@ -47,3 +47,6 @@ export const fullTime = (t: Date) => full.format(t)
 
 /** Capitalizes an API message and adds a final period if it has none. */
 export const sentence = (s: string) => s.charAt(0).toUpperCase() + s.slice(1) + (/[.!?]$/.test(s) ? '' : '.')
+
+/** Formats a count with its noun, such as "1 message" or "2 messages". */
+export const plural = (n: number, noun: string) => `${count(n)} ${noun}${n === 1 ? '' : 's'}`

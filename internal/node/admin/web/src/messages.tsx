@@ -2,7 +2,7 @@
 import { useEffect, useRef, useState } from 'preact/hooks'
 import { callApi, pathOf } from './client'
 import { useData, useList } from './data'
-import { count } from './format'
+import { count, plural } from './format'
 import { useHasRole } from './me'
 import { type Queue } from './queues'
 import { href, type Route, setQuery } from './route'
@@ -91,6 +91,14 @@ const reasons: Record<string, string> = {
   rejected: 'rejected by a consumer',
 }
 
+const causes: Record<string, string> = { disconnected: 'lost its connection', lease_expired: 'did not respond in time' }
+
+/** Says why a message was dead-lettered, and which consumer had it last. */
+function FailureCell({ m }: { m: Message }) {
+  const reason = property(m, 'dlq-reason'), consumer = property(m, 'dlq-consumer'), cause = property(m, 'dlq-cause')
+  return <>{reasons[reason] ?? reason}{consumer && <><br /><small><b>{consumer}</b> {causes[cause] ?? (cause && `returned ${cause}`)}</small></>}</>
+}
+
 /** Lists the dead letters of a queue with the reason for each. */
 export function DeadLetters({ name, total, route }: { name: string; total: number; route: Route }) {
   const hasRole = useHasRole()
@@ -111,22 +119,33 @@ export function DeadLetters({ name, total, route }: { name: string; total: numbe
     <div class="letters">
       {hasRole('operator') && (
         <div class="actions bar">
-          <DialogButton label={selected.length ? `Redrive ${selected.length} selected…` : 'Redrive all…'} title={`Redrive ${selected.length || 'all'} dead letters to ${name}`} verb="Redrive" main run={async () => { try { return await redrive(dead, selected, total, (text) => { setProgress(text); return dialogOpen.current }) } finally { choose(new Set()); setProgress('') } }}>
+          <DialogButton label={selected.length ? `Redrive ${selected.length} selected…` : 'Redrive all…'} title={`Redrive ${selected.length ? plural(selected.length, 'dead letter') : 'all dead letters'} to ${name}`} verb="Redrive" main run={async () => { try { return await redrive(dead, selected, total, (text) => { setProgress(text); return dialogOpen.current }) } finally { choose(new Set()); setProgress('') } }}>
             <p>Each message is redelivered to the consumer group that failed to process it. If processing fails again, the message is dead-lettered again.</p>
             <RedriveProgress text={progress} open={dialogOpen} />
+          </DialogButton>
+          <DialogButton
+            label="Discard selected…" title={`Discard ${plural(selected.length, 'dead letter')}`} verb="Discard" danger disabled={selected.length === 0}
+            run={async () => {
+              const r = await callApi<{ dropped: number }>('POST', pathOf('queues', dead, 'discard'), { letters: selected.map(({ partition, offset }) => ({ partition, offset })) })
+              choose(new Set())
+              return `${plural(r.dropped, 'dead letter')} discarded.`
+            }}
+          >
+            <p>Deletes the selected messages from {dead}. This cannot be undone.</p>
           </DialogButton>
           <a href={href(['queues', dead])}>{dead}</a>
         </div>
       )}
       <ErrorMessage failure={failure} />
       <Table
-        label="Dead letters" rows={data && letters} id={place}
+        log label="Dead letters" rows={data && letters} id={place}
         columns={[
           ...(hasRole('operator') ? [{ head: 'Select', cell: (m: Message) => <input type="checkbox" aria-label={`Select offset ${m.offset}`} checked={chosen.has(place(m))} onChange={() => toggle(place(m))} /> }] : []),
           { head: 'Time', cell: (m) => <Time at={m.time} /> },
           { head: 'Topic', cell: (m) => <span class="mono name">{m.captured ? m.levels : `$queue/${name}${m.levels && '/' + m.levels}`}</span> },
-          { head: 'Reason', cell: (m) => reasons[property(m, 'dlq-reason')] ?? property(m, 'dlq-reason') },
-          { head: 'Group', wide: true, cell: (m) => <>{property(m, 'dlq-group')}<br /><small class="whole">partition {property(m, 'source-partition')}, offset {property(m, 'source-offset')}</small></> },
+          { head: 'Reason', cell: (m) => <FailureCell m={m} /> },
+          { head: 'Group', wide: true, cell: (m) => property(m, 'dlq-group') },
+          { head: 'Position', wide: true, cell: (m) => <span class="mono">{place(m)}</span> },
           { head: 'Payload', cell: (m) => <Payload m={m} /> },
         ]}
         empty="No dead letters on this page."
@@ -171,7 +190,7 @@ async function redrive(dead: string, chosen: Message[], total: number, report: (
     stuck = r.stuck + (letters.length ? stuck : 0)
     done += step
     if (done >= goal || (step === 0 && !r.waiting) || !report(`${count(done)} of ${count(goal)} redriven.` + (r.waiting ? ' Waiting for room in the queue.' : ''))) {
-      return `${count(moved)} messages redriven.` + (stuck ? ` ${count(stuck)} skipped because their consumer group no longer exists or has another filter.` : '')
+      return `${plural(moved, 'message')} redriven.` + (stuck ? ` ${count(stuck)} skipped because their consumer group no longer exists or has another filter.` : '')
     }
   }
 }

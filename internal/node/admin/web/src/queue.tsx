@@ -28,7 +28,7 @@ export function QueueView({ route }: { route: Route }) {
   return (
     <>
       <Head title={name} trail={['Queues', href(['queues'])]}>
-        {q && <Actions q={q} hasRole={hasRole} />}
+        {q && tab !== 'letters' && <Actions q={q} hasRole={hasRole} />}
       </Head>
       <ErrorMessage failure={failure} />
       <AlarmsOf queue={name} />
@@ -89,7 +89,7 @@ function Actions({ q, hasRole }: { q: Queue; hasRole: ReturnType<typeof useHasRo
             label="Purge…" title={`Purge queue ${q.name}`} verb="Purge queue" typed={q.name} danger
             run={async () => `${count((await callApi<{ dropped: number }>('POST', path + '/purge')).dropped)} messages purged.`}
           >
-            <p>Deletes all {count(q.messages)} messages ({bytes(q.bytes)}) for every consumer group. This cannot be undone.</p>
+            <p>Deletes all {count(q.messages)} messages ({bytes(q.bytes)}) for every consumer group. This cannot be undone.{q.dead_letters > 0 && ' The dead letters are kept.'}</p>
           </DialogButton>
         </>
       )}
