@@ -8,10 +8,12 @@ import (
 	"net/http"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/cluster/mesh"
 	"github.com/millrace-mq/millrace/internal/node/admin"
 )
@@ -115,7 +117,7 @@ func printClusterStatus(out io.Writer, s *admin.Cluster) error {
 	}
 	limit := ""
 	if t.Nodes < s.ReplicationFactor/2 {
-		limit = " (limited by " + t.LimitedBy + ")"
+		limit = " (limited by " + describeRaftGroup(t.LimitedBy) + ")"
 	}
 	fmt.Fprintf(out, "Node failures tolerated now: %d%s\n", t.Nodes, limit)
 	if hasZones {
@@ -145,4 +147,18 @@ func describeNodeState(n *admin.ClusterNode) string {
 		state += ", lagging"
 	}
 	return state
+}
+
+// describeRaftGroup says what the Raft group with the given name replicates.
+func describeRaftGroup(group string) string {
+	switch queue, _, _ := strings.Cut(group, "/"); {
+	case group == "catalog":
+		return "the cluster metadata"
+	case strings.HasPrefix(group, "sessions "):
+		return "persistent sessions"
+	case queue == catalog.History:
+		return "the message history"
+	default:
+		return "the queue " + queue
+	}
 }

@@ -185,10 +185,10 @@ func queueListCommand() *cobra.Command {
 		Use: "list", Aliases: []string{"ls"}, Short: "List queues", Args: argRange(0, 0),
 		Example: "  millrace queue list\n  millrace queue list -o json | jq -r .name",
 	}, func([]string) error {
-		t := newTextTable(q.out, "QUEUE", "PARTITIONS", "GROUPS", "MESSAGES", "DEPTH", "SIZE", "IN FLIGHT", "DEAD LETTERS", "STATE")
+		t := newTextTable(q.out, "QUEUE", "PARTITIONS", "GROUPS", "CONSUMERS", "MESSAGES", "DEPTH", "SIZE", "IN FLIGHT", "DEAD LETTERS", "STATE")
 		printPage := newPagePrinter(&q, 0, t, func(s *admin.Queue) []string {
 			return []string{
-				s.Name, fmt.Sprint(s.Partitions), fmt.Sprint(s.Groups), fmt.Sprint(s.Messages), fmt.Sprint(s.Depth), formatBytes(int64(s.Bytes)),
+				s.Name, fmt.Sprint(s.Partitions), fmt.Sprint(s.Groups), fmt.Sprint(s.Consumers), fmt.Sprint(s.Messages), fmt.Sprint(s.Depth), formatBytes(int64(s.Bytes)),
 				fmt.Sprint(s.InFlight), fmt.Sprint(s.DeadLetters), stateOf(s),
 			}
 		})

@@ -214,10 +214,10 @@ func replicaCells(p *admin.Partition) []string {
 	var up, behind []string
 	for _, r := range p.Replicas {
 		if r.InSync {
-			up = append(up, fmt.Sprint(r.Node))
+			up = append(up, printable(r.Name))
 		} else {
-			behind = append(behind, fmt.Sprintf("%d (%s)", r.Node, formatBytes(r.LagBytes)))
+			behind = append(behind, fmt.Sprintf("%s (%s)", printable(r.Name), formatBytes(r.LagBytes)))
 		}
 	}
-	return []string{fmt.Sprint(p.Leader), strings.Join(up, " "), strings.Join(behind, " ")}
+	return []string{printable(p.LeaderName), strings.Join(up, " "), strings.Join(behind, " ")}
 }

@@ -24,8 +24,11 @@ import (
 type Queue struct {
 	Name       string `json:"name"`
 	Partitions int    `json:"partitions"`
-	Groups     int    `json:"groups"`   // consumer groups, excluding stream cursors
-	Messages   uint64 `json:"messages"` // messages currently stored
+	Groups     int    `json:"groups"` // consumer groups, excluding stream cursors
+	Consumers  int    `json:"consumers" doc:"Connected members of all consumer groups."`
+	// Rates is nil for a queue without time series; see monitor.MaxChartedQueues.
+	Rates    *QueueRates `json:"rates,omitempty" doc:"Omitted for a queue that has no time series yet, and beyond the first 100 queues."`
+	Messages uint64      `json:"messages"` // messages currently stored
 	// Depth is the number of messages that the slowest consumer group has not settled (finished
 	// processing). The setting max_depth limits it.
 	Depth        uint64 `json:"depth"`
@@ -44,14 +47,27 @@ type Queue struct {
 	Settings *catalog.QueueSettings `json:"settings,omitempty"`
 }
 
+// QueueRates holds the messages per second of a queue, over the last 10 seconds.
+type QueueRates struct {
+	In  float64 `json:"in" doc:"Messages stored."`
+	Out float64 `json:"out" doc:"Messages that all consumer groups have finished, or that were dropped."`
+}
+
+// Replica is the leader's view of a replica.
+type Replica struct {
+	replicas.ReplicaStatus
+	Name string `json:"name" doc:"Name of the node."`
+}
+
 // Partition is a partition of a queue.
 type Partition struct {
 	Partition int  `json:"partition"`
 	Leads     bool `json:"leads"` // whether the responding node is the leader
-	// Leader is the node number of the leader, and Replicas is the leader's view of the replicas.
-	// Both are set only in a cluster.
-	Leader   uint64                   `json:"leader,omitempty"`
-	Replicas []replicas.ReplicaStatus `json:"replicas,omitempty"`
+	// Leader is the node number of the leader, and LeaderName is its name. These fields and Replicas
+	// are set only in a cluster.
+	Leader     uint64    `json:"leader,omitempty"`
+	LeaderName string    `json:"leader_name,omitempty"`
+	Replicas   []Replica `json:"replicas,omitempty"`
 
 	Start    uint64 `json:"start"` // offset of the oldest stored message
 	End      uint64 `json:"end"`   // offset that the next message will get
@@ -148,14 +164,18 @@ func (a *api) queueSummary(q *queues.Queue) Queue {
 		s.PendingBytes += ps.PendingBytes
 		s.Dropped += ps.Dropped
 		oldest = earlier(oldest, ps.Oldest)
-		groups := 0
+		groups, consumers := 0, 0
 		for _, g := range ps.Groups {
 			s.InFlight += g.Leased
 			if !g.Stream {
 				groups++
+				consumers += g.Members
 			}
 		}
-		s.Groups = max(s.Groups, groups)
+		s.Groups, s.Consumers = max(s.Groups, groups), max(s.Consumers, consumers) // a member reads all partitions
+	}
+	if in, out, ok := a.Monitor.QueueRates(q.Name); ok {
+		s.Rates = &QueueRates{in, out}
 	}
 	s.Oldest = a.optionalDate(oldest)
 	if letters := a.Queues.Find([]byte(q.Name + catalog.DeadLetterSuffix)); letters != nil && !catalog.IsDeadLetterQueue(q.Name) {
@@ -350,7 +370,13 @@ func (a *api) partitions(_ context.Context, in *struct {
 			break
 		}
 		s := q.Partitions[n].Status()
-		p := Partition{Partition: s.Partition, Leads: q.Partitions[n].Leads(), Leader: s.Leader, Replicas: s.Replicas, Start: s.Start, End: s.End, Depth: s.Depth, Bytes: s.Bytes, Dropped: s.Dropped}
+		p := Partition{Partition: s.Partition, Leads: q.Partitions[n].Leads(), Leader: s.Leader, Start: s.Start, End: s.End, Depth: s.Depth, Bytes: s.Bytes, Dropped: s.Dropped}
+		if s.Leader != 0 {
+			p.LeaderName = a.Monitor.NodeName(s.Leader)
+		}
+		for _, r := range s.Replicas {
+			p.Replicas = append(p.Replicas, Replica{r, a.Monitor.NodeName(r.Node)})
+		}
 		for _, g := range s.Groups {
 			p.InFlight += g.Leased
 		}

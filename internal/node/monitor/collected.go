@@ -106,6 +106,16 @@ func (m *Monitor) QueueSeries(queue string, last time.Duration, points int) (sta
 	return readSeries(m.collected.queues[queue].series, queueSeriesNames[:], last, points)
 }
 
+// QueueRates returns the last point of a queue's series, in messages per second.
+func (m *Monitor) QueueRates(queue string) (in, out float64, ok bool) {
+	m.collected.mu.Lock()
+	defer m.collected.mu.Unlock()
+	if point := m.collected.queues[queue].latest; point != nil {
+		return point[1], point[2], true
+	}
+	return 0, 0, false
+}
+
 // readSeries implements Monitor.Series for the series s, which may be nil.
 func readSeries(s *metrics.TimeSeries, names []string, last time.Duration, points int) (start, step int64, series map[string][]float32) {
 	if s == nil {
@@ -129,7 +139,8 @@ type collectedSeries struct {
 // queueSeries holds the time series of a queue, and the counters of its last point.
 type queueSeries struct {
 	series   *metrics.TimeSeries
-	at       int64 // node time of the counters, or 0
+	latest   []float64 // the last point; nil if it was not measured
+	at       int64     // node time of the counters, or 0
 	sum      QueueCounters
 	received map[string]int64 // by node name
 }
@@ -165,7 +176,8 @@ func (c *collectedSeries) record(now int64, self string, nodes map[string]*Measu
 		if q.series == nil {
 			q.series = metrics.NewTimeSeries(len(queueSeriesNames))
 		}
-		q.series.Add(now/1000, q.measure(now, name, own.Partitions, nodes))
+		q.latest = q.measure(now, name, own.Partitions, nodes)
+		q.series.Add(now/1000, q.latest)
 		c.queues[name] = q
 	}
 }

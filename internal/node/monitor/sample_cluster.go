@@ -1,8 +1,10 @@
 package monitor
 
 import (
-	"strconv"
+	"fmt"
+	"slices"
 
+	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/node/metrics"
 )
 
@@ -25,7 +27,7 @@ func (m *Monitor) sampleCluster(s *metrics.Sample) {
 			s.ClusterNodes[1]++
 		}
 	}
-	label := func(node uint64) string { return strconv.FormatUint(node, 10) }
+	label := m.NodeName
 	s.PartitionsLed = uint64(logs.NodeLoads()[self].Leads)
 	s.GroupsWithoutQuorum = uint64(len(logs.UnavailableLogs()))
 	s.Elections = logs.Elections()
@@ -45,4 +47,18 @@ func (m *Monitor) sampleCluster(s *metrics.Sample) {
 	for node, d := range logs.RoundTrips() {
 		s.NodeRoundTrip[label(node)], s.NodeSkew[label(node)] = uint64(d.RoundTrip.Microseconds()), uint64(d.Skew.Abs().Milliseconds())
 	}
+}
+
+// NodeName returns the name of the member with the given number. If it has none, or shares it with
+// another member, the result includes the number.
+func (m *Monitor) NodeName(number uint64) string {
+	nodes := m.sources.Store.Replicas.Nodes()
+	i := slices.IndexFunc(nodes, func(n catalog.Node) bool { return n.Number == number })
+	switch {
+	case i < 0 || nodes[i].Name == "":
+		return fmt.Sprint("node ", number)
+	case slices.ContainsFunc(nodes, func(n catalog.Node) bool { return n.Name == nodes[i].Name && n.Number != number }):
+		return fmt.Sprintf("%s (node %d)", nodes[i].Name, number)
+	}
+	return nodes[i].Name
 }

@@ -52,7 +52,9 @@ const State = ({ c }: { c: Connector }) => <span class={tone[c.state]} title={c.
 /** Shows the number of permanently rejected messages, linked to the dead letters of the connector's queue. */
 const DeadLetterCount = ({ c }: { c: Connector }) => (c.set_aside ? <a class="bad" href={href(['queues', queueOf(c.name), 'letters'])}>{count(c.set_aside)}</a> : countCell(0))
 
-const TimeUntilFull = ({ c }: { c: Connector }) => (c.waiting && c.room_seconds ? <>{duration(c.room_seconds)}</> : <span class="zero">–</span>)
+const year = 365 * 86400
+
+const TimeUntilFull = ({ c }: { c: Connector }) => (c.waiting && c.room_seconds ? <>{c.room_seconds > year ? 'over a year' : duration(c.room_seconds)}</> : <span class="zero">–</span>)
 
 export function Connectors({ route }: { route: Route }) {
   const hasRole = useHasRole()

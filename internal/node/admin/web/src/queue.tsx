@@ -179,8 +179,8 @@ function GroupActions({ path, g }: { path: string; g: Group }) {
 interface Partition {
   partition: number
   leads: boolean
-  leader?: number
-  replicas?: { node: number; in_sync: boolean; lag: number }[]
+  leader_name?: string
+  replicas?: { node: number; name: string; in_sync: boolean; lag: number }[]
   start: number
   end: number
   depth: number
@@ -192,7 +192,7 @@ interface Partition {
 /** Lists the nodes that hold a replica of the partition and highlights the replicas that are out of sync. */
 function InSync({ p }: { p: Partition }) {
   if (!p.replicas?.length) return <>this node</>
-  return <>{p.replicas.map((r, i) => <span key={r.node}>{i > 0 && ', '}{r.in_sync ? r.node : <span class="bad" title={`${count(r.lag)} entries behind the leader`}>{r.node} (out of sync)</span>}</span>)}</>
+  return <>{p.replicas.map((r, i) => <span key={r.node}>{i > 0 && ', '}{r.in_sync ? r.name : <span class="bad" title={`${count(r.lag)} entries behind the leader`}>{r.name} (out of sync)</span>}</span>)}</>
 }
 
 function Partitions({ name, route }: { name: string; route: Route }) {
@@ -211,7 +211,7 @@ function Partitions({ name, route }: { name: string; route: Route }) {
           { head: 'Dropped', num: true, wide: true, cell: (p) => countCell(p.dropped) },
           { head: 'Offsets', num: true, wide: true, cell: (p) => `${p.start} to ${p.end}` },
           { head: 'Replicas', num: true, wide: true, cell: (p) => <InSync p={p} /> },
-          { head: 'Leader', num: true, cell: (p) => (p.leader ? `node ${p.leader}` : p.leads ? 'this node' : <span class="bad">none</span>) },
+          { head: 'Leader', num: true, cell: (p) => p.leader_name ?? (p.leads ? 'this node' : <span class="bad">none</span>) },
         ]}
       />
       <Pagination after={after} next={data?.next} path={['queues', name, 'partitions']} />

@@ -1,7 +1,7 @@
 // The list of durable queues.
 import { callApi, withQuery } from './client'
 import { useList } from './data'
-import { brief, bytes, count } from './format'
+import { brief, bytes, count, rate } from './format'
 import { useHasRole } from './me'
 import { href, type Route, selectedTenant } from './route'
 import { TenantFilter } from './tenancy'
@@ -11,6 +11,8 @@ export interface Queue {
   name: string
   partitions: number
   groups: number
+  consumers: number
+  rates?: { in: number; out: number }
   messages: number
   depth: number
   bytes: number
@@ -23,6 +25,8 @@ export interface Queue {
 }
 
 export const countCell = (n: number, show = count) => (n ? show(n) : <span class="zero">0</span>)
+
+const rateCell = (n?: number) => (n === undefined ? <span class="zero">–</span> : countCell(n, rate))
 
 /** Returns the prefix of the names of the selected tenant's queues, or ''. */
 const queuePrefix = () => selectedTenant() && selectedTenant() + ':'
@@ -44,13 +48,14 @@ export function Queues({ route }: { route: Route }) {
             columns={[
               { head: 'Queue', cell: (q) => <a href={href(['queues', q.name])}>{q.name.slice(prefix.length)}</a> },
               { head: 'Depth', num: true, cell: (q) => countCell(q.depth) },
+              { head: 'Consumers', num: true, cell: (q) => (q.consumers || !q.depth || q.name.endsWith('.dlq') ? countCell(q.consumers) : <span class="warn">none</span>) },
+              { head: 'In', num: true, wide: true, cell: (q) => rateCell(q.rates?.in) },
+              { head: 'Out', num: true, wide: true, cell: (q) => rateCell(q.rates?.out) },
               { head: 'Oldest message', num: true, wide: true, cell: (q) => <Age of={q.oldest} /> },
               { head: 'In flight', num: true, wide: true, cell: (q) => countCell(q.in_flight) },
               { head: 'Dead letters', num: true, cell: (q) => (q.dead_letters ? <a class="bad" href={href(['queues', q.name, 'letters'])}>{count(q.dead_letters)}</a> : countCell(0)) },
               { head: 'Dropped', num: true, wide: true, cell: (q) => countCell(q.dropped, brief) },
-              { head: 'Consumer groups', num: true, wide: true, cell: (q) => countCell(q.groups) },
-              { head: 'Partitions', num: true, wide: true, cell: (q) => q.partitions },
-              { head: 'Size', num: true, cell: (q) => countCell(q.bytes, bytes) },
+              { head: 'Size', num: true, wide: true, cell: (q) => countCell(q.bytes, bytes) },
               { head: 'Delivery', wide: true, cell: (q) => (q.paused ? <span class="warn">paused</span> : 'active') },
             ]}
             empty={prefix ? 'This tenant has no queues.' : <>No queues. To create one, publish to <code>$queue/NAME</code> from any MQTT client: <code>millrace pub -q 1 '$queue/orders' hello</code></>}
