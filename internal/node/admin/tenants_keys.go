@@ -19,7 +19,7 @@ var tenantOperations = map[string]string{
 	"GET clients/{client}": "client", "GET clients/{client}/connections": "client", "DELETE clients/{client}": "client", "DELETE sessions/{client}": "client",
 
 	"GET retained": "under", "GET retained/messages": "filter", "GET retained/message": "topic", "DELETE retained": "filter",
-	"GET history/messages": "filter",
+	"GET history/messages": "filter", "GET history/retained": "filter",
 
 	"GET queues/{queue}": "queue", "GET queues/{queue}/partitions": "queue", "GET queues/{queue}/messages": "queue",
 	"POST queues/{queue}/pause": "queue", "POST queues/{queue}/resume": "queue", "POST queues/{queue}/purge": "queue",
