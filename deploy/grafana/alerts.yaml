@@ -11,12 +11,13 @@ groups:
           summary: "{{ $labels.instance }} is unreachable"
           description: Prometheus cannot scrape the node. Unless it is part of a cluster, its clients have no broker. Check its log for the cause.
 
-      - alert: MillraceDiskFull
-        expr: millrace_log_full == 1
-        labels: {severity: critical}
+      # Each built-in alarm of a node, with its own severity. A warning must last for 10 minutes.
+      - alert: MillraceAlarm
+        expr: millrace_alarms{severity="critical"} or (millrace_alarms and count_over_time(millrace_alarms[10m:1m]) >= 10)
+        for: 1m
         annotations:
-          summary: "The disk of {{ $labels.instance }} is full"
-          description: The node rejects messages that must be stored on disk until free space reaches storage.resume_free.
+          summary: "Alarm {{ $labels.code }} on {{ $labels.instance }}{{ with $labels.subject }}: {{ . }}{{ end }}"
+          description: "For details, run: millrace timeline. The troubleshooting guide explains each alarm."
 
       - alert: MillraceDiskFillsUp
         expr: predict_linear(millrace_disk_free_bytes[1h], 6 * 3600) < millrace_disk_min_free_bytes and millrace_log_full == 0
@@ -26,30 +27,6 @@ groups:
           summary: "The disk of {{ $labels.instance }} will be full within six hours"
           description: Find the queue that is growing, and limit it with max_bytes or max_age.
 
-      - alert: MillraceTablesFailing
-        expr: millrace_tables_failing == 1
-        for: 5m
-        labels: {severity: critical}
-        annotations:
-          summary: "{{ $labels.instance }} cannot write session state to disk"
-          description: The node retries until the write succeeds. Until then, disk usage grows and a restart takes longer. Check its log for the error.
-
-      - alert: MillraceDataDamaged
-        expr: millrace_damaged_files > 0
-        for: 5m
-        labels: {severity: critical}
-        annotations:
-          summary: "{{ $labels.instance }} has corrupt data that it cannot repair"
-          description: Start the nodes that are down, and do not restart this node. Its data_damaged alarm names the affected data.
-
-      - alert: MillraceDataRepaired
-        expr: increase(millrace_log_repairs_total[1d]) > 0 or millrace_quarantined_directories > 0
-        for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.instance }} has repaired corrupt data"
-          description: Check the disk. Once the node is ready, delete any quarantined directories from its data directory.
-
       - alert: MillraceMemoryShort
         expr: sum by (instance) (rate(millrace_memory_reclaimed_total[5m])) > 0
         for: 5m
@@ -57,14 +34,6 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is under memory pressure"
           description: The clients that use the most memory lose messages or are disconnected. The node's log lists them. Consider raising node.memory_limit.
-
-      - alert: MillraceQueueWithoutConsumers
-        expr: max by (queue, group) (millrace_queue_group_lag) > 0 and max by (queue, group) (millrace_queue_group_members) == 0
-        for: 15m
-        labels: {severity: warning}
-        annotations:
-          summary: "Group {{ $labels.group }} of queue {{ $labels.queue }} has no consumers"
-          description: "{{ $value }} messages are queued. If the consumer group is no longer needed, delete it: millrace queue groups {{ $labels.queue }} --delete {{ $labels.group }}"
 
       - alert: MillraceQueueBehind
         expr: >-
@@ -76,13 +45,6 @@ groups:
         annotations:
           summary: "Group {{ $labels.group }} of queue {{ $labels.queue }} is falling behind"
           description: Messages arrive faster than they are consumed. The oldest has been queued for {{ $value | humanizeDuration }}. Add consumers or increase their prefetch.
-
-      - alert: MillraceDeadLetters
-        expr: sum by (queue, group) (increase(millrace_queue_group_dead_letters_total[15m])) > 0
-        labels: {severity: warning}
-        annotations:
-          summary: "Queue {{ $labels.queue }} has new dead letters"
-          description: "Group {{ $labels.group }} failed to process messages. They are in {{ $labels.queue }}.dlq with the failure reason. To redrive them, run: millrace queue redrive {{ $labels.queue }}"
 
       - alert: MillraceSubscribersLoseMessages
         expr: sum by (instance, reason) (rate(millrace_messages_dropped_total{reason=~"slow_consumer|queue_full"}[5m])) > 0
@@ -114,14 +76,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is rejecting messages"
-          description: "{{ $value | humanize }} messages per second are rejected, for example because a queue is full or a client is not authorized. See Latest errors on the node's dashboard."
-
-      - alert: MillraceCertificateEnds
-        expr: millrace_listener_certificate_seconds_left < 21 * 86400
-        labels: {severity: warning}
-        annotations:
-          summary: "The certificate of listener {{ $labels.listener }} on {{ $labels.instance }} expires soon"
-          description: "It expires in {{ $value | humanizeDuration }}. Replace the certificate file, then run: millrace reload"
+          description: "{{ $value | humanize }} messages per second are rejected, for example because a queue is full or a client is not authorized. See Recent errors on the node's dashboard."
 
       - alert: MillracePartitionsWithoutLeader
         expr: max by (instance) (millrace_cluster_partitions_without_leader) > 0

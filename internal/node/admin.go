@@ -66,7 +66,7 @@ func (n *Node) serveAdmin(cfg *config.Config) {
 	o.NodeComponents = parts
 	n.watchers.Go(func() { parts.Monitor.Run(n.watchCtx.Done()) })
 	n.watchers.Go(func() { parts.CollectSeries(n.watchCtx) })
-	o.Metrics = metrics.Handler(Version, n.name, o.Monitor.Sample, n.log)
+	o.Metrics = metrics.Handler(Version, n.name, o.Monitor.Scrape, n.log)
 	o.Backup = n.Backup
 	o.EditUsers = n.EditUsers
 	o.Enter = func() (net.Conn, error) { return n.connectInProcess(adminListenerName) }

@@ -11,6 +11,8 @@ type Sample struct {
 	Clients     uint64 `metric:"clients_connected" help:"Connected clients."`
 	Sessions    uint64 `metric:"sessions" help:"Sessions, including those of offline clients."`
 
+	Alarms map[[3]string]uint64 `metric:"alarms" label:"code,severity,subject" help:"Active alarms of the node. The 'subject' label names the queue, group, connector, listener or node. Alarms about clients have no subject, and are counted per code. A series exists only while its alarm is active."`
+
 	LoadingShards uint64 `metric:"session_shards_loading" help:"Session shards that this node serves while it still loads their sessions. Until this is 0, the counts of sessions and subscriptions are incomplete."`
 
 	ListenerConnections map[string]uint64 `metric:"listener_connections" label:"listener" help:"Open connections per listener."`

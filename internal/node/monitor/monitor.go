@@ -2,6 +2,7 @@ package monitor
 
 import (
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -185,6 +186,21 @@ func (m *Monitor) refreshSample(now int64) {
 	m.mu.looked, m.mu.sample = now, metrics.Sample{}
 	m.Sample(&m.mu.sample)
 	m.mu.alarms.update(&m.sources, &m.mu.sample, now)
+}
+
+// Scrape is like Sample, and adds the alarms.
+func (m *Monitor) Scrape(s *metrics.Sample) {
+	m.Sample(s)
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.refreshSample(m.clock.Now())
+	s.Alarms = map[[3]string]uint64{}
+	for _, a := range m.mu.alarms.active {
+		if strings.Contains(a.Code, "client") { // clients choose their IDs, and can be many
+			a.Subject = ""
+		}
+		s.Alarms[[3]string{a.Code, a.Severity, strings.ToValidUTF8(a.Subject, "?")}]++
+	}
 }
 
 // Series returns each time series by name, for a period that ends now. The argument last is the
