@@ -227,10 +227,38 @@ func auditCommand() *cobra.Command {
 			v.Set("node", node)
 		}
 		return printList(&q, "/api/v1/audit", v, limit, newTextTable(q.out, "TIME", "NODE", "CALLER", "ROLE", "STATUS", "REQUEST"), func(d *admin.Deed) []string {
-			return []string{formatLocalDate(d.Time, "-"), cmp.Or(d.Node, "-"), printable(d.Who), d.Role, fmt.Sprint(d.Status), d.Method + " " + printable(d.Path)}
+			return []string{formatLocalDate(d.Time, "-"), cmp.Or(d.Node, "-"), printable(d.Who), d.Role, fmt.Sprint(d.Status), printable(strings.TrimSpace(d.Method + " " + d.Path + " " + d.Details))}
 		})
 	})
 	c.Flags().StringVar(&node, "node", "", "list only the requests that this `node` received")
 	c.Flags().IntVarP(&limit, "limit", "n", 100, "stop after this `number` of entries; 0 lists all")
+	return c
+}
+
+func timelineCommand() *cobra.Command {
+	var q adminCommand
+	var kind string
+	var limit int
+	c := q.bind(&cobra.Command{
+		Use: "timeline", Short: "List past alarms, node changes, settings changes and admin actions", Args: argRange(0, 0),
+		Long: `List what happened to the cluster, newest first: alarms that were raised or cleared, nodes that
+started, failed, joined or left, versions of the settings, and the actions of operators. The
+last two need the admin role.`,
+		Example: "  millrace timeline\n  millrace timeline --kind alarm -n 0 -o json",
+	}, func([]string) error {
+		v := url.Values{}
+		if kind != "" {
+			v.Set("kind", kind)
+		}
+		return printList(&q, "/api/v1/timeline", v, limit, newTextTable(q.out, "TIME", "KIND", "SEVERITY", "SEEN BY", "SUBJECT", "EVENT"), func(e *admin.TimelineEvent) []string {
+			text := e.Text
+			if e.Code != "" {
+				text = e.Code + ": " + text
+			}
+			return []string{formatLocalDate(e.Time, "-"), e.Kind, cmp.Or(e.Severity, "-"), cmp.Or(printable(strings.Join(e.Nodes, ",")), "-"), cmp.Or(printable(e.Subject), "-"), printable(text)}
+		})
+	})
+	c.Flags().StringVar(&kind, "kind", "", "list only events of this `kind`: alarm, node, config or admin")
+	c.Flags().IntVarP(&limit, "limit", "n", 50, "stop after this `number` of events; 0 lists all")
 	return c
 }

@@ -44,11 +44,16 @@ func (n *Node) adminOptions(cfg *config.Config) admin.Options {
 // serveAdmin connects the fully started node to the admin API. From then on, the node handles admin
 // RPCs from peers. If it has an admin listener, it also serves API requests there.
 func (n *Node) serveAdmin(cfg *config.Config) {
+	var timeline *admin.Timeline
+	if n.admin != nil {
+		timeline = admin.OpenTimeline(n.store.Dir, n.name, Version, n.log)
+		n.watchers.Go(func() { timeline.Run(n.watchCtx) })
+	}
 	parts := admin.NodeComponents{
 		Name: n.name, Version: Version, Clock: n.poller.Clock(), Broker: n.broker, Listeners: n.listeners, Queues: n.store.Queues,
 		Replicas: n.Replicas(), Connectors: n.connectors, Past: n.history.Load(), Users: n.access.Authenticator, Routing: n.routing,
-		Zone: cfg.Node.Zone, Bans: n.bans, Tenants: n.tenants, Monitor: n.newMonitor(), CheckReady: n.CheckReady, ReloadNode: n.reloadFiles,
-		Config: nodeConfig{n},
+		Zone: cfg.Node.Zone, Bans: n.bans, Tenants: n.tenants, Monitor: n.newMonitor(timeline), CheckReady: n.CheckReady, ReloadNode: n.reloadFiles,
+		Config: nodeConfig{n}, Timeline: timeline,
 	}
 	parts.Importer = &migration.Importer{Broker: n.broker, Clock: parts.Clock, Users: parts.Users, MemoryLimit: n.memory}
 	if n.store.Member.Mesh() != nil {
@@ -73,10 +78,10 @@ func (n *Node) serveAdmin(cfg *config.Config) {
 	n.admin.Serve(o)
 }
 
-func (n *Node) newMonitor() *monitor.Monitor {
+func (n *Node) newMonitor(timeline *admin.Timeline) *monitor.Monitor {
 	parts := monitor.Sources{
 		Poller: n.poller, Broker: n.broker, Listeners: n.listeners, Store: n.store, Connectors: n.connectors, Log: n.logs,
-		Routing: n.routing, MemoryLimit: n.memory, StaleCRL: n.staleCRL.Load, Access: n.access.Authenticator,
+		Routing: n.routing, MemoryLimit: n.memory, StaleCRL: n.staleCRL.Load, Access: n.access.Authenticator, Record: timeline.Record,
 		Settings: func() monitor.Settings {
 			s := n.status.Load()
 			return monitor.Settings{RestartRequired: s.RestartRequired, Unapplied: s.Unapplied, Error: s.Error}
@@ -114,6 +119,6 @@ func (n *Node) AdminAddr() net.Addr {
 // monitor. It works without an admin listener and is safe for concurrent use.
 func (n *Node) ReadMetrics() *metrics.Sample {
 	s := new(metrics.Sample)
-	n.newMonitor().Sample(s)
+	n.newMonitor(nil).Sample(s)
 	return s
 }

@@ -170,6 +170,12 @@ func (a *api) importUsers(w http.ResponseWriter, r *http.Request, in *struct {
 	if err != nil {
 		err = Invalid("%v", err)
 	} else if len(b.Rows) > 0 {
+		names := make([]string, len(b.Rows))
+		for i := range b.Rows {
+			names[i] = b.Rows[i].Name
+		}
+		callerFromContext(ctx).addAuditField("mode", in.Mode)
+		callerFromContext(ctx).addAuditField("users", listFirst(names))
 		err = a.EditUsers(ctx, func(f *users.File) error {
 			if err := b.Apply(f); err != nil {
 				return Invalid("%v", err)

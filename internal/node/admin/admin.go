@@ -84,6 +84,7 @@ type NodeComponents struct {
 	Replicas      *replicas.Controller
 	Connectors    *connector.Connectors
 	Monitor       *monitor.Monitor // measures rates only if the node has an admin listener
+	Timeline      *Timeline        // nil if the node has no admin listener
 	Bans          *bans.List
 	Tenants       *TenantWork
 	Importer      *migration.Importer

@@ -21,6 +21,7 @@ type Deed struct {
 	Address string `json:"address"`
 	Method  string `json:"method"`
 	Path    string `json:"path"`
+	Details string `json:"details,omitempty" doc:"What the request changed, if its path does not say, as KEY=VALUE pairs."`
 	Status  int    `json:"status" doc:"HTTP status of the response. 400 or higher means that the request failed."`
 	Node    string `json:"node,omitempty" doc:"Node that received the request. Only set in a cluster."`
 }
@@ -40,17 +41,22 @@ func (a *api) recordAudit(c *caller, status int) {
 	if status == 0 {
 		status = http.StatusOK // streaming responses do not set a status
 	}
-	who := c.displayName()
-	if len(who) > maxAuditNameLen {
-		who = strings.ToValidUTF8(who[:maxAuditNameLen], "") + "..."
-	}
+	who := truncate(c.displayName(), maxAuditNameLen)
 	a.Log.InfoContext(c.auditContext(), "admin request", append([]any{
 		"request", c.method + " " + c.path, "status", status, "who", who, "role", c.role.String(), "by", c.authMethod, "remote", c.remote,
 	}, c.auditFields...)...)
+	var pairs []string
+	for field := range slices.Chunk(c.auditFields, 2) {
+		pairs = append(pairs, fmt.Sprintf("%v=%v", field[0], field[1]))
+	}
+	details := truncate(strings.Join(pairs, " "), maxEventText)
+	if c.changesState && status < http.StatusBadRequest && c.auditClass() == "" {
+		a.Timeline.add(TimelineEvent{Kind: adminEvent, Subject: who, Text: strings.TrimSpace(c.method + " " + strings.TrimPrefix(c.path, prefix) + " " + details)})
+	}
 	l := a.audit
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.entries.add(c.role, c.auditClass()+c.host(), Deed{Date(time.Now()), who, c.role.String(), c.remote, c.method, c.path, status, a.clusterNodeName()})
+	l.entries.add(c.role, c.auditClass()+c.host(), Deed{Date(time.Now()), who, c.role.String(), c.remote, c.method, c.path, details, status, a.clusterNodeName()})
 }
 
 // auditClass groups the requests that can be frequent, so that they displace only each other. It

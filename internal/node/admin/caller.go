@@ -46,6 +46,7 @@ type caller struct {
 
 	method, path, remote string
 	isPublish            bool
+	changesState         bool  // the request belongs in the timeline
 	auditFields          []any // key-value pairs for the audit log line
 }
 
@@ -92,11 +93,19 @@ func callerFromContext(ctx context.Context) *caller {
 	return c
 }
 
+// transientOperations are in the audit log, but not in the timeline. A change of the settings has
+// its own event there.
+var transientOperations = []string{
+	"POST login", "DELETE login", "POST config", "POST traces", "DELETE traces/{trace}",
+	"POST connectors/{connector}/try", "POST connectors/{connector}/preview",
+}
+
 // authenticate identifies the sender of a request. If that fails, it returns a *Failure to send as
 // the response.
 func (o *Options) authenticate(r *http.Request) (*caller, error) {
 	c := &caller{method: r.Method, path: r.URL.Path, remote: r.RemoteAddr}
 	c.isPublish = r.Method == http.MethodPost && strings.HasSuffix(r.Pattern, "/messages")
+	c.changesState = !slices.Contains(transientOperations, strings.Replace(r.Pattern, prefix, "", 1))
 	given, ok := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer ")
 	if !ok && o.Token == "" {
 		if err := checkLocal(r); err != nil {

@@ -66,7 +66,7 @@ func registerStream[I any](a *api, e endpoint, kind string, write func(http.Resp
 	huma.Register(a.huma, op, func(_ context.Context, in *I) (*huma.StreamResponse, error) {
 		return &huma.StreamResponse{Body: func(ctx huma.Context) {
 			r, w := humago.Unwrap(ctx)
-			write(statusRecorder{w, ctx}, r, in)
+			write(statusRecorder{w, ctx}, r.WithContext(ctx.Context()), in)
 		}}, nil
 	})
 }

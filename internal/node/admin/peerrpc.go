@@ -54,6 +54,7 @@ func (h *PeerRPCHandlers) Methods() []mesh.RPCMethod {
 		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "DeleteTenant", (*NodeComponents).handleDeletionRPC),
 		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "Import", (*NodeComponents).handleImportRPC),
 		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "ImportFile", (*NodeComponents).handleImportFileRPC),
+		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "Timeline", (*NodeComponents).localTimeline),
 		mesh.NewRPCMethod("Audit", h.handleAuditRPC),
 		mesh.NewRPCMethod("Login", h.handleLoginRPC),
 		mesh.NewRPCMethod("Connectors", h.handleConnectorsRPC),

@@ -220,6 +220,7 @@ func (a *api) createQueue(ctx context.Context, in *struct{ Body newQueue }) (out
 	if err := catalog.CheckName(in.Body.Name); err != nil {
 		return out, err
 	}
+	callerFromContext(ctx).addAuditField("queue", in.Body.Name)
 	s := a.Queues.DefaultsFor(in.Body.Name)
 	if err := in.Body.Settings.applyTo(&s); err != nil {
 		return out, err
@@ -239,6 +240,7 @@ func (a *api) alterQueue(ctx context.Context, in *struct {
 	Confirm bool `query:"confirm" doc:"Whether to change a declared queue even if that drops messages."`
 	Body    settings
 }) (Queue, error) {
+	callerFromContext(ctx).addAuditField("settings", truncate(string(in.Body.raw), maxEventText))
 	r := a.Replicas.Table().FindQueue(in.Queue)
 	if r == nil || r.Declaration == nil || in.Queue == catalog.History {
 		return a.updateQueueSettings(ctx, in.Queue, in.Body.applyTo)

@@ -97,6 +97,7 @@ func (a *alarms) update(p *Sources, s *metrics.Sample, now int64) {
 			}
 		}
 	}
+	p.reportAlarmChanges(before, a.active)
 }
 
 func (a *alarms) add(code, severity, subject, format string, args ...any) {

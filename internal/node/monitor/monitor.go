@@ -37,6 +37,8 @@ type Sources struct {
 	StaleCRL func() *error
 	Access   *access.Authenticator
 	Settings func() Settings
+	// Record receives the changes of alarms and nodes, from any goroutine. It must not block.
+	Record func(Change)
 }
 
 // Settings lists the settings that are not in effect on a node.
@@ -101,6 +103,7 @@ func (m *Monitor) Run(stop <-chan struct{}) {
 	defer probe.Stop()
 	defer measure.Stop()
 	defer m.clock.SlowWhenIdle(probe, time.Second)()
+	nodes := m.sources.readNodes()
 	var probes []time.Duration
 	var turns [60]time.Duration // the longest turn of each second, newest first
 	for probed, first := time.Now(), true; ; {
@@ -108,6 +111,9 @@ func (m *Monitor) Run(stop <-chan struct{}) {
 		case <-stop:
 			return
 		case now := <-probe.C:
+			previous := nodes
+			nodes = m.sources.readNodes()
+			m.sources.reportNodeChanges(previous, nodes)
 			probes = append(probes, m.measureLoops(stop))
 			seconds := min(max(1, int(now.Sub(probed).Round(time.Second)/time.Second)), len(turns))
 			copy(turns[seconds:], turns[:])

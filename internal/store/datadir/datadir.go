@@ -33,6 +33,8 @@ const (
 	UnsentFile = "UNSENT"
 	// UsageFile holds the traffic counters of tenants.
 	UsageFile = "USAGE"
+	// TimelineFile holds the node's record of alarms, node changes and admin actions.
+	TimelineFile = "TIMELINE"
 	// TicketsFile holds the secrets for TLS session tickets.
 	TicketsFile = "TICKETS"
 

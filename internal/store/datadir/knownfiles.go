@@ -22,6 +22,7 @@ var Contents = []KnownFile{
 	{NodesFile, "last known list of cluster members", false},
 	{PeersFile, "last known log position of each peer", false},
 	{UsageFile, "traffic counters of tenants", false},
+	{TimelineFile, "the node's part of the [timeline](monitoring.md#timeline), as JSON", false},
 	{UnsentFile, "list of peer nodes for which this node may be buffering unsent messages", false},
 	{TicketsFile, "secrets for [TLS session tickets](../security/tls.md#tls-session-resumption-and-session-tickets), as JSON; protect it like a private key", false},
 	{ErasedFile, "checksum of the [history deletions](../messaging/history.md#delete-messages-from-the-history) that this node has erased from its disk", false},

@@ -185,6 +185,7 @@ interface AuditEntry {
   address: string
   method: string
   path: string
+  details?: string
   status: number
   node?: string
 }
@@ -204,7 +205,7 @@ function Audit({ route }: { route: Route }) {
             { head: 'User', cell: (d) => <>{d.who} <small>{d.role}</small></> },
             { head: 'Address', wide: true, cell: (d) => <span class="mono">{d.address}</span> },
             ...(data?.items[0]?.node ? [{ head: 'Node', wide: true, cell: (d: AuditEntry) => d.node }] : []),
-            { head: 'Request', cell: (d) => <span class="mono">{d.method} {d.path}</span> },
+            { head: 'Request', cell: (d) => <span class="mono">{d.method} {d.path} {d.details}</span> },
             { head: 'Status', num: true, cell: (d) => <span class={d.status < 400 ? '' : 'bad'}>{d.status}</span> },
           ]}
           empty="No changes have been made through the admin API since the node started."

@@ -18,7 +18,7 @@ const queueAlarm = /queue|members|letters/
 const clientAlarm = /client/
 
 /** Returns the URL of the view that shows the cause of an alarm, if there is one. */
-function alarmLink(a: Alarm): string | undefined {
+export function alarmLink(a: Pick<Alarm, 'code' | 'subject'>): string | undefined {
   if (a.code.startsWith('connector_') && a.subject) return href(['connectors', a.subject])
   if (a.code.startsWith('config_') || a.code === 'restart_required') return href(['settings'], { history: 'true' })
   if (a.code === 'group_backlog') return href(['groups'], { search: a.subject! })

@@ -26,10 +26,12 @@ const Access = onDemand(undefined, async () => (await import('./access')).Access
 const Groups = onDemand('Shared subscriptions', async () => (await import('./groups')).Groups)
 const Tenants = onDemand('Tenants', async () => (await import('./tenants')).Tenants)
 const TenantView = onDemand(undefined, async () => (await import('./tenants')).TenantView)
+const Timeline = onDemand('Timeline', async () => (await import('./timeline')).Timeline)
 const TryIt = onDemand('Test client', async () => (await import('./try')).TryIt)
 
 const pages: Record<string, [string, (route: Route) => ComponentChildren]> = {
   overview: ['Overview', (route) => <OverviewPage route={route} />],
+  timeline: ['Timeline', (route) => <Timeline route={route} />],
   clients: ['Clients', (route) => (route.path[1] ? <ClientView route={route} key={route.path[1]} /> : <Clients route={route} />)],
   queues: ['Queues', (route) => (route.path[1] ? <QueueView route={route} key={route.path[1]} /> : <Queues route={route} />)],
   groups: ['Shared subscriptions', (route) => <Groups route={route} />],

@@ -1,0 +1,245 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/node/monitor"
+	"github.com/millrace-mq/millrace/internal/platform/clock"
+	"github.com/millrace-mq/millrace/internal/platform/wake"
+	"github.com/millrace-mq/millrace/internal/store/datadir"
+)
+
+// TimelineEvent is something that happened to a cluster.
+type TimelineEvent struct {
+	Time     string   `json:"time" format:"date-time"`
+	Kind     string   `json:"kind" enum:"alarm,node,config,admin"`
+	Code     string   `json:"code,omitempty" doc:"Code of the alarm."`
+	Severity string   `json:"severity,omitempty" enum:"critical,warning" doc:"Omitted unless the event is the start of a problem."`
+	Subject  string   `json:"subject,omitempty" doc:"The subject of the alarm, the node that changed, or the caller who made the change."`
+	Text     string   `json:"text"`
+	Nodes    []string `json:"nodes,omitempty" doc:"Nodes that recorded the event. Only set in a cluster."`
+}
+
+// The values of TimelineEvent.Kind.
+const alarmEvent, nodeEvent, configEvent, adminEvent = "alarm", "node", "config", "admin"
+
+// Timeline is one node's record of alarms, node changes and the actions of operators. It is safe
+// for concurrent use. The methods that add events do nothing on a nil Timeline.
+type Timeline struct {
+	node    string
+	dir     *datadir.Dir
+	log     *slog.Logger
+	changed chan struct{}
+
+	mu sync.Mutex
+	// byKind gives each kind its own capacity. A source of many events displaces only its own.
+	byKind map[string]*fairShareList[TimelineEvent]
+}
+
+const (
+	// timelineSaveInterval is the minimum time between two writes of the file, which spares flash
+	// storage. A crash loses the events since the last write.
+	timelineSaveInterval = time.Minute
+	maxEventText         = 500 // bytes
+	stoppedText          = "stopped"
+)
+
+// OpenTimeline reads the record in dir, and adds the start of the node. It replaces a record that
+// it cannot read.
+func OpenTimeline(dir *datadir.Dir, node, version string, log *slog.Logger) *Timeline {
+	t := &Timeline{node: node, dir: dir, log: log, changed: make(chan struct{}, 1), byKind: map[string]*fairShareList[TimelineEvent]{}}
+	var events []TimelineEvent
+	if err := dir.ReadJSON(datadir.TimelineFile, &events); err != nil {
+		log.Warn("failed to read the timeline; starting a new one", "error", err)
+		events = nil
+	}
+	start := TimelineEvent{Kind: nodeEvent, Subject: node, Text: "started with version " + version}
+	if len(events) > 0 && !slices.ContainsFunc(events, func(e TimelineEvent) bool { return e.Text == stoppedText && e.Time == events[len(events)-1].Time }) {
+		start.Severity, start.Text = "warning", start.Text+", after a crash or a power failure"
+	}
+	for _, e := range events {
+		t.add(e)
+	}
+	t.add(start)
+	return t
+}
+
+func (t *Timeline) add(e TimelineEvent) {
+	if t == nil {
+		return
+	}
+	e.Time = cmp.Or(e.Time, Date(time.Now()))
+	e.Subject, e.Text = truncate(e.Subject, maxAuditNameLen), truncate(e.Text, maxEventText)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.byKind[e.Kind] == nil {
+		t.byKind[e.Kind] = new(fairShareList[TimelineEvent])
+	}
+	t.byKind[e.Kind].add(Viewer, cmp.Or(e.Code, e.Subject), e)
+	wake.Signal(t.changed)
+}
+
+// truncate shortens text to at most size bytes, including an ellipsis.
+func truncate(text string, size int) string {
+	const ellipsis = "..."
+	if len(text) <= size {
+		return text
+	}
+	return strings.ToValidUTF8(text[:size-len(ellipsis)], "") + ellipsis
+}
+
+// Record adds a change that the monitor has seen. It also logs a change of an alarm.
+func (t *Timeline) Record(c monitor.Change) {
+	e := TimelineEvent{Kind: alarmEvent, Code: c.Code, Severity: c.Severity, Subject: c.Subject, Text: c.Text}
+	switch {
+	case t == nil:
+	case c.Code == "":
+		e.Kind = nodeEvent
+	case c.Severity == "":
+		t.log.Info("alarm cleared", "code", c.Code, "subject", c.Subject)
+	default:
+		t.log.Info("alarm raised", "code", c.Code, "severity", c.Severity, "subject", c.Subject, "text", c.Text)
+	}
+	t.add(e)
+}
+
+// Run saves the record when it has changed. When ctx is done, it records the stop of the node.
+func (t *Timeline) Run(ctx context.Context) {
+	for ctx.Err() == nil {
+		select {
+		case <-t.changed:
+			t.save(t.events())
+			clock.Sleep(ctx, timelineSaveInterval)
+		case <-ctx.Done():
+		}
+	}
+	t.add(TimelineEvent{Kind: nodeEvent, Subject: t.node, Text: stoppedText})
+	t.save(t.events())
+}
+
+func (t *Timeline) save(events []TimelineEvent) {
+	text, _ := json.Marshal(events) // cannot fail: only strings
+	if err := t.dir.Write(datadir.TimelineFile, string(text)); err != nil {
+		t.log.Warn("failed to save the timeline", "error", err)
+	}
+}
+
+// events returns the record, oldest first.
+func (t *Timeline) events() (all []TimelineEvent) {
+	if t == nil {
+		return nil
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, kind := range []string{adminEvent, alarmEvent, nodeEvent} {
+		for _, e := range cmp.Or(t.byKind[kind], new(fairShareList[TimelineEvent])).list {
+			all = append(all, e.value)
+		}
+	}
+	sortOldestFirst(all)
+	return all
+}
+
+func sortOldestFirst(all []TimelineEvent) {
+	slices.SortStableFunc(all, func(a, b TimelineEvent) int { return strings.Compare(a.Time, b.Time) })
+}
+
+func (nc *NodeComponents) localTimeline(context.Context, *struct{}) (*[]TimelineEvent, error) {
+	return new(nc.Timeline.events()), nil
+}
+
+func (a *api) listTimeline(ctx context.Context, in *struct {
+	Paging
+	Kind string `query:"kind" enum:"alarm,node,config,admin" doc:"Only events of this kind."`
+}) (page Page[TimelineEvent], err error) {
+	responses, missing, err := callNodes(ctx, &a.NodeComponents, peerCall{method: "Timeline"}, &struct{}{}, a.localTimeline)
+	if err != nil {
+		return page, err
+	}
+	all := a.configEvents()
+	for _, r := range responses {
+		for _, e := range *r.value {
+			if a.Member != nil {
+				e.Nodes = []string{r.node}
+			}
+			all = append(all, e)
+		}
+	}
+	isAdmin := callerFromContext(ctx).role == Admin
+	all = slices.DeleteFunc(all, func(e TimelineEvent) bool {
+		return in.Kind != "" && e.Kind != in.Kind || !isAdmin && (e.Kind == configEvent || e.Kind == adminEvent)
+	})
+	page.Items, page.Missing = []TimelineEvent{}, missing
+	for _, e := range slices.Backward(mergeEvents(all)) {
+		switch n := len(page.Items); {
+		case in.After != "" && e.Time >= in.After:
+		case n >= in.Limit && e.Time != page.Items[n-1].Time: // the cursor is a time
+			page.Next = page.Items[n-1].Time
+			return page, nil
+		default:
+			page.Items = append(page.Items, e)
+		}
+	}
+	return page, nil
+}
+
+// configEvents returns an event for each version of the cluster settings that is kept.
+func (a *api) configEvents() (all []TimelineEvent) {
+	versions, _ := a.listVersions(context.Background(), nil) // cannot fail
+	for _, v := range versions.Items {
+		var keys []string
+		for _, c := range v.Changes {
+			keys = append(keys, c.Key)
+		}
+		text := fmt.Sprint("applied version ", v.Version, " of the settings")
+		if len(keys) > 0 {
+			text += ": " + listFirst(keys)
+		}
+		if v.Comment != "" {
+			text += " (" + v.Comment + ")"
+		}
+		all = append(all, TimelineEvent{Time: v.Time, Kind: configEvent, Subject: v.Author, Text: text})
+	}
+	return all
+}
+
+// listFirst joins the first few names, and counts the others.
+func listFirst(names []string) string {
+	const shown = 5
+	if len(names) > shown {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:shown], ", "), len(names)-shown)
+	}
+	return strings.Join(names, ", ")
+}
+
+// mergeWindow is how far apart the nodes can see one change, because they measure every 10 seconds.
+const mergeWindow = 15 * time.Second
+
+// mergeEvents sorts events, oldest first, and joins those that several nodes have recorded.
+func mergeEvents(all []TimelineEvent) (merged []TimelineEvent) {
+	sortOldestFirst(all)
+	latest := map[[5]string]int{} // index in merged
+	for _, e := range all {
+		key := [5]string{e.Kind, e.Code, e.Severity, e.Subject, e.Text}
+		if e.Kind == alarmEvent && e.Subject != "" {
+			key[4] = "" // the text has figures that differ
+		}
+		if i, ok := latest[key]; ok && e.Kind != adminEvent && len(e.Nodes) == 1 && !slices.Contains(merged[i].Nodes, e.Nodes[0]) {
+			first, _ := time.Parse(time.RFC3339, merged[i].Time)
+			if now, _ := time.Parse(time.RFC3339, e.Time); now.Sub(first) <= mergeWindow {
+				merged[i].Nodes = slices.Sorted(slices.Values(append(e.Nodes, merged[i].Nodes...)))
+				continue
+			}
+		}
+		latest[key], merged = len(merged), append(merged, e)
+	}
+	return merged
+}
