@@ -177,19 +177,11 @@ func clientShowCommand() *cobra.Command {
 		if q.json() {
 			return writeJSON(q.out, &d)
 		}
-		var x deliveryExplanation
-		if err := q.fetchConnections(&x, args[0]); err != nil {
+		findings, err := q.newExplainer().Describe(&d)
+		if err != nil {
 			return err
 		}
-		x.describeSession(&d)
-		if d.HasSession() {
-			x.addFinding("MQTT %s, user %s, listener %s, node %s. Messages in flight: %d, queued: %d.",
-				d.Protocol, cmp.Or(printable(d.User), "-"), cmp.Or(d.Listener, "-"), cmp.Or(d.Node, "-"), d.InFlight, d.Waiting)
-		} else {
-			x.addFinding("User %s, node %s.", cmp.Or(printable(d.User), "-"), cmp.Or(d.Node, "-"))
-		}
-		x.describeRefusals(d.Refusals)
-		for _, line := range x.Findings {
+		for _, line := range findings {
 			fmt.Fprintln(q.out, q.localText(line))
 		}
 		if len(d.Filters) == 0 {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/millrace-mq/millrace/internal/config"
 	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/explain"
 	"github.com/millrace-mq/millrace/internal/node/metrics"
 	"github.com/millrace-mq/millrace/internal/node/migration"
 	"github.com/millrace-mq/millrace/internal/node/monitor"
@@ -73,6 +74,7 @@ func (n *Node) serveAdmin(cfg *config.Config) {
 	n.watchers.Go(func() { parts.CollectSeries(n.watchCtx) })
 	o.Metrics = metrics.Handler(Version, n.name, o.Monitor.Scrape, n.log)
 	o.Backup = n.Backup
+	o.Explain = explain.Findings
 	o.EditUsers = n.EditUsers
 	o.Enter = func() (net.Conn, error) { return n.connectInProcess(adminListenerName) }
 	n.admin.Serve(o)

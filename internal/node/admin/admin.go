@@ -61,6 +61,8 @@ type Options struct {
 	Backup func(ctx context.Context, w io.Writer, partial bool) error
 	// EditUsers changes the users that were created through the API, and applies the result.
 	EditUsers func(ctx context.Context, change func(*users.File) error) error
+	// Explain answers q with the help of get, which requests a path of this API as the caller.
+	Explain func(q *ExplainQuery, zone *time.Location, get func(path string, result any) error) ([]string, error)
 	// Enter opens an in-process connection to the broker. The connection may publish to any topic
 	// without authenticating.
 	Enter func() (net.Conn, error)

@@ -1,14 +1,14 @@
-// Diagnostics: recent client errors, and time-limited traces of the broker's decisions.
+// Diagnostics: explanations, recent client errors, and time-limited traces of the broker's decisions.
 import { useEffect, useState } from 'preact/hooks'
 import { callApi, Failure, pathOf, withQuery } from './client'
-import { useList } from './data'
+import { refresh, useData, useList } from './data'
 import { count } from './format'
 import { useHasRole } from './me'
 import { NodeFilter, nodeOf } from './nodes'
 import { type Refusal, Refusals } from './refusals'
-import { href, type Route } from './route'
+import { href, type Route, setQuery } from './route'
 import { ClientLink } from './tenancy'
-import { ActionButton, ErrorMessage, Field, Head, Input, PartialNote, Section, Table, text, Time } from './ui'
+import { ActionButton, ErrorMessage, Field, Head, Input, Loading, PartialNote, Section, Table, text, Time } from './ui'
 
 interface Trace {
   id: number
@@ -46,6 +46,9 @@ export function Explain({ route }: { route: Route }) {
     <>
       <Head title="Diagnostics"><NodeFilter route={route} /></Head>
       <PartialNote missing={refusals?.missing} />
+      <Section title="Explain" note="why a client was refused or disconnected, or what happened to a message">
+        <Question route={route} />
+      </Section>
       <Section title="Traces" note="record broker events for a client, topic or IP address">
         {hasRole('operator') && <StartTrace route={route} key={String(route.query)} />}
         <ErrorMessage failure={traceFailure} />
@@ -65,6 +68,38 @@ export function Explain({ route }: { route: Route }) {
         <ErrorMessage failure={failure} />
         {(refusals || !failure) && <Refusals rows={refusals?.items} />}
       </Section>
+    </>
+  )
+}
+
+/** A form for the explanation of a client or of a past message, and its findings. */
+function Question({ route }: { route: Route }) {
+  const names = ['about', 'on', 'containing', 'at']
+  const [client, filter, payload, at] = names.map((name) => route.query.get(name) ?? '')
+  const isAsked = Boolean(client || filter || payload || at)
+  const time = Date.parse(at)
+  // Without a time or a payload, a client and a topic ask whether the next message would arrive.
+  const subject = client && !payload && !at ? { topic: filter } : { filter, payload, at: time ? new Date(time).toISOString() : '' }
+  const { data, failure } = useData<{ findings: string[] }>(isAsked ? withQuery('explain', { client, ...subject, node: nodeOf(route), utc_offset: -new Date().getTimezoneOffset() }) : undefined)
+  return (
+    <>
+      <form
+        class="filters" aria-label="Explain" key={String(route.query)}
+        onSubmit={(e) => {
+          e.preventDefault()
+          const form = new FormData(e.currentTarget)
+          setQuery(Object.fromEntries(names.map((name) => [name, text(form, name) || undefined])))
+          refresh()
+        }}
+      >
+        <Field label="Client ID or IP address"><Input name="about" placeholder="sensor-7" defaultValue={client} /></Field>
+        <Field label="Topic"><Input name="on" placeholder="plant/7/temperature" defaultValue={filter} /></Field>
+        <Field label="Payload contains"><Input name="containing" defaultValue={payload} /></Field>
+        <Field label="Published around"><input type="datetime-local" name="at" defaultValue={at} /></Field>
+        <button class="main">Explain</button>
+      </form>
+      <ErrorMessage failure={failure} />
+      {isAsked && !failure && (data ? <ul class="findings" aria-live="polite">{data.findings.map((f, i) => <li key={i} class={f.startsWith(' ') ? 'nested' : undefined}>{f}</li>)}</ul> : <Loading />)}
     </>
   )
 }
@@ -91,7 +126,7 @@ function StartTrace({ route }: { route: Route }) {
       <Field label="Trace by"><select name="kind" onChange={(e) => choose(kinds[e.currentTarget.selectedIndex])}>{kinds.map((k) => <option key={k[0]} selected={k === kind}>{k[0]}</option>)}</select></Field>
       <Field label={kind[1]}><Input name="subject" required placeholder={kind[2]} defaultValue={route.query.get(kind[0]) ?? ''} /></Field>
       <Field label="Duration"><select name="lasting"><option value="1m">1 minute</option><option value="5m" selected>5 minutes</option><option value="1h">1 hour</option></select></Field>
-      <button class="main">Start trace</button>
+      <button>Start trace</button>
       <ErrorMessage failure={failure} />
     </form>
   )

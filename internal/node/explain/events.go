@@ -1,4 +1,4 @@
-package main
+package explain
 
 import (
 	"cmp"
@@ -20,9 +20,9 @@ const maxEvents = 50_000
 // order. If the clients slice is empty, it returns the subscription events of all clients, and the
 // drop events for destinations other than clients, such as shared subscription groups. The bool
 // result is false if the list was truncated at maxEvents.
-func (a *adminCommand) fetchEvents(m *admin.PastMessage, clients []string) (list []admin.PastEvent, whole bool, err error) {
+func (e *Explainer) fetchEvents(m *admin.PastMessage, clients []string) (list []admin.PastEvent, whole bool, err error) {
 	v := url.Values{"topic": {m.Topic}, "published": {m.Time}, "client": clients, "limit": {"1000"}}
-	err = eachPage(a.ctx, &a.adminFlags, "/api/v1/history/events", "after", v, func(page []admin.PastEvent) (bool, error) {
+	err = eachPage(e, "/api/v1/history/events", v, func(page []admin.PastEvent) (bool, error) {
 		list = append(list, page...)
 		return len(list) < maxEvents, nil
 	})
@@ -117,10 +117,10 @@ var dropDescriptions = map[string]string{
 
 // recordedOutcome returns the delivery outcome that a recorded event proves, or empty strings if
 // there is no such event.
-func (ces *clientEventSummary) recordedOutcome(s *matchingSubscription) (outcome, detail string) {
+func (e *Explainer) recordedOutcome(ces *clientEventSummary, s *matchingSubscription) (outcome, detail string) {
 	switch {
 	case s.began != "":
-		return "later", "recorded: the client subscribed later, at " + formatLocalTime(s.began)
+		return "later", "recorded: the client subscribed later, at " + e.formatTime(s.began)
 	case ces.drop == nil:
 		return "", ""
 	case ces.drop.Why == "unacknowledged" || ces.drop.Why == "rejected":
@@ -128,7 +128,7 @@ func (ces *clientEventSummary) recordedOutcome(s *matchingSubscription) (outcome
 	default:
 		outcome = "dropped"
 	}
-	return outcome, fmt.Sprintf("recorded: %s, at %s", cmp.Or(dropDescriptions[ces.drop.Why], "dropped: "+dropCause(ces.drop.Why)), formatLocalTime(ces.drop.Time))
+	return outcome, fmt.Sprintf("recorded: %s, at %s", cmp.Or(dropDescriptions[ces.drop.Why], "dropped: "+dropCause(ces.drop.Why)), e.formatTime(ces.drop.Time))
 }
 
 // dropCause describes the reason in a drop event. An unknown reason, which a newer node may send,
@@ -142,16 +142,16 @@ func dropCause(why string) string {
 
 // explainNonClientDrops adds a finding for each recorded drop of the message whose destination is
 // not a client, such as a shared subscription group.
-func (a *adminCommand) explainNonClientDrops(x *deliveryExplanation) error {
-	events, whole, err := a.fetchEvents(x.Message, nil)
+func (e *Explainer) explainNonClientDrops() error {
+	events, whole, err := e.fetchEvents(e.Message, nil)
 	seen := map[string]bool{}
-	for _, e := range events {
-		if e.Kind != "dropped" || seen[e.Client] {
+	for _, event := range events {
+		if event.Kind != "dropped" || seen[event.Client] {
 			continue
 		}
-		seen[e.Client] = true
-		if d := summarizeClientEvents(x.Message, e.Client, events, whole).drop; d != nil {
-			x.addFinding("Recorded: the message was dropped for %s at %s: %s.", printable(d.Client), formatLocalTime(d.Time), dropCause(d.Why))
+		seen[event.Client] = true
+		if d := summarizeClientEvents(e.Message, event.Client, events, whole).drop; d != nil {
+			e.addFinding("Recorded: the message was dropped for %s at %s: %s.", printable(d.Client), e.formatTime(d.Time), dropCause(d.Why))
 		}
 	}
 	return err

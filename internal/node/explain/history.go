@@ -1,11 +1,10 @@
-package main
+package explain
 
 import (
 	"cmp"
 	"errors"
 	"fmt"
 	"maps"
-	"net/http"
 	"net/url"
 	"slices"
 	"strings"
@@ -15,18 +14,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/node/admin"
 )
 
-// pastMessageQuery holds the flags that select a message from the history to explain.
-type pastMessageQuery struct {
-	filter, payloadText string
-	at                  pastTimeFlag
-}
-
-func (q *pastMessageQuery) isSet() bool {
-	return q.filter != "" || q.payloadText != "" || !q.at.IsZero()
-}
-
-// deliveryOutcome is the result of delivering a message to one subscriber.
-type deliveryOutcome struct {
+// Outcome is the result of delivering a message to one subscriber.
+type Outcome struct {
 	Client string `json:"client"`
 	Filter string `json:"filter"`
 	// Outcome is a machine-readable value that comes from one of three sources. Detail says which
@@ -47,54 +36,51 @@ const (
 
 // explainPast finds a message in the history and adds its delivery outcome for client, or for all
 // subscribers if client is empty.
-func (a *adminCommand) explainPast(x *deliveryExplanation, s *pastMessageQuery, client string) error {
-	x.Refusals = []admin.Refusal{}
-	v := url.Values{"filter": {cmp.Or(s.filter, "#")}}
-	if !s.at.IsZero() {
-		v.Set("since", s.at.Add(-searchWindow).Format(time.RFC3339Nano))
-		v.Set("until", s.at.Add(searchWindow).Format(time.RFC3339Nano))
+func (e *Explainer) explainPast(s *admin.ExplainQuery, client string) error {
+	e.Refusals = []admin.Refusal{}
+	v := url.Values{"filter": {cmp.Or(s.Filter, "#")}}
+	if !s.At.IsZero() {
+		v.Set("since", s.At.Add(-searchWindow).Format(time.RFC3339Nano))
+		v.Set("until", s.At.Add(searchWindow).Format(time.RFC3339Nano))
 	}
 	// The query for history gaps makes all nodes flush their buffered history. Run it first, so
 	// that the search below can also find a message that was still buffered.
 	var gaps admin.Page[admin.Gap]
-	err := a.call(a.ctx, http.MethodGet, "/api/v1/history/gaps?"+v.Encode(), nil, &gaps)
+	err := e.Get("/api/v1/history/gaps?"+v.Encode(), &gaps)
 	if err == nil {
-		x.Message, err = a.findMessage(s, v)
+		e.Message, err = e.findMessage(s, v)
 	}
 	switch {
 	case err != nil:
 		return err
-	case x.Message == nil:
-		x.describeNotFound(s, gaps.Items)
-		if a.findMessageTopic(historyPath, v.Get("filter")) != "" {
-			return nil
-		}
-		return a.reportOmittedTenants(historyPath, v.Get("filter"), false)
+	case e.Message == nil:
+		e.describeNotFound(s, gaps.Items)
+		return nil
 	}
-	x.describePublish(x.Message)
-	if err := a.explainNonClientDrops(x); err != nil {
+	e.describePublish(e.Message)
+	if err := e.explainNonClientDrops(); err != nil {
 		return err
 	}
-	return a.explainReceivers(x, client)
+	return e.explainReceivers(client)
 }
 
 // findMessage returns the matching message closest to --at, or the latest one if --at is not set.
 // It returns nil if no message matches.
-func (a *adminCommand) findMessage(s *pastMessageQuery, within url.Values) (found *admin.PastMessage, err error) {
+func (e *Explainer) findMessage(s *admin.ExplainQuery, within url.Values) (found *admin.PastMessage, err error) {
 	sides := []url.Values{{"order": {"newest"}}}
-	if !s.at.IsZero() {
-		sides = []url.Values{{"order": {"newest"}, "until": {s.at.String()}}, {"since": {s.at.String()}}}
+	if !s.At.IsZero() {
+		sides = []url.Values{{"order": {"newest"}, "until": {s.At.Format(time.RFC3339Nano)}}, {"since": {s.At.Format(time.RFC3339Nano)}}}
 	}
-	distance := func(m *admin.PastMessage) time.Duration { return parseAPITime(m.Time).Sub(s.at.Time).Abs() }
+	distance := func(m *admin.PastMessage) time.Duration { return parseAPITime(m.Time).Sub(s.At).Abs() }
 	for _, side := range sides {
 		v := url.Values{"limit": {"1"}}
-		if s.payloadText != "" {
-			v.Set("contains", s.payloadText)
+		if s.Payload != "" {
+			v.Set("contains", s.Payload)
 		}
 		maps.Copy(v, within)
 		maps.Copy(v, side)
 		var page admin.Page[admin.PastMessage]
-		if err := a.call(a.ctx, http.MethodGet, "/api/v1/history/messages?"+v.Encode(), nil, &page); err != nil {
+		if err := e.Get("/api/v1/history/messages?"+v.Encode(), &page); err != nil {
 			return nil, err
 		}
 		if len(page.Items) > 0 && (found == nil || distance(&page.Items[0]) < distance(found)) {
@@ -112,26 +98,26 @@ func parseAPITime(text string) time.Time {
 }
 
 // describeNotFound adds findings on why the history may have no matching message.
-func (e *deliveryExplanation) describeNotFound(s *pastMessageQuery, gaps []admin.Gap) {
-	if s.at.IsZero() {
+func (e *Explainer) describeNotFound(s *admin.ExplainQuery, gaps []admin.Gap) {
+	if s.At.IsZero() {
 		e.addFinding("No matching message was found in the history.")
 	} else {
-		e.addFinding("No matching message was found in the history within %.0f minutes of %s.", searchWindow.Minutes(), s.at.Format(time.DateTime))
+		e.addFinding("No matching message was found in the history within %.0f minutes of %s.", searchWindow.Minutes(), s.At.In(e.Zone).Format(time.DateTime))
 	}
 	for _, g := range gaps {
-		e.addFinding("The history may be incomplete from %s to %s: %s.", parseAPITime(g.Since).Local().Format(time.DateTime), parseAPITime(g.Until).Local().Format(time.DateTime), g.Detail)
+		e.addFinding("The history may be incomplete from %s to %s: %s.", parseAPITime(g.Since).In(e.Zone).Format(time.DateTime), parseAPITime(g.Until).In(e.Zone).Format(time.DateTime), g.Detail)
 	}
 	e.addFinding("The history does not include rejected messages, removed messages or messages published to queues. To see which of a publisher's messages were rejected, run: millrace explain CLIENT")
 }
 
 // describePublish adds findings on when m was published, by which client, and to how many
 // destinations.
-func (e *deliveryExplanation) describePublish(m *admin.PastMessage) {
+func (e *Explainer) describePublish(m *admin.PastMessage) {
 	payload := fmt.Sprint(len(m.PayloadBase64), " bytes")
 	if m.Payload != nil {
 		payload = printable(fmt.Sprintf("%.200s", *m.Payload))
 	}
-	e.addFinding("Recorded: at %s, %s published to %s with QoS %d: %s", parseAPITime(m.Time).Local().Format("2006-01-02 15:04:05.000"),
+	e.addFinding("Recorded: at %s, %s published to %s with QoS %d: %s", parseAPITime(m.Time).In(e.Zone).Format("2006-01-02 15:04:05.000"),
 		cmp.Or(printable(m.Client), "an operator"), printable(m.Topic), m.QoS, payload)
 	switch n := m.Receivers; {
 	case n == nil:
@@ -141,7 +127,7 @@ func (e *deliveryExplanation) describePublish(m *admin.PastMessage) {
 	case *n == history.ManyReceivers:
 		e.addFinding("Recorded: the message was routed to %d or more destinations. A destination is a local subscriber, a shared subscription group or another node.", *n)
 	default:
-		e.addFinding("Recorded: the message was routed to %d destinations. A destination is a local subscriber, a shared subscription group or another node.", *n)
+		e.addFinding("Recorded: the message was routed to %s. A destination is a local subscriber, a shared subscription group or another node.", describeDestinations(*n))
 	}
 	if m.Retain {
 		e.addFinding("Recorded: the retain flag was set, so later subscribers may also have received the message.")
@@ -150,86 +136,86 @@ func (e *deliveryExplanation) describePublish(m *admin.PastMessage) {
 
 // explainReceivers adds the delivery outcome for each client that was subscribed to the message's
 // topic at publish time, or is subscribed now.
-func (a *adminCommand) explainReceivers(x *deliveryExplanation, client string) error {
-	list, whole, err := a.fetchSubscribers(x.Message, client)
+func (e *Explainer) explainReceivers(client string) error {
+	list, whole, err := e.fetchSubscribers(e.Message, client)
 	if err != nil {
 		return err
 	}
 	if len(list) == 0 {
-		x.addFinding("Found no matching subscription%s, either now or at publish time.", strings.TrimSuffix(" for "+printable(client), " for "))
+		e.addFinding("Found no matching subscription%s, either now or at publish time.", strings.TrimSuffix(" for "+printable(client), " for "))
 		return nil
 	}
 	shown, clients := list[:min(len(list), maxExplainedSubscribers)], []string(nil)
 	for _, s := range shown {
 		clients = append(clients, s.Client)
 	}
-	events, all, err := a.fetchEvents(x.Message, clients)
+	events, all, err := e.fetchEvents(e.Message, clients)
 	if err != nil {
 		return err
 	}
 	var gaps admin.Page[admin.Gap]
-	v := url.Values{"filter": {history.EventTopic}, "since": {x.Message.Time}}
-	if err := a.call(a.ctx, http.MethodGet, "/api/v1/history/gaps?"+v.Encode(), nil, &gaps); err != nil {
+	v := url.Values{"filter": {history.EventTopic}, "since": {e.Message.Time}}
+	if err := e.Get("/api/v1/history/gaps?"+v.Encode(), &gaps); err != nil {
 		return err
 	}
 	for _, g := range gaps.Items {
 		if g.Cause == history.NotStored || g.Cause == history.NodeLost {
 			whole = false
-			x.addFinding("Subscriber events from %s to %s may be missing: %s.", formatLocalTime(g.Since), formatLocalTime(g.Until), g.Detail)
+			e.addFinding("Subscriber events from %s to %s may be missing: %s.", e.formatTime(g.Since), e.formatTime(g.Until), g.Detail)
 		}
 	}
-	x.addFinding("Outcome for each current or former subscriber:")
+	e.addFinding("Outcome for each current or former subscriber:")
 	for _, s := range shown {
-		f := deliveryOutcome{Client: s.Client, Filter: s.Filter}
-		f.Outcome, f.Detail = a.determineOutcome(x.Message, &s, summarizeClientEvents(x.Message, s.Client, events, whole && all))
-		x.Receivers = append(x.Receivers, f)
-		x.addFinding("  %s (%s): %s.", printable(f.Client), printable(f.Filter), f.Detail)
+		f := Outcome{Client: s.Client, Filter: s.Filter}
+		f.Outcome, f.Detail = e.determineOutcome(e.Message, &s, summarizeClientEvents(e.Message, s.Client, events, whole && all))
+		e.Receivers = append(e.Receivers, f)
+		e.addFinding("  %s (%s): %s.", printable(f.Client), printable(f.Filter), f.Detail)
 	}
 	if len(list) > maxExplainedSubscribers {
-		x.addFinding("More subscribers match than are shown. To check a specific one, pass its client ID.")
+		e.addFinding("More subscribers match than are shown. To check a specific one, pass its client ID.")
 	}
 	return nil
 }
 
 // fetchSubscribers returns the current and former subscriptions that match m, limited to one client
 // unless client is empty. The bool result is false if there were too many events to read them all.
-func (a *adminCommand) fetchSubscribers(m *admin.PastMessage, client string) (list []matchingSubscription, whole bool, err error) {
+func (e *Explainer) fetchSubscribers(m *admin.PastMessage, client string) (list []matchingSubscription, whole bool, err error) {
 	var now []admin.Subscription
 	v := url.Values{"topic": {m.Topic}}
 	if client != "" {
 		v.Set("client", client)
 	}
-	err = eachPage(a.ctx, &a.adminFlags, "/api/v1/subscriptions", "after", v, func(page []admin.Subscription) (bool, error) {
+	err = eachPage(e, "/api/v1/subscriptions", v, func(page []admin.Subscription) (bool, error) {
 		now = append(now, page...)
 		return len(now) <= maxExplainedSubscribers, nil
 	})
 	if err != nil {
 		return nil, false, err
 	}
-	events, whole, err := a.fetchEvents(m, v["client"])
+	events, whole, err := e.fetchEvents(m, v["client"])
 	return mergeSubscriptions(m, now, events), whole, err
 }
 
 // determineOutcome returns the delivery outcome of m for one subscription. It prefers a recorded
 // event, then the contents of the client's session, and otherwise infers the outcome.
-func (a *adminCommand) determineOutcome(m *admin.PastMessage, s *matchingSubscription, r clientEventSummary) (outcome, detail string) {
-	outcome, detail = r.recordedOutcome(s)
+func (e *Explainer) determineOutcome(m *admin.PastMessage, s *matchingSubscription, r clientEventSummary) (outcome, detail string) {
+	outcome, detail = e.recordedOutcome(&r, s)
 	if outcome != "" {
 		return outcome, detail
 	}
 	var c admin.ClientDetail
 	var rights error
-	if err := a.call(a.ctx, http.MethodGet, admin.PathOf("/api/v1/clients", s.Client), nil, &c); err == nil {
-		rights = a.checkReceiveACL(&c.Client, m.Topic)
+	if err := e.Get(admin.PathOf("/api/v1/clients", s.Client), &c); err == nil {
+		rights = e.checkReceiveACL(&c.Client, m.Topic)
 	} else if s.ended == "" { // If the subscription has ended, a missing session is not an error.
 		return "unknown", "unknown: " + err.Error()
 	}
 	outcome, detail = findInSession(m, &c)
 	if outcome == "" {
-		outcome, detail = inferOutcome(m, s, &c, &r, rights)
+		outcome, detail = e.inferOutcome(m, s, &c, &r, rights)
 	}
 	if s.ended != "" {
-		detail += "; the subscription ended at " + formatLocalTime(s.ended)
+		detail += "; the subscription ended at " + e.formatTime(s.ended)
 	}
 	return outcome, detail
 }
@@ -259,7 +245,7 @@ func findInSession(m *admin.PastMessage, c *admin.ClientDetail) (outcome, detail
 
 // inferOutcome infers the outcome of a message that is not in the session and has no recorded drop.
 // rights is the result of checkReceiveACL.
-func inferOutcome(m *admin.PastMessage, s *matchingSubscription, c *admin.ClientDetail, r *clientEventSummary, rights error) (outcome, detail string) {
+func (e *Explainer) inferOutcome(m *admin.PastMessage, s *matchingSubscription, c *admin.ClientDetail, r *clientEventSummary, rights error) (outcome, detail string) {
 	at, qos := parseAPITime(m.Time), min(m.QoS, s.QoS)
 	no, denied := errors.AsType[deniedError](rights)
 	// A full session queue drops older messages in favor of newer ones, so any drop after the
@@ -276,7 +262,7 @@ func inferOutcome(m *admin.PastMessage, s *matchingSubscription, c *admin.Client
 		return "shared", "inferred: delivered to one member of the shared subscription group " + printable(s.Group) + "; the member was not recorded"
 	case !r.complete && dropped >= 0:
 		r := &c.Refusals[dropped]
-		return "dropped", fmt.Sprintf("inferred: possibly one of %d messages dropped between %s and %s: %s", r.Times, formatLocalTime(r.First), formatLocalTime(r.Last), r.Detail)
+		return "dropped", fmt.Sprintf("inferred: possibly one of %d messages dropped between %s and %s: %s", r.Times, e.formatTime(r.First), e.formatTime(r.Last), r.Detail)
 	case !r.complete:
 		return "unknown", "unknown: the message is not in the client's session. No drop was recorded, but some events are missing from the history"
 	case qos == 0 && r.wasOffline(c):
@@ -285,4 +271,11 @@ func inferOutcome(m *admin.PastMessage, s *matchingSubscription, c *admin.Client
 		return "sent", "inferred: sent at QoS 0, which has no acknowledgement"
 	}
 	return "acknowledged", "inferred: acknowledged, because the message has left the session and was not dropped"
+}
+
+func describeDestinations(n int) string {
+	if n == 1 {
+		return "1 destination"
+	}
+	return fmt.Sprint(n, " destinations")
 }

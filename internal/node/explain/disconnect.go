@@ -1,10 +1,9 @@
-package main
+package explain
 
 import (
 	"cmp"
 	"fmt"
 	"maps"
-	"net/http"
 	"slices"
 	"strings"
 	"time"
@@ -31,8 +30,8 @@ var disconnectDescriptions = map[string]string{
 
 // describeDisconnect formats the time, address and cause of a disconnect. The address and the
 // reason may be empty.
-func describeDisconnect(date, address, reason string) string {
-	text := fmt.Sprintf("%s (%s ago)", formatLocalTime(date), formatRoughDuration(time.Since(parseAPITime(date))))
+func (e *Explainer) describeDisconnect(date, address, reason string) string {
+	text := fmt.Sprintf("%s (%s ago)", e.formatTime(date), formatRoughDuration(time.Since(parseAPITime(date))))
 	if address != "" {
 		text += ", last connected from " + printable(address)
 	}
@@ -62,11 +61,11 @@ func formatRoughDuration(d time.Duration) string {
 }
 
 // describeOffline adds findings on when and why an offline client left, and on its session.
-func (e *deliveryExplanation) describeOffline(c *admin.Client) {
+func (e *Explainer) describeOffline(c *admin.Client) {
 	if c.Since == "" {
 		e.addFinding("%s is offline.", printable(c.ID))
 	} else {
-		e.addFinding("%s is offline since %s.", printable(c.ID), describeDisconnect(c.Since, c.Address, c.Reason))
+		e.addFinding("%s is offline since %s.", printable(c.ID), e.describeDisconnect(c.Since, c.Address, c.Reason))
 	}
 	switch {
 	case !c.HasSession():
@@ -75,24 +74,24 @@ func (e *deliveryExplanation) describeOffline(c *admin.Client) {
 		e.addFinding("Its session never expires. QoS 1 and 2 messages are queued for the client, and QoS 0 messages are dropped.")
 	default:
 		e.addFinding("Its session expires in %s, on %s. Until then, QoS 1 and 2 messages are queued for the client, and QoS 0 messages are dropped.",
-			formatRoughDuration(time.Until(parseAPITime(c.Ends))), formatLocalDate(c.Ends, c.Ends))
+			formatRoughDuration(time.Until(parseAPITime(c.Ends))), e.formatDate(c.Ends))
 	}
 }
 
-// fetchConnections stores the recently ended connections of a client in x.
-func (a *adminCommand) fetchConnections(x *deliveryExplanation, id string) error {
+// fetchConnections stores the recently ended connections of a client in e.
+func (e *Explainer) fetchConnections(id string) error {
 	var page admin.Page[admin.EndedConnection]
-	err := a.call(a.ctx, http.MethodGet, admin.PathOf(clientsPath, id, "connections"), nil, &page)
-	x.Connections = page.Items
+	err := e.Get(admin.PathOf("/api/v1/clients", id, "connections"), &page)
+	e.Connections = page.Items
 	return err
 }
 
 // describeConnections adds findings on the recently ended connections. It omits the last one if
 // describeOffline has described it.
-func (e *deliveryExplanation) describeConnections() {
+func (e *Explainer) describeConnections() {
 	list := e.Connections
 	if len(list) > 0 && (e.Client == nil || e.Client.Connected) {
-		e.addFinding("Its last disconnect was at %s.", describeDisconnect(list[0].Until, list[0].Address, list[0].Reason))
+		e.addFinding("Its last disconnect was at %s.", e.describeDisconnect(list[0].Until, list[0].Address, list[0].Reason))
 	}
 	if len(list) < 2 {
 		return
@@ -105,5 +104,5 @@ func (e *deliveryExplanation) describeConnections() {
 	for i, reason := range reasons {
 		reasons[i] = fmt.Sprintf("%s (%d)", reason, counts[reason])
 	}
-	e.addFinding("Causes of %d recent disconnects since %s: %s.", len(list), formatLocalTime(list[len(list)-1].Until), strings.Join(reasons, ", "))
+	e.addFinding("Causes of %d recent disconnects since %s: %s.", len(list), e.formatTime(list[len(list)-1].Until), strings.Join(reasons, ", "))
 }
