@@ -30,7 +30,7 @@ at the top of the result. The command fails and writes nothing if an option is u
 if leaving it out would weaken access control or lose messages.
 
 Mosquitto password files, ACL files and dynamic-security.json are validated and used without
-conversion.`,
+conversion. The result for EMQX or mosquitto-go-auth is a draft that you must review.`,
 		Example: `  millrace config import /etc/mosquitto/mosquitto.conf > millrace.yaml
   millrace config check -c millrace.yaml
   millrace config import /etc/emqx/emqx.conf > millrace.yaml
@@ -50,6 +50,9 @@ conversion.`,
 				return importRules(c, string(text), files[0], deployment)
 			case emqx.IsConf(string(text), files[0]):
 				r, err = emqx.Conf(string(text), files[0], deployment)
+				if err == nil {
+					r.Note(files[0], "review", imported.DraftNote, "EMQX")
+				}
 			default:
 				r, err = mosquittoconf.Convert(files[0])
 				if err == nil {
@@ -121,6 +124,8 @@ func importRules(c *cobra.Command, text, name string, deployment emqx.Deployment
 		fmt.Fprintln(c.ErrOrStderr(), note)
 		rules = "# " + note + "\n" + rules
 	}
-	_, err = fmt.Fprint(c.OutOrStdout(), rules)
+	draft := name + ": " + fmt.Sprintf(imported.DraftNote, "EMQX")
+	fmt.Fprintln(c.ErrOrStderr(), draft)
+	_, err = fmt.Fprint(c.OutOrStdout(), "# "+draft+"\n"+rules)
 	return err
 }

@@ -116,6 +116,10 @@ func (o *Option) Refuse(format string, a ...any) {
 	}
 }
 
+// DraftNote is the warning for the result of an import that no test compares with the original
+// program. Its argument is the name of that program.
+const DraftNote = "this is a draft, because the conversion has not been compared with a running %s. Review it, and test which clients can connect, publish and subscribe"
+
 // Note adds a note about a subject that is not a single option, such as a default.
 func (r *Result) Note(place, subject, format string, a ...any) {
 	if note := fmt.Sprintf("%s: %s: %s", place, subject, fmt.Sprintf(format, a...)); !slices.Contains(r.Notes, note) {

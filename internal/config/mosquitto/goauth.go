@@ -26,6 +26,7 @@ func (c *converter) translateGoAuth(all []*policy) bool {
 	if slices.ContainsFunc(all, func(l *policy) bool { return l.goAuth != p || l.users != nil || l.rules != nil }) {
 		p.start.Refuse("this plugin must be the only source of users and ACL rules on all listeners that restrict clients; remove the other sources")
 	}
+	p.start.Note(imported.DraftNote, "mosquitto-go-auth")
 	backends := p.option("backends")
 	for name := range strings.SplitSeq(backends.Take(""), ",") {
 		name = strings.TrimSpace(name)
