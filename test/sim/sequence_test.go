@@ -524,3 +524,9 @@ func TestFilesDoNotChangeTheSettings(t *testing.T) {
 	s.add(Step{Kind: rollBackSettings, Gap: untilIdle}).add(Step{Kind: rollBackSettings, IsConfirmed: true, Gap: untilIdle})
 	s.check(t, 3)
 }
+
+// A group ends with the deleted session of its last member, so it keeps no later message.
+func TestGroupEndsWithADeletedSession(t *testing.T) {
+	t.Parallel()
+	checkCase(t, simbuild.Case{Seed: 200400890})
+}

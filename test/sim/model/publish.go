@@ -355,9 +355,11 @@ func (b *Broker) checkGroups() {
 	}
 }
 
-// lasts reports whether the session has neither been replaced nor ended with its connection.
+// lasts reports whether the session has not been replaced or deleted, nor ended with its
+// connection. An operator's deletion closes the connection.
 func (s *session) lasts() bool {
-	return !s.ended && (s.conn.isOpen() || s.expiry.must(s.conn.closed, never, func(d time.Duration) bool { return d > 0 }))
+	isStored := s.expiry.must(s.conn.closed, never, func(d time.Duration) bool { return d > 0 }) && !anyMayFollow(s.deletions, s.conn.begin)
+	return !s.ended && (s.conn.isOpen() || isStored)
 }
 
 // checkGroup checks one message and a group that has had a member ever since; see guarantees.md,
