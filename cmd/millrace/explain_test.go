@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/node/admin"
+	"github.com/millrace-mq/millrace/internal/node/explain"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -96,7 +97,7 @@ func TestDescribeOfflineClient(t *testing.T) {
 			"The client has no session, so no messages are queued for it.": {ID: "c", Since: admin.Date(left), Reason: "other", Address: "10.0.0.7:1"},
 		"c is offline.\nIts session never expires. QoS 1 and 2 messages are queued for the client, and QoS 0 messages are dropped.": {ID: "c", SessionExpiry: 1<<32 - 1, Subscriptions: 1},
 	} {
-		var x deliveryExplanation
+		var x explain.Explanation
 		if x.describeSession(&admin.ClientDetail{Client: c}); strings.Join(x.Findings, "\n") != want {
 			t.Errorf("got %q, want %q", x.Findings, want)
 		}

@@ -1,11 +1,15 @@
 package node_test
 
 import (
+	"errors"
 	"fmt"
+	"io"
+	"net/http"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/millrace-mq/millrace"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
@@ -73,4 +77,54 @@ func TestOverviewOverTheAdminAPI(t *testing.T) {
 		t.Errorf("history: %v", h)
 	}
 	r.want(400, "GET", "/api/v1/history?last=2h", nil)
+}
+
+// An alarm is a metric while it lasts, and stays in the timeline. Only an admin sees admin actions.
+func TestAlarmIsAMetricAndAnEvent(t *testing.T) {
+	r := adminNode(t, func(c *millrace.Config) {
+		c.Admin.Token, c.Admin.ViewerToken, c.Admin.PublicMetrics = "a", "v", true
+	})
+	awaitMetric := func(isActive bool) {
+		t.Helper()
+		const series = `millrace_alarms{code="queue_full",severity="critical",subject="jobs"} 1`
+		for end := time.Now().Add(20 * time.Second); ; time.Sleep(50 * time.Millisecond) {
+			response, err := http.Get(r.base + "/metrics")
+			if err != nil {
+				t.Fatal(err)
+			}
+			text, err := io.ReadAll(response.Body)
+			if err = errors.Join(err, response.Body.Close()); err != nil || time.Now().After(end) {
+				t.Fatalf("the alarm's metric did not become %v: %v", isActive, err)
+			}
+			if strings.Contains(string(text), series) == isActive {
+				return
+			}
+		}
+	}
+	timeline := func() (text string) {
+		for _, e := range r.items("/api/v1/timeline?limit=1") {
+			text += fmt.Sprintln(e["kind"], e["subject"], e["text"])
+		}
+		return text
+	}
+	r.token = "a"
+	r.want(201, "POST", "/api/v1/queues", `{"name":"jobs","settings":{"max_depth":1}}`)
+	r.want(201, "POST", "/api/v1/queues/jobs/messages", `{"payload":"x"}`)
+	awaitMetric(true)
+	r.want(200, "POST", "/api/v1/queues/jobs/purge", nil)
+	awaitMetric(false)
+	r.want(200, "POST", "/api/v1/user-import?generate=true", "name\nanna\n")
+	all := timeline()
+	for _, want := range []string{"alarm jobs cleared", "alarm jobs the queue holds 1", "POST queues queue=jobs", "mode=create users=anna", "started with version"} {
+		if !strings.Contains(all, want) {
+			t.Errorf("no %q in the timeline:\n%s", want, all)
+		}
+	}
+	if r.token = "v"; strings.Contains(timeline(), "admin") || !strings.Contains(timeline(), "cleared") {
+		t.Errorf("a viewer sees:\n%s", timeline())
+	}
+	if got := fmt.Sprint(r.want(200, "GET", "/api/v1/explain?client=lamp", nil)); !strings.Contains(got, "lamp is not connected") {
+		t.Error(got)
+	}
+	r.want(400, "GET", "/api/v1/explain", nil)
 }

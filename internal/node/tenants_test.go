@@ -136,7 +136,7 @@ func TestTenantAPIKey(t *testing.T) {
 	if _, body := r.request(token, `POST keys/k {"role": "admin", "tenant": "a"}`); json.Unmarshal([]byte(body), &key) != nil || key.Token == "" {
 		t.Fatal(body)
 	}
-	for _, line := range []string{"GET clients", "GET sessions", "GET queues", "GET queues/a:own/messages", "GET retained/messages?filter=$tenants/a/%23", "GET clients/$tenants%2Fa%2Fown"} {
+	for _, line := range []string{"GET clients", "GET sessions", "GET queues", "GET queues/a:own/messages", "GET retained/messages?filter=$tenants/a/%23", "GET history/retained?filter=$tenants/a/%23", "GET clients/$tenants%2Fa%2Fown"} {
 		if status, body := r.request(key.Token, line); status != http.StatusOK || !strings.Contains(body, "own") || strings.Contains(body, "secret") {
 			t.Errorf("%s: %d %s", line, status, body)
 		}

@@ -219,6 +219,7 @@ func (no *nodes) checkPartialResults(t *testing.T) {
 	for _, command := range []string{"status", "client list", "audit", "explain noisy", "config show limits."} {
 		no.awaitOutput(t, 0, command, "partial", "n3")
 	}
+	no.awaitOutput(t, 0, "timeline --kind node", "n1,n2", "became unreachable")
 	no.awaitOutput(t, 0, "client show elsewhere", "partial", "n3")
 	no.awaitOutput(t, 0, "explain elsewhere", "may be connected to another node")
 	if status, body, err := request(within(t), "GET", "http://"+no.admin[0]+"/api/v1/clients/elsewhere", ""); status != http.StatusNotFound || !strings.Contains(string(body), `"missing":["n3"]`) {
@@ -227,6 +228,7 @@ func (no *nodes) checkPartialResults(t *testing.T) {
 	no.list[2].Set("storage.scrub_rate=77MiB")
 	no.up(2)
 	no.awaitConnack(t, 2, "forever", mqtt.Banned)
+	no.awaitOutput(t, 0, "timeline", "became unreachable", "became reachable", "after a crash", "n1,n2", "PUT bans/client/forever")
 	no.awaitOutput(t, 1, "config show --differing", "storage.scrub_rate", "77")
 }
 
