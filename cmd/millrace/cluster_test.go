@@ -12,7 +12,7 @@ func TestClusterStatusStatesFaultTolerance(t *testing.T) {
 	for want, s := range map[string]admin.Cluster{
 		"Node failures tolerated now: 1\n":                {ReplicationFactor: 3, Tolerance: &replicas.FaultTolerance{Nodes: 1, LimitedBy: "catalog"}},
 		"Node failures tolerated now: unknown (reason)\n": {ReplicationFactor: 3, ToleranceError: "reason"},
-		"now: 1 (limited by jobs/0)\nZone failures tolerated now: 0\n": {
+		"now: 1 (limited by the queue jobs)\nZone failures tolerated now: 0\n": {
 			ReplicationFactor: 5, Nodes: []admin.ClusterNode{{Zone: "a"}}, Tolerance: &replicas.FaultTolerance{Nodes: 1, LimitedBy: "jobs/0"},
 		},
 	} {

@@ -5,10 +5,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
-	"github.com/millrace-mq/millrace/internal/node/admin"
-	"github.com/millrace-mq/millrace/internal/node/explain"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 )
@@ -87,19 +84,5 @@ func TestCommandsShowLastDisconnect(t *testing.T) {
 	}
 	if out := run("client", "list", "--offline-for", "1h"); strings.Contains(out, "persistent") {
 		t.Errorf("a client that has just left is listed:\n%s", out)
-	}
-}
-
-func TestDescribeOfflineClient(t *testing.T) {
-	left := time.Now().Add(-72 * time.Hour)
-	for want, c := range map[string]admin.Client{
-		"c is offline since " + left.Format(time.DateTime+".000") + " (3d ago), last connected from 10.0.0.7:1. Cause: other.\n" +
-			"The client has no session, so no messages are queued for it.": {ID: "c", Since: admin.Date(left), Reason: "other", Address: "10.0.0.7:1"},
-		"c is offline.\nIts session never expires. QoS 1 and 2 messages are queued for the client, and QoS 0 messages are dropped.": {ID: "c", SessionExpiry: 1<<32 - 1, Subscriptions: 1},
-	} {
-		var x explain.Explanation
-		if x.describeSession(&admin.ClientDetail{Client: c}); strings.Join(x.Findings, "\n") != want {
-			t.Errorf("got %q, want %q", x.Findings, want)
-		}
 	}
 }

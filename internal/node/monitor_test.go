@@ -113,7 +113,7 @@ func TestAlarmIsAMetricAndAnEvent(t *testing.T) {
 	awaitMetric(true)
 	r.want(200, "POST", "/api/v1/queues/jobs/purge", nil)
 	awaitMetric(false)
-	r.want(200, "POST", "/api/v1/user-import?generate=true", "name\nanna\n")
+	r.want(200, "POST", "/api/v1/user-import?generate=true", "username\nanna\n")
 	all := timeline()
 	for _, want := range []string{"alarm jobs cleared", "alarm jobs the queue holds 1", "POST queues queue=jobs", "mode=create users=anna", "started with version"} {
 		if !strings.Contains(all, want) {

@@ -63,8 +63,8 @@ type Replica struct {
 type Partition struct {
 	Partition int  `json:"partition"`
 	Leads     bool `json:"leads"` // whether the responding node is the leader
-	// Leader is the node number of the leader, and LeaderName is its name. These fields and Replicas
-	// are set only in a cluster.
+	// Leader is the node number of the leader, and LeaderName is its name. These fields and
+	// Replicas are set only in a cluster.
 	Leader     uint64    `json:"leader,omitempty"`
 	LeaderName string    `json:"leader_name,omitempty"`
 	Replicas   []Replica `json:"replicas,omitempty"`
@@ -172,7 +172,7 @@ func (a *api) queueSummary(q *queues.Queue) Queue {
 				consumers += g.Members
 			}
 		}
-		s.Groups, s.Consumers = max(s.Groups, groups), max(s.Consumers, consumers) // a member reads all partitions
+		s.Groups, s.Consumers = max(s.Groups, groups), max(s.Consumers, consumers)
 	}
 	if in, out, ok := a.Monitor.QueueRates(q.Name); ok {
 		s.Rates = &QueueRates{in, out}

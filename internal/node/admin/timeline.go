@@ -97,7 +97,7 @@ func truncate(text string, size int) string {
 }
 
 // Record adds a change that the monitor has seen. It also logs a change of an alarm.
-func (t *Timeline) Record(c monitor.Change) {
+func (t *Timeline) Record(c monitor.Transition) {
 	e := TimelineEvent{Kind: alarmEvent, Code: c.Code, Severity: c.Severity, Subject: c.Subject, Text: c.Text}
 	switch {
 	case t == nil:

@@ -78,7 +78,7 @@ func (e *Explainer) describeOffline(c *admin.Client) {
 	}
 }
 
-// fetchConnections stores the recently ended connections of a client in e.
+// fetchConnections stores the recently ended connections of a client.
 func (e *Explainer) fetchConnections(id string) error {
 	var page admin.Page[admin.EndedConnection]
 	err := e.Get(admin.PathOf("/api/v1/clients", id, "connections"), &page)

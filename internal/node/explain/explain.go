@@ -27,7 +27,7 @@ type Explanation struct {
 	Connections []admin.EndedConnection `json:"connections,omitempty"`
 	Refusals    []admin.Refusal         `json:"refusals"`
 	Message     *admin.PastMessage      `json:"message,omitempty"`
-	Receivers   []Outcome               `json:"receivers,omitempty"`
+	Receivers   []ReceiverOutcome       `json:"receivers,omitempty"`
 	Missing     []string                `json:"missing,omitempty"` // nodes that did not respond
 }
 

@@ -14,8 +14,8 @@ import (
 	"github.com/millrace-mq/millrace/internal/node/admin"
 )
 
-// Outcome is the result of delivering a message to one subscriber.
-type Outcome struct {
+// ReceiverOutcome is the result of delivering a message to one subscriber.
+type ReceiverOutcome struct {
 	Client string `json:"client"`
 	Filter string `json:"filter"`
 	// Outcome is a machine-readable value that comes from one of three sources. Detail says which
@@ -166,7 +166,7 @@ func (e *Explainer) explainReceivers(client string) error {
 	}
 	e.addFinding("Outcome for each current or former subscriber:")
 	for _, s := range shown {
-		f := Outcome{Client: s.Client, Filter: s.Filter}
+		f := ReceiverOutcome{Client: s.Client, Filter: s.Filter}
 		f.Outcome, f.Detail = e.determineOutcome(e.Message, &s, summarizeClientEvents(e.Message, s.Client, events, whole && all))
 		e.Receivers = append(e.Receivers, f)
 		e.addFinding("  %s (%s): %s.", printable(f.Client), printable(f.Filter), f.Detail)

@@ -5,8 +5,8 @@ import (
 	"slices"
 )
 
-// Change is the start or end of an alarm, or a change of a node of the cluster.
-type Change struct {
+// Transition is the start or end of an alarm, or a change of a node of the cluster.
+type Transition struct {
 	// Code is that of the alarm, or "" for a change of the node Subject.
 	Code     string
 	Severity string // "critical", "warning", or "" if the change is no problem
@@ -29,8 +29,8 @@ func (s *Sources) reportAlarmChanges(before, after []Alarm) {
 			}
 		}
 	}
-	visitMissing(before, after, func(a Alarm) { s.Record(Change{Code: a.Code, Subject: a.Subject, Text: "cleared"}) })
-	visitMissing(after, before, func(a Alarm) { s.Record(Change{a.Code, a.Severity, a.Subject, a.Text}) })
+	visitMissing(before, after, func(a Alarm) { s.Record(Transition{Code: a.Code, Subject: a.Subject, Text: "cleared"}) })
+	visitMissing(after, before, func(a Alarm) { s.Record(Transition{a.Code, a.Severity, a.Subject, a.Text}) })
 }
 
 // nodeState is what reportNodeChanges compares.
@@ -55,7 +55,7 @@ func (s *Sources) readNodes() map[uint64]nodeState {
 // reportNodeChanges passes the differences between two results of readNodes to Sources.Record.
 func (s *Sources) reportNodeChanges(before, after map[uint64]nodeState) {
 	record := func(n nodeState, severity, text string) {
-		s.Record(Change{Severity: severity, Subject: n.name, Text: text})
+		s.Record(Transition{Severity: severity, Subject: n.name, Text: text})
 	}
 	for _, number := range slices.Sorted(maps.Keys(before)) {
 		if _, remains := after[number]; !remains {

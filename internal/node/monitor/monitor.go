@@ -38,7 +38,7 @@ type Sources struct {
 	Access   *access.Authenticator
 	Settings func() Settings
 	// Record receives the changes of alarms and nodes, from any goroutine. It must not block.
-	Record func(Change)
+	Record func(Transition)
 }
 
 // Settings lists the settings that are not in effect on a node.

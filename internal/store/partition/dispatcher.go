@@ -166,7 +166,7 @@ type Dispatcher struct {
 	deadLetter     DeadLetter
 	details        map[uint32]letterDetails // by lease number
 	lag            int64                    // in milliseconds; see SetLag
-	trimmed        int64                    // time of the last proposal that triggered MaxAge retention
+	trimmed        int64                    // when a proposal last triggered MaxAge retention
 	held           bool                     // deliveries are suspended; see Hold
 	sweep          expirySweep
 	hasLetterRoom  func() bool // see LimitDeadLetters; may be nil
