@@ -82,3 +82,38 @@ func TestConfigurationSearch(t *testing.T) {
 	p.misses("limits.max_packet_size", "node.data_dir")
 	p.sees("limits.max_inflight")
 }
+
+// An operator finds the consumer that failed a message, discards the message, and sees both events.
+func TestPoisonMessageIsDiscarded(t *testing.T) {
+	s := start(t)
+	s.createQueue("orders", 1)
+	s.refuses("till", "$share/billing/$queue/orders/#")
+	p := open(t, s.url, "/queues/orders/letters")
+	p.sees("rejected by a consumer", "till returned 0x", "0:0")
+	p.saveScreenshots("letters")
+	p.goes("/queues")
+	p.sees("Consumers", "orders.dlq")
+	p.saveScreenshots("queues")
+	p.goes("/queues/orders/letters")
+	p.clicks("input[type=checkbox]")
+	p.presses("Discard selected…")
+	p.presses("Discard")
+	p.sees("1 dead letter discarded", "No dead letters")
+	p.goes("/timeline")
+	p.sees("POST queues/orders.dlq/discard messages=1", "started with version")
+	p.saveScreenshots("timeline")
+}
+
+func TestExplainForm(t *testing.T) {
+	s := start(t)
+	s.connects("lamp")
+	s.publishAndWait("plant/tank", "overflow")
+	p := open(t, s.url, "/explain")
+	p.types("about", "lamp")
+	p.types("on", "plant/tank")
+	p.presses("Explain")
+	p.sees("lamp has been connected", "no subscription matches")
+	p.saveScreenshots("explain")
+	p.goes("/explain?containing=overflow")
+	p.sees("published to plant/tank", "no subscription matched")
+}

@@ -54,7 +54,7 @@ func TestFaultsAreFound(t *testing.T) {
 		{"what the rule says", []string{rules + ":2"}, []string{"- deny: publish", "topics: plant/config"}},
 		{"a queue is full", []string{"alerts"}, []string{"the queue holds 5 of at most 5 messages; new messages are rejected; no consumers are connected", "No consumer groups"}},
 		{"who is refused by it", nil, []string{"gauge", "$queue/alerts the queue is full"}},
-		{"a consumer refuses everything", []string{"orders"}, []string{"rejected by a consumer billing"}},
+		{"a consumer refuses everything", []string{"orders"}, []string{"rejected by a consumer till returned 0x99 billing"}},
 		{"who that is", nil, []string{"client till rejected 3 messages with reason code 0x99"}},
 		{"what it says itself", []string{"orders", "Consumers", "1", "till"}, []string{"messages rejected", "$queue/orders"}},
 		{"a subscriber is slow", []string{"archive"}, []string{"9 messages for this client were dropped: 100 messages are queued, which is the limit", "In flight 1", "limit 1, no acknowledgment for", "Queued 100", "Dropped 9", "plant/heat in flight"}},

@@ -77,9 +77,9 @@ function Question({ route }: { route: Route }) {
   const names = ['about', 'on', 'containing', 'at']
   const [client, filter, payload, at] = names.map((name) => route.query.get(name) ?? '')
   const isAsked = Boolean(client || filter || payload || at)
-  const time = Date.parse(at)
+  const time = Date.parse(at.includes('-') ? at.replace(' ', 'T') : `${new Date().toDateString()} ${at}`)
   // Without a time or a payload, a client and a topic ask whether the next message would arrive.
-  const subject = client && !payload && !at ? { topic: filter } : { filter, payload, at: time ? new Date(time).toISOString() : '' }
+  const subject = client && !payload && !at ? { topic: filter } : { filter, payload, at: at && time ? new Date(time).toISOString() : at }
   const { data, failure } = useData<{ findings: string[] }>(isAsked ? withQuery('explain', { client, ...subject, node: nodeOf(route), utc_offset: -new Date().getTimezoneOffset() }) : undefined)
   return (
     <>
@@ -95,7 +95,7 @@ function Question({ route }: { route: Route }) {
         <Field label="Client ID or IP address"><Input name="about" placeholder="sensor-7" defaultValue={client} /></Field>
         <Field label="Topic"><Input name="on" placeholder="plant/7/temperature" defaultValue={filter} /></Field>
         <Field label="Payload contains"><Input name="containing" defaultValue={payload} /></Field>
-        <Field label="Published around"><input type="datetime-local" name="at" defaultValue={at} /></Field>
+        <Field label="Published around"><Input name="at" placeholder="14:32 or 2027-01-03 14:32" pattern="(\d{4}-\d\d-\d\d )?\d\d:\d\d(:\d\d)?" defaultValue={at} /></Field>
         <button class="main">Explain</button>
       </form>
       <ErrorMessage failure={failure} />
