@@ -200,7 +200,7 @@ func (e *Explainer) explainMessage(topic string) error {
 		for _, f := range c.Filters[:min(len(c.Filters), 10)] {
 			has = append(has, printable(f.Filter))
 		}
-		e.addFinding("Messages on %s do not reach the client because no subscription matches. Its subscriptions: %s", printable(topic), strings.Join(has, ", "))
+		e.addFinding("Messages on %s do not reach the client because no subscription matches. Its subscriptions: %s", printable(topic), cmp.Or(strings.Join(has, ", "), "none"))
 		return nil
 	}
 	s := fitting[0]

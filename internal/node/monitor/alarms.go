@@ -267,7 +267,11 @@ func describeFullQueue(q *queues.Queue, s *metrics.Sample, depth uint64) string 
 func describeLastRejection(queue string, troubles []insight.Refusal) string {
 	for _, r := range troubles {
 		if r.What == insight.MessagesRejected && r.About == queues.Prefix+queue {
-			return fmt.Sprintf("; client %s rejected %d messages with reason code 0x%x (%s)", r.Client, r.Times, int(r.Code), r.Code)
+			count := fmt.Sprint(r.Times, " messages")
+			if r.Times == 1 {
+				count = "1 message"
+			}
+			return fmt.Sprintf("; client %s rejected %s with reason code 0x%x (%s)", r.Client, count, int(r.Code), r.Code)
 		}
 	}
 	return ""

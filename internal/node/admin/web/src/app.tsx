@@ -26,7 +26,7 @@ const Access = onDemand(undefined, async () => (await import('./access')).Access
 const Groups = onDemand('Shared subscriptions', async () => (await import('./groups')).Groups)
 const Tenants = onDemand('Tenants', async () => (await import('./tenants')).Tenants)
 const TenantView = onDemand(undefined, async () => (await import('./tenants')).TenantView)
-const Timeline = onDemand('Timeline', async () => (await import('./timeline')).Timeline)
+const Timeline = onDemand(undefined, async () => (await import('./timeline')).Timeline)
 const TryIt = onDemand('Test client', async () => (await import('./try')).TryIt)
 
 const pages: Record<string, [string, (route: Route) => ComponentChildren]> = {

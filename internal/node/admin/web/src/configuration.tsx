@@ -68,7 +68,7 @@ export function Configuration({ route }: { route: Route }) {
             label="Settings" rows={rows} id={(s) => s.key}
             empty={view === 'differing' && !search ? 'The nodes have the same settings.' : 'No settings match.'}
             columns={[
-              { head: 'Setting', cell: (s) => <><span class={s.changed ? 'mono changed' : 'mono'}>{s.key}</span>{s.changed && <> <small class="mark">changed</small></>}</> },
+              { head: 'Setting', cell: (s) => <><span class={s.changed ? 'mono changed' : 'mono'}>{s.key.split(/(?<=[._])/).map((part) => <>{part}<wbr /></>)}</span>{s.changed && <> <small class="mark">changed</small></>}</> },
               { head: 'Value', cell: (s) => <div class="mono">{value(s)}</div> },
               { head: 'Default', wide: true, cell: (s) => <span class="mono quiet">{s.default}</span> },
               { head: 'Actions', cell: edit },
