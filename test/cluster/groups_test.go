@@ -50,8 +50,8 @@ func TestGroupsExpire(t *testing.T) {
 	}
 	c.kill(2)
 	for _, want := range []string{
-		"millrace_cluster_nodes{state=\"down\"} 1", "millrace_cluster_nodes{state=\"up\"} 2", "millrace_cluster_bytes_total{direction=\"sent\",node=", "millrace_cluster_round_trip_microseconds{node=",
-		"millrace_cluster_clock_skew_milliseconds{node=", "millrace_cluster_replica_lag_entries{node=", "millrace_cluster_replicas_out_of_sync{node=", "millrace_cluster_partitions_without_leader 0",
+		"millrace_cluster_nodes{state=\"down\"} 1", "millrace_cluster_nodes{state=\"up\"} 2", "millrace_cluster_bytes_total{direction=\"sent\",node=", "millrace_cluster_round_trip_seconds{node=",
+		"millrace_cluster_clock_skew_seconds{node=", "millrace_cluster_replica_lag_entries{node=", "millrace_cluster_replicas_out_of_sync{node=", "millrace_cluster_partitions_without_leader 0",
 	} {
 		for !strings.Contains(scrape(t, c.admin[0])+scrape(t, c.admin[1]), want) {
 			if ctx.Err() != nil {

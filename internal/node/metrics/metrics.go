@@ -21,13 +21,14 @@ const prefix = "millrace_"
 
 // A metric is one field of Sample.
 type metric struct {
-	field  int
-	name   string
-	help   string
-	label  string   // comma-separated label names; empty for a scalar
-	values []string // fixed label values of an array; empty for a map
-	kind   prometheus.ValueType
-	desc   *prometheus.Desc
+	field   int
+	name    string
+	help    string
+	label   string   // comma-separated label names; empty for a scalar
+	values  []string // fixed label values of an array; empty for a map
+	divisor float64  // converts the field to the metric's unit
+	kind    prometheus.ValueType
+	desc    *prometheus.Desc
 }
 
 // metrics lists the fields of Sample in order.
@@ -40,6 +41,7 @@ func metrics() []metric {
 		if strings.HasSuffix(m.name, "_total") {
 			m.kind = prometheus.CounterValue
 		}
+		m.divisor = map[string]float64{"": 1, "ms": 1e3, "us": 1e6}[tag.Get("unit")]
 		m.values = fixedLabelValues(t.Field(i))
 		var labels []string
 		if m.label != "" {
@@ -83,14 +85,14 @@ func (c *collector) Collect(to chan<- prometheus.Metric) {
 		switch f := v.Field(m.field); f.Kind() {
 		case reflect.Map:
 			for at := f.MapRange(); at.Next(); {
-				to <- prometheus.MustNewConstMetric(m.desc, m.kind, float64(at.Value().Uint()), labelValues(at.Key())...)
+				to <- prometheus.MustNewConstMetric(m.desc, m.kind, float64(at.Value().Uint())/m.divisor, labelValues(at.Key())...)
 			}
 		case reflect.Array:
 			for i, value := range m.values {
-				to <- prometheus.MustNewConstMetric(m.desc, m.kind, float64(f.Index(i).Uint()), value)
+				to <- prometheus.MustNewConstMetric(m.desc, m.kind, float64(f.Index(i).Uint())/m.divisor, value)
 			}
 		default:
-			to <- prometheus.MustNewConstMetric(m.desc, m.kind, float64(f.Uint()))
+			to <- prometheus.MustNewConstMetric(m.desc, m.kind, float64(f.Uint())/m.divisor)
 		}
 	}
 }

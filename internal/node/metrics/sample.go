@@ -5,7 +5,7 @@ import "github.com/millrace-mq/millrace/internal/protocol/drop"
 // Sample holds the state of a node at one moment and its totals since startup. Each field is one
 // metric. The struct tags give the metric's name and help text. For arrays and maps, they also give
 // the labels and label values. A metric whose name ends in _total is a counter; any other is a
-// gauge.
+// gauge. A field with the tag unit holds a duration in that unit, and is exposed in seconds.
 type Sample struct {
 	Connections uint64 `metric:"connections" help:"Open connections, including those that have not sent CONNECT yet."`
 	Clients     uint64 `metric:"clients_connected" help:"Connected clients."`
@@ -24,7 +24,7 @@ type Sample struct {
 	ConnectQueue      uint64    `metric:"connect_queue_length" help:"TLS handshakes and password checks that are waiting for a free CPU core."`
 	ConnectsWaiting   uint64    `metric:"connects_waiting" help:"Authenticated clients that wait to be accepted, so that connected clients are not delayed."`
 	ConnectsDelayed   uint64    `metric:"connects_delayed_total" help:"Authenticated clients that had to wait to be accepted."`
-	AdmissionLag      uint64    `metric:"admission_lag_microseconds" help:"Highest recent wait in an event loop, a Raft worker, the session store or a link to another node. The node slows new connections while it exceeds 25 ms. It is 0 while few clients connect and no failover is in progress."`
+	AdmissionLag      uint64    `metric:"admission_lag_seconds" unit:"us" help:"Highest recent wait in an event loop, a Raft worker, the session store or a link to another node. The node slows new connections while it exceeds 25 ms. It is 0 while few clients connect and no failover is in progress."`
 	BackgroundTasks   uint64    `metric:"background_tasks_waiting" help:"Tasks that yield to the traffic of connected clients after a failover, such as will messages."`
 	LoginsPending     uint64    `metric:"logins_pending" help:"Clients whose authentication is queued or in progress. When this number reaches 4,096, additional clients are refused and must retry."`
 	ConnectsAbandoned [2]uint64 `metric:"connects_abandoned_total" label:"stage" values:"tls,login" help:"Connections that closed while they waited for their TLS handshake or authentication, usually because the client timed out."`
@@ -130,18 +130,18 @@ type Sample struct {
 	ReplicasOutOfSync    map[string]uint64    `metric:"cluster_replicas_out_of_sync" label:"node" help:"Out-of-sync replicas on a peer, among the partitions that this node leads."`
 	ReplicaLag           map[string]uint64    `metric:"cluster_replica_lag_entries" label:"node" help:"Replication lag of the slowest replica on a peer, in log entries."`
 	ReplicaLagBytes      map[string]uint64    `metric:"cluster_replica_lag_bytes" label:"node" help:"Replication lag of the slowest replica on a peer, in bytes."`
-	ReplicaLagTime       map[string]uint64    `metric:"cluster_replica_lag_milliseconds" label:"node" help:"Replication lag of the slowest replica on a peer, measured as the age of the oldest log entry that the replica is missing."`
+	ReplicaLagTime       map[string]uint64    `metric:"cluster_replica_lag_seconds" unit:"ms" label:"node" help:"Replication lag of the slowest replica on a peer, measured as the age of the oldest log entry that the replica is missing."`
 	NodeBytes            map[[2]string]uint64 `metric:"cluster_bytes_total" label:"node,direction" help:"Bytes sent to and received from a peer, excluding heartbeats and snapshots."`
 	NodeFrames           uint64               `metric:"cluster_frames_total" help:"Frames sent to peers for replication and routing, excluding heartbeats, snapshots and proxied client connections."`
-	NodeRoundTrip        map[string]uint64    `metric:"cluster_round_trip_microseconds" label:"node" help:"Round-trip time to a peer, including time in the send queue. Measured every five seconds."`
-	NodeSkew             map[string]uint64    `metric:"cluster_clock_skew_milliseconds" label:"node" help:"Clock skew between this node and a peer. The measurement error is at most half the round-trip time. Each node timestamps stored messages with its own clock, so skew affects max_age, delays and expiry."`
+	NodeRoundTrip        map[string]uint64    `metric:"cluster_round_trip_seconds" unit:"us" label:"node" help:"Round-trip time to a peer, including time in the send queue. Measured every five seconds."`
+	NodeSkew             map[string]uint64    `metric:"cluster_clock_skew_seconds" unit:"ms" label:"node" help:"Clock skew between this node and a peer. The measurement error is at most half the round-trip time. Each node timestamps stored messages with its own clock, so skew affects max_age, delays and expiry."`
 
 	LogLinesDropped [2]uint64 `metric:"log_lines_dropped_total" label:"reason" values:"repeated,unwritten" help:"Log lines that were not written to standard error. 'repeated': the same message occurred too often. 'unwritten': the process that reads standard error was too slow."`
 
 	LogBytes    uint64    `metric:"log_written_bytes_total" help:"Bytes written to the write-ahead log."`
 	LogRecords  uint64    `metric:"log_records_total" help:"Records appended to the write-ahead log."`
 	LogSyncs    uint64    `metric:"log_syncs_total" help:"Syncs (fsync) of the write-ahead log."`
-	LogSyncTime uint64    `metric:"log_sync_microseconds_total" help:"Total time spent syncing the write-ahead log. Divide by millrace_log_syncs_total to get the mean sync latency."`
+	LogSyncTime uint64    `metric:"log_sync_seconds_total" unit:"us" help:"Total time spent syncing the write-ahead log. Divide by millrace_log_syncs_total to get the mean sync latency."`
 	LogSegments [3]uint64 `metric:"log_segments" label:"kind" values:"hot,cold,free" help:"Segment files of the write-ahead log. 'hot' files are in active use, 'cold' files hold long-lived backlog, and 'free' files are ready for reuse."`
 	DiskFree    uint64    `metric:"disk_free_bytes" help:"Free space on the disk of node.data_dir, including reusable log segments."`
 	DiskMinFree uint64    `metric:"disk_min_free_bytes" help:"Value of storage.min_free. When free disk space falls below this value, messages that need to be stored are rejected."`
@@ -156,7 +156,7 @@ type Sample struct {
 	TableFailures uint64 `metric:"table_failures_total" help:"Failed attempts to write session state to disk."`
 
 	Loops       uint64 `metric:"loops" help:"Number of event loops."`
-	LoopWait    uint64 `metric:"loop_wait_microseconds" help:"Event loop lag: the time that a packet waits for the slowest event loop, averaged over the last 10 seconds."`
-	LongestTurn uint64 `metric:"loop_longest_turn_microseconds" help:"Elapsed time of the longest event loop iteration (turn) in the last minute, updated every second. A loop reads no new packets until the iteration ends."`
+	LoopWait    uint64 `metric:"loop_wait_seconds" unit:"us" help:"Event loop lag: the time that a packet waits for the slowest event loop, averaged over the last 10 seconds."`
+	LongestTurn uint64 `metric:"loop_longest_turn_seconds" unit:"us" help:"Elapsed time of the longest event loop iteration (turn) in the last minute, updated every second. A loop reads no new packets until the iteration ends."`
 	Broadcasts  uint64 `metric:"broadcasts_pending" help:"Messages that are currently being delivered and have 128 or more subscribers."`
 }
