@@ -26,6 +26,8 @@ type Sequence struct {
 	// HasLedger is true if steps change the cluster settings; see model.Settings.
 	HasLedger bool
 
+	MaxPublishDelay time.Duration // see model.Broker
+
 	Login       loginMethod
 	AsksService bool // an HTTP service authorizes the clients
 }

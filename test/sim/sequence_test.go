@@ -530,3 +530,28 @@ func TestGroupEndsWithADeletedSession(t *testing.T) {
 	t.Parallel()
 	checkCase(t, simbuild.Case{Seed: 200400890})
 }
+
+// Devices keep publishing while their sessions fail over, wherever those arrive.
+func TestPublishesDoNotWaitForAFailover(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	for victim := 1; victim < 3; victim++ {
+		s := newScript()
+		s.MaxPublishDelay = 5 * time.Millisecond
+		for client := 1; client < len(s.Clients); client++ {
+			s.connect(client, 0, longExpiry)
+		}
+		s.wait(untilIdle)
+		for round := range 20 {
+			for client := 1; client < len(s.Clients); client++ {
+				s.publish(client, "t/a", 1)
+				s.Steps[len(s.Steps)-1].Publish.Retain = false
+			}
+			if s.wait(50 * time.Millisecond); round == 0 {
+				s.fault(Fault{Kind: kill, From: victim, For: 5 * time.Second})
+			}
+		}
+		s.check(t, 3)
+	}
+}

@@ -44,6 +44,9 @@ type Broker struct {
 	// HashesGroups is set if shared subscriptions use a hash strategy. A message then waits for the
 	// member that its key selects.
 	HashesGroups bool
+	// MaxPublishDelay limits the wait for a PUBACK, unless it is 0. It suits a sequence whose
+	// publishers and destinations have no fault, although their sessions' owners may have.
+	MaxPublishDelay time.Duration
 
 	clock  func() time.Duration
 	report func(rule, text string)
@@ -220,6 +223,7 @@ func (b *Broker) Idle() {
 		}
 	}
 	b.checkGroups()
+	b.checkPublishDelays()
 	b.checkQueue()
 	b.idleAt = append(b.idleAt, b.now())
 }

@@ -330,6 +330,16 @@ func (b *Broker) checkOwed(s *session) {
 	}
 }
 
+// checkPublishDelays checks that no QoS 1 message has waited for the owner of its publisher's
+// session; see docs/design/publishing.md.
+func (b *Broker) checkPublishDelays() {
+	for _, m := range b.messages {
+		if b.MaxPublishDelay > 0 && m.QoS == 1 && (m.outcome != Accepted || m.end-m.begin > b.MaxPublishDelay) {
+			b.violate(RuleAnswer, "%s has waited %v for its acknowledgement", m.Payload, m.end-m.begin)
+		}
+	}
+}
+
 // checkGroups checks that no message of a shared subscription waits while a member has room, even
 // if that member has joined after the message was published.
 func (b *Broker) checkGroups() {
