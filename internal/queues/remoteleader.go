@@ -156,6 +156,7 @@ func (p *Partition) remoteJoin(i int) {
 	if _, ok := s.consumer.Owner.(DeliveryHandler); ok {
 		return
 	}
+	at.blocked = false // the consumer may no longer know that it has declined a message
 	if at.full && !at.barrierReceived {
 		at.hasRoom = true
 		return

@@ -555,3 +555,9 @@ func TestPublishesDoNotWaitForAFailover(t *testing.T) {
 		s.check(t, 3)
 	}
 }
+
+// A consumer that reconnects gets messages again, although it had declined one of a remote leader.
+func TestReconnectedConsumerIsUnblocked(t *testing.T) {
+	t.Parallel()
+	checkCase(t, simbuild.Case{Seed: 200402671})
+}
