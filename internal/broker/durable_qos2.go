@@ -336,6 +336,10 @@ func (w *Worker) routeReliably(o *reliableRouting, repeat repeatKind) {
 	o.arrival.done = o.onStored
 	if o.isWill {
 		w.b.Wills.inFlight.add(o.m.Sender)
+		if w.peers != nil {
+			w.b.Wills.inFlight.add(o.m.Sender)
+			defer w.b.Wills.awaitReceipts(o.m.Sender)
+		}
 	}
 	if !bytes.HasPrefix(o.m.Topic, queuePrefix) {
 		if o.s != nil { // the message history requires the timestamp of the current turn

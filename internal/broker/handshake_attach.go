@@ -165,8 +165,8 @@ func (h *handshake) deferConnect(w *Worker, client *Client, resumed bool) bool {
 	return true
 }
 
-// awaitPreviousWill suspends a CONNECT while the client's previous will is on its way to a queue,
-// and reports whether it did. The caller must hold the client's mutex.
+// awaitPreviousWill suspends a CONNECT while the client's previous will is on its way to a queue or
+// a peer, and reports whether it did. The caller must hold the client's mutex.
 func (h *handshake) awaitPreviousWill(client *Client) bool {
 	c := h.c
 	wills := &c.b.Wills.inFlight

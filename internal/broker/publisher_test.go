@@ -96,3 +96,30 @@ func TestLocalReattachDoesNotWaitForAPeer(t *testing.T) {
 	h.until("the connection is reattached", func() bool { return h.Count(Reattached) == 1 })
 	device.publish(mqtt.Publish{Topic: []byte("b"), QoS: 1, PacketID: 1})
 }
+
+// The next connection publishes from another node, so it starts when the peers have the will.
+func TestReconnectWaitsUntilThePeersHaveTheWill(t *testing.T) {
+	c := newProxiedClient(t)
+	device := c.edge.dial(t, mqtt.V5, "camera", func(c *mqtt.Connect) { keep(c); withWill("status", "offline")(c) })
+	receipts := make(chan func(), 16)
+	c.owner.peers.(*downPeers).receipts.Store(&receipts)
+	device.c.Close()
+	c.owner.until("the will is published", func() bool { return c.owner.Count(WillsPublished) == 1 })
+	c.owner.until("a receipt is requested", func() bool { return len(receipts) > 0 })
+	accepted := c.owner.Count(ConnectsAccepted)
+	next, connect := c.edge.rig.open(t, mqtt.V5), mqtt.Connect{Version: mqtt.V5, ClientID: []byte("camera")}
+	keep(&connect)
+	next.write(connect.Append(nil, mqtt.V5))
+	wills := &c.owner.Wills.inFlight
+	c.owner.until("the CONNECT waits", func() bool {
+		wills.mu.Lock()
+		defer wills.mu.Unlock()
+		e := wills.bySender[session.SenderOf("camera")]
+		return e != nil && len(e.waiters) > 0
+	})
+	if c.owner.Count(ConnectsAccepted) != accepted {
+		t.Fatal("the connection can overtake the will")
+	}
+	(<-receipts)()
+	next.read(mqtt.CONNACK, next.ack.Decode)
+}

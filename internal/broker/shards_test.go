@@ -100,14 +100,15 @@ func (l *fakeRaftLog) set(f proposalOutcome) {
 // downPeers simulates a cluster in which all other nodes are down. Messages requeued for a lost
 // shard wait until this node reopens it.
 type downPeers struct {
-	b       *Broker
-	numbers atomic.Uint64
-	doubts  atomic.Bool    // this node is unsure whether its peers consider it dead
-	buffers atomic.Bool    // the result of BuffersForLivePeer
-	ends    sync.WaitGroup // tracks the shards that are closing
-	mu      sync.Mutex
-	back    map[int][]func() // guarded by mu; requeued deliveries, by shard
-	hold    func(shard int)  // if not nil, a shard is not served until it returns
+	b        *Broker
+	numbers  atomic.Uint64
+	receipts atomic.Pointer[chan func()] // if set, it gets the callbacks of WhenReceived
+	doubts   atomic.Bool                 // this node is unsure whether its peers consider it dead
+	buffers  atomic.Bool                 // the result of BuffersForLivePeer
+	ends     sync.WaitGroup              // tracks the shards that are closing
+	mu       sync.Mutex
+	back     map[int][]func() // guarded by mu; requeued deliveries, by shard
+	hold     func(shard int)  // if not nil, a shard is not served until it returns
 
 	edge     atomic.Pointer[Broker] // has the sockets; nil means b
 	hasOwner atomic.Bool
@@ -148,7 +149,7 @@ func (*downPeers) Expired([]byte) uint64         { return 0 }
 func (*downPeers) Retain(_ *message.Message, _ uint64, _ *uint64, set func() error) error {
 	return set()
 }
-func (*downPeers) Worker(*Worker) WorkerPeers { return noWorkerPeers{} }
+func (p *downPeers) Worker(*Worker) WorkerPeers { return noWorkerPeers{p} }
 
 func (p *downPeers) Opened(_ context.Context, shard int, _ uint64) {
 	p.ends.Wait()
@@ -190,7 +191,7 @@ func (p *downPeers) FindMember(m *message.Message, with SharedGroupKey, place se
 	}()
 }
 
-type noWorkerPeers struct{}
+type noWorkerPeers struct{ all *downPeers }
 
 func (noWorkerPeers) Forward(_ *Publication, groups []*SharedGroup) (int, []*SharedGroup, uint64) {
 	return 0, groups, 0
@@ -201,7 +202,6 @@ func (noWorkerPeers) Connected(string, string, *message.Message) uint64 { return
 func (noWorkerPeers) Claim(string, string, bool, func(bool)) bool       { return false }
 func (noWorkerPeers) HasSubscribers([]byte) bool                        { return false }
 func (noWorkerPeers) Pace()                                             {}
-func (noWorkerPeers) WhenReceived(func()) bool                          { return false }
 func (noWorkerPeers) WhenKnown(func()) bool                             { return false }
 func (noWorkerPeers) EndTurn()                                          {}
 
@@ -691,3 +691,11 @@ func (*downPeers) LastServed(int) uint64 { return 0 }
 func (*downPeers) RankDisconnect(*message.Message, uint64) uint64 { return 0 }
 
 func (*downPeers) LastHadSocket(uint8, time.Duration) uint64 { return 0 }
+
+func (p noWorkerPeers) WhenReceived(done func()) bool {
+	receipts := p.all.receipts.Load()
+	if receipts != nil {
+		*receipts <- done
+	}
+	return receipts != nil
+}

@@ -4,19 +4,23 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 )
 
 // maxWillWait limits how long a CONNECT waits for a queue to store the client's previous will. A
 // queue without a quorum must not keep clients from connecting.
 const maxWillWait = 3 * time.Second
 
-// willsInFlight tracks the wills that are on their way to queues. The client's next connection can
-// use another event loop or node, so its messages follow the will only if its CONNECT waits.
+// willsInFlight tracks the wills that are on their way to queues or peers. The client's next
+// connection can use another event loop or node, so its messages follow the will only if its
+// CONNECT waits.
 type willsInFlight struct {
 	count atomic.Int64 // len(bySender)
 
-	mu       sync.Mutex // acquired after all other locks
-	bySender map[uint64]*willsOfSender
+	mu          sync.Mutex // acquired after all other locks
+	bySender    map[uint64]*willsOfSender
+	unconfirmed []uint64 // senders for the next request of receipts; see Wills.awaitReceipts
 }
 
 type willsOfSender struct {
@@ -42,7 +46,7 @@ func (f *willsInFlight) add(sender uint64) {
 	e.since = time.Now()
 }
 
-// remove records that all queues have responded to a will.
+// remove reverses add, once all queues or all peers have responded to the will.
 func (f *willsInFlight) remove(sender uint64) {
 	f.mu.Lock()
 	e := f.bySender[sender]
@@ -77,4 +81,33 @@ func (f *willsInFlight) await(sender uint64, resume func()) bool {
 		}
 	})
 	return true
+}
+
+// awaitReceipts calls inFlight.remove once the peers have received a will that was just routed. The
+// wills of one turn share a request.
+func (ws *Wills) awaitReceipts(sender uint64) {
+	f := &ws.inFlight
+	f.mu.Lock()
+	f.unconfirmed = append(f.unconfirmed, sender)
+	isFirst := len(f.unconfirmed) == 1
+	f.mu.Unlock()
+	if isFirst {
+		ws.b.loops[0].Do(ws.requestReceipts)
+	}
+}
+
+func (ws *Wills) requestReceipts(t *netpoll.Turn) {
+	f := &ws.inFlight
+	f.mu.Lock()
+	senders := f.unconfirmed
+	f.unconfirmed = nil
+	f.mu.Unlock()
+	confirm := func() {
+		for _, sender := range senders {
+			f.remove(sender)
+		}
+	}
+	if !ws.b.worker(t).peers.WhenReceived(confirm) {
+		confirm()
+	}
 }
