@@ -48,6 +48,9 @@ type Connection struct {
 
 // rareConnectionFields holds the fields that few connections need, or that are needed only briefly.
 type rareConnectionFields struct {
+	// afterPublisherStop holds the callbacks of whenPublisherStopped.
+	afterPublisherStop *[]func(*Worker)
+
 	connector      bool // the client is a Millrace connector (see session.IdentityProperty)
 	reattached     bool // another session owner served it earlier; see isRepeated
 	pauseRequested bool // proxy.FramePause was sent to the proxy
@@ -617,6 +620,7 @@ func (c *Connection) Closed(t *netpoll.Turn, err error) {
 	if c.rare != nil {
 		c.rare.tracker.announceUnattachedClose(t, c.conn, err)
 		c.rare.tracker.noteClosed(w)
+		c.finishPublisherStop(t)
 	}
 }
 

@@ -54,7 +54,8 @@ func (c *Connection) checkAckStall(w *Worker) bool {
 		c.recordRefusal(w, insight.NotAcknowledged, client.id(), mqtt.ReceiveMaximumExceeded, false, "detail", why)
 	}
 	if ends {
-		c.closeWithReason(w, mqtt.QuotaExceeded, nameSetting("the client did not acknowledge its in-flight messages in time while more messages were queued", "limits.ack_timeout", limit), "")
+		reason := nameSetting("the client did not acknowledge its in-flight messages in time while more messages were queued", "limits.ack_timeout", limit)
+		c.whenPublisherStopped(w, func(w *Worker) { c.closeWithReason(w, mqtt.QuotaExceeded, reason, "") })
 	}
 	return ends
 }

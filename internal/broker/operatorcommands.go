@@ -44,8 +44,10 @@ func (b *Broker) Disconnect(ctx context.Context, id string, ends bool) (found bo
 func (c *Connection) awaitDisconnect(ctx context.Context, ends bool) error {
 	done := make(chan struct{})
 	c.do(func(t *netpoll.Turn) {
-		defer close(done)
-		c.disconnectByOperator(c.b.worker(t), ends)
+		c.whenPublisherStopped(c.b.worker(t), func(w *Worker) {
+			defer close(done)
+			c.disconnectByOperator(w, ends)
+		})
 	})
 	select {
 	case <-done:

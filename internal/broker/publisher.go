@@ -392,3 +392,37 @@ func (k *connectionTracker) noteClosed(w *Worker) {
 		k.whenFlushed(w, func(*netpoll.Turn) { k.b.sockets.remove(k) })
 	}
 }
+
+// whenPublisherStopped calls done on the connection's loop, once its will could not overtake a
+// message of its publisher on another node. An owner calls it before it closes a connection. The
+// connection may have closed by then.
+func (c *Connection) whenPublisherStopped(w *Worker, done func(*Worker)) {
+	if c.state != connLive || c.tracking != trackedByProxy || !c.client.hasWill() {
+		done(w)
+		return
+	}
+	if r := c.ensureRare(); r.afterPublisherStop == nil {
+		r.afterPublisherStop = new([]func(*Worker))
+		proxy.StopPublisher(w.turn, c.conn)
+		loop := c.conn.Loop()
+		time.AfterFunc(proxy.Timeout, func() { loop.Do(c.finishPublisherStop) }) // it may be frozen
+	}
+	*c.rare.afterPublisherStop = append(*c.rare.afterPublisherStop, done)
+}
+
+func (c *Connection) finishPublisherStop(t *netpoll.Turn) {
+	if c.rare == nil || c.rare.afterPublisherStop == nil {
+		return
+	}
+	callbacks := *c.rare.afterPublisherStop
+	c.rare.afterPublisherStop = nil
+	for _, done := range callbacks {
+		done(c.b.worker(t))
+	}
+}
+
+func (c *Client) hasWill() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.sess.Will() != nil
+}

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/millrace-mq/millrace/internal/protocol/session"
+	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
 )
 
@@ -122,4 +123,33 @@ func TestReconnectWaitsUntilThePeersHaveTheWill(t *testing.T) {
 	}
 	(<-receipts)()
 	next.read(mqtt.CONNACK, next.ack.Decode)
+}
+
+// The will of a kicked client follows the last message of its publisher.
+func TestKickWaitsForThePublisher(t *testing.T) {
+	c := newProxiedClient(t)
+	device := c.edge.dial(t, mqtt.V5, "camera", func(c *mqtt.Connect) { keep(c); withWill("status", "offline")(c) })
+	buffers := &c.edge.peers.(*downPeers).buffers
+	buffers.Store(true)
+	device.publish(mqtt.Publish{Topic: []byte("status"), QoS: 1, PacketID: 1})
+	kicked := make(chan error, 1)
+	go func() { // exits when the client is disconnected
+		_, err := c.owner.Disconnect(t.Context(), "camera", false)
+		kicked <- err
+	}()
+	c.edge.until("the publisher is stopped, or the will is published", func() bool {
+		k, isStopped := c.edge.sockets.findReplaced("camera", ""), make(chan bool, 1)
+		if k == nil {
+			return true
+		}
+		k.socket.Loop().Do(func(*netpoll.Turn) { isStopped <- k.ViaOwner })
+		return <-isStopped || c.owner.Count(WillsPublished) > 0
+	})
+	if c.owner.Count(WillsPublished) != 0 {
+		t.Fatal("the will can overtake a buffered message")
+	}
+	buffers.Store(false)
+	if err := <-kicked; err != nil || c.owner.Count(WillsPublished) != 1 {
+		t.Errorf("%d wills, %v", c.owner.Count(WillsPublished), err)
+	}
 }

@@ -260,6 +260,10 @@ func (s ownedSessions) Closing(handler netpoll.Handler, cause session.Disconnect
 	}
 }
 
+func (s ownedSessions) PublisherStopped(t *netpoll.Turn, handler netpoll.Handler) {
+	handler.(*Connection).finishPublisherStop(t)
+}
+
 func (s ownedSessions) SetTopicAlias(handler netpoll.Handler, alias uint16, topic []byte) {
 	if c := handler.(*Connection); c.state == connLive {
 		p := mqtt.Publish{Topic: topic}

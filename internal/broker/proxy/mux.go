@@ -48,6 +48,11 @@ const (
 	// muxTopicAlias precedes a PUBLISH that may use an alias which the owner has not seen. The body
 	// holds the stream's number, the alias as a uint16, and the topic.
 	muxTopicAlias = 9
+	// muxStopPublisher asks the proxying node to pass all further packets of a stream to the owner.
+	// It replies with muxPublisherStopped once the earlier ones have taken effect. The body of both
+	// holds the stream's number.
+	muxStopPublisher    = 10
+	muxPublisherStopped = 11
 )
 
 // muxTo returns the loop's mux to a node, and starts dialing if there is none.
@@ -114,6 +119,12 @@ func (c *muxClient) HandleControl(t *netpoll.Turn, control []byte) {
 		return
 	}
 	number := binary.LittleEndian.Uint32(control[1:])
+	if control[0] == muxStopPublisher {
+		if u, ok := c.mux.Stream(number).(*upstream); ok {
+			u.stopPublisher(t)
+		}
+		return
+	}
 	a := c.probes[number]
 	delete(c.probes, number)
 	if a == nil || !a.Connect.IsPending() {

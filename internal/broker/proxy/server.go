@@ -32,6 +32,8 @@ type SessionHost interface {
 	Revoke(t *netpoll.Turn, client netpoll.Handler, refusal error)
 	// Closing reports why the node with the socket has closed it. The stream ends next.
 	Closing(client netpoll.Handler, cause session.DisconnectCause, hasWillGrace bool)
+	// PublisherStopped is the reply to StopPublisher.
+	PublisherStopped(t *netpoll.Turn, client netpoll.Handler)
 	// SetTopicAlias maps one of the client's topic aliases.
 	SetTopicAlias(client netpoll.Handler, alias uint16, topic []byte)
 	// IsIdle reports whether no other client is affected while a client's stream stays open.
@@ -192,6 +194,10 @@ func (s *muxServer) HandleControl(t *netpoll.Turn, control []byte) {
 			s.sessions.Closing(unwrap(h), session.DisconnectCause(rest[0]), rest[1] != 0)
 		default:
 			s.sessions.SetTopicAlias(unwrap(h), binary.LittleEndian.Uint16(rest), rest[2:])
+		}
+	case kind == muxPublisherStopped && len(control) >= muxHeaderSize:
+		if h := s.mux.Stream(binary.LittleEndian.Uint32(body)); h != nil {
+			s.sessions.PublisherStopped(t, unwrap(h))
 		}
 	case kind == muxProbeSession && len(control) >= muxHeaderSize:
 		loop, number, id := t.Loop(), binary.LittleEndian.Uint32(body), string(control[muxHeaderSize:])

@@ -483,3 +483,18 @@ func Drain(t *netpoll.Turn, socket *netpoll.Conn, server string) {
 func Send(t *netpoll.Turn, to *netpoll.Conn, b []byte) {
 	to.Send(t, t.End(append(t.Begin(len(b)), b...)))
 }
+
+// StopPublisher sends muxStopPublisher for a stream of this owner. SessionHost.PublisherStopped is
+// called next, unless the stream closes first.
+func StopPublisher(t *netpoll.Turn, stream *netpoll.Conn) {
+	stream.Mux().SendControl(t, binary.LittleEndian.AppendUint32([]byte{muxStopPublisher}, stream.StreamNumber()))
+}
+
+func (u *upstream) stopPublisher(t *netpoll.Turn) {
+	if u.tracker == nil || u.socket == nil {
+		return // the stream closes after the client's last message
+	}
+	u.tracker.ViaOwner = true
+	mux, reply := u.upstream.Mux(), (*downstream)(u).beginControl(muxPublisherStopped)
+	u.client.WhenFlushed(t, func(t *netpoll.Turn) { mux.SendControl(t, reply) })
+}
