@@ -561,3 +561,9 @@ func TestReconnectedConsumerIsUnblocked(t *testing.T) {
 	t.Parallel()
 	checkCase(t, simbuild.Case{Seed: 200402671})
 }
+
+// A publisher stays connected while another node deletes the backlog of a group that has ended.
+func TestEndOfAGroupDisconnectsNoPublisher(t *testing.T) {
+	t.Parallel()
+	checkCase(t, simbuild.Case{Seed: 200402755})
+}

@@ -359,13 +359,18 @@ func (b *publishBatch) isRepeatable(i int) bool {
 func (b *publishBatch) fail(err error) {
 	b.setBirthsLost(true)
 	b.outcome.Err = err
-	if b.p.Queue().IsDeleted() {
+	if b.isQueueDeleted() {
 		return
 	}
 	r := b.failure(err)
 	for _, to := range b.publishers {
 		to.Failed(r)
 	}
+}
+
+// isQueueDeleted reports whether this node or the partition's leader has deleted the queue.
+func (b *publishBatch) isQueueDeleted() bool {
+	return b.p.Queue().IsDeleted() || errors.Is(b.outcome.Err, catalog.ErrNotFound)
 }
 
 // failure returns the publish result for a message that failed with err. If a pipelined batch was
@@ -435,7 +440,7 @@ func (b *publishBatch) result(i int) broker.PublishResult {
 	switch err := b.outcome.Err; {
 	// The batch failed because the queue was deleted. This case excludes a message that follows a
 	// failed message from the same publisher, because that publisher must be disconnected instead.
-	case err != nil && b.p.Queue().IsDeleted() && !to.Overtakes():
+	case err != nil && b.isQueueDeleted() && !to.Overtakes():
 		if b.admitted { // treat the message as stored and then deleted with the queue
 			return broker.PublishResult{}
 		}

@@ -47,11 +47,21 @@ func (c *clusterLogs) Begin(groups ...uint64) error {
 // Nodes implements ReplicatedLogs.
 func (c *clusterLogs) Nodes() int { return len(*c.peers.nodes.Load()) }
 
-// Remove implements ReplicatedLogs.
+// Remove implements ReplicatedLogs. Proposals from nodes that have not applied the deletion yet fail
+// with catalog.ErrNotFound.
 func (c *clusterLogs) Remove(group uint64) error {
 	c.peers.mu.Lock()
 	delete(c.peers.mu.logs, group)
+	if c.peers.mu.deleted == nil {
+		c.peers.mu.deleted = map[uint64]bool{}
+	}
+	c.peers.mu.deleted[group] = true
 	c.peers.mu.Unlock()
+	time.AfterFunc(leaderTimeout, func() { // other nodes stop retrying by then
+		c.peers.mu.Lock()
+		defer c.peers.mu.Unlock()
+		delete(c.peers.mu.deleted, group)
+	})
 	if !slices.Contains(c.StoredGroups(), group) {
 		return nil
 	}

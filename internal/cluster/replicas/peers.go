@@ -43,6 +43,7 @@ type Peers struct {
 	mu struct {
 		sync.Mutex
 		logs      map[uint64]*ClusterLog // keyed by Raft group
+		deleted   map[uint64]bool        // recently deleted groups; see clusterLogs.Remove
 		forwarded map[uint64]pendingProposal
 		// queries holds the unanswered queries, keyed by request ID.
 		queries map[uint64]pendingQuery
@@ -376,8 +377,8 @@ func (peers *Peers) requestLeader(node, group uint64) {
 
 // handleProposal decodes a proposal forwarded by another node and passes it to its ClusterLog.
 func (peers *Peers) handleProposal(node uint64, r *peerMessageDecoder) {
-	a := remoteProposalReply{x: peers, node: node, id: r.Uvarint()}
-	l := peers.log(r.Uvarint())
+	a := remoteProposalReply{x: peers, node: node, id: r.Uvarint(), group: r.Uvarint()}
+	l := peers.log(a.group)
 	flags := r.Byte()
 	if r.Bad {
 		return
@@ -401,14 +402,19 @@ func (peers *Peers) handleProposal(node uint64, r *peerMessageDecoder) {
 
 // remoteProposalReply sends the outcome of a forwarded proposal back to the node that sent it.
 type remoteProposalReply struct {
-	x        *Peers
-	node, id uint64
-	fence    *orderingFence // nil unless the proposal is ordered
+	x               *Peers
+	node, id, group uint64
+	fence           *orderingFence // nil unless the proposal is ordered
 }
 
 // Proposed implements replog.Proposer.
 func (r remoteProposalReply) Proposed(o replog.Outcome) {
 	if o.Err != nil {
+		r.x.mu.Lock()
+		if r.x.mu.deleted[r.group] {
+			o.Err = catalog.ErrNotFound
+		}
+		r.x.mu.Unlock()
 		r.fence.close(o.Err)
 	}
 	buf := shortBuffers.Get().(*shortBuffer)
