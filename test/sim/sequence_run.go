@@ -369,11 +369,13 @@ func (r *sequenceRun) beginDisturbance(s Step, isSlowLink bool) {
 		r.stopping.Go(func() { r.stop(m) })
 	default:
 		m, r.down = r.down, nil
-		<-m.busy
 		if s.Kind == replaceNode {
 			m.replaceDisks()
 		}
-		r.pending.Go(func() { r.start(m) })
+		r.pending.Go(func() {
+			r.start(m)
+			<-m.busy
+		})
 	}
 }
 
