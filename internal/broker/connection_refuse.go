@@ -98,7 +98,7 @@ func (c *Connection) rejectPacket(w *Worker, err error, h mqtt.Header, b []byte)
 	}
 	wait := c.recordRefusal(w, "connection refused", c.clientID(), code, true, about...)
 	c.notePublisherFailure()
-	if wait == 0 || c.tracking == publishing { // a publisher has no timer
+	if wait == 0 {
 		c.closeWithReason(w, code, reason, "")
 		return err
 	}
@@ -128,6 +128,11 @@ func (c *Connection) closeWithPacket(w *Worker, last []byte, delay time.Duration
 	if delay > 0 {
 		c.ensureRare().finalPacket = slices.Clone(last)
 		c.conn.Pause()
+		if c.tracking == publishing { // the socket's timer belongs to its handler
+			loop := c.conn.Loop()
+			time.AfterFunc(delay, func() { loop.Do(c.Alarm) }) // fires once
+			return
+		}
 		c.conn.SetAlarm(delay)
 		c.detach(w)
 		return

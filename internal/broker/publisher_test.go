@@ -2,6 +2,7 @@ package broker
 
 import (
 	"testing"
+	"time"
 
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
@@ -151,5 +152,25 @@ func TestKickWaitsForThePublisher(t *testing.T) {
 	buffers.Store(false)
 	if err := <-kicked; err != nil || c.owner.Count(WillsPublished) != 1 {
 		t.Errorf("%d wills, %v", c.owner.Count(WillsPublished), err)
+	}
+}
+
+func TestRepeatedRefusalsOfAPublisherAreDelayed(t *testing.T) {
+	const delay = 50 * time.Millisecond
+	c := newProxiedClient(t)
+	c.edge.refusals.SetMaxDelay(delay)
+	var took time.Duration
+	for range 100 {
+		device := c.edge.dial(t, mqtt.V5, "camera", keep)
+		device.subscribe("a", 0) // the owner has attached it
+		began := time.Now()
+		device.write((&mqtt.Publish{Topic: []byte("a/+")}).Append(nil, mqtt.V5))
+		if last, _ := device.closed(); last.Type != mqtt.DISCONNECT {
+			t.Fatalf("the last packet is %v", last.Type)
+		}
+		took = time.Since(began)
+	}
+	if took < delay {
+		t.Errorf("the last refusal took %v", took)
 	}
 }
