@@ -693,6 +693,9 @@ func (*downPeers) RankDisconnect(*message.Message, uint64) uint64 { return 0 }
 func (*downPeers) LastHadSocket(uint8, time.Duration) uint64 { return 0 }
 
 func (p noWorkerPeers) WhenReceived(done func()) bool {
+	if p.all == nil {
+		return false
+	}
 	receipts := p.all.receipts.Load()
 	if receipts != nil {
 		*receipts <- done
