@@ -47,8 +47,8 @@ func (c *clusterLogs) Begin(groups ...uint64) error {
 // Nodes implements ReplicatedLogs.
 func (c *clusterLogs) Nodes() int { return len(*c.peers.nodes.Load()) }
 
-// Remove implements ReplicatedLogs. Proposals from nodes that have not applied the deletion yet fail
-// with catalog.ErrNotFound.
+// Remove implements ReplicatedLogs. Proposals from nodes that have not applied the deletion yet
+// fail with catalog.ErrNotFound.
 func (c *clusterLogs) Remove(group uint64) error {
 	c.peers.mu.Lock()
 	delete(c.peers.mu.logs, group)
