@@ -174,7 +174,7 @@ func (no *nodes) settle(queue string, copies int) {
 		var page admin.Page[admin.Partition]
 		err := get(ctx, "http://"+no.admin[i%len(no.admin)]+"/api/v1/queues/"+queue+"/partitions", &page)
 		misplaced := slices.IndexFunc(page.Items, func(p admin.Partition) bool {
-			return len(p.Replicas) != copies || slices.ContainsFunc(p.Replicas, func(r replicas.ReplicaStatus) bool { return !r.InSync })
+			return len(p.Replicas) != copies || slices.ContainsFunc(p.Replicas, func(r admin.Replica) bool { return !r.InSync })
 		})
 		if err == nil && len(page.Items) > 0 && misplaced < 0 {
 			return
