@@ -95,6 +95,7 @@ const (
 
 // An Operation is a request, which takes effect between its begin and its end.
 type Operation struct {
+	answeredAt time.Duration
 	begin, end time.Duration
 	outcome    Outcome
 	answered   bool
@@ -114,7 +115,7 @@ func (b *Broker) start(conn *Connection) *Operation {
 // Answer records the response to a subscription change or to an operator's command. During a fault,
 // a subscription can take effect after its response, and a command can miss a node.
 func (b *Broker) Answer(op *Operation, outcome Outcome) {
-	op.outcome, op.answered = outcome, true
+	op.outcome, op.answered, op.answeredAt = outcome, true, b.now()
 	isDisturbed := b.hadFault(op.begin)
 	if op.conn == nil {
 		b.commandAt = b.now()

@@ -334,8 +334,8 @@ func (b *Broker) checkOwed(s *session) {
 // session; see docs/design/publishing.md.
 func (b *Broker) checkPublishDelays() {
 	for _, m := range b.messages {
-		if b.MaxPublishDelay > 0 && m.QoS == 1 && (m.outcome != Accepted || m.end-m.begin > b.MaxPublishDelay) {
-			b.violate(RuleAnswer, "%s has waited %v for its acknowledgement", m.Payload, m.end-m.begin)
+		if b.MaxPublishDelay > 0 && m.QoS == 1 && (m.outcome != Accepted || m.answeredAt-m.begin > b.MaxPublishDelay) {
+			b.violate(RuleAnswer, "%s has waited %v for its acknowledgement", m.Payload, m.answeredAt-m.begin)
 		}
 	}
 }
