@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"context"
 	"sync"
 	"sync/atomic"
 
@@ -91,4 +92,29 @@ func (r *socketRegistry) release(clientID, user string, done func()) {
 			done()
 		})
 	})
+}
+
+// FindThrottle returns the rate limit that delays a client whose socket is on this node and whose
+// session is not, or "". See quota.State.Throttled.
+func (b *Broker) FindThrottle(ctx context.Context, clientID string) (string, error) {
+	s := b.sockets.lock(clientID)
+	k := s.trackers[clientID]
+	s.mu.Unlock()
+	if k == nil {
+		return "", nil
+	}
+	result := make(chan string, 1)
+	k.socket.Loop().Do(func(t *netpoll.Turn) {
+		limit := ""
+		if p := k.publisher; p != nil {
+			limit = b.o.Quotas.StateOf(p.quotaIdentity(clientID), t.Awake()).Throttled
+		}
+		result <- limit
+	})
+	select {
+	case limit := <-result:
+		return limit, nil
+	case <-ctx.Done():
+		return "", context.Cause(ctx)
+	}
 }

@@ -281,12 +281,24 @@ func (a *api) client(ctx context.Context, in *ClientParams) (out ClientDetail, e
 			found.Refusals = page.Items
 		}
 	}
+	if a.Member != nil && found.Connected && len(found.Quotas) > 0 {
+		// The node with the socket limits the client's publishes.
+		limits, _, _ := callNodes(ctx, &a.NodeComponents, peerCall{method: "Throttle"}, &in.Client, a.localThrottle)
+		for _, r := range limits {
+			found.Throttled = cmp.Or(found.Throttled, *r.value)
+		}
+	}
 	if callerFromContext(ctx).tenant != "" {
 		for i := range found.Refusals {
 			found.Refusals[i].Detail = "" // it can name the operator's files and servers
 		}
 	}
 	return *found, nil
+}
+
+func (nc *NodeComponents) localThrottle(ctx context.Context, clientID *string) (*string, error) {
+	limit, err := nc.Broker.FindThrottle(ctx, *clientID)
+	return &limit, err
 }
 
 func (a *api) disconnect(ends bool) func(context.Context, *ClientParams) error {

@@ -55,6 +55,7 @@ func (h *PeerRPCHandlers) Methods() []mesh.RPCMethod {
 		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "Import", (*NodeComponents).handleImportRPC),
 		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "ImportFile", (*NodeComponents).handleImportFileRPC),
 		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "Timeline", (*NodeComponents).localTimeline),
+		mesh.NewLateBoundRPCMethod(&h.components, membership.ErrStarting, "Throttle", (*NodeComponents).localThrottle),
 		mesh.NewRPCMethod("Audit", h.handleAuditRPC),
 		mesh.NewRPCMethod("Login", h.handleLoginRPC),
 		mesh.NewRPCMethod("Connectors", h.handleConnectorsRPC),
