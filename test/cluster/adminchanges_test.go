@@ -49,7 +49,7 @@ var adminChecks = []adminCheck{
 		"POST queues", "PATCH queues/{queue}", "DELETE queues/{queue}", "POST queues/{queue}/pause", "POST queues/{queue}/resume", "POST queues/{queue}/purge",
 	}},
 	{"groups", (*adminRig).checkGroups, false, []string{
-		"POST queues/{queue}/messages", "POST queues/{queue}/redrive", "POST queues/{queue}/groups/{group}/seek", "DELETE queues/{queue}/groups/{group}",
+		"POST queues/{queue}/messages", "POST queues/{queue}/redrive", "POST queues/{queue}/discard", "POST queues/{queue}/groups/{group}/seek", "DELETE queues/{queue}/groups/{group}",
 	}},
 	{"backlogs", (*adminRig).checkBacklogs, false, []string{"POST shared-groups/purge"}},
 	{"connectors", (*adminRig).checkConnectors, false, []string{"POST connectors/{connector}/sync"}},
@@ -392,10 +392,16 @@ func (r *adminRig) checkGroups() {
 	r.change("POST queues", `{"name": "jobs", "settings": {"max_deliveries": 1}}`)
 	r.change("POST queues/jobs/messages", `{"payload": "job"}`)
 	r.expect("queues/jobs", `"depth":1`)
+	r.change("POST queues/jobs/messages", `{"payload": "poison"}`)
 	worker := r.join(r.other, wire.Connect{Version: wire.V5, ClientID: "worker", Clean: true})
 	worker.Subscribe("$queue/jobs", 1)
-	worker.Write(wire.AckCode(wire.PUBACK, worker.Await(wire.PUBLISH).ID, 0x80))
-	r.await("queues/jobs.dlq", `"depth":1`)
+	for range 2 {
+		worker.Write(wire.AckCode(wire.PUBACK, worker.Await(wire.PUBLISH).ID, 0x80))
+	}
+	r.await("queues/jobs.dlq", `"depth":2`)
+	r.expect("queues/jobs.dlq/messages", `"value":"worker"},{"key":"dlq-cause","value":"0x80"`)
+	r.change("POST queues/jobs.dlq/discard", `{"letters": [{"partition": 0, "offset": 1}]}`)
+	r.expect("queues/jobs.dlq", `"depth":1`)
 	worker.Leave()
 	r.await("queues/jobs/groups", `"members":0,"lag":0`)
 	r.change("POST queues/jobs.dlq/redrive", "{}")
