@@ -56,7 +56,7 @@ func (r *socketRegistry) remove(k *connectionTracker) {
 	}
 }
 
-// findReplaced returns the connection that one of the given user replaces, or nil.
+// findReplaced returns the connection with the client ID, if the user may take it over, or nil.
 func (r *socketRegistry) findReplaced(clientID, user string) *connectionTracker {
 	s := r.lock(clientID)
 	defer s.mu.Unlock()
