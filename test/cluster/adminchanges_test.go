@@ -399,6 +399,8 @@ func (r *adminRig) checkGroups() {
 		worker.Write(wire.AckCode(wire.PUBACK, worker.Await(wire.PUBLISH).ID, 0x80))
 	}
 	r.await("queues/jobs.dlq", `"depth":2`)
+	r.await("queues/jobs", `"consumers":1`)
+	r.await("queues/jobs/partitions", `"leader_name":"n`)
 	r.expect("queues/jobs.dlq/messages", `"value":"worker"},{"key":"dlq-cause","value":"0x80"`)
 	r.change("POST queues/jobs.dlq/discard", `{"letters": [{"partition": 0, "offset": 1}]}`)
 	r.expect("queues/jobs.dlq", `"depth":1`)
