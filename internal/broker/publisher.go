@@ -191,7 +191,7 @@ func (k *connectionTracker) ensurePublisher(w *Worker) *publisher {
 	p.rare.user, p.rare.tracker = k.user, k
 	client := &p.ownClient
 	client.sess = session.NewPublisher(k.limits, k.clientID, k.negotiated, k.InboundAliases())
-	client.activeConn, client.connNumber = &p.Connection, k.ConnectionNumber
+	client.activeConn = &p.Connection
 	client.setFlag(holdsWindows, true) // the socket's timer belongs to its handler
 	p.becomeLive(client)
 	p.applyAccess(w)
@@ -203,7 +203,7 @@ func (k *connectionTracker) ensurePublisher(w *Worker) *publisher {
 // read is like Connection.Data, and stops before a packet that needs the session.
 func (p *publisher) read(w *Worker, b []byte) (used int, err error) {
 	k := p.rare.tracker
-	p.rare.reattached = k.repeats
+	p.rare.reattached, p.ownClient.connNumber = k.repeats, k.ConnectionNumber
 	p.repeatPause()
 	used, err = p.Data(w.turn, b)
 	k.SetInboundAliases(p.client.sess.InboundAliases())

@@ -174,3 +174,18 @@ func TestRepeatedRefusalsOfAPublisherAreDelayed(t *testing.T) {
 		t.Errorf("the last refusal took %v", took)
 	}
 }
+
+// A retained message with an old connection number would rank before the reattachment.
+func TestPublisherLearnsItsNewConnectionNumber(t *testing.T) {
+	c := newProxiedClient(t)
+	retain := func(id uint16) uint64 {
+		c.publish(mqtt.Publish{Topic: []byte("b"), Payload: []byte("x"), QoS: 1, PacketID: id, Retain: true})
+		return c.edge.peers.(*downPeers).retainedBy.Load()
+	}
+	before := retain(1)
+	c.moveSession(func() {})
+	c.edge.until("the connection is reattached", func() bool { return c.edge.Count(Reattached) == 1 })
+	if after := retain(2); after <= before {
+		t.Errorf("the connection number is %d after the reattachment, and was %d", after, before)
+	}
+}

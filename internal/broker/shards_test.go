@@ -112,6 +112,9 @@ type downPeers struct {
 
 	edge     atomic.Pointer[Broker] // has the sockets; nil means b
 	hasOwner atomic.Bool
+
+	connections atomic.Uint64 // counts the calls of Connected
+	retainedBy  atomic.Uint64 // the connection number in the last call of Retain
 }
 
 func (*downPeers) CountOnlineMember(string, int)          {}
@@ -146,7 +149,8 @@ func (p *downPeers) IsOnlyNode() bool            { return false }
 func (p *downPeers) BuffersForLivePeer() bool    { return p.buffers.Load() }
 func (*downPeers) AwaitReceipts(context.Context) {}
 func (*downPeers) Expired([]byte) uint64         { return 0 }
-func (*downPeers) Retain(_ *message.Message, _ uint64, _ *uint64, set func() error) error {
+func (p *downPeers) Retain(_ *message.Message, connection uint64, _ *uint64, set func() error) error {
+	p.retainedBy.Store(connection)
 	return set()
 }
 func (p *downPeers) Worker(*Worker) WorkerPeers { return noWorkerPeers{p} }
@@ -198,7 +202,6 @@ func (noWorkerPeers) Forward(_ *Publication, groups []*SharedGroup) (int, []*Sha
 }
 func (noWorkerPeers) CountMembersWithRoom([]byte, SharedGroupKey) int   { return 0 }
 func (noWorkerPeers) ForwardToMember(*Publication, SharedGroupKey)      {}
-func (noWorkerPeers) Connected(string, string, *message.Message) uint64 { return 1 }
 func (noWorkerPeers) Claim(string, string, bool, func(bool)) bool       { return false }
 func (noWorkerPeers) HasSubscribers([]byte) bool                        { return false }
 func (noWorkerPeers) Pace()                                             {}
@@ -637,7 +640,7 @@ func TestWillWaitsUntilNodeIsSure(t *testing.T) {
 		}
 		sub.quiet()
 		if taken {
-			if h.DisconnectNonDurable(1); len(h.Wills.held.byClient) > 0 {
+			if h.DisconnectNonDurable(h.peers.(*downPeers).connections.Load()); len(h.Wills.held.byClient) > 0 {
 				t.Error("the will would be published a second time")
 			}
 			return
@@ -701,4 +704,8 @@ func (p noWorkerPeers) WhenReceived(done func()) bool {
 		*receipts <- done
 	}
 	return receipts != nil
+}
+
+func (w noWorkerPeers) Connected(string, string, *message.Message) uint64 {
+	return w.all.connections.Add(1)
 }
