@@ -27,7 +27,7 @@ type publisher struct {
 // event loop owns it, except for replacedAt.
 type publisherState struct {
 	socket    *netpoll.Conn
-	publisher *publisher        // nil while it would be idle
+	publisher *publisher        // nil before the first message
 	limits    *session.Limits   // as announced in CONNACK
 	access    *rareClientFields // the client's rights; nil if it is anonymous and has all
 	// replacedAt is the newest connection number that a peer has announced for the client ID.
@@ -37,6 +37,7 @@ type publisherState struct {
 	// that has no acknowledgement.
 	isUnflushed, hasQoS0 bool
 	isFlushing           bool // the input waits in Worker.flushes
+	isWatched            bool // it is in Worker.publishers
 	repeats              bool // see Connection.isRepeated
 }
 
@@ -196,7 +197,6 @@ func (k *connectionTracker) ensurePublisher(w *Worker) *publisher {
 	p.becomeLive(client)
 	p.applyAccess(w)
 	k.publisher = p
-	w.watchPublisher(k)
 	return p
 }
 
@@ -207,6 +207,7 @@ func (p *publisher) read(w *Worker, b []byte) (used int, err error) {
 	p.repeatPause()
 	used, err = p.Data(w.turn, b)
 	k.SetInboundAliases(p.client.sess.InboundAliases())
+	w.watchPublisher(k)
 	return used, err
 }
 
@@ -257,32 +258,35 @@ func (k *connectionTracker) endPublisher(w *Worker) {
 	}
 }
 
-// watchPublisher frees the connection's publisher once it is idle.
+// watchPublisher frees the inbound window of the connection's publisher once that is idle.
 func (w *Worker) watchPublisher(k *connectionTracker) {
+	if k.isWatched {
+		return
+	}
+	k.isWatched = true
 	w.publishers = append(w.publishers, k)
 	if loop, b := w.turn.Loop(), w.b; len(w.publishers) == 1 {
-		time.AfterFunc(publisherLifetime, func() { loop.Do(b.freeIdlePublishers) }) // fires once
+		time.AfterFunc(publisherWatchInterval, func() { loop.Do(b.releaseIdlePublishers) }) // fires once
 	}
 }
 
-// publisherLifetime is the interval in which idle publishers are freed.
-const publisherLifetime = 100 * time.Millisecond
+const publisherWatchInterval = 100 * time.Millisecond
 
-func (b *Broker) freeIdlePublishers(t *netpoll.Turn) {
+func (b *Broker) releaseIdlePublishers(t *netpoll.Turn) {
 	w := b.worker(t)
 	list := w.publishers
 	w.publishers = list[:0]
 	for _, k := range list {
+		k.isWatched = false
 		switch p := k.publisher; {
-		// A rate limit has state.
-		case p == nil || p.state != connLive || p.rare.isStopped || p.rare.quota != nil:
-		case p.isBusy() || p.pauseReasons != 0 || p.rare.lookahead.pings > 0 || p.rare.lookedUp:
+		case p == nil || p.state != connLive || p.rare.isStopped:
+		case p.isBusy():
 			w.watchPublisher(k)
 		default:
 			k.isFlushed() // so that a later outage of a peer does not delay a SUBSCRIBE
+			p.ownClient.mu.Lock()
 			p.ownClient.sess.ReleaseIdleWindows()
-			k.endPublisher(w)
-			k.publisher = nil
+			p.ownClient.mu.Unlock()
 		}
 	}
 	clear(list[len(w.publishers):])

@@ -707,5 +707,8 @@ func (p noWorkerPeers) WhenReceived(done func()) bool {
 }
 
 func (w noWorkerPeers) Connected(string, string, *message.Message) uint64 {
+	if w.all == nil {
+		return 1
+	}
 	return w.all.connections.Add(1)
 }
