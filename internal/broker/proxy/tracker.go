@@ -63,7 +63,17 @@ type unansweredRequest struct {
 	// successor is the last retained QoS 0 message that has followed a retained QoS 1 message on
 	// its topic, or nil. It is repeated too, so that it stays the topic's last message.
 	successor []byte
+	buffer    *requestBuffer // holds packet; may be nil
 }
+
+// requestBuffer is the reusable memory of a connection's only request. A device has one for each
+// report, usually for less than a turn.
+type requestBuffer struct {
+	list   [1]unansweredRequest
+	packet []byte
+}
+
+var requestBuffers = sync.Pool{New: func() any { return new(requestBuffer) }}
 
 // maxRequestBytes is the maximum total size of the unanswered packets that are copied for one
 // connection.
@@ -192,7 +202,16 @@ func (k *Tracker) resolveAlias(o *InputOptions, h mqtt.Header, packet []byte) []
 
 func (k *Tracker) addRequest(o *InputOptions, packet []byte, id uint16, answer mqtt.Type) {
 	r := unansweredRequest{id: id, answer: answer}
-	if size := k.requestBytes + len(packet); size <= maxRequestBytes && !o.SavesMemory {
+	switch size := k.requestBytes + len(packet); {
+	case size > maxRequestBytes || o.SavesMemory:
+	case len(k.requests) == 0:
+		b := requestBuffers.Get().(*requestBuffer)
+		if cap(b.packet) > 2*len(packet) { // the excess would not count against maxRequestBytes
+			b.packet = nil
+		}
+		b.packet = append(b.packet[:0], packet...)
+		r.packet, r.buffer, k.requests, k.requestBytes = b.packet, b, b.list[:0], size
+	default:
 		r.packet, k.requestBytes = bytes.Clone(packet), size
 	}
 	k.requests = append(k.requests, r)
@@ -243,11 +262,16 @@ func (k *Tracker) removeRequest(i int) {
 		return
 	}
 	k.requestBytes -= len(k.requests[i].packet) + len(k.requests[i].successor)
+	buffer := k.requests[i].buffer
 	copy(k.requests[1:], k.requests[:i])
 	k.requests[0] = unansweredRequest{}
 	k.requests = k.requests[1:]
 	if len(k.requests) == 0 {
 		k.requests = nil
+	}
+	if buffer != nil { // k.requests is empty now, or has outgrown buffer.list
+		buffer.list[0] = unansweredRequest{}
+		requestBuffers.Put(buffer)
 	}
 }
 

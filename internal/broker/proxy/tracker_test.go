@@ -28,3 +28,12 @@ func TestRepeatedMessageDoesNotReplaceLaterRetainedMessage(t *testing.T) {
 		t.Errorf("the next owner gets %v, want %v (error: %v)", repeated, want, err)
 	}
 }
+
+func TestAnsweredReportAllocatesNothing(t *testing.T) {
+	k, o := &Tracker{Version: mqtt.V5}, InputOptions{Scratch: new(mqtt.Publish)}
+	report := (&mqtt.Publish{Topic: []byte("t"), QoS: 1, PacketID: 1, Payload: make([]byte, 1024)}).Append(nil, mqtt.V5)
+	ack := mqtt.AppendAck(nil, mqtt.V5, mqtt.PUBACK, 1, mqtt.Success)
+	if n := testing.AllocsPerRun(1000, func() { k.ObserveInput(report, o); k.ObserveOutput(ack) }); n != 0 {
+		t.Errorf("a report takes %v allocations", n)
+	}
+}
