@@ -263,7 +263,8 @@ func TestWorkPerTurnIsBounded(t *testing.T) {
 		"broadcast": {PublishSent1, func(_ *rig, fleet []*peer) { fleet[0].write(burst(mqtt.V5, "all", 1)) }},
 		"broadcast from a peer": {PublishSent1, func(r *rig, _ []*peer) {
 			from, m := r.NewPeerReceiver(2), &message.Message{Topic: []byte("all"), QoS: 1}
-			from.Turn(func() { from.Deliver(m, &LocalRecipients{Clean: true, Shards: allShards}, func(PeerDeliveryResult) {}) })
+			ignore := func() func(PeerDeliveryResult) { return func(PeerDeliveryResult) {} }
+			from.Turn(func() { from.Deliver(m, &LocalRecipients{Clean: true, Shards: allShards}, ignore) })
 		}},
 		"disconnects": {WillsPublished, func(_ *rig, fleet []*peer) {
 			for _, p := range fleet {

@@ -443,10 +443,10 @@ type PeerDeliveryResult struct {
 // Deliver delivers m to the given recipients. The bytes of m may be borrowed from a read buffer.
 //
 // The waits result reports whether the outcome is still pending. If it is false, the returned
-// PeerDeliveryResult is final and the callback is not called. If it is true, the callback receives
-// the final result later: when the durable sessions have the message on disk, or when the write
-// ends with an unknown outcome. The callback may run on any goroutine.
-func (r *PeerReceiver) Deliver(m *message.Message, to *LocalRecipients, done func(PeerDeliveryResult)) (o PeerDeliveryResult, waits bool) {
+// PeerDeliveryResult is final. If it is true, Deliver has called newCallback, whose result receives
+// the final outcome later: when the durable sessions have the message on disk, or when the write
+// ends with an unknown outcome. That callback may run on any goroutine.
+func (r *PeerReceiver) Deliver(m *message.Message, to *LocalRecipients, newCallback func() func(PeerDeliveryResult)) (o PeerDeliveryResult, waits bool) {
 	isStatus := presence.IsTopic(m.Topic)
 	if isStatus && !r.b.Presence.AcceptFromPeer(m, to.Version, to.Live) {
 		return o, false
@@ -499,7 +499,7 @@ func (r *PeerReceiver) Deliver(m *message.Message, to *LocalRecipients, done fun
 	if waiting == nil {
 		return o, false
 	}
-	result := o
+	result, done := o, newCallback()
 	waiting.done = func(err error) {
 		result.Err = err
 		done(result)

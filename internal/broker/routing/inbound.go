@@ -3,6 +3,7 @@ package routing
 import (
 	"encoding/binary"
 	"errors"
+	"slices"
 	"sync/atomic"
 
 	"github.com/millrace-mq/millrace/internal/broker"
@@ -103,7 +104,7 @@ func (s *inboundPeerStream) deliver(r *broker.PeerReceiver, x *inboundMessage) {
 		if skip {
 			return
 		}
-		o, _ := r.Deliver(&x.m, to, func(broker.PeerDeliveryResult) {})
+		o, _ := r.Deliver(&x.m, to, func() func(broker.PeerDeliveryResult) { return func(broker.PeerDeliveryResult) {} })
 		for _, missed := range o.Missed {
 			s.n.relayToGroup(&x.m, to.SharedGroups[missed], x.tried)
 		}
@@ -121,7 +122,10 @@ func (s *inboundPeerStream) deliver(r *broker.PeerReceiver, x *inboundMessage) {
 		return
 	}
 	to.Shards &^= done.refused
-	o, waits := r.Deliver(&x.m, to, done.sendResult)
+	o, waits := r.Deliver(&x.m, to, func() func(broker.PeerDeliveryResult) {
+		kept := done // only this copy is allocated
+		return kept.sendResult
+	})
 	if refused := done.refused | o.UnservedShards; refused != 0 {
 		s.refusing.Or(refused)
 	}
@@ -190,7 +194,12 @@ func (r *frameReader) readDestination(dst *broker.LocalRecipients) (whom byte) {
 		}
 	}
 	for n := r.Uvarint(); n > 0 && !r.Bad; n-- {
-		dst.SharedGroups = append(dst.SharedGroups, broker.SharedGroupKey{Group: r.Text(), Filter: r.Text()})
+		// The previous message was usually for the same groups, so its strings are reused.
+		i := len(dst.SharedGroups)
+		dst.SharedGroups = slices.Grow(dst.SharedGroups, 1)[:i+1]
+		if key, group, filter := &dst.SharedGroups[i], r.Bytes(), r.Bytes(); key.Group != string(group) || key.Filter != string(filter) {
+			*key = broker.SharedGroupKey{Group: string(group), Filter: string(filter)}
+		}
 	}
 	return whom
 }

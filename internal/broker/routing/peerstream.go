@@ -53,6 +53,8 @@ type peerStream struct {
 	slow      []*broker.Connection // publishers that are paused until the backlog shrinks
 	congested bool                 // the backlog exceeded maxUnsent, so QoS 0 messages are dropped
 
+	lastGroups []broker.SharedGroupKey // immutable, and shared by the messages in sent
+
 	changes     uint64                    // number of filter changes sent on this link
 	known       uint64                    // number of filter changes that the peer has acknowledged
 	syncWaiters []pendingSubscriptionSync // waiters for filter acknowledgements, oldest first
@@ -357,7 +359,10 @@ func (ps *peerStream) publish(head []byte, p *broker.Publication, recipients *re
 		return nil, true, unsentShards
 	}
 	if m.QoS > 0 {
-		ps.track(recipients, unackedForward{outgoingMessage: newOutgoingMessage(p), clean: recipients.clean, needsResult: recipients.needsResult(), shards: recipients.shards, sharedGroups: slices.Clone(recipients.sharedGroups)})
+		if !slices.Equal(ps.lastGroups, recipients.sharedGroups) {
+			ps.lastGroups = slices.Clone(recipients.sharedGroups)
+		}
+		ps.track(recipients, unackedForward{outgoingMessage: newOutgoingMessage(p), clean: recipients.clean, needsResult: recipients.needsResult(), shards: recipients.shards, sharedGroups: ps.lastGroups})
 	}
 	ps.setFencingTerm(recipients)
 	recipients.timestamp = m.Stamp
