@@ -56,6 +56,9 @@ func (n *Node) serveAdmin(cfg *config.Config) {
 		Zone: cfg.Node.Zone, Bans: n.bans, Tenants: n.tenants, Monitor: n.newMonitor(timeline), CheckReady: n.CheckReady, ReloadNode: n.reloadFiles,
 		Config: nodeConfig{n}, Timeline: timeline,
 	}
+	if parts.Replicas != nil {
+		n.logs.SetNodeNames(parts.Monitor.NodeName)
+	}
 	parts.Importer = &migration.Importer{Broker: n.broker, Clock: parts.Clock, Users: parts.Users, MemoryLimit: n.memory}
 	if n.store.Member.Mesh() != nil {
 		parts.Member = n.store.Member

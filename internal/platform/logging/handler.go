@@ -43,7 +43,11 @@ func (h *handler) Handle(ctx context.Context, r slog.Record) error {
 		short.AddAttrs(a)
 		return true
 	})
-	h.log.enqueue(queuedRecord{func() error { return h.next.Handle(context.Background(), short) }, size})
+	write := func() error {
+		h.log.addNodeName(&short)
+		return h.next.Handle(context.Background(), short)
+	}
+	h.log.enqueue(queuedRecord{write, size})
 	if r.Level >= Fatal {
 		h.log.Flush(FlushTime)
 	}

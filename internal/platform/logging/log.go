@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"math"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -32,6 +33,8 @@ type Log struct {
 	next  slog.Handler // writes one record; may block
 	out   io.Writer    // destination for Print
 	level slog.LevelVar
+
+	nodeNames atomic.Pointer[func(number uint64) string]
 
 	mu      sync.Mutex
 	limiter repeatLimiter
@@ -86,6 +89,25 @@ func FromLogger(logger *slog.Logger) *Log {
 
 // Logger returns a slog.Logger that writes to the Log.
 func (l *Log) Logger() *slog.Logger { return slog.New(&handler{l, l.next}) }
+
+// SetNodeNames adds the attribute "name" to each record that has a node's number in the attribute
+// "node". name is called on the goroutine that writes the records.
+func (l *Log) SetNodeNames(name func(number uint64) string) { l.nodeNames.Store(&name) }
+
+// addNodeName implements SetNodeNames.
+func (l *Log) addNodeName(r *slog.Record) {
+	var number uint64
+	hasName := false
+	for a := range r.Attrs {
+		hasName = hasName || a.Key == "name"
+		if a.Key == "node" && a.Value.Kind() == slog.KindUint64 {
+			number = a.Value.Uint64()
+		}
+	}
+	if name := l.nodeNames.Load(); name != nil && number != 0 && !hasName {
+		r.AddAttrs(truncateAttr(slog.String("name", (*name)(number))))
+	}
+}
 
 // SetLevel sets the minimum level (debug, info, warn or error) for subsequent records.
 func (l *Log) SetLevel(level string) error {

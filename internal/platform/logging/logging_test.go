@@ -233,3 +233,20 @@ func TestFromLogger(t *testing.T) {
 		t.Errorf("%q", got)
 	}
 }
+
+func TestNodeNumberGetsItsName(t *testing.T) {
+	var out bytes.Buffer
+	l, err := New(&out, "info", "text")
+	if err != nil {
+		t.Fatal(err)
+	}
+	l.SetNodeNames(func(number uint64) string { return fmt.Sprint("broker-", number+1) })
+	l.Logger().Info("first", "node", uint64(2))
+	l.Logger().Info("second", "node", uint64(2), "name", "given")
+	l.Flush(time.Minute)
+	for _, want := range []string{"first node=2 name=broker-3\n", "second node=2 name=given\n"} {
+		if !strings.Contains(out.String(), want) {
+			t.Errorf("the log lacks %q:\n%s", want, &out)
+		}
+	}
+}
