@@ -18,6 +18,7 @@ import (
 	"sync"
 	"syscall"
 
+	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
 	"github.com/millrace-mq/millrace/internal/node/admin"
@@ -44,6 +45,24 @@ func (a *adminFlags) addFlags(f *pflag.FlagSet) {
 	a.caFlag = f.Lookup("admin-ca")
 	a.client = sync.OnceValues(func() (*http.Client, error) { return newHTTPClient(a.ca) })
 	f.StringVar(&a.tokenFile, "token-file", "", "read the admin token from the first line of this `file` (or set MILLRACE_ADMIN_TOKEN to the token)")
+}
+
+// addConfigFlag adds --config to a command that has no other use for a configuration file. It must
+// be called after addFlags.
+func (a *adminFlags) addConfigFlag(c *cobra.Command) {
+	var conf configFlags
+	c.Flags().StringVarP(&conf.file, "config", "c", "", "take the admin API's address and token from this configuration `file`")
+	c.PreRunE = func(c *cobra.Command, _ []string) error {
+		if conf.file == "" {
+			return nil
+		}
+		address := a.url
+		err := conf.readAdminSettings(a)
+		if c.Flags().Changed("admin") {
+			a.url = address
+		}
+		return err
+	}
 }
 
 // baseURL returns the URL of the admin API. An empty or unspecified host means localhost.

@@ -47,6 +47,7 @@ once it is complete and synced to disk.`,
 		},
 	}
 	o.addFlags(c.Flags())
+	o.addConfigFlag(c)
 	c.Flags().StringVarP(&file, "file", "f", "", "output `file`, which must not exist; use - for standard output")
 	_ = c.MarkFlagRequired("file") // cannot fail: the flag is defined above
 	c.Flags().BoolVar(&partial, "partial", false, "allow an incomplete backup if some queues or sessions have no replica on this node or have no quorum")

@@ -61,6 +61,7 @@ With -o json, each command prints one JSON object per line.`,
 // with the command's arguments.
 func (a *adminCommand) bind(c *cobra.Command, runCommand func(args []string) error) *cobra.Command {
 	a.addFlags(c.Flags())
+	a.addConfigFlag(c)
 	formats := "text or json"
 	if a.csv {
 		formats = "text, json or csv"

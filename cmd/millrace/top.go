@@ -38,6 +38,7 @@ With -o json, the command measures rates over one --interval, prints the sample 
 	}
 	f := c.Flags()
 	o.addFlags(f)
+	o.addConfigFlag(c)
 	durationVar(f, &o.interval, "interval", "", time.Second, "refresh interval")
 	f.StringVar(&o.node, "node", "", "show only this `node` (default: the whole cluster)")
 	f.StringVarP(&o.output, "output", "o", "text", "output `format`: text (requires a terminal) or json")

@@ -93,6 +93,11 @@ func (c *configFlags) locateNode(node *adminFlags, hasAddress bool) error {
 	if hasAddress || os.Getenv("MILLRACE_ADMIN_URL") != "" {
 		return nil
 	}
+	return c.readAdminSettings(node)
+}
+
+// readAdminSettings takes the admin API's address and token from the configuration.
+func (c *configFlags) readAdminSettings(node *adminFlags) error {
 	conf, err := c.load()
 	if err != nil {
 		return err
