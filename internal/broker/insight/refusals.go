@@ -25,13 +25,13 @@ import (
 // a reason. The counts let the broker limit logging of repeated refusals and delay its response to
 // clients that retry too often.
 type Refusals struct {
-	maxDelay time.Duration // maximum response delay; 0 disables delays
-	seed     maphash.Seed
-	drops    dropTable
+	seed  maphash.Seed
+	drops dropTable
 
 	mu struct {
 		sync.Mutex
-		from map[netip.Addr]*refusedAddress
+		from     map[netip.Addr]*refusedAddress
+		maxDelay time.Duration // maximum response delay; 0 disables delays
 	}
 }
 
@@ -109,8 +109,8 @@ type Instant struct{ Node, Awake int64 }
 
 // NewRefusals returns an empty table. Responses are delayed by at most maxDelay.
 func NewRefusals(maxDelay time.Duration) *Refusals {
-	r := &Refusals{maxDelay: maxDelay, seed: maphash.MakeSeed()}
-	r.mu.from = make(map[netip.Addr]*refusedAddress)
+	r := &Refusals{seed: maphash.MakeSeed()}
+	r.mu.from, r.mu.maxDelay = make(map[netip.Addr]*refusedAddress), maxDelay
 	return r
 }
 
@@ -153,7 +153,7 @@ func (r *Refusals) Record(peer net.Addr, who RefusalKey, subject, detail string,
 	if !closesConn && !fight {
 		return c.times, 0
 	}
-	limit, ms := r.maxDelay.Milliseconds(), int64(0)
+	limit, ms := r.mu.maxDelay.Milliseconds(), int64(0)
 	if closesConn {
 		ms = o.pace.spend(now, addressRate, limit)
 	}
@@ -268,5 +268,9 @@ func (r *Refusals) Forget(t tenant.ID) {
 	}
 }
 
-// SetMaxDelay replaces the argument of NewRefusals. It must be called before the first refusal.
-func (r *Refusals) SetMaxDelay(maxDelay time.Duration) { r.maxDelay = maxDelay }
+// SetMaxDelay replaces the argument of NewRefusals.
+func (r *Refusals) SetMaxDelay(maxDelay time.Duration) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.mu.maxDelay = maxDelay
+}
