@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"os"
 	"path/filepath"
 	"strings"
 
@@ -53,9 +54,23 @@ func loginOptions(cfg *config.Config) access.LoginOptions {
 	return o
 }
 
-// emptyUsersFile is the content of a password file with no users. A node that has such a file
-// refuses a client unless another authentication method accepts it.
-const emptyUsersFile = "# The backed-up node had no users of its own and refused anonymous clients.\n"
+// retireUnusedFiles renames the files of ListUnusedFiles, and returns own as it is without them.
+func (n *Node) retireUnusedFiles(own *configuration.Own) (*configuration.Own, error) {
+	if !n.hasDataDir {
+		return own, nil
+	}
+	paths := n.settings.ListUnusedFiles(own)
+	if len(paths) == 0 {
+		return own, nil
+	}
+	for _, path := range paths {
+		if err := os.Rename(path, path+".unused"); err != nil {
+			return nil, err
+		}
+		n.log.Info("renamed an access file that another one has replaced", "file", path, "to", path+".unused")
+	}
+	return configuration.ReadOwn(own.Config, true)
+}
 
 // accessFilesForBackup returns the password file and the ACL file for a backup, regardless of where
 // they are stored. If the node refuses anonymous clients but has no password file, the backup gets
@@ -71,7 +86,7 @@ func (n *Node) accessFilesForBackup() ([]storage.BackupTextFile, error) {
 	}
 	add(datadir.Users, n.applied.users)
 	if !n.access.HasUsers() && (n.access.HasLoginMethods() || n.config.Access.Anonymous == "false" && !n.access.hasExternal) {
-		add(datadir.Users, configuration.AccessFile{Name: datadir.Users, Text: emptyUsersFile})
+		add(datadir.Users, configuration.AccessFile{Name: datadir.Users, Text: configuration.EmptyUsersFile})
 	}
 	add(datadir.Rules, n.applied.rules)
 	return all, nil

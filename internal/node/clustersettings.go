@@ -32,6 +32,9 @@ func (n *Node) configure(ctx context.Context) (previousRoutes []byte, err error)
 	if err := n.settings.Seed(ctx, own, n.store.Member.ID().Node == 1); err != nil {
 		return nil, err
 	}
+	if own, err = n.retireUnusedFiles(own); err != nil {
+		return nil, err
+	}
 	state := n.settings.Read(own)
 	if n.config, err = own.Config.With(state.Settings); err == nil {
 		err = checkClusterSettings(n.config)

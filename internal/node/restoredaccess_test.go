@@ -162,3 +162,64 @@ func TestDataDirContentsAreDocumented(t *testing.T) {
 		t.Error(fmt.Sprint("only ", found))
 	}
 }
+
+// restoreInto returns the settings of a node that is restored from a backup of the node cfg.
+func restoreInto(t *testing.T, cfg *millrace.Config) *millrace.Config {
+	t.Helper()
+	var saved bytes.Buffer
+	withRunningNode(t, cfg, func(_ *adminRig, n *millrace.Node) {
+		if err := n.Backup(t.Context(), &saved, false); err != nil {
+			t.Fatal(err)
+		}
+	})
+	restored := config(t)
+	if _, err := millrace.Restore(&saved, restored.Node.DataDir, nil); err != nil {
+		t.Fatal(err)
+	}
+	return restored
+}
+
+func writePasswordFile(t *testing.T, path, user string) string {
+	t.Helper()
+	if err := os.WriteFile(path, fmt.Appendf(nil, "%s:%s\n", user, users.HashSecret([]byte("sesame"))), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return path
+}
+
+func TestRestoredUsersDoNotReturnWhenTheSettingIsRemoved(t *testing.T) {
+	cfg := config(t)
+	cfg.Access.Users = writePasswordFile(t, filepath.Join(t.TempDir(), "passwd"), "bob")
+	restored := restoreInto(t, cfg)
+	restored.Access.Users = writePasswordFile(t, cfg.Access.Users, "anna")
+	withRunningNode(t, restored, func(*adminRig, *millrace.Node) {})
+	restored.Access.Users, restored.Access.JWT.Secret = "", millrace.Secret(strings.Repeat("s", 32))
+	withRunningNode(t, restored, func(r *adminRig, _ *millrace.Node) {
+		if got := loginOutcome(r, "bob", "sesame"); got != "refused" {
+			t.Errorf("the removed user %s", got)
+		}
+	})
+}
+
+func TestRestoredClusterHasNoUnappliedSettings(t *testing.T) {
+	for name, set := range map[string]func(c *millrace.Config){
+		"tokens": func(c *millrace.Config) { c.Access.JWT.Secret = millrace.Secret(strings.Repeat("s", 32)) },
+		"users": func(c *millrace.Config) {
+			c.Access.Users, c.Limits.MaxQueuedMessages = writePasswordFile(t, filepath.Join(t.TempDir(), "passwd"), "bob"), 77
+		},
+	} {
+		cfg := config(t)
+		cfg.Cluster.Address = "127.0.0.1:0"
+		set(cfg)
+		restored := restoreInto(t, cfg)
+		restored.Cluster.Address = cfg.Cluster.Address
+		withRunningNode(t, restored, func(r *adminRig, _ *millrace.Node) {
+			if nodes := fmt.Sprint(r.want(200, "GET", "/api/v1/config", nil)); strings.Contains(nodes, "unapplied:") {
+				t.Errorf("%s: %s", name, nodes[strings.Index(nodes, "unapplied:"):])
+			}
+			if got := loginOutcome(r, "", ""); got != "refused" {
+				t.Errorf("%s: an anonymous client %s", name, got)
+			}
+		})
+	}
+}

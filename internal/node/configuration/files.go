@@ -1,6 +1,7 @@
 package configuration
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
@@ -66,9 +67,35 @@ func (c Content) SetFile(key string, f AccessFile) {
 // if it has none. Without the setting, that is a file in the data directory, such as a restore
 // leaves.
 func Path(cfg *config.Config, key string) string {
-	if path := pathIn(cfg, key); path != "" {
-		return path
+	return cmp.Or(pathIn(cfg, key), findInDataDir(cfg, key))
+}
+
+// EmptyUsersFile is the content of a password file with no users. A node that has such a file
+// refuses a client unless another authentication method accepts it.
+const EmptyUsersFile = "# The backed-up node had no users of its own and refused anonymous clients.\n"
+
+// ListUnusedFiles returns the paths of the password files and ACL rules in the data directory that
+// a setting or the cluster has replaced. Path would return such an outdated file as soon as its
+// replacement is removed.
+func (s *VersionStore) ListUnusedFiles(own *Own) (paths []string) {
+	state := s.Read(own)
+	for _, key := range []string{UsersKey, RulesKey} {
+		path, f, stored := findInDataDir(own.Config, key), own.Files[key], state.Files[key]
+		isCopy := f.Document == stored.Document || f.Text == EmptyUsersFile
+		if path != "" && (!isSameFile(path, f.Name) || !s.IsStandalone && isCopy && stored.Name != path) {
+			paths = append(paths, path)
+		}
 	}
+	return paths
+}
+
+func isSameFile(path, other string) bool {
+	a, err := os.Stat(path)
+	b, otherErr := os.Stat(other)
+	return err != nil || otherErr != nil || os.SameFile(a, b) // in doubt, it is still in use
+}
+
+func findInDataDir(cfg *config.Config, key string) string {
 	for _, name := range datadir.FileNames(defaultNames[key]) {
 		path := filepath.Join(cfg.Node.DataDir, name)
 		if info, err := os.Stat(path); err == nil && info.Mode().IsRegular() {
