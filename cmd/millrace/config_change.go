@@ -32,7 +32,7 @@ type configChangeCommand struct {
 // applies.
 func (a *configChangeCommand) bindChange(c *cobra.Command, prepare func(args []string) error) *cobra.Command {
 	f := c.Flags()
-	f.BoolVarP(&a.isConfirmed, "yes", "y", false, "apply the change without asking, even if it drops messages or removes all users or rules")
+	f.BoolVarP(&a.isConfirmed, "yes", "y", false, "apply the change without asking, even if it drops messages or removes an access check")
 	f.BoolVar(&a.change.DryRun, "dry-run", false, "validate and preview the change without applying it")
 	f.StringVarP(&a.change.Comment, "message", "m", "", "`note` for the history")
 	version := f.Uint64("if-version", 0, "fail unless this `number` is the current version")
@@ -158,7 +158,7 @@ node settings are ignored. Without FILE, the node at the --admin address uses it
 variables and flags.
 
 Every node validates the change first. Either all of it is applied, or nothing. The command asks
-before it drops messages, or removes all users or rules.`,
+before it drops messages, removes all users or rules, or turns off an access check.`,
 		Example: "  millrace config apply millrace.yaml\n  millrace config apply millrace.yaml --yes -m 'raise the limits'",
 	}, a.readFile)
 }

@@ -122,7 +122,31 @@ func (s *VersionStore) ListLosses(p *Proposal) (losses []string, err error) {
 	if len(p.From.table.Nodes) > next.ReplicationFactor() && next.ReplicationFactor() < p.From.table.ReplicationFactor() {
 		losses = append(losses, fmt.Sprintf("deletes all but %d replicas of the data", next.ReplicationFactor()))
 	}
-	return append(losses, p.listRemovedFiles()...), nil
+	return slices.Concat(losses, p.listRemovedFiles(), p.listRemovedChecks()), nil
+}
+
+// listRemovedChecks describes the ways to authenticate or authorize that the proposal turns off.
+func (p *Proposal) listRemovedChecks() (losses []string) {
+	list := func(settings config.Document) map[string]bool {
+		a := &settings.Unresolved().Access
+		return map[string]bool{
+			"JWT authentication":         a.JWT.Secret != "" || a.JWT.Keys != "",
+			"HTTP authentication":        a.HTTP.URL != "",
+			"PostgreSQL authentication":  a.PostgreSQL.URL != "" && a.PostgreSQL.UserQuery != "",
+			"certificate authentication": a.CertificateUser != "none",
+			"the revocation lists":       a.CRL != "",
+			"HTTP authorization":         a.Authorization.HTTP.URL != "",
+			"PostgreSQL authorization":   a.PostgreSQL.URL != "" && a.PostgreSQL.ACLQuery != "",
+		}
+	}
+	next := list(p.Settings)
+	for check, wasOn := range list(p.From.Settings) {
+		if wasOn && !next[check] {
+			losses = append(losses, "turns off "+check)
+		}
+	}
+	slices.Sort(losses)
+	return losses
 }
 
 func countMessages(n uint64) string {
