@@ -1,6 +1,7 @@
 package node_test
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
@@ -14,6 +15,15 @@ func TestRemovalOfALoginMethodNeedsConfirmation(t *testing.T) {
 		r.want(409, "POST", "/api/v1/config", `{"settings":{}}`)
 		if got := loginOutcome(r, "", ""); got != "refused" {
 			t.Errorf("an anonymous client %s", got)
+		}
+	})
+}
+
+func TestAuditMarksAPreview(t *testing.T) {
+	withRunningNode(t, config(t), func(r *adminRig, _ *millrace.Node) {
+		r.want(200, "POST", "/api/v1/config", `{"dry_run":true}`)
+		if audit := fmt.Sprintf("%s", r.want(200, "GET", "/api/v1/audit", "")); !strings.Contains(audit, "dry_run") {
+			t.Errorf("the audit log is %s", audit)
 		}
 	})
 }

@@ -122,6 +122,9 @@ func (a *api) changeConfig(ctx context.Context, in *struct{ Body ConfigChange })
 	if len(c.Comment) > maxConfigComment {
 		return ConfigResult{}, Invalid("the comment is longer than %d bytes", maxConfigComment)
 	}
+	if c.DryRun {
+		callerFromContext(ctx).addAuditField("dry_run", true)
+	}
 	p, result, err := a.propose(ctx, func(current *configuration.State) (configuration.Content, error) { return a.edit(current, c) })
 	if err != nil || c.DryRun {
 		return result, err
