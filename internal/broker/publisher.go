@@ -266,7 +266,8 @@ func (w *Worker) watchPublisher(k *connectionTracker) {
 	k.isWatched = true
 	w.publishers = append(w.publishers, k)
 	if loop, b := w.turn.Loop(), w.b; len(w.publishers) == 1 {
-		time.AfterFunc(publisherWatchInterval, func() { loop.Do(b.releaseIdlePublishers) }) // fires once
+		// The timer fires once.
+		time.AfterFunc(publisherWatchInterval, func() { loop.Do(b.releaseIdlePublishers) })
 	}
 }
 
