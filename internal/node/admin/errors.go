@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"regexp"
 	"strings"
 
 	"github.com/danielgtaylor/huma/v2"
@@ -155,8 +156,11 @@ func (a *api) toFailure(ctx context.Context, err error) *Failure {
 
 // stripPackagePrefixes removes internal package prefixes from an error message.
 func stripPackagePrefixes(text string) string {
-	return strings.NewReplacer("queue: ", "", "replog: ", "").Replace(text)
+	return packagePrefix.ReplaceAllString(text, "$1")
 }
+
+// packagePrefix matches a package name at the start of an error, which another one may wrap.
+var packagePrefix = regexp.MustCompile(`(^|: )(?:(?:queue|replog): )+`)
 
 // write sends the failure as the HTTP response.
 func (f *Failure) write(w http.ResponseWriter) {
