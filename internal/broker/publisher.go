@@ -398,11 +398,11 @@ func (k *connectionTracker) noteClosed(w *Worker) {
 	}
 }
 
-// whenPublisherStopped calls done on the connection's loop, once its will could not overtake a
-// message of its publisher on another node. An owner calls it before it closes a connection. The
-// connection may have closed by then.
+// whenPublisherStopped calls done on the connection's loop, once its publisher on another node has
+// stopped, and its will could not overtake a message. An owner calls it before it closes a
+// connection. The connection may have closed by then.
 func (c *Connection) whenPublisherStopped(w *Worker, done func(*Worker)) {
-	if c.state != connLive || c.tracking != trackedByProxy || !c.client.hasWill() {
+	if c.state != connLive || c.tracking != trackedByProxy {
 		done(w)
 		return
 	}
@@ -424,10 +424,4 @@ func (c *Connection) finishPublisherStop(t *netpoll.Turn) {
 	for _, done := range callbacks {
 		done(c.b.worker(t))
 	}
-}
-
-func (c *Client) hasWill() bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.sess.Will() != nil
 }

@@ -189,3 +189,17 @@ func TestPublisherLearnsItsNewConnectionNumber(t *testing.T) {
 		t.Errorf("the connection number is %d after the reattachment, and was %d", after, before)
 	}
 }
+
+// The owner's close does not reach a client that has stopped reading, so a kick must not rely on it.
+func TestKickStopsAPublisherWithoutAWill(t *testing.T) {
+	c := newProxiedClient(t)
+	k := c.edge.sockets.findReplaced("camera", "")
+	if _, err := c.owner.Disconnect(t.Context(), "camera", false); err != nil {
+		t.Fatal(err)
+	}
+	isStopped := make(chan bool, 1)
+	k.socket.Loop().Do(func(*netpoll.Turn) { isStopped <- k.ViaOwner })
+	if !<-isStopped {
+		t.Error("the client can still publish")
+	}
+}
