@@ -125,9 +125,12 @@ func (c *Connection) exceedsUnauthenticatedLimit(bytes int) bool {
 
 // connectionMemory is the memory that closing one connection frees, in bytes.
 type connectionMemory struct {
-	c     *Client
-	parts [5]int // per category, in the order of memoryUseNames
-	total int
+	clientID string
+	// One of these is set if total is not 0.
+	connection *Connection
+	tracker    *connectionTracker // a socket whose session is not on this node
+	parts      [5]int             // per category, in the order of memoryUseNames
+	total      int
 }
 
 var memoryUseNames = [...]string{"outbound buffer", "partial inbound packet or topic aliases", "unacknowledged messages", "queued messages", "subscriptions"}
@@ -148,6 +151,14 @@ func (b *Broker) reclaim(excess int64) bool {
 			large = append(large, use)
 		}
 	})
+	b.sockets.each(func(k *connectionTracker) {
+		use := k.measureMemory()
+		t, _ := tenant.Split(k.clientID)
+		tenants[t] += int64(use.total)
+		if use.total >= minReclaimBytes {
+			large = append(large, use)
+		}
+	})
 	b.findHeaviestTenant(tenants)
 	if pagedOut >= b.o.MemoryLimit/64 {
 		return true
@@ -157,10 +168,13 @@ func (b *Broker) reclaim(excess int64) bool {
 		use := &large[i]
 		largest := slices.Index(use.parts[:], slices.Max(use.parts[:]))
 		if i < maxLoggedReclaims {
-			b.o.Log.Warn("memory usage is high; closing a connection", "client", use.c.id(), "bytes", use.total, "for", memoryUseNames[largest])
+			b.o.Log.Warn("memory usage is high; closing a connection", "client", use.clientID, "bytes", use.total, "for", memoryUseNames[largest])
 		}
-		if connection := use.c.connection(); connection != nil {
-			connection.do(func(t *netpoll.Turn) { connection.evict(b.worker(t), ReclaimedOutput+Counter(largest)) })
+		why := ReclaimedOutput + Counter(largest)
+		if c := use.connection; c != nil {
+			c.do(func(t *netpoll.Turn) { c.evict(b.worker(t), why) })
+		} else {
+			use.tracker.socket.Loop().Do(func(t *netpoll.Turn) { use.tracker.evict(b.worker(t), why) })
 		}
 		excess -= int64(use.total)
 	}
@@ -194,7 +208,7 @@ func (b *Broker) findHeaviestTenant(use map[tenant.ID]int64) {
 // measureMemory returns the memory that ends with the client's connection, and the bytes that its
 // session would keep. The caller must hold c.mu.
 func (c *Client) measureMemory() (use connectionMemory, kept int) {
-	use.c = c
+	use.clientID, use.connection = c.id(), c.activeConn
 	waiting, inflight := c.sess.Footprint()
 	filters := c.sess.FilterBytes() + c.sess.Subscriptions()*subscriptionBytes
 	connection := c.activeConn
@@ -213,6 +227,31 @@ func (c *Client) measureMemory() (use connectionMemory, kept int) {
 		use.total += n
 	}
 	return use, kept
+}
+
+// measureMemory returns the memory that ends with the socket, unless a session on this node counts
+// it. It is safe for concurrent use.
+func (k *connectionTracker) measureMemory() connectionMemory {
+	output, input := k.socket.Backlog(), k.socket.InputBufferSize()+int(k.heldBytes.Load())
+	if output+input == 0 || k.isAttachedHere() {
+		return connectionMemory{}
+	}
+	return connectionMemory{clientID: k.clientID, tracker: k, parts: [5]int{output, input}, total: output + input}
+}
+
+func (k *connectionTracker) isAttachedHere() bool {
+	if client := k.b.clients.find(k.clientID); client != nil {
+		c := client.connection()
+		return c != nil && c.conn == k.socket
+	}
+	return false
+}
+
+// evict is like Connection.evict for a socket whose session is not on this node.
+func (k *connectionTracker) evict(w *Worker, why Counter) {
+	if k.socket.Handler() != nil && !k.IsLeaving() && !k.isAttachedHere() {
+		k.ensurePublisher(w).evict(w, why)
+	}
 }
 
 // evict closes the connection with Quota exceeded (0x97) to free memory.

@@ -24,14 +24,16 @@ type publisher struct {
 }
 
 // publisherState is what a tracked connection needs to publish without its session. The socket's
-// event loop owns it, except for replacedAt.
+// event loop owns it, except for the atomic fields.
 type publisherState struct {
 	socket    *netpoll.Conn
 	publisher *publisher        // nil before the first message
 	limits    *session.Limits   // as announced in CONNACK
 	access    *rareClientFields // the client's rights; nil if it is anonymous and has all
 	// replacedAt is the newest connection number that a peer has announced for the client ID.
-	replacedAt  atomic.Uint64
+	replacedAt atomic.Uint64
+	// heldBytes is the size of the publisher's topic aliases and delayed responses.
+	heldBytes   atomic.Uint32
 	reviewCount uint32 // AccessControl.recheckCount when access was derived
 	// isUnflushed is set while a message may still be on its way. hasQoS0 is set if that may be one
 	// that has no acknowledgement.
@@ -207,6 +209,7 @@ func (p *publisher) read(w *Worker, b []byte) (used int, err error) {
 	p.repeatPause()
 	used, err = p.Data(w.turn, b)
 	k.SetInboundAliases(p.client.sess.InboundAliases())
+	k.heldBytes.Store(uint32(p.client.sess.AliasBytes() + k.HeldOutputSize()))
 	w.watchPublisher(k)
 	return used, err
 }

@@ -2,6 +2,8 @@ package broker
 
 import (
 	"context"
+	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -53,6 +55,20 @@ func (r *socketRegistry) remove(k *connectionTracker) {
 	defer s.mu.Unlock()
 	if s.trackers[k.clientID] == k {
 		delete(s.trackers, k.clientID)
+	}
+}
+
+// each calls visit for every connection, without holding a lock.
+func (r *socketRegistry) each(visit func(*connectionTracker)) {
+	var batch []*connectionTracker
+	for i := range r.shards {
+		s := &r.shards[i]
+		s.mu.Lock()
+		batch = slices.AppendSeq(batch[:0], maps.Values(s.trackers))
+		s.mu.Unlock()
+		for _, k := range batch {
+			visit(k)
+		}
 	}
 }
 

@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"bytes"
 	"testing"
 	"time"
 
@@ -201,5 +202,36 @@ func TestKickStopsAPublisherWithoutAWill(t *testing.T) {
 	k.socket.Loop().Do(func(*netpoll.Turn) { isStopped <- k.ViaOwner })
 	if !<-isStopped {
 		t.Error("the client can still publish")
+	}
+}
+
+// The owner of the session never sees this memory.
+func TestMemoryIsReclaimedFromAPublisher(t *testing.T) {
+	for name, hoard := range map[string]func(c *proxiedClient){
+		"incomplete packet": func(c *proxiedClient) {
+			packet := (&mqtt.Publish{Topic: []byte("x"), Payload: make([]byte, 1<<19)}).Append(nil, mqtt.V5)
+			c.write(packet[:len(packet)-1])
+		},
+		"topic aliases": func(c *proxiedClient) {
+			for alias := range uint16(2) {
+				p := mqtt.Publish{Topic: bytes.Repeat([]byte("x"), 60_000)}
+				p.Properties.Has, p.Properties.TopicAlias = p.Properties.Has.With(mqtt.PropTopicAlias), alias+1
+				c.write(p.Append(nil, mqtt.V5))
+				c.quiet()
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := newProxiedClient(t)
+			c.edge.o.MemoryLimit = 1 << 30
+			hoard(c)
+			c.edge.until("the connection is closed", func() bool {
+				c.edge.reclaim(1)
+				return c.edge.Count(ReclaimedInput) == 1
+			})
+			if last, _ := c.closed(); last.Type != mqtt.DISCONNECT {
+				t.Errorf("the last packet is %v", last.Type)
+			}
+		})
 	}
 }

@@ -398,6 +398,14 @@ func (k *Tracker) Write(t *netpoll.Turn, socket *netpoll.Conn, packets []byte) {
 	}
 }
 
+// HeldOutputSize returns the number of bytes that HoldOutput has delayed.
+func (k *Tracker) HeldOutputSize() int {
+	if k.heldOutput == nil {
+		return 0
+	}
+	return len(*k.heldOutput)
+}
+
 // HoldOutput is like Write, but does nothing and returns false if the packets can be sent now.
 func (k *Tracker) HoldOutput(packets []byte) bool {
 	if k.heldOutput != nil {
