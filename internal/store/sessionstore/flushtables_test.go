@@ -92,3 +92,24 @@ func TestMalformedCommandStopsTheStore(t *testing.T) {
 		t.Error("no error")
 	}
 }
+
+// A stopping node closes its logs while it may still store retained messages from its peers.
+func TestLostProposalFailsOnlyARunningStore(t *testing.T) {
+	for _, isStopping := range []bool{false, true} {
+		s, err := OpenStore(StoreOptions{FS: vfs.NewMem(), Dir: "db", Log: slog.New(slog.DiscardHandler)})
+		if err != nil {
+			t.Fatal(err)
+		}
+		log := new(entryLog)
+		shard := NewLocal(s, s.log, func(int) ShardLog { return log }).Shard(0)
+		shard.ReleasePacketID(CommitWaiters{}, 1, 1)
+		shard.flush()
+		if isStopping {
+			s.Quit()
+		}
+		log.waits[0].Proposed(ErrLost)
+		if err := s.Close(); (err == nil) != isStopping {
+			t.Errorf("stopping %t: %v", isStopping, err)
+		}
+	}
+}

@@ -367,7 +367,9 @@ func (s *Shard) handleOutcome(p *proposal, err error) {
 		s.mu.Lock()
 		s.mu.lost = true
 		s.mu.Unlock()
-		s.set.fail(err)
+		if !s.set.store.writeFailure.isStopped() { // after Quit, the log was closed on purpose
+			s.set.fail(err)
+		}
 		return
 	case errors.Is(err, ErrLost), err != nil && s.Closed():
 		s.Abandon()
