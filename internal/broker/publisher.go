@@ -308,7 +308,8 @@ func (c *Connection) takeOverFromPublisher(w *Worker) {
 	k.isFlushing = true
 	c.PauseReading(StopAnswer)
 	c.conn.HoldClose()
-	w.addFlush(pendingFlush{tracker: k, isLocal: true, done: func(*netpoll.Turn) {
+	isIdle := func() bool { return !k.publisher.isBusy() }
+	w.addFlush(pendingFlush{tracker: k, until: isIdle, done: func(*netpoll.Turn) {
 		k.publisher, k.isFlushing = nil, false
 		c.ResumeReading(StopAnswer)
 		k.resumeInput() // the session may have moved again
@@ -332,7 +333,7 @@ func (k *connectionTracker) isFlushed() bool {
 type pendingFlush struct {
 	tracker *connectionTracker
 	done    func(*netpoll.Turn)
-	isLocal bool // the next messages leave from this node too, so its peers do not matter
+	until   func() bool // if it is set, done waits for it instead of a flush
 }
 
 // flushPollInterval is how often an event loop checks its pending flushes.
@@ -357,11 +358,11 @@ func (b *Broker) advanceFlushes(t *netpoll.Turn) {
 	var stored, local []pendingFlush
 	needsReceipts := false
 	w.flushes = slices.DeleteFunc(w.flushes, func(f pendingFlush) bool {
-		if f.isLocal && !f.tracker.publisher.isBusy() {
+		if f.until != nil && f.until() {
 			local = append(local, f)
 			return true
 		}
-		if !f.tracker.isStored() {
+		if f.until != nil || !f.tracker.isStored() {
 			return false
 		}
 		stored, needsReceipts = append(stored, f), needsReceipts || f.tracker.hasQoS0

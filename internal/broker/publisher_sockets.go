@@ -7,6 +7,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/millrace-mq/millrace/internal/broker/proxy"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 )
@@ -92,7 +93,7 @@ func (k *connectionTracker) noteReplacement(number uint64) {
 }
 
 // release stops the publisher of a client that is connecting again. It calls done, on any
-// goroutine, once the publisher's messages have arrived.
+// goroutine, once the publisher's messages and any DISCONNECT have arrived.
 func (r *socketRegistry) release(clientID, user string, done func()) {
 	k := r.findReplaced(clientID, user)
 	if k == nil {
@@ -102,12 +103,23 @@ func (r *socketRegistry) release(clientID, user string, done func()) {
 	k.socket.Loop().Do(func(t *netpoll.Turn) {
 		k.socket.ReadNow()
 		k.ViaOwner = true
-		k.whenFlushed(k.b.worker(t), func(*netpoll.Turn) {
+		k.whenFlushed(k.b.worker(t), func(t *netpoll.Turn) {
 			k.resumeInput()
-			k.socket.ReadNow() // a DISCONNECT must reach the owner before the takeover
-			done()
+			k.socket.ReadNow()
+			k.whenDisconnectArrived(k.b.worker(t), done)
 		})
 	})
+}
+
+// whenDisconnectArrived calls done once the owner has the client's DISCONNECT, if there is one, or
+// can no longer get it. A takeover that came first would publish the will.
+func (k *connectionTracker) whenDisconnectArrived(w *Worker, done func()) {
+	hasArrived := func() bool { return !k.IsLeaving() || !proxy.IsProxied(k.socket) }
+	if hasArrived() {
+		done()
+		return
+	}
+	w.addFlush(pendingFlush{tracker: k, until: hasArrived, done: func(*netpoll.Turn) { done() }})
 }
 
 // FindThrottle returns the rate limit that delays a client whose socket is on this node and whose

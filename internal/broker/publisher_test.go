@@ -235,3 +235,21 @@ func TestMemoryIsReclaimedFromAPublisher(t *testing.T) {
 		})
 	}
 }
+
+// The answer to a claim travels apart from the stream, and would let the owner publish the will.
+func TestReleaseWaitsUntilTheOwnerHasTheDisconnect(t *testing.T) {
+	c := newProxiedClient(t)
+	loop := c.edge.sockets.findReplaced("camera", "").socket.Loop()
+	frozen, thaw := make(chan bool), make(chan bool)
+	c.owner.link("camera").do(func(*netpoll.Turn) { close(frozen); <-thaw })
+	<-frozen
+	c.write((&mqtt.Disconnect{}).Append(nil, mqtt.V5))
+	released, isEarly := make(chan bool, 1), make(chan bool)
+	c.edge.sockets.release("camera", "", func() { released <- true })
+	loop.Do(func(*netpoll.Turn) { isEarly <- len(released) > 0 })
+	if <-isEarly {
+		t.Error("the takeover can overtake the DISCONNECT")
+	}
+	close(thaw)
+	<-released
+}

@@ -196,6 +196,13 @@ func Resume(socket *netpoll.Conn) {
 	}
 }
 
+// IsProxied reports whether the socket is open and has a stream to the owner of its session. It
+// must be called on the socket's loop.
+func IsProxied(socket *netpoll.Conn) bool {
+	_, ok := socket.Handler().(*downstream)
+	return ok
+}
+
 // confirmPause stops reading from the client and notifies the owner.
 func (d *downstream) confirmPause(t *netpoll.Turn) {
 	d.socket.Pause()
