@@ -54,22 +54,18 @@ func loginOptions(cfg *config.Config) access.LoginOptions {
 	return o
 }
 
-// retireUnusedFiles renames the files of ListUnusedFiles, and returns own as it is without them.
-func (n *Node) retireUnusedFiles(own *configuration.Own) (*configuration.Own, error) {
+// retireUnusedFiles renames the files of ListUnusedFiles.
+func (n *Node) retireUnusedFiles(own *configuration.Own) error {
 	if !n.hasDataDir {
-		return own, nil
+		return nil
 	}
-	paths := n.settings.ListUnusedFiles(own)
-	if len(paths) == 0 {
-		return own, nil
-	}
-	for _, path := range paths {
+	for _, path := range own.ListUnusedFiles() {
 		if err := os.Rename(path, path+".unused"); err != nil {
-			return nil, err
+			return err
 		}
 		n.log.Info("renamed an access file that another one has replaced", "file", path, "to", path+".unused")
 	}
-	return configuration.ReadOwn(own.Config, true)
+	return nil
 }
 
 // accessFilesForBackup returns the password file and the ACL file for a backup, regardless of where

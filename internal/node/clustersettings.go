@@ -32,7 +32,7 @@ func (n *Node) configure(ctx context.Context) (previousRoutes []byte, err error)
 	if err := n.settings.Seed(ctx, own, n.store.Member.ID().Node == 1); err != nil {
 		return nil, err
 	}
-	if own, err = n.retireUnusedFiles(own); err != nil {
+	if err := n.retireUnusedFiles(own); err != nil {
 		return nil, err
 	}
 	state := n.settings.Read(own)

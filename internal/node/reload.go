@@ -148,7 +148,7 @@ func (n *Node) replaceOwn(cfg *config.Config) (report admin.ReloadReport, err er
 			return report, err
 		}
 	}
-	if own, err = n.retireUnusedFiles(own); err != nil {
+	if err := n.retireUnusedFiles(own); err != nil {
 		return report, err
 	}
 	if report, err = n.applyVersion(ctx, own); err == nil {

@@ -223,3 +223,29 @@ func TestRestoredClusterHasNoUnappliedSettings(t *testing.T) {
 		})
 	}
 }
+
+func TestConfiguredPasswordFileIsNeverRenamed(t *testing.T) {
+	cfg := config(t)
+	cfg.Cluster.Address = "127.0.0.1:0"
+	writePasswordFile(t, filepath.Join(cfg.Node.DataDir, "users"), "bob")
+	cfg.Access.Users = cfg.Node.DataDir + "/./users"
+	withRunningNode(t, cfg, func(r *adminRig, _ *millrace.Node) {
+		if got := loginOutcome(r, "bob", "sesame"); got == "refused" {
+			t.Error("the user is refused")
+		}
+	})
+}
+
+// A start without cluster.address replaces the cluster's settings with the node's own.
+func TestStandaloneStartKeepsTheUsersOfACluster(t *testing.T) {
+	cfg := config(t)
+	cfg.Cluster.Address, cfg.Access.Users = "127.0.0.1:0", writePasswordFile(t, filepath.Join(t.TempDir(), "passwd"), "bob")
+	restored := restoreInto(t, cfg)
+	for _, restored.Cluster.Address = range []string{cfg.Cluster.Address, "", cfg.Cluster.Address} {
+		withRunningNode(t, restored, func(r *adminRig, _ *millrace.Node) {
+			if got := loginOutcome(r, "", ""); got != "refused" {
+				t.Errorf("with the address %q, an anonymous client %s", restored.Cluster.Address, got)
+			}
+		})
+	}
+}

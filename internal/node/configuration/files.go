@@ -74,15 +74,12 @@ func Path(cfg *config.Config, key string) string {
 // refuses a client unless another authentication method accepts it.
 const EmptyUsersFile = "# The backed-up node had no users of its own and refused anonymous clients.\n"
 
-// ListUnusedFiles returns the paths of the password files and ACL rules in the data directory that
-// a setting or the cluster has replaced. Path would return such an outdated file as soon as its
-// replacement is removed.
-func (s *VersionStore) ListUnusedFiles(own *Own) (paths []string) {
-	state := s.Read(own)
+// ListUnusedFiles returns the paths of the password files and ACL rules in the data directory for
+// which a setting names another file. Path would return such an outdated file as soon as the
+// setting is removed.
+func (o *Own) ListUnusedFiles() (paths []string) {
 	for _, key := range []string{UsersKey, RulesKey} {
-		path, f, stored := findInDataDir(own.Config, key), own.Files[key], state.Files[key]
-		isCopy := f.Document == stored.Document || f.Text == EmptyUsersFile
-		if path != "" && (!isSameFile(path, f.Name) || !s.IsStandalone && isCopy && stored.Name != path) {
+		if path := findInDataDir(o.Config, key); path != "" && !isSameFile(path, o.Files[key].Name) {
 			paths = append(paths, path)
 		}
 	}

@@ -121,7 +121,14 @@ func (c Content) listDifferences(other Content) (keys []string) {
 // ListUnapplied returns the cluster settings whose values in a node's own configuration have never
 // been in effect. An outdated file has none, and neither has a file without cluster settings.
 func (s *State) ListUnapplied(own *Own) []string {
-	if len(own.Settings) == 0 {
+	wasReplaced := func(key string) bool { return slices.Contains(s.table.Configuration.Replaced[key], own.digest(key)) }
+	var restored []string // a restore leaves these files, and no setting names them
+	for key, f := range own.Files {
+		if pathIn(own.Config, key) == "" && (f.Text == EmptyUsersFile || own.digest(key) == s.digest(key) || wasReplaced(key)) {
+			restored = append(restored, key)
+		}
+	}
+	if len(own.Settings) == len(restored) {
 		return nil
 	}
 	changed := map[string]bool{UsersKey: true, RulesKey: true}
@@ -129,7 +136,7 @@ func (s *State) ListUnapplied(own *Own) []string {
 		changed[c.Key] = true
 	}
 	return slices.DeleteFunc(s.listDifferences(own.Content), func(key string) bool {
-		return !changed[key] || slices.Contains(s.table.Configuration.Replaced[key], own.digest(key))
+		return !changed[key] || wasReplaced(key) || slices.Contains(restored, key)
 	})
 }
 
