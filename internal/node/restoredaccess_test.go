@@ -249,3 +249,17 @@ func TestStandaloneStartKeepsTheUsersOfACluster(t *testing.T) {
 		})
 	}
 }
+
+func TestStandaloneStartNeedsThePasswordFileOfACluster(t *testing.T) {
+	cfg := config(t)
+	cfg.Cluster.Address, cfg.Access.Users = "127.0.0.1:0", writePasswordFile(t, filepath.Join(t.TempDir(), "passwd"), "bob")
+	withRunningNode(t, cfg, func(*adminRig, *millrace.Node) {})
+	cfg.Cluster.Address, cfg.Access.Users = "", ""
+	n, err := millrace.Start(t.Context(), cfg, discard())
+	if err == nil {
+		t.Fatal("the node has started without users:", n.Stop(t.Context()))
+	}
+	if !strings.Contains(err.Error(), "access.users") {
+		t.Error(err)
+	}
+}

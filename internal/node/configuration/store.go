@@ -293,12 +293,17 @@ func (s *VersionStore) ProposeFile(from *State, own *Own, cause string) (p *Prop
 }
 
 // checkFilesRemain returns an error if a password file or ACL rules have vanished from the data
-// directory of a standalone node. The node would otherwise admit more clients than before.
+// directory of a standalone node, or only its former cluster has them. The node would otherwise
+// admit more clients than before.
 func (s *State) checkFilesRemain(own *Own) error {
 	previous := s.Settings.Unresolved()
 	for key, name := range defaultNames {
 		path := pathIn(previous, key)
-		if s.IsFromFile(key) && own.Files[key].Name == "" && mayBeLost(path, name) {
+		switch {
+		case !s.IsFromFile(key) || own.Files[key].Name != "":
+		case !s.Version.IsStandalone:
+			return fmt.Errorf("%s: the cluster settings have this file, and a start without cluster.address would drop it; set cluster.address or %[1]s", key)
+		case mayBeLost(path, name):
 			return fmt.Errorf("%s: %s is missing; restore it, or set %[1]s to another file", key, filepath.Join(own.Config.Node.DataDir, filepath.Base(path)))
 		}
 	}
