@@ -33,7 +33,7 @@ func (c *Connection) authorizePublish(p *mqtt.Publish) error {
 	if isServerTopic(p.Topic) && !c.mayUseServerTopic(p) || isReservedForTenants(p.Topic) {
 		return &mqtt.Error{Code: mqtt.NotAuthorized, Reason: "the topic is reserved for the server"}
 	}
-	if addressesTenant(p.Topic, &p.Properties) && c.client.IsOutsideTenants() {
+	if c.client.IsOutsideTenants() && (addressesTenant(p.Topic, &p.Properties) || c.b.isQueueOfTenantMessages(p.Topic)) {
 		return access.ErrOutsideTenants
 	}
 	if g := c.client.readRare().rights; g != nil {

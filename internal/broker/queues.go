@@ -35,6 +35,9 @@ type Queues interface {
 	// Unclaim is like Claim, and gives the unsent message of a claim that was won back to its
 	// backlog. isKept is true if the backlog has ended.
 	Unclaim(claim *session.Claim, m *message.Message, done func(isKept bool))
+	// HoldsTenantMessages reports whether a queue outside the tenants has, or will get, their
+	// messages.
+	HoldsTenantMessages(name []byte) bool
 	// MemoryByTenant estimates the bytes that the queues of each tenant use on this node.
 	MemoryByTenant() map[tenant.ID]int64
 }
@@ -145,6 +148,15 @@ var queuePrefix = []byte(queues.Prefix)
 // to that queue.
 func (b *Broker) isQueueTopic(topic []byte) bool {
 	return b.queues != nil && bytes.HasPrefix(topic, queuePrefix)
+}
+
+// isQueueOfTenantMessages reports whether a topic names a queue of Queues.HoldsTenantMessages.
+func (b *Broker) isQueueOfTenantMessages(topic []byte) bool {
+	if !b.isQueueTopic(topic) {
+		return false
+	}
+	name, _ := queues.Split(topic[len(queuePrefix):])
+	return b.queues.HoldsTenantMessages(name)
 }
 
 // The following methods are exported for the implementation of Queues.

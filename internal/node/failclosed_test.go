@@ -77,6 +77,21 @@ func TestQueueKeepsTenantMessagesFromOutsiders(t *testing.T) {
 	outsider.Quiet()
 }
 
+// With its own source-topic property, such a message would look like a tenant's.
+func TestOutsiderCannotPublishAmongTenantMessages(t *testing.T) {
+	r := newTenantRig(t, nil)
+	ops, outsider := r.join(persistentLogin("ops", "ops")), r.join(persistentLogin("outsider", ""))
+	ops.Publish(wire.Publish{Topic: "$queue/all", QoS: 1})
+	r.expectStatus("", `PATCH queues/all {"capture": ["$tenants/#"]}`, http.StatusOK)
+	for _, topic := range []string{"$queue/all", "$queue/all/x", "$queue/all.dlq"} {
+		if code := tryPublish(outsider, topic); code != mqtt.NotAuthorized {
+			t.Errorf("%s gets %v", topic, code)
+		}
+	}
+	ops.Publish(wire.Publish{Topic: "$queue/all", QoS: 1})
+	outsider.Publish(wire.Publish{Topic: "$queue/other", QoS: 1})
+}
+
 func TestListenerDoesNotOverrideTheClaimOfAnother(t *testing.T) {
 	r := newTenantRig(t, func(c *config.Config) {
 		for name, tenant := range map[string]string{"mqtt": "${cert_organization}", "tls": "b"} {

@@ -1,6 +1,7 @@
 package queueing
 
 import (
+	"bytes"
 	"strings"
 
 	"github.com/millrace-mq/millrace/internal/access"
@@ -51,7 +52,7 @@ func parseFilter(whole string) (f queueFilter, ok bool) {
 
 // authorize returns an error if c is not authorized to consume with this filter and consumer group.
 func (f *queueFilter) authorize(all *Queues, c *broker.Client, group string) error {
-	if c.IsOutsideTenants() && all.holdsTenantMessages(f.name) {
+	if c.IsOutsideTenants() && all.HoldsTenantMessages([]byte(f.name)) {
 		return access.ErrOutsideTenants
 	}
 	path := queues.Prefix + f.name
@@ -65,11 +66,11 @@ func (f *queueFilter) authorize(all *Queues, c *broker.Client, group string) err
 	return c.MayConsume(path, group)
 }
 
-// holdsTenantMessages reports whether a queue outside the tenants has, or will get, their messages.
-func (q *Queues) holdsTenantMessages(name string) bool {
-	queue := q.set.Find([]byte(name))
+// HoldsTenantMessages implements broker.Queues.
+func (q *Queues) HoldsTenantMessages(name []byte) bool {
+	queue := q.set.Find(name)
 	if queue == nil {
-		queue = q.set.Find([]byte(strings.TrimSuffix(name, catalog.DeadLetterSuffix)))
+		queue = q.set.Find(bytes.TrimSuffix(name, []byte(catalog.DeadLetterSuffix)))
 	}
 	return queue != nil && queue.HasTenantData()
 }
