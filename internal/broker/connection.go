@@ -315,12 +315,12 @@ func (c *Connection) closeWithReason(w *Worker, code mqtt.ReasonCode, reason, se
 	if c.state == connClosing {
 		return
 	}
+	c.flushAcks(w)
+	c.recordCause(w, code)
 	if c.state == connLive && c.version == mqtt.V5 && !c.hidesReason(code) {
 		c.sendDisconnect(w, code, reason, server)
 	}
-	c.flushAcks(w)
 	c.becomeClosing()
-	c.recordCause(w, code)
 	c.conn.Close(w.turn)
 }
 
@@ -349,9 +349,20 @@ func (c *Connection) hidesReason(code mqtt.ReasonCode) bool {
 	return isOutage && !c.b.limits.Load().OutageReasonCodes && (c.rare == nil || !c.rare.connector)
 }
 
+// sendDisconnect sends the last packet ([MQTT-3.14.4-1]), even if another event loop is delivering
+// messages to the client.
 func (c *Connection) sendDisconnect(w *Worker, code mqtt.ReasonCode, reason, server string) {
-	c.write(w, c.encodeDisconnect(w, code, reason, server))
+	s := c.encodeDisconnect(w, code, reason, server)
 	w.Count(PacketsSent, 1)
+	switch c.tracking {
+	case publishing, replaced: // only this event loop sends
+		c.writeNow(w, s)
+		return
+	case trackedHere:
+		c.rare.tracker.ObserveOutput(s.Bytes())
+	}
+	w.Count(BytesSent, s.Len())
+	c.conn.SendLast(w.turn, s)
 }
 
 func (c *Connection) encodeDisconnect(w *Worker, code mqtt.ReasonCode, reason, server string) netpoll.ArenaSlice {

@@ -199,7 +199,8 @@ func (h *handshake) revokeReattaching(w *Worker, client *Client) {
 	}
 	c.rare.handshake = h
 	if c.version == mqtt.V5 {
-		c.sendDisconnect(w, code, reason, "")
+		c.write(w, c.encodeDisconnect(w, code, reason, "")) // a proxy frame may follow
+		w.Count(PacketsSent, 1)
 	}
 	c.refuseReattach(w, client.id(), h.refusal)
 }

@@ -115,6 +115,25 @@ func (c *Conn) SendPair(t *Turn, first, second ArenaSlice) {
 	t.dirty = append(t.dirty, c)
 }
 
+// SendLast is like Send and Close, between which no other goroutine can send. s must not be empty.
+func (c *Conn) SendLast(t *Turn, s ArenaSlice) {
+	c.mu.Lock()
+	attend := false
+	if c.flags.Load()&flagsNoSend == 0 {
+		if c.out == nil {
+			c.out = t.getOutput()
+		}
+		c.out.segs = append(c.out.segs, s)
+		t.dirty = append(t.dirty, c)
+		attend = c.setFlags(flagClosing | flagQueued)
+	}
+	c.mu.Unlock()
+	if attend {
+		c.loop.enqueueConn(c)
+	}
+	c.Close(t)
+}
+
 // queue is like Send but never flushes the turn, so it is safe to call during a flush.
 func (c *Conn) queue(t *Turn, s ArenaSlice) {
 	c.mu.Lock()

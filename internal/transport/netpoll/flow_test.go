@@ -141,6 +141,23 @@ func TestCloseFlushesPendingOutput(t *testing.T) {
 	})
 }
 
+func TestNothingFollowsTheLastSend(t *testing.T) {
+	everywhere(t, func(t *testing.T, b netpoll.Backend, tr transport) {
+		s, conns := accepted(t, b, tr, silent)
+		conn := tr.dial(t, s.ln.Addr())
+		defer conn.Close()
+		c := <-conns
+		s.poller.Turn(func(turn *netpoll.Turn) {
+			send(turn, c, []byte("first, "))
+			c.SendLast(turn, turn.End(append(turn.Begin(4), "last"...)))
+			send(turn, c, []byte("too late"))
+		})
+		if got, err := io.ReadAll(conn); err != nil || string(got) != "first, last" {
+			t.Errorf("got %q, %v", got, err)
+		}
+	})
+}
+
 func TestLingerIsBounded(t *testing.T) {
 	everywhere(t, func(t *testing.T, b netpoll.Backend, tr transport) {
 		conns := make(chan *netpoll.Conn, 1)
