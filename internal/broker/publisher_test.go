@@ -191,7 +191,7 @@ func TestPublisherLearnsItsNewConnectionNumber(t *testing.T) {
 	}
 }
 
-// The owner's close does not reach a client that has stopped reading, so a kick must not rely on it.
+// The owner's close does not reach a client that has stopped reading.
 func TestKickStopsAPublisherWithoutAWill(t *testing.T) {
 	c := newProxiedClient(t)
 	k := c.edge.sockets.findReplaced("camera", "")
