@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -17,8 +16,8 @@ import (
 	"github.com/millrace-mq/millrace/test/tier"
 )
 
-// Users, ACL rules and quotas are cluster-wide. A change on one node, through the admin API or a
-// reloaded file, takes effect on all nodes, including one that was down.
+// Users, ACL rules and quotas are cluster-wide. A change through one node
+// takes effect on all nodes, including one that was down.
 func TestAccessChangesApplyToAllNodes(t *testing.T) {
 	tier.SkipInGate(t, "restarts or moves real nodes for many seconds")
 	c := start(t, 3, "limits.refusal_delay=0s")
@@ -46,26 +45,14 @@ func TestAccessChangesApplyToAllNodes(t *testing.T) {
 	}
 	c.checkToken(ctx, 0, long, "GET", "/api/v1/me", 200)
 
-	// Change users while one node is down, and edit the users file by hand on another node.
+	// Change users while one node is down.
 	c.kill(2)
 	c.checkToken(ctx, 1, long, "GET", "/api/v1/me", 200) // the token was issued by the stopped node
 	c.callAPI(ctx, 0, "DELETE", "/api/v1/users/guard", "")
 	c.checkToken(ctx, 0, long, "GET", "/api/v1/me", 401)
 	c.callAPI(ctx, 0, "DELETE", "/api/v1/users/mallory", "")
 	<-mallory.Done() // disconnected, although connected to another node
-	users := filepath.Join(c.list[1].Dir, "users")
-	text, err := os.ReadFile(users)
-	for err == nil && bytes.Contains(text, []byte("mallory")) { // wait for the file to be updated
-		time.Sleep(time.Millisecond)
-		text, err = os.ReadFile(users)
-	}
-	if err == nil {
-		err = os.WriteFile(users, append(text, strings.Replace(string(text), "anna:", "ben:", 1)...), 0o600)
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	c.callAPI(ctx, 1, "POST", "/api/v1/reload", "")
+	c.callAPI(ctx, 1, "PUT", "/api/v1/users/ben", `{"password":"a"}`)
 	c.admits(ctx, 0, "ben", "a", true)
 	c.up(2)
 	c.admits(ctx, 2, "ben", "a", true)
@@ -80,6 +67,8 @@ func TestAccessChangesApplyToAllNodes(t *testing.T) {
 	c.list[2].Set("access.rules=" + rules)
 	c.list[2].Set("quotas.all.client.max_subscriptions=1")
 	c.up(2)
+	c.subscribes(ctx, 2, "c", 0) // a start does not change the cluster settings
+	c.callAPI(ctx, 2, "POST", "/api/v1/config", `{"own": true}`)
 	c.subscribes(ctx, 0, "c", mqtt.NotAuthorized)
 	c.subscribes(ctx, 0, "a b", mqtt.QuotaExceeded)
 	var have struct{ Text, Version string }
@@ -90,9 +79,6 @@ func TestAccessChangesApplyToAllNodes(t *testing.T) {
 	c.callAPI(ctx, 1, "PUT", "/api/v1/access/rules", string(change))
 	c.subscribes(ctx, 2, "a", mqtt.NotAuthorized)
 	c.subscribes(ctx, 2, "c", 0)
-	if text, err := os.ReadFile(rules); err != nil || !strings.Contains(string(text), "[c]") {
-		t.Errorf("the file that the settings name: %v\n%s", err, text)
-	}
 }
 
 // callAPI sends a request to a node's admin API.

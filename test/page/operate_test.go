@@ -109,7 +109,7 @@ func TestClusterBehindLoadBalancer(t *testing.T) {
 	}
 	p := open(t, url, "/")
 	p.signInWithToken(adminToken)
-	p.sees("125", "n1", "n2", "n3", "settings differ")
+	p.sees("125", "n1", "n2", "n3", "changes that were never applied")
 	p.saveScreenshots("overview")
 
 	p.goes("/clients")
@@ -131,7 +131,7 @@ func TestClusterBehindLoadBalancer(t *testing.T) {
 	p.goes("/access/audit")
 	p.sees("PUT /api/v1/bans/client/press-001", "POST /api/v1/keys/deploy")
 	p.goes("/settings?differing=true")
-	p.sees("limits.max_queued_messages", "1001")
+	p.sees("node.data_dir", "cluster.address") // only node settings can differ
 	p.saveScreenshots("settings")
 
 	nodes[2].stop()
