@@ -48,14 +48,17 @@ func TestReassignedQoS2MessagesSurviveTheNextMembersNode(t *testing.T) {
 	leaving.Join(wire.Connect{ClientID: "leaving", Clean: true, Props: []wire.Prop{wire.Num(wire.ReceiveMaximum, 1)}})
 	leaving.Subscribe(filter, 2)
 	producer := c.joinClean(0, "producer")
-	for i := range 1 + count {
+	for i := range 2 + count {
 		producer.Publish(wire.Publish{Topic: "work", Payload: fmt.Sprint(i), QoS: 2})
 	}
 	leaving.Expect(wire.PUBLISH) // the others are queued
 	offline := c.joinPersistent(0, "offline", 3600)
 	offline.Subscribe(filter, 2)
 	offline.Leave()
-	c.joinClean(1, "failing").Subscribe(filter, 2)
+	failing := wire.Dial(t, "tcp", c.addr(1), 5, "failing")
+	failing.Join(wire.Connect{ClientID: "failing", Clean: true, Props: []wire.Prop{wire.Num(wire.ReceiveMaximum, 1)}})
+	failing.Subscribe(filter, 2)
+	failing.Expect(wire.PUBLISH) // a QoS 2 message that was sent ends with its session
 
 	c.list[1].Pause()
 	leaving.Leave()

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/millrace-mq/millrace/test/tier"
 )
@@ -47,8 +48,13 @@ func (s *stream) checkShared(members []*device) {
 	s.c.t.Helper()
 	var receiving sync.WaitGroup
 	var mu sync.Mutex
-	got := map[string]int{}
+	got, distinct := map[string]int{}, map[string]bool{}
 	for _, m := range members {
+		m.heard = func(payload string) {
+			mu.Lock()
+			defer mu.Unlock()
+			distinct[payload] = true
+		}
 		receiving.Go(func() {
 			all := m.receive("end")
 			mu.Lock()
@@ -57,6 +63,19 @@ func (s *stream) checkShared(members []*device) {
 				got[payload] += times
 			}
 		})
+	}
+	// The end marker goes to the sessions, so it would overtake the group's backlog.
+	missing := func() int {
+		mu.Lock()
+		defer mu.Unlock()
+		n := 1 - len(distinct) // checkDelivery has published one more
+		for i := range s.sent {
+			n += int(s.sent[i].Load())
+		}
+		return n
+	}
+	for ctx := within(s.c.t); missing() > 0 && ctx.Err() == nil; {
+		time.Sleep(10 * time.Millisecond)
 	}
 	(&device{c: s.c, id: "end", clean: true}).publish("end", "end", 1)
 	receiving.Wait()
