@@ -199,14 +199,12 @@ func TestOutdatedNodeKeepsNewerQueueSettings(t *testing.T) {
 	}
 	newer := []string{"queues.declared.audit.capture=new", "queues.declared.audit.max_depth=100", "connectors.cloud.out=new"}
 	restart(0, newer...)
+	expect(0, "audit", "{[old] 1}") // a start does not change the cluster settings
+	c.callAPI(within(t), 0, http.MethodPost, "/api/v1/config", `{"own": true}`)
 	restart(1)
-	expect(1, "audit", "{[old new] 100}")
-	expect(1, "connector.cloud", "{[old new] 0}")
-
-	restart(1, newer...)
 	expect(1, "audit", "{[new] 100}")
 	expect(1, "connector.cloud", "{[new] 0}")
 
-	c.add(1) // with the first settings, and no earlier declarations
-	expect(3, "connector.cloud", "{[old new] 0}")
+	c.add(1) // with the first settings
+	expect(3, "connector.cloud", "{[new] 0}")
 }
