@@ -3,8 +3,6 @@ package cluster
 import (
 	"fmt"
 	"net/http"
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -32,20 +30,9 @@ func (no *nodes) awaitTolerance(nodes, zones int, available bool) {
 // A cluster grows from one zone to three, and then changes its replication factor under load.
 func TestZonesAndReplicationFactor(t *testing.T) {
 	tier.SkipInGate(t, "restarts or moves real nodes for many seconds")
-	file := filepath.Join(t.TempDir(), "millrace.yaml")
-	writeFactor := func(n int) {
-		if err := os.WriteFile(file, fmt.Appendf(nil, "cluster: {replication_factor: %d}\n", n), 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
-	writeFactor(0)
-	t.Setenv("MILLRACE_CONFIG", file)
 	c := start(t, 2, "queues.defaults.partitions=6", "node.zone=a")
 	setFactor := func(n int) {
-		writeFactor(n)
-		if status, body, err := request(t.Context(), http.MethodPost, "http://"+c.admin[0]+"/api/v1/reload", ""); err != nil || status >= 300 {
-			t.Fatalf("reload: %d %s %v", status, body, err)
-		}
+		c.callAPI(within(t), 0, http.MethodPost, "/api/v1/config", fmt.Sprintf(`{"set": {"cluster.replication_factor": "%d"}, "confirm": true}`, n))
 		c.settle("orders", n)
 	}
 	addNode := func(zone string) {
@@ -66,7 +53,6 @@ func TestZonesAndReplicationFactor(t *testing.T) {
 	c.kill(1, 3)
 	l.more(100)
 	c.awaitTolerance(0, 0, true)
-	writeFactor(0) // for the nodes that restart
 	c.up(1, 3)
 	setFactor(3)
 	c.awaitTolerance(1, 1, true)
