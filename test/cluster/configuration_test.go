@@ -409,3 +409,15 @@ func TestErrorsShowReferencesInPlaceOfSecrets(t *testing.T) {
 		t.Errorf("success = %v, with the output %s", ok, out)
 	}
 }
+
+// One of the nodes leads the catalog when it freezes.
+func TestSettingsChangeWhileTheLeaderFreezes(t *testing.T) {
+	t.Parallel()
+	no := start(t, 3)
+	for i := range no.list {
+		no.list[i].Pause()
+		no.callAPI(within(t), (i+1)%3, http.MethodPost, "/api/v1/config", fmt.Sprintf(`{"set": {"limits.max_queued_messages": "%d"}}`, 100+i))
+		no.list[i].Resume()
+		no.moved(i)
+	}
+}

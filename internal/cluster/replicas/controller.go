@@ -235,7 +235,12 @@ func (con *Controller) ChangeAndAwait(ctx context.Context, change *catalog.Chang
 
 // Sync waits until Table includes all changes that were committed before the call.
 func (con *Controller) Sync(ctx context.Context) error {
-	return con.ChangeAndAwait(ctx, &catalog.Change{Forget: new(catalog.ForgetQueues)})
+	for { // the command changes nothing, so it can be repeated for the next leader
+		err := con.ChangeAndAwait(ctx, &catalog.Change{Forget: new(catalog.ForgetQueues)})
+		if !errors.Is(err, replog.ErrUnknown) || !clock.Sleep(ctx, documentRetryDelay) {
+			return err
+		}
+	}
 }
 
 // commit is like Change, but also returns the number of the affected queue or node and the index of
