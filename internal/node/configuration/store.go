@@ -289,6 +289,9 @@ func (s *VersionStore) ProposeFile(from *State, own *Own, cause string) (p *Prop
 		p.FileKeys = slices.Sorted(maps.Keys(own.Settings))
 	}
 	p.Config, err = own.Config.With(p.Settings)
+	if e, ok := errors.AsType[*config.Error](err); ok && p.Settings[e.Key] != "" && own.Settings[e.Key] == "" {
+		err = fmt.Errorf("%w\n%s was set through the admin API, and is stored in the data directory; to replace it, set it in the configuration file", err, e.Key)
+	}
 	return p, err
 }
 
