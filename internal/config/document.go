@@ -181,6 +181,28 @@ func (d Document) Unset(key string) bool {
 	return len(d) < before
 }
 
+// CheckKey returns an error unless key names a cluster setting or section, and d has the entry
+// that the key names or is inside, if any.
+func (d Document) CheckKey(key string) error {
+	c, ps := Default(), newErrorCollector()
+	if f, _, found := c.find(key); !found {
+		section, last, v := c.deepestSection(key)
+		ps.add(key, unknownKeyReason(last, section, v))
+		return ps.err()
+	} else if !f.isOfCluster {
+		ps.add(key, errNodeSetting)
+		return ps.err()
+	}
+	prefix := ""
+	for _, part := range splitKey(key) {
+		prefix = joinKey(prefix, part)
+		if f, _, _ := c.find(prefix); f.isEntry && !d.includes(prefix) {
+			return fmt.Errorf("%s does not exist; to list the settings, run `millrace config export`", prefix)
+		}
+	}
+	return nil
+}
+
 // isWithin reports whether a key is inside a section or an entry. The queue a.b is not inside the
 // queue a.
 func isWithin(key, section string) bool {

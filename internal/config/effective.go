@@ -94,9 +94,3 @@ func (f schemaField) scope() string {
 	}
 	return "node"
 }
-
-// IsOfCluster reports whether a key names a setting or an entry that belongs to the cluster.
-func IsOfCluster(key string) bool {
-	f, _, _ := Default().find(key)
-	return f.isOfCluster
-}

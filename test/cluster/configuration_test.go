@@ -421,3 +421,15 @@ func TestSettingsChangeWhileTheLeaderFreezes(t *testing.T) {
 		no.moved(i)
 	}
 }
+
+func TestUnsetRefusesAMisspelledKey(t *testing.T) {
+	t.Parallel()
+	no := start(t, 3, "queues.declared.orders.max_depth=7")
+	no.mustRun(t, 0, false, "config unset queues.declared.order", "queues.declared.order does not exist", "config export")
+	no.mustRun(t, 0, false, "config unset queues.declared.orders.max_dept", "does not exist")
+	no.mustRun(t, 0, false, "config unset connectors.warehouse.timeout", "connectors.warehouse does not exist")
+	no.mustRun(t, 0, false, "config unset limits.max_queued_message", "closest match: max_queued_messages")
+	no.mustRun(t, 0, false, "config unset node.data_dir", "belongs to each node")
+	// Both have their defaults already.
+	no.mustRun(t, 0, true, "config unset queues.declared.orders.max_age limits.max_queued_messages")
+}

@@ -169,8 +169,11 @@ func (a *api) edit(current *configuration.State, c *ConfigChange) (next configur
 		}
 	}
 	for _, key := range c.Unset {
-		if !next.Settings.Unset(key) && !config.IsOfCluster(key) {
-			return next, Invalid("%s is not a cluster setting", key)
+		if next.Settings.Unset(key) {
+			continue
+		}
+		if err := current.Settings.CheckKey(key); err != nil {
+			return next, Invalid("%v", err)
 		}
 	}
 	for _, key := range slices.Sorted(maps.Keys(c.Set)) {
