@@ -3,6 +3,7 @@ package broker
 import (
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/millrace-mq/millrace/internal/protocol/message"
 	"github.com/millrace-mq/millrace/internal/store/sessionstore"
@@ -100,4 +101,24 @@ func TestManyCopiesOfAnOutboxMessageFitOneEntry(t *testing.T) {
 	for range copies {
 		reader.next()
 	}
+}
+
+// The log can commit an outbox message before its writer, on another goroutine, has noted the
+// sequence number. If the message were routed without that number, it would stay in the outbox.
+func TestOutboxMessageThatCommitsAtOnceIsRemoved(t *testing.T) {
+	h := newOwner(t)
+	h.dial(t, mqtt.V5, "camera", keep)
+	c := h.find("camera")
+	c.mu.Lock()
+	d := c.durable
+	shard, head := d.shard, d.takeHeader()
+	e := d.newEntry(&message.Message{Topic: []byte("a"), QoS: 1}, 0)
+	lane := e.origin.Lane
+	d.unroutedWills.Add(1)
+	sid, seq, _ := shard.PostWill(sessionstore.CommitWaiters{First: e}, d.sid, &head, lane, e.m, message.DisconnectWindow{})
+	h.flushState()
+	time.Sleep(50 * time.Millisecond) // the writer is preempted
+	e.sid, e.origin.Seq = sid, seq
+	c.mu.Unlock()
+	h.until("the message has left the outbox", func() bool { return shard.Floor(lane) > seq })
 }

@@ -26,9 +26,9 @@ import (
 // at a time and in order, so the entries are also routed in order.
 type qos2OutboxEntry struct {
 	d        *durableSession
-	m        *message.Message // holds a reference until the message is routed
-	origin   sessionstore.OutboxOrigin
-	sid      uint64 // session that holds the packet identifier
+	m        *message.Message          // holds a reference until the message is routed
+	origin   sessionstore.OutboxOrigin // the client's mutex guards origin.Seq and sid
+	sid      uint64                    // session that holds the packet identifier
 	id       uint16
 	s        *pendingAck // the publisher's acknowledgement; nil for a will
 	err      error       // set if the write failed
@@ -204,6 +204,10 @@ func (e *qos2OutboxEntry) Done(_ uint64, err error) (again bool) {
 // RunTask routes the committed message, or handles the failure to store it.
 func (e *qos2OutboxEntry) RunTask(turn *netpoll.Turn) {
 	w, d := e.d.b.worker(turn), e.d
+	// The entry can be committed before its writer, which holds the mutex, has stored these.
+	d.c.mu.Lock()
+	origin, sid := e.origin, e.sid
+	d.c.mu.Unlock()
 	if e.s == nil {
 		defer d.unroutedWills.Add(-1)
 	} else {
@@ -211,12 +215,12 @@ func (e *qos2OutboxEntry) RunTask(turn *netpoll.Turn) {
 	}
 	if e.err == nil {
 		w.routeReliably(&reliableRouting{
-			b: w.b, loop: turn.Loop(), shard: d.shard, m: e.m, origin: e.origin, sid: e.sid, id: e.id, s: e.s, from: d, reserved: e.reserved, resend: e.resend,
+			b: w.b, loop: turn.Loop(), shard: d.shard, m: e.m, origin: origin, sid: sid, id: e.id, s: e.s, from: d, reserved: e.reserved, resend: e.resend,
 			isWill: e.s == nil, disconnect: e.disconnect,
 		}, firstRouting)
 	} else {
 		defer d.routing.Add(-1)
-		d.shard.Vacate(e.origin.Lane, e.origin.Seq)
+		d.shard.Vacate(origin.Lane, origin.Seq)
 		e.reserved.release()
 		switch lost := errors.Is(e.err, sessionstore.ErrLost); {
 		case e.s != nil && lost:
