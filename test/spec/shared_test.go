@@ -2,6 +2,7 @@ package spec
 
 import (
 	"fmt"
+	"time"
 
 	"github.com/millrace-mq/millrace/test/wire"
 )
@@ -82,18 +83,20 @@ func sharedOne(e *env, qos byte) (holder, other *wire.Conn, name string, m wire.
 	}
 	p := e.join("p")
 	p.Publish(wire.Publish{Topic: topic, Payload: "x", QoS: qos})
-	marker := e.topic("m")
-	for name, c := range members {
-		c.Subscribe(marker, 0)
-		p.Publish(wire.Publish{Topic: marker})
-		if m := c.Expect(wire.PUBLISH); m.Topic == topic {
-			if again := c.Expect(wire.PUBLISH); again.Topic != marker {
-				e.Fatalf("after the message came %v", again)
+	// A marker could overtake the message, which comes from the group's backlog. Poll instead.
+	for deadline := time.Now().Add(wire.Timeout); time.Now().Before(deadline); time.Sleep(time.Millisecond) {
+		for name, c := range members {
+			c.Write(wire.Pingreq())
+			m := c.Read()
+			if m.Type == wire.PINGRESP {
+				continue
 			}
-			c.Unsubscribe(marker)
+			if m.Type != wire.PUBLISH || m.Topic != topic {
+				e.Fatalf("want the message, got %v", m)
+			}
+			c.Expect(wire.PINGRESP)
 			return c, members[map[string]string{"one": "two", "two": "one"}[name]], name, m
 		}
-		c.Unsubscribe(marker)
 	}
 	e.Fatal("no member was sent the message")
 	return
