@@ -428,6 +428,7 @@ func (c *scriptedClient) handlePublish(s *scriptedSocket, p wire.Packet) {
 			s.send(wire.Ack(response, p.ID))
 		default:
 			delete(c.received, p.ID)
+			c.run.failedAt = time.Now()
 			s.send(wire.AckCode(response, p.ID, byte(map[model.Result]mqtt.ReasonCode{model.Failed: mqtt.UnspecifiedError, model.Poisoned: mqtt.PayloadFormatInvalid}[result])))
 		}
 		c.run.model.Settle(lease, result)

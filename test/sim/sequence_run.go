@@ -25,6 +25,9 @@ const (
 	adminToken = "token-of-the-simulation"
 	// idleTime is how long a cluster without faults has to finish its work.
 	idleTime = 500 * time.Millisecond
+	// storeTime is how long it has to store a failed delivery: 20 ms until the next settle command
+	// (see queues.md, "Acknowledgements, retries and redelivery"), and as much for the commit.
+	storeTime = 40 * time.Millisecond
 )
 
 // listSettings returns the settings that a machine needs for the sequence.
@@ -83,6 +86,7 @@ type sequenceRun struct {
 	abandoned []*scriptedSocket
 	versions  []settingsVersion // oldest first
 	hasImport bool              // an import has succeeded
+	failedAt  time.Time         // when a consumer last responded with a failure
 }
 
 // runSequence runs the steps of the plan, and then has every client receive what is left for it.
@@ -444,6 +448,12 @@ func (r *sequenceRun) awaitIdle() {
 		r.checkSettings()
 	}
 	r.mu.Lock()
+	// Retries can outlast idleTime, but an idle cluster must have stored each failure.
+	for end := time.Now().Add(answerTime); time.Since(r.failedAt) < storeTime && time.Now().Before(end); {
+		r.mu.Unlock()
+		r.sleep(storeTime)
+		r.mu.Lock()
+	}
 	r.logEvent("", "the cluster is idle")
 	r.model.Idle()
 	for _, s := range r.abandoned {

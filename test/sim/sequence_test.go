@@ -567,3 +567,10 @@ func TestEndOfAGroupDisconnectsNoPublisher(t *testing.T) {
 	t.Parallel()
 	checkCase(t, simbuild.Case{Seed: 200402755})
 }
+
+// The cluster is not idle while it stores a failed delivery. Here, a chain of retries outlasts
+// idleTime, and the next step cuts the power.
+func TestIdleClusterHasStoredItsFailedDeliveries(t *testing.T) {
+	t.Parallel()
+	checkCase(t, simbuild.Case{Seed: 200800073})
+}
