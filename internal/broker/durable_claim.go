@@ -17,18 +17,21 @@ type messageClaim struct {
 	number uint64 // journal number
 
 	isDecided, isWon bool
-	isFinal          bool // Unclaim has decided
+	isFinal          bool // the message cannot be given back
 }
 
 // beginClaim starts the claim of a stored message. It takes no lock.
-func (d *durableSession) beginClaim(claim *session.Claim, id uint16, number uint64) {
-	d.b.Post(d.c, &messageClaim{d: d, claim: claim, id: id, number: number})
+//
+// The claim of a restored message is final. The session's former owner may still try to give the
+// message back, and only the backlog's log can decide between the two.
+func (d *durableSession) beginClaim(claim *session.Claim, id uint16, number uint64, isRestored bool) {
+	d.b.Post(d.c, &messageClaim{d: d, claim: claim, id: id, number: number, isFinal: isRestored})
 }
 
 func (m *messageClaim) RunTask(t *netpoll.Turn) {
 	d, c := m.d, m.d.c
 	if !m.isDecided {
-		d.b.queues.Claim(m.claim, func(isWon bool) {
+		d.b.queues.Claim(m.claim, m.isFinal, func(isWon bool) {
 			m.isDecided, m.isWon = true, isWon
 			d.b.Post(c, m)
 		})

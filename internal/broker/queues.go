@@ -30,10 +30,10 @@ type Queues interface {
 	// If so, it calls begin, and later passes the outcome to its result, on any goroutine.
 	StoreInBacklog(name string, m *message.Message, begin func() (done func(error))) bool
 	// Claim calls done, on any goroutine, with whether the claim is the first for its message. The
-	// caller must not hold a client's mutex.
-	Claim(claim *session.Claim, done func(isWon bool))
+	// caller must not hold a client's mutex. A final claim cannot be given back.
+	Claim(claim *session.Claim, isFinal bool, done func(isWon bool))
 	// Unclaim is like Claim, and gives the unsent message of a claim that was won back to its
-	// backlog. isKept is true if the backlog has ended.
+	// backlog. isKept is true if that is no longer possible.
 	Unclaim(claim *session.Claim, m *message.Message, done func(isKept bool))
 	// HoldsTenantMessages reports whether a queue outside the tenants has, or will get, their
 	// messages.

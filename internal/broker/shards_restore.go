@@ -383,7 +383,7 @@ func (r *shardRestorer) activate(c *Client, n *session.Snapshot) {
 	}
 	for i := range n.Inflight {
 		if o := &n.Inflight[i]; o.More != nil && o.More.Claim != nil && !o.Released {
-			c.durable.beginClaim(o.More.Claim, o.PacketID, o.Number)
+			c.durable.beginClaim(o.More.Claim, o.PacketID, o.Number, true)
 		}
 	}
 	b.Access.dropPurged(c, b.Access.bans.Load())

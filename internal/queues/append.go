@@ -101,6 +101,11 @@ func (p *Partition) storeWithin(limits *partition.Settings, m *partition.Message
 		done(partition.AppendOutcome{}, err)
 		return
 	}
+	p.proposeOne(&b, done)
+}
+
+// proposeOne proposes a batch of one message, and calls done like Store.
+func (p *Partition) proposeOne(b *partition.Batch, done func(partition.AppendOutcome, error)) {
 	stored := replog.ProposerFunc(func(o replog.Outcome) {
 		r := replicas.ResultOf(&o)
 		if err := cmp.Or(o.Err, r.Err); err != nil {

@@ -268,8 +268,8 @@ func (qs *Set) CountMembers(names []string) (counts []int, isComplete bool) {
 
 // Claim settles a message of the backlog with the given ID for a claimant, and calls done, on any
 // goroutine, with whether no other claimant has come first. It retries until it knows that, or the
-// Set stops.
-func (qs *Set) Claim(id, offset, claimant uint64, done func(isWon bool)) {
+// Set stops. After a final claim, Unclaim leaves the message with its claimant.
+func (qs *Set) Claim(id, offset, claimant uint64, isFinal bool, done func(isWon bool)) {
 	q, hasEnded := qs.findBacklogByID(id)
 	if hasEnded {
 		done(true)
@@ -279,12 +279,12 @@ func (qs *Set) Claim(id, offset, claimant uint64, done func(isWon bool)) {
 		if r := replicas.ResultOf(&o); o.Err == nil && r.Err == nil {
 			done(r.Value != 0)
 		} else if qs.stopping.Err() == nil {
-			time.AfterFunc(retryPause*time.Millisecond, func() { qs.Claim(id, offset, claimant, done) })
+			time.AfterFunc(retryPause*time.Millisecond, func() { qs.Claim(id, offset, claimant, isFinal, done) })
 		}
 	})
 	err := replog.ErrNotLeader // until this node has opened it
 	if q != nil {
-		err = q.Partitions[0].log.Propose(partition.AppendClaim(nil, qs.clock.Now(), offset, claimant), true, finish)
+		err = q.Partitions[0].log.Propose(partition.AppendClaim(nil, qs.clock.Now(), offset, claimant, isFinal), true, finish)
 	}
 	if err != nil {
 		finish(replog.Outcome{Err: err})
@@ -301,8 +301,8 @@ func (qs *Set) findBacklogByID(id uint64) (q *Queue, hasEnded bool) {
 }
 
 // Unclaim appends the message m of a claim that was won to its backlog again. It calls done, on any
-// goroutine, with whether the claimant keeps m, because the backlog has ended. It retries like
-// Claim.
+// goroutine, with whether the claimant keeps m, because the backlog has ended, or the claim is
+// final or forgotten. It retries like Claim.
 func (qs *Set) Unclaim(id, offset, claimant uint64, m *message.Message, done func(isKept bool)) {
 	retry := func() {
 		if qs.stopping.Err() == nil {
@@ -316,12 +316,17 @@ func (qs *Set) Unclaim(id, offset, claimant uint64, m *message.Message, done fun
 		retry()
 	default:
 		stored, _ := q.AppendBacklogMessage(nil, m)
-		stored.Dedup = partition.ReturnID(offset, claimant)
-		q.Partitions[0].Store(&stored, qs.clock.Now(), func(_ partition.AppendOutcome, err error) {
-			if err != nil {
+		var b partition.Batch
+		b.Begin(nil, q.limits.Load(), qs.clock.Now())
+		if b.AddReturned(&stored, offset, claimant) != nil {
+			done(true)
+			return
+		}
+		q.Partitions[0].proposeOne(&b, func(o partition.AppendOutcome, err error) {
+			if err != nil || o.Status == partition.Full {
 				retry()
 			} else {
-				done(false)
+				done(o.Offset == offset)
 			}
 		})
 	}

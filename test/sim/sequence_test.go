@@ -574,3 +574,40 @@ func TestIdleClusterHasStoredItsFailedDeliveries(t *testing.T) {
 	t.Parallel()
 	checkCase(t, simbuild.Case{Seed: 200800073})
 }
+
+// A member leaves while its claims are undecided, and the owner of its session fails as it gives
+// the messages back. The next owner sends them, so they must not reach the backlog afterwards.
+func TestFormerOwnerDoesNotReturnSentMessages(t *testing.T) {
+	for name, kind := range map[string]faultKind{"freeze": freeze, "isolation": cutNode} {
+		t.Run(name, func(t *testing.T) {
+			if delegate(t) {
+				return
+			}
+			s := newScript()
+			forEachMember := func(add func(client int)) {
+				for client := 1; client < len(s.Clients); client++ {
+					add(client)
+				}
+			}
+			forEachMember(func(client int) {
+				s.connect(client, 0, longExpiry).subscribe(client, model.Subscription{Filter: sharedFilter, QoS: 2})
+			})
+			for round := range 6 {
+				node, other := round%3, (round+1)%3
+				forEachMember(func(client int) { s.connect(client, node, longExpiry) })
+				s.connect(0, other, longExpiry).wait(untilIdle)
+				for _, to := range []int{other, (node + 2) % 3} {
+					s.fault(Fault{Kind: slow, From: node, To: to, By: 10 * time.Millisecond, For: time.Second})
+				}
+				for range 40 {
+					s.publish(0, "t/a", 2).wait(3 * time.Millisecond)
+				}
+				forEachMember(func(client int) { s.add(Step{Kind: dropsSocket, Client: client}) })
+				s.wait(time.Duration(5+round/3*10) * time.Millisecond).fault(Fault{Kind: kind, From: node, For: 2 * time.Second})
+				forEachMember(func(client int) { s.connect(client, other, longExpiry) })
+				s.wait(untilIdle)
+			}
+			s.check(t, 3)
+		})
+	}
+}

@@ -208,7 +208,7 @@ type lateClaim struct {
 }
 
 func (c *lateClaim) RunTask(*netpoll.Turn) {
-	c.set.Claim(c.queue, c.offset, rand.Uint64()|1, func(bool) {})
+	c.set.Claim(c.queue, c.offset, rand.Uint64()|1, false, func(bool) {})
 }
 
 func (c *consumer) destination() drop.Destination {
@@ -217,8 +217,8 @@ func (c *consumer) destination() drop.Destination {
 }
 
 // Claim implements broker.Queues.
-func (q *Queues) Claim(c *session.Claim, done func(isWon bool)) {
-	q.set.Claim(c.Queue, c.Offset, c.Claimant, done)
+func (q *Queues) Claim(c *session.Claim, isFinal bool, done func(isWon bool)) {
+	q.set.Claim(c.Queue, c.Offset, c.Claimant, isFinal, done)
 }
 
 // Unclaim implements broker.Queues.

@@ -185,6 +185,11 @@ func (m *Machine) appendEach(index uint64, command uint32, info decodedBatchHead
 			origin, origins = &origins[0].DedupOrigin, origins[1:]
 		}
 		out := m.admit(id, origin, depth+stored, uint64(n)+r.bytes)
+		if info.flags&batchReturn != 0 && out.Status != Duplicate {
+			if offset, isKept := m.isKept(id); isKept {
+				out = AppendOutcome{Duplicate, offset}
+			}
+		}
 		if out.Status == Stored && !spare.take(n) {
 			out.Status = Full
 		}

@@ -62,7 +62,9 @@ func TestFirstClaimWins(t *testing.T) {
 	r := newRig(t, Settings{DedupWindow: 1000})
 	r.group("g")
 	r.texts(0, 2)
-	claim := func(offset, claimant uint64) uint64 { return r.apply(AppendClaim(nil, r.now, offset, claimant)).Value }
+	claim := func(offset, claimant uint64) uint64 {
+		return r.apply(AppendClaim(nil, r.now, offset, claimant, false)).Value
+	}
 	want(t, "first", claim(0, 7), 1)
 	want(t, "depth", r.m.Depth(), 1)
 	restored := New()
@@ -71,9 +73,46 @@ func TestFirstClaimWins(t *testing.T) {
 	want(t, "second", claim(0, 8), 0)
 	want(t, "first again", claim(0, 7), 1)
 	want(t, "another message", claim(1, 8), 1)
-	var returned Batch
-	returned.Begin(nil, &r.m.settings, r.now)
-	returned.Add(&Message{Dedup: ReturnID(0, 7)})
-	r.apply(returned.Command())
+	want(t, "return", r.giveBack(0, 7), AppendOutcome{Stored, 2})
+	want(t, "repeated return", r.giveBack(0, 7), AppendOutcome{Duplicate, 2})
 	want(t, "after its return", claim(0, 7), 0)
+}
+
+func (r *rig) giveBack(offset, claimant uint64) AppendOutcome {
+	var b Batch
+	b.Begin(nil, &r.m.settings, r.now)
+	want(r.t, "error", b.AddReturned(new(Message), offset, claimant), error(nil))
+	result := r.apply(b.Command())
+	return result.Outcome(0)
+}
+
+// A session's former owner gives a message back, while its next owner repeats the claim. The
+// message must go only one way, however late the return arrives.
+func TestReturnNeedsAClaimThatIsNotFinal(t *testing.T) {
+	r := newRig(t, Settings{DedupWindow: 1000})
+	r.group("g")
+	r.texts(0, 4)
+	claim := func(offset uint64, isFinal bool) uint64 {
+		return r.apply(AppendClaim(nil, r.now, offset, 7, isFinal)).Value
+	}
+	want(t, "first owner", claim(0, false), 1)
+	want(t, "next owner", claim(0, true), 1)
+	want(t, "next owner comes first", claim(1, true), 1)
+	want(t, "first owner comes second", claim(1, false), 1)
+	restored := New()
+	want(t, "restore", restored.Restore(r.m.Applied(), r.m.Snapshot(nil)), error(nil))
+	r.m = restored
+	for offset := range uint64(2) {
+		want(t, "late return", r.giveBack(offset, 7), AppendOutcome{Duplicate, offset})
+		want(t, "third owner", claim(offset, true), 1)
+	}
+
+	claim(2, false)
+	want(t, "return in time", r.giveBack(2, 7), AppendOutcome{Stored, 4})
+	want(t, "next owner after the return", claim(2, true), 0)
+
+	r.now += 2000
+	for offset := range uint64(3) {
+		want(t, "return of a forgotten claim", r.giveBack(offset, 7), AppendOutcome{Duplicate, offset})
+	}
 }

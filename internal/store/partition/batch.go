@@ -56,6 +56,7 @@ const (
 	batchExempt  = 1 << 3 // the messages are stored even if the partition is full
 	batchFenced  = 1 << 4 // late retries are duplicates; see Batch.FenceOrigins
 	batchSpare   = 1 << 5 // the messages use only spare room; see Batch.UseSpareRoom
+	batchReturn  = 1 << 6 // claimants give the messages back; see Batch.AddReturned
 )
 
 // Flags of a message. The two lowest bits are the QoS.
@@ -219,7 +220,7 @@ type decodedBatchHeader struct {
 }
 
 // knownBatchFlags is the mask of all batch flags that this version supports.
-const knownBatchFlags = batchDedup | batchOrigins | batchGroup | batchExempt | batchFenced | batchSpare
+const knownBatchFlags = batchDedup | batchOrigins | batchGroup | batchExempt | batchFenced | batchSpare | batchReturn
 
 // parseBatch decodes the header of the batch b and reports whether it is valid.
 func parseBatch(b []byte) (i decodedBatchHeader, ok bool) {

@@ -9,14 +9,20 @@ import (
 // A message can be offered to a second member after a failure. If it must reach only one, each
 // member claims it before its client receives it, and the log decides between them.
 
-// maxClaimIDs limits the deduplication IDs that record claims. Each claim has two.
+// maxClaimIDs limits the deduplication IDs that record claims. Each claim has two or three.
 const maxClaimIDs = 1 << 17
 
 // AppendClaim appends a command that settles the message at offset for the partition's first group.
 // Its result is 0 if a different claimant has come first, and otherwise 1. Claims are remembered
 // for Settings.DedupWindow, so the command can be repeated. claimant must not be 0.
-func AppendClaim(dst []byte, now int64, offset, claimant uint64) []byte {
-	dst = binary.AppendUvarint(append(dst, commandVersion, kindClaim), uint64(now))
+//
+// Once a final claim has won, the message cannot be given back; see Batch.AddReturned.
+func AppendClaim(dst []byte, now int64, offset, claimant uint64, isFinal bool) []byte {
+	kind := byte(kindClaim)
+	if isFinal {
+		kind = kindFinalClaim
+	}
+	dst = binary.AppendUvarint(append(dst, commandVersion, kind), uint64(now))
 	return binary.AppendUvarint(binary.AppendUvarint(dst, offset), claimant)
 }
 
@@ -26,18 +32,52 @@ func claimID(offset, claimant uint64) (id DedupID) {
 	return id
 }
 
-// ReturnID returns the Message.Dedup with which a claimant appends a message again that it has won
-// but not sent. Its claim is lost from then on.
-func ReturnID(offset, claimant uint64) DedupID { return claimID(offset, ^claimant) }
+// These IDs record that a claimant has given its message back, or can no longer do so.
+func returnID(offset, claimant uint64) DedupID { return claimID(offset, ^claimant) }
+func finalID(offset, claimant uint64) DedupID  { return claimID(^offset, claimant) }
 
-func (m *Machine) claim(d wire.Decoder) CommandResult {
+// AddReturned is like Add, for a message that its claimant has won but not sent. It sets m.Dedup.
+// The batch must hold no other kind of message.
+//
+// The claim is lost once the message is stored again. If the claim is final or forgotten, the
+// claimant keeps the message instead, and the outcome is a Duplicate with the claim's offset.
+func (b *Batch) AddReturned(m *Message, offset, claimant uint64) error {
+	b.b[2] |= batchReturn
+	m.Dedup = returnID(offset, claimant)
+	_, err := b.Add(m)
+	return err
+}
+
+// isKept reports whether the message with a returnID must stay with its claimant.
+func (m *Machine) isKept(id DedupID) (offset uint64, isKept bool) {
+	offset, claimant := ^binary.LittleEndian.Uint64(id[:]), ^binary.LittleEndian.Uint64(id[8:])
+	_, isOwn := m.dedup.find(claimID(offset, claimant))
+	_, isFinal := m.dedup.find(finalID(offset, claimant)) // is forgotten after the claim
+	return offset, !isOwn || isFinal
+}
+
+// addClaimID records an ID unless it is known, and forgets the oldest IDs if there are too many.
+func (m *Machine) addClaimID(id DedupID, offset uint64) {
+	if _, isKnown := m.dedup.find(id); isKnown {
+		return
+	}
+	for m.dedup.len() >= maxClaimIDs {
+		m.dedup.expire(m.dedup.at(0).time)
+	}
+	m.dedup.add(id, offset, m.now)
+}
+
+func (m *Machine) claim(d wire.Decoder, isFinal bool) CommandResult {
 	now, offset, claimant := d.Number(), d.Uvarint(), d.Uvarint()
 	if !d.Done() || claimant == 0 || now >= maxTime {
 		return CommandResult{Err: ErrMalformed}
 	}
-	if _, isReturned := m.dedup.find(ReturnID(offset, claimant)); isReturned {
+	if _, isReturned := m.dedup.find(returnID(offset, claimant)); isReturned {
 		return CommandResult{}
 	} else if _, isOwn := m.dedup.find(claimID(offset, claimant)); isOwn {
+		if isFinal {
+			m.addClaimID(finalID(offset, claimant), offset)
+		}
 		return CommandResult{Value: 1}
 	} else if _, isClaimed := m.dedup.find(claimID(offset, 0)); isClaimed {
 		return CommandResult{}
@@ -46,11 +86,11 @@ func (m *Machine) claim(d wire.Decoder) CommandResult {
 		return CommandResult{Value: 1} // it was dropped meanwhile, or the claim is forgotten
 	}
 	m.tick(now)
-	for m.dedup.len() >= maxClaimIDs {
-		m.dedup.expire(m.dedup.at(0).time)
+	m.addClaimID(claimID(offset, 0), offset)
+	m.addClaimID(claimID(offset, claimant), offset)
+	if isFinal {
+		m.addClaimID(finalID(offset, claimant), offset)
 	}
-	m.dedup.add(claimID(offset, 0), offset, m.now)
-	m.dedup.add(claimID(offset, claimant), offset, m.now)
 	g, span := m.groups[0], offsetRange{offset, offset + 1}
 	m.accountFor(g, causeSettled, span)
 	g.failures.forget(span)

@@ -28,6 +28,7 @@ const (
 	kindFailAndSettle // see Dispatcher.appendProposalHead
 	kindClaim
 	kindMove
+	kindFinalClaim
 )
 
 // These errors are returned in CommandResult.Err. A command that fails with one of them has no

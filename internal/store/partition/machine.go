@@ -140,8 +140,8 @@ func (m *Machine) applyCommand(index uint64, n int, data []byte) CommandResult {
 		return m.purge(&d)
 	case kindConfigure:
 		return m.configure(&d)
-	case kindClaim:
-		return m.claim(d)
+	case kindClaim, kindFinalClaim:
+		return m.claim(d, data[1] == kindFinalClaim)
 	case kindRemove:
 		return m.remove(d)
 	case kindMove:

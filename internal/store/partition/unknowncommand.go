@@ -39,7 +39,7 @@ func usesUnknownEncoding(command []byte) bool {
 		unknown = hasUnknownStart(&d)
 	case kindPurge:
 		d.Uvarint()
-	case kindClaim:
+	case kindClaim, kindFinalClaim:
 		skipUvarints(&d, 3)
 	case kindRemove, kindMove:
 		skipUvarints(&d, d.Count(1))

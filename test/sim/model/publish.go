@@ -166,6 +166,7 @@ func (b *Broker) Receive(c *Connection, d Delivery) *Lease {
 	default:
 		b.checkQoS(s, r)
 		b.checkCopies(s, r)
+		b.checkOtherMembers(s, r)
 		b.checkOrder(s, r)
 	}
 	s.received = append(s.received, r)
@@ -280,6 +281,32 @@ func (b *Broker) checkCopies(s *session, r *receipt) {
 	}
 	if copies > len(causes) && !b.mayRepeat(r.message, r.QoS) {
 		b.violate(RuleTwice, "%s receives %s %d times with the identifier %d", s.name, r.Payload, copies, r.ID)
+	}
+}
+
+// groupAtQoS2 returns the filter of the shared subscription that has certainly caused a delivery at
+// QoS 2, or "".
+func (r *receipt) groupAtQoS2() string {
+	isOther := func(sub Subscription) bool { return sub.Filter != r.shared[0].Filter }
+	if r.QoS < 2 || len(r.shared) == 0 || len(r.live)+len(r.replays) > 0 || slices.ContainsFunc(r.shared, isOther) {
+		return ""
+	}
+	return r.shared[0].Filter
+}
+
+// checkOtherMembers checks that a QoS 2 message reaches only one member of a group, also through
+// faults and while members come and go.
+func (b *Broker) checkOtherMembers(s *session, r *receipt) {
+	filter := r.groupAtQoS2()
+	if filter == "" || b.mayRepeat(r.message, r.QoS) {
+		return
+	}
+	for _, other := range b.sessions {
+		for _, first := range other.receiptsOf(r.message) {
+			if other != s && first.groupAtQoS2() == filter && !b.mayBeUnclaimed(first) {
+				b.violate(RuleTwice, "%s receives %s for %s, but %s has received it", s.name, r.Payload, filter, other.name)
+			}
+		}
 	}
 }
 
