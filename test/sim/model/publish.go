@@ -259,11 +259,15 @@ func (b *Broker) mayBeUnclaimed(r *receipt) bool {
 // and each SUBSCRIBE that sends retained messages.
 func (b *Broker) checkCopies(s *session, r *receipt) {
 	copies, causes := 0, map[any]bool{}
+	var isCounted [3]bool // by QoS
 	for _, other := range append(s.receiptsOf(r.message), r) {
 		if other.Dup && other.QoS == 1 || other.ID != r.ID && !s.sawV311 || other != r && (b.mayHaveReturned(other) || b.mayBeUnclaimed(other)) {
 			continue
 		}
-		copies++
+		if !isCounted[other.QoS] || !b.mayRepeat(r.message, other.QoS) {
+			copies++ // a permitted repeat at a lower QoS does not make r a duplicate
+		}
+		isCounted[other.QoS] = true
 		for _, sub := range other.live {
 			if s.hasID(r.Delivery, sub) {
 				causes[sub.ID] = true
