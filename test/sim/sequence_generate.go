@@ -87,6 +87,9 @@ func generateSequence(seed uint64) *Plan {
 		g.topic, g.filter = pick(g.r, sequenceTopics...), pick(g.r, g.filters...)
 		pick(g.r, g.scenes...)()
 	}
+	if len(g.faults) > 0 && g.Nodes > 1 && g.has("share") {
+		g.addBusyGroup()
+	}
 	return p
 }
 

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"fmt"
 	"slices"
 	"time"
 
@@ -196,4 +197,30 @@ func (g *generator) addFailover() {
 		g.filter = topic
 		add(g.unsubscribe)
 	}
+}
+
+// addBusyGroup has a node fail while QoS 2 messages are at every stage of their way to a group, and
+// members leave.
+func (g *generator) addBusyGroup() {
+	node := g.r.IntN(g.Nodes)
+	g.wait(untilIdle)
+	g.forEachClient(func() {
+		g.connect()
+		g.add(Step{Kind: responds, Result: model.Acknowledged})
+		g.add(Step{Kind: subscribes, Subscription: model.Subscription{Filter: sharedFilter, QoS: 2, ID: 9}})
+	})
+	g.wait(untilIdle)
+	const delay = 10 * time.Millisecond
+	for _, to := range []int{(node + 1) % g.Nodes, (node + 2) % g.Nodes} {
+		g.add(Step{Kind: injectFault, Fault: Fault{Kind: slow, From: node, To: to, By: delay, For: time.Second}})
+	}
+	for range 20 + g.r.IntN(20) {
+		g.sent++
+		g.add(Step{Kind: publishes, Publish: model.Publish{Topic: g.topic, Payload: fmt.Sprint("m", g.sent), QoS: 2}, Gap: 3 * time.Millisecond})
+	}
+	g.forOtherClients(g.step(pick(g.r, dropsSocket, disconnects)))
+	g.wait(time.Duration(g.r.Int64N(int64(3 * delay))))
+	g.add(Step{Kind: injectFault, Fault: Fault{Kind: pick(g.r, freeze, freeze, cutNode, unplug, kill, restart), From: node, For: 1500 * time.Millisecond}})
+	g.forOtherClients(g.connect)
+	g.wait(untilIdle)
 }

@@ -43,6 +43,8 @@ var modelFaults = []plantedFault{
 		"if h.Type == mqtt.UNSUBACK {", "if !PLANTED && h.Type == mqtt.UNSUBACK {"},
 	{"an offline member keeps its unacknowledged messages", "internal/protocol/session/requeue.go",
 		"return ended || leased", "return ended || leased && !PLANTED"},
+	{"a former owner gives back a message that the next one has sent", broker + "durable_claim.go",
+		"isFinal: isRestored}", "isFinal: isRestored && !PLANTED}"},
 	{"a message that fails again after a seek gets no dead letter", queues + "deadletter.go",
 		"l.Time, l.GroupID))", "l.Time, map[bool]any{false: l.GroupID, true: l.Group}[PLANTED]))"},
 	{wrongShard, broker + "subscribe.go", "w.b.router.Touch(routingFilter(old.Filter))", "w.b.router.Touch(routingFilter(old.Filter))\nold.IsCounted = PLANTED"},
