@@ -20,6 +20,23 @@ func TestPipelinedKeyMovesInOrder(t *testing.T) {
 	want(t, "the rest", payloads(r.pump()), []string{"1>2#1", "2>2#1", "3>2#1", "4>2#1"})
 }
 
+// A seek restarts the dispatch of a group, but its members stay what they were.
+func TestSeekKeepsMembersSuspendedAndNamed(t *testing.T) {
+	r := newRig(t, Settings{Retention: RetainLog, Dispatch: KeyOrdered})
+	r.group("g")
+	offline, online := r.join("g", 1, 0), r.join("g", 2, 100)
+	online.Name = "worker"
+	r.d.SetSuspended(offline, true)
+	const keys = 20
+	for i := range keys {
+		r.publish(Message{Topic: []byte("t"), Key: KeyOf([]byte{byte(i)}), QoS: 1})
+	}
+	want(t, "before the seek", len(r.pump()), keys)
+	r.apply(AppendSeek(nil, "g", StartPosition{Kind: Earliest}))
+	want(t, "after the seek", len(r.pump()), keys)
+	want(t, "name", online.Name, "worker")
+}
+
 func TestStickyAndLeastInflight(t *testing.T) {
 	for mode, expected := range map[DispatchMode][]string{
 		Sticky:        {"0>2#1", "1>2#1", "2>2#1", "3>1#1"},

@@ -435,7 +435,7 @@ func (d *Dispatcher) closeGroup(c *groupDispatchState) {
 			d.leases.unlink(n)
 			d.leases.put(n)
 		}
-		*m = GroupMember{id: m.id, window: m.window, openIndex: -1}
+		*m = GroupMember{Name: m.Name, suspended: m.suspended, id: m.id, window: m.window, openIndex: -1}
 	}
 }
 
