@@ -261,7 +261,9 @@ func (b *Broker) checkCopies(s *session, r *receipt) {
 	copies, causes := 0, map[any]bool{}
 	var isCounted [3]bool // by QoS
 	for _, other := range append(s.receiptsOf(r.message), r) {
-		if other.Dup && other.QoS == 1 || other.ID != r.ID && !s.sawV311 || other != r && (b.mayHaveReturned(other) || b.mayBeUnclaimed(other)) {
+		// A group can repeat a delivery at QoS 1, also to a member that has raised its QoS since.
+		mayRecur := b.mayHaveReturned(other) || b.mayBeUnclaimed(other) || other.QoS == 1 && len(other.shared) > 0 && b.mayRepeat(r.message, 1)
+		if other.Dup && other.QoS == 1 || other.ID != r.ID && !s.sawV311 || other != r && mayRecur {
 			continue
 		}
 		if !isCounted[other.QoS] || !b.mayRepeat(r.message, other.QoS) {
