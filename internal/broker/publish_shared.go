@@ -222,24 +222,25 @@ func (p *Publication) offerToMember(s *subscription, mayDecline bool) bool {
 	return true
 }
 
-// storeInBacklog stores a message that has found no member, and returns true, if its group has a
+// storeInBacklog stores a message that needs a member, and returns true, if its group has a
 // backlog by now. The message was then published before that existed, or on a node that lags.
 func (p *Publication) storeInBacklog(with SharedGroupKey) bool {
 	b := p.w.b
 	if p.m.QoS == 0 || b.queues == nil || message.Reserved(p.m.Topic) {
 		return false
 	}
-	return b.queues.StoreInBacklog(with.Name(), p.m, func() func(error) {
-		to, isResent := p.waiter(), p.sender != senderGone && p.origin == nil
+	isResent := p.waits && p.sender != senderGone && p.origin == nil
+	return b.queues.StoreInBacklog(with.Name(), p.m, isResent, func() func(bool) {
+		to := p.waiter()
 		if to != nil {
 			to.Expect()
 		}
-		return func(err error) {
-			if err != nil && (to == nil || !isResent) {
-				b.drops.Report(drop.Event{Reason: drop.StorageError, To: drop.SharedGroup(with.Group), Topic: with.Filter, Count: 1})
-				err = nil
-			} else if err != nil {
+		return func(isStored bool) {
+			var err error
+			if !isStored && isResent {
 				err = sessionstore.ErrRefused
+			} else if !isStored {
+				b.drops.Report(drop.Event{Reason: drop.StorageError, To: drop.SharedGroup(with.Group), Topic: with.Filter, Count: 1})
 			}
 			if to != nil {
 				to.Done(0, err)

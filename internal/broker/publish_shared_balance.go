@@ -108,9 +108,11 @@ func (w *Worker) balance(g *SharedGroup) (moved int) {
 		for _, m := range taken {
 			p := w.Begin(m)
 			p.sender = senderGone
-			if toPeers {
+			switch {
+			case p.storeInBacklog(KeyOf(g)): // a persistent member has joined meanwhile
+			case toPeers:
 				w.peers.ForwardToMember(p, KeyOf(g))
-			} else {
+			default:
 				p.reassignToGroup(from)
 			}
 			m.Release()

@@ -27,8 +27,9 @@ type Queues interface {
 	// restored, WorkerQueues.JoinGroup must follow. The caller must hold the client's mutex.
 	AddMember(c *Client, s *session.Subscription, isRestored bool)
 	// StoreInBacklog stores m in the backlog of the named group, and reports whether there is one.
-	// If so, it calls begin, and later passes the outcome to its result, on any goroutine.
-	StoreInBacklog(name string, m *message.Message, begin func() (done func(error))) bool
+	// If so, it calls begin, and later passes the outcome to its result, on any goroutine. Unless
+	// the publisher would resend m, it retries after a failure.
+	StoreInBacklog(name string, m *message.Message, isResent bool, begin func() (done func(isStored bool))) bool
 	// Claim calls done, on any goroutine, with whether the claim is the first for its message. The
 	// caller must not hold a client's mutex. A final claim cannot be given back.
 	Claim(claim *session.Claim, isFinal bool, done func(isWon bool))

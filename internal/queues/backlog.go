@@ -2,6 +2,7 @@ package queues
 
 import (
 	"context"
+	"crypto/rand"
 	"encoding/binary"
 	"errors"
 	"math"
@@ -330,6 +331,26 @@ func (qs *Set) Unclaim(id, offset, claimant uint64, m *message.Message, done fun
 			}
 		})
 	}
+}
+
+// MoveToBacklog stores a message that no publisher would resend, once, in the backlog q. It retries
+// until q ends or the Set stops, and calls done, on any goroutine, with whether it has stored m.
+// m need not stay valid.
+func (qs *Set) MoveToBacklog(q *Queue, m *message.Message, done func(isStored bool)) {
+	stored, _ := q.AppendBacklogMessage(nil, m)
+	stored.Topic, stored.Payload = slices.Clone(m.Topic), slices.Clone(m.Payload)
+	stored.Dedup = partition.DedupOf([]byte(rand.Text()))
+	var attempt func()
+	attempt = func() {
+		q.Partitions[0].Store(&stored, qs.clock.Now(), func(o partition.AppendOutcome, err error) {
+			if isStored := err == nil && o.Status != partition.Full; isStored || q.IsDeleted() || qs.stopping.Err() != nil {
+				done(isStored)
+			} else {
+				time.AfterFunc(retryPause*time.Millisecond, attempt)
+			}
+		})
+	}
+	attempt()
 }
 
 // AppendBacklogMessage converts m to the form that a backlog stores, and returns it with dst, to

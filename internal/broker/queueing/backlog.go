@@ -147,14 +147,18 @@ func (w *worker) MatchBacklogs(m *message.Message, dst []*queues.Queue) []*queue
 }
 
 // StoreInBacklog implements broker.Queues.
-func (q *Queues) StoreInBacklog(name string, m *message.Message, begin func() (done func(error))) bool {
+func (q *Queues) StoreInBacklog(name string, m *message.Message, isResent bool, begin func() (done func(isStored bool))) bool {
 	backlog := q.set.FindBacklog(name)
 	if backlog == nil {
 		return false
 	}
-	stored, _ := backlog.AppendBacklogMessage(nil, m)
 	done := begin()
-	backlog.Partitions[0].Store(&stored, q.o.Clock.Now(), func(_ partition.AppendOutcome, err error) { done(err) })
+	if !isResent {
+		q.set.MoveToBacklog(backlog, m, done)
+		return true
+	}
+	stored, _ := backlog.AppendBacklogMessage(nil, m)
+	backlog.Partitions[0].Store(&stored, q.o.Clock.Now(), func(_ partition.AppendOutcome, err error) { done(err == nil) })
 	return true
 }
 
