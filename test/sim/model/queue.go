@@ -53,6 +53,12 @@ type consumerGroup struct {
 	deadLetters                      map[*Message]time.Duration // when the last one was received
 	// busyAt is the last time at which a lease or a backoff may have begun.
 	busyAt time.Duration
+	// earlierBusyAt holds its previous values, at which the settings may have been longer.
+	earlierBusyAt []time.Duration
+}
+
+func (g *consumerGroup) noteBusy(now time.Duration) {
+	g.earlierBusyAt, g.busyAt = append(g.earlierBusyAt, g.busyAt), now
 }
 
 // A Lease is a delivery from the queue.
@@ -111,7 +117,7 @@ func (b *Broker) noteJoin(op *Operation, sub Subscription) {
 func (b *Broker) noteDeparture(s *session) {
 	for _, filter := range s.filters {
 		if g := b.queue.groupOf(s, filter); g != nil {
-			g.busyAt = b.now()
+			g.noteBusy(b.now())
 		}
 	}
 }
@@ -228,7 +234,7 @@ func (b *Broker) Settle(l *Lease, result Result) {
 	}
 	l.result, l.settled = result, b.now()
 	if result != Acknowledged {
-		l.group.busyAt = l.settled
+		l.group.noteBusy(l.settled)
 	}
 }
 
@@ -316,9 +322,11 @@ func (b *Broker) findDelay(g *consumerGroup) (longest time.Duration) {
 			longest = max(longest, min(m.end, b.now())+m.Delay+expirySlack-b.now())
 		}
 	}
-	for _, s := range b.queue.settings.values(g.busyAt, never) {
-		if g.busyAt > 0 {
-			longest = max(longest, g.busyAt+max(s.Lease, s.Backoff)+time.Second-b.now())
+	for _, at := range append(g.earlierBusyAt, g.busyAt) {
+		for _, s := range b.queue.settings.values(at, never) {
+			if at > 0 {
+				longest = max(longest, at+max(s.Lease, s.Backoff)+time.Second-b.now())
+			}
 		}
 	}
 	return longest
