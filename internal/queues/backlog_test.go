@@ -4,7 +4,6 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/millrace-mq/millrace/internal/cluster/catalog"
 	"github.com/millrace-mq/millrace/internal/cluster/replicas"
 	"github.com/millrace-mq/millrace/internal/cluster/replog"
 	"github.com/millrace-mq/millrace/internal/protocol/message"
@@ -12,43 +11,24 @@ import (
 	"github.com/millrace-mq/millrace/internal/store/partition"
 )
 
-// failingOverLogs refuses the first batch, and hides the outcome of the second one.
-type failingOverLogs struct {
-	replicas.ReplicatedLogs
-	batches atomic.Int32
-}
-
-type failingOverLog struct {
-	replicas.ReplicatedLog
-	of *failingOverLogs
-}
-
-func (f *failingOverLogs) Open(group uint64, m replog.StateMachine, r replicas.ReplicationSettings, at *catalog.Placement) (replicas.ReplicatedLog, error) {
-	l, err := f.ReplicatedLogs.Open(group, m, r, at)
-	return failingOverLog{l, f}, err
-}
-
-func (l failingOverLog) Propose(data []byte, essential bool, to replog.Proposer) error {
-	if partition.IsBatch(data) {
-		switch l.of.batches.Add(1) {
-		case 1:
-			return replog.ErrNotLeader
-		case 2:
-			return l.ReplicatedLog.Propose(data, essential, replog.ProposerFunc(func(replog.Outcome) {
-				to.Proposed(replog.Outcome{Err: replog.ErrUnknown})
-			}))
-		}
-	}
-	return l.ReplicatedLog.Propose(data, essential, to)
-}
-
 func TestMovedMessageIsStoredOnceThroughAFailover(t *testing.T) {
 	const name = "$share/g/work"
-	r := newRig(t, nil)
-	r.wrap = func(logs replicas.ReplicatedLogs) replicas.ReplicatedLogs {
-		return &failingOverLogs{ReplicatedLogs: logs}
-	}
-	r.restart()
+	var batches atomic.Int32
+	// The log refuses the first batch, and hides the outcome of the second one.
+	logs := &stubborn{propose: func(l replicas.ReplicatedLog, data []byte, essential bool, to replog.Proposer) error {
+		if partition.IsBatch(data) {
+			switch batches.Add(1) {
+			case 1:
+				return replog.ErrNotLeader
+			case 2:
+				return l.Propose(data, essential, replog.ProposerFunc(func(replog.Outcome) {
+					to.Proposed(replog.Outcome{Err: replog.ErrUnknown})
+				}))
+			}
+		}
+		return l.Propose(data, essential, to)
+	}}
+	r := newRigOf(t, replicas.Options{Logs: logs}, nil)
 	if err := r.JoinBacklog(r.NewMember(name, nil), true, queues.AutoCreator{}); err != nil {
 		t.Fatal(err)
 	}
@@ -59,5 +39,8 @@ func TestMovedMessageIsStoredOnceThroughAFailover(t *testing.T) {
 	}
 	if next := r.store(q, "work", "next"); next.Offset != 1 {
 		t.Errorf("the message was stored %d times", next.Offset)
+	}
+	if n := batches.Load(); n != 4 {
+		t.Errorf("got %d batches, want three attempts and the next message", n)
 	}
 }

@@ -158,6 +158,8 @@ func TestLargestMessageFitsInLog(t *testing.T) {
 type stubborn struct {
 	replicas.ReplicatedLogs
 	refuses atomic.Bool
+	// propose, if set, handles the commands that are not refused.
+	propose func(l replicas.ReplicatedLog, data []byte, essential bool, to replog.Proposer) error
 }
 
 type stubbornLog struct {
@@ -173,6 +175,9 @@ func (s *stubborn) Open(group uint64, m replog.StateMachine, r replicas.Replicat
 func (l stubbornLog) Propose(data []byte, essential bool, to replog.Proposer) error {
 	if l.of.refuses.Load() && data[0] == 1 && data[1] == 7 { // a configure command
 		return replog.ErrBusy
+	}
+	if l.of.propose != nil {
+		return l.of.propose(l.ReplicatedLog, data, essential, to)
 	}
 	return l.ReplicatedLog.Propose(data, essential, to)
 }
