@@ -180,8 +180,9 @@ type WorkerPeers interface {
 	// Connected reports that a client has connected to this node and returns a connection number. A
 	// later connection of the same client has a higher number, even if that connection is to
 	// another node. The will parameter, if not nil, is the will message that a peer publishes if
-	// this node fails. Connected is called with the client's mutex held.
-	Connected(clientID, user string, will *message.Message) (number uint64)
+	// this node fails. reattachedAs is 0, or the number of a reattached connection, which is then
+	// the result. Connected is called with the client's mutex held.
+	Connected(clientID, user string, will *message.Message, reattachedAs uint64) (number uint64)
 	// EndTurn sends the data buffered since the previous call.
 	EndTurn()
 }

@@ -60,6 +60,7 @@ type forwardedConnect struct {
 // encodeHeader encodes the client's identity and CONNECT for the node that owns its session.
 func (f *forwardedConnect) encodeHeader(discards bool) (hello []byte, err error) {
 	c := f.connect
+	c.numberReattachment()
 	v := proxy.Header{
 		Assigned: c.assigned, Step: c.lastAuthStep, HasWill: c.packet.HasWill, Tracks: f.tracker != nil, Reattach: c.reattach, Connect: c.body,
 		Discards: discards, AccessVersion: c.accessVersion, Refusal: asRefusal(c.refusal),

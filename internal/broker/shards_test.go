@@ -706,7 +706,10 @@ func (p noWorkerPeers) WhenReceived(done func()) bool {
 	return receipts != nil
 }
 
-func (w noWorkerPeers) Connected(string, string, *message.Message) uint64 {
+func (w noWorkerPeers) Connected(_, _ string, _ *message.Message, reattachedAs uint64) uint64 {
+	if reattachedAs != 0 {
+		return reattachedAs
+	}
 	if w.all == nil {
 		return 1
 	}

@@ -38,6 +38,11 @@ func (s *script) connect(client, node int, expiry time.Duration) *script {
 	return s.add(Step{Kind: connects, Client: client, Node: node, Connect: model.Connect{Expiry: expiry}})
 }
 
+// connectClean starts a clean session, which need not wait for the owner of a stored one.
+func (s *script) connectClean(client, node int) *script {
+	return s.add(Step{Kind: connects, Client: client, Node: node, Connect: model.Connect{CleanStart: true}})
+}
+
 func (s *script) subscribe(client int, sub model.Subscription) *script {
 	return s.add(Step{Kind: subscribes, Client: client, Subscription: sub})
 }
@@ -140,6 +145,20 @@ func TestReplacedConnectionChangesNothing(t *testing.T) {
 			s.check(t, 3)
 		})
 	}
+}
+
+// An isolated node has a client's unanswered message, and accepts a clean session of that client,
+// which retains a newer one. The first connection must not be reattached to repeat its message.
+func TestReplacedConnectionIsNotReattached(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	s := newScript()
+	for client := 1; client < len(s.Clients); client++ {
+		s.connect(client, 0, longExpiry).wait(untilIdle).fault(Fault{Kind: cutNode, For: 6 * time.Second}).wait(time.Millisecond)
+		s.publish(client, "t/a", 2).wait(time.Millisecond).connectClean(client, 0).publish(client, "t/a", 1).add(Step{Kind: checkRetained})
+	}
+	s.check(t, 3)
 }
 
 // The other nodes accept a client as soon as they have lost the link to its node. That node reads

@@ -105,11 +105,12 @@ func DecodeRefusal(r *wire.Decoder) *mqtt.Error {
 // appendReattachRequest appends a request in the following format. The numbers are uvarints, except
 // for the one-byte stage.
 //
-//	attachment
+//	attachment | connection number
 //	number of deliveries | for each: stage | message number | checksum
 //	number of topic aliases | for each: length-prefixed topic
 func appendReattachRequest(b []byte, r *ReattachRequest) []byte {
-	b = binary.AppendUvarint(appendAttachment(b, r.Attachment), uint64(len(r.State.Deliveries)))
+	b = binary.AppendUvarint(appendAttachment(b, r.Attachment), r.ConnectionNumber)
+	b = binary.AppendUvarint(b, uint64(len(r.State.Deliveries)))
 	for _, d := range r.State.Deliveries {
 		b = binary.AppendUvarint(binary.AppendUvarint(append(b, byte(d.Stage)), d.Number), uint64(d.Checksum))
 	}
@@ -122,7 +123,7 @@ func appendReattachRequest(b []byte, r *ReattachRequest) []byte {
 
 // decodeReattachRequest reads the result of appendReattachRequest. It sets r.Bad on an error.
 func decodeReattachRequest(r *wire.Decoder) *ReattachRequest {
-	head, state := r.Take(attachmentSize), new(session.ConnectionState)
+	head, number, state := r.Take(attachmentSize), r.Uvarint(), new(session.ConnectionState)
 	for n := r.Limited(math.MaxUint16); n > 0 && !r.Bad; n-- {
 		stage := session.DeliveryStage(r.Limited(uint64(session.Completed)))
 		state.Deliveries = append(state.Deliveries, session.ObservedDelivery{Stage: stage, Number: r.Uvarint(), Checksum: uint32(r.Limited(math.MaxUint32))})
@@ -135,5 +136,5 @@ func decodeReattachRequest(r *wire.Decoder) *ReattachRequest {
 	}
 	a := decodeAttachment(head)
 	r.Check(a.Token != 0)
-	return &ReattachRequest{a, state}
+	return &ReattachRequest{a, state, number}
 }

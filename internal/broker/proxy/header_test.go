@@ -48,7 +48,7 @@ func TestReattachRequestEncoding(t *testing.T) {
 	want := &ReattachRequest{Attachment{1 << 63, 2, 3}, &session.ConnectionState{
 		Deliveries: []session.ObservedDelivery{{}, {Number: 1 << 40, Checksum: 1 << 31, Stage: session.Completed}},
 		Aliases:    [][]byte{nil, []byte("a/b")},
-	}}
+	}, 1 << 60}
 	data := (&Header{Reattach: want}).Encode()
 	var h Header
 	if err := h.Decode(data); err != nil || !reflect.DeepEqual(h.Reattach, want) {

@@ -76,9 +76,11 @@ func (c *connectionSequencer) observe(number uint64) {
 }
 
 // Connected implements broker.WorkerPeers.
-func (w *forwardingWorker) Connected(clientID, user string, will *message.Message) uint64 {
-	n := w.n
-	number := n.connects.next(n.self)
+func (w *forwardingWorker) Connected(clientID, user string, will *message.Message, reattachedAs uint64) uint64 {
+	n, number := w.n, reattachedAs
+	if number == 0 {
+		number = n.connects.next(n.self)
+	}
 	n.wills.recordConnection(nil, clientID, user, &remoteWill{number: number})
 	w.head = n.appendConnected(w.head[:0], clientID, user, number, will)
 	for _, o := range *n.all.Load() {
