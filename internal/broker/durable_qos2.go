@@ -35,11 +35,27 @@ type qos2OutboxEntry struct {
 	reserved *reservedSpace
 	resend   *expectedResend // see AckTarget; nil unless a queue may reject the message
 
+	version    uint64                   // see Publication.rankAhead
 	disconnect message.DisconnectWindow // set for a retained will
 
 	// The client's mutex guards these fields; see followOutbox.
-	followers []*message.Message
+	followers []outboxFollower
 	isRouted  bool
+}
+
+// outboxFollower is a message that waits behind an outbox message; see followOutbox.
+type outboxFollower struct {
+	m       *message.Message // holds a reference
+	version uint64           // see Publication.rankAhead
+}
+
+// rankAhead returns the version of a retained message that was just read and is routed later, or 0
+// if it needs none. By then, the client may have retained a newer message through another node.
+func (p *Publication) rankAhead() uint64 {
+	if !p.m.Retain || p.w.peers == nil || bytes.HasPrefix(p.m.Topic, queuePrefix) {
+		return 0
+	}
+	return p.w.b.peers.Rank(p.m, p.connection)
 }
 
 // awaitsEarlierPublishes reports whether a PUBLISH must stay unread until the client's earlier ones
@@ -64,15 +80,16 @@ func (c *Connection) awaitsEarlierPublishes(w *Worker, qos byte) bool {
 // followOutbox queues a QoS 0 or 1 message behind the connection's last outbox message, and returns
 // true. It returns false if the outbox message is already routed. A queued message gets no
 // acknowledgement, so the connection must be about to end.
-func (c *Connection) followOutbox(m *message.Message) bool {
+func (c *Connection) followOutbox(p *Publication) bool {
+	version := p.rankAhead()
 	c.client.mu.Lock()
 	defer c.client.mu.Unlock()
 	e := c.ensureRare().lastOutboxEntry
 	if e == nil || e.isRouted {
 		return false
 	}
-	e.followers = append(e.followers, m.Keep())
-	m.Return()
+	e.followers = append(e.followers, outboxFollower{p.m.Keep(), version})
+	p.m.Return()
 	return true
 }
 
@@ -83,12 +100,13 @@ func (e *qos2OutboxEntry) routeFollowers(w *Worker) {
 	followers, user := e.followers, c.user()
 	e.followers, e.isRouted = nil, true
 	c.mu.Unlock()
-	for _, m := range followers {
+	for _, f := range followers {
+		m := f.m
 		if !w.b.isQueueTopic(m.Topic) {
 			w.setTimestamp(m)
 			w.recordMessage(c.id(), user, m, -1)
 		}
-		w.routeOwn(&reliableRouting{m: m, clientID: c.id(), origin: w.b.Wills.newWillOrigin()}, firstRouting)
+		w.routeOwn(&reliableRouting{m: m, clientID: c.id(), origin: w.b.Wills.newWillOrigin(), version: f.version}, firstRouting)
 		m.Release()
 	}
 }
@@ -154,6 +172,7 @@ func (p *Publication) SendViaOutbox(connection *Connection, to AckTarget) bool {
 // result is reported to the publication's pending acknowledgement. appendToOutbox returns false if
 // the session is not durable.
 func (p *Publication) appendToOutbox(c *Client, id uint16, resend *expectedResend) bool {
+	version := p.rankAhead()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	d := c.durable
@@ -167,10 +186,11 @@ func (p *Publication) appendToOutbox(c *Client, id uint16, resend *expectedResen
 	t.s = p.pending
 	t.reserved = p.reserved
 	t.resend = resend
+	t.version = version
 	if c.activeConn != nil && c.activeConn == p.w.reading {
 		c.activeConn.ensureRare().lastOutboxEntry = t
 	}
-	t.origin.Seq, d.gen = d.shard.Post(sessionstore.CommitWaiters{First: d, Second: t}, d.sid, id, t.origin.Lane, t.m)
+	t.origin.Seq, d.gen = d.shard.Post(sessionstore.CommitWaiters{First: d, Second: t}, d.sid, id, t.origin.Lane, t.m, version)
 	p.m.Return()
 	p.inOutbox = true
 	p.w.MarkDirty()
@@ -216,7 +236,7 @@ func (e *qos2OutboxEntry) RunTask(turn *netpoll.Turn) {
 	if e.err == nil {
 		w.routeReliably(&reliableRouting{
 			b: w.b, loop: turn.Loop(), shard: d.shard, m: e.m, origin: origin, sid: sid, id: e.id, s: e.s, from: d, reserved: e.reserved, resend: e.resend,
-			isWill: e.s == nil, disconnect: e.disconnect,
+			isWill: e.s == nil, disconnect: e.disconnect, version: e.version,
 		}, firstRouting)
 	} else {
 		defer d.routing.Add(-1)
@@ -272,8 +292,8 @@ type reliableRouting struct {
 	disconnect message.DisconnectWindow // zero unless the will is retained
 	rankedAt   uint64                   // the current version at the last call of rankWill
 
-	// version is that of a retained status or will, or 0. It is also 0 for a will that is older
-	// than the topic's retained message.
+	// version is that of a retained message, or 0 if it gets one when it is routed. It is also 0
+	// for a will that is older than the topic's retained message.
 	version uint64
 
 	// These fields are for a message that is in no outbox.
@@ -400,12 +420,12 @@ func (o *reliableRouting) begin(w *Worker, repeat repeatKind) *Publication {
 	if o.s != nil {
 		p.sender = senderClient
 	}
+	if o.m.Retain {
+		p.version = o.version
+	}
 	switch {
 	case o.shard == nil:
 		p.sender, p.routing = senderGone, o
-		if o.m.Retain {
-			p.version = o.version
-		}
 		if o.withheld {
 			p.shards = 0
 		}

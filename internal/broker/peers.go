@@ -84,6 +84,9 @@ type Peers interface {
 	// on this node, *version is 0 and Retain assigns the version. connection is the number of the
 	// client connection from which the message was just read, and otherwise 0.
 	Retain(m *message.Message, connection uint64, version *uint64, set func() error) error
+	// Rank returns the version for a later call of Retain, on any node, as if that call happened
+	// now. It returns 0 if this is the only node. connection is as for Retain.
+	Rank(m *message.Message, connection uint64) uint64
 	// DeferRetained is called after a retained message from a peer has been stored in memory. It
 	// returns true if this node is low on disk space, in which case the message must not be written
 	// to disk now. The implementation of Peers then calls RetainedMessages.Save once there is

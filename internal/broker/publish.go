@@ -115,7 +115,7 @@ func (c *Connection) publishAuthorized(w *Worker, packet *mqtt.Publish, in sessi
 	if w.b.topTalkers.Running() != nil {
 		w.countTraffic(c.client, p.m, true)
 	}
-	if w.closing == c && p.m.QoS < 2 && c.followOutbox(p.m) {
+	if w.closing == c && p.m.QoS < 2 && c.followOutbox(p) {
 		return nil
 	}
 	if w.b.isQueueTopic(packet.Topic) {

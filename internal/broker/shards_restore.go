@@ -99,7 +99,7 @@ type unroutedOutboxMessage struct {
 	id     uint16
 	from   *durableSession // nil if the session no longer exists
 
-	disconnect message.DisconnectWindow // set for a retained will
+	rank sessionstore.OutboxRank
 }
 
 // reportEvery is the interval between progress log records during a restore.
@@ -225,7 +225,7 @@ func (r *sessionRestorer) routeRecovered(list []unroutedOutboxMessage, onRouted 
 			p := &list[i]
 			w.routeReliably(&reliableRouting{
 				b: b, loop: b.loops[0], shard: p.shard, m: p.m, origin: p.origin, sid: p.sid, id: p.id, restored: p.from, ended: onRouted,
-				isWill: p.from == nil && p.id == sessionstore.WillID, disconnect: p.disconnect,
+				isWill: p.from == nil && p.id == sessionstore.WillID, disconnect: p.rank.Disconnect, version: p.rank.Version,
 			}, maybeInherited)
 		}
 	})
@@ -546,16 +546,16 @@ func errTooManyRetained(err error) error {
 }
 
 // Posted implements sessionstore.LoadVisitor.
-func (r *shardRestorer) Posted(p sessionstore.OutboxOrigin, sid uint64, id uint16, m *message.Message, disconnect message.DisconnectWindow) {
+func (r *shardRestorer) Posted(p sessionstore.OutboxOrigin, sid uint64, id uint16, m *message.Message, rank sessionstore.OutboxRank) {
 	// Recovered messages are routed by event loop 0. To preserve order, the session's new messages
 	// must use the same loop, so d.lane must keep its initial value of 0. Incrementing d.routing
 	// ensures this, because d.lane changes only while d.routing is 0.
-	r.b.Wills.watchWillTopic(m.Topic, disconnect)
+	r.b.Wills.watchWillTopic(m.Topic, rank.Disconnect)
 	d := r.byNumber[sid]
 	if d != nil {
 		d.routing.Add(1)
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.mu.posted = append(r.mu.posted, unroutedOutboxMessage{r.shard, m, p, sid, id, d, disconnect})
+	r.mu.posted = append(r.mu.posted, unroutedOutboxMessage{r.shard, m, p, sid, id, d, rank})
 }

@@ -153,7 +153,8 @@ func (p *downPeers) Retain(_ *message.Message, connection uint64, _ *uint64, set
 	p.retainedBy.Store(connection)
 	return set()
 }
-func (p *downPeers) Worker(*Worker) WorkerPeers { return noWorkerPeers{p} }
+func (p *downPeers) Rank(*message.Message, uint64) uint64 { return 0 }
+func (p *downPeers) Worker(*Worker) WorkerPeers           { return noWorkerPeers{p} }
 
 func (p *downPeers) Opened(_ context.Context, shard int, _ uint64) {
 	p.ends.Wait()

@@ -92,7 +92,7 @@ func leaveOutbox(t *testing.T, cfg *config.Config) {
 	shard.Head(sessionstore.CommitWaiters{}, sid, &session.Snapshot{ClientID: "publisher", Version: mqtt.V5, Expiry: 60, EndsAt: 1<<63 - 1})
 	post := func(id uint16, topic string) partition.DedupOrigin {
 		m := &message.Message{Topic: []byte(topic), Payload: []byte("x"), QoS: 2}
-		seq, _ := shard.Post(sessionstore.CommitWaiters{}, sid, id, 1, m.Keep())
+		seq, _ := shard.Post(sessionstore.CommitWaiters{}, sid, id, 1, m.Keep(), 0)
 		return partition.DedupOrigin{Lane: uint32(shard.Index())<<16 | 1, Seq: seq, Floor: 1}
 	}
 	store("direct", &partition.Message{Payload: []byte("x"), QoS: 2, Origin: post(1, "$queue/direct")})

@@ -180,7 +180,7 @@ type visitor func(m *message.Message)
 
 func (v visitor) Session(uint64, *session.Snapshot) error     { return nil }
 func (v visitor) Retained(m *message.Message, _ uint64) error { v(m); return nil }
-func (v visitor) Posted(_ sessionstore.OutboxOrigin, _ uint64, _ uint16, m *message.Message, _ message.DisconnectWindow) {
+func (v visitor) Posted(_ sessionstore.OutboxOrigin, _ uint64, _ uint16, m *message.Message, _ sessionstore.OutboxRank) {
 	m.Release()
 }
 

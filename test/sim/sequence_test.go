@@ -161,6 +161,42 @@ func TestReplacedConnectionIsNotReattached(t *testing.T) {
 	s.check(t, 3)
 }
 
+// An owner is paused before it routes a retained message from its outbox. The client then retains
+// a newer one, on the same connection or in a clean session. That message must stay.
+func TestOutboxReplacesNoNewerRetainedMessage(t *testing.T) {
+	for name, reconnects := range map[string]bool{"same connection": false, "clean session": true} {
+		t.Run(name, func(t *testing.T) {
+			if delegate(t) {
+				return
+			}
+			s := newScript()
+			for client := 1; client < len(s.Clients); client++ {
+				s.connect(client, 1, longExpiry).wait(untilIdle).publish(client, "t/a", 2).wait(300 * time.Microsecond)
+				s.fault(Fault{Kind: freeze, For: 1500 * time.Millisecond}).wait(time.Millisecond)
+				if reconnects {
+					s.connectClean(client, 1)
+				}
+				s.publish(client, "t/a", 1).add(Step{Kind: checkRetained})
+			}
+			s.check(t, 3)
+		})
+	}
+}
+
+// While a peer is silent, a node's retained messages all rank at that peer's watermark. Those in
+// the outbox must still take effect in their order.
+func TestOutboxKeepsOrderWhilePeerIsSilent(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	s := newScript()
+	for client := 1; client < len(s.Clients); client++ {
+		s.connect(client, 0, longExpiry).wait(untilIdle).fault(Fault{Kind: freeze, From: 2, For: 2 * time.Second}).wait(300 * time.Millisecond)
+		s.publish(client, "t/a", 2).publish(client, "t/a", 2).publish(client, "t/a", 2).add(Step{Kind: checkRetained})
+	}
+	s.check(t, 3)
+}
+
 // The other nodes accept a client as soon as they have lost the link to its node. That node reads
 // an older retained message before it learns of the new connection, and sometimes after a third
 // node has sent it the newer message.

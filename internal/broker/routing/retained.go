@@ -3,6 +3,7 @@ package routing
 import (
 	"encoding/binary"
 	"hash/fnv"
+	"maps"
 	"sync"
 	"time"
 
@@ -36,6 +37,9 @@ type retainedVersionBucket struct {
 	versions map[string]uint64   // guarded by mu; version by topic, including cleared topics
 	cleared  map[string]struct{} // guarded by mu; set of cleared topics
 	digest   uint64              // guarded by mu
+	// ranked is guarded by mu. It holds the topics' latest results of Rank, while those are higher
+	// than their versions.
+	ranked map[string]uint64
 }
 
 func (r *retainedVersions) bucket(h uint64) *retainedVersionBucket { return &r[h%buckets] }
@@ -56,7 +60,7 @@ func (n *PeerNodes) Retain(m *message.Message, connection uint64, version *uint6
 	if v == 0 && n.isSuperseded(m, connection, k.versions[string(m.Topic)]) {
 		return broker.ErrOlder
 	} else if v == 0 {
-		v = n.assignVersion(m.Sender, connection, k.versions[string(m.Topic)])
+		v = n.assignVersion(m.Sender, connection, k.highestVersion(m.Topic))
 	} else {
 		n.connects.observe(v)
 		if v <= k.versions[string(m.Topic)] {
@@ -74,6 +78,42 @@ func (n *PeerNodes) Retain(m *message.Message, connection uint64, version *uint6
 	*version = v
 	k.setVersion(h, m.Topic, v, len(m.Payload) == 0)
 	return nil
+}
+
+// Rank implements broker.Peers.
+func (n *PeerNodes) Rank(m *message.Message, connection uint64) uint64 {
+	if n.IsOnlyNode() {
+		return 0
+	}
+	k := n.retained.bucket(hashOf(m.Topic))
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if n.isSuperseded(m, connection, k.versions[string(m.Topic)]) {
+		return connection // which is lower than the topic's version
+	}
+	version := n.assignVersion(m.Sender, connection, k.highestVersion(m.Topic))
+	if k.ranked == nil {
+		k.ranked = map[string]uint64{}
+	}
+	k.ranked[string(m.Topic)] = version
+	return version
+}
+
+// highestVersion returns the version that a topic's next message must exceed. The caller must hold
+// the bucket's mutex.
+func (b *retainedVersionBucket) highestVersion(topic []byte) uint64 {
+	return max(b.versions[string(topic)], b.ranked[string(topic)])
+}
+
+// forgetRanks removes the results of Rank below the given version, whose messages were never
+// routed. No new version may be lower than the given one.
+func (r *retainedVersions) forgetRanks(below uint64) {
+	for i := range r {
+		k := &r[i]
+		k.mu.Lock()
+		maps.DeleteFunc(k.ranked, func(_ string, version uint64) bool { return version < below })
+		k.mu.Unlock()
+	}
 }
 
 // Restored implements broker.Peers.
@@ -126,6 +166,9 @@ func (b *retainedVersionBucket) setVersion(h uint64, topic []byte, version uint6
 	}
 	b.digest ^= hash(h ^ version)
 	b.versions[string(topic)] = version
+	if ranked := b.ranked[string(topic)]; ranked != 0 && ranked <= version {
+		delete(b.ranked, string(topic))
+	}
 	if cleared {
 		b.cleared[string(topic)] = struct{}{}
 	} else {

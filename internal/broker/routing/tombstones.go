@@ -72,6 +72,7 @@ func (n *PeerNodes) sendTombstones(to *peerNode, lastSent, upTo uint64) uint64 {
 	a.mu.Lock()
 	if a.mine == nil || a.mine.upTo < upTo {
 		a.mine, a.over = n.retained.clearedBy(upTo), false
+		n.retained.forgetRanks(n.lastKnown(upTo, 0))
 	}
 	mine := a.mine
 	a.mu.Unlock()

@@ -147,6 +147,6 @@ func (c *integrityChecker) Retained(m *message.Message, _ uint64) error {
 }
 
 // Posted implements LoadVisitor.
-func (c *integrityChecker) Posted(_ OutboxOrigin, _ uint64, _ uint16, m *message.Message, _ message.DisconnectWindow) {
+func (c *integrityChecker) Posted(_ OutboxOrigin, _ uint64, _ uint16, m *message.Message, _ OutboxRank) {
 	m.Release()
 }

@@ -26,8 +26,8 @@ type LoadVisitor interface {
 	Retained(m *message.Message, version uint64) error
 	// Posted receives a message from the QoS 2 outbox, with its publisher's session number and
 	// packet identifier. The visitor must release the message. Messages with the same
-	// OutboxOrigin.Lane arrive in sequence order. disconnect is as passed to Shard.PostWill.
-	Posted(p OutboxOrigin, sid uint64, id uint16, m *message.Message, disconnect message.DisconnectWindow)
+	// OutboxOrigin.Lane arrive in sequence order.
+	Posted(p OutboxOrigin, sid uint64, id uint16, m *message.Message, rank OutboxRank)
 }
 
 // Load passes the whole contents of the shard to the visitor v. Load must be called once. Until it
@@ -352,11 +352,14 @@ func (l *StoredSessions) loadOutboxMessage(key, value []byte) error {
 	if err := l.loadSessions([]uint64{binary.BigEndian.Uint64(value)}); err != nil {
 		return err
 	}
-	var disconnect message.DisconnectWindow
+	var rank OutboxRank
 	r.Rest = value[outboxHead:]
 	if len(r.Rest) > 0 && r.Rest[0] == retainedWill {
 		r.Byte()
-		disconnect = r.disconnect()
+		rank.Disconnect = r.disconnect()
+	} else if len(r.Rest) > 0 && r.Rest[0] == rankedMessage {
+		r.Byte()
+		rank.Version = r.Uvarint()
 	}
 	if r.Bad {
 		return errMalformed
@@ -369,7 +372,7 @@ func (l *StoredSessions) loadOutboxMessage(key, value []byte) error {
 	lane := l.shard.lane(p.Lane)
 	lane.open = append(lane.open, p.Seq)
 	l.shard.mu.Unlock()
-	l.v.Posted(p, binary.BigEndian.Uint64(value), binary.BigEndian.Uint16(value[8:]), m, disconnect)
+	l.v.Posted(p, binary.BigEndian.Uint64(value), binary.BigEndian.Uint16(value[8:]), m, rank)
 	return nil
 }
 

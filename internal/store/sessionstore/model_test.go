@@ -266,7 +266,7 @@ func (d *dump) Retained(m *message.Message, version uint64) error {
 	d.note("retained %s %s", m.Topic, retainedAs(string(m.Payload), version))
 	return nil
 }
-func (d *dump) Posted(OutboxOrigin, uint64, uint16, *message.Message, message.DisconnectWindow) {}
+func (d *dump) Posted(OutboxOrigin, uint64, uint16, *message.Message, OutboxRank) {}
 
 // A shard matches the reference model after any sequence of operations and power losses.
 func TestShardAgainstModel(t *testing.T) {

@@ -93,14 +93,21 @@ type heldProposal struct {
 	duplicate bool // the shard has seen the message before
 }
 
+// OutboxRank orders an outbox message among the retained messages of its topic, however late it is
+// routed. It is zero for a message that is not retained.
+type OutboxRank struct {
+	Version    uint64                   // for a client's message in a cluster
+	Disconnect message.DisconnectWindow // for a will
+}
+
 // Post stores an inbound QoS 2 message and its packet identifier in the outbox, from which the
 // message is routed. lane identifies the event loop that routes it. Post returns the message's
 // sequence number and the proposal's generation. All lanes share one counter, so sequence numbers
-// reflect the publish order even if a client moves between event loops.
-func (s *Shard) Post(w CommitWaiters, sid uint64, id uint16, lane uint16, m *message.Message) (seq, generation uint64) {
+// reflect the publish order even if a client moves between event loops. See OutboxRank for version.
+func (s *Shard) Post(w CommitWaiters, sid uint64, id uint16, lane uint16, m *message.Message, version uint64) (seq, generation uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	seq = s.post(sid, id, lane, m, message.DisconnectWindow{})
+	seq = s.post(sid, id, lane, m, OutboxRank{Version: version})
 	p := s.mu.open
 	s.markEssential(p, m, true)
 	s.afterAppend(p, w)
@@ -108,7 +115,7 @@ func (s *Shard) Post(w CommitWaiters, sid uint64, id uint16, lane uint16, m *mes
 }
 
 // post appends the command for Post. The caller must hold mu and must call afterAppend next.
-func (s *Shard) post(sid uint64, id uint16, lane uint16, m *message.Message, disconnect message.DisconnectWindow) (seq uint64) {
+func (s *Shard) post(sid uint64, id uint16, lane uint16, m *message.Message, rank OutboxRank) (seq uint64) {
 	s.sealIfNoSpace(m)
 	l := s.lane(lane)
 	s.mu.posted++
@@ -117,8 +124,10 @@ func (s *Shard) post(sid uint64, id uint16, lane uint16, m *message.Message, dis
 	p := s.mu.open
 	p.data = appendOp(p.data, opOutbox, uint64(lane), seq, sid, uint64(id))
 	p.data = appendSized(p.data, func(b []byte) []byte {
-		if disconnect.Latest != 0 {
-			b = appendDisconnect(append(b, retainedWill), disconnect)
+		if rank.Disconnect.Latest != 0 {
+			b = appendDisconnect(append(b, retainedWill), rank.Disconnect)
+		} else if rank.Version != 0 {
+			b = binary.AppendUvarint(append(b, rankedMessage), rank.Version)
 		}
 		return appendOutboxRecord(b, m)
 	})
@@ -180,7 +189,7 @@ func (s *Shard) PostWill(w CommitWaiters, sid uint64, head *session.Snapshot, la
 	defer s.mu.Unlock()
 	from = s.mu.next
 	s.mu.next++
-	seq = s.post(from, WillID, lane, m, disconnect)
+	seq = s.post(from, WillID, lane, m, OutboxRank{Disconnect: disconnect})
 	p := s.mu.open
 	s.markEssential(p, m, true) // a will cannot be rejected
 	p.data = appendOp(p.data, opReleasePacketID, from, WillID)

@@ -113,6 +113,10 @@ const versioned = recordQoS
 // followed by the result of appendDisconnect.
 const retainedWill = versioned | recordRetain
 
+// rankedMessage is a marker byte like versioned. It starts a retained message in the outbox, and is
+// followed by OutboxRank.Version.
+const rankedMessage = versioned | recordExpires
+
 func appendDisconnect(dst []byte, d message.DisconnectWindow) []byte {
 	return binary.AppendUvarint(binary.AppendUvarint(dst, d.Earliest), d.Latest)
 }

@@ -82,7 +82,7 @@ func (st *stored) fill(shard, n int, seed uint64) {
 		case 1:
 			s.StorePacketID(CommitWaiters{}, id, uint16(1+r.IntN(100)))
 		case 2:
-			s.Post(CommitWaiters{}, id, 7, 1, &message.Message{Topic: []byte("q"), QoS: 2})
+			s.Post(CommitWaiters{}, id, 7, 1, &message.Message{Topic: []byte("q"), QoS: 2}, 0)
 		case 3, 4:
 			m := (&message.Message{Topic: []byte("t"), Payload: bytes.Repeat([]byte{byte(i)}, r.IntN(2000)), QoS: 1}).Keep()
 			for range 1 + r.IntN(2) { // some messages go to two sessions
