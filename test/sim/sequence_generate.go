@@ -90,6 +90,9 @@ func generateSequence(seed uint64) *Plan {
 	if len(g.faults) > 0 && g.Nodes > 1 && g.has("share") {
 		g.addBusyGroup()
 	}
+	if len(g.faults) > 0 && g.Nodes > 1 && g.has("retain") {
+		g.addRetainedUpdate()
+	}
 	return p
 }
 

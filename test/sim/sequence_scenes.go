@@ -224,3 +224,38 @@ func (g *generator) addBusyGroup() {
 	g.forOtherClients(g.connect)
 	g.wait(untilIdle)
 }
+
+// addRetainedUpdate has a node fail while each client's retained message is at some stage of its
+// way. The clients then retain newer ones, some on a new connection.
+func (g *generator) addRetainedUpdate() {
+	publish := func(qos byte) {
+		g.sent++
+		topic := sequenceTopics[g.client%len(sequenceTopics)]
+		g.add(Step{Kind: publishes, Publish: model.Publish{Topic: topic, Payload: fmt.Sprint("m", g.sent), QoS: qos, Retain: true}})
+	}
+	clients := min(len(sequenceTopics), len(g.Sequence.Clients)-1) // one for each topic
+	g.wait(untilIdle)
+	for g.client = 1; g.client <= clients; g.client++ {
+		g.add(Step{Kind: connects, Connect: model.Connect{Expiry: longExpiry}})
+	}
+	g.wait(untilIdle)
+	f := Fault{Kind: pick(g.r, freeze, freeze, cutNode, cutNode, unplug, kill), From: g.r.IntN(g.Nodes), For: pick[time.Duration](g.r, 400, 1500, 6000) * time.Millisecond}
+	isFaultFirst := g.oneIn(3)
+	if isFaultFirst {
+		g.Steps = append(g.Steps, Step{Kind: injectFault, Fault: f, Gap: time.Millisecond})
+	}
+	for g.client = 1; g.client <= clients; g.client++ {
+		publish(pick[byte](g.r, 1, 2, 2, 2))
+	}
+	g.wait(time.Duration(1+g.r.IntN(6)) * 100 * time.Microsecond)
+	if !isFaultFirst {
+		g.Steps = append(g.Steps, Step{Kind: injectFault, Fault: f, Gap: time.Millisecond})
+	}
+	for g.client = 1; g.client <= clients; g.client++ {
+		if !g.oneIn(3) {
+			g.add(Step{Kind: connects, Connect: pick(g.r, model.Connect{CleanStart: true}, model.Connect{CleanStart: true}, model.Connect{Expiry: longExpiry})})
+		}
+		publish(pick[byte](g.r, 1, 1, 2))
+	}
+	g.Steps = append(g.Steps, Step{Kind: checkRetained})
+}
