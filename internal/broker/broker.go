@@ -139,14 +139,15 @@ type Broker struct {
 	Tenants   Tenants
 	Presence  *status.Tracker
 
-	o       Options
-	limits  atomic.Pointer[Limits]
-	poller  *netpoll.Poller
-	loops   []*netpoll.Loop
-	clients *clientRegistry
-	sockets socketRegistry
-	router  *topic.Router[subscription]
-	clock   *clock.Clock
+	o        Options
+	limits   atomic.Pointer[Limits]
+	poller   *netpoll.Poller
+	loops    []*netpoll.Loop
+	clients  *clientRegistry
+	sockets  socketRegistry
+	unprobed unprobedConnects
+	router   *topic.Router[subscription]
+	clock    *clock.Clock
 	// expiry is the timer for session expiry and delayed wills. It uses the time from Broker.awake,
 	// which stops while the process is suspended.
 	expiry     *clock.Timer[*Client]

@@ -60,7 +60,6 @@ type rareConnectionFields struct {
 	awaitsOrder    bool // reading is paused by awaitsEarlierPublishes
 
 	lastOutboxEntry *qos2OutboxEntry // see followOutbox
-	attachedAt      uint64           // set after a reattachment; see rankFloor
 
 	tracker     *connectionTracker // nil unless this node can reattach the connection
 	handshake   *handshake         // set between CONNECT and CONNACK

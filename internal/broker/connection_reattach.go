@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/broker/proxy"
-	"github.com/millrace-mq/millrace/internal/protocol/presence"
 	"github.com/millrace-mq/millrace/internal/protocol/session"
 	"github.com/millrace-mq/millrace/internal/transport/netpoll"
 	"github.com/millrace-mq/millrace/mqtt"
@@ -340,32 +339,6 @@ func (c *Connection) prepareReattach(k *connectionTracker) (*handshake, error) {
 	}
 	pending.accessVersion = c.b.Access.versions.seen.Load()
 	return pending, pending.packet.Decode(k.connect)
-}
-
-// rankFloor returns the version above which the connection's retained messages rank. After a
-// reattachment, that is above the messages that its previous owner has routed.
-func (c *Connection) rankFloor() uint64 {
-	if c.rare != nil {
-		return max(c.client.connNumber, c.rare.attachedAt)
-	}
-	return c.client.connNumber
-}
-
-// reattachStep is the smallest difference of two connection numbers from one node.
-const reattachStep = 2 << presence.NodeBits
-
-// numberReattachment returns the connection number for an attempt to reattach, or 0 for a new
-// connection. The socket's node chooses it, just above that of the previous attempt. The connection
-// so replaces itself on its previous owner, but never a later connection of the client.
-func (h *handshake) numberReattachment() uint64 {
-	if h.reattach == nil {
-		return 0
-	}
-	if k := h.c.rare.tracker; k != nil {
-		k.ConnectionNumber += reattachStep
-		h.reattach.ConnectionNumber = k.ConnectionNumber
-	}
-	return h.reattach.ConnectionNumber
 }
 
 var (

@@ -77,6 +77,7 @@ func (h *handshake) attach(w *Worker, client *Client) bool {
 		w.expire(client, now) // in case takeOver has just created it
 		return true
 	}
+	h.refuseIfReplaced() // under the mutex, so that a later claim finds the connection
 	if err == nil && h.refusal != nil {
 		h.revokeReattaching(w, client)
 		return true
@@ -185,18 +186,18 @@ func (h *handshake) awaitPreviousWill(client *Client) bool {
 // message. The caller must hold the client's mutex, which revokeReattaching releases.
 func (h *handshake) revokeReattaching(w *Worker, client *Client) {
 	c := h.c
+	moved := client.connNumber == 0 // no disconnect was announced here
 	code, reason := codeAndReason(h.refusal)
-	if code == mqtt.SessionTakenOver { // as in Broker.TakeOver
-		c.end = session.TakenOver
-		client.sess.DropWill()
+	if code == mqtt.SessionTakenOver { // a new connection number would take over in turn
+		c.end, client.connNumber = session.TakenOver, max(client.connNumber, h.reattach.ConnectionNumber)
+		client.sess.DropWill() // as in Broker.TakeOver
 	} else {
 		code, reason = c.noteRevocation(h.refusal)
 		c.b.Access.withholdWill(client, h.refusal)
 	}
 	client.durable.setToken(w, 0)
-	moved := client.connNumber == 0 // no disconnect was announced here
-	if moved {
-		client.connNumber = w.peers.Connected(client.id(), client.user(), nil, h.numberReattachment())
+	if client.connNumber == 0 {
+		client.connNumber = w.peers.Connected(client.id(), client.user(), nil)
 	}
 	number := client.connNumber
 	client.mu.Unlock()
@@ -300,8 +301,7 @@ func (h *handshake) completeAttach(w *Worker, client *Client, owned *sessionstor
 	if w.peers != nil {
 		will := w.b.Wills.failoverWill(client)
 		client.setFlag(willGuarded, will != nil)
-		client.connNumber = w.peers.Connected(client.id(), client.user(), will, h.numberReattachment())
-		w.b.sockets.findReplaced(client.id(), client.user()).noteReplacement(client.connNumber)
+		client.connNumber = w.peers.Connected(client.id(), client.user(), will)
 		w.b.Wills.forgetHeldWill(client.id(), client.user(), client.connNumber)
 	}
 	h.beginTracking(w)
@@ -350,7 +350,7 @@ func (h *handshake) confirmConnect(w *Worker, owned *sessionstore.Shard, accept 
 		}
 	}
 	if h.reattach != nil { // the token and the will are already committed
-		c.ensureRare().reattached, c.ensureRare().attachedAt = true, w.b.peers.NextConnectionNumber()
+		c.ensureRare().reattached = true
 		w.b.Directory.noteConnect(w, c.client, true)
 		c.client.markHeader(w)
 		c.client.resendStatuses(w.b)
@@ -404,10 +404,9 @@ func (h *handshake) beginTracking(w *Worker) {
 	d.inputPaused, d.awaitsReattach = false, false
 	// A publisher could overtake the outbox, and would not free an abandoned packet identifier.
 	needsOwner := d.routing.Load() > 0 || client.sess.HasUnreleased() || c.rare != nil && c.rare.connector
-	now := c.b.peers.NextConnectionNumber()
 	if h.isForwarded() {
 		c.tracking = trackedByProxy
-		attached := proxy.Attached{Attachment: a, Restored: d.restored, ConnectionNumber: client.connNumber, At: now, NeedsOwner: needsOwner}
+		attached := proxy.Attached{Attachment: a, Restored: d.restored, ConnectionNumber: client.connNumber, NeedsOwner: needsOwner}
 		c.conn.Send(w.turn, w.turn.End(proxy.AppendAttached(w.turn.Begin(proxy.FrameSizes[proxy.FrameAttached]), attached)))
 		return
 	}
@@ -418,8 +417,7 @@ func (h *handshake) beginTracking(w *Worker) {
 		a.Token = 0 // set by releaseConnack
 	}
 	k := c.rare.tracker
-	c.tracking, k.Attachment, k.ViaOwner = trackedHere, a, k.ViaOwner || needsOwner
-	k.ConnectionNumber, k.AttachedAt = client.connNumber, now
+	c.tracking, k.Attachment, k.ConnectionNumber, k.ViaOwner = trackedHere, a, client.connNumber, k.ViaOwner || needsOwner
 }
 
 // beginSupervision counts an attached connection and starts its timer. It also checks for a

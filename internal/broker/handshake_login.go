@@ -152,8 +152,6 @@ func (h *handshake) review(w *Worker) error {
 	}
 	switch count := c.b.Access.recheckCount.Load(); {
 	case h.refusal != nil:
-	case h.reattach != nil && c.rare.tracker.isReplaced():
-		h.refusal = errTakenOver
 	case h.reviewCount == count:
 		h.refusal = c.b.Access.checkExpiry(w.turn, who)
 	default:

@@ -102,7 +102,7 @@ func (c *Connection) checkContested(w *Worker, p *mqtt.Publish) error {
 	if t := client.tenant(); t != "" {
 		name = t.AppendTopic(nil, name)
 	}
-	if w.closing == c || !c.b.peers.IsContested(name, client.sess.Sender(), c.rankFloor()) {
+	if w.closing == c || !c.b.peers.IsContested(name, client.sess.Sender(), client.connNumber) {
 		return nil
 	}
 	const recheckAfter = 20 * time.Millisecond

@@ -66,6 +66,9 @@ type Peers interface {
 	// Disconnected has the peers delete their copies of a connection's will message. number is the
 	// result of WorkerPeers.Connected.
 	Disconnected(clientID string, number uint64)
+	// AnnounceUnprobed calls Broker.RecordUnprobedConnect on all nodes. A linked peer does that
+	// before it responds to a later claim.
+	AnnounceUnprobed(clientID, user string)
 	// ReportDisconnect tells the peers the version at which a connection with a retained will has
 	// ended, in case one of them has to publish that will.
 	ReportDisconnect(clientID string, number, version uint64)
@@ -183,9 +186,8 @@ type WorkerPeers interface {
 	// Connected reports that a client has connected to this node and returns a connection number. A
 	// later connection of the same client has a higher number, even if that connection is to
 	// another node. The will parameter, if not nil, is the will message that a peer publishes if
-	// this node fails. reattachedAs is 0, or the number of a reattached connection, which is then
-	// the result. Connected is called with the client's mutex held.
-	Connected(clientID, user string, will *message.Message, reattachedAs uint64) (number uint64)
+	// this node fails. Connected is called with the client's mutex held.
+	Connected(clientID, user string, will *message.Message) (number uint64)
 	// EndTurn sends the data buffered since the previous call.
 	EndTurn()
 }

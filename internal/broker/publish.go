@@ -199,7 +199,7 @@ func (c *Connection) beginPublication(w *Worker, packet *mqtt.Publish) *Publicat
 		}
 	}
 	p := w.Begin(m)
-	p.sender, p.waits, p.connection = senderClient, true, c.rankFloor()
+	p.sender, p.waits, p.connection = senderClient, true, c.client.connNumber
 	return p
 }
 

@@ -30,7 +30,7 @@ type publisherState struct {
 	publisher *publisher        // nil before the first message
 	limits    *session.Limits   // as announced in CONNACK
 	access    *rareClientFields // the client's rights; nil if it is anonymous and has all
-	// replacedAt is the newest connection number that any node has announced for the client ID.
+	// replacedAt is the newest connection number that a peer has announced for the client ID.
 	replacedAt atomic.Uint64
 	// heldBytes is the size of the publisher's topic aliases and delayed responses.
 	heldBytes   atomic.Uint32
@@ -52,12 +52,7 @@ func isForPublisher(first byte) bool {
 
 // isCurrent reports whether this node knows of no connection that may have replaced this one.
 func (k *connectionTracker) isCurrent() bool {
-	return k.ConnectionNumber != 0 && !k.isReplaced() && k.AttachedAt >= k.b.sockets.declaredDeadAt.Load()
-}
-
-// isReplaced reports whether the client is known to have connected again. k may be nil.
-func (k *connectionTracker) isReplaced() bool {
-	return k != nil && k.replacedAt.Load() > k.ConnectionNumber
+	return k.ConnectionNumber != 0 && k.ConnectionNumber >= max(k.replacedAt.Load(), k.b.sockets.declaredDeadAt.Load())
 }
 
 // readPublishes handles the packets at the start of b that need no session. forOwner is the number
@@ -210,7 +205,7 @@ func (k *connectionTracker) ensurePublisher(w *Worker) *publisher {
 // read is like Connection.Data, and stops before a packet that needs the session.
 func (p *publisher) read(w *Worker, b []byte) (used int, err error) {
 	k := p.rare.tracker
-	p.rare.reattached, p.ownClient.connNumber = k.repeats, k.AttachedAt
+	p.rare.reattached, p.ownClient.connNumber = k.repeats, k.ConnectionNumber
 	p.repeatPause()
 	used, err = p.Data(w.turn, b)
 	k.SetInboundAliases(p.client.sess.InboundAliases())

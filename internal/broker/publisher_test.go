@@ -191,23 +191,6 @@ func TestPublisherLearnsItsNewConnectionNumber(t *testing.T) {
 	}
 }
 
-// Otherwise a connection that its client has replaced would take over from the new one.
-func TestReattachedConnectionStaysOlderThanLaterOnes(t *testing.T) {
-	c := newProxiedClient(t)
-	readNumber := func() uint64 {
-		k, number := c.edge.sockets.findReplaced("camera", ""), make(chan uint64)
-		k.socket.Loop().Do(func(*netpoll.Turn) { number <- k.ConnectionNumber })
-		return <-number
-	}
-	before := readNumber()
-	later := c.owner.peers.(*downPeers).connections.Add(1 << 20)
-	c.moveSession(func() {})
-	c.edge.until("the connection is reattached", func() bool { return c.edge.Count(Reattached) == 1 })
-	if after := readNumber(); after <= before || after >= later {
-		t.Errorf("the connection number is %d after the reattachment, want between %d and %d", after, before, later)
-	}
-}
-
 // The owner's close does not reach a client that has stopped reading.
 func TestKickStopsAPublisherWithoutAWill(t *testing.T) {
 	c := newProxiedClient(t)

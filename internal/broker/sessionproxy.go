@@ -60,7 +60,6 @@ type forwardedConnect struct {
 // encodeHeader encodes the client's identity and CONNECT for the node that owns its session.
 func (f *forwardedConnect) encodeHeader(discards bool) (hello []byte, err error) {
 	c := f.connect
-	c.numberReattachment()
 	v := proxy.Header{
 		Assigned: c.assigned, Step: c.lastAuthStep, HasWill: c.packet.HasWill, Tracks: f.tracker != nil, Reattach: c.reattach, Connect: c.body,
 		Discards: discards, AccessVersion: c.accessVersion, Refusal: asRefusal(c.refusal),
@@ -81,6 +80,7 @@ func (f *forwardedConnect) Prepare(t *netpoll.Turn, discards bool) ([]byte, prox
 		f.connect.resume(w, nil) // refuses the client
 		return nil, nil
 	}
+	f.connect.refuseIfReplaced() // the owner may not know yet
 	header, err := f.encodeHeader(discards)
 	if err != nil {
 		c.Log(slog.LevelError, "failed to forward the client to the node that owns its session", "client", f.connect.id(), "error", err)
@@ -106,6 +106,10 @@ func (f *forwardedConnect) Release() { f.connection.rare.handshake = nil }
 func (f *forwardedConnect) ServeHere(t *netpoll.Turn, local bool) {
 	f.connect.local = local
 	f.connect.resume(f.connection.b.worker(t), nil)
+}
+
+func (f *forwardedConnect) AnnounceUnprobed() {
+	f.connection.b.peers.AnnounceUnprobed(f.connect.id(), f.connect.loginUser())
 }
 
 func (f *forwardedConnect) Accepted(t *netpoll.Turn) (stale bool) {

@@ -154,6 +154,7 @@ func (p *downPeers) Retain(_ *message.Message, connection uint64, _ *uint64, set
 	return set()
 }
 func (p *downPeers) Rank(*message.Message, uint64) uint64 { return 0 }
+func (p *downPeers) AnnounceUnprobed(string, string)      {}
 func (p *downPeers) Worker(*Worker) WorkerPeers           { return noWorkerPeers{p} }
 
 func (p *downPeers) Opened(_ context.Context, shard int, _ uint64) {
@@ -707,10 +708,7 @@ func (p noWorkerPeers) WhenReceived(done func()) bool {
 	return receipts != nil
 }
 
-func (w noWorkerPeers) Connected(_, _ string, _ *message.Message, reattachedAs uint64) uint64 {
-	if reattachedAs != 0 {
-		return reattachedAs
-	}
+func (w noWorkerPeers) Connected(string, string, *message.Message) uint64 {
 	if w.all == nil {
 		return 1
 	}

@@ -15,8 +15,8 @@ import (
 // because it would have the reserved packet type 0. Numbers are little-endian.
 const (
 	// FrameAttached is sent by the owner after the CONNACK, or to accept a reattachment. The body
-	// holds an encoded attachment (see attachmentSize), the next three fields of Attached as u64,
-	// and Attached.NeedsOwner as a u8.
+	// holds an encoded attachment (see attachmentSize), the number of the last restored
+	// message and the connection number as u64, and Attached.NeedsOwner as a u8.
 	FrameAttached = 1
 	// FrameDescription describes the QoS 1 PUBLISH that follows it. The body holds the message's
 	// number as a u64 and its checksum as a u32.
@@ -41,7 +41,7 @@ const (
 
 // FrameSizes holds the total size in bytes of each kind of proxy frame.
 var FrameSizes = [...]int{
-	FrameAttached: 1 + attachmentSize + 25, FrameDescription: 13, FramePause: 1, FrameMoved: 1, FrameRefused: 1, FrameBuffering: 1, FrameFlushed: 1,
+	FrameAttached: 1 + attachmentSize + 17, FrameDescription: 13, FramePause: 1, FrameMoved: 1, FrameRefused: 1, FrameBuffering: 1, FrameFlushed: 1,
 	FrameAccessVersion: 9, FrameClosing: 2,
 }
 
@@ -62,21 +62,19 @@ type Attached struct {
 	Attachment
 	Restored         uint64 // see Tracker.ForgetNumbersAbove
 	ConnectionNumber uint64
-	At               uint64 // see Tracker.AttachedAt
-	NeedsOwner       bool   // see Tracker.ViaOwner
+	NeedsOwner       bool // see Tracker.ViaOwner
 }
 
 // AppendAttached appends a FrameAttached.
 func AppendAttached(b []byte, a Attached) []byte {
 	b = binary.LittleEndian.AppendUint64(appendAttachment(append(b, FrameAttached), a.Attachment), a.Restored)
-	b = binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint64(b, a.ConnectionNumber), a.At)
-	return appendFlag(b, a.NeedsOwner)
+	return appendFlag(binary.LittleEndian.AppendUint64(b, a.ConnectionNumber), a.NeedsOwner)
 }
 
 // DecodeAttached decodes a complete FrameAttached.
 func DecodeAttached(frame []byte) Attached {
-	rest, read := frame[1+attachmentSize:], binary.LittleEndian.Uint64
-	return Attached{decodeAttachment(frame[1:]), read(rest), read(rest[8:]), read(rest[16:]), rest[24] != 0}
+	rest := frame[1+attachmentSize:]
+	return Attached{decodeAttachment(frame[1:]), binary.LittleEndian.Uint64(rest), binary.LittleEndian.Uint64(rest[8:]), rest[16] != 0}
 }
 
 func appendFlag(b []byte, isSet bool) []byte {

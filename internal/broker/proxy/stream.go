@@ -430,8 +430,7 @@ func (u *upstream) handleFrame(t *netpoll.Turn, frame []byte) error {
 // attach handles a FrameAttached.
 func (u *upstream) attach(t *netpoll.Turn, a Attached) {
 	k, isNew := u.tracker, u.forwarded == nil
-	k.Attachment, k.ViaOwner = a.Attachment, k.ViaOwner || a.NeedsOwner
-	k.ConnectionNumber, k.AttachedAt = a.ConnectionNumber, a.At
+	k.Attachment, k.ConnectionNumber, k.ViaOwner = a.Attachment, a.ConnectionNumber, k.ViaOwner || a.NeedsOwner
 	u.attached = true
 	u.group.attach(u)
 	if !isNew {

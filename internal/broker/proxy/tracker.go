@@ -21,12 +21,10 @@ import (
 type Tracker struct {
 	Version    mqtt.Version
 	Attachment Attachment // the token is 0 until an owner has stored it
-	// ConnectionNumber is from the latest attachment or attempt to reattach, or 0.
+	// ConnectionNumber is from the latest attachment, or 0.
 	ConnectionNumber uint64
-	// AttachedAt is the time of the latest attachment, in the form of a connection number.
-	AttachedAt uint64
-	KeepAlive  uint16 // in seconds
-	Urgent     bool   // see Forwarder.Hasten
+	KeepAlive        uint16 // in seconds
+	Urgent           bool   // see Forwarder.Hasten
 	// ViaOwner is set once the owner handles all packets, including QoS 0 and QoS 1 publishes.
 	ViaOwner bool
 	// Cause is set if this node has closed the socket. HasWillGrace is set if the cluster was at
@@ -461,12 +459,12 @@ func (k *Tracker) TakeRequests(now int64) ([]byte, error) {
 type ReattachRequest struct {
 	Attachment
 	State            *session.ConnectionState
-	ConnectionNumber uint64 // for the owner to announce
+	ConnectionNumber uint64 // from the previous attachment
 }
 
 // NewRequest returns the request that reattaches the connection. It shares the tracker's state.
 func (k *Tracker) NewRequest() *ReattachRequest {
-	return &ReattachRequest{Attachment: k.Attachment, State: &k.state}
+	return &ReattachRequest{k.Attachment, &k.state, k.ConnectionNumber}
 }
 
 // ForgetNumbersAbove is called when a new owner has restored the messages up to the given number;

@@ -42,6 +42,9 @@ const (
 	// frameEvict closes a connection because another user holds its client ID. See appendClient for
 	// the body.
 	frameEvict = 44
+	// frameUnprobed announces a connect that the owner of the client's session has not seen. The
+	// body is that of a frameConnected without a will, with the sender's clock as the number.
+	frameUnprobed = 53
 	// frameClaimFilter carries the Bloom filter of the sender's claims, which replaces the
 	// receiver's copy. See claimFilter.encodeBits for the body.
 	frameClaimFilter = 48
@@ -76,21 +79,38 @@ func (c *connectionSequencer) observe(number uint64) {
 }
 
 // Connected implements broker.WorkerPeers.
-func (w *forwardingWorker) Connected(clientID, user string, will *message.Message, reattachedAs uint64) uint64 {
-	n, number := w.n, reattachedAs
-	if number == 0 {
-		number = n.connects.next(n.self)
-	}
+func (w *forwardingWorker) Connected(clientID, user string, will *message.Message) uint64 {
+	n := w.n
+	number := n.connects.next(n.self)
 	n.wills.recordConnection(nil, clientID, user, &remoteWill{number: number})
 	w.head = n.appendConnected(w.head[:0], clientID, user, number, will)
 	for _, o := range *n.all.Load() {
 		if s := o.out.add(frameConnected, w.head); s != nil {
 			w.touch(s)
-		} else if living := n.living.Load(); living != nil && slices.Contains(*living, o.number) {
-			o.missed.add(n.appendConnected(nil, clientID, user, number, nil))
+		} else if n.isLiving(o) {
+			o.missed.add(n.appendConnected([]byte{frameConnected}, clientID, user, number, nil))
 		}
 	}
 	return number
+}
+
+func (n *PeerNodes) isLiving(o *peerNode) bool {
+	living := n.living.Load()
+	return living != nil && slices.Contains(*living, o.number)
+}
+
+// AnnounceUnprobed implements broker.Peers.
+func (n *PeerNodes) AnnounceUnprobed(clientID, user string) {
+	clock := n.connects.next(n.self)
+	n.b.RecordUnprobedConnect(clientID, user, clock)
+	frame := n.appendConnected([]byte{frameUnprobed}, clientID, user, clock, nil)
+	for _, o := range *n.all.Load() {
+		if s := o.out.add(frameUnprobed, frame[1:]); s != nil {
+			s.Flush()
+		} else if n.isLiving(o) {
+			o.missed.add(frame)
+		}
+	}
 }
 
 func appendClient(b []byte, clientID string, number uint64) []byte {
@@ -113,7 +133,7 @@ func (n *PeerNodes) announceClients(o *peerNode) {
 		since = n.connects.next(n.self) - uint64(recentTime.Microseconds())<<nodeBits
 	}
 	for _, frame := range o.missed.take() {
-		o.out.add(frameConnected, frame)
+		o.out.add(frame[0], frame[1:])
 	}
 	n.b.EachConnected(func(clientID, user string, number uint64, will *message.Message) {
 		if will != nil || number >= since {
@@ -140,6 +160,11 @@ func (n *PeerNodes) handleClientFrame(o *peerNode, kind byte, r *frameReader) {
 		n.wills.recordConnection(o, id, user, &remoteWill{number: number, will: will})
 		if !n.b.TakeOver(id, user, number) {
 			o.out.sendFrame(frameEvict, appendClient(nil, id, number))
+		}
+	case frameUnprobed:
+		if clock, id, user := r.Uvarint(), r.Text(), r.Text(); !r.Bad {
+			n.connects.observe(clock)
+			n.b.RecordUnprobedConnect(id, user, clock)
 		}
 	case frameClientsComplete:
 		n.wills.finishClientList(o)

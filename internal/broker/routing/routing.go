@@ -513,7 +513,7 @@ func (n *PeerNodes) handleFrame(o *peerNode, kind byte, r *frameReader) {
 		n.handleDisconnectFrame(r)
 	case frameWill:
 		n.handleWillFrame(r)
-	case frameConnected, frameClientsComplete, frameClaim, frameClaimed, frameClaimFilter, frameEvict:
+	case frameConnected, frameClientsComplete, frameClaim, frameClaimed, frameClaimFilter, frameEvict, frameUnprobed:
 		n.handleClientFrame(o, kind, r)
 	case frameReceived:
 		n.handleReceived(o, r.Uvarint())

@@ -185,7 +185,7 @@ const maxMissedConnections = 1 << 16
 // The clients may have left again when it returns. It is safe for concurrent use.
 type missedConnections struct {
 	mu     sync.Mutex
-	frames [][]byte // bodies of frameConnected, without wills
+	frames [][]byte // each is a kind and a body, without a will
 }
 
 func (m *missedConnections) add(frame []byte) {

@@ -1,0 +1,57 @@
+package broker
+
+import (
+	"hash/maphash"
+	"sync"
+)
+
+// A Clean Start is accepted even if the shard's owner does not answer its probe. The stored session
+// then keeps the token of the client's previous connection, which must not be reattached. All nodes
+// therefore record such a connect. See "Replaced connections" in docs/design/reattach.md.
+
+// maxUnprobedConnects is the number of connects that a node remembers at least.
+const maxUnprobedConnects = 1 << 16
+
+// unprobedConnects holds the clock of each client's latest unprobed connect. It is safe for
+// concurrent use, and its mutex is a leaf.
+type unprobedConnects struct {
+	mu                sync.Mutex
+	current, previous map[uint64]uint64 // by loginKey
+}
+
+var loginSeed = maphash.MakeSeed()
+
+func loginKey(clientID, user string) uint64 {
+	return maphash.Comparable(loginSeed, [2]string{clientID, user})
+}
+
+// RecordUnprobedConnect records that a node is about to accept a client without an answer from the
+// owner of its stored session. clock is a new connection number of that node. It is safe for
+// concurrent use.
+func (b *Broker) RecordUnprobedConnect(clientID, user string, clock uint64) {
+	u := &b.unprobed
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if u.current == nil || len(u.current) >= 2*maxUnprobedConnects {
+		u.previous, u.current = u.current, map[uint64]uint64{}
+	}
+	// It also replaces an anonymous connection; see BlocksTakeover.
+	for _, key := range [...]uint64{loginKey(clientID, user), loginKey(clientID, "")} {
+		u.current[key] = max(u.current[key], clock)
+	}
+}
+
+// hasReplaced reports whether an unprobed connect has followed the given connection of a user.
+func (u *unprobedConnects) hasReplaced(clientID, user string, connection uint64) bool {
+	key := loginKey(clientID, user)
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	return max(u.current[key], u.previous[key]) > connection
+}
+
+// refuseIfReplaced sets h.refusal for a reattachment whose client has connected again.
+func (h *handshake) refuseIfReplaced() {
+	if r := h.reattach; r != nil && h.refusal == nil && h.c.b.unprobed.hasReplaced(h.id(), h.loginUser(), r.ConnectionNumber) {
+		h.refusal = errTakenOver
+	}
+}

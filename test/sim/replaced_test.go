@@ -1,0 +1,102 @@
+package sim
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/millrace-mq/millrace/internal/transport/client"
+	"github.com/millrace-mq/millrace/mqtt"
+)
+
+// Each device gets no response to a retained message on n2, and retains a newer one in a clean
+// session on n3. n2 learns of that session too late, or never.
+func TestOwnerReattachesNoReplacedConnection(t *testing.T) {
+	for name, faults := range map[string][]Fault{
+		"slow link":      {{Kind: freeze, For: 8 * time.Second}, {Kind: slow, From: 1, To: 2, By: 150 * time.Millisecond, For: 6 * time.Second}},
+		"two partitions": {{Kind: cutNode, From: 1, For: 2800 * time.Millisecond}, {Kind: cutNode, From: 2, For: 1500 * time.Millisecond}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			if delegate(t) {
+				return
+			}
+			checkPlan(t, &Plan{Seed: 1, Nodes: 3, plant: func(w *World) { w.replaceConnections(t, faults) }})
+		})
+	}
+}
+
+func (w *World) replaceConnections(t *testing.T, faults []Fault) {
+	devices := make([]*client.Client, 200)
+	for i := range devices {
+		devices[i] = w.join(PlannedClient{Name: fmt.Sprint("device", i), Node: 1, Persistent: true}, nil)
+	}
+	w.sleep(time.Second)
+	var running sync.WaitGroup
+	for _, f := range faults {
+		running.Go(func() { w.injectFault(&f) })
+	}
+	acknowledged := make([]bool, len(devices))
+	for i, old := range devices {
+		running.Go(func() {
+			status := func(qos byte, payload string) *mqtt.Publish {
+				return &mqtt.Publish{Topic: []byte("is/" + old.ClientID()), QoS: qos, Retain: true, Payload: []byte(payload)}
+			}
+			w.sleep(time.Duration(1+4*i) * time.Millisecond)
+			_, _ = old.Start(w.runCtx, status(2, "old"))
+			w.sleep(time.Millisecond)
+			c := w.join(PlannedClient{Name: old.ClientID(), Node: 2}, nil)
+			ctx, cancel := context.WithTimeout(w.runCtx, 20*time.Second)
+			defer cancel()
+			acknowledged[i] = c.Publish(ctx, status(1, "new")) == nil
+		})
+	}
+	running.Wait()
+	w.sleep(15 * time.Second)
+	retained := w.collect(t, w.join(PlannedClient{Name: "reader"}, nil), "is/#")
+	for i, old := range devices {
+		if got := fmt.Sprint(retained[old.ClientID()]); acknowledged[i] && got != "[new]" {
+			t.Errorf("%s has the retained message %s", old.ClientID(), got)
+		}
+	}
+}
+
+// It follows "Derive the online status from events" in docs/messaging/presence.md, while sessions
+// move away from a node and back.
+func TestEventsShowReattachedClientsAsOnline(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	checkPlan(t, &Plan{Seed: 1, Nodes: 3, plant: func(w *World) {
+		watcher := w.join(PlannedClient{Name: "watcher", Node: 1}, nil)
+		if err := watcher.SubscribeTo(w.runCtx, 1, "$events/#"); err != nil {
+			t.Error(err)
+		}
+		const devices = 30
+		for i := range devices {
+			w.join(PlannedClient{Name: fmt.Sprint("device", i), Node: 1 + i%2, Persistent: true}, nil)
+		}
+		w.injectFault(&Fault{Kind: kill, For: 5 * time.Second})
+		type event struct{ Event, Client, Order, Node string }
+		byClient, byNode := map[string]event{}, map[string]string{}
+		ctx, cancel := context.WithTimeout(w.runCtx, time.Minute)
+		defer cancel()
+		for m, err := watcher.Receive(ctx); err == nil; m, err = watcher.Receive(ctx) {
+			var e event
+			if err := json.Unmarshal(m.Payload, &e); err != nil {
+				t.Error(err)
+			} else if e.Client == "" {
+				byNode[e.Node] = max(byNode[e.Node], e.Order)
+			} else if e.Order > byClient[e.Client].Order {
+				byClient[e.Client] = e
+			}
+		}
+		for i := range devices {
+			if e := byClient[fmt.Sprint("device", i)]; e.Event == "" || e.Event == "disconnected" || e.Order < byNode[e.Node] {
+				t.Errorf("device%d counts as offline after %+v", i, e)
+			}
+		}
+	}})
+}
