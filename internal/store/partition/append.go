@@ -48,7 +48,9 @@ func validateBatch(b []byte, info decodedBatchHeader) (origins []batchDedupOrigi
 		b = b[n:]
 	}
 	if info.flags&batchOrigins != 0 {
-		return decodeOrigins(b, info.count)
+		origins, ok = decodeOrigins(b, info.count)
+		// The outcome of a returned message can have an offset that no origin may record.
+		return origins, ok && info.flags&batchReturn == 0
 	}
 	return nil, true
 }
