@@ -439,6 +439,8 @@ func (b *Broker) isOwed(g *consumerGroup, m *Message) bool {
 		}
 		// A group outlives its members, and a subscription outlives the queue.
 		isSubscribed := s.subscriptions[join.value.Filter].must(m.begin, never, selects) && s.isReceiving() && !anyMayFollow(g.deletions, join.begin)
+		// A deleted group has no claim to the messages before its members return.
+		isSubscribed = isSubscribed && (join.end < m.begin || len(g.deletions) == 0)
 		exists := !anyMayFollow(slices.Concat(q.deletions, g.deletions), join.begin)
 		isFirst := !slices.ContainsFunc(q.groups, func(other *consumerGroup) bool {
 			return other != g && other.reader == nil && len(other.joins) > 0 && other.joins[0].begin < join.end
