@@ -234,12 +234,18 @@ func (g *generator) addRetainedUpdate() {
 		g.add(Step{Kind: publishes, Publish: model.Publish{Topic: topic, Payload: fmt.Sprint("m", g.sent), QoS: qos, Retain: true}})
 	}
 	clients := min(len(sequenceTopics), len(g.Sequence.Clients)-1) // one for each topic
-	g.wait(untilIdle)
-	for g.client = 1; g.client <= clients; g.client++ {
-		g.add(Step{Kind: connects, Connect: model.Connect{Expiry: longExpiry}})
+	f := Fault{Kind: pick(g.r, freeze, freeze, cutNode, cutNode, unplug, kill), From: g.r.IntN(g.Nodes), For: pick[time.Duration](g.r, 400, 1500, 6000) * time.Millisecond}
+	connect := func(p model.Connect) {
+		g.add(Step{Kind: connects, Connect: p})
+		if f.Kind == cutNode && !g.oneIn(3) { // an isolated node still accepts clean sessions
+			g.Steps[len(g.Steps)-1].Node = f.From
+		}
 	}
 	g.wait(untilIdle)
-	f := Fault{Kind: pick(g.r, freeze, freeze, cutNode, cutNode, unplug, kill), From: g.r.IntN(g.Nodes), For: pick[time.Duration](g.r, 400, 1500, 6000) * time.Millisecond}
+	for g.client = 1; g.client <= clients; g.client++ {
+		connect(model.Connect{Expiry: longExpiry})
+	}
+	g.wait(untilIdle)
 	isFaultFirst := g.oneIn(3)
 	if isFaultFirst {
 		g.Steps = append(g.Steps, Step{Kind: injectFault, Fault: f, Gap: time.Millisecond})
@@ -253,7 +259,7 @@ func (g *generator) addRetainedUpdate() {
 	}
 	for g.client = 1; g.client <= clients; g.client++ {
 		if !g.oneIn(3) {
-			g.add(Step{Kind: connects, Connect: pick(g.r, model.Connect{CleanStart: true}, model.Connect{CleanStart: true}, model.Connect{Expiry: longExpiry})})
+			connect(pick(g.r, model.Connect{CleanStart: true}, model.Connect{CleanStart: true}, model.Connect{Expiry: longExpiry}))
 		}
 		publish(pick[byte](g.r, 1, 1, 2))
 	}
