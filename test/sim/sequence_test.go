@@ -666,3 +666,33 @@ func TestFormerOwnerDoesNotReturnSentMessages(t *testing.T) {
 		})
 	}
 }
+
+// Two of five nodes fail, and some members' sessions lose their quorum with undecided claims. Other
+// members get those messages. The backlog must still know that when the sessions return, for the
+// 5 minutes that guarantee-exceptions.md states.
+func TestClaimsOutlastALostQuorum(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	const survivor, outage = 2, 4*time.Minute + 30*time.Second
+	s := newScript()
+	for i := range 30 {
+		s.Clients = append(s.Clients, SequenceClient{Name: fmt.Sprint("member", i)})
+	}
+	for client := 1; client < len(s.Clients); client++ {
+		s.connect(client, survivor, longExpiry).subscribe(client, model.Subscription{Filter: sharedFilter, QoS: 2})
+	}
+	s.connect(0, survivor, longExpiry).wait(untilIdle)
+	for from := range survivor {
+		for to := survivor; to < 5; to++ {
+			s.fault(Fault{Kind: slow, From: from, To: to, By: 10 * time.Millisecond, For: time.Second})
+		}
+	}
+	for range 100 {
+		s.publish(0, "t/a", 2).publish(0, "t/a", 2).publish(0, "t/a", 2).wait(3 * time.Millisecond)
+	}
+	s.fault(Fault{Kind: killPair, From: 0, To: 1, For: outage}).wait(outage - 15*time.Second)
+	// A new message advances the backlog's clock.
+	s.connectClean(0, survivor).wait(3*time.Second).publish(0, "t/a", 1).wait(untilIdle)
+	s.check(t, 5)
+}
