@@ -185,6 +185,7 @@ type handshake struct {
 	claimed bool
 
 	flappingChecked bool // checkFlapping has accepted the CONNECT
+	isUnprobed      bool // no owner has answered the probe, which is yet to be announced
 }
 
 // connectHold says how a handshake is kept. It only advances: from connectBorrowed to

@@ -71,6 +71,10 @@ func (h *handshake) checkFlapping(w *Worker) error {
 // already claimed, or no peer can be using it.
 func (h *handshake) claimFromPeers(w *Worker) {
 	c := h.c
+	if h.isUnprobed { // only now, because a refused CONNECT replaces nothing
+		h.isUnprobed = false
+		w.b.peers.AnnounceUnprobed(h.id(), h.loginUser())
+	}
 	if w.peers == nil || h.claimed || h.hasNewID() || h.reattach != nil {
 		return
 	}

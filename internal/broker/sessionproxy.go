@@ -108,9 +108,7 @@ func (f *forwardedConnect) ServeHere(t *netpoll.Turn, local bool) {
 	f.connect.resume(f.connection.b.worker(t), nil)
 }
 
-func (f *forwardedConnect) AnnounceUnprobed() {
-	f.connection.b.peers.AnnounceUnprobed(f.connect.id(), f.connect.loginUser())
-}
+func (f *forwardedConnect) MarkUnprobed() { f.connect.isUnprobed = true }
 
 func (f *forwardedConnect) Accepted(t *netpoll.Turn) (stale bool) {
 	b := f.connection.b

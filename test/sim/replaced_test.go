@@ -4,12 +4,14 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"slices"
 	"sync"
 	"testing"
 	"time"
 
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
+	"github.com/millrace-mq/millrace/test/process"
 )
 
 // Each device gets no response to a retained message on n2, and retains a newer one in a clean
@@ -96,6 +98,70 @@ func TestEventsShowReattachedClientsAsOnline(t *testing.T) {
 		for i := range devices {
 			if e := byClient[fmt.Sprint("device", i)]; e.Event == "" || e.Event == "disconnected" || e.Order < byNode[e.Node] {
 				t.Errorf("device%d counts as offline after %+v", i, e)
+			}
+		}
+	}})
+}
+
+// duringFaults calls act for each of count clients, a few milliseconds apart, while the faults
+// begin. It returns when the cluster has recovered.
+func (w *World) duringFaults(faults []Fault, count int, act func(i int)) {
+	w.sleep(time.Second)
+	var running sync.WaitGroup
+	for _, f := range faults {
+		running.Go(func() { w.injectFault(&f) })
+	}
+	for i := range count {
+		running.Go(func() {
+			w.sleep(time.Duration(1+4*i) * time.Millisecond)
+			act(i)
+		})
+	}
+	running.Wait()
+	w.sleep(15 * time.Second)
+}
+
+// tryCleanStart makes one attempt to connect to a node. The password is the username.
+func (w *World) tryCleanStart(node int, clientID, user string) error {
+	o := client.Options{ClientID: clientID, CleanStart: true, Dial: w.clientProcess.DialContext, URL: process.URL(w.nodes[node].at(clientPort))}
+	if user != "" {
+		o.Username, o.Password = user, []byte(user)
+	}
+	c, err := client.Dial(w.runCtx, o)
+	if err == nil {
+		context.AfterFunc(w.runCtx, func() { _ = c.Close() })
+	}
+	return err
+}
+
+// n3 is isolated, and refuses Clean Starts after no owner has answered. They replace nothing.
+func TestRefusedConnectReplacesNoConnection(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	checkPlan(t, &Plan{Seed: 1, Nodes: 3, Settings: []string{"limits.flapping_connects=15"}, plant: func(w *World) {
+		devices := make([]*client.Client, 60)
+		for i := range devices {
+			devices[i] = w.join(PlannedClient{Name: fmt.Sprint("device", i), Node: 1, Persistent: true}, nil)
+		}
+		for i := range 15 { // n3 then counts the address as flapping
+			_ = w.join(PlannedClient{Name: fmt.Sprint("loop", i), Node: 2}, nil).Disconnect(nil)
+		}
+		refusals := make([]error, len(devices))
+		w.duringFaults([]Fault{{Kind: cutNode, From: 2, For: 3 * time.Second}}, len(devices), func(i int) {
+			refusals[i] = w.tryCleanStart(2, devices[i].ClientID(), "")
+		})
+		isRefusedAndOpen := make([]bool, len(devices))
+		for i, c := range devices {
+			isRefusedAndOpen[i] = refusals[i] != nil && c.Err() == nil
+		}
+		if !slices.Contains(isRefusedAndOpen, true) {
+			t.Error("no Clean Start was refused")
+		}
+		w.duringFaults([]Fault{{Kind: restart, For: time.Second}}, 0, nil)
+		for i, c := range devices {
+			if isRefusedAndOpen[i] && w.publishWithin(5*time.Second, c, "t", false) != nil {
+				t.Errorf("%s was closed: %v", c.ClientID(), c.Err())
 			}
 		}
 	}})

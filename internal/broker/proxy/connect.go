@@ -31,8 +31,8 @@ type Connect interface {
 	Prepare(t *netpoll.Turn, discards bool) ([]byte, ProxiedClient)
 	// ServeHere resumes the CONNECT on this node. If local is true, the client needs no owner.
 	ServeHere(t *netpoll.Turn, local bool)
-	// AnnounceUnprobed precedes ServeHere if no owner has answered the probe.
-	AnnounceUnprobed()
+	// MarkUnprobed precedes ServeHere if no owner has answered the probe.
+	MarkUnprobed()
 	// Accepted reports that the proxy takes over the socket. It returns true if access has changed
 	// since Prepare.
 	Accepted(t *netpoll.Turn) (stale bool)
@@ -134,7 +134,7 @@ func (a *attempt) giveUp(t *netpoll.Turn) {
 		return
 	}
 	if a.Probe && !a.stored && a.CleanStart {
-		a.Connect.AnnounceUnprobed()
+		a.Connect.MarkUnprobed()
 		a.serveHere(t, true)
 		return
 	}
