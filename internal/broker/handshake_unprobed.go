@@ -3,6 +3,8 @@ package broker
 import (
 	"hash/maphash"
 	"sync"
+
+	"github.com/millrace-mq/millrace/internal/protocol/session"
 )
 
 // A Clean Start is accepted even if the shard's owner does not answer its probe. The stored session
@@ -16,7 +18,7 @@ const maxUnprobedConnects = 1 << 16
 // concurrent use, and its mutex is a leaf.
 type unprobedConnects struct {
 	mu                sync.Mutex
-	current, previous map[uint64]uint64 // by loginKey
+	current, previous map[uint64]uint64 // by loginKey, and by session.SenderOf
 }
 
 var loginSeed = maphash.MakeSeed()
@@ -32,21 +34,26 @@ func (b *Broker) RecordUnprobedConnect(clientID, user string, clock uint64) {
 	u := &b.unprobed
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	if u.current == nil || len(u.current) >= 2*maxUnprobedConnects {
+	// It also replaces an anonymous connection; see BlocksTakeover.
+	keys := [...]uint64{loginKey(clientID, user), loginKey(clientID, ""), session.SenderOf(clientID)}
+	if u.current == nil || len(u.current) >= len(keys)*maxUnprobedConnects {
 		u.previous, u.current = u.current, map[uint64]uint64{}
 	}
-	// It also replaces an anonymous connection; see BlocksTakeover.
-	for _, key := range [...]uint64{loginKey(clientID, user), loginKey(clientID, "")} {
+	for _, key := range keys {
 		u.current[key] = max(u.current[key], clock)
 	}
 }
 
 // hasReplaced reports whether an unprobed connect has followed the given connection of a user.
 func (u *unprobedConnects) hasReplaced(clientID, user string, connection uint64) bool {
-	key := loginKey(clientID, user)
+	return u.latest(loginKey(clientID, user)) > connection
+}
+
+// latest returns the clock of the latest unprobed connect with a key, or 0.
+func (u *unprobedConnects) latest(key uint64) uint64 {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	return max(u.current[key], u.previous[key]) > connection
+	return max(u.current[key], u.previous[key])
 }
 
 // refuseIfReplaced sets h.refusal for a reattachment whose client has connected again.

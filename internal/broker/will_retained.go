@@ -127,8 +127,13 @@ func (o *reliableRouting) rankWill() error {
 	isOwn := stored != nil && stored.Sender == o.m.Sender
 	newerFrom := o.disconnect.Earliest
 	o.version, o.rankedAt = o.disconnect.Latest|willVersionBit, o.b.Retained.nextVersion()
+	// An unprobed connect does not wait for the will. The lost connection had ended by then.
+	unprobed := o.b.unprobed.latest(o.m.Sender)
+	if unprobed > o.disconnect.Earliest {
+		o.version = min(o.version, unprobed|willVersionBit)
+	}
 	switch {
-	case isOwn && o.guarded: // the client may have reconnected to another node
+	case isOwn && (o.guarded || unprobed != 0): // the client may have reconnected to another node
 		newerFrom = o.version
 	case isOwn:
 		// The session's next connection waits for the will, so the message is from the lost one. It

@@ -103,6 +103,9 @@ func TestEventsShowReattachedClientsAsOnline(t *testing.T) {
 	}})
 }
 
+// slowFailover lasts longer than a Clean Start waits for the owner of its session.
+var slowFailover = []Fault{{Kind: kill, For: 6 * time.Second}, {Kind: slow, From: 1, To: 2, By: 250 * time.Millisecond, For: 1500 * time.Millisecond}}
+
 // duringFaults calls act for each of count clients, a few milliseconds apart, while the faults
 // begin. It returns when the cluster has recovered.
 func (w *World) duringFaults(faults []Fault, count int, act func(i int)) {
@@ -165,4 +168,55 @@ func TestRefusedConnectReplacesNoConnection(t *testing.T) {
 			}
 		}
 	}})
+}
+
+// Each device returns with a clean session during a failover, and retains its status. Half of them
+// close their previous connection first.
+func TestWillOfReplacedConnectionKeepsNewerStatus(t *testing.T) {
+	for name, faults := range map[string][]Fault{
+		"slow failover": slowFailover,
+		"slow link":     {{Kind: freeze, For: 8 * time.Second}, {Kind: slow, From: 1, To: 2, By: 150 * time.Millisecond, For: 6 * time.Second}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			if delegate(t) {
+				return
+			}
+			checkPlan(t, &Plan{Seed: 1, Nodes: 3, plant: func(w *World) { w.replaceConnectionsWithWills(t, faults) }})
+		})
+	}
+}
+
+func (w *World) replaceConnectionsWithWills(t *testing.T, faults []Fault) {
+	devices := make([]*client.Client, 300)
+	connect := func(i int) *client.Client {
+		name := fmt.Sprint("device", i)
+		return w.join(PlannedClient{Name: name, Node: 1, Persistent: true}, retainedWill("is/"+name, "offline"))
+	}
+	check := func(want string) {
+		retained := w.collect(t, w.join(PlannedClient{Name: "reader"}, nil), "is/#")
+		for _, c := range devices {
+			if got := retained[c.ClientID()]; !slices.Equal(got, []string{want}) {
+				t.Errorf("%s has the status %s, want %s", c.ClientID(), got, want)
+			}
+		}
+	}
+	for i := range devices {
+		devices[i] = connect(i)
+	}
+	w.duringFaults(faults, len(devices), func(i int) {
+		if i%2 == 0 {
+			_ = devices[i].Close()
+		}
+		w.retain(t, w.join(PlannedClient{Name: devices[i].ClientID(), Node: 2}, nil), "is/"+devices[i].ClientID(), "online")
+	})
+	check("online")
+
+	// The wills of later connections replace their own messages as usual.
+	for i := range devices {
+		devices[i] = connect(i)
+		w.retain(t, devices[i], "is/"+devices[i].ClientID(), "online")
+	}
+	w.duringFaults([]Fault{{Kind: kill, For: 6 * time.Second}}, len(devices), func(i int) { _ = devices[i].Close() })
+	w.sleep(time.Minute)
+	check("offline")
 }
