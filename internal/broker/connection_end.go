@@ -57,7 +57,7 @@ func (c *Connection) detachClient(w *Worker, interrupted bool) {
 	}
 	w.b.Directory.noteDisconnect(w, c, client, interrupted)
 	w.b.Events.reportConnection(w, c, client, ConnectionEvent{Cause: c.end})
-	if client.hasFlag(dead) { // the session has moved to another node
+	if client.hasFlag(dead) && client.durable != nil { // the session has moved to another node
 		client.sess.Close(now, c.end) // so that late deliveries see the session as offline
 		client.setOnline(w.b, false)
 		late := w.b.leave(w, client, SessionMoved) // a SUBSCRIBE may have finished during the move

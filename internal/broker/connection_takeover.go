@@ -76,31 +76,31 @@ func (b *Broker) releaseConnection(clientID, user string, done func(contested bo
 // TakeOver is called when a client has connected to another node. The argument number is the
 // connection number of the new connection. If the client has an older connection to this node,
 // TakeOver closes that connection without publishing the will ([MQTT-3.1.4-3]). If the older
-// connection belongs to another user, that connection stays open and TakeOver returns false; the
-// newer connection must then be closed.
-func (b *Broker) TakeOver(clientID, user string, number uint64) bool {
+// connection belongs to another user, that connection stays open and TakeOver returns its number,
+// which must be passed to Evict on the other node. Otherwise it returns 0.
+func (b *Broker) TakeOver(clientID, user string, number uint64) (holder uint64) {
 	b.Wills.forgetHeldWill(clientID, user, number)
 	b.sockets.findReplaced(clientID, user).noteReplacement(number)
 	c := b.clients.find(clientID)
 	if c == nil {
-		return true
+		return 0
 	}
 	c.mu.Lock()
-	connection, owner := c.activeConn, c.user()
-	older := connection != nil && c.connNumber < number
+	connection, owner, holder := c.activeConn, c.user(), c.connNumber
+	older := connection != nil && holder < number
 	if older && !BlocksTakeover(owner, user) {
 		c.setFlag(takenOver, true) // at once, because the new connection's messages follow
 		c.sess.DropWill()
 	}
 	c.mu.Unlock()
 	if !older {
-		return true
+		return 0
 	}
 	if BlocksTakeover(owner, user) {
-		return false
+		return holder
 	}
 	connection.do(func(t *netpoll.Turn) { connection.closeForRemoteTakeover(b.worker(t), c, nil) })
-	return true
+	return 0
 }
 
 // closeForRemoteTakeover closes the connection of a client that has connected to another node. The
@@ -123,7 +123,10 @@ func (c *Connection) closeForRemoteTakeover(w *Worker, client *Client, done func
 // users turn out to be connected with the same client identifier. This can happen if the first
 // user's node was unreachable when the second user connected. The second user's connection is
 // evicted.
-func (b *Broker) Evict(clientID string, number uint64) {
+//
+// A reattached connection is older than its number. It stays open, and Evict calls evictHolder
+// instead, on an event loop, unless that is nil.
+func (b *Broker) Evict(clientID string, number uint64, evictHolder func()) {
 	c := b.clients.find(clientID)
 	if c == nil {
 		return
@@ -132,7 +135,13 @@ func (b *Broker) Evict(clientID string, number uint64) {
 	connection, same := c.activeConn, c.connNumber == number
 	c.mu.Unlock()
 	if connection != nil && same {
-		connection.do(connection.closeForIDConflict)
+		connection.do(func(t *netpoll.Turn) {
+			if evictHolder != nil && connection.rare != nil && connection.rare.reattached {
+				evictHolder()
+			} else {
+				connection.closeForIDConflict(t)
+			}
+		})
 	}
 }
 

@@ -266,13 +266,21 @@ func (r *shardRestorer) Session(sid uint64, n *session.Snapshot) error {
 
 // displace removes a registered client that has the identifier of a stored session. A CONNECT in
 // progress then looks the client up again. displace returns false if the registered client is
-// newer: it is connected, or it has a later stored session.
+// newer: it is connected, or it has a later stored session. Another user's unprobed connect does
+// not replace a session that was connected, and is evicted.
 func (r *shardRestorer) displace(c *Client, sid uint64, n *session.Snapshot) bool {
 	isStored := func(c *Client) bool { return c.durable != nil && c.durable.shard == r.shard }
-	removed := r.b.clients.remove(c, func(c *Client) bool { return c.activeConn == nil && (!isStored(c) || c.durable.sid < sid) })
+	removed := r.b.clients.remove(c, func(c *Client) bool {
+		if c.activeConn != nil {
+			return c.durable == nil && n.Token != 0 && BlocksTakeover(n.User, c.user())
+		}
+		return !isStored(c) || c.durable.sid < sid
+	})
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch {
+	case removed && c.activeConn != nil:
+		c.activeConn.do(c.activeConn.closeForIDConflict)
 	case removed && isStored(c): // the older session ended, but its deletion was not stored
 		r.shard.DeleteSession(sessionstore.CommitWaiters{}, c.durable.sid, c.pendingMessageNumbers())
 		if left := r.b.leave(nil, c, SessionMoved); len(left.moved) > 0 {

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/millrace-mq/millrace/internal/access/users"
 	"github.com/millrace-mq/millrace/internal/transport/client"
 	"github.com/millrace-mq/millrace/mqtt"
 	"github.com/millrace-mq/millrace/test/process"
@@ -124,17 +125,19 @@ func (w *World) duringFaults(faults []Fault, count int, act func(i int)) {
 	w.sleep(15 * time.Second)
 }
 
-// tryCleanStart makes one attempt to connect to a node. The password is the username.
-func (w *World) tryCleanStart(node int, clientID, user string) error {
+// tryCleanStart makes one attempt to connect to a node, and returns nil if that fails. The password
+// is the username.
+func (w *World) tryCleanStart(node int, clientID, user string) *client.Client {
 	o := client.Options{ClientID: clientID, CleanStart: true, Dial: w.clientProcess.DialContext, URL: process.URL(w.nodes[node].at(clientPort))}
 	if user != "" {
 		o.Username, o.Password = user, []byte(user)
 	}
 	c, err := client.Dial(w.runCtx, o)
-	if err == nil {
-		context.AfterFunc(w.runCtx, func() { _ = c.Close() })
+	if err != nil {
+		return nil
 	}
-	return err
+	context.AfterFunc(w.runCtx, func() { _ = c.Close() })
+	return c
 }
 
 // n3 is isolated, and refuses Clean Starts after no owner has answered. They replace nothing.
@@ -150,13 +153,13 @@ func TestRefusedConnectReplacesNoConnection(t *testing.T) {
 		for i := range 15 { // n3 then counts the address as flapping
 			_ = w.join(PlannedClient{Name: fmt.Sprint("loop", i), Node: 2}, nil).Disconnect(nil)
 		}
-		refusals := make([]error, len(devices))
+		accepted := make([]*client.Client, len(devices))
 		w.duringFaults([]Fault{{Kind: cutNode, From: 2, For: 3 * time.Second}}, len(devices), func(i int) {
-			refusals[i] = w.tryCleanStart(2, devices[i].ClientID(), "")
+			accepted[i] = w.tryCleanStart(2, devices[i].ClientID(), "")
 		})
 		isRefusedAndOpen := make([]bool, len(devices))
 		for i, c := range devices {
-			isRefusedAndOpen[i] = refusals[i] != nil && c.Err() == nil
+			isRefusedAndOpen[i] = accepted[i] == nil && c.Err() == nil
 		}
 		if !slices.Contains(isRefusedAndOpen, true) {
 			t.Error("no Clean Start was refused")
@@ -219,4 +222,39 @@ func (w *World) replaceConnectionsWithWills(t *testing.T, faults []Fault) {
 	w.duringFaults([]Fault{{Kind: kill, For: 6 * time.Second}}, len(devices), func(i int) { _ = devices[i].Close() })
 	w.sleep(time.Minute)
 	check("offline")
+}
+
+// bob uses anna's client IDs while no owner can refuse him. His connections must yield, whichever
+// node becomes the owner.
+func TestOtherUserYieldsAfterFailover(t *testing.T) {
+	if delegate(t) {
+		return
+	}
+	checkPlan(t, &Plan{Seed: 1, Nodes: 3, Settings: []string{"access.anonymous=true"}, plant: func(w *World) {
+		w.publishCtx = w.runCtx // see World.post
+		w.importUsers("upsert", fmt.Sprintf("username,password_hash\nanna,%s\nbob,%s\n", users.HashSecret([]byte("anna")), users.HashSecret([]byte("bob"))))
+		w.sleep(time.Second)
+		devices := make([]*client.Client, 200)
+		for i := range devices {
+			p := &PlannedClient{Name: fmt.Sprint("device", i), Node: 1 + i%2, Persistent: true}
+			devices[i], _ = w.dial(p, w.runCtx, p.session(client.Options{Username: "anna", Password: []byte("anna")}))
+			defer devices[i].Close()
+		}
+		accepted := make([]*client.Client, len(devices))
+		w.duringFaults(slowFailover, len(devices), func(i int) { accepted[i] = w.tryCleanStart(2, devices[i].ClientID(), "bob") })
+		accepted = slices.DeleteFunc(accepted, func(c *client.Client) bool { return c == nil })
+		if len(accepted) == 0 {
+			t.Error("the failover was too fast")
+		}
+		for _, c := range accepted {
+			if c.Err() == nil {
+				t.Errorf("bob is still connected as %s", c.ClientID())
+			}
+		}
+		for _, c := range devices {
+			if err := w.publishWithin(5*time.Second, c, "t", false); err != nil {
+				t.Errorf("anna's connection %s: %v", c.ClientID(), err)
+			}
+		}
+	}})
 }

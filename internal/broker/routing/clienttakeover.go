@@ -39,8 +39,9 @@ const (
 	// frameClaimed is the response to frameClaim. The body holds the claim ID as a uvarint,
 	// followed by one byte: 1 if another user holds the client ID, and 0 otherwise.
 	frameClaimed = 43
-	// frameEvict closes a connection because another user holds its client ID. See appendClient for
-	// the body.
+	// frameEvict closes a connection because another user holds its client ID. The body is that
+	// of appendClient, and the number of that user's connection as a uvarint. The number is 0 in a
+	// response to a frameEvict.
 	frameEvict = 44
 	// frameUnprobed announces a connect that the owner of the client's session has not seen. The
 	// body is that of a frameConnected without a will, with the sender's clock as the number.
@@ -158,8 +159,8 @@ func (n *PeerNodes) handleClientFrame(o *peerNode, kind byte, r *frameReader) {
 		}
 		n.connects.observe(number)
 		n.wills.recordConnection(o, id, user, &remoteWill{number: number, will: will})
-		if !n.b.TakeOver(id, user, number) {
-			o.out.sendFrame(frameEvict, appendClient(nil, id, number))
+		if holder := n.b.TakeOver(id, user, number); holder != 0 {
+			o.sendEviction(id, number, holder)
 		}
 	case frameUnprobed:
 		if clock, id, user := r.Uvarint(), r.Text(), r.Text(); !r.Bad {
@@ -189,10 +190,16 @@ func (n *PeerNodes) handleClientFrame(o *peerNode, kind byte, r *frameReader) {
 	case frameClaimFilter:
 		o.claimed.Store(r.readClaimFilter())
 	case frameEvict:
-		if number, id := r.Uvarint(), r.Bytes(); !r.Bad {
-			n.b.Evict(string(id), number)
+		if number, id, holder := r.Uvarint(), r.Text(), r.Uvarint(); holder != 0 && !r.Bad {
+			n.b.Evict(id, number, func() { o.sendEviction(id, holder, 0) })
+		} else if !r.Bad {
+			n.b.Evict(id, number, nil)
 		}
 	}
+}
+
+func (n *peerNode) sendEviction(clientID string, number, holder uint64) {
+	n.out.sendFrame(frameEvict, binary.AppendUvarint(appendClient(nil, clientID, number), holder))
 }
 
 // claimTime is the maximum time that a CONNECT waits for linked peers to respond to a claim. If the
