@@ -696,3 +696,10 @@ func TestClaimsOutlastALostQuorum(t *testing.T) {
 	s.connectClean(0, survivor).wait(3*time.Second).publish(0, "t/a", 1).wait(untilIdle)
 	s.check(t, 5)
 }
+
+// A takeover interrupts a SUBSCRIBE, so its backlog ends before it has a leader. The messages that
+// wait for that leader must not hold up their publisher.
+func TestDeletedBacklogReleasesItsPublishers(t *testing.T) {
+	t.Parallel()
+	checkCase(t, simbuild.Case{Seed: 202000506})
+}

@@ -32,6 +32,7 @@ type ClusterLog struct {
 
 	reconciling atomic.Bool // true while reconcile is running for this log
 	retrying    atomic.Bool // true while retryHandover has a timer pending
+	isRemoved   atomic.Bool // the log was deleted, and will not get a leader
 
 	mu       sync.Mutex
 	local    *replog.Group // this node's replica; nil if it has none
@@ -271,7 +272,9 @@ func (l *ClusterLog) drain(line *[]proposal) (refused []rejectedProposal) {
 	for len(*line) > 0 {
 		p := (*line)[0]
 		err := l.send(&p)
-		if errors.Is(err, errRetryLater) {
+		if errors.Is(err, errRetryLater) && l.isRemoved.Load() {
+			err = catalog.ErrNotFound
+		} else if errors.Is(err, errRetryLater) {
 			if time.Since(p.since) < leaderTimeout {
 				return refused
 			}

@@ -48,9 +48,12 @@ func (c *clusterLogs) Begin(groups ...uint64) error {
 func (c *clusterLogs) Nodes() int { return len(*c.peers.nodes.Load()) }
 
 // Remove implements ReplicatedLogs. Proposals from nodes that have not applied the deletion yet
-// fail with catalog.ErrNotFound.
+// fail with catalog.ErrNotFound, and so do those that wait for a leader.
 func (c *clusterLogs) Remove(group uint64) error {
 	c.peers.mu.Lock()
+	if l := c.peers.mu.logs[group]; l != nil {
+		l.isRemoved.Store(true)
+	}
 	delete(c.peers.mu.logs, group)
 	if c.peers.mu.deleted == nil {
 		c.peers.mu.deleted = map[uint64]bool{}
